@@ -9,7 +9,7 @@ use xtask::workspace;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Block {
     /// Where it begins, for messages: `docs/testing.md:12`.
-    pub place: String,
+    pub location: String,
     pub language: String,
     /// What stands behind the language; a path in the guides.
     pub argument: String,
@@ -67,7 +67,7 @@ impl Document {
     fn begin(&self, index: usize, info: &str) -> Block {
         let (language, argument) = info.split_once(' ').unwrap_or((info, ""));
         Block {
-            place: format!("{}:{}", self.path, index + 1),
+            location: format!("{}:{}", self.path, index + 1),
             language: language.to_string(),
             argument: argument.to_string(),
             lines: Vec::new(),
@@ -127,7 +127,7 @@ mod tests {
         let blocks = document.blocks();
         assert_eq!(blocks.len(), 2);
         assert_eq!(
-            (blocks[0].place.as_str(), blocks[0].argument.as_str()),
+            (blocks[0].location.as_str(), blocks[0].argument.as_str()),
             ("x.md:2", "src/a.rs")
         );
         assert_eq!(blocks[0].content(), "fn a() {}\n\n");

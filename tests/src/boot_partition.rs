@@ -81,8 +81,8 @@ fn mtools(
     command
         .args(["-i", &format!("{}@@{partition}", image.display())])
         .args(arguments);
-    let said = process::ask(&mut command, Deadline::after(TOOL_WITHIN))?;
-    ensure!(said.success, "{program} failed: {}", said.stderr.trim());
+    let output = process::output(&mut command, Deadline::after(TOOL_WITHIN))?;
+    ensure!(output.success, "{program} failed: {}", output.stderr.trim());
     Ok(())
 }
 
@@ -90,11 +90,11 @@ fn mtools(
 fn partition_start(image: &[u8], firmware: Firmware) -> anyhow::Result<u64> {
     let sector = match firmware {
         // The second entry of the MBR; the first one is the loader's second stage.
-        Firmware::Bios => u64::from(number32(image, 446 + 16 + 8)?),
+        Firmware::Bios => u64::from(read_u32(image, 446 + 16 + 8)?),
         // The first entry of the GPT, whose place the header in the second sector names.
         Firmware::Uefi => {
-            let entries = number64(image, SECTOR_BYTES + 72)?;
-            number64(image, entries * SECTOR_BYTES + 32)?
+            let entries = read_u64(image, SECTOR_BYTES + 72)?;
+            read_u64(image, entries * SECTOR_BYTES + 32)?
         }
     };
     Ok(sector * SECTOR_BYTES)
@@ -102,13 +102,13 @@ fn partition_start(image: &[u8], firmware: Firmware) -> anyhow::Result<u64> {
 
 fn root_directory(image: &[u8], firmware: Firmware) -> anyhow::Result<std::ops::Range<usize>> {
     let start = partition_start(image, firmware)?;
-    let number16 = |at| {
-        number(image, start + at)
+    let read_u16 = |at| {
+        read_array(image, start + at)
             .map(u16::from_le_bytes)
             .map(u64::from)
     };
-    let (reserved, entries, table_sectors) = (number16(14)?, number16(17)?, number16(22)?);
-    let tables = u64::from(number::<1>(image, start + 16)?[0]);
+    let (reserved, entries, table_sectors) = (read_u16(14)?, read_u16(17)?, read_u16(22)?);
+    let tables = u64::from(read_array::<1>(image, start + 16)?[0]);
     let root = usize::try_from(start + (reserved + tables * table_sectors) * SECTOR_BYTES)?;
     let end = root + usize::try_from(entries)? * ENTRY_BYTES;
     ensure!(
@@ -118,15 +118,15 @@ fn root_directory(image: &[u8], firmware: Firmware) -> anyhow::Result<std::ops::
     Ok(root..end)
 }
 
-fn number32(bytes: &[u8], at: u64) -> anyhow::Result<u32> {
-    number(bytes, at).map(u32::from_le_bytes)
+fn read_u32(bytes: &[u8], at: u64) -> anyhow::Result<u32> {
+    read_array(bytes, at).map(u32::from_le_bytes)
 }
 
-fn number64(bytes: &[u8], at: u64) -> anyhow::Result<u64> {
-    number(bytes, at).map(u64::from_le_bytes)
+fn read_u64(bytes: &[u8], at: u64) -> anyhow::Result<u64> {
+    read_array(bytes, at).map(u64::from_le_bytes)
 }
 
-fn number<const N: usize>(bytes: &[u8], at: u64) -> anyhow::Result<[u8; N]> {
+fn read_array<const N: usize>(bytes: &[u8], at: u64) -> anyhow::Result<[u8; N]> {
     let found = bytes
         .get(usize::try_from(at)?..)
         .and_then(|rest| rest.first_chunk());

@@ -51,17 +51,19 @@ impl Browser {
     }
 
     /// What comes of a command of `look.mjs`, which has deadlines of its own.
-    pub fn ask(&mut self, command: &str) -> anyhow::Result<String> {
+    pub fn run(&mut self, command: &str) -> anyhow::Result<String> {
         writeln!(self.input, "{command}")?;
         let mut line = String::new();
         self.output.read_line(&mut line)?;
         ensure!(!line.is_empty(), "{command}: the browser has ended");
-        let [verdict, said]: [serde_json::Value; 2] = serde_json::from_str(&line)?;
-        let said = said.as_str().map_or_else(|| said.to_string(), String::from);
+        let [verdict, output]: [serde_json::Value; 2] = serde_json::from_str(&line)?;
+        let output = output
+            .as_str()
+            .map_or_else(|| output.to_string(), String::from);
         if verdict != "ok" {
-            bail!("{command}: {said}");
+            bail!("{command}: {output}");
         }
-        Ok(said)
+        Ok(output)
     }
 }
 

@@ -21,33 +21,33 @@ struct Received {
     requests: usize,
     spans: Vec<Span>,
     /// Why a request was not as it should be.
-    problem: Option<String>,
+    error: Option<String>,
 }
 
 /// What happens to a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mood {
+enum Behaviour {
     /// With the status, and a wait of a second.
-    PutsOff(&'static str),
+    Defer(&'static str),
     /// It takes the spans, after a while.
-    IsSlow,
+    Delay,
     /// It has read the request, does not answer, and is not there for a while.
-    Dies,
-    Takes,
+    Crash,
+    Accept,
 }
 
 /// Of the first requests; it takes all others.
-const MOODS: [Mood; 4] = [
-    Mood::Dies,
-    Mood::PutsOff("503 Service Unavailable"),
-    Mood::PutsOff("429 Too Many Requests"),
-    Mood::IsSlow,
+const FAULTS: [Behaviour; 4] = [
+    Behaviour::Crash,
+    Behaviour::Defer("503 Service Unavailable"),
+    Behaviour::Defer("429 Too Many Requests"),
+    Behaviour::Delay,
 ];
 /// Attempts that fail for sure: when it is away, more may.
 pub const FAILURES: u64 = 3;
 /// Far below the 15 s after which the kernel sends the spans again.
-const SLOWNESS: Duration = Duration::from_millis(200);
-const ABSENCE: Duration = Duration::from_secs(2);
+const DELAY: Duration = Duration::from_millis(200);
+const DOWNTIME: Duration = Duration::from_secs(2);
 
 /// Takes spans by OTLP/HTTP, once it has been busy, slow and dead.
 pub struct Collector {
@@ -64,30 +64,30 @@ impl Collector {
         let port = SocketAddrV4::try_from(net::getsockname(&reserved)?)?.port();
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         let received = Arc::<Mutex<Received>>::default();
-        let kept = received.clone();
+        let shared = received.clone();
         // It ends with the test.
         thread::spawn(move || {
             let _reserved = reserved;
             let mut listener = Some(listener);
-            for mood in MOODS.into_iter().chain(repeat(Mood::Takes)) {
+            for behaviour in FAULTS.into_iter().chain(repeat(Behaviour::Accept)) {
                 let open = listener.take();
                 let open = open.or_else(|| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok());
                 let stream = open.as_ref().and_then(|open| open.accept().ok());
                 let Some((stream, _)) = stream else {
-                    kept.lock().unwrap().problem = Some("cannot listen again".to_string());
+                    shared.lock().unwrap().error = Some("cannot listen again".to_string());
                     return;
                 };
-                if mood == Mood::Dies {
+                if behaviour == Behaviour::Crash {
                     drop(open);
                 } else {
                     listener = open;
                 }
-                let answered = answer(stream, mood);
-                let mut received = kept.lock().unwrap();
+                let result = handle_request(stream, behaviour);
+                let mut received = shared.lock().unwrap();
                 received.requests += 1;
-                match answered {
+                match result {
                     Ok(spans) => received.spans.extend(spans),
-                    Err(error) => received.problem = Some(format!("{error:#}")),
+                    Err(error) => received.error = Some(format!("{error:#}")),
                 }
             }
         });
@@ -101,18 +101,18 @@ impl Collector {
 
     /// Has it been everything that a collector can be?
     pub fn has_recovered(&self) -> bool {
-        self.received.lock().unwrap().requests >= MOODS.len()
+        self.received.lock().unwrap().requests >= FAULTS.len()
     }
 
     /// All spans up to now; an error if a request was no valid one.
     pub fn spans(&self) -> anyhow::Result<Vec<Span>> {
         let received = self.received.lock().unwrap();
-        ensure!(received.problem.is_none(), "{:?}", received.problem);
+        ensure!(received.error.is_none(), "{:?}", received.error);
         Ok(received.spans.clone())
     }
 }
 
-fn answer(stream: TcpStream, mood: Mood) -> anyhow::Result<Vec<Span>> {
+fn handle_request(stream: TcpStream, behaviour: Behaviour) -> anyhow::Result<Vec<Span>> {
     let mut reader = BufReader::new(&stream);
     let (mut head, mut length) = (String::new(), 0);
     while reader.read_line(&mut head)? > 2 {
@@ -128,18 +128,18 @@ fn answer(stream: TcpStream, mood: Mood) -> anyhow::Result<Vec<Span>> {
     );
     let mut body = vec![0; length];
     reader.read_exact(&mut body)?;
-    let status = match mood {
-        Mood::PutsOff(status) => format!("{status}\r\nRetry-After: 1"),
-        Mood::IsSlow | Mood::Takes => "200 OK".to_string(),
-        Mood::Dies => {
+    let status = match behaviour {
+        Behaviour::Defer(status) => format!("{status}\r\nRetry-After: 1"),
+        Behaviour::Delay | Behaviour::Accept => "200 OK".to_string(),
+        Behaviour::Crash => {
             drop(reader);
             drop(stream);
-            thread::park_timeout(ABSENCE);
+            thread::park_timeout(DOWNTIME);
             return Ok(Vec::new());
         }
     };
-    if mood == Mood::IsSlow {
-        thread::park_timeout(SLOWNESS);
+    if behaviour == Behaviour::Delay {
+        thread::park_timeout(DELAY);
     }
     write!(
         &stream,
@@ -159,8 +159,8 @@ fn answer(stream: TcpStream, mood: Mood) -> anyhow::Result<Vec<Span>> {
             0 < span.start_time_unix_nano && span.start_time_unix_nano <= span.end_time_unix_nano;
         ensure!(is_named && is_timed && !span.name.is_empty(), "{span:?}");
     }
-    Ok(match mood {
-        Mood::PutsOff(_) => Vec::new(),
+    Ok(match behaviour {
+        Behaviour::Defer(_) => Vec::new(),
         _ => spans,
     })
 }

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_core_counts_when_it_is_halted_and_deaf() {
+    fn a_core_counts_when_halted_with_interrupts_off() {
         let line = |flags: &str, halted: u32| {
             format!(
                 "CPU#0\nRAX=0000000000000000 RBX=0\n\

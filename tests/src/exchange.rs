@@ -48,12 +48,12 @@ impl Exchange {
     }
 
     /// Makes a fresh file system, as people do on another machine.
-    pub fn format(&self, bits: u32, sectors_a_cluster: u32) -> anyhow::Result<()> {
+    pub fn format(&self, bits: u32, sectors_per_cluster: u32) -> anyhow::Result<()> {
         let arguments = [
             "-F".to_string(),
             bits.to_string(),
             "-s".to_string(),
-            sectors_a_cluster.to_string(),
+            sectors_per_cluster.to_string(),
             "-n".to_string(),
             "HOST".to_string(),
             "--offset".to_string(),
@@ -72,11 +72,11 @@ impl Exchange {
 
     /// What is in a file.
     pub fn copy_out(&self, path: &str) -> anyhow::Result<Vec<u8>> {
-        let place = self.image.with_extension("copied");
-        let (file, path) = (place.display().to_string(), format!("::{path}"));
+        let copy = self.image.with_extension("copied");
+        let (file, path) = (copy.display().to_string(), format!("::{path}"));
         self.mtools("mcopy", &["-n", &path, &file])?;
-        let bytes = fs::read(&place)?;
-        fs::remove_file(&place)?;
+        let bytes = fs::read(&copy)?;
+        fs::remove_file(&copy)?;
         Ok(bytes)
     }
 
@@ -103,12 +103,12 @@ impl Exchange {
                 copy.write_all_at(&buffer[..length], at)?;
             }
         }
-        let said = run(
+        let output = run(
             "fsck.fat",
             &["-n".into(), "-v".into(), part.display().to_string()],
         );
         fs::remove_file(&part)?;
-        said.map(|_| ())
+        output.map(|_| ())
     }
 
     /// Has two programs look at the table that know disks of other systems; neither changes anything.
@@ -117,11 +117,11 @@ impl Exchange {
             ("sfdisk", "No errors detected"),
             ("sgdisk", "No problems found"),
         ] {
-            let said = run(
+            let output = run(
                 program,
                 &["--verify".into(), self.image.display().to_string()],
             )?;
-            ensure!(said.contains(verdict), "{program}: {said}");
+            ensure!(output.contains(verdict), "{program}: {output}");
         }
         Ok(())
     }
@@ -129,9 +129,9 @@ impl Exchange {
     fn mtools(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let offset = FIRST_SECTOR * SECTOR_BYTES;
         let image = format!("{}@@{offset}", self.image.display());
-        let mut words = vec!["-i".to_string(), image];
-        words.extend(arguments.iter().map(|word| word.to_string()));
-        run(program, &words)
+        let mut all_arguments = vec!["-i".to_string(), image];
+        all_arguments.extend(arguments.iter().map(|word| word.to_string()));
+        run(program, &all_arguments)
     }
 }
 
@@ -144,13 +144,13 @@ fn run(program: &str, arguments: &[String]) -> anyhow::Result<String> {
         .args(arguments)
         .env("MTOOLS_SKIP_CHECK", "1")
         .env("LC_ALL", "C.UTF-8");
-    let said = process::ask(&mut command, Deadline::after(TOOL_WITHIN))?;
+    let output = process::output(&mut command, Deadline::after(TOOL_WITHIN))?;
     ensure!(
-        said.success,
+        output.success,
         "{program} {}: {}{}",
         arguments.join(" "),
-        said.stdout,
-        said.stderr.trim()
+        output.stdout,
+        output.stderr.trim()
     );
-    Ok(said.stdout)
+    Ok(output.stdout)
 }

@@ -11,7 +11,7 @@ pub fn is_long() -> bool {
 }
 
 /// Records what the running test leaves out, and why; `cargo xtask test` names the file at its end.
-pub fn say_skipped(what_and_why: &str) {
+pub fn record_skipped(what_and_why: &str) {
     let thread = std::thread::current();
     let line = format!("{}: {what_and_why}\n", thread.name().unwrap_or("a test"));
     match std::env::var_os(SKIP_LOG_VARIABLE) {
@@ -30,11 +30,11 @@ pub fn cases<T>(short: Vec<T>, long: impl FnOnce() -> Vec<T>) -> Vec<T> {
     if is_long() {
         return long();
     }
-    let left_out = long().len().saturating_sub(short.len());
-    if left_out > 0 {
-        say_skipped(&format!(
-            "{left_out} of {} cases, which take minutes; `--long` runs them",
-            short.len() + left_out
+    let skipped = long().len().saturating_sub(short.len());
+    if skipped > 0 {
+        record_skipped(&format!(
+            "{skipped} of {} cases, which take minutes; `--long` runs them",
+            short.len() + skipped
         ));
     }
     short

@@ -131,7 +131,7 @@ fn parse_frame(line: &str) -> anyhow::Result<Frame> {
     let address = u64::from_str_radix(digits, 16)
         .with_context(|| format!("a frame without an address: {line}"))?;
     let (name, source) = match rest.rsplit_once(" at ") {
-        Some((name, place)) => (name, Some(parse_place(place)?)),
+        Some((name, location)) => (name, Some(parse_location(location)?)),
         None => (rest, None),
     };
     let function = name
@@ -144,13 +144,13 @@ fn parse_frame(line: &str) -> anyhow::Result<Frame> {
     })
 }
 
-fn parse_place(place: &str) -> anyhow::Result<(String, usize)> {
-    let (file, line) = place
+fn parse_location(location: &str) -> anyhow::Result<(String, usize)> {
+    let (file, line) = location
         .rsplit_once(':')
-        .with_context(|| format!("no line in {place}"))?;
+        .with_context(|| format!("no line in {location}"))?;
     let line = line
         .parse()
-        .with_context(|| format!("no line in {place}"))?;
+        .with_context(|| format!("no line in {location}"))?;
     Ok((file.to_string(), line))
 }
 
@@ -165,7 +165,7 @@ mod tests {
         trace:\r\n  -1 us core 0 boot 0x1 0x2\r\nhalted\r\n";
 
     #[test]
-    fn a_report_is_taken_apart() {
+    fn a_report_is_parsed() {
         let report = PanicReport::of(REPORT);
         assert_eq!(report.reason().unwrap(), "page fault");
         assert_eq!(report.register("rbx").unwrap(), 42);
@@ -173,17 +173,17 @@ mod tests {
         assert_eq!(report.trace_events().unwrap(), 1);
         assert_eq!(report.end(), Some("halted"));
         let frame = report.frame_of("a::b").unwrap();
-        let place = ("crates/kernel/src/lib.rs".to_string(), 1);
+        let location = ("crates/kernel/src/lib.rs".to_string(), 1);
         assert_eq!(
             (frame.address, frame.source.as_ref()),
-            (0xffff_ffff_8020_1234, Some(&place))
+            (0xffff_ffff_8020_1234, Some(&location))
         );
         assert!(frame.source_line().unwrap().starts_with("//!"));
         assert_eq!(report.frames().unwrap()[1].function, None);
     }
 
     #[test]
-    fn what_a_report_lacks_is_an_error() {
+    fn a_missing_section_is_an_error() {
         let report = PanicReport::of("panic: x\nrebooting\n");
         assert!(report.frames().is_err());
         assert!(report.register("rax").is_err());

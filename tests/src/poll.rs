@@ -14,14 +14,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 pub fn until<T>(
     what: &str,
     within: Duration,
-    mut look: impl FnMut() -> anyhow::Result<Option<T>>,
+    mut probe: impl FnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
     let deadline = Deadline::after(within);
     let mut pause = PAUSE_MIN;
     loop {
         // Asked before the look, so that there is a look after the time is over: a slow one is not held against it.
         let is_over = deadline.is_over();
-        if let Some(found) = look()? {
+        if let Some(found) = probe()? {
             return Ok(found);
         }
         if is_over {
@@ -42,14 +42,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_is_looked_at_until_it_holds() {
-        let mut looks = 0;
+    fn a_condition_is_polled_until_it_holds() {
+        let mut probes = 0;
         let found = until("the third look", Duration::from_secs(20), || {
-            looks += 1;
-            Ok((looks == 3).then_some("here"))
+            probes += 1;
+            Ok((probes == 3).then_some("here"))
         });
         assert_eq!(found.unwrap(), "here");
-        assert_eq!(looks, 3);
+        assert_eq!(probes, 3);
     }
 
     #[test]
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_not_waited_for() {
+    fn an_error_ends_the_wait() {
         let found = until("anything", Duration::from_secs(20), || {
             anyhow::bail!("broken") as anyhow::Result<Option<()>>
         });

@@ -126,26 +126,30 @@ impl Drop for Prometheus {
 }
 
 /// A receiver of webhooks.
-pub struct Hook {
+pub struct WebhookReceiver {
     pub port: u16,
     posted: Receiver<Value>,
 }
 
-impl Hook {
+impl WebhookReceiver {
     /// Takes everything until the handle and its clients have gone.
-    pub fn listen() -> anyhow::Result<Hook> {
+    pub fn listen() -> anyhow::Result<WebhookReceiver> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let port = listener.local_addr()?.port();
         let (sender, posted) = channel();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 // Whoever sends nonsense is not heard, and the test misses it.
-                let heard = receive(&stream).is_ok_and(|alert| sender.send(alert).is_ok());
-                let status = if heard { "200 OK" } else { "400 Bad Request" };
+                let is_accepted = receive(&stream).is_ok_and(|alert| sender.send(alert).is_ok());
+                let status = if is_accepted {
+                    "200 OK"
+                } else {
+                    "400 Bad Request"
+                };
                 let _ = write!(&stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
             }
         });
-        Ok(Hook { port, posted })
+        Ok(WebhookReceiver { port, posted })
     }
 
     /// Waits until an alert of that name is `firing` or `resolved`.

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_named() {
+    fn an_error_names_the_missing_item() {
         let report = Report::parse(MEM).unwrap();
         for (result, missing) in [
             (report.number("memory", "tpm"), "tpm"),

@@ -136,7 +136,7 @@ pub fn wait_for_text(
 ) -> anyhow::Result<String> {
     let directory = workspace::cache().join("screens");
     std::fs::create_dir_all(&directory)?;
-    let (dump, kept) = (
+    let (dump, screenshot) = (
         directory.join(format!("{name}.ppm")),
         directory.join(format!("{name}.png")),
     );
@@ -149,15 +149,15 @@ pub fn wait_for_text(
         seen = Picture::parse(&std::fs::read(&dump)?)?.text();
         Ok(wanted.iter().all(|it| seen.contains(it)).then_some(()))
     });
-    keep(machine, &dump, &kept)?;
-    found.with_context(|| format!("the screen ({}) shows:\n{seen}", kept.display()))?;
+    save_screenshot(machine, &dump, &screenshot)?;
+    found.with_context(|| format!("the screen ({}) shows:\n{seen}", screenshot.display()))?;
     Ok(seen)
 }
 
-fn keep(machine: &mut Machine, dump: &Path, kept: &Path) -> anyhow::Result<()> {
+fn save_screenshot(machine: &mut Machine, dump: &Path, screenshot: &Path) -> anyhow::Result<()> {
     machine
         .qmp()
-        .screendump(kept, Deadline::after(DUMP_WITHIN))?;
+        .screendump(screenshot, Deadline::after(DUMP_WITHIN))?;
     Ok(std::fs::remove_file(dump)?)
 }
 

@@ -80,7 +80,7 @@ mod tests {
     use rayos_sim::scenario::is_match;
 
     #[test]
-    fn other_values_fit_and_other_words_do_not() {
+    fn values_may_differ_but_words_may_not() {
         for (shown, real, fits) in [
             ("uptime  104.0 ms", "uptime  1.2 s", true),
             ("uptime  104.0 ms", "uptime  unknown", false),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn three_dots_are_any_lines() {
+    fn three_dots_match_any_lines() {
         let shown: Vec<String> = ["a", "...", "z"].map(String::from).into();
         assert!(is_match(&patterns(&shown), &["a", "b", "c", "z"]));
         assert!(!is_match(&patterns(&shown), &["a", "b"]));

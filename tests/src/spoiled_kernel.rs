@@ -12,7 +12,7 @@ const TRAPS: usize = 8;
 const HELP: &[u8] = b"show the state of the system, missing devices and full tables";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum KernelSection {
     /// Between two functions.
     Text,
     /// A letter of the help.
@@ -22,28 +22,30 @@ pub enum Place {
 }
 
 /// Writes the changed kernel into this directory.
-pub fn write(kernel: &Path, place: Place, directory: &Path) -> anyhow::Result<PathBuf> {
+pub fn write(kernel: &Path, section: KernelSection, directory: &Path) -> anyhow::Result<PathBuf> {
     let mut bytes = fs::read(kernel).context("there is no kernel")?;
-    let at = find(&bytes, place)?;
+    let at = find(&bytes, section)?;
     bytes[at] ^= 1;
-    let path = directory.join(format!("{place:?}").to_lowercase());
+    let path = directory.join(format!("{section:?}").to_lowercase());
     fs::write(&path, bytes)?;
     Ok(path)
 }
 
-fn find(bytes: &[u8], place: Place) -> anyhow::Result<usize> {
+fn find(bytes: &[u8], section: KernelSection) -> anyhow::Result<usize> {
     let segments = segments(bytes)?;
     let found = segments.iter().find_map(|segment| {
         let inside = &bytes[segment.file.clone()];
-        let at = match (place, segment.is_executable, segment.is_writable) {
-            (Place::Text, true, _) => position(inside, &[TRAP; TRAPS]).map(|at| at + TRAPS / 2),
-            (Place::ReadOnlyData, false, false) => position(inside, HELP),
-            (Place::Data, _, true) => column(bytes, &segments, inside),
+        let at = match (section, segment.is_executable, segment.is_writable) {
+            (KernelSection::Text, true, _) => {
+                position(inside, &[TRAP; TRAPS]).map(|at| at + TRAPS / 2)
+            }
+            (KernelSection::ReadOnlyData, false, false) => position(inside, HELP),
+            (KernelSection::Data, _, true) => column(bytes, &segments, inside),
             _ => None,
         };
         at.map(|at| segment.file.start + at)
     });
-    found.with_context(|| format!("the kernel has no place {place:?} to change"))
+    found.with_context(|| format!("the kernel has no place {section:?} to change"))
 }
 
 fn position(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
@@ -68,8 +70,8 @@ fn column(bytes: &[u8], segments: &[Segment], inside: &[u8]) -> Option<usize> {
         });
         name.is_some_and(|name| name.ends_with(b".rs"))
     };
-    let mut places = (0..inside.len()).step_by(8);
-    places.find(is_location).map(|at| at + COLUMN)
+    let mut offsets = (0..inside.len()).step_by(8);
+    offsets.find(is_location).map(|at| at + COLUMN)
 }
 
 struct Segment {
@@ -106,7 +108,7 @@ fn segments(bytes: &[u8]) -> anyhow::Result<Vec<Segment>> {
 
 /// Low byte first.
 fn number(bytes: &[u8], at: usize, count: usize) -> Option<u64> {
-    let piece = bytes.get(at..at + count)?;
-    let digits = piece.iter().rev();
+    let field = bytes.get(at..at + count)?;
+    let digits = field.iter().rev();
     Some(digits.fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
 }

@@ -7,16 +7,16 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use xtask::deadline::Deadline;
-use xtask::process::{self, Said};
+use xtask::process::{self, CommandOutput};
 use xtask::{delegate, workspace};
 
 const BUILD_WITHIN: Duration = Duration::from_secs(10 * 60);
 
 /// Calls `xtask` with these arguments and this standard input.
-pub fn call(arguments: &[&str], input: &str, within: Duration) -> anyhow::Result<Said> {
+pub fn call(arguments: &[&str], input: &str, within: Duration) -> anyhow::Result<CommandOutput> {
     let mut command = Command::new(path()?);
     command.args(arguments);
-    process::ask_with_input(&mut command, input.as_bytes(), Deadline::after(within))
+    process::output_with_input(&mut command, input.as_bytes(), Deadline::after(within))
         .with_context(|| format!("xtask {arguments:?}"))
 }
 
@@ -34,7 +34,7 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
     let directory = test.parent().and_then(Path::parent);
     let directory = directory.context("this test is not in cargo's target directory")?;
     let program = directory.join("xtask");
-    let is_current = || changed(&program) >= newest(&workspace::root().join("xtask/src"));
+    let is_current = || modified(&program) >= newest(&workspace::root().join("xtask/src"));
     if delegate::is_in_test_run() {
         ensure!(
             program.is_file(),
@@ -53,16 +53,16 @@ fn find_or_build() -> anyhow::Result<PathBuf> {
     if directory.ends_with("release") {
         command.arg("--release");
     }
-    let said = process::ask(&mut command, Deadline::after(BUILD_WITHIN))?;
-    ensure!(said.success, "xtask does not build: {}", said.stderr);
+    let output = process::output(&mut command, Deadline::after(BUILD_WITHIN))?;
+    ensure!(output.success, "xtask does not build: {}", output.stderr);
     ensure!(program.is_file(), "there is no {}", program.display());
     Ok(program)
 }
 
 /// When a file was last changed; what is not there was never.
-fn changed(path: &Path) -> SystemTime {
-    let changed = std::fs::metadata(path).and_then(|data| data.modified());
-    changed.unwrap_or(SystemTime::UNIX_EPOCH)
+fn modified(path: &Path) -> SystemTime {
+    let modified = std::fs::metadata(path).and_then(|data| data.modified());
+    modified.unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
 /// When a file below this directory was last changed.
@@ -73,7 +73,7 @@ fn newest(directory: &Path) -> SystemTime {
         if path.is_dir() {
             newest(&path)
         } else {
-            changed(&path)
+            modified(&path)
         }
     });
     times.max().unwrap_or(SystemTime::UNIX_EPOCH)

@@ -13,13 +13,15 @@ fn devices_are_reset_and_failing_hardware_is_noticed() -> Result<()> {
     drill.break_hardware()?;
     match form::is_long() {
         true => drill.leak()?,
-        false => form::say_skipped("a leak of two minutes; `cargo xtask test --long` injects it"),
+        false => {
+            form::record_skipped("a leak of two minutes; `cargo xtask test --long` injects it")
+        }
     }
     Ok(())
 }
 
 #[test]
-fn a_busy_container_is_throttled_shed_and_let_go_again() -> Result<()> {
+fn a_busy_container_is_throttled_shed_and_resumed() -> Result<()> {
     let scratch = Scratch::new()?;
     let path = scratch.path().join("spin.wasm");
     std::fs::write(
@@ -38,10 +40,10 @@ fn a_busy_container_is_throttled_shed_and_let_go_again() -> Result<()> {
     node.guest.ask("recover run restart-container spin")?;
     // It leaves the heap larger than it need be, for a second.
     node.guest.ask("mem bench 64")?;
-    let (has_gained, said) = node.guest.attempt("recover run defragment")?;
+    let (has_gained, output) = node.guest.attempt("recover run defragment")?;
     ensure!(
-        has_gained || said.contains("no memory was gained"),
-        "{said}"
+        has_gained || output.contains("no memory was gained"),
+        "{output}"
     );
     Ok(())
 }

@@ -15,8 +15,8 @@ use crate::outcome::Outcome;
 use crate::toolchain::wasi::{self, Wasi};
 use crate::{process, progress, workspace};
 
-const BUILD_WITHIN: Duration = Duration::from_secs(60 * 60);
-const COMPILE_WITHIN: Duration = Duration::from_secs(10 * 60);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Compile a WebAssembly program for nodes, or the compiler that nodes can run themselves
 #[derive(clap::Args, Debug)]
@@ -80,7 +80,7 @@ fn host_build(profile: &str) -> Command {
 
 /// Builds the compiler if its sources have changed; answers where to find it.
 fn build(mut cargo: Command) -> anyhow::Result<PathBuf> {
-    let _alone = workspace::lock("compiler")?;
+    let _lock = workspace::lock("compiler")?;
     let target = workspace::target().join("compiler");
     cargo
         .current_dir(workspace::root().join("crates/compiler"))
@@ -89,7 +89,7 @@ fn build(mut cargo: Command) -> anyhow::Result<PathBuf> {
     progress::run(
         "building the compiler",
         &mut cargo,
-        Deadline::after(BUILD_WITHIN),
+        Deadline::after(BUILD_TIMEOUT),
     )?;
     Ok(target)
 }
@@ -102,7 +102,7 @@ fn compile(
 ) -> anyhow::Result<Compiled> {
     let mut command = Command::new(compiler);
     command.args([module, output]);
-    let status = process::run(&mut command, Deadline::after(COMPILE_WITHIN))?;
+    let status = process::run(&mut command, Deadline::after(COMPILE_TIMEOUT))?;
     ensure!(
         status.success(),
         "{} was not compiled ({})",

@@ -21,14 +21,14 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 // The other program reads them, `--help` included.
 #[derive(clap::Args, Debug)]
 #[command(disable_help_flag = true)]
-pub struct Words {
+pub struct ForwardedArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub arguments: Vec<OsString>,
 }
 
 /// Runs a task of `xtask/verify`.
-pub fn verify(task: &str, words: Words) -> anyhow::Result<ExitCode> {
-    run(VERIFY, [task.into()].into_iter().chain(words.arguments))
+pub fn verify(task: &str, args: ForwardedArgs) -> anyhow::Result<ExitCode> {
+    run(VERIFY, [task.into()].into_iter().chain(args.arguments))
 }
 
 /// Whether the test runner started this process. The workspace's programs are built by then, and must not be
@@ -38,15 +38,12 @@ pub fn is_in_test_run() -> bool {
 }
 
 /// Builds the program and replaces this process with it; returns only if that fails.
-pub fn run(
-    package: &str,
-    words: impl IntoIterator<Item: AsRef<OsStr>>,
-) -> anyhow::Result<ExitCode> {
+pub fn run(package: &str, args: impl IntoIterator<Item: AsRef<OsStr>>) -> anyhow::Result<ExitCode> {
     if !is_in_test_run() {
         prepare(package)?;
     }
     let program = workspace::target().join("debug").join(package);
-    let error = Command::new(&program).args(words).exec();
+    let error = Command::new(&program).args(args).exec();
     Err(error).with_context(|| format!("cannot start {}", program.display()))
 }
 

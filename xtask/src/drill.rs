@@ -19,8 +19,8 @@ use crate::workspace::Scratch;
 use crate::{delegate, workspace};
 
 const WEIGHTS: &str = "crates/kernel/src/foresight/health/weights.rs";
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// In which the injected leak takes all memory.
 const LEAK_SECONDS: u64 = 120;
 
@@ -90,7 +90,7 @@ impl MachineDrill {
         let mut shape = Shape::new(Boot::Pvh)
             .cores(2)
             .setting("shell=framed-json debug=1");
-        for device in devices::usual(Some(Backend::User), HARDWARE_ADDRESS, &disk) {
+        for device in devices::defaults(Some(Backend::User), HARDWARE_ADDRESS, &disk) {
             let is_disk = matches!(device.role, Role::Disk(_));
             shape = shape.virtio(if is_disk {
                 device.model(Model::NVME)
@@ -107,7 +107,7 @@ impl MachineDrill {
 
     /// The first block of the answer.
     fn ask(&mut self, line: &str) -> anyhow::Result<Value> {
-        let answer = self.session.run_within(line, PATIENCE)?;
+        let answer = self.session.run_within(line, TIMEOUT)?;
         ensure!(answer.ok, "{line}: {}", answer.output);
         Ok(serde_json::from_str::<Value>(&answer.output)?["report"][0].take())
     }
@@ -119,7 +119,7 @@ impl MachineDrill {
             .context("the session has no machine")?;
         machine
             .qmp()
-            .execute(command, arguments, Deadline::after(PATIENCE))?;
+            .execute(command, arguments, Deadline::after(TIMEOUT))?;
         Ok(())
     }
 
@@ -135,7 +135,7 @@ impl MachineDrill {
                 return Ok(());
             }
             ensure!(!deadline.is_over(), "{row} has none of {wanted}");
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

@@ -12,7 +12,7 @@ use crate::deadline::Deadline;
 use crate::toolchain::wasi::Wasi;
 use crate::{process, workspace};
 
-const WITHIN: Duration = Duration::from_secs(15 * 60);
+const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const ZIG: &str = "ziglang==0.15.2";
 const ASSEMBLYSCRIPT: &str = "assemblyscript@0.28.20";
 
@@ -38,7 +38,7 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
         true => command.arg(format!("-femit-bin={output}")),
         false => command.args(["-o", &output]),
     };
-    succeed(command.arg(source).current_dir(workspace::root()))?;
+    run_checked(command.arg(source).current_dir(workspace::root()))?;
     Ok(module)
 }
 
@@ -84,14 +84,14 @@ fn install(program: &str, options: &[&str], package: &str) -> anyhow::Result<Pat
         eprintln!("+ {program} install {package}");
         let mut command = Command::new(program);
         command.arg("install").args(options).arg(directory);
-        succeed(command.arg(package))
+        run_checked(command.arg(package))
     })
 }
 
 /// Runs a tool; its failure is an error with what it has said.
-pub fn succeed(command: &mut Command) -> anyhow::Result<()> {
-    let shown = process::shown(command.get_program(), command.get_args());
-    let said = process::ask(command, Deadline::after(WITHIN)).context(shown.clone())?;
+pub fn run_checked(command: &mut Command) -> anyhow::Result<()> {
+    let shown = process::format_command(command.get_program(), command.get_args());
+    let said = process::output(command, Deadline::after(TIMEOUT)).context(shown.clone())?;
     ensure!(said.success, "{shown}: {}", said.stderr.trim());
     Ok(())
 }

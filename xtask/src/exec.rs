@@ -14,7 +14,7 @@ use crate::session::{Failure, Session};
 use crate::shape_options::ShapeOptions;
 
 /// For QEMU to start; `--timeout` applies to the kernel.
-const START_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Boot, run shell commands and print their output
 #[derive(clap::Args, Debug)]
@@ -43,9 +43,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     };
     let shape = options.shape.equipped_shape()?.setting(shell);
     let within = Duration::from_secs(options.timeout);
-    let outcome = match Session::start(&shape, START_WITHIN) {
+    let outcome = match Session::start(&shape, START_TIMEOUT) {
         Ok(mut session) => {
-            equip(&mut session, &shape, options.shape.verbose)?;
+            open_ports(&mut session, &shape, options.shape.verbose)?;
             run_all(&mut session, &options.commands, within)
                 .unwrap_or_else(|failure| explain(&failure, Some(session.serial_log())))
         }
@@ -55,11 +55,11 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 /// Opens the ports that lead to the machine. Only who asks is told: the answers alone are printed.
-fn equip(session: &mut Session, shape: &Shape, is_verbose: bool) -> anyhow::Result<()> {
+fn open_ports(session: &mut Session, shape: &Shape, is_verbose: bool) -> anyhow::Result<()> {
     let Some(machine) = session.machine() else {
         return Ok(());
     };
-    let forwards = forward::open(machine, shape, Deadline::after(START_WITHIN))?;
+    let forwards = forward::open(machine, shape, Deadline::after(START_TIMEOUT))?;
     if is_verbose {
         run::explain(machine, shape);
         forwards
@@ -89,11 +89,15 @@ fn run_all(
             outcome = Outcome::Failure;
         }
     }
-    settle(session, commands, left()).map(|()| outcome)
+    wait_until_done(session, commands, left()).map(|()| outcome)
 }
 
 /// Waits until the kernel is done with the last command: one that breaks it answers first and breaks then.
-fn settle(session: &mut Session, commands: &[String], within: Duration) -> Result<(), Failure> {
+fn wait_until_done(
+    session: &mut Session,
+    commands: &[String],
+    within: Duration,
+) -> Result<(), Failure> {
     match session.wait_until_ready(within) {
         Err(Failure::Ended(_)) if commands.last().is_some_and(|last| ends_the_machine(last)) => {
             Ok(())

@@ -20,7 +20,7 @@ use crate::{cluster, progress, toolchain};
 
 pub const KERNEL: &str = "vmlinuz";
 pub const RAM_DISK: &str = "initrd";
-const WITHIN: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// A sparse file; an eighth of it is the exchange partition.
 pub const DISK_BYTES: u64 = 1 << 30;
 
@@ -100,7 +100,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 pub fn make(system: System, directory: &Path) -> anyhow::Result<()> {
     // Tests share the archive in the cache.
-    let _alone = workspace::lock("guest")?;
+    let _lock = workspace::lock("guest")?;
     let (kernel, ram_disk) = match system {
         System::Debian => {
             let guest = Guest::with(|version| make_ram_disk(version, GUEST_MODULES))?;
@@ -126,8 +126,8 @@ pub fn make(system: System, directory: &Path) -> anyhow::Result<()> {
 
 fn make_ram_disk(version: &str, modules: &[&str]) -> anyhow::Result<PathBuf> {
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
-    linux::take(scratch.path(), Path::new(BUSYBOX))?;
-    linux::take_modules(scratch.path(), version, modules)?;
+    linux::copy_file(scratch.path(), Path::new(BUSYBOX))?;
+    linux::copy_modules(scratch.path(), version, modules)?;
     let init = INIT.replace("MODULES", &modules.join(" "));
     for (name, text) in [
         ("init", &*init),
@@ -152,7 +152,7 @@ pub fn build_program() -> anyhow::Result<PathBuf> {
     progress::run(
         "building the small guest",
         &mut cargo,
-        Deadline::after(WITHIN),
+        Deadline::after(TIMEOUT),
     )?;
     Ok(workspace::target()
         .join(toolchain::TARGET)
@@ -177,7 +177,7 @@ pub fn make_disk(
     let mut session = Session::boot(&shape)?;
     cluster::lay_out(&mut session)?;
     let mut run = |command: &str| {
-        let answer = session.run_within(command, WITHIN)?;
+        let answer = session.run_within(command, TIMEOUT)?;
         ensure!(answer.ok, "{command}: {}", answer.output);
         Ok(())
     };
@@ -193,6 +193,6 @@ pub fn make_disk(
         .copied()
         .chain(["poweroff"])
         .try_for_each(run)?;
-    session.wait_for_end(WITHIN)?;
+    session.wait_for_end(TIMEOUT)?;
     Ok(())
 }

@@ -21,7 +21,7 @@ use crate::workspace;
 pub const KERNEL_VARIABLE: &str = "RAYOS_KERNEL";
 
 /// The first build compiles the core library and every dependency, perhaps after fetching them, and beside the host's tests.
-const BUILD_WITHIN: Duration = Duration::from_secs(60 * 60);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 /// Files outside its crates that the kernel depends on, relative to the root of the checkout.
 const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", ".cargo", "rust-toolchain.toml"];
@@ -133,7 +133,7 @@ pub fn ensure(build: Build) -> anyhow::Result<PathBuf> {
 
 fn build_when_stale(build: Build) -> anyhow::Result<()> {
     // Two processes must not fill the same file: the later one waits, and then finds it up to date.
-    let _alone = workspace::lock("kernel")?;
+    let _lock = workspace::lock("kernel")?;
 
     // Taken before the build, so that a source that changes meanwhile is seen to differ the next time.
     let sources = fingerprint_of_sources();
@@ -184,7 +184,7 @@ fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
         cargo.arg("--quiet");
         cargo.args(crates().iter().map(|it| format!("--package=rayos-{it}")));
         cargo.args(["--profile", build.name()]);
-        progress::run("cleaning", &mut cargo, Deadline::after(BUILD_WITHIN))?;
+        progress::run("cleaning", &mut cargo, Deadline::after(BUILD_TIMEOUT))?;
     }
     let mut cargo = toolchain.cargo("build");
     cargo.args(["--package", "rayos-kernel", "--bin", "rayos"]);
@@ -195,7 +195,7 @@ fn run_cargo(build: Build, is_own: bool) -> anyhow::Result<()> {
     progress::run(
         "building the kernel",
         &mut cargo,
-        Deadline::after(BUILD_WITHIN),
+        Deadline::after(BUILD_TIMEOUT),
     )?;
     // A backtrace in the kernel names functions and lines only with these.
     symbols::embed(&build.elf())?;

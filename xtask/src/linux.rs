@@ -21,8 +21,8 @@ const GENERIC_PACKAGES: &[&str] = &["linux-image-amd64"];
 const REAL_TIME_PACKAGES: &[&str] = &["linux-image-rt-amd64"];
 const KERNEL_PREFIX: &str = "vmlinuz-";
 pub const BUSYBOX: &str = "/bin/busybox";
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-const FETCH_WITHIN: Duration = Duration::from_secs(15 * 60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The drivers of a virtio network device and what they need, in the order in which they are loaded.
 pub const NETWORK_MODULES: &[&str] = &[
@@ -174,7 +174,7 @@ pub fn write_program(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 /// Puts a file of the host at the same place below this root.
-pub fn take(root: &Path, from: &Path) -> anyhow::Result<()> {
+pub fn copy_file(root: &Path, from: &Path) -> anyhow::Result<()> {
     let to = root.join(from.strip_prefix("/").unwrap_or(from));
     to.parent().map_or(Ok(()), fs::create_dir_all)?;
     fs::copy(from, &to).with_context(|| format!("cannot copy {}", from.display()))?;
@@ -182,25 +182,25 @@ pub fn take(root: &Path, from: &Path) -> anyhow::Result<()> {
 }
 
 /// A program of the host with the libraries that it is linked with.
-pub fn take_with_libraries(root: &Path, program: &Path) -> anyhow::Result<()> {
-    let said = process::ask(
+pub fn copy_with_libraries(root: &Path, program: &Path) -> anyhow::Result<()> {
+    let output = process::output(
         Command::new("ldd").arg(program),
-        Deadline::after(ANSWER_WITHIN),
+        Deadline::after(RESPONSE_TIMEOUT),
     )?;
-    if !said.success {
+    if !output.success {
         bail!(
             "{} is not installed; `cargo xtask doctor --install --for benchmarks` installs it",
             program.display()
         );
     }
-    take(root, program)?;
-    let words = said.stdout.split_whitespace();
+    copy_file(root, program)?;
+    let words = output.stdout.split_whitespace();
     let mut libraries = words.filter(|word| word.starts_with('/'));
-    libraries.try_for_each(|library| take(root, Path::new(library)))
+    libraries.try_for_each(|library| copy_file(root, Path::new(library)))
 }
 
 /// Drivers, as `/modules/NAME.ko`.
-pub fn take_modules(root: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
+pub fn copy_modules(root: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
     fs::create_dir_all(root.join("modules"))?;
     for name in names {
         let from = module(version, name);
@@ -226,9 +226,9 @@ pub fn pack(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
     pack.current_dir(root)
         .args(["-c", &script, "sh"])
         .arg(&archive);
-    let said = process::ask(&mut pack, Deadline::after(ANSWER_WITHIN))?;
-    if !said.success {
-        bail!("cannot pack the initramfs: {}", said.stderr.trim());
+    let output = process::output(&mut pack, Deadline::after(RESPONSE_TIMEOUT))?;
+    if !output.success {
+        bail!("cannot pack the initramfs: {}", output.stderr.trim());
     }
     Ok(archive)
 }
@@ -271,8 +271,9 @@ fn version_of(kernel: &Path) -> Option<String> {
 pub fn busybox_version() -> Option<String> {
     let path = Path::new(BUSYBOX);
     let is_static = path.exists() && !needs_a_loader(&fs::read(path).ok()?);
-    let said = process::ask(&mut Command::new(path), Deadline::after(ANSWER_WITHIN)).ok()?;
-    let first = said.stdout.lines().next()?;
+    let output =
+        process::output(&mut Command::new(path), Deadline::after(RESPONSE_TIMEOUT)).ok()?;
+    let first = output.stdout.lines().next()?;
     is_static.then(|| first.split_whitespace().nth(1).map(str::to_string))?
 }
 
@@ -326,20 +327,20 @@ fn other_kernel(
     packages: &[&str],
     modules: &[&str],
 ) -> anyhow::Result<(PathBuf, String)> {
-    let _alone = workspace::lock(&format!("linux-{name}"))?;
-    let place = directory().join(name);
-    let kept = || find(&place, |name| name.starts_with(KERNEL_PREFIX));
-    let version = || kept().and_then(|kernel| version_of(&kernel));
+    let _lock = workspace::lock(&format!("linux-{name}"))?;
+    let destination = directory().join(name);
+    let cached = || find(&destination, |name| name.starts_with(KERNEL_PREFIX));
+    let version = || cached().and_then(|kernel| version_of(&kernel));
     if !version().is_some_and(|it| modules.iter().all(|name| module(&it, name).is_file())) {
-        kept().map_or(Ok(()), fs::remove_file)?;
-        fetch(packages, &place, modules)?;
+        cached().map_or(Ok(()), fs::remove_file)?;
+        fetch(packages, &destination, modules)?;
     }
-    kept()
+    cached()
         .zip(version())
         .with_context(|| format!("the {name} kernel is missing"))
 }
 
-fn fetch(packages: &[&str], place: &Path, modules: &[&str]) -> anyhow::Result<()> {
+fn fetch(packages: &[&str], destination: &Path, modules: &[&str]) -> anyhow::Result<()> {
     let package = newest_package(packages)?;
     let scratch = workspace::Scratch::new().context("cannot create a temporary directory")?;
     eprintln!("+ apt-get download {package}");
@@ -347,30 +348,33 @@ fn fetch(packages: &[&str], place: &Path, modules: &[&str]) -> anyhow::Result<()
     download
         .current_dir(scratch.path())
         .args(["download", "-q", &package]);
-    let said = process::ask(&mut download, Deadline::after(FETCH_WITHIN))?;
+    let output = process::output(&mut download, Deadline::after(FETCH_TIMEOUT))?;
     let archive = find(scratch.path(), |name| name.ends_with(".deb"));
-    let Some(archive) = archive.filter(|_| said.success) else {
-        bail!("apt-get download {package} failed: {}", said.stderr.trim());
+    let Some(archive) = archive.filter(|_| output.success) else {
+        bail!(
+            "apt-get download {package} failed: {}",
+            output.stderr.trim()
+        );
     };
     let unpacked = scratch.path().join("unpacked");
     let mut unpack = Command::new("dpkg-deb");
     unpack.arg("-x").arg(archive).arg(&unpacked);
-    let said = process::ask(&mut unpack, Deadline::after(FETCH_WITHIN))?;
+    let output = process::output(&mut unpack, Deadline::after(FETCH_TIMEOUT))?;
     let kernel = find(&unpacked.join("boot"), |name| {
         name.starts_with(KERNEL_PREFIX)
     });
-    let Some(kernel) = kernel.filter(|_| said.success) else {
-        bail!("{package} has no kernel in it: {}", said.stderr.trim());
+    let Some(kernel) = kernel.filter(|_| output.success) else {
+        bail!("{package} has no kernel in it: {}", output.stderr.trim());
     };
     let name = kernel.file_name().context("a kernel without a name")?;
     let version = version_of(&kernel).context("a kernel without a version")?;
-    keep_modules(
+    cache_modules(
         &unpacked.join("lib/modules").join(&version),
         &version,
         modules,
     )?;
-    fs::create_dir_all(place)?;
-    fs::copy(&kernel, place.join(name)).context("cannot store the kernel")?;
+    fs::create_dir_all(destination)?;
+    fs::copy(&kernel, destination.join(name)).context("cannot store the kernel")?;
     Ok(())
 }
 
@@ -386,15 +390,15 @@ fn all_modules() -> impl Iterator<Item = &'static &'static str> {
     lists.into_iter().flatten()
 }
 
-fn keep_modules(unpacked: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
+fn cache_modules(unpacked: &Path, version: &str, names: &[&str]) -> anyhow::Result<()> {
     for name in names {
         let file = format!("{name}.ko");
         let Some(found) = find_below(unpacked, &file) else {
             bail!("the kernel's package has no {file} in it");
         };
-        let kept = module(version, name);
-        kept.parent().map_or(Ok(()), fs::create_dir_all)?;
-        fs::copy(&found, &kept).context("cannot store a driver")?;
+        let cached = module(version, name);
+        cached.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::copy(&found, &cached).context("cannot store a driver")?;
     }
     Ok(())
 }
@@ -415,8 +419,8 @@ fn newest_package(packages: &[&str]) -> anyhow::Result<String> {
     for name in packages {
         let mut command = Command::new("apt-cache");
         command.args(["depends", "--no-recommends", "--no-suggests", name]);
-        let said = process::ask(&mut command, Deadline::after(ANSWER_WITHIN))?;
-        let depends = said
+        let output = process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?;
+        let depends = output
             .stdout
             .lines()
             .filter_map(|line| line.trim().strip_prefix("Depends: "));
@@ -467,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_process_says_what_is_waited_for() {
+    fn init_prints_the_marker() {
         assert!(INIT.contains(MARKER));
     }
 

@@ -31,7 +31,7 @@ enum Task {
     Test(suite::Options),
     Fuzz(fuzz::Options),
     /// Check the source code against the project's rules
-    Lint(delegate::Words),
+    Lint(delegate::ForwardedArgs),
     Bench(bench::Options),
     Doctor(doctor::Options),
     Sim(sim::Options),
@@ -43,17 +43,17 @@ enum Task {
     Update(image::update::Options),
     Kernel(kernel::Options),
     /// Verify an exported audit trail
-    Audit(delegate::Words),
+    Audit(delegate::ForwardedArgs),
     Guest(guest::Options),
     /// Check certificates of the notary
-    Bft(delegate::Words),
+    Bft(delegate::ForwardedArgs),
 }
 
 fn main() -> ExitCode {
     let result = match CommandLine::parse().task {
         Task::Test(options) => suite::command(&options),
         Task::Fuzz(options) => fuzz::command(&options),
-        Task::Lint(words) => delegate::run(delegate::LINT, words.arguments),
+        Task::Lint(args) => delegate::run(delegate::LINT, args.arguments),
         Task::Bench(options) => bench::command(&options),
         Task::Doctor(options) => doctor::command(&options),
         Task::Run(options) => run::command(&options),
@@ -70,9 +70,9 @@ fn main() -> ExitCode {
         Task::Image(options) => image::command(&options),
         Task::Update(options) => image::update::command(&options),
         Task::Kernel(options) => kernel::command(&options),
-        Task::Audit(words) => delegate::verify("audit", words),
+        Task::Audit(args) => delegate::verify("audit", args),
         Task::Guest(options) => guest::command(&options),
-        Task::Bft(words) => delegate::verify("bft", words),
+        Task::Bft(args) => delegate::verify("bft", args),
     };
     outcome::exit_code(result)
 }

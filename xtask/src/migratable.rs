@@ -9,7 +9,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail};
 
-use crate::examples::succeed;
+use crate::examples::run_checked;
 use crate::outcome::Outcome;
 use crate::process;
 use crate::workspace::Scratch;
@@ -53,7 +53,7 @@ pub fn prepare(module: &Path, output: &Path) -> anyhow::Result<()> {
         .context("wasm-opt is missing; install the package binaryen")?;
     let run = |from: &Path, options: &[&str], to: &Path| {
         let features = FEATURES.map(|it| format!("--enable-{it}"));
-        succeed(
+        run_checked(
             Command::new(&tool)
                 .args(features)
                 .args(options)

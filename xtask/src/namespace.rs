@@ -17,9 +17,9 @@ use crate::deadline::Deadline;
 use crate::outcome::Unusable;
 use crate::process;
 
-const MADE_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(1);
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What is to be done where none can be made.
 const REMEDY: &str = "run `cargo xtask test` as root, or where user namespaces are allowed, on a Linux host with `ip` and /dev/net/tun (`cargo xtask doctor --install --for tests` installs the tools; a container needs --cap-add NET_ADMIN --cap-add SYS_ADMIN --device /dev/net/tun)";
@@ -54,12 +54,12 @@ impl Namespace {
     }
 
     /// Runs `ip` inside with these words.
-    pub fn ip(&self, words: &str) -> anyhow::Result<String> {
-        self.ask("ip", words.split_whitespace())
+    pub fn ip(&self, arguments: &str) -> anyhow::Result<String> {
+        self.output("ip", arguments.split_whitespace())
     }
 
     /// Runs a program that ends quickly, and returns what it says.
-    pub fn ask<S: AsRef<OsStr>>(
+    pub fn output<S: AsRef<OsStr>>(
         &self,
         program: &str,
         arguments: impl IntoIterator<Item = S>,
@@ -71,7 +71,7 @@ impl Namespace {
             shown.push_str(&argument.as_ref().to_string_lossy());
             command.arg(argument);
         }
-        let said = process::ask(&mut command, Deadline::after(ANSWER_WITHIN))?;
+        let said = process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?;
         if !said.success {
             bail!("{shown} fails: {}", said.stderr.trim());
         }
@@ -128,9 +128,9 @@ pub fn privileged(command: Command) -> Command {
         unshare
     };
     let is_allowed = || {
-        let said = process::ask(
+        let said = process::output(
             unshare().args(["--net", "true"]),
-            Deadline::after(ANSWER_WITHIN),
+            Deadline::after(RESPONSE_TIMEOUT),
         );
         said.is_ok_and(|said| said.success)
     };
@@ -170,27 +170,27 @@ fn make() -> anyhow::Result<Namespace> {
 impl Namespace {
     fn wait_until_made(&mut self) -> anyhow::Result<()> {
         let outside = fs::read_link("/proc/self/ns/net")?;
-        let deadline = Deadline::after(MADE_WITHIN);
+        let deadline = Deadline::after(CREATE_TIMEOUT);
         loop {
             if fs::read_link(&self.file).is_ok_and(|inside| inside != outside) {
                 return Ok(());
             }
             if let Some(status) = self.holder.try_wait()? {
-                let mut complaint = String::new();
+                let mut message = String::new();
                 if let Some(mut stderr) = self.holder.stderr.take() {
-                    let _ = std::io::Read::read_to_string(&mut stderr, &mut complaint);
+                    let _ = std::io::Read::read_to_string(&mut stderr, &mut message);
                 }
                 bail!(
                     "unshare ended with {}: {}",
                     process::describe(status),
-                    complaint.trim()
+                    message.trim()
                 );
             }
             if deadline.is_over() {
                 bail!("unshare makes none in time");
             }
             // Nothing announces it.
-            std::thread::sleep(LOOK_AGAIN_AFTER);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -19,7 +19,7 @@ const PIPE_BYTES: usize = 4096;
 
 /// What a short command said.
 #[derive(Debug)]
-pub struct Said {
+pub struct CommandOutput {
     pub success: bool,
     /// Unknown when a signal ended it.
     pub exit_code: Option<i32>,
@@ -28,16 +28,16 @@ pub struct Said {
 }
 
 /// Runs a command that answers quickly and collects what it says; kills it when the deadline is over.
-pub fn ask(command: &mut Command, deadline: Deadline) -> anyhow::Result<Said> {
-    ask_with_input(command, &[], deadline)
+pub fn output(command: &mut Command, deadline: Deadline) -> anyhow::Result<CommandOutput> {
+    output_with_input(command, &[], deadline)
 }
 
 /// The same with something to read: no more than a pipe takes at once, since nobody waits for it to be read.
-pub fn ask_with_input(
+pub fn output_with_input(
     command: &mut Command,
     input: &[u8],
     deadline: Deadline,
-) -> anyhow::Result<Said> {
+) -> anyhow::Result<CommandOutput> {
     let name = name_of(command);
     if input.len() > PIPE_BYTES {
         bail!("the input of {name} does not fit a pipe");
@@ -63,7 +63,7 @@ pub fn ask_with_input(
     let text = |thread: std::thread::JoinHandle<Vec<u8>>| {
         String::from_utf8_lossy(&thread.join().unwrap_or_default()).into_owned()
     };
-    Ok(Said {
+    Ok(CommandOutput {
         success: status.success(),
         exit_code: status.code(),
         stdout: text(stdout),
@@ -179,22 +179,22 @@ pub fn dying_in_namespace(program: &Path, namespace: &Path) -> Command {
 /// The signal that [`dying_with_parent`] asks for comes when the spawning *thread* ends; a test's thread may end before
 /// the machine that it booted and handed on.
 pub fn spawn_from_lasting_thread(command: Command) -> io::Result<Child> {
-    type Order = (Command, Sender<io::Result<Child>>);
-    static SPAWNER: OnceLock<Mutex<Sender<Order>>> = OnceLock::new();
+    type SpawnRequest = (Command, Sender<io::Result<Child>>);
+    static SPAWNER: OnceLock<Mutex<Sender<SpawnRequest>>> = OnceLock::new();
     let gone = || io::Error::other("the thread that starts processes is gone");
     let spawner = SPAWNER.get_or_init(|| {
-        let (orders, inbox) = channel::<Order>();
+        let (requests, inbox) = channel::<SpawnRequest>();
         std::thread::spawn(move || {
             for (mut command, reply) in inbox {
                 // Who ordered and no longer listens gets no child: it is killed at once instead of leaked.
-                if let Err(unheard) = reply.send(command.spawn())
-                    && let Ok(mut child) = unheard.0
+                if let Err(undelivered) = reply.send(command.spawn())
+                    && let Ok(mut child) = undelivered.0
                 {
                     stop(&mut child);
                 }
             }
         });
-        Mutex::new(orders)
+        Mutex::new(requests)
     });
     let (reply, answer) = channel();
     spawner
@@ -221,7 +221,10 @@ pub fn is_executable(path: &Path) -> bool {
 }
 
 /// The command line as a person would type it.
-pub fn shown(program: &OsStr, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> String {
+pub fn format_command(
+    program: &OsStr,
+    arguments: impl IntoIterator<Item = impl AsRef<OsStr>>,
+) -> String {
     let mut line = quoted(&program.to_string_lossy());
     for argument in arguments {
         line.push(' ');
@@ -263,29 +266,36 @@ mod tests {
     }
 
     #[test]
-    fn what_a_command_says_is_collected_with_its_success() {
-        let said = ask(
+    fn output_and_status_are_captured() {
+        let result = output(
             Command::new("sh").args(["-c", "echo out; echo err >&2; exit 3"]),
             soon(),
         )
         .unwrap();
         assert_eq!(
-            (said.success, said.stdout.as_str(), said.stderr.as_str()),
+            (
+                result.success,
+                result.stdout.as_str(),
+                result.stderr.as_str()
+            ),
             (false, "out\n", "err\n")
         );
     }
 
     #[test]
     fn a_command_reads_what_it_is_given_and_then_the_end() {
-        let said = ask_with_input(&mut Command::new("cat"), b"one\n", soon()).unwrap();
-        assert_eq!((said.stdout.as_str(), said.exit_code), ("one\n", Some(0)));
-        let said = ask_with_input(&mut Command::new("true"), b"not wanted", soon()).unwrap();
-        assert!(said.success);
+        let result = output_with_input(&mut Command::new("cat"), b"one\n", soon()).unwrap();
+        assert_eq!(
+            (result.stdout.as_str(), result.exit_code),
+            ("one\n", Some(0))
+        );
+        let result = output_with_input(&mut Command::new("true"), b"not wanted", soon()).unwrap();
+        assert!(result.success);
     }
 
     #[test]
     fn a_command_that_does_not_end_is_killed() {
-        let error = ask(
+        let error = output(
             Command::new("sleep").arg("60"),
             Deadline::after(Duration::from_millis(50)),
         )
@@ -309,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_outlives_the_thread_that_ordered_it() {
+    fn a_child_outlives_the_thread_that_requested_it() {
         let mut child = std::thread::spawn(|| {
             let mut command = dying_with_parent(Path::new("/bin/cat"));
             command.stdin(Stdio::piped()).stdout(Stdio::null());
@@ -329,7 +339,7 @@ mod tests {
     #[test]
     fn a_shown_command_line_can_be_pasted_into_a_shell() {
         assert_eq!(
-            shown(OsStr::new("echo"), ["a b", "it's", "", "-m=1"]),
+            format_command(OsStr::new("echo"), ["a b", "it's", "", "-m=1"]),
             r"echo 'a b' 'it'\''s' '' -m=1"
         );
     }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::kernel::Build;
 use crate::qemu::devices::{self, Backend};
-use crate::qemu::{Boot, Platform, Shape, TpmInterface, kept_disk, tpm};
+use crate::qemu::{Boot, Platform, Shape, TpmInterface, persistent_disk, tpm};
 use crate::workspace;
 
 /// Arguments with which a nanosecond of the machine's clock is an instruction.
@@ -137,14 +137,14 @@ impl ShapeOptions {
             ),
             Some(path) => path.clone(),
             None => {
-                let disk = kept_disk::take(&workspace::cache().join("disks"))?;
+                let disk = persistent_disk::take(&workspace::cache().join("disks"))?;
                 shape.held.push(disk.lock);
                 disk.image
             }
         };
         shape
             .virtio
-            .extend(devices::usual(self.net.0.clone(), &self.mac, &disk));
+            .extend(devices::defaults(self.net.0.clone(), &self.mac, &disk));
         Ok(shape)
     }
 }

@@ -8,11 +8,11 @@ use crate::delegate;
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]
-    world: World,
+    world: Simulation,
 }
 
 #[derive(clap::Subcommand, Debug)]
-enum World {
+enum Simulation {
     /// Compare I/O schedulers on a simulated hard disk and SSD
     Io {
         /// A scheduler, such as bfq, or all
@@ -35,13 +35,13 @@ enum World {
 }
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
-    let words = match &options.world {
-        World::Io {
+    let arguments = match &options.world {
+        Simulation::Io {
             scheduler,
             workload,
         } => vec!["io", scheduler, workload],
-        World::Schedule { file } => ["schedule"].into_iter().chain(file.as_deref()).collect(),
-        World::Operations => vec!["operations"],
+        Simulation::Schedule { file } => ["schedule"].into_iter().chain(file.as_deref()).collect(),
+        Simulation::Operations => vec!["operations"],
     };
-    delegate::run(delegate::SIM, words)
+    delegate::run(delegate::SIM, arguments)
 }

@@ -28,11 +28,11 @@ pub(crate) const HOST: &str = "x86_64-unknown-linux-gnu";
 
 /// The oldest compiler that the workspace accepts (`rust-version` in Cargo.toml), as (major, minor).
 const RUST_VERSION_MIN: (u32, u32) = (1, 95);
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why this toolchain can build the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Means {
+pub enum CoreOrigin {
     /// The core library for the target is installed.
     InstalledTarget,
     /// The core library is built from the toolchain's own source.
@@ -44,7 +44,7 @@ pub enum Means {
 /// A complete way to build the kernel.
 #[derive(Clone, Debug)]
 pub struct Toolchain {
-    pub means: Means,
+    pub origin: CoreOrigin,
     pub cargo: PathBuf,
     pub rustc: PathBuf,
     /// The compiler's version, as `rustc --version` says it without its name.
@@ -58,7 +58,7 @@ pub struct Toolchain {
 pub enum Search {
     Found(Toolchain),
     /// A compiler and a core library, but no linker.
-    LinkerMissing(Means),
+    LinkerMissing(CoreOrigin),
     /// No toolchain here has the target or its source.
     CoreMissing,
 }
@@ -110,27 +110,27 @@ fn choose(active: Option<&Compiler>, debian: Option<&Compiler>, linkers: &[PathB
     let candidates = [
         active
             .filter(|it| it.has_target())
-            .map(|it| (it, Means::InstalledTarget)),
+            .map(|it| (it, CoreOrigin::InstalledTarget)),
         active
             .filter(|it| it.has_source())
-            .map(|it| (it, Means::OwnSource)),
+            .map(|it| (it, CoreOrigin::OwnSource)),
         debian
             .filter(|it| it.has_source())
-            .map(|it| (it, Means::DebianSource)),
+            .map(|it| (it, CoreOrigin::DebianSource)),
     ];
     let mut without_linker = None;
-    for (compiler, means) in candidates.into_iter().flatten() {
+    for (compiler, origin) in candidates.into_iter().flatten() {
         let linker = if compiler.has_linker() {
             None
         } else {
             linkers.first().cloned()
         };
         if linker.is_none() && !compiler.has_linker() {
-            without_linker.get_or_insert(means);
+            without_linker.get_or_insert(origin);
             continue;
         }
         return Search::Found(Toolchain {
-            means,
+            origin,
             cargo: compiler.cargo.clone(),
             rustc: compiler.rustc.clone(),
             version: compiler.version.clone(),
@@ -197,7 +197,7 @@ impl Toolchain {
     fn prepared(&self, program: &Path, subcommand: &str) -> Command {
         let mut command = Command::new(program);
         clean(&mut command);
-        if self.means == Means::DebianSource {
+        if self.origin == CoreOrigin::DebianSource {
             Environment::Debian.apply(&mut command);
         }
         command
@@ -211,7 +211,7 @@ impl Toolchain {
             .args(["--target", TARGET])
             .arg("--target-dir")
             .arg(workspace::target());
-        if self.means != Means::InstalledTarget {
+        if self.origin != CoreOrigin::InstalledTarget {
             command.env("RUSTC_BOOTSTRAP", "1").args([
                 "-Zbuild-std=core,alloc,compiler_builtins",
                 "-Zbuild-std-features=compiler-builtins-mem",
@@ -222,14 +222,14 @@ impl Toolchain {
 
     /// One line for tables: what builds the kernel, and how.
     pub fn description(&self) -> String {
-        let means = match self.means {
-            Means::InstalledTarget => "target installed",
-            Means::OwnSource => "builds core",
-            Means::DebianSource => "Debian's, builds core",
+        let origin = match self.origin {
+            CoreOrigin::InstalledTarget => "target installed",
+            CoreOrigin::OwnSource => "builds core",
+            CoreOrigin::DebianSource => "Debian's, builds core",
         };
         match &self.linker {
-            Some(linker) => format!("{} ({means}, {})", short(&self.version), linker.display()),
-            None => format!("{} ({means})", short(&self.version)),
+            Some(linker) => format!("{} ({origin}, {})", short(&self.version), linker.display()),
+            None => format!("{} ({origin})", short(&self.version)),
         }
     }
 }
@@ -299,17 +299,17 @@ fn compiler(cargo: &Path, rustc: &Path, environment: Environment) -> anyhow::Res
         let mut command = Command::new(rustc);
         environment.apply(&mut command);
         command.current_dir(workspace::root()).args(argument);
-        process::ask(&mut command, Deadline::after(ANSWER_WITHIN))
+        process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))
     };
     let silent = || format!("cannot get the version and sysroot of {}", rustc.display());
-    let said = ask(&["--version"])?;
-    let version = said
+    let output = ask(&["--version"])?;
+    let version = output
         .stdout
         .trim()
         .strip_prefix("rustc ")
         .with_context(silent)?;
-    let said = ask(&["--print", "sysroot"])?;
-    let sysroot = Some(said.stdout.trim())
+    let output = ask(&["--print", "sysroot"])?;
+    let sysroot = Some(output.stdout.trim())
         .filter(|path| path.starts_with('/'))
         .with_context(silent)?;
     anyhow::ensure!(

@@ -85,7 +85,7 @@ pub fn cached(
     name: &str,
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<PathBuf> {
-    let _alone = lock(name)?;
+    let _lock = lock(name)?;
     let (whole, part) = (cache().join(name), cache().join(format!("{name}.part")));
     if !whole.exists() {
         if part.exists() {

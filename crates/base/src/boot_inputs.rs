@@ -8,12 +8,12 @@ use sha2::{Digest as _, Sha256};
 
 /// A digest, and of how many bytes it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Measured {
+pub struct SizedDigest {
     pub digest: Digest,
     pub bytes: u64,
 }
 
-impl Measured {
+impl SizedDigest {
     /// Of bytes as they are.
     pub fn of(bytes: &[u8]) -> Self {
         Self::of_parts(&[bytes])
@@ -60,12 +60,12 @@ pub struct BootInputs {
     /// addresses. They do not change, so they are hashed later, by another core.
     pub code: [&'static [u8]; 2],
     /// What the file holds of the writable segment, before the kernel changed it.
-    pub data: Option<Measured>,
+    pub data: Option<SizedDigest>,
     /// The text after QEMU's `-append`, secrets hidden; empty where there is none.
-    pub command_line: Measured,
+    pub command_line: SizedDigest,
     pub token: Option<Digest>,
     /// The module of PVH or the file `rayos.cfg`, secrets hidden where it is text.
-    pub ramdisk: Option<Measured>,
+    pub ramdisk: Option<SizedDigest>,
     /// The firmware's log in the crypto-agile format (TCG PC Client Platform Firmware Profile,
     /// 10.2); empty where there is none.
     pub firmware_log: Box<[u8]>,
@@ -76,29 +76,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_measured_as_they_may_be_shown() {
+    fn settings_are_redacted_before_hashing() {
         let given = "a=1 token=secret-secret\n\ttoken=secret-secre2 # x\r\n";
         let shown = token::redacted::<256>(given);
         assert_eq!(
-            Measured::of_settings(given.as_bytes()),
-            Measured::of(shown.as_bytes())
+            SizedDigest::of_settings(given.as_bytes()),
+            SizedDigest::of(shown.as_bytes())
         );
         assert!(shown.contains("(hidden)") && !shown.contains("secret"));
         for plain in ["", "debug=1", " \n ü=\0"] {
             assert_eq!(
-                Measured::of_settings(plain.as_bytes()),
-                Measured::of(plain.as_bytes())
+                SizedDigest::of_settings(plain.as_bytes()),
+                SizedDigest::of(plain.as_bytes())
             );
         }
     }
 
     #[test]
-    fn no_text_is_too_long_to_be_hidden() {
+    fn long_settings_are_redacted_too() {
         let line = "token=secret-secret ";
         let (given, shown) = (line.repeat(5000), "token=(hidden) ".repeat(5000));
         assert_eq!(
-            Measured::of_settings(given.as_bytes()),
-            Measured::of(shown.as_bytes())
+            SizedDigest::of_settings(given.as_bytes()),
+            SizedDigest::of(shown.as_bytes())
         );
     }
 }

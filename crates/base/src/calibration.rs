@@ -1,11 +1,11 @@
 //! Measures the rate of a counter against a timer whose rate is known.
 
 /// The measurement lasts 2 ms, because the boot waits for it.
-const SPANS_A_SECOND: u64 = 500;
+const WINDOWS_PER_SECOND: u64 = 500;
 /// The quickest of so many readings counts.
 const READINGS: usize = 4;
 /// A timer that has not advanced by then is missing.
-const LOOKS_MAX: usize = 250_000;
+const POLLS_MAX: usize = 250_000;
 /// The last attempt counts even if it was paused.
 const ATTEMPTS_MAX: usize = 8;
 
@@ -20,10 +20,10 @@ pub fn measure_rate(
     for _ in 0..ATTEMPTS_MAX {
         let (first, start) = read_together(&ticks, &timer)?;
         let (mut end, mut longest_step) = (start, 0);
-        let counted = (0..LOOKS_MAX).find_map(|_| {
+        let counted = (0..POLLS_MAX).find_map(|_| {
             let (count, now) = read_together(&ticks, &timer)?;
             (end, longest_step) = (now, now.wrapping_sub(end).max(longest_step));
-            Some(count.wrapping_sub(first) & mask).filter(|it| *it > timer_hz / SPANS_A_SECOND)
+            Some(count.wrapping_sub(first) & mask).filter(|it| *it > timer_hz / WINDOWS_PER_SECOND)
         })?;
         let elapsed = end.wrapping_sub(start);
         rate = Some((u128::from(elapsed) * u128::from(timer_hz) / u128::from(counted)) as u64);
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timer_that_stands_still_gives_no_rate() {
+    fn a_stopped_timer_gives_no_rate() {
         assert_eq!(measure_rate(|| 7, || MASK, TIMER_HZ, MASK), None);
     }
 }

@@ -12,17 +12,17 @@ type Row = [u8; WORD_CHARS_MAX + 1];
 /// Of equally near ones the first; upper case counts as lower case.
 pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let word = letters(word)?;
-    let allowed = allowed_slips(word.len());
+    let allowed = allowed_edits(word.len());
     let mut best = None;
-    let mut best_slips = allowed + 1;
+    let mut best_edits = allowed + 1;
     for candidate in candidates {
         let Some(letters) = letters(candidate) else {
             continue;
         };
-        let slips = distance(&word, &letters);
+        let edits = distance(&word, &letters);
         // A word that shares nothing with what was typed is no correction of it.
-        if slips < best_slips && slips < word.len().max(letters.len()) {
-            best_slips = slips;
+        if edits < best_edits && edits < word.len().max(letters.len()) {
+            best_edits = edits;
             best = Some(candidate);
         }
     }
@@ -38,7 +38,7 @@ pub fn is_near(word: &str, known: &str) -> bool {
 }
 
 /// Short words turn into each other too easily to allow many.
-const fn allowed_slips(length: usize) -> usize {
+const fn allowed_edits(length: usize) -> usize {
     match length {
         0..=4 => 1,
         5..=6 => 2,
@@ -64,12 +64,12 @@ fn distance(from: &[char], to: &[char]) -> usize {
         row[0] = i as u8 + 1;
         for (j, other) in to.iter().enumerate() {
             let changed = last[j] + u8::from(letter != other);
-            let mut slips = changed.min(last[j + 1] + 1).min(row[j] + 1);
+            let mut edits = changed.min(last[j + 1] + 1).min(row[j] + 1);
             let is_swap = i > 0 && j > 0 && *letter == to[j - 1] && from[i - 1] == *other;
             if is_swap {
-                slips = slips.min(before_last[j - 1] + 1);
+                edits = edits.min(before_last[j - 1] + 1);
             }
-            row[j + 1] = slips;
+            row[j + 1] = edits;
         }
         before_last = last;
         last = row;
@@ -86,7 +86,7 @@ mod tests {
     ];
 
     #[test]
-    fn slips_lead_back_to_the_command() {
+    fn typos_suggest_the_intended_command() {
         let cases = [
             ("staus", Some("status")),
             ("stauts", Some("status")),
@@ -109,9 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn the_distance_is_that_of_the_textbook() {
+    fn distance_matches_textbook_examples() {
         let letters = |word: &str| word.chars().collect::<std::vec::Vec<_>>();
-        for (from, to, slips) in [
+        for (from, to, edits) in [
             ("kitten", "sitting", 3),
             ("ab", "ba", 1),
             ("ca", "abc", 3),
@@ -119,7 +119,7 @@ mod tests {
             ("abc", "", 3),
             ("same", "same", 0),
         ] {
-            assert_eq!(distance(&letters(from), &letters(to)), slips, "{from} {to}");
+            assert_eq!(distance(&letters(from), &letters(to)), edits, "{from} {to}");
         }
     }
 }

@@ -9,18 +9,18 @@ const NUMBER_MAX: u64 = 1 << 62;
 
 /// Why a message or a record is not understood.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unreadable {
+pub enum DecodeError {
     /// A later version of RayOS wrote it.
-    Newer(u8),
+    NewerVersion(u8),
     Malformed,
     /// A record that does not follow the one before it.
     OutOfOrder,
 }
 
-impl fmt::Display for Unreadable {
+impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Newer(version) => write!(
+            Self::NewerVersion(version) => write!(
                 f,
                 "version {version} of the format is newer than this kernel; update this node"
             ),
@@ -32,74 +32,74 @@ impl fmt::Display for Unreadable {
 
 /// A value that is encoded as several fields.
 pub trait Codec: Sized {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, Unreadable>;
-    fn encode(self, writer: &mut Writer<'_>);
+    fn decode(reader: &mut WireReader<'_>) -> Result<Self, DecodeError>;
+    fn encode(self, writer: &mut WireWriter<'_>);
 }
 
-pub struct Reader<'a>(&'a [u8]);
+pub struct WireReader<'a>(&'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> WireReader<'a> {
     /// Every message and every record starts with the version of its format.
-    pub fn new(bytes: &'a [u8], version: u8) -> Result<Self, Unreadable> {
+    pub fn new(bytes: &'a [u8], version: u8) -> Result<Self, DecodeError> {
         let mut reader = Self(bytes);
         match reader.u8()? {
             found if found == version => Ok(reader),
-            0 => Err(Unreadable::Malformed),
-            found => Err(Unreadable::Newer(found)),
+            0 => Err(DecodeError::Malformed),
+            found => Err(DecodeError::NewerVersion(found)),
         }
     }
 
-    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], Unreadable> {
+    pub fn bytes(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         let (taken, rest) = self
             .0
             .split_at_checked(count)
-            .ok_or(Unreadable::Malformed)?;
+            .ok_or(DecodeError::Malformed)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Unreadable> {
-        let (taken, rest) = self.0.split_first_chunk().ok_or(Unreadable::Malformed)?;
+    pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (taken, rest) = self.0.split_first_chunk().ok_or(DecodeError::Malformed)?;
         self.0 = rest;
         Ok(*taken)
     }
 
-    pub fn u8(&mut self) -> Result<u8, Unreadable> {
+    pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.array().map(u8::from_le_bytes)
     }
 
-    pub fn u32(&mut self) -> Result<u32, Unreadable> {
+    pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
 
-    pub fn u64(&mut self) -> Result<u64, Unreadable> {
+    pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
 
     /// A term or an index.
-    pub fn number(&mut self) -> Result<u64, Unreadable> {
+    pub fn number(&mut self) -> Result<u64, DecodeError> {
         let number = self.u64()?;
         match number < NUMBER_MAX {
             true => Ok(number),
-            false => Err(Unreadable::Malformed),
+            false => Err(DecodeError::Malformed),
         }
     }
 
     /// Bytes behind their length.
-    pub fn shared(&mut self) -> Result<Arc<[u8]>, Unreadable> {
+    pub fn length_prefixed(&mut self) -> Result<Arc<[u8]>, DecodeError> {
         let length = self.u32()?;
         self.bytes(length as usize).map(Arc::from)
     }
 
-    pub fn get<T: Codec>(&mut self) -> Result<T, Unreadable> {
+    pub fn get<T: Codec>(&mut self) -> Result<T, DecodeError> {
         T::decode(self)
     }
 
-    pub fn flag(&mut self) -> Result<bool, Unreadable> {
+    pub fn flag(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(Unreadable::Malformed),
+            _ => Err(DecodeError::Malformed),
         }
     }
 
@@ -111,17 +111,17 @@ impl<'a> Reader<'a> {
         self.0.is_empty()
     }
 
-    pub fn end(&self) -> Result<(), Unreadable> {
+    pub fn end(&self) -> Result<(), DecodeError> {
         match self.is_empty() {
             true => Ok(()),
-            false => Err(Unreadable::Malformed),
+            false => Err(DecodeError::Malformed),
         }
     }
 }
 
-pub struct Writer<'a>(&'a mut Vec<u8>);
+pub struct WireWriter<'a>(&'a mut Vec<u8>);
 
-impl<'a> Writer<'a> {
+impl<'a> WireWriter<'a> {
     /// Replaces what is in `bytes`, whose memory is used again.
     pub fn new(bytes: &'a mut Vec<u8>, version: u8) -> Self {
         bytes.clear();
@@ -151,7 +151,7 @@ impl<'a> Writer<'a> {
         self
     }
 
-    pub fn shared(&mut self, bytes: &[u8]) -> &mut Self {
+    pub fn length_prefixed(&mut self, bytes: &[u8]) -> &mut Self {
         self.u32(bytes.len() as u32).bytes(bytes)
     }
 }

@@ -9,7 +9,7 @@ use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use spin::Once;
 
 struct Site {
-    place: Once<&'static Location<'static>>,
+    location: Once<&'static Location<'static>>,
     waits: AtomicU64,
     nanos: AtomicU64,
     longest_nanos: AtomicU64,
@@ -18,7 +18,7 @@ struct Site {
 /// The last one is for those that find no room.
 static SITES: [Site; LOCK_SITES_MAX + 1] = [const {
     Site {
-        place: Once::new(),
+        location: Once::new(),
         waits: AtomicU64::new(0),
         nanos: AtomicU64::new(0),
         longest_nanos: AtomicU64::new(0),
@@ -31,7 +31,7 @@ static CLOCK: Once<fn() -> Instant> = Once::new();
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockWaits {
     /// `None` for all that found no room.
-    pub place: Option<&'static Location<'static>>,
+    pub location: Option<&'static Location<'static>>,
     pub waits: u64,
     pub waited: Duration,
     pub longest: Duration,
@@ -44,19 +44,19 @@ pub fn set_clock(clock: fn() -> Instant) {
 
 /// Waits for something, and notes how long that took.
 #[cold]
-pub fn wait<R>(place: &'static Location<'static>, wait: impl FnOnce() -> R) -> R {
+pub fn wait<R>(location: &'static Location<'static>, wait: impl FnOnce() -> R) -> R {
     let Some(clock) = CLOCK.get() else {
         return wait();
     };
     let start = clock();
     let result = wait();
-    note(place, clock().since(start));
+    record(location, clock().since(start));
     result
 }
 
-fn note(place: &'static Location<'static>, waited: Duration) {
-    let is_its = |site: &&Site| *site.place.call_once(|| place) == place;
-    let site = SITES[..LOCK_SITES_MAX].iter().find(is_its);
+fn record(location: &'static Location<'static>, waited: Duration) {
+    let is_match = |site: &&Site| *site.location.call_once(|| location) == location;
+    let site = SITES[..LOCK_SITES_MAX].iter().find(is_match);
     let site = site.unwrap_or(&SITES[LOCK_SITES_MAX]);
     let nanos = waited.as_nanos();
     site.waits.fetch_add(1, Relaxed);
@@ -67,7 +67,7 @@ fn note(place: &'static Location<'static>, waited: Duration) {
 pub fn sites() -> impl Iterator<Item = LockWaits> {
     let used = SITES.iter().filter(|site| site.waits.load(Relaxed) > 0);
     used.map(|site| LockWaits {
-        place: site.place.get().copied(),
+        location: site.location.get().copied(),
         waits: site.waits.load(Relaxed),
         waited: Duration::from_nanos(site.nanos.load(Relaxed)),
         longest: Duration::from_nanos(site.longest_nanos.load(Relaxed)),
@@ -79,12 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_are_told_apart_by_their_place() {
+    fn waits_are_counted_per_call_site() {
         let (here, there) = (Location::caller(), there());
-        for (place, millis) in [(here, 1), (there, 5), (here, 2)] {
-            note(place, Duration::from_millis(millis));
+        for (location, millis) in [(here, 1), (there, 5), (here, 2)] {
+            record(location, Duration::from_millis(millis));
         }
-        let at = |place| sites().find(|site| site.place == Some(place)).unwrap();
+        let at = |location| {
+            sites()
+                .find(|site| site.location == Some(location))
+                .unwrap()
+        };
         let (here, there) = (at(here), at(there));
         assert_eq!((here.waits, there.waits), (2, 1));
         assert_eq!(here.waited, Duration::from_millis(3));

@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_check_value_of_the_catalogue() {
+    fn matches_the_standard_check_value() {
         assert_eq!(crc32(b"123456789"), 0xcbf4_3926);
         assert_eq!(crc32(b""), 0);
     }

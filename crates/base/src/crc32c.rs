@@ -36,11 +36,11 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// The checksum of what `before` is of, with these bytes behind it.
-pub fn extend(before: u32, bytes: &[u8]) -> u32 {
-    let mut value = !before;
-    let (eights, rest) = bytes.as_chunks::<8>();
-    for eight in eights {
-        let word = u64::from_le_bytes(*eight) ^ u64::from(value);
+pub fn extend(crc: u32, bytes: &[u8]) -> u32 {
+    let mut value = !crc;
+    let (chunks, rest) = bytes.as_chunks::<8>();
+    for chunk in chunks {
+        let word = u64::from_le_bytes(*chunk) ^ u64::from(value);
         value = 0;
         for (table, byte) in TABLES.iter().rev().zip(word.to_le_bytes()) {
             value ^= table[usize::from(byte)];
@@ -58,7 +58,7 @@ mod tests {
 
     /// RFC 3720, B.4.
     #[test]
-    fn the_examples_of_the_standard() {
+    fn matches_the_rfc_test_vectors() {
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);
         assert_eq!(crc32c(&[0xff; 32]), 0x62a8_ab43);
         let rising: [u8; 32] = core::array::from_fn(|index| index as u8);
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_give_what_the_whole_gives() {
+    fn incremental_checksum_equals_one_shot_checksum() {
         let bytes: [u8; 61] = core::array::from_fn(|index| (index * 7) as u8);
         for cut in 0..bytes.len() {
             let (front, back) = bytes.split_at(cut);

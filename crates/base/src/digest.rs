@@ -76,7 +76,7 @@ mod tests {
     use std::format;
 
     #[test]
-    fn a_digest_is_that_of_the_standard() {
+    fn matches_the_standard_test_vector() {
         let digest = sha256(&[b"a", b"", b"bc"]);
         let mut hasher = Hasher::default();
         for part in [&b"ab"[..], b"", b"c"] {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_row_of_whole_bytes_is_refused() {
+    fn rejects_invalid_hex() {
         let mut bytes = [0; 2];
         for bad in ["0", "0g", "+1", "000000", "ä"] {
             assert_eq!(parse_hex(bad, &mut bytes), None, "{bad}");

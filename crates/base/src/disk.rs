@@ -13,7 +13,7 @@ pub const BLOCK_BYTES: usize = 4096;
 
 /// A block device, real or simulated.
 pub trait Disk {
-    fn facts(&self) -> DiskFacts;
+    fn info(&self) -> DiskInfo;
 
     /// Puts a request before the device, which begins at the next `kick` at the latest.
     /// What is refused comes back with its reason.
@@ -24,7 +24,7 @@ pub trait Disk {
 
     /// The next request that has ended, in any order. A disk that was unplugged gives
     /// back what it had first.
-    fn completed(&mut self) -> Option<DiskDone>;
+    fn completed(&mut self) -> Option<DiskCompletion>;
 
     fn view(&self) -> DiskView;
 }
@@ -49,7 +49,7 @@ pub struct DiskView {
 
 impl DiskView {
     /// Counts a request that has ended.
-    pub fn count(&mut self, done: &DiskDone) {
+    pub fn count(&mut self, done: &DiskCompletion) {
         let bytes = done.request.sectors.saturating_mul(SECTOR_BYTES as u64);
         match (&done.result, done.request.operation) {
             (Err(_), _) => self.failed += 1,
@@ -68,7 +68,7 @@ impl DiskView {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DiskFacts {
+pub struct DiskInfo {
     /// `disk0`: the name that tables show.
     pub name: &'static str,
     pub sectors: u64,
@@ -80,7 +80,7 @@ pub struct DiskFacts {
     /// Requests that it takes at the same time.
     pub requests_max: usize,
     /// Buffers of one request, and its bytes.
-    pub pieces_max: usize,
+    pub segments_max: usize,
     pub transfer_bytes_max: usize,
     /// How often it was started: with each start what its cache held before may be lost.
     pub starts: u32,
@@ -95,25 +95,25 @@ pub struct DiskRequest {
     /// 0 for a flush.
     pub sectors: u64,
     /// What is written or filled: only reads and writes have any.
-    pub data: Payload,
+    pub data: DiskPayload,
 }
 
 /// The memory of a request.
 #[derive(Debug, Default)]
-pub enum Payload {
+pub enum DiskPayload {
     #[default]
     None,
     /// It may be longer than the request's sectors are.
     One(Buffer),
     /// In the order of the sectors; together as long as they are.
-    Many(Box<Pieces>),
+    Many(Box<DiskSegments>),
 }
 
 /// Buffers of requests that were merged, each with the bytes of it that take part.
 #[derive(Debug, Default)]
-pub struct Pieces(pub Vec<(Buffer, usize), IO_PIECES_MAX>);
+pub struct DiskSegments(pub Vec<(Buffer, usize), IO_PIECES_MAX>);
 
-impl Payload {
+impl DiskPayload {
     /// Its only buffer, if it has one.
     pub fn into_one(self) -> Option<Buffer> {
         match self {
@@ -126,7 +126,7 @@ impl Payload {
         match self {
             Self::None => 0,
             Self::One(_) => 1,
-            Self::Many(pieces) => pieces.0.len(),
+            Self::Many(segments) => segments.0.len(),
         }
     }
 
@@ -139,7 +139,7 @@ impl Payload {
         match self {
             Self::None => 0,
             Self::One(buffer) => buffer.capacity(),
-            Self::Many(pieces) => pieces.0.iter().map(|(_, bytes)| bytes).sum(),
+            Self::Many(segments) => segments.0.iter().map(|(_, bytes)| bytes).sum(),
         }
     }
 
@@ -148,7 +148,7 @@ impl Payload {
         match self {
             Self::None => {}
             Self::One(buffer) => visit(buffer, total.min(buffer.capacity())),
-            Self::Many(pieces) => pieces
+            Self::Many(segments) => segments
                 .0
                 .iter()
                 .for_each(|(buffer, bytes)| visit(buffer, *bytes)),
@@ -163,8 +163,8 @@ impl Payload {
                 let bytes = total.min(buffer.capacity());
                 visit(&mut buffer.bytes_mut()[..bytes]);
             }
-            Self::Many(pieces) => {
-                for (buffer, bytes) in pieces.0.iter_mut() {
+            Self::Many(segments) => {
+                for (buffer, bytes) in segments.0.iter_mut() {
                     visit(&mut buffer.bytes_mut()[..*bytes]);
                 }
             }
@@ -172,13 +172,13 @@ impl Payload {
     }
 }
 
-impl From<Option<Buffer>> for Payload {
+impl From<Option<Buffer>> for DiskPayload {
     fn from(buffer: Option<Buffer>) -> Self {
         buffer.map_or(Self::None, Self::One)
     }
 }
 
-impl Pieces {
+impl DiskSegments {
     /// Puts a buffer behind the others.
     pub fn push(&mut self, buffer: Buffer, bytes: usize) -> Result<(), Full> {
         self.0.push((buffer, bytes))
@@ -202,7 +202,7 @@ pub enum DiskOperation {
 
 impl DiskOperation {
     /// Can the disk hold something else afterwards?
-    pub const fn is_change(self) -> bool {
+    pub const fn is_mutating(self) -> bool {
         match self {
             Self::Read | Self::Flush => false,
             Self::Write | Self::Discard | Self::WriteZeroes => true,
@@ -211,7 +211,7 @@ impl DiskOperation {
 }
 
 #[derive(Debug)]
-pub struct DiskDone {
+pub struct DiskCompletion {
     pub request: DiskRequest,
     pub result: Result<(), DiskError>,
 }

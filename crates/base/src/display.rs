@@ -2,7 +2,7 @@
 
 use crate::console::Console;
 use crate::input::Keymap;
-use crate::input::{InputEvent, KeyboardLights};
+use crate::input::{InputEvent, KeyboardLeds};
 use crate::panel::PanelItems;
 use crate::time::Instant;
 
@@ -18,7 +18,7 @@ pub trait Display {
     fn on_key(&mut self, event: &InputEvent);
 
     /// The lights for its keyboards, once for each change.
-    fn take_lights(&mut self) -> Option<KeyboardLights>;
+    fn take_leds(&mut self) -> Option<KeyboardLeds>;
 
     fn show_panel(&mut self, items: &PanelItems);
 

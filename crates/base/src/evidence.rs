@@ -60,10 +60,10 @@ impl fmt::Display for Suspect {
 
 /// What a suspect did. A `u32` tells attempts apart: who repeats one is mistaken, who varies them is searching.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Deed {
-    RightSecret,
+pub enum SuspectAction {
+    ValidSecret,
     /// A login with this key of SSH, and the removal of the key.
-    RightKey(u32),
+    ValidKey(u32),
     RemovedKey(u32),
     WrongSecret(u32),
     ClosedPort(u32),
@@ -87,7 +87,7 @@ pub fn fingerprint(parts: &[&[u8]]) -> u32 {
 pub struct Evidence {
     pub at: Instant,
     pub suspect: Suspect,
-    pub deed: Deed,
+    pub action: SuspectAction,
 }
 
 /// Takes memory when the first piece comes.
@@ -98,9 +98,13 @@ pub struct EvidenceQueue {
 }
 
 impl EvidenceQueue {
-    pub fn push(&mut self, at: Instant, suspect: Suspect, deed: Deed) {
+    pub fn push(&mut self, at: Instant, suspect: Suspect, action: SuspectAction) {
         match self.waiting.len() < EVIDENCE_MAX {
-            true => self.waiting.push_back(Evidence { at, suspect, deed }),
+            true => self.waiting.push_back(Evidence {
+                at,
+                suspect,
+                action,
+            }),
             false => self.lost += 1,
         }
     }
@@ -108,8 +112,13 @@ impl EvidenceQueue {
     /// Takes over what a machine has collected in a queue of its own.
     #[inline]
     pub fn take_from(&mut self, other: &mut Self) {
-        while let Some(Evidence { at, suspect, deed }) = other.pop() {
-            self.push(at, suspect, deed);
+        while let Some(Evidence {
+            at,
+            suspect,
+            action,
+        }) = other.pop()
+        {
+            self.push(at, suspect, action);
             self.lost += core::mem::take(&mut other.lost);
         }
     }

@@ -23,7 +23,7 @@ impl Failure {
     }
 
     /// A limit that is none; `unit` says what is counted.
-    pub fn not_a_limit(word: &str, unit: &str) -> Self {
+    pub fn invalid_limit(word: &str, unit: &str) -> Self {
         let word = shown(word);
         Self::new(format_args!(
             "invalid limit \"{word}\"; use a number ({unit}) or none"
@@ -49,9 +49,9 @@ impl<E: fmt::Display> From<E> for Failure {
 }
 
 /// A word as errors show it.
-pub type Shown = Text<32>;
+pub type Excerpt = Text<32>;
 
 /// As much of a word as errors show.
-pub fn shown(word: &str) -> Shown {
-    Text::cut_from(word)
+pub fn shown(word: &str) -> Excerpt {
+    Text::truncated(word)
 }

@@ -15,16 +15,16 @@ pub struct FileId(pub u64);
 /// Files that are being written.
 pub trait FileSink {
     /// Bytes that it takes now; there will be room again once some are on the disk.
-    fn room(&mut self, of: FileId) -> usize;
+    fn write_space(&mut self, of: FileId) -> usize;
 
     /// Takes as many of the bytes as there is room for; the rest is offered again later.
-    fn take(&mut self, of: FileId, bytes: &[u8]) -> usize;
+    fn write(&mut self, of: FileId, bytes: &[u8]) -> usize;
 
     /// That was all of them.
     fn end(&mut self, of: FileId);
 
     /// There will be no more of them, and no file.
-    fn give_up(&mut self, of: FileId);
+    fn abort(&mut self, of: FileId);
 
     /// The file's size once it is safe on the disk, or why it never will be.
     fn outcome(&mut self, of: FileId) -> Option<Result<u64, SinkError>>;

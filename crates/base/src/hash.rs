@@ -8,14 +8,14 @@ pub const DIGEST_BYTES_MAX: usize = 64;
 
 /// An algorithm that this kernel can compute (TCG Algorithm Registry, 6.1).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Algorithm {
+pub enum HashAlgorithm {
     Sha1,
     Sha256,
     Sha384,
     Sha512,
 }
 
-impl Algorithm {
+impl HashAlgorithm {
     pub const ALL: [Self; 4] = [Self::Sha1, Self::Sha256, Self::Sha384, Self::Sha512];
 
     pub const fn id(self) -> u16 {
@@ -27,7 +27,7 @@ impl Algorithm {
         }
     }
 
-    pub fn of_id(id: u16) -> Option<Self> {
+    pub fn from_id(id: u16) -> Option<Self> {
         Self::ALL.into_iter().find(|algorithm| algorithm.id() == id)
     }
 
@@ -51,7 +51,7 @@ impl Algorithm {
 
     /// The digest of all parts, one behind the other.
     pub fn hash(self, parts: &[&[u8]]) -> AnyDigest {
-        fn all<D: sha2::Digest>(parts: &[&[u8]], digest: &mut [u8]) {
+        fn hash_with<D: sha2::Digest>(parts: &[&[u8]], digest: &mut [u8]) {
             let mut hasher = D::new();
             parts.iter().for_each(|part| hasher.update(part));
             digest.copy_from_slice(&hasher.finalize());
@@ -59,10 +59,10 @@ impl Algorithm {
         let mut bytes = [0; DIGEST_BYTES_MAX];
         let digest = &mut bytes[..self.digest_bytes()];
         match self {
-            Self::Sha1 => all::<Sha1>(parts, digest),
-            Self::Sha256 => all::<Sha256>(parts, digest),
-            Self::Sha384 => all::<Sha384>(parts, digest),
-            Self::Sha512 => all::<Sha512>(parts, digest),
+            Self::Sha1 => hash_with::<Sha1>(parts, digest),
+            Self::Sha256 => hash_with::<Sha256>(parts, digest),
+            Self::Sha384 => hash_with::<Sha384>(parts, digest),
+            Self::Sha512 => hash_with::<Sha512>(parts, digest),
         }
         AnyDigest {
             bytes,
@@ -91,19 +91,22 @@ mod tests {
     use std::string::ToString;
 
     #[test]
-    fn digests_are_those_of_the_standard() {
+    fn matches_the_standard_test_vectors() {
         let text =
-            |algorithm: Algorithm| Hex(algorithm.hash(&[b"ab", b"c"]).as_bytes()).to_string();
+            |algorithm: HashAlgorithm| Hex(algorithm.hash(&[b"ab", b"c"]).as_bytes()).to_string();
         assert_eq!(
-            text(Algorithm::Sha1),
+            text(HashAlgorithm::Sha1),
             "a9993e364706816aba3e25717850c26c9cd0d89d"
         );
-        assert_eq!(text(Algorithm::Sha256), Hex(&sha256(&[b"abc"])).to_string());
-        assert!(text(Algorithm::Sha384).starts_with("cb00753f45a35e8bb5a03d699ac65007"));
-        assert!(text(Algorithm::Sha512).starts_with("ddaf35a193617abacc417349ae204131"));
-        for algorithm in Algorithm::ALL {
+        assert_eq!(
+            text(HashAlgorithm::Sha256),
+            Hex(&sha256(&[b"abc"])).to_string()
+        );
+        assert!(text(HashAlgorithm::Sha384).starts_with("cb00753f45a35e8bb5a03d699ac65007"));
+        assert!(text(HashAlgorithm::Sha512).starts_with("ddaf35a193617abacc417349ae204131"));
+        for algorithm in HashAlgorithm::ALL {
             assert_eq!(text(algorithm).len(), 2 * algorithm.digest_bytes());
-            assert_eq!(Algorithm::of_id(algorithm.id()), Some(algorithm));
+            assert_eq!(HashAlgorithm::from_id(algorithm.id()), Some(algorithm));
         }
     }
 }

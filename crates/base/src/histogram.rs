@@ -27,10 +27,10 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    pub fn add(&mut self, taken: Duration) {
-        self.buckets[bucket_of(taken.as_nanos())] += 1;
-        self.sum = self.sum.plus(taken);
-        self.longest = self.longest.max(taken);
+    pub fn add(&mut self, sample: Duration) {
+        self.buckets[bucket_of(sample.as_nanos())] += 1;
+        self.sum = self.sum.plus(sample);
+        self.longest = self.longest.max(sample);
     }
 
     /// What both have counted.
@@ -82,7 +82,7 @@ impl Histogram {
         for (index, count) in self.buckets.iter().enumerate() {
             seen += count;
             if seen >= wanted {
-                let upper = Duration::from_nanos(upper_of(index));
+                let upper = Duration::from_nanos(upper_bound(index));
                 return Some(upper.min(self.longest));
             }
         }
@@ -100,7 +100,7 @@ fn bucket_of(nanos: u64) -> usize {
 }
 
 /// The largest value of a bucket.
-const fn upper_of(index: usize) -> u64 {
+const fn upper_bound(index: usize) -> u64 {
     let index = index as u64;
     if index < STEPS {
         return index;
@@ -124,15 +124,15 @@ mod tests {
                 (1 << shift) + (1 << shift >> 1),
             ] {
                 let bucket = bucket_of(value);
-                assert!(value <= upper_of(bucket), "{value}");
-                assert!(bucket == 0 || value > upper_of(bucket - 1), "{value}");
+                assert!(value <= upper_bound(bucket), "{value}");
+                assert!(bucket == 0 || value > upper_bound(bucket - 1), "{value}");
             }
         }
         assert_eq!(bucket_of(u64::MAX), BUCKETS - 1);
     }
 
     #[test]
-    fn a_power_of_two_parts_what_is_below_it_from_the_rest() {
+    fn counts_samples_below_a_power_of_two() {
         let mut histogram = Histogram::default();
         for nanos in [1023, 1024, 5000] {
             histogram.add(Duration::from_nanos(nanos));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_later_is_told_apart() {
+    fn since_contains_only_later_samples() {
         let mut histogram = Histogram::default();
         let (early, late) = (Duration::from_millis(10), Duration::from_micros(10));
         histogram.add(early);
@@ -152,7 +152,11 @@ mod tests {
         histogram.add(late);
         let since = histogram.since(&before);
         assert_eq!(since.count(), 1);
-        assert!(since.per_mille(990).is_some_and(|told| told < early));
+        assert!(
+            since
+                .per_mille(990)
+                .is_some_and(|estimate| estimate < early)
+        );
     }
 
     #[test]
@@ -166,12 +170,12 @@ mod tests {
         }
         values.sort_unstable();
         for share in [10, 500, 990, 1000] {
-            let truth = values[(values.len() * share).div_ceil(1000) - 1];
-            let told = histogram.per_mille(share as u64).expect("it has values");
-            let told = told.as_nanos();
+            let exact = values[(values.len() * share).div_ceil(1000) - 1];
+            let estimate = histogram.per_mille(share as u64).expect("it has values");
+            let estimate = estimate.as_nanos();
             assert!(
-                told >= truth && told <= truth + truth / 4 + 1,
-                "{truth} {told}"
+                estimate >= exact && estimate <= exact + exact / 4 + 1,
+                "{exact} {estimate}"
             );
         }
     }

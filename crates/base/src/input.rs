@@ -8,7 +8,7 @@ pub mod event {
     pub const KEY: u16 = 1;
     pub const RELATIVE: u16 = 2;
     pub const ABSOLUTE: u16 = 3;
-    pub const LIGHT: u16 = 0x11;
+    pub const LED: u16 = 0x11;
     /// Keys below this are on keyboards; the others are buttons of pointers.
     pub const FIRST_BUTTON: u16 = 0x100;
     pub const TOUCH_BUTTON: u16 = 0x14a;
@@ -46,7 +46,7 @@ impl InputEvent {
 
 /// The lights of a keyboard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct KeyboardLights {
+pub struct KeyboardLeds {
     pub is_num_lock: bool,
     pub is_caps_lock: bool,
 }
@@ -55,7 +55,7 @@ pub struct KeyboardLights {
 pub trait InputDevice {
     fn next_event(&mut self) -> Option<InputEvent>;
 
-    fn set_lights(&mut self, lights: KeyboardLights);
+    fn set_leds(&mut self, leds: KeyboardLeds);
 }
 
 impl fmt::Display for InputClass {

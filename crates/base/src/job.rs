@@ -14,7 +14,7 @@ use core::any::Any;
 
 /// What somebody wants of a job besides its result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Order {
+pub struct JobOptions {
     /// Higher ones go first.
     pub priority: u8,
     /// Not begun any more after that time.
@@ -27,9 +27,9 @@ pub struct Order {
     pub is_long: bool,
 }
 
-impl Order {
+impl JobOptions {
     /// One of the kernel's own, without haste.
-    pub const fn usual(cost: Duration) -> Self {
+    pub const fn normal(cost: Duration) -> Self {
         Self {
             priority: 0,
             deadline: None,
@@ -43,7 +43,7 @@ impl Order {
     pub const fn long(cost: Duration) -> Self {
         Self {
             is_long: true,
-            ..Self::usual(cost)
+            ..Self::normal(cost)
         }
     }
 }
@@ -52,27 +52,27 @@ pub type JobResult = Box<dyn Any + Send>;
 
 pub struct Job {
     pub number: u64,
-    pub order: Order,
+    pub options: JobOptions,
     pub work: Box<dyn FnOnce() -> JobResult + Send>,
 }
 
 /// A job that is over.
-pub struct EndedJob {
+pub struct FinishedJob {
     pub number: u64,
     /// When a core took it; `None` if it failed.
-    pub begun: Option<Instant>,
+    pub started_at: Option<Instant>,
     /// `None` if it failed, or was not begun in time.
     pub result: Option<JobResult>,
 }
 
 /// Work that has a core to itself; each call is one round.
-pub type Poll = Box<dyn FnMut() -> Polled + Send>;
+pub type PollFn = Box<dyn FnMut() -> PollOutcome + Send>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Polled {
-    GoesOn,
+pub enum PollOutcome {
+    Continue,
     /// The control loop is to run a tick.
-    NeedsLoop,
+    NeedsTick,
     Ended,
 }
 
@@ -111,20 +111,20 @@ impl JobQueue {
     }
 
     /// The job to run next, of those that the worker takes; whoever has taken it says when it has ended.
-    pub fn take(&mut self, takes: impl Fn(&Order) -> bool) -> Option<Job> {
-        let running = |job: &Job| self.running[job.order.tenant.index()];
+    pub fn take(&mut self, accepts: impl Fn(&JobOptions) -> bool) -> Option<Job> {
+        let running = |job: &Job| self.running[job.options.tenant.index()];
         let is_oldest_next = self.taken >= OLDEST_EVERY;
         let jobs = self.waiting.iter().enumerate();
-        let mut jobs = jobs.filter(|(_, job)| takes(&job.order));
+        let mut jobs = jobs.filter(|(_, job)| accepts(&job.options));
         let next = match is_oldest_next {
             true => jobs.next(),
             false => jobs.min_by_key(|(index, job)| {
-                let order = &job.order;
+                let options = &job.options;
                 (
-                    !order.priority,
+                    !options.priority,
                     running(job),
-                    order.deadline.is_none(),
-                    order.deadline,
+                    options.deadline.is_none(),
+                    options.deadline,
                     *index,
                 )
             }),
@@ -132,7 +132,7 @@ impl JobQueue {
         let index = next?.0;
         self.taken = if is_oldest_next { 0 } else { self.taken + 1 };
         let job = self.waiting.remove(index)?;
-        self.running[job.order.tenant.index()] += 1;
+        self.running[job.options.tenant.index()] += 1;
         Some(job)
     }
 
@@ -143,11 +143,11 @@ impl JobQueue {
 
 impl Job {
     /// Runs it, unless it is too late for that.
-    pub fn run(self, now: Instant) -> EndedJob {
-        let is_late = self.order.deadline.is_some_and(|deadline| deadline < now);
-        EndedJob {
+    pub fn run(self, now: Instant) -> FinishedJob {
+        let is_late = self.options.deadline.is_some_and(|deadline| deadline < now);
+        FinishedJob {
             number: self.number,
-            begun: Some(now),
+            started_at: Some(now),
             result: (!is_late).then(self.work),
         }
     }
@@ -157,12 +157,12 @@ impl Job {
 mod tests {
     use super::*;
 
-    fn job(number: u64, change: impl FnOnce(&mut Order)) -> Job {
-        let mut order = Order::usual(Duration::ZERO);
-        change(&mut order);
+    fn job(number: u64, change: impl FnOnce(&mut JobOptions)) -> Job {
+        let mut options = JobOptions::normal(Duration::ZERO);
+        change(&mut options);
         Job {
             number,
-            order,
+            options,
             work: Box::new(move || Box::new(number)),
         }
     }
@@ -190,11 +190,15 @@ mod tests {
     }
 
     #[test]
-    fn urgent_jobs_do_not_keep_the_others_waiting_for_ever() {
+    fn high_priority_jobs_do_not_starve_others() {
         let mut queue = JobQueue::new();
         assert!(queue.push(job(0, |_| {})).is_ok());
         let mut take_urgent = |number| {
-            assert!(queue.push(job(number, |order| order.priority = 1)).is_ok());
+            assert!(
+                queue
+                    .push(job(number, |options| options.priority = 1))
+                    .is_ok()
+            );
             queue.take(|_| true).map(|job| job.number)
         };
         let taken: [_; 9] = core::array::from_fn(|index| take_urgent(index as u64 + 1));
@@ -206,8 +210,8 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_is_too_late_is_not_begun() {
-        let late = job(7, |order| order.deadline = Some(Instant::ZERO));
+    fn a_job_past_its_deadline_is_not_started() {
+        let late = job(7, |options| options.deadline = Some(Instant::ZERO));
         let now = Instant::ZERO + Duration::from_secs(1);
         let ended = late.run(now);
         assert!(ended.number == 7 && ended.result.is_none());

@@ -13,11 +13,11 @@ use core::fmt::{self, Write};
 
 /// Behind it: a checksum of all that follows, and how many bytes that are.
 const MAGIC: &[u8; 8] = b"RayOS \x18\x04";
-const SUM_AT: usize = 8;
+const CHECKSUM_AT: usize = 8;
 const LENGTH_AT: usize = 12;
-const FACTS_AT: usize = 16;
+const FIELDS_AT: usize = 16;
 /// Since boot, time of day (0 where it is unknown), core, bytes of the reason: 8 bytes each.
-const FACTS: usize = 4;
+const FIELDS: usize = 4;
 const REASON_BYTES_MAX: usize = 240;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,24 +36,24 @@ impl LastPanic {
     pub fn read(memory: &[u8]) -> Option<Self> {
         let word = |at: usize| Some(u32::from_le_bytes(*memory.get(at..)?.first_chunk()?));
         let length = usize::try_from(word(LENGTH_AT)?).ok()?;
-        let sealed = memory.get(FACTS_AT..)?.get(..length)?;
-        if !memory.starts_with(MAGIC) || word(SUM_AT)? != crc32(sealed) {
+        let sealed = memory.get(FIELDS_AT..)?.get(..length)?;
+        if !memory.starts_with(MAGIC) || word(CHECKSUM_AT)? != crc32(sealed) {
             return None;
         }
-        let (facts, text) = sealed.split_at_checked(FACTS * 8)?;
-        let fact = |index: usize| {
-            let bytes = facts.get(index * 8..)?.first_chunk()?;
+        let (fields, text) = sealed.split_at_checked(FIELDS * 8)?;
+        let field = |index: usize| {
+            let bytes = fields.get(index * 8..)?.first_chunk()?;
             Some(u64::from_le_bytes(*bytes))
         };
         let text = core::str::from_utf8(text).ok()?;
-        let (reason, report) = text.split_at_checked(usize::try_from(fact(3)?).ok()?)?;
+        let (reason, report) = text.split_at_checked(usize::try_from(field(3)?).ok()?)?;
         Some(Self {
-            at: Instant::from_nanos(fact(0)?),
-            time: Some(fact(1)?)
+            at: Instant::from_nanos(field(0)?),
+            time: Some(field(1)?)
                 .filter(|nanos| *nanos > 0)
                 .map(WallTime::from_nanos),
-            core: fact(2)?,
-            reason: Text::cut_from(reason),
+            core: field(2)?,
+            reason: Text::truncated(reason),
             report: report.into(),
         })
     }
@@ -68,12 +68,12 @@ impl LastPanic {
 }
 
 /// Writes the report into memory that outlives the kernel; what does not fit is left out.
-pub struct Writer<'a> {
+pub struct PanicRecordWriter<'a> {
     memory: &'a mut [u8],
     end: usize,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> PanicRecordWriter<'a> {
     /// Seals the facts at once, for the report may fail.
     pub fn begin(
         memory: &'a mut [u8],
@@ -85,10 +85,10 @@ impl<'a> Writer<'a> {
         let time = time.map_or(0, WallTime::as_nanos);
         let mut writer = Self {
             memory,
-            end: FACTS_AT,
+            end: FIELDS_AT,
         };
-        for fact in [at.as_nanos(), time, core as u64, reason.len() as u64] {
-            writer.put(&fact.to_le_bytes());
+        for field in [at.as_nanos(), time, core as u64, reason.len() as u64] {
+            writer.put(&field.to_le_bytes());
         }
         writer.put(reason.as_bytes());
         writer.put_at(0, MAGIC);
@@ -98,29 +98,29 @@ impl<'a> Writer<'a> {
 
     /// Makes readable what was written up to now.
     pub fn seal(&mut self) {
-        let sealed = self.memory.get(FACTS_AT..self.end).unwrap_or_default();
+        let sealed = self.memory.get(FIELDS_AT..self.end).unwrap_or_default();
         let (sum, length) = (crc32(sealed), sealed.len() as u32);
-        self.put_at(SUM_AT, &sum.to_le_bytes());
+        self.put_at(CHECKSUM_AT, &sum.to_le_bytes());
         self.put_at(LENGTH_AT, &length.to_le_bytes());
     }
 
     /// Says whether there was room.
     fn put(&mut self, bytes: &[u8]) -> bool {
-        let has_room = self.put_at(self.end, bytes);
-        self.end += if has_room { bytes.len() } else { 0 };
-        has_room
+        let fits = self.put_at(self.end, bytes);
+        self.end += if fits { bytes.len() } else { 0 };
+        fits
     }
 
     fn put_at(&mut self, at: usize, bytes: &[u8]) -> bool {
-        let place = self.memory.get_mut(at..at + bytes.len());
-        place.map(|place| place.copy_from_slice(bytes)).is_some()
+        let target = self.memory.get_mut(at..at + bytes.len());
+        target.map(|target| target.copy_from_slice(bytes)).is_some()
     }
 }
 
-impl Write for Writer<'_> {
+impl Write for PanicRecordWriter<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let room = self.memory.len().saturating_sub(self.end);
-        self.put(&text.as_bytes()[..text.floor_char_boundary(room)]);
+        let space = self.memory.len().saturating_sub(self.end);
+        self.put(&text.as_bytes()[..text.floor_char_boundary(space)]);
         Ok(())
     }
 }
@@ -130,11 +130,12 @@ mod tests {
     use super::*;
     use crate::prng::Prng;
 
-    const TEXT_AT: usize = FACTS_AT + FACTS * 8;
+    const TEXT_AT: usize = FIELDS_AT + FIELDS * 8;
 
-    fn left(memory: &mut [u8]) {
+    fn write_record(memory: &mut [u8]) {
         let when = (Instant::from_nanos(7), Some(WallTime::EARLIEST));
-        let mut writer = Writer::begin(memory, when, 3, format_args!("out of {}", "luck"));
+        let mut writer =
+            PanicRecordWriter::begin(memory, when, 3, format_args!("out of {}", "luck"));
         writer.write_str("a backtrace\nthat is long").unwrap();
         writer.seal();
     }
@@ -143,7 +144,7 @@ mod tests {
     fn the_next_kernel_reads_what_the_last_one_wrote() {
         let mut memory = [0xa5; 256];
         assert_eq!(LastPanic::read(&memory), None);
-        left(&mut memory);
+        write_record(&mut memory);
         let last = LastPanic::read(&memory).unwrap();
         assert_eq!((last.at.as_nanos(), last.core), (7, 3));
         assert_eq!(last.time, Some(WallTime::EARLIEST));
@@ -155,7 +156,7 @@ mod tests {
     fn the_reason_is_known_though_the_report_was_never_finished() {
         let mut memory = [0; 256];
         let when = (Instant::ZERO, None);
-        let mut writer = Writer::begin(&mut memory, when, 0, format_args!("why"));
+        let mut writer = PanicRecordWriter::begin(&mut memory, when, 0, format_args!("why"));
         writer.write_str("half a line").unwrap();
         let last = LastPanic::read(&memory).unwrap();
         assert_eq!((last.reason.as_str(), &*last.report), ("why", ""));
@@ -165,7 +166,7 @@ mod tests {
     #[test]
     fn a_report_that_is_too_long_is_cut() {
         let mut memory = [0; 80];
-        left(&mut memory);
+        write_record(&mut memory);
         let last = LastPanic::read(&memory).unwrap();
         assert_eq!(
             &*last.report,
@@ -174,13 +175,13 @@ mod tests {
     }
 
     #[test]
-    fn what_firmware_has_touched_is_nothing() {
+    fn a_corrupted_record_is_ignored() {
         let mut prng = Prng::new(5);
-        let mut sound = [0; 256];
-        left(&mut sound);
+        let mut intact = [0; 256];
+        write_record(&mut intact);
         let used = TEXT_AT + 11 + 24;
         for _ in 0..10_000 {
-            let mut memory = sound;
+            let mut memory = intact;
             let at = prng.below(used as u64) as usize;
             memory[at] ^= 1 << prng.below(8);
             assert_eq!(LastPanic::read(&memory), None, "byte {at}");

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_there_from_its_setting_to_its_taking() {
+    fn holds_a_value_between_set_and_take() {
         let mut late = Late::new();
         assert_eq!(late.take(), None);
         late.set(1);

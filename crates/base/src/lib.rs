@@ -12,15 +12,15 @@ pub mod measurement;
 pub mod metric;
 pub mod codec;
 pub mod failure;
-pub mod mmio_place;
+pub mod mmio_location;
 pub mod offenders;
 pub mod oneshot;
 pub mod options;
 
-pub mod asker;
 pub mod boot_inputs;
 pub mod buffer;
 pub mod calibration;
+pub mod caller;
 pub mod capability;
 pub mod closest;
 pub mod console;

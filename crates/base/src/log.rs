@@ -2,7 +2,7 @@
 
 use crate::fixed::{Map, Ring, Text};
 use crate::limits::{LOG_FILTERS_MAX, LOG_RECORDS_MAX, LOG_TEXT_MAX};
-use crate::log_sites::{Site, Sites};
+use crate::log_sites::{LogRateLimiter, LogSite};
 use crate::span::TraceId;
 use crate::sync::IrqLock;
 use crate::time::Instant;
@@ -69,12 +69,12 @@ type SourceName = heapless::String<16>;
 
 /// Which records are kept: a level for all, and others for named sources.
 #[derive(Clone, Debug)]
-pub struct Levels {
+pub struct LogFilter {
     default: Level,
     sources: Map<SourceName, Level, LOG_FILTERS_MAX>,
 }
 
-impl Levels {
+impl LogFilter {
     pub const fn new() -> Self {
         Self {
             default: Level::Info,
@@ -84,14 +84,14 @@ impl Levels {
 
     /// Reads `info,raft=debug`; says in words what is wrong with the text.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        Self::new().changed(text)
+        Self::new().updated(text)
     }
 
     /// A text with a default level replaces all levels, another one only those of the sources
     /// that it names.
-    pub fn changed(&self, text: &str) -> Result<Self, &'static str> {
-        let is_whole = text.split(',').any(|part| !part.contains('='));
-        let mut levels = match is_whole {
+    pub fn updated(&self, text: &str) -> Result<Self, &'static str> {
+        let has_default = text.split(',').any(|part| !part.contains('='));
+        let mut levels = match has_default {
             true => Self::new(),
             false => self.clone(),
         };
@@ -116,7 +116,7 @@ impl Levels {
         Ok(levels)
     }
 
-    pub fn keeps(&self, level: Level, source: &str) -> bool {
+    pub fn is_enabled(&self, level: Level, source: &str) -> bool {
         level <= self.of(source).unwrap_or(self.default)
     }
 
@@ -128,7 +128,7 @@ impl Levels {
     }
 }
 
-impl fmt::Display for Levels {
+impl fmt::Display for LogFilter {
     /// As `parse` reads it.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.default.name())?;
@@ -137,20 +137,20 @@ impl fmt::Display for Levels {
     }
 }
 
-impl Default for Levels {
+impl Default for LogFilter {
     fn default() -> Self {
         Self::new()
     }
 }
 
 struct State {
-    levels: Levels,
+    levels: LogFilter,
     records: Ring<Record, LOG_RECORDS_MAX>,
     next: u64,
     by_level: [u64; Level::ALL.len()],
     /// Records not kept because of their level.
     filtered: u64,
-    sites: Sites,
+    sites: LogRateLimiter,
 }
 
 impl State {
@@ -184,33 +184,33 @@ impl Log {
     pub const fn new() -> Self {
         Self {
             state: IrqLock::new(State {
-                levels: Levels::new(),
+                levels: LogFilter::new(),
                 records: Ring::new(),
                 next: 0,
                 by_level: [0; Level::ALL.len()],
                 filtered: 0,
-                sites: Sites::new(),
+                sites: LogRateLimiter::new(),
             }),
         }
     }
 
-    pub fn set_levels(&self, levels: Levels) {
+    pub fn set_levels(&self, levels: LogFilter) {
         self.state.with(|state| state.levels = levels);
     }
 
-    pub fn levels(&self) -> Levels {
+    pub fn levels(&self) -> LogFilter {
         self.state.with(|state| state.levels.clone())
     }
 
     /// Places in the code that repeat themselves are cut off for a while.
     #[track_caller]
     pub fn write(&self, at: Instant, level: Level, source: &'static str, text: fmt::Arguments<'_>) {
-        self.write_for(None, at, level, source, text);
+        self.write_traced(None, at, level, source, text);
     }
 
     /// Writes a record that belongs to a trace.
     #[track_caller]
-    pub fn write_for(
+    pub fn write_traced(
         &self,
         trace: Option<TraceId>,
         at: Instant,
@@ -218,24 +218,24 @@ impl Log {
         source: &'static str,
         text: fmt::Arguments<'_>,
     ) {
-        let place = Location::caller();
+        let location = Location::caller();
         self.state.with(|state| {
-            if !state.levels.keeps(level, source) {
+            if !state.levels.is_enabled(level, source) {
                 state.filtered += 1;
                 return;
             }
-            while let Some(over) = state.sites.take_over(at) {
-                let text = format_args!("{over}");
-                state.push(None, at, over.level, over.source, text);
+            while let Some(expired) = state.sites.take_expired(at) {
+                let text = format_args!("{expired}");
+                state.push(None, at, expired.level, expired.source, text);
             }
-            if state.sites.admit(at, level, source, place) {
+            if state.sites.admit(at, level, source, location) {
                 state.push(trace, at, level, source, text);
             }
         });
     }
 
     /// Calls `visit` for each place that writes too much now.
-    pub fn visit_flooding(&self, visit: impl FnMut(&Site)) {
+    pub fn visit_flooding(&self, visit: impl FnMut(&LogSite)) {
         self.state
             .with(|state| state.sites.flooding().for_each(visit));
     }
@@ -264,12 +264,12 @@ impl Log {
 
     pub fn view(&self) -> LogView {
         self.state.with(|state| LogView {
-            kept: state.records.len() as u64,
+            retained: state.records.len() as u64,
             written: state.next,
             by_level: state.by_level,
-            forgotten: state.records.forgotten(),
+            dropped: state.records.dropped(),
             filtered: state.filtered,
-            left_out: state.sites.left_out(),
+            suppressed: state.sites.suppressed(),
         })
     }
 }
@@ -282,20 +282,20 @@ impl Default for Log {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogView {
-    pub kept: u64,
+    pub retained: u64,
     pub written: u64,
     /// The same, in the order of `Level::ALL`.
     pub by_level: [u64; Level::ALL.len()],
     /// Records that newer ones pushed out.
-    pub forgotten: u64,
+    pub dropped: u64,
     /// Records whose level was not wanted.
     pub filtered: u64,
     /// Records of places that had written too much.
-    pub left_out: u64,
+    pub suppressed: u64,
 }
 
 /// Writes a line to the kernel log.
-pub type Tell<'a> = dyn FnMut(Level, fmt::Arguments<'_>) + 'a;
+pub type LogFn<'a> = dyn FnMut(Level, fmt::Arguments<'_>) + 'a;
 
 #[cfg(test)]
 mod tests {
@@ -305,24 +305,24 @@ mod tests {
 
     #[test]
     fn a_source_has_its_own_level() {
-        let levels = Levels::parse("warn,raft=debug").unwrap();
-        assert!(levels.keeps(Level::Debug, "raft"));
-        assert!(!levels.keeps(Level::Info, "net"));
-        assert!(Levels::parse("loud").is_err());
-        assert!(Levels::parse("raft=").is_err());
+        let levels = LogFilter::parse("warn,raft=debug").unwrap();
+        assert!(levels.is_enabled(Level::Debug, "raft"));
+        assert!(!levels.is_enabled(Level::Info, "net"));
+        assert!(LogFilter::parse("loud").is_err());
+        assert!(LogFilter::parse("raft=").is_err());
     }
 
     #[test]
     fn the_level_of_one_source_changes_without_the_others() {
-        let levels = Levels::parse("warn,raft=debug").unwrap();
-        let changed = levels.changed("net=trace,raft=info").unwrap();
-        assert_eq!(std::format!("{changed}"), "warn,net=trace,raft=info");
-        let whole = levels.changed("error").unwrap();
+        let levels = LogFilter::parse("warn,raft=debug").unwrap();
+        let updated = levels.updated("net=trace,raft=info").unwrap();
+        assert_eq!(std::format!("{updated}"), "warn,net=trace,raft=info");
+        let whole = levels.updated("error").unwrap();
         assert_eq!(std::format!("{whole}"), "error");
     }
 
     #[test]
-    fn what_was_left_out_is_told_once_the_place_may_write_again() {
+    fn suppressed_records_are_reported_when_the_window_ends() {
         let log = std::boxed::Box::new(Log::new());
         for second in [0, 1, 2, 11] {
             let at = Instant::ZERO + Duration::from_secs(second);
@@ -330,20 +330,20 @@ mod tests {
                 log.write(at, Level::Warn, "net", format_args!("lost a frame"));
             }
         }
-        let mut told = std::vec::Vec::new();
+        let mut notices = std::vec::Vec::new();
         log.visit_from(0, |record| {
             if record.text.as_str() != "lost a frame" {
-                told.push(record.text.as_str().to_owned());
+                notices.push(record.text.as_str().to_owned());
             }
         });
-        let left_out = LOG_SITE_RECORDS_MAX / 2;
-        assert_eq!(told.len(), 1);
-        assert!(told[0].starts_with(&std::format!("left out {left_out} more messages of ")));
-        assert_eq!(log.view().left_out, left_out as u64);
+        let suppressed = LOG_SITE_RECORDS_MAX / 2;
+        assert_eq!(notices.len(), 1);
+        assert!(notices[0].starts_with(&std::format!("left out {suppressed} more messages of ")));
+        assert_eq!(log.view().suppressed, suppressed as u64);
     }
 
     #[test]
-    fn a_filtered_record_is_counted_and_not_kept() {
+    fn a_filtered_record_is_counted_and_discarded() {
         let log = std::boxed::Box::new(Log::new());
         log.write(Instant::ZERO, Level::Debug, "boot", format_args!("quiet"));
         log.write(
@@ -355,7 +355,7 @@ mod tests {
         let mut texts = std::vec::Vec::new();
         log.visit_from(0, |record| texts.push(record.text.as_str().to_owned()));
         assert_eq!(texts, ["loud 1"]);
-        assert_eq!((log.view().kept, log.view().filtered), (1, 1));
+        assert_eq!((log.view().retained, log.view().filtered), (1, 1));
         assert_eq!(log.view().by_level, [0, 0, 1, 0, 0, 0]);
     }
 }

@@ -14,30 +14,30 @@ const WINDOW: Duration = Duration::from_secs(10);
 
 /// A place in the code that has written something lately.
 #[derive(Clone, Copy, Debug)]
-pub struct Site {
-    pub place: &'static Location<'static>,
+pub struct LogSite {
+    pub location: &'static Location<'static>,
     pub level: Level,
     pub source: &'static str,
     /// Records that it has written too much since `since`.
-    pub left_out: u64,
-    since: Instant,
+    pub suppressed: u64,
+    window_start: Instant,
     written: usize,
 }
 
 #[derive(Debug)]
-pub struct Sites {
-    sites: Vec<Site, LOG_SITES_MAX>,
+pub struct LogRateLimiter {
+    sites: Vec<LogSite, LOG_SITES_MAX>,
     /// Places that have written too much.
     flooding: usize,
-    left_out: u64,
+    suppressed: u64,
 }
 
-impl Sites {
+impl LogRateLimiter {
     pub const fn new() -> Self {
         Self {
             sites: Vec::new(),
             flooding: 0,
-            left_out: 0,
+            suppressed: 0,
         }
     }
 
@@ -47,20 +47,21 @@ impl Sites {
         now: Instant,
         level: Level,
         source: &'static str,
-        place: &'static Location<'static>,
+        location: &'static Location<'static>,
     ) -> bool {
-        let new = Site {
-            place,
+        let new = LogSite {
+            location,
             level,
             source,
-            left_out: 0,
-            since: now,
+            suppressed: 0,
+            window_start: now,
             written: 1,
         };
         // Lines differ more often than files, and are compared faster.
-        let is_same = |site: &Site| site.place.line() == place.line() && site.place == place;
+        let is_same =
+            |site: &LogSite| site.location.line() == location.line() && site.location == location;
         let Some(site) = self.sites.iter_mut().find(|site| is_same(site)) else {
-            let is_old = |site: &&mut Site| site.left_out == 0 && site.is_over(now);
+            let is_old = |site: &&mut LogSite| site.suppressed == 0 && site.is_expired(now);
             match self.sites.iter_mut().find(is_old) {
                 Some(old) => *old = new,
                 // With so many places at once, no single one is to blame.
@@ -70,7 +71,7 @@ impl Sites {
             }
             return true;
         };
-        if site.left_out == 0 && site.is_over(now) {
+        if site.suppressed == 0 && site.is_expired(now) {
             *site = new;
             return true;
         }
@@ -78,44 +79,45 @@ impl Sites {
             site.written += 1;
             return true;
         }
-        self.flooding += usize::from(site.left_out == 0);
-        site.left_out += 1;
-        self.left_out += 1;
+        self.flooding += usize::from(site.suppressed == 0);
+        site.suppressed += 1;
+        self.suppressed += 1;
         false
     }
 
     /// A place that has written too much and may write again.
-    pub fn take_over(&mut self, now: Instant) -> Option<Site> {
+    pub fn take_expired(&mut self, now: Instant) -> Option<LogSite> {
         if self.flooding == 0 {
             return None;
         }
-        let is_due = |site: &Site| site.left_out > 0 && site.is_over(now);
+        let is_due = |site: &LogSite| site.suppressed > 0 && site.is_expired(now);
         let index = self.sites.iter().position(is_due)?;
         self.flooding -= 1;
         self.sites.remove(index)
     }
 
     /// Places that write too much now.
-    pub fn flooding(&self) -> impl Iterator<Item = &Site> {
-        self.sites.iter().filter(|site| site.left_out > 0)
+    pub fn flooding(&self) -> impl Iterator<Item = &LogSite> {
+        self.sites.iter().filter(|site| site.suppressed > 0)
     }
 
     /// Records that were left out since boot.
-    pub const fn left_out(&self) -> u64 {
-        self.left_out
+    pub const fn suppressed(&self) -> u64 {
+        self.suppressed
     }
 }
 
-impl Site {
-    fn is_over(&self, now: Instant) -> bool {
-        now >= self.since + WINDOW
+impl LogSite {
+    fn is_expired(&self, now: Instant) -> bool {
+        now >= self.window_start + WINDOW
     }
 }
 
-impl fmt::Display for Site {
+impl fmt::Display for LogSite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (left_out, file, line) = (self.left_out, self.place.file(), self.place.line());
-        write!(f, "left out {left_out} more messages of {file}:{line}")
+        let (suppressed, file, line) =
+            (self.suppressed, self.location.file(), self.location.line());
+        write!(f, "left out {suppressed} more messages of {file}:{line}")
     }
 }
 
@@ -128,37 +130,38 @@ mod tests {
     }
 
     #[track_caller]
-    fn write(sites: &mut Sites, now: Instant) -> bool {
+    fn write(sites: &mut LogRateLimiter, now: Instant) -> bool {
         sites.admit(now, Level::Info, "test", Location::caller())
     }
 
     #[test]
-    fn a_place_that_repeats_itself_is_cut_off_and_others_are_not() {
-        let mut sites = Sites::new();
-        let flood = |now, sites: &mut Sites| (0..200).filter(|_| write(sites, now)).count();
+    fn only_the_flooding_site_is_suppressed() {
+        let mut sites = LogRateLimiter::new();
+        let flood =
+            |now, sites: &mut LogRateLimiter| (0..200).filter(|_| write(sites, now)).count();
         assert_eq!(flood(at(0), &mut sites), LOG_SITE_RECORDS_MAX);
         assert!(write(&mut sites, at(0)));
         assert_eq!(flood(at(9), &mut sites), 0);
-        assert!(sites.take_over(at(9)).is_none());
-        let over = sites.take_over(at(10)).unwrap();
-        assert_eq!(over.left_out, 400 - LOG_SITE_RECORDS_MAX as u64);
-        assert!(sites.take_over(at(10)).is_none());
+        assert!(sites.take_expired(at(9)).is_none());
+        let expired = sites.take_expired(at(10)).unwrap();
+        assert_eq!(expired.suppressed, 400 - LOG_SITE_RECORDS_MAX as u64);
+        assert!(sites.take_expired(at(10)).is_none());
         assert_eq!(flood(at(10), &mut sites), LOG_SITE_RECORDS_MAX);
     }
 
     #[test]
-    fn places_that_are_silent_make_room() {
-        let mut sites = Sites::new();
-        let place = Location::caller();
+    fn idle_sites_are_replaced() {
+        let mut sites = LogRateLimiter::new();
+        let location = Location::caller();
         for _ in 0..LOG_SITES_MAX {
             sites
                 .sites
-                .push(Site {
-                    place,
+                .push(LogSite {
+                    location,
                     level: Level::Info,
                     source: "test",
-                    left_out: 0,
-                    since: at(0),
+                    suppressed: 0,
+                    window_start: at(0),
                     written: 1,
                 })
                 .unwrap();

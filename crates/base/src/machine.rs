@@ -44,7 +44,7 @@ pub struct SelfTestView {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SelfTestError {
     AlreadyRunning,
-    NotHere,
+    Unsupported,
     NoThread,
 }
 
@@ -52,7 +52,7 @@ impl SelfTestError {
     pub const fn reason(self) -> &'static str {
         match self {
             Self::AlreadyRunning => "a self test is already running; see selftest status",
-            Self::NotHere => "not available on a simulated machine",
+            Self::Unsupported => "not available on a simulated machine",
             Self::NoThread => "out of threads or stack memory; see limits",
         }
     }

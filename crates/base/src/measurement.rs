@@ -10,20 +10,20 @@ use crate::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub enum Value<'a> {
     /// Events since boot, or bytes; it only grows.
-    Count(u64),
+    Counter(u64),
     /// What rises and falls.
-    Level(u64),
+    Gauge(u64),
     /// Time since boot that something took in all; it only grows.
-    Spent(Duration),
+    TimeCounter(Duration),
     /// A time that may become shorter again.
-    Lasts(Duration),
+    TimeGauge(Duration),
     /// How long each of many things took.
-    Times(&'a Histogram),
+    Distribution(&'a Histogram),
 }
 
 impl From<bool> for Value<'_> {
-    fn from(is_so: bool) -> Self {
-        Self::Level(is_so.into())
+    fn from(flag: bool) -> Self {
+        Self::Gauge(flag.into())
     }
 }
 
@@ -43,12 +43,12 @@ pub struct Measurement<'a> {
 pub type Visit<'v> = dyn FnMut(&Measurement<'_>) + 'v;
 
 /// Hands out measurements of one thing: their names, what they mean, and their values.
-pub fn hand_out(
+pub fn emit(
     labels: Labels<'_>,
     visit: &mut Visit<'_>,
-    measured: &[(&'static str, &'static str, Value<'_>)],
+    measurements: &[(&'static str, &'static str, Value<'_>)],
 ) {
-    for (name, help, value) in measured {
+    for (name, help, value) in measurements {
         visit(&Measurement {
             name,
             help,
@@ -59,14 +59,18 @@ pub fn hand_out(
 }
 
 /// Hands out counts of one name that differ in a label.
-pub fn count_each<'a>(
+pub fn emit_counters<'a>(
     (name, help): (&'static str, &'static str),
     label: &'static str,
     counts: impl IntoIterator<Item = (&'a str, u64)>,
     visit: &mut Visit<'_>,
 ) {
     for (of, count) in counts {
-        hand_out(&[(label, of)], visit, &[(name, help, Value::Count(count))]);
+        emit(
+            &[(label, of)],
+            visit,
+            &[(name, help, Value::Counter(count))],
+        );
     }
 }
 
@@ -83,26 +87,26 @@ pub trait Counted {
 
 impl Counted for u64 {
     fn value(&self) -> Value<'_> {
-        Value::Count(*self)
+        Value::Counter(*self)
     }
 }
 
 /// What rises and falls, or the most that there was.
 impl Counted for usize {
     fn value(&self) -> Value<'_> {
-        Value::Level(*self as u64)
+        Value::Gauge(*self as u64)
     }
 }
 
 impl Counted for Duration {
     fn value(&self) -> Value<'_> {
-        Value::Spent(*self)
+        Value::TimeCounter(*self)
     }
 }
 
 impl Counted for Histogram {
     fn value(&self) -> Value<'_> {
-        Value::Times(self)
+        Value::Distribution(self)
     }
 }
 
@@ -127,7 +131,7 @@ macro_rules! counters {
                 labels: $crate::measurement::Labels<'_>,
                 visit: &mut $crate::measurement::Visit<'_>,
             ) {
-                $crate::measurement::hand_out(labels, visit, &[$( (
+                $crate::measurement::emit(labels, visit, &[$( (
                     concat!($group, "_", stringify!($field)),
                     concat!($($help),+),
                     $crate::measurement::Counted::value(&self.$field),

@@ -18,7 +18,7 @@ pub struct Membership {
     /// Who knows it belongs to the cluster.
     pub key: Option<Secret>,
     /// So many nodes with empty disks found a cluster when they meet.
-    pub founders: Option<u8>,
+    pub bootstrap_nodes: Option<u8>,
     /// Nodes that broadcasts do not reach.
     pub peers: Vec<IpAddr, CLUSTER_ADDRESSES_MAX>,
     /// The mesh prefers instances in this region.
@@ -31,7 +31,7 @@ impl Membership {
     pub const NONE: Self = Self {
         node: None,
         key: None,
-        founders: None,
+        bootstrap_nodes: None,
         peers: Vec::new(),
         region: None,
         link_mbit_per_s: None,
@@ -67,16 +67,17 @@ pub fn parse_node(value: &str) -> Result<u8, &'static str> {
     node.ok_or("must be a number from 1 to 254")
 }
 
-pub fn parse_founders(value: &str) -> Result<u8, &'static str> {
-    let founders = value.parse().ok();
-    let founders = founders.filter(|founders| (1..=32).contains(founders));
-    founders.ok_or("must be a number from 1 to 32")
+pub fn parse_bootstrap_nodes(value: &str) -> Result<u8, &'static str> {
+    let bootstrap_nodes = value.parse().ok();
+    let bootstrap_nodes =
+        bootstrap_nodes.filter(|bootstrap_nodes| (1..=32).contains(bootstrap_nodes));
+    bootstrap_nodes.ok_or("must be a number from 1 to 32")
 }
 
 pub fn parse_region(value: &str) -> Result<Region, &'static str> {
-    let region = Region::cut_from(value);
+    let region = Region::truncated(value);
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-    match !value.is_empty() && !region.is_cut() && value.bytes().all(is_valid) {
+    match !value.is_empty() && !region.is_truncated() && value.bytes().all(is_valid) {
         true => Ok(region),
         false => Err("must be at most 32 letters, digits and -"),
     }

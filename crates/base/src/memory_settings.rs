@@ -41,7 +41,7 @@ pub struct MemorySettings {
 }
 
 impl MemorySettings {
-    pub const USUAL: Self = Self {
+    pub const DEFAULT: Self = Self {
         heap_bytes: None,
         heap_debug: HeapDebug::Off,
         compression: CompressionLevel::None,

@@ -44,12 +44,12 @@ impl Gauge {
         self.high_water.fetch_max(level, Relaxed);
     }
 
-    pub fn rise(&self, amount: u64) {
+    pub fn add(&self, amount: u64) {
         let level = self.level.fetch_add(amount, Relaxed) + amount;
         self.high_water.fetch_max(level, Relaxed);
     }
 
-    pub fn fall(&self, amount: u64) {
+    pub fn sub(&self, amount: u64) {
         self.level.fetch_sub(amount, Relaxed);
     }
 
@@ -152,7 +152,7 @@ impl Usage {
     }
 
     /// Has it refused something, or is or was it in use by so many percent?
-    pub fn is_near(&self, percent: u64) -> bool {
+    pub fn is_near_limit(&self, percent: u64) -> bool {
         let is_filled = self.highest().saturating_mul(100) >= self.capacity.saturating_mul(percent);
         self.refused.is_some_and(|refused| refused > 0) || (is_filled && !self.is_ring)
     }
@@ -179,19 +179,19 @@ mod tests {
     #[test]
     fn a_gauge_remembers_its_highest_level() {
         let gauge = Gauge::new();
-        gauge.rise(7);
-        gauge.fall(5);
-        gauge.rise(1);
+        gauge.add(7);
+        gauge.sub(5);
+        gauge.add(1);
         assert_eq!((gauge.get(), gauge.high_water()), (3, 7));
     }
 
     #[test]
-    fn near_is_four_fifths_of_a_table_but_a_ring_only_when_it_refused() {
+    fn a_table_is_near_its_limit_by_usage_but_a_ring_only_by_rejections() {
         let usage = Usage::of("THREADS_MAX", 10);
-        assert!(!usage.used(7).is_near(80) && usage.used(8).is_near(80));
-        assert!(usage.used(1).high_water(9).is_near(80));
-        assert!(!usage.used(10).ring().is_near(80));
-        assert!(usage.refused(1).is_near(80));
+        assert!(!usage.used(7).is_near_limit(80) && usage.used(8).is_near_limit(80));
+        assert!(usage.used(1).high_water(9).is_near_limit(80));
+        assert!(!usage.used(10).ring().is_near_limit(80));
+        assert!(usage.refused(1).is_near_limit(80));
         let merged = usage.used(1).refused(2).merge(&usage.used(3).refused(4));
         assert_eq!(
             (merged.used, merged.high_water, merged.refused),

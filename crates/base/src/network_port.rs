@@ -9,7 +9,7 @@ use core::ops::Range;
 
 /// An Ethernet device, real or simulated.
 pub trait NetworkPort {
-    fn facts(&self) -> PortFacts;
+    fn info(&self) -> NicInfo;
 
     /// The oldest frame that has arrived and was not taken yet.
     fn receive(&mut self) -> Option<Frame>;
@@ -26,7 +26,7 @@ pub trait NetworkPort {
     /// Tells the device about all that was handed over since the last call.
     fn flush(&mut self);
 
-    fn counters(&self) -> PortCounters;
+    fn counters(&self) -> NicCounters;
 
     /// Sends a frame whose memory belongs to `owner`, or refuses it.
     fn transmit_borrowed(&mut self, frame: Frame, _owner: u8) -> Result<(), Frame> {
@@ -66,12 +66,12 @@ pub trait NetworkPort {
     fn visit_offloads(&self, _visit: &mut dyn FnMut(&OffloadView)) {}
 
     /// Pairs of queues that it has besides its own.
-    fn further_pairs(&self) -> usize {
+    fn extra_queue_pairs(&self) -> usize {
         0
     }
 
     /// Spreads the flows that arrive over up to so many further pairs of queues, and returns them.
-    fn spread(&mut self, _pairs: usize) -> Vec<QueuePair> {
+    fn spread_flows(&mut self, _pairs: usize) -> Vec<QueuePair> {
         Vec::new()
     }
 }
@@ -85,7 +85,7 @@ pub struct OffloadView {
     pub name: &'static str,
     pub is_offered: bool,
     /// `None` if it is used.
-    pub unused_because: Option<&'static str>,
+    pub unused_reason: Option<&'static str>,
 }
 
 /// Where a frame starts in its buffer: the IP header is aligned to a cache line, and a tunnel's
@@ -96,7 +96,7 @@ const DEVICE_HEADER_BYTES: usize = 12;
 
 /// What is known of a port; it may change when its device is unplugged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PortFacts {
+pub struct NicInfo {
     /// `eth0`: the name that tables show.
     pub name: &'static str,
     pub hardware_address: [u8; 6],
@@ -104,9 +104,9 @@ pub struct PortFacts {
     /// Bytes of the largest packet behind the Ethernet header.
     pub mtu: usize,
     /// The device completes the checksum of a TCP or UDP segment that is sent.
-    pub completes_checksums: bool,
+    pub has_checksum_offload: bool,
     /// The device cuts TCP segments of up to so many bytes, all headers included; 0 when it does not.
-    pub segments_bytes_max: usize,
+    pub tso_bytes_max: usize,
 }
 
 /// A frame in memory that a device can reach; the frame's bytes are a window of it.
@@ -115,14 +115,14 @@ pub struct Frame {
     buffer: Buffer,
     window: Range<usize>,
     /// What is known of the checksums inside a received frame.
-    pub checksums: Checksums,
+    pub checksums: ChecksumStatus,
     /// What its sender has left undone; whoever forwards the frame must see to it.
     pub pending: Offload,
 }
 
 /// Who has looked at the TCP or UDP checksum of a received frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Checksums {
+pub enum ChecksumStatus {
     /// Nobody; the stack has to.
     #[default]
     Unchecked,
@@ -138,8 +138,8 @@ impl Frame {
         Self {
             window: window.start.min(end)..end,
             buffer,
-            checksums: Checksums::Unchecked,
-            pending: Offload::Nothing,
+            checksums: ChecksumStatus::Unchecked,
+            pending: Offload::None,
         }
     }
 
@@ -210,7 +210,7 @@ impl Frame {
 pub enum Offload {
     /// Sends it as it is.
     #[default]
-    Nothing,
+    None,
     /// Sums from `start` to the end and stores the result `offset` bytes behind `start`,
     /// where the pseudo header's sum already stands.
     Checksum { start: u16, offset: u16 },
@@ -234,16 +234,16 @@ impl Offload {
         if let Self::Checksum { start, .. } | Self::Segments { start, .. } = self {
             match start.checked_add_signed(by) {
                 Some(moved) => *start = moved,
-                None => *self = Self::Nothing,
+                None => *self = Self::None,
             }
         }
     }
 
     /// Where the open checksum begins to sum, and where it is stored.
     #[inline]
-    pub const fn open_checksum(self) -> Option<(usize, usize)> {
+    pub const fn partial_checksum(self) -> Option<(usize, usize)> {
         match self {
-            Self::Nothing => None,
+            Self::None => None,
             Self::Checksum { start, offset } | Self::Segments { start, offset, .. } => {
                 Some((start as usize, start as usize + offset as usize))
             }
@@ -253,7 +253,7 @@ impl Offload {
 
 /// What has gone through a port since its device was found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct PortCounters {
+pub struct NicCounters {
     pub received_frames: u64,
     pub received_bytes: u64,
     pub sent_frames: u64,
@@ -264,9 +264,9 @@ pub struct PortCounters {
     pub receive_errors: u64,
 }
 
-impl PortFacts {
-    pub const fn cuts_segments(&self) -> bool {
-        self.segments_bytes_max > 0 && self.completes_checksums
+impl NicInfo {
+    pub const fn supports_tso(&self) -> bool {
+        self.tso_bytes_max > 0 && self.has_checksum_offload
     }
 }
 

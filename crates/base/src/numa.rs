@@ -8,14 +8,14 @@ use core::ops::Range;
 
 /// Empty on machines whose firmware says nothing.
 #[derive(Clone, Debug, Default)]
-pub struct Topology {
+pub struct NumaTopology {
     /// Physical addresses with their node.
     pub ranges: Vec<(Range<u64>, u32), NUMA_RANGES_MAX>,
     /// Local APIC IDs with their node.
     pub cores: Vec<(u32, u32), CORES_MAX>,
 }
 
-impl Topology {
+impl NumaTopology {
     pub fn node_of_core(&self, apic_id: u32) -> Option<u32> {
         Some(self.cores.iter().find(|it| it.0 == apic_id)?.1)
     }

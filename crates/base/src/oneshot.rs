@@ -10,10 +10,10 @@ use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
 
 /// Answers once, or several times where the asker wants to hear of each step.
-pub struct Reply<T>(Rc<Slot<T>>);
+pub struct Sender<T>(Rc<Slot<T>>);
 
 /// What comes of a question.
-pub struct Answer<T>(Rc<Slot<T>>);
+pub struct Receiver<T>(Rc<Slot<T>>);
 
 /// The question will not be answered any more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,34 +22,34 @@ pub struct Cancelled;
 struct Slot<T>(RefCell<(Option<T>, Option<Waker>)>);
 
 /// Both ends of a question.
-pub fn question<T>() -> (Reply<T>, Answer<T>) {
+pub fn channel<T>() -> (Sender<T>, Receiver<T>) {
     let slot = Rc::new(Slot(RefCell::new((None, None))));
-    (Reply(slot.clone()), Answer(slot))
+    (Sender(slot.clone()), Receiver(slot))
 }
 
-impl<T> Reply<T> {
-    pub fn send(self, answer: T) {
-        self.offer(answer);
+impl<T> Sender<T> {
+    pub fn send(self, value: T) {
+        self.send_replace(value);
     }
 
     /// Answers, and may answer again; what was not taken by then is replaced.
-    pub fn offer(&self, answer: T) {
-        self.0.0.borrow_mut().0 = Some(answer);
+    pub fn send_replace(&self, value: T) {
+        self.0.0.borrow_mut().0 = Some(value);
         self.0.wake();
     }
 
     /// Has the asker yet to take what was offered?
-    pub fn is_untaken(&self) -> bool {
-        self.0.0.borrow().0.is_some() && !self.is_abandoned()
+    pub fn has_unread(&self) -> bool {
+        self.0.0.borrow().0.is_some() && !self.is_closed()
     }
 
     /// Does nobody wait for it any more?
-    pub fn is_abandoned(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         Rc::strong_count(&self.0) == 1
     }
 }
 
-impl<T> Drop for Reply<T> {
+impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         self.0.wake();
     }
@@ -64,31 +64,31 @@ impl<T> Slot<T> {
     }
 }
 
-impl<T> Answer<T> {
+impl<T> Receiver<T> {
     /// What has come by now.
-    pub fn take(&self) -> Option<Result<T, Cancelled>> {
-        let answer = self.0.0.borrow_mut().0.take();
+    pub fn try_recv(&self) -> Option<Result<T, Cancelled>> {
+        let value = self.0.0.borrow_mut().0.take();
         let is_cancelled = Rc::strong_count(&self.0) == 1;
-        answer.map(Ok).or(is_cancelled.then_some(Err(Cancelled)))
+        value.map(Ok).or(is_cancelled.then_some(Err(Cancelled)))
     }
 
     /// Is there something to take?
-    pub fn has_come(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.0.0.borrow().0.is_some() || Rc::strong_count(&self.0) == 1
     }
 
     /// The next answer of several.
-    pub async fn next(&mut self) -> Result<T, Cancelled> {
+    pub async fn recv(&mut self) -> Result<T, Cancelled> {
         self.await
     }
 }
 
-impl<T> Future for Answer<T> {
+impl<T> Future for Receiver<T> {
     type Output = Result<T, Cancelled>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.take() {
-            Some(answer) => Poll::Ready(answer),
+        match self.try_recv() {
+            Some(result) => Poll::Ready(result),
             None => {
                 self.0.0.borrow_mut().1 = Some(context.waker().clone());
                 Poll::Pending
@@ -108,22 +108,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_comes_once_and_a_dropped_reply_ends_the_waiting() {
-        let (reply, answer) = question();
-        assert_eq!((answer.take(), answer.has_come()), (None, false));
-        reply.send(7);
-        assert!(answer.has_come());
-        assert_eq!(answer.take(), Some(Ok(7)));
-        let (reply, answer) = question::<u32>();
-        drop(reply);
-        assert_eq!(answer.take(), Some(Err(Cancelled)));
+    fn delivers_a_value_and_cancels_when_the_sender_is_dropped() {
+        let (sender, receiver) = channel();
+        assert_eq!((receiver.try_recv(), receiver.is_ready()), (None, false));
+        sender.send(7);
+        assert!(receiver.is_ready());
+        assert_eq!(receiver.try_recv(), Some(Ok(7)));
+        let (sender, receiver) = channel::<u32>();
+        drop(sender);
+        assert_eq!(receiver.try_recv(), Some(Err(Cancelled)));
     }
 
     #[test]
-    fn who_is_asked_learns_that_nobody_waits() {
-        let (reply, answer) = question::<u32>();
-        assert!(!reply.is_abandoned());
-        drop(answer);
-        assert!(reply.is_abandoned());
+    fn the_sender_detects_a_dropped_receiver() {
+        let (sender, receiver) = channel::<u32>();
+        assert!(!sender.is_closed());
+        drop(receiver);
+        assert!(sender.is_closed());
     }
 }

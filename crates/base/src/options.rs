@@ -11,9 +11,13 @@ pub struct Choice<T> {
 }
 
 /// Fills `settings` from pairs of words.
-pub fn read<T>(words: &[&str], choices: &[&[Choice<T>]], settings: &mut T) -> Result<(), Failure> {
-    let mut words = words.iter();
-    while let Some(name) = words.next() {
+pub fn read<T>(
+    arguments: &[&str],
+    choices: &[&[Choice<T>]],
+    settings: &mut T,
+) -> Result<(), Failure> {
+    let mut arguments = arguments.iter();
+    while let Some(name) = arguments.next() {
         let Some(choice) = choices
             .iter()
             .copied()
@@ -34,7 +38,7 @@ pub fn read<T>(words: &[&str], choices: &[&[Choice<T>]], settings: &mut T) -> Re
         };
         let value = match choice.expected {
             "" => Some(&""),
-            _ => words.next(),
+            _ => arguments.next(),
         };
         let value =
             value.ok_or_else(|| Failure::malformed(format_args!("{name} needs a value")))?;
@@ -49,14 +53,18 @@ pub fn read<T>(words: &[&str], choices: &[&[Choice<T>]], settings: &mut T) -> Re
 }
 
 /// Offers the names of options where one may stand.
-pub fn offer<T>(words: &[&str], choices: &[&[Choice<T>]], offer: &mut dyn FnMut(&'static str)) {
+pub fn complete_options<T>(
+    arguments: &[&str],
+    choices: &[&[Choice<T>]],
+    offer: &mut dyn FnMut(&'static str),
+) {
     let choices = choices.iter().copied().flatten();
     let is_name = |word: &&str| {
         choices
             .clone()
             .any(|it| it.name == *word && !it.expected.is_empty())
     };
-    if !words.last().is_some_and(is_name) {
+    if !arguments.last().is_some_and(is_name) {
         choices.for_each(|choice| offer(choice.name));
     }
 }

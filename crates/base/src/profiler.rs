@@ -11,7 +11,7 @@ use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::*};
 
 /// Addresses in the kernel's code, of which the upper halves are all the same.
-pub type Frames = [u32; SAMPLE_FRAMES_MAX];
+pub type StackFrames = [u32; SAMPLE_FRAMES_MAX];
 
 const UPPER_HALF: u64 = 0xffff_ffff_0000_0000;
 
@@ -21,19 +21,19 @@ pub trait Profiler {
     fn start(&self, rate: u64);
     fn stop(&self);
     /// The next sample, innermost first; says how many frames it has.
-    fn take(&self, frames: &mut Frames) -> Option<usize>;
+    fn take(&self, frames: &mut StackFrames) -> Option<usize>;
     /// Since boot.
-    fn taken(&self) -> Taken;
+    fn stats(&self) -> SamplingStats;
     /// Waits for locks since boot, by the places where they were wanted.
     fn visit_locks(&self, visit: &mut dyn FnMut(&LockWaits));
     /// Samples of the memory in use: so many bytes, and the calls that have allocated them.
     fn visit_heap(&self, visit: &mut dyn FnMut(u64, &[u32]));
-    fn names(&self) -> Result<Symbols<'static>, SymbolsError>;
+    fn symbols(&self) -> Result<Symbols<'static>, SymbolsError>;
 }
 
 /// What sampling has come to, and what it cost.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Taken {
+pub struct SamplingStats {
     pub samples: u64,
     /// Those that found no room.
     pub lost: u64,
@@ -62,8 +62,8 @@ impl Default for SampleRing {
 }
 
 impl SampleRing {
-    fn word(&self, place: usize) -> &AtomicU32 {
-        &self.words[place % SAMPLE_WORDS_MAX]
+    fn word(&self, position: usize) -> &AtomicU32 {
+        &self.words[position % SAMPLE_WORDS_MAX]
     }
 
     /// Called by the core whose ring it is, with interrupts off.
@@ -75,21 +75,21 @@ impl SampleRing {
             return;
         }
         self.word(written).store(frames.len() as u32, Relaxed);
-        for (place, frame) in (written + 1..).zip(frames) {
-            self.word(place).store(*frame, Relaxed);
+        for (position, frame) in (written + 1..).zip(frames) {
+            self.word(position).store(*frame, Relaxed);
         }
         self.written.store(written + 1 + frames.len(), Release);
     }
 
     /// Called by one reader.
-    pub fn pop(&self, frames: &mut Frames) -> Option<usize> {
+    pub fn pop(&self, frames: &mut StackFrames) -> Option<usize> {
         let read = self.read.load(Relaxed);
         if read == self.written.load(Acquire) {
             return None;
         }
         let count = self.word(read).load(Relaxed) as usize;
-        for (place, frame) in (read + 1..).zip(frames.iter_mut().take(count)) {
-            *frame = self.word(place).load(Relaxed);
+        for (position, frame) in (read + 1..).zip(frames.iter_mut().take(count)) {
+            *frame = self.word(position).load(Relaxed);
         }
         self.read.store(read + 1 + count, Release);
         Some(count)
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_kernel_s_own_code_is_a_frame() {
+    fn only_kernel_addresses_are_frames() {
         let address = 0xffff_ffff_8020_0000;
         assert_eq!(frame_of(address).map(address_of), Some(address));
         assert_eq!(frame_of(0x20_0000), None);

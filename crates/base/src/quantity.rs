@@ -14,9 +14,9 @@ pub struct Quantity {
 }
 
 /// Names of units, each with what it is worth: numerator and denominator.
-type Names = &'static [(&'static str, u64, u64)];
+type Suffixes = &'static [(&'static str, u64, u64)];
 
-const BYTES: Names = &[
+const BYTES: Suffixes = &[
     ("b", 1, 1),
     ("k", 1 << 10, 1),
     ("kib", 1 << 10, 1),
@@ -31,7 +31,7 @@ const BYTES: Names = &[
     ("tib", 1 << 40, 1),
     ("tb", 1_000_000_000_000, 1),
 ];
-const TIME: Names = &[
+const TIME: Suffixes = &[
     ("ns", 1, 1),
     ("us", 1_000, 1),
     ("ms", 1_000_000, 1),
@@ -40,14 +40,14 @@ const TIME: Names = &[
     ("h", 3_600_000_000_000, 1),
     ("d", 86_400_000_000_000, 1),
 ];
-const FREQUENCY: Names = &[
+const FREQUENCY: Suffixes = &[
     ("hz", 1, 1),
     ("khz", 1_000, 1),
     ("mhz", 1_000_000, 1),
     ("ghz", 1_000_000_000, 1),
 ];
-const SHARE: Names = &[("%", 1, 100)];
-const PER_SECOND: Names = &[("/s", 1, 1)];
+const SHARE: Suffixes = &[("%", 1, 100)];
+const PER_SECOND: Suffixes = &[("/s", 1, 1)];
 
 impl Quantity {
     /// Reads a number for a column of that unit; `None` when it is none.
@@ -77,23 +77,23 @@ impl Quantity {
             digits => digits.parse::<u64>().ok()?,
         };
         let mantissa = i128::from(whole.parse::<u64>().ok()?) * i128::from(scale);
-        let (worth, over) = worth_of(name.trim(), unit)?;
-        let numerator = (mantissa + i128::from(decimals)).checked_mul(i128::from(worth))?;
+        let (factor, divisor) = factor_of(name.trim(), unit)?;
+        let numerator = (mantissa + i128::from(decimals)).checked_mul(i128::from(factor))?;
         Some(Self {
             numerator: sign * numerator,
-            denominator: scale * over,
+            denominator: scale * divisor,
         })
     }
 
     /// Without what is behind the point; `None` below 0.
     pub fn whole(self) -> Option<u64> {
-        let over = i128::from(self.denominator);
-        u64::try_from(self.numerator / over.max(1)).ok()
+        let divisor = i128::from(self.denominator);
+        u64::try_from(self.numerator / divisor.max(1)).ok()
     }
 }
 
 /// A time with its unit, such as `30s` or `2h`.
-pub fn parse_span(text: &str) -> Option<Duration> {
+pub fn parse_duration(text: &str) -> Option<Duration> {
     let number = text.trim_end_matches(|character: char| character.is_ascii_alphabetic());
     // Other tools write 10m for ten minutes; the shell's own unit is `min`.
     let quantity = match &text[number.len()..] {
@@ -102,13 +102,13 @@ pub fn parse_span(text: &str) -> Option<Duration> {
             numerator: minutes.numerator * 60_000_000_000,
             ..minutes
         }),
-        _ => Quantity::parse(text, Unit::Span(1)),
+        _ => Quantity::parse(text, Unit::Duration(1)),
     };
     quantity?.whole().map(Duration::from_nanos)
 }
 
 /// What one of the named unit is in a column's base unit.
-fn worth_of(name: &str, unit: Unit) -> Option<(u64, u64)> {
+fn factor_of(name: &str, unit: Unit) -> Option<(u64, u64)> {
     let name = match unit {
         Unit::BytesPerSecond => name.strip_suffix("/s").unwrap_or(name),
         _ => name,
@@ -120,15 +120,15 @@ fn worth_of(name: &str, unit: Unit) -> Option<(u64, u64)> {
         Unit::Address => return None,
         // A plain count may be one of bytes as well, as in `limits`.
         Unit::Plain | Unit::Bytes | Unit::BytesPerSecond => (BYTES, 1),
-        Unit::Moment => (TIME, 1),
-        Unit::Span(nanos) => (TIME, nanos),
+        Unit::Instant => (TIME, 1),
+        Unit::Duration(nanos) => (TIME, nanos),
         Unit::Hertz => (FREQUENCY, 1),
-        Unit::Share => (SHARE, 1),
+        Unit::Ratio => (SHARE, 1),
         Unit::PerSecond => (PER_SECOND, 1),
     };
     let mut names = names.iter();
-    let (_, worth, over) = names.find(|(other, _, _)| other.eq_ignore_ascii_case(name))?;
-    Some((*worth, over * base))
+    let (_, factor, divisor) = names.find(|(other, _, _)| other.eq_ignore_ascii_case(name))?;
+    Some((*factor, divisor * base))
 }
 
 #[cfg(test)]
@@ -144,8 +144,8 @@ mod tests {
             ("1MiB", Unit::Bytes, Some((1 << 20, 1))),
             ("1MiB/s", Unit::BytesPerSecond, Some((1 << 20, 1))),
             ("1.5 kib", Unit::Bytes, Some((15 * 1024, 10))),
-            ("2ms", Unit::Span(1_000), Some((2_000_000, 1_000))),
-            ("80 %", Unit::Share, Some((80, 100))),
+            ("2ms", Unit::Duration(1_000), Some((2_000_000, 1_000))),
+            ("80 %", Unit::Ratio, Some((80, 100))),
             ("2.4GHz", Unit::Hertz, Some((24_000_000_000, 10))),
             ("1MiB", Unit::Address, None),
             ("abc", Unit::Plain, None),
@@ -154,7 +154,7 @@ mod tests {
             (".", Unit::Plain, None),
             ("99999999999999999999999", Unit::Plain, None),
             ("1.0000001", Unit::Plain, None),
-            ("18446744073709551615.000001d", Unit::Span(1), None),
+            ("18446744073709551615.000001d", Unit::Duration(1), None),
         ];
         for (text, unit, expected) in cases {
             let expected = expected.map(|(numerator, denominator)| Quantity {

@@ -6,7 +6,7 @@ pub struct Sensors {
     /// Corrected machine-check errors since the last reading.
     pub corrected_errors: Option<u64>,
     /// Degrees Celsius below the temperature at which the processor throttles; 0 while it does.
-    pub heat_margin: Option<u8>,
+    pub thermal_margin: Option<u8>,
 }
 
 /// The corrected errors that `IA32_MCi_STATUS` holds (Intel SDM 3B, 17.3.2.2).
@@ -21,7 +21,7 @@ pub const fn corrected_errors(status: u64, has_counter: bool) -> u64 {
 }
 
 /// The margin that `IA32_THERM_STATUS` holds (Intel SDM 3B, 16.8.5.2).
-pub fn heat_margin(status: u64) -> Option<u8> {
+pub fn thermal_margin(status: u64) -> Option<u8> {
     let (is_valid, is_throttling) = (status >> 31 & 1 != 0, status & 1 != 0);
     is_valid.then_some(if is_throttling {
         0
@@ -45,8 +45,8 @@ mod tests {
 
     #[test]
     fn a_processor_that_throttles_has_no_margin() {
-        assert_eq!(heat_margin(0x8837_0000), Some(55));
-        assert_eq!(heat_margin(0x8802_0001), Some(0));
-        assert_eq!(heat_margin(0x0837_0000), None);
+        assert_eq!(thermal_margin(0x8837_0000), Some(55));
+        assert_eq!(thermal_margin(0x8802_0001), Some(0));
+        assert_eq!(thermal_margin(0x0837_0000), None);
     }
 }

@@ -10,18 +10,18 @@ pub enum Subject {
     /// Tenant 0 is the kernel itself.
     Tenant(Tenant),
     /// Whoever sits at the console of that index.
-    Console(Seat),
+    Console(ConsoleIndex),
     /// A client that has shown the token.
     Api,
     /// A client that has shown none.
-    Visitor,
+    Anonymous,
     /// A client that has logged in with an authorised key.
     Ssh,
 }
 
 /// The index of a console.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Seat(u8);
+pub struct ConsoleIndex(u8);
 
 const CONSOLE_NAMES: [&str; CONSOLES_MAX] = ["serial", "screen", "display", "console"];
 const _: () = assert!(TENANTS_MAX + CONSOLES_MAX + 3 <= SUBJECTS_MAX);
@@ -32,7 +32,7 @@ impl Subject {
     /// `None` when there is no console of that index.
     pub const fn console(index: usize) -> Option<Self> {
         match index < CONSOLES_MAX {
-            true => Some(Self::Console(Seat(index as u8))),
+            true => Some(Self::Console(ConsoleIndex(index as u8))),
             false => None,
         }
     }
@@ -41,9 +41,9 @@ impl Subject {
     pub const fn index(self) -> usize {
         match self {
             Self::Tenant(tenant) => tenant.index(),
-            Self::Console(Seat(index)) => TENANTS_MAX + index as usize,
+            Self::Console(ConsoleIndex(index)) => TENANTS_MAX + index as usize,
             Self::Api => TENANTS_MAX + CONSOLES_MAX,
-            Self::Visitor => TENANTS_MAX + CONSOLES_MAX + 1,
+            Self::Anonymous => TENANTS_MAX + CONSOLES_MAX + 1,
             Self::Ssh => TENANTS_MAX + CONSOLES_MAX + 2,
         }
     }
@@ -51,10 +51,11 @@ impl Subject {
     /// Everybody there can be.
     pub fn all() -> impl Iterator<Item = Self> {
         let consoles = (0..CONSOLES_MAX).filter_map(Self::console);
-        Tenant::all()
-            .map(Self::Tenant)
-            .chain(consoles)
-            .chain([Self::Api, Self::Visitor, Self::Ssh])
+        Tenant::all().map(Self::Tenant).chain(consoles).chain([
+            Self::Api,
+            Self::Anonymous,
+            Self::Ssh,
+        ])
     }
 
     /// Is it listed even if it never held a right?
@@ -75,9 +76,9 @@ impl Subject {
         match self {
             Self::Tenant(tenant) if tenant.index() == 0 => Some("kernel"),
             Self::Tenant(_) => None,
-            Self::Console(Seat(index)) => Some(CONSOLE_NAMES[index as usize]),
+            Self::Console(ConsoleIndex(index)) => Some(CONSOLE_NAMES[index as usize]),
             Self::Api => Some("api"),
-            Self::Visitor => Some("visitor"),
+            Self::Anonymous => Some("visitor"),
             Self::Ssh => Some("ssh"),
         }
     }
@@ -99,17 +100,17 @@ mod tests {
     use std::string::ToString;
 
     #[test]
-    fn every_subject_has_a_place_and_a_name_of_its_own() {
+    fn every_subject_has_a_unique_index_and_name() {
         let all = Subject::all();
-        let places: BTreeSet<usize> = all.map(Subject::index).collect();
-        assert_eq!(places.len(), Subject::all().count());
-        assert!(places.iter().all(|place| *place < SUBJECTS_MAX));
+        let indices: BTreeSet<usize> = all.map(Subject::index).collect();
+        assert_eq!(indices.len(), Subject::all().count());
+        assert!(indices.iter().all(|index| *index < SUBJECTS_MAX));
         for subject in Subject::all() {
             assert_eq!(Subject::parse(&subject.to_string()), Some(subject));
         }
         assert_eq!(Subject::parse("0"), Some(Subject::KERNEL));
-        for stranger in ["", "root", "tenant-", "tenant-256", "256", "-1"] {
-            assert_eq!(Subject::parse(stranger), None, "{stranger}");
+        for invalid in ["", "root", "tenant-", "tenant-256", "256", "-1"] {
+            assert_eq!(Subject::parse(invalid), None, "{invalid}");
         }
     }
 }

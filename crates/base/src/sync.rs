@@ -23,10 +23,10 @@ impl<T: ?Sized> IrqLock<T> {
     /// Runs `body` with the value, with interrupts off.
     #[track_caller]
     pub fn with<R>(&self, body: impl FnOnce(&mut T) -> R) -> R {
-        let place = Location::caller();
+        let location = Location::caller();
         without_interrupts(|| {
             let value = self.inner.try_lock();
-            body(&mut value.unwrap_or_else(|| contention::wait(place, || self.inner.lock())))
+            body(&mut value.unwrap_or_else(|| contention::wait(location, || self.inner.lock())))
         })
     }
 

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_are_as_many_tenants_as_the_table_has_places() {
+    fn tenant_numbers_are_bounded_and_parsed() {
         assert_eq!(Tenant::all().count(), TENANTS_MAX);
         assert_eq!(Tenant::new(TENANTS_MAX), None);
         assert_eq!(Tenant::new(0), Some(Tenant::KERNEL));

@@ -31,7 +31,7 @@ impl Instant {
     }
 
     /// The next whole multiple of `step`.
-    pub const fn grid_after(self, step: Duration) -> Self {
+    pub const fn next_multiple(self, step: Duration) -> Self {
         Self((self.0 / step.0 + 1).saturating_mul(step.0))
     }
 
@@ -84,16 +84,16 @@ impl Duration {
 impl Add<Duration> for Instant {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(span.0))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(duration.0))
     }
 }
 
 impl Sub<Duration> for Instant {
     type Output = Self;
 
-    fn sub(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(span.0))
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(duration.0))
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_saturate_and_never_run_backwards() {
+    fn arithmetic_saturates() {
         assert_eq!(Instant::ZERO.since(Instant::from_nanos(5)), Duration::ZERO);
         assert_eq!(
             Instant::FAR_FUTURE + Duration::from_secs(1),
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_is_printed_in_its_own_unit() {
+    fn a_duration_is_displayed_in_a_suitable_unit() {
         let cases = [
             (999, "999 ns"),
             (1_500, "1.5 us"),

@@ -13,7 +13,7 @@ pub const TOKEN_BYTES_MIN: usize = 8;
 /// What stands in place of a secret wherever settings are shown.
 pub const HIDDEN: &str = "(hidden)";
 /// Settings whose values are secrets.
-const KEYS: [&str; 6] = [
+const SECRET_KEYS: [&str; 6] = [
     "token",
     "store-password",
     "tpm-owner",
@@ -37,7 +37,7 @@ pub struct Secret {
 impl Secret {
     /// Visible ASCII of a sensible length, as it can stand in a header line.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        if text.len() < TOKEN_BYTES_MIN || !is_possible(text) {
+        if text.len() < TOKEN_BYTES_MIN || !is_valid(text) {
             return Err("must be 8 to 64 printable characters without spaces");
         }
         Ok(Self::padded(text.as_bytes()))
@@ -45,7 +45,7 @@ impl Secret {
 
     /// One that another system has set, so a short one is taken as well.
     pub fn parse_foreign(text: &str) -> Result<Self, &'static str> {
-        if text.is_empty() || !is_possible(text) {
+        if text.is_empty() || !is_valid(text) {
             return Err("must be 1 to 64 printable characters without spaces");
         }
         Ok(Self::padded(text.as_bytes()))
@@ -64,7 +64,7 @@ impl Secret {
     }
 
     /// Is it the same as `given`? Takes as long for every answer.
-    pub fn is(&self, given: &[u8]) -> bool {
+    pub fn matches(&self, given: &[u8]) -> bool {
         let other = Self::padded(given);
         // A given text that was cut is longer than any secret.
         let mut difference = self.length ^ given.len();
@@ -88,13 +88,13 @@ impl Secret {
 
 impl PartialEq for Secret {
     fn eq(&self, other: &Self) -> bool {
-        self.is(other.expose())
+        self.matches(other.expose())
     }
 }
 
 impl Eq for Secret {}
 
-fn is_possible(text: &str) -> bool {
+fn is_valid(text: &str) -> bool {
     text.len() <= TOKEN_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
@@ -105,7 +105,7 @@ impl fmt::Debug for Secret {
 }
 
 /// Does the text name a setting that must not be shown?
-pub fn is_told_in(text: &str) -> bool {
+pub fn contains_secret(text: &str) -> bool {
     first_secret(text).is_some()
 }
 
@@ -119,7 +119,7 @@ pub fn redacted<const N: usize>(settings: &str) -> Text<N> {
         let _ = write!(shown, "{before}{HIDDEN}");
         rest = &secret[end..];
     }
-    shown.push_cut(rest);
+    shown.push_truncated(rest);
     shown
 }
 
@@ -128,7 +128,8 @@ fn first_secret(text: &str) -> Option<usize> {
     let is_key = |before: &str| {
         let mut words = before.rsplit(|it: char| !it.is_ascii_alphabetic() && !"-_".contains(it));
         let word = words.next().unwrap_or_default();
-        KEYS.iter()
+        SECRET_KEYS
+            .iter()
             .any(|key| word.ends_with(key) || is_near(word, key))
     };
     let (at, _) = text
@@ -146,13 +147,16 @@ mod tests {
     #[test]
     fn a_token_is_equal_to_itself_only() {
         let token = Token::parse("correct-horse").unwrap();
-        assert!(token.is(b"correct-horse"));
+        assert!(token.matches(b"correct-horse"));
         let long = "x".repeat(TOKEN_BYTES_MAX + 8);
         for wrong in ["", "correct-hors", "correct-horse ", "Correct-horse", &long] {
-            assert!(!token.is(wrong.as_bytes()), "{wrong}");
+            assert!(!token.matches(wrong.as_bytes()), "{wrong}");
         }
         let longest = Token::parse(&long[..TOKEN_BYTES_MAX]).unwrap();
-        assert!(longest.is(&long.as_bytes()[..TOKEN_BYTES_MAX]) && !longest.is(long.as_bytes()));
+        assert!(
+            longest.matches(&long.as_bytes()[..TOKEN_BYTES_MAX])
+                && !longest.matches(long.as_bytes())
+        );
     }
 
     #[test]
@@ -168,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_can_be_tried_out_or_not_be_sent_is_refused() {
+    fn rejects_tokens_of_invalid_length_or_characters() {
         for bad in [
             "",
             "short12",
@@ -183,7 +187,7 @@ mod tests {
     #[test]
     fn a_secret_of_another_system_may_be_short() {
         let secret = Secret::parse_foreign("x").unwrap();
-        assert!(secret.is(b"x") && secret == secret.clone());
+        assert!(secret.matches(b"x") && secret == secret.clone());
         assert_ne!(secret, Secret::parse_foreign("y").unwrap());
         for bad in ["", "with blank", &"x".repeat(65)] {
             assert!(Secret::parse_foreign(bad).is_err(), "{bad}");
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn no_face_shows_a_token() {
+    fn secrets_are_redacted_in_debug_output_and_settings() {
         let token = Token::parse("secret-secret").unwrap();
         assert_eq!(format!("{token:?}"), "(hidden)");
         let cases = [

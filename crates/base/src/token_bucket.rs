@@ -36,7 +36,7 @@ impl TokenBucket {
     ///
     /// `None`: it never can, for it is more than the burst.
     pub fn take(&mut self, now: Instant, amount: u64) -> Result<(), Option<Instant>> {
-        self.fill(now);
+        self.refill(now);
         let wanted = u128::from(amount) * NANOS;
         if let Some(credit) = self.credit.checked_sub(wanted) {
             self.credit = credit;
@@ -51,13 +51,13 @@ impl TokenBucket {
     }
 
     /// Puts back what was taken and not used; never more than the burst stays.
-    pub fn give_back(&mut self, amount: u64) {
+    pub fn refund(&mut self, amount: u64) {
         let full = u128::from(self.burst) * NANOS;
         let given = u128::from(amount) * NANOS;
         self.credit = self.credit.saturating_add(given).min(full);
     }
 
-    fn fill(&mut self, now: Instant) {
+    fn refill(&mut self, now: Instant) {
         // A clock that steps back gives nothing and takes nothing.
         let elapsed = u128::from(now.since(self.filled_at).as_nanos());
         let full = u128::from(self.burst) * NANOS;
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_promised_moment_is_the_first_one_at_which_it_works() {
+    fn the_retry_time_is_the_earliest_that_succeeds() {
         let mut prng = Prng::new(3);
         for _ in 0..2_000 {
             let (rate, burst) = (1 + prng.below(1 << 30), 1 + prng.below(1 << 20));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn far_apart_and_backward_times_are_survived() {
+    fn handles_extreme_and_backward_times() {
         let mut bucket = TokenBucket::new(u64::MAX, u64::MAX);
         assert_eq!(bucket.take(at(u64::MAX), u64::MAX), Ok(()));
         assert_eq!(bucket.take(at(0), 1), Err(Some(Instant::FAR_FUTURE)));

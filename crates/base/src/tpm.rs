@@ -6,7 +6,7 @@ use core::fmt;
 
 /// A TPM behind its registers, real or simulated. One command at a time.
 pub trait TpmPort {
-    fn facts(&self) -> TpmFacts;
+    fn info(&self) -> TpmInfo;
 
     /// Takes a whole command, or says why not.
     fn send(&mut self, now: Instant, command: &[u8]) -> Result<(), TpmFault>;
@@ -14,7 +14,7 @@ pub trait TpmPort {
     /// The whole answer to it once there is one: its length in `answer`.
     ///
     /// It never waits; one call accesses the device a bounded number of times.
-    fn poll(&mut self, now: Instant, answer: &mut [u8]) -> Option<Result<usize, TpmFault>>;
+    fn poll(&mut self, now: Instant, response: &mut [u8]) -> Option<Result<usize, TpmFault>>;
 
     /// Takes a pause of the machine out of the timeout of the command that is under way.
     fn on_pause(&mut self, _pause: Pause) {}
@@ -24,7 +24,7 @@ pub trait TpmPort {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TpmFacts {
+pub struct TpmInfo {
     /// `tis`, `crb` or `simulated`.
     pub interface: &'static str,
     pub vendor_id: u16,
@@ -46,7 +46,7 @@ pub enum TpmFault {
     /// It began, and then nothing came in time.
     TimedOut { waited_for: &'static str },
     /// A register or a field that no TPM has.
-    Nonsense { name: &'static str, value: u64 },
+    InvalidValue { name: &'static str, value: u64 },
     /// More than it announced, or than anybody asks for.
     TooLong { bytes: u64 },
     /// Less than it announced, twice.
@@ -73,7 +73,7 @@ impl fmt::Display for TpmFault {
                     "the TPM does not respond (timeout: {waited_for}); try again"
                 )
             }
-            Self::Nonsense { name, value } => {
+            Self::InvalidValue { name, value } => {
                 write!(
                     f,
                     "protocol error from the TPM: {name} is {value:#x}; try again"
@@ -105,9 +105,9 @@ pub enum TpmInterface {
 
 /// An unsupported start method.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct OtherStart(pub u32);
+pub struct UnsupportedStartMethod(pub u32);
 
-impl OtherStart {
+impl UnsupportedStartMethod {
     pub const fn reason(self) -> &'static str {
         match self.0 {
             2 | 8 => "it needs an ACPI start method, which is not supported",
@@ -127,7 +127,7 @@ pub struct LogArea {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TpmTable {
-    pub interface: Result<TpmInterface, OtherStart>,
+    pub interface: Result<TpmInterface, UnsupportedStartMethod>,
     /// The address of the control area; 0 for a FIFO.
     pub control_address: u64,
     /// `None` if the table is too short to name one.

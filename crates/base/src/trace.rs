@@ -10,7 +10,7 @@ use core::sync::atomic::{AtomicU64, Ordering::*};
 /// What happened; `first` and `second` of an event mean what is said here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum Kind {
+pub enum TraceEventKind {
     /// Boot step done: the time stamp counter.
     Boot,
     /// Switched to a thread: its slot, its priority.
@@ -23,7 +23,7 @@ pub enum Kind {
     SlowTick,
 }
 
-impl Kind {
+impl TraceEventKind {
     pub const ALL: [Self; 5] = [
         Self::Boot,
         Self::Switch,
@@ -44,12 +44,12 @@ impl Kind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Event {
+pub struct TraceEvent {
     /// Counts all events since boot.
     pub number: u64,
     pub at: Instant,
     pub core: u8,
-    pub kind: Kind,
+    pub kind: TraceEventKind,
     pub first: u64,
     pub second: u64,
 }
@@ -75,12 +75,12 @@ impl Slot {
     }
 }
 
-pub struct Trace {
+pub struct TraceRing {
     next: AtomicU64,
     slots: [Slot; TRACE_EVENTS_MAX],
 }
 
-impl Trace {
+impl TraceRing {
     pub const fn new() -> Self {
         Self {
             next: AtomicU64::new(0),
@@ -88,7 +88,7 @@ impl Trace {
         }
     }
 
-    pub fn push(&self, at: Instant, core: u8, kind: Kind, first: u64, second: u64) {
+    pub fn push(&self, at: Instant, core: u8, kind: TraceEventKind, first: u64, second: u64) {
         let number = self.next.fetch_add(1, Relaxed);
         let slot = &self.slots[number as usize % TRACE_EVENTS_MAX];
         slot.sequence.store(0, Relaxed);
@@ -107,33 +107,33 @@ impl Trace {
     }
 
     /// The last `count` events that are still there, oldest first.
-    pub fn tail(&self, count: usize) -> impl Iterator<Item = Event> + '_ {
+    pub fn tail(&self, count: usize) -> impl Iterator<Item = TraceEvent> + '_ {
         let written = self.written();
         let count = written.min(count.min(TRACE_EVENTS_MAX) as u64);
         (written - count..written).filter_map(|number| self.read(number))
     }
 
-    fn read(&self, number: u64) -> Option<Event> {
+    fn read(&self, number: u64) -> Option<TraceEvent> {
         let slot = &self.slots[number as usize % TRACE_EVENTS_MAX];
-        let is_whole = |sequence: u64| sequence == number + 1;
-        if !is_whole(slot.sequence.load(Acquire)) {
+        let is_complete = |sequence: u64| sequence == number + 1;
+        if !is_complete(slot.sequence.load(Acquire)) {
             return None;
         }
         let core_and_kind = slot.core_and_kind.load(Relaxed);
-        let event = Event {
+        let event = TraceEvent {
             number,
             at: Instant::from_nanos(slot.at.load(Relaxed)),
             core: (core_and_kind >> 8) as u8,
-            kind: *Kind::ALL.get(core_and_kind as usize & 0xff)?,
+            kind: *TraceEventKind::ALL.get(core_and_kind as usize & 0xff)?,
             first: slot.first.load(Relaxed),
             second: slot.second.load(Relaxed),
         };
         core::sync::atomic::fence(Acquire);
-        is_whole(slot.sequence.load(Relaxed)).then_some(event)
+        is_complete(slot.sequence.load(Relaxed)).then_some(event)
     }
 }
 
-impl Default for Trace {
+impl Default for TraceRing {
     fn default() -> Self {
         Self::new()
     }
@@ -145,9 +145,15 @@ mod tests {
 
     #[test]
     fn the_tail_holds_the_newest_events_in_order() {
-        let trace = std::boxed::Box::new(Trace::new());
+        let trace = std::boxed::Box::new(TraceRing::new());
         for number in 0..TRACE_EVENTS_MAX as u64 + 10 {
-            trace.push(Instant::from_nanos(number), 3, Kind::Wake, number, 0);
+            trace.push(
+                Instant::from_nanos(number),
+                3,
+                TraceEventKind::Wake,
+                number,
+                0,
+            );
         }
         let firsts: std::vec::Vec<u64> = trace.tail(4).map(|event| event.first).collect();
         let end = TRACE_EVENTS_MAX as u64 + 10;
@@ -157,7 +163,7 @@ mod tests {
 
     #[test]
     fn every_kind_is_found_by_its_number() {
-        for (index, kind) in Kind::ALL.iter().enumerate() {
+        for (index, kind) in TraceEventKind::ALL.iter().enumerate() {
             assert_eq!(*kind as usize, index);
         }
     }

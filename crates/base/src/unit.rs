@@ -6,13 +6,13 @@ pub enum Unit {
     Plain,
     Bytes,
     /// A moment since boot, in nanoseconds.
-    Moment,
+    Instant,
     /// A span; nanoseconds in one of its unit.
-    Span(u64),
+    Duration(u64),
     Hertz,
     PerSecond,
     BytesPerSecond,
-    Share,
+    Ratio,
     /// Shown in base 16.
     Address,
 }
@@ -20,18 +20,18 @@ pub enum Unit {
 pub const SUFFIXES: &[(&str, Unit)] = &[
     ("_bytes", Unit::Bytes),
     ("_per_s", Unit::PerSecond),
-    ("_ns", Unit::Span(1)),
-    ("_us", Unit::Span(1_000)),
-    ("_ms", Unit::Span(1_000_000)),
+    ("_ns", Unit::Duration(1)),
+    ("_us", Unit::Duration(1_000)),
+    ("_ms", Unit::Duration(1_000_000)),
     ("_hz", Unit::Hertz),
-    ("_ratio", Unit::Share),
+    ("_ratio", Unit::Ratio),
     ("_address", Unit::Address),
 ];
 
 impl Unit {
     pub fn of_key(key: &str) -> Self {
         if key == "at_ns" || key.ends_with("_at_ns") {
-            return Self::Moment;
+            return Self::Instant;
         }
         if key == "mtu_bytes" {
             return Self::Plain;

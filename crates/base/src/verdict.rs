@@ -14,7 +14,7 @@ pub enum Verdict {
     /// The line or the arguments make no sense.
     Malformed,
     /// It changes something, and this way of asking only looks.
-    NotALook,
+    NotReadOnly,
 }
 
 impl Verdict {
@@ -24,7 +24,7 @@ impl Verdict {
         Self::Forbidden,
         Self::Unknown,
         Self::Malformed,
-        Self::NotALook,
+        Self::NotReadOnly,
     ];
 
     /// The digit behind the answer's end.
@@ -32,7 +32,7 @@ impl Verdict {
         b'0' + self as u8
     }
 
-    pub fn of_digit(digit: u8) -> Option<Self> {
+    pub fn from_digit(digit: u8) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|verdict| verdict.digit() == digit)
@@ -62,11 +62,11 @@ mod tests {
     #[test]
     fn a_digit_names_its_verdict_and_0_is_success() {
         for verdict in Verdict::ALL {
-            assert_eq!(Verdict::of_digit(verdict.digit()), Some(verdict));
+            assert_eq!(Verdict::from_digit(verdict.digit()), Some(verdict));
         }
         assert_eq!(Verdict::Succeeded.digit(), b'0');
         assert_eq!(Verdict::Unknown.coarse().digit(), b'1');
-        assert_eq!(Verdict::of_digit(b'9'), None);
+        assert_eq!(Verdict::from_digit(b'9'), None);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub const RSP: usize = 4;
 pub const RSI: usize = 6;
 
 pub trait VirtualProcessor: Send {
-    fn state(&mut self) -> &mut State;
+    fn state(&mut self) -> &mut VcpuState;
 
     fn doorbell(&self) -> Arc<Doorbell>;
 
@@ -32,13 +32,13 @@ pub trait VirtualProcessor: Send {
     fn restore(&mut self, saved: &[u8]) -> Option<()>;
 
     /// Runs at most until that time.
-    fn run(&mut self, until: Instant) -> Exit;
+    fn run(&mut self, until: Instant) -> VmExit;
 
     /// What the real processor says of itself (CPUID).
-    fn identify(&self, leaf: u32, subleaf: u32) -> [u32; 4];
+    fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4];
 
     /// With the node's counter; the guest's is ahead by `State::time_offset`.
-    fn time(&self) -> Ticks;
+    fn time(&self) -> TscReading;
 
     /// Do other jobs wait for a core?
     fn is_core_wanted(&self) -> bool;
@@ -77,12 +77,12 @@ impl Doorbell {
         self.is_rung.load(SeqCst)
     }
 
-    pub fn answer(&self) {
+    pub fn acknowledge(&self) {
         self.is_rung.store(false, SeqCst);
     }
 
     /// Returns when the processor can no longer use old translations. A guest cannot delay that.
-    pub fn flush_translations(&self) {
+    pub fn flush_tlb(&self) {
         self.is_stale.store(true, SeqCst);
         self.maybe_interrupt();
         while self.core.load(SeqCst) != 0 && self.is_stale.load(SeqCst) {
@@ -109,66 +109,66 @@ impl Doorbell {
 
 /// The time stamp counter, which the machine reads itself, and the time that it stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Ticks {
+pub struct TscReading {
     pub now: Instant,
     pub count: u64,
     pub hz: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct State {
+pub struct VcpuState {
     pub general: [u64; 16],
     pub ip: u64,
     /// Where its page tables are (CR3).
-    pub page_tables: u64,
+    pub cr3: u64,
     /// Which of the extended features are on (EFER).
-    pub features: u64,
+    pub efer: u64,
     /// How pages are cached (PAT).
-    pub page_attributes: u64,
+    pub pat: u64,
     /// Added to the time stamp counter.
-    pub time_offset: u64,
+    pub tsc_offset: u64,
     /// Happens before its next instruction.
-    pub event: Option<Event>,
+    pub event: Option<InjectedEvent>,
     /// Can it take an interrupt now?
-    pub is_open: bool,
+    pub is_interruptible: bool,
     /// Stop it when it can take one.
-    pub wants_opening: bool,
+    pub wants_interrupt_window: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Event {
+pub enum InjectedEvent {
     NonMaskable,
     Interrupt(u8),
     /// An instruction that there is not.
     InvalidOpcode,
     /// Something that is not allowed.
-    Protection,
+    GeneralProtection,
 }
 
 /// Why it has stopped. Where an instruction asks for something, `State::ip` is already behind it, unless it is said
 /// otherwise.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Exit {
+pub enum VmExit {
     /// The time is over, or the real machine had to do something.
     Paused,
     /// It can take an interrupt now.
-    Open,
+    InterruptWindow,
     /// It waits for an interrupt.
     Halted,
     /// It waits in a loop.
-    Spins,
+    SpinLoop,
     /// It has caused a fault, which it gets when it goes on.
     Fault,
-    Identify,
-    ReadRegister,
-    WriteRegister,
+    Cpuid,
+    ReadMsr,
+    WriteMsr,
     Port(PortAccess),
     /// It has reached for an address without memory, or written to a protected page; `ip` is at that instruction.
     Memory {
         address: u64,
     },
     /// It asks the hypervisor for something.
-    Call,
+    Hypercall,
     /// Its faults have led to others until there was no way on.
     Shutdown,
     /// Nothing that this processor should do, by the number of the real one.

@@ -9,9 +9,9 @@ use core::fmt;
 use core::net::IpAddr;
 
 /// Larger errors are corrected at once (RFC 5905, 12: the step threshold).
-const STEP: Duration = Duration::from_millis(128);
+const STEP_THRESHOLD: Duration = Duration::from_millis(128);
 /// A slewed clock gains or loses one nanosecond in so many: 500 parts in a million.
-const SLEW_OVER: i64 = 2_000;
+const SLEW_DIVISOR: i64 = 2_000;
 
 /// Where the time comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,7 +31,7 @@ impl fmt::Display for TimeSource {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Setting {
+pub struct ClockAdjustment {
     /// When it was set, and what the clock showed then.
     pub at: Instant,
     pub time: WallTime,
@@ -42,7 +42,7 @@ pub struct Setting {
     slew_ns: i64,
 }
 
-impl Setting {
+impl ClockAdjustment {
     /// Was the time changed at once? Else the clock runs a little faster or slower for a while.
     pub fn is_step(&self) -> bool {
         self.offset_ns.is_none_or(is_large)
@@ -50,43 +50,43 @@ impl Setting {
 }
 
 const fn is_large(offset_ns: i64) -> bool {
-    offset_ns.unsigned_abs() > STEP.as_nanos()
+    offset_ns.unsigned_abs() > STEP_THRESHOLD.as_nanos()
 }
 
 /// Unknown until somebody has set it.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct WallClock(Option<Setting>);
+pub struct WallClock(Option<ClockAdjustment>);
 
 impl WallClock {
     /// The time at a moment, also one before the clock was set.
     pub fn at(&self, moment: Instant) -> Option<WallTime> {
-        let setting = self.0?;
+        let adjustment = self.0?;
         let nanos = |span: Duration| i64::try_from(span.as_nanos()).unwrap_or(i64::MAX);
-        let behind = nanos(moment.since(setting.at));
-        let slewed = behind / SLEW_OVER;
-        let moved = setting.slew_ns.clamp(-slewed, slewed);
-        let passed = behind - nanos(setting.at.since(moment)) + moved;
-        let time = setting.time.as_nanos().saturating_add_signed(passed);
+        let elapsed = nanos(moment.since(adjustment.at));
+        let slewed = elapsed / SLEW_DIVISOR;
+        let moved = adjustment.slew_ns.clamp(-slewed, slewed);
+        let passed = elapsed - nanos(adjustment.at.since(moment)) + moved;
+        let time = adjustment.time.as_nanos().saturating_add_signed(passed);
         Some(WallTime::from_nanos(time))
     }
 
-    pub fn set(&mut self, now: Instant, time: WallTime, source: TimeSource) -> Setting {
-        let shown = self.at(now);
-        let offset = |shown: WallTime| time.as_nanos().wrapping_sub(shown.as_nanos()) as i64;
-        let offset_ns = shown.map(offset);
+    pub fn set(&mut self, now: Instant, time: WallTime, source: TimeSource) -> ClockAdjustment {
+        let current = self.at(now);
+        let offset = |current: WallTime| time.as_nanos().wrapping_sub(current.as_nanos()) as i64;
+        let offset_ns = current.map(offset);
         let small = offset_ns.filter(|offset| !is_large(*offset));
-        let setting = Setting {
+        let adjustment = ClockAdjustment {
             at: now,
-            time: shown.filter(|_| small.is_some()).unwrap_or(time),
+            time: current.filter(|_| small.is_some()).unwrap_or(time),
             source,
             offset_ns,
             slew_ns: small.unwrap_or(0),
         };
-        self.0 = Some(setting);
-        setting
+        self.0 = Some(adjustment);
+        adjustment
     }
 
-    pub const fn setting(&self) -> Option<&Setting> {
+    pub const fn adjustment(&self) -> Option<&ClockAdjustment> {
         self.0.as_ref()
     }
 }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unset_clock_knows_no_time_and_a_set_one_that_of_earlier_moments_too() {
+    fn time_is_unknown_until_set_and_then_covers_earlier_instants() {
         let mut clock = WallClock::default();
         assert_eq!(clock.at(at(5)), None);
         clock.set(at(10_000), TIME + Duration::from_secs(10), TimeSource::Rtc);
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_error_is_a_step_and_a_small_one_is_worked_off_without_running_backwards() {
+    fn large_errors_are_stepped_and_small_ones_slewed_monotonically() {
         let mut clock = WallClock::default();
         clock.set(at(0), TIME, TimeSource::Rtc);
         let step = clock.set(at(0), TIME + Duration::from_secs(3_600), TimeSource::Rtc);

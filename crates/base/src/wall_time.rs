@@ -4,11 +4,11 @@ use crate::fixed::Text;
 use crate::time::Duration;
 use core::fmt;
 
-const NANOS_A_SECOND: u64 = 1_000_000_000;
-const SECONDS_A_DAY: u64 = 86_400;
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
+const SECONDS_PER_DAY: u64 = 86_400;
 /// Days from 0000-03-01 to 1970-01-01.
 const DAYS_BEFORE_1970: u64 = 719_468;
-const DAYS_A_CYCLE: u64 = 146_097;
+const DAYS_PER_CYCLE: u64 = 146_097;
 
 /// A moment that people agree on, unlike an `Instant`, which counts from the boot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -16,7 +16,7 @@ pub struct WallTime(u64);
 
 /// A date and a time of day.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Calendar {
+pub struct CalendarTime {
     pub year: u16,
     pub month: u8,
     pub day: u8,
@@ -30,7 +30,7 @@ impl WallTime {
     pub const EARLIEST: Self = Self::from_secs(1_735_689_600);
 
     pub const fn from_secs(secs: u64) -> Self {
-        Self::from_nanos(secs.saturating_mul(NANOS_A_SECOND))
+        Self::from_nanos(secs.saturating_mul(NANOS_PER_SECOND))
     }
 
     pub const fn from_nanos(nanos: u64) -> Self {
@@ -42,12 +42,12 @@ impl WallTime {
     }
 
     pub const fn as_secs(self) -> u64 {
-        self.0 / NANOS_A_SECOND
+        self.0 / NANOS_PER_SECOND
     }
 
     /// `None` for a date that no calendar has, or one before 1970.
-    pub fn from_calendar(calendar: &Calendar) -> Option<Self> {
-        let Calendar {
+    pub fn from_calendar(calendar: &CalendarTime) -> Option<Self> {
+        let CalendarTime {
             year, month, day, ..
         } = *calendar;
         let is_time = calendar.hour < 24 && calendar.minute < 60 && calendar.second < 60;
@@ -59,7 +59,7 @@ impl WallTime {
         let day_of_year = (153 * ((u64::from(month) + 9) % 12) + 2) / 5 + u64::from(day) - 1;
         let days = year * 365 + year / 4 - year / 100 + year / 400 + day_of_year;
         let minutes = u64::from(calendar.hour) * 60 + u64::from(calendar.minute);
-        let secs = (days - DAYS_BEFORE_1970) * SECONDS_A_DAY + minutes * 60;
+        let secs = (days - DAYS_BEFORE_1970) * SECONDS_PER_DAY + minutes * 60;
         let time = Self::from_secs(secs + u64::from(calendar.second));
         // 30 February would be another day.
         (time.calendar() == *calendar).then_some(time)
@@ -70,17 +70,17 @@ impl WallTime {
         Text::format(format_args!("{self}"))
     }
 
-    pub const fn calendar(self) -> Calendar {
+    pub const fn calendar(self) -> CalendarTime {
         let (days, second) = (
-            self.as_secs() / SECONDS_A_DAY,
-            self.as_secs() % SECONDS_A_DAY,
+            self.as_secs() / SECONDS_PER_DAY,
+            self.as_secs() % SECONDS_PER_DAY,
         );
         let days = days + DAYS_BEFORE_1970;
-        let (cycle, day) = (days / DAYS_A_CYCLE, days % DAYS_A_CYCLE);
+        let (cycle, day) = (days / DAYS_PER_CYCLE, days % DAYS_PER_CYCLE);
         let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
         let day = day - (365 * year + year / 4 - year / 100);
         let month = (5 * day + 2) / 153;
-        Calendar {
+        CalendarTime {
             year: (cycle * 400 + year + (month >= 10) as u64) as u16,
             month: (month + if month < 10 { 3 } else { 0 } - if month >= 10 { 9 } else { 0 }) as u8,
             day: (day - (153 * month + 2) / 5 + 1) as u8,
@@ -135,7 +135,7 @@ mod tests {
     fn every_day_follows_the_one_before() {
         let mut before = WallTime::from_secs(0).calendar();
         for day in 1..80_000 {
-            let time = WallTime::from_secs(day * SECONDS_A_DAY);
+            let time = WallTime::from_secs(day * SECONDS_PER_DAY);
             let at = time.calendar();
             let is_next = (at.year, at.month, at.day)
                 == (before.year, before.month, before.day + 1)
@@ -148,20 +148,20 @@ mod tests {
     }
 
     #[test]
-    fn a_date_that_no_calendar_has_is_refused() {
+    fn rejects_invalid_dates() {
         let good = WallTime::EARLIEST.calendar();
         let bad = [
-            Calendar { month: 0, ..good },
-            Calendar { month: 13, ..good },
-            Calendar { day: 0, ..good },
-            Calendar {
+            CalendarTime { month: 0, ..good },
+            CalendarTime { month: 13, ..good },
+            CalendarTime { day: 0, ..good },
+            CalendarTime {
                 month: 2,
                 day: 29,
                 ..good
             },
-            Calendar { hour: 24, ..good },
-            Calendar { second: 60, ..good },
-            Calendar { year: 1969, ..good },
+            CalendarTime { hour: 24, ..good },
+            CalendarTime { second: 60, ..good },
+            CalendarTime { year: 1969, ..good },
         ];
         for calendar in bad {
             assert_eq!(WallTime::from_calendar(&calendar), None, "{calendar:?}");

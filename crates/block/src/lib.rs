@@ -9,7 +9,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-pub mod draft;
+pub mod image;
 pub mod overwrite;
 mod priority;
 pub mod queue;
@@ -21,19 +21,19 @@ pub mod retry;
 pub mod rig;
 pub mod schedulers;
 
-pub use priority::Priority;
+pub use priority::IoPriority;
 pub use queue::BlockQueue;
-pub use queues::Queues;
-pub use request::{IoDone, IoError, IoRequest, IoTag, Owner};
+pub use queues::BlockQueues;
+pub use request::{IoDone, IoError, IoOwner, IoRequest, IoTag};
 
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::DiskFacts;
+use rayos_base::disk::DiskInfo;
 use rayos_base::time::Instant;
 
 /// Takes requests.
-pub trait Submit {
+pub trait SubmitIo {
     /// The features of a disk; `None` if there is none of that index.
-    fn facts(&self, disk: usize) -> Option<DiskFacts>;
+    fn facts(&self, disk: usize) -> Option<DiskInfo>;
 
     /// Free places in the disk's queue.
     fn space(&self, disk: usize) -> usize;
@@ -43,10 +43,10 @@ pub trait Submit {
 }
 
 /// Memory that disks reach.
-pub trait Memory {
+pub trait IoMemory {
     /// For ever; `None` when there is no more.
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer>;
 
     /// For the next who takes some, where that is kept; else it is lost.
-    fn give_back(&mut self, _: Buffer) {}
+    fn release_buffer(&mut self, _: Buffer) {}
 }

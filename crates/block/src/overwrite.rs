@@ -12,7 +12,7 @@ pub const FORCE: &str = "force";
 
 /// Permission to write anywhere on one disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Overwrite {
+pub struct OverwritePermit {
     disk: usize,
 }
 
@@ -20,9 +20,9 @@ pub struct Overwrite {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NeedsForce(Option<&'static str>);
 
-impl Overwrite {
+impl OverwritePermit {
     /// `word` is what the person typed where `force` belongs.
-    pub fn ask(
+    pub fn authorize(
         disk: usize,
         word: Option<&str>,
         contents: Option<&'static str>,
@@ -51,21 +51,25 @@ impl fmt::Display for NeedsForce {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Owner;
+    use crate::IoOwner;
 
     #[test]
     fn only_the_word_force_gives_permission_and_only_for_the_disk_that_was_named() {
         for holds in [None, Some("a LUKS volume")] {
             for word in [None, Some("FORCE"), Some("")] {
-                assert_eq!(Overwrite::ask(1, word, holds), Err(NeedsForce(holds)));
+                assert_eq!(
+                    OverwritePermit::authorize(1, word, holds),
+                    Err(NeedsForce(holds))
+                );
             }
-            let permission = Overwrite::ask(1, Some("force"), holds).expect("it was typed");
+            let permission =
+                OverwritePermit::authorize(1, Some("force"), holds).expect("it was typed");
             assert!(permission.is_for(1) && !permission.is_for(0));
-            for owner in [Owner::Errand, Owner::Bench] {
+            for owner in [IoOwner::Raw, IoOwner::Bench] {
                 assert!(owner(Some(permission)).may_write(1));
                 assert!(!owner(Some(permission)).may_write(0) && !owner(None).may_write(1));
             }
         }
-        assert!(!Owner::Load.may_write(1));
+        assert!(!IoOwner::Load.may_write(1));
     }
 }

@@ -5,9 +5,9 @@ use core::fmt;
 /// 0 is what the kernel itself cannot wait for, 1 to 8 are real time, 9 to 16 best
 /// effort, 17 is done when nobody else wants anything.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Priority(u8);
+pub struct IoPriority(u8);
 
-impl Priority {
+impl IoPriority {
     pub const COUNT: usize = 18;
     /// The classes by name; the first goes before all others.
     pub const CLASSES: [&'static str; 4] = ["urgent", "real-time", "best-effort", "idle"];
@@ -16,13 +16,13 @@ impl Priority {
     /// Of tenants that have a real-time task.
     pub const REAL_TIME: Self = Self::real_time(4);
     /// What is asked for without a wish.
-    pub const USUAL: Self = Self(13);
+    pub const DEFAULT: Self = Self(13);
     /// Scrubbing, resynchronising, whatever nobody waits for.
     pub const IDLE: Self = Self(17);
 
-    pub const fn new(step: usize) -> Option<Self> {
-        if step < Self::COUNT {
-            Some(Self(step as u8))
+    pub const fn new(index: usize) -> Option<Self> {
+        if index < Self::COUNT {
+            Some(Self(index as u8))
         } else {
             None
         }
@@ -46,7 +46,7 @@ impl Priority {
     pub const fn weight(self) -> u32 {
         match self.0 {
             0 => 8,
-            step @ 1..=16 => 8 - (step as u32 - 1) % 8,
+            index @ 1..=16 => 8 - (index as u32 - 1) % 8,
             _ => 1,
         }
     }
@@ -66,7 +66,7 @@ impl Priority {
     }
 }
 
-impl fmt::Display for Priority {
+impl fmt::Display for IoPriority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0)
     }
@@ -78,7 +78,9 @@ mod tests {
 
     #[test]
     fn there_are_eighteen_and_each_has_a_class_and_a_weight() {
-        let all: Vec<_> = (0..=Priority::COUNT).filter_map(Priority::new).collect();
+        let all: Vec<_> = (0..=IoPriority::COUNT)
+            .filter_map(IoPriority::new)
+            .collect();
         assert_eq!(all.len(), 18);
         assert!(all.is_sorted());
         let of = |class| all.iter().filter(|each| each.class() == class).count();
@@ -86,8 +88,8 @@ mod tests {
             ["urgent", "real-time", "best-effort", "idle"].map(of),
             [1, 8, 8, 1]
         );
-        assert_eq!(Priority::best_effort(0).weight(), 8);
-        assert_eq!(Priority::best_effort(7).weight(), 1);
-        assert_eq!(Priority::best_effort(4), Priority::USUAL);
+        assert_eq!(IoPriority::best_effort(0).weight(), 8);
+        assert_eq!(IoPriority::best_effort(7).weight(), 1);
+        assert_eq!(IoPriority::best_effort(4), IoPriority::DEFAULT);
     }
 }

@@ -1,28 +1,28 @@
 //! The queues of all disks, and the settings of people.
 
 use crate::queue::BlockQueue;
-use crate::schedulers::{IoKind, Policy};
-use crate::{IoDone, IoError, IoRequest, Priority, Submit};
+use crate::schedulers::{IoKind, IoPolicy};
+use crate::{IoDone, IoError, IoPriority, IoRequest, SubmitIo};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use rayos_base::disk::{DiskFacts, Disks, SECTOR_BYTES};
+use rayos_base::disk::{DiskInfo, Disks, SECTOR_BYTES};
 use rayos_base::fixed::Text;
 use rayos_base::limits::{DISKS_MAX, IO_REQUESTS_MAX};
-use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
 use rayos_base::sparse::Sparse;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
 /// The default: the only one that considers both priorities and deadlines.
-const USUAL: Policy = Policy::MqDeadline;
+const DEFAULT_POLICY: IoPolicy = IoPolicy::MqDeadline;
 
 /// Settings that people change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum IoSetting {
     Policy {
         disk: usize,
-        policy: Policy,
+        policy: IoPolicy,
     },
     /// Requests that the disk gets at a time, if it accepts so many.
     Depth {
@@ -36,31 +36,31 @@ pub enum Change {
     },
 }
 
-pub struct Queues {
+pub struct BlockQueues {
     /// By the disk's place; made when there is a disk for the first time.
     queues: [Option<Box<BlockQueue>>; DISKS_MAX],
     /// Of the disks that are there now.
-    facts: [Option<DiskFacts>; DISKS_MAX],
-    policies: [Policy; DISKS_MAX],
+    facts: [Option<DiskInfo>; DISKS_MAX],
+    policies: [IoPolicy; DISKS_MAX],
     /// Bytes a second that a tenant has of each disk.
     limits: Sparse<Option<u64>>,
     /// Their usual requests are in the real-time class.
     pub real_time_tenants: Vec<Tenant>,
 }
 
-impl Default for Queues {
+impl Default for BlockQueues {
     fn default() -> Self {
         Self {
             queues: Default::default(),
             facts: [None; DISKS_MAX],
-            policies: [USUAL; DISKS_MAX],
+            policies: [DEFAULT_POLICY; DISKS_MAX],
             limits: Sparse::default(),
             real_time_tenants: Vec::new(),
         }
     }
 }
 
-impl Queues {
+impl BlockQueues {
     /// Takes what the disks have answered, and notes which disks there are.
     pub fn receive(&mut self, now: Instant, disks: &mut dyn Disks) {
         for index in 0..DISKS_MAX {
@@ -78,7 +78,7 @@ impl Queues {
                 queue.on_done(now, done);
             }
             // One that was unplugged is there until its last answers are taken.
-            self.facts[index] = Some(disk.facts()).filter(|facts| facts.requests_max > 0);
+            self.facts[index] = Some(disk.info()).filter(|facts| facts.requests_max > 0);
         }
     }
 
@@ -86,8 +86,8 @@ impl Queues {
     pub fn send(&mut self, now: Instant, disks: &mut dyn Disks) {
         for (index, queue) in self.queues.iter_mut().enumerate() {
             if let Some(queue) = queue {
-                let is_there = self.facts[index].is_some();
-                queue.step(now, disks.disk(index).filter(|_| is_there));
+                let is_present = self.facts[index].is_some();
+                queue.step(now, disks.disk(index).filter(|_| is_present));
             }
         }
     }
@@ -114,7 +114,7 @@ impl Queues {
     }
 
     #[inline(never)]
-    fn new_queue(&self, now: Instant, policy: Policy) -> Box<BlockQueue> {
+    fn new_queue(&self, now: Instant, policy: IoPolicy) -> Box<BlockQueue> {
         let mut queue = Box::new(BlockQueue::new(policy.scheduler()));
         for tenant in Tenant::all() {
             let limit = self.limits[tenant.index()];
@@ -126,20 +126,20 @@ impl Queues {
     }
 
     /// Which scheduler a disk has; `None` where there is no such place.
-    pub fn policy(&self, disk: usize) -> Option<Policy> {
+    pub fn policy(&self, disk: usize) -> Option<IoPolicy> {
         self.policies.get(disk).copied()
     }
 
-    pub fn apply(&mut self, now: Instant, change: Change) -> Result<(), &'static str> {
+    pub fn apply(&mut self, now: Instant, change: IoSetting) -> Result<(), &'static str> {
         const GONE: &str = "the disk was unplugged; see disk list";
         match change {
-            Change::Policy { disk, policy } => {
+            IoSetting::Policy { disk, policy } => {
                 let queue = self.queue_mut(disk).ok_or(GONE)?;
                 queue.set_scheduler(now, policy.scheduler());
                 self.policies[disk] = policy;
             }
-            Change::Depth { disk, depth } => self.queue_mut(disk).ok_or(GONE)?.set_depth(depth),
-            Change::Limit {
+            IoSetting::Depth { disk, depth } => self.queue_mut(disk).ok_or(GONE)?.set_depth(depth),
+            IoSetting::Limit {
                 tenant,
                 bytes_per_s,
             } => self.set_limit(now, tenant, bytes_per_s),
@@ -153,10 +153,10 @@ impl Queues {
     }
 
     /// The priority of a tenant's usual requests.
-    pub fn priority_of(&self, tenant: Tenant) -> Priority {
+    pub fn priority_of(&self, tenant: Tenant) -> IoPriority {
         match self.real_time_tenants.contains(&tenant) {
-            true => Priority::REAL_TIME,
-            false => Priority::USUAL,
+            true => IoPriority::REAL_TIME,
+            false => IoPriority::DEFAULT,
         }
     }
 
@@ -180,10 +180,10 @@ impl Queues {
             counts.visit(labels, visit);
             let latency = counts.latency();
             let help = "From the arrival of a request to its answer.";
-            hand_out(
+            emit(
                 labels,
                 visit,
-                &[("disk_latency", help, Value::Times(&latency))],
+                &[("disk_latency", help, Value::Distribution(&latency))],
             );
         }
     }
@@ -195,8 +195,8 @@ impl Queues {
     }
 }
 
-impl Submit for Queues {
-    fn facts(&self, disk: usize) -> Option<DiskFacts> {
+impl SubmitIo for BlockQueues {
+    fn facts(&self, disk: usize) -> Option<DiskInfo> {
         *self.facts.get(disk)?
     }
 
@@ -213,7 +213,7 @@ impl Submit for Queues {
         };
         let owner = request.tag.owner;
         invariant!(
-            !request.operation.is_change() || owner.may_write(request.disk),
+            !request.operation.is_mutating() || owner.may_write(request.disk),
             "{owner:?} writes to disk {} without permission",
             request.disk
         );
@@ -223,7 +223,7 @@ impl Submit for Queues {
         if is_transfer && bytes > bytes_max as u64 {
             return Err((IoError::TooLong { bytes_max }, request));
         }
-        if request.priority == Priority::USUAL {
+        if request.priority == IoPriority::DEFAULT {
             request.priority = self.priority_of(request.tenant);
         }
         match self.queue_mut(request.disk) {

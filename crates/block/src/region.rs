@@ -2,7 +2,7 @@
 
 /// Contiguous sectors. Their owner accesses nothing outside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Region {
+pub struct DiskRegion {
     /// The index of the disk.
     pub disk: usize,
     /// On the disk.
@@ -10,7 +10,7 @@ pub struct Region {
     pub sectors: u64,
 }
 
-impl Region {
+impl DiskRegion {
     /// Where these sectors of the region are on the disk; `None` when they are not in it.
     pub fn at(&self, sector: u64, sectors: u64) -> Option<u64> {
         let end = sector.checked_add(sectors)?;
@@ -33,8 +33,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_region_names_nothing_outside_of_itself() {
-        let region = Region {
+    fn ranges_outside_the_region_are_rejected() {
+        let region = DiskRegion {
             disk: 1,
             first: 100,
             sectors: 10,

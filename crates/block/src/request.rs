@@ -1,7 +1,7 @@
 //! Disk requests, their owners and their results.
 
-use crate::Priority;
-use crate::overwrite::Overwrite;
+use crate::IoPriority;
+use crate::overwrite::OverwritePermit;
 use core::fmt;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation};
@@ -21,7 +21,7 @@ pub struct IoRequest {
     /// What is written or filled; only for reads and writes. It may be longer than the
     /// sectors are.
     pub data: Option<Buffer>,
-    pub priority: Priority,
+    pub priority: IoPriority,
     /// By when the asker wants it; schedulers that know of deadlines try.
     pub deadline: Option<Instant>,
     pub tenant: Tenant,
@@ -30,32 +30,32 @@ pub struct IoRequest {
 /// Whose request it is, and the owner's own number for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IoTag {
-    pub owner: Owner,
+    pub owner: IoOwner,
     pub number: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Owner {
+pub enum IoOwner {
     /// Finds out what is on a disk, and lays it out.
     Layout,
     /// A person's command on sectors, with the permission that writing needs.
-    Errand(Option<Overwrite>),
+    Raw(Option<OverwritePermit>),
     Load,
     Log,
     Volume,
     File,
     /// A measurement; the same.
-    Bench(Option<Overwrite>),
+    Bench(Option<OverwritePermit>),
     /// Writes kernels to their slots, and the boot state.
     Update,
 }
 
-impl Owner {
+impl IoOwner {
     /// A number of its own, whatever it may write to.
     pub const fn index(self) -> u8 {
         match self {
             Self::Layout => 0,
-            Self::Errand(_) => 1,
+            Self::Raw(_) => 1,
             Self::Load => 2,
             Self::Log => 3,
             Self::Volume => 4,
@@ -71,7 +71,7 @@ impl Owner {
             // They keep to the partitions that were laid out for them, or lay them out.
             Self::Layout | Self::Log | Self::Volume | Self::File | Self::Update => true,
             Self::Load => false,
-            Self::Errand(permission) | Self::Bench(permission) => match permission {
+            Self::Raw(permission) | Self::Bench(permission) => match permission {
                 Some(permission) => permission.is_for(disk),
                 None => false,
             },

@@ -2,16 +2,16 @@
 
 use rayos_base::time::{Duration, Instant};
 
-const FIRST_AFTER: Duration = Duration::from_secs(1);
+const DELAY_MIN: Duration = Duration::from_secs(1);
 /// The wait doubles up to this, so that a broken disk costs little.
-const LAST_AFTER: Duration = Duration::from_secs(64);
+const DELAY_MAX: Duration = Duration::from_secs(64);
 /// After so long without an error the backoff starts over.
-const WELL_FOR: Duration = Duration::from_secs(120);
+const RESET_AFTER: Duration = Duration::from_secs(120);
 /// After so many tries the disk is not expected to recover by itself.
-const PATIENCE: u32 = 7;
+const TRANSIENT_TRIES: u32 = 7;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Retry {
+pub struct DiskBackoff {
     /// In a row.
     tries: u32,
     /// When the next is due; `None` as long as nothing has failed.
@@ -19,17 +19,17 @@ pub struct Retry {
     last_at: Instant,
 }
 
-impl Retry {
+impl DiskBackoff {
     /// It has failed; is another try due?
     pub fn is_due(&mut self, now: Instant) -> bool {
         if let Some(due) = self.due {
             return now >= due;
         }
-        if now >= self.last_at + WELL_FOR {
+        if now >= self.last_at + RESET_AFTER {
             self.tries = 0;
         }
-        let wait = FIRST_AFTER.as_nanos() << self.tries.min(PATIENCE);
-        self.due = Some(now + Duration::from_nanos(wait.min(LAST_AFTER.as_nanos())));
+        let wait = DELAY_MIN.as_nanos() << self.tries.min(TRANSIENT_TRIES);
+        self.due = Some(now + Duration::from_nanos(wait.min(DELAY_MAX.as_nanos())));
         false
     }
 
@@ -38,7 +38,7 @@ impl Retry {
         self.due = None;
         self.last_at = now;
         self.tries = self.tries.saturating_add(1);
-        self.tries < PATIENCE
+        self.tries < TRANSIENT_TRIES
     }
 
     pub const fn next_deadline(&self) -> Option<Instant> {
@@ -51,8 +51,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tries_come_ever_later_and_from_the_first_again_once_all_was_well() {
-        let mut retry = Retry::default();
+    fn the_delay_doubles_and_resets_after_a_healthy_period() {
+        let mut retry = DiskBackoff::default();
         let mut now = Instant::from_nanos(1);
         for wait in [1, 2, 4, 8, 16, 32, 64, 64, 64] {
             assert!(!retry.is_due(now));
@@ -62,8 +62,8 @@ mod tests {
             assert!(retry.is_due(now));
             assert_eq!(retry.begin(now), wait < 64);
         }
-        now = now + WELL_FOR;
+        now = now + RESET_AFTER;
         assert!(!retry.is_due(now));
-        assert_eq!(retry.next_deadline(), Some(now + FIRST_AFTER));
+        assert_eq!(retry.next_deadline(), Some(now + DELAY_MIN));
     }
 }

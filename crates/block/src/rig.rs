@@ -1,11 +1,11 @@
 //! Disks in memory, for tests; they answer on demand.
 
-use crate::{IoDone, IoError, IoRequest, Memory, Submit};
+use crate::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskError, DiskFacts, DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::{DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
@@ -32,12 +32,12 @@ impl Rig {
     }
 
     /// Carries out the oldest request.
-    pub fn answer(&mut self) -> Option<IoDone> {
+    pub fn complete_next(&mut self) -> Option<IoDone> {
         let request = self.waiting.pop_front()?;
-        Some(self.carry_out(request))
+        Some(self.execute(request))
     }
 
-    pub fn carry_out(&mut self, mut request: IoRequest) -> IoDone {
+    pub fn execute(&mut self, mut request: IoRequest) -> IoDone {
         let (first, end) = (request.sector, request.sector + request.sectors);
         self.done.push((request.operation, first, request.sectors));
         if let Some(sector) = self
@@ -68,10 +68,10 @@ impl Rig {
     }
 }
 
-impl Submit for Rig {
-    fn facts(&self, disk: usize) -> Option<DiskFacts> {
+impl SubmitIo for Rig {
+    fn facts(&self, disk: usize) -> Option<DiskInfo> {
         let sectors = (self.disks.get(disk)?.len() / SECTOR_BYTES) as u64;
-        Some(DiskFacts {
+        Some(DiskInfo {
             name: "disk0",
             sectors,
             is_read_only: false,
@@ -79,7 +79,7 @@ impl Submit for Rig {
             can_discard: true,
             can_write_zeroes: true,
             requests_max: 64,
-            pieces_max: 1,
+            segments_max: 1,
             transfer_bytes_max: 1 << 20,
             starts: 1,
         })
@@ -105,7 +105,7 @@ impl Submit for Rig {
     }
 }
 
-impl Memory for Rig {
+impl IoMemory for Rig {
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
         Some(Buffer::new(vec![0xa5; bytes].leak(), 0))
     }

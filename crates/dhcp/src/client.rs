@@ -8,39 +8,39 @@
 //! DISCOVER to the ACK.
 
 use super::timing::*;
-use crate::conflict::{Defence, Probe, ProbeStep, Sighting};
-use crate::counters::Flaws;
-use crate::history::{EventKind, History};
+use crate::conflict::{Defence, ObservedArp, Probe, ProbeStep};
+use crate::counters::DhcpErrorCounts;
+use crate::history::{DhcpEventKind, DhcpHistory};
 use crate::lease::Lease;
 use crate::link_local::LinkLocal;
-use crate::state::{Exchange, Held, Offer, State, earlier};
-use crate::view::{Messages, View};
-use crate::{Identity, Input, Output, Outputs, put};
+use crate::state::{ActiveLease, Exchange, Offer, State, earlier};
+use crate::view::{DhcpClientView, DhcpMessageCounts};
+use crate::{DhcpIdentity, DhcpInput, DhcpOutput, DhcpOutputs, put};
 use core::net::Ipv4Addr;
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 
 /// One interface's client.
 #[derive(Clone, Debug)]
-pub struct Client {
-    pub(crate) identity: Identity,
+pub struct DhcpClient {
+    pub(crate) identity: DhcpIdentity,
     pub(crate) prng: Prng,
     pub(crate) state: State,
     pub(crate) is_started: bool,
     pub(crate) is_link_up: bool,
     /// The address that is asked for again.
-    pub(crate) remembered: Option<Ipv4Addr>,
+    pub(crate) previous_address: Option<Ipv4Addr>,
     /// The lease from before the link went down.
-    pub(crate) known: Option<Lease>,
+    pub(crate) previous_lease: Option<Lease>,
     /// The server that has offered last and then refused or kept silent.
-    pub(crate) shunned: Option<Ipv4Addr>,
+    pub(crate) failed_server: Option<Ipv4Addr>,
     /// Refusals and conflicts in a row.
     pub(crate) failures: u32,
     pub(crate) inform: Option<Inform>,
     pub(crate) link_local: LinkLocal,
-    pub(crate) history: History,
-    pub(crate) flaws: Flaws,
-    pub(crate) messages: Messages,
+    pub(crate) history: DhcpHistory,
+    pub(crate) errors: DhcpErrorCounts,
+    pub(crate) messages: DhcpMessageCounts,
     /// Inputs that meant nothing in the state they came in.
     pub(crate) ignored: u64,
 }
@@ -52,9 +52,9 @@ pub(crate) struct Inform {
     pub address: Ipv4Addr,
 }
 
-impl Client {
+impl DhcpClient {
     /// `seed` should not be guessable: transaction numbers come from it.
-    pub fn new(identity: Identity, seed: u64) -> Self {
+    pub fn new(identity: DhcpIdentity, seed: u64) -> Self {
         Self {
             link_local: LinkLocal::new(identity.hardware_address),
             identity,
@@ -62,50 +62,53 @@ impl Client {
             state: State::Init { wake_at: None },
             is_started: false,
             is_link_up: false,
-            remembered: None,
-            known: None,
-            shunned: None,
+            previous_address: None,
+            previous_lease: None,
+            failed_server: None,
             failures: 0,
             inform: None,
-            history: History::default(),
-            flaws: Flaws::default(),
-            messages: Messages::default(),
+            history: DhcpHistory::default(),
+            errors: DhcpErrorCounts::default(),
+            messages: DhcpMessageCounts::default(),
             ignored: 0,
         }
     }
 
-    pub fn step(&mut self, now: Instant, input: Input<'_>, out: &mut Outputs) {
+    pub fn step(&mut self, now: Instant, input: DhcpInput<'_>, out: &mut DhcpOutputs) {
         // Whatever comes, it does not come to an address whose time is over.
         self.maybe_expire(now, out);
         match input {
-            Input::Timer => self.on_time(now, out),
-            Input::Datagram { bytes, sender } => self.on_datagram(now, bytes, sender, out),
-            Input::ArpSeen {
+            DhcpInput::Timer => self.on_timer(now, out),
+            DhcpInput::Datagram { bytes, sender } => self.on_datagram(now, bytes, sender, out),
+            DhcpInput::ArpSeen {
                 sender_mac,
                 sender_ip,
                 target_ip,
             } if sender_mac != self.identity.hardware_address => {
-                let sighting = Sighting {
+                let arp = ObservedArp {
                     sender: sender_ip,
                     target: target_ip,
                 };
-                self.on_arp(now, sighting, out);
+                self.on_arp(now, arp, out);
             }
-            Input::Start { remembered } if !self.is_started => {
+            DhcpInput::Start { previous_address } if !self.is_started => {
                 self.is_started = true;
-                self.remembered = remembered;
+                self.previous_address = previous_address;
                 self.begin(now, out);
             }
-            Input::LinkUp if !self.is_link_up => {
+            DhcpInput::LinkUp if !self.is_link_up => {
                 self.is_link_up = true;
-                self.note(now, EventKind::LinkUp, None, None, out);
+                self.record(now, DhcpEventKind::LinkUp, None, None, out);
                 self.begin(now, out);
             }
-            Input::LinkDown if self.is_link_up => self.on_link_down(now, out),
-            Input::Renew => self.on_renew(now, out),
-            Input::Release => self.on_release(now, out),
-            Input::Inform { address } => self.on_inform(now, address, out),
-            Input::ArpSeen { .. } | Input::Start { .. } | Input::LinkUp | Input::LinkDown => {
+            DhcpInput::LinkDown if self.is_link_up => self.on_link_down(now, out),
+            DhcpInput::Renew => self.on_renew(now, out),
+            DhcpInput::Release => self.on_release(now, out),
+            DhcpInput::Inform { address } => self.on_inform(now, address, out),
+            DhcpInput::ArpSeen { .. }
+            | DhcpInput::Start { .. }
+            | DhcpInput::LinkUp
+            | DhcpInput::LinkDown => {
                 self.ignored += 1;
             }
         }
@@ -121,8 +124,8 @@ impl Client {
         earlier(own, others)
     }
 
-    pub fn view(&self) -> View<'_> {
-        View {
+    pub fn view(&self) -> DhcpClientView<'_> {
+        DhcpClientView {
             identity: &self.identity,
             state: self.state.name(),
             error: match &self.state {
@@ -134,79 +137,79 @@ impl Client {
             transaction: self.state.exchange().map(|exchange| exchange.transaction),
             next_at: self.next_deadline(),
             messages: &self.messages,
-            flaws: &self.flaws,
+            errors: &self.errors,
             ignored: self.ignored,
             history: &self.history,
         }
     }
 
     /// Replaces the state by what the function makes of it.
-    pub(crate) fn transform(&mut self, next: impl FnOnce(&mut Self, State) -> State) {
+    pub(crate) fn transition(&mut self, next: impl FnOnce(&mut Self, State) -> State) {
         let state = core::mem::replace(&mut self.state, State::Init { wake_at: None });
         self.state = next(self, state);
     }
     #[inline(never)]
-    fn begin(&mut self, now: Instant, out: &mut Outputs) {
+    fn begin(&mut self, now: Instant, out: &mut DhcpOutputs) {
         let waits = matches!(self.state, State::Init { wake_at: None });
         if !(self.is_started && self.is_link_up && waits) {
             return;
         }
-        self.state = match self.remembered {
+        self.state = match self.previous_address {
             Some(address) => {
                 let exchange = Exchange::begin(now, &mut self.prng);
-                self.ask_for_before(exchange, address, now, out)
+                self.request_previous(exchange, address, now, out)
             }
             None => self.begin_selecting(now, out),
         };
     }
     #[inline(never)]
-    fn on_time(&mut self, now: Instant, out: &mut Outputs) {
-        self.transform(|client, state| client.after_time(state, now, out));
+    fn on_timer(&mut self, now: Instant, out: &mut DhcpOutputs) {
+        self.transition(|client, state| client.on_state_timer(state, now, out));
         if let Some(held) = self.state.held_mut()
-            && held.defence.on_time(now)
+            && held.defence.on_timer(now)
         {
             let address = held.lease.address;
-            put(out, Output::ArpAnnounce { address });
+            put(out, DhcpOutput::ArpAnnounce { address });
         }
-        if let Some(act) = self.link_local.on_time(now) {
-            self.act_on_link(act, now, out);
+        if let Some(action) = self.link_local.on_timer(now) {
+            self.apply_link_local(action, now, out);
         }
-        self.repeat_inform(now, out);
+        self.send_inform_if_due(now, out);
     }
     #[inline(never)]
-    fn after_time(&mut self, state: State, now: Instant, out: &mut Outputs) -> State {
+    fn on_state_timer(&mut self, state: State, now: Instant, out: &mut DhcpOutputs) -> State {
         match state {
             State::Init { wake_at: Some(at) } if at <= now => self.begin_selecting(now, out),
             State::Declined { until, .. } | State::Error { until, .. } if until <= now => {
                 self.begin_selecting(now, out)
             }
-            State::Selecting { exchange, reserve } if exchange.is_due(now) => match reserve {
-                Some(offer) => self.ask_for_offer(exchange.next_message(), offer, now, out),
-                None => self.search_on(exchange, now, out),
+            State::Selecting { exchange, fallback } if exchange.is_due(now) => match fallback {
+                Some(offer) => self.request_offer(exchange.next_message(), offer, now, out),
+                None => self.retry_discover(exchange, now, out),
             },
             State::Requesting { exchange, offer } if exchange.is_due(now) => {
                 if exchange.sent < REQUESTS_MAX {
-                    return self.ask_for_offer(exchange, offer, now, out);
+                    return self.request_offer(exchange, offer, now, out);
                 }
-                self.shunned = Some(offer.server);
-                self.note_unanswered(&exchange, now, out);
+                self.failed_server = Some(offer.server);
+                self.record_unanswered(&exchange, now, out);
                 self.begin_selecting(now, out)
             }
             State::InitReboot { exchange, address } if exchange.is_due(now) => {
                 if exchange.sent < REBOOT_REQUESTS_MAX {
-                    return self.ask_for_before(exchange, address, now, out);
+                    return self.request_previous(exchange, address, now, out);
                 }
-                self.note_unanswered(&exchange, now, out);
+                self.record_unanswered(&exchange, now, out);
                 self.begin_selecting(now, out)
             }
-            State::Probing { lease, probe } => self.probe_on(lease, probe, now, out),
-            state => self.keep_lease(state, now, out),
+            State::Probing { lease, probe } => self.advance_probe(lease, probe, now, out),
+            state => self.maintain_lease(state, now, out),
         }
     }
 
     /// Renews at T1, rebinds at T2, and repeats both.
     #[inline(never)]
-    fn keep_lease(&mut self, state: State, now: Instant, out: &mut Outputs) -> State {
+    fn maintain_lease(&mut self, state: State, now: Instant, out: &mut DhcpOutputs) -> State {
         let is_past = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         match state {
             State::Bound { held } if is_past(held.lease.times.renew) => {
@@ -219,7 +222,7 @@ impl Client {
             State::Renewing { held, exchange } if exchange.is_due(now) => {
                 let is_on_demand = !is_past(held.lease.times.renew);
                 if is_on_demand && exchange.sent >= REQUESTS_MAX {
-                    self.note_unanswered(&exchange, now, out);
+                    self.record_unanswered(&exchange, now, out);
                     return State::Bound { held };
                 }
                 self.renew(held, exchange, now, out)
@@ -231,17 +234,17 @@ impl Client {
         }
     }
     #[inline(never)]
-    pub(crate) fn begin_selecting(&mut self, now: Instant, out: &mut Outputs) -> State {
+    pub(crate) fn begin_selecting(&mut self, now: Instant, out: &mut DhcpOutputs) -> State {
         let exchange = Exchange::begin(now, &mut self.prng);
         self.discover(exchange, now, out)
     }
 
     /// Nobody has offered anything: asks again, and helps itself meanwhile.
     #[inline(never)]
-    fn search_on(&mut self, exchange: Exchange, now: Instant, out: &mut Outputs) -> State {
+    fn retry_discover(&mut self, exchange: Exchange, now: Instant, out: &mut DhcpOutputs) -> State {
         if exchange.sent >= FALL_BACK_DISCOVERS {
-            let known = self.known.take();
-            if let Some(lease) = known.filter(|lease| !lease.times.is_over(now)) {
+            let previous_lease = self.previous_lease.take();
+            if let Some(lease) = previous_lease.filter(|lease| !lease.times.is_expired(now)) {
                 // RFC 2131 3.2: without an answer, the lease of before is good until it ends.
                 return self.begin_probing(lease, now);
             }
@@ -252,146 +255,160 @@ impl Client {
         self.discover(exchange, now, out)
     }
     #[inline(never)]
-    fn discover(&mut self, mut exchange: Exchange, now: Instant, out: &mut Outputs) -> State {
+    fn discover(&mut self, mut exchange: Exchange, now: Instant, out: &mut DhcpOutputs) -> State {
         exchange.stamp_seconds(now);
-        let repr = self.identity.discover(&exchange, self.remembered);
-        self.broadcast(repr, out);
-        exchange.count_sent(now, &mut self.prng);
-        self.note_exchange(now, EventKind::Discovered, &exchange, None, None, out);
+        let message = self.identity.discover(&exchange, self.previous_address);
+        self.broadcast(message, out);
+        exchange.on_sent(now, &mut self.prng);
+        self.record_exchange(now, DhcpEventKind::Discovered, &exchange, None, None, out);
         State::Selecting {
             exchange,
-            reserve: None,
+            fallback: None,
         }
     }
     #[inline(never)]
-    pub(crate) fn ask_for_offer(
+    pub(crate) fn request_offer(
         &mut self,
         mut exchange: Exchange,
         offer: Offer,
         now: Instant,
-        out: &mut Outputs,
+        out: &mut DhcpOutputs,
     ) -> State {
-        let repr = self.identity.request_offered(&exchange, &offer);
-        self.broadcast(repr, out);
-        exchange.count_sent(now, &mut self.prng);
+        let message = self.identity.request_offered(&exchange, &offer);
+        self.broadcast(message, out);
+        exchange.on_sent(now, &mut self.prng);
         let (address, server) = (Some(offer.address), Some(offer.server));
-        self.note_exchange(now, EventKind::Requested, &exchange, address, server, out);
+        self.record_exchange(
+            now,
+            DhcpEventKind::Requested,
+            &exchange,
+            address,
+            server,
+            out,
+        );
         State::Requesting { exchange, offer }
     }
     #[inline(never)]
-    fn ask_for_before(
+    fn request_previous(
         &mut self,
         mut exchange: Exchange,
         address: Ipv4Addr,
         now: Instant,
-        out: &mut Outputs,
+        out: &mut DhcpOutputs,
     ) -> State {
         exchange.stamp_seconds(now);
-        let repr = self.identity.request_of_before(&exchange, address);
-        self.broadcast(repr, out);
-        exchange.count_sent(now, &mut self.prng);
-        let kind = EventKind::Requested;
-        self.note_exchange(now, kind, &exchange, Some(address), None, out);
+        let message = self.identity.request_previous(&exchange, address);
+        self.broadcast(message, out);
+        exchange.on_sent(now, &mut self.prng);
+        let kind = DhcpEventKind::Requested;
+        self.record_exchange(now, kind, &exchange, Some(address), None, out);
         State::InitReboot { exchange, address }
     }
 
     pub(crate) fn begin_probing(&mut self, lease: Lease, now: Instant) -> State {
-        let probe = Probe::begin(lease.address, PROBE_OF_A_LEASE, now, &mut self.prng);
+        let probe = Probe::begin(lease.address, LEASE_PROBE, now, &mut self.prng);
         State::Probing { lease, probe }
     }
     #[inline(never)]
-    fn probe_on(
+    fn advance_probe(
         &mut self,
         lease: Lease,
         mut probe: Probe,
         now: Instant,
-        out: &mut Outputs,
+        out: &mut DhcpOutputs,
     ) -> State {
         let address = probe.address();
-        match probe.on_time(now, &mut self.prng) {
+        match probe.on_timer(now, &mut self.prng) {
             ProbeStep::Wait => State::Probing { lease, probe },
             ProbeStep::Send => {
-                put(out, Output::ArpProbe { address });
-                self.note(now, EventKind::Probed, Some(address), None, out);
+                put(out, DhcpOutput::ArpProbe { address });
+                self.record(now, DhcpEventKind::Probed, Some(address), None, out);
                 State::Probing { lease, probe }
             }
-            ProbeStep::Silent => self.become_bound(lease, now, out),
+            ProbeStep::NoConflict => self.enter_bound(lease, now, out),
         }
     }
     #[inline(never)]
-    fn become_bound(&mut self, lease: Lease, now: Instant, out: &mut Outputs) -> State {
+    fn enter_bound(&mut self, lease: Lease, now: Instant, out: &mut DhcpOutputs) -> State {
         self.end_link_local(out);
-        self.remembered = Some(lease.address);
-        self.known = None;
-        self.shunned = None;
+        self.previous_address = Some(lease.address);
+        self.previous_lease = None;
+        self.failed_server = None;
         self.failures = 0;
-        put(out, Output::Configure(lease.clone()));
+        put(out, DhcpOutput::Configure(lease.clone()));
         let (address, server) = (Some(lease.address), Some(lease.server));
-        self.note(now, EventKind::Bound, address, server, out);
+        self.record(now, DhcpEventKind::Bound, address, server, out);
         let defence = Defence::begin(now);
         State::Bound {
-            held: Held { lease, defence },
+            held: ActiveLease { lease, defence },
         }
     }
     #[inline(never)]
     pub(crate) fn renew(
         &mut self,
-        held: Held,
+        held: ActiveLease,
         mut exchange: Exchange,
         now: Instant,
-        out: &mut Outputs,
+        out: &mut DhcpOutputs,
     ) -> State {
         let (times, address, server) = (held.lease.times, held.lease.address, held.lease.server);
         exchange.stamp_seconds(now);
-        let repr = self.identity.request_extension(&exchange, address);
-        self.send(address, server, repr, out);
+        let message = self.identity.request_extension(&exchange, address);
+        self.send(address, server, message, out);
         match times
             .rebind
             .filter(|_| times.renew.is_some_and(|at| at <= now))
         {
-            Some(rebind) => exchange.count_sent_for(now, renew_after(rebind - now)),
+            Some(rebind) => exchange.on_sent_with_delay(now, renew_after(rebind - now)),
             // On demand, before its time.
-            None => exchange.count_sent(now, &mut self.prng),
+            None => exchange.on_sent(now, &mut self.prng),
         }
         let (address, server) = (Some(address), Some(server));
-        self.note_exchange(now, EventKind::Requested, &exchange, address, server, out);
+        self.record_exchange(
+            now,
+            DhcpEventKind::Requested,
+            &exchange,
+            address,
+            server,
+            out,
+        );
         State::Renewing { held, exchange }
     }
     #[inline(never)]
     pub(crate) fn rebind(
         &mut self,
-        held: Held,
+        held: ActiveLease,
         mut exchange: Exchange,
         now: Instant,
-        out: &mut Outputs,
+        out: &mut DhcpOutputs,
     ) -> State {
         let address = held.lease.address;
         exchange.stamp_seconds(now);
-        let repr = self.identity.request_extension(&exchange, address);
-        self.send(address, Ipv4Addr::BROADCAST, repr, out);
+        let message = self.identity.request_extension(&exchange, address);
+        self.send(address, Ipv4Addr::BROADCAST, message, out);
         let left = held.lease.times.expire.unwrap_or(Instant::FAR_FUTURE) - now;
-        exchange.count_sent_for(now, renew_after(left));
-        let kind = EventKind::Requested;
-        self.note_exchange(now, kind, &exchange, Some(address), None, out);
+        exchange.on_sent_with_delay(now, renew_after(left));
+        let kind = DhcpEventKind::Requested;
+        self.record_exchange(now, kind, &exchange, Some(address), None, out);
         State::Rebinding { held, exchange }
     }
 
     /// Gives up what the lease no longer covers, and begins anew.
     #[inline(never)]
-    fn maybe_expire(&mut self, now: Instant, out: &mut Outputs) {
+    fn maybe_expire(&mut self, now: Instant, out: &mut DhcpOutputs) {
         let lease = match &self.state {
             State::Probing { lease, .. } => Some(lease),
             state => state.held().map(|held| &held.lease),
         };
-        let Some(lease) = lease.filter(|lease| lease.times.is_over(now)) else {
+        let Some(lease) = lease.filter(|lease| lease.times.is_expired(now)) else {
             return;
         };
         let (address, server) = (lease.address, lease.server);
         if self.state.held().is_some() {
-            put(out, Output::Deconfigure { address });
+            put(out, DhcpOutput::Deconfigure { address });
         }
-        let kind = EventKind::Expired;
-        self.note(now, kind, Some(address), Some(server), out);
+        let kind = DhcpEventKind::Expired;
+        self.record(now, kind, Some(address), Some(server), out);
         self.state = self.begin_selecting(now, out);
     }
 }

@@ -1,8 +1,8 @@
 //! All DHCP clients of the machine, one per interface.
 
-use crate::client::Client;
-use crate::view::View;
-use crate::{Identity, Input, Outputs};
+use crate::client::DhcpClient;
+use crate::view::DhcpClientView;
+use crate::{DhcpIdentity, DhcpInput, DhcpOutputs};
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{self, Full, Text};
@@ -14,28 +14,28 @@ use rayos_base::time::Instant;
 /// The name of an interface, as tables show it.
 pub type InterfaceName = Text<16>;
 
-pub type Interfaces = fixed::Vec<usize, DHCP_CLIENTS_MAX>;
+pub type DhcpInterfaces = fixed::Vec<usize, DHCP_CLIENTS_MAX>;
 
 /// What a user wants of a client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Command {
+pub enum DhcpCommand {
     Renew,
     Release,
     Inform,
 }
 
-impl Command {
-    const fn input(self, address: Option<Ipv4Addr>) -> Input<'static> {
+impl DhcpCommand {
+    const fn input(self, address: Option<Ipv4Addr>) -> DhcpInput<'static> {
         match self {
-            Self::Renew => Input::Renew,
-            Self::Release => Input::Release,
-            Self::Inform => Input::Inform { address },
+            Self::Renew => DhcpInput::Renew,
+            Self::Release => DhcpInput::Release,
+            Self::Inform => DhcpInput::Inform { address },
         }
     }
 }
 
 /// At most `DHCP_CLIENTS_MAX`, in memory that is taken once.
-pub struct Clients {
+pub struct DhcpClients {
     entries: Vec<Entry>,
     refused: u64,
 }
@@ -44,20 +44,20 @@ struct Entry {
     interface: usize,
     name: InterfaceName,
     tenant: Tenant,
-    client: Client,
+    client: DhcpClient,
 }
 
 /// A client and whose it is.
 #[derive(Clone, Copy, Debug)]
-pub struct ClientView<'a> {
+pub struct DhcpInterfaceView<'a> {
     /// The interface's place in the table of interfaces.
     pub interface: usize,
     pub name: &'a str,
     pub tenant: Tenant,
-    pub client: View<'a>,
+    pub client: DhcpClientView<'a>,
 }
 
-impl Clients {
+impl DhcpClients {
     pub fn new() -> Self {
         Self {
             entries: Vec::with_capacity(DHCP_CLIENTS_MAX),
@@ -72,7 +72,7 @@ impl Clients {
         interface: usize,
         name: &str,
         tenant: Tenant,
-        identity: Identity,
+        identity: DhcpIdentity,
         seed: u64,
     ) -> Result<(), Full> {
         self.remove(interface);
@@ -82,9 +82,9 @@ impl Clients {
         }
         self.entries.push(Entry {
             interface,
-            name: Text::cut_from(name),
+            name: Text::truncated(name),
             tenant,
-            client: Client::new(identity, seed),
+            client: DhcpClient::new(identity, seed),
         });
         Ok(())
     }
@@ -99,8 +99,8 @@ impl Clients {
         &mut self,
         interface: usize,
         now: Instant,
-        input: Input<'_>,
-        out: &mut Outputs,
+        input: DhcpInput<'_>,
+        out: &mut DhcpOutputs,
     ) -> bool {
         let mut entries = self.entries.iter_mut();
         let entry = entries.find(|entry| entry.interface == interface);
@@ -117,34 +117,34 @@ impl Clients {
     pub fn command(
         &mut self,
         interface: usize,
-        command: Command,
-        by_hand: Option<Ipv4Addr>,
+        command: DhcpCommand,
+        static_address: Option<Ipv4Addr>,
         now: Instant,
-        out: &mut Outputs,
+        out: &mut DhcpOutputs,
     ) -> Result<(), &'static str> {
         let mut entries = self.entries.iter_mut();
         let entry = entries.find(|entry| entry.interface == interface);
         let entry = entry.ok_or("the interface has no DHCP client; see dhcp status")?;
-        entry.client.can(command, by_hand)?;
-        entry.client.step(now, command.input(by_hand), out);
+        entry.client.check_command(command, static_address)?;
+        entry.client.step(now, command.input(static_address), out);
         Ok(())
     }
 
     /// Does the interface have a client that will go on by itself?
-    pub fn is_working(&self, interface: usize) -> bool {
+    pub fn is_active(&self, interface: usize) -> bool {
         let mut entries = self.entries.iter();
         let entry = entries.find(|entry| entry.interface == interface);
         entry.is_some_and(|entry| entry.client.next_deadline().is_some())
     }
 
     /// That interface, or all of those that have a client.
-    pub fn interfaces(&self, only: Option<usize>) -> Interfaces {
+    pub fn interfaces(&self, only: Option<usize>) -> DhcpInterfaces {
         let all = self.entries.iter().map(|entry| entry.interface);
         collect(all.filter(|interface| only.is_none_or(|only| only == *interface)))
     }
 
     /// The interfaces whose clients want `Input::Timer` now.
-    pub fn due(&self, now: Instant) -> Interfaces {
+    pub fn due(&self, now: Instant) -> DhcpInterfaces {
         let is_due = |entry: &&Entry| entry.client.next_deadline().is_some_and(|at| at <= now);
         let due = self.entries.iter().filter(is_due);
         collect(due.map(|entry| entry.interface))
@@ -157,8 +157,8 @@ impl Clients {
             .min()
     }
 
-    pub fn views(&self) -> impl Iterator<Item = ClientView<'_>> {
-        self.entries.iter().map(|entry| ClientView {
+    pub fn views(&self) -> impl Iterator<Item = DhcpInterfaceView<'_>> {
+        self.entries.iter().map(|entry| DhcpInterfaceView {
             interface: entry.interface,
             name: &entry.name,
             tenant: entry.tenant,
@@ -174,17 +174,17 @@ impl Clients {
     }
 }
 
-impl Default for Clients {
+impl Default for DhcpClients {
     fn default() -> Self {
         Self::new()
     }
 }
 
-fn collect(interfaces: impl Iterator<Item = usize>) -> Interfaces {
-    let mut list = Interfaces::new();
+fn collect(interfaces: impl Iterator<Item = usize>) -> DhcpInterfaces {
+    let mut list = DhcpInterfaces::new();
     for interface in interfaces {
-        let kept = list.push(interface);
-        invariant!(kept.is_ok(), "more DHCP clients than DHCP_CLIENTS_MAX");
+        let pushed = list.push(interface);
+        invariant!(pushed.is_ok(), "more DHCP clients than DHCP_CLIENTS_MAX");
     }
     list
 }

@@ -1,13 +1,13 @@
 //! Address conflicts (RFC 5227): probe, announce, defend or give up.
 
-use crate::timing::{self, ANNOUNCE_INTERVAL, ANNOUNCEMENTS, DEFEND_INTERVAL, ProbePace};
+use crate::timing::{self, ANNOUNCE_INTERVAL, ANNOUNCEMENTS, DEFEND_INTERVAL, ProbeSchedule};
 use core::net::Ipv4Addr;
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 
 /// An ARP packet of another station.
 #[derive(Clone, Copy, Debug)]
-pub struct Sighting {
+pub struct ObservedArp {
     pub sender: Ipv4Addr,
     pub target: Ipv4Addr,
 }
@@ -16,7 +16,7 @@ pub struct Sighting {
 #[derive(Clone, Debug)]
 pub struct Probe {
     address: Ipv4Addr,
-    pace: ProbePace,
+    schedule: ProbeSchedule,
     sent: u32,
     next_at: Instant,
 }
@@ -27,15 +27,20 @@ pub enum ProbeStep {
     Wait,
     Send,
     /// Nobody has answered.
-    Silent,
+    NoConflict,
 }
 
 impl Probe {
-    pub fn begin(address: Ipv4Addr, pace: ProbePace, now: Instant, prng: &mut Prng) -> Self {
-        let wait = timing::between(rayos_base::time::Duration::ZERO, pace.wait_most, prng);
+    pub fn begin(
+        address: Ipv4Addr,
+        schedule: ProbeSchedule,
+        now: Instant,
+        prng: &mut Prng,
+    ) -> Self {
+        let wait = timing::between(rayos_base::time::Duration::ZERO, schedule.wait_max, prng);
         Self {
             address,
-            pace,
+            schedule,
             sent: 0,
             next_at: now + wait,
         }
@@ -49,27 +54,29 @@ impl Probe {
         self.next_at
     }
 
-    pub fn on_time(&mut self, now: Instant, prng: &mut Prng) -> ProbeStep {
+    pub fn on_timer(&mut self, now: Instant, prng: &mut Prng) -> ProbeStep {
         if now < self.next_at {
             return ProbeStep::Wait;
         }
-        if self.sent == self.pace.probes {
-            return ProbeStep::Silent;
+        if self.sent == self.schedule.probes {
+            return ProbeStep::NoConflict;
         }
         self.sent += 1;
-        let is_last = self.sent == self.pace.probes;
+        let is_last = self.sent == self.schedule.probes;
         self.next_at = now
             + match is_last {
-                true => self.pace.silence,
-                false => timing::between(self.pace.interval_least, self.pace.interval_most, prng),
+                true => self.schedule.announce_wait,
+                false => {
+                    timing::between(self.schedule.interval_min, self.schedule.interval_max, prng)
+                }
             };
         ProbeStep::Send
     }
 
     /// Somebody has the address, or tries it at the same time.
-    pub fn is_contradicted_by(&self, sighting: Sighting) -> bool {
-        let tries = sighting.sender.is_unspecified() && sighting.target == self.address;
-        sighting.sender == self.address || tries
+    pub fn conflicts_with(&self, arp: ObservedArp) -> bool {
+        let is_probing = arp.sender.is_unspecified() && arp.target == self.address;
+        arp.sender == self.address || is_probing
     }
 }
 
@@ -79,15 +86,15 @@ pub struct Defence {
     announcements: u32,
     announce_at: Instant,
     /// Nobody may have noticed us yet, nor we them: a conflict until then is the server's mistake.
-    settled_at: Instant,
-    attacked_at: Option<Instant>,
+    defend_from: Instant,
+    last_conflict: Option<Instant>,
 }
 
 /// What becomes of an address that another station uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum ConflictAction {
     Defend,
-    GiveUp,
+    Abandon,
 }
 
 impl Defence {
@@ -95,8 +102,8 @@ impl Defence {
         Self {
             announcements: 0,
             announce_at: now,
-            settled_at: now + DEFEND_INTERVAL,
-            attacked_at: None,
+            defend_from: now + DEFEND_INTERVAL,
+            last_conflict: None,
         }
     }
 
@@ -105,7 +112,7 @@ impl Defence {
     }
 
     /// Is the address to be announced now?
-    pub fn on_time(&mut self, now: Instant) -> bool {
+    pub fn on_timer(&mut self, now: Instant) -> bool {
         let is_due = self.next_deadline().is_some_and(|at| at <= now);
         if is_due {
             self.announcements += 1;
@@ -115,14 +122,14 @@ impl Defence {
     }
 
     /// Another station has sent from the address.
-    pub fn on_conflict(&mut self, now: Instant) -> Verdict {
-        let is_again = self
-            .attacked_at
+    pub fn on_conflict(&mut self, now: Instant) -> ConflictAction {
+        let is_repeated = self
+            .last_conflict
             .is_some_and(|before| now.since(before) < DEFEND_INTERVAL);
-        self.attacked_at = Some(now);
-        match now < self.settled_at || is_again {
-            true => Verdict::GiveUp,
-            false => Verdict::Defend,
+        self.last_conflict = Some(now);
+        match now < self.defend_from || is_repeated {
+            true => ConflictAction::Abandon,
+            false => ConflictAction::Defend,
         }
     }
 }
@@ -141,33 +148,33 @@ mod tests {
     #[test]
     fn three_probes_and_a_silence_come_before_use() {
         let mut prng = Prng::new(3);
-        for pace in [timing::PROBE_BY_THE_BOOK, timing::PROBE_OF_A_LEASE] {
-            let mut probe = Probe::begin(ADDRESS, pace, Instant::ZERO, &mut prng);
+        for schedule in [timing::STANDARD_PROBE, timing::LEASE_PROBE] {
+            let mut probe = Probe::begin(ADDRESS, schedule, Instant::ZERO, &mut prng);
             let mut sent = std::vec::Vec::new();
             let silent = loop {
                 let now = probe.next_deadline();
-                match probe.on_time(now, &mut prng) {
+                match probe.on_timer(now, &mut prng) {
                     ProbeStep::Send => sent.push(now),
-                    ProbeStep::Silent => break now,
+                    ProbeStep::NoConflict => break now,
                     ProbeStep::Wait => panic!("asked at its own deadline"),
                 }
             };
             assert_eq!(sent.len(), 3);
-            assert!(sent[0] <= Instant::ZERO + pace.wait_most);
+            assert!(sent[0] <= Instant::ZERO + schedule.wait_max);
             for pair in sent.windows(2) {
                 let interval = pair[1] - pair[0];
-                assert!(pace.interval_least <= interval && interval <= pace.interval_most);
+                assert!(schedule.interval_min <= interval && interval <= schedule.interval_max);
             }
-            assert_eq!(silent - sent[2], pace.silence);
+            assert_eq!(silent - sent[2], schedule.announce_wait);
         }
     }
 
     #[test]
-    fn a_user_of_the_address_or_another_probe_contradicts() {
-        let pace = timing::PROBE_OF_A_LEASE;
-        let probe = Probe::begin(ADDRESS, pace, Instant::ZERO, &mut Prng::new(1));
+    fn use_or_probing_by_another_host_is_a_conflict() {
+        let schedule = timing::LEASE_PROBE;
+        let probe = Probe::begin(ADDRESS, schedule, Instant::ZERO, &mut Prng::new(1));
         let other = Ipv4Addr::new(10, 0, 0, 1);
-        let seen = |sender, target| probe.is_contradicted_by(Sighting { sender, target });
+        let seen = |sender, target| probe.conflicts_with(ObservedArp { sender, target });
         assert!(seen(ADDRESS, other) && seen(Ipv4Addr::UNSPECIFIED, ADDRESS));
         assert!(!seen(other, ADDRESS) && !seen(Ipv4Addr::UNSPECIFIED, other));
     }
@@ -175,12 +182,15 @@ mod tests {
     #[test]
     fn an_address_is_defended_once_in_ten_seconds() {
         let mut defence = Defence::begin(at(0));
-        assert!(defence.on_time(at(0)) && !defence.on_time(at(1)));
-        assert!(defence.on_time(at(2)) && !defence.on_time(at(4)));
+        assert!(defence.on_timer(at(0)) && !defence.on_timer(at(1)));
+        assert!(defence.on_timer(at(2)) && !defence.on_timer(at(4)));
         assert_eq!(defence.next_deadline(), None);
-        assert_eq!(defence.on_conflict(at(20)), Verdict::Defend);
-        assert_eq!(defence.on_conflict(at(31)), Verdict::Defend);
-        assert_eq!(defence.on_conflict(at(40)), Verdict::GiveUp);
-        assert_eq!(Defence::begin(at(0)).on_conflict(at(9)), Verdict::GiveUp);
+        assert_eq!(defence.on_conflict(at(20)), ConflictAction::Defend);
+        assert_eq!(defence.on_conflict(at(31)), ConflictAction::Defend);
+        assert_eq!(defence.on_conflict(at(40)), ConflictAction::Abandon);
+        assert_eq!(
+            Defence::begin(at(0)).on_conflict(at(9)),
+            ConflictAction::Abandon
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 /// Why a message was dropped, or a part of it ignored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Flaw {
+pub enum DhcpError {
     /// Shorter than the fixed part of a message.
     TooShort,
     /// Not from a server, not for Ethernet, or without the magic cookie.
@@ -22,7 +22,7 @@ pub enum Flaw {
     /// No message type, or one that no server sends.
     MessageType,
     /// For another station.
-    ForOthers,
+    OtherClient,
     /// Our transaction, but another station's hardware address.
     HardwareAddress,
     /// For us, but not an answer to what was asked last.
@@ -47,7 +47,7 @@ pub enum Flaw {
     Mtu,
 }
 
-impl Flaw {
+impl DhcpError {
     pub const ALL: [Self; 21] = [
         Self::TooShort,
         Self::NotDhcp,
@@ -58,7 +58,7 @@ impl Flaw {
         Self::OptionText,
         Self::OptionCount,
         Self::MessageType,
-        Self::ForOthers,
+        Self::OtherClient,
         Self::HardwareAddress,
         Self::Transaction,
         Self::Server,
@@ -84,7 +84,7 @@ impl Flaw {
             Self::OptionText => "option_text",
             Self::OptionCount => "option_count",
             Self::MessageType => "message_type",
-            Self::ForOthers => "for_others",
+            Self::OtherClient => "for_others",
             Self::HardwareAddress => "hardware_address",
             Self::Transaction => "transaction",
             Self::Server => "server",
@@ -102,20 +102,20 @@ impl Flaw {
 
 /// How often each flaw was met.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Flaws([u64; Flaw::ALL.len()]);
+pub struct DhcpErrorCounts([u64; DhcpError::ALL.len()]);
 
-impl Flaws {
-    pub const fn count(&mut self, flaw: Flaw) {
-        self.0[flaw as usize] += 1;
+impl DhcpErrorCounts {
+    pub const fn count(&mut self, error: DhcpError) {
+        self.0[error as usize] += 1;
     }
 
-    pub const fn of(&self, flaw: Flaw) -> u64 {
-        self.0[flaw as usize]
+    pub const fn of(&self, error: DhcpError) -> u64 {
+        self.0[error as usize]
     }
 
     /// Those that were met, in the order in which a message is read.
-    pub fn met(&self) -> impl Iterator<Item = (Flaw, u64)> {
-        let counts = Flaw::ALL.into_iter().zip(self.0);
+    pub fn nonzero(&self) -> impl Iterator<Item = (DhcpError, u64)> {
+        let counts = DhcpError::ALL.into_iter().zip(self.0);
         counts.filter(|(_, count)| *count > 0)
     }
 }
@@ -125,12 +125,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flaw_has_a_count_of_its_own() {
-        let mut flaws = Flaws::default();
-        for (index, flaw) in Flaw::ALL.into_iter().enumerate() {
-            assert_eq!(flaw as usize, index);
-            flaws.count(flaw);
-            assert_eq!((flaws.of(flaw), flaws.met().count()), (1, index + 1));
+    fn every_error_has_its_own_counter() {
+        let mut errors = DhcpErrorCounts::default();
+        for (index, error) in DhcpError::ALL.into_iter().enumerate() {
+            assert_eq!(error as usize, index);
+            errors.count(error);
+            assert_eq!((errors.of(error), errors.nonzero().count()), (1, index + 1));
         }
     }
 }

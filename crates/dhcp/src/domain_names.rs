@@ -1,17 +1,17 @@
 //! Domain names in binary form (RFC 1035 4.1.4), as in option 119.
 
-use crate::counters::Flaw;
-use crate::parameters::Name;
+use crate::counters::DhcpError;
+use crate::parameters::LeaseName;
 
 /// Labels of one name; a name of 64 bytes has no more.
 const LABELS_MAX: usize = 32;
 
-pub(crate) const fn is_in_name(byte: u8) -> bool {
+pub(crate) const fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')
 }
 
 /// The names one after the other; behind a mistake comes nothing.
-pub(crate) fn parse(bytes: &[u8]) -> impl Iterator<Item = Result<Name, Flaw>> {
+pub(crate) fn parse(bytes: &[u8]) -> impl Iterator<Item = Result<LeaseName, DhcpError>> {
     let mut at = 0;
     core::iter::from_fn(move || {
         if at >= bytes.len() {
@@ -19,7 +19,7 @@ pub(crate) fn parse(bytes: &[u8]) -> impl Iterator<Item = Result<Name, Flaw>> {
         }
         let result = parse_one(bytes, at);
         at = match &result {
-            Ok((_, behind)) => *behind,
+            Ok((_, next)) => *next,
             Err(_) => bytes.len(),
         };
         Some(result.map(|(name, _)| name))
@@ -27,44 +27,46 @@ pub(crate) fn parse(bytes: &[u8]) -> impl Iterator<Item = Result<Name, Flaw>> {
 }
 
 /// The name at `at`, and where the next one begins.
-fn parse_one(bytes: &[u8], mut at: usize) -> Result<(Name, usize), Flaw> {
-    let mut name = Name::new();
-    let mut behind = None;
+fn parse_one(bytes: &[u8], mut at: usize) -> Result<(LeaseName, usize), DhcpError> {
+    let mut name = LeaseName::new();
+    let mut next = None;
     // Pointers lead backwards only, so that they cannot lead in a circle.
     let mut lowest = at;
     for _ in 0..LABELS_MAX {
-        let length = *bytes.get(at).ok_or(Flaw::OptionLength)?;
+        let length = *bytes.get(at).ok_or(DhcpError::OptionLength)?;
         match length {
-            0 if name.is_empty() => return Err(Flaw::OptionText),
-            0 => return Ok((name, behind.unwrap_or(at + 1))),
+            0 if name.is_empty() => return Err(DhcpError::OptionText),
+            0 => return Ok((name, next.unwrap_or(at + 1))),
             1..=63 => {
                 let label = bytes.get(at + 1..at + 1 + usize::from(length));
-                push_label(&mut name, label.ok_or(Flaw::OptionLength)?)?;
+                push_label(&mut name, label.ok_or(DhcpError::OptionLength)?)?;
                 at += 1 + usize::from(length);
             }
             0xc0.. => {
-                let low = *bytes.get(at + 1).ok_or(Flaw::OptionLength)?;
+                let low = *bytes.get(at + 1).ok_or(DhcpError::OptionLength)?;
                 let target = usize::from(length & 0x3f) << 8 | usize::from(low);
                 if target >= lowest {
-                    return Err(Flaw::OptionText);
+                    return Err(DhcpError::OptionText);
                 }
-                behind.get_or_insert(at + 2);
+                next.get_or_insert(at + 2);
                 (at, lowest) = (target, target);
             }
-            _ => return Err(Flaw::OptionText),
+            _ => return Err(DhcpError::OptionText),
         }
     }
-    Err(Flaw::OptionText)
+    Err(DhcpError::OptionText)
 }
 
-fn push_label(name: &mut Name, label: &[u8]) -> Result<(), Flaw> {
-    let is_label = label.iter().all(|byte| is_in_name(*byte) && *byte != b'.');
+fn push_label(name: &mut LeaseName, label: &[u8]) -> Result<(), DhcpError> {
+    let is_label = label
+        .iter()
+        .all(|byte| is_name_byte(*byte) && *byte != b'.');
     let label = core::str::from_utf8(label).ok().filter(|_| is_label);
-    let label = label.ok_or(Flaw::OptionText)?;
+    let label = label.ok_or(DhcpError::OptionText)?;
     if !name.is_empty() {
-        name.push_str(".").map_err(|_| Flaw::OptionText)?;
+        name.push_str(".").map_err(|_| DhcpError::OptionText)?;
     }
-    name.push_str(label).map_err(|_| Flaw::OptionText)
+    name.push_str(label).map_err(|_| DhcpError::OptionText)
 }
 
 #[cfg(test)]
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn circles_and_impossible_labels_end_the_list() {
+    fn pointer_loops_and_invalid_labels_end_the_list() {
         for bytes in [
             &b"\xc0\x00"[..],
             b"\x01a\xc0\x00",

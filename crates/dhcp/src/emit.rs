@@ -1,12 +1,12 @@
 //! Writes a DHCP message into a frame.
 
 use crate::options::code;
-use crate::parameters::Parameters;
-use crate::repr::{COOKIE, HEADER_BYTES, MESSAGE_BYTES_LEAST, Repr};
+use crate::parameters::DhcpParameters;
+use crate::wire::{COOKIE, DhcpMessage, HEADER_BYTES, MESSAGE_BYTES_MIN};
 use core::net::Ipv4Addr;
 use rayos_base::fixed::Full;
 
-impl Repr {
+impl DhcpMessage {
     /// Writes the message and says how long it is; `Full` when the bytes are too few.
     ///
     /// A client's message fits `CLIENT_MESSAGE_BYTES_MAX`.
@@ -20,14 +20,14 @@ impl Repr {
         self.emit_options(&mut writer)?;
         self.parameters.emit(&mut writer)?;
         writer.bytes(&[code::END])?;
-        while writer.written < MESSAGE_BYTES_LEAST {
+        while writer.written < MESSAGE_BYTES_MIN {
             writer.bytes(&[code::PAD])?;
         }
         Ok(writer.written)
     }
 
     fn emit_header(&self, header: &mut [u8]) {
-        let operation = if self.kind.is_of_server() { 2 } else { 1 };
+        let operation = if self.kind.is_from_server() { 2 } else { 1 };
         let flags: u16 = if self.is_broadcast { 0x8000 } else { 0 };
         header.fill(0);
         header[..4].copy_from_slice(&[operation, 1, 6, 0]);
@@ -61,7 +61,7 @@ impl Repr {
     }
 }
 
-impl Parameters {
+impl DhcpParameters {
     fn emit(&self, writer: &mut Writer<'_>) -> Result<(), Full> {
         writer.address(code::SUBNET_MASK, self.subnet_mask)?;
         // Before the routers, which it replaces (RFC 3442).
@@ -117,8 +117,8 @@ struct Writer<'a> {
 impl Writer<'_> {
     fn bytes(&mut self, bytes: &[u8]) -> Result<(), Full> {
         let rest = core::mem::take(&mut self.rest);
-        let (place, rest) = rest.split_at_mut_checked(bytes.len()).ok_or(Full)?;
-        place.copy_from_slice(bytes);
+        let (target, rest) = rest.split_at_mut_checked(bytes.len()).ok_or(Full)?;
+        target.copy_from_slice(bytes);
         self.rest = rest;
         self.written += bytes.len();
         Ok(())

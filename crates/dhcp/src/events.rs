@@ -1,31 +1,35 @@
 //! Link changes, ARP packets and user commands that reach a client.
 
-use crate::client::{Client, Inform};
-use crate::clients::Command;
-use crate::conflict::{Sighting, Verdict};
-use crate::history::EventKind;
+use crate::client::{DhcpClient, Inform};
+use crate::clients::DhcpCommand;
+use crate::conflict::{ConflictAction, ObservedArp};
+use crate::history::DhcpEventKind;
 use crate::lease::Lease;
-use crate::link_local::Act;
+use crate::link_local::LinkLocalAction;
 use crate::state::{Exchange, State};
 use crate::timing::{DECLINE_WAIT, FAILURE_WAIT, FAILURES_MAX, INFORMS_MAX};
-use crate::{Output, Outputs, put};
+use crate::{DhcpOutput, DhcpOutputs, put};
 use core::net::Ipv4Addr;
 use rayos_base::time::Instant;
 
-impl Client {
+impl DhcpClient {
     /// Would the command do anything now? If not, why?
-    pub fn can(&self, command: Command, by_hand: Option<Ipv4Addr>) -> Result<(), &'static str> {
+    pub fn check_command(
+        &self,
+        command: DhcpCommand,
+        static_address: Option<Ipv4Addr>,
+    ) -> Result<(), &'static str> {
         let is_held = self.state.held().is_some();
         match command {
             _ if !self.is_link_up => Err("the interface has no link"),
-            Command::Renew if matches!(self.state, State::Declined { .. }) => {
+            DhcpCommand::Renew if matches!(self.state, State::Declined { .. }) => {
                 Err("an address was declined; a new one is requested in a few seconds")
             }
-            Command::Renew if matches!(self.state, State::Probing { .. }) => {
+            DhcpCommand::Renew if matches!(self.state, State::Probing { .. }) => {
                 Err("a new address is being probed; try again in a second")
             }
-            Command::Release if !is_held => Err("no address is leased"),
-            Command::Inform if !is_held && by_hand.is_none() => {
+            DhcpCommand::Release if !is_held => Err("no address is leased"),
+            DhcpCommand::Inform if !is_held && static_address.is_none() => {
                 Err("the interface has no address; use dhcp renew")
             }
             _ => Ok(()),
@@ -34,33 +38,33 @@ impl Client {
 
     /// Another link may be behind the next one: nothing is in use until it has answered.
     #[inline(never)]
-    pub(crate) fn on_link_down(&mut self, now: Instant, out: &mut Outputs) {
+    pub(crate) fn on_link_down(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.is_link_up = false;
-        self.note(now, EventKind::LinkDown, None, None, out);
+        self.record(now, DhcpEventKind::LinkDown, None, None, out);
         self.end_link_local(out);
         self.inform = None;
-        self.transform(|client, state| {
+        self.transition(|client, state| {
             if matches!(state, State::Released) {
                 return state;
             }
             if let Some(held) = state.held() {
                 let address = held.lease.address;
-                put(out, Output::Deconfigure { address });
-                client.known = Some(held.lease.clone());
+                put(out, DhcpOutput::Deconfigure { address });
+                client.previous_lease = Some(held.lease.clone());
             }
             State::Init { wake_at: None }
         });
     }
 
     #[inline(never)]
-    pub(crate) fn on_renew(&mut self, now: Instant, out: &mut Outputs) {
+    pub(crate) fn on_renew(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.is_started = true;
         if !self.is_link_up {
             // The link's return begins it.
             self.state = State::Init { wake_at: None };
             return;
         }
-        self.transform(|client, state| match state {
+        self.transition(|client, state| match state {
             State::Bound { held } => {
                 let exchange = Exchange::begin(now, &mut client.prng);
                 client.renew(held, exchange, now, out)
@@ -77,66 +81,71 @@ impl Client {
     }
 
     #[inline(never)]
-    pub(crate) fn on_release(&mut self, now: Instant, out: &mut Outputs) {
+    pub(crate) fn on_release(&mut self, now: Instant, out: &mut DhcpOutputs) {
         self.end_link_local(out);
         self.inform = None;
-        self.known = None;
-        self.transform(|client, state| {
+        self.previous_lease = None;
+        self.transition(|client, state| {
             let Some(held) = state.held() else {
                 return State::Released;
             };
             let (address, server) = (held.lease.address, held.lease.server);
             let transaction = client.new_transaction();
-            let repr = client.identity.release(transaction, address, server);
-            client.send(address, server, repr, out);
-            put(out, Output::Deconfigure { address });
-            let kind = EventKind::Released;
-            client.note(now, kind, Some(address), Some(server), out);
+            let message = client.identity.release(transaction, address, server);
+            client.send(address, server, message, out);
+            put(out, DhcpOutput::Deconfigure { address });
+            let kind = DhcpEventKind::Released;
+            client.record(now, kind, Some(address), Some(server), out);
             State::Released
         });
     }
 
     #[inline(never)]
-    pub(crate) fn on_inform(&mut self, now: Instant, by_hand: Option<Ipv4Addr>, out: &mut Outputs) {
+    pub(crate) fn on_inform(
+        &mut self,
+        now: Instant,
+        static_address: Option<Ipv4Addr>,
+        out: &mut DhcpOutputs,
+    ) {
         let leased = self.state.held().map(|held| held.lease.address);
-        let Some(address) = leased.or(by_hand).filter(|_| self.is_link_up) else {
+        let Some(address) = leased.or(static_address).filter(|_| self.is_link_up) else {
             self.ignored += 1;
             return;
         };
         let exchange = Exchange::begin(now, &mut self.prng);
         self.inform = Some(Inform { exchange, address });
-        self.repeat_inform(now, out);
+        self.send_inform_if_due(now, out);
     }
 
     #[inline(never)]
-    pub(crate) fn repeat_inform(&mut self, now: Instant, out: &mut Outputs) {
+    pub(crate) fn send_inform_if_due(&mut self, now: Instant, out: &mut DhcpOutputs) {
         let Some(mut inform) = self.inform.filter(|inform| inform.exchange.is_due(now)) else {
             return;
         };
         if inform.exchange.sent >= INFORMS_MAX {
             self.inform = None;
-            self.note_unanswered(&inform.exchange, now, out);
+            self.record_unanswered(&inform.exchange, now, out);
             return;
         }
         inform.exchange.stamp_seconds(now);
-        let repr = self.identity.inform(&inform.exchange, inform.address);
-        self.send(inform.address, Ipv4Addr::BROADCAST, repr, out);
-        inform.exchange.count_sent(now, &mut self.prng);
+        let message = self.identity.inform(&inform.exchange, inform.address);
+        self.send(inform.address, Ipv4Addr::BROADCAST, message, out);
+        inform.exchange.on_sent(now, &mut self.prng);
         self.inform = Some(inform);
-        let (kind, address) = (EventKind::Informed, Some(inform.address));
-        self.note_exchange(now, kind, &inform.exchange, address, None, out);
+        let (kind, address) = (DhcpEventKind::Informed, Some(inform.address));
+        self.record_exchange(now, kind, &inform.exchange, address, None, out);
     }
 
     #[inline(never)]
-    pub(crate) fn on_arp(&mut self, now: Instant, sighting: Sighting, out: &mut Outputs) {
-        if let Some(act) = self.link_local.on_arp(now, sighting) {
-            self.act_on_link(act, now, out);
+    pub(crate) fn on_arp(&mut self, now: Instant, arp: ObservedArp, out: &mut DhcpOutputs) {
+        if let Some(action) = self.link_local.on_arp(now, arp) {
+            self.apply_link_local(action, now, out);
         }
-        self.transform(|client, state| match state {
-            State::Probing { lease, probe } if probe.is_contradicted_by(sighting) => {
+        self.transition(|client, state| match state {
+            State::Probing { lease, probe } if probe.conflicts_with(arp) => {
                 client.decline(&lease, now, out)
             }
-            state => client.defend(state, sighting, now, out),
+            state => client.defend(state, arp, now, out),
         });
     }
 
@@ -144,26 +153,26 @@ impl Client {
     fn defend(
         &mut self,
         mut state: State,
-        sighting: Sighting,
+        arp: ObservedArp,
         now: Instant,
-        out: &mut Outputs,
+        out: &mut DhcpOutputs,
     ) -> State {
         let Some(held) = state.held_mut() else {
             return state;
         };
         let address = held.lease.address;
-        if sighting.sender != address {
+        if arp.sender != address {
             return state;
         }
         match held.defence.on_conflict(now) {
-            Verdict::Defend => {
-                put(out, Output::ArpAnnounce { address });
-                self.note(now, EventKind::Defended, Some(address), None, out);
+            ConflictAction::Defend => {
+                put(out, DhcpOutput::ArpAnnounce { address });
+                self.record(now, DhcpEventKind::Defended, Some(address), None, out);
                 state
             }
-            Verdict::GiveUp => {
+            ConflictAction::Abandon => {
                 let lease = held.lease.clone();
-                put(out, Output::Deconfigure { address });
+                put(out, DhcpOutput::Deconfigure { address });
                 self.decline(&lease, now, out)
             }
         }
@@ -171,16 +180,16 @@ impl Client {
 
     /// Tells the server that its address is taken, and waits before asking for another one.
     #[inline(never)]
-    fn decline(&mut self, lease: &Lease, now: Instant, out: &mut Outputs) -> State {
+    fn decline(&mut self, lease: &Lease, now: Instant, out: &mut DhcpOutputs) -> State {
         let (address, server) = (lease.address, lease.server);
-        self.note(now, EventKind::Conflict, Some(address), None, out);
+        self.record(now, DhcpEventKind::Conflict, Some(address), None, out);
         let transaction = self.new_transaction();
-        let repr = self.identity.decline(transaction, address, server);
-        self.broadcast(repr, out);
-        let kind = EventKind::Declined;
-        self.note(now, kind, Some(address), Some(server), out);
-        self.remembered = None;
-        self.known = None;
+        let message = self.identity.decline(transaction, address, server);
+        self.broadcast(message, out);
+        let kind = DhcpEventKind::Declined;
+        self.record(now, kind, Some(address), Some(server), out);
+        self.previous_address = None;
+        self.previous_lease = None;
         self.inform = None;
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {
@@ -191,30 +200,40 @@ impl Client {
         State::Declined { until }
     }
 
-    pub(crate) fn fail(&mut self, reason: &'static str, now: Instant, out: &mut Outputs) -> State {
-        self.note(now, EventKind::Failed, None, None, out);
+    pub(crate) fn fail(
+        &mut self,
+        reason: &'static str,
+        now: Instant,
+        out: &mut DhcpOutputs,
+    ) -> State {
+        self.record(now, DhcpEventKind::Failed, None, None, out);
         let until = now + FAILURE_WAIT;
         State::Error { reason, until }
     }
 
-    pub(crate) fn act_on_link(&mut self, act: Act, now: Instant, out: &mut Outputs) {
-        match act {
-            Act::Probe(address) => put(out, Output::ArpProbe { address }),
-            Act::Announce(address) => put(out, Output::ArpAnnounce { address }),
-            Act::Take(address) => {
-                put(out, Output::ConfigureLinkLocal { address });
-                self.note(now, EventKind::LinkLocal, Some(address), None, out);
+    pub(crate) fn apply_link_local(
+        &mut self,
+        action: LinkLocalAction,
+        now: Instant,
+        out: &mut DhcpOutputs,
+    ) {
+        match action {
+            LinkLocalAction::Probe(address) => put(out, DhcpOutput::ArpProbe { address }),
+            LinkLocalAction::Announce(address) => put(out, DhcpOutput::ArpAnnounce { address }),
+            LinkLocalAction::Claim(address) => {
+                put(out, DhcpOutput::ConfigureLinkLocal { address });
+                self.record(now, DhcpEventKind::LinkLocal, Some(address), None, out);
             }
-            Act::GiveUp(address) => {
-                put(out, Output::Deconfigure { address });
-                self.note(now, EventKind::Conflict, Some(address), None, out);
+            LinkLocalAction::Abandon(address) => {
+                put(out, DhcpOutput::Deconfigure { address });
+                self.record(now, DhcpEventKind::Conflict, Some(address), None, out);
             }
         }
     }
 
-    pub(crate) fn end_link_local(&mut self, out: &mut Outputs) {
+    pub(crate) fn end_link_local(&mut self, out: &mut DhcpOutputs) {
         if let Some(address) = self.link_local.end() {
-            put(out, Output::Deconfigure { address });
+            put(out, DhcpOutput::Deconfigure { address });
         }
     }
 

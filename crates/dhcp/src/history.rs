@@ -7,7 +7,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum EventKind {
+pub enum DhcpEventKind {
     Discovered,
     Offered,
     Requested,
@@ -33,7 +33,7 @@ pub enum EventKind {
     Failed,
 }
 
-impl EventKind {
+impl DhcpEventKind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Discovered => "discover sent",
@@ -60,9 +60,9 @@ impl EventKind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Event {
+pub struct DhcpEvent {
     pub at: Instant,
-    pub kind: EventKind,
+    pub kind: DhcpEventKind,
     pub transaction: Option<u32>,
     pub address: Option<Ipv4Addr>,
     pub server: Option<Ipv4Addr>,
@@ -72,12 +72,12 @@ pub struct Event {
 
 /// The newest `DHCP_HISTORY_MAX` events; the same again is counted, not repeated.
 #[derive(Clone, Debug, Default)]
-pub struct History {
-    events: Ring<Event, DHCP_HISTORY_MAX>,
+pub struct DhcpHistory {
+    events: Ring<DhcpEvent, DHCP_HISTORY_MAX>,
 }
 
-impl History {
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Event> {
+impl DhcpHistory {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &DhcpEvent> {
         self.events.iter()
     }
 
@@ -86,21 +86,21 @@ impl History {
     }
 
     /// Keeps the event; says how it stands in the list.
-    pub(crate) fn push(&mut self, event: Event) -> Event {
-        let is_again = |newest: &&Event| {
-            let with_time_of = Event {
+    pub(crate) fn push(&mut self, event: DhcpEvent) -> DhcpEvent {
+        let is_repeat = |newest: &&DhcpEvent| {
+            let retimed = DhcpEvent {
                 at: event.at,
                 times: event.times,
                 ..**newest
             };
-            with_time_of == event
+            retimed == event
         };
         let times = self
             .events
             .newest()
-            .filter(is_again)
+            .filter(is_repeat)
             .map(|newest| newest.times);
-        let event = Event {
+        let event = DhcpEvent {
             times: times.map_or(1, |times| times.saturating_add(1)),
             ..event
         };

@@ -1,17 +1,17 @@
 //! A lease, validated before it is used.
 
-use crate::counters::{Flaw, Flaws};
-use crate::parameters::{LeasedRoute, Parameters, mask_of};
-use crate::repr::Repr;
+use crate::counters::{DhcpError, DhcpErrorCounts};
+use crate::parameters::{DhcpParameters, LeasedRoute, mask_of};
+use crate::wire::DhcpMessage;
 use core::net::Ipv4Addr;
 use rayos_base::limits::LEASE_ROUTES_MAX;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::address::is_station;
+use rayos_socket::address::is_host_address;
 
 /// Shorter leases end before they were probed, asked for again and answered.
-pub const LEASE_SECONDS_LEAST: u32 = 5;
+pub const LEASE_SECONDS_MIN: u32 = 5;
 /// A lease for ever (RFC 2131 3.3).
-pub const LEASE_FOR_EVER: u32 = u32::MAX;
+pub const LEASE_INFINITE: u32 = u32::MAX;
 
 /// What an offer or an acknowledgement gives: complete, and possible.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub struct Lease {
     pub prefix: u8,
     pub server: Ipv4Addr,
     pub times: LeaseTimes,
-    pub parameters: Parameters,
+    pub parameters: DhcpParameters,
 }
 
 /// Renew <= rebind <= expire; all `None` for a lease without end.
@@ -35,33 +35,42 @@ pub struct LeaseTimes {
 
 impl Lease {
     /// Judges what a server gives to a request of `asked_at`.
-    pub(crate) fn accept(repr: &Repr, asked_at: Instant, flaws: &mut Flaws) -> Result<Self, Flaw> {
-        let server = repr.server.filter(|server| is_station(*server));
-        let server = server.ok_or(Flaw::Server)?;
-        let address = repr.your_address;
-        if !is_station(address) {
-            return Err(Flaw::Address);
+    pub(crate) fn accept(
+        message: &DhcpMessage,
+        requested_at: Instant,
+        errors: &mut DhcpErrorCounts,
+    ) -> Result<Self, DhcpError> {
+        let server = message.server.filter(|server| is_host_address(*server));
+        let server = server.ok_or(DhcpError::Server)?;
+        let address = message.your_address;
+        if !is_host_address(address) {
+            return Err(DhcpError::Address);
         }
-        let prefix = prefix_of(repr.parameters.subnet_mask.unwrap_or(class_mask(address)))?;
+        let prefix = prefix_of(
+            message
+                .parameters
+                .subnet_mask
+                .unwrap_or(class_mask(address)),
+        )?;
         let hosts = !mask_of(prefix);
         let host = address.to_bits() & hosts;
         // A network of two (RFC 3021) or one uses all its addresses.
         if prefix <= 30 && (host == 0 || host == hosts) {
-            return Err(Flaw::Address);
+            return Err(DhcpError::Address);
         }
         let mut lease = Self {
             address,
             prefix,
             server,
-            times: LeaseTimes::new(repr, asked_at, flaws)?,
-            parameters: repr.parameters.clone(),
+            times: LeaseTimes::new(message, requested_at, errors)?,
+            parameters: message.parameters.clone(),
         };
-        lease.drop_own_address(flaws);
+        lease.drop_own_address(errors);
         Ok(lease)
     }
 
     /// We are not our own router.
-    fn drop_own_address(&mut self, flaws: &mut Flaws) {
+    fn drop_own_address(&mut self, errors: &mut DhcpErrorCounts) {
         let own = self.address;
         while let Some(index) = self
             .parameters
@@ -70,18 +79,22 @@ impl Lease {
             .position(|router| *router == own)
         {
             self.parameters.routers.remove(index);
-            flaws.count(Flaw::ServerAddress);
+            errors.count(DhcpError::ServerAddress);
         }
         let routes = &mut self.parameters.routes;
         while let Some(index) = routes.iter().position(|route| route.router == own) {
             routes.remove(index);
-            flaws.count(Flaw::ServerAddress);
+            errors.count(DhcpError::ServerAddress);
         }
     }
 
-    pub(crate) fn take_parameters(&mut self, parameters: Parameters, flaws: &mut Flaws) {
+    pub(crate) fn set_parameters(
+        &mut self,
+        parameters: DhcpParameters,
+        errors: &mut DhcpErrorCounts,
+    ) {
         self.parameters = parameters;
-        self.drop_own_address(flaws);
+        self.drop_own_address(errors);
     }
 
     pub fn mask(&self) -> Ipv4Addr {
@@ -123,7 +136,7 @@ impl Lease {
     }
 
     /// Would an interface be set up by the other one in the same way?
-    pub(crate) fn is_same_setting(&self, other: &Self) -> bool {
+    pub(crate) fn has_same_config(&self, other: &Self) -> bool {
         self.address == other.address
             && self.prefix == other.prefix
             && self.parameters == other.parameters
@@ -134,22 +147,26 @@ impl Lease {
 pub const LEASE_ROUTES_TOTAL_MAX: usize = 2 * LEASE_ROUTES_MAX;
 
 impl LeaseTimes {
-    fn new(repr: &Repr, obtained: Instant, flaws: &mut Flaws) -> Result<Self, Flaw> {
-        let seconds = match repr.lease_seconds {
-            Some(LEASE_FOR_EVER) => return Ok(Self::for_ever(obtained)),
-            Some(seconds) if seconds >= LEASE_SECONDS_LEAST => seconds,
-            _ => return Err(Flaw::LeaseTime),
+    fn new(
+        message: &DhcpMessage,
+        obtained: Instant,
+        errors: &mut DhcpErrorCounts,
+    ) -> Result<Self, DhcpError> {
+        let seconds = match message.lease_seconds {
+            Some(LEASE_INFINITE) => return Ok(Self::infinite(obtained)),
+            Some(seconds) if seconds >= LEASE_SECONDS_MIN => seconds,
+            _ => return Err(DhcpError::LeaseTime),
         };
         let lease = Duration::from_secs(seconds.into());
-        let (renew, rebind) = match (repr.renew_seconds, repr.rebind_seconds) {
+        let (renew, rebind) = match (message.renew_seconds, message.rebind_seconds) {
             (Some(renew), Some(rebind)) if 0 < renew && renew < rebind && rebind < seconds => (
                 Duration::from_secs(renew.into()),
                 Duration::from_secs(rebind.into()),
             ),
-            (None, None) => usual(lease),
+            (None, None) => default_timers(lease),
             _ => {
-                flaws.count(Flaw::Timers);
-                usual(lease)
+                errors.count(DhcpError::Timers);
+                default_timers(lease)
             }
         };
         Ok(Self {
@@ -160,7 +177,7 @@ impl LeaseTimes {
         })
     }
 
-    const fn for_ever(obtained: Instant) -> Self {
+    const fn infinite(obtained: Instant) -> Self {
         Self {
             obtained,
             renew: None,
@@ -169,13 +186,13 @@ impl LeaseTimes {
         }
     }
 
-    pub fn is_over(&self, now: Instant) -> bool {
+    pub fn is_expired(&self, now: Instant) -> bool {
         self.expire.is_some_and(|expire| expire <= now)
     }
 }
 
 /// T1 is half of the lease and T2 seven eighths of it (RFC 2131 4.4.5).
-const fn usual(lease: Duration) -> (Duration, Duration) {
+const fn default_timers(lease: Duration) -> (Duration, Duration) {
     let nanos = lease.as_nanos();
     let seven_eighths = nanos - nanos / 8;
     (
@@ -184,10 +201,10 @@ const fn usual(lease: Duration) -> (Duration, Duration) {
     )
 }
 
-fn prefix_of(mask: Ipv4Addr) -> Result<u8, Flaw> {
+fn prefix_of(mask: Ipv4Addr) -> Result<u8, DhcpError> {
     let prefix = mask.to_bits().leading_ones() as u8;
     if prefix == 0 || mask_of(prefix) != mask.to_bits() {
-        return Err(Flaw::Mask);
+        return Err(DhcpError::Mask);
     }
     Ok(prefix)
 }

@@ -21,46 +21,46 @@ mod history;
 mod lease;
 mod link_local;
 mod messages;
-mod notes;
 mod options;
+mod output;
 mod parameters;
 mod replies;
-mod repr;
 mod state;
 mod timing;
 mod view;
+mod wire;
 
-pub use client::Client;
-pub use clients::{ClientView, Clients, Command, InterfaceName, Interfaces};
-pub use counters::{Flaw, Flaws};
-pub use history::{Event, EventKind, History};
-pub use lease::{LEASE_FOR_EVER, LEASE_ROUTES_TOTAL_MAX, LEASE_SECONDS_LEAST, Lease, LeaseTimes};
+pub use client::DhcpClient;
+pub use clients::{DhcpClients, DhcpCommand, DhcpInterfaceView, DhcpInterfaces, InterfaceName};
+pub use counters::{DhcpError, DhcpErrorCounts};
+pub use history::{DhcpEvent, DhcpEventKind, DhcpHistory};
+pub use lease::{LEASE_INFINITE, LEASE_ROUTES_TOTAL_MAX, LEASE_SECONDS_MIN, Lease, LeaseTimes};
 pub use options::code;
-pub use parameters::{Addresses, LeasedRoute, Name, Parameters};
-pub use repr::{
-    CLIENT_MESSAGE_BYTES_MAX, CLIENT_PORT, COOKIE, HEADER_BYTES, MESSAGE_BYTES_LEAST, MessageType,
-    Repr, SERVER_PORT,
+pub use parameters::{DhcpParameters, LeaseAddresses, LeaseName, LeasedRoute};
+pub use view::{DhcpClientView, DhcpMessageCounts};
+pub use wire::{
+    CLIENT_MESSAGE_BYTES_MAX, CLIENT_PORT, COOKIE, DhcpMessage, DhcpMessageType, HEADER_BYTES,
+    MESSAGE_BYTES_MIN, SERVER_PORT,
 };
-pub use view::{Messages, View};
 
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Outbox, Vec};
 use rayos_base::limits::DHCP_OUTPUTS_MAX;
 
 /// What a client does in one step.
-pub type Outputs = Outbox<Output, DHCP_OUTPUTS_MAX>;
+pub type DhcpOutputs = Outbox<DhcpOutput, DHCP_OUTPUTS_MAX>;
 
 /// Who a client is; the same after every boot.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct DhcpIdentity {
     pub hardware_address: [u8; 6],
     /// Type 255, IAID, DUID (RFC 4361 6.1).
     pub client_id: Vec<u8, 32>,
     /// What it would like to be called; may be empty.
-    pub host_name: Name,
+    pub host_name: LeaseName,
 }
 
-impl Identity {
+impl DhcpIdentity {
     /// `machine` is the hardware address by which the whole machine is known, `interface` the
     /// number of the interface on it.
     pub fn new(
@@ -74,35 +74,38 @@ impl Identity {
         let [m, a1, a2, a3, a4, a5] = machine;
         // A DUID of type 3: by the address of an Ethernet (type 1) port.
         let bytes = [255, a, b, c, d, 0, 3, 0, 1, m, a1, a2, a3, a4, a5];
-        let kept = client_id.extend_from_slice(&bytes);
-        invariant!(kept.is_ok(), "a client identifier of 15 bytes has no room");
+        let pushed = client_id.extend_from_slice(&bytes);
+        invariant!(
+            pushed.is_ok(),
+            "a client identifier of 15 bytes has no room"
+        );
         Self {
             hardware_address,
             client_id,
-            host_name: Name::cut_from(host_name),
+            host_name: LeaseName::truncated(host_name),
         }
     }
 }
 
 /// Where a datagram came from: the source of its frame and of its IP packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sender {
+pub struct DhcpSource {
     pub hardware_address: [u8; 6],
     pub address: Ipv4Addr,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub enum Input<'a> {
+pub enum DhcpInput<'a> {
     /// The interface is to have an address; one that it had before is asked for again.
     Start {
-        remembered: Option<Ipv4Addr>,
+        previous_address: Option<Ipv4Addr>,
     },
     LinkUp,
     LinkDown,
     /// The payload of a UDP datagram for port 68, to the interface's hardware address or to all.
     Datagram {
         bytes: &'a [u8],
-        sender: Sender,
+        sender: DhcpSource,
     },
     /// An ARP packet on the link, request or reply, whomever it is for.
     ArpSeen {
@@ -124,13 +127,13 @@ pub enum Input<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub enum Output {
+pub enum DhcpOutput {
     /// A datagram from port 68 to port 67. `source` is to be used as it is, even if the
     /// interface does not have it (any more).
     SendDatagram {
         source: Ipv4Addr,
         destination: Ipv4Addr,
-        repr: Repr,
+        repr: DhcpMessage,
     },
     /// An ARP request for the address, from 0.0.0.0.
     ArpProbe { address: Ipv4Addr },
@@ -143,13 +146,13 @@ pub enum Output {
     /// The interface no longer has this address.
     Deconfigure { address: Ipv4Addr },
     /// An answer to `Inform` on an interface whose address was set by hand.
-    Informed(Parameters),
+    Informed(DhcpParameters),
     /// Something that `history` shows and the log may want.
-    History(Event),
+    History(DhcpEvent),
 }
 
 /// Puts it into the outbox; no step has more to say than fits, and what does not is counted there.
-fn put(out: &mut Outputs, output: Output) {
+fn put(out: &mut DhcpOutputs, output: DhcpOutput) {
     let _ = out.push(output);
 }
 

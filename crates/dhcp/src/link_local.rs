@@ -1,7 +1,7 @@
 //! Link-local addresses (RFC 3927), used while no server answers.
 
-use crate::conflict::{Defence, Probe, ProbeStep, Sighting, Verdict};
-use crate::timing::{FAILURE_WAIT, FAILURES_MAX, PROBE_BY_THE_BOOK};
+use crate::conflict::{ConflictAction, Defence, ObservedArp, Probe, ProbeStep};
+use crate::timing::{FAILURE_WAIT, FAILURES_MAX, STANDARD_PROBE};
 use core::net::Ipv4Addr;
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
@@ -32,11 +32,11 @@ enum State {
 
 /// What is to be done on the link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Act {
+pub enum LinkLocalAction {
     Probe(Ipv4Addr),
-    Take(Ipv4Addr),
+    Claim(Ipv4Addr),
     Announce(Ipv4Addr),
-    GiveUp(Ipv4Addr),
+    Abandon(Ipv4Addr),
 }
 
 impl LinkLocal {
@@ -72,7 +72,7 @@ impl LinkLocal {
     pub fn begin(&mut self, now: Instant) {
         let address = self.candidate();
         self.state = State::Probing {
-            probe: Probe::begin(address, PROBE_BY_THE_BOOK, now, &mut self.prng),
+            probe: Probe::begin(address, STANDARD_PROBE, now, &mut self.prng),
         };
     }
 
@@ -83,24 +83,26 @@ impl LinkLocal {
         address
     }
 
-    pub fn on_time(&mut self, now: Instant) -> Option<Act> {
+    pub fn on_timer(&mut self, now: Instant) -> Option<LinkLocalAction> {
         match &mut self.state {
             State::Probing { probe } => {
                 let address = probe.address();
-                match probe.on_time(now, &mut self.prng) {
+                match probe.on_timer(now, &mut self.prng) {
                     ProbeStep::Wait => None,
-                    ProbeStep::Send => Some(Act::Probe(address)),
-                    ProbeStep::Silent => {
+                    ProbeStep::Send => Some(LinkLocalAction::Probe(address)),
+                    ProbeStep::NoConflict => {
                         let defence = Defence::begin(now);
                         self.state = State::Held { address, defence };
                         self.conflicts = 0;
-                        Some(Act::Take(address))
+                        Some(LinkLocalAction::Claim(address))
                     }
                 }
             }
             State::Held { address, defence } => {
                 let address = *address;
-                defence.on_time(now).then_some(Act::Announce(address))
+                defence
+                    .on_timer(now)
+                    .then_some(LinkLocalAction::Announce(address))
             }
             State::Waiting { until } if *until <= now => {
                 self.begin(now);
@@ -110,19 +112,19 @@ impl LinkLocal {
         }
     }
 
-    pub fn on_arp(&mut self, now: Instant, sighting: Sighting) -> Option<Act> {
+    pub fn on_arp(&mut self, now: Instant, arp: ObservedArp) -> Option<LinkLocalAction> {
         match &mut self.state {
-            State::Probing { probe } if probe.is_contradicted_by(sighting) => {
+            State::Probing { probe } if probe.conflicts_with(arp) => {
                 self.try_another(now);
                 None
             }
-            State::Held { address, defence } if sighting.sender == *address => {
+            State::Held { address, defence } if arp.sender == *address => {
                 let address = *address;
                 match defence.on_conflict(now) {
-                    Verdict::Defend => Some(Act::Announce(address)),
-                    Verdict::GiveUp => {
+                    ConflictAction::Defend => Some(LinkLocalAction::Announce(address)),
+                    ConflictAction::Abandon => {
                         self.try_another(now);
-                        Some(Act::GiveUp(address))
+                        Some(LinkLocalAction::Abandon(address))
                     }
                 }
             }

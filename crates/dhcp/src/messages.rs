@@ -1,9 +1,9 @@
 //! The messages that a client sends (RFC 2131, table 5).
 
-use crate::Identity;
+use crate::DhcpIdentity;
 use crate::options::code;
-use crate::repr::{MessageType, Repr};
 use crate::state::{Exchange, Offer};
+use crate::wire::{DhcpMessage, DhcpMessageType};
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Text, Vec};
 
@@ -27,87 +27,97 @@ const VENDOR_CLASS: &str = "RayOS";
 /// An IP packet as long as every Ethernet carries.
 const MESSAGE_BYTES_MAX: u16 = 1500;
 
-impl Identity {
-    pub(crate) fn discover(&self, exchange: &Exchange, wanted: Option<Ipv4Addr>) -> Repr {
-        Repr {
+impl DhcpIdentity {
+    pub(crate) fn discover(&self, exchange: &Exchange, wanted: Option<Ipv4Addr>) -> DhcpMessage {
+        DhcpMessage {
             requested_address: wanted,
-            ..self.question(MessageType::Discover, exchange)
+            ..self.base_request(DhcpMessageType::Discover, exchange)
         }
     }
 
-    pub(crate) fn request_offered(&self, exchange: &Exchange, offer: &Offer) -> Repr {
-        Repr {
+    pub(crate) fn request_offered(&self, exchange: &Exchange, offer: &Offer) -> DhcpMessage {
+        DhcpMessage {
             requested_address: Some(offer.address),
             server: Some(offer.server),
-            ..self.question(MessageType::Request, exchange)
+            ..self.base_request(DhcpMessageType::Request, exchange)
         }
     }
 
-    pub(crate) fn request_of_before(&self, exchange: &Exchange, address: Ipv4Addr) -> Repr {
-        Repr {
+    pub(crate) fn request_previous(&self, exchange: &Exchange, address: Ipv4Addr) -> DhcpMessage {
+        DhcpMessage {
             requested_address: Some(address),
-            ..self.question(MessageType::Request, exchange)
+            ..self.base_request(DhcpMessageType::Request, exchange)
         }
     }
 
     /// To renew and to rebind: who has an address says so in `ciaddr`.
-    pub(crate) fn request_extension(&self, exchange: &Exchange, address: Ipv4Addr) -> Repr {
-        Repr {
+    pub(crate) fn request_extension(&self, exchange: &Exchange, address: Ipv4Addr) -> DhcpMessage {
+        DhcpMessage {
             client_address: address,
             is_broadcast: false,
-            ..self.question(MessageType::Request, exchange)
+            ..self.base_request(DhcpMessageType::Request, exchange)
         }
     }
 
-    pub(crate) fn inform(&self, exchange: &Exchange, address: Ipv4Addr) -> Repr {
-        Repr {
+    pub(crate) fn inform(&self, exchange: &Exchange, address: Ipv4Addr) -> DhcpMessage {
+        DhcpMessage {
             client_address: address,
             is_broadcast: false,
-            ..self.question(MessageType::Inform, exchange)
+            ..self.base_request(DhcpMessageType::Inform, exchange)
         }
     }
 
-    pub(crate) fn decline(&self, transaction: u32, address: Ipv4Addr, server: Ipv4Addr) -> Repr {
-        Repr {
+    pub(crate) fn decline(
+        &self,
+        transaction: u32,
+        address: Ipv4Addr,
+        server: Ipv4Addr,
+    ) -> DhcpMessage {
+        DhcpMessage {
             requested_address: Some(address),
             server: Some(server),
-            message: Text::cut_from("another station uses this address"),
-            ..self.notice(MessageType::Decline, transaction)
+            message: Text::truncated("another station uses this address"),
+            ..self.base_message(DhcpMessageType::Decline, transaction)
         }
     }
 
-    pub(crate) fn release(&self, transaction: u32, address: Ipv4Addr, server: Ipv4Addr) -> Repr {
-        Repr {
+    pub(crate) fn release(
+        &self,
+        transaction: u32,
+        address: Ipv4Addr,
+        server: Ipv4Addr,
+    ) -> DhcpMessage {
+        DhcpMessage {
             client_address: address,
             server: Some(server),
-            ..self.notice(MessageType::Release, transaction)
+            ..self.base_message(DhcpMessageType::Release, transaction)
         }
     }
 
     /// A message that is answered.
-    fn question(&self, kind: MessageType, exchange: &Exchange) -> Repr {
-        let mut repr = self.notice(kind, exchange.transaction);
-        repr.seconds = exchange.seconds;
+    fn base_request(&self, kind: DhcpMessageType, exchange: &Exchange) -> DhcpMessage {
+        let mut message = self.base_message(kind, exchange.transaction);
+        message.seconds = exchange.seconds;
         // Answers come to the hardware address. Where something on the way cannot do that,
         // every second question asks for a broadcast.
-        repr.is_broadcast = exchange.sent % 2 == 1;
-        repr.message_bytes_max = Some(MESSAGE_BYTES_MAX);
-        repr.vendor_class = Text::cut_from(VENDOR_CLASS);
-        repr.parameters.host_name = self.host_name.clone();
-        repr.parameter_list = Vec::new();
-        let kept = repr.parameter_list.extend_from_slice(&PARAMETERS);
+        message.is_broadcast = exchange.sent % 2 == 1;
+        message.message_bytes_max = Some(MESSAGE_BYTES_MAX);
+        message.vendor_class = Text::truncated(VENDOR_CLASS);
+        message.parameters.host_name = self.host_name.clone();
+        message.parameter_list = Vec::new();
+        let pushed = message.parameter_list.extend_from_slice(&PARAMETERS);
         invariant!(
-            kept.is_ok(),
+            pushed.is_ok(),
             "more parameters are asked for than there is room"
         );
-        repr
+        message
     }
 
     /// A message that is not.
-    fn notice(&self, kind: MessageType, transaction: u32) -> Repr {
-        Repr {
+    fn base_message(&self, kind: DhcpMessageType, transaction: u32) -> DhcpMessage {
+        DhcpMessage {
             client_id: self.client_id.clone(),
-            ..Repr::new(kind, transaction, self.hardware_address)
+            ..DhcpMessage::new(kind, transaction, self.hardware_address)
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Options stand in the options field and, where option 52 says so, in `file` and
 //! `sname` (RFC 2132 9.3). Parts of one option are joined in that order (RFC 3396).
 
-use crate::counters::{Flaw, Flaws};
+use crate::counters::{DhcpError, DhcpErrorCounts};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::DHCP_OPTION_BYTES_MAX;
 
@@ -51,8 +51,8 @@ impl<'a> Options<'a> {
         options: &'a [u8],
         file: &'a [u8],
         server_name: &'a [u8],
-        flaws: &mut Flaws,
-    ) -> Result<Self, Flaw> {
+        errors: &mut DhcpErrorCounts,
+    ) -> Result<Self, DhcpError> {
         let mut fields = [options, &[], &[]];
         check(options)?;
         for value in values(options, code::OVERLOAD) {
@@ -60,27 +60,27 @@ impl<'a> Options<'a> {
                 [1] => fields = [options, file, &[]],
                 [2] => fields = [options, &[], server_name],
                 [3] => fields = [options, file, server_name],
-                _ => flaws.count(Flaw::Overload),
+                _ => errors.count(DhcpError::Overload),
             }
         }
         for field in &fields[1..] {
             check(field)?;
             // It opens nothing there: each field is walked once, whatever it says.
             if values(field, code::OVERLOAD).next().is_some() {
-                flaws.count(Flaw::Overload);
+                errors.count(DhcpError::Overload);
             }
         }
         Ok(Self { fields })
     }
 
     /// The option's value; `None` when the message has none, or one that is too long.
-    pub fn value(&self, code: u8, flaws: &mut Flaws) -> Option<Value> {
+    pub fn value(&self, code: u8, errors: &mut DhcpErrorCounts) -> Option<Value> {
         let mut joined: Option<Value> = None;
         for field in self.fields {
             for part in values(field, code) {
                 let joined = joined.get_or_insert_with(Value::new);
                 if joined.extend_from_slice(part).is_err() {
-                    flaws.count(Flaw::OptionTooLong);
+                    errors.count(DhcpError::OptionTooLong);
                     return None;
                 }
             }
@@ -89,19 +89,19 @@ impl<'a> Options<'a> {
     }
 
     /// The value of an option that always has `N` bytes; any other length is counted.
-    pub fn array<const N: usize>(&self, code: u8, flaws: &mut Flaws) -> Option<[u8; N]> {
-        let value = self.value(code, flaws)?;
+    pub fn array<const N: usize>(&self, code: u8, errors: &mut DhcpErrorCounts) -> Option<[u8; N]> {
+        let value = self.value(code, errors)?;
         let array = value[..].try_into();
         if array.is_err() {
-            flaws.count(Flaw::OptionLength);
+            errors.count(DhcpError::OptionLength);
         }
         array.ok()
     }
 }
 
-fn check(field: &[u8]) -> Result<(), Flaw> {
-    let mut walk = Walk { rest: field };
-    while let Some(option) = walk.next_option() {
+fn check(field: &[u8]) -> Result<(), DhcpError> {
+    let mut reader = OptionReader { rest: field };
+    while let Some(option) = reader.next_option() {
         option?;
     }
     Ok(())
@@ -109,19 +109,19 @@ fn check(field: &[u8]) -> Result<(), Flaw> {
 
 /// The values of one option in a field that was checked.
 fn values(field: &[u8], code: u8) -> impl Iterator<Item = &[u8]> {
-    let mut walk = Walk { rest: field };
-    core::iter::from_fn(move || walk.next_option()?.ok())
+    let mut reader = OptionReader { rest: field };
+    core::iter::from_fn(move || reader.next_option()?.ok())
         .filter(move |(found, _)| *found == code)
         .map(|(_, value)| value)
 }
 
-struct Walk<'a> {
+struct OptionReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Walk<'a> {
+impl<'a> OptionReader<'a> {
     /// The end of the field is as good as the option that marks the end: servers forget it.
-    fn next_option(&mut self) -> Option<Result<(u8, &'a [u8]), Flaw>> {
+    fn next_option(&mut self) -> Option<Result<(u8, &'a [u8]), DhcpError>> {
         loop {
             let (code, rest) = self.rest.split_first()?;
             match *code {
@@ -132,12 +132,12 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn take(&mut self, code: u8, rest: &'a [u8]) -> Result<(u8, &'a [u8]), Flaw> {
+    fn take(&mut self, code: u8, rest: &'a [u8]) -> Result<(u8, &'a [u8]), DhcpError> {
         // Nothing comes behind a mistake.
         self.rest = &[];
-        let (length, rest) = rest.split_first().ok_or(Flaw::OptionTruncated)?;
+        let (length, rest) = rest.split_first().ok_or(DhcpError::OptionTruncated)?;
         let parts = rest.split_at_checked(usize::from(*length));
-        let (value, rest) = parts.ok_or(Flaw::OptionTruncated)?;
+        let (value, rest) = parts.ok_or(DhcpError::OptionTruncated)?;
         self.rest = rest;
         Ok((code, value))
     }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     fn checked<'a>(options: &'a [u8], file: &'a [u8], name: &'a [u8]) -> Options<'a> {
-        Options::new_checked(options, file, name, &mut Flaws::default()).unwrap()
+        Options::new_checked(options, file, name, &mut DhcpErrorCounts::default()).unwrap()
     }
 
     #[test]
@@ -156,63 +156,71 @@ mod tests {
         let options = [15, 2, b'a', b'b', 0, 52, 1, 3, 15, 1, b'c', 255, 15, 9];
         let (file, name) = ([15, 1, b'd', 255], [0, 15, 1, b'e']);
         let options = checked(&options, &file, &name);
-        let value = options.value(15, &mut Flaws::default()).unwrap();
+        let value = options.value(15, &mut DhcpErrorCounts::default()).unwrap();
         assert_eq!(&value[..], b"abcde");
     }
 
     #[test]
-    fn fields_that_are_not_opened_are_not_read() {
+    fn file_and_sname_are_read_only_when_overloaded() {
         let name = [15, 1, b'e'];
         assert!(
             checked(&[255], &name, &name)
-                .value(15, &mut Flaws::default())
+                .value(15, &mut DhcpErrorCounts::default())
                 .is_none()
         );
         let only_name = [52, 1, 2];
         let options = checked(&only_name, &[15, 200], &name);
-        assert_eq!(&options.value(15, &mut Flaws::default()).unwrap()[..], b"e");
+        assert_eq!(
+            &options.value(15, &mut DhcpErrorCounts::default()).unwrap()[..],
+            b"e"
+        );
     }
 
     #[test]
-    fn an_option_over_the_end_of_its_field_spoils_the_message() {
+    fn a_truncated_option_rejects_the_message() {
         for options in [
             &[53][..],
             &[53, 1],
             &[1, 4, 255, 255, 0],
             &[0, 0, 12, 255, 0],
         ] {
-            let checked = Options::new_checked(options, &[], &[], &mut Flaws::default());
-            assert_eq!(checked.err(), Some(Flaw::OptionTruncated), "{options:?}");
+            let checked = Options::new_checked(options, &[], &[], &mut DhcpErrorCounts::default());
+            assert_eq!(
+                checked.err(),
+                Some(DhcpError::OptionTruncated),
+                "{options:?}"
+            );
         }
-        let opened = Options::new_checked(&[52, 1, 1], &[15, 9], &[], &mut Flaws::default());
-        assert_eq!(opened.err(), Some(Flaw::OptionTruncated));
+        let overloaded =
+            Options::new_checked(&[52, 1, 1], &[15, 9], &[], &mut DhcpErrorCounts::default());
+        assert_eq!(overloaded.err(), Some(DhcpError::OptionTruncated));
     }
 
     #[test]
-    fn an_overload_inside_of_an_opened_field_opens_nothing() {
-        let mut flaws = Flaws::default();
+    fn a_nested_overload_is_ignored() {
+        let mut errors = DhcpErrorCounts::default();
         let file = [52, 1, 2, 255];
         let name = [15, 1, b'x'];
-        let options = Options::new_checked(&[52, 1, 1], &file, &name, &mut flaws).unwrap();
-        assert!(options.value(15, &mut flaws).is_none());
-        assert_eq!(flaws.of(Flaw::Overload), 1);
-        let wrong = Options::new_checked(&[52, 1, 4, 52, 2, 1, 1], &[], &[], &mut flaws);
+        let options = Options::new_checked(&[52, 1, 1], &file, &name, &mut errors).unwrap();
+        assert!(options.value(15, &mut errors).is_none());
+        assert_eq!(errors.of(DhcpError::Overload), 1);
+        let wrong = Options::new_checked(&[52, 1, 4, 52, 2, 1, 1], &[], &[], &mut errors);
         assert!(wrong.is_ok());
-        assert_eq!(flaws.of(Flaw::Overload), 3);
+        assert_eq!(errors.of(DhcpError::Overload), 3);
     }
 
     #[test]
-    fn a_value_that_is_too_long_or_of_a_wrong_length_is_counted_and_none() {
-        let mut flaws = Flaws::default();
+    fn a_value_of_invalid_length_is_counted_and_ignored() {
+        let mut errors = DhcpErrorCounts::default();
         let mut long = std::vec::Vec::new();
         for _ in 0..3 {
             long.extend([15, 255]);
             long.extend([b'x'; 255]);
         }
-        assert!(checked(&long, &[], &[]).value(15, &mut flaws).is_none());
-        assert_eq!(flaws.of(Flaw::OptionTooLong), 1);
+        assert!(checked(&long, &[], &[]).value(15, &mut errors).is_none());
+        assert_eq!(errors.of(DhcpError::OptionTooLong), 1);
         let doubled = [51, 4, 0, 0, 0, 1, 51, 4, 0, 0, 0, 2];
-        let found = checked(&doubled, &[], &[]).array::<4>(51, &mut flaws);
-        assert_eq!((found, flaws.of(Flaw::OptionLength)), (None, 1));
+        let found = checked(&doubled, &[], &[]).array::<4>(51, &mut errors);
+        assert_eq!((found, errors.of(DhcpError::OptionLength)), (None, 1));
     }
 }

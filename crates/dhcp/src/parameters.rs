@@ -1,6 +1,6 @@
 //! Network parameters from a server: routers, name servers, routes, MTU.
 
-use crate::counters::{Flaw, Flaws};
+use crate::counters::{DhcpError, DhcpErrorCounts};
 use crate::domain_names;
 use crate::options::{Options, code};
 use core::fmt;
@@ -9,13 +9,13 @@ use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{
     LEASE_ADDRESSES_MAX, LEASE_DOMAINS_MAX, LEASE_NAME_MAX, LEASE_ROUTES_MAX,
 };
-use rayos_socket::address::is_station;
+use rayos_socket::address::is_host_address;
 
-pub type Addresses = Vec<Ipv4Addr, LEASE_ADDRESSES_MAX>;
-pub type Name = Text<LEASE_NAME_MAX>;
+pub type LeaseAddresses = Vec<Ipv4Addr, LEASE_ADDRESSES_MAX>;
+pub type LeaseName = Text<LEASE_NAME_MAX>;
 
 /// The least MTU that a host may have (RFC 791), and what smaller offers are taken for: a mistake.
-const MTU_LEAST: u16 = 576;
+const MTU_MIN: u16 = 576;
 
 /// A way to a part of the world (RFC 3442); through 0.0.0.0 it is on the link itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,40 +36,40 @@ impl fmt::Display for LeasedRoute {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Parameters {
+pub struct DhcpParameters {
     pub subnet_mask: Option<Ipv4Addr>,
     pub broadcast_address: Option<Ipv4Addr>,
     pub mtu: Option<u16>,
-    pub routers: Addresses,
-    pub name_servers: Addresses,
-    pub time_servers: Addresses,
+    pub routers: LeaseAddresses,
+    pub name_servers: LeaseAddresses,
+    pub time_servers: LeaseAddresses,
     pub routes: Vec<LeasedRoute, LEASE_ROUTES_MAX>,
-    pub host_name: Name,
-    pub domain_name: Name,
-    pub search_domains: Vec<Name, LEASE_DOMAINS_MAX>,
+    pub host_name: LeaseName,
+    pub domain_name: LeaseName,
+    pub search_domains: Vec<LeaseName, LEASE_DOMAINS_MAX>,
 }
 
-impl Parameters {
-    pub(crate) fn parse(options: &Options<'_>, flaws: &mut Flaws) -> Self {
-        let mut address = |code| options.array::<4>(code, flaws).map(Ipv4Addr::from);
+impl DhcpParameters {
+    pub(crate) fn parse(options: &Options<'_>, errors: &mut DhcpErrorCounts) -> Self {
+        let mut address = |code| options.array::<4>(code, errors).map(Ipv4Addr::from);
         let subnet_mask = address(code::SUBNET_MASK);
         let broadcast_address = address(code::BROADCAST_ADDRESS);
-        let mtu = options.array(code::INTERFACE_MTU, flaws);
+        let mtu = options.array(code::INTERFACE_MTU, errors);
         let mtu = mtu.map(u16::from_be_bytes);
-        if mtu.is_some_and(|mtu| mtu < MTU_LEAST) {
-            flaws.count(Flaw::Mtu);
+        if mtu.is_some_and(|mtu| mtu < MTU_MIN) {
+            errors.count(DhcpError::Mtu);
         }
         Self {
             subnet_mask,
             broadcast_address,
-            mtu: mtu.filter(|mtu| *mtu >= MTU_LEAST),
-            routers: addresses(options, code::ROUTERS, flaws),
-            name_servers: addresses(options, code::NAME_SERVERS, flaws),
-            time_servers: addresses(options, code::TIME_SERVERS, flaws),
-            routes: routes(options, flaws),
-            host_name: name(options, code::HOST_NAME, flaws),
-            domain_name: name(options, code::DOMAIN_NAME, flaws),
-            search_domains: search_domains(options, flaws),
+            mtu: mtu.filter(|mtu| *mtu >= MTU_MIN),
+            routers: addresses(options, code::ROUTERS, errors),
+            name_servers: addresses(options, code::NAME_SERVERS, errors),
+            time_servers: addresses(options, code::TIME_SERVERS, errors),
+            routes: routes(options, errors),
+            host_name: name(options, code::HOST_NAME, errors),
+            domain_name: name(options, code::DOMAIN_NAME, errors),
+            search_domains: search_domains(options, errors),
         }
     }
 }
@@ -82,96 +82,102 @@ pub(crate) fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 }
 
 /// Bytes as people may read them: what is not printable becomes a question mark.
-pub(crate) fn shown<const N: usize>(bytes: &[u8]) -> Text<N> {
+pub(crate) fn printable<const N: usize>(bytes: &[u8]) -> Text<N> {
     let mut text = Text::new();
     for byte in bytes.trim_ascii_end() {
         match *byte {
-            b' '..=b'~' => text.push_cut(char::from(*byte).encode_utf8(&mut [0; 4])),
+            b' '..=b'~' => text.push_truncated(char::from(*byte).encode_utf8(&mut [0; 4])),
             // Some servers end texts as C does.
             0 => break,
-            _ => text.push_cut("?"),
+            _ => text.push_truncated("?"),
         }
     }
     text
 }
 
-fn addresses(options: &Options<'_>, code: u8, flaws: &mut Flaws) -> Addresses {
-    let mut list = Addresses::new();
-    let Some(value) = options.value(code, flaws) else {
+fn addresses(options: &Options<'_>, code: u8, errors: &mut DhcpErrorCounts) -> LeaseAddresses {
+    let mut list = LeaseAddresses::new();
+    let Some(value) = options.value(code, errors) else {
         return list;
     };
     let (chunks, rest) = value.as_chunks::<4>();
     if chunks.is_empty() || !rest.is_empty() {
-        flaws.count(Flaw::OptionLength);
+        errors.count(DhcpError::OptionLength);
         return list;
     }
     for chunk in chunks {
         let address = Ipv4Addr::from(*chunk);
-        if !is_station(address) {
-            flaws.count(Flaw::ServerAddress);
+        if !is_host_address(address) {
+            errors.count(DhcpError::ServerAddress);
         } else if !list.contains(&address) && list.push(address).is_err() {
-            flaws.count(Flaw::OptionCount);
+            errors.count(DhcpError::OptionCount);
         }
     }
     list
 }
 
 /// A host or domain name; nothing of it when a character has no place in one.
-fn name(options: &Options<'_>, code: u8, flaws: &mut Flaws) -> Name {
-    let Some(value) = options.value(code, flaws) else {
-        return Name::new();
+fn name(options: &Options<'_>, code: u8, errors: &mut DhcpErrorCounts) -> LeaseName {
+    let Some(value) = options.value(code, errors) else {
+        return LeaseName::new();
     };
     let end = value.iter().position(|byte| *byte == 0);
     let bytes = &value[..end.unwrap_or(value.len())];
-    let is_name = !bytes.is_empty() && bytes.iter().all(|byte| domain_names::is_in_name(*byte));
+    let is_name = !bytes.is_empty() && bytes.iter().all(|byte| domain_names::is_name_byte(*byte));
     match core::str::from_utf8(bytes) {
-        Ok(text) if is_name && text.len() <= LEASE_NAME_MAX => Name::cut_from(text),
+        Ok(text) if is_name && text.len() <= LEASE_NAME_MAX => LeaseName::truncated(text),
         _ => {
-            flaws.count(Flaw::OptionText);
-            Name::new()
+            errors.count(DhcpError::OptionText);
+            LeaseName::new()
         }
     }
 }
 
-fn search_domains(options: &Options<'_>, flaws: &mut Flaws) -> Vec<Name, LEASE_DOMAINS_MAX> {
+fn search_domains(
+    options: &Options<'_>,
+    errors: &mut DhcpErrorCounts,
+) -> Vec<LeaseName, LEASE_DOMAINS_MAX> {
     let mut list = Vec::new();
-    let Some(value) = options.value(code::DOMAIN_SEARCH, flaws) else {
+    let Some(value) = options.value(code::DOMAIN_SEARCH, errors) else {
         return list;
     };
     for name in domain_names::parse(&value) {
-        let kept = name.and_then(|name| list.push(name).map_err(|_| Flaw::OptionCount));
-        if let Err(flaw) = kept {
-            flaws.count(flaw);
+        let pushed = name.and_then(|name| list.push(name).map_err(|_| DhcpError::OptionCount));
+        if let Err(error) = pushed {
+            errors.count(error);
         }
     }
     list
 }
 
 /// Each route: the bits of its prefix, as many bytes of it as these need, the router.
-fn routes(options: &Options<'_>, flaws: &mut Flaws) -> Vec<LeasedRoute, LEASE_ROUTES_MAX> {
+fn routes(
+    options: &Options<'_>,
+    errors: &mut DhcpErrorCounts,
+) -> Vec<LeasedRoute, LEASE_ROUTES_MAX> {
     let mut list = Vec::new();
-    let Some(value) = options.value(code::ROUTES, flaws) else {
+    let Some(value) = options.value(code::ROUTES, errors) else {
         return list;
     };
     let mut rest = &value[..];
-    while let Some((prefix, behind)) = rest.split_first() {
+    while let Some((prefix, tail)) = rest.split_first() {
         let significant = usize::from(prefix.div_ceil(8));
-        if *prefix > 32 || behind.len() < significant + 4 {
-            flaws.count(Flaw::OptionLength);
+        if *prefix > 32 || tail.len() < significant + 4 {
+            errors.count(DhcpError::OptionLength);
             return list;
         }
         let mut destination = [0; 4];
-        destination[..significant].copy_from_slice(&behind[..significant]);
+        destination[..significant].copy_from_slice(&tail[..significant]);
         let route = LeasedRoute {
             destination: Ipv4Addr::from(u32::from_be_bytes(destination) & mask_of(*prefix)),
             prefix: *prefix,
-            router: Ipv4Addr::from(array::<4>(behind, significant)),
+            router: Ipv4Addr::from(array::<4>(tail, significant)),
         };
-        rest = &behind[significant + 4..];
-        if !route.router.is_unspecified() && !is_station(route.router) {
-            flaws.count(Flaw::ServerAddress);
+        rest = &tail[significant + 4..];
+        if !route.router.is_unspecified() && !is_host_address(route.router) {
+            errors.count(DhcpError::ServerAddress);
         } else if list.push(route).is_err() {
-            flaws.count(Flaw::OptionCount);
+            errors.count(DhcpError::OptionCount);
         }
     }
     list

@@ -1,77 +1,77 @@
 //! Handles server messages: which are accepted in which state.
 
-use crate::client::Client;
-use crate::counters::Flaw;
-use crate::history::EventKind;
+use crate::client::DhcpClient;
+use crate::counters::DhcpError;
+use crate::history::DhcpEventKind;
 use crate::lease::Lease;
-use crate::repr::{MessageType, Repr};
-use crate::state::{Held, Offer, State};
-use crate::timing::{FAILURES_MAX, refused_wait};
-use crate::{Output, Outputs, Sender, put};
+use crate::state::{ActiveLease, Offer, State};
+use crate::timing::{FAILURES_MAX, nak_backoff};
+use crate::wire::{DhcpMessage, DhcpMessageType};
+use crate::{DhcpOutput, DhcpOutputs, DhcpSource, put};
 use rayos_base::time::Instant;
 
 /// A message for us, and the frame that brought it.
 struct Reply<'a> {
-    repr: &'a Repr,
-    sender: Sender,
+    message: &'a DhcpMessage,
+    sender: DhcpSource,
     now: Instant,
 }
 
-impl Client {
+impl DhcpClient {
     #[inline(never)]
     pub(crate) fn on_datagram(
         &mut self,
         now: Instant,
         bytes: &[u8],
-        sender: Sender,
-        out: &mut Outputs,
+        sender: DhcpSource,
+        out: &mut DhcpOutputs,
     ) {
-        let repr = match Repr::parse(bytes, &mut self.flaws) {
-            Ok(repr) => repr,
-            Err(flaw) => return self.flaws.count(flaw),
+        let message = match DhcpMessage::parse(bytes, &mut self.errors) {
+            Ok(message) => message,
+            Err(error) => return self.errors.count(error),
         };
         let reply = Reply {
-            repr: &repr,
+            message: &message,
             sender,
             now,
         };
         let inform = self
             .inform
-            .filter(|inform| inform.exchange.transaction == repr.transaction);
+            .filter(|inform| inform.exchange.transaction == message.transaction);
         let own = self.state.exchange().map(|exchange| exchange.transaction);
-        let is_known = own == Some(repr.transaction) || inform.is_some();
-        let is_ours = repr.hardware_address == self.identity.hardware_address;
+        let is_known = own == Some(message.transaction) || inform.is_some();
+        let is_ours = message.hardware_address == self.identity.hardware_address;
         match (is_known, is_ours) {
-            (false, false) => return self.flaws.count(Flaw::ForOthers),
-            (true, false) => return self.flaws.count(Flaw::HardwareAddress),
-            (false, true) => return self.flaws.count(Flaw::Transaction),
-            (true, true) => self.messages.count(repr.kind),
+            (false, false) => return self.errors.count(DhcpError::OtherClient),
+            (true, false) => return self.errors.count(DhcpError::HardwareAddress),
+            (false, true) => return self.errors.count(DhcpError::Transaction),
+            (true, true) => self.messages.count(message.kind),
         }
         if inform.is_some() {
-            return self.on_informed(&reply, out);
+            return self.on_inform_reply(&reply, out);
         }
-        self.transform(|client, state| match repr.kind {
-            MessageType::Offer => client.on_offer(state, &reply, out),
-            MessageType::Ack => client.on_acknowledged(state, &reply, out),
-            _ => client.on_refused(state, &reply, out),
+        self.transition(|client, state| match message.kind {
+            DhcpMessageType::Offer => client.on_offer(state, &reply, out),
+            DhcpMessageType::Ack => client.on_ack(state, &reply, out),
+            _ => client.on_nak(state, &reply, out),
         });
     }
 
     /// Drops the message and stays.
-    fn refuse(&mut self, flaw: Flaw, state: State) -> State {
-        self.flaws.count(flaw);
+    fn reject(&mut self, error: DhcpError, state: State) -> State {
+        self.errors.count(error);
         state
     }
 
     #[inline(never)]
-    fn on_offer(&mut self, state: State, reply: &Reply<'_>, out: &mut Outputs) -> State {
-        let State::Selecting { exchange, reserve } = state else {
-            return self.refuse(Flaw::Unexpected, state);
+    fn on_offer(&mut self, state: State, reply: &Reply<'_>, out: &mut DhcpOutputs) -> State {
+        let State::Selecting { exchange, fallback } = state else {
+            return self.reject(DhcpError::Unexpected, state);
         };
         let now = reply.now;
-        let lease = match Lease::accept(reply.repr, now, &mut self.flaws) {
+        let lease = match Lease::accept(reply.message, now, &mut self.errors) {
             Ok(lease) => lease,
-            Err(flaw) => return self.refuse(flaw, State::Selecting { exchange, reserve }),
+            Err(error) => return self.reject(error, State::Selecting { exchange, fallback }),
         };
         let offer = Offer {
             address: lease.address,
@@ -79,56 +79,56 @@ impl Client {
             hardware_address: reply.sender.hardware_address,
         };
         let (address, server) = (Some(offer.address), Some(offer.server));
-        self.note_exchange(now, EventKind::Offered, &exchange, address, server, out);
-        if self.shunned == Some(offer.server) {
-            let reserve = reserve.or(Some(offer));
-            return State::Selecting { exchange, reserve };
+        self.record_exchange(now, DhcpEventKind::Offered, &exchange, address, server, out);
+        if self.failed_server == Some(offer.server) {
+            let fallback = fallback.or(Some(offer));
+            return State::Selecting { exchange, fallback };
         }
-        self.ask_for_offer(exchange.next_message(), offer, now, out)
+        self.request_offer(exchange.next_message(), offer, now, out)
     }
 
     /// May this server speak in this state? Only one that was asked.
-    fn check_server(state: &State, reply: &Reply<'_>) -> Result<(), Flaw> {
-        let server = reply.repr.server.ok_or(Flaw::Server)?;
-        let asked = match state {
+    fn check_server(state: &State, reply: &Reply<'_>) -> Result<(), DhcpError> {
+        let server = reply.message.server.ok_or(DhcpError::Server)?;
+        let expected = match state {
             State::Requesting { offer, .. } => {
                 let is_same = offer.hardware_address == reply.sender.hardware_address;
                 if offer.server == server && !is_same {
-                    return Err(Flaw::Forged);
+                    return Err(DhcpError::Forged);
                 }
                 Some(offer.server)
             }
             State::Renewing { held, .. } => Some(held.lease.server),
             State::InitReboot { .. } | State::Rebinding { .. } => None,
-            _ => return Err(Flaw::Unexpected),
+            _ => return Err(DhcpError::Unexpected),
         };
-        match asked.is_none_or(|asked| asked == server) {
+        match expected.is_none_or(|expected| expected == server) {
             true => Ok(()),
-            false => Err(Flaw::Server),
+            false => Err(DhcpError::Server),
         }
     }
 
     #[inline(never)]
-    fn on_acknowledged(&mut self, state: State, reply: &Reply<'_>, out: &mut Outputs) -> State {
-        if let Err(flaw) = Self::check_server(&state, reply) {
-            return self.refuse(flaw, state);
+    fn on_ack(&mut self, state: State, reply: &Reply<'_>, out: &mut DhcpOutputs) -> State {
+        if let Err(error) = Self::check_server(&state, reply) {
+            return self.reject(error, state);
         }
         let Some(exchange) = state.exchange().copied() else {
-            return self.refuse(Flaw::Unexpected, state);
+            return self.reject(DhcpError::Unexpected, state);
         };
-        let lease = match Lease::accept(reply.repr, exchange.sent_at, &mut self.flaws) {
+        let lease = match Lease::accept(reply.message, exchange.sent_at, &mut self.errors) {
             Ok(lease) => lease,
-            Err(flaw) => return self.refuse(flaw, state),
+            Err(error) => return self.reject(error, state),
         };
         let now = reply.now;
-        if lease.times.is_over(now) {
+        if lease.times.is_expired(now) {
             // It was given for less time than its acknowledgement took.
-            return self.refuse(Flaw::LeaseTime, state);
+            return self.reject(DhcpError::LeaseTime, state);
         }
         let (address, server) = (Some(lease.address), Some(lease.server));
-        self.note_exchange(
+        self.record_exchange(
             now,
-            EventKind::Acknowledged,
+            DhcpEventKind::Acknowledged,
             &exchange,
             address,
             server,
@@ -144,28 +144,34 @@ impl Client {
     }
 
     #[inline(never)]
-    fn extend(&mut self, held: Held, lease: Lease, now: Instant, out: &mut Outputs) -> State {
+    fn extend(
+        &mut self,
+        held: ActiveLease,
+        lease: Lease,
+        now: Instant,
+        out: &mut DhcpOutputs,
+    ) -> State {
         if lease.address != held.lease.address {
             let address = held.lease.address;
-            put(out, Output::Deconfigure { address });
+            put(out, DhcpOutput::Deconfigure { address });
             return self.begin_probing(lease, now);
         }
-        if !lease.is_same_setting(&held.lease) {
-            put(out, Output::Configure(lease.clone()));
+        if !lease.has_same_config(&held.lease) {
+            put(out, DhcpOutput::Configure(lease.clone()));
         }
         let (address, server) = (Some(lease.address), Some(lease.server));
-        self.note(now, EventKind::Renewed, address, server, out);
+        self.record(now, DhcpEventKind::Renewed, address, server, out);
         let defence = held.defence;
         State::Bound {
-            held: Held { lease, defence },
+            held: ActiveLease { lease, defence },
         }
     }
 
     /// The address is not or no longer ours. Refusals in a row are answered more and more slowly.
     #[inline(never)]
-    fn on_refused(&mut self, state: State, reply: &Reply<'_>, out: &mut Outputs) -> State {
-        if let Err(flaw) = Self::check_server(&state, reply) {
-            return self.refuse(flaw, state);
+    fn on_nak(&mut self, state: State, reply: &Reply<'_>, out: &mut DhcpOutputs) -> State {
+        if let Err(error) = Self::check_server(&state, reply) {
+            return self.reject(error, state);
         }
         let now = reply.now;
         let address = match &state {
@@ -174,46 +180,52 @@ impl Client {
             state => state.held().map(|held| held.lease.address),
         };
         if let State::Requesting { offer, .. } = &state {
-            self.shunned = Some(offer.server);
+            self.failed_server = Some(offer.server);
         }
         if let Some(held) = state.held() {
             let address = held.lease.address;
-            put(out, Output::Deconfigure { address });
+            put(out, DhcpOutput::Deconfigure { address });
         }
-        self.note(now, EventKind::Refused, address, reply.repr.server, out);
-        self.remembered = None;
-        self.known = None;
+        self.record(
+            now,
+            DhcpEventKind::Refused,
+            address,
+            reply.message.server,
+            out,
+        );
+        self.previous_address = None;
+        self.previous_lease = None;
         self.inform = None;
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {
             return self.fail("the servers refuse what they have offered", now, out);
         }
         State::Init {
-            wake_at: Some(now + refused_wait(self.failures)),
+            wake_at: Some(now + nak_backoff(self.failures)),
         }
     }
 
     /// Parameters without a lease: `yiaddr` and times mean nothing in them.
     #[inline(never)]
-    fn on_informed(&mut self, reply: &Reply<'_>, out: &mut Outputs) {
+    fn on_inform_reply(&mut self, reply: &Reply<'_>, out: &mut DhcpOutputs) {
         let now = reply.now;
-        if reply.repr.kind != MessageType::Ack {
-            return self.flaws.count(Flaw::Unexpected);
+        if reply.message.kind != DhcpMessageType::Ack {
+            return self.errors.count(DhcpError::Unexpected);
         }
-        let Some(inform) = self.inform.filter(|_| reply.repr.server.is_some()) else {
-            return self.flaws.count(Flaw::Server);
+        let Some(inform) = self.inform.filter(|_| reply.message.server.is_some()) else {
+            return self.errors.count(DhcpError::Server);
         };
         self.inform = None;
-        let (kind, address) = (EventKind::Acknowledged, Some(inform.address));
-        let server = reply.repr.server;
-        self.note_exchange(now, kind, &inform.exchange, address, server, out);
-        let parameters = reply.repr.parameters.clone();
+        let (kind, address) = (DhcpEventKind::Acknowledged, Some(inform.address));
+        let server = reply.message.server;
+        self.record_exchange(now, kind, &inform.exchange, address, server, out);
+        let parameters = reply.message.parameters.clone();
         let Some(held) = self.state.held_mut() else {
-            return put(out, Output::Informed(parameters));
+            return put(out, DhcpOutput::Informed(parameters));
         };
         if held.lease.parameters != parameters {
-            held.lease.take_parameters(parameters, &mut self.flaws);
-            put(out, Output::Configure(held.lease.clone()));
+            held.lease.set_parameters(parameters, &mut self.errors);
+            put(out, DhcpOutput::Configure(held.lease.clone()));
         }
     }
 }

@@ -16,7 +16,7 @@ pub(crate) enum State {
     /// Asks who has an address. An offer of a server that has let us down waits for a better one.
     Selecting {
         exchange: Exchange,
-        reserve: Option<Offer>,
+        fallback: Option<Offer>,
     },
     Requesting {
         exchange: Exchange,
@@ -33,14 +33,14 @@ pub(crate) enum State {
         probe: Probe,
     },
     Bound {
-        held: Held,
+        held: ActiveLease,
     },
     Renewing {
-        held: Held,
+        held: ActiveLease,
         exchange: Exchange,
     },
     Rebinding {
-        held: Held,
+        held: ActiveLease,
         exchange: Exchange,
     },
     Released,
@@ -55,7 +55,7 @@ pub(crate) enum State {
 
 /// A lease whose address is in use.
 #[derive(Clone, Debug)]
-pub(crate) struct Held {
+pub(crate) struct ActiveLease {
     pub lease: Lease,
     pub defence: Defence,
 }
@@ -93,13 +93,13 @@ impl Exchange {
     }
 
     /// Counts a sending that is repeated by the usual back-off.
-    pub fn count_sent(&mut self, now: Instant, prng: &mut Prng) {
-        self.count_sent_for(now, Duration::ZERO);
+    pub fn on_sent(&mut self, now: Instant, prng: &mut Prng) {
+        self.on_sent_with_delay(now, Duration::ZERO);
         self.next_at = now + timing::retransmit_after(self.sent, prng);
     }
 
     /// Counts a sending that is repeated after `wait`.
-    pub fn count_sent_for(&mut self, now: Instant, wait: Duration) {
+    pub fn on_sent_with_delay(&mut self, now: Instant, wait: Duration) {
         self.sent = self.sent.saturating_add(1);
         self.sent_at = now;
         self.next_at = now + wait;
@@ -138,7 +138,7 @@ impl State {
     }
 
     /// The lease whose address is in use.
-    pub const fn held(&self) -> Option<&Held> {
+    pub const fn held(&self) -> Option<&ActiveLease> {
         match self {
             Self::Bound { held } | Self::Renewing { held, .. } | Self::Rebinding { held, .. } => {
                 Some(held)
@@ -147,7 +147,7 @@ impl State {
         }
     }
 
-    pub const fn held_mut(&mut self) -> Option<&mut Held> {
+    pub const fn held_mut(&mut self) -> Option<&mut ActiveLease> {
         match self {
             Self::Bound { held } | Self::Renewing { held, .. } | Self::Rebinding { held, .. } => {
                 Some(held)

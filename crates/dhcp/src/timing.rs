@@ -3,10 +3,10 @@
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 
-const RETRANSMIT_LEAST: Duration = Duration::from_secs(4);
-const RETRANSMIT_MOST: Duration = Duration::from_secs(64);
+const RETRANSMIT_MIN: Duration = Duration::from_secs(4);
+const RETRANSMIT_MAX: Duration = Duration::from_secs(64);
 /// Each wait is longer or shorter by up to this, so that stations do not ask in step.
-const RETRANSMIT_SPREAD: Duration = Duration::from_secs(1);
+const RETRANSMIT_JITTER: Duration = Duration::from_secs(1);
 
 /// Requests for an offered address before the search begins anew: 4, 8, 16, 32 s, a minute.
 pub const REQUESTS_MAX: u32 = 4;
@@ -17,7 +17,7 @@ pub const INFORMS_MAX: u32 = 4;
 pub const FALL_BACK_DISCOVERS: u32 = 3;
 
 /// Between requests to extend a lease (RFC 2131 4.4.5).
-pub const RENEW_LEAST: Duration = Duration::from_secs(60);
+pub const RENEW_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// After a DECLINE (RFC 2131 3.1).
 pub const DECLINE_WAIT: Duration = Duration::from_secs(10);
@@ -33,53 +33,53 @@ pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How an address is tried before it is used.
 #[derive(Clone, Copy, Debug)]
-pub struct ProbePace {
+pub struct ProbeSchedule {
     pub probes: u32,
     /// Before the first probe, at most.
-    pub wait_most: Duration,
-    pub interval_least: Duration,
-    pub interval_most: Duration,
+    pub wait_max: Duration,
+    pub interval_min: Duration,
+    pub interval_max: Duration,
     /// After the last probe.
-    pub silence: Duration,
+    pub announce_wait: Duration,
 }
 
 /// As in RFC 5227 1.1: between four and seven seconds.
-pub const PROBE_BY_THE_BOOK: ProbePace = ProbePace {
+pub const STANDARD_PROBE: ProbeSchedule = ProbeSchedule {
     probes: 3,
-    wait_most: Duration::from_secs(1),
-    interval_least: Duration::from_secs(1),
-    interval_most: Duration::from_secs(2),
-    silence: Duration::from_secs(2),
+    wait_max: Duration::from_secs(1),
+    interval_min: Duration::from_secs(1),
+    interval_max: Duration::from_secs(2),
+    announce_wait: Duration::from_secs(2),
 };
 
 /// For an address that a server vouches for: the same three probes in under a second.
 ///
 /// A station on an Ethernet answers ARP within milliseconds. One that comes later is met
 /// while the address is in use: then it is given back, see `conflict`.
-pub const PROBE_OF_A_LEASE: ProbePace = ProbePace {
+pub const LEASE_PROBE: ProbeSchedule = ProbeSchedule {
     probes: 3,
-    wait_most: Duration::from_millis(50),
-    interval_least: Duration::from_millis(150),
-    interval_most: Duration::from_millis(250),
-    silence: Duration::from_millis(300),
+    wait_max: Duration::from_millis(50),
+    interval_min: Duration::from_millis(150),
+    interval_max: Duration::from_millis(250),
+    announce_wait: Duration::from_millis(300),
 };
 
 /// 4, 8, 16, 32, 64, 64... seconds, each a second more or less.
 pub fn retransmit_after(sent: u32, prng: &mut Prng) -> Duration {
     let doublings = sent.saturating_sub(1).min(16);
-    let nanos = RETRANSMIT_LEAST.as_nanos() << doublings;
-    let nanos = nanos.min(RETRANSMIT_MOST.as_nanos());
-    let spread = prng.below(2 * RETRANSMIT_SPREAD.as_nanos() + 1);
-    Duration::from_nanos(nanos - RETRANSMIT_SPREAD.as_nanos() + spread)
+    let nanos = RETRANSMIT_MIN.as_nanos() << doublings;
+    let nanos = nanos.min(RETRANSMIT_MAX.as_nanos());
+    let jitter = prng.below(2 * RETRANSMIT_JITTER.as_nanos() + 1);
+    Duration::from_nanos(nanos - RETRANSMIT_JITTER.as_nanos() + jitter)
 }
 
 /// Half of what is left, and not more often than once a minute.
 pub fn renew_after(left: Duration) -> Duration {
-    Duration::from_nanos(left.as_nanos() / 2).max(RENEW_LEAST)
+    Duration::from_nanos(left.as_nanos() / 2).max(RENEW_INTERVAL_MIN)
 }
 
 /// At once after the first refusal in a row, then 1, 2, 4... seconds.
-pub fn refused_wait(failures: u32) -> Duration {
+pub fn nak_backoff(failures: u32) -> Duration {
     match failures {
         0 | 1 => Duration::ZERO,
         FAILURES_MAX.. => FAILURE_WAIT,
@@ -88,9 +88,9 @@ pub fn refused_wait(failures: u32) -> Duration {
 }
 
 /// A time between the two, each equally likely.
-pub fn between(least: Duration, most: Duration, prng: &mut Prng) -> Duration {
-    let (least, most) = (least.as_nanos(), most.as_nanos());
-    Duration::from_nanos(least + prng.below(most.saturating_sub(least) + 1))
+pub fn between(min: Duration, max: Duration, prng: &mut Prng) -> Duration {
+    let (min, max) = (min.as_nanos(), max.as_nanos());
+    Duration::from_nanos(min + prng.below(max.saturating_sub(min) + 1))
 }
 
 #[cfg(test)]
@@ -120,9 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn a_storm_of_refusals_is_answered_more_and_more_slowly() {
-        let waits =
-            [1, 2, 3, 8, 9, 10, u32::MAX].map(|failures| refused_wait(failures).as_millis());
+    fn consecutive_naks_back_off() {
+        let waits = [1, 2, 3, 8, 9, 10, u32::MAX].map(|failures| nak_backoff(failures).as_millis());
         assert_eq!(waits, [0, 1_000, 2_000, 60_000, 60_000, 60_000, 60_000]);
     }
 }

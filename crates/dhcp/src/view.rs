@@ -1,30 +1,30 @@
 //! A client's state for tables and reports.
 
-use crate::Identity;
-use crate::counters::Flaws;
-use crate::history::History;
+use crate::DhcpIdentity;
+use crate::counters::DhcpErrorCounts;
+use crate::history::DhcpHistory;
 use crate::lease::Lease;
-use crate::repr::MessageType;
+use crate::wire::DhcpMessageType;
 use core::net::Ipv4Addr;
 use rayos_base::time::Instant;
 
 /// How many messages of each kind were sent, or received and found to be for us.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Messages([u64; MessageType::ALL.len()]);
+pub struct DhcpMessageCounts([u64; DhcpMessageType::ALL.len()]);
 
-impl Messages {
-    pub(crate) const fn count(&mut self, kind: MessageType) {
+impl DhcpMessageCounts {
+    pub(crate) const fn count(&mut self, kind: DhcpMessageType) {
         self.0[kind as usize - 1] += 1;
     }
 
-    pub const fn of(&self, kind: MessageType) -> u64 {
+    pub const fn of(&self, kind: DhcpMessageType) -> u64 {
         self.0[kind as usize - 1]
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct View<'a> {
-    pub identity: &'a Identity,
+pub struct DhcpClientView<'a> {
+    pub identity: &'a DhcpIdentity,
     pub state: &'static str,
     /// Why the state is error.
     pub error: Option<&'static str>,
@@ -34,9 +34,9 @@ pub struct View<'a> {
     pub transaction: Option<u32>,
     /// When the client acts though nothing comes.
     pub next_at: Option<Instant>,
-    pub messages: &'a Messages,
-    pub flaws: &'a Flaws,
+    pub messages: &'a DhcpMessageCounts,
+    pub errors: &'a DhcpErrorCounts,
     /// Inputs that meant nothing in the state they came in.
     pub ignored: u64,
-    pub history: &'a History,
+    pub history: &'a DhcpHistory,
 }

@@ -1,7 +1,7 @@
 //! The DNS cache: answers and negative answers (RFC 2308).
 
-use crate::name::Name;
-use crate::view::{Answer, CacheEntryView, Failure, Kind};
+use crate::name::DomainName;
+use crate::view::{CacheEntryView, DnsAnswer, DnsError, DnsRecordType};
 use rayos_base::fixed::Table;
 use rayos_base::limits::DNS_CACHE_MAX;
 use rayos_base::metric::Usage;
@@ -12,10 +12,10 @@ const TTL_MAX: Duration = Duration::from_secs(86_400);
 const NEGATIVE_TTL_MAX: Duration = Duration::from_secs(300);
 
 struct Entry {
-    name: Name,
-    kind: Kind,
-    until: Instant,
-    result: Result<Answer, Failure>,
+    name: DomainName,
+    kind: DnsRecordType,
+    expires_at: Instant,
+    result: Result<DnsAnswer, DnsError>,
 }
 
 #[derive(Default)]
@@ -24,23 +24,28 @@ pub struct Cache {
 }
 
 impl Cache {
-    pub fn find(&self, now: Instant, name: &Name, kind: Kind) -> Option<Result<Answer, Failure>> {
-        let mut entries = self.entries.iter().filter(|entry| now < entry.until);
+    pub fn find(
+        &self,
+        now: Instant,
+        name: &DomainName,
+        kind: DnsRecordType,
+    ) -> Option<Result<DnsAnswer, DnsError>> {
+        let mut entries = self.entries.iter().filter(|entry| now < entry.expires_at);
         let entry = entries.find(|entry| entry.kind == kind && entry.name == *name)?;
-        Some(entry.result.clone().map(|answer| Answer {
-            ttl: entry.until.since(now),
+        Some(entry.result.clone().map(|answer| DnsAnswer {
+            ttl: entry.expires_at.since(now),
             took: Duration::ZERO,
             is_cached: true,
             ..answer
         }))
     }
 
-    pub fn keep(
+    pub fn insert(
         &mut self,
         now: Instant,
-        (name, kind): (&Name, Kind),
+        (name, kind): (&DomainName, DnsRecordType),
         ttl: Duration,
-        result: Result<Answer, Failure>,
+        result: Result<DnsAnswer, DnsError>,
     ) {
         let ttl = ttl.min(match result {
             Ok(_) => TTL_MAX,
@@ -56,20 +61,20 @@ impl Cache {
         let entry = Entry {
             name: name.clone(),
             kind,
-            until: now + ttl,
+            expires_at: now + ttl,
             result,
         };
-        self.entries.push_over(entry, |known| known.until);
+        self.entries.push_evicting(entry, |known| known.expires_at);
     }
 
     pub fn visit(&self, now: Instant, visit: &mut dyn FnMut(&CacheEntryView<'_>)) {
-        for entry in self.entries.iter().filter(|entry| now < entry.until) {
+        for entry in self.entries.iter().filter(|entry| now < entry.expires_at) {
             let first = entry.result.as_ref().ok();
             visit(&CacheEntryView {
                 name: &entry.name,
                 kind: entry.kind,
                 address: first.and_then(|answer| answer.addresses.first().copied()),
-                ttl: entry.until.since(now),
+                ttl: entry.expires_at.since(now),
             });
         }
     }
@@ -77,7 +82,7 @@ impl Cache {
     pub fn len(&self, now: Instant) -> usize {
         self.entries
             .iter()
-            .filter(|entry| now < entry.until)
+            .filter(|entry| now < entry.expires_at)
             .count()
     }
 
@@ -86,6 +91,6 @@ impl Cache {
     }
 
     pub fn usage(&self) -> Usage {
-        self.entries.level("DNS_CACHE_MAX").ring()
+        self.entries.occupancy("DNS_CACHE_MAX").ring()
     }
 }

@@ -1,14 +1,14 @@
 //! One query: tries the servers in turn, by UDP, TCP or TLS (RFC 7858).
 
-use crate::message::{self, BadReply, Reply};
-use crate::name::Name;
-use crate::view::{DnsCounters, Failure, Kind};
+use crate::message::{self, DnsReply, DnsReplyError};
+use crate::name::DomainName;
+use crate::view::{DnsCounters, DnsError, DnsRecordType};
 use core::net::IpAddr;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::DNS_MESSAGE_MAX;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, Protection};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
@@ -16,32 +16,32 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 const PORT: u16 = 53;
 const TLS_PORT: u16 = 853;
 /// How long one server has for one datagram.
-const TRY_TIME: Duration = Duration::from_secs(2);
-const STREAM_TIME: Duration = Duration::from_secs(4);
+const DATAGRAM_TIMEOUT: Duration = Duration::from_secs(2);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(4);
 /// Rounds over all servers, and at least so many tries.
 const ROUNDS: usize = 2;
 const TRIES_MIN: usize = 3;
 /// Forged replies that are looked at in one step.
-const REPLIES_A_STEP: usize = 16;
+const REPLIES_PER_STEP: usize = 16;
 /// In front of a message that goes by TCP stands its length (RFC 7766, 8).
 const LENGTH_BYTES: usize = 2;
 
-enum Way {
+enum Transport {
     /// The next server is to be asked.
-    Next,
+    Idle,
     Datagram(SocketId),
     Stream {
         id: StreamId,
-        has_asked: bool,
+        is_sent: bool,
     },
 }
 
 /// What an exchange needs from around it.
-pub struct Around<'a> {
+pub struct DnsContext<'a> {
     pub now: Instant,
     pub servers: &'a [IpAddr],
-    pub protection: &'a Protection,
-    pub datagrams: &'a mut dyn Datagrams,
+    pub tls_mode: &'a Protection,
+    pub datagrams: &'a mut dyn DatagramSockets,
     pub streams: &'a mut dyn Streams,
     pub counters: &'a mut DnsCounters,
     /// Seeded with what nobody can guess: ids of questions are made of it.
@@ -49,10 +49,10 @@ pub struct Around<'a> {
 }
 
 pub struct Exchange {
-    name: Name,
-    kind: Kind,
+    name: DomainName,
+    kind: DnsRecordType,
     id: u16,
-    way: Way,
+    transport: Transport,
     tries: usize,
     server: Option<IpAddr>,
     deadline: Instant,
@@ -64,10 +64,10 @@ pub struct Exchange {
 impl Exchange {
     pub const fn idle() -> Self {
         Self {
-            name: Name::root(),
-            kind: Kind::A,
+            name: DomainName::root(),
+            kind: DnsRecordType::A,
             id: 0,
-            way: Way::Next,
+            transport: Transport::Idle,
             tries: 0,
             server: None,
             deadline: Instant::ZERO,
@@ -76,10 +76,10 @@ impl Exchange {
         }
     }
 
-    pub fn begin(&mut self, name: &Name, kind: Kind) {
+    pub fn begin(&mut self, name: &DomainName, kind: DnsRecordType) {
         self.name = name.clone();
         self.kind = kind;
-        self.way = Way::Next;
+        self.transport = Transport::Idle;
         self.tries = 0;
         self.has_refused = false;
     }
@@ -94,175 +94,165 @@ impl Exchange {
     }
 
     /// Goes on as far as it goes without waiting.
-    pub fn step(&mut self, around: &mut Around<'_>) -> Option<Result<Reply, Failure>> {
+    pub fn step(&mut self, cx: &mut DnsContext<'_>) -> Option<Result<DnsReply, DnsError>> {
         loop {
-            let reply = match self.way {
-                Way::Next => match self.ask_next(around) {
+            let reply = match self.transport {
+                Transport::Idle => match self.query_next(cx) {
                     Ok(()) => None,
                     Err(failure) => return Some(Err(failure)),
                 },
-                Way::Datagram(socket) => self.receive(socket, around),
-                Way::Stream { id, has_asked } => self.converse(id, has_asked, around),
+                Transport::Datagram(socket) => self.receive(socket, cx),
+                Transport::Stream { id, is_sent } => self.poll_stream(id, is_sent, cx),
             };
             match reply {
-                Some(Reply::Truncated) => self.become_stream(around),
-                Some(Reply::Refused) => {
+                Some(DnsReply::Truncated) => self.open_stream(cx),
+                Some(DnsReply::Refused) => {
                     self.has_refused = true;
-                    self.leave(around);
+                    self.close(cx);
                 }
                 Some(reply) => {
-                    self.leave(around);
+                    self.close(cx);
                     return Some(Ok(reply));
                 }
-                None if matches!(self.way, Way::Next) => {}
-                None if around.now >= self.deadline => self.leave(around),
+                None if matches!(self.transport, Transport::Idle) => {}
+                None if cx.now >= self.deadline => self.close(cx),
                 None => return None,
             }
         }
     }
 
     /// Gives back what it holds; the next step asks the next server.
-    pub fn leave(&mut self, around: &mut Around<'_>) {
-        match core::mem::replace(&mut self.way, Way::Next) {
-            Way::Next => {}
-            Way::Datagram(socket) => around.datagrams.close(socket),
-            Way::Stream { id, .. } => {
-                around.streams.abort(id);
-                around.streams.release(id);
+    pub fn close(&mut self, cx: &mut DnsContext<'_>) {
+        match core::mem::replace(&mut self.transport, Transport::Idle) {
+            Transport::Idle => {}
+            Transport::Datagram(socket) => cx.datagrams.close(socket),
+            Transport::Stream { id, .. } => {
+                cx.streams.abort(id);
+                cx.streams.release(id);
             }
         }
     }
 
-    fn ask_next(&mut self, around: &mut Around<'_>) -> Result<(), Failure> {
-        let count = around.servers.len();
+    fn query_next(&mut self, cx: &mut DnsContext<'_>) -> Result<(), DnsError> {
+        let count = cx.servers.len();
         if count == 0 {
-            return Err(Failure::NoServer);
+            return Err(DnsError::NoServer);
         }
         if self.tries >= (ROUNDS * count).max(TRIES_MIN) {
             return Err(match self.has_refused {
-                true => Failure::ServersFailed,
-                false => Failure::TimedOut,
+                true => DnsError::ServersFailed,
+                false => DnsError::TimedOut,
             });
         }
-        let server = around.servers[self.tries % count];
+        let server = cx.servers[self.tries % count];
         self.server = Some(server);
         self.tries += 1;
-        around.counters.retries += u64::from(self.tries > 1);
+        cx.counters.retries += u64::from(self.tries > 1);
         // A random id and a random port for every try: both must be guessed to forge a reply.
-        self.id = around.prng.next_u64() as u16;
-        if *around.protection != Protection::None {
-            around.counters.queries_sent += 1;
-            self.become_stream(around);
+        self.id = cx.prng.next_u64() as u16;
+        if *cx.tls_mode != Protection::None {
+            cx.counters.queries_sent += 1;
+            self.open_stream(cx);
             return Ok(());
         }
-        let socket = around.datagrams.open().ok_or(Failure::Full)?;
+        let socket = cx.datagrams.open().ok_or(DnsError::Full)?;
         let query = message::query(self.id, &self.name, self.kind);
         let to = endpoint(server);
         // One that is not sent, for its neighbour is being looked for, is one that was lost.
-        around.datagrams.send(socket, to, &query);
-        around.counters.queries_sent += 1;
-        self.way = Way::Datagram(socket);
-        self.deadline = around.now + TRY_TIME;
+        cx.datagrams.send(socket, to, &query);
+        cx.counters.queries_sent += 1;
+        self.transport = Transport::Datagram(socket);
+        self.deadline = cx.now + DATAGRAM_TIMEOUT;
         Ok(())
     }
 
-    fn receive(&mut self, socket: SocketId, around: &mut Around<'_>) -> Option<Reply> {
-        for _ in 0..REPLIES_A_STEP {
-            let (mut reply, mut from) = (Err(BadReply::Malformed), None);
-            let has_come = around.datagrams.receive(socket, &mut |sender, bytes| {
+    fn receive(&mut self, socket: SocketId, cx: &mut DnsContext<'_>) -> Option<DnsReply> {
+        for _ in 0..REPLIES_PER_STEP {
+            let (mut reply, mut from) = (Err(DnsReplyError::Malformed), None);
+            let has_received = cx.datagrams.receive(socket, &mut |sender, bytes| {
                 reply = message::parse(bytes, self.id, &self.name, self.kind);
                 from = Some(sender);
             });
-            if !has_come {
+            if !has_received {
                 return None;
             }
             if from != self.server.map(endpoint) {
-                around.counters.wrong_sender += 1;
+                cx.counters.wrong_sender += 1;
                 continue;
             }
             match reply {
                 Ok(reply) => return Some(reply),
                 // Perhaps somebody else's work: the right one may still come.
-                Err(bad) => count(bad, around.counters),
+                Err(bad) => count(bad, cx.counters),
             }
         }
         None
     }
 
-    fn become_stream(&mut self, around: &mut Around<'_>) {
-        self.leave(around);
-        let port = if *around.protection == Protection::None {
+    fn open_stream(&mut self, cx: &mut DnsContext<'_>) {
+        self.close(cx);
+        let port = if *cx.tls_mode == Protection::None {
             PORT
         } else {
             TLS_PORT
         };
         let server = self.server.map(|address| Endpoint { address, port });
-        let stream = server.and_then(|it| {
-            around
-                .streams
-                .connect_with(it, around.protection, Alpn::None)
-                .ok()
-        });
+        let stream =
+            server.and_then(|it| cx.streams.connect_with(it, cx.tls_mode, Alpn::None).ok());
         if let Some(id) = stream {
-            around.counters.by_tcp += 1;
+            cx.counters.by_tcp += 1;
             self.message.clear();
-            self.deadline = around.now + STREAM_TIME;
-            self.way = Way::Stream {
-                id,
-                has_asked: false,
-            };
+            self.deadline = cx.now + STREAM_TIMEOUT;
+            self.transport = Transport::Stream { id, is_sent: false };
         }
     }
 
-    fn converse(
+    fn poll_stream(
         &mut self,
         id: StreamId,
-        has_asked: bool,
-        around: &mut Around<'_>,
-    ) -> Option<Reply> {
-        let state = around.streams.state(id);
-        if !has_asked && state == StreamState::Open {
+        is_sent: bool,
+        cx: &mut DnsContext<'_>,
+    ) -> Option<DnsReply> {
+        let state = cx.streams.state(id);
+        if !is_sent && state == StreamState::Open {
             let query = message::query(self.id, &self.name, self.kind);
-            if around.streams.write_space(id) < LENGTH_BYTES + query.len() {
+            if cx.streams.write_space(id) < LENGTH_BYTES + query.len() {
                 return None;
             }
             // A question is shorter than 64 KiB.
-            around
-                .streams
-                .write(id, &(query.len() as u16).to_be_bytes());
-            around.streams.write(id, &query);
-            self.way = Way::Stream {
-                id,
-                has_asked: true,
-            };
+            cx.streams.write(id, &(query.len() as u16).to_be_bytes());
+            cx.streams.write(id, &query);
+            self.transport = Transport::Stream { id, is_sent: true };
         }
-        let room = self.message.capacity() - self.message.len();
+        let free = self.message.capacity() - self.message.len();
         let mut taken = 0;
         // TLS shows one record at a time.
-        while let count @ 1.. = around.streams.readable(id).len().min(room - taken) {
-            let kept = self
+        while let count @ 1.. = cx.streams.readable(id).len().min(free - taken) {
+            let pushed = self
                 .message
-                .extend_from_slice(&around.streams.readable(id)[..count]);
-            invariant!(kept.is_ok(), "a reply outgrew the room that was checked");
-            around.streams.consume(id, count);
+                .extend_from_slice(&cx.streams.readable(id)[..count]);
+            invariant!(pushed.is_ok(), "a reply outgrew the room that was checked");
+            cx.streams.consume(id, count);
             taken += count;
         }
         match self.whole_message() {
-            Some(Ok(Reply::Truncated) | Err(BadReply::Malformed)) => Some(Reply::Refused),
+            Some(Ok(DnsReply::Truncated) | Err(DnsReplyError::Malformed)) => {
+                Some(DnsReply::Refused)
+            }
             Some(Ok(reply)) => Some(reply),
             Some(Err(bad)) => {
-                count(bad, around.counters);
-                Some(Reply::Refused)
+                count(bad, cx.counters);
+                Some(DnsReply::Refused)
             }
-            None if room == 0 => Some(Reply::Refused),
-            None if matches!(state, StreamState::Ended | StreamState::Gone) && taken == 0 => {
-                Some(Reply::Refused)
+            None if free == 0 => Some(DnsReply::Refused),
+            None if matches!(state, StreamState::Ended | StreamState::Closed) && taken == 0 => {
+                Some(DnsReply::Refused)
             }
             None => None,
         }
     }
 
-    fn whole_message(&self) -> Option<Result<Reply, BadReply>> {
+    fn whole_message(&self) -> Option<Result<DnsReply, DnsReplyError>> {
         let (length, rest) = self.message.split_first_chunk::<LENGTH_BYTES>()?;
         let message = rest.get(..usize::from(u16::from_be_bytes(*length)))?;
         Some(message::parse(message, self.id, &self.name, self.kind))
@@ -276,10 +266,10 @@ const fn endpoint(address: IpAddr) -> Endpoint {
     }
 }
 
-const fn count(bad: BadReply, counters: &mut DnsCounters) {
+const fn count(bad: DnsReplyError, counters: &mut DnsCounters) {
     match bad {
-        BadReply::WrongId => counters.wrong_id += 1,
-        BadReply::WrongQuestion => counters.wrong_question += 1,
-        BadReply::Malformed => counters.malformed += 1,
+        DnsReplyError::WrongId => counters.wrong_id += 1,
+        DnsReplyError::WrongQuestion => counters.wrong_question += 1,
+        DnsReplyError::Malformed => counters.malformed += 1,
     }
 }

@@ -1,21 +1,25 @@
 //! Resolves a host name to one address: IPv4, or else IPv6.
 
-use crate::name::Name;
+use crate::name::DomainName;
 use crate::resolver::{LookupId, Resolver};
-use crate::view::{Failure, Kind};
+use crate::view::{DnsError, DnsRecordType};
 use core::net::IpAddr;
 use rayos_base::time::Instant;
 
 #[derive(Debug)]
 pub struct HostLookup {
-    kind: Kind,
+    kind: DnsRecordType,
     id: LookupId,
 }
 
 impl HostLookup {
-    pub fn begin(now: Instant, name: &Name, resolver: &mut Resolver) -> Result<Self, Failure> {
-        let kind = Kind::A;
-        let id = resolver.ask(now, name, kind)?;
+    pub fn begin(
+        now: Instant,
+        name: &DomainName,
+        resolver: &mut Resolver,
+    ) -> Result<Self, DnsError> {
+        let kind = DnsRecordType::A;
+        let id = resolver.resolve(now, name, kind)?;
         Ok(Self { kind, id })
     }
 
@@ -24,27 +28,27 @@ impl HostLookup {
     pub fn step(
         &mut self,
         now: Instant,
-        name: &Name,
+        name: &DomainName,
         resolver: &mut Resolver,
         released: &mut dyn FnMut(LookupId),
-    ) -> Option<Result<IpAddr, Failure>> {
+    ) -> Option<Result<IpAddr, DnsError>> {
         loop {
             let found = match resolver.answer(self.id)? {
-                Ok(answer) => answer.addresses.first().copied().ok_or(Failure::NoAddress),
+                Ok(answer) => answer.addresses.first().copied().ok_or(DnsError::NoAddress),
                 Err(failure) => Err(*failure),
             };
-            if found != Err(Failure::NoAddress) || self.kind == Kind::Aaaa {
+            if found != Err(DnsError::NoAddress) || self.kind == DnsRecordType::Aaaa {
                 released(self.id);
                 return Some(found);
             }
-            match resolver.ask(now, name, Kind::Aaaa) {
+            match resolver.resolve(now, name, DnsRecordType::Aaaa) {
                 Ok(id) => released(core::mem::replace(&mut self.id, id)),
                 Err(failure) => {
                     released(self.id);
                     return Some(Err(failure));
                 }
             }
-            self.kind = Kind::Aaaa;
+            self.kind = DnsRecordType::Aaaa;
         }
     }
 

@@ -19,7 +19,7 @@ mod tests;
 mod view;
 
 pub use host_lookup::HostLookup;
-pub use message::{Question, Verdict};
-pub use name::Name;
+pub use message::{DnsQuestion, DnsVerdict};
+pub use name::DomainName;
 pub use resolver::{LookupId, Resolver};
-pub use view::{Answer, CacheEntryView, DnsCounters, DnsView, Failure, Kind};
+pub use view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType, DnsView};

@@ -3,8 +3,8 @@
 //! Nothing in a reply is believed: names may only point backwards, so they end; a record
 //! must lie inside of the message; counts are only an upper bound for what is looked at.
 
-use crate::name::{LABEL_MAX, Name};
-use crate::view::Kind;
+use crate::name::{DomainName, LABEL_MAX};
+use crate::view::DnsRecordType;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{DNS_ADDRESSES_MAX, DNS_NAME_MAX};
@@ -28,11 +28,14 @@ const REFUSED: u16 = 5;
 
 pub type Query = Vec<u8, QUERY_MAX>;
 
-pub fn query(id: u16, name: &Name, kind: Kind) -> Query {
+pub fn query(id: u16, name: &DomainName, kind: DnsRecordType) -> Query {
     let mut query = Query::new();
     let mut add = |bytes: &[u8]| {
-        let kept = query.extend_from_slice(bytes);
-        invariant!(kept.is_ok(), "a checked name does not fit into a question");
+        let pushed = query.extend_from_slice(bytes);
+        invariant!(
+            pushed.is_ok(),
+            "a checked name does not fit into a question"
+        );
     };
     for word in [id, RECURSION_DESIRED, 1, 0, 0, 0] {
         add(&word.to_be_bytes());
@@ -49,18 +52,18 @@ pub fn query(id: u16, name: &Name, kind: Kind) -> Query {
 }
 
 /// A query that a client has sent to this node.
-pub struct Question<'a> {
-    pub name: Name,
+pub struct DnsQuestion<'a> {
+    pub name: DomainName,
     id: u16,
     flags: u16,
-    number: u16,
+    record_type: u16,
     /// The question as it came, because clients compare the case of its letters.
     echo: &'a [u8],
 }
 
 /// What this node knows of a name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Verdict {
+pub enum DnsVerdict {
     Address {
         address: IpAddr,
         ttl_secs: u32,
@@ -70,7 +73,7 @@ pub enum Verdict {
     Refused,
 }
 
-impl<'a> Question<'a> {
+impl<'a> DnsQuestion<'a> {
     /// `None` for anything but a single ordinary query; answering replies would start a loop.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader { bytes, at: 0 };
@@ -80,7 +83,7 @@ impl<'a> Question<'a> {
             reader.word().ok()?,
         );
         reader.at = HEADER;
-        let (name, number, class) = (
+        let (name, record_type, class) = (
             reader.name().ok()?,
             reader.word().ok()?,
             reader.word().ok()?,
@@ -91,32 +94,32 @@ impl<'a> Question<'a> {
             name,
             id,
             flags,
-            number,
+            record_type,
             echo,
         })
     }
 
-    pub fn reply(&self, verdict: Verdict) -> alloc::vec::Vec<u8> {
+    pub fn reply(&self, verdict: DnsVerdict) -> alloc::vec::Vec<u8> {
         let (code, record) = match verdict {
-            Verdict::Address { address, ttl_secs } => {
+            DnsVerdict::Address { address, ttl_secs } => {
                 let (kind, octets) = match address {
-                    IpAddr::V4(address) => (Kind::A, address.octets().to_vec()),
-                    IpAddr::V6(address) => (Kind::Aaaa, address.octets().to_vec()),
+                    IpAddr::V4(address) => (DnsRecordType::A, address.octets().to_vec()),
+                    IpAddr::V6(address) => (DnsRecordType::Aaaa, address.octets().to_vec()),
                 };
-                let is_asked = kind.number() == self.number;
-                (AUTHORITATIVE, is_asked.then_some((ttl_secs, octets)))
+                let is_queried_type = kind.number() == self.record_type;
+                (AUTHORITATIVE, is_queried_type.then_some((ttl_secs, octets)))
             }
-            Verdict::NoSuchName => (AUTHORITATIVE | NO_SUCH_NAME, None),
-            Verdict::Refused => (REFUSED, None),
+            DnsVerdict::NoSuchName => (AUTHORITATIVE | NO_SUCH_NAME, None),
+            DnsVerdict::Refused => (REFUSED, None),
         };
         let flags = IS_REPLY | self.flags & RECURSION_DESIRED | code;
         let header = [self.id, flags, 1, record.is_some().into(), 0, 0];
         let mut reply = header.map(u16::to_be_bytes).concat();
         reply.extend(self.echo);
         if let Some((ttl_secs, octets)) = record {
-            let asked_name = 0xc000 | HEADER as u16;
+            let name_pointer = 0xc000 | HEADER as u16;
             reply.extend(
-                [asked_name, self.number, CLASS_IN]
+                [name_pointer, self.record_type, CLASS_IN]
                     .map(u16::to_be_bytes)
                     .concat(),
             );
@@ -130,16 +133,16 @@ impl<'a> Question<'a> {
 
 /// What a reply to our question says.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Reply {
+pub enum DnsReply {
     Addresses {
-        name: Name,
+        name: DomainName,
         addresses: Vec<IpAddr, DNS_ADDRESSES_MAX>,
-        more: usize,
+        omitted: usize,
         ttl_secs: u32,
     },
     /// The name is another's alias, and that one must be asked about.
     Alias {
-        name: Name,
+        name: DomainName,
         ttl_secs: u32,
     },
     /// For so many seconds, where the server said how long.
@@ -157,17 +160,22 @@ pub enum Reply {
 
 /// Why bytes are no reply to our question.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BadReply {
+pub enum DnsReplyError {
     WrongId,
     WrongQuestion,
     Malformed,
 }
 
 /// Reads a reply to the question with that id.
-pub fn parse(bytes: &[u8], id: u16, asked: &Name, kind: Kind) -> Result<Reply, BadReply> {
+pub fn parse(
+    bytes: &[u8],
+    id: u16,
+    queried: &DomainName,
+    kind: DnsRecordType,
+) -> Result<DnsReply, DnsReplyError> {
     let mut reader = Reader { bytes, at: 0 };
     if reader.word()? != id {
-        return Err(BadReply::WrongId);
+        return Err(DnsReplyError::WrongId);
     }
     let flags = reader.word()?;
     let [questions, answers, authorities, _] = [
@@ -177,35 +185,35 @@ pub fn parse(bytes: &[u8], id: u16, asked: &Name, kind: Kind) -> Result<Reply, B
         reader.word()?,
     ];
     if flags & IS_REPLY == 0 || flags & OPCODE != 0 {
-        return Err(BadReply::WrongQuestion);
+        return Err(DnsReplyError::WrongQuestion);
     }
     let is_refused = !matches!(flags & 0xf, NO_ERROR | NO_SUCH_NAME);
     if questions == 0 && is_refused {
         // Some servers do not repeat what they do not want to hear.
-        return Ok(Reply::Refused);
+        return Ok(DnsReply::Refused);
     }
     let question = (reader.name()?, reader.word()?, reader.word()?);
-    if questions != 1 || question != (asked.clone(), kind.number(), CLASS_IN) {
-        return Err(BadReply::WrongQuestion);
+    if questions != 1 || question != (queried.clone(), kind.number(), CLASS_IN) {
+        return Err(DnsReplyError::WrongQuestion);
     }
     if flags & TRUNCATED != 0 {
-        return Ok(Reply::Truncated);
+        return Ok(DnsReply::Truncated);
     }
     if is_refused {
-        return Ok(Reply::Refused);
+        return Ok(DnsReply::Refused);
     }
     let section = Section {
         start: reader.at,
         count: answers,
     };
-    let found = section.follow(bytes, asked, kind)?;
-    if !matches!(found, Reply::NoAddress { .. }) {
+    let found = section.follow(bytes, queried, kind)?;
+    if !matches!(found, DnsReply::NoAddress { .. }) {
         return Ok(found);
     }
     let ttl_secs = section.negative_ttl(bytes, authorities)?;
     Ok(match flags & 0xf {
-        NO_SUCH_NAME => Reply::NoSuchName { ttl_secs },
-        _ => Reply::NoAddress { ttl_secs },
+        NO_SUCH_NAME => DnsReply::NoSuchName { ttl_secs },
+        _ => DnsReply::NoAddress { ttl_secs },
     })
 }
 
@@ -217,10 +225,15 @@ struct Section {
 
 impl Section {
     /// Goes from alias to alias to the addresses, in whatever order the records stand.
-    fn follow(&self, bytes: &[u8], asked: &Name, kind: Kind) -> Result<Reply, BadReply> {
-        let (mut name, mut ttl) = (asked.clone(), u32::MAX);
+    fn follow(
+        &self,
+        bytes: &[u8],
+        queried: &DomainName,
+        kind: DnsRecordType,
+    ) -> Result<DnsReply, DnsReplyError> {
+        let (mut name, mut ttl) = (queried.clone(), u32::MAX);
         for _ in 0..=ALIASES_MAX {
-            let (mut addresses, mut more, mut alias) = (Vec::new(), 0, None);
+            let (mut addresses, mut omitted, mut alias) = (Vec::new(), 0, None);
             let mut reader = Reader {
                 bytes,
                 at: self.start,
@@ -231,9 +244,9 @@ impl Section {
                     continue;
                 }
                 if let Some(address) = record.address(kind) {
-                    more += usize::from(addresses.push(address).is_err());
+                    omitted += usize::from(addresses.push(address).is_err());
                     ttl = ttl.min(record.ttl_secs);
-                } else if record.number == TYPE_CNAME {
+                } else if record.record_type == TYPE_CNAME {
                     let mut target = Reader {
                         bytes,
                         at: record.data_at,
@@ -243,18 +256,18 @@ impl Section {
                 }
             }
             if !addresses.is_empty() {
-                return Ok(Reply::Addresses {
+                return Ok(DnsReply::Addresses {
                     name,
                     addresses,
-                    more,
+                    omitted,
                     ttl_secs: ttl,
                 });
             }
             match alias {
                 Some(target) => name = target,
-                None if name == *asked => return Ok(Reply::NoAddress { ttl_secs: None }),
+                None if name == *queried => return Ok(DnsReply::NoAddress { ttl_secs: None }),
                 None => {
-                    return Ok(Reply::Alias {
+                    return Ok(DnsReply::Alias {
                         name,
                         ttl_secs: ttl,
                     });
@@ -262,11 +275,11 @@ impl Section {
             }
         }
         // A circle inside of one message.
-        Err(BadReply::Malformed)
+        Err(DnsReplyError::Malformed)
     }
 
     /// How long it holds that there is nothing (RFC 2308, 5).
-    fn negative_ttl(&self, bytes: &[u8], authorities: u16) -> Result<Option<u32>, BadReply> {
+    fn negative_ttl(&self, bytes: &[u8], authorities: u16) -> Result<Option<u32>, DnsReplyError> {
         let mut reader = Reader {
             bytes,
             at: self.start,
@@ -276,7 +289,7 @@ impl Section {
         }
         for _ in 0..authorities {
             let record = reader.record()?;
-            if record.number == TYPE_SOA && record.class == CLASS_IN {
+            if record.record_type == TYPE_SOA && record.class == CLASS_IN {
                 let mut data = Reader {
                     bytes,
                     at: record.data_at,
@@ -292,8 +305,8 @@ impl Section {
 }
 
 struct Record<'a> {
-    owner: Name,
-    number: u16,
+    owner: DomainName,
+    record_type: u16,
     class: u16,
     ttl_secs: u32,
     data: &'a [u8],
@@ -301,15 +314,15 @@ struct Record<'a> {
 }
 
 impl Record<'_> {
-    fn address(&self, kind: Kind) -> Option<IpAddr> {
-        if self.number != kind.number() {
+    fn address(&self, kind: DnsRecordType) -> Option<IpAddr> {
+        if self.record_type != kind.number() {
             return None;
         }
         match kind {
-            Kind::A => <[u8; 4]>::try_from(self.data)
+            DnsRecordType::A => <[u8; 4]>::try_from(self.data)
                 .ok()
                 .map(|octets| Ipv4Addr::from(octets).into()),
-            Kind::Aaaa => <[u8; 16]>::try_from(self.data)
+            DnsRecordType::Aaaa => <[u8; 16]>::try_from(self.data)
                 .ok()
                 .map(|octets| Ipv6Addr::from(octets).into()),
         }
@@ -323,67 +336,70 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub fn take(&mut self, count: usize) -> Result<&'a [u8], BadReply> {
-        let end = self.at.checked_add(count).ok_or(BadReply::Malformed)?;
-        let taken = self.bytes.get(self.at..end).ok_or(BadReply::Malformed)?;
+    pub fn take(&mut self, count: usize) -> Result<&'a [u8], DnsReplyError> {
+        let end = self.at.checked_add(count).ok_or(DnsReplyError::Malformed)?;
+        let taken = self
+            .bytes
+            .get(self.at..end)
+            .ok_or(DnsReplyError::Malformed)?;
         self.at = end;
         Ok(taken)
     }
 
-    fn skip(&mut self, count: usize) -> Result<(), BadReply> {
+    fn skip(&mut self, count: usize) -> Result<(), DnsReplyError> {
         self.take(count).map(|_| ())
     }
 
-    fn byte(&mut self) -> Result<u8, BadReply> {
+    fn byte(&mut self) -> Result<u8, DnsReplyError> {
         Ok(self.take(1)?[0])
     }
 
-    pub fn word(&mut self) -> Result<u16, BadReply> {
+    pub fn word(&mut self) -> Result<u16, DnsReplyError> {
         Ok(u16::from(self.byte()?) << 8 | u16::from(self.byte()?))
     }
 
-    pub fn long(&mut self) -> Result<u32, BadReply> {
+    pub fn long(&mut self) -> Result<u32, DnsReplyError> {
         Ok(u32::from(self.word()?) << 16 | u32::from(self.word()?))
     }
 
     /// A name, which may go on elsewhere; each jump must lead further back than the last.
-    pub fn name(&mut self) -> Result<Name, BadReply> {
-        let mut name = Name::root();
+    pub fn name(&mut self) -> Result<DomainName, DnsReplyError> {
+        let mut name = DomainName::root();
         let mut limit = self.at;
-        let mut behind = None;
+        let mut end = None;
         loop {
             let length = usize::from(self.byte()?);
             match length {
                 0 => break,
                 1..=LABEL_MAX => {
                     if !name.push_label(self.take(length)?) {
-                        return Err(BadReply::Malformed);
+                        return Err(DnsReplyError::Malformed);
                     }
                 }
                 0xc0.. => {
                     let target = (length & 0x3f) << 8 | usize::from(self.byte()?);
                     if target >= limit {
-                        return Err(BadReply::Malformed);
+                        return Err(DnsReplyError::Malformed);
                     }
-                    behind = behind.or(Some(self.at));
+                    end = end.or(Some(self.at));
                     limit = target;
                     self.at = target;
                 }
-                _ => return Err(BadReply::Malformed),
+                _ => return Err(DnsReplyError::Malformed),
             }
         }
-        self.at = behind.unwrap_or(self.at);
+        self.at = end.unwrap_or(self.at);
         Ok(name)
     }
 
-    fn record(&mut self) -> Result<Record<'a>, BadReply> {
+    fn record(&mut self) -> Result<Record<'a>, DnsReplyError> {
         let owner = self.name()?;
-        let (number, class, ttl_secs) = (self.word()?, self.word()?, self.long()?);
+        let (record_type, class, ttl_secs) = (self.word()?, self.word()?, self.long()?);
         let length = usize::from(self.word()?);
         let data_at = self.at;
         Ok(Record {
             owner,
-            number,
+            record_type,
             class,
             // A negative number of seconds is none (RFC 2181, 8).
             ttl_secs: if ttl_secs >> 31 == 0 { ttl_secs } else { 0 },

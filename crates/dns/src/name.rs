@@ -9,16 +9,16 @@ pub const LABEL_MAX: usize = 63;
 
 /// Labels with dots between them and none at the end; empty for the root.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Name(Text<DNS_NAME_MAX>);
+pub struct DomainName(Text<DNS_NAME_MAX>);
 
-impl Name {
+impl DomainName {
     /// Letters, digits, hyphens and underscores, as names of machines and services have them.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.strip_suffix('.').unwrap_or(text);
         let mut name = Self::root();
         for label in text.split('.') {
-            let is_known = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-            if !label.bytes().all(is_known) || !name.push_label(label.as_bytes()) {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            if !label.bytes().all(is_allowed) || !name.push_label(label.as_bytes()) {
                 return None;
             }
         }
@@ -33,8 +33,8 @@ impl Name {
     ///
     /// Bytes that are no visible signs are refused: nothing that is asked for has them.
     pub fn push_label(&mut self, label: &[u8]) -> bool {
-        let is_fine = |byte: &u8| byte.is_ascii_graphic() && *byte != b'.';
-        if label.is_empty() || label.len() > LABEL_MAX || !label.iter().all(is_fine) {
+        let is_valid = |byte: &u8| byte.is_ascii_graphic() && *byte != b'.';
+        if label.is_empty() || label.len() > LABEL_MAX || !label.iter().all(is_valid) {
             return false;
         }
         let dot = if self.0.is_empty() { "" } else { "." };
@@ -55,7 +55,7 @@ impl Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for DomainName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }

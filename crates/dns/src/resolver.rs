@@ -3,10 +3,10 @@
 //! Limits: `DNS_LOOKUPS_MAX` at a time, `DNS_CACHE_MAX` remembered answers.
 
 use crate::cache::Cache;
-use crate::exchange::{Around, Exchange};
-use crate::message::Reply;
-use crate::name::Name;
-use crate::view::{Answer, CacheEntryView, DnsCounters, DnsView, Failure, Kind};
+use crate::exchange::{DnsContext, Exchange};
+use crate::message::DnsReply;
+use crate::name::DomainName;
+use crate::view::{CacheEntryView, DnsAnswer, DnsCounters, DnsError, DnsRecordType, DnsView};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::fixed::{Handle, Vec as FixedVec};
@@ -14,12 +14,12 @@ use rayos_base::limits::DNS_LOOKUPS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::datagram::Datagrams;
+use rayos_socket::datagram::DatagramSockets;
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::Streams;
 
 /// Questions about aliases behind the first one.
-const ALIAS_QUESTIONS_MAX: usize = 8;
+const ALIAS_QUERIES_MAX: usize = 8;
 
 pub type LookupId = Handle;
 
@@ -30,15 +30,15 @@ pub type LookupId = Handle;
 enum State {
     Free,
     Running,
-    Done(Result<Answer, Failure>),
+    Done(Result<DnsAnswer, DnsError>),
 }
 
 struct Lookup {
     generation: u32,
     state: State,
-    name: Name,
-    kind: Kind,
-    began: Instant,
+    name: DomainName,
+    kind: DnsRecordType,
+    started_at: Instant,
     aliases: usize,
     /// The shortest life of an alias on the way.
     ttl: Duration,
@@ -47,7 +47,7 @@ struct Lookup {
 
 pub struct Resolver {
     /// With TLS, nothing is ever asked without it.
-    pub protection: Protection,
+    pub tls_mode: Protection,
     lookups: Vec<Lookup>,
     high_water: usize,
     refused: u64,
@@ -62,7 +62,7 @@ impl Resolver {
         let mut lookups = Vec::with_capacity(DNS_LOOKUPS_MAX);
         lookups.resize_with(DNS_LOOKUPS_MAX, Lookup::free);
         Self {
-            protection: Protection::None,
+            tls_mode: Protection::None,
             lookups,
             high_water: 0,
             refused: 0,
@@ -73,22 +73,27 @@ impl Resolver {
     }
 
     /// Begins a lookup; `answer` has what comes of it, perhaps at once.
-    pub fn ask(&mut self, now: Instant, name: &Name, kind: Kind) -> Result<LookupId, Failure> {
+    pub fn resolve(
+        &mut self,
+        now: Instant,
+        name: &DomainName,
+        kind: DnsRecordType,
+    ) -> Result<LookupId, DnsError> {
         let mut lookups = self.lookups.iter();
         let Some(slot) = lookups.position(|lookup| matches!(lookup.state, State::Free)) else {
             self.refused += 1;
-            return Err(Failure::Full);
+            return Err(DnsError::Full);
         };
         self.counters.asked += 1;
         let lookup = &mut self.lookups[slot];
         lookup.name = name.clone();
         lookup.kind = kind;
-        lookup.began = now;
+        lookup.started_at = now;
         lookup.aliases = 0;
         lookup.ttl = Duration::from_nanos(u64::MAX);
         lookup.exchange.begin(name, kind);
         lookup.state = State::Running;
-        if let Some(known) = own_name(name, kind) {
+        if let Some(known) = local_answer(name, kind) {
             lookup.state = State::Done(Ok(known));
         } else if let Some(known) = self.cache.find(now, name, kind) {
             self.counters.cache_hits += 1;
@@ -100,7 +105,7 @@ impl Resolver {
     }
 
     /// `None` while it is being looked for.
-    pub fn answer(&self, id: LookupId) -> Option<&Result<Answer, Failure>> {
+    pub fn answer(&self, id: LookupId) -> Option<&Result<DnsAnswer, DnsError>> {
         match &self.lookup(id)?.state {
             State::Done(result) => Some(result),
             State::Free | State::Running => None,
@@ -111,17 +116,17 @@ impl Resolver {
     pub fn release(
         &mut self,
         id: LookupId,
-        datagrams: &mut dyn Datagrams,
+        datagrams: &mut dyn DatagramSockets,
         streams: &mut dyn Streams,
     ) {
         if self.lookup(id).is_none() {
             return;
         }
         let lookup = &mut self.lookups[id.slot()];
-        lookup.exchange.leave(&mut Around {
+        lookup.exchange.close(&mut DnsContext {
             now: Instant::ZERO,
             servers: &[],
-            protection: &self.protection,
+            tls_mode: &self.tls_mode,
             datagrams,
             streams,
             counters: &mut self.counters,
@@ -136,13 +141,13 @@ impl Resolver {
         &mut self,
         now: Instant,
         servers: &[IpAddr],
-        datagrams: &mut dyn Datagrams,
+        datagrams: &mut dyn DatagramSockets,
         streams: &mut dyn Streams,
     ) {
-        let mut around = Around {
+        let mut cx = DnsContext {
             now,
             servers,
-            protection: &self.protection,
+            tls_mode: &self.tls_mode,
             datagrams,
             streams,
             counters: &mut self.counters,
@@ -150,7 +155,7 @@ impl Resolver {
         };
         for lookup in &mut self.lookups {
             if matches!(lookup.state, State::Running) {
-                lookup.step(&mut around, &mut self.cache);
+                lookup.step(&mut cx, &mut self.cache);
             }
         }
     }
@@ -206,65 +211,65 @@ impl Lookup {
         Self {
             generation: 0,
             state: State::Free,
-            name: Name::root(),
-            kind: Kind::A,
-            began: Instant::ZERO,
+            name: DomainName::root(),
+            kind: DnsRecordType::A,
+            started_at: Instant::ZERO,
             aliases: 0,
             ttl: Duration::ZERO,
             exchange: Exchange::idle(),
         }
     }
 
-    fn step(&mut self, around: &mut Around<'_>, cache: &mut Cache) {
+    fn step(&mut self, cx: &mut DnsContext<'_>, cache: &mut Cache) {
         while matches!(self.state, State::Running)
-            && let Some(outcome) = self.exchange.step(around)
+            && let Some(outcome) = self.exchange.step(cx)
         {
             match outcome {
-                Ok(reply) => self.on_reply(reply, around, cache),
-                Err(failure) => self.finish(Err(failure), None, around, cache),
+                Ok(reply) => self.on_reply(reply, cx, cache),
+                Err(failure) => self.finish(Err(failure), None, cx, cache),
             }
         }
     }
 
-    fn on_reply(&mut self, reply: Reply, around: &mut Around<'_>, cache: &mut Cache) {
+    fn on_reply(&mut self, reply: DnsReply, cx: &mut DnsContext<'_>, cache: &mut Cache) {
         match reply {
-            Reply::Addresses {
+            DnsReply::Addresses {
                 name,
                 addresses,
-                more,
+                omitted,
                 ttl_secs,
             } => {
                 let ttl = self.ttl.min(Duration::from_secs(ttl_secs.into()));
-                let answer = Answer {
+                let answer = DnsAnswer {
                     name,
                     addresses,
-                    more,
+                    omitted,
                     ttl,
                     server: self.exchange.server(),
-                    took: around.now.since(self.began),
+                    took: cx.now.since(self.started_at),
                     is_cached: false,
                 };
-                self.finish(Ok(answer), Some(ttl), around, cache);
+                self.finish(Ok(answer), Some(ttl), cx, cache);
             }
-            Reply::Alias { name, ttl_secs } => {
+            DnsReply::Alias { name, ttl_secs } => {
                 self.aliases += 1;
-                if self.aliases > ALIAS_QUESTIONS_MAX {
-                    return self.finish(Err(Failure::TooManyAliases), None, around, cache);
+                if self.aliases > ALIAS_QUERIES_MAX {
+                    return self.finish(Err(DnsError::TooManyAliases), None, cx, cache);
                 }
                 self.ttl = self.ttl.min(Duration::from_secs(ttl_secs.into()));
                 self.exchange.begin(&name, self.kind);
             }
-            Reply::NoSuchName { ttl_secs } => {
+            DnsReply::NoSuchName { ttl_secs } => {
                 let ttl = ttl_secs.map(|seconds| Duration::from_secs(seconds.into()));
-                self.finish(Err(Failure::NoSuchName), ttl, around, cache);
+                self.finish(Err(DnsError::NoSuchName), ttl, cx, cache);
             }
-            Reply::NoAddress { ttl_secs } => {
+            DnsReply::NoAddress { ttl_secs } => {
                 let ttl = ttl_secs.map(|seconds| Duration::from_secs(seconds.into()));
-                self.finish(Err(Failure::NoAddress), ttl, around, cache);
+                self.finish(Err(DnsError::NoAddress), ttl, cx, cache);
             }
             // The exchange has dealt with them.
-            Reply::Truncated | Reply::Refused => {
-                self.finish(Err(Failure::ServersFailed), None, around, cache);
+            DnsReply::Truncated | DnsReply::Refused => {
+                self.finish(Err(DnsError::ServersFailed), None, cx, cache);
             }
         }
     }
@@ -272,39 +277,39 @@ impl Lookup {
     /// Remembers for `ttl` what came of it.
     fn finish(
         &mut self,
-        result: Result<Answer, Failure>,
+        result: Result<DnsAnswer, DnsError>,
         ttl: Option<Duration>,
-        around: &mut Around<'_>,
+        cx: &mut DnsContext<'_>,
         cache: &mut Cache,
     ) {
         match result {
-            Ok(_) => around.counters.answered += 1,
-            Err(_) => around.counters.failed += 1,
+            Ok(_) => cx.counters.answered += 1,
+            Err(_) => cx.counters.failed += 1,
         }
         if let Some(ttl) = ttl {
-            cache.keep(around.now, (&self.name, self.kind), ttl, result.clone());
+            cache.insert(cx.now, (&self.name, self.kind), ttl, result.clone());
         }
         self.state = State::Done(result);
     }
 }
 
 /// Names that no server is asked about (RFC 6761, 6.3); every node is an entrance to the mesh.
-fn own_name(name: &Name, kind: Kind) -> Option<Answer> {
+fn local_answer(name: &DomainName, kind: DnsRecordType) -> Option<DnsAnswer> {
     let last = name.labels().last()?;
     if !matches!(last, "localhost" | "mesh") {
         return None;
     }
     let mut addresses = FixedVec::new();
     let address = match kind {
-        Kind::A => IpAddr::V4(Ipv4Addr::LOCALHOST),
-        Kind::Aaaa => IpAddr::V6(Ipv6Addr::LOCALHOST),
+        DnsRecordType::A => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        DnsRecordType::Aaaa => IpAddr::V6(Ipv6Addr::LOCALHOST),
     };
-    let kept = addresses.push(address);
-    invariant!(kept.is_ok(), "an answer without room for an address");
-    Some(Answer {
+    let pushed = addresses.push(address);
+    invariant!(pushed.is_ok(), "an answer without room for an address");
+    Some(DnsAnswer {
         name: name.clone(),
         addresses,
-        more: 0,
+        omitted: 0,
         ttl: Duration::ZERO,
         server: None,
         took: Duration::ZERO,

@@ -1,10 +1,10 @@
 //! A resolver and name servers that answer as a test tells them.
 
-use crate::{Answer, Failure, Kind, LookupId, Name, Resolver};
+use crate::{DnsAnswer, DnsError, DnsRecordType, DomainName, LookupId, Resolver};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::fixed::Pool;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::memory::MemoryStreams;
 use std::collections::VecDeque;
@@ -40,7 +40,7 @@ impl Wire {
     }
 }
 
-impl Datagrams for Wire {
+impl DatagramSockets for Wire {
     fn open(&mut self) -> Option<SocketId> {
         self.sockets.insert(VecDeque::new()).ok()
     }
@@ -85,9 +85,9 @@ impl Rig {
         }
     }
 
-    pub fn ask(&mut self, name: &str, kind: Kind) -> LookupId {
-        let name = Name::parse(name).unwrap();
-        let id = self.resolver.ask(self.now, &name, kind).unwrap();
+    pub fn resolve(&mut self, name: &str, kind: DnsRecordType) -> LookupId {
+        let name = DomainName::parse(name).unwrap();
+        let id = self.resolver.resolve(self.now, &name, kind).unwrap();
         self.step();
         id
     }
@@ -103,7 +103,7 @@ impl Rig {
     }
 
     /// The next question that went out: the socket, the server, its bytes.
-    pub fn question(&mut self) -> (SocketId, IpAddr, Vec<u8>) {
+    pub fn next_query(&mut self) -> (SocketId, IpAddr, Vec<u8>) {
         let (socket, to, bytes) = self.wire.sent.pop_front().expect("no question was sent");
         assert_eq!(to.port, 53);
         (socket, to.address, bytes)
@@ -111,13 +111,13 @@ impl Rig {
 
     /// Answers the next question with records.
     pub fn answer_next(&mut self, flags: u16, records: &[Record<'_>]) {
-        let (socket, server, question) = self.question();
-        let reply = reply(&question, flags, records, &[]);
+        let (socket, server, next_query) = self.next_query();
+        let reply = reply(&next_query, flags, records, &[]);
         self.wire.reply(socket, server, &reply);
         self.step();
     }
 
-    pub fn result(&mut self, id: LookupId) -> Option<Result<Answer, Failure>> {
+    pub fn result(&mut self, id: LookupId) -> Option<Result<DnsAnswer, DnsError>> {
         let result = self.resolver.answer(id).cloned();
         if result.is_some() {
             self.resolver.release(id, &mut self.wire, &mut self.streams);

@@ -1,6 +1,6 @@
 //! Types that the users of the resolver see.
 
-use crate::name::Name;
+use crate::name::DomainName;
 use core::fmt;
 use core::net::IpAddr;
 use rayos_base::fixed::Vec;
@@ -8,12 +8,12 @@ use rayos_base::limits::DNS_ADDRESSES_MAX;
 use rayos_base::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum DnsRecordType {
     A,
     Aaaa,
 }
 
-impl Kind {
+impl DnsRecordType {
     pub const fn name(self) -> &'static str {
         match self {
             Self::A => "a",
@@ -31,12 +31,12 @@ impl Kind {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answer {
+pub struct DnsAnswer {
     /// The name that the addresses belong to, behind all aliases.
-    pub name: Name,
+    pub name: DomainName,
     pub addresses: Vec<IpAddr, DNS_ADDRESSES_MAX>,
     /// Addresses beyond those that are kept.
-    pub more: usize,
+    pub omitted: usize,
     pub ttl: Duration,
     /// Who said so; `None` for names that nobody is asked about.
     pub server: Option<IpAddr>,
@@ -47,7 +47,7 @@ pub struct Answer {
 
 /// Why there is no answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub enum DnsError {
     NoServer,
     /// The name does not exist.
     NoSuchName,
@@ -62,14 +62,14 @@ pub enum Failure {
     Full,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for DnsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.sentence())
+        f.write_str(self.message())
     }
 }
 
-impl Failure {
-    pub const fn sentence(self) -> &'static str {
+impl DnsError {
+    pub const fn message(self) -> &'static str {
         match self {
             Self::NoServer => {
                 "no name server is configured; see dhcp status, or boot with dns=ADDRESS"
@@ -123,8 +123,8 @@ pub struct DnsView {
 /// One remembered answer.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheEntryView<'a> {
-    pub name: &'a Name,
-    pub kind: Kind,
+    pub name: &'a DomainName,
+    pub kind: DnsRecordType,
     /// `None` when it is remembered that there is no address.
     pub address: Option<IpAddr>,
     pub ttl: Duration,

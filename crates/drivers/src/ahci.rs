@@ -3,10 +3,12 @@
 //! Each port is a task of its own. Invariants: a command that is not queued runs alone; requests
 //! return only after their port has completed them or has stopped.
 
-use crate::controller::disk::{ANSWER_MILLIS, Command, Geometry, Pieces, Requests};
+use crate::controller::disk::{
+    COMMAND_TIMEOUT_MILLIS, Command, DiskRequests, Geometry, ScatterList,
+};
 use crate::controller::unit::Unit;
 use crate::controller::{
-    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, all, invalid, printable, until,
+    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, printable, try_join_all, until,
     with_events,
 };
 use alloc::boxed::Box;
@@ -18,9 +20,9 @@ use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {
     name: "ahci",
-    drives: |it| (it.class, it.subclass, it.interface) == (1, 6, 1),
+    matches: |it| (it.class, it.subclass, it.interface) == (1, 6, 1),
     bars: &[5],
-    uses_message_table: false,
+    uses_msix: false,
     run: |host| Box::pin(run(host)),
     halt: |host| host.write(CONTROL, ENABLED | RESET),
 };
@@ -34,14 +36,14 @@ const INTERRUPTS: u32 = 1 << 1;
 const ENABLED: u32 = 1 << 31;
 const INTERRUPTED_PORTS: usize = 0x08;
 const PORTS: usize = 0x0c;
-const MORE_CAPABILITIES: usize = 0x24;
+const EXTENDED_CAPABILITIES: usize = 0x24;
 const OWNERSHIP: usize = 0x28;
 
 // Of a port.
-const LIST: usize = 0x00;
-const RECEIVED: usize = 0x08;
-const EVENTS: usize = 0x10;
-const WANTED_EVENTS: usize = 0x14;
+const COMMAND_LIST: usize = 0x00;
+const FIS_BASE: usize = 0x08;
+const INTERRUPT_STATUS: usize = 0x10;
+const INTERRUPT_ENABLE: usize = 0x14;
 const COMPLETED: u32 = 0b1011;
 const LINK_CHANGED: u32 = 1 << 6 | 1 << 22;
 const BUS_ERRORS: u32 = 1 << 24 | 7 << 27;
@@ -67,7 +69,7 @@ const FLUSH: u8 = 0xea;
 const STANDBY: u8 = 0xe0;
 
 // A port's page: the command list, received answers, and a sector of data.
-const RECEIVED_AT: usize = 1024;
+const FIS_AT: usize = 1024;
 const DATA_AT: usize = 2048;
 const TABLE_BYTES: usize = 128 + 16 * IO_PIECES_MAX;
 
@@ -92,7 +94,7 @@ const fn register(port: usize, offset: usize) -> usize {
     0x100 + 0x80 * port + offset
 }
 
-fn ones(mut bits: u32) -> impl Iterator<Item = usize> {
+fn set_bits(mut bits: u32) -> impl Iterator<Item = usize> {
     core::iter::from_fn(move || {
         let index = bits.trailing_zeros() as usize;
         bits &= bits.checked_sub(1)?;
@@ -101,7 +103,7 @@ fn ones(mut bits: u32) -> impl Iterator<Item = usize> {
 }
 
 async fn run(host: &Host) -> Result {
-    if host.read(MORE_CAPABILITIES) & 1 != 0 {
+    if host.read(EXTENDED_CAPABILITIES) & 1 != 0 {
         host.write(OWNERSHIP, host.read(OWNERSHIP) | 2);
         // A firmware that does not let go loses the controller in the reset (10.6.3).
         let _ = host.wait_for_zero("hand-over", 2000, (OWNERSHIP, 1)).await;
@@ -119,11 +121,11 @@ async fn run(host: &Host) -> Result {
     host.write(CONTROL, ENABLED);
     // Some controllers forget what the firmware has set.
     host.write(PORTS, ports);
-    host.allow_memory_access().await;
+    host.enable_dma().await;
     host.write(CONTROL, ENABLED | INTERRUPTS);
 
     let events = [const { Cell::new(0) }; 32];
-    let tasks = ones(ports).map(|number| {
+    let tasks = set_bits(ports).map(|number| {
         let (events, page) = (&events[number], host.allocate(PAGE_BYTES)?);
         Ok(Box::pin(
             Port {
@@ -144,18 +146,18 @@ async fn run(host: &Host) -> Result {
         }
         Ok(())
     };
-    with_events(collect, all(tasks)).await
+    with_events(collect, try_join_all(tasks)).await
 }
 
 /// 10.7.2.1.
 fn collect_events(host: &Host, ports: u32, events: &[Cell<u32>; 32]) {
     let interrupted = host.read(INTERRUPTED_PORTS);
-    for port in ones(interrupted & ports) {
-        let new = host.read(register(port, EVENTS));
+    for port in set_bits(interrupted & ports) {
+        let new = host.read(register(port, INTERRUPT_STATUS));
         if new & LINK_CHANGED != 0 {
             host.write(register(port, LINK_ERRORS), u32::MAX);
         }
-        host.write(register(port, EVENTS), new);
+        host.write(register(port, INTERRUPT_STATUS), new);
         events[port].update(|old| old | new);
     }
     if interrupted != 0 {
@@ -174,10 +176,10 @@ impl Port<'_> {
 
     async fn run(self) -> Result {
         let (host, page) = (self.host, self.page.device_address());
-        host.write_address(register(self.number, LIST), page);
-        host.write_address(register(self.number, RECEIVED), page + RECEIVED_AT as u64);
+        host.write_address(register(self.number, COMMAND_LIST), page);
+        host.write_address(register(self.number, FIS_BASE), page + FIS_AT as u64);
         self.write(
-            WANTED_EVENTS,
+            INTERRUPT_ENABLE,
             COMPLETED | LINK_CHANGED | BUS_ERRORS | DISK_ERROR,
         );
         let mut tables = None;
@@ -190,7 +192,7 @@ impl Port<'_> {
                 }
             }
             until(|| self.events.take() & LINK_CHANGED != 0 || host.is_powering_off.get()).await;
-            unit.shown.borrow_mut().errors = 0;
+            unit.info.borrow_mut().errors = 0;
         }
         Ok(())
     }
@@ -201,7 +203,7 @@ impl Port<'_> {
         let running = (register(self.number, COMMAND), RUNNING);
         self.host.wait_for_zero("port stop", 1000, running).await?;
         self.write(LINK_CONTROL, NO_POWER_SAVING | 1);
-        self.host.pause(2).await;
+        self.host.sleep(2).await;
         self.write(LINK_CONTROL, NO_POWER_SAVING);
         // A disk shows itself within 10 ms. The link's return is no reason to start anew.
         let link = || self.read(LINK_STATUS) & 15;
@@ -213,13 +215,13 @@ impl Port<'_> {
         {
             let _ = self.host.wait_for("link", 1000, || link() == 3).await;
         }
-        self.forget_events();
+        self.clear_events();
         Ok(())
     }
 
-    fn forget_events(&self) {
+    fn clear_events(&self) {
         self.write(LINK_ERRORS, u32::MAX);
-        self.write(EVENTS, u32::MAX);
+        self.write(INTERRUPT_STATUS, u32::MAX);
         self.events.set(0);
     }
 
@@ -234,7 +236,7 @@ impl Port<'_> {
         self.check_link()?;
         let busy = (register(self.number, DISK_STATUS), BUSY);
         self.host.wait_for_zero("spin-up", 31_000, busy).await?;
-        self.forget_events();
+        self.clear_events();
         self.write(COMMAND, self.read(COMMAND) | START);
         Ok(())
     }
@@ -243,13 +245,13 @@ impl Port<'_> {
         self.restart().await?;
         let signature = self.read(SIGNATURE) >> 16;
         if signature != 0 {
-            let what = if signature == 0xeb14 {
+            let description = if signature == 0xeb14 {
                 "optical drive"
             } else {
                 "SATA device"
             };
-            unit.describe(what, "".into());
-            unit.become_idle("no driver".into());
+            unit.describe(description, "".into());
+            unit.set_idle("no driver".into());
             self.host.remove_disk(unit);
             return Ok(());
         }
@@ -257,12 +259,12 @@ impl Port<'_> {
             Some(tables) => tables,
             None => tables.insert(self.host.allocate(32 * TABLE_BYTES)?),
         };
-        self.ask(tables, IDENTIFY, &[self.data()]).await?;
-        let disk = self.host.offer_disk(unit, self.identity(unit)?)?;
+        self.execute(tables, IDENTIFY, &[self.data()]).await?;
+        let disk = self.host.register_disk(unit, self.identity(unit)?)?;
         self.serve(&disk, tables).await?;
         // A disk that loses its power while it spins parks its heads the hard way.
-        self.ask(tables, FLUSH, &[]).await?;
-        self.ask(tables, STANDBY, &[]).await
+        self.execute(tables, FLUSH, &[]).await?;
+        self.execute(tables, STANDBY, &[]).await
     }
 
     fn data(&self) -> (u64, u32) {
@@ -304,7 +306,7 @@ impl Port<'_> {
     }
 
     /// Runs a command of the driver's own on an idle port.
-    async fn ask(&self, tables: &SharedMemory, code: u8, pieces: &[(u64, u32)]) -> Result {
+    async fn execute(&self, tables: &SharedMemory, code: u8, segments: &[(u64, u32)]) -> Result {
         self.prepare(
             tables,
             0,
@@ -312,12 +314,12 @@ impl Port<'_> {
                 code,
                 ..AtaCommand::default()
             },
-            pieces,
+            segments,
         );
         self.write(ISSUED, 1);
-        let is_over = || self.read(ISSUED) & 1 == 0 || self.events.get() & !COMPLETED != 0;
+        let is_done = || self.read(ISSUED) & 1 == 0 || self.events.get() & !COMPLETED != 0;
         self.host
-            .wait_for("disk command", ANSWER_MILLIS, is_over)
+            .wait_for("disk command", COMMAND_TIMEOUT_MILLIS, is_done)
             .await?;
         match self.read(DISK_STATUS) {
             status if status & FAILED == 0 && self.read(ISSUED) & 1 == 0 => Ok(()),
@@ -326,10 +328,10 @@ impl Port<'_> {
     }
 
     /// Until the power is to go.
-    async fn serve(&self, disk: &Requests, tables: &SharedMemory) -> Result {
+    async fn serve(&self, disk: &DiskRequests, tables: &SharedMemory) -> Result {
         let can_queue =
             |it: DiskOperation| disk.geometry.slots > 1 && !matches!(it, Flush | Discard);
-        let mut pieces = Pieces::new();
+        let mut segments = ScatterList::new();
         let (mut active, mut is_queued, mut suspects) = (0_u32, false, 0_u32);
         loop {
             if self.take_completions(disk, &mut active, is_queued)? {
@@ -340,21 +342,21 @@ impl Port<'_> {
                     1 => disk.complete(active.ilog2() as usize, false)?,
                     _ => suspects = active,
                 }
-                ones(core::mem::take(&mut active)).for_each(|slot| disk.repeat(slot));
+                set_bits(core::mem::take(&mut active)).for_each(|slot| disk.requeue(slot));
             }
             if active == 0 && self.host.is_powering_off.get() {
                 return Ok(());
             }
             let (now, before) = (self.host.now.get(), active);
-            disk.check_age(now)?;
+            disk.check_timeouts(now)?;
             while (active == 0 || is_queued && suspects == 0 && disk.peek().is_some_and(can_queue))
-                && let Some(command) = disk.take(now, &mut pieces)
+                && let Some(command) = disk.take(now, &mut segments)
             {
                 let bit = 1 << command.slot;
                 is_queued = can_queue(command.operation) && suspects & bit == 0;
                 (active, suspects) = (active | bit, suspects & !bit);
-                let encoded = self.encode(command, is_queued, &mut pieces);
-                self.prepare(tables, command.slot, &encoded, &pieces);
+                let encoded = self.encode(command, is_queued, &mut segments);
+                self.prepare(tables, command.slot, &encoded, &segments);
             }
             if active != before {
                 if is_queued {
@@ -362,12 +364,17 @@ impl Port<'_> {
                 }
                 self.write(ISSUED, active & !before);
             }
-            self.host.turn().await;
+            self.host.next_poll().await;
         }
     }
 
     /// Says whether the disk has failed one of the active commands.
-    fn take_completions(&self, disk: &Requests, active: &mut u32, is_queued: bool) -> Result<bool> {
+    fn take_completions(
+        &self,
+        disk: &DiskRequests,
+        active: &mut u32,
+        is_queued: bool,
+    ) -> Result<bool> {
         let events = self.events.take();
         if events & (LINK_CHANGED | BUS_ERRORS) != 0 {
             self.check_link()?;
@@ -383,12 +390,12 @@ impl Port<'_> {
         if !is_queued && running != *active && self.read(DISK_STATUS) & FAILED != 0 {
             return Ok(true);
         }
-        ones(*active & !running).try_for_each(|slot| disk.complete(slot, true))?;
+        set_bits(*active & !running).try_for_each(|slot| disk.complete(slot, true))?;
         *active = running;
         Ok(false)
     }
 
-    fn encode(&self, command: Command, is_queued: bool, pieces: &mut Pieces) -> AtaCommand {
+    fn encode(&self, command: Command, is_queued: bool, segments: &mut ScatterList) -> AtaCommand {
         let (block, blocks, tag) = (
             command.block,
             command.blocks as u16,
@@ -400,7 +407,7 @@ impl Port<'_> {
                 self.page.write_bytes(DATA_AT, &[0; SECTOR_BYTES]);
                 self.page
                     .write_u64(DATA_AT, u64::from(blocks) << 48 | block);
-                pieces.push(self.data());
+                segments.push(self.data());
                 (0x06, 1, 0, 1)
             }
             Read if is_queued => (0x60, blocks, block, tag),
@@ -413,12 +420,18 @@ impl Port<'_> {
             features,
             block,
             count,
-            is_write: command.operation.is_change(),
+            is_write: command.operation.is_mutating(),
         }
     }
 
     /// Writes the header and the table of a command (4.2.2, 4.2.3).
-    fn prepare(&self, tables: &SharedMemory, slot: usize, it: &AtaCommand, pieces: &[(u64, u32)]) {
+    fn prepare(
+        &self,
+        tables: &SharedMemory,
+        slot: usize,
+        it: &AtaCommand,
+        segments: &[(u64, u32)],
+    ) {
         let at = slot * TABLE_BYTES;
         let (block, features) = (it.block.to_le_bytes(), it.features.to_le_bytes());
         let first = [
@@ -437,13 +450,13 @@ impl Port<'_> {
             u32::from_le_bytes([block[3], block[4], block[5], features[1]]),
         );
         tables.write_u32(at + 12, it.count.into());
-        for (index, (address, bytes)) in pieces.iter().enumerate() {
+        for (index, (address, bytes)) in segments.iter().enumerate() {
             tables.write_u64(at + 128 + 16 * index, *address);
             tables.write_u32(at + 140 + 16 * index, bytes - 1);
         }
         self.page.write_u64(
             32 * slot,
-            (pieces.len() as u64) << 16 | u64::from(it.is_write) << 6 | 5,
+            (segments.len() as u64) << 16 | u64::from(it.is_write) << 6 | 5,
         );
         self.page
             .write_u64(32 * slot + 8, tables.device_address() + at as u64);

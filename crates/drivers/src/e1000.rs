@@ -3,16 +3,18 @@
 //! Sections are those of the 82574's datasheet, revision 3.4. An igb has the same registers, but
 //! the advanced descriptors of the 82576's datasheet, 7.1.5 and 7.2.2.
 
-use crate::controller::card::{PIECE_BYTES, RECEIVE_ENTRIES, Rings, SEND_ENTRIES, TcpOffload};
+use crate::controller::card::{
+    FRAGMENT_BYTES, NicRings, RECEIVE_ENTRIES, SEND_ENTRIES, TcpOffload,
+};
 use crate::controller::{ControllerKind, Host, Result};
 use alloc::boxed::Box;
 use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {
     name: "e1000",
-    drives: |it| it.vendor == 0x8086 && matches!(it.device, 0x10d3 | 0x100e | 0x100f),
+    matches: |it| it.vendor == 0x8086 && matches!(it.device, 0x10d3 | 0x100e | 0x100f),
     bars: &[0],
-    uses_message_table: false,
+    uses_msix: false,
     run: |host| Box::pin(run(host, false)),
     halt,
 };
@@ -20,7 +22,7 @@ pub const KIND: ControllerKind = ControllerKind {
 /// 82576, I350, I210 and I211, for copper.
 pub const IGB: ControllerKind = ControllerKind {
     name: "igb",
-    drives: |it| it.vendor == 0x8086 && matches!(it.device, 0x10c9 | 0x1521 | 0x1533 | 0x1539),
+    matches: |it| it.vendor == 0x8086 && matches!(it.device, 0x10c9 | 0x1521 | 0x1533 | 0x1539),
     run: |host| Box::pin(run(host, true)),
     ..KIND
 };
@@ -40,7 +42,7 @@ const THROTTLE: usize = 0x00c4;
 const UNMASK: usize = 0x00d0;
 const MASK: usize = 0x00d8;
 /// The link has changed, or a frame has come.
-const WANTED_CAUSES: u32 = 1 << 2 | 1 << 7;
+const ENABLED_CAUSES: u32 = 1 << 2 | 1 << 7;
 const RECEIVE_CONTROL: usize = 0x0100;
 /// Enabled, for all addresses because tenants have their own, without the CRC.
 const RECEIVE_ALL: u32 = 1 << 1 | 3 << 3 | 1 << 15 | 1 << 26;
@@ -94,13 +96,13 @@ fn halt(host: &Host) {
 
 async fn run(host: &Host, is_advanced: bool) -> Result {
     halt(host);
-    host.pause(10).await;
+    host.sleep(10).await;
     host.write(CONTROL, host.read(CONTROL) | RESET);
     // It reads its EEPROM meanwhile.
-    host.pause(25).await;
+    host.sleep(25).await;
     host.wait_for_zero("reset", 1000, (CONTROL, RESET)).await?;
     halt(host);
-    host.allow_memory_access().await;
+    host.enable_dma().await;
     let ring = |registers, entries: usize| -> Result<_> {
         let memory = host.allocate(entries * DESCRIPTOR_BYTES)?;
         host.write_address(registers, memory.device_address());
@@ -116,7 +118,7 @@ async fn run(host: &Host, is_advanced: bool) -> Result {
         context: None,
         continued_at: None,
     };
-    let own = match is_advanced {
+    let specific = match is_advanced {
         true => &IGB_QUEUES[..],
         false => &[SEND_GAPS, SEND_WRITE_BACK, (THROTTLE, 0)],
     };
@@ -126,9 +128,9 @@ async fn run(host: &Host, is_advanced: bool) -> Result {
         (RECEIVE_CHECKSUMS, 0),
         (RECEIVE_CONTROL, RECEIVE_ALL),
         (SEND_CONTROL, SEND_PADDED),
-        (UNMASK, WANTED_CAUSES),
+        (UNMASK, ENABLED_CAUSES),
     ];
-    for (register, value) in own.iter().chain(&common) {
+    for (register, value) in specific.iter().chain(&common) {
         host.write(*register, *value);
     }
     // A queue ignores its tail until it is on.
@@ -137,7 +139,7 @@ async fn run(host: &Host, is_advanced: bool) -> Result {
     if host.read(STATUS) & LINK_UP == 0 {
         host.write(PHY, PHY_NEGOTIATE);
     }
-    host.offer_card(
+    host.register_card(
         Box::new(descriptors),
         host.read(ADDRESS),
         host.read(ADDRESS + 4),
@@ -145,17 +147,17 @@ async fn run(host: &Host, is_advanced: bool) -> Result {
     while !host.is_powering_off.get() {
         host.write(CAUSES, u32::MAX);
         host.is_link_up.set(host.read(STATUS) & LINK_UP != 0);
-        host.turn().await;
+        host.next_poll().await;
     }
     Ok(())
 }
 
 impl Descriptors {
     fn write(&self, at: &mut usize, first: u64, command: u32, options: u32) {
-        let place = *at % SEND_ENTRIES * DESCRIPTOR_BYTES;
-        self.send.write_u64(place, first);
+        let offset = *at % SEND_ENTRIES * DESCRIPTOR_BYTES;
+        self.send.write_u64(offset, first);
         self.send
-            .write_u64(place + 8, u64::from(options) << 32 | u64::from(command));
+            .write_u64(offset + 8, u64::from(options) << 32 | u64::from(command));
         *at += 1;
     }
 
@@ -168,23 +170,23 @@ impl Descriptors {
         }
         let ip_end = if it.is_ipv6 { 0 } else { it.tcp - 1 };
         let ip = it.ip | (it.ip + 10) << 8 | ip_end << 16;
-        let places = u64::from(it.tcp | (it.tcp + 16) << 8) << 32 | u64::from(ip);
+        let offsets = u64::from(it.tcp | (it.tcp + 16) << 8) << 32 | u64::from(ip);
         let protocols = EXTENDED | 1 << 24 | u32::from(!it.is_ipv6) << 25;
         match it.segment_bytes {
-            0 => self.write(at, places, protocols, 0),
+            0 => self.write(at, offsets, protocols, 0),
             size => {
                 let command = protocols | SEGMENT | (bytes as u32 - it.payload);
-                self.write(at, places, command, it.payload << 8 | size << 16);
+                self.write(at, offsets, command, it.payload << 8 | size << 16);
             }
         }
     }
 }
 
-impl Rings for Descriptors {
+impl NicRings for Descriptors {
     fn add_buffer(&self, at: usize, address: u64) {
-        let place = at % RECEIVE_ENTRIES * DESCRIPTOR_BYTES;
-        self.receive.write_u64(place, address);
-        self.receive.write_u64(place + 8, 0);
+        let offset = at % RECEIVE_ENTRIES * DESCRIPTOR_BYTES;
+        self.receive.write_u64(offset, address);
+        self.receive.write_u64(offset + 8, 0);
     }
 
     fn publish_buffers(&self, host: &Host, end: usize) {
@@ -192,9 +194,9 @@ impl Rings for Descriptors {
     }
 
     fn received(&mut self, at: usize) -> Result<Option<usize>> {
-        let place = at % RECEIVE_ENTRIES * DESCRIPTOR_BYTES;
+        let offset = at % RECEIVE_ENTRIES * DESCRIPTOR_BYTES;
         let (status_at, length_at) = if self.is_advanced { (8, 12) } else { (12, 8) };
-        let status = self.receive.acquire_u16(place + status_at);
+        let status = self.receive.acquire_u16(offset + status_at);
         if status & DONE == 0 {
             return Ok(None);
         }
@@ -202,12 +204,12 @@ impl Rings for Descriptors {
             self.continued_at = Some(at + 1);
         }
         let errors = match self.is_advanced {
-            true => self.receive.read_u16(place + 10) >> 15,
+            true => self.receive.read_u16(offset + 10) >> 15,
             false => status & FRAME_ERRORS,
         };
         let is_whole = errors == 0 && self.continued_at < Some(at);
         Ok(Some(if is_whole {
-            self.receive.read_u16(place + length_at).into()
+            self.receive.read_u16(offset + length_at).into()
         } else {
             0
         }))
@@ -225,21 +227,21 @@ impl Rings for Descriptors {
         };
         let (mut options, mut payload) = (0, bytes as u32);
         if let Some(tcp) = tcp {
-            let is_cut = tcp.segment_bytes > 0;
-            if self.context.replace(tcp) != Some(tcp) || is_cut {
+            let is_segmented = tcp.segment_bytes > 0;
+            if self.context.replace(tcp) != Some(tcp) || is_segmented {
                 self.write_context(&mut at, tcp, bytes);
             }
-            if is_cut {
+            if is_segmented {
                 (command, payload) = (command | segment, payload - tcp.payload);
             }
             // The checksums of TCP and of IPv4.
-            options = 1 << 9 | u32::from(is_cut && !tcp.is_ipv6) << 8;
+            options = 1 << 9 | u32::from(is_segmented && !tcp.is_ipv6) << 8;
         }
         options |= if self.is_advanced { payload << 14 } else { 0 };
-        for start in (0..bytes).step_by(PIECE_BYTES) {
+        for start in (0..bytes).step_by(FRAGMENT_BYTES) {
             let size = match bytes - start {
-                left @ ..=PIECE_BYTES => left as u32 | LAST,
-                _ => PIECE_BYTES as u32,
+                left @ ..=FRAGMENT_BYTES => left as u32 | LAST,
+                _ => FRAGMENT_BYTES as u32,
             };
             self.write(&mut at, address + start as u64, command | size, options);
         }
@@ -251,7 +253,7 @@ impl Rings for Descriptors {
     }
 
     fn is_sent(&mut self, end: usize) -> Result<bool> {
-        let place = (end - 1) % SEND_ENTRIES * DESCRIPTOR_BYTES;
-        Ok(self.send.acquire_u16(place + 12) & DONE != 0)
+        let offset = (end - 1) % SEND_ENTRIES * DESCRIPTOR_BYTES;
+        Ok(self.send.acquire_u16(offset + 12) & DONE != 0)
     }
 }

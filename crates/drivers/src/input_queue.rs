@@ -31,9 +31,9 @@ impl InputQueue {
             self.events.pop();
             self.dropped += 1;
         }
-        let kept = self.events.push(event);
+        let pushed = self.events.push(event);
         invariant!(
-            kept.is_ok(),
+            pushed.is_ok(),
             "no room for an input event after one was dropped"
         );
     }
@@ -68,8 +68,8 @@ mod tests {
     #[test]
     fn the_newest_events_are_kept_and_all_are_counted() {
         let mut queue = InputQueue::default();
-        let most = INPUT_TENANT_EVENTS_MAX as i32;
-        for value in 0..most + 3 {
+        let capacity = INPUT_TENANT_EVENTS_MAX as i32;
+        for value in 0..capacity + 3 {
             queue.push(InputEvent {
                 kind: event::RELATIVE,
                 code: 0,
@@ -77,7 +77,7 @@ mod tests {
             });
             queue.push(InputEvent::default());
         }
-        assert_eq!((queue.pointer, queue.dropped), (most as u64 + 3, 3));
+        assert_eq!((queue.pointer, queue.dropped), (capacity as u64 + 3, 3));
         assert_eq!(queue.len(), INPUT_TENANT_EVENTS_MAX);
         assert_eq!(queue.pop().unwrap().value, 3);
     }

@@ -3,7 +3,9 @@
 //! There is one pair of I/O queues, because one core, that of the control loop, submits all
 //! requests. Invariant: the disks' slots together are fewer than its entries, so it is never full.
 
-use crate::controller::disk::{ANSWER_MILLIS, Command, Geometry, Pieces, Requests};
+use crate::controller::disk::{
+    COMMAND_TIMEOUT_MILLIS, Command, DiskRequests, Geometry, ScatterList,
+};
 use crate::controller::{ControllerKind, Error, Host, PAGE_BYTES, Result, invalid, printable};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
@@ -15,9 +17,9 @@ use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {
     name: "nvme",
-    drives: |it| (it.class, it.subclass, it.interface) == (1, 8, 2),
+    matches: |it| (it.class, it.subclass, it.interface) == (1, 8, 2),
     bars: &[0],
-    uses_message_table: true,
+    uses_msix: true,
     run: |host| Box::pin(run(host)),
     halt: |host| host.write(CONFIGURATION, 0),
 };
@@ -40,12 +42,12 @@ const CREATE_COMPLETIONS: u8 = 0x05;
 const IDENTIFY: u8 = 0x06;
 const SET_FEATURES: u8 = 0x09;
 
-const HEALTH_EVERY: Duration = Duration::from_secs(10);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 const ADMIN_ENTRIES: usize = 32;
 const ENTRIES_MAX: usize = 256;
 /// The addresses of the pages of the largest command.
-const LIST_BYTES: usize = BLOCK_REQUEST_BYTES_MAX / PAGE_BYTES * 8;
-const _: () = assert!(PAGE_BYTES.is_multiple_of(LIST_BYTES));
+const PRP_LIST_BYTES: usize = BLOCK_REQUEST_BYTES_MAX / PAGE_BYTES * 8;
+const _: () = assert!(PAGE_BYTES.is_multiple_of(PRP_LIST_BYTES));
 
 #[derive(Default)]
 struct Submission {
@@ -59,7 +61,7 @@ struct Submission {
 }
 
 /// A submission queue with its completion queue.
-struct Queues<'a> {
+struct NvmeQueuePair<'a> {
     host: &'a Host,
     submissions: SharedMemory,
     completions: SharedMemory,
@@ -72,8 +74,8 @@ struct Queues<'a> {
 
 struct Namespace {
     id: u32,
-    disk: Rc<Requests>,
-    lists: SharedMemory,
+    disk: Rc<DiskRequests>,
+    prp_lists: SharedMemory,
 }
 
 /// Reads the SMART / Health Information log (5.14.1.2) now and then, without holding up requests.
@@ -84,7 +86,7 @@ struct HealthLog {
 }
 
 impl HealthLog {
-    fn step(&mut self, admin: &mut Queues<'_>) {
+    fn step(&mut self, admin: &mut NvmeQueuePair<'_>) {
         let host = admin.host;
         if self.due.take_if(|due| *due <= host.now.get()).is_some() {
             admin.submit(&Submission {
@@ -95,15 +97,15 @@ impl HealthLog {
                 argument: 127 << 16 | 2,
                 ..Submission::default()
             });
-            admin.ring();
+            admin.ring_doorbells();
         } else if self.due.is_none()
             && let Some((_, status)) = admin.take_completion()
         {
-            admin.ring();
+            admin.ring_doorbells();
             let (is_critical, used) = (self.page.read_u8(0) != 0, self.page.read_u8(5));
             let wear = if is_critical { 100 } else { used };
             host.wear_percent.set((status == 0).then_some(wear));
-            self.due = (status == 0).then(|| host.now.get() + HEALTH_EVERY);
+            self.due = (status == 0).then(|| host.now.get() + HEALTH_INTERVAL);
         }
     }
 }
@@ -114,7 +116,7 @@ async fn run(host: &Host) -> Result {
         return Err(Error::Lacks("the NVM command set with pages of 4 KiB"));
     }
     let entries = ((low & 0xffff) as usize + 1).min(ENTRIES_MAX);
-    let (stride, patience) = (4 << (high & 15), 500 * (u64::from(low >> 24) + 1));
+    let (stride, timeout) = (4 << (high & 15), 500 * (u64::from(low >> 24) + 1));
     if entries < 2 {
         return invalid("queue size", entries as u64);
     }
@@ -122,19 +124,19 @@ async fn run(host: &Host) -> Result {
         return invalid("doorbell stride", stride as u64);
     }
     host.write(CONFIGURATION, 0);
-    host.wait_for_zero("reset", patience, (STATUS, READY))
+    host.wait_for_zero("reset", timeout, (STATUS, READY))
         .await?;
-    host.allow_memory_access().await;
+    host.enable_dma().await;
 
-    let mut admin = Queues::new(host, ADMIN_ENTRIES, [0, stride])?;
+    let mut admin = NvmeQueuePair::new(host, ADMIN_ENTRIES, [0, stride])?;
     host.write(ADMIN_SIZES, (ADMIN_ENTRIES as u32 - 1) * 0x1_0001);
     host.write_address(ADMIN_SUBMISSIONS, admin.submissions.device_address());
     host.write_address(ADMIN_COMPLETIONS, admin.completions.device_address());
     host.write(CONFIGURATION, ENABLED);
-    host.wait_for("start", patience, || host.read(STATUS) & READY != 0)
+    host.wait_for("start", timeout, || host.read(STATUS) & READY != 0)
         .await?;
 
-    let mut io = Queues::new(host, entries, [2 * stride, 3 * stride])?;
+    let mut io = NvmeQueuePair::new(host, entries, [2 * stride, 3 * stride])?;
     // One pair of queues: number 1, contiguous, with interrupts (5.21.1.7, 5.3, 5.4).
     let queue = (entries as u64 - 1) << 16 | 1;
     for (opcode, address, argument) in [
@@ -150,7 +152,7 @@ async fn run(host: &Host) -> Result {
             queue | 0x1_0001 << 32,
         ),
     ] {
-        admin.ask(opcode, 0, address, argument).await?;
+        admin.execute(opcode, 0, address, argument).await?;
     }
     let namespaces = find_namespaces(&mut admin, entries - 1).await?;
     let mut health = HealthLog {
@@ -159,23 +161,23 @@ async fn run(host: &Host) -> Result {
     };
     host.is_started.set(true);
 
-    let mut pieces = Pieces::new();
+    let mut segments = ScatterList::new();
     while !host.is_powering_off.get() {
-        io.serve(&namespaces, &mut pieces)?;
+        io.serve(&namespaces, &mut segments)?;
         health.step(&mut admin);
-        host.turn().await;
+        host.next_poll().await;
     }
     host.write(CONFIGURATION, ENABLED | SHUT_DOWN);
-    host.wait_for("shutdown", patience, || host.read(STATUS) >> 2 & 3 == 2)
+    host.wait_for("shutdown", timeout, || host.read(STATUS) >> 2 & 3 == 2)
         .await
 }
 
 /// 5.15.2.
-async fn find_namespaces(admin: &mut Queues<'_>, slots: usize) -> Result<Vec<Namespace>> {
+async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<Vec<Namespace>> {
     let host = admin.host;
     let page = host.allocate(PAGE_BYTES)?;
     let text = |range: core::ops::Range<usize>| printable(range.map(|at| page.read_u8(at)));
-    admin.ask(IDENTIFY, 0, page.device_address(), 1).await?;
+    admin.execute(IDENTIFY, 0, page.device_address(), 1).await?;
     let (model, count) = (text(24..64), page.read_u32(516));
     let common = Geometry {
         serial: text(4..24),
@@ -192,7 +194,7 @@ async fn find_namespaces(admin: &mut Queues<'_>, slots: usize) -> Result<Vec<Nam
     // Controllers of version 1.0 cannot list their namespaces, and have one.
     let mut ids = Vec::from([1]);
     if count != 1 {
-        admin.ask(IDENTIFY, 0, page.device_address(), 2).await?;
+        admin.execute(IDENTIFY, 0, page.device_address(), 2).await?;
         let listed = (0..DISKS_MAX.min(slots)).map(|index| page.read_u32(4 * index));
         ids = listed.take_while(|id| *id != 0).collect();
     }
@@ -201,7 +203,9 @@ async fn find_namespaces(admin: &mut Queues<'_>, slots: usize) -> Result<Vec<Nam
     }
     let mut namespaces = Vec::new();
     for &id in &ids {
-        admin.ask(IDENTIFY, id, page.device_address(), 0).await?;
+        admin
+            .execute(IDENTIFY, id, page.device_address(), 0)
+            .await?;
         let unit = host.unit(&[id]);
         unit.describe("NVMe namespace", model.clone());
         let format = page.read_u32(128 + 4 * usize::from(page.read_u8(26) & 15));
@@ -220,14 +224,18 @@ async fn find_namespaces(admin: &mut Queues<'_>, slots: usize) -> Result<Vec<Nam
             slots: (slots / ids.len()).min(BLOCK_REQUESTS_MAX),
             ..common.clone()
         };
-        let lists = host.allocate(geometry.slots * LIST_BYTES)?;
-        let disk = host.offer_disk(&unit, geometry)?;
-        namespaces.push(Namespace { id, disk, lists });
+        let prp_lists = host.allocate(geometry.slots * PRP_LIST_BYTES)?;
+        let disk = host.register_disk(&unit, geometry)?;
+        namespaces.push(Namespace {
+            id,
+            disk,
+            prp_lists,
+        });
     }
     Ok(namespaces)
 }
 
-impl<'a> Queues<'a> {
+impl<'a> NvmeQueuePair<'a> {
     fn new(host: &'a Host, entries: usize, doorbells: [usize; 2]) -> Result<Self> {
         Ok(Self {
             host,
@@ -264,7 +272,7 @@ impl<'a> Queues<'a> {
         })
     }
 
-    fn ring(&mut self) {
+    fn ring_doorbells(&mut self) {
         for side in 0..2 {
             let count = self.counts[side];
             if core::mem::replace(&mut self.rung[side], count) != count {
@@ -277,7 +285,7 @@ impl<'a> Queues<'a> {
     }
 
     /// Runs an admin command.
-    async fn ask(&mut self, opcode: u8, namespace: u32, address: u64, argument: u64) -> Result {
+    async fn execute(&mut self, opcode: u8, namespace: u32, address: u64, argument: u64) -> Result {
         let (host, id) = (self.host, self.counts[0] as u16);
         self.submit(&Submission {
             opcode,
@@ -287,20 +295,20 @@ impl<'a> Queues<'a> {
             argument,
             count: 0,
         });
-        self.ring();
-        let mut answer = (0, 0);
-        let is_answered = || self.take_completion().map(|it| answer = it).is_some();
-        host.wait_for("admin command", ANSWER_MILLIS, is_answered)
+        self.ring_doorbells();
+        let mut completion = (0, 0);
+        let is_completed = || self.take_completion().map(|it| completion = it).is_some();
+        host.wait_for("admin command", COMMAND_TIMEOUT_MILLIS, is_completed)
             .await?;
-        self.ring();
-        match answer {
+        self.ring_doorbells();
+        match completion {
             (other, _) if other != id => invalid("completed command", other),
             (_, 0) => Ok(()),
             (_, status) => invalid("admin command status", status),
         }
     }
 
-    fn serve(&mut self, namespaces: &[Namespace], pieces: &mut Pieces) -> Result {
+    fn serve(&mut self, namespaces: &[Namespace], segments: &mut ScatterList) -> Result {
         while let Some((id, status)) = self.take_completion() {
             let [index, slot] = id.to_be_bytes().map(usize::from);
             let Some(namespace) = namespaces.get(index) else {
@@ -310,33 +318,34 @@ impl<'a> Queues<'a> {
         }
         let now = self.host.now.get();
         for (index, namespace) in namespaces.iter().enumerate() {
-            namespace.disk.check_age(now)?;
-            while let Some(command) = namespace.disk.take(now, pieces) {
+            namespace.disk.check_timeouts(now)?;
+            while let Some(command) = namespace.disk.take(now, segments) {
                 self.submit(&Submission {
                     id: (index << 8 | command.slot) as u16,
                     namespace: namespace.id,
-                    ..namespace.encode(command, pieces)
+                    ..namespace.encode(command, segments)
                 });
             }
         }
-        self.ring();
+        self.ring_doorbells();
         Ok(())
     }
 }
 
 impl Namespace {
     /// 4.3 and 6.
-    fn encode(&self, command: Command, pieces: &Pieces) -> Submission {
-        let at = command.slot * LIST_BYTES;
-        let list = self.lists.device_address() + at as u64;
+    fn encode(&self, command: Command, segments: &ScatterList) -> Submission {
+        let at = command.slot * PRP_LIST_BYTES;
+        let list = self.prp_lists.device_address() + at as u64;
         let opcode = match command.operation {
             DiskOperation::Flush => return Submission::default(),
             DiskOperation::Write => 0x01,
             DiskOperation::Read => 0x02,
             DiskOperation::WriteZeroes => 0x08,
             DiskOperation::Discard => {
-                self.lists.write_u64(at, u64::from(command.blocks) << 32);
-                self.lists.write_u64(at + 8, command.block);
+                self.prp_lists
+                    .write_u64(at, u64::from(command.blocks) << 32);
+                self.prp_lists.write_u64(at + 8, command.block);
                 return Submission {
                     opcode: 0x09,
                     data: [list, 0],
@@ -347,10 +356,10 @@ impl Namespace {
         };
         let pages =
             |&(start, bytes): &(u64, u32)| (start..start + u64::from(bytes)).step_by(PAGE_BYTES);
-        let mut pages = pieces.iter().flat_map(pages);
+        let mut pages = segments.iter().flat_map(pages);
         let mut data = [pages.next().unwrap_or(0), 0];
         for (index, page) in pages.enumerate() {
-            self.lists.write_u64(at + 8 * index, page);
+            self.prp_lists.write_u64(at + 8 * index, page);
             data[1] = if index == 0 { page } else { list };
         }
         Submission {

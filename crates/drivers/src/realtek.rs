@@ -3,7 +3,7 @@
 //! Names are those of the RTL8169's and the RTL8139C+'s datasheets. No chip-specific setup of the PHY is done; it
 //! stays as the firmware has left it.
 
-use crate::controller::card::{RECEIVE_BYTES, RECEIVE_ENTRIES, Rings, SEND_ENTRIES, TcpOffload};
+use crate::controller::card::{NicRings, RECEIVE_BYTES, RECEIVE_ENTRIES, SEND_ENTRIES, TcpOffload};
 use crate::controller::{ControllerKind, Host, Result};
 use alloc::boxed::Box;
 use core::sync::atomic::{Ordering::Release, fence};
@@ -14,22 +14,22 @@ const VENDOR: u16 = 0x10ec;
 
 pub const RTL8169: ControllerKind = ControllerKind {
     name: "r8169",
-    drives: |it| (it.vendor, it.device) == (VENDOR, 0x8169),
+    matches: |it| (it.vendor, it.device) == (VENDOR, 0x8169),
     bars: &[1],
-    uses_message_table: false,
+    uses_msix: false,
     run: |host| Box::pin(run(host, &GIGABIT)),
     halt,
 };
 
 pub const RTL8168: ControllerKind = ControllerKind {
-    drives: |it| it.vendor == VENDOR && matches!(it.device, 0x8168 | 0x8161 | 0x8136),
+    matches: |it| it.vendor == VENDOR && matches!(it.device, 0x8168 | 0x8161 | 0x8136),
     bars: &[2],
     ..RTL8169
 };
 
 /// Only QEMU's: real ones have no rings, or shorter ones.
 pub const RTL8139: ControllerKind = ControllerKind {
-    drives: |it| (it.vendor, it.device, it.subsystem) == (VENDOR, 0x8139, 0x1100),
+    matches: |it| (it.vendor, it.device, it.subsystem) == (VENDOR, 0x8139, 0x1100),
     run: |host| Box::pin(run(host, &C_PLUS)),
     ..RTL8169
 };
@@ -48,7 +48,7 @@ const GIGABIT: Family = Family {
     poll: 0x38,
     send_entries: SEND_ENTRIES,
     link: (0x6c, 2, 2),
-    setup: &[(PLUS_COMMAND, 0), (LONGEST_FRAME, RECEIVE_BYTES as u16)],
+    setup: &[(PLUS_COMMAND, 0), (RECEIVE_MAX_SIZE, RECEIVE_BYTES as u16)],
 };
 const C_PLUS: Family = Family {
     poll: 0xd9,
@@ -58,7 +58,7 @@ const C_PLUS: Family = Family {
 };
 
 const ADDRESS: usize = 0x00;
-const GROUPS: [usize; 2] = [0x08, 0x0c];
+const MULTICAST_FILTER: [usize; 2] = [0x08, 0x0c];
 const SEND_RING: usize = 0x20;
 const COMMAND: usize = 0x37;
 const RESET: u8 = 1 << 4;
@@ -67,19 +67,19 @@ const POLL_NORMAL: u8 = 1 << 6;
 const MASK: usize = 0x3c;
 const CAUSES: usize = 0x3e;
 /// A frame has come, no buffer was there for one, or the link has changed.
-const WANTED_CAUSES: u16 = 0b111_0011;
+const ENABLED_CAUSES: u16 = 0b111_0011;
 /// The usual gap between frames, and long bursts.
 const SEND_SETTINGS: (usize, u32) = (0x40, 3 << 24 | 7 << 8);
 /// All addresses, because tenants have their own; whole frames in long bursts.
 const RECEIVE_SETTINGS: (usize, u32) = (0x44, 0xf | 7 << 8 | 7 << 13);
-const LONGEST_FRAME: usize = 0xda;
+const RECEIVE_MAX_SIZE: usize = 0xda;
 const PLUS_COMMAND: usize = 0xe0;
 const RECEIVE_RING: usize = 0xe4;
 
 const DESCRIPTOR_BYTES: usize = 16;
 const OWNED: u32 = 1 << 31;
 const END_OF_RING: u32 = 1 << 30;
-const WHOLE: u32 = 3 << 28;
+const FIRST_AND_LAST: u32 = 3 << 28;
 const ERRORS: u32 = 3 << 20;
 const LENGTH: u32 = 0x3fff;
 const CRC_BYTES: usize = 4;
@@ -101,7 +101,7 @@ async fn run(host: &Host, family: &'static Family) -> Result {
     registers.write_u8(COMMAND, RESET);
     let is_reset = || registers.read_u8(COMMAND) & RESET == 0;
     host.wait_for("reset", 1000, is_reset).await?;
-    host.allow_memory_access().await;
+    host.enable_dma().await;
     for (register, value) in family.setup {
         registers.write_u16(*register, *value);
     }
@@ -118,15 +118,15 @@ async fn run(host: &Host, family: &'static Family) -> Result {
         family,
     };
     registers.write_u8(COMMAND, SEND_AND_RECEIVE);
-    for (register, value) in GROUPS
+    for (register, value) in MULTICAST_FILTER
         .map(|it| (it, u32::MAX))
         .into_iter()
         .chain([SEND_SETTINGS, RECEIVE_SETTINGS])
     {
         host.write(register, value);
     }
-    registers.write_u16(MASK, WANTED_CAUSES);
-    host.offer_card(
+    registers.write_u16(MASK, ENABLED_CAUSES);
+    host.register_card(
         Box::new(descriptors),
         host.read(ADDRESS),
         host.read(ADDRESS + 4),
@@ -135,32 +135,32 @@ async fn run(host: &Host, family: &'static Family) -> Result {
     while !host.is_powering_off.get() {
         registers.write_u16(CAUSES, u16::MAX);
         host.is_link_up.set(registers.read_u8(link) & bit == up);
-        host.turn().await;
+        host.next_poll().await;
     }
     Ok(())
 }
 
 /// Hands a descriptor to the card, which may use it at once.
-fn give(ring: &SharedMemory, (at, entries): (usize, usize), address: u64, command: u32) {
-    let place = at % entries * DESCRIPTOR_BYTES;
+fn post_descriptor(ring: &SharedMemory, (at, entries): (usize, usize), address: u64, command: u32) {
+    let offset = at % entries * DESCRIPTOR_BYTES;
     let end = if at % entries == entries - 1 {
         END_OF_RING
     } else {
         0
     };
-    ring.write_u64(place + 8, address);
+    ring.write_u64(offset + 8, address);
     fence(Release);
-    ring.write_u64(place, (command | end | OWNED).into());
+    ring.write_u64(offset, (command | end | OWNED).into());
 }
 
 /// The first word of a descriptor that the card has given back.
-fn take(ring: &SharedMemory, (at, entries): (usize, usize)) -> Option<u32> {
-    let place = at % entries * DESCRIPTOR_BYTES;
-    let upper = u32::from(ring.acquire_u16(place + 2)) << 16;
-    (upper & OWNED == 0).then(|| upper | u32::from(ring.read_u16(place)))
+fn descriptor_status(ring: &SharedMemory, (at, entries): (usize, usize)) -> Option<u32> {
+    let offset = at % entries * DESCRIPTOR_BYTES;
+    let upper = u32::from(ring.acquire_u16(offset + 2)) << 16;
+    (upper & OWNED == 0).then(|| upper | u32::from(ring.read_u16(offset)))
 }
 
-impl Rings for Descriptors {
+impl NicRings for Descriptors {
     fn has_offloads(&self) -> bool {
         false
     }
@@ -175,7 +175,7 @@ impl Rings for Descriptors {
     }
 
     fn add_buffer(&self, at: usize, address: u64) {
-        give(
+        post_descriptor(
             &self.receive,
             (at, RECEIVE_ENTRIES),
             address,
@@ -187,12 +187,14 @@ impl Rings for Descriptors {
     fn publish_buffers(&self, _: &Host, _: usize) {}
 
     fn received(&mut self, at: usize) -> Result<Option<usize>> {
-        Ok(take(&self.receive, (at, RECEIVE_ENTRIES)).map(|status| {
-            match status & (WHOLE | ERRORS) {
-                WHOLE => ((status & LENGTH) as usize).saturating_sub(CRC_BYTES),
-                _ => 0,
-            }
-        }))
+        Ok(
+            descriptor_status(&self.receive, (at, RECEIVE_ENTRIES)).map(|status| {
+                match status & (FIRST_AND_LAST | ERRORS) {
+                    FIRST_AND_LAST => ((status & LENGTH) as usize).saturating_sub(CRC_BYTES),
+                    _ => 0,
+                }
+            }),
+        )
     }
 
     fn add_frame(
@@ -201,11 +203,11 @@ impl Rings for Descriptors {
         (address, bytes): (u64, usize),
         _: Option<TcpOffload>,
     ) -> usize {
-        give(
+        post_descriptor(
             &self.send,
             (at, self.send_entries()),
             address,
-            WHOLE | bytes as u32,
+            FIRST_AND_LAST | bytes as u32,
         );
         at + 1
     }
@@ -216,6 +218,6 @@ impl Rings for Descriptors {
     }
 
     fn is_sent(&mut self, end: usize) -> Result<bool> {
-        Ok(take(&self.send, (end - 1, self.send_entries())).is_some())
+        Ok(descriptor_status(&self.send, (end - 1, self.send_entries())).is_some())
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It is taken to show UTC, as QEMU and Linux set it.
 
-use rayos_base::wall_time::{Calendar, WallTime};
+use rayos_base::wall_time::{CalendarTime, WallTime};
 #[cfg(target_os = "none")]
 use rayos_platform::arch::port;
 
@@ -14,7 +14,7 @@ const STATUS_B: u8 = 0x0b;
 const UPDATING: u8 = 1 << 7;
 const IS_24_HOURS: u8 = 1 << 1;
 const IS_BINARY: u8 = 1 << 2;
-const IS_AFTERNOON: u8 = 1 << 7;
+const IS_PM: u8 = 1 << 7;
 /// An update takes 2 ms, and a read of a register a microsecond or more.
 const UPDATE_READS_MAX: usize = 10_000;
 const ATTEMPTS_MAX: usize = 4;
@@ -23,7 +23,7 @@ const CENTURY: u16 = 20;
 
 /// The time that this machine's clock shows.
 #[cfg(target_os = "none")]
-pub fn read_own(century: Option<u8>) -> Option<WallTime> {
+pub fn read_cmos(century: Option<u8>) -> Option<WallTime> {
     const REGISTER: u16 = 0x70;
     const DATA: u16 = 0x71;
     read(century, &mut |register| {
@@ -66,13 +66,13 @@ fn decode(fields: &[u8; 7], format: u8) -> Option<WallTime> {
     };
     let [second, minute, hours, day, month, year, century] = *fields;
     let hour = match format & IS_24_HOURS {
-        0 => number(hours & !IS_AFTERNOON)? % 12 + if hours & IS_AFTERNOON != 0 { 12 } else { 0 },
+        0 => number(hours & !IS_PM)? % 12 + if hours & IS_PM != 0 { 12 } else { 0 },
         _ => number(hours)?,
     };
     let century = number(century)
         .filter(|century| *century != 0)
         .map_or(CENTURY, u16::from);
-    let time = WallTime::from_calendar(&Calendar {
+    let time = WallTime::from_calendar(&CalendarTime {
         year: century
             .checked_mul(100)?
             .checked_add(number(year)?.into())?,

@@ -9,25 +9,25 @@ use rayos_base::disk::DiskOperation;
 pub type Cdb = [u8; 16];
 
 pub const SENSE_BYTES: usize = 18;
-pub const REQUEST_SENSE: Cdb = short(0x03, 0, SENSE_BYTES as u8);
-const SYNCHRONIZE_CACHE: Cdb = short(0x35, 0, 0);
+pub const REQUEST_SENSE: Cdb = cdb6(0x03, 0, SENSE_BYTES as u8);
+const SYNCHRONIZE_CACHE: Cdb = cdb6(0x35, 0, 0);
 /// A disk that spins up is asked so often, ten times a second.
 const READY_TRIES: usize = 300;
 
 /// How a command has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Status {
+pub enum ScsiStatus {
     Good,
     /// The disk was reset, or its medium or size has changed.
-    Attention,
+    UnitAttention,
     NoMedium,
     Unsupported,
     Failed,
 }
 
-impl Status {
+impl ScsiStatus {
     /// Of a command that has failed with this sense data (SPC-4, 4.5).
-    pub const fn of_sense(sense: &[u8; SENSE_BYTES]) -> Self {
+    pub const fn from_sense(sense: &[u8; SENSE_BYTES]) -> Self {
         let (key, code) = match sense[0] & 0x7e {
             0x72 => (sense[1], sense[2]),
             _ => (sense[2], sense[12]),
@@ -35,14 +35,14 @@ impl Status {
         match (key & 15, code) {
             (2, 0x3a) => Self::NoMedium,
             (5, _) => Self::Unsupported,
-            (6, _) => Self::Attention,
+            (6, _) => Self::UnitAttention,
             _ => Self::Failed,
         }
     }
 }
 
 /// A command with the layout of those that have six bytes.
-pub const fn short(code: u8, page: u8, bytes: u8) -> Cdb {
+pub const fn cdb6(code: u8, page: u8, bytes: u8) -> Cdb {
     let mut cdb = [0; 16];
     (cdb[0], cdb[2], cdb[4]) = (code, page, bytes);
     cdb
@@ -61,8 +61,8 @@ pub const fn length(cdb: &Cdb) -> u8 {
 pub fn encode(command: Command) -> Cdb {
     let mut cdb = match command.operation {
         DiskOperation::Flush => return SYNCHRONIZE_CACHE,
-        DiskOperation::Read => short(0x28, 0, 0),
-        _ => short(0x2a, 0, 0),
+        DiskOperation::Read => cdb6(0x28, 0, 0),
+        _ => cdb6(0x2a, 0, 0),
     };
     if command.block + u64::from(command.blocks) <= u64::from(u32::MAX) {
         cdb[2..6].copy_from_slice(&(command.block as u32).to_be_bytes());
@@ -78,34 +78,41 @@ pub fn encode(command: Command) -> Cdb {
 /// Finds out what a unit is; `None` leaves it idle with a reason. `ask` runs a command that reads.
 pub async fn identify(
     host: &Host,
-    (unit, what): (&Unit, &'static str),
-    mut ask: impl AsyncFnMut(Cdb, &mut [u8]) -> Result<Status>,
+    (unit, description): (&Unit, &'static str),
+    mut execute: impl AsyncFnMut(Cdb, &mut [u8]) -> Result<ScsiStatus>,
 ) -> Result<Option<Geometry>> {
     let idle = |reason: &str| {
         host.remove_disk(unit);
-        unit.become_idle(reason.into());
+        unit.set_idle(reason.into());
         Ok(None)
     };
-    let good = |name, status| match status {
-        Status::Good => Ok(()),
+    let expect_good = |name, status| match status {
+        ScsiStatus::Good => Ok(()),
         other => invalid(name, other as u8),
     };
     let mut data = [0; 192];
-    good(
+    expect_good(
         "inquiry status",
-        ask(short(0x12, 0, 36), &mut data[..36]).await?,
+        execute(cdb6(0x12, 0, 36), &mut data[..36]).await?,
     )?;
     let model = printable(data[8..16].iter().chain(b" ").chain(&data[16..32]).copied());
-    unit.describe(if data[0] == 5 { "optical drive" } else { what }, model);
+    unit.describe(
+        if data[0] == 5 {
+            "optical drive"
+        } else {
+            description
+        },
+        model,
+    );
     if data[0] != 0 {
         return idle("no driver");
     }
     for _ in 0..READY_TRIES {
-        match ask(short(0, 0, 0), &mut []).await? {
-            Status::Good | Status::Unsupported => break,
-            Status::NoMedium => return idle("no medium"),
-            Status::Attention => {}
-            Status::Failed => host.pause(100).await,
+        match execute(cdb6(0, 0, 0), &mut []).await? {
+            ScsiStatus::Good | ScsiStatus::Unsupported => break,
+            ScsiStatus::NoMedium => return idle("no medium"),
+            ScsiStatus::UnitAttention => {}
+            ScsiStatus::Failed => host.sleep(100).await,
         }
     }
     let number = |bytes: &[u8]| {
@@ -113,24 +120,24 @@ pub async fn identify(
             .iter()
             .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
     };
-    good(
+    expect_good(
         "capacity status",
-        ask(short(0x25, 0, 0), &mut data[..8]).await?,
+        execute(cdb6(0x25, 0, 0), &mut data[..8]).await?,
     )?;
     let (mut last, mut block_bytes) = (number(&data[..4]), number(&data[4..8]));
     if last == u64::from(u32::MAX) {
-        let mut long = short(0x9e, 0, 0);
+        let mut long = cdb6(0x9e, 0, 0);
         (long[1], long[13]) = (0x10, 32);
-        good("capacity status", ask(long, &mut data[..32]).await?)?;
+        expect_good("capacity status", execute(long, &mut data[..32]).await?)?;
         (last, block_bytes) = (number(&data[..8]), number(&data[8..12]));
     }
     // All mode pages in 192 bytes is what Windows asks for, so every stick survives it.
-    let has_modes = ask(short(0x1a, 0x3f, 192), &mut data).await? == Status::Good;
+    let has_modes = execute(cdb6(0x1a, 0x3f, 192), &mut data).await? == ScsiStatus::Good;
     Ok(Some(Geometry {
         blocks: last.saturating_add(1),
         block_bytes,
         is_read_only: has_modes && data[2] & 0x80 != 0,
-        has_write_cache: ask(SYNCHRONIZE_CACHE, &mut []).await? != Status::Unsupported,
+        has_write_cache: execute(SYNCHRONIZE_CACHE, &mut []).await? != ScsiStatus::Unsupported,
         ..Geometry::default()
     }))
 }

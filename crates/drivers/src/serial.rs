@@ -5,7 +5,7 @@
 //! stop, so nothing is lost on a line with flow control; where something is, the reader finds
 //! `LOST`. What is written beyond the space is refused: nothing here waits for the other end.
 
-use crate::serial_flow::Flow;
+use crate::serial_flow::SerialFlow;
 use rayos_base::console::{Console, ConsoleView, LOST};
 use rayos_base::fixed::Queue;
 use rayos_base::late::Late;
@@ -38,7 +38,7 @@ struct Line {
     arrived: Option<Instant>,
     read: Option<Instant>,
     to_send: Queue<u8, SERIAL_TRANSMIT_BYTES>,
-    flow: Flow,
+    flow: SerialFlow,
     /// XON or XOFF, which goes out before everything that waits.
     urgent: Option<u8>,
     /// No room is left: received bytes stay in the device, and it is silent about them.
@@ -46,7 +46,7 @@ struct Line {
     /// Bytes were lost behind those that the device still holds.
     has_overrun: bool,
     /// The device tells when it can take more.
-    is_telling: bool,
+    has_tx_interrupt: bool,
     view: ConsoleView,
 }
 
@@ -82,11 +82,11 @@ pub fn start() -> Result<(), SerialError> {
             arrived: None,
             read: None,
             to_send: Queue::new(),
-            flow: Flow::default(),
+            flow: SerialFlow::default(),
             urgent: None,
             is_full: false,
             has_overrun: false,
-            is_telling: false,
+            has_tx_interrupt: false,
             view: ConsoleView {
                 name: "serial",
                 ..ConsoleView::default()
@@ -100,13 +100,13 @@ pub fn start() -> Result<(), SerialError> {
 pub fn enable_interrupts() {
     with(|line| {
         line.uart.enable_interrupts(RECEIVE_INTERRUPTS);
-        line.exchange();
+        line.service();
     });
 }
 
 /// The interrupt handler: moves bytes between the device and the queues.
 pub fn on_interrupt() {
-    with(Line::exchange);
+    with(Line::service);
 }
 
 fn with<R>(body: impl FnOnce(&mut Line) -> R) -> Option<R> {
@@ -116,7 +116,7 @@ fn with<R>(body: impl FnOnce(&mut Line) -> R) -> Option<R> {
 impl Line {
     /// Until the device has no more to say: its interrupt is an edge, which does not
     /// come again for what has come while the handler ran.
-    fn exchange(&mut self) {
+    fn service(&mut self) {
         for _ in 0..ROUNDS_MAX {
             self.receive();
             self.send();
@@ -140,7 +140,7 @@ impl Line {
             let is_garbled = status.intersects(LSR::PARITY_ERROR | LSR::FRAMING_ERROR);
             self.view.line_errors += u64::from(is_break || is_garbled);
             if !is_break {
-                self.keep(if is_garbled { LOST } else { byte });
+                self.enqueue(if is_garbled { LOST } else { byte });
             }
         }
         self.control_flow();
@@ -151,14 +151,14 @@ impl Line {
         if core::mem::take(&mut self.has_overrun) {
             self.view.receive_dropped_bytes += 1;
             self.flow.on_overrun();
-            self.keep(LOST);
+            self.enqueue(LOST);
         }
     }
 
-    fn keep(&mut self, byte: u8) {
+    fn enqueue(&mut self, byte: u8) {
         self.arrived.get_or_insert_with(clock::now);
-        let kept = self.received.push(byte);
-        invariant!(kept.is_ok(), "a byte was taken without a place for it");
+        let pushed = self.received.push(byte);
+        invariant!(pushed.is_ok(), "a byte was taken without a place for it");
     }
 
     fn control_flow(&mut self) {
@@ -170,7 +170,7 @@ impl Line {
             }
             self.is_full = is_full;
         }
-        if let Some(signal) = self.flow.on_waiting(self.received.len()) {
+        if let Some(signal) = self.flow.on_queue_level(self.received.len()) {
             let ready = if signal.is_ready { REQUEST_TO_SEND } else { 0 };
             port::write_u8(MODEM_CONTROL, PRESENT | ready);
             self.urgent = signal.byte.or(self.urgent);
@@ -188,23 +188,23 @@ impl Line {
             self.to_send.skip(count);
             self.view.sent_bytes += count as u64;
         }
-        let is_telling = !self.to_send.is_empty() || self.urgent.is_some();
-        if is_telling != self.is_telling {
-            match is_telling {
+        let has_tx_interrupt = !self.to_send.is_empty() || self.urgent.is_some();
+        if has_tx_interrupt != self.has_tx_interrupt {
+            match has_tx_interrupt {
                 true => self.uart.enable_interrupts(IER::THR_EMPTY),
                 false => self.uart.disable_interrupts(IER::THR_EMPTY),
             }
-            self.is_telling = is_telling;
+            self.has_tx_interrupt = has_tx_interrupt;
         }
     }
 }
 
 pub fn visit_usages(visit: &mut dyn FnMut(&Usage)) {
     let usages = with(|line| {
-        let received = line.received.level("SERIAL_RECEIVE_BYTES");
+        let received = line.received.occupancy("SERIAL_RECEIVE_BYTES");
         [
             received.refused(line.view.receive_dropped_bytes),
-            line.to_send.level("SERIAL_TRANSMIT_BYTES"),
+            line.to_send.occupancy("SERIAL_TRANSMIT_BYTES"),
         ]
     });
     usages.iter().flatten().for_each(visit);
@@ -222,10 +222,10 @@ impl Console for SerialConsole {
         with(|line| {
             let mut count = 0;
             // A byte is taken out only when there is a place for it.
-            while let Some(place) = buffer.get_mut(count)
+            while let Some(slot) = buffer.get_mut(count)
                 && let Some(byte) = line.received.pop()
             {
-                *place = byte;
+                *slot = byte;
                 count += 1;
             }
             if count > 0 {
@@ -234,7 +234,7 @@ impl Console for SerialConsole {
             }
             if count > 0 && line.flow.is_stopped() {
                 // What waited in the device moves up, and the other end may go on.
-                line.exchange();
+                line.service();
             }
             count
         })
@@ -295,10 +295,10 @@ pub fn wait_until_sent() {
 
 /// Writes past queue and lock, waiting for the device: for a kernel that fails.
 pub fn write_in_emergency(bytes: &[u8]) {
-    const CAN_TAKE: u8 = 1 << 5;
+    const THR_EMPTY: u8 = 1 << 5;
     for &byte in bytes {
         // A dead line does not keep the kernel from failing.
-        let _ = (0..1_000_000).any(|_| port::read_u8(STATUS) & CAN_TAKE != 0);
+        let _ = (0..1_000_000).any(|_| port::read_u8(STATUS) & THR_EMPTY != 0);
         port::write_u8(DATA, byte);
     }
 }

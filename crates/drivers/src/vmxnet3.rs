@@ -3,7 +3,7 @@
 //! It has no specification but the header `vmxnet3_defs.h`, whose names the comments use.
 
 use crate::controller::card::{
-    MTU, PIECE_BYTES, RECEIVE_BYTES, RECEIVE_ENTRIES, Rings, SEND_ENTRIES, TcpOffload,
+    FRAGMENT_BYTES, MTU, NicRings, RECEIVE_BYTES, RECEIVE_ENTRIES, SEND_ENTRIES, TcpOffload,
 };
 use crate::controller::{ControllerKind, Error, Host, PAGE_BYTES, Result, invalid};
 use alloc::boxed::Box;
@@ -11,9 +11,9 @@ use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {
     name: "vmxnet3",
-    drives: |it| (it.vendor, it.device) == (0x15ad, 0x07b0),
+    matches: |it| (it.vendor, it.device) == (0x15ad, 0x07b0),
     bars: &[0, 1],
-    uses_message_table: true,
+    uses_msix: true,
     run: |host| Box::pin(run(host)),
     halt,
 };
@@ -63,7 +63,7 @@ fn halt(host: &Host) {
 
 async fn run(host: &Host) -> Result {
     let control = &host.bars[1];
-    let ask = |command| {
+    let execute = |command| {
         control.write_u32(COMMAND, command);
         control.read_u32(COMMAND)
     };
@@ -74,16 +74,16 @@ async fn run(host: &Host) -> Result {
         control.write_u32(register, 1);
     }
     halt(host);
-    host.allow_memory_access().await;
+    host.enable_dma().await;
     let shared = host.allocate(PAGE_BYTES)?;
-    let descriptors = describe(host, &shared)?;
+    let descriptors = init_shared(host, &shared)?;
     control.write_u32(SHARED, shared.device_address() as u32);
     control.write_u32(SHARED + 8, (shared.device_address() >> 32) as u32);
-    if let status @ 1.. = ask(ACTIVATE) {
+    if let status @ 1.. = execute(ACTIVATE) {
         return invalid("activation status", status);
     }
     host.write(MASK, 0);
-    host.offer_card(
+    host.register_card(
         Box::new(descriptors),
         control.read_u32(ADDRESS),
         control.read_u32(ADDRESS + 8),
@@ -95,15 +95,15 @@ async fn run(host: &Host) -> Result {
         }
         if events != 0 || !host.is_link_up.get() {
             control.write_u32(EVENTS, events);
-            host.is_link_up.set(ask(GET_LINK) & 1 != 0);
+            host.is_link_up.set(execute(GET_LINK) & 1 != 0);
         }
-        host.turn().await;
+        host.next_poll().await;
     }
     Ok(())
 }
 
 /// Fills in `Vmxnet3_DriverShared` and the descriptions of both queues.
-fn describe(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
+fn init_shared(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
     for (at, value) in [
         (0, 0xbabe_fee1),             // magic
         (12, 2),                      // gosBits: 64
@@ -149,16 +149,16 @@ const fn locate(at: usize, entries: usize) -> (usize, u16) {
 
 /// Where the completion at this position is, once the card has written it.
 fn completion(ring: &SharedMemory, at: usize, entries: usize) -> Option<usize> {
-    let (place, generation) = locate(at, entries);
-    (ring.acquire_u16(place + 14) >> 15 == generation).then_some(place)
+    let (offset, generation) = locate(at, entries);
+    (ring.acquire_u16(offset + 14) >> 15 == generation).then_some(offset)
 }
 
-impl Rings for Descriptors {
+impl NicRings for Descriptors {
     fn add_buffer(&self, at: usize, address: u64) {
-        let (place, generation) = locate(at, RECEIVE_ENTRIES);
-        self.receive.write_u64(place, address);
-        self.receive.write_u16(place + 8, RECEIVE_BYTES as u16);
-        self.receive.release_u16(place + 10, generation << 15);
+        let (offset, generation) = locate(at, RECEIVE_ENTRIES);
+        self.receive.write_u64(offset, address);
+        self.receive.write_u16(offset + 8, RECEIVE_BYTES as u16);
+        self.receive.release_u16(offset + 10, generation << 15);
     }
 
     fn publish_buffers(&self, host: &Host, end: usize) {
@@ -166,12 +166,12 @@ impl Rings for Descriptors {
     }
 
     fn received(&mut self, at: usize) -> Result<Option<usize>> {
-        let Some(place) = completion(&self.received, at, RECEIVED_ENTRIES) else {
+        let Some(offset) = completion(&self.received, at, RECEIVED_ENTRIES) else {
             return Ok(None);
         };
         let (index, length) = (
-            self.received.read_u16(place),
-            self.received.read_u16(place + 8),
+            self.received.read_u16(offset),
+            self.received.read_u16(offset + 8),
         );
         if usize::from(index & 0xfff) != at % RECEIVE_ENTRIES {
             return invalid("received descriptor", index & 0xfff);
@@ -197,18 +197,18 @@ impl Rings for Descriptors {
             Some(it) if it.segment_bytes == 0 => (it.tcp + 16, it.tcp | 2 << 10),
             Some(it) => (it.segment_bytes, it.payload | 3 << 10),
         };
-        let count = bytes.div_ceil(PIECE_BYTES);
+        let count = bytes.div_ceil(FRAGMENT_BYTES);
         // The card may begin as soon as the first descriptor is valid.
         for index in (0..count).rev() {
-            let (place, generation) = locate(at + index, SEND_ENTRIES);
-            let start = index * PIECE_BYTES;
+            let (offset, generation) = locate(at + index, SEND_ENTRIES);
+            let start = index * FRAGMENT_BYTES;
             let last = if index + 1 == count { 3 << 12 } else { 0 };
-            self.send.write_u64(place, address + start as u64);
-            self.send.write_u32(place + 12, offload | last);
-            self.send.write_u16(place + 10, (size << 2) as u16);
+            self.send.write_u64(offset, address + start as u64);
+            self.send.write_u32(offset + 12, offload | last);
+            self.send.write_u16(offset + 10, (size << 2) as u16);
             self.send.release_u16(
-                place + 8,
-                (bytes - start).min(PIECE_BYTES) as u16 | generation << 14,
+                offset + 8,
+                (bytes - start).min(FRAGMENT_BYTES) as u16 | generation << 14,
             );
         }
         self.sending.end = at + count;
@@ -220,8 +220,8 @@ impl Rings for Descriptors {
     }
 
     fn is_sent(&mut self, end: usize) -> Result<bool> {
-        while let Some(place) = completion(&self.sent, self.sent_at, SEND_ENTRIES) {
-            let index = self.sent.read_u16(place) & 0xfff;
+        while let Some(offset) = completion(&self.sent, self.sent_at, SEND_ENTRIES) {
+            let index = self.sent.read_u16(offset) & 0xfff;
             let before = usize::from(index).wrapping_sub(self.sending.start) % SEND_ENTRIES;
             if before >= self.sending.len() {
                 return invalid("sent descriptor", index);

@@ -1,6 +1,6 @@
 //! What may stand behind a bar: `where`, `sort`, `limit` and the others.
 
-use crate::parse_error::{ParseError, shown};
+use crate::parse_error::{ParseError, excerpt};
 use core::cmp::Ordering;
 
 /// The names of all filters, for completion, help and corrections.
@@ -44,7 +44,7 @@ pub enum Relation {
 
 impl Relation {
     /// Two characters before one, so that `<=` is not taken for `<`.
-    const SIGNS: [(&'static str, Self); 6] = [
+    const OPERATORS: [(&'static str, Self); 6] = [
         ("!=", Self::NotEqual),
         ("<=", Self::LessOrEqual),
         (">=", Self::GreaterOrEqual),
@@ -54,7 +54,7 @@ impl Relation {
     ];
 
     /// Whether a cell that compares so with the value stays.
-    pub fn admits(self, cell_to_value: Ordering) -> bool {
+    pub fn matches(self, cell_to_value: Ordering) -> bool {
         match self {
             Self::Equal => cell_to_value.is_eq(),
             Self::NotEqual => cell_to_value.is_ne(),
@@ -68,21 +68,21 @@ impl Relation {
 
 /// How an answer is to look, whatever is usual where it was asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Form {
+pub enum OutputFormat {
     Json,
     Text,
 }
 
 /// What a filter asks for: a step for the rows, or a form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Asked<'a> {
-    Step(Filter<'a>),
-    Form(Form),
+pub enum PipelineStage<'a> {
+    Filter(Filter<'a>),
+    Format(OutputFormat),
 }
 
 impl<'a> Filter<'a> {
     /// `words` begin with the filter's name; `arguments` is the rest of them as one text.
-    pub fn parse(words: &[&'a str], arguments: &'a str) -> Result<Asked<'a>, ParseError> {
+    pub fn parse(words: &[&'a str], arguments: &'a str) -> Result<PipelineStage<'a>, ParseError> {
         let Some((name, operands)) = words.split_first() else {
             return Err(ParseError::unknown_filter(""));
         };
@@ -108,17 +108,17 @@ impl<'a> Filter<'a> {
                 Ok(count) => Self::Limit(count),
                 Err(_) => {
                     return Err(ParseError::LimitNotANumber {
-                        given: shown(count),
+                        given: excerpt(count),
                     });
                 }
             },
             ("match", [_, ..]) => Self::Match(arguments),
-            ("json", []) => return Ok(Asked::Form(Form::Json)),
-            ("text", []) => return Ok(Asked::Form(Form::Text)),
+            ("json", []) => return Ok(PipelineStage::Format(OutputFormat::Json)),
+            ("text", []) => return Ok(PipelineStage::Format(OutputFormat::Text)),
             (name, _) if FILTER_NAMES.contains(&name) => return usage(name),
             _ => return Err(ParseError::unknown_filter(name)),
         };
-        Ok(Asked::Step(filter))
+        Ok(PipelineStage::Filter(filter))
     }
 }
 
@@ -133,11 +133,11 @@ fn usage(name: &str) -> &'static str {
 fn split_relation(text: &str) -> Option<(&str, Relation, &str)> {
     let at = text.find(['=', '!', '<', '>'])?;
     let (column, rest) = text.split_at(at);
-    let (sign, relation) = Relation::SIGNS
+    let (operator, relation) = Relation::OPERATORS
         .iter()
-        .find(|(sign, _)| rest.starts_with(sign))?;
+        .find(|(operator, _)| rest.starts_with(operator))?;
     let column = column.trim();
-    let value = rest[sign.len()..].trim();
+    let value = rest[operator.len()..].trim();
     (!column.is_empty()).then_some((column, *relation, value))
 }
 
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relation_admits_what_its_sign_says() {
+    fn each_relation_matches_the_orderings_of_its_operator() {
         use Ordering::{Equal, Greater, Less};
         for (relation, admitted) in [
             (Relation::Equal, [false, true, false]),
@@ -175,7 +175,7 @@ mod tests {
             (Relation::LessOrEqual, [true, true, false]),
             (Relation::GreaterOrEqual, [false, true, true]),
         ] {
-            let seen = [Less, Equal, Greater].map(|ordering| relation.admits(ordering));
+            let seen = [Less, Equal, Greater].map(|ordering| relation.matches(ordering));
             assert_eq!(seen, admitted, "{relation:?}");
         }
     }

@@ -11,7 +11,7 @@ pub struct History {
     /// The lines one behind the other, oldest first.
     text: Text<HISTORY_BYTES>,
     lengths: Vec<u16, HISTORY_MAX>,
-    forgotten: u64,
+    evicted: u64,
 }
 
 impl History {
@@ -19,18 +19,18 @@ impl History {
         Self {
             text: Text::new(),
             lengths: Vec::new(),
-            forgotten: 0,
+            evicted: 0,
         }
     }
 
     /// Remembers a line unless it is empty, begins with a blank, or repeats the newest. The
     /// secrets of settings that it names are left out, for others may read it later.
     pub fn add(&mut self, line: &str) {
-        let shown: Text<{ 2 * LINE_MAX }>;
-        let line = match token::is_told_in(line) {
+        let redacted: Text<{ 2 * LINE_MAX }>;
+        let line = match token::contains_secret(line) {
             true => {
-                shown = token::redacted(line);
-                &shown
+                redacted = token::redacted(line);
+                &redacted
             }
             false => line,
         };
@@ -38,23 +38,24 @@ impl History {
             return;
         }
         if line.len() > HISTORY_BYTES {
-            self.forgotten += 1;
+            self.evicted += 1;
             return;
         }
         while self.lengths.is_full() || self.text.len() + line.len() > HISTORY_BYTES {
-            self.forget_oldest();
+            self.evict_oldest();
         }
-        let kept = self.text.push_str(line).is_ok() && self.lengths.push(line.len() as u16).is_ok();
+        let stored =
+            self.text.push_str(line).is_ok() && self.lengths.push(line.len() as u16).is_ok();
         invariant!(
-            kept,
+            stored,
             "a history is full after its oldest lines were forgotten"
         );
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         if let Some(length) = self.lengths.remove(0) {
             self.text.remove_range(0..length.into());
-            self.forgotten += 1;
+            self.evicted += 1;
         }
     }
 
@@ -91,8 +92,8 @@ impl History {
     }
 
     /// How many lines made room for newer ones.
-    pub const fn forgotten(&self) -> u64 {
-        self.forgotten
+    pub const fn evicted(&self) -> u64 {
+        self.evicted
     }
 
     pub fn clear(&mut self) {
@@ -109,8 +110,8 @@ mod tests {
     fn a_secret_that_was_typed_is_not_remembered() {
         let mut history = History::new();
         history.add("echo token=correct-horse tpm-owner=battery-staple");
-        let kept = history.get(0).unwrap();
-        assert_eq!(kept, "echo token=(hidden) tpm-owner=(hidden)");
+        let stored = history.get(0).unwrap();
+        assert_eq!(stored, "echo token=(hidden) tpm-owner=(hidden)");
     }
     use std::string::String;
     use std::vec::Vec as List;
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_kept_once_in_a_row_and_not_behind_a_blank() {
+    fn repeated_and_space_prefixed_lines_are_skipped() {
         let mut history = History::new();
         for line in ["a", "a", "", " secret", "b", "a"] {
             history.add(line);
@@ -131,12 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_lines_make_room() {
+    fn the_oldest_lines_are_evicted() {
         let mut history = History::new();
         for number in 0..HISTORY_MAX + 2 {
             history.add(&std::format!("line {number}"));
         }
-        assert_eq!((history.len(), history.forgotten()), (HISTORY_MAX, 2));
+        assert_eq!((history.len(), history.evicted()), (HISTORY_MAX, 2));
         assert_eq!(history.oldest_first().next(), Some("line 2"));
         history.add(&"x".repeat(HISTORY_BYTES - 1));
         assert_eq!(history.len(), 1);

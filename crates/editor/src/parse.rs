@@ -3,11 +3,11 @@
 //! A line is `watch SECONDS CMD WORD... | FILTER | FILTER ; CMD ...`; `--json` may stand
 //! anywhere as a word of its own.
 
-use crate::filter::{Asked, Filter, Form};
-pub use crate::parse_error::{ParseError, Shown};
-use crate::parse_error::{position, shown};
-pub use crate::words::Scratch;
-use crate::words::{Ending, Token};
+use crate::filter::{Filter, OutputFormat, PipelineStage};
+pub use crate::lexer::TokenBuffer;
+use crate::lexer::{LexerState, Token};
+pub use crate::parse_error::{InputExcerpt, ParseError};
+use crate::parse_error::{excerpt, position};
 use core::ops::Range;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{
@@ -20,21 +20,21 @@ const WATCH_MILLIS_MAX: u64 = 86_400_000;
 
 /// One command of a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Command<'l> {
+pub struct ParsedCommand<'l> {
     /// How often it is to run again until the user stops it.
     pub watch: Option<Duration>,
     /// At least one; quotes undone, `watch SECONDS` and `--json` taken away.
     pub words: &'l [&'l str],
     pub filters: &'l [Filter<'l>],
     /// Asked for by `--json`, `| json` or `| text`.
-    pub form: Option<Form>,
+    pub format: Option<OutputFormat>,
     /// As it was typed, filters included.
     pub source: &'l str,
 }
 
 /// The commands of one line, in their order; none in an empty line or a comment (`# ...`).
 #[derive(Debug)]
-pub struct Line<'a> {
+pub struct ParsedLine<'a> {
     words: Vec<&'a str, LINE_TOKENS_MAX>,
     filters: Vec<Filter<'a>, LINE_FILTERS_MAX>,
     commands: Vec<Parts<'a>, LINE_COMMANDS_MAX>,
@@ -45,26 +45,26 @@ struct Parts<'a> {
     watch: Option<Duration>,
     words: Range<usize>,
     filters: Range<usize>,
-    form: Option<Form>,
+    format: Option<OutputFormat>,
     source: &'a str,
 }
 
-impl<'a> Line<'a> {
-    pub fn parse(text: &'a str, scratch: &'a mut Scratch) -> Result<Self, ParseError> {
+impl<'a> ParsedLine<'a> {
+    pub fn parse(text: &'a str, scratch: &'a mut TokenBuffer) -> Result<Self, ParseError> {
         let text = match text.trim_start().starts_with('#') {
             true => "",
             false => text,
         };
-        match scratch.cut(text)? {
-            Ending::Whole => {}
-            Ending::InQuote { quote, at } => {
+        match scratch.tokenize(text)? {
+            LexerState::Normal => {}
+            LexerState::InQuote { quote, at } => {
                 return Err(ParseError::UnclosedQuote {
                     quote,
                     position: position(text, at),
                 });
             }
-            Ending::InBackslash { at } => {
-                return Err(ParseError::NothingBehindBackslash {
+            LexerState::InBackslash { at } => {
+                return Err(ParseError::TrailingBackslash {
                     position: position(text, at),
                 });
             }
@@ -88,12 +88,12 @@ impl<'a> Line<'a> {
         Ok(line)
     }
 
-    pub fn commands(&self) -> impl ExactSizeIterator<Item = Command<'_>> {
-        self.commands.iter().map(|parts| Command {
+    pub fn commands(&self) -> impl ExactSizeIterator<Item = ParsedCommand<'_>> {
+        self.commands.iter().map(|parts| ParsedCommand {
             watch: parts.watch,
             words: &self.words[parts.words.clone()],
             filters: &self.filters[parts.filters.clone()],
-            form: parts.form,
+            format: parts.format,
             source: parts.source,
         })
     }
@@ -115,7 +115,7 @@ impl<'a> Line<'a> {
         }
         let filters_start = self.filters.len();
         let has_flag = tokens.iter().any(|t| matches!(t, Token::JsonFlag { .. }));
-        let mut form = has_flag.then_some(Form::Json);
+        let mut format = has_flag.then_some(OutputFormat::Json);
         let mut stage_end = command.len();
         for stage in stages {
             if stage.is_empty() {
@@ -124,7 +124,7 @@ impl<'a> Line<'a> {
                 });
             }
             stage_end += 1 + stage.len();
-            form = self.add_filter(source, stage)?.or(form);
+            format = self.add_filter(source, stage)?.or(format);
             if self.filters.len() - filters_start > FILTERS_MAX {
                 return Err(ParseError::TooManyFilters);
             }
@@ -134,7 +134,7 @@ impl<'a> Line<'a> {
                 watch,
                 words,
                 filters: filters_start..self.filters.len(),
-                form,
+                format,
                 source: source.typed_as(tokens),
             })
             .map_err(|_| ParseError::TooManyCommands)
@@ -164,19 +164,19 @@ impl<'a> Line<'a> {
         &mut self,
         source: &Source<'a>,
         stage: &[Token],
-    ) -> Result<Option<Form>, ParseError> {
+    ) -> Result<Option<OutputFormat>, ParseError> {
         let start = self.words.len();
         self.add_words(source, stage)?;
         if self.words.len() == start {
             return Ok(None);
         }
-        let asked = Filter::parse(&self.words[start..], source.arguments(stage))?;
+        let parsed = Filter::parse(&self.words[start..], source.arguments(stage))?;
         self.words.truncate(start);
-        match asked {
-            Asked::Form(form) => Ok(Some(form)),
-            Asked::Step(filter) => {
-                let kept = self.filters.push(filter);
-                kept.map_err(|_| ParseError::TooManyFilters)?;
+        match parsed {
+            PipelineStage::Format(format) => Ok(Some(format)),
+            PipelineStage::Filter(filter) => {
+                let pushed = self.filters.push(filter);
+                pushed.map_err(|_| ParseError::TooManyFilters)?;
                 Ok(None)
             }
         }
@@ -216,11 +216,11 @@ impl<'a> Source<'a> {
 fn watch_prefix(words: &[&str]) -> Result<(Option<Duration>, usize), ParseError> {
     match words {
         ["watch"] | ["watch", _] => Err(ParseError::WatchUsage),
-        ["watch", _, "watch", ..] => Err(ParseError::WatchInWatch),
+        ["watch", _, "watch", ..] => Err(ParseError::NestedWatch),
         ["watch", seconds, ..] => match period(seconds) {
             Some(period) => Ok((Some(period), 2)),
             None => Err(ParseError::WatchSeconds {
-                given: shown(seconds),
+                given: excerpt(seconds),
             }),
         },
         _ => Ok((None, 0)),
@@ -252,20 +252,22 @@ mod tests {
     use crate::filter::Relation;
     use std::string::{String, ToString};
 
-    fn check(line: &str, look: impl FnOnce(&[Command<'_>])) {
-        let mut scratch = Scratch::new();
-        let line = Line::parse(line, &mut scratch).unwrap();
+    fn check(line: &str, inspect: impl FnOnce(&[ParsedCommand<'_>])) {
+        let mut scratch = TokenBuffer::new();
+        let line = ParsedLine::parse(line, &mut scratch).unwrap();
         let commands: std::vec::Vec<_> = line.commands().collect();
-        look(&commands);
+        inspect(&commands);
     }
 
     fn error(line: &str) -> String {
-        let mut scratch = Scratch::new();
-        Line::parse(line, &mut scratch).unwrap_err().to_string()
+        let mut scratch = TokenBuffer::new();
+        ParsedLine::parse(line, &mut scratch)
+            .unwrap_err()
+            .to_string()
     }
 
     #[test]
-    fn an_empty_line_asks_for_nothing() {
+    fn an_empty_line_has_no_commands() {
         for line in ["", "  ", ";", " ; ;", "# it's a comment", "  #; help"] {
             check(line, |commands| assert!(commands.is_empty(), "{line}"));
         }
@@ -293,7 +295,7 @@ mod tests {
                 mem.source,
                 "mem status | where used > 10 | sort used desc|limit 3"
             );
-            assert_eq!((mem.form, mem.watch), (None, None));
+            assert_eq!((mem.format, mem.watch), (None, None));
             assert_eq!(echo.words, ["echo", "a;b"]);
             assert_eq!(echo.source, "echo 'a;b'");
             assert!(echo.filters.is_empty());
@@ -310,14 +312,14 @@ mod tests {
         ] {
             check(line, |commands| {
                 assert_eq!(commands[0].words, ["cpu"], "{line}");
-                assert_eq!(commands[0].form, Some(Form::Json), "{line}");
+                assert_eq!(commands[0].format, Some(OutputFormat::Json), "{line}");
             });
         }
         check("echo '--json'; cpu --json", |commands| {
             assert_eq!(commands[0].words, ["echo", "--json"]);
             assert_eq!(
-                [commands[0].form, commands[1].form],
-                [None, Some(Form::Json)]
+                [commands[0].format, commands[1].format],
+                [None, Some(OutputFormat::Json)]
             );
         });
     }
@@ -329,8 +331,8 @@ mod tests {
             assert_eq!(commands[0].words, ["cpu"]);
             assert_eq!(commands[1].watch, Some(Duration::from_secs(2)));
             assert_eq!(
-                (commands[1].words, commands[1].form),
-                (&["mem"][..], Some(Form::Json))
+                (commands[1].words, commands[1].format),
+                (&["mem"][..], Some(OutputFormat::Json))
             );
         });
         check("help watch", |commands| {
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_place_and_a_way_out() {
+    fn errors_give_a_position_and_a_hint() {
         let many_words = "a ".repeat(WORDS_MAX + 1);
         let many_filters = std::format!("a{}", "|limit 1".repeat(FILTERS_MAX + 1));
         let many_commands = "a;".repeat(LINE_COMMANDS_MAX + 1);

@@ -7,7 +7,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::{FILTERS_MAX, LINE_COMMANDS_MAX, LINE_FILTERS_MAX, LINE_MAX, WORDS_MAX};
 
 /// As much of what was typed as an error repeats.
-pub type Shown = Text<32>;
+pub type InputExcerpt = Text<32>;
 
 /// Positions are those of characters, from 1.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,7 +28,7 @@ pub enum ParseError {
         quote: char,
         position: usize,
     },
-    NothingBehindBackslash {
+    TrailingBackslash {
         position: usize,
     },
     /// Nothing but `--json` was typed.
@@ -40,27 +40,27 @@ pub enum ParseError {
         position: usize,
     },
     UnknownFilter {
-        name: Shown,
-        meant: Option<&'static str>,
+        name: InputExcerpt,
+        suggestion: Option<&'static str>,
     },
     FilterUsage {
         usage: &'static str,
     },
     LimitNotANumber {
-        given: Shown,
+        given: InputExcerpt,
     },
     WatchUsage,
-    WatchInWatch,
+    NestedWatch,
     WatchSeconds {
-        given: Shown,
+        given: InputExcerpt,
     },
 }
 
 impl ParseError {
     pub(crate) fn unknown_filter(name: &str) -> Self {
         Self::UnknownFilter {
-            name: shown(name),
-            meant: closest(name, FILTER_NAMES),
+            name: excerpt(name),
+            suggestion: closest(name, FILTER_NAMES),
         }
     }
 }
@@ -92,7 +92,7 @@ impl fmt::Display for ParseError {
             Self::UnclosedQuote { quote, position } => {
                 write!(f, "unclosed quote {quote} at character {position}")
             }
-            Self::NothingBehindBackslash { position } => write!(
+            Self::TrailingBackslash { position } => write!(
                 f,
                 "nothing after the backslash at character {position}; write \\\\ for a backslash"
             ),
@@ -106,9 +106,15 @@ impl fmt::Display for ParseError {
             }
             Self::UnknownFilter {
                 name,
-                meant: Some(meant),
-            } => write!(f, "unknown filter \"{name}\"; did you mean \"{meant}\"?"),
-            Self::UnknownFilter { name, meant: None } => {
+                suggestion: Some(suggestion),
+            } => write!(
+                f,
+                "unknown filter \"{name}\"; did you mean \"{suggestion}\"?"
+            ),
+            Self::UnknownFilter {
+                name,
+                suggestion: None,
+            } => {
                 write!(f, "unknown filter \"{name}\"; ")?;
                 write_filter_names(f)
             }
@@ -119,7 +125,7 @@ impl fmt::Display for ParseError {
             Self::WatchUsage => {
                 f.write_str("usage: watch SECONDS COMMAND, for example watch 2 status")
             }
-            Self::WatchInWatch => f.write_str("watch cannot repeat watch"),
+            Self::NestedWatch => f.write_str("watch cannot repeat watch"),
             Self::WatchSeconds { given } => {
                 write!(f, "invalid SECONDS \"{given}\"; expected 0.1 to 86400")
             }
@@ -142,6 +148,6 @@ pub(crate) fn position(line: &str, at: usize) -> usize {
 }
 
 /// What was typed, as far as an error repeats it.
-pub(crate) fn shown(typed: &str) -> Shown {
-    Shown::cut_from(typed)
+pub(crate) fn excerpt(typed: &str) -> InputExcerpt {
+    InputExcerpt::truncated(typed)
 }

@@ -1,8 +1,8 @@
 //! Runs filters over a report: which rows stay, and in which order.
 
 use crate::filter::{Filter, Relation};
-use crate::parse::{Line, Scratch};
-use crate::render::{People, name_of_key};
+use crate::parse::{ParsedLine, TokenBuffer};
+use crate::render::{HumanValue, name_of_key};
 use alloc::boxed::Box;
 use core::cmp::Ordering;
 use core::fmt::Write;
@@ -14,7 +14,7 @@ use rayos_base::report::{BlockKind, BlockView, Report, Value};
 use rayos_base::unit::Unit;
 
 /// As much of a value as `match` looks at; only numbers are put in here.
-type Written = Text<64>;
+type Formatted = Text<64>;
 type Reason = Text<REPORT_ERROR_MAX>;
 
 /// Runs the filters one after the other; the report says what was wrong with one.
@@ -42,16 +42,16 @@ pub fn apply(filters: &[Filter<'_>], report: &mut Report) {
 /// A report whose rows the filters of its command see even when they do not all fit.
 pub fn report() -> Box<Report> {
     let mut report = Box::new(Report::new());
-    report.set_filter(make_room);
+    report.set_filter(prefilter);
     report
 }
 
 /// Drops rows that `apply` would drop in the end, while more are to come: those of the
 /// report's own command, up to a limit, for what stands behind one must not see more rows.
-pub fn make_room(report: &mut Report) {
-    let command = Text::<LINE_MAX>::cut_from(report.command());
-    let mut scratch = Box::<Scratch>::default();
-    let Ok(line) = Line::parse(&command, &mut scratch) else {
+pub fn prefilter(report: &mut Report) {
+    let command = Text::<LINE_MAX>::truncated(report.command());
+    let mut scratch = Box::<TokenBuffer>::default();
+    let Ok(line) = ParsedLine::parse(&command, &mut scratch) else {
         return;
     };
     let filters = line.commands().next().map(|command| command.filters);
@@ -61,7 +61,7 @@ pub fn make_room(report: &mut Report) {
                 column,
                 relation,
                 value,
-            } => drop_others(column, relation, value, report),
+            } => prefilter_where(column, relation, value, report),
             Filter::Sort {
                 column,
                 is_descending,
@@ -72,19 +72,19 @@ pub fn make_room(report: &mut Report) {
     }
 }
 
-fn drop_others(column: &str, relation: Relation, value: &str, report: &mut Report) {
+fn prefilter_where(column: &str, relation: Relation, value: &str, report: &mut Report) {
     for index in 0..report.block_count() {
         let block = report.block(index);
-        let Some(place) = block.and_then(|block| column_index(&block, column)) else {
+        let Some(position) = block.and_then(|block| column_index(&block, column)) else {
             // The whole block goes in the end.
             report.limit_rows(index, 0);
             continue;
         };
         if report
             .block(index)
-            .is_some_and(|block| is_comparable(&block, place, value))
+            .is_some_and(|block| is_comparable(&block, position, value))
         {
-            retain(index, place, (relation, value), report);
+            retain(index, position, (relation, value), report);
         }
     }
 }
@@ -97,22 +97,22 @@ fn keep_where(column: &str, relation: Relation, value: &str, report: &mut Report
     report.retain_blocks(|block| column_index(block, column).is_some());
     for index in 0..report.block_count() {
         let block = report.block(index);
-        let Some(place) = block.and_then(|block| column_index(&block, column)) else {
+        let Some(position) = block.and_then(|block| column_index(&block, column)) else {
             continue;
         };
-        if !takes_value(index, place, value, report) {
+        if !check_comparable(index, position, value, report) {
             return;
         }
-        retain(index, place, (relation, value), report);
+        retain(index, position, (relation, value), report);
     }
 }
 
-fn retain(index: usize, place: usize, (relation, value): (Relation, &str), report: &mut Report) {
+fn retain(index: usize, position: usize, (relation, value): (Relation, &str), report: &mut Report) {
     report.retain_rows(index, |block, row| {
-        let cell = block.value(row, place);
-        let unit = Unit::of_key(block.key(row, place));
+        let cell = block.value(row, position);
+        let unit = Unit::of_key(block.key(row, position));
         match compare(cell, unit, value) {
-            Some(order) => relation.admits(order),
+            Some(order) => relation.matches(order),
             None => relation == Relation::NotEqual,
         }
     });
@@ -127,8 +127,8 @@ fn sort(column: &str, is_descending: bool, report: &mut Report) {
 fn sort_blocks(column: &str, is_descending: bool, report: &mut Report) {
     for index in 0..report.block_count() {
         let block = report.block(index);
-        if let Some(place) = block.and_then(|block| column_index(&block, column)) {
-            report.sort_rows(index, place, is_descending);
+        if let Some(position) = block.and_then(|block| column_index(&block, column)) {
+            report.sort_rows(index, position, is_descending);
         }
     }
 }
@@ -152,17 +152,17 @@ fn keep_matching(text: &str, report: &mut Report) {
 fn drop_unmatched(text: &str, report: &mut Report) {
     for index in 0..report.block_count() {
         report.retain_rows(index, |block, row| {
-            (0..block.columns().len()).any(|column| is_read_in(text, block, row, column))
+            (0..block.columns().len()).any(|column| cell_contains(text, block, row, column))
         });
     }
 }
 
-fn is_read_in(text: &str, block: &BlockView<'_>, row: usize, column: usize) -> bool {
+fn cell_contains(text: &str, block: &BlockView<'_>, row: usize, column: usize) -> bool {
     match block.value(row, column) {
         Value::Text(cell) => cell.contains(text),
         value => {
             let unit = Unit::of_key(block.key(row, column));
-            Written::format(format_args!("{}", People { unit, value })).contains(text)
+            Formatted::format(format_args!("{}", HumanValue { unit, value })).contains(text)
         }
     }
 }
@@ -211,18 +211,18 @@ fn has_column(column: &str, report: &mut Report) -> bool {
         blocks.flat_map(|block| block.columns().iter().copied())
     };
     let mut reason = Reason::format(format_args!("unknown column \"{column}\"; "));
-    if let Some(meant) = closest(column, columns()) {
+    if let Some(suggestion) = closest(column, columns()) {
         // Writing to a text cuts and never fails.
-        let _ = write!(reason, "did you mean \"{meant}\"?");
+        let _ = write!(reason, "did you mean \"{suggestion}\"?");
         report.fail(format_args!("{reason}"));
         return false;
     }
-    reason.push_cut("expected one of ");
+    reason.push_truncated("expected one of ");
     for (index, name) in columns().enumerate() {
         let is_known = columns().take(index).any(|earlier| earlier == name);
         if !is_known {
-            reason.push_cut(if index == 0 { "" } else { ", " });
-            reason.push_cut(name);
+            reason.push_truncated(if index == 0 { "" } else { ", " });
+            reason.push_truncated(name);
         }
     }
     report.fail(format_args!("{reason}"));
@@ -230,29 +230,29 @@ fn has_column(column: &str, report: &mut Report) -> bool {
 }
 
 /// A column of numbers is compared with numbers only.
-fn is_comparable(block: &BlockView<'_>, place: usize, typed: &str) -> bool {
-    let mut cells = (0..block.row_count()).map(|row| block.value(row, place));
+fn is_comparable(block: &BlockView<'_>, position: usize, typed: &str) -> bool {
+    let mut cells = (0..block.row_count()).map(|row| block.value(row, position));
     let is_numbers = cells.all(|cell| cell.is_number() || matches!(cell, Value::Unknown));
-    let unit = Unit::of_key(block.key(0, place));
+    let unit = Unit::of_key(block.key(0, position));
     let is_number = typed == "unknown" || Quantity::parse(typed, unit).is_some();
     block.row_count() == 0 || !is_numbers || is_number
 }
 
 /// Can the column be compared so? Else the report becomes an error.
-fn takes_value(index: usize, place: usize, typed: &str, report: &mut Report) -> bool {
+fn check_comparable(index: usize, position: usize, typed: &str, report: &mut Report) -> bool {
     let Some(block) = report.block(index) else {
         return true;
     };
-    if is_comparable(&block, place, typed) {
+    if is_comparable(&block, position, typed) {
         return true;
     }
-    let key = block.key(0, place);
+    let key = block.key(0, position);
     let unit = Unit::of_key(key);
     let example = match unit {
         Unit::Bytes | Unit::BytesPerSecond => ", for example 1.5MiB",
-        Unit::Moment | Unit::Span(_) => ", for example 20ms",
+        Unit::Instant | Unit::Duration(_) => ", for example 20ms",
         Unit::Hertz => ", for example 2.4GHz",
-        Unit::Share => ", for example 80%",
+        Unit::Ratio => ", for example 80%",
         Unit::Plain | Unit::PerSecond | Unit::Address => "",
     };
     report.fail(format_args!(
@@ -264,7 +264,7 @@ fn takes_value(index: usize, place: usize, typed: &str, report: &mut Report) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::parse::{Line, Scratch};
+    use crate::parse::{ParsedLine, TokenBuffer};
     use std::string::{String, ToString};
     use std::vec::Vec;
 
@@ -284,8 +284,8 @@ mod tests {
     /// What the filters of the report's own command leave.
     fn names(report: &mut Report) -> Vec<String> {
         let command = report.command().to_string();
-        let mut scratch = Scratch::new();
-        let line = Line::parse(&command, &mut scratch).unwrap();
+        let mut scratch = TokenBuffer::new();
+        let line = ParsedLine::parse(&command, &mut scratch).unwrap();
         apply(line.commands().next().unwrap().filters, report);
         let table = report.block(0).unwrap();
         let name = |row| match table.value(row, 0) {
@@ -298,9 +298,9 @@ mod tests {
     /// The names that are left in the table, or the error.
     fn run(filters: &str) -> Result<Vec<String>, String> {
         let mut report = sample();
-        let mut scratch = Scratch::new();
+        let mut scratch = TokenBuffer::new();
         let text = std::format!("x {filters}");
-        let line = Line::parse(&text, &mut scratch).unwrap();
+        let line = ParsedLine::parse(&text, &mut scratch).unwrap();
         apply(line.commands().next().unwrap().filters, &mut report);
         if let Some(error) = report.error() {
             return Err(error.to_string());
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_kept_by_number_unit_text_and_truth() {
+    fn rows_are_filtered_by_number_unit_text_and_boolean() {
         let cases: [(&str, &[&str]); 13] = [
             ("| where used>=1MiB", &["b", "a"]),
             ("| where used_bytes < 1 KiB", &["c"]),
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_see_rows_for_which_the_report_has_no_room() {
+    fn filters_see_rows_beyond_the_report_capacity() {
         for (filters, expected) in [
             ("match 'file 1999'", vec!["file 1999"]),
             ("where size=1999", vec!["file 1999"]),
@@ -364,7 +364,7 @@ mod tests {
             ("limit 2 | match 'file 1'", vec!["file 1"]),
         ] {
             let mut report = Report::new();
-            report.set_filter(make_room);
+            report.set_filter(prefilter);
             report.begin(&std::format!("ls | {filters}"));
             let mut table = report.table("files", &["name", "size_bytes", "kind", "modified"]);
             for size in 0..2000_u64 {
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn where_leaves_out_what_has_no_such_column_and_sort_does_not() {
+    fn where_drops_blocks_without_the_column_and_sort_does_not() {
         let blocks = |filters: &[Filter<'_>]| {
             let mut report = sample();
             apply(filters, &mut report);

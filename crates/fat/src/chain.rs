@@ -1,23 +1,23 @@
 //! Follows a chain of clusters, and reads a file that way.
 
-use crate::directory::Item;
-use crate::geometry::Geometry;
-use crate::table::{Link, link};
-use crate::{FatError, Sectors, Stop};
+use crate::directory::FatEntry;
+use crate::geometry::FatGeometry;
+use crate::table::{FatLink, link};
+use crate::{FatAbort, FatError, Sectors};
 use rayos_base::disk::SECTOR_BYTES;
 
 /// A place in a chain. One that leads back into itself is known by a mark, which is
 /// moved up after twice as many steps each time: soon the chain comes by it again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Chain {
+pub struct ClusterChain {
     pub cluster: u32,
     walked: u32,
     mark: u32,
 }
 
-impl Chain {
-    pub fn new(geometry: &Geometry, first: u32) -> Result<Self, FatError> {
-        match geometry.has(first) {
+impl ClusterChain {
+    pub fn new(geometry: &FatGeometry, first: u32) -> Result<Self, FatError> {
+        match geometry.has_cluster(first) {
             true => Ok(Self {
                 cluster: first,
                 walked: 1,
@@ -31,11 +31,11 @@ impl Chain {
     pub fn advance(
         &mut self,
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<bool, Stop> {
+        geometry: &FatGeometry,
+    ) -> Result<bool, FatAbort> {
         let cluster = self.cluster;
         match link(sectors, geometry, cluster)? {
-            Link::Next(next) if next != self.mark => {
+            FatLink::Next(next) if next != self.mark => {
                 self.cluster = next;
                 self.walked += 1;
                 if self.walked.is_power_of_two() {
@@ -43,8 +43,8 @@ impl Chain {
                 }
                 Ok(true)
             }
-            Link::End => Ok(false),
-            Link::Next(_) | Link::Free | Link::Unusable => {
+            FatLink::End => Ok(false),
+            FatLink::Next(_) | FatLink::Free | FatLink::Unusable => {
                 Err(FatError::BrokenChain { cluster }.into())
             }
         }
@@ -58,15 +58,15 @@ impl Chain {
 /// A file that is read from its start, and its chain to the end, which may be behind
 /// the file's: before that nobody knows that it does not lead back into itself.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
+pub struct FatReader {
     first: u32,
-    chain: Option<Chain>,
+    chain: Option<ClusterChain>,
     at: u32,
     size: u32,
     is_checked: bool,
 }
 
-impl Reading {
+impl FatReader {
     pub const fn new(first: u32, size: u32) -> Self {
         Self {
             first,
@@ -78,7 +78,7 @@ impl Reading {
     }
 
     /// Is it this file that is read?
-    pub const fn is_of(&self, item: &Item) -> bool {
+    pub const fn is_reading(&self, item: &FatEntry) -> bool {
         self.first == item.first && self.size == item.size
     }
 
@@ -97,9 +97,9 @@ impl Reading {
     pub fn next(
         &mut self,
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-        take: &mut dyn FnMut(&[u8]),
-    ) -> Result<bool, Stop> {
+        geometry: &FatGeometry,
+        consume: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool, FatAbort> {
         if self.is_checked {
             return Ok(false);
         }
@@ -111,7 +111,7 @@ impl Reading {
         }
         let in_cluster = self.at % geometry.cluster_bytes();
         let mut chain = match self.chain {
-            None => Chain::new(geometry, self.first)?,
+            None => ClusterChain::new(geometry, self.first)?,
             Some(chain) => chain,
         };
         if in_cluster == 0 && self.at > 0 && !chain.advance(sectors, geometry)? {
@@ -122,7 +122,7 @@ impl Reading {
         let bytes = sectors.read(sector + u64::from(in_cluster) / SECTOR_BYTES as u64)?;
         let from = in_cluster as usize % SECTOR_BYTES;
         let count = (SECTOR_BYTES - from).min((self.size - self.at) as usize);
-        take(&bytes[from..from + count]);
+        consume(&bytes[from..from + count]);
         self.at += count as u32;
         self.chain = Some(chain);
         Ok(true)

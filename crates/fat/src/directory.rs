@@ -1,11 +1,11 @@
 //! Directories: walks through their entries, and finds room for a new one.
 
-use crate::chain::Chain;
-use crate::entry::{SLOT_BYTES, SLOTS_A_SECTOR, Short, Slot, Stamp};
-use crate::geometry::{Geometry, Root};
-use crate::long_name::{Assembly, PARTS_MAX};
-use crate::short_name::{CANDIDATES, ShortName, candidates, exact, shown};
-use crate::{FatError, LongName, Sectors, Stop};
+use crate::chain::ClusterChain;
+use crate::entry::{DirectorySlot, FatTimestamp, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
+use crate::geometry::{FatGeometry, RootDirectory};
+use crate::long_name::{LongNameBuilder, PARTS_MAX};
+use crate::short_name::{CANDIDATES, ShortName, candidates, display_name, exact};
+use crate::{FatAbort, FatError, LongName, Sectors};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 
@@ -14,20 +14,20 @@ const SLOTS_MAX: u32 = 65_536;
 
 /// A slot: its sector and its place in there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SlotAt {
+pub struct SlotLocation {
     pub sector: u64,
     pub index: usize,
 }
 
 /// Slot by slot through a directory; 0 is the root of FAT12 and FAT16.
 #[derive(Clone, Debug)]
-pub struct Slots {
+pub struct SlotCursor {
     first: u32,
-    chain: Option<Chain>,
+    chain: Option<ClusterChain>,
     next: u32,
 }
 
-impl Slots {
+impl SlotCursor {
     const fn new(first: u32) -> Self {
         Self {
             first,
@@ -45,85 +45,85 @@ impl Slots {
     fn next(
         &mut self,
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<Option<(SlotAt, [u8; SLOT_BYTES])>, Stop> {
+        geometry: &FatGeometry,
+    ) -> Result<Option<(SlotLocation, [u8; SLOT_BYTES])>, FatAbort> {
         if self.next >= SLOTS_MAX {
             return Ok(None);
         }
-        let in_directory = u64::from(self.next) / SLOTS_A_SECTOR as u64;
+        let in_directory = u64::from(self.next) / SLOTS_PER_SECTOR as u64;
         let (sector, chain) = match (self.first, geometry.root) {
-            (0, Root::Sectors { first, count }) => {
+            (0, RootDirectory::Sectors { first, count }) => {
                 if in_directory >= count {
                     return Ok(None);
                 }
                 (first + in_directory, None)
             }
             (first, _) => {
-                let a_cluster = u64::from(geometry.sectors_per_cluster);
+                let per_cluster = u64::from(geometry.sectors_per_cluster);
                 let mut chain = match self.chain {
-                    None => Chain::new(geometry, first)?,
+                    None => ClusterChain::new(geometry, first)?,
                     Some(chain) => chain,
                 };
                 let walked = u64::from(chain.walked());
-                if in_directory == walked * a_cluster && !chain.advance(sectors, geometry)? {
+                if in_directory == walked * per_cluster && !chain.advance(sectors, geometry)? {
                     return Ok(None);
                 }
-                let sector = geometry.sector_of(chain.cluster) + in_directory % a_cluster;
+                let sector = geometry.sector_of(chain.cluster) + in_directory % per_cluster;
                 (sector, Some(chain))
             }
         };
-        let index = self.next as usize % SLOTS_A_SECTOR;
+        let index = self.next as usize % SLOTS_PER_SECTOR;
         let bytes = sectors.read(sector)?;
         let mut slot = [0; SLOT_BYTES];
         slot.copy_from_slice(&bytes[index * SLOT_BYTES..(index + 1) * SLOT_BYTES]);
         self.chain = chain;
         self.next += 1;
-        Ok(Some((SlotAt { sector, index }, slot)))
+        Ok(Some((SlotLocation { sector, index }, slot)))
     }
 }
 
 /// An entry of a directory.
 #[derive(Clone, Debug)]
-pub struct Item {
+pub struct FatEntry {
     pub name: LongName,
     pub is_directory: bool,
     pub is_read_only: bool,
     /// Its first cluster; 0 when it has none.
     pub first: u32,
     pub size: u32,
-    pub stamp: Stamp,
+    pub timestamp: FatTimestamp,
     /// Its move was interrupted, and its old twin may still be there.
     pub is_moving: bool,
-    pub at: SlotAt,
+    pub at: SlotLocation,
     /// The parts of its long name.
-    pub parts: Vec<SlotAt, PARTS_MAX>,
+    pub parts: Vec<SlotLocation, PARTS_MAX>,
 }
 
 /// Entry by entry through a directory.
 #[derive(Clone, Debug)]
-pub struct Walk {
-    slots: Slots,
-    assembly: Assembly,
-    parts: Vec<SlotAt, PARTS_MAX>,
+pub struct DirectoryWalk {
+    slots: SlotCursor,
+    assembly: LongNameBuilder,
+    parts: Vec<SlotLocation, PARTS_MAX>,
 }
 
-impl Walk {
+impl DirectoryWalk {
     /// Through the directory that begins at that cluster.
     pub fn new(first: u32) -> Self {
-        Self::at(Slots::new(first))
+        Self::at(SlotCursor::new(first))
     }
 
     /// From a place between two entries on.
-    pub fn at(slots: Slots) -> Self {
+    pub fn at(slots: SlotCursor) -> Self {
         Self {
             slots,
-            assembly: Assembly::default(),
+            assembly: LongNameBuilder::default(),
             parts: Vec::new(),
         }
     }
 
     /// Where it is in the directory.
-    pub const fn slots(&self) -> &Slots {
+    pub const fn slots(&self) -> &SlotCursor {
         &self.slots
     }
 
@@ -131,23 +131,23 @@ impl Walk {
     pub fn next(
         &mut self,
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<Option<Item>, Stop> {
+        geometry: &FatGeometry,
+    ) -> Result<Option<FatEntry>, FatAbort> {
         while let Some((at, bytes)) = self.slots.next(sectors, geometry)? {
-            let slot = Slot::parse(&bytes, geometry.kind);
-            if slot == Slot::End {
+            let slot = DirectorySlot::parse(&bytes, geometry.kind);
+            if slot == DirectorySlot::End {
                 return Ok(None);
             }
-            if let Some(item) = self.take(at, slot) {
+            if let Some(item) = self.push_slot(at, slot) {
                 return Ok(Some(item));
             }
         }
         Ok(None)
     }
 
-    fn take(&mut self, at: SlotAt, slot: Slot) -> Option<Item> {
+    fn push_slot(&mut self, at: SlotLocation, slot: DirectorySlot) -> Option<FatEntry> {
         let short = match slot {
-            Slot::Part(part) => {
+            DirectorySlot::Long(part) => {
                 if part.is_last {
                     self.parts.clear();
                 }
@@ -156,8 +156,11 @@ impl Walk {
                 }
                 return None;
             }
-            Slot::Short(short) if short.name[0] != b'.' => short,
-            Slot::Short(_) | Slot::End | Slot::Free | Slot::Other => {
+            DirectorySlot::Short(short) if short.name[0] != b'.' => short,
+            DirectorySlot::Short(_)
+            | DirectorySlot::End
+            | DirectorySlot::Free
+            | DirectorySlot::Other => {
                 self.drop_parts();
                 return None;
             }
@@ -165,13 +168,13 @@ impl Walk {
         if !self.assembly.belongs_to(&short) {
             self.parts.clear();
         }
-        let item = Item {
+        let item = FatEntry {
             name: self.assembly.name_of(&short),
             is_directory: short.is_directory,
             is_read_only: short.is_read_only,
             first: short.first,
             size: short.size,
-            stamp: short.stamp,
+            timestamp: short.timestamp,
             is_moving: short.is_moving,
             at,
             parts: self.parts.clone(),
@@ -188,11 +191,11 @@ impl Walk {
 
 /// Room for an entry that is not there yet. All its slots lie in one sector.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Gap {
+pub struct VacantSlots {
     /// The first of its slots; `None` where the directory has to grow.
-    pub at: Option<SlotAt>,
+    pub at: Option<SlotLocation>,
     /// Slots from here to the end of their sector are passed over.
-    pub skipped: Option<SlotAt>,
+    pub skipped: Option<SlotLocation>,
     /// It is behind the last entry: what follows is not to be seen.
     pub is_last: bool,
     /// The sector behind that of the gap, when the gap is the last and there is one.
@@ -204,14 +207,14 @@ pub struct Gap {
 
 /// What became of looking for a name.
 #[derive(Clone, Debug)]
-pub enum Found {
-    Item(Box<Item>),
-    Absent(Gap),
+pub enum FatLookupResult {
+    Present(Box<FatEntry>),
+    Absent(VacantSlots),
 }
 
 /// Looks for a name in one directory.
-pub struct Lookup {
-    walk: Walk,
+pub struct FatLookup {
+    walk: DirectoryWalk,
     name: LongName,
     /// Slots that an entry of this name needs.
     needed: usize,
@@ -220,15 +223,15 @@ pub struct Lookup {
     /// A bit for each candidate that somebody has.
     taken: u32,
     /// Free slots without a break in the sector where the walk is.
-    run: Option<(SlotAt, usize)>,
-    gap: Option<SlotAt>,
+    run: Option<(SlotLocation, usize)>,
+    vacancy: Option<SlotLocation>,
     /// Does it reach behind the last entry?
-    is_gap_last: bool,
+    is_vacancy_last: bool,
     /// Where the entries end.
-    end: Option<SlotAt>,
+    end: Option<SlotLocation>,
 }
 
-impl Lookup {
+impl FatLookup {
     pub fn new(directory: u32, name: LongName) -> Self {
         let exact = exact(&name);
         let parts = match exact {
@@ -236,15 +239,15 @@ impl Lookup {
             None => name.parts(),
         };
         Self {
-            walk: Walk::new(directory),
+            walk: DirectoryWalk::new(directory),
             needed: parts + 1,
             exact,
             candidates: candidates(&name),
             name,
             taken: 0,
             run: None,
-            gap: None,
-            is_gap_last: false,
+            vacancy: None,
+            is_vacancy_last: false,
             end: None,
         }
     }
@@ -253,41 +256,47 @@ impl Lookup {
         &self.name
     }
 
-    pub fn step(&mut self, sectors: &mut dyn Sectors, geometry: &Geometry) -> Result<Found, Stop> {
+    pub fn step(
+        &mut self,
+        sectors: &mut dyn Sectors,
+        geometry: &FatGeometry,
+    ) -> Result<FatLookupResult, FatAbort> {
         while let Some((at, bytes)) = self.walk.slots.next(sectors, geometry)? {
-            if let Some(gap) = self.gap.filter(|_| self.end.is_some()) {
-                if at.sector != gap.sector {
+            if let Some(vacancy) = self.vacancy.filter(|_| self.end.is_some()) {
+                if at.sector != vacancy.sector {
                     return self.absent(geometry, Some(at.sector));
                 }
                 continue;
             }
             let slot = match self.end {
-                Some(_) => Slot::End,
-                None => Slot::parse(&bytes, geometry.kind),
+                Some(_) => DirectorySlot::End,
+                None => DirectorySlot::parse(&bytes, geometry.kind),
             };
-            self.look_for_room(at, slot);
-            if let Slot::Short(short) = slot {
+            self.track_free_slots(at, slot);
+            if let DirectorySlot::Short(short) = slot {
                 self.note_short(&short);
             }
-            let is_named = |item: &Item| item.name.is_alike(&self.name);
+            let is_named = |item: &FatEntry| item.name.eq_ignore_case(&self.name);
             let alias = match slot {
-                Slot::Short(short) => shown(&short.name, short.lower).is_alike(&self.name),
+                DirectorySlot::Short(short) => {
+                    display_name(&short.name, short.lower).eq_ignore_case(&self.name)
+                }
                 _ => false,
             };
-            if let Some(item) = self.walk.take(at, slot)
+            if let Some(item) = self.walk.push_slot(at, slot)
                 && (alias || is_named(&item))
             {
-                return Ok(Found::Item(Box::new(item)));
+                return Ok(FatLookupResult::Present(Box::new(item)));
             }
         }
         self.absent(geometry, None)
     }
 
-    fn look_for_room(&mut self, at: SlotAt, slot: Slot) {
-        if slot == Slot::End && self.end.is_none() {
+    fn track_free_slots(&mut self, at: SlotLocation, slot: DirectorySlot) {
+        if slot == DirectorySlot::End && self.end.is_none() {
             self.end = Some(at);
         }
-        if !matches!(slot, Slot::End | Slot::Free) {
+        if !matches!(slot, DirectorySlot::End | DirectorySlot::Free) {
             self.run = None;
             return;
         }
@@ -296,37 +305,44 @@ impl Lookup {
             _ => (at, 1),
         };
         self.run = Some((first, count));
-        if count == self.needed && self.gap.is_none() {
-            self.gap = Some(first);
-            self.is_gap_last = self.end.is_some();
+        if count == self.needed && self.vacancy.is_none() {
+            self.vacancy = Some(first);
+            self.is_vacancy_last = self.end.is_some();
         }
     }
 
-    fn note_short(&mut self, short: &Short) {
+    fn note_short(&mut self, short: &ShortEntry) {
         for (index, candidate) in self.candidates.iter().enumerate() {
             self.taken |= u32::from(*candidate == short.name) << index;
         }
     }
 
     /// The name is not there; `next` is the sector behind that of the gap.
-    fn absent(&self, geometry: &Geometry, next: Option<u64>) -> Result<Found, Stop> {
+    fn absent(
+        &self,
+        geometry: &FatGeometry,
+        next: Option<u64>,
+    ) -> Result<FatLookupResult, FatAbort> {
         let free = (0..CANDIDATES).find(|index| self.taken >> index & 1 == 0);
         let short = match (self.exact, free) {
             (Some(short), _) => short,
             (None, Some(index)) => self.candidates[index],
             (None, None) => return Err(FatError::NoShortName.into()),
         };
-        let is_last = match self.gap {
-            Some(_) => self.is_gap_last,
+        let is_last = match self.vacancy {
+            Some(_) => self.is_vacancy_last,
             None => self.end.is_some(),
         };
-        let is_elsewhere = |end: &SlotAt| self.gap.is_none_or(|gap| gap.sector != end.sector);
+        let is_elsewhere = |end: &SlotLocation| {
+            self.vacancy
+                .is_none_or(|vacancy| vacancy.sector != end.sector)
+        };
         let tail = match (self.walk.slots.first, geometry.root) {
-            (0, Root::Sectors { .. }) => None,
+            (0, RootDirectory::Sectors { .. }) => None,
             _ => self.walk.slots.chain.map(|chain| chain.cluster),
         };
-        Ok(Found::Absent(Gap {
-            at: self.gap,
+        Ok(FatLookupResult::Absent(VacantSlots {
+            at: self.vacancy,
             skipped: self.end.filter(|end| is_last && is_elsewhere(end)),
             is_last,
             next: next.filter(|_| is_last),

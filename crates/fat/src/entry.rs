@@ -1,13 +1,13 @@
 //! One slot of a directory: an entry, a part of a long name, or free.
 
-use crate::geometry::Kind;
+use crate::geometry::FatType;
 use crate::name::PART_UNITS;
 use crate::short_name::ShortName;
 use crate::{put, u16_at};
-use rayos_base::wall_time::{Calendar, WallTime};
+use rayos_base::wall_time::{CalendarTime, WallTime};
 
 pub const SLOT_BYTES: usize = 32;
-pub const SLOTS_A_SECTOR: usize = 16;
+pub const SLOTS_PER_SECTOR: usize = 16;
 pub const DELETED: u8 = 0xe5;
 pub const ATTRIBUTES_AT: usize = 11;
 
@@ -28,14 +28,14 @@ const UNITS_AT: [usize; PART_UNITS] = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28
 
 /// When something was changed, as FAT writes it: to two seconds, in UTC here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Stamp {
+pub struct FatTimestamp {
     pub date: u16,
     pub time: u16,
 }
 
-impl Stamp {
+impl FatTimestamp {
     /// 1980-01-01 00:00, for a kernel that does not know the time.
-    pub const FIRST: Self = Self {
+    pub const EPOCH: Self = Self {
         date: 0x0021,
         time: 0,
     };
@@ -43,7 +43,7 @@ impl Stamp {
     pub fn of(time: WallTime) -> Self {
         let at = time.calendar();
         let Some(year) = at.year.checked_sub(1980).filter(|year| *year < 128) else {
-            return Self::FIRST;
+            return Self::EPOCH;
         };
         Self {
             date: year << 9 | u16::from(at.month) << 5 | u16::from(at.day),
@@ -53,7 +53,7 @@ impl Stamp {
 
     /// `None` for a date that no calendar has.
     pub fn time(self) -> Option<WallTime> {
-        WallTime::from_calendar(&Calendar {
+        WallTime::from_calendar(&CalendarTime {
             year: 1980 + (self.date >> 9),
             month: (self.date >> 5 & 0xf) as u8,
             day: (self.date & 0x1f) as u8,
@@ -64,7 +64,7 @@ impl Stamp {
     }
 }
 
-impl core::fmt::Display for Stamp {
+impl core::fmt::Display for FatTimestamp {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let (year, month, day) = (self.date >> 9, self.date >> 5 & 0xf, self.date & 0x1f);
         let (hour, minute) = (self.time >> 11, self.time >> 5 & 0x3f);
@@ -74,19 +74,19 @@ impl core::fmt::Display for Stamp {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Slot {
+pub enum DirectorySlot {
     /// Neither this one nor any behind it is in use.
     End,
     Free,
     /// A label, or something that nobody knows.
     Other,
-    Part(Part),
-    Short(Short),
+    Long(LongEntry),
+    Short(ShortEntry),
 }
 
 /// A part of a long name; the last comes first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Part {
+pub struct LongEntry {
     pub number: u8,
     pub is_last: bool,
     pub checksum: u8,
@@ -94,7 +94,7 @@ pub struct Part {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Short {
+pub struct ShortEntry {
     pub name: ShortName,
     /// Are base and extension meant in small letters?
     pub lower: (bool, bool),
@@ -102,20 +102,20 @@ pub struct Short {
     pub is_read_only: bool,
     pub first: u32,
     pub size: u32,
-    pub stamp: Stamp,
+    pub timestamp: FatTimestamp,
     /// Was its move interrupted, so that its old twin may still be there?
     pub is_moving: bool,
 }
 
-impl Slot {
-    pub fn parse(bytes: &[u8; SLOT_BYTES], kind: Kind) -> Self {
+impl DirectorySlot {
+    pub fn parse(bytes: &[u8; SLOT_BYTES], kind: FatType) -> Self {
         let attributes = bytes[11];
         match bytes[0] {
             0 => Self::End,
             DELETED => Self::Free,
-            _ if attributes & 0x3f == LONG => Self::Part(Part::parse(bytes)),
+            _ if attributes & 0x3f == LONG => Self::Long(LongEntry::parse(bytes)),
             _ if attributes & LABEL != 0 => Self::Other,
-            _ => Self::Short(Short::parse(bytes, kind)),
+            _ => Self::Short(ShortEntry::parse(bytes, kind)),
         }
     }
 }
@@ -132,7 +132,7 @@ pub fn set_moving(bytes: &mut [u8; SLOT_BYTES], is_moving: bool) {
     put(bytes, ACCESSED_AT, &accessed.to_le_bytes());
 }
 
-impl Part {
+impl LongEntry {
     fn parse(bytes: &[u8; SLOT_BYTES]) -> Self {
         Self {
             number: bytes[0] & 0x3f,
@@ -154,8 +154,8 @@ impl Part {
     }
 }
 
-impl Short {
-    pub const fn file(name: ShortName, first: u32, size: u32, stamp: Stamp) -> Self {
+impl ShortEntry {
+    pub const fn file(name: ShortName, first: u32, size: u32, timestamp: FatTimestamp) -> Self {
         Self {
             name,
             lower: (false, false),
@@ -163,23 +163,23 @@ impl Short {
             is_read_only: false,
             first,
             size,
-            stamp,
+            timestamp,
             is_moving: false,
         }
     }
 
-    pub const fn directory(name: ShortName, first: u32, stamp: Stamp) -> Self {
+    pub const fn directory(name: ShortName, first: u32, timestamp: FatTimestamp) -> Self {
         Self {
             is_directory: true,
-            ..Self::file(name, first, 0, stamp)
+            ..Self::file(name, first, 0, timestamp)
         }
     }
 
-    fn parse(bytes: &[u8; SLOT_BYTES], kind: Kind) -> Self {
+    fn parse(bytes: &[u8; SLOT_BYTES], kind: FatType) -> Self {
         // Without need of so large numbers some systems keep something else there.
         let upper = match kind {
-            Kind::Fat32 => u16_at(bytes, 20),
-            Kind::Fat12 | Kind::Fat16 => 0,
+            FatType::Fat32 => u16_at(bytes, 20),
+            FatType::Fat12 | FatType::Fat16 => 0,
         };
         let mut name = [0; 11];
         name.copy_from_slice(&bytes[..11]);
@@ -194,7 +194,7 @@ impl Short {
             is_read_only: bytes[11] & READ_ONLY != 0,
             first: u32::from(upper) << 16 | u32::from(u16_at(bytes, 26)),
             size: crate::u32_at(bytes, 28),
-            stamp: Stamp {
+            timestamp: FatTimestamp {
                 date: u16_at(bytes, 24),
                 time: u16_at(bytes, 22),
             },
@@ -211,8 +211,8 @@ impl Short {
         } else {
             ARCHIVE
         };
-        put(&mut bytes, 16, &self.stamp.date.to_le_bytes());
-        put(&mut bytes, 18, &self.stamp.date.to_le_bytes());
+        put(&mut bytes, 16, &self.timestamp.date.to_le_bytes());
+        put(&mut bytes, 18, &self.timestamp.date.to_le_bytes());
         self.emit_contents(&mut bytes);
         bytes
     }
@@ -220,8 +220,8 @@ impl Short {
     /// Changes what an entry says of its contents, and nothing else.
     pub fn emit_contents(&self, bytes: &mut [u8]) {
         put(bytes, 20, &((self.first >> 16) as u16).to_le_bytes());
-        put(bytes, 22, &self.stamp.time.to_le_bytes());
-        put(bytes, 24, &self.stamp.date.to_le_bytes());
+        put(bytes, 22, &self.timestamp.time.to_le_bytes());
+        put(bytes, 24, &self.timestamp.date.to_le_bytes());
         put(bytes, 26, &(self.first as u16).to_le_bytes());
         put(bytes, 28, &self.size.to_le_bytes());
     }

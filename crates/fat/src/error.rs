@@ -1,23 +1,23 @@
 //! Errors of FAT volumes.
 
-use crate::name::NameError;
+use crate::name::FileNameError;
 use core::fmt;
 
 /// Why a call ended before its work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stop {
+pub enum FatAbort {
     /// This sector has to be fetched first.
-    Miss(u64),
+    CacheMiss(u64),
     Failed(FatError),
 }
 
-impl From<NameError> for FatError {
-    fn from(error: NameError) -> Self {
+impl From<FileNameError> for FatError {
+    fn from(error: FileNameError) -> Self {
         Self::Name(error)
     }
 }
 
-impl From<FatError> for Stop {
+impl From<FatError> for FatAbort {
     fn from(error: FatError) -> Self {
         Self::Failed(error)
     }
@@ -44,7 +44,7 @@ pub enum FatError {
     /// All short names that could stand for the long one are taken.
     NoShortName,
     /// No file or directory of this name is created.
-    Name(NameError),
+    Name(FileNameError),
     SameFile,
     /// A directory cannot move below itself.
     IntoItself,
@@ -57,13 +57,13 @@ pub enum FatError {
     /// Its last cluster's entry cannot be changed in one piece.
     NotExtensible,
     /// A change touches more sectors than there is room for.
-    TooMuch,
+    ChangeTooLarge,
 }
 
 impl fmt::Display for FatError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotFat(what) => write!(f, "no FAT file system: {what}"),
+            Self::NotFat(reason) => write!(f, "no FAT file system: {reason}"),
             Self::SectorSize { bytes } => write!(
                 f,
                 "sectors of {bytes} bytes are not supported; format it with sectors of 512 bytes"
@@ -91,7 +91,7 @@ impl fmt::Display for FatError {
             Self::NotExtensible => {
                 f.write_str("cannot append to this file safely; copy it and append to the copy")
             }
-            Self::TooMuch => f.write_str("the change is too large"),
+            Self::ChangeTooLarge => f.write_str("the change is too large"),
         }
     }
 }

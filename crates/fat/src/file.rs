@@ -1,29 +1,29 @@
 //! New chains of clusters with their contents; no entry refers to them yet.
 
-use crate::allocation::{Search, account};
-use crate::geometry::Geometry;
-use crate::table::{Link, set_link};
-use crate::{FatError, Sectors, Stage, Stop};
+use crate::allocation::{ClusterSearch, adjust_free_hint};
+use crate::geometry::FatGeometry;
+use crate::table::{FatLink, set_link};
+use crate::{CommitStage, FatAbort, FatError, Sectors};
 use rayos_base::disk::SECTOR_BYTES;
 
 /// A chain that grows.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Fresh {
+pub struct NewChain {
     /// 0 while it has no cluster.
     pub first: u32,
     pub(crate) last: u32,
     /// Bytes of the last cluster that are in use.
-    in_last: u32,
+    last_used: u32,
     pub size: u32,
 }
 
-impl Fresh {
+impl NewChain {
     /// The cluster of a new directory.
     pub const fn of_directory(first: u32) -> Self {
         Self {
             first,
             last: first,
-            in_last: 0,
+            last_used: 0,
             size: 0,
         }
     }
@@ -32,8 +32,8 @@ impl Fresh {
 /// What a call has done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extended {
-    pub fresh: Fresh,
-    pub search: Search,
+    pub new_chain: NewChain,
+    pub search: ClusterSearch,
     /// Bytes of what was given; none when free clusters have to be looked for elsewhere.
     pub bytes: usize,
     pub clusters: u32,
@@ -42,44 +42,57 @@ pub struct Extended {
 /// Puts bytes behind what a chain has: whole sectors, but for the last piece of a file.
 pub fn extend(
     sectors: &mut dyn Sectors,
-    geometry: &Geometry,
-    search: Search,
-    mut fresh: Fresh,
+    geometry: &FatGeometry,
+    search: ClusterSearch,
+    mut new_chain: NewChain,
     data: &[u8],
-) -> Result<Extended, Stop> {
+) -> Result<Extended, FatAbort> {
     let size = u32::try_from(data.len()).ok();
-    let size = size.and_then(|bytes| fresh.size.checked_add(bytes));
+    let size = size.and_then(|bytes| new_chain.size.checked_add(bytes));
     if size.is_none() {
         return Err(FatError::FileTooLong.into());
     }
-    let mut search = search.begun();
+    let mut search = search.with_new_budget();
     let (mut left, mut clusters) = (data, 0);
     while !left.is_empty() {
-        if fresh.first == 0 || fresh.in_last == geometry.cluster_bytes() {
+        if new_chain.first == 0 || new_chain.last_used == geometry.cluster_bytes() {
             let Some(cluster) = search.find(sectors, geometry)? else {
                 break;
             };
-            set_link(sectors, geometry, cluster, Link::End, Stage::Fresh)?;
-            match fresh.first {
-                0 => fresh.first = cluster,
+            set_link(
+                sectors,
+                geometry,
+                cluster,
+                FatLink::End,
+                CommitStage::Unreferenced,
+            )?;
+            match new_chain.first {
+                0 => new_chain.first = cluster,
                 _ => {
-                    let next = Link::Next(cluster);
-                    set_link(sectors, geometry, fresh.last, next, Stage::Fresh)?;
+                    let next = FatLink::Next(cluster);
+                    set_link(
+                        sectors,
+                        geometry,
+                        new_chain.last,
+                        next,
+                        CommitStage::Unreferenced,
+                    )?;
                 }
             }
-            (fresh.last, fresh.in_last) = (cluster, 0);
+            (new_chain.last, new_chain.last_used) = (cluster, 0);
             clusters += 1;
         }
-        let sector = geometry.sector_of(fresh.last) + u64::from(fresh.in_last) / 512;
-        let (piece, rest) = left.split_at(left.len().min(SECTOR_BYTES));
-        sectors.replace(sector, Stage::Fresh)?[..piece.len()].copy_from_slice(piece);
-        fresh.in_last = (fresh.in_last + SECTOR_BYTES as u32).min(geometry.cluster_bytes());
-        fresh.size += piece.len() as u32;
+        let sector = geometry.sector_of(new_chain.last) + u64::from(new_chain.last_used) / 512;
+        let (chunk, rest) = left.split_at(left.len().min(SECTOR_BYTES));
+        sectors.replace(sector, CommitStage::Unreferenced)?[..chunk.len()].copy_from_slice(chunk);
+        new_chain.last_used =
+            (new_chain.last_used + SECTOR_BYTES as u32).min(geometry.cluster_bytes());
+        new_chain.size += chunk.len() as u32;
         left = rest;
     }
-    account(sectors, geometry, clusters, 0)?;
+    adjust_free_hint(sectors, geometry, clusters, 0)?;
     Ok(Extended {
-        fresh,
+        new_chain,
         search,
         bytes: data.len() - left.len(),
         clusters,

@@ -1,7 +1,7 @@
 //! A new, empty volume: the contents of every sector that is not data.
 
-use crate::entry::{SLOT_BYTES, Stamp};
-use crate::geometry::Kind;
+use crate::entry::{FatTimestamp, SLOT_BYTES};
+use crate::geometry::FatType;
 use crate::{Sector, put};
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -10,16 +10,16 @@ const ROOT_ENTRIES: u64 = 512;
 const MEDIA: u8 = 0xf8;
 const LABEL_ATTRIBUTE: u8 = 0x08;
 /// What is usual for less than so many sectors, with the sectors of a cluster.
-const USUAL: [(u64, Kind, u64); 9] = [
-    (16_000, Kind::Fat12, 4),
-    (32_768, Kind::Fat16, 2),
-    (131_072, Kind::Fat16, 4),
-    (524_288, Kind::Fat16, 8),
-    (1 << 20, Kind::Fat16, 16),
-    (1 << 24, Kind::Fat32, 8),
-    (1 << 25, Kind::Fat32, 16),
-    (1 << 26, Kind::Fat32, 32),
-    (u64::MAX, Kind::Fat32, 64),
+const DEFAULTS: [(u64, FatType, u64); 9] = [
+    (16_000, FatType::Fat12, 4),
+    (32_768, FatType::Fat16, 2),
+    (131_072, FatType::Fat16, 4),
+    (524_288, FatType::Fat16, 8),
+    (1 << 20, FatType::Fat16, 16),
+    (1 << 24, FatType::Fat32, 8),
+    (1 << 25, FatType::Fat32, 16),
+    (1 << 26, FatType::Fat32, 32),
+    (u64::MAX, FatType::Fat32, 64),
 ];
 const INFO_SECTOR: u64 = 1;
 const BACKUP_SECTOR: u64 = 6;
@@ -27,12 +27,12 @@ const BACKUP_SECTOR: u64 = 6;
 const SECTORS_MIN: u64 = 128;
 
 /// Who has made a file system, as its boot sector says.
-pub const MAKER: &[u8] = b"RAYOS   ";
+pub const OEM_NAME: &[u8] = b"RAYOS   ";
 
 /// What a volume of some size looks like when it is new.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Format {
-    kind: Kind,
+pub struct FatFormat {
+    kind: FatType,
     sectors: u64,
     sectors_per_cluster: u64,
     reserved: u64,
@@ -45,14 +45,15 @@ pub struct Format {
     label: [u8; 11],
 }
 
-impl Format {
+impl FatFormat {
     /// The kind and the clusters that are usual for so many sectors; `None` for too few or
     /// too many. `serial` tells this volume from others.
     pub fn new(sectors: u64, hidden: u64, serial: u32, label: &[u8; 11]) -> Option<Self> {
         if !(SECTORS_MIN..=u64::from(u32::MAX)).contains(&sectors) {
             return None;
         }
-        let (_, kind, sectors_per_cluster) = *USUAL.iter().find(|(limit, ..)| sectors < *limit)?;
+        let (_, kind, sectors_per_cluster) =
+            *DEFAULTS.iter().find(|(limit, ..)| sectors < *limit)?;
         Some(Self::of(
             kind,
             sectors_per_cluster,
@@ -62,18 +63,18 @@ impl Format {
 
     /// A volume of some kind, which must suit its size.
     pub(crate) fn of(
-        kind: Kind,
+        kind: FatType,
         sectors_per_cluster: u64,
         (sectors, hidden, serial, label): (u64, u64, u32, &[u8; 11]),
     ) -> Self {
-        let is_wide = kind == Kind::Fat32;
+        let is_fat32 = kind == FatType::Fat32;
         let mut format = Self {
             kind,
             sectors,
             sectors_per_cluster,
-            reserved: if is_wide { 32 } else { 1 },
+            reserved: if is_fat32 { 32 } else { 1 },
             table_sectors: 1,
-            root_sectors: match is_wide {
+            root_sectors: match is_fat32 {
                 true => 0,
                 false => ROOT_ENTRIES * SLOT_BYTES as u64 / SECTOR_BYTES as u64,
             },
@@ -86,7 +87,7 @@ impl Format {
         format
     }
 
-    pub const fn kind(&self) -> Kind {
+    pub const fn kind(&self) -> FatType {
         self.kind
     }
 
@@ -118,23 +119,23 @@ impl Format {
 
     /// How many sectors have to be written, from the first on. The first one last: before
     /// it is there, there is no volume.
-    pub const fn written(&self) -> u64 {
+    pub const fn metadata_sectors(&self) -> u64 {
         match self.kind {
-            Kind::Fat32 => self.data_first() + self.sectors_per_cluster,
-            Kind::Fat12 | Kind::Fat16 => self.data_first(),
+            FatType::Fat32 => self.data_first() + self.sectors_per_cluster,
+            FatType::Fat12 | FatType::Fat16 => self.data_first(),
         }
     }
 
     /// What one of these sectors holds.
     pub fn fill(&self, sector: u64, bytes: &mut Sector) {
         bytes.fill(0);
-        let is_wide = self.kind == Kind::Fat32;
+        let is_fat32 = self.kind == FatType::Fat32;
         let root = self.reserved + TABLES * self.table_sectors;
         match sector {
             0 => self.fill_boot(bytes),
-            BACKUP_SECTOR if is_wide => self.fill_boot(bytes),
-            INFO_SECTOR if is_wide => self.fill_info(bytes),
-            sector if is_wide && sector == BACKUP_SECTOR + INFO_SECTOR => self.fill_info(bytes),
+            BACKUP_SECTOR if is_fat32 => self.fill_boot(bytes),
+            INFO_SECTOR if is_fat32 => self.fill_info(bytes),
+            sector if is_fat32 && sector == BACKUP_SECTOR + INFO_SECTOR => self.fill_info(bytes),
             sector if sector == root => self.fill_root(bytes),
             sector if self.is_table_start(sector) => self.fill_table(bytes),
             _ => {}
@@ -147,11 +148,11 @@ impl Format {
     }
 
     fn fill_boot(&self, bytes: &mut Sector) {
-        let is_wide = self.kind == Kind::Fat32;
+        let is_fat32 = self.kind == FatType::Fat32;
         // A jump over the fields, to code that waits.
-        let code_at = if is_wide { 90 } else { 62 };
+        let code_at = if is_fat32 { 90 } else { 62 };
         put(bytes, 0, &[0xeb, code_at as u8 - 2, 0x90]);
-        put(bytes, 3, MAKER);
+        put(bytes, 3, OEM_NAME);
         put(bytes, 11, &(SECTOR_BYTES as u16).to_le_bytes());
         bytes[13] = self.sectors_per_cluster as u8;
         put(bytes, 14, &(self.reserved as u16).to_le_bytes());
@@ -161,10 +162,10 @@ impl Format {
         put(bytes, 24, &[63, 0, 255, 0]);
         put(bytes, 28, &self.hidden.to_le_bytes());
         match u16::try_from(self.sectors) {
-            Ok(sectors) if !is_wide => put(bytes, 19, &sectors.to_le_bytes()),
+            Ok(sectors) if !is_fat32 => put(bytes, 19, &sectors.to_le_bytes()),
             _ => put(bytes, 32, &(self.sectors as u32).to_le_bytes()),
         }
-        let extended = if is_wide {
+        let extended = if is_fat32 {
             put(bytes, 36, &(self.table_sectors as u32).to_le_bytes());
             put(bytes, 44, &2_u32.to_le_bytes());
             put(bytes, 48, &(INFO_SECTOR as u16).to_le_bytes());
@@ -195,9 +196,9 @@ impl Format {
 
     fn fill_table(&self, bytes: &mut Sector) {
         match self.kind {
-            Kind::Fat12 => put(bytes, 0, &[MEDIA, 0xff, 0xff]),
-            Kind::Fat16 => put(bytes, 0, &[MEDIA, 0xff, 0xff, 0xff]),
-            Kind::Fat32 => {
+            FatType::Fat12 => put(bytes, 0, &[MEDIA, 0xff, 0xff]),
+            FatType::Fat16 => put(bytes, 0, &[MEDIA, 0xff, 0xff, 0xff]),
+            FatType::Fat32 => {
                 put(bytes, 0, &[MEDIA, 0xff, 0xff, 0x0f, 0xff, 0xff, 0xff, 0x0f]);
                 put(bytes, 8, &[0xff, 0xff, 0xff, 0x0f]);
             }
@@ -207,7 +208,7 @@ impl Format {
     fn fill_root(&self, bytes: &mut Sector) {
         put(bytes, 0, &self.label);
         bytes[11] = LABEL_ATTRIBUTE;
-        put(bytes, 22, &Stamp::FIRST.time.to_le_bytes());
-        put(bytes, 24, &Stamp::FIRST.date.to_le_bytes());
+        put(bytes, 22, &FatTimestamp::EPOCH.time.to_le_bytes());
+        put(bytes, 24, &FatTimestamp::EPOCH.date.to_le_bytes());
     }
 }

@@ -12,13 +12,13 @@ const ENTRY_BYTES: u64 = 32;
 const TABLES_MAX: u8 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum FatType {
     Fat12,
     Fat16,
     Fat32,
 }
 
-impl Kind {
+impl FatType {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Fat12 => "FAT12",
@@ -30,22 +30,22 @@ impl Kind {
 
 /// Where the root directory is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Root {
+pub enum RootDirectory {
     Sectors { first: u64, count: u64 },
     Cluster(u32),
 }
 
 /// Everything lies in the volume, and no sum of what is here overflows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Geometry {
-    pub kind: Kind,
+pub struct FatGeometry {
+    pub kind: FatType,
     pub sectors_per_cluster: u32,
     /// The first table that is in use.
     pub table_first: u64,
     pub table_sectors: u64,
     /// Copies that are written.
     pub tables: u8,
-    pub root: Root,
+    pub root: RootDirectory,
     pub data_first: u64,
     /// Numbered from 2 on.
     pub clusters: u32,
@@ -54,19 +54,19 @@ pub struct Geometry {
     pub label: [u8; 11],
 }
 
-impl Geometry {
+impl FatGeometry {
     /// Reads the first sector of a volume that has this much room.
-    pub fn parse(sector: &Sector, room_sectors: u64) -> Result<Self, FatError> {
-        let no = |what| Err(FatError::NotFat(what));
+    pub fn parse(sector: &Sector, partition_sectors: u64) -> Result<Self, FatError> {
+        let invalid = |reason| Err(FatError::NotFat(reason));
         if sector[510..] != [0x55, 0xaa] {
-            return no("its first sector has no signature");
+            return invalid("its first sector has no signature");
         }
         if !matches!(sector[0], 0xeb | 0xe9) {
-            return no("its first sector does not begin with a jump");
+            return invalid("its first sector does not begin with a jump");
         }
         let sector_bytes = u16_at(sector, 11);
         if !sector_bytes.is_power_of_two() || !(128..=4096).contains(&sector_bytes) {
-            return no("its sectors have an impossible size");
+            return invalid("its sectors have an impossible size");
         }
         if usize::from(sector_bytes) != SECTOR_BYTES {
             return Err(FatError::SectorSize {
@@ -75,20 +75,20 @@ impl Geometry {
         }
         let sectors_per_cluster = u32::from(sector[13]);
         if !sectors_per_cluster.is_power_of_two() {
-            return no("its clusters have an impossible size");
+            return invalid("its clusters have an impossible size");
         }
         let reserved = u64::from(u16_at(sector, 14));
         let tables = sector[16];
         if reserved == 0 || tables == 0 || tables > TABLES_MAX {
-            return no("it has no file allocation table, or too many");
+            return invalid("it has no file allocation table, or too many");
         }
         let root_entries = u64::from(u16_at(sector, 17));
         let total = match u16_at(sector, 19) {
             0 => u64::from(u32_at(sector, 32)),
             total => u64::from(total),
         };
-        if total > room_sectors {
-            return no("it is larger than the partition");
+        if total > partition_sectors {
+            return invalid("it is larger than the partition");
         }
         let table_sectors = match u16_at(sector, 22) {
             0 => u64::from(u32_at(sector, 36)),
@@ -98,27 +98,27 @@ impl Geometry {
         let root_first = reserved + table_sectors * u64::from(tables);
         let data_first = root_first + root_sectors;
         if table_sectors == 0 || data_first >= total {
-            return no("its tables leave no room for data");
+            return invalid("its tables leave no room for data");
         }
         let clusters = (total - data_first) / u64::from(sectors_per_cluster);
-        let is_wide = u16_at(sector, 22) == 0;
+        let is_fat32 = u16_at(sector, 22) == 0;
         if clusters == 0 {
-            return no("it has no clusters");
+            return invalid("it has no clusters");
         }
         // Without the short field for the table's size the rest is laid out as FAT32.
-        let kind = match is_wide {
-            true => Kind::Fat32,
-            false if clusters <= FAT12_CLUSTERS_MAX => Kind::Fat12,
-            false => Kind::Fat16,
+        let kind = match is_fat32 {
+            true => FatType::Fat32,
+            false if clusters <= FAT12_CLUSTERS_MAX => FatType::Fat12,
+            false => FatType::Fat16,
         };
         if clusters > kind.clusters_max() {
-            return no("it has more clusters than its tables can tell apart");
+            return invalid("it has more clusters than its tables can tell apart");
         }
         // A table that is too short shortens the volume.
         let bits = table_sectors * SECTOR_BYTES as u64 * 8;
-        let told = bits / kind.entry_bits();
-        if told <= 2 {
-            return no("its tables are empty");
+        let table_entries = bits / kind.entry_bits();
+        if table_entries <= 2 {
+            return invalid("its tables are empty");
         }
         let mut geometry = Self {
             kind,
@@ -126,41 +126,41 @@ impl Geometry {
             table_first: reserved,
             table_sectors,
             tables,
-            root: Root::Sectors {
+            root: RootDirectory::Sectors {
                 first: root_first,
                 count: root_sectors,
             },
             data_first,
-            clusters: clusters.min(told - 2) as u32,
+            clusters: clusters.min(table_entries - 2) as u32,
             info_sector: None,
-            label: label(sector, if is_wide { 71 } else { 43 }),
+            label: label(sector, if is_fat32 { 71 } else { 43 }),
         };
-        match is_wide {
-            true => geometry.parse_wide(sector, reserved)?,
-            false if root_sectors == 0 => return no("it has no root directory"),
+        match is_fat32 {
+            true => geometry.parse_fat32(sector, reserved)?,
+            false if root_sectors == 0 => return invalid("it has no root directory"),
             false => {}
         }
         Ok(geometry)
     }
 
     /// What only FAT32 has.
-    fn parse_wide(&mut self, sector: &Sector, reserved: u64) -> Result<(), FatError> {
-        let no = |what| Err(FatError::NotFat(what));
+    fn parse_fat32(&mut self, sector: &Sector, reserved: u64) -> Result<(), FatError> {
+        let invalid = |reason| Err(FatError::NotFat(reason));
         if u16_at(sector, 17) != 0 || u16_at(sector, 42) != 0 {
-            return no("it is of a later version than FAT32");
+            return invalid("it is of a later version than FAT32");
         }
         let root = u32_at(sector, 44);
-        if !self.has(root) {
-            return no("its root directory is outside of it");
+        if !self.has_cluster(root) {
+            return invalid("its root directory is outside of it");
         }
-        self.root = Root::Cluster(root);
+        self.root = RootDirectory::Cluster(root);
         let info = u64::from(u16_at(sector, 48));
         self.info_sector = (1..reserved).contains(&info).then_some(info);
         let flags = u16_at(sector, 40);
         if flags & 0x80 != 0 {
             let active = (flags & 0xf) as u8;
             if active >= self.tables {
-                return no("its active table is not there");
+                return invalid("its active table is not there");
             }
             self.table_first += self.table_sectors * u64::from(active);
             self.tables = 1;
@@ -169,7 +169,7 @@ impl Geometry {
     }
 
     /// Is it the number of a cluster?
-    pub fn has(&self, cluster: u32) -> bool {
+    pub fn has_cluster(&self, cluster: u32) -> bool {
         cluster >= 2 && cluster - 2 < self.clusters
     }
 
@@ -186,8 +186,8 @@ impl Geometry {
     /// The root directory's cluster, as other directories name it: 0.
     pub const fn root_cluster(&self) -> u32 {
         match self.root {
-            Root::Cluster(cluster) => cluster,
-            Root::Sectors { .. } => 0,
+            RootDirectory::Cluster(cluster) => cluster,
+            RootDirectory::Sectors { .. } => 0,
         }
     }
 
@@ -199,7 +199,7 @@ impl Geometry {
     }
 }
 
-impl Kind {
+impl FatType {
     const fn clusters_max(self) -> u64 {
         match self {
             Self::Fat12 => FAT12_CLUSTERS_MAX,
@@ -219,8 +219,8 @@ impl Kind {
 
 fn label(sector: &Sector, at: usize) -> [u8; 11] {
     let mut label = [b' '; 11];
-    for (place, byte) in label.iter_mut().zip(&sector[at..]) {
-        *place = match byte {
+    for (target, byte) in label.iter_mut().zip(&sector[at..]) {
+        *target = match byte {
             b' '..=b'~' => *byte,
             _ => b'?',
         };

@@ -37,22 +37,22 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use allocation::Search;
+pub use allocation::ClusterSearch;
 pub use append::append;
-pub use chain::{Chain, Reading};
-pub use directory::{Found, Item, Lookup, SlotAt, Walk};
-pub use entry::Stamp;
-pub use error::{FatError, Stop};
-pub use file::{Fresh, extend};
-pub use format::{Format, MAKER};
-pub use geometry::{Geometry, Kind};
+pub use chain::{ClusterChain, FatReader};
+pub use directory::{DirectoryWalk, FatEntry, FatLookup, FatLookupResult, SlotLocation};
+pub use entry::FatTimestamp;
+pub use error::{FatAbort, FatError};
+pub use file::{NewChain, extend};
+pub use format::{FatFormat, OEM_NAME};
+pub use geometry::{FatGeometry, FatType};
 pub use moving::{end_move, rename};
-pub use name::{LongName, NameError};
-pub use path::{names_a_directory, path_names};
-pub use publish::{Entry, make_directory, publish};
-pub use reclaim::{Reclaim, Reclaimed};
-pub use removal::{Freeing, remove};
-pub use table::FreeCount;
+pub use name::{FileNameError, LongName};
+pub use path::{is_directory_path, path_components};
+pub use publish::{EntryTarget, make_directory, publish};
+pub use reclaim::{ClusterReclaimer, ReclaimedClusters};
+pub use removal::{ChainToFree, remove};
+pub use table::FreeClusterCounter;
 
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -60,9 +60,9 @@ pub type Sector = [u8; SECTOR_BYTES];
 
 /// When a change may reach the disk. Between two stages everything is made safe.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Stage {
+pub enum CommitStage {
     /// At any time: nothing refers to it yet.
-    Fresh,
+    Unreferenced,
     /// Behind what it refers to: it makes that visible, or ends that it is.
     Visible,
     /// Behind that: what is not needed any more, or only completes it.
@@ -74,15 +74,15 @@ pub enum Stage {
 /// The sectors of a volume, counted from its first.
 pub trait Sectors {
     /// What entries that are made or changed now bear as their time.
-    fn stamp(&self) -> Stamp;
+    fn timestamp(&self) -> FatTimestamp;
 
-    fn read(&mut self, sector: u64) -> Result<&Sector, Stop>;
+    fn read(&mut self, sector: u64) -> Result<&Sector, FatAbort>;
 
     /// To change a part of it.
-    fn change(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop>;
+    fn modify(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort>;
 
     /// To write all of it; what comes is zeroes.
-    fn replace(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop>;
+    fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort>;
 }
 
 /// Numbers in sectors: little-endian, at places that exist.
@@ -98,7 +98,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 }
 
 fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
-    if let Some(place) = bytes.get_mut(at..at + value.len()) {
-        place.copy_from_slice(value);
+    if let Some(field) = bytes.get_mut(at..at + value.len()) {
+        field.copy_from_slice(value);
     }
 }

@@ -1,16 +1,16 @@
 //! Long names, put together from the slots before their entry.
 
 use crate::LongName;
-use crate::entry::{Part, Short};
+use crate::entry::{LongEntry, ShortEntry};
 use crate::name::PART_UNITS;
-use crate::short_name::{checksum, shown};
+use crate::short_name::{checksum, display_name};
 
 /// Parts of the longest name.
 pub const PARTS_MAX: usize = 20;
 
 /// Puts together what comes in the order of the disk: the last part first.
 #[derive(Clone, Debug)]
-pub struct Assembly {
+pub struct LongNameBuilder {
     units: [u16; PARTS_MAX * PART_UNITS],
     parts: u8,
     /// The part that has to come next; 0 for the entry itself.
@@ -18,7 +18,7 @@ pub struct Assembly {
     checksum: u8,
 }
 
-impl Default for Assembly {
+impl Default for LongNameBuilder {
     fn default() -> Self {
         Self {
             units: [0; PARTS_MAX * PART_UNITS],
@@ -29,9 +29,9 @@ impl Default for Assembly {
     }
 }
 
-impl Assembly {
+impl LongNameBuilder {
     /// Takes a part; says whether it belongs to those before it.
-    pub fn push(&mut self, part: &Part) -> bool {
+    pub fn push(&mut self, part: &LongEntry) -> bool {
         let is_first = part.is_last;
         if is_first {
             self.parts = part.number;
@@ -54,14 +54,14 @@ impl Assembly {
     }
 
     /// Does an entry that comes now have this long name?
-    pub fn belongs_to(&self, short: &Short) -> bool {
+    pub fn belongs_to(&self, short: &ShortEntry) -> bool {
         self.parts > 0 && self.next == 0 && self.checksum == checksum(&short.name)
     }
 
     /// The name of the entry that has come.
-    pub fn name_of(&self, short: &Short) -> LongName {
+    pub fn name_of(&self, short: &ShortEntry) -> LongName {
         if !self.belongs_to(short) {
-            return shown(&short.name, short.lower);
+            return display_name(&short.name, short.lower);
         }
         let units = &self.units[..usize::from(self.parts) * PART_UNITS];
         let ended = units.iter().copied().take_while(|unit| *unit != 0);
@@ -70,7 +70,7 @@ impl Assembly {
 }
 
 /// The part of a name with that number, from 1 on.
-pub fn part(name: &LongName, number: usize, checksum: u8) -> Part {
+pub fn part(name: &LongName, number: usize, checksum: u8) -> LongEntry {
     let units = name.units();
     let parts = name.parts();
     let first = (number - 1) * PART_UNITS;
@@ -80,7 +80,7 @@ pub fn part(name: &LongName, number: usize, checksum: u8) -> Part {
         None if first + at == units.len() => 0,
         None => 0xffff,
     };
-    Part {
+    LongEntry {
         number: number as u8,
         is_last: number == parts,
         checksum,

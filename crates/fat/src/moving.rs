@@ -4,13 +4,13 @@
 //! one is removed when it is complete; a power cut in between leaves both, the new one with
 //! a mark by which `Reclaim` finds and finishes the move.
 
-use crate::allocation::Search;
-use crate::directory::{Found, Item, SlotAt};
+use crate::allocation::ClusterSearch;
+use crate::directory::{FatEntry, FatLookupResult, SlotLocation};
 use crate::entry::{ATTRIBUTES_AT, SLOT_BYTES, set_moving};
-use crate::geometry::Geometry;
-use crate::publish::{Entry, Published, publish};
+use crate::geometry::FatGeometry;
+use crate::publish::{EntryTarget, Published, publish};
 use crate::removal::remove;
-use crate::{LongName, Sectors, Stage, Stop, put, u16_at, u32_at};
+use crate::{CommitStage, FatAbort, LongName, Sectors, put, u16_at, u32_at};
 
 /// The case flags of the short name stand before them; all the rest describes the contents.
 const CONTENTS_AT: usize = 13;
@@ -20,15 +20,15 @@ const PARENT_NAME: &[u8] = b"..         ";
 /// directory of the new one. The answer's `at` is still marked when its sector is another.
 pub fn rename(
     sectors: &mut dyn Sectors,
-    geometry: &Geometry,
-    search: Search,
-    item: &Item,
-    (parent, name, found): (u32, &LongName, &Found),
-) -> Result<Published, Stop> {
+    geometry: &FatGeometry,
+    search: ClusterSearch,
+    item: &FatEntry,
+    (parent, name, found): (u32, &LongName, &FatLookupResult),
+) -> Result<Published, FatAbort> {
     let (first, size) = (item.first, item.size);
     let entry = match item.is_directory {
-        true => Entry::Directory { first },
-        false => Entry::File { first, size },
+        true => EntryTarget::Directory { first },
+        false => EntryTarget::File { first, size },
     };
     let published = publish(sectors, geometry, search, name, found, entry)?;
     let Some(at) = published.at else {
@@ -37,15 +37,15 @@ pub fn rename(
     let old = slot_of(sectors, item.at)?;
     let is_one_write = at.sector == item.at.sector;
     // Its sector keeps the stage that it has: that of a new cluster comes before its link.
-    change_slot(sectors, at, Stage::Fresh, |slot| {
+    change_slot(sectors, at, CommitStage::Unreferenced, |slot| {
         slot[ATTRIBUTES_AT] = old[ATTRIBUTES_AT];
         slot[CONTENTS_AT..].copy_from_slice(&old[CONTENTS_AT..]);
         // An empty file has no clusters that two entries could share.
         set_moving(slot, !is_one_write && first != 0);
     })?;
     let stage = match is_one_write {
-        true => Stage::Visible,
-        false => Stage::Last,
+        true => CommitStage::Visible,
+        false => CommitStage::Last,
     };
     remove(sectors, item, stage)?;
     if item.is_directory {
@@ -55,18 +55,20 @@ pub fn rename(
 }
 
 /// The old entry is gone: the new one is like any other.
-pub fn end_move(sectors: &mut dyn Sectors, at: SlotAt) -> Result<(), Stop> {
-    change_slot(sectors, at, Stage::Visible, |slot| set_moving(slot, false))
+pub fn end_move(sectors: &mut dyn Sectors, at: SlotLocation) -> Result<(), FatAbort> {
+    change_slot(sectors, at, CommitStage::Visible, |slot| {
+        set_moving(slot, false)
+    })
 }
 
 /// Lets a directory's `..` lead to that directory; 0 for the root.
 pub fn set_parent(
     sectors: &mut dyn Sectors,
-    geometry: &Geometry,
+    geometry: &FatGeometry,
     directory: u32,
     parent: u32,
-) -> Result<(), Stop> {
-    let at = SlotAt {
+) -> Result<(), FatAbort> {
+    let at = SlotLocation {
         sector: geometry.sector_of(directory),
         index: 1,
     };
@@ -76,25 +78,25 @@ pub fn set_parent(
     if !is_there || current == parent {
         return Ok(());
     }
-    change_slot(sectors, at, Stage::Last, |slot| {
+    change_slot(sectors, at, CommitStage::Last, |slot| {
         put(slot, 20, &((parent >> 16) as u16).to_le_bytes());
         put(slot, 26, &(parent as u16).to_le_bytes());
     })
 }
 
-fn slot_of(sectors: &mut dyn Sectors, at: SlotAt) -> Result<[u8; SLOT_BYTES], Stop> {
+fn slot_of(sectors: &mut dyn Sectors, at: SlotLocation) -> Result<[u8; SLOT_BYTES], FatAbort> {
     let (slots, _) = sectors.read(at.sector)?.as_chunks::<SLOT_BYTES>();
     Ok(slots.get(at.index).copied().unwrap_or([0; SLOT_BYTES]))
 }
 
 fn change_slot(
     sectors: &mut dyn Sectors,
-    at: SlotAt,
-    stage: Stage,
+    at: SlotLocation,
+    stage: CommitStage,
     change: impl FnOnce(&mut [u8; SLOT_BYTES]),
-) -> Result<(), Stop> {
+) -> Result<(), FatAbort> {
     let (slots, _) = sectors
-        .change(at.sector, stage)?
+        .modify(at.sector, stage)?
         .as_chunks_mut::<SLOT_BYTES>();
     if let Some(slot) = slots.get_mut(at.index) {
         change(slot);

@@ -18,10 +18,10 @@ pub struct LongName {
 
 /// Why no file or directory of this name is created. Other systems may have created one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NameError {
+pub enum FileNameError {
     Character(char),
     /// It begins with a space, or ends with a space or a dot.
-    Edge,
+    BadStartOrEnd,
     TooLong,
     /// Windows reserves it for a device.
     Device,
@@ -29,41 +29,41 @@ pub enum NameError {
 
 impl LongName {
     /// A name that a file may have, whoever created it.
-    pub fn typed(text: &str) -> Result<Self, NameError> {
+    pub fn parse(text: &str) -> Result<Self, FileNameError> {
         let mut units = Vec::new();
         for unit in text.encode_utf16() {
-            units.push(unit).map_err(|_| NameError::TooLong)?;
+            units.push(unit).map_err(|_| FileNameError::TooLong)?;
         }
         Ok(Self { units })
     }
 
     /// May a new file or directory get this name?
-    pub fn check_new(&self) -> Result<(), NameError> {
-        let is_forbidden = |letter: &char| {
-            *letter == char::REPLACEMENT_CHARACTER || "\"*/:<>?\\|".contains(*letter)
+    pub fn check_new(&self) -> Result<(), FileNameError> {
+        let is_forbidden = |character: &char| {
+            *character == char::REPLACEMENT_CHARACTER || "\"*/:<>?\\|".contains(*character)
         };
-        if let Some(letter) = self.letters().find(is_forbidden) {
-            return Err(NameError::Character(letter));
+        if let Some(character) = self.chars().find(is_forbidden) {
+            return Err(FileNameError::Character(character));
         }
         let is_blank = |unit: Option<&u16>| unit == Some(&u16::from(b' '));
         let ends_in_dot = self.units.last() == Some(&u16::from(b'.'));
         if ends_in_dot || is_blank(self.units.first()) || is_blank(self.units.last()) {
-            return Err(NameError::Edge);
+            return Err(FileNameError::BadStartOrEnd);
         }
         if self.units.len() > WRITTEN_UNITS_MAX {
-            return Err(NameError::TooLong);
+            return Err(FileNameError::TooLong);
         }
-        match self.is_of_a_device() {
-            true => Err(NameError::Device),
+        match self.is_device_name() {
+            true => Err(FileNameError::Device),
             false => Ok(()),
         }
     }
 
     /// As it is shown: what is no letter is replaced.
-    fn letters(&self) -> impl Iterator<Item = char> + '_ {
-        let letters = char::decode_utf16(self.units.iter().copied());
-        letters.map(|letter| match letter {
-            Ok(letter) if !letter.is_control() => letter,
+    fn chars(&self) -> impl Iterator<Item = char> + '_ {
+        let chars = char::decode_utf16(self.units.iter().copied());
+        chars.map(|character| match character {
+            Ok(character) if !character.is_control() => character,
             _ => char::REPLACEMENT_CHARACTER,
         })
     }
@@ -87,26 +87,26 @@ impl LongName {
         self.units.len().div_ceil(PART_UNITS)
     }
 
-    fn is_of_a_device(&self) -> bool {
+    fn is_device_name(&self) -> bool {
         let ended = |unit: &&u16| **unit != u16::from(b'.');
         let base = self.units.iter().take_while(ended);
-        let mut letters = [b' '; PART_UNITS];
-        if base.clone().count() > letters.len() {
+        let mut chars = [b' '; PART_UNITS];
+        if base.clone().count() > chars.len() {
             return false;
         }
-        for (unit, place) in base.zip(&mut letters) {
-            *place = u8::try_from(*unit).unwrap_or(0).to_ascii_uppercase();
+        for (unit, target) in base.zip(&mut chars) {
+            *target = u8::try_from(*unit).unwrap_or(0).to_ascii_uppercase();
         }
-        let base = letters.trim_ascii_end();
+        let base = chars.trim_ascii_end();
         DEVICES.iter().any(|device| base == device.as_bytes())
             || matches!(base, [device @ .., b'1'..=b'9']
                 if NUMBERED_DEVICES.iter().any(|numbered| device == numbered.as_bytes()))
     }
 
     /// Is it the same name but for its case? What is shown of a name is enough to find it.
-    pub fn is_alike(&self, other: &Self) -> bool {
+    pub fn eq_ignore_case(&self, other: &Self) -> bool {
         self.units.len() == other.units.len()
-            && self.letters().map(upper).eq(other.letters().map(upper))
+            && self.chars().map(upper).eq(other.chars().map(upper))
     }
 }
 
@@ -117,31 +117,32 @@ const NUMBERED_DEVICES: [&str; 2] = ["COM", "LPT"];
 
 /// The capital of a letter that has one of the same length and of its own: `ı` is not
 /// `i` to Windows, so a host may have made a file of either name.
-fn upper(letter: char) -> char {
-    let mut capitals = letter.to_uppercase();
+fn upper(character: char) -> char {
+    let mut capitals = character.to_uppercase();
     let (Some(capital), None) = (capitals.next(), capitals.next()) else {
-        return letter;
+        return character;
     };
-    let is_its_own = letter == 'ς' || capital.to_lowercase().eq([letter]);
-    match capital.len_utf16() == 1 && is_its_own {
+    let is_reversible = character == 'ς' || capital.to_lowercase().eq([character]);
+    match capital.len_utf16() == 1 && is_reversible {
         true => capital,
-        false => letter,
+        false => character,
     }
 }
 
 impl fmt::Display for LongName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.letters().try_for_each(|letter| f.write_char(letter))
+        self.chars()
+            .try_for_each(|character| f.write_char(character))
     }
 }
 
-impl fmt::Display for NameError {
+impl fmt::Display for FileNameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Character(character) => {
                 write!(f, "{character:?} is not allowed in file names")
             }
-            Self::Edge => {
+            Self::BadStartOrEnd => {
                 f.write_str("file names do not begin with a space or end with a space or a dot")
             }
             Self::TooLong => write!(

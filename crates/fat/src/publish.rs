@@ -1,17 +1,17 @@
 //! Creates and changes directory entries: that makes new contents visible.
 
-use crate::allocation::{Search, account};
-use crate::directory::{Found, Gap, Item, SlotAt};
-use crate::entry::{ARCHIVE, ATTRIBUTES_AT, DELETED, SLOT_BYTES, SLOTS_A_SECTOR, Short};
-use crate::geometry::Geometry;
+use crate::allocation::{ClusterSearch, adjust_free_hint};
+use crate::directory::{FatEntry, FatLookupResult, SlotLocation, VacantSlots};
+use crate::entry::{ARCHIVE, ATTRIBUTES_AT, DELETED, SLOT_BYTES, SLOTS_PER_SECTOR, ShortEntry};
+use crate::geometry::FatGeometry;
 use crate::long_name::part;
 use crate::short_name::{checksum, exact};
-use crate::table::{Link, is_split, set_link};
-use crate::{FatError, LongName, Sector, Sectors, Stage, Stop, put};
+use crate::table::{FatLink, is_split, set_link};
+use crate::{CommitStage, FatAbort, FatError, LongName, Sector, Sectors, put};
 
 /// What an entry is to say.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Entry {
+pub enum EntryTarget {
     File { first: u32, size: u32 },
     Directory { first: u32 },
 }
@@ -19,46 +19,48 @@ pub enum Entry {
 /// What a call has done.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Published {
-    pub search: Search,
+    pub search: ClusterSearch,
     /// Clusters that the directory took.
     pub clusters: u32,
     /// The entry; `None` when nothing was done.
-    pub at: Option<SlotAt>,
+    pub at: Option<SlotLocation>,
 }
 
 /// Makes a name stand for new contents. `found` is what looking for the name has shown,
 /// and nothing has changed in the directory since.
 pub fn publish(
     sectors: &mut dyn Sectors,
-    geometry: &Geometry,
-    search: Search,
+    geometry: &FatGeometry,
+    search: ClusterSearch,
     name: &LongName,
-    found: &Found,
-    entry: Entry,
-) -> Result<Published, Stop> {
-    let mut search = search.begun();
+    found: &FatLookupResult,
+    entry: EntryTarget,
+) -> Result<Published, FatAbort> {
+    let mut search = search.with_new_budget();
     let mut published = Published {
         search,
         clusters: 0,
         at: None,
     };
-    let gap = match found {
-        Found::Item(item) => {
+    let vacancy = match found {
+        FatLookupResult::Present(item) => {
             replace(sectors, item, entry)?;
             published.at = Some(item.at);
             return Ok(published);
         }
-        Found::Absent(gap) => gap,
+        FatLookupResult::Absent(vacancy) => vacancy,
     };
-    let stamp = sectors.stamp();
+    let timestamp = sectors.timestamp();
     let short = match entry {
-        Entry::File { first, size } => Short::file(gap.short, first, size, stamp),
-        Entry::Directory { first } => Short::directory(gap.short, first, stamp),
+        EntryTarget::File { first, size } => {
+            ShortEntry::file(vacancy.short, first, size, timestamp)
+        }
+        EntryTarget::Directory { first } => ShortEntry::directory(vacancy.short, first, timestamp),
     };
-    if let Some(at) = gap.at {
-        published.at = Some(insert(sectors, gap, at, name, &short)?);
+    if let Some(at) = vacancy.at {
+        published.at = Some(insert(sectors, vacancy, at, name, &short)?);
     } else {
-        let tail = gap.tail.filter(|tail| !is_split(geometry, *tail));
+        let tail = vacancy.tail.filter(|tail| !is_split(geometry, *tail));
         let tail = tail.ok_or(FatError::DirectoryFull)?;
         let found = search.find(sectors, geometry)?;
         published.search = search;
@@ -67,13 +69,18 @@ pub fn publish(
         };
         grow(sectors, geometry, tail, cluster)?;
         let sector = geometry.sector_of(cluster);
-        let index = emit(sectors.change(sector, Stage::Fresh)?, 0, name, &short);
-        published.at = Some(SlotAt { sector, index });
-        account(sectors, geometry, 1, 0)?;
+        let index = emit(
+            sectors.modify(sector, CommitStage::Unreferenced)?,
+            0,
+            name,
+            &short,
+        );
+        published.at = Some(SlotLocation { sector, index });
+        adjust_free_hint(sectors, geometry, 1, 0)?;
         published.clusters = 1;
     }
-    if let Some(skipped) = gap.skipped {
-        let sector = sectors.change(skipped.sector, Stage::After)?;
+    if let Some(skipped) = vacancy.skipped {
+        let sector = sectors.modify(skipped.sector, CommitStage::After)?;
         let slots = sector.chunks_mut(SLOT_BYTES).skip(skipped.index);
         slots.for_each(|slot| slot[0] = DELETED);
     }
@@ -81,30 +88,30 @@ pub fn publish(
 }
 
 /// Lets an entry that is there say something else, in one sector.
-fn replace(sectors: &mut dyn Sectors, item: &Item, entry: Entry) -> Result<(), Stop> {
+fn replace(sectors: &mut dyn Sectors, item: &FatEntry, entry: EntryTarget) -> Result<(), FatAbort> {
     let (first, size) = match entry {
-        Entry::File { .. } if item.is_directory => return Err(FatError::IsADirectory.into()),
-        Entry::File { .. } if item.is_read_only => return Err(FatError::ReadOnly.into()),
-        Entry::File { first, size } => (first, size),
-        Entry::Directory { .. } => return Err(FatError::Exists.into()),
+        EntryTarget::File { .. } if item.is_directory => return Err(FatError::IsADirectory.into()),
+        EntryTarget::File { .. } if item.is_read_only => return Err(FatError::ReadOnly.into()),
+        EntryTarget::File { first, size } => (first, size),
+        EntryTarget::Directory { .. } => return Err(FatError::Exists.into()),
     };
-    set_contents(sectors, item.at, first, size, Stage::Visible)
+    set_contents(sectors, item.at, first, size, CommitStage::Visible)
 }
 
 /// Changes first cluster and size of a file's entry, and notes for who makes backups that
 /// it is another file now.
 pub fn set_contents(
     sectors: &mut dyn Sectors,
-    at: SlotAt,
+    at: SlotLocation,
     first: u32,
     size: u32,
-    stage: Stage,
-) -> Result<(), Stop> {
-    let stamp = sectors.stamp();
-    let sector = sectors.change(at.sector, stage)?;
+    stage: CommitStage,
+) -> Result<(), FatAbort> {
+    let timestamp = sectors.timestamp();
+    let sector = sectors.modify(at.sector, stage)?;
     let slot = sector.chunks_mut(SLOT_BYTES).nth(at.index);
     if let Some(slot) = slot {
-        Short::file([b' '; 11], first, size, stamp).emit_contents(slot);
+        ShortEntry::file([b' '; 11], first, size, timestamp).emit_contents(slot);
         slot[ATTRIBUTES_AT] |= ARCHIVE;
     }
     Ok(())
@@ -113,28 +120,28 @@ pub fn set_contents(
 /// Puts an entry into free slots from `at` on; answers where its short name is.
 fn insert(
     sectors: &mut dyn Sectors,
-    gap: &Gap,
-    at: SlotAt,
+    vacancy: &VacantSlots,
+    at: SlotLocation,
     name: &LongName,
-    short: &Short,
-) -> Result<SlotAt, Stop> {
-    let sector = sectors.change(at.sector, Stage::Visible)?;
+    short: &ShortEntry,
+) -> Result<SlotLocation, FatAbort> {
+    let sector = sectors.modify(at.sector, CommitStage::Visible)?;
     let index = emit(sector, at.index, name, short);
     let end = index + 1;
-    if gap.is_last && end < SLOTS_A_SECTOR {
+    if vacancy.is_last && end < SLOTS_PER_SECTOR {
         sector[end * SLOT_BYTES] = 0;
-    } else if let Some(next) = gap.next {
+    } else if let Some(next) = vacancy.next {
         // Nobody looks so far yet.
-        sectors.change(next, Stage::Fresh)?[0] = 0;
+        sectors.modify(next, CommitStage::Unreferenced)?[0] = 0;
     }
-    Ok(SlotAt {
+    Ok(SlotLocation {
         sector: at.sector,
         index,
     })
 }
 
 /// Writes all slots of an entry; answers the index of the last, which has the short name.
-fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &Short) -> usize {
+fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &ShortEntry) -> usize {
     let parts = match exact(name) {
         Some(_) => 0,
         None => name.parts(),
@@ -151,19 +158,31 @@ fn emit(sector: &mut Sector, index: usize, name: &LongName, short: &Short) -> us
 /// Puts an empty cluster behind the last of a directory.
 fn grow(
     sectors: &mut dyn Sectors,
-    geometry: &Geometry,
+    geometry: &FatGeometry,
     tail: u32,
     cluster: u32,
-) -> Result<(), Stop> {
+) -> Result<(), FatAbort> {
     clear(sectors, geometry, cluster)?;
-    set_link(sectors, geometry, cluster, Link::End, Stage::Fresh)?;
-    set_link(sectors, geometry, tail, Link::Next(cluster), Stage::Visible)
+    set_link(
+        sectors,
+        geometry,
+        cluster,
+        FatLink::End,
+        CommitStage::Unreferenced,
+    )?;
+    set_link(
+        sectors,
+        geometry,
+        tail,
+        FatLink::Next(cluster),
+        CommitStage::Visible,
+    )
 }
 
-fn clear(sectors: &mut dyn Sectors, geometry: &Geometry, cluster: u32) -> Result<(), Stop> {
+fn clear(sectors: &mut dyn Sectors, geometry: &FatGeometry, cluster: u32) -> Result<(), FatAbort> {
     let first = geometry.sector_of(cluster);
     for index in 0..u64::from(geometry.sectors_per_cluster) {
-        sectors.replace(first + index, Stage::Fresh)?;
+        sectors.replace(first + index, CommitStage::Unreferenced)?;
     }
     Ok(())
 }
@@ -172,25 +191,31 @@ fn clear(sectors: &mut dyn Sectors, geometry: &Geometry, cluster: u32) -> Result
 /// `parent` is 0 for the root.
 pub fn make_directory(
     sectors: &mut dyn Sectors,
-    geometry: &Geometry,
-    search: Search,
+    geometry: &FatGeometry,
+    search: ClusterSearch,
     parent: u32,
-) -> Result<(Option<u32>, Search), Stop> {
-    let mut search = search.begun();
+) -> Result<(Option<u32>, ClusterSearch), FatAbort> {
+    let mut search = search.with_new_budget();
     let Some(cluster) = search.find(sectors, geometry)? else {
         return Ok((None, search));
     };
     clear(sectors, geometry, cluster)?;
-    set_link(sectors, geometry, cluster, Link::End, Stage::Fresh)?;
-    account(sectors, geometry, 1, 0)?;
-    let stamp = sectors.stamp();
-    let first = sectors.change(geometry.sector_of(cluster), Stage::Fresh)?;
+    set_link(
+        sectors,
+        geometry,
+        cluster,
+        FatLink::End,
+        CommitStage::Unreferenced,
+    )?;
+    adjust_free_hint(sectors, geometry, 1, 0)?;
+    let timestamp = sectors.timestamp();
+    let first = sectors.modify(geometry.sector_of(cluster), CommitStage::Unreferenced)?;
     put(
         first,
         0,
-        &Short::directory(*b".          ", cluster, stamp).emit(),
+        &ShortEntry::directory(*b".          ", cluster, timestamp).emit(),
     );
-    let up = Short::directory(*b"..         ", parent, stamp);
+    let up = ShortEntry::directory(*b"..         ", parent, timestamp);
     put(first, SLOT_BYTES, &up.emit());
     Ok((Some(cluster), search))
 }

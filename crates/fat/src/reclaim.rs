@@ -9,33 +9,33 @@
 //! damaged volume stays as it is. Each step makes one change at most.
 
 use crate::allocation::set_free_hint;
-use crate::chain::Chain;
-use crate::directory::{Item, Slots, Walk};
-use crate::geometry::{Geometry, Root};
+use crate::chain::ClusterChain;
+use crate::directory::{DirectoryWalk, FatEntry, SlotCursor};
+use crate::geometry::{FatGeometry, RootDirectory};
 use crate::moving::{end_move, set_parent};
 use crate::removal::remove;
-use crate::table::{Link, align_copies, is_split, is_usable, link, sector_of_link, set_link};
-use crate::{FatError, Sectors, Stage, Stop};
+use crate::table::{FatLink, is_split, is_usable, link, sector_of_link, set_link, sync_copies};
+use crate::{CommitStage, FatAbort, FatError, Sectors};
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 
 /// Directories in directories; a volume with more is left to `fsck.fat`.
 const DEPTH_MAX: usize = 256;
 /// Clusters or entries that one step looks at.
-const A_STEP: u32 = 512;
+const SCANS_PER_STEP: u32 = 512;
 /// Sectors of the table that one step changes.
-const SECTORS_A_STEP: usize = 8;
+const SECTORS_PER_STEP: usize = 8;
 
 /// What was found, once it is over.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Reclaimed {
+pub struct ReclaimedClusters {
     /// Clusters that were given back.
     pub clusters: u32,
     /// Clusters that can be used now.
     pub free: u32,
 }
 
-pub struct Reclaim {
+pub struct ClusterReclaimer {
     /// The first cluster of this round.
     first: u32,
     tree: Box<Tree>,
@@ -45,7 +45,7 @@ pub struct Reclaim {
     marked: u32,
     moved: Option<Move>,
     sweep: Option<Sweep>,
-    found: Reclaimed,
+    totals: ReclaimedClusters,
 }
 
 #[derive(Clone, Copy)]
@@ -58,18 +58,18 @@ struct Marking {
 #[derive(Clone, Copy)]
 struct Sweep {
     next: u32,
-    found: Reclaimed,
+    totals: ReclaimedClusters,
 }
 
 /// A move that was interrupted: the new entry, and what is to be done next.
 struct Move {
-    entry: Box<Item>,
+    entry: Box<FatEntry>,
     /// `None` while the old entry is looked for.
-    due: Option<Due>,
+    repair: Option<MoveRepair>,
 }
 
-enum Due {
-    RemoveTwin(Box<Item>),
+enum MoveRepair {
+    RemoveSource(Box<FatEntry>),
     /// The directory that was moved lies in this one now.
     SetParent(u32),
     End,
@@ -77,16 +77,16 @@ enum Due {
 
 /// Entry by entry through all directories.
 struct Tree {
-    walk: Walk,
+    walk: DirectoryWalk,
     /// The directories above, each at the place behind the one that was entered.
-    above: Vec<Slots, DEPTH_MAX>,
+    parents: Vec<SlotCursor, DEPTH_MAX>,
 }
 
 impl Tree {
-    fn new(geometry: &Geometry) -> Box<Self> {
+    fn new(geometry: &FatGeometry) -> Box<Self> {
         Box::new(Self {
-            walk: Walk::new(geometry.root_cluster()),
-            above: Vec::new(),
+            walk: DirectoryWalk::new(geometry.root_cluster()),
+            parents: Vec::new(),
         })
     }
 
@@ -94,14 +94,14 @@ impl Tree {
     fn next(
         &mut self,
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<Option<Item>, Stop> {
+        geometry: &FatGeometry,
+    ) -> Result<Option<FatEntry>, FatAbort> {
         loop {
             if let Some(item) = self.walk.next(sectors, geometry)? {
                 return Ok(Some(item));
             }
-            match self.above.pop() {
-                Some(slots) => self.walk = Walk::at(slots),
+            match self.parents.pop() {
+                Some(slots) => self.walk = DirectoryWalk::at(slots),
                 None => return Ok(None),
             }
         }
@@ -109,41 +109,48 @@ impl Tree {
 
     fn enter(&mut self, directory: u32) -> Result<(), FatError> {
         let here = self.walk.slots().clone();
-        self.above.push(here).map_err(|_| FatError::TooMuch)?;
-        self.walk = Walk::new(directory);
+        self.parents
+            .push(here)
+            .map_err(|_| FatError::ChangeTooLarge)?;
+        self.walk = DirectoryWalk::new(directory);
         Ok(())
     }
 
     /// The directory of the entry that was just given, as others name it: 0 for the root.
     fn parent(&self) -> u32 {
-        match self.above.is_empty() {
+        match self.parents.is_empty() {
             true => 0,
             false => self.walk.slots().first(),
         }
     }
 }
 
-impl Reclaim {
-    pub fn new(geometry: &Geometry, marks: &mut [u8]) -> Self {
-        Self::round(geometry, marks, 2, Reclaimed::default())
+impl ClusterReclaimer {
+    pub fn new(geometry: &FatGeometry, marks: &mut [u8]) -> Self {
+        Self::round(geometry, marks, 2, ReclaimedClusters::default())
     }
 
-    fn round(geometry: &Geometry, marks: &mut [u8], first: u32, found: Reclaimed) -> Self {
+    fn round(
+        geometry: &FatGeometry,
+        marks: &mut [u8],
+        first: u32,
+        totals: ReclaimedClusters,
+    ) -> Self {
         marks.fill(0);
         Self {
             first,
             tree: Tree::new(geometry),
             chain: match geometry.root {
-                Root::Cluster(cluster) => Some(Marking {
+                RootDirectory::Cluster(cluster) => Some(Marking {
                     cluster,
                     needed: None,
                 }),
-                Root::Sectors { .. } => None,
+                RootDirectory::Sectors { .. } => None,
             },
             marked: 0,
             moved: None,
             sweep: None,
-            found,
+            totals,
         }
     }
 
@@ -152,17 +159,17 @@ impl Reclaim {
         &mut self,
         marks: &mut [u8],
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<Option<Reclaimed>, Stop> {
+        geometry: &FatGeometry,
+    ) -> Result<Option<ReclaimedClusters>, FatAbort> {
         if let Some(sweep) = self.sweep {
             return self.sweep(sweep, marks, sectors, geometry);
         }
-        for _ in 0..A_STEP {
+        for _ in 0..SCANS_PER_STEP {
             let has_changed = match (&self.moved, self.chain) {
                 (Some(_), _) => self.finish_move(marks, sectors, geometry)?,
                 (None, Some(chain)) => self.mark(chain, marks, sectors, geometry)?,
                 (None, None) => {
-                    self.look(sectors, geometry)?;
+                    self.visit_next_entry(sectors, geometry)?;
                     false
                 }
             };
@@ -174,18 +181,22 @@ impl Reclaim {
     }
 
     /// Looks at the next entry.
-    fn look(&mut self, sectors: &mut dyn Sectors, geometry: &Geometry) -> Result<(), Stop> {
+    fn visit_next_entry(
+        &mut self,
+        sectors: &mut dyn Sectors,
+        geometry: &FatGeometry,
+    ) -> Result<(), FatAbort> {
         let Some(item) = self.tree.next(sectors, geometry)? else {
             self.sweep = Some(Sweep {
                 next: self.first,
-                found: self.found,
+                totals: self.totals,
             });
             return Ok(());
         };
         if item.is_moving && item.first != 0 {
             self.moved = Some(Move {
                 entry: Box::new(item),
-                due: None,
+                repair: None,
             });
             self.tree = Tree::new(geometry);
             return Ok(());
@@ -193,7 +204,7 @@ impl Reclaim {
         if item.first == 0 && !item.is_directory {
             return Ok(());
         }
-        Chain::new(geometry, item.first)?;
+        ClusterChain::new(geometry, item.first)?;
         let needed = item.size.div_ceil(geometry.cluster_bytes());
         self.chain = Some(Marking {
             cluster: item.first,
@@ -211,21 +222,27 @@ impl Reclaim {
         Marking { cluster, needed }: Marking,
         marks: &mut [u8],
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<bool, Stop> {
-        let broken = || Stop::from(FatError::BrokenChain { cluster });
+        geometry: &FatGeometry,
+    ) -> Result<bool, FatAbort> {
+        let broken = || FatAbort::from(FatError::BrokenChain { cluster });
         let next = match link(sectors, geometry, cluster)? {
-            Link::Next(next) => Some(next),
-            Link::End => None,
-            Link::Free | Link::Unusable => return Err(broken()),
+            FatLink::Next(next) => Some(next),
+            FatLink::End => None,
+            FatLink::Free | FatLink::Unusable => return Err(broken()),
         };
         // Such an entry cannot be changed in one write.
-        let may_cut = !is_split(geometry, cluster);
-        let is_cut = needed == Some(1) && next.is_some() && may_cut;
-        if is_cut {
-            set_link(sectors, geometry, cluster, Link::End, Stage::Visible)?;
+        let may_truncate = !is_split(geometry, cluster);
+        let is_truncated = needed == Some(1) && next.is_some() && may_truncate;
+        if is_truncated {
+            set_link(
+                sectors,
+                geometry,
+                cluster,
+                FatLink::End,
+                CommitStage::Visible,
+            )?;
         }
-        if let Some((byte, bit)) = self.place(marks, cluster) {
+        if let Some((byte, bit)) = self.mark_bit(marks, cluster) {
             if *byte & bit != 0 {
                 return Err(broken());
             }
@@ -235,17 +252,17 @@ impl Reclaim {
         if self.marked > geometry.clusters {
             return Err(broken());
         }
-        self.chain = next.filter(|_| !is_cut).map(|cluster| Marking {
+        self.chain = next.filter(|_| !is_truncated).map(|cluster| Marking {
             cluster,
             needed: needed
                 .and_then(|needed| needed.checked_sub(1))
                 .filter(|it| *it > 0),
         });
-        Ok(is_cut)
+        Ok(is_truncated)
     }
 
     /// Where the mark of a cluster is, if it belongs to this round.
-    fn place<'m>(&self, marks: &'m mut [u8], cluster: u32) -> Option<(&'m mut u8, u8)> {
+    fn mark_bit<'m>(&self, marks: &'m mut [u8], cluster: u32) -> Option<(&'m mut u8, u8)> {
         let index = cluster.checked_sub(self.first)?;
         let byte = marks.get_mut(index as usize / 8)?;
         Some((byte, 1 << (index % 8)))
@@ -257,39 +274,43 @@ impl Reclaim {
         &mut self,
         marks: &mut [u8],
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<bool, Stop> {
-        let Some(Move { entry, due }) = &mut self.moved else {
+        geometry: &FatGeometry,
+    ) -> Result<bool, FatAbort> {
+        let Some(Move { entry, repair }) = &mut self.moved else {
             return Ok(false);
         };
-        match due {
-            Some(Due::RemoveTwin(twin)) => remove(sectors, twin, Stage::Visible)?,
-            Some(Due::SetParent(parent)) => set_parent(sectors, geometry, entry.first, *parent)?,
-            Some(Due::End) => {
+        match repair {
+            Some(MoveRepair::RemoveSource(source)) => {
+                remove(sectors, source, CommitStage::Visible)?
+            }
+            Some(MoveRepair::SetParent(parent)) => {
+                set_parent(sectors, geometry, entry.first, *parent)?
+            }
+            Some(MoveRepair::End) => {
                 end_move(sectors, entry.at)?;
-                *self = Self::round(geometry, marks, self.first, self.found);
+                *self = Self::round(geometry, marks, self.first, self.totals);
                 return Ok(true);
             }
             None => {
                 let Some(item) = self.tree.next(sectors, geometry)? else {
-                    *due = Some(Due::End);
+                    *repair = Some(MoveRepair::End);
                     return Ok(false);
                 };
-                let key = |item: &Item| (item.first, item.size, item.is_directory);
+                let key = |item: &FatEntry| (item.first, item.size, item.is_directory);
                 if key(&item) != key(entry) {
                     if item.is_directory {
-                        Chain::new(geometry, item.first)?;
+                        ClusterChain::new(geometry, item.first)?;
                         self.tree.enter(item.first)?;
                     }
                 } else if item.at != entry.at {
-                    *due = Some(Due::RemoveTwin(Box::new(item)));
+                    *repair = Some(MoveRepair::RemoveSource(Box::new(item)));
                 } else if item.is_directory {
-                    *due = Some(Due::SetParent(self.tree.parent()));
+                    *repair = Some(MoveRepair::SetParent(self.tree.parent()));
                 }
                 return Ok(false);
             }
         }
-        *due = None;
+        *repair = None;
         Ok(true)
     }
 
@@ -299,18 +320,18 @@ impl Reclaim {
         mut sweep: Sweep,
         marks: &mut [u8],
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<Option<Reclaimed>, Stop> {
+        geometry: &FatGeometry,
+    ) -> Result<Option<ReclaimedClusters>, FatAbort> {
         let (mut changes, mut seen) = (0, None);
-        for _ in 0..A_STEP {
+        for _ in 0..SCANS_PER_STEP {
             let cluster = sweep.next;
-            if !geometry.has(cluster) {
-                set_free_hint(sectors, geometry, sweep.found.free)?;
+            if !geometry.has_cluster(cluster) {
+                set_free_hint(sectors, geometry, sweep.totals.free)?;
                 self.sweep = Some(sweep);
-                return Ok(Some(sweep.found));
+                return Ok(Some(sweep.totals));
             }
-            let Some((byte, bit)) = self.place(marks, cluster) else {
-                *self = Self::round(geometry, marks, cluster, sweep.found);
+            let Some((byte, bit)) = self.mark_bit(marks, cluster) else {
+                *self = Self::round(geometry, marks, cluster, sweep.totals);
                 return Ok(None);
             };
             let is_used = *byte & bit != 0;
@@ -319,17 +340,23 @@ impl Reclaim {
             let mut is_changed = false;
             if seen != Some(at) {
                 seen = Some(at);
-                is_changed = align_copies(sectors, geometry, at)?;
+                is_changed = sync_copies(sectors, geometry, at)?;
             }
-            if matches!(link, Link::Next(_) | Link::End) && !is_used {
-                set_link(sectors, geometry, cluster, Link::Free, Stage::After)?;
-                sweep.found.clusters += 1;
-                (link, is_changed) = (Link::Free, true);
+            if matches!(link, FatLink::Next(_) | FatLink::End) && !is_used {
+                set_link(
+                    sectors,
+                    geometry,
+                    cluster,
+                    FatLink::Free,
+                    CommitStage::After,
+                )?;
+                sweep.totals.clusters += 1;
+                (link, is_changed) = (FatLink::Free, true);
             }
-            sweep.found.free += u32::from(link == Link::Free && is_usable(geometry, cluster));
+            sweep.totals.free += u32::from(link == FatLink::Free && is_usable(geometry, cluster));
             sweep.next += 1;
             changes += usize::from(is_changed);
-            if changes >= SECTORS_A_STEP {
+            if changes >= SECTORS_PER_STEP {
                 break;
             }
         }

@@ -59,12 +59,12 @@ pub fn candidates(name: &LongName) -> [ShortName; CANDIDATES] {
 }
 
 /// Copies what is allowed, with `_` for the rest; says how much it was.
-fn fill(place: &mut [u8], units: &[u16]) -> usize {
+fn fill(target: &mut [u8], units: &[u16]) -> usize {
     let wanted = units.iter().filter(|unit| !matches!(**unit, 0x20 | 0x2e));
     let mut used = 0;
-    for (place, unit) in place.iter_mut().zip(wanted) {
+    for (target, unit) in target.iter_mut().zip(wanted) {
         let byte = u8::try_from(*unit).unwrap_or(b'_').to_ascii_uppercase();
-        *place = if is_allowed(byte) { byte } else { b'_' };
+        *target = if is_allowed(byte) { byte } else { b'_' };
         used += 1;
     }
     used
@@ -84,7 +84,7 @@ pub fn checksum(short: &ShortName) -> u8 {
 }
 
 /// As it is shown; `lower` says whether base and extension are meant in small letters.
-pub fn shown(short: &ShortName, lower: (bool, bool)) -> LongName {
+pub fn display_name(short: &ShortName, lower: (bool, bool)) -> LongName {
     let unit = |byte: &u8, is_lower: bool| match *byte {
         byte if is_lower => u16::from(byte.to_ascii_lowercase()),
         byte if byte.is_ascii() => u16::from(byte),

@@ -1,10 +1,13 @@
 //! Tests of FAT volumes that need no disk.
 
-use crate::geometry::{Geometry, Root};
+use crate::geometry::{FatGeometry, RootDirectory};
 use crate::name::LongName;
-use crate::short_name::{candidates, checksum, exact, shown};
-use crate::table::{Link, is_split, link, set_link};
-use crate::{FatError, Format, Kind, NameError, Sector, Sectors, Stage, Stamp, Stop, path_names};
+use crate::short_name::{candidates, checksum, display_name, exact};
+use crate::table::{FatLink, is_split, link, set_link};
+use crate::{
+    CommitStage, FatAbort, FatError, FatFormat, FatTimestamp, FatType, FileNameError, Sector,
+    Sectors, path_components,
+};
 use rayos_base::prng::Prng;
 use rayos_base::wall_time::WallTime;
 use std::collections::BTreeMap;
@@ -18,53 +21,53 @@ struct Memory {
 }
 
 impl Sectors for Memory {
-    fn stamp(&self) -> Stamp {
-        Stamp::FIRST
+    fn timestamp(&self) -> FatTimestamp {
+        FatTimestamp::EPOCH
     }
 
-    fn read(&mut self, sector: u64) -> Result<&Sector, Stop> {
+    fn read(&mut self, sector: u64) -> Result<&Sector, FatAbort> {
         Ok(self.sectors.entry(sector).or_insert([0; 512]))
     }
 
-    fn change(&mut self, sector: u64, _: Stage) -> Result<&mut Sector, Stop> {
+    fn modify(&mut self, sector: u64, _: CommitStage) -> Result<&mut Sector, FatAbort> {
         Ok(self.sectors.entry(sector).or_insert([0; 512]))
     }
 
-    fn replace(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop> {
+    fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort> {
         self.sectors.insert(sector, [0; 512]);
-        self.change(sector, stage)
+        self.modify(sector, stage)
     }
 }
 
-fn geometry_of(format: &Format) -> Result<Geometry, FatError> {
+fn geometry_of(format: &FatFormat) -> Result<FatGeometry, FatError> {
     let mut boot = [0; 512];
     format.fill(0, &mut boot);
-    Geometry::parse(&boot, format.sectors())
+    FatGeometry::parse(&boot, format.sectors())
 }
 
 fn name(text: &str) -> LongName {
-    LongName::typed(text).expect("it is a name")
+    LongName::parse(text).expect("it is a name")
 }
 
 #[test]
-fn what_is_made_new_is_of_the_kind_that_its_size_asks_for() {
+fn the_size_of_a_new_volume_selects_its_fat_type() {
     let cases = [
-        (128, Kind::Fat12),
-        (8 << 11, Kind::Fat16),
-        (4 << 11, Kind::Fat12),
-        (15_999, Kind::Fat12),
-        (16_000, Kind::Fat16),
-        (32_767, Kind::Fat16),
-        (32_768, Kind::Fat16),
-        (131_072, Kind::Fat16),
-        (524_288, Kind::Fat16),
-        (1_048_575, Kind::Fat16),
-        (1_048_576, Kind::Fat32),
-        (1 << 24, Kind::Fat32),
-        (u64::from(u32::MAX), Kind::Fat32),
+        (128, FatType::Fat12),
+        (8 << 11, FatType::Fat16),
+        (4 << 11, FatType::Fat12),
+        (15_999, FatType::Fat12),
+        (16_000, FatType::Fat16),
+        (32_767, FatType::Fat16),
+        (32_768, FatType::Fat16),
+        (131_072, FatType::Fat16),
+        (524_288, FatType::Fat16),
+        (1_048_575, FatType::Fat16),
+        (1_048_576, FatType::Fat32),
+        (1 << 24, FatType::Fat32),
+        (u64::from(u32::MAX), FatType::Fat32),
     ];
     for (sectors, kind) in cases {
-        let format = Format::new(sectors, 2048, 1, b"RAYOS      ").expect("it can be made");
+        let format = FatFormat::new(sectors, 2048, 1, b"RAYOS      ").expect("it can be made");
         let geometry = geometry_of(&format).expect("it is one");
         assert_eq!(
             (geometry.kind, geometry.label()),
@@ -74,21 +77,21 @@ fn what_is_made_new_is_of_the_kind_that_its_size_asks_for() {
         let end = geometry.sector_of(geometry.clusters + 2);
         assert!(end <= sectors && sectors - end < 2 * u64::from(geometry.sectors_per_cluster));
         match geometry.root {
-            Root::Cluster(cluster) => assert_eq!(cluster, 2),
-            Root::Sectors { count, .. } => assert_eq!(count, 32),
+            RootDirectory::Cluster(cluster) => assert_eq!(cluster, 2),
+            RootDirectory::Sectors { count, .. } => assert_eq!(count, 32),
         }
     }
-    assert!(Format::new(127, 0, 1, b"RAYOS      ").is_none());
-    assert!(Format::new(1 << 32, 0, 1, b"RAYOS      ").is_none());
+    assert!(FatFormat::new(127, 0, 1, b"RAYOS      ").is_none());
+    assert!(FatFormat::new(1 << 32, 0, 1, b"RAYOS      ").is_none());
 }
 
 #[test]
-fn a_first_sector_that_lies_is_refused_or_stays_within_its_room() {
+fn a_corrupt_boot_sector_is_rejected_or_stays_within_the_partition() {
     let mut prng = Prng::new(3);
-    let mut taken = 0;
+    let mut accepted = 0;
     for seed in 0..60_000_u64 {
         let sectors = [2000, 40_000, 1 << 20][seed as usize % 3];
-        let format = Format::new(sectors, 0, 1, b"RAYOS      ").expect("it can be made");
+        let format = FatFormat::new(sectors, 0, 1, b"RAYOS      ").expect("it can be made");
         let mut boot = [0; 512];
         format.fill(0, &mut boot);
         for _ in 0..1 + prng.below(4) {
@@ -99,8 +102,8 @@ fn a_first_sector_that_lies_is_refused_or_stays_within_its_room() {
                 _ => prng.below(256) as u8,
             };
         }
-        if let Ok(geometry) = Geometry::parse(&boot, sectors) {
-            taken += 1;
+        if let Ok(geometry) = FatGeometry::parse(&boot, sectors) {
+            accepted += 1;
             assert!(geometry.clusters > 0);
             assert!(geometry.sector_of(geometry.clusters + 2) <= sectors);
             let tables = geometry.table_sectors * u64::from(geometry.tables);
@@ -109,17 +112,17 @@ fn a_first_sector_that_lies_is_refused_or_stays_within_its_room() {
             assert!(bits <= geometry.table_sectors * 512 * 8);
         }
     }
-    assert!(taken > 1000, "{taken}");
+    assert!(accepted > 1000, "{accepted}");
 }
 
 #[test]
-fn links_of_all_widths_keep_their_neighbours_and_all_copies_alike() {
-    for (kind, sectors, a_cluster) in [
-        (Kind::Fat12, 4000, 1),
-        (Kind::Fat16, 9000, 1),
-        (Kind::Fat32, 9000, 1),
+fn setting_a_link_preserves_its_neighbours_and_updates_all_tables() {
+    for (kind, sectors, per_cluster) in [
+        (FatType::Fat12, 4000, 1),
+        (FatType::Fat16, 9000, 1),
+        (FatType::Fat32, 9000, 1),
     ] {
-        let format = Format::of(kind, a_cluster, (sectors, 0, 1, b"RAYOS      "));
+        let format = FatFormat::of(kind, per_cluster, (sectors, 0, 1, b"RAYOS      "));
         let geometry = geometry_of(&format).expect("it is one");
         assert_eq!(geometry.kind, kind);
         let mut memory = Memory {
@@ -130,12 +133,19 @@ fn links_of_all_widths_keep_their_neighbours_and_all_copies_alike() {
         for _ in 0..20_000 {
             let cluster = 2 + prng.below(u64::from(geometry.clusters)) as u32;
             let next = 2 + prng.below(u64::from(geometry.clusters)) as u32;
-            let set = [Link::Free, Link::End, Link::Next(next)][prng.below(3) as usize];
-            set_link(&mut memory, &geometry, cluster, set, Stage::Fresh).unwrap();
+            let set = [FatLink::Free, FatLink::End, FatLink::Next(next)][prng.below(3) as usize];
+            set_link(
+                &mut memory,
+                &geometry,
+                cluster,
+                set,
+                CommitStage::Unreferenced,
+            )
+            .unwrap();
             model.insert(cluster, set);
         }
         for cluster in 2..geometry.clusters + 2 {
-            let expected = model.get(&cluster).copied().unwrap_or(Link::Free);
+            let expected = model.get(&cluster).copied().unwrap_or(FatLink::Free);
             assert_eq!(
                 link(&mut memory, &geometry, cluster),
                 Ok(expected),
@@ -148,7 +158,7 @@ fn links_of_all_widths_keep_their_neighbours_and_all_copies_alike() {
             assert_eq!(*memory.read(at).unwrap(), copy);
         }
         let splits = (2..geometry.clusters + 2).filter(|cluster| is_split(&geometry, *cluster));
-        assert_eq!(splits.count() > 0, kind == Kind::Fat12);
+        assert_eq!(splits.count() > 0, kind == FatType::Fat12);
         let outside = geometry.clusters + 2;
         assert!(link(&mut memory, &geometry, outside).is_err());
         assert!(link(&mut memory, &geometry, 0).is_err());
@@ -190,52 +200,52 @@ fn short_names_are_those_that_other_systems_make() {
     // From the specification of long names, by hand.
     assert_eq!(checksum(b"THEQUI~1FOX"), 0x07);
     assert_eq!(
-        format!("{}", shown(b"README  TXT", (true, false))),
+        format!("{}", display_name(b"README  TXT", (true, false))),
         "readme.TXT"
     );
     assert_eq!(
-        format!("{}", shown(b"\xe5BC        ", (false, false))),
+        format!("{}", display_name(b"\xe5BC        ", (false, false))),
         "\u{fffd}BC"
     );
 }
 
 #[test]
 fn a_path_is_names_with_slashes_between() {
-    let names = |path| path_names(path).collect::<Vec<_>>();
+    let names = |path| path_components(path).collect::<Vec<_>>();
     assert_eq!(names("/a//b c/./d"), ["a", "b c", "d"]);
     assert!(names("").is_empty() && names("/").is_empty());
     assert_eq!(names(&"a/".repeat(500)).len(), 500);
 }
 
 #[test]
-fn names_are_created_that_every_system_takes_and_others_are_found_all_the_same() {
+fn only_portable_names_can_be_created_but_others_parse() {
     for (text, error) in [
-        ("b*", NameError::Character('*')),
-        (" b", NameError::Edge),
-        ("b.", NameError::Edge),
-        ("..", NameError::Edge),
-        ("nul.txt", NameError::Device),
-        (&"x".repeat(196), NameError::TooLong),
+        ("b*", FileNameError::Character('*')),
+        (" b", FileNameError::BadStartOrEnd),
+        ("b.", FileNameError::BadStartOrEnd),
+        ("..", FileNameError::BadStartOrEnd),
+        ("nul.txt", FileNameError::Device),
+        (&"x".repeat(196), FileNameError::TooLong),
     ] {
         assert_eq!(name(text).check_new(), Err(error), "{text}");
     }
     assert_eq!(name(&"x".repeat(195)).check_new(), Ok(()));
-    let too_long = LongName::typed(&"x".repeat(256));
-    assert_eq!(too_long, Err(NameError::TooLong));
+    let too_long = LongName::parse(&"x".repeat(256));
+    assert_eq!(too_long, Err(FileNameError::TooLong));
 }
 
 #[test]
-fn names_are_shown_without_control_characters_and_told_apart_without_case() {
+fn names_hide_control_characters_and_compare_without_case() {
     let raw = |text: &str| LongName::from_units(text.encode_utf16());
     assert_eq!(format!("{}", raw("bell\u{7}")), "bell\u{fffd}");
-    assert!(raw("ÄÖ").is_alike(&raw("äö")));
-    assert!(!raw("ab").is_alike(&raw("abc")));
+    assert!(raw("ÄÖ").eq_ignore_case(&raw("äö")));
+    assert!(!raw("ab").eq_ignore_case(&raw("abc")));
     // What is shown can be typed.
-    assert!(raw("bell\u{7}").is_alike(&name("BELL\u{fffd}")));
+    assert!(raw("bell\u{7}").eq_ignore_case(&name("BELL\u{fffd}")));
     // 2025-01-01T13:33:59Z, from `date`.
-    let stamp = Stamp::of(WallTime::from_secs(1_735_738_439));
+    let stamp = FatTimestamp::of(WallTime::from_secs(1_735_738_439));
     assert_eq!((stamp.date, stamp.time), (0x5a21, 0x6c3d));
     assert_eq!(format!("{stamp}"), "2025-01-01 13:33");
-    let before_fat = Stamp::of(WallTime::from_secs(86_400));
-    assert_eq!(before_fat, Stamp::FIRST);
+    let before_fat = FatTimestamp::of(WallTime::from_secs(86_400));
+    assert_eq!(before_fat, FatTimestamp::EPOCH);
 }

@@ -2,7 +2,7 @@
 //!
 //! Everything but a search in a bucket takes the same few steps, however large the table is.
 
-use crate::tuple::Hash;
+use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 
 /// Stands for no slot.
@@ -21,8 +21,8 @@ pub struct Links(Vec<Neighbours>);
 
 #[derive(Clone, Copy)]
 struct Neighbours {
-    before: u16,
-    behind: u16,
+    previous: u16,
+    next: u16,
 }
 
 /// A hash table: the first slot of each bucket, and behind each slot the next one.
@@ -41,43 +41,43 @@ impl Queue {
 
 impl Links {
     pub fn new(slots: usize) -> Self {
-        let alone = Neighbours {
-            before: NONE,
-            behind: NONE,
+        let unlinked = Neighbours {
+            previous: NONE,
+            next: NONE,
         };
-        Self(alloc::vec![alone; slots])
+        Self(alloc::vec![unlinked; slots])
     }
 
     /// Puts a slot that is in no queue at the end of one.
     pub fn push(&mut self, queue: &mut Queue, slot: u16) {
-        let before = core::mem::replace(&mut queue.tail, slot);
+        let previous = core::mem::replace(&mut queue.tail, slot);
         queue.length += 1;
-        match before {
+        match previous {
             NONE => queue.head = slot,
-            before => self.0[usize::from(before)].behind = slot,
+            previous => self.0[usize::from(previous)].next = slot,
         }
         self.0[usize::from(slot)] = Neighbours {
-            before,
-            behind: NONE,
+            previous,
+            next: NONE,
         };
     }
 
     /// Takes a slot out of the queue that it is in.
     pub fn remove(&mut self, queue: &mut Queue, slot: u16) {
-        let Neighbours { before, behind } = self.0[usize::from(slot)];
-        match before {
-            NONE => queue.head = behind,
-            before => self.0[usize::from(before)].behind = behind,
+        let Neighbours { previous, next } = self.0[usize::from(slot)];
+        match previous {
+            NONE => queue.head = next,
+            previous => self.0[usize::from(previous)].next = next,
         }
-        match behind {
-            NONE => queue.tail = before,
-            behind => self.0[usize::from(behind)].before = before,
+        match next {
+            NONE => queue.tail = previous,
+            next => self.0[usize::from(next)].previous = previous,
         }
         queue.length -= 1;
     }
 
     /// Moves a slot to the end of its queue.
-    pub fn renew(&mut self, queue: &mut Queue, slot: u16) {
+    pub fn move_to_back(&mut self, queue: &mut Queue, slot: u16) {
         if queue.tail != slot {
             self.remove(queue, slot);
             self.push(queue, slot);
@@ -87,13 +87,13 @@ impl Links {
     /// The slots of a queue from its head on.
     pub fn iter(&self, queue: &Queue) -> impl Iterator<Item = u16> {
         let first = Some(queue.head).filter(|slot| *slot != NONE);
-        core::iter::successors(first, |slot| self.behind(*slot))
+        core::iter::successors(first, |slot| self.next(*slot))
     }
 
     /// The next slot of the same queue.
-    pub fn behind(&self, slot: u16) -> Option<u16> {
-        let behind = self.0.get(usize::from(slot))?.behind;
-        (behind != NONE).then_some(behind)
+    pub fn next(&self, slot: u16) -> Option<u16> {
+        let next = self.0.get(usize::from(slot))?.next;
+        (next != NONE).then_some(next)
     }
 }
 
@@ -106,32 +106,32 @@ impl Buckets {
     }
 
     /// The first slot of that hash for which `is_it` says yes.
-    pub fn find(&self, hash: Hash, is_it: impl Fn(usize) -> bool) -> Option<u16> {
-        let mut slot = self.first[hash.place(self.first.len())];
-        while slot != NONE && !is_it(usize::from(slot)) {
+    pub fn find(&self, hash: SeededHash, is_match: impl Fn(usize) -> bool) -> Option<u16> {
+        let mut slot = self.first[hash.bucket(self.first.len())];
+        while slot != NONE && !is_match(usize::from(slot)) {
             slot = self.next[usize::from(slot)];
         }
         (slot != NONE).then_some(slot)
     }
 
-    pub fn insert(&mut self, hash: Hash, slot: u16) {
-        let bucket = hash.place(self.first.len());
+    pub fn insert(&mut self, hash: SeededHash, slot: u16) {
+        let bucket = hash.bucket(self.first.len());
         self.next[usize::from(slot)] = core::mem::replace(&mut self.first[bucket], slot);
     }
 
-    pub fn remove(&mut self, hash: Hash, slot: u16) {
-        let bucket = hash.place(self.first.len());
-        let behind = self.next[usize::from(slot)];
+    pub fn remove(&mut self, hash: SeededHash, slot: u16) {
+        let bucket = hash.bucket(self.first.len());
+        let next = self.next[usize::from(slot)];
         if self.first[bucket] == slot {
-            self.first[bucket] = behind;
+            self.first[bucket] = next;
             return;
         }
-        let mut here = self.first[bucket];
-        while here != NONE && self.next[usize::from(here)] != slot {
-            here = self.next[usize::from(here)];
+        let mut current = self.first[bucket];
+        while current != NONE && self.next[usize::from(current)] != slot {
+            current = self.next[usize::from(current)];
         }
-        invariant!(here != NONE, "a slot is not in the bucket of its hash");
-        self.next[usize::from(here)] = behind;
+        invariant!(current != NONE, "a slot is not in the bucket of its hash");
+        self.next[usize::from(current)] = next;
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     use std::collections::VecDeque;
 
     #[test]
-    fn queues_agree_with_ordinary_ones_whatever_is_moved() {
+    fn queues_agree_with_a_reference_model() {
         let mut links = Links::new(40);
         let mut queues = [Queue::EMPTY; 3];
         let mut model = [const { VecDeque::<u16>::new() }; 3];
@@ -152,7 +152,7 @@ mod tests {
             let to = prng.below(3) as usize;
             match model.iter().position(|queue| queue.contains(&slot)) {
                 Some(from) if from == to => {
-                    links.renew(&mut queues[from], slot);
+                    links.move_to_back(&mut queues[from], slot);
                     model[from].retain(|other| *other != slot);
                     model[from].push_back(slot);
                 }
@@ -173,16 +173,19 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_loses_only_the_slot_that_is_taken_out() {
+    fn removal_leaves_the_rest_of_a_bucket_intact() {
         let mut buckets = Buckets::new(8);
         // All in the same bucket.
-        let hash = Hash::new(3);
+        let hash = SeededHash::new(3);
         for slot in 0..8 {
             buckets.insert(hash, slot);
         }
-        for gone in [3, 0, 7, 4] {
-            buckets.remove(hash, gone);
-            assert_eq!(buckets.find(hash, |slot| slot == usize::from(gone)), None);
+        for removed in [3, 0, 7, 4] {
+            buckets.remove(hash, removed);
+            assert_eq!(
+                buckets.find(hash, |slot| slot == usize::from(removed)),
+                None
+            );
         }
         for slot in [1, 2, 5, 6] {
             let found = buckets.find(hash, |other| other == usize::from(slot));

@@ -3,13 +3,13 @@
 use crate::rule::Verdict;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Decision {
+pub struct FirewallDecision {
     pub verdict: Verdict,
-    pub reason: Reason,
+    pub reason: VerdictReason,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub enum VerdictReason {
     /// It belongs to a flow that is followed.
     Flow,
     /// An ICMP error about a packet of such a flow.
@@ -17,11 +17,11 @@ pub enum Reason {
     /// The rule at this place.
     Rule(usize),
     /// It stays in this machine.
-    Inside,
+    Loopback,
     /// By default, everything may go out.
     Outbound,
     /// A service listens on the port.
-    Offer,
+    OpenPort,
     /// Neighbour discovery and the like.
     Link,
     /// A message to a DHCP client.
@@ -31,12 +31,12 @@ pub enum Reason {
     /// There are too many pings.
     EchoLimit,
     /// By default, nothing else comes in.
-    NotOffered,
+    ClosedPort,
     /// A response to a threat keeps its source out.
     Threat,
 }
 
-impl Reason {
+impl VerdictReason {
     /// Rules count as one.
     pub const KINDS: usize = 12;
 
@@ -46,13 +46,13 @@ impl Reason {
             Self::Related => 1,
             Self::Rule(_) => 2,
             Self::Outbound => 3,
-            Self::Offer => 4,
+            Self::OpenPort => 4,
             Self::Link => 5,
             Self::Dhcp => 6,
             Self::Echo => 7,
             Self::EchoLimit => 8,
-            Self::NotOffered => 9,
-            Self::Inside => 10,
+            Self::ClosedPort => 9,
+            Self::Loopback => 10,
             Self::Threat => 11,
         }
     }
@@ -80,7 +80,7 @@ impl Reason {
     /// The verdict when no rule decides.
     pub const fn default_verdict(self) -> Verdict {
         match self {
-            Self::EchoLimit | Self::NotOffered | Self::Threat => Verdict::Deny,
+            Self::EchoLimit | Self::ClosedPort | Self::Threat => Verdict::Deny,
             _ => Verdict::Allow,
         }
     }

@@ -1,10 +1,10 @@
 //! One flow: who began it, what state it is in, and how long it may be silent.
 
-use crate::shares::Holder;
+use crate::shares::FlowOwner;
 use crate::tuple::Tuple;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::packet::{Direction, Endpoint, PacketFacts, Quoted, protocol};
+use rayos_socket::packet::{Direction, Endpoint, PacketFacts, QuotedPacket, protocol};
 
 /// Bits of the flags in a TCP header.
 pub const FIN: u8 = 0x01;
@@ -24,7 +24,7 @@ pub struct FlowKey {
 
 /// How far a flow is: this decides how long it may be silent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub enum FlowState {
     /// A TCP connection that we open and that is not answered yet.
     Opening,
     Established,
@@ -38,7 +38,7 @@ pub enum Stage {
     Stream,
 }
 
-impl Stage {
+impl FlowState {
     pub const ALL: [Self; 6] = [
         Self::Opening,
         Self::Established,
@@ -60,7 +60,7 @@ impl Stage {
     }
 
     /// How long a flow may be silent before it is forgotten.
-    pub const fn time_out(self) -> Duration {
+    pub const fn timeout(self) -> Duration {
         match self {
             Self::Opening | Self::Query => Duration::from_secs(30),
             Self::Closing => Duration::from_secs(60),
@@ -85,8 +85,8 @@ pub enum Grant {
 pub struct Flow {
     pub key: FlowKey,
     /// `Out` when this machine began it.
-    pub began: Direction,
-    pub began_at: Instant,
+    pub origin: Direction,
+    pub started_at: Instant,
     pub grant: Grant,
     pub last_at: Instant,
     pub packets: u64,
@@ -99,7 +99,7 @@ enum Progress {
     Tcp {
         is_open: bool,
         /// Which end has sent its last byte, by `Direction`.
-        has_ended: [bool; 2],
+        has_fin: [bool; 2],
         is_reset: bool,
     },
     Other {
@@ -135,7 +135,7 @@ impl FlowKey {
     }
 
     /// The flow of the packet that an ICMP error repeats: it went the other way.
-    pub const fn of_quoted(facts: &PacketFacts, quoted: &Quoted) -> Self {
+    pub const fn of_quoted(facts: &PacketFacts, quoted: &QuotedPacket) -> Self {
         let direction = match facts.direction {
             Direction::In => Direction::Out,
             Direction::Out => Direction::In,
@@ -174,11 +174,11 @@ impl FlowKey {
 impl Flow {
     /// `began` says who began it: not the sender of this packet, when TCP had the
     /// connection before we followed it.
-    pub fn new(now: Instant, facts: &PacketFacts, began: Direction, grant: Grant) -> Self {
+    pub fn new(now: Instant, facts: &PacketFacts, origin: Direction, grant: Grant) -> Self {
         let progress = match facts.protocol {
             protocol::TCP => Progress::Tcp {
                 is_open: false,
-                has_ended: [false; 2],
+                has_fin: [false; 2],
                 is_reset: false,
             },
             _ => Progress::Other {
@@ -188,8 +188,8 @@ impl Flow {
         };
         let mut flow = Self {
             key: FlowKey::of(&Tuple::of(facts)),
-            began,
-            began_at: now,
+            origin,
+            started_at: now,
             grant,
             last_at: now,
             packets: 0,
@@ -208,7 +208,7 @@ impl Flow {
         match &mut self.progress {
             Progress::Tcp {
                 is_open,
-                has_ended,
+                has_fin,
                 is_reset,
             } => {
                 let flags = facts.tcp_flags;
@@ -221,56 +221,56 @@ impl Flow {
                     *is_reset = false;
                 }
                 *is_open |= flags & SYN == 0;
-                has_ended[facts.direction as usize] |= flags & FIN != 0;
+                has_fin[facts.direction as usize] |= flags & FIN != 0;
             }
             Progress::Other {
                 is_answered,
                 has_lasted,
             } => {
-                *is_answered |= facts.direction != self.began;
-                *has_lasted |= *is_answered && now.since(self.began_at) >= STREAM_AFTER;
+                *is_answered |= facts.direction != self.origin;
+                *has_lasted |= *is_answered && now.since(self.started_at) >= STREAM_AFTER;
             }
         }
     }
 
     /// Would this packet begin a new connection between the same ends?
-    pub fn is_begun_anew_by(&self, facts: &PacketFacts) -> bool {
-        is_first(facts) && self.stage() == Stage::Closing
+    pub fn is_reopened_by(&self, facts: &PacketFacts) -> bool {
+        is_initial_syn(facts) && self.state() == FlowState::Closing
     }
 
-    pub const fn stage(&self) -> Stage {
+    pub const fn state(&self) -> FlowState {
         match self.progress {
             Progress::Tcp {
                 is_open,
-                has_ended,
+                has_fin,
                 is_reset,
-            } => match (is_reset, has_ended, is_open) {
-                (true, ..) | (_, [true, true], _) => Stage::Closing,
-                (_, _, false) => Stage::Opening,
-                (_, [false, false], true) => Stage::Established,
-                (_, _, true) => Stage::HalfClosed,
+            } => match (is_reset, has_fin, is_open) {
+                (true, ..) | (_, [true, true], _) => FlowState::Closing,
+                (_, _, false) => FlowState::Opening,
+                (_, [false, false], true) => FlowState::Established,
+                (_, _, true) => FlowState::HalfClosed,
             },
             Progress::Other { has_lasted, .. } => match has_lasted {
-                true => Stage::Stream,
-                false => Stage::Query,
+                true => FlowState::Stream,
+                false => FlowState::Query,
             },
         }
     }
 
     /// Whom it counts for.
-    pub const fn holder(&self) -> Holder {
-        match self.began {
-            Direction::In => Holder::Remote(self.key.remote.address),
-            Direction::Out => Holder::Tenant(self.key.tenant),
+    pub const fn owner(&self) -> FlowOwner {
+        match self.origin {
+            Direction::In => FlowOwner::Remote(self.key.remote.address),
+            Direction::Out => FlowOwner::Tenant(self.key.tenant),
         }
     }
 
     pub fn expires_at(&self) -> Instant {
-        self.last_at + self.stage().time_out()
+        self.last_at + self.state().timeout()
     }
 }
 
 /// Does the packet ask for a new TCP connection?
-pub const fn is_first(facts: &PacketFacts) -> bool {
+pub const fn is_initial_syn(facts: &PacketFacts) -> bool {
     facts.protocol == protocol::TCP && facts.tcp_flags & (SYN | ACK) == SYN
 }

@@ -9,9 +9,9 @@
 //! head of each queue is the next one to expire.
 
 use crate::chains::{Buckets, Links, NONE, Queue};
-use crate::flow::{Flow, FlowKey, Grant, Stage};
+use crate::flow::{Flow, FlowKey, FlowState, Grant};
 use crate::shares::Shares;
-use crate::tuple::Hash;
+use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
@@ -23,15 +23,15 @@ use rayos_socket::packet::Direction;
 /// Bytes of the machine's memory for each flow: twice as many flows as TCP has connections.
 const MEMORY_PER_FLOW: u64 = 32 << 10;
 /// What the smallest machine follows.
-const FLOWS_LEAST: usize = 1_024;
+const FLOWS_MIN: usize = 1_024;
 
 pub struct FlowTable {
     slots: Vec<Option<Flow>>,
     buckets: Buckets,
-    seed: Hash,
+    seed: SeededHash,
     /// A slot is in the queue of its flow's stage, or free.
     order: Links,
-    stages: [Queue; Stage::ALL.len()],
+    by_state: [Queue; FlowState::ALL.len()],
     free: Queue,
     shares: Shares,
     counts: FlowCounts,
@@ -58,14 +58,14 @@ counters! {
 impl FlowTable {
     pub fn new(seed: u64, memory_bytes: u64) -> Self {
         let flows = (memory_bytes / MEMORY_PER_FLOW) as usize;
-        let flows = flows.clamp(FLOWS_LEAST, FLOWS_MAX);
-        let seed = Hash::new(seed);
+        let flows = flows.clamp(FLOWS_MIN, FLOWS_MAX);
+        let seed = SeededHash::new(seed);
         let mut table = Self {
             slots: (0..flows).map(|_| None).collect(),
             buckets: Buckets::new(flows),
             seed,
             order: Links::new(flows),
-            stages: [Queue::EMPTY; Stage::ALL.len()],
+            by_state: [Queue::EMPTY; FlowState::ALL.len()],
             free: Queue::EMPTY,
             shares: Shares::new(flows, seed),
             counts: FlowCounts::default(),
@@ -95,17 +95,17 @@ impl FlowTable {
         let Some(flow) = flow.and_then(Option::as_mut) else {
             return;
         };
-        let before = flow.stage() as usize;
+        let before = flow.state() as usize;
         change(flow);
-        let after = flow.stage() as usize;
+        let after = flow.state() as usize;
         match before == after {
-            true => self.order.renew(&mut self.stages[after], slot),
+            true => self.order.move_to_back(&mut self.by_state[after], slot),
             false => {
-                self.order.remove(&mut self.stages[before], slot);
-                self.order.push(&mut self.stages[after], slot);
+                self.order.remove(&mut self.by_state[before], slot);
+                self.order.push(&mut self.by_state[after], slot);
             }
         }
-        self.shares.renew(slot);
+        self.shares.touch(slot);
     }
 
     /// Notes what allows a flow now.
@@ -123,24 +123,24 @@ impl FlowTable {
             self.counts.expired += 1;
             self.remove(old);
         }
-        self.make_room(now, &flow);
+        self.ensure_slot(now, &flow);
         let slot = self.free.head;
         invariant!(slot != NONE, "nothing gave way in a full table of flows");
         self.counts.begun += 1;
         self.order.remove(&mut self.free, slot);
         self.order
-            .push(&mut self.stages[flow.stage() as usize], slot);
+            .push(&mut self.by_state[flow.state() as usize], slot);
         self.buckets.insert(self.hash(&flow.key), slot);
-        self.shares.add(slot, flow.holder());
+        self.shares.add(slot, flow.owner());
         self.slots[usize::from(slot)] = Some(flow);
         self.high_water = self.high_water.max(self.used());
     }
 
-    fn make_room(&mut self, now: Instant, flow: &Flow) {
+    fn ensure_slot(&mut self, now: Instant, flow: &Flow) {
         let tenant = flow.key.tenant;
-        let is_guest = flow.began == Direction::Out && tenant != Tenant::KERNEL;
+        let has_quota = flow.origin == Direction::Out && tenant != Tenant::KERNEL;
         let (oldest, count) = self.shares.of_tenant(tenant);
-        if let Some(oldest) = oldest.filter(|_| is_guest && count >= FLOWS_TENANT_MAX) {
+        if let Some(oldest) = oldest.filter(|_| has_quota && count >= FLOWS_TENANT_MAX) {
             self.counts.pushed_out_for_tenant += 1;
             self.remove(oldest);
         }
@@ -174,14 +174,14 @@ impl FlowTable {
         self.buckets.remove(self.hash(&flow.key), slot);
         self.shares.remove(slot);
         self.order
-            .remove(&mut self.stages[flow.stage() as usize], slot);
+            .remove(&mut self.by_state[flow.state() as usize], slot);
         self.order.push(&mut self.free, slot);
     }
 
     /// Forgets the flows whose time is over.
     pub fn expire(&mut self, now: Instant) {
-        for stage in Stage::ALL {
-            let head = |table: &Self| table.stages[stage as usize].head;
+        for state in FlowState::ALL {
+            let head = |table: &Self| table.by_state[state as usize].head;
             while self
                 .get(head(self))
                 .is_some_and(|flow| flow.expires_at() <= now)
@@ -194,18 +194,21 @@ impl FlowTable {
 
     /// When the next flow's time is over.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let heads = self.stages.iter().filter_map(|stage| self.get(stage.head));
+        let heads = self
+            .by_state
+            .iter()
+            .filter_map(|state| self.get(state.head));
         heads.map(Flow::expires_at).min()
     }
 
     /// All flows, the longest silent first.
     pub fn iter(&self) -> impl Iterator<Item = (u16, &Flow)> {
-        let mut heads = self.stages.map(|stage| stage.head);
+        let mut heads = self.by_state.map(|state| state.head);
         core::iter::from_fn(move || {
             let flows = heads.iter_mut();
             let flows = flows.filter_map(|head| Some((self.get(*head)?, head)));
             let (flow, head) = flows.min_by_key(|(flow, _)| flow.last_at)?;
-            let slot = core::mem::replace(head, self.order.behind(*head).unwrap_or(NONE));
+            let slot = core::mem::replace(head, self.order.next(*head).unwrap_or(NONE));
             Some((slot, flow))
         })
     }
@@ -215,8 +218,8 @@ impl FlowTable {
         self.shares.iter()
     }
 
-    pub fn in_stage(&self, stage: Stage) -> usize {
-        usize::from(self.stages[stage as usize].length)
+    pub fn count_in_state(&self, state: FlowState) -> usize {
+        usize::from(self.by_state[state as usize].length)
     }
 
     pub fn used(&self) -> usize {
@@ -251,15 +254,15 @@ impl FlowTable {
     }
 
     fn find_any(&self, key: &FlowKey) -> Option<u16> {
-        let is_it = |slot: usize| {
+        let is_match = |slot: usize| {
             self.slots[slot]
                 .as_ref()
                 .is_some_and(|flow| flow.key == *key)
         };
-        self.buckets.find(self.hash(key), is_it)
+        self.buckets.find(self.hash(key), is_match)
     }
 
-    fn hash(&self, key: &FlowKey) -> Hash {
+    fn hash(&self, key: &FlowKey) -> SeededHash {
         let rest = u64::from(key.local.port) << 16
             | u64::from(key.remote.port)
             | u64::from(key.protocol) << 32

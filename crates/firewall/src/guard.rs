@@ -3,48 +3,55 @@
 //! It judges only what would begin something from outside. Connections that this machine opens, to a name server or a
 //! backend, are never affected. `observe::threat` bounds the number of hosts.
 
-use crate::decision::Reason;
-use crate::flow::is_first;
-use crate::is_for_many;
+use crate::decision::VerdictReason;
+use crate::flow::is_initial_syn;
+use crate::is_multicast_or_broadcast;
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::evidence::{Deed, EVIDENCE_MAX, EvidenceQueue, Suspect};
+use rayos_base::evidence::{EVIDENCE_MAX, EvidenceQueue, Suspect, SuspectAction};
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_socket::address::network_of;
-use rayos_socket::packet::{CLIENT_PORT_FIRST, Direction, PacketFacts, protocol};
+use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST, PacketFacts, protocol};
 
 /// More is a flood, which is counted and not looked at packet by packet.
 const REPORTS_PER_S: u64 = 500;
 
-pub struct Guard {
+pub struct ThreatGuard {
     pub evidence: EvidenceQueue,
     reports: TokenBucket,
     /// With the new connections that each may still open; `None` is none.
     pub hosts: Vec<(IpAddr, Option<TokenBucket>)>,
     /// In a lock-down, the only hosts that may open connections.
-    pub only: Option<Vec<IpAddr>>,
+    pub allow_list: Option<Vec<IpAddr>>,
     /// Packets that were kept out.
     pub dropped: u64,
 }
 
-impl Guard {
+impl ThreatGuard {
     pub(crate) fn new() -> Self {
         Self {
             evidence: EvidenceQueue::default(),
             reports: TokenBucket::new(REPORTS_PER_S, EVIDENCE_MAX as u64 / 4),
             hosts: Vec::new(),
-            only: None,
+            allow_list: None,
             dropped: 0,
         }
     }
 
     /// Is a packet kept out that belongs to no flow, and that rules or the default have judged for that reason?
     #[inline]
-    pub(crate) fn keeps_out(&mut self, now: Instant, facts: &PacketFacts, reason: Reason) -> bool {
+    pub(crate) fn should_drop(
+        &mut self,
+        now: Instant,
+        facts: &PacketFacts,
+        reason: VerdictReason,
+    ) -> bool {
         match reason {
-            Reason::NotOffered => self.report(now, facts),
-            Reason::Offer | Reason::Rule(_) if !self.hosts.is_empty() || self.only.is_some() => {
+            VerdictReason::ClosedPort => self.report(now, facts),
+            VerdictReason::OpenPort | VerdictReason::Rule(_)
+                if !self.hosts.is_empty() || self.allow_list.is_some() =>
+            {
                 let is_barred = self.is_barred(now, facts);
                 self.dropped += u64::from(is_barred);
                 return is_barred;
@@ -56,7 +63,8 @@ impl Guard {
 
     /// Of UDP nothing is kept out here: nodes find each other by it, and its services check keys.
     fn is_barred(&mut self, now: Instant, facts: &PacketFacts) -> bool {
-        if facts.direction == Direction::Out || !is_first(facts) || facts.source.is_loopback() {
+        if facts.direction == Direction::Out || !is_initial_syn(facts) || facts.source.is_loopback()
+        {
             return false;
         }
         let source = network_of(facts.source);
@@ -70,7 +78,10 @@ impl Guard {
     /// Is the host blocked, or outside of a lock-down? QUIC asks, because its connections are datagrams to the firewall.
     pub fn blocks(&self, source: IpAddr) -> bool {
         let host = network_of(source);
-        let is_outside = self.only.as_ref().is_some_and(|it| !it.contains(&host));
+        let is_outside = self
+            .allow_list
+            .as_ref()
+            .is_some_and(|it| !it.contains(&host));
         let mut limits = self.hosts.iter();
         !source.is_loopback() && (is_outside || limits.any(|it| it.0 == host && it.1.is_none()))
     }
@@ -79,15 +90,16 @@ impl Guard {
     fn report(&mut self, now: Instant, facts: &PacketFacts) {
         let has_ports = matches!(facts.protocol, protocol::TCP | protocol::UDP);
         // Late answers and traceroute arrive at the ports of clients.
-        let is_request = is_first(facts) || facts.destination_port < CLIENT_PORT_FIRST;
+        let is_request = is_initial_syn(facts) || facts.destination_port < EPHEMERAL_PORT_FIRST;
         if has_ports
             && is_request
-            && !is_for_many(facts.destination)
+            && !is_multicast_or_broadcast(facts.destination)
             && self.reports.take(now, 1).is_ok()
         {
             let port = u32::from(facts.protocol) << 16 | u32::from(facts.destination_port);
             let source = Suspect::Address(network_of(facts.source));
-            self.evidence.push(now, source, Deed::ClosedPort(port));
+            self.evidence
+                .push(now, source, SuspectAction::ClosedPort(port));
         }
     }
 }

@@ -17,42 +17,42 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+mod cache;
 mod chains;
+mod conntrack;
 mod decision;
 mod flow;
 mod flow_table;
-mod follow;
 mod guard;
+mod parse_error;
+pub mod parser;
 mod policy;
 mod rule;
 mod rules;
 mod search;
 mod shares;
-mod table;
 #[cfg(test)]
 mod tests;
 mod tuple;
-mod word_error;
-pub mod words;
 pub mod workload;
 
-pub use decision::{Decision, Reason};
-pub use flow::{Flow, FlowKey, Stage};
+pub use decision::{FirewallDecision, VerdictReason};
+pub use flow::{Flow, FlowKey, FlowState};
 pub use flow_table::{FlowCounts, FlowTable};
-pub use policy::Offer;
+pub use parse_error::RuleParseError;
+pub use policy::OpenPort;
 pub use rayos_socket::address::network_of;
-pub use rule::{PortRange, Prefix, Rule, Side, Verdict, protocol_name};
-pub use rules::{Entry, Hits, PathCounts};
-pub use tuple::{Hash, Tuple};
-pub use word_error::WordError;
+pub use rule::{EndpointMatch, PortRange, Prefix, Rule, Verdict, protocol_name};
+pub use rules::{Hits, RuleEntry, RuleLookupCounts};
+pub use tuple::{SeededHash, Tuple};
 
 use core::net::IpAddr;
-use flow::{Grant, SYN, is_first};
-use guard::Guard;
-use policy::{Policy, icmp};
+use flow::{Grant, SYN, is_initial_syn};
+use guard::ThreatGuard;
+use policy::{DefaultPolicy, icmp};
 use rayos_base::fixed::Full;
 use rayos_base::limits::FIREWALL_RULES_MAX;
-use rayos_base::measurement::{Visit, count_each};
+use rayos_base::measurement::{Visit, emit_counters};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
@@ -70,38 +70,38 @@ const REJECTS_BURST: u64 = 20;
 pub struct Firewall {
     rules: Rules,
     flows: FlowTable,
-    policy: Policy,
+    policy: DefaultPolicy,
     echo: TokenBucket,
     rejects: TokenBucket,
-    counts: Counts,
-    pub guard: Guard,
+    counts: VerdictCounts,
+    pub guard: ThreatGuard,
 }
 
 /// What a person can change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
-    Add(words::NewRule),
+pub enum FirewallChange {
+    Add(parser::NewRule),
     Remove {
         number: usize,
     },
     /// Ends the flows with a remote address.
-    Forget(words::Remote),
+    RemoveFlows(parser::RemoteFilter),
 }
 
 /// What was decided since boot.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
+pub struct VerdictCounts {
     pub allowed: u64,
     pub denied: u64,
     pub rejected: u64,
     /// Dropped silently, because too many were rejected.
-    pub rejects_silenced: u64,
+    pub rejects_suppressed: u64,
     /// In the order of `Reason::NAMES`.
-    pub by_reason: [Hits; Reason::KINDS],
+    pub by_reason: [Hits; VerdictReason::KINDS],
     pub rules_refused: u64,
 }
 
-impl Counts {
+impl VerdictCounts {
     pub const fn checks(&self) -> u64 {
         self.allowed + self.denied + self.rejected
     }
@@ -113,11 +113,11 @@ impl Firewall {
         Self {
             rules: Rules::new(seed),
             flows: FlowTable::new(seed.rotate_left(32), memory_bytes),
-            policy: Policy::new(),
+            policy: DefaultPolicy::new(),
             echo: TokenBucket::new(ECHO_PER_S, ECHO_BURST),
             rejects: TokenBucket::new(REJECTS_PER_S, REJECTS_BURST),
-            counts: Counts::default(),
-            guard: Guard::new(),
+            counts: VerdictCounts::default(),
+            guard: ThreatGuard::new(),
         }
     }
 
@@ -131,12 +131,12 @@ impl Firewall {
         facts: &PacketFacts,
         is_connected: impl Fn() -> bool,
     ) -> Verdict {
-        let Decision {
+        let FirewallDecision {
             mut verdict,
             reason,
         } = self.decide(now, facts, is_connected);
         if verdict == Verdict::Reject && self.rejects.take(now, 1).is_err() {
-            self.counts.rejects_silenced += 1;
+            self.counts.rejects_suppressed += 1;
             verdict = Verdict::Deny;
         }
         match verdict {
@@ -145,17 +145,17 @@ impl Firewall {
             Verdict::Reject => self.counts.rejected += 1,
         }
         self.counts.by_reason[reason.kind()].add(now, facts.bytes);
-        if let Reason::Rule(place) = reason {
-            self.rules.count(place, now, facts.bytes);
+        if let VerdictReason::Rule(index) = reason {
+            self.rules.record_hit(index, now, facts.bytes);
         }
         verdict
     }
 
     /// May a flow between others be forwarded? Only a rule forbids it.
-    pub fn forwards(&mut self, now: Instant, tuple: &Tuple, bytes: usize) -> bool {
-        self.rules.find(tuple).is_none_or(|place| {
-            self.rules.count(place, now, bytes);
-            self.rules()[place].rule.verdict == Verdict::Allow
+    pub fn may_forward(&mut self, now: Instant, tuple: &Tuple, bytes: usize) -> bool {
+        self.rules.find(tuple).is_none_or(|index| {
+            self.rules.record_hit(index, now, bytes);
+            self.rules()[index].rule.verdict == Verdict::Allow
         })
     }
 
@@ -165,25 +165,25 @@ impl Firewall {
     }
 
     /// What `check` would say, without counting or remembering anything.
-    pub fn explain(&self, now: Instant, facts: &PacketFacts) -> Decision {
+    pub fn explain(&self, now: Instant, facts: &PacketFacts) -> FirewallDecision {
         let tuple = Tuple::of(facts);
         let key = FlowKey::of(&tuple);
         let flow = self.flows.find(now, &key);
         let flow = flow.and_then(|slot| self.flows.get(slot));
-        if flow.is_some_and(|flow| !flow.is_begun_anew_by(facts)) {
-            return by_default(Reason::Flow);
+        if flow.is_some_and(|flow| !flow.is_reopened_by(facts)) {
+            return by_default(VerdictReason::Flow);
         }
         if self.is_related(now, facts) {
-            return by_default(Reason::Related);
+            return by_default(VerdictReason::Related);
         }
-        if let Some((began, grant)) = self.reply(facts, &key) {
-            return grant.decision(began);
+        if let Some((origin, grant)) = self.grant_reply(facts, &key) {
+            return grant.decision(origin);
         }
-        let place = match self.policy.exemption(facts) {
-            Some(counts) => self.rules.find_among(&tuple, counts),
+        let index = match self.policy.exemption(facts) {
+            Some(applies) => self.rules.find_among(&tuple, applies),
             None => self.rules.find(&tuple),
         };
-        self.judge(facts, place)
+        self.decision_for(facts, index)
     }
 
     fn decide(
@@ -191,45 +191,45 @@ impl Firewall {
         now: Instant,
         facts: &PacketFacts,
         is_connected: impl Fn() -> bool,
-    ) -> Decision {
+    ) -> FirewallDecision {
         let tuple = Tuple::of(facts);
         let key = FlowKey::of(&tuple);
-        if let Some(decision) = self.follow(now, facts, &key) {
+        if let Some(decision) = self.track(now, facts, &key) {
             return decision;
         }
         if self.is_related(now, facts) {
-            return by_default(Reason::Related);
+            return by_default(VerdictReason::Related);
         }
-        if let Some((began, grant)) = self.reply(facts, &key) {
+        if let Some((origin, grant)) = self.grant_reply(facts, &key) {
             // What answers a handshake may be all that comes of it.
             if facts.tcp_flags & SYN == 0 {
-                self.flows.insert(now, Flow::new(now, facts, began, grant));
+                self.flows.insert(now, Flow::new(now, facts, origin, grant));
             }
-            return grant.decision(began);
+            return grant.decision(origin);
         }
-        let place = match self.policy.exemption(facts) {
-            Some(counts) => self.rules.decide_among(&tuple, counts),
+        let index = match self.policy.exemption(facts) {
+            Some(applies) => self.rules.decide_among(&tuple, applies),
             None => self.rules.decide(&tuple),
         };
-        let decision = self.judge(facts, place);
-        if decision.reason == Reason::Echo && self.echo.take(now, 1).is_err() {
-            return by_default(Reason::EchoLimit);
+        let decision = self.decision_for(facts, index);
+        if decision.reason == VerdictReason::Echo && self.echo.take(now, 1).is_err() {
+            return by_default(VerdictReason::EchoLimit);
         }
-        if self.guard.keeps_out(now, facts, decision.reason) {
-            return Decision {
+        if self.guard.should_drop(now, facts, decision.reason) {
+            return FirewallDecision {
                 verdict: Verdict::Deny,
-                reason: Reason::Threat,
+                reason: VerdictReason::Threat,
             };
         }
         if decision.verdict != Verdict::Allow {
             return self
-                .rejoin(now, facts, &key, is_connected)
+                .resume_tracking(now, facts, &key, is_connected)
                 .unwrap_or(decision);
         }
         // On the loopback answers pass by themselves.
-        if decision.reason != Reason::Inside && begins_flow(facts) {
+        if decision.reason != VerdictReason::Loopback && starts_flow(facts) {
             let grant = match decision.reason {
-                Reason::Rule(place) => Grant::Rule(place),
+                VerdictReason::Rule(index) => Grant::Rule(index),
                 _ => Grant::Default,
             };
             let flow = Flow::new(now, facts, facts.direction, grant);
@@ -238,57 +238,57 @@ impl Firewall {
         decision
     }
 
-    fn judge(&self, facts: &PacketFacts, place: Option<usize>) -> Decision {
-        match place {
-            Some(place) => Decision {
-                verdict: self.rules.entries()[place].rule.verdict,
-                reason: Reason::Rule(place),
+    fn decision_for(&self, facts: &PacketFacts, index: Option<usize>) -> FirewallDecision {
+        match index {
+            Some(index) => FirewallDecision {
+                verdict: self.rules.entries()[index].rule.verdict,
+                reason: VerdictReason::Rule(index),
             },
-            None => by_default(self.policy.judge(facts)),
+            None => by_default(self.policy.classify(facts)),
         }
     }
 
     /// Adds a rule before the one with this number, or at the end; says its number.
     pub fn add(&mut self, rule: Rule, number: Option<usize>) -> Result<usize, Full> {
-        let place = number.map(|number| number.saturating_sub(1));
-        let result = self.rules.add(rule, place);
+        let index = number.map(|number| number.saturating_sub(1));
+        let result = self.rules.add(rule, index);
         self.counts.rules_refused += u64::from(result.is_err());
-        self.review_flows();
+        self.revalidate_flows();
         Ok(result? + 1)
     }
 
     /// Removes the rule with this number, counted from 1; `None` when there is none.
-    pub fn remove(&mut self, number: usize) -> Option<Entry> {
+    pub fn remove(&mut self, number: usize) -> Option<RuleEntry> {
         let entry = self.rules.remove(number.checked_sub(1)?)?;
-        self.review_flows();
+        self.revalidate_flows();
         Some(entry)
     }
 
     /// The rules in their order.
-    pub fn rules(&self) -> &[Entry] {
+    pub fn rules(&self) -> &[RuleEntry] {
         self.rules.entries()
     }
 
     /// A service listens: its port is open to the outside until it was withdrawn as often
     /// as it was offered.
-    pub fn offer(&mut self, tenant: Tenant, protocol: u8, port: u16) -> Result<(), Full> {
-        self.policy.offer(Offer {
+    pub fn open_port(&mut self, tenant: Tenant, protocol: u8, port: u16) -> Result<(), Full> {
+        self.policy.open_port(OpenPort {
             tenant,
             protocol,
             port,
         })
     }
 
-    pub fn withdraw(&mut self, tenant: Tenant, protocol: u8, port: u16) {
-        self.policy.withdraw(Offer {
+    pub fn close_port(&mut self, tenant: Tenant, protocol: u8, port: u16) {
+        self.policy.close_port(OpenPort {
             tenant,
             protocol,
             port,
         });
     }
 
-    pub fn offers(&self) -> impl Iterator<Item = Offer> {
-        self.policy.offers()
+    pub fn open_ports(&self) -> impl Iterator<Item = OpenPort> {
+        self.policy.open_ports()
     }
 
     /// While a DHCP client runs on an interface, its messages pass.
@@ -298,26 +298,26 @@ impl Firewall {
 
     /// Allows everything on an interface that only this machine uses: the loopback. Only
     /// rules that name the interface apply there.
-    pub fn set_inside(&mut self, interface: usize, is_inside: bool) {
-        self.policy.set_inside(interface, is_inside);
+    pub fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
+        self.policy.set_loopback(interface, is_loopback);
     }
 
-    pub fn is_inside(&self, interface: usize) -> bool {
-        self.policy.is_inside(interface)
+    pub fn is_loopback(&self, interface: usize) -> bool {
+        self.policy.is_loopback(interface)
     }
 
-    pub fn apply(&mut self, change: Change) -> Result<(), &'static str> {
+    pub fn apply(&mut self, change: FirewallChange) -> Result<(), &'static str> {
         match change {
-            Change::Add(new) => match self.add(new.rule, new.number) {
+            FirewallChange::Add(new) => match self.add(new.rule, new.number) {
                 Ok(_) => Ok(()),
                 Err(Full) => Err("the list of rules is full; remove one first"),
             },
-            Change::Remove { number } => match self.remove(number) {
+            FirewallChange::Remove { number } => match self.remove(number) {
                 Some(_) => Ok(()),
                 None => Err("no rule has that number any more; see firewall list"),
             },
-            Change::Forget(remote) => {
-                self.forget(&remote);
+            FirewallChange::RemoveFlows(remote) => {
+                self.remove_flows(&remote);
                 Ok(())
             }
         }
@@ -332,12 +332,12 @@ impl Firewall {
         self.flows.next_deadline()
     }
 
-    pub const fn counts(&self) -> &Counts {
+    pub const fn counts(&self) -> &VerdictCounts {
         &self.counts
     }
 
     /// How rules were found where no flow was.
-    pub const fn paths(&self) -> PathCounts {
+    pub const fn paths(&self) -> RuleLookupCounts {
         self.rules.paths()
     }
 
@@ -369,7 +369,7 @@ impl Firewall {
             ("deny", counts.denied),
             ("reject", counts.rejected),
         ];
-        count_each(("firewall_packets", help), "verdict", decided, visit);
+        emit_counters(("firewall_packets", help), "verdict", decided, visit);
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -383,25 +383,26 @@ impl Firewall {
     }
 }
 
-const fn by_default(reason: Reason) -> Decision {
-    Decision {
+const fn by_default(reason: VerdictReason) -> FirewallDecision {
+    FirewallDecision {
         verdict: reason.default_verdict(),
         reason,
     }
 }
 
 /// Does the flow that answers need begin with this packet?
-fn begins_flow(facts: &PacketFacts) -> bool {
-    let is_between_two = !is_for_many(facts.destination) && !facts.source.is_unspecified();
+fn starts_flow(facts: &PacketFacts) -> bool {
+    let is_unicast =
+        !is_multicast_or_broadcast(facts.destination) && !facts.source.is_unspecified();
     match facts.protocol {
-        protocol::TCP => facts.direction == Direction::Out && is_first(facts),
-        protocol::ICMP => facts.icmp_type == icmp::ECHO_REQUEST && is_between_two,
-        protocol::ICMPV6 => facts.icmp_type == icmp::ECHO_REQUEST_V6 && is_between_two,
-        _ => is_between_two,
+        protocol::TCP => facts.direction == Direction::Out && is_initial_syn(facts),
+        protocol::ICMP => facts.icmp_type == icmp::ECHO_REQUEST && is_unicast,
+        protocol::ICMPV6 => facts.icmp_type == icmp::ECHO_REQUEST_V6 && is_unicast,
+        _ => is_unicast,
     }
 }
 
-fn is_for_many(address: IpAddr) -> bool {
+fn is_multicast_or_broadcast(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => address.is_multicast() || address.is_broadcast(),
         IpAddr::V6(address) => address.is_multicast(),

@@ -1,6 +1,6 @@
 //! The default: out is allowed, and in comes only what is expected.
 
-use crate::decision::Reason;
+use crate::decision::VerdictReason;
 use crate::rule::Rule;
 use rayos_base::fixed::{Full, Map};
 use rayos_base::limits::FIREWALL_OFFERS_MAX;
@@ -10,49 +10,49 @@ use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
 /// A port on which somebody listens.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Offer {
+pub struct OpenPort {
     pub tenant: Tenant,
     pub protocol: u8,
     pub port: u16,
 }
 
-pub struct Policy {
+pub struct DefaultPolicy {
     /// With the number of listeners: one for each family, for example.
-    offers: Map<Offer, u16, FIREWALL_OFFERS_MAX>,
+    open_ports: Map<OpenPort, u16, FIREWALL_OFFERS_MAX>,
     refused: u64,
     /// Interfaces on which a DHCP client runs, a bit each.
     dhcp_clients: u64,
     /// Interfaces that only this machine uses, a bit each.
-    inside: u64,
+    loopbacks: u64,
 }
 
 const DHCP_SERVER_PORT: u16 = 67;
 const DHCP_CLIENT_PORT: u16 = 68;
 
-impl Policy {
+impl DefaultPolicy {
     pub const fn new() -> Self {
         Self {
-            offers: Map::new(),
+            open_ports: Map::new(),
             refused: 0,
             dhcp_clients: 0,
-            inside: 0,
+            loopbacks: 0,
         }
     }
 
-    pub fn offer(&mut self, offer: Offer) -> Result<(), Full> {
-        if let Some(count) = self.offers.get_mut(&offer) {
+    pub fn open_port(&mut self, open_port: OpenPort) -> Result<(), Full> {
+        if let Some(count) = self.open_ports.get_mut(&open_port) {
             *count = count.saturating_add(1);
             return Ok(());
         }
-        let result = self.offers.insert(offer, 1).map(|_| ());
+        let result = self.open_ports.insert(open_port, 1).map(|_| ());
         self.refused += u64::from(result.is_err());
         result
     }
 
-    pub fn withdraw(&mut self, offer: Offer) {
-        match self.offers.get_mut(&offer) {
+    pub fn close_port(&mut self, open_port: OpenPort) {
+        match self.open_ports.get_mut(&open_port) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.offers.remove(&offer)),
+            _ => drop(self.open_ports.remove(&open_port)),
         }
     }
 
@@ -60,48 +60,48 @@ impl Policy {
         set_bit(&mut self.dhcp_clients, interface, is_running);
     }
 
-    pub fn set_inside(&mut self, interface: usize, is_inside: bool) {
-        set_bit(&mut self.inside, interface, is_inside);
+    pub fn set_loopback(&mut self, interface: usize, is_loopback: bool) {
+        set_bit(&mut self.loopbacks, interface, is_loopback);
     }
 
-    pub fn is_inside(&self, interface: usize) -> bool {
-        self.inside & bit_of(interface) != 0
+    pub fn is_loopback(&self, interface: usize) -> bool {
+        self.loopbacks & bit_of(interface) != 0
     }
 
-    pub fn offers(&self) -> impl Iterator<Item = Offer> {
-        self.offers.iter().map(|(offer, _)| *offer)
+    pub fn open_ports(&self) -> impl Iterator<Item = OpenPort> {
+        self.open_ports.iter().map(|(open_port, _)| *open_port)
     }
 
-    pub fn is_offered(&self, offer: &Offer) -> bool {
-        self.offers.get(offer).is_some()
+    pub fn is_open(&self, open_port: &OpenPort) -> bool {
+        self.open_ports.get(open_port).is_some()
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(FIREWALL_OFFERS_MAX, used: self.offers.len(), refused: self.refused)
+        usage!(FIREWALL_OFFERS_MAX, used: self.open_ports.len(), refused: self.refused)
     }
 
-    pub fn judge(&self, facts: &PacketFacts) -> Reason {
-        if self.is_inside(facts.interface) {
-            return Reason::Inside;
+    pub fn classify(&self, facts: &PacketFacts) -> VerdictReason {
+        if self.is_loopback(facts.interface) {
+            return VerdictReason::Loopback;
         }
         if facts.direction == Direction::Out {
-            return Reason::Outbound;
+            return VerdictReason::Outbound;
         }
-        let offer = Offer {
+        let open_port = OpenPort {
             tenant: facts.tenant,
             protocol: facts.protocol,
             port: facts.destination_port,
         };
         match facts.protocol {
-            protocol::TCP | protocol::UDP if self.is_offered(&offer) => Reason::Offer,
-            protocol::UDP if self.is_dhcp(facts) => Reason::Dhcp,
-            protocol::ICMP if facts.icmp_type == icmp::ECHO_REQUEST => Reason::Echo,
+            protocol::TCP | protocol::UDP if self.is_open(&open_port) => VerdictReason::OpenPort,
+            protocol::UDP if self.is_dhcp(facts) => VerdictReason::Dhcp,
+            protocol::ICMP if facts.icmp_type == icmp::ECHO_REQUEST => VerdictReason::Echo,
             protocol::ICMPV6 => match facts.icmp_type {
-                icmp::ECHO_REQUEST_V6 => Reason::Echo,
-                kind if icmp::is_of_the_link(kind) => Reason::Link,
-                _ => Reason::NotOffered,
+                icmp::ECHO_REQUEST_V6 => VerdictReason::Echo,
+                kind if icmp::is_link_control(kind) => VerdictReason::Link,
+                _ => VerdictReason::ClosedPort,
             },
-            _ => Reason::NotOffered,
+            _ => VerdictReason::ClosedPort,
         }
     }
 
@@ -111,8 +111,8 @@ impl Policy {
     /// So `deny in any` shuts out the world, and neither neighbour discovery nor the lease.
     pub fn exemption(&self, facts: &PacketFacts) -> Option<fn(&Rule) -> bool> {
         match facts.protocol {
-            _ if self.is_inside(facts.interface) => Some(|rule| rule.interface.is_some()),
-            protocol::ICMPV6 if icmp::is_of_the_link(facts.icmp_type) => {
+            _ if self.is_loopback(facts.interface) => Some(|rule| rule.interface.is_some()),
+            protocol::ICMPV6 if icmp::is_link_control(facts.icmp_type) => {
                 Some(|rule| rule.protocol.is_some())
             }
             protocol::UDP if self.is_dhcp(facts) => Some(Rule::has_ports),
@@ -154,13 +154,13 @@ pub mod icmp {
 
     /// IPv6 does not work on a link without these (RFC 4890, section 4.4.1): neighbour and
     /// router discovery, multicast listeners.
-    pub const fn is_of_the_link(kind: u8) -> bool {
+    pub const fn is_link_control(kind: u8) -> bool {
         matches!(kind, 130..=137 | 143)
     }
 
     /// Errors about a packet of ours, which belong to its flow. A redirect is not one.
-    pub const fn is_error(kind: u8, is_version_6: bool) -> bool {
-        match is_version_6 {
+    pub const fn is_error(kind: u8, is_ipv6: bool) -> bool {
+        match is_ipv6 {
             false => matches!(kind, 3 | 11 | 12),
             true => matches!(kind, 1..=4),
         }

@@ -32,8 +32,8 @@ pub struct Rule {
     pub verdict: Verdict,
     pub direction: Option<Direction>,
     pub protocol: Option<u8>,
-    pub source: Side,
-    pub destination: Side,
+    pub source: EndpointMatch,
+    pub destination: EndpointMatch,
     pub tenant: Option<Tenant>,
     /// The interface's place in the table of interfaces.
     pub interface: Option<usize>,
@@ -41,7 +41,7 @@ pub struct Rule {
 
 /// One end of a packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Side {
+pub struct EndpointMatch {
     pub prefix: Option<Prefix>,
     pub ports: Option<PortRange>,
 }
@@ -64,7 +64,7 @@ pub struct PortRange {
 impl Rule {
     /// Matches every packet.
     pub const fn any(verdict: Verdict) -> Self {
-        const ANY: Side = Side {
+        const ANY: EndpointMatch = EndpointMatch {
             prefix: None,
             ports: None,
         };
@@ -80,10 +80,10 @@ impl Rule {
     }
 
     pub fn matches(&self, tuple: &Tuple) -> bool {
-        self.direction.is_none_or(|own| own == tuple.direction)
-            && self.protocol.is_none_or(|own| own == tuple.protocol)
-            && self.tenant.is_none_or(|own| own == tuple.tenant)
-            && self.interface.is_none_or(|own| own == tuple.interface)
+        self.direction.is_none_or(|it| it == tuple.direction)
+            && self.protocol.is_none_or(|it| it == tuple.protocol)
+            && self.tenant.is_none_or(|it| it == tuple.tenant)
+            && self.interface.is_none_or(|it| it == tuple.interface)
             && self.source.matches(tuple.source, tuple.source_port)
             && self
                 .destination
@@ -92,13 +92,13 @@ impl Rule {
     }
 
     /// What stands behind `from`.
-    pub const fn shown_source(&self) -> ShownSide<'_> {
-        ShownSide(&self.source, "source-port")
+    pub const fn display_source(&self) -> EndpointDisplay<'_> {
+        EndpointDisplay(&self.source, "source-port")
     }
 
     /// What stands behind `to`.
-    pub const fn shown_destination(&self) -> ShownSide<'_> {
-        ShownSide(&self.destination, "port")
+    pub const fn display_destination(&self) -> EndpointDisplay<'_> {
+        EndpointDisplay(&self.destination, "port")
     }
 
     pub const fn has_ports(&self) -> bool {
@@ -106,7 +106,7 @@ impl Rule {
     }
 }
 
-impl Side {
+impl EndpointMatch {
     fn matches(&self, address: IpAddr, port: u16) -> bool {
         self.prefix.is_none_or(|prefix| prefix.contains(address))
             && self.ports.is_none_or(|ports| ports.contains(port))
@@ -116,12 +116,12 @@ impl Side {
 impl Prefix {
     /// `None` when the address is shorter than the prefix or has bits behind it.
     pub fn new(address: IpAddr, length: u8) -> Option<Self> {
-        let prefix = Self::around(address, length)?;
+        let prefix = Self::containing(address, length)?;
         (prefix.address == address).then_some(prefix)
     }
 
     /// The prefix of that length in which the address lies.
-    pub fn around(address: IpAddr, length: u8) -> Option<Self> {
+    pub fn containing(address: IpAddr, length: u8) -> Option<Self> {
         let address = match address {
             IpAddr::V4(address) if length <= 32 => {
                 let mask = u32::MAX.checked_shl(32 - u32::from(length)).unwrap_or(0);
@@ -144,7 +144,7 @@ impl Prefix {
 
     pub fn contains(&self, address: IpAddr) -> bool {
         address.is_ipv4() == self.address.is_ipv4()
-            && Self::around(address, self.length) == Some(*self)
+            && Self::containing(address, self.length) == Some(*self)
     }
 
     pub const fn address(&self) -> IpAddr {
@@ -203,9 +203,9 @@ impl fmt::Display for PortRange {
 }
 
 /// One end of a rule as it is typed, with the word for its ports.
-pub struct ShownSide<'a>(&'a Side, &'static str);
+pub struct EndpointDisplay<'a>(&'a EndpointMatch, &'static str);
 
-impl fmt::Display for ShownSide<'_> {
+impl fmt::Display for EndpointDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(side, port) = self;
         match side.prefix {
@@ -236,8 +236,8 @@ impl fmt::Display for Rule {
         write!(
             f,
             " from {} to {}",
-            self.shown_source(),
-            self.shown_destination()
+            self.display_source(),
+            self.display_destination()
         )?;
         if let Some(tenant) = self.tenant {
             write!(f, " tenant {tenant}")?;
@@ -259,5 +259,5 @@ pub const PROTOCOLS: [(&str, u8); 4] = [
 
 pub fn protocol_name(number: u8) -> Option<&'static str> {
     let mut known = PROTOCOLS.into_iter();
-    Some(known.find(|(_, own)| *own == number)?.0)
+    Some(known.find(|(_, it)| *it == number)?.0)
 }

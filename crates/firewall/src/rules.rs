@@ -6,10 +6,10 @@
 //!
 //! Invariant: a host is on the deny list only if no earlier rule matches a packet from it.
 
+use crate::cache::Cache;
 use crate::rule::{Rule, Verdict};
-use crate::search::{BLOCK_RULES, Search};
-use crate::table::Table;
-use crate::tuple::{Hash, Tuple};
+use crate::search::{BLOCK_RULES, RuleIndex};
+use crate::tuple::{SeededHash, Tuple};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Full;
@@ -18,24 +18,24 @@ use rayos_base::time::Instant;
 use rayos_socket::packet::Direction;
 
 pub struct Rules {
-    entries: Vec<Entry>,
+    entries: Vec<RuleEntry>,
     /// One for each block of rules.
-    searches: Vec<Search>,
+    searches: Vec<RuleIndex>,
     /// Counts the changes of the list.
     pub version: u64,
     /// Of the first block only: it has no room for more.
-    denied_hosts: Table<Host, u16>,
+    denied_hosts: Cache<Host, u16>,
     /// The deciding rule, or `None` where none matches the tuple.
-    verdicts: Table<Tuple, Option<u16>>,
-    seed: Hash,
+    verdicts: Cache<Tuple, Option<u16>>,
+    seed: SeededHash,
     /// Are the deny list and the table of verdicts used?
     pub has_fast_paths: bool,
-    paths: PathCounts,
+    paths: RuleLookupCounts,
 }
 
 /// A rule and how often it decided.
 #[derive(Clone, Copy, Debug)]
-pub struct Entry {
+pub struct RuleEntry {
     pub rule: Rule,
     pub hits: Hits,
 }
@@ -57,7 +57,7 @@ impl Hits {
 
 /// How rules were found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct PathCounts {
+pub struct RuleLookupCounts {
     /// There were no rules.
     pub no_rules: u64,
     pub deny_list: u64,
@@ -77,11 +77,11 @@ impl Rules {
             entries: Vec::new(),
             searches: Vec::new(),
             version: 0,
-            denied_hosts: Table::new(),
-            verdicts: Table::new(),
-            seed: Hash::new(seed),
+            denied_hosts: Cache::new(),
+            verdicts: Cache::new(),
+            seed: SeededHash::new(seed),
             has_fast_paths: true,
-            paths: PathCounts::default(),
+            paths: RuleLookupCounts::default(),
         }
     }
 
@@ -100,21 +100,21 @@ impl Rules {
             source: tuple.source,
         };
         if self.denied_hosts.used() > 0
-            && let Some(place) = self.denied_hosts.get(self.hash_host(&host), &host)
+            && let Some(index) = self.denied_hosts.get(self.hash_host(&host), &host)
         {
             self.paths.deny_list += 1;
-            return Some(usize::from(place));
+            return Some(usize::from(index));
         }
         let hash = self.seed.tuple(tuple);
-        if let Some(place) = self.verdicts.get(hash, tuple) {
+        if let Some(index) = self.verdicts.get(hash, tuple) {
             self.paths.table += 1;
-            return place.map(usize::from);
+            return index.map(usize::from);
         }
         self.paths.search += 1;
-        let place = self.find(tuple);
+        let index = self.find(tuple);
         self.verdicts
-            .put(hash, *tuple, place.map(|place| place as u16));
-        place
+            .put(hash, *tuple, index.map(|index| index as u16));
+        index
     }
 
     /// The same answer, without learning from it.
@@ -123,55 +123,55 @@ impl Rules {
     }
 
     /// As `decide`, but only the rules count for which `counts` says yes.
-    pub fn decide_among(&mut self, tuple: &Tuple, counts: fn(&Rule) -> bool) -> Option<usize> {
+    pub fn decide_among(&mut self, tuple: &Tuple, applies: fn(&Rule) -> bool) -> Option<usize> {
         match self.entries.is_empty() {
             true => self.paths.no_rules += 1,
             false => self.paths.search += 1,
         }
-        self.find_among(tuple, counts)
+        self.find_among(tuple, applies)
     }
 
-    pub fn find_among(&self, tuple: &Tuple, counts: fn(&Rule) -> bool) -> Option<usize> {
+    pub fn find_among(&self, tuple: &Tuple, applies: fn(&Rule) -> bool) -> Option<usize> {
         self.searches
             .iter()
             .enumerate()
             .find_map(|(block, search)| {
-                let mut places = search.candidates(tuple).map(|it| block * BLOCK_RULES + it);
-                places.find(|place| {
-                    let rule = &self.entries[*place].rule;
-                    rule.matches(tuple) && counts(rule)
+                let mut indexes = search.candidates(tuple).map(|it| block * BLOCK_RULES + it);
+                indexes.find(|index| {
+                    let rule = &self.entries[*index].rule;
+                    rule.matches(tuple) && applies(rule)
                 })
             })
     }
 
     /// Adds a rule before the one at `place`, or at the end; says where it stands.
-    pub fn add(&mut self, rule: Rule, place: Option<usize>) -> Result<usize, Full> {
+    pub fn add(&mut self, rule: Rule, index: Option<usize>) -> Result<usize, Full> {
         if self.entries.len() == FIREWALL_RULES_MAX {
             return Err(Full);
         }
         let end = self.entries.len();
-        let place = place.unwrap_or(end).min(end);
+        let index = index.unwrap_or(end).min(end);
         let hits = Hits::default();
-        self.entries.insert(place, Entry { rule, hits });
-        self.learn(place);
-        Ok(place)
+        self.entries.insert(index, RuleEntry { rule, hits });
+        self.rebuild(index);
+        Ok(index)
     }
 
-    pub fn remove(&mut self, place: usize) -> Option<Entry> {
-        let entry = (place < self.entries.len()).then(|| self.entries.remove(place))?;
-        self.learn(place);
+    pub fn remove(&mut self, index: usize) -> Option<RuleEntry> {
+        let entry = (index < self.entries.len()).then(|| self.entries.remove(index))?;
+        self.rebuild(index);
         Some(entry)
     }
 
-    pub fn entries(&self) -> &[Entry] {
+    pub fn entries(&self) -> &[RuleEntry] {
         &self.entries
     }
 
-    pub fn count(&mut self, place: usize, now: Instant, bytes: usize) {
-        self.entries[place].hits.add(now, bytes);
+    pub fn record_hit(&mut self, index: usize, now: Instant, bytes: usize) {
+        self.entries[index].hits.add(now, bytes);
     }
 
-    pub const fn paths(&self) -> PathCounts {
+    pub const fn paths(&self) -> RuleLookupCounts {
         self.paths
     }
 
@@ -180,16 +180,16 @@ impl Rules {
         (self.denied_hosts.used(), self.verdicts.used())
     }
 
-    fn hash_host(&self, host: &Host) -> Hash {
+    fn hash_host(&self, host: &Host) -> SeededHash {
         self.seed.address(host.source).word(host.direction as u64)
     }
 
     /// The rules from `changed` on are new or have moved.
-    fn learn(&mut self, changed: usize) {
+    fn rebuild(&mut self, changed: usize) {
         self.version += 1;
         self.verdicts.clear();
         let blocks = self.entries.chunks(BLOCK_RULES);
-        self.searches.resize_with(blocks.len(), Search::new);
+        self.searches.resize_with(blocks.len(), RuleIndex::new);
         for (search, block) in self
             .searches
             .iter_mut()
@@ -202,27 +202,27 @@ impl Rules {
             return;
         }
         self.denied_hosts.clear();
-        for place in 0..self.entries.len().min(BLOCK_RULES) {
-            let rule = self.entries[place].rule;
+        for index in 0..self.entries.len().min(BLOCK_RULES) {
+            let rule = self.entries[index].rule;
             for direction in [Direction::In, Direction::Out] {
                 if let Some(source) = denied_host(&rule, direction)
-                    && !self.has_earlier(place, direction, source)
+                    && !self.has_earlier(index, direction, source)
                 {
                     let host = Host { direction, source };
                     // A host whose bucket is full is found by the search.
                     let hash = self.hash_host(&host);
-                    self.denied_hosts.put_if_free(hash, host, place as u16);
+                    self.denied_hosts.put_if_free(hash, host, index as u16);
                 }
             }
         }
     }
 
     /// Could a rule before `place` match a packet from there?
-    fn has_earlier(&self, place: usize, direction: Direction, source: IpAddr) -> bool {
-        self.entries[..place].iter().any(|entry| {
+    fn has_earlier(&self, index: usize, direction: Direction, source: IpAddr) -> bool {
+        self.entries[..index].iter().any(|entry| {
             let rule = &entry.rule;
             let prefix = rule.source.prefix;
-            rule.direction.is_none_or(|own| own == direction)
+            rule.direction.is_none_or(|it| it == direction)
                 && prefix.is_none_or(|prefix| prefix.contains(source))
         })
     }
@@ -231,15 +231,15 @@ impl Rules {
 /// The host whose packets in that direction are all denied by the rule, if there is one.
 fn denied_host(rule: &Rule, direction: Direction) -> Option<IpAddr> {
     let prefix = rule.source.prefix.filter(|prefix| prefix.is_host())?;
-    let own = Rule {
+    let match_all = Rule {
         direction: Some(direction),
         ..Rule::any(rule.verdict)
     };
-    let is_only_its_source = Rule {
+    let is_source_only = Rule {
         source: Default::default(),
         direction: rule.direction.or(Some(direction)),
         ..*rule
-    } == own
+    } == match_all
         && rule.source.ports.is_none();
-    (is_only_its_source && rule.verdict != Verdict::Allow).then_some(prefix.address())
+    (is_source_only && rule.verdict != Verdict::Allow).then_some(prefix.address())
 }

@@ -23,14 +23,14 @@ const PROTOCOLS: usize = 256;
 
 /// Rules by their place, a bit each.
 #[derive(Clone, Copy)]
-struct Set([u64; BLOCK_RULES / 64]);
+struct RuleSet([u64; BLOCK_RULES / 64]);
 
-pub struct Search {
-    directions: [Set; 2],
-    tenants: [Set; TENANTS],
-    interfaces: [Set; INTERFACES],
+pub struct RuleIndex {
+    directions: [RuleSet; 2],
+    tenants: [RuleSet; TENANTS],
+    interfaces: [RuleSet; INTERFACES],
     /// `PROTOCOLS` of them.
-    protocols: Vec<Set>,
+    protocols: Vec<RuleSet>,
     sources: Ranges<u128>,
     destinations: Ranges<u128>,
     source_ports: Ranges<u16>,
@@ -41,16 +41,16 @@ pub struct Search {
 struct Ranges<T> {
     /// The first value of each run, ascending; the first of all is the least value.
     starts: Vec<T>,
-    sets: Vec<Set>,
+    sets: Vec<RuleSet>,
 }
 
-impl Search {
+impl RuleIndex {
     pub fn new() -> Self {
         Self {
-            directions: [Set::EMPTY; 2],
-            tenants: [Set::EMPTY; TENANTS],
-            interfaces: [Set::EMPTY; INTERFACES],
-            protocols: (0..PROTOCOLS).map(|_| Set::EMPTY).collect(),
+            directions: [RuleSet::EMPTY; 2],
+            tenants: [RuleSet::EMPTY; TENANTS],
+            interfaces: [RuleSet::EMPTY; INTERFACES],
+            protocols: (0..PROTOCOLS).map(|_| RuleSet::EMPTY).collect(),
             sources: Ranges::new(),
             destinations: Ranges::new(),
             source_ports: Ranges::new(),
@@ -60,8 +60,8 @@ impl Search {
 
     /// Learns the rules anew; takes no memory.
     pub fn rebuild<'a>(&mut self, rules: impl Iterator<Item = &'a Rule> + Clone) {
-        let place = |direction| direction as usize;
-        let directions = rules.clone().map(|rule| rule.direction.map(place));
+        let index = |direction| direction as usize;
+        let directions = rules.clone().map(|rule| rule.direction.map(index));
         fill(&mut self.directions, directions);
         let tenants = rules
             .clone()
@@ -92,19 +92,19 @@ impl Search {
             Direction::In => self.directions[Direction::In as usize],
             Direction::Out => self.directions[Direction::Out as usize],
         };
-        set.keep(&self.tenants[tuple.tenant.index() % TENANTS]);
-        set.keep(&self.interfaces[tuple.interface % INTERFACES]);
-        set.keep(&self.protocols[usize::from(tuple.protocol)]);
+        set.intersect(&self.tenants[tuple.tenant.index() % TENANTS]);
+        set.intersect(&self.interfaces[tuple.interface % INTERFACES]);
+        set.intersect(&self.protocols[usize::from(tuple.protocol)]);
         // Most packets without a matching rule are known by now.
         if !set.is_empty() {
-            set.keep(self.destination_ports.find(tuple.destination_port));
-            set.keep(self.source_ports.find(tuple.source_port));
+            set.intersect(self.destination_ports.find(tuple.destination_port));
+            set.intersect(self.source_ports.find(tuple.source_port));
         }
         if !set.is_empty() {
-            set.keep(self.sources.find(bits(tuple.source)));
-            set.keep(self.destinations.find(bits(tuple.destination)));
+            set.intersect(self.sources.find(bits(tuple.source)));
+            set.intersect(self.destinations.find(bits(tuple.destination)));
         }
-        set.into_places()
+        set.into_indexes()
     }
 }
 
@@ -125,24 +125,24 @@ fn bounds(prefix: &Prefix) -> (u128, u128) {
 }
 
 /// Sets by a small number; a rule without the condition is in all of them.
-fn fill(sets: &mut [Set], values: impl Iterator<Item = Option<usize>>) {
-    sets.fill(Set::EMPTY);
-    for (place, value) in values.enumerate() {
+fn fill(sets: &mut [RuleSet], values: impl Iterator<Item = Option<usize>>) {
+    sets.fill(RuleSet::EMPTY);
+    for (index, value) in values.enumerate() {
         match value {
-            Some(value) => sets[value].add(place),
-            None => sets.iter_mut().for_each(|set| set.add(place)),
+            Some(value) => sets[value].add(index),
+            None => sets.iter_mut().for_each(|set| set.add(index)),
         }
     }
 }
 
 impl<T: Copy + Ord + Default + Successor> Ranges<T> {
     /// Every rule has two bounds at most, and the least value is one more.
-    const RUNS_MAX: usize = 2 * BLOCK_RULES + 1;
+    const INTERVALS_MAX: usize = 2 * BLOCK_RULES + 1;
 
     fn new() -> Self {
         let mut ranges = Self {
-            starts: Vec::with_capacity(Self::RUNS_MAX),
-            sets: Vec::with_capacity(Self::RUNS_MAX),
+            starts: Vec::with_capacity(Self::INTERVALS_MAX),
+            sets: Vec::with_capacity(Self::INTERVALS_MAX),
         };
         ranges.rebuild(core::iter::empty());
         ranges
@@ -158,19 +158,21 @@ impl<T: Copy + Ord + Default + Successor> Ranges<T> {
         self.starts.sort_unstable();
         self.starts.dedup();
         self.sets.clear();
-        self.sets.resize(self.starts.len(), Set::EMPTY);
-        for (place, (first, last)) in bounds.enumerate() {
-            let runs = self.run_of(first)..=self.run_of(last);
-            self.sets[runs].iter_mut().for_each(|set| set.add(place));
+        self.sets.resize(self.starts.len(), RuleSet::EMPTY);
+        for (index, (first, last)) in bounds.enumerate() {
+            let intervals = self.interval_of(first)..=self.interval_of(last);
+            self.sets[intervals]
+                .iter_mut()
+                .for_each(|set| set.add(index));
         }
     }
 
-    fn find(&self, value: T) -> &Set {
-        &self.sets[self.run_of(value)]
+    fn find(&self, value: T) -> &RuleSet {
+        &self.sets[self.interval_of(value)]
     }
 
     /// The run in which the value lies: the last one that starts at it or below.
-    fn run_of(&self, value: T) -> usize {
+    fn interval_of(&self, value: T) -> usize {
         self.starts.partition_point(|start| *start <= value) - 1
     }
 }
@@ -192,14 +194,14 @@ impl Successor for u128 {
     }
 }
 
-impl Set {
+impl RuleSet {
     const EMPTY: Self = Self([0; BLOCK_RULES / 64]);
 
-    fn add(&mut self, place: usize) {
-        self.0[place / 64] |= 1 << (place % 64);
+    fn add(&mut self, index: usize) {
+        self.0[index / 64] |= 1 << (index % 64);
     }
 
-    fn keep(&mut self, other: &Self) {
+    fn intersect(&mut self, other: &Self) {
         for (own, other) in self.0.iter_mut().zip(other.0) {
             *own &= other;
         }
@@ -209,7 +211,7 @@ impl Set {
         self.0.iter().all(|word| *word == 0)
     }
 
-    fn into_places(self) -> impl Iterator<Item = usize> {
+    fn into_indexes(self) -> impl Iterator<Item = usize> {
         let Self(mut words) = self;
         core::iter::from_fn(move || {
             let index = words.iter().position(|word| *word != 0)?;

@@ -9,7 +9,7 @@
 //! of a holder are in the order of their last packets.
 
 use crate::chains::{Buckets, Links, NONE, Queue};
-use crate::tuple::Hash;
+use crate::tuple::SeededHash;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::limits::TENANTS_MAX;
@@ -17,16 +17,16 @@ use rayos_base::tenant::Tenant;
 use rayos_socket::address::network_of;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Holder {
+pub enum FlowOwner {
     Tenant(Tenant),
     Remote(IpAddr),
 }
 
 pub struct Shares {
     /// First the tenants, then remote addresses.
-    holders: Vec<Slot>,
+    owners: Vec<Slot>,
     buckets: Buckets,
-    seed: Hash,
+    seed: SeededHash,
     /// `ranks[n]` has the remote addresses with n flows, the longest silent first;
     /// `ranks[0]` has the slots that are free.
     ranks: Vec<Queue>,
@@ -34,7 +34,7 @@ pub struct Shares {
     /// No rank above this one is in use.
     highest: usize,
     /// Of each flow, the slot of its holder.
-    holder_of: Vec<u16>,
+    owner_of: Vec<u16>,
     /// The order within the flows of one holder.
     flows: Links,
 }
@@ -46,20 +46,20 @@ struct Slot {
 }
 
 impl Shares {
-    pub fn new(flows: usize, seed: Hash) -> Self {
+    pub fn new(flows: usize, seed: SeededHash) -> Self {
         let slots = TENANTS_MAX + flows;
         let empty = Slot {
             address: IpAddr::V6(Ipv6Addr::UNSPECIFIED),
             flows: Queue::EMPTY,
         };
         let mut shares = Self {
-            holders: alloc::vec![empty; slots],
+            owners: alloc::vec![empty; slots],
             buckets: Buckets::new(slots),
             seed,
             ranks: alloc::vec![Queue::EMPTY; flows + 1],
             order: Links::new(slots),
             highest: 0,
-            holder_of: alloc::vec![NONE; flows],
+            owner_of: alloc::vec![NONE; flows],
             flows: Links::new(flows),
         };
         for slot in TENANTS_MAX..slots {
@@ -69,26 +69,26 @@ impl Shares {
     }
 
     /// A flow has begun.
-    pub fn add(&mut self, flow: u16, holder: Holder) {
-        let slot = match holder {
-            Holder::Tenant(tenant) => tenant.index() as u16,
-            Holder::Remote(address) => self.slot_for(network_of(address)),
+    pub fn add(&mut self, flow: u16, owner: FlowOwner) {
+        let slot = match owner {
+            FlowOwner::Tenant(tenant) => tenant.index() as u16,
+            FlowOwner::Remote(address) => self.slot_for(network_of(address)),
         };
-        self.holder_of[usize::from(flow)] = slot;
+        self.owner_of[usize::from(flow)] = slot;
         self.rank(slot, |links, flows| links.push(flows, flow));
     }
 
     /// A flow had a packet.
-    pub fn renew(&mut self, flow: u16) {
-        let slot = self.holder_of[usize::from(flow)];
-        self.rank(slot, |links, flows| links.renew(flows, flow));
+    pub fn touch(&mut self, flow: u16) {
+        let slot = self.owner_of[usize::from(flow)];
+        self.rank(slot, |links, flows| links.move_to_back(flows, flow));
     }
 
     /// A flow is over.
     pub fn remove(&mut self, flow: u16) {
-        let slot = self.holder_of[usize::from(flow)];
+        let slot = self.owner_of[usize::from(flow)];
         self.rank(slot, |links, flows| links.remove(flows, flow));
-        let Slot { address, flows } = self.holders[usize::from(slot)];
+        let Slot { address, flows } = self.owners[usize::from(slot)];
         if flows.length == 0 && is_remote(slot) {
             self.buckets.remove(self.seed.address(address), slot);
         }
@@ -97,13 +97,13 @@ impl Shares {
     /// The longest silent flow of the remote address that has most, if there is any.
     pub fn heaviest(&self) -> Option<u16> {
         let heaviest = self.ranks[self.highest].head;
-        let flows = self.holders.get(usize::from(heaviest))?.flows;
+        let flows = self.owners.get(usize::from(heaviest))?.flows;
         (flows.head != NONE).then_some(flows.head)
     }
 
     /// The longest silent flow that a tenant began, and how many it has.
     pub fn of_tenant(&self, tenant: Tenant) -> (Option<u16>, usize) {
-        let flows = self.holders[tenant.index()].flows;
+        let flows = self.owners[tenant.index()].flows;
         let oldest = (flows.head != NONE).then_some(flows.head);
         (oldest, usize::from(flows.length))
     }
@@ -113,13 +113,13 @@ impl Shares {
         let ranks = (1..=self.highest).rev();
         ranks.flat_map(move |rank| {
             let slots = self.order.iter(&self.ranks[rank]);
-            slots.map(move |slot| (self.holders[usize::from(slot)].address, rank))
+            slots.map(move |slot| (self.owners[usize::from(slot)].address, rank))
         })
     }
 
     /// Changes the flows of a holder and moves it to the end of the rank that it has then.
     fn rank(&mut self, slot: u16, change: impl FnOnce(&mut Links, &mut Queue)) {
-        let flows = &mut self.holders[usize::from(slot)].flows;
+        let flows = &mut self.owners[usize::from(slot)].flows;
         let before = usize::from(flows.length);
         change(&mut self.flows, flows);
         let after = usize::from(flows.length);
@@ -127,7 +127,7 @@ impl Shares {
             return;
         }
         if before == after {
-            self.order.renew(&mut self.ranks[after], slot);
+            self.order.move_to_back(&mut self.ranks[after], slot);
             return;
         }
         self.order.remove(&mut self.ranks[before], slot);
@@ -142,13 +142,13 @@ impl Shares {
     /// The slot of a remote address; a new address gets a free one.
     fn slot_for(&mut self, address: IpAddr) -> u16 {
         let hash = self.seed.address(address);
-        let is_it = |slot: usize| self.holders[slot].address == address;
-        if let Some(slot) = self.buckets.find(hash, is_it) {
+        let is_match = |slot: usize| self.owners[slot].address == address;
+        if let Some(slot) = self.buckets.find(hash, is_match) {
             return slot;
         }
         let slot = self.ranks[0].head;
         invariant!(slot != NONE, "more holders than flows");
-        self.holders[usize::from(slot)].address = address;
+        self.owners[usize::from(slot)].address = address;
         self.buckets.insert(hash, slot);
         slot
     }
@@ -166,29 +166,29 @@ mod tests {
 
     const FLOWS: u16 = 60;
 
-    fn holder(number: u64) -> Holder {
+    fn owner(number: u64) -> FlowOwner {
         match number {
-            0 => Holder::Tenant(Tenant::KERNEL),
-            1 => Holder::Tenant(Tenant::new(3).unwrap()),
-            _ => Holder::Remote(core::net::Ipv4Addr::from_bits(number as u32).into()),
+            0 => FlowOwner::Tenant(Tenant::KERNEL),
+            1 => FlowOwner::Tenant(Tenant::new(3).unwrap()),
+            _ => FlowOwner::Remote(core::net::Ipv4Addr::from_bits(number as u32).into()),
         }
     }
 
     #[test]
-    fn the_address_with_most_flows_gives_way_as_a_plain_list_says() {
-        let mut shares = Shares::new(usize::from(FLOWS), Hash::new(1));
+    fn eviction_order_agrees_with_a_reference_model() {
+        let mut shares = Shares::new(usize::from(FLOWS), SeededHash::new(1));
         // Flows with their holders, the longest silent first.
         let mut list: Vec<(u16, u64)> = Vec::new();
         let mut prng = Prng::new(2);
         for _ in 0..100_000 {
             let flow = prng.below(u64::from(FLOWS)) as u16;
             match list.iter().position(|(own, _)| *own == flow) {
-                Some(place) => {
-                    let entry = list.remove(place);
+                Some(index) => {
+                    let entry = list.remove(index);
                     match prng.one_in(2) {
                         true => shares.remove(flow),
                         false => {
-                            shares.renew(flow);
+                            shares.touch(flow);
                             list.push(entry);
                         }
                     }
@@ -197,16 +197,16 @@ mod tests {
                     // Some come often.
                     let limit = 1 + prng.below(12);
                     let number = prng.below(limit);
-                    shares.add(flow, holder(number));
+                    shares.add(flow, owner(number));
                     list.push((flow, number));
                 }
             }
             let count = |number| list.iter().filter(|(_, own)| *own == number).count();
-            let most = (2..12).map(count).max().unwrap();
+            let max = (2..12).map(count).max().unwrap();
             let heaviest = shares.heaviest();
             let number = list.iter().find(|(own, _)| Some(*own) == heaviest);
             let number = number.map(|(_, number)| *number);
-            assert_eq!(number.map(count).unwrap_or_default(), most);
+            assert_eq!(number.map(count).unwrap_or_default(), max);
             let oldest = |number| list.iter().find(|(_, own)| *own == number);
             assert_eq!(heaviest, number.and_then(oldest).map(|(flow, _)| *flow));
             let (oldest, count) = (oldest(1).map(|(flow, _)| *flow), count(1));
@@ -220,9 +220,9 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_ipv6_counts_as_one_address() {
-        let mut shares = Shares::new(4, Hash::new(1));
-        let remote = |address: &str| Holder::Remote(address.parse().unwrap());
+    fn an_ipv6_network_counts_as_one_address() {
+        let mut shares = Shares::new(4, SeededHash::new(1));
+        let remote = |address: &str| FlowOwner::Remote(address.parse().unwrap());
         shares.add(0, remote("10.0.0.1"));
         shares.add(1, remote("fd00::1"));
         shares.add(2, remote("fd00::ffff:2"));

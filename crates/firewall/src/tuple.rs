@@ -42,9 +42,9 @@ pub const fn bits(address: IpAddr) -> u128 {
 
 /// Mixes numbers into a hash; the seed keeps strangers from choosing collisions.
 #[derive(Clone, Copy)]
-pub struct Hash(u64);
+pub struct SeededHash(u64);
 
-impl Hash {
+impl SeededHash {
     pub const fn new(seed: u64) -> Self {
         Self(seed ^ 0x9e37_79b9_7f4a_7c15)
     }
@@ -75,7 +75,7 @@ impl Hash {
 
     /// A place in a table of `size`.
     #[inline]
-    pub const fn place(self, size: usize) -> usize {
+    pub const fn bucket(self, size: usize) -> usize {
         (self.0 % size as u64) as usize
     }
 }
@@ -86,11 +86,11 @@ mod tests {
 
     #[test]
     fn the_ports_of_one_address_spread_over_a_table() {
-        const PLACES: usize = 1024;
-        let address = Hash::new(7).address([10, 77, 0, 66].into());
-        let mut counts = [0; PLACES];
-        for port in 0..PLACES as u64 * 8 {
-            counts[address.word(port << 16 | 80).place(PLACES)] += 1;
+        const BUCKETS: usize = 1024;
+        let address = SeededHash::new(7).address([10, 77, 0, 66].into());
+        let mut counts = [0; BUCKETS];
+        for port in 0..BUCKETS as u64 * 8 {
+            counts[address.word(port << 16 | 80).bucket(BUCKETS)] += 1;
         }
         // Thrown at random, the fullest place would have about 22.
         assert!(counts.iter().all(|count| *count < 32), "{counts:?}");

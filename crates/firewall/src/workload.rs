@@ -12,10 +12,10 @@ use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
 /// Adding more would take longer than a command may.
 pub const RULES: usize = 256;
-const OURS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
+const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
 const SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 const SCANNER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
-const STRANGERS: u32 = 0xc633_0000;
+const UNKNOWN_HOSTS: u32 = 0xc633_0000;
 const DENIED_PORTS: u16 = 1_000;
 const CONNECTIONS: u32 = 64;
 const PACKETS_EACH_WAY: u32 = 12;
@@ -43,17 +43,17 @@ pub fn packet(number: u32) -> PacketFacts {
     let (round, step) = (number / 12, number % 12);
     match step {
         10 => incoming(SCANNER, 7, round as u16, SYN),
-        11 => incoming(stranger(round), 9, 22, SYN),
+        11 => incoming(unknown_host(round), 9, 22, SYN),
         _ => {
             let exchange = round * 5 + step / 2;
-            let (turn, connection) = (exchange / CONNECTIONS, exchange % CONNECTIONS);
-            let (opened, sent) = (turn / PACKETS_EACH_WAY, turn % PACKETS_EACH_WAY);
+            let (cycle, connection) = (exchange / CONNECTIONS, exchange % CONNECTIONS);
+            let (opened, sent) = (cycle / PACKETS_EACH_WAY, cycle % PACKETS_EACH_WAY);
             let port = 40_000 + (connection + CONNECTIONS * (opened % 8)) as u16;
-            let answer = incoming(SERVER, 80, port, ACK);
+            let reply = incoming(SERVER, 80, port, ACK);
             match (step % 2, sent) {
-                (1, _) => answer,
-                (_, 0) => answered(answer, SYN),
-                _ => answered(answer, ACK),
+                (1, _) => reply,
+                (_, 0) => reversed(reply, SYN),
+                _ => reversed(reply, ACK),
             }
         }
     }
@@ -62,11 +62,11 @@ pub fn packet(number: u32) -> PacketFacts {
 /// A packet that only the last rule matches, from a host that has not come before.
 pub fn last_rule_packet(number: u32) -> PacketFacts {
     let port = DENIED_PORTS + RULES as u16 - 2;
-    incoming(stranger(number), 9, port, SYN)
+    incoming(unknown_host(number), 9, port, SYN)
 }
 
-fn stranger(number: u32) -> IpAddr {
-    Ipv4Addr::from_bits(STRANGERS + number % (1 << 17)).into()
+fn unknown_host(number: u32) -> IpAddr {
+    Ipv4Addr::from_bits(UNKNOWN_HOSTS + number % (1 << 17)).into()
 }
 
 fn incoming(source: IpAddr, from: u16, to: u16, tcp_flags: u8) -> PacketFacts {
@@ -75,7 +75,7 @@ fn incoming(source: IpAddr, from: u16, to: u16, tcp_flags: u8) -> PacketFacts {
         interface: 1,
         tenant: Tenant::KERNEL,
         source,
-        destination: OURS,
+        destination: LOCAL,
         protocol: protocol::TCP,
         source_port: from,
         destination_port: to,
@@ -87,7 +87,7 @@ fn incoming(source: IpAddr, from: u16, to: u16, tcp_flags: u8) -> PacketFacts {
 }
 
 /// What goes the other way.
-fn answered(packet: PacketFacts, tcp_flags: u8) -> PacketFacts {
+fn reversed(packet: PacketFacts, tcp_flags: u8) -> PacketFacts {
     PacketFacts {
         direction: Direction::Out,
         source: packet.destination,

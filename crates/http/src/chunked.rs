@@ -12,7 +12,7 @@ const IGNORED_BYTES_MAX: usize = 1024;
 const SIZE_DIGITS_MAX: usize = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-enum Place {
+enum ChunkState {
     Size {
         digits: usize,
     },
@@ -37,29 +37,29 @@ pub struct BadChunk;
 
 /// Where in a body in chunks the next byte stands.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Chunked {
-    place: Place,
+pub struct ChunkedDecoder {
+    state: ChunkState,
     /// Of the chunk: its size, and then what is missing of it.
     left: u64,
     ignored: usize,
     ignored_max: usize,
-    has_return: bool,
+    is_after_cr: bool,
 }
 
-impl Default for Chunked {
+impl Default for ChunkedDecoder {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Chunked {
+impl ChunkedDecoder {
     pub const fn new() -> Self {
         Self {
-            place: Place::Size { digits: 0 },
+            state: ChunkState::Size { digits: 0 },
             left: 0,
             ignored: 0,
             ignored_max: IGNORED_BYTES_MAX,
-            has_return: false,
+            is_after_cr: false,
         }
     }
 
@@ -72,95 +72,100 @@ impl Chunked {
     }
 
     pub fn is_in_data(&self) -> bool {
-        self.place == Place::Data
+        self.state == ChunkState::Data
     }
 
     pub fn is_in_trailers(&self) -> bool {
         matches!(
-            self.place,
-            Place::TrailerStart | Place::TrailerName | Place::Trailer
+            self.state,
+            ChunkState::TrailerStart | ChunkState::TrailerName | ChunkState::Trailer
         )
     }
 
     pub fn is_done(&self) -> bool {
-        self.place == Place::Done
+        self.state == ChunkState::Done
     }
 
     /// Reads marks up to the next data. Says how many bytes those marks had, and how many
     /// of the bytes behind them are data of the body; both 0 when more is needed or it ended.
     pub fn next(&mut self, input: &[u8]) -> Result<(usize, usize), BadChunk> {
-        let mut marks = 0;
-        while self.place != Place::Data && self.place != Place::Done {
-            let Some(byte) = input.get(marks) else {
-                return Ok((marks, 0));
+        let mut framing_bytes = 0;
+        while self.state != ChunkState::Data && self.state != ChunkState::Done {
+            let Some(byte) = input.get(framing_bytes) else {
+                return Ok((framing_bytes, 0));
             };
-            self.take_mark(*byte)?;
-            marks += 1;
+            self.parse_framing_byte(*byte)?;
+            framing_bytes += 1;
         }
-        if self.place == Place::Done {
-            return Ok((marks, 0));
+        if self.state == ChunkState::Done {
+            return Ok((framing_bytes, 0));
         }
-        let there = (input.len() - marks) as u64;
-        let data = there.min(self.left);
+        let available = (input.len() - framing_bytes) as u64;
+        let data = available.min(self.left);
         self.left -= data;
         if self.left == 0 {
-            self.place = Place::DataEnd;
+            self.state = ChunkState::DataEnd;
         }
         // Not more than the input has.
-        Ok((marks, data as usize))
+        Ok((framing_bytes, data as usize))
     }
 
-    fn take_mark(&mut self, byte: u8) -> Result<(), BadChunk> {
+    fn parse_framing_byte(&mut self, byte: u8) -> Result<(), BadChunk> {
         // CR and LF occur only as a pair.
         let is_control = byte.is_ascii_control() && !matches!(byte, b'\r' | b'\n' | b'\t');
-        if is_control || self.has_return != (byte == b'\n') {
+        if is_control || self.is_after_cr != (byte == b'\n') {
             return Err(BadChunk);
         }
         if byte == b'\r' {
-            self.has_return = true;
+            self.is_after_cr = true;
             return Ok(());
         }
-        self.has_return = false;
-        self.place = match (self.place, byte) {
-            (Place::Size { digits: 1.. } | Place::AfterSize | Place::Extension, b'\n') => {
-                match self.left {
-                    0 => Place::TrailerStart,
-                    _ => Place::Data,
-                }
+        self.is_after_cr = false;
+        self.state = match (self.state, byte) {
+            (
+                ChunkState::Size { digits: 1.. } | ChunkState::AfterSize | ChunkState::Extension,
+                b'\n',
+            ) => match self.left {
+                0 => ChunkState::TrailerStart,
+                _ => ChunkState::Data,
+            },
+            (ChunkState::Size { digits: 1.. } | ChunkState::AfterSize, b';') => {
+                ChunkState::Extension
             }
-            (Place::Size { digits: 1.. } | Place::AfterSize, b';') => Place::Extension,
-            (Place::Size { digits: 1.. } | Place::AfterSize, b' ' | b'\t') => {
-                self.ignore(Place::AfterSize)?
+            (ChunkState::Size { digits: 1.. } | ChunkState::AfterSize, b' ' | b'\t') => {
+                self.ignore(ChunkState::AfterSize)?
             }
-            (Place::Size { digits }, _) if digits < SIZE_DIGITS_MAX => {
+            (ChunkState::Size { digits }, _) if digits < SIZE_DIGITS_MAX => {
                 let digit = char::from(byte).to_digit(16).ok_or(BadChunk)?;
                 self.left = self.left * 16 + u64::from(digit);
-                Place::Size { digits: digits + 1 }
+                ChunkState::Size { digits: digits + 1 }
             }
-            (Place::Trailer, b'\n') => Place::TrailerStart,
-            (Place::DataEnd, b'\n') => {
+            (ChunkState::Trailer, b'\n') => ChunkState::TrailerStart,
+            (ChunkState::DataEnd, b'\n') => {
                 self.ignored = 0;
-                Place::Size { digits: 0 }
+                ChunkState::Size { digits: 0 }
             }
-            (Place::TrailerStart, b'\n') => Place::Done,
+            (ChunkState::TrailerStart, b'\n') => ChunkState::Done,
             // Servers disagree on escapes, and so on where a quoted string ends.
-            (Place::Quoted, b'\n' | b'\\') => return Err(BadChunk),
-            (Place::Extension, b'"') => self.ignore(Place::Quoted)?,
-            (Place::Quoted, b'"') => self.ignore(Place::Extension)?,
-            (Place::TrailerName, b':') => self.ignore(Place::Trailer)?,
-            (Place::TrailerStart | Place::TrailerName, _) if is_token(&[byte]) => {
-                self.ignore(Place::TrailerName)?
+            (ChunkState::Quoted, b'\n' | b'\\') => return Err(BadChunk),
+            (ChunkState::Extension, b'"') => self.ignore(ChunkState::Quoted)?,
+            (ChunkState::Quoted, b'"') => self.ignore(ChunkState::Extension)?,
+            (ChunkState::TrailerName, b':') => self.ignore(ChunkState::Trailer)?,
+            (ChunkState::TrailerStart | ChunkState::TrailerName, _) if is_token(&[byte]) => {
+                self.ignore(ChunkState::TrailerName)?
             }
-            (Place::Extension | Place::Quoted | Place::Trailer, _) => self.ignore(self.place)?,
+            (ChunkState::Extension | ChunkState::Quoted | ChunkState::Trailer, _) => {
+                self.ignore(self.state)?
+            }
             _ => return Err(BadChunk),
         };
         Ok(())
     }
 
-    fn ignore(&mut self, place: Place) -> Result<Place, BadChunk> {
+    fn ignore(&mut self, state: ChunkState) -> Result<ChunkState, BadChunk> {
         self.ignored += 1;
         match self.ignored <= self.ignored_max {
-            true => Ok(place),
+            true => Ok(state),
             false => Err(BadChunk),
         }
     }

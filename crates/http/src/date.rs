@@ -14,7 +14,7 @@ pub struct DateLine {
 }
 
 impl DateLine {
-    pub fn renew(&mut self, now: Instant, clock: &WallClock) {
+    pub fn refresh(&mut self, now: Instant, clock: &WallClock) {
         let time = clock.at(now);
         let secs = time.map(WallTime::as_secs);
         if secs == self.secs {

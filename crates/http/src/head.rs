@@ -4,8 +4,8 @@
 //! announced twice, a name with a blank behind it, two hosts.
 
 use crate::request::{Framing, Method, RequestHead};
-use crate::status::Status;
-use crate::websocket::Handshake;
+use crate::status::StatusCode;
+use crate::websocket::WebSocketHandshake;
 use core::mem::MaybeUninit;
 use httparse::Header;
 use rayos_base::limits::{
@@ -14,41 +14,44 @@ use rayos_base::limits::{
 
 /// Why a request is not answered but refused, and what its sender can do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Problem {
-    pub status: Status,
-    pub sentence: &'static str,
+pub struct HttpError {
+    pub status: StatusCode,
+    pub message: &'static str,
 }
 
-const fn problem(status: Status, sentence: &'static str) -> Problem {
-    Problem { status, sentence }
+const fn http_error(status: StatusCode, message: &'static str) -> HttpError {
+    HttpError { status, message }
 }
 
-const fn malformed(sentence: &'static str) -> Problem {
-    problem(Status::BAD_REQUEST, sentence)
+const fn malformed(message: &'static str) -> HttpError {
+    http_error(StatusCode::BAD_REQUEST, message)
 }
 
-pub const LINE_TOO_LONG: Problem = problem(
-    Status::URI_TOO_LONG,
+pub const LINE_TOO_LONG: HttpError = http_error(
+    StatusCode::URI_TOO_LONG,
     "the request line is longer than 2048 bytes",
 );
-pub const HEAD_TOO_LONG: Problem = problem(
-    Status::HEADERS_TOO_LARGE,
+pub const HEAD_TOO_LONG: HttpError = http_error(
+    StatusCode::HEADERS_TOO_LARGE,
     "the headers are longer than 8192 bytes",
 );
-pub const BODY_TOO_LONG: Problem = problem(
-    Status::CONTENT_TOO_LARGE,
+pub const BODY_TOO_LONG: HttpError = http_error(
+    StatusCode::CONTENT_TOO_LARGE,
     "the body is longer than 2048 bytes",
 );
-pub const BAD_CHUNK: Problem = malformed("the body is not a valid sequence of chunks");
-const TWO_LENGTHS: Problem = malformed("the length of the body is given twice");
-const EMPTY_LINE: Problem = malformed("there is an empty line in the middle of the headers");
-const BAD_LINE: Problem = malformed("the first line is not METHOD TARGET HTTP/1.1");
-const OTHER_VERSION: Problem = problem(Status::VERSION_NOT_SUPPORTED, "only HTTP/1.x is supported");
+pub const BAD_CHUNK: HttpError = malformed("the body is not a valid sequence of chunks");
+const TWO_LENGTHS: HttpError = malformed("the length of the body is given twice");
+const EMPTY_LINE: HttpError = malformed("there is an empty line in the middle of the headers");
+const BAD_LINE: HttpError = malformed("the first line is not METHOD TARGET HTTP/1.1");
+const OTHER_VERSION: HttpError = http_error(
+    StatusCode::VERSION_NOT_SUPPORTED,
+    "only HTTP/1.x is supported",
+);
 
 /// Where the head ends in bytes that begin with one; looks at those from `looked_at` on.
 ///
 /// Ends of lines may lack their carriage return (RFC 9112, 2.2).
-pub fn find_end(bytes: &[u8], looked_at: usize) -> Result<Option<usize>, Problem> {
+pub fn find_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, HttpError> {
     if bytes
         .first()
         .is_some_and(|first| !first.is_ascii_uppercase())
@@ -56,19 +59,19 @@ pub fn find_end(bytes: &[u8], looked_at: usize) -> Result<Option<usize>, Problem
         return Err(malformed("this is not an HTTP request"));
     }
     // The end may have begun in what was looked at before.
-    let mut at = looked_at.saturating_sub(2);
+    let mut at = scanned.saturating_sub(2);
     while let Some(offset) = bytes[at..].iter().position(|byte| *byte == b'\n') {
         let next = at + offset + 1;
         match &bytes[next..] {
-            [b'\n', ..] => return bounded(next + 1, bytes).map(Some),
-            [b'\r', b'\n', ..] => return bounded(next + 2, bytes).map(Some),
+            [b'\n', ..] => return check_length(next + 1, bytes).map(Some),
+            [b'\r', b'\n', ..] => return check_length(next + 2, bytes).map(Some),
             _ => at = next,
         }
     }
-    bounded(bytes.len(), bytes).map(|_| None)
+    check_length(bytes.len(), bytes).map(|_| None)
 }
 
-fn bounded(length: usize, bytes: &[u8]) -> Result<usize, Problem> {
+fn check_length(length: usize, bytes: &[u8]) -> Result<usize, HttpError> {
     let mut line = bytes.iter().take(HTTP_REQUEST_LINE_MAX + 1);
     if length > HTTP_REQUEST_LINE_MAX && !line.any(|byte| *byte == b'\n') {
         return Err(LINE_TOO_LONG);
@@ -80,42 +83,42 @@ fn bounded(length: usize, bytes: &[u8]) -> Result<usize, Problem> {
 }
 
 /// Reads a head that `find_end` has found whole.
-pub fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
+pub fn parse(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     let head = parse_head(bytes)?;
     // The service says how long a file may be.
-    let is_file = head.method == Method::Put;
+    let is_upload = head.method == Method::Put;
     match head.framing {
-        Framing::Length(length) if length > HTTP_BODY_BYTES_MAX && !is_file => Err(BODY_TOO_LONG),
+        Framing::Length(length) if length > HTTP_BODY_BYTES_MAX && !is_upload => Err(BODY_TOO_LONG),
         _ => Ok(head),
     }
 }
 
 /// The same, whatever the length of the body.
-pub fn parse_head(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
-    let mut room = [const { MaybeUninit::<Header<'_>>::uninit() }; HTTP_HEADERS_MAX];
+pub fn parse_head(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
+    let mut header_slots = [const { MaybeUninit::<Header<'_>>::uninit() }; HTTP_HEADERS_MAX];
     let mut parsed = httparse::Request::new(&mut []);
-    match parsed.parse_with_uninit_headers(bytes, &mut room) {
+    match parsed.parse_with_uninit_headers(bytes, &mut header_slots) {
         Ok(httparse::Status::Complete(length)) if length == bytes.len() => {}
         Ok(_) => return Err(EMPTY_LINE),
         Err(httparse::Error::Version) => return parse_later_version(bytes),
-        Err(error) => return Err(refusal(error)),
+        Err(error) => return Err(from_httparse(error)),
     }
     let (method, target) = (parsed.method, parsed.path);
     let line = (method.unwrap_or_default(), target.unwrap_or_default());
-    understand(line, parsed.version == Some(1), parsed.headers)
+    build_head(line, parsed.version == Some(1), parsed.headers)
 }
 
 /// HTTP/1.2 and later minor versions are read as HTTP/1.1 (RFC 9110, 2.5); `httparse` knows
 /// only those that exist.
-fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
+fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, HttpError> {
     let (line, fields) = match bytes.iter().position(|byte| *byte == b'\n') {
         Some(end) => bytes.split_at(end + 1),
         None => (bytes, &[][..]),
     };
     let line = core::str::from_utf8(line).map_err(|_| BAD_LINE)?;
-    let mut words = line.trim_ascii_end().split(' ');
+    let mut parts = line.trim_ascii_end().split(' ');
     let (Some(method), Some(target), Some(version), None) =
-        (words.next(), words.next(), words.next(), words.next())
+        (parts.next(), parts.next(), parts.next(), parts.next())
     else {
         return Err(BAD_LINE);
     };
@@ -127,23 +130,23 @@ fn parse_later_version(bytes: &[u8]) -> Result<RequestHead<'_>, Problem> {
         Some([b'0'..=b'9', b'.', b'0'..=b'9']) => return Err(OTHER_VERSION),
         _ => return Err(BAD_LINE),
     }
-    let mut room = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
-    match httparse::parse_headers(fields, &mut room) {
+    let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+    match httparse::parse_headers(fields, &mut header_slots) {
         Ok(httparse::Status::Complete((length, headers))) if length == fields.len() => {
-            understand((method, target), true, headers)
+            build_head((method, target), true, headers)
         }
         Ok(_) => Err(EMPTY_LINE),
-        Err(error) => Err(refusal(error)),
+        Err(error) => Err(from_httparse(error)),
     }
 }
 
-fn understand<'a>(
+fn build_head<'a>(
     (method, target): (&'a str, &'a str),
     is_version_1_1: bool,
     headers: &[Header<'a>],
-) -> Result<RequestHead<'a>, Problem> {
-    let method = Method::parse(method).ok_or(problem(
-        Status::NOT_IMPLEMENTED,
+) -> Result<RequestHead<'a>, HttpError> {
+    let method = Method::parse(method).ok_or(http_error(
+        StatusCode::NOT_IMPLEMENTED,
         "unknown method; use GET or POST",
     ))?;
     let mut fields = Fields::default();
@@ -173,11 +176,12 @@ fn understand<'a>(
     })
 }
 
-fn refusal(error: httparse::Error) -> Problem {
+fn from_httparse(error: httparse::Error) -> HttpError {
     match error {
-        httparse::Error::TooManyHeaders => {
-            problem(Status::HEADERS_TOO_LARGE, "there are more than 64 headers")
-        }
+        httparse::Error::TooManyHeaders => http_error(
+            StatusCode::HEADERS_TOO_LARGE,
+            "there are more than 64 headers",
+        ),
         httparse::Error::HeaderName => malformed("invalid character in the name of a header"),
         httparse::Error::HeaderValue => malformed("control character in the value of a header"),
         _ => BAD_LINE,
@@ -192,7 +196,7 @@ struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    fn parse(method: Method, text: &'a str) -> Result<Self, Problem> {
+    fn parse(method: Method, text: &'a str) -> Result<Self, HttpError> {
         if text == "*" && method == Method::Options {
             return Ok(Self {
                 path: text,
@@ -203,7 +207,7 @@ impl<'a> Target<'a> {
         // As a proxy is asked; every server must take it (RFC 9112, 3.2.2).
         let scheme = (!text.starts_with('/')).then(|| text.split_once("://"));
         let (authority, rest) = match scheme.flatten() {
-            Some((scheme, rest)) if is_web(scheme) => {
+            Some((scheme, rest)) if is_http_scheme(scheme) => {
                 let end = rest.find(['/', '?']).unwrap_or(rest.len());
                 let (authority, path) = rest.split_at(end);
                 (Some(authority), if path.is_empty() { "/" } else { path })
@@ -241,14 +245,14 @@ struct Fields<'a> {
     trace_state: Option<&'a [u8]>,
     /// Then nobody knows which one is meant.
     has_two_traces: bool,
-    websocket: Handshake<'a>,
+    websocket: WebSocketHandshake<'a>,
     expects_continue: bool,
     closes: bool,
     keeps_alive: bool,
 }
 
 impl<'a> Fields<'a> {
-    fn add(&mut self, header: &Header<'a>) -> Result<(), Problem> {
+    fn add(&mut self, header: &Header<'a>) -> Result<(), HttpError> {
         let (name, value) = (header.name, header.value.trim_ascii());
         // A look at the length first spares most of the comparisons.
         let is = |other: &str| name.eq_ignore_ascii_case(other);
@@ -290,7 +294,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn set_host(&mut self, value: &'a [u8]) -> Result<(), Problem> {
+    fn set_host(&mut self, value: &'a [u8]) -> Result<(), HttpError> {
         let text = core::str::from_utf8(value)
             .ok()
             .filter(|text| is_authority(text));
@@ -306,12 +310,12 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    fn set_expectation(&mut self, value: &[u8]) -> Result<(), Problem> {
+    fn set_expectation(&mut self, value: &[u8]) -> Result<(), HttpError> {
         self.expects_continue = value.eq_ignore_ascii_case(b"100-continue");
         match self.expects_continue {
             true => Ok(()),
-            false => Err(problem(
-                Status::EXPECTATION_FAILED,
+            false => Err(http_error(
+                StatusCode::EXPECTATION_FAILED,
                 "the only supported expectation is 100-continue",
             )),
         }
@@ -325,7 +329,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn set_length(&mut self, value: &[u8]) -> Result<(), Problem> {
+    fn set_length(&mut self, value: &[u8]) -> Result<(), HttpError> {
         if self.length.is_some() {
             return Err(TWO_LENGTHS);
         }
@@ -338,25 +342,25 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    fn set_encoding(&mut self, value: &[u8]) -> Result<(), Problem> {
+    fn set_encoding(&mut self, value: &[u8]) -> Result<(), HttpError> {
         if self.is_chunked {
             return Err(TWO_LENGTHS);
         }
         self.is_chunked = value.eq_ignore_ascii_case(b"chunked");
         match self.is_chunked {
             true => Ok(()),
-            false => Err(problem(
-                Status::NOT_IMPLEMENTED,
+            false => Err(http_error(
+                StatusCode::NOT_IMPLEMENTED,
                 "the only supported transfer encoding is chunked",
             )),
         }
     }
 
-    fn framing(&self, method: Method, is_version_1_1: bool) -> Result<Framing, Problem> {
-        let is_file = method == Method::Put;
+    fn framing(&self, method: Method, is_version_1_1: bool) -> Result<Framing, HttpError> {
+        let is_upload = method == Method::Put;
         match (self.is_chunked, self.length) {
-            (true, None) if is_file => Err(problem(
-                Status::LENGTH_REQUIRED,
+            (true, None) if is_upload => Err(http_error(
+                StatusCode::LENGTH_REQUIRED,
                 "the length of the file is missing; send it in Content-Length",
             )),
             (true, Some(_)) => Err(TWO_LENGTHS),
@@ -374,11 +378,11 @@ pub fn is_token(word: &[u8]) -> bool {
     !word.is_empty() && word.iter().all(is_valid)
 }
 
-fn is_web(scheme: &str) -> bool {
+fn is_http_scheme(scheme: &str) -> bool {
     scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https")
 }
 
-fn only_once<'a>(field: &mut Option<&'a [u8]>, value: &'a [u8]) -> Result<(), Problem> {
+fn only_once<'a>(field: &mut Option<&'a [u8]>, value: &'a [u8]) -> Result<(), HttpError> {
     match field.replace(value) {
         None => Ok(()),
         Some(_) => Err(malformed("a header is given twice that may be given once")),

@@ -1,8 +1,8 @@
 //! A parsed request.
 
-use crate::websocket::Handshake;
+use crate::websocket::WebSocketHandshake;
 use core::net::IpAddr;
-use rayos_base::span::Context;
+use rayos_base::span::TraceContext;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Method {
@@ -75,7 +75,7 @@ pub struct RequestHead<'a> {
     pub trace: Option<&'a [u8]>,
     /// `tracestate`: what others have to know of it.
     pub trace_state: Option<&'a [u8]>,
-    pub websocket: Handshake<'a>,
+    pub websocket: WebSocketHandshake<'a>,
     pub framing: Framing,
     pub expects_continue: bool,
     pub keeps_alive: bool,
@@ -85,7 +85,7 @@ pub struct RequestHead<'a> {
 
 /// A whole request, for a service to answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Request<'a> {
+pub struct HttpRequest<'a> {
     pub peer: IpAddr,
     /// Which of our ports it came to.
     pub port: u16,
@@ -93,5 +93,5 @@ pub struct Request<'a> {
     /// Without the marks of chunks.
     pub body: &'a [u8],
     /// Of which trace the work on it is a part.
-    pub cause: Option<Context>,
+    pub cause: Option<TraceContext>,
 }

@@ -1,82 +1,82 @@
 //! Response headers, and responses with a static body.
 
 use crate::AltSvc;
-use crate::head::Problem;
-use crate::status::Status;
+use crate::head::HttpError;
+use crate::status::StatusCode;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::HTTP_ANSWER_HEADER_MAX;
-use rayos_base::span::Context;
+use rayos_base::span::TraceContext;
 
 /// Pieces of memory that always lives, sent one after the other.
-pub type Body = [&'static [u8]; 3];
+pub type StaticBody = [&'static [u8]; 3];
 
 pub const JSON: &str = "application/json";
 
 /// Header lines of answers that say something about this moment.
-pub const FOR_NOW: &str = "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n";
+pub const NO_STORE_HEADERS: &str = "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Response {
-    pub status: Status,
+pub struct HttpResponse {
+    pub status: StatusCode,
     /// Empty when there is no body.
     pub content_type: &'static str,
     /// More header lines, each with its end.
     pub headers: &'static str,
     /// Names this content among all that the path ever had, in quotes; empty for none.
-    pub mark: &'static str,
+    pub etag: &'static str,
     pub retry_after_secs: Option<u64>,
-    pub body: Body,
+    pub body: StaticBody,
 }
 
-impl Response {
+impl HttpResponse {
     /// A failure, said in the form in which commands say theirs.
-    pub const fn error(status: Status, sentence: &'static str) -> Self {
+    pub const fn error(status: StatusCode, message: &'static str) -> Self {
         Self {
             status,
             content_type: JSON,
-            headers: FOR_NOW,
-            mark: "",
+            headers: NO_STORE_HEADERS,
+            etag: "",
             retry_after_secs: None,
             body: [
                 br#"{"command":"","ok":false,"error":""#,
-                sentence.as_bytes(),
+                message.as_bytes(),
                 b"\"}\n",
             ],
         }
     }
 
-    pub const fn of_problem(problem: Problem) -> Self {
-        Self::error(problem.status, problem.sentence)
+    pub const fn from_error(error: HttpError) -> Self {
+        Self::error(error.status, error.message)
     }
 
     pub fn length(&self) -> usize {
-        self.body.iter().map(|piece| piece.len()).sum()
+        self.body.iter().map(|part| part.len()).sum()
     }
 }
 
 /// How the receiver finds the end of the answer's body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Delimiting {
+pub enum ResponseFraming {
     /// No body by the rules of the status.
-    Nothing,
+    NoBody,
     Length(usize),
-    Chunks,
+    Chunked,
     /// For clients that know no chunks.
     Close,
 }
 
 /// What the header of an answer says.
-pub struct Header<'a> {
-    pub status: Status,
+pub struct ResponseHeader<'a> {
+    pub status: StatusCode,
     pub content_type: &'static str,
     pub headers: &'static str,
-    pub mark: &'static str,
+    pub etag: &'static str,
     pub retry_after_secs: Option<u64>,
     /// The whole line, or nothing.
     pub date: &'a str,
-    pub delimiting: Delimiting,
+    pub framing: ResponseFraming,
     /// For a client that has named its trace: the part of it that the answer is.
-    pub trace: Option<Context>,
+    pub trace: Option<TraceContext>,
     /// What is said about the connection's future.
     pub connection: ConnectionLine,
 }
@@ -84,14 +84,14 @@ pub struct Header<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConnectionLine {
     /// HTTP/1.1 keeps connections unless told otherwise.
-    Nothing,
+    Omitted,
     KeepAlive,
     Close,
 }
 
 pub type HeaderBytes = Vec<u8, HTTP_ANSWER_HEADER_MAX>;
 
-impl Header<'_> {
+impl ResponseHeader<'_> {
     pub fn write(&self, alt_svc: Option<AltSvc>, out: &mut HeaderBytes) {
         out.clear();
         add(out, self.status.line());
@@ -100,17 +100,17 @@ impl Header<'_> {
             add(out, self.content_type);
             add(out, "\r\n");
         }
-        match self.delimiting {
-            Delimiting::Length(length) => add_number(out, "Content-Length: ", length as u64),
-            Delimiting::Chunks => add(out, "Transfer-Encoding: chunked\r\n"),
-            Delimiting::Nothing | Delimiting::Close => {}
+        match self.framing {
+            ResponseFraming::Length(length) => add_number(out, "Content-Length: ", length as u64),
+            ResponseFraming::Chunked => add(out, "Transfer-Encoding: chunked\r\n"),
+            ResponseFraming::NoBody | ResponseFraming::Close => {}
         }
         if let Some(seconds) = self.retry_after_secs {
             add_number(out, "Retry-After: ", seconds);
         }
-        if !self.mark.is_empty() {
+        if !self.etag.is_empty() {
             add(out, "ETag: ");
-            add(out, self.mark);
+            add(out, self.etag);
             add(out, "\r\n");
         }
         add(out, self.date);
@@ -126,7 +126,7 @@ impl Header<'_> {
         add(
             out,
             match self.connection {
-                ConnectionLine::Nothing => "\r\n",
+                ConnectionLine::Omitted => "\r\n",
                 ConnectionLine::KeepAlive => "Connection: keep-alive\r\n\r\n",
                 ConnectionLine::Close => "Connection: close\r\n\r\n",
             },
@@ -135,9 +135,9 @@ impl Header<'_> {
 }
 
 fn add(out: &mut HeaderBytes, text: &str) {
-    let kept = out.extend_from_slice(text.as_bytes());
+    let appended = out.extend_from_slice(text.as_bytes());
     invariant!(
-        kept.is_ok(),
+        appended.is_ok(),
         "our own headers are longer than HTTP_ANSWER_HEADER_MAX"
     );
 }

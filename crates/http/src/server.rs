@@ -6,34 +6,34 @@
 //! told to come back. A busy server looks at stalled clients only once a round, so that they
 //! do not slow the others down.
 
-use crate::connection::{Around, Connection, Left};
+use crate::connection::{Connection, ConnectionContext, ConnectionPoll};
 use crate::date::DateLine;
-use crate::response::{ConnectionLine, Delimiting, Header, HeaderBytes, Response};
-use crate::service::Service;
-use crate::status::Status;
-use crate::view::{RequestRecord, ServerCounters, ServerView};
+use crate::response::{ConnectionLine, HeaderBytes, HttpResponse, ResponseFraming, ResponseHeader};
+use crate::service::HttpService;
+use crate::status::StatusCode;
+use crate::view::{HttpServerView, RequestRecord, ServerCounters};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::fixed::Ring;
 use rayos_base::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUESTS_SHOWN};
 use rayos_base::metric::Usage;
-use rayos_base::span::Spans;
+use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
-use rayos_socket::fairness::{Client, greediest};
+use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::{StreamId, Streams};
 
 /// New connections of one step, so that the old ones are heard as well.
-const ACCEPTS_A_STEP: usize = HTTP_CONNECTIONS_MAX;
+const ACCEPTS_PER_STEP: usize = HTTP_CONNECTIONS_MAX;
 /// How often slow readers are looked at while a request waits for somebody to answer it.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A stalled client that goes on is heard within this time.
-const ROUND_EVERY: Duration = Duration::from_millis(20);
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 /// Steps so soon after a round belong to it. Else the second step of each tick would ask for another round.
-const ROUND_LASTS: Duration = Duration::from_millis(1);
+const ROUND_DURATION: Duration = Duration::from_millis(1);
 
-pub struct Server {
+pub struct HttpServer {
     /// For the answers' `Date`.
     pub clock: WallClock,
     date: DateLine,
@@ -42,7 +42,7 @@ pub struct Server {
     connections: Vec<Box<Connection>>,
     spare: Vec<Box<Connection>>,
     /// The first so many of `connections` are left out until the next round.
-    set_aside: usize,
+    deferred: usize,
     last_round: Instant,
     high_water: usize,
     has_more: bool,
@@ -50,7 +50,7 @@ pub struct Server {
     records: Box<Ring<RequestRecord, HTTP_REQUESTS_SHOWN>>,
 }
 
-impl Server {
+impl HttpServer {
     /// Takes all the memory that it will ever use.
     pub fn new(ports: &'static [u16]) -> Self {
         let mut spare = Vec::with_capacity(HTTP_CONNECTIONS_MAX);
@@ -61,7 +61,7 @@ impl Server {
             ports,
             connections: Vec::with_capacity(HTTP_CONNECTIONS_MAX),
             spare,
-            set_aside: 0,
+            deferred: 0,
             last_round: Instant::ZERO,
             high_water: 0,
             has_more: false,
@@ -75,37 +75,37 @@ impl Server {
         &mut self,
         now: Instant,
         streams: &mut dyn Streams,
-        service: &mut dyn Service,
-        spans: &mut Spans,
+        service: &mut dyn HttpService,
+        spans: &mut SpanRecorder,
     ) {
-        self.date.renew(now, &self.clock);
-        if now.since(self.last_round) >= ROUND_EVERY {
-            (self.set_aside, self.last_round) = (0, now);
+        self.date.refresh(now, &self.clock);
+        if now.since(self.last_round) >= ROUND_INTERVAL {
+            (self.deferred, self.last_round) = (0, now);
         }
         self.has_more = self.accept(now, streams, service, spans);
-        if let Some(index) = self.first_in_line() {
-            if !service.has_room() {
+        if let Some(index) = self.next_waiting() {
+            if !service.has_capacity() {
                 self.interrupt_slow_reader(now, index, streams, service, spans);
             }
             self.step_one(index, now, streams, service, spans);
         }
         // Another one is the first each time.
-        let active = self.set_aside..self.connections.len();
+        let active = self.deferred..self.connections.len();
         self.connections[active.clone()].rotate_left(active.len().min(1));
         // From the last to the first, for one that is over is replaced by the last.
         for index in active.rev() {
             self.step_one(index, now, streams, service, spans);
         }
-        if now.since(self.last_round) >= ROUND_LASTS {
-            self.set_stalled_aside(now);
+        if now.since(self.last_round) >= ROUND_DURATION {
+            self.defer_stalled(now);
         }
     }
 
-    fn set_stalled_aside(&mut self, now: Instant) {
-        for index in self.set_aside..self.connections.len() {
+    fn defer_stalled(&mut self, now: Instant) {
+        for index in self.deferred..self.connections.len() {
             if self.connections[index].is_stalled(now) {
-                self.connections.swap(self.set_aside, index);
-                self.set_aside += 1;
+                self.connections.swap(self.deferred, index);
+                self.deferred += 1;
             }
         }
     }
@@ -115,11 +115,11 @@ impl Server {
         index: usize,
         now: Instant,
         streams: &mut dyn Streams,
-        service: &mut dyn Service,
-        spans: &mut Spans,
+        service: &mut dyn HttpService,
+        spans: &mut SpanRecorder,
     ) {
         let connection = &mut self.connections[index];
-        let left = connection.step(&mut Around {
+        let poll = connection.step(&mut ConnectionContext {
             now,
             date: self.date.as_str(),
             streams,
@@ -128,14 +128,14 @@ impl Server {
             records: &mut self.records,
             spans,
         });
-        match left {
-            Left::Nothing => return,
-            Left::More => {
+        match poll {
+            ConnectionPoll::Pending => return,
+            ConnectionPoll::More => {
                 self.has_more = true;
                 return;
             }
-            Left::Idle => streams.park(connection.stream(), connection.port()),
-            Left::Given | Left::Over => {}
+            ConnectionPoll::Idle => streams.park(connection.stream(), connection.port()),
+            ConnectionPoll::HandedOver | ConnectionPoll::Closed => {}
         }
         self.spare.push(self.connections.swap_remove(index));
     }
@@ -145,16 +145,16 @@ impl Server {
         if self.has_more {
             return Some(now);
         }
-        let active = &self.connections[self.set_aside..];
+        let active = &self.connections[self.deferred..];
         let is_waiting = active.iter().any(|it| it.is_waiting());
         let deadlines = active.iter().filter_map(|it| it.next_deadline());
-        let look_again = is_waiting.then(|| now + LOOK_AGAIN);
-        let round = (self.set_aside > 0).then(|| self.last_round + ROUND_EVERY);
-        deadlines.chain(look_again).chain(round).min()
+        let recheck = is_waiting.then(|| now + RECHECK_INTERVAL);
+        let round = (self.deferred > 0).then(|| self.last_round + ROUND_INTERVAL);
+        deadlines.chain(recheck).chain(round).min()
     }
 
-    pub fn view(&self) -> ServerView {
-        ServerView {
+    pub fn view(&self) -> HttpServerView {
+        HttpServerView {
             connections: self.connections.len(),
             connections_high_water: self.high_water,
             counters: self.counters.clone(),
@@ -178,15 +178,15 @@ impl Server {
         &mut self,
         now: Instant,
         streams: &mut dyn Streams,
-        service: &mut dyn Service,
-        spans: &mut Spans,
+        service: &mut dyn HttpService,
+        spans: &mut SpanRecorder,
     ) -> bool {
-        for turn in 0..ACCEPTS_A_STEP {
+        for attempt in 0..ACCEPTS_PER_STEP {
             // Each port is the first in its turn, so that none keeps the others waiting.
-            let (before, after) = self.ports.split_at(turn % self.ports.len());
+            let (before, after) = self.ports.split_at(attempt % self.ports.len());
             let mut ports = after.iter().chain(before);
-            let come = ports.find_map(|port| Some((streams.accept(*port)?, *port)));
-            let Some((stream, port)) = come else {
+            let accepted = ports.find_map(|port| Some((streams.accept(*port)?, *port)));
+            let Some((stream, port)) = accepted else {
                 return false;
             };
             let Some(remote) = streams.remote(stream) else {
@@ -194,18 +194,18 @@ impl Server {
                 continue;
             };
             if self.spare.is_empty()
-                && let Some(index) = self.in_the_way(now, Client::of(remote.address))
+                && let Some(index) = self.pick_victim(now, ClientKey::of(remote.address))
             {
                 self.counters.made_room += 1;
-                self.end(index, now, streams, service, spans);
+                self.evict(index, now, streams, service, spans);
             }
             let Some(mut connection) = self.spare.pop() else {
-                self.turn_away(stream, streams);
+                self.reject_busy(stream, streams);
                 continue;
             };
-            let room = streams.write_space(stream);
-            connection.begin(now, (stream, room), (remote.address, port));
-            connection.is_encrypted = !streams.has_protection(stream, &Protection::None);
+            let send_capacity = streams.write_space(stream);
+            connection.begin(now, (stream, send_capacity), (remote.address, port));
+            connection.is_encrypted = !streams.has_tls_mode(stream, &Protection::None);
             self.connections.push(connection);
             self.counters.accepted += 1;
             self.high_water = self.high_water.max(self.connections.len());
@@ -216,27 +216,27 @@ impl Server {
     /// Who gives way to a new client: the stalest connection of the greediest client, or else
     /// the stalest that is slow or incomplete. The few that have a job have passed the service's
     /// access check, which the new client has not, so they stay.
-    fn in_the_way(&self, now: Instant, incoming: Client) -> Option<usize> {
-        let clients = self.connections.iter().filter(|it| !it.is_answered());
+    fn pick_victim(&self, now: Instant, incoming: ClientKey) -> Option<usize> {
+        let clients = self.connections.iter().filter(|it| !it.has_job());
         let greedy = greediest(clients.map(|it| it.client()), incoming);
         self.stalest(|connection| match greedy {
-            _ if connection.is_answered() => false,
+            _ if connection.has_job() => false,
             Some(greedy) => connection.client() == greedy,
             None => connection.is_incomplete() || connection.is_slow(now, false),
         })
     }
 
-    fn stalest(&self, is_meant: impl Fn(&Connection) -> bool) -> Option<usize> {
+    fn stalest(&self, is_candidate: impl Fn(&Connection) -> bool) -> Option<usize> {
         let all = self.connections.iter().enumerate();
-        let meant = all.filter(|(_, connection)| is_meant(connection));
-        let stalest = meant.min_by_key(|(_, connection)| connection.since());
+        let candidates = all.filter(|(_, connection)| is_candidate(connection));
+        let stalest = candidates.min_by_key(|(_, connection)| connection.since());
         stalest.map(|(index, _)| index)
     }
 
     /// Of the requests that wait for somebody to answer them: the oldest one of the client
     /// with fewest places.
-    fn first_in_line(&self) -> Option<usize> {
-        let active = self.connections.iter().enumerate().skip(self.set_aside);
+    fn next_waiting(&self) -> Option<usize> {
+        let active = self.connections.iter().enumerate().skip(self.deferred);
         let waiting = active.filter(|(_, connection)| connection.is_waiting());
         let first = waiting.min_by_key(|(_, connection)| {
             let clients = self.connections.iter().map(|it| it.client());
@@ -253,22 +253,22 @@ impl Server {
         now: Instant,
         waiting: usize,
         streams: &mut dyn Streams,
-        service: &mut dyn Service,
-        spans: &mut Spans,
+        service: &mut dyn HttpService,
+        spans: &mut SpanRecorder,
     ) {
         let incoming = self.connections[waiting].client();
-        let answered = self.connections.iter().filter(|it| it.is_answered());
-        let greedy = greediest(answered.map(|it| it.client()), incoming);
+        let with_job = self.connections.iter().filter(|it| it.has_job());
+        let greedy = greediest(with_job.map(|it| it.client()), incoming);
         let slow = || {
             self.stalest(|connection| {
                 let is_greedy = Some(connection.client()) == greedy;
-                connection.is_answered() && connection.is_slow(now, is_greedy)
+                connection.has_job() && connection.is_slow(now, is_greedy)
             })
         };
-        let left = self.stalest(|connection| connection.has_left(now, streams));
-        if let Some(index) = left.or_else(slow) {
+        let abandoned = self.stalest(|connection| connection.is_abandoned(now, streams));
+        if let Some(index) = abandoned.or_else(slow) {
             self.counters.stalled += 1;
-            self.connections[index].give_way(&mut Around {
+            self.connections[index].evict(&mut ConnectionContext {
                 now,
                 date: self.date.as_str(),
                 streams,
@@ -280,17 +280,17 @@ impl Server {
         }
     }
 
-    fn end(
+    fn evict(
         &mut self,
         index: usize,
         now: Instant,
         streams: &mut dyn Streams,
-        service: &mut dyn Service,
-        spans: &mut Spans,
+        service: &mut dyn HttpService,
+        spans: &mut SpanRecorder,
     ) {
         let mut connection = self.connections.remove(index);
-        self.set_aside -= usize::from(index < self.set_aside);
-        connection.give_way(&mut Around {
+        self.deferred -= usize::from(index < self.deferred);
+        connection.evict(&mut ConnectionContext {
             now,
             date: self.date.as_str(),
             streams,
@@ -303,28 +303,28 @@ impl Server {
     }
 
     /// Says that all places are taken, as far as that fits at once.
-    fn turn_away(&mut self, stream: StreamId, streams: &mut dyn Streams) {
+    fn reject_busy(&mut self, stream: StreamId, streams: &mut dyn Streams) {
         self.counters.connections_refused += 1;
-        let response = Response::error(
-            Status::UNAVAILABLE,
+        let response = HttpResponse::error(
+            StatusCode::UNAVAILABLE,
             "too many requests at the same time; try again",
         );
         let mut header = HeaderBytes::new();
-        Header {
+        ResponseHeader {
             status: response.status,
             content_type: response.content_type,
             headers: response.headers,
-            mark: response.mark,
+            etag: response.etag,
             retry_after_secs: Some(1),
             date: self.date.as_str(),
-            delimiting: Delimiting::Length(response.length()),
+            framing: ResponseFraming::Length(response.length()),
             trace: None,
             connection: ConnectionLine::Close,
         }
         .write(None, &mut header);
         streams.write(stream, &header);
-        for piece in response.body {
-            streams.write(stream, piece);
+        for part in response.body {
+            streams.write(stream, part);
         }
         streams.finish(stream);
         streams.release(stream);

@@ -2,9 +2,9 @@
 
 /// A code of RFC 9110, section 15.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Status(u16);
+pub struct StatusCode(u16);
 
-impl Status {
+impl StatusCode {
     pub const SWITCHING_PROTOCOLS: Self = Self(101);
     pub const OK: Self = Self(200);
     pub const NO_CONTENT: Self = Self(204);

@@ -1,7 +1,7 @@
 //! Counters and records of the server, for tables and metrics.
 
 use crate::request::Method;
-use crate::status::Status;
+use crate::status::StatusCode;
 use core::net::IpAddr;
 use rayos_base::fixed::Text;
 use rayos_base::histogram::Histogram;
@@ -17,9 +17,9 @@ pub struct RequestRecord {
     pub method: Option<Method>,
     /// Without the query and the arguments of a command.
     pub path: Text<HTTP_PATH_SHOWN>,
-    pub status: Status,
+    pub status: StatusCode,
     /// From the request's last byte to the answer's last byte.
-    pub took: Duration,
+    pub latency: Duration,
     pub sent_bytes: u64,
 }
 
@@ -88,7 +88,7 @@ counters! {
 /// The service beside its server.
 #[derive(Clone, Debug, Default)]
 pub struct ApiView {
-    pub server: ServerView,
+    pub server: HttpServerView,
     pub counters: ApiCounters,
     pub workers_busy: usize,
     /// Was a token set?
@@ -96,7 +96,7 @@ pub struct ApiView {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ServerView {
+pub struct HttpServerView {
     pub connections: usize,
     pub connections_high_water: usize,
     pub counters: ServerCounters,

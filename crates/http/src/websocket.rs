@@ -1,6 +1,6 @@
 //! The server's side of WebSocket (RFC 6455): the handshake and the frames.
 
-use crate::Status;
+use crate::StatusCode;
 use alloc::string::String;
 use alloc::vec::Vec;
 use sha1::{Digest, Sha1};
@@ -29,14 +29,14 @@ pub enum CloseCode {
 
 /// The headers of a request that concern WebSocket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Handshake<'a> {
+pub struct WebSocketHandshake<'a> {
     pub upgrade: Option<&'a [u8]>,
     pub key: Option<&'a [u8]>,
     pub version: Option<&'a [u8]>,
     pub protocols: Option<&'a [u8]>,
 }
 
-impl<'a> Handshake<'a> {
+impl<'a> WebSocketHandshake<'a> {
     pub fn offered(&self) -> impl Iterator<Item = &'a [u8]> {
         let list = self.protocols.unwrap_or_default();
         list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
@@ -44,10 +44,10 @@ impl<'a> Handshake<'a> {
 
     /// The response, which names `protocol` if the client has offered it. `None` if this is no handshake.
     pub fn accept(&self, protocol: &str) -> Option<String> {
-        let is_wanted = self.upgrade?.eq_ignore_ascii_case(b"websocket") && self.version? == b"13";
-        let key = self.key.filter(|key| is_wanted && key.len() == 24)?;
+        let is_upgrade = self.upgrade?.eq_ignore_ascii_case(b"websocket") && self.version? == b"13";
+        let key = self.key.filter(|key| is_upgrade && key.len() == 24)?;
         let digest = Sha1::digest([key, b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"].concat());
-        let mut head = String::from(Status::SWITCHING_PROTOCOLS.line());
+        let mut head = String::from(StatusCode::SWITCHING_PROTOCOLS.line());
         head.push_str("Upgrade: websocket\r\nConnection: Upgrade\r\n");
         if self.offered().any(|it| it == protocol.as_bytes()) {
             head.extend(["Sec-WebSocket-Protocol: ", protocol, "\r\n"]);
@@ -71,13 +71,13 @@ pub fn base64(bytes: &[u8]) -> String {
     text
 }
 
-pub struct Frame {
+pub struct WebSocketFrame {
     pub opcode: u8,
     pub is_final: bool,
     pub payload: Vec<u8>,
 }
 
-impl Frame {
+impl WebSocketFrame {
     /// A client's frame and its length on the wire; `None` until all of it has arrived.
     pub fn parse(bytes: &[u8], payload_max: usize) -> Result<Option<(Self, usize)>, CloseCode> {
         let [first, second, rest @ ..] = bytes else {
@@ -99,8 +99,8 @@ impl Frame {
         if length > payload_max {
             return Err(CloseCode::TooBig);
         }
-        Ok(rest.split_at_checked(4 + length).map(|(own, behind)| {
-            let (mask, masked) = own.split_at(4);
+        Ok(rest.split_at_checked(4 + length).map(|(body, remainder)| {
+            let (mask, masked) = body.split_at(4);
             let pairs = masked.iter().zip(mask.iter().cycle());
             let payload = pairs.map(|(byte, mask)| byte ^ mask).collect();
             (
@@ -109,7 +109,7 @@ impl Frame {
                     is_final,
                     payload,
                 },
-                bytes.len() - behind.len(),
+                bytes.len() - remainder.len(),
             )
         }))
     }

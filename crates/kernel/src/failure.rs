@@ -15,13 +15,13 @@ use rayos_base::log::Level;
 use rayos_base::machine::DebugAction;
 use rayos_base::symbols::{Location, Symbols};
 use rayos_base::time::{Duration, Instant};
-use rayos_base::trace::Kind;
+use rayos_base::trace::TraceEventKind;
 use rayos_drivers::{rtc, serial};
 use rayos_platform::arch::traps::TrapFrame;
 use rayos_platform::arch::vectors::{EXCEPTION_NAMES, PAGE_FAULT};
 use rayos_platform::arch::{apic, backtrace, clock, core_local, cpu};
 use rayos_platform::memory::address_space::is_mapped;
-use rayos_platform::memory::{self, image, relic};
+use rayos_platform::memory::{self, crash_record, image};
 
 /// Tells a program on the serial line that a report starts.
 const CANCEL: &[u8] = &[0x18];
@@ -37,12 +37,12 @@ static REPORTER: AtomicUsize = AtomicUsize::new(NONE);
 static HALTS: AtomicBool = AtomicBool::new(false);
 
 /// Sets what happens after a report.
-pub fn set_end(end: OnPanic) {
+pub fn set_panic_action(end: OnPanic) {
     HALTS.store(end == OnPanic::Halt, Relaxed);
 }
 
 /// Where the failure occurred: the first frame, and the registers if they are known.
-struct Scene<'a> {
+struct FaultContext<'a> {
     /// The failing address, if it is not part of the frames.
     at: Option<u64>,
     frame: u64,
@@ -52,36 +52,42 @@ struct Scene<'a> {
 /// Called by the panic handler of the binary.
 pub fn on_panic(info: &PanicInfo<'_>) -> ! {
     if sched::jobs::is_job_running() {
-        let place = info.location().map_or("?", |place| place.file());
-        let text = format_args!("a job has failed: {} ({place})", info.message());
+        let location = info.location().map_or("?", |location| location.file());
+        let text = format_args!("a job has failed: {} ({location})", info.message());
         boot::LOG.write(clock::now(), Level::Error, "jobs", text);
         sched::jobs::fail();
     }
-    let scene = Scene {
+    let fault = FaultContext {
         at: None,
         frame: backtrace::frame_pointer(),
         registers: None,
     };
     match info.location() {
-        Some(place) => report_and_end(format_args!("{} ({place})", info.message()), &scene),
-        None => report_and_end(format_args!("{}", info.message()), &scene),
+        Some(location) => report_and_end(format_args!("{} ({location})", info.message()), &fault),
+        None => report_and_end(format_args!("{}", info.message()), &fault),
     }
 }
 
 /// An exception that no self-test expected.
 pub fn on_exception(frame: &TrapFrame) -> ! {
-    let scene = Scene {
+    let fault = FaultContext {
         at: Some(frame.rip),
         frame: frame.rbp,
         registers: Some(frame),
     };
     let core = core_local::index() as u8;
-    boot::TRACE.push(clock::now(), core, Kind::Exception, frame.vector, frame.rip);
+    boot::TRACE.push(
+        clock::now(),
+        core,
+        TraceEventKind::Exception,
+        frame.vector,
+        frame.rip,
+    );
     let name = EXCEPTION_NAMES[frame.vector as usize % EXCEPTION_NAMES.len()];
     if frame.vector != PAGE_FAULT {
         report_and_end(
             format_args!("{name} at {:#x}, error code {:#x}", frame.rip, frame.error),
-            &scene,
+            &fault,
         );
     }
     let address = cpu::fault_address();
@@ -94,10 +100,10 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
         true => "protection violation",
         false => "not mapped",
     };
-    let place = memory::explain(address);
+    let region = memory::explain(address);
     report_and_end(
-        format_args!("{name}: {access} {address:#x}, {place}; {cause}"),
-        &scene,
+        format_args!("{name}: {access} {address:#x}, {region}; {cause}"),
+        &fault,
     )
 }
 
@@ -106,14 +112,14 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
 pub fn on_non_maskable(frame: &TrapFrame) {
     let reporter = REPORTER.load(Acquire);
     if reporter == NONE {
-        let scene = Scene {
+        let fault = FaultContext {
             at: Some(frame.rip),
             frame: frame.rbp,
             registers: Some(frame),
         };
         report_and_end(
             format_args!("non-maskable interrupt: hardware failure"),
-            &scene,
+            &fault,
         );
     }
     if reporter != core_local::index() {
@@ -127,28 +133,28 @@ pub fn on_non_maskable(frame: &TrapFrame) {
 /// The control loop hangs in a tick; called by the watchdog thread.
 pub fn on_hang(thread: ThreadId, ran: Duration) -> ! {
     let reason = format_args!("the control loop hangs: one tick has been running for {ran}");
-    let place = sched::whereabouts(thread);
+    let location = sched::locate(thread);
     become_reporter();
-    let scene = match place.saved_stack {
+    let fault = match location.saved_stack {
         Some(stack) => {
             let (at, frame) = backtrace::saved_frame(stack);
-            Scene {
+            FaultContext {
                 at: Some(at),
                 frame,
                 registers: None,
             }
         }
         None => {
-            let cells = core_local::of(place.core);
+            let cells = core_local::of(location.core);
             let cell = |read: fn(&core_local::CoreLocal) -> u64| cells.map_or(0, read);
-            Scene {
+            FaultContext {
                 at: Some(cell(|cells| cells.stopped_at.load(Acquire))),
                 frame: cell(|cells| cells.stopped_frame.load(Relaxed)),
                 registers: None,
             }
         }
     };
-    report_and_end(reason, &scene)
+    report_and_end(reason, &fault)
 }
 
 /// Makes this core the reporter and stops the others. Returns at once if it already is the
@@ -176,12 +182,12 @@ fn become_reporter() {
 
 static IS_REPORTING: AtomicBool = AtomicBool::new(false);
 
-fn report_and_end(reason: fmt::Arguments<'_>, scene: &Scene<'_>) -> ! {
+fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
     become_reporter();
     let is_halting = HALTS.load(Relaxed);
     let end = if is_halting { "halted" } else { "rebooting" };
     serial::write_in_emergency(CANCEL);
-    let mut line = Line;
+    let mut line = EmergencySerial;
     // Neither writer fails. The serial line comes first, because it is simpler.
     if IS_REPORTING.swap(true, AcqRel) {
         let _ = writeln!(
@@ -189,22 +195,23 @@ fn report_and_end(reason: fmt::Arguments<'_>, scene: &Scene<'_>) -> ! {
             "\npanic: second panic during the report: {reason}\n{end}"
         );
     } else {
-        let when = (clock::now(), rtc::read_own(None));
+        let when = (clock::now(), rtc::read_cmos(None));
         let core = core_local::index();
-        let kept = relic::take().and_then(|memory| {
+        let writer = crash_record::take().and_then(|memory| {
             let (rest, record) = memory.split_last_chunk_mut()?;
             *record = boot::CRASH_GUARD.save();
             Some(rest)
         });
-        let kept = kept.map(|memory| last_panic::Writer::begin(memory, when, core, reason));
-        let _ = report(&mut line, reason, scene);
+        let writer =
+            writer.map(|memory| last_panic::PanicRecordWriter::begin(memory, when, core, reason));
+        let _ = report(&mut line, reason, fault);
         let _ = writeln!(line, "{end}");
-        if let Some(mut kept) = kept {
-            let _ = report(&mut kept, reason, scene);
-            kept.seal();
+        if let Some(mut writer) = writer {
+            let _ = report(&mut writer, reason, fault);
+            writer.seal();
         }
         boot::write_to_screen_in_emergency(&mut |screen| {
-            let _ = report(screen, reason, scene);
+            let _ = report(screen, reason, fault);
             let _ = writeln!(screen, "{end}");
         });
     }
@@ -219,7 +226,11 @@ fn report_and_end(reason: fmt::Arguments<'_>, scene: &Scene<'_>) -> ! {
     }
 }
 
-fn report(out: &mut dyn Write, reason: fmt::Arguments<'_>, scene: &Scene<'_>) -> fmt::Result {
+fn report(
+    out: &mut dyn Write,
+    reason: fmt::Arguments<'_>,
+    fault: &FaultContext<'_>,
+) -> fmt::Result {
     let now = clock::now();
     writeln!(out, "\npanic: {reason}")?;
     let core = core_local::index();
@@ -227,11 +238,11 @@ fn report(out: &mut dyn Write, reason: fmt::Arguments<'_>, scene: &Scene<'_>) ->
         Some(name) => writeln!(out, "core {core}, thread \"{name}\", {now} s after boot")?,
         None => writeln!(out, "core {core}, {now} s after boot")?,
     }
-    if let Some(registers) = scene.registers {
+    if let Some(registers) = fault.registers {
         write_registers(out, registers)?;
     }
-    write_backtrace(out, scene)?;
-    write_tails(out, now)
+    write_backtrace(out, fault)?;
+    write_recent_events(out, now)
 }
 
 fn write_registers(out: &mut dyn Write, frame: &TrapFrame) -> fmt::Result {
@@ -277,14 +288,14 @@ fn write_registers(out: &mut dyn Write, frame: &TrapFrame) -> fmt::Result {
     Ok(())
 }
 
-fn write_backtrace(out: &mut dyn Write, scene: &Scene<'_>) -> fmt::Result {
+fn write_backtrace(out: &mut dyn Write, fault: &FaultContext<'_>) -> fmt::Result {
     writeln!(out, "backtrace:")?;
     let symbols = Symbols::parse(image::symbols());
     if let Err(error) = &symbols {
         writeln!(out, "  (no function names: {error})")?;
     }
     let symbols = symbols.ok();
-    if let Some(at) = scene.at {
+    if let Some(at) = fault.at {
         write_frame(
             out,
             symbols.as_ref().and_then(|symbols| symbols.lookup(at)),
@@ -293,7 +304,7 @@ fn write_backtrace(out: &mut dyn Write, scene: &Scene<'_>) -> fmt::Result {
     }
     // Endless recursion is shown as one frame with a count.
     let (mut last, mut repeats, mut shown) = (0, 0u64, 0);
-    backtrace::walk(scene.frame, is_mapped, |address| {
+    backtrace::walk(fault.frame, is_mapped, |address| {
         if address == last {
             repeats += 1;
             return;
@@ -330,7 +341,7 @@ fn write_frame(out: &mut dyn Write, location: Option<Location<'_>>, address: u64
     };
 }
 
-fn write_tails(out: &mut dyn Write, now: Instant) -> fmt::Result {
+fn write_recent_events(out: &mut dyn Write, now: Instant) -> fmt::Result {
     writeln!(out, "trace:")?;
     for event in boot::TRACE.tail(TRACE_TAIL) {
         let ago = now.since(event.at);
@@ -361,9 +372,9 @@ fn write_tails(out: &mut dyn Write, now: Instant) -> fmt::Result {
 }
 
 /// The serial line, bypassing its driver.
-struct Line;
+struct EmergencySerial;
 
-impl Write for Line {
+impl Write for EmergencySerial {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for part in text.split_inclusive('\n') {
             match part.strip_suffix('\n') {
@@ -381,7 +392,7 @@ impl Write for Line {
 /// Breaks the kernel on purpose for `debug`. Not inlined, so that it appears in the
 /// backtrace.
 #[inline(never)]
-pub fn provoke(action: DebugAction) {
+pub fn inject_failure(action: DebugAction) {
     match action {
         DebugAction::Panic => panic!("debug panic requested"),
         DebugAction::Fault => cpu::touch_unmapped(),

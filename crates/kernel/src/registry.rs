@@ -1,12 +1,12 @@
 //! The subsystems, in the order of their work; each may use those before it.
 
-use crate::subsystem::Entry;
+use crate::subsystem::SubsystemEntry;
 use crate::workloads::{compiler, containers, load, real_time, reclaim, schedule, vm};
 use crate::{
     api, certificates, clients, cluster, mesh, net, observe, persist, security, storage, update,
 };
 
-pub static ROSTER: &[Entry] = &[
+pub static REGISTRY: &[SubsystemEntry] = &[
     security::ENTRY,
     storage::ENTRY,
     net::ENTRY,
@@ -44,13 +44,13 @@ pub static ROSTER: &[Entry] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::ROSTER;
+    use super::REGISTRY;
     use rayos_wal::LogArea;
 
     #[test]
-    fn every_log_has_its_parts_to_itself() {
+    fn log_areas_do_not_overlap() {
         let mut owners = [""; LogArea::PARTS as usize];
-        let logs = ROSTER.iter().flat_map(|entry| entry.logs);
+        let logs = REGISTRY.iter().flat_map(|entry| entry.logs);
         for area in logs.chain([&LogArea::VOLUMES]) {
             for owner in &mut owners[area.first as usize..][..area.parts as usize] {
                 assert_eq!(*owner, "", "and {} want the same part", area.name);

@@ -15,17 +15,17 @@
 
 use crate::DISTSTORE_SHARDS;
 use crate::chunk::CHUNK_BYTES;
-use crate::error::{Outcome, StoreError};
-use crate::map::{Arena, Extent, Map};
-use crate::node::{Node, PATIENCE};
-use crate::objects::Object;
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{ChunkArena, ChunkExtent, PlacementMap};
+use crate::node::{ObjectNode, REQUEST_TIMEOUT};
+use crate::objects::ObjectRecord;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 pub use rayos_redis::state::value::Hash as Catalog;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -37,15 +37,15 @@ const FORMAT: u8 = 1;
 
 /// An empty value is an absent field. Without writes, it only brings this node's catalog up to date.
 #[derive(Clone, Default)]
-pub struct Swap {
+pub struct CatalogSwap {
     pub expected: Vec<(String, Vec<u8>)>,
     pub writes: Vec<(String, Vec<u8>)>,
 }
 
 /// A change that takes effect only if all that it has read is still the same.
-pub struct Edit<'a> {
+pub struct CatalogEdit<'a> {
     pub catalog: &'a Catalog,
-    swap: Swap,
+    swap: CatalogSwap,
 }
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -54,15 +54,15 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// The value, and what follows it.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Outcome<(T, &[u8])> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> ObjectStoreResult<(T, &[u8])> {
     let value = bytes
         .strip_prefix(&[FORMAT])
         .and_then(|it| postcard::take_from_bytes(it).ok());
-    value.ok_or(StoreError::OtherVersion)
+    value.ok_or(ObjectStoreError::OtherVersion)
 }
 
 /// A record, or its first fields.
-pub fn get<T: DeserializeOwned>(catalog: &Catalog, field: &str) -> Outcome<Option<T>> {
+pub fn get<T: DeserializeOwned>(catalog: &Catalog, field: &str) -> ObjectStoreResult<Option<T>> {
     catalog
         .get(field.as_bytes())
         .map(|it| Ok(decode(it)?.0))
@@ -70,7 +70,10 @@ pub fn get<T: DeserializeOwned>(catalog: &Catalog, field: &str) -> Outcome<Optio
 }
 
 /// The records with a prefix, by the rest of their names, in no order.
-pub fn under<'a>(catalog: &'a Catalog, prefix: &str) -> impl Iterator<Item = (&'a str, &'a [u8])> {
+pub fn with_prefix<'a>(
+    catalog: &'a Catalog,
+    prefix: &str,
+) -> impl Iterator<Item = (&'a str, &'a [u8])> {
     catalog.iter().filter_map(|(field, value)| {
         Some((
             str::from_utf8(field.strip_prefix(prefix.as_bytes())?).ok()?,
@@ -80,10 +83,10 @@ pub fn under<'a>(catalog: &'a Catalog, prefix: &str) -> impl Iterator<Item = (&'
 }
 
 /// The extents of each object, part and draft, and whether all replicas have confirmed them.
-fn objects(catalog: &Catalog) -> impl Iterator<Item = Outcome<(Vec<Extent>, bool)>> {
+fn objects(catalog: &Catalog) -> impl Iterator<Item = ObjectStoreResult<(Vec<ChunkExtent>, bool)>> {
     catalog.iter().filter_map(|(field, value)| match field {
         [b'o' | b'p', b'/', ..] => {
-            Some(decode::<Object>(value).map(|(it, _)| (it.extents, it.is_confirmed)))
+            Some(decode::<ObjectRecord>(value).map(|(it, _)| (it.extents, it.is_replicated)))
         }
         [b'w', b'/', ..] => Some(decode(value).map(|(extents, _)| (extents, false))),
         _ => None,
@@ -91,7 +94,7 @@ fn objects(catalog: &Catalog) -> impl Iterator<Item = Outcome<(Vec<Extent>, bool
 }
 
 /// The extent of the object, part or draft that has the chunk.
-pub fn object_at(catalog: &Catalog, chunk: u64) -> Outcome<Option<Extent>> {
+pub fn object_at(catalog: &Catalog, chunk: u64) -> ObjectStoreResult<Option<ChunkExtent>> {
     for record in objects(catalog) {
         if let Some(extent) = record?.0.iter().find(|it| it.chunks().contains(&chunk)) {
             return Ok(Some(*extent));
@@ -101,38 +104,38 @@ pub fn object_at(catalog: &Catalog, chunk: u64) -> Outcome<Option<Extent>> {
 }
 
 /// Which chunks are in use; the lists are in order, and none has the rest of the arena.
-pub struct Space {
+pub struct SpaceMap {
     pub used: Vec<Range<u64>>,
     /// The used ones in which a replica may have missed a write: all but those of confirmed objects.
-    pub unconfirmed: Vec<Range<u64>>,
+    pub unverified: Vec<Range<u64>>,
     pub free: Vec<Range<u64>>,
-    pub arena: Arena,
+    pub arena: ChunkArena,
 }
 
-impl Space {
-    pub fn of(catalog: &Catalog) -> Outcome<Self> {
-        let map: Map = get(catalog, MAP)?.ok_or(StoreError::NoCatalog)?;
+impl SpaceMap {
+    pub fn of(catalog: &Catalog) -> ObjectStoreResult<Self> {
+        let map: PlacementMap = get(catalog, MAP)?.ok_or(ObjectStoreError::NoCatalog)?;
         let rest = get(catalog, NEXT)?.unwrap_or(0)..map.arena.end;
-        let mut unconfirmed: Vec<_> = map.volumes.values().map(|it| it.extent.chunks()).collect();
+        let mut unverified: Vec<_> = map.volumes.values().map(|it| it.extent.chunks()).collect();
         let mut used = Vec::new();
         for record in objects(catalog) {
-            let (extents, is_confirmed) = record?;
-            match is_confirmed {
-                true => used.extend(extents.iter().map(Extent::chunks)),
-                false => unconfirmed.extend(extents.iter().map(Extent::chunks)),
+            let (extents, is_replicated) = record?;
+            match is_replicated {
+                true => used.extend(extents.iter().map(ChunkExtent::chunks)),
+                false => unverified.extend(extents.iter().map(ChunkExtent::chunks)),
             }
         }
-        used.extend_from_slice(&unconfirmed);
-        let used = joined(used);
+        used.extend_from_slice(&unverified);
+        let used = coalesce(used);
         let (mut free, mut end) = (Vec::new(), 0);
-        for taken in joined([&used[..], &[rest]].concat()) {
+        for taken in coalesce([&used[..], &[rest]].concat()) {
             free.extend((end < taken.start).then_some(end..taken.start));
             end = taken.end;
         }
         free.extend((end < map.chunks).then_some(end..map.chunks));
         Ok(Self {
             used,
-            unconfirmed: joined(unconfirmed),
+            unverified: coalesce(unverified),
             free,
             arena: map.arena,
         })
@@ -140,7 +143,7 @@ impl Space {
 }
 
 /// In order, with neighbours and overlaps as one range.
-fn joined(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
+fn coalesce(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
     ranges.retain(|it| !it.is_empty());
     ranges.sort_unstable_by_key(|it| it.start);
     ranges.dedup_by(|next, last| {
@@ -153,7 +156,7 @@ fn joined(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
     ranges
 }
 
-impl Edit<'_> {
+impl CatalogEdit<'_> {
     pub fn depend_on(&mut self, field: &str) -> bool {
         let value = self.catalog.get(field.as_bytes());
         self.swap.expected.push((
@@ -163,11 +166,11 @@ impl Edit<'_> {
         value.is_some()
     }
 
-    pub fn require(&mut self, field: &str, missing: StoreError) -> Outcome<()> {
+    pub fn require(&mut self, field: &str, missing: ObjectStoreError) -> ObjectStoreResult<()> {
         self.depend_on(field).then_some(()).ok_or(missing)
     }
 
-    pub fn get<T: DeserializeOwned>(&mut self, field: &str) -> Outcome<Option<T>> {
+    pub fn get<T: DeserializeOwned>(&mut self, field: &str) -> ObjectStoreResult<Option<T>> {
         self.depend_on(field);
         get(self.catalog, field)
     }
@@ -183,11 +186,11 @@ impl Edit<'_> {
     /// `change` sees the next epoch, which is used up only if it changes something.
     pub fn change_map(
         &mut self,
-        change: &mut dyn FnMut(&mut Self, &mut Map) -> Outcome<()>,
-    ) -> Outcome<()> {
-        let mut map: Map = get(self.catalog, MAP)?.ok_or(StoreError::NoCatalog)?;
+        change: &mut dyn FnMut(&mut Self, &mut PlacementMap) -> ObjectStoreResult<()>,
+    ) -> ObjectStoreResult<()> {
+        let mut map: PlacementMap = get(self.catalog, MAP)?.ok_or(ObjectStoreError::NoCatalog)?;
         if map.shards.len() != DISTSTORE_SHARDS || map.epoch == u64::MAX {
-            return Err(StoreError::OtherVersion);
+            return Err(ObjectStoreError::OtherVersion);
         }
         map.epoch += 1;
         let before = map.clone();
@@ -200,7 +203,11 @@ impl Edit<'_> {
     }
 
     /// When the arena is used up, the largest free range becomes the next one.
-    pub fn allocate(&mut self, map: &mut Map, bytes: u64) -> Outcome<Extent> {
+    pub fn allocate(
+        &mut self,
+        map: &mut PlacementMap,
+        bytes: u64,
+    ) -> ObjectStoreResult<ChunkExtent> {
         let (mut first, count) = (
             self.get(NEXT)?.unwrap_or(0),
             bytes.div_ceil(CHUNK_BYTES as u64),
@@ -209,16 +216,16 @@ impl Edit<'_> {
             .checked_add(first)
             .is_none_or(|end| end > map.arena.end)
         {
-            let largest = Space::of(self.catalog)?
+            let largest = SpaceMap::of(self.catalog)?
                 .free
                 .into_iter()
                 .max_by_key(|it| it.end - it.start);
             let free = largest
                 .filter(|it| count <= it.end - it.start)
-                .ok_or(StoreError::Full)?;
+                .ok_or(ObjectStoreError::Full)?;
             (first, map.arena) = (
                 free.start,
-                Arena {
+                ChunkArena {
                     end: free.end,
                     epoch: map.epoch,
                 },
@@ -226,7 +233,7 @@ impl Edit<'_> {
         }
         // With the epoch, the value never repeats.
         self.set(NEXT, &(first + count, map.arena.epoch));
-        Ok(Extent {
+        Ok(ChunkExtent {
             first,
             bytes,
             epoch: map.arena.epoch,
@@ -234,48 +241,48 @@ impl Edit<'_> {
     }
 }
 
-type Editor = dyn Fn(&mut Edit<'_>) -> Outcome<()>;
+type Editor = dyn Fn(&mut CatalogEdit<'_>) -> ObjectStoreResult<()>;
 
-impl Node {
+impl ObjectNode {
     /// Reads this node's catalog, which has all changes that were made through this node.
     pub async fn look_up<T: 'static>(
         &self,
-        read: impl FnOnce(&Catalog) -> Outcome<T> + 'static,
-    ) -> Outcome<T> {
-        let (reply, answer) = question();
+        read: impl FnOnce(&Catalog) -> ObjectStoreResult<T> + 'static,
+    ) -> ObjectStoreResult<T> {
+        let (sender, receiver) = channel();
         self.state()
             .lookups
-            .push(Box::new(|catalog| reply.send(read(catalog))));
-        self.outcome(answer).await
+            .push(Box::new(|catalog| sender.send(read(catalog))));
+        self.wait_result(receiver).await
     }
 
     /// Afterwards the catalog has the changes of all other nodes, too.
-    pub async fn refresh(&self) -> Outcome<()> {
-        self.swap(Swap::default()).await.map(drop)
+    pub async fn refresh(&self) -> ObjectStoreResult<()> {
+        self.swap(CatalogSwap::default()).await.map(drop)
     }
 
-    async fn swap(&self, swap: Swap) -> Outcome<bool> {
-        let (reply, answer) = question();
-        self.state().swaps.push((swap, reply));
-        self.outcome(answer).await
+    async fn swap(&self, swap: CatalogSwap) -> ObjectStoreResult<bool> {
+        let (sender, receiver) = channel();
+        self.state().swaps.push((swap, sender));
+        self.wait_result(receiver).await
     }
 
     /// After `NoCatalog`, the change may have been made.
     pub async fn edit(
         &self,
-        editor: impl Fn(&mut Edit<'_>) -> Outcome<()> + 'static,
-    ) -> Outcome<()> {
+        editor: impl Fn(&mut CatalogEdit<'_>) -> ObjectStoreResult<()> + 'static,
+    ) -> ObjectStoreResult<()> {
         self.commit(Rc::new(editor)).await
     }
 
-    async fn commit(&self, editor: Rc<Editor>) -> Outcome<()> {
-        let deadline = self.now() + PATIENCE;
+    async fn commit(&self, editor: Rc<Editor>) -> ObjectStoreResult<()> {
+        let deadline = self.now() + REQUEST_TIMEOUT;
         while self.now() < deadline {
             let editor = editor.clone();
             let swap = self.look_up(move |catalog| {
-                let mut edit = Edit {
+                let mut edit = CatalogEdit {
                     catalog,
-                    swap: Swap::default(),
+                    swap: CatalogSwap::default(),
                 };
                 editor(&mut edit).map(|()| edit.swap)
             });
@@ -284,13 +291,13 @@ impl Node {
                 return Ok(());
             }
         }
-        Err(StoreError::NoCatalog)
+        Err(ObjectStoreError::NoCatalog)
     }
 
     pub async fn edit_map(
         &self,
-        change: impl Fn(&mut Map) -> Outcome<()> + 'static,
-    ) -> Outcome<()> {
+        change: impl Fn(&mut PlacementMap) -> ObjectStoreResult<()> + 'static,
+    ) -> ObjectStoreResult<()> {
         self.edit(move |edit| edit.change_map(&mut |_, map| change(map)))
             .await
     }

@@ -21,7 +21,7 @@ const STRIPE_CHUNKS: u64 = 16;
 
 /// The higher stamp wins. That of a block that was never written is all zeros, as a hole in the volume is.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct BlockStamp {
     pub epoch: u64,
     pub serial: u64,
     pub checksum: u32,
@@ -29,15 +29,15 @@ pub struct Stamp {
 
 /// Blocks within one chunk.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Span {
+pub struct ChunkSpan {
     pub chunk: u64,
     pub first: usize,
     pub count: usize,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Blocks {
-    pub stamps: Vec<Stamp>,
+pub struct StampedBlocks {
+    pub stamps: Vec<BlockStamp>,
     /// Empty if only the stamps were asked for. It follows the encoded message.
     #[serde(skip)]
     pub data: Vec<u8>,
@@ -70,7 +70,7 @@ pub const fn mix(mut value: u64) -> u64 {
     value ^ value >> 31
 }
 
-impl Span {
+impl ChunkSpan {
     pub const fn whole(chunk: u64) -> Self {
         Self {
             chunk,
@@ -101,11 +101,11 @@ impl Span {
     }
 }
 
-impl Blocks {
+impl StampedBlocks {
     /// Pads the data to whole blocks.
     pub fn stamped(epoch: u64, serial: u64, mut data: Vec<u8>) -> Self {
         data.resize(data.len().next_multiple_of(BLOCK_BYTES), 0);
-        let stamps = data.chunks(BLOCK_BYTES).map(|block| Stamp {
+        let stamps = data.chunks(BLOCK_BYTES).map(|block| BlockStamp {
             epoch,
             serial,
             checksum: crc32c(block),
@@ -118,7 +118,7 @@ impl Blocks {
 
     /// From a header, with or without the data behind it.
     pub fn parse(mut stored: Vec<u8>) -> Option<Self> {
-        let stamps: [Stamp; CHUNK_BLOCKS] =
+        let stamps: [BlockStamp; CHUNK_BLOCKS] =
             postcard::from_bytes(stored.get(..BLOCK_BYTES)?).ok()?;
         stored.drain(..BLOCK_BYTES);
         Some(Self {
@@ -160,7 +160,7 @@ impl Blocks {
         words.fold(1, |digest, word| mix(digest ^ word))
     }
 
-    pub fn cut(self, span: Span) -> Self {
+    pub fn slice(self, span: ChunkSpan) -> Self {
         let (first, end) = (span.first, span.first + span.count);
         if span.count == self.stamps.len() {
             return self;

@@ -2,10 +2,10 @@
 
 use core::fmt;
 
-pub type Outcome<T> = Result<T, StoreError>;
+pub type ObjectStoreResult<T> = Result<T, ObjectStoreError>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StoreError {
+pub enum ObjectStoreError {
     NoCatalog,
     CatalogFull,
     OtherVersion,
@@ -22,7 +22,7 @@ pub enum StoreError {
     NotEmpty,
     Exists,
     /// The object is not the one that the request is conditional on.
-    Changed,
+    PreconditionFailed,
     BadName,
     BadSize,
     BadPart,
@@ -30,7 +30,7 @@ pub enum StoreError {
     TooManyVolumes,
 }
 
-impl StoreError {
+impl ObjectStoreError {
     pub const fn text(self) -> &'static str {
         match self {
             Self::NoCatalog => "the replicated store does not answer; see raft status",
@@ -50,7 +50,7 @@ impl StoreError {
             Self::NotAttached => "the volume is attached to another node; see diststore attach",
             Self::NotEmpty => "the bucket is not empty",
             Self::Exists => "already exists",
-            Self::Changed => "the object does not meet the condition",
+            Self::PreconditionFailed => "the object does not meet the condition",
             Self::BadName => {
                 "invalid name; use 3 to 63 lower-case letters, digits, dots and dashes"
             }
@@ -62,7 +62,7 @@ impl StoreError {
     }
 }
 
-impl fmt::Display for StoreError {
+impl fmt::Display for ObjectStoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.text())
     }

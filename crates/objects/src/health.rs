@@ -1,8 +1,8 @@
 //! The states of replicas, from the map and from the nodes' heartbeats.
 
 use crate::DISTSTORE_SHARDS;
-use crate::map::Member;
-use crate::node::Node;
+use crate::map::ShardMember;
+use crate::node::ObjectNode;
 use alloc::vec::Vec;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -33,8 +33,8 @@ impl ReplicaState {
     ];
 }
 
-impl Node {
-    pub fn is_fit(&self, member: Member) -> bool {
+impl ObjectNode {
+    pub fn is_writable(&self, member: ShardMember) -> bool {
         self.heartbeat_of(member.node)
             .and_then(|it| it.disk)
             .is_some_and(|it| it.id == member.disk && it.is_writable)
@@ -46,23 +46,25 @@ impl Node {
         let (shard, heartbeat) = (&map.shards[index], |node| {
             self.heartbeat_of(node).unwrap_or_default()
         });
-        let state = |member: Member| match (
+        let state = |member: ShardMember| match (
             shard.moving.filter(|it| it.to == member),
             heartbeat(member.node),
         ) {
-            _ if !self.is_fit(member) => ReplicaState::Failed,
+            _ if !self.is_writable(member) => ReplicaState::Failed,
             (Some(moving), _) if moving.from.is_none_or(|it| map.is_lost(it)) => {
                 ReplicaState::Recovering
             }
             (Some(_), _) => ReplicaState::Rebalancing,
-            (_, it) if it.behind.has(index) || it.damaged.has(index) => ReplicaState::Degraded,
-            (_, it) if it.syncing.has(index) => ReplicaState::Syncing,
+            (_, it) if it.stale.contains(index) || it.damaged.contains(index) => {
+                ReplicaState::Degraded
+            }
+            (_, it) if it.syncing.contains(index) => ReplicaState::Syncing,
             _ => ReplicaState::Healthy,
         };
         let archived = map
             .nodes
             .keys()
-            .filter(|it| !shard.is_on(**it) && heartbeat(**it).stored.has(index));
+            .filter(|it| !shard.is_on(**it) && heartbeat(**it).stored.contains(index));
         shard
             .holders()
             .map(|it| (it.node, state(it)))
@@ -80,14 +82,17 @@ impl Node {
         if !map
             .shards
             .iter()
-            .all(|shard| shard.is_quorum(&|it| self.is_fit(it)))
+            .all(|shard| shard.is_quorum(&|it| self.is_writable(it)))
         {
             "unavailable"
-        } else if map
-            .shards
-            .iter()
-            .any(|shard| shard.members.iter().filter(|it| self.is_fit(**it)).count() < map.replicas)
-        {
+        } else if map.shards.iter().any(|shard| {
+            shard
+                .members
+                .iter()
+                .filter(|it| self.is_writable(**it))
+                .count()
+                < map.replicas
+        }) {
             "degraded"
         } else if (0..DISTSTORE_SHARDS).all(is_healthy) && map.is_placed() {
             "healthy"

@@ -14,6 +14,7 @@ pub mod catalog;
 pub mod chunk;
 pub mod error;
 pub mod health;
+mod maintenance;
 pub mod map;
 pub mod node;
 pub mod objects;
@@ -24,12 +25,11 @@ pub mod replica;
 pub mod s3;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 mod volume;
 
-pub use chunk::Blocks;
-pub use map::Map;
-pub use objects::Object;
+pub use chunk::StampedBlocks;
+pub use map::PlacementMap;
+pub use objects::ObjectRecord;
 
 /// The table of the system keyspace that holds the catalog.
 pub const CATALOG: &str = "diststore";
@@ -53,7 +53,7 @@ limits! {
 
 counters! {
     /// What the distributed storage of this node has done.
-    pub struct Counters: "diststore" {
+    pub struct ObjectStoreCounters: "diststore" {
         /// Bytes that users of this node have read.
         read_bytes,
         /// Bytes that users of this node have written.

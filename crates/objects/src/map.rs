@@ -14,28 +14,28 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct Map {
+pub struct PlacementMap {
     /// Random; names the volume on each node, so that data of another cluster is never taken for ours.
     pub id: u32,
     pub epoch: u64,
     pub replicas: usize,
     /// The size of the address space.
     pub chunks: u64,
-    pub arena: Arena,
+    pub arena: ChunkArena,
     pub nodes: BTreeMap<u8, NodeRecord>,
-    pub volumes: BTreeMap<String, Volume>,
-    pub shards: Vec<Shard>,
+    pub volumes: BTreeMap<String, ReplicatedVolume>,
+    pub shards: Vec<ShardPlacement>,
 }
 
 /// The free range that extents are taken from. What still lies there was written before its epoch.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Arena {
+pub struct ChunkArena {
     pub end: u64,
     pub epoch: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Extent {
+pub struct ChunkExtent {
     #[serde(deserialize_with = "at_most::<CHUNKS, _>")]
     pub first: u64,
     #[serde(deserialize_with = "at_most::<{ CHUNKS * CHUNK_BYTES as u64 }, _>")]
@@ -54,13 +54,13 @@ pub struct NodeRecord {
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Volume {
+pub struct ReplicatedVolume {
     /// The epoch of its creation.
     pub id: u64,
-    pub extent: Extent,
+    pub extent: ChunkExtent,
     pub writer: u8,
     /// The epoch in which that node became its writer.
-    pub attached: u64,
+    pub attached_epoch: u64,
     pub consistency: Consistency,
 }
 
@@ -73,21 +73,21 @@ pub enum Consistency {
 
 /// A node with a new disk is another member: it has forgotten what it confirmed.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Member {
+pub struct ShardMember {
     pub node: u8,
     pub disk: u32,
 }
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Shard {
-    pub members: Vec<Member>,
-    pub moving: Option<Move>,
+pub struct ShardPlacement {
+    pub members: Vec<ShardMember>,
+    pub moving: Option<ReplicaMove>,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Move {
-    pub from: Option<Member>,
-    pub to: Member,
+pub struct ReplicaMove {
+    pub from: Option<ShardMember>,
+    pub to: ShardMember,
     /// Tells it from an earlier move that was cancelled.
     pub epoch: u64,
 }
@@ -114,7 +114,7 @@ impl Consistency {
     }
 }
 
-impl Extent {
+impl ChunkExtent {
     pub const fn chunks(&self) -> Range<u64> {
         self.first..self.first + self.bytes.div_ceil(CHUNK_BYTES as u64)
     }
@@ -123,7 +123,7 @@ impl Extent {
 impl ShardSet {
     pub const ALL: Self = Self([u128::MAX; _]);
 
-    pub const fn has(&self, shard: usize) -> bool {
+    pub const fn contains(&self, shard: usize) -> bool {
         self.0[shard / 128] >> (shard % 128) & 1 == 1
     }
 
@@ -141,9 +141,9 @@ impl ShardSet {
     }
 }
 
-impl Shard {
+impl ShardPlacement {
     /// All that get writes.
-    pub fn holders(&self) -> impl Iterator<Item = Member> {
+    pub fn holders(&self) -> impl Iterator<Item = ShardMember> {
         self.members
             .iter()
             .copied()
@@ -154,19 +154,19 @@ impl Shard {
         self.holders().any(|it| it.node == node)
     }
 
-    fn next_members(&self) -> impl Iterator<Item = Member> {
+    fn next_members(&self) -> impl Iterator<Item = ShardMember> {
         self.holders()
             .filter(|it| self.moving.is_none_or(|moving| moving.from != Some(*it)))
     }
 
-    pub fn is_quorum(&self, agrees: &dyn Fn(Member) -> bool) -> bool {
+    pub fn is_quorum(&self, agrees: &dyn Fn(ShardMember) -> bool) -> bool {
         let vote = |member| if agrees(member) { 1 } else { -1 };
         self.members.iter().copied().map(vote).sum::<i32>() > 0
             && self.next_members().map(vote).sum::<i32>() > 0
     }
 
     /// Does every majority include one of them?
-    pub fn is_covered(&self, agrees: &dyn Fn(Member) -> bool) -> bool {
+    pub fn intersects_quorums(&self, agrees: &dyn Fn(ShardMember) -> bool) -> bool {
         2 * self.members.iter().filter(|it| agrees(**it)).count() >= self.members.len()
     }
 
@@ -178,29 +178,29 @@ impl Shard {
     }
 }
 
-impl Map {
+impl PlacementMap {
     pub fn new(id: u32, replicas: usize, chunks: u64) -> Self {
         Self {
             id,
             epoch: 1,
             replicas,
             chunks,
-            arena: Arena {
+            arena: ChunkArena {
                 end: chunks,
                 epoch: 1,
             },
             nodes: BTreeMap::new(),
             volumes: BTreeMap::new(),
-            shards: vec![Shard::default(); DISTSTORE_SHARDS],
+            shards: vec![ShardPlacement::default(); DISTSTORE_SHARDS],
         }
     }
 
-    pub fn volume(&self, id: u64) -> Option<Volume> {
+    pub fn volume(&self, id: u64) -> Option<ReplicatedVolume> {
         self.volumes.values().find(|it| it.id == id).copied()
     }
 
     /// Was it given up, or its disk replaced?
-    pub fn is_lost(&self, member: Member) -> bool {
+    pub fn is_lost(&self, member: ShardMember) -> bool {
         self.nodes
             .get(&member.node)
             .is_none_or(|it| it.is_out || it.disk != member.disk)
@@ -213,7 +213,7 @@ impl Map {
             .iter()
             .filter(|(_, it)| !it.is_out && !it.is_drained);
         let mut usable: Vec<_> = usable
-            .map(|(node, it)| Member {
+            .map(|(node, it)| ShardMember {
                 node: *node,
                 disk: it.disk,
             })
@@ -224,7 +224,7 @@ impl Map {
             if self.shards[index].members.is_empty() {
                 self.shards[index].members = wanted.into();
             }
-            let Shard { members, moving } = &self.shards[index];
+            let ShardPlacement { members, moving } = &self.shards[index];
             self.shards[index].moving = moving
                 .filter(|it| usable.contains(&it.to))
                 .or_else(|| self.next_move(members, wanted));
@@ -246,8 +246,8 @@ impl Map {
             .all(|(now, next)| *now == next && next.moving.is_none())
     }
 
-    fn next_move(&self, members: &[Member], wanted: &[Member]) -> Option<Move> {
-        let old_disk = |new: &Member| members.iter().find(|it| it.node == new.node);
+    fn next_move(&self, members: &[ShardMember], wanted: &[ShardMember]) -> Option<ReplicaMove> {
+        let old_disk = |new: &ShardMember| members.iter().find(|it| it.node == new.node);
         let to = *wanted
             .iter()
             .filter(|it| !members.contains(it))
@@ -257,7 +257,7 @@ impl Map {
             .filter(|it| !wanted.contains(it))
             .max_by_key(|it| self.is_lost(**it));
         let from = old_disk(&to).or(unwanted.filter(|_| members.len() >= self.replicas));
-        Some(Move {
+        Some(ReplicaMove {
             from: from.copied(),
             to,
             epoch: self.epoch,

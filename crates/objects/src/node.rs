@@ -4,11 +4,11 @@
 //! They wait for conditions of the state, and all are polled, oldest first, when something has happened.
 //! Invariant: a task is never cancelled, except with the whole engine.
 
-use crate::catalog::{self, Catalog, MAP, Swap};
-use crate::error::{Outcome, StoreError};
-use crate::map::{Map, Member, ShardSet};
-use crate::peer::{Heartbeat, Message, Peer, Refusal};
-use crate::{Counters, DISTSTORE_SERVED_MAX, DISTSTORE_SHARDS};
+use crate::catalog::{self, Catalog, CatalogSwap, MAP};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{PlacementMap, ShardMember, ShardSet};
+use crate::peer::{ChunkError, ReplicaHeartbeat, ReplicaMessage, ReplicaPeer};
+use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_SHARDS, ObjectStoreCounters};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::rc::{Rc, Weak};
@@ -20,27 +20,27 @@ use core::mem::take;
 use core::ops::Range;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
-use rayos_base::oneshot::{Answer, Reply, question};
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 
 /// How long a user's request is repeated.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node that was away for so long may have writes that nobody else has.
 const LONG_ABSENCE: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 16;
 
 type Task = Pin<Box<dyn Future<Output = ()>>>;
 type Lookup = Box<dyn FnOnce(&Catalog)>;
-pub type DiskReply = Reply<Result<Vec<u8>, Refusal>>;
+pub type ReplicaIoSender = Sender<Result<Vec<u8>, ChunkError>>;
 
 /// For the node's own volume.
-pub struct DiskRequest {
+pub struct ReplicaIo {
     pub disk: u32,
     pub blocks: Range<u64>,
-    pub operation: DiskOperation,
+    pub operation: ReplicaIoKind,
 }
 
-pub enum DiskOperation {
+pub enum ReplicaIoKind {
     Read,
     /// Answered when it is durable.
     Write(Vec<u8>),
@@ -49,33 +49,33 @@ pub enum DiskOperation {
 
 /// Counts its holders.
 #[derive(Default)]
-pub struct Slots(Rc<()>);
+pub struct Permits(Rc<()>);
 
-impl Slots {
+impl Permits {
     pub fn used(&self) -> usize {
         Rc::strong_count(&self.0) - 1
     }
 
-    pub fn take(&self, most: usize) -> Option<Rc<()>> {
-        (self.used() < most).then(|| self.0.clone())
+    pub fn take(&self, max: usize) -> Option<Rc<()>> {
+        (self.used() < max).then(|| self.0.clone())
     }
 }
 
 #[derive(Default)]
-pub struct State {
+pub struct ObjectNodeState {
     // What the kernel sets.
     pub now: Instant,
     pub wall_secs: u64,
     pub is_leader: bool,
     pub has_memory: bool,
     /// A task may be able to go on.
-    pub has_news: bool,
+    pub needs_poll: bool,
     // What the kernel carries out.
-    pub disk_requests: VecDeque<(DiskRequest, DiskReply)>,
-    pub swaps: Vec<(Swap, Reply<Outcome<bool>>)>,
-    pub peers: BTreeMap<u8, Peer>,
+    pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
+    pub swaps: Vec<(CatalogSwap, Sender<ObjectStoreResult<bool>>)>,
+    pub peers: BTreeMap<u8, ReplicaPeer>,
     // As a replica.
-    pub own: Heartbeat,
+    pub own: ReplicaHeartbeat,
     /// The highest epoch that it has seen; unknown after a boot until the catalog was refreshed.
     pub fence: Option<u64>,
     pub locks: Vec<(Range<u64>, Weak<()>)>,
@@ -83,66 +83,66 @@ pub struct State {
     pub damaged: BTreeMap<u64, Instant>,
     /// Shards that were compared without one of their replicas.
     pub partly_compared: ShardSet,
-    pub served: Slots,
+    pub served: Permits,
     // For its users.
-    pub reads: Slots,
-    pub writes: Slots,
-    pub allocations: Slots,
+    pub reads: Permits,
+    pub writes: Permits,
+    pub allocations: Permits,
     pub used_at: Instant,
     /// Volume and number of writes that were answered before a majority had them.
-    pub unsettled: Vec<(u64, u64)>,
+    pub unreplicated: Vec<(u64, u64)>,
     /// Volumes of which such a write has failed.
     pub failed_volumes: BTreeSet<u64>,
     /// The catalog's records of data that is still being written.
-    pub drafts: Vec<Weak<String>>,
+    pub open_writers: Vec<Weak<String>>,
     pub lookups: Vec<Lookup>,
     pub catalog_version: u64,
-    pub counters: Counters,
+    pub counters: ObjectStoreCounters,
     serial: u64,
     spawned: Vec<Task>,
     wake_at: Instant,
 }
 
-impl State {
+impl ObjectNodeState {
     pub const fn next_serial(&mut self) -> u64 {
         self.serial += 1;
         self.serial
     }
 
     /// A number that other nodes and boots do not use.
-    pub const fn unique(&mut self) -> u64 {
+    pub const fn unique_id(&mut self) -> u64 {
         self.own.boot.wrapping_add(self.next_serial())
     }
 
-    pub fn peer(&mut self, node: u8) -> &mut Peer {
+    pub fn peer(&mut self, node: u8) -> &mut ReplicaPeer {
         self.peers
             .entry(node)
-            .or_insert_with(|| Peer::new(self.now))
+            .or_insert_with(|| ReplicaPeer::new(self.now))
     }
 
-    pub fn send(&mut self, node: u8, message: Message) -> bool {
-        let number = self.unique() as u32;
+    pub fn send(&mut self, node: u8, message: ReplicaMessage) -> bool {
+        let number = self.unique_id() as u32;
         self.peer(node).send(number, message)
     }
 }
 
 #[derive(Clone)]
-pub struct Node {
+pub struct ObjectNode {
     pub number: u8,
-    shared: Rc<(RefCell<State>, RefCell<Rc<Map>>)>,
+    shared: Rc<(RefCell<ObjectNodeState>, RefCell<Rc<PlacementMap>>)>,
 }
 
-pub struct Engine {
-    pub node: Node,
+pub struct ObjectStoreEngine {
+    pub node: ObjectNode,
     tasks: Vec<Task>,
 }
 
-impl Node {
-    pub fn state(&self) -> RefMut<'_, State> {
+impl ObjectNode {
+    pub fn state(&self) -> RefMut<'_, ObjectNodeState> {
         self.shared.0.borrow_mut()
     }
 
-    pub fn map(&self) -> Rc<Map> {
+    pub fn map(&self) -> Rc<PlacementMap> {
         self.shared.1.borrow().clone()
     }
 
@@ -150,15 +150,15 @@ impl Node {
         self.state().now
     }
 
-    pub fn member(&self) -> Option<Member> {
-        Some(Member {
+    pub fn member(&self) -> Option<ShardMember> {
+        Some(ShardMember {
             node: self.number,
             disk: self.state().own.disk?.id,
         })
     }
 
     /// What a node has said last, if it is up.
-    pub fn heartbeat_of(&self, node: u8) -> Option<Heartbeat> {
+    pub fn heartbeat_of(&self, node: u8) -> Option<ReplicaHeartbeat> {
         let state = self.state();
         match node == self.number {
             true => Some(state.own),
@@ -170,19 +170,19 @@ impl Node {
         }
     }
 
-    pub fn is_up(&self, member: Member) -> bool {
+    pub fn is_up(&self, member: ShardMember) -> bool {
         self.heartbeat_of(member.node)
             .and_then(|it| it.disk)
             .is_some_and(|it| it.id == member.disk)
     }
 
-    pub fn spawn<T: 'static>(&self, work: impl AsyncFnOnce(Self) -> T + 'static) -> Answer<T> {
-        let ((reply, answer), node, mut state) = (question(), self.clone(), self.state());
+    pub fn spawn<T: 'static>(&self, work: impl AsyncFnOnce(Self) -> T + 'static) -> Receiver<T> {
+        let ((sender, receiver), node, mut state) = (channel(), self.clone(), self.state());
         state
             .spawned
-            .push(Box::pin(async move { reply.send(work(node).await) }));
-        state.has_news = true;
-        answer
+            .push(Box::pin(async move { sender.send(work(node).await) }));
+        state.needs_poll = true;
+        receiver
     }
 
     /// What `check` finds, unless the deadline comes first.
@@ -201,75 +201,84 @@ impl Node {
     fn poll(&self, is_found: bool, deadline: Instant) -> Poll<()> {
         let mut state = self.state();
         if is_found || state.now >= deadline {
-            state.has_news = true;
+            state.needs_poll = true;
             return Poll::Ready(());
         }
         state.wake_at = state.wake_at.min(deadline);
         Poll::Pending
     }
 
-    pub async fn pause(&self, time: Duration) {
+    pub async fn sleep(&self, time: Duration) {
         self.until(self.now() + time, || None::<()>).await;
     }
 
     /// `None` if the reply was dropped.
-    pub async fn wait<T>(&self, answer: Answer<T>) -> Option<T> {
-        self.until(Instant::FAR_FUTURE, || answer.take())
+    pub async fn wait<T>(&self, receiver: Receiver<T>) -> Option<T> {
+        self.until(Instant::FAR_FUTURE, || receiver.try_recv())
             .await?
             .ok()
     }
 
-    pub async fn outcome<T>(&self, answer: Answer<Outcome<T>>) -> Outcome<T> {
-        self.wait(answer).await.ok_or(StoreError::NoCatalog)?
+    pub async fn wait_result<T>(
+        &self,
+        receiver: Receiver<ObjectStoreResult<T>>,
+    ) -> ObjectStoreResult<T> {
+        self.wait(receiver)
+            .await
+            .ok_or(ObjectStoreError::NoCatalog)?
     }
 
     /// Takes a piece of a message from another node.
-    pub fn receive(&self, now: Instant, from: u8, piece: &[u8]) {
+    pub fn receive(&self, now: Instant, from: u8, fragment: &[u8]) {
         let mut state = self.state();
         let (has_memory, peer) = (state.has_memory, state.peer(from));
-        let is_back = now >= peer.heard_at + LONG_ABSENCE;
-        (peer.is_up, peer.heard_at) = (true, now);
-        let message = peer.receive(piece, has_memory);
+        let is_back = now >= peer.last_seen + LONG_ABSENCE;
+        (peer.is_up, peer.last_seen) = (true, now);
+        let message = peer.receive(fragment, has_memory);
         if is_back {
-            state.own.behind = ShardSet::ALL;
+            state.own.stale = ShardSet::ALL;
         }
-        state.has_news |= message.is_some();
+        state.needs_poll |= message.is_some();
         match message {
-            Some(Message::Heartbeat(heartbeat)) => {
+            Some(ReplicaMessage::Heartbeat(heartbeat)) => {
                 let peer = state.peer(from);
                 if heartbeat.disk.is_some_and(|it| it.is_writable) {
-                    peer.fit_at = now;
+                    peer.writable_at = now;
                 }
                 if core::mem::replace(&mut peer.heartbeat, heartbeat).boot != heartbeat.boot {
                     peer.calls.clear();
                     // It has forgotten who missed its writes.
-                    state.own.behind = ShardSet::ALL;
+                    state.own.stale = ShardSet::ALL;
                 }
             }
-            Some(Message::Response(call, response)) => {
-                if let Some((_, reply)) = state
+            Some(ReplicaMessage::Response(call, response)) => {
+                if let Some((_, sender)) = state
                     .peer(from)
                     .calls
                     .extract_if(.., |it| it.0 == call)
                     .next()
                 {
-                    reply.send(response);
+                    sender.send(response);
                 }
             }
-            Some(Message::Request(call, request)) => {
+            Some(ReplicaMessage::Request(call, request)) => {
                 let Some(slot) = state
                     .served
                     .take(DISTSTORE_SERVED_MAX)
                     .filter(|_| has_memory)
                 else {
                     state.counters.refused += 1;
-                    state.send(from, Message::Response(call, Err(Refusal::Unavailable)));
+                    state.send(
+                        from,
+                        ReplicaMessage::Response(call, Err(ChunkError::Unavailable)),
+                    );
                     return;
                 };
                 drop(state);
                 self.spawn(async move |node| {
                     let response = node.serve(request).await;
-                    node.state().send(from, Message::Response(call, response));
+                    node.state()
+                        .send(from, ReplicaMessage::Response(call, response));
                     drop(slot);
                 });
             }
@@ -278,38 +287,38 @@ impl Node {
     }
 }
 
-fn map_of(catalog: &Catalog) -> Option<Rc<Map>> {
-    catalog::get::<Map>(catalog, MAP)
+fn map_of(catalog: &Catalog) -> Option<Rc<PlacementMap>> {
+    catalog::get::<PlacementMap>(catalog, MAP)
         .ok()?
         .filter(|it| it.shards.len() == DISTSTORE_SHARDS)
         .map(Rc::new)
 }
 
-impl Engine {
+impl ObjectStoreEngine {
     /// `boot` is random. `None` without a map that this version understands.
     pub fn new(now: Instant, number: u8, boot: u64, catalog: &Catalog) -> Option<Self> {
-        let own = Heartbeat {
+        let own = ReplicaHeartbeat {
             boot,
-            behind: ShardSet::ALL,
+            stale: ShardSet::ALL,
             stored: ShardSet::ALL,
-            ..Heartbeat::default()
+            ..ReplicaHeartbeat::default()
         };
-        let state = State {
+        let state = ObjectNodeState {
             now,
             own,
             has_memory: true,
-            ..State::default()
+            ..ObjectNodeState::default()
         };
-        let node = Node {
+        let node = ObjectNode {
             number,
             shared: Rc::new((state.into(), map_of(catalog)?.into())),
         };
-        node.spawn(Node::send_heartbeats);
-        node.spawn(Node::keep_map);
-        node.spawn(Node::report_misses);
-        node.spawn(Node::keep_shards);
-        node.spawn(Node::repair_damage);
-        node.spawn(Node::collect_garbage);
+        node.spawn(ObjectNode::send_heartbeats);
+        node.spawn(ObjectNode::maintain_map);
+        node.spawn(ObjectNode::report_misses);
+        node.spawn(ObjectNode::maintain_shards);
+        node.spawn(ObjectNode::repair_damage);
+        node.spawn(ObjectNode::collect_garbage);
         Some(Self {
             node,
             tasks: Vec::new(),
@@ -318,31 +327,31 @@ impl Engine {
 
     /// `version` changes with the catalog.
     pub fn step(&mut self, now: Instant, version: u64, catalog: Option<&Catalog>) {
-        let catalog = catalog.filter(|it| self.follow(it).is_some());
+        let catalog = catalog.filter(|it| self.update_map(it).is_some());
         let mut state = self.node.state();
         (state.now, state.catalog_version) = (now, version);
         drop(state);
         for _ in 0..PASSES_MAX {
             let mut state = self.node.state();
-            (state.has_news, state.wake_at) = (false, Instant::FAR_FUTURE);
+            (state.needs_poll, state.wake_at) = (false, Instant::FAR_FUTURE);
             self.tasks.append(&mut state.spawned);
             drop(state);
             let (before, mut context) = (self.tasks.len(), Context::from_waker(Waker::noop()));
             self.tasks
                 .retain_mut(|task| task.as_mut().poll(&mut context).is_pending());
             let lookups = take(&mut self.node.state().lookups);
-            self.node.state().has_news |= self.tasks.len() < before || !lookups.is_empty();
+            self.node.state().needs_poll |= self.tasks.len() < before || !lookups.is_empty();
             if let Some(catalog) = catalog {
                 lookups.into_iter().for_each(|read| read(catalog));
             }
-            if !self.node.state().has_news {
+            if !self.node.state().needs_poll {
                 return;
             }
         }
     }
 
     /// Takes a newer map. `None` if the catalog is older than what this node has seen.
-    fn follow(&self, catalog: &Catalog) -> Option<()> {
+    fn update_map(&self, catalog: &Catalog) -> Option<()> {
         let ((id, epoch), known) = (
             catalog::get::<(u32, u64)>(catalog, MAP).ok()??,
             self.node.map(),
@@ -357,7 +366,7 @@ impl Engine {
 
     pub fn next_deadline(&self) -> Instant {
         let state = self.node.state();
-        if state.has_news {
+        if state.needs_poll {
             Instant::ZERO
         } else {
             state.wake_at
@@ -365,7 +374,7 @@ impl Engine {
     }
 }
 
-impl Drop for Engine {
+impl Drop for ObjectStoreEngine {
     /// Tasks hold the node, so it must not hold them.
     fn drop(&mut self) {
         self.tasks.append(&mut self.node.state().spawned);

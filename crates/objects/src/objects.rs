@@ -2,12 +2,12 @@
 //!
 //! Invariant: an object appears whole, after majorities have all of its chunks.
 
-use crate::catalog::{self, Catalog, Edit, under};
-use crate::chunk::{BLOCK_BYTES, Blocks, CHUNK_BYTES, Span};
-use crate::error::{Outcome, StoreError};
-use crate::map::Extent;
-use crate::node::{Node, PATIENCE};
-use crate::quorum::Source;
+use crate::catalog::{self, Catalog, CatalogEdit, with_prefix};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::ChunkExtent;
+use crate::node::{ObjectNode, REQUEST_TIMEOUT};
+use crate::quorum::ReadSource;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::rc::Rc;
@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use md5::{Digest, Md5};
 use rayos_base::digest::Hex;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// Chunks that a reader fetches ahead.
@@ -24,15 +24,15 @@ const READ_AHEAD: usize = 3;
 
 /// Also a part, and a multipart upload, which has no extents.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Object {
-    pub extents: Vec<Extent>,
+pub struct ObjectRecord {
+    pub extents: Vec<ChunkExtent>,
     pub etag: String,
     pub modified_secs: u64,
     /// Header lines that a GET returns.
     pub headers: String,
     /// Every replica has confirmed all of it, so only a move or a scrub has to look at it again.
     #[serde(deserialize_with = "false_if_absent")]
-    pub is_confirmed: bool,
+    pub is_replicated: bool,
 }
 
 /// Records of older kernels end before the field.
@@ -47,38 +47,38 @@ pub struct ObjectName {
 }
 
 /// An object that is being written. If it is dropped, its data is collected as garbage.
-pub struct Draft {
-    node: Node,
+pub struct ObjectWriter {
+    node: ObjectNode,
     field: Rc<String>,
-    extent: Extent,
+    extent: ChunkExtent,
     written: u64,
     md5: Md5,
     /// Each says whether all replicas have confirmed it.
-    writes: VecDeque<Answer<Outcome<bool>>>,
-    is_confirmed: bool,
+    writes: VecDeque<Receiver<ObjectStoreResult<bool>>>,
+    is_replicated: bool,
 }
 
-pub struct Reader {
-    node: Node,
-    extents: VecDeque<Extent>,
+pub struct ObjectReader {
+    node: ObjectNode,
+    extents: VecDeque<ChunkExtent>,
     /// What was not asked for yet, counted from the first extent.
     bytes: Range<u64>,
-    reads: VecDeque<(Answer<Outcome<Blocks>>, Range<usize>)>,
+    reads: VecDeque<(Receiver<ObjectStoreResult<StampedBlocks>>, Range<usize>)>,
 }
 
-impl Object {
+impl ObjectRecord {
     pub fn bytes(&self) -> u64 {
         self.extents.iter().map(|it| it.bytes).sum()
     }
 }
 
-pub fn check_name(name: &str) -> Outcome<()> {
+pub fn check_name(name: &str) -> ObjectStoreResult<()> {
     let is_valid = name
         .bytes()
         .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-'));
     (is_valid && (3..=63).contains(&name.len()))
         .then_some(())
-        .ok_or(StoreError::BadName)
+        .ok_or(ObjectStoreError::BadName)
 }
 
 impl ObjectName {
@@ -103,26 +103,35 @@ impl ObjectName {
         format!("t/{}", self.bucket)
     }
 
-    pub fn check_bucket(&self, catalog: &Catalog) -> Outcome<()> {
+    pub fn check_bucket(&self, catalog: &Catalog) -> ObjectStoreResult<()> {
         catalog
             .contains(self.bucket_field().as_bytes())
             .then_some(())
-            .ok_or(StoreError::NoBucket)
+            .ok_or(ObjectStoreError::NoBucket)
     }
 
-    pub fn find(&self, catalog: &Catalog) -> Outcome<Object> {
+    pub fn find(&self, catalog: &Catalog) -> ObjectStoreResult<ObjectRecord> {
         self.check_bucket(catalog)?;
-        catalog::get(catalog, &self.field())?.ok_or(StoreError::NoObject)
+        catalog::get(catalog, &self.field())?.ok_or(ObjectStoreError::NoObject)
     }
 
-    pub fn put(&self, node: &Node, edit: &mut Edit<'_>, object: &Object) -> Outcome<()> {
-        edit.require(&self.bucket_field(), StoreError::NoBucket)?;
-        edit.set(&self.change_field(), &node.state().unique());
+    pub fn put(
+        &self,
+        node: &ObjectNode,
+        edit: &mut CatalogEdit<'_>,
+        object: &ObjectRecord,
+    ) -> ObjectStoreResult<()> {
+        edit.require(&self.bucket_field(), ObjectStoreError::NoBucket)?;
+        edit.set(&self.change_field(), &node.state().unique_id());
         edit.set(&self.field(), object);
         Ok(())
     }
 
-    pub fn create_bucket(&self, edit: &mut Edit<'_>, wall_secs: u64) -> Outcome<()> {
+    pub fn create_bucket(
+        &self,
+        edit: &mut CatalogEdit<'_>,
+        wall_secs: u64,
+    ) -> ObjectStoreResult<()> {
         check_name(&self.bucket)?;
         if !edit.depend_on(&self.bucket_field()) {
             edit.set(&self.bucket_field(), &wall_secs);
@@ -130,36 +139,36 @@ impl ObjectName {
         Ok(())
     }
 
-    pub fn delete_bucket(&self, edit: &mut Edit<'_>) -> Outcome<()> {
-        edit.require(&self.bucket_field(), StoreError::NoBucket)?;
+    pub fn delete_bucket(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
+        edit.require(&self.bucket_field(), ObjectStoreError::NoBucket)?;
         // An object that arrives meanwhile makes this start again.
         edit.depend_on(&self.change_field());
         edit.remove(&self.change_field());
         edit.remove(&self.bucket_field());
-        under(edit.catalog, &self.field())
+        with_prefix(edit.catalog, &self.field())
             .next()
-            .map_or(Ok(()), |_| Err(StoreError::NotEmpty))
+            .map_or(Ok(()), |_| Err(ObjectStoreError::NotEmpty))
     }
 }
 
 /// Which names a listing has.
 #[derive(Default)]
-pub struct Page<'a> {
+pub struct ListingPage<'a> {
     pub prefix: &'a str,
     pub delimiter: &'a str,
     pub after: &'a str,
-    pub most: usize,
+    pub limit: usize,
 }
 
-impl Page<'_> {
+impl ListingPage<'_> {
     /// The first names below `folder` with their records, or `None` for a common prefix; and whether more follow.
-    pub fn of<'a>(
+    pub fn list<'a>(
         &self,
         catalog: &'a Catalog,
         folder: &str,
     ) -> (BTreeMap<&'a str, Option<&'a [u8]>>, bool) {
         let (mut names, mut has_more) = (BTreeMap::new(), false);
-        for (key, record) in under(catalog, folder) {
+        for (key, record) in with_prefix(catalog, folder) {
             let Some(rest) = key.strip_prefix(self.prefix) else {
                 continue;
             };
@@ -173,25 +182,27 @@ impl Page<'_> {
             if name > self.after {
                 names.insert(name, record);
             }
-            if names.len() > self.most {
+            if names.len() > self.limit {
                 names.pop_last();
-                has_more = self.most > 0;
+                has_more = self.limit > 0;
             }
         }
         (names, has_more)
     }
 }
 
-impl Draft {
-    pub async fn begin(node: &Node, bytes: u64) -> Outcome<Self> {
-        let field = Rc::new(format!("w/{}/{:x}", node.number, node.state().unique()));
-        node.state().drafts.push(Rc::downgrade(&field));
+impl ObjectWriter {
+    pub async fn begin(node: &ObjectNode, bytes: u64) -> ObjectStoreResult<Self> {
+        let field = Rc::new(format!("w/{}/{:x}", node.number, node.state().unique_id()));
+        node.state().open_writers.push(Rc::downgrade(&field));
         // Of simultaneous allocations only one would succeed.
-        let _turn = node
-            .until(node.now() + PATIENCE, || node.state().allocations.take(1))
+        let _permit = node
+            .until(node.now() + REQUEST_TIMEOUT, || {
+                node.state().allocations.take(1)
+            })
             .await;
-        let (name, again) = (field.clone(), field.clone());
-        let allocate = move |edit: &mut Edit<'_>| {
+        let (name, lookup_field) = (field.clone(), field.clone());
+        let allocate = move |edit: &mut CatalogEdit<'_>| {
             edit.change_map(&mut |edit, map| {
                 let extent = edit.allocate(map, bytes)?;
                 edit.set(&name, &[extent].as_slice());
@@ -200,11 +211,11 @@ impl Draft {
         };
         node.edit(allocate).await?;
         let extents = node
-            .look_up(move |catalog| catalog::get::<Vec<Extent>>(catalog, &again))
+            .look_up(move |catalog| catalog::get::<Vec<ChunkExtent>>(catalog, &lookup_field))
             .await?;
         let extent = extents
             .and_then(|mut it| it.pop())
-            .ok_or(StoreError::NoCatalog)?;
+            .ok_or(ObjectStoreError::NoCatalog)?;
         Ok(Self {
             node: node.clone(),
             field,
@@ -212,18 +223,18 @@ impl Draft {
             written: 0,
             md5: Md5::new(),
             writes: VecDeque::new(),
-            is_confirmed: true,
+            is_replicated: true,
         })
     }
 
     /// How many bytes `write` wants next; `None` at the end.
-    pub fn wanted(&self) -> Option<usize> {
+    pub fn next_chunk_len(&self) -> Option<usize> {
         Some(CHUNK_BYTES.min((self.extent.bytes - self.written) as usize)).filter(|it| *it > 0)
     }
 
-    pub async fn write(&mut self, data: Vec<u8>) -> Outcome<()> {
+    pub async fn write(&mut self, data: Vec<u8>) -> ObjectStoreResult<()> {
         let slot = self.node.transfer_slot(true).await?;
-        let span = Span {
+        let span = ChunkSpan {
             chunk: self.extent.first + self.written / CHUNK_BYTES as u64,
             first: 0,
             count: data.len().div_ceil(BLOCK_BYTES),
@@ -231,7 +242,7 @@ impl Draft {
         self.written += data.len() as u64;
         self.md5.update(&data);
         let (blocks, field) = (
-            Blocks::stamped(self.extent.epoch, 0, data),
+            StampedBlocks::stamped(self.extent.epoch, 0, data),
             self.field.clone(),
         );
         self.writes.push_back(self.node.spawn(async move |node| {
@@ -249,11 +260,11 @@ impl Draft {
             .await
     }
 
-    async fn wait_for_writes(&mut self, left_max: usize) -> Outcome<()> {
+    async fn wait_for_writes(&mut self, left_max: usize) -> ObjectStoreResult<()> {
         while self.writes.len() > left_max
             && let Some(write) = self.writes.pop_front()
         {
-            self.is_confirmed &= self.node.outcome(write).await?;
+            self.is_replicated &= self.node.wait_result(write).await?;
         }
         Ok(())
     }
@@ -263,19 +274,23 @@ impl Draft {
     }
 
     /// `name` puts the finished object into the catalog.
-    pub async fn publish(mut self, headers: String, name: Rc<Namer>) -> Outcome<Object> {
+    pub async fn publish(
+        mut self,
+        headers: String,
+        name: Rc<PublishFn>,
+    ) -> ObjectStoreResult<ObjectRecord> {
         self.wait_for_writes(0).await?;
         let (etag, modified_secs) = (Hex(&self.md5()).to_string(), self.node.state().wall_secs);
-        let object = Object {
+        let object = ObjectRecord {
             extents: [self.extent].into(),
             etag,
             modified_secs,
             headers,
-            is_confirmed: self.is_confirmed,
+            is_replicated: self.is_replicated,
         };
         let (node, published) = (self.node.clone(), object.clone());
-        let publish = move |edit: &mut Edit<'_>| {
-            edit.require(&self.field, StoreError::NoCatalog)?;
+        let publish = move |edit: &mut CatalogEdit<'_>| {
+            edit.require(&self.field, ObjectStoreError::NoCatalog)?;
             edit.remove(&self.field);
             name(&self.node, edit, &object)
         };
@@ -283,10 +298,11 @@ impl Draft {
     }
 }
 
-pub type Namer = dyn Fn(&Node, &mut Edit<'_>, &Object) -> Outcome<()>;
+pub type PublishFn =
+    dyn Fn(&ObjectNode, &mut CatalogEdit<'_>, &ObjectRecord) -> ObjectStoreResult<()>;
 
-impl Reader {
-    pub fn new(node: &Node, object: &Object, bytes: Range<u64>) -> Self {
+impl ObjectReader {
+    pub fn new(node: &ObjectNode, object: &ObjectRecord, bytes: Range<u64>) -> Self {
         Self {
             node: node.clone(),
             extents: object.extents.clone().into(),
@@ -295,7 +311,7 @@ impl Reader {
         }
     }
 
-    pub async fn next(&mut self) -> Outcome<Option<Vec<u8>>> {
+    pub async fn next(&mut self) -> ObjectStoreResult<Option<Vec<u8>>> {
         while self.reads.len() < READ_AHEAD
             && !self.bytes.is_empty()
             && let Some(extent) = self.extents.front()
@@ -308,13 +324,13 @@ impl Reader {
             }
             let (offset, skipped) = (start as usize % CHUNK_BYTES, start as usize % BLOCK_BYTES);
             let length = (CHUNK_BYTES - offset).min((end.min(extent.bytes) - start) as usize);
-            let span = Span {
+            let span = ChunkSpan {
                 chunk: extent.first + start / CHUNK_BYTES as u64,
                 first: offset / BLOCK_BYTES,
                 count: (skipped + length).div_ceil(BLOCK_BYTES),
             };
             self.reads.push_back((
-                self.node.read(span, Source::Epoch(extent.epoch)),
+                self.node.read(span, ReadSource::Epoch(extent.epoch)),
                 skipped..skipped + length,
             ));
             self.bytes.start += length as u64;
@@ -322,24 +338,24 @@ impl Reader {
         let Some((read, wanted)) = self.reads.pop_front() else {
             return Ok(None);
         };
-        let mut data = self.node.outcome(read).await?.data;
+        let mut data = self.node.wait_result(read).await?.data;
         data.truncate(wanted.end);
         data.drain(..wanted.start);
         Ok(Some(data))
     }
 }
 
-impl Node {
+impl ObjectNode {
     /// Stores an object that is in memory, and creates its bucket if need be.
-    pub async fn put(&self, name: ObjectName, data: &[u8]) -> Outcome<Object> {
+    pub async fn put(&self, name: ObjectName, data: &[u8]) -> ObjectStoreResult<ObjectRecord> {
         let (bucket, wall_secs) = (name.clone(), self.state().wall_secs);
         self.edit(move |edit| bucket.create_bucket(edit, wall_secs))
             .await?;
-        let mut draft = Draft::begin(self, data.len() as u64).await?;
+        let mut writer = ObjectWriter::begin(self, data.len() as u64).await?;
         for chunk in data.chunks(CHUNK_BYTES) {
-            draft.write(chunk.into()).await?;
+            writer.write(chunk.into()).await?;
         }
-        draft
+        writer
             .publish(
                 String::new(),
                 Rc::new(move |node, edit, object| name.put(node, edit, object)),
@@ -347,15 +363,15 @@ impl Node {
             .await
     }
 
-    pub async fn find(&self, name: ObjectName) -> Outcome<Object> {
+    pub async fn find(&self, name: ObjectName) -> ObjectStoreResult<ObjectRecord> {
         self.look_up(move |catalog| name.find(catalog)).await
     }
 
     /// The start of an object.
-    pub async fn get(&self, object: &Object, bytes_max: u64) -> Outcome<Vec<u8>> {
-        let (mut reader, mut data) = (Reader::new(self, object, 0..bytes_max), Vec::new());
-        while let Some(piece) = reader.next().await? {
-            data.extend_from_slice(&piece);
+    pub async fn get(&self, object: &ObjectRecord, bytes_max: u64) -> ObjectStoreResult<Vec<u8>> {
+        let (mut reader, mut data) = (ObjectReader::new(self, object, 0..bytes_max), Vec::new());
+        while let Some(chunk) = reader.next().await? {
+            data.extend_from_slice(&chunk);
         }
         Ok(data)
     }

@@ -5,60 +5,62 @@
 //! Invariant: the answers that make a quorum come from one round, and so from one epoch.
 
 use crate::DISTSTORE_TRANSFERS_MAX;
-use crate::chunk::{BLOCK_BYTES, Blocks, Span, shard_of};
-use crate::error::{Outcome, StoreError};
-use crate::map::{Map, Member, Shard};
-use crate::node::{Node, PATIENCE};
-use crate::peer::{Contents, Message, Operation, Refusal, Request, Response};
+use crate::chunk::{BLOCK_BYTES, ChunkSpan, StampedBlocks, shard_of};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{PlacementMap, ShardMember, ShardPlacement};
+use crate::node::{ObjectNode, REQUEST_TIMEOUT};
+use crate::peer::{
+    ChunkContents, ChunkError, ChunkOperation, ChunkRequest, ChunkResponse, ReplicaMessage,
+};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::mem::take;
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 
 /// Later answers do not count. Calls to a node that falls silent end sooner.
-pub const ROUND: Duration = Duration::from_secs(5);
+pub const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Requests to the replicas of a shard.
-pub struct Round {
-    node: Node,
-    pub map: Rc<Map>,
+pub struct QuorumRound {
+    node: ObjectNode,
+    pub map: Rc<PlacementMap>,
     shard: usize,
     deadline: Instant,
-    waiting: Vec<(Member, Answer<Response>)>,
-    pub answers: Vec<(Member, Contents)>,
-    refusals: Vec<Refusal>,
+    waiting: Vec<(ShardMember, Receiver<ChunkResponse>)>,
+    pub responses: Vec<(ShardMember, ChunkContents)>,
+    errors: Vec<ChunkError>,
 }
 
 /// How many replicas a read needs.
 #[derive(Clone, Copy)]
-pub enum Source {
+pub enum ReadSource {
     Majority,
     Any,
     /// Any that has the blocks of this epoch: those of objects never change.
     Epoch(u64),
 }
 
-impl Round {
-    pub fn new(node: &Node, chunk: u64) -> Self {
+impl QuorumRound {
+    pub fn new(node: &ObjectNode, chunk: u64) -> Self {
         Self {
             node: node.clone(),
             map: node.map(),
             shard: shard_of(chunk),
-            deadline: node.now() + ROUND,
+            deadline: node.now() + ROUND_TIMEOUT,
             waiting: Vec::new(),
-            answers: Vec::new(),
-            refusals: Vec::new(),
+            responses: Vec::new(),
+            errors: Vec::new(),
         }
     }
 
-    pub fn shard(&self) -> &Shard {
+    pub fn shard(&self) -> &ShardPlacement {
         &self.map.shards[self.shard]
     }
 
     /// The members that are up, this node first.
-    pub fn sources(&self) -> Vec<Member> {
+    pub fn sources(&self) -> Vec<ShardMember> {
         let mut sources: Vec<_> = self
             .shard()
             .members
@@ -72,14 +74,14 @@ impl Round {
         sources
     }
 
-    pub fn ask(&mut self, member: Member, operation: Operation) {
+    pub fn send(&mut self, member: ShardMember, operation: ChunkOperation) {
         self.waiting
             .push((member, self.node.call(member, self.map.epoch, operation)));
     }
 
-    pub fn ask_all(&mut self, operation: &dyn Fn(Member) -> Operation) {
+    pub fn send_to_all(&mut self, operation: &dyn Fn(ShardMember) -> ChunkOperation) {
         for member in self.map.clone().shards[self.shard].holders() {
-            self.ask(member, operation(member));
+            self.send(member, operation(member));
         }
     }
 
@@ -87,25 +89,25 @@ impl Round {
     pub async fn collect(&mut self, is_enough: &dyn Fn(&Self) -> bool) -> bool {
         let (node, deadline) = (self.node.clone(), self.deadline);
         while !is_enough(self) {
-            let has_come = || self.waiting.iter().position(|(_, it)| it.has_come());
+            let first_ready = || self.waiting.iter().position(|(_, it)| it.is_ready());
             if self.waiting.is_empty() {
                 return false;
             }
             let Some(at) = node
-                .until(deadline, has_come)
+                .until(deadline, first_ready)
                 .await
                 .filter(|_| node.now() < deadline)
             else {
                 return false;
             };
-            let (member, answer) = self.waiting.remove(at);
-            match answer
-                .take()
+            let (member, receiver) = self.waiting.remove(at);
+            match receiver
+                .try_recv()
                 .and_then(Result::ok)
-                .unwrap_or(Err(Refusal::Unavailable))
+                .unwrap_or(Err(ChunkError::Unavailable))
             {
-                Ok(contents) => self.answers.push((member, contents)),
-                Err(refusal) => self.refusals.push(refusal),
+                Ok(contents) => self.responses.push((member, contents)),
+                Err(error) => self.errors.push(error),
             }
         }
         true
@@ -116,8 +118,8 @@ impl Round {
         self.collect(&|_| false).await;
         let shard = self.shard();
         // A damaged chunk has nothing to give.
-        let damaged = self.refusals.iter().filter(|it| **it == Refusal::Damaged);
-        let is_one_silent = self.answers.len() + damaged.count() < shard.holders().count();
+        let damaged = self.errors.iter().filter(|it| **it == ChunkError::Damaged);
+        let is_one_silent = self.responses.len() + damaged.count() < shard.holders().count();
         // Only members are compared with.
         let is_one_new = shard
             .moving
@@ -127,32 +129,33 @@ impl Round {
         }
     }
 
-    pub fn answer_of(&self, member: Member) -> Option<&Contents> {
-        self.answers
+    pub fn response_of(&self, member: ShardMember) -> Option<&ChunkContents> {
+        self.responses
             .iter()
             .find(|(it, _)| *it == member)
             .map(|(_, contents)| contents)
     }
 
     fn has_quorum(&self) -> bool {
-        self.shard().is_quorum(&|it| self.answer_of(it).is_some())
+        self.shard().is_quorum(&|it| self.response_of(it).is_some())
     }
 
     pub fn is_unanimous(&self) -> bool {
         let mut holders = self.shard().holders();
-        holders.all(|it| self.answer_of(it).is_some())
+        holders.all(|it| self.response_of(it).is_some())
     }
 
-    pub fn is_covered(&self) -> bool {
-        self.shard().is_covered(&|it| self.answer_of(it).is_some())
+    pub fn intersects_quorums(&self) -> bool {
+        self.shard()
+            .intersects_quorums(&|it| self.response_of(it).is_some())
     }
 
     /// The newest version of each block, if an answer with data has it.
-    pub fn take_newest(&mut self, span: Span) -> Option<Blocks> {
-        let answers = self.answers.iter_mut().map(|(_, it)| &mut it.blocks);
-        let mut with_data = answers.filter(|it| it.stamps.len() == span.count && it.has_data());
+    pub fn take_newest(&mut self, span: ChunkSpan) -> Option<StampedBlocks> {
+        let responses = self.responses.iter_mut().map(|(_, it)| &mut it.blocks);
+        let mut with_data = responses.filter(|it| it.stamps.len() == span.count && it.has_data());
         let first = with_data.next()?;
-        let mut newest = Blocks {
+        let mut newest = StampedBlocks {
             stamps: first.stamps.clone(),
             data: take(&mut first.data),
         };
@@ -160,7 +163,7 @@ impl Round {
             newest.merge(0, other);
         }
         let mut pairs = self
-            .answers
+            .responses
             .iter()
             .flat_map(|(_, it)| it.blocks.stamps.iter().zip(&newest.stamps));
         pairs.all(|(other, taken)| other <= taken).then_some(newest)
@@ -169,7 +172,7 @@ impl Round {
     /// Waits for the last replicas of a write, so that they do not fall behind, and notes those that have missed it.
     pub async fn finish(&mut self) {
         let (node, now) = (self.node.clone(), self.node.now());
-        let is_slow = |member: &Member| {
+        let is_slow = |member: &ShardMember| {
             node.state()
                 .peers
                 .get(&member.node)
@@ -180,43 +183,48 @@ impl Round {
             .await
         {
             for (member, _) in self.waiting.iter().filter(|it| it.0.node != node.number) {
-                node.state().peer(member.node).slow_until = now + PATIENCE;
+                node.state().peer(member.node).slow_until = now + REQUEST_TIMEOUT;
             }
         }
         for member in self
             .shard()
             .holders()
-            .filter(|it| self.answer_of(*it).is_none())
+            .filter(|it| self.response_of(*it).is_none())
         {
             let mut state = self.node.state();
             match member.node == self.node.number {
-                true => state.own.behind.set(self.shard, true),
+                true => state.own.stale.set(self.shard, true),
                 false => state.peer(member.node).missed.set(self.shard, true),
             }
         }
     }
 
     /// Pauses before the next round, unless that is hopeless.
-    async fn retry(&self, deadline: Instant) -> Outcome<()> {
-        let blocks_majority = |refusal| {
-            2 * self.refusals.iter().filter(|it| **it == refusal).count()
+    async fn retry(&self, deadline: Instant) -> ObjectStoreResult<()> {
+        let blocks_majority = |error| {
+            2 * self.errors.iter().filter(|it| **it == error).count()
                 >= self.shard().holders().count().max(1)
         };
         match self.node.now() >= deadline {
-            _ if blocks_majority(Refusal::Full) => return Err(StoreError::Full),
-            true if blocks_majority(Refusal::Damaged) => return Err(StoreError::Lost),
-            true => return Err(StoreError::NoQuorum),
+            _ if blocks_majority(ChunkError::Full) => return Err(ObjectStoreError::Full),
+            true if blocks_majority(ChunkError::Damaged) => return Err(ObjectStoreError::Lost),
+            true => return Err(ObjectStoreError::NoQuorum),
             false => self.node.state().counters.retries += 1,
         }
-        self.node.pause(RETRY_AFTER).await;
+        self.node.sleep(RETRY_AFTER).await;
         Ok(())
     }
 }
 
-impl Node {
+impl ObjectNode {
     /// The answer is cancelled if the member is down, or goes down.
-    pub fn call(&self, member: Member, epoch: u64, operation: Operation) -> Answer<Response> {
-        let request = Request {
+    pub fn call(
+        &self,
+        member: ShardMember,
+        epoch: u64,
+        operation: ChunkOperation,
+    ) -> Receiver<ChunkResponse> {
+        let request = ChunkRequest {
             epoch,
             disk: member.disk,
             operation,
@@ -224,16 +232,16 @@ impl Node {
         if Some(member) == self.member() {
             return self.spawn(async move |node| node.serve(request).await);
         }
-        let ((reply, answer), is_up, mut state) = (question(), self.is_up(member), self.state());
-        let call = state.unique();
-        if is_up && state.send(member.node, Message::Request(call, request)) {
-            state.peer(member.node).calls.push((call, reply));
+        let ((sender, receiver), is_up, mut state) = (channel(), self.is_up(member), self.state());
+        let call = state.unique_id();
+        if is_up && state.send(member.node, ReplicaMessage::Request(call, request)) {
+            state.peer(member.node).calls.push((call, sender));
         }
-        answer
+        receiver
     }
 
-    pub async fn transfer_slot(&self, is_write: bool) -> Outcome<Rc<()>> {
-        let slot = self.until(self.now() + PATIENCE, || {
+    pub async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<Rc<()>> {
+        let slot = self.until(self.now() + REQUEST_TIMEOUT, || {
             let mut state = self.state();
             state.used_at = state.now;
             if is_write {
@@ -243,27 +251,27 @@ impl Node {
             }
             .take(DISTSTORE_TRANSFERS_MAX)
         });
-        slot.await.ok_or(StoreError::NoQuorum)
+        slot.await.ok_or(ObjectStoreError::NoQuorum)
     }
 
     /// Writes until a majority has the blocks; the caller finishes the round. `permits` judges the map of each round.
     /// `on_first` hears of a first copy, and says whether the write must never be given up from now on.
     pub async fn replicate(
         &self,
-        span: Span,
-        blocks: &Blocks,
-        permits: &dyn Fn(&Map) -> Outcome<()>,
+        span: ChunkSpan,
+        blocks: &StampedBlocks,
+        permits: &dyn Fn(&PlacementMap) -> ObjectStoreResult<()>,
         on_first: &mut dyn FnMut() -> bool,
-    ) -> Outcome<Round> {
-        let mut deadline = self.now() + PATIENCE;
+    ) -> ObjectStoreResult<QuorumRound> {
+        let mut deadline = self.now() + REQUEST_TIMEOUT;
         loop {
-            let mut round = Round::new(self, span.chunk);
+            let mut round = QuorumRound::new(self, span.chunk);
             permits(&round.map)?;
-            round.ask_all(&|_| Operation::Write(span, blocks.clone()));
-            if round.collect(&|it| !it.answers.is_empty()).await && on_first() {
+            round.send_to_all(&|_| ChunkOperation::Write(span, blocks.clone()));
+            if round.collect(&|it| !it.responses.is_empty()).await && on_first() {
                 deadline = Instant::FAR_FUTURE;
             }
-            if round.collect(&Round::has_quorum).await {
+            if round.collect(&QuorumRound::has_quorum).await {
                 return Ok(round);
             }
             round.finish().await;
@@ -271,13 +279,17 @@ impl Node {
         }
     }
 
-    pub fn read(&self, span: Span, source: Source) -> Answer<Outcome<Blocks>> {
+    pub fn read(
+        &self,
+        span: ChunkSpan,
+        source: ReadSource,
+    ) -> Receiver<ObjectStoreResult<StampedBlocks>> {
         self.spawn(async move |node| {
             let _slot = node.transfer_slot(false).await?;
             let result = match source {
-                Source::Majority => node.read_majority(span).await,
-                Source::Any => node.read_one(span, None).await,
-                Source::Epoch(epoch) => node.read_one(span, Some(epoch)).await,
+                ReadSource::Majority => node.read_majority(span).await,
+                ReadSource::Any => node.read_one(span, None).await,
+                ReadSource::Epoch(epoch) => node.read_one(span, Some(epoch)).await,
             };
             match &result {
                 Ok(blocks) => node.state().counters.read_bytes += blocks.data.len() as u64,
@@ -287,21 +299,21 @@ impl Node {
         })
     }
 
-    async fn read_majority(&self, span: Span) -> Outcome<Blocks> {
-        let (deadline, mut is_first) = (self.now() + PATIENCE, true);
+    async fn read_majority(&self, span: ChunkSpan) -> ObjectStoreResult<StampedBlocks> {
+        let (deadline, mut is_first) = (self.now() + REQUEST_TIMEOUT, true);
         loop {
             // Usually the replicas agree, and one copy of the data is enough.
-            let mut round = Round::new(self, span.chunk);
+            let mut round = QuorumRound::new(self, span.chunk);
             let source = round
                 .sources()
                 .first()
                 .copied()
                 .filter(|_| take(&mut is_first));
-            round.ask_all(&|member| Operation::Read {
+            round.send_to_all(&|member| ChunkOperation::Read {
                 span,
                 with_data: source.is_none_or(|it| it == member),
             });
-            let is_enough = |it: &Round| {
+            let is_enough = |it: &QuorumRound| {
                 it.has_quorum() && it.waiting.iter().all(|(member, _)| Some(*member) != source)
             };
             if round.collect(&is_enough).await
@@ -309,7 +321,7 @@ impl Node {
             {
                 let has_it = |member| {
                     round
-                        .answer_of(member)
+                        .response_of(member)
                         .is_some_and(|it| it.blocks.stamps == newest.stamps)
                 };
                 if !round.shard().is_quorum(&has_it) {
@@ -326,15 +338,19 @@ impl Node {
         }
     }
 
-    async fn read_one(&self, span: Span, epoch: Option<u64>) -> Outcome<Blocks> {
-        let deadline = self.now() + PATIENCE;
+    async fn read_one(
+        &self,
+        span: ChunkSpan,
+        epoch: Option<u64>,
+    ) -> ObjectStoreResult<StampedBlocks> {
+        let deadline = self.now() + REQUEST_TIMEOUT;
         loop {
-            let (all, mut lacking) = (Round::new(self, span.chunk), 0);
+            let (all, mut lacking) = (QuorumRound::new(self, span.chunk), 0);
             for source in all.sources() {
-                let mut round = Round::new(self, span.chunk);
-                round.ask(
+                let mut round = QuorumRound::new(self, span.chunk);
+                round.send(
                     source,
-                    Operation::Read {
+                    ChunkOperation::Read {
                         span,
                         with_data: true,
                     },
@@ -349,17 +365,17 @@ impl Node {
                         return Ok(blocks);
                     }
                     Some(_) => lacking += 1,
-                    None => lacking += usize::from(round.refusals == [Refusal::Damaged]),
+                    None => lacking += usize::from(round.errors == [ChunkError::Damaged]),
                 }
             }
             if lacking == all.shard().members.len() && all.map.epoch == self.map().epoch {
-                return Err(StoreError::Lost);
+                return Err(ObjectStoreError::Lost);
             }
             all.retry(deadline).await?;
         }
     }
 
-    pub fn count_write(&self, is_done: bool, span: Span) {
+    pub fn count_write(&self, is_done: bool, span: ChunkSpan) {
         let counters = &mut self.state().counters;
         match is_done {
             true => counters.written_bytes += (span.count * BLOCK_BYTES) as u64,

@@ -7,35 +7,35 @@
 //! Replicas only fetch. A write that was never answered may be on a single one, so a comparison that has left one out is
 //! repeated when all are there.
 
-use crate::catalog::{Space, object_at};
-use crate::chunk::{Span, stripes};
-use crate::map::{Member, Move};
-use crate::node::Node;
-use crate::peer::Operation;
-use crate::quorum::{ROUND, Round};
+use crate::catalog::{SpaceMap, object_at};
+use crate::chunk::{ChunkSpan, stripes};
+use crate::map::{ReplicaMove, ShardMember};
+use crate::node::ObjectNode;
+use crate::peer::ChunkOperation;
+use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
 use alloc::vec::Vec;
 use core::mem::take;
 use core::ops::Range;
 use rayos_base::time::Duration;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Each new map makes some requests start again.
-const COMMIT_EVERY: Duration = Duration::from_secs(2);
+const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// Chunks that are copied at a time.
 const COPIES: usize = 4;
 const TRIES: usize = 3;
 /// Doublings of the pause while shards cannot be repaired.
 const BACKOFF_MAX: u32 = 4;
 
-impl Node {
-    pub async fn keep_shards(self) {
+impl ObjectNode {
+    pub async fn maintain_shards(self) {
         let (mut epoch, mut failures) = (0, 0);
         loop {
-            self.pause(Duration::from_millis(LOOK_EVERY.as_millis() << failures))
+            self.sleep(Duration::from_millis(POLL_INTERVAL.as_millis() << failures))
                 .await;
             self.resume_comparisons();
             let (own, now_epoch) = (self.state().own, self.map().epoch);
-            let has_work = own.behind.count() + own.unscrubbed.count() > 0
+            let has_work = own.stale.count() + own.unscrubbed.count() > 0
                 || epoch != now_epoch
                 || self.has_archived();
             if has_work && own.disk.is_some_and(|it| it.is_writable) {
@@ -44,7 +44,7 @@ impl Node {
                     _ => (0, BACKOFF_MAX.min(failures + 1)),
                 };
                 let own = &mut self.state().own;
-                own.behind.add(take(&mut own.syncing));
+                own.stale.add(take(&mut own.syncing));
             }
         }
     }
@@ -53,20 +53,20 @@ impl Node {
     fn has_archived(&self) -> bool {
         let (map, stored) = (self.map(), self.state().own.stored);
         let mut shards = map.shards.iter().enumerate();
-        shards.any(|(index, shard)| stored.has(index) && !shard.is_on(self.number))
+        shards.any(|(index, shard)| stored.contains(index) && !shard.is_on(self.number))
     }
 
     /// Repeats the comparisons that have left out a replica, if all are there now.
     fn resume_comparisons(&self) {
         let (map, partly) = (self.map(), self.state().partly_compared);
         for (index, shard) in map.shards.iter().enumerate() {
-            if partly.has(index)
+            if partly.contains(index)
                 && shard.moving.is_none()
-                && shard.members.iter().all(|it| self.is_fit(*it))
+                && shard.members.iter().all(|it| self.is_writable(*it))
             {
                 let mut state = self.state();
                 state.partly_compared.set(index, false);
-                state.own.behind.set(index, true);
+                state.own.stale.set(index, true);
             }
         }
     }
@@ -75,23 +75,24 @@ impl Node {
     async fn visit_shards(&self) -> Option<bool> {
         // In this order: the list of extents must be newer than the reasons to look at them.
         let (map, member, before) = (self.map(), self.member()?, self.state().own);
-        self.state().own.syncing = before.behind;
-        self.state().own.behind = Default::default();
+        self.state().own.syncing = before.stale;
+        self.state().own.stale = Default::default();
         self.refresh().await.ok()?;
-        let space = self.look_up(Space::of).await.ok()?;
-        let (mut moved, mut commit_at, mut is_done) = (Vec::new(), self.now() + COMMIT_EVERY, true);
+        let space = self.look_up(SpaceMap::of).await.ok()?;
+        let (mut moved, mut commit_at, mut is_done) =
+            (Vec::new(), self.now() + COMMIT_INTERVAL, true);
         for (index, shard) in map.shards.iter().enumerate() {
             let (moving, scrubs) = (
                 shard.moving.filter(|it| it.to == member),
-                before.unscrubbed.has(index),
+                before.unscrubbed.contains(index),
             );
             let visited = match shard.is_on(self.number) {
                 false => self.drop_shard(index, &space.used).await,
                 true if moving.is_some() || scrubs => {
                     self.sync_shard(member, index, &space.used, scrubs).await
                 }
-                true if before.behind.has(index) => {
-                    self.sync_shard(member, index, &space.unconfirmed, false)
+                true if before.stale.contains(index) => {
+                    self.sync_shard(member, index, &space.unverified, false)
                         .await
                 }
                 true => true,
@@ -102,17 +103,17 @@ impl Node {
                 let own = &mut self.state().own;
                 own.syncing.set(index, false);
                 own.unscrubbed
-                    .set(index, own.unscrubbed.has(index) && !scrubs);
+                    .set(index, own.unscrubbed.contains(index) && !scrubs);
             }
             if self.now() >= commit_at {
                 self.finish_moves(take(&mut moved)).await?;
-                commit_at = self.now() + COMMIT_EVERY;
+                commit_at = self.now() + COMMIT_INTERVAL;
             }
         }
         self.finish_moves(moved).await.map(|()| is_done)
     }
 
-    async fn finish_moves(&self, moved: Vec<(usize, Move)>) -> Option<()> {
+    async fn finish_moves(&self, moved: Vec<(usize, ReplicaMove)>) -> Option<()> {
         let edit = self.edit_map(move |map| {
             for (index, moving) in &moved {
                 if map.shards[*index].moving == Some(*moving) {
@@ -125,7 +126,7 @@ impl Node {
     }
 
     async fn drop_shard(&self, shard: usize, used: &[Range<u64>]) -> bool {
-        if self.state().own.stored.has(shard) {
+        if self.state().own.stored.contains(shard) {
             for stripe in stripes(used, shard) {
                 if self
                     .discard(stripe, &|map| !map.shards[shard].is_on(self.number))
@@ -145,22 +146,22 @@ impl Node {
 
     async fn sync_shard(
         &self,
-        own: Member,
+        own: ShardMember,
         shard: usize,
         ranges: &[Range<u64>],
         checks_data: bool,
     ) -> bool {
         let mut is_whole = true;
         for stripe in stripes(ranges, shard) {
-            if !self.map().shards[shard].is_covered(&|it| self.is_up(it)) {
+            if !self.map().shards[shard].intersects_quorums(&|it| self.is_up(it)) {
                 return false;
             }
-            let (began, mut tries) = (self.now(), 0);
+            let (started_at, mut tries) = (self.now(), 0);
             while tries < TRIES
                 && self.sync_stripe(own, stripe.clone(), checks_data).await != Some(true)
             {
                 tries += 1;
-                self.pause(Duration::from_millis(50)).await;
+                self.sleep(Duration::from_millis(50)).await;
             }
             is_whole &= tries < TRIES;
             // Users get at least half of the time.
@@ -170,7 +171,7 @@ impl Node {
                 .keys()
                 .any(|it| self.heartbeat_of(*it).is_some_and(|it| it.has_users))
             {
-                self.pause(self.now().since(began)).await;
+                self.sleep(self.now().since(started_at)).await;
             }
         }
         is_whole
@@ -178,23 +179,26 @@ impl Node {
 
     async fn sync_stripe(
         &self,
-        own: Member,
+        own: ShardMember,
         chunks: Range<u64>,
         checks_data: bool,
     ) -> Option<bool> {
-        let mut round = Round::new(self, chunks.start);
-        round.ask_all(&|it| Operation::Digest {
+        let mut round = QuorumRound::new(self, chunks.start);
+        round.send_to_all(&|it| ChunkOperation::Digest {
             chunks: chunks.clone(),
             checks_data: checks_data && it == own,
         });
         round.collect_comparison().await;
-        let digests = &round.answer_of(own).filter(|_| round.is_covered())?.digests;
+        let digests = &round
+            .response_of(own)
+            .filter(|_| round.intersects_quorums())?
+            .digests;
         let others = || {
             round
                 .shard()
                 .members
                 .iter()
-                .filter_map(|it| round.answer_of(*it))
+                .filter_map(|it| round.response_of(*it))
         };
         let differs = |at: usize| {
             digests[at].is_some() && others().any(|it| it.digests.get(at) != digests.get(at))
@@ -217,31 +221,35 @@ impl Node {
     }
 
     /// Fetches what other replicas have of a chunk and this one lacks.
-    async fn copy(&self, own: Member, chunk: u64, replaces: bool) -> Option<()> {
-        let mut round = Round::new(self, chunk);
-        round.ask_all(&|_| Operation::Read {
-            span: Span::whole(chunk),
+    async fn copy(&self, own: ShardMember, chunk: u64, replaces: bool) -> Option<()> {
+        let mut round = QuorumRound::new(self, chunk);
+        round.send_to_all(&|_| ChunkOperation::Read {
+            span: ChunkSpan::whole(chunk),
             with_data: false,
         });
         round.collect_comparison().await;
-        let used = round.answers.iter().map(|(_, it)| it.blocks.used()).max()?;
-        if !round.is_covered() && !self.has_final_version(&round, chunk).await? {
+        let used = round
+            .responses
+            .iter()
+            .map(|(_, it)| it.blocks.used())
+            .max()?;
+        if !round.intersects_quorums() && !self.has_final_version(&round, chunk).await? {
             return None;
         }
         let span = if replaces {
-            Span::whole(chunk)
+            ChunkSpan::whole(chunk)
         } else {
-            Span {
+            ChunkSpan {
                 chunk,
                 first: 0,
                 count: used,
             }
         };
         let is_current = |member| {
-            let stamps = round.answer_of(member).map(|it| &it.blocks.stamps);
+            let stamps = round.response_of(member).map(|it| &it.blocks.stamps);
             stamps.is_some_and(|stamps| {
                 round
-                    .answers
+                    .responses
                     .iter()
                     .flat_map(|(_, it)| it.blocks.stamps.iter().zip(stamps))
                     .all(|(other, its)| other <= its)
@@ -250,19 +258,19 @@ impl Node {
         if is_current(own) {
             return Some(());
         }
-        let read = Operation::Read {
+        let read = ChunkOperation::Read {
             span,
             with_data: true,
         };
         match round.sources().into_iter().find(|it| is_current(*it)) {
-            Some(source) => round.ask(source, read),
-            None => round.ask_all(&|_| read.clone()),
+            Some(source) => round.send(source, read),
+            None => round.send_to_all(&|_| read.clone()),
         }
         round.collect(&|_| false).await;
         let write = if replaces {
-            Operation::Replace
+            ChunkOperation::Replace
         } else {
-            Operation::Write
+            ChunkOperation::Write
         };
         let newest = round.take_newest(span)?;
         self.wait(self.call(own, round.map.epoch, write(span, newest)))
@@ -273,9 +281,9 @@ impl Node {
     }
 
     /// An object's chunk is written once, so any copy is the newest; but an answer may be what an earlier owner has left.
-    async fn has_final_version(&self, round: &Round, chunk: u64) -> Option<bool> {
-        let answers = round.answers.iter();
-        let epoch = answers
+    async fn has_final_version(&self, round: &QuorumRound, chunk: u64) -> Option<bool> {
+        let responses = round.responses.iter();
+        let epoch = responses
             .filter_map(|(_, it)| Some(it.blocks.stamps.first()?.epoch))
             .max()?;
         self.refresh().await.ok()?;
@@ -298,12 +306,12 @@ impl Node {
                 .iter_mut()
                 .find(|(_, at)| **at <= now)
                 .map(|(chunk, at)| {
-                    *at = now + ROUND;
+                    *at = now + ROUND_TIMEOUT;
                     *chunk
                 });
             match due.zip(self.member()) {
                 Some((chunk, own)) => drop(self.copy(own, chunk, true).await),
-                None => self.pause(LOOK_EVERY).await,
+                None => self.sleep(POLL_INTERVAL).await,
             }
         }
     }

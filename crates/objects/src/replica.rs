@@ -4,21 +4,23 @@
 //! damaged chunk takes part in nothing until it is replaced.
 
 use crate::DISTSTORE_DAMAGED_MAX;
-use crate::chunk::{BLOCK_BYTES, Blocks, CHUNK_BLOCKS, STORED_BLOCKS, Span, is_stripe, shard_of};
-use crate::map::{Map, ShardSet};
-use crate::node::{DiskOperation, DiskRequest, Node};
-use crate::peer::{Contents, Operation, Refusal, Request, Response};
-use crate::quorum::ROUND;
+use crate::chunk::{
+    BLOCK_BYTES, CHUNK_BLOCKS, ChunkSpan, STORED_BLOCKS, StampedBlocks, is_stripe, shard_of,
+};
+use crate::map::{PlacementMap, ShardSet};
+use crate::node::{ObjectNode, ReplicaIo, ReplicaIoKind};
+use crate::peer::{ChunkContents, ChunkError, ChunkOperation, ChunkRequest, ChunkResponse};
+use crate::quorum::ROUND_TIMEOUT;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::ops::Range;
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 use rayos_base::time::Duration;
 
 /// Requests that work on the disk at a time; each has a chunk in memory.
 pub const LOCKS_MAX: usize = 12;
 /// Until then, a write that the damaged chunk had confirmed may still be looking for its majority.
-const REPAIR_AFTER: Duration = ROUND.plus(Duration::from_secs(1));
+const REPAIR_AFTER: Duration = ROUND_TIMEOUT.plus(Duration::from_secs(1));
 
 /// The right to work on chunks of this node's disk.
 struct Lock {
@@ -26,27 +28,27 @@ struct Lock {
     disk: u32,
 }
 
-impl Node {
+impl ObjectNode {
     pub async fn serve(
         &self,
-        Request {
+        ChunkRequest {
             epoch,
             disk,
             operation,
-        }: Request,
-    ) -> Response {
+        }: ChunkRequest,
+    ) -> ChunkResponse {
         let lock = |chunk: u64| self.lock(chunk..chunk + 1, epoch, disk);
-        let fits = |span: Span, blocks: &Blocks| {
+        let fits = |span: ChunkSpan, blocks: &StampedBlocks| {
             span.is_valid() && blocks.stamps.len() == span.count && blocks.has_data()
         };
-        let mut contents = Contents::default();
+        let mut contents = ChunkContents::default();
         match operation {
-            Operation::Read { span, with_data } if span.is_valid() => {
+            ChunkOperation::Read { span, with_data } if span.is_valid() => {
                 contents.blocks = self
                     .load_checked(&lock(span.chunk).await?, span, with_data)
                     .await?;
             }
-            Operation::Write(span, blocks) if fits(span, &blocks) => {
+            ChunkOperation::Write(span, blocks) if fits(span, &blocks) => {
                 let lock = lock(span.chunk).await?;
                 let mut stored = self.load(&lock, span.chunk, CHUNK_BLOCKS).await?;
                 if stored.merge(span.first, &blocks) {
@@ -55,7 +57,7 @@ impl Node {
                     self.store(&lock, span.chunk, bytes).await?;
                 }
             }
-            Operation::Replace(span, blocks)
+            ChunkOperation::Replace(span, blocks)
                 if fits(span, &blocks) && span.count == CHUNK_BLOCKS =>
             {
                 let lock = lock(span.chunk).await?;
@@ -66,41 +68,45 @@ impl Node {
                     self.state().counters.repaired += 1;
                 }
             }
-            Operation::Digest {
+            ChunkOperation::Digest {
                 chunks,
                 checks_data,
             } if is_stripe(&chunks) => {
                 for chunk in chunks {
                     let loaded = self
-                        .load_checked(&lock(chunk).await?, Span::whole(chunk), checks_data)
+                        .load_checked(&lock(chunk).await?, ChunkSpan::whole(chunk), checks_data)
                         .await;
                     contents.digests.push(loaded.ok().map(|it| it.digest()));
                     self.state().counters.scrubbed += u64::from(checks_data);
                 }
             }
-            Operation::CatchUp(shards) => self.state().own.behind.add(shards),
-            Operation::Scrub => {
+            ChunkOperation::CatchUp(shards) => self.state().own.stale.add(shards),
+            ChunkOperation::Scrub => {
                 self.state().own.unscrubbed = ShardSet::ALL;
                 // So that whoever has asked sees it at once.
-                self.beat();
+                self.broadcast_heartbeat();
             }
-            _ => return Err(Refusal::Malformed),
+            _ => return Err(ChunkError::Malformed),
         }
         Ok(contents)
     }
 
     /// Frees chunks if the newest map agrees; a node that is behind the others must not judge.
-    pub async fn discard(&self, chunks: Range<u64>, agrees: &dyn Fn(&Map) -> bool) -> Option<()> {
+    pub async fn discard(
+        &self,
+        chunks: Range<u64>,
+        agrees: &dyn Fn(&PlacementMap) -> bool,
+    ) -> Option<()> {
         let map = Some(self.map()).filter(|it| agrees(it))?;
         let lock = self
             .lock(chunks.clone(), map.epoch, self.member()?.disk)
             .await
             .ok()?;
-        self.ask_disk(
+        self.disk_io(
             &lock,
             chunks.start,
             (chunks.end - chunks.start) * STORED_BLOCKS,
-            DiskOperation::Discard,
+            ReplicaIoKind::Discard,
         )
         .await
         .ok()?;
@@ -110,40 +116,40 @@ impl Node {
         Some(())
     }
 
-    async fn lock(&self, chunks: Range<u64>, epoch: u64, disk: u32) -> Result<Lock, Refusal> {
+    async fn lock(&self, chunks: Range<u64>, epoch: u64, disk: u32) -> Result<Lock, ChunkError> {
         let held = Rc::new(());
         let is_free = || {
             let locks = &mut self.state().locks;
             locks.retain(|(_, holder)| holder.strong_count() > 0);
-            let is_apart = locks
+            let is_disjoint = locks
                 .iter()
                 .all(|(it, _)| it.end <= chunks.start || chunks.end <= it.start);
-            (is_apart && locks.len() < LOCKS_MAX)
+            (is_disjoint && locks.len() < LOCKS_MAX)
                 .then(|| locks.push((chunks.clone(), Rc::downgrade(&held))))
         };
-        self.until(self.now() + ROUND, is_free)
+        self.until(self.now() + ROUND_TIMEOUT, is_free)
             .await
-            .ok_or(Refusal::Unavailable)?;
+            .ok_or(ChunkError::Unavailable)?;
         let mut state = self.state();
-        let fence = state.fence.as_mut().ok_or(Refusal::Unavailable)?;
+        let fence = state.fence.as_mut().ok_or(ChunkError::Unavailable)?;
         *fence = epoch.max(*fence);
         (epoch == *fence)
             .then_some(Lock { _held: held, disk })
-            .ok_or(Refusal::OldEpoch)
+            .ok_or(ChunkError::StaleEpoch)
     }
 
     async fn load_checked(
         &self,
         lock: &Lock,
-        span: Span,
+        span: ChunkSpan,
         with_data: bool,
-    ) -> Result<Blocks, Refusal> {
+    ) -> Result<StampedBlocks, ChunkError> {
         let count = if with_data {
             span.first + span.count
         } else {
             0
         };
-        let blocks = self.load(lock, span.chunk, count).await?.cut(span);
+        let blocks = self.load(lock, span.chunk, count).await?.slice(span);
         blocks
             .is_intact()
             .then_some(blocks)
@@ -151,56 +157,61 @@ impl Node {
     }
 
     /// All stamps, and the data of so many blocks.
-    async fn load(&self, lock: &Lock, chunk: u64, count: usize) -> Result<Blocks, Refusal> {
+    async fn load(
+        &self,
+        lock: &Lock,
+        chunk: u64,
+        count: usize,
+    ) -> Result<StampedBlocks, ChunkError> {
         if self.state().damaged.contains_key(&chunk) {
-            return Err(Refusal::Damaged);
+            return Err(ChunkError::Damaged);
         }
         match self
-            .ask_disk(lock, chunk, 1 + count as u64, DiskOperation::Read)
+            .disk_io(lock, chunk, 1 + count as u64, ReplicaIoKind::Read)
             .await
-            .map(Blocks::parse)
+            .map(StampedBlocks::parse)
         {
             Ok(Some(blocks)) => Ok(blocks),
-            Ok(None) | Err(Refusal::Damaged) => Err(self.on_damage(chunk)),
-            Err(refusal) => Err(refusal),
+            Ok(None) | Err(ChunkError::Damaged) => Err(self.on_damage(chunk)),
+            Err(error) => Err(error),
         }
     }
 
-    fn on_damage(&self, chunk: u64) -> Refusal {
+    fn on_damage(&self, chunk: u64) -> ChunkError {
         let (due, mut state) = (self.now() + REPAIR_AFTER, self.state());
         state.counters.damaged += 1;
         if state.damaged.len() < DISTSTORE_DAMAGED_MAX {
             state.damaged.insert(chunk, due);
         }
-        Refusal::Damaged
+        ChunkError::Damaged
     }
 
-    async fn store(&self, lock: &Lock, chunk: u64, bytes: Vec<u8>) -> Result<(), Refusal> {
+    async fn store(&self, lock: &Lock, chunk: u64, bytes: Vec<u8>) -> Result<(), ChunkError> {
         self.state().own.stored.set(shard_of(chunk), true);
-        self.ask_disk(
+        self.disk_io(
             lock,
             chunk,
             (bytes.len() / BLOCK_BYTES) as u64,
-            DiskOperation::Write(bytes),
+            ReplicaIoKind::Write(bytes),
         )
         .await
         .map(drop)
     }
 
-    async fn ask_disk(
+    async fn disk_io(
         &self,
         lock: &Lock,
         chunk: u64,
         count: u64,
-        operation: DiskOperation,
-    ) -> Result<Vec<u8>, Refusal> {
-        let ((reply, answer), first) = (question(), chunk * STORED_BLOCKS);
-        let request = DiskRequest {
+        operation: ReplicaIoKind,
+    ) -> Result<Vec<u8>, ChunkError> {
+        let ((sender, receiver), first) = (channel(), chunk * STORED_BLOCKS);
+        let request = ReplicaIo {
             disk: lock.disk,
             blocks: first..first + count,
             operation,
         };
-        self.state().disk_requests.push_back((request, reply));
-        self.wait(answer).await.ok_or(Refusal::Unavailable)?
+        self.state().disk_requests.push_back((request, sender));
+        self.wait(receiver).await.ok_or(ChunkError::Unavailable)?
     }
 }

@@ -4,15 +4,15 @@
 //! The BIOS loader reads only the master
 //! boot record, so such a disk gets a hybrid one: the loader's two entries, then the protective.
 
-use crate::content::{Content, DiskState, PARTITION_AT};
-use crate::gpt::{FRONT_SECTORS, Guid, Header, Partition, Table};
-use crate::plan::{Layout, TooSmall};
+use crate::content::{DiskContents, DiskState, PARTITION_AT};
+use crate::gpt::{GptHeader, GptPartition, Guid, PRIMARY_SECTORS, PartitionTable};
+use crate::plan::{DiskLayout, DiskTooSmall};
 use alloc::boxed::Box;
 use rayos_base::crc32c;
-use rayos_base::disk::{DiskFacts, DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::{DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Text;
 use rayos_base::limits::LAYOUT_BUFFER_BYTES;
-use rayos_block::region::Region;
+use rayos_block::region::DiskRegion;
 
 const EFI_SYSTEM: Guid = Guid::new(0xc12a_7328, 0xf81f, 0x11d2, 0xba4b, 0x00a0_c93e_c93b);
 const BIOS_BOOT: Guid = Guid::new(0x2168_6148, 0x6449, 0x6e6f, 0x744e, 0x6565_6445_4649);
@@ -29,7 +29,7 @@ pub struct BootImage {
     /// Of the disk that holds it.
     pub name: &'static str,
     /// The BIOS loader's second stage, if there is one, and the boot partition.
-    pub region: Region,
+    pub region: DiskRegion,
     stage_sectors: u64,
     record: [u8; SECTOR_BYTES],
 }
@@ -38,7 +38,7 @@ impl BootImage {
     pub const WHAT: &str = "a RayOS boot image";
 
     /// `front` is the first sectors of a disk.
-    pub fn find(disk: usize, facts: &DiskFacts, front: &[u8]) -> Option<Self> {
+    pub fn find(disk: usize, facts: &DiskInfo, front: &[u8]) -> Option<Self> {
         let sector = |number: u64| front.get(number as usize * SECTOR_BYTES..);
         let record: [u8; SECTOR_BYTES] = *front.first_chunk()?;
         let number =
@@ -51,11 +51,11 @@ impl BootImage {
                 (0, ..),
             ] if first == 1 + stage => (1, stage, stage + sectors),
             _ => {
-                let header = Header::parse(sector(1)?.first_chunk()?, 1, facts.sectors).ok()?;
-                let table = Table::parse(&header, sector(2)?).ok()?;
+                let header = GptHeader::parse(sector(1)?.first_chunk()?, 1, facts.sectors).ok()?;
+                let table = PartitionTable::parse(&header, sector(2)?).ok()?;
                 let boot = table
                     .find(EFI_SYSTEM)
-                    .filter(|it| it.first == FRONT_SECTORS)?;
+                    .filter(|it| it.first == PRIMARY_SECTORS)?;
                 let volume = sector(boot.first)?;
                 LABELS_AT
                     .iter()
@@ -65,7 +65,7 @@ impl BootImage {
         };
         let (name, region) = (
             facts.name,
-            Region {
+            DiskRegion {
                 disk,
                 first,
                 sectors,
@@ -88,18 +88,18 @@ impl BootImage {
     }
 
     /// The usual partitions, behind the image.
-    pub fn plan(&self, disk: usize, sectors: u64) -> Result<Layout, TooSmall> {
+    pub fn plan(&self, disk: usize, sectors: u64) -> Result<DiskLayout, DiskTooSmall> {
         let image = self.region.sectors.next_multiple_of(PARTITION_AT);
         let taken = image + 2 * UPDATE_SLOT_SECTORS;
-        let layout = Layout::plan(disk, sectors.saturating_sub(taken));
-        let mut layout = layout.map_err(|it| TooSmall {
+        let layout = DiskLayout::plan(disk, sectors.saturating_sub(taken));
+        let mut layout = layout.map_err(|it| DiskTooSmall {
             sectors,
-            least: it.least + taken,
+            min: it.min + taken,
         })?;
         for region in [&mut layout.exchange, &mut layout.log, &mut layout.pool] {
             region.first += taken;
         }
-        layout.updates = Some(Region {
+        layout.updates = Some(DiskRegion {
             disk,
             first: PARTITION_AT + image,
             sectors: 2 * UPDATE_SLOT_SECTORS,
@@ -107,7 +107,7 @@ impl BootImage {
         Ok(layout)
     }
 
-    pub fn add_partitions(&self, table: &mut Table, id: &mut dyn FnMut() -> Guid) {
+    pub fn add_partitions(&self, table: &mut PartitionTable, id: &mut dyn FnMut() -> Guid) {
         let stage = self.stage_sectors;
         let parts = [
             (
@@ -121,12 +121,12 @@ impl BootImage {
         for (kind, name, first, sectors) in parts.into_iter().filter(|it| it.3 > 0) {
             table.partitions.insert(
                 0,
-                Partition {
+                GptPartition {
                     kind,
                     id: id(),
                     first,
                     sectors,
-                    name: Text::cut_from(name),
+                    name: Text::truncated(name),
                 },
             );
         }
@@ -159,7 +159,7 @@ pub fn only_source(
         it.region.disk != target
             && matches!(
                 states[it.region.disk],
-                DiskState::Known(Content::Foreign { .. })
+                DiskState::Known(DiskContents::Foreign { .. })
             )
     });
     match (found.next(), found.next()) {
@@ -172,7 +172,7 @@ pub fn only_source(
 /// Copies an image run by run: reads one, writes it, and reads it back.
 #[derive(Clone, Copy)]
 pub struct ImageCopy {
-    source: Region,
+    source: DiskRegion,
     copied: u64,
     stage: Stage,
 }

@@ -1,86 +1,86 @@
 //! One disk in work: how far reading or formatting it has come.
 
-use crate::answer::Answer;
-use crate::content::Behind;
-use crate::gpt::Table;
+use crate::content::OtherData;
+use crate::gpt::PartitionTable;
 use crate::install::{BootImage, ImageCopy};
-use crate::plan::Layout;
+use crate::outcome::FormatOutcome;
+use crate::plan::DiskLayout;
 use alloc::boxed::Box;
-use rayos_base::disk::DiskFacts;
-use rayos_base::oneshot::Reply;
-use rayos_block::draft::Drafts;
+use rayos_base::disk::DiskInfo;
+use rayos_base::oneshot::Sender;
+use rayos_block::image::FormatImages;
 
-pub struct Job {
+pub struct LayoutJob {
     pub disk: usize,
-    pub facts: DiskFacts,
-    pub step: Step,
+    pub facts: DiskInfo,
+    pub step: LayoutStep,
     /// Somebody has written to it since it is looked at.
     pub is_outdated: bool,
-    pub behind: Behind,
+    pub other_data: OtherData,
     /// Of a wish; `None` when the disk is only looked at.
-    pub wanted: Option<Wanted>,
+    pub pending: Option<PendingFormat>,
     /// What is installed on the disk.
     pub image: Option<Box<BootImage>>,
 }
 
-pub struct Wanted {
+pub struct PendingFormat {
     /// `None` when nobody waits, and it is done to the end all the same.
-    pub reply: Option<Reply<Answer>>,
+    pub reply: Option<Sender<FormatOutcome>>,
     pub code: Option<u32>,
 }
 
-pub enum Step {
+pub enum LayoutStep {
     /// Where a first partition would begin.
     ReadPartition,
-    ReadFront,
-    ReadBack,
+    ReadPrimary,
+    ReadBackup,
     /// Until nobody else has requests for the disk.
-    Settle(Layout),
+    Quiesce(DiskLayout),
     Wipe {
-        is_front: bool,
-        layout: Layout,
+        is_primary: bool,
+        layout: DiskLayout,
     },
-    FlushWiped(Layout),
-    Copy(ImageCopy, Layout),
-    Draft(Drafts, Layout),
-    FlushDrafts(Layout),
+    FlushWiped(DiskLayout),
+    Copy(ImageCopy, DiskLayout),
+    WriteImages(FormatImages, DiskLayout),
+    FlushImages(DiskLayout),
     WriteTable {
-        is_front: bool,
-        layout: Layout,
-        table: Table,
+        is_primary: bool,
+        layout: DiskLayout,
+        table: PartitionTable,
     },
     FlushTable {
-        is_front: bool,
-        layout: Layout,
-        table: Table,
+        is_primary: bool,
+        layout: DiskLayout,
+        table: PartitionTable,
     },
 }
 
-impl Job {
+impl LayoutJob {
     /// Only looks at the disk.
-    pub fn new(disk: usize, facts: DiskFacts) -> Self {
+    pub fn new(disk: usize, facts: DiskInfo) -> Self {
         Self {
             disk,
             facts,
-            step: Step::ReadPartition,
+            step: LayoutStep::ReadPartition,
             is_outdated: false,
-            behind: Behind::default(),
-            wanted: None,
+            other_data: OtherData::default(),
+            pending: None,
             image: None,
         }
     }
 
     /// The disk that the step's request goes to.
-    pub fn asked_disk(&self) -> usize {
+    pub fn request_disk(&self) -> usize {
         match &self.step {
-            Step::Copy(copy, _) => copy.source().unwrap_or(self.disk),
+            LayoutStep::Copy(copy, _) => copy.source().unwrap_or(self.disk),
             _ => self.disk,
         }
     }
 
     /// From the start, with what is on the disk now.
-    pub fn begin(&mut self) {
-        self.step = Step::ReadPartition;
+    pub fn restart(&mut self) {
+        self.step = LayoutStep::ReadPartition;
         self.is_outdated = false;
     }
 }

@@ -6,51 +6,51 @@
 //!
 //! Invariant: only `install` writes to a disk that is neither blank nor laid out by RayOS.
 
-use crate::answer::{Answer, judge};
 use crate::content::{
-    Content, DiskState, EDGES_BYTES, Edges, LOOK_SECTORS, PARTITION_AT, bring_front_back,
-    identify_partition, keep_front,
+    DiskContents, DiskState, GPT_BYTES, GptSectors, PARTITION_AT, PROBE_SECTORS,
+    identify_partition, restore_primary, stash_primary,
 };
-use crate::gpt::{BACK_SECTORS, FRONT_SECTORS, Guid, copy_sectors, emit};
+use crate::gpt::{BACKUP_SECTORS, Guid, PRIMARY_SECTORS, copy_sectors, emit};
 use crate::install::{BootImage, ImageCopy, only_source};
-use crate::job::{Job, Step, Wanted};
-use crate::plan::Layout;
-use crate::wish::{LayoutError, Wish};
+use crate::job::{LayoutJob, LayoutStep, PendingFormat};
+use crate::outcome::{FormatOutcome, authorize};
+use crate::plan::DiskLayout;
+use crate::request::{FormatRequest, LayoutError};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskError, DiskFacts, DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::{DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::limits::{DISKS_MAX, IO_REQUESTS_MAX, LAYOUT_BUFFER_BYTES};
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_block::draft::{Drafts, next_run};
-use rayos_block::retry::Retry;
-use rayos_block::{IoDone, IoError, IoRequest, IoTag, Memory, Owner, Priority, Submit};
+use rayos_block::image::{FormatImages, next_run};
+use rayos_block::retry::DiskBackoff;
+use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
 /// Makes drafts: whoever lives on a disk knows what it holds when it is fresh.
-pub type MakeDrafts = fn(&Layout, &mut Prng) -> Drafts;
+pub type MakeImages = fn(&DiskLayout, &mut Prng) -> FormatImages;
 
-pub struct Layouts {
+pub struct DiskLayouts {
     disks: [DiskState; DISKS_MAX],
     images: [Option<Box<BootImage>>; DISKS_MAX],
     /// Here while no disk has it.
     buffer: Option<Buffer>,
-    job: Option<Job>,
+    job: Option<LayoutJob>,
     /// With a disk at the moment?
     is_waiting: bool,
     prng: Prng,
-    make_drafts: MakeDrafts,
+    make_images: MakeImages,
     /// When disks that could not be read are looked at again.
-    retry: Retry,
+    retry: DiskBackoff,
 }
 
-impl Layouts {
+impl DiskLayouts {
     pub const BUSY: &str = "another disk is being formatted or identified; try again";
     pub const GONE: &str = "the disk was unplugged; see disk list";
     pub const NO_MEMORY: &str = "no memory for formatting disks; give the machine more";
 
-    pub fn new(seed: u64, make_drafts: MakeDrafts, memory: &mut dyn Memory) -> Self {
+    pub fn new(seed: u64, make_images: MakeImages, memory: &mut dyn IoMemory) -> Self {
         Self {
             disks: [DiskState::Absent; DISKS_MAX],
             images: Default::default(),
@@ -58,8 +58,8 @@ impl Layouts {
             job: None,
             is_waiting: false,
             prng: Prng::new(seed),
-            make_drafts,
-            retry: Retry::default(),
+            make_images,
+            retry: DiskBackoff::default(),
         }
     }
 
@@ -68,32 +68,32 @@ impl Layouts {
     }
 
     /// Is nothing looked at or laid out?
-    pub fn is_settled(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         let is_busy =
-            |state: &DiskState| matches!(state, DiskState::Looking | DiskState::Formatting);
+            |state: &DiskState| matches!(state, DiskState::Probing | DiskState::Formatting);
         self.job.is_none() && !self.disks.iter().any(is_busy)
     }
 
     /// Somebody has written to the disk by hand.
-    pub fn look_again(&mut self, disk: usize) {
+    pub fn reprobe(&mut self, disk: usize) {
         if let Some(job) = self.job.as_mut().filter(|job| job.disk == disk) {
             job.is_outdated = true;
         }
         if let Some(state @ DiskState::Known(_)) = self.disks.get_mut(disk) {
-            *state = DiskState::Looking;
+            *state = DiskState::Probing;
         }
     }
 
     /// Takes on a wish.
     pub fn start(
         &mut self,
-        reply: Reply<Answer>,
-        wish: Wish,
-        io: &dyn Submit,
+        reply: Sender<FormatOutcome>,
+        request: FormatRequest,
+        io: &dyn SubmitIo,
     ) -> Result<(), &'static str> {
-        let (disk, code, image) = match wish {
-            Wish::Format { disk, code } => (disk, code, None),
-            Wish::Install { disk, code } => (
+        let (disk, code, image) = match request {
+            FormatRequest::Format { disk, code } => (disk, code, None),
+            FormatRequest::Install { disk, code } => (
                 disk,
                 code,
                 Some(only_source(&self.images, &self.disks, disk)?),
@@ -107,10 +107,10 @@ impl Layouts {
             return Err(Self::NO_MEMORY);
         }
         let reply = Some(reply);
-        self.job = Some(Job {
-            wanted: Some(Wanted { reply, code }),
+        self.job = Some(LayoutJob {
+            pending: Some(PendingFormat { reply, code }),
             image,
-            ..Job::new(disk, facts)
+            ..LayoutJob::new(disk, facts)
         });
         Ok(())
     }
@@ -126,30 +126,30 @@ impl Layouts {
     }
 
     /// Goes on with the disk in work, or looks at the next one.
-    pub fn step(&mut self, now: Instant, io: &mut dyn Submit) {
-        self.maybe_give_up();
+    pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+        self.check_abandoned();
         for (index, state) in self.disks.iter_mut().enumerate() {
             match (io.facts(index).is_some(), *state) {
                 (false, _) => *state = DiskState::Absent,
-                (true, DiskState::Absent) => *state = DiskState::Looking,
+                (true, DiskState::Absent) => *state = DiskState::Probing,
                 (true, _) => {}
             }
         }
         if self.has_unreadable() && self.retry.is_due(now) {
             self.retry.begin(now);
             let unreadable = self.disks.iter_mut().filter(|state| state.is_unreadable());
-            unreadable.for_each(|state| *state = DiskState::Looking);
+            unreadable.for_each(|state| *state = DiskState::Probing);
         }
         if self.job.is_none() {
-            let looking = |state: &DiskState| *state == DiskState::Looking;
-            let disk = self.disks.iter().position(looking);
-            self.job = disk.and_then(|disk| Some(Job::new(disk, io.facts(disk)?)));
+            let is_probing = |state: &DiskState| *state == DiskState::Probing;
+            let disk = self.disks.iter().position(is_probing);
+            self.job = disk.and_then(|disk| Some(LayoutJob::new(disk, io.facts(disk)?)));
         }
-        self.go_on(now, io);
+        self.submit_next(now, io);
     }
 
     /// The disk in work has answered.
-    pub fn on_done(&mut self, now: Instant, done: IoDone, io: &mut dyn Submit) {
+    pub fn on_done(&mut self, now: Instant, done: IoDone, io: &mut dyn SubmitIo) {
         if done.request.data.is_some() {
             self.buffer = done.request.data;
         }
@@ -157,39 +157,39 @@ impl Layouts {
         match done.result {
             Ok(()) => {
                 self.advance();
-                self.go_on(now, io);
+                self.submit_next(now, io);
             }
             Err(error) => self.fail(error),
         }
     }
 
     /// Asks for what the step needs.
-    fn go_on(&mut self, now: Instant, io: &mut dyn Submit) {
+    fn submit_next(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         while !self.is_waiting {
             let Some(job) = &mut self.job else {
                 return;
             };
             let sectors = job.facts.sectors;
             let (operation, sector, count) = match &mut job.step {
-                Step::ReadPartition if !can_be_laid_out(&job.facts) => {
-                    self.end_look(Content::Unfit);
+                LayoutStep::ReadPartition if !can_format(&job.facts) => {
+                    self.finish_probe(DiskContents::Unsupported);
                     return;
                 }
                 // A smaller disk cannot be formatted.
-                Step::ReadPartition if sectors <= PARTITION_AT => {
-                    job.step = Step::ReadFront;
+                LayoutStep::ReadPartition if sectors <= PARTITION_AT => {
+                    job.step = LayoutStep::ReadPrimary;
                     continue;
                 }
-                Step::ReadPartition => {
-                    let count = LOOK_SECTORS.min(sectors - PARTITION_AT);
+                LayoutStep::ReadPartition => {
+                    let count = PROBE_SECTORS.min(sectors - PARTITION_AT);
                     (DiskOperation::Read, PARTITION_AT, count)
                 }
-                Step::ReadFront => (DiskOperation::Read, 0, LOOK_SECTORS.min(sectors)),
-                Step::ReadBack => {
+                LayoutStep::ReadPrimary => (DiskOperation::Read, 0, PROBE_SECTORS.min(sectors)),
+                LayoutStep::ReadBackup => {
                     let (first, count) = copy_sectors(sectors, false);
                     (DiskOperation::Read, first, count)
                 }
-                Step::Settle(layout) => {
+                LayoutStep::Quiesce(layout) => {
                     let layout = *layout;
                     let Some(facts) = io.facts(job.disk) else {
                         self.fail(IoError::Disk(DiskError::Gone));
@@ -197,63 +197,63 @@ impl Layouts {
                     };
                     if job.is_outdated || facts != job.facts {
                         // It may be another thing than what the code was given for.
-                        self.disks[job.disk] = DiskState::Looking;
+                        self.disks[job.disk] = DiskState::Probing;
                         job.facts = facts;
-                        job.begin();
+                        job.restart();
                         continue;
                     }
                     if io.space(job.disk) < IO_REQUESTS_MAX {
                         return;
                     }
-                    let is_front = true;
-                    job.step = Step::Wipe { is_front, layout };
+                    let is_primary = true;
+                    job.step = LayoutStep::Wipe { is_primary, layout };
                     continue;
                 }
-                Step::Wipe { is_front, .. } => {
-                    let (first, count) = copy_sectors(sectors, *is_front);
+                LayoutStep::Wipe { is_primary, .. } => {
+                    let (first, count) = copy_sectors(sectors, *is_primary);
                     if let Some(buffer) = &mut self.buffer {
                         buffer.bytes_mut()[..count as usize * SECTOR_BYTES].fill(0);
                     }
                     (DiskOperation::Write, first, count)
                 }
-                Step::Copy(copy, _) => copy.request(),
-                Step::Draft(drafts, layout) => {
+                LayoutStep::Copy(copy, _) => copy.request(),
+                LayoutStep::WriteImages(images, layout) => {
                     let layout = *layout;
-                    match next_run(drafts, self.buffer.as_mut()) {
+                    match next_run(images, self.buffer.as_mut()) {
                         Some((first, count)) => (DiskOperation::Write, first, count),
                         None => {
-                            job.step = Step::FlushDrafts(layout);
+                            job.step = LayoutStep::FlushImages(layout);
                             continue;
                         }
                     }
                 }
-                Step::WriteTable {
-                    is_front, table, ..
+                LayoutStep::WriteTable {
+                    is_primary, table, ..
                 } => {
-                    let (first, count) = copy_sectors(sectors, *is_front);
+                    let (first, count) = copy_sectors(sectors, *is_primary);
                     if let Some(buffer) = &mut self.buffer {
-                        emit(table, sectors, *is_front, buffer.bytes_mut());
-                        if let Some(image) = job.image.as_ref().filter(|_| *is_front) {
+                        emit(table, sectors, *is_primary, buffer.bytes_mut());
+                        if let Some(image) = job.image.as_ref().filter(|_| *is_primary) {
                             image.add_loader(buffer.bytes_mut());
                         }
                     }
                     (DiskOperation::Write, first, count)
                 }
-                Step::FlushWiped(_) | Step::FlushDrafts(_) | Step::FlushTable { .. } => {
-                    (DiskOperation::Flush, 0, 0)
-                }
+                LayoutStep::FlushWiped(_)
+                | LayoutStep::FlushImages(_)
+                | LayoutStep::FlushTable { .. } => (DiskOperation::Flush, 0, 0),
             };
-            self.ask(now, operation, sector, count, io);
+            self.submit(now, operation, sector, count, io);
         }
     }
 
-    fn ask(
+    fn submit(
         &mut self,
         now: Instant,
         operation: DiskOperation,
         sector: u64,
         sectors: u64,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
     ) {
         let Some(job) = &self.job else {
             return;
@@ -263,16 +263,16 @@ impl Layouts {
             _ => self.buffer.take(),
         };
         let request = IoRequest {
-            disk: job.asked_disk(),
+            disk: job.request_disk(),
             tag: IoTag {
-                owner: Owner::Layout,
+                owner: IoOwner::Layout,
                 number: 0,
             },
             operation,
             sector,
             sectors,
             data,
-            priority: Priority::USUAL,
+            priority: IoPriority::DEFAULT,
             deadline: None,
             tenant: Tenant::KERNEL,
         };
@@ -291,87 +291,87 @@ impl Layouts {
             return;
         };
         job.step = match job.step {
-            Step::ReadPartition => {
+            LayoutStep::ReadPartition => {
                 let bytes = self.buffer.as_ref().map(Buffer::bytes);
-                job.behind.in_partition = bytes.and_then(identify_partition);
-                Step::ReadFront
+                job.other_data.in_partition = bytes.and_then(identify_partition);
+                LayoutStep::ReadPrimary
             }
-            Step::ReadFront => {
+            LayoutStep::ReadPrimary => {
                 let find = |it: &Buffer| BootImage::find(job.disk, &job.facts, it.bytes());
                 self.images[job.disk] = self.buffer.as_ref().and_then(find).map(Box::new);
                 // The back is read into the front of the buffer, too.
-                let (sectors, before) = (job.facts.sectors, job.behind.in_partition);
-                let keep = |buffer: &mut Buffer| keep_front(buffer.bytes_mut(), sectors, before);
-                job.behind = self.buffer.as_mut().map(keep).unwrap_or_default();
-                Step::ReadBack
+                let (sectors, before) = (job.facts.sectors, job.other_data.in_partition);
+                let keep = |buffer: &mut Buffer| stash_primary(buffer.bytes_mut(), sectors, before);
+                job.other_data = self.buffer.as_mut().map(keep).unwrap_or_default();
+                LayoutStep::ReadBackup
             }
-            Step::ReadBack => {
+            LayoutStep::ReadBackup => {
                 if let Some(buffer) = &mut self.buffer {
-                    bring_front_back(buffer.bytes_mut());
+                    restore_primary(buffer.bytes_mut());
                 }
                 self.job = Some(job);
-                self.on_edges();
+                self.on_tables_read();
                 return;
             }
-            Step::Wipe { is_front, layout } if is_front => Step::Wipe {
-                is_front: false,
+            LayoutStep::Wipe { is_primary, layout } if is_primary => LayoutStep::Wipe {
+                is_primary: false,
                 layout,
             },
-            Step::Wipe { layout, .. } => Step::FlushWiped(layout),
-            Step::FlushWiped(layout) => match &job.image {
-                Some(image) => Step::Copy(ImageCopy::of(image), layout),
-                None => self.draft(layout),
+            LayoutStep::Wipe { layout, .. } => LayoutStep::FlushWiped(layout),
+            LayoutStep::FlushWiped(layout) => match &job.image {
+                Some(image) => LayoutStep::Copy(ImageCopy::of(image), layout),
+                None => self.begin_images(layout),
             },
-            Step::Copy(copy, layout) => match self
+            LayoutStep::Copy(copy, layout) => match self
                 .buffer
                 .as_mut()
                 .and_then(|it| copy.advance(it.bytes_mut()))
             {
-                Some(copy) if copy.is_complete() => self.draft(layout),
-                Some(copy) => Step::Copy(copy, layout),
+                Some(copy) if copy.is_complete() => self.begin_images(layout),
+                Some(copy) => LayoutStep::Copy(copy, layout),
                 None => {
                     let (facts, error) = (job.facts, LayoutError::CopyDiffers);
-                    self.disks[job.disk] = DiskState::Looking;
-                    return tell(job.wanted, Answer::Failed { facts, error });
+                    self.disks[job.disk] = DiskState::Probing;
+                    return notify(job.pending, FormatOutcome::Failed { facts, error });
                 }
             },
-            Step::Draft(drafts, layout) => Step::Draft(drafts, layout),
-            Step::FlushDrafts(layout) => {
-                let id = &mut || Guid::drawn(&mut self.prng);
+            LayoutStep::WriteImages(images, layout) => LayoutStep::WriteImages(images, layout),
+            LayoutStep::FlushImages(layout) => {
+                let id = &mut || Guid::generate(&mut self.prng);
                 let mut table = layout.table(id);
                 if let Some(image) = &job.image {
                     image.add_partitions(&mut table, id);
                 }
-                Step::WriteTable {
-                    is_front: false,
+                LayoutStep::WriteTable {
+                    is_primary: false,
                     layout,
                     table,
                 }
             }
-            Step::WriteTable {
-                is_front,
+            LayoutStep::WriteTable {
+                is_primary,
                 layout,
                 table,
-            } => Step::FlushTable {
-                is_front,
-                layout,
-                table,
-            },
-            Step::FlushTable {
-                is_front: false,
-                layout,
-                table,
-            } => Step::WriteTable {
-                is_front: true,
+            } => LayoutStep::FlushTable {
+                is_primary,
                 layout,
                 table,
             },
-            Step::FlushTable { layout, .. } => {
+            LayoutStep::FlushTable {
+                is_primary: false,
+                layout,
+                table,
+            } => LayoutStep::WriteTable {
+                is_primary: true,
+                layout,
+                table,
+            },
+            LayoutStep::FlushTable { layout, .. } => {
                 let facts = job.facts;
-                self.disks[job.disk] = DiskState::Looking;
-                tell(
-                    job.wanted,
-                    Answer::Done {
+                self.disks[job.disk] = DiskState::Probing;
+                notify(
+                    job.pending,
+                    FormatOutcome::Done {
                         facts,
                         layout,
                         image: job.image,
@@ -379,93 +379,95 @@ impl Layouts {
                 );
                 return;
             }
-            settled @ Step::Settle(_) => settled,
+            quiesce @ LayoutStep::Quiesce(_) => quiesce,
         };
         self.job = Some(job);
     }
 
-    fn draft(&mut self, layout: Layout) -> Step {
-        Step::Draft((self.make_drafts)(&layout, &mut self.prng), layout)
+    fn begin_images(&mut self, layout: DiskLayout) -> LayoutStep {
+        LayoutStep::WriteImages((self.make_images)(&layout, &mut self.prng), layout)
     }
 
     /// Both copies are in the buffer: what do they say, and may it be laid out?
-    fn on_edges(&mut self) {
+    fn on_tables_read(&mut self) {
         let (Some(job), Some(buffer)) = (&mut self.job, &self.buffer) else {
             return;
         };
         if job.is_outdated {
-            job.begin();
+            job.restart();
             return;
         }
-        let edges = Edges {
+        let gpt_sectors = GptSectors {
             disk: job.disk,
             sectors: job.facts.sectors,
-            bytes: &buffer.bytes()[..EDGES_BYTES],
-            behind: job.behind,
+            bytes: &buffer.bytes()[..GPT_BYTES],
+            other_data: job.other_data,
         };
-        let (mut content, code) = (edges.content(), edges.code());
-        if let (Content::Foreign { what }, Some(_)) = (&mut content, &self.images[job.disk]) {
+        let (mut content, code) = (gpt_sectors.content(), gpt_sectors.code());
+        if let (DiskContents::Foreign { what }, Some(_)) = (&mut content, &self.images[job.disk]) {
             *what = BootImage::WHAT;
         }
-        let Some(wanted) = &job.wanted else {
-            self.end_look(content);
+        let Some(pending) = &job.pending else {
+            self.finish_probe(content);
             return;
         };
-        let answer = match judge(job, content, code, wanted.code) {
+        let outcome = match authorize(job, content, code, pending.code) {
             Ok(layout) => {
-                job.step = Step::Settle(layout);
+                job.step = LayoutStep::Quiesce(layout);
                 self.disks[job.disk] = DiskState::Formatting;
                 return;
             }
-            Err(answer) => *answer,
+            Err(outcome) => *outcome,
         };
-        let wanted = self.job.take().and_then(|job| job.wanted);
-        tell(wanted, answer);
+        let pending = self.job.take().and_then(|job| job.pending);
+        notify(pending, outcome);
     }
 
-    fn end_look(&mut self, content: Content) {
+    fn finish_probe(&mut self, content: DiskContents) {
         if let Some(job) = self.job.take() {
             self.disks[job.disk] = DiskState::Known(content);
             let error = LayoutError::Foreign(content);
             let facts = job.facts;
-            tell(job.wanted, Answer::Failed { facts, error });
+            notify(job.pending, FormatOutcome::Failed { facts, error });
         }
     }
 
     fn fail(&mut self, error: IoError) {
         if let Some(job) = self.job.take() {
-            let content = Content::of_failure(error);
+            let content = DiskContents::from_error(error);
             self.disks[job.disk] = DiskState::Known(content);
             let facts = job.facts;
             let error = match content {
-                _ if job.asked_disk() != job.disk => LayoutError::Source(error),
-                Content::Unfit => LayoutError::Foreign(content),
+                _ if job.request_disk() != job.disk => LayoutError::Source(error),
+                DiskContents::Unsupported => LayoutError::Foreign(content),
                 _ => LayoutError::Io(error),
             };
-            tell(job.wanted, Answer::Failed { facts, error });
+            notify(job.pending, FormatOutcome::Failed { facts, error });
         }
     }
 
     /// Nobody waits for the wish in work any more.
-    fn maybe_give_up(&mut self) {
-        let is_abandoned = |job: &&mut Job| {
-            let wanted = job.wanted.as_ref();
-            let reply = wanted.and_then(|wanted| wanted.reply.as_ref());
-            reply.is_some_and(Reply::is_abandoned)
+    fn check_abandoned(&mut self) {
+        let is_abandoned = |job: &&mut LayoutJob| {
+            let pending = job.pending.as_ref();
+            let reply = pending.and_then(|pending| pending.reply.as_ref());
+            reply.is_some_and(Sender::is_closed)
         };
         let Some(job) = self.job.as_mut().filter(is_abandoned) else {
             return;
         };
         match job.step {
             // Nothing was written yet, and nothing will be: what is read is only looked at.
-            Step::ReadPartition | Step::ReadFront | Step::ReadBack => job.wanted = None,
-            Step::Settle(_) => {
-                self.disks[job.disk] = DiskState::Looking;
+            LayoutStep::ReadPartition | LayoutStep::ReadPrimary | LayoutStep::ReadBackup => {
+                job.pending = None
+            }
+            LayoutStep::Quiesce(_) => {
+                self.disks[job.disk] = DiskState::Probing;
                 self.job = None;
             }
             // A disk that is half laid out is laid out to the end.
             _ => {
-                job.wanted = Some(Wanted {
+                job.pending = Some(PendingFormat {
                     reply: None,
                     code: None,
                 })
@@ -474,13 +476,14 @@ impl Layouts {
     }
 }
 
-fn tell(wanted: Option<Wanted>, answer: Answer) {
-    if let Some(reply) = wanted.and_then(|wanted| wanted.reply) {
-        reply.send(answer);
+fn notify(pending: Option<PendingFormat>, outcome: FormatOutcome) {
+    if let Some(reply) = pending.and_then(|pending| pending.reply) {
+        reply.send(outcome);
     }
 }
 
 /// Is there room for tables, and are they read at once?
-const fn can_be_laid_out(facts: &DiskFacts) -> bool {
-    facts.sectors >= FRONT_SECTORS + BACK_SECTORS && facts.transfer_bytes_max >= LAYOUT_BUFFER_BYTES
+const fn can_format(facts: &DiskInfo) -> bool {
+    facts.sectors >= PRIMARY_SECTORS + BACKUP_SECTORS
+        && facts.transfer_bytes_max >= LAYOUT_BUFFER_BYTES
 }

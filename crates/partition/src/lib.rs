@@ -6,21 +6,21 @@
 
 extern crate alloc;
 
-mod answer;
 mod content;
 pub mod gpt;
 mod install;
 mod job;
 mod layouts;
+mod outcome;
 mod plan;
+mod request;
 mod signature;
 #[cfg(test)]
 mod tests;
-mod wish;
 
-pub use content::{Content, DiskState};
+pub use content::{DiskContents, DiskState};
 pub use install::{BOOT_STATE_AT, UPDATE_SLOT_SECTORS};
-pub use layouts::{Layouts, MakeDrafts};
-pub use plan::{Layout, TooSmall};
-pub use plan::{drafts, setup};
-pub use wish::{LayoutError, Wish};
+pub use layouts::{DiskLayouts, MakeImages};
+pub use plan::{DiskLayout, DiskTooSmall};
+pub use plan::{initial_images, setup};
+pub use request::{FormatRequest, LayoutError};

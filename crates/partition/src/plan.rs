@@ -1,6 +1,6 @@
 //! The partitions of a formatted disk and their sizes.
 
-use crate::gpt::{BACK_SECTORS, Guid, Partition, Table};
+use crate::gpt::{BACKUP_SECTORS, GptPartition, Guid, PartitionTable};
 use alloc::boxed::Box;
 use alloc::vec;
 use core::fmt;
@@ -8,11 +8,11 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
 use rayos_base::prng::Prng;
 use rayos_base::report::Report;
-use rayos_block::draft::Drafts;
-use rayos_block::region::Region;
-use rayos_fat::files::FreshVolume;
+use rayos_block::image::FormatImages;
+use rayos_block::region::DiskRegion;
+use rayos_fat::files::EmptyFatImage;
 use rayos_wal::LogArea;
-use rayos_wal::{LogDraft, LogId, LogSetup};
+use rayos_wal::{LogId, LogImage, LogSetup};
 
 /// Basic data, which every operating system opens.
 const EXCHANGE: Guid = Guid::new(0xebd0_a0a2, 0xb9e5, 0x4433, 0x87c0, 0x68b6_b726_99c7);
@@ -28,43 +28,41 @@ const UPDATES: Guid = Guid::new(0x7c1e_52d4, 0x3b96, 0x4f0a, 0x9d27, 0x5261_794f
 const SHARE: u64 = 8;
 const EXCHANGE_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 1024 * MEBIBYTE);
 const LOG_BOUNDS: (u64, u64) = (4 * MEBIBYTE, 512 * MEBIBYTE);
-const POOL_LEAST: u64 = 8 * MEBIBYTE;
+const POOL_MIN: u64 = 8 * MEBIBYTE;
 
 /// The partitions of a disk that was laid out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Layout {
+pub struct DiskLayout {
     /// A FAT file system that the host reads and writes, too.
-    pub exchange: Region,
-    pub log: Region,
-    pub pool: Region,
+    pub exchange: DiskRegion,
+    pub log: DiskRegion,
+    pub pool: DiskRegion,
     /// Two slots for kernels, on a disk that RayOS was installed on.
-    pub updates: Option<Region>,
+    pub updates: Option<DiskRegion>,
 }
 
 /// The disk is too small for all of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TooSmall {
+pub struct DiskTooSmall {
     pub sectors: u64,
-    pub least: u64,
+    pub min: u64,
 }
 
-impl Layout {
+impl DiskLayout {
     /// For a disk of so many sectors.
-    pub fn plan(disk: usize, sectors: u64) -> Result<Self, TooSmall> {
-        let of = |(least, most): (u64, u64)| {
-            (sectors / SHARE / ALIGNMENT * ALIGNMENT).clamp(least, most)
-        };
+    pub fn plan(disk: usize, sectors: u64) -> Result<Self, DiskTooSmall> {
+        let of = |(min, max): (u64, u64)| (sectors / SHARE / ALIGNMENT * ALIGNMENT).clamp(min, max);
         let (exchange, log) = (of(EXCHANGE_BOUNDS), of(LOG_BOUNDS));
-        let least = ALIGNMENT + EXCHANGE_BOUNDS.0 + LOG_BOUNDS.0 + POOL_LEAST + BACK_SECTORS;
-        let too_small = TooSmall { sectors, least };
+        let min = ALIGNMENT + EXCHANGE_BOUNDS.0 + LOG_BOUNDS.0 + POOL_MIN + BACKUP_SECTORS;
+        let too_small = DiskTooSmall { sectors, min };
         let log_first = ALIGNMENT + exchange;
         let pool_first = log_first + log;
-        let end = sectors.checked_sub(BACK_SECTORS).ok_or(too_small)?;
+        let end = sectors.checked_sub(BACKUP_SECTORS).ok_or(too_small)?;
         let pool = end.checked_sub(pool_first).ok_or(too_small)? / ALIGNMENT * ALIGNMENT;
-        if pool < POOL_LEAST {
+        if pool < POOL_MIN {
             return Err(too_small);
         }
-        let region = |first, sectors| Region {
+        let region = |first, sectors| DiskRegion {
             disk,
             first,
             sectors,
@@ -78,14 +76,14 @@ impl Layout {
     }
 
     /// What a table says, if the disk was laid out here.
-    pub fn of(disk: usize, table: &Table) -> Option<Self> {
-        let region = |partition: &Partition| Region {
+    pub fn of(disk: usize, table: &PartitionTable) -> Option<Self> {
+        let region = |partition: &GptPartition| DiskRegion {
             disk,
             first: partition.first,
             sectors: partition.sectors,
         };
         let is_exchange =
-            |each: &&Partition| each.kind == EXCHANGE && each.name.as_str() == EXCHANGE_NAME;
+            |each: &&GptPartition| each.kind == EXCHANGE && each.name.as_str() == EXCHANGE_NAME;
         Some(Self {
             exchange: region(table.partitions.iter().find(is_exchange)?),
             log: region(table.find(LOG)?),
@@ -95,7 +93,7 @@ impl Layout {
     }
 
     /// The table that says so. `id` gives a random name to the disk and each partition.
-    pub fn table(&self, id: &mut dyn FnMut() -> Guid) -> Table {
+    pub fn table(&self, id: &mut dyn FnMut() -> Guid) -> PartitionTable {
         let parts = [
             (EXCHANGE, EXCHANGE_NAME, self.exchange),
             (LOG, "RayOS log", self.log),
@@ -106,15 +104,15 @@ impl Layout {
         let partitions = updates
             .into_iter()
             .chain(parts)
-            .map(|(kind, name, region)| Partition {
+            .map(|(kind, name, region)| GptPartition {
                 kind,
                 id: id(),
                 first: region.first,
                 sectors: region.sectors,
-                name: Text::cut_from(name),
+                name: Text::truncated(name),
             });
         let partitions = partitions.collect();
-        Table { disk, partitions }
+        PartitionTable { disk, partitions }
     }
 
     pub fn report(&self, report: &mut Report) {
@@ -137,11 +135,11 @@ impl Layout {
     }
 
     /// Where that log is in the log partition.
-    pub fn log_area(&self, area: &LogArea) -> Region {
+    pub fn log_area(&self, area: &LogArea) -> DiskRegion {
         // Whole pages of 4 KiB.
         let at = |part| self.log.sectors / 8 / 8 * 8 * part / (LogArea::PARTS / 8) / 8 * 8;
         let first = at(area.first);
-        Region {
+        DiskRegion {
             disk: self.log.disk,
             first: self.log.first + first,
             sectors: at(area.first + area.parts) - first,
@@ -149,20 +147,20 @@ impl Layout {
     }
 }
 
-impl fmt::Display for TooSmall {
+impl fmt::Display for DiskTooSmall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mebibytes = |sectors: u64| sectors.div_ceil(MEBIBYTE);
         write!(
             f,
             "the disk has {} MiB, but needs at least {} MiB",
             self.sectors / MEBIBYTE,
-            mebibytes(self.least)
+            mebibytes(self.min)
         )
     }
 }
 
 /// How the log of an area is set up.
-pub fn setup(layout: &Layout, area: &LogArea) -> LogSetup {
+pub fn setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
     let region = layout.log_area(area);
     let id = match *area == LogArea::VOLUMES {
         true => LogId::of_volumes(region.disk),
@@ -175,20 +173,20 @@ pub fn setup(layout: &Layout, area: &LogArea) -> LogSetup {
 }
 
 /// What a fresh disk holds, each part with its first sector.
-pub fn drafts(layout: &Layout, prng: &mut Prng) -> Drafts {
-    let volume = FreshVolume::new(&layout.exchange, prng.next_u64() as u32);
-    let mut drafts: Drafts = vec![(layout.exchange.first, Box::new(volume))];
+pub fn initial_images(layout: &DiskLayout, prng: &mut Prng) -> FormatImages {
+    let volume = EmptyFatImage::new(&layout.exchange, prng.next_u64() as u32);
+    let mut images: FormatImages = vec![(layout.exchange.first, Box::new(volume))];
     let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
     // Logs of before are not to be found again where subsystems will have theirs.
     let free = (LogArea::FREE_FIRST..LogArea::PARTS).map(|part| LogArea::small("", part, 1));
     for area in logs.into_iter().chain(free) {
         let setup = setup(layout, &area);
         // A plan leaves room for every log.
-        if let Ok(draft) = LogDraft::new(&setup, prng.next_u64()) {
-            drafts.push((setup.region.first, Box::new(draft)));
+        if let Ok(image) = LogImage::new(&setup, prng.next_u64()) {
+            images.push((setup.region.first, Box::new(image)));
         }
     }
-    drafts
+    images
 }
 
 #[cfg(test)]
@@ -204,21 +202,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_planned_lies_apart_on_the_disk_and_is_read_back_from_its_table() {
+    fn planned_partitions_are_disjoint_and_round_trip_through_the_table() {
         for mebibytes in [18, 20, 33, 64, 100, 1024, 10_240, 1 << 20] {
             let sectors = mebibytes * MEBIBYTE + 3;
-            let layout = Layout::plan(2, sectors).expect("it is large enough");
-            let Layout {
+            let layout = DiskLayout::plan(2, sectors).expect("it is large enough");
+            let DiskLayout {
                 exchange,
                 log,
                 pool,
                 ..
             } = layout;
-            assert!(exchange.first >= crate::gpt::FRONT_SECTORS);
+            assert!(exchange.first >= crate::gpt::PRIMARY_SECTORS);
             assert_eq!(exchange.first + exchange.sectors, log.first);
             assert_eq!(log.first + log.sectors, pool.first);
-            assert!(pool.first + pool.sectors <= sectors - BACK_SECTORS);
-            assert_eq!(Layout::of(2, &layout.table(&mut id())), Some(layout));
+            assert!(pool.first + pool.sectors <= sectors - BACKUP_SECTORS);
+            assert_eq!(DiskLayout::of(2, &layout.table(&mut id())), Some(layout));
             let mut end = log.first;
             let logs = [LogArea::VOLUMES, LogArea::AUDIT, LogArea::MESSAGES];
             let free = (LogArea::FREE_FIRST..LogArea::PARTS).map(|it| LogArea::small("", it, 1));
@@ -229,17 +227,17 @@ mod tests {
             }
             assert!(end <= log.first + log.sectors);
         }
-        assert!(Layout::plan(0, 17 * MEBIBYTE).is_err());
-        assert!(Layout::plan(0, 3).is_err());
+        assert!(DiskLayout::plan(0, 17 * MEBIBYTE).is_err());
+        assert!(DiskLayout::plan(0, 3).is_err());
     }
 
     #[test]
-    fn a_disk_that_lacks_one_of_the_partitions_is_somebody_elses() {
-        let layout = Layout::plan(0, 64 * MEBIBYTE).expect("it is large enough");
+    fn a_disk_that_lacks_one_of_the_partitions_is_foreign() {
+        let layout = DiskLayout::plan(0, 64 * MEBIBYTE).expect("it is large enough");
         for left_out in 0..3 {
             let mut table = layout.table(&mut id());
             table.partitions.remove(left_out);
-            assert_eq!(Layout::of(0, &table), None);
+            assert_eq!(DiskLayout::of(0, &table), None);
         }
     }
 }

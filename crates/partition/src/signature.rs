@@ -58,13 +58,13 @@ pub fn identify(bytes: &[u8]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::LOOK_SECTORS;
+    use crate::content::PROBE_SECTORS;
     use std::vec;
 
     #[test]
-    fn every_signature_lies_in_what_is_read_and_is_found() {
+    fn every_signature_is_found_within_the_probed_sectors() {
         for signature in &SIGNATURES {
-            let mut bytes = vec![0; LOOK_SECTORS as usize * SECTOR_BYTES];
+            let mut bytes = vec![0; PROBE_SECTORS as usize * SECTOR_BYTES];
             assert_eq!(identify(&bytes), None);
             bytes[signature.at..][..signature.bytes.len()].copy_from_slice(signature.bytes);
             assert_eq!(identify(&bytes), Some(signature.what));

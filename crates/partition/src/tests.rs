@@ -1,38 +1,38 @@
 //! Tests of reading and formatting disks.
 
 use super::*;
-use crate::answer::Answer;
-use crate::drafts;
-use crate::gpt::FRONT_SECTORS;
+use crate::gpt::PRIMARY_SECTORS;
+use crate::initial_images;
+use crate::outcome::FormatOutcome;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::rig::Rig;
-use rayos_block::{IoDone, IoError, IoRequest, IoTag, Owner, Priority, Submit};
+use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 use std::string::String;
 use std::vec;
 
 const SECTORS: u64 = 65_536;
 
-struct World {
+struct Fixture {
     rig: Rig,
-    layouts: Layouts,
+    layouts: DiskLayouts,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let mut rig = Rig::new(&[SECTORS]);
-        let layouts = Layouts::new(7, drafts, &mut rig);
+        let layouts = DiskLayouts::new(7, initial_images, &mut rig);
         Self { rig, layouts }
     }
 
     /// Until nothing happens any more.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         for _ in 0..1000 {
             self.layouts.step(Instant::ZERO, &mut self.rig);
-            let Some(done) = self.rig.answer() else {
+            let Some(done) = self.rig.complete_next() else {
                 return;
             };
             self.layouts.on_done(Instant::ZERO, done, &mut self.rig);
@@ -43,30 +43,30 @@ impl World {
     fn open(
         &mut self,
         code: Option<u32>,
-    ) -> Result<rayos_base::oneshot::Answer<Answer>, &'static str> {
-        let (reply, answer) = question();
-        let wish = Wish::Format { disk: 0, code };
-        self.layouts.start(reply, wish, &self.rig)?;
-        Ok(answer)
+    ) -> Result<rayos_base::oneshot::Receiver<FormatOutcome>, &'static str> {
+        let (reply, response) = channel();
+        let request = FormatRequest::Format { disk: 0, code };
+        self.layouts.start(reply, request, &self.rig)?;
+        Ok(response)
     }
 
     /// How many blocks the answer has, or why it was refused.
     fn format(&mut self, code: Option<u32>) -> Result<usize, String> {
-        let answer = self.open(code)?;
-        self.settle();
-        told(&answer)
+        let response = self.open(code)?;
+        self.run_until_idle();
+        outcome(&response)
     }
 
     /// Of what is on the disk now.
     fn code(&self) -> u32 {
         let disk = &self.rig.disks[0];
-        let back = disk.len() - gpt::BACK_SECTORS as usize * SECTOR_BYTES;
-        let front = &disk[..FRONT_SECTORS as usize * SECTOR_BYTES];
-        let edges = content::Edges {
+        let back = disk.len() - gpt::BACKUP_SECTORS as usize * SECTOR_BYTES;
+        let front = &disk[..PRIMARY_SECTORS as usize * SECTOR_BYTES];
+        let edges = content::GptSectors {
             disk: 0,
             sectors: (disk.len() / SECTOR_BYTES) as u64,
             bytes: &[front, &disk[back..]].concat(),
-            behind: content::Behind::default(),
+            other_data: content::OtherData::default(),
         };
         edges.code()
     }
@@ -78,38 +78,41 @@ impl World {
 }
 
 #[test]
-fn a_blank_disk_is_shown_what_becomes_of_it_and_laid_out_with_the_code() {
-    let mut world = World::new();
-    world.settle();
-    assert_eq!(world.layouts.state(0), DiskState::Known(Content::Blank));
-    assert_eq!(world.format(None), Ok(3));
-    assert!(!world.has_written());
-    let code = world.code();
-    let error = world.format(Some(code ^ 1)).unwrap_err();
+fn formatting_a_blank_disk_shows_a_plan_and_needs_the_code() {
+    let mut fixture = Fixture::new();
+    fixture.run_until_idle();
+    assert_eq!(
+        fixture.layouts.state(0),
+        DiskState::Known(DiskContents::Blank)
+    );
+    assert_eq!(fixture.format(None), Ok(3));
+    assert!(!fixture.has_written());
+    let code = fixture.code();
+    let error = fixture.format(Some(code ^ 1)).unwrap_err();
     assert!(error.contains("wrong code"), "{error}");
-    assert!(!world.has_written());
-    assert_eq!(world.format(Some(code)), Ok(2));
-    let layout = Layout::plan(0, SECTORS).unwrap();
+    assert!(!fixture.has_written());
+    assert_eq!(fixture.format(Some(code)), Ok(2));
+    let layout = DiskLayout::plan(0, SECTORS).unwrap();
     let damage = None;
-    let ours = DiskState::Known(Content::Ours { layout, damage });
-    assert_eq!(world.layouts.state(0), ours);
+    let ours = DiskState::Known(DiskContents::Ours { layout, damage });
+    assert_eq!(fixture.layouts.state(0), ours);
     // The code is used up: what is on the disk is another thing now.
-    assert!(world.format(Some(code)).is_err());
+    assert!(fixture.format(Some(code)).is_err());
 }
 
 #[test]
-fn what_lies_in_a_lost_first_partition_is_named_before_it_is_formatted() {
-    let mut world = World::new();
+fn data_in_a_lost_first_partition_is_identified_before_formatting() {
+    let mut fixture = Fixture::new();
     let partition = 2048 * SECTOR_BYTES;
-    world.rig.disks[0][partition + 1080..][..2].copy_from_slice(&[0x53, 0xef]);
-    world.settle();
+    fixture.rig.disks[0][partition + 1080..][..2].copy_from_slice(&[0x53, 0xef]);
+    fixture.run_until_idle();
     let what = "an ext2, ext3 or ext4 file system";
-    let lost = DiskState::Known(Content::Unpartitioned { what });
-    assert_eq!(world.layouts.state(0), lost);
-    assert_eq!(world.format(None), Ok(3));
-    assert!(!world.has_written());
-    let code = world.code();
-    assert_eq!(world.format(Some(code)), Ok(2));
+    let lost = DiskState::Known(DiskContents::Unpartitioned { what });
+    assert_eq!(fixture.layouts.state(0), lost);
+    assert_eq!(fixture.format(None), Ok(3));
+    assert!(!fixture.has_written());
+    let code = fixture.code();
+    assert_eq!(fixture.format(Some(code)), Ok(2));
 }
 
 #[test]
@@ -123,82 +126,84 @@ fn a_disk_of_another_system_is_never_written_to() {
         (0x1_0040, b"_BHRfS_M"),
     ];
     for (at, mark) in marks {
-        let mut world = World::new();
-        world.rig.disks[0][at..at + mark.len()].copy_from_slice(mark);
-        let before = world.rig.disks[0].clone();
-        world.settle();
-        let code = world.code();
+        let mut fixture = Fixture::new();
+        fixture.rig.disks[0][at..at + mark.len()].copy_from_slice(mark);
+        let before = fixture.rig.disks[0].clone();
+        fixture.run_until_idle();
+        let code = fixture.code();
         for code in [None, Some(code)] {
-            let error = world.format(code).unwrap_err();
+            let error = fixture.format(code).unwrap_err();
             assert!(error.contains("disk zero"), "{error}");
         }
-        assert!(!world.has_written() && world.rig.disks[0] == before);
+        assert!(!fixture.has_written() && fixture.rig.disks[0] == before);
     }
 }
 
 #[test]
-fn a_disk_is_laid_out_only_when_nobody_else_is_at_work_on_it() {
-    let mut world = World::new();
-    let id = is_settling(&mut world);
-    world.layouts.step(Instant::ZERO, &mut world.rig);
-    assert_eq!(world.layouts.state(0), DiskState::Formatting);
-    assert_eq!(world.rig.waiting.len(), 1);
-    let _ = world.rig.answer();
-    world.settle();
-    assert_eq!(told(&id), Ok(2));
+fn formatting_waits_for_other_requests() {
+    let mut fixture = Fixture::new();
+    let id = start_blocked_format(&mut fixture);
+    fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
+    assert_eq!(fixture.layouts.state(0), DiskState::Formatting);
+    assert_eq!(fixture.rig.waiting.len(), 1);
+    let _ = fixture.rig.complete_next();
+    fixture.run_until_idle();
+    assert_eq!(outcome(&id), Ok(2));
 }
 
-fn read_of_somebody() -> IoRequest {
+fn unrelated_request() -> IoRequest {
     IoRequest {
         disk: 0,
         tag: IoTag {
-            owner: Owner::Errand(None),
+            owner: IoOwner::Raw(None),
             number: 0,
         },
         operation: DiskOperation::Flush,
         sector: 0,
         sectors: 0,
         data: None,
-        priority: Priority::USUAL,
+        priority: IoPriority::DEFAULT,
         deadline: None,
         tenant: Tenant::KERNEL,
     }
 }
 
 #[test]
-fn a_disk_that_fails_while_it_is_laid_out_is_said_to_be_unreadable() {
-    let mut world = World::new();
-    world.settle();
-    let code = world.code();
-    world.rig.bad_sectors.push(SECTORS - 1);
-    let error = world.format(Some(code)).unwrap_err();
+fn a_disk_that_fails_during_formatting_is_unreadable() {
+    let mut fixture = Fixture::new();
+    fixture.run_until_idle();
+    let code = fixture.code();
+    fixture.rig.bad_sectors.push(SECTORS - 1);
+    let error = fixture.format(Some(code)).unwrap_err();
     assert!(error.contains("65535"), "{error}");
-    assert_eq!(world.layouts.state(0).name(), "unreadable");
-    assert!(!world.has_written());
+    assert_eq!(fixture.layouts.state(0).name(), "unreadable");
+    assert!(!fixture.has_written());
 }
 
 /// Wherever the power goes, the disk is blank or whole, never half of each.
 #[test]
-fn a_power_cut_while_laying_out_leaves_a_disk_that_is_blank_or_whole() {
+fn a_power_cut_during_formatting_leaves_the_disk_blank_or_complete() {
     let mut whole = 0;
     for cut in 0..80 {
-        let mut world = World::new();
-        world.settle();
-        let code = world.code();
-        let _asked = world.open(Some(code)).unwrap();
+        let mut fixture = Fixture::new();
+        fixture.run_until_idle();
+        let code = fixture.code();
+        let _pending = fixture.open(Some(code)).unwrap();
         for _ in 0..cut {
-            world.layouts.step(Instant::ZERO, &mut world.rig);
-            let Some(done) = world.rig.answer() else {
+            fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
+            let Some(done) = fixture.rig.complete_next() else {
                 break;
             };
-            world.layouts.on_done(Instant::ZERO, done, &mut world.rig);
+            fixture
+                .layouts
+                .on_done(Instant::ZERO, done, &mut fixture.rig);
         }
-        let mut later = World::new();
-        later.rig.disks = world.rig.disks;
-        later.settle();
+        let mut later = Fixture::new();
+        later.rig.disks = fixture.rig.disks;
+        later.run_until_idle();
         let state = later.layouts.state(0);
         whole += usize::from(state.layout().is_some());
-        let is_blank = state == DiskState::Known(Content::Blank);
+        let is_blank = state == DiskState::Known(DiskContents::Blank);
         assert!(
             is_blank || state.layout().is_some(),
             "after {cut}: {state:?}"
@@ -207,10 +212,10 @@ fn a_power_cut_while_laying_out_leaves_a_disk_that_is_blank_or_whole() {
     assert!(whole > 0);
 }
 
-fn told(answer: &rayos_base::oneshot::Answer<Answer>) -> Result<usize, String> {
+fn outcome(response: &rayos_base::oneshot::Receiver<FormatOutcome>) -> Result<usize, String> {
     let mut report = Report::new();
-    let answer = answer.take().expect("it has ended");
-    answer.expect("it was not cancelled").report(&mut report);
+    let response = response.try_recv().expect("it has ended");
+    response.expect("it was not cancelled").report(&mut report);
     match report.error() {
         Some(error) => Err(error.into()),
         None => Ok(report.block_count()),
@@ -218,154 +223,166 @@ fn told(answer: &rayos_base::oneshot::Answer<Answer>) -> Result<usize, String> {
 }
 
 /// A wish with the right code that waits until somebody's request has ended.
-fn is_settling(world: &mut World) -> rayos_base::oneshot::Answer<Answer> {
-    world.settle();
-    let code = world.code();
-    let id = world.open(Some(code)).unwrap();
+fn start_blocked_format(fixture: &mut Fixture) -> rayos_base::oneshot::Receiver<FormatOutcome> {
+    fixture.run_until_idle();
+    let code = fixture.code();
+    let id = fixture.open(Some(code)).unwrap();
     for edge in ["partition", "front", "back"] {
-        world.layouts.step(Instant::ZERO, &mut world.rig);
-        let done = world.rig.answer().unwrap();
+        fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
+        let done = fixture.rig.complete_next().unwrap();
         if edge == "back" {
-            world.rig.submit(Instant::ZERO, read_of_somebody()).unwrap();
+            fixture
+                .rig
+                .submit(Instant::ZERO, unrelated_request())
+                .unwrap();
         }
-        world.layouts.on_done(Instant::ZERO, done, &mut world.rig);
+        fixture
+            .layouts
+            .on_done(Instant::ZERO, done, &mut fixture.rig);
     }
-    assert_eq!(world.layouts.state(0), DiskState::Formatting);
+    assert_eq!(fixture.layouts.state(0), DiskState::Formatting);
     id
 }
 
 #[test]
-fn a_disk_that_goes_before_it_is_laid_out_is_not_confused_with_the_next_one() {
-    let mut world = World::new();
-    let id = is_settling(&mut world);
-    world.rig.waiting.clear();
-    world.rig.disks.clear();
-    world.settle();
-    let error = told(&id).unwrap_err();
+fn a_disk_unplugged_before_formatting_is_not_confused_with_its_replacement() {
+    let mut fixture = Fixture::new();
+    let id = start_blocked_format(&mut fixture);
+    fixture.rig.waiting.clear();
+    fixture.rig.disks.clear();
+    fixture.run_until_idle();
+    let error = outcome(&id).unwrap_err();
     assert!(error.contains("unplugged"), "{error}");
-    world.settle();
-    assert_eq!(world.layouts.state(0), DiskState::Absent);
+    fixture.run_until_idle();
+    assert_eq!(fixture.layouts.state(0), DiskState::Absent);
     // Another one in its place is looked at, and that is all.
-    world
+    fixture
         .rig
         .disks
         .push(vec![7; SECTORS as usize * SECTOR_BYTES]);
-    world.settle();
-    assert_eq!(world.layouts.state(0).name(), "foreign");
-    assert!(!world.has_written());
+    fixture.run_until_idle();
+    assert_eq!(fixture.layouts.state(0).name(), "foreign");
+    assert!(!fixture.has_written());
 }
 
 #[test]
 fn a_code_is_of_no_use_once_the_disk_was_written_to() {
-    let mut world = World::new();
-    let id = is_settling(&mut world);
-    world.rig.waiting.clear();
-    world.rig.disks[0][600] = 1;
-    world.layouts.look_again(0);
-    world.settle();
-    assert!(told(&id).is_err());
-    assert!(!world.has_written());
-    assert_eq!(world.layouts.state(0).name(), "foreign");
+    let mut fixture = Fixture::new();
+    let id = start_blocked_format(&mut fixture);
+    fixture.rig.waiting.clear();
+    fixture.rig.disks[0][600] = 1;
+    fixture.layouts.reprobe(0);
+    fixture.run_until_idle();
+    assert!(outcome(&id).is_err());
+    assert!(!fixture.has_written());
+    assert_eq!(fixture.layouts.state(0).name(), "foreign");
 }
 
 #[test]
-fn what_is_written_while_a_disk_is_looked_at_is_seen() {
-    let mut world = World::new();
-    world.layouts.step(Instant::ZERO, &mut world.rig);
-    let front = world.rig.answer().unwrap();
-    world.layouts.on_done(Instant::ZERO, front, &mut world.rig);
-    world.rig.disks[0][600] = 1;
-    world.layouts.look_again(0);
-    world.settle();
-    assert_eq!(world.layouts.state(0).name(), "foreign");
+fn a_write_during_a_probe_is_detected() {
+    let mut fixture = Fixture::new();
+    fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
+    let front = fixture.rig.complete_next().unwrap();
+    fixture
+        .layouts
+        .on_done(Instant::ZERO, front, &mut fixture.rig);
+    fixture.rig.disks[0][600] = 1;
+    fixture.layouts.reprobe(0);
+    fixture.run_until_idle();
+    assert_eq!(fixture.layouts.state(0).name(), "foreign");
 }
 
 #[test]
-fn a_disk_of_large_blocks_is_unfit_and_not_looked_at_for_ever() {
-    let mut world = World::new();
+fn a_disk_with_large_blocks_is_unsupported_and_not_probed_again() {
+    let mut fixture = Fixture::new();
     let error = DiskError::OutOfRange { sector: 0 };
-    world.layouts.step(Instant::ZERO, &mut world.rig);
-    let done = world.rig.answer().unwrap();
+    fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
+    let done = fixture.rig.complete_next().unwrap();
     let result = Err(IoError::Disk(error));
     let refused = IoDone { result, ..done };
-    world
+    fixture
         .layouts
-        .on_done(Instant::ZERO, refused, &mut world.rig);
-    assert_eq!(world.layouts.state(0).name(), "unfit");
-    assert_eq!(world.layouts.next_deadline(), None);
+        .on_done(Instant::ZERO, refused, &mut fixture.rig);
+    assert_eq!(fixture.layouts.state(0).name(), "unfit");
+    assert_eq!(fixture.layouts.next_deadline(), None);
 }
 
 #[test]
-fn who_goes_away_before_anything_was_written_has_nothing_laid_out() {
-    let mut world = World::new();
-    world.settle();
+fn cancelling_before_the_first_write_leaves_the_disk_untouched() {
+    let mut fixture = Fixture::new();
+    fixture.run_until_idle();
     // While an edge is read, and while others are waited for.
-    let code = world.code();
-    let id = world.open(Some(code)).unwrap();
-    world.layouts.step(Instant::ZERO, &mut world.rig);
+    let code = fixture.code();
+    let id = fixture.open(Some(code)).unwrap();
+    fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
     drop(id);
-    world.settle();
-    let id = is_settling(&mut world);
+    fixture.run_until_idle();
+    let id = start_blocked_format(&mut fixture);
     drop(id);
-    world.settle();
-    assert!(!world.has_written());
-    assert_eq!(world.layouts.state(0), DiskState::Known(Content::Blank));
+    fixture.run_until_idle();
+    assert!(!fixture.has_written());
+    assert_eq!(
+        fixture.layouts.state(0),
+        DiskState::Known(DiskContents::Blank)
+    );
     // Later it is laid out to the end.
-    let id = world.open(Some(code)).unwrap();
+    let id = fixture.open(Some(code)).unwrap();
     for _ in 0..4 {
-        world.layouts.step(Instant::ZERO, &mut world.rig);
-        let done = world.rig.answer().unwrap();
-        world.layouts.on_done(Instant::ZERO, done, &mut world.rig);
+        fixture.layouts.step(Instant::ZERO, &mut fixture.rig);
+        let done = fixture.rig.complete_next().unwrap();
+        fixture
+            .layouts
+            .on_done(Instant::ZERO, done, &mut fixture.rig);
     }
     drop(id);
-    world.settle();
-    assert!(world.layouts.state(0).layout().is_some());
+    fixture.run_until_idle();
+    assert!(fixture.layouts.state(0).layout().is_some());
 }
 
-impl World {
+impl Fixture {
     /// With a disk of another system, and so many sticks with a BIOS image of 600 sectors.
     fn with_sticks(count: usize) -> Self {
-        let mut world = Self::new();
-        world.rig.disks[0].resize(100 << 20, 0);
-        world.rig.disks[0][9000] = 1;
+        let mut fixture = Self::new();
+        fixture.rig.disks[0].resize(100 << 20, 0);
+        fixture.rig.disks[0][9000] = 1;
         let mut stick = vec![0; 601 * SECTOR_BYTES];
         rayos_base::prng::Prng::new(1).fill(&mut stick[SECTOR_BYTES..]);
         stick[450..459].copy_from_slice(&[0x20, 0, 0, 0, 1, 0, 0, 0, 88]);
         stick[466..476].copy_from_slice(&[0x0c, 0, 0, 0, 89, 0, 0, 0, 0, 2]);
-        world.rig.disks.extend(vec![stick; count]);
-        world.settle();
-        world
+        fixture.rig.disks.extend(vec![stick; count]);
+        fixture.run_until_idle();
+        fixture
     }
 
     /// `between` runs after each request.
     fn install(&mut self, code: Option<u32>, between: fn(&mut Rig)) -> Result<usize, String> {
-        let (reply, answer) = question();
+        let (reply, response) = channel();
         self.layouts
-            .start(reply, Wish::Install { disk: 0, code }, &self.rig)?;
+            .start(reply, FormatRequest::Install { disk: 0, code }, &self.rig)?;
         self.layouts.step(Instant::ZERO, &mut self.rig);
-        while let Some(done) = self.rig.answer() {
+        while let Some(done) = self.rig.complete_next() {
             between(&mut self.rig);
             self.layouts.on_done(Instant::ZERO, done, &mut self.rig);
         }
-        self.settle();
-        told(&answer)
+        self.run_until_idle();
+        outcome(&response)
     }
 }
 
 #[test]
-fn an_installed_disk_gets_its_table_only_behind_the_whole_image() {
-    let mut world = World::with_sticks(1);
-    assert_eq!(world.install(None, |_| {}), Ok(3));
-    assert!(world.install(Some(world.code() ^ 1), |_| {}).is_err());
-    assert!(!world.has_written());
+fn the_table_is_written_only_after_the_whole_boot_image() {
+    let mut fixture = Fixture::with_sticks(1);
+    assert_eq!(fixture.install(None, |_| {}), Ok(3));
+    assert!(fixture.install(Some(fixture.code() ^ 1), |_| {}).is_err());
+    assert!(!fixture.has_written());
     let check = |rig: &mut Rig| {
         let is_copied = rig.disks[0][1 << 20..].starts_with(&rig.disks[1][SECTOR_BYTES..]);
         assert!(is_copied || !gpt::is_protective(&rig.disks[0]));
     };
-    assert_eq!(world.install(Some(world.code()), check), Ok(1));
-    assert!(gpt::is_protective(&world.rig.disks[0]));
+    assert_eq!(fixture.install(Some(fixture.code()), check), Ok(1));
+    assert!(gpt::is_protective(&fixture.rig.disks[0]));
     assert_eq!(
-        world.layouts.state(0).layout().unwrap().exchange.first,
+        fixture.layouts.state(0).layout().unwrap().exchange.first,
         4096 + 2 * crate::UPDATE_SLOT_SECTORS
     );
 }
@@ -373,10 +390,10 @@ fn an_installed_disk_gets_its_table_only_behind_the_whole_image() {
 #[test]
 fn an_installation_needs_one_readable_image_and_a_disk_that_keeps_it() {
     let fails = |sticks, between, reason| {
-        let mut world = World::with_sticks(sticks);
-        let error = world.install(Some(world.code()), between).unwrap_err();
+        let mut fixture = Fixture::with_sticks(sticks);
+        let error = fixture.install(Some(fixture.code()), between).unwrap_err();
         assert!(error.contains(reason), "{error}");
-        assert!(!gpt::is_protective(&world.rig.disks[0]));
+        assert!(!gpt::is_protective(&fixture.rig.disks[0]));
     };
     fails(0, |_| {}, "no other disk");
     fails(2, |_| {}, "several disks");

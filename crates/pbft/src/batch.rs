@@ -1,10 +1,10 @@
 //! Entries as their authors sign them, and batches with one number.
 
-use crate::statement::{Kind, Signature, Signatures, Signer, Statement};
+use crate::statement::{MemberKeys, Signature, Signer, Statement, StatementKind};
 use crate::{BFT_BATCH_BYTES, BFT_TEXT_BYTES_MAX, Sequence};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, sha256};
 
 /// What a request takes beside its text.
@@ -12,7 +12,7 @@ const FRAME_BYTES: usize = 1 + 8 + 4 + 64;
 
 /// An entry that its author wants in the ledger.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Request {
+pub struct LedgerRequest {
     pub author: Signer,
     /// The author counts its entries from 1 on; each is executed once, and in that order.
     pub number: u64,
@@ -20,8 +20,8 @@ pub struct Request {
     pub signature: Signature,
 }
 
-impl Request {
-    pub fn new(author: Signer, number: u64, text: Arc<[u8]>, keys: &dyn Signatures) -> Self {
+impl LedgerRequest {
+    pub fn new(author: Signer, number: u64, text: Arc<[u8]>, keys: &dyn MemberKeys) -> Self {
         let signature = keys.sign(&statement(number, &text));
         Self {
             author,
@@ -41,7 +41,7 @@ impl Request {
     }
 
     /// Counts it in the numbers of the members' last entries, if it is its author's next one.
-    pub fn count(&self, numbers: &mut [u64]) -> bool {
+    pub fn advance_number(&self, numbers: &mut [u64]) -> bool {
         let last = numbers.get_mut(self.author.index());
         let last = last.filter(|last| **last + 1 == self.number);
         last.map(|last| *last = self.number).is_some()
@@ -51,28 +51,28 @@ impl Request {
         FRAME_BYTES + self.text.len()
     }
 
-    pub fn emit(&self, out: &mut Writer<'_>) {
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
         out.u8(self.author.0).u64(self.number);
-        out.shared(&self.text).bytes(&self.signature);
+        out.length_prefixed(&self.text).bytes(&self.signature);
     }
 
-    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let request = Self {
             author: Signer(reader.u8()?),
             number: reader.number()?,
-            text: reader.shared()?,
+            text: reader.length_prefixed()?,
             signature: reader.array()?,
         };
         match request.text.len() <= BFT_TEXT_BYTES_MAX {
             true => Ok(request),
-            false => Err(Unreadable::Malformed),
+            false => Err(DecodeError::Malformed),
         }
     }
 }
 
 fn statement(number: u64, text: &[u8]) -> Statement {
     Statement {
-        kind: Kind::Request,
+        kind: StatementKind::Request,
         view: 0,
         sequence: number,
         digest: sha256(&[text]),
@@ -86,13 +86,13 @@ pub fn entry_digest(author: Signer, number: u64, text: &[u8]) -> Digest {
 
 /// Requests that are agreed on together; an empty one fills a gap.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Batch {
-    requests: Vec<Request>,
+pub struct RequestBatch {
+    requests: Vec<LedgerRequest>,
     digest: Digest,
 }
 
-impl Batch {
-    pub fn new(requests: Vec<Request>) -> Arc<Self> {
+impl RequestBatch {
+    pub fn new(requests: Vec<LedgerRequest>) -> Arc<Self> {
         let mut hasher = Hasher::default();
         for request in &requests {
             hasher.update(&request.digest());
@@ -102,7 +102,7 @@ impl Batch {
         Arc::new(Self { requests, digest })
     }
 
-    pub fn requests(&self) -> &[Request] {
+    pub fn requests(&self) -> &[LedgerRequest] {
         &self.requests
     }
 
@@ -111,31 +111,31 @@ impl Batch {
     }
 
     pub fn bytes(&self) -> usize {
-        self.requests.iter().map(Request::bytes).sum()
+        self.requests.iter().map(LedgerRequest::bytes).sum()
     }
 
-    pub fn emit(&self, out: &mut Writer<'_>) {
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
         out.u32(self.requests.len() as u32);
         self.requests.iter().for_each(|request| request.emit(out));
     }
 
-    pub fn parse(reader: &mut Reader<'_>) -> Result<Arc<Self>, Unreadable> {
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Arc<Self>, DecodeError> {
         let count = reader.u32()? as usize;
         if count > BFT_BATCH_BYTES / FRAME_BYTES {
-            return Err(Unreadable::Malformed);
+            return Err(DecodeError::Malformed);
         }
-        let requests = (0..count).map(|_| Request::parse(reader));
+        let requests = (0..count).map(|_| LedgerRequest::parse(reader));
         let batch = Self::new(requests.collect::<Result<_, _>>()?);
         match batch.bytes() <= BFT_BATCH_BYTES {
             true => Ok(batch),
-            false => Err(Unreadable::Malformed),
+            false => Err(DecodeError::Malformed),
         }
     }
 }
 
 /// A batch with the number that it has or may get.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Numbered {
+pub struct SequencedBatch {
     pub sequence: Sequence,
-    pub batch: Arc<Batch>,
+    pub batch: Arc<RequestBatch>,
 }

@@ -1,31 +1,31 @@
 //! Proof that an entry is in the ledger, for whoever knows the members' keys.
 
 use crate::batch::entry_digest;
-use crate::ledger::Decided;
-use crate::state::{Checkpoint, chain};
-use crate::statement::{Signer, Verifier};
-use crate::{BFT_BATCH_BYTES, BFT_TEXT_BYTES_MAX, Sizes};
+use crate::ledger::DecidedBatch;
+use crate::state::{LedgerCheckpoint, chain};
+use crate::statement::{Signer, StatementVerifier};
+use crate::{BFT_BATCH_BYTES, BFT_TEXT_BYTES_MAX, QuorumSizes};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::Digest;
 
 /// An entry, and how the chain leads from before it to a head that a quorum has signed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Certificate {
+pub struct EntryCertificate {
     pub author: Signer,
     /// Among the author's entries.
     pub number: u64,
     pub text: Arc<[u8]>,
     before: Digest,
-    behind: Vec<Digest>,
-    pub checkpoint: Arc<Checkpoint>,
+    following: Vec<Digest>,
+    pub checkpoint: Arc<LedgerCheckpoint>,
 }
 
 /// Why a certificate proves nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Forged {
+pub enum ProofError {
     Signatures,
     /// The entry does not lead to what was signed.
     Entry,
@@ -33,8 +33,8 @@ pub enum Forged {
     Members,
 }
 
-impl Certificate {
-    pub fn of(decided: &Decided, author: Signer, number: u64) -> Option<Self> {
+impl EntryCertificate {
+    pub fn of(decided: &DecidedBatch, author: Signer, number: u64) -> Option<Self> {
         let mut state = decided.before.clone();
         let mut certificate: Option<Self> = None;
         for request in decided.batch.requests() {
@@ -43,14 +43,14 @@ impl Certificate {
                 continue;
             }
             match &mut certificate {
-                Some(certificate) => certificate.behind.push(request.digest()),
+                Some(certificate) => certificate.following.push(request.digest()),
                 None if (request.author, request.number) == (author, number) => {
                     certificate = Some(Self {
                         author,
                         number,
                         text: request.text.clone(),
                         before,
-                        behind: Vec::new(),
+                        following: Vec::new(),
                         checkpoint: decided.checkpoint.clone(),
                     });
                 }
@@ -62,53 +62,57 @@ impl Certificate {
 
     /// The entry's place in the ledger, from 1 on.
     pub fn entry(&self) -> u64 {
-        (self.checkpoint.state.entries).saturating_sub(self.behind.len() as u64)
+        (self.checkpoint.state.entries).saturating_sub(self.following.len() as u64)
     }
 
-    pub fn verify(&self, keys: &dyn Verifier, sizes: &Sizes) -> Result<(), Forged> {
+    pub fn verify(
+        &self,
+        keys: &dyn StatementVerifier,
+        sizes: &QuorumSizes,
+    ) -> Result<(), ProofError> {
         if !self.checkpoint.is_valid(keys, sizes) {
-            return Err(Forged::Signatures);
+            return Err(ProofError::Signatures);
         }
         let entry = entry_digest(self.author, self.number, &self.text);
-        let all = [&entry].into_iter().chain(&self.behind);
+        let all = [&entry].into_iter().chain(&self.following);
         let head = all.fold(self.before, |head, entry| chain(&head, entry));
         match head == self.checkpoint.state.head {
             true => Ok(()),
-            false => Err(Forged::Entry),
+            false => Err(ProofError::Entry),
         }
     }
 
-    pub fn emit(&self, out: &mut Writer<'_>) {
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
         out.u8(self.author.0).u64(self.number);
-        out.shared(&self.text).bytes(&self.before);
-        out.u32(self.behind.len() as u32);
-        self.behind.iter().for_each(|digest| {
+        out.length_prefixed(&self.text).bytes(&self.before);
+        out.u32(self.following.len() as u32);
+        self.following.iter().for_each(|digest| {
             out.bytes(digest);
         });
         self.checkpoint.emit(out);
     }
 
-    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let (author, number) = (Signer(reader.u8()?), reader.number()?);
-        let (text, before) = (reader.shared()?, reader.array()?);
+        let (text, before) = (reader.length_prefixed()?, reader.array()?);
         let count = reader.u32()? as usize;
         if text.len() > BFT_TEXT_BYTES_MAX || count > BFT_BATCH_BYTES {
-            return Err(Unreadable::Malformed);
+            return Err(DecodeError::Malformed);
         }
         Ok(Self {
             author,
             number,
             text,
             before,
-            behind: (0..count)
+            following: (0..count)
                 .map(|_| reader.array())
                 .collect::<Result<_, _>>()?,
-            checkpoint: Arc::new(Checkpoint::parse(reader)?),
+            checkpoint: Arc::new(LedgerCheckpoint::parse(reader)?),
         })
     }
 }
 
-impl fmt::Display for Forged {
+impl fmt::Display for ProofError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Signatures => "too few members have signed it",

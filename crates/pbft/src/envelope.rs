@@ -1,43 +1,45 @@
 //! What goes from node to node, and its bytes.
 
-use crate::statement::Tag;
-use crate::{EraNumber, Sequence};
+use crate::statement::MacTag;
+use crate::{EpochNumber, Sequence};
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 
 /// Messages without an envelope had version 1, and introductions have 2.
 const VERSION: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Envelope<'a> {
+pub enum BftEnvelope<'a> {
     /// A message between members of an era, with its MAC.
-    Sealed(EraNumber, Tag, &'a [u8]),
+    Authenticated(EpochNumber, MacTag, &'a [u8]),
     /// The sender is in that era, and has the ledger up to that batch.
-    Position(EraNumber, Sequence),
+    Position(EpochNumber, Sequence),
     /// A batch or the last state of a past era. It has signatures, so anybody may send it.
-    Past(EraNumber, &'a [u8]),
+    History(EpochNumber, &'a [u8]),
 }
 
-impl<'a> Envelope<'a> {
+impl<'a> BftEnvelope<'a> {
     pub fn bytes(&self) -> Vec<u8> {
         // Enough for a vote.
         let mut bytes = Vec::with_capacity(144);
-        let mut out = Writer::new(&mut bytes, VERSION);
+        let mut out = WireWriter::new(&mut bytes, VERSION);
         match *self {
-            Self::Sealed(era, tag, message) => out.u8(1).u8(era).bytes(&tag).bytes(message),
-            Self::Position(era, certified) => out.u8(2).u8(era).u64(certified),
-            Self::Past(era, message) => out.u8(3).u8(era).bytes(message),
+            Self::Authenticated(epoch, tag, message) => {
+                out.u8(1).u8(epoch).bytes(&tag).bytes(message)
+            }
+            Self::Position(epoch, certified) => out.u8(2).u8(epoch).u64(certified),
+            Self::History(epoch, message) => out.u8(3).u8(epoch).bytes(message),
         };
         bytes
     }
 
-    pub fn parse(bytes: &'a [u8]) -> Result<Self, Unreadable> {
-        let mut reader = Reader::new(bytes, VERSION)?;
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, DecodeError> {
+        let mut reader = WireReader::new(bytes, VERSION)?;
         let envelope = match (reader.u8()?, reader.u8()?) {
-            (1, era) => Self::Sealed(era, reader.array()?, reader.rest()),
-            (2, era) => Self::Position(era, reader.number()?),
-            (3, era) => Self::Past(era, reader.rest()),
-            _ => return Err(Unreadable::Malformed),
+            (1, epoch) => Self::Authenticated(epoch, reader.array()?, reader.rest()),
+            (2, epoch) => Self::Position(epoch, reader.number()?),
+            (3, epoch) => Self::History(epoch, reader.rest()),
+            _ => return Err(DecodeError::Malformed),
         };
         reader.end()?;
         Ok(envelope)

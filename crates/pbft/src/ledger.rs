@@ -1,7 +1,7 @@
 //! The newest agreed batches, for members that were away and for certificates.
 
-use crate::batch::Batch;
-use crate::state::{Checkpoint, State};
+use crate::batch::RequestBatch;
+use crate::state::{LedgerCheckpoint, LedgerState};
 use crate::{BFT_LEDGER_BATCHES_MAX, BFT_WINDOW, Sequence};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -9,13 +9,13 @@ use rayos_wal::Lsn;
 
 /// A batch with the states around it, the latter signed by a quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Decided {
-    pub before: State,
-    pub batch: Arc<Batch>,
-    pub checkpoint: Arc<Checkpoint>,
+pub struct DecidedBatch {
+    pub before: LedgerState,
+    pub batch: Arc<RequestBatch>,
+    pub checkpoint: Arc<LedgerCheckpoint>,
 }
 
-impl Decided {
+impl DecidedBatch {
     fn bytes(&self) -> usize {
         let signatures = 65 * self.checkpoint.proof.0.len();
         let consents = 70 * self.before.consents.len();
@@ -24,33 +24,33 @@ impl Decided {
 }
 
 pub struct Ledger {
-    newest: Arc<Checkpoint>,
+    newest: Arc<LedgerCheckpoint>,
     /// In their order; some are missing where this member was away.
-    batches: VecDeque<Kept>,
+    batches: VecDeque<Retained>,
     bytes: usize,
     pub bytes_max: usize,
     /// What was handed over to the layer above.
-    given: Sequence,
+    delivered: Sequence,
 }
 
-struct Kept {
-    decided: Arc<Decided>,
+struct Retained {
+    decided: Arc<DecidedBatch>,
     /// Its record, once it was written.
-    record: Option<Lsn>,
+    lsn: Option<Lsn>,
 }
 
 impl Ledger {
-    pub const fn new(newest: Arc<Checkpoint>, bytes_max: usize) -> Self {
+    pub const fn new(newest: Arc<LedgerCheckpoint>, bytes_max: usize) -> Self {
         Self {
             newest,
             batches: VecDeque::new(),
             bytes: 0,
             bytes_max,
-            given: 0,
+            delivered: 0,
         }
     }
 
-    pub const fn newest(&self) -> &Arc<Checkpoint> {
+    pub const fn newest(&self) -> &Arc<LedgerCheckpoint> {
         &self.newest
     }
 
@@ -58,59 +58,59 @@ impl Ledger {
         self.newest.state.sequence
     }
 
-    pub fn batches(&self) -> impl DoubleEndedIterator<Item = &Arc<Decided>> {
-        self.batches.iter().map(|kept| &kept.decided)
+    pub fn batches(&self) -> impl DoubleEndedIterator<Item = &Arc<DecidedBatch>> {
+        self.batches.iter().map(|retained| &retained.decided)
     }
 
-    pub fn add(&mut self, decided: Arc<Decided>, record: Option<Lsn>) {
+    pub fn add(&mut self, decided: Arc<DecidedBatch>, lsn: Option<Lsn>) {
         self.newest = decided.checkpoint.clone();
         self.bytes += decided.bytes();
-        self.batches.push_back(Kept { decided, record });
+        self.batches.push_back(Retained { decided, lsn });
         // So many stay whatever their length: records of open numbers are not older than they are.
         while self.batches.len() > BFT_WINDOW + 1
             && (self.bytes > self.bytes_max || self.batches.len() > BFT_LEDGER_BATCHES_MAX)
         {
             let first = self.batches.pop_front();
-            self.bytes -= first.map_or(0, |kept| kept.decided.bytes());
+            self.bytes -= first.map_or(0, |retained| retained.decided.bytes());
         }
     }
 
     /// Goes on from there; what is between is missing here.
-    pub fn jump(&mut self, checkpoint: Arc<Checkpoint>) {
+    pub fn skip_to(&mut self, checkpoint: Arc<LedgerCheckpoint>) {
         self.newest = checkpoint;
     }
 
     /// Where that batch is, or the next one.
-    fn place(&self, sequence: Sequence) -> Result<usize, usize> {
-        let of = |kept: &Kept| kept.decided.checkpoint.state.sequence;
+    fn index(&self, sequence: Sequence) -> Result<usize, usize> {
+        let of = |retained: &Retained| retained.decided.checkpoint.state.sequence;
         self.batches.binary_search_by_key(&sequence, of)
     }
 
-    pub fn get(&self, sequence: Sequence) -> Option<&Arc<Decided>> {
-        Some(&self.batches[self.place(sequence).ok()?].decided)
+    pub fn get(&self, sequence: Sequence) -> Option<&Arc<DecidedBatch>> {
+        Some(&self.batches[self.index(sequence).ok()?].decided)
     }
 
     /// The next batch for the layer above.
-    pub fn next(&mut self) -> Option<Arc<Decided>> {
-        if self.given == self.sequence() {
+    pub fn next(&mut self) -> Option<Arc<DecidedBatch>> {
+        if self.delivered == self.sequence() {
             return None;
         }
-        let (Ok(place) | Err(place)) = self.place(self.given + 1);
-        let next = self.batches.get(place)?.decided.clone();
-        self.given = next.checkpoint.state.sequence;
+        let (Ok(index) | Err(index)) = self.index(self.delivered + 1);
+        let next = self.batches.get(index)?.decided.clone();
+        self.delivered = next.checkpoint.state.sequence;
         Some(next)
     }
 
-    pub fn on_written(&mut self, sequence: Sequence, record: Lsn) {
-        if let Ok(place) = self.place(sequence) {
-            self.batches[place].record = Some(record);
+    pub fn on_written(&mut self, sequence: Sequence, lsn: Lsn) {
+        if let Ok(index) = self.index(sequence) {
+            self.batches[index].lsn = Some(lsn);
         }
     }
 
     /// The oldest record that is needed, if there are older ones that are not.
     pub fn oldest_record(&self) -> Option<Lsn> {
         // A number is open together with so many before it: what was voted for it may stand before these.
-        let oldest = self.batches.front()?.record;
+        let oldest = self.batches.front()?.lsn;
         oldest.filter(|_| self.batches.len() > BFT_WINDOW)
     }
 }
@@ -118,27 +118,27 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Proof;
+    use crate::QuorumCertificate;
     use std::vec::Vec;
 
     #[test]
-    fn records_stay_as_long_as_votes_for_open_numbers_may_be_among_them() {
-        let mut ledger = Ledger::new(Arc::new(Checkpoint::first(4)), 0);
-        let grow = |ledger: &mut Ledger, record: u64| {
+    fn retains_records_that_may_hold_votes_for_open_slots() {
+        let mut ledger = Ledger::new(Arc::new(LedgerCheckpoint::first(4)), 0);
+        let grow = |ledger: &mut Ledger, lsn: u64| {
             let before = ledger.newest().state.clone();
-            let (batch, mut state) = (Batch::new(Vec::new()), before.clone());
+            let (batch, mut state) = (RequestBatch::new(Vec::new()), before.clone());
             state.apply(&batch);
-            let proof = Proof::default();
-            let checkpoint = Arc::new(Checkpoint { state, proof });
-            let decided = Decided {
+            let proof = QuorumCertificate::default();
+            let checkpoint = Arc::new(LedgerCheckpoint { state, proof });
+            let decided = DecidedBatch {
                 before,
                 batch,
                 checkpoint,
             };
-            ledger.add(Arc::new(decided), Some(Lsn(record)));
+            ledger.add(Arc::new(decided), Some(Lsn(lsn)));
         };
-        for record in 0..BFT_WINDOW as u64 {
-            grow(&mut ledger, 10 + record);
+        for lsn in 0..BFT_WINDOW as u64 {
+            grow(&mut ledger, 10 + lsn);
             assert_eq!(ledger.oldest_record(), None);
         }
         grow(&mut ledger, 90);

@@ -17,54 +17,57 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod agreeing;
+mod agreement;
 mod batch;
-mod catching_up;
+mod byzantine;
+mod catch_up;
 mod certificate;
-mod change;
-mod changing;
-mod checking;
-mod credit;
+mod consent;
 mod envelope;
-mod eras;
+mod epoch_chain;
+mod epochs;
 mod ledger;
-mod liar;
-mod lineage;
-mod machine;
 mod members;
 mod message;
-mod opening;
+mod new_view;
+mod node;
 mod outbox;
-mod party;
-mod reading;
+mod rate_limit;
+mod reads;
 mod record;
 mod recovery;
+mod replica;
 mod requests;
 mod slot;
 mod state;
 mod statement;
-mod view;
+mod status;
+mod verification;
+mod view_change;
 
-pub use batch::{Batch, Request};
-pub use certificate::{Certificate, Forged};
-pub use change::Change;
-pub use checking::Checked;
-pub use envelope::Envelope;
-pub use ledger::Decided;
-pub use liar::{Lie, Lies};
-pub use lineage::{Era, Lineage};
-pub use machine::{Bft, Start};
-pub use members::{Member, Members, NAME_BYTES, PublicKey};
-pub use message::Message;
-pub use opening::{NewView, Prepared, ViewChange};
-pub use party::Party;
-pub use record::Record;
-pub use recovery::Recovery;
-pub use state::{Checkpoint, State};
+pub use batch::{LedgerRequest, RequestBatch};
+pub use byzantine::{ByzantineConfig, ByzantineFault};
+pub use certificate::{EntryCertificate, ProofError};
+pub use consent::LedgerMemberChange;
+pub use envelope::BftEnvelope;
+pub use epoch_chain::{EpochChain, LedgerEpoch};
+pub use ledger::DecidedBatch;
+pub use members::{LedgerMember, LedgerMembers, NAME_BYTES, PublicKey};
+pub use message::BftMessage;
+pub use new_view::{NewView, PreparedCertificate, ViewChange};
+pub use node::BftNode;
+pub use record::BftRecord;
+pub use recovery::BftRecovery;
+pub use replica::{Bft, BftStartup};
+pub use state::{LedgerCheckpoint, LedgerState};
 pub use statement::{
-    Keyring, Kind, Proof, Signature, Signatures, Signed, Signer, Statement, Tag, Verifier,
+    Keyring, MacTag, MemberKeys, QuorumCertificate, Signature, SignedStatement, Signer, Statement,
+    StatementKind, StatementVerifier,
 };
-pub use view::{Counters, EntryView, MemberView, SlotView, Trouble, ViewOf};
+pub use status::{
+    BftCounters, BftSlotStatus, BftStatus, LedgerEntry, LedgerMemberStatus, SafetyViolation,
+};
+pub use verification::VerifiedMessages;
 
 use core::fmt;
 use rayos_base::time::Duration;
@@ -97,22 +100,22 @@ limits! {
 }
 
 /// Counts who leads: member `view % n`.
-pub type View = u64;
+pub type ViewNumber = u64;
 /// The number of a batch, from 1 on.
 pub type Sequence = u64;
 /// How often the members have changed.
-pub type EraNumber = u8;
+pub type EpochNumber = u8;
 
 /// How many members there are, how many of them may lie, and how many must agree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sizes {
+pub struct QuorumSizes {
     pub members: usize,
     pub faulty: usize,
     /// Any two have an honest member in common, and the honest ones are enough for one.
     pub quorum: usize,
 }
 
-impl Sizes {
+impl QuorumSizes {
     pub const fn of(members: usize) -> Self {
         let faulty = members.saturating_sub(1) / 3;
         Self {
@@ -122,44 +125,44 @@ impl Sizes {
         }
     }
 
-    pub const fn leader(&self, view: View) -> Signer {
+    pub const fn leader(&self, view: ViewNumber) -> Signer {
         Signer((view % self.members as u64) as u8)
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct BftConfig {
     /// So long an entry may take before another member is to lead; twice as long after each failure.
-    pub patience: Duration,
+    pub view_timeout: Duration,
     /// So long it may take before all members are told of it, in case the leader hides it.
-    pub telling: Duration,
+    pub broadcast_delay: Duration,
     /// How often a member asks for what it misses.
-    pub asking: Duration,
+    pub status_interval: Duration,
     /// Memory of the agreed batches.
     pub ledger_bytes_max: usize,
     /// The quorum of so many members.
-    pub sizes: fn(usize) -> Sizes,
+    pub sizes: fn(usize) -> QuorumSizes,
 }
 
-impl Default for Settings {
+impl Default for BftConfig {
     fn default() -> Self {
         Self {
-            patience: Duration::from_millis(1000),
-            telling: Duration::from_millis(250),
-            asking: Duration::from_millis(100),
+            view_timeout: Duration::from_millis(1000),
+            broadcast_delay: Duration::from_millis(250),
+            status_interval: Duration::from_millis(100),
             ledger_bytes_max: 1 << 20,
-            sizes: Sizes::of,
+            sizes: QuorumSizes::of,
         }
     }
 }
 
 /// Why an entry, a read or a change of the members is not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum BftError {
     Full,
     TooLong,
     Stopped,
-    Outsider,
+    NotMember,
     /// The text would count as consent to a change.
     Reserved,
     TooManyReads,
@@ -170,7 +173,7 @@ pub enum Refusal {
     TooManyChanges,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for BftError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full => write!(
@@ -179,7 +182,7 @@ impl fmt::Display for Refusal {
             ),
             Self::TooLong => write!(f, "an entry has at most {BFT_TEXT_BYTES_MAX} bytes"),
             Self::Stopped => f.write_str("this node has stopped taking part; see bft status"),
-            Self::Outsider => f.write_str("this node is not a member; see bft status"),
+            Self::NotMember => f.write_str("this node is not a member; see bft status"),
             Self::Reserved => f.write_str("this text is reserved for bft admit and bft remove"),
             Self::TooManyReads => write!(f, "{BFT_READS_MAX} reads are already waiting; try again"),
             Self::KeyInUse => f.write_str("a member already has that key; see bft members"),

@@ -1,8 +1,8 @@
 //! Who belongs to a ledger, and their keys.
 
-use crate::{BFT_MEMBERS_MAX, Signer, Sizes};
+use crate::{BFT_MEMBERS_MAX, QuorumSizes, Signer};
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, Hasher, Hex};
 
 /// So long that nobody finds other members with the same name.
@@ -11,24 +11,24 @@ pub const NAME_BYTES: usize = 16;
 pub type PublicKey = [u8; 32];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Member {
+pub struct LedgerMember {
     pub node: u8,
     pub key: PublicKey,
 }
 
 /// In the order of their numbers.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Members {
-    list: Vec<Member>,
+pub struct LedgerMembers {
+    list: Vec<LedgerMember>,
     digest: Digest,
 }
 
-impl Members {
-    pub fn new(mut list: Vec<Member>) -> Result<Self, Unreadable> {
+impl LedgerMembers {
+    pub fn new(mut list: Vec<LedgerMember>) -> Result<Self, DecodeError> {
         list.sort_unstable_by_key(|member| member.node);
         let is_unique = list.is_sorted_by(|a, b| a.node < b.node);
         if !is_unique || !(1..=BFT_MEMBERS_MAX).contains(&list.len()) {
-            return Err(Unreadable::Malformed);
+            return Err(DecodeError::Malformed);
         }
         let mut hasher = Hasher::default();
         for member in &list {
@@ -48,34 +48,34 @@ impl Members {
         Hex(&self.digest[..NAME_BYTES])
     }
 
-    pub fn list(&self) -> &[Member] {
+    pub fn list(&self) -> &[LedgerMember] {
         &self.list
     }
 
-    pub fn sizes(&self) -> Sizes {
-        Sizes::of(self.list.len())
+    pub fn sizes(&self) -> QuorumSizes {
+        QuorumSizes::of(self.list.len())
     }
 
     pub fn signer(&self, node: u8) -> Option<Signer> {
-        let place = self.list.iter().position(|member| member.node == node)?;
-        Some(Signer(place as u8))
+        let index = self.list.iter().position(|member| member.node == node)?;
+        Some(Signer(index as u8))
     }
 
     pub fn node(&self, signer: Signer) -> Option<u8> {
         Some(self.list.get(signer.index())?.node)
     }
 
-    pub fn emit(&self, out: &mut Writer<'_>) {
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
         out.u8(self.list.len() as u8);
         for member in &self.list {
             out.u8(member.node).bytes(&member.key);
         }
     }
 
-    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let count = reader.u8()?;
         let one = |_| {
-            Ok(Member {
+            Ok(LedgerMember {
                 node: reader.u8()?,
                 key: reader.array()?,
             })

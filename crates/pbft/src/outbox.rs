@@ -3,8 +3,8 @@
 //! Invariant: a message leaves, and a member's own vote counts, only when every record that was queued before it is
 //! durable. So a member never says anything that a power cut could make it forget.
 
-use crate::message::Message;
-use crate::record::Record;
+use crate::message::BftMessage;
+use crate::record::BftRecord;
 use crate::statement::Signer;
 use crate::{BFT_MEMBERS_MAX, BFT_REPLIES_MAX};
 use alloc::collections::VecDeque;
@@ -13,26 +13,26 @@ use alloc::vec::Vec;
 use rayos_wal::{Durable, Lsn};
 
 #[derive(Default)]
-pub struct Outbox {
-    records: VecDeque<Record>,
+pub struct BftOutbox {
+    records: VecDeque<BftRecord>,
     /// How many were queued since the start, and how many of them are durable.
     queued: u64,
     durable: u64,
     written: VecDeque<(u64, Lsn)>,
     waiting: VecDeque<Waiting>,
-    ready: VecDeque<(To, Arc<[u8]>)>,
+    ready: VecDeque<(Recipients, Arc<[u8]>)>,
     scratch: Vec<u8>,
     pub replies_dropped: u64,
 }
 
 struct Waiting {
-    behind: u64,
-    to: To,
-    message: Message,
+    records_needed: u64,
+    to: Recipients,
+    message: BftMessage,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum To {
+pub enum Recipients {
     /// And to itself.
     All,
     One(Signer),
@@ -40,8 +40,8 @@ pub enum To {
     From(u8),
 }
 
-impl Outbox {
-    pub fn record(&mut self, record: Record) {
+impl BftOutbox {
+    pub fn record(&mut self, record: BftRecord) {
         self.records.push_back(record);
         self.queued += 1;
     }
@@ -52,17 +52,17 @@ impl Outbox {
     }
 
     /// Says something once all records so far are durable.
-    pub fn say(&mut self, to: To, message: Message) {
-        let behind = self.queued;
+    pub fn send_when_durable(&mut self, to: Recipients, message: BftMessage) {
+        let records_needed = self.queued;
         self.waiting.push_back(Waiting {
-            behind,
+            records_needed,
             to,
             message,
         });
     }
 
     /// Says what promises nothing new. Where too much waits, it is as if it was lost on the way.
-    pub fn reply(&mut self, to: To, message: &Message) {
+    pub fn send_now(&mut self, to: Recipients, message: &BftMessage) {
         match self.ready.len() < BFT_REPLIES_MAX {
             true => self.ready.push_back((to, message.bytes())),
             false => self.replies_dropped += 1,
@@ -73,7 +73,7 @@ impl Outbox {
     pub fn persist(
         &mut self,
         append: &mut dyn FnMut(&[u8]) -> Option<Lsn>,
-        on_written: &mut dyn FnMut(&Record, Lsn),
+        on_written: &mut dyn FnMut(&BftRecord, Lsn),
     ) {
         while let Some(record) = self.records.front() {
             record.emit(&mut self.scratch);
@@ -97,12 +97,12 @@ impl Outbox {
     }
 
     /// The next message whose records are durable; it leaves, and if it is for all, this member hears it, too.
-    pub fn release(&mut self) -> Option<Message> {
+    pub fn release(&mut self) -> Option<BftMessage> {
         while let Some(first) = self.waiting.front()
-            && first.behind <= self.durable
+            && first.records_needed <= self.durable
         {
             let Waiting { to, message, .. } = self.waiting.pop_front()?;
-            let is_for_all = to == To::All;
+            let is_for_all = to == Recipients::All;
             self.ready.push_back((to, message.bytes()));
             if is_for_all {
                 return Some(message);
@@ -116,13 +116,14 @@ impl Outbox {
         loop {
             let (to, bytes) = self.ready.pop_front()?;
             let next = match to {
-                To::One(signer) => return Some((signer, bytes)),
-                To::All => 0,
-                To::From(next) => next,
+                Recipients::One(signer) => return Some((signer, bytes)),
+                Recipients::All => 0,
+                Recipients::From(next) => next,
             };
             let next = next + u8::from(next == me.0);
             if usize::from(next) < members {
-                self.ready.push_front((To::From(next + 1), bytes.clone()));
+                self.ready
+                    .push_front((Recipients::From(next + 1), bytes.clone()));
                 return Some((Signer(next), bytes));
             }
         }

@@ -1,50 +1,50 @@
 //! Records of the log on the disk, and their bytes.
 
-use crate::View;
-use crate::batch::{Batch, Numbered, Request};
-use crate::ledger::Decided;
-use crate::opening::{Opening, Prepared};
-use crate::state::{Checkpoint, State};
-use crate::statement::{Proof, Signer};
+use crate::ViewNumber;
+use crate::batch::{LedgerRequest, RequestBatch, SequencedBatch};
+use crate::ledger::DecidedBatch;
+use crate::new_view::{PreparedCertificate, ViewStart};
+use crate::state::{LedgerCheckpoint, LedgerState};
+use crate::statement::{QuorumCertificate, Signer};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 
 const VERSION: u8 = 1;
 
 /// Each is on the disk before anybody hears of it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Record {
+pub enum BftRecord {
     /// An own entry, which is sent until it is in the ledger.
-    Request(Request),
+    Request(LedgerRequest),
     /// This member takes part in no earlier view any more; with an opening, in this one.
-    View(View, Option<Opening>),
+    View(ViewNumber, Option<ViewStart>),
     /// It votes for that batch in that view.
-    Accepted(View, Numbered),
-    Prepared(Prepared),
-    Decided(Arc<Decided>),
+    Accepted(ViewNumber, SequencedBatch),
+    Prepared(PreparedCertificate),
+    Decided(Arc<DecidedBatch>),
     /// It was away too long, and goes on from there.
-    Checkpoint(Arc<Checkpoint>),
+    Checkpoint(Arc<LedgerCheckpoint>),
     /// The last state of an era; it is written again before the log gives it up.
-    Handover(Arc<Checkpoint>),
+    Handover(Arc<LedgerCheckpoint>),
     /// The first state of the next one, and this node's place in it.
-    Era(Arc<Checkpoint>, Signer),
+    Epoch(Arc<LedgerCheckpoint>, Signer),
 }
 
-impl Record {
+impl BftRecord {
     pub fn emit(&self, bytes: &mut Vec<u8>) {
-        let mut out = Writer::new(bytes, VERSION);
+        let mut out = WireWriter::new(bytes, VERSION);
         match self {
             Self::Request(request) => request.emit(out.u8(1)),
-            Self::View(view, opening) => {
-                out.u8(2).u64(*view).u8(opening.is_some().into());
-                if let Some(opening) = opening {
-                    opening.emit(&mut out);
+            Self::View(view, view_start) => {
+                out.u8(2).u64(*view).u8(view_start.is_some().into());
+                if let Some(view_start) = view_start {
+                    view_start.emit(&mut out);
                 }
             }
-            Self::Accepted(view, numbered) => {
-                out.u8(3).u64(*view).u64(numbered.sequence);
-                numbered.batch.emit(&mut out);
+            Self::Accepted(view, sequenced) => {
+                out.u8(3).u64(*view).u64(sequenced.sequence);
+                sequenced.batch.emit(&mut out);
             }
             Self::Prepared(prepared) => prepared.emit(out.u8(4)),
             Self::Decided(decided) => {
@@ -54,51 +54,54 @@ impl Record {
             }
             Self::Checkpoint(checkpoint) => checkpoint.emit(out.u8(6)),
             Self::Handover(last) => last.emit(out.u8(8)),
-            Self::Era(first, me) => {
+            Self::Epoch(first, me) => {
                 first.emit(out.u8(9));
                 out.u8(me.0);
             }
         }
     }
 
-    pub fn parse(bytes: &[u8]) -> Result<Self, Unreadable> {
-        let mut reader = Reader::new(bytes, VERSION)?;
+    pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = WireReader::new(bytes, VERSION)?;
         let record = match reader.u8()? {
-            1 => Self::Request(Request::parse(&mut reader)?),
+            1 => Self::Request(LedgerRequest::parse(&mut reader)?),
             2 => {
                 let (view, is_entered) = (reader.number()?, reader.flag()?);
-                let opening = is_entered.then(|| Opening::parse(&mut reader));
-                Self::View(view, opening.transpose()?)
+                let view_start = is_entered.then(|| ViewStart::parse(&mut reader));
+                Self::View(view, view_start.transpose()?)
             }
             3 => {
                 let (view, sequence) = (reader.number()?, reader.number()?);
-                let batch = Batch::parse(&mut reader)?;
-                Self::Accepted(view, Numbered { sequence, batch })
+                let batch = RequestBatch::parse(&mut reader)?;
+                Self::Accepted(view, SequencedBatch { sequence, batch })
             }
-            4 => Self::Prepared(Prepared::parse(&mut reader)?),
+            4 => Self::Prepared(PreparedCertificate::parse(&mut reader)?),
             kind @ (5 | 7) => {
-                let (before, batch) = (State::parse(&mut reader)?, Batch::parse(&mut reader)?);
+                let (before, batch) = (
+                    LedgerState::parse(&mut reader)?,
+                    RequestBatch::parse(&mut reader)?,
+                );
                 let mut state = before.clone();
                 match kind {
                     // Earlier kernels wrote both states.
-                    5 => state = State::parse(&mut reader)?,
+                    5 => state = LedgerState::parse(&mut reader)?,
                     _ => state.apply(&batch),
                 }
-                let proof = Proof::parse(&mut reader)?;
-                let checkpoint = Arc::new(Checkpoint { state, proof });
-                Self::Decided(Arc::new(Decided {
+                let proof = QuorumCertificate::parse(&mut reader)?;
+                let checkpoint = Arc::new(LedgerCheckpoint { state, proof });
+                Self::Decided(Arc::new(DecidedBatch {
                     before,
                     batch,
                     checkpoint,
                 }))
             }
-            6 => Self::Checkpoint(Arc::new(Checkpoint::parse(&mut reader)?)),
-            8 => Self::Handover(Arc::new(Checkpoint::parse(&mut reader)?)),
-            9 => Self::Era(
-                Arc::new(Checkpoint::parse(&mut reader)?),
+            6 => Self::Checkpoint(Arc::new(LedgerCheckpoint::parse(&mut reader)?)),
+            8 => Self::Handover(Arc::new(LedgerCheckpoint::parse(&mut reader)?)),
+            9 => Self::Epoch(
+                Arc::new(LedgerCheckpoint::parse(&mut reader)?),
                 Signer(reader.u8()?),
             ),
-            _ => return Err(Unreadable::Malformed),
+            _ => return Err(DecodeError::Malformed),
         };
         reader.end()?;
         Ok(record)

@@ -1,71 +1,73 @@
 //! What a member knew when the power went, from its log.
 
-use crate::batch::{Numbered, Request};
+use crate::batch::{LedgerRequest, SequencedBatch};
+use crate::epoch_chain::EpochChain;
 use crate::ledger::Ledger;
-use crate::lineage::Lineage;
-use crate::machine::Start;
-use crate::opening::{Opening, Prepared};
-use crate::outbox::Outbox;
-use crate::record::Record;
-use crate::slot::Slot;
-use crate::state::Checkpoint;
+use crate::new_view::{PreparedCertificate, ViewStart};
+use crate::outbox::BftOutbox;
+use crate::record::BftRecord;
+use crate::replica::BftStartup;
+use crate::slot::SequenceSlot;
+use crate::state::LedgerCheckpoint;
 use crate::statement::Signer;
-use crate::{BFT_WINDOW, EraNumber, Settings, View};
+use crate::{BFT_WINDOW, BftConfig, EpochNumber, ViewNumber};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::codec::Unreadable;
+use rayos_base::codec::DecodeError;
 use rayos_wal::Lsn;
 
-pub struct Recovery {
-    view: View,
+pub struct BftRecovery {
+    view: ViewNumber,
     /// Of the view that was entered last.
-    opening: Option<Opening>,
+    view_start: Option<ViewStart>,
     ledger: Ledger,
-    accepted: Vec<(View, Numbered)>,
-    prepared: Vec<Prepared>,
-    requests: Vec<Request>,
-    handovers: BTreeMap<EraNumber, (Lsn, Arc<Checkpoint>)>,
+    accepted: Vec<(ViewNumber, SequencedBatch)>,
+    prepared: Vec<PreparedCertificate>,
+    requests: Vec<LedgerRequest>,
+    handovers: BTreeMap<EpochNumber, (Lsn, Arc<LedgerCheckpoint>)>,
 }
 
-pub struct Recovered {
-    pub view: View,
+pub struct RecoveredReplica {
+    pub view: ViewNumber,
     pub is_entered: bool,
-    pub opening: Opening,
+    pub view_start: ViewStart,
     pub ledger: Ledger,
-    pub slots: VecDeque<Slot>,
-    pub requests: Vec<Request>,
-    pub lineage: Lineage,
-    pub handover_records: BTreeMap<EraNumber, Lsn>,
-    pub outbox: Outbox,
+    pub slots: VecDeque<SequenceSlot>,
+    pub requests: Vec<LedgerRequest>,
+    pub epochs: EpochChain,
+    pub handover_records: BTreeMap<EpochNumber, Lsn>,
+    pub outbox: BftOutbox,
 }
 
-impl Recovered {
+impl RecoveredReplica {
     /// A member that has said nothing in its era.
-    pub fn new(lineage: Lineage, ledger: Ledger) -> Self {
-        let members = lineage.present().members.list().len();
+    pub fn new(epochs: EpochChain, ledger: Ledger) -> Self {
+        let members = epochs.current().members.list().len();
         Self {
             view: 0,
             is_entered: true,
-            opening: Opening::default(),
+            view_start: ViewStart::default(),
             ledger,
-            slots: (0..BFT_WINDOW).map(|_| Slot::new(members)).collect(),
+            slots: (0..BFT_WINDOW)
+                .map(|_| SequenceSlot::new(members))
+                .collect(),
             requests: Vec::new(),
-            lineage,
+            epochs,
             handover_records: BTreeMap::new(),
-            outbox: Outbox::default(),
+            outbox: BftOutbox::default(),
         }
     }
 }
 
-impl Default for Recovery {
+impl Default for BftRecovery {
     fn default() -> Self {
         // A log that has given up its first records begins anywhere.
-        let first = Arc::new(Checkpoint::first(0));
-        let settings = Settings::default();
+        let first = Arc::new(LedgerCheckpoint::first(0));
+        let settings = BftConfig::default();
         Self {
             view: 0,
-            opening: Some(Opening::default()),
+            view_start: Some(ViewStart::default()),
             ledger: Ledger::new(first, settings.ledger_bytes_max),
             accepted: Vec::new(),
             prepared: Vec::new(),
@@ -75,22 +77,22 @@ impl Default for Recovery {
     }
 }
 
-impl Recovery {
-    pub fn learn(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), Unreadable> {
-        match Record::parse(record)? {
-            Record::Request(request) => self.requests.push(request),
-            Record::View(view, opening) => {
+impl BftRecovery {
+    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
+        match BftRecord::parse(record)? {
+            BftRecord::Request(request) => self.requests.push(request),
+            BftRecord::View(view, view_start) => {
                 self.view = view;
-                self.opening = opening;
+                self.view_start = view_start;
             }
-            Record::Accepted(view, numbered) => self.accepted.push((view, numbered)),
-            Record::Prepared(prepared) => self.prepared.push(prepared),
-            Record::Decided(decided) => self.ledger.add(decided, Some(lsn)),
-            Record::Checkpoint(checkpoint) => self.ledger.jump(checkpoint),
-            Record::Handover(last) => {
-                self.handovers.insert(last.state.era, (lsn, last));
+            BftRecord::Accepted(view, sequenced) => self.accepted.push((view, sequenced)),
+            BftRecord::Prepared(prepared) => self.prepared.push(prepared),
+            BftRecord::Decided(decided) => self.ledger.add(decided, Some(lsn)),
+            BftRecord::Checkpoint(checkpoint) => self.ledger.skip_to(checkpoint),
+            BftRecord::Handover(last) => {
+                self.handovers.insert(last.state.epoch, (lsn, last));
             }
-            Record::Era(first, me) => self.begin_era(first, me),
+            BftRecord::Epoch(first, me) => self.begin_epoch(first, me),
         }
         let newest = &self.ledger.newest().state;
         (self.accepted).retain(|(_, it)| it.sequence > newest.sequence);
@@ -100,37 +102,40 @@ impl Recovery {
         Ok(())
     }
 
-    fn begin_era(&mut self, first: Arc<Checkpoint>, me: Signer) {
-        self.ledger.jump(first);
-        (self.view, self.opening) = (0, Some(Opening::default()));
+    fn begin_epoch(&mut self, first: Arc<LedgerCheckpoint>, me: Signer) {
+        self.ledger.skip_to(first);
+        (self.view, self.view_start) = (0, Some(ViewStart::default()));
         self.accepted.clear();
         self.prepared.clear();
-        self.requests.retain(|_| me != Signer::OUTSIDER);
+        self.requests.retain(|_| me != Signer::NON_MEMBER);
         self.requests.iter_mut().for_each(|it| it.author = me);
     }
 
-    pub(crate) fn finish(mut self, start: &Start) -> Result<Recovered, Unreadable> {
-        let mut lineage = Lineage::new(start.founders.clone());
+    pub(crate) fn finish(mut self, start: &BftStartup) -> Result<RecoveredReplica, DecodeError> {
+        let mut epochs = EpochChain::new(start.founders.clone());
         let mut handover_records = BTreeMap::new();
-        for era in 0..self.ledger.newest().state.era {
-            let (record, last) = self.handovers.remove(&era).ok_or(Unreadable::OutOfOrder)?;
-            lineage.push(last);
-            handover_records.insert(era, record);
+        for epoch in 0..self.ledger.newest().state.epoch {
+            let (record, last) = self
+                .handovers
+                .remove(&epoch)
+                .ok_or(DecodeError::OutOfOrder)?;
+            epochs.push(last);
+            handover_records.insert(epoch, record);
         }
         if self.ledger.sequence() == 0 {
-            self.ledger.jump(lineage.present().first.clone());
+            self.ledger.skip_to(epochs.current().first.clone());
         }
         self.ledger.bytes_max = start.settings.ledger_bytes_max;
         let base = self.ledger.sequence() + 1;
-        let mut recovered = Recovered::new(lineage, self.ledger);
+        let mut recovered = RecoveredReplica::new(epochs, self.ledger);
         let slots = &mut recovered.slots;
         let index = |sequence: u64| (sequence - base) as usize;
-        for (view, numbered) in self.accepted {
-            if let Some(slot) = slots.get_mut(index(numbered.sequence)) {
-                if view == self.view && self.opening.is_some() {
-                    slot.chosen = Some(numbered.batch.digest());
+        for (view, sequenced) in self.accepted {
+            if let Some(slot) = slots.get_mut(index(sequenced.sequence)) {
+                if view == self.view && self.view_start.is_some() {
+                    slot.chosen = Some(sequenced.batch.digest());
                 }
-                slot.keep(numbered.batch);
+                slot.store(sequenced.batch);
             }
         }
         for prepared in self.prepared {
@@ -138,7 +143,7 @@ impl Recovery {
                 slot.prepared = Some(prepared);
             }
         }
-        for (sequence, digest) in self.opening.iter().flat_map(|it| &it.chosen) {
+        for (sequence, digest) in self.view_start.iter().flat_map(|it| &it.chosen) {
             if let Some(slot) = sequence
                 .checked_sub(base)
                 .and_then(|it| slots.get_mut(it as usize))
@@ -146,10 +151,10 @@ impl Recovery {
                 slot.chosen = Some(*digest);
             }
         }
-        Ok(Recovered {
+        Ok(RecoveredReplica {
             view: self.view,
-            is_entered: self.opening.is_some(),
-            opening: self.opening.unwrap_or_default(),
+            is_entered: self.view_start.is_some(),
+            view_start: self.view_start.unwrap_or_default(),
             requests: self.requests,
             handover_records,
             ..recovered

@@ -1,6 +1,6 @@
 //! Entries that are not in the ledger yet, of this member and of others.
 
-use crate::batch::Request;
+use crate::batch::LedgerRequest;
 use crate::statement::Signer;
 use crate::{BFT_BATCH_BYTES, BFT_REQUESTS_MAX};
 use alloc::collections::BTreeMap;
@@ -8,21 +8,21 @@ use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Lsn;
 
-pub struct Requests {
+pub struct RequestPool {
     /// By their authors and numbers.
     waiting: Vec<BTreeMap<u64, Waiting>>,
 }
 
 struct Waiting {
-    request: Request,
+    request: LedgerRequest,
     /// Since then, this leader should have proposed it.
     since: Instant,
     /// An own one is sent to everybody then.
-    tell_at: Instant,
-    record: Option<Lsn>,
+    broadcast_at: Instant,
+    lsn: Option<Lsn>,
 }
 
-impl Requests {
+impl RequestPool {
     pub fn new(members: usize) -> Self {
         Self {
             waiting: (0..members).map(|_| BTreeMap::new()).collect(),
@@ -30,7 +30,7 @@ impl Requests {
     }
 
     /// May it wait here? The numbers are those of the last entries.
-    pub fn has_room(&self, request: &Request, numbers: &[u64]) -> bool {
+    pub fn can_accept(&self, request: &LedgerRequest, numbers: &[u64]) -> bool {
         let author = request.author.index();
         let (Some(last), Some(own)) = (numbers.get(author), self.waiting.get(author)) else {
             return false;
@@ -39,12 +39,12 @@ impl Requests {
         next.contains(&request.number) && !own.contains_key(&request.number)
     }
 
-    pub fn add(&mut self, request: Request, since: Instant, tell_at: Instant) {
+    pub fn add(&mut self, request: LedgerRequest, since: Instant, broadcast_at: Instant) {
         if let Some(own) = self.waiting.get_mut(request.author.index()) {
             let waiting = Waiting {
                 since,
-                tell_at,
-                record: None,
+                broadcast_at,
+                lsn: None,
                 request,
             };
             own.insert(waiting.request.number, waiting);
@@ -52,7 +52,7 @@ impl Requests {
     }
 
     /// Was exactly this one checked before?
-    pub fn knows(&self, request: &Request) -> bool {
+    pub fn contains(&self, request: &LedgerRequest) -> bool {
         let own = self.waiting.get(request.author.index());
         let known = own.and_then(|own| own.get(&request.number));
         known.is_some_and(|known| known.request == *request)
@@ -63,7 +63,7 @@ impl Requests {
         own.last_key_value().map(|(number, _)| *number)
     }
 
-    pub fn of(&self, author: Signer) -> impl Iterator<Item = &Request> {
+    pub fn of(&self, author: Signer) -> impl Iterator<Item = &LedgerRequest> {
         let own = self.waiting.get(author.index()).into_iter().flatten();
         own.map(|(_, waiting)| &waiting.request)
     }
@@ -73,7 +73,7 @@ impl Requests {
     }
 
     /// These have become entries.
-    pub fn forget(&mut self, numbers: &[u64]) {
+    pub fn remove_executed(&mut self, numbers: &[u64]) {
         for (own, last) in self.waiting.iter_mut().zip(numbers) {
             while let Some(first) = own.first_entry()
                 && first.key() <= last
@@ -97,25 +97,25 @@ impl Requests {
     }
 
     /// Own ones that take long: everybody should know of them, in case the leader hides them.
-    pub fn overdue(&mut self, me: Signer, now: Instant, again: Duration) -> Vec<Request> {
+    pub fn overdue(&mut self, me: Signer, now: Instant, interval: Duration) -> Vec<LedgerRequest> {
         let own = self.waiting.get_mut(me.index());
         let own = own.into_iter().flat_map(BTreeMap::values_mut);
-        let overdue = own.filter(|waiting| waiting.tell_at <= now);
+        let overdue = own.filter(|waiting| waiting.broadcast_at <= now);
         overdue
             .map(|waiting| {
-                waiting.tell_at = now + again;
+                waiting.broadcast_at = now + interval;
                 waiting.request.clone()
             })
             .collect()
     }
 
-    pub fn next_tell(&self, me: Signer) -> Option<Instant> {
+    pub fn next_broadcast(&self, me: Signer) -> Option<Instant> {
         let own = self.waiting.get(me.index())?;
-        own.values().map(|waiting| waiting.tell_at).min()
+        own.values().map(|waiting| waiting.broadcast_at).min()
     }
 
     /// What can be executed next, one of each author in turn, as much as fits.
-    pub fn next_batch(&self, mut numbers: Vec<u64>) -> Vec<Request> {
+    pub fn next_batch(&self, mut numbers: Vec<u64>) -> Vec<LedgerRequest> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         loop {
             let before = batch.len();
@@ -135,16 +135,16 @@ impl Requests {
         }
     }
 
-    pub fn on_written(&mut self, request: &Request, record: Lsn) {
+    pub fn on_written(&mut self, request: &LedgerRequest, lsn: Lsn) {
         let own = self.waiting.get_mut(request.author.index());
         if let Some(waiting) = own.and_then(|own| own.get_mut(&request.number)) {
-            waiting.record = Some(record);
+            waiting.lsn = Some(lsn);
         }
     }
 
     /// Records of own requests that a restart would need.
     pub fn oldest_record(&self, me: Signer) -> Option<Lsn> {
         let own = self.waiting.get(me.index())?;
-        own.values().filter_map(|waiting| waiting.record).min()
+        own.values().filter_map(|waiting| waiting.lsn).min()
     }
 }

@@ -1,10 +1,10 @@
 //! One number of the ledger: what it may hold, and who has said so.
 
-use crate::batch::Batch;
-use crate::opening::Prepared;
-use crate::state::State;
-use crate::statement::{Kind, Proof, Signature, Signed, Signer};
-use crate::{BFT_CONTENTS_MAX, View};
+use crate::batch::RequestBatch;
+use crate::new_view::PreparedCertificate;
+use crate::state::LedgerState;
+use crate::statement::{QuorumCertificate, Signature, SignedStatement, Signer, StatementKind};
+use crate::{BFT_CONTENTS_MAX, ViewNumber};
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -23,9 +23,9 @@ impl Votes {
         self.0.get(signer.index())?.as_ref()
     }
 
-    pub fn add(&mut self, vote: &Signed) {
-        if let Some(place) = self.0.get_mut(vote.signer.index()) {
-            place.get_or_insert((vote.statement.digest, vote.signature));
+    pub fn add(&mut self, vote: &SignedStatement) {
+        if let Some(entry) = self.0.get_mut(vote.signer.index()) {
+            entry.get_or_insert((vote.statement.digest, vote.signature));
         }
     }
 
@@ -51,7 +51,7 @@ impl Votes {
     }
 
     /// The signatures of a quorum, once there are enough.
-    pub fn proof(&self, digest: &Digest, quorum: usize) -> Option<Proof> {
+    pub fn proof(&self, digest: &Digest, quorum: usize) -> Option<QuorumCertificate> {
         if self.count(digest) < quorum {
             return None;
         }
@@ -60,7 +60,7 @@ impl Votes {
             let (it, signature) = vote.as_ref()?;
             (it == digest).then_some((signer, *signature))
         });
-        Some(Proof(signed.take(quorum).collect()))
+        Some(QuorumCertificate(signed.take(quorum).collect()))
     }
 
     fn clear(&mut self) {
@@ -68,9 +68,9 @@ impl Votes {
     }
 }
 
-pub struct Slot {
+pub struct SequenceSlot {
     /// What this member has voted for, in whatever view: another one may have to propose it again.
-    contents: Vec<Arc<Batch>>,
+    batches: Vec<Arc<RequestBatch>>,
     /// What it holds in the present view, if it becomes anything.
     pub chosen: Option<Digest>,
     pub chosen_at: Instant,
@@ -79,22 +79,22 @@ pub struct Slot {
     pub prepares: Votes,
     pub commits: Votes,
     /// Of the latest view in which a quorum was ready.
-    pub prepared: Option<Prepared>,
-    pub executed: Option<Executed>,
+    pub prepared: Option<PreparedCertificate>,
+    pub executed: Option<ExecutedBatch>,
     pub executions: Votes,
 }
 
-pub struct Executed {
-    pub before: State,
-    pub batch: Arc<Batch>,
-    pub state: State,
+pub struct ExecutedBatch {
+    pub before: LedgerState,
+    pub batch: Arc<RequestBatch>,
+    pub state: LedgerState,
     pub digest: Digest,
 }
 
-impl Slot {
+impl SequenceSlot {
     pub fn new(members: usize) -> Self {
         Self {
-            contents: Vec::new(),
+            batches: Vec::new(),
             chosen: None,
             chosen_at: Instant::ZERO,
             is_accepted: false,
@@ -106,34 +106,34 @@ impl Slot {
         }
     }
 
-    pub fn votes(&mut self, kind: Kind) -> Option<&mut Votes> {
+    pub fn votes(&mut self, kind: StatementKind) -> Option<&mut Votes> {
         match kind {
-            Kind::Prepare => Some(&mut self.prepares),
-            Kind::Commit => Some(&mut self.commits),
-            Kind::Executed => Some(&mut self.executions),
+            StatementKind::Prepare => Some(&mut self.prepares),
+            StatementKind::Commit => Some(&mut self.commits),
+            StatementKind::Executed => Some(&mut self.executions),
             _ => None,
         }
     }
 
-    pub fn content(&self, digest: &Digest) -> Option<&Arc<Batch>> {
-        self.contents.iter().find(|it| it.digest() == *digest)
+    pub fn find_batch(&self, digest: &Digest) -> Option<&Arc<RequestBatch>> {
+        self.batches.iter().find(|it| it.digest() == *digest)
     }
 
     /// What is chosen, if its content is known.
-    pub fn batch(&self) -> Option<&Arc<Batch>> {
-        self.content(self.chosen.as_ref()?)
+    pub fn batch(&self) -> Option<&Arc<RequestBatch>> {
+        self.find_batch(self.chosen.as_ref()?)
     }
 
-    pub fn keep(&mut self, batch: Arc<Batch>) {
-        if self.content(&batch.digest()).is_none() {
-            if self.contents.len() == BFT_CONTENTS_MAX {
-                self.contents.remove(0);
+    pub fn store(&mut self, batch: Arc<RequestBatch>) {
+        if self.find_batch(&batch.digest()).is_none() {
+            if self.batches.len() == BFT_CONTENTS_MAX {
+                self.batches.remove(0);
             }
-            self.contents.push(batch);
+            self.batches.push(batch);
         }
     }
 
-    pub fn is_prepared_in(&self, view: View) -> bool {
+    pub fn is_prepared_in(&self, view: ViewNumber) -> bool {
         self.prepared.as_ref().is_some_and(|it| it.view == view)
     }
 

@@ -1,9 +1,9 @@
 //! What members sign, and signatures of a whole quorum.
 
-use crate::{BFT_MEMBERS_MAX, Era, Sequence, View};
+use crate::{BFT_MEMBERS_MAX, LedgerEpoch, Sequence, ViewNumber};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::Digest;
 
 /// A member by its place in the list of an era's members.
@@ -12,7 +12,7 @@ pub struct Signer(pub u8);
 
 impl Signer {
     /// A node that is not in the list.
-    pub const OUTSIDER: Self = Self(u8::MAX);
+    pub const NON_MEMBER: Self = Self(u8::MAX);
 
     pub const fn index(self) -> usize {
         self.0 as usize
@@ -22,13 +22,13 @@ impl Signer {
 /// An Ed25519 signature.
 pub type Signature = [u8; 64];
 /// A MAC: it convinces the receiver, and nobody else.
-pub type Tag = [u8; 16];
+pub type MacTag = [u8; 16];
 
 const DOMAIN: &[u8; 12] = b"rayos ledger";
 const STATEMENT_BYTES: usize = DOMAIN.len() + 32 + 1 + 8 + 8 + 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum StatementKind {
     /// An entry of its author; the sequence is the author's own.
     Request = 1,
     /// The batch may get that number in this view.
@@ -46,8 +46,8 @@ pub enum Kind {
 /// All that is ever signed has this form.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Statement {
-    pub kind: Kind,
-    pub view: View,
+    pub kind: StatementKind,
+    pub view: ViewNumber,
     pub sequence: Sequence,
     pub digest: Digest,
 }
@@ -66,36 +66,36 @@ impl Statement {
 }
 
 /// The public keys of an era's members.
-pub trait Verifier {
+pub trait StatementVerifier {
     /// `false` for who is no member, too.
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool;
 }
 
 /// The same with a member's secrets.
-pub trait Signatures: Verifier + Send + Sync {
+pub trait MemberKeys: StatementVerifier + Send + Sync {
     fn sign(&self, statement: &Statement) -> Signature;
     /// Of a message between two members, of which this is one.
-    fn tag(&self, from: Signer, to: Signer, message: &[u8]) -> Tag;
+    fn tag(&self, from: Signer, to: Signer, message: &[u8]) -> MacTag;
 }
 
 /// A node's keys in any era.
 pub trait Keyring {
-    fn keys(&self, era: &Era) -> Arc<dyn Signatures>;
+    fn keys(&self, era: &LedgerEpoch) -> Arc<dyn MemberKeys>;
 }
 
 /// A statement of one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Signed {
+pub struct SignedStatement {
     pub signer: Signer,
     pub statement: Statement,
     pub signature: Signature,
 }
 
-impl Signed {
-    pub fn new(signer: Signer, statement: Statement, signatures: &dyn Signatures) -> Self {
+impl SignedStatement {
+    pub fn new(signer: Signer, statement: Statement, keys: &dyn MemberKeys) -> Self {
         let signature = match statement.kind {
-            Kind::Commit => [0; 64],
-            _ => signatures.sign(&statement),
+            StatementKind::Commit => [0; 64],
+            _ => keys.sign(&statement),
         };
         Self {
             signer,
@@ -104,7 +104,7 @@ impl Signed {
         }
     }
 
-    pub fn emit(&self, out: &mut Writer<'_>) {
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
         let Statement {
             kind,
             view,
@@ -116,15 +116,15 @@ impl Signed {
     }
 
     /// Only votes travel alone.
-    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             signer: Signer(reader.u8()?),
             statement: Statement {
                 kind: match reader.u8()? {
-                    2 => Kind::Prepare,
-                    3 => Kind::Commit,
-                    4 => Kind::Executed,
-                    _ => return Err(Unreadable::Malformed),
+                    2 => StatementKind::Prepare,
+                    3 => StatementKind::Commit,
+                    4 => StatementKind::Executed,
+                    _ => return Err(DecodeError::Malformed),
                 },
                 view: reader.number()?,
                 sequence: reader.number()?,
@@ -137,26 +137,31 @@ impl Signed {
 
 /// Different members' signatures under one statement, in the order of the members.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Proof(pub Vec<(Signer, Signature)>);
+pub struct QuorumCertificate(pub Vec<(Signer, Signature)>);
 
-impl Proof {
-    pub fn is_valid(&self, statement: &Statement, keys: &dyn Verifier, quorum: usize) -> bool {
+impl QuorumCertificate {
+    pub fn is_valid(
+        &self,
+        statement: &Statement,
+        keys: &dyn StatementVerifier,
+        quorum: usize,
+    ) -> bool {
         self.0.len() >= quorum
             && self.0.is_sorted_by(|(a, _), (b, _)| a < b)
             && (self.0.iter()).all(|(signer, it)| keys.is_valid(*signer, statement, it))
     }
 
-    pub fn emit(&self, out: &mut Writer<'_>) {
+    pub fn emit(&self, out: &mut WireWriter<'_>) {
         out.u8(self.0.len() as u8);
         for (signer, signature) in &self.0 {
             out.u8(signer.0).bytes(signature);
         }
     }
 
-    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let count = usize::from(reader.u8()?);
         if count > BFT_MEMBERS_MAX {
-            return Err(Unreadable::Malformed);
+            return Err(DecodeError::Malformed);
         }
         let one = |_| Ok((Signer(reader.u8()?), reader.array()?));
         (0..count).map(one).collect::<Result<_, _>>().map(Self)

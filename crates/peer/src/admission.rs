@@ -3,39 +3,39 @@
 //! Invariant: the key leaves only after the replicated data has given the token up, so it is good once. A question that
 //! comes again gets the same answer.
 
-use crate::datagram::{Body, EVERYBODY, Refusal};
+use crate::datagram::{ANY_NODE, DatagramBody, PeerRejection};
+use crate::handshake::prologue;
 use crate::join_token::{JoinToken, TokenId};
-use crate::meeting::prologue;
-use crate::{Transport, noise};
+use crate::{ClusterTransport, noise};
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
 /// A machine that still asks after that starts anew.
-const KEPT_FOR: Duration = Duration::from_secs(30);
+const JOIN_LIFETIME: Duration = Duration::from_secs(30);
 
-pub type GuestId = u64;
+pub type JoinId = u64;
 
-pub struct Guest {
-    id: GuestId,
+pub struct PendingJoin {
+    id: JoinId,
     node: u8,
     at: Endpoint,
     since: Instant,
     token: TokenId,
-    question: noise::Message,
+    initiation: noise::NoiseMessage,
     stage: Stage,
 }
 
 enum Stage {
-    Heard,
+    Received,
     /// It is being found out whether the token is good.
-    Checked,
+    Validating,
     /// With the answer, which is computed only for a good token.
-    Admitted(noise::Message),
+    Admitted(noise::NoiseMessage),
 }
 
-impl Transport {
+impl ClusterTransport {
     pub fn join_token(&self, id: TokenId) -> JoinToken {
-        JoinToken::new(&self.setup.key, id)
+        JoinToken::new(&self.config.key, id)
     }
 
     pub(crate) fn on_join(
@@ -43,93 +43,97 @@ impl Transport {
         now: Instant,
         at: Endpoint,
         node: u8,
-        (token, question): (TokenId, &[u8]),
+        (token, initiation): (TokenId, &[u8]),
     ) {
-        self.guests
-            .retain(|guest| now.since(guest.since) < KEPT_FOR);
-        if let Some(guest) = self.guests.iter().find(|it| it.question[..] == *question) {
-            if let Stage::Admitted(answer) = &guest.stage {
-                let (key, answer) = (self.join_token(guest.token).key(), answer.clone());
-                self.say_with_key(key, at, node, Body::Admit(&answer));
+        self.joins
+            .retain(|join| now.since(join.since) < JOIN_LIFETIME);
+        if let Some(join) = self
+            .joins
+            .iter()
+            .find(|it| it.initiation[..] == *initiation)
+        {
+            if let Stage::Admitted(response) = &join.stage {
+                let (key, response) = (self.join_token(join.token).key(), response.clone());
+                self.send_control_with_key(key, at, node, DatagramBody::Admit(&response));
             }
             return;
         }
         if self.spent_tokens.iter().any(|spent| *spent == token) {
-            return self.refuse_guest(at, node, token, Refusal::BadToken);
+            return self.reject_join(at, node, token, PeerRejection::BadToken);
         }
         let mut joined = self.peers.iter().filter(|peer| peer.has_joined);
-        if node == self.setup.node || joined.any(|peer| peer.node == node) {
-            return self.refuse_guest(at, node, token, Refusal::NumberTaken);
+        if node == self.config.node || joined.any(|peer| peer.node == node) {
+            return self.reject_join(at, node, token, PeerRejection::DuplicateNodeId);
         }
-        let mut kept = noise::Message::new();
-        if kept.extend_from_slice(question).is_err() {
+        let mut copy = noise::NoiseMessage::new();
+        if copy.extend_from_slice(initiation).is_err() {
             self.counters.foreign += 1;
             return;
         }
-        self.guests_heard += 1;
-        let guest = Guest {
-            id: self.guests_heard,
+        self.last_join_id += 1;
+        let join = PendingJoin {
+            id: self.last_join_id,
             node,
             at,
             since: now,
             token,
-            question: kept,
-            stage: Stage::Heard,
+            initiation: copy,
+            stage: Stage::Received,
         };
         // One that finds no room asks again.
-        let _ = self.guests.push(guest);
+        let _ = self.joins.push(join);
     }
 
-    fn refuse_guest(&mut self, at: Endpoint, node: u8, token: TokenId, reason: Refusal) {
-        self.counters.tokens_refused += u64::from(reason == Refusal::BadToken);
-        self.say_with_key(
+    fn reject_join(&mut self, at: Endpoint, node: u8, token: TokenId, reason: PeerRejection) {
+        self.counters.tokens_refused += u64::from(reason == PeerRejection::BadToken);
+        self.send_control_with_key(
             self.join_token(token).key(),
             at,
             node,
-            Body::Refusal(reason),
+            DatagramBody::Reject(reason),
         );
-        self.note_refusal(self.now, node, at, reason);
+        self.log_rejection(self.now, node, at, reason);
     }
 
     /// A token that somebody has shown, and that has to be given up before he gets in.
-    pub fn next_shown_token(&mut self) -> Option<(GuestId, TokenId)> {
-        let mut guests = self.guests.iter_mut();
-        let guest = guests.find(|guest| matches!(guest.stage, Stage::Heard))?;
-        guest.stage = Stage::Checked;
-        Some((guest.id, guest.token))
+    pub fn next_presented_token(&mut self) -> Option<(JoinId, TokenId)> {
+        let mut guests = self.joins.iter_mut();
+        let join = guests.find(|join| matches!(join.stage, Stage::Received))?;
+        join.stage = Stage::Validating;
+        Some((join.id, join.token))
     }
 
     /// `was_good` is `None` if that could not be found out; then the machine may ask again.
-    pub fn on_token_checked(&mut self, now: Instant, guest: GuestId, was_good: Option<bool>) {
-        let Some(index) = self.guests.iter().position(|it| it.id == guest) else {
+    pub fn on_token_checked(&mut self, now: Instant, join: JoinId, was_valid: Option<bool>) {
+        let Some(index) = self.joins.iter().position(|it| it.id == join) else {
             return;
         };
         self.now = now;
-        let Guest {
+        let PendingJoin {
             at, node, token, ..
-        } = self.guests[index];
-        if was_good.is_some() {
+        } = self.joins[index];
+        if was_valid.is_some() {
             self.spent_tokens.push(token);
         }
-        let (key, prologue) = (self.join_token(token).key(), prologue(node, EVERYBODY));
-        let question = &self.guests[index].question;
-        if was_good == Some(true)
-            && let Some(answer) = noise::answer(
+        let (key, prologue) = (self.join_token(token).key(), prologue(node, ANY_NODE));
+        let initiation = &self.joins[index].initiation;
+        if was_valid == Some(true)
+            && let Some(response) = noise::respond(
                 &key,
                 &prologue,
                 &self.rng.bytes(),
-                &self.setup.key,
-                question,
+                &self.config.key,
+                initiation,
             )
         {
             self.counters.admitted += 1;
-            self.say_with_key(key, at, node, Body::Admit(&answer.message));
-            self.guests[index].stage = Stage::Admitted(answer.message);
+            self.send_control_with_key(key, at, node, DatagramBody::Admit(&response.message));
+            self.joins[index].stage = Stage::Admitted(response.message);
             return;
         }
-        self.guests.remove(index);
-        if was_good.is_some() {
-            self.refuse_guest(at, node, token, Refusal::BadToken);
+        self.joins.remove(index);
+        if was_valid.is_some() {
+            self.reject_join(at, node, token, PeerRejection::BadToken);
         }
     }
 }

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_bit_of_anything_closes_it() {
+    fn any_changed_bit_fails_authentication() {
         let (key, header) = ([7; 32], [1, 2, 3]);
         let mut sealed = *b"hello................";
         let (text, tag) = sealed.split_at_mut(5);

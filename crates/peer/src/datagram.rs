@@ -16,23 +16,23 @@ pub const VERSION: u8 = 2;
 /// What every path carries in one piece: 1280 bytes (RFC 8200 5) without IPv6 and UDP headers.
 pub const DATAGRAM_BYTES_MAX: usize = 1280 - 40 - 8;
 /// What stands before the content of a sealed datagram.
-pub const SEALED_START: usize = HEADER_BYTES + 4 + 8;
+pub const SEALED_HEADER_BYTES: usize = HEADER_BYTES + 4 + 8;
 
 const MAGIC: [u8; 2] = *b"RN";
 const HEADER_BYTES: usize = 6;
 const MAC_BYTES: usize = 16;
 /// The longest datagram that is not sealed.
-pub const GREETING_BYTES_MAX: usize =
+pub const CONTROL_BYTES_MAX: usize =
     HEADER_BYTES + size_of::<Cookies>() + noise::MESSAGE_BYTES_MAX + MAC_BYTES;
 
 /// The receiver of what is for every node, or for one whose number is not known.
-pub const EVERYBODY: u8 = 0;
+pub const ANY_NODE: u8 = 0;
 
 /// A point in a node's life. A datagram that echoes it was created later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cookie {
     /// The random number of the node's boot.
-    pub identity: u64,
+    pub boot_id: u64,
     /// Counts the handshake steps of that boot.
     pub epoch: u64,
 }
@@ -45,14 +45,14 @@ pub struct Cookies {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Repr<'a> {
+pub struct ClusterDatagram<'a> {
     pub from: u8,
     pub to: u8,
-    pub body: Body<'a>,
+    pub body: DatagramBody<'a>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Body<'a> {
+pub enum DatagramBody<'a> {
     /// Here is a node.
     Announce(Cookie),
     /// Answers an announcement, and asks for a handshake.
@@ -67,11 +67,11 @@ pub enum Body<'a> {
         number: u64,
         content: &'a [u8],
     },
-    Refusal(Refusal),
+    Reject(PeerRejection),
     /// The first message of a machine that knows a token instead of the cluster key.
     Join {
         token: TokenId,
-        question: &'a [u8],
+        initiation: &'a [u8],
     },
     /// The answer to it, with the key.
     Admit(&'a [u8]),
@@ -79,100 +79,106 @@ pub enum Body<'a> {
 
 /// Why a node does not talk with another one. Nobody vouches for it, so it is only shown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
-    OtherKey,
-    OtherVersion,
-    NumberTaken,
+pub enum PeerRejection {
+    KeyMismatch,
+    VersionMismatch,
+    DuplicateNodeId,
     /// The token is wrong, used or expired.
     BadToken,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Flaw {
+pub enum ClusterDatagramError {
     /// No datagram of a cluster, or a damaged one.
-    Foreign,
+    Malformed,
     /// One of another version.
     Version { from: u8, version: u8 },
 }
 
-impl Refusal {
+impl PeerRejection {
     const ALL: [Self; 4] = [
-        Self::OtherKey,
-        Self::OtherVersion,
-        Self::NumberTaken,
+        Self::KeyMismatch,
+        Self::VersionMismatch,
+        Self::DuplicateNodeId,
         Self::BadToken,
     ];
 }
 
-impl<'a> Repr<'a> {
+impl<'a> ClusterDatagram<'a> {
     /// Skips the MAC; see `is_authentic`.
-    pub fn parse(bytes: &'a [u8]) -> Result<Self, Flaw> {
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, ClusterDatagramError> {
         let Some(([a, b, version, kind, from, to], rest)) = bytes.split_first_chunk() else {
-            return Err(Flaw::Foreign);
+            return Err(ClusterDatagramError::Malformed);
         };
         let (version, from, to) = (*version, *from, *to);
-        if [*a, *b] != MAGIC || from == EVERYBODY {
-            return Err(Flaw::Foreign);
+        if [*a, *b] != MAGIC || from == ANY_NODE {
+            return Err(ClusterDatagramError::Malformed);
         }
         let signed = &rest[..rest.len().saturating_sub(MAC_BYTES)];
         let body = match (*kind, version) {
-            (5, _) => refusal(rest),
-            (_, version) if version != VERSION => return Err(Flaw::Version { from, version }),
-            (1, _) => cookie(signed).map(|(sender, _)| Body::Announce(sender)),
-            (2, _) => cookies(signed).map(|(cookies, message)| Body::Hello(cookies, message)),
-            (3, _) => cookies(signed).map(|(cookies, message)| Body::Welcome(cookies, message)),
+            (5, _) => reject(rest),
+            (_, version) if version != VERSION => {
+                return Err(ClusterDatagramError::Version { from, version });
+            }
+            (1, _) => cookie(signed).map(|(sender, _)| DatagramBody::Announce(sender)),
+            (2, _) => {
+                cookies(signed).map(|(cookies, message)| DatagramBody::Hello(cookies, message))
+            }
+            (3, _) => {
+                cookies(signed).map(|(cookies, message)| DatagramBody::Welcome(cookies, message))
+            }
             (4, _) => sealed(rest),
             (6, _) => signed
                 .split_first_chunk()
-                .map(|(token, question)| Body::Join {
+                .map(|(token, initiation)| DatagramBody::Join {
                     token: *token,
-                    question,
+                    initiation,
                 }),
-            (7, _) => Some(Body::Admit(signed)),
-            (8, _) => cookies(signed).map(|(cookies, _)| Body::Offer(cookies)),
+            (7, _) => Some(DatagramBody::Admit(signed)),
+            (8, _) => cookies(signed).map(|(cookies, _)| DatagramBody::Offer(cookies)),
             _ => None,
         };
-        let body = body.ok_or(Flaw::Foreign)?;
+        let body = body.ok_or(ClusterDatagramError::Malformed)?;
         Ok(Self { from, to, body })
     }
 
     /// The whole datagram with its MAC, for any kind but `Sealed`.
-    pub fn sign(&self, key: &Key) -> Vec<u8, GREETING_BYTES_MAX> {
+    pub fn sign(&self, key: &Key) -> Vec<u8, CONTROL_BYTES_MAX> {
         let mut bytes = Vec::new();
         self.emit(&mut bytes);
         let tag = mac(key, &bytes).finalize().into_bytes();
-        let kept = bytes.extend_from_slice(&tag[..MAC_BYTES]);
-        invariant!(kept.is_ok(), "a handshake datagram is too long");
+        let appended = bytes.extend_from_slice(&tag[..MAC_BYTES]);
+        invariant!(appended.is_ok(), "a handshake datagram is too long");
         bytes
     }
 
     /// Appends it to `bytes`, which must have room, without a MAC.
     pub fn emit<const N: usize>(&self, bytes: &mut Vec<u8, N>) {
         let mut put = |part: &[u8]| {
-            let kept = bytes.extend_from_slice(part);
-            invariant!(kept.is_ok(), "a datagram of more than {N} bytes");
+            let appended = bytes.extend_from_slice(part);
+            invariant!(appended.is_ok(), "a datagram of more than {N} bytes");
         };
         let kind = match self.body {
-            Body::Announce(_) => 1,
-            Body::Hello(..) => 2,
-            Body::Welcome(..) => 3,
-            Body::Sealed { .. } => 4,
-            Body::Refusal(_) => 5,
-            Body::Join { .. } => 6,
-            Body::Admit(_) => 7,
-            Body::Offer(_) => 8,
+            DatagramBody::Announce(_) => 1,
+            DatagramBody::Hello(..) => 2,
+            DatagramBody::Welcome(..) => 3,
+            DatagramBody::Sealed { .. } => 4,
+            DatagramBody::Reject(_) => 5,
+            DatagramBody::Join { .. } => 6,
+            DatagramBody::Admit(_) => 7,
+            DatagramBody::Offer(_) => 8,
         };
         put(&MAGIC);
         put(&[VERSION, kind, self.from, self.to]);
         match self.body {
-            Body::Announce(sender) => sender.emit(&mut put),
-            Body::Offer(cookies) => cookies.emit(&mut put),
-            Body::Hello(cookies, message) | Body::Welcome(cookies, message) => {
+            DatagramBody::Announce(sender) => sender.emit(&mut put),
+            DatagramBody::Offer(cookies) => cookies.emit(&mut put),
+            DatagramBody::Hello(cookies, message) | DatagramBody::Welcome(cookies, message) => {
                 cookies.emit(&mut put);
                 put(message);
             }
-            Body::Admit(message) => put(message),
-            Body::Sealed {
+            DatagramBody::Admit(message) => put(message),
+            DatagramBody::Sealed {
                 session,
                 number,
                 content,
@@ -181,10 +187,10 @@ impl<'a> Repr<'a> {
                 put(&number.to_le_bytes());
                 put(content);
             }
-            Body::Refusal(reason) => put(&[reason as u8]),
-            Body::Join { token, question } => {
+            DatagramBody::Reject(reason) => put(&[reason as u8]),
+            DatagramBody::Join { token, initiation } => {
                 put(&token);
-                put(question);
+                put(initiation);
             }
         }
     }
@@ -192,7 +198,7 @@ impl<'a> Repr<'a> {
 
 impl Cookie {
     fn emit(self, put: &mut impl FnMut(&[u8])) {
-        put(&self.identity.to_le_bytes());
+        put(&self.boot_id.to_le_bytes());
         put(&self.epoch.to_le_bytes());
     }
 }
@@ -207,7 +213,7 @@ impl Cookies {
 /// Checks the MAC, in constant time. The datagram may still be a replay.
 pub fn is_authentic(datagram: &[u8], key: &Key) -> bool {
     let parts = datagram.split_last_chunk::<MAC_BYTES>();
-    datagram.len() <= GREETING_BYTES_MAX
+    datagram.len() <= CONTROL_BYTES_MAX
         && parts.is_some_and(|(signed, tag)| mac(key, signed).verify_truncated_left(tag).is_ok())
 }
 
@@ -218,10 +224,10 @@ fn mac(key: &Key, signed: &[u8]) -> Hmac<Sha256> {
 }
 
 fn cookie(bytes: &[u8]) -> Option<(Cookie, &[u8])> {
-    let (identity, rest) = bytes.split_first_chunk()?;
+    let (boot_id, rest) = bytes.split_first_chunk()?;
     let (epoch, rest) = rest.split_first_chunk()?;
-    let [identity, epoch] = [*identity, *epoch].map(u64::from_le_bytes);
-    Some((Cookie { identity, epoch }, rest))
+    let [boot_id, epoch] = [*boot_id, *epoch].map(u64::from_le_bytes);
+    Some((Cookie { boot_id, epoch }, rest))
 }
 
 fn cookies(bytes: &[u8]) -> Option<(Cookies, &[u8])> {
@@ -231,15 +237,15 @@ fn cookies(bytes: &[u8]) -> Option<(Cookies, &[u8])> {
 }
 
 /// A later version may say more.
-fn refusal(rest: &[u8]) -> Option<Body<'_>> {
-    let reason = Refusal::ALL.get(usize::from(*rest.first()?))?;
-    Some(Body::Refusal(*reason))
+fn reject(rest: &[u8]) -> Option<DatagramBody<'_>> {
+    let reason = PeerRejection::ALL.get(usize::from(*rest.first()?))?;
+    Some(DatagramBody::Reject(*reason))
 }
 
-fn sealed(rest: &[u8]) -> Option<Body<'_>> {
+fn sealed(rest: &[u8]) -> Option<DatagramBody<'_>> {
     let (session, rest) = rest.split_first_chunk()?;
     let (number, content) = rest.split_first_chunk()?;
-    Some(Body::Sealed {
+    Some(DatagramBody::Sealed {
         session: u32::from_le_bytes(*session),
         number: u64::from_le_bytes(*number),
         content,
@@ -252,35 +258,35 @@ mod tests {
     use rayos_base::prng::Prng;
 
     #[test]
-    fn every_kind_is_these_bytes_and_back() {
+    fn datagram_encoding_is_stable() {
         let token = *b"1234";
-        let question = b"ab";
-        let [identity, epoch] = [*b"identity", *b"epoch..1"].map(u64::from_le_bytes);
-        let sender = Cookie { identity, epoch };
+        let initiation = b"ab";
+        let [boot_id, epoch] = [*b"identity", *b"epoch..1"].map(u64::from_le_bytes);
+        let sender = Cookie { boot_id, epoch };
         let epoch = u64::from_le_bytes(*b"epoch..2");
         let cookies = Cookies {
             sender,
-            echo: Cookie { identity, epoch },
+            echo: Cookie { boot_id, epoch },
         };
-        let cases: [(Body, &[u8]); 8] = [
+        let cases: [(DatagramBody, &[u8]); 8] = [
             (
-                Body::Announce(sender),
+                DatagramBody::Announce(sender),
                 b"RN\x02\x01\x07\x00identityepoch..1",
             ),
             (
-                Body::Offer(cookies),
+                DatagramBody::Offer(cookies),
                 b"RN\x02\x08\x07\x00identityepoch..1identityepoch..2",
             ),
             (
-                Body::Hello(cookies, b"ab"),
+                DatagramBody::Hello(cookies, b"ab"),
                 b"RN\x02\x02\x07\x00identityepoch..1identityepoch..2ab",
             ),
             (
-                Body::Welcome(cookies, b"ab"),
+                DatagramBody::Welcome(cookies, b"ab"),
                 b"RN\x02\x03\x07\x00identityepoch..1identityepoch..2ab",
             ),
             (
-                Body::Sealed {
+                DatagramBody::Sealed {
                     session: 0xaabb,
                     number: 5,
                     content: b"ab",
@@ -288,22 +294,25 @@ mod tests {
                 b"RN\x02\x04\x07\x00\xbb\xaa\0\0\x05\0\0\0\0\0\0\0ab",
             ),
             (
-                Body::Refusal(Refusal::OtherVersion),
+                DatagramBody::Reject(PeerRejection::VersionMismatch),
                 b"RN\x02\x05\x07\x00\x01",
             ),
-            (Body::Join { token, question }, b"RN\x02\x06\x07\x001234ab"),
-            (Body::Admit(b"ab"), b"RN\x02\x07\x07\x00ab"),
+            (
+                DatagramBody::Join { token, initiation },
+                b"RN\x02\x06\x07\x001234ab",
+            ),
+            (DatagramBody::Admit(b"ab"), b"RN\x02\x07\x07\x00ab"),
         ];
         for (body, golden) in cases {
-            let (from, to) = (7, EVERYBODY);
-            let repr = Repr { from, to, body };
+            let (from, to) = (7, ANY_NODE);
+            let repr = ClusterDatagram { from, to, body };
             let mut bytes: Vec<u8, 64> = Vec::new();
             repr.emit(&mut bytes);
             assert_eq!(&bytes[..], golden);
             let signed = repr.sign(&[7; 32]);
-            let is_sealed = matches!(body, Body::Sealed { .. });
+            let is_sealed = matches!(body, DatagramBody::Sealed { .. });
             assert_eq!(
-                Repr::parse(if is_sealed { golden } else { &signed }),
+                ClusterDatagram::parse(if is_sealed { golden } else { &signed }),
                 Ok(repr)
             );
             assert!(is_authentic(&signed, &[7; 32]));
@@ -316,25 +325,31 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named_and_its_refusal_understood() {
+    fn another_version_is_reported_and_its_reject_parsed() {
         let (from, version) = (7, 3);
-        let parse = Repr::parse;
-        let flaw = Flaw::Version { from, version };
-        assert_eq!(parse(b"RN\x03\x04\x07\x01what?"), Err(flaw));
-        let refusal = parse(b"RN\x03\x05\x07\x01\x00and why");
-        assert_eq!(refusal.unwrap().body, Body::Refusal(Refusal::OtherKey));
-        assert_eq!(parse(b"RN\x02\x05\x07\x01\x09"), Err(Flaw::Foreign));
+        let parse = ClusterDatagram::parse;
+        let error = ClusterDatagramError::Version { from, version };
+        assert_eq!(parse(b"RN\x03\x04\x07\x01what?"), Err(error));
+        let reject = parse(b"RN\x03\x05\x07\x01\x00and why");
+        assert_eq!(
+            reject.unwrap().body,
+            DatagramBody::Reject(PeerRejection::KeyMismatch)
+        );
+        assert_eq!(
+            parse(b"RN\x02\x05\x07\x01\x09"),
+            Err(ClusterDatagramError::Malformed)
+        );
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused() {
+    fn random_bytes_round_trip_or_are_rejected() {
         let mut prng = Prng::new(3);
         for _ in 0..100_000 {
             let mut bytes = [0; 64];
             prng.fill(&mut bytes);
             bytes[..4].copy_from_slice(&[b'R', b'N', VERSION, prng.below(9) as u8]);
             let length = prng.below(65) as usize;
-            if let Ok(repr) = Repr::parse(&bytes[..length]) {
+            if let Ok(repr) = ClusterDatagram::parse(&bytes[..length]) {
                 let mut again: Vec<u8, 64> = Vec::new();
                 repr.emit(&mut again);
                 assert!(bytes.starts_with(&again));

@@ -1,35 +1,44 @@
 //! Messages between nodes that have agreed on keys.
 
-use crate::arrivals::Fate;
-use crate::content::{Content, Part, Piece};
-use crate::datagram::{Body, Repr};
-use crate::departures::PieceId;
-use crate::session::Bytes;
-use crate::{CLUSTER_MESSAGE_BYTES_MAX, Channel, RESUME_AFTER, Refused, Transport};
+use crate::datagram::{ClusterDatagram, DatagramBody};
+use crate::payload::{MessageFragment, SessionFrame, SessionPayload};
+use crate::reassembly::FragmentOutcome;
+use crate::send_queue::FragmentId;
+use crate::session::DatagramBytes;
+use crate::{
+    CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterSendError, ClusterTransport, RESUME_AFTER,
+};
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
 
 /// Takes a datagram on its way, or says that no more can leave now.
-pub type Wire<'a> = dyn FnMut(Endpoint, &[u8]) -> bool + 'a;
+pub type DatagramSink<'a> = dyn FnMut(Endpoint, &[u8]) -> bool + 'a;
 
-impl Transport {
+impl ClusterTransport {
     /// Sends a message to a node. It arrives once, or not at all if the node does not answer
     /// within a second; after a loss, later ones may overtake it.
-    pub fn send(&mut self, node: u8, channel: Channel, message: &[u8]) -> Result<(), Refused> {
+    pub fn send(
+        &mut self,
+        node: u8,
+        channel: ClusterChannel,
+        message: &[u8],
+    ) -> Result<(), ClusterSendError> {
         let peer = self.peers.iter_mut().find(|peer| peer.node == node);
-        let peer = peer.ok_or(Refused::Unknown)?;
+        let peer = peer.ok_or(ClusterSendError::UnknownNode)?;
         let result = if message.len() > CLUSTER_MESSAGE_BYTES_MAX {
-            Err(Refused::TooLong)
+            Err(ClusterSendError::TooLong)
         } else if !peer.has_joined {
-            Err(Refused::Gone)
-        } else if !peer.departures.has_room() {
-            Err(Refused::Full)
+            Err(ClusterSendError::Unreachable)
+        } else if !peer.send_queue.has_space() {
+            Err(ClusterSendError::Full)
         } else {
-            self.outgoing.take(message.len()).ok_or(Refused::Full)
+            self.outgoing
+                .take(message.len())
+                .ok_or(ClusterSendError::Full)
         };
         let mut copy = result.inspect_err(|_| peer.counters.refused += 1)?;
         copy.bytes_mut().copy_from_slice(message);
-        peer.departures.push(self.now, channel, copy);
+        peer.send_queue.push(self.now, channel, copy);
         peer.counters.sent += 1;
         peer.counters.sent_bytes += message.len() as u64;
         Ok(())
@@ -38,24 +47,24 @@ impl Transport {
     /// Messages that are on their way to a node.
     pub fn backlog(&self, node: u8) -> usize {
         let peer = self.peers.iter().find(|peer| peer.node == node);
-        peer.map_or(0, |peer| peer.departures.backlog())
+        peer.map_or(0, |peer| peer.send_queue.backlog())
     }
 
     /// Those of them that take more than one datagram.
     pub fn long_backlog(&self, node: u8) -> usize {
         let peer = self.peers.iter().find(|peer| peer.node == node);
-        peer.map_or(0, |peer| peer.departures.long_backlog())
+        peer.map_or(0, |peer| peer.send_queue.long_backlog())
     }
 
     /// Shows the oldest message of a channel with the number of its sender; the next call
     /// forgets it.
-    pub fn take(&mut self, channel: Channel) -> Option<(u8, &[u8])> {
-        self.arrivals.take(channel)
+    pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
+        self.reassembler.take(channel)
     }
 
-    pub(crate) fn on_sealed(&mut self, at: Endpoint, datagram: &[u8], repr: &Repr<'_>) {
-        let Body::Sealed {
-            session: name,
+    pub(crate) fn on_sealed(&mut self, at: Endpoint, datagram: &[u8], repr: &ClusterDatagram<'_>) {
+        let DatagramBody::Sealed {
+            session: session_id,
             number,
             ..
         } = repr.body
@@ -68,142 +77,144 @@ impl Transport {
             return;
         };
         let peer = &mut self.peers[index];
-        let answered = peer.answered.as_ref().map(|answered| &answered.session);
-        let sessions = peer.session.iter().chain(answered);
-        let Some(session) = sessions.into_iter().find(|session| session.name() == name) else {
+        let responder = peer.accepted.as_ref().map(|responder| &responder.session);
+        let sessions = peer.session.iter().chain(responder);
+        let Some(session) = sessions
+            .into_iter()
+            .find(|session| session.id() == session_id)
+        else {
             self.counters.late += 1;
             return;
         };
-        if session.received.has(number) != Some(false) {
+        if session.received.contains(number) != Some(false) {
             self.counters.replayed += 1;
             return;
         }
-        let mut copy = Bytes::new();
+        let mut copy = DatagramBytes::new();
         let opened = copy.extend_from_slice(datagram).ok();
         let Some(text) = opened.and_then(|()| session.open(number, &mut copy)) else {
             self.counters.damaged += 1;
             return;
         };
         let is_first = peer
-            .answered
+            .accepted
             .as_ref()
-            .is_some_and(|it| it.session.name() == name);
-        if let Some(answered) = peer.answered.take_if(|_| is_first) {
-            self.adopt(now, index, answered.session);
+            .is_some_and(|it| it.session.id() == session_id);
+        if let Some(responder) = peer.accepted.take_if(|_| is_first) {
+            self.install_session(now, index, responder.session);
         }
-        self.on_heard(now, index);
-        self.on_content(now, index, number, at, text);
+        self.mark_alive(now, index);
+        self.on_payload(now, index, number, at, text);
     }
 
-    fn on_content(&mut self, now: Instant, index: usize, number: u64, at: Endpoint, text: &[u8]) {
-        let Some(content) = Content::parse(text) else {
+    fn on_payload(&mut self, now: Instant, index: usize, number: u64, at: Endpoint, text: &[u8]) {
+        let Some(payload) = SessionPayload::parse(text) else {
             self.counters.unknown += 1;
             return;
         };
         let peer = &mut self.peers[index];
-        let confirmed = &content.received;
-        peer.departures
-            .on_confirmed(now, confirmed, &mut self.outgoing);
-        let is_kept = match content.part {
-            Part::Nothing => true,
-            Part::Ping => {
-                peer.must_confirm = true;
+        let acked = &payload.received;
+        peer.send_queue.on_ack(now, acked, &mut self.outgoing);
+        let is_accepted = match payload.frame {
+            SessionFrame::AckOnly => true,
+            SessionFrame::Ping => {
+                peer.must_ack = true;
                 true
             }
-            Part::Piece(piece) => self.on_piece(now, index, &piece),
-            Part::Unknown => {
+            SessionFrame::Fragment(fragment) => self.on_fragment(now, index, &fragment),
+            SessionFrame::Unknown => {
                 self.counters.unknown += 1;
-                peer.must_confirm = true;
+                peer.must_ack = true;
                 true
             }
         };
         let peer = &mut self.peers[index];
-        if let Some(session) = peer.session.as_mut().filter(|_| is_kept) {
+        if let Some(session) = peer.session.as_mut().filter(|_| is_accepted) {
             if number >= session.received.end {
                 session.address = at;
                 peer.address = at;
             }
-            session.received.add(number);
+            session.received.insert(number);
         }
     }
 
     /// Says whether it may be confirmed.
-    fn on_piece(&mut self, now: Instant, index: usize, piece: &Piece<'_>) -> bool {
+    fn on_fragment(&mut self, now: Instant, index: usize, fragment: &MessageFragment<'_>) -> bool {
         let peer = &mut self.peers[index];
-        peer.must_confirm = true;
-        if peer.completed.has(piece.message) != Some(false) {
+        peer.must_ack = true;
+        if peer.completed.contains(fragment.message) != Some(false) {
             return true;
         }
-        match self.arrivals.on_piece(now, peer.node, piece) {
-            Fate::Kept => true,
-            Fate::Completed => {
-                peer.completed.add(piece.message);
+        match self.reassembler.on_fragment(now, peer.node, fragment) {
+            FragmentOutcome::Buffered => true,
+            FragmentOutcome::Completed => {
+                peer.completed.insert(fragment.message);
                 peer.counters.received += 1;
-                peer.counters.received_bytes += u64::from(piece.total);
+                peer.counters.received_bytes += u64::from(fragment.total);
                 true
             }
-            Fate::Refused => false,
+            FragmentOutcome::Dropped => false,
         }
     }
 
     /// Hands over what is to leave, each node in turn, until the wire takes no more.
-    pub fn transmit(&mut self, now: Instant, wire: &mut Wire<'_>) {
+    pub fn transmit(&mut self, now: Instant, sink: &mut DatagramSink<'_>) {
         self.now = now;
-        let is_done = self.transmit_greetings(wire) && self.transmit_to_all(now, wire);
+        let is_done = self.transmit_control(sink) && self.transmit_to_all(now, sink);
         self.resume_at = (!is_done).then(|| now + RESUME_AFTER);
     }
 
-    fn transmit_greetings(&mut self, wire: &mut Wire<'_>) -> bool {
-        while let Some((to, datagram)) = self.greetings.front() {
-            if !wire(*to, datagram) {
+    fn transmit_control(&mut self, sink: &mut DatagramSink<'_>) -> bool {
+        while let Some((to, datagram)) = self.control_queue.front() {
+            if !sink(*to, datagram) {
                 return false;
             }
-            self.greetings.pop();
+            self.control_queue.pop();
         }
         true
     }
 
-    fn transmit_to_all(&mut self, now: Instant, wire: &mut Wire<'_>) -> bool {
+    fn transmit_to_all(&mut self, now: Instant, sink: &mut DatagramSink<'_>) -> bool {
         (0..self.peers.len()).all(|_| {
-            self.turn = (self.turn + 1) % self.peers.len();
-            self.transmit_to(now, self.turn, wire)
+            self.cursor = (self.cursor + 1) % self.peers.len();
+            self.transmit_to(now, self.cursor, sink)
         })
     }
 
-    fn transmit_to(&mut self, now: Instant, index: usize, wire: &mut Wire<'_>) -> bool {
-        let (own, peer) = (self.setup.node, &mut self.peers[index]);
+    fn transmit_to(&mut self, now: Instant, index: usize, sink: &mut DatagramSink<'_>) -> bool {
+        let (own, peer) = (self.config.node, &mut self.peers[index]);
         let Some(session) = &mut peer.session else {
             return true;
         };
-        while let Some(piece) = peer.departures.next_piece() {
-            let id = PieceId {
-                message: piece.message,
-                index: piece.index,
+        while let Some(fragment) = peer.send_queue.next_fragment() {
+            let id = FragmentId {
+                message: fragment.message,
+                index: fragment.index,
             };
-            let (number, datagram) = session.seal(own, peer.node, Part::Piece(piece));
-            if !wire(session.address, &datagram) {
+            let (number, datagram) = session.seal(own, peer.node, SessionFrame::Fragment(fragment));
+            if !sink(session.address, &datagram) {
                 return false;
             }
-            peer.departures.on_sent(now, number, Some(id));
-            peer.must_confirm = false;
+            peer.send_queue.on_sent(now, number, Some(id));
+            peer.must_ack = false;
             peer.must_ping = false;
         }
-        if !peer.must_ping && !peer.must_confirm {
+        if !peer.must_ping && !peer.must_ack {
             return true;
         }
-        let part = match peer.must_ping {
-            true => Part::Ping,
-            false => Part::Nothing,
+        let frame = match peer.must_ping {
+            true => SessionFrame::Ping,
+            false => SessionFrame::AckOnly,
         };
-        let (number, datagram) = session.seal(own, peer.node, part);
-        if !wire(session.address, &datagram) {
+        let (number, datagram) = session.seal(own, peer.node, frame);
+        if !sink(session.address, &datagram) {
             return false;
         }
         if peer.must_ping {
-            peer.departures.on_sent(now, number, None);
+            peer.send_queue.on_sent(now, number, None);
         }
         peer.must_ping = false;
-        peer.must_confirm = false;
+        peer.must_ack = false;
         true
     }
 }

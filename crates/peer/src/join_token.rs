@@ -57,7 +57,7 @@ mod tests {
     use std::string::ToString;
 
     #[test]
-    fn a_token_is_read_as_it_is_shown_and_nothing_else_is_one() {
+    fn a_token_round_trips_and_malformed_text_is_rejected() {
         let token = JoinToken::new(&[7; 32], *b"abcd");
         let text = token.to_string();
         assert_eq!(text.len(), 41);

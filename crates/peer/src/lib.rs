@@ -15,42 +15,43 @@ extern crate alloc;
 extern crate rayos_base;
 
 mod admission;
-mod arrivals;
 pub mod bulk;
 pub mod cipher;
-pub mod content;
 pub mod datagram;
-mod departures;
 mod exchange;
+mod handshake;
 mod join_token;
 mod joiner;
-mod meeting;
 mod noise;
 mod notice;
+pub mod payload;
 mod peer;
+mod reassembly;
+mod send_queue;
 mod session;
+mod status;
 #[cfg(test)]
 mod tests;
-mod view;
 pub mod window;
 
-pub use admission::GuestId;
+pub use admission::JoinId;
 pub use cipher::Key;
-pub use content::PIECE_BYTES;
-pub use datagram::Refusal;
-pub use exchange::Wire;
+pub use datagram::PeerRejection;
+pub use exchange::DatagramSink;
 pub use join_token::{JoinToken, TokenId};
-pub use joiner::{Joiner, Outcome};
-pub use notice::Notice;
-pub use view::{PeerState, PeerView};
+pub use joiner::{JoinOutcome, Joiner};
+pub use notice::PeerNotice;
+pub use payload::FRAGMENT_BYTES;
+pub use status::{ClusterPeerStatus, PeerState};
 
-use admission::Guest;
-use arrivals::Arrivals;
+use admission::PendingJoin;
 use core::fmt;
 use core::net::IpAddr;
-use datagram::{Body, EVERYBODY, Flaw, GREETING_BYTES_MAX, Repr, is_authentic};
-use notice::{Event, Notices};
-use peer::{Patience, Peer};
+use datagram::{
+    ANY_NODE, CONTROL_BYTES_MAX, ClusterDatagram, ClusterDatagramError, DatagramBody, is_authentic,
+};
+use notice::{PeerEvent, PeerNotices};
+use peer::{PeerKeepalive, TransportPeer};
 use rayos_base::csprng::{Csprng, Seed};
 use rayos_base::fixed::{Queue, Ring, Table, Vec};
 use rayos_base::limits::CLUSTER_ADDRESSES_MAX;
@@ -59,8 +60,9 @@ use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
-use rayos_socket::carrier::{OwnFrames, OwnMemory};
 use rayos_socket::packet::Endpoint;
+use rayos_socket::packet_buffer::{PacketPool, PacketPools};
+use reassembly::MessageReassembler;
 
 limits! {
     /// Other nodes: 32 that vote, this one among them, and one that learns.
@@ -92,13 +94,13 @@ pub const CLUSTER_PORT: u16 = 7077;
 const RESUME_AFTER: Duration = Duration::from_millis(1);
 
 /// Answers to datagrams that are not authentic, whose source address may be forged.
-const REFUSALS_PER_S: u64 = 16;
+const REJECTS_PER_S: u64 = 16;
 
-const MEMORY_OVER_LONG_MESSAGES: u64 = 16 << 20;
+const MEMORY_PER_LONG_MESSAGE: u64 = 16 << 20;
 
 /// Who takes a message at the other node; the place is the number on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Channel {
+pub enum ClusterChannel {
     /// Comes back to its sender, to measure the way.
     Echo,
     Raft,
@@ -111,7 +113,7 @@ pub enum Channel {
     Diststore,
 }
 
-impl Channel {
+impl ClusterChannel {
     pub const ALL: [Self; 9] = [
         Self::Echo,
         Self::Raft,
@@ -130,7 +132,7 @@ impl Channel {
 }
 
 /// What is known before the first node is met.
-pub struct Setup {
+pub struct TransportConfig {
     pub node: u8,
     pub key: Key,
     /// Nodes that broadcasts do not reach.
@@ -143,56 +145,56 @@ pub struct Setup {
 
 /// Why a message was not taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refused {
+pub enum ClusterSendError {
     /// This machine is no node.
     NoCluster,
     /// No node with that number was ever heard.
-    Unknown,
+    UnknownNode,
     /// The node does not answer at present.
-    Gone,
+    Unreachable,
     /// Too much is on its way already; some will have arrived soon.
     Full,
     TooLong,
 }
 
-pub struct Transport {
-    setup: Setup,
+pub struct ClusterTransport {
+    config: TransportConfig,
     /// A random number of this boot.
-    identity: u64,
+    boot_id: u64,
     /// See `Cookie`.
     epoch: u64,
     rng: Csprng,
     prng: Prng,
     now: Instant,
-    peers: Table<Peer, CLUSTER_PEERS_MAX>,
+    peers: Table<TransportPeer, CLUSTER_PEERS_MAX>,
     /// Whose turn to send was the last one.
-    turn: usize,
-    outgoing: OwnMemory,
-    arrivals: Arrivals,
+    cursor: usize,
+    outgoing: PacketPools,
+    reassembler: MessageReassembler,
     /// Datagrams outside of sessions; who misses one says something again.
-    greetings: Queue<(Endpoint, Vec<u8, GREETING_BYTES_MAX>), { 2 * CLUSTER_PEERS_MAX }>,
+    control_queue: Queue<(Endpoint, Vec<u8, CONTROL_BYTES_MAX>), { 2 * CLUSTER_PEERS_MAX }>,
     handshakes: TokenBucket,
-    refusals: TokenBucket,
+    reject_limiter: TokenBucket,
     /// Used or expired; replaying their requests causes no further writes to the store.
     spent_tokens: Ring<TokenId, { 8 * CLUSTER_PEERS_MAX }>,
-    guests: Table<Guest, CLUSTER_GUESTS_MAX>,
-    guests_heard: GuestId,
+    joins: Table<PendingJoin, CLUSTER_GUESTS_MAX>,
+    last_join_id: JoinId,
     /// The datagram that came last belonged to a handshake, which is a lot of arithmetic.
-    took_long: bool,
+    was_expensive: bool,
     /// The broadcast address of the cluster's network.
     lan: Option<IpAddr>,
     announced: u32,
     announce_at: Instant,
-    notices: Notices,
+    notices: PeerNotices,
     /// When the wire, which took no more, is tried again.
     resume_at: Option<Instant>,
-    counters: Counters,
+    counters: TransportCounters,
 }
 
 counters! {
     /// What came and was ignored, and the handshakes.
     #[derive(Copy)]
-    pub struct Counters: "cluster" {
+    pub struct TransportCounters: "cluster" {
         /// Handshakes with other nodes.
         handshakes,
         /// Handshakes that were refused.
@@ -218,42 +220,42 @@ counters! {
     }
 }
 
-impl Transport {
+impl ClusterTransport {
     /// Takes all the memory that it will ever use.
-    pub fn new(mut setup: Setup) -> Self {
-        let mut rng = Csprng::new(core::mem::take(&mut setup.seed));
-        let identity = u64::from_le_bytes(rng.bytes());
-        let long = (setup.memory_bytes / MEMORY_OVER_LONG_MESSAGES) as usize;
+    pub fn new(mut config: TransportConfig) -> Self {
+        let mut rng = Csprng::new(core::mem::take(&mut config.seed));
+        let boot_id = u64::from_le_bytes(rng.bytes());
+        let long = (config.memory_bytes / MEMORY_PER_LONG_MESSAGE) as usize;
         let long = long.clamp(2, CLUSTER_LONG_MESSAGES_MAX);
-        let memory = || OwnMemory {
-            short: OwnFrames::new(CLUSTER_SHORT_MESSAGES, PIECE_BYTES),
-            long: OwnFrames::new(long, CLUSTER_MESSAGE_BYTES_MAX),
+        let memory = || PacketPools {
+            short: PacketPool::new(CLUSTER_SHORT_MESSAGES, FRAGMENT_BYTES),
+            long: PacketPool::new(long, CLUSTER_MESSAGE_BYTES_MAX),
         };
         let rate = CLUSTER_HANDSHAKES_PER_S as u64;
         Self {
-            setup,
-            identity,
+            config,
+            boot_id,
             rng,
-            prng: Prng::new(identity),
+            prng: Prng::new(boot_id),
             now: Instant::ZERO,
             peers: Table::default(),
-            turn: 0,
+            cursor: 0,
             outgoing: memory(),
-            arrivals: Arrivals::new(memory()),
-            greetings: Queue::new(),
+            reassembler: MessageReassembler::new(memory()),
+            control_queue: Queue::new(),
             handshakes: TokenBucket::new(rate, rate),
-            guests: Table::default(),
-            guests_heard: 0,
+            joins: Table::default(),
+            last_join_id: 0,
             epoch: 0,
-            refusals: TokenBucket::new(REFUSALS_PER_S, REFUSALS_PER_S),
+            reject_limiter: TokenBucket::new(REJECTS_PER_S, REJECTS_PER_S),
             spent_tokens: Ring::new(),
-            took_long: false,
+            was_expensive: false,
             lan: None,
             announced: 0,
             announce_at: Instant::ZERO,
-            notices: Notices::default(),
+            notices: PeerNotices::default(),
             resume_at: None,
-            counters: Counters::default(),
+            counters: TransportCounters::default(),
         }
     }
 
@@ -265,56 +267,67 @@ impl Transport {
     /// Takes a datagram from the network; whatever it is, it does no harm. Says whether it
     /// took long, so that the next one should wait for the next tick.
     pub fn receive(&mut self, now: Instant, from: Endpoint, datagram: &[u8]) -> bool {
-        self.took_long = false;
+        self.was_expensive = false;
         self.now = now;
         self.on_datagram(from, datagram);
-        self.took_long
+        self.was_expensive
     }
 
     fn on_datagram(&mut self, from: Endpoint, datagram: &[u8]) {
         let now = self.now;
-        let repr = match Repr::parse(datagram) {
+        let repr = match ClusterDatagram::parse(datagram) {
             Ok(repr) => repr,
-            Err(Flaw::Foreign) => {
+            Err(ClusterDatagramError::Malformed) => {
                 self.counters.foreign += 1;
                 return;
             }
-            Err(Flaw::Version { from: node, .. }) => {
+            Err(ClusterDatagramError::Version { from: node, .. }) => {
                 self.counters.other_version += 1;
-                return self.refuse_stranger(now, from, node, Refusal::OtherVersion);
+                return self.reject_peer(now, from, node, PeerRejection::VersionMismatch);
             }
         };
-        let is_for_all = matches!(repr.body, Body::Announce(_) | Body::Join { .. });
-        if repr.to != self.setup.node && !(is_for_all && repr.to == EVERYBODY) {
+        let is_for_all = matches!(
+            repr.body,
+            DatagramBody::Announce(_) | DatagramBody::Join { .. }
+        );
+        if repr.to != self.config.node && !(is_for_all && repr.to == ANY_NODE) {
             self.counters.foreign += 1;
             return;
         }
         let node = repr.from;
         match repr.body {
-            Body::Sealed { .. } => self.on_sealed(from, datagram, &repr),
-            Body::Refusal(reason) => self.note_refusal(now, node, from, reason),
+            DatagramBody::Sealed { .. } => self.on_sealed(from, datagram, &repr),
+            DatagramBody::Reject(reason) => self.log_rejection(now, node, from, reason),
             // For a machine that is no node yet.
-            Body::Admit(_) => self.counters.late += 1,
-            Body::Join { token, .. } if !is_authentic(datagram, &self.join_token(token).key()) => {
+            DatagramBody::Admit(_) => self.counters.late += 1,
+            DatagramBody::Join { token, .. }
+                if !is_authentic(datagram, &self.join_token(token).key()) =>
+            {
                 self.counters.tokens_refused += 1;
-                self.refuse_stranger(now, from, node, Refusal::BadToken);
+                self.reject_peer(now, from, node, PeerRejection::BadToken);
             }
-            Body::Join { token, question } => self.on_join(now, from, node, (token, question)),
-            _ if !is_authentic(datagram, &self.setup.key) => {
+            DatagramBody::Join { token, initiation } => {
+                self.on_join(now, from, node, (token, initiation))
+            }
+            _ if !is_authentic(datagram, &self.config.key) => {
                 self.counters.other_key += 1;
-                self.refuse_stranger(now, from, node, Refusal::OtherKey);
+                self.reject_peer(now, from, node, PeerRejection::KeyMismatch);
             }
-            Body::Announce(sender) => self.on_announce(from, node, repr.to, sender),
-            Body::Offer(cookies) => self.on_offer(now, from, node, cookies),
-            Body::Hello(cookies, message) => self.on_hello(now, from, node, cookies, message),
-            Body::Welcome(cookies, message) => self.on_welcome(now, from, node, cookies, message),
+            DatagramBody::Announce(sender) => self.on_announce(from, node, repr.to, sender),
+            DatagramBody::Offer(cookies) => self.on_offer(now, from, node, cookies),
+            DatagramBody::Hello(cookies, message) => {
+                self.on_hello(now, from, node, cookies, message)
+            }
+            DatagramBody::Welcome(cookies, message) => {
+                self.on_welcome(now, from, node, cookies, message)
+            }
         }
     }
 
     /// A peer is not gone because this node was paused.
     pub fn on_pause(&mut self, pause: Pause) {
         for peer in self.peers.iter_mut() {
-            pause.exclude(&mut peer.heard);
+            pause.exclude(&mut peer.last_seen);
         }
     }
 
@@ -322,78 +335,79 @@ impl Transport {
     pub fn step(&mut self, now: Instant, lan: Option<IpAddr>) {
         self.now = now;
         self.maybe_announce(now, lan);
-        self.arrivals.step(now);
-        let patience = Patience::among(self.peers.len());
+        self.reassembler.step(now);
+        let keepalive = PeerKeepalive::for_peers(self.peers.len());
         for index in 0..self.peers.len() {
             let peer = &mut self.peers[index];
-            peer.departures.step(now, &mut self.outgoing);
-            if peer.gone_at(patience).is_some_and(|at| at <= now) {
+            peer.send_queue.step(now, &mut self.outgoing);
+            if peer.gone_at(keepalive).is_some_and(|at| at <= now) {
                 peer.has_joined = false;
-                self.notices.add(now, meeting::notice(peer, Event::Gone));
+                self.notices
+                    .add(now, handshake::notice(peer, PeerEvent::Gone));
             }
-            peer.maybe_ping(now, patience);
+            peer.maybe_ping(now, keepalive);
         }
-        self.maybe_greet(now);
+        self.maybe_initiate(now);
         for index in 0..self.peers.len() {
-            self.maybe_repeat_greeting(now, index);
+            self.maybe_retry_handshake(now, index);
         }
     }
 
     /// When it wants to be called again though nothing arrives.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let (own, patience) = (self.setup.node, Patience::among(self.peers.len()));
+        let (own, keepalive) = (self.config.node, PeerKeepalive::for_peers(self.peers.len()));
         let peers = self.peers.iter();
-        let peers = peers.filter_map(|peer| peer.next_deadline(own < peer.node, patience));
+        let peers = peers.filter_map(|peer| peer.next_deadline(own < peer.node, keepalive));
         let others = [
             Some(self.announce_at),
-            self.arrivals.next_deadline(),
+            self.reassembler.next_deadline(),
             self.resume_at,
         ];
         peers.chain(others.into_iter().flatten()).min()
     }
 
     /// What the log should tell, once.
-    pub fn take_notice(&mut self) -> Option<Notice> {
+    pub fn take_notice(&mut self) -> Option<PeerNotice> {
         self.notices.take()
     }
 
     /// Says something outside of a session.
-    fn say(&mut self, to: Endpoint, node: u8, body: Body<'_>) {
-        self.say_with_key(self.setup.key, to, node, body);
+    fn send_control(&mut self, to: Endpoint, node: u8, body: DatagramBody<'_>) {
+        self.send_control_with_key(self.config.key, to, node, body);
     }
 
-    fn say_with_key(&mut self, key: Key, to: Endpoint, node: u8, body: Body<'_>) {
-        let from = self.setup.node;
-        let datagram = Repr {
+    fn send_control_with_key(&mut self, key: Key, to: Endpoint, node: u8, body: DatagramBody<'_>) {
+        let from = self.config.node;
+        let datagram = ClusterDatagram {
             from,
             to: node,
             body,
         }
         .sign(&key);
         // What finds no room is said again, as if it were lost.
-        let _ = self.greetings.push((to, datagram));
+        let _ = self.control_queue.push((to, datagram));
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.peers.usage("CLUSTER_PEERS_MAX"));
-        visit(&self.guests.usage("CLUSTER_GUESTS_MAX"));
+        visit(&self.joins.usage("CLUSTER_GUESTS_MAX"));
         visit(&self.outgoing.short.usage("CLUSTER_SHORT_MESSAGES"));
         visit(&self.outgoing.long.usage("CLUSTER_LONG_MESSAGES_MAX"));
-        self.arrivals.visit_usages(visit);
+        self.reassembler.visit_usages(visit);
         for peer in self.peers.iter() {
-            visit(&peer.departures.level());
+            visit(&peer.send_queue.level());
         }
     }
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for ClusterSendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoCluster => {
                 "this machine is not in a cluster; boot with node=NUMBER cluster-key=SECRET, or see raft join"
             },
-            Self::Unknown => "no such node; see cluster peers",
-            Self::Gone => "the node does not answer",
+            Self::UnknownNode => "no such node; see cluster peers",
+            Self::Unreachable => "the node does not answer",
             Self::Full => "too many messages are on their way; try again",
             Self::TooLong => "the message is too long",
         })

@@ -18,69 +18,69 @@ pub const PAYLOAD_BYTES_MAX: usize = 32;
 pub const MESSAGE_BYTES_MAX: usize = PUBLIC_BYTES + PAYLOAD_BYTES_MAX + TAG_BYTES;
 
 /// One of the two messages: a public key and a sealed payload.
-pub type Message = Vec<u8, MESSAGE_BYTES_MAX>;
+pub type NoiseMessage = Vec<u8, MESSAGE_BYTES_MAX>;
 pub type Payload = Vec<u8, PAYLOAD_BYTES_MAX>;
 
 /// What both have in the end.
 #[derive(Clone, Debug)]
-pub struct Keys {
+pub struct NoiseKeys {
     pub sending: Key,
     pub receiving: Key,
     /// The same on both sides, and no secret.
-    pub name: u32,
+    pub id: u32,
 }
 
 /// The side that begins, as long as it waits for an answer.
 pub struct Initiator {
-    transcript: Transcript,
+    state: SymmetricState,
     secret: Key,
 }
 
 impl Initiator {
     /// `prologue` is what both must see alike; `secret` must be random.
-    pub fn new(cluster: &Key, prologue: &[u8], secret: Key, payload: &[u8]) -> (Self, Message) {
-        let mut transcript = Transcript::new(cluster, prologue);
-        let message = transcript.write(&secret, None, payload);
-        (Self { transcript, secret }, message)
+    pub fn new(psk: &Key, prologue: &[u8], secret: Key, payload: &[u8]) -> (Self, NoiseMessage) {
+        let mut state = SymmetricState::new(psk, prologue);
+        let message = state.write(&secret, None, payload);
+        (Self { state, secret }, message)
     }
 
     /// `None`: the answer is not one to this message, or was changed. The right one may follow.
-    pub fn finish(&self, answer: &[u8]) -> Option<(Keys, Payload)> {
-        let mut transcript = self.transcript.clone();
-        let (_, payload) = transcript.read(answer, Some(&self.secret))?;
-        let (sending, receiving, name) = transcript.split();
-        let keys = Keys {
+    pub fn finish(&self, response: &[u8]) -> Option<(NoiseKeys, Payload)> {
+        let mut state = self.state.clone();
+        let (_, payload) = state.read(response, Some(&self.secret))?;
+        let (sending, receiving, id) = state.split();
+        let keys = NoiseKeys {
             sending,
             receiving,
-            name,
+            id,
         };
         Some((keys, payload))
     }
 }
 
 /// The other side has all that it needs at once.
-pub struct Answer {
-    pub keys: Keys,
-    pub message: Message,
+pub struct NoiseResponse {
+    pub keys: NoiseKeys,
+    pub message: NoiseMessage,
 }
 
 /// `None`: the sender has another cluster key, or the message was changed.
-pub fn answer(
-    cluster: &Key,
+pub fn respond(
+    psk: &Key,
     prologue: &[u8],
     secret: &Key,
     payload: &[u8],
     first: &[u8],
-) -> Option<Answer> {
-    let mut transcript = Transcript::new(cluster, prologue);
-    let (public, _) = transcript.read(first, None)?;
-    let message = transcript.write(secret, Some(&public), payload);
-    let (receiving, sending, name) = transcript.split();
-    Some(Answer {
-        keys: Keys {
+) -> Option<NoiseResponse> {
+    let mut state = SymmetricState::new(psk, prologue);
+    let (public, _) = state.read(first, None)?;
+    let message = state.write(secret, Some(&public), payload);
+    let (receiving, sending, id) = state.split();
+    Some(NoiseResponse {
+        keys: NoiseKeys {
             sending,
             receiving,
-            name,
+            id,
         },
         message,
     })
@@ -88,86 +88,87 @@ pub fn answer(
 
 /// What was said so far, as the specification's `SymmetricState`.
 #[derive(Clone)]
-struct Transcript {
-    chain: Key,
+struct SymmetricState {
+    chaining_key: Key,
     hash: Digest,
     key: Key,
 }
 
-impl Transcript {
-    fn new(cluster: &Key, prologue: &[u8]) -> Self {
-        let name = sha256(&[PROTOCOL]);
-        let mut transcript = Self {
-            chain: name,
-            hash: name,
+impl SymmetricState {
+    fn new(psk: &Key, prologue: &[u8]) -> Self {
+        let protocol = sha256(&[PROTOCOL]);
+        let mut state = Self {
+            chaining_key: protocol,
+            hash: protocol,
             key: [0; 32],
         };
-        transcript.add(prologue);
-        let [chain, hash, key] = derive(&transcript.chain, cluster);
-        transcript.add(&hash);
+        state.mix_hash(prologue);
+        let [chaining_key, hash, key] = derive(&state.chaining_key, psk);
+        state.mix_hash(&hash);
         Self {
-            chain,
+            chaining_key,
             key,
-            ..transcript
+            ..state
         }
     }
 
-    fn add(&mut self, bytes: &[u8]) {
+    fn mix_hash(&mut self, bytes: &[u8]) {
         self.hash = sha256(&[&self.hash, bytes]);
     }
 
-    fn mix(&mut self, secret: &Key) {
-        [self.chain, self.key, _] = derive(&self.chain, secret);
+    fn mix_key(&mut self, secret: &Key) {
+        [self.chaining_key, self.key, _] = derive(&self.chaining_key, secret);
     }
 
     /// The tokens `e` and, with the other side's public key, `ee`; then the payload.
-    fn write(&mut self, secret: &Key, theirs: Option<&Key>, payload: &[u8]) -> Message {
+    fn write(&mut self, secret: &Key, theirs: Option<&Key>, payload: &[u8]) -> NoiseMessage {
         let public = x25519(*secret, X25519_BASEPOINT_BYTES);
-        self.add(&public);
-        self.mix(&public);
+        self.mix_hash(&public);
+        self.mix_key(&public);
         if let Some(theirs) = theirs {
-            self.mix(&x25519(*secret, *theirs));
+            self.mix_key(&x25519(*secret, *theirs));
         }
-        let mut message = Message::new();
-        let mut kept = message.extend_from_slice(&public);
-        kept = kept.and(message.extend_from_slice(payload));
+        let mut message = NoiseMessage::new();
+        let mut appended = message.extend_from_slice(&public);
+        appended = appended.and(message.extend_from_slice(payload));
         let tag = seal(&self.key, 0, &self.hash, &mut message[PUBLIC_BYTES..]);
-        kept = kept.and(message.extend_from_slice(&tag));
-        invariant!(kept.is_ok(), "a payload of {} bytes", payload.len());
-        self.add(&message[PUBLIC_BYTES..]);
+        appended = appended.and(message.extend_from_slice(&tag));
+        invariant!(appended.is_ok(), "a payload of {} bytes", payload.len());
+        self.mix_hash(&message[PUBLIC_BYTES..]);
         message
     }
 
     /// The same from the other side, whose public key comes first.
     fn read(&mut self, message: &[u8], secret: Option<&Key>) -> Option<(Key, Payload)> {
         let (public, sealed) = message.split_first_chunk::<PUBLIC_BYTES>()?;
-        self.add(public);
-        self.mix(public);
+        self.mix_hash(public);
+        self.mix_key(public);
         if let Some(secret) = secret {
-            self.mix(&x25519(*secret, *public));
+            self.mix_key(&x25519(*secret, *public));
         }
-        let mut text = Message::new();
+        let mut text = NoiseMessage::new();
         text.extend_from_slice(sealed).ok()?;
         let mut payload = Payload::new();
         payload
             .extend_from_slice(open(&self.key, 0, &self.hash, &mut text)?)
             .ok()?;
-        self.add(sealed);
+        self.mix_hash(sealed);
         Some((*public, payload))
     }
 
     /// Keys of the initiator and of the other side, and the session's name.
     fn split(&self) -> (Key, Key, u32) {
-        let [first, second, _] = derive(&self.chain, &[]);
+        let [first, second, _] = derive(&self.chaining_key, &[]);
         let [a, b, c, d, ..] = self.hash;
         (first, second, u32::from_le_bytes([a, b, c, d]))
     }
 }
 
 /// The specification's `HKDF`, which is that of RFC 5869 without further information.
-fn derive(chain: &Key, secret: &[u8]) -> [Key; 3] {
+fn derive(chaining_key: &Key, secret: &[u8]) -> [Key; 3] {
     let mut derived = [[0; 32]; 3];
-    let expanded = Hkdf::<Sha256>::new(Some(chain), secret).expand(&[], derived.as_flattened_mut());
+    let expanded =
+        Hkdf::<Sha256>::new(Some(chaining_key), secret).expand(&[], derived.as_flattened_mut());
     invariant!(expanded.is_ok(), "96 bytes are more than a hash can give");
     derived
 }
@@ -188,16 +189,15 @@ mod tests {
 
     /// Published with the Haskell implementation "cacophony", which other ones test with too.
     #[test]
-    fn both_sides_write_what_the_published_example_has() {
-        let cluster = *b"This is my Austrian perspective!";
+    fn matches_the_published_test_vector() {
+        let psk = *b"This is my Austrian perspective!";
         let prologue = b"John Galt";
         let secrets = [
             "893e28b9dc6ca8d611ab664754b8ceb7bac5117349a4439a6b0569da977c464a",
             "bbdb4cdbd309f1a1f2e1456967fe288cadd6f712d65dc7b7793d5e63da6b375b",
         ]
         .map(key);
-        let (initiator, first) =
-            Initiator::new(&cluster, prologue, secrets[0], b"Ludwig von Mises");
+        let (initiator, first) = Initiator::new(&psk, prologue, secrets[0], b"Ludwig von Mises");
         assert_eq!(
             first[..],
             hex(
@@ -205,18 +205,18 @@ mod tests {
                  79b962b8aff8485742ac32f905ba45369e2465fb59e138a93d67a0d1266b6a54"
             )
         );
-        let answer = answer(&cluster, prologue, &secrets[1], b"Murray Rothbard", &first).unwrap();
+        let response = respond(&psk, prologue, &secrets[1], b"Murray Rothbard", &first).unwrap();
         assert_eq!(
-            answer.message[..],
+            response.message[..],
             hex(
                 "95ebc60d2b1fa672c1f46a8aa265ef51bfe38e7ccb39ec5be34069f144808843\
                  d6062704d5a9c422a8e834423f8c1feada7e8d0d910a1a2cd030fb584221e3"
             )
         );
-        let (keys, payload) = initiator.finish(&answer.message).unwrap();
+        let (keys, payload) = initiator.finish(&response.message).unwrap();
         assert_eq!(payload[..], *b"Murray Rothbard");
-        assert_eq!(keys.name, u32::from_le_bytes([0xf4, 0xd0, 0x3d, 0xc3]));
-        assert_eq!(keys.sending, answer.keys.receiving);
+        assert_eq!(keys.id, u32::from_le_bytes([0xf4, 0xd0, 0x3d, 0xc3]));
+        assert_eq!(keys.sending, response.keys.receiving);
         let mut text = *b"F. A. Hayek";
         let tag = seal(&keys.sending, 0, &[], &mut text);
         assert_eq!(
@@ -224,7 +224,7 @@ mod tests {
             hex("e632c3763d7669067383433197a3baddf146e9e70ad4b4e9e59e0f")
         );
         let mut text = *b"Carl Menger";
-        let tag = seal(&answer.keys.sending, 0, &[], &mut text);
+        let tag = seal(&response.keys.sending, 0, &[], &mut text);
         assert_eq!(
             [&text[..], &tag].concat(),
             hex("64c6bee32ea91c8474bb4c21d7a700109ad45af77b29764ba5eb1e")
@@ -234,13 +234,12 @@ mod tests {
     #[test]
     fn another_key_or_prologue_and_a_changed_or_short_message_are_refused() {
         let (initiator, first) = Initiator::new(&[1; 32], b"a", [2; 32], b"x");
-        let answers = |cluster: u8, prologue, first: &[u8]| {
-            answer(&[cluster; 32], prologue, &[3; 32], b"y", first)
-        };
-        let good = answers(1, b"a", &first).unwrap();
-        assert!(answers(9, b"a", &first).is_none() && answers(1, b"b", &first).is_none());
+        let try_respond =
+            |psk: u8, prologue, first: &[u8]| respond(&[psk; 32], prologue, &[3; 32], b"y", first);
+        let good = try_respond(1, b"a", &first).unwrap();
+        assert!(try_respond(9, b"a", &first).is_none() && try_respond(1, b"b", &first).is_none());
         for length in 0..first.len() {
-            assert!(answers(1, b"a", &first[..length]).is_none());
+            assert!(try_respond(1, b"a", &first[..length]).is_none());
             assert!(initiator.finish(&good.message[..length]).is_none());
         }
         for index in 0..first.len() {

@@ -4,16 +4,16 @@
 pub const WINDOW_SPAN: u64 = u128::BITS as u64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Window {
+pub struct ReplayWindow {
     /// Behind the highest number that has come.
     pub end: u64,
     /// The lowest bit is that of the number before `end`.
     pub bits: u128,
 }
 
-impl Window {
+impl ReplayWindow {
     /// Has the number come? `None`: too long ago to know.
-    pub fn has(&self, number: u64) -> Option<bool> {
+    pub fn contains(&self, number: u64) -> Option<bool> {
         if number >= self.end {
             return Some(false);
         }
@@ -21,7 +21,7 @@ impl Window {
         (age < WINDOW_SPAN).then(|| self.bits >> age & 1 == 1)
     }
 
-    pub fn add(&mut self, number: u64) {
+    pub fn insert(&mut self, number: u64) {
         let end = number.saturating_add(1);
         if end > self.end {
             let ahead = u32::try_from(end - self.end).unwrap_or(u32::MAX);
@@ -42,22 +42,22 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_window_knows_what_a_set_knows_as_far_back_as_it_reaches() {
+    fn behaves_like_a_set_within_its_span() {
         let mut prng = Prng::new(1);
-        let (mut window, mut set) = (Window::default(), BTreeSet::new());
+        let (mut window, mut set) = (ReplayWindow::default(), BTreeSet::new());
         for _ in 0..20_000 {
             let number = window.end.saturating_sub(200) + prng.below(230);
             let expected = match window.end.saturating_sub(number) {
-                behind if behind > WINDOW_SPAN => None,
+                age if age > WINDOW_SPAN => None,
                 _ => Some(set.contains(&number)),
             };
-            assert_eq!(window.has(number), expected, "{number} of {window:?}");
+            assert_eq!(window.contains(number), expected, "{number} of {window:?}");
             if expected.is_some() {
-                window.add(number);
+                window.insert(number);
                 set.insert(number);
             }
         }
-        window.add(u64::MAX - 1);
-        assert_eq!((window.bits, window.has(0)), (1, None));
+        window.insert(u64::MAX - 1);
+        assert_eq!((window.bits, window.contains(0)), (1, None));
     }
 }

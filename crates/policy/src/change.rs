@@ -2,21 +2,21 @@
 //!
 //! Invariant: `undo` restores the tables exactly.
 
-use crate::context::{CapabilityBits, Context, ContextId, Owner, is_context_name};
+use crate::context::{CapabilityBits, ContextId, Owner, SecurityContext, is_context_name};
 use crate::label::Label;
-use crate::level::Level;
+use crate::level::SensitivityLevel;
 use crate::object::{Name, Object, ObjectName, command_name};
-use crate::policy_error::{PolicyError, Table};
+use crate::policy_error::{PolicyError, PolicyTable};
 use crate::rule::Rule;
-use crate::transitions::{Transition, check_harm};
+use crate::transitions::{Transition, check_escalation};
 use crate::verb::Verb;
-use crate::{Entry, Policy, digest, shipped};
+use crate::{Policy, RuleEntry, builtin, digest};
 use rayos_base::limits::POLICY_RULES_MAX;
 use rayos_base::subject::Subject;
 
 /// A change that an administrator requests; rule numbers count from 1.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum PolicyChange {
     /// Inserts the rule before number `number`, or at the end.
     AddRule {
         rule: Rule,
@@ -56,7 +56,7 @@ pub enum Change {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewContext {
     pub name: Name,
-    pub level: Level,
+    pub level: SensitivityLevel,
     pub owner: Owner,
     pub capabilities: CapabilityBits,
 }
@@ -64,11 +64,11 @@ pub struct NewContext {
 /// Reverts a change that could lock out the serial console.
 enum Undo {
     InsertRule {
-        place: usize,
-        entry: Entry,
+        index: usize,
+        entry: RuleEntry,
     },
     RemoveRule {
-        place: usize,
+        index: usize,
     },
     MoveRule {
         from: usize,
@@ -86,7 +86,7 @@ enum Undo {
 }
 
 /// The commands that are needed to repair a policy.
-const MENDING: [&str; 7] = [
+const REPAIR_COMMANDS: [&str; 7] = [
     "security",
     "security policies",
     "security rule add",
@@ -98,7 +98,7 @@ const MENDING: [&str; 7] = [
 
 impl Policy {
     /// Applies a change, unless it is invalid or would lock out the serial console.
-    pub fn apply(&mut self, change: Change) -> Result<(), PolicyError> {
+    pub fn apply(&mut self, change: PolicyChange) -> Result<(), PolicyError> {
         let result = self.change(change);
         if let Err(PolicyError::Full(table)) = result {
             self.counts.refused_full[table as usize] += 1;
@@ -125,7 +125,7 @@ impl Policy {
     /// Rebuilds the search index.
     pub(crate) fn rebuild(&mut self) {
         let rules = self.rules.iter().map(|entry| &entry.rule);
-        self.search.rebuild(rules, self.contexts.places());
+        self.search.rebuild(rules, self.contexts.slots());
     }
 
     /// Can the serial console still repair the policy?
@@ -133,8 +133,8 @@ impl Policy {
         let Some(serial) = Subject::console(0) else {
             return false;
         };
-        MENDING.iter().all(|words| {
-            let name = command_name(words);
+        REPAIR_COMMANDS.iter().all(|command| {
+            let name = command_name(command);
             let object = Object::command(&name);
             let verbs = [Verb::Look, Verb::Execute, Verb::Administer];
             let mut verbs = verbs.into_iter();
@@ -142,36 +142,38 @@ impl Policy {
         })
     }
 
-    fn change(&mut self, change: Change) -> Result<Undo, PolicyError> {
+    fn change(&mut self, change: PolicyChange) -> Result<Undo, PolicyError> {
         match change {
-            Change::AddRule { rule, number } => self.add_rule(rule, number),
-            Change::RemoveRule { number } => {
-                let place = self.place_of(number)?;
-                let entry = self.rules.remove(place);
-                Ok(Undo::InsertRule { place, entry })
+            PolicyChange::AddRule { rule, number } => self.add_rule(rule, number),
+            PolicyChange::RemoveRule { number } => {
+                let index = self.index_of(number)?;
+                let entry = self.rules.remove(index);
+                Ok(Undo::InsertRule { index, entry })
             }
-            Change::MoveRule { number, to } => {
-                let (from, to) = (self.place_of(number)?, self.place_of(to)?);
+            PolicyChange::MoveRule { number, to } => {
+                let (from, to) = (self.index_of(number)?, self.index_of(to)?);
                 self.move_rule(from, to);
                 Ok(Undo::MoveRule { from: to, to: from })
             }
-            Change::CreateContext(wish) => self.create_context(wish),
-            Change::RemoveContext { name } => self.remove_context(&name),
-            Change::SetLabel { object, label } => {
+            PolicyChange::CreateContext(spec) => self.create_context(spec),
+            PolicyChange::RemoveContext { name } => self.remove_context(&name),
+            PolicyChange::SetLabel { object, label } => {
                 let before = self.labels.set(&object, label);
-                let before = before.map_err(|_| PolicyError::Full(Table::Labels))?;
+                let before = before.map_err(|_| PolicyError::Full(PolicyTable::Labels))?;
                 Ok(match before {
                     Some(label) => Undo::SetLabel { object, label },
                     None => Undo::RemoveLabel { object },
                 })
             }
-            Change::RemoveLabel { object } => {
+            PolicyChange::RemoveLabel { object } => {
                 let label = self.labels.remove(&object.as_object());
                 let label = label.ok_or(PolicyError::NoSuchLabel)?;
                 Ok(Undo::SetLabel { object, label })
             }
-            Change::AddTransition { from, object, to } => self.add_transition(&from, object, &to),
-            Change::RemoveTransition { from, object } => {
+            PolicyChange::AddTransition { from, object, to } => {
+                self.add_transition(&from, object, &to)
+            }
+            PolicyChange::RemoveTransition { from, object } => {
                 let from = self.id_of(&from)?;
                 let removed = self.transitions.remove(from, &object.as_object());
                 removed.ok_or(PolicyError::NoSuchTransition)?;
@@ -182,8 +184,8 @@ impl Policy {
 
     fn undo(&mut self, undo: Undo) {
         match undo {
-            Undo::InsertRule { place, entry } => self.rules.insert(place, entry),
-            Undo::RemoveRule { place } => drop(self.rules.remove(place)),
+            Undo::InsertRule { index, entry } => self.rules.insert(index, entry),
+            Undo::RemoveRule { index } => drop(self.rules.remove(index)),
             Undo::MoveRule { from, to } => self.move_rule(from, to),
             Undo::SetLabel { object, label } => {
                 let is_set = self.labels.set(&object, label).is_ok();
@@ -196,12 +198,12 @@ impl Policy {
 
     fn add_rule(&mut self, rule: Rule, number: Option<usize>) -> Result<Undo, PolicyError> {
         if self.rules.len() == POLICY_RULES_MAX {
-            return Err(PolicyError::Full(Table::Rules));
+            return Err(PolicyError::Full(PolicyTable::Rules));
         }
         let end = self.rules.len();
-        let place = number.map_or(end, |number| number.saturating_sub(1).min(end));
-        self.rules.insert(place, Entry::new(rule));
-        Ok(Undo::RemoveRule { place })
+        let index = number.map_or(end, |number| number.saturating_sub(1).min(end));
+        self.rules.insert(index, RuleEntry::new(rule));
+        Ok(Undo::RemoveRule { index })
     }
 
     fn move_rule(&mut self, from: usize, to: usize) {
@@ -209,35 +211,35 @@ impl Policy {
         self.rules.insert(to, entry);
     }
 
-    fn create_context(&mut self, wish: NewContext) -> Result<Undo, PolicyError> {
-        if !is_context_name(&wish.name) {
+    fn create_context(&mut self, spec: NewContext) -> Result<Undo, PolicyError> {
+        if !is_context_name(&spec.name) {
             return Err(PolicyError::NotAContextName);
         }
-        let is_subject = Subject::parse(&wish.name).is_some();
-        if is_subject || self.contexts.find(&wish.name).is_some() {
+        let is_subject = Subject::parse(&spec.name).is_some();
+        if is_subject || self.contexts.find(&spec.name).is_some() {
             return Err(PolicyError::ContextExists);
         }
-        let added = self.contexts.add(Context {
-            name: wish.name,
-            level: wish.level,
-            owner: wish.owner,
-            capabilities: wish.capabilities,
+        let added = self.contexts.add(SecurityContext {
+            name: spec.name,
+            level: spec.level,
+            owner: spec.owner,
+            capabilities: spec.capabilities,
             is_trusted: false,
         });
-        added.map_err(|_| PolicyError::Full(Table::Contexts))?;
+        added.map_err(|_| PolicyError::Full(PolicyTable::Contexts))?;
         Ok(Undo::Nothing)
     }
 
     fn remove_context(&mut self, name: &str) -> Result<Undo, PolicyError> {
         let id = self.id_of(name)?;
-        if id.index() < shipped::CONTEXTS {
-            return Err(PolicyError::ContextIsShipped);
+        if id.index() < builtin::CONTEXTS {
+            return Err(PolicyError::ContextIsBuiltin);
         }
         if self.entered.contains(&Some(id)) {
-            return Err(PolicyError::ContextIsEntered);
+            return Err(PolicyError::ContextInUse);
         }
-        if self.transitions.names(id) {
-            return Err(PolicyError::ContextIsNamed);
+        if self.transitions.references(id) {
+            return Err(PolicyError::ContextIsReferenced);
         }
         self.contexts.remove(id).ok_or(PolicyError::NoSuchContext)?;
         Ok(Undo::Nothing)
@@ -251,20 +253,20 @@ impl Policy {
     ) -> Result<Undo, PolicyError> {
         let (from, to) = (self.id_of(from)?, self.id_of(to)?);
         if let (Some(old), Some(new)) = (self.contexts.get(from), self.contexts.get(to)) {
-            check_harm(old, new)?;
+            check_escalation(old, new)?;
         }
         if self.transitions.find(from, &object.as_object()).is_some() {
             return Err(PolicyError::TransitionExists);
         }
         let added = self.transitions.add(Transition { from, object, to });
-        added.map_err(|_| PolicyError::Full(Table::Transitions))?;
+        added.map_err(|_| PolicyError::Full(PolicyTable::Transitions))?;
         Ok(Undo::Nothing)
     }
 
-    fn place_of(&self, number: usize) -> Result<usize, PolicyError> {
-        let place = number.checked_sub(1);
-        let place = place.filter(|place| *place < self.rules.len());
-        place.ok_or(PolicyError::NoSuchRule)
+    fn index_of(&self, number: usize) -> Result<usize, PolicyError> {
+        let index = number.checked_sub(1);
+        let index = index.filter(|index| *index < self.rules.len());
+        index.ok_or(PolicyError::NoSuchRule)
     }
 
     fn id_of(&self, name: &str) -> Result<ContextId, PolicyError> {

@@ -1,6 +1,6 @@
 //! Security contexts: level, owner, and an upper bound of capabilities.
 
-use crate::level::Level;
+use crate::level::SensitivityLevel;
 use crate::object::Name;
 use rayos_base::capability::CapabilitySet;
 use rayos_base::limits::POLICY_NAME_MAX;
@@ -15,8 +15,8 @@ const _: () = assert!(
 
 impl ContextId {
     /// The caller guarantees that the index is valid.
-    pub(crate) const fn at(place: usize) -> Self {
-        Self(place as u16)
+    pub(crate) const fn at(index: usize) -> Self {
+        Self(index as u16)
     }
 
     pub const fn index(self) -> usize {
@@ -76,9 +76,9 @@ pub fn parse_id(word: &str) -> Option<u32> {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Context {
+pub struct SecurityContext {
     pub name: Name,
-    pub level: Level,
+    pub level: SensitivityLevel,
     pub owner: Owner,
     /// The upper bound; what a subject really holds depends on its grants.
     pub capabilities: CapabilityBits,
@@ -88,10 +88,10 @@ pub struct Context {
 
 /// Lower-case letters, digits, `-`, `_` and `.`, starting with a letter.
 pub fn is_context_name(name: &str) -> bool {
-    let is_of_it = |byte: u8| {
+    let is_valid = |byte: u8| {
         byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_' | b'.')
     };
     name.len() <= POLICY_NAME_MAX
         && name.as_bytes().first().is_some_and(u8::is_ascii_lowercase)
-        && name.bytes().all(is_of_it)
+        && name.bytes().all(is_valid)
 }

@@ -1,20 +1,20 @@
 //! The table of contexts; a context keeps its index while it exists.
 
-use crate::context::{Context, ContextId};
+use crate::context::{ContextId, SecurityContext};
 use alloc::vec::Vec;
 use rayos_base::fixed::Full;
 use rayos_base::limits::POLICY_CONTEXTS_MAX;
 
 pub struct Contexts {
     /// Freed slots are `None` until they are reused.
-    places: Vec<Option<Context>>,
+    slots: Vec<Option<SecurityContext>>,
     used: usize,
 }
 
 impl Contexts {
     pub fn new() -> Self {
         Self {
-            places: Vec::with_capacity(POLICY_CONTEXTS_MAX),
+            slots: Vec::with_capacity(POLICY_CONTEXTS_MAX),
             used: 0,
         }
     }
@@ -23,17 +23,17 @@ impl Contexts {
         self.used
     }
 
-    pub fn places(&self) -> &[Option<Context>] {
-        &self.places
+    pub fn slots(&self) -> &[Option<SecurityContext>] {
+        &self.slots
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (ContextId, &Context)> {
-        let places = self.places.iter().enumerate();
-        places.filter_map(|(place, context)| Some((ContextId::at(place), context.as_ref()?)))
+    pub fn iter(&self) -> impl Iterator<Item = (ContextId, &SecurityContext)> {
+        let slots = self.slots.iter().enumerate();
+        slots.filter_map(|(index, context)| Some((ContextId::at(index), context.as_ref()?)))
     }
 
-    pub fn get(&self, id: ContextId) -> Option<&Context> {
-        self.places.get(id.index())?.as_ref()
+    pub fn get(&self, id: ContextId) -> Option<&SecurityContext> {
+        self.slots.get(id.index())?.as_ref()
     }
 
     pub fn find(&self, name: &str) -> Option<ContextId> {
@@ -42,22 +42,22 @@ impl Contexts {
             .map(|(id, _)| id)
     }
 
-    pub fn add(&mut self, context: Context) -> Result<ContextId, Full> {
-        let free = self.places.iter().position(Option::is_none);
-        let place = free.unwrap_or(self.places.len());
-        if place == POLICY_CONTEXTS_MAX {
+    pub fn add(&mut self, context: SecurityContext) -> Result<ContextId, Full> {
+        let free = self.slots.iter().position(Option::is_none);
+        let index = free.unwrap_or(self.slots.len());
+        if index == POLICY_CONTEXTS_MAX {
             return Err(Full);
         }
-        if place == self.places.len() {
-            self.places.push(None);
+        if index == self.slots.len() {
+            self.slots.push(None);
         }
-        self.places[place] = Some(context);
+        self.slots[index] = Some(context);
         self.used += 1;
-        Ok(ContextId::at(place))
+        Ok(ContextId::at(index))
     }
 
-    pub fn remove(&mut self, id: ContextId) -> Option<Context> {
-        let context = self.places.get_mut(id.index())?.take()?;
+    pub fn remove(&mut self, id: ContextId) -> Option<SecurityContext> {
+        let context = self.slots.get_mut(id.index())?.take()?;
         self.used -= 1;
         Some(context)
     }

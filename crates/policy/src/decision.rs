@@ -7,14 +7,14 @@ use rayos_base::capability::Capability;
 
 /// In the order of evaluation; the first stage that denies decides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub enum PolicyStage {
     Levels,
     Rules,
     /// The object's mode, and the capabilities that the context may hold.
     Discretionary,
 }
 
-impl Stage {
+impl PolicyStage {
     pub const ALL: [Self; 3] = [Self::Levels, Self::Rules, Self::Discretionary];
 
     pub const fn name(self) -> &'static str {
@@ -31,7 +31,7 @@ impl Stage {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub enum DecisionReason {
     /// Reading from an object at a higher level.
     ReadUp,
     /// Writing to an object at a lower level.
@@ -48,12 +48,12 @@ pub enum Reason {
     Capability(Capability),
 }
 
-impl Reason {
-    pub const fn stage(self) -> Stage {
+impl DecisionReason {
+    pub const fn stage(self) -> PolicyStage {
         match self {
-            Self::ReadUp | Self::WriteDown | Self::Isolated => Stage::Levels,
-            Self::Rule(_) | Self::Default => Stage::Rules,
-            Self::Mode(_) | Self::Capability(_) => Stage::Discretionary,
+            Self::ReadUp | Self::WriteDown | Self::Isolated => PolicyStage::Levels,
+            Self::Rule(_) | Self::Default => PolicyStage::Rules,
+            Self::Mode(_) | Self::Capability(_) => PolicyStage::Discretionary,
         }
     }
 
@@ -73,13 +73,13 @@ impl Reason {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decision {
     pub effect: Effect,
-    pub reason: Reason,
+    pub reason: DecisionReason,
     /// The index of the matching rule, whether or not a later stage decided.
     pub rule: Option<usize>,
 }
 
 impl Decision {
-    pub(crate) const fn deny(reason: Reason, rule: Option<usize>) -> Self {
+    pub(crate) const fn deny(reason: DecisionReason, rule: Option<usize>) -> Self {
         Self {
             effect: Effect::Deny,
             reason,
@@ -91,7 +91,7 @@ impl Decision {
         self.effect.allows()
     }
 
-    pub const fn stage(&self) -> Stage {
+    pub const fn stage(&self) -> PolicyStage {
         self.reason.stage()
     }
 }
@@ -103,13 +103,13 @@ pub struct Explanation {
     pub label: Label,
     /// Is the label its own, or the default of its class?
     pub has_own_label: bool,
-    pub levels: Result<(), Reason>,
+    pub levels: Result<(), DecisionReason>,
     /// The index of the first matching rule.
     pub rule: Option<usize>,
     /// Whether the subject counts as owner, group or others.
     pub party: Party,
-    pub is_mode_open: bool,
+    pub mode_allows: bool,
     pub needs: Option<Capability>,
-    pub holds: bool,
+    pub may_hold: bool,
     pub decision: Decision,
 }

@@ -5,7 +5,7 @@
 //! are sorted, because their order has no effect.
 
 use crate::Policy;
-use crate::context::{Context, Owner};
+use crate::context::{Owner, SecurityContext};
 use crate::object::Object;
 use crate::rule::{NamePattern, ObjectPattern, Rule, SubjectPattern};
 use crate::transitions::Transition;
@@ -98,21 +98,21 @@ impl Encoder {
     }
 
     fn contexts(&mut self, policy: &Policy) {
-        let mut places = [0; POLICY_CONTEXTS_MAX];
+        let mut order = [0; POLICY_CONTEXTS_MAX];
         let used = policy.contexts.used();
-        for (place, (id, _)) in places.iter_mut().zip(policy.contexts.iter()) {
-            *place = id.index();
+        for (slot, (id, _)) in order.iter_mut().zip(policy.contexts.iter()) {
+            *slot = id.index();
         }
-        let at = |place: usize| policy.contexts.places()[place].as_ref();
-        let name = |place: &usize| at(*place).map(|context| context.name.as_str());
-        places[..used].sort_unstable_by_key(name);
+        let at = |slot: usize| policy.contexts.slots()[slot].as_ref();
+        let name = |slot: &usize| at(*slot).map(|context| context.name.as_str());
+        order[..used].sort_unstable_by_key(name);
         self.count(used);
-        for context in places[..used].iter().filter_map(|place| at(*place)) {
+        for context in order[..used].iter().filter_map(|slot| at(*slot)) {
             self.context(context);
         }
     }
 
-    fn context(&mut self, context: &Context) {
+    fn context(&mut self, context: &SecurityContext) {
         self.text(&context.name);
         self.byte(context.level as u8);
         self.owner(context.owner);
@@ -122,23 +122,23 @@ impl Encoder {
 
     fn transitions(&mut self, policy: &Policy) {
         let entries = policy.transitions.entries();
-        let mut places = [0; POLICY_TRANSITIONS_MAX];
-        for (index, place) in places.iter_mut().enumerate() {
-            *place = index;
+        let mut order = [0; POLICY_TRANSITIONS_MAX];
+        for (index, slot) in order.iter_mut().enumerate() {
+            *slot = index;
         }
         let name = |id| policy.context(id).map_or("", |context| &context.name);
-        let key = |place: &usize| {
-            let Transition { from, object, .. } = &entries[*place];
+        let key = |slot: &usize| {
+            let Transition { from, object, .. } = &entries[*slot];
             (name(*from), object.as_object())
         };
-        let places = &mut places[..entries.len()];
-        places.sort_unstable_by_key(key);
+        let order = &mut order[..entries.len()];
+        order.sort_unstable_by_key(key);
         self.count(entries.len());
-        for place in places.iter() {
-            let (from, object) = key(place);
+        for slot in order.iter() {
+            let (from, object) = key(slot);
             self.text(from);
             self.object(&object);
-            self.text(name(entries[*place].to));
+            self.text(name(entries[*slot].to));
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Labels: the level, owner and mode of an object.
 
 use crate::context::Owner;
-use crate::level::Level;
-use crate::object::{Class, Object, ObjectName};
+use crate::level::SensitivityLevel;
+use crate::object::{Object, ObjectClass, ObjectName};
 use crate::verb::Verb;
 use alloc::vec::Vec;
 use core::fmt;
@@ -11,9 +11,9 @@ use rayos_base::limits::POLICY_LABELS_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Label {
-    pub level: Level,
+    pub level: SensitivityLevel,
     pub owner: Owner,
-    pub mode: Mode,
+    pub mode: PermissionMode,
 }
 
 impl Label {
@@ -23,24 +23,26 @@ impl Label {
     /// devices can be used with the right capability. Devices and storage are private, because
     /// they carry the data of tenants. Network addresses are internal: what is sent there has
     /// left the tenant.
-    pub const fn of_class(class: Class) -> Self {
+    pub const fn of_class(class: ObjectClass) -> Self {
         let (level, mode) = match class {
-            Class::Command => (Level::Internal, 0o775),
-            Class::Device => (Level::Private, 0o777),
-            Class::Network => (Level::Internal, 0o770),
-            Class::File | Class::Volume | Class::Key | Class::Log => (Level::Private, 0o770),
+            ObjectClass::Command => (SensitivityLevel::Internal, 0o775),
+            ObjectClass::Device => (SensitivityLevel::Private, 0o777),
+            ObjectClass::Network => (SensitivityLevel::Internal, 0o770),
+            ObjectClass::File | ObjectClass::Volume | ObjectClass::Key | ObjectClass::Log => {
+                (SensitivityLevel::Private, 0o770)
+            }
         };
         Self {
             level,
             owner: Owner::KERNEL,
-            mode: Mode(mode),
+            mode: PermissionMode(mode),
         }
     }
 }
 
 /// Permission bits as in `rwxr-x---`: owner, group, others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Mode(u16);
+pub struct PermissionMode(u16);
 
 /// The triple of the mode that applies to a subject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,7 +62,7 @@ impl Party {
     }
 }
 
-impl Mode {
+impl PermissionMode {
     const LETTERS: [u8; 9] = *b"rwxrwxrwx";
 
     pub const fn bits(self) -> u16 {
@@ -114,7 +116,7 @@ impl Mode {
     }
 }
 
-impl fmt::Display for Mode {
+impl fmt::Display for PermissionMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, letter) in Self::LETTERS.into_iter().enumerate() {
             let is_set = self.0 & 1 << (8 - index) != 0;
@@ -154,8 +156,8 @@ impl Labels {
     }
 
     pub fn get(&self, object: &Object<'_>) -> Option<Label> {
-        let place = self.find(object).ok()?;
-        Some(self.entries[place].1)
+        let index = self.find(object).ok()?;
+        Some(self.entries[index].1)
     }
 
     /// The object's own label, or the default of its class.
@@ -166,18 +168,18 @@ impl Labels {
     /// Returns the previous label.
     pub fn set(&mut self, object: &ObjectName, label: Label) -> Result<Option<Label>, Full> {
         match self.find(&object.as_object()) {
-            Ok(place) => Ok(Some(core::mem::replace(&mut self.entries[place].1, label))),
+            Ok(index) => Ok(Some(core::mem::replace(&mut self.entries[index].1, label))),
             Err(_) if self.entries.len() == POLICY_LABELS_MAX => Err(Full),
-            Err(place) => {
-                self.entries.insert(place, (object.clone(), label));
+            Err(index) => {
+                self.entries.insert(index, (object.clone(), label));
                 Ok(None)
             }
         }
     }
 
     pub fn remove(&mut self, object: &Object<'_>) -> Option<Label> {
-        let place = self.find(object).ok()?;
-        Some(self.entries.remove(place).1)
+        let index = self.find(object).ok()?;
+        Some(self.entries.remove(index).1)
     }
 
     fn find(&self, object: &Object<'_>) -> Result<usize, usize> {

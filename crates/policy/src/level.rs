@@ -4,14 +4,14 @@ use core::fmt;
 
 /// The first three are ordered; an isolated object is accessible only to its owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Level {
+pub enum SensitivityLevel {
     Public,
     Internal,
     Private,
     Isolated,
 }
 
-impl Level {
+impl SensitivityLevel {
     pub const ALL: [Self; 4] = [Self::Public, Self::Internal, Self::Private, Self::Isolated];
 
     /// The names, for the command catalog.
@@ -27,7 +27,7 @@ impl Level {
     }
 }
 
-impl fmt::Display for Level {
+impl fmt::Display for SensitivityLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }

@@ -15,6 +15,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+mod builtin;
 mod change;
 mod context;
 mod contexts;
@@ -23,31 +24,30 @@ mod digest;
 mod label;
 mod level;
 mod object;
+pub mod parser;
 mod policy_error;
 mod rule;
 mod search;
-mod shipped;
 mod stages;
 mod subjects;
+mod syntax_error;
 #[cfg(test)]
 mod tests;
 mod transitions;
 mod verb;
-mod word_error;
-pub mod words;
 
-pub use change::{Change, NewContext};
-pub use context::{CapabilityBits, Context, ContextId, Owner, is_context_name};
-pub use decision::{Decision, Explanation, Reason, Stage};
-pub use label::{Label, Mode, Party};
-pub use level::Level;
-pub use object::{Class, Name, Object, ObjectName, command_name};
-pub use policy_error::{PolicyError, Table};
+pub use builtin::LOAD_PROGRAM;
+pub use change::{NewContext, PolicyChange};
+pub use context::{CapabilityBits, ContextId, Owner, SecurityContext, is_context_name};
+pub use decision::{Decision, DecisionReason, Explanation, PolicyStage};
+pub use label::{Label, Party, PermissionMode};
+pub use level::SensitivityLevel;
+pub use object::{Name, Object, ObjectClass, ObjectName, command_name};
+pub use policy_error::{PolicyError, PolicyTable};
 pub use rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
-pub use shipped::LOAD_PROGRAM;
+pub use syntax_error::{Excerpt, PolicySyntaxError, shown};
 pub use transitions::Transition;
 pub use verb::{Verb, VerbSet};
-pub use word_error::{Shown, WordError, shown};
 
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
@@ -61,44 +61,44 @@ use rayos_base::limits::{
 };
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
-use search::Search;
+use search::RuleIndex;
 use transitions::Transitions;
 
 pub struct Policy {
-    rules: Vec<Entry>,
+    rules: Vec<RuleEntry>,
     contexts: Contexts,
     labels: Labels,
     transitions: Transitions,
-    search: Search,
+    search: RuleIndex,
     /// The contexts that subjects have entered by a transition.
     entered: [Option<ContextId>; SUBJECTS_MAX],
     digest: Digest,
     version: u64,
     epoch: u64,
-    counts: Counts,
+    counts: PolicyCounts,
 }
 
 /// A rule, and how many counted checks it matched first.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
+pub struct RuleEntry {
     pub rule: Rule,
     pub hits: u64,
 }
 
 /// Totals since boot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Counts {
+pub struct PolicyCounts {
     /// In the order of `Effect::ALL`.
     pub by_effect: [u64; Effect::ALL.len()],
     /// In the order of `Stage::ALL`.
-    pub denied_by_stage: [u64; Stage::ALL.len()],
+    pub denied_by_stage: [u64; PolicyStage::ALL.len()],
     /// Changes refused because a table was full, in the order of `Table::ALL`.
-    pub refused_full: [u64; Table::ALL.len()],
+    pub refused_full: [u64; PolicyTable::ALL.len()],
     /// Changes that would have locked out the serial console.
     pub refused_lock_outs: u64,
 }
 
-impl Counts {
+impl PolicyCounts {
     pub fn checks(&self) -> u64 {
         self.by_effect.iter().sum()
     }
@@ -106,26 +106,26 @@ impl Counts {
 
 impl Default for Policy {
     fn default() -> Self {
-        Self::shipped()
+        Self::builtin()
     }
 }
 
 impl Policy {
     /// The built-in policy. Allocates everything up front.
-    pub fn shipped() -> Self {
+    pub fn builtin() -> Self {
         let mut policy = Self {
             rules: Vec::with_capacity(POLICY_RULES_MAX),
             contexts: Contexts::new(),
             labels: Labels::new(),
             transitions: Transitions::new(),
-            search: Search::new(),
+            search: RuleIndex::new(),
             entered: [None; SUBJECTS_MAX],
             digest: [0; DIGEST_BYTES],
             version: 0,
             epoch: 0,
-            counts: Counts::default(),
+            counts: PolicyCounts::default(),
         };
-        policy.ship();
+        policy.load_builtin();
         policy.rebuild();
         policy.on_change();
         invariant!(
@@ -138,7 +138,7 @@ impl Policy {
     /// For benchmarks: a full table of rules for the same subject and verb, of which only the
     /// last matches the object `FILLED_LAST`.
     pub fn filled() -> Self {
-        let mut policy = Self::shipped();
+        let mut policy = Self::builtin();
         policy.rules.clear();
         for number in 1..=POLICY_RULES_MAX {
             let object = match number {
@@ -146,11 +146,11 @@ impl Policy {
                 // Patterns with a star are the expensive ones.
                 _ => Text::<POLICY_NAME_MAX>::format(format_args!("network:{number:03}-host*")),
             };
-            let parsed = words::parse_rule(&["deny", "kernel", "connect", &object]);
+            let parsed = parser::parse_rule(&["deny", "kernel", "connect", &object]);
             invariant!(parsed.is_ok(), "a rule for measuring is no rule");
             policy
                 .rules
-                .extend(parsed.map(|wish| Entry::new(wish.rule)));
+                .extend(parsed.map(|new_rule| RuleEntry::new(new_rule.rule)));
         }
         policy.rebuild();
         policy
@@ -158,28 +158,31 @@ impl Policy {
 
     pub const FILLED_LAST: &str = "the-last-host";
 
-    fn ship(&mut self) {
-        let mut is_whole = true;
-        for context in shipped::contexts() {
-            is_whole &= self.contexts.add(context).is_ok();
+    fn load_builtin(&mut self) {
+        let mut is_complete = true;
+        for context in builtin::contexts() {
+            is_complete &= self.contexts.add(context).is_ok();
         }
-        for (object, label) in shipped::labels() {
-            is_whole &= self.labels.set(&object, label).is_ok();
+        for (object, label) in builtin::labels() {
+            is_complete &= self.labels.set(&object, label).is_ok();
         }
-        for (from, object) in shipped::transitions() {
-            let to = shipped::LOAD;
+        for (from, object) in builtin::transitions() {
+            let to = builtin::LOAD;
             let transition = Transition { from, object, to };
-            is_whole &= self.transitions.add(transition).is_ok();
+            is_complete &= self.transitions.add(transition).is_ok();
         }
-        for line in shipped::RULES {
+        for line in builtin::RULES {
             let mut words = rayos_base::fixed::Vec::<&str, 8>::new();
-            is_whole &= line.split(' ').all(|word| words.push(word).is_ok());
-            match words::parse_rule(&words) {
-                Ok(wish) => self.rules.push(Entry::new(wish.rule)),
-                Err(_) => is_whole = false,
+            is_complete &= line.split(' ').all(|word| words.push(word).is_ok());
+            match parser::parse_rule(&words) {
+                Ok(new_rule) => self.rules.push(RuleEntry::new(new_rule.rule)),
+                Err(_) => is_complete = false,
             }
         }
-        invariant!(is_whole, "the shipped policy does not fit its own tables");
+        invariant!(
+            is_complete,
+            "the shipped policy does not fit its own tables"
+        );
     }
 
     /// Decides without side effects; `count` records the decision.
@@ -190,18 +193,18 @@ impl Policy {
     /// Like `check`, for a context.
     pub fn check_in(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Decision {
         let Some(context) = &self.resolve(id) else {
-            return Decision::deny(Reason::Default, None);
+            return Decision::deny(DecisionReason::Default, None);
         };
         let label = self.labels.of(object);
         match self.check_mandatory(id, context, verb, object, &label) {
             Err(denied) => denied,
-            Ok((place, effect)) => {
+            Ok((index, effect)) => {
                 match stages::check_discretionary(context, verb, object, &label) {
-                    Err(reason) => Decision::deny(reason, Some(place)),
+                    Err(reason) => Decision::deny(reason, Some(index)),
                     Ok(()) => Decision {
                         effect,
-                        reason: Reason::Rule(place),
-                        rule: Some(place),
+                        reason: DecisionReason::Rule(index),
+                        rule: Some(index),
                     },
                 }
             }
@@ -212,29 +215,29 @@ impl Policy {
     fn check_mandatory(
         &self,
         id: ContextId,
-        context: &Context,
+        context: &SecurityContext,
         verb: Verb,
         object: &Object<'_>,
         label: &Label,
     ) -> Result<(usize, Effect), Decision> {
         stages::check_levels(context, verb, label)
             .map_err(|reason| Decision::deny(reason, None))?;
-        let Some(place) = self.first_rule(id, verb, object) else {
-            return Err(Decision::deny(Reason::Default, None));
+        let Some(index) = self.first_rule(id, verb, object) else {
+            return Err(Decision::deny(DecisionReason::Default, None));
         };
-        match self.rules[place].rule.effect {
-            Effect::Deny => Err(Decision::deny(Reason::Rule(place), Some(place))),
-            effect => Ok((place, effect)),
+        match self.rules[index].rule.effect {
+            Effect::Deny => Err(Decision::deny(DecisionReason::Rule(index), Some(index))),
+            effect => Ok((index, effect)),
         }
     }
 
     fn first_rule(&self, id: ContextId, verb: Verb, object: &Object<'_>) -> Option<usize> {
         let mut candidates = self.search.candidates(id, verb, object);
-        let further = shipped::further_context(id);
-        candidates.find(|place| {
-            let rule = &self.rules[*place].rule;
+        let implicit = builtin::implicit_context(id);
+        candidates.find(|index| {
+            let rule = &self.rules[*index].rule;
             rule.object.matches(object)
-                && further.as_ref().is_none_or(|it| rule.subject.matches(it))
+                && implicit.as_ref().is_none_or(|it| rule.subject.matches(it))
         })
     }
 
@@ -244,7 +247,7 @@ impl Policy {
         let context = &self.resolve(id)?;
         let label = self.labels.of(object);
         let party = stages::party(context, &label);
-        let needs = stages::needed(verb, object);
+        let needs = stages::required_capability(verb, object);
         let has = |capability| context.capabilities.named().contains(capability);
         Some(Explanation {
             context: id,
@@ -253,9 +256,9 @@ impl Policy {
             levels: stages::check_levels(context, verb, &label),
             rule: self.first_rule(id, verb, object),
             party,
-            is_mode_open: label.mode.allows(party, verb),
+            mode_allows: label.mode.allows(party, verb),
             needs,
-            holds: needs.is_none_or(has),
+            may_hold: needs.is_none_or(has),
             decision: self.check_in(id, verb, object),
         })
     }
@@ -266,7 +269,7 @@ impl Policy {
         if !decision.is_allowed() {
             self.counts.denied_by_stage[decision.stage().index()] += 1;
         }
-        if let Some(entry) = decision.rule.and_then(|place| self.rules.get_mut(place)) {
+        if let Some(entry) = decision.rule.and_then(|index| self.rules.get_mut(index)) {
             entry.hits += 1;
         }
     }
@@ -287,22 +290,22 @@ impl Policy {
         &self.digest
     }
 
-    pub fn rules(&self) -> &[Entry] {
+    pub fn rules(&self) -> &[RuleEntry] {
         &self.rules
     }
 
-    pub fn contexts(&self) -> impl Iterator<Item = (ContextId, &Context)> {
+    pub fn contexts(&self) -> impl Iterator<Item = (ContextId, &SecurityContext)> {
         self.contexts.iter()
     }
 
-    pub fn context(&self, id: ContextId) -> Option<&Context> {
+    pub fn context(&self, id: ContextId) -> Option<&SecurityContext> {
         self.contexts.get(id)
     }
 
     /// Like `context`, but also for the tenants that are not in the table.
-    pub fn resolve(&self, id: ContextId) -> Option<Cow<'_, Context>> {
+    pub fn resolve(&self, id: ContextId) -> Option<Cow<'_, SecurityContext>> {
         let listed = self.contexts.get(id).map(Cow::Borrowed);
-        listed.or_else(|| shipped::further_context(id).map(Cow::Owned))
+        listed.or_else(|| builtin::implicit_context(id).map(Cow::Owned))
     }
 
     pub fn find_context(&self, name: &str) -> Option<ContextId> {
@@ -323,12 +326,12 @@ impl Policy {
         self.transitions.entries()
     }
 
-    pub const fn counts(&self) -> &Counts {
+    pub const fn counts(&self) -> &PolicyCounts {
         &self.counts
     }
 
     /// Usage of the tables, in the order of `Table::ALL`.
-    pub fn usages(&self) -> [Usage; Table::ALL.len()] {
+    pub fn usages(&self) -> [Usage; PolicyTable::ALL.len()] {
         let [rules, contexts, labels, transitions] = self.counts.refused_full;
         let of = |name, capacity, used: usize, refused| {
             Usage::of(name, capacity).used(used as u64).refused(refused)
@@ -363,7 +366,7 @@ impl Policy {
     }
 }
 
-impl Entry {
+impl RuleEntry {
     const fn new(rule: Rule) -> Self {
         Self { rule, hits: 0 }
     }

@@ -8,7 +8,7 @@ use rayos_base::limits::POLICY_NAME_MAX;
 pub type Name = Text<POLICY_NAME_MAX>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Class {
+pub enum ObjectClass {
     /// A shell command; see `command_name`.
     Command,
     File,
@@ -22,7 +22,7 @@ pub enum Class {
     Log,
 }
 
-impl Class {
+impl ObjectClass {
     pub const ALL: [Self; 7] = [
         Self::Command,
         Self::File,
@@ -34,7 +34,7 @@ impl Class {
     ];
 
     /// Patterns that match a whole class, for completion.
-    pub const STARS: [&'static str; Self::ALL.len()] = [
+    pub const WILDCARDS: [&'static str; Self::ALL.len()] = [
         "command:*",
         "file:*",
         "volume:*",
@@ -65,7 +65,7 @@ impl Class {
     }
 }
 
-impl fmt::Display for Class {
+impl fmt::Display for ObjectClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.name())
     }
@@ -74,21 +74,21 @@ impl fmt::Display for Class {
 /// An object in a check; its name may be longer than the tables allow.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Object<'n> {
-    pub class: Class,
+    pub class: ObjectClass,
     pub name: &'n str,
 }
 
 impl<'n> Object<'n> {
-    pub const fn new(class: Class, name: &'n str) -> Self {
+    pub const fn new(class: ObjectClass, name: &'n str) -> Self {
         Self { class, name }
     }
 
     pub const fn command(name: &'n str) -> Self {
-        Self::new(Class::Command, name)
+        Self::new(ObjectClass::Command, name)
     }
 
     pub const fn device(name: &'n str) -> Self {
-        Self::new(Class::Device, name)
+        Self::new(ObjectClass::Device, name)
     }
 }
 
@@ -101,24 +101,24 @@ impl fmt::Display for Object<'_> {
 /// An object as stored in the tables.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ObjectName {
-    class: Class,
+    class: ObjectClass,
     name: Name,
 }
 
 impl ObjectName {
     /// `None` if the name is empty, too long, or has invalid characters.
-    pub fn new(class: Class, name: &str) -> Option<Self> {
-        let is_whole = !name.is_empty() && name.len() <= POLICY_NAME_MAX;
-        (is_whole && name.bytes().all(is_of_a_name)).then(|| Self {
+    pub fn new(class: ObjectClass, name: &str) -> Option<Self> {
+        let is_valid_length = !name.is_empty() && name.len() <= POLICY_NAME_MAX;
+        (is_valid_length && name.bytes().all(is_name_byte)).then(|| Self {
             class,
-            name: Name::cut_from(name),
+            name: Name::truncated(name),
         })
     }
 
     /// Parses `CLASS:NAME`.
     pub fn parse(word: &str) -> Option<Self> {
         let (class, name) = word.split_once(':')?;
-        Self::new(Class::parse(class)?, name)
+        Self::new(ObjectClass::parse(class)?, name)
     }
 
     pub fn as_object(&self) -> Object<'_> {
@@ -133,16 +133,16 @@ impl fmt::Display for ObjectName {
 }
 
 /// The object name of a command: its words joined by dots, such as `device.quota.set`.
-pub fn command_name(words: &str) -> Name {
+pub fn command_name(command: &str) -> Name {
     let mut name = Name::new();
-    for (index, word) in words.split(' ').enumerate() {
-        name.push_cut(if index > 0 { "." } else { "" });
-        name.push_cut(word);
+    for (index, word) in command.split(' ').enumerate() {
+        name.push_truncated(if index > 0 { "." } else { "" });
+        name.push_truncated(word);
     }
     name
 }
 
 /// Excludes stars (patterns), commas (verb lists) and blanks (shell words).
-pub const fn is_of_a_name(byte: u8) -> bool {
+pub const fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_graphic() && byte != b'*'
 }

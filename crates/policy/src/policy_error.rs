@@ -4,14 +4,14 @@ use core::fmt;
 
 /// The tables of the policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Table {
+pub enum PolicyTable {
     Rules,
     Contexts,
     Labels,
     Transitions,
 }
 
-impl Table {
+impl PolicyTable {
     pub const ALL: [Self; 4] = [Self::Rules, Self::Contexts, Self::Labels, Self::Transitions];
 
     pub const fn name(self) -> &'static str {
@@ -26,15 +26,15 @@ impl Table {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PolicyError {
-    Full(Table),
+    Full(PolicyTable),
     NoSuchRule,
     NotAContextName,
     ContextExists,
     NoSuchContext,
     /// The context is built in.
-    ContextIsShipped,
-    ContextIsEntered,
-    ContextIsNamed,
+    ContextIsBuiltin,
+    ContextInUse,
+    ContextIsReferenced,
     NoSuchLabel,
     TransitionExists,
     NoSuchTransition,
@@ -52,21 +52,19 @@ pub enum PolicyError {
 impl PolicyError {
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::Full(Table::Rules) => "too many rules; remove one first",
-            Self::Full(Table::Contexts) => "too many contexts; remove one first",
-            Self::Full(Table::Labels) => "too many labels; remove one first",
-            Self::Full(Table::Transitions) => "too many transitions; remove one first",
+            Self::Full(PolicyTable::Rules) => "too many rules; remove one first",
+            Self::Full(PolicyTable::Contexts) => "too many contexts; remove one first",
+            Self::Full(PolicyTable::Labels) => "too many labels; remove one first",
+            Self::Full(PolicyTable::Transitions) => "too many transitions; remove one first",
             Self::NoSuchRule => "no rule with that number; see security policies",
             Self::NotAContextName => {
                 "a context name has lower-case letters, digits, -, _ and ., and starts with a letter"
             }
             Self::ContextExists => "a context or subject with that name already exists",
             Self::NoSuchContext => "no such context; see security contexts",
-            Self::ContextIsShipped => "cannot remove a built-in context",
-            Self::ContextIsEntered => {
-                "the context is in use; try again when its subject has left it"
-            }
-            Self::ContextIsNamed => {
+            Self::ContextIsBuiltin => "cannot remove a built-in context",
+            Self::ContextInUse => "the context is in use; try again when its subject has left it",
+            Self::ContextIsReferenced => {
                 "the context is used by a transition; remove that first (see security transitions)"
             }
             Self::NoSuchLabel => "the object has no label of its own; see security label",

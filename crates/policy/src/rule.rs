@@ -1,8 +1,8 @@
 //! Rules: an effect, a subject, verbs and an object; and how they are written.
 
-use crate::context::Context;
-use crate::level::Level;
-use crate::object::{Class, Name, Object};
+use crate::context::SecurityContext;
+use crate::level::SensitivityLevel;
+use crate::object::{Name, Object, ObjectClass};
 use crate::verb::VerbSet;
 use core::fmt;
 
@@ -69,12 +69,12 @@ pub enum SubjectPattern {
     /// Contexts with that name; a star matches all.
     Context(NamePattern),
     /// Contexts at that level or above.
-    LevelAtLeast(Level),
+    LevelAtLeast(SensitivityLevel),
     User(u32),
 }
 
 impl SubjectPattern {
-    pub fn matches(&self, context: &Context) -> bool {
+    pub fn matches(&self, context: &SecurityContext) -> bool {
         match self {
             Self::Context(pattern) => pattern.matches(&context.name),
             Self::LevelAtLeast(level) => context.level >= *level,
@@ -97,7 +97,7 @@ impl fmt::Display for SubjectPattern {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ObjectPattern {
     Any,
-    Of(Class, NamePattern),
+    Of(ObjectClass, NamePattern),
 }
 
 impl ObjectPattern {

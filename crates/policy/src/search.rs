@@ -7,8 +7,8 @@
 //!
 //! Invariant: hashes only exclude rules; names are compared before a rule applies.
 
-use crate::context::{Context, ContextId};
-use crate::object::{Class, Object};
+use crate::context::{ContextId, SecurityContext};
+use crate::object::{Object, ObjectClass};
 use crate::rule::{ObjectPattern, Rule};
 use crate::verb::Verb;
 use alloc::vec::Vec;
@@ -24,9 +24,9 @@ const _: () = assert!(POLICY_NAME_MAX < u64::BITS as usize);
 type RuleSet = [u64; WORDS];
 const NONE: RuleSet = [0; WORDS];
 
-pub struct Search {
+pub struct RuleIndex {
     by_context: Vec<RuleSet>,
-    by_operation: [[RuleSet; Class::ALL.len()]; Verb::ALL.len()],
+    by_operation: [[RuleSet; ObjectClass::ALL.len()]; Verb::ALL.len()],
     by_name: Vec<Slot>,
     /// The lengths of the prefixes that occur in rules, one bit per length.
     lengths: u64,
@@ -46,13 +46,13 @@ impl Slot {
     };
 }
 
-impl Search {
+impl RuleIndex {
     pub fn new() -> Self {
         let mut by_name = Vec::with_capacity(SLOTS);
         by_name.resize(SLOTS, Slot::FREE);
         Self {
             by_context: Vec::with_capacity(POLICY_CONTEXTS_MAX),
-            by_operation: [[NONE; Class::ALL.len()]; Verb::ALL.len()],
+            by_operation: [[NONE; ObjectClass::ALL.len()]; Verb::ALL.len()],
             by_name,
             lengths: 0,
         }
@@ -62,34 +62,34 @@ impl Search {
     pub fn rebuild<'r>(
         &mut self,
         rules: impl Iterator<Item = &'r Rule> + Clone,
-        contexts: &[Option<Context>],
+        contexts: &[Option<SecurityContext>],
     ) {
         self.by_context.clear();
         self.by_context.extend(contexts.iter().map(|context| {
-            let means = |rule: &Rule| {
+            let matches = |rule: &Rule| {
                 let context = context.as_ref();
                 context.is_some_and(|context| rule.subject.matches(context))
             };
-            set_of(rules.clone(), means)
+            set_of(rules.clone(), matches)
         }));
         for (verb, by_class) in Verb::ALL.into_iter().zip(&mut self.by_operation) {
-            for (class, set) in Class::ALL.into_iter().zip(by_class) {
+            for (class, set) in ObjectClass::ALL.into_iter().zip(by_class) {
                 let is_of_class = |rule: &Rule| match &rule.object {
                     ObjectPattern::Any => true,
                     ObjectPattern::Of(own, _) => *own == class,
                 };
-                let means = |rule: &Rule| rule.verbs.contains(verb) && is_of_class(rule);
-                *set = set_of(rules.clone(), means);
+                let matches = |rule: &Rule| rule.verbs.contains(verb) && is_of_class(rule);
+                *set = set_of(rules.clone(), matches);
             }
         }
         self.by_name.fill(Slot::FREE);
         self.lengths = 0;
-        for (place, rule) in rules.enumerate() {
-            self.learn_name(place, &rule.object);
+        for (index, rule) in rules.enumerate() {
+            self.index_name(index, &rule.object);
         }
     }
 
-    fn learn_name(&mut self, place: usize, object: &ObjectPattern) {
+    fn index_name(&mut self, index: usize, object: &ObjectPattern) {
         let (name, is_prefix) = match object {
             ObjectPattern::Any => ("", true),
             ObjectPattern::Of(_, pattern) => (pattern.name.as_str(), pattern.is_prefix),
@@ -102,7 +102,7 @@ impl Search {
         let slot = self.slot_of(hash);
         let slot = &mut self.by_name[slot];
         slot.hash = hash;
-        slot.rules[place / 64] |= 1 << (place % 64);
+        slot.rules[index / 64] |= 1 << (index % 64);
     }
 
     /// The indexes of the candidates in order; the caller compares each.
@@ -122,7 +122,7 @@ impl Search {
         for (word, rules) in rules.iter_mut().enumerate() {
             *rules &= by_operation[word] & by_context[word];
         }
-        places(rules)
+        indices(rules)
     }
 
     /// The rules whose object has this name, or a prefix of it with a star.
@@ -183,24 +183,24 @@ impl Hash {
     }
 }
 
-fn set_of<'r>(rules: impl Iterator<Item = &'r Rule>, means: impl Fn(&Rule) -> bool) -> RuleSet {
+fn set_of<'r>(rules: impl Iterator<Item = &'r Rule>, matches: impl Fn(&Rule) -> bool) -> RuleSet {
     let mut set = NONE;
-    for (place, rule) in rules.enumerate() {
-        set[place / 64] |= u64::from(means(rule)) << (place % 64);
+    for (index, rule) in rules.enumerate() {
+        set[index / 64] |= u64::from(matches(rule)) << (index % 64);
     }
     set
 }
 
-fn places(rules: RuleSet) -> impl Iterator<Item = usize> {
+fn indices(rules: RuleSet) -> impl Iterator<Item = usize> {
     let mut word = 0;
-    let mut left = rules[0];
+    let mut remaining = rules[0];
     core::iter::from_fn(move || {
-        while left == 0 {
+        while remaining == 0 {
             word += 1;
-            left = *rules.get(word)?;
+            remaining = *rules.get(word)?;
         }
-        let place = word * 64 + left.trailing_zeros() as usize;
-        left &= left - 1;
-        Some(place)
+        let index = word * 64 + remaining.trailing_zeros() as usize;
+        remaining &= remaining - 1;
+        Some(index)
     })
 }

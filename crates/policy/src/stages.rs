@@ -1,66 +1,70 @@
 //! The stages of a check.
 
-use crate::context::Context;
-use crate::decision::Reason;
+use crate::context::SecurityContext;
+use crate::decision::DecisionReason;
 use crate::label::{Label, Party};
-use crate::level::Level;
-use crate::object::{Class, Object};
+use crate::level::SensitivityLevel;
+use crate::object::{Object, ObjectClass};
 use crate::verb::Verb;
 use rayos_base::capability::Capability;
 
 /// Mandatory: no read up, no write down, and isolated objects only for their owner.
-pub fn check_levels(context: &Context, verb: Verb, label: &Label) -> Result<(), Reason> {
-    if label.level == Level::Isolated {
-        let is_of_it = context.is_trusted || context.owner.uid == label.owner.uid;
-        return if is_of_it {
+pub fn check_levels(
+    context: &SecurityContext,
+    verb: Verb,
+    label: &Label,
+) -> Result<(), DecisionReason> {
+    if label.level == SensitivityLevel::Isolated {
+        let has_access = context.is_trusted || context.owner.uid == label.owner.uid;
+        return if has_access {
             Ok(())
         } else {
-            Err(Reason::Isolated)
+            Err(DecisionReason::Isolated)
         };
     }
     if verb.observes() {
         return match context.level >= label.level {
             true => Ok(()),
-            false => Err(Reason::ReadUp),
+            false => Err(DecisionReason::ReadUp),
         };
     }
     match context.is_trusted || context.level <= label.level {
         true => Ok(()),
-        false => Err(Reason::WriteDown),
+        false => Err(DecisionReason::WriteDown),
     }
 }
 
 /// Discretionary: the object's mode, and the capabilities that the context may hold.
 pub fn check_discretionary(
-    context: &Context,
+    context: &SecurityContext,
     verb: Verb,
     object: &Object<'_>,
     label: &Label,
-) -> Result<(), Reason> {
+) -> Result<(), DecisionReason> {
     let party = party(context, label);
     if !label.mode.allows(party, verb) {
-        return Err(Reason::Mode(party));
+        return Err(DecisionReason::Mode(party));
     }
-    match needed(verb, object) {
+    match required_capability(verb, object) {
         Some(capability) if !context.capabilities.named().contains(capability) => {
-            Err(Reason::Capability(capability))
+            Err(DecisionReason::Capability(capability))
         }
         _ => Ok(()),
     }
 }
 
-pub const fn party(context: &Context, label: &Label) -> Party {
+pub const fn party(context: &SecurityContext, label: &Label) -> Party {
     label.owner.party_of(context.owner)
 }
 
 /// The capability that the access requires, if any.
-pub fn needed(verb: Verb, object: &Object<'_>) -> Option<Capability> {
+pub fn required_capability(verb: Verb, object: &Object<'_>) -> Option<Capability> {
     let changes = !verb.observes();
     match object.class {
         _ if verb == Verb::Administer => Some(Capability::Administer),
-        Class::Command if changes => Some(Capability::Administer),
-        Class::Network => Some(Capability::Net),
-        Class::Device => match (object.name, changes) {
+        ObjectClass::Command if changes => Some(Capability::Administer),
+        ObjectClass::Network => Some(Capability::Net),
+        ObjectClass::Device => match (object.name, changes) {
             ("network", _) => Some(Capability::Net),
             ("disk", false) => Some(Capability::DiskRead),
             ("disk", true) => Some(Capability::DiskWrite),
@@ -70,15 +74,15 @@ pub fn needed(verb: Verb, object: &Object<'_>) -> Option<Capability> {
             ("console", true) => Some(Capability::ConsoleWrite),
             _ => None,
         },
-        Class::Volume if changes => Some(Capability::DiskWrite),
-        Class::Volume => Some(Capability::DiskRead),
-        Class::Log if verb.observes() => Some(Capability::Audit),
-        Class::Command | Class::File | Class::Key | Class::Log => None,
+        ObjectClass::Volume if changes => Some(Capability::DiskWrite),
+        ObjectClass::Volume => Some(Capability::DiskRead),
+        ObjectClass::Log if verb.observes() => Some(Capability::Audit),
+        ObjectClass::Command | ObjectClass::File | ObjectClass::Key | ObjectClass::Log => None,
     }
 }
 
 /// The accesses that a device capability covers; the policy must allow all of them.
-pub const fn use_of(capability: Capability) -> (&'static [Verb], Object<'static>) {
+pub const fn accesses_of(capability: Capability) -> (&'static [Verb], Object<'static>) {
     match capability {
         Capability::Net => (&[Verb::Read, Verb::Write], Object::device("network")),
         Capability::DiskRead => (&[Verb::Read], Object::device("disk")),
@@ -87,7 +91,7 @@ pub const fn use_of(capability: Capability) -> (&'static [Verb], Object<'static>
         Capability::Input => (&[Verb::Read], Object::device("input")),
         Capability::ConsoleRead => (&[Verb::Read], Object::device("console")),
         Capability::ConsoleWrite => (&[Verb::Write], Object::device("console")),
-        Capability::Audit => (&[Verb::Read], Object::new(Class::Log, "audit")),
+        Capability::Audit => (&[Verb::Read], Object::new(ObjectClass::Log, "audit")),
         Capability::Administer => (&[Verb::Administer], Object::command("security")),
     }
 }

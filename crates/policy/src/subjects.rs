@@ -5,20 +5,20 @@ use crate::object::Object;
 use crate::policy_error::PolicyError;
 use crate::rule::Effect;
 use crate::verb::Verb;
-use crate::{Policy, shipped, stages};
+use crate::{Policy, builtin, stages};
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::subject::Subject;
 
 impl Policy {
     /// The current context of a subject.
     pub fn context_of(&self, subject: Subject) -> ContextId {
-        self.entered[subject.index()].unwrap_or(shipped::home(subject))
+        self.entered[subject.index()].unwrap_or(builtin::default_context(subject))
     }
 
     /// Is the first rule that matches the access one that denies it?
     pub fn has_denial(&self, subject: Subject, verb: Verb, object: &Object<'_>) -> bool {
         let first = self.first_rule(self.context_of(subject), verb, object);
-        first.is_some_and(|place| !self.rules[place].rule.effect.allows())
+        first.is_some_and(|index| !self.rules[index].rule.effect.allows())
     }
 
     /// The context that executing the object leads to, if that is permitted.
@@ -32,9 +32,9 @@ impl Policy {
     pub fn enter(&mut self, subject: Subject, to: ContextId) -> Result<(), PolicyError> {
         let from = self.context_of(subject);
         let mut all = self.transitions.entries().iter();
-        let is_listed = all.any(|way| {
-            (way.from, way.to) == (from, to)
-                && self.transition(from, &way.object.as_object()) == Some(to)
+        let is_listed = all.any(|transition| {
+            (transition.from, transition.to) == (from, to)
+                && self.transition(from, &transition.object.as_object()) == Some(to)
         });
         if !is_listed {
             return Err(PolicyError::NoTransition);
@@ -54,9 +54,9 @@ impl Policy {
 
     /// Returns the subject to its own context; true if it was in another one.
     pub fn leave(&mut self, subject: Subject) -> bool {
-        let was_away = self.entered[subject.index()].take().is_some();
-        self.epoch += u64::from(was_away);
-        was_away
+        let had_entered = self.entered[subject.index()].take().is_some();
+        self.epoch += u64::from(had_entered);
+        had_entered
     }
 
     /// The capabilities in `mandatory_mask`: those with a bit in the fast check.
@@ -81,7 +81,7 @@ impl Policy {
             return CapabilitySet::NONE;
         };
         let is_allowed = |capability| {
-            let (verbs, object) = stages::use_of(capability);
+            let (verbs, object) = stages::accesses_of(capability);
             let label = self.labels.of(&object);
             verbs.iter().all(|verb| {
                 let checked = self.check_mandatory(id, context, *verb, &object, &label);

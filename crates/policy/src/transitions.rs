@@ -2,7 +2,7 @@
 //!
 //! Invariant: no transition gains rights (`check_harm`).
 
-use crate::context::{Context, ContextId};
+use crate::context::{ContextId, SecurityContext};
 use crate::object::{Object, ObjectName};
 use crate::policy_error::PolicyError;
 use alloc::vec::Vec;
@@ -32,8 +32,8 @@ impl Transitions {
     }
 
     pub fn find(&self, from: ContextId, object: &Object<'_>) -> Option<ContextId> {
-        let place = self.place_of(from, object)?;
-        Some(self.entries[place].to)
+        let index = self.index_of(from, object)?;
+        Some(self.entries[index].to)
     }
 
     /// The caller has checked that it does not exist.
@@ -46,16 +46,16 @@ impl Transitions {
     }
 
     pub fn remove(&mut self, from: ContextId, object: &Object<'_>) -> Option<Transition> {
-        let place = self.place_of(from, object)?;
-        Some(self.entries.remove(place))
+        let index = self.index_of(from, object)?;
+        Some(self.entries.remove(index))
     }
 
-    pub fn names(&self, context: ContextId) -> bool {
+    pub fn references(&self, context: ContextId) -> bool {
         let mut all = self.entries.iter();
         all.any(|transition| transition.from == context || transition.to == context)
     }
 
-    fn place_of(&self, from: ContextId, object: &Object<'_>) -> Option<usize> {
+    fn index_of(&self, from: ContextId, object: &Object<'_>) -> Option<usize> {
         self.entries.iter().position(|transition| {
             transition.from == from && transition.object.as_object() == *object
         })
@@ -67,7 +67,7 @@ impl Transitions {
 /// An untrusted context must keep its level: a higher one could read more, a lower one
 /// could write to more. A trusted context may write everywhere anyway, so it only must not
 /// rise.
-pub fn check_harm(from: &Context, to: &Context) -> Result<(), PolicyError> {
+pub fn check_escalation(from: &SecurityContext, to: &SecurityContext) -> Result<(), PolicyError> {
     if to.is_trusted && !from.is_trusted {
         return Err(PolicyError::TransitionGainsTrust);
     }

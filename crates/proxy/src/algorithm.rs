@@ -8,14 +8,14 @@ use core::net::IpAddr;
 use rayos_base::prng::Prng;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Algorithm {
+pub enum BalanceAlgorithm {
     RoundRobin,
     LeastConnections,
     Source,
     Random,
 }
 
-impl Algorithm {
+impl BalanceAlgorithm {
     pub const ALL: [Self; 4] = [
         Self::RoundRobin,
         Self::LeastConnections,
@@ -36,21 +36,23 @@ impl Algorithm {
 
 /// The place of the one chosen for this client. `share` is what a back end gets of all, and 0 if it may not be chosen.
 pub fn choose(
-    algorithm: Algorithm,
+    algorithm: BalanceAlgorithm,
     backends: &mut [Backend],
     share: &dyn Fn(&Backend) -> u64,
     client: u64,
     prng: &mut Prng,
 ) -> Option<usize> {
     match algorithm {
-        Algorithm::RoundRobin => in_turn(backends, share, |_| 0),
-        Algorithm::LeastConnections => in_turn(backends, share, |backend| backend.open as u64 + 1),
-        Algorithm::Source => highest_lot(backends, share, client),
-        Algorithm::Random => {
-            let mut draw = || by_share(backends.iter().map(share), prng);
+        BalanceAlgorithm::RoundRobin => round_robin(backends, share, |_| 0),
+        BalanceAlgorithm::LeastConnections => {
+            round_robin(backends, share, |backend| backend.open as u64 + 1)
+        }
+        BalanceAlgorithm::Source => rendezvous(backends, share, client),
+        BalanceAlgorithm::Random => {
+            let mut draw = || weighted_random(backends.iter().map(share), prng);
             let (one, other) = (draw()?, draw()?);
-            let load = |place: usize| {
-                let backend = &backends[place];
+            let load = |index: usize| {
+                let backend = &backends[index];
                 load(backend.open as u64 + 1, share(backend))
             };
             Some(if load(other) < load(one) { other } else { one })
@@ -59,39 +61,42 @@ pub fn choose(
 }
 
 /// One of them at random, each as often as its share of all.
-pub fn by_share(shares: impl Iterator<Item = u64> + Clone, prng: &mut Prng) -> Option<usize> {
+pub fn weighted_random(
+    shares: impl Iterator<Item = u64> + Clone,
+    prng: &mut Prng,
+) -> Option<usize> {
     let mut drawn = prng.below(shares.clone().sum());
-    shares.enumerate().find_map(|(place, share)| {
-        let is_it = drawn < share;
+    shares.enumerate().find_map(|(index, share)| {
+        let is_chosen = drawn < share;
         drawn = drawn.saturating_sub(share);
-        is_it.then_some(place)
+        is_chosen.then_some(index)
     })
 }
 
 /// The least busy; among those the one whose turn it is. Each gets credit by its share, and whoever is chosen pays for
 /// all, so that turns of unequal weights are spread evenly.
-fn in_turn(
+fn round_robin(
     backends: &mut [Backend],
     share: &dyn Fn(&Backend) -> u64,
     busy: fn(&Backend) -> u64,
 ) -> Option<usize> {
-    let mut paid = 0;
+    let mut total = 0;
     let mut best = None;
-    for (place, backend) in backends.iter_mut().enumerate() {
+    for (index, backend) in backends.iter_mut().enumerate() {
         let share = share(backend);
         if share == 0 {
             continue;
         }
         backend.credit += share as i64;
-        paid += share as i64;
+        total += share as i64;
         let rank = (load(busy(backend), share), -backend.credit);
-        if best.is_none_or(|(least, _)| rank < least) {
-            best = Some((rank, place));
+        if best.is_none_or(|(best_rank, _)| rank < best_rank) {
+            best = Some((rank, index));
         }
     }
-    let (_, place) = best?;
-    backends[place].credit -= paid;
-    Some(place)
+    let (_, index) = best?;
+    backends[index].credit -= total;
+    Some(index)
 }
 
 /// How busy it is for its share, in a unit of no meaning.
@@ -99,19 +104,16 @@ fn load(busy: u64, share: u64) -> u64 {
     (busy << 32) / share.max(1)
 }
 
-fn highest_lot(
-    backends: &[Backend],
-    share: &dyn Fn(&Backend) -> u64,
-    client: u64,
-) -> Option<usize> {
+fn rendezvous(backends: &[Backend], share: &dyn Fn(&Backend) -> u64, client: u64) -> Option<usize> {
     let candidates = backends.iter().enumerate();
     let candidates = candidates.filter(|(_, backend)| share(backend) > 0);
     let best = candidates.max_by_key(|(_, backend)| {
-        let lots = 0..u64::from(backend.weight);
-        lots.map(|lot| mix(client ^ mix(backend.identity.wrapping_add(lot))))
+        let replicas = 0..u64::from(backend.weight);
+        replicas
+            .map(|replica| mix(client ^ mix(backend.identity.wrapping_add(replica))))
             .max()
     });
-    best.map(|(place, _)| place)
+    best.map(|(index, _)| index)
 }
 
 /// A number that says nothing of the bytes, and is the same on every node.
@@ -148,8 +150,8 @@ mod tests {
 
     fn backends(weights: &[u8]) -> Vec<Backend> {
         let weights = weights.iter().enumerate();
-        let backends = weights.map(|(place, weight)| {
-            let address = IpAddr::V4(Ipv4Addr::new(10, 0, 0, place as u8));
+        let backends = weights.map(|(index, weight)| {
+            let address = IpAddr::V4(Ipv4Addr::new(10, 0, 0, index as u8));
             Backend::new(Endpoint { address, port: 80 }, *weight)
         });
         backends.collect()
@@ -160,7 +162,7 @@ mod tests {
     }
 
     /// Whom each client gets.
-    fn choices(algorithm: Algorithm, backends: &mut [Backend]) -> Vec<usize> {
+    fn choices(algorithm: BalanceAlgorithm, backends: &mut [Backend]) -> Vec<usize> {
         let prng = &mut Prng::new(1);
         let clients = 0..CLIENTS;
         let choice = clients.map(|client| choose(algorithm, backends, &weight, mix(client), prng));
@@ -169,11 +171,11 @@ mod tests {
 
     #[test]
     fn each_gets_its_share_whatever_the_algorithm() {
-        for algorithm in [Algorithm::RoundRobin, Algorithm::Source] {
+        for algorithm in [BalanceAlgorithm::RoundRobin, BalanceAlgorithm::Source] {
             let mut backends = backends(&[1, 2, 7]);
             let choices = choices(algorithm, &mut backends);
-            for (place, weight) in [1, 2, 7].into_iter().enumerate() {
-                let count = choices.iter().filter(|it| **it == place).count() as u64;
+            for (index, weight) in [1, 2, 7].into_iter().enumerate() {
+                let count = choices.iter().filter(|it| **it == index).count() as u64;
                 let expected = CLIENTS * weight / 10;
                 assert!(count.abs_diff(expected) < CLIENTS / 100, "{algorithm:?}");
             }
@@ -181,37 +183,37 @@ mod tests {
     }
 
     #[test]
-    fn turns_are_spread_evenly() {
+    fn weighted_round_robin_is_smooth() {
         let mut backends = backends(&[5, 1, 1]);
-        let turns = choices(Algorithm::RoundRobin, &mut backends);
-        assert_eq!(turns[..7], [0, 0, 1, 0, 2, 0, 0]);
-        assert_eq!(turns[..7], turns[7..14]);
+        let picks = choices(BalanceAlgorithm::RoundRobin, &mut backends);
+        assert_eq!(picks[..7], [0, 0, 1, 0, 2, 0, 0]);
+        assert_eq!(picks[..7], picks[7..14]);
     }
 
     #[test]
     fn when_one_of_ten_goes_only_its_own_clients_move() {
         let mut backends = backends(&[1; 10]);
-        let before = choices(Algorithm::Source, &mut backends);
+        let before = choices(BalanceAlgorithm::Source, &mut backends);
         backends[3].weight = 0;
-        let after = choices(Algorithm::Source, &mut backends);
+        let after = choices(BalanceAlgorithm::Source, &mut backends);
         let moved = before
             .iter()
             .zip(&after)
             .filter(|(one, other)| one != other);
         let moved: Vec<_> = moved.map(|(one, _)| *one).collect();
-        assert!(moved.iter().all(|place| *place == 3));
+        assert!(moved.iter().all(|index| *index == 3));
         let share = moved.len() as u64 * 100 / CLIENTS;
         assert!((9..=11).contains(&share), "{share} % have moved");
     }
 
     #[test]
     fn the_least_busy_for_its_weight_is_next_and_idle_ones_take_turns() {
-        for algorithm in [Algorithm::LeastConnections, Algorithm::Random] {
+        for algorithm in [BalanceAlgorithm::LeastConnections, BalanceAlgorithm::Random] {
             let mut backends = backends(&[1, 1, 2]);
             let prng = &mut Prng::new(1);
             for _ in 0..400 {
-                let place = choose(algorithm, &mut backends, &weight, 0, prng);
-                backends[place.expect("there are some")].open += 1;
+                let index = choose(algorithm, &mut backends, &weight, 0, prng);
+                backends[index.expect("there are some")].open += 1;
             }
             let open: Vec<_> = backends.iter().map(|it| it.open).collect();
             for (open, expected) in open.into_iter().zip([100_usize, 100, 200]) {
@@ -219,13 +221,13 @@ mod tests {
             }
         }
         let mut idle = backends(&[1; 4]);
-        let turns = choices(Algorithm::LeastConnections, &mut idle);
-        assert_eq!(turns[..5], [0, 1, 2, 3, 0]);
+        let picks = choices(BalanceAlgorithm::LeastConnections, &mut idle);
+        assert_eq!(picks[..5], [0, 1, 2, 3, 0]);
     }
 
     #[test]
-    fn who_has_no_share_is_never_chosen() {
-        for algorithm in Algorithm::ALL {
+    fn backend_without_a_share_is_never_chosen() {
+        for algorithm in BalanceAlgorithm::ALL {
             let mut backends = backends(&[0, 3, 0]);
             assert!(choices(algorithm, &mut backends).iter().all(|it| *it == 1));
             let nobody = choose(algorithm, &mut backends, &|_| 0, 1, &mut Prng::new(1));

@@ -4,13 +4,13 @@
 
 use crate::algorithm::digest;
 use crate::breaker::{self, Breaker};
-use crate::health::Health;
-use crate::probe::Probe;
-use crate::rate::Rate;
+use crate::health::BackendHealth;
+use crate::probe::HealthProbe;
+use crate::rate::EventRate;
 use rayos_base::fixed::Text;
 use rayos_base::histogram::Histogram;
 use rayos_base::log::Level;
-use rayos_base::log::Tell;
+use rayos_base::log::LogFn;
 use rayos_base::membership::Region;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
@@ -19,11 +19,11 @@ pub const WEIGHT_MAX: u8 = 100;
 
 /// Names a back end of a group for good.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Number(pub u32);
+pub struct BackendId(pub u32);
 
 /// What a person wants of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Duty {
+pub enum AdminState {
     Active,
     /// Connections that are open may end by themselves; then it is offline.
     Draining,
@@ -31,7 +31,7 @@ pub enum Duty {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum BackendState {
     Healthy,
     /// Its last check failed, but too few in a row to make it unhealthy.
     Degraded,
@@ -40,7 +40,7 @@ pub enum State {
     Offline,
 }
 
-impl State {
+impl BackendState {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
@@ -75,23 +75,23 @@ counters! {
 }
 
 pub struct Backend {
-    pub number: Number,
+    pub id: BackendId,
     pub address: Endpoint,
     pub weight: u8,
     pub region: Option<Region>,
     /// This node has a region, and the back end has another.
     pub is_remote: bool,
-    pub duty: Duty,
-    pub health: Health,
+    pub admin_state: AdminState,
+    pub health: BackendHealth,
     pub breaker: Breaker,
     /// Why it is unhealthy.
     pub problem: Text<48>,
     /// Its state has changed, and the log does not say so yet.
-    pub is_news: bool,
+    pub has_changed: bool,
     /// Since when it gets more and more, after it was unhealthy.
-    back_since: Option<Instant>,
+    recovered_at: Option<Instant>,
     pub check_at: Instant,
-    pub probe: Option<Probe>,
+    pub probe: Option<HealthProbe>,
     /// Connections that are open or being opened.
     pub open: usize,
     /// What it is owed by the others, in turns.
@@ -101,24 +101,24 @@ pub struct Backend {
     /// The same number on every node.
     pub identity: u64,
     pub counters: BackendCounters,
-    pub rate: Rate,
+    pub rate: EventRate,
 }
 
 impl Backend {
     pub fn new(address: Endpoint, weight: u8) -> Self {
         let name = Text::<64>::format(format_args!("{address}"));
         Self {
-            number: Number(0),
+            id: BackendId(0),
             address,
             weight,
             region: None,
             is_remote: false,
-            duty: Duty::Active,
-            health: Health::new(),
+            admin_state: AdminState::Active,
+            health: BackendHealth::new(),
             breaker: Breaker::default(),
             problem: Text::new(),
-            is_news: false,
-            back_since: None,
+            has_changed: false,
+            recovered_at: None,
             check_at: Instant::ZERO,
             probe: None,
             open: 0,
@@ -126,18 +126,18 @@ impl Backend {
             is_leaving: false,
             identity: digest(name.as_bytes()),
             counters: BackendCounters::default(),
-            rate: Rate::default(),
+            rate: EventRate::default(),
         }
     }
 
-    pub fn state(&self, now: Instant) -> State {
-        let is_closed = self.breaker.state(now) == breaker::State::Closed;
-        match self.duty {
-            Duty::Draining => State::Draining,
-            Duty::Offline => State::Offline,
-            Duty::Active if !self.health.is_well || !is_closed => State::Unhealthy,
-            Duty::Active if self.health.has_failed => State::Degraded,
-            Duty::Active => State::Healthy,
+    pub fn state(&self, now: Instant) -> BackendState {
+        let is_closed = self.breaker.state(now) == breaker::BreakerState::Closed;
+        match self.admin_state {
+            AdminState::Draining => BackendState::Draining,
+            AdminState::Offline => BackendState::Offline,
+            AdminState::Active if !self.health.is_healthy || !is_closed => BackendState::Unhealthy,
+            AdminState::Active if self.health.has_failed => BackendState::Degraded,
+            AdminState::Active => BackendState::Healthy,
         }
     }
 
@@ -147,18 +147,20 @@ impl Backend {
     }
 
     /// May it be asked when nobody else can? Failures count less than checks then.
-    pub fn is_last_hope(&self) -> bool {
-        self.duty == Duty::Active && self.health.is_well
+    pub fn is_last_resort(&self) -> bool {
+        self.admin_state == AdminState::Active && self.health.is_healthy
     }
 
     /// What it gets of all connections: 0 while it may have none, and less than its weight while it warms up.
     pub fn share(&self, now: Instant, slow_start: Duration) -> u64 {
-        let is_open = self.breaker.state(now) == breaker::State::Open;
-        if self.duty != Duty::Active || !self.health.is_well || is_open {
+        let is_open = self.breaker.state(now) == breaker::BreakerState::Open;
+        if self.admin_state != AdminState::Active || !self.health.is_healthy || is_open {
             return 0;
         }
         let whole = u64::from(self.weight) * 1000;
-        let warm = self.back_since.map_or(slow_start, |since| now.since(since));
+        let warm = self
+            .recovered_at
+            .map_or(slow_start, |since| now.since(since));
         if warm >= slow_start {
             return whole;
         }
@@ -167,17 +169,17 @@ impl Backend {
     }
 
     /// It has been found well or unwell, by checks or by what it did with connections.
-    pub fn turn(&mut self, now: Instant, problem: Option<&str>) {
-        self.is_news = true;
-        self.problem.set_cut(problem.unwrap_or_default());
-        self.back_since = problem.is_none().then_some(now);
+    pub fn on_health_change(&mut self, now: Instant, problem: Option<&str>) {
+        self.has_changed = true;
+        self.problem.set_truncated(problem.unwrap_or_default());
+        self.recovered_at = problem.is_none().then_some(now);
     }
 
     /// Logs what has become of it, as a part of the named one.
-    pub fn tell(&self, now: Instant, name: &str, log: &mut Tell<'_>) {
+    pub fn log_state(&self, now: Instant, name: &str, log: &mut LogFn<'_>) {
         let (address, state) = (self.address, self.state(now));
         let (level, why) = match state {
-            State::Unhealthy => (Level::Warn, self.problem.as_str()),
+            BackendState::Unhealthy => (Level::Warn, self.problem.as_str()),
             _ => (Level::Info, ""),
         };
         let colon = if why.is_empty() { "" } else { ": " };
@@ -187,17 +189,17 @@ impl Backend {
     }
 
     /// Were its connections told to end?
-    pub fn is_cut(&self) -> bool {
-        self.duty == Duty::Offline
+    pub fn is_offline(&self) -> bool {
+        self.admin_state == AdminState::Offline
     }
 
     /// An open connection is over.
     pub fn on_end(&mut self) {
         invariant!(self.open > 0, "a connection of a back end has ended twice");
         self.open = self.open.saturating_sub(1);
-        if self.duty == Duty::Draining && self.open == 0 {
-            self.duty = Duty::Offline;
-            self.is_news = true;
+        if self.admin_state == AdminState::Draining && self.open == 0 {
+            self.admin_state = AdminState::Offline;
+            self.has_changed = true;
         }
     }
 }
@@ -208,14 +210,14 @@ mod tests {
     use core::net::{IpAddr, Ipv4Addr};
 
     #[test]
-    fn one_that_was_unhealthy_gets_its_share_little_by_little() {
+    fn recovered_backend_ramps_up_its_share() {
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut backend = Backend::new(Endpoint { address, port: 80 }, 2);
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         let slow_start = Duration::from_secs(10);
         assert_eq!(backend.share(at(0), slow_start), 2000);
-        backend.turn(at(5), Some("connection refused"));
-        backend.turn(at(20), None);
+        backend.on_health_change(at(5), Some("connection refused"));
+        backend.on_health_change(at(20), None);
         let shares = [20, 21, 25, 30, 99].map(|now| backend.share(at(now), slow_start));
         assert_eq!(shares, [1, 200, 1000, 2000, 2000]);
         assert_eq!(backend.share(at(20), Duration::ZERO), 2000);

@@ -5,18 +5,18 @@
 use rayos_base::time::{Duration, Instant};
 
 const FAILURES_MAX: u8 = 3;
-const WAIT_LEAST: Duration = Duration::from_secs(1);
-const WAIT_MOST: Duration = Duration::from_secs(4);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum BreakerState {
     Closed,
     Open,
     /// The next try decides.
     HalfOpen,
 }
 
-impl State {
+impl BreakerState {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Closed => "closed",
@@ -32,23 +32,23 @@ pub struct Breaker {
     pub failures: u8,
     /// Set while it is not closed.
     until: Option<Instant>,
-    wait: Duration,
+    backoff: Duration,
     is_trying: bool,
 }
 
 impl Breaker {
-    pub fn state(&self, now: Instant) -> State {
+    pub fn state(&self, now: Instant) -> BreakerState {
         match self.until {
-            None => State::Closed,
-            Some(until) if now < until => State::Open,
-            Some(_) => State::HalfOpen,
+            None => BreakerState::Closed,
+            Some(until) if now < until => BreakerState::Open,
+            Some(_) => BreakerState::HalfOpen,
         }
     }
 
     /// Something is given to it. Until that is answered, a half-open one gets nothing more.
-    pub fn on_try(&mut self, now: Instant) {
-        if self.state(now) == State::HalfOpen {
-            self.until = Some(now + self.wait);
+    pub fn on_attempt(&mut self, now: Instant) {
+        if self.state(now) == BreakerState::HalfOpen {
+            self.until = Some(now + self.backoff);
             self.is_trying = true;
         }
     }
@@ -69,8 +69,11 @@ impl Breaker {
         if self.failures < FAILURES_MAX || !counts {
             return false;
         }
-        self.wait = self.wait.plus(self.wait).clamp(WAIT_LEAST, WAIT_MOST);
-        self.until = Some(now + self.wait);
+        self.backoff = self
+            .backoff
+            .plus(self.backoff)
+            .clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.until = Some(now + self.backoff);
         was_closed
     }
 }
@@ -90,24 +93,28 @@ mod tests {
         assert!(!breaker.on_success());
         assert!(!breaker.on_failure(at(0)) && !breaker.on_failure(at(0)));
         assert!(breaker.on_failure(at(0)) && !breaker.on_failure(at(0)));
-        assert_eq!(breaker.state(at(999)), State::Open);
-        assert_eq!(breaker.state(at(1000)), State::HalfOpen);
-        breaker.on_try(at(1000));
-        assert_eq!(breaker.state(at(1000)), State::Open, "one try at a time");
+        assert_eq!(breaker.state(at(999)), BreakerState::Open);
+        assert_eq!(breaker.state(at(1000)), BreakerState::HalfOpen);
+        breaker.on_attempt(at(1000));
+        assert_eq!(
+            breaker.state(at(1000)),
+            BreakerState::Open,
+            "one try at a time"
+        );
         assert!(breaker.on_success());
-        assert_eq!(breaker.state(at(1000)), State::Closed);
+        assert_eq!(breaker.state(at(1000)), BreakerState::Closed);
     }
 
     #[test]
-    fn each_try_that_fails_makes_the_next_one_come_later() {
+    fn each_failed_attempt_doubles_the_backoff() {
         let mut breaker = Breaker::default();
         for _ in 0..9 {
             breaker.on_failure(at(0));
         }
         let mut now = at(1000);
         for seconds in [2, 4, 4, 4] {
-            assert_eq!(breaker.state(now), State::HalfOpen);
-            breaker.on_try(now);
+            assert_eq!(breaker.state(now), BreakerState::HalfOpen);
+            breaker.on_attempt(now);
             assert!(!breaker.on_failure(now));
             now = now + Duration::from_secs(seconds);
         }

@@ -1,11 +1,11 @@
 //! Back ends that stand for each other: who gets the next connection.
 
 use crate::affinity::Affinity;
-use crate::algorithm::{Algorithm, choose};
-use crate::backend::{Backend, Duty, Number, State};
-use crate::health::{Health, Thresholds};
-use crate::probe::{Check, Probe};
-use crate::protocol::Protocol;
+use crate::algorithm::{BalanceAlgorithm, choose};
+use crate::backend::{AdminState, Backend, BackendId, BackendState};
+use crate::health::{BackendHealth, HealthThresholds};
+use crate::probe::{HealthCheck, HealthProbe};
+use crate::protocol::UpstreamProtocol;
 use crate::{BACKENDS_MAX, breaker};
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
@@ -18,60 +18,60 @@ use rayos_socket::stream::Streams;
 
 /// How a group treats its back ends.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rules {
-    pub algorithm: Algorithm,
-    pub check: Check,
-    pub protocol: Protocol,
+pub struct BalancePolicy {
+    pub algorithm: BalanceAlgorithm,
+    pub check: HealthCheck,
+    pub protocol: UpstreamProtocol,
     pub interval: Duration,
-    pub thresholds: Thresholds,
+    pub thresholds: HealthThresholds,
     /// How long one that was unhealthy gets less than its share.
     pub slow_start: Duration,
     /// How long a client that is silent stays with its back end; not at all if 0.
     pub stick: Duration,
-    pub protection: Protection,
+    pub tls_mode: Protection,
 }
 
-impl Default for Rules {
+impl Default for BalancePolicy {
     fn default() -> Self {
         Self {
-            algorithm: Algorithm::RoundRobin,
-            check: Check::Connect,
-            protocol: Protocol::Http1,
+            algorithm: BalanceAlgorithm::RoundRobin,
+            check: HealthCheck::Connect,
+            protocol: UpstreamProtocol::Http1,
             interval: Duration::from_secs(2),
-            thresholds: Thresholds { rise: 2, fall: 3 },
+            thresholds: HealthThresholds { rise: 2, fall: 3 },
             slow_start: Duration::ZERO,
             stick: Duration::ZERO,
-            protection: Protection::None,
+            tls_mode: Protection::None,
         }
     }
 }
 
-pub struct Group {
-    pub rules: Rules,
+pub struct BackendGroup {
+    pub policy: BalancePolicy,
     backends: Vec<Backend>,
     /// Checks of removed back ends, whose connections are still to be closed.
-    abandoned: Vec<Probe>,
+    abandoned: Vec<HealthProbe>,
     affinity: Affinity,
     prng: Prng,
-    numbers: u32,
+    last_id: u32,
     high_water: usize,
     pub refused: u64,
 }
 
 pub const FULL: &str = "too many servers: 32 are possible; remove one";
-pub const KNOWN: &str = "the server was already added; see lb show";
+pub const DUPLICATE: &str = "the server was already added; see lb show";
 pub const UNKNOWN: &str = "there is no such server; see lb show";
 const BUSY: &str = "it still has connections; drain it and wait, or disable it to close them";
 
-impl Group {
-    pub fn new(rules: Rules, seed: u64) -> Self {
+impl BackendGroup {
+    pub fn new(policy: BalancePolicy, seed: u64) -> Self {
         Self {
-            rules,
+            policy,
             backends: Vec::new(),
             abandoned: Vec::new(),
             affinity: Affinity::default(),
             prng: Prng::new(seed),
-            numbers: 0,
+            last_id: 0,
             high_water: 0,
             refused: 0,
         }
@@ -79,15 +79,15 @@ impl Group {
 
     pub fn add(&mut self, address: Endpoint, weight: u8) -> Result<(), &'static str> {
         if self.backends.iter().any(|it| it.address == address) {
-            return Err(KNOWN);
+            return Err(DUPLICATE);
         }
         if self.backends.len() >= BACKENDS_MAX {
             self.refused += 1;
             return Err(FULL);
         }
-        self.numbers += 1;
+        self.last_id += 1;
         let mut backend = Backend::new(address, weight);
-        backend.number = Number(self.numbers);
+        backend.id = BackendId(self.last_id);
         self.backends.push(backend);
         self.high_water = self.high_water.max(self.backends.len());
         Ok(())
@@ -98,15 +98,15 @@ impl Group {
             return Err(BUSY);
         }
         self.at(address)?.is_leaving = true;
-        self.forget_left();
+        self.remove_drained();
         Ok(())
     }
 
-    fn forget_left(&mut self) {
-        let left = self
+    fn remove_drained(&mut self) {
+        let drained = self
             .backends
             .extract_if(.., |it| it.is_leaving && it.open == 0);
-        self.abandoned.extend(left.filter_map(|it| it.probe));
+        self.abandoned.extend(drained.filter_map(|it| it.probe));
     }
 
     /// Has it given back all its connections?
@@ -122,15 +122,15 @@ impl Group {
                 .iter()
                 .find(|(address, _)| *address == backend.address);
             backend.is_leaving = weight.is_none();
-            backend.duty = match weight {
+            backend.admin_state = match weight {
                 Some((_, weight)) => {
                     backend.weight = *weight;
-                    Duty::Active
+                    AdminState::Active
                 }
-                None => Duty::Draining,
+                None => AdminState::Draining,
             };
         }
-        self.forget_left();
+        self.remove_drained();
         for (address, weight) in wanted {
             // One that is known is as it should be; one too many is counted.
             let _ = self.add(*address, *weight);
@@ -143,11 +143,15 @@ impl Group {
     }
 
     /// Takes it out of service, or brings it back.
-    pub fn assign(&mut self, address: Endpoint, duty: Duty) -> Result<&Backend, &'static str> {
+    pub fn set_admin_state(
+        &mut self,
+        address: Endpoint,
+        admin_state: AdminState,
+    ) -> Result<&Backend, &'static str> {
         let backend = self.at(address)?;
-        backend.duty = match duty {
-            Duty::Draining if backend.open == 0 => Duty::Offline,
-            duty => duty,
+        backend.admin_state = match admin_state {
+            AdminState::Draining if backend.open == 0 => AdminState::Offline,
+            admin_state => admin_state,
         };
         Ok(backend)
     }
@@ -160,14 +164,14 @@ impl Group {
         self.high_water
     }
 
-    pub fn get(&mut self, number: Number) -> Option<&mut Backend> {
-        self.backends.iter_mut().find(|it| it.number == number)
+    pub fn get(&mut self, id: BackendId) -> Option<&mut Backend> {
+        self.backends.iter_mut().find(|it| it.id == id)
     }
 
     pub fn healthy(&self, now: Instant) -> usize {
         let backends = self.backends.iter();
         backends
-            .filter(|it| it.state(now) == State::Healthy)
+            .filter(|it| it.state(now) == BackendState::Healthy)
             .count()
     }
 
@@ -175,113 +179,119 @@ impl Group {
     pub fn shares<'a>(
         &self,
         now: Instant,
-        tried: &'a [Number],
+        tried: &'a [BackendId],
     ) -> impl Fn(&Backend) -> u64 + use<'a> {
-        let (best, slow_start) = (self.best_rank(now, tried), self.rules.slow_start);
+        let (best, slow_start) = (self.best_rank(now, tried), self.policy.slow_start);
         move |backend| match best {
-            _ if tried.contains(&backend.number) => 0,
+            _ if tried.contains(&backend.id) => 0,
             Some(best) if backend.rank() == best => backend.share(now, slow_start),
             // A try costs less than a certain error, so failures count only while others are left.
-            None if backend.is_last_hope() => u64::from(backend.weight),
+            None if backend.is_last_resort() => u64::from(backend.weight),
             _ => 0,
         }
     }
 
     /// Who gets a connection of this client, which these did not take.
-    pub fn choose(&mut self, now: Instant, client: u64, tried: &[Number]) -> Option<Number> {
-        let (algorithm, stick) = (self.rules.algorithm, self.rules.stick);
+    pub fn choose(&mut self, now: Instant, client: u64, tried: &[BackendId]) -> Option<BackendId> {
+        let (algorithm, stick) = (self.policy.algorithm, self.policy.stick);
         let share = self.shares(now, tried);
         let known = self.affinity.find(now, client, stick);
         let mut known = self
             .backends
             .iter()
-            .filter(|it| Some(it.number) == known && share(it) > 0);
-        let number = match known.next() {
-            Some(backend) => backend.number,
+            .filter(|it| Some(it.id) == known && share(it) > 0);
+        let id = match known.next() {
+            Some(backend) => backend.id,
             None => {
                 let prng = &mut self.prng;
-                let place = choose(algorithm, &mut self.backends, &share, client, prng)?;
-                self.backends.get(place)?.number
+                let index = choose(algorithm, &mut self.backends, &share, client, prng)?;
+                self.backends.get(index)?.id
             }
         };
         if stick > Duration::ZERO {
-            self.affinity.note(now, client, number);
+            self.affinity.record(now, client, id);
         }
-        let backend = self.get(number)?;
+        let backend = self.get(id)?;
         backend.open += 1;
-        backend.breaker.on_try(now);
-        Some(number)
+        backend.breaker.on_attempt(now);
+        Some(id)
     }
 
     /// Is there one that can answer, besides these?
-    pub fn has_others(&self, now: Instant, tried: &[Number]) -> bool {
+    pub fn has_others(&self, now: Instant, tried: &[BackendId]) -> bool {
         self.best_rank(now, tried).is_some()
     }
 
-    fn best_rank(&self, now: Instant, tried: &[Number]) -> Option<(bool, bool)> {
-        let others = self
-            .backends
-            .iter()
-            .filter(|it| !tried.contains(&it.number));
-        let able = others.filter(|it| it.share(now, self.rules.slow_start) > 0);
-        able.map(Backend::rank).min()
+    fn best_rank(&self, now: Instant, tried: &[BackendId]) -> Option<(bool, bool)> {
+        let others = self.backends.iter().filter(|it| !tried.contains(&it.id));
+        let eligible = others.filter(|it| it.share(now, self.policy.slow_start) > 0);
+        eligible.map(Backend::rank).min()
     }
 
     /// It has taken a connection, or answered.
-    pub fn on_success(&mut self, now: Instant, number: Number) {
-        if let Some(backend) = self.get(number)
+    pub fn on_success(&mut self, now: Instant, id: BackendId) {
+        if let Some(backend) = self.get(id)
             && backend.breaker.on_success()
         {
-            backend.turn(now, None);
+            backend.on_health_change(now, None);
         }
     }
 
     /// It has not.
-    pub fn on_failure(&mut self, now: Instant, number: Number, problem: &str) {
-        if let Some(backend) = self.get(number)
+    pub fn on_failure(&mut self, now: Instant, id: BackendId, problem: &str) {
+        if let Some(backend) = self.get(id)
             && backend.breaker.on_failure(now)
         {
-            backend.turn(now, Some(problem));
+            backend.on_health_change(now, Some(problem));
         }
     }
 
     /// Begins checks, and takes their results.
     pub fn check(&mut self, now: Instant, streams: &mut dyn Streams) {
-        self.forget_left();
-        if self.rules.check == Check::None {
+        self.remove_drained();
+        if self.policy.check == HealthCheck::None {
             return self.end_checks(streams);
         }
         self.abandoned
             .drain(..)
-            .for_each(|probe| probe.end(streams));
-        let rules = &self.rules;
+            .for_each(|probe| probe.abort(streams));
+        let policy = &self.policy;
         for backend in &mut self.backends {
-            if backend.probe.is_none() && backend.check_at <= now && backend.duty != Duty::Offline {
-                backend.check_at = now + rules.interval;
-                backend.probe = Probe::begin(
+            if backend.probe.is_none()
+                && backend.check_at <= now
+                && backend.admin_state != AdminState::Offline
+            {
+                backend.check_at = now + policy.interval;
+                backend.probe = HealthProbe::begin(
                     now,
-                    (backend.address, &rules.protection),
-                    rules.protocol,
-                    &rules.check,
+                    (backend.address, &policy.tls_mode),
+                    policy.protocol,
+                    &policy.check,
                     streams,
                 );
             }
             let Some(probe) = &mut backend.probe else {
                 continue;
             };
-            let Some(result) = probe.step(now, &rules.check, streams) else {
+            let Some(result) = probe.step(now, &policy.check, streams) else {
                 continue;
             };
             backend.probe = None;
             let problem = result.as_ref().err().map(|problem| problem.as_str());
-            if backend.health.on_check(problem.is_none(), rules.thresholds) {
-                backend.turn(now, problem);
-            } else if matches!(backend.state(now), State::Healthy | State::Degraded) {
-                backend.problem.set_cut(problem.unwrap_or_default());
+            if backend
+                .health
+                .on_check(problem.is_none(), policy.thresholds)
+            {
+                backend.on_health_change(now, problem);
+            } else if matches!(
+                backend.state(now),
+                BackendState::Healthy | BackendState::Degraded
+            ) {
+                backend.problem.set_truncated(problem.unwrap_or_default());
             }
-            if problem.is_none() && backend.breaker.state(now) == breaker::State::HalfOpen {
+            if problem.is_none() && backend.breaker.state(now) == breaker::BreakerState::HalfOpen {
                 backend.breaker.on_success();
-                backend.turn(now, None);
+                backend.on_health_change(now, None);
             }
         }
     }
@@ -316,20 +326,23 @@ impl Group {
     pub fn end_checks(&mut self, streams: &mut dyn Streams) {
         self.abandoned
             .drain(..)
-            .for_each(|probe| probe.end(streams));
+            .for_each(|probe| probe.abort(streams));
         for backend in &mut self.backends {
-            if core::mem::replace(&mut backend.health, Health::new()).has_failed {
-                backend.problem.set_cut("");
+            if core::mem::replace(&mut backend.health, BackendHealth::new()).has_failed {
+                backend.problem.set_truncated("");
             }
             if let Some(probe) = backend.probe.take() {
-                probe.end(streams);
+                probe.abort(streams);
             }
         }
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        let checked = self.backends.iter().filter(|it| it.duty != Duty::Offline);
-        let checked = checked.filter(|_| self.rules.check != Check::None);
+        let checked = self
+            .backends
+            .iter()
+            .filter(|it| it.admin_state != AdminState::Offline);
+        let checked = checked.filter(|_| self.policy.check != HealthCheck::None);
         let deadlines = checked.map(|it| match &it.probe {
             Some(probe) => probe.deadline(),
             None => it.check_at,
@@ -338,9 +351,9 @@ impl Group {
     }
 
     /// What has changed since the log was told.
-    pub fn take_news(&mut self, visit: &mut dyn FnMut(&Backend)) {
-        for backend in self.backends.iter_mut().filter(|it| it.is_news) {
-            backend.is_news = false;
+    pub fn take_changes(&mut self, visit: &mut dyn FnMut(&Backend)) {
+        for backend in self.backends.iter_mut().filter(|it| it.has_changed) {
+            backend.has_changed = false;
             visit(backend);
         }
     }
@@ -357,8 +370,8 @@ mod tests {
         Endpoint { address, port }
     }
 
-    fn group(rules: Rules, ports: core::ops::RangeInclusive<u16>) -> Group {
-        let mut group = Group::new(rules, 1);
+    fn group(policy: BalancePolicy, ports: core::ops::RangeInclusive<u16>) -> BackendGroup {
+        let mut group = BackendGroup::new(policy, 1);
         for port in ports {
             assert_eq!(group.add(end(port), 1), Ok(()));
         }
@@ -372,15 +385,15 @@ mod tests {
     #[test]
     fn a_check_without_a_free_connection_changes_nothing() {
         for is_reachable in [false, true] {
-            let rules = Rules {
-                check: Check::Connect,
-                ..Rules::default()
+            let policy = BalancePolicy {
+                check: HealthCheck::Connect,
+                ..BalancePolicy::default()
             };
-            let (mut group, mut streams) = (group(rules, 1..=1), MemoryStreams::default());
+            let (mut group, mut streams) = (group(policy, 1..=1), MemoryStreams::default());
             streams.is_reachable = is_reachable;
             for minute in 0..9 {
                 group.check(at(60 * minute), &mut streams);
-                assert_eq!(group.backends()[0].health.is_well, is_reachable);
+                assert_eq!(group.backends()[0].health.is_healthy, is_reachable);
                 streams.is_full = true;
             }
         }
@@ -388,11 +401,11 @@ mod tests {
 
     #[test]
     fn a_client_stays_with_its_back_end_until_that_one_is_dead() {
-        let rules = Rules {
+        let policy = BalancePolicy {
             stick: Duration::from_secs(60),
-            ..Rules::default()
+            ..BalancePolicy::default()
         };
-        let mut group = group(rules, 1..=3);
+        let mut group = group(policy, 1..=3);
         let first = group.choose(at(0), 7, &[]).expect("three are healthy");
         for second in 1..50 {
             assert!(group.choose(at(second), second + 100, &[]).is_some());
@@ -406,45 +419,47 @@ mod tests {
     }
 
     #[test]
-    fn one_that_drains_gets_nothing_new_and_is_offline_behind_its_last_connection() {
-        let mut group = group(Rules::default(), 1..=2);
+    fn draining_backend_goes_offline_after_its_last_connection() {
+        let mut group = group(BalancePolicy::default(), 1..=2);
         let open = [(); 4].map(|()| group.choose(at(0), 0, &[]).expect("both are healthy"));
-        let drained = group.assign(end(1), Duty::Draining).expect("it is there");
-        let number = drained.number;
-        assert_eq!(drained.state(at(0)), State::Draining);
+        let drained = group
+            .set_admin_state(end(1), AdminState::Draining)
+            .expect("it is there");
+        let id = drained.id;
+        assert_eq!(drained.state(at(0)), BackendState::Draining);
         assert_eq!(group.remove(end(1)), Err(BUSY));
         for _ in 0..9 {
-            assert_ne!(group.choose(at(1), 0, &[]), Some(number));
+            assert_ne!(group.choose(at(1), 0, &[]), Some(id));
         }
-        for number in open {
-            group.get(number).expect("it is there").on_end();
+        for id in open {
+            group.get(id).expect("it is there").on_end();
         }
-        assert_eq!(group.backends()[0].state(at(1)), State::Offline);
+        assert_eq!(group.backends()[0].state(at(1)), BackendState::Offline);
         assert_eq!(group.remove(end(1)), Ok(()));
         assert_eq!(group.remove(end(1)), Err(UNKNOWN));
     }
 
     #[test]
-    fn who_refuses_is_not_tried_again_for_the_same_connection() {
-        let mut group = group(Rules::default(), 1..=3);
+    fn refusing_backend_is_not_retried_for_the_same_connection() {
+        let mut group = group(BalancePolicy::default(), 1..=3);
         let mut tried = Vec::new();
-        while let Some(number) = group.choose(at(0), 0, &tried) {
-            tried.push(number);
+        while let Some(id) = group.choose(at(0), 0, &tried) {
+            tried.push(id);
         }
         assert_eq!(tried.len(), 3);
     }
 
     #[test]
     fn a_full_group_refuses_and_counts() {
-        let mut group = group(Rules::default(), 1..=BACKENDS_MAX as u16);
-        assert_eq!(group.add(end(1), 1), Err(KNOWN));
+        let mut group = group(BalancePolicy::default(), 1..=BACKENDS_MAX as u16);
+        assert_eq!(group.add(end(1), 1), Err(DUPLICATE));
         assert_eq!(group.add(end(99), 1), Err(FULL));
         assert_eq!((group.refused, group.high_water()), (1, BACKENDS_MAX));
     }
 
     #[test]
-    fn checks_take_it_out_at_once_and_bring_it_back_after_two() {
-        let mut group = group(Rules::default(), 1..=1);
+    fn first_failed_check_removes_a_backend_and_two_passes_restore_it() {
+        let mut group = group(BalancePolicy::default(), 1..=1);
         let mut streams = MemoryStreams::default();
         let mut states = Vec::new();
         for second in 0..8 {
@@ -458,30 +473,30 @@ mod tests {
 
     #[test]
     fn one_failed_check_moves_traffic_away_unless_nobody_else_is_left() {
-        let mut group = group(Rules::default(), 1..=2);
+        let mut group = group(BalancePolicy::default(), 1..=2);
         for has_passed in [true, false] {
             group.backends[0]
                 .health
-                .on_check(has_passed, group.rules.thresholds);
+                .on_check(has_passed, group.policy.thresholds);
         }
-        assert_eq!(group.backends[0].state(at(0)), State::Degraded);
+        assert_eq!(group.backends[0].state(at(0)), BackendState::Degraded);
         assert_eq!(
             [(); 3].map(|()| group.choose(at(0), 0, &[])),
-            [Some(Number(2)); 3]
+            [Some(BackendId(2)); 3]
         );
-        assert_eq!(group.choose(at(0), 0, &[Number(2)]), Some(Number(1)));
+        assert_eq!(group.choose(at(0), 0, &[BackendId(2)]), Some(BackendId(1)));
     }
 
     #[test]
     fn removing_a_back_end_closes_its_check() {
-        let check = Check::Http {
+        let check = HealthCheck::Http {
             path: "/".into(),
             expected: "".into(),
         };
         let mut group = group(
-            Rules {
+            BalancePolicy {
                 check,
-                ..Rules::default()
+                ..BalancePolicy::default()
             },
             1..=1,
         );

@@ -1,7 +1,7 @@
 //! What checks say of a back end: only several in a row change its state.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Thresholds {
+pub struct HealthThresholds {
     /// Checks that have to succeed until it is healthy again.
     pub rise: u8,
     /// Checks that have to fail until it is unhealthy.
@@ -9,40 +9,40 @@ pub struct Thresholds {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Health {
-    pub is_well: bool,
+pub struct BackendHealth {
+    pub is_healthy: bool,
     /// Was the last check a failure?
     pub has_failed: bool,
     /// Results in a row that contradict that.
-    against: u8,
+    streak: u8,
 }
 
-impl Health {
+impl BackendHealth {
     /// It serves at once, and is out as soon as its first check fails.
     pub const fn new() -> Self {
         Self {
-            is_well: true,
+            is_healthy: true,
             has_failed: false,
-            against: u8::MAX - 1,
+            streak: u8::MAX - 1,
         }
     }
 
     /// Takes the result of a check; says whether the state has changed.
-    pub const fn on_check(&mut self, has_passed: bool, thresholds: Thresholds) -> bool {
+    pub const fn on_check(&mut self, has_passed: bool, thresholds: HealthThresholds) -> bool {
         self.has_failed = !has_passed;
-        if has_passed == self.is_well {
-            self.against = 0;
+        if has_passed == self.is_healthy {
+            self.streak = 0;
             return false;
         }
-        self.against = self.against.saturating_add(1);
-        let needed = match self.is_well {
+        self.streak = self.streak.saturating_add(1);
+        let needed = match self.is_healthy {
             true => thresholds.fall,
             false => thresholds.rise,
         };
-        let has_changed = self.against >= needed;
+        let has_changed = self.streak >= needed;
         if has_changed {
-            self.is_well = has_passed;
-            self.against = 0;
+            self.is_healthy = has_passed;
+            self.streak = 0;
         }
         has_changed
     }
@@ -53,9 +53,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_single_result_changes_only_what_was_never_checked() {
-        let thresholds = Thresholds { rise: 2, fall: 3 };
-        let mut health = Health::new();
+    fn only_the_first_check_can_change_the_state_alone() {
+        let thresholds = HealthThresholds { rise: 2, fall: 3 };
+        let mut health = BackendHealth::new();
         let results = [
             false, true, false, true, true, false, false, true, false, false, false,
         ];

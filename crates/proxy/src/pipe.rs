@@ -9,8 +9,8 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 /// So much goes each way before others have their turn.
 const STEP_BYTES: usize = 256 * 1024;
 /// How long bytes that came before a failure may still take to arrive, and when that is looked at.
-const LINGER_MOST: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const LINGER_MAX: Duration = Duration::from_secs(5);
+const LINGER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub struct Pipe {
@@ -21,12 +21,12 @@ pub struct Pipe {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
-    Flows,
+pub enum PipeState {
+    Open,
     /// There is more to do at once.
     HasMore,
     /// It is broken, and what is on its way is waited for.
-    Lingers(Instant),
+    Lingering(Instant),
     Ended,
     /// One side has failed, which the other was told.
     Broken,
@@ -34,15 +34,15 @@ pub enum Fate {
 
 /// Bytes that have moved on, and what becomes of it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Turn {
+pub struct PipeProgress {
     pub up: usize,
     pub down: usize,
-    pub fate: Fate,
+    pub state: PipeState,
 }
 
 impl Pipe {
     /// Has the server said all, and the client been told?
-    pub const fn is_answered(&self) -> bool {
+    pub const fn has_server_finished(&self) -> bool {
         self.is_down_finished
     }
 
@@ -51,32 +51,32 @@ impl Pipe {
         now: Instant,
         (client, server): (StreamId, StreamId),
         streams: &mut dyn Streams,
-    ) -> Turn {
-        let (up, has_client_ended) = carry((client, self.is_down_finished), server, streams);
-        let (down, has_server_ended) = carry((server, self.is_up_finished), client, streams);
+    ) -> PipeProgress {
+        let (up, has_client_ended) = relay((client, self.is_down_finished), server, streams);
+        let (down, has_server_ended) = relay((server, self.is_up_finished), client, streams);
         if has_client_ended && !core::mem::replace(&mut self.is_up_finished, true) {
             streams.finish(server);
         }
         if has_server_ended && !core::mem::replace(&mut self.is_down_finished, true) {
             streams.finish(client);
         }
-        let fate = self.fate(now, (client, server), streams);
+        let state = self.state(now, (client, server), streams);
         let is_long = up >= STEP_BYTES || down >= STEP_BYTES;
-        let fate = match fate {
-            Fate::Flows if is_long => Fate::HasMore,
-            _ => fate,
+        let state = match state {
+            PipeState::Open if is_long => PipeState::HasMore,
+            _ => state,
         };
-        Turn { up, down, fate }
+        PipeProgress { up, down, state }
     }
 
-    fn fate(
+    fn state(
         &mut self,
         now: Instant,
         (client, server): (StreamId, StreamId),
         streams: &mut dyn Streams,
-    ) -> Fate {
+    ) -> PipeState {
         let has_failed = |id: StreamId, is_finished: bool| {
-            streams.state(id) == StreamState::Gone
+            streams.state(id) == StreamState::Closed
                 && (!is_finished || streams.failure(id).is_some())
         };
         let other = if has_failed(client, self.is_down_finished) {
@@ -84,22 +84,22 @@ impl Pipe {
         } else if has_failed(server, self.is_up_finished) {
             client
         } else if self.is_up_finished && self.is_down_finished {
-            return Fate::Ended;
+            return PipeState::Ended;
         } else {
-            return Fate::Flows;
+            return PipeState::Open;
         };
         let since = *self.broken_at.get_or_insert(now);
-        let is_taking = streams.state(other) != StreamState::Gone;
-        if is_taking && streams.unconfirmed(other) > 0 && now.since(since) < LINGER_MOST {
-            return Fate::Lingers(now + LOOK_AGAIN);
+        let is_open = streams.state(other) != StreamState::Closed;
+        if is_open && streams.unacknowledged(other) > 0 && now.since(since) < LINGER_MAX {
+            return PipeState::Lingering(now + LINGER_POLL_INTERVAL);
         }
         streams.abort(other);
-        Fate::Broken
+        PipeState::Broken
     }
 }
 
 /// Says how many bytes have moved, and whether they were the last ones.
-fn carry(
+fn relay(
     (from, is_finished): (StreamId, bool),
     to: StreamId,
     streams: &mut dyn Streams,
@@ -115,7 +115,7 @@ fn carry(
     let has_ended = match streams.state(from) {
         StreamState::Ended => true,
         // A connection is over in good order only if both of its sides have said so.
-        StreamState::Gone => is_finished && streams.failure(from).is_none(),
+        StreamState::Closed => is_finished && streams.failure(from).is_none(),
         _ => false,
     };
     (moved, has_ended && streams.readable(from).is_empty())
@@ -144,15 +144,18 @@ mod tests {
         let mut step = |streams: &mut MemoryStreams| pipe.step(Instant::ZERO, (near, far), streams);
         streams.write(client, b"question");
         streams.finish(client);
-        let turn = step(&mut streams);
-        assert_eq!((turn.up, turn.down, turn.fate), (8, 0, Fate::Flows));
+        let progress = step(&mut streams);
+        assert_eq!(
+            (progress.up, progress.down, progress.state),
+            (8, 0, PipeState::Open)
+        );
         assert_eq!(streams.take(server), b"question");
         assert_eq!(streams.state(server), StreamState::Ended);
         streams.write(server, b"answer");
-        assert_eq!(step(&mut streams).fate, Fate::Flows);
+        assert_eq!(step(&mut streams).state, PipeState::Open);
         assert_eq!(streams.take(client), b"answer");
         streams.finish(server);
-        assert_eq!(step(&mut streams).fate, Fate::Ended);
+        assert_eq!(step(&mut streams).state, PipeState::Ended);
         assert_eq!(streams.state(client), StreamState::Ended);
     }
 
@@ -162,31 +165,31 @@ mod tests {
         streams.window = 1000;
         let [client, near, far, server] = ends(&mut streams);
         let mut pipe = Pipe::default();
-        let (mut sent, mut heard) = (0, 0);
+        let (mut sent, mut received) = (0, 0);
         for round in 0..1000 {
             sent += streams.write(server, &[7; 700]);
             pipe.step(Instant::ZERO, (near, far), &mut streams);
-            assert!(sent <= heard + 2000, "somebody stores what nobody reads");
+            assert!(sent <= received + 2000, "somebody stores what nobody reads");
             if round % 5 == 0 {
-                heard += streams.take(client).len();
+                received += streams.take(client).len();
             }
         }
-        assert!(heard > 100_000);
+        assert!(received > 100_000);
     }
 
     #[test]
-    fn a_reset_reaches_the_other_side_behind_what_was_sent_before() {
+    fn reset_is_forwarded_after_earlier_data() {
         let mut streams = MemoryStreams::default();
         let [client, near, far, server] = ends(&mut streams);
         let mut pipe = Pipe::default();
         streams.write(server, b"half");
         pipe.step(Instant::ZERO, (near, far), &mut streams);
         streams.abort(server);
-        let turn = pipe.step(Instant::ZERO, (near, far), &mut streams);
-        assert!(matches!(turn.fate, Fate::Lingers(_)));
+        let progress = pipe.step(Instant::ZERO, (near, far), &mut streams);
+        assert!(matches!(progress.state, PipeState::Lingering(_)));
         assert_eq!(streams.take(client), b"half");
-        let turn = pipe.step(Instant::ZERO, (near, far), &mut streams);
-        assert_eq!(turn.fate, Fate::Broken);
-        assert_eq!(streams.state(client), StreamState::Gone);
+        let progress = pipe.step(Instant::ZERO, (near, far), &mut streams);
+        assert_eq!(progress.state, PipeState::Broken);
+        assert_eq!(streams.state(client), StreamState::Closed);
     }
 }

@@ -1,6 +1,6 @@
 //! A check of a back end: does it connect, and answer as it should?
 
-use crate::protocol::Protocol;
+use crate::protocol::UpstreamProtocol;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
@@ -9,12 +9,12 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, Protection};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
-const WITHIN: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// What is read of an answer: the expected text stands in it, or it does not count.
-const ANSWER_BYTES_MAX: usize = 4096;
+const RESPONSE_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Check {
+pub enum HealthCheck {
     None,
     Connect,
     /// A GET of this path is answered with 2xx or 3xx, and with this text somewhere.
@@ -24,68 +24,72 @@ pub enum Check {
     },
 }
 
-pub type Problem = Text<48>;
+pub type ProbeError = Text<48>;
 
-pub struct Probe {
+pub struct HealthProbe {
     /// `None` if there is no route to the back end.
     stream: Option<StreamId>,
     begun: Instant,
     request: Vec<u8>,
     sent: usize,
-    answer: Vec<u8>,
+    response: Vec<u8>,
 }
 
-impl Probe {
+impl HealthProbe {
     /// Returns `None` if this node has no free connection, which says nothing about the back end.
     pub fn begin(
         now: Instant,
-        (to, protection): (Endpoint, &Protection),
-        protocol: Protocol,
-        check: &Check,
+        (to, tls_mode): (Endpoint, &Protection),
+        protocol: UpstreamProtocol,
+        check: &HealthCheck,
         streams: &mut dyn Streams,
     ) -> Option<Self> {
         let request = match check {
-            Check::Http { path, .. } => alloc::format!(
+            HealthCheck::Http { path, .. } => alloc::format!(
                 "GET {path} HTTP/1.1\r\nHost: {to}\r\nUser-Agent: RayOS\r\nConnection: close\r\n\r\n"
             ),
             _ => Default::default(),
         };
         let stream = match check {
-            Check::Http { .. } => protocol.connect(to, protection, None, streams),
+            HealthCheck::Http { .. } => protocol.connect(to, tls_mode, None, streams),
             // A stream on a connection that is already open would prove nothing.
-            _ => streams.connect_with(to, protection, Alpn::None),
+            _ => streams.connect_with(to, tls_mode, Alpn::None),
         };
         (stream != Err(ConnectError::Full)).then(|| Self {
             stream: stream.ok(),
             begun: now,
             request: request.into_bytes(),
             sent: 0,
-            answer: Vec::new(),
+            response: Vec::new(),
         })
     }
 
     pub fn deadline(&self) -> Instant {
-        self.begun + WITHIN
+        self.begun + TIMEOUT
     }
 
     /// The result, once there is one.
     pub fn step(
         &mut self,
         now: Instant,
-        check: &Check,
+        check: &HealthCheck,
         streams: &mut dyn Streams,
-    ) -> Option<Result<(), Problem>> {
+    ) -> Option<Result<(), ProbeError>> {
         let Some(stream) = self.stream else {
             return Some(failed("network is unreachable"));
         };
         let result = match streams.state(stream) {
             StreamState::Connecting => None,
-            StreamState::Gone if self.answer.is_empty() && streams.readable(stream).is_empty() => {
+            StreamState::Closed
+                if self.response.is_empty() && streams.readable(stream).is_empty() =>
+            {
                 let reason = streams.failure(stream);
                 Some(failed(reason.unwrap_or("connection closed")))
             }
             state => match check {
-                Check::Http { expected, .. } => self.ask(stream, state, expected, streams),
+                HealthCheck::Http { expected, .. } => {
+                    self.poll_http(stream, state, expected, streams)
+                }
                 _ => Some(Ok(())),
             },
         };
@@ -96,41 +100,41 @@ impl Probe {
     }
 
     /// Nobody wants to know any more.
-    pub fn end(self, streams: &mut dyn Streams) {
+    pub fn abort(self, streams: &mut dyn Streams) {
         if let Some(stream) = self.stream {
             streams.abort(stream);
             streams.release(stream);
         }
     }
 
-    fn ask(
+    fn poll_http(
         &mut self,
         stream: StreamId,
         state: StreamState,
         expected: &str,
         streams: &mut dyn Streams,
-    ) -> Option<Result<(), Problem>> {
+    ) -> Option<Result<(), ProbeError>> {
         self.sent += streams.write(stream, &self.request[self.sent..]);
         loop {
             let bytes = streams.readable(stream);
-            let count = bytes.len().min(ANSWER_BYTES_MAX - self.answer.len());
+            let count = bytes.len().min(RESPONSE_BYTES_MAX - self.response.len());
             if count == 0 {
                 break;
             }
-            self.answer.extend_from_slice(&bytes[..count]);
+            self.response.extend_from_slice(&bytes[..count]);
             streams.consume(stream, count);
         }
-        let is_whole = self.answer.len() == ANSWER_BYTES_MAX
+        let is_complete = self.response.len() == RESPONSE_BYTES_MAX
             || state != StreamState::Open
             || expected.is_empty();
-        judge(&self.answer, expected, is_whole)
+        classify(&self.response, expected, is_complete)
     }
 }
 
-fn judge(answer: &[u8], expected: &str, is_whole: bool) -> Option<Result<(), Problem>> {
+fn classify(response: &[u8], expected: &str, is_complete: bool) -> Option<Result<(), ProbeError>> {
     // `HTTP/1.1 200`
-    let Some((version, rest)) = answer.split_at_checked(9) else {
-        return (is_whole && !answer.is_empty()).then(|| failed("the answer is not HTTP"));
+    let Some((version, rest)) = response.split_at_checked(9) else {
+        return (is_complete && !response.is_empty()).then(|| failed("the answer is not HTTP"));
     };
     let status = rest.get(..3)?;
     let status = core::str::from_utf8(status).ok();
@@ -142,15 +146,15 @@ fn judge(answer: &[u8], expected: &str, is_whole: bool) -> Option<Result<(), Pro
         return Some(Err(Text::format(format_args!("it answered {status}"))));
     }
     let expected = expected.as_bytes();
-    let is_there = expected.is_empty() || answer.windows(expected.len()).any(|it| it == expected);
-    match is_there {
+    let is_found = expected.is_empty() || response.windows(expected.len()).any(|it| it == expected);
+    match is_found {
         true => Some(Ok(())),
-        false => is_whole.then(|| failed("the expected text is missing")),
+        false => is_complete.then(|| failed("the expected text is missing")),
     }
 }
 
-fn failed(reason: &str) -> Result<(), Problem> {
-    Err(Text::cut_from(reason))
+fn failed(reason: &str) -> Result<(), ProbeError> {
+    Err(Text::truncated(reason))
 }
 
 #[cfg(test)]
@@ -160,18 +164,18 @@ mod tests {
     use rayos_socket::stream::memory::MemoryStreams;
 
     /// What a check for `ok` says of a server that answers so; `None` while it waits.
-    fn result(answer: &str, is_closed: bool) -> Option<Result<(), std::string::String>> {
-        let check = Check::Http {
+    fn result(response: &str, is_closed: bool) -> Option<Result<(), std::string::String>> {
+        let check = HealthCheck::Http {
             path: "/health".into(),
             expected: "ok".into(),
         };
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(
+        let mut probe = HealthProbe::begin(
             Instant::ZERO,
             (to, &Protection::None),
-            Protocol::Http1,
+            UpstreamProtocol::Http1,
             &check,
             &mut streams,
         )
@@ -183,7 +187,7 @@ mod tests {
                 .take(server)
                 .starts_with(b"GET /health HTTP/1.1\r\n")
         );
-        streams.write(server, answer.as_bytes());
+        streams.write(server, response.as_bytes());
         if is_closed {
             streams.finish(server);
         }
@@ -192,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_by_its_status_and_its_text() {
+    fn response_is_checked_by_status_and_text() {
         let problem = |text: &str| Some(Err(text.into()));
         assert_eq!(result("HTTP/1.1 200 OK\r\n\r\nall ok", false), Some(Ok(())));
         assert_eq!(result("HTTP/1.1 200 OK\r\n\r\nal", false), None);
@@ -212,18 +216,18 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_a_failure_in_the_end() {
-        let check = Check::Http {
+    fn silent_backend_times_out() {
+        let check = HealthCheck::Http {
             path: "/".into(),
             expected: Box::default(),
         };
         let address = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
-        let mut probe = Probe::begin(
+        let mut probe = HealthProbe::begin(
             Instant::ZERO,
             (to, &Protection::None),
-            Protocol::Http1,
+            UpstreamProtocol::Http1,
             &check,
             &mut streams,
         )

@@ -9,17 +9,17 @@ const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Version 2, a connection on behalf of somebody.
 const PROXY: u8 = 0x21;
 
-pub type Header = Vec<u8, HEADER_BYTES_MAX>;
+pub type ProxyHeader = Vec<u8, HEADER_BYTES_MAX>;
 
 /// What goes in front of the client's own bytes.
-pub fn header(client: Endpoint, here: Endpoint) -> Header {
-    let mut header = Header::new();
+pub fn header(client: Endpoint, local: Endpoint) -> ProxyHeader {
+    let mut header = ProxyHeader::new();
     let mut add = |bytes: &[u8]| {
         let added = header.extend_from_slice(bytes);
         invariant!(added.is_ok(), "a PROXY header is too long");
     };
     add(SIGNATURE);
-    match (client.address, here.address) {
+    match (client.address, local.address) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {
             add(&[PROXY, 0x11, 0, 12]);
             add(&from.octets());
@@ -36,7 +36,7 @@ pub fn header(client: Endpoint, here: Endpoint) -> Header {
         }
     }
     add(&client.port.to_be_bytes());
-    add(&here.port.to_be_bytes());
+    add(&local.port.to_be_bytes());
     header
 }
 
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_header_is_as_the_specification_draws_it() {
+    fn header_matches_the_specification() {
         let end = |address: &str, port| Endpoint {
             address: address.parse().expect("an address"),
             port,

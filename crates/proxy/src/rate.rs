@@ -4,20 +4,20 @@ use rayos_base::time::Instant;
 
 const SECONDS: u64 = 10;
 /// And the one that has not ended.
-const PLACES: usize = SECONDS as usize + 1;
+const BUCKETS: usize = SECONDS as usize + 1;
 
 #[derive(Clone, Debug)]
-pub struct Rate {
-    counts: [u32; PLACES],
+pub struct EventRate {
+    counts: [u32; BUCKETS],
     /// The second of the newest count, and that of the first one.
     newest: u64,
     first: Option<u64>,
 }
 
-impl Default for Rate {
+impl Default for EventRate {
     fn default() -> Self {
         Self {
-            counts: [0; PLACES],
+            counts: [0; BUCKETS],
             newest: 0,
             first: None,
         }
@@ -28,18 +28,18 @@ const fn second_of(now: Instant) -> u64 {
     now.since(Instant::ZERO).as_millis() / 1000
 }
 
-impl Rate {
+impl EventRate {
     pub fn add(&mut self, now: Instant) {
         let second = second_of(now);
         if self.first.is_none() {
             (self.first, self.newest) = (Some(second), second);
         }
-        let skipped = (second - self.newest).min(PLACES as u64);
+        let skipped = (second - self.newest).min(BUCKETS as u64);
         for passed in 0..skipped {
-            self.counts[((second - passed) % PLACES as u64) as usize] = 0;
+            self.counts[((second - passed) % BUCKETS as u64) as usize] = 0;
         }
         self.newest = second;
-        self.counts[(second % PLACES as u64) as usize] += 1;
+        self.counts[(second % BUCKETS as u64) as usize] += 1;
     }
 
     /// `None` until it was counted for a whole second.
@@ -48,7 +48,7 @@ impl Rate {
         let span = (second - self.first?).min(SECONDS);
         let seconds = second - span..second;
         let known = seconds.filter(|at| *at <= self.newest && self.newest - at <= SECONDS);
-        let counts = known.map(|at| self.counts[(at % PLACES as u64) as usize]);
+        let counts = known.map(|at| self.counts[(at % BUCKETS as u64) as usize]);
         counts.map(u64::from).sum::<u64>().checked_div(span)
     }
 }
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn only_the_last_ten_whole_seconds_count() {
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
-        let mut rate = Rate::default();
+        let mut rate = EventRate::default();
         assert_eq!(rate.per_s(at(5_000)), None);
         (5_000..8_000).for_each(|millis| rate.add(at(millis)));
         assert_eq!(rate.per_s(at(5_999)), None);

@@ -15,18 +15,18 @@ pub trait Session {
 
 /// When a session is to be looked at again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Next {
+pub enum SessionPoll {
     /// When something happens, and then at the latest.
     Wait(Instant),
     /// After the others.
     Again,
     /// It has given back all that it had.
-    Over,
+    Done,
 }
 
-pub struct Sessions<S> {
+pub struct ProxySessions<S> {
     /// By the client's connection.
-    all: BTreeMap<StreamId, Place<S>>,
+    all: BTreeMap<StreamId, Slot<S>>,
     /// The client for whom a connection to a back end is there.
     clients: BTreeMap<StreamId, StreamId>,
     /// Who can go on, each once, in their turn.
@@ -34,14 +34,14 @@ pub struct Sessions<S> {
     timers: BTreeSet<(Instant, StreamId)>,
 }
 
-struct Place<S> {
+struct Slot<S> {
     session: Box<S>,
     server: Option<StreamId>,
     is_ready: bool,
     timer: Option<Instant>,
 }
 
-impl<S> Default for Sessions<S> {
+impl<S> Default for ProxySessions<S> {
     fn default() -> Self {
         Self {
             all: BTreeMap::new(),
@@ -52,15 +52,15 @@ impl<S> Default for Sessions<S> {
     }
 }
 
-impl<S: Session> Sessions<S> {
-    pub fn enter(&mut self, client: StreamId, session: S) {
-        let place = Place {
+impl<S: Session> ProxySessions<S> {
+    pub fn insert(&mut self, client: StreamId, session: S) {
+        let slot = Slot {
             session: Box::new(session),
             server: None,
             is_ready: false,
             timer: None,
         };
-        self.all.insert(client, place);
+        self.all.insert(client, slot);
         self.wake(client);
     }
 
@@ -69,16 +69,16 @@ impl<S: Session> Sessions<S> {
     }
 
     pub fn wake_all(&mut self) {
-        for (client, place) in &mut self.all {
-            if !core::mem::replace(&mut place.is_ready, true) {
+        for (client, slot) in &mut self.all {
+            if !core::mem::replace(&mut slot.is_ready, true) {
                 self.ready.push_back(*client);
             }
         }
     }
 
     fn wake(&mut self, client: StreamId) {
-        if let Some(place) = self.all.get_mut(&client)
-            && !core::mem::replace(&mut place.is_ready, true)
+        if let Some(slot) = self.all.get_mut(&client)
+            && !core::mem::replace(&mut slot.is_ready, true)
         {
             self.ready.push_back(client);
         }
@@ -89,15 +89,15 @@ impl<S: Session> Sessions<S> {
         &mut self,
         now: Instant,
         streams: &mut dyn Streams,
-        serve: &mut dyn FnMut(&mut S, &mut dyn Streams) -> Next,
+        serve: &mut dyn FnMut(&mut S, &mut dyn Streams) -> SessionPoll,
     ) {
-        while let Some(stream) = streams.next_news() {
+        while let Some(stream) = streams.next_event() {
             self.wake(self.clients.get(&stream).copied().unwrap_or(stream));
         }
         while let Some((_, client)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             self.timers.pop_first();
-            if let Some(place) = self.all.get_mut(&client) {
-                place.timer = None;
+            if let Some(slot) = self.all.get_mut(&client) {
+                slot.timer = None;
             }
             self.wake(client);
         }
@@ -105,40 +105,40 @@ impl<S: Session> Sessions<S> {
             let Some(client) = self.ready.pop_front() else {
                 return;
             };
-            let Some(place) = self.all.get_mut(&client) else {
+            let Some(slot) = self.all.get_mut(&client) else {
                 continue;
             };
-            place.is_ready = false;
-            let next = serve(&mut place.session, streams);
-            let server = place.session.server().filter(|_| next != Next::Over);
-            let before = core::mem::replace(&mut place.server, server);
+            slot.is_ready = false;
+            let next = serve(&mut slot.session, streams);
+            let server = slot.session.server().filter(|_| next != SessionPoll::Done);
+            let before = core::mem::replace(&mut slot.server, server);
             if server != before {
                 before.map(|server| self.clients.remove(&server));
                 server.map(|server| self.clients.insert(server, client));
             }
             match next {
-                Next::Wait(until) => self.arm(client, until),
-                Next::Again => self.wake(client),
-                Next::Over => self.leave(client),
+                SessionPoll::Wait(until) => self.arm(client, until),
+                SessionPoll::Again => self.wake(client),
+                SessionPoll::Done => self.remove(client),
             }
         }
     }
 
     /// A timer that comes too early costs a look; moving it each time would cost more.
     fn arm(&mut self, client: StreamId, until: Instant) {
-        if let Some(place) = self.all.get_mut(&client)
-            && place.timer.is_none_or(|timer| timer > until)
+        if let Some(slot) = self.all.get_mut(&client)
+            && slot.timer.is_none_or(|timer| timer > until)
         {
-            if let Some(timer) = place.timer.replace(until) {
+            if let Some(timer) = slot.timer.replace(until) {
                 self.timers.remove(&(timer, client));
             }
             self.timers.insert((until, client));
         }
     }
 
-    fn leave(&mut self, client: StreamId) {
-        let place = self.all.remove(&client);
-        if let Some(timer) = place.and_then(|place| place.timer) {
+    fn remove(&mut self, client: StreamId) {
+        let slot = self.all.remove(&client);
+        if let Some(timer) = slot.and_then(|slot| slot.timer) {
             self.timers.remove(&(timer, client));
         }
     }

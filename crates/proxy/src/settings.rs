@@ -1,15 +1,15 @@
 //! What somebody wants of a balancer or service: `--algorithm leastconn`.
 
-use crate::algorithm::Algorithm;
+use crate::algorithm::BalanceAlgorithm;
 use crate::backend::WEIGHT_MAX;
-use crate::group::Rules;
-use crate::probe::Check;
-use crate::protocol::Protocol;
+use crate::group::BalancePolicy;
+use crate::probe::HealthCheck;
+use crate::protocol::UpstreamProtocol;
 use alloc::boxed::Box;
 use rayos_base::failure::{Failure, shown};
 use rayos_base::fixed::Text;
 use rayos_base::options::Choice;
-use rayos_base::quantity::parse_span;
+use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
 use rayos_socket::stream::{Alpn, Protection};
 
@@ -21,18 +21,18 @@ pub type Name = Text<NAME_BYTES_MAX>;
 pub fn name(word: &str) -> Option<Name> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     let fits = !word.is_empty() && word.len() <= NAME_BYTES_MAX && word.bytes().all(is_valid);
-    fits.then(|| Text::cut_from(word))
+    fits.then(|| Text::truncated(word))
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Settings {
-    pub rules: Rules,
+pub struct ProxySettings {
+    pub policy: BalancePolicy,
     /// Of a balancer: how long a connection may be silent. Of a service: how long an answer may take.
     pub timeout: Duration,
     /// A balancer takes datagrams instead of connections.
     pub is_udp: bool,
     /// Back ends learn the client's address by the PROXY protocol.
-    pub tells_client: bool,
+    pub sends_proxy_header: bool,
     /// Clients of a balancer speak TLS with it.
     pub terminates_tls: bool,
     /// What a balancer offers in its TLS handshakes, on both sides.
@@ -43,13 +43,13 @@ pub struct Settings {
     pub hash_header: Box<str>,
 }
 
-impl Default for Settings {
+impl Default for ProxySettings {
     fn default() -> Self {
         Self {
-            rules: Rules::default(),
+            policy: BalancePolicy::default(),
             timeout: Duration::from_secs(3600),
             is_udp: false,
-            tells_client: false,
+            sends_proxy_header: false,
             terminates_tls: false,
             alpn: Alpn::None,
             requests_per_s: 0,
@@ -58,14 +58,14 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl ProxySettings {
     /// Refuses options of a balancer that do not work together.
     pub fn check_tls(&self) -> Result<(), &'static str> {
-        if self.is_udp && (self.terminates_tls || self.rules.protection != Protection::None) {
+        if self.is_udp && (self.terminates_tls || self.policy.tls_mode != Protection::None) {
             return Err("TLS cannot be used with UDP");
         }
-        let originates = matches!(self.rules.protection, Protection::Tls(_));
-        if originates && self.tells_client {
+        let originates = matches!(self.policy.tls_mode, Protection::Tls(_));
+        if originates && self.sends_proxy_header {
             return Err("--send-proxy cannot be used with --tls NAME");
         }
         if originates && self.alpn == Alpn::Http {
@@ -82,9 +82,9 @@ impl Settings {
     /// A UDP server need not listen on TCP, and nothing but silence ends a flow.
     pub fn of_udp() -> Self {
         Self {
-            rules: Rules {
-                check: Check::None,
-                ..Rules::default()
+            policy: BalancePolicy {
+                check: HealthCheck::None,
+                ..BalancePolicy::default()
             },
             timeout: Duration::from_secs(30),
             is_udp: true,
@@ -117,13 +117,13 @@ pub fn invalid_address(word: &str) -> Failure {
 const SPAN: &str = "a time such as 10s, at most 1h";
 pub const COUNT: &str = "a number from 1 to 100";
 
-pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
+pub const SHARED_OPTIONS: &[Choice<ProxySettings>] = &[
     Choice {
         name: "--algorithm",
         expected: "roundrobin, leastconn, source or random",
         set: |settings, word| {
-            let mut known = Algorithm::ALL.into_iter();
-            settings.rules.algorithm = known.find(|it| it.name() == word)?;
+            let mut known = BalanceAlgorithm::ALL.into_iter();
+            settings.policy.algorithm = known.find(|it| it.name() == word)?;
             Some(())
         },
     },
@@ -131,10 +131,10 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         name: "--check",
         expected: "tcp, none, or a path such as /health",
         set: |settings, word| {
-            settings.rules.check = match word {
-                "tcp" => Check::Connect,
-                "none" => Check::None,
-                _ => Check::Http {
+            settings.policy.check = match word {
+                "tcp" => HealthCheck::Connect,
+                "none" => HealthCheck::None,
+                _ => HealthCheck::Http {
                     path: path(word)?,
                     expected: Box::default(),
                 },
@@ -146,7 +146,7 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         name: "--expect",
         expected: "a text in the answer; --check /PATH comes before it",
         set: |settings, word| {
-            let Check::Http { expected, .. } = &mut settings.rules.check else {
+            let HealthCheck::Http { expected, .. } = &mut settings.policy.check else {
                 return None;
             };
             *expected = word.into();
@@ -157,7 +157,7 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         name: "--interval",
         expected: SPAN,
         set: |settings, word| {
-            settings.rules.interval = span(word)?;
+            settings.policy.interval = span(word)?;
             Some(())
         },
     },
@@ -165,7 +165,7 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         name: "--rise",
         expected: COUNT,
         set: |settings, word| {
-            settings.rules.thresholds.rise = count(word)?;
+            settings.policy.thresholds.rise = count(word)?;
             Some(())
         },
     },
@@ -173,7 +173,7 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         name: "--fall",
         expected: COUNT,
         set: |settings, word| {
-            settings.rules.thresholds.fall = count(word)?;
+            settings.policy.thresholds.fall = count(word)?;
             Some(())
         },
     },
@@ -181,7 +181,7 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         name: "--slow-start",
         expected: SPAN,
         set: |settings, word| {
-            settings.rules.slow_start = span(word)?;
+            settings.policy.slow_start = span(word)?;
             Some(())
         },
     },
@@ -189,7 +189,7 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         name: "--stick",
         expected: SPAN,
         set: |settings, word| {
-            settings.rules.stick = span(word)?;
+            settings.policy.stick = span(word)?;
             Some(())
         },
     },
@@ -197,7 +197,7 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
         name: "--tls",
         expected: "the name in the servers' certificate, or cluster",
         set: |settings, word| {
-            settings.rules.protection = match word {
+            settings.policy.tls_mode = match word {
                 "cluster" => Protection::Cluster,
                 _ => Protection::Tls(word.into()),
             };
@@ -214,13 +214,13 @@ pub const SHARED_OPTIONS: &[Choice<Settings>] = &[
     },
 ];
 
-pub const BALANCER_OPTIONS: &[Choice<Settings>] = &[
+pub const BALANCER_OPTIONS: &[Choice<ProxySettings>] = &[
     Choice {
         name: "--send-proxy",
         expected: "v2",
         set: |settings, word| {
-            settings.tells_client = word == "v2";
-            settings.tells_client.then_some(())
+            settings.sends_proxy_header = word == "v2";
+            settings.sends_proxy_header.then_some(())
         },
     },
     Choice {
@@ -246,7 +246,7 @@ pub const BALANCER_OPTIONS: &[Choice<Settings>] = &[
     },
 ];
 
-pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
+pub const SERVICE_OPTIONS: &[Choice<ProxySettings>] = &[
     Choice {
         name: "--rate",
         expected: "requests a second, from 1 to 1000000",
@@ -260,9 +260,9 @@ pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
         name: "--protocol",
         expected: "http1 or http2",
         set: |settings, word| {
-            settings.rules.protocol = match word {
-                "http1" => Protocol::Http1,
-                "http2" => Protocol::Http2,
+            settings.policy.protocol = match word {
+                "http1" => UpstreamProtocol::Http1,
+                "http2" => UpstreamProtocol::Http2,
                 _ => return None,
             };
             Some(())
@@ -273,7 +273,7 @@ pub const SERVICE_OPTIONS: &[Choice<Settings>] = &[
         expected: "the name of a header, or cookie:NAME",
         set: |settings, word| {
             settings.hash_header = word.into();
-            settings.rules.algorithm = Algorithm::Source;
+            settings.policy.algorithm = BalanceAlgorithm::Source;
             (!word.is_empty()).then_some(())
         },
     },
@@ -291,7 +291,7 @@ pub const BACKEND_OPTIONS: &[Choice<u8>] = &[Choice {
 
 fn span(word: &str) -> Option<Duration> {
     let within = Duration::from_millis(100)..=Duration::from_secs(3600);
-    parse_span(word).filter(|span| within.contains(span))
+    parse_duration(word).filter(|span| within.contains(span))
 }
 
 pub fn count(word: &str) -> Option<u8> {
@@ -309,30 +309,38 @@ mod tests {
     use super::*;
     use rayos_base::options::read;
 
-    fn settings(line: &str) -> Option<Settings> {
-        let words: std::vec::Vec<_> = line.split(' ').collect();
-        let mut settings = Settings::default();
-        read(&words, &[SHARED_OPTIONS, BALANCER_OPTIONS], &mut settings).ok()?;
+    fn settings(line: &str) -> Option<ProxySettings> {
+        let arguments: std::vec::Vec<_> = line.split(' ').collect();
+        let mut settings = ProxySettings::default();
+        read(
+            &arguments,
+            &[SHARED_OPTIONS, BALANCER_OPTIONS],
+            &mut settings,
+        )
+        .ok()?;
         Some(settings)
     }
 
     #[test]
-    fn options_are_those_that_people_know() {
+    fn valid_options_are_parsed() {
         let line = "--algorithm leastconn --check /health --expect ok --interval 500ms --rise 1 --fall 2 --slow-start 30s --stick 10m --timeout 1h --send-proxy v2";
         let settings = settings(line).expect("they are valid");
-        assert_eq!(settings.rules.algorithm, Algorithm::LeastConnections);
-        let check = Check::Http {
+        assert_eq!(
+            settings.policy.algorithm,
+            BalanceAlgorithm::LeastConnections
+        );
+        let check = HealthCheck::Http {
             path: "/health".into(),
             expected: "ok".into(),
         };
-        assert_eq!(settings.rules.check, check);
-        assert_eq!(settings.rules.interval, Duration::from_millis(500));
-        assert_eq!(settings.rules.stick, Duration::from_secs(600));
-        assert!(settings.tells_client);
+        assert_eq!(settings.policy.check, check);
+        assert_eq!(settings.policy.interval, Duration::from_millis(500));
+        assert_eq!(settings.policy.stick, Duration::from_secs(600));
+        assert!(settings.sends_proxy_header);
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_options_are_rejected() {
         for line in [
             "--algorithm best",
             "--check health",

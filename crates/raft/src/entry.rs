@@ -4,60 +4,60 @@ use crate::Term;
 use crate::membership::Membership;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
+pub struct RaftEntry {
     pub term: Term,
-    pub content: Content,
+    pub payload: EntryPayload,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Content {
+pub enum EntryPayload {
     /// The first entry of a leader: once it is committed, so is everything before it.
-    Start,
+    Noop,
     Data(Arc<[u8]>),
     /// In force as soon as a node has it, committed or not.
     Members(Arc<Membership>),
 }
 
-impl Entry {
+impl RaftEntry {
     /// Its length in a message or record.
     pub fn encoded_bytes(&self) -> usize {
-        9 + match &self.content {
-            Content::Start => 0,
-            Content::Data(data) => 4 + data.len(),
-            Content::Members(members) => members.encoded_bytes(),
+        9 + match &self.payload {
+            EntryPayload::Noop => 0,
+            EntryPayload::Data(data) => 4 + data.len(),
+            EntryPayload::Members(members) => members.encoded_bytes(),
         }
     }
 
-    pub(crate) fn emit_all(entries: &[Self], out: &mut Writer<'_>) {
+    pub(crate) fn emit_all(entries: &[Self], out: &mut WireWriter<'_>) {
         for entry in entries {
             out.u64(entry.term);
-            match &entry.content {
-                Content::Start => {
+            match &entry.payload {
+                EntryPayload::Noop => {
                     out.u8(0);
                 }
-                Content::Data(data) => {
-                    out.u8(1).shared(data);
+                EntryPayload::Data(data) => {
+                    out.u8(1).length_prefixed(data);
                 }
-                Content::Members(members) => members.emit(out.u8(2)),
+                EntryPayload::Members(members) => members.emit(out.u8(2)),
             }
         }
     }
 
     /// As many as there are before the end.
-    pub(crate) fn parse_all(reader: &mut Reader<'_>) -> Result<Vec<Self>, Unreadable> {
+    pub(crate) fn parse_all(reader: &mut WireReader<'_>) -> Result<Vec<Self>, DecodeError> {
         let mut entries = Vec::new();
         while !reader.is_empty() {
             let term = reader.number()?;
-            let content = match reader.u8()? {
-                0 => Content::Start,
-                1 => Content::Data(reader.shared()?),
-                2 => Content::Members(Arc::new(Membership::parse(reader)?)),
-                _ => return Err(Unreadable::Malformed),
+            let payload = match reader.u8()? {
+                0 => EntryPayload::Noop,
+                1 => EntryPayload::Data(reader.length_prefixed()?),
+                2 => EntryPayload::Members(Arc::new(Membership::parse(reader)?)),
+                _ => return Err(DecodeError::Malformed),
             };
-            entries.push(Self { term, content });
+            entries.push(Self { term, payload });
         }
         Ok(entries)
     }

@@ -22,50 +22,56 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod ballot;
-mod changing;
+mod config;
 mod election;
 mod entry;
-mod following;
-mod handover;
-mod kept;
-mod leading;
-mod machine;
+mod follower;
+mod hard_state;
+mod install_snapshot;
+mod leader;
+mod leader_transfer;
 mod membership;
+mod memory_log;
 mod message;
-mod pace;
+mod multi_group;
+mod node;
+mod persisted;
+mod persistence;
 mod progress;
 mod quorum;
 mod reads;
-mod receiving;
+mod reconfiguration;
 mod record;
 mod recovery;
 mod removal;
-mod saving;
-mod settings;
-mod sharing;
 mod snapshot;
-mod view;
-mod window;
+mod status;
+mod timing;
 
 #[cfg(test)]
 mod tests;
 
-pub use ballot::Vote;
-pub use entry::{Content, Entry};
-pub use kept::Kept;
-pub use machine::{Committed, Raft, Start};
-pub use membership::{Change, ChangeError, Membership, Part, Seat};
-pub use message::{Append, Appended, BallotKind, Body, Chunk, Message, Obstacle};
+pub use config::RaftConfig;
+pub use entry::{EntryPayload, RaftEntry};
+pub use hard_state::Vote;
+pub use membership::{MemberConfig, MemberRole, Membership, MembershipChange, MembershipError};
+pub use message::{
+    AppendEntries, AppendReject, AppendResponse, CampaignKind, RaftMessage, RaftMessageBody,
+    SnapshotChunk,
+};
+pub use node::{Committed, Raft, RaftStartup};
+pub use persisted::Persisted;
 pub use reads::{ReadState, ReadTicket};
-pub use record::{Record, SnapshotEnd};
-pub use recovery::Recovery;
-pub use settings::Settings;
-pub use snapshot::{Snapshot, SnapshotDraft, SnapshotReader};
-pub use view::{Counters, Election, FlowView, PeerView, Reason, RoleView, SnapshotView, View};
+pub use record::{RaftRecord, SnapshotEnd};
+pub use recovery::RaftRecovery;
+pub use snapshot::{RaftSnapshot, SnapshotBuilder, SnapshotReader};
+pub use status::{
+    Election, ElectionReason, RaftCounters, RaftPeerStatus, RaftRole, RaftSnapshotStatus,
+    RaftStatus, ReplicationState,
+};
 
 use core::fmt;
-use rayos_base::codec::{Codec, Reader, Unreadable, Writer};
+use rayos_base::codec::{Codec, DecodeError, WireReader, WireWriter};
 use rayos_base::limits::LOG_RECORD_BYTES_MAX;
 
 limits! {
@@ -110,28 +116,28 @@ pub struct Member {
 
 /// An entry. Of two logs, the one whose last entry is greater is the more complete one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Position {
+pub struct LogPosition {
     pub term: Term,
     pub index: Index,
 }
 
 /// Why a request is not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum RaftError {
     /// The leader takes it, if one is known.
-    NotLeading(Option<NodeId>),
-    HandingOver,
+    NotLeader(Option<NodeId>),
+    TransferInProgress,
     /// The log has no memory until more is committed or a snapshot is written.
     Full,
     TooLong,
     /// The members are changing already, or the leader is too new to know.
     ChangePending,
-    Change(ChangeError),
+    Change(MembershipError),
     /// A learner that has not caught up.
-    Behind(NodeId),
+    Lagging(NodeId),
     NoSuccessor,
     /// It does not answer the leader.
-    Silent(NodeId),
+    Unresponsive(NodeId),
     /// This disk belongs to a cluster already.
     NotEmpty,
     BadVoters,
@@ -143,53 +149,53 @@ impl fmt::Display for NodeId {
     }
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for LogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.term, self.index)
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for RaftError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeading(Some(leader)) => write!(f, "node {leader} leads; ask it"),
-            Self::NotLeading(None) => f.write_str("no leader is known; try again"),
-            Self::HandingOver => f.write_str("the leader is changing; try again"),
+            Self::NotLeader(Some(leader)) => write!(f, "node {leader} leads; ask it"),
+            Self::NotLeader(None) => f.write_str("no leader is known; try again"),
+            Self::TransferInProgress => f.write_str("the leader is changing; try again"),
             Self::Full => f.write_str("the log is full; try again"),
             Self::TooLong => write!(f, "longer than {RAFT_ENTRY_BYTES_MAX} bytes"),
             Self::ChangePending => f.write_str("the members are changing; try again"),
             Self::Change(error) => error.fmt(f),
-            Self::Behind(node) => write!(f, "node {node} has not caught up; try again"),
+            Self::Lagging(node) => write!(f, "node {node} has not caught up; try again"),
             Self::NoSuccessor => f.write_str("no other voter can lead"),
-            Self::Silent(node) => write!(f, "node {node} does not answer; see raft nodes"),
+            Self::Unresponsive(node) => write!(f, "node {node} does not answer; see raft nodes"),
             Self::NotEmpty => f.write_str("this disk belongs to a cluster already"),
             Self::BadVoters => write!(f, "a cluster has 1 to {RAFT_VOTERS_MAX} voters"),
         }
     }
 }
 
-impl Codec for Position {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+impl Codec for LogPosition {
+    fn decode(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             term: reader.number()?,
             index: reader.number()?,
         })
     }
 
-    fn encode(self, writer: &mut Writer<'_>) {
+    fn encode(self, writer: &mut WireWriter<'_>) {
         writer.u64(self.term).u64(self.index);
     }
 }
 
 impl Codec for Member {
-    fn decode(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+    fn decode(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         Ok(Self {
             node: NodeId(reader.u8()?),
             identity: reader.u64()?,
         })
     }
 
-    fn encode(self, writer: &mut Writer<'_>) {
+    fn encode(self, writer: &mut WireWriter<'_>) {
         writer.u8(self.node.0).u64(self.identity);
     }
 }

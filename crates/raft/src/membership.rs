@@ -2,11 +2,11 @@
 
 use crate::{Member, NodeId, RAFT_MEMBERS_MAX, RAFT_VOTERS_MAX, quorum};
 use core::fmt;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::fixed::Vec;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
+pub enum MemberRole {
     Absent,
     /// Gets all entries and has no vote.
     Learner,
@@ -14,22 +14,22 @@ pub enum Part {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Seat {
+pub struct MemberConfig {
     pub member: Member,
-    pub now: Part,
+    pub role: MemberRole,
     /// The same as `now`, except while a change is under way.
-    pub before: Part,
+    pub old_role: MemberRole,
 }
 
 /// While a change is under way, it takes a majority of the voters before *and* of those now to
 /// elect a leader or to commit an entry (joint consensus).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Membership {
-    seats: Vec<Seat, RAFT_MEMBERS_MAX>,
+    configs: Vec<MemberConfig, RAFT_MEMBERS_MAX>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum MembershipChange {
     /// A new learner. Whoever had its number before has lost its disk and leaves.
     Add(Member),
     Promote(NodeId),
@@ -38,7 +38,7 @@ pub enum Change {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ChangeError {
+pub enum MembershipError {
     Full,
     Unknown(NodeId),
     NoVoters,
@@ -48,34 +48,41 @@ pub enum ChangeError {
 impl Membership {
     /// `None` for none or too many.
     pub fn of_voters(voters: &[Member]) -> Option<Self> {
-        let mut seats = Vec::new();
+        let mut configs = Vec::new();
         for member in voters.iter().copied() {
-            let (now, before) = (Part::Voter, Part::Voter);
-            seats
-                .push(Seat {
+            let (role, old_role) = (MemberRole::Voter, MemberRole::Voter);
+            configs
+                .push(MemberConfig {
                     member,
-                    now,
-                    before,
+                    role,
+                    old_role,
                 })
                 .ok()?;
         }
         (1..=RAFT_VOTERS_MAX)
             .contains(&voters.len())
-            .then_some(Self { seats })
+            .then_some(Self { configs })
     }
 
-    pub fn seats(&self) -> &[Seat] {
-        &self.seats
+    pub fn configs(&self) -> &[MemberConfig] {
+        &self.configs
     }
 
     pub fn is_joint(&self) -> bool {
-        self.seats.iter().any(|seat| seat.now != seat.before)
+        self.configs
+            .iter()
+            .any(|config| config.role != config.old_role)
     }
 
     /// All whose vote counts.
     pub fn voters(&self) -> impl Iterator<Item = Member> {
-        let votes = |seat: &&Seat| seat.now == Part::Voter || seat.before == Part::Voter;
-        self.seats.iter().filter(votes).map(|seat| seat.member)
+        let votes = |config: &&MemberConfig| {
+            config.role == MemberRole::Voter || config.old_role == MemberRole::Voter
+        };
+        self.configs
+            .iter()
+            .filter(votes)
+            .map(|config| config.member)
     }
 
     pub fn is_voter(&self, member: Member) -> bool {
@@ -87,100 +94,110 @@ impl Membership {
         quorum::has_majority(self, agrees)
     }
 
-    pub fn has(&self, member: Member) -> bool {
-        self.seats.iter().any(|seat| seat.member == member)
+    pub fn contains(&self, member: Member) -> bool {
+        self.configs.iter().any(|config| config.member == member)
     }
 
     /// What is in force while the changes are under way.
-    pub fn change(&self, changes: &[Change]) -> Result<Self, ChangeError> {
+    pub fn change(&self, changes: &[MembershipChange]) -> Result<Self, MembershipError> {
         let mut next = self.clone();
         for change in changes {
             match *change {
-                Change::Add(member) => next.add(member)?,
-                Change::Promote(node) => next.set(node, Part::Voter)?,
-                Change::Demote(node) => next.set(node, Part::Learner)?,
-                Change::Remove(node) => next.set(node, Part::Absent)?,
+                MembershipChange::Add(member) => next.add(member)?,
+                MembershipChange::Promote(node) => next.set(node, MemberRole::Voter)?,
+                MembershipChange::Demote(node) => next.set(node, MemberRole::Learner)?,
+                MembershipChange::Remove(node) => next.set(node, MemberRole::Absent)?,
             }
         }
-        let voters = next.seats.iter().filter(|seat| seat.now == Part::Voter);
+        let voters = next
+            .configs
+            .iter()
+            .filter(|config| config.role == MemberRole::Voter);
         match voters.count() {
-            0 => Err(ChangeError::NoVoters),
+            0 => Err(MembershipError::NoVoters),
             1..=RAFT_VOTERS_MAX if next.is_joint() => Ok(next),
-            1..=RAFT_VOTERS_MAX => Err(ChangeError::Unchanged),
-            _ => Err(ChangeError::Full),
+            1..=RAFT_VOTERS_MAX => Err(MembershipError::Unchanged),
+            _ => Err(MembershipError::Full),
         }
     }
 
     /// What is in force once the change is over.
-    pub fn settled(&self) -> Self {
-        let mut seats = self.seats.clone();
-        seats.retain(|seat| seat.now != Part::Absent);
-        seats.iter_mut().for_each(|seat| seat.before = seat.now);
-        Self { seats }
+    pub fn leave_joint(&self) -> Self {
+        let mut configs = self.configs.clone();
+        configs.retain(|config| config.role != MemberRole::Absent);
+        configs
+            .iter_mut()
+            .for_each(|config| config.old_role = config.role);
+        Self { configs }
     }
 
-    fn add(&mut self, member: Member) -> Result<(), ChangeError> {
-        let is_here = |seat: &Seat| seat.member == member && seat.now != Part::Absent;
-        if self.seats.iter().any(is_here) {
+    fn add(&mut self, member: Member) -> Result<(), MembershipError> {
+        let is_here =
+            |config: &MemberConfig| config.member == member && config.role != MemberRole::Absent;
+        if self.configs.iter().any(is_here) {
             return Ok(());
         }
         // Unknown is usual here: a number that nobody had.
-        let _ = self.set(member.node, Part::Absent);
-        let (now, before) = (Part::Learner, Part::Absent);
-        let seat = Seat {
+        let _ = self.set(member.node, MemberRole::Absent);
+        let (role, old_role) = (MemberRole::Learner, MemberRole::Absent);
+        let config = MemberConfig {
             member,
-            now,
-            before,
+            role,
+            old_role,
         };
-        self.seats.push(seat).map_err(|_| ChangeError::Full)
+        self.configs.push(config).map_err(|_| MembershipError::Full)
     }
 
-    fn set(&mut self, node: NodeId, part: Part) -> Result<(), ChangeError> {
-        let mut seats = self.seats.iter_mut();
-        let seat = seats.find(|seat| seat.member.node == node && seat.now != Part::Absent);
-        seat.ok_or(ChangeError::Unknown(node))?.now = part;
+    fn set(&mut self, node: NodeId, role: MemberRole) -> Result<(), MembershipError> {
+        let mut configs = self.configs.iter_mut();
+        let config =
+            configs.find(|config| config.member.node == node && config.role != MemberRole::Absent);
+        config.ok_or(MembershipError::Unknown(node))?.role = role;
         Ok(())
     }
 
-    pub(crate) fn emit(&self, out: &mut Writer<'_>) {
-        out.u8(self.seats.len() as u8);
-        for seat in &self.seats {
-            out.put(seat.member);
-            out.u8(seat.now as u8 | (seat.before as u8) << 4);
+    pub(crate) fn emit(&self, out: &mut WireWriter<'_>) {
+        out.u8(self.configs.len() as u8);
+        for config in &self.configs {
+            out.put(config.member);
+            out.u8(config.role as u8 | (config.old_role as u8) << 4);
         }
     }
 
-    pub(crate) fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
-        let mut seats = Vec::new();
+    pub(crate) fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
+        let mut configs = Vec::new();
         for _ in 0..reader.u8()? {
             let member = reader.get()?;
-            let parts = reader.u8()?;
-            let (now, before) = (Part::parse(parts & 15)?, Part::parse(parts >> 4)?);
-            let seat = Seat {
+            let roles = reader.u8()?;
+            let (role, old_role) = (
+                MemberRole::parse(roles & 15)?,
+                MemberRole::parse(roles >> 4)?,
+            );
+            let config = MemberConfig {
                 member,
-                now,
-                before,
+                role,
+                old_role,
             };
-            seats.push(seat).map_err(|_| Unreadable::Malformed)?;
+            configs.push(config).map_err(|_| DecodeError::Malformed)?;
         }
-        Ok(Self { seats })
+        Ok(Self { configs })
     }
 
     pub(crate) fn encoded_bytes(&self) -> usize {
-        1 + 10 * self.seats.len()
+        1 + 10 * self.configs.len()
     }
 }
 
-impl Part {
-    fn parse(code: u8) -> Result<Self, Unreadable> {
+impl MemberRole {
+    fn parse(code: u8) -> Result<Self, DecodeError> {
         [Self::Absent, Self::Learner, Self::Voter]
             .into_iter()
-            .find(|part| *part as u8 == code)
-            .ok_or(Unreadable::Malformed)
+            .find(|role| *role as u8 == code)
+            .ok_or(DecodeError::Malformed)
     }
 }
 
-impl fmt::Display for ChangeError {
+impl fmt::Display for MembershipError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full => write!(

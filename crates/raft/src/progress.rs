@@ -1,75 +1,75 @@
 //! How far a peer's log is, and what it is sent next.
 
-use crate::message::{Append, Appended, Body, Chunk, Obstacle};
-use crate::snapshot::Snapshot;
-use crate::window::Window;
-use crate::{Index, Member, Position, RAFT_BYTES_IN_FLIGHT_MAX, RAFT_MESSAGES_IN_FLIGHT_MAX};
+use crate::memory_log::RaftLog;
+use crate::message::{AppendEntries, AppendReject, AppendResponse, RaftMessageBody, SnapshotChunk};
+use crate::snapshot::RaftSnapshot;
+use crate::{Index, LogPosition, Member, RAFT_BYTES_IN_FLIGHT_MAX, RAFT_MESSAGES_IN_FLIGHT_MAX};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::fixed::Queue;
 use rayos_base::time::{Duration, Instant};
 
-pub struct Peer {
+pub struct PeerProgress {
     pub member: Member,
     /// On its disk.
     pub matched: Index,
     pub next: Index,
-    pub flow: Flow,
+    pub state: ProgressState,
     /// What it knows to be committed, unless that message was lost.
-    told: Index,
+    sent_commit: Index,
     /// The last entry of each message that it has not confirmed.
     in_flight: Queue<Index, RAFT_MESSAGES_IN_FLIGHT_MAX>,
     /// The newest sign of life that it was sent, and the newest that it has answered.
-    asked: u64,
-    pub heard: u64,
+    sent_stamp: u64,
+    pub acked_stamp: u64,
     /// The newest sign of life when it was sent something that it has to answer first.
-    waits_since: u64,
+    waiting_since: u64,
     pub round_trip: Option<Duration>,
     /// Who answers with its number instead: its disk was lost.
-    pub stranger: Option<u64>,
+    pub new_identity: Option<u64>,
 }
 
 /// A peer that lives is sent again with the next sign of life what it has not answered.
-pub enum Flow {
+pub enum ProgressState {
     /// One message at a time, until it is known where the logs are the same.
     Probe { is_waiting: bool },
     /// One after the other, without waiting for answers.
-    Stream,
+    Replicate,
     /// What it needs is no longer in memory.
-    Snapshot(Transfer),
+    Snapshot(SnapshotTransfer),
 }
 
-pub struct Transfer {
-    pub snapshot: Arc<Snapshot>,
+pub struct SnapshotTransfer {
+    pub snapshot: Arc<RaftSnapshot>,
     pub next: u32,
     is_waiting: bool,
 }
 
 /// What a leader tells all of its peers.
-pub struct Situation<'a> {
-    pub window: &'a Window,
+pub struct LeaderContext<'a> {
+    pub log: &'a RaftLog,
     pub commit: Index,
     /// The newest sign of life.
     pub stamp: u64,
     /// Peers that answered no later one may be dead.
-    pub lively_since: u64,
-    pub snapshot: Option<&'a Arc<Snapshot>>,
+    pub active_since: u64,
+    pub snapshot: Option<&'a Arc<RaftSnapshot>>,
 }
 
-impl Peer {
+impl PeerProgress {
     pub const fn new(member: Member, next: Index) -> Self {
         Self {
             member,
             matched: 0,
             next,
-            flow: Flow::Probe { is_waiting: false },
-            told: 0,
+            state: ProgressState::Probe { is_waiting: false },
+            sent_commit: 0,
             in_flight: Queue::new(),
-            asked: 0,
-            heard: 0,
-            waits_since: 0,
+            sent_stamp: 0,
+            acked_stamp: 0,
+            waiting_since: 0,
             round_trip: None,
-            stranger: None,
+            new_identity: None,
         }
     }
 
@@ -78,108 +78,108 @@ impl Peer {
     }
 
     /// The answers of one that is far away are always old.
-    pub fn is_lively(&self, since: u64) -> bool {
-        self.heard + self.way() >= since
+    pub fn is_active(&self, since: u64) -> bool {
+        self.acked_stamp + self.round_trip_nanos() >= since
     }
 
-    fn way(&self) -> u64 {
+    fn round_trip_nanos(&self) -> u64 {
         self.round_trip.map_or(0, |span| span.as_nanos())
     }
 
     /// Is what it has not answered lost, and not just on its way?
-    fn is_overdue(&self, situation: &Situation<'_>) -> bool {
-        let is_late = situation.stamp >= self.waits_since + 2 * self.way();
-        is_late && self.is_lively(situation.lively_since)
+    fn is_overdue(&self, context: &LeaderContext<'_>) -> bool {
+        let is_late = context.stamp >= self.waiting_since + 2 * self.round_trip_nanos();
+        is_late && self.is_active(context.active_since)
     }
 
-    pub fn next_body(&mut self, situation: &Situation<'_>) -> Option<Body> {
-        let &Situation {
-            window, snapshot, ..
-        } = situation;
-        let is_beat = self.asked < situation.stamp;
-        if is_beat {
-            self.asked = situation.stamp;
-            if self.is_overdue(situation) {
-                self.flow.stop_waiting();
+    pub fn next_body(&mut self, context: &LeaderContext<'_>) -> Option<RaftMessageBody> {
+        let &LeaderContext { log, snapshot, .. } = context;
+        let is_heartbeat = self.sent_stamp < context.stamp;
+        if is_heartbeat {
+            self.sent_stamp = context.stamp;
+            if self.is_overdue(context) {
+                self.state.stop_waiting();
             }
         }
-        let before = window.position_at(self.next - 1);
-        let is_useful = match &self.flow {
+        let previous = log.position_at(self.next - 1);
+        let is_useful = match &self.state {
             // If the entries behind it are gone, it would need a later one afterwards. So no
             // more of them are kept than the log has memory for.
-            Flow::Snapshot(transfer) => window.position_at(transfer.snapshot.at.index).is_some(),
-            _ => before.is_some(),
+            ProgressState::Snapshot(transfer) => {
+                log.position_at(transfer.snapshot.at.index).is_some()
+            }
+            _ => previous.is_some(),
         };
         if !is_useful {
-            self.flow = Flow::Snapshot(Transfer::of(snapshot?));
+            self.state = ProgressState::Snapshot(SnapshotTransfer::of(snapshot?));
             self.in_flight.clear();
         }
-        if let Flow::Snapshot(transfer) = &mut self.flow {
-            return match is_beat {
+        if let ProgressState::Snapshot(transfer) = &mut self.state {
+            return match is_heartbeat {
                 // Every log is the same before its first entry.
-                true => Some(append(Position::default(), situation, Vec::new())),
+                true => Some(append(LogPosition::default(), context, Vec::new())),
                 false => {
                     let chunk = transfer.next_chunk()?;
-                    self.waits_since = situation.stamp;
+                    self.waiting_since = context.stamp;
                     Some(chunk)
                 }
             };
         }
-        let entries = match self.has_room(window) {
-            true => window.take(self.next),
+        let entries = match self.can_send(log) {
+            true => log.batch_from(self.next),
             false => Vec::new(),
         };
         // Its clients wait for the answers to what was committed.
-        let is_news =
-            matches!(self.flow, Flow::Stream) && self.told < situation.commit.min(self.next - 1);
-        if entries.is_empty() && !is_beat && !is_news {
+        let has_new_commit = matches!(self.state, ProgressState::Replicate)
+            && self.sent_commit < context.commit.min(self.next - 1);
+        if entries.is_empty() && !is_heartbeat && !has_new_commit {
             return None;
         }
-        let mut situation = Situation { ..*situation };
-        match &mut self.flow {
-            Flow::Stream => {
-                if !is_beat {
-                    situation.stamp = 0;
+        let mut context = LeaderContext { ..*context };
+        match &mut self.state {
+            ProgressState::Replicate => {
+                if !is_heartbeat {
+                    context.stamp = 0;
                 }
                 if !entries.is_empty() {
                     self.next += entries.len() as u64;
                     // There is room, as was asked above.
                     let _ = self.in_flight.push(self.next - 1);
                 }
-                self.told = situation.commit.min(self.next - 1);
+                self.sent_commit = context.commit.min(self.next - 1);
             }
             // A sign of life without entries is sent in any case.
-            Flow::Probe { is_waiting } if !*is_waiting => {
+            ProgressState::Probe { is_waiting } if !*is_waiting => {
                 *is_waiting = true;
-                self.waits_since = situation.stamp;
+                self.waiting_since = context.stamp;
             }
-            Flow::Probe { .. } | Flow::Snapshot(_) => {}
+            ProgressState::Probe { .. } | ProgressState::Snapshot(_) => {}
         }
-        Some(append(before?, &situation, entries))
+        Some(append(previous?, &context, entries))
     }
 
-    fn has_room(&self, window: &Window) -> bool {
-        match self.flow {
-            Flow::Probe { is_waiting } => !is_waiting,
-            Flow::Stream => {
-                let bytes = window.bytes_between(self.matched, self.next - 1);
+    fn can_send(&self, log: &RaftLog) -> bool {
+        match self.state {
+            ProgressState::Probe { is_waiting } => !is_waiting,
+            ProgressState::Replicate => {
+                let bytes = log.bytes_between(self.matched, self.next - 1);
                 self.in_flight.space() > 0 && bytes < RAFT_BYTES_IN_FLIGHT_MAX as u64
             }
-            Flow::Snapshot(_) => false,
+            ProgressState::Snapshot(_) => false,
         }
     }
 
-    pub fn on_heard(&mut self, now: Instant, stamp: u64) {
+    pub fn on_heartbeat_ack(&mut self, now: Instant, stamp: u64) {
         // One that was never sent proves nothing.
-        if self.heard < stamp && stamp <= self.asked {
-            self.heard = stamp;
+        if self.acked_stamp < stamp && stamp <= self.sent_stamp {
+            self.acked_stamp = stamp;
             self.round_trip = Some(now.since(Instant::from_nanos(stamp)));
         }
     }
 
-    pub fn on_appended(&mut self, appended: &Appended, window: &Window) {
-        let (verified, stored) = (appended.verified, appended.stored.get());
-        if verified.max(stored) > window.last().index {
+    pub fn on_append_response(&mut self, response: &AppendResponse, log: &RaftLog) {
+        let (verified, stored) = (response.verified, response.stored.get());
+        if verified.max(stored) > log.last().index {
             return;
         }
         self.matched = self.matched.max(stored);
@@ -190,72 +190,80 @@ impl Peer {
         {
             self.in_flight.pop();
         }
-        if let Flow::Snapshot(transfer) = &self.flow {
+        if let ProgressState::Snapshot(transfer) = &self.state {
             if transfer.snapshot.at.index <= self.matched {
                 self.probe_from(self.matched + 1, false);
             }
             return;
         }
         self.next = self.next.max(self.matched + 1);
-        match appended.obstacle {
-            Some(Obstacle::Gap { before, hint }) if self.is_news(before) => {
-                let same = window.fitting(hint).min(before.saturating_sub(1));
+        match response.reject {
+            Some(AppendReject::Mismatch { previous, hint }) if self.is_current_reject(previous) => {
+                let same = log
+                    .last_possible_match(hint)
+                    .min(previous.saturating_sub(1));
                 self.probe_from(same.max(self.matched) + 1, false);
             }
-            Some(Obstacle::Gap { .. }) => {}
-            Some(Obstacle::Full) => self.probe_from(verified.max(self.matched) + 1, true),
-            None if matches!(self.flow, Flow::Probe { .. }) && verified + 1 >= self.next => {
+            Some(AppendReject::Mismatch { .. }) => {}
+            Some(AppendReject::Full) => self.probe_from(verified.max(self.matched) + 1, true),
+            None if matches!(self.state, ProgressState::Probe { .. })
+                && verified + 1 >= self.next =>
+            {
                 self.next = verified + 1;
-                self.flow = Flow::Stream;
+                self.state = ProgressState::Replicate;
             }
             None => {}
         }
     }
 
     /// Is the gap still there, or was that an old answer?
-    const fn is_news(&self, before: Index) -> bool {
-        match self.flow {
-            Flow::Probe { .. } => before + 1 == self.next,
-            _ => self.matched < before && before < self.next,
+    const fn is_current_reject(&self, previous: Index) -> bool {
+        match self.state {
+            ProgressState::Probe { .. } => previous + 1 == self.next,
+            _ => self.matched < previous && previous < self.next,
         }
     }
 
     fn probe_from(&mut self, next: Index, is_waiting: bool) {
         self.next = next;
-        self.flow = Flow::Probe { is_waiting };
+        self.state = ProgressState::Probe { is_waiting };
         self.in_flight.clear();
     }
 
-    pub fn on_chunk_wanted(&mut self, index: Index, next: u32) {
-        if let Flow::Snapshot(transfer) = &mut self.flow
+    pub fn on_chunk_ack(&mut self, index: Index, next: u32) {
+        if let ProgressState::Snapshot(transfer) = &mut self.state
             && transfer.snapshot.at.index == index
         {
-            transfer.on_wanted(next);
+            transfer.on_ack(next);
         }
     }
 }
 
-fn append(before: Position, situation: &Situation<'_>, entries: Vec<crate::Entry>) -> Body {
-    Body::Append(Append {
-        before,
-        commit: situation.commit,
-        stamp: situation.stamp,
+fn append(
+    previous: LogPosition,
+    context: &LeaderContext<'_>,
+    entries: Vec<crate::RaftEntry>,
+) -> RaftMessageBody {
+    RaftMessageBody::AppendEntries(AppendEntries {
+        previous,
+        commit: context.commit,
+        stamp: context.stamp,
         entries,
     })
 }
 
-impl Flow {
+impl ProgressState {
     const fn stop_waiting(&mut self) {
         match self {
             Self::Probe { is_waiting } => *is_waiting = false,
             Self::Snapshot(transfer) => transfer.is_waiting = false,
-            Self::Stream => {}
+            Self::Replicate => {}
         }
     }
 }
 
-impl Transfer {
-    fn of(snapshot: &Arc<Snapshot>) -> Self {
+impl SnapshotTransfer {
+    fn of(snapshot: &Arc<RaftSnapshot>) -> Self {
         Self {
             snapshot: snapshot.clone(),
             next: 0,
@@ -267,13 +275,13 @@ impl Transfer {
         self.snapshot.chunks.len() as u32
     }
 
-    fn next_chunk(&mut self) -> Option<Body> {
+    fn next_chunk(&mut self) -> Option<RaftMessageBody> {
         if core::mem::replace(&mut self.is_waiting, true) {
             return None;
         }
         // Behind the last one, an empty one asks whether all have come.
         let bytes = self.snapshot.chunks.get(self.next as usize).cloned();
-        Some(Body::Chunk(Chunk {
+        Some(RaftMessageBody::SnapshotChunk(SnapshotChunk {
             at: self.snapshot.at,
             number: self.next,
             count: self.chunks(),
@@ -282,7 +290,7 @@ impl Transfer {
         }))
     }
 
-    fn on_wanted(&mut self, next: u32) {
+    fn on_ack(&mut self, next: u32) {
         if next <= self.chunks() {
             self.is_waiting = next == self.next || next == self.chunks();
             self.next = next;

@@ -4,8 +4,8 @@
 //! proves that there was no later leader, and until what was committed at that time is applied
 //! (Raft, 6.4). Reads that come meanwhile share the next round.
 
-use crate::machine::{Raft, Role};
-use crate::{Index, Refusal, Term};
+use crate::node::{Raft, Role};
+use crate::{Index, RaftError, Term};
 use rayos_base::time::Instant;
 
 /// Asked about until it is ready or void.
@@ -21,13 +21,13 @@ pub enum ReadState {
     /// The state as it is now is the answer.
     Ready,
     /// The node no longer leads; the read must be asked again.
-    Void,
+    Aborted,
 }
 
 #[derive(Default)]
-pub struct Reads {
+pub struct ReadIndexState {
     /// How many there were in this term.
-    asked: u64,
+    requested: u64,
     round: Option<Round>,
     /// The last round that is over.
     confirmed: Round,
@@ -44,12 +44,12 @@ struct Round {
 }
 
 impl Raft {
-    pub fn read(&mut self, now: Instant) -> Result<ReadTicket, Refusal> {
+    pub fn read(&mut self, now: Instant) -> Result<ReadTicket, RaftError> {
         let Role::Leader(leader) = &mut self.role else {
-            return Err(Refusal::NotLeading(self.leader_node()));
+            return Err(RaftError::NotLeader(self.leader_node()));
         };
-        leader.reads.asked += 1;
-        let number = leader.reads.asked;
+        leader.reads.requested += 1;
+        let number = leader.reads.requested;
         self.step_reads(now);
         let term = self.term();
         Ok(ReadTicket { term, number })
@@ -58,7 +58,7 @@ impl Raft {
     pub fn read_state(&self, ticket: ReadTicket) -> ReadState {
         let confirmed = match &self.role {
             Role::Leader(leader) if ticket.term == self.term() => leader.reads.confirmed,
-            _ => return ReadState::Void,
+            _ => return ReadState::Aborted,
         };
         match ticket.number <= confirmed.through && confirmed.index <= self.applied {
             true => ReadState::Ready,
@@ -78,9 +78,9 @@ impl Raft {
         if !matches!(&self.role, Role::Leader(leader) if leader.reads.round.is_some()) {
             return;
         }
-        let heard = self.heard_by_majority();
+        let acked = self.quorum_acked_stamp();
         if let Role::Leader(leader) = &mut self.role
-            && let Some(round) = leader.reads.round.take_if(|round| heard >= round.stamp)
+            && let Some(round) = leader.reads.round.take_if(|round| acked >= round.stamp)
         {
             leader.reads.confirmed = round;
         }
@@ -92,15 +92,15 @@ impl Raft {
             return false;
         };
         let reads = &leader.reads;
-        let is_new = reads.round.is_none() && reads.asked > reads.confirmed.through;
+        let is_new = reads.round.is_none() && reads.requested > reads.confirmed.through;
         // Before, it may not know of the newest commits of its predecessor.
-        if !is_new || index < leader.start {
+        if !is_new || index < leader.term_start {
             return false;
         }
-        let through = reads.asked;
+        let through = reads.requested;
         let stamp = match self.has_lease(now) {
             true => 0,
-            false => self.beat(now),
+            false => self.broadcast_heartbeat(now),
         };
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.round = Some(Round {
@@ -119,9 +119,9 @@ impl Raft {
             return false;
         };
         let is_fresh = || {
-            let heard = Instant::from_nanos(self.heard_by_majority());
-            now < heard + self.settings.lease()
+            let acked = Instant::from_nanos(self.quorum_acked_stamp());
+            now < acked + self.settings.lease()
         };
-        self.settings.has_lease_reads && !leader.has_let_go && is_fresh()
+        self.settings.has_lease_reads && !leader.has_sent_timeout_now && is_fresh()
     }
 }

@@ -1,22 +1,25 @@
 //! Records of the log on the disk, and their bytes.
 
-use crate::ballot::Vote;
-use crate::entry::Entry;
+use crate::entry::RaftEntry;
+use crate::hard_state::Vote;
 use crate::membership::Membership;
-use crate::{Index, Position};
+use crate::{Index, LogPosition};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 
 const VERSION: u8 = 1;
 
 /// Each replaces what earlier ones say of the same.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Record {
+pub enum RaftRecord {
     /// Who this disk is, and how it voted last.
     Vote { identity: u64, vote: Vote },
     /// Entries from `first` on; none that was behind them counts any more.
-    Entries { first: Index, entries: Vec<Entry> },
+    Entries {
+        first: Index,
+        entries: Vec<RaftEntry>,
+    },
     /// A part of a snapshot; the first one begins anew.
     Chunk { number: u32, bytes: Arc<[u8]> },
     /// The snapshot is complete.
@@ -25,16 +28,16 @@ pub enum Record {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotEnd {
-    pub at: Position,
+    pub at: LogPosition,
     pub chunks: u32,
     /// It came from the leader, and the entries in front of this record are void.
     pub replaces_log: bool,
     pub members: Arc<Membership>,
 }
 
-impl Record {
+impl RaftRecord {
     pub fn emit(&self, bytes: &mut Vec<u8>) {
-        let mut out = Writer::new(bytes, VERSION);
+        let mut out = WireWriter::new(bytes, VERSION);
         match self {
             Self::Vote { identity, vote } => {
                 out.u8(1).u64(*identity).u64(vote.term);
@@ -44,7 +47,7 @@ impl Record {
                 }
             }
             Self::Entries { first, entries } => {
-                Entry::emit_all(entries, out.u8(2).u64(*first));
+                RaftEntry::emit_all(entries, out.u8(2).u64(*first));
             }
             Self::Chunk { number, bytes } => {
                 out.u8(3).u32(*number).bytes(bytes);
@@ -56,8 +59,8 @@ impl Record {
         }
     }
 
-    pub fn parse(bytes: &[u8]) -> Result<Self, Unreadable> {
-        let mut reader = Reader::new(bytes, VERSION)?;
+    pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = WireReader::new(bytes, VERSION)?;
         let record = match reader.u8()? {
             1 => Self::Vote {
                 identity: reader.u64()?,
@@ -71,7 +74,7 @@ impl Record {
             },
             2 => Self::Entries {
                 first: reader.number()?,
-                entries: Entry::parse_all(&mut reader)?,
+                entries: RaftEntry::parse_all(&mut reader)?,
             },
             3 => Self::Chunk {
                 number: reader.u32()?,
@@ -83,7 +86,7 @@ impl Record {
                 replaces_log: reader.flag()?,
                 members: Arc::new(Membership::parse(&mut reader)?),
             }),
-            _ => return Err(Unreadable::Malformed),
+            _ => return Err(DecodeError::Malformed),
         };
         reader.end()?;
         Ok(record)

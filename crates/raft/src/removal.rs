@@ -7,54 +7,58 @@
 //! first of them the node is a member again. Votes are refused for the usual reasons only:
 //! members that are behind may be needed to elect one that they do not know yet.
 
-use crate::following::Follower;
-use crate::machine::{Raft, Role};
-use crate::message::{BallotKind, Body};
-use crate::{Index, Member, Position, Term};
+use crate::follower::Follower;
+use crate::message::{CampaignKind, RaftMessageBody};
+use crate::node::{Raft, Role};
+use crate::{Index, LogPosition, Member, Term};
 use rayos_base::time::Instant;
 
 impl Raft {
     /// Gives somebody no vote.
-    pub(crate) fn refuse(&mut self, from: Member) {
-        let (_, members) = self.window.members_at(self.commit);
+    pub(crate) fn reject_vote(&mut self, from: Member) {
+        let (_, members) = self.log.members_at(self.commit);
         // An empty node knows no members.
-        let is_removed = !members.seats().is_empty() && !members.has(from);
+        let is_removed = !members.configs().is_empty() && !members.contains(from);
         self.reply(
             from,
             match is_removed {
-                true => Body::Removed(self.commit),
-                false => Body::Refused,
+                true => RaftMessageBody::Removed(self.commit),
+                false => RaftMessageBody::Rejected,
             },
         );
     }
 
     /// A learner that hears no leader asks one voter after the other. Nobody votes for an empty log, so that it delays
     /// no election.
-    pub(crate) fn ask_whether_removed(&mut self, now: Instant) {
-        self.patient_until = now + self.pace.patience(&mut self.prng);
-        let (_, members) = self.window.members();
+    pub(crate) fn probe_removal(&mut self, now: Instant) {
+        self.election_deadline = now + self.timing.random_timeout(&mut self.prng);
+        let (_, members) = self.log.members();
         let count = members.voters().count() as u64;
         if self.is_removed || count == 0 {
             return;
         }
         let voter = members.voters().nth(self.prng.below(count) as usize);
         if let Some(voter) = voter {
-            let (ballot, last) = (BallotKind::Trial, Position::default());
-            self.reply_in(self.term() + 1, voter, Body::Ask { ballot, last });
+            let (kind, last) = (CampaignKind::PreVote, LogPosition::default());
+            self.reply_in(
+                self.term() + 1,
+                voter,
+                RaftMessageBody::RequestVote { kind, last },
+            );
         }
     }
 
     pub(crate) fn on_removed(&mut self, now: Instant, term: Term, through: Index) {
-        let (changed, _) = self.window.members();
-        let hears_nobody = match self.role {
+        let (changed, _) = self.log.members();
+        let has_no_leader = match self.role {
             Role::Candidate(_) => true,
-            Role::Follower(_) => now >= self.loyal_until,
+            Role::Follower(_) => now >= self.lease_until,
             Role::Leader(_) => false,
         };
-        if hears_nobody && changed <= through {
+        if has_no_leader && changed <= through {
             self.is_removed = true;
             self.role = Role::Follower(Follower::default());
         }
-        self.on_refused(now, term);
+        self.on_rejected(now, term);
     }
 }

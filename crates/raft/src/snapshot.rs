@@ -1,7 +1,7 @@
 //! Snapshots of the state above: what all entries through one have led to.
 
 use crate::membership::Membership;
-use crate::{Position, RAFT_CHUNK_BYTES};
+use crate::{LogPosition, RAFT_CHUNK_BYTES};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::fixed::Full;
@@ -9,14 +9,14 @@ use rayos_base::time::Instant;
 
 /// Its bytes are the state's own; they are kept in the parts in which they travel.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Snapshot {
+pub struct RaftSnapshot {
     /// The last entry that it contains.
-    pub at: Position,
+    pub at: LogPosition,
     pub members: Arc<Membership>,
     pub chunks: Vec<Arc<[u8]>>,
 }
 
-impl Snapshot {
+impl RaftSnapshot {
     pub fn bytes(&self) -> usize {
         self.chunks.iter().map(|chunk| chunk.len()).sum()
     }
@@ -24,14 +24,14 @@ impl Snapshot {
 
 /// Reads a snapshot from its beginning.
 pub struct SnapshotReader {
-    snapshot: Arc<Snapshot>,
+    snapshot: Arc<RaftSnapshot>,
     chunk: usize,
     /// What was read of the chunk.
     offset: usize,
 }
 
 impl SnapshotReader {
-    pub const fn new(snapshot: Arc<Snapshot>) -> Self {
+    pub const fn new(snapshot: Arc<RaftSnapshot>) -> Self {
         Self {
             snapshot,
             chunk: 0,
@@ -39,12 +39,12 @@ impl SnapshotReader {
         }
     }
 
-    pub const fn snapshot(&self) -> &Arc<Snapshot> {
+    pub const fn snapshot(&self) -> &Arc<RaftSnapshot> {
         &self.snapshot
     }
 
     /// The next bytes, as many as there are in one piece; none at the end.
-    pub fn next(&self) -> &[u8] {
+    pub fn peek(&self) -> &[u8] {
         let chunk = self.snapshot.chunks.get(self.chunk);
         chunk
             .and_then(|chunk| chunk.get(self.offset..))
@@ -53,7 +53,7 @@ impl SnapshotReader {
 
     /// So many of the next bytes were read.
     pub fn advance(&mut self, bytes: usize) {
-        let left = self.next().len();
+        let left = self.peek().len();
         self.offset += bytes;
         if bytes >= left {
             (self.chunk, self.offset) = (self.chunk + 1, 0);
@@ -64,13 +64,13 @@ impl SnapshotReader {
     pub fn take(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut taken = Vec::new();
         while taken.len() < bytes {
-            let next = self.next();
-            let next = &next[..next.len().min(bytes - taken.len())];
-            if next.is_empty() {
+            let available = self.peek();
+            let available = &available[..available.len().min(bytes - taken.len())];
+            if available.is_empty() {
                 return None;
             }
-            taken.extend_from_slice(next);
-            self.advance(next.len());
+            taken.extend_from_slice(available);
+            self.advance(available.len());
         }
         Some(taken)
     }
@@ -78,47 +78,47 @@ impl SnapshotReader {
 
 /// A snapshot that is being written. The state may take several ticks for it, as long as what
 /// it writes is the state when the draft was made.
-pub struct SnapshotDraft {
-    snapshot: Snapshot,
-    filling: Vec<u8>,
+pub struct SnapshotBuilder {
+    snapshot: RaftSnapshot,
+    chunk: Vec<u8>,
     bytes_max: usize,
-    pub(crate) began: Instant,
+    pub(crate) started_at: Instant,
 }
 
-impl SnapshotDraft {
+impl SnapshotBuilder {
     pub(crate) const fn new(
-        began: Instant,
-        at: Position,
+        started_at: Instant,
+        at: LogPosition,
         members: Arc<Membership>,
         bytes_max: usize,
     ) -> Self {
         let chunks = Vec::new();
         Self {
-            snapshot: Snapshot {
+            snapshot: RaftSnapshot {
                 at,
                 members,
                 chunks,
             },
-            filling: Vec::new(),
+            chunk: Vec::new(),
             bytes_max,
-            began,
+            started_at,
         }
     }
 
-    pub const fn at(&self) -> Position {
+    pub const fn at(&self) -> LogPosition {
         self.snapshot.at
     }
 
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), Full> {
-        if self.snapshot.bytes() + self.filling.len() + bytes.len() > self.bytes_max {
+        if self.snapshot.bytes() + self.chunk.len() + bytes.len() > self.bytes_max {
             return Err(Full);
         }
         while !bytes.is_empty() {
-            let room = RAFT_CHUNK_BYTES - self.filling.len();
-            let (taken, rest) = bytes.split_at(room.min(bytes.len()));
-            self.filling.extend_from_slice(taken);
+            let space = RAFT_CHUNK_BYTES - self.chunk.len();
+            let (taken, rest) = bytes.split_at(space.min(bytes.len()));
+            self.chunk.extend_from_slice(taken);
             bytes = rest;
-            if self.filling.len() == RAFT_CHUNK_BYTES {
+            if self.chunk.len() == RAFT_CHUNK_BYTES {
                 self.end_chunk();
             }
         }
@@ -126,12 +126,12 @@ impl SnapshotDraft {
     }
 
     fn end_chunk(&mut self) {
-        self.snapshot.chunks.push(self.filling.as_slice().into());
-        self.filling.clear();
+        self.snapshot.chunks.push(self.chunk.as_slice().into());
+        self.chunk.clear();
     }
 
-    pub(crate) fn finish(mut self) -> Snapshot {
-        if !self.filling.is_empty() {
+    pub(crate) fn finish(mut self) -> RaftSnapshot {
+        if !self.chunk.is_empty() {
             self.end_chunk();
         }
         self.snapshot

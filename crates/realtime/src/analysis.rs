@@ -6,15 +6,17 @@
 //!
 //! Limits: a test that has not ended after `STEPS_MAX` steps fails.
 
-use crate::spec::{Algorithm, Band, NEVER, Nanos, PERIOD_MAX, Spec, Strictness, Work};
+use crate::spec::{
+    Band, NEVER, Nanos, PERIOD_MAX, RealTimeSpec, RealTimeWork, SchedulingAlgorithm, Strictness,
+};
 use alloc::vec::Vec;
 
 const STEPS_MAX: usize = 1_000;
 /// Utilizations have 64 bits behind the point.
-const POINT: u32 = 64;
+const FRACTION_BITS: u32 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Test {
+pub enum SchedulabilityTest {
     /// Of the deadline band in a group, or in none: time per second.
     Utilization(Option<usize>),
     /// Of the same: the time that all jobs need which are due within a window.
@@ -26,8 +28,8 @@ pub enum Test {
 }
 
 #[derive(Clone, Debug)]
-pub struct Check {
-    pub test: Test,
+pub struct SchedulabilityCheck {
+    pub test: SchedulabilityTest,
     /// The terms of a utilization, the windows that were tried, or the iterations of a response time.
     pub steps: Vec<Nanos>,
     pub blocking: Nanos,
@@ -38,27 +40,31 @@ pub struct Check {
     pub is_required: bool,
 }
 
-impl Check {
+impl SchedulabilityCheck {
     pub fn is_passed(&self) -> bool {
         self.needed.is_some_and(|needed| needed <= self.available)
     }
 
-    pub fn refuses(&self) -> bool {
+    pub fn blocks_admission(&self) -> bool {
         self.is_required && !self.is_passed()
     }
 }
 
 /// Tests tasks, given with their indices. Ordinary threads must get `reserve` in every second.
-pub fn analyze(tasks: &[(usize, Spec)], reserve: Nanos) -> Vec<Check> {
+pub fn analyze(tasks: &[(usize, RealTimeSpec)], reserve: Nanos) -> Vec<SchedulabilityCheck> {
     let mut checks = Vec::new();
     let core = Level::new(tasks, None, (1, 1));
     core.check(&mut checks);
-    for (index, group) in tasks.iter().filter(|(_, it)| it.work == Work::Group) {
+    for (index, group) in tasks
+        .iter()
+        .filter(|(_, it)| it.work == RealTimeWork::Group)
+    {
         Level::new(tasks, Some(*index), (group.budget, group.period)).check(&mut checks);
     }
     if reserve > 0 {
-        let ordinary = Spec::new(Algorithm::ProportionalShare, reserve, PERIOD_MAX);
-        checks.push(core.response(Test::Reserve, &ordinary));
+        let ordinary =
+            RealTimeSpec::new(SchedulingAlgorithm::ProportionalShare, reserve, PERIOD_MAX);
+        checks.push(core.response(SchedulabilityTest::Reserve, &ordinary));
     }
     checks
 }
@@ -66,14 +72,14 @@ pub fn analyze(tasks: &[(usize, Spec)], reserve: Nanos) -> Vec<Check> {
 /// Tasks that compete directly, and the `budget` per `period` that they have.
 struct Level {
     group: Option<usize>,
-    tasks: Vec<(usize, Spec)>,
+    tasks: Vec<(usize, RealTimeSpec)>,
     budget: Nanos,
     period: Nanos,
 }
 
 impl Level {
     fn new(
-        tasks: &[(usize, Spec)],
+        tasks: &[(usize, RealTimeSpec)],
         group: Option<usize>,
         (budget, period): (Nanos, Nanos),
     ) -> Self {
@@ -88,16 +94,16 @@ impl Level {
         }
     }
 
-    fn specs(&self) -> impl Iterator<Item = &Spec> {
+    fn specs(&self) -> impl Iterator<Item = &RealTimeSpec> {
         self.tasks.iter().map(|(_, spec)| spec)
     }
 
-    fn by_deadline(&self) -> impl Iterator<Item = &Spec> {
+    fn by_deadline(&self) -> impl Iterator<Item = &RealTimeSpec> {
         self.specs()
             .filter(|it| it.algorithm.band() == Band::Deadline)
     }
 
-    fn check(&self, checks: &mut Vec<Check>) {
+    fn check(&self, checks: &mut Vec<SchedulabilityCheck>) {
         if self.by_deadline().next().is_some() {
             self.check_deadlines(checks);
         }
@@ -105,7 +111,9 @@ impl Level {
             .tasks
             .iter()
             .filter(|(_, it)| it.algorithm.band() == Band::Fixed);
-        checks.extend(fixed.map(|(index, spec)| self.response(Test::Response(*index), spec)));
+        checks.extend(
+            fixed.map(|(index, spec)| self.response(SchedulabilityTest::Response(*index), spec)),
+        );
     }
 
     /// The longest that it takes to get this much of the processor.
@@ -114,7 +122,7 @@ impl Level {
     }
 
     /// Each resource of urgent tasks can be in the hands of one other task, once.
-    fn blocking(&self, is_urgent: impl Fn(&Spec) -> bool) -> Nanos {
+    fn blocking(&self, is_urgent: impl Fn(&RealTimeSpec) -> bool) -> Nanos {
         let mut seen = Vec::new();
         let mut sum = 0;
         for resource in self
@@ -133,13 +141,12 @@ impl Level {
         sum
     }
 
-    fn response(&self, test: Test, own: &Spec) -> Check {
+    fn response(&self, test: SchedulabilityTest, own: &RealTimeSpec) -> SchedulabilityCheck {
         let rank = own.fixed_rank();
         let blocking = self.blocking(|it| it.fixed_rank() <= rank);
-        let ahead = self
-            .tasks
-            .iter()
-            .filter(|(index, it)| Test::Response(*index) != test && it.fixed_rank() <= rank);
+        let ahead = self.tasks.iter().filter(|(index, it)| {
+            SchedulabilityTest::Response(*index) != test && it.fixed_rank() <= rank
+        });
         let (mut steps, mut needed) = (Vec::new(), None);
         let mut window = self.time_for(own.budget + blocking);
         while needed.is_none() && steps.len() < STEPS_MAX {
@@ -150,7 +157,7 @@ impl Level {
             window = next;
         }
         let is_required = own.strictness != Strictness::Soft;
-        Check {
+        SchedulabilityCheck {
             test,
             steps,
             blocking,
@@ -160,18 +167,19 @@ impl Level {
         }
     }
 
-    fn check_deadlines(&self, checks: &mut Vec<Check>) {
-        let share =
-            |budget: Nanos, period: Nanos| (u128::from(budget) << POINT) / u128::from(period);
+    fn check_deadlines(&self, checks: &mut Vec<SchedulabilityCheck>) {
+        let share = |budget: Nanos, period: Nanos| {
+            (u128::from(budget) << FRACTION_BITS) / u128::from(period)
+        };
         let per_second =
-            |share: u128| (share * u128::from(PERIOD_MAX)).div_ceil(1 << POINT) as Nanos;
+            |share: u128| (share * u128::from(PERIOD_MAX)).div_ceil(1 << FRACTION_BITS) as Nanos;
         let shares = || self.by_deadline().map(|it| share(it.budget, it.period));
         let (used, supplied) = (shares().sum(), share(self.budget, self.period));
         let is_required = self
             .by_deadline()
             .any(|it| it.strictness != Strictness::Soft);
-        let utilization = Check {
-            test: Test::Utilization(self.group),
+        let utilization = SchedulabilityCheck {
+            test: SchedulabilityTest::Utilization(self.group),
             steps: shares().map(per_second).collect(),
             blocking: 0,
             needed: Some(per_second(used)),
@@ -192,7 +200,7 @@ impl Level {
             .by_deadline()
             .map(|it| scale(it.period - it.deadline, it.budget, it.period));
         let excess = early.chain(self.specs().map(|it| it.hold)).sum::<Nanos>() + self.time_for(0);
-        let caught_up = (u128::from(excess) << POINT) / spare.max(1);
+        let caught_up = (u128::from(excess) << FRACTION_BITS) / spare.max(1);
         let hyperperiod = self.by_deadline().fold(1, |all: Nanos, it| {
             (all / gcd(all, it.period)).saturating_mul(it.period)
         });
@@ -200,16 +208,16 @@ impl Level {
     }
 
     /// Walks down from the horizon, and reports the tightest window on its way.
-    fn demand(&self, horizon: Nanos, is_required: bool) -> Option<Check> {
-        let mut check = Check {
-            test: Test::Demand(self.group),
+    fn demand(&self, horizon: Nanos, is_required: bool) -> Option<SchedulabilityCheck> {
+        let mut check = SchedulabilityCheck {
+            test: SchedulabilityTest::Demand(self.group),
             steps: Vec::new(),
             blocking: 0,
             needed: Some(0),
             available: NEVER,
             is_required,
         };
-        let (mut below, mut least_slack) = (horizon + 1, Some(NEVER));
+        let (mut below, mut min_slack) = (horizon + 1, Some(NEVER));
         while check.is_passed()
             && let Some(window) = self.deadline_before(below)
         {
@@ -218,8 +226,8 @@ impl Level {
             let work: Nanos = self.by_deadline().map(|it| demand(it, window)).sum();
             // Windows between that time and this one need no more.
             below = self.time_for(work + blocking);
-            if window.checked_sub(below) < least_slack {
-                least_slack = window.checked_sub(below);
+            if window.checked_sub(below) < min_slack {
+                min_slack = window.checked_sub(below);
                 (check.needed, check.available, check.blocking) = (Some(below), window, blocking);
             }
             check.steps.push(window);
@@ -229,7 +237,7 @@ impl Level {
     }
 
     fn deadline_before(&self, time: Nanos) -> Option<Nanos> {
-        let last = |it: &Spec| {
+        let last = |it: &RealTimeSpec| {
             Some(time.checked_sub(it.deadline + 1)? / it.period * it.period + it.deadline)
         };
         self.by_deadline().filter_map(last).max()
@@ -237,10 +245,10 @@ impl Level {
 }
 
 /// The most that a task runs within a window.
-fn interference(spec: &Spec, window: Nanos) -> Nanos {
+fn interference(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     match spec.algorithm {
         // It gets a new budget whenever it is not ahead of its bandwidth.
-        Algorithm::ConstantBandwidth => {
+        SchedulingAlgorithm::ConstantBandwidth => {
             spec.budget + scale(window.saturating_sub(spec.budget), spec.budget, spec.period)
         }
         _ => window.div_ceil(spec.period) * spec.budget,
@@ -248,9 +256,9 @@ fn interference(spec: &Spec, window: Nanos) -> Nanos {
 }
 
 /// The most work of a task that both arrives and is due within a window.
-fn demand(spec: &Spec, window: Nanos) -> Nanos {
+fn demand(spec: &RealTimeSpec, window: Nanos) -> Nanos {
     match spec.algorithm {
-        Algorithm::ConstantBandwidth => scale(window, spec.budget, spec.period),
+        SchedulingAlgorithm::ConstantBandwidth => scale(window, spec.budget, spec.period),
         _ => (window + spec.period - spec.deadline) / spec.period * spec.budget,
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: whatever a task does, it gets no more time than `analysis` assumes.
 
-use crate::spec::{Algorithm, Band, NEVER, Nanos, Rank, Spec};
+use crate::spec::{Band, NEVER, Nanos, Rank, RealTimeSpec, SchedulingAlgorithm};
 use rayos_base::fixed::Vec;
 
 /// Laxity is compared in these steps, or equal tasks would switch all the time.
@@ -26,7 +26,7 @@ pub struct Budget {
 
 impl Budget {
     /// Empty until `start`.
-    pub fn new(spec: &Spec, start: Nanos) -> Self {
+    pub fn new(spec: &RealTimeSpec, start: Nanos) -> Self {
         let mut budget = Self {
             deadline: start,
             spent: spec.budget,
@@ -46,39 +46,42 @@ impl Budget {
 
     /// A period begins.
     #[inline]
-    pub fn renew(&mut self, spec: &Spec, at: Nanos) {
+    pub fn renew(&mut self, spec: &RealTimeSpec, at: Nanos) {
         (self.left, self.deadline) = (spec.budget, at + spec.deadline);
     }
 
     /// Has a constant-bandwidth server with work not got its budget in time? Then this was its deadline.
     #[inline]
-    pub fn missed(&self, spec: &Spec, now: Nanos) -> Option<Nanos> {
-        let is_owed =
-            spec.algorithm == Algorithm::ConstantBandwidth && self.is_active && self.left > 0;
+    pub fn missed(&self, spec: &RealTimeSpec, now: Nanos) -> Option<Nanos> {
+        let is_owed = spec.algorithm == SchedulingAlgorithm::ConstantBandwidth
+            && self.is_active
+            && self.left > 0;
         (is_owed && self.deadline <= now).then_some(self.deadline)
     }
 
     /// The task has no work.
     #[inline]
-    pub fn rest(&mut self, spec: &Spec) {
-        if core::mem::take(&mut self.is_active) && spec.algorithm == Algorithm::SporadicServer {
+    pub fn deactivate(&mut self, spec: &RealTimeSpec) {
+        if core::mem::take(&mut self.is_active)
+            && spec.algorithm == SchedulingAlgorithm::SporadicServer
+        {
             self.queue_refill();
         }
     }
 
     /// The task has work, which came at `since` if it rested before. Returns when to call again.
     #[inline]
-    pub fn serve(&mut self, spec: &Spec, since: Nanos, now: Nanos) -> Nanos {
+    pub fn serve(&mut self, spec: &RealTimeSpec, since: Nanos, now: Nanos) -> Nanos {
         let woke = (!core::mem::replace(&mut self.is_active, true)).then_some(since);
         match spec.algorithm {
-            Algorithm::ConstantBandwidth => self.serve_bandwidth(spec, woke, now),
-            Algorithm::SporadicServer => self.serve_sporadic(spec, woke, now),
+            SchedulingAlgorithm::ConstantBandwidth => self.serve_bandwidth(spec, woke, now),
+            SchedulingAlgorithm::SporadicServer => self.serve_sporadic(spec, woke, now),
             _ => NEVER,
         }
     }
 
     /// Abeni and Buttazzo (1998), with hard reservations: an empty server waits for its deadline.
-    fn serve_bandwidth(&mut self, spec: &Spec, woke: Option<Nanos>, now: Nanos) -> Nanos {
+    fn serve_bandwidth(&mut self, spec: &RealTimeSpec, woke: Option<Nanos>, now: Nanos) -> Nanos {
         let is_too_dense =
             |at: &Nanos| self.left * spec.period >= self.deadline.saturating_sub(*at) * spec.budget;
         let start = woke.filter(is_too_dense).unwrap_or(self.deadline);
@@ -98,7 +101,7 @@ impl Budget {
     }
 
     /// Stanovich and others (2010): refills merge only at a wake-up, so none comes back early as it can in POSIX.
-    fn serve_sporadic(&mut self, spec: &Spec, woke: Option<Nanos>, now: Nanos) -> Nanos {
+    fn serve_sporadic(&mut self, spec: &RealTimeSpec, woke: Option<Nanos>, now: Nanos) -> Nanos {
         if let Some(at) = woke {
             self.deadline = at + spec.period;
             while self.maybe_refill(spec, at) {}
@@ -111,7 +114,7 @@ impl Budget {
         next.map_or(NEVER, |(at, _)| *at)
     }
 
-    fn maybe_refill(&mut self, spec: &Spec, now: Nanos) -> bool {
+    fn maybe_refill(&mut self, spec: &RealTimeSpec, now: Nanos) -> bool {
         let Some(&(at, amount)) = self.refills.first().filter(|(at, _)| *at <= now) else {
             return false;
         };
@@ -133,16 +136,16 @@ impl Budget {
 
     /// How long the task can run until its rank changes; something is left.
     #[inline]
-    pub fn step(&self, spec: &Spec) -> Nanos {
+    pub fn step(&self, spec: &RealTimeSpec) -> Nanos {
         match spec.algorithm {
-            Algorithm::LeastLaxity => (self.left - 1) % LAXITY_STEP + 1,
+            SchedulingAlgorithm::LeastLaxity => (self.left - 1) % LAXITY_STEP + 1,
             _ => self.left,
         }
     }
 
     /// Least laxity is EDF on the latest time at which the next step may end. So both mix, and pass the same test.
     #[inline]
-    pub fn rank(&self, spec: &Spec) -> Rank {
+    pub fn rank(&self, spec: &RealTimeSpec) -> Rank {
         match spec.algorithm.band() {
             Band::Deadline => Rank::new(
                 Band::Deadline,

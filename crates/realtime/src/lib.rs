@@ -16,8 +16,8 @@ pub mod task;
 #[cfg(test)]
 mod tests;
 
-use self::spec::Spec;
-use self::task::{Miss, Statistics};
+use self::spec::RealTimeSpec;
+use self::task::{DeadlineMiss, RealTimeStatistics};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 
@@ -47,15 +47,15 @@ pub struct TaskId {
 
 /// Cores that run real-time tasks. Admission is up to the caller.
 pub trait RealTimeCores: Sync {
-    fn create(&self, id: TaskId, name: &str, spec: Spec) -> Result<(), &'static str>;
+    fn create(&self, id: TaskId, name: &str, spec: RealTimeSpec) -> Result<(), &'static str>;
     /// Changes the timing, from the end of the current period on.
-    fn change(&self, id: TaskId, spec: Spec);
+    fn change(&self, id: TaskId, spec: RealTimeSpec);
     fn delete(&self, id: TaskId);
     /// Sets the tenant whose jobs the task runs.
     fn assign(&self, id: TaskId, tenant: Option<Tenant>);
     /// `None` if a job has panicked, which ends the task's thread.
-    fn statistics(&self, id: TaskId) -> Option<Statistics>;
-    fn take_miss(&self, core: usize) -> Option<Miss>;
+    fn statistics(&self, id: TaskId) -> Option<RealTimeStatistics>;
+    fn take_miss(&self, core: usize) -> Option<DeadlineMiss>;
     /// Keeps ordinary threads off a core other than the first, or lets them back.
     fn isolate(&self, core: usize, is_isolated: bool);
     /// Starts threads that load a core and the heap; `None` ends them.

@@ -7,13 +7,13 @@
 //! Invariant: a resource has at most one holder, and goes only to the most urgent task of the core.
 
 use crate::CORE_TASKS_MAX;
-use crate::spec::{Band, NEVER, Nanos, Rank, Resource, Spec, WEIGHT_USUAL, Work};
-use crate::task::{Claim, Miss, Misses, NO_TASK, Task};
+use crate::spec::{Band, NEVER, Nanos, Rank, RealTimeSpec, RealTimeWork, Resource, WEIGHT_DEFAULT};
+use crate::task::{Claim, DeadlineMiss, Misses, NO_TASK, Task};
 use alloc::boxed::Box;
 use rayos_base::time::Duration;
 
 /// The time slice of shares, and of soft tasks in the background.
-const TURN: Nanos = 1_000_000;
+const TIME_SLICE: Nanos = 1_000_000;
 
 const _: () = assert!(CORE_TASKS_MAX < u64::BITS as usize);
 
@@ -72,7 +72,7 @@ impl Schedule {
     pub fn insert(&mut self, mut task: Box<Task>, start: Nanos) {
         let index = task.index;
         task.start_at(start.max(self.free_at));
-        self.has_groups |= task.spec.work == Work::Group;
+        self.has_groups |= task.spec.work == RealTimeWork::Group;
         self.end = self.end.max(index + 1);
         self.idle_until = 0;
         self.tasks[index] = Some(task);
@@ -89,7 +89,7 @@ impl Schedule {
         Some(task)
     }
 
-    pub fn take_miss(&mut self) -> Option<Miss> {
+    pub fn take_miss(&mut self) -> Option<DeadlineMiss> {
         self.misses.pop()
     }
 
@@ -98,7 +98,7 @@ impl Schedule {
     pub fn set_awake(&mut self, index: usize, is_awake: bool, now: Nanos) {
         if let Some(task) = self.task_mut(index).filter(|it| it.is_awake != is_awake) {
             task.is_awake = is_awake;
-            task.woke_at = (is_awake && task.spec.work == Work::Tenant).then_some(now);
+            task.woke_at = (is_awake && task.spec.work == RealTimeWork::Tenant).then_some(now);
             self.idle_until = 0;
         }
     }
@@ -136,7 +136,7 @@ impl Schedule {
         }
         if others.is_in(Band::Share) && rank.is_in(Band::Share) {
             (self.running, self.share_clock) = (Running::Workers, self.workers_pass);
-            return (None, event.min(now + TURN));
+            return (None, event.min(now + TIME_SLICE));
         }
         (None, event)
     }
@@ -148,7 +148,7 @@ impl Schedule {
             Running::Task { owner, payer } => (owner, payer),
             Running::Unmetered => (NO_TASK, None),
             Running::Workers => {
-                self.workers_pass += ran.div_ceil(WEIGHT_USUAL);
+                self.workers_pass += ran.div_ceil(WEIGHT_DEFAULT);
                 (NO_TASK, None)
             }
         };
@@ -174,7 +174,7 @@ impl Schedule {
         // Groups come second, because they depend on their members.
         for is_group in [false, true] {
             let tasks = self.tasks[..self.end].iter_mut().flatten();
-            for task in tasks.filter(|it| (it.spec.work == Work::Group) == is_group) {
+            for task in tasks.filter(|it| (it.spec.work == RealTimeWork::Group) == is_group) {
                 if is_group {
                     task.is_awake = busy_groups >> task.index & 1 != 0;
                 }
@@ -197,7 +197,7 @@ impl Schedule {
     /// Returns the task whose thread runs for the chosen one, and for how long.
     fn dispatch(&mut self, index: usize, now: Nanos) -> Option<(usize, Nanos)> {
         let (mut chosen, mut span) = (self.task(index)?, NEVER);
-        if chosen.spec.work == Work::Group {
+        if chosen.spec.work == RealTimeWork::Group {
             span = chosen.budget.left;
             let members = self.all().filter(|it| it.spec.group == Some(index));
             chosen = members.min_by_key(|it| it.rank)?;
@@ -210,7 +210,7 @@ impl Schedule {
         // A holder that has run out goes on at the cost of the task that waits for it.
         let payer = if owner.budget.left > 0 { owner } else { chosen };
         span = span.min(match payer.budget.left {
-            0 => TURN,
+            0 => TIME_SLICE,
             _ => payer.budget.step(&payer.spec),
         });
         let payer = (!chosen.rank.is_in(Band::Background)).then_some(payer.index);
@@ -244,7 +244,7 @@ impl Schedule {
     /// The task that this one works for: itself, or for a service the sender of its message.
     fn client(&self, index: usize) -> Option<&Task> {
         match self.task(index)? {
-            task if task.spec.work != Work::Service => Some(task),
+            task if task.spec.work != RealTimeWork::Service => Some(task),
             _ => self
                 .holder(Resource::Service(index))
                 .filter(|it| it.claim == Claim::Received),
@@ -255,7 +255,7 @@ impl Schedule {
 /// Calls of the running task. `finish`, `request` and `release` must be followed by a decision.
 impl Schedule {
     /// Starts the job that is released, if there is one.
-    pub fn begin(&mut self, index: usize, now: Nanos) -> Option<Spec> {
+    pub fn begin(&mut self, index: usize, now: Nanos) -> Option<RealTimeSpec> {
         let task = self.task_mut(index)?;
         task.maybe_begin(now).then_some(task.spec)
     }

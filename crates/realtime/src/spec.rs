@@ -11,10 +11,10 @@ pub const PERIOD_MIN: Nanos = 100_000;
 pub const PERIOD_MAX: Nanos = 1_000_000_000;
 pub const PRIORITY_MAX: u8 = 99;
 /// The default weight, and that of all ordinary workers of a core together.
-pub const WEIGHT_USUAL: u64 = 100;
+pub const WEIGHT_DEFAULT: u64 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Algorithm {
+pub enum SchedulingAlgorithm {
     FixedPriority,
     RateMonotonic,
     DeadlineMonotonic,
@@ -25,7 +25,7 @@ pub enum Algorithm {
     SporadicServer,
 }
 
-impl Algorithm {
+impl SchedulingAlgorithm {
     pub const ALL: [Self; 8] = [
         Self::FixedPriority,
         Self::RateMonotonic,
@@ -115,7 +115,7 @@ impl Strictness {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Work {
+pub enum RealTimeWork {
     /// A job in each period.
     Periodic,
     /// The jobs of a tenant, such as slices of containers and virtual processors.
@@ -135,10 +135,10 @@ pub enum Resource {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Spec {
-    pub algorithm: Algorithm,
+pub struct RealTimeSpec {
+    pub algorithm: SchedulingAlgorithm,
     pub strictness: Strictness,
-    pub work: Work,
+    pub work: RealTimeWork,
     /// Processor time per period, including timer interrupts and switches.
     pub budget: Nanos,
     pub period: Nanos,
@@ -156,18 +156,18 @@ pub struct Spec {
     pub hold: Nanos,
 }
 
-impl Spec {
-    pub const fn new(algorithm: Algorithm, budget: Nanos, period: Nanos) -> Self {
+impl RealTimeSpec {
+    pub const fn new(algorithm: SchedulingAlgorithm, budget: Nanos, period: Nanos) -> Self {
         Self {
             algorithm,
             strictness: Strictness::Hard,
-            work: Work::Periodic,
+            work: RealTimeWork::Periodic,
             budget,
             period,
             deadline: period,
             run: budget,
             priority: 50,
-            weight: WEIGHT_USUAL,
+            weight: WEIGHT_DEFAULT,
             group: None,
             resource: None,
             hold: 0,
@@ -177,18 +177,19 @@ impl Spec {
     /// Does it reserve processor time?
     #[inline]
     pub fn has_budget(&self) -> bool {
-        self.work != Work::Service && self.algorithm != Algorithm::ProportionalShare
+        self.work != RealTimeWork::Service
+            && self.algorithm != SchedulingAlgorithm::ProportionalShare
     }
 
     /// Its rank as far as that never changes. Explicit priorities come before those derived from times.
     #[inline]
     pub fn fixed_rank(&self) -> Rank {
         let key = match self.algorithm {
-            Algorithm::FixedPriority | Algorithm::SporadicServer => {
+            SchedulingAlgorithm::FixedPriority | SchedulingAlgorithm::SporadicServer => {
                 (PRIORITY_MAX - self.priority).into()
             }
-            Algorithm::RateMonotonic => self.period,
-            Algorithm::DeadlineMonotonic => self.deadline,
+            SchedulingAlgorithm::RateMonotonic => self.period,
+            SchedulingAlgorithm::DeadlineMonotonic => self.deadline,
             _ => 0,
         };
         Rank::new(self.algorithm.band(), key)
@@ -198,7 +199,7 @@ impl Spec {
     pub fn check(&self) -> Result<(), &'static str> {
         let require = |is_met: bool, problem| is_met.then_some(()).ok_or(problem);
         let is_server = self.algorithm.is_server();
-        let is_cbs = self.algorithm == Algorithm::ConstantBandwidth;
+        let is_cbs = self.algorithm == SchedulingAlgorithm::ConstantBandwidth;
         require(
             (PERIOD_MIN..=PERIOD_MAX).contains(&self.period),
             "--period must be from 100us to 1s",
@@ -216,21 +217,21 @@ impl Spec {
             "cbs, sporadic and share take no --deadline",
         )?;
         require(
-            self.work != Work::Tenant || is_server,
+            self.work != RealTimeWork::Tenant || is_server,
             "containers, virtual machines and tenants need cbs, sporadic or share",
         )?;
         require(
-            self.work != Work::Group || is_cbs && self.strictness == Strictness::Hard,
+            self.work != RealTimeWork::Group || is_cbs && self.strictness == Strictness::Hard,
             "a group must be a hard cbs task",
         )?;
         require(
             self.group.is_none() || !is_cbs && self.has_budget(),
             "cbs, share and services cannot be in a group",
         )?;
-        let may_block = self.work == Work::Periodic
+        let may_block = self.work == RealTimeWork::Periodic
             && self.group.is_none()
             && !is_server
-            && self.algorithm != Algorithm::LeastLaxity;
+            && self.algorithm != SchedulingAlgorithm::LeastLaxity;
         require(
             self.resource.is_none() || may_block,
             "--lock and --call need fixed, rm, dm or edf, outside of groups",

@@ -2,20 +2,20 @@
 
 use crate::CORE_TASKS_MAX;
 use crate::budget::Budget;
-use crate::spec::{Band, NEVER, Nanos, Rank, Spec, Strictness, Work};
+use crate::spec::{Band, NEVER, Nanos, Rank, RealTimeSpec, RealTimeWork, Strictness};
 use rayos_base::fixed::Queue;
 use rayos_base::histogram::Histogram;
 use rayos_base::time::Duration;
 
 /// Misses that nobody has fetched yet; further ones are only counted.
-pub(crate) type Misses = Queue<Miss, { MISSES_EACH * CORE_TASKS_MAX }>;
+pub(crate) type Misses = Queue<DeadlineMiss, { MISSES_PER_TASK * CORE_TASKS_MAX }>;
 /// So a task that misses all the time does not hide the others.
-const MISSES_EACH: usize = 2;
+const MISSES_PER_TASK: usize = 2;
 /// In place of a task's index: time in which no task ran.
 pub(crate) const NO_TASK: usize = CORE_TASKS_MAX;
 
 #[derive(Clone, Debug, Default)]
-pub struct Statistics {
+pub struct RealTimeStatistics {
     /// Finished jobs; for a tenant's task, wake-ups.
     pub jobs: u64,
     /// Includes periods that were skipped because of a late job.
@@ -30,13 +30,13 @@ pub struct Statistics {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Miss {
+pub struct DeadlineMiss {
     pub task: usize,
     pub deadline: Nanos,
     /// The task itself if it overran, else the one that ran longest while it waited; `None` if that was no task.
     pub culprit: Option<usize>,
     /// How long the culprit ran.
-    pub taken: Nanos,
+    pub culprit_time: Nanos,
 }
 
 #[derive(Clone, Copy)]
@@ -59,10 +59,10 @@ pub(crate) enum Claim {
 }
 
 pub struct Task {
-    pub spec: Spec,
+    pub spec: RealTimeSpec,
     /// The slot of its thread; a group has none.
     pub slot: Option<usize>,
-    pub statistics: Statistics,
+    pub statistics: RealTimeStatistics,
     pub(crate) index: usize,
     pub(crate) budget: Budget,
     pub(crate) job: Option<Job>,
@@ -84,12 +84,12 @@ pub struct Task {
 }
 
 impl Task {
-    pub fn new(index: usize, spec: Spec, slot: Option<usize>) -> Self {
+    pub fn new(index: usize, spec: RealTimeSpec, slot: Option<usize>) -> Self {
         Self {
             spec,
             slot,
             index,
-            statistics: Statistics::default(),
+            statistics: RealTimeStatistics::default(),
             budget: Budget::default(),
             job: None,
             next_release: NEVER,
@@ -107,7 +107,7 @@ impl Task {
     pub(crate) fn start_at(&mut self, start: Nanos) {
         self.budget = Budget::new(&self.spec, start);
         self.job = None;
-        if self.spec.work == Work::Periodic {
+        if self.spec.work == RealTimeWork::Periodic {
             self.next_release = start;
         }
     }
@@ -123,14 +123,14 @@ impl Task {
         }
         let event = self.due().min(self.next_release);
         let since = match self.spec.work {
-            Work::Periodic => self
+            RealTimeWork::Periodic => self
                 .job
                 .map(|job| if job.is_begun { now } else { job.released }),
-            Work::Tenant | Work::Group => Some(now),
-            Work::Service => None,
+            RealTimeWork::Tenant | RealTimeWork::Group => Some(now),
+            RealTimeWork::Service => None,
         };
         let Some(since) = since.filter(|_| self.is_awake) else {
-            self.budget.rest(&self.spec);
+            self.budget.deactivate(&self.spec);
             self.rank = Rank::NONE;
             return event;
         };
@@ -215,7 +215,7 @@ impl Task {
             let statistics = &mut self.statistics;
             statistics.jobs += 1;
             statistics.response_max = statistics.response_max.max(Some(now - job.released));
-            self.budget.rest(&self.spec);
+            self.budget.deactivate(&self.spec);
         }
     }
 
@@ -244,8 +244,8 @@ impl Task {
     fn on_late(&mut self, misses: &mut Misses) {
         if let Some(job) = self.job.take() {
             self.blame(job.due, job.used, misses);
-            let goes_on = self.spec.strictness != Strictness::Firm;
-            self.job = goes_on.then_some(Job { due: NEVER, ..job });
+            let continues = self.spec.strictness != Strictness::Firm;
+            self.job = continues.then_some(Job { due: NEVER, ..job });
         }
     }
 
@@ -253,18 +253,18 @@ impl Task {
         self.statistics.misses += 1;
         let delays = (0..=NO_TASK).map(|other| (self.delay_by(other), other));
         let longest = delays.max().filter(|_| self.budget.left > 0);
-        let (taken, culprit) = longest.unwrap_or((used, self.index));
+        let (culprit_time, culprit) = longest.unwrap_or((used, self.index));
         let culprit = (culprit != NO_TASK).then_some(culprit);
         self.delayers = 0;
-        if misses.iter().filter(|it| it.task == self.index).count() == MISSES_EACH {
+        if misses.iter().filter(|it| it.task == self.index).count() == MISSES_PER_TASK {
             return;
         }
         // There is room for every task.
-        let _ = misses.push(Miss {
+        let _ = misses.push(DeadlineMiss {
             task: self.index,
             deadline,
             culprit,
-            taken,
+            culprit_time,
         });
     }
 }

@@ -18,10 +18,10 @@ impl<'a> Arguments<'a> {
     pub(crate) fn take(bytes: &mut &'a [u8]) -> Option<Self> {
         let (count, rest) = bytes.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;
-        let (words, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-        let words = Self::new(u32::from_le_bytes(*count) as usize, words);
+        let (args, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let args = Self::new(u32::from_le_bytes(*count) as usize, args);
         *bytes = rest;
-        (words.count() == words.count).then_some(words)
+        (args.count() == args.count).then_some(args)
     }
 
     pub(crate) fn write_to(self, out: &mut alloc::vec::Vec<u8>) {
@@ -62,9 +62,9 @@ impl<'a> Iterator for Arguments<'a> {
     fn next(&mut self) -> Option<&'a [u8]> {
         self.count = self.count.checked_sub(1)?;
         let (length, rest) = self.bytes.split_first_chunk()?;
-        let (word, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        let (arg, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         self.bytes = rest;
-        Some(word)
+        Some(arg)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -75,7 +75,7 @@ impl<'a> Iterator for Arguments<'a> {
 impl ExactSizeIterator for Arguments<'_> {}
 
 /// Appends a word as `Arguments` reads it.
-pub(crate) fn push_word(words: &mut alloc::vec::Vec<u8>, word: &[u8]) {
-    words.extend_from_slice(&(word.len() as u32).to_le_bytes());
-    words.extend_from_slice(word);
+pub(crate) fn push_arg(args: &mut alloc::vec::Vec<u8>, arg: &[u8]) {
+    args.extend_from_slice(&(arg.len() as u32).to_le_bytes());
+    args.extend_from_slice(arg);
 }

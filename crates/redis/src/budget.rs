@@ -8,7 +8,7 @@
 //! These numbers decide what an entry does. Changing one needs a new entry version.
 
 use crate::arguments::Arguments;
-use crate::refusal::Refusal;
+use crate::error::RedisError;
 use crate::{STORE_WORK_BASE, STORE_WORK_MAX, STORE_WORK_SLICE};
 use core::cell::Cell;
 
@@ -64,15 +64,15 @@ impl Budget {
     }
 
     /// Fails if less than `work` is left.
-    pub const fn check(&self, work: usize) -> Result<(), Refusal> {
+    pub const fn check(&self, work: usize) -> Result<(), RedisError> {
         if work > self.limit - self.spent() {
-            return Err(Refusal::TooMuchWork);
+            return Err(RedisError::TooMuchWork);
         }
         Ok(())
     }
 
     /// Pays for work before it is done.
-    pub fn charge(&self, work: usize) -> Result<(), Refusal> {
+    pub fn charge(&self, work: usize) -> Result<(), RedisError> {
         self.check(work).map(|()| self.record(work))
     }
 
@@ -88,15 +88,15 @@ impl Budget {
     }
 }
 
-pub fn request_work(words: Arguments<'_>) -> usize {
-    ARGUMENT_WORK * words.len() + BYTE_WORK * words.size()
+pub fn request_work(args: Arguments<'_>) -> usize {
+    ARGUMENT_WORK * args.len() + BYTE_WORK * args.size()
 }
 
 /// Estimates the bytes that the arguments take once they are stored. Short ones take far more than their length.
-pub fn stored_bytes(words: Arguments<'_>) -> u64 {
+pub fn stored_bytes(args: Arguments<'_>) -> u64 {
     /// Half of a key's overhead, since a key comes with a value. Elements have less.
     const ARGUMENT_BYTES: usize = 96;
-    (words.size() + ARGUMENT_BYTES * words.len()) as u64
+    (args.size() + ARGUMENT_BYTES * args.len()) as u64
 }
 
 /// The size that the last write may take the data to.

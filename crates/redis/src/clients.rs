@@ -11,14 +11,14 @@ use alloc::vec::Vec;
 use rayos_base::offenders::Offenders;
 
 /// Bytes of a command and of a reply that every client may hold, however many there are.
-pub const SHORT_BYTES: usize = 1024;
+pub const GUARANTEED_BYTES: usize = 1024;
 
 /// The integrator's number for a connection; never used twice.
 pub type ClientId = u64;
 
 /// What a session is to be told.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Event<'a> {
+pub enum RedisClientEvent<'a> {
     Message {
         /// The pattern that matched, if the client asked for one.
         pattern: Option<&'a [u8]>,
@@ -31,7 +31,7 @@ pub enum Event<'a> {
     Ready,
 }
 
-impl Event<'_> {
+impl RedisClientEvent<'_> {
     /// What it takes of a client's output, about.
     pub fn bytes(&self) -> usize {
         match self {
@@ -65,11 +65,11 @@ counters! {
     }
 }
 
-pub struct Clients {
+pub struct RedisClients {
     pub channels: Subscribers,
     pub patterns: Subscribers,
     /// By database and key, in the order in which they came.
-    waiting: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
+    blocked: BTreeMap<Box<[u8]>, VecDeque<ClientId>>,
     messages: Vec<Message>,
     ready: Vec<ClientId>,
     /// Subscribers that have missed a message.
@@ -87,18 +87,18 @@ pub struct Clients {
     pub memory_max: usize,
 }
 
-impl Default for Clients {
+impl Default for RedisClients {
     fn default() -> Self {
         Self::new(STORE_CLIENTS_BYTES)
     }
 }
 
-impl Clients {
+impl RedisClients {
     pub fn new(memory_max: usize) -> Self {
         Self {
             channels: Subscribers::default(),
             patterns: Subscribers::default(),
-            waiting: BTreeMap::new(),
+            blocked: BTreeMap::new(),
             messages: Vec::new(),
             ready: Vec::new(),
             overflowed: BTreeSet::new(),
@@ -113,14 +113,14 @@ impl Clients {
     }
 
     /// Bytes that connections may hold beside what they hold now.
-    pub const fn room(&self) -> usize {
+    pub const fn free_bytes(&self) -> usize {
         self.memory_max.saturating_sub(self.memory)
     }
 
     /// Bytes of replies to an entry. A write cannot be repeated, so these have a reserve above `memory_max`.
     pub fn write_reply_bytes_max(&self) -> usize {
         let limit = self.memory_max + self.memory_max / 4;
-        limit.saturating_sub(self.memory).max(SHORT_BYTES)
+        limit.saturating_sub(self.memory).max(GUARANTEED_BYTES)
     }
 
     /// The value of `work` at which a loop that begins now has to yield.
@@ -129,21 +129,21 @@ impl Clients {
     }
 
     /// Hands out what has happened since the last call. Call it after every entry, before the next one.
-    pub fn deliver(&mut self, tell: &mut dyn FnMut(ClientId, Event<'_>)) {
+    pub fn deliver(&mut self, notify: &mut dyn FnMut(ClientId, RedisClientEvent<'_>)) {
         for client in core::mem::take(&mut self.ready) {
-            tell(client, Event::Ready);
+            notify(client, RedisClientEvent::Ready);
         }
         let mut delivered = BTreeMap::<ClientId, usize>::new();
         // `publish` has paid for matching the patterns that are left.
-        let paid = Budget::new(usize::MAX);
+        let unlimited = Budget::new(usize::MAX);
         for Message { channel, payload } in &core::mem::take(&mut self.messages) {
             let direct = self.channels.0.get_mut(channel).map(|topic| (None, topic));
             let patterns = self.patterns.0.iter_mut();
             let matching = patterns
-                .filter(|(pattern, _)| glob::is_match(pattern, channel, &paid) == Ok(true))
+                .filter(|(pattern, _)| glob::is_match(pattern, channel, &unlimited) == Ok(true))
                 .map(|(pattern, topic)| (Some(&**pattern), topic));
             for (pattern, topic) in direct.into_iter().chain(matching) {
-                let event = Event::Message {
+                let event = RedisClientEvent::Message {
                     pattern,
                     channel,
                     payload,
@@ -157,7 +157,7 @@ impl Clients {
                     if fits {
                         self.memory += event.bytes();
                         self.work += BYTE_WORK * event.bytes();
-                        tell(client, event);
+                        notify(client, event);
                     } else {
                         self.overflowed.insert(client);
                     }
@@ -167,7 +167,7 @@ impl Clients {
         }
         for client in core::mem::take(&mut self.overflowed) {
             self.counters.dropped += 1;
-            tell(client, Event::Overflow);
+            notify(client, RedisClientEvent::Overflow);
         }
         if self.pattern_work_max.take().is_some() {
             for topic in self.patterns.0.values_mut() {
@@ -206,43 +206,43 @@ impl Clients {
         receivers
     }
 
-    pub fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub fn has_blocked(&self) -> bool {
+        !self.blocked.is_empty()
     }
 
-    pub fn waiting(&self) -> usize {
-        self.waiting.values().map(VecDeque::len).sum()
+    pub fn blocked(&self) -> usize {
+        self.blocked.values().map(VecDeque::len).sum()
     }
 
-    pub fn wait(&mut self, client: ClientId, database: u8, key: &[u8]) {
-        let waiting = self.waiting.entry(place(database, key)).or_default();
-        waiting.push_back(client);
+    pub fn block(&mut self, client: ClientId, database: u8, key: &[u8]) {
+        let blocked = self.blocked.entry(wait_key(database, key)).or_default();
+        blocked.push_back(client);
     }
 
-    pub fn stop_waiting(&mut self, client: ClientId, database: u8, key: &[u8]) {
-        let place = place(database, key);
-        if let Some(waiting) = self.waiting.get_mut(&place) {
-            waiting.retain(|other| *other != client);
-            if waiting.is_empty() {
-                self.waiting.remove(&place);
+    pub fn unblock(&mut self, client: ClientId, database: u8, key: &[u8]) {
+        let wait_key = wait_key(database, key);
+        if let Some(blocked) = self.blocked.get_mut(&wait_key) {
+            blocked.retain(|other| *other != client);
+            if blocked.is_empty() {
+                self.blocked.remove(&wait_key);
             }
         }
     }
 
     /// Wakes as many as there are elements, who has waited longest first.
     pub fn wake(&mut self, database: u8, key: &[u8], elements: usize) {
-        let place = place(database, key);
-        if let Some(waiting) = self.waiting.get_mut(&place) {
+        let wait_key = wait_key(database, key);
+        if let Some(blocked) = self.blocked.get_mut(&wait_key) {
             self.ready
-                .extend(waiting.drain(..elements.min(waiting.len())));
-            if waiting.is_empty() {
-                self.waiting.remove(&place);
+                .extend(blocked.drain(..elements.min(blocked.len())));
+            if blocked.is_empty() {
+                self.blocked.remove(&wait_key);
             }
         }
     }
 }
 
-fn place(database: u8, key: &[u8]) -> Box<[u8]> {
+fn wait_key(database: u8, key: &[u8]) -> Box<[u8]> {
     [&[database], key].concat().into()
 }
 

@@ -19,8 +19,8 @@ pub fn sum(one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
     Some(text)
 }
 
-fn parse(word: &[u8]) -> Option<i128> {
-    let (sign, digits) = match word {
+fn parse(text: &[u8]) -> Option<i128> {
+    let (sign, digits) = match text {
         [b'-', digits @ ..] => (-1, digits),
         [b'+', digits @ ..] => (1, digits),
         digits => (1, digits),

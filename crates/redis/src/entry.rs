@@ -9,9 +9,9 @@
 //! ```
 
 use crate::STORE_ENTRY_BYTES_MAX;
-use crate::arguments::{Arguments, push_word};
-use crate::parts::{Owner, Part};
-use crate::resp::Protocol;
+use crate::arguments::{Arguments, push_arg};
+use crate::parts::{EntryPart, PartOwner};
+use crate::resp::RespVersion;
 use crate::sharding::{is_global, keys_of};
 use crate::state::system::SystemRequest;
 use alloc::vec::Vec;
@@ -64,21 +64,21 @@ pub(crate) const fn header(flags: u8, database: u8) -> [u8; HEADER_BYTES] {
 }
 
 /// The stamp of an entry, and the part that it is, if it is one.
-pub(crate) fn parse_part(bytes: &[u8]) -> Result<(Stamp, Option<Part<'_>>), BadEntry> {
+pub(crate) fn parse_part(bytes: &[u8]) -> Result<(EntryStamp, Option<EntryPart<'_>>), EntryError> {
     let (&[version, flags, ..], _) = bytes
         .split_first_chunk::<HEADER_BYTES>()
-        .ok_or(BadEntry::Malformed)?;
+        .ok_or(EntryError::Malformed)?;
     if version > VERSION {
-        return Err(BadEntry::Version(version));
+        return Err(EntryError::Version(version));
     }
     let is_part = flags & PART != 0;
-    let part = is_part.then(|| Part::parse(&bytes[HEADER_BYTES..], flags & PART_END != 0));
-    Ok((Stamp::read(&bytes[STAMP]), part.transpose()?))
+    let part = is_part.then(|| EntryPart::parse(&bytes[HEADER_BYTES..], flags & PART_END != 0));
+    Ok((EntryStamp::read(&bytes[STAMP]), part.transpose()?))
 }
 
 /// What the leader adds when it puts an entry into the log, so that all nodes decide the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Stamp {
+pub struct EntryStamp {
     /// The store's clock, in milliseconds since 1970.
     pub now_ms: u64,
     /// Fresh for each entry; decides what `SPOP` and its like choose.
@@ -87,7 +87,7 @@ pub struct Stamp {
     pub quota: u64,
 }
 
-impl Stamp {
+impl EntryStamp {
     fn read(bytes: &[u8]) -> Self {
         let mut numbers = bytes.chunks_exact(8).map(|bytes| {
             let bytes = bytes.iter().rev();
@@ -104,13 +104,13 @@ impl Stamp {
 
 /// Why an entry cannot be applied. The node must not go on: it would differ from the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BadEntry {
+pub enum EntryError {
     /// Written by a newer version of RayOS, which this node needs, too.
     Version(u8),
     Malformed,
 }
 
-impl fmt::Display for BadEntry {
+impl fmt::Display for EntryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Version(version) => {
@@ -122,35 +122,35 @@ impl fmt::Display for BadEntry {
 }
 
 /// Sets the leader's part of an entry.
-pub fn stamp(entry: &mut [u8], stamp: Stamp) -> Result<(), BadEntry> {
-    let place = entry.get_mut(STAMP).ok_or(BadEntry::Malformed)?;
+pub fn stamp(entry: &mut [u8], stamp: EntryStamp) -> Result<(), EntryError> {
+    let field = entry.get_mut(STAMP).ok_or(EntryError::Malformed)?;
     let numbers = [stamp.now_ms, stamp.seed, stamp.quota];
-    for (place, number) in place.chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (field, number) in field.chunks_exact_mut(8).zip(numbers) {
+        field.copy_from_slice(&number.to_le_bytes());
     }
     Ok(())
 }
 
 /// An entry without commands, which only deletes expired keys (`State::next_expiry`).
 pub fn expire() -> Vec<u8> {
-    Draft::new(Protocol::Resp2, 0).bytes
+    EntryBuilder::new(RespVersion::Resp2, 0).bytes
 }
 
 /// An entry as a node reads it.
-pub struct Entry<'a> {
+pub struct StoreEntry<'a> {
     pub version: u8,
-    pub protocol: Protocol,
+    pub protocol: RespVersion,
     pub is_transaction: bool,
     pub is_system: bool,
     pub database: u8,
-    pub stamp: Stamp,
+    pub stamp: EntryStamp,
     /// Pairs of a key and what `watched_version` reads.
     pub watched: Arguments<'a>,
     /// The commands, one behind the other.
     pub commands: Commands<'a>,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> StoreEntry<'a> {
     /// The watched keys and those of the commands.
     pub fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         self.watched
@@ -158,9 +158,9 @@ impl<'a> Entry<'a> {
             .chain(self.commands.flat_map(keys_of))
     }
 
-    pub(crate) fn system_request(&self) -> Result<SystemRequest, BadEntry> {
-        let words = self.commands.into_iter().next().unwrap_or_default();
-        postcard::from_bytes(words.at(1)).map_err(|_| BadEntry::Malformed)
+    pub(crate) fn system_request(&self) -> Result<SystemRequest, EntryError> {
+        let args = self.commands.into_iter().next().unwrap_or_default();
+        postcard::from_bytes(args.at(1)).map_err(|_| EntryError::Malformed)
     }
 
     /// Does a command use all keys?
@@ -168,30 +168,30 @@ impl<'a> Entry<'a> {
         self.commands.into_iter().any(is_global)
     }
 
-    pub fn parse(bytes: &'a [u8]) -> Result<Self, BadEntry> {
+    pub fn parse(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let (&[version, flags, database, _], _) =
-            bytes.split_first_chunk().ok_or(BadEntry::Malformed)?;
+            bytes.split_first_chunk().ok_or(EntryError::Malformed)?;
         if version > VERSION {
-            return Err(BadEntry::Version(version));
+            return Err(EntryError::Version(version));
         }
         let (header, mut rest) = bytes
             .split_at_checked(HEADER_BYTES)
-            .ok_or(BadEntry::Malformed)?;
-        let watched = Arguments::take(&mut rest).ok_or(BadEntry::Malformed)?;
-        if usize::from(database) >= crate::STORE_DATABASES || !Commands(rest).are_whole() {
-            return Err(BadEntry::Malformed);
+            .ok_or(EntryError::Malformed)?;
+        let watched = Arguments::take(&mut rest).ok_or(EntryError::Malformed)?;
+        if usize::from(database) >= crate::STORE_DATABASES || !Commands(rest).are_well_formed() {
+            return Err(EntryError::Malformed);
         }
         Ok(Self {
             version,
             protocol: if flags & RESP3 == 0 {
-                Protocol::Resp2
+                RespVersion::Resp2
             } else {
-                Protocol::Resp3
+                RespVersion::Resp3
             },
             is_transaction: flags & TRANSACTION != 0,
             is_system: flags & SYSTEM != 0,
             database,
-            stamp: Stamp::read(&header[STAMP]),
+            stamp: EntryStamp::read(&header[STAMP]),
             watched,
             commands: Commands(rest),
         })
@@ -203,7 +203,7 @@ impl<'a> Entry<'a> {
 pub struct Commands<'a>(&'a [u8]);
 
 impl Commands<'_> {
-    fn are_whole(mut self) -> bool {
+    fn are_well_formed(mut self) -> bool {
         while self.next().is_some() {}
         self.0.is_empty()
     }
@@ -218,13 +218,13 @@ impl<'a> Iterator for Commands<'a> {
 }
 
 /// Database and version of a watched key, as they stand behind it.
-pub fn watched_version(word: &[u8]) -> Option<(u8, u64)> {
-    let (&database, version) = word.split_first()?;
+pub fn watched_version(arg: &[u8]) -> Option<(u8, u64)> {
+    let (&database, version) = arg.split_first()?;
     Some((database, u64::from_le_bytes(version.try_into().ok()?)))
 }
 
 /// An entry that a session is writing.
-pub struct Draft {
+pub struct EntryBuilder {
     bytes: Vec<u8>,
     /// Where the commands begin.
     start: usize,
@@ -234,41 +234,41 @@ pub struct Draft {
     sent: usize,
 }
 
-impl Draft {
-    pub fn new(protocol: Protocol, database: u8) -> Self {
+impl EntryBuilder {
+    pub fn new(protocol: RespVersion, database: u8) -> Self {
         Self::with(protocol, 0, database, &[])
     }
 
     /// One whose commands are executed together, if none of the watched keys has changed.
-    pub fn transaction(protocol: Protocol, database: u8, watched: &[WatchedKey]) -> Self {
+    pub fn transaction(protocol: RespVersion, database: u8, watched: &[WatchedKey]) -> Self {
         Self::with(protocol, TRANSACTION, database, watched)
     }
 
     /// The request is framed as a command without a name, so it has no keys that a shard could lock or move.
     pub fn system(request: &SystemRequest) -> Self {
-        let mut draft = Self::with(Protocol::Resp2, SYSTEM, 0, &[]);
+        let mut builder = Self::with(RespVersion::Resp2, SYSTEM, 0, &[]);
         // Writing to a vector does not fail.
-        draft.push_words(&[b"", &postcard::to_allocvec(request).unwrap_or_default()]);
-        draft
+        builder.push_args(&[b"", &postcard::to_allocvec(request).unwrap_or_default()]);
+        builder
     }
 
-    fn with(protocol: Protocol, flags: u8, database: u8, watched: &[WatchedKey]) -> Self {
+    fn with(protocol: RespVersion, flags: u8, database: u8, watched: &[WatchedKey]) -> Self {
         let flags = flags
-            | if protocol == Protocol::Resp3 {
+            | if protocol == RespVersion::Resp3 {
                 RESP3
             } else {
                 0
             };
         let mut bytes = header(flags, database).to_vec();
         bytes[0] = VERSION;
-        let mut words = Vec::new();
+        let mut args = Vec::new();
         for watched in watched {
-            push_word(&mut words, &watched.key);
+            push_arg(&mut args, &watched.key);
             let mut version = [watched.database; 9];
             version[1..].copy_from_slice(&watched.version.to_le_bytes());
-            push_word(&mut words, &version);
+            push_arg(&mut args, &version);
         }
-        Arguments::new(2 * watched.len(), &words).write_to(&mut bytes);
+        Arguments::new(2 * watched.len(), &args).write_to(&mut bytes);
         Self {
             start: bytes.len(),
             bytes,
@@ -279,19 +279,19 @@ impl Draft {
     }
 
     /// Adds a command if the entry then has at most `bytes_max`, or if it is the first; says whether it was added.
-    pub fn push(&mut self, words: Arguments<'_>, bytes_max: usize) -> bool {
-        let has_room = self.is_empty() || self.bytes.len() + words.size() <= bytes_max;
-        if has_room {
-            words.write_to(&mut self.bytes);
+    pub fn push(&mut self, args: Arguments<'_>, bytes_max: usize) -> bool {
+        let fits = self.is_empty() || self.bytes.len() + args.size() <= bytes_max;
+        if fits {
+            args.write_to(&mut self.bytes);
             self.commands += 1;
         }
-        has_room
+        fits
     }
 
-    pub fn push_words(&mut self, words: &[&[u8]]) {
+    pub fn push_args(&mut self, args: &[&[u8]]) {
         let mut bytes = Vec::new();
-        words.iter().for_each(|word| push_word(&mut bytes, word));
-        self.push(Arguments::new(words.len(), &bytes), usize::MAX);
+        args.iter().for_each(|arg| push_arg(&mut bytes, arg));
+        self.push(Arguments::new(args.len(), &bytes), usize::MAX);
     }
 
     /// Goes back to the first part.
@@ -300,12 +300,12 @@ impl Draft {
     }
 
     /// What is to be written to the log next: the entry, or a part of it.
-    pub fn next_part(&mut self, owner: Owner) -> &[u8] {
+    pub fn next_part(&mut self, owner: PartOwner) -> &[u8] {
         if self.bytes.len() <= STORE_ENTRY_BYTES_MAX {
             return &self.bytes;
         }
         self.part.clear();
-        Part::of(&self.bytes, self.sent, owner).write_to(&mut self.part);
+        EntryPart::of(&self.bytes, self.sent, owner).write_to(&mut self.part);
         &self.part
     }
 
@@ -314,7 +314,7 @@ impl Draft {
         if self.bytes.len() <= STORE_ENTRY_BYTES_MAX {
             return false;
         }
-        let part = Part::of(&self.bytes, self.sent, Owner::default());
+        let part = EntryPart::of(&self.bytes, self.sent, PartOwner::default());
         self.sent += part.len();
         !part.is_last
     }

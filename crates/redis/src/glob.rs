@@ -3,15 +3,15 @@
 //! `*`, `?`, `[a-z]`, `[^a]`, and `\x` for x itself.
 
 use crate::budget::{Budget, VISIT_WORK};
-use crate::refusal::Refusal;
+use crate::error::RedisError;
 use alloc::vec::Vec;
 
 /// Of a pattern and of a channel; with longer ones, a client could keep a node busy.
 pub const PATTERN_BYTES_MAX: usize = 256;
 
-pub const fn check(pattern: &[u8]) -> Result<(), Refusal> {
+pub const fn check(pattern: &[u8]) -> Result<(), RedisError> {
     if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(Refusal::Other(
+        return Err(RedisError::Other(
             "ERR patterns and names of channels have at most 256 bytes",
         ));
     }
@@ -22,47 +22,47 @@ pub const fn check(pattern: &[u8]) -> Result<(), Refusal> {
 const STEP_WORK: usize = 4;
 
 /// Takes up to the product of both lengths in steps, and charges each of them.
-pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<bool, Refusal> {
+pub fn is_match(mut pattern: &[u8], mut text: &[u8], budget: &Budget) -> Result<bool, RedisError> {
     // Behind the last star, and the rest of the text that was tried with it.
     let mut retry = None;
     loop {
         budget.charge(STEP_WORK)?;
-        if let Some(behind) = pattern.strip_prefix(b"*") {
-            if behind.is_empty() {
+        if let Some(tail) = pattern.strip_prefix(b"*") {
+            if tail.is_empty() {
                 return Ok(true);
             }
-            pattern = behind;
-            retry = Some((behind, text));
+            pattern = tail;
+            retry = Some((tail, text));
             continue;
         }
         let Some((&byte, rest)) = text.split_first() else {
             return Ok(pattern.is_empty());
         };
-        if let Some(behind) = match_one(pattern, byte, budget) {
-            (pattern, text) = (behind, rest);
+        if let Some(tail) = match_one(pattern, byte, budget) {
+            (pattern, text) = (tail, rest);
             continue;
         }
-        let Some((behind, [_, later @ ..])) = retry else {
+        let Some((tail, [_, later @ ..])) = retry else {
             return Ok(false);
         };
-        (pattern, text) = (behind, later);
-        retry = Some((behind, later));
+        (pattern, text) = (tail, later);
+        retry = Some((tail, later));
     }
 }
 
 /// What follows the first element of the pattern, if `byte` matches that.
 fn match_one<'a>(pattern: &'a [u8], byte: u8, budget: &Budget) -> Option<&'a [u8]> {
-    let (is_match, behind) = match pattern {
-        [b'?', behind @ ..] => (true, behind),
+    let (is_match, tail) = match pattern {
+        [b'?', tail @ ..] => (true, tail),
         [b'[', class @ ..] => {
-            let (is_match, behind) = match_class(class, byte);
-            budget.record(STEP_WORK * (class.len() - behind.len()));
-            (is_match, behind)
+            let (is_match, tail) = match_class(class, byte);
+            budget.record(STEP_WORK * (class.len() - tail.len()));
+            (is_match, tail)
         }
-        [b'\\', literal, behind @ ..] | [literal, behind @ ..] => (*literal == byte, behind),
+        [b'\\', literal, tail @ ..] | [literal, tail @ ..] => (*literal == byte, tail),
         [] => return None,
     };
-    is_match.then_some(behind)
+    is_match.then_some(tail)
 }
 
 /// Returns the names that match.
@@ -70,7 +70,7 @@ pub fn filter<'a>(
     pattern: &[u8],
     names: impl Iterator<Item = &'a [u8]>,
     budget: &Budget,
-) -> Result<Vec<&'a [u8]>, Refusal> {
+) -> Result<Vec<&'a [u8]>, RedisError> {
     check(pattern)?;
     let mut matching = Vec::new();
     for name in names {

@@ -1,36 +1,36 @@
 //! Numbers as Redis reads and writes them.
 
-use crate::refusal::Refusal;
+use crate::error::RedisError;
 use core::fmt;
 
 /// A whole number in the only way to write it: no plus, no leading zeros, no spaces.
-pub fn integer(word: &[u8]) -> Result<i64, Refusal> {
-    let digits = word.strip_prefix(b"-").unwrap_or(word);
+pub fn integer(bytes: &[u8]) -> Result<i64, RedisError> {
+    let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let is_canonical = match digits {
-        [b'0'] => digits.len() == word.len(),
+        [b'0'] => digits.len() == bytes.len(),
         // The word may be a stored string of any length.
         [first, ..] => digits.len() < 20 && (b'1'..=b'9').contains(first),
         [] => false,
     };
     let text = is_canonical
-        .then(|| core::str::from_utf8(word).ok())
+        .then(|| core::str::from_utf8(bytes).ok())
         .flatten();
     text.and_then(|text| text.parse().ok())
-        .ok_or(Refusal::NotInteger)
+        .ok_or(RedisError::NotInteger)
 }
 
-pub fn float(word: &[u8]) -> Result<f64, Refusal> {
-    core::str::from_utf8(word)
+pub fn float(bytes: &[u8]) -> Result<f64, RedisError> {
+    core::str::from_utf8(bytes)
         .ok()
         .and_then(|text| text.parse().ok())
         .filter(|number: &f64| !number.is_nan())
-        .ok_or(Refusal::NotFloat)
+        .ok_or(RedisError::NotFloat)
 }
 
 /// The shortest text that reads as the same number.
-pub struct Shortest(pub f64);
+pub struct ShortestFloat(pub f64);
 
-impl fmt::Display for Shortest {
+impl fmt::Display for ShortestFloat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = self.0;
         let size = number.abs();
@@ -52,11 +52,11 @@ impl fmt::Display for Shortest {
 
 /// The places of a string, list or sorted set between two indexes, both inclusive; negative ones count from the end.
 pub fn span(first: i64, last: i64, length: usize) -> core::ops::Range<usize> {
-    let place = |index: i64| match index {
+    let resolve = |index: i64| match index {
         0.. => index,
         _ => index.saturating_add(length as i64),
     };
-    let start = place(first).max(0) as usize;
-    let end = place(last).saturating_add(1).clamp(0, length as i64) as usize;
+    let start = resolve(first).max(0) as usize;
+    let end = resolve(last).saturating_add(1).clamp(0, length as i64) as usize;
     if start < end { start..end } else { 0..0 }
 }

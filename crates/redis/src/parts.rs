@@ -2,27 +2,27 @@
 //!
 //! Behind the header of an entry: node (4 bytes), client (8), offset (4), then bytes of the long entry.
 
-use crate::entry::{BadEntry, FIRST_SYSTEM_CLIENT, HEADER_BYTES, PART, PART_END, header};
+use crate::entry::{EntryError, FIRST_SYSTEM_CLIENT, HEADER_BYTES, PART, PART_END, header};
 use crate::{STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX};
 use alloc::vec::Vec;
 
-const PLACE_BYTES: usize = 16;
-const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PLACE_BYTES;
+const PART_HEADER_BYTES: usize = 16;
+const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PART_HEADER_BYTES;
 
 /// Node and client whose entry it is; a client sends one at a time.
-pub type Owner = (u32, u64);
+pub type PartOwner = (u32, u64);
 
 #[derive(Clone, Copy)]
-pub struct Part<'a> {
-    pub owner: Owner,
+pub struct EntryPart<'a> {
+    pub owner: PartOwner,
     offset: usize,
     pub is_last: bool,
     bytes: &'a [u8],
 }
 
-impl<'a> Part<'a> {
+impl<'a> EntryPart<'a> {
     /// The part of an entry at `offset`.
-    pub fn of(entry: &'a [u8], offset: usize, owner: Owner) -> Self {
+    pub fn of(entry: &'a [u8], offset: usize, owner: PartOwner) -> Self {
         let rest = entry.get(offset..).unwrap_or_default();
         Self {
             owner,
@@ -50,10 +50,10 @@ impl<'a> Part<'a> {
     }
 
     /// Reads what follows the header.
-    pub fn parse(rest: &'a [u8], is_last: bool) -> Result<Self, BadEntry> {
-        let (node, rest) = rest.split_first_chunk().ok_or(BadEntry::Malformed)?;
-        let (client, rest) = rest.split_first_chunk().ok_or(BadEntry::Malformed)?;
-        let (offset, bytes) = rest.split_first_chunk().ok_or(BadEntry::Malformed)?;
+    pub fn parse(rest: &'a [u8], is_last: bool) -> Result<Self, EntryError> {
+        let (node, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
+        let (client, rest) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
+        let (offset, bytes) = rest.split_first_chunk().ok_or(EntryError::Malformed)?;
         Ok(Self {
             owner: (u32::from_le_bytes(*node), u64::from_le_bytes(*client)),
             offset: u32::from_le_bytes(*offset) as usize,
@@ -65,24 +65,24 @@ impl<'a> Part<'a> {
 
 /// Long entries whose end has not come. It is a part of the replicated data.
 #[derive(Default)]
-pub struct Parts {
+pub struct PartialEntries {
     /// The oldest first.
-    pub incomplete: Vec<(Owner, Vec<u8>)>,
+    pub incomplete: Vec<(PartOwner, Vec<u8>)>,
 }
 
-impl Parts {
+impl PartialEntries {
     pub fn bytes(&self) -> usize {
         self.incomplete.iter().map(|(_, bytes)| bytes.len()).sum()
     }
 
     /// Adds a part and returns the whole entry behind the last one; `None` if earlier parts are missing. All parts
     /// together may take a quarter of the data's `quota`.
-    pub fn add(&mut self, part: Part<'_>, quota: u64) -> Option<Vec<u8>> {
-        let place = self
+    pub fn add(&mut self, part: EntryPart<'_>, quota: u64) -> Option<Vec<u8>> {
+        let index = self
             .incomplete
             .iter()
             .position(|(owner, _)| *owner == part.owner);
-        let mut entry = place.map_or_else(Vec::new, |place| self.incomplete.remove(place).1);
+        let mut entry = index.map_or_else(Vec::new, |index| self.incomplete.remove(index).1);
         if part.offset == 0 {
             entry.clear();
         }

@@ -4,27 +4,27 @@ use crate::World;
 use crate::framed::{Answer, Decoder, Event};
 use rayos_base::file_sink::FileSink;
 use rayos_base::time::Duration;
-use rayos_fat::files::{Act, Wish};
+use rayos_fat::files::{FileAction, FileRequest};
 use rayos_kernel::storage::Storage;
 
 /// Commands that wait for others end by then, well or not.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl World {
     /// Types a line at once, whatever the kernel is doing; its answer, if it comes in time.
     pub fn try_ask(&mut self, node: usize, line: &str, within: Duration) -> Option<Answer> {
         self.serial(node).take_arrived();
         self.feed(node, format!("{line}\n").as_bytes());
-        self.hear(node, within)
+        self.read_answer(node, within)
     }
 
     /// The answer to what was typed before, if it comes in time.
-    pub fn hear(&mut self, node: usize, within: Duration) -> Option<Answer> {
+    pub fn read_answer(&mut self, node: usize, within: Duration) -> Option<Answer> {
         let (mut decoder, mut answer) = (Decoder::default(), None);
         self.run_until(within, |world| {
             for byte in world.serial(node).take_arrived() {
                 match decoder.push(byte) {
-                    Some(Event::Answer(came)) => answer = Some(came),
+                    Some(Event::Answer(received)) => answer = Some(received),
                     Some(Event::Panic(report)) => panic!("{report}"),
                     Some(Event::Ready) | None => {}
                 }
@@ -35,7 +35,7 @@ impl World {
     }
 
     pub fn ask(&mut self, node: usize, line: &str) -> Answer {
-        let answer = self.try_ask(node, line, ANSWER_WITHIN);
+        let answer = self.try_ask(node, line, ANSWER_TIMEOUT);
         answer.unwrap_or_else(|| panic!("no answer to {line}"))
     }
 
@@ -48,13 +48,14 @@ impl World {
 
     /// Writes a file to the exchange partition, as a person does who plugs the disk in elsewhere.
     pub fn put_file(&mut self, node: usize, path: &str, bytes: &[u8]) -> Result<(), String> {
-        let wish = Wish::new(path, Act::Receive).map_err(|error| error.to_string())?;
-        let files = &mut self.kernel(node).around().get_mut::<Storage>().files;
-        let file = files.start(wish, None)?;
+        let request =
+            FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
+        let files = &mut self.kernel(node).cx().get_mut::<Storage>().files;
+        let file = files.start(request, None)?;
         let (mut rest, mut outcome) = (bytes, None);
-        self.run_until(ANSWER_WITHIN, |world| {
-            let files = &mut world.kernel(node).around().get_mut::<Storage>().files;
-            rest = &rest[files.take(file, rest)..];
+        self.run_until(ANSWER_TIMEOUT, |world| {
+            let files = &mut world.kernel(node).cx().get_mut::<Storage>().files;
+            rest = &rest[files.write(file, rest)..];
             if rest.is_empty() {
                 files.end(file);
             }
@@ -66,7 +67,7 @@ impl World {
     }
 
     /// Lays a disk out, as people do: with the code that they are shown.
-    pub fn lay_out(&mut self, node: usize, disk: &str) {
+    pub fn format_disk(&mut self, node: usize, disk: &str) {
         let command = format!("storage format {disk} ");
         let shown = self.answer_of(node, &command);
         let code = shown.split(&command).nth(1).and_then(|rest| rest.get(..8));

@@ -26,7 +26,7 @@ pub fn take(bytes: usize) -> Option<Frame> {
     ))
 }
 
-pub fn give_back(frame: Frame) {
+pub fn release(frame: Frame) {
     let memory = frame.into_buffer().into_bytes();
     if let Some(class) = SIZES.iter().position(|size| *size == memory.len()) {
         let mut free = FREE[class].lock().unwrap_or_else(PoisonError::into_inner);

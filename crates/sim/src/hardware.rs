@@ -4,7 +4,7 @@ use rayos_base::sensors::Sensors;
 use rayos_base::time::Instant;
 use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::view::{DeviceView, DevicesView};
-use rayos_drivers::pci::address::Address;
+use rayos_drivers::pci::address::PciAddress;
 
 #[derive(Default)]
 pub struct Hardware {
@@ -18,8 +18,8 @@ pub struct Hardware {
 }
 
 impl Hardware {
-    fn devices(&self) -> impl Iterator<Item = (Address, &'static str)> {
-        let addresses = (0..).map_while(|device| Address::new(0, device, 0));
+    fn devices(&self) -> impl Iterator<Item = (PciAddress, &'static str)> {
+        let addresses = (0..).map_while(|device| PciAddress::new(0, device, 0));
         addresses.zip(self.labels.iter().copied())
     }
 
@@ -32,12 +32,12 @@ impl Hardware {
                 vendor: 0,
                 device: 0,
                 class: [0; 3],
-                what: "simulated",
+                description: "simulated",
                 driver: "simulated",
                 label,
                 state: "driven",
                 reason: Default::default(),
-                is_missed: false,
+                needs_driver: false,
                 since: Instant::ZERO,
                 interrupts: "polled",
                 interrupts_count: None,
@@ -50,7 +50,7 @@ impl Hardware {
         }
     }
 
-    pub fn reset(&mut self, address: Address) -> Result<(), ResetError> {
+    pub fn reset(&mut self, address: PciAddress) -> Result<(), ResetError> {
         let found = self.devices().find(|it| it.0 == address);
         found.ok_or(ResetError::NoSuchDevice)?;
         self.resets += 1;

@@ -78,9 +78,9 @@ pub fn mutants() -> impl Iterator<Item = Vec<u8>> {
 /// Mostly small changes: they pass validation far more often than random bytes do.
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
     for _ in 0..=prng.below(4) / 3 {
-        let mut place = || 8 + prng.below(bytes.len() as u64 - 8) as usize;
+        let mut offset = || 8 + prng.below(bytes.len() as u64 - 8) as usize;
         // The code comes after the names of imports, in which any change is refused.
-        let (at, other) = (place().max(place()).max(place()), place());
+        let (at, other) = (offset().max(offset()).max(offset()), offset());
         match prng.below(16) {
             0 => drop(bytes.remove(at)),
             1 => bytes.insert(at, 0xff),

@@ -27,7 +27,7 @@ mod wire;
 mod workers;
 mod world;
 
-pub use disk::{DiskFaults, DiskModel, DiskMood, DiskSettings, ModelKind, SimDisk};
+pub use disk::{DiskFaults, DiskMode, DiskModel, DiskSettings, ModelKind, SimDisk};
 pub use heap::Heap;
 pub use host::Host;
 pub use machine::{Settings, SimMachine};

@@ -18,12 +18,12 @@ pub struct State {
     pub files: Texts,
     pub objects: Texts,
     pub snapshots: BTreeMap<String, Texts>,
-    acts: u64,
+    operations: u64,
 }
 
 /// A command that changes the disk.
 #[derive(Clone, Debug)]
-pub enum Act {
+pub enum StorageOperation {
     Put { file: String, text: String },
     Append { file: String, text: String },
     Remove { file: String },
@@ -34,62 +34,66 @@ pub enum Act {
     Delete { name: String },
 }
 
-impl Act {
+impl StorageOperation {
     pub fn command(&self) -> String {
         match self {
-            Act::Put { file, text } => format!("put {file} {text}"),
-            Act::Append { file, text } => format!("append {file} {text}"),
-            Act::Remove { file } => format!("rm {file}"),
-            Act::PutObject { key, text } => format!("storage put {VOLUME} {key} {text}"),
-            Act::RemoveObject { key } => format!("storage remove {VOLUME} {key}"),
-            Act::Snapshot { name } => format!("storage snapshot {VOLUME} {name}"),
-            Act::Restore { name } => format!("storage restore {VOLUME} {name}"),
-            Act::Delete { name } => format!("storage delete {name}"),
+            StorageOperation::Put { file, text } => format!("put {file} {text}"),
+            StorageOperation::Append { file, text } => format!("append {file} {text}"),
+            StorageOperation::Remove { file } => format!("rm {file}"),
+            StorageOperation::PutObject { key, text } => {
+                format!("storage put {VOLUME} {key} {text}")
+            }
+            StorageOperation::RemoveObject { key } => format!("storage remove {VOLUME} {key}"),
+            StorageOperation::Snapshot { name } => format!("storage snapshot {VOLUME} {name}"),
+            StorageOperation::Restore { name } => format!("storage restore {VOLUME} {name}"),
+            StorageOperation::Delete { name } => format!("storage delete {name}"),
         }
     }
 }
 
 impl State {
     /// One of the acts that are possible now.
-    pub fn choose(&self, prng: &mut Prng) -> Act {
+    pub fn choose(&self, prng: &mut Prng) -> StorageOperation {
         let file = format!("file-{}.txt", prng.below(FILES));
         let key = format!("key-{}", prng.below(KEYS));
         let name = format!("snap-{}", prng.below(SNAPSHOTS));
         let text = noise(prng);
         let has_snapshot = self.snapshots.contains_key(&name);
         match prng.below(10) {
-            0 if self.files.contains_key(&file) => Act::Remove { file },
-            0 | 1 => Act::Put { file, text },
-            2 | 3 => Act::Append { file, text },
-            4 if self.objects.contains_key(&key) => Act::RemoveObject { key },
-            5 if has_snapshot => Act::Delete { name },
-            6 if has_snapshot => Act::Restore { name },
-            5..=7 if !has_snapshot => Act::Snapshot { name },
-            _ => Act::PutObject { key, text },
+            0 if self.files.contains_key(&file) => StorageOperation::Remove { file },
+            0 | 1 => StorageOperation::Put { file, text },
+            2 | 3 => StorageOperation::Append { file, text },
+            4 if self.objects.contains_key(&key) => StorageOperation::RemoveObject { key },
+            5 if has_snapshot => StorageOperation::Delete { name },
+            6 if has_snapshot => StorageOperation::Restore { name },
+            5..=7 if !has_snapshot => StorageOperation::Snapshot { name },
+            _ => StorageOperation::PutObject { key, text },
         }
     }
 
-    pub fn apply(&mut self, act: &Act) {
-        self.acts += 1;
-        match act.clone() {
-            Act::Put { file, text } => drop(self.files.insert(file, text + "\n")),
-            Act::Append { file, text } => {
+    pub fn apply(&mut self, operation: &StorageOperation) {
+        self.operations += 1;
+        match operation.clone() {
+            StorageOperation::Put { file, text } => drop(self.files.insert(file, text + "\n")),
+            StorageOperation::Append { file, text } => {
                 let content = self.files.entry(file).or_default();
                 content.push_str(&text);
                 content.push('\n');
             }
-            Act::Remove { file } => drop(self.files.remove(&file)),
-            Act::PutObject { key, text } => drop(self.objects.insert(key, text)),
-            Act::RemoveObject { key } => drop(self.objects.remove(&key)),
-            Act::Snapshot { name } => drop(self.snapshots.insert(name, self.objects.clone())),
-            Act::Restore { name } => self.objects = self.snapshots[&name].clone(),
-            Act::Delete { name } => drop(self.snapshots.remove(&name)),
+            StorageOperation::Remove { file } => drop(self.files.remove(&file)),
+            StorageOperation::PutObject { key, text } => drop(self.objects.insert(key, text)),
+            StorageOperation::RemoveObject { key } => drop(self.objects.remove(&key)),
+            StorageOperation::Snapshot { name } => {
+                drop(self.snapshots.insert(name, self.objects.clone()))
+            }
+            StorageOperation::Restore { name } => self.objects = self.snapshots[&name].clone(),
+            StorageOperation::Delete { name } => drop(self.snapshots.remove(&name)),
         }
     }
 
     /// How many acts were applied.
-    pub fn acts(&self) -> u64 {
-        self.acts
+    pub fn operations(&self) -> u64 {
+        self.operations
     }
 
     /// What is here and was not found, and what was found and is not here.
@@ -124,7 +128,7 @@ impl State {
     }
 
     /// Is that what was found?
-    pub fn is_seen_in(&self, seen: &State) -> bool {
+    pub fn matches(&self, seen: &State) -> bool {
         self.files == seen.files
             && self.objects == seen.objects
             && self.snapshots.keys().eq(seen.snapshots.keys())

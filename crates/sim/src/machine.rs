@@ -7,7 +7,7 @@ use crate::segment::{Segment, SegmentPort};
 use crate::tpm::{SimTpm, TpmSettings};
 use crate::wire::Wire;
 use crate::workers::Workers;
-use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::buffer::Buffer;
 use rayos_base::console::Console;
 use rayos_base::crash_guard::CrashGuard;
@@ -15,7 +15,7 @@ use rayos_base::csprng::Seed;
 use rayos_base::disk::Disk;
 use rayos_base::entropy::SeedSource;
 use rayos_base::fixed::{Full, Text, Vec as FixedVec};
-use rayos_base::job::{EndedJob, Job};
+use rayos_base::job::{FinishedJob, Job};
 use rayos_base::limits::STACK_BYTES;
 use rayos_base::log::Log;
 use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
@@ -25,11 +25,11 @@ use rayos_base::sensors::Sensors;
 use rayos_base::time::{Clock, Duration, Instant};
 use rayos_base::token::{self, Token};
 use rayos_base::tpm::TpmPort;
-use rayos_base::trace::Trace;
+use rayos_base::trace::TraceRing;
 use rayos_base::wall_time::WallTime;
 use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::view::DevicesView;
-use rayos_drivers::pci::address::Address;
+use rayos_drivers::pci::address::PciAddress;
 use rayos_kernel::config::BootView;
 use rayos_kernel::config::Config;
 use rayos_kernel::sched::view::{ThreadView, ThreadsView};
@@ -86,7 +86,7 @@ pub struct SimMachine {
     pub settings: Settings,
     now: Instant,
     /// The same for those on other cores.
-    shown: Arc<AtomicU64>,
+    shared_now: Arc<AtomicU64>,
     prng: Prng,
     pub serial: Wire,
     pub screen: Option<Wire>,
@@ -98,7 +98,7 @@ pub struct SimMachine {
     pub heap: Heap,
     workers: Workers,
     log: Box<Log>,
-    trace: Box<Trace>,
+    trace: Box<TraceRing>,
     crash_guard: &'static CrashGuard,
     boot: BootView,
     inputs: BootInputs,
@@ -123,7 +123,7 @@ impl SimMachine {
         let inputs = inputs(&boot, &settings);
         Self {
             now: Instant::ZERO,
-            shown: Arc::default(),
+            shared_now: Arc::default(),
             serial: Wire::new("serial", None, prng.next_u64()),
             screen: screen_columns
                 .map(|columns| Wire::new("screen", Some(columns), prng.next_u64())),
@@ -134,7 +134,7 @@ impl SimMachine {
             heap: Heap::default(),
             workers: Workers::new(settings.cores),
             log: Box::new(Log::new()),
-            trace: Box::new(Trace::new()),
+            trace: Box::new(TraceRing::new()),
             crash_guard: Box::leak(Box::new(CrashGuard::new(settings.failpoint))),
             boot,
             inputs,
@@ -162,7 +162,7 @@ impl SimMachine {
     /// Lets time pass and the devices work.
     pub fn advance_to(&mut self, now: Instant) {
         self.now = self.now.max(now);
-        self.shown.store(self.now.as_nanos(), Relaxed);
+        self.shared_now.store(self.now.as_nanos(), Relaxed);
         self.serial.advance(self.now);
         for disk in &mut self.disks {
             disk.advance(self.now);
@@ -208,16 +208,16 @@ fn disks(settings: &Settings) -> Vec<SimDisk> {
 
 fn ports(settings: &Settings) -> Vec<SegmentPort> {
     let names = ["eth0", "eth1", "eth2", "eth3"];
-    let places = names.into_iter().zip(&settings.segments);
-    places.map(|(name, segment)| segment.join(name)).collect()
+    let pairs = names.into_iter().zip(&settings.segments);
+    pairs.map(|(name, segment)| segment.join(name)).collect()
 }
 
 /// No file was loaded here: texts that say so stand for the kernel's code and data.
 fn inputs(boot: &BootView, settings: &Settings) -> BootInputs {
     BootInputs {
         code: [b"the read-only data of a simulated kernel", b"its code"],
-        data: Some(Measured::of(b"the data of a simulated kernel")),
-        command_line: Measured::of_settings(settings.command_line.as_bytes()),
+        data: Some(SizedDigest::of(b"the data of a simulated kernel")),
+        command_line: SizedDigest::of_settings(settings.command_line.as_bytes()),
         token: boot.config.token.as_ref().map(Token::fingerprint),
         ramdisk: None,
         firmware_log: Box::default(),
@@ -231,8 +231,8 @@ fn missing(settings: &Settings) -> FixedVec<(&'static str, &'static str), 16> {
         lacks.push(("screen", "the simulated machine was made without one"));
     }
     for lack in lacks {
-        let kept = missing.push(lack).is_ok();
-        rayos_base::invariant!(kept, "a simulated machine lacks too much");
+        let pushed = missing.push(lack).is_ok();
+        rayos_base::invariant!(pushed, "a simulated machine lacks too much");
     }
     missing
 }
@@ -242,8 +242,8 @@ impl Machine for SimMachine {
         self.now
     }
 
-    fn watch(&self) -> Clock {
-        let now = self.shown.clone();
+    fn clock_handle(&self) -> Clock {
+        let now = self.shared_now.clone();
         Box::new(move || Instant::from_nanos(now.load(Relaxed)))
     }
 
@@ -295,7 +295,7 @@ impl Machine for SimMachine {
         self.crash_guard
     }
 
-    fn trace(&self) -> &Trace {
+    fn trace(&self) -> &TraceRing {
         &self.trace
     }
 
@@ -309,8 +309,8 @@ impl Machine for SimMachine {
 
     fn cpu(&self, view: &mut CpuView) {
         *view = CpuView {
-            vendor: Text::cut_from("simulated"),
-            brand: Text::cut_from("simulated processor"),
+            vendor: Text::truncated("simulated"),
+            brand: Text::truncated("simulated processor"),
             cores_present: self.settings.cores,
             clock_hz: 1_000_000_000,
             clock_source: "simulated",
@@ -388,7 +388,7 @@ impl Machine for SimMachine {
         view.high_water = 1;
         let _ = view.threads.push(ThreadView {
             id: 1,
-            name: Text::cut_from("simulated"),
+            name: Text::truncated("simulated"),
             state: "running",
             priority: 1,
             core: 0,
@@ -410,7 +410,7 @@ impl Machine for SimMachine {
         self.hardware.view(view);
     }
 
-    fn reset_device(&mut self, address: Address) -> Result<(), ResetError> {
+    fn reset_device(&mut self, address: PciAddress) -> Result<(), ResetError> {
         self.hardware.reset(address)
     }
 
@@ -418,7 +418,7 @@ impl Machine for SimMachine {
         self.workers.start(self.now, job)
     }
 
-    fn take_ended_job(&mut self) -> Option<EndedJob> {
+    fn take_finished_job(&mut self) -> Option<FinishedJob> {
         self.workers.take_ended(self.now)
     }
 
@@ -440,7 +440,7 @@ impl Machine for SimMachine {
     }
 
     fn start_self_test(&mut self, _: SelfTest) -> Result<(), SelfTestError> {
-        Err(SelfTestError::NotHere)
+        Err(SelfTestError::Unsupported)
     }
 
     fn self_test(&self) -> SelfTestView {

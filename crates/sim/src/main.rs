@@ -1,8 +1,8 @@
 //! `cargo xtask sim`: what is asked of simulated worlds from the command line.
 
 use rayos_base::report::Report;
-use rayos_block::schedulers::Policy;
-use rayos_editor::render::{Face, Rendering};
+use rayos_block::schedulers::IoPolicy;
+use rayos_editor::render::{RenderMode, ReportRenderer};
 use rayos_sim::schedulers::{self, Workload};
 use rayos_sim::{drill, operations};
 use std::io::{self, Write};
@@ -12,16 +12,16 @@ const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim o
     rayos-sim drill all|failures|crashes|attacks short|long, rayos-sim train FILE, or rayos-sim series FILE PER_DAY ANOMALIES";
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let [policy, workload] = match words[..] {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    let [policy, workload] = match args[..] {
         ["operations"] => return show(&operations::measure()),
         ["schedule"] => return show(&rayos_sim::packing::compare()),
         ["schedule", file] => {
             let text = std::fs::read_to_string(file).map_err(|error| error.to_string());
             return match text.and_then(|text| rayos_sim::packing::replay(&text)) {
                 Ok(report) => show(&report),
-                Err(why) => refuse(&format!("{file}: {why}")),
+                Err(why) => fail(&format!("{file}: {why}")),
             };
         }
         ["drill", part, form] => return run_drill(part, form == "long"),
@@ -35,18 +35,18 @@ fn main() -> ExitCode {
         ["io"] => ["all", "all"],
         ["io", policy] => [policy, "all"],
         ["io", policy, workload] => [policy, workload],
-        _ => return refuse(USAGE),
+        _ => return fail(USAGE),
     };
-    let (chosen, load) = (Policy::parse(policy), Workload::parse(workload));
+    let (chosen, load) = (IoPolicy::parse(policy), Workload::parse(workload));
     if chosen.is_none() && policy != "all" {
-        let names = Policy::NAMES.join(", ");
-        return refuse(&format!(
+        let names = IoPolicy::NAMES.join(", ");
+        return fail(&format!(
             "unknown scheduler \"{policy}\"; expected all or one of {names}"
         ));
     }
     if load.is_none() && workload != "all" {
         let names = Workload::ALL.map(Workload::name).join(", ");
-        return refuse(&format!(
+        return fail(&format!(
             "unknown workload \"{workload}\"; expected one of {names}"
         ));
     }
@@ -74,15 +74,15 @@ fn train(file: &str) -> ExitCode {
         print!("{text}");
         std::fs::write(file, text).map_err(|error| format!("{file}: {error}"))
     });
-    written.map_or_else(|why| refuse(&why), |()| ExitCode::SUCCESS)
+    written.map_or_else(|why| fail(&why), |()| ExitCode::SUCCESS)
 }
 
 fn conclude(report: Result<Report, String>) -> ExitCode {
-    report.map_or_else(|why| refuse(&why), |report| show(&report))
+    report.map_or_else(|why| fail(&why), |report| show(&report))
 }
 
 fn show(report: &Report) -> ExitCode {
-    let mut rendering = Rendering::new(Face::Text { columns: None });
+    let mut rendering = ReportRenderer::new(RenderMode::Text { columns: None });
     let mut bytes = [0; 4096];
     while !rendering.is_done() {
         let filled = rendering.render(report, &mut bytes);
@@ -94,7 +94,7 @@ fn show(report: &Report) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn refuse(reason: &str) -> ExitCode {
+fn fail(reason: &str) -> ExitCode {
     eprintln!("error: {reason}");
     ExitCode::from(2)
 }

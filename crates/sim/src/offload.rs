@@ -1,7 +1,7 @@
 //! What a network card does to frames on their way out: checksums, and cutting of segments.
 
 use rayos_base::network_port::Offload;
-use rayos_socket::checksum::{Sum, checksum};
+use rayos_socket::checksum::{InternetChecksum, checksum};
 
 const ETHERNET_HEADER_BYTES: usize = 14;
 const FIN_AND_PUSH: u8 = 0b0000_1001;
@@ -10,7 +10,7 @@ const FLAGS: usize = 13;
 /// Hands every frame that goes over the wire to `send`.
 pub fn perform(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
     match offload {
-        Offload::Nothing => send(frame),
+        Offload::None => send(frame),
         Offload::Checksum { start, offset } => {
             complete(frame, usize::from(start), usize::from(offset));
             send(frame);
@@ -24,18 +24,18 @@ pub fn perform(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) 
         } => {
             let (start, offset) = (usize::from(start), usize::from(offset));
             let (headers, payload) = frame.split_at(usize::from(headers_bytes));
-            let row = Row {
+            let segmenter = Segmenter {
                 headers,
                 start,
                 offset,
                 is_ipv6,
                 total: payload.len(),
             };
-            let pieces = payload.chunks(usize::from(segment_bytes).max(1));
+            let chunks = payload.chunks(usize::from(segment_bytes).max(1));
             let mut sent = 0;
-            for (index, piece) in pieces.enumerate() {
-                send(&row.segment(index, sent, piece));
-                sent += piece.len();
+            for (index, chunk) in chunks.enumerate() {
+                send(&segmenter.segment(index, sent, chunk));
+                sent += chunk.len();
             }
         }
     }
@@ -50,7 +50,7 @@ fn complete(frame: &mut [u8], start: usize, offset: usize) {
     frame[start + offset..start + offset + 2].copy_from_slice(&value.to_be_bytes());
 }
 
-struct Row<'a> {
+struct Segmenter<'a> {
     headers: &'a [u8],
     start: usize,
     offset: usize,
@@ -58,21 +58,21 @@ struct Row<'a> {
     total: usize,
 }
 
-impl Row<'_> {
-    fn segment(&self, index: usize, sent: usize, piece: &[u8]) -> Vec<u8> {
+impl Segmenter<'_> {
+    fn segment(&self, index: usize, sent: usize, chunk: &[u8]) -> Vec<u8> {
         let mut frame = self.headers.to_vec();
-        frame.extend_from_slice(piece);
+        frame.extend_from_slice(chunk);
         let tcp = self.start;
         let old = &frame[tcp + 4..tcp + 8];
         let old = old.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
         let sequence = old.wrapping_add(sent as u32);
         frame[tcp + 4..tcp + 8].copy_from_slice(&sequence.to_be_bytes());
-        if sent + piece.len() < self.total {
+        if sent + chunk.len() < self.total {
             frame[tcp + FLAGS] &= !FIN_AND_PUSH;
         }
         let ip = &mut frame[ETHERNET_HEADER_BYTES..tcp];
         let header_bytes = ip.len();
-        let transport_bytes = self.headers.len() - tcp + piece.len();
+        let transport_bytes = self.headers.len() - tcp + chunk.len();
         if self.is_ipv6 {
             ip[4..6].copy_from_slice(&(transport_bytes as u16).to_be_bytes());
         } else {
@@ -85,8 +85,8 @@ impl Row<'_> {
             ip[10..12].copy_from_slice(&sum.to_be_bytes());
         }
         let pseudo = self.pseudo_header(&frame, transport_bytes);
-        let place = tcp + self.offset;
-        frame[place..place + 2].copy_from_slice(&pseudo.to_be_bytes());
+        let checksum_at = tcp + self.offset;
+        frame[checksum_at..checksum_at + 2].copy_from_slice(&pseudo.to_be_bytes());
         complete(&mut frame, tcp, self.offset);
         frame
     }
@@ -98,7 +98,7 @@ impl Row<'_> {
         } else {
             &ip[12..20]
         };
-        let mut sum = Sum::new();
+        let mut sum = InternetChecksum::new();
         sum.add(addresses);
         sum.add(&(transport_bytes as u32).to_be_bytes());
         sum.add(&[0, 6]);

@@ -2,12 +2,12 @@
 
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::observe::optimize::Results;
+use rayos_kernel::observe::optimize::BenchResults;
 
 pub fn measure() -> Report {
     let start = std::time::Instant::now();
     let since = || Duration::from_nanos(start.elapsed().as_nanos() as u64);
-    let results = Results::of_all(&mut || Instant::ZERO + since());
+    let results = BenchResults::measure_all(&mut || Instant::ZERO + since());
     let mut report = Report::new();
     results.report(&mut report);
     report

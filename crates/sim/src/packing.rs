@@ -7,9 +7,9 @@ use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_kernel::workloads::schedule::REPLICAS_MAX;
-use rayos_kernel::workloads::schedule::placement::Request;
+use rayos_kernel::workloads::schedule::placement::PlacementRequest;
 use rayos_kernel::workloads::schedule::state::{
-    Needs, NodeReport, Replica, Resources, State, Strategy,
+    NodeReport, PlacementStrategy, Replica, Requirements, Resources, ScheduleState,
 };
 use std::time::Instant;
 
@@ -65,7 +65,7 @@ pub fn replay(text: &str) -> Result<Report, String> {
     let sizes = sizes.collect::<Result<Run, _>>()?;
     let runs: Vec<_> = sizes.chunks(REPLICAS_MAX).map(Run::from).collect();
     let is_too_large = |run: &Run| {
-        Strategy::ALL
+        PlacementStrategy::ALL
             .iter()
             .any(|it| !fits(&requests(run), u8::MAX - 1, *it, &mut Vec::new()))
     };
@@ -88,20 +88,23 @@ fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
     ];
     let mut table = report.table("packing", columns);
     for &(name, ref runs) in workloads {
-        for strategy in Strategy::ALL {
+        for strategy in PlacementStrategy::ALL {
             let (mut nodes, mut bound, mut times) = (0, 0, Vec::new());
             for run in runs {
                 let requests = requests(run);
                 let sum = requests
                     .iter()
                     .fold(Resources::default(), |sum, it| sum.plus(it.resources));
-                let least = sum
+                let min_nodes = sum
                     .cpu_percent
                     .div_ceil(NODE.cpu_percent)
                     .max(sum.memory_bytes.div_ceil(NODE.memory_bytes));
-                let enough = (least as u8..u8::MAX)
+                let enough = (min_nodes as u8..u8::MAX)
                     .find(|nodes| fits(&requests, *nodes, strategy, &mut times));
-                (nodes, bound) = (nodes + u64::from(enough.unwrap_or(u8::MAX)), bound + least);
+                (nodes, bound) = (
+                    nodes + u64::from(enough.unwrap_or(u8::MAX)),
+                    bound + min_nodes,
+                );
             }
             times.sort();
             table.row(&[
@@ -121,8 +124,8 @@ fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
     report
 }
 
-fn requests(run: &Run) -> Vec<Needs> {
-    let request = |(number, &(cpu_percent, mebibytes)): (usize, &(u64, u64))| Needs {
+fn requests(run: &Run) -> Vec<Requirements> {
+    let request = |(number, &(cpu_percent, mebibytes)): (usize, &(u64, u64))| Requirements {
         resources: Resources {
             cpu_percent,
             memory_bytes: mebibytes << 20,
@@ -130,14 +133,19 @@ fn requests(run: &Run) -> Vec<Needs> {
             ..Resources::NONE
         },
         group: format!("service-{number}"),
-        ..Needs::default()
+        ..Requirements::default()
     };
     run.iter().enumerate().map(request).collect()
 }
 
-fn fits(requests: &[Needs], nodes: u8, strategy: Strategy, times: &mut Vec<Duration>) -> bool {
-    let mut state = State::default();
-    state.wishes.policy.strategy = strategy;
+fn fits(
+    requests: &[Requirements],
+    nodes: u8,
+    strategy: PlacementStrategy,
+    times: &mut Vec<Duration>,
+) -> bool {
+    let mut state = ScheduleState::default();
+    state.desired.policy.strategy = strategy;
     state.reports = (1..=nodes)
         .map(|node| {
             (
@@ -151,7 +159,7 @@ fn fits(requests: &[Needs], nodes: u8, strategy: Strategy, times: &mut Vec<Durat
         .collect();
     for (id, needs) in (0..).zip(requests) {
         let (service, began) = (&needs.group, Instant::now());
-        let Some(node) = Request { service, needs }.choose(&state, &|_| true) else {
+        let Some(node) = PlacementRequest { service, needs }.choose(&state, &|_| true) else {
             return false;
         };
         times.push(Duration::from_nanos(began.elapsed().as_nanos() as u64));

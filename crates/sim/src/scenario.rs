@@ -2,7 +2,7 @@
 
 pub use rayos_testkit::scenario::*;
 
-use crate::disk::{DiskMood, DiskSettings, SimDisk};
+use crate::disk::{DiskMode, DiskSettings, SimDisk};
 use crate::framed::{Answer, Decoder, Event};
 use crate::machine::Settings;
 use crate::programs;
@@ -112,8 +112,8 @@ impl Target for SimTarget {
     /// brings it back; `program NAME` puts one of `programs/` on it. In a cluster, `at 2` goes to the console of node 2, `cut 1 2` cuts a
     /// link and `cut 1>2` one way of it, `heal` mends all, `crash 2` and `restart 2` are a node's power.
     fn act(&mut self, action: &str) -> Result<(), String> {
-        let words: Vec<&str> = action.splitn(3, ' ').collect();
-        match words[..] {
+        let args: Vec<&str> = action.splitn(3, ' ').collect();
+        match args[..] {
             ["log", level, text] => {
                 let level = Level::parse(level).ok_or_else(|| format!("no log level {level}"))?;
                 let now = self.world.now();
@@ -131,8 +131,8 @@ impl Target for SimTarget {
                 self.lan.cut(other, one);
                 Ok(())
             }
-            ["cut", way] => {
-                let (from, to) = way.split_once('>').ok_or("a cut is 1 2 or 1>2")?;
+            ["cut", direction] => {
+                let (from, to) = direction.split_once('>').ok_or("a cut is 1 2 or 1>2")?;
                 self.lan.cut(self.node(from)?, self.node(to)?);
                 Ok(())
             }
@@ -172,14 +172,14 @@ impl Target for SimTarget {
                 self.world
                     .put_file(self.at, &format!("{name}.wasm"), &program)
             }
-            ["disk", mood] => {
-                let mood = match mood {
-                    "well" => DiskMood::Well,
-                    "failing" => DiskMood::Failing,
-                    "silent" => DiskMood::Silent,
-                    _ => return Err(format!("no disk is ever {mood}")),
+            ["disk", mode] => {
+                let mode = match mode {
+                    "well" => DiskMode::Healthy,
+                    "failing" => DiskMode::Failing,
+                    "silent" => DiskMode::Silent,
+                    _ => return Err(format!("no disk is ever {mode}")),
                 };
-                self.world.machine(0).disks[0].set_mood(mood);
+                self.world.machine(0).disks[0].set_mode(mode);
                 Ok(())
             }
             _ => Err(format!("a simulated machine cannot \"{action}\"")),

@@ -62,7 +62,7 @@ impl TextScreen {
             sequence.push(character);
             let is_short = !sequence.starts_with('[');
             if is_short || sequence.len() > 1 && ('@'..='~').contains(&character) {
-                self.obey(&sequence);
+                self.apply_sequence(&sequence);
             } else {
                 self.sequence = Some(sequence);
             }
@@ -99,7 +99,7 @@ impl TextScreen {
         }
     }
 
-    fn obey(&mut self, sequence: &str) {
+    fn apply_sequence(&mut self, sequence: &str) {
         match sequence {
             "[K" => self.rows[self.row].truncate(self.column),
             "[J" => {
@@ -118,7 +118,7 @@ impl TextScreen {
             "7" | "[999;999H" | "[6n" | "8" | "[?2004h" | "[?2004l" => {}
             // Reverse colours, and plain ones.
             "[7m" | "[m" => {}
-            _ if self.go(sequence).is_some() => {}
+            _ if self.move_cursor(sequence).is_some() => {}
             _ => {
                 "\\e"
                     .chars()
@@ -129,15 +129,15 @@ impl TextScreen {
     }
 
     /// `[COLUMN G` and `[ROW;COLUMN H`, from 1.
-    fn go(&mut self, sequence: &str) -> Option<()> {
+    fn move_cursor(&mut self, sequence: &str) -> Option<()> {
         let (numbers, last) = sequence.strip_prefix('[')?.split_at(sequence.len() - 2);
-        let place: (usize, usize) = match (last, numbers.split_once(';')) {
+        let position: (usize, usize) = match (last, numbers.split_once(';')) {
             ("G", None) => (self.row + 1, numbers.parse().ok()?),
             ("H", Some((row, column))) => (row.parse().ok()?, column.parse().ok()?),
             _ => return None,
         };
-        self.go_to_row(place.0 - 1);
-        self.column = place.1 - 1;
+        self.go_to_row(position.0 - 1);
+        self.column = position.1 - 1;
         Some(())
     }
 }
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_character_may_come_in_pieces() {
+    fn a_character_may_be_split_across_writes() {
         let mut screen = TextScreen::new(10);
         for byte in "aé€".as_bytes() {
             screen.feed(&[*byte]);

@@ -3,7 +3,7 @@
 use crate::frames;
 use crate::heap::uncharged;
 use crate::offload;
-use rayos_base::network_port::{Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use std::collections::{BTreeSet, VecDeque};
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Frames that a port holds for a kernel that does not fetch them, as a device's ring.
 const RING_FRAMES: usize = 256;
 /// Frames that a kernel may hold or build in at the same time.
-const OUT_FRAMES: usize = 512;
+const OUTSTANDING_MAX: usize = 512;
 
 /// What goes wrong on the wire; 0 is never, n once in n frames.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +42,7 @@ impl Default for Faults {
 
 /// What the devices on the segment can do.
 #[derive(Clone, Copy, Debug)]
-pub struct DeviceShape {
+pub struct NicFeatures {
     pub mtu: usize,
     pub completes_checksums: bool,
     pub segments_bytes_max: usize,
@@ -50,7 +50,7 @@ pub struct DeviceShape {
     pub is_trusted: bool,
 }
 
-impl Default for DeviceShape {
+impl Default for NicFeatures {
     fn default() -> Self {
         Self {
             mtu: 1500,
@@ -68,7 +68,7 @@ pub struct SegmentCounters {
     pub lost: u64,
     pub duplicated: u64,
     pub corrupted: u64,
-    pub held_up: u64,
+    pub reordered: u64,
 }
 
 struct Arrival {
@@ -76,7 +76,7 @@ struct Arrival {
     bytes: Vec<u8>,
 }
 
-struct Station {
+struct PortState {
     is_up: bool,
     is_plugged: bool,
     arrivals: VecDeque<Arrival>,
@@ -86,7 +86,7 @@ struct Wire {
     now: Instant,
     prng: Prng,
     faults: Faults,
-    stations: Vec<Station>,
+    ports: Vec<PortState>,
     /// From whom to whom nothing passes.
     cuts: BTreeSet<(usize, usize)>,
     counters: SegmentCounters,
@@ -96,26 +96,26 @@ struct Wire {
 #[derive(Clone)]
 pub struct Segment {
     wire: Arc<Mutex<Wire>>,
-    shape: DeviceShape,
+    features: NicFeatures,
 }
 
 impl Segment {
     pub fn new(seed: u64) -> Self {
-        Self::with_shape(seed, DeviceShape::default())
+        Self::with_features(seed, NicFeatures::default())
     }
 
-    pub fn with_shape(seed: u64, shape: DeviceShape) -> Self {
+    pub fn with_features(seed: u64, features: NicFeatures) -> Self {
         let wire = Wire {
             now: Instant::ZERO,
             prng: Prng::new(seed),
             faults: Faults::default(),
-            stations: Vec::new(),
+            ports: Vec::new(),
             cuts: BTreeSet::new(),
             counters: SegmentCounters::default(),
         };
         Self {
             wire: Arc::new(Mutex::new(wire)),
-            shape,
+            features,
         }
     }
 
@@ -128,10 +128,10 @@ impl Segment {
     }
 
     /// Cuts or joins the link of a port.
-    pub fn set_link(&self, station: usize, is_up: bool) {
+    pub fn set_link(&self, index: usize, is_up: bool) {
         let mut wire = self.lock();
-        wire.stations[station].is_up = is_up;
-        wire.stations[station].arrivals.clear();
+        wire.ports[index].is_up = is_up;
+        wire.ports[index].arrivals.clear();
     }
 
     /// Nothing passes from one station to another any more; the way back is another cut.
@@ -145,17 +145,17 @@ impl Segment {
     }
 
     /// Takes a port's device away, or puts it back.
-    pub fn set_plugged(&self, station: usize, is_plugged: bool) {
+    pub fn set_plugged(&self, index: usize, is_plugged: bool) {
         let mut wire = self.lock();
-        wire.stations[station].is_plugged = is_plugged;
-        wire.stations[station].arrivals.clear();
+        wire.ports[index].is_plugged = is_plugged;
+        wire.ports[index].arrivals.clear();
     }
 
     /// A new port on the segment, under the name that its machine gives it.
     pub fn join(&self, name: &'static str) -> SegmentPort {
         let mut wire = self.lock();
-        let station = wire.stations.len();
-        wire.stations.push(Station {
+        let index = wire.ports.len();
+        wire.ports.push(PortState {
             is_up: true,
             is_plugged: true,
             arrivals: VecDeque::new(),
@@ -164,10 +164,10 @@ impl Segment {
         SegmentPort {
             segment: self.clone(),
             name,
-            station,
-            outside: 0,
+            index,
+            outstanding: 0,
             borrowed: Vec::new(),
-            counters: PortCounters::default(),
+            counters: NicCounters::default(),
         }
     }
 
@@ -182,15 +182,15 @@ impl Wire {
     }
 
     /// Carries a frame to every other station, to each with luck of its own.
-    fn carry(&mut self, from: usize, bytes: &[u8]) {
+    fn broadcast(&mut self, from: usize, bytes: &[u8]) {
         self.counters.frames += 1;
-        if !self.stations[from].is_up {
+        if !self.ports[from].is_up {
             return;
         }
-        for to in 0..self.stations.len() {
-            let station = &self.stations[to];
+        for to in 0..self.ports.len() {
+            let port = &self.ports[to];
             let is_cut = self.cuts.contains(&(from, to));
-            if to == from || is_cut || !station.is_up || !station.is_plugged {
+            if to == from || is_cut || !port.is_up || !port.is_plugged {
                 continue;
             }
             let faults = self.faults;
@@ -215,13 +215,13 @@ impl Wire {
         }
         let mut at = self.now + faults.delay;
         if self.is_hit(faults.reorder_one_in) {
-            self.counters.held_up += 1;
+            self.counters.reordered += 1;
             at = at + Duration::from_nanos(self.prng.below(faults.reorder_by.as_nanos()));
         }
-        let arrivals = &mut self.stations[to].arrivals;
+        let arrivals = &mut self.ports[to].arrivals;
         if arrivals.len() < RING_FRAMES {
-            let place = arrivals.partition_point(|other| other.at <= at);
-            arrivals.insert(place, Arrival { at, bytes });
+            let position = arrivals.partition_point(|other| other.at <= at);
+            arrivals.insert(position, Arrival { at, bytes });
         }
     }
 }
@@ -230,26 +230,26 @@ impl Wire {
 pub struct SegmentPort {
     segment: Segment,
     name: &'static str,
-    station: usize,
+    index: usize,
     /// Frames in the kernel's hands.
-    outside: usize,
+    outstanding: usize,
     /// Sent frames of other owners.
     borrowed: Vec<(u8, Frame)>,
-    counters: PortCounters,
+    counters: NicCounters,
 }
 
 impl SegmentPort {
-    pub const fn station(&self) -> usize {
-        self.station
+    pub const fn index(&self) -> usize {
+        self.index
     }
 
     /// Frames that the kernel has taken or received and not given back.
-    pub const fn outside(&self) -> usize {
-        self.outside
+    pub const fn outstanding(&self) -> usize {
+        self.outstanding
     }
 
     pub fn is_plugged(&self) -> bool {
-        self.segment.lock().stations[self.station].is_plugged
+        self.segment.lock().ports[self.index].is_plugged
     }
 
     pub fn advance(&mut self, now: Instant) {
@@ -260,12 +260,12 @@ impl SegmentPort {
     /// When a frame arrives.
     pub fn next_event(&self) -> Option<Instant> {
         let wire = self.segment.lock();
-        let station = &wire.stations[self.station];
-        station.arrivals.front().map(|arrival| arrival.at)
+        let port = &wire.ports[self.index];
+        port.arrivals.front().map(|arrival| arrival.at)
     }
 
     pub const fn hardware_address(&self) -> [u8; 6] {
-        [0x52, 0x54, 0x00, 0x77, 0x00, self.station as u8 + 1]
+        [0x52, 0x54, 0x00, 0x77, 0x00, self.index as u8 + 1]
     }
 
     /// The next frame that has arrived, for hosts that are no kernels.
@@ -276,13 +276,13 @@ impl SegmentPort {
         Some(bytes)
     }
 
-    fn carry(&mut self, frame: &mut Frame) {
+    fn broadcast(&mut self, frame: &mut Frame) {
         self.counters.sent_frames += 1;
         self.counters.sent_bytes += frame.len() as u64;
         let (mut wire, pending) = (self.segment.lock(), frame.pending);
         uncharged(|| {
             offload::perform(frame.bytes_mut(), pending, &mut |bytes| {
-                wire.carry(self.station, bytes);
+                wire.broadcast(self.index, bytes);
             });
         });
     }
@@ -291,65 +291,65 @@ impl SegmentPort {
     pub fn send(&mut self, bytes: &[u8]) {
         if let Some(mut frame) = self.take_frame(bytes.len()) {
             frame.bytes_mut().copy_from_slice(bytes);
-            self.transmit(frame, Offload::Nothing);
+            self.transmit(frame, Offload::None);
         }
     }
 }
 
 impl NetworkPort for SegmentPort {
-    fn facts(&self) -> PortFacts {
-        let shape = self.segment.shape;
-        PortFacts {
+    fn info(&self) -> NicInfo {
+        let features = self.segment.features;
+        NicInfo {
             name: self.name,
             hardware_address: self.hardware_address(),
-            is_link_up: self.segment.lock().stations[self.station].is_up,
-            mtu: shape.mtu,
-            completes_checksums: shape.completes_checksums,
-            segments_bytes_max: shape.segments_bytes_max,
+            is_link_up: self.segment.lock().ports[self.index].is_up,
+            mtu: features.mtu,
+            has_checksum_offload: features.completes_checksums,
+            tso_bytes_max: features.segments_bytes_max,
         }
     }
 
     fn receive(&mut self) -> Option<Frame> {
         let mut wire = self.segment.lock();
         let now = wire.now;
-        let arrivals = &mut wire.stations[self.station].arrivals;
+        let arrivals = &mut wire.ports[self.index].arrivals;
         arrivals.front().filter(|arrival| arrival.at <= now)?;
         let bytes = arrivals.pop_front()?.bytes;
         drop(wire);
         let mut frame = uncharged(|| frames::take(bytes.len()))?;
         frame.bytes_mut().copy_from_slice(&bytes);
-        if self.segment.shape.is_trusted {
-            frame.checksums = Checksums::Trusted;
+        if self.segment.features.is_trusted {
+            frame.checksums = ChecksumStatus::Trusted;
         }
-        self.outside += 1;
+        self.outstanding += 1;
         self.counters.received_frames += 1;
         self.counters.received_bytes += bytes.len() as u64;
         Some(frame)
     }
 
     fn recycle(&mut self, frame: Frame) {
-        self.outside -= 1;
-        frames::give_back(frame);
+        self.outstanding -= 1;
+        frames::release(frame);
     }
 
     fn take_frame(&mut self, bytes: usize) -> Option<Frame> {
-        if self.outside >= OUT_FRAMES {
+        if self.outstanding >= OUTSTANDING_MAX {
             return None;
         }
         let frame = uncharged(|| frames::take(bytes))?;
-        self.outside += 1;
+        self.outstanding += 1;
         Some(frame)
     }
 
     fn transmit(&mut self, mut frame: Frame, offload: Offload) {
-        self.outside -= 1;
+        self.outstanding -= 1;
         frame.pending = offload;
-        self.carry(&mut frame);
-        frames::give_back(frame);
+        self.broadcast(&mut frame);
+        frames::release(frame);
     }
 
     fn transmit_borrowed(&mut self, mut frame: Frame, owner: u8) -> Result<(), Frame> {
-        self.carry(&mut frame);
+        self.broadcast(&mut frame);
         self.borrowed.push((owner, frame));
         Ok(())
     }
@@ -360,7 +360,7 @@ impl NetworkPort for SegmentPort {
 
     fn flush(&mut self) {}
 
-    fn counters(&self) -> PortCounters {
+    fn counters(&self) -> NicCounters {
         self.counters
     }
 }

@@ -117,8 +117,8 @@ impl Console for Wire {
 
     fn read(&mut self, buffer: &mut [u8]) -> usize {
         let count = buffer.len().min(self.to_kernel.len());
-        for (place, byte) in buffer.iter_mut().zip(self.to_kernel.drain(..count)) {
-            *place = byte;
+        for (slot, byte) in buffer.iter_mut().zip(self.to_kernel.drain(..count)) {
+            *slot = byte;
         }
         count
     }

@@ -1,7 +1,7 @@
 //! Cores for jobs: a job's result is there once its cost has passed.
 
 use rayos_base::fixed::Full;
-use rayos_base::job::{EndedJob, Job, JobQueue};
+use rayos_base::job::{FinishedJob, Job, JobQueue};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +10,7 @@ pub struct Workers {
     count: usize,
     queue: JobQueue,
     /// What each busy one runs, and when that is over.
-    busy: Vec<(Instant, Tenant, EndedJob)>,
+    busy: Vec<(Instant, Tenant, FinishedJob)>,
 }
 
 impl Workers {
@@ -25,31 +25,31 @@ impl Workers {
 
     pub fn start(&mut self, now: Instant, job: Job) -> Result<(), Full> {
         self.queue.push(job)?;
-        self.go_on(now);
+        self.advance(now);
         Ok(())
     }
 
-    fn go_on(&mut self, now: Instant) {
+    fn advance(&mut self, now: Instant) {
         while self.busy.len() < self.count
             && let Some(job) = self.queue.take(|_| true)
         {
-            let (number, order) = (job.number, job.order);
+            let (number, order) = (job.number, job.options);
             // As on metal, a panic ends the job and nothing else.
             let ended = catch_unwind(AssertUnwindSafe(|| job.run(now)));
-            let ended = ended.unwrap_or(EndedJob {
+            let ended = ended.unwrap_or(FinishedJob {
                 number,
-                begun: None,
+                started_at: None,
                 result: None,
             });
             self.busy.push((now + order.cost, order.tenant, ended));
         }
     }
 
-    pub fn take_ended(&mut self, now: Instant) -> Option<EndedJob> {
+    pub fn take_ended(&mut self, now: Instant) -> Option<FinishedJob> {
         let index = self.busy.iter().position(|(at, ..)| *at <= now)?;
         let (at, tenant, ended) = self.busy.remove(index);
         self.queue.on_ended(tenant);
-        self.go_on(at);
+        self.advance(at);
         Some(ended)
     }
 

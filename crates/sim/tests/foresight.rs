@@ -4,7 +4,7 @@ use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Signal;
 use rayos_kernel::workloads::containers::Containers;
-use rayos_kernel::workloads::schedule::gauge::Gauge;
+use rayos_kernel::workloads::schedule::gauge::ResourceGauge;
 use rayos_sim::drill::curve::Form;
 use rayos_sim::drill::detection::{GRADUAL, Tally, plan};
 use rayos_sim::drill::recovery::{CASES, compare, long_run};
@@ -19,29 +19,29 @@ fn seconds(count: u64) -> Duration {
 
 #[test]
 fn a_linear_failure_of_each_kind_is_announced_and_a_steady_run_is_not() {
-    for trouble in GRADUAL {
+    for fault in GRADUAL {
         let mut tally = Tally::default();
         for (run, form) in [(0, Form::Linear), (6, Form::Linear), (1, Form::Steady)] {
             tally.add(
-                trouble,
+                fault,
                 &rig::run(Plan {
                     form,
-                    ..plan(trouble, run)
+                    ..plan(fault, run)
                 })
                 .unwrap(),
             );
         }
-        assert_eq!((tally.failures, tally.false_alarms), (2, 0), "{trouble:?}");
-        assert!(tally.in_time() > 0, "{trouble:?}: {:?}", tally.leads);
+        assert_eq!((tally.failures, tally.false_alarms), (2, 0), "{fault:?}");
+        assert!(tally.in_time() > 0, "{fault:?}: {:?}", tally.leads);
     }
 }
 
 #[test]
 fn recovery_averts_what_has_a_remedy_and_nothing_else() {
-    for (name, trouble, is_curable) in CASES {
+    for (name, fault, is_curable) in CASES {
         let plans = [Plan {
             is_curable,
-            ..plan(trouble, 0)
+            ..plan(fault, 0)
         }];
         let [_, without, with, _] = compare(plans.into_iter()).unwrap();
         assert_eq!((without, with), (1, u64::from(!is_curable)), "{name}");
@@ -62,7 +62,7 @@ fn heat_powers_a_node_off_only_if_that_is_enabled() {
         ("recover=shutdown", &[PowerAction::PowerOff]),
     ] {
         let mut world = rig::node(1, settings, None, false);
-        world.machine(0).hardware.sensors.heat_margin = Some(0);
+        world.machine(0).hardware.sensors.thermal_margin = Some(0);
         world.run_for(seconds(120));
         assert_eq!(world.machine(0).power_actions, expected);
         assert_eq!(
@@ -81,8 +81,8 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
     }
     world.run_for(seconds(10));
     for _ in 0..600 {
-        let around = world.kernel(0).around();
-        let used: u64 = around
+        let cx = world.kernel(0).cx();
+        let used: u64 = cx
             .get::<Containers>()
             .programs()
             .map(|it| it.memory_bytes)
@@ -90,7 +90,7 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
         world.machine(0).hardware.leaked_bytes = (249 << 20) + used;
         world.run_for(SECOND);
     }
-    let containers = world.kernel(0).around().get::<Containers>();
+    let containers = world.kernel(0).cx().get::<Containers>();
     let paused: Vec<_> = containers
         .programs()
         .filter(|it| it.is_paused)
@@ -102,7 +102,7 @@ fn the_container_that_uses_up_the_nodes_memory_is_paused_and_no_other() {
         "{}",
         world.answer_of(0, "health history; recover history")
     );
-    assert!(world.kernel(0).around().spare_bytes() > 0);
+    assert!(world.kernel(0).cx().spare_bytes() > 0);
 }
 
 #[test]
@@ -117,8 +117,8 @@ fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
         world.run_for(SECOND);
     }
     let offered = |world: &mut rayos_sim::World| {
-        Gauge::default()
-            .capacity(world.kernel(0).around())
+        ResourceGauge::default()
+            .capacity(world.kernel(0).cx())
             .memory_bytes
     };
     let before = offered(&mut world);
@@ -151,9 +151,9 @@ fn a_replayed_series_is_scored_against_both_baselines() {
     };
     assert!(
         field("error_ratio")
-            .order(&field("error_as_now_ratio"))
+            .total_cmp(&field("error_as_now_ratio"))
             .is_lt()
     );
-    assert!(field("known_found").order(&field("known")).is_eq());
+    assert!(field("known_found").total_cmp(&field("known")).is_eq());
     assert!(series::replay("1\n2\n", 24, "").is_err());
 }

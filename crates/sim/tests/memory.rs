@@ -57,11 +57,11 @@ fn http2(streams: u32) -> Vec<u8> {
     bytes
 }
 
-fn redis(words: &[&str]) -> Vec<u8> {
-    let bulks = words.iter().map(|it| format!("${}\r\n{it}\r\n", it.len()));
+fn redis(args: &[&str]) -> Vec<u8> {
+    let bulks = args.iter().map(|it| format!("${}\r\n{it}\r\n", it.len()));
     format!(
         "AUTH {PASSWORD}\r\n*{}\r\n{}",
-        words.len(),
+        args.len(),
         bulks.collect::<String>()
     )
     .into()
@@ -190,7 +190,7 @@ impl Testbed {
         };
         let mut world = World::new(vec![machine(1), machine(2)]);
         world.run_for(SECOND);
-        (0..2).for_each(|node| world.lay_out(node, "disk0"));
+        (0..2).for_each(|node| world.format_disk(node, "disk0"));
         world.run_for(Duration::from_secs(3));
         let program = programs::compile("cgi").unwrap();
         for node in 0..2 {
@@ -228,7 +228,7 @@ impl Testbed {
         self.heap.inject_failures(0);
         let free = self.heap.free_bytes().unwrap() + self.taken_bytes;
         self.heap.set_free_bytes(free);
-        let spare = self.world.kernel(0).around().spare_bytes();
+        let spare = self.world.kernel(0).cx().spare_bytes();
         // What the kernel has used of its reserve is not made up for.
         self.taken_bytes = match spare.saturating_sub(self.taken_bytes) {
             0 if bytes == 0 => self.taken_bytes,

@@ -13,7 +13,7 @@ fn three_machines() -> World {
 }
 
 /// Everything that the machines have said to the same questions.
-fn story() -> Vec<Vec<u8>> {
+fn transcripts() -> Vec<Vec<u8>> {
     let mut world = three_machines();
     for node in 0..3 {
         world.serial(node).set_loss(50);
@@ -37,15 +37,15 @@ fn story() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_same_seeds_tell_the_same_story_to_the_byte() {
-    let first = story();
-    assert_eq!(first, story());
-    assert!(first.iter().all(|told| told.len() > 1000));
+fn the_same_seeds_give_identical_output() {
+    let first = transcripts();
+    assert_eq!(first, transcripts());
+    assert!(first.iter().all(|output| output.len() > 1000));
     assert!(first[0] != first[1] && first[1] != first[2]);
 }
 
 #[test]
-fn machines_of_one_world_are_machines_of_their_own() {
+fn machines_in_one_world_are_independent() {
     let mut world = three_machines();
     for node in 0..3 {
         world.feed(node, b"cpu | where key=cores_online\n");
@@ -53,18 +53,18 @@ fn machines_of_one_world_are_machines_of_their_own() {
     world.feed(1, b"poweroff\n");
     world.run_for(Duration::from_secs(1));
     for (node, cores) in [(0, 1), (1, 2), (2, 4)] {
-        let told = String::from_utf8(world.serial(node).take_arrived()).unwrap();
+        let output = String::from_utf8(world.serial(node).take_arrived()).unwrap();
         assert!(
-            told.contains(&format!("cores online  {cores}\n")),
-            "{told:?}"
+            output.contains(&format!("cores online  {cores}\n")),
+            "{output:?}"
         );
         let is_off = !world.machine(node).power_actions.is_empty();
         assert_eq!(is_off, node == 1);
     }
     world.feed(2, b"echo still on\n");
     world.run_for(Duration::from_secs(1));
-    let told = world.serial(2).take_arrived();
-    assert_eq!(told, b"\x02still on\n\x030\x05");
+    let output = world.serial(2).take_arrived();
+    assert_eq!(output, b"\x02still on\n\x030\x05");
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn megabytes_without_an_end_are_one_refused_line() {
     }
     world.feed(0, b"\necho heard\n");
     world.run_for(Duration::from_millis(1));
-    let told = String::from_utf8(world.serial(0).take_arrived()).unwrap();
+    let output = String::from_utf8(world.serial(0).take_arrived()).unwrap();
     let expected = "error: the line has 2097152 bytes; at most 1024 are taken\n\x031\x05";
-    assert!(told.contains(expected), "{told:?}");
-    assert!(told.ends_with("\x02heard\n\x030\x05"), "{told:?}");
+    assert!(output.contains(expected), "{output:?}");
+    assert!(output.ends_with("\x02heard\n\x030\x05"), "{output:?}");
 }

@@ -95,7 +95,7 @@ pub const fn solicited_node(address: Ipv6Addr) -> Ipv6Addr {
 }
 
 /// The Ethernet address of a group (RFC 1112, RFC 2464).
-pub const fn group_hardware(group: IpAddr) -> EthernetAddress {
+pub const fn multicast_mac(group: IpAddr) -> EthernetAddress {
     match group {
         IpAddr::V4(group) => {
             let [_, b, c, d] = group.octets();
@@ -109,8 +109,8 @@ pub const fn group_hardware(group: IpAddr) -> EthernetAddress {
 }
 
 /// An address of the prefix that stays the same for the hardware address (RFC 4291, appendix A).
-pub const fn stable_address(prefix: Ipv6Addr, hardware: EthernetAddress) -> Ipv6Addr {
-    let [a, b, c, d, e, f] = hardware.0;
+pub const fn eui64_address(prefix: Ipv6Addr, mac: EthernetAddress) -> Ipv6Addr {
+    let [a, b, c, d, e, f] = mac.0;
     let identifier = u64::from_be_bytes([a ^ 2, b, c, 0xff, 0xfe, d, e, f]);
     let network = prefix.to_bits() & !(u64::MAX as u128);
     Ipv6Addr::from_bits(network | identifier as u128)
@@ -127,7 +127,7 @@ pub const fn is_routable(address: Ipv6Addr) -> bool {
 }
 
 /// Could a station have this address, and be asked from another one?
-pub const fn is_station(address: Ipv4Addr) -> bool {
+pub const fn is_host_address(address: Ipv4Addr) -> bool {
     let first = address.octets()[0];
     first != 0 && first != 127 && first < 224
 }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_contains_what_begins_alike() {
+    fn a_prefix_matches_by_leading_bits() {
         let prefix = Prefix::new("10.1.2.3".parse().unwrap(), 9);
         assert!(prefix.contains("10.127.0.1".parse().unwrap()));
         assert!(!prefix.contains("10.128.0.1".parse().unwrap()));
@@ -161,14 +161,14 @@ mod tests {
     }
 
     #[test]
-    fn derived_addresses_are_those_of_the_standards() {
+    fn derived_addresses_match_the_rfcs() {
         let address: Ipv6Addr = "4037::01:800:200e:8c6c".parse().unwrap();
         let group = solicited_node(address);
         assert_eq!(std::format!("{group}"), "ff02::1:ff0e:8c6c");
-        let hardware = group_hardware(IpAddr::V6(group));
-        assert_eq!(hardware.0, [0x33, 0x33, 0xff, 0x0e, 0x8c, 0x6c]);
-        let hardware = EthernetAddress([0x34, 0x56, 0x78, 0x9a, 0xbc, 0xde]);
-        let stable = stable_address("fe80::".parse().unwrap(), hardware);
+        let mac = multicast_mac(IpAddr::V6(group));
+        assert_eq!(mac.0, [0x33, 0x33, 0xff, 0x0e, 0x8c, 0x6c]);
+        let mac = EthernetAddress([0x34, 0x56, 0x78, 0x9a, 0xbc, 0xde]);
+        let stable = eui64_address("fe80::".parse().unwrap(), mac);
         assert_eq!(std::format!("{stable}"), "fe80::3656:78ff:fe9a:bcde");
     }
 }

@@ -4,13 +4,13 @@ use core::net::IpAddr;
 
 /// A sum that grows piece by piece; pieces may have odd lengths.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Sum {
+pub struct InternetChecksum {
     /// Ones' complement sum in the machine's own byte order.
     total: u64,
     is_odd: bool,
 }
 
-impl Sum {
+impl InternetChecksum {
     pub const fn new() -> Self {
         Self {
             total: 0,
@@ -55,7 +55,7 @@ impl Sum {
 
 /// The checksum of bytes that lie together.
 pub fn checksum(bytes: &[u8]) -> u16 {
-    let mut sum = Sum::new();
+    let mut sum = InternetChecksum::new();
     sum.add(bytes);
     sum.checksum()
 }
@@ -81,8 +81,8 @@ fn sum_of(bytes: &[u8]) -> u64 {
         first = add_with_carry(first, word(low));
         second = add_with_carry(second, word(high));
     }
-    for piece in rest.chunks(8) {
-        first = add_with_carry(first, word(piece));
+    for chunk in rest.chunks(8) {
+        first = add_with_carry(first, word(chunk));
     }
     add_with_carry(first, second)
 }
@@ -93,8 +93,8 @@ fn word(bytes: &[u8]) -> u64 {
         Ok(whole) => u64::from_ne_bytes(whole),
         Err(_) => {
             let mut padded = [0; 8];
-            for (place, byte) in padded.iter_mut().zip(bytes) {
-                *place = *byte;
+            for (slot, byte) in padded.iter_mut().zip(bytes) {
+                *slot = *byte;
             }
             u64::from_ne_bytes(padded)
         }
@@ -108,7 +108,7 @@ mod tests {
     use smoltcp::wire::{IpAddress, IpProtocol, checksum as theirs};
 
     #[test]
-    fn any_bytes_give_the_sum_that_smoltcp_computes() {
+    fn checksum_matches_smoltcp() {
         let mut prng = Prng::new(1);
         let mut bytes = [0; 4096];
         for _ in 0..3000 {
@@ -118,26 +118,26 @@ mod tests {
             }
             let start = prng.below(9) as usize;
             let end = start + prng.below(4000) as usize;
-            let piece = &bytes[start..end];
-            assert_eq!(checksum(piece), !theirs::data(piece));
-            let mut sum = Sum::new();
-            let mut rest = piece;
+            let chunk = &bytes[start..end];
+            assert_eq!(checksum(chunk), !theirs::data(chunk));
+            let mut sum = InternetChecksum::new();
+            let mut rest = chunk;
             while !rest.is_empty() {
                 let cut = (1 + prng.below(700) as usize).min(rest.len());
                 sum.add(&rest[..cut]);
                 rest = &rest[cut..];
             }
-            assert_eq!(sum.checksum(), checksum(piece), "in pieces");
+            assert_eq!(sum.checksum(), checksum(chunk), "in pieces");
         }
     }
 
     #[test]
-    fn the_pseudo_header_is_that_of_the_standards() {
+    fn pseudo_header_matches_smoltcp() {
         let cases = [("10.0.2.15", "10.0.2.2"), ("fe80::1", "2001:db8::9")];
         for (source, destination) in cases {
             let source: IpAddr = source.parse().unwrap();
             let destination: IpAddr = destination.parse().unwrap();
-            let sum = Sum::pseudo_header(source, destination, 17, 1234);
+            let sum = InternetChecksum::pseudo_header(source, destination, 17, 1234);
             let (from, to) = (IpAddress::from(source), IpAddress::from(destination));
             let expected = theirs::pseudo_header(&from, &to, IpProtocol::Udp, 1234);
             assert_eq!(sum.partial(), expected);

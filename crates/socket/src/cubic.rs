@@ -7,7 +7,7 @@ use crate::slow_start::SlowStart;
 use rayos_base::time::{Duration, Instant};
 
 /// Ten segments may be sent at the start (RFC 6928).
-const FIRST_SEGMENTS: usize = 10;
+const INITIAL_SEGMENTS: usize = 10;
 /// Longer than any epoch that ends by a loss; keeps the cube within 128 bits and sense.
 const EPOCH_MS_MAX: u64 = 1 << 22;
 
@@ -30,19 +30,19 @@ pub struct Cubic {
     window_prior: usize,
     epoch: Option<Epoch>,
     /// What did not make a whole byte yet, times the window.
-    rest: u64,
+    remainder: u64,
     slow_start: SlowStart,
 }
 
 impl Cubic {
-    pub fn new(segment: usize) -> Self {
+    pub fn new(mss: usize) -> Self {
         Self {
-            window: FIRST_SEGMENTS * segment,
+            window: INITIAL_SEGMENTS * mss,
             threshold: None,
             window_max: 0,
             window_prior: 0,
             epoch: None,
-            rest: 0,
+            remainder: 0,
             slow_start: SlowStart::default(),
         }
     }
@@ -88,17 +88,17 @@ impl Cubic {
         &mut self,
         now: Instant,
         bytes: usize,
-        segment: usize,
+        mss: usize,
         sample: Option<Duration>,
         round_trip: Duration,
     ) {
         if !self.is_in_slow_start() {
-            self.avoid_congestion(now, bytes, segment, round_trip);
+            self.avoid_congestion(now, bytes, mss, round_trip);
             return;
         }
         let grown = self.slow_start.growth(bytes, sample);
         self.window += grown;
-        if self.slow_start.is_over() {
+        if self.slow_start.is_done() {
             self.threshold = Some(self.window);
         }
         if let Some(threshold) = self.threshold
@@ -106,12 +106,12 @@ impl Cubic {
         {
             let beyond = self.window - threshold;
             self.window = threshold;
-            self.avoid_congestion(now, beyond, segment, round_trip);
+            self.avoid_congestion(now, beyond, mss, round_trip);
         }
     }
 
     /// Something was lost: the window is to become the new threshold.
-    pub fn on_loss(&mut self, segment: usize) {
+    pub fn on_loss(&mut self, mss: usize) {
         self.window_prior = self.window;
         // Fast convergence (section 4.7): leave room for who came later.
         self.window_max = if self.window < self.window_max {
@@ -119,64 +119,58 @@ impl Cubic {
         } else {
             self.window
         };
-        self.threshold = Some((self.window * 7 / 10).max(2 * segment));
+        self.threshold = Some((self.window * 7 / 10).max(2 * mss));
         self.epoch = None;
-        self.rest = 0;
+        self.remainder = 0;
     }
 
     /// Nothing was sent for so long; the curve is not to run on meanwhile (section 5.8).
-    pub fn on_idle(&mut self, idle: Duration, wait: Duration, segment: usize) {
+    pub fn on_idle(&mut self, idle: Duration, rto: Duration, mss: usize) {
         if let Some(epoch) = &mut self.epoch {
             epoch.start = epoch.start + idle;
         }
-        if idle > wait {
-            self.window = self.window.min(FIRST_SEGMENTS * segment);
+        if idle > rto {
+            self.window = self.window.min(INITIAL_SEGMENTS * mss);
         }
     }
 
     /// The path takes only smaller segments; the count of them stays.
-    pub const fn on_segment_size(&mut self, before: usize, after: usize) {
+    pub const fn on_mss_change(&mut self, before: usize, after: usize) {
         if let Some(segments) = self.window.checked_div(before) {
             self.window = segments * after;
         }
     }
 
-    fn avoid_congestion(
-        &mut self,
-        now: Instant,
-        bytes: usize,
-        segment: usize,
-        round_trip: Duration,
-    ) {
-        let mut epoch = self.epoch.unwrap_or_else(|| self.begin_epoch(now, segment));
+    fn avoid_congestion(&mut self, now: Instant, bytes: usize, mss: usize, round_trip: Duration) {
+        let mut epoch = self.epoch.unwrap_or_else(|| self.begin_epoch(now, mss));
         let (window, bytes_wide) = (self.window as u64, bytes as u64);
         // 3 * (1 - beta) / (1 + beta) = 0.529 of a segment a round trip, then a whole one.
         let alpha = match epoch.reno_millibytes / 1000 < self.window_prior as u64 {
             true => 529,
             false => 1000,
         };
-        epoch.reno_millibytes += alpha * bytes_wide * segment as u64 / window.max(1);
+        epoch.reno_millibytes += alpha * bytes_wide * mss as u64 / window.max(1);
         self.epoch = Some(epoch);
         let elapsed = now.since(epoch.start);
         let reno = (epoch.reno_millibytes / 1000) as usize;
-        if self.curve(&epoch, elapsed, segment) < reno {
+        if self.curve(&epoch, elapsed, mss) < reno {
             self.window = self.window.max(reno);
             return;
         }
         let ahead = Duration::from_nanos(elapsed.as_nanos() + round_trip.as_nanos());
         let target = self
-            .curve(&epoch, ahead, segment)
+            .curve(&epoch, ahead, mss)
             .clamp(self.window, self.window + self.window / 2);
-        let credit = self.rest + (target - self.window) as u64 * bytes_wide;
+        let credit = self.remainder + (target - self.window) as u64 * bytes_wide;
         self.window += (credit / window.max(1)) as usize;
-        self.rest = credit % window.max(1);
+        self.remainder = credit % window.max(1);
     }
 
-    fn begin_epoch(&mut self, now: Instant, segment: usize) -> Epoch {
+    fn begin_epoch(&mut self, now: Instant, mss: usize) -> Epoch {
         self.window_max = self.window_max.max(self.window);
-        let short = (self.window_max - self.window) as u128;
+        let deficit = (self.window_max - self.window) as u128;
         // K^3 = short / C, in seconds and segments; 2.5e9 = 1000^3 / 0.4.
-        let k_ms = cube_root(short * 2_500_000_000 / segment.max(1) as u128);
+        let k_ms = cube_root(deficit * 2_500_000_000 / mss.max(1) as u128);
         Epoch {
             start: now,
             k_ms,
@@ -185,10 +179,10 @@ impl Cubic {
     }
 
     /// The window of the curve at a time after the epoch's start.
-    fn curve(&self, epoch: &Epoch, elapsed: Duration, segment: usize) -> usize {
+    fn curve(&self, epoch: &Epoch, elapsed: Duration, mss: usize) -> usize {
         let t = elapsed.as_millis().min(EPOCH_MS_MAX);
         let distance = u128::from(t.abs_diff(epoch.k_ms));
-        let bytes = distance * distance * distance * segment as u128 / 2_500_000_000;
+        let bytes = distance * distance * distance * mss as u128 / 2_500_000_000;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         if t < epoch.k_ms {
             self.window_max.saturating_sub(bytes)
@@ -310,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn time_that_runs_far_ahead_breaks_nothing() {
+    fn large_time_jumps_do_not_overflow() {
         let mut cubic = Cubic::new(SEGMENT);
         cubic.on_loss(SEGMENT);
         cubic.set_window(1);

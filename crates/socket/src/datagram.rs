@@ -6,7 +6,7 @@ use rayos_base::fixed::Handle;
 /// Names one life of one socket.
 pub type SocketId = Handle;
 
-pub trait Datagrams {
+pub trait DatagramSockets {
     /// A socket with a port that is hard to guess; `None` when all are in use.
     fn open(&mut self) -> Option<SocketId>;
 

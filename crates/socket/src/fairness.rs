@@ -4,9 +4,9 @@ use core::net::IpAddr;
 
 /// One client: an IPv4 address, or the /64 that an IPv6 host may choose addresses from.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Client(u64);
+pub struct ClientKey(u64);
 
-impl Client {
+impl ClientKey {
     pub fn of(address: IpAddr) -> Self {
         match address.to_canonical() {
             // No IPv6 host has such a prefix: it is that of groups.
@@ -21,18 +21,18 @@ impl Client {
 }
 
 /// Would whoever holds so many places still hold more than the newcomer after giving one up?
-pub const fn is_greedy(held: usize, newcomer_holds: usize) -> bool {
-    held > newcomer_holds + 1
+pub const fn is_greedy(held: usize, requester_holds: usize) -> bool {
+    held > requester_holds + 1
 }
 
 /// The holder of most places, if that client is greedy beside the newcomer.
-pub fn greediest<I: Iterator<Item = Client> + Clone>(
+pub fn greediest<I: Iterator<Item = ClientKey> + Clone>(
     holders: I,
-    newcomer: Client,
-) -> Option<Client> {
+    requester: ClientKey,
+) -> Option<ClientKey> {
     let held_by = |client| holders.clone().filter(|other| *other == client).count();
     let (held, client) = holders.clone().map(|it| (held_by(it), it)).max()?;
-    is_greedy(held, held_by(newcomer)).then_some(client)
+    is_greedy(held, held_by(requester)).then_some(client)
 }
 
 #[cfg(test)]
@@ -40,8 +40,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_an_ipv4_address_or_half_an_ipv6_address() {
-        let client = |text: &str| Client::of(text.parse().unwrap());
+    fn a_client_is_an_ipv4_address_or_an_ipv6_prefix() {
+        let client = |text: &str| ClientKey::of(text.parse().unwrap());
         assert_eq!(client("fd77::1"), client("fd77::2:0:0:3"));
         assert_ne!(client("fd77::1"), client("fd77:0:0:1::1"));
         assert_eq!(client("10.0.0.1"), client("::ffff:10.0.0.1"));
@@ -49,8 +49,8 @@ mod tests {
     }
 
     #[test]
-    fn only_who_holds_more_gives_way() {
-        let of = |text: &str| text.bytes().map(|byte| Client(byte.into())).collect();
+    fn only_a_client_with_more_slots_is_evicted() {
+        let of = |text: &str| text.bytes().map(|byte| ClientKey(byte.into())).collect();
         let cases = [
             ("aaab", 'c', Some('a')),
             ("aaab", 'b', Some('a')),
@@ -59,10 +59,10 @@ mod tests {
             ("aaaa", 'a', None),
             ("", 'a', None),
         ];
-        for (holders, newcomer, expected) in cases {
-            let holders: std::vec::Vec<Client> = of(holders);
-            let found = greediest(holders.iter().copied(), Client(newcomer.into()));
-            assert_eq!(found, expected.map(|client| Client(client.into())));
+        for (holders, requester, expected) in cases {
+            let holders: std::vec::Vec<ClientKey> = of(holders);
+            let found = greediest(holders.iter().copied(), ClientKey(requester.into()));
+            assert_eq!(found, expected.map(|client| ClientKey(client.into())));
         }
     }
 }

@@ -7,12 +7,12 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod address;
-pub mod carrier;
 pub mod checksum;
 pub mod cubic;
 pub mod datagram;
 pub mod fairness;
 pub mod packet;
-pub mod round_trip;
+pub mod packet_buffer;
+pub mod rtt;
 mod slow_start;
 pub mod stream;

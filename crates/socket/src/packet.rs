@@ -55,14 +55,14 @@ pub struct PacketFacts {
     /// The type of an ICMP message; 0 for others.
     pub icmp_type: u8,
     /// The packet that an ICMP error is about, as far as the error repeats it.
-    pub quoted: Option<Quoted>,
+    pub quoted: Option<QuotedPacket>,
     /// Bytes of the packet, IP header included.
     pub bytes: usize,
 }
 
 /// Whose packet could not go on, as an ICMP error says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Quoted {
+pub struct QuotedPacket {
     pub source: IpAddr,
     pub destination: IpAddr,
     pub protocol: u8,
@@ -73,7 +73,7 @@ pub struct Quoted {
 
 /// The first port that our own TCP connections to elsewhere get (RFC 6056 allows it, and
 /// Linux does the same). Services listen on lower ones.
-pub const CLIENT_PORT_FIRST: u16 = 32_768;
+pub const EPHEMERAL_PORT_FIRST: u16 = 32_768;
 
 /// Numbers of protocols in an IP header.
 pub mod protocol {

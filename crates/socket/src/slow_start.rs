@@ -15,30 +15,30 @@ const SLOW_DIVISOR: usize = 4;
 const SLOW_ROUNDS: u32 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Pace {
+enum Phase {
     Doubling,
     /// `baseline` is the shortest trip when it began.
-    Slow {
+    Conservative {
         baseline: u64,
         rounds: u32,
     },
-    Over,
+    Done,
 }
 
 #[derive(Clone, Debug)]
 pub struct SlowStart {
-    pace: Pace,
-    shortest_before: u64,
-    shortest: u64,
+    phase: Phase,
+    previous_min_rtt: u64,
+    min_rtt: u64,
     samples: u32,
 }
 
 impl Default for SlowStart {
     fn default() -> Self {
         Self {
-            pace: Pace::Doubling,
-            shortest_before: u64::MAX,
-            shortest: u64::MAX,
+            phase: Phase::Doubling,
+            previous_min_rtt: u64::MAX,
+            min_rtt: u64::MAX,
             samples: 0,
         }
     }
@@ -46,52 +46,52 @@ impl Default for SlowStart {
 
 impl SlowStart {
     pub fn begin_round(&mut self) {
-        self.shortest_before = self.shortest;
-        self.shortest = u64::MAX;
+        self.previous_min_rtt = self.min_rtt;
+        self.min_rtt = u64::MAX;
         self.samples = 0;
-        if let Pace::Slow { rounds, baseline } = self.pace {
-            self.pace = match rounds + 1 < SLOW_ROUNDS {
-                true => Pace::Slow {
+        if let Phase::Conservative { rounds, baseline } = self.phase {
+            self.phase = match rounds + 1 < SLOW_ROUNDS {
+                true => Phase::Conservative {
                     baseline,
                     rounds: rounds + 1,
                 },
-                false => Pace::Over,
+                false => Phase::Done,
             };
         }
     }
 
-    pub fn is_over(&self) -> bool {
-        self.pace == Pace::Over
+    pub fn is_done(&self) -> bool {
+        self.phase == Phase::Done
     }
 
     /// What confirmed bytes add to the window.
     pub fn growth(&mut self, bytes: usize, sample: Option<Duration>) -> usize {
         if let Some(sample) = sample {
             self.samples += 1;
-            self.shortest = self.shortest.min(sample.as_nanos());
+            self.min_rtt = self.min_rtt.min(sample.as_nanos());
         }
         if self.samples >= SAMPLES {
-            self.judge();
+            self.update_phase();
         }
-        match self.pace {
-            Pace::Doubling => bytes,
-            Pace::Slow { .. } | Pace::Over => bytes / SLOW_DIVISOR,
+        match self.phase {
+            Phase::Doubling => bytes,
+            Phase::Conservative { .. } | Phase::Done => bytes / SLOW_DIVISOR,
         }
     }
 
-    fn judge(&mut self) {
-        match self.pace {
-            Pace::Doubling if self.shortest_before != u64::MAX => {
-                let rise = (self.shortest_before / 8).clamp(RISE_MIN, RISE_MAX);
-                if self.shortest >= self.shortest_before.saturating_add(rise) {
-                    self.pace = Pace::Slow {
-                        baseline: self.shortest,
+    fn update_phase(&mut self) {
+        match self.phase {
+            Phase::Doubling if self.previous_min_rtt != u64::MAX => {
+                let rise = (self.previous_min_rtt / 8).clamp(RISE_MIN, RISE_MAX);
+                if self.min_rtt >= self.previous_min_rtt.saturating_add(rise) {
+                    self.phase = Phase::Conservative {
+                        baseline: self.min_rtt,
                         rounds: 0,
                     };
                 }
             }
-            Pace::Slow { baseline, .. } if self.shortest < baseline => {
-                self.pace = Pace::Doubling;
+            Phase::Conservative { baseline, .. } if self.min_rtt < baseline => {
+                self.phase = Phase::Doubling;
             }
             _ => {}
         }
@@ -109,21 +109,21 @@ mod tests {
     }
 
     #[test]
-    fn a_rising_trip_slows_the_growth_and_then_ends_it() {
+    fn a_rising_rtt_slows_and_then_ends_slow_start() {
         let mut slow_start = SlowStart::default();
         assert_eq!(round(&mut slow_start, 20), 1600);
         assert_eq!(round(&mut slow_start, 22), 1600);
         assert_eq!(round(&mut slow_start, 40), 7 * 100 + 9 * 25);
         for _ in 0..4 {
-            assert!(!slow_start.is_over());
+            assert!(!slow_start.is_done());
             assert_eq!(round(&mut slow_start, 40), 400);
         }
         round(&mut slow_start, 40);
-        assert!(slow_start.is_over());
+        assert!(slow_start.is_done());
     }
 
     #[test]
-    fn a_trip_that_was_long_by_chance_is_forgiven() {
+    fn slow_start_resumes_after_an_rtt_spike() {
         let mut slow_start = SlowStart::default();
         round(&mut slow_start, 20);
         round(&mut slow_start, 40);

@@ -13,7 +13,7 @@ use poly1305::Poly1305;
 
 pub const LENGTH_BYTES: usize = 4;
 const TAG_BYTES: usize = 16;
-const PADDING_BYTES_LEAST: usize = 4;
+const PADDING_BYTES_MIN: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Algorithm {
@@ -45,7 +45,7 @@ impl Cipher {
     }
 
     /// Bytes of a block, bytes of the length that count towards blocks, and bytes of the tag.
-    const fn shape(&self) -> (usize, usize, usize) {
+    const fn sizes(&self) -> (usize, usize, usize) {
         match self {
             Self::None => (8, LENGTH_BYTES, 0),
             Self::ChaCha(_) => (8, 0, TAG_BYTES),
@@ -75,9 +75,9 @@ impl Direction {
 
     /// Appends a packet with this payload.
     pub fn seal(&mut self, payload: &[u8], out: &mut Vec<u8>) {
-        let (block, counted, _) = self.cipher.shape();
+        let (block, counted, _) = self.cipher.sizes();
         let unpadded = 1 + payload.len();
-        let length = (counted + unpadded + PADDING_BYTES_LEAST).next_multiple_of(block) - counted;
+        let length = (counted + unpadded + PADDING_BYTES_MIN).next_multiple_of(block) - counted;
         let start = out.len();
         out.extend_from_slice(&(length as u32).to_be_bytes());
         out.push((length - unpadded) as u8);
@@ -109,17 +109,17 @@ impl Direction {
     pub fn packet_bytes(
         &self,
         mut head: [u8; LENGTH_BYTES],
-        most: usize,
+        max: usize,
     ) -> Result<usize, SshError> {
         if let Cipher::ChaCha([_, length_key]) = &self.cipher {
             self.stream(length_key).apply_keystream(&mut head);
         }
         let length = u32::from_be_bytes(head) as usize;
-        let (block, counted, tag) = self.cipher.shape();
-        if length > most {
+        let (block, counted, tag) = self.cipher.sizes();
+        if length > max {
             return Err(SshError::TooLong);
         }
-        match length > PADDING_BYTES_LEAST && (counted + length).is_multiple_of(block) {
+        match length > PADDING_BYTES_MIN && (counted + length).is_multiple_of(block) {
             true => Ok(LENGTH_BYTES + length + tag),
             false => Err(SshError::Malformed),
         }
@@ -127,12 +127,12 @@ impl Direction {
 
     /// The payload of a packet that is as long as `packet_bytes` said.
     pub fn open<'a>(&mut self, packet: &'a mut [u8]) -> Result<&'a [u8], SshError> {
-        let (packet, tag) = packet.split_at_mut(packet.len() - self.cipher.shape().2);
+        let (packet, tag) = packet.split_at_mut(packet.len() - self.cipher.sizes().2);
         match &self.cipher {
             Cipher::None => {}
             Cipher::ChaCha([key, _]) => {
                 let (mut stream, poly) = self.begin_payload(key);
-                if !is_same(&poly.compute_unpadded(packet), tag) {
+                if !constant_time_eq(&poly.compute_unpadded(packet), tag) {
                     return Err(SshError::Forged);
                 }
                 stream.apply_keystream(&mut packet[LENGTH_BYTES..]);
@@ -149,7 +149,7 @@ impl Direction {
             usize::from(packet[LENGTH_BYTES]),
             &packet[LENGTH_BYTES + 1..],
         );
-        match (PADDING_BYTES_LEAST..rest.len()).contains(&padding) {
+        match (PADDING_BYTES_MIN..rest.len()).contains(&padding) {
             true => Ok(&rest[..rest.len() - padding]),
             false => Err(SshError::Malformed),
         }
@@ -184,7 +184,7 @@ fn nonce(fixed: [u8; 4], count: u64) -> [u8; 12] {
 }
 
 /// Takes the same time wherever they differ.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let pairs = one.iter().zip(other);
     pairs.fold(0, |all, (one, other)| {
         core::hint::black_box(all | (one ^ other))

@@ -32,7 +32,7 @@ pub const CIPHERS: [(&str, Algorithm); 2] = [
 const MAC: &str = "hmac-sha2-256-etm@openssh.com";
 
 /// The server's KEXINIT.
-pub fn offer(cookie: &[u8]) -> Writer {
+pub fn kexinit(cookie: &[u8]) -> Writer {
     let methods = METHODS.map(|(name, _)| name).join(",") + ",kex-strict-s-v00@openssh.com";
     let ciphers = CIPHERS.map(|(name, _)| name).join(",");
     let lists = [
@@ -48,17 +48,17 @@ pub fn offer(cookie: &[u8]) -> Writer {
 
 /// What follows from the client's KEXINIT.
 #[derive(Clone, Copy)]
-pub struct Choice {
+pub struct Negotiated {
     method: Method,
     /// From the client, and to it.
     ciphers: [Algorithm; 2],
     pub is_strict: bool,
-    pub takes_extensions: bool,
+    pub supports_ext_info: bool,
     /// The next packet is for a method that the client has guessed wrongly.
     pub has_wrong_guess: bool,
 }
 
-impl Choice {
+impl Negotiated {
     pub fn parse(mut reader: Reader<'_>) -> Result<Self, SshError> {
         reader.array::<16>()?;
         let mut lists = [""; 10];
@@ -81,7 +81,7 @@ impl Choice {
                 choose(to, &CIPHERS, "cipher")?,
             ],
             is_strict: has("kex-strict-c-v00@openssh.com"),
-            takes_extensions: has("ext-info-c"),
+            supports_ext_info: has("ext-info-c"),
             has_wrong_guess: reader.flag()? && !is_guess_right,
         })
     }
@@ -96,25 +96,25 @@ fn choose<T: Copy>(list: &str, known: &[(&str, T)], kind: &'static str) -> Resul
 }
 
 /// Everything that the answer to a client's share depends on.
-pub struct Question {
-    pub choice: Choice,
+pub struct KexInput {
+    pub negotiated: Negotiated,
     /// Has both versions and both KEXINITs.
     pub transcript: Sha256,
     pub share: Vec<u8>,
-    pub session: Option<Hash>,
+    pub session_id: Option<Hash>,
     /// For X25519, and for ML-KEM.
     pub random: [[u8; 32]; 2],
 }
 
-pub struct Agreement {
+pub struct KexOutput {
     pub reply: Writer,
-    pub session: Hash,
+    pub session_id: Hash,
     /// From the client, and to it.
     pub ciphers: [Cipher; 2],
 }
 
-impl Question {
-    pub fn answer(self, host: &HostKey) -> Option<Agreement> {
+impl KexInput {
+    pub fn compute(self, host: &HostKey) -> Option<KexOutput> {
         let (lattice_key, point) = self.share.split_last_chunk()?;
         let curve_secret = x25519(self.random[0], *point);
         // A point of low order leaves nothing of our secret.
@@ -122,11 +122,10 @@ impl Question {
             return None;
         }
         let own_point = x25519(self.random[0], X25519_BASEPOINT_BYTES);
-        let (own_share, secret) = match self.choice.method {
-            Method::Curve if lattice_key.is_empty() => (
-                own_point.to_vec(),
-                Writer::default().magnitude(&curve_secret),
-            ),
+        let (own_share, secret) = match self.negotiated.method {
+            Method::Curve if lattice_key.is_empty() => {
+                (own_point.to_vec(), Writer::default().mpint(&curve_secret))
+            }
             Method::Curve => return None,
             Method::Hybrid => {
                 let key = EncapsulationKey::<MlKem768>::new(lattice_key.try_into().ok()?).ok()?;
@@ -148,14 +147,14 @@ impl Question {
             .chain_update(rest.raw(&secret.0).0)
             .finalize()
             .into();
-        let session = self.session.unwrap_or(digest);
+        let session_id = self.session_id.unwrap_or(digest);
         let reply = Writer::new(number::KEX_REPLY)
             .string(blob)
             .string(own_share);
-        Some(Agreement {
+        Some(KexOutput {
             reply: reply.string(host.sign(&digest)),
-            session,
-            ciphers: derive(self.choice.ciphers, &secret.0, &digest, &session),
+            session_id,
+            ciphers: derive(self.negotiated.ciphers, &secret.0, &digest, &session_id),
         })
     }
 }
@@ -165,13 +164,13 @@ pub fn derive(
     algorithms: [Algorithm; 2],
     secret: &[u8],
     digest: &Hash,
-    session: &Hash,
+    session_id: &Hash,
 ) -> [Cipher; 2] {
-    [0, 1].map(|way| {
+    [0, 1].map(|direction| {
         let [nonce, key] =
-            [b'A', b'C'].map(|letter| hash(&[secret, digest, &[letter + way], session]));
+            [b'A', b'C'].map(|letter| hash(&[secret, digest, &[letter + direction], session_id]));
         let keys = [key, hash(&[secret, digest, &key])];
-        Cipher::new(algorithms[usize::from(way)], keys, &nonce)
+        Cipher::new(algorithms[usize::from(direction)], keys, &nonce)
     })
 }
 

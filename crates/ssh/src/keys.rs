@@ -35,12 +35,12 @@ impl Fingerprint {
 
     /// Reads a fingerprint, or the second word of a `.pub` file. It allocates nothing: settings are read before there is a heap.
     pub fn parse(word: &str) -> Result<Self, &'static str> {
-        let mut room = [0; KEY_BYTES_MAX];
+        let mut buffer = [0; KEY_BYTES_MAX];
         if let Some(digits) = word.strip_prefix("SHA256:") {
-            let digest = Base64Unpadded::decode(digits, &mut room).map_err(|_| NOT_A_KEY)?;
+            let digest = Base64Unpadded::decode(digits, &mut buffer).map_err(|_| NOT_A_KEY)?;
             return digest.try_into().map(Self).map_err(|_| NOT_A_KEY);
         }
-        let blob = Base64::decode(word, &mut room).map_err(|_| NOT_A_KEY)?;
+        let blob = Base64::decode(word, &mut buffer).map_err(|_| NOT_A_KEY)?;
         match UserKey::parse(blob) {
             Ok(Some(_)) => Ok(Self::of(blob)),
             Ok(None) => {
@@ -109,7 +109,7 @@ impl<'a> UserKey<'a> {
             ED25519 => Self::Ed25519(reader.string()?),
             ECDSA if reader.text()? == "nistp256" => Self::Ecdsa(reader.string()?),
             RSA => {
-                let (exponent, modulus) = (reader.magnitude()?, reader.magnitude()?);
+                let (exponent, modulus) = (reader.mpint()?, reader.mpint()?);
                 let unused = modulus.first().map_or(0, |first| first.leading_zeros());
                 if !RSA_BITS.contains(&(8 * modulus.len() - unused as usize)) || exponent.len() > 4
                 {
@@ -144,7 +144,7 @@ impl<'a> UserKey<'a> {
             Self::Ecdsa(key) => {
                 let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(key).ok()?;
                 let mut reader = Reader(signature);
-                let mut scalar = || widened(reader.magnitude().ok()?, 32);
+                let mut scalar = || left_pad(reader.mpint().ok()?, 32);
                 let scalars = [scalar()?, scalar()?].concat();
                 let signature = p256::ecdsa::Signature::from_slice(&scalars).ok()?;
                 key.verify_prehash(&Sha256::digest(message), &signature)
@@ -152,7 +152,7 @@ impl<'a> UserKey<'a> {
             }
             Self::Rsa { exponent, modulus } => {
                 // Some clients leave out the leading zeroes.
-                let signature = widened(signature, modulus.len())?;
+                let signature = left_pad(signature, modulus.len())?;
                 let [modulus, exponent] = [modulus, exponent].map(BoxedUint::from_be_slice_vartime);
                 let key = rsa::PublicKey::new(modulus, exponent).ok()?;
                 match algorithm {
@@ -165,7 +165,7 @@ impl<'a> UserKey<'a> {
 }
 
 /// The same number in so many bytes.
-fn widened(number: &[u8], bytes: usize) -> Option<Vec<u8>> {
+fn left_pad(number: &[u8], bytes: usize) -> Option<Vec<u8>> {
     let mut wide = alloc::vec![0; bytes.checked_sub(number.len())?];
     wide.extend_from_slice(number);
     Some(wide)

@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
     }
 
     /// An `mpint` without its leading zeroes.
-    pub fn magnitude(&mut self) -> Result<&'a [u8], SshError> {
+    pub fn mpint(&mut self) -> Result<&'a [u8], SshError> {
         self.string().map(significant)
     }
 }
@@ -109,7 +109,7 @@ impl Writer {
     }
 
     /// An `mpint` that is not negative.
-    pub fn magnitude(self, bytes: &[u8]) -> Self {
+    pub fn mpint(self, bytes: &[u8]) -> Self {
         let bytes = significant(bytes);
         let sign = &[0][..usize::from(bytes.first().is_some_and(|first| *first >= 0x80))];
         self.string([sign, bytes].concat())

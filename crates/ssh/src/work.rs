@@ -1,19 +1,19 @@
 //! The public-key arithmetic of a connection, as a value that another core can compute.
 
-use crate::exchange::{Agreement, Question};
+use crate::exchange::{KexInput, KexOutput};
 use crate::keys::{Fingerprint, HostKey, UserKey};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-pub struct Work(pub(crate) Box<Problem>);
+pub struct Work(pub(crate) Box<Operation>);
 
 /// For `Connection::on_outcome`.
-pub struct Outcome(pub(crate) Solution);
+pub struct Outcome(pub(crate) OperationResult);
 
-pub(crate) enum Problem {
-    Exchange(Question, Arc<HostKey>),
+pub(crate) enum Operation {
+    Exchange(KexInput, Arc<HostKey>),
     Verify {
         blob: Vec<u8>,
         algorithm: String,
@@ -22,8 +22,8 @@ pub(crate) enum Problem {
     },
 }
 
-pub(crate) enum Solution {
-    Exchanged(Option<Box<Agreement>>),
+pub(crate) enum OperationResult {
+    Exchanged(Option<Box<KexOutput>>),
     /// The key, and whether the signature is its.
     Verified(Fingerprint, bool),
 }
@@ -31,10 +31,10 @@ pub(crate) enum Solution {
 impl Work {
     pub fn run(self) -> Outcome {
         Outcome(match *self.0 {
-            Problem::Exchange(question, host) => {
-                Solution::Exchanged(question.answer(&host).map(Box::new))
+            Operation::Exchange(input, host) => {
+                OperationResult::Exchanged(input.compute(&host).map(Box::new))
             }
-            Problem::Verify {
+            Operation::Verify {
                 blob,
                 algorithm,
                 message,
@@ -42,7 +42,7 @@ impl Work {
             } => {
                 let key = UserKey::parse(&blob).ok().flatten();
                 let verified = key.and_then(|key| key.verify(&algorithm, &message, &signature));
-                Solution::Verified(Fingerprint::of(&blob), verified.is_some())
+                OperationResult::Verified(Fingerprint::of(&blob), verified.is_some())
             }
         })
     }

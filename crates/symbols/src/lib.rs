@@ -237,7 +237,7 @@ impl<'a> Symbols<'a> {
     fn source(&self, record: &mut Cursor<'a>, offset: u32) -> Option<Source<'a>> {
         let row_count = record.varint()?;
         let mut row_offset = 0u32;
-        let (mut here, mut before) = (Place::default(), Place::default());
+        let (mut here, mut before) = (FileLine::default(), FileLine::default());
         let mut is_known = false;
         for _ in 0..row_count {
             let step = record.varint()?;
@@ -254,7 +254,7 @@ impl<'a> Symbols<'a> {
                 }
                 WAY_OTHER_FILE => {
                     before = here;
-                    here = Place {
+                    here = FileLine {
                         file: record.varint()?,
                         line: record.varint()?,
                     };
@@ -317,12 +317,12 @@ impl core::error::Error for SymbolsError {}
 
 /// A file and the line in it that the last row named.
 #[derive(Clone, Copy, Default)]
-struct Place {
+struct FileLine {
     file: u32,
     line: u32,
 }
 
-impl Place {
+impl FileLine {
     fn move_by(&mut self, lines: i32) -> Option<()> {
         self.line = self.line.checked_add_signed(lines)?;
         Some(())

@@ -38,7 +38,7 @@ fn golden() -> Vec<u8> {
     blob
 }
 
-fn told(symbols: &Symbols<'_>, address: u64) -> Option<String> {
+fn describe(symbols: &Symbols<'_>, address: u64) -> Option<String> {
     symbols.lookup(address).map(|found| found.to_string())
 }
 
@@ -64,7 +64,11 @@ fn an_address_is_named_with_its_line() {
         (u64::MAX, None),
     ];
     for (address, expected) in cases {
-        assert_eq!(told(&symbols, address).as_deref(), expected, "{address:#x}");
+        assert_eq!(
+            describe(&symbols, address).as_deref(),
+            expected,
+            "{address:#x}"
+        );
     }
     assert_eq!(symbols.function_count(), 2);
     assert_eq!(symbols.row_count(), 6);
@@ -72,7 +76,7 @@ fn an_address_is_named_with_its_line() {
 }
 
 #[test]
-fn a_return_address_behind_the_last_call_still_names_the_caller() {
+fn a_return_address_after_the_last_call_still_names_the_caller() {
     let blob = golden();
     let symbols = Symbols::parse(&blob).unwrap();
     let found = symbols.lookup_return_address(BASE + 0xc0).unwrap();
@@ -81,15 +85,15 @@ fn a_return_address_behind_the_last_call_still_names_the_caller() {
 }
 
 #[test]
-fn bytes_behind_the_blob_do_not_matter() {
+fn trailing_bytes_are_ignored() {
     let mut blob = golden();
     blob.resize(4096, 0);
     let symbols = Symbols::parse(&blob).unwrap();
-    assert_eq!(told(&symbols, BASE).unwrap(), "boot+0x0 at boot.rs:10");
+    assert_eq!(describe(&symbols, BASE).unwrap(), "boot+0x0 at boot.rs:10");
 }
 
 #[test]
-fn what_is_no_blob_says_why() {
+fn invalid_blobs_are_rejected_with_a_reason() {
     let mut section = vec![0u8; 64];
     assert_eq!(Symbols::parse(&[]).unwrap_err(), SymbolsError::NoMagic);
     assert_eq!(Symbols::parse(&section).unwrap_err(), SymbolsError::NoMagic);

@@ -9,11 +9,11 @@
 //! all clients speak at once, they need no pieces.
 //! Invariant: a piece is free, or belongs to exactly one ring, or waits for a card to read it.
 
-use crate::crowd::GROUPS;
-use crate::flights::Flight;
 use crate::header::Range;
-use crate::lent::Shelf;
-use crate::slips::Slips;
+use crate::peer_groups::GROUPS;
+use crate::scoreboard::SentRange;
+use crate::small_buffers::SmallBuffers;
+use crate::spill_vec::VecPool;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::limits::{
@@ -25,140 +25,140 @@ use rayos_base::metric::Usage;
 pub type Chunk = u16;
 
 /// Connections with long lists at the same time: one for so many pieces.
-const CHUNKS_A_LONG_LIST: usize = 16;
+const CHUNKS_PER_SPILL: usize = 16;
 
 #[derive(Clone, Copy, Default)]
-struct ChunkUse {
+struct ChunkState {
     is_in_ring: bool,
     /// Frames for which a card has yet to read it.
     pins: u16,
 }
 
-pub struct Chunks {
+pub struct ChunkPool {
     /// Grows by a piece when no used one is free, so memory is touched when it is needed.
     bytes: Vec<u8>,
     free: Vec<Chunk>,
     /// For each piece that was ever used.
-    uses: Vec<ChunkUse>,
-    slips: Slips,
+    states: Vec<ChunkState>,
+    small_buffers: SmallBuffers,
     count: usize,
     used: usize,
-    most: usize,
+    high_water: usize,
     refused: u64,
     /// Pieces of each group.
     held: Box<[u16]>,
     /// Somebody was refused and no piece has come back since; one has.
-    is_wanted: bool,
-    has_news: bool,
-    pub flights: Shelf<Flight>,
-    pub gaps: Shelf<Range>,
-    pub rings: Shelf<Chunk>,
+    has_waiters: bool,
+    should_wake: bool,
+    pub sent_ranges: VecPool<SentRange>,
+    pub reassembly: VecPool<Range>,
+    pub rings: VecPool<Chunk>,
 }
 
-impl Chunks {
+impl ChunkPool {
     pub fn new(bytes: usize) -> Self {
         let count = (bytes / TCP_CHUNK_BYTES).min(TCP_CHUNKS_MAX);
-        let long_lists = count.div_ceil(CHUNKS_A_LONG_LIST);
+        let spills = count.div_ceil(CHUNKS_PER_SPILL);
         Self {
             bytes: Vec::with_capacity(count * TCP_CHUNK_BYTES),
             free: Vec::with_capacity(count),
-            uses: Vec::with_capacity(count),
-            slips: Slips::new(bytes),
+            states: Vec::with_capacity(count),
+            small_buffers: SmallBuffers::new(bytes),
             count,
             used: 0,
-            most: 0,
+            high_water: 0,
             refused: 0,
             held: alloc::vec![0; GROUPS].into_boxed_slice(),
-            is_wanted: false,
-            has_news: false,
-            flights: Shelf::new(long_lists, TCP_FLIGHTS_MAX),
-            gaps: Shelf::new(long_lists, TCP_GAPS_MAX),
+            has_waiters: false,
+            should_wake: false,
+            sent_ranges: VecPool::new(spills, TCP_FLIGHTS_MAX),
+            reassembly: VecPool::new(spills, TCP_GAPS_MAX),
             // Both directions of a connection may need one.
-            rings: Shelf::new(2 * long_lists, TCP_RING_CHUNKS_MAX),
+            rings: VecPool::new(2 * spills, TCP_RING_CHUNKS_MAX),
         }
     }
 
     /// One more piece for a ring that has `owned`.
     pub fn take(&mut self, group: u16, owned: usize) -> Option<Chunk> {
-        if self.obtainable(group, owned) == 0 {
-            self.refuse();
+        if self.available(group, owned) == 0 {
+            self.record_failure();
             return None;
         }
         let chunk = self.free.pop().unwrap_or_else(|| {
             let chunk = self.bytes.len() / TCP_CHUNK_BYTES;
             self.bytes.resize((chunk + 1) * TCP_CHUNK_BYTES, 0);
-            self.uses.push(ChunkUse::default());
+            self.states.push(ChunkState::default());
             chunk as Chunk
         });
-        self.uses[usize::from(chunk)].is_in_ring = true;
+        self.states[usize::from(chunk)].is_in_ring = true;
         self.held[usize::from(group)] += 1;
         self.used += 1;
-        self.most = self.most.max(self.used);
+        self.high_water = self.high_water.max(self.used);
         Some(chunk)
     }
 
     /// Room for so few bytes that they need no piece.
-    pub fn take_slip(&mut self, bytes: usize) -> Option<Chunk> {
-        self.slips.take(bytes)
+    pub fn take_small(&mut self, bytes: usize) -> Option<Chunk> {
+        self.small_buffers.take(bytes)
     }
 
     /// What is in a slip moves into a whole piece.
-    pub fn copy(&mut self, slip: Chunk, whole: Chunk) {
+    pub fn copy(&mut self, small: Chunk, whole: Chunk) {
         let start = usize::from(whole) * TCP_CHUNK_BYTES;
-        let bytes = self.slips.get(slip).unwrap_or_default();
+        let bytes = self.small_buffers.get(small).unwrap_or_default();
         self.bytes[start..start + bytes.len()].copy_from_slice(bytes);
     }
 
     /// Bytes that a ring without memory gets at least.
-    pub const fn slip_bytes(&self) -> usize {
-        self.slips.obtainable_bytes()
+    pub const fn small_bytes(&self) -> usize {
+        self.small_buffers.available_bytes()
     }
 
     /// Somebody could not write for want of memory, and is to be asked again.
-    pub const fn refuse(&mut self) {
+    pub const fn record_failure(&mut self) {
         self.refused += 1;
-        self.is_wanted = true;
+        self.has_waiters = true;
     }
 
-    pub fn give_back(&mut self, group: u16, chunk: Chunk) {
-        if !self.slips.give_back(chunk) {
+    pub fn release(&mut self, group: u16, chunk: Chunk) {
+        if !self.small_buffers.release(chunk) {
             invariant!(self.used > 0, "a piece of a buffer was given back twice");
             self.held[usize::from(group)] -= 1;
-            self.uses[usize::from(chunk)].is_in_ring = false;
+            self.states[usize::from(chunk)].is_in_ring = false;
             return self.free_if_unused(chunk.into());
         }
-        self.has_news |= core::mem::replace(&mut self.is_wanted, false);
+        self.should_wake |= core::mem::replace(&mut self.has_waiters, false);
     }
 
     fn free_if_unused(&mut self, index: usize) {
-        if let ChunkUse {
+        if let ChunkState {
             is_in_ring: false,
             pins: 0,
-        } = self.uses[index]
+        } = self.states[index]
         {
             self.free.push(index as Chunk);
             self.used -= 1;
-            self.has_news |= core::mem::replace(&mut self.is_wanted, false);
+            self.should_wake |= core::mem::replace(&mut self.has_waiters, false);
         }
     }
 
     /// A card reads the piece with this address; its ring may have given it back just now.
     pub fn pin(&mut self, address: usize) {
         let index = self.index_of(address);
-        if let ChunkUse {
+        if let ChunkState {
             is_in_ring: false,
             pins: 0,
-        } = self.uses[index]
+        } = self.states[index]
         {
             self.free.retain(|free| usize::from(*free) != index);
             self.used += 1;
         }
-        self.uses[index].pins += 1;
+        self.states[index].pins += 1;
     }
 
     pub fn unpin(&mut self, address: usize) {
         let index = self.index_of(address);
-        self.uses[index].pins -= 1;
+        self.states[index].pins -= 1;
         self.free_if_unused(index);
     }
 
@@ -168,8 +168,8 @@ impl Chunks {
     }
 
     /// Has memory come back, once, since somebody was refused?
-    pub const fn take_news(&mut self) -> bool {
-        core::mem::replace(&mut self.has_news, false)
+    pub const fn take_wakeup(&mut self) -> bool {
+        core::mem::replace(&mut self.should_wake, false)
     }
 
     pub const fn refused(&self) -> u64 {
@@ -178,16 +178,16 @@ impl Chunks {
 
     /// All bytes of a piece or a slip.
     pub fn get(&self, chunk: Chunk) -> &[u8] {
-        if let Some(slip) = self.slips.get(chunk) {
-            return slip;
+        if let Some(small) = self.small_buffers.get(chunk) {
+            return small;
         }
         let start = usize::from(chunk) * TCP_CHUNK_BYTES;
         &self.bytes[start..start + TCP_CHUNK_BYTES]
     }
 
     pub fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
-        if Slips::has(chunk) {
-            return self.slips.get_mut(chunk);
+        if SmallBuffers::is_small(chunk) {
+            return self.small_buffers.get_mut(chunk);
         }
         let start = usize::from(chunk) * TCP_CHUNK_BYTES;
         &mut self.bytes[start..start + TCP_CHUNK_BYTES]
@@ -200,7 +200,7 @@ impl Chunks {
 
     /// Pieces that a ring with `owned` of them would get now, one after the other. An eighth
     /// of the memory is kept for those that have none.
-    pub fn obtainable(&self, group: u16, owned: usize) -> usize {
+    pub fn available(&self, group: u16, owned: usize) -> usize {
         let held = usize::from(self.held[usize::from(group)]);
         let free = self.count - self.used;
         // Each piece that is taken is one more held and one less free.
@@ -214,18 +214,18 @@ impl Chunks {
     /// Bytes by which one more buffer may grow: a part of what is left, so that many that
     /// grow at the same time meet before the end.
     pub fn growth_bytes(&self, group: u16) -> usize {
-        self.obtainable(group, 1).min(self.spare() / 4) * TCP_CHUNK_BYTES
+        self.available(group, 1).min(self.spare() / 4) * TCP_CHUNK_BYTES
     }
 
     #[cfg(test)]
     pub fn used(&self) -> usize {
-        self.used + self.slips.used()
+        self.used + self.small_buffers.used()
     }
 
     pub fn usage(&self) -> Usage {
         Usage::of("TCP_CHUNKS_MAX", self.count)
             .used(self.used as u64)
-            .high_water(self.most as u64)
+            .high_water(self.high_water as u64)
             .refused(self.refused)
     }
 }
@@ -234,7 +234,7 @@ impl Chunks {
 mod tests {
     use super::*;
 
-    fn take_all(pool: &mut Chunks, group: u16) -> usize {
+    fn take_all(pool: &mut ChunkPool, group: u16) -> usize {
         let mut owned = 0;
         while pool.take(group, owned).is_some() {
             owned += 1;
@@ -243,13 +243,13 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_that_a_card_reads_goes_to_nobody_else() {
-        let mut pool = Chunks::new(64 * TCP_CHUNK_BYTES);
+    fn a_pinned_chunk_is_not_reused() {
+        let mut pool = ChunkPool::new(64 * TCP_CHUNK_BYTES);
         let read = [0, 1].map(|owned| pool.take(0, owned).unwrap());
         let addresses = read.map(|chunk| pool.get(chunk)[9..].as_ptr().addr());
         pool.pin(addresses[0]);
         for chunk in read {
-            pool.give_back(0, chunk);
+            pool.release(0, chunk);
         }
         pool.pin(addresses[1]);
         assert!(!read.contains(&pool.take(1, 0).unwrap()));
@@ -261,8 +261,8 @@ mod tests {
     }
 
     #[test]
-    fn one_address_cannot_take_the_memory_of_all() {
-        let mut pool = Chunks::new(64 * TCP_CHUNK_BYTES);
+    fn one_address_cannot_exhaust_the_pool() {
+        let mut pool = ChunkPool::new(64 * TCP_CHUNK_BYTES);
         assert_eq!(take_all(&mut pool, 1), 32);
         // More connections of that address get a piece each, up to two thirds of all.
         let more = (0..100).map(|_| take_all(&mut pool, 1)).sum::<usize>();
@@ -275,12 +275,12 @@ mod tests {
     }
 
     #[test]
-    fn who_was_refused_hears_once_that_memory_came_back() {
-        let mut pool = Chunks::new(2 * TCP_CHUNK_BYTES);
+    fn freeing_memory_after_a_failure_wakes_once() {
+        let mut pool = ChunkPool::new(2 * TCP_CHUNK_BYTES);
         let chunk = pool.take(0, 0).unwrap();
-        assert!(!pool.take_news());
+        assert!(!pool.take_wakeup());
         assert_eq!(pool.take(0, 1), None);
-        pool.give_back(0, chunk);
-        assert!(pool.take_news() && !pool.take_news());
+        pool.release(0, chunk);
+        assert!(pool.take_wakeup() && !pool.take_wakeup());
     }
 }

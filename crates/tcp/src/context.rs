@@ -1,12 +1,12 @@
 //! What every step of a connection is given: time, memory, counters.
 
-use crate::chunks::Chunks;
+use crate::chunks::ChunkPool;
 use crate::view::TcpCounters;
 use rayos_base::time::Instant;
 
-pub struct Context<'a> {
+pub struct TcpContext<'a> {
     pub now: Instant,
-    pub pool: &'a mut Chunks,
+    pub pool: &'a mut ChunkPool,
     pub counters: &'a mut TcpCounters,
 }
 

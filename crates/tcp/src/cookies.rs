@@ -19,8 +19,8 @@ use rayos_base::time::{Duration, Instant};
 /// An answer is good in the period in which it was sent and in the next.
 const PERIOD: Duration = Duration::from_secs(64);
 /// Segment sizes that an answer can say; the largest that the peer takes is chosen.
-const SEGMENTS: [u16; 8] = [88, 536, 1200, 1360, 1400, 1440, 1460, 8940];
-const SEGMENT_BITS: u32 = 0b111;
+const MSS_TABLE: [u16; 8] = [88, 536, 1200, 1360, 1400, 1440, 1460, 8940];
+const MSS_BITS: u32 = 0b111;
 /// The window that every such answer tells.
 const WINDOW: u16 = TCP_CHUNK_BYTES as u16;
 
@@ -31,86 +31,86 @@ const NO_SHIFT: u32 = 0b1111;
 const SACK_BIT: u32 = 0b1_0000;
 
 impl Tcp {
-    pub(crate) fn answer_by_cookie(&mut self, now: Instant, flow: Flow, request: &Header) {
-        let least = crate::connection::least_segment(flow.remote.address) as u16;
-        let segment = request.segment_bytes_max.unwrap_or(least);
-        let size = SEGMENTS.iter().rposition(|size| *size <= segment);
-        let cookie = self.cookie(&flow, request.sequence, period(now)) & !SEGMENT_BITS;
-        let timestamps = request.timestamps.map(|theirs| Timestamps {
-            value: clock_with(
+    pub(crate) fn send_cookie(&mut self, now: Instant, flow: Flow, syn: &Header) {
+        let fallback = crate::connection::default_mss(flow.remote.address) as u16;
+        let mss = syn.mss.unwrap_or(fallback);
+        let size = MSS_TABLE.iter().rposition(|size| *size <= mss);
+        let cookie = self.cookie(&flow, syn.sequence, period(now)) & !MSS_BITS;
+        let timestamps = syn.timestamps.map(|theirs| Timestamps {
+            value: encode_options(
                 clock_at(now, self.clock_offset(&flow)),
-                request.window_shift,
-                request.is_sack_permitted,
+                syn.window_shift,
+                syn.is_sack_permitted,
             ),
             echo: theirs.value,
         });
-        let answer = Header {
+        let syn_ack = Header {
             sequence: Sequence::new(cookie | size.unwrap_or(0) as u32),
-            acknowledgement: request.sequence + 1,
+            acknowledgement: syn.sequence + 1,
             flags: flags::SYN | flags::ACK,
             window: WINDOW,
-            window_shift: request
+            window_shift: syn
                 .window_shift
                 .filter(|_| timestamps.is_some())
                 .map(|_| WINDOW_SHIFT),
-            is_sack_permitted: request.is_sack_permitted && timestamps.is_some(),
+            is_sack_permitted: syn.is_sack_permitted && timestamps.is_some(),
             timestamps,
             ..Header::default()
         };
         self.cookies_until = now + PERIOD + PERIOD;
         self.counters.cookies_sent += 1;
-        self.replies.push(flow, answer);
+        self.replies.push(flow, syn_ack);
     }
 
     /// What was half open before this segment, if it confirms an answer of ours.
-    pub(crate) fn half_open_of_cookie(
+    pub(crate) fn check_cookie(
         &self,
         now: Instant,
         flow: Flow,
         listener: u16,
         header: &Header,
     ) -> Option<HalfOpen> {
-        let is_confirmation = header.flags & (flags::ACK | flags::SYN | flags::RST) == flags::ACK;
-        if !is_confirmation || now >= self.cookies_until {
+        let is_plain_ack = header.flags & (flags::ACK | flags::SYN | flags::RST) == flags::ACK;
+        if !is_plain_ack || now >= self.cookies_until {
             return None;
         }
-        let (answer, request) = (header.acknowledgement - 1, header.sequence - 1);
-        let (this, number) = (period(now), answer.number());
-        let is_ours = [this, this.wrapping_sub(1)].into_iter().any(|period| {
-            self.cookie(&flow, request, period) & !SEGMENT_BITS == number & !SEGMENT_BITS
-        });
-        if !is_ours {
+        let (syn_ack, syn) = (header.acknowledgement - 1, header.sequence - 1);
+        let (current, number) = (period(now), syn_ack.number());
+        let is_valid = [current, current.wrapping_sub(1)]
+            .into_iter()
+            .any(|period| self.cookie(&flow, syn, period) & !MSS_BITS == number & !MSS_BITS);
+        if !is_valid {
             return None;
         }
-        let segment = SEGMENTS[(number & SEGMENT_BITS) as usize];
+        let mss = MSS_TABLE[(number & MSS_BITS) as usize];
         let clock = header.timestamps.map(|timestamps| timestamps.echo);
         let shift = clock.map_or(NO_SHIFT, |clock| clock & SHIFT_BITS);
         Some(HalfOpen {
             flow,
             listener,
-            request: Header {
-                sequence: request,
+            syn: Header {
+                sequence: syn,
                 flags: flags::SYN,
-                segment_bytes_max: Some(segment),
+                mss: Some(mss),
                 window_shift: (shift != NO_SHIFT).then_some(shift as u8),
                 is_sack_permitted: clock.is_some_and(|clock| clock & SACK_BIT != 0),
                 timestamps: header.timestamps,
                 ..Header::default()
             },
-            first_sequence: answer,
+            initial_sequence: syn_ack,
             clock_offset: self.clock_offset(&flow),
             window: WINDOW,
             // The route says it as soon as something is sent.
-            mtu: usize::from(segment) + ip_and_tcp_bytes(flow.remote.address),
+            mtu: usize::from(mss) + ip_and_tcp_bytes(flow.remote.address),
             sent: now,
-            was_repeated: true,
+            was_retransmitted: true,
             is_due: false,
-            repeats: 0,
+            retries: 0,
         })
     }
 
-    fn cookie(&self, flow: &Flow, request: Sequence, period: u32) -> u32 {
-        self.secret.cookie(flow, request, period)
+    fn cookie(&self, flow: &Flow, syn: Sequence, period: u32) -> u32 {
+        self.secret.cookie(flow, syn, period)
     }
 }
 
@@ -119,7 +119,7 @@ const fn period(now: Instant) -> u32 {
 }
 
 /// Our clock with what is to be remembered in its low bits, and never ahead of itself.
-const fn clock_with(clock: u32, shift: Option<u8>, has_sack: bool) -> u32 {
+const fn encode_options(clock: u32, shift: Option<u8>, has_sack: bool) -> u32 {
     let shift = match shift {
         Some(shift) => shift as u32,
         None => NO_SHIFT,

@@ -15,7 +15,7 @@ pub struct Flow {
 
 /// In which table a flow is, and where.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Place {
+pub enum FlowSlot {
     Connection(u16),
     HalfOpen(u16),
     TimeWait(u16),
@@ -24,7 +24,7 @@ pub enum Place {
 #[derive(Clone, Copy)]
 struct Entry {
     hash: u32,
-    place: Place,
+    slot: FlowSlot,
 }
 
 /// Open addressing, at most three quarters full, so that a search ends after a few steps.
@@ -64,51 +64,51 @@ impl FlowTable {
     }
 
     /// The first place of that hash for which `is_it` says yes.
-    pub fn find(&self, hash: u32, is_it: impl Fn(Place) -> bool) -> Option<Place> {
-        let mut index = self.home(hash);
+    pub fn find(&self, hash: u32, is_match: impl Fn(FlowSlot) -> bool) -> Option<FlowSlot> {
+        let mut index = self.bucket(hash);
         while let Some(entry) = self.entries[index] {
-            if entry.hash == hash && is_it(entry.place) {
-                return Some(entry.place);
+            if entry.hash == hash && is_match(entry.slot) {
+                return Some(entry.slot);
             }
-            index = self.behind(index);
+            index = self.next_index(index);
         }
         None
     }
 
-    pub fn insert(&mut self, hash: u32, place: Place) {
+    pub fn insert(&mut self, hash: u32, slot: FlowSlot) {
         invariant!(
             self.count + self.count / 3 < self.entries.len(),
             "more flows than the table was made for"
         );
-        let mut index = self.home(hash);
+        let mut index = self.bucket(hash);
         while self.entries[index].is_some() {
-            index = self.behind(index);
+            index = self.next_index(index);
         }
-        self.entries[index] = Some(Entry { hash, place });
+        self.entries[index] = Some(Entry { hash, slot });
         self.count += 1;
     }
 
     /// Takes a flow out and moves up those that stand behind it only because of it.
-    pub fn remove(&mut self, hash: u32, place: Place) {
-        let mut hole = self.home(hash);
-        while self.entries[hole].is_some_and(|entry| entry.place != place) {
-            hole = self.behind(hole);
+    pub fn remove(&mut self, hash: u32, slot: FlowSlot) {
+        let mut hole = self.bucket(hash);
+        while self.entries[hole].is_some_and(|entry| entry.slot != slot) {
+            hole = self.next_index(hole);
         }
         if self.entries[hole].take().is_none() {
             return;
         }
         self.count -= 1;
-        let mut index = self.behind(hole);
+        let mut index = self.next_index(hole);
         while let Some(entry) = self.entries[index] {
-            let (from_home, from_hole) = (
-                self.distance(self.home(entry.hash), index),
+            let (from_bucket, from_hole) = (
+                self.distance(self.bucket(entry.hash), index),
                 self.distance(hole, index),
             );
-            if from_home >= from_hole {
+            if from_bucket >= from_hole {
                 self.entries[hole] = self.entries[index].take();
                 hole = index;
             }
-            index = self.behind(index);
+            index = self.next_index(index);
         }
     }
 
@@ -117,11 +117,11 @@ impl FlowTable {
         self.count
     }
 
-    fn home(&self, hash: u32) -> usize {
+    fn bucket(&self, hash: u32) -> usize {
         hash as usize & (self.entries.len() - 1)
     }
 
-    fn behind(&self, index: usize) -> usize {
+    fn next_index(&self, index: usize) -> usize {
         (index + 1) & (self.entries.len() - 1)
     }
 
@@ -150,17 +150,17 @@ mod tests {
             let number = prng.below(64) as u16;
             // Few hashes, so that runs get long and wrap round the end.
             let hash = 120 + prng.below(12) as u32;
-            let place = Place::Connection(number);
+            let slot = FlowSlot::Connection(number);
             match model.remove(&number) {
-                Some(hash) => table.remove(hash, place),
+                Some(hash) => table.remove(hash, slot),
                 None => {
-                    table.insert(hash, place);
+                    table.insert(hash, slot);
                     model.insert(number, hash);
                 }
             }
             for (number, hash) in &model {
-                let place = Place::Connection(*number);
-                assert_eq!(table.find(*hash, |other| other == place), Some(place));
+                let slot = FlowSlot::Connection(*number);
+                assert_eq!(table.find(*hash, |other| other == slot), Some(slot));
             }
             assert_eq!(table.count(), model.len());
         }

@@ -12,41 +12,41 @@ use rayos_base::limits::TCP_HALF_OPEN_MAX;
 use rayos_base::time::{Duration, Instant};
 
 /// Answers to a request before it is forgotten: after 1, 2, 4, 8 and 16 s.
-const REPEATS_MAX: u32 = 5;
+const RETRIES_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Debug)]
 pub struct HalfOpen {
     pub flow: Flow,
     pub listener: u16,
     /// The peer's SYN.
-    pub request: Header,
-    pub first_sequence: Sequence,
+    pub syn: Header,
+    pub initial_sequence: Sequence,
     pub clock_offset: u32,
     /// The window that our answer tells, and the path it takes.
     pub window: u16,
     pub mtu: usize,
     /// When our answer went out last, and how often it had to.
     pub sent: Instant,
-    pub was_repeated: bool,
+    pub was_retransmitted: bool,
     pub is_due: bool,
-    pub repeats: u32,
+    pub retries: u32,
 }
 
 impl HalfOpen {
     /// Our answer: SYN and ACK, with the options that the peer has offered.
-    pub fn answer(&self, clock: u32, segment_bytes_max: u16) -> Header {
+    pub fn syn_ack(&self, clock: u32, mss: u16) -> Header {
         Header {
-            sequence: self.first_sequence,
-            acknowledgement: self.request.sequence + 1,
+            sequence: self.initial_sequence,
+            acknowledgement: self.syn.sequence + 1,
             flags: flags::SYN | flags::ACK,
             window: self.window,
-            segment_bytes_max: Some(segment_bytes_max),
+            mss: Some(mss),
             window_shift: self
-                .request
+                .syn
                 .window_shift
                 .map(|_| crate::connection::WINDOW_SHIFT),
-            is_sack_permitted: self.request.is_sack_permitted,
-            timestamps: self.request.timestamps.map(|theirs| Timestamps {
+            is_sack_permitted: self.syn.is_sack_permitted,
+            timestamps: self.syn.timestamps.map(|theirs| Timestamps {
                 value: clock,
                 echo: theirs.value,
             }),
@@ -55,20 +55,20 @@ impl HalfOpen {
     }
 }
 
-pub struct HalfOpens {
+pub struct HalfOpenTable {
     entries: Box<[Option<HalfOpen>]>,
     pub timers: Timers,
     count: usize,
-    most: usize,
+    high_water: usize,
 }
 
-impl HalfOpens {
+impl HalfOpenTable {
     pub fn new() -> Self {
         Self {
             entries: alloc::vec![None; TCP_HALF_OPEN_MAX].into_boxed_slice(),
             timers: Timers::new(TCP_HALF_OPEN_MAX),
             count: 0,
-            most: 0,
+            high_water: 0,
         }
     }
 
@@ -88,7 +88,7 @@ impl HalfOpens {
         let index = self.entries.iter().position(Option::is_none)?;
         self.entries[index] = Some(half_open);
         self.count += 1;
-        self.most = self.most.max(self.count);
+        self.high_water = self.high_water.max(self.count);
         Some(index as u16)
     }
 
@@ -100,13 +100,13 @@ impl HalfOpens {
     }
 
     /// The answer went out; says when it is to be repeated.
-    pub fn was_sent(&mut self, index: u16, now: Instant) {
+    pub fn on_sent(&mut self, index: u16, now: Instant) {
         let Some(entry) = self.get_mut(index) else {
             return;
         };
         entry.is_due = false;
         entry.sent = now;
-        let wait = Duration::from_secs(1 << entry.repeats.min(REPEATS_MAX));
+        let wait = Duration::from_secs(1 << entry.retries.min(RETRIES_MAX));
         self.timers.arm(index, now + wait);
     }
 
@@ -115,14 +115,14 @@ impl HalfOpens {
         let Some(entry) = self.get_mut(index) else {
             return false;
         };
-        entry.repeats += 1;
-        entry.was_repeated = true;
+        entry.retries += 1;
+        entry.was_retransmitted = true;
         entry.is_due = true;
-        entry.repeats <= REPEATS_MAX
+        entry.retries <= RETRIES_MAX
     }
 
     /// Those that a listener which is closed has left behind.
-    pub fn of_listener(&self, listener: u16) -> Option<u16> {
+    pub fn find_by_listener(&self, listener: u16) -> Option<u16> {
         let mut entries = self.entries.iter();
         entries
             .position(|entry| entry.is_some_and(|entry| entry.listener == listener))
@@ -133,7 +133,7 @@ impl HalfOpens {
         self.count
     }
 
-    pub const fn most(&self) -> usize {
-        self.most
+    pub const fn high_water(&self) -> usize {
+        self.high_water
     }
 }

@@ -39,7 +39,7 @@ pub struct Header {
     pub acknowledgement: Sequence,
     pub flags: u8,
     pub window: u16,
-    pub segment_bytes_max: Option<u16>,
+    pub mss: Option<u16>,
     pub window_shift: Option<u8>,
     pub is_sack_permitted: bool,
     pub timestamps: Option<Timestamps>,
@@ -56,8 +56,8 @@ pub struct SackBlocks {
 impl SackBlocks {
     /// A block more than there is room for is left out: the next segment tells it again.
     pub fn push(&mut self, range: Range) {
-        if let Some(place) = self.ranges.get_mut(self.count) {
-            *place = range;
+        if let Some(slot) = self.ranges.get_mut(self.count) {
+            *slot = range;
             self.count += 1;
         }
     }
@@ -117,7 +117,7 @@ impl Header {
                     if length < 2 || length > rest.len() {
                         return Err(Malformed);
                     }
-                    self.take_option(*kind, &rest[2..length])?;
+                    self.parse_option(*kind, &rest[2..length])?;
                     rest = &rest[length..];
                 }
             }
@@ -125,9 +125,9 @@ impl Header {
         Ok(())
     }
 
-    fn take_option(&mut self, kind: u8, body: &[u8]) -> Result<(), Malformed> {
+    fn parse_option(&mut self, kind: u8, body: &[u8]) -> Result<(), Malformed> {
         match (kind, body) {
-            (2, [high, low]) => self.segment_bytes_max = Some(u16::from_be_bytes([*high, *low])),
+            (2, [high, low]) => self.mss = Some(u16::from_be_bytes([*high, *low])),
             (3, [shift]) => self.window_shift = Some((*shift).min(WINDOW_SHIFT_MAX)),
             (4, []) => self.is_sack_permitted = true,
             (5, blocks) if !blocks.is_empty() && blocks.len() % 8 == 0 => {
@@ -169,7 +169,7 @@ impl Header {
     }
 
     fn emit_options(&self, writer: &mut Writer<'_>) {
-        if let Some(bytes) = self.segment_bytes_max {
+        if let Some(bytes) = self.mss {
             writer.put(&[2, 4]);
             writer.put(&bytes.to_be_bytes());
         }
@@ -214,11 +214,11 @@ impl Writer<'_> {
 }
 
 fn sequence_at(bytes: &[u8]) -> Sequence {
-    Sequence::new(number_at(bytes))
+    Sequence::new(read_u32(bytes))
 }
 
 /// The number in the first four bytes; 0 when there are fewer, which no caller hands in.
-fn number_at(bytes: &[u8]) -> u32 {
+fn read_u32(bytes: &[u8]) -> u32 {
     bytes
         .first_chunk()
         .map_or(0, |word| u32::from_be_bytes(*word))
@@ -226,8 +226,8 @@ fn number_at(bytes: &[u8]) -> u32 {
 
 fn timestamps_of(numbers: &[u8]) -> Timestamps {
     Timestamps {
-        value: number_at(numbers),
-        echo: number_at(&numbers[4..]),
+        value: read_u32(numbers),
+        echo: read_u32(&numbers[4..]),
     }
 }
 
@@ -242,7 +242,7 @@ mod tests {
             sequence: Sequence::new(0x0102_0304),
             flags: flags::SYN,
             window: 0xfaf0,
-            segment_bytes_max: Some(1460),
+            mss: Some(1460),
             window_shift: Some(7),
             is_sack_permitted: true,
             timestamps: Some(Timestamps { value: 9, echo: 0 }),
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_syn_is_written_as_it_is_read() {
+    fn a_syn_round_trips() {
         let golden = [
             0x04, 0xd2, 0x00, 0x50, 1, 2, 3, 4, 0, 0, 0, 0, 0xa0, 0x02, 0xfa, 0xf0, 0, 0, 0, 0, 2,
             4, 0x05, 0xb4, 4, 2, 8, 10, 0, 0, 0, 9, 0, 0, 0, 0, 1, 3, 3, 7,
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_and_timestamps_are_read_by_somebody_elses_parser() {
+    fn an_independent_parser_reads_our_options() {
         let mut header = Header {
             flags: flags::ACK,
             timestamps: Some(Timestamps { value: 1, echo: 2 }),
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn random_bytes_reach_no_panic() {
+    fn random_bytes_do_not_panic() {
         let mut prng = Prng::new(1);
         let mut bytes = [0; 64];
         for _ in 0..200_000 {

@@ -4,20 +4,20 @@
 //! nobody.
 
 use crate::Tcp;
-use crate::arrive::reset_for;
 use crate::connection::{Connection, State};
-use crate::flow::{Flow, Place};
+use crate::flow::{Flow, FlowSlot};
 use crate::half_open::HalfOpen;
 use crate::header::{Header, flags};
-use crate::segment::Arrival;
+use crate::incoming::reset_for;
+use crate::segment::IncomingSegment;
 use crate::sequence::Sequence;
-use crate::types::End;
+use crate::types::TcpCloseReason;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
 
 impl Tcp {
-    pub fn on_segment(&mut self, now: Instant, arrival: &Arrival<'_>) {
+    pub fn on_segment(&mut self, now: Instant, arrival: &IncomingSegment<'_>) {
         self.counters.segments_received += 1;
         self.now = now;
         let flow = Flow {
@@ -25,63 +25,64 @@ impl Tcp {
             local: arrival.local,
             remote: arrival.remote,
         };
-        let (Ok(header), false) = (Header::parse(arrival.header), is_nobody(&flow)) else {
+        let (Ok(header), false) = (Header::parse(arrival.header), has_invalid_endpoint(&flow))
+        else {
             self.counters.malformed += 1;
             return;
         };
         let hash = self.flows.hash(&flow);
-        match self.place_of(hash, &flow) {
-            Some(Place::Connection(index)) => {
-                let answer = self.with(now, index, |connection, context| {
+        match self.lookup(hash, &flow) {
+            Some(FlowSlot::Connection(index)) => {
+                let reply = self.with_connection(now, index, |connection, context| {
                     connection.on_segment(context, &header, arrival.payload)
                 });
-                if let Some(Some(reset)) = answer {
+                if let Some(Some(reset)) = reply {
                     self.replies.push(flow, reset);
                 }
             }
-            Some(Place::HalfOpen(index)) => {
+            Some(FlowSlot::HalfOpen(index)) => {
                 self.on_half_open(now, index, &header, arrival.payload);
             }
-            Some(Place::TimeWait(index)) => {
+            Some(FlowSlot::TimeWait(index)) => {
                 self.on_time_wait(now, index, &header, arrival.payload);
             }
-            None => self.on_stranger(now, flow, &header, arrival.payload),
+            None => self.on_unknown_flow(now, flow, &header, arrival.payload),
         }
     }
 
-    pub(crate) fn place_of(&self, hash: u32, flow: &Flow) -> Option<Place> {
-        self.flows.find(hash, |place| {
-            let other = match place {
-                Place::Connection(index) => self.table.get(index).map(|it| &it.flow),
-                Place::HalfOpen(index) => self.half_opens.get(index).map(|it| &it.flow),
-                Place::TimeWait(index) => self.time_waits.get(index).map(|it| &it.flow),
+    pub(crate) fn lookup(&self, hash: u32, flow: &Flow) -> Option<FlowSlot> {
+        self.flows.find(hash, |slot| {
+            let other = match slot {
+                FlowSlot::Connection(index) => self.table.get(index).map(|it| &it.flow),
+                FlowSlot::HalfOpen(index) => self.half_opens.get(index).map(|it| &it.flow),
+                FlowSlot::TimeWait(index) => self.time_waits.get(index).map(|it| &it.flow),
             };
             other == Some(flow)
         })
     }
 
-    fn on_stranger(&mut self, now: Instant, flow: Flow, header: &Header, payload: &[u8]) {
+    fn on_unknown_flow(&mut self, now: Instant, flow: Flow, header: &Header, payload: &[u8]) {
         if header.has(flags::RST) {
             return;
         }
         match self.listeners.find(&flow) {
             Some(listener) if header.has(flags::ACK) => {
-                self.on_confirmation(now, flow, listener, header, payload);
+                self.on_cookie_ack(now, flow, listener, header, payload);
             }
             Some(listener) => {
                 if header.has(flags::SYN) && !header.has(flags::FIN) {
-                    self.on_request(now, flow, listener, header);
+                    self.on_syn(now, flow, listener, header);
                 }
             }
             None => {
                 let reset = reset_for(header, payload.len());
-                self.replies.push_to_stranger(now, flow, reset);
+                self.replies.push_rate_limited(now, flow, reset);
             }
         }
     }
 
     /// A stranger confirms something: an answer that was not remembered, or nothing.
-    fn on_confirmation(
+    fn on_cookie_ack(
         &mut self,
         now: Instant,
         flow: Flow,
@@ -89,61 +90,64 @@ impl Tcp {
         header: &Header,
         payload: &[u8],
     ) {
-        match self.half_open_of_cookie(now, flow, listener, header) {
+        match self.check_cookie(now, flow, listener, header) {
             Some(known) => {
                 self.counters.cookies_accepted += 1;
                 self.admit(now, &known, header, payload);
             }
             None => {
                 let reset = reset_for(header, payload.len());
-                self.replies.push_to_stranger(now, flow, reset);
+                self.replies.push_rate_limited(now, flow, reset);
             }
         }
     }
 
     /// Somebody asks for a connection: it costs little until he has confirmed that it was
     /// him, and nothing while many ask.
-    fn on_request(&mut self, now: Instant, flow: Flow, listener: u16, header: &Header) {
-        let has_room = self.listeners.get(listener).is_some_and(|it| it.has_room());
-        if !has_room {
+    fn on_syn(&mut self, now: Instant, flow: Flow, listener: u16, header: &Header) {
+        let has_capacity = self
+            .listeners
+            .get(listener)
+            .is_some_and(|it| it.has_capacity());
+        if !has_capacity {
             self.counters.backlog_full += 1;
             return;
         }
         if self.half_opens.is_full() {
-            self.requests_answered += 1;
-            self.answer_by_cookie(now, flow, header);
+            self.syns_answered += 1;
+            self.send_cookie(now, flow, header);
             return;
         }
         let group = self.secret.group(flow.remote.address);
-        if self.table.is_full() && self.in_the_way(now, group).is_none() {
+        if self.table.is_full() && self.eviction_candidate(now, group).is_none() {
             self.counters.connections_refused += 1;
             return;
         }
         let half_open = HalfOpen {
             flow,
             listener,
-            request: *header,
-            first_sequence: self.first_sequence(now, &flow),
+            syn: *header,
+            initial_sequence: self.initial_sequence(now, &flow),
             clock_offset: self.clock_offset(&flow),
-            window: self.first_window(group),
+            window: self.initial_window(group),
             mtu: 0,
             sent: now,
-            was_repeated: false,
+            was_retransmitted: false,
             is_due: true,
-            repeats: 0,
+            retries: 0,
         };
         if let Some(index) = self.half_opens.insert(half_open) {
-            self.requests_answered += 1;
+            self.syns_answered += 1;
             let hash = self.flows.hash(&flow);
-            self.flows.insert(hash, Place::HalfOpen(index));
-            self.to_answer.push(index);
+            self.flows.insert(hash, FlowSlot::HalfOpen(index));
+            self.syn_ack_queue.push(index);
         }
     }
 
     pub(crate) fn drop_half_open(&mut self, index: u16) -> Option<HalfOpen> {
         let half_open = self.half_opens.remove(index)?;
         let hash = self.flows.hash(&half_open.flow);
-        self.flows.remove(hash, Place::HalfOpen(index));
+        self.flows.remove(hash, FlowSlot::HalfOpen(index));
         Some(half_open)
     }
 
@@ -151,7 +155,7 @@ impl Tcp {
         let Some(half_open) = self.half_opens.get_mut(index) else {
             return;
         };
-        let next = half_open.request.sequence + 1;
+        let next = half_open.syn.sequence + 1;
         if header.has(flags::RST) {
             if header.sequence == next {
                 self.counters.resets_received += 1;
@@ -163,14 +167,14 @@ impl Tcp {
             // The same request again, or a new one: a peer that does not know our answer
             // resets it, and then its new request is heard.
             half_open.is_due = true;
-            half_open.was_repeated = true;
-            self.to_answer.push(index);
+            half_open.was_retransmitted = true;
+            self.syn_ack_queue.push(index);
             return;
         }
         if !header.has(flags::ACK) {
             return;
         }
-        let is_old = match (half_open.request.timestamps, header.timestamps) {
+        let is_old = match (half_open.syn.timestamps, header.timestamps) {
             (Some(first), Some(now)) => {
                 Sequence::new(now.value).is_before(Sequence::new(first.value))
             }
@@ -183,12 +187,12 @@ impl Tcp {
         let known = *half_open;
         if is_old || !is_in_window {
             self.counters.unacceptable += 1;
-        } else if header.acknowledgement == known.first_sequence + 1 {
+        } else if header.acknowledgement == known.initial_sequence + 1 {
             // Without room the peer takes it for a loss and tries again; so do we.
             self.admit(now, &known, header, payload);
         } else {
             // It may confirm an answer from before there was a place to remember it.
-            self.on_confirmation(now, known.flow, known.listener, header, payload);
+            self.on_cookie_ack(now, known.flow, known.listener, header, payload);
         }
     }
 
@@ -197,33 +201,33 @@ impl Tcp {
         let Some(listener) = self.listeners.get(half_open.listener) else {
             return;
         };
-        let (has_room, patience) = (listener.has_room(), listener.patience);
-        if !has_room {
+        let (has_capacity, timeout) = (listener.has_capacity(), listener.idle_timeout);
+        if !has_capacity {
             self.counters.backlog_full += 1;
             return;
         }
         let flow = half_open.flow;
         let group = self.secret.group(flow.remote.address);
-        if !self.make_room(now, group) {
+        if !self.ensure_slot(now, group) {
             return;
         }
         let hash = self.flows.hash(&flow);
-        let mut connection = Connection::accepted(now, hash, half_open, group);
-        connection.patience = patience;
+        let mut connection = Connection::passive_open(now, hash, half_open, group);
+        connection.idle_timeout = timeout;
         let Some(index) = self.table.insert(connection) else {
             return;
         };
-        if let Some(Place::HalfOpen(old)) = self.place_of(hash, &flow) {
+        if let Some(FlowSlot::HalfOpen(old)) = self.lookup(hash, &flow) {
             self.drop_half_open(old);
         }
-        self.flows.insert(hash, Place::Connection(index));
-        self.guests.enter(group, index);
+        self.flows.insert(hash, FlowSlot::Connection(index));
+        self.inbound.insert(group, index);
         self.counters.connections_accepted += 1;
-        self.maybe_offer(index);
-        let answer = self.with(now, index, |connection, context| {
+        self.maybe_enqueue(index);
+        let reply = self.with_connection(now, index, |connection, context| {
             connection.on_segment(context, header, payload)
         });
-        if let Some(Some(reset)) = answer {
+        if let Some(Some(reset)) = reply {
             self.replies.push(flow, reset);
         }
     }
@@ -236,17 +240,17 @@ impl Tcp {
             // RFC 1337: a late reset must not end the wait.
             return;
         }
-        if time_wait.gives_way_to(header) && self.listeners.find(&time_wait.flow).is_some() {
-            self.forget(index);
-            self.on_stranger(now, time_wait.flow, header, payload);
+        if time_wait.allows_reuse(header) && self.listeners.find(&time_wait.flow).is_some() {
+            self.remove_time_wait(index);
+            self.on_unknown_flow(now, time_wait.flow, header, payload);
             return;
         }
         if header.sequence_length(payload.len()) > 0 {
             if header.has(flags::FIN) {
-                self.time_waits.prolong(now, index);
+                self.time_waits.restart(now, index);
             }
-            let answer = time_wait.answer(now);
-            self.replies.push_to_stranger(now, time_wait.flow, answer);
+            let reply = time_wait.ack(now);
+            self.replies.push_rate_limited(now, time_wait.flow, reply);
         }
     }
 
@@ -266,8 +270,10 @@ impl Tcp {
             local,
             remote,
         };
-        if let Some(index) = self.quoted(&flow, sequence) {
-            self.with(now, index, |connection, _| connection.learn_path(now, mtu));
+        if let Some(index) = self.find_quoted(&flow, sequence) {
+            self.with_connection(now, index, |connection, _| {
+                connection.reduce_path_mtu(now, mtu)
+            });
         }
     }
 
@@ -280,46 +286,46 @@ impl Tcp {
         local: Endpoint,
         remote: Endpoint,
         sequence: u32,
-        end: End,
+        end: TcpCloseReason,
     ) {
         let flow = Flow {
             tenant,
             local,
             remote,
         };
-        let Some(index) = self.quoted(&flow, sequence) else {
+        let Some(index) = self.find_quoted(&flow, sequence) else {
             return;
         };
-        self.with(now, index, |connection, _| {
+        self.with_connection(now, index, |connection, _| {
             connection.soft_error = Some(end);
             // An open connection outlives such messages (RFC 5927, section 4); whoever waits
             // for one to open is told at once (RFC 5461, section 4.1).
             if matches!(connection.state, State::SynSent { .. }) {
-                connection.end_with(end);
+                connection.close_with(end);
             }
         });
     }
 
     /// The connection that has just that sequence number on its way: whoever only guesses
     /// the endpoints does not know it.
-    fn quoted(&self, flow: &Flow, sequence: u32) -> Option<u16> {
+    fn find_quoted(&self, flow: &Flow, sequence: u32) -> Option<u16> {
         let hash = self.flows.hash(flow);
-        let Some(Place::Connection(index)) = self.place_of(hash, flow) else {
+        let Some(FlowSlot::Connection(index)) = self.lookup(hash, flow) else {
             return None;
         };
         let connection = self.table.get(index)?;
         let sequence = Sequence::new(sequence);
         let sender = &connection.sender;
-        let is_ours = match connection.state.is_opening() {
-            true => sequence == connection.first_sequence,
-            false => !sequence.is_before(sender.first) && sequence.is_before(sender.next),
+        let is_in_flight = match connection.state.is_opening() {
+            true => sequence == connection.initial_sequence,
+            false => !sequence.is_before(sender.unacked) && sequence.is_before(sender.next),
         };
-        is_ours.then_some(index)
+        is_in_flight.then_some(index)
     }
 }
 
 /// Ports and addresses that nobody can have.
-fn is_nobody(flow: &Flow) -> bool {
+fn has_invalid_endpoint(flow: &Flow) -> bool {
     let address = flow.remote.address;
     flow.local.port == 0
         || flow.remote.port == 0

@@ -10,105 +10,107 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod arrive;
+mod ack;
 mod chunks;
-mod confirm;
 mod connection;
 mod context;
 mod cookies;
-mod crowd;
-mod depart;
-mod expire;
-mod flights;
+mod eviction;
 mod flow;
-mod gaps;
 mod half_open;
 mod header;
+mod incoming;
+mod index_queue;
 mod input;
-mod lent;
 mod listeners;
 mod lists;
+mod outgoing;
 mod output;
+mod peer_groups;
 mod rack;
-mod ready;
+mod reassembly;
 mod receiver;
 mod replies;
 mod ring;
-mod room;
 mod saved;
+mod scoreboard;
 mod secret;
 pub mod segment;
 mod sender;
 mod sequence;
-mod service;
-mod slips;
+mod small_buffers;
+mod socket;
+mod spill_vec;
 mod streams;
 mod table;
 #[cfg(test)]
 mod tests;
 mod time_wait;
+mod timeouts;
 mod timers;
 mod types;
 mod view;
 
 pub use saved::{SavedConnection, SavedPort};
 pub use streams::{ServicePorts, TcpStreams};
-pub use types::{ConnectionId, End, Event, ListenerId, Options, StateName, Status, TcpError};
+pub use types::{
+    ConnectionId, ListenerId, TcpCloseReason, TcpError, TcpEvent, TcpOptions, TcpState, TcpStatus,
+};
 pub use view::{ConnectionFilter, ConnectionView, ListenerView, TcpCounters, TcpView};
 
-use chunks::Chunks;
+use chunks::ChunkPool;
 use connection::{Connection, State};
-use context::Context;
-use crowd::Crowd;
-use flow::{FlowTable, Place};
-use half_open::HalfOpens;
+use context::TcpContext;
+use flow::{FlowSlot, FlowTable};
+use half_open::HalfOpenTable;
+use index_queue::IndexQueue;
 use listeners::Listeners;
+use peer_groups::PeerGroups;
 use rayos_base::limits::{
     TCP_AUDIENCES_MAX, TCP_CONNECTIONS_MAX, TCP_HALF_OPEN_MAX, TCP_LISTENERS_MAX, TCP_ORPHANS_MAX,
     TCP_TIME_WAIT_MAX,
 };
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use ready::Ready;
-use receiver::Confirm;
-use replies::Replies;
+use receiver::AckDue;
+use replies::ReplyQueue;
 use secret::Secret;
-use table::Table;
-use time_wait::{TimeWait, TimeWaits};
+use table::ConnectionTable;
+use time_wait::{TimeWait, TimeWaitTable};
 use timers::Timers;
 
 /// Memory for buffers that a connection has on average; an idle one needs none. 32 MiB, which
 /// a machine with 1 GiB gives, make 16,384 connections.
-const BUFFER_BYTES_A_CONNECTION: usize = 2048;
+const BUFFER_BYTES_PER_CONNECTION: usize = 2048;
 /// Released connections that may still have something to say, among all.
-const CONNECTIONS_AN_ORPHAN: usize = 8;
+const CONNECTIONS_PER_ORPHAN: usize = 8;
 
 /// All connections and listeners of the machine.
 pub struct Tcp {
     secret: Secret,
-    pool: Chunks,
+    pool: ChunkPool,
     counters: TcpCounters,
     /// Requests for a connection that were answered.
-    requests_answered: u64,
-    table: Table,
+    syns_answered: u64,
+    table: ConnectionTable,
     flows: FlowTable,
     timers: Timers,
     listeners: Listeners,
     /// Accepted connections, and released ones, by the addresses of their peers.
-    guests: Crowd,
-    orphans: Crowd,
+    inbound: PeerGroups,
+    orphans: PeerGroups,
     orphans_max: usize,
-    half_opens: HalfOpens,
-    time_waits: TimeWaits,
-    replies: Replies,
+    half_opens: HalfOpenTable,
+    time_waits: TimeWaitTable,
+    replies: ReplyQueue,
     /// Who has something to send, and whose user has something to be told.
-    to_send: Ready,
-    to_answer: Ready,
+    send_queue: IndexQueue,
+    syn_ack_queue: IndexQueue,
     /// One list for each audience.
-    to_tell: [Ready; TCP_AUDIENCES_MAX],
+    event_queues: [IndexQueue; TCP_AUDIENCES_MAX],
     /// Whose user could not write for want of memory, and how many of them are to try again now.
-    starved: Ready,
-    starved_to_tell: usize,
+    starved: IndexQueue,
+    starved_to_wake: usize,
     /// Moves on with each port that is chosen (RFC 6056).
     port_step: u64,
     /// The time of the last call that knew it.
@@ -116,7 +118,7 @@ pub struct Tcp {
     /// Answers that were not remembered may be confirmed until then.
     cookies_until: Instant,
     /// Memory has come back, and servers that wanted some are to be asked again.
-    has_memory_news: bool,
+    has_freed_memory: bool,
     /// When the network took nothing last, and was not tried since.
     busy_since: Option<Instant>,
 }
@@ -125,35 +127,36 @@ impl Tcp {
     /// `secret` is random and never leaves the machine; `buffer_bytes` is what the buffers
     /// of all connections may take together.
     pub fn new(secret: [u8; 16], buffer_bytes: usize) -> Self {
-        let pool = Chunks::new(buffer_bytes);
-        let connections = (buffer_bytes / BUFFER_BYTES_A_CONNECTION).clamp(1, TCP_CONNECTIONS_MAX);
-        let numbers = Table::numbers(connections);
+        let pool = ChunkPool::new(buffer_bytes);
+        let connections =
+            (buffer_bytes / BUFFER_BYTES_PER_CONNECTION).clamp(1, TCP_CONNECTIONS_MAX);
+        let slots = ConnectionTable::slot_count(connections);
         let flows = connections + TCP_HALF_OPEN_MAX + TCP_TIME_WAIT_MAX;
         let key = u128::from_le_bytes(secret);
         Self {
             secret: Secret::new(secret),
             counters: TcpCounters::default(),
-            requests_answered: 0,
-            table: Table::new(connections),
+            syns_answered: 0,
+            table: ConnectionTable::new(connections),
             flows: FlowTable::new(flows, (key as u64).rotate_left(32) ^ (key >> 64) as u64),
-            timers: Timers::new(numbers),
-            listeners: Listeners::new(numbers),
-            guests: Crowd::new(numbers),
-            orphans: Crowd::new(numbers),
-            orphans_max: (connections / CONNECTIONS_AN_ORPHAN).clamp(1, TCP_ORPHANS_MAX),
-            half_opens: HalfOpens::new(),
-            time_waits: TimeWaits::new(),
-            replies: Replies::new(),
-            to_send: Ready::new(numbers),
-            to_answer: Ready::new(TCP_HALF_OPEN_MAX),
-            to_tell: core::array::from_fn(|_| Ready::new(numbers)),
-            starved: Ready::new(numbers),
-            starved_to_tell: 0,
+            timers: Timers::new(slots),
+            listeners: Listeners::new(slots),
+            inbound: PeerGroups::new(slots),
+            orphans: PeerGroups::new(slots),
+            orphans_max: (connections / CONNECTIONS_PER_ORPHAN).clamp(1, TCP_ORPHANS_MAX),
+            half_opens: HalfOpenTable::new(),
+            time_waits: TimeWaitTable::new(),
+            replies: ReplyQueue::new(),
+            send_queue: IndexQueue::new(slots),
+            syn_ack_queue: IndexQueue::new(TCP_HALF_OPEN_MAX),
+            event_queues: core::array::from_fn(|_| IndexQueue::new(slots)),
+            starved: IndexQueue::new(slots),
+            starved_to_wake: 0,
             pool,
             port_step: 0,
             now: Instant::ZERO,
             cookies_until: Instant::ZERO,
-            has_memory_news: false,
+            has_freed_memory: false,
             busy_since: None,
         }
     }
@@ -168,10 +171,10 @@ impl Tcp {
     }
 
     pub fn view(&self) -> TcpView {
-        let usage = |name, capacity, used: usize, most: usize, refused| {
+        let usage = |name, capacity, used: usize, high_water: usize, refused| {
             Usage::of(name, capacity)
                 .used(used as u64)
-                .high_water(most as u64)
+                .high_water(high_water as u64)
                 .refused(refused)
         };
         let counters = TcpCounters {
@@ -185,14 +188,14 @@ impl Tcp {
                 "TCP_CONNECTIONS_MAX",
                 table.capacity(),
                 table.used(),
-                table.most(),
+                table.high_water(),
                 counters.connections_refused + counters.guests_displaced,
             ),
             half_open: usage(
                 "TCP_HALF_OPEN_MAX",
                 TCP_HALF_OPEN_MAX,
                 half_opens.count(),
-                half_opens.most(),
+                half_opens.high_water(),
                 0,
             )
             .ring(),
@@ -200,7 +203,7 @@ impl Tcp {
                 "TCP_ORPHANS_MAX",
                 self.orphans_max,
                 self.orphans.count(),
-                self.orphans.most(),
+                self.orphans.high_water(),
                 counters.orphans_displaced,
             )
             .ring(),
@@ -208,7 +211,7 @@ impl Tcp {
                 "TCP_TIME_WAIT_MAX",
                 TCP_TIME_WAIT_MAX,
                 time_waits.count(),
-                time_waits.most(),
+                time_waits.high_water(),
                 counters.time_wait_dropped,
             )
             .ring(),
@@ -229,14 +232,14 @@ impl Tcp {
     }
 
     /// Has a connection become ready to be accepted since the last call?
-    pub fn take_newcomer(&mut self) -> bool {
-        core::mem::take(&mut self.listeners.has_newcomer)
+    pub fn take_accept_ready(&mut self) -> bool {
+        core::mem::take(&mut self.listeners.is_accept_ready)
     }
 
     /// Silent clients that the listeners of a port have let go.
-    pub fn hung_up(&self, port: u16) -> u64 {
+    pub fn idle_closed(&self, port: u16) -> u64 {
         let listeners = self.listeners().filter(|listener| listener.port == port);
-        listeners.map(|listener| listener.hung_up).sum()
+        listeners.map(|listener| listener.idle_closed).sum()
     }
 
     pub fn listeners(&self) -> impl Iterator<Item = ListenerView> {
@@ -244,70 +247,70 @@ impl Tcp {
     }
 
     /// The window that a SYN of ours tells: what memory allows, without a scale.
-    fn first_window(&self, group: u16) -> u16 {
+    fn initial_window(&self, group: u16) -> u16 {
         let bytes = rayos_base::limits::TCP_CHUNK_BYTES + self.pool.growth_bytes(group);
         u16::try_from(bytes).unwrap_or(u16::MAX)
     }
 
     /// Lets a connection do something and sees to what follows from it.
-    fn with<T>(
+    fn with_connection<T>(
         &mut self,
         now: Instant,
         index: u16,
-        act: impl FnOnce(&mut Connection, &mut Context<'_>) -> T,
+        act: impl FnOnce(&mut Connection, &mut TcpContext<'_>) -> T,
     ) -> Option<T> {
         let connection = self.table.get_mut(index)?;
-        let mut context = Context {
+        let mut context = TcpContext {
             now,
             pool: &mut self.pool,
             counters: &mut self.counters,
         };
         let result = act(connection, &mut context);
-        self.settle(index);
+        self.update_queues(index);
         Some(result)
     }
 
     /// Enters a connection in the lists that its new state asks for.
-    fn settle(&mut self, index: u16) {
+    fn update_queues(&mut self, index: u16) {
         let Some(connection) = self.table.get(index) else {
             return;
         };
-        if connection.state.is_over() {
-            self.settle_ended(index);
+        if connection.state.is_closed() {
+            self.on_closed(index);
             return;
         }
         if connection.wants_to_send(&self.pool) {
-            self.to_send.push(index);
+            self.send_queue.push(index);
         }
         if let Some(deadline) = connection.deadline() {
             self.timers.arm(index, deadline);
         }
-        if connection.waits_at.is_some() {
-            self.maybe_offer(index);
+        if connection.listener.is_some() {
+            self.maybe_enqueue(index);
         } else if connection.events != 0 && !connection.is_released {
-            self.announce(index);
+            self.notify_owner(index);
         }
-        self.refresh(index);
+        self.touch(index);
     }
 
     /// Whoever uses the connection is to hear of it.
-    fn announce(&mut self, index: u16) {
-        let audience = self.table.get(index).map(|it| usize::from(it.audience));
-        if let Some(list) = audience.and_then(|it| self.to_tell.get_mut(it)) {
+    fn notify_owner(&mut self, index: u16) {
+        let owner = self.table.get(index).map(|it| usize::from(it.owner));
+        if let Some(list) = owner.and_then(|it| self.event_queues.get_mut(it)) {
             list.push(index);
         }
     }
 
-    fn settle_ended(&mut self, index: u16) {
+    fn on_closed(&mut self, index: u16) {
         let now = self.now;
         let Some(connection) = self.table.get_mut(index) else {
             return;
         };
-        if core::mem::replace(&mut connection.is_listed, false) {
+        if core::mem::replace(&mut connection.is_in_flow_table, false) {
             let hash = connection.hash;
-            let remembered = (connection.state == State::TimeWait).then(|| {
+            let entry = (connection.state == State::TimeWait).then(|| {
                 let receiver = &connection.receiver;
-                let segment = connection.segment_received();
+                let segment = connection.receive_mss();
                 TimeWait {
                     flow: connection.flow,
                     hash,
@@ -320,69 +323,73 @@ impl Tcp {
                     until: now,
                 }
             });
-            let owes_confirmation = connection.receiver.confirm == Confirm::Now;
-            let (group, standing) = (connection.group, connection.standing);
-            self.leave_crowd(group, standing, index);
-            self.flows.remove(hash, Place::Connection(index));
+            let is_ack_due = connection.receiver.ack_due == AckDue::Now;
+            let (group, kind) = (connection.group, connection.kind);
+            self.leave_group(group, kind, index);
+            self.flows.remove(hash, FlowSlot::Connection(index));
             self.timers.disarm(index);
-            if let Some(time_wait) = remembered {
-                self.remember(now, time_wait, owes_confirmation);
+            if let Some(time_wait) = entry {
+                self.enter_time_wait(now, time_wait, is_ack_due);
             }
         }
         // Whoever would have accepted it never hears of it.
-        let has_waited = self.stop_waiting(index).is_some();
+        let was_unaccepted = self.detach_from_listener(index).is_some();
         let Some(connection) = self.table.get_mut(index) else {
             return;
         };
-        connection.is_released |= has_waited;
+        connection.is_released |= was_unaccepted;
         if connection.is_released {
             self.free(index);
         } else if connection.events != 0 {
-            self.announce(index);
+            self.notify_owner(index);
         }
     }
 
     /// A connection is over in good order: its end is remembered, and confirmed if owed.
-    fn remember(&mut self, now: Instant, time_wait: TimeWait, owes_confirmation: bool) {
-        if let Some(oldest) = self.time_waits.in_the_way() {
+    fn enter_time_wait(&mut self, now: Instant, time_wait: TimeWait, is_ack_due: bool) {
+        if let Some(oldest) = self.time_waits.eviction_candidate() {
             self.counters.time_wait_dropped += 1;
-            self.forget(oldest);
+            self.remove_time_wait(oldest);
         }
-        if owes_confirmation {
-            self.replies.push(time_wait.flow, time_wait.answer(now));
+        if is_ack_due {
+            self.replies.push(time_wait.flow, time_wait.ack(now));
         }
         if let Some(index) = self.time_waits.insert(now, time_wait) {
-            self.flows.insert(time_wait.hash, Place::TimeWait(index));
+            self.flows.insert(time_wait.hash, FlowSlot::TimeWait(index));
         }
     }
 
-    fn forget(&mut self, time_wait: u16) {
+    fn remove_time_wait(&mut self, time_wait: u16) {
         if let Some(entry) = self.time_waits.remove(time_wait) {
-            self.flows.remove(entry.hash, Place::TimeWait(time_wait));
+            self.flows.remove(entry.hash, FlowSlot::TimeWait(time_wait));
         }
     }
 
     fn free(&mut self, index: u16) {
         if let Some(mut connection) = self.table.remove(index) {
-            connection.give_back(&mut self.pool);
+            connection.release_buffers(&mut self.pool);
         }
     }
 
     #[cfg(test)]
     fn assert_consistent(&self) {
-        let (mut owned, mut standing) = (0, [0; 3]);
+        let (mut owned, mut by_kind) = (0, [0; 3]);
         for (index, connection) in self.table.iter() {
-            standing[connection.standing as usize] += usize::from(connection.is_listed);
+            by_kind[connection.kind as usize] += usize::from(connection.is_in_flow_table);
             connection.assert_consistent();
             owned += connection.sender.ring.owned() + connection.receiver.ring.owned();
-            let place = self.place_of(connection.hash, &connection.flow);
-            let is_found = place == Some(Place::Connection(index));
-            assert_eq!(is_found, connection.is_listed);
+            let slot = self.lookup(connection.hash, &connection.flow);
+            let is_found = slot == Some(FlowSlot::Connection(index));
+            assert_eq!(is_found, connection.is_in_flow_table);
         }
         assert_eq!(self.pool.used(), owned, "pieces of memory are lost");
-        let crowds = [self.guests.count(), self.orphans.count()];
-        assert_eq!(crowds, standing[1..], "connections are miscounted");
-        let listed = self.table.iter().filter(|(_, it)| it.is_listed).count();
+        let grouped = [self.inbound.count(), self.orphans.count()];
+        assert_eq!(grouped, by_kind[1..], "connections are miscounted");
+        let listed = self
+            .table
+            .iter()
+            .filter(|(_, it)| it.is_in_flow_table)
+            .count();
         let known = listed + self.half_opens.count() + self.time_waits.count();
         assert_eq!(self.flows.count(), known, "flows are lost");
     }

@@ -19,19 +19,19 @@ pub struct Listener {
     pub port: u16,
     pub backlog: usize,
     /// Those that can be accepted.
-    waiting: List,
+    accept_queue: List,
     /// Set for a server that speaks second: how long a silent connection is kept for it.
-    pub patience: Option<Duration>,
+    pub idle_timeout: Option<Duration>,
     /// Silent connections that were closed after that.
-    pub hung_up: u64,
+    pub idle_closed: u64,
 }
 
 impl Listener {
-    pub fn has_room(&self) -> bool {
-        self.waiting.count() < self.backlog
+    pub fn has_capacity(&self) -> bool {
+        self.accept_queue.count() < self.backlog
     }
 
-    fn takes(&self, flow: &Flow) -> bool {
+    fn matches(&self, flow: &Flow) -> bool {
         self.tenant == flow.tenant
             && self.port == flow.local.port
             && self
@@ -49,7 +49,7 @@ pub struct Listeners {
     slots: Box<[Slot]>,
     links: Links,
     refused: u64,
-    pub has_newcomer: bool,
+    pub is_accept_ready: bool,
 }
 
 impl Listeners {
@@ -62,7 +62,7 @@ impl Listeners {
             slots: slots.collect(),
             links: Links::new(connections),
             refused: 0,
-            has_newcomer: false,
+            is_accept_ready: false,
         }
     }
 
@@ -72,7 +72,7 @@ impl Listeners {
         address: Option<IpAddr>,
         port: u16,
         backlog: usize,
-        patience: Option<Duration>,
+        idle_timeout: Option<Duration>,
     ) -> Result<ListenerId, TcpError> {
         if port == 0 {
             return Err(TcpError::BadEndpoint);
@@ -94,9 +94,9 @@ impl Listeners {
             address,
             port,
             backlog: backlog.max(1),
-            waiting: List::EMPTY,
-            patience,
-            hung_up: 0,
+            accept_queue: List::EMPTY,
+            idle_timeout,
+            idle_closed: 0,
         });
         let generation = self.slots[index].generation;
         Ok(ListenerId::new(index as u32, generation))
@@ -113,22 +113,22 @@ impl Listeners {
     pub fn enqueue(&mut self, listener: u16, connection: u16) {
         let slot = self.slots.get_mut(usize::from(listener));
         if let Some(listener) = slot.and_then(|slot| slot.listener.as_mut()) {
-            self.links.append(&mut listener.waiting, connection);
-            self.has_newcomer = true;
+            self.links.append(&mut listener.accept_queue, connection);
+            self.is_accept_ready = true;
         }
     }
 
     /// It is accepted, or over.
-    pub fn withdraw(&mut self, listener: u16, connection: u16) {
+    pub fn dequeue(&mut self, listener: u16, connection: u16) {
         let slot = self.slots.get_mut(usize::from(listener));
         if let Some(listener) = slot.and_then(|slot| slot.listener.as_mut()) {
-            self.links.remove(&mut listener.waiting, connection);
+            self.links.remove(&mut listener.accept_queue, connection);
         }
     }
 
     /// The connection that has waited longest.
     pub fn first_waiting(&self, listener: u16) -> Option<u16> {
-        self.get(listener)?.waiting.first()
+        self.get(listener)?.accept_queue.first()
     }
 
     pub fn index_of(&self, id: ListenerId) -> Option<u16> {
@@ -149,7 +149,7 @@ impl Listeners {
         let mut found = None;
         for (index, slot) in self.slots.iter().enumerate() {
             if let Some(listener) = &slot.listener
-                && listener.takes(flow)
+                && listener.matches(flow)
                 && (found.is_none() || listener.address.is_some())
             {
                 found = Some(index as u16);
@@ -173,10 +173,10 @@ impl Listeners {
             tenant: listener.tenant,
             address: listener.address,
             port: listener.port,
-            waiting: listener.waiting.count(),
+            waiting: listener.accept_queue.count(),
             backlog: listener.backlog,
-            patience: listener.patience,
-            hung_up: listener.hung_up,
+            idle_timeout: listener.idle_timeout,
+            idle_closed: listener.idle_closed,
         })
     }
 }

@@ -4,7 +4,7 @@
 
 use alloc::vec::Vec;
 
-const NOBODY: u16 = u16::MAX;
+const NONE: u16 = u16::MAX;
 
 /// One list; its members are linked in `Links`.
 #[derive(Clone, Copy, Debug)]
@@ -16,8 +16,8 @@ pub struct List {
 
 impl List {
     pub const EMPTY: Self = Self {
-        first: NOBODY,
-        last: NOBODY,
+        first: NONE,
+        last: NONE,
         count: 0,
     };
 
@@ -32,8 +32,8 @@ impl List {
 
 #[derive(Clone, Copy)]
 struct Link {
-    before: u16,
-    behind: u16,
+    previous: u16,
+    next: u16,
 }
 
 pub struct Links(Vec<Link>);
@@ -47,15 +47,15 @@ impl Links {
     pub fn append(&mut self, list: &mut List, member: u16) {
         let index = usize::from(member);
         let link = Link {
-            before: list.last,
-            behind: NOBODY,
+            previous: list.last,
+            next: NONE,
         };
         if self.0.len() <= index {
             self.0.resize(index + 1, link);
         }
         self.0[index] = link;
         match self.0.get_mut(usize::from(list.last)) {
-            Some(last) => last.behind = member,
+            Some(last) => last.next = member,
             None => list.first = member,
         }
         list.last = member;
@@ -64,14 +64,14 @@ impl Links {
 
     /// Only a member of that list.
     pub fn remove(&mut self, list: &mut List, member: u16) {
-        let Link { before, behind } = self.0[usize::from(member)];
-        match self.0.get_mut(usize::from(before)) {
-            Some(link) => link.behind = behind,
-            None => list.first = behind,
+        let Link { previous, next } = self.0[usize::from(member)];
+        match self.0.get_mut(usize::from(previous)) {
+            Some(link) => link.next = next,
+            None => list.first = next,
         }
-        match self.0.get_mut(usize::from(behind)) {
-            Some(link) => link.before = before,
-            None => list.last = before,
+        match self.0.get_mut(usize::from(next)) {
+            Some(link) => link.previous = previous,
+            None => list.last = previous,
         }
         list.count -= 1;
     }

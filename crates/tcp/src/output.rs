@@ -3,18 +3,18 @@
 use crate::Tcp;
 use crate::connection::ip_and_tcp_bytes;
 use crate::context::clock_at;
-use crate::depart::{Turn, own_segment_max, send_from};
 use crate::header::flags;
+use crate::outgoing::{TransmitStatus, advertised_mss, send_from};
 use crate::segment::{SegmentSink, SendError};
-use crate::types::Event;
+use crate::types::TcpEvent;
 use rayos_base::time::{Duration, Instant};
 
 /// After so many refusals in a row the network is taken to be full for everybody.
-const REFUSALS_MAX: usize = 16;
+const BUSY_STREAK_MAX: usize = 16;
 /// The network is tried again at the latest after that.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 /// Of those who wait for memory: there is hardly more at once.
-const TOLD_A_TICK: usize = 256;
+const WAKEUPS_PER_TICK: usize = 256;
 
 impl Tcp {
     /// Sends whatever is due, a connection at a time in turn; stops when the sink is busy.
@@ -23,39 +23,40 @@ impl Tcp {
         self.now = now;
         self.expire(now);
         self.send_replies(now, sink);
-        self.answer_requests(now, sink);
-        self.take_turns(now, sink);
-        self.tell_starved();
+        self.send_syn_acks(now, sink);
+        self.transmit_connections(now, sink);
+        self.wake_starved();
     }
 
     /// Memory has come back: whoever could not write tries again, in turn.
-    fn tell_starved(&mut self) {
-        self.has_memory_news = self.pool.take_news();
-        if self.has_memory_news {
-            self.starved_to_tell = self.starved.len();
+    fn wake_starved(&mut self) {
+        self.has_freed_memory = self.pool.take_wakeup();
+        if self.has_freed_memory {
+            self.starved_to_wake = self.starved.len();
         }
-        self.has_memory_news |= self.starved_to_tell > 0;
-        for _ in 0..self.starved_to_tell.min(TOLD_A_TICK) {
-            self.starved_to_tell -= 1;
+        self.has_freed_memory |= self.starved_to_wake > 0;
+        for _ in 0..self.starved_to_wake.min(WAKEUPS_PER_TICK) {
+            self.starved_to_wake -= 1;
             let Some(index) = self.starved.pop() else {
                 return;
             };
             if let Some(connection) = self.table.get_mut(index)
-                && connection.waits_at.is_none()
+                && connection.listener.is_none()
                 && !connection.is_released
             {
-                connection.tell(Event::Writable);
-                self.announce(index);
+                connection.notify(TcpEvent::Writable);
+                self.notify_owner(index);
             }
         }
     }
 
     /// When `transmit` is to be called though nothing happens.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let has_work =
-            self.to_send.len() > 0 || self.to_answer.len() > 0 || !self.replies.queue.is_empty();
+        let has_work = self.send_queue.len() > 0
+            || self.syn_ack_queue.len() > 0
+            || !self.replies.queue.is_empty();
         let work = match self.busy_since {
-            _ if self.has_memory_news => Some(Instant::ZERO),
+            _ if self.has_freed_memory => Some(Instant::ZERO),
             Some(since) => Some(since + RETRY_AFTER),
             None => has_work.then_some(Instant::ZERO),
         };
@@ -73,25 +74,25 @@ impl Tcp {
             if self
                 .table
                 .get(index)
-                .is_some_and(|it| it.is_out_of_patience(now))
+                .is_some_and(|it| it.is_idle_expired(now))
             {
-                self.on_impatience(index);
+                self.on_idle_timeout(index);
                 continue;
             }
-            self.with(now, index, |connection, context| {
+            self.with_connection(now, index, |connection, context| {
                 connection.on_deadline(context);
             });
         }
         while let Some(index) = self.half_opens.timers.pop_due(now) {
             match self.half_opens.on_deadline(index) {
-                true => self.to_answer.push(index),
+                true => self.syn_ack_queue.push(index),
                 false => {
                     self.drop_half_open(index);
                 }
             }
         }
         while let Some(index) = self.time_waits.due(now) {
-            self.forget(index);
+            self.remove_time_wait(index);
         }
     }
 
@@ -105,7 +106,7 @@ impl Tcp {
                 let (tenant, local) = (reply.flow.tenant, reply.flow.local.address);
                 let remote = reply.flow.remote.address;
                 let route = sink.route(tenant, Some(local), remote);
-                reply.header.segment_bytes_max = route.map(|it| own_segment_max(it.mtu, remote));
+                reply.header.mss = route.map(|it| advertised_mss(it.mtu, remote));
             }
             match send_from(reply.flow, sink, &reply.header, &[], 1) {
                 Ok(()) => {
@@ -115,16 +116,16 @@ impl Tcp {
                 }
                 Err(SendError::Busy) => {
                     self.busy_since = Some(now);
-                    self.replies.push_again(reply);
+                    self.replies.requeue(reply);
                 }
                 Err(_) => self.counters.sends_refused += 1,
             }
         }
     }
 
-    fn answer_requests(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
-        for _ in 0..self.to_answer.len() {
-            let Some(index) = self.to_answer.pop() else {
+    fn send_syn_acks(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
+        for _ in 0..self.syn_ack_queue.len() {
+            let Some(index) = self.syn_ack_queue.pop() else {
                 return;
             };
             let Some(half_open) = self.half_opens.get_mut(index) else {
@@ -141,21 +142,21 @@ impl Tcp {
                 continue;
             };
             half_open.mtu = route.mtu.max(ip_and_tcp_bytes(flow.remote.address) + 88);
-            let segment = own_segment_max(route.mtu, flow.remote.address);
-            let header = half_open.answer(clock_at(now, half_open.clock_offset), segment);
+            let mss = advertised_mss(route.mtu, flow.remote.address);
+            let header = half_open.syn_ack(clock_at(now, half_open.clock_offset), mss);
             match send_from(flow, sink, &header, &[], 1) {
                 Err(SendError::Busy) => {
                     self.busy_since = Some(now);
-                    self.to_answer.push(index);
+                    self.syn_ack_queue.push(index);
                 }
                 Err(_) => {
                     self.counters.sends_refused += 1;
-                    self.half_opens.was_sent(index, now);
+                    self.half_opens.on_sent(index, now);
                 }
                 Ok(()) => {
                     self.counters.departures += 1;
                     self.counters.segments_sent += 1;
-                    self.half_opens.was_sent(index, now);
+                    self.half_opens.on_sent(index, now);
                 }
             }
         }
@@ -163,46 +164,51 @@ impl Tcp {
 
     /// Each connection in turn, until nobody has anything or the network has no room. One
     /// that waits for its neighbour's address does not keep the others.
-    fn take_turns(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
-        let mut refusals = 0;
-        while refusals < REFUSALS_MAX.min(self.to_send.len()) {
-            let Some(index) = self.to_send.pop() else {
+    fn transmit_connections(&mut self, now: Instant, sink: &mut dyn SegmentSink) {
+        let mut busy_streak = 0;
+        while busy_streak < BUSY_STREAK_MAX.min(self.send_queue.len()) {
+            let Some(index) = self.send_queue.pop() else {
                 return;
             };
-            let Some(turn) = self.turn(now, index, sink) else {
+            let Some(status) = self.transmit_one(now, index, sink) else {
                 continue;
             };
-            match turn {
-                Turn::Done => refusals = 0,
-                Turn::More => {
-                    refusals = 0;
-                    self.to_send.push(index);
+            match status {
+                TransmitStatus::Done => busy_streak = 0,
+                TransmitStatus::More => {
+                    busy_streak = 0;
+                    self.send_queue.push(index);
                 }
-                Turn::Busy => {
-                    refusals += 1;
+                TransmitStatus::Busy => {
+                    busy_streak += 1;
                     self.busy_since = Some(now);
-                    self.to_send.push(index);
+                    self.send_queue.push(index);
                 }
             }
         }
     }
 
-    fn turn(&mut self, now: Instant, index: u16, sink: &mut dyn SegmentSink) -> Option<Turn> {
+    fn transmit_one(
+        &mut self,
+        now: Instant,
+        index: u16,
+        sink: &mut dyn SegmentSink,
+    ) -> Option<TransmitStatus> {
         let connection = self.table.get_mut(index)?;
-        if connection.state.is_over() {
+        if connection.state.is_closed() {
             return None;
         }
-        let mut context = crate::Context {
+        let mut context = crate::TcpContext {
             now,
             pool: &mut self.pool,
             counters: &mut self.counters,
         };
-        let turn = connection.transmit(&mut context, sink);
-        if connection.state.is_over() {
-            self.settle_ended(index);
+        let status = connection.transmit(&mut context, sink);
+        if connection.state.is_closed() {
+            self.on_closed(index);
         } else if let Some(deadline) = connection.deadline() {
             self.timers.arm(index, deadline);
         }
-        Some(turn)
+        Some(status)
     }
 }

@@ -1,13 +1,13 @@
 //! What is lost: found by time, from what was sent later (RFC 8985).
 
-use crate::flights::{Flight, Flights};
+use crate::scoreboard::{Scoreboard, SentRange};
 use crate::sequence::Sequence;
 use rayos_base::time::{Duration, Instant};
 
 /// Recoveries for which a wider window for reordering is kept.
 const PERSISTENCE: u32 = 16;
 /// Segments behind a gap after which waiting for the gap is over.
-const DUPLICATES: usize = 3;
+const DUPLICATE_THRESHOLD: usize = 3;
 
 #[derive(Debug, Default)]
 pub struct Rack {
@@ -26,39 +26,39 @@ pub struct Rack {
 impl Rack {
     /// A run has arrived. Of a run that was sent twice it may be known that the first
     /// sending was what arrived; `minimum` is the shortest that a round trip can be.
-    pub fn arrived(
+    pub fn on_delivered(
         &mut self,
         now: Instant,
-        flight: &Flight,
-        is_first_sending: bool,
-        minimum: Duration,
+        range: &SentRange,
+        is_for_original: bool,
+        min_rtt: Duration,
     ) {
         let is_highest = self
             .highest
-            .is_none_or(|highest| flight.end.is_after(highest));
+            .is_none_or(|highest| range.end.is_after(highest));
         if is_highest {
-            self.highest = Some(flight.end);
-        } else if !flight.was_retransmitted {
+            self.highest = Some(range.end);
+        } else if !range.was_retransmitted {
             self.has_seen_reordering = true;
         }
-        if flight.is_mixed {
+        if range.is_mixed {
             return;
         }
-        let round_trip = now.since(flight.sent);
-        if flight.was_retransmitted && (is_first_sending || round_trip < minimum) {
+        let round_trip = now.since(range.sent);
+        if range.was_retransmitted && (is_for_original || round_trip < min_rtt) {
             return;
         }
         if self
             .newest
-            .is_none_or(|newest| was_sent_after((flight.sent, flight.end), newest))
+            .is_none_or(|newest| was_sent_after((range.sent, range.end), newest))
         {
-            self.newest = Some((flight.sent, flight.end));
+            self.newest = Some((range.sent, range.end));
             self.round_trip = round_trip;
         }
     }
 
     /// The other side got something twice: we were too hasty.
-    pub fn on_duplicate(&mut self, first: Sequence, next: Sequence) {
+    pub fn on_dsack(&mut self, first: Sequence, next: Sequence) {
         if self
             .widened_until
             .is_none_or(|until| !first.is_before(until))
@@ -70,7 +70,7 @@ impl Rack {
     }
 
     /// A whole recovery was needless: patience grows at once to what is likely to do.
-    pub fn on_needless_recovery(&mut self) {
+    pub fn on_spurious_recovery(&mut self) {
         self.has_seen_reordering = true;
         self.window_multiple = (2 * self.window_multiple + 2).min(16);
         self.persistence = PERSISTENCE;
@@ -87,35 +87,35 @@ impl Rack {
     pub fn detect(
         &self,
         now: Instant,
-        flights: &mut Flights,
+        scoreboard: &mut Scoreboard,
         smoothed: Duration,
-        minimum: Duration,
-        segment: usize,
+        min_rtt: Duration,
+        mss: usize,
         is_recovering: bool,
     ) -> (usize, Option<Instant>) {
         let Some(newest) = self.newest else {
             return (0, None);
         };
-        let has_duplicates = flights.arrived() >= DUPLICATES * segment;
-        let patience = if !self.has_seen_reordering && (is_recovering || has_duplicates) {
+        let has_duplicates = scoreboard.sacked() >= DUPLICATE_THRESHOLD * mss;
+        let reorder_window = if !self.has_seen_reordering && (is_recovering || has_duplicates) {
             Duration::ZERO
         } else {
             let quarters = u64::from(self.window_multiple) + 1;
-            Duration::from_nanos(quarters.saturating_mul(minimum.as_nanos() / 4)).min(smoothed)
+            Duration::from_nanos(quarters.saturating_mul(min_rtt.as_nanos() / 4)).min(smoothed)
         };
-        let mut look_again = None;
-        let lost = flights.mark_lost(|flight| {
-            if !was_sent_after(newest, (flight.sent, flight.end)) {
+        let mut recheck_at = None;
+        let lost = scoreboard.mark_lost(|range| {
+            if !was_sent_after(newest, (range.sent, range.end)) {
                 return false;
             }
-            let deadline = flight.sent + self.round_trip + patience;
+            let deadline = range.sent + self.round_trip + reorder_window;
             if deadline <= now {
                 return true;
             }
-            look_again = Some(look_again.map_or(deadline, |at: Instant| at.min(deadline)));
+            recheck_at = Some(recheck_at.map_or(deadline, |at: Instant| at.min(deadline)));
             false
         });
-        (lost, look_again)
+        (lost, recheck_at)
     }
 }
 

@@ -7,23 +7,23 @@ use rayos_base::limits::{TCP_REPLIES_MAX, TCP_RESETS_A_SECOND};
 use rayos_base::time::{Duration, Instant};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Reply {
+pub struct StatelessReply {
     pub flow: Flow,
     pub header: Header,
 }
 
-pub struct Replies {
-    pub queue: VecDeque<Reply>,
-    second: Instant,
+pub struct ReplyQueue {
+    pub queue: VecDeque<StatelessReply>,
+    period_start: Instant,
     resets: usize,
     pub dropped: u64,
 }
 
-impl Replies {
+impl ReplyQueue {
     pub fn new() -> Self {
         Self {
             queue: VecDeque::with_capacity(TCP_REPLIES_MAX),
-            second: Instant::ZERO,
+            period_start: Instant::ZERO,
             resets: 0,
             dropped: 0,
         }
@@ -31,7 +31,7 @@ impl Replies {
 
     pub fn push(&mut self, flow: Flow, header: Header) {
         if self.queue.len() < TCP_REPLIES_MAX {
-            self.queue.push_back(Reply { flow, header });
+            self.queue.push_back(StatelessReply { flow, header });
         } else {
             self.dropped += 1;
         }
@@ -39,7 +39,7 @@ impl Replies {
 
     /// The network did not take it. Half of the room is kept for new replies: a flood from
     /// addresses that nobody has would fill the rest for good.
-    pub fn push_again(&mut self, reply: Reply) {
+    pub fn requeue(&mut self, reply: StatelessReply) {
         match self.queue.len() < TCP_REPLIES_MAX / 2 {
             true => self.queue.push_back(reply),
             false => self.dropped += 1,
@@ -47,9 +47,9 @@ impl Replies {
     }
 
     /// A reset to somebody we do not know, unless there were enough in this second.
-    pub fn push_to_stranger(&mut self, now: Instant, flow: Flow, header: Header) {
-        if now.since(self.second) >= Duration::from_secs(1) {
-            self.second = now;
+    pub fn push_rate_limited(&mut self, now: Instant, flow: Flow, header: Header) {
+        if now.since(self.period_start) >= Duration::from_secs(1) {
+            self.period_start = now;
             self.resets = 0;
         }
         if self.resets < TCP_RESETS_A_SECOND {

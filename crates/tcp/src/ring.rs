@@ -4,8 +4,8 @@
 //! has no pieces; one with a few bytes has a slip, which is the beginning of a piece; a long
 //! one borrows a table for the numbers of its pieces.
 
-use crate::chunks::{Chunk, Chunks};
-use crate::slips::Slips;
+use crate::chunks::{Chunk, ChunkPool};
+use crate::small_buffers::SmallBuffers;
 use alloc::vec::Vec;
 use rayos_base::limits::{
     TCP_CHUNK_BYTES, TCP_DEPARTURE_BYTES_MAX, TCP_RING_CHUNKS_MAX, TCP_SLIP_BYTES,
@@ -14,16 +14,16 @@ use rayos_base::limits::{
 /// Bytes that a ring holds wherever in a piece its front is.
 pub const RING_BYTES_MAX: usize = (TCP_RING_CHUNKS_MAX - 1) * TCP_CHUNK_BYTES;
 /// Pieces in which the payload of one departure may lie.
-pub const PIECES_MAX: usize = TCP_DEPARTURE_BYTES_MAX.div_ceil(TCP_CHUNK_BYTES) + 1;
+pub const SLICES_MAX: usize = TCP_DEPARTURE_BYTES_MAX.div_ceil(TCP_CHUNK_BYTES) + 1;
 /// Pieces of a ring that has borrowed nothing: 56 KiB hold most answers.
-const FEW: usize = 8;
+const INLINE: usize = 8;
 
 const ABSENT: Chunk = Chunk::MAX;
 
 pub struct Ring {
-    few: [Chunk; FEW],
+    inline: [Chunk; INLINE],
     /// In place of `few` while it has places.
-    many: Vec<Chunk>,
+    spilled: Vec<Chunk>,
     /// Which of them the front is in, and where in it.
     first: usize,
     start: usize,
@@ -35,8 +35,8 @@ pub struct Ring {
 impl Ring {
     pub const fn new(group: u16) -> Self {
         Self {
-            few: [ABSENT; FEW],
-            many: Vec::new(),
+            inline: [ABSENT; INLINE],
+            spilled: Vec::new(),
             first: 0,
             start: 0,
             owned: 0,
@@ -52,13 +52,13 @@ impl Ring {
     }
 
     /// Nothing is stored any more: gives all memory back.
-    pub fn clear(&mut self, pool: &mut Chunks) {
+    pub fn clear(&mut self, pool: &mut ChunkPool) {
         if self.owned > 0 {
-            for index in 0..self.places().len() {
-                self.drop_piece(pool, index);
+            for index in 0..self.slots().len() {
+                self.release_chunk(pool, index);
             }
         }
-        pool.rings.give_back(core::mem::take(&mut self.many));
+        pool.rings.release(core::mem::take(&mut self.spilled));
         (self.first, self.start) = (0, 0);
     }
 
@@ -73,152 +73,152 @@ impl Ring {
     }
 
     /// Bytes that it may come to hold as things are; a piece at least, for it is kept.
-    pub fn reach(&self, pool: &Chunks) -> usize {
-        let most = match self.many.is_empty() && pool.rings.is_empty() {
-            true => (FEW - 1) * TCP_CHUNK_BYTES,
+    pub fn max_capacity(&self, pool: &ChunkPool) -> usize {
+        let max = match self.spilled.is_empty() && pool.rings.is_empty() {
+            true => (INLINE - 1) * TCP_CHUNK_BYTES,
             false => RING_BYTES_MAX,
         };
-        let there = self.owned_bytes().max(TCP_CHUNK_BYTES);
-        (there + pool.growth_bytes(self.group)).min(most)
+        let allocated = self.owned_bytes().max(TCP_CHUNK_BYTES);
+        (allocated + pool.growth_bytes(self.group)).min(max)
     }
 
     /// Bytes that can be stored behind the first `length` right now.
-    pub fn room_behind(&self, pool: &Chunks, length: usize) -> usize {
-        let there = self.owned_bytes().saturating_sub(length);
-        let more = pool.obtainable(self.group, self.owned) * TCP_CHUNK_BYTES;
+    pub fn space_after(&self, pool: &ChunkPool, length: usize) -> usize {
+        let allocated = self.owned_bytes().saturating_sub(length);
+        let more = pool.available(self.group, self.owned) * TCP_CHUNK_BYTES;
         match self.owned {
-            0 => more.max(pool.slip_bytes()),
-            _ => there + more,
+            0 => more.max(pool.small_bytes()),
+            _ => allocated + more,
         }
     }
 
     /// Stores bytes at a place, as many as there is memory for, and says how many.
-    pub fn store(&mut self, pool: &mut Chunks, place: usize, bytes: &[u8]) -> usize {
+    pub fn store(&mut self, pool: &mut ChunkPool, offset: usize, bytes: &[u8]) -> usize {
         let mut stored = 0;
         while stored < bytes.len() {
             let length = bytes.len() - stored;
-            let Some(room) = self.room(pool, place + stored, length) else {
+            let Some(buffer) = self.slice_mut(pool, offset + stored, length) else {
                 break;
             };
-            let length = room.len();
-            room.copy_from_slice(&bytes[stored..stored + length]);
+            let length = buffer.len();
+            buffer.copy_from_slice(&bytes[stored..stored + length]);
             stored += length;
         }
         stored
     }
 
     /// Memory for the bytes at a place, at most `length` and only to the end of a piece.
-    pub fn room<'a>(
+    pub fn slice_mut<'a>(
         &mut self,
-        pool: &'a mut Chunks,
-        place: usize,
+        pool: &'a mut ChunkPool,
+        offset: usize,
         length: usize,
     ) -> Option<&'a mut [u8]> {
-        if (self.start + place) / TCP_CHUNK_BYTES >= self.places().len() {
-            self.lengthen(pool);
+        if (self.start + offset) / TCP_CHUNK_BYTES >= self.slots().len() {
+            self.spill(pool);
         }
-        let (index, within) = self.locate(place)?;
-        let mut chunk = self.places()[index];
+        let (index, within) = self.locate(offset)?;
+        let mut chunk = self.slots()[index];
         let end = within + length;
         if chunk == ABSENT {
-            let slip = (self.owned == 0).then(|| pool.take_slip(end)).flatten();
-            chunk = slip.or_else(|| pool.take(self.group, self.owned))?;
-            self.places_mut()[index] = chunk;
+            let small = (self.owned == 0).then(|| pool.take_small(end)).flatten();
+            chunk = small.or_else(|| pool.take(self.group, self.owned))?;
+            self.slots_mut()[index] = chunk;
             self.owned += 1;
-        } else if Slips::has(chunk) && end > TCP_SLIP_BYTES {
+        } else if SmallBuffers::is_small(chunk) && end > TCP_SLIP_BYTES {
             let whole = pool.take(self.group, 0)?;
             pool.copy(chunk, whole);
-            pool.give_back(self.group, chunk);
-            self.places_mut()[index] = whole;
+            pool.release(self.group, chunk);
+            self.slots_mut()[index] = whole;
             chunk = whole;
         }
-        let room = pool.get_mut(chunk);
-        let end = end.min(room.len());
-        Some(&mut room[within..end])
+        let buffer = pool.get_mut(chunk);
+        let end = end.min(buffer.len());
+        Some(&mut buffer[within..end])
     }
 
     /// The bytes at a place up to the end of their piece, at most `length`.
-    pub fn piece<'a>(&self, pool: &'a Chunks, place: usize, length: usize) -> &'a [u8] {
-        match self.locate(place) {
-            Some((index, within)) if self.places()[index] != ABSENT => {
-                let piece = pool.get(self.places()[index]);
-                let end = piece.len().min(within + length);
-                piece.get(within..end).unwrap_or_default()
+    pub fn slice<'a>(&self, pool: &'a ChunkPool, offset: usize, length: usize) -> &'a [u8] {
+        match self.locate(offset) {
+            Some((index, within)) if self.slots()[index] != ABSENT => {
+                let slice = pool.get(self.slots()[index]);
+                let end = slice.len().min(within + length);
+                slice.get(within..end).unwrap_or_default()
             }
             _ => &[],
         }
     }
 
     /// The bytes at a place, in as many pieces as they lie in.
-    pub fn pieces<'a>(
+    pub fn slices<'a>(
         &self,
-        pool: &'a Chunks,
-        place: usize,
+        pool: &'a ChunkPool,
+        offset: usize,
         length: usize,
-    ) -> ([&'a [u8]; PIECES_MAX], usize) {
-        let mut pieces: [&[u8]; PIECES_MAX] = [&[]; PIECES_MAX];
+    ) -> ([&'a [u8]; SLICES_MAX], usize) {
+        let mut slices: [&[u8]; SLICES_MAX] = [&[]; SLICES_MAX];
         let (mut count, mut done) = (0, 0);
-        while done < length && count < PIECES_MAX {
-            let piece = self.piece(pool, place + done, length - done);
-            if piece.is_empty() {
+        while done < length && count < SLICES_MAX {
+            let slice = self.slice(pool, offset + done, length - done);
+            if slice.is_empty() {
                 break;
             }
-            pieces[count] = piece;
+            slices[count] = slice;
             count += 1;
-            done += piece.len();
+            done += slice.len();
         }
-        (pieces, count)
+        (slices, count)
     }
 
     /// Moves the front: what is before it is not needed any more.
-    pub fn advance(&mut self, pool: &mut Chunks, bytes: usize) {
+    pub fn advance(&mut self, pool: &mut ChunkPool, bytes: usize) {
         self.start += bytes;
         while self.start >= TCP_CHUNK_BYTES {
             self.start -= TCP_CHUNK_BYTES;
-            self.drop_piece(pool, self.first);
-            self.first = (self.first + 1) % self.places().len();
+            self.release_chunk(pool, self.first);
+            self.first = (self.first + 1) % self.slots().len();
         }
     }
 
-    fn drop_piece(&mut self, pool: &mut Chunks, index: usize) {
-        let chunk = core::mem::replace(&mut self.places_mut()[index], ABSENT);
+    fn release_chunk(&mut self, pool: &mut ChunkPool, index: usize) {
+        let chunk = core::mem::replace(&mut self.slots_mut()[index], ABSENT);
         if chunk != ABSENT {
-            pool.give_back(self.group, chunk);
+            pool.release(self.group, chunk);
             self.owned -= 1;
         }
     }
 
-    fn places(&self) -> &[Chunk] {
-        match self.many.is_empty() {
-            true => &self.few,
-            false => &self.many,
+    fn slots(&self) -> &[Chunk] {
+        match self.spilled.is_empty() {
+            true => &self.inline,
+            false => &self.spilled,
         }
     }
 
-    fn places_mut(&mut self) -> &mut [Chunk] {
-        match self.many.is_empty() {
-            true => &mut self.few,
-            false => &mut self.many,
+    fn slots_mut(&mut self) -> &mut [Chunk] {
+        match self.spilled.is_empty() {
+            true => &mut self.inline,
+            false => &mut self.spilled,
         }
     }
 
-    fn lengthen(&mut self, pool: &mut Chunks) {
-        if self.many.is_empty()
-            && let Some(many) = pool.rings.take()
+    fn spill(&mut self, pool: &mut ChunkPool) {
+        if self.spilled.is_empty()
+            && let Some(spilled) = pool.rings.take()
         {
-            self.many = many;
-            self.few.rotate_left(self.first);
-            self.many.extend_from_slice(&self.few);
-            self.many.resize(TCP_RING_CHUNKS_MAX, ABSENT);
-            self.few = [ABSENT; FEW];
+            self.spilled = spilled;
+            self.inline.rotate_left(self.first);
+            self.spilled.extend_from_slice(&self.inline);
+            self.spilled.resize(TCP_RING_CHUNKS_MAX, ABSENT);
+            self.inline = [ABSENT; INLINE];
             self.first = 0;
         }
     }
 
-    fn locate(&self, place: usize) -> Option<(usize, usize)> {
-        let from_first = self.start + place;
+    fn locate(&self, offset: usize) -> Option<(usize, usize)> {
+        let from_first = self.start + offset;
         let chunk = from_first / TCP_CHUNK_BYTES;
-        let count = self.places().len();
+        let count = self.slots().len();
         (chunk < count).then(|| {
             let index = (self.first + chunk) % count;
             (index, from_first % TCP_CHUNK_BYTES)
@@ -227,8 +227,8 @@ impl Ring {
 
     #[cfg(test)]
     pub fn assert_consistent(&self) {
-        let places = self.places().iter();
-        let present = places.filter(|chunk| **chunk != ABSENT).count();
+        let slots = self.slots().iter();
+        let present = slots.filter(|chunk| **chunk != ABSENT).count();
         assert_eq!(present, self.owned);
         assert!(self.start < TCP_CHUNK_BYTES);
     }
@@ -242,22 +242,22 @@ mod tests {
 
     #[test]
     fn bytes_come_out_as_they_went_in() {
-        let mut pool = Chunks::new(64 * TCP_CHUNK_BYTES);
+        let mut pool = ChunkPool::new(64 * TCP_CHUNK_BYTES);
         let mut ring = Ring::new(1);
         let mut model: VecDeque<u8> = VecDeque::new();
         let mut prng = Prng::new(5);
         for _ in 0..2_000 {
-            let most = [100, 300, 40_000][prng.below(3) as usize];
-            let mut bytes = std::vec![0; prng.below(most) as usize];
+            let max = [100, 300, 40_000][prng.below(3) as usize];
+            let mut bytes = std::vec![0; prng.below(max) as usize];
             prng.fill(&mut bytes);
             let stored = ring.store(&mut pool, model.len(), &bytes);
             model.extend(&bytes[..stored]);
             let length = model.len().min(TCP_DEPARTURE_BYTES_MAX);
-            let (pieces, count) = ring.pieces(&pool, 0, length);
-            assert_eq!(pieces[..count].concat(), model.make_contiguous()[..length]);
-            let gone = prng.below(model.len() as u64 + 1) as usize;
-            model.drain(..gone);
-            ring.advance(&mut pool, gone);
+            let (slices, count) = ring.slices(&pool, 0, length);
+            assert_eq!(slices[..count].concat(), model.make_contiguous()[..length]);
+            let consumed = prng.below(model.len() as u64 + 1) as usize;
+            model.drain(..consumed);
+            ring.advance(&mut pool, consumed);
             ring.assert_consistent();
         }
         ring.clear(&mut pool);
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn an_empty_ring_has_no_memory_and_a_short_one_borrows_no_table() {
-        let mut pool = Chunks::new(64 * TCP_CHUNK_BYTES);
+        let mut pool = ChunkPool::new(64 * TCP_CHUNK_BYTES);
         let tables = pool.rings.count();
         let mut ring = Ring::new(1);
         for _ in 0..20 {
@@ -277,22 +277,22 @@ mod tests {
         }
         assert_eq!(ring.store(&mut pool, 0, &[8; 100_000]), 100_000);
         assert_eq!(pool.rings.count(), tables - 1);
-        assert_eq!(ring.piece(&pool, 99_999, 1), [8]);
+        assert_eq!(ring.slice(&pool, 99_999, 1), [8]);
         ring.clear(&mut pool);
         assert_eq!((pool.used(), pool.rings.count()), (0, tables));
     }
 
     #[test]
-    fn what_lies_behind_a_hole_is_found_when_the_hole_is_filled() {
-        let mut pool = Chunks::new(16 * TCP_CHUNK_BYTES);
+    fn data_after_a_hole_survives_filling_the_hole() {
+        let mut pool = ChunkPool::new(16 * TCP_CHUNK_BYTES);
         let mut ring = Ring::new(1);
         assert_eq!(ring.store(&mut pool, 20_000, b"late"), 4);
         assert_eq!(ring.owned(), 1);
         assert_eq!(ring.store(&mut pool, 0, &[1; 20_000]), 20_000);
         ring.advance(&mut pool, 20_000);
-        assert_eq!(ring.piece(&pool, 0, 4), b"late");
+        assert_eq!(ring.slice(&pool, 0, 4), b"late");
         assert!(
-            ring.piece(&pool, RING_BYTES_MAX + TCP_CHUNK_BYTES, 1)
+            ring.slice(&pool, RING_BYTES_MAX + TCP_CHUNK_BYTES, 1)
                 .is_empty()
         );
     }

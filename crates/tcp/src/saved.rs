@@ -4,23 +4,23 @@
 //! are left for the peer to send again, and the congestion window begins anew.
 
 use crate::Tcp;
-use crate::chunks::Chunks;
-use crate::connection::{Connection, Standing, State};
+use crate::chunks::ChunkPool;
+use crate::connection::{Connection, ConnectionKind, State};
 use crate::context::clock_at;
-use crate::flow::{Flow, Place};
+use crate::flow::{Flow, FlowSlot};
 use crate::half_open::HalfOpen;
 use crate::header::{Header, WINDOW_SHIFT_MAX};
-use crate::receiver::Confirm;
+use crate::receiver::AckDue;
 use crate::ring::Ring;
 use crate::sequence::Sequence;
-use crate::types::{ConnectionId, End};
+use crate::types::{ConnectionId, TcpCloseReason};
 use alloc::vec::Vec;
 use rayos_base::limits::TCP_HALF_OPEN_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::cubic::Cubic;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::round_trip::WAIT_MAX;
+use rayos_socket::rtt::RTO_MAX;
 use serde::{Deserialize, Serialize};
 
 /// Above that of any interface.
@@ -38,21 +38,21 @@ const STATES: [State; 6] = [
 
 #[derive(Serialize, Deserialize)]
 pub struct SavedConnection {
-    ends: (Endpoint, Endpoint),
+    endpoints: (Endpoint, Endpoint),
     /// In `STATES`.
     state: usize,
-    is_ours: bool,
+    is_outbound: bool,
     is_released: bool,
     has_sack: bool,
     /// Our clock, and the peer's.
     timestamps: Option<(u32, u32)>,
-    segment_bytes_peer: usize,
+    peer_mss: usize,
     mtu: usize,
     round_trip_ns: Option<u64>,
     outgoing: Direction,
-    first_unconfirmed: Sequence,
-    has_sent_end: bool,
-    window_told: (Sequence, Sequence),
+    unacked: Sequence,
+    has_sent_fin: bool,
+    last_window_update: (Sequence, Sequence),
     incoming: Direction,
 }
 
@@ -75,9 +75,9 @@ pub struct SavedPort {
 
 #[derive(Serialize, Deserialize)]
 struct SavedHalfOpen {
-    ends: (Endpoint, Endpoint),
-    request: Header,
-    first_sequence: Sequence,
+    endpoints: (Endpoint, Endpoint),
+    syn: Header,
+    initial_sequence: Sequence,
     clock: u32,
     window: u16,
     mtu: usize,
@@ -105,9 +105,9 @@ impl Tcp {
     fn save_at(&mut self, now: Instant, index: u16) -> Option<SavedConnection> {
         let connection = self.table.get_mut(index)?;
         let saved = SavedConnection::of(now, connection, &self.pool)?;
-        connection.end_with(End::Aborted);
+        connection.close_with(TcpCloseReason::Aborted);
         connection.is_released = true;
-        self.settle_ended(index);
+        self.on_closed(index);
         Some(saved)
     }
 
@@ -131,9 +131,9 @@ impl Tcp {
                 && let Some(it) = self.drop_half_open(index)
             {
                 saved.half_opens.push(SavedHalfOpen {
-                    ends: (local, it.flow.remote),
-                    request: it.request,
-                    first_sequence: it.first_sequence,
+                    endpoints: (local, it.flow.remote),
+                    syn: it.syn,
+                    initial_sequence: it.initial_sequence,
                     clock: clock_at(now, it.clock_offset),
                     window: it.window,
                     mtu: it.mtu,
@@ -149,15 +149,15 @@ impl Tcp {
         if !saved.is_valid() {
             return None;
         }
-        let flow = flow(saved.ends);
+        let flow = flow(saved.endpoints);
         let (hash, group) = (self.vacate(&flow)?, self.secret.group(flow.remote.address));
-        let connection = saved.without_bytes(now, hash, group)?;
+        let connection = saved.to_empty_connection(now, hash, group)?;
         let index = self
-            .make_room(now, group)
+            .ensure_slot(now, group)
             .then(|| self.table.insert(connection))??;
-        self.flows.insert(hash, Place::Connection(index));
-        if !saved.is_ours {
-            self.guests.enter(group, index);
+        self.flows.insert(hash, FlowSlot::Connection(index));
+        if !saved.is_outbound {
+            self.inbound.insert(group, index);
         }
         let id = self.table.id(index);
         let Connection {
@@ -174,78 +174,78 @@ impl Tcp {
             self.release(id);
             return None;
         }
-        self.look_at(index);
+        self.reschedule(index);
         Some(id)
     }
 
     /// Gives the connections to the listener of their port.
     pub fn restore_port(&mut self, now: Instant, saved: &SavedPort) {
         for connection in &saved.connections {
-            self.restore_unused(now, connection);
+            self.restore_unowned(now, connection);
         }
         for half_open in &saved.half_opens {
             self.restore_half_open(now, half_open);
         }
     }
 
-    fn restore_unused(&mut self, now: Instant, saved: &SavedConnection) -> Option<()> {
-        let listener = self.listeners.find(&flow(saved.ends))?;
+    fn restore_unowned(&mut self, now: Instant, saved: &SavedConnection) -> Option<()> {
+        let listener = self.listeners.find(&flow(saved.endpoints))?;
         let index = self.restore(now, saved)?.slot() as u16;
         if saved.is_released {
-            self.let_go(index);
+            self.release_at(index);
         } else {
             let connection = self.table.get_mut(index)?;
-            connection.waits_at = Some(listener);
-            connection.patience = self.listeners.get(listener)?.patience;
-            self.settle(index);
+            connection.listener = Some(listener);
+            connection.idle_timeout = self.listeners.get(listener)?.idle_timeout;
+            self.update_queues(index);
         }
         Some(())
     }
 
     fn restore_half_open(&mut self, now: Instant, saved: &SavedHalfOpen) -> Option<()> {
-        if saved.request.window_shift > Some(WINDOW_SHIFT_MAX) || saved.mtu > MTU_MAX {
+        if saved.syn.window_shift > Some(WINDOW_SHIFT_MAX) || saved.mtu > MTU_MAX {
             return None;
         }
-        let flow = flow(saved.ends);
+        let flow = flow(saved.endpoints);
         let hash = self.vacate(&flow)?;
         let index = self.half_opens.insert(HalfOpen {
             flow,
             listener: self.listeners.find(&flow)?,
-            request: saved.request,
-            first_sequence: saved.first_sequence,
+            syn: saved.syn,
+            initial_sequence: saved.initial_sequence,
             clock_offset: clock_offset(now, saved.clock),
             window: saved.window,
             mtu: saved.mtu,
             sent: now,
-            was_repeated: true,
+            was_retransmitted: true,
             is_due: true,
-            repeats: 0,
+            retries: 0,
         })?;
-        self.flows.insert(hash, Place::HalfOpen(index));
-        self.to_answer.push(index);
+        self.flows.insert(hash, FlowSlot::HalfOpen(index));
+        self.syn_ack_queue.push(index);
         Some(())
     }
 
     /// Gives the hash of a flow, unless it is in use. Its address may have been here before.
     fn vacate(&mut self, flow: &Flow) -> Option<u32> {
         let hash = self.flows.hash(flow);
-        if let Some(Place::TimeWait(index)) = self.place_of(hash, flow) {
-            self.forget(index);
+        if let Some(FlowSlot::TimeWait(index)) = self.lookup(hash, flow) {
+            self.remove_time_wait(index);
         }
-        self.place_of(hash, flow).is_none().then_some(hash)
+        self.lookup(hash, flow).is_none().then_some(hash)
     }
 }
 
-fn front_of(ring: &Ring, pool: &Chunks, count: usize) -> Vec<u8> {
+fn copy_front(ring: &Ring, pool: &ChunkPool, count: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(count);
-    while let piece @ [_, ..] = ring.piece(pool, bytes.len(), count - bytes.len()) {
-        bytes.extend_from_slice(piece);
+    while let slice @ [_, ..] = ring.slice(pool, bytes.len(), count - bytes.len()) {
+        bytes.extend_from_slice(slice);
     }
     bytes
 }
 
 impl SavedConnection {
-    fn of(now: Instant, connection: &Connection, pool: &Chunks) -> Option<Self> {
+    fn of(now: Instant, connection: &Connection, pool: &ChunkPool) -> Option<Self> {
         let Connection {
             flow,
             sender,
@@ -253,28 +253,28 @@ impl SavedConnection {
             ..
         } = connection;
         Some(Self {
-            ends: (flow.local, flow.remote),
+            endpoints: (flow.local, flow.remote),
             state: STATES.iter().position(|it| *it == connection.state)?,
-            is_ours: connection.standing == Standing::Ours,
+            is_outbound: connection.kind == ConnectionKind::Outbound,
             is_released: connection.is_released,
             has_sack: connection.has_sack,
             timestamps: connection.timestamps(now).map(|it| (it.value, it.echo)),
-            segment_bytes_peer: connection.segment_bytes_peer,
+            peer_mss: connection.peer_mss,
             mtu: connection.mtu,
-            round_trip_ns: sender.round_trip.smoothed().map(Duration::as_nanos),
+            round_trip_ns: sender.rtt.smoothed().map(Duration::as_nanos),
             outgoing: Direction {
                 next: sender.next,
-                bytes: front_of(&sender.ring, pool, sender.queued),
+                bytes: copy_front(&sender.ring, pool, sender.queued),
                 window: sender.window,
                 window_shift: sender.window_shift,
                 is_ended: sender.is_finished,
             },
-            first_unconfirmed: sender.first,
-            has_sent_end: sender.has_sent_end,
-            window_told: sender.window_told,
+            unacked: sender.unacked,
+            has_sent_fin: sender.has_sent_fin,
+            last_window_update: sender.last_window_update,
             incoming: Direction {
                 next: receiver.next,
-                bytes: front_of(&receiver.ring, pool, receiver.readable),
+                bytes: copy_front(&receiver.ring, pool, receiver.readable),
                 window: receiver.edge.since(receiver.next),
                 window_shift: receiver.window_shift,
                 is_ended: receiver.is_ended,
@@ -285,49 +285,50 @@ impl SavedConnection {
     /// Another node has written it.
     fn is_valid(&self) -> bool {
         let outgoing = &self.outgoing;
-        let in_flight = outgoing.next.since(self.first_unconfirmed);
-        in_flight <= outgoing.bytes.len() + usize::from(self.has_sent_end)
+        let in_flight = outgoing.next.since(self.unacked);
+        in_flight <= outgoing.bytes.len() + usize::from(self.has_sent_fin)
             && outgoing.window_shift.max(self.incoming.window_shift) <= WINDOW_SHIFT_MAX
             && outgoing.window <= usize::from(u16::MAX) << WINDOW_SHIFT_MAX
-            && self.segment_bytes_peer <= usize::from(u16::MAX)
+            && self.peer_mss <= usize::from(u16::MAX)
             && self.mtu <= MTU_MAX
     }
 
-    fn without_bytes(&self, now: Instant, hash: u32, group: u16) -> Option<Connection> {
-        let (outgoing, incoming, first) = (&self.outgoing, &self.incoming, self.first_unconfirmed);
+    fn to_empty_connection(&self, now: Instant, hash: u32, group: u16) -> Option<Connection> {
+        let (outgoing, incoming, first) = (&self.outgoing, &self.incoming, self.unacked);
         let mut connection =
-            Connection::opening(now, flow(self.ends), hash, first - 1, 0, 0, group);
+            Connection::active_open(now, flow(self.endpoints), hash, first - 1, 0, 0, group);
         connection.state = *STATES.get(self.state)?;
-        if !self.is_ours {
-            connection.standing = Standing::Guest;
+        if !self.is_outbound {
+            connection.kind = ConnectionKind::Inbound;
         }
         (connection.has_sack, connection.has_timestamps) =
             (self.has_sack, self.timestamps.is_some());
-        (connection.segment_bytes_peer, connection.mtu) = (self.segment_bytes_peer, self.mtu);
+        (connection.peer_mss, connection.mtu) = (self.peer_mss, self.mtu);
         if let Some((own, peer)) = self.timestamps {
             connection.clock_offset = clock_offset(now, own);
             connection.receiver.start_timestamps(now, peer);
         }
-        let segment = connection.segment();
+        let mss = connection.mss();
         let Connection {
             sender, receiver, ..
         } = &mut connection;
         receiver.restart(incoming.next, incoming.window);
-        (receiver.window_shift, receiver.confirm) = (incoming.window_shift, Confirm::Now);
+        (receiver.window_shift, receiver.ack_due) = (incoming.window_shift, AckDue::Now);
         receiver.is_ended = incoming.is_ended;
         receiver.end = incoming.is_ended.then(|| incoming.next - 1);
         (sender.next, sender.last_sent) = (outgoing.next, now);
-        (sender.is_finished, sender.has_sent_end) = (outgoing.is_ended, self.has_sent_end);
+        (sender.is_finished, sender.has_sent_fin) = (outgoing.is_ended, self.has_sent_fin);
         (sender.window, sender.window_max) = (outgoing.window, outgoing.window);
-        (sender.window_shift, sender.window_told) = (outgoing.window_shift, self.window_told);
-        sender.congestion = Cubic::new(segment);
+        (sender.window_shift, sender.last_window_update) =
+            (outgoing.window_shift, self.last_window_update);
+        sender.congestion = Cubic::new(mss);
         if let Some(nanos) = self.round_trip_ns {
             sender
-                .round_trip
-                .measured(now, Duration::from_nanos(nanos).min(WAIT_MAX));
+                .rtt
+                .add_sample(now, Duration::from_nanos(nanos).min(RTO_MAX));
         }
         if first != sender.next {
-            sender.flights.push(first, sender.next, now, 0);
+            sender.scoreboard.push(first, sender.next, now, 0);
         }
         Some(connection)
     }

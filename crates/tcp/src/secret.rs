@@ -3,16 +3,16 @@
 //! RFC 6528 and RFC 6056 ask for a keyed hash of the endpoints; it is SipHash-2-4 as
 //! Aumasson and Bernstein published it.
 
-use crate::crowd::GROUPS;
 use crate::flow::Flow;
+use crate::peer_groups::GROUPS;
 use crate::sequence::Sequence;
 use core::net::IpAddr;
-use rayos_socket::fairness::Client;
+use rayos_socket::fairness::ClientKey;
 
 /// What a number is for; the same endpoints give unrelated numbers for each.
 #[derive(Clone, Copy)]
 pub enum Purpose {
-    FirstSequence = 1,
+    InitialSequence = 1,
     PortOffset = 2,
     Clock = 3,
     Cookie = 4,
@@ -56,7 +56,7 @@ impl Secret {
 
     /// The group in which the connections of an address are counted.
     pub fn group(&self, address: IpAddr) -> u16 {
-        let client = Client::of(address).number();
+        let client = ClientKey::of(address).number();
         (self.hash(&client.to_le_bytes()) % GROUPS as u64) as u16
     }
 
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_the_published_one() {
+    fn the_hash_matches_the_siphash_test_vectors() {
         let bytes = core::array::from_fn::<u8, 16, _>(|index| index as u8);
         let secret = Secret::new(bytes);
         assert_eq!(secret.hash(&[]), 0x726f_db47_dd0e_0e31);

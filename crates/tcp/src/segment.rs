@@ -6,7 +6,7 @@ use rayos_socket::packet::Endpoint;
 
 /// A segment whose checksum was right. `header` and `payload` are the frame's own bytes.
 #[derive(Clone, Copy, Debug)]
-pub struct Arrival<'a> {
+pub struct IncomingSegment<'a> {
     pub tenant: Tenant,
     pub local: Endpoint,
     pub remote: Endpoint,
@@ -19,7 +19,7 @@ pub struct Arrival<'a> {
 
 /// A segment to be sent; or a row of them, which the sink or the device cuts apart.
 #[derive(Clone, Copy, Debug)]
-pub struct Departure<'a> {
+pub struct OutgoingSegment<'a> {
     pub tenant: Tenant,
     pub local: Endpoint,
     pub remote: Endpoint,
@@ -29,7 +29,7 @@ pub struct Departure<'a> {
     pub payload: &'a [&'a [u8]],
     /// Payload bytes of one segment on the wire; a longer payload is a row of segments.
     pub segment_bytes: usize,
-    pub is_congestion_capable: bool,
+    pub is_ecn_capable: bool,
 }
 
 /// What is known of the way to an address.
@@ -41,7 +41,7 @@ pub struct Route {
     pub mtu: usize,
     /// Payload bytes that one `Departure` may carry: one segment, or more where the
     /// device cuts them apart.
-    pub departure_bytes_max: usize,
+    pub payload_bytes_max: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,5 +59,5 @@ pub enum SendError {
 /// Where segments go: the IP layer, or a simulated wire in a test.
 pub trait SegmentSink {
     fn route(&mut self, tenant: Tenant, source: Option<IpAddr>, to: IpAddr) -> Option<Route>;
-    fn send(&mut self, departure: &Departure<'_>) -> Result<(), SendError>;
+    fn send(&mut self, segment: &OutgoingSegment<'_>) -> Result<(), SendError>;
 }

@@ -3,25 +3,25 @@
 //! Invariants: `first` <= `next`; the ring's front is the byte `first`; flights cover
 //! `first..next`. The end of the stream takes one sequence number behind the last byte.
 
-use crate::chunks::Chunks;
-use crate::flights::Flights;
+use crate::chunks::ChunkPool;
 use crate::rack::Rack;
 use crate::ring::{RING_BYTES_MAX, Ring};
+use crate::scoreboard::Scoreboard;
 use crate::sequence::Sequence;
 use rayos_base::limits::TCP_CHUNK_BYTES;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::cubic::Cubic;
-use rayos_socket::round_trip::RoundTrip;
+use rayos_socket::rtt::RttEstimator;
 
 /// What is kept for sending however small the window of congestion is.
-const QUEUE_BYTES_LEAST: usize = 256 * 1024;
+const QUEUE_BYTES_MIN: usize = 256 * 1024;
 /// How long a single segment may wait for the other side's delayed acknowledgement.
 const DELAYED_ACKNOWLEDGEMENT: Duration = Duration::from_millis(100);
 /// Room for the other side's own scheduling before a tail probe.
 const PROBE_SLACK: u64 = 10_000_000;
 
 /// Probes of a closed window never get rarer than that.
-const PROBES_APART_MAX: Duration = Duration::from_secs(60);
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// How losses are dealt with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,7 +31,7 @@ pub enum Phase {
     /// proportional reduction of RFC 6937.
     Recovery {
         until: Sequence,
-        at_start: usize,
+        initial_in_flight: usize,
         delivered: usize,
         sent: usize,
     },
@@ -59,30 +59,30 @@ pub struct TailProbe {
 
 pub struct Sender {
     /// The oldest byte that is not confirmed, and the next one to be sent for the first time.
-    pub first: Sequence,
+    pub unacked: Sequence,
     pub next: Sequence,
     pub ring: Ring,
     /// Bytes in the ring.
     pub queued: usize,
     /// The user writes nothing more; the end of the stream has been sent.
     pub is_finished: bool,
-    pub has_sent_end: bool,
+    pub has_sent_fin: bool,
     pub window: usize,
     pub window_max: usize,
     /// The segment that told the window: its sequence number and acknowledgement.
-    pub window_told: (Sequence, Sequence),
+    pub last_window_update: (Sequence, Sequence),
     pub window_shift: u8,
-    pub flights: Flights,
-    pub round_trip: RoundTrip,
+    pub scoreboard: Scoreboard,
+    pub rtt: RttEstimator,
     pub congestion: Cubic,
     pub rack: Rack,
     pub phase: Phase,
     pub undo: Option<Undo>,
     pub tail_probe: Option<TailProbe>,
     /// Acknowledgements in a row that say nothing new, from a peer without SACK.
-    pub duplicates: u32,
+    pub duplicate_acks: u32,
     /// The retransmission timer counts from here.
-    pub progress: Instant,
+    pub rto_start: Instant,
     pub reorder_at: Option<Instant>,
     pub probe_at: Option<Instant>,
     pub persist_at: Option<Instant>,
@@ -92,7 +92,7 @@ pub struct Sender {
     pub short_end: Sequence,
     /// A round trip ends when this is confirmed; the most that was in flight in it.
     pub round_end: Sequence,
-    pub flight_high: usize,
+    pub peak_in_flight: usize,
     pub last_sent: Instant,
     pub retransmitted: u64,
     /// Probes of a closed window: how far apart, and how many in a row had no answer.
@@ -104,35 +104,35 @@ pub struct Sender {
 
 impl Sender {
     /// `first` is the first byte of the stream, behind the SYN.
-    pub fn new(first: Sequence, ring: Ring, segment: usize) -> Self {
+    pub fn new(unacked: Sequence, ring: Ring, mss: usize) -> Self {
         Self {
-            first,
-            next: first,
+            unacked,
+            next: unacked,
             ring,
             queued: 0,
             is_finished: false,
-            has_sent_end: false,
+            has_sent_fin: false,
             window: 0,
             window_max: 0,
-            window_told: (first, first),
+            last_window_update: (unacked, unacked),
             window_shift: 0,
-            flights: Flights::default(),
-            round_trip: RoundTrip::default(),
-            congestion: Cubic::new(segment),
+            scoreboard: Scoreboard::default(),
+            rtt: RttEstimator::default(),
+            congestion: Cubic::new(mss),
             rack: Rack::default(),
             phase: Phase::Open,
             undo: None,
             tail_probe: None,
-            duplicates: 0,
-            progress: Instant::ZERO,
+            duplicate_acks: 0,
+            rto_start: Instant::ZERO,
             reorder_at: None,
             probe_at: None,
             persist_at: None,
             is_probe_due: false,
             is_window_probe_due: false,
-            short_end: first,
-            round_end: first,
-            flight_high: 0,
+            short_end: unacked,
+            round_end: unacked,
+            peak_in_flight: 0,
             last_sent: Instant::ZERO,
             retransmitted: 0,
             window_probes: 0,
@@ -143,120 +143,120 @@ impl Sender {
 
     /// Behind the last byte that was written.
     pub fn data_end(&self) -> Sequence {
-        self.first + self.queued
+        self.unacked + self.queued
     }
 
     /// Bytes that were never sent.
     pub fn unsent(&self) -> usize {
-        self.data_end().beyond(self.next)
+        self.data_end().saturating_since(self.next)
     }
 
     /// The end of the stream is still to be sent.
-    pub const fn owes_end(&self) -> bool {
-        self.is_finished && !self.has_sent_end
+    pub const fn is_fin_pending(&self) -> bool {
+        self.is_finished && !self.has_sent_fin
     }
 
     /// Everything, the end of the stream included, has been confirmed.
-    pub fn is_end_confirmed(&self) -> bool {
-        self.has_sent_end && self.first == self.next
+    pub fn is_fin_acked(&self) -> bool {
+        self.has_sent_fin && self.unacked == self.next
     }
 
     /// Bytes by which the peer's window reaches beyond what was sent.
-    pub fn window_left(&self) -> usize {
-        (self.first + self.window).beyond(self.next)
+    pub fn usable_window(&self) -> usize {
+        (self.unacked + self.window).saturating_since(self.next)
     }
 
     /// Bytes of the buffer: enough for two windows of congestion, as memory allows.
-    pub fn capacity(&self, pool: &Chunks) -> usize {
-        let wanted = QUEUE_BYTES_LEAST.max(2 * self.congestion.window());
-        wanted.min(self.ring.reach(pool))
+    pub fn capacity(&self, pool: &ChunkPool) -> usize {
+        let wanted = QUEUE_BYTES_MIN.max(2 * self.congestion.window());
+        wanted.min(self.ring.max_capacity(pool))
     }
 
-    pub fn space(&self, pool: &Chunks) -> usize {
+    pub fn space(&self, pool: &ChunkPool) -> usize {
         if self.is_finished {
             return 0;
         }
-        let within = self.capacity(pool).saturating_sub(self.queued);
+        let free = self.capacity(pool).saturating_sub(self.queued);
         // What a piece that is there has room for can always be written.
-        let there = self.ring.owned_bytes().min(RING_BYTES_MAX);
-        let within = within.max(there.saturating_sub(self.queued));
-        within.min(self.ring.room_behind(pool, self.queued))
+        let allocated = self.ring.owned_bytes().min(RING_BYTES_MAX);
+        let free = free.max(allocated.saturating_sub(self.queued));
+        free.min(self.ring.space_after(pool, self.queued))
     }
 
-    pub fn write(&mut self, pool: &mut Chunks, bytes: &[u8]) -> usize {
+    pub fn write(&mut self, pool: &mut ChunkPool, bytes: &[u8]) -> usize {
         let count = bytes.len().min(self.space(pool));
         let stored = self.ring.store(pool, self.queued, &bytes[..count]);
         self.queued += stored;
-        self.note_space(pool, stored < bytes.len());
+        self.check_space(pool, stored < bytes.len());
         stored
     }
 
     pub fn write_with(
         &mut self,
-        pool: &mut Chunks,
+        pool: &mut ChunkPool,
         count: usize,
         fill: impl FnOnce(&mut [u8]) -> usize,
     ) -> usize {
         let count = count.min(self.space(pool));
-        let written = match self.ring.room(pool, self.queued, count) {
-            Some(room) if count > 0 => {
-                let length = room.len();
-                fill(room).min(length)
+        let written = match self.ring.slice_mut(pool, self.queued, count) {
+            Some(buffer) if count > 0 => {
+                let length = buffer.len();
+                fill(buffer).min(length)
             }
             _ => 0,
         };
         self.queued += written;
-        self.note_space(pool, count == 0);
+        self.check_space(pool, count == 0);
         written
     }
 
-    fn note_space(&mut self, pool: &mut Chunks, has_more: bool) {
-        self.was_low |= !self.has_quarter(pool);
-        if has_more && self.ring.room_behind(pool, self.queued) == 0 {
-            pool.refuse();
+    fn check_space(&mut self, pool: &mut ChunkPool, has_more: bool) {
+        self.was_low |= !self.is_writable(pool);
+        if has_more && self.ring.space_after(pool, self.queued) == 0 {
+            pool.record_failure();
         }
     }
 
     /// Nobody will ask for anything of it any more.
-    pub fn give_back(&mut self, pool: &mut Chunks) {
+    pub fn release(&mut self, pool: &mut ChunkPool) {
         self.ring.clear(pool);
-        self.flights.give_back(&mut pool.flights);
+        self.scoreboard.release(&mut pool.sent_ranges);
     }
 
-    pub fn has_quarter(&self, pool: &Chunks) -> bool {
+    pub fn is_writable(&self, pool: &ChunkPool) -> bool {
         let quarter = (self.capacity(pool) / 4).min(TCP_CHUNK_BYTES * 8);
         self.space(pool) > quarter
     }
 
     /// Sets the timers after something was sent or confirmed.
-    pub fn arm(&mut self, now: Instant, segment: usize, has_sack: bool) {
+    pub fn arm(&mut self, now: Instant, mss: usize, has_sack: bool) {
         self.probe_at = None;
-        if self.flights.is_empty() {
+        if self.scoreboard.is_empty() {
             self.reorder_at = None;
-            let is_blocked = self.unsent() > 0 || self.owes_end();
+            let is_blocked = self.unsent() > 0 || self.is_fin_pending();
             if !is_blocked {
                 self.persist_at = None;
             } else if self.persist_at.is_none() {
                 // A window that is only small is used after the first wait.
-                let doublings = match self.window_left() {
+                let backoffs = match self.usable_window() {
                     0 => self.window_probes.min(16),
                     _ => 0,
                 };
-                let wait = self.round_trip.wait().as_nanos() << doublings;
-                self.persist_at = Some(now + Duration::from_nanos(wait).min(PROBES_APART_MAX));
+                let wait = self.rtt.rto().as_nanos() << backoffs;
+                self.persist_at = Some(now + Duration::from_nanos(wait).min(PROBE_INTERVAL_MAX));
             }
             return;
         }
         self.persist_at = None;
-        let is_calm = self.phase == Phase::Open
-            && self.flights.arrived() == 0
-            && self.flights.lost() == 0
+        let can_probe = self.phase == Phase::Open
+            && self.scoreboard.sacked() == 0
+            && self.scoreboard.lost() == 0
             && self.tail_probe.is_none();
-        if let Some(smoothed) = self.round_trip.smoothed()
-            && is_calm
+        if let Some(smoothed) = self.rtt.smoothed()
+            && can_probe
             && has_sack
         {
-            let slack = match self.flights.in_flight() <= segment {
+            let slack = match self.scoreboard.in_flight() <= mss {
                 true => DELAYED_ACKNOWLEDGEMENT.as_nanos(),
                 false => PROBE_SLACK,
             };
@@ -266,12 +266,12 @@ impl Sender {
     }
 
     pub fn retransmit_at(&self) -> Instant {
-        self.progress + self.round_trip.wait()
+        self.rto_start + self.rtt.rto()
     }
 
     /// The next moment at which something is to be done though nothing is heard.
     pub fn deadline(&self) -> Option<Instant> {
-        if self.flights.is_empty() {
+        if self.scoreboard.is_empty() {
             return self.persist_at;
         }
         let earlier = self.probe_at.into_iter().chain(self.reorder_at);
@@ -281,11 +281,11 @@ impl Sender {
     #[cfg(test)]
     pub fn assert_consistent(&self) {
         self.ring.assert_consistent();
-        let end = self.data_end() + usize::from(self.has_sent_end && self.first != self.next);
+        let end = self.data_end() + usize::from(self.has_sent_fin && self.unacked != self.next);
         assert!(!self.next.is_after(end), "more was sent than there is");
-        match self.flights.is_empty() {
-            true => assert_eq!(self.first, self.next),
-            false => self.flights.assert_consistent(self.first, self.next),
+        match self.scoreboard.is_empty() {
+            true => assert_eq!(self.unacked, self.next),
+            false => self.scoreboard.assert_consistent(self.unacked, self.next),
         }
         assert!(self.queued <= RING_BYTES_MAX + TCP_CHUNK_BYTES);
     }

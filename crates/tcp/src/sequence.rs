@@ -30,7 +30,7 @@ impl Sequence {
     }
 
     /// Bytes from `earlier` to here, 0 when this is the earlier one.
-    pub const fn beyond(self, earlier: Self) -> usize {
+    pub const fn saturating_since(self, earlier: Self) -> usize {
         if self.is_after(earlier) {
             self.since(earlier)
         } else {
@@ -39,7 +39,7 @@ impl Sequence {
     }
 
     /// The place so many bytes further on; `+` where a constant is not wanted.
-    pub const fn behind(self, bytes: usize) -> Self {
+    pub const fn wrapping_add(self, bytes: usize) -> Self {
         Self(self.0.wrapping_add(bytes as u32))
     }
 
@@ -56,7 +56,7 @@ impl Add<usize> for Sequence {
     type Output = Self;
 
     fn add(self, bytes: usize) -> Self {
-        self.behind(bytes)
+        self.wrapping_add(bytes)
     }
 }
 
@@ -78,7 +78,13 @@ mod tests {
         assert_eq!(after.number(), 2);
         assert!(before.is_before(after) && after.is_after(before));
         assert_eq!((after.since(before), after - 5), (5, before));
-        assert_eq!((before.beyond(after), after.beyond(before)), (0, 5));
+        assert_eq!(
+            (
+                before.saturating_since(after),
+                after.saturating_since(before)
+            ),
+            (0, 5)
+        );
         assert_eq!(before.later(after), after.later(before));
         assert_eq!(before.earlier(after), before);
     }

@@ -1,13 +1,13 @@
 //! TCP connections as byte streams, for those who do not care that it is TCP.
 
-use crate::{ListenerId, Options, StateName, Tcp, TcpError};
+use crate::{ListenerId, Tcp, TcpError, TcpOptions, TcpState};
 use core::net::IpAddr;
 use rayos_base::fixed::Map;
 use rayos_base::limits::TCP_LISTENERS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::Audience;
+use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
 /// The ports of the kernel's own services.
@@ -17,14 +17,14 @@ pub struct ServicePorts {
     /// Without one, all addresses of the node.
     address: Option<IpAddr>,
     /// Who hears of connections that come to these ports, or begin here.
-    pub audience: Audience,
+    pub owner: SocketOwner,
 }
 
 impl ServicePorts {
     /// For a server that asks for `next_news`.
-    pub fn heard_by(audience: Audience) -> Self {
+    pub fn owned_by(owner: SocketOwner) -> Self {
         Self {
-            audience,
+            owner,
             ..Self::default()
         }
     }
@@ -38,7 +38,7 @@ impl ServicePorts {
 
     pub fn listen(&mut self, tcp: &mut Tcp, port: u16, backlog: usize) -> Result<(), TcpError> {
         let listener = tcp.listen(Tenant::KERNEL, self.address, port, backlog)?;
-        self.keep(port, listener)
+        self.register(port, listener)
     }
 
     /// For a server that answers requests: clients that say nothing cost it nothing, and are
@@ -47,19 +47,19 @@ impl ServicePorts {
         &mut self,
         tcp: &mut Tcp,
         port: u16,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), TcpError> {
-        let listener = tcp.listen_for_requests(Tenant::KERNEL, self.address, port, patience)?;
-        self.keep(port, listener)
+        let listener = tcp.listen_deferred(Tenant::KERNEL, self.address, port, timeout)?;
+        self.register(port, listener)
     }
 
     pub fn is_open(&self, port: u16) -> bool {
         self.listeners.get(&port).is_some()
     }
 
-    fn keep(&mut self, port: u16, listener: ListenerId) -> Result<(), TcpError> {
-        let kept = self.listeners.insert(port, listener);
-        kept.map(|_| ()).map_err(|_| TcpError::ListenersFull)
+    fn register(&mut self, port: u16, listener: ListenerId) -> Result<(), TcpError> {
+        let inserted = self.listeners.insert(port, listener);
+        inserted.map(|_| ()).map_err(|_| TcpError::ListenersFull)
     }
 
     /// Connections that nobody has accepted are broken off.
@@ -82,7 +82,7 @@ pub struct TcpStreams<'a> {
 impl Streams for TcpStreams<'_> {
     fn accept(&mut self, port: u16) -> Option<StreamId> {
         let id = self.tcp.accept(*self.ports.listeners.get(&port)?)?;
-        self.tcp.set_audience(id, self.ports.audience);
+        self.tcp.set_owner(id, self.ports.owner);
         Some(id)
     }
 
@@ -93,8 +93,8 @@ impl Streams for TcpStreams<'_> {
         }
     }
 
-    fn next_news(&mut self) -> Option<StreamId> {
-        let event = self.tcp.next_event(self.ports.audience);
+    fn next_event(&mut self) -> Option<StreamId> {
+        let event = self.tcp.next_event(self.ports.owner);
         event.map(|(id, _)| id)
     }
 
@@ -107,7 +107,7 @@ impl Streams for TcpStreams<'_> {
                 TcpError::BadEndpoint => ConnectError::Unreachable,
                 _ => ConnectError::Full,
             })?;
-        tcp.set_audience(id, self.ports.audience);
+        tcp.set_owner(id, self.ports.owner);
         Ok(id)
     }
 
@@ -116,20 +116,20 @@ impl Streams for TcpStreams<'_> {
     }
 
     fn set_no_delay(&mut self, id: StreamId) {
-        let options = Options {
-            delays_short_segments: false,
-            ..Options::default()
+        let options = TcpOptions {
+            nagle: false,
+            ..TcpOptions::default()
         };
         self.tcp.set_options(id, options);
     }
 
     fn state(&self, id: StreamId) -> StreamState {
         let Some(status) = self.tcp.status(id) else {
-            return StreamState::Gone;
+            return StreamState::Closed;
         };
         match (status.end, status.state) {
-            (Some(_), _) => StreamState::Gone,
-            (None, StateName::SynSent | StateName::SynReceived) => StreamState::Connecting,
+            (Some(_), _) => StreamState::Closed,
+            (None, TcpState::SynSent | TcpState::SynReceived) => StreamState::Connecting,
             (None, _) if status.is_end_of_stream => StreamState::Ended,
             (None, _) => StreamState::Open,
         }
@@ -159,8 +159,8 @@ impl Streams for TcpStreams<'_> {
         self.tcp.writable(id)
     }
 
-    fn unconfirmed(&self, id: StreamId) -> usize {
-        self.tcp.unconfirmed(id)
+    fn unacknowledged(&self, id: StreamId) -> usize {
+        self.tcp.unacked_bytes(id)
     }
 
     fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {

@@ -13,26 +13,26 @@ struct Slot {
     connection: Option<Connection>,
 }
 
-pub struct Table {
+pub struct ConnectionTable {
     /// Grows when no used slot is free, so memory is touched when it is needed.
     slots: Vec<Slot>,
     free: Vec<u16>,
     capacity: usize,
-    most: usize,
+    high_water: usize,
 }
 
-impl Table {
+impl ConnectionTable {
     pub fn new(connections: usize) -> Self {
         Self {
             slots: Vec::with_capacity(connections + ENDED_MAX),
             free: Vec::with_capacity(connections + ENDED_MAX),
             capacity: connections,
-            most: 0,
+            high_water: 0,
         }
     }
 
     /// Numbers of connections are below this.
-    pub const fn numbers(connections: usize) -> usize {
+    pub const fn slot_count(connections: usize) -> usize {
         connections + ENDED_MAX
     }
 
@@ -56,20 +56,20 @@ impl Table {
             (self.slots.len() - 1) as u16
         });
         self.slots[usize::from(index)].connection = Some(connection);
-        self.most = self.most.max(self.used());
+        self.high_water = self.high_water.max(self.used());
         Some(index)
     }
 
     pub fn remove(&mut self, index: u16) -> Option<Connection> {
         let slot = self.slots.get_mut(usize::from(index))?;
         let connection = slot.connection.take()?;
-        self.renew(index);
+        self.invalidate_ids(index);
         self.free.push(index);
         Some(connection)
     }
 
     /// Ids that were given out find nothing any more.
-    pub fn renew(&mut self, index: u16) {
+    pub fn invalidate_ids(&mut self, index: u16) {
         let slot = &mut self.slots[usize::from(index)];
         slot.generation = slot.generation.wrapping_add(1);
     }
@@ -81,12 +81,12 @@ impl Table {
     /// The slot of a connection that still has this id and was not released.
     pub fn index_of(&self, id: ConnectionId) -> Option<u16> {
         let slot = self.slots.get(id.slot())?;
-        let is_it = slot.generation == id.generation()
+        let is_valid = slot.generation == id.generation()
             && slot
                 .connection
                 .as_ref()
                 .is_some_and(|connection| !connection.is_released);
-        is_it.then_some(id.slot() as u16)
+        is_valid.then_some(id.slot() as u16)
     }
 
     pub fn get(&self, index: u16) -> Option<&Connection> {
@@ -115,8 +115,8 @@ impl Table {
         self.slots.len() - self.free.len()
     }
 
-    pub const fn most(&self) -> usize {
-        self.most
+    pub const fn high_water(&self) -> usize {
+        self.high_water
     }
 
     pub const fn capacity(&self) -> usize {

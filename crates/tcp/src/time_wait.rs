@@ -29,7 +29,7 @@ pub struct TimeWait {
 
 impl TimeWait {
     /// May this SYN begin a new connection between the same ends (RFC 6191)?
-    pub fn gives_way_to(&self, header: &Header) -> bool {
+    pub fn allows_reuse(&self, header: &Header) -> bool {
         if header.flags & (flags::SYN | flags::ACK | flags::RST) != flags::SYN {
             return false;
         }
@@ -41,7 +41,7 @@ impl TimeWait {
         }
     }
 
-    pub fn answer(&self, now: Instant) -> Header {
+    pub fn ack(&self, now: Instant) -> Header {
         Header {
             sequence: self.next_send,
             acknowledgement: self.next_receive,
@@ -59,26 +59,26 @@ impl TimeWait {
 #[derive(Clone, Copy)]
 struct Slot {
     entry: Option<TimeWait>,
-    before: u16,
-    behind: u16,
+    previous: u16,
+    next: u16,
 }
 
 /// A list through a fixed table, in the order in which they end; free slots are linked, too.
-pub struct TimeWaits {
+pub struct TimeWaitTable {
     slots: Box<[Slot]>,
     oldest: u16,
     newest: u16,
     free: u16,
     count: usize,
-    most: usize,
+    high_water: usize,
 }
 
-impl TimeWaits {
+impl TimeWaitTable {
     pub fn new() -> Self {
         let slots = (0..TCP_TIME_WAIT_MAX).map(|index| Slot {
             entry: None,
-            before: NONE,
-            behind: match index + 1 < TCP_TIME_WAIT_MAX {
+            previous: NONE,
+            next: match index + 1 < TCP_TIME_WAIT_MAX {
                 true => index as u16 + 1,
                 false => NONE,
             },
@@ -89,7 +89,7 @@ impl TimeWaits {
             newest: NONE,
             free: 0,
             count: 0,
-            most: 0,
+            high_water: 0,
         }
     }
 
@@ -98,7 +98,7 @@ impl TimeWaits {
     }
 
     /// The oldest, when it has to make room for another.
-    pub fn in_the_way(&self) -> Option<u16> {
+    pub fn eviction_candidate(&self) -> Option<u16> {
         (self.free == NONE).then_some(self.oldest)
     }
 
@@ -116,28 +116,28 @@ impl TimeWaits {
     pub fn insert(&mut self, now: Instant, entry: TimeWait) -> Option<u16> {
         let index = self.free;
         let slot = self.slots.get_mut(usize::from(index))?;
-        self.free = slot.behind;
+        self.free = slot.next;
         slot.entry = Some(TimeWait {
             until: now + WAIT,
             ..entry
         });
         self.link(index);
         self.count += 1;
-        self.most = self.most.max(self.count);
+        self.high_water = self.high_water.max(self.count);
         Some(index)
     }
 
     pub fn remove(&mut self, index: u16) -> Option<TimeWait> {
         let entry = self.slots.get_mut(usize::from(index))?.entry.take()?;
         self.unlink(index);
-        self.slots[usize::from(index)].behind = self.free;
+        self.slots[usize::from(index)].next = self.free;
         self.free = index;
         self.count -= 1;
         Some(entry)
     }
 
     /// The peer has repeated its end: the wait begins anew.
-    pub fn prolong(&mut self, now: Instant, index: u16) {
+    pub fn restart(&mut self, now: Instant, index: u16) {
         if let Some(slot) = self.slots.get_mut(usize::from(index))
             && let Some(entry) = &mut slot.entry
         {
@@ -151,29 +151,29 @@ impl TimeWaits {
         self.count
     }
 
-    pub const fn most(&self) -> usize {
-        self.most
+    pub const fn high_water(&self) -> usize {
+        self.high_water
     }
 
     fn link(&mut self, index: u16) {
         let newest = core::mem::replace(&mut self.newest, index);
         let slot = &mut self.slots[usize::from(index)];
-        (slot.before, slot.behind) = (newest, NONE);
+        (slot.previous, slot.next) = (newest, NONE);
         match self.slots.get_mut(usize::from(newest)) {
-            Some(before) => before.behind = index,
+            Some(previous) => previous.next = index,
             None => self.oldest = index,
         }
     }
 
     fn unlink(&mut self, index: u16) {
-        let Slot { before, behind, .. } = self.slots[usize::from(index)];
-        match self.slots.get_mut(usize::from(before)) {
-            Some(slot) => slot.behind = behind,
-            None => self.oldest = behind,
+        let Slot { previous, next, .. } = self.slots[usize::from(index)];
+        match self.slots.get_mut(usize::from(previous)) {
+            Some(slot) => slot.next = next,
+            None => self.oldest = next,
         }
-        match self.slots.get_mut(usize::from(behind)) {
-            Some(slot) => slot.before = before,
-            None => self.newest = before,
+        match self.slots.get_mut(usize::from(next)) {
+            Some(slot) => slot.previous = previous,
+            None => self.newest = previous,
         }
     }
 }

@@ -8,41 +8,41 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 
-const NOWHERE: u16 = u16::MAX;
+const UNARMED: u16 = u16::MAX;
 
 /// A heap over the numbers of machines.
 pub struct Timers {
     heap: Vec<(Instant, u16)>,
     /// Where in the heap a machine's entry is.
-    places: Box<[u16]>,
+    positions: Box<[u16]>,
 }
 
 impl Timers {
-    pub fn new(machines: usize) -> Self {
+    pub fn new(capacity: usize) -> Self {
         Self {
-            heap: Vec::with_capacity(machines),
-            places: alloc::vec![NOWHERE; machines].into_boxed_slice(),
+            heap: Vec::with_capacity(capacity),
+            positions: alloc::vec![UNARMED; capacity].into_boxed_slice(),
         }
     }
 
     /// Sees to it that the machine comes up at `deadline` at the latest.
-    pub fn arm(&mut self, machine: u16, deadline: Instant) {
-        let place = self.places[usize::from(machine)];
-        if place == NOWHERE {
+    pub fn arm(&mut self, id: u16, deadline: Instant) {
+        let position = self.positions[usize::from(id)];
+        if position == UNARMED {
             let last = self.heap.len();
-            self.heap.push((deadline, machine));
-            self.places[usize::from(machine)] = last as u16;
-            self.rise(last);
-        } else if deadline < self.heap[usize::from(place)].0 {
-            self.heap[usize::from(place)].0 = deadline;
-            self.rise(usize::from(place));
+            self.heap.push((deadline, id));
+            self.positions[usize::from(id)] = last as u16;
+            self.sift_up(last);
+        } else if deadline < self.heap[usize::from(position)].0 {
+            self.heap[usize::from(position)].0 = deadline;
+            self.sift_up(usize::from(position));
         }
     }
 
-    pub fn disarm(&mut self, machine: u16) {
-        let place = self.places[usize::from(machine)];
-        if place != NOWHERE {
-            self.remove(usize::from(place));
+    pub fn disarm(&mut self, id: u16) {
+        let position = self.positions[usize::from(id)];
+        if position != UNARMED {
+            self.remove(usize::from(position));
         }
     }
 
@@ -52,55 +52,55 @@ impl Timers {
 
     /// A machine whose entry has come up; it is not armed any more.
     pub fn pop_due(&mut self, now: Instant) -> Option<u16> {
-        let (deadline, machine) = *self.heap.first()?;
+        let (deadline, id) = *self.heap.first()?;
         if deadline > now {
             return None;
         }
         self.remove(0);
-        Some(machine)
+        Some(id)
     }
 
-    fn remove(&mut self, place: usize) {
-        self.places[usize::from(self.heap[place].1)] = NOWHERE;
-        self.heap.swap_remove(place);
-        if place < self.heap.len() {
-            self.places[usize::from(self.heap[place].1)] = place as u16;
-            self.rise(place);
-            self.sink(place);
+    fn remove(&mut self, position: usize) {
+        self.positions[usize::from(self.heap[position].1)] = UNARMED;
+        self.heap.swap_remove(position);
+        if position < self.heap.len() {
+            self.positions[usize::from(self.heap[position].1)] = position as u16;
+            self.sift_up(position);
+            self.sift_down(position);
         }
     }
 
-    fn rise(&mut self, mut place: usize) {
-        while place > 0 {
-            let parent = (place - 1) / 2;
-            if self.heap[parent].0 <= self.heap[place].0 {
+    fn sift_up(&mut self, mut position: usize) {
+        while position > 0 {
+            let parent = (position - 1) / 2;
+            if self.heap[parent].0 <= self.heap[position].0 {
                 return;
             }
-            self.swap(place, parent);
-            place = parent;
+            self.swap(position, parent);
+            position = parent;
         }
     }
 
-    fn sink(&mut self, mut place: usize) {
+    fn sift_down(&mut self, mut position: usize) {
         loop {
-            let mut least = place;
-            for child in [2 * place + 1, 2 * place + 2] {
-                if child < self.heap.len() && self.heap[child].0 < self.heap[least].0 {
-                    least = child;
+            let mut earliest = position;
+            for child in [2 * position + 1, 2 * position + 2] {
+                if child < self.heap.len() && self.heap[child].0 < self.heap[earliest].0 {
+                    earliest = child;
                 }
             }
-            if least == place {
+            if earliest == position {
                 return;
             }
-            self.swap(place, least);
-            place = least;
+            self.swap(position, earliest);
+            position = earliest;
         }
     }
 
     fn swap(&mut self, one: usize, other: usize) {
         self.heap.swap(one, other);
-        self.places[usize::from(self.heap[one].1)] = one as u16;
-        self.places[usize::from(self.heap[other].1)] = other as u16;
+        self.positions[usize::from(self.heap[one].1)] = one as u16;
+        self.positions[usize::from(self.heap[other].1)] = other as u16;
     }
 }
 
@@ -115,11 +115,11 @@ mod tests {
         let mut prng = Prng::new(2);
         let mut now = 0;
         for _ in 0..20_000 {
-            let machine = prng.below(20) as usize;
+            let id = prng.below(20) as usize;
             match prng.below(4) {
                 0 => {
-                    timers.disarm(machine as u16);
-                    model[machine] = None;
+                    timers.disarm(id as u16);
+                    model[id] = None;
                 }
                 1 => {
                     now += prng.below(30);
@@ -129,12 +129,12 @@ mod tests {
                 }
                 _ => {
                     let deadline = now + prng.below(100);
-                    timers.arm(machine as u16, Instant::from_nanos(deadline));
-                    model[machine] = Some(model[machine].unwrap_or(deadline).min(deadline));
+                    timers.arm(id as u16, Instant::from_nanos(deadline));
+                    model[id] = Some(model[id].unwrap_or(deadline).min(deadline));
                 }
             }
-            let least = model.iter().flatten().min().copied();
-            assert_eq!(timers.next_deadline().map(Instant::as_nanos), least);
+            let earliest = model.iter().flatten().min().copied();
+            assert_eq!(timers.next_deadline().map(Instant::as_nanos), earliest);
         }
     }
 }

@@ -12,7 +12,7 @@ pub type ListenerId = Handle;
 
 /// Where in its life a connection is (RFC 9293, section 3.3.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StateName {
+pub enum TcpState {
     SynSent,
     SynReceived,
     Established,
@@ -25,7 +25,7 @@ pub enum StateName {
     Closed,
 }
 
-impl StateName {
+impl TcpState {
     pub const ALL: [Self; 10] = [
         Self::SynSent,
         Self::SynReceived,
@@ -57,7 +57,7 @@ impl StateName {
 
 /// Why a connection is over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum TcpCloseReason {
     /// Both sides have said that they are done.
     Finished,
     /// The other side broke it off.
@@ -76,7 +76,7 @@ pub enum End {
     Aborted,
 }
 
-impl End {
+impl TcpCloseReason {
     /// A sentence for a user; what is not an error has none.
     pub const fn error(self) -> Option<&'static str> {
         match self {
@@ -93,19 +93,19 @@ impl End {
 
 /// What is to be known of a connection by who uses it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Status {
-    pub state: StateName,
+pub struct TcpStatus {
+    pub state: TcpState,
     /// The other side sends nothing more, and everything it sent was consumed.
     pub is_end_of_stream: bool,
     /// Everything that was written has been confirmed.
     pub is_flushed: bool,
     /// Set once the connection is over.
-    pub end: Option<End>,
+    pub end: Option<TcpCloseReason>,
 }
 
 /// What has happened to a connection since its last event was taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Event {
+pub enum TcpEvent {
     /// `connect` has succeeded.
     Opened,
     /// There is something new to read, or the end of the stream.
@@ -118,17 +118,17 @@ pub enum Event {
 
 /// What a user may choose for a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Options {
+pub struct TcpOptions {
     /// Short segments wait until the one before them is confirmed (Nagle, as Minshall wrote it).
-    pub delays_short_segments: bool,
+    pub nagle: bool,
     /// Asks a silent peer whether it is still there after so long.
     pub keep_alive: Option<Duration>,
 }
 
-impl Default for Options {
+impl Default for TcpOptions {
     fn default() -> Self {
         Self {
-            delays_short_segments: true,
+            nagle: true,
             keep_alive: None,
         }
     }

@@ -1,6 +1,6 @@
 //! What TCP tells of itself: counters, its tables, its connections.
 
-use crate::types::StateName;
+use crate::types::TcpState;
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
@@ -96,7 +96,7 @@ pub struct ConnectionView {
     pub tenant: Tenant,
     pub local: Endpoint,
     pub remote: Endpoint,
-    pub state: StateName,
+    pub state: TcpState,
     pub congestion_window_bytes: usize,
     /// `None` until something was lost.
     pub slow_start_threshold_bytes: Option<usize>,
@@ -153,7 +153,7 @@ pub struct ListenerView {
     pub waiting: usize,
     pub backlog: usize,
     /// Set for a server that speaks second: how long a silent connection is kept for it.
-    pub patience: Option<Duration>,
+    pub idle_timeout: Option<Duration>,
     /// Connections that said nothing for too long.
-    pub hung_up: u64,
+    pub idle_closed: u64,
 }

@@ -6,7 +6,7 @@ pub use rayos_socket::stream::Alpn;
 
 use crate::cache::Cache;
 use crate::resolver::Resolver;
-use crate::resumption::{TicketKey, Tickets, TicketsOf};
+use crate::resumption::{PeerTickets, TicketKey, Tickets};
 use crate::{Authority, Certificate, Connection, Provider, Roots, TlsError};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -37,7 +37,7 @@ pub struct Config {
     pub(crate) provider: Provider,
     pub(crate) resolver: Arc<Resolver>,
     /// Checks the certificates of servers.
-    pub(crate) servers: Arc<WebPkiServerVerifier>,
+    pub(crate) server_verifier: Arc<WebPkiServerVerifier>,
     server: ServerConfig,
     node_server: ServerConfig,
     client: (ClientConfig, Arc<Tickets>),
@@ -81,11 +81,11 @@ impl Config {
             .clone()
             .with_root_certificates(own_root)
             .with_client_cert_resolver(own.clone());
-        let servers =
+        let server_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.crypto.clone());
-        let servers = servers.build().map_err(|_| TlsError::Internal)?;
+        let server_verifier = server_verifier.build().map_err(|_| TlsError::Internal)?;
         let client = client
-            .with_webpki_verifier(servers.clone())
+            .with_webpki_verifier(server_verifier.clone())
             .with_no_client_auth();
         Ok(Self {
             identity,
@@ -96,7 +96,7 @@ impl Config {
             )?,
             provider: provider.clone(),
             resolver,
-            servers,
+            server_verifier,
             node_server: server(provider, nodes, own)?,
             client: (client, Arc::new(Cache::new())),
             node_client: (node_client, Arc::new(Cache::new())),
@@ -114,7 +114,7 @@ impl Config {
             let name = ServerName::try_from(name).map_err(|_| TlsError::WrongName)?;
             let mut config = config.clone();
             config.alpn_protocols = alpn.names().iter().map(|&it| it.into()).collect();
-            config.resumption = Resumption::store(Arc::new(TicketsOf(peer, tickets.clone())));
+            config.resumption = Resumption::store(Arc::new(PeerTickets(peer, tickets.clone())));
             Ok(UnbufferedClientConnection::new(Arc::new(config), name.to_owned())?.into())
         };
         match role {

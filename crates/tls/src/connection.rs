@@ -100,8 +100,12 @@ impl Connection {
     fn step(&mut self, buffers: &mut Buffers, output: Output<'_>) -> Result<bool, TlsError> {
         let mut incoming = core::mem::take(&mut buffers.incoming);
         let (used, result) = match &mut self.0 {
-            Side::Client(client) => act(client.process_tls_records(&mut incoming), buffers, output),
-            Side::Server(server) => act(server.process_tls_records(&mut incoming), buffers, output),
+            Side::Client(client) => {
+                handle_status(client.process_tls_records(&mut incoming), buffers, output)
+            }
+            Side::Server(server) => {
+                handle_status(server.process_tls_records(&mut incoming), buffers, output)
+            }
         };
         // An idle connection holds no buffer.
         if used < incoming.len() {
@@ -113,7 +117,7 @@ impl Connection {
 }
 
 /// Does what rustls asks for. Returns how many incoming bytes are used up, and whether there is more to do.
-fn act<Data>(
+fn handle_status<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
     buffers: &mut Buffers,
     output: Output<'_>,
@@ -158,13 +162,13 @@ fn encrypt<Data>(
     out: &mut Vec<u8>,
 ) -> Result<(), TlsError> {
     let start = out.len();
-    let mut room = match output {
+    let mut capacity = match output {
         Output::Nothing => return Ok(()),
         Output::Bytes(bytes) => bytes.len() + OVERHEAD_BYTES,
         Output::CloseNotify => OVERHEAD_BYTES,
     };
     loop {
-        out.resize(start + room, 0);
+        out.resize(start + capacity, 0);
         let written = match output {
             Output::Bytes(bytes) => traffic.encrypt(bytes, &mut out[start..]),
             _ => traffic.queue_close_notify(&mut out[start..]),
@@ -172,7 +176,7 @@ fn encrypt<Data>(
         out.truncate(start + written.as_ref().unwrap_or(&0));
         match written {
             Ok(_) => return Ok(()),
-            Err(EncryptError::InsufficientSize(size)) => room = size.required_size,
+            Err(EncryptError::InsufficientSize(size)) => capacity = size.required_size,
             Err(EncryptError::EncryptExhausted) => return Err(TlsError::Internal),
         }
     }

@@ -63,9 +63,9 @@ pub type Tickets = Cache<(SocketAddr, ServerName<'static>), Tls13ClientSessionVa
 
 /// The tickets of one server: the instances of a service share a name, but not their ticket keys.
 #[derive(Debug)]
-pub struct TicketsOf(pub SocketAddr, pub Arc<Tickets>);
+pub struct PeerTickets(pub SocketAddr, pub Arc<Tickets>);
 
-impl ClientSessionStore for TicketsOf {
+impl ClientSessionStore for PeerTickets {
     fn insert_tls13_ticket(&self, name: ServerName<'static>, ticket: Tls13ClientSessionValue) {
         self.1.put((self.0, name), ticket);
     }

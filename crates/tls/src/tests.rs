@@ -29,7 +29,10 @@ fn client(name: &str) -> Role {
 }
 
 /// The client and the server each say a word; `wire` may change each flight. Was the session resumed?
-fn talk(sides: [(&Config, Role); 2], mut wire: impl FnMut(&mut Vec<u8>)) -> Result<bool, TlsError> {
+fn exchange(
+    sides: [(&Config, Role); 2],
+    mut wire: impl FnMut(&mut Vec<u8>),
+) -> Result<bool, TlsError> {
     let peer = "10.0.0.1:443".parse().unwrap();
     let mut sides = sides.map(|(config, role)| {
         (
@@ -39,11 +42,11 @@ fn talk(sides: [(&Config, Role); 2], mut wire: impl FnMut(&mut Vec<u8>)) -> Resu
         )
     });
     let mut flight = Vec::new();
-    for turn in 0..7 {
-        let (connection, buffers, has_spoken) = &mut sides[turn % 2];
+    for round in 0..7 {
+        let (connection, buffers, has_sent) = &mut sides[round % 2];
         buffers.incoming.append(&mut flight);
         connection.receive(buffers)?;
-        if !connection.is_handshaking() && !std::mem::replace(has_spoken, true) {
+        if !connection.is_handshaking() && !std::mem::replace(has_sent, true) {
             connection.send(b"word", buffers)?;
             connection.finish(buffers)?;
         }
@@ -59,8 +62,8 @@ fn talk(sides: [(&Config, Role); 2], mut wire: impl FnMut(&mut Vec<u8>)) -> Resu
     Ok(sides[1].0.is_resumed())
 }
 
-fn ask(from: &Config, name: &str, server: &Config) -> Result<bool, TlsError> {
-    talk(
+fn connect(from: &Config, name: &str, server: &Config) -> Result<bool, TlsError> {
+    exchange(
         [(from, client(name)), (server, Role::Server(Alpn::Http))],
         |_| {},
     )
@@ -75,14 +78,14 @@ fn the_same_secret_gives_the_same_root() {
 #[test]
 fn a_session_is_resumed_until_the_server_has_new_keys() {
     let (one, other) = (node(&OURS, 1, NOW), node(&OURS, 2, NOW));
-    assert_eq!(ask(&one, "node1", &other), Ok(false));
-    assert_eq!(ask(&one, "node1", &other), Ok(true));
-    assert_eq!(ask(&one, "node1", &node(&OURS, 3, NOW)), Ok(false));
+    assert_eq!(connect(&one, "node1", &other), Ok(false));
+    assert_eq!(connect(&one, "node1", &other), Ok(true));
+    assert_eq!(connect(&one, "node1", &node(&OURS, 3, NOW)), Ok(false));
 }
 
 #[test]
 fn a_server_needs_the_right_name_time_and_authority() {
-    let stranger = Authority::new(b"stranger").unwrap();
+    let untrusted = Authority::new(b"stranger").unwrap();
     for (name, authority, issued, expected) in [
         ("10.0.0.1", &*OURS, NOW, Ok(false)),
         ("web.mesh", &THEIRS, NOW, Ok(false)),
@@ -90,30 +93,34 @@ fn a_server_needs_the_right_name_time_and_authority() {
         ("10.0.0.2", &OURS, NOW, Err(TlsError::WrongName)),
         ("node1", &OURS, NOW - 8 * DAY, Err(TlsError::Expired)),
         ("node1", &OURS, NOW + 2 * DAY, Err(TlsError::NotYetValid)),
-        ("node1", &stranger, NOW, Err(TlsError::UnknownAuthority)),
+        ("node1", &untrusted, NOW, Err(TlsError::UnknownAuthority)),
     ] {
         let server = node(authority, 2, issued);
-        assert_eq!(ask(&node(&OURS, 1, NOW), name, &server), expected, "{name}");
+        assert_eq!(
+            connect(&node(&OURS, 1, NOW), name, &server),
+            expected,
+            "{name}"
+        );
     }
 }
 
 #[test]
 fn only_nodes_of_one_authority_accept_each_other() {
     let (one, server) = (node(&OURS, 1, NOW), node(&OURS, 2, NOW));
-    let knock = |from, role| talk([(from, role), (&server, Role::NodeServer)], |_| {});
-    assert_eq!(knock(&one, Role::NodeClient), Ok(false));
+    let connect_node = |from, role| exchange([(from, role), (&server, Role::NodeServer)], |_| {});
+    assert_eq!(connect_node(&one, Role::NodeClient), Ok(false));
     let (foreign, old) = (node(&THEIRS, 3, NOW), node(&OURS, 4, NOW - DAY));
     assert_eq!(
-        knock(&foreign, Role::NodeClient),
+        connect_node(&foreign, Role::NodeClient),
         Err(TlsError::UnknownAuthority)
     );
     // It has a ticket from the public port, and no certificate.
-    assert_eq!(ask(&one, "node1", &server), Ok(false));
+    assert_eq!(connect(&one, "node1", &server), Ok(false));
     assert_eq!(
-        knock(&one, client("node1")),
+        connect_node(&one, client("node1")),
         Err(TlsError::NoPeerCertificate)
     );
-    assert_eq!(knock(&old, Role::NodeClient), Ok(false));
+    assert_eq!(connect_node(&old, Role::NodeClient), Ok(false));
 }
 
 #[test]
@@ -121,7 +128,7 @@ fn the_same_seed_gives_the_same_bytes() {
     let bytes = |seed| {
         let (own, mut all) = (node(&OURS, seed, NOW), Vec::new());
         let sides = [(&own, Role::NodeClient), (&own, Role::NodeServer)];
-        talk(sides, |flight| all.extend_from_slice(flight)).unwrap();
+        exchange(sides, |flight| all.extend_from_slice(flight)).unwrap();
         all
     };
     assert_eq!(bytes(1), bytes(1));
@@ -135,20 +142,20 @@ fn a_changed_byte_never_panics_and_never_changes_the_data() {
     } else {
         23
     };
-    let places = (0..1100).step_by(step);
-    let unnoticed = places.clone().filter(|place: &usize| {
+    let offsets = (0..1100).step_by(step);
+    let unnoticed = offsets.clone().filter(|offset: &usize| {
         let (own, mut passed) = (node(&OURS, 1, NOW), 0);
         let sides = [(&own, client("node1")), (&own, Role::Server(Alpn::Http))];
         let wire = |flight: &mut Vec<u8>| {
-            if let Some(byte) = flight.get_mut(place.wrapping_sub(passed)) {
-                *byte ^= 1 << (place % 8);
+            if let Some(byte) = flight.get_mut(offset.wrapping_sub(passed)) {
+                *byte ^= 1 << (offset % 8);
             }
             passed += flight.len();
         };
-        talk(sides, wire).is_ok()
+        exchange(sides, wire).is_ok()
     });
     // Only the version in the header of a record means nothing.
-    assert!(unnoticed.count() <= places.count() / 20);
+    assert!(unnoticed.count() <= offsets.count() / 20);
 }
 
 #[test]

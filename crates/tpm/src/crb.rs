@@ -47,7 +47,7 @@ pub mod request {
 
 pub mod status {
     /// The device has a fatal error.
-    pub const IS_BROKEN: u32 = 1 << 0;
+    pub const FATAL_ERROR: u32 = 1 << 0;
     pub const IS_IDLE: u32 = 1 << 1;
 }
 
@@ -58,10 +58,10 @@ const TYPE_CRB: u32 = 1;
 enum Phase {
     Idle,
     Claim {
-        has_asked: bool,
+        is_requested: bool,
     },
     Prepare {
-        has_asked: bool,
+        is_requested: bool,
     },
     /// Reads the addresses of the buffers.
     Locate,
@@ -75,8 +75,8 @@ enum Phase {
         at: usize,
     },
     /// The answer has been read; waiting for the device to become idle.
-    Settle {
-        has_asked: bool,
+    GoIdle {
+        is_requested: bool,
     },
 }
 
@@ -103,8 +103,8 @@ impl<R: Registers> Crb<R> {
     pub fn new(registers: R, base: u64) -> Option<Self> {
         let interface = registers.read_u32(register::INTERFACE);
         let ids = registers.read_u32(register::VENDOR_AND_DEVICE);
-        let is_there = interface != u32::MAX && interface & 0xf == TYPE_CRB;
-        is_there.then(|| Self {
+        let is_present = interface != u32::MAX && interface & 0xf == TYPE_CRB;
+        is_present.then(|| Self {
             registers,
             base,
             phase: Phase::Idle,
@@ -128,43 +128,45 @@ impl<R: Registers> Crb<R> {
 
     fn enter(&mut self, phase: Phase) -> Result<Flow, TpmFault> {
         self.phase = phase;
-        Ok(Flow::On)
+        Ok(Flow::Continue)
     }
 
-    fn claim(&mut self, now: Instant, has_asked: bool) -> Result<Flow, TpmFault> {
+    fn claim(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
         let waited_for = "locality";
         let state = self.read(register::LOCALITY_STATE)?;
         let is_ours = locality::IS_VALID | locality::IS_ASSIGNED;
         if state & (is_ours | locality::ACTIVE) == is_ours {
             self.exchange.begin(now, TIMEOUT_C);
-            return self.enter(Phase::Prepare { has_asked: false });
+            return self.enter(Phase::Prepare {
+                is_requested: false,
+            });
         }
-        if !has_asked {
+        if !is_requested {
             self.set(register::LOCALITY_CONTROL, locality::REQUEST_ACCESS);
-            return self.enter(Phase::Claim { has_asked: true });
+            return self.enter(Phase::Claim { is_requested: true });
         }
         self.exchange.wait(now, TpmFault::NotReady { waited_for })
     }
 
-    fn prepare(&mut self, now: Instant, has_asked: bool) -> Result<Flow, TpmFault> {
+    fn prepare(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
         let waited_for = "readiness";
-        if !has_asked {
+        if !is_requested {
             self.set(register::REQUEST, request::COMMAND_READY);
-            return self.enter(Phase::Prepare { has_asked: true });
+            return self.enter(Phase::Prepare { is_requested: true });
         }
         let request = self.read(register::REQUEST)?;
-        let status = self.healthy()?;
+        let status = self.checked_status()?;
         if request & request::COMMAND_READY == 0 && status & status::IS_IDLE == 0 {
             return self.enter(Phase::Locate);
         }
         self.exchange.wait(now, TpmFault::NotReady { waited_for })
     }
 
-    fn healthy(&self) -> Result<u32, TpmFault> {
+    fn checked_status(&self) -> Result<u32, TpmFault> {
         let status = self.read(register::STATUS)?;
-        match status & status::IS_BROKEN {
+        match status & status::FATAL_ERROR {
             0 => Ok(status),
-            _ => Err(TpmFault::Nonsense {
+            _ => Err(TpmFault::InvalidValue {
                 name: "the device's status",
                 value: u64::from(status),
             }),
@@ -192,7 +194,7 @@ impl<R: Registers> Crb<R> {
         if address == u64::MAX {
             return Err(TpmFault::Gone);
         }
-        let outside = TpmFault::Nonsense {
+        let outside = TpmFault::InvalidValue {
             name: "the address of a buffer",
             value: address,
         };
@@ -208,8 +210,8 @@ impl<R: Registers> Crb<R> {
 
     fn write(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
         let end = self.exchange.length.min(at + CHUNK_BYTES);
-        for (place, byte) in (at..).zip(&self.exchange.message[at..end]) {
-            self.registers.write_u8(self.command.offset + place, *byte);
+        for (index, byte) in (at..).zip(&self.exchange.message[at..end]) {
+            self.registers.write_u8(self.command.offset + index, *byte);
         }
         if end < self.exchange.length {
             return self.enter(Phase::Write { at: end });
@@ -224,7 +226,7 @@ impl<R: Registers> Crb<R> {
         let waited_for = "answer";
         let is_executing = self.read(register::START)? & 1 != 0;
         if !is_executing {
-            self.healthy()?;
+            self.checked_status()?;
             return self.enter(Phase::Read { at: 0 });
         }
         match self.exchange.wait(now, TpmFault::TimedOut { waited_for }) {
@@ -248,15 +250,15 @@ impl<R: Registers> Crb<R> {
         }
     }
 
-    fn read_answer(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
+    fn read_response(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
         let wanted = match at < HEADER_BYTES {
             true => HEADER_BYTES,
             false => self.exchange.declared()?,
         };
         let end = wanted.min(at + CHUNK_BYTES);
-        for place in at..end {
-            let offset = self.response.offset + place;
-            self.exchange.message[place] = self.registers.read_u8(offset);
+        for index in at..end {
+            let offset = self.response.offset + index;
+            self.exchange.message[index] = self.registers.read_u8(offset);
         }
         if end < HEADER_BYTES {
             return self.enter(Phase::Read { at: end });
@@ -272,14 +274,16 @@ impl<R: Registers> Crb<R> {
         }
         self.exchange.length = declared;
         self.exchange.begin(now, TIMEOUT_D);
-        self.enter(Phase::Settle { has_asked: false })
+        self.enter(Phase::GoIdle {
+            is_requested: false,
+        })
     }
 
     /// A slow device is fine here, because the answer has arrived.
-    fn settle(&mut self, now: Instant, has_asked: bool) -> Result<Flow, TpmFault> {
-        if !has_asked {
+    fn go_idle(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
+        if !is_requested {
             self.set(register::REQUEST, request::GO_IDLE);
-            return self.enter(Phase::Settle { has_asked: true });
+            return self.enter(Phase::GoIdle { is_requested: true });
         }
         match self.read(register::REQUEST)? & request::GO_IDLE {
             0 => Ok(Flow::End),
@@ -304,21 +308,23 @@ impl<R: Registers> Transport for Crb<R> {
         self.phase == Phase::Idle
     }
 
-    fn claim_first(&mut self) {
-        self.phase = Phase::Claim { has_asked: false };
+    fn start_claim(&mut self) {
+        self.phase = Phase::Claim {
+            is_requested: false,
+        };
     }
 
     fn step(&mut self, now: Instant) -> Result<Flow, TpmFault> {
         match self.phase {
             Phase::Idle => Ok(Flow::Wait),
-            Phase::Claim { has_asked } => self.claim(now, has_asked),
-            Phase::Prepare { has_asked } => self.prepare(now, has_asked),
+            Phase::Claim { is_requested } => self.claim(now, is_requested),
+            Phase::Prepare { is_requested } => self.prepare(now, is_requested),
             Phase::Locate => self.locate(),
             Phase::Write { at } => self.write(now, at),
             Phase::Execute => self.execute(now),
             Phase::Cancel => self.cancel(now),
-            Phase::Read { at } => self.read_answer(now, at),
-            Phase::Settle { has_asked } => self.settle(now, has_asked),
+            Phase::Read { at } => self.read_response(now, at),
+            Phase::GoIdle { is_requested } => self.go_idle(now, is_requested),
         }
     }
 

@@ -1,25 +1,25 @@
 //! The common part of both transports: message buffer, timeouts, result.
 
 use crate::codec::packet::HEADER_BYTES;
-use crate::timing::{duration_max, next_look};
+use crate::timing::{duration_max, next_poll};
 use alloc::boxed::Box;
 use alloc::vec;
 use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::tpm::{TpmFacts, TpmFault};
+use rayos_base::tpm::{TpmFault, TpmInfo};
 
 /// Bytes transferred per step.
 pub const CHUNK_BYTES: usize = 32;
 /// Steps per poll. A step transfers a chunk and accesses at most three more registers.
-pub const STEPS_A_POLL: usize = 4;
+pub const STEPS_PER_POLL: usize = 4;
 /// The most register accesses per poll, including those that end an exchange.
-pub const ACCESSES_A_POLL_MAX: usize = STEPS_A_POLL * (CHUNK_BYTES + 4) + 4;
+pub const ACCESSES_PER_POLL_MAX: usize = STEPS_PER_POLL * (CHUNK_BYTES + 4) + 4;
 
 /// The result of a step.
 pub enum Flow {
     /// Continue at once.
-    On,
+    Continue,
     /// Poll again later.
     Wait,
     /// The answer is complete.
@@ -34,8 +34,8 @@ pub struct Exchange {
     /// The start and the deadline of the current phase.
     since: Instant,
     until: Instant,
-    next_look: Instant,
-    pub facts: TpmFacts,
+    next_poll: Instant,
+    pub facts: TpmInfo,
 }
 
 impl Exchange {
@@ -46,8 +46,8 @@ impl Exchange {
             duration_max: Duration::ZERO,
             since: Instant::ZERO,
             until: Instant::ZERO,
-            next_look: Instant::ZERO,
-            facts: TpmFacts {
+            next_poll: Instant::ZERO,
+            facts: TpmInfo {
                 interface,
                 vendor_id: device_and_vendor as u16,
                 device_id: (device_and_vendor >> 16) as u16,
@@ -60,7 +60,7 @@ impl Exchange {
     pub fn take_command(&mut self, command: &[u8]) -> Result<(), TpmFault> {
         let bytes = command.len();
         match self.message.get_mut(..bytes) {
-            Some(place) if bytes >= HEADER_BYTES => place.copy_from_slice(command),
+            Some(target) if bytes >= HEADER_BYTES => target.copy_from_slice(command),
             _ => return Err(TpmFault::BadCommand { bytes }),
         }
         self.length = bytes;
@@ -69,10 +69,10 @@ impl Exchange {
     }
 
     /// Starts a phase with a time limit.
-    pub fn begin(&mut self, now: Instant, within: Duration) {
+    pub fn begin(&mut self, now: Instant, timeout: Duration) {
         self.since = now;
-        self.until = now + within;
-        self.next_look = now;
+        self.until = now + timeout;
+        self.next_poll = now;
     }
 
     /// Continues to wait, or fails if the phase has timed out.
@@ -80,7 +80,7 @@ impl Exchange {
         if now >= self.until {
             return Err(fault);
         }
-        self.next_look = next_look(now, self.since).min(self.until);
+        self.next_poll = next_poll(now, self.since).min(self.until);
         Ok(Flow::Wait)
     }
 
@@ -89,11 +89,11 @@ impl Exchange {
     }
 
     pub fn is_due(&self, now: Instant) -> bool {
-        now >= self.next_look
+        now >= self.next_poll
     }
 
-    pub const fn next_look(&self) -> Instant {
-        self.next_look
+    pub const fn next_poll(&self) -> Instant {
+        self.next_poll
     }
 
     /// The length in the answer's header, which has been received.
@@ -111,7 +111,7 @@ impl Exchange {
         }
         match bytes >= HEADER_BYTES {
             true => Ok(bytes),
-            false => Err(TpmFault::Nonsense {
+            false => Err(TpmFault::InvalidValue {
                 name: "the answer's length",
                 value: u64::from(declared),
             }),
@@ -122,12 +122,12 @@ impl Exchange {
     pub fn end(
         &mut self,
         result: Result<(), TpmFault>,
-        answer: &mut [u8],
+        response: &mut [u8],
     ) -> Result<usize, TpmFault> {
         let bytes = self.length;
-        let result = result.and_then(|()| match answer.get_mut(..bytes) {
-            Some(place) => {
-                place.copy_from_slice(&self.message[..bytes]);
+        let result = result.and_then(|()| match response.get_mut(..bytes) {
+            Some(target) => {
+                target.copy_from_slice(&self.message[..bytes]);
                 Ok(bytes)
             }
             None => Err(TpmFault::TooLong {

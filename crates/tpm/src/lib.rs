@@ -9,8 +9,8 @@ extern crate rayos_base;
 pub mod client;
 pub mod codec;
 pub mod crb;
-mod end;
 mod exchange;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 mod timing;
@@ -18,11 +18,11 @@ pub mod tis;
 mod transport;
 
 use alloc::boxed::Box;
-pub use end::{PATIENCE, shut_down};
-pub use exchange::ACCESSES_A_POLL_MAX;
+pub use exchange::ACCESSES_PER_POLL_MAX;
 use rayos_base::registers::Registers;
 use rayos_base::tpm::TpmPort;
 use rayos_base::tpm::{TpmInterface, TpmTable};
+pub use shutdown::{SHUTDOWN_TIMEOUT, shut_down};
 
 /// The standard address of the TPM in PCs: five localities of one page each.
 pub const REGISTERS_ADDRESS: u64 = 0xfed4_0000;
@@ -35,18 +35,21 @@ pub fn open<R: Registers + Send + 'static>(
     registers: R,
     table: &TpmTable,
 ) -> Result<Box<dyn TpmPort + Send>, &'static str> {
-    const SILENT: &str = "the ACPI table lists one, but its registers do not respond";
-    const ELSEWHERE: &str = "its registers are at a non-standard address, which is not supported";
+    const NO_RESPONSE: &str = "the ACPI table lists one, but its registers do not respond";
+    const UNSUPPORTED_ADDRESS: &str =
+        "its registers are at a non-standard address, which is not supported";
     match table.interface {
         // Firmware TPMs may have their control area anywhere in memory, which is not supported.
-        Ok(TpmInterface::Crb) if table.control_address != CONTROL_ADDRESS => Err(ELSEWHERE),
+        Ok(TpmInterface::Crb) if table.control_address != CONTROL_ADDRESS => {
+            Err(UNSUPPORTED_ADDRESS)
+        }
         Ok(TpmInterface::Tis) => match tis::Tis::new(registers) {
             Some(port) => Ok(Box::new(transport::TransportPort(port))),
-            None => Err(SILENT),
+            None => Err(NO_RESPONSE),
         },
         Ok(TpmInterface::Crb) => match crb::Crb::new(registers, REGISTERS_ADDRESS) {
             Some(port) => Ok(Box::new(transport::TransportPort(port))),
-            None => Err(SILENT),
+            None => Err(NO_RESPONSE),
         },
         Err(other) => Err(other.reason()),
     }

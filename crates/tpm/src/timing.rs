@@ -19,8 +19,8 @@ const MEDIUM: Duration = Duration::from_millis(5000);
 const LONG: Duration = Duration::from_millis(60_000);
 
 /// The polling interval: an eighth of the time waited so far, within these limits.
-const PAUSE_MIN: Duration = Duration::from_micros(50);
-const PAUSE_MAX: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MIN: Duration = Duration::from_micros(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 
 /// The time limit of a command.
 pub fn duration_max(command: &[u8]) -> Duration {
@@ -52,7 +52,7 @@ pub fn duration_max(command: &[u8]) -> Duration {
 }
 
 /// When to poll next.
-pub fn next_look(now: Instant, since: Instant) -> Instant {
+pub fn next_poll(now: Instant, since: Instant) -> Instant {
     let eighth = Duration::from_nanos(now.since(since).as_nanos() / 8);
-    now + eighth.clamp(PAUSE_MIN, PAUSE_MAX)
+    now + eighth.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
 }

@@ -46,10 +46,10 @@ enum Phase {
     Idle,
     /// Requests the locality.
     Claim {
-        has_asked: bool,
+        is_requested: bool,
     },
     Prepare {
-        has_asked: bool,
+        is_requested: bool,
     },
     Write {
         at: usize,
@@ -77,8 +77,8 @@ impl<R: Registers> Tis<R> {
     pub fn new(registers: R) -> Option<Self> {
         let device_and_vendor = registers.read_u32(register::DEVICE_AND_VENDOR);
         let revision = registers.read_u8(register::REVISION);
-        let is_there = !matches!(device_and_vendor, 0 | u32::MAX);
-        is_there.then(|| Self {
+        let is_present = !matches!(device_and_vendor, 0 | u32::MAX);
+        is_present.then(|| Self {
             registers,
             phase: Phase::Idle,
             has_retried: false,
@@ -105,10 +105,10 @@ impl<R: Registers> Tis<R> {
 
     fn enter(&mut self, phase: Phase) -> Result<Flow, TpmFault> {
         self.phase = phase;
-        Ok(Flow::On)
+        Ok(Flow::Continue)
     }
 
-    fn claim(&mut self, now: Instant, has_asked: bool) -> Result<Flow, TpmFault> {
+    fn claim(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
         let waited_for = "locality";
         let access = self.registers.read_u8(register::ACCESS);
         if access == u8::MAX {
@@ -117,26 +117,28 @@ impl<R: Registers> Tis<R> {
         let is_valid = access & access::IS_VALID != 0;
         if is_valid && access & access::ACTIVE != 0 {
             self.exchange.begin(now, TIMEOUT_B);
-            return self.enter(Phase::Prepare { has_asked: false });
+            return self.enter(Phase::Prepare {
+                is_requested: false,
+            });
         }
-        if is_valid && !has_asked {
+        if is_valid && !is_requested {
             self.registers
                 .write_u8(register::ACCESS, access::REQUEST_USE);
-            return self.enter(Phase::Claim { has_asked: true });
+            return self.enter(Phase::Claim { is_requested: true });
         }
         self.exchange.wait(now, TpmFault::NotReady { waited_for })
     }
 
-    fn prepare(&mut self, now: Instant, has_asked: bool) -> Result<Flow, TpmFault> {
+    fn prepare(&mut self, now: Instant, is_requested: bool) -> Result<Flow, TpmFault> {
         let waited_for = "readiness";
         let (flags, _) = self.status()?;
         if flags & status::COMMAND_READY != 0 {
             self.exchange.begin(now, TIMEOUT_A);
             return self.enter(Phase::Write { at: 0 });
         }
-        if !has_asked {
+        if !is_requested {
             self.set_status(status::COMMAND_READY);
-            return self.enter(Phase::Prepare { has_asked: true });
+            return self.enter(Phase::Prepare { is_requested: true });
         }
         self.exchange.wait(now, TpmFault::NotReady { waited_for })
     }
@@ -159,7 +161,7 @@ impl<R: Registers> Tis<R> {
             return self.exchange.wait(now, TpmFault::TimedOut { waited_for });
         }
         if flags & status::EXPECT == 0 {
-            return Err(TpmFault::Nonsense {
+            return Err(TpmFault::InvalidValue {
                 name: "expect before the last byte",
                 value: u64::from(flags),
             });
@@ -179,7 +181,7 @@ impl<R: Registers> Tis<R> {
         let (flags, _) = self.status()?;
         let is_taken = flags & (status::IS_VALID | status::EXPECT) == status::IS_VALID;
         if !is_taken {
-            let fault = TpmFault::Nonsense {
+            let fault = TpmFault::InvalidValue {
                 name: "expect behind the last byte",
                 value: u64::from(flags),
             };
@@ -210,7 +212,7 @@ impl<R: Registers> Tis<R> {
         let (flags, burst) = self.status()?;
         let is_valid = flags & status::IS_VALID != 0;
         if is_valid && flags & status::DATA_AVAILABLE == 0 {
-            return self.on_short(now, at);
+            return self.on_truncated(now, at);
         }
         if !is_valid || burst == 0 {
             return self.exchange.wait(now, TpmFault::TimedOut { waited_for });
@@ -220,8 +222,8 @@ impl<R: Registers> Tis<R> {
             false => self.exchange.declared()?,
         };
         let end = wanted.min(at + burst.min(CHUNK_BYTES));
-        for place in at..end {
-            self.exchange.message[place] = self.registers.read_u8(register::FIFO);
+        for index in at..end {
+            self.exchange.message[index] = self.registers.read_u8(register::FIFO);
         }
         self.exchange.begin(now, TIMEOUT_A);
         if end < HEADER_BYTES || end < self.exchange.declared()? {
@@ -233,7 +235,7 @@ impl<R: Registers> Tis<R> {
     }
 
     /// A truncated answer: requests it once more.
-    fn on_short(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
+    fn on_truncated(&mut self, now: Instant, at: usize) -> Result<Flow, TpmFault> {
         if self.has_retried {
             return Err(TpmFault::TooShort { bytes: at });
         }
@@ -271,16 +273,18 @@ impl<R: Registers> Transport for Tis<R> {
         self.phase == Phase::Idle
     }
 
-    fn claim_first(&mut self) {
+    fn start_claim(&mut self) {
         self.has_retried = false;
-        self.phase = Phase::Claim { has_asked: false };
+        self.phase = Phase::Claim {
+            is_requested: false,
+        };
     }
 
     fn step(&mut self, now: Instant) -> Result<Flow, TpmFault> {
         match self.phase {
             Phase::Idle => Ok(Flow::Wait),
-            Phase::Claim { has_asked } => self.claim(now, has_asked),
-            Phase::Prepare { has_asked } => self.prepare(now, has_asked),
+            Phase::Claim { is_requested } => self.claim(now, is_requested),
+            Phase::Prepare { is_requested } => self.prepare(now, is_requested),
             Phase::Write { at } => self.write(now, at),
             Phase::Written => self.go(now),
             Phase::Execute => self.execute(now),

@@ -1,10 +1,10 @@
 //! The common state machine of both transports.
 
-use crate::exchange::{Exchange, Flow, STEPS_A_POLL};
+use crate::exchange::{Exchange, Flow, STEPS_PER_POLL};
 use crate::timing::TIMEOUT_A;
 use rayos_base::pause::Pause;
 use rayos_base::time::Instant;
-use rayos_base::tpm::{TpmFacts, TpmFault, TpmPort};
+use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 
 /// The phases that a transport implements.
 pub trait Transport {
@@ -12,7 +12,7 @@ pub trait Transport {
     fn exchange_mut(&mut self) -> &mut Exchange;
     fn is_idle(&self) -> bool;
     /// Starts with requesting the locality.
-    fn claim_first(&mut self);
+    fn start_claim(&mut self);
     fn step(&mut self, now: Instant) -> Result<Flow, TpmFault>;
     /// Leaves the device idle and releases the locality.
     fn release(&mut self, result: &Result<(), TpmFault>);
@@ -22,7 +22,7 @@ pub trait Transport {
 pub struct TransportPort<T>(pub T);
 
 impl<T: Transport> TpmPort for TransportPort<T> {
-    fn facts(&self) -> TpmFacts {
+    fn info(&self) -> TpmInfo {
         self.0.exchange().facts
     }
 
@@ -32,23 +32,23 @@ impl<T: Transport> TpmPort for TransportPort<T> {
         }
         self.0.exchange_mut().take_command(command)?;
         self.0.exchange_mut().begin(now, TIMEOUT_A);
-        self.0.claim_first();
+        self.0.start_claim();
         Ok(())
     }
 
-    fn poll(&mut self, now: Instant, answer: &mut [u8]) -> Option<Result<usize, TpmFault>> {
+    fn poll(&mut self, now: Instant, response: &mut [u8]) -> Option<Result<usize, TpmFault>> {
         if self.0.is_idle() || !self.0.exchange().is_due(now) {
             return None;
         }
-        for _ in 0..STEPS_A_POLL {
+        for _ in 0..STEPS_PER_POLL {
             let result = match self.0.step(now) {
-                Ok(Flow::On) => continue,
+                Ok(Flow::Continue) => continue,
                 Ok(Flow::Wait) => return None,
                 Ok(Flow::End) => Ok(()),
                 Err(fault) => Err(fault),
             };
             self.0.release(&result);
-            return Some(self.0.exchange_mut().end(result, answer));
+            return Some(self.0.exchange_mut().end(result, response));
         }
         None
     }
@@ -58,6 +58,6 @@ impl<T: Transport> TpmPort for TransportPort<T> {
     }
 
     fn next_deadline(&self, _: Instant) -> Option<Instant> {
-        (!self.0.is_idle()).then(|| self.0.exchange().next_look())
+        (!self.0.is_idle()).then(|| self.0.exchange().next_poll())
     }
 }

@@ -6,10 +6,10 @@
 
 use crate::Volumes;
 use crate::error::VolumeError;
-use crate::live::Live;
+use crate::live::LiveVolume;
 use crate::pointer::BLOCK_BYTES;
-use crate::row::{Kind, Limits, Name, Record, is_name};
-use crate::state::{Event, State};
+use crate::row::{JournalRecord, VolumeKind, VolumeLimits, VolumeName, is_name};
+use crate::state::{VolumeEvent, VolumeState};
 use rayos_base::fixed::Table;
 use rayos_base::limits::VOLUME_CHANGES_MAX;
 use rayos_base::metric::Usage;
@@ -19,139 +19,146 @@ use rayos_base::tenant::Tenant;
 const BYTES_MAX: u64 = 252 * 252 * 252 * 252 * BLOCK_BYTES as u64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum VolumeChange {
     Create {
-        name: Name,
-        kind: Kind,
+        name: VolumeName,
+        kind: VolumeKind,
         bytes: u64,
     },
     Snapshot {
-        volume: Name,
-        name: Name,
+        volume: VolumeName,
+        name: VolumeName,
     },
     Restore {
-        volume: Name,
-        snapshot: Name,
+        volume: VolumeName,
+        snapshot: VolumeName,
     },
     Clone {
-        snapshot: Name,
-        name: Name,
+        snapshot: VolumeName,
+        name: VolumeName,
     },
     /// A volume or a snapshot.
     Delete {
-        name: Name,
+        name: VolumeName,
     },
     Attach {
-        volume: Name,
+        volume: VolumeName,
         tenant: Tenant,
     },
     Detach {
-        volume: Name,
+        volume: VolumeName,
     },
     Limit {
-        volume: Name,
-        limits: Limits,
+        volume: VolumeName,
+        limits: VolumeLimits,
     },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ChangeId(u64);
 
-pub struct Changes {
-    asked: Table<Asked, VOLUME_CHANGES_MAX>,
+pub struct ChangeQueue {
+    pending: Table<PendingChange, VOLUME_CHANGES_MAX>,
     last: u64,
     /// Changes that were made since boot.
-    pub made: u64,
+    pub applied: u64,
 }
 
-struct Asked {
+struct PendingChange {
     id: ChangeId,
-    change: Change,
-    progress: Progress,
+    change: VolumeChange,
+    progress: ChangeProgress,
     /// Does somebody look for the answer?
     is_awaited: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-enum Progress {
+enum ChangeProgress {
     Waiting,
     /// Part of this transaction.
     Sealed(u64),
-    Ended(Result<(), VolumeError>),
+    Done(Result<(), VolumeError>),
 }
 
-impl Changes {
+impl ChangeQueue {
     pub fn new() -> Self {
         Self {
-            asked: Table::default(),
+            pending: Table::default(),
             last: 0,
-            made: 0,
+            applied: 0,
         }
     }
 
     fn is_waiting(&self) -> bool {
-        let mut asked = self.asked.iter();
-        asked.any(|asked| asked.progress == Progress::Waiting)
+        let mut pending = self.pending.iter();
+        pending.any(|pending| pending.progress == ChangeProgress::Waiting)
     }
 
     pub fn usage(&self) -> Usage {
-        self.asked.usage("VOLUME_CHANGES_MAX")
+        self.pending.usage("VOLUME_CHANGES_MAX")
     }
 
     /// Everything that waits ends so.
-    pub fn refuse_all(&mut self, error: &VolumeError) -> bool {
-        let mut has_moved = false;
-        for asked in self.asked.iter_mut() {
-            if !matches!(asked.progress, Progress::Ended(_)) {
-                asked.progress = Progress::Ended(Err(error.clone()));
-                has_moved = true;
+    pub fn fail_all(&mut self, error: &VolumeError) -> bool {
+        let mut has_progressed = false;
+        for pending in self.pending.iter_mut() {
+            if !matches!(pending.progress, ChangeProgress::Done(_)) {
+                pending.progress = ChangeProgress::Done(Err(error.clone()));
+                has_progressed = true;
             }
         }
         self.sweep();
-        has_moved
+        has_progressed
     }
 
     fn sweep(&mut self) {
-        let is_over =
-            |asked: &Asked| !asked.is_awaited && matches!(asked.progress, Progress::Ended(_));
-        while let Some(index) = self.asked.iter().position(is_over) {
-            self.asked.remove(index);
+        let is_over = |pending: &PendingChange| {
+            !pending.is_awaited && matches!(pending.progress, ChangeProgress::Done(_))
+        };
+        while let Some(index) = self.pending.iter().position(is_over) {
+            self.pending.remove(index);
         }
     }
 }
 
 impl Volumes {
     /// Takes on a change; `maybe_changed` says when it is durable.
-    pub fn change(&mut self, change: Change) -> Result<ChangeId, VolumeError> {
-        self.readiness()?;
-        let room = self.changes.asked.room();
-        room.map_err(|_| VolumeError::Busy)?;
+    pub fn change(&mut self, change: VolumeChange) -> Result<ChangeId, VolumeError> {
+        self.check_ready()?;
+        let capacity = self.changes.pending.check_capacity();
+        capacity.map_err(|_| VolumeError::Busy)?;
         self.check(&change)?;
         match &change {
-            Change::Snapshot { volume, .. } => drop(self.on_event(volume, Event::Snapshot)),
-            Change::Detach { volume } => drop(self.on_event(volume, Event::Detach)),
+            VolumeChange::Snapshot { volume, .. } => {
+                drop(self.on_event(volume, VolumeEvent::Snapshot))
+            }
+            VolumeChange::Detach { volume } => drop(self.on_event(volume, VolumeEvent::Detach)),
             _ => {}
         }
         self.changes.last += 1;
         let id = ChangeId(self.changes.last);
-        let asked = Asked {
+        let pending = PendingChange {
             id,
             change,
-            progress: Progress::Waiting,
+            progress: ChangeProgress::Waiting,
             is_awaited: true,
         };
         // It was looked at whether there is room.
-        let _ = self.changes.asked.push(asked);
+        let _ = self.changes.pending.push(pending);
         Ok(id)
     }
 
     /// What came of a change, once; `None` while it is on its way.
-    pub fn maybe_changed(&mut self, id: ChangeId) -> Option<Result<(), VolumeError>> {
-        let index = self.changes.asked.iter().position(|asked| asked.id == id)?;
-        match &self.changes.asked[index].progress {
-            Progress::Ended(result) => {
+    pub fn poll_change(&mut self, id: ChangeId) -> Option<Result<(), VolumeError>> {
+        let index = self
+            .changes
+            .pending
+            .iter()
+            .position(|pending| pending.id == id)?;
+        match &self.changes.pending[index].progress {
+            ChangeProgress::Done(result) => {
                 let result = result.clone();
-                self.changes.asked.remove(index);
+                self.changes.pending.remove(index);
                 Some(result)
             }
             _ => None,
@@ -160,75 +167,80 @@ impl Volumes {
 
     /// Nobody looks for the answer any more.
     pub fn forget_change(&mut self, id: ChangeId) {
-        if let Some(asked) = self.changes.asked.iter_mut().find(|asked| asked.id == id) {
-            asked.is_awaited = false;
+        if let Some(pending) = self
+            .changes
+            .pending
+            .iter_mut()
+            .find(|pending| pending.id == id)
+        {
+            pending.is_awaited = false;
         }
         self.changes.sweep();
     }
 
     /// Is there one that can be made now?
-    pub(crate) fn has_changes_to_make(&self) -> bool {
+    pub(crate) fn has_ready_changes(&self) -> bool {
         self.changes.is_waiting()
-            && self
-                .changes
-                .asked
-                .iter()
-                .any(|asked| asked.progress == Progress::Waiting && self.can_be_made(&asked.change))
+            && self.changes.pending.iter().any(|pending| {
+                pending.progress == ChangeProgress::Waiting && self.can_apply(&pending.change)
+            })
     }
 
     /// Some wait for what others have begun with their volume.
-    fn can_be_made(&self, change: &Change) -> bool {
+    fn can_apply(&self, change: &VolumeChange) -> bool {
         match change {
-            Change::Detach { volume } => self.is_drained(volume),
-            Change::Restore { volume, .. } => !self.has_act_on(volume),
+            VolumeChange::Detach { volume } => self.is_drained(volume),
+            VolumeChange::Restore { volume, .. } => !self.has_operation_on(volume),
             _ => true,
         }
     }
 
-    pub(crate) fn is_restore_waiting(&self, name: &Name) -> bool {
-        self.changes.asked.iter().any(|asked| {
-            asked.progress == Progress::Waiting
-                && matches!(&asked.change, Change::Restore { volume, .. } if volume == name)
+    pub(crate) fn is_restore_waiting(&self, name: &VolumeName) -> bool {
+        self.changes.pending.iter().any(|pending| {
+            pending.progress == ChangeProgress::Waiting
+                && matches!(&pending.change, VolumeChange::Restore { volume, .. } if volume == name)
         })
     }
 
-    fn is_drained(&self, volume: &Name) -> bool {
+    fn is_drained(&self, volume: &VolumeName) -> bool {
         self.live_named(volume).is_none_or(|live| live.pending == 0)
     }
 
-    pub(crate) fn live_named(&self, name: &Name) -> Option<&Live> {
+    pub(crate) fn live_named(&self, name: &VolumeName) -> Option<&LiveVolume> {
         let (slot, _) = self.table.volume_named(name)?;
         self.live[slot].as_ref()
     }
 
-    pub(crate) fn on_event(&mut self, name: &Name, event: Event) -> bool {
+    pub(crate) fn on_event(&mut self, name: &VolumeName, event: VolumeEvent) -> bool {
         let Some((slot, _)) = self.table.volume_named(name) else {
             return false;
         };
-        self.live[slot].as_mut().is_some_and(|live| live.on(event))
+        self.live[slot]
+            .as_mut()
+            .is_some_and(|live| live.transition(event))
     }
 
     /// Can it be done, as things stand?
-    pub(crate) fn check(&self, change: &Change) -> Result<(), VolumeError> {
-        if self.lost_pages > 0 && !matches!(change, Change::Delete { .. }) {
+    pub(crate) fn check(&self, change: &VolumeChange) -> Result<(), VolumeError> {
+        if self.lost_pages > 0 && !matches!(change, VolumeChange::Delete { .. }) {
             return Err(VolumeError::ReadOnly);
         }
         match change {
-            Change::Create { name, bytes, .. } => {
+            VolumeChange::Create { name, bytes, .. } => {
                 self.check_new(name)?;
-                let most_bytes = BYTES_MAX;
-                if !(1..=most_bytes).contains(bytes) {
-                    return Err(VolumeError::TooLarge { most_bytes });
+                let max_bytes = BYTES_MAX;
+                if !(1..=max_bytes).contains(bytes) {
+                    return Err(VolumeError::TooLarge { max_bytes });
                 }
                 self.free_slot().map(drop)
             }
-            Change::Snapshot { volume, name } => {
+            VolumeChange::Snapshot { volume, name } => {
                 self.check_new(name)?;
-                self.check_event(volume, Event::Snapshot)?;
+                self.check_event(volume, VolumeEvent::Snapshot)?;
                 let free = self.table.free_snapshot();
                 free.map(drop).ok_or(VolumeError::TooManySnapshots)
             }
-            Change::Restore { volume, snapshot } => {
+            VolumeChange::Restore { volume, snapshot } => {
                 let (_, row) = self
                     .table
                     .volume_named(volume)
@@ -238,48 +250,48 @@ impl Volumes {
                     .snapshot_named(snapshot)
                     .ok_or(VolumeError::NoSnapshot)?;
                 if of.volume != row.id {
-                    return Err(VolumeError::OfAnotherVolume);
+                    return Err(VolumeError::ForeignSnapshot);
                 }
-                self.check_event(volume, Event::Restore)
+                self.check_event(volume, VolumeEvent::Restore)
             }
-            Change::Clone { snapshot, name } => {
+            VolumeChange::Clone { snapshot, name } => {
                 self.check_new(name)?;
                 self.table
                     .snapshot_named(snapshot)
                     .ok_or(VolumeError::NoSnapshot)?;
                 self.free_slot().map(drop)
             }
-            Change::Delete { name } => match self.table.snapshot_named(name) {
+            VolumeChange::Delete { name } => match self.table.snapshot_named(name) {
                 Some(_) => Ok(()),
-                None => self.check_event(name, Event::Delete),
+                None => self.check_event(name, VolumeEvent::Delete),
             },
-            Change::Attach { volume, .. } => self.check_event(volume, Event::Attach),
-            Change::Detach { volume } => {
+            VolumeChange::Attach { volume, .. } => self.check_event(volume, VolumeEvent::Attach),
+            VolumeChange::Detach { volume } => {
                 let live = self.live_named(volume).ok_or(VolumeError::NoVolume)?;
                 if live.tenant.is_none() {
                     let name = volume.clone();
                     return Err(VolumeError::NotAttached { name });
                 }
-                self.check_event(volume, Event::Detach)
+                self.check_event(volume, VolumeEvent::Detach)
             }
-            Change::Limit { volume, .. } => self
+            VolumeChange::Limit { volume, .. } => self
                 .live_named(volume)
                 .map(drop)
                 .ok_or(VolumeError::NoVolume),
         }
     }
 
-    pub fn check_new(&self, name: &Name) -> Result<(), VolumeError> {
+    pub fn check_new(&self, name: &VolumeName) -> Result<(), VolumeError> {
         if !is_name(name) {
             return Err(VolumeError::BadName);
         }
         match self.table.is_taken(name) || self.distributed.named(name).is_some() {
-            true => Err(VolumeError::Taken { name: name.clone() }),
+            true => Err(VolumeError::NameTaken { name: name.clone() }),
             false => Ok(()),
         }
     }
 
-    fn check_event(&self, name: &Name, event: Event) -> Result<(), VolumeError> {
+    fn check_event(&self, name: &VolumeName, event: VolumeEvent) -> Result<(), VolumeError> {
         let missing = self
             .distributed
             .named(name)
@@ -291,7 +303,7 @@ impl Volumes {
         }
         let name = name.clone();
         Err(match live.tenant {
-            Some(tenant) if live.state != State::Detaching => {
+            Some(tenant) if live.state != VolumeState::Detaching => {
                 VolumeError::AttachedTo { name, tenant }
             }
             _ => VolumeError::State {
@@ -309,27 +321,27 @@ impl Volumes {
     }
 
     /// Makes the changes that wait, as many as the record has room for.
-    pub(crate) fn make_changes(&mut self, generation: u64, record: &mut Record) {
-        for index in 0..self.changes.asked.len() {
-            let asked = &self.changes.asked[index];
-            if asked.progress != Progress::Waiting || !record.has_room() {
+    pub(crate) fn apply_changes(&mut self, generation: u64, record: &mut JournalRecord) {
+        for index in 0..self.changes.pending.len() {
+            let pending = &self.changes.pending[index];
+            if pending.progress != ChangeProgress::Waiting || !record.can_fit_change() {
                 continue;
             }
-            let change = asked.change.clone();
-            if !self.can_be_made(&change) {
+            let change = pending.change.clone();
+            if !self.can_apply(&change) {
                 continue;
             }
-            let progress = match self.make(&change, record) {
+            let progress = match self.apply_change(&change, record) {
                 Ok(()) => {
-                    self.changes.made += 1;
-                    Progress::Sealed(generation)
+                    self.changes.applied += 1;
+                    ChangeProgress::Sealed(generation)
                 }
                 Err(error) => {
-                    self.on_change_over(&change);
-                    Progress::Ended(Err(error))
+                    self.on_change_done(&change);
+                    ChangeProgress::Done(Err(error))
                 }
             };
-            self.changes.asked[index].progress = progress;
+            self.changes.pending[index].progress = progress;
         }
         self.changes.sweep();
     }
@@ -337,41 +349,42 @@ impl Volumes {
     /// A transaction is durable: so are the changes in it.
     pub(crate) fn on_durable_changes(&mut self, generation: u64) {
         let mut has_deleted = false;
-        for index in 0..self.changes.asked.len() {
-            let asked = &mut self.changes.asked[index];
-            if asked.progress != Progress::Sealed(generation) {
+        for index in 0..self.changes.pending.len() {
+            let pending = &mut self.changes.pending[index];
+            if pending.progress != ChangeProgress::Sealed(generation) {
                 continue;
             }
-            asked.progress = Progress::Ended(Ok(()));
-            let change = asked.change.clone();
-            has_deleted |= matches!(change, Change::Delete { .. });
-            self.on_change_over(&change);
+            pending.progress = ChangeProgress::Done(Ok(()));
+            let change = pending.change.clone();
+            has_deleted |= matches!(change, VolumeChange::Delete { .. });
+            self.on_change_done(&change);
         }
         for live in self.live.iter_mut().flatten() {
-            if live.on(Event::Durable) {
-                live.on(Event::Counted);
+            if live.transition(VolumeEvent::Durable) {
+                live.transition(VolumeEvent::Counted);
             }
         }
         self.changes.sweep();
         if has_deleted && self.lost_pages > 0 {
-            self.is_recount_wanted = true;
+            self.needs_recount = true;
         }
     }
 
     /// A snapshot that was on its way is there, or is not going to be.
-    fn on_change_over(&mut self, change: &Change) {
-        if let Change::Snapshot { volume, .. } = change {
-            self.on_event(volume, Event::SnapshotDone);
+    fn on_change_done(&mut self, change: &VolumeChange) {
+        if let VolumeChange::Snapshot { volume, .. } = change {
+            self.on_event(volume, VolumeEvent::SnapshotDone);
         }
     }
 
     /// Names of deleted volumes go when their blocks are free.
-    pub(crate) fn bury_the_deleted(&mut self) {
+    pub(crate) fn purge_deleted(&mut self) {
         if self.is_giving_up() {
             return;
         }
         for slot in 0..self.live.len() {
-            let is_deleted = |live: &Live| live.state == State::Deleted && live.pending == 0;
+            let is_deleted =
+                |live: &LiveVolume| live.state == VolumeState::Deleted && live.pending == 0;
             if self.live[slot].as_ref().is_some_and(is_deleted) && self.table.volume(slot).is_none()
             {
                 self.live[slot] = None;

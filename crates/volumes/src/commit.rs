@@ -3,12 +3,12 @@
 //! Invariants: pages are written and flushed before their record is appended; what a
 //! transaction gives up is free only when its record is durable.
 
-use crate::error::Failure;
+use crate::error::PoolFailure;
 use crate::journal::{Journal, JournalError, Lsn};
 use crate::page::LEVELS_MAX;
-use crate::row::{Record, Row};
-use crate::transfers::{Purpose, Wish};
-use crate::tree::{GivenUp, seal};
+use crate::row::{JournalRecord, JournalRow};
+use crate::transfers::{TransferPurpose, TransferSpec};
+use crate::tree::{DeferredFrees, seal};
 use crate::{COMMIT_AFTER, Volumes};
 use alloc::boxed::Box;
 use rayos_base::crc32c::crc32c;
@@ -16,39 +16,39 @@ use rayos_base::disk::DiskOperation;
 use rayos_base::limits::VOLUME_FREED_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::Priority;
+use rayos_block::IoPriority;
 
 /// Rows that say anew whether their volumes are whole, in one transaction; others wait.
 const DAMAGED_ROWS_MAX: usize = 8;
 
 /// The transaction that takes changes.
-pub struct Open {
+pub struct OpenTransaction {
     pub generation: u64,
-    pub given_up: GivenUp,
+    pub released: DeferredFrees,
     /// When its first change was made.
     pub since: Option<Instant>,
     /// Does somebody wait for it to be durable?
-    pub is_wanted: bool,
+    pub is_commit_requested: bool,
     /// Has the row of the pool changed?
     pub is_pool_changed: bool,
 }
 
 /// The transaction that is on its way.
-pub struct Commit {
+pub struct CommittingTransaction {
     stage: Stage,
     generation: u64,
-    given_up: GivenUp,
+    released: DeferredFrees,
     /// Here while nobody fills it.
-    record: Option<Box<Record>>,
+    record: Option<Box<JournalRecord>>,
     /// Pages that are being written.
     writing: usize,
-    began: Instant,
+    started_at: Instant,
     /// The last one that is durable.
     pub durable: u64,
     pub count: u64,
     /// From the seal to the durable record, all together and the longest.
-    pub took: Duration,
-    pub took_max: Duration,
+    pub latency_total: Duration,
+    pub latency_max: Duration,
     /// Where the table that is being appended begins.
     table: Option<Lsn>,
     table_rows: usize,
@@ -62,28 +62,28 @@ enum Stage {
     Flushing,
     Record,
     Journal(Lsn),
-    GivingUp,
+    Releasing,
     /// The whole table goes into the journal.
     Table,
     TableDurable(Lsn),
 }
 
-impl Open {
+impl OpenTransaction {
     pub fn new() -> Self {
         Self {
             generation: 1,
-            given_up: GivenUp::new(),
+            released: DeferredFrees::new(),
             since: None,
-            is_wanted: false,
+            is_commit_requested: false,
             is_pool_changed: false,
         }
     }
 
     /// Begins anew, at a mount.
     pub fn reset(&mut self) {
-        self.given_up.clear();
+        self.released.clear();
         self.since = None;
-        self.is_wanted = false;
+        self.is_commit_requested = false;
         self.is_pool_changed = false;
     }
 
@@ -101,19 +101,19 @@ impl Open {
     }
 }
 
-impl Commit {
+impl CommittingTransaction {
     pub fn new() -> Self {
         Self {
             stage: Stage::Idle,
             generation: 0,
-            given_up: GivenUp::new(),
-            record: Some(Box::new(Record::new(0))),
+            released: DeferredFrees::new(),
+            record: Some(Box::new(JournalRecord::new(0))),
             writing: 0,
-            began: Instant::ZERO,
+            started_at: Instant::ZERO,
             durable: 0,
             count: 0,
-            took: Duration::ZERO,
-            took_max: Duration::ZERO,
+            latency_total: Duration::ZERO,
+            latency_max: Duration::ZERO,
             table: None,
             table_rows: 0,
             checkpoints: 0,
@@ -127,7 +127,7 @@ impl Commit {
     /// Begins anew, at a mount.
     pub fn reset(&mut self, generation: u64) {
         self.stage = Stage::Idle;
-        self.given_up.clear();
+        self.released.clear();
         self.writing = 0;
         self.durable = generation;
         self.table = None;
@@ -141,7 +141,7 @@ impl Commit {
     pub fn generation(&self) -> Option<u64> {
         let is_under_way = !matches!(
             self.stage,
-            Stage::Idle | Stage::GivingUp | Stage::Table | Stage::TableDurable(_)
+            Stage::Idle | Stage::Releasing | Stage::Table | Stage::TableDurable(_)
         );
         is_under_way.then_some(self.generation)
     }
@@ -154,9 +154,10 @@ impl Volumes {
             return false;
         }
         let is_due = self.open.next_deadline().is_some_and(|at| at <= self.now);
-        let is_large = self.open.given_up.blocks.len() > VOLUME_FREED_MAX / 2;
-        let has_work = self.open.has_changes() && (self.open.is_wanted || is_due || is_large);
-        if !has_work && !self.has_changes_to_make() {
+        let is_large = self.open.released.blocks.len() > VOLUME_FREED_MAX / 2;
+        let has_work =
+            self.open.has_changes() && (self.open.is_commit_requested || is_due || is_large);
+        if !has_work && !self.has_ready_changes() {
             return false;
         }
         self.seal();
@@ -174,23 +175,23 @@ impl Volumes {
         if self.open.is_pool_changed
             && let Some(pool) = self.pool_row()
         {
-            self.put_row(&mut record, Row::Pool(pool));
+            self.put_row(&mut record, JournalRow::Pool(pool));
         }
         let mut damaged_left = DAMAGED_ROWS_MAX;
         for slot in 0..self.live.len() {
             self.seal_volume(slot, &mut record, &mut damaged_left);
         }
-        self.make_changes(generation, &mut record);
+        self.apply_changes(generation, &mut record);
         self.commit.record = Some(record);
-        core::mem::swap(&mut self.commit.given_up, &mut self.open.given_up);
+        core::mem::swap(&mut self.commit.released, &mut self.open.released);
         self.open.generation = generation + 1;
         self.open.since = None;
-        self.open.is_wanted = false;
+        self.open.is_commit_requested = false;
         self.open.is_pool_changed = false;
         self.commit.generation = generation;
-        self.commit.began = self.now;
+        self.commit.started_at = self.now;
         self.commit.stage = Stage::Pages;
-        self.maybe_take_hold();
+        self.maybe_pin_root();
     }
 
     fn seal_pages(&mut self) {
@@ -211,12 +212,12 @@ impl Volumes {
         }
     }
 
-    fn seal_volume(&mut self, slot: usize, record: &mut Record, damaged_left: &mut usize) {
+    fn seal_volume(&mut self, slot: usize, record: &mut JournalRecord, damaged_left: &mut usize) {
         let Some(live) = self.live[slot].as_mut() else {
             return;
         };
         let (id, tree, is_damaged) = (live.id, live.tree, live.is_damaged);
-        let is_changed = core::mem::take(&mut live.is_changed);
+        let is_changed = core::mem::take(&mut live.is_dirty);
         let Some(row) = self.table.volume(slot).filter(|row| row.id == id) else {
             return;
         };
@@ -225,28 +226,28 @@ impl Volumes {
             let mut row = row.clone();
             row.is_damaged = is_damaged;
             row.tree = tree;
-            self.put_row(record, Row::Volume(slot, row));
+            self.put_row(record, JournalRow::Volume(slot, row));
         } else if is_changed {
-            self.put_row(record, Row::Tree(slot, id, tree));
+            self.put_row(record, JournalRow::Tree(slot, id, tree));
         }
     }
 
     /// Puts a row of our own into the table and the record. There is room: see `has_room_for`.
-    pub(crate) fn put_row(&mut self, record: &mut Record, row: Row) {
-        let is_kept = record.push(&row).is_ok();
+    pub(crate) fn put_row(&mut self, record: &mut JournalRecord, row: JournalRow) {
+        let is_pushed = record.push(&row).is_ok();
         let result = self.table.apply(row);
         invariant!(
-            is_kept && result.is_ok(),
+            is_pushed && result.is_ok(),
             "a row of the volumes does not fit: {result:?}"
         );
     }
 
-    pub(crate) fn go_on_committing(&mut self, journal: &mut dyn Journal) -> bool {
+    pub(crate) fn advance_commit(&mut self, journal: &mut dyn Journal) -> bool {
         let lost = journal.take_lost();
         self.drop_members(lost);
-        let is_alone = lost != 0 && self.members.healthy().next().is_none();
-        if journal.has_failed() || is_alone {
-            self.fail(Failure::Journal);
+        let is_last_member_lost = lost != 0 && self.members.healthy().next().is_none();
+        if journal.has_failed() || is_last_member_lost {
+            self.fail(PoolFailure::Journal);
             return true;
         }
         let before = self.commit.stage;
@@ -263,14 +264,14 @@ impl Volumes {
             Stage::Record => match self.append_transaction(journal) {
                 Ok(lsn) => self.commit.stage = Stage::Journal(lsn),
                 Err(JournalError::Full) => {}
-                Err(JournalError::Failed) => self.fail(Failure::Journal),
+                Err(JournalError::Failed) => self.fail(PoolFailure::Journal),
             },
-            Stage::Journal(lsn) => match self.missed_unsaid() {
+            Stage::Journal(lsn) => match self.unrecorded_stale_members() {
                 0 if journal.is_durable(lsn) => self.become_durable(),
                 0 => {}
-                missed => self.say_missed(missed, journal),
+                missed => self.log_stale_members(missed, journal),
             },
-            Stage::GivingUp => self.give_up(),
+            Stage::Releasing => self.release_blocks(),
             Stage::Table => self.append_table(journal),
             Stage::TableDurable(last) => {
                 if journal.is_durable(last) {
@@ -291,30 +292,30 @@ impl Volumes {
             && let Some((pointer, buffer)) = self.cache.begin_writing(frame)
         {
             self.commit.writing += 1;
-            let wish = Wish {
-                purpose: Purpose::PageOut(frame),
+            let spec = TransferSpec {
+                purpose: TransferPurpose::PageOut(frame),
                 operation: DiskOperation::Write,
                 block: pointer.block,
                 blocks: 1,
-                priority: Priority::URGENT,
+                priority: IoPriority::URGENT,
                 tenant: Tenant::KERNEL,
                 deadline: None,
             };
-            self.transfers.start(wish, Some(buffer), &self.members);
+            self.transfers.start(spec, Some(buffer), &self.members);
         }
         let is_written = self.commit.writing == 0 && self.cache.next_sealed().is_none();
         if is_written && self.transfers.space() > 0 {
             self.commit.stage = Stage::Flushing;
-            let wish = Wish {
-                purpose: Purpose::Flush,
+            let spec = TransferSpec {
+                purpose: TransferPurpose::Flush,
                 operation: DiskOperation::Flush,
                 block: 0,
                 blocks: 0,
-                priority: Priority::URGENT,
+                priority: IoPriority::URGENT,
                 tenant: Tenant::KERNEL,
                 deadline: None,
             };
-            self.transfers.start(wish, None, &self.members);
+            self.transfers.start(spec, None, &self.members);
         }
     }
 
@@ -331,23 +332,27 @@ impl Volumes {
     fn become_durable(&mut self) {
         self.commit.durable = self.commit.generation;
         self.commit.count += 1;
-        let took = self.now.since(self.commit.began);
-        self.commit.took =
-            Duration::from_nanos(self.commit.took.as_nanos().saturating_add(took.as_nanos()));
-        self.commit.took_max = self.commit.took_max.max(took);
-        self.commit.stage = Stage::GivingUp;
+        let took = self.now.since(self.commit.started_at);
+        self.commit.latency_total = Duration::from_nanos(
+            self.commit
+                .latency_total
+                .as_nanos()
+                .saturating_add(took.as_nanos()),
+        );
+        self.commit.latency_max = self.commit.latency_max.max(took);
+        self.commit.stage = Stage::Releasing;
         self.on_durable_changes(self.commit.durable);
     }
 
-    fn give_up(&mut self) {
-        while let Some(block) = self.commit.given_up.blocks.pop() {
-            self.counts.lower(block);
+    fn release_blocks(&mut self) {
+        while let Some(block) = self.commit.released.blocks.pop() {
+            self.counts.decrement(block);
         }
-        while let Some(tree) = self.commit.given_up.trees.last() {
-            if !self.reaper.take(*tree, &mut self.counts) {
+        while let Some(tree) = self.commit.released.trees.last() {
+            if !self.reaper.release(*tree, &mut self.counts) {
                 return;
             }
-            self.commit.given_up.trees.pop();
+            self.commit.released.trees.pop();
         }
         self.commit.stage = Stage::Idle;
     }
@@ -355,13 +360,13 @@ impl Volumes {
     fn append_transaction(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
         // What it has written, and a member has not got, is known by now. There is room, for
         // each change left more than it needs.
-        let missed = self.missed_unsaid();
+        let missed = self.unrecorded_stale_members();
         if missed != 0
             && let Some(mut record) = self.commit.record.take()
         {
-            self.table.miss(missed);
+            self.table.mark_stale(missed);
             if let Some(pool) = self.table.pool().cloned() {
-                self.put_row(&mut record, Row::Pool(pool));
+                self.put_row(&mut record, JournalRow::Pool(pool));
             }
             self.commit.record = Some(record);
         }
@@ -370,7 +375,7 @@ impl Volumes {
 
     /// A member that failed meanwhile is called stale before anybody is answered: what is
     /// promised then need not be on its disk, and so nobody may take it for whole later.
-    fn say_missed(&mut self, missed: u8, journal: &mut dyn Journal) {
+    fn log_stale_members(&mut self, missed: u8, journal: &mut dyn Journal) {
         let (Some(mut record), Some(mut pool)) =
             (self.commit.record.take(), self.table.pool().cloned())
         else {
@@ -379,14 +384,14 @@ impl Volumes {
         pool.stale |= missed;
         record.begin(self.commit.generation);
         // An empty record takes a row.
-        let _ = record.push(&Row::Pool(pool));
+        let _ = record.push(&JournalRow::Pool(pool));
         match journal.append(record.bytes()) {
             Ok(lsn) => {
-                self.table.miss(missed);
+                self.table.mark_stale(missed);
                 self.commit.stage = Stage::Journal(lsn);
             }
             Err(JournalError::Full) => {}
-            Err(JournalError::Failed) => self.fail(Failure::Journal),
+            Err(JournalError::Failed) => self.fail(PoolFailure::Journal),
         }
         self.commit.record = Some(record);
     }
@@ -400,23 +405,23 @@ impl Volumes {
         self.commit.record = Some(record);
     }
 
-    fn append_rows(&mut self, record: &mut Record, journal: &mut dyn Journal) {
+    fn append_rows(&mut self, record: &mut JournalRecord, journal: &mut dyn Journal) {
         loop {
             record.begin(self.table.generation());
             // There is room for these in each: a row that fits is far from filling it.
             let first = match self.commit.table {
-                None => Row::Anew,
-                Some(_) => Row::More,
+                None => JournalRow::TableBegin,
+                Some(_) => JournalRow::TableContinue,
             };
             let _ = record.push(&first);
             let rows = self.table.rows().skip(self.commit.table_rows);
-            let has_room = |record: &Record| record.has_room();
+            let has_space = |record: &JournalRecord| record.can_fit_change();
             let taken = rows
-                .take_while(|row| has_room(record) && record.push(row).is_ok())
+                .take_while(|row| has_space(record) && record.push(row).is_ok())
                 .count();
             let is_last = self.commit.table_rows + taken == self.table.rows().count();
             if is_last {
-                let _ = record.push(&Row::Whole);
+                let _ = record.push(&JournalRow::TableEnd);
             }
             if self.commit.table.is_none() {
                 journal.begin_table();
@@ -432,7 +437,7 @@ impl Volumes {
                 }
                 Err(JournalError::Full) => return,
                 Err(JournalError::Failed) => {
-                    self.fail(Failure::Journal);
+                    self.fail(PoolFailure::Journal);
                     return;
                 }
             }
@@ -440,6 +445,6 @@ impl Volumes {
     }
 
     pub(crate) fn is_giving_up(&self) -> bool {
-        !self.commit.given_up.is_empty() || !self.open.given_up.is_empty()
+        !self.commit.released.is_empty() || !self.open.released.is_empty()
     }
 }

@@ -10,70 +10,70 @@ use rayos_base::crc32c::crc32c;
 use rayos_base::fixed::Text;
 use rayos_base::limits::VOLUME_KEY_MAX;
 
-pub type Key = Text<VOLUME_KEY_MAX>;
+pub type VolumeKey = Text<VOLUME_KEY_MAX>;
 
 /// Blocks of the directory.
 pub const BUCKETS: u64 = 960;
 /// Buckets in which a key may stand.
-pub const BUCKETS_A_KEY: usize = 4;
+pub const BUCKETS_PER_KEY: usize = 4;
 const ENTRY_BYTES: usize = 128;
 /// The first place has the block's mark.
-pub const ENTRIES_A_BUCKET: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
+pub const ENTRIES_PER_BUCKET: usize = BLOCK_BYTES / ENTRY_BYTES - 1;
 /// The first block of values.
 pub const VALUES_AT: u64 = 1 << 16;
 /// Blocks of one value at most: 256 MiB.
 pub const VALUE_BLOCKS: u64 = 1 << 16;
 /// Blocks of a volume with keys; most are never there.
-pub const KEYED_BLOCKS: u64 = VALUES_AT + BUCKETS * ENTRIES_A_BUCKET as u64 * 2 * VALUE_BLOCKS;
-const MARK: &[u8; 8] = b"RAYKEYS1";
+pub const KEYED_BLOCKS: u64 = VALUES_AT + BUCKETS * ENTRIES_PER_BUCKET as u64 * 2 * VALUE_BLOCKS;
+const MAGIC: &[u8; 8] = b"RAYKEYS1";
 
 const _: () = assert!(KEYED_BLOCKS <= 252 * 252 * 252 * 252);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum KeyState {
     /// Its first value is being written.
     Unfinished,
     Complete,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
-    pub state: State,
+pub struct KeyEntry {
+    pub state: KeyState,
     /// Which of its two places has the value.
     pub is_second: bool,
     pub bytes: u64,
-    pub key: Key,
+    pub key: VolumeKey,
 }
 
 /// Where in the directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Spot {
+pub struct BucketSlot {
     pub bucket: u64,
     pub index: usize,
 }
 
-impl Spot {
+impl BucketSlot {
     /// The first block of one of its two places.
     pub const fn value_at(&self, is_second: bool) -> u64 {
-        let number = self.bucket * ENTRIES_A_BUCKET as u64 + self.index as u64;
+        let number = self.bucket * ENTRIES_PER_BUCKET as u64 + self.index as u64;
         VALUES_AT + (2 * number + is_second as u64) * VALUE_BLOCKS
     }
 }
 
 /// The first bucket of a key.
 pub fn bucket_of(key: &str) -> u64 {
-    u64::from(crc32c(key.as_bytes())) % (BUCKETS - BUCKETS_A_KEY as u64 + 1)
+    u64::from(crc32c(key.as_bytes())) % (BUCKETS - BUCKETS_PER_KEY as u64 + 1)
 }
 
 /// The entries of a bucket; `None` where there is none.
-pub fn entry(block: &[u8], bucket: u64, index: usize) -> Result<Option<Entry>, VolumeError> {
+pub fn entry(block: &[u8], bucket: u64, index: usize) -> Result<Option<KeyEntry>, VolumeError> {
     let damaged = VolumeError::DirectoryDamaged { block: bucket };
     let at = (index + 1) * ENTRY_BYTES;
     let bytes = block.get(at..at + ENTRY_BYTES).ok_or(damaged.clone())?;
     let state = match bytes[0] {
         0 => return Ok(None),
-        1 => State::Unfinished,
-        2 => State::Complete,
+        1 => KeyState::Unfinished,
+        2 => KeyState::Complete,
         _ => return Err(damaged),
     };
     let length = bytes
@@ -82,29 +82,29 @@ pub fn entry(block: &[u8], bucket: u64, index: usize) -> Result<Option<Entry>, V
         .map(|it| u64::from_le_bytes(*it));
     let key = bytes.get(16..16 + usize::from(bytes[2]));
     let key = key.and_then(|key| core::str::from_utf8(key).ok());
-    let most = VALUE_BLOCKS * BLOCK_BYTES as u64;
-    match (length.filter(|length| *length <= most), key) {
-        (Some(bytes_of), Some(key)) if is_key(key) && block.starts_with(MARK) && bytes[1] < 2 => {
-            Ok(Some(Entry {
+    let max = VALUE_BLOCKS * BLOCK_BYTES as u64;
+    match (length.filter(|length| *length <= max), key) {
+        (Some(size), Some(key)) if is_key(key) && block.starts_with(MAGIC) && bytes[1] < 2 => {
+            Ok(Some(KeyEntry {
                 state,
                 is_second: bytes[1] == 1,
-                bytes: bytes_of,
-                key: Key::cut_from(key),
+                bytes: size,
+                key: VolumeKey::truncated(key),
             }))
         }
         _ => Err(damaged),
     }
 }
 
-pub fn set_entry(block: &mut [u8], index: usize, entry: Option<&Entry>) {
-    block[..MARK.len()].copy_from_slice(MARK);
+pub fn set_entry(block: &mut [u8], index: usize, entry: Option<&KeyEntry>) {
+    block[..MAGIC.len()].copy_from_slice(MAGIC);
     let at = (index + 1) * ENTRY_BYTES;
     let bytes = &mut block[at..at + ENTRY_BYTES];
     bytes.fill(0);
     let Some(entry) = entry else { return };
     bytes[0] = match entry.state {
-        State::Unfinished => 1,
-        State::Complete => 2,
+        KeyState::Unfinished => 1,
+        KeyState::Complete => 2,
     };
     bytes[1] = u8::from(entry.is_second);
     bytes[2] = entry.key.len() as u8;
@@ -118,28 +118,28 @@ pub fn is_key(key: &str) -> bool {
 
 /// Where a key stands, and the first free spot of its buckets.
 #[derive(Default)]
-pub struct Found {
-    pub entry: Option<(Spot, Entry)>,
-    pub free: Option<Spot>,
+pub struct KeyLookup {
+    pub entry: Option<(BucketSlot, KeyEntry)>,
+    pub free: Option<BucketSlot>,
 }
 
 /// Looks for a key in its buckets.
-pub fn find(blocks: &[u8], first: u64, key: &str) -> Result<Found, VolumeError> {
-    let mut all = Found::default();
+pub fn find(blocks: &[u8], first: u64, key: &str) -> Result<KeyLookup, VolumeError> {
+    let mut lookup = KeyLookup::default();
     for (block, bucket) in blocks.chunks(BLOCK_BYTES).zip(first..) {
-        for index in 0..ENTRIES_A_BUCKET {
-            let spot = Spot { bucket, index };
+        for index in 0..ENTRIES_PER_BUCKET {
+            let slot = BucketSlot { bucket, index };
             match entry(block, bucket, index)? {
                 Some(found) if found.key.as_str() == key => {
-                    all.entry = Some((spot, found));
-                    return Ok(all);
+                    lookup.entry = Some((slot, found));
+                    return Ok(lookup);
                 }
                 Some(_) => {}
-                None => all.free = all.free.or(Some(spot)),
+                None => lookup.free = lookup.free.or(Some(slot)),
             }
         }
     }
-    Ok(all)
+    Ok(lookup)
 }
 
 #[cfg(test)]
@@ -148,14 +148,14 @@ mod tests {
     use std::vec;
 
     #[test]
-    fn an_entry_comes_back_and_what_cannot_be_is_refused() {
+    fn an_entry_round_trips_and_invalid_ones_are_rejected() {
         let mut block = vec![0; BLOCK_BYTES];
         assert_eq!(entry(&block, 7, 3), Ok(None));
-        let own = Entry {
-            state: State::Complete,
+        let own = KeyEntry {
+            state: KeyState::Complete,
             is_second: true,
             bytes: 12_345,
-            key: Key::cut_from("a/b"),
+            key: VolumeKey::truncated("a/b"),
         };
         set_entry(&mut block, 30, Some(&own));
         assert_eq!(entry(&block, 7, 30), Ok(Some(own.clone())));
@@ -179,20 +179,20 @@ mod tests {
     }
 
     #[test]
-    fn no_two_values_stand_in_the_same_place() {
-        let spot = |bucket, index| Spot { bucket, index };
-        let last = spot(BUCKETS - 1, ENTRIES_A_BUCKET - 1);
+    fn value_areas_do_not_overlap() {
+        let slot = |bucket, index| BucketSlot { bucket, index };
+        let last = slot(BUCKETS - 1, ENTRIES_PER_BUCKET - 1);
         assert_eq!(last.value_at(true) + VALUE_BLOCKS, KEYED_BLOCKS);
         assert_eq!(
-            spot(0, 0).value_at(true),
-            spot(0, 0).value_at(false) + VALUE_BLOCKS
+            slot(0, 0).value_at(true),
+            slot(0, 0).value_at(false) + VALUE_BLOCKS
         );
         assert_eq!(
-            spot(1, 0).value_at(false),
-            spot(0, 30).value_at(true) + VALUE_BLOCKS
+            slot(1, 0).value_at(false),
+            slot(0, 30).value_at(true) + VALUE_BLOCKS
         );
         for key in ["a", "b", "another"] {
-            assert!(bucket_of(key) + BUCKETS_A_KEY as u64 <= BUCKETS);
+            assert!(bucket_of(key) + BUCKETS_PER_KEY as u64 <= BUCKETS);
         }
     }
 }

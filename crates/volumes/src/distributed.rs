@@ -3,20 +3,20 @@
 //! Limits: `VOLUME_REQUESTS_MAX` wait to be fetched. They take no place of the pool, which has to serve their replicas.
 
 use crate::{
-    Asker, BLOCK_BYTES, Name, VolumeDone, VolumeError, VolumeId, VolumeOperation, VolumeRequest,
-    Volumes,
+    BLOCK_BYTES, VolumeCaller, VolumeDone, VolumeError, VolumeId, VolumeName, VolumeOperation,
+    VolumeRequest, Volumes,
 };
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX, VOLUMES_MAX};
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 
 /// That of all of them, and of no volume in the pool.
 pub(crate) const SLOT: usize = VOLUMES_MAX;
 
 pub struct DistributedVolume {
-    pub name: Name,
+    pub name: VolumeName,
     pub id: u32,
     pub blocks: u64,
     /// May this node write to it?
@@ -25,14 +25,14 @@ pub struct DistributedVolume {
 
 /// Creates a volume of that size, or deletes it.
 pub struct DistributedChange {
-    pub name: Name,
+    pub name: VolumeName,
     pub bytes: Option<u64>,
-    pub reply: Reply<Result<(), Failure>>,
+    pub reply: Sender<Result<(), Failure>>,
 }
 
 /// What passes between the volumes and the cluster, which is a higher layer.
 #[derive(Default)]
-pub struct Distributed {
+pub struct DistributedVolumes {
     /// `None` while the cluster has no distributed storage.
     pub volumes: Option<Vec<DistributedVolume>>,
     pub requests: Vec<VolumeRequest>,
@@ -42,7 +42,7 @@ pub struct Distributed {
     pub(crate) done: VecDeque<VolumeDone>,
 }
 
-impl Distributed {
+impl DistributedVolumes {
     pub(crate) fn named(&self, name: &str) -> Option<&DistributedVolume> {
         self.volumes
             .iter()
@@ -65,20 +65,19 @@ impl Distributed {
             .get(request.volume)
             .ok_or(VolumeError::NoVolume)?
             .blocks;
-        let room = request
+        let capacity = request
             .data
             .as_ref()
             .map_or(0, |it| it.capacity() / BLOCK_BYTES);
-        match (request.operation, request.asker) {
-            (VolumeOperation::Discard, _) | (_, Asker::Objects | Asker::Tenant(_)) => {
-                Err(VolumeError::NotLocal)
-            }
+        match (request.operation, request.caller) {
+            (VolumeOperation::Discard, _)
+            | (_, VolumeCaller::Objects | VolumeCaller::Tenant(_)) => Err(VolumeError::NotLocal),
             _ if self.requests.len() == VOLUME_REQUESTS_MAX => Err(VolumeError::Busy),
             (VolumeOperation::Flush, _) => Ok(()),
             _ if request.blocks == 0 || request.block.saturating_add(request.blocks) > blocks => {
                 Err(VolumeError::OutOfRange { blocks })
             }
-            _ if request.blocks > room.min(VOLUME_REQUEST_BLOCKS_MAX) as u64 => {
+            _ if request.blocks > capacity.min(VOLUME_REQUEST_BLOCKS_MAX) as u64 => {
                 Err(VolumeError::BadRequest)
             }
             _ => Ok(()),
@@ -96,8 +95,8 @@ impl Volumes {
 
     /// The cluster has served a request.
     pub fn on_distributed_done(&mut self, done: VolumeDone) {
-        match done.request.asker {
-            Asker::Person => self.on_errand_io(done),
+        match done.request.caller {
+            VolumeCaller::Command => self.on_command_io(done),
             _ => self.distributed.done.push_back(done),
         }
     }

@@ -1,8 +1,8 @@
 //! Errors of volumes, with what the user can do.
 
 use crate::page::PageError;
-use crate::row::{Name, RowError};
-use crate::state::State;
+use crate::row::{RowError, VolumeName};
+use crate::state::VolumeState;
 use core::fmt;
 use rayos_base::limits::{VOLUME_KEY_MAX, VOLUME_NAME_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_base::tenant::Tenant;
@@ -14,19 +14,19 @@ pub enum VolumeError {
     /// The maps are being walked over.
     Mounting,
     /// Nothing can be written any more; what was durable is safe.
-    PoolFailed(Failure),
+    PoolFailed(PoolFailure),
     /// A page of a map is lost, so it is not known which blocks are free.
     ReadOnly,
     NoVolume,
     NoSnapshot,
-    Taken {
-        name: Name,
+    NameTaken {
+        name: VolumeName,
     },
     BadName,
     TooManyVolumes,
     TooManySnapshots,
     TooLarge {
-        most_bytes: u64,
+        max_bytes: u64,
     },
     NoSpace,
     /// An object volume holds no more than its size.
@@ -39,20 +39,20 @@ pub enum VolumeError {
     Busy,
     Scrubbing,
     State {
-        name: Name,
-        state: State,
+        name: VolumeName,
+        state: VolumeState,
     },
     AttachedTo {
-        name: Name,
+        name: VolumeName,
         tenant: Tenant,
     },
     NotAttached {
-        name: Name,
+        name: VolumeName,
     },
     /// A snapshot is restored only into the volume that it is of.
-    OfAnotherVolume,
-    NotOfKind {
-        name: Name,
+    ForeignSnapshot,
+    WrongKind {
+        name: VolumeName,
         kind: &'static str,
     },
     NeedsCluster,
@@ -60,7 +60,7 @@ pub enum VolumeError {
     /// Why the cluster has not served it.
     Distributed(&'static str),
     Damaged {
-        place: Damage,
+        damage: VolumeDamage,
     },
     Io(IoError),
     NoObject,
@@ -74,23 +74,23 @@ pub enum VolumeError {
     /// The volume was taken away while the request ran.
     Gone,
     /// A disk's pool is smaller than what it is to hold.
-    SmallDisk,
-    ManyDisks,
+    DiskTooSmall,
+    TooManyDisks,
 }
 
 /// Where bytes are not those that were written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Damage {
+pub struct VolumeDamage {
     /// Block of the volume, or the first that a page of its map is for.
     pub block: u64,
     /// Sector of the disk.
     pub sector: u64,
     pub disk: usize,
-    pub what: What,
+    pub kind: DamageKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum What {
+pub enum DamageKind {
     Data,
     Unreadable(IoError),
     Map(PageError),
@@ -98,7 +98,7 @@ pub enum What {
 
 /// Why a pool writes no more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Failure {
+pub enum PoolFailure {
     Disk(IoError),
     Journal,
     /// No memory for the counts, or too little for the blocks in use.
@@ -118,10 +118,10 @@ impl From<IoError> for VolumeError {
 
 impl VolumeError {
     /// Why a disk does not become a member.
-    pub const fn why_no_member(&self) -> &'static str {
+    pub const fn join_error_message(&self) -> &'static str {
         match self {
-            Self::SmallDisk => "the disk is smaller than the pool; use a larger one",
-            Self::ManyDisks => "the pool already has the maximum number of disks",
+            Self::DiskTooSmall => "the disk is smaller than the pool; use a larger one",
+            Self::TooManyDisks => "the pool already has the maximum number of disks",
             _ => "no pool is in use; see storage status",
         }
     }
@@ -138,7 +138,7 @@ impl fmt::Display for VolumeError {
             ),
             Self::NoVolume => f.write_str("no such volume; see storage volumes"),
             Self::NoSnapshot => f.write_str("no such snapshot; see storage snapshots"),
-            Self::Taken { name } => write!(f, "{name} already exists"),
+            Self::NameTaken { name } => write!(f, "{name} already exists"),
             Self::BadName => write!(
                 f,
                 "invalid name; use up to {VOLUME_NAME_MAX} letters, digits, dots, dashes and underscores, beginning with a letter"
@@ -147,8 +147,8 @@ impl fmt::Display for VolumeError {
             Self::TooManySnapshots => {
                 write!(f, "there are already {VOLUME_SNAPSHOTS_MAX} snapshots; delete one first")
             }
-            Self::TooLarge { most_bytes } => {
-                write!(f, "invalid size; a volume has 1 to {most_bytes} bytes")
+            Self::TooLarge { max_bytes } => {
+                write!(f, "invalid size; a volume has 1 to {max_bytes} bytes")
             }
             Self::NoSpace => f.write_str("the pool is full; delete a volume or a snapshot"),
             Self::VolumeFull => f.write_str("the volume is full; delete a key or use a larger volume"),
@@ -167,16 +167,16 @@ impl fmt::Display for VolumeError {
             Self::NotAttached { name } => {
                 write!(f, "volume {name} is not attached")
             }
-            Self::OfAnotherVolume => {
+            Self::ForeignSnapshot => {
                 f.write_str("the snapshot belongs to another volume; clone it instead")
             }
-            Self::NotOfKind { name, kind } => write!(f, "{name} is not of type {kind}"),
+            Self::WrongKind { name, kind } => write!(f, "{name} is not of type {kind}"),
             Self::NeedsCluster => f.write_str(
                 "distributed storage is not running; see diststore start",
             ),
             Self::NotLocal => f.write_str("that is not possible with a distributed volume"),
             Self::Distributed(why) => f.write_str(why),
-            Self::Damaged { place } => place.fmt(f),
+            Self::Damaged { damage } => damage.fmt(f),
             Self::Io(error) => error.fmt(f),
             Self::NoObject => f.write_str("no such key; see storage list"),
             Self::BadKey => write!(f, "invalid key; a key has 1 to {VOLUME_KEY_MAX} bytes"),
@@ -187,24 +187,24 @@ impl fmt::Display for VolumeError {
                 f,
                 "directory block {block} is damaged; restore a snapshot"
             ),
-            Self::SmallDisk | Self::ManyDisks => f.write_str(self.why_no_member()),
+            Self::DiskTooSmall | Self::TooManyDisks => f.write_str(self.join_error_message()),
             Self::Gone => f.write_str("the volume was deleted during the request"),
         }
     }
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for VolumeDamage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (block, sector, disk) = (self.block, self.sector, self.disk);
-        match self.what {
-            What::Data => write!(
+        match self.kind {
+            DamageKind::Data => write!(
                 f,
                 "block {block} is damaged (disk{disk}, sector {sector}): checksum mismatch; restore a snapshot"
             ),
-            What::Unreadable(error) => {
+            DamageKind::Unreadable(error) => {
                 write!(f, "block {block} cannot be read (disk{disk}): {error}")
             }
-            What::Map(error) => write!(
+            DamageKind::Map(error) => write!(
                 f,
                 "the block map is damaged from block {block} on (disk{disk}, sector {sector}): {error}; restore a snapshot"
             ),
@@ -212,7 +212,7 @@ impl fmt::Display for Damage {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for PoolFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disk(error) => write!(f, "the pool stopped: {error}"),

@@ -5,31 +5,31 @@ use rayos_base::crc32c::crc32c;
 
 const MAGIC: &[u8; 8] = b"RAYPOOL1";
 /// Bytes that say something; behind them stands their checksum.
-const SAID: usize = 22;
+const FIELDS_BYTES: usize = 22;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct MemberHeader {
     pub pool: u64,
     pub blocks: u32,
     pub member: u8,
     pub members: u8,
 }
 
-impl Header {
+impl MemberHeader {
     /// `None`: nobody wrote it, or it was damaged.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let said = bytes.get(..SAID)?;
-        let crc = bytes.get(SAID..)?.first_chunk()?;
-        if !said.starts_with(MAGIC) || crc32c(said) != u32::from_le_bytes(*crc) {
+        let fields = bytes.get(..FIELDS_BYTES)?;
+        let crc = bytes.get(FIELDS_BYTES..)?.first_chunk()?;
+        if !fields.starts_with(MAGIC) || crc32c(fields) != u32::from_le_bytes(*crc) {
             return None;
         }
-        let pool = said.get(8..)?.first_chunk()?;
-        let blocks = said.get(16..)?.first_chunk()?;
+        let pool = fields.get(8..)?.first_chunk()?;
+        let blocks = fields.get(16..)?.first_chunk()?;
         Some(Self {
             pool: u64::from_le_bytes(*pool),
             blocks: u32::from_le_bytes(*blocks),
-            member: *said.get(20)?,
-            members: *said.get(21)?,
+            member: *fields.get(20)?,
+            members: *fields.get(21)?,
         })
     }
 
@@ -41,8 +41,8 @@ impl Header {
         bytes[16..20].copy_from_slice(&self.blocks.to_le_bytes());
         bytes[20] = self.member;
         bytes[21] = self.members;
-        let crc = crc32c(&bytes[..SAID]);
-        bytes[SAID..SAID + 4].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32c(&bytes[..FIELDS_BYTES]);
+        bytes[FIELDS_BYTES..FIELDS_BYTES + 4].copy_from_slice(&crc.to_le_bytes());
     }
 }
 
@@ -51,8 +51,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_comes_back_and_a_damaged_one_does_not() {
-        let header = Header {
+    fn a_header_round_trips_and_a_damaged_one_is_rejected() {
+        let header = MemberHeader {
             pool: 0x1234_5678_9abc_def0,
             blocks: 77,
             member: 1,
@@ -60,12 +60,12 @@ mod tests {
         };
         let mut bytes = [0xa5; BLOCK_BYTES];
         header.emit(&mut bytes);
-        assert_eq!(Header::parse(&bytes), Some(header));
-        for at in 0..SAID + 4 {
+        assert_eq!(MemberHeader::parse(&bytes), Some(header));
+        for at in 0..FIELDS_BYTES + 4 {
             bytes[at] ^= 1;
-            assert_eq!(Header::parse(&bytes), None, "{at}");
+            assert_eq!(MemberHeader::parse(&bytes), None, "{at}");
             bytes[at] ^= 1;
         }
-        assert_eq!(Header::parse(&bytes[..SAID + 3]), None);
+        assert_eq!(MemberHeader::parse(&bytes[..FIELDS_BYTES + 3]), None);
     }
 }

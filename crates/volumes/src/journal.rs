@@ -43,7 +43,7 @@ pub trait Journal {
 }
 
 /// Part of the log's space that may be in use before it is to begin anew.
-const USED_PART: u64 = 2;
+const CHECKPOINT_DIVISOR: u64 = 2;
 /// More records than the whole table has.
 const RECORDS_MIN: u64 = 64;
 
@@ -71,7 +71,7 @@ impl Journal for Log {
         let view = self.view();
         // What was given up counts as used until a superblock says so.
         let records = view.next.0.saturating_sub(view.first.0);
-        records > RECORDS_MIN && view.used_sectors > view.area_sectors / USED_PART
+        records > RECORDS_MIN && view.used_sectors > view.area_sectors / CHECKPOINT_DIVISOR
     }
 
     fn checkpoint(&mut self, lsn: Lsn) {

@@ -15,35 +15,35 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+mod apply;
 mod cache;
 mod changes;
+mod command_reports;
+pub mod commands;
 mod commit;
-mod counts;
+mod data_path;
 pub mod directory;
 mod distributed;
-mod errand_reports;
-pub mod errands;
 mod error;
-mod fetching;
+mod fetch;
 mod header;
-mod joining;
 mod journal;
 mod live;
-mod making;
 mod members;
-mod mounting;
-mod moving;
+mod membership;
+mod mount;
 mod object_checks;
 mod objects;
 pub mod page;
 pub mod pointer;
 mod reaper;
+mod ref_counts;
 mod request;
 mod requests;
 pub mod row;
 mod scrub;
 mod scrub_jobs;
-mod serving;
+mod serve;
 mod state;
 mod table;
 #[cfg(test)]
@@ -53,84 +53,84 @@ mod tree;
 mod view;
 mod walk;
 
-pub use changes::{Change, ChangeId};
-pub use distributed::{Distributed, DistributedChange, DistributedVolume};
-pub use errands::Wish;
-pub use error::{Damage, Failure, VolumeError, What};
+pub use changes::{ChangeId, VolumeChange};
+pub use commands::VolumeCommand;
+pub use distributed::{DistributedChange, DistributedVolume, DistributedVolumes};
+pub use error::{DamageKind, PoolFailure, VolumeDamage, VolumeError};
 pub use journal::{Journal, JournalError, Lsn};
 pub use live::VolumeCounters;
 pub use members::MemberState;
-pub use mounting::{Place, Places};
-pub use objects::{Key, Listing, ObjectAct};
+pub use mount::{MemberLocation, MemberLocations};
+pub use objects::{KeyListing, KeyOperation, VolumeKey};
 pub use pointer::{BLOCK_BYTES, BLOCK_SECTORS};
-pub use request::{Asker, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
-pub use row::{Kind, Limits, Name, PoolRow, RowError, is_name};
-pub use scrub::{Found, Mode, Progress};
-pub use state::State;
-pub use table::Table;
+pub use request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
+pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_name};
+pub use scrub::{LostBlock, ScrubMode, ScrubProgress};
+pub use state::VolumeState;
+pub use table::VolumeTable;
 pub use view::{MemberView, PoolView, SnapshotView, VolumeView};
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use cache::Cache;
-use changes::Changes;
-use commit::{Commit, Open};
-use counts::Counts;
-use errands::Errands;
-use live::Live;
-use members::Members;
-use mounting::Mounting;
+use cache::MapCache;
+use changes::ChangeQueue;
+use commands::VolumeCommands;
+use commit::{CommittingTransaction, OpenTransaction};
+use live::LiveVolume;
+use members::PoolMembers;
+use mount::MountProgress;
 use objects::Objects;
 use rayos_base::buffer::Buffer;
 use rayos_base::limits::VOLUMES_MAX;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoDone, Submit};
+use rayos_block::{IoDone, SubmitIo};
 use reaper::Reaper;
-use requests::Requests;
+use ref_counts::RefCounts;
+use requests::VolumeRequests;
 use scrub::Scrub;
-use transfers::Transfers;
+use transfers::PoolTransfers;
 
 /// What was not made durable on somebody's wish is durable after so long.
 pub const COMMIT_AFTER: Duration = Duration::from_secs(1);
 /// How often a step looks whether what it did makes more possible.
-const TURNS_MAX: usize = 16;
+const PASSES_MAX: usize = 16;
 
 pub struct Volumes {
-    pub distributed: Distributed,
+    pub distributed: DistributedVolumes,
     phase: Phase,
-    table: Table,
-    members: Members,
-    transfers: Transfers,
-    cache: Cache,
-    counts: Counts,
-    live: Box<[Option<Live>]>,
-    open: Open,
-    commit: Commit,
+    table: VolumeTable,
+    members: PoolMembers,
+    transfers: PoolTransfers,
+    cache: MapCache,
+    counts: RefCounts,
+    live: Box<[Option<LiveVolume>]>,
+    open: OpenTransaction,
+    commit: CommittingTransaction,
     reaper: Reaper,
-    changes: Changes,
-    requests: Requests,
+    changes: ChangeQueue,
+    requests: VolumeRequests,
     scrub: Scrub,
     objects: Objects,
-    errands: Errands,
-    bounces: Vec<Buffer>,
+    commands: VolumeCommands,
+    bounce_buffers: Vec<Buffer>,
     /// Trees of which a page is lost: while there is one, nothing is written.
     lost_pages: u64,
     /// Does the kernel log say so?
-    is_loss_told: bool,
+    is_loss_logged: bool,
     /// Was something deleted of which a page was lost?
-    is_recount_wanted: bool,
+    needs_recount: bool,
     /// Is it being unmounted?
-    is_leaving: bool,
+    is_unmounting: bool,
     now: Instant,
     /// Did the last step stop before it was through?
-    is_behind: bool,
+    has_more_work: bool,
 }
 
 enum Phase {
     Unmounted,
-    Mounting(Box<Mounting>),
+    Mounting(Box<MountProgress>),
     Ready,
-    Failed(Failure),
+    Failed(PoolFailure),
 }
 
 impl Volumes {
@@ -146,29 +146,29 @@ impl Volumes {
         let mut live = Vec::with_capacity(VOLUMES_MAX);
         live.resize_with(VOLUMES_MAX, || None);
         Self {
-            distributed: Distributed::default(),
+            distributed: DistributedVolumes::default(),
             phase: Phase::Unmounted,
-            table: Table::new(),
-            members: Members::new(),
-            transfers: Transfers::new(),
-            cache: Cache::new(),
-            counts: Counts::new(),
+            table: VolumeTable::new(),
+            members: PoolMembers::new(),
+            transfers: PoolTransfers::new(),
+            cache: MapCache::new(),
+            counts: RefCounts::new(),
             live: live.into_boxed_slice(),
-            open: Open::new(),
-            commit: Commit::new(),
+            open: OpenTransaction::new(),
+            commit: CommittingTransaction::new(),
             reaper: Reaper::new(),
-            changes: Changes::new(),
-            requests: Requests::new(),
+            changes: ChangeQueue::new(),
+            requests: VolumeRequests::new(),
             scrub: Scrub::new(),
             objects: Objects::new(),
-            errands: Errands::new(),
-            bounces: Vec::new(),
+            commands: VolumeCommands::new(),
+            bounce_buffers: Vec::new(),
             lost_pages: 0,
-            is_loss_told: false,
-            is_recount_wanted: false,
-            is_leaving: false,
+            is_loss_logged: false,
+            needs_recount: false,
+            is_unmounting: false,
             now: Instant::ZERO,
-            is_behind: false,
+            has_more_work: false,
         }
     }
 
@@ -178,117 +178,117 @@ impl Volumes {
     }
 
     /// Goes on with everything that can go on.
-    pub fn step(&mut self, now: Instant, io: &mut dyn Submit, journal: &mut dyn Journal) {
+    pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo, journal: &mut dyn Journal) {
         self.now = now;
-        self.is_behind = false;
-        for _ in 0..TURNS_MAX {
-            let mut has_moved = self.take_ended() | self.take_own_done();
-            has_moved |= match &self.phase {
+        self.has_more_work = false;
+        for _ in 0..PASSES_MAX {
+            let mut has_progressed = self.poll_transfers() | self.poll_internal_requests();
+            has_progressed |= match &self.phase {
                 Phase::Unmounted => false,
-                Phase::Mounting(_) => self.go_on_mounting(),
+                Phase::Mounting(_) => self.advance_mount(),
                 Phase::Ready => self.work(io, journal),
-                Phase::Failed(_) => self.give_everything_back() | self.maybe_forget(),
+                Phase::Failed(_) => self.fail_pending() | self.maybe_drop_failed_pool(),
             };
-            has_moved |= self.go_on_with_errands();
-            has_moved |= self.transfers.pump(now, &mut self.members, io);
-            if !has_moved {
+            has_progressed |= self.advance_commands();
+            has_progressed |= self.transfers.pump(now, &mut self.members, io);
+            if !has_progressed {
                 return;
             }
         }
-        self.is_behind = true;
+        self.has_more_work = true;
     }
 
-    fn work(&mut self, io: &mut dyn Submit, journal: &mut dyn Journal) -> bool {
-        let mut has_moved = self.go_on_committing(journal);
-        has_moved |= self.maybe_seal();
-        has_moved |= self.serve(io);
-        has_moved |= self.reap();
-        has_moved |= self.go_on_scrubbing();
-        self.bury_the_deleted();
-        has_moved | self.maybe_count_anew() | self.maybe_leave()
+    fn work(&mut self, io: &mut dyn SubmitIo, journal: &mut dyn Journal) -> bool {
+        let mut has_progressed = self.advance_commit(journal);
+        has_progressed |= self.maybe_seal();
+        has_progressed |= self.serve(io);
+        has_progressed |= self.reap();
+        has_progressed |= self.advance_scrub();
+        self.purge_deleted();
+        has_progressed | self.maybe_recount() | self.maybe_finish_unmount()
     }
 
     /// Looks at the answers to the requests of its own machines. Was there one?
-    fn take_own_done(&mut self) -> bool {
-        let mut has_moved = false;
-        while let Some(done) = self.requests.own_done.pop() {
-            has_moved = true;
-            match done.request.asker {
-                Asker::Objects => self.on_object_io(done),
-                Asker::Replica => self.distributed.replica_done.push(done),
-                _ => self.on_errand_io(done),
+    fn poll_internal_requests(&mut self) -> bool {
+        let mut has_progressed = false;
+        while let Some(done) = self.requests.internal_done.pop() {
+            has_progressed = true;
+            match done.request.caller {
+                VolumeCaller::Objects => self.on_object_io(done),
+                VolumeCaller::Replica => self.distributed.replica_done.push(done),
+                _ => self.on_command_io(done),
             }
         }
-        has_moved
+        has_progressed
     }
 
     /// Is everything on the disk, and nothing on its way?
-    fn is_quiet(&self) -> bool {
-        let is_still = self.commit.is_idle()
+    fn is_quiescent(&self) -> bool {
+        let is_idle = self.commit.is_idle()
             && self.reaper.is_idle()
             && self.scrub.is_idle()
             && self.transfers.is_idle();
-        is_still && !self.open.has_changes() && !self.has_changes_to_make()
+        is_idle && !self.open.has_changes() && !self.has_ready_changes()
     }
 
     /// Has everything written to the disk that is not there yet.
-    pub fn secure(&mut self) {
-        self.open.is_wanted = true;
+    pub fn flush(&mut self) {
+        self.open.is_commit_requested = true;
     }
 
     /// Is everything on the disk that was written by now?
-    pub fn is_secure(&self) -> bool {
-        let is_kept = self.commit.is_idle() && !self.open.has_changes();
-        !self.is_ready() || is_kept && !self.has_changes_to_make() && self.requests.is_empty()
+    pub fn is_durable(&self) -> bool {
+        let is_committed = self.commit.is_idle() && !self.open.has_changes();
+        !self.is_ready() || is_committed && !self.has_ready_changes() && self.requests.is_empty()
     }
 
-    fn maybe_count_anew(&mut self) -> bool {
-        let is_time = self.is_recount_wanted && self.is_quiet();
-        if is_time {
-            self.is_recount_wanted = false;
-            self.count_anew();
+    fn maybe_recount(&mut self) -> bool {
+        let is_due = self.needs_recount && self.is_quiescent();
+        if is_due {
+            self.needs_recount = false;
+            self.recount();
         }
-        is_time
+        is_due
     }
 
     /// Takes no more requests, has everything durable, and forgets the pool.
     pub fn unmount(&mut self) {
-        self.is_leaving = true;
-        self.open.is_wanted = true;
+        self.is_unmounting = true;
+        self.open.is_commit_requested = true;
     }
 
-    fn maybe_leave(&mut self) -> bool {
-        let is_time = self.is_leaving && self.is_quiet() && self.requests.is_empty();
-        if is_time {
-            self.forget_pool();
+    fn maybe_finish_unmount(&mut self) -> bool {
+        let is_due = self.is_unmounting && self.is_quiescent() && self.requests.is_empty();
+        if is_due {
+            self.drop_pool();
         }
-        is_time
+        is_due
     }
 
     /// The disk is gone or was laid out anew: whoever waits is told, and the pool forgotten.
-    pub fn give_up_pool(&mut self) {
+    pub fn force_unmount(&mut self) {
         if self.is_mounted() {
-            self.is_leaving = true;
-            self.phase = Phase::Failed(Failure::NoMember);
+            self.is_unmounting = true;
+            self.phase = Phase::Failed(PoolFailure::NoMember);
         } else {
             // A journal may have told of it already.
-            self.forget_pool();
+            self.drop_pool();
         }
     }
 
-    fn maybe_forget(&mut self) -> bool {
-        let is_time = self.is_leaving && self.transfers.is_idle() && self.requests.is_empty();
-        if is_time {
-            self.forget_pool();
+    fn maybe_drop_failed_pool(&mut self) -> bool {
+        let is_due = self.is_unmounting && self.transfers.is_idle() && self.requests.is_empty();
+        if is_due {
+            self.drop_pool();
         }
-        is_time
+        is_due
     }
 
-    fn forget_pool(&mut self) {
-        self.is_leaving = false;
-        self.is_recount_wanted = false;
+    fn drop_pool(&mut self) {
+        self.is_unmounting = false;
+        self.needs_recount = false;
         self.phase = Phase::Unmounted;
-        self.table = Table::new();
+        self.table = VolumeTable::new();
         self.cache.clear();
         self.open.reset();
         self.commit.reset(0);
@@ -310,7 +310,7 @@ impl Volumes {
 
     /// When it wants the next step though nothing happens.
     pub fn next_deadline(&self) -> Option<Instant> {
-        if self.is_behind {
+        if self.has_more_work {
             return Some(self.now);
         }
         let is_ready = self.is_ready();
@@ -319,16 +319,16 @@ impl Volumes {
             self.transfers.next_deadline(),
             self.open.next_deadline().filter(|_| can_seal),
             self.requests.next_deadline().filter(|_| is_ready),
-            self.scrub_deadline().filter(|_| self.is_calm()),
-            self.errand_deadline(),
+            self.scrub_deadline().filter(|_| self.is_foreground_idle()),
+            self.command_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
 
     /// Why nothing can be asked for; `Ok` when it can.
-    fn readiness(&self) -> Result<(), VolumeError> {
+    fn check_ready(&self) -> Result<(), VolumeError> {
         match &self.phase {
-            Phase::Ready if self.is_leaving => Err(VolumeError::NotMounted),
+            Phase::Ready if self.is_unmounting => Err(VolumeError::NotMounted),
             Phase::Unmounted => Err(VolumeError::NotMounted),
             Phase::Mounting(_) => Err(VolumeError::Mounting),
             Phase::Ready => Ok(()),
@@ -336,7 +336,7 @@ impl Volumes {
         }
     }
 
-    fn fail(&mut self, failure: Failure) {
+    fn fail(&mut self, failure: PoolFailure) {
         if !matches!(self.phase, Phase::Failed(_)) {
             self.phase = Phase::Failed(failure);
         }
@@ -349,7 +349,7 @@ impl Volumes {
     }
 
     pub fn volume_named(&self, name: &str) -> Result<VolumeId, VolumeError> {
-        self.readiness()?;
+        self.check_ready()?;
         let local = self
             .table
             .volume_named(name)
@@ -364,7 +364,7 @@ impl Volumes {
 impl Volumes {
     /// All memory that it has, for the next one.
     fn into_buffers(mut self) -> Vec<Buffer> {
-        let mut buffers = core::mem::take(&mut self.bounces);
+        let mut buffers = core::mem::take(&mut self.bounce_buffers);
         buffers.extend(self.cache.into_buffers());
         buffers.extend(self.counts.into_buffers());
         buffers.extend(self.transfers.into_buffers());
@@ -374,12 +374,12 @@ impl Volumes {
             .requests
             .done
             .pop()
-            .or_else(|| self.requests.own_done.pop())
+            .or_else(|| self.requests.internal_done.pop())
         {
             buffers.extend(done.request.data);
         }
         buffers.extend(self.objects.into_buffers());
-        buffers.extend(self.errands.into_buffers());
+        buffers.extend(self.commands.into_buffers());
         buffers
     }
 }

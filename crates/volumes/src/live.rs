@@ -1,40 +1,40 @@
 //! The runtime state of a volume: tree, state, limits and counters.
 
-use crate::error::Damage;
+use crate::error::VolumeDamage;
 use crate::pointer::BLOCK_BYTES;
-use crate::row::{Kind, Limits, Name, Tree, VolumeRow, levels_of};
-use crate::state::{Event, State};
+use crate::row::{MapTree, VolumeKind, VolumeLimits, VolumeName, VolumeRow, levels_of};
+use crate::state::{VolumeEvent, VolumeState};
 use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
 
-pub struct Live {
+pub struct LiveVolume {
     pub id: u32,
-    pub name: Name,
-    pub state: State,
+    pub name: VolumeName,
+    pub state: VolumeState,
     pub tenant: Option<Tenant>,
     pub levels: u8,
-    pub kind: Kind,
+    pub kind: VolumeKind,
     pub blocks: u64,
     /// With what no transaction has taken along yet.
-    pub tree: Tree,
+    pub tree: MapTree,
     /// Is the tree another than that of the table?
-    pub is_changed: bool,
+    pub is_dirty: bool,
     /// Was something lost, so that the row has to say so?
     pub is_damaged: bool,
     /// Requests that are running.
     pub pending: usize,
     pub counters: VolumeCounters,
     /// Where something was lost last.
-    pub last_damage: Option<Damage>,
+    pub last_damage: Option<VolumeDamage>,
     /// Does the kernel log say so?
-    pub is_damage_told: bool,
+    pub is_damage_logged: bool,
     requests: Option<TokenBucket>,
     bytes: Option<TokenBucket>,
 }
 
-impl Live {
+impl LiveVolume {
     /// Was something lost that nobody has repaired since?
     pub const fn has_damage(&self) -> bool {
         self.is_damaged || self.last_damage.is_some()
@@ -70,8 +70,8 @@ counters! {
     }
 }
 
-impl Live {
-    pub fn new(row: &VolumeRow, state: State) -> Self {
+impl LiveVolume {
+    pub fn new(row: &VolumeRow, state: VolumeState) -> Self {
         let mut live = Self {
             id: row.id,
             name: row.name.clone(),
@@ -81,23 +81,23 @@ impl Live {
             kind: row.kind,
             blocks: row.blocks,
             tree: row.tree,
-            is_changed: false,
+            is_dirty: false,
             is_damaged: row.is_damaged,
             pending: 0,
             counters: VolumeCounters::default(),
             last_damage: None,
-            is_damage_told: false,
+            is_damage_logged: false,
             requests: None,
             bytes: None,
         };
-        live.limit(&row.limits);
+        live.set_limits(&row.limits);
         live
     }
 
     /// From now on it may be asked for so much.
-    pub fn limit(&mut self, limits: &Limits) {
+    pub fn set_limits(&mut self, limits: &VolumeLimits) {
         // A tenth of a second at once, and the largest request always.
-        let bucket = |rate: u64, least: u64| TokenBucket::new(rate, (rate / 10).max(least));
+        let bucket = |rate: u64, min_burst: u64| TokenBucket::new(rate, (rate / 10).max(min_burst));
         let largest = (VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES) as u64;
         self.requests = limits.requests_per_s.map(|rate| bucket(rate, 1));
         self.bytes = limits.bytes_per_s.map(|rate| bucket(rate, largest));
@@ -113,7 +113,7 @@ impl Live {
             && let Err(at) = bucket.take(now, bytes)
         {
             if let Some(requests) = &mut self.requests {
-                requests.give_back(1);
+                requests.refund(1);
             }
             return Err(later(at));
         }
@@ -121,7 +121,7 @@ impl Live {
     }
 
     /// Goes on to the next state, if the event leads anywhere.
-    pub fn on(&mut self, event: Event) -> bool {
+    pub fn transition(&mut self, event: VolumeEvent) -> bool {
         match self.state.after(event, self.tenant.is_some()) {
             Some(next) => {
                 self.state = next;

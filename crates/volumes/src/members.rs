@@ -5,13 +5,13 @@
 
 use crate::pointer::BLOCK_SECTORS;
 use rayos_base::limits::VOLUME_REPLICAS_MAX;
-use rayos_block::region::Region;
+use rayos_block::region::DiskRegion;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemberState {
     Healthy,
     /// It is written to, and read from only to be compared.
-    Filling,
+    Resyncing,
     /// It missed something, or failed.
     Stale,
     /// The pool has fewer disks, or this one is not there.
@@ -19,33 +19,33 @@ pub enum MemberState {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Member {
-    pub region: Option<Region>,
+pub struct PoolMember {
+    pub region: Option<DiskRegion>,
     pub state: MemberState,
     /// Requests that it failed.
     pub errors: u64,
 }
 
 #[derive(Clone, Debug)]
-pub struct Members {
-    all: [Member; VOLUME_REPLICAS_MAX],
+pub struct PoolMembers {
+    all: [PoolMember; VOLUME_REPLICAS_MAX],
 }
 
-impl Members {
+impl PoolMembers {
     pub const fn new() -> Self {
-        let nobody = Member {
+        let absent = PoolMember {
             region: None,
             state: MemberState::Absent,
             errors: 0,
         };
         Self {
-            all: [nobody; VOLUME_REPLICAS_MAX],
+            all: [absent; VOLUME_REPLICAS_MAX],
         }
     }
 
-    pub fn set(&mut self, member: usize, region: Region, state: MemberState) {
-        if let Some(place) = self.all.get_mut(member) {
-            *place = Member {
+    pub fn set(&mut self, member: usize, region: DiskRegion, state: MemberState) {
+        if let Some(entry) = self.all.get_mut(member) {
+            *entry = PoolMember {
                 region: Some(region),
                 state,
                 errors: 0,
@@ -55,36 +55,36 @@ impl Members {
 
     /// Its disk is gone, or nothing more is to be asked of it.
     pub fn remove(&mut self, member: usize) {
-        if let Some(place) = self.all.get_mut(member) {
-            place.region = None;
-            place.state = MemberState::Absent;
+        if let Some(entry) = self.all.get_mut(member) {
+            entry.region = None;
+            entry.state = MemberState::Absent;
         }
     }
 
-    pub fn get(&self, member: usize) -> Option<&Member> {
+    pub fn get(&self, member: usize) -> Option<&PoolMember> {
         self.all.get(member)
     }
 
-    pub fn become_state(&mut self, member: usize, state: MemberState) {
-        if let Some(place) = self.all.get_mut(member) {
-            place.state = state;
+    pub fn set_state(&mut self, member: usize, state: MemberState) {
+        if let Some(entry) = self.all.get_mut(member) {
+            entry.state = state;
         }
     }
 
     pub fn count_error(&mut self, member: usize) {
-        if let Some(place) = self.all.get_mut(member) {
-            place.errors += 1;
+        if let Some(entry) = self.all.get_mut(member) {
+            entry.errors += 1;
         }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (usize, &Member)> {
+    pub fn iter(&self) -> impl Iterator<Item = (usize, &PoolMember)> {
         let members = self.all.iter().enumerate();
         members.filter(|(_, member)| member.region.is_some())
     }
 
     fn in_state(&self, states: &'static [MemberState]) -> impl Iterator<Item = usize> {
         let members = self.iter();
-        let fits = move |(index, member): (usize, &Member)| {
+        let fits = move |(index, member): (usize, &PoolMember)| {
             states.contains(&member.state).then_some(index)
         };
         members.filter_map(fits)
@@ -96,12 +96,12 @@ impl Members {
     }
 
     /// Whom everything is written to.
-    pub fn written(&self) -> impl Iterator<Item = usize> {
-        self.in_state(&[MemberState::Healthy, MemberState::Filling])
+    pub fn writable(&self) -> impl Iterator<Item = usize> {
+        self.in_state(&[MemberState::Healthy, MemberState::Resyncing])
     }
 
     /// Where a block is on a member's disk: the disk and the sector.
-    pub fn place_of(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
+    pub fn locate(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
         let region = self.get(member)?.region?;
         let (first, count) = (u64::from(block), u64::from(blocks));
         let sector = region.at(first * BLOCK_SECTORS, count * BLOCK_SECTORS)?;
@@ -109,7 +109,7 @@ impl Members {
     }
 }
 
-impl Default for Members {
+impl Default for PoolMembers {
     fn default() -> Self {
         Self::new()
     }

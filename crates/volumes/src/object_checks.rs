@@ -3,18 +3,18 @@
 use crate::Volumes;
 use crate::directory::{self, VALUE_BLOCKS};
 use crate::error::VolumeError;
-use crate::objects::{Key, ObjectAct};
+use crate::objects::{KeyOperation, VolumeKey};
 use crate::pointer::BLOCK_BYTES;
 use crate::request::VolumeId;
-use crate::row::Kind;
+use crate::row::VolumeKind;
 use rayos_base::buffer::Buffer;
 
 impl Volumes {
     pub(crate) fn check_object(
         &self,
         volume: VolumeId,
-        key: &Key,
-        act: &ObjectAct,
+        key: &VolumeKey,
+        operation: &KeyOperation,
         data: Option<&Buffer>,
     ) -> Result<(), VolumeError> {
         let live = self.live_of(volume).ok_or(VolumeError::NoVolume)?;
@@ -23,28 +23,29 @@ impl Volumes {
             return Err(VolumeError::Busy);
         }
         if !live.kind.has_keys() {
-            return Err(VolumeError::NotOfKind {
+            return Err(VolumeError::WrongKind {
                 name: live.name.clone(),
-                kind: Kind::Object.name(),
+                kind: VolumeKind::Object.name(),
             });
         }
-        if *act != ObjectAct::List && !directory::is_key(key) {
+        if *operation != KeyOperation::List && !directory::is_key(key) {
             return Err(VolumeError::BadKey);
         }
-        let room = data.map_or(0, Buffer::capacity);
-        let most = VALUE_BLOCKS * BLOCK_BYTES as u64;
-        let (is_good, end) = match act {
-            ObjectAct::Put { offset, bytes, .. } => {
-                let is_whole = offset % BLOCK_BYTES as u64 == 0;
-                let fits = bytes.next_multiple_of(BLOCK_BYTES) <= room;
-                (is_whole && fits, offset.saturating_add(*bytes as u64))
+        let capacity = data.map_or(0, Buffer::capacity);
+        let max = VALUE_BLOCKS * BLOCK_BYTES as u64;
+        let (is_valid, end) = match operation {
+            KeyOperation::Put { offset, bytes, .. } => {
+                let is_aligned = offset % BLOCK_BYTES as u64 == 0;
+                let fits = bytes.next_multiple_of(BLOCK_BYTES) <= capacity;
+                (is_aligned && fits, offset.saturating_add(*bytes as u64))
             }
-            ObjectAct::Get { offset } => {
-                (offset % BLOCK_BYTES as u64 == 0 && room >= BLOCK_BYTES, 0)
-            }
-            ObjectAct::List | ObjectAct::Remove => (true, 0),
+            KeyOperation::Get { offset } => (
+                offset % BLOCK_BYTES as u64 == 0 && capacity >= BLOCK_BYTES,
+                0,
+            ),
+            KeyOperation::List | KeyOperation::Remove => (true, 0),
         };
-        match is_good && end <= most {
+        match is_valid && end <= max {
             true => Ok(()),
             false => Err(VolumeError::BadRequest),
         }

@@ -6,24 +6,26 @@
 //! replaced is given up behind it; so a power cut leaves the old value or the new one.
 
 use crate::Volumes;
-use crate::directory::{self, BUCKETS, BUCKETS_A_KEY, Entry, Spot, State, VALUE_BLOCKS};
+use crate::directory::{
+    self, BUCKETS, BUCKETS_PER_KEY, BucketSlot, KeyEntry, KeyState, VALUE_BLOCKS,
+};
 use crate::error::VolumeError;
 use crate::pointer::BLOCK_BYTES;
-use crate::request::{Asker, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
-use crate::row::Name;
+use crate::request::{VolumeCaller, VolumeDone, VolumeId, VolumeOperation, VolumeRequest};
+use crate::row::VolumeName;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
-use rayos_block::Priority;
+use rayos_block::IoPriority;
 
-pub use crate::directory::{KEYED_BLOCKS, Key, VALUES_AT};
+pub use crate::directory::{KEYED_BLOCKS, VALUES_AT, VolumeKey};
 
 /// Blocks of the directory that are read at a time.
-pub const BLOCKS_READ: usize = BUCKETS_A_KEY;
+pub const DIRECTORY_READ_BLOCKS: usize = BUCKETS_PER_KEY;
 /// Keys that one listing shows, and that its filters see; more are counted.
 pub const LISTED_MAX: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ObjectAct {
+pub enum KeyOperation {
     /// A part of a value, which begins at a block; the last one makes it the key's.
     Put {
         offset: u64,
@@ -41,16 +43,16 @@ pub enum ObjectAct {
 
 /// What an act came to.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Value {
+pub struct KeyOutcome {
     /// Of all of it.
     pub bytes: u64,
     /// Of it, in the memory that came along.
-    pub moved: usize,
+    pub transferred: usize,
 }
 
 #[derive(Default)]
-pub struct Listing {
-    pub keys: Vec<(Key, u64)>,
+pub struct KeyListing {
+    pub keys: Vec<(VolumeKey, u64)>,
     pub count: u64,
     pub bytes: u64,
 }
@@ -58,22 +60,22 @@ pub struct Listing {
 pub struct Objects {
     /// Memory for the directory.
     buffer: Option<Buffer>,
-    act: Option<Running>,
-    ended: Option<(Running, Result<Value, VolumeError>)>,
-    pub listing: Listing,
+    running: Option<RunningKeyOperation>,
+    completed: Option<(RunningKeyOperation, Result<KeyOutcome, VolumeError>)>,
+    pub listing: KeyListing,
 }
 
-pub struct Running {
+pub struct RunningKeyOperation {
     pub number: u64,
     volume: VolumeId,
-    key: Key,
-    act: ObjectAct,
+    key: VolumeKey,
+    operation: KeyOperation,
     pub data: Option<Buffer>,
     stage: Stage,
     first: u64,
-    spot: Option<Spot>,
-    old: Option<Entry>,
-    value: Value,
+    slot: Option<BucketSlot>,
+    old: Option<KeyEntry>,
+    value: KeyOutcome,
     /// Why it comes to nothing, once what it did is being undone.
     failure: Option<VolumeError>,
 }
@@ -96,27 +98,27 @@ impl Objects {
     pub fn new() -> Self {
         Self {
             buffer: None,
-            act: None,
-            ended: None,
-            listing: Listing::default(),
+            running: None,
+            completed: None,
+            listing: KeyListing::default(),
         }
     }
 
     pub const fn needs_memory(&self) -> bool {
-        self.buffer.is_none() && self.act.is_none()
+        self.buffer.is_none() && self.running.is_none()
     }
 
-    pub fn give_memory(&mut self, buffer: Buffer) {
+    pub fn set_buffer(&mut self, buffer: Buffer) {
         self.buffer = Some(buffer);
     }
 
     pub const fn is_idle(&self) -> bool {
-        self.act.is_none() && self.ended.is_none()
+        self.running.is_none() && self.completed.is_none()
     }
 
     #[cfg(test)]
     pub fn into_buffers(self) -> impl Iterator<Item = Buffer> {
-        let running = self.act.and_then(|running| running.data);
+        let running = self.running.and_then(|running| running.data);
         self.buffer.into_iter().chain(running)
     }
 }
@@ -128,37 +130,37 @@ impl Volumes {
         &mut self,
         number: u64,
         volume: VolumeId,
-        key: Key,
-        act: ObjectAct,
+        key: VolumeKey,
+        operation: KeyOperation,
         data: Option<Buffer>,
     ) -> Result<(), (VolumeError, Option<Buffer>)> {
         if !self.objects.is_idle() {
             return Err((VolumeError::Busy, data));
         }
-        if let Err(error) = self.check_object(volume, &key, &act, data.as_ref()) {
+        if let Err(error) = self.check_object(volume, &key, &operation, data.as_ref()) {
             return Err((error, data));
         }
-        let first = match act {
-            ObjectAct::List => 0,
+        let first = match operation {
+            KeyOperation::List => 0,
             _ => directory::bucket_of(&key),
         };
         self.objects.listing.keys.clear();
-        if act == ObjectAct::List {
+        if operation == KeyOperation::List {
             self.objects.listing.keys.reserve_exact(LISTED_MAX);
         }
         self.objects.listing.count = 0;
         self.objects.listing.bytes = 0;
-        self.objects.act = Some(Running {
+        self.objects.running = Some(RunningKeyOperation {
             number,
             volume,
             key,
-            act,
+            operation,
             data,
             stage: Stage::Directory,
             first,
-            spot: None,
+            slot: None,
             old: None,
-            value: Value::default(),
+            value: KeyOutcome::default(),
             failure: None,
         });
         self.read_directory();
@@ -166,11 +168,13 @@ impl Volumes {
     }
 
     /// The act that has ended.
-    pub fn next_object(&mut self) -> Option<(Running, Result<Value, VolumeError>)> {
-        self.objects.ended.take()
+    pub fn next_object(
+        &mut self,
+    ) -> Option<(RunningKeyOperation, Result<KeyOutcome, VolumeError>)> {
+        self.objects.completed.take()
     }
 
-    pub const fn listing(&self) -> &Listing {
+    pub const fn listing(&self) -> &KeyListing {
         &self.objects.listing
     }
 
@@ -181,58 +185,63 @@ impl Volumes {
         blocks: u64,
         data: Option<Buffer>,
     ) {
-        let Some(running) = &self.objects.act else {
+        let Some(running) = &self.objects.running else {
             return;
         };
         let request = VolumeRequest {
             volume: running.volume,
-            asker: Asker::Objects,
-            number: 0,
+            caller: VolumeCaller::Objects,
+            tag: 0,
             operation,
             block,
             blocks,
             data,
-            priority: Priority::USUAL,
+            priority: IoPriority::DEFAULT,
         };
         if let Err((error, request)) = self.submit(request) {
-            self.take_object_memory(request.data);
+            self.restore_object_buffer(request.data);
             self.end_object(Err(error));
         }
     }
 
     /// Memory of the directory is as long as the buckets of a key; other is of the asker.
-    fn take_object_memory(&mut self, data: Option<Buffer>) {
+    fn restore_object_buffer(&mut self, data: Option<Buffer>) {
         let is_value = self
             .objects
-            .act
+            .running
             .as_ref()
             .is_some_and(|running| running.stage == Stage::Value);
-        match (is_value, &mut self.objects.act) {
+        match (is_value, &mut self.objects.running) {
             (true, Some(running)) => running.data = data.or(running.data.take()),
             _ => self.objects.buffer = data.or(self.objects.buffer.take()),
         }
     }
 
-    fn end_object(&mut self, result: Result<Value, VolumeError>) {
-        if let Some(mut running) = self.objects.act.take() {
+    fn end_object(&mut self, result: Result<KeyOutcome, VolumeError>) {
+        if let Some(mut running) = self.objects.running.take() {
             let result = running.failure.take().map_or(result, Err);
-            self.objects.ended = Some((running, result));
+            self.objects.completed = Some((running, result));
         }
     }
 
     fn read_directory(&mut self) {
         let (first, buffer) = (
-            self.objects.act.as_ref().map(|it| it.first),
+            self.objects.running.as_ref().map(|it| it.first),
             self.objects.buffer.take(),
         );
         if let Some(first) = first {
-            self.object_request(VolumeOperation::Read, first, BLOCKS_READ as u64, buffer);
+            self.object_request(
+                VolumeOperation::Read,
+                first,
+                DIRECTORY_READ_BLOCKS as u64,
+                buffer,
+            );
         }
     }
 
     pub(crate) fn on_object_io(&mut self, done: VolumeDone) {
-        self.take_object_memory(done.request.data);
-        let result = done.result.and_then(|()| self.go_on_with_object());
+        self.restore_object_buffer(done.request.data);
+        let result = done.result.and_then(|()| self.advance_object());
         if let Err(error) = result {
             self.undo(error);
         }
@@ -240,29 +249,29 @@ impl Volumes {
 
     /// The value of a put that failed would count, and nobody could remove it.
     fn undo(&mut self, error: VolumeError) {
-        let spot = self.objects.act.as_ref().and_then(|running| {
-            let is_put = matches!(running.act, ObjectAct::Put { offset: 0, .. });
+        let slot = self.objects.running.as_ref().and_then(|running| {
+            let is_put = matches!(running.operation, KeyOperation::Put { offset: 0, .. });
             let has_written = matches!(running.stage, Stage::Value | Stage::Entry);
-            running.spot.filter(|_| is_put && has_written)
+            running.slot.filter(|_| is_put && has_written)
         });
-        let (Some(running), Some(spot)) = (&mut self.objects.act, spot) else {
+        let (Some(running), Some(slot)) = (&mut self.objects.running, slot) else {
             return self.end_object(Err(error));
         };
         running.failure = Some(error);
         running.stage = Stage::Undoing;
-        let at = spot.value_at(running.is_second());
+        let at = slot.value_at(running.is_second());
         self.object_request(VolumeOperation::Discard, at, VALUE_BLOCKS, None);
     }
 
     /// Is one under way with this volume?
-    pub(crate) fn has_act_on(&self, volume: &Name) -> bool {
-        let running = self.objects.act.as_ref();
+    pub(crate) fn has_operation_on(&self, volume: &VolumeName) -> bool {
+        let running = self.objects.running.as_ref();
         let live = running.and_then(|running| self.live_of(running.volume));
         live.is_some_and(|live| live.name == *volume)
     }
 
-    fn go_on_with_object(&mut self) -> Result<(), VolumeError> {
-        let Some(running) = &mut self.objects.act else {
+    fn advance_object(&mut self) -> Result<(), VolumeError> {
+        let Some(running) = &mut self.objects.running else {
             return Ok(());
         };
         match running.stage {
@@ -283,28 +292,29 @@ impl Volumes {
     }
 
     fn on_directory(&mut self) -> Result<(), VolumeError> {
-        let (Some(running), Some(buffer)) = (&mut self.objects.act, &self.objects.buffer) else {
+        let (Some(running), Some(buffer)) = (&mut self.objects.running, &self.objects.buffer)
+        else {
             return Ok(());
         };
-        let blocks = &buffer.bytes()[..BLOCKS_READ * BLOCK_BYTES];
-        if running.act == ObjectAct::List {
+        let blocks = &buffer.bytes()[..DIRECTORY_READ_BLOCKS * BLOCK_BYTES];
+        if running.operation == KeyOperation::List {
             return self.list_blocks();
         }
         let found = directory::find(blocks, running.first, &running.key)?;
         running.old = found.entry.as_ref().map(|(_, entry)| entry.clone());
-        running.spot = found.entry.map(|(spot, _)| spot);
+        running.slot = found.entry.map(|(slot, _)| slot);
         let has_value = running
             .old
             .as_ref()
-            .is_some_and(|old| old.state == State::Complete);
-        match running.act.clone() {
-            ObjectAct::Put { offset, .. } => {
+            .is_some_and(|old| old.state == KeyState::Complete);
+        match running.operation.clone() {
+            KeyOperation::Put { offset, .. } => {
                 if offset > 0 && running.old.is_none() {
                     return Err(VolumeError::NoObject);
                 }
-                running.spot = running.spot.or(found.free);
-                let spot = running.spot.ok_or(VolumeError::DirectoryFull)?;
-                let at = spot.value_at(running.is_second());
+                running.slot = running.slot.or(found.free);
+                let slot = running.slot.ok_or(VolumeError::DirectoryFull)?;
+                let at = slot.value_at(running.is_second());
                 if offset > 0 {
                     self.write_value();
                     return Ok(());
@@ -313,24 +323,25 @@ impl Volumes {
                 self.object_request(VolumeOperation::Discard, at, VALUE_BLOCKS, None);
             }
             _ if !has_value => return Err(VolumeError::NoObject),
-            ObjectAct::Get { offset } => self.read_value(offset),
-            ObjectAct::Remove => self.write_entry(None),
-            ObjectAct::List => {}
+            KeyOperation::Get { offset } => self.read_value(offset),
+            KeyOperation::Remove => self.write_entry(None),
+            KeyOperation::List => {}
         }
         Ok(())
     }
 
     fn list_blocks(&mut self) -> Result<(), VolumeError> {
-        let (Some(running), Some(buffer)) = (&mut self.objects.act, &self.objects.buffer) else {
+        let (Some(running), Some(buffer)) = (&mut self.objects.running, &self.objects.buffer)
+        else {
             return Ok(());
         };
         let listing = &mut self.objects.listing;
-        let blocks = &buffer.bytes()[..BLOCKS_READ * BLOCK_BYTES];
+        let blocks = &buffer.bytes()[..DIRECTORY_READ_BLOCKS * BLOCK_BYTES];
         for (block, bucket) in blocks.chunks(BLOCK_BYTES).zip(running.first..) {
-            for index in 0..directory::ENTRIES_A_BUCKET {
+            for index in 0..directory::ENTRIES_PER_BUCKET {
                 let found = directory::entry(block, bucket, index)?;
-                let is_shown = |entry: &Entry| {
-                    entry.state == State::Complete && entry.key.starts_with(running.key.as_str())
+                let is_shown = |entry: &KeyEntry| {
+                    entry.state == KeyState::Complete && entry.key.starts_with(running.key.as_str())
                 };
                 let Some(entry) = found.filter(is_shown) else {
                     continue;
@@ -348,55 +359,56 @@ impl Volumes {
                 }
             }
         }
-        running.first += BLOCKS_READ as u64;
-        if running.first + BLOCKS_READ as u64 <= BUCKETS {
+        running.first += DIRECTORY_READ_BLOCKS as u64;
+        if running.first + DIRECTORY_READ_BLOCKS as u64 <= BUCKETS {
             self.read_directory();
         } else {
-            self.end_object(Ok(Value::default()));
+            self.end_object(Ok(KeyOutcome::default()));
         }
         Ok(())
     }
 
     fn read_value(&mut self, offset: u64) {
-        let Some(running) = &mut self.objects.act else {
+        let Some(running) = &mut self.objects.running else {
             return;
         };
-        let (Some(spot), Some(old)) = (running.spot, &running.old) else {
+        let (Some(slot), Some(old)) = (running.slot, &running.old) else {
             return;
         };
         let left = old.bytes.saturating_sub(offset);
-        let room = running.data.as_ref().map_or(0, Buffer::capacity);
-        let room = room.min(rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES);
-        let moved = (room as u64).min(left) as usize;
-        running.value = Value {
+        let capacity = running.data.as_ref().map_or(0, Buffer::capacity);
+        let capacity = capacity.min(rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES);
+        let transferred = (capacity as u64).min(left) as usize;
+        running.value = KeyOutcome {
             bytes: old.bytes,
-            moved,
+            transferred,
         };
-        if moved == 0 {
+        if transferred == 0 {
             let value = running.value;
             return self.end_object(Ok(value));
         }
-        let at = spot.value_at(old.is_second) + offset / BLOCK_BYTES as u64;
+        let at = slot.value_at(old.is_second) + offset / BLOCK_BYTES as u64;
         running.stage = Stage::Value;
         let data = running.data.take();
-        let blocks = moved.div_ceil(BLOCK_BYTES) as u64;
+        let blocks = transferred.div_ceil(BLOCK_BYTES) as u64;
         self.object_request(VolumeOperation::Read, at, blocks, data);
     }
 
     fn write_value(&mut self) {
-        let Some(running) = &mut self.objects.act else {
+        let Some(running) = &mut self.objects.running else {
             return;
         };
-        let (ObjectAct::Put { offset, bytes, .. }, Some(spot)) = (&running.act, running.spot)
+        let (KeyOperation::Put { offset, bytes, .. }, Some(slot)) =
+            (&running.operation, running.slot)
         else {
             return;
         };
         let (offset, bytes) = (*offset, *bytes);
-        let at = spot.value_at(running.is_second()) + offset / BLOCK_BYTES as u64;
+        let at = slot.value_at(running.is_second()) + offset / BLOCK_BYTES as u64;
         running.stage = Stage::Value;
-        running.value = Value {
+        running.value = KeyOutcome {
             bytes: offset + bytes as u64,
-            moved: bytes,
+            transferred: bytes,
         };
         let mut data = running.data.take();
         let whole = bytes.next_multiple_of(BLOCK_BYTES).max(BLOCK_BYTES);
@@ -408,11 +420,11 @@ impl Volumes {
     }
 
     fn on_value(&mut self) -> Result<(), VolumeError> {
-        let Some(running) = &mut self.objects.act else {
+        let Some(running) = &mut self.objects.running else {
             return Ok(());
         };
         let value = running.value;
-        let ObjectAct::Put { is_last, .. } = running.act else {
+        let KeyOperation::Put { is_last, .. } = running.operation else {
             self.end_object(Ok(value));
             return Ok(());
         };
@@ -420,11 +432,11 @@ impl Volumes {
             self.end_object(Ok(value));
             return Ok(());
         }
-        let entry = Entry {
+        let entry = KeyEntry {
             state: if is_last {
-                State::Complete
+                KeyState::Complete
             } else {
-                State::Unfinished
+                KeyState::Unfinished
             },
             is_second: running.is_second(),
             bytes: value.bytes,
@@ -434,26 +446,26 @@ impl Volumes {
         Ok(())
     }
 
-    fn write_entry(&mut self, entry: Option<&Entry>) {
-        let Some(running) = &mut self.objects.act else {
+    fn write_entry(&mut self, entry: Option<&KeyEntry>) {
+        let Some(running) = &mut self.objects.running else {
             return;
         };
-        let (Some(spot), Some(mut buffer)) = (running.spot, self.objects.buffer.take()) else {
+        let (Some(slot), Some(mut buffer)) = (running.slot, self.objects.buffer.take()) else {
             return;
         };
-        let from = (spot.bucket - running.first) as usize * BLOCK_BYTES;
+        let from = (slot.bucket - running.first) as usize * BLOCK_BYTES;
         buffer.bytes_mut().copy_within(from..from + BLOCK_BYTES, 0);
-        directory::set_entry(&mut buffer.bytes_mut()[..BLOCK_BYTES], spot.index, entry);
+        directory::set_entry(&mut buffer.bytes_mut()[..BLOCK_BYTES], slot.index, entry);
         running.stage = Stage::Entry;
         let write = VolumeOperation::Write { is_synced: false };
-        self.object_request(write, spot.bucket, 1, Some(buffer));
+        self.object_request(write, slot.bucket, 1, Some(buffer));
     }
 
     fn clear_old(&mut self) {
-        let Some(running) = &mut self.objects.act else {
+        let Some(running) = &mut self.objects.running else {
             return;
         };
-        if let ObjectAct::Put { is_last: false, .. } = running.act {
+        if let KeyOperation::Put { is_last: false, .. } = running.operation {
             let value = running.value;
             return self.end_object(Ok(value));
         }
@@ -461,10 +473,10 @@ impl Volumes {
         let old = running
             .old
             .as_ref()
-            .filter(|old| old.state == State::Complete);
-        match (old, running.spot) {
-            (Some(old), Some(spot)) => {
-                let at = spot.value_at(old.is_second);
+            .filter(|old| old.state == KeyState::Complete);
+        match (old, running.slot) {
+            (Some(old), Some(slot)) => {
+                let at = slot.value_at(old.is_second);
                 self.object_request(VolumeOperation::Discard, at, VALUE_BLOCKS, None);
             }
             _ => {
@@ -475,11 +487,11 @@ impl Volumes {
     }
 }
 
-impl Running {
+impl RunningKeyOperation {
     /// Where a new value goes: not where the old one is.
     fn is_second(&self) -> bool {
         match &self.old {
-            Some(old) if old.state == State::Complete => !old.is_second,
+            Some(old) if old.state == KeyState::Complete => !old.is_second,
             Some(old) => old.is_second,
             None => false,
         }

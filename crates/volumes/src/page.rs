@@ -3,7 +3,7 @@
 //! Invariant: a page that passed `check` has entries inside the pool, none written later than
 //! the page itself; whoever walks over checked pages ends, for levels only go down.
 
-use crate::pointer::{BLOCK_BYTES, POINTER_BYTES, Pointer};
+use crate::pointer::{BLOCK_BYTES, BlockPointer, POINTER_BYTES};
 use core::fmt;
 use rayos_base::crc32c::crc32c;
 
@@ -15,7 +15,7 @@ const MAGIC: u32 = u32::from_le_bytes(*b"RMAP");
 
 /// Which part of a volume a page is for. Entries of level 0 point to data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Place {
+pub struct PagePosition {
     pub level: u8,
     /// The first block of the volume that it is for.
     pub first: u64,
@@ -26,12 +26,12 @@ pub enum PageError {
     /// The bytes are not those that were written.
     Checksum,
     /// The bytes are what somebody wrote, but no page, or one for another place.
-    Wrong,
+    HeaderMismatch,
     /// An entry names a block outside of the pool, or one of the future.
     Entry { index: usize },
 }
 
-impl Place {
+impl PagePosition {
     pub const fn root(levels: u8) -> Self {
         Self {
             level: levels.saturating_sub(1),
@@ -71,20 +71,20 @@ pub fn levels_for(blocks: u64) -> Option<u8> {
 /// Is this the page that the pointer wants?
 pub fn check(
     bytes: &[u8],
-    place: Place,
-    pointer: &Pointer,
+    position: PagePosition,
+    pointer: &BlockPointer,
     pool_blocks: u32,
 ) -> Result<(), PageError> {
     if bytes.len() != BLOCK_BYTES || crc32c(bytes) != pointer.crc {
         return Err(PageError::Checksum);
     }
-    if bytes[..HEADER_BYTES] != header(place, pointer.birth) {
-        return Err(PageError::Wrong);
+    if bytes[..HEADER_BYTES] != header(position, pointer.birth) {
+        return Err(PageError::HeaderMismatch);
     }
     let is_wrong = |index: &usize| {
         let entry = entry(bytes, *index);
         let is_inside = entry.block < pool_blocks && entry.birth <= pointer.birth;
-        !is_inside || (entry.is_none() && entry != Pointer::NONE)
+        !is_inside || (entry.is_none() && entry != BlockPointer::NONE)
     };
     match (0..ENTRIES).find(is_wrong) {
         Some(index) => Err(PageError::Entry { index }),
@@ -93,30 +93,32 @@ pub fn check(
 }
 
 /// Makes a page without entries.
-pub fn begin(bytes: &mut [u8], place: Place, birth: u64) {
+pub fn init(bytes: &mut [u8], position: PagePosition, birth: u64) {
     bytes.fill(0);
-    set_header(bytes, place, birth);
+    set_header(bytes, position, birth);
 }
 
-pub fn set_header(bytes: &mut [u8], place: Place, birth: u64) {
-    bytes[..HEADER_BYTES].copy_from_slice(&header(place, birth));
+pub fn set_header(bytes: &mut [u8], position: PagePosition, birth: u64) {
+    bytes[..HEADER_BYTES].copy_from_slice(&header(position, birth));
 }
 
-fn header(place: Place, birth: u64) -> [u8; HEADER_BYTES] {
+fn header(position: PagePosition, birth: u64) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
     header[..4].copy_from_slice(&MAGIC.to_le_bytes());
-    header[4] = place.level;
+    header[4] = position.level;
     header[8..16].copy_from_slice(&birth.to_le_bytes());
-    header[16..24].copy_from_slice(&place.first.to_le_bytes());
+    header[16..24].copy_from_slice(&position.first.to_le_bytes());
     header
 }
 
-pub fn entry(bytes: &[u8], index: usize) -> Pointer {
+pub fn entry(bytes: &[u8], index: usize) -> BlockPointer {
     let (entries, _) = bytes[HEADER_BYTES..].as_chunks::<POINTER_BYTES>();
-    entries.get(index).map_or(Pointer::NONE, Pointer::parse)
+    entries
+        .get(index)
+        .map_or(BlockPointer::NONE, BlockPointer::parse)
 }
 
-pub fn set_entry(bytes: &mut [u8], index: usize, pointer: &Pointer) {
+pub fn set_entry(bytes: &mut [u8], index: usize, pointer: &BlockPointer) {
     let (entries, _) = bytes[HEADER_BYTES..].as_chunks_mut::<POINTER_BYTES>();
     if let Some(entry) = entries.get_mut(index) {
         *entry = pointer.emit();
@@ -131,7 +133,7 @@ impl fmt::Display for PageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Checksum => f.write_str("checksum mismatch"),
-            Self::Wrong => f.write_str("not the expected map page"),
+            Self::HeaderMismatch => f.write_str("not the expected map page"),
             Self::Entry { index } => write!(f, "invalid entry {index}"),
         }
     }
@@ -142,16 +144,16 @@ mod tests {
     use super::*;
     use std::vec;
 
-    const PLACE: Place = Place {
+    const POSITION: PagePosition = PagePosition {
         level: 1,
         first: 63_504,
     };
 
-    fn page(entry: Pointer) -> (vec::Vec<u8>, Pointer) {
+    fn page(entry: BlockPointer) -> (vec::Vec<u8>, BlockPointer) {
         let mut bytes = vec![0xa5; BLOCK_BYTES];
-        begin(&mut bytes, PLACE, 9);
+        init(&mut bytes, POSITION, 9);
         set_entry(&mut bytes, 251, &entry);
-        let pointer = Pointer {
+        let pointer = BlockPointer {
             block: 7,
             crc: crc32c(&bytes),
             birth: 9,
@@ -159,8 +161,8 @@ mod tests {
         (bytes, pointer)
     }
 
-    fn to(block: u32, birth: u64) -> Pointer {
-        Pointer {
+    fn to(block: u32, birth: u64) -> BlockPointer {
+        BlockPointer {
             block,
             crc: 1,
             birth,
@@ -168,34 +170,43 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_taken_only_for_its_own_place_and_time() {
+    fn a_page_is_valid_only_for_its_position_and_generation() {
         let (mut bytes, pointer) = page(to(99, 9));
-        assert_eq!(check(&bytes, PLACE, &pointer, 100), Ok(()));
+        assert_eq!(check(&bytes, POSITION, &pointer, 100), Ok(()));
         assert_eq!(
             (entry(&bytes, 251), entry(&bytes, 250)),
-            (to(99, 9), Pointer::NONE)
+            (to(99, 9), BlockPointer::NONE)
         );
-        let other = Place { level: 0, ..PLACE };
-        assert_eq!(check(&bytes, other, &pointer, 100), Err(PageError::Wrong));
-        let older = Pointer {
+        let other = PagePosition {
+            level: 0,
+            ..POSITION
+        };
+        assert_eq!(
+            check(&bytes, other, &pointer, 100),
+            Err(PageError::HeaderMismatch)
+        );
+        let older = BlockPointer {
             birth: 8,
             ..pointer
         };
-        assert_eq!(check(&bytes, PLACE, &older, 100), Err(PageError::Wrong));
+        assert_eq!(
+            check(&bytes, POSITION, &older, 100),
+            Err(PageError::HeaderMismatch)
+        );
         bytes[4000] ^= 1;
         assert_eq!(
-            check(&bytes, PLACE, &pointer, 100),
+            check(&bytes, POSITION, &pointer, 100),
             Err(PageError::Checksum)
         );
     }
 
     #[test]
-    fn an_entry_outside_of_the_pool_or_of_the_future_is_refused() {
+    fn an_entry_outside_the_pool_or_newer_than_its_page_is_rejected() {
         for bad in [to(100, 9), to(5, 10), to(0, 3)] {
             let (bytes, pointer) = page(bad);
             let index = 251;
             assert_eq!(
-                check(&bytes, PLACE, &pointer, 100),
+                check(&bytes, POSITION, &pointer, 100),
                 Err(PageError::Entry { index })
             );
         }
@@ -206,13 +217,13 @@ mod tests {
         assert_eq!(levels_for(1), Some(1));
         assert_eq!((levels_for(252), levels_for(253)), (Some(1), Some(2)));
         assert_eq!(levels_for(u64::MAX), None);
-        let root = Place::root(3);
+        let root = PagePosition::root(3);
         for block in [0, 251, 252, 63_503, 63_504, 16_003_007] {
-            let mut place = root;
-            while place.level > 0 {
-                place = place.child(place.index_of(block));
+            let mut position = root;
+            while position.level > 0 {
+                position = position.child(position.index_of(block));
             }
-            assert_eq!(place.first_of(place.index_of(block)), block);
+            assert_eq!(position.first_of(position.index_of(block)), block);
         }
     }
 }

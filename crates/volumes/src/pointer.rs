@@ -12,7 +12,7 @@ pub const POINTER_BYTES: usize = 16;
 /// the disk lost or put elsewhere is noticed, too: what stands there then has a good
 /// checksum of its own, but not this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Pointer {
+pub struct BlockPointer {
     pub block: u32,
     /// CRC-32C of the block.
     pub crc: u32,
@@ -20,7 +20,7 @@ pub struct Pointer {
     pub birth: u64,
 }
 
-impl Pointer {
+impl BlockPointer {
     /// Nothing was written: it reads as zeroes. Block 0 is the pool's header.
     pub const NONE: Self = Self {
         block: 0,
@@ -55,15 +55,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pointer_comes_back_as_it_went() {
-        let pointer = Pointer {
+    fn a_pointer_round_trips() {
+        let pointer = BlockPointer {
             block: 0x0102_0304,
             crc: 0xdead_beef,
             birth: 0x1122_3344_5566_7788,
         };
         let bytes = pointer.emit();
         assert_eq!(bytes[..5], [4, 3, 2, 1, 0xef]);
-        assert_eq!(Pointer::parse(&bytes), pointer);
-        assert!(Pointer::parse(&[0; POINTER_BYTES]).is_none());
+        assert_eq!(BlockPointer::parse(&bytes), pointer);
+        assert!(BlockPointer::parse(&[0; POINTER_BYTES]).is_none());
     }
 }

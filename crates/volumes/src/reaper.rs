@@ -4,82 +4,84 @@
 //! used anew while it is still to be read.
 
 use crate::Volumes;
-use crate::counts::Counts;
-use crate::tree::{Dropped, Miss};
-use crate::walk::{Seen, Walk};
+use crate::ref_counts::RefCounts;
+use crate::tree::{DroppedTree, TreeMiss};
+use crate::walk::{TreeItem, TreeWalk};
 use alloc::boxed::Box;
 use rayos_base::fixed::Queue;
 use rayos_base::limits::VOLUME_DROPPED_MAX;
 use rayos_base::metric::Usage;
-use rayos_block::Priority;
+use rayos_block::IoPriority;
 
 /// Entries that are looked at in one step.
-const ENTRIES_A_STEP: usize = 1024;
+const ENTRIES_PER_STEP: usize = 1024;
 
 pub struct Reaper {
-    waiting: Box<Queue<Dropped, VOLUME_DROPPED_MAX>>,
-    walk: Walk,
+    waiting: Box<Queue<DroppedTree, VOLUME_DROPPED_MAX>>,
+    walk: TreeWalk,
     /// Trees that were taken apart.
     pub trees: u64,
     /// Pages that could not be read: what only they had is free at the next mount.
-    pub unread: u64,
+    pub unreadable_pages: u64,
 }
 
 impl Reaper {
     pub fn new() -> Self {
         Self {
             waiting: Box::default(),
-            walk: Walk::default(),
+            walk: TreeWalk::default(),
             trees: 0,
-            unread: 0,
+            unreadable_pages: 0,
         }
     }
 
     pub fn reset(&mut self) {
         self.waiting.clear();
-        self.walk = Walk::default();
+        self.walk = TreeWalk::default();
     }
 
     pub fn is_idle(&self) -> bool {
-        self.walk.is_over() && self.waiting.is_empty()
+        self.walk.is_done() && self.waiting.is_empty()
     }
 
     /// One less has this tree; `false` when it cannot take it now.
-    pub fn take(&mut self, tree: Dropped, counts: &mut Counts) -> bool {
+    pub fn release(&mut self, tree: DroppedTree, counts: &mut RefCounts) -> bool {
         if tree.pointer.is_none() {
             return true;
         }
         if counts.count(tree.pointer.block) > 1 {
-            counts.lower(tree.pointer.block);
+            counts.decrement(tree.pointer.block);
             return true;
         }
         self.waiting.push(tree).is_ok()
     }
 
     pub fn usage(&self) -> Usage {
-        self.waiting.level("VOLUME_DROPPED_MAX")
+        self.waiting.occupancy("VOLUME_DROPPED_MAX")
     }
 }
 
 impl Volumes {
     /// Goes on for one step. Is there more that can be done at once?
     pub(crate) fn reap(&mut self) -> bool {
-        for _ in 0..ENTRIES_A_STEP {
-            if self.reaper.walk.is_over() {
+        for _ in 0..ENTRIES_PER_STEP {
+            if self.reaper.walk.is_done() {
                 let Some(tree) = self.reaper.waiting.pop() else {
                     return false;
                 };
-                self.enter_or_lower(tree);
+                self.enter_or_decrement(tree);
                 continue;
             }
             match self.reaper.walk.next(&mut self.cache) {
-                Ok(Seen::Data(pointer, _)) => drop(self.counts.lower(pointer.block)),
-                Ok(Seen::Page(pointer, place)) => self.enter_or_lower(Dropped { pointer, place }),
-                Ok(Seen::Left(pointer, _)) => {
-                    self.counts.lower(pointer.block);
+                Ok(TreeItem::Data(pointer, _)) => drop(self.counts.decrement(pointer.block)),
+                Ok(TreeItem::Page(pointer, position)) => {
+                    self.enter_or_decrement(DroppedTree { pointer, position })
+                }
+                Ok(TreeItem::PageEnd(pointer, _)) => {
+                    self.counts.decrement(pointer.block);
                     self.on_reaped();
                 }
-                Ok(Seen::End) => {}
+                Ok(TreeItem::End) => {}
                 Err(miss) => {
                     if !self.fetch_for_reaper(miss) {
                         return false;
@@ -90,23 +92,23 @@ impl Volumes {
         true
     }
 
-    fn enter_or_lower(&mut self, tree: Dropped) {
+    fn enter_or_decrement(&mut self, tree: DroppedTree) {
         if self.counts.count(tree.pointer.block) == 1 {
-            self.reaper.walk.enter(tree.pointer, tree.place);
+            self.reaper.walk.enter(tree.pointer, tree.position);
         } else {
-            self.counts.lower(tree.pointer.block);
+            self.counts.decrement(tree.pointer.block);
         }
     }
 
     /// Was the page that is missing given up?
-    fn fetch_for_reaper(&mut self, miss: Miss) -> bool {
+    fn fetch_for_reaper(&mut self, miss: TreeMiss) -> bool {
         let walk = self.reaper.walk.clone();
-        if self.fetch_for(&walk, miss, Priority::IDLE).is_ok() {
+        if self.fetch_for(&walk, miss, IoPriority::IDLE).is_ok() {
             return false;
         }
-        self.reaper.unread += 1;
+        self.reaper.unreadable_pages += 1;
         if let Some((pointer, _)) = self.reaper.walk.leave() {
-            self.counts.lower(pointer.block);
+            self.counts.decrement(pointer.block);
         }
         self.on_reaped();
         true
@@ -114,11 +116,11 @@ impl Volumes {
 
     /// When the last tree is gone, so are the names of volumes that were deleted.
     fn on_reaped(&mut self) {
-        if self.reaper.walk.is_over() {
+        if self.reaper.walk.is_done() {
             self.reaper.trees += 1;
         }
         if self.reaper.is_idle() {
-            self.bury_the_deleted();
+            self.purge_deleted();
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::error::VolumeError;
 use rayos_base::buffer::Buffer;
 use rayos_base::tenant::Tenant;
-use rayos_block::Priority;
+use rayos_block::IoPriority;
 
 /// Names one volume; one of a name that was given anew is another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -14,9 +14,9 @@ pub struct VolumeId {
 
 /// Who asks; comes back with the answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Asker {
+pub enum VolumeCaller {
     /// A command.
-    Person,
+    Command,
     /// The directory of an object volume.
     Objects,
     /// A tenant to which the volume is attached.
@@ -43,9 +43,9 @@ pub enum VolumeOperation {
 #[derive(Debug)]
 pub struct VolumeRequest {
     pub volume: VolumeId,
-    pub asker: Asker,
+    pub caller: VolumeCaller,
     /// The asker's own number; comes back with the answer.
-    pub number: u64,
+    pub tag: u64,
     pub operation: VolumeOperation,
     /// The first block of the volume, in units of `BLOCK_BYTES`.
     pub block: u64,
@@ -53,7 +53,7 @@ pub struct VolumeRequest {
     pub blocks: u64,
     /// What is written or filled; it may be longer.
     pub data: Option<Buffer>,
-    pub priority: Priority,
+    pub priority: IoPriority,
 }
 
 #[derive(Debug)]

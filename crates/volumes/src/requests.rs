@@ -4,8 +4,8 @@
 //! Invariant: a request is answered once, with the memory that came with it.
 
 use crate::VolumeError;
-use crate::error::What;
-use crate::pointer::Pointer;
+use crate::error::DamageKind;
+use crate::pointer::BlockPointer;
 use crate::request::{VolumeDone, VolumeRequest};
 use alloc::boxed::Box;
 use rayos_base::fixed::{Queue, Vec};
@@ -14,14 +14,14 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub enum RequestStage {
     /// For its volume's limits, and for blocks.
     Waiting,
     /// Where do the blocks lie?
-    Looking,
+    Resolving,
     Reading,
     /// Something was not as it should be: does it still lie there?
-    Confirming(Suspect),
+    Rechecking(SuspectBlock),
     Writing,
     /// The map is to say where the new blocks are.
     Mapping,
@@ -33,43 +33,43 @@ pub enum Stage {
 
 /// A block that could not be had, from any member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Suspect {
-    pub piece: usize,
-    pub pointer: Pointer,
+pub struct SuspectBlock {
+    pub segment: usize,
+    pub pointer: BlockPointer,
     pub member: usize,
-    pub what: What,
+    pub kind: DamageKind,
 }
 
-pub struct Running {
+pub struct RunningRequest {
     pub request: VolumeRequest,
-    pub stage: Stage,
-    pub began: Instant,
+    pub stage: RequestStage,
+    pub started_at: Instant,
     pub was_throttled: bool,
-    pub pointers: [Pointer; VOLUME_REQUEST_BLOCKS_MAX],
+    pub pointers: [BlockPointer; VOLUME_REQUEST_BLOCKS_MAX],
     /// Is every block to be moved by itself?
-    pub is_in_pieces: bool,
+    pub is_split: bool,
     /// The first block that has no transfer yet.
-    pub next_piece: usize,
+    pub next_segment: usize,
     /// Transfers that are on their way.
-    pub moving: usize,
-    pub suspect: Option<Suspect>,
+    pub in_flight: usize,
+    pub suspect: Option<SuspectBlock>,
     pub error: Option<VolumeError>,
 }
 
-pub struct Requests {
-    pub slots: Box<[Option<Running>]>,
+pub struct VolumeRequests {
+    pub slots: Box<[Option<RunningRequest>]>,
     /// In the order in which they came.
     pub order: Vec<usize, VOLUME_REQUESTS_MAX>,
     pub done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
     /// Of the volumes' own machines.
-    pub own_done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
+    pub internal_done: Box<Queue<VolumeDone, VOLUME_REQUESTS_MAX>>,
     /// When the first that waits for its volume's limits may run.
     pub ready_at: Option<Instant>,
     high_water: usize,
     refused: u64,
 }
 
-impl Requests {
+impl VolumeRequests {
     #[inline(never)]
     pub fn new() -> Self {
         let mut slots = alloc::vec::Vec::with_capacity(VOLUME_REQUESTS_MAX);
@@ -78,7 +78,7 @@ impl Requests {
             slots: slots.into_boxed_slice(),
             order: Vec::new(),
             done: Box::default(),
-            own_done: Box::default(),
+            internal_done: Box::default(),
             ready_at: None,
             high_water: 0,
             refused: 0,
@@ -90,7 +90,7 @@ impl Requests {
     }
 
     fn used(&self) -> usize {
-        self.order.len() + self.done.len() + self.own_done.len()
+        self.order.len() + self.done.len() + self.internal_done.len()
     }
 
     /// A place for one more; `None` when all are taken.
@@ -101,15 +101,15 @@ impl Requests {
             self.refused += 1;
             return Err(request);
         };
-        self.slots[slot] = Some(Running {
+        self.slots[slot] = Some(RunningRequest {
             request,
-            stage: Stage::Waiting,
-            began: now,
+            stage: RequestStage::Waiting,
+            started_at: now,
             was_throttled: false,
-            pointers: [Pointer::NONE; VOLUME_REQUEST_BLOCKS_MAX],
-            is_in_pieces: false,
-            next_piece: 0,
-            moving: 0,
+            pointers: [BlockPointer::NONE; VOLUME_REQUEST_BLOCKS_MAX],
+            is_split: false,
+            next_segment: 0,
+            in_flight: 0,
             suspect: None,
             error: None,
         });
@@ -120,7 +120,7 @@ impl Requests {
     }
 
     /// Takes one out that has ended.
-    pub fn remove(&mut self, slot: usize) -> Option<Running> {
+    pub fn remove(&mut self, slot: usize) -> Option<RunningRequest> {
         let at = self.order.iter().position(|other| *other == slot)?;
         self.order.remove(at);
         self.slots[slot].take()

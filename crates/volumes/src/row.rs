@@ -4,7 +4,7 @@
 //! goes together with the other rows is the table's affair.
 
 use crate::page::{LEVELS_MAX, levels_for};
-use crate::pointer::{POINTER_BYTES, Pointer};
+use crate::pointer::{BlockPointer, POINTER_BYTES};
 use core::fmt;
 use rayos_base::fixed::{Full, Text, Vec};
 use rayos_base::limits::{
@@ -12,7 +12,7 @@ use rayos_base::limits::{
 };
 use rayos_base::tenant::Tenant;
 
-pub type Name = Text<VOLUME_NAME_MAX>;
+pub type VolumeName = Text<VOLUME_NAME_MAX>;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"RVOL");
 const HEADER_BYTES: usize = 14;
@@ -21,7 +21,7 @@ const COUNT_AT: usize = 12;
 const CHANGE_BYTES_MAX: usize = 320;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum VolumeKind {
     Block,
     Object,
     File,
@@ -29,15 +29,15 @@ pub enum Kind {
 
 /// A tree of map pages, and what it holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Tree {
-    pub root: Pointer,
+pub struct MapTree {
+    pub root: BlockPointer,
     pub data_blocks: u64,
     pub map_pages: u64,
 }
 
 /// What a volume may be asked for in a second; `None`: as much as the disk gives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Limits {
+pub struct VolumeLimits {
     pub requests_per_s: Option<u64>,
     pub bytes_per_s: Option<u64>,
 }
@@ -60,63 +60,63 @@ pub struct PoolRow {
 pub struct VolumeRow {
     /// Not 0, and never given again.
     pub id: u32,
-    pub name: Name,
-    pub kind: Kind,
+    pub name: VolumeName,
+    pub kind: VolumeKind,
     pub tenant: Option<Tenant>,
     pub is_damaged: bool,
     pub blocks: u64,
-    pub tree: Tree,
+    pub tree: MapTree,
     /// The snapshot that it came from last; 0 for none.
-    pub newest: u32,
-    pub limits: Limits,
+    pub latest_snapshot: u32,
+    pub limits: VolumeLimits,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotRow {
     pub id: u32,
-    pub name: Name,
-    pub kind: Kind,
+    pub name: VolumeName,
+    pub kind: VolumeKind,
     /// The volume that it is of, which may be gone.
     pub volume: u32,
     /// The one before it in its chain; 0 for none.
     pub parent: u32,
     pub blocks: u64,
-    pub tree: Tree,
+    pub tree: MapTree,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Row {
+pub enum JournalRow {
     Pool(PoolRow),
     Volume(usize, VolumeRow),
     /// A volume's new tree.
-    Tree(usize, u32, Tree),
-    VolumeGone(usize),
+    Tree(usize, u32, MapTree),
+    VolumeDeleted(usize),
     Snapshot(usize, SnapshotRow),
-    SnapshotGone(usize),
+    SnapshotDeleted(usize),
     /// The whole table begins, in this record and those that go on with `More`. It counts,
     /// instead of all that was before, once `Whole` has come.
-    Anew,
-    More,
-    Whole,
+    TableBegin,
+    TableContinue,
+    TableEnd,
 }
 
 /// Why a record is none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RowError {
     /// No record of the volumes at all.
-    NotOurs,
+    BadMagic,
     /// It ends too early, or has something behind its end.
     Length,
     /// A number, a name or a kind that cannot be.
     Value,
     /// It does not go together with what stood before it.
-    Order,
+    Inconsistent,
 }
 
 /// One transaction's rows, on their way to the journal.
-pub struct Record(Vec<u8, VOLUME_RECORD_BYTES>);
+pub struct JournalRecord(Vec<u8, VOLUME_RECORD_BYTES>);
 
-impl Kind {
+impl VolumeKind {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Block => "block",
@@ -149,7 +149,7 @@ impl Kind {
 }
 
 /// Levels of the tree of a volume; a key's bytes may stand anywhere in the largest one.
-pub fn levels_of(kind: Kind, blocks: u64) -> Option<u8> {
+pub fn levels_of(kind: VolumeKind, blocks: u64) -> Option<u8> {
     let levels = levels_for(blocks)?;
     Some(if kind.has_keys() { LEVELS_MAX } else { levels })
 }
@@ -162,7 +162,7 @@ pub fn is_name(text: &str) -> bool {
         && text.bytes().all(fits)
 }
 
-impl Record {
+impl JournalRecord {
     pub fn new(generation: u64) -> Self {
         let mut record = Self(Vec::new());
         record.begin(generation);
@@ -179,7 +179,7 @@ impl Record {
     }
 
     /// Has it room for the rows of one more change?
-    pub fn has_room(&self) -> bool {
+    pub fn can_fit_change(&self) -> bool {
         self.0.len() + CHANGE_BYTES_MAX <= VOLUME_RECORD_BYTES
     }
 
@@ -192,7 +192,7 @@ impl Record {
     }
 
     /// Adds all of a row, or nothing of it.
-    pub fn push(&mut self, row: &Row) -> Result<(), Full> {
+    pub fn push(&mut self, row: &JournalRow) -> Result<(), Full> {
         let before = self.0.len();
         let result = self.emit(row);
         if result.is_err() {
@@ -204,10 +204,10 @@ impl Record {
         Ok(())
     }
 
-    fn emit(&mut self, row: &Row) -> Result<(), Full> {
+    fn emit(&mut self, row: &JournalRow) -> Result<(), Full> {
         let mut put = |bytes: &[u8]| self.0.extend_from_slice(bytes);
         match row {
-            Row::Pool(pool) => {
+            JournalRow::Pool(pool) => {
                 put(&[0])?;
                 put(&pool.id.to_le_bytes())?;
                 put(&pool.blocks.to_le_bytes())?;
@@ -216,7 +216,7 @@ impl Record {
                 let mut disks = pool.disks.iter();
                 disks.try_for_each(|disk| put(&disk.to_le_bytes()))
             }
-            Row::Volume(slot, volume) => {
+            JournalRow::Volume(slot, volume) => {
                 let tenant = volume.tenant.map_or(0, |tenant| tenant.index() + 1);
                 // The ninth bit of the tenant is beside the flag.
                 let flags = u8::from(volume.is_damaged) | ((tenant >> 8) as u8) << 1;
@@ -226,17 +226,17 @@ impl Record {
                 put(&[volume.kind.code(), tenant as u8, flags])?;
                 put(&volume.blocks.to_le_bytes())?;
                 put_tree(&mut put, &volume.tree)?;
-                put(&volume.newest.to_le_bytes())?;
+                put(&volume.latest_snapshot.to_le_bytes())?;
                 put(&volume.limits.requests_per_s.unwrap_or(0).to_le_bytes())?;
                 put(&volume.limits.bytes_per_s.unwrap_or(0).to_le_bytes())
             }
-            Row::Tree(slot, id, tree) => {
+            JournalRow::Tree(slot, id, tree) => {
                 put(&[2, *slot as u8])?;
                 put(&id.to_le_bytes())?;
                 put_tree(&mut put, tree)
             }
-            Row::VolumeGone(slot) => put(&[3, *slot as u8]),
-            Row::Snapshot(slot, snapshot) => {
+            JournalRow::VolumeDeleted(slot) => put(&[3, *slot as u8]),
+            JournalRow::Snapshot(slot, snapshot) => {
                 put(&[4, *slot as u8])?;
                 put(&snapshot.id.to_le_bytes())?;
                 put_name(&mut put, &snapshot.name)?;
@@ -246,21 +246,21 @@ impl Record {
                 put(&snapshot.blocks.to_le_bytes())?;
                 put_tree(&mut put, &snapshot.tree)
             }
-            Row::SnapshotGone(slot) => put(&[5, *slot as u8]),
-            Row::Anew => put(&[6]),
-            Row::More => put(&[7]),
-            Row::Whole => put(&[8]),
+            JournalRow::SnapshotDeleted(slot) => put(&[5, *slot as u8]),
+            JournalRow::TableBegin => put(&[6]),
+            JournalRow::TableContinue => put(&[7]),
+            JournalRow::TableEnd => put(&[8]),
         }
     }
 
     /// The transaction's number; its rows go to `visit`, which stops it with an error.
     pub fn parse(
         bytes: &[u8],
-        visit: &mut dyn FnMut(u64, Row) -> Result<(), RowError>,
+        visit: &mut dyn FnMut(u64, JournalRow) -> Result<(), RowError>,
     ) -> Result<u64, RowError> {
         let mut reader = Reader(bytes);
         if reader.u32() != Ok(MAGIC) {
-            return Err(RowError::NotOurs);
+            return Err(RowError::BadMagic);
         }
         let generation = reader.u64()?;
         let count = u16::from_le_bytes(reader.take()?);
@@ -277,12 +277,12 @@ impl Record {
 
 type Put<'a> = dyn FnMut(&[u8]) -> Result<(), Full> + 'a;
 
-fn put_name(put: &mut Put<'_>, name: &Name) -> Result<(), Full> {
+fn put_name(put: &mut Put<'_>, name: &VolumeName) -> Result<(), Full> {
     put(&[name.len() as u8])?;
     put(name.as_bytes())
 }
 
-fn put_tree(put: &mut Put<'_>, tree: &Tree) -> Result<(), Full> {
+fn put_tree(put: &mut Put<'_>, tree: &MapTree) -> Result<(), Full> {
     put(&tree.root.emit())?;
     put(&tree.data_blocks.to_le_bytes())?;
     put(&tree.map_pages.to_le_bytes())
@@ -311,39 +311,39 @@ impl Reader<'_> {
     }
 
     fn id(&mut self) -> Result<u32, RowError> {
-        self.u32().and_then(|id| wanted(id, id != 0))
+        self.u32().and_then(|id| require(id, id != 0))
     }
 
-    fn slot(&mut self, most: usize) -> Result<usize, RowError> {
+    fn slot(&mut self, limit: usize) -> Result<usize, RowError> {
         let slot = usize::from(self.u8()?);
-        wanted(slot, slot < most)
+        require(slot, slot < limit)
     }
 
-    fn kind(&mut self) -> Result<Kind, RowError> {
-        Kind::of(self.u8()?).ok_or(RowError::Value)
+    fn kind(&mut self) -> Result<VolumeKind, RowError> {
+        VolumeKind::of(self.u8()?).ok_or(RowError::Value)
     }
 
-    fn name(&mut self) -> Result<Name, RowError> {
+    fn name(&mut self) -> Result<VolumeName, RowError> {
         let length = usize::from(self.u8()?);
         let (text, rest) = self.0.split_at_checked(length).ok_or(RowError::Length)?;
         self.0 = rest;
         let text = core::str::from_utf8(text).map_err(|_| RowError::Value)?;
-        wanted(Name::cut_from(text), is_name(text))
+        require(VolumeName::truncated(text), is_name(text))
     }
 
     fn blocks(&mut self) -> Result<u64, RowError> {
         let blocks = self.u64()?;
-        wanted(blocks, blocks > 0 && levels_for(blocks).is_some())
+        require(blocks, blocks > 0 && levels_for(blocks).is_some())
     }
 
-    fn tree(&mut self) -> Result<Tree, RowError> {
-        let root = Pointer::parse(&self.take::<POINTER_BYTES>()?);
-        let tree = Tree {
+    fn tree(&mut self) -> Result<MapTree, RowError> {
+        let root = BlockPointer::parse(&self.take::<POINTER_BYTES>()?);
+        let tree = MapTree {
             root,
             data_blocks: self.u64()?,
             map_pages: self.u64()?,
         };
-        wanted(tree, !root.is_none() || tree == Tree::default())
+        require(tree, !root.is_none() || tree == MapTree::default())
     }
 
     fn limit(&mut self) -> Result<Option<u64>, RowError> {
@@ -359,29 +359,29 @@ impl Reader<'_> {
             last_id: self.u32()?,
             disks: [self.u64()?, self.u64()?, self.u64()?],
         };
-        let is_good = (1..=VOLUME_REPLICAS_MAX).contains(&usize::from(pool.members))
+        let is_valid = (1..=VOLUME_REPLICAS_MAX).contains(&usize::from(pool.members))
             && pool.blocks > 1
             && u32::from(pool.stale) >> pool.members == 0;
-        wanted(pool, is_good)
+        require(pool, is_valid)
     }
 
-    fn row(&mut self) -> Result<Row, RowError> {
+    fn row(&mut self) -> Result<JournalRow, RowError> {
         Ok(match self.u8()? {
-            0 => Row::Pool(self.pool()?),
+            0 => JournalRow::Pool(self.pool()?),
             1 => {
                 let slot = self.slot(VOLUMES_MAX)?;
-                Row::Volume(slot, self.volume()?)
+                JournalRow::Volume(slot, self.volume()?)
             }
-            2 => Row::Tree(self.slot(VOLUMES_MAX)?, self.id()?, self.tree()?),
-            3 => Row::VolumeGone(self.slot(VOLUMES_MAX)?),
+            2 => JournalRow::Tree(self.slot(VOLUMES_MAX)?, self.id()?, self.tree()?),
+            3 => JournalRow::VolumeDeleted(self.slot(VOLUMES_MAX)?),
             4 => {
                 let slot = self.slot(VOLUME_SNAPSHOTS_MAX)?;
-                Row::Snapshot(slot, self.snapshot()?)
+                JournalRow::Snapshot(slot, self.snapshot()?)
             }
-            5 => Row::SnapshotGone(self.slot(VOLUME_SNAPSHOTS_MAX)?),
-            6 => Row::Anew,
-            7 => Row::More,
-            8 => Row::Whole,
+            5 => JournalRow::SnapshotDeleted(self.slot(VOLUME_SNAPSHOTS_MAX)?),
+            6 => JournalRow::TableBegin,
+            7 => JournalRow::TableContinue,
+            8 => JournalRow::TableEnd,
             _ => return Err(RowError::Value),
         })
     }
@@ -399,8 +399,8 @@ impl Reader<'_> {
             is_damaged: flags & 1 != 0,
             blocks: self.blocks()?,
             tree: self.tree()?,
-            newest: self.u32()?,
-            limits: Limits {
+            latest_snapshot: self.u32()?,
+            limits: VolumeLimits {
                 requests_per_s: self.limit()?,
                 bytes_per_s: self.limit()?,
             },
@@ -420,8 +420,8 @@ impl Reader<'_> {
     }
 }
 
-fn wanted<T>(value: T, is_good: bool) -> Result<T, RowError> {
-    if is_good {
+fn require<T>(value: T, is_valid: bool) -> Result<T, RowError> {
+    if is_valid {
         Ok(value)
     } else {
         Err(RowError::Value)
@@ -431,10 +431,10 @@ fn wanted<T>(value: T, is_good: bool) -> Result<T, RowError> {
 impl fmt::Display for RowError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotOurs => "the volumes log has a foreign record",
+            Self::BadMagic => "the volumes log has a foreign record",
             Self::Length => "the volumes log has a record of the wrong length",
             Self::Value => "the volumes log has an invalid record",
-            Self::Order => "the volumes log has a record that contradicts earlier ones",
+            Self::Inconsistent => "the volumes log has a record that contradicts earlier ones",
         })
     }
 }

@@ -5,48 +5,48 @@
 //!
 //! Limits: one walk at a time, `JOBS` blocks of it on their way.
 
-use crate::error::{Damage, What};
+use crate::error::{DamageKind, VolumeDamage};
 use crate::members::MemberState;
-use crate::page::Place;
-use crate::pointer::Pointer;
-use crate::scrub_jobs::{Job, JobStage};
-use crate::state::Event;
-use crate::table::RootOf;
-use crate::tree::Dropped;
-use crate::walk::{Seen, Walk};
-use crate::{Name, Volumes};
+use crate::page::PagePosition;
+use crate::pointer::BlockPointer;
+use crate::scrub_jobs::{ScrubJob, ScrubJobStage};
+use crate::state::VolumeEvent;
+use crate::table::TreeRoot;
+use crate::tree::DroppedTree;
+use crate::walk::{TreeItem, TreeWalk};
+use crate::{VolumeName, Volumes};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::disk::DiskOperation;
 use rayos_base::fixed::Ring;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::Priority;
+use rayos_block::IoPriority;
 
 const JOBS: usize = 8;
 /// Entries that are looked at in one step.
-const ENTRIES_A_STEP: usize = 512;
+const ENTRIES_PER_STEP: usize = 512;
 /// Memory and transfers that are left for requests.
 const SPARE_BOUNCES: usize = 8;
 const SPARE_TRANSFERS: usize = 48;
 const DAMAGES_SHOWN: usize = 16;
 /// How long nothing is counted again, whatever was changed.
-const PAUSE: Duration = Duration::from_secs(10);
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Mode {
+pub enum ScrubMode {
     /// Which blocks only one volume or snapshot has; reads maps only.
     Count,
     /// Reads every block from every member.
     Check,
     /// Writes every block to this member.
-    Fill(usize),
+    Resync(usize),
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Progress {
-    pub mode: Mode,
-    pub began: Instant,
-    pub ended: Option<Instant>,
+pub struct ScrubProgress {
+    pub mode: ScrubMode,
+    pub started_at: Instant,
+    pub ended_at: Option<Instant>,
     pub checked: u64,
     /// Blocks that no member has.
     pub lost: u64,
@@ -56,38 +56,38 @@ pub struct Progress {
 
 /// A block that no member has.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct LostBlock {
     /// The volume or the snapshot.
-    pub name: Name,
-    pub place: Damage,
+    pub name: VolumeName,
+    pub damage: VolumeDamage,
 }
 
-pub struct Run {
-    pub progress: Progress,
+pub struct ScrubRun {
+    pub progress: ScrubProgress,
     /// The transaction that was the last one when it began.
     generation: u64,
     root: usize,
-    held: Option<Held>,
-    walk: Walk,
+    pinned: Option<PinnedTree>,
+    walk: TreeWalk,
     map_pages: u64,
-    own: u64,
-    lost_of_root: u64,
+    exclusive_blocks: u64,
+    lost_in_root: u64,
 }
 
-pub struct Held {
-    tree: Dropped,
+pub struct PinnedTree {
+    tree: DroppedTree,
     /// It is on the disks once this transaction is.
     since: u64,
 }
 
 pub struct Scrub {
-    pub run: Option<Run>,
-    wanted: Option<Mode>,
-    is_hold_wanted: bool,
-    pub jobs: [Option<Job>; JOBS],
-    pub last: Option<Progress>,
-    pub found: Ring<Found, DAMAGES_SHOWN>,
-    own: Box<[Option<u64>]>,
+    pub run: Option<ScrubRun>,
+    requested: Option<ScrubMode>,
+    is_pin_requested: bool,
+    pub jobs: [Option<ScrubJob>; JOBS],
+    pub last: Option<ScrubProgress>,
+    pub lost_blocks: Ring<LostBlock, DAMAGES_SHOWN>,
+    exclusive_blocks: Box<[Option<u64>]>,
     map_pages: u64,
     /// What was counted is of this transaction.
     counted: Option<u64>,
@@ -96,16 +96,16 @@ pub struct Scrub {
 
 impl Scrub {
     pub fn new() -> Self {
-        let mut own = Vec::with_capacity(RootOf::COUNT);
-        own.resize(RootOf::COUNT, None);
+        let mut exclusive_blocks = Vec::with_capacity(TreeRoot::COUNT);
+        exclusive_blocks.resize(TreeRoot::COUNT, None);
         Self {
             run: None,
-            wanted: None,
-            is_hold_wanted: false,
+            requested: None,
+            is_pin_requested: false,
             jobs: [None; JOBS],
             last: None,
-            found: Ring::new(),
-            own: own.into_boxed_slice(),
+            lost_blocks: Ring::new(),
+            exclusive_blocks: exclusive_blocks.into_boxed_slice(),
             map_pages: 0,
             counted: None,
             counted_at: Instant::ZERO,
@@ -121,13 +121,13 @@ impl Scrub {
     }
 
     /// That of the walk that runs.
-    pub fn progress(&self) -> Option<Progress> {
+    pub fn progress(&self) -> Option<ScrubProgress> {
         self.run.as_ref().map(|run| run.progress)
     }
 
     /// Blocks that nobody else has, if nothing was changed since they were counted.
-    pub fn own(&self, root: usize, generation: u64) -> Option<u64> {
-        self.own[root].filter(|_| self.counted == Some(generation))
+    pub fn exclusive_blocks(&self, root: usize, generation: u64) -> Option<u64> {
+        self.exclusive_blocks[root].filter(|_| self.counted == Some(generation))
     }
 
     pub fn map_pages(&self, generation: u64) -> Option<u64> {
@@ -138,185 +138,190 @@ impl Scrub {
 impl Volumes {
     /// Has everything read and compared, or filled where a member is behind.
     pub fn start_scrub(&mut self) -> Result<(), crate::VolumeError> {
-        self.readiness()?;
+        self.check_ready()?;
         if !self.is_scrub_over() {
             return Err(crate::VolumeError::Scrubbing);
         }
-        self.scrub.wanted = Some(self.stale_but_there().map_or(Mode::Check, Mode::Fill));
+        self.scrub.requested = Some(
+            self.first_stale_member()
+                .map_or(ScrubMode::Check, ScrubMode::Resync),
+        );
         Ok(())
     }
 
     /// Is none wanted and none under way? Counting is none.
     pub(crate) fn is_scrub_over(&self) -> bool {
-        let is_scrub = |run: &Run| run.progress.mode != Mode::Count;
-        self.scrub.wanted.is_none() && !self.scrub.run.as_ref().is_some_and(is_scrub)
+        let is_scrub = |run: &ScrubRun| run.progress.mode != ScrubMode::Count;
+        self.scrub.requested.is_none() && !self.scrub.run.as_ref().is_some_and(is_scrub)
     }
 
-    fn stale_but_there(&self) -> Option<usize> {
+    fn first_stale_member(&self) -> Option<usize> {
         let mut members = self.members.iter();
         let stale = members.find(|(_, member)| member.state == MemberState::Stale);
         stale.map(|(index, _)| index)
     }
 
-    pub(crate) fn want_filling(&mut self) {
-        self.scrub.wanted = self.stale_but_there().map(Mode::Fill);
+    pub(crate) fn request_resync(&mut self) {
+        self.scrub.requested = self.first_stale_member().map(ScrubMode::Resync);
     }
 
     pub(crate) fn scrub_deadline(&self) -> Option<Instant> {
         let is_old = self.scrub.counted != Some(self.table.generation());
         let waits = is_old && self.scrub.is_idle() && self.is_ready() && self.lost_pages == 0;
-        waits.then(|| self.scrub.counted_at + PAUSE)
+        waits.then(|| self.scrub.counted_at + COUNT_INTERVAL)
     }
 
-    pub(crate) fn go_on_scrubbing(&mut self) -> bool {
+    pub(crate) fn advance_scrub(&mut self) -> bool {
         if self.scrub.run.is_none() {
             return self.maybe_begin_scrub();
         }
-        (0..JOBS).for_each(|at| self.ask_for_job(at));
+        (0..JOBS).for_each(|at| self.submit_job(at));
         let Some(run) = &self.scrub.run else {
             return false;
         };
-        match &run.held {
-            None => self.hold_next_root(),
-            Some(held) if self.commit.durable < held.since => false,
-            Some(_) => self.walk_on(),
+        match &run.pinned {
+            None => self.pin_next_root(),
+            Some(pinned) if self.commit.durable < pinned.since => false,
+            Some(_) => self.advance_walk(),
         }
     }
 
     /// Does nobody want anything?
-    pub(crate) fn is_calm(&self) -> bool {
-        let is_still = self.commit.is_idle() && self.reaper.is_idle();
-        is_still && self.requests.is_empty() && !self.open.has_changes()
+    pub(crate) fn is_foreground_idle(&self) -> bool {
+        let is_idle = self.commit.is_idle() && self.reaper.is_idle();
+        is_idle && self.requests.is_empty() && !self.open.has_changes()
     }
 
     fn maybe_begin_scrub(&mut self) -> bool {
-        let is_time = self.scrub_deadline().is_some_and(|at| at <= self.now);
-        let has_room = self.bounces.len() > SPARE_BOUNCES && self.transfers.space() > 0;
-        let mode = match self.scrub.wanted.take_if(|_| has_room) {
+        let is_due = self.scrub_deadline().is_some_and(|at| at <= self.now);
+        let has_capacity = self.bounce_buffers.len() > SPARE_BOUNCES && self.transfers.space() > 0;
+        let mode = match self.scrub.requested.take_if(|_| has_capacity) {
             Some(mode) => mode,
-            None if !has_room => return false,
-            None if is_time && self.is_calm() => Mode::Count,
+            None if !has_capacity => return false,
+            None if is_due && self.is_foreground_idle() => ScrubMode::Count,
             None => return false,
         };
-        self.counts.forget_seen();
-        self.cache.forget_bad();
-        if let Mode::Fill(member) = mode {
-            self.members.become_state(member, MemberState::Filling);
+        self.counts.clear_visited();
+        self.cache.clear_errors();
+        if let ScrubMode::Resync(member) = mode {
+            self.members.set_state(member, MemberState::Resyncing);
             self.begin_header(member, DiskOperation::Write);
         }
         self.scrub.counted = None;
-        self.scrub.run = Some(Run {
-            progress: Progress {
+        self.scrub.run = Some(ScrubRun {
+            progress: ScrubProgress {
                 mode,
-                began: self.now,
-                ended: None,
+                started_at: self.now,
+                ended_at: None,
                 checked: 0,
                 lost: 0,
                 repaired: 0,
             },
             generation: self.table.generation(),
             root: 0,
-            held: None,
-            walk: Walk::default(),
+            pinned: None,
+            walk: TreeWalk::default(),
             map_pages: 0,
-            own: 0,
-            lost_of_root: 0,
+            exclusive_blocks: 0,
+            lost_in_root: 0,
         });
         true
     }
 
-    fn hold_next_root(&mut self) -> bool {
+    fn pin_next_root(&mut self) -> bool {
         let Some(run) = &self.scrub.run else {
             return false;
         };
-        let Some(root) = RootOf::at(run.root) else {
+        let Some(root) = TreeRoot::at(run.root) else {
             self.end_scrub();
             return true;
         };
-        let is_volume = matches!(root, RootOf::Volume(_));
+        let is_volume = matches!(root, TreeRoot::Volume(_));
         if is_volume && self.open.has_changes() {
-            let is_new = !core::mem::replace(&mut self.scrub.is_hold_wanted, true);
-            self.open.is_wanted = true;
+            let is_new = !core::mem::replace(&mut self.scrub.is_pin_requested, true);
+            self.open.is_commit_requested = true;
             return is_new;
         }
-        self.take_hold();
+        self.pin_root();
         true
     }
 
     /// Everything is in the table at the moment: takes the tree that is wanted from there.
-    pub(crate) fn maybe_take_hold(&mut self) {
-        if core::mem::take(&mut self.scrub.is_hold_wanted) {
-            self.take_hold();
+    pub(crate) fn maybe_pin_root(&mut self) {
+        if core::mem::take(&mut self.scrub.is_pin_requested) {
+            self.pin_root();
         }
     }
 
-    fn take_hold(&mut self) {
+    fn pin_root(&mut self) {
         let Some(run) = &mut self.scrub.run else {
             return;
         };
-        let found = RootOf::at(run.root).and_then(|root| self.table.tree(root));
+        let found = TreeRoot::at(run.root).and_then(|root| self.table.tree(root));
         let Some((tree, levels)) = found.filter(|(tree, _)| !tree.root.is_none()) else {
-            if RootOf::at(run.root).is_some_and(|root| self.table.tree(root).is_some()) {
-                self.scrub.own[run.root] = Some(0);
+            if TreeRoot::at(run.root).is_some_and(|root| self.table.tree(root).is_some()) {
+                self.scrub.exclusive_blocks[run.root] = Some(0);
             }
             run.root += 1;
             return;
         };
         let pointer = tree.root;
-        self.counts.raise(pointer.block);
-        let place = Place::root(levels);
-        run.held = Some(Held {
-            tree: Dropped { pointer, place },
+        self.counts.increment(pointer.block);
+        let position = PagePosition::root(levels);
+        run.pinned = Some(PinnedTree {
+            tree: DroppedTree { pointer, position },
             since: self.table.generation(),
         });
-        run.own = 0;
-        run.lost_of_root = 0;
+        run.exclusive_blocks = 0;
+        run.lost_in_root = 0;
     }
 
-    fn walk_on(&mut self) -> bool {
-        for _ in 0..ENTRIES_A_STEP {
+    fn advance_walk(&mut self) -> bool {
+        for _ in 0..ENTRIES_PER_STEP {
             let Some(run) = &mut self.scrub.run else {
                 return true;
             };
-            let Some(held) = &run.held else { return true };
-            let is_checked = run.progress.mode != Mode::Count;
-            let has_room = self.scrub.jobs.iter().any(Option::is_none)
-                && self.bounces.len() > SPARE_BOUNCES
+            let Some(pinned) = &run.pinned else {
+                return true;
+            };
+            let is_checked = run.progress.mode != ScrubMode::Count;
+            let has_capacity = self.scrub.jobs.iter().any(Option::is_none)
+                && self.bounce_buffers.len() > SPARE_BOUNCES
                 && self.transfers.space() > SPARE_TRANSFERS;
-            if is_checked && !has_room {
+            if is_checked && !has_capacity {
                 return false;
             }
-            if run.walk.is_over() {
-                let tree = held.tree;
-                if self.counts.see(tree.pointer.block) {
-                    run.walk.enter(tree.pointer, tree.place);
+            if run.walk.is_done() {
+                let tree = pinned.tree;
+                if self.counts.visit(tree.pointer.block) {
+                    run.walk.enter(tree.pointer, tree.position);
                     self.on_block(tree.pointer, 0, true);
                     continue;
                 }
                 return self.maybe_leave_root();
             }
             match run.walk.next(&mut self.cache) {
-                Ok(Seen::Page(pointer, place)) => {
-                    if self.counts.see(pointer.block) {
-                        run.walk.enter(pointer, place);
-                        self.on_block(pointer, place.first, true);
+                Ok(TreeItem::Page(pointer, position)) => {
+                    if self.counts.visit(pointer.block) {
+                        run.walk.enter(pointer, position);
+                        self.on_block(pointer, position.first, true);
                     }
                 }
-                Ok(Seen::Data(pointer, block)) => {
-                    if self.counts.see(pointer.block) {
+                Ok(TreeItem::Data(pointer, block)) => {
+                    if self.counts.visit(pointer.block) {
                         self.on_block(pointer, block, false);
                     }
                 }
-                Ok(Seen::Left(..) | Seen::End) => {}
+                Ok(TreeItem::PageEnd(..) | TreeItem::End) => {}
                 Err(miss) => {
                     let walk = run.walk.clone();
-                    match self.fetch_for(&walk, miss, Priority::IDLE) {
+                    match self.fetch_for(&walk, miss, IoPriority::IDLE) {
                         Ok(()) => return false,
-                        Err((place, bad)) => {
+                        Err((position, bad)) => {
                             let run = self.scrub.run.as_mut();
                             let left = run.and_then(|run| run.walk.leave());
                             let at = left.map_or(0, |(pointer, _)| pointer.block);
-                            self.on_lost(place.first, at, bad.member, bad.what);
+                            self.on_lost(position.first, at, bad.member, bad.kind);
                         }
                     }
                 }
@@ -326,49 +331,50 @@ impl Volumes {
     }
 
     /// A block is seen for the first time.
-    fn on_block(&mut self, pointer: Pointer, block: u64, is_page: bool) {
+    fn on_block(&mut self, pointer: BlockPointer, block: u64, is_page: bool) {
         let Some(mut run) = self.scrub.run.take() else {
             return;
         };
-        let root = run.held.as_ref().map(|held| held.tree.pointer.block);
+        let root = run.pinned.as_ref().map(|pinned| pinned.tree.pointer.block);
         let counts = &self.counts;
         // The walk itself holds the root once.
         let has_one = |block: u32| match Some(block) == root {
             true => counts.count(block) == 2,
             false => counts.count(block) == 1,
         };
-        let is_own = has_one(pointer.block) && run.walk.pages().all(|page| has_one(page.block));
-        run.own += u64::from(is_own);
+        let is_exclusive =
+            has_one(pointer.block) && run.walk.pages().all(|page| has_one(page.block));
+        run.exclusive_blocks += u64::from(is_exclusive);
         run.map_pages += u64::from(is_page);
         run.progress.checked += 1;
         let mode = run.progress.mode;
         self.scrub.run = Some(run);
         let first = self.members.healthy().next().unwrap_or(0);
         match mode {
-            Mode::Count => {}
-            Mode::Check => self.begin_job(pointer, block, JobStage::Checking(first)),
-            Mode::Fill(_) => self.begin_job(pointer, block, JobStage::Reading),
+            ScrubMode::Count => {}
+            ScrubMode::Check => self.begin_job(pointer, block, ScrubJobStage::Checking(first)),
+            ScrubMode::Resync(_) => self.begin_job(pointer, block, ScrubJobStage::Reading),
         }
     }
 
     /// No member has it.
-    pub(crate) fn on_lost(&mut self, block: u64, at: u32, member: usize, what: What) {
-        let place = self.damage(block, at, member, what);
+    pub(crate) fn on_lost(&mut self, block: u64, at: u32, member: usize, kind: DamageKind) {
+        let damage = self.damage(block, at, member, kind);
         let Some(run) = &mut self.scrub.run else {
             return;
         };
         run.progress.lost += 1;
-        run.lost_of_root += 1;
-        let root = RootOf::at(run.root);
+        run.lost_in_root += 1;
+        let root = TreeRoot::at(run.root);
         let name = match root {
-            Some(RootOf::Volume(slot)) => self.table.volume(slot).map(|row| &row.name),
-            Some(RootOf::Snapshot(slot)) => self.table.snapshot(slot).map(|row| &row.name),
+            Some(TreeRoot::Volume(slot)) => self.table.volume(slot).map(|row| &row.name),
+            Some(TreeRoot::Snapshot(slot)) => self.table.snapshot(slot).map(|row| &row.name),
             None => None,
         };
         let name = name.cloned().unwrap_or_default();
-        self.scrub.found.push(Found { name, place });
-        if let Some(RootOf::Volume(slot)) = root {
-            self.note_damage(slot, place);
+        self.scrub.lost_blocks.push(LostBlock { name, damage });
+        if let Some(TreeRoot::Volume(slot)) = root {
+            self.record_damage(slot, damage);
         }
     }
 
@@ -380,32 +386,32 @@ impl Volumes {
         let Some(run) = &mut self.scrub.run else {
             return false;
         };
-        if let Some(held) = &run.held
-            && !self.reaper.take(held.tree, &mut self.counts)
+        if let Some(pinned) = &run.pinned
+            && !self.reaper.release(pinned.tree, &mut self.counts)
         {
             return false;
         }
-        run.held = None;
-        self.scrub.own[run.root] = Some(run.own);
-        let (root, mode, lost) = (run.root, run.progress.mode, run.lost_of_root);
+        run.pinned = None;
+        self.scrub.exclusive_blocks[run.root] = Some(run.exclusive_blocks);
+        let (root, mode, lost) = (run.root, run.progress.mode, run.lost_in_root);
         run.root += 1;
-        if mode == Mode::Check && lost == 0 {
-            self.on_whole(root);
+        if mode == ScrubMode::Check && lost == 0 {
+            self.on_root_verified(root);
         }
         true
     }
 
     /// All of a volume was read well.
-    fn on_whole(&mut self, root: usize) {
+    fn on_root_verified(&mut self, root: usize) {
         let is_degraded = self.is_degraded() || self.lost_pages > 0;
-        if let Some(RootOf::Volume(slot)) = RootOf::at(root)
+        if let Some(TreeRoot::Volume(slot)) = TreeRoot::at(root)
             && let Some(live) = &mut self.live[slot]
             && live.is_damaged
             && !is_degraded
         {
             live.is_damaged = false;
             live.last_damage = None;
-            live.on(Event::Repaired);
+            live.transition(VolumeEvent::Repaired);
             self.open.touch(self.now);
         }
     }
@@ -414,7 +420,7 @@ impl Volumes {
         let Some(mut run) = self.scrub.run.take() else {
             return;
         };
-        run.progress.ended = Some(self.now);
+        run.progress.ended_at = Some(self.now);
         self.scrub.map_pages = run.map_pages;
         // What changed meanwhile was counted in part.
         let generation = self.table.generation();
@@ -423,33 +429,33 @@ impl Volumes {
         self.scrub.counted_at = self.now;
         if run.progress.repaired > 0 {
             // Before something else is relied on, what was mended is flushed.
-            self.open.is_wanted = true;
+            self.open.is_commit_requested = true;
             self.open.touch(self.now);
         }
-        if let Mode::Fill(member) = run.progress.mode {
-            self.end_filling(member, run.progress.lost);
+        if let ScrubMode::Resync(member) = run.progress.mode {
+            self.end_resync(member, run.progress.lost);
         }
-        if run.progress.mode != Mode::Count {
+        if run.progress.mode != ScrubMode::Count {
             self.scrub.last = Some(run.progress);
         }
     }
 
-    fn end_filling(&mut self, member: usize, lost: u64) {
-        let is_filling = |state| state == Some(MemberState::Filling);
+    fn end_resync(&mut self, member: usize, lost: u64) {
+        let is_resyncing = |state| state == Some(MemberState::Resyncing);
         let state = self.members.get(member).map(|member| member.state);
-        if !is_filling(state) {
+        if !is_resyncing(state) {
             return;
         }
         let next = match lost {
             0 => MemberState::Healthy,
             _ => MemberState::Stale,
         };
-        self.members.become_state(member, next);
+        self.members.set_state(member, next);
         // There may be another one.
         if lost == 0 {
-            self.want_filling();
+            self.request_resync();
         }
-        self.note_members();
+        self.update_stale_members();
         if !self.is_degraded() && self.lost_pages == 0 {
             for live in self
                 .live
@@ -457,7 +463,7 @@ impl Volumes {
                 .flatten()
                 .filter(|live| !live.is_damaged)
             {
-                live.on(Event::Repaired);
+                live.transition(VolumeEvent::Repaired);
             }
         }
     }

@@ -1,121 +1,121 @@
 //! Compares, repairs and copies single blocks during a scrub.
 
 use crate::Volumes;
-use crate::error::What;
-use crate::pointer::{BLOCK_BYTES, Pointer};
-use crate::scrub::Mode;
-use crate::transfers::{Ended, Purpose, Wish};
+use crate::error::DamageKind;
+use crate::pointer::{BLOCK_BYTES, BlockPointer};
+use crate::scrub::ScrubMode;
+use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation;
 use rayos_base::tenant::Tenant;
-use rayos_block::Priority;
+use rayos_block::IoPriority;
 
 #[derive(Clone, Copy)]
-pub struct Job {
-    pub pointer: Pointer,
+pub struct ScrubJob {
+    pub pointer: BlockPointer,
     /// Of the volume.
     pub block: u64,
-    pub stage: JobStage,
+    pub stage: ScrubJobStage,
     /// Has it a transfer?
-    pub is_asked: bool,
+    pub is_submitted: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum JobStage {
+pub enum ScrubJobStage {
     /// From this member.
     Checking(usize),
     /// From any other, for this one has it wrong.
-    Rescuing(usize),
+    Repairing(usize),
     Reading,
-    Filling,
+    Writing,
 }
 
 impl Volumes {
-    pub(crate) fn begin_job(&mut self, pointer: Pointer, block: u64, stage: JobStage) {
+    pub(crate) fn begin_job(&mut self, pointer: BlockPointer, block: u64, stage: ScrubJobStage) {
         let Some(at) = self.scrub.jobs.iter().position(Option::is_none) else {
             return;
         };
-        self.scrub.jobs[at] = Some(Job {
+        self.scrub.jobs[at] = Some(ScrubJob {
             pointer,
             block,
             stage,
-            is_asked: false,
+            is_submitted: false,
         });
-        self.ask_for_job(at);
+        self.submit_job(at);
     }
 
     /// Has the block of a job read, as its stage says.
-    pub(crate) fn ask_for_job(&mut self, at: usize) {
-        let Some(job) = self.scrub.jobs[at].as_mut().filter(|job| !job.is_asked) else {
+    pub(crate) fn submit_job(&mut self, at: usize) {
+        let Some(job) = self.scrub.jobs[at].as_mut().filter(|job| !job.is_submitted) else {
             return;
         };
         if self.transfers.space() == 0 {
             return;
         }
-        let Some(buffer) = self.bounces.pop() else {
+        let Some(buffer) = self.bounce_buffers.pop() else {
             return;
         };
-        job.is_asked = true;
+        job.is_submitted = true;
         let job = *job;
-        let wish = Wish {
-            purpose: Purpose::Scrub(at),
+        let spec = TransferSpec {
+            purpose: TransferPurpose::Scrub(at),
             operation: DiskOperation::Read,
             block: job.pointer.block,
             blocks: 1,
-            priority: Priority::IDLE,
+            priority: IoPriority::IDLE,
             tenant: Tenant::KERNEL,
             deadline: None,
         };
         match job.stage {
-            JobStage::Checking(member) => self.transfers.start_with(wish, Some(buffer), member),
-            JobStage::Rescuing(bad) => {
+            ScrubJobStage::Checking(member) => self.transfers.start_on(spec, Some(buffer), member),
+            ScrubJobStage::Repairing(bad) => {
                 self.transfers
-                    .start_without(wish, Some(buffer), bad, &self.members);
+                    .start_excluding(spec, Some(buffer), bad, &self.members);
             }
-            JobStage::Reading | JobStage::Filling => {
-                self.transfers.start(wish, Some(buffer), &self.members);
+            ScrubJobStage::Reading | ScrubJobStage::Writing => {
+                self.transfers.start(spec, Some(buffer), &self.members);
             }
         }
     }
 
-    pub(crate) fn on_scrubbed(&mut self, at: usize, ended: Ended) {
+    pub(crate) fn on_scrubbed(&mut self, at: usize, completed: CompletedTransfer) {
         let Some(job) = self.scrub.jobs[at] else {
-            self.bounces.extend(ended.buffer);
+            self.bounce_buffers.extend(completed.buffer);
             return;
         };
-        if job.stage == JobStage::Filling {
-            if ended.result.is_ok()
+        if job.stage == ScrubJobStage::Writing {
+            if completed.result.is_ok()
                 && let Some(run) = &mut self.scrub.run
             {
                 run.progress.repaired += 1;
             }
-            self.bounces.extend(ended.buffer);
+            self.bounce_buffers.extend(completed.buffer);
             self.scrub.jobs[at] = None;
             return;
         }
-        let what = match (&ended.result, &ended.buffer) {
+        let damage = match (&completed.result, &completed.buffer) {
             (Ok(()), Some(buffer)) if crc32c(&buffer.bytes()[..BLOCK_BYTES]) == job.pointer.crc => {
                 None
             }
-            (Err(error), _) => Some(What::Unreadable(*error)),
-            _ => Some(What::Data),
+            (Err(error), _) => Some(DamageKind::Unreadable(*error)),
+            _ => Some(DamageKind::Data),
         };
-        match (job.stage, what) {
-            (JobStage::Checking(member), None) => {
-                self.bounces.extend(ended.buffer);
+        match (job.stage, damage) {
+            (ScrubJobStage::Checking(member), None) => {
+                self.bounce_buffers.extend(completed.buffer);
                 self.check_next_member(at, member);
             }
-            (JobStage::Checking(member), Some(what)) => {
-                self.bounces.extend(ended.buffer);
+            (ScrubJobStage::Checking(member), Some(damage)) => {
+                self.bounce_buffers.extend(completed.buffer);
                 if self.members.healthy().any(|other| other != member) {
-                    self.go_on_with_job(at, JobStage::Rescuing(member));
+                    self.advance_job(at, ScrubJobStage::Repairing(member));
                 } else {
                     self.scrub.jobs[at] = None;
-                    self.on_lost(job.block, job.pointer.block, member, what);
+                    self.on_lost(job.block, job.pointer.block, member, damage);
                 }
             }
-            (JobStage::Rescuing(member), None) => {
-                if let Some(buffer) = ended.buffer {
+            (ScrubJobStage::Repairing(member), None) => {
+                if let Some(buffer) = completed.buffer {
                     self.repair(job.pointer, member, buffer);
                 }
                 if let Some(run) = &mut self.scrub.run {
@@ -123,49 +123,49 @@ impl Volumes {
                 }
                 self.check_next_member(at, member);
             }
-            (JobStage::Reading, None) => self.fill(at, ended),
-            (_, Some(what)) => {
-                let member = ended.member;
-                if let Err(ended) = self.transfers.read_elsewhere(ended, &self.members) {
-                    self.bounces.extend(ended.buffer);
+            (ScrubJobStage::Reading, None) => self.resync_block(at, completed),
+            (_, Some(damage)) => {
+                let member = completed.member;
+                if let Err(completed) = self.transfers.fail_over(completed, &self.members) {
+                    self.bounce_buffers.extend(completed.buffer);
                     self.scrub.jobs[at] = None;
-                    self.on_lost(job.block, job.pointer.block, member, what);
+                    self.on_lost(job.block, job.pointer.block, member, damage);
                 }
             }
-            (JobStage::Filling, None) => {}
+            (ScrubJobStage::Writing, None) => {}
         }
     }
 
-    fn go_on_with_job(&mut self, at: usize, stage: JobStage) {
+    fn advance_job(&mut self, at: usize, stage: ScrubJobStage) {
         if let Some(job) = &mut self.scrub.jobs[at] {
             job.stage = stage;
-            job.is_asked = false;
+            job.is_submitted = false;
         }
-        self.ask_for_job(at);
+        self.submit_job(at);
     }
 
     fn check_next_member(&mut self, at: usize, member: usize) {
         let next = self.members.healthy().find(|next| *next > member);
         match next {
-            Some(next) => self.go_on_with_job(at, JobStage::Checking(next)),
+            Some(next) => self.advance_job(at, ScrubJobStage::Checking(next)),
             None => self.scrub.jobs[at] = None,
         }
     }
 
-    fn fill(&mut self, at: usize, ended: Ended) {
+    fn resync_block(&mut self, at: usize, completed: CompletedTransfer) {
         let mode = self.scrub.run.as_ref().map(|run| run.progress.mode);
-        let Some(Mode::Fill(member)) = mode else {
-            self.bounces.extend(ended.buffer);
+        let Some(ScrubMode::Resync(member)) = mode else {
+            self.bounce_buffers.extend(completed.buffer);
             self.scrub.jobs[at] = None;
             return;
         };
         if let Some(job) = &mut self.scrub.jobs[at] {
-            job.stage = JobStage::Filling;
+            job.stage = ScrubJobStage::Writing;
         }
-        let wish = Wish {
+        let spec = TransferSpec {
             operation: DiskOperation::Write,
-            ..ended.wish
+            ..completed.spec
         };
-        self.transfers.start_with(wish, ended.buffer, member);
+        self.transfers.start_on(spec, completed.buffer, member);
     }
 }

@@ -3,7 +3,7 @@
 use core::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum VolumeState {
     /// Asked for, and not yet on the disk.
     Created,
     /// Its map is walked over, once at each mount.
@@ -22,7 +22,7 @@ pub enum State {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Event {
+pub enum VolumeEvent {
     /// It is on the disk.
     Durable,
     /// Its map was walked over.
@@ -40,10 +40,10 @@ pub enum Event {
     Delete,
 }
 
-use Event as E;
-use State as S;
+use VolumeEvent as E;
+use VolumeState as S;
 
-impl State {
+impl VolumeState {
     pub const ALL: [Self; 8] = [
         S::Created,
         S::Initializing,
@@ -56,15 +56,15 @@ impl State {
     ];
 
     /// Where an event leads; `None`: it is refused. Some lead back to whether it has a tenant.
-    pub const fn after(self, event: Event, has_tenant: bool) -> Option<Self> {
-        let settled = if has_tenant {
+    pub const fn after(self, event: VolumeEvent, has_tenant: bool) -> Option<Self> {
+        let steady = if has_tenant {
             S::Attached
         } else {
             S::Available
         };
         Some(match (self, event) {
             (S::Created, E::Durable) => S::Initializing,
-            (S::Initializing, E::Counted) => settled,
+            (S::Initializing, E::Counted) => steady,
             (S::Initializing, E::Damage) => S::Degraded,
             (S::Available, E::Attach) => S::Attached,
             (S::Available | S::Attached, E::Snapshot) => S::Snapshotting,
@@ -73,11 +73,11 @@ impl State {
             (S::Attached, E::Detach) => S::Detaching,
             (S::Detaching, E::Damage) => S::Detaching,
             (S::Detaching, E::Drained) => S::Available,
-            (S::Snapshotting, E::SnapshotDone) => settled,
+            (S::Snapshotting, E::SnapshotDone) => steady,
             // What is left of it can still be kept.
             (S::Degraded, E::Snapshot | E::SnapshotDone) => S::Degraded,
             (S::Degraded, E::Detach) if has_tenant => S::Detaching,
-            (S::Degraded, E::Repaired) => settled,
+            (S::Degraded, E::Repaired) => steady,
             (S::Available | S::Degraded, E::Delete) if !has_tenant => S::Deleted,
             _ => return None,
         })
@@ -105,7 +105,7 @@ impl State {
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for VolumeState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
     use std::vec::Vec;
 
-    const EVENTS: [Event; 11] = [
+    const EVENTS: [VolumeEvent; 11] = [
         E::Durable,
         E::Counted,
         E::Attach,
@@ -131,7 +131,7 @@ mod tests {
     ];
 
     /// From, event, has it a tenant, to. What does not stand here is refused.
-    const ALLOWED: &[(State, Event, bool, State)] = &[
+    const ALLOWED: &[(VolumeState, VolumeEvent, bool, VolumeState)] = &[
         (S::Created, E::Durable, false, S::Initializing),
         (S::Created, E::Durable, true, S::Initializing),
         (S::Initializing, E::Counted, false, S::Available),
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn every_edge_of_the_table_is_allowed_and_every_other_is_refused() {
         let mut seen = Vec::new();
-        for from in State::ALL {
+        for from in VolumeState::ALL {
             for event in EVENTS {
                 for has_tenant in [false, true] {
                     if let Some(to) = from.after(event, has_tenant) {

@@ -2,12 +2,15 @@
 //!
 //! Invariant: at runtime and during recovery, rows change the table through the same `apply`.
 
-use crate::row::{Name, PoolRow, Record, Row, RowError, SnapshotRow, Tree, VolumeRow, levels_of};
+use crate::row::{
+    JournalRecord, JournalRow, MapTree, PoolRow, RowError, SnapshotRow, VolumeName, VolumeRow,
+    levels_of,
+};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 
-pub struct Table {
+pub struct VolumeTable {
     pool: Option<PoolRow>,
     volumes: Box<[Option<VolumeRow>]>,
     snapshots: Box<[Option<SnapshotRow>]>,
@@ -19,12 +22,12 @@ pub struct Table {
 
 /// A root of the pool: everything that is in use is below one of these.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum RootOf {
+pub enum TreeRoot {
     Volume(usize),
     Snapshot(usize),
 }
 
-impl RootOf {
+impl TreeRoot {
     pub const COUNT: usize = VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX;
 
     /// All of them, one by one.
@@ -39,7 +42,7 @@ impl RootOf {
     }
 }
 
-impl Table {
+impl VolumeTable {
     #[inline(never)]
     pub fn new() -> Self {
         let mut volumes = Vec::with_capacity(VOLUMES_MAX);
@@ -99,7 +102,7 @@ impl Table {
     }
 
     /// The name of a snapshot that may be gone.
-    pub fn name_of_snapshot(&self, id: u32) -> Option<&Name> {
+    pub fn name_of_snapshot(&self, id: u32) -> Option<&VolumeName> {
         let mut snapshots = self.snapshots();
         snapshots
             .find(|(_, row)| row.id == id)
@@ -107,7 +110,7 @@ impl Table {
     }
 
     /// The name of a volume that may be gone.
-    pub fn name_of_volume(&self, id: u32) -> Option<&Name> {
+    pub fn name_of_volume(&self, id: u32) -> Option<&VolumeName> {
         let mut volumes = self.volumes();
         volumes
             .find(|(_, row)| row.id == id)
@@ -115,13 +118,13 @@ impl Table {
     }
 
     /// The tree below a root and its levels.
-    pub fn tree(&self, root: RootOf) -> Option<(Tree, u8)> {
+    pub fn tree(&self, root: TreeRoot) -> Option<(MapTree, u8)> {
         let (tree, kind, blocks) = match root {
-            RootOf::Volume(slot) => {
+            TreeRoot::Volume(slot) => {
                 let row = self.volume(slot)?;
                 (row.tree, row.kind, row.blocks)
             }
-            RootOf::Snapshot(slot) => {
+            TreeRoot::Snapshot(slot) => {
                 let row = self.snapshot(slot)?;
                 (row.tree, row.kind, row.blocks)
             }
@@ -131,14 +134,14 @@ impl Table {
 
     /// Takes a record of the journal into the table.
     pub fn replay(&mut self, bytes: &[u8]) -> Result<(), RowError> {
-        let (is_part, is_whole) = self.look_at(bytes)?;
+        let (is_part, is_last) = self.classify(bytes)?;
         let Some(mut next) = self.next.take_if(|_| is_part) else {
             // One that did not come to its end never counts.
             self.next = None;
-            return good(!is_part).and_then(|()| self.replay_here(bytes));
+            return require(!is_part).and_then(|()| self.apply_record(bytes));
         };
-        next.replay_here(bytes)?;
-        match is_whole {
+        next.apply_record(bytes)?;
+        match is_last {
             true => *self = *next,
             false => self.next = Some(next),
         }
@@ -147,19 +150,24 @@ impl Table {
 
     /// The volumes and snapshots that a lost record would have changed. Records that repeat the
     /// whole table change nothing.
-    pub fn visit_changed(&self, bytes: &[u8], visit: &mut dyn FnMut(&Name)) {
+    pub fn visit_changed(&self, bytes: &[u8], visit: &mut dyn FnMut(&VolumeName)) {
         let mut is_change = true;
         // An invalid rest is ignored.
-        let _ = Record::parse(bytes, &mut |_, row| {
-            is_change &= !matches!(row, Row::Anew | Row::More);
+        let _ = JournalRecord::parse(bytes, &mut |_, row| {
+            is_change &= !matches!(row, JournalRow::TableBegin | JournalRow::TableContinue);
             let name = match &row {
-                Row::Volume(_, volume) => Some(&volume.name),
-                Row::Snapshot(_, snapshot) => Some(&snapshot.name),
-                Row::Tree(slot, ..) | Row::VolumeGone(slot) => {
+                JournalRow::Volume(_, volume) => Some(&volume.name),
+                JournalRow::Snapshot(_, snapshot) => Some(&snapshot.name),
+                JournalRow::Tree(slot, ..) | JournalRow::VolumeDeleted(slot) => {
                     self.volume(*slot).map(|volume| &volume.name)
                 }
-                Row::SnapshotGone(slot) => self.snapshot(*slot).map(|snapshot| &snapshot.name),
-                Row::Pool(_) | Row::Anew | Row::More | Row::Whole => None,
+                JournalRow::SnapshotDeleted(slot) => {
+                    self.snapshot(*slot).map(|snapshot| &snapshot.name)
+                }
+                JournalRow::Pool(_)
+                | JournalRow::TableBegin
+                | JournalRow::TableContinue
+                | JournalRow::TableEnd => None,
             };
             name.filter(|_| is_change).into_iter().for_each(&mut *visit);
             Ok(())
@@ -167,54 +175,56 @@ impl Table {
     }
 
     /// Is the record part of a whole table, and its last?
-    fn look_at(&mut self, bytes: &[u8]) -> Result<(bool, bool), RowError> {
-        let (mut is_part, mut is_whole, mut is_first) = (false, false, true);
+    fn classify(&mut self, bytes: &[u8]) -> Result<(bool, bool), RowError> {
+        let (mut is_part, mut is_last, mut is_first) = (false, false, true);
         let before = self.generation;
-        Record::parse(bytes, &mut |generation, row| {
+        JournalRecord::parse(bytes, &mut |generation, row| {
             match row {
-                Row::Anew if is_first => {
-                    good(generation >= before)?;
+                JournalRow::TableBegin if is_first => {
+                    require(generation >= before)?;
                     self.next = Some(Box::new(Self::new()));
                     is_part = true;
                 }
-                Row::More if is_first => is_part = true,
-                Row::Anew | Row::More => return Err(RowError::Order),
+                JournalRow::TableContinue if is_first => is_part = true,
+                JournalRow::TableBegin | JournalRow::TableContinue => {
+                    return Err(RowError::Inconsistent);
+                }
                 _ => {}
             }
-            is_whole = matches!(row, Row::Whole);
+            is_last = matches!(row, JournalRow::TableEnd);
             is_first = false;
             Ok(())
         })?;
-        good(is_part || !is_whole)?;
-        Ok((is_part, is_whole))
+        require(is_part || !is_last)?;
+        Ok((is_part, is_last))
     }
 
-    fn replay_here(&mut self, bytes: &[u8]) -> Result<(), RowError> {
+    fn apply_record(&mut self, bytes: &[u8]) -> Result<(), RowError> {
         let before = self.generation;
-        let generation = Record::parse(bytes, &mut |generation, row| {
+        let generation = JournalRecord::parse(bytes, &mut |generation, row| {
             let is_late = generation < before;
             if is_late {
-                return Err(RowError::Order);
+                return Err(RowError::Inconsistent);
             }
             self.generation = generation;
             self.apply(row)
         })?;
-        good(generation >= before)
+        require(generation >= before)
     }
 
     /// A disk gets a place among the members, and has nothing of it yet.
-    pub fn widen(&mut self, member: usize, disk: u64) {
+    pub fn add_member(&mut self, member: usize, disk: u64) {
         if let Some(pool) = &mut self.pool
-            && let Some(place) = pool.disks.get_mut(member)
+            && let Some(entry) = pool.disks.get_mut(member)
         {
-            *place = disk;
+            *entry = disk;
             pool.members = pool.members.max(member as u8 + 1);
             pool.stale |= 1 << member;
         }
     }
 
     /// These members missed something.
-    pub fn miss(&mut self, members: u8) {
+    pub fn mark_stale(&mut self, members: u8) {
         if let Some(pool) = &mut self.pool {
             pool.stale |= members & ((1 << pool.members) - 1);
         }
@@ -226,113 +236,113 @@ impl Table {
     }
 
     /// Changes what a row says; refuses what contradicts the rest.
-    pub fn apply(&mut self, row: Row) -> Result<(), RowError> {
+    pub fn apply(&mut self, row: JournalRow) -> Result<(), RowError> {
         match row {
-            Row::Pool(pool) => {
+            JournalRow::Pool(pool) => {
                 let fits = |old: &PoolRow| {
                     old.id == pool.id
                         && old.blocks == pool.blocks
                         && old.members <= pool.members
                         && old.last_id <= pool.last_id
                 };
-                good(self.pool.as_ref().is_none_or(fits))?;
+                require(self.pool.as_ref().is_none_or(fits))?;
                 self.pool = Some(pool);
             }
-            Row::Volume(slot, volume) => {
+            JournalRow::Volume(slot, volume) => {
                 self.check_tree(&volume.tree)?;
-                self.check_identity(volume.id, &volume.name, RootOf::Volume(slot))?;
+                self.check_identity(volume.id, &volume.name, TreeRoot::Volume(slot))?;
                 self.volumes[slot] = Some(volume);
             }
-            Row::Tree(slot, id, tree) => {
+            JournalRow::Tree(slot, id, tree) => {
                 self.check_tree(&tree)?;
                 let volume = self.volumes[slot].as_mut().filter(|row| row.id == id);
-                volume.ok_or(RowError::Order)?.tree = tree;
+                volume.ok_or(RowError::Inconsistent)?.tree = tree;
             }
-            Row::VolumeGone(slot) => good(self.volumes[slot].take().is_some())?,
-            Row::Snapshot(slot, snapshot) => {
+            JournalRow::VolumeDeleted(slot) => require(self.volumes[slot].take().is_some())?,
+            JournalRow::Snapshot(slot, snapshot) => {
                 self.check_tree(&snapshot.tree)?;
-                self.check_identity(snapshot.id, &snapshot.name, RootOf::Snapshot(slot))?;
-                good(snapshot.parent != snapshot.id)?;
+                self.check_identity(snapshot.id, &snapshot.name, TreeRoot::Snapshot(slot))?;
+                require(snapshot.parent != snapshot.id)?;
                 self.snapshots[slot] = Some(snapshot);
             }
-            Row::SnapshotGone(slot) => {
-                let gone = self.snapshots[slot].take().ok_or(RowError::Order)?;
-                self.close_the_gap(&gone);
+            JournalRow::SnapshotDeleted(slot) => {
+                let deleted = self.snapshots[slot].take().ok_or(RowError::Inconsistent)?;
+                self.reparent_children(&deleted);
             }
             // They say how the others are to be taken.
-            Row::Anew | Row::More | Row::Whole => {}
+            JournalRow::TableBegin | JournalRow::TableContinue | JournalRow::TableEnd => {}
         }
         Ok(())
     }
 
     /// Whoever came from a snapshot that is gone comes from the one before it.
-    fn close_the_gap(&mut self, gone: &SnapshotRow) {
+    fn reparent_children(&mut self, deleted: &SnapshotRow) {
         for volume in self.volumes.iter_mut().flatten() {
-            if volume.newest == gone.id {
-                volume.newest = gone.parent;
+            if volume.latest_snapshot == deleted.id {
+                volume.latest_snapshot = deleted.parent;
             }
         }
         for snapshot in self.snapshots.iter_mut().flatten() {
-            if snapshot.parent == gone.id {
-                snapshot.parent = gone.parent;
+            if snapshot.parent == deleted.id {
+                snapshot.parent = deleted.parent;
             }
         }
     }
 
-    fn check_tree(&self, tree: &Tree) -> Result<(), RowError> {
-        let pool = self.pool.as_ref().ok_or(RowError::Order)?;
-        good(tree.root.block < pool.blocks && tree.root.birth <= self.generation)
+    fn check_tree(&self, tree: &MapTree) -> Result<(), RowError> {
+        let pool = self.pool.as_ref().ok_or(RowError::Inconsistent)?;
+        require(tree.root.block < pool.blocks && tree.root.birth <= self.generation)
     }
 
     /// A name and a number belong to one row only.
-    fn check_identity(&self, id: u32, name: &Name, place: RootOf) -> Result<(), RowError> {
+    fn check_identity(&self, id: u32, name: &VolumeName, root: TreeRoot) -> Result<(), RowError> {
         let of_volumes = self
             .volumes()
-            .map(|(slot, row)| (RootOf::Volume(slot), row.id, &row.name));
+            .map(|(slot, row)| (TreeRoot::Volume(slot), row.id, &row.name));
         let of_snapshots = self
             .snapshots()
-            .map(|(slot, row)| (RootOf::Snapshot(slot), row.id, &row.name));
+            .map(|(slot, row)| (TreeRoot::Snapshot(slot), row.id, &row.name));
         let mut others = of_volumes
             .chain(of_snapshots)
-            .filter(|(at, ..)| *at != place);
+            .filter(|(at, ..)| *at != root);
         let is_known = self.pool.as_ref().is_some_and(|pool| id <= pool.last_id);
-        good(is_known && others.all(|(_, other, taken)| other != id && taken != name))
+        require(is_known && others.all(|(_, other, taken)| other != id && taken != name))
     }
 
     /// Rows that say everything, for a journal that begins anew.
-    pub fn rows(&self) -> impl Iterator<Item = Row> {
-        let pool = self.pool.iter().map(|pool| Row::Pool(pool.clone()));
+    pub fn rows(&self) -> impl Iterator<Item = JournalRow> {
+        let pool = self.pool.iter().map(|pool| JournalRow::Pool(pool.clone()));
         let volumes = self
             .volumes()
-            .map(|(slot, row)| Row::Volume(slot, row.clone()));
+            .map(|(slot, row)| JournalRow::Volume(slot, row.clone()));
         let snapshots = self
             .snapshots()
-            .map(|(slot, row)| Row::Snapshot(slot, row.clone()));
+            .map(|(slot, row)| JournalRow::Snapshot(slot, row.clone()));
         pool.chain(volumes).chain(snapshots)
     }
 }
 
-impl Default for Table {
+impl Default for VolumeTable {
     fn default() -> Self {
         Self::new()
     }
 }
 
-fn good(is_good: bool) -> Result<(), RowError> {
-    if is_good {
+fn require(is_consistent: bool) -> Result<(), RowError> {
+    if is_consistent {
         Ok(())
     } else {
-        Err(RowError::Order)
+        Err(RowError::Inconsistent)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::row::{Kind, Limits};
+    use crate::row::{VolumeKind, VolumeLimits};
 
-    fn pool(last_id: u32) -> Row {
-        Row::Pool(PoolRow {
+    fn pool(last_id: u32) -> JournalRow {
+        JournalRow::Pool(PoolRow {
             id: 1,
             blocks: 100,
             members: 1,
@@ -342,64 +352,67 @@ mod tests {
         })
     }
 
-    fn volume(slot: usize, id: u32, name: &str, newest: u32) -> Row {
-        Row::Volume(
+    fn volume(slot: usize, id: u32, name: &str, latest_snapshot: u32) -> JournalRow {
+        JournalRow::Volume(
             slot,
             VolumeRow {
                 id,
-                name: Name::cut_from(name),
-                kind: Kind::Block,
+                name: VolumeName::truncated(name),
+                kind: VolumeKind::Block,
                 tenant: None,
                 is_damaged: false,
                 blocks: 10,
-                tree: Tree::default(),
-                newest,
-                limits: Limits::default(),
+                tree: MapTree::default(),
+                latest_snapshot,
+                limits: VolumeLimits::default(),
             },
         )
     }
 
-    fn snapshot(slot: usize, id: u32, name: &str, parent: u32) -> Row {
-        Row::Snapshot(
+    fn snapshot(slot: usize, id: u32, name: &str, parent: u32) -> JournalRow {
+        JournalRow::Snapshot(
             slot,
             SnapshotRow {
                 id,
-                name: Name::cut_from(name),
-                kind: Kind::Block,
+                name: VolumeName::truncated(name),
+                kind: VolumeKind::Block,
                 volume: 1,
                 parent,
                 blocks: 10,
-                tree: Tree::default(),
+                tree: MapTree::default(),
             },
         )
     }
 
     #[test]
-    fn a_chain_closes_over_a_snapshot_that_is_gone() {
-        let mut table = Table::new();
+    fn deleting_a_snapshot_reparents_its_children() {
+        let mut table = VolumeTable::new();
         let rows = [
             pool(4),
             volume(0, 1, "db", 3),
             snapshot(0, 2, "a", 0),
             snapshot(1, 3, "b", 2),
             snapshot(2, 4, "c", 3),
-            Row::SnapshotGone(1),
+            JournalRow::SnapshotDeleted(1),
         ];
         for row in rows {
             assert_eq!(table.apply(row), Ok(()));
         }
-        assert_eq!(table.volume(0).map(|row| row.newest), Some(2));
+        assert_eq!(table.volume(0).map(|row| row.latest_snapshot), Some(2));
         assert_eq!(table.snapshot(2).map(|row| row.parent), Some(2));
     }
 
     #[test]
     fn rows_that_contradict_others_are_refused() {
-        let mut table = Table::new();
-        assert_eq!(table.apply(volume(0, 1, "db", 0)), Err(RowError::Order));
+        let mut table = VolumeTable::new();
+        assert_eq!(
+            table.apply(volume(0, 1, "db", 0)),
+            Err(RowError::Inconsistent)
+        );
         for row in [pool(4), volume(0, 1, "db", 0)] {
             assert_eq!(table.apply(row), Ok(()));
         }
-        let mut far = Tree::default();
+        let mut far = MapTree::default();
         far.root.block = 100;
         let contradictions = [
             volume(1, 2, "db", 0),
@@ -407,32 +420,39 @@ mod tests {
             volume(1, 5, "other", 0),
             snapshot(0, 2, "db", 0),
             snapshot(0, 2, "a", 2),
-            Row::SnapshotGone(0),
-            Row::VolumeGone(1),
-            Row::Tree(0, 2, Tree::default()),
-            Row::Tree(0, 1, far),
+            JournalRow::SnapshotDeleted(0),
+            JournalRow::VolumeDeleted(1),
+            JournalRow::Tree(0, 2, MapTree::default()),
+            JournalRow::Tree(0, 1, far),
             pool(3),
         ];
         for row in contradictions {
-            assert_eq!(table.apply(row.clone()), Err(RowError::Order), "{row:?}");
+            assert_eq!(
+                table.apply(row.clone()),
+                Err(RowError::Inconsistent),
+                "{row:?}"
+            );
         }
     }
 
     #[test]
-    fn a_journal_that_begins_anew_says_all_that_the_old_one_said() {
-        let mut table = Table::new();
+    fn a_checkpoint_reproduces_the_table() {
+        let mut table = VolumeTable::new();
         for row in [pool(4), volume(0, 1, "db", 3), snapshot(1, 3, "b", 0)] {
             assert_eq!(table.apply(row), Ok(()));
         }
-        let mut record = Record::new(5);
+        let mut record = JournalRecord::new(5);
         for row in table.rows() {
             assert_eq!(record.push(&row), Ok(()));
         }
-        let mut other = Table::new();
+        let mut other = VolumeTable::new();
         assert_eq!(other.replay(record.bytes()), Ok(()));
         assert_eq!(other.replay(record.bytes()), Ok(()));
         assert!(other.rows().eq(table.rows()));
         assert_eq!(other.generation(), 5);
-        assert_eq!(other.replay(Record::new(4).bytes()), Err(RowError::Order));
+        assert_eq!(
+            other.replay(JournalRecord::new(4).bytes()),
+            Err(RowError::Inconsistent)
+        );
     }
 }

@@ -6,7 +6,7 @@
 //! Limits: `VOLUME_TRANSFERS_MAX` at the same time.
 //! Invariants: a transfer ends once; its memory is with a disk, here, or given back.
 
-use crate::members::{MemberState, Members};
+use crate::members::{MemberState, PoolMembers};
 use crate::pointer::BLOCK_SECTORS;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -17,14 +17,14 @@ use rayos_base::limits::VOLUME_TRANSFERS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoDone, IoError, IoRequest, IoTag, Owner, Priority, Submit};
+use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
 /// How long an answer that the disk's queue had no room for is put off.
-const PAUSE: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// What a transfer is for; its owner knows the rest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
+pub enum TransferPurpose {
     Header(usize),
     /// A page comes into this frame of the cache.
     PageIn(usize),
@@ -33,7 +33,7 @@ pub enum Purpose {
     /// All of a request, or one of its blocks.
     Request {
         slot: usize,
-        piece: Option<usize>,
+        segment: Option<usize>,
     },
     Repair,
     /// A block of the walk over everything.
@@ -41,18 +41,18 @@ pub enum Purpose {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Wish {
-    pub purpose: Purpose,
+pub struct TransferSpec {
+    pub purpose: TransferPurpose,
     pub operation: DiskOperation,
     pub block: u32,
     pub blocks: u32,
-    pub priority: Priority,
+    pub priority: IoPriority,
     pub tenant: Tenant,
     pub deadline: Option<Instant>,
 }
 
-pub struct Ended {
-    pub wish: Wish,
+pub struct CompletedTransfer {
+    pub spec: TransferSpec,
     pub buffer: Option<Buffer>,
     pub result: Result<(), IoError>,
     /// Who was read from.
@@ -62,11 +62,11 @@ pub struct Ended {
 }
 
 struct Transfer {
-    wish: Wish,
+    spec: TransferSpec,
     member: usize,
     tried: u8,
     /// Has at least one member what was written?
-    is_kept: bool,
+    is_written: bool,
     error: Option<IoError>,
     progress: Progress,
 }
@@ -74,24 +74,24 @@ struct Transfer {
 enum Progress {
     /// To be given to its member's disk.
     Ready(Option<Buffer>),
-    Away,
+    InFlight,
 }
 
-pub struct Transfers {
+pub struct PoolTransfers {
     slots: Box<[Option<Transfer>]>,
     serials: Box<[u32]>,
-    ended: Box<Queue<Ended, VOLUME_TRANSFERS_MAX>>,
+    completed: Box<Queue<CompletedTransfer, VOLUME_TRANSFERS_MAX>>,
     used: usize,
     high_water: usize,
     refused: u64,
-    answers_ignored: u64,
+    stray_completions: u64,
     /// Where the next read goes, so that all members have their share.
-    turn: usize,
+    read_cursor: usize,
     /// When a disk whose queue was full is tried again.
     paused_until: Option<Instant>,
 }
 
-impl Transfers {
+impl PoolTransfers {
     #[inline(never)]
     pub fn new() -> Self {
         let mut slots = Vec::with_capacity(VOLUME_TRANSFERS_MAX);
@@ -99,60 +99,66 @@ impl Transfers {
         Self {
             slots: slots.into_boxed_slice(),
             serials: alloc::vec![0; VOLUME_TRANSFERS_MAX].into_boxed_slice(),
-            ended: Box::default(),
+            completed: Box::default(),
             used: 0,
             high_water: 0,
             refused: 0,
-            answers_ignored: 0,
-            turn: 0,
+            stray_completions: 0,
+            read_cursor: 0,
             paused_until: None,
         }
     }
 
     pub fn space(&self) -> usize {
-        VOLUME_TRANSFERS_MAX - self.used - self.ended.len()
+        VOLUME_TRANSFERS_MAX - self.used - self.completed.len()
     }
 
     /// Anything on its way, or ended and not yet looked at?
     pub fn is_idle(&self) -> bool {
-        self.used == 0 && self.ended.is_empty()
+        self.used == 0 && self.completed.is_empty()
     }
 
     /// Takes on a transfer; it begins at the next `pump`. Look at `space` first.
-    pub fn start(&mut self, wish: Wish, buffer: Option<Buffer>, members: &Members) {
-        let turn = self.turn;
-        self.turn = self.turn.wrapping_add(1);
-        let first = match wish.operation {
+    pub fn start(&mut self, spec: TransferSpec, buffer: Option<Buffer>, members: &PoolMembers) {
+        let read_cursor = self.read_cursor;
+        self.read_cursor = self.read_cursor.wrapping_add(1);
+        let first = match spec.operation {
             DiskOperation::Read => {
                 let count = members.healthy().count().max(1);
-                members.healthy().nth(turn % count)
+                members.healthy().nth(read_cursor % count)
             }
-            _ => members.written().next(),
+            _ => members.writable().next(),
         };
-        self.start_at(wish, buffer, first, 0);
+        self.start_at(spec, buffer, first, 0);
     }
 
     /// The same, with one member only.
-    pub fn start_with(&mut self, wish: Wish, buffer: Option<Buffer>, member: usize) {
-        self.start_at(wish, buffer, Some(member), !(1 << member));
+    pub fn start_on(&mut self, spec: TransferSpec, buffer: Option<Buffer>, member: usize) {
+        self.start_at(spec, buffer, Some(member), !(1 << member));
     }
 
     /// Reads from any but this member.
-    pub fn start_without(
+    pub fn start_excluding(
         &mut self,
-        wish: Wish,
+        spec: TransferSpec,
         buffer: Option<Buffer>,
         member: usize,
-        members: &Members,
+        members: &PoolMembers,
     ) {
         let other = members.healthy().find(|other| *other != member);
-        self.start_at(wish, buffer, other, 1 << member);
+        self.start_at(spec, buffer, other, 1 << member);
     }
 
-    fn start_at(&mut self, wish: Wish, buffer: Option<Buffer>, member: Option<usize>, tried: u8) {
+    fn start_at(
+        &mut self,
+        spec: TransferSpec,
+        buffer: Option<Buffer>,
+        member: Option<usize>,
+        tried: u8,
+    ) {
         let Some(member) = member else {
-            self.end(Ended {
-                wish,
+            self.end(CompletedTransfer {
+                spec,
                 buffer,
                 result: Err(IoError::NoDisk),
                 member: 0,
@@ -170,37 +176,41 @@ impl Transfers {
         self.used += 1;
         self.high_water = self.high_water.max(self.used);
         self.slots[slot] = Some(Transfer {
-            wish,
+            spec,
             member,
             tried,
-            is_kept: false,
+            is_written: false,
             error: None,
             progress: Progress::Ready(buffer),
         });
     }
 
     /// What was read is not what it should be: reads it from another member, if there is one.
-    pub fn read_elsewhere(&mut self, ended: Ended, members: &Members) -> Result<(), Ended> {
-        let tried = ended.tried | 1 << ended.member;
+    pub fn fail_over(
+        &mut self,
+        completed: CompletedTransfer,
+        members: &PoolMembers,
+    ) -> Result<(), CompletedTransfer> {
+        let tried = completed.tried | 1 << completed.member;
         let other = members.healthy().find(|member| tried & 1 << member == 0);
         if other.is_none() || self.space() == 0 {
-            return Err(ended);
+            return Err(completed);
         }
-        self.start_at(ended.wish, ended.buffer, other, tried);
+        self.start_at(completed.spec, completed.buffer, other, tried);
         Ok(())
     }
 
     /// Gives the disks what is ready for them. Did something end at that?
-    pub fn pump(&mut self, now: Instant, members: &mut Members, io: &mut dyn Submit) -> bool {
+    pub fn pump(&mut self, now: Instant, members: &mut PoolMembers, io: &mut dyn SubmitIo) -> bool {
         self.paused_until = None;
         if self.used == 0 {
             return false;
         }
-        let before = self.ended.len();
+        let before = self.completed.len();
         for slot in 0..self.slots.len() {
             while self.submit(slot, now, members, io) {}
         }
-        self.ended.len() > before
+        self.completed.len() > before
     }
 
     /// Is it to be tried again, with another member?
@@ -208,8 +218,8 @@ impl Transfers {
         &mut self,
         slot: usize,
         now: Instant,
-        members: &mut Members,
-        io: &mut dyn Submit,
+        members: &mut PoolMembers,
+        io: &mut dyn SubmitIo,
     ) -> bool {
         let Some(transfer) = self.slots[slot].as_mut() else {
             return false;
@@ -217,49 +227,48 @@ impl Transfers {
         let Progress::Ready(buffer) = &mut transfer.progress else {
             return false;
         };
-        let wish = &transfer.wish;
-        let Some((disk, sector)) = members.place_of(transfer.member, wish.block, wish.blocks)
-        else {
-            return self.after(slot, Err(IoError::NoDisk), members);
+        let spec = &transfer.spec;
+        let Some((disk, sector)) = members.locate(transfer.member, spec.block, spec.blocks) else {
+            return self.on_member_result(slot, Err(IoError::NoDisk), members);
         };
         if io.space(disk) == 0 && io.facts(disk).is_some() {
-            self.paused_until = Some(now + PAUSE);
+            self.paused_until = Some(now + RETRY_DELAY);
             return false;
         }
         let request = IoRequest {
             disk,
             tag: IoTag {
-                owner: Owner::Volume,
+                owner: IoOwner::Volume,
                 number: u64::from(self.serials[slot]) << 32 | slot as u64,
             },
-            operation: wish.operation,
-            sector: if wish.operation == DiskOperation::Flush {
+            operation: spec.operation,
+            sector: if spec.operation == DiskOperation::Flush {
                 0
             } else {
                 sector
             },
-            sectors: u64::from(wish.blocks) * BLOCK_SECTORS,
+            sectors: u64::from(spec.blocks) * BLOCK_SECTORS,
             data: buffer.take(),
-            priority: wish.priority,
-            deadline: wish.deadline,
-            tenant: wish.tenant,
+            priority: spec.priority,
+            deadline: spec.deadline,
+            tenant: spec.tenant,
         };
-        transfer.progress = Progress::Away;
+        transfer.progress = Progress::InFlight;
         match io.submit(now, request) {
             Ok(()) => false,
             Err((error, request)) => {
                 transfer.progress = Progress::Ready(request.data);
                 if error == IoError::Full {
-                    self.paused_until = Some(now + PAUSE);
+                    self.paused_until = Some(now + RETRY_DELAY);
                     return false;
                 }
-                self.after(slot, Err(error), members)
+                self.on_member_result(slot, Err(error), members)
             }
         }
     }
 
     /// A disk has answered.
-    pub fn on_done(&mut self, done: IoDone, members: &mut Members) {
+    pub fn on_done(&mut self, done: IoDone, members: &mut PoolMembers) {
         let (slot, serial) = (
             (done.request.tag.number & 0xffff_ffff) as usize,
             done.request.tag.number >> 32,
@@ -273,30 +282,35 @@ impl Transfers {
             .get_mut(slot)
             .and_then(Option::as_mut)
             .filter(|_| is_ours);
-        match transfer.filter(|transfer| matches!(transfer.progress, Progress::Away)) {
+        match transfer.filter(|transfer| matches!(transfer.progress, Progress::InFlight)) {
             Some(transfer) => transfer.progress = Progress::Ready(done.request.data),
             None => {
-                self.answers_ignored += 1;
+                self.stray_completions += 1;
                 return;
             }
         }
-        self.after(slot, done.result, members);
+        self.on_member_result(slot, done.result, members);
     }
 
     /// One member has answered: goes on with the next, or ends. Does it go on?
-    fn after(&mut self, slot: usize, result: Result<(), IoError>, members: &mut Members) -> bool {
+    fn on_member_result(
+        &mut self,
+        slot: usize,
+        result: Result<(), IoError>,
+        members: &mut PoolMembers,
+    ) -> bool {
         let Some(transfer) = self.slots[slot].as_mut() else {
             return false;
         };
         let member = transfer.member;
-        let is_read = transfer.wish.operation == DiskOperation::Read;
+        let is_read = transfer.spec.operation == DiskOperation::Read;
         transfer.tried |= 1 << member;
         match result {
             Ok(()) if is_read => {
                 transfer.tried &= !(1 << member);
                 return self.finish(slot, Ok(()));
             }
-            Ok(()) => transfer.is_kept = true,
+            Ok(()) => transfer.is_written = true,
             Err(error) => {
                 members.count_error(member);
                 transfer.error = Some(error);
@@ -305,24 +319,24 @@ impl Transfers {
                     && (has_others
                         || members
                             .get(member)
-                            .is_some_and(|it| it.state == MemberState::Filling))
+                            .is_some_and(|it| it.state == MemberState::Resyncing))
                 {
-                    members.become_state(member, MemberState::Stale);
+                    members.set_state(member, MemberState::Stale);
                 }
             }
         }
         let tried = transfer.tried;
-        let is_left = |other: &usize| tried & 1 << other == 0;
+        let is_untried = |other: &usize| tried & 1 << other == 0;
         let next = match is_read {
-            true => members.healthy().find(is_left),
-            false => members.written().find(is_left),
+            true => members.healthy().find(is_untried),
+            false => members.writable().find(is_untried),
         };
         if let Some(next) = next {
             transfer.member = next;
             return true;
         }
         let result = match transfer.error {
-            Some(error) if !transfer.is_kept => Err(error),
+            Some(error) if !transfer.is_written => Err(error),
             _ => Ok(()),
         };
         self.finish(slot, result)
@@ -333,10 +347,10 @@ impl Transfers {
             self.used -= 1;
             let buffer = match transfer.progress {
                 Progress::Ready(buffer) => buffer,
-                Progress::Away => None,
+                Progress::InFlight => None,
             };
-            self.end(Ended {
-                wish: transfer.wish,
+            self.end(CompletedTransfer {
+                spec: transfer.spec,
                 buffer,
                 result,
                 member: transfer.member,
@@ -346,21 +360,21 @@ impl Transfers {
         false
     }
 
-    fn end(&mut self, ended: Ended) {
-        let is_kept = self.ended.push(ended).is_ok();
-        invariant!(is_kept, "more transfers ended than there are");
+    fn end(&mut self, completed: CompletedTransfer) {
+        let is_queued = self.completed.push(completed).is_ok();
+        invariant!(is_queued, "more transfers ended than there are");
     }
 
-    pub fn next_ended(&mut self) -> Option<Ended> {
-        self.ended.pop()
+    pub fn next_completed(&mut self) -> Option<CompletedTransfer> {
+        self.completed.pop()
     }
 
     pub const fn next_deadline(&self) -> Option<Instant> {
         self.paused_until
     }
 
-    pub const fn answers_ignored(&self) -> u64 {
-        self.answers_ignored
+    pub const fn stray_completions(&self) -> u64 {
+        self.stray_completions
     }
 
     pub fn usage(&self) -> Usage {
@@ -371,7 +385,7 @@ impl Transfers {
     }
 }
 
-impl Ended {
+impl CompletedTransfer {
     /// Members from which it could not be had, before it was.
     pub fn failed_members(&self) -> impl Iterator<Item = usize> + use<> {
         let tried = self.tried;
@@ -380,7 +394,7 @@ impl Ended {
 }
 
 #[cfg(test)]
-impl Transfers {
+impl PoolTransfers {
     pub fn into_buffers(mut self) -> Vec<Buffer> {
         let mut buffers = Vec::new();
         for transfer in self.slots.iter_mut().flatten() {
@@ -388,14 +402,14 @@ impl Transfers {
                 buffers.extend(buffer.take());
             }
         }
-        while let Some(ended) = self.ended.pop() {
-            buffers.extend(ended.buffer);
+        while let Some(completed) = self.completed.pop() {
+            buffers.extend(completed.buffer);
         }
         buffers
     }
 }
 
-impl Default for Transfers {
+impl Default for PoolTransfers {
     fn default() -> Self {
         Self::new()
     }

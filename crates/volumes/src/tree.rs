@@ -8,27 +8,27 @@
 //! page that only one tree has hands its children over to its copy; one that others have
 //! keeps them, and the copy is counted beside it.
 
-use crate::cache::{Bad, Cache, Found};
-use crate::counts::Counts;
-use crate::page::{ENTRIES, Place, is_empty, set_entry};
-use crate::pointer::Pointer;
-use crate::row::Tree;
+use crate::cache::{BadPage, CacheLookup, MapCache};
+use crate::page::{ENTRIES, PagePosition, is_empty, set_entry};
+use crate::pointer::BlockPointer;
+use crate::ref_counts::RefCounts;
+use crate::row::MapTree;
 use alloc::vec::Vec;
 use rayos_base::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_FREED_MAX};
 
 /// Pages that one change may need: two paths, for it may cross the edge of a leaf.
-pub const PAGES_A_CHANGE: usize = 8;
+pub const PAGES_PER_CHANGE: usize = 8;
 /// Blocks that one change may set free: all of a leaf, and the pages above.
-const FREED_A_CHANGE: usize = ENTRIES + PAGES_A_CHANGE;
+const FREED_PER_CHANGE: usize = ENTRIES + PAGES_PER_CHANGE;
 
 /// Why something cannot be done at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Miss {
+pub enum TreeMiss {
     /// This page has to be read first.
-    Wants(Pointer, Place),
+    NotCached(BlockPointer, PagePosition),
     /// A page is on its way.
-    Moving,
-    Bad(Pointer, Place, Bad),
+    InFlight,
+    Bad(BlockPointer, PagePosition, BadPage),
     /// The transaction is full; it has to be committed first.
     Full,
     /// There are no blocks for pages.
@@ -37,31 +37,31 @@ pub enum Miss {
 
 /// A tree that nobody has any more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Dropped {
-    pub pointer: Pointer,
-    pub place: Place,
+pub struct DroppedTree {
+    pub pointer: BlockPointer,
+    pub position: PagePosition,
 }
 
 /// What a transaction gives up once it is durable.
-pub struct GivenUp {
+pub struct DeferredFrees {
     /// Counted down, and free when nobody is left.
     pub blocks: Vec<u32>,
     /// The same, and what is below them, too.
-    pub trees: Vec<Dropped>,
+    pub trees: Vec<DroppedTree>,
 }
 
 /// A volume's tree as it is changed.
-pub struct Change<'a> {
-    pub cache: &'a mut Cache,
-    pub counts: &'a mut Counts,
-    pub given_up: &'a mut GivenUp,
-    pub tree: &'a mut Tree,
+pub struct TreeWriter<'a> {
+    pub cache: &'a mut MapCache,
+    pub counts: &'a mut RefCounts,
+    pub released: &'a mut DeferredFrees,
+    pub tree: &'a mut MapTree,
     pub levels: u8,
     pub volume: usize,
     pub generation: u64,
 }
 
-impl GivenUp {
+impl DeferredFrees {
     pub fn new() -> Self {
         Self {
             blocks: Vec::with_capacity(VOLUME_FREED_MAX),
@@ -78,62 +78,67 @@ impl GivenUp {
         self.trees.clear();
     }
 
-    fn has_room(&self) -> bool {
-        self.blocks.len() + FREED_A_CHANGE <= VOLUME_FREED_MAX
-            && self.trees.len() + PAGES_A_CHANGE <= VOLUME_DIRTY_PAGES_MAX
+    fn can_fit_change(&self) -> bool {
+        self.blocks.len() + FREED_PER_CHANGE <= VOLUME_FREED_MAX
+            && self.trees.len() + PAGES_PER_CHANGE <= VOLUME_DIRTY_PAGES_MAX
     }
 }
 
-impl Default for GivenUp {
+impl Default for DeferredFrees {
     fn default() -> Self {
         Self::new()
     }
 }
 
 /// Where a block of a volume lies.
-pub fn look_up(cache: &mut Cache, root: Pointer, levels: u8, block: u64) -> Result<Pointer, Miss> {
-    let (mut pointer, mut place) = (root, Place::root(levels));
+pub fn look_up(
+    cache: &mut MapCache,
+    root: BlockPointer,
+    levels: u8,
+    block: u64,
+) -> Result<BlockPointer, TreeMiss> {
+    let (mut pointer, mut position) = (root, PagePosition::root(levels));
     loop {
         if pointer.is_none() {
-            return Ok(Pointer::NONE);
+            return Ok(BlockPointer::NONE);
         }
-        let frame = page_of(cache, pointer, place)?;
-        let index = place.index_of(block);
+        let frame = page_of(cache, pointer, position)?;
+        let index = position.index_of(block);
         pointer = cache.entry(frame, index);
-        if place.level == 0 {
+        if position.level == 0 {
             return Ok(pointer);
         }
-        place = place.child(index);
+        position = position.child(index);
     }
 }
 
 /// The same for blocks beside each other.
 pub fn look_up_run(
-    cache: &mut Cache,
-    root: Pointer,
+    cache: &mut MapCache,
+    root: BlockPointer,
     levels: u8,
     first: u64,
-    found: &mut [Pointer],
-) -> Result<(), Miss> {
+    found: &mut [BlockPointer],
+) -> Result<(), TreeMiss> {
     let mut done = 0;
     while done < found.len() {
         let block = first + done as u64;
         let left = ENTRIES - (block % ENTRIES as u64) as usize;
         let count = left.min(found.len() - done);
-        let (mut pointer, mut place) = (root, Place::root(levels));
-        while place.level > 0 && !pointer.is_none() {
-            let frame = page_of(cache, pointer, place)?;
-            let index = place.index_of(block);
+        let (mut pointer, mut position) = (root, PagePosition::root(levels));
+        while position.level > 0 && !pointer.is_none() {
+            let frame = page_of(cache, pointer, position)?;
+            let index = position.index_of(block);
             pointer = cache.entry(frame, index);
-            place = place.child(index);
+            position = position.child(index);
         }
         let leaf = match pointer.is_none() {
             true => None,
-            false => Some(page_of(cache, pointer, place)?),
+            false => Some(page_of(cache, pointer, position)?),
         };
         for (at, slot) in found[done..done + count].iter_mut().enumerate() {
-            *slot = leaf.map_or(Pointer::NONE, |leaf| {
-                cache.entry(leaf, place.index_of(block) + at)
+            *slot = leaf.map_or(BlockPointer::NONE, |leaf| {
+                cache.entry(leaf, position.index_of(block) + at)
             });
         }
         done += count;
@@ -142,24 +147,28 @@ pub fn look_up_run(
 }
 
 /// The frame of a page.
-pub fn page_of(cache: &mut Cache, pointer: Pointer, place: Place) -> Result<usize, Miss> {
-    match cache.find(&pointer, place) {
-        Found::Here(frame) => Ok(frame),
-        Found::Moving => Err(Miss::Moving),
-        Found::Bad(bad) => Err(Miss::Bad(pointer, place, bad)),
-        Found::Nowhere => Err(Miss::Wants(pointer, place)),
+pub fn page_of(
+    cache: &mut MapCache,
+    pointer: BlockPointer,
+    position: PagePosition,
+) -> Result<usize, TreeMiss> {
+    match cache.find(&pointer, position) {
+        CacheLookup::Hit(frame) => Ok(frame),
+        CacheLookup::InFlight => Err(TreeMiss::InFlight),
+        CacheLookup::Bad(bad) => Err(TreeMiss::Bad(pointer, position, bad)),
+        CacheLookup::Absent => Err(TreeMiss::NotCached(pointer, position)),
     }
 }
 
-impl Change<'_> {
+impl TreeWriter<'_> {
     /// Is everything there to change the blocks from `first` on, up to two leaves of them?
-    pub fn prepare(&mut self, first: u64, count: u64) -> Result<(), Miss> {
-        let is_full = !self.given_up.has_room() || !self.cache.has_room(PAGES_A_CHANGE);
+    pub fn prepare(&mut self, first: u64, count: u64) -> Result<(), TreeMiss> {
+        let is_full = !self.released.can_fit_change() || !self.cache.can_dirty(PAGES_PER_CHANGE);
         if is_full {
-            return Err(Miss::Full);
+            return Err(TreeMiss::Full);
         }
-        if (self.counts.free() as usize) < PAGES_A_CHANGE {
-            return Err(Miss::NoSpace);
+        if (self.counts.free() as usize) < PAGES_PER_CHANGE {
+            return Err(TreeMiss::NoSpace);
         }
         let mut block = first;
         while block < first + count {
@@ -170,36 +179,36 @@ impl Change<'_> {
     }
 
     /// Has the blocks from `first` on lie elsewhere. Only after `prepare` said yes.
-    pub fn set(&mut self, first: u64, pointers: &[Pointer]) -> Result<(), Miss> {
+    pub fn set(&mut self, first: u64, pointers: &[BlockPointer]) -> Result<(), TreeMiss> {
         for (block, pointer) in (first..).zip(pointers) {
-            let leaf = self.own_path(block)?;
-            let place = self.cache.expected(leaf).1;
-            let index = place.index_of(block);
+            let leaf = self.make_path_writable(block)?;
+            let position = self.cache.expected(leaf).1;
+            let index = position.index_of(block);
             let old = self.cache.entry(leaf, index);
-            let fresh = Pointer {
+            let fresh = BlockPointer {
                 birth: self.generation,
                 ..*pointer
             };
             set_entry(self.cache.bytes_mut(leaf), index, &fresh);
-            self.give_up(old);
+            self.release(old);
             self.tree.data_blocks = self.tree.data_blocks.saturating_add(1);
         }
         Ok(())
     }
 
     /// Forgets blocks of one leaf; says where the next leaf begins. Only after `prepare`.
-    pub fn discard(&mut self, first: u64, end: u64) -> Result<u64, Miss> {
+    pub fn discard(&mut self, first: u64, end: u64) -> Result<u64, TreeMiss> {
         let next = match self.hole_at(first)? {
             Some(next) => return Ok(next),
             None => (first / ENTRIES as u64 + 1) * ENTRIES as u64,
         };
-        let leaf = self.own_path(first)?;
-        let place = self.cache.expected(leaf).1;
+        let leaf = self.make_path_writable(first)?;
+        let position = self.cache.expected(leaf).1;
         for block in first..end.min(next) {
-            let index = place.index_of(block);
+            let index = position.index_of(block);
             let old = self.cache.entry(leaf, index);
-            set_entry(self.cache.bytes_mut(leaf), index, &Pointer::NONE);
-            self.give_up(old);
+            set_entry(self.cache.bytes_mut(leaf), index, &BlockPointer::NONE);
+            self.release(old);
         }
         if is_empty(self.cache.bytes(leaf)) {
             self.prune(first)?;
@@ -208,76 +217,76 @@ impl Change<'_> {
     }
 
     /// Where the hole ends in which a block is; `None` when there is a leaf for it.
-    fn hole_at(&mut self, block: u64) -> Result<Option<u64>, Miss> {
-        let (mut pointer, mut place) = (self.tree.root, Place::root(self.levels));
+    fn hole_at(&mut self, block: u64) -> Result<Option<u64>, TreeMiss> {
+        let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
         if pointer.is_none() {
             return Ok(Some(u64::MAX));
         }
-        while place.level > 0 {
-            let frame = page_of(self.cache, pointer, place)?;
-            let index = place.index_of(block);
+        while position.level > 0 {
+            let frame = page_of(self.cache, pointer, position)?;
+            let index = position.index_of(block);
             pointer = self.cache.entry(frame, index);
             if pointer.is_none() {
-                return Ok(Some(place.first_of(index + 1)));
+                return Ok(Some(position.first_of(index + 1)));
             }
-            place = place.child(index);
+            position = position.child(index);
         }
-        page_of(self.cache, pointer, place)?;
+        page_of(self.cache, pointer, position)?;
         Ok(None)
     }
 
-    fn give_up(&mut self, old: Pointer) {
+    fn release(&mut self, old: BlockPointer) {
         if !old.is_none() {
-            self.given_up.blocks.push(old.block);
+            self.released.blocks.push(old.block);
             self.tree.data_blocks = self.tree.data_blocks.saturating_sub(1);
         }
     }
 
     /// Pages of this transaction from the root down to the leaf of a block; the leaf's frame.
-    fn own_path(&mut self, block: u64) -> Result<usize, Miss> {
+    fn make_path_writable(&mut self, block: u64) -> Result<usize, TreeMiss> {
         let mut parent = None;
-        let (mut pointer, mut place) = (self.tree.root, Place::root(self.levels));
+        let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
         loop {
-            let frame = self.own(pointer, place, parent)?;
-            if place.level == 0 {
+            let frame = self.make_writable(pointer, position, parent)?;
+            if position.level == 0 {
                 return Ok(frame);
             }
-            let index = place.index_of(block);
+            let index = position.index_of(block);
             parent = Some((frame, index));
             pointer = self.cache.entry(frame, index);
-            place = place.child(index);
+            position = position.child(index);
         }
     }
 
     /// A page that this transaction may change in the place of this one.
-    fn own(
+    fn make_writable(
         &mut self,
-        pointer: Pointer,
-        place: Place,
+        pointer: BlockPointer,
+        position: PagePosition,
         parent: Option<(usize, usize)>,
-    ) -> Result<usize, Miss> {
+    ) -> Result<usize, TreeMiss> {
         let old = match pointer.is_none() {
             true => None,
-            false => Some(page_of(self.cache, pointer, place)?),
+            false => Some(page_of(self.cache, pointer, position)?),
         };
         if let Some(frame) = old
             && self.cache.is_dirty(frame)
         {
             return Ok(frame);
         }
-        let block = self.counts.take_run(1).ok_or(Miss::NoSpace)?;
-        let fresh = Pointer {
+        let block = self.counts.allocate_run(1).ok_or(TreeMiss::NoSpace)?;
+        let fresh = BlockPointer {
             block,
             crc: 0,
             birth: self.generation,
         };
-        let Some(frame) = self.cache.make(fresh, place, self.volume, old) else {
-            self.counts.lower(block);
-            return Err(Miss::Full);
+        let Some(frame) = self.cache.create_dirty(fresh, position, self.volume, old) else {
+            self.counts.decrement(block);
+            return Err(TreeMiss::Full);
         };
         match old {
             None => self.tree.map_pages = self.tree.map_pages.saturating_add(1),
-            Some(_) => self.part_from(pointer, place, frame),
+            Some(_) => self.release_original(pointer, position, frame),
         }
         match parent {
             Some((above, index)) => set_entry(self.cache.bytes_mut(above), index, &fresh),
@@ -287,48 +296,48 @@ impl Change<'_> {
     }
 
     /// A page has a copy, which was made just now.
-    fn part_from(&mut self, old: Pointer, place: Place, copy: usize) {
+    fn release_original(&mut self, old: BlockPointer, position: PagePosition, copy: usize) {
         if self.counts.count(old.block) == 1 {
-            self.given_up.blocks.push(old.block);
+            self.released.blocks.push(old.block);
             return;
         }
         for index in 0..ENTRIES {
             let entry = self.cache.entry(copy, index);
             if !entry.is_none() {
-                self.counts.raise(entry.block);
+                self.counts.increment(entry.block);
             }
         }
-        self.given_up.trees.push(Dropped {
+        self.released.trees.push(DroppedTree {
             pointer: old,
-            place,
+            position,
         });
     }
 
     /// Takes out the leaf of a block, which is empty, and what is empty above it.
-    fn prune(&mut self, block: u64) -> Result<(), Miss> {
+    fn prune(&mut self, block: u64) -> Result<(), TreeMiss> {
         for level in 0..self.levels {
-            let (mut parent, mut pointer, mut place) =
-                (None, self.tree.root, Place::root(self.levels));
-            while place.level > level {
-                let frame = page_of(self.cache, pointer, place)?;
-                let index = place.index_of(block);
+            let (mut parent, mut pointer, mut position) =
+                (None, self.tree.root, PagePosition::root(self.levels));
+            while position.level > level {
+                let frame = page_of(self.cache, pointer, position)?;
+                let index = position.index_of(block);
                 parent = Some((frame, index));
                 pointer = self.cache.entry(frame, index);
-                place = place.child(index);
+                position = position.child(index);
             }
-            let frame = page_of(self.cache, pointer, place)?;
+            let frame = page_of(self.cache, pointer, position)?;
             if !is_empty(self.cache.bytes(frame)) {
                 return Ok(());
             }
             // It was never on the disk, so its block is free at once.
             self.cache.drop_dirty(frame);
-            self.counts.lower(pointer.block);
+            self.counts.decrement(pointer.block);
             self.tree.map_pages = self.tree.map_pages.saturating_sub(1);
             match parent {
                 Some((above, index)) => {
-                    set_entry(self.cache.bytes_mut(above), index, &Pointer::NONE);
+                    set_entry(self.cache.bytes_mut(above), index, &BlockPointer::NONE);
                 }
-                None => self.tree.root = Pointer::NONE,
+                None => self.tree.root = BlockPointer::NONE,
             }
         }
         Ok(())
@@ -336,11 +345,11 @@ impl Change<'_> {
 }
 
 /// Gives a changed page its checksum, and tells the page above; from the leaves upwards.
-pub fn seal(cache: &mut Cache, frame: usize, crc: u32, tree: &mut Tree, levels: u8) {
-    let (_, place) = cache.expected(frame);
+pub fn seal(cache: &mut MapCache, frame: usize, crc: u32, tree: &mut MapTree, levels: u8) {
+    let (_, position) = cache.expected(frame);
     let sealed = cache.seal(frame, crc);
-    let (mut pointer, mut above) = (tree.root, Place::root(levels));
-    if above.level == place.level {
+    let (mut pointer, mut above) = (tree.root, PagePosition::root(levels));
+    if above.level == position.level {
         tree.root = sealed;
         return;
     }
@@ -349,8 +358,8 @@ pub fn seal(cache: &mut Cache, frame: usize, crc: u32, tree: &mut Tree, levels: 
             invariant!(false, "a changed page has a parent that is not in memory");
             return;
         };
-        let index = above.index_of(place.first);
-        if above.level == place.level + 1 {
+        let index = above.index_of(position.first);
+        if above.level == position.level + 1 {
             set_entry(cache.bytes_mut(parent), index, &sealed);
             return;
         }

@@ -3,14 +3,14 @@
 use crate::live::VolumeCounters;
 use crate::members::MemberState;
 use crate::pointer::BLOCK_BYTES;
-use crate::row::{Kind, Limits, Name};
-use crate::scrub::{Found, Progress};
-use crate::state::State;
-use crate::table::RootOf;
-use crate::{Damage, Failure, Phase, Volumes};
+use crate::row::{VolumeKind, VolumeLimits, VolumeName};
+use crate::scrub::{LostBlock, ScrubProgress};
+use crate::state::VolumeState;
+use crate::table::TreeRoot;
+use crate::{Phase, PoolFailure, VolumeDamage, Volumes};
 use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_base::log::Level;
-use rayos_base::log::Tell;
+use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
@@ -18,7 +18,7 @@ use rayos_base::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub struct PoolView {
     pub state: &'static str,
-    pub failure: Option<Failure>,
+    pub failure: Option<PoolFailure>,
     pub size_bytes: u64,
     pub used_bytes: u64,
     pub free_bytes: u64,
@@ -28,44 +28,44 @@ pub struct PoolView {
     pub is_reclaiming: bool,
     pub lost_pages: u64,
     pub transactions: u64,
-    pub transactions_took: Duration,
-    pub transaction_took_max: Duration,
+    pub commit_latency_total: Duration,
+    pub commit_latency_max: Duration,
     pub checkpoints: u64,
     pub page_misses: u64,
     /// Answers of disks that nobody had asked for.
-    pub answers_ignored: u64,
+    pub stray_completions: u64,
     /// Blocks that were given up more often than they were in use: a forged map.
-    pub contradictions: u64,
-    pub running: Option<Progress>,
-    pub scrubbed: Option<Progress>,
+    pub underflows: u64,
+    pub running: Option<ScrubProgress>,
+    pub scrubbed: Option<ScrubProgress>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct VolumeView<'a> {
-    pub name: &'a Name,
-    pub kind: Option<Kind>,
-    pub state: State,
+    pub name: &'a VolumeName,
+    pub kind: Option<VolumeKind>,
+    pub state: VolumeState,
     pub size_bytes: u64,
     pub referenced_bytes: u64,
     /// What would be free without it; unknown while it was not counted.
-    pub own_bytes: Option<u64>,
+    pub exclusive_bytes: Option<u64>,
     pub tenant: Option<Tenant>,
-    pub limits: Limits,
+    pub limits: VolumeLimits,
     pub counters: VolumeCounters,
-    pub newest: Option<&'a Name>,
-    pub damage: Option<Damage>,
+    pub latest_snapshot: Option<&'a VolumeName>,
+    pub damage: Option<VolumeDamage>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct SnapshotView<'a> {
-    pub name: &'a Name,
-    pub kind: Kind,
+    pub name: &'a VolumeName,
+    pub kind: VolumeKind,
     /// `None`: it was deleted.
-    pub volume: Option<&'a Name>,
-    pub parent: Option<&'a Name>,
+    pub volume: Option<&'a VolumeName>,
+    pub parent: Option<&'a VolumeName>,
     pub size_bytes: u64,
     pub referenced_bytes: u64,
-    pub own_bytes: Option<u64>,
+    pub exclusive_bytes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -109,12 +109,12 @@ impl Volumes {
             is_reclaiming: !self.reaper.is_idle(),
             lost_pages: self.lost_pages,
             transactions: self.commit.count,
-            transactions_took: self.commit.took,
-            transaction_took_max: self.commit.took_max,
+            commit_latency_total: self.commit.latency_total,
+            commit_latency_max: self.commit.latency_max,
             checkpoints: self.commit.checkpoints,
             page_misses: self.cache.misses,
-            answers_ignored: self.transfers.answers_ignored(),
-            contradictions: self.counts.contradictions(),
+            stray_completions: self.transfers.stray_completions(),
+            underflows: self.counts.underflows(),
             running: self.scrub.progress(),
             scrubbed: self.scrub.last,
         }
@@ -131,16 +131,16 @@ impl Volumes {
     }
 
     /// Writes it to the kernel log, once.
-    pub fn tell_news(&mut self, tell: &mut Tell<'_>) {
-        if self.lost_pages > 0 && !self.is_loss_told {
-            tell(Level::Error, format_args!("pool: {MAP_LOST}"));
+    pub fn log_events(&mut self, log: &mut LogFn<'_>) {
+        if self.lost_pages > 0 && !self.is_loss_logged {
+            log(Level::Error, format_args!("pool: {MAP_LOST}"));
         }
-        self.is_loss_told = self.lost_pages > 0;
+        self.is_loss_logged = self.lost_pages > 0;
         for live in self.live.iter_mut().flatten() {
-            if live.has_damage() && !live.is_damage_told {
-                tell(Level::Error, format_args!("{}: {DATA_LOST}", live.name));
+            if live.has_damage() && !live.is_damage_logged {
+                log(Level::Error, format_args!("{}: {DATA_LOST}", live.name));
             }
-            live.is_damage_told = live.has_damage();
+            live.is_damage_logged = live.has_damage();
         }
     }
 
@@ -149,21 +149,22 @@ impl Volumes {
         for (slot, live) in self.live.iter().enumerate() {
             let Some(live) = live else { continue };
             let row = self.table.volume(slot).filter(|row| row.id == live.id);
-            let own = self
+            let exclusive = self
                 .scrub
-                .own(slot, generation)
-                .filter(|_| !live.is_changed);
+                .exclusive_blocks(slot, generation)
+                .filter(|_| !live.is_dirty);
             visit(&VolumeView {
                 name: &live.name,
                 kind: row.map(|row| row.kind),
                 state: live.state,
                 size_bytes: bytes(live.blocks),
                 referenced_bytes: bytes(live.tree.data_blocks + live.tree.map_pages),
-                own_bytes: own.map(bytes),
+                exclusive_bytes: exclusive.map(bytes),
                 tenant: live.tenant,
                 limits: row.map(|row| row.limits).unwrap_or_default(),
                 counters: live.counters,
-                newest: row.and_then(|row| self.table.name_of_snapshot(row.newest)),
+                latest_snapshot: row
+                    .and_then(|row| self.table.name_of_snapshot(row.latest_snapshot)),
                 damage: live.last_damage,
             });
         }
@@ -179,7 +180,10 @@ impl Volumes {
                 parent: self.table.name_of_snapshot(row.parent),
                 size_bytes: bytes(row.blocks),
                 referenced_bytes: bytes(row.tree.data_blocks.saturating_add(row.tree.map_pages)),
-                own_bytes: self.scrub.own(VOLUMES_MAX + slot, generation).map(bytes),
+                exclusive_bytes: self
+                    .scrub
+                    .exclusive_blocks(VOLUMES_MAX + slot, generation)
+                    .map(bytes),
             });
         }
     }
@@ -199,8 +203,8 @@ impl Volumes {
     }
 
     /// What the last walks found that no member has, oldest first.
-    pub fn visit_damages(&self, visit: &mut dyn FnMut(&Found)) {
-        self.scrub.found.iter().for_each(visit);
+    pub fn visit_damages(&self, visit: &mut dyn FnMut(&LostBlock)) {
+        self.scrub.lost_blocks.iter().for_each(visit);
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -212,9 +216,9 @@ impl Volumes {
         visit(&self.transfers.usage());
         visit(&self.changes.usage());
         visit(&self.reaper.usage());
-        visit(&self.errands.usage());
+        visit(&self.commands.usage());
         self.cache.usages().iter().for_each(visit);
     }
 }
 
-const _: () = assert!(RootOf::COUNT == VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX);
+const _: () = assert!(TreeRoot::COUNT == VOLUMES_MAX + VOLUME_SNAPSHOTS_MAX);

@@ -4,7 +4,7 @@ use crate::bytes::{Emitter, u32_at, u64_at};
 use crate::{LogError, LogId};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::limits::{LOG_BATCH_BYTES, LOG_SMALL_BATCH_BYTES};
-use rayos_block::region::Region;
+use rayos_block::region::DiskRegion;
 
 /// Each superblock has these to itself, so that no physical sector of 4 KiB holds two.
 pub const SUPERBLOCK_SECTORS: u64 = 8;
@@ -18,7 +18,7 @@ const COPIES: u64 = 2;
 const BATCHES_MIN: u64 = 3;
 /// Batches of full length behind which superblocks are written. Recovery reads twice as many
 /// behind the end, one after the other, which is what a boot waits for.
-const BATCHES_A_SEAL: u64 = 64;
+const BATCHES_PER_SEAL: u64 = 64;
 /// Numbers of batches, records and positions beyond are taken for nonsense: nobody
 /// writes as much, and sums of them do not overflow.
 pub const NUMBER_MAX: u64 = 1 << 60;
@@ -27,18 +27,18 @@ pub const NUMBER_MAX: u64 = 1 << 60;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogSetup {
     pub id: LogId,
-    pub region: Region,
+    pub region: DiskRegion,
     /// Whole sectors; also of the buffers, of which there are a few.
     pub batch_bytes: usize,
     /// The random identity of the log that is made where none has ever been; without one,
     /// there must be a log.
-    pub fresh: Option<u64>,
+    pub new_identity: Option<u64>,
 }
 
 /// What is fixed for the life of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Area {
-    pub region: Region,
+pub struct LogGeometry {
+    pub region: DiskRegion,
     /// Of one copy.
     pub sectors: u64,
     /// Of the longest batch.
@@ -48,7 +48,7 @@ pub struct Area {
 
 /// Where a batch begins, with what must be true of it there.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Place {
+pub struct LogCursor {
     /// Of the batch, from 1 on.
     pub number: u64,
     /// In sectors since the log was made.
@@ -61,28 +61,28 @@ pub struct Place {
 
 impl LogSetup {
     /// For records of up to `LOG_RECORD_BYTES_MAX`.
-    pub const fn large(id: LogId, region: Region) -> Self {
+    pub const fn large(id: LogId, region: DiskRegion) -> Self {
         Self {
             id,
             region,
             batch_bytes: LOG_BATCH_BYTES,
-            fresh: None,
+            new_identity: None,
         }
     }
 
     /// For records of a few hundred bytes.
-    pub const fn small(id: LogId, region: Region) -> Self {
+    pub const fn small(id: LogId, region: DiskRegion) -> Self {
         Self {
             id,
             region,
             batch_bytes: LOG_SMALL_BATCH_BYTES,
-            fresh: None,
+            new_identity: None,
         }
     }
 
-    pub(crate) fn area(&self) -> Result<Area, LogError> {
+    pub(crate) fn area(&self) -> Result<LogGeometry, LogError> {
         let batch_sectors = (self.batch_bytes / SECTOR_BYTES) as u64;
-        let area = Area {
+        let area = LogGeometry {
             region: self.region,
             sectors: 0,
             batch_sectors,
@@ -97,7 +97,7 @@ impl LogSetup {
     }
 }
 
-impl Area {
+impl LogGeometry {
     /// The same region, divided into that many copies.
     pub const fn with_copies(self, copies: u64) -> Self {
         let sectors = self.region.sectors.saturating_sub(AREA_FIRST) / copies;
@@ -124,26 +124,26 @@ impl Area {
     }
 
     /// Sectors from a position to the end of the circle.
-    pub const fn run(&self, position: u64) -> u64 {
+    pub const fn sectors_to_end(&self, position: u64) -> u64 {
         self.sectors - position % self.sectors
     }
 
     /// Where the next batch may begin: one never begins where the longest would not fit.
-    pub const fn begin(&self, position: u64) -> u64 {
-        match self.run(position) < self.batch_sectors {
-            true => position + self.run(position),
+    pub const fn batch_start(&self, position: u64) -> u64 {
+        match self.sectors_to_end(position) < self.batch_sectors {
+            true => position + self.sectors_to_end(position),
             false => position,
         }
     }
 
     /// After so many sectors a superblock says what is safe though nothing rests.
     pub const fn seal_sectors(&self) -> u64 {
-        BATCHES_A_SEAL * self.batch_sectors
+        BATCHES_PER_SEAL * self.batch_sectors
     }
 
     /// No batch ends farther behind what both superblocks call safe, so that recovery knows
     /// how far it has to look.
-    pub const fn reach_sectors(&self) -> u64 {
+    pub const fn scan_sectors(&self) -> u64 {
         2 * self.seal_sectors()
     }
 
@@ -152,7 +152,7 @@ impl Area {
     }
 }
 
-impl Place {
+impl LogCursor {
     pub const BYTES: usize = 28;
     pub const FIRST: Self = Self {
         number: 1,
@@ -162,15 +162,15 @@ impl Place {
     };
 
     pub fn parse(bytes: &[u8], at: usize) -> Option<Self> {
-        let place = Self {
+        let cursor = Self {
             number: u64_at(bytes, at)?,
             position: u64_at(bytes, at + 8)?,
             lsn: u64_at(bytes, at + 16)?,
             link: u32_at(bytes, at + 24)?,
         };
         let is_sane = |number: u64| number < NUMBER_MAX;
-        let numbers = [place.number, place.position, place.lsn];
-        (numbers.into_iter().all(is_sane) && place.number > 0 && place.lsn > 0).then_some(place)
+        let numbers = [cursor.number, cursor.position, cursor.lsn];
+        (numbers.into_iter().all(is_sane) && cursor.number > 0 && cursor.lsn > 0).then_some(cursor)
     }
 
     pub fn emit(&self, emitter: &mut Emitter<'_>) {
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_batch_begins_where_the_longest_one_fits() {
-        let region = Region {
+        let region = DiskRegion {
             disk: 0,
             first: 1000,
             sectors: 16 + 2 * 40,
@@ -194,14 +194,18 @@ mod tests {
             id: LogId(0),
             region,
             batch_bytes: 8 * SECTOR_BYTES,
-            fresh: None,
+            new_identity: None,
         };
         let area = setup.area().expect("it is large enough");
         assert_eq!(
-            (area.begin(32), area.begin(33), area.begin(39)),
+            (
+                area.batch_start(32),
+                area.batch_start(33),
+                area.batch_start(39)
+            ),
             (32, 40, 40)
         );
-        assert_eq!((area.begin(40), area.begin(72 + 1)), (40, 80));
+        assert_eq!((area.batch_start(40), area.batch_start(72 + 1)), (40, 80));
         assert_eq!(
             (area.sector(0, 0), area.sector(0, 40), area.sector(1, 41)),
             (1016, 1016, 1057)

@@ -1,13 +1,13 @@
 //! The batch that is being filled.
 
-use crate::area::Place;
+use crate::area::LogCursor;
 use crate::bytes::{Emitter, u32_at};
-use crate::header::{FRAME_BYTES, HEADER_BYTES, Header, record_checksum};
+use crate::header::{BatchHeader, FRAME_BYTES, HEADER_BYTES, record_checksum};
 use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::extend;
 use rayos_base::disk::SECTOR_BYTES;
 
-pub struct Batch {
+pub struct LogBatch {
     pub buffer: Buffer,
     /// Number of the first record.
     pub lsn: u64,
@@ -15,7 +15,7 @@ pub struct Batch {
     pub bytes: usize,
 }
 
-impl Batch {
+impl LogBatch {
     pub const fn new(buffer: Buffer, lsn: u64) -> Self {
         Self {
             buffer,
@@ -48,7 +48,7 @@ impl Batch {
     }
 
     /// Drops the records behind that one.
-    pub fn cut(&mut self, through: u64) {
+    pub fn truncate(&mut self, through: u64) {
         let keep = (through + 1).saturating_sub(self.lsn);
         let keep = u32::try_from(keep).unwrap_or(u32::MAX).min(self.records);
         let mut at = HEADER_BYTES;
@@ -64,8 +64,8 @@ impl Batch {
     }
 
     /// Makes it ready to be written at that place.
-    pub fn seal(&mut self, identity: u64, epoch: u64, at: Place, synced: u64) -> Header {
-        let mut header = Header {
+    pub fn seal(&mut self, identity: u64, epoch: u64, at: LogCursor, synced: u64) -> BatchHeader {
+        let mut header = BatchHeader {
             identity,
             epoch,
             number: at.number,

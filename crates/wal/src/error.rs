@@ -29,7 +29,7 @@ pub enum LogError {
     /// There is no log in the region.
     NotFormatted,
     /// The log was made with other sizes.
-    OtherSizes,
+    GeometryMismatch,
     /// The disk cannot take a batch in one piece.
     TransferTooSmall,
     /// The disk did not do what it was asked for.
@@ -53,7 +53,7 @@ impl fmt::Display for LogError {
             Self::RegionTooSmall => "the log partition is too small; use a larger disk",
             Self::NoMemory => "not enough memory for the log; give the machine more",
             Self::NotFormatted => "the disk has no log; see storage format",
-            Self::OtherSizes => "the log does not fit its partition; see storage format",
+            Self::GeometryMismatch => "the log does not fit its partition; see storage format",
             Self::TransferTooSmall => "the disk's transfers are too small for the log",
         })
     }

@@ -1,25 +1,25 @@
 //! Reads a run of sectors from one copy, and may write it to the other.
 
-use crate::area::Area;
-use crate::requests::{Ask, Job, Requests, Walker};
-use crate::rules::Rules;
+use crate::area::LogGeometry;
+use crate::requests::{LogIo, LogIoPurpose, LogRequests, Walker};
+use crate::rules::ChainRules;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::time::Instant;
-use rayos_block::{IoError, Submit};
+use rayos_block::{IoError, SubmitIo};
 
-pub struct Fetch {
+pub struct SectorFetch {
     /// Here while the disk has it not.
     buffer: Option<Buffer>,
-    run: Run,
+    run: SectorRun,
     state: State,
     /// Is the other copy read if this one cannot be?
-    may_switch: bool,
+    may_fail_over: bool,
 }
 
 /// Sectors of one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Run {
+pub struct SectorRun {
     pub copy: u64,
     pub position: u64,
     pub sectors: u64,
@@ -28,43 +28,46 @@ pub struct Run {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Idle,
-    Wanted,
-    Asked,
+    Queued,
+    Submitted,
     /// Sector by sector, from that one on.
-    Patching(u64),
-    PatchAsked(u64),
+    Salvaging(u64),
+    SalvageSubmitted(u64),
     Ready,
     /// What was read is written to the other copy.
     Copying,
-    CopyAsked,
+    CopySubmitted,
     Failed(IoError),
 }
 
-impl Fetch {
+impl SectorFetch {
     pub fn new(buffer: Buffer) -> Self {
         Self {
             buffer: Some(buffer),
-            run: Run::default(),
+            run: SectorRun::default(),
             state: State::Idle,
-            may_switch: false,
+            may_fail_over: false,
         }
     }
 
     /// Requests as much as fits from that position on, from either copy.
-    pub fn want(&mut self, rules: &Rules, position: u64, sectors_max: u64) {
-        self.want_of(&rules.area, rules.first_copy(), position, sectors_max);
-        self.may_switch = rules.area.copies > 1;
+    pub fn request(&mut self, rules: &ChainRules, position: u64, sectors_max: u64) {
+        self.request_from(&rules.area, rules.first_copy(), position, sectors_max);
+        self.may_fail_over = rules.area.copies > 1;
     }
 
     /// The same, from one copy only.
-    pub fn want_of(&mut self, area: &Area, copy: u64, position: u64, sectors_max: u64) {
-        self.run = Run {
+    pub fn request_from(&mut self, area: &LogGeometry, copy: u64, position: u64, sectors_max: u64) {
+        self.run = SectorRun {
             copy,
             position,
-            sectors: area.batch_sectors.min(area.run(position)).min(sectors_max),
+            sectors: area
+                .batch_sectors
+                .min(area.sectors_to_end(position))
+                .min(sectors_max),
         };
-        self.state = State::Wanted;
-        self.may_switch = false;
+        self.state = State::Queued;
+        self.may_fail_over = false;
     }
 
     /// The bytes from that position on, if they are there.
@@ -81,13 +84,13 @@ impl Fetch {
         self.state = State::Copying;
     }
 
-    pub const fn run(&self) -> Run {
+    pub const fn run(&self) -> SectorRun {
         self.run
     }
 
     /// The disk has nothing of it.
-    pub const fn is_home(&self) -> bool {
-        self.buffer.is_some() && !matches!(self.state, State::PatchAsked(_))
+    pub const fn is_idle(&self) -> bool {
+        self.buffer.is_some() && !matches!(self.state, State::SalvageSubmitted(_))
     }
 
     pub const fn error(&self) -> Option<IoError> {
@@ -101,7 +104,7 @@ impl Fetch {
     pub const fn is_pending(&self) -> bool {
         matches!(
             self.state,
-            State::Wanted | State::Patching(_) | State::Copying
+            State::Queued | State::Salvaging(_) | State::Copying
         )
     }
 
@@ -113,20 +116,20 @@ impl Fetch {
     pub fn step(
         &mut self,
         now: Instant,
-        area: &Area,
-        whose: (Walker, usize),
-        requests: &mut Requests,
+        area: &LogGeometry,
+        owner: (Walker, usize),
+        requests: &mut LogRequests,
         block: &mut Option<Buffer>,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
     ) {
-        let Run {
+        let SectorRun {
             copy,
             position,
             sectors,
         } = self.run;
-        let whole = Ask::Chunk(whose.0, whose.1);
-        let (ask, operation, sector, sectors) = match self.state {
-            State::Wanted => (
+        let whole = LogIoPurpose::Chunk(owner.0, owner.1);
+        let (purpose, operation, sector, sectors) = match self.state {
+            State::Queued => (
                 whole,
                 DiskOperation::Read,
                 area.sector(copy, position),
@@ -138,19 +141,24 @@ impl Fetch {
                 area.sector(1 - copy, position),
                 sectors,
             ),
-            State::Patching(index) => {
+            State::Salvaging(index) => {
                 let sector = area.sector(copy, position + index);
-                (Ask::Patch(whose.1), DiskOperation::Read, sector, 1)
+                (
+                    LogIoPurpose::Salvage(owner.1),
+                    DiskOperation::Read,
+                    sector,
+                    1,
+                )
             }
             _ => return,
         };
-        let is_patch = matches!(self.state, State::Patching(_));
-        let place = if is_patch { block } else { &mut self.buffer };
-        let Some(data) = place.take() else {
+        let is_salvage = matches!(self.state, State::Salvaging(_));
+        let target = if is_salvage { block } else { &mut self.buffer };
+        let Some(data) = target.take() else {
             return;
         };
-        let job = Job {
-            ask,
+        let job = LogIo {
+            purpose,
             operation,
             sector,
             sectors,
@@ -159,13 +167,13 @@ impl Fetch {
         match requests.submit(now, io, job) {
             Ok(()) => {
                 self.state = match self.state {
-                    State::Patching(index) => State::PatchAsked(index),
-                    State::Copying => State::CopyAsked,
-                    _ => State::Asked,
+                    State::Salvaging(index) => State::SalvageSubmitted(index),
+                    State::Copying => State::CopySubmitted,
+                    _ => State::Submitted,
                 };
             }
             Err(refused) => {
-                *place = refused.data;
+                *target = refused.data;
                 if let Some(error) = refused.error {
                     self.state = State::Failed(error);
                 }
@@ -174,48 +182,53 @@ impl Fetch {
     }
 
     /// The request completed. If it failed, the other copy is read, or else each sector.
-    pub fn on_done(&mut self, buffer: Option<Buffer>, result: Result<(), IoError>, patch: bool) {
+    pub fn on_done(
+        &mut self,
+        buffer: Option<Buffer>,
+        result: Result<(), IoError>,
+        may_salvage: bool,
+    ) {
         self.buffer = buffer.or(self.buffer.take());
-        let is_written = self.state == State::CopyAsked;
+        let is_written = self.state == State::CopySubmitted;
         self.state = match result {
             Ok(()) if is_written => State::Idle,
             Ok(()) => State::Ready,
             // This place keeps one copy until the sector accepts writes again.
-            Err(error) if is_written && is_of_a_sector(&error) => State::Idle,
-            Err(error) if self.may_switch && is_of_a_sector(&error) => {
+            Err(error) if is_written && is_medium_error(&error) => State::Idle,
+            Err(error) if self.may_fail_over && is_medium_error(&error) => {
                 self.run.copy = 1 - self.run.copy;
-                self.may_switch = false;
-                State::Wanted
+                self.may_fail_over = false;
+                State::Queued
             }
-            Err(error) if patch && is_of_a_sector(&error) => State::Patching(0),
+            Err(error) if may_salvage && is_medium_error(&error) => State::Salvaging(0),
             Err(error) => State::Failed(error),
         };
     }
 
     /// A single sector was answered; says whether it could be read.
-    pub fn on_patch(&mut self, sector: Option<&Buffer>, result: Result<(), IoError>) -> bool {
-        let State::PatchAsked(index) = self.state else {
+    pub fn on_sector_read(&mut self, sector: Option<&Buffer>, result: Result<(), IoError>) -> bool {
+        let State::SalvageSubmitted(index) = self.state else {
             return false;
         };
         let start = index as usize * SECTOR_BYTES;
-        let place = self.buffer.as_mut().map(|buffer| buffer.bytes_mut());
-        let place = place.and_then(|bytes| bytes.get_mut(start..start + SECTOR_BYTES));
-        if let (Some(place), Some(sector)) = (place, sector) {
+        let target = self.buffer.as_mut().map(|buffer| buffer.bytes_mut());
+        let target = target.and_then(|bytes| bytes.get_mut(start..start + SECTOR_BYTES));
+        if let (Some(target), Some(sector)) = (target, sector) {
             match result {
-                Ok(()) => place.copy_from_slice(&sector.bytes()[..SECTOR_BYTES]),
-                Err(_) => place.fill(0),
+                Ok(()) => target.copy_from_slice(&sector.bytes()[..SECTOR_BYTES]),
+                Err(_) => target.fill(0),
             }
         }
         self.state = match result {
-            Err(error) if !is_of_a_sector(&error) => State::Failed(error),
+            Err(error) if !is_medium_error(&error) => State::Failed(error),
             _ if index + 1 == self.run.sectors => State::Ready,
-            _ => State::Patching(index + 1),
+            _ => State::Salvaging(index + 1),
         };
         result.is_ok()
     }
 }
 
 /// Other sectors may well be read.
-pub fn is_of_a_sector(error: &IoError) -> bool {
+pub fn is_medium_error(error: &IoError) -> bool {
     matches!(error, IoError::Disk(DiskError::Device { .. }))
 }

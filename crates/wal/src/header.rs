@@ -1,6 +1,6 @@
 //! The on-disk format of a batch: a header and checksummed records.
 
-use crate::area::{Area, NUMBER_MAX, Place};
+use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
 use crate::bytes::{Emitter, u32_at, u64_at};
 use rayos_base::crc32c::{crc32c, extend};
 use rayos_base::disk::SECTOR_BYTES;
@@ -12,7 +12,7 @@ const CHECKED_BYTES: usize = HEADER_BYTES - 4;
 pub const FRAME_BYTES: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct BatchHeader {
     /// Random number of the log, so that the remains of another are not taken for its own.
     pub identity: u64,
     /// Grows whenever numbers are given out a second time.
@@ -34,7 +34,7 @@ pub struct Header {
     pub checksum: u32,
 }
 
-impl Header {
+impl BatchHeader {
     /// What is no whole header is none.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         if !bytes.starts_with(MAGIC) {
@@ -68,11 +68,11 @@ impl Header {
             self.synced,
             self.epoch,
         ];
-        let least = HEADER_BYTES as u64 + u64::from(self.records) * FRAME_BYTES as u64;
+        let min_bytes = HEADER_BYTES as u64 + u64::from(self.records) * FRAME_BYTES as u64;
         numbers.into_iter().all(|number| number < NUMBER_MAX)
             && self.number > 0
             && self.lsn > 0
-            && u64::from(self.bytes) >= least
+            && u64::from(self.bytes) >= min_bytes
     }
 
     /// Puts it into the first bytes of a batch; says its checksum.
@@ -91,8 +91,8 @@ impl Header {
         (self.bytes as u64).div_ceil(SECTOR_BYTES as u64)
     }
 
-    pub const fn place(&self) -> Place {
-        Place {
+    pub const fn cursor(&self) -> LogCursor {
+        LogCursor {
             number: self.number,
             position: self.position,
             lsn: self.lsn,
@@ -101,10 +101,10 @@ impl Header {
     }
 
     /// Where the batch behind it begins.
-    pub const fn after(&self, area: &Area) -> Place {
-        Place {
+    pub const fn after(&self, area: &LogGeometry) -> LogCursor {
+        LogCursor {
             number: self.number + 1,
-            position: area.begin(self.position + self.sectors()),
+            position: area.batch_start(self.position + self.sectors()),
             lsn: self.lsn + self.records as u64,
             link: self.checksum,
         }
@@ -147,7 +147,7 @@ pub struct BadRecord {
 }
 
 /// Of a record and of all that tells it from others: the same bytes elsewhere do not pass.
-pub fn record_checksum(header: &Header, lsn: u64, bytes: &[u8]) -> u32 {
+pub fn record_checksum(header: &BatchHeader, lsn: u64, bytes: &[u8]) -> u32 {
     let mut prefix = [0; 32];
     let mut emitter = Emitter::new(&mut prefix);
     emitter.u64(header.identity).u64(header.epoch).u64(lsn);

@@ -15,33 +15,33 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
-mod answers;
 mod area;
 mod batch;
 mod bytes;
-mod closing;
-mod control;
-mod cutting;
-mod draft;
+mod close;
+mod completions;
 mod error;
 mod fetch;
-mod flights;
+mod format;
 pub mod header;
+mod in_flight;
 mod index;
-mod judgement;
 mod log_area;
 mod loss;
 mod machine;
-mod mends;
 #[cfg(not(target_os = "none"))]
 mod model;
 mod reader;
 mod recovery;
+mod repair;
 mod requests;
 mod retention;
 mod rules;
 mod send;
 pub mod superblock;
+mod superblock_writer;
+mod truncation;
+mod verdict;
 mod view;
 mod walk;
 
@@ -49,15 +49,15 @@ mod walk;
 mod tests;
 
 pub use area::LogSetup;
-pub use draft::LogDraft;
 pub use error::LogError;
-pub use judgement::{Damage, DamagedPart};
+pub use format::LogImage;
 pub use log_area::LogArea;
 pub use machine::Log;
 #[cfg(not(target_os = "none"))]
 pub use model::LogModel;
 pub use reader::ReadEnd;
-pub use view::{LogNews, LogStateView, LogView};
+pub use verdict::{DamagedPart, LogDamage};
+pub use view::{LogStateView, LogView, WalEvent};
 
 use core::fmt;
 
@@ -78,7 +78,7 @@ pub struct Durable {
 
 impl LogId {
     /// From there on: those of the volumes, one a disk.
-    const FIRST_OF_DISKS: u8 = LogArea::PARTS as u8;
+    const FIRST_VOLUME_LOG: u8 = LogArea::PARTS as u8;
 
     /// The log of a subsystem.
     pub const fn of(area: &LogArea) -> Self {
@@ -87,12 +87,12 @@ impl LogId {
 
     /// The log of the volumes on that disk.
     pub const fn of_volumes(disk: usize) -> Self {
-        Self(Self::FIRST_OF_DISKS + disk as u8)
+        Self(Self::FIRST_VOLUME_LOG + disk as u8)
     }
 
     /// The disk whose log of the volumes it is.
     pub fn disk(self) -> Option<usize> {
-        self.0.checked_sub(Self::FIRST_OF_DISKS).map(usize::from)
+        self.0.checked_sub(Self::FIRST_VOLUME_LOG).map(usize::from)
     }
 
     /// Whose answer it is, by the number of its tag.

@@ -1,34 +1,39 @@
 //! Lost records of a damaged log: surveyed, then deleted on request.
 
-use crate::area::Place;
-use crate::machine::{Log, State};
+use crate::area::LogCursor;
+use crate::machine::{Log, LogState};
 use crate::recovery::Stage;
 use crate::requests::Walker;
-use crate::walk::{Step, Stop, Walk};
+use crate::walk::{ChainWalk, WalkLimit, WalkStep};
 use crate::{LogError, Lsn};
 use rayos_base::time::Instant;
-use rayos_block::Submit;
+use rayos_block::SubmitIo;
 
 impl Log {
     /// Reads the valid records behind the damage, so that users can tell what they changed.
-    pub(crate) fn begin_survey(&mut self, before: Option<Walk>, from: Option<Place>) {
-        before.into_iter().for_each(|walk| self.take_back(walk));
+    pub(crate) fn begin_survey(&mut self, before: Option<ChainWalk>, from: Option<LogCursor>) {
+        before.into_iter().for_each(|walk| self.release_walk(walk));
         self.survey = from.and_then(|from| self.walk_from(from));
     }
 
     /// Walks as far as batches are valid.
-    fn walk_from(&mut self, from: Place) -> Option<Walk> {
+    fn walk_from(&mut self, from: LogCursor) -> Option<ChainWalk> {
         if self.buffers.len() < 2 {
             return None;
         }
         let (first, second) = self.buffers.pop().zip(self.buffers.pop())?;
-        Some(Walk::new(from, Stop::Never, &self.rules(), [first, second]))
+        Some(ChainWalk::new(
+            from,
+            WalkLimit::Never,
+            &self.rules(),
+            [first, second],
+        ))
     }
 
     pub(crate) fn step_survey(
         &mut self,
         now: Instant,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
         lost: &mut dyn FnMut(Lsn, &[u8]),
     ) {
         let rules = self.rules();
@@ -36,19 +41,20 @@ impl Log {
             return;
         };
         let has_ended = walk.error().is_some()
-            || !walk.is_waiting() && !matches!(walk.advance(&rules, &mut |_| {}, lost), Step::Read);
+            || !walk.is_waiting()
+                && !matches!(walk.advance(&rules, &mut |_| {}, lost), WalkStep::Read);
         if !has_ended {
             let (requests, block) = (&mut self.requests, &mut self.block);
             walk.step(now, &rules, Walker::Survey, requests, block, io);
         } else if let Some(walk) = self.survey.take() {
-            self.take_back(walk);
+            self.release_walk(walk);
         }
     }
 
     /// Deletes the damaged batch and everything behind it; new records continue there.
     pub fn accept_loss(&mut self) -> Result<(), LogError> {
         let stage = self.recovery.as_ref().map(|recovery| recovery.stage);
-        let (State::Damaged(_), Some(Stage::Judged(broken))) = (&self.state, stage) else {
+        let (LogState::Damaged(_), Some(Stage::Classified(broken))) = (&self.state, stage) else {
             return Err(LogError::NotDamaged);
         };
         if self.survey.is_some() {
@@ -56,11 +62,11 @@ impl Log {
         }
         let walk = self.walk_from(broken.at);
         self.counters.losses_accepted += 1;
-        self.proven = None;
-        self.state = State::Recovering;
+        self.known_durable = None;
+        self.state = LogState::Recovering;
         if let Some(mut recovery) = self.recovery.take() {
             recovery.walk = walk;
-            self.begin_mending(&mut recovery, broken);
+            self.begin_repair(&mut recovery, broken);
             self.recovery = Some(recovery);
         }
         Ok(())

@@ -1,87 +1,87 @@
 //! The log: appends records, sends batches, reports what is durable.
 
-use crate::area::{Area, LogSetup, Place};
-use crate::batch::Batch;
-use crate::control::Control;
-use crate::cutting::Cutting;
-use crate::flights::Flights;
+use crate::area::{LogCursor, LogGeometry, LogSetup};
+use crate::batch::LogBatch;
 use crate::header::{FRAME_BYTES, HEADER_BYTES};
-use crate::index::Index;
-use crate::judgement::Damage;
-use crate::reader::Reader;
-use crate::recovery::Recovery;
-use crate::requests::Requests;
-use crate::rules::Rules;
+use crate::in_flight::InFlightBatches;
+use crate::index::LogIndex;
+use crate::reader::LogReader;
+use crate::recovery::LogRecovery;
+use crate::requests::LogRequests;
+use crate::rules::ChainRules;
 use crate::superblock::Superblock;
+use crate::superblock_writer::SuperblockWriter;
+use crate::truncation::Truncation;
+use crate::verdict::LogDamage;
 use crate::view::Counters;
-use crate::walk::Walk;
-use crate::{Durable, LogError, LogId, LogNews, Lsn};
+use crate::walk::ChainWalk;
+use crate::{Durable, LogError, LogId, Lsn, WalEvent};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoError, Memory, Submit};
+use rayos_block::{IoError, IoMemory, SubmitIo};
 
 /// So long after the last batch was safe a superblock says so, for there may be no
 /// later batch that does.
 pub const SEAL_AFTER: Duration = Duration::from_millis(100);
 /// A checkpoint is written at once when it frees such a part of the area.
-const FREED_PART: u64 = 8;
+const FREED_DIVISOR: u64 = 8;
 
 pub struct Log {
     pub(crate) id: LogId,
-    pub(crate) area: Area,
+    pub(crate) area: LogGeometry,
     /// The identity of the log that may be made here.
-    pub(crate) fresh: Option<u64>,
-    pub(crate) state: State,
+    pub(crate) new_identity: Option<u64>,
+    pub(crate) state: LogState,
     /// What is to be in the superblocks, and what is in both.
     pub(crate) superblock: Superblock,
-    pub(crate) confirmed: Superblock,
-    pub(crate) requests: Requests,
+    pub(crate) persisted: Superblock,
+    pub(crate) requests: LogRequests,
     pub(crate) buffers: Vec<Buffer, LOG_BUFFERS_MAX>,
     /// Memory of one sector.
     pub(crate) block: Option<Buffer>,
-    pub(crate) filling: Option<Batch>,
+    pub(crate) filling: Option<LogBatch>,
     /// Where the next batch goes; its record's number is right even before a cut is done.
-    pub(crate) next: Place,
+    pub(crate) next: LogCursor,
     /// Behind the last batch that is safe.
-    pub(crate) synced: Place,
-    pub(crate) flights: Flights,
-    pub(crate) control: Control,
+    pub(crate) synced: LogCursor,
+    pub(crate) in_flight: InFlightBatches,
+    pub(crate) superblock_writer: SuperblockWriter,
     /// The record behind which all is to be given up, as long as that is not on the disk.
-    pub(crate) cut: Option<u64>,
-    pub(crate) cutting: Option<Cutting>,
-    pub(crate) recovery: Option<Recovery>,
+    pub(crate) truncate_after: Option<u64>,
+    pub(crate) truncation: Option<Truncation>,
+    pub(crate) recovery: Option<LogRecovery>,
     /// Reads what lies behind the damage.
-    pub(crate) survey: Option<Walk>,
+    pub(crate) survey: Option<ChainWalk>,
     /// Not reported yet.
-    pub(crate) news: Option<LogNews>,
-    pub(crate) reader: Option<Reader>,
-    pub(crate) index: Index,
+    pub(crate) event: Option<WalEvent>,
+    pub(crate) reader: Option<LogReader>,
+    pub(crate) index: LogIndex,
     pub(crate) counters: Counters,
     pub(crate) has_cache: bool,
     /// When something last became safe.
     pub(crate) progress_at: Instant,
-    pub(crate) is_update_wanted: bool,
+    pub(crate) needs_seal: bool,
     /// Of the log with this identity, batches below that number were safe when it failed.
-    pub(crate) proven: Option<(u64, u64)>,
+    pub(crate) known_durable: Option<(u64, u64)>,
     /// A sector that cannot be read is not taken for an empty one.
-    pub(crate) is_patient: bool,
+    pub(crate) is_strict: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum LogState {
     Recovering,
     Open,
-    Damaged(Damage),
+    Damaged(LogDamage),
     Failed(LogError),
 }
 
 /// What was taken is given back when there is not enough.
-fn take_memory(
-    area: &Area,
-    memory: &mut dyn Memory,
+fn allocate_buffers(
+    area: &LogGeometry,
+    memory: &mut dyn IoMemory,
 ) -> Result<(Vec<Buffer, LOG_BUFFERS_MAX>, Buffer), LogError> {
     let mut buffers = Vec::new();
     let block = memory.take_buffer(SECTOR_BYTES);
@@ -98,7 +98,7 @@ fn take_memory(
             let all = block
                 .into_iter()
                 .chain(core::iter::from_fn(|| buffers.pop()));
-            all.for_each(|buffer| memory.give_back(buffer));
+            all.for_each(|buffer| memory.release_buffer(buffer));
             Err(LogError::NoMemory)
         }
     }
@@ -107,39 +107,39 @@ fn take_memory(
 impl Log {
     /// Takes all the memory that it will ever use, and begins to read what is there.
     #[inline(never)]
-    pub fn open(setup: &LogSetup, memory: &mut dyn Memory) -> Result<Self, LogError> {
+    pub fn open(setup: &LogSetup, memory: &mut dyn IoMemory) -> Result<Self, LogError> {
         let area = setup.area()?;
-        let index = Index::new()?;
-        let (buffers, block) = take_memory(&area, memory)?;
-        let nothing = Superblock::fresh(0, &area);
+        let index = LogIndex::new()?;
+        let (buffers, block) = allocate_buffers(&area, memory)?;
+        let blank = Superblock::fresh(0, &area);
         Ok(Self {
             id: setup.id,
             area,
-            fresh: setup.fresh,
-            state: State::Recovering,
-            superblock: nothing,
-            confirmed: nothing,
-            requests: Requests::new(setup.id, area.region.disk),
+            new_identity: setup.new_identity,
+            state: LogState::Recovering,
+            superblock: blank,
+            persisted: blank,
+            requests: LogRequests::new(setup.id, area.region.disk),
             buffers,
             block: Some(block),
             filling: None,
-            next: Place::FIRST,
-            synced: Place::FIRST,
-            flights: Flights::default(),
-            control: Control::new(),
-            cut: None,
-            cutting: None,
-            recovery: Some(Recovery::new()),
+            next: LogCursor::FIRST,
+            synced: LogCursor::FIRST,
+            in_flight: InFlightBatches::default(),
+            superblock_writer: SuperblockWriter::new(),
+            truncate_after: None,
+            truncation: None,
+            recovery: Some(LogRecovery::new()),
             survey: None,
-            news: None,
+            event: None,
             reader: None,
             index,
             counters: Counters::default(),
             has_cache: true,
             progress_at: Instant::ZERO,
-            is_update_wanted: false,
-            proven: None,
-            is_patient: false,
+            needs_seal: false,
+            known_durable: None,
+            is_strict: false,
         })
     }
 
@@ -159,7 +159,7 @@ impl Log {
             return Err(LogError::TooLong { bytes, bytes_max });
         }
         let lsn = self.next_lsn().0;
-        let fits = |batch: &Batch| batch.sectors_with(record.len()) <= self.area.batch_sectors;
+        let fits = |batch: &LogBatch| batch.sectors_with(record.len()) <= self.area.batch_sectors;
         if !self.filling.as_ref().is_none_or(fits) {
             self.counters.busy += 1;
             return Err(LogError::Busy);
@@ -170,7 +170,7 @@ impl Log {
                 self.counters.busy += 1;
                 return Err(LogError::Busy);
             };
-            self.filling = Some(Batch::new(buffer, lsn));
+            self.filling = Some(LogBatch::new(buffer, lsn));
         }
         if let Some(batch) = &mut self.filling {
             batch.push(record);
@@ -182,21 +182,21 @@ impl Log {
 
     /// Is there room in the area in front of what is needed?
     fn check_space(&mut self, record_bytes: usize) -> Result<(), LogError> {
-        let least = (HEADER_BYTES + FRAME_BYTES + record_bytes).div_ceil(SECTOR_BYTES) as u64;
+        let min_sectors = (HEADER_BYTES + FRAME_BYTES + record_bytes).div_ceil(SECTOR_BYTES) as u64;
         let filling = self.filling.as_ref();
-        let sectors = filling.map_or(least, |batch| batch.sectors_with(record_bytes));
+        let sectors = filling.map_or(min_sectors, |batch| batch.sectors_with(record_bytes));
         let end = self.next.position + sectors;
-        if end.saturating_sub(self.confirmed.head.position) <= self.area.sectors {
+        if end.saturating_sub(self.persisted.head.position) <= self.area.sectors {
             return Ok(());
         }
         // What was given up by a checkpoint is free once both superblocks say so.
-        if self.superblock.head.position > self.confirmed.head.position {
-            self.is_update_wanted = true;
+        if self.superblock.head.position > self.persisted.head.position {
+            self.needs_seal = true;
             self.counters.busy += 1;
             return Err(LogError::Busy);
         }
         // What is behind the cut is free once it is done.
-        if self.cut.is_some() {
+        if self.truncate_after.is_some() {
             self.counters.busy += 1;
             return Err(LogError::Busy);
         }
@@ -206,16 +206,19 @@ impl Log {
 
     pub(crate) const fn check_open(&self) -> Result<(), LogError> {
         match self.state {
-            State::Open => Ok(()),
-            State::Recovering => Err(LogError::Recovering),
-            State::Damaged(_) => Err(LogError::Damaged),
-            State::Failed(error) => Err(error),
+            LogState::Open => Ok(()),
+            LogState::Recovering => Err(LogError::Recovering),
+            LogState::Damaged(_) => Err(LogError::Damaged),
+            LogState::Failed(error) => Err(error),
         }
     }
 
     /// The number that the next record gets.
     pub fn next_lsn(&self) -> Lsn {
-        Lsn(self.filling.as_ref().map_or(self.next.lsn, Batch::next_lsn))
+        Lsn(self
+            .filling
+            .as_ref()
+            .map_or(self.next.lsn, LogBatch::next_lsn))
     }
 
     /// The oldest record that is kept.
@@ -227,13 +230,13 @@ impl Log {
     pub fn durable(&self) -> Durable {
         // What a recovery has read may be in the disk's cache only.
         let is_known = match self.state {
-            State::Open => true,
-            State::Failed(_) => self.recovery.is_none(),
-            State::Recovering | State::Damaged(_) => false,
+            LogState::Open => true,
+            LogState::Failed(_) => self.recovery.is_none(),
+            LogState::Recovering | LogState::Damaged(_) => false,
         };
-        let safe = if is_known { self.synced.lsn - 1 } else { 0 };
+        let last_durable = if is_known { self.synced.lsn - 1 } else { 0 };
         Durable {
-            through: safe.min(self.cut.unwrap_or(u64::MAX)),
+            through: last_durable.min(self.truncate_after.unwrap_or(u64::MAX)),
         }
     }
 
@@ -247,26 +250,28 @@ impl Log {
             return Ok(());
         }
         self.superblock.keep_from = keep_from.0;
-        let is_all = keep_from.0 >= self.next.lsn && self.cut.is_none();
+        let is_all = keep_from.0 >= self.next.lsn && self.truncate_after.is_none();
         let head = match is_all {
             true => Some(self.next),
             // What is behind a cut is void: the log never begins there.
-            false => self
-                .index
-                .find(keep_from.0.min(self.cut.unwrap_or(u64::MAX - 1) + 1)),
+            false => self.index.find(
+                keep_from
+                    .0
+                    .min(self.truncate_after.unwrap_or(u64::MAX - 1) + 1),
+            ),
         };
         if let Some(head) = head.filter(|head| head.number > self.superblock.head.number) {
             self.superblock.head = head;
             self.index.drop_before(head.number);
         }
-        let freed = self.superblock.head.position - self.confirmed.head.position;
-        self.is_update_wanted |= freed >= self.area.sectors / FREED_PART;
+        let freed = self.superblock.head.position - self.persisted.head.position;
+        self.needs_seal |= freed >= self.area.sectors / FREED_DIVISOR;
         Ok(())
     }
 
     /// Has a superblock say what is safe now, as before the power goes.
     pub const fn seal(&mut self) {
-        self.is_update_wanted = true;
+        self.needs_seal = true;
     }
 
     /// Does what can be done now. While it recovers, `recovered` gets old records in
@@ -274,10 +279,10 @@ impl Log {
     pub fn step(
         &mut self,
         now: Instant,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
         recovered: &mut dyn FnMut(Lsn, &[u8]),
     ) {
-        self.requests.is_refused = false;
+        self.requests.is_blocked = false;
         match io.facts(self.area.region.disk) {
             Some(facts) => {
                 self.has_cache = facts.has_write_cache;
@@ -288,30 +293,30 @@ impl Log {
             None => self.fail(LogError::Disk(IoError::NoDisk)),
         }
         match self.state {
-            State::Recovering => self.step_recovery(now, io, recovered),
-            State::Open => {
-                self.step_cutting(now, io);
+            LogState::Recovering => self.step_recovery(now, io, recovered),
+            LogState::Open => {
+                self.step_truncation(now, io);
                 self.step_reader(now, io);
                 self.send(now, io);
                 self.maybe_update(now);
             }
-            State::Failed(LogError::Damaged) => self.maybe_update(now),
-            State::Damaged(_) => {
+            LogState::Failed(LogError::Damaged) => self.maybe_update(now),
+            LogState::Damaged(_) => {
                 self.step_survey(now, io, recovered);
                 return;
             }
-            State::Failed(_) => return,
+            LogState::Failed(_) => return,
         }
-        self.step_control(now, io);
+        self.step_superblock_writer(now, io);
     }
 
-    pub(crate) const fn rules(&self) -> Rules {
-        Rules::of(self.area, &self.superblock)
+    pub(crate) const fn rules(&self) -> ChainRules {
+        ChainRules::of(self.area, &self.superblock)
     }
 
     pub(crate) fn fail(&mut self, error: LogError) {
-        if !matches!(self.state, State::Failed(_)) {
-            self.state = State::Failed(error);
+        if !matches!(self.state, LogState::Failed(_)) {
+            self.state = LogState::Failed(error);
         }
     }
 
@@ -321,20 +326,20 @@ impl Log {
         }
     }
 
-    pub(crate) fn give_back(&mut self, buffer: Buffer) {
-        let kept = self.buffers.push(buffer);
-        invariant!(kept.is_ok(), "a log has more buffers than it was given");
+    pub(crate) fn release_buffer(&mut self, buffer: Buffer) {
+        let pushed = self.buffers.push(buffer);
+        invariant!(pushed.is_ok(), "a log has more buffers than it was given");
     }
 
-    pub(crate) fn buffers_back(&mut self, buffer: Option<Buffer>) {
+    pub(crate) fn maybe_release_buffer(&mut self, buffer: Option<Buffer>) {
         if let Some(buffer) = buffer {
-            self.give_back(buffer);
+            self.release_buffer(buffer);
         }
     }
 
-    pub(crate) fn take_back(&mut self, walk: Walk) {
+    pub(crate) fn release_walk(&mut self, walk: ChainWalk) {
         for buffer in walk.into_buffers() {
-            self.buffers_back(buffer);
+            self.maybe_release_buffer(buffer);
         }
     }
 }

@@ -42,8 +42,8 @@ impl LogModel {
 
     /// Loses the records behind `survivor`, as far as they were not flushed.
     pub fn crash(&mut self, survivor: Lsn) {
-        let kept = survivor.0.max(self.durable) - self.dropped;
-        self.records.truncate(kept as usize);
+        let retained = survivor.0.max(self.durable) - self.dropped;
+        self.records.truncate(retained as usize);
         self.durable = self.last_lsn().0;
     }
 

@@ -1,16 +1,16 @@
 //! Reads old records back while the log is in use.
 
-use crate::judgement::Damage;
-use crate::machine::{Log, State};
+use crate::machine::{Log, LogState};
 use crate::requests::Walker;
-use crate::rules::Rules;
-use crate::walk::{Step, Stop, Walk};
+use crate::rules::ChainRules;
+use crate::verdict::LogDamage;
+use crate::walk::{ChainWalk, WalkLimit, WalkStep};
 use crate::{LogError, Lsn};
 use rayos_base::time::Instant;
-use rayos_block::Submit;
+use rayos_block::SubmitIo;
 
-pub struct Reader {
-    walk: Walk,
+pub struct LogReader {
+    walk: ChainWalk,
     from: u64,
     through: u64,
     end: Option<ReadEnd>,
@@ -22,20 +22,20 @@ pub enum ReadEnd {
     /// All that was asked for and is safe was given; the first that was not.
     Through(Lsn),
     /// The log was truncated meanwhile; what was given may be void.
-    Cut,
+    Truncated,
     /// A checkpoint gave up what was to be read.
-    Gone,
+    Compacted,
     /// What was safe is destroyed.
-    Damaged(Damage),
+    Damaged(LogDamage),
     Failed(LogError),
 }
 
-impl Reader {
-    pub fn into_walk(self) -> Walk {
+impl LogReader {
+    pub fn into_walk(self) -> ChainWalk {
         self.walk
     }
 
-    pub const fn walk_mut(&mut self) -> &mut Walk {
+    pub const fn walk_mut(&mut self) -> &mut ChainWalk {
         &mut self.walk
     }
 
@@ -43,8 +43,8 @@ impl Reader {
         self.end.is_none() && self.walk.is_pending()
     }
 
-    pub fn on_cut(&mut self) {
-        self.end = self.end.or(Some(ReadEnd::Cut));
+    pub fn on_truncate(&mut self) {
+        self.end = self.end.or(Some(ReadEnd::Truncated));
     }
 }
 
@@ -60,19 +60,19 @@ impl Log {
             return Err(LogError::Reading);
         }
         // A cut needs two, and so that it comes to an end one is left for a batch.
-        if self.cut.is_some() || self.buffers.len() < 3 {
+        if self.truncate_after.is_some() || self.buffers.len() < 3 {
             return Err(LogError::Busy);
         }
         let Some((first, second)) = self.buffers.pop().zip(self.buffers.pop()) else {
             return Err(LogError::Busy);
         };
-        let place = self.index.find(from.0).unwrap_or(self.superblock.head);
-        let stop = Stop::Lsn {
+        let cursor = self.index.find(from.0).unwrap_or(self.superblock.head);
+        let stop = WalkLimit::Lsn {
             lsn: through.0,
             number: self.synced.number,
         };
-        let walk = Walk::new(place, stop, &self.rules(), [first, second]);
-        self.reader = Some(Reader {
+        let walk = ChainWalk::new(cursor, stop, &self.rules(), [first, second]);
+        self.reader = Some(LogReader {
             walk,
             from: from.0,
             through: through.0,
@@ -84,7 +84,7 @@ impl Log {
     /// Gives what was read meanwhile, and says when and how the read has ended.
     pub fn take_read(&mut self, visit: &mut dyn FnMut(Lsn, &[u8])) -> Option<ReadEnd> {
         let rules = self.rules();
-        let head = self.confirmed.head.position;
+        let head = self.persisted.head.position;
         let reader = self.reader.as_mut()?;
         if let Some(error) = reader.walk.error() {
             reader.end = reader.end.or(Some(ReadEnd::Failed(LogError::Disk(error))));
@@ -94,32 +94,33 @@ impl Log {
         }
         if reader.end.is_none() && !reader.walk.is_waiting() {
             if reader.walk.reads_from() < head {
-                reader.end = Some(ReadEnd::Gone);
+                reader.end = Some(ReadEnd::Compacted);
             } else {
                 reader.advance(&rules, visit);
             }
         }
         let end = reader.end?;
-        if !reader.walk.is_home() {
+        if !reader.walk.is_idle() {
             return None;
         }
         if let ReadEnd::Damaged(_) = end {
             self.counters.damaged_reads += 1;
         }
         if let Some(reader) = self.reader.take() {
-            self.take_back(reader.walk);
+            self.release_walk(reader.walk);
         }
         Some(end)
     }
 
     /// Would a read be taken on?
     pub fn may_read(&self) -> bool {
-        let is_ready = self.reader.is_none() && self.cut.is_none() && self.buffers.len() >= 3;
+        let is_ready =
+            self.reader.is_none() && self.truncate_after.is_none() && self.buffers.len() >= 3;
         match self.state {
-            State::Open => is_ready,
-            State::Recovering => false,
+            LogState::Open => is_ready,
+            LogState::Recovering => false,
             // It says at once why not.
-            State::Damaged(_) | State::Failed(_) => true,
+            LogState::Damaged(_) | LogState::Failed(_) => true,
         }
     }
 
@@ -129,37 +130,37 @@ impl Log {
         let has_failed = self.has_failed();
         self.reader.as_ref().is_some_and(|reader| {
             let is_over = has_failed || reader.end.is_some();
-            reader.walk.is_home() && (is_over || !reader.walk.is_pending())
+            reader.walk.is_idle() && (is_over || !reader.walk.is_pending())
         })
     }
 
     /// Nobody wants the rest.
     pub fn stop_reading(&mut self) {
         if let Some(reader) = &mut self.reader {
-            reader.end = reader.end.or(Some(ReadEnd::Cut));
+            reader.end = reader.end.or(Some(ReadEnd::Truncated));
         }
         self.take_read(&mut |_, _| {});
     }
 
-    pub(crate) fn step_reader(&mut self, now: Instant, io: &mut dyn Submit) {
+    pub(crate) fn step_reader(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         let rules = self.rules();
         let (requests, block) = (&mut self.requests, &mut self.block);
         if let Some(reader) = self.reader.as_mut().filter(|reader| reader.end.is_none()) {
-            let who = Walker::Reader;
-            reader.walk.step(now, &rules, who, requests, block, io);
+            let walker = Walker::Reader;
+            reader.walk.step(now, &rules, walker, requests, block, io);
         }
     }
 }
 
-fn check(state: &State) -> Result<(), LogError> {
+fn check(state: &LogState) -> Result<(), LogError> {
     match state {
-        State::Failed(error) => Err(*error),
+        LogState::Failed(error) => Err(*error),
         _ => Ok(()),
     }
 }
 
-impl Reader {
-    fn advance(&mut self, rules: &Rules, visit: &mut dyn FnMut(Lsn, &[u8])) {
+impl LogReader {
+    fn advance(&mut self, rules: &ChainRules, visit: &mut dyn FnMut(Lsn, &[u8])) {
         let (from, through) = (self.from, self.through);
         let mut next = from;
         let step = self.walk.advance(rules, &mut |_| {}, &mut |lsn, record| {
@@ -170,9 +171,9 @@ impl Reader {
         });
         self.from = next;
         self.end = match step {
-            Step::Read => None,
-            Step::Stopped(_) => Some(ReadEnd::Through(Lsn(next))),
-            Step::Broken(broken) => Some(ReadEnd::Damaged(broken.damage(
+            WalkStep::Read => None,
+            WalkStep::Stopped(_) => Some(ReadEnd::Through(Lsn(next))),
+            WalkStep::Broken(broken) => Some(ReadEnd::Damaged(broken.damage(
                 &rules.area,
                 broken.part,
                 (0, 0),

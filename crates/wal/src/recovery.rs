@@ -3,33 +3,33 @@
 //! Nothing is written before the whole log was judged, and nothing at all to a damaged log.
 //! Batches that one copy lacks are repaired before the log opens.
 
-use crate::area::{Area, Place};
-use crate::header::Header;
-use crate::judgement::{Break, Evidence, Verdict, judge};
-use crate::machine::{Log, State};
-use crate::mends::Mends;
-use crate::requests::{Ask, Job, Walker};
-use crate::rules::Rules;
+use crate::area::{LogCursor, LogGeometry};
+use crate::header::BatchHeader;
+use crate::machine::{Log, LogState};
+use crate::repair::LogRepairs;
+use crate::requests::{LogIo, LogIoPurpose, Walker};
+use crate::rules::ChainRules;
 use crate::superblock::Superblock;
-use crate::walk::{Step, Stop, Walk};
-use crate::{LogError, LogNews, Lsn};
+use crate::verdict::{BreakEvidence, BreakVerdict, ChainBreak, classify};
+use crate::walk::{ChainWalk, WalkLimit, WalkStep};
+use crate::{LogError, Lsn, WalEvent};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
 use rayos_base::time::Instant;
-use rayos_block::{IoError, Submit};
+use rayos_block::{IoError, SubmitIo};
 
-pub struct Recovery {
+pub struct LogRecovery {
     pub(crate) stage: Stage,
     found: [Option<Superblock>; 2],
     /// Is there something that may have been a superblock?
     has_trace: bool,
     /// Why one could not be read.
     error: Option<IoError>,
-    pub(crate) walk: Option<Walk>,
+    pub(crate) walk: Option<ChainWalk>,
     pub(crate) scan: Scan,
-    pub(crate) mends: Mends,
+    pub(crate) repairs: LogRepairs,
     /// Is a run of them being read, to be written?
-    pub(crate) is_mending: bool,
+    pub(crate) is_repair_read: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,15 +37,15 @@ pub(crate) enum Stage {
     /// The superblock of that slot is read next; behind the last one is chosen.
     Superblock {
         slot: usize,
-        is_asked: bool,
+        is_submitted: bool,
     },
     Walking,
     /// Behind that break.
-    Scanning(Break),
+    Scanning(ChainBreak),
     /// The copies are made the same.
-    Mending(Break),
+    Repairing(ChainBreak),
     /// The new epoch is being written, or nothing is as the log is damaged.
-    Judged(Break),
+    Classified(ChainBreak),
 }
 
 /// What is behind the end of the chain.
@@ -55,49 +55,49 @@ pub(crate) struct Scan {
     position: u64,
     left: u64,
     /// Batches below that number were safe, as those that were found say.
-    proof: u64,
+    durable_below: u64,
     later: u64,
     /// The first batch there, and the last record.
-    next: Option<Place>,
+    next: Option<LogCursor>,
     through: u64,
     pub(crate) newest_epoch: u64,
 }
 
 impl Scan {
-    fn look(&mut self, sector: &[u8], rules: &Rules, expected: u64) {
-        let Some(header) = Header::parse(sector) else {
+    fn inspect(&mut self, sector: &[u8], rules: &ChainRules, expected: u64) {
+        let Some(header) = BatchHeader::parse(sector) else {
             return;
         };
         let sectors = rules.area.sectors;
         // A record may hold what looks like a batch; of this log and here it is one.
         let is_here = header.position % sectors == self.position % sectors;
-        if header.identity != rules.identity || !is_here || rules.is_void(&header) {
+        if header.identity != rules.identity || !is_here || rules.is_stale(&header) {
             return;
         }
         self.newest_epoch = self.newest_epoch.max(header.epoch);
         if header.number > expected {
             self.later += 1;
-            self.proof = self.proof.max(header.synced);
+            self.durable_below = self.durable_below.max(header.synced);
             self.through = self.through.max(header.lsn + u64::from(header.records) - 1);
-            self.next.get_or_insert(header.place());
+            self.next.get_or_insert(header.cursor());
         }
     }
 }
 
-impl Recovery {
+impl LogRecovery {
     pub fn new() -> Self {
         Self {
             stage: Stage::Superblock {
                 slot: 0,
-                is_asked: false,
+                is_submitted: false,
             },
             found: [None; 2],
             has_trace: false,
             error: None,
             walk: None,
             scan: Scan::default(),
-            mends: Mends::default(),
-            is_mending: false,
+            repairs: LogRepairs::default(),
+            is_repair_read: false,
         }
     }
 
@@ -105,39 +105,39 @@ impl Recovery {
     pub fn is_pending(&self) -> bool {
         let walk = self.walk.as_ref();
         match self.stage {
-            Stage::Superblock { is_asked, .. } => !is_asked,
-            Stage::Walking | Stage::Scanning(_) | Stage::Mending(_) => {
+            Stage::Superblock { is_submitted, .. } => !is_submitted,
+            Stage::Walking | Stage::Scanning(_) | Stage::Repairing(_) => {
                 walk.is_some_and(|walk| walk.is_pending() || !walk.is_waiting())
             }
-            Stage::Judged(_) => false,
+            Stage::Classified(_) => false,
         }
     }
 
     /// Sectors that cannot be read count as empty while the log is judged.
-    pub const fn may_patch(&self) -> bool {
-        !matches!(self.stage, Stage::Mending(_))
+    pub const fn may_salvage(&self) -> bool {
+        !matches!(self.stage, Stage::Repairing(_))
     }
 
-    pub fn into_walk(self) -> Option<Walk> {
+    pub fn into_walk(self) -> Option<ChainWalk> {
         self.walk
     }
 
-    pub const fn walk_mut(&mut self) -> Option<&mut Walk> {
+    pub const fn walk_mut(&mut self) -> Option<&mut ChainWalk> {
         self.walk.as_mut()
     }
 
     /// A superblock was read, or could not be.
     pub fn on_superblock(&mut self, slot: usize, bytes: Option<&[u8]>) {
         self.found[slot & 1] = bytes.and_then(Superblock::parse);
-        self.has_trace |= bytes.is_none_or(Superblock::is_trace);
+        self.has_trace |= bytes.is_none_or(Superblock::has_magic);
         self.stage = Stage::Superblock {
             slot: slot + 1,
-            is_asked: false,
+            is_submitted: false,
         };
     }
 
     /// Has no log of these sizes ever been opened here? Opening begins a new epoch.
-    fn is_free(&self, area: &Area) -> bool {
+    fn is_free(&self, area: &LogGeometry) -> bool {
         match self.newest() {
             Some((_, superblock)) => superblock.epoch == 1 && !superblock.fits(area),
             None => !self.has_trace,
@@ -157,7 +157,7 @@ impl Log {
     pub(crate) fn step_recovery(
         &mut self,
         now: Instant,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
         recovered: &mut dyn FnMut(Lsn, &[u8]),
     ) {
         // What the disk will not read is not asked for again.
@@ -165,32 +165,32 @@ impl Log {
             .recovery
             .as_ref()
             .and_then(|recovery| recovery.walk.as_ref());
-        if let Some(error) = broken.and_then(Walk::error) {
+        if let Some(error) = broken.and_then(ChainWalk::error) {
             self.fail(LogError::Disk(error));
             return;
         }
         let Some(mut recovery) = self.recovery.take() else {
             return;
         };
-        let gone_on = match recovery.stage {
-            Stage::Superblock { slot, is_asked } => match (slot, is_asked) {
-                (2.., _) => self.choose(&mut recovery),
+        let result = match recovery.stage {
+            Stage::Superblock { slot, is_submitted } => match (slot, is_submitted) {
+                (2.., _) => self.select_superblock(&mut recovery),
                 (_, false) => self.read_superblock(now, &mut recovery, slot, io),
                 _ => Ok(()),
             },
-            Stage::Walking => self.walk_on(&mut recovery, recovered),
-            Stage::Scanning(broken) => self.scan_on(&mut recovery, broken),
-            Stage::Mending(broken) => self.mend_on(&mut recovery, broken),
-            Stage::Judged(_) => Ok(()),
+            Stage::Walking => self.advance_walk(&mut recovery, recovered),
+            Stage::Scanning(broken) => self.advance_scan(&mut recovery, broken),
+            Stage::Repairing(broken) => self.advance_repair(&mut recovery, broken),
+            Stage::Classified(_) => Ok(()),
         };
         if let Some(walk) = &mut recovery.walk {
             let rules = self.rules();
             let (requests, block) = (&mut self.requests, &mut self.block);
             walk.step(now, &rules, Walker::Recovery, requests, block, io);
         }
-        let broken = recovery.walk.as_ref().and_then(Walk::error);
+        let broken = recovery.walk.as_ref().and_then(ChainWalk::error);
         self.recovery = Some(recovery);
-        if let Some(error) = gone_on.err().or(broken.map(LogError::Disk)) {
+        if let Some(error) = result.err().or(broken.map(LogError::Disk)) {
             self.fail(error);
         }
     }
@@ -198,15 +198,15 @@ impl Log {
     fn read_superblock(
         &mut self,
         now: Instant,
-        recovery: &mut Recovery,
+        recovery: &mut LogRecovery,
         slot: usize,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
     ) -> Result<(), LogError> {
         let Some(block) = self.block.take() else {
             return Ok(());
         };
-        let job = Job {
-            ask: Ask::Superblock(slot),
+        let job = LogIo {
+            purpose: LogIoPurpose::Superblock(slot),
             operation: DiskOperation::Read,
             sector: self.area.superblock(slot),
             sectors: 1,
@@ -214,8 +214,8 @@ impl Log {
         };
         match self.requests.submit(now, io, job) {
             Ok(()) => {
-                let is_asked = true;
-                recovery.stage = Stage::Superblock { slot, is_asked };
+                let is_submitted = true;
+                recovery.stage = Stage::Superblock { slot, is_submitted };
             }
             Err(refused) => {
                 self.block = refused.data;
@@ -247,23 +247,23 @@ impl Log {
         self.block = buffer;
         if let Err(error) = result {
             self.counters.unreadable_sectors += 1;
-            if is_gone || self.is_patient {
+            if is_gone || self.is_strict {
                 self.fail(LogError::Disk(error));
             }
         }
     }
 
-    fn choose(&mut self, recovery: &mut Recovery) -> Result<(), LogError> {
-        if let Some(identity) = self.fresh.filter(|_| recovery.is_free(&self.area)) {
+    fn select_superblock(&mut self, recovery: &mut LogRecovery) -> Result<(), LogError> {
+        if let Some(identity) = self.new_identity.filter(|_| recovery.is_free(&self.area)) {
             recovery.found = [Some(Superblock::fresh(identity, &self.area)); 2];
         }
-        let nothing = recovery
+        let error = recovery
             .error
             .map_or(LogError::NotFormatted, LogError::Disk);
-        let (slot, superblock) = recovery.newest().ok_or(nothing)?;
+        let (slot, superblock) = recovery.newest().ok_or(error)?;
         self.area = self.area.with_copies(superblock.copies);
         if !superblock.fits(&self.area) {
-            return Err(LogError::OtherSizes);
+            return Err(LogError::GeometryMismatch);
         }
         if !superblock.is_consistent(&self.area) {
             return Err(LogError::NotFormatted);
@@ -271,20 +271,20 @@ impl Log {
         let bad = recovery.found.iter().filter(|found| found.is_none());
         self.counters.superblocks_bad += bad.count() as u64;
         self.superblock = superblock;
-        self.confirmed = superblock;
-        self.control.set_newest(slot);
+        self.persisted = superblock;
+        self.superblock_writer.set_newest(slot);
         let buffers = self.buffers.pop().zip(self.buffers.pop());
         let (first, second) = buffers.ok_or(LogError::NoMemory)?;
         let rules = self.rules();
-        let walk = Walk::new(superblock.head, Stop::Never, &rules, [first, second]);
+        let walk = ChainWalk::new(superblock.head, WalkLimit::Never, &rules, [first, second]);
         recovery.walk = Some(walk);
         recovery.stage = Stage::Walking;
         Ok(())
     }
 
-    fn walk_on(
+    fn advance_walk(
         &mut self,
-        recovery: &mut Recovery,
+        recovery: &mut LogRecovery,
         recovered: &mut dyn FnMut(Lsn, &[u8]),
     ) -> Result<(), LogError> {
         let rules = self.rules();
@@ -292,13 +292,13 @@ impl Log {
             return Ok(());
         };
         let (index, counters) = (&mut self.index, &mut self.counters);
-        let mends = &mut recovery.mends;
+        let repairs = &mut recovery.repairs;
         let keep_from = self.superblock.keep_from;
         let step = walk.advance(
             &rules,
-            &mut |whole| {
-                index.push(whole.place);
-                mends.on_whole(whole, &rules.area);
+            &mut |batch| {
+                index.push(batch.cursor);
+                repairs.on_valid_batch(batch, &rules.area);
             },
             &mut |lsn, record| {
                 if lsn.0 >= keep_from {
@@ -307,28 +307,32 @@ impl Log {
                 }
             },
         );
-        if let Step::Broken(broken) = step {
+        if let WalkStep::Broken(broken) = step {
             // No batch is written farther from what a superblock says is safe.
-            let end = self.superblock.synced_position + self.area.reach_sectors();
+            let end = self.superblock.synced_position + self.area.scan_sectors();
             let end = end.min(self.superblock.head.position + self.area.sectors);
             let left = end.saturating_sub(broken.at.position);
             recovery.scan.position = broken.at.position;
             recovery.scan.left = left.min(self.area.sectors);
             recovery.stage = Stage::Scanning(broken);
-            self.want_scan(recovery);
+            self.request_scan(recovery);
         }
         Ok(())
     }
 
-    fn want_scan(&self, recovery: &mut Recovery) {
+    fn request_scan(&self, recovery: &mut LogRecovery) {
         let scan = recovery.scan;
         if let Some(walk) = recovery.walk.as_mut().filter(|_| scan.left > 0) {
             let fetch = walk.newest_mut();
-            fetch.want(&self.rules(), scan.position, scan.left);
+            fetch.request(&self.rules(), scan.position, scan.left);
         }
     }
 
-    fn scan_on(&mut self, recovery: &mut Recovery, broken: Break) -> Result<(), LogError> {
+    fn advance_scan(
+        &mut self,
+        recovery: &mut LogRecovery,
+        broken: ChainBreak,
+    ) -> Result<(), LogError> {
         let rules = self.rules();
         let Some(walk) = recovery.walk.as_mut().filter(|walk| !walk.is_waiting()) else {
             return Ok(());
@@ -336,58 +340,58 @@ impl Log {
         let scan = &mut recovery.scan;
         if let Some(bytes) = walk.newest_mut().bytes_at(scan.position) {
             for sector in bytes.chunks_exact(SECTOR_BYTES).take(scan.left as usize) {
-                scan.look(sector, &rules, broken.at.number);
+                scan.inspect(sector, &rules, broken.at.number);
                 scan.position += 1;
                 scan.left -= 1;
             }
         }
         match scan.left {
-            0 => self.judge(recovery, broken),
-            _ => self.want_scan(recovery),
+            0 => self.classify_break(recovery, broken),
+            _ => self.request_scan(recovery),
         }
         Ok(())
     }
 
-    fn judge(&mut self, recovery: &mut Recovery, broken: Break) {
+    fn classify_break(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
         let (scan, number) = (recovery.scan, broken.at.number);
         let superblock = &self.superblock;
         let proven = self
-            .proven
+            .known_durable
             .filter(|(identity, _)| *identity == superblock.identity);
         let proven = proven.map_or(0, |(_, number)| number);
         let known = [
             superblock.fork.number,
             superblock.synced,
-            scan.proof,
+            scan.durable_below,
             proven,
         ];
-        let evidence = Evidence {
+        let evidence = BreakEvidence {
             part: broken.part,
-            is_proven: known.into_iter().any(|proven| number < proven),
+            was_durable: known.into_iter().any(|proven| number < proven),
             has_later: scan.later > 0,
             has_newer_epoch: scan.newest_epoch > superblock.epoch,
         };
-        match judge(&evidence) {
-            Verdict::Damaged(part) => {
+        match classify(&evidence) {
+            BreakVerdict::Damaged(part) => {
                 let damage = broken.damage(&self.area, part, (scan.later, scan.through));
-                recovery.stage = Stage::Judged(broken);
-                self.state = State::Damaged(damage);
-                self.news = Some(LogNews::Damaged(damage));
+                recovery.stage = Stage::Classified(broken);
+                self.state = LogState::Damaged(damage);
+                self.event = Some(WalEvent::Damaged(damage));
                 self.begin_survey(recovery.walk.take(), recovery.scan.next);
                 return;
             }
-            Verdict::Dropped => {
+            BreakVerdict::Dropped => {
                 self.counters.batches_dropped += scan.later;
                 self.counters.batches_dropped += u64::from(broken.records.is_some());
                 self.counters.records_dropped += u64::from(broken.records.unwrap_or(0));
             }
-            Verdict::End => {}
+            BreakVerdict::End => {}
         }
-        self.begin_mending(recovery, broken);
+        self.begin_repair(recovery, broken);
     }
 
     /// All that is found behind `fork` from now on and is of an older epoch is void.
-    pub(crate) fn begin_epoch(&mut self, fork: Place, epoch: u64) {
+    pub(crate) fn begin_epoch(&mut self, fork: LogCursor, epoch: u64) {
         self.next = fork;
         self.synced = fork;
         self.superblock.epoch = epoch + 1;
@@ -396,12 +400,12 @@ impl Log {
         // What was given up may have been lost before; its numbers are given out again.
         self.superblock.keep_from = self.superblock.keep_from.min(fork.lsn);
         // What was read may be in the disk's cache only: a flush goes first.
-        self.control.begin(self.superblock, false);
+        self.superblock_writer.begin(self.superblock, false);
     }
 
     /// Both superblocks have the new epoch.
     pub(crate) fn become_open(&mut self) {
         self.recovery = None;
-        self.state = State::Open;
+        self.state = LogState::Open;
     }
 }

@@ -7,52 +7,52 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::LOG_REQUESTS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_block::{IoDone, IoError, IoRequest, IoTag, Owner, Priority, Submit};
+use rayos_block::{IoDone, IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
 /// Who waits for an answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ask {
+pub enum LogIoPurpose {
     Superblock(usize),
     Chunk(Walker, usize),
     /// A single sector of a chunk that could not be read as a whole.
-    Patch(usize),
+    Salvage(usize),
     Batch(u64),
     Flush,
-    Control,
+    SuperblockUpdate,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Walker {
     Recovery,
-    Cutting,
+    Truncation,
     Reader,
     Survey,
 }
 
-pub struct Requests {
+pub struct LogRequests {
     id: LogId,
     disk: usize,
     next: u64,
-    pending: Vec<(u64, Ask), LOG_REQUESTS_MAX>,
+    pending: Vec<(u64, LogIoPurpose), LOG_REQUESTS_MAX>,
     /// Nothing more was taken in the last step; an answer is what is waited for.
-    pub is_refused: bool,
+    pub is_blocked: bool,
     /// Answers that nobody had asked for.
-    pub answers_ignored: u64,
+    pub stray_completions: u64,
 }
 
 /// What a request is made of.
-pub struct Job {
-    pub ask: Ask,
+pub struct LogIo {
+    pub purpose: LogIoPurpose,
     pub operation: DiskOperation,
     pub sector: u64,
     pub sectors: u64,
     pub data: Option<Buffer>,
 }
 
-impl Job {
-    pub const fn flush(ask: Ask) -> Self {
+impl LogIo {
+    pub const fn flush(purpose: LogIoPurpose) -> Self {
         Self {
-            ask,
+            purpose,
             operation: DiskOperation::Flush,
             sector: 0,
             sectors: 0,
@@ -62,27 +62,32 @@ impl Job {
 }
 
 /// Why a request was not taken, with its buffer.
-pub struct Refused {
+pub struct RejectedLogIo {
     /// `None` when it can be tried again.
     pub error: Option<IoError>,
     pub data: Option<Buffer>,
 }
 
-impl Requests {
+impl LogRequests {
     pub const fn new(id: LogId, disk: usize) -> Self {
         Self {
             id,
             disk,
             next: 1,
             pending: Vec::new(),
-            is_refused: false,
-            answers_ignored: 0,
+            is_blocked: false,
+            stray_completions: 0,
         }
     }
 
-    pub fn submit(&mut self, now: Instant, io: &mut dyn Submit, job: Job) -> Result<(), Refused> {
+    pub fn submit(
+        &mut self,
+        now: Instant,
+        io: &mut dyn SubmitIo,
+        job: LogIo,
+    ) -> Result<(), RejectedLogIo> {
         if !self.may_submit(io) {
-            return Err(Refused {
+            return Err(RejectedLogIo {
                 error: None,
                 data: job.data,
             });
@@ -90,28 +95,28 @@ impl Requests {
         let request = IoRequest {
             disk: self.disk,
             tag: IoTag {
-                owner: Owner::Log,
+                owner: IoOwner::Log,
                 number: self.id.tag(self.next),
             },
             operation: job.operation,
             sector: job.sector,
             sectors: job.sectors,
             data: job.data,
-            priority: Priority::URGENT,
+            priority: IoPriority::URGENT,
             deadline: None,
             tenant: Tenant::KERNEL,
         };
         match io.submit(now, request) {
             Ok(()) => {
-                let kept = self.pending.push((self.id.tag(self.next), job.ask));
-                invariant!(kept.is_ok(), "a request of a log has no place");
+                let pushed = self.pending.push((self.id.tag(self.next), job.purpose));
+                invariant!(pushed.is_ok(), "a request of a log has no place");
                 self.next += 1;
                 Ok(())
             }
             Err((error, request)) => {
                 let is_busy = is_transient(&error);
-                self.is_refused |= is_busy;
-                Err(Refused {
+                self.is_blocked |= is_busy;
+                Err(RejectedLogIo {
                     error: (!is_busy).then_some(error),
                     data: request.data,
                 })
@@ -120,22 +125,22 @@ impl Requests {
     }
 
     /// Would a request be taken?
-    pub fn may_submit(&mut self, io: &mut dyn Submit) -> bool {
-        let may = !self.pending.is_full() && io.space(self.disk) > 0;
-        self.is_refused |= !may;
-        may
+    pub fn may_submit(&mut self, io: &mut dyn SubmitIo) -> bool {
+        let has_capacity = !self.pending.is_full() && io.space(self.disk) > 0;
+        self.is_blocked |= !has_capacity;
+        has_capacity
     }
 
     /// Whose answer it is.
-    pub fn take(&mut self, done: &IoDone) -> Option<Ask> {
+    pub fn take(&mut self, done: &IoDone) -> Option<LogIoPurpose> {
         let number = done.request.tag.number;
         let index = self.pending.iter().position(|(tag, _)| *tag == number);
-        let Some((_, ask)) = index.and_then(|index| self.pending.remove(index)) else {
-            self.answers_ignored += 1;
+        let Some((_, purpose)) = index.and_then(|index| self.pending.remove(index)) else {
+            self.stray_completions += 1;
             return None;
         };
-        self.is_refused = false;
-        Some(ask)
+        self.is_blocked = false;
+        Some(purpose)
     }
 
     pub fn is_empty(&self) -> bool {

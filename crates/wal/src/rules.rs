@@ -1,19 +1,19 @@
 //! Tells batches of the log from leftovers.
 
-use crate::area::{Area, Place};
-use crate::header::Header;
+use crate::area::{LogCursor, LogGeometry};
+use crate::header::BatchHeader;
 use crate::superblock::Superblock;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Rules {
-    pub area: Area,
+pub struct ChainRules {
+    pub area: LogGeometry,
     pub identity: u64,
     pub epoch: u64,
-    pub fork: Place,
+    pub fork: LogCursor,
 }
 
-impl Rules {
-    pub const fn of(area: Area, superblock: &Superblock) -> Self {
+impl ChainRules {
+    pub const fn of(area: LogGeometry, superblock: &Superblock) -> Self {
         Self {
             area,
             identity: superblock.identity,
@@ -29,27 +29,27 @@ impl Rules {
     }
 
     /// Is that batch the one that is expected there? `before` is the one in front of it.
-    pub fn fits(&self, header: &Header, at: &Place, before: Option<&Header>) -> bool {
+    pub fn fits(&self, header: &BatchHeader, at: &LogCursor, before: Option<&BatchHeader>) -> bool {
         let is_here = header.number == at.number
             && header.position == at.position
             && header.link == at.link
             && header.identity == self.identity
             && header.sectors() <= self.area.batch_sectors;
-        let is_of_its_time = match header.number >= self.fork.number {
+        let is_epoch_valid = match header.number >= self.fork.number {
             true => header.epoch == self.epoch,
             false => header.epoch < self.epoch,
         };
         // One of a later epoch may give numbers of the one before out again.
-        let goes_on = header.lsn == at.lsn
+        let is_contiguous = header.lsn == at.lsn
             || before.is_some_and(|before| {
                 header.epoch > before.epoch && (before.lsn..at.lsn).contains(&header.lsn)
             });
         let is_in_order = before.is_none_or(|before| header.epoch >= before.epoch);
-        is_here && is_of_its_time && goes_on && is_in_order
+        is_here && is_epoch_valid && is_contiguous && is_in_order
     }
 
     /// Was it given up when the epoch began?
-    pub const fn is_void(&self, header: &Header) -> bool {
+    pub const fn is_stale(&self, header: &BatchHeader) -> bool {
         header.number >= self.fork.number && header.epoch < self.epoch
     }
 }

@@ -1,6 +1,6 @@
 //! The superblock: head, epoch, and what is durable.
 
-use crate::area::{Area, NUMBER_MAX, Place};
+use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
 use crate::bytes::{Emitter, u32_at, u64_at};
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::SECTOR_BYTES;
@@ -9,8 +9,8 @@ const MAGIC: &[u8; 8] = b"rayoslog";
 /// Versions say how many copies of each batch there are.
 const VERSIONS: core::ops::RangeInclusive<u64> = 1..=2;
 /// Behind the numbers.
-const PLACES_AT: usize = 72;
-const CHECKED_BYTES: usize = PLACES_AT + 2 * Place::BYTES;
+const CURSORS_AT: usize = 72;
+const CHECKED_BYTES: usize = CURSORS_AT + 2 * LogCursor::BYTES;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
@@ -23,10 +23,10 @@ pub struct Superblock {
     pub sectors: u64,
     pub batch_sectors: u64,
     /// The oldest batch that is needed, and the oldest record of it.
-    pub head: Place,
+    pub head: LogCursor,
     pub keep_from: u64,
     /// Where the epoch began: all before is safe, and all at or behind it of other epochs void.
-    pub fork: Place,
+    pub fork: LogCursor,
     /// Batches below that number were on the disk when this was written.
     pub synced: u64,
     /// Behind the last of them.
@@ -34,7 +34,7 @@ pub struct Superblock {
 }
 
 impl Superblock {
-    pub const fn fresh(identity: u64, area: &Area) -> Self {
+    pub const fn fresh(identity: u64, area: &LogGeometry) -> Self {
         Self {
             identity,
             generation: 1,
@@ -42,16 +42,16 @@ impl Superblock {
             copies: area.copies,
             sectors: area.sectors,
             batch_sectors: area.batch_sectors,
-            head: Place::FIRST,
+            head: LogCursor::FIRST,
             keep_from: 1,
-            fork: Place::FIRST,
+            fork: LogCursor::FIRST,
             synced: 1,
             synced_position: 0,
         }
     }
 
     /// May a superblock have been there?
-    pub fn is_trace(bytes: &[u8]) -> bool {
+    pub fn has_magic(bytes: &[u8]) -> bool {
         bytes.starts_with(MAGIC)
     }
 
@@ -74,8 +74,8 @@ impl Superblock {
             keep_from: u64_at(bytes, 48)?,
             synced: u64_at(bytes, 56)?,
             synced_position: u64_at(bytes, 64)?,
-            head: Place::parse(bytes, PLACES_AT)?,
-            fork: Place::parse(bytes, PLACES_AT + Place::BYTES)?,
+            head: LogCursor::parse(bytes, CURSORS_AT)?,
+            fork: LogCursor::parse(bytes, CURSORS_AT + LogCursor::BYTES)?,
         };
         let numbers = [
             superblock.generation,
@@ -105,26 +105,26 @@ impl Superblock {
     }
 
     /// All batches below that place are on the disk.
-    pub const fn set_synced(&mut self, place: Place) {
-        self.synced = place.number;
-        self.synced_position = place.position;
+    pub const fn set_synced(&mut self, cursor: LogCursor) {
+        self.synced = cursor.number;
+        self.synced_position = cursor.position;
     }
 
     /// Was it made for an area of that size?
-    pub const fn fits(&self, area: &Area) -> bool {
+    pub const fn fits(&self, area: &LogGeometry) -> bool {
         self.sectors == area.sectors && self.batch_sectors == area.batch_sectors
     }
 
     /// Do its places go together? A checksum does not vouch for who wrote it.
-    pub const fn is_consistent(&self, area: &Area) -> bool {
+    pub const fn is_consistent(&self, area: &LogGeometry) -> bool {
         let (head, fork) = (&self.head, &self.fork);
         let is_in_order = match head.number == fork.number {
             true => head.position == fork.position && head.link == fork.link,
             false => (head.number < fork.number) == (head.position < fork.position),
         };
         let is_in_reach = fork.position <= head.position.saturating_add(area.sectors);
-        let may_begin = area.begin(head.position) == head.position
-            && area.begin(fork.position) == fork.position;
+        let may_begin = area.batch_start(head.position) == head.position
+            && area.batch_start(fork.position) == fork.position;
         is_in_order && is_in_reach && may_begin
     }
 }

@@ -1,11 +1,11 @@
 //! State and counters of a log.
 
 use crate::area::LogSetup;
-use crate::machine::{Log, State};
-use crate::{Damage, LogError, LogId, Lsn};
+use crate::machine::{Log, LogState};
+use crate::{LogDamage, LogError, LogId, Lsn};
 use rayos_base::limits::{LOG_BATCHES_MAX, LOG_INDEX_MAX};
 use rayos_base::metric::Usage;
-use rayos_block::region::Region;
+use rayos_block::region::DiskRegion;
 
 counters! {
     /// What a write-ahead log has done since it was opened.
@@ -55,7 +55,7 @@ counters! {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogView {
     pub id: LogId,
-    pub region: Region,
+    pub region: DiskRegion,
     pub state: LogStateView,
     /// The oldest record that is kept, the next one, and the newest that is safe; unknown
     /// before the log was read.
@@ -69,7 +69,7 @@ pub struct LogView {
     pub epoch: u64,
     pub batches_in_flight: usize,
     pub requests_in_flight: usize,
-    pub answers_ignored: u64,
+    pub stray_completions: u64,
     pub counters: Counters,
 }
 
@@ -77,16 +77,16 @@ pub struct LogView {
 pub enum LogStateView {
     Recovering,
     Open,
-    Damaged(Damage),
+    Damaged(LogDamage),
     Failed(LogError),
 }
 
 /// Events for the kernel log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogNews {
-    Damaged(Damage),
+pub enum WalEvent {
+    Damaged(LogDamage),
     /// Damaged in one copy, and repaired.
-    Mended {
+    Repaired {
         batches: u64,
     },
 }
@@ -105,10 +105,10 @@ impl LogStateView {
 impl Log {
     pub fn view(&self) -> LogView {
         let state = match self.state {
-            State::Recovering => LogStateView::Recovering,
-            State::Open => LogStateView::Open,
-            State::Damaged(damage) => LogStateView::Damaged(damage),
-            State::Failed(error) => LogStateView::Failed(error),
+            LogState::Recovering => LogStateView::Recovering,
+            LogState::Open => LogStateView::Open,
+            LogState::Damaged(damage) => LogStateView::Damaged(damage),
+            LogState::Failed(error) => LogStateView::Failed(error),
         };
         let end = self.next.position;
         LogView {
@@ -118,13 +118,13 @@ impl Log {
             first: self.first_lsn(),
             next: self.next_lsn(),
             durable: self.durable().through(),
-            used_sectors: end.saturating_sub(self.confirmed.head.position),
+            used_sectors: end.saturating_sub(self.persisted.head.position),
             area_sectors: self.area.sectors,
             copies: self.area.copies,
             epoch: self.superblock.epoch,
-            batches_in_flight: self.flights.len(),
+            batches_in_flight: self.in_flight.len(),
             requests_in_flight: self.requests.in_flight(),
-            answers_ignored: self.requests.answers_ignored,
+            stray_completions: self.requests.stray_completions,
             counters: self.counters,
         }
     }
@@ -135,13 +135,13 @@ impl Log {
     }
 
     pub const fn is_open(&self) -> bool {
-        matches!(self.state, State::Open)
+        matches!(self.state, LogState::Open)
     }
 
     /// What was lost, while the log waits for the loss to be accepted.
-    pub const fn damage(&self) -> Option<&Damage> {
+    pub const fn damage(&self) -> Option<&LogDamage> {
         match &self.state {
-            State::Damaged(damage) => Some(damage),
+            LogState::Damaged(damage) => Some(damage),
             _ => None,
         }
     }
@@ -151,12 +151,12 @@ impl Log {
         self.survey.is_some()
     }
 
-    pub const fn take_news(&mut self) -> Option<LogNews> {
-        self.news.take()
+    pub const fn take_event(&mut self) -> Option<WalEvent> {
+        self.event.take()
     }
 
     pub const fn is_recovering(&self) -> bool {
-        matches!(self.state, State::Recovering)
+        matches!(self.state, LogState::Recovering)
     }
 
     /// Has the disk nothing of it? Then it may be dropped.
@@ -170,9 +170,9 @@ impl Log {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let batches = self.flights.len() as u64;
+        let batches = self.in_flight.len() as u64;
         visit(&usage!(LOG_BATCHES_MAX, used: batches));
-        let places = self.index.len() as u64;
-        visit(&usage!(LOG_INDEX_MAX, used: places));
+        let entries = self.index.len() as u64;
+        visit(&usage!(LOG_INDEX_MAX, used: entries));
     }
 }

@@ -16,31 +16,31 @@ use serde::{Deserialize, Serialize};
 pub const CONNECTIONS_MAX: usize = 32;
 pub const WINDOW_BYTES: usize = 8_192;
 /// Clients cannot take the last places, so that a busy program still gets its probes and reaches its backends.
-const PLACES: usize = CONNECTIONS_MAX + 8;
+const SLOTS: usize = CONNECTIONS_MAX + 8;
 
-pub struct Connections {
+pub struct WasiConnections {
     /// Those that each port has taken and the program has not, the oldest first.
     pub waiting: Vec<VecDeque<usize>>,
     /// Those that the program wants opened, and where to.
     pub dialed: VecDeque<(usize, Endpoint)>,
-    pub lookup: Lookup,
-    pub(crate) places: [Option<Box<Connection>>; PLACES],
+    pub lookup: HostLookup,
+    pub(crate) slots: [Option<Box<WasiConnection>>; SLOTS],
 }
 
 /// The name of a host that the program waits for.
 #[derive(Default)]
-pub enum Lookup {
+pub enum HostLookup {
     #[default]
     Idle,
-    Wanted(String),
+    Requested(String),
     Done(String, Option<IpAddr>),
 }
 
 /// How far an outgoing connection is.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub enum Dial {
+pub enum DialState {
     Unconnected,
-    Wanted,
+    Requested,
     /// The kernel has not tried it.
     Refused,
     Connecting,
@@ -50,13 +50,13 @@ pub enum Dial {
 }
 
 #[derive(Default)]
-pub struct Connection {
+pub struct WasiConnection {
     pub received: Queue<u8, WINDOW_BYTES>,
     pub sent: Queue<u8, WINDOW_BYTES>,
     /// The program has opened it, on this node.
     pub is_outgoing: bool,
     /// The client's address and the node's port, if it came over the network.
-    pub ends: Option<(IpAddr, u16)>,
+    pub endpoints: Option<(IpAddr, u16)>,
     /// Nothing more comes.
     pub is_ended: bool,
     /// The other side is gone.
@@ -65,46 +65,46 @@ pub struct Connection {
     pub is_finished: bool,
     /// The program has closed it; what was sent still goes out.
     pub is_closed: bool,
-    pub dial: Dial,
+    pub dial: DialState,
     /// Why it could not be opened.
     pub error: Option<Errno>,
 }
 
-impl Connections {
+impl WasiConnections {
     pub fn new(ports: usize) -> Self {
         Self {
             waiting: (0..ports).map(|_| VecDeque::new()).collect(),
             dialed: VecDeque::new(),
-            lookup: Lookup::Idle,
-            places: [const { None }; PLACES],
+            lookup: HostLookup::Idle,
+            slots: [const { None }; SLOTS],
         }
     }
 
     /// A place for one more connection at this port; `None` if there is none.
     pub fn open(&mut self, port: usize) -> Option<usize> {
         let waiting = self.waiting.get_mut(port)?;
-        let index = self.places.iter().position(Option::is_none)?;
-        self.places[index] = Some(Box::default());
+        let index = self.slots.iter().position(Option::is_none)?;
+        self.slots[index] = Some(Box::default());
         waiting.push_back(index);
         Some(index)
     }
 
     /// A place for an outgoing connection.
     pub fn open_unconnected(&mut self) -> Option<usize> {
-        let index = self.places.iter().position(Option::is_none)?;
-        self.places[index].insert(Box::default()).dial = Dial::Unconnected;
+        let index = self.slots.iter().position(Option::is_none)?;
+        self.slots[index].insert(Box::default()).dial = DialState::Unconnected;
         Some(index)
     }
 
     /// Is there a place for one more client?
-    pub fn has_room(&self) -> bool {
-        self.places[..CONNECTIONS_MAX].iter().any(Option::is_none)
+    pub fn has_free_slot(&self) -> bool {
+        self.slots[..CONNECTIONS_MAX].iter().any(Option::is_none)
     }
 
-    pub fn get(&mut self, index: usize) -> Result<&mut Connection, Errno> {
-        let place = self.places.get_mut(index);
-        let place = place.and_then(Option::as_deref_mut);
-        place.ok_or(Errno::BadDescriptor)
+    pub fn get(&mut self, index: usize) -> Result<&mut WasiConnection, Errno> {
+        let slot = self.slots.get_mut(index);
+        let slot = slot.and_then(Option::as_deref_mut);
+        slot.ok_or(Errno::BadDescriptor)
     }
 
     /// The program is done with it.
@@ -114,9 +114,9 @@ impl Connections {
             // The kernel has nothing of these.
             if matches!(
                 connection.dial,
-                Dial::Unconnected | Dial::Wanted | Dial::Refused
+                DialState::Unconnected | DialState::Requested | DialState::Refused
             ) {
-                self.dialed.retain(|(place, _)| *place != index);
+                self.dialed.retain(|(slot, _)| *slot != index);
                 self.remove(index);
             }
         }
@@ -124,11 +124,11 @@ impl Connections {
 
     /// The kernel is done with it, too.
     pub fn remove(&mut self, index: usize) {
-        self.places[index] = None;
+        self.slots[index] = None;
     }
 }
 
-impl Connection {
+impl WasiConnection {
     pub fn read(&mut self, into: &mut [u8]) -> usize {
         let mut total = 0;
         while total < into.len() && !self.received.is_empty() {
@@ -146,7 +146,7 @@ impl Connection {
     }
 
     pub fn is_writable(&self) -> bool {
-        (self.dial == Dial::Done && self.sent.space() > 0) || self.is_broken
+        (self.dial == DialState::Done && self.sent.space() > 0) || self.is_broken
     }
 
     /// The program has closed it, and nothing more can go out.

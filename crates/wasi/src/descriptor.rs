@@ -3,7 +3,7 @@
 //! Limits: `DESCRIPTORS_MAX` at a time.
 
 use crate::errno::Errno;
-use crate::tree::NodeId;
+use crate::tree::InodeId;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 const DESCRIPTORS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct Descriptor {
-    pub target: Target,
+pub struct FileDescriptor {
+    pub target: DescriptorTarget,
     pub flags: Flags,
     pub can_read: bool,
     pub can_write: bool,
@@ -33,27 +33,27 @@ bitflags::bitflags! {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Target {
+pub enum DescriptorTarget {
     Input,
     Output,
     /// The standard output of a handler.
     Response,
     File {
-        node: NodeId,
+        node: InodeId,
         offset: u64,
     },
     Directory {
-        node: NodeId,
+        node: InodeId,
         /// It was there when the program began.
-        is_given: bool,
+        is_preopened: bool,
     },
     /// Takes connections; its place among the world's.
     Listener(usize),
     Connection(usize),
 }
 
-impl Target {
-    pub const fn node(self) -> Option<NodeId> {
+impl DescriptorTarget {
+    pub const fn node(self) -> Option<InodeId> {
         match self {
             Self::File { node, .. } | Self::Directory { node, .. } => Some(node),
             _ => None,
@@ -62,41 +62,41 @@ impl Target {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Descriptors(Vec<Option<Descriptor>>);
+pub struct DescriptorTable(Vec<Option<FileDescriptor>>);
 
-impl Descriptors {
-    pub fn get(&self, number: u32) -> Result<Descriptor, Errno> {
-        let place = self.0.get(number as usize).copied();
-        place.flatten().ok_or(Errno::BadDescriptor)
+impl DescriptorTable {
+    pub fn get(&self, number: u32) -> Result<FileDescriptor, Errno> {
+        let slot = self.0.get(number as usize).copied();
+        slot.flatten().ok_or(Errno::BadDescriptor)
     }
 
-    pub fn get_mut(&mut self, number: u32) -> Result<&mut Descriptor, Errno> {
-        let place = self.0.get_mut(number as usize);
-        place.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
+    pub fn get_mut(&mut self, number: u32) -> Result<&mut FileDescriptor, Errno> {
+        let slot = self.0.get_mut(number as usize);
+        slot.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
     }
 
     /// The same for a handler: it has no ports, and its standard output is the response.
     pub fn for_requests(&self) -> Self {
         let all = self.iter();
-        let kept = all.filter(|it| !matches!(it.target, Target::Listener(_)));
-        let mut kept = Self(kept.map(Some).collect());
-        if let Ok(output) = kept.get_mut(1) {
-            output.target = Target::Response;
+        let retained = all.filter(|it| !matches!(it.target, DescriptorTarget::Listener(_)));
+        let mut retained = Self(retained.map(Some).collect());
+        if let Ok(output) = retained.get_mut(1) {
+            output.target = DescriptorTarget::Response;
         }
-        kept
+        retained
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Descriptor> {
+    pub fn iter(&self) -> impl Iterator<Item = FileDescriptor> {
         self.0.iter().flatten().copied()
     }
 
     /// Files and directories.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
+    pub fn nodes(&self) -> impl Iterator<Item = InodeId> {
         self.iter().filter_map(|it| it.target.node())
     }
 
     /// Gives it the lowest number that is free.
-    pub fn add(&mut self, descriptor: Descriptor) -> Result<u32, Errno> {
+    pub fn add(&mut self, descriptor: FileDescriptor) -> Result<u32, Errno> {
         let free = self.0.iter().position(Option::is_none);
         let number = free.unwrap_or(self.0.len());
         if number >= DESCRIPTORS_MAX {
@@ -109,13 +109,13 @@ impl Descriptors {
         Ok(number as u32)
     }
 
-    pub fn remove(&mut self, number: u32) -> Result<Descriptor, Errno> {
-        let place = self.0.get_mut(number as usize);
-        place.and_then(Option::take).ok_or(Errno::BadDescriptor)
+    pub fn remove(&mut self, number: u32) -> Result<FileDescriptor, Errno> {
+        let slot = self.0.get_mut(number as usize);
+        slot.and_then(Option::take).ok_or(Errno::BadDescriptor)
     }
 
     /// Gives it the number of another one, which is closed.
-    pub fn renumber(&mut self, from: u32, to: u32) -> Result<Descriptor, Errno> {
+    pub fn renumber(&mut self, from: u32, to: u32) -> Result<FileDescriptor, Errno> {
         let closed = self.get(to)?;
         let moved = self.remove(from)?;
         *self.get_mut(to)? = moved;

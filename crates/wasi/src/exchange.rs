@@ -9,23 +9,23 @@ use rayos_base::heap::TryGrow;
 
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-pub struct Exchange {
+pub struct CgiExchange {
     /// What is left of the request's body; other programs find it empty.
     pub input: VecDeque<u8>,
     /// `None` once a write has failed: a part of a response must not pass for all of it.
     pub output: Option<Vec<u8>>,
     /// What the container's memory has left for the output.
-    pub room_bytes: usize,
+    pub output_budget_bytes: usize,
     /// Requests that the kernel has not counted yet.
     pub answered: u64,
     pub failed: u64,
 }
 
-impl Exchange {
+impl CgiExchange {
     pub(crate) const EMPTY: Self = Self {
         input: VecDeque::new(),
         output: Some(Vec::new()),
-        room_bytes: 0,
+        output_budget_bytes: 0,
         answered: 0,
         failed: 0,
     };
@@ -39,9 +39,9 @@ impl Exchange {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<usize, Errno> {
-        let (count, most) = (bytes.len(), self.room_bytes.min(OUTPUT_BYTES_MAX));
+        let (count, max_bytes) = (bytes.len(), self.output_budget_bytes.min(OUTPUT_BYTES_MAX));
         self.output
-            .take_if(|it| it.len() + count > most || it.try_grow(count).is_err());
+            .take_if(|it| it.len() + count > max_bytes || it.try_grow(count).is_err());
         let output = self.output.as_mut().ok_or(Errno::FileTooBig)?;
         output.extend_from_slice(bytes);
         Ok(count)

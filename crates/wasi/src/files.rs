@@ -1,12 +1,12 @@
 //! `fd_...`: what can be done with an open file or directory.
 
-use crate::Arguments;
-use crate::descriptor::{Flags, Target};
+use crate::WasiArguments;
+use crate::context::{WasiContext, WasiResult, WasiStop};
+use crate::descriptor::{DescriptorTarget, Flags};
 use crate::errno::Errno;
-use crate::forest::Forest;
-use crate::guest::Guest;
-use crate::tree::{Content, Node, NodeId, Times};
-use crate::world::{Outcome, Stop, World};
+use crate::guest::LinearMemory;
+use crate::mounts::MountTable;
+use crate::tree::{Inode, InodeContent, InodeId, InodeTimes};
 
 const STAT_BYTES: usize = 64;
 const ENTRY_BYTES: usize = 24;
@@ -29,37 +29,51 @@ const SET_MODIFIED: u32 = 4;
 const SET_MODIFIED_NOW: u32 = 8;
 
 /// What was written to a volume is on the disk behind it.
-pub fn fd_close(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let descriptor = world.open.get(call.int(0))?;
+pub fn fd_close(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(call.int(0))?;
     let synced = match descriptor.target {
-        Target::File { node, .. } if descriptor.can_write => world.sync(node),
+        DescriptorTarget::File { node, .. } if descriptor.can_write => wasi.sync(node),
         _ => Ok(()),
     };
-    if let Err(Stop::Waits(_)) = synced {
+    if let Err(WasiStop::Blocked(_)) = synced {
         return synced;
     }
-    let closed = world.open.remove(call.int(0))?;
-    world.on_closed(closed);
+    let closed = wasi.descriptors.remove(call.int(0))?;
+    wasi.on_closed(closed);
     synced
 }
 
-pub fn fd_renumber(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+pub fn fd_renumber(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
     let (from, to) = (call.int(0), call.int(1));
-    world.open.get(from)?;
+    wasi.descriptors.get(from)?;
     if from != to {
-        let closed = world.open.renumber(from, to)?;
-        world.on_closed(closed);
+        let closed = wasi.descriptors.renumber(from, to)?;
+        wasi.on_closed(closed);
     }
     Ok(())
 }
 
-pub fn fd_fdstat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let descriptor = world.open.get(call.int(0))?;
+pub fn fd_fdstat_get(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(call.int(0))?;
     let (kind, mut rights) = match descriptor.target {
-        Target::Input | Target::Output | Target::Response => (CHARACTER_DEVICE, 0),
-        Target::File { .. } => (REGULAR_FILE, FILE_RIGHTS),
-        Target::Directory { .. } => (DIRECTORY, DIRECTORY_RIGHTS),
-        Target::Listener(_) | Target::Connection(_) => (SOCKET, SOCKET_RIGHTS),
+        DescriptorTarget::Input | DescriptorTarget::Output | DescriptorTarget::Response => {
+            (CHARACTER_DEVICE, 0)
+        }
+        DescriptorTarget::File { .. } => (REGULAR_FILE, FILE_RIGHTS),
+        DescriptorTarget::Directory { .. } => (DIRECTORY, DIRECTORY_RIGHTS),
+        DescriptorTarget::Listener(_) | DescriptorTarget::Connection(_) => (SOCKET, SOCKET_RIGHTS),
     };
     if kind != DIRECTORY {
         rights |= if descriptor.can_read { MAY_READ } else { 0 };
@@ -77,71 +91,97 @@ pub fn fd_fdstat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments)
     Ok(guest.set(call.int(1), &bytes)?)
 }
 
-pub fn fd_fdstat_set_flags(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
+pub fn fd_fdstat_set_flags(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
     let flags = u16::try_from(call.int(1)).map_err(|_| Errno::Invalid)?;
     let flags = Flags::from_bits(flags).ok_or(Errno::Invalid)?;
-    world.open.get_mut(call.int(0))?.flags = flags;
+    wasi.descriptors.get_mut(call.int(0))?.flags = flags;
     Ok(())
 }
 
 /// The file behind a descriptor.
-fn file(world: &World, number: u32) -> Result<(NodeId, u64), Errno> {
-    match world.open.get(number)?.target {
-        Target::File { node, offset } => Ok((node, offset)),
-        Target::Directory { .. } => Err(Errno::IsDirectory),
+fn file(wasi: &WasiContext, number: u32) -> Result<(InodeId, u64), Errno> {
+    match wasi.descriptors.get(number)?.target {
+        DescriptorTarget::File { node, offset } => Ok((node, offset)),
+        DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory),
         _ => Err(Errno::NotSeekable),
     }
 }
 
-fn writable_file(world: &World, number: u32) -> Result<NodeId, Errno> {
-    let (node, _) = file(world, number)?;
-    match world.open.get(number)?.can_write {
+fn writable_file(wasi: &WasiContext, number: u32) -> Result<InodeId, Errno> {
+    let (node, _) = file(wasi, number)?;
+    match wasi.descriptors.get(number)?.can_write {
         true => Ok(node),
         false => Err(Errno::BadDescriptor),
     }
 }
 
-pub fn fd_advise(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    file(world, call.int(0))?;
+pub fn fd_advise(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    file(wasi, call.int(0))?;
     match call.int(3) {
         0..=5 => Ok(()),
         _ => Err(Errno::Invalid.into()),
     }
 }
 
-pub fn fd_sync(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let descriptor = world.open.get(call.int(0))?;
-    world.sync(descriptor.target.node().ok_or(Errno::Invalid)?)
+pub fn fd_sync(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(call.int(0))?;
+    wasi.sync(descriptor.target.node().ok_or(Errno::Invalid)?)
 }
 
-pub fn fd_allocate(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let node = writable_file(world, call.int(0))?;
+pub fn fd_allocate(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let node = writable_file(wasi, call.int(0))?;
     let end = call.long(1).checked_add(call.long(2));
     let end = end.ok_or(Errno::FileTooBig)?;
     if call.long(2) == 0 {
         return Err(Errno::Invalid.into());
     }
-    if end > world.files.node(node)?.size() {
-        let now = world.time();
-        world.files.set_size(node, end, now)?;
+    if end > wasi.files.node(node)?.size() {
+        let now = wasi.time();
+        wasi.files.set_size(node, end, now)?;
     }
     Ok(())
 }
 
-pub fn fd_filestat_set_size(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let node = writable_file(world, call.int(0))?;
-    let now = world.time();
-    Ok(world.files.set_size(node, call.long(1), now)?)
+pub fn fd_filestat_set_size(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let node = writable_file(wasi, call.int(0))?;
+    let now = wasi.time();
+    Ok(wasi.files.set_size(node, call.long(1), now)?)
 }
 
-pub fn fd_filestat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let target = world.open.get(call.int(0))?.target;
+pub fn fd_filestat_get(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let target = wasi.descriptors.get(call.int(0))?.target;
     match target.node() {
-        Some(node) => Ok(write_stat(&world.files, node, guest, call.int(1))?),
+        Some(node) => Ok(write_stat(&wasi.files, node, guest, call.int(1))?),
         None => {
             let mut bytes = [0; STAT_BYTES];
             bytes[16] = match target {
-                Target::Input | Target::Output | Target::Response => CHARACTER_DEVICE,
+                DescriptorTarget::Input | DescriptorTarget::Output | DescriptorTarget::Response => {
+                    CHARACTER_DEVICE
+                }
                 _ => SOCKET,
             };
             Ok(guest.set(call.int(1), &bytes)?)
@@ -149,7 +189,12 @@ pub fn fd_filestat_get(world: &mut World, guest: &mut Guest<'_>, call: &Argument
     }
 }
 
-pub fn write_stat(files: &Forest, id: NodeId, guest: &mut Guest<'_>, at: u32) -> Result<(), Errno> {
+pub fn write_stat(
+    files: &MountTable,
+    id: InodeId,
+    guest: &mut LinearMemory<'_>,
+    at: u32,
+) -> Result<(), Errno> {
     let node = files.node(id)?;
     let times = &node.times;
     let mut bytes = [0; STAT_BYTES];
@@ -157,31 +202,35 @@ pub fn write_stat(files: &Forest, id: NodeId, guest: &mut Guest<'_>, at: u32) ->
         u64::from(id.tree()) + 1,
         id.number(),
         u64::from(kind(node)),
-        u64::from(node.names()),
+        u64::from(node.link_count()),
         node.size(),
         times.accessed,
         times.modified,
         times.changed,
     ];
-    for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (field, number) in bytes.chunks_exact_mut(8).zip(numbers) {
+        field.copy_from_slice(&number.to_le_bytes());
     }
     guest.set(at, &bytes)
 }
 
-const fn kind(node: &Node) -> u8 {
+const fn kind(node: &Inode) -> u8 {
     match node.content {
-        Content::File(_) => REGULAR_FILE,
-        Content::Directory(_) => DIRECTORY,
-        Content::Link(_) => SYMBOLIC_LINK,
+        InodeContent::File(_) => REGULAR_FILE,
+        InodeContent::Directory(_) => DIRECTORY,
+        InodeContent::Link(_) => SYMBOLIC_LINK,
     }
 }
 
-pub fn fd_filestat_set_times(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let target = world.open.get(call.int(0))?.target;
+pub fn fd_filestat_set_times(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let target = wasi.descriptors.get(call.int(0))?.target;
     let node = target.node().ok_or(Errno::BadDescriptor)?;
     Ok(set_times(
-        world,
+        wasi,
         node,
         (call.long(1), call.long(2)),
         call.int(3),
@@ -189,8 +238,8 @@ pub fn fd_filestat_set_times(world: &mut World, _: &mut Guest<'_>, call: &Argume
 }
 
 pub fn set_times(
-    world: &mut World,
-    node: NodeId,
+    wasi: &mut WasiContext,
+    node: InodeId,
     (accessed, modified): (u64, u64),
     which: u32,
 ) -> Result<(), Errno> {
@@ -198,18 +247,18 @@ pub fn set_times(
     if both(SET_ACCESSED, SET_ACCESSED_NOW) || both(SET_MODIFIED, SET_MODIFIED_NOW) {
         return Err(Errno::Invalid);
     }
-    let now = world.time();
-    let Times {
+    let now = wasi.time();
+    let InodeTimes {
         accessed: old_accessed,
         modified: old_modified,
         ..
-    } = world.files.node(node)?.times;
+    } = wasi.files.node(node)?.times;
     let choose = |set, set_now, new, old| match which {
         _ if which & set != 0 => new,
         _ if which & set_now != 0 => now,
         _ => old,
     };
-    world.files.node_mut(node)?.times = Times {
+    wasi.files.node_mut(node)?.times = InodeTimes {
         accessed: choose(SET_ACCESSED, SET_ACCESSED_NOW, accessed, old_accessed),
         modified: choose(SET_MODIFIED, SET_MODIFIED_NOW, modified, old_modified),
         changed: now,
@@ -217,60 +266,80 @@ pub fn set_times(
     Ok(())
 }
 
-pub fn fd_pread(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let (node, _) = file(world, call.int(0))?;
-    if !world.open.get(call.int(0))?.can_read {
+pub fn fd_pread(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let (node, _) = file(wasi, call.int(0))?;
+    if !wasi.descriptors.get(call.int(0))?.can_read {
         return Err(Errno::BadDescriptor.into());
     }
     let mut offset = call.long(3);
     let count = guest.scatter((call.int(1), call.int(2)), |into| {
-        let count = world.files.read(node, offset, into)?;
+        let count = wasi.files.read(node, offset, into)?;
         offset += count as u64;
         Ok(count)
     })?;
     Ok(guest.set_u32(call.int(4), count)?)
 }
 
-pub fn fd_pwrite(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let node = writable_file(world, call.int(0))?;
+pub fn fd_pwrite(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let node = writable_file(wasi, call.int(0))?;
     let mut offset = call.long(3);
-    let now = world.time();
+    let now = wasi.time();
     let count = guest.gather((call.int(1), call.int(2)), |bytes| {
-        world.files.write(node, offset, bytes, now)?;
+        wasi.files.write(node, offset, bytes, now)?;
         offset = offset.saturating_add(bytes.len() as u64);
         Ok(bytes.len())
     })?;
     Ok(guest.set_u32(call.int(4), count)?)
 }
 
-pub fn fd_seek(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let (node, offset) = file(world, call.int(0))?;
+pub fn fd_seek(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let (node, offset) = file(wasi, call.int(0))?;
     let start = match call.int(2) {
         0 => 0,
         1 => offset,
-        2 => world.files.node(node)?.size(),
+        2 => wasi.files.node(node)?.size(),
         _ => return Err(Errno::Invalid.into()),
     };
     let offset = start.checked_add_signed(call.long(1) as i64);
     let offset = offset.filter(|offset| i64::try_from(*offset).is_ok());
     let offset = offset.ok_or(Errno::Invalid)?;
-    world.open.get_mut(call.int(0))?.target = Target::File { node, offset };
+    wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
     Ok(guest.set_u64(call.int(3), offset)?)
 }
 
-pub fn fd_tell(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let (_, offset) = file(world, call.int(0))?;
+pub fn fd_tell(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let (_, offset) = file(wasi, call.int(0))?;
     Ok(guest.set_u64(call.int(1), offset)?)
 }
 
 /// Writes the entries from the cookie on, the last one cut off where the room ends.
-pub fn fd_readdir(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let Target::Directory { node, .. } = world.open.get(call.int(0))?.target else {
+pub fn fd_readdir(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let DescriptorTarget::Directory { node, .. } = wasi.descriptors.get(call.int(0))?.target else {
         return Err(Errno::NotDirectory.into());
     };
-    let room = guest.bytes_mut(call.int(1), call.int(2))?;
+    let buffer = guest.bytes_mut(call.int(1), call.int(2))?;
     let own = [(".", node), ("..", node)];
-    let entries = world.files.entries(node)?.iter();
+    let entries = wasi.files.entries(node)?.iter();
     let entries = own
         .into_iter()
         .chain(entries.map(|(name, id)| (&**name, *id)));
@@ -281,30 +350,34 @@ pub fn fd_readdir(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) ->
         entry[..8].copy_from_slice(&(index as u64 + 1).to_le_bytes());
         entry[8..16].copy_from_slice(&id.number().to_le_bytes());
         entry[16..20].copy_from_slice(&(name.len() as u32).to_le_bytes());
-        entry[20] = kind(world.files.node(id)?);
+        entry[20] = kind(wasi.files.node(id)?);
         for bytes in [&entry[..], name.as_bytes()] {
-            let count = bytes.len().min(room.len() - used);
-            room[used..][..count].copy_from_slice(&bytes[..count]);
+            let count = bytes.len().min(buffer.len() - used);
+            buffer[used..][..count].copy_from_slice(&bytes[..count]);
             used += count;
         }
-        if used == room.len() {
+        if used == buffer.len() {
             break;
         }
     }
     Ok(guest.set_u32(call.int(4), used as u32)?)
 }
 
-const GIVEN_DIRECTORY: u8 = 0;
+const PREOPEN_DIRECTORY: u8 = 0;
 /// No such kind is defined; libraries skip it and look for directories behind it.
-const GIVEN_PORT: u8 = 1;
+const PREOPEN_PORT: u8 = 1;
 
-pub fn fd_prestat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let (kind, length) = match world.open.get(call.int(0))?.target {
-        Target::Directory {
+pub fn fd_prestat_get(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let (kind, length) = match wasi.descriptors.get(call.int(0))?.target {
+        DescriptorTarget::Directory {
             node,
-            is_given: true,
-        } => (GIVEN_DIRECTORY, world.files.name_of(node).len()),
-        Target::Listener(_) => (GIVEN_PORT, 0),
+            is_preopened: true,
+        } => (PREOPEN_DIRECTORY, wasi.files.name_of(node).len()),
+        DescriptorTarget::Listener(_) => (PREOPEN_PORT, 0),
         _ => return Err(Errno::BadDescriptor.into()),
     };
     let mut bytes = [0; 8];
@@ -313,13 +386,17 @@ pub fn fd_prestat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments
     Ok(guest.set(call.int(1), &bytes)?)
 }
 
-pub fn fd_prestat_dir_name(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    match world.open.get(call.int(0))?.target {
-        Target::Directory {
+pub fn fd_prestat_dir_name(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    match wasi.descriptors.get(call.int(0))?.target {
+        DescriptorTarget::Directory {
             node,
-            is_given: true,
+            is_preopened: true,
         } => {
-            let name = world.files.name_of(node).as_bytes();
+            let name = wasi.files.name_of(node).as_bytes();
             match name.len() <= call.int(2) as usize {
                 true => Ok(guest.set(call.int(1), name)?),
                 false => Err(Errno::NameTooLong.into()),

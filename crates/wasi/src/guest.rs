@@ -2,21 +2,21 @@
 
 use crate::errno::Errno;
 
-pub struct Guest<'a>(pub &'a mut [u8]);
+pub struct LinearMemory<'a>(pub &'a mut [u8]);
 
 /// A piece of the guest's memory that is read or filled.
 #[derive(Clone, Copy)]
-pub struct Piece {
+pub struct IoVec {
     at: u32,
     length: u32,
 }
 
 /// Bytes of a `Piece` in a list of them.
-const PIECE_BYTES: u32 = 8;
+const IOVEC_BYTES: u32 = 8;
 /// `IOV_MAX` of other systems. A call cannot be interrupted, so a longer list gives a short read or write.
-const PIECES_MAX: u32 = 1024;
+const IOVECS_MAX: u32 = 1024;
 
-impl Guest<'_> {
+impl LinearMemory<'_> {
     pub fn bytes(&self, at: u32, length: u32) -> Result<&[u8], Errno> {
         let (start, length) = (at as usize, length as usize);
         let bytes = self.0.get(start..).and_then(|rest| rest.get(..length));
@@ -59,12 +59,12 @@ impl Guest<'_> {
     }
 
     /// The piece at this index of a list.
-    fn piece(&self, list: u32, index: u32) -> Result<Piece, Errno> {
+    fn iovec(&self, list: u32, index: u32) -> Result<IoVec, Errno> {
         let at = index
-            .checked_mul(PIECE_BYTES)
+            .checked_mul(IOVEC_BYTES)
             .and_then(|offset| list.checked_add(offset))
             .ok_or(Errno::Fault)?;
-        Ok(Piece {
+        Ok(IoVec {
             at: self.u32(at)?,
             length: self.u32(at.checked_add(4).ok_or(Errno::Fault)?)?,
         })
@@ -77,9 +77,9 @@ impl Guest<'_> {
         mut take: impl FnMut(&[u8]) -> Result<usize, Errno>,
     ) -> Result<u32, Errno> {
         let mut total = 0_u32;
-        for index in 0..count.min(PIECES_MAX) {
-            let piece = self.piece(list, index)?;
-            let bytes = self.bytes(piece.at, piece.length)?;
+        for index in 0..count.min(IOVECS_MAX) {
+            let iovec = self.iovec(list, index)?;
+            let bytes = self.bytes(iovec.at, iovec.length)?;
             let taken = take(bytes)?;
             total = total.saturating_add(taken as u32);
             if taken < bytes.len() {
@@ -96,12 +96,12 @@ impl Guest<'_> {
         mut fill: impl FnMut(&mut [u8]) -> Result<usize, Errno>,
     ) -> Result<u32, Errno> {
         let mut total = 0_u32;
-        for index in 0..count.min(PIECES_MAX) {
-            let piece = self.piece(list, index)?;
-            let bytes = self.bytes_mut(piece.at, piece.length)?;
+        for index in 0..count.min(IOVECS_MAX) {
+            let iovec = self.iovec(list, index)?;
+            let bytes = self.bytes_mut(iovec.at, iovec.length)?;
             let filled = fill(bytes)?;
             total = total.saturating_add(filled as u32);
-            if filled < piece.length as usize {
+            if filled < iovec.length as usize {
                 break;
             }
         }

@@ -8,12 +8,13 @@
 extern crate alloc;
 
 mod connections;
+mod context;
 mod descriptor;
 mod errno;
 mod exchange;
 mod files;
-mod forest;
 mod guest;
+mod mounts;
 mod names;
 pub mod pages;
 mod path;
@@ -24,16 +25,15 @@ mod sockets;
 mod streams;
 pub mod transit;
 mod tree;
-mod world;
 
-pub use connections::{Connection, Connections, Dial, Lookup};
-pub use descriptor::Descriptors;
+pub use connections::{DialState, HostLookup, WasiConnection, WasiConnections};
+pub use context::{WasiConfig, WasiContext, WasiResult, WasiStop};
+pub use descriptor::DescriptorTable;
 pub use errno::Errno;
-pub use forest::{Forest, Mount};
-pub use guest::Guest;
-pub use saved::SavedWorld;
-pub use tree::{Content, Kept, NodeId, Tree};
-pub use world::{Outcome, Start, Stop, World};
+pub use guest::LinearMemory;
+pub use mounts::{Mount, MountTable};
+pub use saved::SavedWasiContext;
+pub use tree::{FileTree, InodeContent, InodeId, WritebackState};
 
 /// The module under which programs import these functions.
 pub const MODULE: &str = "wasi_snapshot_preview1";
@@ -41,13 +41,13 @@ const ARGUMENTS_MAX: usize = 9;
 
 /// What the program has handed over.
 #[derive(Clone, Copy, Default, serde::Serialize, serde::Deserialize)]
-pub struct Arguments([u64; ARGUMENTS_MAX]);
+pub struct WasiArguments([u64; ARGUMENTS_MAX]);
 
-impl Arguments {
+impl WasiArguments {
     pub fn new(values: impl Iterator<Item = u64>) -> Self {
         let mut arguments = Self::default();
-        let places = arguments.0.iter_mut().zip(values);
-        places.for_each(|(place, value)| *place = value);
+        let slots = arguments.0.iter_mut().zip(values);
+        slots.for_each(|(slot, value)| *slot = value);
         arguments
     }
 
@@ -60,25 +60,25 @@ impl Arguments {
     }
 }
 
-pub type Function = fn(&mut World, &mut Guest<'_>, &Arguments) -> Outcome;
+pub type HostFunction = fn(&mut WasiContext, &mut LinearMemory<'_>, &WasiArguments) -> WasiResult;
 
 /// A function with a letter for each argument: `i` has 32 bits, `I` has 64. All answer an error
 /// number, but for the one that does not come back.
-pub struct Import {
+pub struct WasiImport {
     pub name: &'static str,
     pub arguments: &'static str,
-    pub function: Function,
+    pub function: HostFunction,
 }
 
 pub const EXIT: &str = "proc_exit";
 
 macro_rules! imports {
     ($($name:literal $arguments:literal $function:path;)*) => {
-        &[$(Import { name: $name, arguments: $arguments, function: $function }),*]
+        &[$(WasiImport { name: $name, arguments: $arguments, function: $function }),*]
     };
 }
 
-pub const IMPORTS: &[Import] = imports! {
+pub const IMPORTS: &[WasiImport] = imports! {
     "args_get" "ii" process::args_get;
     "args_sizes_get" "ii" process::args_sizes_get;
     "environ_get" "ii" process::environ_get;

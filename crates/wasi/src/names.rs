@@ -1,13 +1,13 @@
 //! `path_...`: what can be done with files and directories by their names.
 
-use crate::Arguments;
-use crate::descriptor::{Descriptor, Flags, Target};
+use crate::WasiArguments;
+use crate::context::{WasiContext, WasiResult};
+use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
 use crate::errno::Errno;
 use crate::files::{MAY_READ, MAY_WRITE, set_times, write_stat};
-use crate::guest::Guest;
-use crate::path::{Found, find};
-use crate::tree::{Content, NodeId};
-use crate::world::{Outcome, World};
+use crate::guest::LinearMemory;
+use crate::path::{ResolvedPath, find};
+use crate::tree::{InodeContent, InodeId};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -19,135 +19,151 @@ const EXCLUSIVE: u32 = 4;
 const TRUNCATE: u32 = 8;
 
 /// What a path of the guest's names, below an open directory.
-fn found(
-    world: &World,
-    guest: &Guest<'_>,
+fn lookup(
+    wasi: &WasiContext,
+    guest: &LinearMemory<'_>,
     number: u32,
     (at, length): (u32, u32),
-    is_followed: bool,
-) -> Result<Found, Errno> {
-    let Target::Directory { node, .. } = world.open.get(number)?.target else {
+    follow_links: bool,
+) -> Result<ResolvedPath, Errno> {
+    let DescriptorTarget::Directory { node, .. } = wasi.descriptors.get(number)?.target else {
         return Err(Errno::NotDirectory);
     };
-    find(&world.files, node, guest.text(at, length)?, is_followed)
+    find(&wasi.files, node, guest.text(at, length)?, follow_links)
 }
 
 pub fn path_create_directory(
-    world: &mut World,
-    guest: &mut Guest<'_>,
-    call: &Arguments,
-) -> Outcome {
-    let found = found(world, guest, call.int(0), (call.int(1), call.int(2)), false)?;
-    let (now, content) = (world.time(), Content::Directory(BTreeMap::new()));
-    let files = &mut world.files;
-    files.create(found.directory, found.new_name()?, content, now)?;
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let lookup = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+    let (now, content) = (wasi.time(), InodeContent::Directory(BTreeMap::new()));
+    let files = &mut wasi.files;
+    files.create(lookup.directory, lookup.new_name()?, content, now)?;
     Ok(())
 }
 
-pub fn path_filestat_get(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let is_followed = call.int(1) & FOLLOW != 0;
+pub fn path_filestat_get(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let follow_links = call.int(1) & FOLLOW != 0;
     let path = (call.int(2), call.int(3));
-    let node = found(world, guest, call.int(0), path, is_followed)?.existing()?;
-    Ok(write_stat(&world.files, node, guest, call.int(4))?)
+    let node = lookup(wasi, guest, call.int(0), path, follow_links)?.existing()?;
+    Ok(write_stat(&wasi.files, node, guest, call.int(4))?)
 }
 
 pub fn path_filestat_set_times(
-    world: &mut World,
-    guest: &mut Guest<'_>,
-    call: &Arguments,
-) -> Outcome {
-    let is_followed = call.int(1) & FOLLOW != 0;
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let follow_links = call.int(1) & FOLLOW != 0;
     let path = (call.int(2), call.int(3));
-    let node = found(world, guest, call.int(0), path, is_followed)?.existing()?;
+    let node = lookup(wasi, guest, call.int(0), path, follow_links)?.existing()?;
     Ok(set_times(
-        world,
+        wasi,
         node,
         (call.long(4), call.long(5)),
         call.int(6),
     )?)
 }
 
-pub fn path_link(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+pub fn path_link(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
     // Links to links are made as they are, as on Linux.
     if call.int(1) & FOLLOW != 0 {
         return Err(Errno::Invalid.into());
     }
-    let old = found(world, guest, call.int(0), (call.int(2), call.int(3)), false)?;
-    let new = found(world, guest, call.int(4), (call.int(5), call.int(6)), false)?;
+    let old = lookup(wasi, guest, call.int(0), (call.int(2), call.int(3)), false)?;
+    let new = lookup(wasi, guest, call.int(4), (call.int(5), call.int(6)), false)?;
     let node = old.existing()?;
-    if world.files.node(node)?.is_directory() {
+    if wasi.files.node(node)?.is_directory() {
         return Err(Errno::NotPermitted.into());
     }
     if node.tree() != new.directory.tree() {
         return Err(Errno::CrossDevice.into());
     }
     // The disk of a volume has one name for each file.
-    if world.files.tree_mut(node)?.kept.is_some() {
+    if wasi.files.tree_mut(node)?.writeback.is_some() {
         return Err(Errno::NotSupported.into());
     }
     let name = new.new_name()?;
     if new.is_directory_wanted {
         return Err(Errno::NoEntry.into());
     }
-    let now = world.time();
-    Ok(world.files.link(new.directory, name, node, now)?)
+    let now = wasi.time();
+    Ok(wasi.files.link(new.directory, name, node, now)?)
 }
 
-pub fn path_open(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let is_followed = call.int(1) & FOLLOW != 0;
-    let (wishes, rights) = (call.int(4), call.long(5));
-    let has = |wish| wishes & wish != 0;
+pub fn path_open(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let follow_links = call.int(1) & FOLLOW != 0;
+    let (open_flags, rights) = (call.int(4), call.long(5));
+    let has = |flag| open_flags & flag != 0;
     let flags = Flags::from_bits_truncate(call.int(7) as u16);
     if has(CREATE) && has(DIRECTORY) {
         return Err(Errno::Invalid.into());
     }
     // Else a new file would be made where a link leads, though there is one of that name.
-    let is_followed = is_followed && !(has(CREATE) && has(EXCLUSIVE));
+    let follow_links = follow_links && !(has(CREATE) && has(EXCLUSIVE));
     let path = (call.int(2), call.int(3));
-    let found = found(world, guest, call.int(0), path, is_followed)?;
-    let node = match found.node {
+    let lookup = lookup(wasi, guest, call.int(0), path, follow_links)?;
+    let node = match lookup.node {
         Some(_) if has(CREATE) && has(EXCLUSIVE) => return Err(Errno::Exists.into()),
         Some(node) => node,
         None if !has(CREATE) => return Err(Errno::NoEntry.into()),
-        None if found.is_directory_wanted => return Err(Errno::IsDirectory.into()),
+        None if lookup.is_directory_wanted => return Err(Errno::IsDirectory.into()),
         None => {
-            let now = world.time();
-            let content = Content::File(Vec::new());
-            let files = &mut world.files;
-            files.create(found.directory, &found.name, content, now)?
+            let now = wasi.time();
+            let content = InodeContent::File(Vec::new());
+            let files = &mut wasi.files;
+            files.create(lookup.directory, &lookup.name, content, now)?
         }
     };
     let (can_read, can_write) = (rights & MAY_READ != 0, rights & MAY_WRITE != 0);
-    let target = match &world.files.node(node)?.content {
-        Content::Link(_) => return Err(Errno::Loop.into()),
-        Content::Directory(_) if can_write || has(TRUNCATE) => {
+    let target = match &wasi.files.node(node)?.content {
+        InodeContent::Link(_) => return Err(Errno::Loop.into()),
+        InodeContent::Directory(_) if can_write || has(TRUNCATE) => {
             return Err(Errno::IsDirectory.into());
         }
-        Content::Directory(_) => Target::Directory {
+        InodeContent::Directory(_) => DescriptorTarget::Directory {
             node,
-            is_given: false,
+            is_preopened: false,
         },
-        Content::File(_) if has(DIRECTORY) => return Err(Errno::NotDirectory.into()),
-        Content::File(_) => Target::File { node, offset: 0 },
+        InodeContent::File(_) if has(DIRECTORY) => return Err(Errno::NotDirectory.into()),
+        InodeContent::File(_) => DescriptorTarget::File { node, offset: 0 },
     };
     if has(TRUNCATE) {
-        let now = world.time();
-        world.files.set_size(node, 0, now)?;
+        let now = wasi.time();
+        wasi.files.set_size(node, 0, now)?;
     }
-    let number = world.open.add(Descriptor {
+    let number = wasi.descriptors.add(FileDescriptor {
         target,
         flags,
         can_read,
         can_write,
     })?;
-    world.files.hold(node)?;
+    wasi.files.hold(node)?;
     Ok(guest.set_u32(call.int(8), number)?)
 }
 
-pub fn path_readlink(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let found = found(world, guest, call.int(0), (call.int(1), call.int(2)), false)?;
-    let node = world.files.node(found.existing()?)?;
-    let Content::Link(target) = &node.content else {
+pub fn path_readlink(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let lookup = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+    let node = wasi.files.node(lookup.existing()?)?;
+    let InodeContent::Link(target) = &node.content else {
         return Err(Errno::Invalid.into());
     };
     let count = target.len().min(call.int(4) as usize);
@@ -156,51 +172,63 @@ pub fn path_readlink(world: &mut World, guest: &mut Guest<'_>, call: &Arguments)
 }
 
 pub fn path_remove_directory(
-    world: &mut World,
-    guest: &mut Guest<'_>,
-    call: &Arguments,
-) -> Outcome {
-    let found = found(world, guest, call.int(0), (call.int(1), call.int(2)), false)?;
-    if !world.files.entries(found.existing()?)?.is_empty() {
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let lookup = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+    if !wasi.files.entries(lookup.existing()?)?.is_empty() {
         return Err(Errno::NotEmpty.into());
     }
-    if &*found.name == "." {
+    if &*lookup.name == "." {
         return Err(Errno::Invalid.into());
     }
-    let now = world.time();
-    Ok(world.files.unlink(found.directory, &found.name, now)?)
+    let now = wasi.time();
+    Ok(wasi.files.unlink(lookup.directory, &lookup.name, now)?)
 }
 
-pub fn path_unlink_file(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let found = found(world, guest, call.int(0), (call.int(1), call.int(2)), false)?;
-    if world.files.node(found.existing()?)?.is_directory() {
+pub fn path_unlink_file(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let lookup = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+    if wasi.files.node(lookup.existing()?)?.is_directory() {
         return Err(Errno::IsDirectory.into());
     }
-    if found.is_directory_wanted {
+    if lookup.is_directory_wanted {
         return Err(Errno::NotDirectory.into());
     }
-    let now = world.time();
-    Ok(world.files.unlink(found.directory, &found.name, now)?)
+    let now = wasi.time();
+    Ok(wasi.files.unlink(lookup.directory, &lookup.name, now)?)
 }
 
-pub fn path_symlink(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let found = found(world, guest, call.int(2), (call.int(3), call.int(4)), false)?;
+pub fn path_symlink(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let lookup = lookup(wasi, guest, call.int(2), (call.int(3), call.int(4)), false)?;
     let target = guest.text(call.int(0), call.int(1))?;
     if target.starts_with('/') {
         return Err(Errno::NotPermitted.into());
     }
-    let (name, content) = (found.new_name()?, Content::Link(target.into()));
-    if found.is_directory_wanted {
+    let (name, content) = (lookup.new_name()?, InodeContent::Link(target.into()));
+    if lookup.is_directory_wanted {
         return Err(Errno::NoEntry.into());
     }
-    let now = world.time();
-    world.files.create(found.directory, name, content, now)?;
+    let now = wasi.time();
+    wasi.files.create(lookup.directory, name, content, now)?;
     Ok(())
 }
 
-pub fn path_rename(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let old = found(world, guest, call.int(0), (call.int(1), call.int(2)), false)?;
-    let new = found(world, guest, call.int(3), (call.int(4), call.int(5)), false)?;
+pub fn path_rename(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let old = lookup(wasi, guest, call.int(0), (call.int(1), call.int(2)), false)?;
+    let new = lookup(wasi, guest, call.int(3), (call.int(4), call.int(5)), false)?;
     let node = old.existing()?;
     if &*old.name == "." || &*new.name == "." {
         return Err(Errno::Invalid.into());
@@ -208,42 +236,42 @@ pub fn path_rename(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -
     if node.tree() != new.directory.tree() {
         return Err(Errno::CrossDevice.into());
     }
-    let is_directory = world.files.node(node)?.is_directory();
+    let is_directory = wasi.files.node(node)?.is_directory();
     if !is_directory && (old.is_directory_wanted || new.is_directory_wanted) {
         return Err(Errno::NotDirectory.into());
     }
-    if is_directory && contains(world, node, new.directory)? {
+    if is_directory && contains(wasi, node, new.directory)? {
         return Err(Errno::Invalid.into());
     }
-    let now = world.time();
+    let now = wasi.time();
     if let Some(replaced) = new.node {
         if replaced == node {
             return Ok(());
         }
-        let is_other_directory = world.files.node(replaced)?.is_directory();
+        let is_other_directory = wasi.files.node(replaced)?.is_directory();
         match (is_directory, is_other_directory) {
             (true, false) => return Err(Errno::NotDirectory.into()),
             (false, true) => return Err(Errno::IsDirectory.into()),
-            (true, true) if !world.files.entries(replaced)?.is_empty() => {
+            (true, true) if !wasi.files.entries(replaced)?.is_empty() => {
                 return Err(Errno::NotEmpty.into());
             }
-            _ => world.files.unlink(new.directory, &new.name, now)?,
+            _ => wasi.files.unlink(new.directory, &new.name, now)?,
         }
     }
-    world.files.link(new.directory, &new.name, node, now)?;
-    Ok(world.files.unlink(old.directory, &old.name, now)?)
+    wasi.files.link(new.directory, &new.name, node, now)?;
+    Ok(wasi.files.unlink(old.directory, &old.name, now)?)
 }
 
 /// Is a directory the other one, or somewhere below it?
-fn contains(world: &World, directory: NodeId, other: NodeId) -> Result<bool, Errno> {
+fn contains(wasi: &WasiContext, directory: InodeId, other: InodeId) -> Result<bool, Errno> {
     let mut below = Vec::from([directory]);
     while let Some(next) = below.pop() {
         if next == other {
             return Ok(true);
         }
-        let entries = world.files.entries(next)?.values().copied();
+        let entries = wasi.files.entries(next)?.values().copied();
         below.extend(
-            entries.filter(|id| matches!(world.files.node(*id), Ok(it) if it.is_directory())),
+            entries.filter(|id| matches!(wasi.files.node(*id), Ok(it) if it.is_directory())),
         );
     }
     Ok(false)

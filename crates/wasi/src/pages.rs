@@ -14,7 +14,7 @@ const BATCH_PAGES: usize = 64;
 const SCAN_PAGES: usize = 16_384;
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Batch {
+pub struct PageBatch {
     pub memory_bytes: usize,
     pub numbers: Vec<u32>,
     pub ends_pass: bool,
@@ -23,7 +23,7 @@ pub struct Batch {
     pub bytes: Vec<u8>,
 }
 
-impl Batch {
+impl PageBatch {
     pub fn write_to(&self, memory: &mut [u8]) -> Option<()> {
         let pages = memory.as_chunks_mut::<PAGE_BYTES>().0;
         for (number, bytes) in self.numbers.iter().zip(self.bytes.as_chunks().0) {
@@ -34,14 +34,14 @@ impl Batch {
 }
 
 #[derive(Default)]
-pub struct Scanner {
+pub struct DirtyPageScanner {
     key: Vec<[u64; 2]>,
     /// Of each page as the other node has it, whose memory begins as zeros.
     hashes: Vec<u128>,
     next: usize,
 }
 
-impl Scanner {
+impl DirtyPageScanner {
     /// What it takes of the heap for a memory of that size.
     pub const fn bytes_for(memory_bytes: usize) -> usize {
         memory_bytes / PAGE_BYTES * size_of::<u128>()
@@ -57,12 +57,12 @@ impl Scanner {
     }
 
     /// Goes on through the memory; after its end, the next pass begins.
-    pub fn next_batch(&mut self, memory: &[u8]) -> Batch {
+    pub fn next_batch(&mut self, memory: &[u8]) -> PageBatch {
         let pages = memory.as_chunks().0;
         self.hashes.resize(pages.len(), self.hash(&[0; PAGE_BYTES]));
-        let mut batch = Batch {
+        let mut batch = PageBatch {
             memory_bytes: memory.len(),
-            ..Batch::default()
+            ..PageBatch::default()
         };
         let end = pages.len().min(self.next + SCAN_PAGES);
         while self.next < end && batch.numbers.len() < BATCH_PAGES {
@@ -96,14 +96,14 @@ mod tests {
 
     #[test]
     fn a_pass_sends_the_changed_pages_and_no_others() {
-        let (mut scanner, mut prng) = (Scanner::new(1), Prng::new(2));
+        let (mut scanner, mut prng) = (DirtyPageScanner::new(1), Prng::new(2));
         let (mut memory, mut copy) = (Vec::new(), Vec::new());
         for changed in 0..80 {
             memory.resize(memory.len() + 2 * PAGE_BYTES, 0);
             for page in memory.chunks_mut(2 * PAGE_BYTES).take(changed) {
                 page[prng.below(page.len() as u64) as usize] ^= 1 << prng.below(8);
             }
-            let (mut batch, mut sent) = (Batch::default(), 0);
+            let (mut batch, mut sent) = (PageBatch::default(), 0);
             while !batch.ends_pass {
                 batch = scanner.next_batch(&memory);
                 copy.resize(batch.memory_bytes, 0);

@@ -1,8 +1,8 @@
 //! Finds what a path names, without ever leaving the directory it starts from.
 
 use crate::errno::Errno;
-use crate::forest::Forest;
-use crate::tree::{Content, NodeId};
+use crate::mounts::MountTable;
+use crate::tree::{InodeContent, InodeId};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -10,18 +10,18 @@ use alloc::vec::Vec;
 const LINKS_MAX: usize = 32;
 const PATH_BYTES_MAX: usize = 4_096;
 
-pub struct Found {
-    pub directory: NodeId,
+pub struct ResolvedPath {
+    pub directory: InodeId,
     /// The name in it; `.` if the path leads to where it starts from, or to a directory above.
     pub name: Box<str>,
     /// `None` if only the name is missing.
-    pub node: Option<NodeId>,
+    pub node: Option<InodeId>,
     /// The path ends with a slash.
     pub is_directory_wanted: bool,
 }
 
-impl Found {
-    pub fn existing(&self) -> Result<NodeId, Errno> {
+impl ResolvedPath {
+    pub fn existing(&self) -> Result<InodeId, Errno> {
         self.node.ok_or(Errno::NoEntry)
     }
 
@@ -35,50 +35,55 @@ impl Found {
 }
 
 /// Follows a link at the path's end only if told so.
-pub fn find(tree: &Forest, base: NodeId, path: &str, is_followed: bool) -> Result<Found, Errno> {
+pub fn find(
+    mounts: &MountTable,
+    base: InodeId,
+    path: &str,
+    follow_links: bool,
+) -> Result<ResolvedPath, Errno> {
     match path {
         _ if path.len() > PATH_BYTES_MAX => return Err(Errno::NameTooLong),
         "" => return Err(Errno::NoEntry),
         _ if path.contains('\0') => return Err(Errno::Invalid),
         _ => {}
     }
-    let mut way = Vec::from([base]);
+    let mut ancestors = Vec::from([base]);
     let mut parts = Vec::new();
     push(path, &mut parts)?;
     let mut links = 0;
     while let Some(part) = parts.pop() {
-        let directory = way.last().copied().unwrap_or(base);
+        let directory = ancestors.last().copied().unwrap_or(base);
         match part {
             "" | "." => continue,
-            ".." if way.len() == 1 => return Err(Errno::NotPermitted),
+            ".." if ancestors.len() == 1 => return Err(Errno::NotPermitted),
             ".." => {
-                way.pop();
+                ancestors.pop();
                 continue;
             }
             _ => {}
         }
-        let node = tree.entries(directory)?.get(part).copied();
+        let node = mounts.entries(directory)?.get(part).copied();
         let is_last = parts.iter().all(|rest| matches!(*rest, "" | "."));
         let is_directory_wanted = is_last && !parts.is_empty();
         let content = match node {
-            Some(id) => Some(&tree.node(id)?.content),
+            Some(id) => Some(&mounts.node(id)?.content),
             None => None,
         };
         match content {
-            Some(Content::Link(target)) if !is_last || is_followed => {
+            Some(InodeContent::Link(target)) if !is_last || follow_links => {
                 links += 1;
                 if links > LINKS_MAX {
                     return Err(Errno::Loop);
                 }
                 push(target, &mut parts)?;
             }
-            Some(Content::Directory(_)) if !is_last => way.extend(node),
-            Some(Content::File(_)) if !is_last || is_directory_wanted => {
+            Some(InodeContent::Directory(_)) if !is_last => ancestors.extend(node),
+            Some(InodeContent::File(_)) if !is_last || is_directory_wanted => {
                 return Err(Errno::NotDirectory);
             }
             None if !is_last => return Err(Errno::NoEntry),
             _ => {
-                return Ok(Found {
+                return Ok(ResolvedPath {
                     directory,
                     name: part.into(),
                     node,
@@ -87,8 +92,8 @@ pub fn find(tree: &Forest, base: NodeId, path: &str, is_followed: bool) -> Resul
             }
         }
     }
-    let directory = way.last().copied().unwrap_or(base);
-    Ok(Found {
+    let directory = ancestors.last().copied().unwrap_or(base);
+    Ok(ResolvedPath {
         directory,
         name: ".".into(),
         node: Some(directory),

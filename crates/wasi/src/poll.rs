@@ -1,10 +1,10 @@
 //! `poll_oneoff`: waits for time to pass, and for what can be read or written.
 
-use crate::Arguments;
-use crate::descriptor::Target;
+use crate::WasiArguments;
+use crate::context::{WasiContext, WasiResult, WasiStop};
+use crate::descriptor::DescriptorTarget;
 use crate::errno::Errno;
-use crate::guest::Guest;
-use crate::world::{Outcome, Stop, World};
+use crate::guest::LinearMemory;
 use rayos_base::time::{Duration, Instant};
 
 const SUBSCRIPTION_BYTES: u32 = 48;
@@ -32,7 +32,7 @@ enum State {
 }
 
 impl Event {
-    const NOTHING_MORE: Self = Self {
+    const EMPTY: Self = Self {
         errno: 0,
         bytes: 0,
         has_hung_up: false,
@@ -41,73 +41,79 @@ impl Event {
     const fn failed(errno: Errno) -> Self {
         Self {
             errno: errno as u16,
-            ..Self::NOTHING_MORE
+            ..Self::EMPTY
         }
     }
 }
 
-pub fn poll_oneoff(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let (wishes, events, count) = (call.int(0), call.int(1), call.int(2));
+pub fn poll_oneoff(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let (subscriptions, events, count) = (call.int(0), call.int(1), call.int(2));
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Invalid.into());
     }
-    let now = world.monotonic();
-    let since = *world.waits_since.get_or_insert(now);
+    let now = wasi.monotonic();
+    let since = *wasi.waits_since.get_or_insert(now);
     let mut until: Option<Instant> = None;
     let mut ready = 0;
     for index in 0..count {
-        let wish = wishes.saturating_add(index * SUBSCRIPTION_BYTES);
-        let tag = guest.bytes(wish.saturating_add(8), 1)?[0];
+        let subscription = subscriptions.saturating_add(index * SUBSCRIPTION_BYTES);
+        let tag = guest.bytes(subscription.saturating_add(8), 1)?[0];
         let state = match tag {
-            CLOCK => clock(world, guest, wish, since, now)?,
+            CLOCK => clock(wasi, guest, subscription, since, now)?,
             READ | WRITE => {
-                let number = guest.u32(wish.saturating_add(16))?;
-                descriptor(world, number, tag == READ)
+                let number = guest.u32(subscription.saturating_add(16))?;
+                descriptor(wasi, number, tag == READ)
             }
             _ => return Err(Errno::Invalid.into()),
         };
         match state {
             State::Ready(event) => {
                 let at = events.saturating_add(ready * EVENT_BYTES);
-                write(guest, at, guest.u64(wish)?, tag, &event)?;
+                write(guest, at, guest.u64(subscription)?, tag, &event)?;
                 ready += 1;
             }
             State::Pending(at) => until = until.into_iter().chain(at).min(),
         }
     }
     match ready {
-        0 => Err(Stop::Waits(until.map(|at| world.now() + at.since(now)))),
+        0 => Err(WasiStop::Blocked(
+            until.map(|at| wasi.now() + at.since(now)),
+        )),
         _ => Ok(guest.set_u32(call.int(3), ready)?),
     }
 }
 
 fn clock(
-    world: &World,
-    guest: &Guest<'_>,
-    wish: u32,
+    wasi: &WasiContext,
+    guest: &LinearMemory<'_>,
+    subscription: u32,
     since: Instant,
     now: Instant,
 ) -> Result<State, Errno> {
-    let time = guest.u64(wish.saturating_add(24))?;
-    let is_absolute = guest.u32(wish.saturating_add(40))? & IS_ABSOLUTE != 0;
-    let until = match (is_absolute, guest.u32(wish.saturating_add(16))?) {
+    let time = guest.u64(subscription.saturating_add(24))?;
+    let is_absolute = guest.u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
+    let until = match (is_absolute, guest.u32(subscription.saturating_add(16))?) {
         (false, _) => since + Duration::from_nanos(time),
-        (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(world.time())),
+        (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(wasi.time())),
         (true, _) => Instant::from_nanos(time),
     };
     Ok(match until <= now {
-        true => State::Ready(Event::NOTHING_MORE),
+        true => State::Ready(Event::EMPTY),
         false => State::Pending(Some(until)),
     })
 }
 
-fn descriptor(world: &mut World, number: u32, is_read: bool) -> State {
-    let target = match world.open.get(number) {
+fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> State {
+    let target = match wasi.descriptors.get(number) {
         Ok(descriptor) => descriptor.target,
         Err(errno) => return State::Ready(Event::failed(errno)),
     };
     let bytes = match target {
-        Target::Connection(index) => match world.connections.get(index) {
+        DescriptorTarget::Connection(index) => match wasi.connections.get(index) {
             Ok(it) if is_read && it.is_readable() => {
                 return State::Ready(Event {
                     bytes: it.received.len() as u64,
@@ -119,23 +125,33 @@ fn descriptor(world: &mut World, number: u32, is_read: bool) -> State {
             Ok(_) => return State::Pending(None),
             Err(errno) => return State::Ready(Event::failed(errno)),
         },
-        Target::Listener(port) => match &world.connections.waiting[port] {
+        DescriptorTarget::Listener(port) => match &wasi.connections.waiting[port] {
             waiting if waiting.is_empty() => return State::Pending(None),
             waiting => waiting.len() as u64,
         },
-        Target::Output if !is_read && world.output.space() == 0 => return State::Pending(None),
-        Target::Output => world.output.space() as u64,
-        Target::Input => world.exchange.input.len() as u64,
+        DescriptorTarget::Output if !is_read && wasi.output.space() == 0 => {
+            return State::Pending(None);
+        }
+        DescriptorTarget::Output => wasi.output.space() as u64,
+        DescriptorTarget::Input => wasi.exchange.input.len() as u64,
         // These never wait.
-        Target::Response | Target::File { .. } | Target::Directory { .. } => 0,
+        DescriptorTarget::Response
+        | DescriptorTarget::File { .. }
+        | DescriptorTarget::Directory { .. } => 0,
     };
     State::Ready(Event {
         bytes,
-        ..Event::NOTHING_MORE
+        ..Event::EMPTY
     })
 }
 
-fn write(guest: &mut Guest<'_>, at: u32, user: u64, tag: u8, event: &Event) -> Result<(), Errno> {
+fn write(
+    guest: &mut LinearMemory<'_>,
+    at: u32,
+    user: u64,
+    tag: u8,
+    event: &Event,
+) -> Result<(), Errno> {
     let mut bytes = [0; EVENT_BYTES as usize];
     bytes[..8].copy_from_slice(&user.to_le_bytes());
     bytes[8..10].copy_from_slice(&event.errno.to_le_bytes());

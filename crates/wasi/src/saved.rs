@@ -2,11 +2,11 @@
 //!
 //! Arguments and variables follow from the container's settings, and the random seed is new.
 
-use crate::connections::{Connection, Dial};
-use crate::descriptor::Descriptors;
+use crate::connections::{DialState, WasiConnection};
+use crate::context::WasiContext;
+use crate::descriptor::DescriptorTable;
 use crate::errno::Errno;
-use crate::tree::Tree;
-use crate::world::World;
+use crate::tree::FileTree;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -17,76 +17,76 @@ use serde::{Deserialize, Serialize};
 
 /// The files are borrowed for writing it, and owned after reading it.
 #[derive(Serialize, Deserialize)]
-pub struct SavedWorld<Files = Tree> {
+pub struct SavedWasiContext<Files = FileTree> {
     files: Files,
-    open: Descriptors,
+    descriptors: DescriptorTable,
     waiting: Vec<VecDeque<usize>>,
     dialed: VecDeque<(usize, Endpoint)>,
-    places: Vec<Option<SavedPlace>>,
+    slots: Vec<Option<SavedSlot>>,
     clock_ns: u64,
     waits_since_ns: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct SavedPlace {
+struct SavedSlot {
     received: Vec<u8>,
     sent: Vec<u8>,
-    ends: Option<(IpAddr, u16)>,
+    endpoints: Option<(IpAddr, u16)>,
     flags: [bool; 4],
-    dial: Dial,
+    dial: DialState,
     error: Option<Errno>,
 }
 
-impl World {
+impl WasiContext {
     /// About what `save` takes.
     pub fn saved_bytes(&self) -> usize {
-        let connections = self.connections.places.iter().flatten();
+        let connections = self.connections.slots.iter().flatten();
         let queued = connections.map(|it| it.received.len() + it.sent.len());
         self.files.own.used_bytes() + queued.sum::<usize>()
     }
 
-    pub fn save(&self) -> SavedWorld<&Tree> {
-        let places = self.connections.places.iter();
-        SavedWorld {
+    pub fn save(&self) -> SavedWasiContext<&FileTree> {
+        let slots = self.connections.slots.iter();
+        SavedWasiContext {
             files: &self.files.own,
-            open: self.open.clone(),
+            descriptors: self.descriptors.clone(),
             waiting: self.connections.waiting.clone(),
             dialed: self.connections.dialed.clone(),
-            places: places.map(|it| it.as_deref().map(SavedPlace::of)).collect(),
+            slots: slots.map(|it| it.as_deref().map(SavedSlot::of)).collect(),
             clock_ns: self.monotonic().as_nanos(),
             waits_since_ns: self.waits_since.map(Instant::as_nanos),
         }
     }
 
-    pub fn restore(&mut self, saved: SavedWorld) {
-        (self.files.own, self.open) = (saved.files, saved.open);
+    pub fn restore(&mut self, saved: SavedWasiContext) {
+        (self.files.own, self.descriptors) = (saved.files, saved.descriptors);
         (self.connections.waiting, self.connections.dialed) = (saved.waiting, saved.dialed);
-        for (place, saved) in self.connections.places.iter_mut().zip(saved.places) {
-            *place = saved.map(SavedPlace::restore);
+        for (slot, saved) in self.connections.slots.iter_mut().zip(saved.slots) {
+            *slot = saved.map(SavedSlot::restore);
         }
         self.clock_offset_ns = saved.clock_ns.wrapping_sub(self.now().as_nanos());
         self.waits_since = saved.waits_since_ns.map(Instant::from_nanos);
     }
 }
 
-impl SavedPlace {
-    fn of(it: &Connection) -> Self {
+impl SavedSlot {
+    fn of(it: &WasiConnection) -> Self {
         Self {
             received: it.received.iter().copied().collect(),
             sent: it.sent.iter().copied().collect(),
-            ends: it.ends,
+            endpoints: it.endpoints,
             flags: [it.is_ended, it.is_broken, it.is_finished, it.is_closed],
             dial: it.dial,
             error: it.error,
         }
     }
 
-    fn restore(self) -> Box<Connection> {
-        let mut it = Box::<Connection>::default();
+    fn restore(self) -> Box<WasiConnection> {
+        let mut it = Box::<WasiConnection>::default();
         it.received.push_some(&self.received);
         it.sent.push_some(&self.sent);
         [it.is_ended, it.is_broken, it.is_finished, it.is_closed] = self.flags;
-        (it.ends, it.dial, it.error) = (self.ends, self.dial, self.error);
+        (it.endpoints, it.dial, it.error) = (self.endpoints, self.dial, self.error);
         it
     }
 }
@@ -94,10 +94,10 @@ impl SavedPlace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Arguments, Guest, Start, Stop, poll};
+    use crate::{LinearMemory, WasiArguments, WasiConfig, WasiStop, poll};
 
-    fn world_at(nanos: u64) -> World {
-        World::new(Start {
+    fn context_at(nanos: u64) -> WasiContext {
+        WasiContext::new(WasiConfig {
             arguments: Vec::new(),
             environment: Vec::new(),
             ports: 0,
@@ -110,15 +110,16 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_and_a_sleep_go_on_at_a_node_that_was_booted_later() {
+    fn clock_and_sleep_continue_on_a_node_that_booted_later() {
         let mut memory = [0; 128];
         memory[24] = 100;
-        let call = Arguments::new([0, 64, 1, 96].into_iter());
-        let mut wait = |world: &mut World| poll::poll_oneoff(world, &mut Guest(&mut memory), &call);
-        let until = |nanos| Err(Stop::Waits(Some(Instant::from_nanos(nanos))));
-        let (mut source, mut destination) = (world_at(9_000), world_at(5));
+        let call = WasiArguments::new([0, 64, 1, 96].into_iter());
+        let mut wait =
+            |wasi: &mut WasiContext| poll::poll_oneoff(wasi, &mut LinearMemory(&mut memory), &call);
+        let until = |nanos| Err(WasiStop::Blocked(Some(Instant::from_nanos(nanos))));
+        let (mut source, mut destination) = (context_at(9_000), context_at(5));
         assert_eq!(wait(&mut source), until(9_100));
-        source.clock = world_at(9_060).clock;
+        source.clock = context_at(9_060).clock;
         let bytes = postcard::to_allocvec(&source.save()).unwrap();
         destination.restore(postcard::from_bytes(&bytes).unwrap());
         assert_eq!(destination.monotonic().as_nanos(), 9_060);

@@ -2,12 +2,12 @@
 //!
 //! These functions only note what the program wants. The kernel decides between two slices.
 
-use crate::Arguments;
-use crate::connections::{Connection, Dial, Lookup};
-use crate::descriptor::{Descriptor, Flags, Target};
+use crate::WasiArguments;
+use crate::connections::{DialState, HostLookup, WasiConnection};
+use crate::context::{WasiContext, WasiResult, WasiStop};
+use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
 use crate::errno::Errno;
-use crate::guest::Guest;
-use crate::world::{Outcome, Stop, World};
+use crate::guest::LinearMemory;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_socket::packet::Endpoint;
@@ -20,38 +20,46 @@ const OPTION_TYPE: (u32, u32) = (0, 1);
 const OPTION_ERROR: (u32, u32) = (0, 2);
 const HOST_BYTES_MAX: u32 = 256;
 
-pub fn sock_open(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+pub fn sock_open(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
     if !matches!((call.int(0), call.int(1)), (INET4 | INET6, STREAM)) {
         return Err(Errno::NotSupported.into());
     }
-    let place = world
+    let slot = wasi
         .connections
         .open_unconnected()
         .ok_or(Errno::TooManyOpen)?;
-    let added = world.open.add(Descriptor {
-        target: Target::Connection(place),
+    let added = wasi.descriptors.add(FileDescriptor {
+        target: DescriptorTarget::Connection(slot),
         flags: Flags::default(),
         can_read: true,
         can_write: true,
     });
-    let number = added.inspect_err(|_| world.connections.remove(place))?;
+    let number = added.inspect_err(|_| wasi.connections.remove(slot))?;
     Ok(guest.set_u32(call.int(2), number)?)
 }
 
-fn socket(world: &mut World, number: u32) -> Result<(usize, &mut Connection), Errno> {
-    match world.open.get(number)?.target {
-        Target::Connection(place) => Ok((place, world.connections.get(place)?)),
+fn socket(wasi: &mut WasiContext, number: u32) -> Result<(usize, &mut WasiConnection), Errno> {
+    match wasi.descriptors.get(number)?.target {
+        DescriptorTarget::Connection(slot) => Ok((slot, wasi.connections.get(slot)?)),
         _ => Err(Errno::NotSocket),
     }
 }
 
-pub fn sock_connect(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let flags = world.open.get(call.int(0))?.flags;
-    let (place, connection) = socket(world, call.int(0))?;
+pub fn sock_connect(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let flags = wasi.descriptors.get(call.int(0))?.flags;
+    let (slot, connection) = socket(wasi, call.int(0))?;
     match connection.dial {
-        Dial::Done | Dial::Refused => return Ok(connection.error.map_or(Ok(()), Err)?),
-        Dial::Wanted | Dial::Connecting => {}
-        Dial::Unconnected => {
+        DialState::Done | DialState::Refused => return Ok(connection.error.map_or(Ok(()), Err)?),
+        DialState::Requested | DialState::Connecting => {}
+        DialState::Unconnected => {
             let at = call.int(1);
             let bytes = guest.bytes(guest.u32(at)?, guest.u32(at.saturating_add(4))?)?;
             let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
@@ -60,18 +68,22 @@ pub fn sock_connect(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) 
                 address: address.map_err(|_| Errno::Invalid)?,
                 port: u16::try_from(call.int(2)).map_err(|_| Errno::Invalid)?,
             };
-            (connection.dial, connection.is_outgoing) = (Dial::Wanted, true);
-            world.connections.dialed.push_back((place, to));
+            (connection.dial, connection.is_outgoing) = (DialState::Requested, true);
+            wasi.connections.dialed.push_back((slot, to));
         }
     }
     Err(match flags.contains(Flags::NON_BLOCKING) {
         true => Errno::InProgress.into(),
-        false => Stop::Waits(None),
+        false => WasiStop::Blocked(None),
     })
 }
 
-pub fn sock_getsockopt(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let (_, connection) = socket(world, call.int(0))?;
+pub fn sock_getsockopt(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let (_, connection) = socket(wasi, call.int(0))?;
     let value = match (call.int(1), call.int(2)) {
         OPTION_TYPE => STREAM,
         OPTION_ERROR => connection.error.map_or(0, |errno| errno as u32),
@@ -82,7 +94,11 @@ pub fn sock_getsockopt(world: &mut World, guest: &mut Guest<'_>, call: &Argument
 }
 
 /// Gives one address, into the first entry of a list that the program has allocated.
-pub fn sock_getaddrinfo(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
+pub fn sock_getaddrinfo(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
     if call.int(1).max(call.int(3)) > HOST_BYTES_MAX || call.int(6) == 0 {
         return Err(Errno::Invalid.into());
     }
@@ -92,7 +108,7 @@ pub fn sock_getaddrinfo(world: &mut World, guest: &mut Guest<'_>, call: &Argumen
         "https" => 443,
         number => number.parse().unwrap_or(0),
     };
-    let (family, octets) = match resolve(world, host)? {
+    let (family, octets) = match resolve(wasi, host)? {
         IpAddr::V4(address) => (INET4 as u8, Vec::from(address.octets())),
         IpAddr::V6(address) => (INET6 as u8, Vec::from(address.octets())),
     };
@@ -109,18 +125,18 @@ pub fn sock_getaddrinfo(world: &mut World, guest: &mut Guest<'_>, call: &Argumen
     Ok(guest.set_u32(call.int(7), 1)?)
 }
 
-fn resolve(world: &mut World, host: &str) -> Result<IpAddr, Stop> {
+fn resolve(wasi: &mut WasiContext, host: &str) -> Result<IpAddr, WasiStop> {
     let host = host.to_ascii_lowercase();
     let local = (host == "localhost").then_some(Ipv4Addr::LOCALHOST.into());
     if let Some(address) = host.parse().ok().or(local) {
         return Ok(address);
     }
-    let lookup = &mut world.connections.lookup;
-    if let Lookup::Done(asked, address) = core::mem::take(lookup)
-        && asked == host
+    let lookup = &mut wasi.connections.lookup;
+    if let HostLookup::Done(requested, address) = core::mem::take(lookup)
+        && requested == host
     {
         return Ok(address.ok_or(Errno::NoEntry)?);
     }
-    *lookup = Lookup::Wanted(host);
-    Err(Stop::Waits(None))
+    *lookup = HostLookup::Requested(host);
+    Err(WasiStop::Blocked(None))
 }

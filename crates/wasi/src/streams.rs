@@ -1,126 +1,152 @@
 //! `fd_read`, `fd_write`, and sockets.
 
-use crate::Arguments;
-use crate::descriptor::{Descriptor, Flags, Target};
+use crate::WasiArguments;
+use crate::context::{WasiContext, WasiResult, WasiStop};
+use crate::descriptor::{DescriptorTarget, FileDescriptor, Flags};
 use crate::errno::Errno;
-use crate::guest::Guest;
-use crate::world::{Outcome, Stop, World};
+use crate::guest::LinearMemory;
 
-const IS_PEEKED: u32 = 1;
-const HOW_WRITE: u32 = 2;
+const RECV_PEEK: u32 = 1;
+const SHUTDOWN_WRITE: u32 = 2;
 
-pub fn fd_read(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let count = read(world, guest, call)?;
+pub fn fd_read(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let count = read(wasi, guest, call)?;
     Ok(guest.set_u32(call.int(3), count)?)
 }
 
-fn read(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Result<u32, Stop> {
-    let pieces = (call.int(1), call.int(2));
-    let descriptor = world.open.get(call.int(0))?;
+fn read(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> Result<u32, WasiStop> {
+    let iovecs = (call.int(1), call.int(2));
+    let descriptor = wasi.descriptors.get(call.int(0))?;
     match descriptor.target {
-        Target::Directory { .. } => Err(Errno::IsDirectory.into()),
+        DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_read => Err(Errno::BadDescriptor.into()),
-        Target::Input => Ok(guest.scatter(pieces, |into| Ok(world.exchange.read(into)))?),
-        Target::Output | Target::Response | Target::Listener(_) => Err(Errno::BadDescriptor.into()),
-        Target::Connection(index) => {
-            let connection = world.connections.get(index)?;
+        DescriptorTarget::Input => Ok(guest.scatter(iovecs, |into| Ok(wasi.exchange.read(into)))?),
+        DescriptorTarget::Output | DescriptorTarget::Response | DescriptorTarget::Listener(_) => {
+            Err(Errno::BadDescriptor.into())
+        }
+        DescriptorTarget::Connection(index) => {
+            let connection = wasi.connections.get(index)?;
             if !connection.is_readable() {
                 return Err(wait(descriptor));
             }
-            Ok(guest.scatter(pieces, |into| Ok(connection.read(into)))?)
+            Ok(guest.scatter(iovecs, |into| Ok(connection.read(into)))?)
         }
-        Target::File { node, mut offset } => {
-            let count = guest.scatter(pieces, |into| {
-                let count = world.files.read(node, offset, into)?;
+        DescriptorTarget::File { node, mut offset } => {
+            let count = guest.scatter(iovecs, |into| {
+                let count = wasi.files.read(node, offset, into)?;
                 offset += count as u64;
                 Ok(count)
             })?;
-            world.open.get_mut(call.int(0))?.target = Target::File { node, offset };
+            wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }
     }
 }
 
-pub fn fd_write(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let count = write(world, guest, call)?;
+pub fn fd_write(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let count = write(wasi, guest, call)?;
     Ok(guest.set_u32(call.int(3), count)?)
 }
 
-fn write(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Result<u32, Stop> {
-    let pieces = (call.int(1), call.int(2));
-    let descriptor = world.open.get(call.int(0))?;
+fn write(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> Result<u32, WasiStop> {
+    let iovecs = (call.int(1), call.int(2));
+    let descriptor = wasi.descriptors.get(call.int(0))?;
     match descriptor.target {
-        Target::Directory { .. } => Err(Errno::IsDirectory.into()),
+        DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_write => Err(Errno::BadDescriptor.into()),
-        Target::Input | Target::Listener(_) => Err(Errno::BadDescriptor.into()),
-        Target::Response => Ok(guest.gather(pieces, |bytes| world.exchange.write(bytes))?),
-        Target::Output => {
-            let count = guest.gather(pieces, |bytes| Ok(world.output.push_some(bytes)))?;
+        DescriptorTarget::Input | DescriptorTarget::Listener(_) => Err(Errno::BadDescriptor.into()),
+        DescriptorTarget::Response => Ok(guest.gather(iovecs, |bytes| wasi.exchange.write(bytes))?),
+        DescriptorTarget::Output => {
+            let count = guest.gather(iovecs, |bytes| Ok(wasi.output.push_some(bytes)))?;
             match count {
-                0 if world.output.space() == 0 => Err(wait(descriptor)),
+                0 if wasi.output.space() == 0 => Err(wait(descriptor)),
                 _ => Ok(count),
             }
         }
-        Target::Connection(index) => {
-            let connection = world.connections.get(index)?;
+        DescriptorTarget::Connection(index) => {
+            let connection = wasi.connections.get(index)?;
             if connection.is_broken || connection.is_finished {
                 return Err(Errno::BrokenPipe.into());
             }
             if connection.sent.space() == 0 {
                 return Err(wait(descriptor));
             }
-            Ok(guest.gather(pieces, |bytes| Ok(connection.sent.push_some(bytes)))?)
+            Ok(guest.gather(iovecs, |bytes| Ok(connection.sent.push_some(bytes)))?)
         }
-        Target::File { node, mut offset } => {
+        DescriptorTarget::File { node, mut offset } => {
             if descriptor.flags.contains(Flags::APPEND) {
-                offset = world.files.node(node)?.size();
+                offset = wasi.files.node(node)?.size();
             }
-            let now = world.time();
-            let count = guest.gather(pieces, |bytes| {
-                world.files.write(node, offset, bytes, now)?;
+            let now = wasi.time();
+            let count = guest.gather(iovecs, |bytes| {
+                wasi.files.write(node, offset, bytes, now)?;
                 offset += bytes.len() as u64;
                 Ok(bytes.len())
             })?;
-            world.open.get_mut(call.int(0))?.target = Target::File { node, offset };
+            wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }
     }
 }
 
-const fn wait(descriptor: Descriptor) -> Stop {
+const fn wait(descriptor: FileDescriptor) -> WasiStop {
     match descriptor.flags.contains(Flags::NON_BLOCKING) {
-        true => Stop::Failed(Errno::Again),
-        false => Stop::Waits(None),
+        true => WasiStop::Failed(Errno::Again),
+        false => WasiStop::Blocked(None),
     }
 }
 
-pub fn sock_accept(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let descriptor = world.open.get(call.int(0))?;
-    let Target::Listener(port) = descriptor.target else {
+pub fn sock_accept(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(call.int(0))?;
+    let DescriptorTarget::Listener(port) = descriptor.target else {
         return Err(Errno::NotSocket.into());
     };
-    let Some(index) = world.connections.waiting[port].front().copied() else {
+    let Some(index) = wasi.connections.waiting[port].front().copied() else {
         return Err(wait(descriptor));
     };
-    let number = world.open.add(Descriptor {
-        target: Target::Connection(index),
+    let number = wasi.descriptors.add(FileDescriptor {
+        target: DescriptorTarget::Connection(index),
         flags: Flags::from_bits_truncate(call.int(1) as u16),
         can_read: true,
         can_write: true,
     })?;
-    world.connections.waiting[port].pop_front();
+    wasi.connections.waiting[port].pop_front();
     Ok(guest.set_u32(call.int(2), number)?)
 }
 
-pub fn sock_recv(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let descriptor = world.open.get(call.int(0))?;
-    let Target::Connection(index) = descriptor.target else {
+pub fn sock_recv(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(call.int(0))?;
+    let DescriptorTarget::Connection(index) = descriptor.target else {
         return Err(Errno::NotSocket.into());
     };
-    let count = match call.int(3) & IS_PEEKED != 0 {
-        false => read(world, guest, call)?,
+    let count = match call.int(3) & RECV_PEEK != 0 {
+        false => read(wasi, guest, call)?,
         true => {
-            let connection = world.connections.get(index)?;
+            let connection = wasi.connections.get(index)?;
             if !connection.is_readable() {
                 return Err(wait(descriptor));
             }
@@ -138,20 +164,28 @@ pub fn sock_recv(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> 
     Ok(guest.set(call.int(5), &[0, 0])?)
 }
 
-pub fn sock_send(world: &mut World, guest: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let descriptor = world.open.get(call.int(0))?;
-    if !matches!(descriptor.target, Target::Connection(_)) {
+pub fn sock_send(
+    wasi: &mut WasiContext,
+    guest: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(call.int(0))?;
+    if !matches!(descriptor.target, DescriptorTarget::Connection(_)) {
         return Err(Errno::NotSocket.into());
     }
-    let count = write(world, guest, call)?;
+    let count = write(wasi, guest, call)?;
     Ok(guest.set_u32(call.int(4), count)?)
 }
 
-pub fn sock_shutdown(world: &mut World, _: &mut Guest<'_>, call: &Arguments) -> Outcome {
-    let descriptor = world.open.get(call.int(0))?;
-    let Target::Connection(index) = descriptor.target else {
+pub fn sock_shutdown(
+    wasi: &mut WasiContext,
+    _: &mut LinearMemory<'_>,
+    call: &WasiArguments,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(call.int(0))?;
+    let DescriptorTarget::Connection(index) = descriptor.target else {
         return Err(Errno::NotSocket.into());
     };
-    world.connections.get(index)?.is_finished |= call.int(1) & HOW_WRITE != 0;
+    wasi.connections.get(index)?.is_finished |= call.int(1) & SHUTDOWN_WRITE != 0;
     Ok(())
 }

@@ -4,8 +4,8 @@
 //! function writes its locals to memory and returns, or reads them and calls on. `cargo xtask migratable` exports that
 //! global and all others. A program that lies about this harms only itself.
 
-use crate::Arguments;
-use crate::pages::{Batch, Scanner};
+use crate::WasiArguments;
+use crate::pages::{DirtyPageScanner, PageBatch};
 use alloc::format;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ const WASM_PAGE_BYTES: usize = 64 << 10;
 pub const FAILED: &str = "the program could not be saved or restored";
 
 /// An instance as its engine has it.
-pub trait Innards {
+pub trait InstanceState {
     fn memory(&mut self) -> Option<&mut [u8]>;
     fn grow(&mut self, pages: u64) -> Option<()>;
     /// Gives the bits of an exported global, and then sets them if asked to.
@@ -34,7 +34,7 @@ pub trait Innards {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Goal {
+pub enum TransitGoal {
     Copy,
     Stop,
     Receive,
@@ -43,23 +43,23 @@ pub enum Goal {
 
 /// What the control loop and the engine tell each other between slices.
 pub struct Transit {
-    pub goal: Goal,
+    pub goal: TransitGoal,
     pub wants_batch: bool,
     /// On its way from the engine or to it.
-    pub batch: Option<Batch>,
+    pub batch: Option<PageBatch>,
     /// While the program is stopped.
     pub call: Option<SavedCall>,
     stage: Stage,
-    scanner: Scanner,
+    scanner: DirtyPageScanner,
 }
 
 enum Stage {
     Running,
-    Unwinding(Arguments, Loan),
+    Unwinding(WasiArguments, UnwindBuffer),
     /// A new instance, whose entry was never called.
     Blank,
     Stopped,
-    Rewinding(Arguments, Loan),
+    Rewinding(WasiArguments, UnwindBuffer),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -67,13 +67,13 @@ pub struct SavedCall {
     globals: Vec<u64>,
     stack: Vec<u8>,
     /// Of the system call that the program makes again.
-    arguments: Arguments,
+    arguments: WasiArguments,
 }
 
 impl Transit {
-    pub const fn leaving(scanner: Scanner) -> Self {
+    pub const fn for_source(scanner: DirtyPageScanner) -> Self {
         Self {
-            goal: Goal::Copy,
+            goal: TransitGoal::Copy,
             wants_batch: false,
             batch: None,
             call: None,
@@ -82,17 +82,17 @@ impl Transit {
         }
     }
 
-    pub fn arriving() -> Self {
+    pub fn for_destination() -> Self {
         Self {
-            goal: Goal::Receive,
+            goal: TransitGoal::Receive,
             stage: Stage::Blank,
-            ..Self::leaving(Scanner::default())
+            ..Self::for_source(DirtyPageScanner::default())
         }
     }
 
     /// Has `on_call` anything to do?
     pub fn wants_call(&self) -> bool {
-        self.goal != Goal::Copy || self.wants_batch
+        self.goal != TransitGoal::Copy || self.wants_batch
     }
 
     /// The program's entry returns because of the migration.
@@ -102,24 +102,26 @@ impl Transit {
 
     /// The program runs as if nothing had happened.
     pub const fn is_over(&self) -> bool {
-        matches!((self.goal, &self.stage), (Goal::Run, Stage::Running))
+        matches!((self.goal, &self.stage), (TransitGoal::Run, Stage::Running))
     }
 
     /// Before each attempt at a system call. Says whether it is to return without doing anything.
     pub fn on_call(
         &mut self,
-        instance: &mut dyn Innards,
-        arguments: &mut Arguments,
+        instance: &mut dyn InstanceState,
+        arguments: &mut WasiArguments,
     ) -> Option<bool> {
         match (&self.stage, self.goal) {
-            (Stage::Running, Goal::Stop) => {
+            (Stage::Running, TransitGoal::Stop) => {
                 let bytes = instance.memory()?.len().min(STACK_BYTES_MAX);
-                self.stage =
-                    Stage::Unwinding(*arguments, Loan::take(instance, bytes, &[], UNWINDING)?);
+                self.stage = Stage::Unwinding(
+                    *arguments,
+                    UnwindBuffer::take(instance, bytes, &[], UNWINDING)?,
+                );
             }
             (Stage::Running, _) => self.scan(instance)?,
-            (Stage::Rewinding(saved, loan), _) => {
-                loan.give_back(instance)?;
+            (Stage::Rewinding(saved, buffer), _) => {
+                buffer.release(instance)?;
                 (*arguments, self.stage) = (*saved, Stage::Running);
             }
             _ => return None,
@@ -128,11 +130,11 @@ impl Transit {
     }
 
     /// Before each attempt to call the program's entry. Says whether that has to wait.
-    pub fn on_entry(&mut self, instance: &mut dyn Innards) -> Option<bool> {
+    pub fn on_entry(&mut self, instance: &mut dyn InstanceState) -> Option<bool> {
         match &self.stage {
             Stage::Running | Stage::Rewinding(..) => return Some(false),
-            Stage::Unwinding(arguments, loan) => {
-                let stack = loan.give_back(instance)?;
+            Stage::Unwinding(arguments, buffer) => {
+                let stack = buffer.release(instance)?;
                 let globals = (0..).map_while(|number| global(instance, number, None));
                 self.call = Some(SavedCall {
                     globals: globals.collect(),
@@ -145,21 +147,21 @@ impl Transit {
         }
         self.stage = Stage::Stopped;
         match self.goal {
-            Goal::Copy | Goal::Stop => self.scan(instance)?,
-            Goal::Receive => self.take_batch(instance)?,
-            Goal::Run => self.rewind(instance)?,
+            TransitGoal::Copy | TransitGoal::Stop => self.scan(instance)?,
+            TransitGoal::Receive => self.take_batch(instance)?,
+            TransitGoal::Run => self.rewind(instance)?,
         }
-        Some(self.goal != Goal::Run)
+        Some(self.goal != TransitGoal::Run)
     }
 
-    fn scan(&mut self, instance: &mut dyn Innards) -> Option<()> {
+    fn scan(&mut self, instance: &mut dyn InstanceState) -> Option<()> {
         if core::mem::take(&mut self.wants_batch) {
             self.batch = Some(self.scanner.next_batch(instance.memory()?));
         }
         Some(())
     }
 
-    fn take_batch(&mut self, instance: &mut dyn Innards) -> Option<()> {
+    fn take_batch(&mut self, instance: &mut dyn InstanceState) -> Option<()> {
         let Some(batch) = self.batch.take() else {
             return Some(());
         };
@@ -168,40 +170,45 @@ impl Transit {
         batch.write_to(instance.memory()?)
     }
 
-    fn rewind(&mut self, instance: &mut dyn Innards) -> Option<()> {
+    fn rewind(&mut self, instance: &mut dyn InstanceState) -> Option<()> {
         let call = self.call.take()?;
         for (number, bits) in call.globals.iter().enumerate() {
             global(instance, number, Some(*bits))?;
         }
-        let loan = Loan::take(
+        let buffer = UnwindBuffer::take(
             instance,
             HEAD_BYTES + call.stack.len(),
             &call.stack,
             REWINDING,
         )?;
-        self.stage = Stage::Rewinding(call.arguments, loan);
+        self.stage = Stage::Rewinding(call.arguments, buffer);
         Some(())
     }
 }
 
-fn global(instance: &mut dyn Innards, number: usize, new: Option<u64>) -> Option<u64> {
+fn global(instance: &mut dyn InstanceState, number: usize, new: Option<u64>) -> Option<u64> {
     instance.global(&format!("rayos.global.{number}"), new)
 }
 
 /// The end of the program's memory, borrowed for its locals. None of its own code runs meanwhile, and locals that do
 /// not fit cause a trap instead of damage.
-struct Loan {
+struct UnwindBuffer {
     start: usize,
-    before: Vec<u8>,
+    original: Vec<u8>,
     /// Bytes of it that the kernel has overwritten.
     written: usize,
 }
 
-impl Loan {
-    fn take(instance: &mut dyn Innards, bytes: usize, stack: &[u8], state: u64) -> Option<Self> {
+impl UnwindBuffer {
+    fn take(
+        instance: &mut dyn InstanceState,
+        bytes: usize,
+        stack: &[u8],
+        state: u64,
+    ) -> Option<Self> {
         let memory = instance.memory()?;
         let start = memory.len().checked_sub(bytes)?;
-        let before = memory[start..].to_vec();
+        let original = memory[start..].to_vec();
         let ends = [start + HEAD_BYTES + stack.len(), memory.len()];
         let (head, rest) = memory[start..].split_at_mut_checked(HEAD_BYTES)?;
         head.copy_from_slice(ends.map(|it| (it as u32).to_le_bytes()).as_flattened());
@@ -210,21 +217,21 @@ impl Loan {
         instance.global(STATE, Some(state))?;
         Some(Self {
             start,
-            before,
+            original,
             written: HEAD_BYTES + stack.len(),
         })
     }
 
     /// Gives the locals that are there.
-    fn give_back(&self, instance: &mut dyn Innards) -> Option<Vec<u8>> {
+    fn release(&self, instance: &mut dyn InstanceState) -> Option<Vec<u8>> {
         instance.global(STATE, Some(NORMAL))?;
         let area = instance
             .memory()?
-            .get_mut(self.start..self.start + self.before.len())?;
+            .get_mut(self.start..self.start + self.original.len())?;
         let end = u32::from_le_bytes(*area.first_chunk()?) as usize;
         let stack = area.get(HEAD_BYTES..end.checked_sub(self.start)?)?.to_vec();
         let used = self.written.max(HEAD_BYTES + stack.len());
-        area[..used].copy_from_slice(&self.before[..used]);
+        area[..used].copy_from_slice(&self.original[..used]);
         Some(stack)
     }
 }

@@ -16,20 +16,20 @@ const NODE_BYTES: usize = 256;
 const NAME_BYTES_MAX: usize = 255;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct NodeId {
+pub struct InodeId {
     tree: u8,
     index: u32,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Tree {
+pub struct FileTree {
     number: u8,
     /// Counts changes.
-    stamp: u64,
+    version: u64,
     /// `None` if nothing of it outlives the program.
     #[serde(skip)]
-    pub kept: Option<Kept>,
-    nodes: Vec<Option<Node>>,
+    pub writeback: Option<WritebackState>,
+    nodes: Vec<Option<Inode>>,
     used: usize,
     limit: usize,
     /// What the program that writes now may fill it to.
@@ -38,44 +38,44 @@ pub struct Tree {
 
 /// How far a tree is on its disk.
 #[derive(Default)]
-pub struct Kept {
+pub struct WritebackState {
     /// Changes up to that one are.
     pub saved: u64,
     /// A program waits for the others.
-    pub is_wanted: bool,
+    pub is_requested: bool,
     pub failures: u64,
     /// Why it failed last.
     pub failure: Option<Errno>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Node {
-    pub content: Content,
+pub struct Inode {
+    pub content: InodeContent,
     /// The last change.
-    pub stamp: u64,
+    pub version: u64,
     /// In directories.
-    names: u32,
+    link_count: u32,
     /// Descriptors.
-    holders: u32,
-    pub times: Times,
+    open_count: u32,
+    pub times: InodeTimes,
 }
 
 #[derive(Serialize, Deserialize)]
-pub enum Content {
+pub enum InodeContent {
     File(Vec<u8>),
-    Directory(BTreeMap<Box<str>, NodeId>),
+    Directory(BTreeMap<Box<str>, InodeId>),
     Link(Box<str>),
 }
 
 /// In nanoseconds since 1970.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Times {
+pub struct InodeTimes {
     pub accessed: u64,
     pub modified: u64,
     pub changed: u64,
 }
 
-impl Times {
+impl InodeTimes {
     const fn all(now: u64) -> Self {
         Self {
             accessed: now,
@@ -85,7 +85,7 @@ impl Times {
     }
 }
 
-impl Content {
+impl InodeContent {
     fn bytes(&self) -> usize {
         match self {
             Self::File(bytes) => bytes.len(),
@@ -95,21 +95,21 @@ impl Content {
     }
 }
 
-impl Node {
+impl Inode {
     pub fn size(&self) -> u64 {
         self.content.bytes() as u64
     }
 
-    pub const fn names(&self) -> u32 {
-        self.names
+    pub const fn link_count(&self) -> u32 {
+        self.link_count
     }
 
     pub const fn is_directory(&self) -> bool {
-        matches!(self.content, Content::Directory(_))
+        matches!(self.content, InodeContent::Directory(_))
     }
 }
 
-impl NodeId {
+impl InodeId {
     pub const ROOT: Self = Self::root(0);
 
     /// The root of the tree with that number; that of a program's own files is 0.
@@ -126,19 +126,19 @@ impl NodeId {
     }
 }
 
-impl Tree {
+impl FileTree {
     pub fn new(number: u8, limit: usize) -> Self {
-        let root = Node {
-            content: Content::Directory(BTreeMap::new()),
-            stamp: 0,
-            names: 1,
-            holders: 0,
-            times: Times::default(),
+        let root = Inode {
+            content: InodeContent::Directory(BTreeMap::new()),
+            version: 0,
+            link_count: 1,
+            open_count: 0,
+            times: InodeTimes::default(),
         };
         Self {
             number,
-            stamp: 0,
-            kept: None,
+            version: 0,
+            writeback: None,
             nodes: Vec::from([Some(root)]),
             used: 0,
             limit,
@@ -146,31 +146,31 @@ impl Tree {
         }
     }
 
-    pub fn node(&self, id: NodeId) -> Result<&Node, Errno> {
+    pub fn node(&self, id: InodeId) -> Result<&Inode, Errno> {
         let node = self.nodes.get(id.index as usize);
         node.and_then(Option::as_ref).ok_or(Errno::BadDescriptor)
     }
 
-    pub fn node_mut(&mut self, id: NodeId) -> Result<&mut Node, Errno> {
+    pub fn node_mut(&mut self, id: InodeId) -> Result<&mut Inode, Errno> {
         let node = self.nodes.get_mut(id.index as usize);
         node.and_then(Option::as_mut).ok_or(Errno::BadDescriptor)
     }
 
-    pub fn entries(&self, id: NodeId) -> Result<&BTreeMap<Box<str>, NodeId>, Errno> {
+    pub fn entries(&self, id: InodeId) -> Result<&BTreeMap<Box<str>, InodeId>, Errno> {
         match &self.node(id)?.content {
-            Content::Directory(entries) => Ok(entries),
+            InodeContent::Directory(entries) => Ok(entries),
             _ => Err(Errno::NotDirectory),
         }
     }
 
-    fn entries_mut(&mut self, id: NodeId) -> Result<&mut BTreeMap<Box<str>, NodeId>, Errno> {
+    fn entries_mut(&mut self, id: InodeId) -> Result<&mut BTreeMap<Box<str>, InodeId>, Errno> {
         match &mut self.node_mut(id)?.content {
-            Content::Directory(entries) => Ok(entries),
+            InodeContent::Directory(entries) => Ok(entries),
             _ => Err(Errno::NotDirectory),
         }
     }
 
-    fn take(&mut self, bytes: usize) -> Result<(), Errno> {
+    fn charge(&mut self, bytes: usize) -> Result<(), Errno> {
         let used = self.used.checked_add(bytes).ok_or(Errno::NoSpace)?;
         if used > self.limit.min(self.allowance) {
             return Err(Errno::NoSpace);
@@ -182,15 +182,15 @@ impl Tree {
     /// Makes a node and gives it its first name.
     pub fn create(
         &mut self,
-        directory: NodeId,
+        directory: InodeId,
         name: &str,
-        content: Content,
+        content: InodeContent,
         now: u64,
-    ) -> Result<NodeId, Errno> {
-        if self.kept.is_some() && matches!(content, Content::Link(_)) {
+    ) -> Result<InodeId, Errno> {
+        if self.writeback.is_some() && matches!(content, InodeContent::Link(_)) {
             return Err(Errno::NotSupported);
         }
-        self.take(NODE_BYTES + content.bytes())?;
+        self.charge(NODE_BYTES + content.bytes())?;
         let (cost, free) = (
             NODE_BYTES + content.bytes(),
             self.nodes.iter().position(Option::is_none),
@@ -199,14 +199,14 @@ impl Tree {
         if free.is_none() {
             self.nodes.push(None);
         }
-        self.nodes[index] = Some(Node {
+        self.nodes[index] = Some(Inode {
             content,
-            stamp: 0,
-            names: 0,
-            holders: 0,
-            times: Times::all(now),
+            version: 0,
+            link_count: 0,
+            open_count: 0,
+            times: InodeTimes::all(now),
         });
-        let id = NodeId {
+        let id = InodeId {
             tree: self.number,
             index: index as u32,
         };
@@ -221,9 +221,9 @@ impl Tree {
     /// Gives a node one more name.
     pub fn link(
         &mut self,
-        directory: NodeId,
+        directory: InodeId,
         name: &str,
-        id: NodeId,
+        id: InodeId,
         now: u64,
     ) -> Result<(), Errno> {
         if name.len() > NAME_BYTES_MAX {
@@ -231,27 +231,28 @@ impl Tree {
         }
         let parent = self.node(directory)?;
         // A removed directory that somebody still has open.
-        if parent.names == 0 {
+        if parent.link_count == 0 {
             return Err(Errno::NoEntry);
         }
         if self.entries(directory)?.contains_key(name) {
             return Err(Errno::Exists);
         }
-        if self.kept.is_some() {
+        if self.writeback.is_some() {
             self.check_name(directory, name)?;
         }
-        self.take(name.len())?;
+        self.charge(name.len())?;
         self.entries_mut(directory)?.insert(name.into(), id);
-        self.node_mut(id)?.names += 1;
+        self.node_mut(id)?.link_count += 1;
         self.touch(directory, now)
     }
 
     /// The disk does not take all names, and to it `A` is `a`.
-    fn check_name(&self, directory: NodeId, name: &str) -> Result<(), Errno> {
-        let name = LongName::typed(name).map_err(|_| Errno::NameTooLong)?;
+    fn check_name(&self, directory: InodeId, name: &str) -> Result<(), Errno> {
+        let name = LongName::parse(name).map_err(|_| Errno::NameTooLong)?;
         name.check_new().map_err(|_| Errno::Invalid)?;
         let mut others = self.entries(directory)?.keys();
-        let is_alike = |other: &str| LongName::typed(other).is_ok_and(|it| it.is_alike(&name));
+        let is_alike =
+            |other: &str| LongName::parse(other).is_ok_and(|it| it.eq_ignore_case(&name));
         match others.any(|other| is_alike(other)) {
             true => Err(Errno::Exists),
             false => Ok(()),
@@ -259,23 +260,23 @@ impl Tree {
     }
 
     /// Takes a name away, whatever it names.
-    pub fn unlink(&mut self, directory: NodeId, name: &str, now: u64) -> Result<(), Errno> {
+    pub fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
         let id = self
             .entries_mut(directory)?
             .remove(name)
             .ok_or(Errno::NoEntry)?;
         self.used -= name.len();
         self.touch(directory, now)?;
-        self.node_mut(id)?.names -= 1;
+        self.node_mut(id)?.link_count -= 1;
         self.maybe_free(id);
         Ok(())
     }
 
-    fn touch(&mut self, id: NodeId, now: u64) -> Result<(), Errno> {
-        self.stamp += 1;
-        let stamp = self.stamp;
+    fn touch(&mut self, id: InodeId, now: u64) -> Result<(), Errno> {
+        self.version += 1;
+        let version = self.version;
         let node = self.node_mut(id)?;
-        node.stamp = stamp;
+        node.version = version;
         (node.times.modified, node.times.changed) = (now, now);
         Ok(())
     }
@@ -288,26 +289,28 @@ impl Tree {
         self.used
     }
 
-    pub const fn stamp(&self) -> u64 {
-        self.stamp
+    pub const fn version(&self) -> u64 {
+        self.version
     }
 
     /// Is there something that the disk does not have?
     pub fn is_unsaved(&self) -> bool {
-        self.kept
+        self.writeback
             .as_ref()
-            .is_some_and(|kept| kept.saved < self.stamp)
+            .is_some_and(|writeback| writeback.saved < self.version)
     }
 
     /// Is a node as safe as it will be? Else whoever keeps the tree is asked to see to it. Says why that has failed
     /// since there were so many failures.
-    pub fn sync(&mut self, id: NodeId, failures: u64) -> Option<Result<(), Errno>> {
-        let stamp = self.node(id).map_or(0, |node| node.stamp);
-        match &mut self.kept {
-            Some(kept) if stamp <= kept.saved => Some(Ok(())),
-            Some(kept) if kept.failures > failures => Some(kept.failure.map_or(Ok(()), Err)),
-            Some(kept) => {
-                kept.is_wanted = true;
+    pub fn sync(&mut self, id: InodeId, failures: u64) -> Option<Result<(), Errno>> {
+        let version = self.node(id).map_or(0, |node| node.version);
+        match &mut self.writeback {
+            Some(writeback) if version <= writeback.saved => Some(Ok(())),
+            Some(writeback) if writeback.failures > failures => {
+                Some(writeback.failure.map_or(Ok(()), Err))
+            }
+            Some(writeback) => {
+                writeback.is_requested = true;
                 None
             }
             None => Some(Ok(())),
@@ -315,35 +318,35 @@ impl Tree {
     }
 
     /// Somebody has it open.
-    pub fn hold(&mut self, id: NodeId) -> Result<(), Errno> {
-        self.node_mut(id)?.holders += 1;
+    pub fn hold(&mut self, id: InodeId) -> Result<(), Errno> {
+        self.node_mut(id)?.open_count += 1;
         Ok(())
     }
 
-    pub fn release(&mut self, id: NodeId) {
+    pub fn release(&mut self, id: InodeId) {
         if let Ok(node) = self.node_mut(id) {
             // A volume's root is given to programs without being held.
-            node.holders = node.holders.saturating_sub(1);
+            node.open_count = node.open_count.saturating_sub(1);
             self.maybe_free(id);
         }
     }
 
-    fn maybe_free(&mut self, id: NodeId) {
-        let place = &mut self.nodes[id.index as usize];
-        if let Some(node) = place.take_if(|node| node.names == 0 && node.holders == 0) {
+    fn maybe_free(&mut self, id: InodeId) {
+        let slot = &mut self.nodes[id.index as usize];
+        if let Some(node) = slot.take_if(|node| node.link_count == 0 && node.open_count == 0) {
             self.used -= NODE_BYTES + node.content.bytes();
         }
     }
 
-    fn file(&self, id: NodeId) -> Result<&Vec<u8>, Errno> {
+    fn file(&self, id: InodeId) -> Result<&Vec<u8>, Errno> {
         match &self.node(id)?.content {
-            Content::File(bytes) => Ok(bytes),
+            InodeContent::File(bytes) => Ok(bytes),
             _ => Err(Errno::IsDirectory),
         }
     }
 
     /// Fills `into` from there on; says with how much.
-    pub fn read(&self, id: NodeId, offset: u64, into: &mut [u8]) -> Result<usize, Errno> {
+    pub fn read(&self, id: InodeId, offset: u64, into: &mut [u8]) -> Result<usize, Errno> {
         let rest = usize::try_from(offset).ok();
         let rest = rest.and_then(|offset| self.file(id).ok()?.get(offset..));
         let rest = rest.unwrap_or_default();
@@ -353,25 +356,25 @@ impl Tree {
     }
 
     /// Writes all of it, and zeros before it where there was nothing.
-    pub fn write(&mut self, id: NodeId, offset: u64, bytes: &[u8], now: u64) -> Result<(), Errno> {
+    pub fn write(&mut self, id: InodeId, offset: u64, bytes: &[u8], now: u64) -> Result<(), Errno> {
         let start = usize::try_from(offset).map_err(|_| Errno::FileTooBig)?;
         let end = start.checked_add(bytes.len()).ok_or(Errno::FileTooBig)?;
         if end > self.file(id)?.len() {
             self.set_size(id, end as u64, now)?;
         }
-        if let Content::File(file) = &mut self.node_mut(id)?.content {
+        if let InodeContent::File(file) = &mut self.node_mut(id)?.content {
             file[start..end].copy_from_slice(bytes);
         }
         self.touch(id, now)
     }
 
-    pub fn set_size(&mut self, id: NodeId, size: u64, now: u64) -> Result<(), Errno> {
+    pub fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> Result<(), Errno> {
         let size = usize::try_from(size).map_err(|_| Errno::FileTooBig)?;
         let old = self.file(id)?.len();
         if size > old {
-            self.take(size - old)?;
+            self.charge(size - old)?;
         }
-        let Content::File(file) = &mut self.node_mut(id)?.content else {
+        let InodeContent::File(file) = &mut self.node_mut(id)?.content else {
             return Err(Errno::IsDirectory);
         };
         if file.try_grow(size.saturating_sub(old)).is_err() {

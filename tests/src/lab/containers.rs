@@ -72,7 +72,7 @@ impl Node {
             .virtio(Device::new("disk0", Role::Disk(disk)));
         let shape = change(shape);
         let mut guest = Guest::boot(&shape)?;
-        guest.lay_out()?;
+        guest.format_disk()?;
         guest.expect_reachable(&lab, GUEST.into())?;
         let node = Node {
             guest,
@@ -82,7 +82,7 @@ impl Node {
         };
         for file in files {
             let path = format!("/images/{}", file.file_stem().context("no name")?.display());
-            let said = node.curl(
+            let output = node.curl(
                 80,
                 &path,
                 &[
@@ -93,7 +93,7 @@ impl Node {
                     &file.to_string_lossy(),
                 ],
             );
-            said.context("the upload failed")?;
+            output.context("the upload failed")?;
         }
         Ok(node)
     }
@@ -141,7 +141,7 @@ impl Node {
         })
     }
 
-    pub fn printed(&mut self, name: &str) -> anyhow::Result<String> {
+    pub fn logs(&mut self, name: &str) -> anyhow::Result<String> {
         let report = self.guest.ask(&format!("containers logs {name}"))?;
         Ok(report.lines("")?.join("\n"))
     }

@@ -74,8 +74,8 @@ impl DhcpServer {
             directory.join("udhcpd.pid").display()
         );
         fs::write(&configuration, text).context("the configuration cannot be written")?;
-        let words = ["-f", &configuration.to_string_lossy()].map(String::from);
-        let mut server = Server::start(lab, "udhcpd", "udhcpd", words)?;
+        let arguments = ["-f", &configuration.to_string_lossy()].map(String::from);
+        let mut server = Server::start(lab, "udhcpd", "udhcpd", arguments)?;
         server.expect("started", READY_WITHIN)?;
         Ok(DhcpServer { server, leases })
     }

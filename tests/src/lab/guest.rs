@@ -13,7 +13,7 @@ use crate::poll;
 use crate::report::{self, Report};
 
 const COMMAND_WITHIN: Duration = Duration::from_secs(90);
-const LAID_OUT_WITHIN: Duration = Duration::from_secs(60);
+const FORMATTED_WITHIN: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 
 pub struct Guest {
@@ -49,11 +49,11 @@ impl Guest {
     }
 
     /// Lays out the disk, with the code that the kernel wants typed, and waits for its files.
-    pub fn lay_out(&mut self) -> anyhow::Result<()> {
+    pub fn format_disk(&mut self) -> anyhow::Result<()> {
         let command = "storage format disk0";
-        let code = poll::until("a disk that was looked at", LAID_OUT_WITHIN, || {
-            let (is_ok, said) = self.attempt(command)?;
-            let code = said.split(&format!("{command} ")).nth(1);
+        let code = poll::until("a disk that was looked at", FORMATTED_WITHIN, || {
+            let (is_ok, output) = self.attempt(command)?;
+            let code = output.split(&format!("{command} ")).nth(1);
             Ok(code
                 .filter(|_| is_ok)
                 .and_then(|code| Some(code.get(..8)?.to_string())))
@@ -63,13 +63,13 @@ impl Guest {
     }
 
     pub fn expect_files(&mut self) -> anyhow::Result<()> {
-        poll::until("the exchange partition", LAID_OUT_WITHIN, || {
+        poll::until("the exchange partition", FORMATTED_WITHIN, || {
             Ok(self.attempt("ls")?.0.then_some(()))
         })
     }
 
     /// The shell still takes commands and nothing broke an invariant.
-    pub fn is_well(&mut self) -> anyhow::Result<()> {
+    pub fn check_health(&mut self) -> anyhow::Result<()> {
         self.ask("status")?;
         let log = self.session.run_within("log error", COMMAND_WITHIN)?;
         ensure!(!log.output.contains("invariant"), "{}", log.output);
@@ -109,7 +109,7 @@ impl Guest {
                 .into_iter()
                 .filter(|(name, used)| {
                     let was = before.iter().find(|(known, _)| known == name);
-                    is_of_the_network(name) && was.is_none_or(|(_, was)| used > was)
+                    is_network_limit(name) && was.is_none_or(|(_, was)| used > was)
                 })
                 .collect();
             Ok(more.is_empty().then_some(()))
@@ -127,8 +127,8 @@ impl Guest {
 }
 
 /// Rings of records fill and the heap grows with what is looked at; the network's pools do not.
-fn is_of_the_network(name: &str) -> bool {
+fn is_network_limit(name: &str) -> bool {
     ["TCP_", "UDP_", "SERVICE_", "FLOWS", "HTTP_", "PINGS"]
         .iter()
-        .any(|beginning| name.starts_with(beginning))
+        .any(|prefix| name.starts_with(prefix))
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, SocketAddrV4, TcpStream, 
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::config::service::Service;
+use rayos_kernel::config::service::TestService;
 use rayos_kernel::net::services::{Pattern, StreamSum};
 use rayos_socket::checksum::checksum;
 use rustix::io::Errno;
@@ -15,15 +15,15 @@ use super::{GUEST, Lab};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(60);
 /// A retransmission after several losses may take long; nothing at all for so long is a failure.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+const IO_TIMEOUT: Duration = Duration::from_secs(120);
 const BUFFER_BYTES: usize = 64 * 1024;
 
 pub fn connect(lab: &Lab, address: IpAddr, port: u16) -> anyhow::Result<TcpStream> {
     lab.within(|| {
         let stream = TcpStream::connect_timeout(&SocketAddr::new(address, port), CONNECT_WITHIN)
             .with_context(|| format!("{address} port {port}"))?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
         Ok(stream)
     })
 }
@@ -78,17 +78,17 @@ pub fn ping(lab: &Lab, address: IpAddr, size: usize, timeout: Duration) -> anyho
 
 /// Sends so many bytes of the pattern to the discard service and returns their sum, once the machine has read all.
 pub fn send(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u64> {
-    let mut stream = connect(lab, address, Service::Discard.port())?;
+    let mut stream = connect(lab, address, TestService::Discard.port())?;
     let pattern = Pattern::new();
     let mut sum = StreamSum::new();
     while sum.bytes() < bytes {
-        let piece = pattern.piece(sum.bytes());
+        let chunk = pattern.chunk(sum.bytes());
         let left = usize::try_from(bytes - sum.bytes()).unwrap_or(usize::MAX);
-        let piece = &piece[..piece.len().min(left)];
+        let chunk = &chunk[..chunk.len().min(left)];
         stream
-            .write_all(piece)
+            .write_all(chunk)
             .with_context(|| format!("after {} bytes", sum.bytes()))?;
-        sum.add(piece);
+        sum.add(chunk);
     }
     stream.shutdown(Shutdown::Write)?;
     let answer = stream
@@ -100,7 +100,7 @@ pub fn send(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<u64> {
 
 /// Reads so many bytes of the machine's character generator; each of them must be the right one.
 pub fn receive(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
-    let mut stream = connect(lab, address, Service::Chargen.port())?;
+    let mut stream = connect(lab, address, TestService::Chargen.port())?;
     let pattern = Pattern::new();
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut received = 0;
@@ -111,10 +111,10 @@ pub fn receive(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
         ensure!(count > 0, "the machine stops after {received} bytes");
         let mut rest = &buffer[..count];
         while !rest.is_empty() {
-            let piece = pattern.piece(received);
-            let length = piece.len().min(rest.len());
+            let chunk = pattern.chunk(received);
+            let length = chunk.len().min(rest.len());
             ensure!(
-                rest[..length] == piece[..length],
+                rest[..length] == chunk[..length],
                 "wrong bytes behind byte {received}"
             );
             received += length as u64;
@@ -126,10 +126,10 @@ pub fn receive(lab: &Lab, address: IpAddr, bytes: u64) -> anyhow::Result<()> {
 
 /// Sends these bytes to the echo service and hears them again.
 pub fn echo(lab: &Lab, address: IpAddr, bytes: &[u8]) -> anyhow::Result<()> {
-    let mut stream = connect(lab, address, Service::Echo.port())?;
+    let mut stream = connect(lab, address, TestService::Echo.port())?;
     stream.write_all(bytes)?;
-    let mut heard = vec![0; bytes.len()];
-    stream.read_exact(&mut heard)?;
-    ensure!(heard == bytes, "the echo is not what was said");
+    let mut received = vec![0; bytes.len()];
+    stream.read_exact(&mut received)?;
+    ensure!(received == bytes, "the echo is not what was said");
     Ok(())
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
-use xtask::process::{self, Said};
+use xtask::process::{self, CommandOutput};
 use xtask::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 use xtask::qemu::{Boot, Shape};
 use xtask::workspace::Scratch;
@@ -103,23 +103,23 @@ impl Lab {
     }
 
     /// Runs a tool of the host inside, and returns what it says whether it succeeds or not.
-    pub fn tool(&self, program: &str, arguments: &[&str]) -> anyhow::Result<Said> {
+    pub fn tool(&self, program: &str, arguments: &[&str]) -> anyhow::Result<CommandOutput> {
         let mut command: Command = self.namespace.command(program)?;
         command.args(arguments);
-        process::ask(&mut command, Deadline::after(TOOL_WITHIN))
+        process::output(&mut command, Deadline::after(TOOL_WITHIN))
             .with_context(|| format!("{program} {arguments:?}"))
     }
 
     /// The same, and a failure is an error.
     pub fn run(&self, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
-        let said = self.tool(program, arguments)?;
+        let output = self.tool(program, arguments)?;
         ensure!(
-            said.success,
+            output.success,
             "{program} {arguments:?} fails: {}{}",
-            said.stdout,
-            said.stderr
+            output.stdout,
+            output.stderr
         );
-        Ok(said.stdout)
+        Ok(output.stdout)
     }
 
     /// Does this work inside; sockets that it makes stay inside.

@@ -27,9 +27,9 @@ const SEND_WITHIN: Duration = Duration::from_secs(60);
 pub struct Impairments {
     pub seed: u64,
     pub lost: u64,
-    pub doubled: u64,
+    pub duplicated: u64,
     /// Frames with one bit turned.
-    pub spoiled: u64,
+    pub corrupted: u64,
     /// Frames that are held back so that later ones overtake them.
     pub held_back: u64,
     pub held_back_for: Duration,
@@ -40,10 +40,10 @@ pub struct Impairments {
 /// What has happened, both ways together.
 #[derive(Debug, Default)]
 pub struct Counters {
-    pub carried: AtomicU64,
+    pub forwarded: AtomicU64,
     pub lost: AtomicU64,
-    pub doubled: AtomicU64,
-    pub spoiled: AtomicU64,
+    pub duplicated: AtomicU64,
+    pub corrupted: AtomicU64,
     pub held_back: AtomicU64,
     /// Frames that the other side did not take in time.
     pub refused: AtomicU64,
@@ -53,7 +53,7 @@ pub struct Counters {
 pub struct Wire {
     directory: PathBuf,
     pub counters: Arc<Counters>,
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     to_guest: UnixDatagram,
     threads: Vec<JoinHandle<()>>,
 }
@@ -68,16 +68,16 @@ impl Wire {
         };
         let (guest, host) = (bind("wire-guest")?, bind("wire-host")?);
         let counters = Arc::new(Counters::default());
-        let is_over = Arc::new(AtomicBool::new(false));
+        let should_stop = Arc::new(AtomicBool::new(false));
         let to_guest = guest.try_clone()?;
-        let ways = [
+        let directions = [
             (guest.try_clone()?, host.try_clone()?, "host", 1),
             (host, guest, "guest", 2),
         ];
-        let threads = ways.map(|(from, by, to, number)| {
-            let mut way = Way {
+        let threads = directions.map(|(from, via, to, number)| {
+            let mut forwarder = Forwarder {
                 from,
-                by,
+                via,
                 to: directory.join(format!("qemu-{to}")),
                 impairments,
                 prng: Prng::new(impairments.seed.wrapping_mul(2).wrapping_add(number)),
@@ -85,13 +85,13 @@ impl Wire {
                 count: 0,
                 counters: counters.clone(),
             };
-            let is_over = is_over.clone();
-            std::thread::spawn(move || way.carry(&is_over))
+            let should_stop = should_stop.clone();
+            std::thread::spawn(move || forwarder.run(&should_stop))
         });
         Ok(Wire {
             directory: directory.to_path_buf(),
             counters,
-            is_over,
+            should_stop,
             to_guest,
             threads: threads.into_iter().collect(),
         })
@@ -133,7 +133,7 @@ impl Wire {
 
 impl Drop for Wire {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             // A thread that panicked has carried nothing since; the test has noticed.
             let _ = thread.join();
@@ -143,40 +143,40 @@ impl Drop for Wire {
 
 /// A frame on its way. The heap's greatest is the one that is due first.
 #[derive(Debug, PartialEq, Eq)]
-struct Held {
+struct DelayedFrame {
     due: Instant,
     number: u64,
     frame: Vec<u8>,
 }
 
-impl Ord for Held {
+impl Ord for DelayedFrame {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (other.due, other.number).cmp(&(self.due, self.number))
     }
 }
 
-impl PartialOrd for Held {
+impl PartialOrd for DelayedFrame {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
 /// One direction.
-struct Way {
+struct Forwarder {
     from: UnixDatagram,
-    by: UnixDatagram,
+    via: UnixDatagram,
     to: PathBuf,
     impairments: Impairments,
     prng: Prng,
-    held: BinaryHeap<Held>,
+    held: BinaryHeap<DelayedFrame>,
     count: u64,
     counters: Arc<Counters>,
 }
 
-impl Way {
-    fn carry(&mut self, is_over: &AtomicBool) {
+impl Forwarder {
+    fn run(&mut self, should_stop: &AtomicBool) {
         let mut buffer = vec![0; FRAME_BYTES_MAX];
-        while !is_over.load(Ordering::Relaxed) {
+        while !should_stop.load(Ordering::Relaxed) {
             let now = Instant::now();
             while self.held.peek().is_some_and(|held| held.due <= now) {
                 if let Some(held) = self.held.pop() {
@@ -184,10 +184,10 @@ impl Way {
                 }
             }
             let due = self.held.peek().map(|held| held.due.duration_since(now));
-            let patience = due.unwrap_or(SLEEP_MAX).min(SLEEP_MAX);
+            let timeout = due.unwrap_or(SLEEP_MAX).min(SLEEP_MAX);
             // Zero would mean for ever.
-            let patience = patience.max(Duration::from_micros(50));
-            if self.from.set_read_timeout(Some(patience)).is_err() {
+            let timeout = timeout.max(Duration::from_micros(50));
+            if self.from.set_read_timeout(Some(timeout)).is_err() {
                 return;
             }
             if let Ok(count) = self.from.recv(&mut buffer) {
@@ -202,13 +202,13 @@ impl Way {
             self.counters.lost.fetch_add(1, Ordering::Relaxed);
             return;
         }
-        if self.happens(impairments.spoiled) {
-            self.counters.spoiled.fetch_add(1, Ordering::Relaxed);
+        if self.happens(impairments.corrupted) {
+            self.counters.corrupted.fetch_add(1, Ordering::Relaxed);
             let bit = self.prng.below(frame.len() as u64 * 8) as usize;
             frame[bit / 8] ^= 1 << (bit % 8);
         }
-        let copies = if self.happens(impairments.doubled) {
-            self.counters.doubled.fetch_add(1, Ordering::Relaxed);
+        let copies = if self.happens(impairments.duplicated) {
+            self.counters.duplicated.fetch_add(1, Ordering::Relaxed);
             2
         } else {
             1
@@ -224,7 +224,7 @@ impl Way {
                 continue;
             }
             self.count += 1;
-            self.held.push(Held {
+            self.held.push(DelayedFrame {
                 due: Instant::now() + delay,
                 number: self.count,
                 frame: frame.to_vec(),
@@ -237,8 +237,8 @@ impl Way {
     }
 
     fn deliver(&self, frame: &[u8]) {
-        let counter = match self.by.send_to(frame, &self.to) {
-            Ok(_) => &self.counters.carried,
+        let counter = match self.via.send_to(frame, &self.to) {
+            Ok(_) => &self.counters.forwarded,
             Err(_) => &self.counters.refused,
         };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -268,59 +268,59 @@ mod tests {
                 }
             }
         });
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         let mut frame = [0; 2];
         let mut receive = || {
             while guest.recv(&mut frame).is_ok() {
-                heard.push(u16::from_be_bytes(frame));
+                received.push(u16::from_be_bytes(frame));
             }
-            heard.len()
+            received.len()
         };
         let counters = wire.counters.clone();
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as usize;
         let deadline = Deadline::after(SEND_WITHIN);
-        while receive() + count(&counters.lost) < FRAMES + count(&counters.doubled) {
+        while receive() + count(&counters.lost) < FRAMES + count(&counters.duplicated) {
             assert!(!deadline.is_over(), "frames are missing: {counters:?}");
             std::thread::yield_now();
         }
         sender.join().unwrap();
         drop(wire);
         receive();
-        (heard, counters)
+        (received, counters)
     }
 
     #[test]
     fn a_good_wire_carries_everything_in_order() {
-        let (heard, _) = arrivals(Impairments::default());
-        assert_eq!(heard, (0..FRAMES as u16).collect::<Vec<_>>());
+        let (received, _) = arrivals(Impairments::default());
+        assert_eq!(received, (0..FRAMES as u16).collect::<Vec<_>>());
     }
 
     #[test]
-    fn what_a_bad_wire_does_is_counted_and_the_same_for_the_same_seed() {
+    fn impairments_are_counted_and_deterministic_for_a_seed() {
         let impairments = Impairments {
             seed: 7,
             lost: 100,
-            doubled: 50,
+            duplicated: 50,
             ..Impairments::default()
         };
-        let (heard, counters) = arrivals(impairments);
+        let (received, counters) = arrivals(impairments);
         let lost = counters.lost.load(Ordering::Relaxed) as usize;
-        let doubled = counters.doubled.load(Ordering::Relaxed) as usize;
-        assert!(lost > 10 && doubled > 5, "{counters:?}");
-        assert_eq!(heard.len(), FRAMES - lost + doubled);
-        assert_eq!(arrivals(impairments).0, heard);
+        let duplicated = counters.duplicated.load(Ordering::Relaxed) as usize;
+        assert!(lost > 10 && duplicated > 5, "{counters:?}");
+        assert_eq!(received.len(), FRAMES - lost + duplicated);
+        assert_eq!(arrivals(impairments).0, received);
     }
 
     #[test]
     fn held_back_frames_are_overtaken() {
-        let (heard, counters) = arrivals(Impairments {
+        let (received, counters) = arrivals(Impairments {
             seed: 3,
             held_back: 100,
             held_back_for: Duration::from_millis(30),
             ..Impairments::default()
         });
-        assert_eq!(heard.len(), FRAMES);
+        assert_eq!(received.len(), FRAMES);
         assert!(counters.held_back.load(Ordering::Relaxed) > 10);
-        assert!(heard.windows(2).any(|pair| pair[0] > pair[1]));
+        assert!(received.windows(2).any(|pair| pair[0] > pair[1]));
     }
 }

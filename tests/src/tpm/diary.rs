@@ -51,16 +51,16 @@ impl Registers {
 }
 
 /// Reads the diary of one run of a TPM.
-pub fn read(diary: &Path) -> anyhow::Result<Registers> {
-    let text = fs::read_to_string(diary).context("the TPM keeps no diary")?;
+pub fn read(path: &Path) -> anyhow::Result<Registers> {
+    let text = fs::read_to_string(path).context("the TPM keeps no diary")?;
     let mut registers = Registers::fresh();
     let mut extensions = 0;
     let messages = messages(&text)?;
     for pair in messages.chunks_exact(2) {
-        let [(true, command), (false, answer)] = pair else {
+        let [(true, command), (false, response)] = pair else {
             bail!("a command without an answer");
         };
-        if number(answer, 6)? != 0 {
+        if number(response, 6)? != 0 {
             continue;
         }
         match number(command, 6)? {
@@ -91,13 +91,13 @@ pub fn read(diary: &Path) -> anyhow::Result<Registers> {
 }
 
 /// Is the last thing that the TPM did to take a shutdown?
-pub fn ends_with_a_shutdown(diary: &Path) -> anyhow::Result<bool> {
-    let text = fs::read_to_string(diary).context("the TPM keeps no diary")?;
+pub fn ends_with_a_shutdown(path: &Path) -> anyhow::Result<bool> {
+    let text = fs::read_to_string(path).context("the TPM keeps no diary")?;
     let messages = messages(&text)?;
-    let Some([(true, command), (false, answer)]) = messages.last_chunk() else {
+    let Some([(true, command), (false, response)]) = messages.last_chunk() else {
         bail!("the diary does not end with an answer");
     };
-    Ok(number(command, 6)? == SHUTDOWN && number(answer, 6)? == 0)
+    Ok(number(command, 6)? == SHUTDOWN && number(response, 6)? == 0)
 }
 
 fn number(bytes: &[u8], at: usize) -> anyhow::Result<u32> {

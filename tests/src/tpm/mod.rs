@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use xtask::attest::bank::hex;
 use xtask::deadline::Deadline;
-use xtask::process::{self, Said};
+use xtask::process::{self, CommandOutput};
 use xtask::qemu::Swtpm;
 use xtask::workspace::Scratch;
 
@@ -52,9 +52,9 @@ pub struct Tools {
 
 impl Tools {
     /// Starts the TPM with this state.
-    pub fn on(state: &Path, diary: Option<&Path>) -> anyhow::Result<Tools> {
+    pub fn on(state: &Path, command_log: Option<&Path>) -> anyhow::Result<Tools> {
         Ok(Tools {
-            swtpm: Swtpm::for_tools(state, diary)?,
+            swtpm: Swtpm::for_tools(state, command_log)?,
             scratch: Scratch::new()?,
         })
     }
@@ -65,28 +65,28 @@ impl Tools {
     }
 
     /// Runs a tool and returns what it says, whether it succeeds or not.
-    pub fn ask(&self, line: &str) -> anyhow::Result<Said> {
-        let mut words = line.split_whitespace();
-        let program = words.next().context("no tool is named")?;
+    pub fn try_run(&self, line: &str) -> anyhow::Result<CommandOutput> {
+        let mut arguments = line.split_whitespace();
+        let program = arguments.next().context("no tool is named")?;
         let path = process::find_program(program).with_context(|| {
             format!("{program} is not installed; `cargo xtask doctor --install` installs it")
         })?;
         let address = self.swtpm.tools_address().context("it is for a machine")?;
         let mut command = Command::new(path);
         command
-            .args(words)
+            .args(arguments)
             .current_dir(self.scratch())
             .env("TPM2TOOLS_TCTI", address);
-        process::ask(&mut command, Deadline::after(TOOL_WITHIN))
+        process::output(&mut command, Deadline::after(TOOL_WITHIN))
     }
 
     /// Runs a tool that must succeed.
     pub fn run(&self, line: &str) -> anyhow::Result<String> {
-        let said = self.ask(line)?;
-        ensure!(said.success, "{line}: {}", said.stderr);
+        let output = self.try_run(line)?;
+        ensure!(output.success, "{line}: {}", output.stderr);
         // Nobody else does: there is no resource manager between the tools and the TPM.
-        self.ask("tpm2_flushcontext -t")?;
-        Ok(said.stdout)
+        self.try_run("tpm2_flushcontext -t")?;
+        Ok(output.stdout)
     }
 
     /// A file that a tool wrote.

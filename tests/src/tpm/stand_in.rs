@@ -51,10 +51,10 @@ pub fn registers(tools: &Tools, bank: Bank) -> anyhow::Result<Vec<Vec<u8>>> {
 /// Measures, and has the TPM sign.
 pub fn evidence(
     state: &Path,
-    diary: Option<&Path>,
+    command_log: Option<&Path>,
     nonce: &[u8],
 ) -> anyhow::Result<(Evidence, Tools)> {
-    let tools = Tools::on(state, diary)?;
+    let tools = Tools::on(state, command_log)?;
     let mut log = header();
     for register in 0..8 {
         measure(&tools, &mut log, register, EV_SEPARATOR, &[0; 4])?;
@@ -94,10 +94,13 @@ fn measure(
     data: &[u8],
 ) -> anyhow::Result<()> {
     let digests = Bank::ALL.map(|bank| (bank, bank.hash(&[data])));
-    let words = digests
+    let arguments = digests
         .each_ref()
         .map(|(bank, digest)| format!("{}={}", bank.name(), hex(digest)));
-    tools.run(&format!("tpm2_pcrextend {register}:{}", words.join(",")))?;
+    tools.run(&format!(
+        "tpm2_pcrextend {register}:{}",
+        arguments.join(",")
+    ))?;
     for number in [u32::try_from(register)?, kind, 4] {
         log.extend(number.to_le_bytes());
     }

@@ -21,13 +21,13 @@ const WITHIN: Duration = Duration::from_secs(60);
 const SLOW_CLIENTS: usize = 8;
 
 /// A machine on QEMU's network, and the port of this host that leads to its port 80.
-struct Served {
+struct HttpServer {
     guest: Guest,
     port: u16,
 }
 
-impl Served {
-    fn boot(setting: &str) -> anyhow::Result<Served> {
+impl HttpServer {
+    fn boot(setting: &str) -> anyhow::Result<HttpServer> {
         let device = Device::network("net0", Backend::User, HARDWARE_ADDRESS);
         let shape = Shape::new(Boot::Pvh)
             .display(Display::Absent)
@@ -43,7 +43,7 @@ impl Served {
             Ok((!leases.is_empty()).then_some(()))
         })?;
         let port = forward.host_port;
-        Ok(Served { guest, port })
+        Ok(HttpServer { guest, port })
     }
 
     fn connect(&self) -> anyhow::Result<TcpStream> {
@@ -53,52 +53,55 @@ impl Served {
     }
 
     /// One request on a connection of its own: status, head and body.
-    fn request(&self, line: &str, headers: &str, body: &str) -> anyhow::Result<Answer> {
+    fn request(&self, line: &str, headers: &str, body: &str) -> anyhow::Result<HttpResponse> {
         let length = body.len();
         let text = format!(
             "{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
         );
         let mut stream = self.connect()?;
         stream.write_all(text.as_bytes())?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Answer::parse(&answer).with_context(|| format!("{line}: {answer:?}"))
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        HttpResponse::parse(&response).with_context(|| format!("{line}: {response:?}"))
     }
 
     /// Follows the measurements until there are so many rows.
     fn watch(&self, rows: usize) -> anyhow::Result<()> {
         let mut stream = self.connect()?;
         stream.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
-        let (mut told, mut piece) = (String::new(), [0; 4096]);
-        while told.matches("\n\ndata: [").count() < rows {
-            let count = stream.read(&mut piece)?;
-            ensure!(count > 0, "the live view has ended: {told}");
-            told += std::str::from_utf8(&piece[..count])?;
+        let (mut received, mut chunk) = (String::new(), [0; 4096]);
+        while received.matches("\n\ndata: [").count() < rows {
+            let count = stream.read(&mut chunk)?;
+            ensure!(count > 0, "the live view has ended: {received}");
+            received += std::str::from_utf8(&chunk[..count])?;
         }
-        ensure!(told.contains("[\"cpu_busy\",\"0\",\"spent\"]"), "{told}");
+        ensure!(
+            received.contains("[\"cpu_busy\",\"0\",\"spent\"]"),
+            "{received}"
+        );
         Ok(())
     }
 
-    fn get(&self, path: &str) -> anyhow::Result<Answer> {
+    fn get(&self, path: &str) -> anyhow::Result<HttpResponse> {
         self.request(&format!("GET {path}"), "", "")
     }
 }
 
-struct Answer {
+struct HttpResponse {
     status: u16,
     head: String,
     body: String,
 }
 
-impl Answer {
-    fn parse(text: &str) -> anyhow::Result<Answer> {
+impl HttpResponse {
+    fn parse(text: &str) -> anyhow::Result<HttpResponse> {
         let (head, body) = text.split_once("\r\n\r\n").context("no end of the head")?;
         let status = head.split(' ').nth(1).context("no status")?;
-        Ok(Answer {
+        Ok(HttpResponse {
             status: status.parse()?,
             head: head.to_string(),
             body: match head.contains("Transfer-Encoding: chunked") {
-                true => joined(body)?,
+                true => decode_chunked(body)?,
                 false => body.to_string(),
             },
         })
@@ -106,7 +109,7 @@ impl Answer {
 }
 
 /// A body in chunks, put together.
-fn joined(mut chunks: &str) -> anyhow::Result<String> {
+fn decode_chunked(mut chunks: &str) -> anyhow::Result<String> {
     let mut body = String::new();
     loop {
         let (length, rest) = chunks.split_once("\r\n").context("no length of a chunk")?;
@@ -137,17 +140,17 @@ fn without_numbers(mut value: Value) -> Value {
 
 #[test]
 fn the_page_is_served_and_a_report_is_the_same_as_in_the_shell() {
-    let mut served = Served::boot("").unwrap();
-    let help = served.get("/api/v1").unwrap();
+    let mut server = HttpServer::boot("").unwrap();
+    let help = server.get("/api/v1").unwrap();
     assert_eq!(help.status, 200, "{}", help.body);
-    let page = served.get("/").unwrap();
+    let page = server.get("/").unwrap();
     assert_eq!(page.status, 200);
     assert!(page.body.starts_with("<!doctype html>") && page.body.ends_with("</html>\n"));
     for asset in ["/page.css", "/main.js", "/favicon.ico"] {
         assert!(page.body.contains(asset), "the page does not use {asset}");
-        assert_eq!(served.get(asset).unwrap().status, 200, "{asset}");
+        assert_eq!(server.get(asset).unwrap().status, 200, "{asset}");
     }
-    served.watch(3).unwrap();
+    server.watch(3).unwrap();
     for (command, path) in [
         ("help", ""),
         ("version", "/version"),
@@ -158,19 +161,19 @@ fn the_page_is_served_and_a_report_is_the_same_as_in_the_shell() {
         ("echo a;b", "/echo/a%3Bb"),
     ] {
         let typed = command.replace("a;b", "'a;b'");
-        let (_, shell) = served.guest.attempt(&typed).unwrap();
-        let answer = served.get(&format!("/api/v1{path}")).unwrap();
-        let both = [shell.as_str(), &answer.body].map(|text| report::parse_line(text).unwrap());
+        let (_, shell) = server.guest.attempt(&typed).unwrap();
+        let response = server.get(&format!("/api/v1{path}")).unwrap();
+        let both = [shell.as_str(), &response.body].map(|text| report::parse_line(text).unwrap());
         let [shell, web] = both.map(without_numbers);
         assert_eq!(shell["report"], web["report"], "{command}");
         assert_eq!(web["ok"], true, "{command}");
     }
-    served.guest.is_well().unwrap();
+    server.guest.check_health().unwrap();
 }
 
 #[test]
-fn who_may_do_what_and_no_answer_shows_the_token() {
-    let mut served = Served::boot(&format!("token={TOKEN} debug=1 panic=halt")).unwrap();
+fn requests_are_authorised_and_the_token_never_leaks() {
+    let mut server = HttpServer::boot(&format!("token={TOKEN} debug=1 panic=halt")).unwrap();
     let good = format!("Authorization: Bearer {TOKEN}\r\n");
     let wrong = "Authorization: Bearer wrong-horse\r\n";
     let rule = "/firewall/add/deny/tcp/from/any/to/any/port/23";
@@ -206,14 +209,20 @@ fn who_may_do_what_and_no_answer_shows_the_token() {
         ("GET", "/uptime", "", 200),
     ] {
         let line = format!("{method} /api/v1{path}");
-        let answer = served.request(&line, headers, "").unwrap();
-        let said = format!("{line} {headers:?}: {} {}", answer.head, answer.body);
-        assert_eq!(answer.status, status, "{said}");
-        assert_eq!(answer.status == 429, answer.head.contains("Retry-After: "));
-        assert!(!said.contains(TOKEN) || headers.contains(TOKEN), "{said}");
-        assert!(!answer.head.contains(TOKEN) && !answer.body.contains(TOKEN));
+        let response = server.request(&line, headers, "").unwrap();
+        let output = format!("{line} {headers:?}: {} {}", response.head, response.body);
+        assert_eq!(response.status, status, "{output}");
+        assert_eq!(
+            response.status == 429,
+            response.head.contains("Retry-After: ")
+        );
+        assert!(
+            !output.contains(TOKEN) || headers.contains(TOKEN),
+            "{output}"
+        );
+        assert!(!response.head.contains(TOKEN) && !response.body.contains(TOKEN));
     }
-    let (_, listed) = served.guest.attempt("firewall list").unwrap();
+    let (_, listed) = server.guest.attempt("firewall list").unwrap();
     assert!(listed.contains("port 23"), "{listed}");
     for command in [
         "status",
@@ -224,55 +233,58 @@ fn who_may_do_what_and_no_answer_shows_the_token() {
         "device audit",
         "version",
     ] {
-        let (_, said) = served.guest.attempt(command).unwrap();
-        assert!(!said.contains(TOKEN), "{command}: {said}");
+        let (_, output) = server.guest.attempt(command).unwrap();
+        assert!(!output.contains(TOKEN), "{command}: {output}");
     }
     // The command answers before it breaks the kernel.
-    served.guest.ask("debug panic").unwrap();
-    let report = PanicReport::wait(&mut served.guest.session, WITHIN).unwrap();
+    server.guest.ask("debug panic").unwrap();
+    let report = PanicReport::wait(&mut server.guest.session, WITHIN).unwrap();
     assert!(!report.text().contains(TOKEN), "{}", report.text());
-    let log = std::fs::read_to_string(served.guest.session.serial_log()).unwrap();
+    let log = std::fs::read_to_string(server.guest.session.serial_log()).unwrap();
     assert!(!log.contains(TOKEN), "{log}");
 }
 
 #[test]
-fn without_a_token_nobody_changes_anything_but_prometheus_reads_all() {
+fn without_a_token_the_api_is_read_only_and_exporters_work() {
     let (collector, syslog) = (Collector::start().unwrap(), SyslogServer::start().unwrap());
     let settings = [collector.setting(), syslog.setting().unwrap()].join(" ");
-    let mut served = Served::boot(&settings).unwrap();
-    prometheus_reads(&served).unwrap();
-    a_collector_gets_whole_traces(&mut served, &collector).unwrap();
+    let mut server = HttpServer::boot(&settings).unwrap();
+    prometheus_reads(&server).unwrap();
+    a_collector_gets_whole_traces(&mut server, &collector).unwrap();
     a_syslog_server_gets_the_log(&syslog).unwrap();
-    pprof_gets_bytes(&mut served).unwrap();
+    pprof_gets_bytes(&mut server).unwrap();
     let headers = format!("Authorization: Bearer {TOKEN}\r\n");
-    let answer = served.request("POST /api/v1/uptime", &headers, "").unwrap();
-    assert_eq!(answer.status, 403, "{}", answer.body);
-    assert!(answer.body.contains("token="), "{}", answer.body);
+    let response = server.request("POST /api/v1/uptime", &headers, "").unwrap();
+    assert_eq!(response.status, 403, "{}", response.body);
+    assert!(response.body.contains("token="), "{}", response.body);
     // Nor is shown what others did.
-    let answer = served
+    let response = server
         .request("GET /api/v1/audit/tail", &headers, "")
         .unwrap();
-    assert_eq!(answer.status, 403, "{}", answer.body);
+    assert_eq!(response.status, 403, "{}", response.body);
 }
 
 /// Both formats of `/metrics` are there.
-fn prometheus_reads(served: &Served) -> anyhow::Result<()> {
-    let open = served.get("/metrics")?;
+fn prometheus_reads(server: &HttpServer) -> anyhow::Result<()> {
+    let open = server.get("/metrics")?;
     ensure!(open.status == 200 && open.head.contains("application/openmetrics-text"));
     ensure!(open.body.ends_with("\n# EOF\n"), "{}", open.body);
-    let plain = served.request("GET /metrics", "Accept: text/plain\r\n", "")?;
+    let plain = server.request("GET /metrics", "Accept: text/plain\r\n", "")?;
     ensure!(plain.status == 200 && plain.head.contains("text/plain"));
     Ok(())
 }
 
 /// Each request is a span of the trace that the client has begun, and each parent is there.
-fn a_collector_gets_whole_traces(served: &mut Served, collector: &Collector) -> anyhow::Result<()> {
+fn a_collector_gets_whole_traces(
+    server: &mut HttpServer,
+    collector: &Collector,
+) -> anyhow::Result<()> {
     const TRACE: u128 = 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736;
     const CLIENT: u64 = 0x00f0_67aa_0ba9_02b7;
     let header = format!("traceparent: 00-{TRACE:032x}-{CLIENT:016x}-01\r\n");
-    let answer = served.request("GET /api/v1/uptime", &header, "")?;
-    ensure!(answer.status == 200, "{}", answer.body);
-    a_collector_misses_nothing(served, collector)?;
+    let response = server.request("GET /api/v1/uptime", &header, "")?;
+    ensure!(response.status == 200, "{}", response.body);
+    a_collector_misses_nothing(server, collector)?;
     let mut spans = collector.spans()?;
     spans.retain(|span| span.trace_id == TRACE.to_be_bytes());
     ensure!(!spans.is_empty(), "the client's trace is missing");
@@ -286,18 +298,21 @@ fn a_collector_gets_whole_traces(served: &mut Served, collector: &Collector) -> 
 }
 
 /// Whatever it was like meanwhile: busy, slow or dead.
-fn a_collector_misses_nothing(served: &mut Served, collector: &Collector) -> anyhow::Result<()> {
-    served.guest.ask("trace sampling 100")?;
+fn a_collector_misses_nothing(
+    server: &mut HttpServer,
+    collector: &Collector,
+) -> anyhow::Result<()> {
+    server.guest.ask("trace sampling 100")?;
     poll::until("a collector that has recovered", WITHIN, || {
         // The kernel sends a full batch at once, and a smaller one only after 5 s.
         for _ in 0..4 {
-            served.get("/api/v1/uptime")?;
+            server.get("/api/v1/uptime")?;
         }
         Ok(collector.has_recovered().then_some(()))
     })?;
-    served.guest.ask("trace sampling 0")?;
+    server.guest.ask("trace sampling 0")?;
     poll::until("all spans at the collector", WITHIN, || {
-        let report = served.guest.ask("trace export")?;
+        let report = server.guest.ask("trace export")?;
         let counted = report.fields("export")?;
         let count = |name: &str| counted[name].as_u64().context("not counted");
         ensure!(
@@ -310,7 +325,7 @@ fn a_collector_misses_nothing(served: &mut Served, collector: &Collector) -> any
             .map(|span| &span.span_id)
             .collect::<BTreeSet<_>>();
         ensure!(ids.len() == spans.len(), "a span came twice");
-        let status = served.guest.ask("trace status")?;
+        let status = server.guest.ask("trace status")?;
         let ended = status.fields("tracing")?["spans_ended"].as_u64();
         let is_all = count("delivered")? == spans.len() as u64 && ended == Some(spans.len() as u64);
         Ok((is_all && count("retried")? >= FAILURES).then_some(()))
@@ -330,32 +345,32 @@ fn a_syslog_server_gets_the_log(syslog: &SyslogServer) -> anyhow::Result<()> {
 }
 
 /// The shell writes text only, and a profile for pprof is a gzip file.
-fn pprof_gets_bytes(served: &mut Served) -> anyhow::Result<()> {
-    served.guest.ask("profile start --rate 1000")?;
-    served.guest.ask("selftest jobs 1")?;
-    served.guest.ask("profile stop")?;
-    let mut stream = served.connect()?;
+fn pprof_gets_bytes(server: &mut HttpServer) -> anyhow::Result<()> {
+    server.guest.ask("profile start --rate 1000")?;
+    server.guest.ask("selftest jobs 1")?;
+    server.guest.ask("profile stop")?;
+    let mut stream = server.connect()?;
     let request =
         b"GET /debug/pprof/profile HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
     stream.write_all(request)?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    ensure!(answer.starts_with(b"HTTP/1.1 200 "), "{answer:?}");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    ensure!(response.starts_with(b"HTTP/1.1 200 "), "{response:?}");
     ensure!(
-        answer.windows(4).any(|it| it == [0x1f, 0x8b, 8, 0]),
-        "{answer:?}"
+        response.windows(4).any(|it| it == [0x1f, 0x8b, 8, 0]),
+        "{response:?}"
     );
     Ok(())
 }
 
 #[test]
 fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
-    let mut served = Served::boot("").unwrap();
-    let before = served.guest.usage().unwrap();
+    let mut server = HttpServer::boot("").unwrap();
+    let before = server.guest.usage().unwrap();
     let began = Instant::now();
     let mut slow: Vec<TcpStream> = Vec::new();
     for _ in 0..SLOW_CLIENTS {
-        let mut stream = served.connect().unwrap();
+        let mut stream = server.connect().unwrap();
         stream
             .write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\nX-Slow: ")
             .unwrap();
@@ -367,17 +382,17 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         false => 200,
     };
     if !form::is_long() {
-        form::say_skipped("200 of 1,000 connections; `cargo xtask test --long` opens all");
+        form::record_skipped("200 of 1,000 connections; `cargo xtask test --long` opens all");
     }
     for _ in 0..count {
-        assert_eq!(served.get("/").unwrap().status, 200);
+        assert_eq!(server.get("/").unwrap().status, 200);
     }
-    pipelines(&served).unwrap();
+    pipelines(&server).unwrap();
     let mut cut = 0;
     poll::until("the slow ones cut off", WITHIN, || {
         let mut rest = Vec::new();
         for mut stream in slow.drain(..) {
-            match said(&mut stream)? {
+            match read_or_drip(&mut stream)? {
                 None => rest.push(stream),
                 Some(text) => {
                     ensure!(text.starts_with("HTTP/1.1 408 "), "{text:?}");
@@ -386,7 +401,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
             }
         }
         slow = rest;
-        ensure!(served.get("/api/v1/uptime")?.status == 200);
+        ensure!(server.get("/api/v1/uptime")?.status == 200);
         Ok(slow.is_empty().then_some(()))
     })
     .unwrap();
@@ -397,7 +412,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
     );
     // What remembers ended connections keeps them for a minute by design; the rest is as before.
     poll::until("the pools as they were", WITHIN, || {
-        let now = served.guest.usage()?;
+        let now = server.guest.usage()?;
         let held = now.iter().find(|(name, used)| {
             let was = before.iter().find(|(known, _)| known == name);
             is_released(name) && was.is_some_and(|(_, was)| used > was)
@@ -405,7 +420,7 @@ fn slow_clients_are_cut_off_while_others_are_served_and_nothing_leaks() {
         Ok(held.is_none().then_some(()))
     })
     .unwrap();
-    served.guest.is_well().unwrap();
+    server.guest.check_health().unwrap();
 }
 
 fn is_released(name: &str) -> bool {
@@ -420,7 +435,7 @@ fn is_released(name: &str) -> bool {
 }
 
 /// What has come, none while nothing has; one more byte is dripped then.
-fn said(stream: &mut TcpStream) -> anyhow::Result<Option<String>> {
+fn read_or_drip(stream: &mut TcpStream) -> anyhow::Result<Option<String>> {
     let mut bytes = [0; 1024];
     match stream.read(&mut bytes) {
         Ok(count) => Ok(Some(String::from_utf8_lossy(&bytes[..count]).into_owned())),
@@ -433,8 +448,8 @@ fn said(stream: &mut TcpStream) -> anyhow::Result<Option<String>> {
 }
 
 /// Requests that are sent before an answer is read are answered in their order.
-fn pipelines(served: &Served) -> anyhow::Result<()> {
-    let mut stream = served.connect()?;
+fn pipelines(server: &HttpServer) -> anyhow::Result<()> {
+    let mut stream = server.connect()?;
     let words: Vec<String> = (0..20).map(|number| format!("word-{number}.")).collect();
     let mut text = String::new();
     for word in &words {
@@ -442,14 +457,14 @@ fn pipelines(served: &Served) -> anyhow::Result<()> {
     }
     text += "GET /favicon.ico HTTP/1.0\r\n\r\n";
     stream.write_all(text.as_bytes())?;
-    let mut answers = String::new();
-    stream.read_to_string(&mut answers)?;
-    let mut rest = answers.as_str();
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses)?;
+    let mut rest = responses.as_str();
     for word in &words {
-        let (_, behind) = rest
+        let (_, after) = rest
             .split_once(&format!("[\"{word}\"]"))
-            .with_context(|| format!("{word} is missing or out of order in {answers}"))?;
-        rest = behind;
+            .with_context(|| format!("{word} is missing or out of order in {responses}"))?;
+        rest = after;
     }
     ensure!(rest.contains("<svg "), "{rest}");
     Ok(())
@@ -466,19 +481,19 @@ mod interop {
     #[test]
     fn promtool_accepts_the_metrics() -> anyhow::Result<()> {
         // With exporters, whose metrics are checked, too.
-        let served = Served::boot("otlp=http://10.0.2.2:9 syslog=10.0.2.2:9")?;
-        let plain = served.request("GET /metrics", "Accept: text/plain\r\n", "")?;
+        let server = HttpServer::boot("otlp=http://10.0.2.2:9 syslog=10.0.2.2:9")?;
+        let plain = server.request("GET /metrics", "Accept: text/plain\r\n", "")?;
         let scratch = Scratch::new()?;
         std::fs::write(scratch.path().join("metrics"), &plain.body)?;
         let mut promtool = Command::new("sh");
         promtool.args(["-c", "promtool check metrics <metrics"]);
-        let said = process::ask(
+        let output = process::output(
             promtool.current_dir(scratch.path()),
             Deadline::after(WITHIN),
         )?;
-        let text = said.stdout + &said.stderr;
+        let text = output.stdout + &output.stderr;
         ensure!(
-            plain.status == 200 && said.success && text.is_empty(),
+            plain.status == 200 && output.success && text.is_empty(),
             "{text}"
         );
         Ok(())

@@ -25,5 +25,5 @@ fn a_node_with_an_authorised_key_starts_the_key_exchange() -> anyhow::Result<()>
         start.starts_with(VERSION) && start.ends_with(&[SSH_MSG_KEXINIT]),
         "{start:?}"
     );
-    guest.is_well()
+    guest.check_health()
 }

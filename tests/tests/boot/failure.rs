@@ -19,7 +19,7 @@ fn shape(cores: u32) -> Shape {
 }
 
 /// Breaks a kernel, and returns what it reports and the session that it ended.
-fn break_by(shape: &Shape, command: &str) -> anyhow::Result<(PanicReport, Session)> {
+fn crash_with(shape: &Shape, command: &str) -> anyhow::Result<(PanicReport, Session)> {
     let mut session = match command {
         "debug hang" => Session::boot(&shape.clone().device(&FAST_CLOCK))?,
         _ => Session::boot(shape)?,
@@ -35,15 +35,15 @@ fn machine(session: &mut Session) -> anyhow::Result<&mut Machine> {
 }
 
 /// Every function that a report names must be a place in the kernel's sources, and the trace ring must speak.
-fn is_worth_reading(report: &PanicReport) -> anyhow::Result<()> {
+fn check_report(report: &PanicReport) -> anyhow::Result<()> {
     let frames = report.frames()?;
     ensure!(frames.len() >= 3, "hardly a backtrace:\n{}", report.text());
     for frame in &frames {
         let function = frame.function.as_deref().unwrap_or_default();
         // Assembly has names and no lines.
-        let is_placed = frame.source.is_some() || function.starts_with("rayos_platform::arch::");
+        let has_location = frame.source.is_some() || function.starts_with("rayos_platform::arch::");
         ensure!(
-            !function.is_empty() && is_placed,
+            !function.is_empty() && has_location,
             "{:#x} has no name or no place:\n{}",
             frame.address,
             report.text()
@@ -58,7 +58,7 @@ fn is_worth_reading(report: &PanicReport) -> anyhow::Result<()> {
 }
 
 /// A frame of this function stands on a line with this text.
-fn stands_on(report: &PanicReport, function: &str, text: &str) -> anyhow::Result<()> {
+fn expect_frame(report: &PanicReport, function: &str, text: &str) -> anyhow::Result<()> {
     let frames = report.frames()?;
     let own = frames
         .iter()
@@ -75,26 +75,26 @@ fn stands_on(report: &PanicReport, function: &str, text: &str) -> anyhow::Result
 }
 
 #[test]
-fn a_panic_says_why_and_who_called_whom() {
-    let (report, _session) = break_by(&shape(2), "debug panic").unwrap();
+fn a_panic_reports_its_reason_and_backtrace() {
+    let (report, _session) = crash_with(&shape(2), "debug panic").unwrap();
     let reason = report.reason().unwrap();
     assert!(
         reason.starts_with("debug panic requested (crates/kernel/src/failure.rs:"),
         "{reason}"
     );
     assert!(report.text().contains("core 0, thread \"control\", "));
-    is_worth_reading(&report).unwrap();
-    stands_on(&report, "rayos_kernel::failure::provoke", "panic!(").unwrap();
-    stands_on(&report, "rayos_kernel::boot::control::run", ".tick()").unwrap();
+    check_report(&report).unwrap();
+    expect_frame(&report, "rayos_kernel::failure::provoke", "panic!(").unwrap();
+    expect_frame(&report, "rayos_kernel::boot::control::run", ".tick()").unwrap();
 }
 
 #[test]
 fn a_fault_shows_its_address_and_the_registers() {
-    let (report, _session) = break_by(&shape(2), "debug fault").unwrap();
+    let (report, _session) = crash_with(&shape(2), "debug fault").unwrap();
     let reason = report.reason().unwrap();
     assert!(reason.starts_with("page fault: "), "{reason}");
     assert!(reason.ends_with("not mapped"), "{reason}");
-    is_worth_reading(&report).unwrap();
+    check_report(&report).unwrap();
     let address = report.register("cr2").unwrap();
     assert!(reason.contains(&format!(" of {address:#x}, ")), "{reason}");
     // What failed is the top of the backtrace.
@@ -109,20 +109,20 @@ fn a_fault_shows_its_address_and_the_registers() {
 
 #[test]
 fn a_stack_overflow_names_the_stack_and_the_function_that_used_it_up() {
-    let (report, _session) = break_by(&shape(2), "debug overflow").unwrap();
+    let (report, _session) = crash_with(&shape(2), "debug overflow").unwrap();
     let reason = report.reason().unwrap();
     assert!(
         reason.contains("\"control\"") && reason.contains("stack"),
         "{reason}"
     );
-    is_worth_reading(&report).unwrap();
-    stands_on(
+    check_report(&report).unwrap();
+    expect_frame(
         &report,
         "rayos_kernel::failure::overflow",
         "overflow(depth + 1)",
     )
     .unwrap();
-    stands_on(&report, "rayos_kernel::boot::control::run", ".tick()").unwrap();
+    expect_frame(&report, "rayos_kernel::boot::control::run", ".tick()").unwrap();
     assert!(report.text().contains("repeated "), "{}", report.text());
 }
 
@@ -130,23 +130,23 @@ fn a_stack_overflow_names_the_stack_and_the_function_that_used_it_up() {
 pub fn names_the_hang(report: &PanicReport) -> anyhow::Result<()> {
     let reason = report.reason()?;
     ensure!(reason.contains("the control loop hangs"), "{reason}");
-    is_worth_reading(report)?;
+    check_report(report)?;
     report.frame_of("rayos_kernel::failure::hang")?;
-    stands_on(report, "rayos_kernel::failure::provoke", "hang()")?;
-    stands_on(report, "rayos_kernel::boot::control::run", ".tick()")
+    expect_frame(report, "rayos_kernel::failure::provoke", "hang()")?;
+    expect_frame(report, "rayos_kernel::boot::control::run", ".tick()")
 }
 
 #[test]
 fn a_hang_is_caught_and_named_from_another_core() {
-    let (report, _session) = break_by(&shape(2), "debug hang").unwrap();
+    let (report, _session) = crash_with(&shape(2), "debug hang").unwrap();
     names_the_hang(&report).unwrap();
 }
 
 /// Every way to break the kernel.
-const WAYS: [&str; 4] = ["debug panic", "debug fault", "debug overflow", "debug hang"];
+const CRASH_COMMANDS: [&str; 4] = ["debug panic", "debug fault", "debug overflow", "debug hang"];
 
 fn resets_after(command: &str) -> anyhow::Result<()> {
-    let (report, mut session) = break_by(&shape(2).setting("panic=reboot"), command)?;
+    let (report, mut session) = crash_with(&shape(2).setting("panic=reboot"), command)?;
     ensure!(report.end() == Some("rebooting"), "{}", report.text());
     let ending = machine(&mut session)?.wait(Deadline::after(END_WITHIN))?;
     let reason = ending.and_then(|ending| ending.reason);
@@ -159,7 +159,7 @@ fn resets_after(command: &str) -> anyhow::Result<()> {
 
 fn halts_after(command: &str) -> anyhow::Result<()> {
     let cores = 2;
-    let (report, mut session) = break_by(&shape(cores).setting("panic=halt"), command)?;
+    let (report, mut session) = crash_with(&shape(cores).setting("panic=halt"), command)?;
     ensure!(report.end() == Some("halted"), "{}", report.text());
     let machine = machine(&mut session)?;
     cores::wait_until_halted_for_ever(machine, cores, END_WITHIN)?;
@@ -168,50 +168,50 @@ fn halts_after(command: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn all(ways: &[&str], check: impl Fn(&str) -> anyhow::Result<()>) {
-    for way in ways {
-        if let Err(error) = check(way) {
-            panic!("{way}: {error:#}");
+fn all(commands: &[&str], check: impl Fn(&str) -> anyhow::Result<()>) {
+    for command in commands {
+        if let Err(error) = check(command) {
+            panic!("{command}: {error:#}");
         }
     }
 }
 
 #[test]
-fn a_kernel_that_is_told_to_reboot_resets_the_machine_after_its_report() {
-    all(&WAYS, resets_after);
+fn panic_reboot_resets_the_machine_after_the_report() {
+    all(&CRASH_COMMANDS, resets_after);
 }
 
 #[test]
-fn a_kernel_that_is_told_to_halt_stops_every_core_after_its_report() {
-    all(&WAYS, halts_after);
+fn panic_halt_stops_every_core_after_the_report() {
+    all(&CRASH_COMMANDS, halts_after);
 }
 
 #[test]
-fn a_panic_is_told_whole_while_the_other_cores_are_busy() {
+fn a_panic_report_is_complete_while_the_other_cores_are_busy() {
     let cores = 4;
     let shape = shape(cores).setting("panic=halt");
-    for way in ["debug panic", "debug fault", "debug overflow"] {
+    for command in ["debug panic", "debug fault", "debug overflow"] {
         let mut session = Session::boot(&shape).unwrap();
         // Threads on every core that run and are pre-empted for longer than this test lasts.
         assert!(session.run("selftest preemption 600").unwrap().ok);
-        assert!(session.run(way).unwrap().ok);
+        assert!(session.run(command).unwrap().ok);
         let report = PanicReport::wait(&mut session, REPORT_WITHIN).unwrap();
-        is_worth_reading(&report).unwrap();
-        stands_on(&report, "rayos_kernel::boot::control::run", ".tick()").unwrap();
+        check_report(&report).unwrap();
+        expect_frame(&report, "rayos_kernel::boot::control::run", ".tick()").unwrap();
         let machine = machine(&mut session).unwrap();
         cores::wait_until_halted_for_ever(machine, cores, END_WITHIN).unwrap();
     }
 }
 
 #[test]
-fn a_kernel_that_was_not_booted_for_it_cannot_be_broken() {
+fn crash_commands_require_the_debug_setting() {
     let mut session = Session::boot(&Shape::new(Boot::Pvh)).unwrap();
-    for way in WAYS {
-        let answer = session.run(way).unwrap();
-        assert!(!answer.ok, "{way}: {}", answer.output);
+    for command in CRASH_COMMANDS {
+        let answer = session.run(command).unwrap();
+        assert!(!answer.ok, "{command}: {}", answer.output);
         assert!(
             answer.output.contains("debug=1"),
-            "{way}: {}",
+            "{command}: {}",
             answer.output
         );
     }
@@ -219,14 +219,14 @@ fn a_kernel_that_was_not_booted_for_it_cannot_be_broken() {
 }
 
 #[test]
-fn a_person_at_the_prompt_reads_the_report_too() {
+fn the_interactive_shell_shows_the_panic_report() {
     use xtask::session::{PROMPT, Terminal};
     let mut terminal = Terminal::boot(&shape(2), REPORT_WITHIN).unwrap();
     terminal.expect(PROMPT, REPORT_WITHIN).unwrap();
     terminal.send(b"debug panic\r", REPORT_WITHIN).unwrap();
     terminal.expect("\x18", REPORT_WITHIN).unwrap();
     let report = PanicReport::of(&terminal.expect("\x04", REPORT_WITHIN).unwrap());
-    is_worth_reading(&report).unwrap();
+    check_report(&report).unwrap();
     let failure = terminal.expect(PROMPT, END_WITHIN).unwrap_err();
     assert!(matches!(failure, Failure::Ended(_)), "{failure}");
 }

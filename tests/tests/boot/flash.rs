@@ -14,14 +14,14 @@ const IMAGE_BYTES: usize = 3_000_320;
 const DEVICE_BYTES: u64 = 16 << 20;
 
 /// A loop device that is taken apart when dropped.
-struct Loop {
+struct LoopDevice {
     device: PathBuf,
     scratch: Scratch,
 }
 
-impl Loop {
+impl LoopDevice {
     /// `Err` says why this machine can have none.
-    fn new() -> Result<Loop, String> {
+    fn new() -> Result<LoopDevice, String> {
         let scratch = Scratch::new().map_err(|error| error.to_string())?;
         let file = scratch.path().join("stick");
         fs::write(&file, "").map_err(|error| error.to_string())?;
@@ -31,7 +31,7 @@ impl Loop {
             .and_then(|file| file.set_len(DEVICE_BYTES))
             .map_err(|error| error.to_string())?;
         let device = tool("losetup", &["--find", "--show", &file.to_string_lossy()])?;
-        Ok(Loop {
+        Ok(LoopDevice {
             device: PathBuf::from(device.trim()),
             scratch,
         })
@@ -68,7 +68,7 @@ impl Loop {
     }
 }
 
-impl Drop for Loop {
+impl Drop for LoopDevice {
     fn drop(&mut self) {
         // It fails only when the device is gone already.
         let _ = tool("losetup", &["--detach", &self.device.to_string_lossy()]);
@@ -77,24 +77,24 @@ impl Drop for Loop {
 
 fn tool(name: &str, arguments: &[&str]) -> Result<String, String> {
     let program = process::find_program(name).ok_or(format!("{name} is not installed"))?;
-    let said = process::ask(
+    let output = process::output(
         Command::new(program).args(arguments),
         Deadline::after(TOOL_WITHIN),
     )
     .map_err(|error| error.to_string())?;
-    if said.success {
-        Ok(said.stdout)
+    if output.success {
+        Ok(output.stdout)
     } else {
-        Err(format!("{name}: {}", said.stderr.trim()))
+        Err(format!("{name}: {}", output.stderr.trim()))
     }
 }
 
 /// The loop device, or `None` after saying why there is none.
-fn loop_device() -> Option<Loop> {
-    match Loop::new() {
+fn loop_device() -> Option<LoopDevice> {
+    match LoopDevice::new() {
         Ok(device) => Some(device),
         Err(reason) => {
-            rayos_tests::form::say_skipped(&format!(
+            rayos_tests::form::record_skipped(&format!(
                 "a loop device needs root and losetup ({reason})"
             ));
             None

@@ -10,7 +10,7 @@ use rayos_tests::lab::guest::Guest;
 const WITHIN: Duration = Duration::from_secs(180);
 
 #[test]
-fn the_agent_outlasts_nonsense_and_a_missing_disk_is_reported() {
+fn the_agent_survives_garbage_and_a_missing_disk_is_reported() {
     let lab = Lab::new().unwrap();
     let socket = lab.scratch().path().join("agent");
     let backend = format!(
@@ -38,9 +38,9 @@ fn the_agent_outlasts_nonsense_and_a_missing_disk_is_reported() {
         stream.write_all(request).unwrap();
         while !answers.next().unwrap().unwrap().ends_with(wanted) {}
     };
-    let nonsense = [&[b'['; 3000][..], b"7 }\n\"\x80\" {\"execute\":\xff"].concat();
+    let garbage = [&[b'['; 3000][..], b"7 }\n\"\x80\" {\"execute\":\xff"].concat();
     let sync = br#"{"execute":"guest-sync-delimited","arguments":{"id":42}}"#;
-    expect(&[&nonsense[..], sync].concat(), b"\xff{\"return\":42}");
+    expect(&[&garbage[..], sync].concat(), b"\xff{\"return\":42}");
     expect(
         br#"{"execute":"guest-exec"}"#,
         br#"guest-exec has not been found"}}"#,
@@ -49,7 +49,7 @@ fn the_agent_outlasts_nonsense_and_a_missing_disk_is_reported() {
         br#"{"execute":"guest-get-host-name"}"#,
         br#"{"host-name":"lonely"}}"#,
     );
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 mod interop {
@@ -82,7 +82,7 @@ mod interop {
     fn seed(lab: &Lab, file_system: &str) -> PathBuf {
         let seed = lab.scratch().path().join("node7-seed.img");
         let (network, user) = (example(lab, "network-config"), example(lab, "user-data"));
-        let words = [
+        let arguments = [
             "-f",
             file_system,
             "-N",
@@ -90,12 +90,12 @@ mod interop {
             seed.to_str().unwrap(),
             &user,
         ];
-        lab.run("cloud-localds", &words).unwrap();
+        lab.run("cloud-localds", &arguments).unwrap();
         seed
     }
 
     #[test]
-    fn a_nocloud_disk_gives_address_token_and_cluster_key_but_only_if_it_is_wanted() {
+    fn a_nocloud_disk_sets_address_token_and_cluster_key_only_if_enabled() {
         for (file_system, setting) in [("iso", "nocloud"), ("vfat", "nocloud"), ("iso", "off")] {
             let lab = Lab::new().unwrap();
             let disk = Device::new("seed", Role::Disk(seed(&lab, file_system)));
@@ -140,9 +140,14 @@ mod interop {
         command
             .arg(workspace::root().join("tests/libvirt/drive.sh"))
             .arg(directory);
-        let said = process::ask(&mut command, Deadline::after(WITHIN)).unwrap();
-        let is_named = said.stdout.contains("RayOS") && said.stdout.contains(": node7");
-        assert!(said.success && is_named, "{}{}", said.stdout, said.stderr);
-        println!("{}", said.stdout);
+        let output = process::output(&mut command, Deadline::after(WITHIN)).unwrap();
+        let is_named = output.stdout.contains("RayOS") && output.stdout.contains(": node7");
+        assert!(
+            output.success && is_named,
+            "{}{}",
+            output.stdout,
+            output.stderr
+        );
+        println!("{}", output.stdout);
     }
 }

@@ -10,16 +10,16 @@ use anyhow::{Context, ensure};
 use rayos_tests::form;
 use rayos_tests::report::{self, Report};
 use serde_json::Value;
-use xtask::qemu::{Boot, Platform, Shape, UEFI_LEAST_MIB};
+use xtask::qemu::{Boot, Platform, Shape, UEFI_MIN_MIB};
 
 const COMMANDS: [&str; 5] = ["version", "cpu", "mem", "threads", "limits"];
 const CORES: [u32; 3] = [1, 2, 4];
 const MEMORY_MIB: [u32; 2] = [64, 4096];
 
 /// What a PC keeps for itself at its lower end, for video memory and firmware, and what QEMU puts its tables in.
-const KEPT_BY_PC_BYTES: u64 = 1 << 20;
+const PC_RESERVED_BYTES: u64 = 1 << 20;
 /// What OVMF keeps besides: the code and data that outlive the boot services, its variables, ACPI tables.
-const KEPT_BY_UEFI_BYTES: u64 = 12 << 20;
+const UEFI_RESERVED_BYTES: u64 = 12 << 20;
 
 /// A machine's answers to all the commands.
 struct Machine {
@@ -45,14 +45,14 @@ impl Machine {
 }
 
 /// The machine that all others are compared with.
-fn usual_machine() -> &'static Machine {
-    static USUAL: OnceLock<Machine> = OnceLock::new();
-    USUAL.get_or_init(|| Machine::ask(&Shape::new(Boot::Pvh)).unwrap())
+fn reference_machine() -> &'static Machine {
+    static REFERENCE: OnceLock<Machine> = OnceLock::new();
+    REFERENCE.get_or_init(|| Machine::ask(&Shape::new(Boot::Pvh)).unwrap())
 }
 
 /// Titles, keys, columns and units are the same, and so are the rows that do not depend on the machine.
-fn tells_the_same(machine: &Machine, usual: &Machine) -> anyhow::Result<()> {
-    for (report, expected) in machine.reports.iter().zip(&usual.reports) {
+fn check_same_structure(machine: &Machine, reference: &Machine) -> anyhow::Result<()> {
+    for (report, expected) in machine.reports.iter().zip(&reference.reports) {
         let (outline, expected) = (report.outline()?, expected.outline()?);
         ensure!(
             outline == expected,
@@ -66,7 +66,7 @@ fn tells_the_same(machine: &Machine, usual: &Machine) -> anyhow::Result<()> {
     ] {
         for column in columns {
             let values = machine.report(command)?.column(title, column)?;
-            let expected = usual.report(command)?.column(title, column)?;
+            let expected = reference.report(command)?.column(title, column)?;
             ensure!(
                 values == expected,
                 "{title}: {values:?} and not {expected:?}"
@@ -76,17 +76,17 @@ fn tells_the_same(machine: &Machine, usual: &Machine) -> anyhow::Result<()> {
     let version = |machine: &Machine| {
         Ok::<_, anyhow::Error>(machine.report("version")?.fields("version")?.clone())
     };
-    ensure!(version(machine)? == version(usual)?, "another version");
+    ensure!(version(machine)? == version(reference)?, "another version");
     Ok(())
 }
 
 /// Every core that QEMU gave is there and runs.
-fn tells_the_cores(machine: &Machine) -> anyhow::Result<()> {
+fn check_cores(machine: &Machine) -> anyhow::Result<()> {
     let cores = u64::from(machine.shape.cores);
     let cpu = machine.report("cpu")?;
     for key in ["cores_present", "cores_online"] {
-        let told = cpu.number("processor", key)?;
-        ensure!(told == cores, "{key} is {told}");
+        let reported = cpu.number("processor", key)?;
+        ensure!(reported == cores, "{key} is {reported}");
     }
     ensure!(cpu.number("processor", "clock_hz")? > 0, "no clock");
     let online = cpu.column("cores", "online")?;
@@ -100,7 +100,7 @@ fn tells_the_cores(machine: &Machine) -> anyhow::Result<()> {
 }
 
 /// The kernel's own threads, and an idle one for each core.
-fn tells_the_threads(machine: &Machine) -> anyhow::Result<()> {
+fn check_threads(machine: &Machine) -> anyhow::Result<()> {
     let names = column_of_texts(machine.report("threads")?, "threads", "name")?;
     let idle = (0..machine.shape.cores).map(|core| format!("idle-{core}"));
     let own = ["control", "watchdog"].map(str::to_string);
@@ -116,17 +116,17 @@ fn tells_the_threads(machine: &Machine) -> anyhow::Result<()> {
 }
 
 /// The sum is what QEMU gave, less what firmware keeps, and each byte of it stands in one of the parts.
-fn tells_the_memory(machine: &Machine) -> anyhow::Result<()> {
+fn check_memory(machine: &Machine) -> anyhow::Result<()> {
     let memory = machine.report("mem")?;
     let number = |key| memory.number("memory", key);
     let total = number("total_bytes")?;
     let given = u64::from(machine.shape.memory_mib) << 20;
-    let kept_max = match machine.shape.boot {
-        Boot::Pvh | Boot::Bios => KEPT_BY_PC_BYTES,
-        Boot::Uefi => KEPT_BY_PC_BYTES + KEPT_BY_UEFI_BYTES,
+    let reserved_max = match machine.shape.boot {
+        Boot::Pvh | Boot::Bios => PC_RESERVED_BYTES,
+        Boot::Uefi => PC_RESERVED_BYTES + UEFI_RESERVED_BYTES,
     };
     ensure!(
-        total <= given && given - total <= kept_max,
+        total <= given && given - total <= reserved_max,
         "{total} bytes of {given}; {} are missing",
         given as i64 - total as i64
     );
@@ -152,10 +152,10 @@ fn column_of_texts(report: &Report, title: &str, column: &str) -> anyhow::Result
 
 fn check(shape: &Shape) -> anyhow::Result<()> {
     let machine = Machine::ask(shape)?;
-    tells_the_same(&machine, usual_machine())?;
-    tells_the_cores(&machine)?;
-    tells_the_threads(&machine)?;
-    tells_the_memory(&machine)
+    check_same_structure(&machine, reference_machine())?;
+    check_cores(&machine)?;
+    check_threads(&machine)?;
+    check_memory(&machine)
 }
 
 fn check_all(shapes: &[Shape]) {
@@ -186,7 +186,7 @@ fn check_all(shapes: &[Shape]) {
 
 fn shape(boot: Boot, cores: u32, memory_mib: u32) -> Shape {
     let memory_mib = match boot {
-        Boot::Uefi => memory_mib.max(UEFI_LEAST_MIB),
+        Boot::Uefi => memory_mib.max(UEFI_MIN_MIB),
         _ => memory_mib,
     };
     Shape::new(boot).cores(cores).memory_mib(memory_mib)
@@ -202,12 +202,12 @@ fn every_size(boot: Boot) -> Vec<Shape> {
 }
 
 #[test]
-fn the_kernel_booted_directly_tells_the_same_of_every_size_of_machine() {
+fn reports_are_consistent_for_every_machine_size() {
     check_all(&every_size(Boot::Pvh));
 }
 
 #[test]
-fn the_kernel_tells_the_same_on_every_board() {
+fn reports_are_consistent_on_every_board() {
     let boards = [Platform::Q35, Platform::Pc, Platform::Microvm];
     let mut shapes = Vec::new();
     for platform in boards {
@@ -222,7 +222,7 @@ fn the_kernel_tells_the_same_on_every_board() {
 }
 
 #[test]
-fn the_kernel_tells_the_same_on_every_processor() {
+fn reports_are_consistent_on_every_processor() {
     let processors = ["Nehalem", "EPYC", "max"];
     check_all(&processors.map(|processor| shape(Boot::Pvh, 2, 256).processor(processor)));
 }
@@ -231,13 +231,13 @@ mod interop {
     use super::*;
 
     #[test]
-    fn the_kernel_booted_by_bios_tells_the_same() {
+    fn reports_are_consistent_after_a_bios_boot() {
         let corners = vec![shape(Boot::Bios, 1, 64), shape(Boot::Bios, 4, 4096)];
         check_all(&form::cases(corners, || every_size(Boot::Bios)));
     }
 
     #[test]
-    fn the_kernel_booted_by_uefi_tells_the_same() {
+    fn reports_are_consistent_after_a_uefi_boot() {
         let corners = vec![shape(Boot::Uefi, 4, 64), shape(Boot::Uefi, 1, 4096)];
         check_all(&form::cases(corners, || every_size(Boot::Uefi)));
     }

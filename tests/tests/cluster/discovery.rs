@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use rayos_tests::poll;
-use rayos_tests::prometheus::Hook;
+use rayos_tests::prometheus::WebhookReceiver;
 use rayos_tests::report::Report;
-use xtask::cluster::{Cluster, Plan, Weather};
+use xtask::cluster::{Cluster, NetworkFaults, Plan};
 
 use super::client::{self, leader};
 
@@ -17,9 +17,9 @@ fn state(cluster: &mut Cluster, at: u8, of: u8) -> anyhow::Result<Option<String>
     let answer = cluster.run(at, "cluster peers | json")?;
     let report = Report::parse(&answer.output)?;
     let nodes = report.column("peers", "node")?;
-    let place = nodes.iter().position(|node| **node == of);
+    let index = nodes.iter().position(|node| **node == of);
     let states = report.column("peers", "state")?;
-    Ok(place.and_then(|place| Some(states[place].as_str()?.to_string())))
+    Ok(index.and_then(|index| Some(states[index].as_str()?.to_string())))
 }
 
 fn expect_state(cluster: &mut Cluster, (at, of): (u8, u8), wanted: &str) -> anyhow::Result<()> {
@@ -43,7 +43,7 @@ fn expect_all(cluster: &mut Cluster, nodes: &[u8], wanted: &str) -> anyhow::Resu
 fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Result<()> {
     let mut plan = Plan::new(4).setting(3, "cluster-key=another-key-0123456789abcdef0123");
     plan.machine = plan.machine.memory_mib(64).setting("founders=2");
-    plan.stranger = Some(4);
+    plan.keyless_node = Some(4);
     let mut cluster = Cluster::boot(&plan)?;
     expect_all(&mut cluster, &[1, 2], "joined")?;
     for (at, of) in [(1, 3), (3, 1)] {
@@ -81,10 +81,10 @@ fn run(cluster: &mut Cluster, node: u8, line: &str) -> anyhow::Result<String> {
 }
 
 /// The receiver of a webhook is told of the leader's death and of its return.
-fn expect_seen_death_and_return(cluster: &mut Cluster) -> anyhow::Result<()> {
+fn expect_crash_and_recovery_alerts(cluster: &mut Cluster) -> anyhow::Result<()> {
     let leader = leader(cluster)?;
     let witness = leader % 3 + 1;
-    let hook = Hook::listen()?;
+    let hook = WebhookReceiver::listen()?;
     let url = format!("http://10.0.2.2:{}/", hook.port);
     run(cluster, witness, &format!("monitor webhook {url}"))?;
     run(
@@ -102,7 +102,7 @@ fn expect_seen_death_and_return(cluster: &mut Cluster) -> anyhow::Result<()> {
 fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     let mut plan = Plan::new(3);
     plan.machine = plan.machine.setting("founders=3");
-    plan.weather = Weather {
+    plan.faults = NetworkFaults {
         lost_percent: 5.0,
         doubled_percent: 5.0,
         reordered_percent: 5.0,
@@ -124,7 +124,7 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
         ensure!(ping.ok || is_dropped, "{}", ping.output);
         Ok(ping.ok.then_some(()))
     })?;
-    expect_seen_death_and_return(&mut cluster)?;
+    expect_crash_and_recovery_alerts(&mut cluster)?;
     expect_all(&mut cluster, &[1, 2, 3], "joined")
 }
 
@@ -168,13 +168,13 @@ mod interop {
         let prometheus = Prometheus::start(&ports, "max(rayos_cluster_nodes_gone)>0")?;
         run(cluster, witness, "profile start --for 1s")?;
         let mut browser = Browser::open(cluster.port(witness, 80).context("no port")?)?;
-        browser.ask("moves")?;
+        browser.run("moves")?;
         let is_long = form::is_long();
         let more = MORE_PAGES.into_iter().filter(|_| is_long);
         for page in PAGES.into_iter().chain(more) {
-            browser.ask(&format!("judge {page}"))?;
+            browser.run(&format!("judge {page}"))?;
         }
-        browser.ask(&format!("judge traces/{trace} trace"))?;
+        browser.run(&format!("judge traces/{trace} trace"))?;
         let (scrapes, within) = match is_long {
             true => (SCRAPES_LONG, Duration::from_secs(3000)),
             false => (SCRAPES, SEEN_WITHIN),
@@ -188,12 +188,12 @@ mod interop {
 
         let killed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
         cluster.crash(leader)?;
-        let seen: u128 = browser.ask(&format!("lost {leader}"))?.parse()?;
+        let seen: u128 = browser.run(&format!("lost {leader}"))?.parse()?;
         println!("dashboard: a dead leader shows after {} ms", seen - killed);
         expect_alert(&prometheus, true)?;
         cluster.start(&[leader])?;
         expect_alert(&prometheus, false)?;
-        let problems = browser.ask("problems")?;
+        let problems = browser.run("problems")?;
         ensure!(problems.is_empty(), "the browser's console: {problems}");
         Ok(())
     }

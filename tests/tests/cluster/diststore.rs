@@ -54,7 +54,7 @@ impl Site {
         Self::boot(Plan::new(nodes), disks, mebibytes)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         Duration::from_secs(240 + 10 * self.mebibytes)
     }
 
@@ -64,12 +64,12 @@ impl Site {
 
     /// Repeats a command until its answer has the text; returns what follows that.
     fn expect(&mut self, node: u8, command: &str, text: &str) -> Result<String> {
-        let mut said = String::new();
-        let found = poll::until(text, self.patience(), || {
-            said = self.cluster.run(node, command)?.output;
-            Ok(said.split_once(text).map(|it| it.1.to_string()))
+        let mut output = String::new();
+        let found = poll::until(text, self.timeout(), || {
+            output = self.cluster.run(node, command)?.output;
+            Ok(output.split_once(text).map(|it| it.1.to_string()))
         });
-        found.with_context(|| said + &self.describe())
+        found.with_context(|| output + &self.describe())
     }
 
     fn expect_state(&mut self, node: u8, state: &str) -> Result<()> {
@@ -80,7 +80,7 @@ impl Site {
     }
 
     fn describe(&mut self) -> String {
-        let asked = self.cluster.numbers().flat_map(|node| {
+        let commands = self.cluster.numbers().flat_map(|node| {
             [
                 "diststore status",
                 "diststore nodes",
@@ -89,7 +89,7 @@ impl Site {
             ]
             .map(|it| (node, it))
         });
-        asked
+        commands
             .map(|(node, line)| {
                 self.cluster
                     .run(node, line)
@@ -117,7 +117,7 @@ mod interop {
     use std::process::Command;
 
     use anyhow::ensure;
-    use rayos_partition::Layout;
+    use rayos_partition::DiskLayout;
     use rayos_tests::form;
     use xtask::deadline::Deadline;
     use xtask::guest::{self, System};
@@ -135,7 +135,7 @@ mod interop {
                 .read(true)
                 .write(true)
                 .open(image(&self.disks, node)?)?;
-            let layout = Layout::plan(0, disk.metadata()?.len() / 512).ok();
+            let layout = DiskLayout::plan(0, disk.metadata()?.len() / 512).ok();
             let pool = layout.context("the disk is too small")?.pool.first * 512;
             let end = disk
                 .metadata()?
@@ -156,9 +156,9 @@ mod interop {
                 .map(drop)
         }
 
-        fn with_objects(nodes: u8, usual_mebibytes: u64) -> Result<Self> {
-            let mebibytes =
-                std::env::var("RAYOS_OBJECTS_MIB").map_or(Ok(usual_mebibytes), |it| it.parse())?;
+        fn with_objects(nodes: u8, default_mebibytes: u64) -> Result<Self> {
+            let mebibytes = std::env::var("RAYOS_OBJECTS_MIB")
+                .map_or(Ok(default_mebibytes), |it| it.parse())?;
             let mut site = Self::with_blank_disks(nodes, mebibytes)?;
             site.client(1, "fill")?;
             Ok(site)
@@ -170,10 +170,10 @@ mod interop {
             python
                 .arg(workspace::root().join("tests/s3/client.py"))
                 .args([&port, &self.secret, action, &self.mebibytes.to_string()]);
-            let said = process::ask(&mut python, Deadline::after(self.patience()))
+            let output = process::output(&mut python, Deadline::after(self.timeout()))
                 .with_context(|| self.describe())?;
-            print!("node {node}: {}", said.stdout);
-            ensure!(said.success, "{}{}", said.stderr, self.describe());
+            print!("node {node}: {}", output.stdout);
+            ensure!(output.success, "{}{}", output.stderr, self.describe());
             Ok(())
         }
     }
@@ -208,7 +208,7 @@ mod interop {
     #[test]
     fn objects_outlive_the_loss_of_each_disk_in_turn() -> Result<()> {
         if !form::is_long() {
-            form::say_skipped("it takes minutes; `cargo xtask test --interop --long` runs it");
+            form::record_skipped("it takes minutes; `cargo xtask test --interop --long` runs it");
             return Ok(());
         }
         let mut site = Site::with_objects(4, 12)?;
@@ -247,7 +247,7 @@ echo load is over
     fn disks_with_fio(plan: &Plan) -> Result<Scratch> {
         let (disks, root) = (Scratch::new()?, Scratch::new()?);
         guest::make(System::Debian, disks.path())?;
-        linux::take_with_libraries(root.path(), Path::new("/usr/bin/fio"))?;
+        linux::copy_with_libraries(root.path(), Path::new("/usr/bin/fio"))?;
         linux::write_program(&root.path().join("load"), LOAD)?;
         // Linux unpacks one archive after the other.
         let ram_disk = disks.path().join(guest::RAM_DISK);
@@ -271,7 +271,7 @@ echo load is over
     #[test]
     fn linux_verifies_its_disk_while_a_node_is_killed() -> Result<()> {
         if !form::is_long() {
-            form::say_skipped("it takes minutes; `cargo xtask test --interop --long` runs it");
+            form::record_skipped("it takes minutes; `cargo xtask test --interop --long` runs it");
             return Ok(());
         }
         let mut plan = Plan::new(3);
@@ -289,7 +289,7 @@ echo load is over
                     .number("this node", "written_bytes")
             };
             let goal = written(site)? + (2 << 20);
-            let waited = poll::until("writes", site.patience(), || {
+            let waited = poll::until("writes", site.timeout(), || {
                 Ok((written(site)? >= goal).then_some(()))
             });
             waited.with_context(|| {
@@ -310,8 +310,8 @@ echo load is over
         }
         site.ask(1, "vm type one 'touch /stop'")?;
         site.expect(1, "vm logs one", "load is over")?;
-        let printed = site.cluster.run(1, "vm logs one 200")?.output;
-        let rounds = printed.split("fio ").skip(1).map(|it| {
+        let logs = site.cluster.run(1, "vm logs one 200")?.output;
+        let rounds = logs.split("fio ").skip(1).map(|it| {
             it.split([' ', '"'])
                 .map_while(|it| it.parse().ok())
                 .collect()
@@ -320,7 +320,7 @@ echo load is over
         println!("status, error, longest read and write in us: {rounds:?}");
         ensure!(
             !rounds.is_empty() && rounds.iter().all(|it| matches!(it[..], [0, 0, _, _])),
-            "{printed}"
+            "{logs}"
         );
         Ok(())
     }

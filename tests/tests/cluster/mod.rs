@@ -1,9 +1,9 @@
 //! Consensus and the replicated services.
 
 mod client;
-mod crowd;
 mod discovery;
 mod diststore;
+mod many_clients;
 mod notary;
 mod shards;
 mod store;

@@ -5,8 +5,8 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::cluster::notary::Document;
-use rayos_pbft::{Lie, Sizes};
+use rayos_kernel::cluster::notary::NotaryDocument;
+use rayos_pbft::{ByzantineFault, QuorumSizes};
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll, xtask_binary};
 use xtask::cluster::{Cluster, Plan};
@@ -15,7 +15,7 @@ use xtask::workspace::Scratch;
 /// Several liars may have to be replaced first, on busy hosts.
 const WITHIN: Duration = Duration::from_secs(120);
 
-struct Trial {
+struct Rig {
     cluster: Cluster,
     /// What honest nodes were told is in the ledger.
     texts: Vec<String>,
@@ -23,8 +23,8 @@ struct Trial {
     disks: Scratch,
 }
 
-impl Trial {
-    fn boot(nodes: u8) -> anyhow::Result<Trial> {
+impl Rig {
+    fn boot(nodes: u8) -> anyhow::Result<Rig> {
         let mut plan = Plan::new(nodes);
         let settings = format!("founders={nodes} debug=1");
         plan.machine = plan.machine.setting(&settings);
@@ -33,7 +33,7 @@ impl Trial {
         plan.has_tpm = true;
         let disks = Scratch::new()?;
         plan.disks = Some(disks.path().into());
-        Ok(Trial {
+        Ok(Rig {
             cluster: Cluster::boot(&plan)?,
             texts: Vec::new(),
             ledgers: HashSet::new(),
@@ -47,7 +47,7 @@ impl Trial {
             let answer = self.cluster.run(node, &format!("bft append \"{text}\""))?;
             Ok(answer.ok.then_some(answer.output))
         })?;
-        let document = Document::find(&certificate);
+        let document = NotaryDocument::find(&certificate);
         let document = document.map_err(|error| anyhow::anyhow!("{error}: {certificate}"))?;
         let verdict = document.verify();
         ensure!(verdict.is_ok(), "{verdict:?}: {certificate}");
@@ -91,25 +91,28 @@ impl Trial {
     }
 
     /// As many as may lie do so together, the leader among them. Then they are honest again.
-    fn endure(&mut self, lie: &str) -> anyhow::Result<()> {
+    fn run_with_fault(&mut self, fault: &str) -> anyhow::Result<()> {
         let all: Vec<u8> = self.cluster.numbers().collect();
         let leader = self.leader(&all)?;
         let next = all.iter().cycle().skip(usize::from(leader) - 1);
         let mut next = next.take(all.len()).copied();
-        let liars: Vec<u8> = next.by_ref().take(Sizes::of(all.len()).faulty).collect();
+        let byzantine: Vec<u8> = next
+            .by_ref()
+            .take(QuorumSizes::of(all.len()).faulty)
+            .collect();
         let honest: Vec<u8> = next.collect();
-        let together: String = liars.iter().map(|node| format!(" {node}")).collect();
-        self.order(&liars, &format!("bft inject {lie}{together}"))?;
+        let colluders: String = byzantine.iter().map(|node| format!(" {node}")).collect();
+        self.run_on(&byzantine, &format!("bft inject {fault}{colluders}"))?;
         for node in &honest {
-            self.append(*node, &format!("{lie} at node {node}"))?;
+            self.append(*node, &format!("{fault} at node {node}"))?;
         }
         self.expect_one_ledger(&honest)?;
-        self.order(&liars, "bft inject none")?;
+        self.run_on(&byzantine, "bft inject none")?;
         // What they have signed twice is behind everybody before others begin to lie.
         self.expect_one_ledger(&all)
     }
 
-    fn order(&mut self, nodes: &[u8], line: &str) -> anyhow::Result<()> {
+    fn run_on(&mut self, nodes: &[u8], line: &str) -> anyhow::Result<()> {
         for node in nodes {
             let answer = self.cluster.run(*node, line)?;
             ensure!(answer.ok, "{line}: {}", answer.output);
@@ -118,34 +121,34 @@ impl Trial {
     }
 
     /// The number of the newest entry with these words in it.
-    fn find(&mut self, node: u8, words: &str) -> anyhow::Result<u64> {
-        poll::until(words, WITHIN, || {
+    fn find(&mut self, node: u8, needle: &str) -> anyhow::Result<u64> {
+        poll::until(needle, WITHIN, || {
             let answer = self.cluster.run(node, "bft entries 256 | json")?;
             let report = Report::parse(&answer.output)?;
             let texts = report.column("entries", "text")?;
-            let place = texts
+            let index = texts
                 .iter()
-                .rposition(|text| text.to_string().contains(words));
+                .rposition(|text| text.to_string().contains(needle));
             let numbers = report.column("entries", "entry")?;
-            Ok(place.and_then(|place| numbers[place].as_u64()))
+            Ok(index.and_then(|index| numbers[index].as_u64()))
         })
     }
 
     /// Anchors a node's audit trail, and returns a directory with the TPM quote that node 1 has of it.
     fn export_quote(&mut self, node: u8) -> anyhow::Result<Scratch> {
-        self.order(&[node], "audit anchor")?;
+        self.run_on(&[node], "audit anchor")?;
         let entry = self.find(1, &format!("TPM quote of node {node}"))?;
         let certificate = self.cluster.run(1, &format!("bft certificate {entry}"))?;
         let scratch = Scratch::new()?;
         let directory = scratch.path().to_string_lossy().into_owned();
         let arguments = ["bft", "verify", "-", "--quote", &directory];
-        let said = xtask_binary::call(&arguments, &certificate.output, WITHIN)?;
-        ensure!(said.success, "{said:?}");
+        let output = xtask_binary::call(&arguments, &certificate.output, WITHIN)?;
+        ensure!(output.success, "{output:?}");
         Ok(scratch)
     }
 
     /// The others know what a machine had booted and done, whatever its owner says later.
-    fn expect_rewritten_past_found(&mut self, node: u8) -> anyhow::Result<()> {
+    fn expect_audit_rewrite_detected(&mut self, node: u8) -> anyhow::Result<()> {
         let quote = self.export_quote(node)?;
         let nonce = fs::read_to_string(quote.path().join("nonce.hex"))?;
         let heads = self.cluster.run(1, "bft checkpoints")?;
@@ -155,8 +158,8 @@ impl Trial {
             heads.output
         );
         self.find(node, &format!("TPM quote of node {node}"))?;
-        self.order(&[node], "audit notary")?;
-        self.order(&[node], "debug audit rewrite 3")?;
+        self.run_on(&[node], "audit notary")?;
+        self.run_on(&[node], "debug audit rewrite 3")?;
         let answer = self.cluster.run(node, "audit notary")?;
         ensure!(
             !answer.ok && answer.output.contains("rewritten"),
@@ -186,12 +189,12 @@ impl Trial {
             }
         }
         self.cluster.start(&[node])?;
-        let join = self.advice(node, "bft status", "bft join")?;
-        let admit = self.advice(node, &join, "bft admit")?;
+        let join = self.suggested_command(node, "bft status", "bft join")?;
+        let admit = self.suggested_command(node, &join, "bft admit")?;
         let others: Vec<u8> = self.cluster.numbers().filter(|it| *it != node).collect();
-        for other in &others[..Sizes::of(others.len() + 1).quorum] {
+        for other in &others[..QuorumSizes::of(others.len() + 1).quorum] {
             ensure!(!self.cluster.run(node, "bft append early")?.ok);
-            self.order(&[*other], &admit)?;
+            self.run_on(&[*other], &admit)?;
         }
         let certificate = self.append(node, "it has a new key")?;
         let read = self.cluster.run(others[0], "bft read")?;
@@ -200,7 +203,7 @@ impl Trial {
     }
 
     /// The command that a node suggests at the end of an answer.
-    fn advice(&mut self, node: u8, line: &str, start: &str) -> anyhow::Result<String> {
+    fn suggested_command(&mut self, node: u8, line: &str, start: &str) -> anyhow::Result<String> {
         poll::until(start, WITHIN, || {
             let output = self.cluster.run(node, line)?.output;
             Ok(output.find(start).map(|at| output[at..].trim().to_string()))
@@ -208,41 +211,41 @@ impl Trial {
     }
 }
 
-fn try_all_lies(nodes: u8) -> anyhow::Result<()> {
-    let mut trial = Trial::boot(nodes)?;
-    trial.append(2, "the first entry")?;
-    trial.expect_rewritten_past_found(2)?;
-    let certificate = trial.expect_admission(4)?;
-    trial.expect_return(3)?;
+fn run_all_faults(nodes: u8) -> anyhow::Result<()> {
+    let mut rig = Rig::boot(nodes)?;
+    rig.append(2, "the first entry")?;
+    rig.expect_audit_rewrite_detected(2)?;
+    let certificate = rig.expect_admission(4)?;
+    rig.expect_return(3)?;
     // A forged wish for another view is remembered longest, so those who forge them are the last ones.
-    let mut lies = Lie::ALL;
-    lies.sort_by_key(|(lie, _)| *lie == Lie::ForgeViews);
-    for (_, lie) in lies {
+    let mut faults = ByzantineFault::ALL;
+    faults.sort_by_key(|(fault, _)| *fault == ByzantineFault::ForgeViews);
+    for (_, fault) in faults {
         let began = std::time::Instant::now();
-        trial.endure(lie).context(lie)?;
-        println!("{nodes} nodes, {lie}: {:.1?}", began.elapsed());
+        rig.run_with_fault(fault).context(fault)?;
+        println!("{nodes} nodes, {fault}: {:.1?}", began.elapsed());
     }
     let arguments = ["bft", "verify", "-"];
-    let said = xtask_binary::call(&arguments, &certificate, WITHIN)?;
+    let output = xtask_binary::call(&arguments, &certificate, WITHIN)?;
     ensure!(
-        said.success && said.stdout.contains("it has a new key"),
-        "{said:?}"
+        output.success && output.stdout.contains("it has a new key"),
+        "{output:?}"
     );
     Ok(())
 }
 
 #[test]
-fn the_honest_of_four_nodes_keep_one_ledger_whatever_the_fourth_does() -> anyhow::Result<()> {
-    try_all_lies(4)
+fn honest_nodes_agree_with_one_of_four_byzantine() -> anyhow::Result<()> {
+    run_all_faults(4)
 }
 
 #[test]
-fn the_honest_of_seven_nodes_keep_one_ledger_whatever_two_do_together() -> anyhow::Result<()> {
+fn honest_nodes_agree_with_two_of_seven_colluding() -> anyhow::Result<()> {
     if !form::is_long() {
-        form::say_skipped("seven nodes take minutes; `cargo xtask test --long` runs them");
+        form::record_skipped("seven nodes take minutes; `cargo xtask test --long` runs them");
         return Ok(());
     }
-    try_all_lies(7)
+    run_all_faults(7)
 }
 
 mod interop {
@@ -256,17 +259,17 @@ mod interop {
     #[test]
     fn tpm2_tools_accept_the_quote_in_a_certificate() -> anyhow::Result<()> {
         // A node that is alone puts no anchors into its ledger.
-        let mut trial = Trial::boot(2)?;
-        trial.append(1, "the first entry")?;
-        let quote = trial.export_quote(1)?;
+        let mut rig = Rig::boot(2)?;
+        rig.append(1, "the first entry")?;
+        let quote = rig.export_quote(1)?;
         let program = process::find_program("tpm2_checkquote").context("no tpm2-tools")?;
         let mut command = Command::new(program);
         command.current_dir(quote.path());
         let nonce = fs::read_to_string(quote.path().join("nonce.hex"))?;
         command.args("-u ak.pem -m quote.msg -s quote.sig -g sha256 -q".split(' '));
         command.arg(nonce.trim());
-        let said = process::ask(&mut command, Deadline::after(WITHIN))?;
-        ensure!(said.success, "{said:?}");
+        let output = process::output(&mut command, Deadline::after(WITHIN))?;
+        ensure!(output.success, "{output:?}");
         Ok(())
     }
 }

@@ -38,14 +38,14 @@ impl Connection for Client {
 }
 
 /// A real client blocks, so its work is never pending.
-fn done<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
+fn poll_once<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
     match pin!(work).poll(&mut task::Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => result,
         Poll::Pending => None,
     }
 }
 
-struct Trial {
+struct Rig {
     /// The port of a dead node may by now lead to another test's cluster.
     password: String,
     ports: Vec<AtomicU16>,
@@ -53,16 +53,17 @@ struct Trial {
     is_over: AtomicBool,
 }
 
-impl Trial {
-    fn connect(&self, turn: u64) -> Option<Client> {
-        let port = self.ports[turn as usize % self.ports.len()].load(Relaxed);
+impl Rig {
+    fn connect(&self, index: u64) -> Option<Client> {
+        let port = self.ports[index as usize % self.ports.len()].load(Relaxed);
         let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(WITHIN)).ok()?;
         let mut client = Client(BufReader::new(stream));
-        (done(client.ask(&format!("AUTH {}", self.password)))?.text() == "OK").then_some(client)
+        (poll_once(client.ask(&format!("AUTH {}", self.password)))?.text() == "OK")
+            .then_some(client)
     }
 
-    fn visit(&self, mut prng: Prng) {
+    fn run_client(&self, mut prng: Prng) {
         let is_over = || self.is_over.load(Relaxed);
         while !is_over() {
             let client = poll::until("a node", WITHIN, || {
@@ -70,7 +71,8 @@ impl Trial {
                 Ok((client.is_some() || is_over()).then_some(client))
             });
             if let Ok(Some(mut client)) = client {
-                while !is_over() && done(self.workload.act(&mut client, &mut prng)).is_some() {}
+                while !is_over() && poll_once(self.workload.act(&mut client, &mut prng)).is_some() {
+                }
             }
         }
     }
@@ -91,17 +93,17 @@ impl Trial {
         })
     }
 
-    fn disturb(&self, cluster: &mut Cluster, round: u8) -> anyhow::Result<()> {
+    fn inject_faults(&self, cluster: &mut Cluster, round: u8) -> anyhow::Result<()> {
         let all: Vec<u8> = cluster.numbers().collect();
         let [one, other] = [round, round + 1].map(|it| 1 + it % all.len() as u8);
         self.progress("before the split")?;
-        order(cluster.session(one)?, "shard resize 4")?;
+        run_admin(cluster.session(one)?, "shard resize 4")?;
         self.progress("after the split")?;
         cluster.crash(one)?;
         self.progress("without a node")?;
         cluster.set_clock(one, ["2041-01-01", "2021-01-01"][usize::from(round % 2)])?;
         self.start(cluster, &[one])?;
-        order(cluster.session(one)?, "shard resize 3")?;
+        run_admin(cluster.session(one)?, "shard resize 3")?;
         for node in all.iter().filter(|node| **node != other) {
             cluster.cut(other, *node)?;
             cluster.cut(*node, other)?;
@@ -112,13 +114,13 @@ impl Trial {
         all.iter().try_for_each(|node| cluster.crash(*node))?;
         self.start(cluster, &all)?;
         self.progress("after a power cut")?;
-        order(cluster.session(other)?, "shard resize 1")?;
+        run_admin(cluster.session(other)?, "shard resize 1")?;
         self.progress("after the merge")
     }
 }
 
 /// A node refuses orders until it has heard from the others.
-fn order(session: &mut Session, line: &str) -> anyhow::Result<()> {
+fn run_admin(session: &mut Session, line: &str) -> anyhow::Result<()> {
     poll::until(line, WITHIN, || {
         let answer = session.run_within(line, WITHIN)?;
         println!("{line}: {}", answer.output.trim());
@@ -133,17 +135,17 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
         .setting(&format!("founders={nodes} store-password={password}"));
     let cluster = &mut Cluster::boot(&plan)?;
     let ports = cluster.numbers().map(|_| AtomicU16::new(0)).collect();
-    let trial = &Trial {
+    let rig = &Rig {
         password,
         ports,
         workload: Workload::default(),
         is_over: AtomicBool::new(false),
     };
-    trial.start(cluster, &[])?;
+    rig.start(cluster, &[])?;
     poll::until("a first write", WITHIN, || {
-        Ok(trial
+        Ok(rig
             .connect(0)
-            .and_then(|mut it| done(Workload::prepare(&mut it))))
+            .and_then(|mut it| poll_once(Workload::prepare(&mut it))))
     })?;
     let result = thread::scope(|scope| {
         for client in 0..if form::is_long() {
@@ -151,10 +153,10 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
         } else {
             CLIENTS
         } {
-            scope.spawn(move || trial.visit(Prng::new(client)));
+            scope.spawn(move || rig.run_client(Prng::new(client)));
         }
-        let result = (0..rounds).try_for_each(|round| trial.disturb(cluster, round));
-        trial.is_over.store(true, Relaxed);
+        let result = (0..rounds).try_for_each(|round| rig.inject_faults(cluster, round));
+        rig.is_over.store(true, Relaxed);
         result
     });
     for node in cluster.numbers().filter(|_| result.is_err()) {
@@ -166,15 +168,15 @@ fn try_cluster(nodes: u8, rounds: u8) -> anyhow::Result<()> {
     }
     result?;
     poll::until("the last reads", WITHIN, || {
-        Ok(trial
+        Ok(rig
             .connect(0)
-            .and_then(|mut it| done(trial.workload.conclude(&mut it))))
+            .and_then(|mut it| poll_once(rig.workload.conclude(&mut it))))
     })?;
     println!(
         "{nodes} nodes: {} transactions on lists were committed",
-        trial.workload.committed()
+        rig.workload.committed()
     );
-    trial.workload.judge().map_err(|it| anyhow!(it))
+    rig.workload.check().map_err(|it| anyhow!(it))
 }
 
 #[test]
@@ -237,12 +239,12 @@ mod interop {
         };
         let expect = |line: &str, expected: &str| {
             poll::until(line, WITHIN, || {
-                let said = redis_cli(line)?;
-                Ok((said.success && said.stdout.contains(expected)).then_some(()))
+                let output = redis_cli(line)?;
+                Ok((output.success && output.stdout.contains(expected)).then_some(()))
             })
             .with_context(|| format!("{:?}", redis_cli(line)))
         };
-        order(&mut node, "shard resize 2")?;
+        run_admin(&mut node, "shard resize 2")?;
         expect("cluster keyslot {foo}bar", "12182")?;
         expect("mset foo one bar two", "OK")?;
         expect("get foo", "one")?;
@@ -257,7 +259,7 @@ mod interop {
         for _ in 0..125 {
             query(|| pipeline.query::<()>(&mut client))?;
         }
-        order(&mut node, "shard redirect on")?;
+        run_admin(&mut node, "shard redirect on")?;
         expect("get foo", "MOVED 12182 10.77.0.3:6379")?;
         expect("-c set foo three", "OK")?;
         expect("-c get foo", "three")?;

@@ -20,7 +20,7 @@ const OPERATIONS: u64 = 40;
 const REDIS_PORT: u16 = 6379;
 
 /// What all clients saw, and where they find the nodes.
-struct Trial {
+struct Rig {
     /// Only its own nodes know it: a port may by now lead to another cluster of this host.
     password: String,
     start: Instant,
@@ -32,13 +32,13 @@ struct Trial {
     history: Mutex<Vec<(u64, Operation)>>,
 }
 
-fn open<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+fn locked<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     lock.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Trial {
-    fn new(password: String) -> Trial {
-        Trial {
+impl Rig {
+    fn new(password: String) -> Rig {
+        Rig {
             password,
             start: Instant::now(),
             is_over: AtomicBool::new(false),
@@ -53,21 +53,21 @@ impl Trial {
         self.start.elapsed().as_micros() as u64
     }
 
-    fn learn_ports(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
+    fn refresh_ports(&self, cluster: &mut Cluster) -> anyhow::Result<()> {
         for node in cluster.numbers() {
             client::wait_for_address(cluster, node)?;
         }
         let ports = cluster
             .numbers()
             .filter_map(|node| cluster.port(node, REDIS_PORT));
-        *open(&self.ports) = ports.collect();
+        *locked(&self.ports) = ports.collect();
         Ok(())
     }
 
-    fn connect(&self, turn: u64) -> Option<Connection> {
+    fn connect(&self, index: u64) -> Option<Connection> {
         let port = {
-            let ports = open(&self.ports);
-            ports.get(turn as usize % ports.len().max(1)).copied()
+            let ports = locked(&self.ports);
+            ports.get(index as usize % ports.len().max(1)).copied()
         };
         let client =
             redis::Client::open(format!("redis://:{}@127.0.0.1:{}", self.password, port?)).ok()?;
@@ -77,9 +77,9 @@ impl Trial {
     }
 
     /// Reads and writes registers until the trial is over, each time it fails through another node.
-    fn visit(&self, number: u64) {
-        let mut turn = number;
-        while let Some(mut connection) = self.next_connection(&mut turn) {
+    fn run_client(&self, number: u64) {
+        let mut index = number;
+        while let Some(mut connection) = self.next_connection(&mut index) {
             while self.act(&mut connection).is_ok() {
                 if self.is_over.load(Ordering::Relaxed) {
                     return;
@@ -89,14 +89,14 @@ impl Trial {
     }
 
     /// Tries one node after the other; `None` when the trial is over.
-    fn next_connection(&self, turn: &mut u64) -> Option<Connection> {
+    fn next_connection(&self, index: &mut u64) -> Option<Connection> {
         let connection = poll::until("a node that answers", TIMEOUT, || {
-            *turn += 1;
+            *index += 1;
             let is_over = self.is_over.load(Ordering::Relaxed);
             Ok(if is_over {
                 Some(None)
             } else {
-                self.connect(*turn).map(Some)
+                self.connect(*index).map(Some)
             })
         });
         connection.ok()?
@@ -126,7 +126,7 @@ impl Trial {
             called,
             returned,
         };
-        open(&self.history).push((register, operation));
+        locked(&self.history).push((register, operation));
         answer.map(|_| ())
     }
 
@@ -139,8 +139,8 @@ impl Trial {
     }
 
     /// Reads every register once more, and judges all that was seen of each.
-    fn judge(&self) -> anyhow::Result<usize> {
-        let mut history = std::mem::take(&mut *open(&self.history));
+    fn check_history(&self) -> anyhow::Result<usize> {
+        let mut history = std::mem::take(&mut *locked(&self.history));
         let mut connection = poll::until("a connection", TIMEOUT, || Ok(self.connect(0)))?;
         let last = history
             .iter()
@@ -219,7 +219,7 @@ fn check_trace(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 /// Disturbs a cluster while clients use it: the leader dies again and again, is cut off, and all nodes lose
 /// their power at once.
-fn try_cluster(nodes: u8, deaths: u32) -> anyhow::Result<()> {
+fn try_cluster(nodes: u8, crashes: u32) -> anyhow::Result<()> {
     let password = format!("password-of-{nodes}-nodes");
     let mut plan = Plan::new(nodes);
     plan.machine = plan
@@ -227,50 +227,50 @@ fn try_cluster(nodes: u8, deaths: u32) -> anyhow::Result<()> {
         .setting(&format!("founders={nodes} store-password={password}"));
     let mut cluster = Cluster::boot(&plan)?;
     check_trace(&mut cluster)?;
-    let trial = Trial::new(password);
-    trial.learn_ports(&mut cluster)?;
+    let rig = Rig::new(password);
+    rig.refresh_ports(&mut cluster)?;
     let outages = thread::scope(|scope| {
         for client in 0..CLIENTS {
-            let trial = &trial;
-            scope.spawn(move || trial.visit(client));
+            let rig = &rig;
+            scope.spawn(move || rig.run_client(client));
         }
-        let outages = disturb(&mut cluster, &trial, deaths);
-        trial.is_over.store(true, Ordering::Relaxed);
+        let outages = inject_faults(&mut cluster, &rig, crashes);
+        rig.is_over.store(true, Ordering::Relaxed);
         outages
     })?;
     println!(
         "{nodes} nodes, from the death of the leader to the first accepted write: {outages:.1?}"
     );
-    let operations = trial.judge()?;
+    let operations = rig.check_history()?;
     println!("{operations} operations are linearizable");
     Ok(())
 }
 
-fn disturb(cluster: &mut Cluster, trial: &Trial, deaths: u32) -> anyhow::Result<Vec<Duration>> {
+fn inject_faults(cluster: &mut Cluster, rig: &Rig, crashes: u32) -> anyhow::Result<Vec<Duration>> {
     let all: Vec<u8> = cluster.numbers().collect();
-    trial.until_written(0)?;
+    rig.until_written(0)?;
     let mut outages = Vec::new();
-    for _ in 0..deaths {
+    for _ in 0..crashes {
         let leader = leader(cluster)?;
         cluster.crash(leader)?;
-        outages.push(trial.until_written(trial.now())?);
+        outages.push(rig.until_written(rig.now())?);
         cluster.start(&[leader])?;
-        trial.learn_ports(cluster)?;
+        rig.refresh_ports(cluster)?;
     }
     let leader = leader(cluster)?;
     for other in all.iter().filter(|node| **node != leader) {
         cluster.cut(leader, *other)?;
         cluster.cut(*other, leader)?;
     }
-    trial.until_written(trial.now())?;
+    rig.until_written(rig.now())?;
     cluster.switch().heal();
-    trial.until_written(trial.now())?;
+    rig.until_written(rig.now())?;
     for node in &all {
         cluster.crash(*node)?;
     }
     cluster.start(&all)?;
-    trial.learn_ports(cluster)?;
-    trial.until_written(trial.now())?;
+    rig.refresh_ports(cluster)?;
+    rig.until_written(rig.now())?;
     Ok(outages)
 }
 
@@ -286,27 +286,27 @@ fn five_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
 
 /// Long values are what memory in pieces is least fit for.
 #[test]
-fn a_full_store_refuses_writes_and_its_node_goes_on() -> anyhow::Result<()> {
+fn a_full_store_rejects_writes_and_its_node_keeps_running() -> anyhow::Result<()> {
     let mut plan = Plan::new(1);
     let machine = plan.machine.memory_mib(128);
     plan.machine = machine.setting("founders=1 store-password=password-of-a-small-node");
     let mut cluster = Cluster::boot(&plan)?;
-    let trial = Trial::new("password-of-a-small-node".to_string());
-    trial.learn_ports(&mut cluster)?;
+    let rig = Rig::new("password-of-a-small-node".to_string());
+    rig.refresh_ports(&mut cluster)?;
     let mut client = poll::until("a write", TIMEOUT, || {
-        let mut client = trial.connect(0);
+        let mut client = rig.connect(0);
         let is_written = client
             .as_mut()
             .is_some_and(|client| client.set::<_, _, ()>("short", 1).is_ok());
         Ok(client.filter(|_| is_written))
     })?;
     for _ in 0..3 {
-        let refusal = (0..1000).find_map(|number| {
+        let error = (0..1000).find_map(|number| {
             query(|| client.set::<_, _, ()>(format!("long:{number}"), "x".repeat(100_000))).err()
         });
-        let refusal = refusal.context("the store is never full")?;
-        let refusal: RedisError = refusal.downcast()?;
-        ensure!(refusal.code() == Some("OOM"), "{refusal}");
+        let error = error.context("the store is never full")?;
+        let error: RedisError = error.downcast()?;
+        ensure!(error.code() == Some("OOM"), "{error}");
         let keys: usize = query(|| redis::cmd("DBSIZE").query(&mut client))?;
         run(cluster.session(1)?, "kv backup all.kv force")?;
         poll::until("a restore", TIMEOUT, || {

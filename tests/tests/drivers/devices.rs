@@ -61,12 +61,12 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
         .unwrap();
     guest.ask("disk zero disk0 100 1 force").unwrap();
     guest.ask("disk flush disk0").unwrap();
-    let (ok, said) = guest.attempt("disk read disk0 8192").unwrap();
+    let (ok, output) = guest.attempt("disk read disk0 8192").unwrap();
     assert!(
-        !ok && said.contains("disk0 has sectors 0 to 8191"),
-        "{said}"
+        !ok && output.contains("disk0 has sectors 0 to 8191"),
+        "{output}"
     );
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
     // Dropping the session kills QEMU.
     drop(guest);
     assert_eq!(&sector_of(&path, 7).unwrap()[..17], b"seen by the host\0");
@@ -89,7 +89,7 @@ fn random_bytes_come_from_a_device_where_there_is_one() -> anyhow::Result<()> {
             .contains("virtio-rng")
             .then_some(()))
     })?;
-    guest.is_well()
+    guest.check_health()
 }
 
 #[test]
@@ -118,21 +118,23 @@ fn a_virtio_console_has_a_shell_and_every_line_of_it_is_audited() {
     line.set_read_timeout(Some(Duration::from_millis(200)))
         .unwrap();
     line.write_all(b"echo on the other console\r").unwrap();
-    let mut heard = String::new();
+    let mut received = String::new();
     poll::until("the console's answer", SEEN_WITHIN, || {
         let mut bytes = [0; 4096];
         if let Ok(count) = line.read(&mut bytes) {
-            heard.push_str(&String::from_utf8_lossy(&bytes[..count]));
+            received.push_str(&String::from_utf8_lossy(&bytes[..count]));
         }
-        Ok(heard.contains("\non the other console\r\n").then_some(()))
+        Ok(received
+            .contains("\non the other console\r\n")
+            .then_some(()))
     })
     .unwrap();
     let (_, audit) = guest.attempt("device audit").unwrap();
     assert!(audit.contains("echo on the other console"), "{audit}");
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
-fn see(guest: &mut Guest, wanted: &[&str], name: &str) -> anyhow::Result<String> {
+fn expect_on_screen(guest: &mut Guest, wanted: &[&str], name: &str) -> anyhow::Result<String> {
     let machine = guest.session.machine().context("no machine")?;
     screen::wait_for_text(machine, wanted, name, SEEN_WITHIN)
 }
@@ -143,7 +145,7 @@ fn a_virtual_display_shows_a_panel_and_a_shell_that_its_keyboard_types_into() {
         .virtio(Device::new("gpu0", Role::Display))
         .virtio(Device::new("keyboard0", Role::Keyboard));
     let mut guest = Guest::boot_plain(&shape).unwrap();
-    see(
+    expect_on_screen(
         &mut guest,
         &["machine", "uptime", "memory", "no port", "rayos>"],
         "gpu-panel",
@@ -152,11 +154,11 @@ fn a_virtual_display_shows_a_panel_and_a_shell_that_its_keyboard_types_into() {
     let machine = guest.session.machine().unwrap();
     // A key is four events. These fit into the device's queue, however late the kernel reads it.
     screen::type_line(machine, "echo typed").unwrap();
-    see(&mut guest, &["\ntyped\n"], "gpu-shell").unwrap();
+    expect_on_screen(&mut guest, &["\ntyped\n"], "gpu-shell").unwrap();
     // What runs here is told on the other side, too.
     let (_, audit) = guest.attempt("device audit").unwrap();
     assert!(audit.contains("echo typed"), "{audit}");
     let report = guest.ask("display").unwrap();
     assert!(report.number("display", "rectangles_shown").unwrap() > 2);
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }

@@ -34,13 +34,13 @@ fn disk(scratch: &Scratch, model: Model) -> Result<(PathBuf, Device)> {
 
 /// Repeats a command until its answer has this text.
 fn expect(guest: &mut Guest, command: &str, text: &str) -> Result<String> {
-    let mut said = String::new();
+    let mut output = String::new();
     let seen = poll::until(text, WITHIN, || {
-        said = guest.attempt(command)?.1;
-        Ok(said.contains(text).then_some(()))
+        output = guest.attempt(command)?.1;
+        Ok(output.contains(text).then_some(()))
     });
-    seen.with_context(|| format!("{command}: {said}\n{:?}", guest.attempt("log warn")))?;
-    Ok(said)
+    seen.with_context(|| format!("{command}: {output}\n{:?}", guest.attempt("log warn")))?;
+    Ok(output)
 }
 
 fn has_no_errors(guest: &mut Guest) -> Result<()> {
@@ -50,7 +50,7 @@ fn has_no_errors(guest: &mut Guest) -> Result<()> {
         "{:?}",
         guest.attempt("log warn")
     );
-    guest.is_well()
+    guest.check_health()
 }
 
 /// Tries all models before it fails.
@@ -101,7 +101,7 @@ fn reset_and_unplug_under_load(scratch: &Scratch, model: Model) -> Result<PathBu
     for sector in [0, 81912] {
         guest.ask(&format!("disk {erase} disk0 {sector} 8 force"))?;
     }
-    guest.lay_out()?;
+    guest.format_disk()?;
     guest.ask("put kept.txt from before")?;
     let devices = guest.ask("device list")?;
     let controller = devices.column("attached", "controller")?[0]
@@ -145,14 +145,14 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
             "virtio-net-device,netdev=n,bus=virtio-mmio-bus.1",
         ]);
     // The third place is empty.
-    for place in 0..3 {
-        let (address, line) = (0xfeb0_0000u32 + 512 * place, 16 + place);
+    for slot in 0..3 {
+        let (address, line) = (0xfeb0_0000u32 + 512 * slot, 16 + slot);
         shape = shape.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
     }
     let mut guest = Guest::boot_plain(&shape)?;
     expect(&mut guest, "log warn", "no virtio device at 0xfeb00400")?;
     expect(&mut guest, "status", "10.0.2.15")?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     guest.ask("put kept.txt from before")?;
     guest.ask("device reset mmio0")?;
     guest.ask("put second.txt from afterwards")?;
@@ -260,7 +260,7 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() {
         .execute("device_add", keyboard, soon())
         .unwrap();
     expect(&mut guest, "device report", ".5 0627:0001 USB keyboard").unwrap();
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 mod interop {
@@ -357,8 +357,8 @@ mod interop {
             (&good[..9000], "damaged"),
             (&good[..], "reboot to try it"),
         ] {
-            let said = offer(&mut guest, package.to_vec())?;
-            ensure!(said.contains(answer), "{said}");
+            let output = offer(&mut guest, package.to_vec())?;
+            ensure!(output.contains(answer), "{output}");
         }
         // The power is cut each time.
         drop(guest);
@@ -366,8 +366,8 @@ mod interop {
         expect(&mut guest, "log info", "good is ready")?;
         // The entry point, in the ELF header.
         kernel[24..32].fill(0);
-        let said = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
-        ensure!(said.contains("reboot to try it"), "{said}");
+        let output = offer(&mut guest, update::package(&kernel, "bad", &UPDATE_KEY)?)?;
+        ensure!(output.contains("reboot to try it"), "{output}");
         drop(guest);
         let crash = boot_installed(pc)
             .err()

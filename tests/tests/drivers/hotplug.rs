@@ -43,7 +43,7 @@ fn expect_devices(guest: &mut Guest, count: usize) -> anyhow::Result<()> {
 }
 
 /// What is gone is still listed, with the reason.
-fn says_what_is_gone(guest: &mut Guest) -> anyhow::Result<()> {
+fn expect_removal_listed(guest: &mut Guest) -> anyhow::Result<()> {
     let report = guest.ask("device list")?;
     let states = report.column("devices", "state")?;
     let reasons = report.column("devices", "reason")?;
@@ -68,20 +68,20 @@ fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
 
     qmp(&mut guest).unplug("net0", soon()).unwrap();
     expect_devices(&mut guest, before - 1).unwrap();
-    says_what_is_gone(&mut guest).unwrap();
-    let (ok, said) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
-    assert!(!ok, "{said}");
+    expect_removal_listed(&mut guest).unwrap();
+    let (ok, output) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
+    assert!(!ok, "{output}");
 
     qmp(&mut guest)
         .plug(&device, Platform::Q35, soon())
         .unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     host::echo(&lab, ADDRESS, b"back again").unwrap();
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 #[test]
-fn a_device_can_go_and_come_back_many_times() {
+fn a_device_can_be_replugged_many_times() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
     let mut guest = Guest::boot(&lab.shape_with(device.clone())).unwrap();
@@ -93,7 +93,7 @@ fn a_device_can_go_and_come_back_many_times() {
             .unwrap();
     }
     guest.expect_reachable(&lab, ADDRESS).unwrap();
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
     qmp(&mut guest).unplug("net0", soon()).unwrap();
     stream.shutdown(Shutdown::Read).unwrap();
     reader.join().unwrap().unwrap();
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 /// Waits until a ping of the host succeeds, or until one fails.
@@ -134,7 +134,7 @@ fn a_cable_that_is_pulled_is_noticed_and_so_is_its_return() {
     qmp(&mut guest).set_link("net0", true, soon()).unwrap();
     guest.expect_reachable(&lab, ADDRESS).unwrap();
     expect_ping(&mut guest, true).unwrap();
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 /// The bus address of the device that has this value in that column.
@@ -154,7 +154,7 @@ fn free_memory(guest: &mut Guest) -> anyhow::Result<u64> {
 }
 
 #[test]
-fn a_card_that_is_reset_or_unplugged_again_and_again_costs_no_memory() {
+fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     let lab = Lab::new().unwrap();
     let device = lab.network_device();
     let mut guest = Guest::boot(&lab.shape_with(device.clone())).unwrap();
@@ -178,10 +178,10 @@ fn a_card_that_is_reset_or_unplugged_again_and_again_costs_no_memory() {
         guest.expect_reachable(&lab, ADDRESS).unwrap();
         host::echo(&lab, ADDRESS, b"after a reset").unwrap();
         // Connections outlive the card.
-        let mut heard = [0; 5];
+        let mut received = [0; 5];
         stream.write_all(b"still").unwrap();
-        stream.read_exact(&mut heard).unwrap();
-        assert_eq!(&heard, b"still");
+        stream.read_exact(&mut received).unwrap();
+        assert_eq!(&received, b"still");
         let now = free_memory(&mut guest).unwrap();
         // The first reset pays for what is made once.
         let first = *free.get_or_insert(now);
@@ -190,7 +190,7 @@ fn a_card_that_is_reset_or_unplugged_again_and_again_costs_no_memory() {
             "round {round}: {first} bytes were free, now {now}"
         );
     }
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 /// Every device but the network's, which has tests of its own.
@@ -205,7 +205,7 @@ fn others(disk: &std::path::Path) -> Vec<Device> {
 }
 
 /// Resets the one virtio device of the machine and waits until it is driven again.
-fn resets(guest: &mut Guest) -> anyhow::Result<()> {
+fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
     let report = guest.ask("device list")?;
     let drivers = report.column("devices", "driver")?;
     let is_virtio = |driver: &&&Value| {
@@ -224,8 +224,8 @@ fn resets(guest: &mut Guest) -> anyhow::Result<()> {
         let reasons = report.column("devices", "reason")?;
         let row = addresses.iter().position(|known| **known == address);
         let row = row.context("the device is not listed any more")?;
-        let is_told = reasons[row].as_str().is_some_and(|it| it.contains("reset"));
-        Ok((is_told && *states[row] == "driven").then_some(()))
+        let is_reported = reasons[row].as_str().is_some_and(|it| it.contains("reset"));
+        Ok((is_reported && *states[row] == "driven").then_some(()))
     })
 }
 
@@ -233,18 +233,18 @@ fn unplug_and_replug(device: &Device) -> anyhow::Result<()> {
     let shape = Shape::new(Boot::Pvh).virtio(device.clone());
     let mut guest = Guest::boot_plain(&shape)?;
     let before = device_count(&mut guest)?;
-    resets(&mut guest)?;
+    reset_device(&mut guest)?;
     qmp(&mut guest).unplug(&device.name, soon())?;
     expect_devices(&mut guest, before - 1)?;
-    says_what_is_gone(&mut guest)?;
-    guest.is_well()?;
+    expect_removal_listed(&mut guest)?;
+    guest.check_health()?;
     qmp(&mut guest).plug(device, Platform::Q35, soon())?;
     expect_devices(&mut guest, before)?;
-    guest.is_well()
+    guest.check_health()
 }
 
 #[test]
-fn every_other_device_can_go_and_come_back() {
+fn every_other_device_can_be_replugged() {
     let scratch = Scratch::new().unwrap();
     let disk = scratch.path().join("disk.img");
     std::fs::write(&disk, vec![0; 1 << 20]).unwrap();
@@ -274,13 +274,13 @@ fn files_are_there_again_when_their_disk_is_back() {
     let device = Device::new("disk0", Role::Disk(image));
     let shape = Shape::new(Boot::Pvh).virtio(device.clone());
     let mut guest = Guest::boot_plain(&shape).unwrap();
-    guest.lay_out().unwrap();
+    guest.format_disk().unwrap();
     guest.ask("put kept.txt from before").unwrap();
     for round in 0..3 {
         qmp(&mut guest).unplug("disk0", soon()).unwrap();
         poll::until("a disk that is gone", NOTICED_WITHIN, || {
-            let (is_ok, said) = guest.attempt("put new.txt x")?;
-            Ok((!is_ok && said.contains("no disk is formatted")).then_some(()))
+            let (is_ok, output) = guest.attempt("put new.txt x")?;
+            Ok((!is_ok && output.contains("no disk is formatted")).then_some(()))
         })
         .unwrap();
         assert_eq!(files_in_use(&mut guest).unwrap(), 0, "round {round}");
@@ -288,11 +288,11 @@ fn files_are_there_again_when_their_disk_is_back() {
             .plug(&device, Platform::Q35, soon())
             .unwrap();
         guest.expect_files().unwrap();
-        let (is_ok, said) = guest.attempt("cat kept.txt").unwrap();
-        assert!(is_ok && said.contains("from before"), "{said}");
+        let (is_ok, output) = guest.attempt("cat kept.txt").unwrap();
+        assert!(is_ok && output.contains("from before"), "{output}");
         guest.ask("put new.txt x").unwrap();
     }
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 fn boots_without(missing: &str, devices: &[Device]) -> anyhow::Result<()> {
@@ -308,11 +308,11 @@ fn boots_without(missing: &str, devices: &[Device]) -> anyhow::Result<()> {
         device_count(&mut guest)? >= devices.len() - 1,
         "devices are missing"
     );
-    guest.is_well()
+    guest.check_health()
 }
 
 #[test]
-fn a_device_that_was_never_there_stops_nothing() {
+fn the_kernel_boots_with_any_one_device_missing() {
     let scratch = Scratch::new().unwrap();
     let disk = scratch.path().join("disk.img");
     std::fs::write(&disk, vec![0; 1 << 20]).unwrap();
@@ -324,9 +324,9 @@ fn a_device_that_was_never_there_stops_nothing() {
 }
 
 #[test]
-fn without_a_network_the_commands_say_so() {
+fn ping_fails_without_a_network_card() {
     let mut guest = Guest::boot(&Shape::new(Boot::Pvh)).unwrap();
-    let (ok, said) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
-    assert!(!ok, "{said}");
-    guest.is_well().unwrap();
+    let (ok, output) = guest.attempt(&format!("net ping {HOST} 1")).unwrap();
+    assert!(!ok, "{output}");
+    guest.check_health().unwrap();
 }

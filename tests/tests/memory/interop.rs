@@ -80,7 +80,7 @@ fn expect_stored(node: &mut Node, is_right: fn(u64) -> bool) -> Result<()> {
 
 /// The long form is 400 MiB in 256, for `RAYOS_SECONDS`.
 #[test]
-fn containers_that_want_more_than_the_machine_has_get_every_page_back() -> Result<()> {
+fn overcommitted_containers_get_every_page_back() -> Result<()> {
     let (machine, each, seconds) = if form::is_long() {
         (256, 100, 60)
     } else {
@@ -119,7 +119,7 @@ fn containers_that_want_more_than_the_machine_has_get_every_page_back() -> Resul
     start(&mut node, 0, 1, "0")?;
     expect_round(&mut node, 1, 1)?;
     ensure!(node.guest.ask("mem")?.number("heap", "heap_refused")? == 0);
-    node.guest.is_well()
+    node.guest.check_health()
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
             .number("pages of workloads", "remote")?
             > 0
     );
-    node.guest.is_well()
+    node.guest.check_health()
 }
 
 #[test]
@@ -167,8 +167,8 @@ fn defrag_joins_free_frames_and_the_policies_find_cold_pages() -> Result<()> {
     // One line starts both, so they grow side by side and their frames alternate.
     let run =
         |number| format!("containers run pages --name p{number} --memory 32M -- 28 {number} 0");
-    let (is_ok, said) = node.guest.attempt(&[0, 1].map(run).join("; "))?;
-    ensure!(is_ok, "{said}");
+    let (is_ok, output) = node.guest.attempt(&[0, 1].map(run).join("; "))?;
+    ensure!(is_ok, "{output}");
     expect_round(&mut node, 2, 1)?;
     stop(&mut node, 1)?;
     let report = node.guest.ask("mem defrag")?;

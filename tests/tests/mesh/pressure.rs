@@ -17,13 +17,13 @@ const WITHIN: Duration = Duration::from_secs(120);
 const GET: &str = "GET /favicon.ico HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
 
 #[test]
-fn the_mesh_serves_beside_idle_slow_and_silent_peers() -> anyhow::Result<()> {
+fn the_mesh_serves_despite_idle_slow_and_silent_peers() -> anyhow::Result<()> {
     let (idle, slow, mebibytes) = match form::is_long() {
         true => (10_000, 2_000, 1024),
         false => (400, 250, 128),
     };
     if !form::is_long() {
-        form::say_skipped("400 of 10,000 idle clients; `cargo xtask test --long` connects all");
+        form::record_skipped("400 of 10,000 idle clients; `cargo xtask test --long` connects all");
     }
     let lab = Lab::new()?;
     let mut guest = boot(&lab, mebibytes)?;
@@ -32,13 +32,13 @@ fn the_mesh_serves_beside_idle_slow_and_silent_peers() -> anyhow::Result<()> {
     guest.ask("mesh set silent --check none")?;
     // Before the crowd: when it hangs up, the tap drops frames.
     datagrams(&lab, &mut guest)?;
-    lab.within(|| crowd(idle, slow))?;
+    lab.within(|| check_under_pressure(idle, slow))?;
     let heads = guest.ask("limits | where name=LONG_HEADS_BYTES_MAX")?;
     ensure!(
         *heads.column("limits", "refused")?[0] != 0,
         "long heads were not limited"
     );
-    guest.is_well()
+    guest.check_health()
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_small_node_full_of_containers_survives_floods_on_all_ports() -> anyhow::Res
             "the heap has run out"
         );
     }
-    guest.is_well()
+    guest.check_health()
 }
 
 fn boot(lab: &Lab, mebibytes: u32) -> anyhow::Result<Guest> {
@@ -87,7 +87,7 @@ fn boot(lab: &Lab, mebibytes: u32) -> anyhow::Result<Guest> {
     let disk = Device::new("disk0", Role::Disk(image));
     let mut guest = Guest::boot(&lab.shape().memory_mib(mebibytes).virtio(disk))?;
     guest.expect_reachable(lab, IpAddr::V4(GUEST))?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     Ok(guest)
 }
 
@@ -99,16 +99,16 @@ fn send(text: &str) -> anyhow::Result<TcpStream> {
 }
 
 fn expect(stream: &mut TcpStream, status: u16) -> anyhow::Result<()> {
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
     ensure!(
-        answer.starts_with(&format!("HTTP/1.1 {status} ")),
-        "{answer}"
+        response.starts_with(&format!("HTTP/1.1 {status} ")),
+        "{response}"
     );
     Ok(())
 }
 
-fn crowd(idle: usize, slow: usize) -> anyhow::Result<()> {
+fn check_under_pressure(idle: usize, slow: usize) -> anyhow::Result<()> {
     let _silent_server = TcpListener::bind((HOST, 9001))?;
     let many = |count, text: &str| {
         (0..count)
@@ -159,10 +159,10 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         }
         // The node keeps the last 256.
         for port in 20_044..20_300 {
-            let ((client, flow), turn) = (send(port)?, usize::from(port % 2));
+            let ((client, flow), index) = (send(port)?, usize::from(port % 2));
             let mut bytes = [0; 2];
-            servers[1 - turn].send_to(b"no", flow)?;
-            servers[turn].send_to(&port.to_be_bytes(), flow)?;
+            servers[1 - index].send_to(b"no", flow)?;
+            servers[index].send_to(&port.to_be_bytes(), flow)?;
             client.recv(&mut bytes)?;
             ensure!(bytes == port.to_be_bytes(), "client {port} got {bytes:?}");
         }
@@ -194,12 +194,12 @@ mod interop {
             ("nobody.mesh", "NXDOMAIN"),
             ("example.test", "REFUSED"),
         ] {
-            let said = lab.tool("busybox", &["nslookup", "-timeout=60", name, &server])?;
+            let output = lab.tool("busybox", &["nslookup", "-timeout=60", name, &server])?;
             ensure!(
-                said.stdout.contains(expected),
+                output.stdout.contains(expected),
                 "{}{}",
-                said.stdout,
-                said.stderr
+                output.stdout,
+                output.stderr
             );
         }
         Ok(())

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_base::prng::Prng;
-use rayos_socket::checksum::Sum;
+use rayos_socket::checksum::InternetChecksum;
 use rayos_tests::lab::guest::Guest;
 use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
 use rayos_tests::report::Report;
@@ -61,7 +61,7 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     let after = instructions_per_request(&lab, &mut guest, 0)?;
     println!("instructions: {before} before, {beside} beside, {flooded} flooded, {after} after");
     ensure!(beside.max(flooded).max(after) <= 2 * before);
-    guest.is_well()
+    guest.check_health()
 }
 
 /// A column of the only core's row in `cpu`.
@@ -95,13 +95,13 @@ fn instructions_per_request(lab: &Lab, guest: &mut Guest, syns: usize) -> anyhow
             for _ in 0..syns {
                 rustix::net::sendto(&raw, &syn(&mut prng), SendFlags::empty(), &to)?;
             }
-            ask().with_context(|| format!("request {number}"))
+            get_page().with_context(|| format!("request {number}"))
         })
     })?;
     Ok((core_time_ns(&guest.ask("cpu")?, "busy_ns")? - start) / requests)
 }
 
-fn ask() -> anyhow::Result<()> {
+fn get_page() -> anyhow::Result<()> {
     let mut stream = connect(HOST)?;
     stream.set_read_timeout(Some(WITHIN))?;
     write!(stream, "{GET}Connection: close\r\n\r\n")?;
@@ -141,13 +141,13 @@ fn hold(lab: &Lab) -> anyhow::Result<Vec<TcpStream>> {
 fn hold_one(number: usize) -> anyhow::Result<TcpStream> {
     let mut stream =
         connect(ATTACKER).with_context(|| format!("connection {number} of the attacker"))?;
-    let said = match number % 3 {
+    let request = match number % 3 {
         0 => String::new(),
         1 => GET.to_string(),
         _ => format!("{GET}\r\n").repeat(UNREAD),
     };
     // The machine may have had enough of it already.
-    let _ = stream.write_all(said.as_bytes());
+    let _ = stream.write_all(request.as_bytes());
     Ok(stream)
 }
 
@@ -169,7 +169,7 @@ fn syn(prng: &mut Prng) -> [u8; 44] {
     tcp[4..8].copy_from_slice(&(prng.next_u64() as u32).to_be_bytes());
     tcp[12..16].copy_from_slice(&[6 << 4, 0x02, 0xff, 0xff]);
     tcp[20..].copy_from_slice(&[2, 4, 5, 0xb4]);
-    let mut sum = Sum::pseudo_header(source.into(), GUEST.into(), 6, tcp.len());
+    let mut sum = InternetChecksum::pseudo_header(source.into(), GUEST.into(), 6, tcp.len());
     sum.add(tcp);
     tcp[16..18].copy_from_slice(&sum.checksum().to_be_bytes());
     packet

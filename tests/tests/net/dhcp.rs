@@ -71,11 +71,11 @@ fn times(guest: &mut Guest, event: &str) -> u64 {
 fn leases(guest: &mut Guest) -> anyhow::Result<Vec<Ipv4Addr>> {
     let report = guest.ask("dhcp leases")?;
     let addresses = report.column("leases", "address")?.into_iter();
-    let words = addresses.filter_map(|address| address.as_str()?.split('/').next());
-    Ok(words.filter_map(|word| word.parse().ok()).collect())
+    let texts = addresses.filter_map(|address| address.as_str()?.split('/').next());
+    Ok(texts.filter_map(|word| word.parse().ok()).collect())
 }
 
-fn is_of_the_pool(address: Ipv4Addr) -> bool {
+fn is_in_pool(address: Ipv4Addr) -> bool {
     (FIRST..=LAST).contains(&address)
 }
 
@@ -104,11 +104,11 @@ fn qemu_s_own_server_gives_a_lease() {
     ] {
         assert_eq!(client(&mut guest, key).unwrap(), value, "{key}");
     }
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 #[test]
-fn dnsmasq_s_log_shows_all_that_a_user_asks_for() {
+fn dnsmasq_options_are_applied_and_commands_reach_the_server() {
     let lab = Lab::new().unwrap();
     let options = [
         "--domain=lab.test",
@@ -120,7 +120,7 @@ fn dnsmasq_s_log_shows_all_that_a_user_asks_for() {
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &options).unwrap();
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
     let address = leased(&mut guest, LEASED_WITHIN);
-    assert!(is_of_the_pool(address));
+    assert!(is_in_pool(address));
     for (key, value) in [
         ("server", HOST.to_string()),
         ("gateway", HOST.to_string()),
@@ -168,15 +168,15 @@ fn eight_clients_side_by_side_have_eight_addresses() {
         dhcp.server.expect(&acknowledged, LOGGED_WITHIN).unwrap();
     }
     // A hardware address each, and so a lease each at the server.
-    let stations = String::from_utf8(dhcp.lease_bytes()).unwrap();
-    let stations = stations.lines().filter_map(|line| line.split(' ').nth(1));
-    let stations: BTreeSet<_> = stations.filter(|word| word.len() == 17).collect();
-    assert_eq!(stations.len(), CLIENTS);
-    guest.is_well().unwrap();
+    let macs = String::from_utf8(dhcp.lease_bytes()).unwrap();
+    let macs = macs.lines().filter_map(|line| line.split(' ').nth(1));
+    let macs: BTreeSet<_> = macs.filter(|word| word.len() == 17).collect();
+    assert_eq!(macs.len(), CLIENTS);
+    guest.check_health().unwrap();
 }
 
 #[test]
-fn a_server_that_was_away_at_t1_extends_the_lease_at_t2() {
+fn a_server_that_was_down_at_t1_extends_the_lease_at_t2() {
     let lab = Lab::new().unwrap();
     let mut dhcp = dnsmasq_with_timers(&lab, 3, 6);
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
@@ -192,7 +192,7 @@ fn a_server_that_was_away_at_t1_extends_the_lease_at_t2() {
 }
 
 #[test]
-fn a_refused_renewal_takes_the_address_and_brings_another() {
+fn a_nak_on_renewal_leads_to_a_new_address() {
     let lab = Lab::new().unwrap();
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
@@ -208,11 +208,11 @@ fn a_refused_renewal_takes_the_address_and_brings_another() {
     other.server.expect(&refused, LOGGED_WITHIN).unwrap();
     other.server.expect("DHCPACK", LOGGED_WITHIN).unwrap();
     let next = leased(&mut guest, LEASED_WITHIN);
-    assert!(is_of_the_pool(next) && next != address);
+    assert!(is_in_pool(next) && next != address);
 }
 
 #[test]
-fn an_address_that_another_station_has_is_declined() {
+fn an_address_in_use_by_another_host_is_declined() {
     let lab = Lab::new().unwrap();
     let mut dhcp = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
     let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
@@ -228,14 +228,14 @@ fn an_address_that_another_station_has_is_declined() {
     let declined = format!("DHCPDECLINE(bridge0) {address}");
     dhcp.server.expect(&declined, LOGGED_WITHIN).unwrap();
     let next = leased(&mut guest, LEASED_WITHIN);
-    assert!(is_of_the_pool(next) && next != address);
+    assert!(is_in_pool(next) && next != address);
     assert_eq!(times(&mut guest, "decline sent"), 1);
 }
 
 #[test]
 fn without_any_server_there_is_a_link_local_address() {
     if !form::is_long() {
-        form::say_skipped(
+        form::record_skipped(
             "the link-local address, which takes half a minute; `cargo xtask test --long` waits",
         );
         return;
@@ -248,7 +248,7 @@ fn without_any_server_there_is_a_link_local_address() {
     })
     .unwrap();
     let _server = DhcpServer::dnsmasq(&lab, DNSMASQ_LEASE_SECONDS, &[]).unwrap();
-    assert!(is_of_the_pool(leased(&mut guest, LEASED_WITHIN)));
+    assert!(is_in_pool(leased(&mut guest, LEASED_WITHIN)));
 }
 
 mod interop {
@@ -286,7 +286,7 @@ mod interop {
         let mut dhcp = DhcpServer::udhcpd(&lab, 6, "").unwrap();
         let mut guest = Guest::boot_plain(&lab.shape()).unwrap();
         let address = leased(&mut guest, LEASED_WITHIN);
-        assert!(is_of_the_pool(address));
+        assert!(is_in_pool(address));
         let acknowledged = format!("sending ACK to {address}");
         dhcp.server
             .expect_count(&acknowledged, 3, LEASED_WITHIN)
@@ -300,6 +300,6 @@ mod interop {
         assert_eq!(client(&mut guest, "address").unwrap(), "none");
         // So short a lease also expires when the host pauses.
         assert!(times(&mut guest, "lease expired") >= 1);
-        guest.is_well().unwrap();
+        guest.check_health().unwrap();
     }
 }

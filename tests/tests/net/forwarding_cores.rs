@@ -180,7 +180,7 @@ fn flows_stay_on_their_cores_in_order_and_obey_rules_and_resets() -> Result<()> 
     );
     site.node.ask("netio dedicate 0")?;
     site.expect_streams()?;
-    site.node.is_well()
+    site.node.check_health()
 }
 
 #[test]
@@ -205,5 +205,5 @@ fn without_rss_the_device_chooses_the_pair() -> Result<()> {
     site.expect_streams()?;
     site.expect_flows()?;
     ensure!(site.forwarded()?.iter().sum::<u64>() > 0);
-    site.node.is_well()
+    site.node.check_health()
 }

@@ -15,7 +15,7 @@ fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     File::create(&image)?.set_len(64 << 20)?;
     let mut guest = Guest::boot(&lab.shape().virtio(Device::new("disk0", Role::Disk(image))))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     guest.ask("mesh register localhost 127.0.0.1:80")?;
     let root = guest.ask("tls authority")?.lines("")?.join("\n");
     fs::write(lab.scratch().path().join("ca.pem"), root)?;
@@ -30,5 +30,5 @@ fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     fs::write(lab.scratch().path().join("page"), page)?;
     let sum = shell(&lab, "sha256sum page")?;
     ensure!(guest.attempt("sum page")?.1.contains(&sum[..64]));
-    guest.is_well()
+    guest.check_health()
 }

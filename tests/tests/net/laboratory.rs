@@ -8,7 +8,7 @@ use rayos_tests::lab::dhcp_server::DhcpServer;
 use xtask::namespace::Namespace;
 
 #[test]
-fn interfaces_and_ports_inside_are_not_those_outside() {
+fn a_namespace_isolates_interfaces_and_ports() {
     let namespace = Namespace::new().unwrap();
     namespace.add_tap("tap7").unwrap();
     assert!(namespace.ip("link show").unwrap().contains("tap7"));
@@ -27,7 +27,7 @@ fn interfaces_and_ports_inside_are_not_those_outside() {
 }
 
 #[test]
-fn nothing_is_left_of_a_laboratory_that_panicked() {
+fn a_lab_is_cleaned_up_after_a_panic() {
     let holder = std::thread::spawn(|| {
         let lab = Lab::new().unwrap();
         let file = lab.namespace().file().to_path_buf();
@@ -43,7 +43,7 @@ fn nothing_is_left_of_a_laboratory_that_panicked() {
 }
 
 #[test]
-fn what_a_program_inside_complains_about_is_told() {
+fn a_failed_command_in_a_namespace_is_reported() {
     let error = Namespace::new().unwrap().ip("link set nothing up");
     let error = error.unwrap_err().to_string();
     assert!(error.contains("ip link set nothing up fails"), "{error}");
@@ -67,7 +67,7 @@ mod interop {
             .ip(&format!("link set plug0 master {BRIDGE} up"))
             .unwrap();
         lab.namespace().ip("link set client0 up").unwrap();
-        let words = [
+        let arguments = [
             "udhcpc",
             "-i",
             "client0",
@@ -78,21 +78,21 @@ mod interop {
             "-s",
             "/bin/true",
         ];
-        let said = lab.tool("busybox", &words).unwrap();
-        assert!(said.success, "{}", said.stderr);
-        said.stderr + &said.stdout
+        let output = lab.tool("busybox", &arguments).unwrap();
+        assert!(output.success, "{}", output.stderr);
+        output.stderr + &output.stdout
     }
 
     #[test]
-    fn both_servers_give_leases_and_say_so_in_their_logs() {
+    fn both_servers_grant_and_log_leases() {
         for name in ["dnsmasq", "udhcpd"] {
             let lab = Lab::new().unwrap();
             let mut dhcp = match name {
                 "dnsmasq" => DhcpServer::dnsmasq(&lab, 120, &[]).unwrap(),
                 _ => DhcpServer::udhcpd(&lab, 30, "").unwrap(),
             };
-            let said = take_lease(&lab);
-            assert!(said.contains("lease of 10.77.0."), "{name}: {said}");
+            let output = take_lease(&lab);
+            assert!(output.contains("lease of 10.77.0."), "{name}: {output}");
             let expected = match name {
                 "dnsmasq" => "DHCPACK(bridge0) 10.77.0.",
                 _ => "sending ACK to 10.77.0.",

@@ -18,13 +18,13 @@ use xtask::qemu::devices::HARDWARE_ADDRESS;
 const ADDRESS: IpAddr = IpAddr::V4(GUEST);
 const CONFIGURED_WITHIN: Duration = Duration::from_secs(60);
 /// Ended connections and forgotten flows are kept for minutes by design.
-const FORGOTTEN_WITHIN: Duration = Duration::from_secs(300);
+const EXPIRED_WITHIN: Duration = Duration::from_secs(300);
 
 fn transfer_bytes(long: u64) -> u64 {
     if form::is_long() {
         return long;
     }
-    form::say_skipped("a hundredth of the bytes; `cargo xtask test --long` moves all of them");
+    form::record_skipped("a hundredth of the bytes; `cargo xtask test --long` moves all of them");
     long / 100
 }
 
@@ -35,8 +35,8 @@ const WHOLE_TRANSFER: u64 = 100_000_000;
 const BAD: Impairments = Impairments {
     seed: 5,
     lost: 50,
-    doubled: 5,
-    spoiled: 2,
+    duplicated: 5,
+    corrupted: 2,
     held_back: 30,
     held_back_for: Duration::from_millis(8),
     delay: Duration::from_millis(1),
@@ -79,7 +79,7 @@ fn slaac_address() -> IpAddr {
 }
 
 #[test]
-fn large_packets_go_through_whole_where_the_device_takes_them() {
+fn jumbo_frames_pass_if_the_device_supports_them() {
     let lab = Lab::with_mtu(9000).unwrap();
     let device = lab.network_device().with("host_mtu=9000");
     let mut guest = Guest::boot(&lab.shape_with(device)).unwrap();
@@ -89,7 +89,7 @@ fn large_packets_go_through_whole_where_the_device_takes_them() {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
     }
     host::send(&lab, ADDRESS, 1_000_000).unwrap();
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 fn transfers_both_ways(lab: &Lab, guest: &mut Guest, bytes: u64) -> anyhow::Result<()> {
@@ -100,16 +100,16 @@ fn transfers_both_ways(lab: &Lab, guest: &mut Guest, bytes: u64) -> anyhow::Resu
     poll::until("the machine's own sum", CONFIGURED_WITHIN, || {
         Ok((guest.service("discard", "last_bytes")? == bytes).then_some(()))
     })?;
-    let told = guest.service("discard", "last_sum")?;
+    let reported = guest.service("discard", "last_sum")?;
     ensure!(
-        told == format!("{sum:016x}"),
-        "the host sent {sum:016x}, the machine read {told}"
+        reported == format!("{sum:016x}"),
+        "the host sent {sum:016x}, the machine read {reported}"
     );
     let begun = Instant::now();
     host::receive(lab, ADDRESS, bytes)?;
     let received_within = begun.elapsed();
     println!("{bytes} bytes to the machine in {sent_within:?}, from it in {received_within:?}");
-    guest.is_well()
+    guest.check_health()
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn a_transfer_arrives_whole_over_a_bad_wire() {
 }
 
 #[test]
-fn a_device_without_features_carries_the_same() {
+fn transfers_work_without_optional_device_features() {
     let lab = Lab::new().unwrap();
     let plain = [
         "csum",
@@ -156,13 +156,13 @@ fn a_device_without_features_carries_the_same() {
 }
 
 /// Limits of what is remembered of connections that have ended.
-const MEMORIES: [&str; 3] = ["TCP_TIME_WAIT_MAX", "FLOWS_MAX", "FLOWS_TENANT_MAX"];
+const LINGERING_LIMITS: [&str; 3] = ["TCP_TIME_WAIT_MAX", "FLOWS_MAX", "FLOWS_TENANT_MAX"];
 
 #[test]
 fn a_thousand_connections_leave_every_pool_as_it_was() {
     let count = if form::is_long() { 1000 } else { 200 };
     if !form::is_long() {
-        form::say_skipped(
+        form::record_skipped(
             "800 of 1,000 connections and the minute until they are forgotten; `cargo xtask test --long` opens all of them",
         );
     }
@@ -174,8 +174,8 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     let mut before = guest.usage().unwrap();
     if !form::is_long() {
         // What is remembered of ended connections is forgotten after a minute, and nothing can hurry that.
-        before.retain(|(name, _)| !MEMORIES.contains(&name.as_str()));
-        before.extend(MEMORIES.map(|name| (name.to_string(), u64::MAX)));
+        before.retain(|(name, _)| !LINGERING_LIMITS.contains(&name.as_str()));
+        before.extend(LINGERING_LIMITS.map(|name| (name.to_string(), u64::MAX)));
     }
     for number in 0..count {
         match number % 4 {
@@ -198,8 +198,8 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     })
     .unwrap();
     assert_eq!(served, count + 1);
-    guest.expect_usage(&before, FORGOTTEN_WITHIN).unwrap();
-    guest.is_well().unwrap();
+    guest.expect_usage(&before, EXPIRED_WITHIN).unwrap();
+    guest.check_health().unwrap();
 }
 
 #[test]
@@ -265,7 +265,9 @@ fn hostile_frame(prng: &mut Prng) -> Vec<u8> {
 fn hostile_frames_break_nothing() {
     let count = if form::is_long() { 100_000 } else { 5_000 };
     if !form::is_long() {
-        form::say_skipped("95,000 of 100,000 frames; `cargo xtask test --long` sends all of them");
+        form::record_skipped(
+            "95,000 of 100,000 frames; `cargo xtask test --long` sends all of them",
+        );
     }
     let lab = Lab::new().unwrap();
     let (shape, wire) = lab.shape_behind_wire(Impairments::default()).unwrap();
@@ -290,5 +292,5 @@ fn hostile_frames_break_nothing() {
     println!("of {count} hostile frames {dropped} were dropped with a reason");
     // The others were right by chance, or of a protocol that counts its errors itself.
     assert!(dropped > count / 4, "{dropped} of {count}");
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }

@@ -72,7 +72,7 @@ fn scan_and_guess(scan: impl FnOnce(&Lab)) {
     assert!(blocked.peer_addr().is_err());
     guest.ask("threat undo 3").unwrap();
     assert_eq!(status(&lab, ATTACKER, TOKEN).unwrap(), "HTTP/1.1 200");
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 /// The beginning of the answer to a request from one of the lab's addresses.

@@ -1,3 +1,3 @@
 //! State that survives a reboot.
 
-mod chronicle;
+mod persistent_log;

@@ -87,7 +87,7 @@ fn a_cluster_that_is_paused_as_a_whole_keeps_its_term() {
     let mut plan = Plan::new(3);
     plan.machine = plan.machine.setting("founders=3");
     // The election timeout becomes 1.8 s, so the host may resume one node later than the others.
-    plan.weather.delay = Duration::from_millis(150);
+    plan.faults.delay = Duration::from_millis(150);
     let mut cluster = Cluster::boot(&plan).unwrap();
     let term = poll::until("a leader", WITHIN, || common_term(&mut cluster)).unwrap();
     let pid = |node| cluster.session(node).unwrap().machine().unwrap().pid();

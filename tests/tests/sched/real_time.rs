@@ -39,10 +39,10 @@ fn measured(report: &Report, name: &str, column: &str) -> Result<u64> {
 }
 
 /// Waits until a figure of a task has reached a value.
-pub fn reach(guest: &mut Guest, name: &str, column: &str, least: u64) -> Result<Report> {
-    poll::until(&format!("{least} {column} of {name}"), WITHIN, || {
+pub fn wait_for_counter(guest: &mut Guest, name: &str, column: &str, min: u64) -> Result<Report> {
+    poll::until(&format!("{min} {column} of {name}"), WITHIN, || {
         let report = guest.ask("rt tasks")?;
-        Ok((measured(&report, name, column)? >= least).then_some(report))
+        Ok((measured(&report, name, column)? >= min).then_some(report))
     })
 }
 
@@ -61,7 +61,7 @@ fn run(guest: &mut Guest, tasks: &[impl AsRef<str>], jobs: u64, misses: &[&str])
             Ok(guest.attempt("rt misses")?.1.contains(miss).then_some(()))
         })?;
     }
-    let report = reach(guest, tasks[tasks.len() - 1].0, "jobs", jobs)?;
+    let report = wait_for_counter(guest, tasks[tasks.len() - 1].0, "jobs", jobs)?;
     for (name, _) in tasks.iter().rev() {
         guest.ask(&format!("rt delete {name}"))?;
     }
@@ -95,7 +95,7 @@ fn random_sets_that_reserve_98_percent_miss_nothing_under_edf() -> Result<()> {
         });
         run(&mut guest, &tasks.collect::<Vec<_>>(), 40, &[])?;
     }
-    guest.is_well()
+    guest.check_health()
 }
 
 #[test]
@@ -254,10 +254,10 @@ mod interop {
         node.guest
             .ask("rt create task --container spin --budget 2ms")?;
         node.run("spin", "spin", "")?;
-        reach(&mut node.guest, "task", "throttled", 20)?;
+        wait_for_counter(&mut node.guest, "task", "throttled", 20)?;
         node.guest.ask("containers restart spin")?;
         let before = measured(&node.guest.ask("rt tasks")?, "task", "throttled")?;
-        reach(&mut node.guest, "task", "throttled", before + 20)?;
+        wait_for_counter(&mut node.guest, "task", "throttled", before + 20)?;
         node.guest.ask("rt delete task")?;
         let before = node
             .cell("spin", "busy_ns")?

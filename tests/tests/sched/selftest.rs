@@ -45,7 +45,7 @@ fn run(session: &mut Session, test: &str, within: Duration) -> anyhow::Result<Ou
 }
 
 /// Nothing failed, and something was tried.
-fn is_proved(outcome: &Outcome) -> anyhow::Result<()> {
+fn check_passed(outcome: &Outcome) -> anyhow::Result<()> {
     ensure!(outcome.failed == 0, "{outcome:?}");
     ensure!(outcome.passed > 0, "{outcome:?}");
     ensure!(
@@ -63,7 +63,7 @@ fn preempt(session: &mut Session, seconds: u64, switches: u64) -> anyhow::Result
         let outcome = run(session, &format!("preemption {seconds}"), within)?;
         // The host may have paused the machine for the whole run.
         if outcome.passed + outcome.failed > 0 {
-            is_proved(&outcome)?;
+            check_passed(&outcome)?;
             switched += outcome.switches;
         }
         Ok((switched >= switches).then_some(()))
@@ -77,7 +77,7 @@ fn every_exception_is_handled_on_every_core() {
         let mut session = boot(cores).unwrap();
         for _ in 0..ROUNDS {
             let outcome = run(&mut session, "exceptions", END_WITHIN).unwrap();
-            is_proved(&outcome).unwrap();
+            check_passed(&outcome).unwrap();
             // All 32 stubs were entered, and some exceptions were raised besides; on each core the same.
             let on_one = *passed_on_one.get_or_insert(outcome.passed);
             assert!(on_one > 32, "{outcome:?}");
@@ -91,7 +91,7 @@ fn no_wake_up_between_cores_is_lost() {
     for cores in [1, 2, 4] {
         let mut session = boot(cores).unwrap();
         let outcome = run(&mut session, "wakeups 1000", END_WITHIN).unwrap();
-        is_proved(&outcome).unwrap();
+        check_passed(&outcome).unwrap();
         assert_eq!(outcome.passed, 1000, "{cores} cores: {outcome:?}");
         assert!(outcome.switches >= 1000, "{cores} cores: {outcome:?}");
     }
@@ -101,7 +101,7 @@ fn no_wake_up_between_cores_is_lost() {
 fn pre_empted_threads_keep_their_registers_and_stacks() {
     let seconds: u64 = if form::is_long() { 600 } else { 1 };
     if !form::is_long() {
-        form::say_skipped(
+        form::record_skipped(
             "ten minutes of pre-emption; these are seconds, `cargo xtask test --long` runs them",
         );
     }
@@ -131,7 +131,7 @@ fn self_tests_can_be_run_one_after_the_other() {
     let mut session = boot(4).unwrap();
     let prove = |session: &mut Session, tests: [&str; 2]| {
         for test in tests {
-            is_proved(&run(session, test, END_WITHIN).unwrap()).unwrap();
+            check_passed(&run(session, test, END_WITHIN).unwrap()).unwrap();
         }
     };
     prove(&mut session, ["exceptions", "wakeups 200"]);
@@ -157,11 +157,11 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
 
     let waits = Report::ask(session, "profile waits")?;
     let title = "jobs between their order and their beginning";
-    let places = waits.column(title, "ordered_at")?;
+    let locations = waits.column(title, "ordered_at")?;
     let waited = waits.column(title, "waited_ns")?;
-    let planted = places.iter().zip(waited).find(|(place, _)| {
-        let place = place.as_str().unwrap_or_default();
-        place.starts_with("observe/commands/selftest.rs:")
+    let planted = locations.iter().zip(waited).find(|(location, _)| {
+        let location = location.as_str().unwrap_or_default();
+        location.starts_with("observe/commands/selftest.rs:")
     });
     let waited = planted.and_then(|(_, waited)| waited.as_u64());
     // Each of the three cores for jobs is busy for a second, and there is always one job more.

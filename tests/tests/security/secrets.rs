@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_kernel::shell::catalog::commands;
-use rayos_kernel::subsystem::{Action, Command, Word};
+use rayos_kernel::subsystem::{Action, ArgumentKind, Command};
 use rayos_tests::panic_report::PanicReport;
 use rayos_tests::poll;
 use rayos_tests::report;
@@ -24,23 +24,23 @@ const WITHIN: Duration = Duration::from_secs(120);
 
 /// Everything that was said, by what was asked.
 #[derive(Default)]
-struct Heard(Vec<(String, Vec<u8>)>);
+struct Transcript(Vec<(String, Vec<u8>)>);
 
-impl Heard {
-    fn add(&mut self, what: &str, said: impl Into<Vec<u8>>) {
-        self.0.push((what.to_string(), said.into()));
+impl Transcript {
+    fn add(&mut self, what: &str, output: impl Into<Vec<u8>>) {
+        self.0.push((what.to_string(), output.into()));
     }
 
     /// Nothing of it has a secret in it, neither as it is nor in digits.
     fn expect_no_secret(&self) {
-        for (what, said) in &self.0 {
-            let lower = said.to_ascii_lowercase();
+        for (what, output) in &self.0 {
+            let lower = output.to_ascii_lowercase();
             for secret in SECRETS {
                 let digits = hex(secret.as_bytes());
                 for form in [secret, &digits] {
                     let mut windows = lower.windows(form.len());
-                    let is_told = windows.any(|window| window == form.as_bytes());
-                    assert!(!is_told, "{what}: {}", String::from_utf8_lossy(said));
+                    let is_leaked = windows.any(|window| window == form.as_bytes());
+                    assert!(!is_leaked, "{what}: {}", String::from_utf8_lossy(output));
                 }
             }
         }
@@ -70,10 +70,10 @@ fn line(command: &Command, action: &Action) -> String {
         .filter(|argument| argument.is_required)
     {
         words.push(match argument.kind {
-            Word::Keyword(words) => words.first().copied().unwrap_or("x").to_string(),
-            Word::Number { least, .. } => least.to_string(),
-            Word::Tenant { least } => format!("tenant-{least}"),
-            Word::Command => "help".to_string(),
+            ArgumentKind::Keyword(words) => words.first().copied().unwrap_or("x").to_string(),
+            ArgumentKind::Number { min, .. } => min.to_string(),
+            ArgumentKind::Tenant { min } => format!("tenant-{min}"),
+            ArgumentKind::Command => "help".to_string(),
             // Enough for a name, an address of a device or a nonce; what it is not is refused, and that is heard too.
             _ => "00".to_string(),
         });
@@ -82,26 +82,26 @@ fn line(command: &Command, action: &Action) -> String {
 }
 
 /// Every action that only looks.
-fn looks() -> Vec<String> {
+fn read_only_actions() -> Vec<String> {
     let actions =
         commands().flat_map(|command| command.actions.iter().map(move |action| (command, action)));
-    let looks = actions.filter(|(_, action)| !action.access.is_change());
-    looks
+    let read_only_actions = actions.filter(|(_, action)| !action.access.is_change());
+    read_only_actions
         .map(|(command, action)| line(command, action))
         .collect()
 }
 
-fn ask_everything(session: &mut Session, heard: &mut Heard) {
-    let looks = looks();
-    assert!(looks.len() > 40, "{looks:?}");
-    for line in &looks {
+fn run_all_commands(session: &mut Session, transcript: &mut Transcript) {
+    let read_only_actions = read_only_actions();
+    assert!(read_only_actions.len() > 40, "{read_only_actions:?}");
+    for line in &read_only_actions {
         let answer = session.run_within(line, WITHIN).unwrap();
-        heard.add(line, answer.output);
+        transcript.add(line, answer.output);
     }
     // Both secrets are in force, so both are in use while everything is asked.
     let answer = session.run_within("tpm nv store", WITHIN).unwrap();
     assert!(answer.ok, "{}", answer.output);
-    heard.add("tpm nv store", answer.output);
+    transcript.add("tpm nv store", answer.output);
     for line in [
         "tpm quote 0011",
         "history",
@@ -111,7 +111,7 @@ fn ask_everything(session: &mut Session, heard: &mut Heard) {
         "help tpm",
     ] {
         let answer = session.run_within(line, WITHIN).unwrap();
-        heard.add(line, answer.output);
+        transcript.add(line, answer.output);
     }
 }
 
@@ -126,7 +126,11 @@ fn get(port: u16, path: &str, headers: &str) -> anyhow::Result<Vec<u8>> {
     Ok(answer)
 }
 
-fn ask_by_http(session: &mut Session, shape: &Shape, heard: &mut Heard) -> anyhow::Result<()> {
+fn request_all_paths(
+    session: &mut Session,
+    shape: &Shape,
+    transcript: &mut Transcript,
+) -> anyhow::Result<()> {
     let machine = session.machine().context("no machine")?;
     let port = forward::open_free(machine, shape, 80, Deadline::after(WITHIN))?.host_port;
     poll::until("an address", WITHIN, || {
@@ -142,7 +146,7 @@ fn ask_by_http(session: &mut Session, shape: &Shape, heard: &mut Heard) -> anyho
         "/api/v1",
         "/nothing",
     ] {
-        heard.add(path, get(port, path, "")?);
+        transcript.add(path, get(port, path, "")?);
     }
     let token = format!("Authorization: Bearer {}\r\n", SECRETS[0]);
     let answer = get(port, "/api/v1/version", &token)?;
@@ -150,9 +154,9 @@ fn ask_by_http(session: &mut Session, shape: &Shape, heard: &mut Heard) -> anyho
         answer.starts_with(b"HTTP/1.1 200 "),
         "the token is not in force"
     );
-    for line in looks() {
+    for line in read_only_actions() {
         let path = format!("/api/v1/{}", line.replace(' ', "/"));
-        heard.add(&path, get(port, &path, &token)?);
+        transcript.add(&path, get(port, &path, &token)?);
     }
     Ok(())
 }
@@ -165,37 +169,37 @@ fn owned_tpm() -> Scratch {
 }
 
 #[test]
-fn no_command_no_page_no_log_and_no_panic_tells_a_secret() {
+fn no_command_page_log_or_panic_leaks_a_secret() {
     let state = owned_tpm();
     let shape = shape(&state, "shell=framed-json");
     let mut session = Session::boot(&shape).unwrap();
-    let mut heard = Heard::default();
-    ask_everything(&mut session, &mut heard);
-    ask_by_http(&mut session, &shape, &mut heard).unwrap();
+    let mut transcript = Transcript::default();
+    run_all_commands(&mut session, &mut transcript);
+    request_all_paths(&mut session, &shape, &mut transcript).unwrap();
     let log = evidence::export_log(&mut session, Deadline::after(WITHIN)).unwrap();
     assert!(!log.is_empty());
-    heard.add("the measurement log's bytes", log);
-    heard.add("what the kernel said at boot", session.boot_log());
+    transcript.add("the measurement log's bytes", log);
+    transcript.add("what the kernel said at boot", session.boot_log());
     session.run("debug panic").unwrap();
     let report = PanicReport::wait(&mut session, WITHIN).unwrap();
     assert!(report.trace_events().unwrap() > 0);
-    heard.add("the failure report", report.text());
-    heard.add(
+    transcript.add("the failure report", report.text());
+    transcript.add(
         "the serial line",
         std::fs::read(session.serial_log()).unwrap(),
     );
-    heard.expect_no_secret();
+    transcript.expect_no_secret();
 }
 
 #[test]
-fn the_face_for_people_tells_no_secret_either() {
+fn human_readable_output_leaks_no_secret() {
     let state = owned_tpm();
     let mut session = Session::boot(&shape(&state, "shell=framed")).unwrap();
-    let mut heard = Heard::default();
-    ask_everything(&mut session, &mut heard);
-    heard.add(
+    let mut transcript = Transcript::default();
+    run_all_commands(&mut session, &mut transcript);
+    transcript.add(
         "the serial line",
         std::fs::read(session.serial_log()).unwrap(),
     );
-    heard.expect_no_secret();
+    transcript.expect_no_secret();
 }

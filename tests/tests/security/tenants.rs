@@ -101,7 +101,7 @@ fn allow(guest: &mut Guest, tenant: u64, capability: &str) {
 }
 
 /// Frames that the laboratory's host has taken from the machine.
-fn frames_of_the_machine(lab: &Lab) -> u64 {
+fn frames_received(lab: &Lab) -> u64 {
     let table = lab.run("cat", &["/proc/self/net/dev"]).unwrap();
     let line = table.lines().find(|line| line.trim().starts_with("tap0:"));
     let number = line.and_then(|line| line.split_whitespace().nth(2));
@@ -143,13 +143,11 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
 
     // Datagrams may be dropped until ARP has resolved their destination.
     for (tenant, load) in [(FLOODING, &flood), (MODEST, &modest)] {
-        let before = frames_of_the_machine(&lab);
+        let before = frames_received(&lab);
         guest.ask(load).unwrap();
-        stop_when(&mut guest, tenant, |_| {
-            frames_of_the_machine(&lab) > before + 100
-        });
+        stop_when(&mut guest, tenant, |_| frames_received(&lab) > before + 100);
     }
-    let before = frames_of_the_machine(&lab);
+    let before = frames_received(&lab);
     let [beside, flooding] = beside_flood(&mut guest, &modest, &flood);
 
     assert_eq!(beside.denied, 0);
@@ -161,14 +159,14 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
     assert!(denied >= flooding.denied, "{denied} are counted");
     // What is counted as done has left the machine.
     poll::until("all datagrams at the host", ENDED_WITHIN, || {
-        let carried = frames_of_the_machine(&lab) - before;
+        let carried = frames_received(&lab) - before;
         Ok((carried >= flooding.done + beside.done).then_some(()))
     })
     .unwrap();
     let audit = guest.ask("device audit").unwrap();
     let tenants = audit.column("operations", "tenant").unwrap();
     assert!(tenants.iter().any(|tenant| **tenant == FLOODING));
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 #[test]
@@ -189,11 +187,11 @@ fn reading_at_ten_times_the_quota_is_refused_and_the_next_reader_is_not() {
     let (_, pending) = quota(&mut guest, MODEST, "block-requests");
     assert_eq!((beside.denied, beside.failed), (pending, 0));
     assert!(flooding.done <= allowance(200, &flooding), "{flooding:?}");
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 #[test]
-fn display_memory_key_strokes_and_space_of_the_disk_end_at_their_quotas() {
+fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
     let scratch = Scratch::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
     guest.ask("device quota set 3 gpu-memory 8MiB").unwrap();
@@ -224,7 +222,7 @@ fn display_memory_key_strokes_and_space_of_the_disk_end_at_their_quotas() {
     // A console refuses nothing, and remembers all of it.
     let lines = stop_when(&mut guest, 6, |it| it.done > 50);
     assert_eq!(lines.denied, 0, "{lines:?}");
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }
 
 fn machine_with_a_disk(scratch: &Scratch) -> anyhow::Result<Guest> {
@@ -252,7 +250,7 @@ fn forbidden(guest: &mut Guest) -> u64 {
 }
 
 #[test]
-fn a_reader_stops_at_once_when_its_right_is_taken_away() {
+fn a_reader_stops_at_once_when_its_capability_is_revoked() {
     let scratch = Scratch::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
     guest.ask("device load start 3 block 409600 600").unwrap();
@@ -275,5 +273,5 @@ fn a_reader_stops_at_once_when_its_right_is_taken_away() {
     // What was under way has been answered; two reads may be.
     assert!(done(&mut guest, 3) <= after + 2);
     guest.ask("device load stop 3").unwrap();
-    guest.is_well().unwrap();
+    guest.check_health().unwrap();
 }

@@ -50,7 +50,7 @@ fn a_machine_with_a_tpm_is_attested_and_names_it() {
         assert_eq!(status["interface"], name);
         assert_eq!(status["manufacturer"], "IBM");
         guest.ask("tpm verify").unwrap();
-        guest.is_well().unwrap();
+        guest.check_health().unwrap();
     }
 }
 
@@ -81,10 +81,10 @@ fn the_quote_matches_the_log_and_the_log_matches_the_build() -> anyhow::Result<(
 }
 
 #[test]
-fn what_was_stored_in_the_tpm_is_there_after_a_reboot_and_in_no_other_tpm() {
+fn nv_data_survives_a_reboot_and_is_in_no_other_tpm() {
     let state = Scratch::new().unwrap();
     let shape = shape(TpmInterface::Crb, &state);
-    let kept = |report: &Report| -> Vec<Value> {
+    let stored = |report: &Report| -> Vec<Value> {
         let fields = report.fields("stored").unwrap();
         [
             "times",
@@ -97,14 +97,14 @@ fn what_was_stored_in_the_tpm_is_there_after_a_reboot_and_in_no_other_tpm() {
         .to_vec()
     };
     let mut guest = Guest::boot_plain(&shape).unwrap();
-    let (ok, said) = guest.attempt("tpm nv load").unwrap();
-    assert!(!ok, "there is something before it was stored: {said}");
+    let (ok, output) = guest.attempt("tpm nv load").unwrap();
+    assert!(!ok, "there is something before it was stored: {output}");
     guest.ask("tpm nv store").unwrap();
-    let before = kept(&guest.ask("tpm nv load").unwrap());
+    let before = stored(&guest.ask("tpm nv load").unwrap());
     // Dropping the session kills QEMU and the TPM.
     drop(guest);
     let mut guest = Guest::boot_plain(&shape).unwrap();
-    assert_eq!(kept(&guest.ask("tpm nv load").unwrap()), before);
+    assert_eq!(stored(&guest.ask("tpm nv load").unwrap()), before);
     drop(guest);
     let other = Scratch::new().unwrap();
     let mut guest = Guest::boot_plain(&shape.clone().tpm(TpmInterface::Crb, other.path())).unwrap();
@@ -112,7 +112,7 @@ fn what_was_stored_in_the_tpm_is_there_after_a_reboot_and_in_no_other_tpm() {
 }
 
 #[test]
-fn only_who_knows_the_owners_secret_stores_something_and_others_are_told_why_not() {
+fn storing_requires_the_owner_password_and_the_error_says_so() {
     let state = Scratch::new().unwrap();
     set_owner_password(state.path(), OWNER).unwrap();
     for (setting, is_owner) in [
@@ -122,13 +122,13 @@ fn only_who_knows_the_owners_secret_stores_something_and_others_are_told_why_not
     ] {
         let shape = shape(TpmInterface::Tis, &state).setting(setting);
         let mut guest = Guest::boot_plain(&shape).unwrap();
-        let (ok, said) = guest.attempt("tpm nv store").unwrap();
-        assert_eq!(ok, is_owner, "{setting}: {said}");
-        assert!(is_owner || said.contains("tpm-owner"), "{said}");
+        let (ok, output) = guest.attempt("tpm nv store").unwrap();
+        assert_eq!(ok, is_owner, "{setting}: {output}");
+        assert!(is_owner || output.contains("tpm-owner"), "{output}");
         for secret in [OWNER, "somebody-else"] {
-            assert!(!said.contains(secret), "{said}");
+            assert!(!output.contains(secret), "{output}");
         }
-        guest.is_well().unwrap();
+        guest.check_health().unwrap();
     }
 }
 
@@ -138,18 +138,18 @@ fn machines_that_are_switched_off_hard_do_not_lock_the_tpm() {
     // A TPM that loses its power after a key with protection was used counts that as a wrong guess; three are allowed.
     for round in 0..6 {
         let mut guest = Guest::boot_plain(&shape(TpmInterface::Crb, &state)).unwrap();
-        let (ok, said) = guest.attempt("tpm quote 00").unwrap();
-        assert!(ok, "boot {round}: {said}");
+        let (ok, output) = guest.attempt("tpm quote 00").unwrap();
+        assert!(ok, "boot {round}: {output}");
     }
 }
 
 #[test]
-fn a_tpm_is_told_that_its_power_goes_before_it_goes() {
+fn the_tpm_is_shut_down_before_poweroff() {
     for interface in [TpmInterface::Tis, TpmInterface::Crb] {
         let state = Scratch::new().unwrap();
         let diary = state.path().join("diary");
         let mut shape = shape(interface, &state);
-        shape.tpm.as_mut().unwrap().diary = Some(diary.clone());
+        shape.tpm.as_mut().unwrap().log_file = Some(diary.clone());
         let mut guest = Guest::boot_plain(&shape).unwrap();
         assert!(!diary::ends_with_a_shutdown(&diary).unwrap());
         assert!(guest.attempt("poweroff").unwrap().0);
@@ -171,7 +171,7 @@ fn boot_with_dead_tpm(interface: TpmInterface) -> anyhow::Result<Guest> {
 }
 
 #[test]
-fn a_tpm_that_dies_in_the_middle_of_the_boot_leaves_a_machine_that_says_so() {
+fn a_tpm_failure_during_boot_is_reported() {
     let interfaces = form::cases(vec![TpmInterface::Tis], || {
         vec![TpmInterface::Tis, TpmInterface::Crb]
     });
@@ -180,22 +180,22 @@ fn a_tpm_that_dies_in_the_middle_of_the_boot_leaves_a_machine_that_says_so() {
         let state = field(&mut guest, "tpm status", "tpm", "state").unwrap();
         assert_eq!(state, UNATTESTED);
         assert!(!guest.attempt("tpm quote 00").unwrap().0);
-        guest.is_well().unwrap();
+        guest.check_health().unwrap();
     }
 }
 
 #[test]
-fn a_tpm_that_dies_later_is_missed_by_the_next_who_asks() {
+fn a_later_tpm_failure_is_detected_by_the_next_command() {
     for interface in [TpmInterface::Tis, TpmInterface::Crb] {
         let state = Scratch::new().unwrap();
         let mut guest = Guest::boot_plain(&shape(interface, &state)).unwrap();
         let machine = guest.session.machine().unwrap();
         machine.tpm().unwrap().kill();
-        let (ok, said) = guest.attempt("tpm quote 00").unwrap();
-        assert!(!ok, "a dead TPM signs: {said}");
+        let (ok, output) = guest.attempt("tpm quote 00").unwrap();
+        assert!(!ok, "a dead TPM signs: {output}");
         let state = field(&mut guest, "tpm status", "tpm", "state").unwrap();
         assert_eq!(state, UNATTESTED);
-        guest.is_well().unwrap();
+        guest.check_health().unwrap();
     }
 }
 
@@ -215,7 +215,7 @@ fn status_by_http(session: &mut Session, shape: &Shape) -> anyhow::Result<String
 }
 
 #[test]
-fn without_a_tpm_every_face_says_that_nothing_is_attested() {
+fn without_a_tpm_every_interface_reports_not_attested() {
     let network = Device::network("net0", Backend::User, HARDWARE_ADDRESS);
     let shape = Shape::new(Boot::Pvh).virtio(network).setting("api=open");
     let mut session = Session::boot(&shape).unwrap();

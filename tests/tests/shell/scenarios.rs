@@ -14,7 +14,7 @@ fn every_scenario_gets_its_answers_from_a_real_kernel() {
         let text = std::fs::read_to_string(&path).unwrap();
         let scenario = Scenario::parse(&name, &text).unwrap();
         if scenario.only == Some(Only::Sim) {
-            form::say_skipped(&format!("{name}: it is marked # only: sim"));
+            form::record_skipped(&format!("{name}: it is marked # only: sim"));
             continue;
         }
         run_count += 1;

@@ -17,20 +17,20 @@ const PASTE_WITHIN: Duration = Duration::from_secs(120);
 const PASTE_BYTES: usize = 4 * SERIAL_RECEIVE_BYTES;
 
 /// A terminal at the first prompt, and how much was typed on it.
-struct Desk {
+struct Rig {
     terminal: Terminal,
     typed_bytes: u64,
 }
 
-impl Desk {
-    fn new() -> anyhow::Result<Desk> {
-        Desk::at(&Shape::new(Boot::Pvh))
+impl Rig {
+    fn new() -> anyhow::Result<Rig> {
+        Rig::at(&Shape::new(Boot::Pvh))
     }
 
-    fn at(shape: &Shape) -> anyhow::Result<Desk> {
+    fn at(shape: &Shape) -> anyhow::Result<Rig> {
         let mut terminal = Terminal::boot(shape, BOOT_WITHIN)?;
         terminal.expect(PROMPT, BOOT_WITHIN)?;
-        Ok(Desk {
+        Ok(Rig {
             terminal,
             typed_bytes: 0,
         })
@@ -86,16 +86,16 @@ impl Desk {
 
 #[test]
 fn a_typed_line_is_shown_run_and_followed_by_a_prompt() {
-    let mut desk = Desk::new().unwrap();
-    assert_eq!(desk.ask("echo one; echo two").unwrap(), "one\r\ntwo");
-    let error = desk.ask("ecko").unwrap();
+    let mut rig = Rig::new().unwrap();
+    assert_eq!(rig.ask("echo one; echo two").unwrap(), "one\r\ntwo");
+    let error = rig.ask("ecko").unwrap();
     assert!(error.contains("did you mean \"echo\"?"), "{error}");
-    assert_eq!(desk.ask("").unwrap(), "");
+    assert_eq!(rig.ask("").unwrap(), "");
 }
 
 /// More than the loop takes at once waits in the driver's queue, and none of it is lost there.
 #[test]
-fn a_line_as_long_as_lines_may_be_arrives_whole() {
+fn a_maximum_length_line_arrives_intact() {
     let mut session = report::boot(&Shape::new(Boot::Pvh)).unwrap();
     let letters = |from: usize| (from..from + 1000).map(|at| char::from(b'a' + (at % 26) as u8));
     for from in 0..20 {
@@ -107,7 +107,7 @@ fn a_line_as_long_as_lines_may_be_arrives_whole() {
 
 #[test]
 fn editing_keys_change_the_line_that_is_run() {
-    let mut desk = Desk::new().unwrap();
+    let mut rig = Rig::new().unwrap();
     let cases: [(&str, &str); 9] = [
         ("echo ac\x1b[Db", "abc"),
         ("echo abx\x7fc", "abc"),
@@ -122,30 +122,30 @@ fn editing_keys_change_the_line_that_is_run() {
     for (keys, expected) in cases {
         // An escape sequence times out if it arrives in two parts. The empty UART takes 14 bytes at once.
         let (text, editing) = keys.split_at(keys.find(char::is_control).unwrap());
-        desk.type_keys(text.as_bytes()).unwrap();
-        desk.terminal.expect(text, ANSWER_WITHIN).unwrap();
-        assert_eq!(desk.ask(editing).unwrap(), expected, "{keys:?}");
+        rig.type_keys(text.as_bytes()).unwrap();
+        rig.terminal.expect(text, ANSWER_WITHIN).unwrap();
+        assert_eq!(rig.ask(editing).unwrap(), expected, "{keys:?}");
     }
 }
 
 #[test]
 fn tab_completes_commands_subcommands_and_columns() {
-    let mut desk = Desk::new().unwrap();
-    assert!(desk.ask("upt\t").unwrap().contains("ready at"));
-    assert!(desk.ask("mem m\t").unwrap().starts_with("ranges:"));
-    let sorted = desk.ask("limits | sort rea\t | limit 1").unwrap();
+    let mut rig = Rig::new().unwrap();
+    assert!(rig.ask("upt\t").unwrap().contains("ready at"));
+    assert!(rig.ask("mem m\t").unwrap().starts_with("ranges:"));
+    let sorted = rig.ask("limits | sort rea\t | limit 1").unwrap();
     assert!(sorted.starts_with("name "), "{sorted}");
     assert!(!sorted.contains("error"), "{sorted}");
 }
 
 #[test]
 fn lines_come_back_from_the_history() {
-    let mut desk = Desk::new().unwrap();
-    assert_eq!(desk.ask("echo one").unwrap(), "one");
-    assert_eq!(desk.ask("echo two").unwrap(), "two");
-    assert_eq!(desk.ask("\x1b[A\x1b[A").unwrap(), "one");
-    assert_eq!(desk.ask("\x12tw").unwrap(), "two");
-    let history = desk.ask("history").unwrap();
+    let mut rig = Rig::new().unwrap();
+    assert_eq!(rig.ask("echo one").unwrap(), "one");
+    assert_eq!(rig.ask("echo two").unwrap(), "two");
+    assert_eq!(rig.ask("\x1b[A\x1b[A").unwrap(), "one");
+    assert_eq!(rig.ask("\x12tw").unwrap(), "two");
+    let history = rig.ask("history").unwrap();
     assert!(
         history.contains("echo one") && history.contains("echo two"),
         "{history}"
@@ -153,39 +153,39 @@ fn lines_come_back_from_the_history() {
 }
 
 #[test]
-fn ctrl_c_leaves_a_line_and_ends_a_watch() {
-    let mut desk = Desk::new().unwrap();
-    desk.type_keys(b"echo never\x03").unwrap();
-    let seen = desk
+fn ctrl_c_cancels_a_line_and_ends_a_watch() {
+    let mut rig = Rig::new().unwrap();
+    rig.type_keys(b"echo never\x03").unwrap();
+    let seen = rig
         .terminal
         .expect(&format!("\n{PROMPT}"), ANSWER_WITHIN)
         .unwrap();
     assert!(seen.contains("^C"), "{seen:?}");
-    assert_eq!(desk.ask("echo next").unwrap(), "next");
-    desk.type_keys(b"watch 0.1 uptime\r").unwrap();
+    assert_eq!(rig.ask("echo next").unwrap(), "next");
+    rig.type_keys(b"watch 0.1 uptime\r").unwrap();
     for _ in 0..3 {
-        desk.terminal.expect("ready at", ANSWER_WITHIN).unwrap();
+        rig.terminal.expect("ready at", ANSWER_WITHIN).unwrap();
     }
-    desk.type_keys(b"\x03").unwrap();
-    desk.terminal.expect(PROMPT, ANSWER_WITHIN).unwrap();
-    assert_eq!(desk.ask("echo next").unwrap(), "next");
+    rig.type_keys(b"\x03").unwrap();
+    rig.terminal.expect(PROMPT, ANSWER_WITHIN).unwrap();
+    assert_eq!(rig.ask("echo next").unwrap(), "next");
 }
 
 #[test]
-fn bytes_that_are_no_text_do_no_harm() {
-    let mut desk = Desk::new().unwrap();
-    desk.type_keys(b"echo a\xff\xfe\xc3(\xe2\x82 \xf0\x9f")
+fn non_text_bytes_do_no_harm() {
+    let mut rig = Rig::new().unwrap();
+    rig.type_keys(b"echo a\xff\xfe\xc3(\xe2\x82 \xf0\x9f")
         .unwrap();
-    let answer = desk.enter().unwrap();
+    let answer = rig.enter().unwrap();
     assert!(
         answer.starts_with("error: the line was damaged"),
         "{answer:?}"
     );
-    desk.type_keys(b"\x1b[999;999;999Z\x1b]0;title\x07\x1bP\x1b\\\x00\x0e\x0f")
+    rig.type_keys(b"\x1b[999;999;999Z\x1b]0;title\x07\x1bP\x1b\\\x00\x0e\x0f")
         .unwrap();
-    assert_eq!(desk.ask("echo caf\u{e9}").unwrap(), "caf\u{e9}");
-    let (received, dropped) = desk.counts().unwrap();
-    assert_eq!((received, dropped), (desk.typed_bytes, 0));
+    assert_eq!(rig.ask("echo caf\u{e9}").unwrap(), "caf\u{e9}");
+    let (received, dropped) = rig.counts().unwrap();
+    assert_eq!((received, dropped), (rig.typed_bytes, 0));
 }
 
 /// The lines of a text that is pasted, more than any buffer on the way holds.
@@ -194,47 +194,47 @@ fn lines() -> impl Iterator<Item = String> {
 }
 
 /// They run one after the other, each with its answer.
-fn expect_answers(desk: &mut Desk) {
+fn expect_answers(rig: &mut Rig) {
     for line in lines() {
         let answer = format!("\n{line}\r\n");
-        desk.terminal.expect(&answer, ANSWER_WITHIN).unwrap();
+        rig.terminal.expect(&answer, ANSWER_WITHIN).unwrap();
     }
-    let (received, dropped) = desk.counts().unwrap();
-    assert_eq!((received, dropped), (desk.typed_bytes, 0));
+    let (received, dropped) = rig.counts().unwrap();
+    assert_eq!((received, dropped), (rig.typed_bytes, 0));
 }
 
 #[test]
-fn of_lines_that_come_faster_than_they_run_none_is_lost() {
-    let mut desk = Desk::new().unwrap();
+fn lines_that_arrive_faster_than_they_run_are_not_lost() {
+    let mut rig = Rig::new().unwrap();
     let text: String = lines().map(|line| format!("echo {line}\r")).collect();
     assert!(text.len() > 16 << 10);
-    desk.send(text.as_bytes(), PASTE_WITHIN).unwrap();
-    expect_answers(&mut desk);
+    rig.send(text.as_bytes(), PASTE_WITHIN).unwrap();
+    expect_answers(&mut rig);
 }
 
 #[test]
-fn a_paste_in_brackets_waits_for_enter() {
-    let mut desk = Desk::new().unwrap();
+fn a_bracketed_paste_waits_for_enter() {
+    let mut rig = Rig::new().unwrap();
     let text: String = lines().map(|line| format!("echo {line}\r")).collect();
     let paste = format!("\x1b[200~{text}\x1b[201~");
-    desk.send(paste.as_bytes(), PASTE_WITHIN).unwrap();
+    rig.send(paste.as_bytes(), PASTE_WITHIN).unwrap();
     let last = "echo line 599 of a pasted text";
-    let seen = desk.terminal.expect(last, PASTE_WITHIN).unwrap();
+    let seen = rig.terminal.expect(last, PASTE_WITHIN).unwrap();
     assert!(!seen.contains("\nline"), "{seen}");
-    desk.type_keys(b"\r").unwrap();
-    expect_answers(&mut desk);
+    rig.type_keys(b"\r").unwrap();
+    expect_answers(&mut rig);
 }
 
 /// Nothing is dropped, and a line works afterwards.
 fn survives(paste: &[u8]) -> anyhow::Result<()> {
-    let mut desk = Desk::new()?;
-    desk.send(paste, PASTE_WITHIN)?;
-    desk.answers_again()?;
-    let (received, dropped) = desk.counts()?;
+    let mut rig = Rig::new()?;
+    rig.send(paste, PASTE_WITHIN)?;
+    rig.answers_again()?;
+    let (received, dropped) = rig.counts()?;
     ensure!(
-        (received, dropped) == (desk.typed_bytes, 0),
+        (received, dropped) == (rig.typed_bytes, 0),
         "{received} bytes received and {dropped} dropped of {}",
-        desk.typed_bytes
+        rig.typed_bytes
     );
     Ok(())
 }
@@ -271,29 +271,26 @@ const BOARDS: [Platform; 3] = [Platform::Q35, Platform::Pc, Platform::Microvm];
 #[test]
 fn poweroff_ends_qemu_with_success_on_every_board() {
     for platform in BOARDS {
-        let mut desk = Desk::at(&Shape::new(Boot::Pvh).platform(platform)).unwrap();
-        desk.type_keys(b"poweroff\r").unwrap();
-        let ending = desk.terminal.wait_for_end(END_WITHIN).unwrap();
+        let mut rig = Rig::at(&Shape::new(Boot::Pvh).platform(platform)).unwrap();
+        rig.type_keys(b"poweroff\r").unwrap();
+        let ending = rig.terminal.wait_for_end(END_WITHIN).unwrap();
         assert_eq!(ending.exit, Exit::Success, "{platform:?}");
         assert_eq!(
             ending.reason.as_deref(),
             Some("guest-shutdown"),
             "{platform:?}"
         );
-        let farewell = desk.terminal.unread();
-        assert!(
-            farewell.contains("powering off"),
-            "{platform:?}: {farewell}"
-        );
+        let output = rig.terminal.unread();
+        assert!(output.contains("powering off"), "{platform:?}: {output}");
     }
 }
 
 #[test]
 fn reboot_resets_every_board() {
     for platform in BOARDS {
-        let mut desk = Desk::at(&Shape::new(Boot::Pvh).platform(platform)).unwrap();
-        desk.type_keys(b"reboot\r").unwrap();
-        let ending = desk.terminal.wait_for_end(END_WITHIN).unwrap();
+        let mut rig = Rig::at(&Shape::new(Boot::Pvh).platform(platform)).unwrap();
+        rig.type_keys(b"reboot\r").unwrap();
+        let ending = rig.terminal.wait_for_end(END_WITHIN).unwrap();
         assert_eq!(
             ending.reason.as_deref(),
             Some("guest-reset"),
@@ -305,16 +302,16 @@ fn reboot_resets_every_board() {
 #[test]
 fn a_machine_that_may_restart_comes_back_to_its_prompt() {
     let shape = Shape::new(Boot::Pvh).restarts().setting("debug=1");
-    let mut desk = Desk::at(&shape).unwrap();
-    assert_eq!(desk.ask("echo one").unwrap(), "one");
+    let mut rig = Rig::at(&shape).unwrap();
+    assert_eq!(rig.ask("echo one").unwrap(), "one");
     for (ending, is_panic) in [("debug panic\r", true), ("reboot\r", false)] {
-        desk.type_keys(ending.as_bytes()).unwrap();
-        desk.terminal.expect("RayOS ", BOOT_WITHIN).unwrap();
-        desk.terminal.expect(PROMPT, BOOT_WITHIN).unwrap();
+        rig.type_keys(ending.as_bytes()).unwrap();
+        rig.terminal.expect("RayOS ", BOOT_WITHIN).unwrap();
+        rig.terminal.expect(PROMPT, BOOT_WITHIN).unwrap();
         // What was typed before is forgotten.
-        assert_eq!(desk.ask("history").unwrap().matches("echo one").count(), 0);
+        assert_eq!(rig.ask("history").unwrap().matches("echo one").count(), 0);
         // Why the machine restarted is known once.
-        let last = desk.ask("log panic | match failure").unwrap();
+        let last = rig.ask("log panic | match failure").unwrap();
         assert_eq!(last.contains("debug panic requested"), is_panic, "{last}");
         assert_eq!(
             last.contains("rayos_kernel::failure::provoke"),

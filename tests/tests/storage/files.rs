@@ -93,7 +93,7 @@ fn write_on_the_kernel(guest: &mut Guest, large: &[u8]) -> anyhow::Result<()> {
     guest.ask("put NOTE.TXT replaced by the kernel")?;
     fetch(guest, "large from the net.bin", large)?;
     ensure!(sum(guest, "large from the net.bin")? == sum_of(large));
-    guest.is_well()
+    guest.check_health()
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn files_are_there_after_a_power_cut() -> anyhow::Result<()> {
     let scratch = Scratch::new()?;
     let image = disk(&scratch, 4096)?;
     let mut guest = boot(&image)?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     ensure!(kind(&mut guest)? == "FAT32");
     let large = noise(1);
     write_on_the_kernel(&mut guest, &large)?;
@@ -117,7 +117,7 @@ fn files_are_there_after_a_power_cut() -> anyhow::Result<()> {
         ensure!(sum(&mut guest, path)? == sum_of(content), "{path}");
     }
     ensure!(!guest.attempt("cat gone.txt")?.0);
-    guest.is_well()
+    guest.check_health()
 }
 
 mod interop {
@@ -140,7 +140,7 @@ mod interop {
     }
 
     /// The host writes, a kernel that boots anew reads.
-    fn the_other_way_round(scratch: &Scratch, exchange: &Exchange) -> anyhow::Result<()> {
+    fn host_to_guest(scratch: &Scratch, exchange: &Exchange) -> anyhow::Result<()> {
         let large = noise(2);
         let file = scratch.path().join("from the host");
         fs::write(&file, &large)?;
@@ -154,14 +154,14 @@ mod interop {
         let mut guest = boot(&exchange.image)?;
         guest.expect_files()?;
         ensure!(sum(&mut guest, "a large file from the host.BIN")? == sum_of(&large));
-        let (is_ok, said) = guest.attempt("cat 'Vom Host/ein Text für den Kern.txt'")?;
-        ensure!(is_ok && said.contains(r#"["one","two"]"#), "{said}");
-        let (is_ok, said) = guest.attempt("run start.txt")?;
-        ensure!(is_ok && said.contains("from a script"), "{said}");
-        ensure!(said.contains("ein Text für den Kern.txt"), "{said}");
+        let (is_ok, output) = guest.attempt("cat 'Vom Host/ein Text für den Kern.txt'")?;
+        ensure!(is_ok && output.contains(r#"["one","two"]"#), "{output}");
+        let (is_ok, output) = guest.attempt("run start.txt")?;
+        ensure!(is_ok && output.contains("from a script"), "{output}");
+        ensure!(output.contains("ein Text für den Kern.txt"), "{output}");
         guest.ask("rm 'A large file from the Host.bin'")?;
         guest.ask("put 'Vom Host/answer.txt' read it")?;
-        guest.is_well()?;
+        guest.check_health()?;
         drop(guest);
         exchange.check()?;
         ensure!(exchange.copy_out("Vom Host/answer.txt")? == b"read it\n");
@@ -170,14 +170,18 @@ mod interop {
     }
 
     /// A disk that the kernel lays out, and an exchange partition of that kind on it.
-    fn both_sides(mebibytes: u64, expected: &str, host: Option<(u32, u32)>) -> anyhow::Result<()> {
+    fn exchange_both_ways(
+        mebibytes: u64,
+        expected: &str,
+        host: Option<(u32, u32)>,
+    ) -> anyhow::Result<()> {
         let scratch = Scratch::new()?;
         let image = disk(&scratch, mebibytes)?;
         let mut guest = boot(&image)?;
-        guest.lay_out()?;
-        if let Some((bits, sectors_a_cluster)) = host {
+        guest.format_disk()?;
+        if let Some((bits, sectors_per_cluster)) = host {
             drop(guest);
-            Exchange::of(&image)?.format(bits, sectors_a_cluster)?;
+            Exchange::of(&image)?.format(bits, sectors_per_cluster)?;
             guest = boot(&image)?;
             guest.expect_files()?;
         }
@@ -188,36 +192,36 @@ mod interop {
         drop(guest);
         let exchange = Exchange::of(&image)?;
         read_on_the_host(&exchange, &large)?;
-        the_other_way_round(&scratch, &exchange)
+        host_to_guest(&scratch, &exchange)
     }
 
     #[test]
     fn fat12_as_the_kernel_makes_it_serves_both_sides() {
-        both_sides(24, "FAT12", None).unwrap();
+        exchange_both_ways(24, "FAT12", None).unwrap();
     }
 
     #[test]
     fn fat16_as_the_kernel_makes_it_serves_both_sides() {
-        both_sides(256, "FAT16", None).unwrap();
+        exchange_both_ways(256, "FAT16", None).unwrap();
     }
 
     #[test]
     fn fat32_as_the_kernel_makes_it_serves_both_sides() {
-        both_sides(4096, "FAT32", None).unwrap();
+        exchange_both_ways(4096, "FAT32", None).unwrap();
     }
 
     #[test]
     fn fat12_as_the_host_makes_it_serves_both_sides() {
-        both_sides(24, "FAT12", Some((12, 4))).unwrap();
+        exchange_both_ways(24, "FAT12", Some((12, 4))).unwrap();
     }
 
     #[test]
     fn fat16_as_the_host_makes_it_serves_both_sides() {
-        both_sides(160, "FAT16", Some((16, 2))).unwrap();
+        exchange_both_ways(160, "FAT16", Some((16, 2))).unwrap();
     }
 
     #[test]
     fn fat32_as_the_host_makes_it_serves_both_sides() {
-        both_sides(320, "FAT32", Some((32, 1))).unwrap();
+        exchange_both_ways(320, "FAT32", Some((32, 1))).unwrap();
     }
 }

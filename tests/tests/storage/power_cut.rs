@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use rayos_base::prng::Prng;
-use rayos_sim::life::{Act, State, VOLUME};
+use rayos_sim::life::{State, StorageOperation, VOLUME};
 use rayos_tests::cut_state::read;
 use rayos_tests::form;
 use rayos_tests::lab::guest::Guest;
@@ -23,9 +23,9 @@ use xtask::workspace::Scratch;
 const MEBIBYTES: u64 = 32;
 const WITHIN: Duration = Duration::from_secs(60);
 /// A life begins with fewer acts than this that are not cut short, so that a slow host too has something to lose.
-const UNCUT_ACTS_BELOW: u64 = 4;
+const UNCUT_OPERATIONS_BELOW: u64 = 4;
 /// The machine lives at most so long after these.
-const LIFE_MS_MAX: u64 = 150;
+const CUT_DELAY_MS_MAX: u64 = 150;
 /// `crates/sim/tests/storage/power_cut.rs` cuts at every write; these cuts add the real drivers.
 const CUTS: u64 = 12;
 const CUTS_LONG: u64 = 2000;
@@ -40,7 +40,7 @@ fn boot(disk: &Device) -> anyhow::Result<Guest> {
 }
 
 /// Until the disk is in use.
-fn is_ready(guest: &mut Guest) -> anyhow::Result<()> {
+fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
     poll::until("the disk", WITHIN, || {
         let is_there =
             guest.attempt("ls")?.0 && guest.attempt("storage status")?.1.contains("\"ready\"");
@@ -53,12 +53,12 @@ fn prepare(disk: &Device) -> anyhow::Result<()> {
     let mut guest = boot(disk)?;
     let command = "storage format disk0";
     let code = poll::until("a disk that was looked at", WITHIN, || {
-        let (_, said) = guest.attempt(command)?;
-        let code = said.split(&format!("{command} ")).nth(1);
+        let (_, output) = guest.attempt(command)?;
+        let code = output.split(&format!("{command} ")).nth(1);
         Ok(code.and_then(|code| Some(code.get(..8)?.to_string())))
     })?;
     guest.ask(&format!("{command} {code}"))?;
-    is_ready(&mut guest)?;
+    wait_until_ready(&mut guest)?;
     guest.ask(&format!("storage create {VOLUME} object 4M"))?;
     Ok(())
 }
@@ -69,27 +69,32 @@ fn attempt(
     state: &mut State,
     prng: &mut Prng,
     within: Duration,
-) -> anyhow::Result<Option<Act>> {
-    let act = state.choose(prng);
-    match guest.session.run_within(&act.command(), within) {
+) -> anyhow::Result<Option<StorageOperation>> {
+    let operation = state.choose(prng);
+    match guest.session.run_within(&operation.command(), within) {
         Ok(answer) => {
-            ensure!(answer.ok, "{}: {}", act.command(), answer.output);
-            state.apply(&act);
+            ensure!(answer.ok, "{}: {}", operation.command(), answer.output);
+            state.apply(&operation);
             Ok(None)
         }
-        Err(Failure::TimedOut { .. }) => Ok(Some(act)),
-        Err(failure) => bail!("{}: {failure}", act.command()),
+        Err(Failure::TimedOut { .. }) => Ok(Some(operation)),
+        Err(failure) => bail!("{}: {failure}", operation.command()),
     }
 }
 
 /// Runs `uncut` acts, then more until the time is over; returns the one that is running then.
-fn live(guest: &mut Guest, state: &mut State, prng: &mut Prng, uncut: u64) -> anyhow::Result<Act> {
+fn run_until_cut(
+    guest: &mut Guest,
+    state: &mut State,
+    prng: &mut Prng,
+    uncut: u64,
+) -> anyhow::Result<StorageOperation> {
     for _ in 0..uncut {
-        if let Some(act) = attempt(guest, state, prng, WITHIN)? {
-            bail!("{}: no answer", act.command());
+        if let Some(operation) = attempt(guest, state, prng, WITHIN)? {
+            bail!("{}: no answer", operation.command());
         }
     }
-    let end = Instant::now() + Duration::from_millis(prng.below(LIFE_MS_MAX));
+    let end = Instant::now() + Duration::from_millis(prng.below(CUT_DELAY_MS_MAX));
     loop {
         let left = end.saturating_duration_since(Instant::now());
         if let Some(running) = attempt(guest, state, prng, left)? {
@@ -99,17 +104,21 @@ fn live(guest: &mut Guest, state: &mut State, prng: &mut Prng, uncut: u64) -> an
 }
 
 /// What stands on the disk after a boot is what is expected, the running act done or not done.
-fn settle(guest: &mut Guest, state: &mut State, running: Option<&Act>) -> anyhow::Result<()> {
+fn reconcile(
+    guest: &mut Guest,
+    state: &mut State,
+    running: Option<&StorageOperation>,
+) -> anyhow::Result<()> {
     let seen = read(guest)?;
-    if state.is_seen_in(&seen) {
+    if state.matches(&seen) {
         return Ok(());
     }
     let mut other = state.clone();
-    if let Some(act) = running {
-        other.apply(act);
+    if let Some(operation) = running {
+        other.apply(operation);
     }
     ensure!(
-        other.is_seen_in(&seen),
+        other.matches(&seen),
         "expected {}\nor {}\nfound again: {}, status {:?}",
         state.difference(&seen),
         other.difference(&seen),
@@ -121,7 +130,7 @@ fn settle(guest: &mut Guest, state: &mut State, running: Option<&Act>) -> anyhow
 }
 
 /// Everything that is in use can be read, and the trail of all boots holds.
-fn is_sound(guest: &mut Guest) -> anyhow::Result<()> {
+fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
     let found = guest.ask("storage scrub")?;
     let scrub = found.fields("scrub")?;
     ensure!(
@@ -138,13 +147,18 @@ fn is_sound(guest: &mut Guest) -> anyhow::Result<()> {
     // Unknown if the exchange partition was too damaged to be repaired.
     guest.ask("df")?.number("", "reclaimed_bytes")?;
     let report = guest.ask("audit verify")?;
-    let kept = report.fields("on disk")?;
-    ensure!(kept["result"] == "the chain is intact", "{kept:?}");
-    guest.is_well()
+    let on_disk = report.fields("on disk")?;
+    ensure!(on_disk["result"] == "the chain is intact", "{on_disk:?}");
+    guest.check_health()
 }
 
 /// Returns the image as the last boot has repaired it.
-fn lane(scratch: &Scratch, seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<PathBuf> {
+fn run_cuts(
+    scratch: &Scratch,
+    seed: u64,
+    cuts: u64,
+    model: Option<Model>,
+) -> anyhow::Result<PathBuf> {
     let image = scratch.path().join("disk.img");
     fs::File::create(&image)?.set_len(MEBIBYTES << 20)?;
     let disk = Device {
@@ -158,16 +172,18 @@ fn lane(scratch: &Scratch, seed: u64, cuts: u64, model: Option<Model>) -> anyhow
     for cut in 0..=cuts {
         let context = || format!("seed {seed}, after {cut} cuts");
         let mut guest = boot(&disk).with_context(context)?;
-        is_ready(&mut guest).with_context(context)?;
-        settle(&mut guest, &mut state, running.as_ref()).with_context(context)?;
-        is_sound(&mut guest).with_context(context)?;
+        wait_until_ready(&mut guest).with_context(context)?;
+        reconcile(&mut guest, &mut state, running.as_ref()).with_context(context)?;
+        check_integrity(&mut guest).with_context(context)?;
         if cut < cuts {
-            let uncut = cut % UNCUT_ACTS_BELOW;
-            running = Some(live(&mut guest, &mut state, &mut prng, uncut).with_context(context)?);
+            let uncut = cut % UNCUT_OPERATIONS_BELOW;
+            running = Some(
+                run_until_cut(&mut guest, &mut state, &mut prng, uncut).with_context(context)?,
+            );
         }
         // Dropping the guest kills QEMU.
     }
-    let acknowledged = state.acts();
+    let acknowledged = state.operations();
     ensure!(
         acknowledged > cuts,
         "only {acknowledged} acts were acknowledged"
@@ -181,7 +197,7 @@ fn cuts() -> u64 {
 
 #[test]
 fn nothing_acknowledged_is_lost_when_the_power_goes_at_any_moment() -> anyhow::Result<()> {
-    lane(&Scratch::new()?, 1, cuts(), Model::chosen_disk()).map(drop)
+    run_cuts(&Scratch::new()?, 1, cuts(), Model::chosen_disk()).map(drop)
 }
 
 mod interop {
@@ -192,20 +208,20 @@ mod interop {
     /// Only in the long form; with `RAYOS_DISK` such a disk gets all of the above.
     const CUTS_OTHER_DISKS: u64 = 10;
 
-    fn lane_with_fsck(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
+    fn run_cuts_with_fsck(seed: u64, cuts: u64, model: Option<Model>) -> anyhow::Result<()> {
         let scratch = Scratch::new()?;
-        Exchange::of(&lane(&scratch, seed, cuts, model)?)?.check()
+        Exchange::of(&run_cuts(&scratch, seed, cuts, model)?)?.check()
     }
 
     #[test]
     fn fsck_finds_no_error_after_power_cuts() -> anyhow::Result<()> {
-        lane_with_fsck(2, cuts(), Model::chosen_disk())
+        run_cuts_with_fsck(2, cuts(), Model::chosen_disk())
     }
 
     #[test]
-    fn the_same_holds_for_the_disks_of_other_hardware() {
+    fn fsck_finds_no_error_after_power_cuts_on_other_disk_models() {
         for model in form::cases(vec![], || Model::DISKS.into()) {
-            lane_with_fsck(3, CUTS_OTHER_DISKS, Some(model))
+            run_cuts_with_fsck(3, CUTS_OTHER_DISKS, Some(model))
                 .context(model.name)
                 .unwrap();
         }

@@ -41,8 +41,8 @@ fn wait_for(guest: &mut Guest, state: &str) -> anyhow::Result<()> {
 fn format(guest: &mut Guest, disk: &str) -> anyhow::Result<()> {
     let command = format!("storage format {disk}");
     let code = poll::until("a disk that was looked at", WITHIN, || {
-        let (_, said) = guest.attempt(&command)?;
-        let code = said.split(&format!("{command} ")).nth(1);
+        let (_, output) = guest.attempt(&command)?;
+        let code = output.split(&format!("{command} ")).nth(1);
         Ok(code.and_then(|code| Some(code.get(..8)?.to_string())))
     })?;
     guest.ask(&format!("{command} {code}"))?;
@@ -50,7 +50,7 @@ fn format(guest: &mut Guest, disk: &str) -> anyhow::Result<()> {
 }
 
 /// Reads everything, until a pass that had nothing to mend has ended.
-fn scrub_until_whole(guest: &mut Guest) -> anyhow::Result<()> {
+fn scrub_until_clean(guest: &mut Guest) -> anyhow::Result<()> {
     poll::until("a scrub that has nothing to mend", WITHIN, || {
         // It may run still.
         guest.attempt("storage scrub")?;
@@ -67,30 +67,33 @@ fn scrub_until_whole(guest: &mut Guest) -> anyhow::Result<()> {
 }
 
 fn expect(guest: &mut Guest, key: &str, value: &str) -> anyhow::Result<()> {
-    let (ok, said) = guest.attempt(&format!("storage get bag {key}"))?;
-    ensure!(ok && said.contains(value), "{key} is {said}, not {value}");
+    let (ok, output) = guest.attempt(&format!("storage get bag {key}"))?;
+    ensure!(
+        ok && output.contains(value),
+        "{key} is {output}, not {value}"
+    );
     Ok(())
 }
 
-fn places_of(image: &Path, text: &str) -> anyhow::Result<Vec<usize>> {
+fn offsets_of(image: &Path, text: &str) -> anyhow::Result<Vec<usize>> {
     let bytes = fs::read(image)?;
     let blocks = (POOL_FIRST..bytes.len()).step_by(4096);
     let used = blocks.filter(|at| bytes[*at..][..4096] != [0; 4096]);
-    let places = used.flat_map(|at| at..at + 4096);
-    Ok(places
+    let offsets = used.flat_map(|at| at..at + 4096);
+    Ok(offsets
         .filter(|at| bytes[*at..].starts_with(text.as_bytes()))
         .collect())
 }
 
 /// Where that text stands, some bytes become others.
-fn spoil(image: &Path, text: &str) -> anyhow::Result<usize> {
-    let places = places_of(image, text)?;
+fn corrupt(image: &Path, text: &str) -> anyhow::Result<usize> {
+    let offsets = offsets_of(image, text)?;
     let mut bytes = fs::read(image)?;
-    for at in &places {
+    for at in &offsets {
         bytes[*at] ^= 0x20;
     }
     fs::write(image, bytes)?;
-    Ok(places.len())
+    Ok(offsets.len())
 }
 
 fn two_images(scratch: &Scratch) -> anyhow::Result<[PathBuf; 2]> {
@@ -118,20 +121,20 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
         Ok(guest.attempt("storage join disk1")?.0.then_some(()))
     })?;
     wait_for(&mut guest, "ready")?;
-    guest.is_well()?;
+    guest.check_health()?;
     drop(guest);
 
     // What was there before it came is on the second disk as well, and rots there.
-    ensure!(spoil(&second, OLD)? > 0, "the second disk was not filled");
+    ensure!(corrupt(&second, OLD)? > 0, "the second disk was not filled");
     let mut guest = boot(&[&first, &second])?;
     wait_for(&mut guest, "ready").context("with a rotten block")?;
     expect(&mut guest, "old", OLD)?;
-    scrub_until_whole(&mut guest)?;
-    guest.is_well()?;
+    scrub_until_clean(&mut guest)?;
+    guest.check_health()?;
     drop(guest);
-    let same = places_of(&first, OLD)?;
+    let same = offsets_of(&first, OLD)?;
     ensure!(
-        !same.is_empty() && same == places_of(&second, OLD)?,
+        !same.is_empty() && same == offsets_of(&second, OLD)?,
         "the disks do not agree"
     );
 
@@ -141,7 +144,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     guest.ask("storage degraded")?;
     wait_for(&mut guest, "degraded")?;
     guest.ask(&format!("storage put bag new \"{NEW}\""))?;
-    guest.is_well()?;
+    guest.check_health()?;
     drop(guest);
 
     // The first one knows that it is the newest.
@@ -152,7 +155,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     let mut guest = boot(&[&second, &first])?;
     wait_for(&mut guest, "ready").context("with both again")?;
     expect(&mut guest, "new", NEW)?;
-    guest.is_well()?;
+    guest.check_health()?;
     drop(guest);
 
     let mut guest = boot(&[&second])?;
@@ -161,5 +164,5 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     wait_for(&mut guest, "degraded")?;
     expect(&mut guest, "old", OLD)?;
     expect(&mut guest, "new", NEW)?;
-    guest.is_well()
+    guest.check_health()
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use rayos_base::trace::Kind;
+use rayos_base::trace::TraceEventKind;
 use rayos_kernel::config::Config;
 use rayos_sim::scenario::{Scenario, SimTarget};
 use rayos_tests::book::{self, Block, Document};
@@ -80,27 +80,27 @@ fn blocks(language: &str) -> Vec<Block> {
     blocks
 }
 
-fn assert_all_true(problems: Vec<String>) {
+fn assert_no_problems(problems: Vec<String>) {
     assert!(problems.is_empty(), "\n{}", problems.join("\n"));
 }
 
 #[test]
-fn every_block_says_what_it_is() {
+fn every_block_has_a_known_language() {
     let mut problems = Vec::new();
     for block in book::documents().iter().flat_map(Document::blocks) {
         if !LANGUAGES.contains(&block.language.as_str()) {
             let known = LANGUAGES.join(", ");
             problems.push(format!(
                 "{}: a block is marked with one of {known}",
-                block.place
+                block.location
             ));
         }
     }
-    assert_all_true(problems);
+    assert_no_problems(problems);
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn link_targets_exist() {
     let mut problems = Vec::new();
     for document in book::documents() {
         let folder = Path::new(&document.path).parent().unwrap();
@@ -117,7 +117,7 @@ fn links_lead_somewhere() {
             }
         }
     }
-    assert_all_true(problems);
+    assert_no_problems(problems);
 }
 
 /// Files that the book names though they are not in the tree: on sticks, or in a folder that the sentence names.
@@ -148,7 +148,7 @@ fn files_that_the_book_names_are_there() {
             }
         }
     }
-    assert_all_true(problems);
+    assert_no_problems(problems);
 }
 
 fn is_path(name: &str) -> bool {
@@ -195,7 +195,7 @@ fn run_commands(interop: bool) {
             let Some(command) = line.strip_prefix("$ ") else {
                 problems.push(format!(
                     "{}: a line begins with \"$ \": {line}",
-                    block.place
+                    block.location
                 ));
                 continue;
             };
@@ -210,10 +210,10 @@ fn run_commands(interop: bool) {
                 .current_dir(workspace::root())
                 .args(["-c", command])
                 .env("PATH", &path);
-            let said = process::ask(&mut shell, Deadline::after(COMMAND_WITHIN)).unwrap();
-            if !said.success {
-                let (stdout, stderr) = (said.stdout, said.stderr);
-                problems.push(format!("{}: {command}\n{stdout}{stderr}", block.place));
+            let output = process::output(&mut shell, Deadline::after(COMMAND_WITHIN)).unwrap();
+            if !output.success {
+                let (stdout, stderr) = (output.stdout, output.stderr);
+                problems.push(format!("{}: {command}\n{stdout}{stderr}", block.location));
             }
         }
     }
@@ -222,21 +222,21 @@ fn run_commands(interop: bool) {
             "no page has the command {command} any more; take it off the list"
         ));
     }
-    assert_all_true(problems);
+    assert_no_problems(problems);
 }
 
 #[test]
 fn scenarios_of_the_book_pass() {
     let mut problems = Vec::new();
     for block in blocks("scenario") {
-        let scenario = Scenario::parse(&block.place, &block.content()).unwrap();
+        let scenario = Scenario::parse(&block.location, &block.content()).unwrap();
         problems.extend(
             scenario
                 .run(&mut SimTarget::for_scenario(&scenario))
                 .failures,
         );
     }
-    assert_all_true(problems);
+    assert_no_problems(problems);
 }
 
 /// The rows of the tables between this heading and the next, cells without their backticks.
@@ -256,7 +256,7 @@ fn rows(document: &Document, heading: &str) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn the_list_of_dependencies_is_the_one_of_cargo() {
+fn the_documented_dependencies_match_the_manifests() {
     let page = Document::read("docs/dependencies.md");
     let mut problems = Vec::new();
     let folders = ". crates/allocators crates/compiler crates/guest crates/image crates/sim \
@@ -272,11 +272,11 @@ fn the_list_of_dependencies_is_the_one_of_cargo() {
         let rows = rows(&page, &format!("## {title}"));
         let listed: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();
         for name in used.symmetric_difference(&listed) {
-            let place = match used.contains(name) {
+            let mismatch = match used.contains(name) {
                 true => "in its Cargo.toml and not in docs/dependencies.md",
                 false => "in docs/dependencies.md and not in its Cargo.toml",
             };
-            problems.push(format!("{folder}: {name} is {place}"));
+            problems.push(format!("{folder}: {name} is {mismatch}"));
         }
         problems.extend(
             rows.iter()
@@ -284,7 +284,7 @@ fn the_list_of_dependencies_is_the_one_of_cargo() {
                 .map(|row| format!("{folder}: {} has no reason", row[0])),
         );
     }
-    assert_all_true(problems);
+    assert_no_problems(problems);
 }
 
 /// The names below every heading that ends in `dependencies]`, without the workspace's own crates.
@@ -307,7 +307,7 @@ fn external_crates(manifest: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_settings_are_those_of_the_parser() {
+fn the_documented_settings_match_the_parser() {
     let page = Document::read("docs/configuration.md");
     let rows = rows(&page, "# Configuration");
     let parser = Document::read("crates/kernel/src/config/mod.rs").text;
@@ -338,14 +338,14 @@ fn the_settings_are_those_of_the_parser() {
 }
 
 #[test]
-fn the_drawing_shows_the_floors_that_lint_checks() {
+fn the_diagram_shows_the_layers_that_lint_checks() {
     let rules = Document::read("xtask/lint/src/layers.rs").text;
-    let floors = rules
+    let layers = rules
         .lines()
         .filter(|line| line.trim().starts_with("Floor::"));
     let page = Document::read("docs/architecture.md").text;
-    for floor in floors {
-        let mut quoted = floor.split('"').skip(1).step_by(2);
+    for layer in layers {
+        let mut quoted = layer.split('"').skip(1).step_by(2);
         let number = quoted.next().expect("a floor has a name");
         let label = format!(" L{number:<4}|");
         let row = page.lines().find_map(|line| line.strip_prefix(&label));
@@ -381,7 +381,7 @@ fn the_drawing_shows_the_floors_that_lint_checks() {
 fn every_kind_of_trace_event_is_explained() {
     let rows = rows(&Document::read("docs/debugging.md"), "## The trace ring");
     let explained: Vec<&str> = rows.iter().map(|row| row[0].as_str()).collect();
-    assert_eq!(explained, Kind::ALL.map(Kind::name));
+    assert_eq!(explained, TraceEventKind::ALL.map(TraceEventKind::name));
 }
 
 mod interop {

@@ -37,29 +37,29 @@ const FORMAT_WITHIN: Duration = Duration::from_secs(60);
 
 /// A copy of the tree. It stays where it is, and files that did not change are not written again, so that cargo
 /// builds only what did.
-struct Copy {
+struct TreeCopy {
     root: PathBuf,
 }
 
-impl Copy {
-    fn new(changes: &[(String, String)]) -> Copy {
-        let copy = Copy {
+impl TreeCopy {
+    fn new(changes: &[(String, String)]) -> TreeCopy {
+        let copy = TreeCopy {
             root: workspace::cache().join("guide/tree"),
         };
         let mut wanted = Vec::new();
         for name in COPIED {
             files_below(&workspace::root().join(name), &mut wanted);
         }
-        let mut kept: HashSet<PathBuf> = changes
+        let mut retained: HashSet<PathBuf> = changes
             .iter()
             .map(|(path, _)| copy.root.join(path))
             .collect();
         for source in wanted {
             let path = source.strip_prefix(workspace::root()).unwrap();
             let target = copy.root.join(path);
-            if !kept.contains(&target) {
+            if !retained.contains(&target) {
                 write_if_new(&target, &fs::read(&source).unwrap());
-                kept.insert(target);
+                retained.insert(target);
             }
         }
         for (path, text) in changes {
@@ -67,7 +67,7 @@ impl Copy {
         }
         let mut present = Vec::new();
         files_below(&copy.root, &mut present);
-        for path in present.iter().filter(|path| !kept.contains(*path)) {
+        for path in present.iter().filter(|path| !retained.contains(*path)) {
             fs::remove_file(path).unwrap();
         }
         copy
@@ -75,10 +75,10 @@ impl Copy {
 
     fn check_format<'a>(&self, paths: impl Iterator<Item = &'a str>) {
         let rustfmt =
-            |command: &mut Command| process::ask(command, Deadline::after(FORMAT_WITHIN)).ok();
+            |command: &mut Command| process::output(command, Deadline::after(FORMAT_WITHIN)).ok();
         let version = rustfmt(Command::new("rustfmt").arg("--version"));
-        if !version.is_some_and(|said| said.success) {
-            form::say_skipped(
+        if !version.is_some_and(|output| output.success) {
+            form::record_skipped(
                 "the format of the guides: `cargo xtask doctor --for lint --install` brings rustfmt",
             );
             return;
@@ -86,16 +86,16 @@ impl Copy {
         let mut command = Command::new("rustfmt");
         command.args(["--edition", "2024", "--check"]);
         command.args(paths.map(|path| self.root.join(path)));
-        let said = rustfmt(&mut command).unwrap();
-        assert!(said.success, "{}{}", said.stdout, said.stderr);
+        let output = rustfmt(&mut command).unwrap();
+        assert!(output.success, "{}{}", output.stdout, output.stderr);
     }
 
     /// The lint looks at the files that git knows.
     fn lint(&self) {
         let mut git = Command::new("git");
         git.current_dir(&self.root).args(["init", "--quiet"]);
-        let said = process::ask(&mut git, Deadline::after(FORMAT_WITHIN)).unwrap();
-        assert!(said.success, "git init: {}", said.stderr);
+        let output = process::output(&mut git, Deadline::after(FORMAT_WITHIN)).unwrap();
+        assert!(output.success, "git init: {}", output.stderr);
         let mut arguments = vec!["run", "-p", "xtask-lint", "--"];
         let rules = RULES.iter().flat_map(|rule| ["--rule", rule]);
         arguments.extend(rules);
@@ -117,13 +117,13 @@ impl Copy {
             .env("CARGO_BUILD_BUILD_DIR", workspace::target())
             .env_remove("RAYOS_REWRITE")
             .envs(variables.iter().copied());
-        let said = process::ask(&mut command, Deadline::after(BUILD_WITHIN)).unwrap();
+        let output = process::output(&mut command, Deadline::after(BUILD_WITHIN)).unwrap();
         assert!(
-            said.success,
+            output.success,
             "cargo {} in the copy:\n{}\n{}",
             arguments.join(" "),
-            said.stdout,
-            said.stderr
+            output.stdout,
+            output.stderr
         );
     }
 }
@@ -175,11 +175,12 @@ fn changes() -> Vec<(String, String)> {
             ("diff", Some(index)) => apply(&changed[index].1, &block),
             ("diff", None) => {
                 let file = fs::read_to_string(workspace::root().join(&path));
-                let file = file.unwrap_or_else(|error| panic!("{}: {path}: {error}", block.place));
+                let file =
+                    file.unwrap_or_else(|error| panic!("{}: {path}: {error}", block.location));
                 apply(&file, &block)
             }
             _ => {
-                assert!(known.is_none(), "{}: {path} is there twice", block.place);
+                assert!(known.is_none(), "{}: {path} is there twice", block.location);
                 block.content()
             }
         };
@@ -211,7 +212,7 @@ fn apply(text: &str, block: &Block) -> String {
         assert_eq!(
             count, 1,
             "{}: these lines stand {count} times in {}; the guide must follow the code:\n{old}",
-            block.place, block.argument
+            block.location, block.argument
         );
         text = text.replace(&old, &new);
     }
@@ -227,18 +228,18 @@ fn lines_elsewhere() -> usize {
 }
 
 #[test]
-fn whoever_follows_the_guides_gets_what_they_promise() {
+fn following_the_guides_produces_working_code() {
     assert_eq!(
         lines_elsewhere(),
         2,
         "a subsystem is its folder and two lines"
     );
     let changes = changes();
-    let copy = Copy::new(&changes);
+    let copy = TreeCopy::new(&changes);
     let paths = changes.iter().map(|(path, _)| path.as_str());
     copy.check_format(paths.filter(|path| path.ends_with(".rs")));
     if !form::is_long() {
-        return form::say_skipped(
+        return form::record_skipped(
             "building the result, which takes minutes; `cargo xtask test --long` builds it",
         );
     }

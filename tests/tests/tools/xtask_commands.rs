@@ -7,40 +7,40 @@ use rayos_sim::programs;
 use rayos_tests::report;
 use rayos_tests::xtask_binary::{self, call};
 use xtask::deadline::Deadline;
-use xtask::process::{self, Said};
+use xtask::process::{self, CommandOutput};
 use xtask::workspace::Scratch;
 
 /// A boot and a few commands on a busy host.
 const CALL_WITHIN: Duration = Duration::from_secs(120);
 
-fn exec(arguments: &[&str]) -> Said {
+fn exec(arguments: &[&str]) -> CommandOutput {
     let arguments = [&["exec"], arguments].concat();
     call(&arguments, "", CALL_WITHIN).unwrap()
 }
 
 #[track_caller]
-fn ends_with(said: &Said, exit_code: i32) {
-    assert_eq!(said.exit_code, Some(exit_code), "{said:?}");
+fn assert_exit_code(output: &CommandOutput, exit_code: i32) {
+    assert_eq!(output.exit_code, Some(exit_code), "{output:?}");
 }
 
 #[test]
 fn exec_prints_exactly_what_the_commands_print() {
-    let said = exec(&["echo one", "echo two; echo three"]);
-    ends_with(&said, 0);
-    assert_eq!(said.stdout, "one\ntwo\nthree\n");
+    let output = exec(&["echo one", "echo two; echo three"]);
+    assert_exit_code(&output, 0);
+    assert_eq!(output.stdout, "one\ntwo\nthree\n");
 }
 
 #[test]
 fn exec_ends_with_1_when_one_of_the_commands_fails_and_runs_the_others() {
-    let said = exec(&["echo before", "no-such-command", "echo behind"]);
-    ends_with(&said, 1);
-    let lines: Vec<&str> = said.stdout.lines().collect();
+    let output = exec(&["echo before", "no-such-command", "echo behind"]);
+    assert_exit_code(&output, 1);
+    let lines: Vec<&str> = output.stdout.lines().collect();
     assert_eq!((lines[0], lines[lines.len() - 1]), ("before", "behind"));
-    assert!(said.stdout.contains("unknown command"), "{said:?}");
+    assert!(output.stdout.contains("unknown command"), "{output:?}");
 }
 
 #[test]
-fn exec_ends_with_2_when_it_is_used_in_a_way_that_cannot_work() {
+fn exec_ends_with_2_on_a_usage_error() {
     for arguments in [
         &[][..],
         &["--smp", "none", "version"],
@@ -48,20 +48,20 @@ fn exec_ends_with_2_when_it_is_used_in_a_way_that_cannot_work() {
         &["--boot", "uefi", "--initrd", "Cargo.toml", "version"],
         &["echo one\necho two"],
     ] {
-        let said = exec(arguments);
-        ends_with(&said, 2);
-        assert_eq!(said.stdout, "", "{arguments:?}");
-        assert!(!said.stderr.is_empty(), "{arguments:?}: no reason");
+        let output = exec(arguments);
+        assert_exit_code(&output, 2);
+        assert_eq!(output.stdout, "", "{arguments:?}");
+        assert!(!output.stderr.is_empty(), "{arguments:?}: no reason");
     }
 }
 
 #[test]
-fn a_file_of_settings_is_handed_over_and_the_command_line_counts_more() {
+fn a_settings_file_is_passed_and_the_command_line_overrides_it() {
     let scratch = Scratch::new().unwrap();
     let settings = scratch.path().join("settings");
     for platform in ["q35", "pc", "microvm"] {
         std::fs::write(&settings, "# mine\nfrom=file\ndebug=0\n").unwrap();
-        let said = exec(&[
+        let output = exec(&[
             "--no-devices",
             "--machine",
             platform,
@@ -72,20 +72,20 @@ fn a_file_of_settings_is_handed_over_and_the_command_line_counts_more() {
             "status | match from=file",
             "debug panic",
         ]);
-        ends_with(&said, 3);
-        assert!(said.stdout.contains("unknown key"), "{said:?}");
-        assert!(said.stderr.contains("panic: "), "{said:?}");
+        assert_exit_code(&output, 3);
+        assert!(output.stdout.contains("unknown key"), "{output:?}");
+        assert!(output.stderr.contains("panic: "), "{output:?}");
     }
     std::fs::write(&settings, [0xff; 9000]).unwrap();
     let settings = settings.to_str().unwrap();
-    let said = exec(&[
+    let output = exec(&[
         "--no-devices",
         "--initrd",
         settings,
         "status | match ramdisk",
     ]);
-    ends_with(&said, 0);
-    assert!(said.stdout.contains("not valid UTF-8"), "{said:?}");
+    assert_exit_code(&output, 0);
+    assert!(output.stdout.contains("not valid UTF-8"), "{output:?}");
 }
 
 #[test]
@@ -95,11 +95,11 @@ fn exec_ends_with_3_and_names_the_serial_log_when_the_kernel_panics() {
         &["debug fault"],
         &["echo before", "debug overflow", "echo never"],
     ] {
-        let said = exec(&[&["--cmdline", "debug=1"], commands].concat());
-        ends_with(&said, 3);
-        assert!(said.stderr.contains("panic: "), "{said:?}");
-        assert!(!said.stdout.contains("never"), "{said:?}");
-        let log = said
+        let output = exec(&[&["--cmdline", "debug=1"], commands].concat());
+        assert_exit_code(&output, 3);
+        assert!(output.stderr.contains("panic: "), "{output:?}");
+        assert!(!output.stdout.contains("never"), "{output:?}");
+        let log = output
             .stderr
             .lines()
             .find_map(|line| line.strip_prefix("serial log: "));
@@ -110,31 +110,31 @@ fn exec_ends_with_3_and_names_the_serial_log_when_the_kernel_panics() {
 
 #[test]
 fn exec_ends_with_3_when_the_machine_resets_before_the_last_command() {
-    let said = exec(&["reboot", "echo never"]);
-    ends_with(&said, 3);
-    assert!(said.stderr.contains("reset"), "{said:?}");
+    let output = exec(&["reboot", "echo never"]);
+    assert_exit_code(&output, 3);
+    assert!(output.stderr.contains("reset"), "{output:?}");
 }
 
 #[test]
 fn exec_ends_with_4_and_names_the_serial_log_when_time_runs_out() {
     // The pings take 100 s.
-    let said = exec(&["--timeout", "1", "net ping 10.0.2.2 100", "echo never"]);
-    ends_with(&said, 4);
-    assert!(said.stderr.contains("serial log: "), "{said:?}");
+    let output = exec(&["--timeout", "1", "net ping 10.0.2.2 100", "echo never"]);
+    assert_exit_code(&output, 4);
+    assert!(output.stderr.contains("serial log: "), "{output:?}");
 }
 
 #[test]
 fn exec_ends_with_0_when_the_last_command_ends_the_machine_as_it_should() {
     for command in ["poweroff", "reboot"] {
-        ends_with(&exec(&["echo before", command]), 0);
+        assert_exit_code(&exec(&["echo before", command]), 0);
     }
 }
 
 #[test]
-fn exec_with_json_prints_one_document_a_command_errors_included() {
-    let said = exec(&["--json", "version", "echo one; echo two", "no-such-command"]);
-    ends_with(&said, 1);
-    let documents: Vec<_> = said
+fn exec_with_json_prints_one_document_per_command_including_errors() {
+    let output = exec(&["--json", "version", "echo one; echo two", "no-such-command"]);
+    assert_exit_code(&output, 1);
+    let documents: Vec<_> = output
         .stdout
         .lines()
         .map(|line| report::parse_line(line).unwrap())
@@ -165,11 +165,11 @@ fn exec_with_json_prints_one_document_a_command_errors_included() {
 
 #[test]
 fn run_reads_commands_from_a_pipe_and_ends_with_its_input() {
-    let said = call(&["run"], "version\n", CALL_WITHIN).unwrap();
-    ends_with(&said, 0);
-    assert!(said.stdout.contains("rayos> version"), "{said:?}");
-    assert!(said.stdout.contains("rustc"), "{said:?}");
-    assert!(said.stdout.contains("powering off"), "{said:?}");
+    let output = call(&["run"], "version\n", CALL_WITHIN).unwrap();
+    assert_exit_code(&output, 0);
+    assert!(output.stdout.contains("rayos> version"), "{output:?}");
+    assert!(output.stdout.contains("rustc"), "{output:?}");
+    assert!(output.stdout.contains("powering off"), "{output:?}");
 }
 
 /// Many more bytes than the kernel keeps while it works.
@@ -183,21 +183,21 @@ fn run_loses_no_line_of_a_long_script() {
     let mut shell = Command::new("sh");
     shell.args(["-c", "exec \"$0\" run < \"$1\""]);
     shell.arg(xtask).arg(script);
-    let said = process::ask(&mut shell, Deadline::after(CALL_WITHIN)).unwrap();
-    ends_with(&said, 0);
+    let output = process::output(&mut shell, Deadline::after(CALL_WITHIN)).unwrap();
+    assert_exit_code(&output, 0);
     for number in 0..600 {
         let answer = format!("\nthis is line {number} of them\r\n");
-        assert!(said.stdout.contains(&answer), "line {number}: {said:?}");
+        assert!(output.stdout.contains(&answer), "line {number}: {output:?}");
     }
 }
 
 #[test]
-fn run_goes_on_with_a_script_when_the_kernel_has_booted_again() {
+fn run_continues_a_script_after_a_reboot() {
     let script = "debug panic\necho still there\n";
-    let said = call(&["run", "--cmdline", "debug=1"], script, CALL_WITHIN).unwrap();
-    ends_with(&said, 3);
-    let (_, behind) = said.stdout.split_once("rebooting").unwrap();
-    assert!(behind.contains("\nstill there\r\n"), "{said:?}");
+    let output = call(&["run", "--cmdline", "debug=1"], script, CALL_WITHIN).unwrap();
+    assert_exit_code(&output, 3);
+    let (_, after) = output.stdout.split_once("rebooting").unwrap();
+    assert!(after.contains("\nstill there\r\n"), "{output:?}");
 }
 
 #[test]
@@ -206,19 +206,19 @@ fn run_with_a_program_shows_what_it_prints_and_how_it_ends() {
     let program = scratch.path().join("hello.wasm");
     std::fs::write(&program, programs::compile("hello").unwrap()).unwrap();
     let program = program.to_str().unwrap();
-    let said = call(&["run", "--app", program, "--", "a word"], "", CALL_WITHIN).unwrap();
-    ends_with(&said, 1);
-    assert_eq!(said.stdout, "hello from a container\n");
-    assert_eq!(said.stderr, "error: exit code 1\n");
+    let output = call(&["run", "--app", program, "--", "a word"], "", CALL_WITHIN).unwrap();
+    assert_exit_code(&output, 1);
+    assert_eq!(output.stdout, "hello from a container\n");
+    assert_eq!(output.stderr, "error: exit code 1\n");
 }
 
 #[test]
 fn run_without_any_input_ends_too() {
-    let said = call(
+    let output = call(
         &["run", "--machine", "microvm", "--smp", "1"],
         "",
         CALL_WITHIN,
     )
     .unwrap();
-    ends_with(&said, 0);
+    assert_exit_code(&output, 0);
 }

@@ -52,12 +52,12 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
             "{response}"
         );
     }
-    ensure!(node.printed("cgi")?.contains("unreachable"));
-    node.guest.is_well()
+    ensure!(node.logs("cgi")?.contains("unreachable"));
+    node.guest.check_health()
 }
 
 #[test]
-fn interpreted_programs_end_with_a_reason_and_a_handler_goes_on() {
+fn interpreted_programs_end_with_a_reason_and_a_handler_survives() {
     run("interpreter").unwrap();
 }
 
@@ -72,12 +72,12 @@ mod interop {
     use super::*;
 
     #[test]
-    fn compiled_programs_end_with_a_reason_and_a_handler_goes_on() {
+    fn compiled_programs_end_with_a_reason_and_a_handler_survives() {
         run("native").unwrap();
     }
 
     #[test]
-    fn compiled_mutants_end_with_a_reason_and_a_handler_goes_on() -> anyhow::Result<()> {
+    fn compiled_mutants_end_with_a_reason_and_a_handler_survives() -> anyhow::Result<()> {
         let rounds = form::cases((0..40).collect(), || (0..10_000).collect::<Vec<_>>());
         let (scratch, mut outcomes) = (Scratch::new()?, BTreeMap::<&str, usize>::new());
         let handler = compiled(
@@ -106,7 +106,7 @@ mod interop {
                 *outcomes.entry(outcome).or_default() += 1;
             }
             ensure!(node.curl(PORT, "/", &["-d", "alive"])?.ends_with("alive"));
-            node.guest.is_well()?;
+            node.guest.check_health()?;
             println!("up to mutant {}: {outcomes:?}", batch[batch.len() - 1].0);
         }
         ensure!(outcomes.contains_key("failed"));

@@ -17,7 +17,7 @@ use xtask::toolchain::{self, Search};
 
 pub const NAME: &str = "clippy";
 
-const ENDS_WITHIN: Duration = Duration::from_secs(60 * 60);
+const TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
 pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     let bare_metal = bare_metal()?;
@@ -64,8 +64,7 @@ fn bare_metal() -> anyhow::Result<Command> {
 fn run(label: &str, mut command: Command) -> anyhow::Result<Vec<Finding>> {
     // Warnings are left warnings, so that one crate's do not keep clippy from the next; here each is a finding.
     command.args(["--message-format=short", "--keep-going"]);
-    let (is_success, output) =
-        progress::capture(label, &mut command, Deadline::after(ENDS_WITHIN))?;
+    let (is_success, output) = progress::capture(label, &mut command, Deadline::after(TIMEOUT))?;
     let findings = output.lines().filter_map(read).collect::<Vec<_>>();
     if !is_success && findings.is_empty() {
         bail!("clippy failed: {}", output.trim());
@@ -75,8 +74,8 @@ fn run(label: &str, mut command: Command) -> anyhow::Result<Vec<Finding>> {
 
 /// Reads `path:line:column: error: what`; other lines are progress and sums.
 fn read(line: &str) -> Option<Finding> {
-    let (place, message) = line.split_once(": ")?;
-    let mut parts = place.rsplitn(3, ':');
+    let (location, message) = line.split_once(": ")?;
+    let mut parts = location.rsplitn(3, ':');
     let _column = parts.next()?.parse::<usize>().ok()?;
     let number = parts.next()?.parse().ok()?;
     let path = parts.next()?;
@@ -125,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn progress_and_sums_are_no_findings() {
+    fn progress_and_summary_lines_are_ignored() {
         for line in [
             "    Checking xtask v0.1.0 (xtask)",
             "error: could not compile `a` (bin \"a\") due to 1 previous error",

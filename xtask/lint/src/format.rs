@@ -13,7 +13,7 @@ use xtask::process;
 
 pub const NAME: &str = "format";
 
-const ENDS_WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The image builder is a workspace of its own.
 const WORKSPACES: [&str; 2] = ["Cargo.toml", "crates/image/Cargo.toml"];
 
@@ -32,11 +32,14 @@ fn check_workspace(root: &Path, manifest: &str) -> anyhow::Result<Vec<Finding>> 
     cargo
         .current_dir(root)
         .args(["fmt", "--all", "--check", "--manifest-path", manifest]);
-    let said = process::ask(&mut cargo, Deadline::after(ENDS_WITHIN))
+    let output = process::output(&mut cargo, Deadline::after(TIMEOUT))
         .context("cargo fmt is not installed; `cargo xtask doctor --install` installs it")?;
-    let findings = read(root, &said.stdout);
-    if !said.success && findings.is_empty() {
-        bail!("cargo fmt cannot check {manifest}: {}", said.stderr.trim());
+    let findings = read(root, &output.stdout);
+    if !output.success && findings.is_empty() {
+        bail!(
+            "cargo fmt cannot check {manifest}: {}",
+            output.stderr.trim()
+        );
     }
     Ok(findings)
 }
@@ -45,10 +48,10 @@ fn check_workspace(root: &Path, manifest: &str) -> anyhow::Result<Vec<Finding>> 
 fn read(root: &Path, output: &str) -> Vec<Finding> {
     let mut findings = Vec::<Finding>::new();
     for line in output.lines() {
-        let place = line
+        let location = line
             .strip_prefix("Diff in ")
-            .and_then(|place| place.trim_end().trim_end_matches(':').rsplit_once(':'));
-        let Some((path, line)) = place else {
+            .and_then(|location| location.trim_end().trim_end_matches(':').rsplit_once(':'));
+        let Some((path, line)) = location else {
             continue;
         };
         let path = Path::new(path);

@@ -67,13 +67,13 @@ fn check_source(source: &Source) -> Vec<Finding> {
 /// `sleep(...)` as a function of its own or of `thread`; a method of that name may be what is tested.
 fn is_sleep(source: &Source, at: usize) -> bool {
     let tokens = &source.tokens;
-    let is_behind = |text: &str| at > 0 && matches_at(tokens, at - 1, &[text]);
-    let is_path = is_behind(":");
+    let follows = |text: &str| at > 0 && matches_at(tokens, at - 1, &[text]);
+    let is_path = follows(":");
     let is_threads = at >= 3 && matches_at(tokens, at - 3, &["thread", ":", ":"]);
     matches_at(tokens, at, &["sleep", "("])
         && (is_threads || !is_path)
-        && !is_behind(".")
-        && !is_behind("fn")
+        && !follows(".")
+        && !follows("fn")
 }
 
 /// Whether the word at `at` is the first in `#[...]`, in `#![...]` or in an argument of `cfg_attr`.

@@ -10,24 +10,24 @@ use super::tokens::{Kind, Token, matches_at};
 pub const NAME: &str = "layers";
 
 /// The floors of `crates/kernel/src`, lowest first; `docs/architecture.md` draws the same.
-const FLOORS: [Floor; 10] = [
-    Floor::closed("1", &["config", "sched", "handlers"]),
-    Floor::closed("2", &["subsystem"]),
-    Floor::closed("3", &["net", "storage", "security"]),
-    Floor::closed("4", &["clients", "cluster"]),
-    Floor::closed(
+const LAYERS: [Layer; 10] = [
+    Layer::closed("1", &["config", "sched", "handlers"]),
+    Layer::closed("2", &["subsystem"]),
+    Layer::closed("3", &["net", "storage", "security"]),
+    Layer::closed("4", &["clients", "cluster"]),
+    Layer::closed(
         "5",
         &["workloads", "mesh", "persist", "update", "certificates"],
     ),
-    Floor::closed("6", &["observe", "foresight"]),
-    Floor::closed("7", &["api"]),
-    Floor::closed("7b", &["registry"]),
-    Floor::closed("7c", &["shell"]),
-    Floor::open("8", &["kernel", "boot", "failure", "main", "lib"]),
+    Layer::closed("6", &["observe", "foresight"]),
+    Layer::closed("7", &["api"]),
+    Layer::closed("7b", &["registry"]),
+    Layer::closed("7c", &["shell"]),
+    Layer::open("8", &["kernel", "boot", "failure", "main", "lib"]),
 ];
 
 /// Modules of one height.
-struct Floor {
+struct Layer {
     /// As `docs/architecture.md` counts them.
     name: &'static str,
     modules: &'static [&'static str],
@@ -35,7 +35,7 @@ struct Floor {
     is_open: bool,
 }
 
-impl Floor {
+impl Layer {
     const fn open(name: &'static str, modules: &'static [&'static str]) -> Self {
         Self {
             name,
@@ -66,25 +66,25 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for (path, source) in kernel {
         let module = paths::module_of(path);
-        let home = module
+        let owner = module
             .first()
             .map_or_else(|| path.trim_end_matches(".rs"), String::as_str);
         if path == "lib.rs" {
             findings.extend(only_declares(source));
             continue;
         }
-        let Some(floor) = floor_of(home) else {
+        let Some(layer) = layer_of(owner) else {
             findings.push(Finding::new(
                 NAME,
                 &source.path,
                 1,
-                format!("`{home}` has no layer"),
-                "add it to FLOORS in xtask/lint/src/layers.rs and to docs/architecture.md",
+                format!("`{owner}` has no layer"),
+                "add it to LAYERS in xtask/lint/src/layers.rs and to docs/architecture.md",
             ));
             continue;
         };
         for used in paths::used(&source.tokens, &module) {
-            findings.extend(judge(source, home, floor, &used, &macros));
+            findings.extend(check_use(source, owner, layer, &used, &macros));
         }
     }
     // An import with several leaves is one finding.
@@ -92,16 +92,16 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-fn floor_of(module: &str) -> Option<usize> {
-    FLOORS
+fn layer_of(module: &str) -> Option<usize> {
+    LAYERS
         .iter()
-        .position(|floor| floor.modules.contains(&module))
+        .position(|layer| layer.modules.contains(&module))
 }
 
-fn judge(
+fn check_use(
     source: &Source,
-    home: &str,
-    floor: usize,
+    owner: &str,
+    layer: usize,
     used: &UsedPath,
     macros: &BTreeSet<String>,
 ) -> Option<Finding> {
@@ -109,31 +109,31 @@ fn judge(
         Some(Finding::new(NAME, &source.path, used.line, problem, advice))
     };
     let target = used.segments.first().map_or("*", String::as_str);
-    if target == home || macros.contains(target) {
+    if target == owner || macros.contains(target) {
         return None;
     }
-    let Some(target_floor) = floor_of(target) else {
+    let Some(target_layer) = layer_of(target) else {
         return finding(
             format!("`{target}` in the crate's root has no layer"),
-            "import it from the module that defines it, or add a new module to FLOORS in xtask/lint/src/layers.rs",
+            "import it from the module that defines it, or add a new module to LAYERS in xtask/lint/src/layers.rs",
         );
     };
-    if target_floor < floor || (target_floor == floor && FLOORS[floor].is_open) {
+    if target_layer < layer || (target_layer == layer && LAYERS[layer].is_open) {
         return None;
     }
-    if target_floor == floor {
+    if target_layer == layer {
         return finding(
             format!(
-                "`{home}` uses `{target}` on its own layer {}",
-                FLOORS[floor].name
+                "`{owner}` uses `{target}` on its own layer {}",
+                LAYERS[layer].name
             ),
             "move what both need to a lower layer, or have a higher one pass it in",
         );
     }
     finding(
         format!(
-            "`{home}` on layer {} uses `{target}` on layer {}",
-            FLOORS[floor].name, FLOORS[target_floor].name
+            "`{owner}` on layer {} uses `{target}` on layer {}",
+            LAYERS[layer].name, LAYERS[target_layer].name
         ),
         "define the type it needs on its own layer or below, and have the higher layer provide the data",
     )
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn lower_floors_and_the_own_folder_may_be_used() {
+    fn a_module_may_use_itself_and_lower_layers() {
         let net = "use crate::{config::Config, sched::{jobs, park}};\nuse super::ip::Header;\n\
                    fn f() { crate::net::ip::run(); crate::actions!(); }\n";
         let boot = "use crate::kernel::Kernel;\nuse rayos_kernel::shell;\n";
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_floor_is_out_of_reach_however_it_is_written() {
+    fn using_a_higher_layer_is_found_in_any_syntax() {
         for text in [
             "use crate::shell::Session;",
             "use crate::{config::Config, shell::{self, Session}};",
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_neighbour_on_the_same_floor_is_out_of_reach() {
+    fn using_a_module_on_the_same_layer_is_found() {
         let findings = found(&[(
             "crates/kernel/src/handlers/mod.rs",
             "\nuse crate::sched::park;",
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_without_a_floor_is_named() {
+    fn a_module_without_a_layer_is_found() {
         assert_eq!(found(&[("crates/kernel/src/misc/mod.rs", "")]).len(), 1);
         assert_eq!(
             found(&[("crates/kernel/src/net/mod.rs", "use crate::misc::x;")]).len(),

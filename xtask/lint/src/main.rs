@@ -50,7 +50,7 @@ struct Rule {
 }
 
 impl Rule {
-    const fn reading(name: &'static str, check: fn(&Tree) -> anyhow::Result<Vec<Finding>>) -> Self {
+    const fn builtin(name: &'static str, check: fn(&Tree) -> anyhow::Result<Vec<Finding>>) -> Self {
         Self {
             name,
             check,
@@ -58,7 +58,10 @@ impl Rule {
         }
     }
 
-    const fn calling(name: &'static str, check: fn(&Tree) -> anyhow::Result<Vec<Finding>>) -> Self {
+    const fn external(
+        name: &'static str,
+        check: fn(&Tree) -> anyhow::Result<Vec<Finding>>,
+    ) -> Self {
         Self {
             name,
             check,
@@ -69,16 +72,16 @@ impl Rule {
 
 /// In this order: what is judged in milliseconds first, what compiles last.
 const RULES: [Rule; 10] = [
-    Rule::reading(layers::NAME, layers::check),
-    Rule::reading(unsafe_code::NAME, unsafe_code::check),
-    Rule::reading(shortcuts::NAME, shortcuts::check),
-    Rule::reading(habits::NAME, habits::check),
-    Rule::reading(length::NAME, length::check),
-    Rule::reading(first_line::NAME, first_line::check),
-    Rule::reading(names::NAME, names::check),
-    Rule::reading(orphans::NAME, orphans::check),
-    Rule::calling(format::NAME, format::check),
-    Rule::calling(clippy::NAME, clippy::check),
+    Rule::builtin(layers::NAME, layers::check),
+    Rule::builtin(unsafe_code::NAME, unsafe_code::check),
+    Rule::builtin(shortcuts::NAME, shortcuts::check),
+    Rule::builtin(habits::NAME, habits::check),
+    Rule::builtin(length::NAME, length::check),
+    Rule::builtin(first_line::NAME, first_line::check),
+    Rule::builtin(names::NAME, names::check),
+    Rule::builtin(orphans::NAME, orphans::check),
+    Rule::external(format::NAME, format::check),
+    Rule::external(clippy::NAME, clippy::check),
 ];
 
 fn main() -> ExitCode {

@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn super_climbs_from_where_it_stands() {
+    fn super_is_relative_to_the_enclosing_module() {
         assert_eq!(read("use super::x;"), ["net::dhcp::x"]);
         assert_eq!(read("use super::super::super::x;"), ["x"]);
         assert_eq!(

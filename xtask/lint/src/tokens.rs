@@ -50,8 +50,12 @@ fn flatten(stream: TokenStream, is_test: bool, tokens: &mut Vec<Token>) {
     let mut is_test_item = false;
     for (index, tree) in trees.iter().enumerate() {
         match attribute_at(&trees, index) {
-            Some((Reach::WholeStream, attribute)) if makes_test(attribute) => is_test = true,
-            Some((Reach::NextItem, attribute)) if makes_test(attribute) => is_test_item = true,
+            Some((AttributeScope::WholeStream, attribute)) if makes_test(attribute) => {
+                is_test = true
+            }
+            Some((AttributeScope::NextItem, attribute)) if makes_test(attribute) => {
+                is_test_item = true
+            }
             _ => {}
         }
         push(tree, is_test || is_test_item, tokens);
@@ -98,7 +102,7 @@ fn push(tree: &TokenTree, is_test: bool, tokens: &mut Vec<Token>) {
 }
 
 /// What an attribute speaks about.
-enum Reach {
+enum AttributeScope {
     /// `#[...]`
     NextItem,
     /// `#![...]`
@@ -106,7 +110,7 @@ enum Reach {
 }
 
 /// The attribute whose `#` stands at `index`.
-fn attribute_at(trees: &[TokenTree], index: usize) -> Option<(Reach, &Group)> {
+fn attribute_at(trees: &[TokenTree], index: usize) -> Option<(AttributeScope, &Group)> {
     let is = |offset: usize, character| matches!(trees.get(index + offset), Some(TokenTree::Punct(punct)) if punct.as_char() == character);
     let group_at = |offset: usize| match trees.get(index + offset) {
         Some(TokenTree::Group(group)) if group.delimiter() == Delimiter::Bracket => Some(group),
@@ -115,9 +119,9 @@ fn attribute_at(trees: &[TokenTree], index: usize) -> Option<(Reach, &Group)> {
     if !is(0, '#') {
         None
     } else if is(1, '!') {
-        Some((Reach::WholeStream, group_at(2)?))
+        Some((AttributeScope::WholeStream, group_at(2)?))
     } else {
-        Some((Reach::NextItem, group_at(1)?))
+        Some((AttributeScope::NextItem, group_at(1)?))
     }
 }
 
@@ -166,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_are_told_from_what_ships() {
+    fn test_only_code_is_marked() {
         assert_eq!(
             words("fn a() {} #[cfg(test)] mod t { fn b() {} } fn c() {}"),
             "fn a cfg* test* mod* t* fn* b* fn c "

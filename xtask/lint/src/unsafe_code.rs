@@ -31,7 +31,7 @@ pub fn check(tree: &Tree) -> anyhow::Result<Vec<Finding>> {
                     "unsafe code outside of crates/platform",
                     "wrap it in a safe function there",
                 ));
-            } else if let Some((what, reason)) = owed_reason(&source.tokens, at)
+            } else if let Some((what, reason)) = required_reason(&source.tokens, at)
                 && !has_reason(source, at, reason)
             {
                 findings.push(finding(
@@ -75,7 +75,7 @@ impl Reason {
 
 /// What the `unsafe` at `at` introduces, and the reason that it owes. Attributes, types of functions and declarations
 /// of what the linker knows owe none.
-fn owed_reason(tokens: &[Token], at: usize) -> Option<(&'static str, Reason)> {
+fn required_reason(tokens: &[Token], at: usize) -> Option<(&'static str, Reason)> {
     let follows = |pattern: &[&str]| matches_at(tokens, at + 1, pattern);
     if follows(&["{"]) {
         Some(("an unsafe block", Reason::Sound))

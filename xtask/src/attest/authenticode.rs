@@ -17,7 +17,7 @@ const DIRECTORIES_AT: usize = 112;
 const CERTIFICATES: usize = 4;
 
 /// The pieces in the order in which they are hashed.
-pub fn pieces(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
+pub fn hashed_parts(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
     let number = |at: usize| -> anyhow::Result<usize> {
         let bytes = program.get(at..).context("the program ends too early")?;
         Ok(usize::try_from(Reader::new(bytes).u32_le()?)?)
@@ -26,14 +26,14 @@ pub fn pieces(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
         let bytes = program.get(at..).context("the program ends too early")?;
         Reader::new(bytes).u16_le()
     };
-    let piece = |from: usize, to: usize| {
-        let piece = program.get(from..to);
-        piece.with_context(|| format!("the program has no bytes {from} to {to}"))
+    let slice = |from: usize, to: usize| {
+        let slice = program.get(from..to);
+        slice.with_context(|| format!("the program has no bytes {from} to {to}"))
     };
     ensure!(program.starts_with(b"MZ"), "it is no program for UEFI");
     let pe = number(0x3c)?;
     ensure!(
-        piece(pe, pe.saturating_add(4))? == b"PE\0\0",
+        slice(pe, pe.saturating_add(4))? == b"PE\0\0",
         "it is no program for UEFI"
     );
     let sections = short(pe + 6)?;
@@ -47,21 +47,21 @@ pub fn pieces(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
         count if count > CERTIFICATES => number(certificates + 4)?,
         _ => 0,
     };
-    let mut pieces = vec![
-        piece(0, checksum)?,
-        piece(checksum + 4, certificates)?,
-        piece(certificates + 8, headers)?,
+    let mut hashed_parts = vec![
+        slice(0, checksum)?,
+        slice(checksum + 4, certificates)?,
+        slice(certificates + 8, headers)?,
     ];
     let table = optional + usize::from(short(pe + 20)?);
-    let mut places = Vec::new();
+    let mut extents = Vec::new();
     for index in 0..usize::from(sections) {
         let entry = table + index * SECTION_BYTES;
-        places.push((number(entry + 20)?, number(entry + 16)?));
+        extents.push((number(entry + 20)?, number(entry + 16)?));
     }
-    places.sort_unstable();
+    extents.sort_unstable();
     let mut hashed = headers;
-    for (at, bytes) in places.into_iter().filter(|(_, bytes)| *bytes > 0) {
-        pieces.push(piece(at, at.saturating_add(bytes))?);
+    for (at, bytes) in extents.into_iter().filter(|(_, bytes)| *bytes > 0) {
+        hashed_parts.push(slice(at, at.saturating_add(bytes))?);
         hashed += bytes;
     }
     // What lies behind the sections counts too, up to the signatures.
@@ -70,9 +70,9 @@ pub fn pieces(program: &[u8]) -> anyhow::Result<Vec<&[u8]>> {
         .checked_sub(certificate_bytes)
         .context("its signatures are too long")?;
     if hashed < end {
-        pieces.push(piece(hashed, end)?);
+        hashed_parts.push(slice(hashed, end)?);
     }
-    Ok(pieces)
+    Ok(hashed_parts)
 }
 
 #[cfg(test)]
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn everything_counts_but_the_checksum_and_the_signatures() {
         let bytes = program();
-        let hashed = pieces(&bytes).unwrap().concat();
+        let hashed = hashed_parts(&bytes).unwrap().concat();
         assert_eq!(hashed.len(), bytes.len() - 4 - 8 - 4);
         assert!(!hashed.windows(4).any(|word| word == b"SUM!"));
         assert!(!hashed.contains(&0x44));
@@ -119,15 +119,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_spoiled_program_is_an_error_or_has_other_pieces() {
+    fn a_truncated_program_is_an_error_and_a_corrupt_one_does_not_panic() {
         let whole = program();
         for length in 0..HEADERS + 16 {
-            assert!(pieces(&whole[..length]).is_err(), "{length}");
+            assert!(hashed_parts(&whole[..length]).is_err(), "{length}");
         }
         for at in 0..whole.len() {
             let mut spoiled = whole.clone();
             spoiled[at] ^= 0xff;
-            let _ = pieces(&spoiled);
+            let _ = hashed_parts(&spoiled);
         }
     }
 }

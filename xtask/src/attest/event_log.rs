@@ -99,7 +99,7 @@ impl Event<'_> {
     }
 
     /// The bank in which the digest is not that of the data: then the data says nothing about the register.
-    pub fn bank_that_differs(&self) -> Option<Bank> {
+    pub fn mismatched_bank(&self) -> Option<Bank> {
         let differs = |(bank, digest): &&(Bank, &[u8])| bank.hash(&[self.data]) != *digest;
         self.digests.iter().find(differs).map(|(bank, _)| *bank)
     }

@@ -15,7 +15,7 @@ use crate::session::Session;
 
 /// Twice what the kernel keeps; more is not fetched.
 const LOG_BYTES_MAX: usize = 16 << 20;
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The state in which the kernel is not done with its own boot.
 const UNFINISHED: &str = "measuring";
 
@@ -73,7 +73,7 @@ impl Evidence {
         deadline: Deadline,
     ) -> anyhow::Result<Evidence> {
         wait_until_measured(session, deadline)?;
-        let report = ask(session, &format!("tpm quote {}", hex(nonce)), deadline)?;
+        let report = query(session, &format!("tpm quote {}", hex(nonce)), deadline)?;
         let quote = block(&report, "quote", "fields")?;
         let bytes = |key: &str| field_bytes(quote, key);
         let log_bytes = quote["fields"]["log_bytes"]
@@ -122,7 +122,7 @@ impl Evidence {
 /// Something of the boot may still be on its way to the TPM.
 fn wait_until_measured(session: &mut Session, deadline: Deadline) -> anyhow::Result<()> {
     loop {
-        let report = ask(session, "tpm status", deadline)?;
+        let report = query(session, "tpm status", deadline)?;
         let status = block(&report, "tpm", "fields")?;
         let state = status["fields"]["state"].as_str().unwrap_or_default();
         if state != UNFINISHED {
@@ -132,7 +132,7 @@ fn wait_until_measured(session: &mut Session, deadline: Deadline) -> anyhow::Res
             !deadline.is_over(),
             "the machine is still measuring its boot"
         );
-        std::thread::sleep(LOOK_AGAIN_AFTER);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -140,7 +140,7 @@ fn wait_until_measured(session: &mut Session, deadline: Deadline) -> anyhow::Res
 pub fn export_log(session: &mut Session, deadline: Deadline) -> anyhow::Result<Vec<u8>> {
     let mut log = Vec::new();
     loop {
-        let report = ask(session, &format!("tpm log export {}", log.len()), deadline)?;
+        let report = query(session, &format!("tpm log export {}", log.len()), deadline)?;
         let page = block(&report, "log", "fields")?;
         let bytes = field_bytes(page, "bytes")?;
         log.extend(&bytes);
@@ -160,9 +160,9 @@ pub fn export_log(session: &mut Session, deadline: Deadline) -> anyhow::Result<V
 }
 
 /// The blocks of a command's report.
-fn ask(session: &mut Session, command: &str, deadline: Deadline) -> anyhow::Result<Vec<Value>> {
-    let within = deadline.remaining().unwrap_or_default();
-    let answer = session.run_within(command, within)?;
+fn query(session: &mut Session, command: &str, deadline: Deadline) -> anyhow::Result<Vec<Value>> {
+    let timeout = deadline.remaining().unwrap_or_default();
+    let answer = session.run_within(command, timeout)?;
     blocks(&answer.output).with_context(|| format!("the kernel's answer to `{command}`"))
 }
 
@@ -196,8 +196,8 @@ fn field_bytes(block: &Value, key: &str) -> anyhow::Result<Vec<u8>> {
 fn registers_of(table: &Value) -> anyhow::Result<Registers> {
     let column = |name: &str| {
         let columns = table["columns"].as_array();
-        let place = columns.and_then(|it| it.iter().position(|column| column == name));
-        place.with_context(|| format!("the registers have no column {name}"))
+        let index = columns.and_then(|it| it.iter().position(|column| column == name));
+        index.with_context(|| format!("the registers have no column {name}"))
     };
     let (number_at, value_at) = (column("pcr")?, column("sha256")?);
     let rows = table["rows"]

@@ -146,9 +146,9 @@ fn of_uefi_image(inputs: &Inputs) -> anyhow::Result<[Expected; 2]> {
     let image = image::for_boot(&inputs.kernel, &inputs.settings)?.uefi;
     let kernel = files::read(&image, files::KERNEL)?;
     let loader = files::read(&image, files::UEFI_LOADER)?;
-    let pieces = authenticode::pieces(&loader).context("the image's boot loader")?;
-    let of = |pieces: &[&[u8]]| {
-        let digests = Bank::ALL.iter().map(|bank| (*bank, bank.hash(pieces)));
+    let parts = authenticode::hashed_parts(&loader).context("the image's boot loader")?;
+    let of = |parts: &[&[u8]]| {
+        let digests = Bank::ALL.iter().map(|bank| (*bank, bank.hash(parts)));
         Measured::Digests(digests.collect())
     };
     Ok([
@@ -160,7 +160,7 @@ fn of_uefi_image(inputs: &Inputs) -> anyhow::Result<[Expected; 2]> {
         Expected {
             name: BOOT_APPLICATION,
             pcr: 4,
-            measured: of(&pieces),
+            measured: of(&parts),
         },
     ])
 }
@@ -181,12 +181,12 @@ fn redacted(settings: &str) -> String {
         let found = SECRETS
             .iter()
             .filter_map(|key| Some((rest.find(key)? + key.len(), key)));
-        let Some((behind, _)) = found.min() else {
+        let Some((value_start, _)) = found.min() else {
             return shown + rest;
         };
-        shown.push_str(&rest[..behind]);
+        shown.push_str(&rest[..value_start]);
         shown.push_str(HIDDEN);
-        let secret = &rest[behind..];
+        let secret = &rest[value_start..];
         rest = &secret[secret.find(char::is_whitespace).unwrap_or(secret.len())..];
     }
 }

@@ -43,9 +43,9 @@ pub struct Judgement {
 }
 
 /// Names that the kernel measures and that are not part of a build.
-const OF_THE_RUN: [&str; 4] = ["loader", "policy", "launch", "audit"];
+const RUNTIME_EVENTS: [&str; 4] = ["loader", "policy", "launch", "audit"];
 /// The registers in which nothing but what was built may be.
-const OF_THE_BUILD: std::ops::RangeInclusive<usize> = 8..=9;
+const BUILD_PCRS: std::ops::RangeInclusive<usize> = 8..=9;
 
 impl Judgement {
     pub fn of(evidence: &Evidence, files: &Files, golden: &Golden) -> anyhow::Result<Judgement> {
@@ -150,9 +150,9 @@ impl std::fmt::Display for Verdict {
 
 /// By a program that nobody here wrote.
 fn signature_problem(evidence: &Evidence, files: &Files) -> anyhow::Result<Option<String>> {
-    let said = tools::check_quote(files, &evidence.nonce)?;
-    Ok((!said.success).then(|| {
-        let reason = said.stderr.lines().next().unwrap_or("it says nothing");
+    let output = tools::check_quote(files, &evidence.nonce)?;
+    Ok((!output.success).then(|| {
+        let reason = output.stderr.lines().next().unwrap_or("it says nothing");
         format!("{} refuses it: {reason}", tools::CHECK_QUOTE)
     }))
 }
@@ -181,10 +181,10 @@ fn text_problem(log: &EventLog<'_>) -> Option<String> {
         None => event.kind == EV_SEPARATOR,
     };
     log.events.iter().filter(is_hashed).find_map(|event| {
-        let bank = event.bank_that_differs()?.name();
+        let bank = event.mismatched_bank()?.name();
         Some(format!(
             "{} does not have the {bank} digest beside it",
-            shown(event)
+            describe(event)
         ))
     })
 }
@@ -245,11 +245,11 @@ pub fn items(log: &EventLog<'_>, golden: &Golden) -> Vec<Item> {
     let mut items: Vec<Item> = golden
         .0
         .iter()
-        .map(|expected| judge(log, expected))
+        .map(|expected| compare(log, expected))
         .collect();
     for event in &log.events {
         if !golden.0.iter().any(|expected| is_about(event, expected)) && is_of_interest(event) {
-            let measured = shown(event);
+            let measured = describe(event);
             items.push(Item {
                 name: "other".to_string(),
                 pcr: event.pcr,
@@ -260,7 +260,7 @@ pub fn items(log: &EventLog<'_>, golden: &Golden) -> Vec<Item> {
     items
 }
 
-fn judge(log: &EventLog<'_>, expected: &Expected) -> Item {
+fn compare(log: &EventLog<'_>, expected: &Expected) -> Item {
     let events: Vec<_> = log
         .events
         .iter()
@@ -325,8 +325,8 @@ fn is_about(event: &Event<'_>, expected: &Expected) -> bool {
 /// Of what is not expected, firmware measures much that is its own affair; the kernel's registers and words are not.
 fn is_of_interest(event: &Event<'_>) -> bool {
     match event.own_text() {
-        Some(text) => !OF_THE_RUN.contains(&text.split(' ').next().unwrap_or_default()),
-        None => OF_THE_BUILD.contains(&event.pcr),
+        Some(text) => !RUNTIME_EVENTS.contains(&text.split(' ').next().unwrap_or_default()),
+        None => BUILD_PCRS.contains(&event.pcr),
     }
 }
 
@@ -341,7 +341,7 @@ fn expected_text(expected: &Expected) -> String {
 }
 
 /// Text of an outsider is shown without what could move a terminal's cursor.
-fn shown(event: &Event<'_>) -> String {
+fn describe(event: &Event<'_>) -> String {
     match std::str::from_utf8(event.data) {
         Ok(text) if !event.data.is_empty() => format!("{text:?}"),
         _ => format!(

@@ -114,7 +114,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     if options.json {
         println!("{}", to_json(options, &attestation));
     } else {
-        print_for_people(&attestation);
+        print_text(&attestation);
     }
     Ok(if holds {
         Outcome::Success
@@ -217,7 +217,7 @@ fn to_json(options: &Options, attestation: &Attestation) -> serde_json::Value {
     document
 }
 
-fn print_for_people(attestation: &Attestation) {
+fn print_text(attestation: &Attestation) {
     let judgement = &attestation.judgement;
     let mut table = Table::new(["check", "pcr", "verdict"]);
     for check in &judgement.checks {

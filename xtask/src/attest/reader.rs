@@ -23,18 +23,18 @@ impl<'a> Reader<'a> {
 
     pub fn take(&mut self, count: usize) -> anyhow::Result<&'a [u8]> {
         let left = self.bytes.len() - self.at;
-        let piece = self
+        let slice = self
             .at
             .checked_add(count)
             .and_then(|end| self.bytes.get(self.at..end));
-        let piece = piece.with_context(|| {
+        let slice = slice.with_context(|| {
             format!(
                 "{count} bytes are announced at byte {} where only {left} are",
                 self.at
             )
         })?;
         self.at += count;
-        Ok(piece)
+        Ok(slice)
     }
 
     fn array<const N: usize>(&mut self) -> anyhow::Result<[u8; N]> {
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_there_is_an_error_and_takes_nothing() {
+    fn reading_past_the_end_fails_and_consumes_nothing() {
         let mut reader = Reader::new(&[1, 0, 9]);
         assert!(reader.u32_le().is_err());
         assert_eq!((reader.position(), reader.u16_le().unwrap()), (0, 1));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_in_front_is_believed_as_far_as_there_are_bytes() {
+    fn length_prefixes_are_bounds_checked() {
         assert_eq!(Reader::new(&[0, 1, 7]).sized_be().unwrap(), [7]);
         assert!(Reader::new(&[0xff, 0xff, 7]).sized_be().is_err());
         assert!(Reader::new(&[0xff; 5]).sized_le().is_err());

@@ -11,14 +11,14 @@ use super::bank::{Bank, hex, parse_hex};
 use super::evidence::Files;
 use crate::deadline::Deadline;
 use crate::outcome::Unusable;
-use crate::process::{self, Said};
+use crate::process::{self, CommandOutput};
 
 pub const CHECK_QUOTE: &str = "tpm2_checkquote";
 pub const EVENT_LOG: &str = "tpm2_eventlog";
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Registers by bank and number, as far as a log touches them.
-pub type Computed = BTreeMap<Bank, BTreeMap<usize, Vec<u8>>>;
+pub type ReplayedPcrs = BTreeMap<Bank, BTreeMap<usize, Vec<u8>>>;
 
 /// An error when something is not installed.
 pub fn require() -> anyhow::Result<()> {
@@ -38,7 +38,7 @@ fn find(program: &str) -> anyhow::Result<PathBuf> {
 }
 
 /// Does the key's signature hold for the message, is the message about this nonce and these registers?
-pub fn check_quote(files: &Files, nonce: &[u8]) -> anyhow::Result<Said> {
+pub fn check_quote(files: &Files, nonce: &[u8]) -> anyhow::Result<CommandOutput> {
     let mut command = Command::new(find(CHECK_QUOTE)?);
     command
         .arg("--public")
@@ -50,24 +50,24 @@ pub fn check_quote(files: &Files, nonce: &[u8]) -> anyhow::Result<Said> {
         .arg("--pcr")
         .arg(files.registers())
         .args(["--hash-algorithm", "sha256", "--qualification", &hex(nonce)]);
-    process::ask(&mut command, Deadline::after(WITHIN))
+    process::output(&mut command, Deadline::after(TIMEOUT))
 }
 
 /// The registers that come out of the log, of every bank.
-pub fn replay(files: &Files) -> anyhow::Result<Computed> {
+pub fn replay(files: &Files) -> anyhow::Result<ReplayedPcrs> {
     let mut command = Command::new(find(EVENT_LOG)?);
     command.arg(files.log());
-    let said = process::ask(&mut command, Deadline::after(WITHIN))?;
-    if !said.success {
-        bail!("{EVENT_LOG} cannot read the log: {}", said.stderr.trim());
+    let output = process::output(&mut command, Deadline::after(TIMEOUT))?;
+    if !output.success {
+        bail!("{EVENT_LOG} cannot read the log: {}", output.stderr.trim());
     }
-    parse_registers(&said.stdout).with_context(|| format!("what {EVENT_LOG} says"))
+    parse_registers(&output.stdout).with_context(|| format!("what {EVENT_LOG} says"))
 }
 
 /// The part behind `pcrs:`, which is the last.
-fn parse_registers(text: &str) -> anyhow::Result<Computed> {
+fn parse_registers(text: &str) -> anyhow::Result<ReplayedPcrs> {
     let mut lines = text.lines().skip_while(|line| *line != "pcrs:").skip(1);
-    let mut computed = Computed::new();
+    let mut computed = ReplayedPcrs::new();
     let mut bank = None;
     for line in lines.by_ref().take_while(|line| line.starts_with(' ')) {
         let (key, value) = line

@@ -6,15 +6,15 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
-use super::quantity::{Promise, Unit};
+use super::quantity::{RatioTarget, Unit};
 use crate::deadline::Deadline;
 use crate::kernel::{self, Build};
 use crate::linux;
 use crate::qemu::{Boot, Machine, Payload, Platform, Shape};
 use crate::session::{Line, PROMPT, Session, Terminal};
 
-const START_WITHIN: Duration = Duration::from_secs(30);
-const BOOT_WITHIN: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A quiet kernel with one console that trusts the processor's random numbers and its clock.
 const LINUX_COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 random.trust_cpu=on tsc=reliable";
@@ -44,7 +44,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             linux::MARKER,
         ),
         unit: Unit::Time,
-        promise: Promise::AtMost(*ratio_max),
+        promise: RatioTarget::AtMost(*ratio_max),
     });
     Ok(Bench {
         name: "boot",
@@ -75,7 +75,10 @@ fn linux_shape(platform: Platform, initramfs: &Path, clock_khz: u64) -> Shape {
 fn measure_clock_khz() -> anyhow::Result<u64> {
     let shape = shape(Platform::Q35).setting("shell=framed-json");
     let read = || -> Option<u64> {
-        let answer = Session::start(&shape, START_WITHIN).ok()?.run("cpu").ok()?;
+        let answer = Session::start(&shape, START_TIMEOUT)
+            .ok()?
+            .run("cpu")
+            .ok()?;
         let document: serde_json::Value = serde_json::from_str(&answer.output).ok()?;
         document["report"][0]["fields"]["clock_hz"].as_u64()
     };
@@ -89,13 +92,13 @@ fn until(name: &str, shape: Shape, kernel: PathBuf, text: &'static str) -> Conte
         let machine = Machine::start(
             &shape,
             &Payload::Kernel(kernel.clone()),
-            Deadline::after(START_WITHIN),
+            Deadline::after(START_TIMEOUT),
         )?;
         let (started, command_line) = (machine.started(), machine.command_line().to_string());
         let mut terminal = Terminal::over(Line::to_machine(machine)?);
         let serial_log = terminal.serial_log().to_path_buf();
         terminal
-            .expect(text, BOOT_WITHIN)
+            .expect(text, BOOT_TIMEOUT)
             .map_err(|failure| anyhow!("{failure}; serial log: {}", serial_log.display()))?;
         Ok(Sample::time(started.elapsed(), command_line))
     };

@@ -6,7 +6,7 @@ use anyhow::Context;
 use serde_json::{Value, json};
 
 use super::host::Host;
-use super::quantity::{Promise, Unit};
+use super::quantity::{RatioTarget, Unit};
 use super::statistics::Samples;
 use crate::table::Table;
 
@@ -43,7 +43,7 @@ pub struct Comparison {
     pub peer: Contender,
     pub unit: Unit,
     /// The ratio that is promised, ours to the peer's.
-    pub promise: Promise,
+    pub promise: RatioTarget,
 }
 
 pub struct Bench {
@@ -140,7 +140,7 @@ struct Outcome {
     ours: Measured,
     peer: Measured,
     unit: Unit,
-    promise: Promise,
+    promise: RatioTarget,
 }
 
 impl Outcome {
@@ -154,7 +154,7 @@ impl Outcome {
         let contender = |measured: &Measured| {
             let samples = &measured.samples;
             let number = |value: f64| self.unit.as_json(value);
-            let key = |name: &str| format!("{name}{}", self.unit.key_ending());
+            let key = |name: &str| format!("{name}{}", self.unit.key_suffix());
             let mut document = json!({
                 "name": measured.name,
                 "command_line": measured.command_line,
@@ -209,10 +209,10 @@ impl Results {
                     measured.name.clone(),
                     samples.all().len().to_string(),
                     measured.failures.to_string(),
-                    outcome.unit.shown(samples.median()),
-                    outcome.unit.shown(samples.quartile_range()),
-                    outcome.unit.shown(samples.min()),
-                    outcome.unit.shown(samples.max()),
+                    outcome.unit.format(samples.median()),
+                    outcome.unit.format(samples.quartile_range()),
+                    outcome.unit.format(samples.min()),
+                    outcome.unit.format(samples.max()),
                     if is_ours {
                         format!("{:.3}", outcome.ratio())
                     } else {
@@ -235,12 +235,12 @@ impl Results {
             .iter()
             .for_each(|note| text.push_str(&format!("{note}\n")));
         text.push_str("\ncommand lines:\n");
-        let mut told: Vec<&str> = Vec::new();
+        let mut seen: Vec<&str> = Vec::new();
         for outcome in &self.outcomes {
             for measured in [&outcome.ours, &outcome.peer] {
                 // A guest that is measured in several ways was started once.
-                if !told.contains(&measured.command_line.as_str()) {
-                    told.push(&measured.command_line);
+                if !seen.contains(&measured.command_line.as_str()) {
+                    seen.push(&measured.command_line);
                     text.push_str(&format!(
                         "  {}, {}:\n    {}\n",
                         outcome.conditions, measured.name, measured.command_line
@@ -290,7 +290,7 @@ mod tests {
                 ours: contender("ours", &[10, 30, 20], turns),
                 peer: contender("peer", &[100, 120, 80], turns),
                 unit: Unit::Time,
-                promise: Promise::AtMost(0.25),
+                promise: RatioTarget::AtMost(0.25),
             }],
         }
     }

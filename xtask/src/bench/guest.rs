@@ -12,9 +12,9 @@ use crate::kernel::{self, Build};
 use crate::qemu::{Machine, Payload, Shape};
 use crate::session::{Line, Session, Terminal};
 
-const START_WITHIN: Duration = Duration::from_secs(30);
-const BOOT_WITHIN: Duration = Duration::from_secs(120);
-const ORDER_WITHIN: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a quiet Linux with one console is told, which trusts the processor's random numbers and its clock. Fair to it:
 /// it copies with `rep movsb` where the processor says that this is fast, which QEMU's does though its emulation takes a
@@ -23,13 +23,13 @@ const LINUX_SETTINGS: &str =
     "console=ttyS0 quiet panic=-1 random.trust_cpu=on tsc=reliable clearcpuid=erms,fsrm";
 
 /// The connection to a guest's serial line, which holds its machine.
-enum Voice {
+enum Console {
     RayOs(Session),
     Linux(Terminal),
 }
 
 pub struct Guest {
-    voice: Voice,
+    console: Console,
     command_line: String,
 }
 
@@ -42,14 +42,14 @@ impl Guest {
     pub fn boot_kernel(shape: Shape, kernel: &Path) -> anyhow::Result<Guest> {
         let shape = shape.setting("shell=framed-json");
         let payload = Payload::prepare(&shape, kernel)?;
-        let machine = Machine::start(&shape, &payload, Deadline::after(START_WITHIN))?;
+        let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
         let mut session = Session::over(Line::to_machine(machine)?);
         session
-            .wait_until_ready(BOOT_WITHIN)
+            .wait_until_ready(BOOT_TIMEOUT)
             .map_err(|failure| anyhow!("{failure}"))?;
         Ok(Guest {
-            voice: Voice::RayOs(session),
+            console: Console::RayOs(session),
             command_line,
         })
     }
@@ -65,15 +65,15 @@ impl Guest {
             .setting(LINUX_SETTINGS)
             .device(&["-initrd", &initramfs.to_string_lossy()]);
         let payload = Payload::Kernel(kernel.to_path_buf());
-        let machine = Machine::start(&shape, &payload, Deadline::after(START_WITHIN))?;
+        let machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
         let command_line = machine.command_line().to_string();
         let mut terminal = Terminal::over(Line::to_machine(machine)?);
         let serial_log = terminal.serial_log().to_path_buf();
         terminal
-            .expect(marker, BOOT_WITHIN)
+            .expect(marker, BOOT_TIMEOUT)
             .map_err(|failure| anyhow!("{failure}; serial log: {}", serial_log.display()))?;
         Ok(Guest {
-            voice: Voice::Linux(terminal),
+            console: Console::Linux(terminal),
             command_line,
         })
     }
@@ -83,24 +83,28 @@ impl Guest {
     }
 
     pub fn resume(&mut self) -> anyhow::Result<()> {
-        self.machine()?.qmp().resume(Deadline::after(ORDER_WITHIN))
+        self.machine()?
+            .qmp()
+            .resume(Deadline::after(COMMAND_TIMEOUT))
     }
 
     pub fn pause(&mut self) -> anyhow::Result<()> {
-        self.machine()?.qmp().pause(Deadline::after(ORDER_WITHIN))
+        self.machine()?
+            .qmp()
+            .pause(Deadline::after(COMMAND_TIMEOUT))
     }
 
     pub fn is_rayos(&self) -> bool {
-        matches!(self.voice, Voice::RayOs(_))
+        matches!(self.console, Console::RayOs(_))
     }
 
     /// The document that RayOS answers a command with.
-    pub fn ask_rayos(&mut self, line: &str, within: Duration) -> anyhow::Result<Value> {
-        let Voice::RayOs(session) = &mut self.voice else {
+    pub fn run_rayos(&mut self, line: &str, timeout: Duration) -> anyhow::Result<Value> {
+        let Console::RayOs(session) = &mut self.console else {
             bail!("the guest is no RayOS");
         };
         let answer = session
-            .run_within(line, within)
+            .run_within(line, timeout)
             .map_err(|failure| anyhow!("{failure}"))?;
         let document: Value = serde_json::from_str(&answer.output)?;
         match document["error"].as_str() {
@@ -110,33 +114,33 @@ impl Guest {
     }
 
     /// What Linux's first process says before `end` once it was told this line.
-    pub fn tell_linux(
+    pub fn run_linux(
         &mut self,
         line: &str,
         end: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> anyhow::Result<String> {
-        let Voice::Linux(terminal) = &mut self.voice else {
+        let Console::Linux(terminal) = &mut self.console else {
             bail!("the guest is no Linux");
         };
         terminal
-            .send(format!("{line}\n").as_bytes(), ORDER_WITHIN)
-            .and_then(|()| terminal.expect(end, within))
+            .send(format!("{line}\n").as_bytes(), COMMAND_TIMEOUT)
+            .and_then(|()| terminal.expect(end, timeout))
             .map_err(|failure| anyhow!("{failure}"))
     }
 
     /// Gives RayOS's blank disk its partitions.
     pub fn lay_out(&mut self) -> anyhow::Result<()> {
-        match &mut self.voice {
-            Voice::RayOs(session) => cluster::lay_out(session),
-            Voice::Linux(_) => bail!("the guest is no RayOS"),
+        match &mut self.console {
+            Console::RayOs(session) => cluster::lay_out(session),
+            Console::Linux(_) => bail!("the guest is no RayOS"),
         }
     }
 
     pub fn machine(&mut self) -> anyhow::Result<&mut Machine> {
-        let machine = match &mut self.voice {
-            Voice::RayOs(session) => session.machine(),
-            Voice::Linux(terminal) => terminal.machine(),
+        let machine = match &mut self.console {
+            Console::RayOs(session) => session.machine(),
+            Console::Linux(terminal) => terminal.machine(),
         };
         machine.context("the guest has no machine")
     }
@@ -150,13 +154,13 @@ pub fn table<'a>(document: &'a Value, title: &str) -> Option<&'a Value> {
 
 /// The cell of a table under `column`, in the row that has `key` under its own column.
 pub fn cell<'a>(table: &'a Value, key: (&str, &str), column: &str) -> Option<&'a Value> {
-    let place = |name: &str| {
+    let index = |name: &str| {
         let columns = table["columns"].as_array()?;
         columns.iter().position(|it| it == name)
     };
-    let (key_place, place) = (place(key.0)?, place(column)?);
+    let (key_index, index) = (index(key.0)?, index(column)?);
     let rows = table["rows"].as_array()?;
-    rows.iter().find(|row| row[key_place] == key.1)?.get(place)
+    rows.iter().find(|row| row[key_index] == key.1)?.get(index)
 }
 
 #[cfg(test)]

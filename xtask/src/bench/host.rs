@@ -25,11 +25,11 @@ impl Host {
         let name = text
             .lines()
             .find_map(|line| line.strip_prefix("model name")?.split_once(':'));
-        let asked = process::ask(
+        let result = process::output(
             Command::new(qemu::PROGRAM).arg("--version"),
             Deadline::after(Duration::from_secs(10)),
         );
-        let version = asked
+        let version = result
             .ok()
             .and_then(|said| said.stdout.lines().next().map(str::to_string));
         Host {

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::guest::{cell, table};
-use super::quantity::{Promise, Unit};
+use super::quantity::{RatioTarget, Unit};
 use crate::qemu::devices::{Device, Role};
 use crate::qemu::{Boot, Shape};
 use crate::session::{PROMPT, Terminal};
@@ -25,24 +25,24 @@ const KEYS_TYPED: &str = "%&+,.:=@_~";
 /// As many as the kernel remembers.
 const KEYS: usize = 1000;
 const JOBS_SECONDS: u64 = 50;
-const BOOT_WITHIN: Duration = Duration::from_secs(120);
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-const SAME: Promise = Promise::AtMost(1.1);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const SAME: RatioTarget = RatioTarget::AtMost(1.1);
 
 /// Keys are typed at the serial line, and everything else at another console.
-struct Desk {
-    typist: Terminal,
+struct Consoles {
+    serial: Terminal,
     console: UnixStream,
     command_line: String,
 }
 
 pub fn bench() -> anyhow::Result<Bench> {
-    let desk = Rc::new(RefCell::new(Desk::boot()?));
+    let consoles = Rc::new(RefCell::new(Consoles::boot()?));
     let contender = |name: &str, is_busy: bool, column: &'static str| {
-        let desk = desk.clone();
+        let consoles = consoles.clone();
         Contender {
             name: name.to_string(),
-            measure: Box::new(move || desk.borrow_mut().measure(is_busy, column)),
+            measure: Box::new(move || consoles.borrow_mut().measure(is_busy, column)),
         }
     };
     let values = [("P50", "p50_ns"), ("P99", "p99_ns")];
@@ -63,20 +63,20 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-impl Desk {
-    fn boot() -> anyhow::Result<Desk> {
+impl Consoles {
+    fn boot() -> anyhow::Result<Consoles> {
         let shape = Shape::new(Boot::Pvh)
             .cores(2)
             .virtio(Device::new("console0", Role::Console));
         let failed = |failure| anyhow!("{failure}");
-        let mut typist = Terminal::boot(&shape, BOOT_WITHIN).map_err(failed)?;
-        typist.expect(PROMPT, BOOT_WITHIN).map_err(failed)?;
-        let machine = typist.machine().context("there is no machine")?;
+        let mut serial = Terminal::boot(&shape, BOOT_TIMEOUT).map_err(failed)?;
+        serial.expect(PROMPT, BOOT_TIMEOUT).map_err(failed)?;
+        let machine = serial.machine().context("there is no machine")?;
         let command_line = machine.command_line().to_string();
         let console = UnixStream::connect(machine.scratch().join("console0"))?;
-        console.set_read_timeout(Some(ANSWER_WITHIN))?;
-        Ok(Desk {
-            typist,
+        console.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        Ok(Consoles {
+            serial,
             console,
             command_line,
         })
@@ -92,12 +92,12 @@ impl Desk {
             while_a_core_is_busy(|| self.type_keys())?;
         }
         self.console.write_all(b"optimize profile | json\r")?;
-        let said = self.read_until("]}]}")?;
+        let output = self.read_until("]}]}")?;
         ensure!(
-            !said.contains("passed"),
+            !output.contains("passed"),
             "the jobs ended before the last key"
         );
-        let value = answer(&said, column).with_context(|| format!("no figure in {said:?}"))?;
+        let value = answer(&output, column).with_context(|| format!("no figure in {output:?}"))?;
         Ok(Sample {
             value,
             command_line: self.command_line.clone(),
@@ -109,15 +109,15 @@ impl Desk {
         let failed = |failure| anyhow!("{failure}");
         for key in KEYS_TYPED.chars().cycle().take(KEYS) {
             let key = key.to_string();
-            self.typist
-                .send(key.as_bytes(), ANSWER_WITHIN)
-                .and_then(|()| self.typist.expect(&key, ANSWER_WITHIN))
+            self.serial
+                .send(key.as_bytes(), RESPONSE_TIMEOUT)
+                .and_then(|()| self.serial.expect(&key, RESPONSE_TIMEOUT))
                 .map_err(failed)?;
             if KEYS_TYPED.ends_with(&key) {
                 // Ctrl-C: a new line.
-                self.typist
-                    .send(b"\x03", ANSWER_WITHIN)
-                    .and_then(|()| self.typist.expect(PROMPT, ANSWER_WITHIN))
+                self.serial
+                    .send(b"\x03", RESPONSE_TIMEOUT)
+                    .and_then(|()| self.serial.expect(PROMPT, RESPONSE_TIMEOUT))
                     .map_err(failed)?;
             }
         }
@@ -125,18 +125,18 @@ impl Desk {
     }
 
     fn read_until(&mut self, end: &str) -> anyhow::Result<String> {
-        let deadline = Instant::now() + ANSWER_WITHIN;
-        let (mut said, mut bytes) = (String::new(), [0; 4096]);
-        while !ends_with_a_prompt(&said, end) {
-            ensure!(Instant::now() < deadline, "no {end:?} in {said:?}");
+        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        let (mut output, mut bytes) = (String::new(), [0; 4096]);
+        while !ends_with_a_prompt(&output, end) {
+            ensure!(Instant::now() < deadline, "no {end:?} in {output:?}");
             match self.console.read(&mut bytes) {
                 Ok(0) => bail!("the console is closed"),
-                Ok(count) => said.push_str(&String::from_utf8_lossy(&bytes[..count])),
+                Ok(count) => output.push_str(&String::from_utf8_lossy(&bytes[..count])),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error).context("the console does not answer"),
             }
         }
-        Ok(said)
+        Ok(output)
     }
 }
 
@@ -156,14 +156,14 @@ fn while_a_core_is_busy<T>(work: impl FnOnce() -> T) -> T {
 }
 
 /// What is not read now would be taken for the next answer.
-fn ends_with_a_prompt(said: &str, end: &str) -> bool {
-    let rest = said.rfind(end).map(|at| &said[at..]);
+fn ends_with_a_prompt(output: &str, end: &str) -> bool {
+    let rest = output.rfind(end).map(|at| &output[at..]);
     rest.is_some_and(|rest| rest.contains(PROMPT))
 }
 
 /// Seconds, in the document that is somewhere in this text.
-fn answer(said: &str, column: &str) -> Option<f64> {
-    let document = said.get(said.find("{\"command\"")?..=said.rfind('}')?)?;
+fn answer(output: &str, column: &str) -> Option<f64> {
+    let document = output.get(output.find("{\"command\"")?..=output.rfind('}')?)?;
     let document: Value = serde_json::from_str(document).ok()?;
     let latest = table(&document, "latest")?;
     let nanos = cell(latest, ("operation", "answer to a key"), column)?;
@@ -176,8 +176,8 @@ mod tests {
 
     #[test]
     fn a_figure_is_found_in_what_a_console_shows() {
-        let said = r#"x | json {"command":"x","report":[{"title":"latest","columns":["operation","p99_ns"],"rows":[["answer to a key",5000]]}]} rayos> "#;
-        assert_eq!(answer(said, "p99_ns"), Some(5e-6));
+        let output = r#"x | json {"command":"x","report":[{"title":"latest","columns":["operation","p99_ns"],"rows":[["answer to a key",5000]]}]} rayos> "#;
+        assert_eq!(answer(output, "p99_ns"), Some(5e-6));
         assert_eq!(answer("rayos> ", "p99_ns"), None);
     }
 }

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::guest::{Guest, table};
 use super::net::guest::{HOST, network, shape};
-use super::quantity::{Promise, Unit};
+use super::quantity::{RatioTarget, Unit};
 use crate::guest::{self, DISK_BYTES, System};
 use crate::kernel::Build;
 use crate::namespace::Namespace;
@@ -22,7 +22,7 @@ use crate::qemu::devices::{Device, Role};
 use crate::workspace::Scratch;
 use crate::{linux, process, qemu};
 
-const WITHIN: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 const MIB: u64 = 32;
 /// The guest brings a shell to this port of the host.
 const PORT: u16 = 2000;
@@ -61,17 +61,17 @@ struct Host {
     machine: Guest,
     listener: TcpListener,
     shell: Option<BufReader<TcpStream>>,
-    _kept: (Namespace, Scratch),
+    _guards: (Namespace, Scratch),
 }
 
 pub fn bench() -> anyhow::Result<Bench> {
     let [ours, peer] = [Host::boot(true)?, Host::boot(false)?].map(|it| Rc::new(RefCell::new(it)));
-    let rate = (Unit::BytesPerSecond, Promise::AtLeast(1.0));
+    let rate = (Unit::BytesPerSecond, RatioTarget::AtLeast(1.0));
     let loads = [
         (
             "start to a shell on the network",
             Load::Start,
-            (Unit::Time, Promise::AtMost(0.8)),
+            (Unit::Time, RatioTarget::AtMost(0.8)),
         ),
         ("disk, write", Load::Write, rate),
         ("disk, read", Load::Read, rate),
@@ -80,7 +80,7 @@ pub fn bench() -> anyhow::Result<Bench> {
         (
             "computing loop",
             Load::Compute,
-            (Unit::Time, Promise::Nothing),
+            (Unit::Time, RatioTarget::Nothing),
         ),
     ];
     let comparisons = loads.map(|(conditions, load, (unit, promise))| {
@@ -125,7 +125,7 @@ impl Host {
             ];
             guest::make_disk((&image, DISK_BYTES), &root, Build::Release, &commands)?;
             let mut machine = Guest::boot_rayos(shape)?;
-            machine.ask_rayos("ls", WITHIN)?;
+            machine.run_rayos("ls", TIMEOUT)?;
             machine
         } else {
             fs::File::create(&image)?.set_len(DISK_BYTES)?;
@@ -137,13 +137,13 @@ impl Host {
         let socket = TcpStream::from(OwnedFd::from(
             namespace.within(|| TcpListener::bind((HOST, PORT)))??,
         ));
-        socket.set_read_timeout(Some(WITHIN))?;
-        socket.set_write_timeout(Some(WITHIN))?;
+        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
         Ok(Self {
             machine,
             listener: OwnedFd::from(socket).into(),
             shell: None,
-            _kept: (namespace, scratch),
+            _guards: (namespace, scratch),
         })
     }
 
@@ -153,14 +153,14 @@ impl Host {
         let result = self.run(load);
         let seconds = begun.elapsed().as_secs_f64();
         if self.machine.is_rayos() {
-            let statistics = self.machine.ask_rayos("vm stats g", WITHIN)?;
+            let statistics = self.machine.run_rayos("vm stats g", TIMEOUT)?;
             eprintln!(
                 "exits so far: {}",
                 table(&statistics, "exits").context("no exits")?["rows"]
             );
         }
         if load == Load::Compute {
-            self.order("vm kill g", "monitor waits")?;
+            self.execute("vm kill g", "monitor waits")?;
         }
         self.machine.pause()?;
         let value = match load {
@@ -173,17 +173,17 @@ impl Host {
         })
     }
 
-    fn order(&mut self, command: &str, linux_answer: &str) -> anyhow::Result<()> {
+    fn execute(&mut self, command: &str, linux_answer: &str) -> anyhow::Result<()> {
         match self.machine.is_rayos() {
-            true => self.machine.ask_rayos(command, WITHIN).map(drop),
-            false => self.machine.tell_linux("", linux_answer, WITHIN).map(drop),
+            true => self.machine.run_rayos(command, TIMEOUT).map(drop),
+            false => self.machine.run_linux("", linux_answer, TIMEOUT).map(drop),
         }
     }
 
     fn run(&mut self, load: Load) -> anyhow::Result<()> {
         let command = match load {
             Load::Start => {
-                self.order("vm start g", "monitor runs")?;
+                self.execute("vm start g", "monitor runs")?;
                 self.shell = Some(BufReader::new(self.listener.accept()?.0));
                 "true".into()
             }
@@ -223,13 +223,13 @@ impl Host {
 fn kvm(root: &Path) -> anyhow::Result<linux::Guest> {
     linux::Guest::with(|version| {
         let monitor = process::find_program(qemu::PROGRAM).context("QEMU is not on PATH")?;
-        linux::take_with_libraries(root, &monitor)?;
-        linux::take(root, Path::new(linux::BUSYBOX))?;
+        linux::copy_with_libraries(root, &monitor)?;
+        linux::copy_file(root, Path::new(linux::BUSYBOX))?;
         for firmware in ["bios-microvm.bin", "linuxboot_dma.bin", "kvmvapic.bin"] {
-            linux::take(root, &Path::new("/usr/share/qemu").join(firmware))?;
+            linux::copy_file(root, &Path::new("/usr/share/qemu").join(firmware))?;
         }
         let modules = [linux::NETWORK_MODULES, &["virtio_blk"], linux::KVM_MODULES].concat();
-        linux::take_modules(root, version, &modules)?;
+        linux::copy_modules(root, version, &modules)?;
         let init = KVM_INIT
             .replace("MODULES", &modules.join(" "))
             .replace("QEMU", &monitor.to_string_lossy())

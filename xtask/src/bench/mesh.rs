@@ -13,9 +13,9 @@ use super::disk::image::Image;
 use super::guest::Guest;
 use super::net::guest::{GUEST, HOST, PREFIX, network, shape};
 use super::net::linux_guest::{self, MARKER, NGINX};
-use super::net::load::{HTTP_CONNECTIONS, ask_pages, ask_url, shake_hands};
-use super::quantity::{Promise, Unit};
-use super::runs::{Measured, NO_WORSE, Party, Report, Value, compare};
+use super::net::load::{HTTP_CONNECTIONS, measure_handshakes, measure_http, measure_url};
+use super::quantity::{RatioTarget, Unit};
+use super::runs::{Metric, NO_WORSE, NamedSystem, Report, SystemUnderTest, compare};
 use crate::deadline::Deadline;
 use crate::namespace::Namespace;
 use crate::process;
@@ -23,7 +23,7 @@ use crate::qemu::devices::{Device, Role};
 use crate::workspace::{self, Scratch};
 
 const HAPROXY: &str = "/usr/sbin/haproxy";
-const ASK_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const MEMORY_MIB: u32 = 512;
 /// The mesh keeps its services in the replicated store.
 const DISK_MIB: usize = 1024;
@@ -35,10 +35,10 @@ const REQUESTS_OF_NGINX: u16 = 8001;
 const TLS: u16 = 8443;
 const TLS_OF_NGINX: u16 = 8444;
 
-const CONNECTION_RATE: &[Value] = &[Value {
+const CONNECTION_RATE: &[Metric] = &[Metric {
     name: "rate",
     unit: Unit::PerSecond("connections"),
-    promise: Promise::AtLeast(1.0),
+    promise: RatioTarget::AtLeast(1.0),
     of: |report| report.per_second,
 }];
 
@@ -101,7 +101,7 @@ echo 'services run'
 
 /// The ports at which the guests are asked.
 #[derive(Clone, Copy)]
-struct Way {
+struct Scenario {
     rayos: u16,
     linux: u16,
     load: Load,
@@ -147,19 +147,19 @@ pub fn bench() -> anyhow::Result<Bench> {
         ("HTTPS requests", Load::TlsRequests, "mesh", TLS, &https),
         ("new TLS connections", Load::Handshakes, "mesh", TLS, &https),
     ] {
-        let ours: Party<Way> = (own.to_string(), rayos.clone());
+        let ours: NamedSystem<Scenario> = (own.to_string(), rayos.clone());
         let values = match load {
             Load::Handshakes => CONNECTION_RATE,
             _ => NO_WORSE,
         };
         for (name, peer_port) in peers {
-            let peer: Party<Way> = (name.to_string(), linux.clone());
-            let way = Way {
+            let peer: NamedSystem<Scenario> = (name.to_string(), linux.clone());
+            let scenario = Scenario {
                 rayos: port,
                 linux: *peer_port,
                 load,
             };
-            comparisons.extend(compare(passed_on, way, &ours, &peer, values));
+            comparisons.extend(compare(passed_on, scenario, &ours, &peer, values));
         }
     }
     Ok(Bench {
@@ -192,7 +192,7 @@ fn boot_rayos() -> anyhow::Result<Proxy> {
         "mesh route all --to backend",
         "tls reload",
     ] {
-        guest.ask_rayos(line, ASK_WITHIN)?;
+        guest.run_rayos(line, COMMAND_TIMEOUT)?;
     }
     Proxy::new(guest, namespace, backend, Some(image))
 }
@@ -223,9 +223,9 @@ fn certificate() -> anyhow::Result<String> {
     openssl.args(
         "req -x509 -noenc -subj /CN=linux -newkey ec -pkeyopt group:P-256 -keyout -".split(' '),
     );
-    let said = process::ask(&mut openssl, Deadline::after(ASK_WITHIN))?;
-    ensure!(said.success, "openssl: {}", said.stderr);
-    Ok(said.stdout)
+    let output = process::output(&mut openssl, Deadline::after(COMMAND_TIMEOUT))?;
+    ensure!(output.success, "openssl: {}", output.stderr);
+    Ok(output.stdout)
 }
 
 impl Proxy {
@@ -263,18 +263,18 @@ impl Backend {
     }
 }
 
-impl Measured<Way> for Proxy {
-    fn measure(&mut self, way: &Way) -> anyhow::Result<Report> {
+impl SystemUnderTest<Scenario> for Proxy {
+    fn measure(&mut self, scenario: &Scenario) -> anyhow::Result<Report> {
         let port = match self.guest.is_rayos() {
-            true => way.rayos,
-            false => way.linux,
+            true => scenario.rayos,
+            false => scenario.linux,
         };
         self.guest.resume()?;
         let https = format!("https://{GUEST}:{port}/");
-        let report = match way.load {
-            Load::Requests => ask_pages(&self.namespace, GUEST, port),
-            Load::TlsRequests => ask_url(&self.namespace, &https),
-            Load::Handshakes => shake_hands(&self.namespace, &https),
+        let report = match scenario.load {
+            Load::Requests => measure_http(&self.namespace, GUEST, port),
+            Load::TlsRequests => measure_url(&self.namespace, &https),
+            Load::Handshakes => measure_handshakes(&self.namespace, &https),
         };
         self.guest.pause()?;
         report

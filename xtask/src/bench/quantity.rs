@@ -17,7 +17,7 @@ pub enum Unit {
 
 impl Unit {
     /// For people.
-    pub fn shown(self, value: f64) -> String {
+    pub fn format(self, value: f64) -> String {
         match self {
             Unit::Time if value < 0.01 => format!("{:.0}us", value * 1e6),
             Unit::Time => format!("{:.1}ms", value * 1000.0),
@@ -29,7 +29,7 @@ impl Unit {
     }
 
     /// Behind the keys of a document.
-    pub fn key_ending(self) -> &'static str {
+    pub fn key_suffix(self) -> &'static str {
         match self {
             Unit::Time => "_us",
             Unit::Bytes => "_bytes",
@@ -53,7 +53,7 @@ impl Unit {
 
 /// What the ratio of ours to the peer's is to be.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Promise {
+pub enum RatioTarget {
     /// Of times.
     AtMost(f64),
     /// Of rates.
@@ -62,22 +62,22 @@ pub enum Promise {
     Nothing,
 }
 
-impl Promise {
+impl RatioTarget {
     pub fn verdict(self, ratio: f64) -> String {
-        let (text, is_kept) = match self {
-            Promise::AtMost(bound) => (format!("at most {bound}"), ratio <= bound),
-            Promise::AtLeast(bound) => (format!("at least {bound}"), ratio >= bound),
-            Promise::Nothing => return String::new(),
+        let (text, is_met) = match self {
+            RatioTarget::AtMost(bound) => (format!("at most {bound}"), ratio <= bound),
+            RatioTarget::AtLeast(bound) => (format!("at least {bound}"), ratio >= bound),
+            RatioTarget::Nothing => return String::new(),
         };
-        format!("{text} ({})", if is_kept { "kept" } else { "broken" })
+        format!("{text} ({})", if is_met { "kept" } else { "broken" })
     }
 
     /// The key and the number of a document.
     pub fn as_json(self) -> Option<(&'static str, f64)> {
         match self {
-            Promise::AtMost(bound) => Some(("ratio_max", bound)),
-            Promise::AtLeast(bound) => Some(("ratio_min", bound)),
-            Promise::Nothing => None,
+            RatioTarget::AtMost(bound) => Some(("ratio_max", bound)),
+            RatioTarget::AtLeast(bound) => Some(("ratio_min", bound)),
+            RatioTarget::Nothing => None,
         }
     }
 }
@@ -87,19 +87,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promise_is_kept_from_its_side() {
-        assert_eq!(Promise::AtMost(0.25).verdict(0.2), "at most 0.25 (kept)");
-        assert_eq!(Promise::AtMost(0.25).verdict(0.3), "at most 0.25 (broken)");
-        assert_eq!(Promise::AtLeast(1.0).verdict(1.5), "at least 1 (kept)");
-        assert_eq!(Promise::AtLeast(1.0).verdict(0.5), "at least 1 (broken)");
+    fn a_target_is_an_upper_or_a_lower_bound() {
+        assert_eq!(
+            RatioTarget::AtMost(0.25).verdict(0.2),
+            "at most 0.25 (kept)"
+        );
+        assert_eq!(
+            RatioTarget::AtMost(0.25).verdict(0.3),
+            "at most 0.25 (broken)"
+        );
+        assert_eq!(RatioTarget::AtLeast(1.0).verdict(1.5), "at least 1 (kept)");
+        assert_eq!(
+            RatioTarget::AtLeast(1.0).verdict(0.5),
+            "at least 1 (broken)"
+        );
     }
 
     #[test]
     fn values_are_written_in_units_that_people_read() {
-        assert_eq!(Unit::Time.shown(0.1302), "130.2ms");
-        assert_eq!(Unit::Time.shown(0.000_21), "210us");
-        assert_eq!(Unit::BytesPerSecond.shown(123_456_789.0), "123.5MB/s");
-        assert_eq!(Unit::PerSecond("packets").shown(12345.6), "12346 packets/s");
+        assert_eq!(Unit::Time.format(0.1302), "130.2ms");
+        assert_eq!(Unit::Time.format(0.000_21), "210us");
+        assert_eq!(Unit::BytesPerSecond.format(123_456_789.0), "123.5MB/s");
+        assert_eq!(
+            Unit::PerSecond("packets").format(12345.6),
+            "12346 packets/s"
+        );
         assert_eq!(Unit::Time.as_json(0.1302), 130_200);
     }
 }

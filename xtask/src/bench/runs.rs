@@ -6,7 +6,7 @@ use std::rc::Rc;
 use anyhow::Context;
 
 use super::comparison::{Comparison, Contender, Sample};
-use super::quantity::{Promise, Unit};
+use super::quantity::{RatioTarget, Unit};
 
 /// What one run of a load measures.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -18,39 +18,39 @@ pub struct Report {
 }
 
 /// What is measured with loads of one kind.
-pub trait Measured<L> {
+pub trait SystemUnderTest<L> {
     fn measure(&mut self, load: &L) -> anyhow::Result<Report>;
     fn command_line(&self) -> String;
 }
 
-pub type Party<L> = (String, Rc<RefCell<dyn Measured<L>>>);
+pub type NamedSystem<L> = (String, Rc<RefCell<dyn SystemUnderTest<L>>>);
 
 /// One value of a report.
-pub struct Value {
+pub struct Metric {
     pub name: &'static str,
     pub unit: Unit,
-    pub promise: Promise,
+    pub promise: RatioTarget,
     pub of: fn(&Report) -> f64,
 }
 
 /// As many a second, and as soon.
-pub const NO_WORSE: &[Value] = &[
-    Value {
+pub const NO_WORSE: &[Metric] = &[
+    Metric {
         name: "rate",
         unit: Unit::PerSecond("requests"),
-        promise: Promise::AtLeast(1.0),
+        promise: RatioTarget::AtLeast(1.0),
         of: |report| report.per_second,
     },
-    Value {
+    Metric {
         name: "P50",
         unit: Unit::Time,
-        promise: Promise::AtMost(1.0),
+        promise: RatioTarget::AtMost(1.0),
         of: |report| report.p50,
     },
-    Value {
+    Metric {
         name: "P99",
         unit: Unit::Time,
-        promise: Promise::AtMost(1.0),
+        promise: RatioTarget::AtMost(1.0),
         of: |report| report.p99,
     },
 ];
@@ -59,9 +59,9 @@ pub const NO_WORSE: &[Value] = &[
 pub fn compare<L: Copy + 'static>(
     conditions: &str,
     load: L,
-    ours: &Party<L>,
-    peer: &Party<L>,
-    values: &'static [Value],
+    ours: &NamedSystem<L>,
+    peer: &NamedSystem<L>,
+    values: &'static [Metric],
 ) -> Vec<Comparison> {
     let (ours, peer) = (Runs::of(ours, load), Runs::of(peer, load));
     let comparisons = values.iter().enumerate().map(|(index, value)| Comparison {
@@ -75,13 +75,13 @@ pub fn compare<L: Copy + 'static>(
 }
 
 struct Runs<L> {
-    party: Party<L>,
+    party: NamedSystem<L>,
     load: L,
     latest: Rc<RefCell<Option<Report>>>,
 }
 
 impl<L: Copy + 'static> Runs<L> {
-    fn of(party: &Party<L>, load: L) -> Self {
+    fn of(party: &NamedSystem<L>, load: L) -> Self {
         Runs {
             party: party.clone(),
             load,
@@ -118,7 +118,7 @@ mod tests {
     /// Each of its runs is faster than the one before, and the second one fails.
     struct Counting(f64);
 
-    impl Measured<()> for Counting {
+    impl SystemUnderTest<()> for Counting {
         fn measure(&mut self, (): &()) -> anyhow::Result<Report> {
             self.0 += 1.0;
             anyhow::ensure!(self.0 != 2.0, "it hangs");
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn values_that_are_shown_together_are_of_the_same_run() {
-        let party: Party<()> = ("server".to_string(), Rc::new(RefCell::new(Counting(0.0))));
+        let party: NamedSystem<()> = ("server".to_string(), Rc::new(RefCell::new(Counting(0.0))));
         let runs = Runs::of(&party, ());
         let mut rate = runs.contender(true, |report| report.per_second);
         let mut p99 = runs.contender(false, |report| report.p99);

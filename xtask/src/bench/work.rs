@@ -17,7 +17,7 @@ use super::disk::load::{self as disk_load, SECONDS};
 use super::guest::{Guest, cell, table};
 use super::net::guest::{GUEST, PREFIX, network, shape};
 use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP};
-use super::quantity::{Promise, Unit};
+use super::quantity::{RatioTarget, Unit};
 use super::raft::single;
 use super::raft::writers::{self, Dialect};
 use crate::kernel::{self, Build};
@@ -26,15 +26,15 @@ use crate::qemu::devices::{Device, Role};
 use crate::shape_options::COUNT_INSTRUCTIONS;
 use crate::workspace;
 
-const ASK_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// 256 MiB that are used, and both ends.
 const DISK_MIB: usize = 258;
 /// The store's quota follows from it.
 const STORE_DISK_MIB: usize = 1024;
 const IDLE_FOR: Duration = Duration::from_secs(5);
-const NO_MORE: Promise = Promise::AtMost(1.03);
+const NO_MORE: RatioTarget = RatioTarget::AtMost(1.03);
 /// An idle second is so few instructions that some timers more or less change the ratio.
-const HARDLY_MORE: Promise = Promise::AtMost(2.0);
+const HARDLY_MORE: RatioTarget = RatioTarget::AtMost(2.0);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -47,8 +47,8 @@ enum Kind {
 struct Load {
     on: Kind,
     conditions: &'static str,
-    one: &'static str,
-    promise: Promise,
+    unit: &'static str,
+    promise: RatioTarget,
     /// Does some of it, and says how many.
     run: fn(&mut Machine) -> anyhow::Result<f64>,
 }
@@ -57,7 +57,7 @@ const LOADS: &[Load] = &[
     Load {
         on: Kind::Plain,
         conditions: "idle",
-        one: "second",
+        unit: "second",
         promise: HARDLY_MORE,
         run: |_| {
             // What is measured is the time itself.
@@ -68,21 +68,21 @@ const LOADS: &[Load] = &[
     Load {
         on: Kind::Plain,
         conditions: "TCP into the guest",
-        one: "KiB",
+        unit: "KiB",
         promise: NO_MORE,
         run: |machine| machine.transfer(load::send_stream),
     },
     Load {
         on: Kind::Plain,
         conditions: "TCP out of the guest",
-        one: "KiB",
+        unit: "KiB",
         promise: NO_MORE,
         run: |machine| machine.transfer(load::receive_stream),
     },
     Load {
         on: Kind::Plain,
         conditions: "TCP round trip of a byte",
-        one: "round trip",
+        unit: "round trip",
         promise: NO_MORE,
         run: |machine| {
             machine.namespace.within(|| load::round_trips(GUEST))??;
@@ -92,21 +92,21 @@ const LOADS: &[Load] = &[
     Load {
         on: Kind::Plain,
         conditions: "HTTP, 16 connections",
-        one: "request",
+        unit: "request",
         promise: NO_MORE,
         run: |machine| Ok(load::http(&machine.namespace, GUEST)? * HTTP_SECONDS as f64),
     },
     Load {
         on: Kind::Plain,
         conditions: "disk, randread-4k, depth 1",
-        one: "request",
+        unit: "request",
         promise: NO_MORE,
         run: |machine| machine.use_disk("randread-4k", 1),
     },
     Load {
         on: Kind::Plain,
         conditions: "disk, randwrite-4k, depth 32",
-        one: "request",
+        unit: "request",
         promise: NO_MORE,
         run: |machine| machine.use_disk("randwrite-4k", 32),
     },
@@ -125,7 +125,7 @@ const fn store_load(
     Load {
         on: Kind::Store,
         conditions,
-        one: "request",
+        unit: "request",
         promise: NO_MORE,
         run,
     }
@@ -166,7 +166,7 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
             conditions: load.conditions.to_string(),
             ours: contender("this kernel", &ours, load),
             peer: contender(against, &peer, load),
-            unit: Unit::InstructionsPer(load.one),
+            unit: Unit::InstructionsPer(load.unit),
             promise: load.promise,
         }));
     }
@@ -225,12 +225,12 @@ impl Machine {
 
     /// Since boot, of all cores, without their idle threads.
     fn instructions(&mut self) -> anyhow::Result<f64> {
-        let document = self.guest.ask_rayos("cpu", ASK_WITHIN)?;
+        let document = self.guest.run_rayos("cpu", COMMAND_TIMEOUT)?;
         let sum = table(&document, "cores").and_then(|table| {
             let columns = table["columns"].as_array()?;
-            let place = columns.iter().position(|column| column == "busy_ns")?;
+            let index = columns.iter().position(|column| column == "busy_ns")?;
             let rows = table["rows"].as_array()?.iter();
-            rows.map(|row| row[place].as_f64()).sum::<Option<f64>>()
+            rows.map(|row| row[index].as_f64()).sum::<Option<f64>>()
         });
         sum.with_context(|| format!("`cpu` shows no busy time: {document}"))
     }
@@ -243,7 +243,7 @@ impl Machine {
 
     fn has_store(&mut self) -> anyhow::Result<bool> {
         self.guest.resume()?;
-        let has_store = self.guest.ask_rayos("help kv", ASK_WITHIN).is_ok();
+        let has_store = self.guest.run_rayos("help kv", COMMAND_TIMEOUT).is_ok();
         self.guest.pause()?;
         Ok(has_store)
     }
@@ -252,7 +252,7 @@ impl Machine {
         let address = (GUEST, single::PORT).into();
         let served = || writers::wait_until_served(Dialect::Redis, address);
         self.namespace.within(served)??;
-        single::ask(&self.namespace, command, 1, requests)?;
+        single::redis_benchmark(&self.namespace, command, 1, requests)?;
         Ok(requests.into())
     }
 
@@ -264,9 +264,9 @@ impl Machine {
 
 /// After the prompt, the kernel still hashes its own code, which would count as work of the first load.
 fn wait_until_measured(guest: &mut Guest) -> anyhow::Result<()> {
-    let deadline = Instant::now() + ASK_WITHIN;
+    let deadline = Instant::now() + COMMAND_TIMEOUT;
     loop {
-        let document = guest.ask_rayos("tpm", ASK_WITHIN)?;
+        let document = guest.run_rayos("tpm", COMMAND_TIMEOUT)?;
         let phases = table(&document, "phases").context("`tpm` shows no phases")?;
         if cell(phases, ("phase", "kernel"), "state").is_some_and(|state| state == "measured") {
             return Ok(());

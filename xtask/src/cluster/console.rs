@@ -40,7 +40,7 @@ pub enum Verdict {
 
 /// What `!` and `@` ask for.
 #[derive(Clone, Debug, PartialEq)]
-enum Act<'a> {
+enum Directive<'a> {
     At(u8),
     All(&'a str),
     Nodes,
@@ -82,15 +82,15 @@ impl Console {
         })
     }
 
-    fn act(&mut self, act: Act<'_>, show: &mut dyn FnMut(&str)) -> anyhow::Result<Verdict> {
+    fn act(&mut self, act: Directive<'_>, show: &mut dyn FnMut(&str)) -> anyhow::Result<Verdict> {
         let switch = self.cluster.switch();
-        let mut weather = switch.weather();
+        let mut faults = switch.faults();
         match act {
-            Act::At(node) => {
+            Directive::At(node) => {
                 self.cluster.session(node)?;
                 self.at = node;
             }
-            Act::All(line) => {
+            Directive::All(line) => {
                 let mut verdict = Verdict::Succeeded;
                 for node in self.cluster.numbers() {
                     show(&format!("node {node}:\n"));
@@ -104,76 +104,76 @@ impl Console {
                 }
                 return Ok(verdict);
             }
-            Act::Nodes => show(&self.cluster.to_string()),
-            Act::Cut(ways) => {
-                for (from, to) in ways {
+            Directive::Nodes => show(&self.cluster.to_string()),
+            Directive::Cut(links) => {
+                for (from, to) in links {
                     self.cluster.cut(from, to)?;
                 }
             }
-            Act::CutOff(node) => {
+            Directive::CutOff(node) => {
                 for other in self.cluster.numbers() {
                     self.cluster.cut(node, other)?;
                     self.cluster.cut(other, node)?;
                 }
             }
-            Act::Heal => switch.heal(),
-            Act::Loss(percent) => {
-                weather.lost_percent = percent;
-                switch.set_weather(weather);
+            Directive::Heal => switch.heal(),
+            Directive::Loss(percent) => {
+                faults.lost_percent = percent;
+                switch.set_faults(faults);
             }
-            Act::Delay(delay) => {
-                weather.delay = delay;
-                switch.set_weather(weather);
+            Directive::Delay(delay) => {
+                faults.delay = delay;
+                switch.set_faults(faults);
             }
-            Act::Crash(node) => self.cluster.crash(node)?,
-            Act::Restart(node) => self.cluster.start(&[node])?,
-            Act::Wait(span) => std::thread::sleep(span),
-            Act::Help => show(HELP),
-            Act::Quit => return Ok(Verdict::Quit),
+            Directive::Crash(node) => self.cluster.crash(node)?,
+            Directive::Restart(node) => self.cluster.start(&[node])?,
+            Directive::Wait(span) => std::thread::sleep(span),
+            Directive::Help => show(HELP),
+            Directive::Quit => return Ok(Verdict::Quit),
         }
         Ok(Verdict::Succeeded)
     }
 }
 
 /// `None` for a line that is a node's to read.
-fn parse(line: &str) -> anyhow::Result<Option<Act<'_>>> {
+fn parse(line: &str) -> anyhow::Result<Option<Directive<'_>>> {
     if let Some(span) = line.strip_prefix('@') {
-        return Ok(Some(Act::Wait(parse_span(span.trim())?)));
+        return Ok(Some(Directive::Wait(parse_span(span.trim())?)));
     }
-    let Some(words) = line.strip_prefix('!') else {
+    let Some(text) = line.strip_prefix('!') else {
         return Ok(None);
     };
-    let words = words.trim();
-    let (act, rest) = words.split_once(' ').unwrap_or((words, ""));
+    let text = text.trim();
+    let (act, rest) = text.split_once(' ').unwrap_or((text, ""));
     let rest = rest.trim();
     Ok(Some(match act {
-        "at" => Act::At(node(rest)?),
-        "all" if !rest.is_empty() => Act::All(rest),
-        "nodes" => Act::Nodes,
+        "at" => Directive::At(node(rest)?),
+        "all" if !rest.is_empty() => Directive::All(rest),
+        "nodes" => Directive::Nodes,
         "cut" => parse_cut(rest)?,
-        "heal" => Act::Heal,
-        "loss" => Act::Loss(rest.parse().context("the loss is a number of percent")?),
-        "delay" => Act::Delay(Duration::from_millis(
+        "heal" => Directive::Heal,
+        "loss" => Directive::Loss(rest.parse().context("the loss is a number of percent")?),
+        "delay" => Directive::Delay(Duration::from_millis(
             rest.parse()
                 .context("the delay is a number of milliseconds")?,
         )),
-        "crash" => Act::Crash(node(rest)?),
-        "restart" => Act::Restart(node(rest)?),
-        "help" => Act::Help,
-        "quit" => Act::Quit,
-        _ => bail!("unknown act \"! {words}\"; see ! help"),
+        "crash" => Directive::Crash(node(rest)?),
+        "restart" => Directive::Restart(node(rest)?),
+        "help" => Directive::Help,
+        "quit" => Directive::Quit,
+        _ => bail!("unknown act \"! {text}\"; see ! help"),
     }))
 }
 
-fn parse_cut(words: &str) -> anyhow::Result<Act<'static>> {
-    if let Some((from, to)) = words.split_once('>') {
-        return Ok(Act::Cut(vec![(node(from)?, node(to)?)]));
+fn parse_cut(text: &str) -> anyhow::Result<Directive<'static>> {
+    if let Some((from, to)) = text.split_once('>') {
+        return Ok(Directive::Cut(vec![(node(from)?, node(to)?)]));
     }
-    if let Some((one, other)) = words.split_once(' ') {
+    if let Some((one, other)) = text.split_once(' ') {
         let (one, other) = (node(one)?, node(other)?);
-        return Ok(Act::Cut(vec![(one, other), (other, one)]));
+        return Ok(Directive::Cut(vec![(one, other), (other, one)]));
     }
-    node(words).map(Act::CutOff)
+    node(text).map(Directive::CutOff)
 }
 
 fn node(word: &str) -> anyhow::Result<u8> {
@@ -196,15 +196,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_for_the_node_and_acts_for_the_world() {
+    fn directives_are_distinguished_from_shell_lines() {
         let act = |line| parse(line).unwrap();
         assert_eq!(act("cluster peers"), None);
-        assert_eq!(act("! at 2"), Some(Act::At(2)));
-        assert_eq!(act("!all version"), Some(Act::All("version")));
-        assert_eq!(act("! cut 1 2"), Some(Act::Cut(vec![(1, 2), (2, 1)])));
-        assert_eq!(act("! cut 1>2"), Some(Act::Cut(vec![(1, 2)])));
-        assert_eq!(act("! cut 3"), Some(Act::CutOff(3)));
-        assert_eq!(act("@ 150ms"), Some(Act::Wait(Duration::from_millis(150))));
+        assert_eq!(act("! at 2"), Some(Directive::At(2)));
+        assert_eq!(act("!all version"), Some(Directive::All("version")));
+        assert_eq!(act("! cut 1 2"), Some(Directive::Cut(vec![(1, 2), (2, 1)])));
+        assert_eq!(act("! cut 1>2"), Some(Directive::Cut(vec![(1, 2)])));
+        assert_eq!(act("! cut 3"), Some(Directive::CutOff(3)));
+        assert_eq!(
+            act("@ 150ms"),
+            Some(Directive::Wait(Duration::from_millis(150)))
+        );
         for line in [
             "! cut",
             "! at 0",

@@ -13,7 +13,7 @@ use anyhow::Context;
 
 pub use console::{Console, Verdict};
 pub use nodes::{Cluster, Plan, lay_out};
-pub use switch::{Counters, Switch, Weather};
+pub use switch::{Counters, NetworkFaults, Switch};
 
 use crate::doctor::{self, Purpose};
 use crate::kernel::Build;
@@ -85,8 +85,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     };
     let cluster = Cluster::boot(&options.plan())?;
     eprint!("{cluster}");
-    let is_person = options.script.is_none() && io::stdin().is_terminal();
-    converse(Console::new(cluster), input, is_person).map(ExitCode::from)
+    let is_interactive = options.script.is_none() && io::stdin().is_terminal();
+    run_console(Console::new(cluster), input, is_interactive).map(ExitCode::from)
 }
 
 impl Options {
@@ -100,7 +100,7 @@ impl Options {
             plan.machine = plan.machine.setting(&self.cmdline);
         }
         plan.machine = plan.machine.with_open_api();
-        plan.weather = Weather {
+        plan.faults = NetworkFaults {
             lost_percent: self.loss,
             doubled_percent: self.double,
             reordered_percent: self.reorder,
@@ -115,7 +115,11 @@ impl Options {
 }
 
 /// Reads lines until they end. Where nobody sits, each is shown, and one that fails is the result's.
-fn converse(mut console: Console, input: impl BufRead, is_person: bool) -> anyhow::Result<Outcome> {
+fn run_console(
+    mut console: Console,
+    input: impl BufRead,
+    is_interactive: bool,
+) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::Success;
     let mut show = |text: &str| {
         // A reader that went away has heard what it wanted.
@@ -123,13 +127,13 @@ fn converse(mut console: Console, input: impl BufRead, is_person: bool) -> anyho
             .write_all(text.as_bytes())
             .and_then(|()| io::stdout().flush());
     };
-    if is_person {
+    if is_interactive {
         eprintln!("! help shows what else this console takes");
         show(&format!("node {}> ", console.at));
     }
     for line in input.lines() {
         let line = line.context("reading the input")?;
-        if !is_person && !line.trim().is_empty() {
+        if !is_interactive && !line.trim().is_empty() {
             show(&format!("node {}> {line}\n", console.at));
         }
         let verdict = console.perform(&line, &mut show).unwrap_or_else(|error| {
@@ -138,10 +142,10 @@ fn converse(mut console: Console, input: impl BufRead, is_person: bool) -> anyho
         });
         match verdict {
             Verdict::Quit => break,
-            Verdict::Failed if !is_person => outcome = Outcome::Failure,
+            Verdict::Failed if !is_interactive => outcome = Outcome::Failure,
             Verdict::Failed | Verdict::Succeeded => {}
         }
-        if is_person {
+        if is_interactive {
             show(&format!("node {}> ", console.at));
         }
     }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use super::switch::{Switch, Weather};
+use super::switch::{NetworkFaults, Switch};
 use crate::deadline::Deadline;
 use crate::qemu::devices::{Backend, Device, Role};
 use crate::qemu::forward::{self, Forward};
-use crate::qemu::{Boot, Shape, TpmInterface, kept_disk};
+use crate::qemu::{Boot, Shape, TpmInterface, persistent_disk};
 use crate::session::{Answer, Session};
 use crate::workspace::Scratch;
 
@@ -24,10 +24,10 @@ const PORTS: [(u16, u16); 5] = [
     (9001, 9000),
 ];
 /// Longer than one machine needs alone: they share the host's cores.
-const BOOT_WITHIN: Duration = Duration::from_secs(180);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 /// A sparse file. The data of the store may take a 256th of it.
 const DISK_BYTES: u64 = 4 << 30;
-const FORWARD_WITHIN: Duration = Duration::from_secs(60);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a cluster is made of.
 #[derive(Clone, Debug)]
@@ -38,8 +38,8 @@ pub struct Plan {
     /// Settings that only one node has.
     pub own_settings: Vec<(u8, String)>,
     /// A node that is not told the cluster key.
-    pub stranger: Option<u8>,
-    pub weather: Weather,
+    pub keyless_node: Option<u8>,
+    pub faults: NetworkFaults,
     pub seed: u64,
     /// Each machine has a TPM of its own.
     pub has_tpm: bool,
@@ -55,8 +55,8 @@ impl Plan {
             nodes,
             machine: Shape::new(Boot::Pvh).cores(1).memory_mib(128),
             own_settings: Vec::new(),
-            stranger: None,
-            weather: Weather::default(),
+            keyless_node: None,
+            faults: NetworkFaults::default(),
             seed: 1,
             has_tpm: false,
             disks: None,
@@ -73,7 +73,7 @@ impl Plan {
     /// A machine that is off, with its place at the switch and its disk.
     pub fn node(&self, node: u8, switch: &Switch, disks: &Path) -> anyhow::Result<Node> {
         // Each node has a directory, so that it finds its own disk again.
-        let disk = kept_disk::take(&disks.join(format!("node{node}")))?;
+        let disk = persistent_disk::take(&disks.join(format!("node{node}")))?;
         let address = |port: u8| format!("52:54:00:52:{port:02x}:{node:02x}");
         let lan = switch.backend(usize::from(node - 1));
         let mut shape = self
@@ -91,7 +91,7 @@ impl Plan {
                 .with_context(|| format!("cannot create {}", state.display()))?;
             shape = shape.tpm(TpmInterface::Crb, &state);
         }
-        if !shape.has_setting("cluster-key") && self.stranger != Some(node) {
+        if !shape.has_setting("cluster-key") && self.keyless_node != Some(node) {
             shape = shape.setting("cluster-key=xtask-cluster-0123456789abcdef0123");
         }
         let own = self.own_settings.iter().filter(|(of, _)| *of == node);
@@ -138,7 +138,7 @@ impl Cluster {
         let switch = Switch::new(
             scratch.path(),
             usize::from(plan.nodes),
-            plan.weather,
+            plan.faults,
             plan.seed,
         )?;
         let disks = plan.disks.as_deref().unwrap_or(scratch.path());
@@ -166,9 +166,9 @@ impl Cluster {
                 bail!("node {number} runs already");
             }
             make(&node.image)?;
-            node.session = Some(Session::start(&node.shape, BOOT_WITHIN)?);
+            node.session = Some(Session::start(&node.shape, BOOT_TIMEOUT)?);
         }
-        let deadline = Deadline::after(BOOT_WITHIN);
+        let deadline = Deadline::after(BOOT_TIMEOUT);
         let has_usual_ports = self.has_usual_ports;
         for number in nodes {
             let node = self.node(*number)?;
@@ -212,7 +212,7 @@ impl Cluster {
 
     /// The port of the host's loopback that leads to this port of a node: one of `PORTS`.
     pub fn port(&self, number: u8, guest_port: u16) -> Option<u16> {
-        let node = &self.nodes[self.place(number).ok()?];
+        let node = &self.nodes[self.index(number).ok()?];
         let mut forwards = node.forwards.iter();
         let forward = forwards.find(|forward| forward.guest_port == guest_port)?;
         Some(forward.host_port)
@@ -223,7 +223,7 @@ impl Cluster {
         let node = self.node(number)?;
         let machine = node.session.as_mut().and_then(Session::machine);
         let machine = machine.context("the machine is off")?;
-        let deadline = Deadline::after(FORWARD_WITHIN);
+        let deadline = Deadline::after(FORWARD_TIMEOUT);
         let forward = forward::open_free(machine, &node.shape, guest_port, deadline)?;
         Ok(forward.host_port)
     }
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// The place of a node at the switch.
-    pub fn place(&self, number: u8) -> anyhow::Result<usize> {
+    pub fn index(&self, number: u8) -> anyhow::Result<usize> {
         let count = self.nodes.len();
         let index = usize::from(number).checked_sub(1);
         let index = index.filter(|index| *index < count);
@@ -246,13 +246,13 @@ impl Cluster {
 
     /// Nothing passes from one node to another any more; the way back is another cut.
     pub fn cut(&self, from: u8, to: u8) -> anyhow::Result<()> {
-        self.switch.cut(self.place(from)?, self.place(to)?);
+        self.switch.cut(self.index(from)?, self.index(to)?);
         Ok(())
     }
 
     fn node(&mut self, number: u8) -> anyhow::Result<&mut Node> {
-        let place = self.place(number)?;
-        Ok(&mut self.nodes[place])
+        let index = self.index(number)?;
+        Ok(&mut self.nodes[index])
     }
 }
 
@@ -273,7 +273,7 @@ impl Node {
     fn forward(&mut self, number: u8, has_usual_ports: bool) -> anyhow::Result<()> {
         let machine = self.session.as_mut().and_then(Session::machine);
         let machine = machine.context("the machine is off")?;
-        let deadline = Deadline::after(FORWARD_WITHIN);
+        let deadline = Deadline::after(FORWARD_TIMEOUT);
         let forwards = PORTS.iter().map(|(first, guest_port)| {
             if !has_usual_ports {
                 return forward::open_free(machine, &self.shape, *guest_port, deadline);
@@ -289,9 +289,9 @@ impl Node {
 /// Gives a new disk its partitions, by the code that the kernel wants typed.
 pub fn lay_out(session: &mut Session) -> anyhow::Result<()> {
     const COMMAND: &str = "storage format disk0";
-    let said = session.run(COMMAND)?.output;
-    let code = said.split(&format!("{COMMAND} ")).nth(1);
-    if said.contains("blank")
+    let output = session.run(COMMAND)?.output;
+    let code = output.split(&format!("{COMMAND} ")).nth(1);
+    if output.contains("blank")
         && let Some(code) = code.and_then(|code| code.get(..8))
     {
         session.run(&format!("{COMMAND} {code}"))?;

@@ -22,11 +22,11 @@ const QUEUE_MAX: usize = 4096;
 /// How long the thread sleeps at most before it looks whether it is to end.
 const SLEEP_MAX: Duration = Duration::from_millis(20);
 /// When a machine that took no more is asked again.
-const BUSY_FOR: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// What happens to every frame on its way to each machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Weather {
+pub struct NetworkFaults {
     pub lost_percent: f64,
     pub doubled_percent: f64,
     /// Frames that are held back, so that later ones overtake them.
@@ -53,7 +53,7 @@ pub struct Switch {
 
 #[derive(Debug, Default)]
 struct State {
-    weather: Weather,
+    faults: NetworkFaults,
     /// From whom to whom nothing passes.
     cuts: BTreeSet<(usize, usize)>,
     counters: Counters,
@@ -65,27 +65,27 @@ impl Switch {
     pub fn new(
         directory: &Path,
         count: usize,
-        weather: Weather,
+        faults: NetworkFaults,
         seed: u64,
     ) -> anyhow::Result<Switch> {
         let ports: anyhow::Result<Vec<Port>> = (0..count)
             .map(|index| Port::new(directory, index))
             .collect();
         let state = Arc::new(Mutex::new(State {
-            weather,
+            faults,
             ..State::default()
         }));
-        let mut carrier = Carrier {
+        let mut forwarder = Forwarder {
             state: state.clone(),
             ports: ports?,
-            homes: HashMap::new(),
+            mac_table: HashMap::new(),
             prng: Rng::with_seed(seed),
             count: 0,
         };
         Ok(Switch {
             directory: directory.to_path_buf(),
             state,
-            thread: Some(std::thread::spawn(move || carrier.run())),
+            thread: Some(std::thread::spawn(move || forwarder.run())),
         })
     }
 
@@ -97,12 +97,12 @@ impl Switch {
         }
     }
 
-    pub fn set_weather(&self, weather: Weather) {
-        self.lock().weather = weather;
+    pub fn set_faults(&self, faults: NetworkFaults) {
+        self.lock().faults = faults;
     }
 
-    pub fn weather(&self) -> Weather {
-        self.lock().weather
+    pub fn faults(&self) -> NetworkFaults {
+        self.lock().faults
     }
 
     /// Nothing passes from one machine to another any more; the way back is another cut.
@@ -199,7 +199,7 @@ impl Port {
         while let Some(frame) = self.due.front() {
             match self.socket.send_to(frame, &self.machine) {
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    return Some(now + BUSY_FOR);
+                    return Some(now + RETRY_DELAY);
                 }
                 result => *refused += u64::from(result.is_err()),
             }
@@ -209,16 +209,16 @@ impl Port {
     }
 }
 
-struct Carrier {
+struct Forwarder {
     state: Arc<Mutex<State>>,
     ports: Vec<Port>,
     /// Where a hardware address was last heard.
-    homes: HashMap<[u8; 6], usize>,
+    mac_table: HashMap<[u8; 6], usize>,
     prng: Rng,
     count: u64,
 }
 
-impl Carrier {
+impl Forwarder {
     fn run(&mut self) {
         let mut buffer = vec![0; FRAME_BYTES_MAX];
         while !lock(&self.state).is_over {
@@ -228,7 +228,7 @@ impl Carrier {
                     let Ok(length) = self.ports[from].socket.recv(&mut buffer) else {
                         break;
                     };
-                    self.carry(from, &buffer[..length]);
+                    self.forward(from, &buffer[..length]);
                 }
             }
             let (now, mut refused) = (Instant::now(), 0);
@@ -256,42 +256,42 @@ impl Carrier {
         let _ = poll(&mut sockets.collect::<Vec<_>>(), Some(&span));
     }
 
-    fn carry(&mut self, from: usize, frame: &[u8]) {
+    fn forward(&mut self, from: usize, frame: &[u8]) {
         let Some(([to, source], _)) = frame
             .split_first_chunk::<12>()
-            .map(|(head, rest)| (halves(head), rest))
+            .map(|(head, rest)| (addresses(head), rest))
         else {
             return;
         };
-        self.homes.insert(source, from);
-        match self.homes.get(&to) {
-            Some(home) if *home == from => {}
-            Some(home) => self.launch(from, *home, frame),
+        self.mac_table.insert(source, from);
+        match self.mac_table.get(&to) {
+            Some(port) if *port == from => {}
+            Some(port) => self.enqueue(from, *port, frame),
             None => (0..self.ports.len())
                 .filter(|to| *to != from)
-                .for_each(|to| self.launch(from, to, frame)),
+                .for_each(|to| self.enqueue(from, to, frame)),
         }
     }
 
-    fn launch(&mut self, from: usize, to: usize, frame: &[u8]) {
+    fn enqueue(&mut self, from: usize, to: usize, frame: &[u8]) {
         let mut state = lock(&self.state);
         if state.cuts.contains(&(from, to)) {
             state.counters.cut += 1;
             return;
         }
-        let weather = state.weather;
+        let faults = state.faults;
         let mut is_hit = |percent: f64| self.prng.f64() * 100.0 < percent;
         let port = &mut self.ports[to];
-        if is_hit(weather.lost_percent) || port.held.len() + port.due.len() >= QUEUE_MAX {
+        if is_hit(faults.lost_percent) || port.held.len() + port.due.len() >= QUEUE_MAX {
             state.counters.lost += 1;
             return;
         }
         state.counters.carried += 1;
-        let mut due = Instant::now() + weather.delay;
-        if is_hit(weather.reordered_percent) {
-            due += weather.delay.max(BUSY_FOR);
+        let mut due = Instant::now() + faults.delay;
+        if is_hit(faults.reordered_percent) {
+            due += faults.delay.max(RETRY_DELAY);
         }
-        for _ in 0..1 + usize::from(is_hit(weather.doubled_percent)) {
+        for _ in 0..1 + usize::from(is_hit(faults.doubled_percent)) {
             self.count += 1;
             port.held.push(Held {
                 due,
@@ -303,7 +303,7 @@ impl Carrier {
 }
 
 /// Destination and source of a frame.
-fn halves(head: &[u8; 12]) -> [[u8; 6]; 2] {
+fn addresses(head: &[u8; 12]) -> [[u8; 6]; 2] {
     let [a, b, c, d, e, f, g, h, i, j, k, l] = *head;
     [[a, b, c, d, e, f], [g, h, i, j, k, l]]
 }
@@ -314,9 +314,9 @@ mod tests {
     use crate::workspace::Scratch;
 
     /// A switch and the sockets that QEMU would have.
-    fn network(weather: Weather) -> (Switch, Vec<UnixDatagram>, Scratch) {
+    fn network(faults: NetworkFaults) -> (Switch, Vec<UnixDatagram>, Scratch) {
         let scratch = Scratch::new().unwrap();
-        let switch = Switch::new(scratch.path(), 3, weather, 1).unwrap();
+        let switch = Switch::new(scratch.path(), 3, faults, 1).unwrap();
         let machine = |index| {
             let socket = UnixDatagram::bind(machine_socket(scratch.path(), index)).unwrap();
             socket
@@ -343,7 +343,7 @@ mod tests {
 
     #[test]
     fn a_frame_for_a_known_machine_goes_there_alone() {
-        let (_switch, machines, _scratch) = network(Weather::default());
+        let (_switch, machines, _scratch) = network(NetworkFaults::default());
         machines[1].send(&frame(0xff, 1, 7)).unwrap();
         assert_eq!((next(&machines[0]), next(&machines[2])), (7, 7));
         machines[0].send(&frame(1, 0, 8)).unwrap();
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn a_cut_is_one_way_until_it_is_healed() {
-        let (switch, machines, _scratch) = network(Weather::default());
+        let (switch, machines, _scratch) = network(NetworkFaults::default());
         switch.cut(0, 1);
         machines[0].send(&frame(0xff, 0, 1)).unwrap();
         assert_eq!(next(&machines[2]), 1);
@@ -368,12 +368,12 @@ mod tests {
 
     #[test]
     fn about_as_much_is_lost_and_doubled_as_was_asked_for() {
-        let weather = Weather {
+        let faults = NetworkFaults {
             lost_percent: 50.0,
             doubled_percent: 100.0,
-            ..Weather::default()
+            ..NetworkFaults::default()
         };
-        let (switch, machines, _scratch) = network(weather);
+        let (switch, machines, _scratch) = network(faults);
         for _ in 0..400 {
             machines[0].send(&frame(0xff, 0, 1)).unwrap();
         }
@@ -382,7 +382,7 @@ mod tests {
         while !is_over() {
             std::thread::yield_now();
         }
-        switch.set_weather(Weather::default());
+        switch.set_faults(NetworkFaults::default());
         machines[0].send(&frame(0xff, 0, 2)).unwrap();
         let counts = [count(&machines[1]), count(&machines[2])];
         assert!(

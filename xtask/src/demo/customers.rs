@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use super::SERVICES;
 use crate::process;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub struct Tally {
@@ -126,7 +126,7 @@ pub fn during<T>(
 
 pub fn get(port: u16, host: &str) -> anyhow::Result<()> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(
         format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes(),
     )?;

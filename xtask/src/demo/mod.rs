@@ -20,8 +20,8 @@ use crate::workspace::Scratch;
 const SERVICES: [&str; 4] = ["shop", "cart", "stock", "search"];
 const REPLICAS: usize = 3;
 const MESH_PORT: u16 = 8000;
-const STEP_WITHIN: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Boot three nodes, run a shop on them, and update, move and break it under load
 #[derive(clap::Args, Debug)]
@@ -113,7 +113,7 @@ impl Demo {
             self.ask(&run_line(service))?;
         }
         self.ask("mesh route all --path / --host localhost --to shop")?;
-        self.until("all services run", Self::is_settled)?;
+        self.until("all services run", Self::is_converged)?;
         println!(
             "started {} containers of {} services in {:.1?}",
             SERVICES.len() * REPLICAS,
@@ -132,9 +132,9 @@ impl Demo {
     }
 
     fn change(&mut self, done: &str, line: &str) -> anyhow::Result<()> {
-        let (took, tally) = customers::during(&self.entrances(None), || {
+        let (took, tally) = customers::during(&self.mesh_ports(None), || {
             self.ask(line)?;
-            self.until(line, Self::is_settled)
+            self.until(line, Self::is_converged)
         })?;
         println!("{done} in {took:.1?}: {tally}");
         ensure!(tally.failures.is_empty(), "{}", tally.failures[0]);
@@ -150,7 +150,7 @@ impl Demo {
         let name = names
             .find(|it| it.starts_with("shop"))
             .context("no container to migrate")?;
-        let (answer, tally) = customers::during(&self.entrances(None), || {
+        let (answer, tally) = customers::during(&self.mesh_ports(None), || {
             self.ask(&format!("schedule migrate {name} 2"))
         })?;
         println!("{}: {tally}", answer.trim());
@@ -163,7 +163,7 @@ impl Demo {
         self.at = leader % 3 + 1;
         self.ask("monitor add node-down cluster_nodes_gone > 0 quiet 1s")?;
         let killed = Instant::now();
-        let (took, tally) = customers::during(&self.entrances(Some(leader)), || {
+        let (took, tally) = customers::during(&self.mesh_ports(Some(leader)), || {
             self.cluster.crash(leader)?;
             self.until("the containers are replaced", |demo| {
                 demo.is_complete_without(leader)
@@ -193,8 +193,8 @@ impl Demo {
         Ok(())
     }
 
-    fn entrances(&self, but: Option<u8>) -> Vec<u16> {
-        let nodes = self.cluster.numbers().filter(|node| Some(*node) != but);
+    fn mesh_ports(&self, except: Option<u8>) -> Vec<u16> {
+        let nodes = self.cluster.numbers().filter(|node| Some(*node) != except);
         nodes
             .filter_map(|node| self.cluster.port(node, MESH_PORT))
             .collect()
@@ -213,7 +213,7 @@ impl Demo {
         Ok(leader)
     }
 
-    fn is_settled(&mut self) -> anyhow::Result<bool> {
+    fn is_converged(&mut self) -> anyhow::Result<bool> {
         Ok(self
             .rows("schedule status")?
             .iter()
@@ -244,11 +244,11 @@ impl Demo {
         let began = Instant::now();
         while !holds(self)? {
             ensure!(
-                began.elapsed() < STEP_WITHIN,
+                began.elapsed() < STEP_TIMEOUT,
                 "timed out: {what}\n{}",
                 self.ask("schedule containers; schedule nodes; schedule migration")?
             );
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(began.elapsed())
     }

@@ -11,9 +11,9 @@ use crate::deadline::Deadline;
 use crate::outcome::Unusable;
 use crate::{linux, process, progress, workspace};
 
-const RUSTUP_WITHIN: Duration = Duration::from_secs(10 * 60);
-const INSTALL_WITHIN: Duration = Duration::from_secs(60 * 60);
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const RUSTUP_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const QEMU: &str = "qemu-system-x86";
 const QEMU_UTILITIES: &str = "qemu-utils";
 
@@ -57,7 +57,7 @@ impl Plan {
             confirm(&format!("Run `{line}`?"))?;
             let mut rustup = Command::new("rustup");
             rustup.current_dir(workspace::root()).args(&arguments);
-            match progress::run(&line, &mut rustup, Deadline::after(RUSTUP_WITHIN)) {
+            match progress::run(&line, &mut rustup, Deadline::after(RUSTUP_TIMEOUT)) {
                 Ok(()) => {}
                 Err(error) if or_packages.is_empty() => return Err(error),
                 Err(_) => {
@@ -92,7 +92,7 @@ impl Plan {
             let mut cargo = workspace::cargo();
             cargo.args(["install", "--locked", name]);
             let label = format!("installing {name}");
-            progress::run(&label, &mut cargo, Deadline::after(INSTALL_WITHIN))?;
+            progress::run(&label, &mut cargo, Deadline::after(INSTALL_TIMEOUT))?;
         }
         if self.wants_linux_kernel {
             linux::fetch_kernel()?;
@@ -113,7 +113,7 @@ impl Plan {
 fn policy(package: &str) -> anyhow::Result<String> {
     let mut command = Command::new("apt-cache");
     command.env("LC_ALL", "C").args(["policy", package]);
-    Ok(process::ask(&mut command, Deadline::after(ANSWER_WITHIN))?.stdout)
+    Ok(process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?.stdout)
 }
 
 /// `qemu-utils=VERSION`, if another version is installed. One from backports conflicts with the release's QEMU, and apt
@@ -150,7 +150,7 @@ fn apt_get(arguments: &[&str], system: &System) -> anyhow::Result<()> {
         .args(arguments)
         .env("DEBIAN_FRONTEND", "noninteractive");
     let label = format!("apt-get {}", arguments[0]);
-    progress::run(&label, &mut command, Deadline::after(INSTALL_WITHIN))
+    progress::run(&label, &mut command, Deadline::after(INSTALL_TIMEOUT))
 }
 
 #[cfg(test)]
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_person_can_do_is_said_before_anything_is_installed() {
+    fn manual_steps_are_reported_before_anything_is_installed() {
         let findings = [missing("QEMU"), missing("boot loader's compiler")];
         let error = Plan::new(
             &findings.iter().collect::<Vec<_>>(),

@@ -45,7 +45,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         &options.purposes
     };
-    let mut findings = needs::look_for(purposes);
+    let mut findings = needs::probe_all(purposes);
     let system = System::inspect();
     if options.install {
         let confirm: &Confirm = if options.yes { &|_| Ok(()) } else { &confirm };
@@ -69,7 +69,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 
 /// Ends with what is missing and the command that installs it, when something is.
 pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
-    let findings = needs::look_for(purposes);
+    let findings = needs::probe_all(purposes);
     let missing = missing(&findings);
     if missing.is_empty() {
         return Ok(());
@@ -79,13 +79,13 @@ pub fn require(purposes: &[Purpose]) -> anyhow::Result<()> {
 
 /// As `require`, but installs what is missing: after asking on a terminal, and elsewhere if that needs no password.
 pub fn provide(purposes: &[Purpose]) -> anyhow::Result<()> {
-    let findings = needs::look_for(purposes);
+    let findings = needs::probe_all(purposes);
     let missing = missing(&findings);
     if missing.is_empty() {
         return Ok(());
     }
     let system = System::inspect();
-    if !is_interactive() && !system.installs_unasked() {
+    if !is_interactive() && !system.can_install_unattended() {
         bail!(Unusable(explain(&missing, &system)));
     }
     install(purposes, findings, &system, &confirm)?;
@@ -130,7 +130,7 @@ fn install(
         eprintln!("missing: {}", names.join(", "));
         Plan::new(&missing, system)?.execute(system, confirm)?;
         tried = names;
-        findings = needs::look_for(purposes);
+        findings = needs::probe_all(purposes);
     }
 }
 
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_handy_does_not_make_a_machine_incomplete() {
+    fn optional_tools_do_not_count_as_missing() {
         assert!(missing(&[finding("gdb", None)]).is_empty());
     }
 }

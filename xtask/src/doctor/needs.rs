@@ -6,7 +6,7 @@ use crate::image;
 use crate::linux;
 use crate::process;
 use crate::qemu;
-use crate::toolchain::{self, Means, Search};
+use crate::toolchain::{self, CoreOrigin, Search};
 
 /// What somebody wants to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -89,7 +89,7 @@ pub struct Finding {
 }
 
 /// Looks for everything that serves one of these purposes, all at once.
-pub fn look_for(purposes: &[Purpose]) -> Vec<Finding> {
+pub fn probe_all(purposes: &[Purpose]) -> Vec<Finding> {
     let wanted = |need: &&Need| {
         need.purposes
             .iter()
@@ -238,7 +238,7 @@ pub static NEEDS: &[Need] = &[
         serves: "checks the kernel as the machine runs it",
         probe: bare_metal_clippy,
         remedy: |system| match toolchain::search() {
-            Search::Found(toolchain) if toolchain.means == Means::DebianSource => {
+            Search::Found(toolchain) if toolchain.origin == CoreOrigin::DebianSource => {
                 system.packages(&["rust-web-clippy"])
             }
             _ => system.component("clippy"),
@@ -467,7 +467,7 @@ mod tests {
 
     #[test]
     fn only_what_serves_the_purpose_is_looked_for() {
-        let findings = look_for(&[Purpose::Debugging]);
+        let findings = probe_all(&[Purpose::Debugging]);
         assert_eq!(
             findings
                 .iter()

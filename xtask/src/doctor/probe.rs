@@ -7,7 +7,7 @@ use crate::deadline::Deadline;
 use crate::process;
 use crate::toolchain::{self, Search};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The version in what a program says of itself: the first number after `before` in the first line.
 pub fn version(program: &str, argument: &str, before: &str) -> Option<String> {
@@ -33,17 +33,17 @@ pub fn bare_metal_clippy() -> Option<String> {
 }
 
 fn first_line_after(command: &mut Command, before: &str) -> Option<String> {
-    let said = process::ask(command, Deadline::after(ANSWER_WITHIN))
+    let output = process::output(command, Deadline::after(RESPONSE_TIMEOUT))
         .ok()
-        .filter(|said| said.success)?;
-    let line = said.stdout.lines().next()?;
-    let said = line.split_once(before).map_or(line, |(_, said)| said);
-    let version = said
+        .filter(|output| output.success)?;
+    let line = output.stdout.lines().next()?;
+    let output = line.split_once(before).map_or(line, |(_, output)| output);
+    let version = output
         .split_whitespace()
         .find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
     Some(
         version
-            .unwrap_or(said)
+            .unwrap_or(output)
             .trim_end_matches([')', ',', '"'])
             .to_string(),
     )

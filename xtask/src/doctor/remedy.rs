@@ -8,7 +8,7 @@ use crate::deadline::Deadline;
 use crate::process;
 use crate::toolchain;
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Debian's compiler with everything that building the core library takes.
 const DEBIAN_TOOLCHAIN: &[&str] = &[
@@ -91,7 +91,7 @@ impl System {
     }
 
     /// Whether installing needs nothing from the user.
-    pub fn installs_unasked(&self) -> bool {
+    pub fn can_install_unattended(&self) -> bool {
         matches!(self.privilege, Privilege::Root | Privilege::Sudo)
     }
 
@@ -219,11 +219,11 @@ fn privilege() -> Privilege {
     let Some(sudo) = process::find_program("sudo") else {
         return Privilege::None;
     };
-    let asked = process::ask(
+    let result = process::output(
         Command::new(sudo).args(["-n", "true"]),
-        Deadline::after(ANSWER_WITHIN),
+        Deadline::after(RESPONSE_TIMEOUT),
     );
-    if asked.is_ok_and(|said| said.success) {
+    if result.is_ok_and(|said| said.success) {
         Privilege::Sudo
     } else {
         Privilege::SudoWithPassword

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use super::device::{Device, Kind, Refusal, Use};
+use super::device::{Device, Kind, Rejection, Use};
 use crate::outcome::Unusable;
 
 /// Sizes in `/sys` are in units of this, whatever the device's sectors are.
@@ -15,14 +15,14 @@ const SYS_UNIT_BYTES: u64 = 512;
 /// What the node at `path` is; an error when it is no block device.
 pub fn describe(path: &Path) -> anyhow::Result<Device> {
     let Ok(path) = path.canonicalize() else {
-        return Err(Unusable::from(Refusal::NotThere {
+        return Err(Unusable::from(Rejection::NotFound {
             path: path.to_path_buf(),
         })
         .into());
     };
     let node = fs::metadata(&path).with_context(|| format!("cannot access {}", path.display()))?;
     if !node.file_type().is_block_device() {
-        return Err(Unusable::from(Refusal::NotABlockDevice { path }).into());
+        return Err(Unusable::from(Rejection::NotABlockDevice { path }).into());
     }
     let number = node.rdev();
     let entry = PathBuf::from(format!(

@@ -41,8 +41,8 @@ pub enum Use {
 
 /// Why a device is not written to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    NotThere {
+pub enum Rejection {
+    NotFound {
         path: PathBuf,
     },
     NotABlockDevice {
@@ -86,36 +86,36 @@ impl Device {
     }
 
     /// Why this device must not be overwritten with an image of this size, or `None` when it may be.
-    pub fn refusal(&self, needed_bytes: u64, loop_is_allowed: bool) -> Option<Refusal> {
+    pub fn rejection(&self, needed_bytes: u64, loop_is_allowed: bool) -> Option<Rejection> {
         let name = self.name();
         match &self.kind {
             Kind::Partition { disk } => {
-                return Some(Refusal::Partition {
+                return Some(Rejection::Partition {
                     name,
                     disk: disk.clone(),
                 });
             }
-            Kind::Loop if !loop_is_allowed => return Some(Refusal::Loop { name }),
-            Kind::Disk if !self.is_removable => return Some(Refusal::NotRemovable { name }),
+            Kind::Loop if !loop_is_allowed => return Some(Rejection::Loop { name }),
+            Kind::Disk if !self.is_removable => return Some(Rejection::NotRemovable { name }),
             Kind::Disk | Kind::Loop => {}
         }
         if let Some(by) = self.uses.first() {
-            return Some(Refusal::InUse {
+            return Some(Rejection::InUse {
                 name,
                 by: by.clone(),
             });
         }
         if self.is_read_only {
-            return Some(Refusal::ReadOnly { name });
+            return Some(Rejection::ReadOnly { name });
         }
         if self.sector_bytes != 512 {
-            return Some(Refusal::Sectors {
+            return Some(Rejection::Sectors {
                 name,
                 bytes: self.sector_bytes,
             });
         }
         if self.size_bytes < needed_bytes {
-            return Some(Refusal::TooSmall {
+            return Some(Rejection::TooSmall {
                 name,
                 size_bytes: self.size_bytes,
                 needed_bytes,
@@ -125,46 +125,46 @@ impl Device {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for Rejection {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refusal::NotThere { path } => {
+            Rejection::NotFound { path } => {
                 write!(
                     formatter,
                     "{} does not exist; `lsblk` lists the devices",
                     path.display()
                 )
             }
-            Refusal::NotABlockDevice { path } => {
+            Rejection::NotABlockDevice { path } => {
                 write!(
                     formatter,
                     "{} is not a block device; `lsblk` lists them",
                     path.display()
                 )
             }
-            Refusal::Partition { name, disk } => write!(
+            Rejection::Partition { name, disk } => write!(
                 formatter,
                 "{name} is a partition; the image needs the whole device, {disk}"
             ),
-            Refusal::Loop { name } => {
+            Rejection::Loop { name } => {
                 write!(
                     formatter,
                     "{name} is a loop device; use --allow-loop to allow that"
                 )
             }
-            Refusal::NotRemovable { name } => {
+            Rejection::NotRemovable { name } => {
                 write!(
                     formatter,
                     "{name} is not removable; choose a USB stick, `lsblk -o NAME,RM,SIZE,MODEL` lists them"
                 )
             }
-            Refusal::ReadOnly { name } => {
+            Rejection::ReadOnly { name } => {
                 write!(
                     formatter,
                     "{name} is write-protected; check for a switch on the stick or its adapter"
                 )
             }
-            Refusal::InUse {
+            Rejection::InUse {
                 by: Use::Mounted { part, on },
                 ..
             } => {
@@ -173,7 +173,7 @@ impl fmt::Display for Refusal {
                     "{part} is mounted on {on}; unmount it with `umount /dev/{part}`"
                 )
             }
-            Refusal::InUse {
+            Rejection::InUse {
                 by: Use::Swap { part },
                 ..
             } => {
@@ -182,7 +182,7 @@ impl fmt::Display for Refusal {
                     "{part} is in use as swap; run `swapoff /dev/{part}`"
                 )
             }
-            Refusal::InUse {
+            Rejection::InUse {
                 by: Use::Held { part, by },
                 ..
             } => {
@@ -191,11 +191,11 @@ impl fmt::Display for Refusal {
                     "{part} is part of {by}; remove that first (dmsetup, mdadm)"
                 )
             }
-            Refusal::Sectors { name, bytes } => write!(
+            Rejection::Sectors { name, bytes } => write!(
                 formatter,
                 "{name} has sectors of {bytes} bytes; the images need 512"
             ),
-            Refusal::TooSmall {
+            Rejection::TooSmall {
                 name,
                 size_bytes,
                 needed_bytes,
@@ -207,9 +207,9 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl From<Refusal> for Unusable {
-    fn from(refusal: Refusal) -> Self {
-        Unusable(refusal.to_string())
+impl From<Rejection> for Unusable {
+    fn from(rejection: Rejection) -> Self {
+        Unusable(rejection.to_string())
     }
 }
 
@@ -232,14 +232,14 @@ mod tests {
 
     fn refused(device: Device) -> String {
         device
-            .refusal(1 << 20, false)
-            .map(|refusal| refusal.to_string())
+            .rejection(1 << 20, false)
+            .map(|rejection| rejection.to_string())
             .unwrap()
     }
 
     #[test]
     fn a_free_stick_may_be_overwritten() {
-        assert_eq!(stick().refusal(1 << 30, false), None);
+        assert_eq!(stick().rejection(1 << 30, false), None);
     }
 
     #[test]
@@ -250,7 +250,7 @@ mod tests {
         };
         assert!(refused(disk.clone()).starts_with("sdb is not removable"));
         assert!(
-            disk.refusal(0, true).is_some(),
+            disk.rejection(0, true).is_some(),
             "the permission for loop devices is none for disks"
         );
     }
@@ -325,7 +325,7 @@ mod tests {
             ..stick()
         };
         assert!(refused(device.clone()).contains("is too small"));
-        assert_eq!(device.refusal((1 << 20) - 1, false), None);
+        assert_eq!(device.rejection((1 << 20) - 1, false), None);
     }
 
     #[test]
@@ -336,18 +336,21 @@ mod tests {
             ..stick()
         };
         assert_eq!(
-            device.refusal(0, false),
-            Some(Refusal::Loop {
+            device.rejection(0, false),
+            Some(Rejection::Loop {
                 name: "sdb".to_string()
             })
         );
-        assert_eq!(device.refusal(0, true), None);
+        assert_eq!(device.rejection(0, true), None);
         let used = Device {
             uses: vec![Use::Swap {
                 part: "loop0".to_string(),
             }],
             ..device
         };
-        assert!(matches!(used.refusal(0, true), Some(Refusal::InUse { .. })));
+        assert!(matches!(
+            used.rejection(0, true),
+            Some(Rejection::InUse { .. })
+        ));
     }
 }

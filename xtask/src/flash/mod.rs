@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 
-pub use self::device::{Device, Kind, Refusal, Use};
+pub use self::device::{Device, Kind, Rejection, Use};
 use crate::kernel::{self, Build};
 use crate::outcome::{Outcome, Unusable};
 use crate::{image, workspace};
@@ -106,8 +106,8 @@ pub fn flash(
 /// The device, when nothing speaks against overwriting it.
 fn check(path: &Path, needed_bytes: u64, loop_is_allowed: bool) -> anyhow::Result<Device> {
     let device = describe::describe(path)?;
-    match device.refusal(needed_bytes, loop_is_allowed) {
-        Some(refusal) => Err(Unusable::from(refusal).into()),
+    match device.rejection(needed_bytes, loop_is_allowed) {
+        Some(rejection) => Err(Unusable::from(rejection).into()),
         None => Ok(device),
     }
 }

@@ -15,7 +15,7 @@ use crate::{progress, workspace};
 
 /// The stages take about four minutes on two busy cores. A build that takes this long waits for a stalled download,
 /// and is started once more.
-const BUILD_WITHIN: [Duration; 2] = [Duration::from_secs(15 * 60), Duration::from_secs(30 * 60)];
+const BUILD_TIMEOUT: [Duration; 2] = [Duration::from_secs(15 * 60), Duration::from_secs(30 * 60)];
 
 const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", "src/main.rs"];
 
@@ -34,7 +34,7 @@ pub fn ensure() -> anyhow::Result<Builder> {
     fs::create_dir_all(&directory)
         .with_context(|| format!("cannot create {}", directory.display()))?;
     // Two processes must not prepare the same sources: the later one waits, and then finds everything up to date.
-    let _alone = workspace::lock("image-builder")?;
+    let _lock = workspace::lock("image-builder")?;
 
     let compiler = compiler::find(&directory)?;
     let identity = identity(&compiler)?;
@@ -82,9 +82,9 @@ fn build(compiler: &Compiler, directory: &Path, program: &Path) -> anyhow::Resul
         .args(["build", "--target-dir"])
         .arg(&target);
     let mut attempt = |deadline| progress::run("building the boot loader", &mut cargo, deadline);
-    let first = Deadline::after(BUILD_WITHIN[0]);
+    let first = Deadline::after(BUILD_TIMEOUT[0]);
     match attempt(first) {
-        Err(_) if first.is_over() => attempt(Deadline::after(BUILD_WITHIN[1]))?,
+        Err(_) if first.is_over() => attempt(Deadline::after(BUILD_TIMEOUT[1]))?,
         result => result?,
     }
     let built = target.join("debug/rayos-image");

@@ -35,7 +35,7 @@ pub struct Compiler {
 
 /// Where a compiler that can build the stages was found.
 #[derive(Debug)]
-enum Place {
+enum Location {
     /// The sysroot of a rustup toolchain.
     Rustup(PathBuf),
     /// Debian's compiler; LLVM's tools are here.
@@ -44,23 +44,23 @@ enum Place {
 
 /// The version of the compiler that would build the stages, or `None` when there is no such compiler.
 pub fn available() -> Option<String> {
-    let (place, version) = search()?;
-    match place {
-        Place::Rustup(_) => Some(version),
-        Place::Debian(_) => Some(format!("{version} (Debian's)")),
+    let (location, version) = search()?;
+    match location {
+        Location::Rustup(_) => Some(version),
+        Location::Debian(_) => Some(format!("{version} (Debian's)")),
     }
 }
 
 /// Finds a compiler; `directory` is where a sysroot of links may be made.
 pub fn find(directory: &Path) -> anyhow::Result<Compiler> {
     match search() {
-        Some((Place::Rustup(sysroot), version)) => Ok(Compiler {
+        Some((Location::Rustup(sysroot), version)) => Ok(Compiler {
             cargo: sysroot.join("bin/cargo"),
             rustc: sysroot.join("bin/rustc"),
             objcopy: host_directory(&sysroot).join("bin/llvm-objcopy"),
             version,
         }),
-        Some((Place::Debian(llvm), version)) => Ok(Compiler {
+        Some((Location::Debian(llvm), version)) => Ok(Compiler {
             cargo: PathBuf::from("/usr/bin/cargo"),
             rustc: make_sysroot(&llvm, directory).with_context(|| {
                 format!("{} cannot hold the compiler's sysroot of links", directory.display())
@@ -76,19 +76,19 @@ pub fn find(directory: &Path) -> anyhow::Result<Compiler> {
     }
 }
 
-fn search() -> Option<(Place, String)> {
+fn search() -> Option<(Location, String)> {
     let toolchain =
         rustup_home().map(|home| home.join(format!("toolchains/{BOOT_LOADER_RUST}-{HOST}")));
     if let Some(sysroot) = toolchain
         && has_source(&sysroot)
         && host_directory(&sysroot).join("bin/llvm-objcopy").exists()
     {
-        return Some((Place::Rustup(sysroot), BOOT_LOADER_RUST.to_string()));
+        return Some((Location::Rustup(sysroot), BOOT_LOADER_RUST.to_string()));
     }
     let llvm = debian_llvm(Path::new("/usr/lib"))?;
     let version = toolchain::debian_version().filter(|_| has_source(Path::new("/usr")))?;
     let is_recent = toolchain::version_numbers(&version)? >= DEBIAN_VERSION_MIN;
-    is_recent.then_some((Place::Debian(llvm), version))
+    is_recent.then_some((Location::Debian(llvm), version))
 }
 
 fn host_directory(sysroot: &Path) -> PathBuf {
@@ -120,8 +120,8 @@ impl Compiler {
 /// A `CARGO_TARGET_DIR` above all: the stages are built by cargo inside of cargo, and with one target directory for
 /// both the inner one waits for the lock that the outer one holds.
 fn is_foreign(name: &str) -> bool {
-    let kept = ["CARGO_HOME", "RUSTUP_HOME"];
-    let kept_families = [
+    let allowed = ["CARGO_HOME", "RUSTUP_HOME"];
+    let allowed_prefixes = [
         "CARGO_HTTP_",
         "CARGO_NET_",
         "CARGO_REGISTRIES_",
@@ -129,7 +129,11 @@ fn is_foreign(name: &str) -> bool {
     ];
     let foreign =
         name.starts_with("CARGO") || name.starts_with("RUST") || name == "LD_LIBRARY_PATH";
-    foreign && !kept.contains(&name) && !kept_families.iter().any(|family| name.starts_with(family))
+    foreign
+        && !allowed.contains(&name)
+        && !allowed_prefixes
+            .iter()
+            .any(|family| name.starts_with(family))
 }
 
 /// The newest LLVM below `libraries` that has every tool.
@@ -243,14 +247,14 @@ mod tests {
         ] {
             assert!(is_foreign(foreign), "{foreign}");
         }
-        for kept in [
+        for allowed in [
             "CARGO_HOME",
             "CARGO_HTTP_PROXY",
             "CARGO_NET_OFFLINE",
             "HOME",
             "https_proxy",
         ] {
-            assert!(!is_foreign(kept), "{kept}");
+            assert!(!is_foreign(allowed), "{allowed}");
         }
     }
 }

@@ -16,7 +16,7 @@ pub const KERNEL: &str = "kernel-x86_64";
 pub const UEFI_LOADER: &str = "efi/boot/bootx64.efi";
 
 const SECTOR_BYTES: u64 = 512;
-const COPIED_WITHIN: Duration = Duration::from_secs(60);
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The content of a file.
 pub fn read(image: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
@@ -31,11 +31,11 @@ pub fn read(image: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
         .args(["-n", "-i", &format!("{}@@{start}", image.display())])
         .arg(format!("::{name}"))
         .arg(&copy);
-    let said = process::ask(&mut command, Deadline::after(COPIED_WITHIN))?;
+    let output = process::output(&mut command, Deadline::after(COPY_TIMEOUT))?;
     ensure!(
-        said.success,
+        output.success,
         "cannot extract {name} from the image: {}",
-        said.stderr.trim()
+        output.stderr.trim()
     );
     fs::read(&copy).context("the extracted file is missing")
 }

@@ -22,7 +22,7 @@ use crate::process;
 
 const VERSION: &str = "0.11.15";
 /// Fetching the sources, when the registry's cache does not have them.
-const FETCH_WITHIN: Duration = Duration::from_secs(5 * 60);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// The changed packages, and where `bootloader`'s build script looks for local sources of them.
 const STAGES: &[(&str, &str)] = &[
@@ -144,8 +144,8 @@ pub fn prepare(compiler: &Compiler, directory: &Path) -> anyhow::Result<PathBuf>
         fs::remove_dir_all(&copy).with_context(|| format!("cannot replace {}", copy.display()))?;
     }
     copy_directory(&original, &copy)?;
-    for (package, place) in STAGES {
-        let stage = copy.join(place);
+    for (package, subdirectory) in STAGES {
+        let stage = copy.join(subdirectory);
         copy_directory(&registry.join(format!("{package}-{VERSION}")), &stage)?;
         // Without this, cargo takes the stage for a lost member of the checkout's workspace.
         let manifest = stage.join("Cargo.toml");
@@ -212,15 +212,15 @@ fn fetch(compiler: &Compiler, directory: &Path) -> anyhow::Result<PathBuf> {
     cargo
         .current_dir(directory)
         .args(["metadata", "--format-version", "1"]);
-    let said = process::ask(&mut cargo, Deadline::after(FETCH_WITHIN))?;
-    if !said.success {
+    let output = process::output(&mut cargo, Deadline::after(FETCH_TIMEOUT))?;
+    if !output.success {
         bail!(
             "cannot fetch the boot loader's sources: {}",
-            said.stderr.trim()
+            output.stderr.trim()
         );
     }
     let metadata: serde_json::Value =
-        serde_json::from_str(&said.stdout).context("cargo's answer is not readable")?;
+        serde_json::from_str(&output.stdout).context("cargo's answer is not readable")?;
     let packages = metadata["packages"]
         .as_array()
         .context("cargo's answer lists no packages")?;
@@ -262,12 +262,12 @@ mod tests {
     };
 
     #[test]
-    fn an_edit_changes_its_one_place() {
+    fn an_edit_replaces_its_single_match() {
         assert_eq!(EDIT.apply("load(ramdisk)").unwrap(), "load(rayos.cfg)");
     }
 
     #[test]
-    fn an_edit_that_finds_no_place_or_two_is_an_error_and_not_a_guess() {
+    fn an_edit_with_zero_or_two_matches_fails() {
         for text in ["load(kernel)", "load(ramdisk); load(ramdisk)"] {
             let error = EDIT.apply(text).unwrap_err().to_string();
             assert!(error.contains("main.rs"), "{error}");

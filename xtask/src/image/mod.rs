@@ -30,7 +30,7 @@ use crate::workspace::Scratch;
 use crate::{process, workspace};
 
 /// Stripping a kernel or writing two images of a few megabytes.
-const STEP_WITHIN: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Becomes the label of the boot partition; a label has eleven letters and is filled up with blanks.
 const LABEL: &str = "RAYOS      ";
@@ -115,10 +115,10 @@ pub fn build(kernel: &Path, config: &str, out_dir: &Path) -> anyhow::Result<Imag
     }
 
     // Made elsewhere and moved into place whole: whoever boots an image meanwhile has the old one or the new one.
-    let nursery = Nursery::beside(out_dir)?;
+    let staging = StagingDir::beside(out_dir)?;
     let fresh = Images {
-        bios: nursery.0.join("bios"),
-        uefi: nursery.0.join("uefi"),
+        bios: staging.0.join("bios"),
+        uefi: staging.0.join("uefi"),
     };
     write_images(&builder, kernel, config, &fresh)?;
     let description = describe(inputs, &fresh);
@@ -163,8 +163,8 @@ fn write_images(
 }
 
 fn step(command: &mut Command, failure: &str) -> anyhow::Result<()> {
-    let said = process::ask(command, Deadline::after(STEP_WITHIN))?;
-    ensure!(said.success, "{failure}: {}", said.stderr.trim());
+    let output = process::output(command, Deadline::after(STEP_TIMEOUT))?;
+    ensure!(output.success, "{failure}: {}", output.stderr.trim());
     Ok(())
 }
 
@@ -196,19 +196,19 @@ fn describe(inputs: u64, images: &Images) -> String {
 }
 
 /// A directory on the same file system as another, gone after use.
-struct Nursery(PathBuf);
+struct StagingDir(PathBuf);
 
-impl Nursery {
+impl StagingDir {
     fn beside(directory: &Path) -> anyhow::Result<Self> {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = directory.join(format!(".rayos-images-{}-{count}", std::process::id()));
         fs::create_dir_all(&path).with_context(|| format!("cannot create {}", path.display()))?;
-        Ok(Nursery(path))
+        Ok(StagingDir(path))
     }
 }
 
-impl Drop for Nursery {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         // Left behind, it is a hidden directory in the target directory, which `cargo clean` removes.
         let _ = fs::remove_dir_all(&self.0);
@@ -236,12 +236,12 @@ mod tests {
     }
 
     #[test]
-    fn a_nursery_is_gone_after_use() {
+    fn the_staging_directory_is_removed_on_drop() {
         let scratch = Scratch::new().unwrap();
-        let nursery = Nursery::beside(scratch.path()).unwrap();
-        let path = nursery.0.clone();
+        let staging = StagingDir::beside(scratch.path()).unwrap();
+        let path = staging.0.clone();
         fs::write(path.join("bios"), "half").unwrap();
-        drop(nursery);
+        drop(staging);
         assert!(scratch.path().exists() && !path.exists());
     }
 }

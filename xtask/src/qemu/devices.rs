@@ -145,12 +145,12 @@ impl Device {
             Some(_) => format!("{}-controller.0", self.name),
             None => self.bus(platform),
         };
-        let place = [("id", self.name.clone()), ("bus", bus)];
+        let location = [("id", self.name.clone()), ("bus", bus)];
         let further = self.properties.iter().map(|property| {
             let (key, value) = property.split_once('=').unwrap_or((property, "on"));
             (key.to_string(), value.to_string())
         });
-        place
+        location
             .into_iter()
             .chain(own)
             .map(|(key, value)| (key.to_string(), value))
@@ -276,7 +276,7 @@ impl Backend {
 }
 
 /// The devices that a machine has when nobody says otherwise.
-pub fn usual(backend: Option<Backend>, hardware_address: &str, disk: &Path) -> Vec<Device> {
+pub fn defaults(backend: Option<Backend>, hardware_address: &str, disk: &Path) -> Vec<Device> {
     let network = backend.map(|backend| Device::network("net0", backend, hardware_address));
     let others = [
         Device::new("gpu0", Role::Display),

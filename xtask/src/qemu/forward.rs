@@ -15,7 +15,7 @@ use super::shape::Shape;
 use crate::deadline::Deadline;
 
 /// The usual ports of the host and where they lead: the dashboard, without and with TLS.
-pub const USUAL: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
+pub const DEFAULT_PORTS: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
 
 /// The ports of a machine that take UDP, too.
 const HTTP3_PORTS: [u16; 2] = [443, 8443];
@@ -45,7 +45,7 @@ pub fn open(
     let Some(backend) = user_network(shape) else {
         return Ok(Vec::new());
     };
-    USUAL
+    DEFAULT_PORTS
         .iter()
         .map(|(host_port, guest_port)| {
             open_one(machine, &backend, *host_port, *guest_port, deadline)
@@ -93,20 +93,20 @@ pub fn user_network(shape: &Shape) -> Option<String> {
 fn open_one(
     machine: &mut Machine,
     backend: &str,
-    usual: u16,
+    preferred: u16,
     guest_port: u16,
     deadline: Deadline,
 ) -> anyhow::Result<Forward> {
-    let mut host_port = usual;
+    let mut host_port = preferred;
     let mut maybe_add = |protocol: &str, host_port: u16| {
         let line = format!("hostfwd_add {backend} {protocol}:127.0.0.1:{host_port}-:{guest_port}");
-        let said = machine.qmp().execute(
+        let output = machine.qmp().execute(
             "human-monitor-command",
             json!({ "command-line": line }),
             deadline,
         )?;
         // The old monitor answers with text, and with none when all went well.
-        anyhow::Ok(said.as_str().is_some_and(|text| text.trim().is_empty()))
+        anyhow::Ok(output.as_str().is_some_and(|text| text.trim().is_empty()))
     };
     for _ in 0..ATTEMPTS_MAX {
         if maybe_add("tcp", host_port)? {

@@ -22,9 +22,9 @@ use crate::outcome::Unusable;
 use crate::process;
 use crate::workspace::Scratch;
 
-const QUIT_WITHIN: Duration = Duration::from_secs(5);
+const QUIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// After QEMU ended, what it wrote before is already in the socket.
-const LAST_WORDS_WITHIN: Duration = Duration::from_millis(500);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The values that a kernel writes to `isa-debug-exit`; QEMU then exits with `value << 1 | 1`.
 const DEBUG_EXIT_SUCCESS: i32 = 0x10;
@@ -111,8 +111,8 @@ impl Machine {
         arguments.extend(payload.arguments(shape, scratch.path())?);
         arguments.extend(shape.extra_arguments());
 
-        let command_line = process::shown(PROGRAM.as_ref(), &arguments);
-        let complaints =
+        let command_line = process::format_command(PROGRAM.as_ref(), &arguments);
+        let stderr =
             File::create(scratch.path().join("stderr")).context("cannot store QEMU's messages")?;
         let mut command = match &shape.namespace {
             Some(namespace) => process::dying_in_namespace(&program, namespace),
@@ -122,19 +122,19 @@ impl Machine {
             .args(&arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(complaints);
+            .stderr(stderr);
         let started = Instant::now();
-        let mut child = Reaped(Some(
+        let mut child = KillOnDrop(Some(
             process::spawn_from_lasting_thread(command).context("cannot start QEMU")?,
         ));
         let mut accept = |listener| {
             accept(listener, child.get(), deadline)
-                .with_context(|| format!("QEMU failed to start: {}", complaints_in(&scratch)))
+                .with_context(|| format!("QEMU failed to start: {}", read_stderr(&scratch)))
         };
         let serial = accept(&serial_listener)?;
         let control = accept(&control_listener)?;
-        let qmp = Qmp::greet(control, deadline)
-            .with_context(|| format!("QEMU failed to start: {}", complaints_in(&scratch)))?;
+        let qmp = Qmp::handshake(control, deadline)
+            .with_context(|| format!("QEMU failed to start: {}", read_stderr(&scratch)))?;
         let child = child.0.take().context("QEMU is gone")?;
         Ok(Machine {
             child,
@@ -188,9 +188,9 @@ impl Machine {
         if self.ending.is_none()
             && let Some(status) = process::wait(&mut self.child, deadline)?
         {
-            let reason = self.qmp.shutdown_reason(Deadline::after(LAST_WORDS_WITHIN));
+            let reason = self.qmp.shutdown_reason(Deadline::after(DRAIN_TIMEOUT));
             self.ending = Some(Ending {
-                exit: exit_of(status, &complaints_in(&self.scratch)),
+                exit: exit_of(status, &read_stderr(&self.scratch)),
                 reason,
             });
         }
@@ -199,7 +199,7 @@ impl Machine {
 
     /// Ends QEMU: asks, waits a little, kills.
     pub fn quit(&mut self) {
-        let deadline = Deadline::after(QUIT_WITHIN);
+        let deadline = Deadline::after(QUIT_TIMEOUT);
         if self.ending.is_none() {
             self.qmp.quit(deadline);
         }
@@ -216,15 +216,15 @@ impl Drop for Machine {
 }
 
 /// A child that is killed when the start of the machine fails half-way.
-struct Reaped(Option<Child>);
+struct KillOnDrop(Option<Child>);
 
-impl Reaped {
+impl KillOnDrop {
     fn get(&mut self) -> Option<&mut Child> {
         self.0.as_mut()
     }
 }
 
-impl Drop for Reaped {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if let Some(child) = &mut self.0 {
             process::stop(child);
@@ -259,17 +259,17 @@ fn accept(
     }
 }
 
-fn exit_of(status: ExitStatus, complaints: &str) -> Exit {
+fn exit_of(status: ExitStatus, stderr: &str) -> Exit {
     const SUCCESS: i32 = DEBUG_EXIT_SUCCESS << 1 | 1;
     const FAILURE: i32 = DEBUG_EXIT_FAILURE << 1 | 1;
     match status.code() {
         Some(0 | SUCCESS) => Exit::Success,
         Some(FAILURE) => Exit::Failed,
-        _ => Exit::Unknown(format!("{}: {complaints}", process::describe(status))),
+        _ => Exit::Unknown(format!("{}: {stderr}", process::describe(status))),
     }
 }
 
-fn complaints_in(scratch: &Scratch) -> String {
+fn read_stderr(scratch: &Scratch) -> String {
     let text = fs::read_to_string(scratch.path().join("stderr")).unwrap_or_default();
     let text = text.trim();
     if text.is_empty() {
@@ -285,7 +285,7 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
 
     #[test]
-    fn exits_are_told_apart() {
+    fn exit_statuses_are_classified() {
         let exit = |code: i32| exit_of(ExitStatus::from_raw(code << 8), "why");
         assert_eq!(exit(0), Exit::Success);
         assert_eq!(exit(33), Exit::Success);

@@ -2,10 +2,10 @@
 
 pub mod devices;
 pub mod forward;
-pub mod kept_disk;
 mod machine;
 mod media;
 pub mod model;
+pub mod persistent_disk;
 mod qmp;
 mod shape;
 pub mod tpm;
@@ -13,7 +13,7 @@ pub mod tpm;
 pub use machine::{Ending, Exit, Machine};
 pub use media::{Payload, firmware};
 pub use qmp::Qmp;
-pub use shape::{Boot, Display, Medium, Platform, Shape, UEFI_LEAST_MIB, can_use_kvm};
+pub use shape::{Boot, Display, Medium, Platform, Shape, UEFI_MIN_MIB, can_use_kvm};
 pub use tpm::{Swtpm, TpmInterface};
 
 /// The program that is started.

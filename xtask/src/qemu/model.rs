@@ -50,11 +50,11 @@ impl Model {
     /// Does the installed QEMU have it? `igb` came with version 8.
     pub fn is_emulated(self) -> bool {
         let mut qemu = Command::new(super::PROGRAM);
-        let said = process::ask(
+        let output = process::output(
             qemu.args(["-device", "help"]),
             Deadline::after(Duration::from_secs(30)),
         );
-        said.is_ok_and(|it| it.stdout.contains(&format!("name \"{}\"", self.device)))
+        output.is_ok_and(|it| it.stdout.contains(&format!("name \"{}\"", self.device)))
     }
 
     pub fn chosen_disk() -> Option<Self> {

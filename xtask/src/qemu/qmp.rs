@@ -22,7 +22,7 @@ pub struct Qmp {
 
 impl Qmp {
     /// Takes the greeting and leaves the negotiation mode, in which nothing else is allowed.
-    pub fn greet(stream: UnixStream, deadline: Deadline) -> anyhow::Result<Self> {
+    pub fn handshake(stream: UnixStream, deadline: Deadline) -> anyhow::Result<Self> {
         let mut qmp = Qmp {
             stream,
             pending: Vec::new(),
@@ -142,13 +142,13 @@ impl Qmp {
         &mut self,
         name: &str,
         deadline: Deadline,
-        is_meant: impl Fn(&Value) -> bool,
+        predicate: impl Fn(&Value) -> bool,
     ) -> anyhow::Result<Value> {
         loop {
             let found = self
                 .events
                 .iter()
-                .position(|event| event["event"] == name && is_meant(&event["data"]));
+                .position(|event| event["event"] == name && predicate(&event["data"]));
             if let Some(index) = found {
                 return Ok(self.events.remove(index)["data"].take());
             }
@@ -173,12 +173,12 @@ impl Qmp {
     /// until QEMU closes the connection or the deadline is over.
     pub fn shutdown_reason(&mut self, deadline: Deadline) -> Option<String> {
         loop {
-            let told = self
+            let shutdown = self
                 .events
                 .iter()
                 .rev()
                 .find(|event| event["event"] == "SHUTDOWN");
-            if let Some(event) = told {
+            if let Some(event) = shutdown {
                 return event["data"]["reason"].as_str().map(str::to_string);
             }
             let document = self.read_document(deadline).ok()?;
@@ -201,7 +201,7 @@ impl Qmp {
             match self.stream.read(&mut buffer) {
                 Ok(0) => bail!("QEMU closed its control connection"),
                 Ok(count) => self.pending.extend_from_slice(&buffer[..count]),
-                Err(error) if is_worth_a_retry(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 Err(error) => return Err(error).context("reading from QEMU's control connection"),
             }
         }
@@ -209,7 +209,7 @@ impl Qmp {
 }
 
 /// A time-out is left to the deadline to judge; an interrupted call changed nothing.
-fn is_worth_a_retry(error: &io::Error) -> bool {
+fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted
@@ -246,12 +246,12 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_found_behind_events() {
+    fn a_response_is_found_after_events() {
         let (stream, peer) = fake(&[
             "{\"return\":{}}\n",
             "{\"event\":\"RESUME\"}\n{\"return\":{\"status\":\"running\"}}\n",
         ]);
-        let mut qmp = Qmp::greet(stream, soon()).unwrap();
+        let mut qmp = Qmp::handshake(stream, soon()).unwrap();
         assert_eq!(qmp.status(soon()).unwrap(), "running");
         assert_eq!(peer.join().unwrap()[1]["execute"], "query-status");
     }
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn keys_are_pressed_by_name() {
         let (stream, peer) = fake(&["{\"return\":{}}\n", "{\"return\":{}}\n"]);
-        let mut qmp = Qmp::greet(stream, soon()).unwrap();
+        let mut qmp = Qmp::handshake(stream, soon()).unwrap();
         qmp.send_keys(&["shift", "a"], soon()).unwrap();
         let requests = peer.join().unwrap();
         assert_eq!(
@@ -278,7 +278,7 @@ mod tests {
                 "{\"event\":\"DEVICE_DELETED\",\"data\":{\"device\":\"net0\"}}\n",
             ),
         ]);
-        let mut qmp = Qmp::greet(stream, soon()).unwrap();
+        let mut qmp = Qmp::handshake(stream, soon()).unwrap();
         qmp.unplug("net0", soon()).unwrap();
         assert_eq!(peer.join().unwrap()[1]["arguments"]["id"], "net0");
         let error = qmp.wait_for_event("DEVICE_DELETED", soon(), |data| data["device"] == "net0");
@@ -286,12 +286,12 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_why() {
+    fn an_error_includes_qemus_reason() {
         let (stream, _peer) = fake(&[
             "{\"return\":{}}\n",
             "{\"error\":{\"class\":\"x\",\"desc\":\"no screen\"}}\n",
         ]);
-        let mut qmp = Qmp::greet(stream, soon()).unwrap();
+        let mut qmp = Qmp::handshake(stream, soon()).unwrap();
         let error = qmp.screendump(Path::new("/x.png"), soon()).unwrap_err();
         assert_eq!(error.to_string(), "QEMU refuses screendump: no screen");
     }
@@ -299,7 +299,7 @@ mod tests {
     #[test]
     fn a_silent_peer_costs_no_more_than_the_deadline() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
-        let error = Qmp::greet(ours, Deadline::after(Duration::from_millis(30))).unwrap_err();
+        let error = Qmp::handshake(ours, Deadline::after(Duration::from_millis(30))).unwrap_err();
         assert!(error.to_string().contains("no answer"), "{error}");
     }
 
@@ -308,7 +308,7 @@ mod tests {
         let (stream, peer) = fake(&[
             "{\"return\":{}}\n{\"event\":\"SHUTDOWN\",\"data\":{\"guest\":true,\"reason\":\"guest-reset\"}}\n",
         ]);
-        let mut qmp = Qmp::greet(stream, soon()).unwrap();
+        let mut qmp = Qmp::handshake(stream, soon()).unwrap();
         peer.join().unwrap();
         assert_eq!(qmp.shutdown_reason(soon()).as_deref(), Some("guest-reset"));
     }
@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn a_connection_that_closes_without_a_reason_has_none() {
         let (stream, peer) = fake(&["{\"return\":{}}\n"]);
-        let mut qmp = Qmp::greet(stream, soon()).unwrap();
+        let mut qmp = Qmp::handshake(stream, soon()).unwrap();
         peer.join().unwrap();
         assert_eq!(qmp.shutdown_reason(soon()), None);
     }

@@ -10,7 +10,7 @@ use super::tpm::{TpmDevice, TpmInterface};
 use crate::kernel::Build;
 
 /// The firmware and the boot loader have the kernel in memory once more.
-pub const UEFI_LEAST_MIB: u32 = 80;
+pub const UEFI_MIN_MIB: u32 = 80;
 
 /// The board.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -182,7 +182,7 @@ impl Shape {
         self.tpm = Some(TpmDevice {
             interface,
             state: state.to_path_buf(),
-            diary: None,
+            log_file: None,
         });
         self
     }
@@ -221,9 +221,9 @@ impl Shape {
         if self.boot != Boot::Pvh && self.initrd.is_some() {
             return Some("--initrd works only with --boot pvh".into());
         }
-        if self.boot == Boot::Uefi && self.memory_mib < UEFI_LEAST_MIB {
+        if self.boot == Boot::Uefi && self.memory_mib < UEFI_MIN_MIB {
             return Some(format!(
-                "the UEFI image needs at least {UEFI_LEAST_MIB} MiB of memory"
+                "the UEFI image needs at least {UEFI_MIN_MIB} MiB of memory"
             ));
         }
         if self.cores == 0 {
@@ -355,8 +355,8 @@ impl Shape {
 pub(super) struct Arguments(pub(super) Vec<OsString>);
 
 impl Arguments {
-    pub(super) fn add<const N: usize>(&mut self, words: [&str; N]) {
-        self.0.extend(words.map(OsString::from));
+    pub(super) fn add<const N: usize>(&mut self, arguments: [&str; N]) {
+        self.0.extend(arguments.map(OsString::from));
     }
 }
 
@@ -374,7 +374,7 @@ pub(super) fn with_file(options: &str, key: &str, path: &Path) -> OsString {
 /// `/dev/kvm` can be there and even make a machine on a host whose processor has no help for guests; a guest then
 /// crashes or crawls. So the processor is asked first.
 pub fn can_use_kvm() -> bool {
-    let has_help = fs::read_to_string("/proc/cpuinfo").is_ok_and(|text| {
+    let has_virtualisation = fs::read_to_string("/proc/cpuinfo").is_ok_and(|text| {
         text.lines()
             .filter(|line| line.starts_with("flags"))
             .any(|line| {
@@ -382,7 +382,7 @@ pub fn can_use_kvm() -> bool {
                     .any(|flag| flag == "vmx" || flag == "svm")
             })
     });
-    has_help
+    has_virtualisation
         && fs::File::options()
             .read(true)
             .write(true)

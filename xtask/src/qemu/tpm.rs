@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 
-use super::kept_disk;
+use super::persistent_disk;
 use super::shape::{Arguments, with_file};
 use crate::deadline::Deadline;
 use crate::outcome::Unusable;
@@ -18,10 +18,10 @@ use crate::workspace::Scratch;
 pub const PROGRAM: &str = "swtpm";
 
 /// What it takes to open two sockets.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// At which swtpm writes down the bytes of commands and answers.
-const DIARY_LEVEL: u32 = 20;
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(1);
+const LOG_LEVEL: u32 = 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How the machine's processor reaches the TPM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -48,7 +48,7 @@ pub struct TpmDevice {
     /// The directory with seeds and NV storage: the same directory is the same TPM.
     pub state: PathBuf,
     /// Where every command and answer is written down, for tests.
-    pub diary: Option<PathBuf>,
+    pub log_file: Option<PathBuf>,
 }
 
 impl TpmDevice {
@@ -79,15 +79,15 @@ pub struct Swtpm {
 impl Swtpm {
     /// One that waits for a QEMU.
     pub fn for_machine(device: &TpmDevice) -> anyhow::Result<Swtpm> {
-        Swtpm::start(&device.state, device.diary.as_deref(), false)
+        Swtpm::start(&device.state, device.log_file.as_deref(), false)
     }
 
     /// One that takes commands of tools from a socket, as after a reset of its own.
-    pub fn for_tools(state: &Path, diary: Option<&Path>) -> anyhow::Result<Swtpm> {
-        Swtpm::start(state, diary, true)
+    pub fn for_tools(state: &Path, log_file: Option<&Path>) -> anyhow::Result<Swtpm> {
+        Swtpm::start(state, log_file, true)
     }
 
-    fn start(state: &Path, diary: Option<&Path>, is_for_tools: bool) -> anyhow::Result<Swtpm> {
+    fn start(state: &Path, log_file: Option<&Path>, is_for_tools: bool) -> anyhow::Result<Swtpm> {
         let Some(program) = process::find_program(PROGRAM) else {
             bail!(Unusable(format!(
                 "{PROGRAM} is not installed; `cargo xtask doctor --install --for tests` installs it"
@@ -99,7 +99,7 @@ impl Swtpm {
         // The tools' library expects the second socket at this place beside the first.
         let control = scratch.path().join("tpm.ctrl");
         let ready = scratch.path().join("ready");
-        let complaints =
+        let stderr =
             File::create(scratch.path().join("stderr")).context("cannot store swtpm's messages")?;
         let mut arguments = Arguments::default();
         arguments.add(["socket", "--tpm2", "--tpmstate"]);
@@ -108,10 +108,10 @@ impl Swtpm {
         arguments.0.push(option("type=unixio,path=", &control)?);
         arguments.add(["--pid"]);
         arguments.0.push(option("file=", &ready)?);
-        if let Some(diary) = diary {
+        if let Some(log_file) = log_file {
             arguments.add(["--log"]);
-            let mut word = option("file=", diary)?;
-            word.push(format!(",level={DIARY_LEVEL},truncate"));
+            let mut word = option("file=", log_file)?;
+            word.push(format!(",level={LOG_LEVEL},truncate"));
             arguments.0.push(word);
         }
         if is_for_tools {
@@ -124,7 +124,7 @@ impl Swtpm {
             .args(&arguments.0)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(complaints);
+            .stderr(stderr);
         let child = process::spawn_from_lasting_thread(command).context("cannot start swtpm")?;
         let mut swtpm = Swtpm {
             child,
@@ -132,7 +132,7 @@ impl Swtpm {
             commands: is_for_tools.then_some(commands),
             _scratch: scratch,
         };
-        swtpm.wait_until_ready(&ready, Deadline::after(READY_WITHIN))?;
+        swtpm.wait_until_ready(&ready, Deadline::after(READY_TIMEOUT))?;
         Ok(swtpm)
     }
 
@@ -143,17 +143,17 @@ impl Swtpm {
                 return Ok(());
             }
             if let Some(status) = self.child.try_wait()? {
-                let said = fs::read_to_string(ready.with_file_name("stderr")).unwrap_or_default();
+                let output = fs::read_to_string(ready.with_file_name("stderr")).unwrap_or_default();
                 bail!(
                     "swtpm ended with {}: {}",
                     process::describe(status),
-                    said.trim()
+                    output.trim()
                 );
             }
             if deadline.is_over() {
                 bail!("swtpm did not start in time");
             }
-            std::thread::sleep(LOOK_AGAIN_AFTER);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -204,7 +204,7 @@ fn option(before: &str, path: &Path) -> anyhow::Result<OsString> {
 
 /// A directory of TPM states; takes the first that no running machine holds.
 pub fn take_state(directory: &Path) -> anyhow::Result<(PathBuf, std::sync::Arc<File>)> {
-    match kept_disk::take_number(directory, "tpm")? {
+    match persistent_disk::take_number(directory, "tpm")? {
         Some((number, lock)) => Ok((directory.join(number.to_string()), lock)),
         None => bail!(
             "all TPM states in {} are in use; name one with --tpm-state DIR",
@@ -226,7 +226,7 @@ mod tests {
             let tpm = TpmDevice {
                 interface,
                 state: PathBuf::from("/state"),
-                diary: None,
+                log_file: None,
             };
             let arguments = tpm.arguments(Path::new("/a,b/ctrl"));
             let words: Vec<_> = arguments

@@ -13,15 +13,15 @@ use crate::deadline::Deadline;
 use crate::doctor::{self, Purpose};
 use crate::kernel;
 use crate::outcome::{Outcome, Unusable};
-use crate::qemu::{forward, kept_disk};
+use crate::qemu::{forward, persistent_disk};
 use crate::serve_once::serve_once;
 use crate::session::Session;
 use crate::shape_options::ShapeOptions;
 use crate::workspace;
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two looks at a disk that is not ready.
-const AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const DISK_BYTES: u64 = 64 << 20;
 /// How compiled programs begin.
 const NATIVE: &[u8] = b"\x7fELF";
@@ -39,13 +39,13 @@ pub fn run(
     let command = command_line(ports, arguments)?;
     // Each run begins with an empty disk, unless there is one that is to be kept.
     let mut options = options.clone();
-    let kept = match &options.disk {
+    let blank = match &options.disk {
         Some(_) => None,
         None => Some(blank_disk()?),
     };
     options.disk = options
         .disk
-        .or(kept.as_ref().map(|disk| disk.image.clone()));
+        .or(blank.as_ref().map(|disk| disk.image.clone()));
     let mut shape = options.equipped_shape()?;
     if bytes.starts_with(NATIVE) {
         shape = shape.setting(&compile::setting("native", &bytes));
@@ -56,7 +56,7 @@ pub fn run(
     let mut session = Session::boot(&shape)?;
     let machine = session.machine().context("there is no machine")?;
     for port in ports {
-        let near = forward::open_near(machine, &shape, (*port, *port), Deadline::after(WITHIN))?;
+        let near = forward::open_near(machine, &shape, (*port, *port), Deadline::after(TIMEOUT))?;
         eprintln!("port: {near}");
     }
     prepare_disk(&mut session)?;
@@ -69,10 +69,10 @@ pub fn run(
     session.run(&format!("containers stop {NAME}"))?;
     session.run(&format!("containers remove {NAME}"))?;
     ask(&mut session, &command)?;
-    session.follow(&format!("containers logs -f {NAME}"), &mut |printed| {
+    session.follow(&format!("containers logs -f {NAME}"), &mut |chunk| {
         // A reader that went away has seen what it wanted; the program goes on.
         let mut stdout = std::io::stdout().lock();
-        let _ = stdout.write_all(printed).and_then(|()| stdout.flush());
+        let _ = stdout.write_all(chunk).and_then(|()| stdout.flush());
     })?;
     let state = ask(&mut session, &format!("containers inspect {NAME} | json"))?;
     let state: Value = serde_json::from_str(&state)?;
@@ -107,8 +107,8 @@ fn command_line(ports: &[u16], arguments: &[String]) -> anyhow::Result<String> {
     Ok(line)
 }
 
-fn blank_disk() -> anyhow::Result<kept_disk::KeptDisk> {
-    let disk = kept_disk::take(&workspace::cache().join("app-disks"))?;
+fn blank_disk() -> anyhow::Result<persistent_disk::PersistentDisk> {
+    let disk = persistent_disk::take(&workspace::cache().join("app-disks"))?;
     File::create(&disk.image)?.set_len(DISK_BYTES)?;
     Ok(disk)
 }
@@ -124,7 +124,7 @@ fn ask(session: &mut Session, line: &str) -> anyhow::Result<String> {
 /// Formats a disk that is blank; others are used as they are.
 fn prepare_disk(session: &mut Session) -> anyhow::Result<()> {
     let command = "storage format disk0";
-    let deadline = Deadline::after(WITHIN);
+    let deadline = Deadline::after(TIMEOUT);
     while !session.run("ls")?.ok {
         let plan = session.run(command)?.output;
         let code = plan.split(&format!("{command} ")).nth(1);
@@ -134,7 +134,7 @@ fn prepare_disk(session: &mut Session) -> anyhow::Result<()> {
                 ask(session, &format!("{command} {code}"))?;
             }
             _ if deadline.is_over() => bail!("the disk cannot be used: {}", plan.trim()),
-            _ => std::thread::sleep(AGAIN),
+            _ => std::thread::sleep(POLL_INTERVAL),
         }
     }
     Ok(())
@@ -146,8 +146,8 @@ mod tests {
 
     #[test]
     fn arguments_reach_the_program_as_they_were_typed() {
-        let words = ["a b", "--port", "$x"].map(String::from);
-        let line = command_line(&[8081, 8082], &words).unwrap();
+        let arguments = ["a b", "--port", "$x"].map(String::from);
+        let line = command_line(&[8081, 8082], &arguments).unwrap();
         let expected = "containers run app --port 8081 --port 8082 -- 'a b' '--port' '$x'";
         assert_eq!(line, expected);
         assert!(command_line(&[], &["it's".to_string()]).is_err());

@@ -21,12 +21,12 @@ use crate::outcome::Unusable;
 use crate::process;
 use crate::qemu::devices::Role;
 use crate::qemu::{self, Display, Machine, Payload, Platform, Shape};
-use crate::qemu::{forward, kept_disk};
+use crate::qemu::{forward, persistent_disk};
 use crate::shape_options::ShapeOptions;
 use crate::workspace;
 
-const START_WITHIN: Duration = Duration::from_secs(30);
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const DEBUGGER_PORT: u16 = 1234;
 
 /// Boot into the shell on this terminal (quit with Ctrl-A x)
@@ -101,15 +101,15 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         );
     }
     let payload = Payload::prepare(&shape, &kernel)?;
-    let mut machine = Machine::start(&shape, &payload, Deadline::after(START_WITHIN))?;
-    let mut forwards = forward::open(&mut machine, &shape, Deadline::after(START_WITHIN))?;
+    let mut machine = Machine::start(&shape, &payload, Deadline::after(START_TIMEOUT))?;
+    let mut forwards = forward::open(&mut machine, &shape, Deadline::after(START_TIMEOUT))?;
     for port in &options.forward {
-        let deadline = Deadline::after(START_WITHIN);
+        let deadline = Deadline::after(START_TIMEOUT);
         let forward = forward::open_near(&mut machine, &shape, (*port, *port), deadline)?;
         forwards.push(forward);
     }
     if options.ssh.is_some() {
-        let deadline = Deadline::after(START_WITHIN);
+        let deadline = Deadline::after(START_TIMEOUT);
         let forward = forward::open_near(&mut machine, &shape, ssh::PORTS, deadline)?;
         eprintln!("{}", ssh::hint(forward.host_port));
         forwards.push(forward);
@@ -133,7 +133,7 @@ fn with_guest(mut options: ShapeOptions, directory: &Path) -> anyhow::Result<Sha
         "storage create guest block 256M",
         "vm create guest kernel=vmlinuz initrd=initrd mem=192 disk=guest net=eth0 display=1024x768",
     ];
-    let disk = kept_disk::take(&workspace::cache().join("guest-disks"))?;
+    let disk = persistent_disk::take(&workspace::cache().join("guest-disks"))?;
     guest::make_disk(
         (&disk.image, guest::DISK_BYTES),
         directory,
@@ -182,8 +182,8 @@ fn check_window(shape: &Shape) -> anyhow::Result<()> {
     command
         .current_dir(workspace::root())
         .args(["-display", "help"]);
-    let said = process::ask(&mut command, Deadline::after(ANSWER_WITHIN))?;
-    if !said.stdout.lines().any(|line| line.trim() == "gtk") {
+    let output = process::output(&mut command, Deadline::after(RESPONSE_TIMEOUT))?;
+    if !output.stdout.lines().any(|line| line.trim() == "gtk") {
         bail!(Unusable(
             "this QEMU cannot open windows; install qemu-system-gui".into()
         ));

@@ -24,13 +24,13 @@ use crate::qemu::{Exit, Machine};
 use crate::session::PROMPT;
 
 /// A kernel without a prompt still gets what is typed, after this.
-const PROMPT_WITHIN: Duration = Duration::from_secs(60);
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest that a command works before its line is given up, and with it waiting for prompts.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5 * 60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// After the end of the input: how long the kernel may be silent, and how long it may go on talking.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
-const FAREWELL_MAX: Duration = Duration::from_secs(5 * 60);
-const END_WITHIN: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const END_TIMEOUT: Duration = Duration::from_secs(10);
 const CAN: u8 = 0x18;
 const CTRL_C: u8 = 0x03;
 
@@ -57,7 +57,7 @@ impl Traffic {
             to_kernel: Vec::new(),
             tail: Vec::new(),
             waits_for_prompts,
-            prompt: waits_for_prompts.then(|| Deadline::after(PROMPT_WITHIN)),
+            prompt: waits_for_prompts.then(|| Deadline::after(PROMPT_TIMEOUT)),
             is_line_begun: false,
             has_input_ended: false,
             has_panicked: false,
@@ -106,15 +106,15 @@ impl Traffic {
         };
         if panics {
             // It boots again and shows one, or never will.
-            *prompt = Deadline::after(PROMPT_WITHIN);
+            *prompt = Deadline::after(PROMPT_TIMEOUT);
         }
         self.tail.extend_from_slice(bytes);
         let mut windows = self.tail.windows(PROMPT.len());
         if windows.any(|window| window == PROMPT.as_bytes()) {
             self.prompt = None;
         }
-        let kept = self.tail.len().min(PROMPT.len());
-        self.tail.drain(..self.tail.len() - kept);
+        let retained = self.tail.len().min(PROMPT.len());
+        self.tail.drain(..self.tail.len() - retained);
     }
 
     fn is_prompt_awaited(&self) -> bool {
@@ -134,13 +134,13 @@ impl Traffic {
     }
 
     /// What may be sent now: from a script one line, from a person everything.
-    fn piece(&self) -> &[u8] {
+    fn sendable(&self) -> &[u8] {
         if self.is_prompt_awaited() {
             return &[];
         }
-        let mut pieces = self.to_kernel.split_inclusive(|byte| *byte == b'\n');
+        let mut lines = self.to_kernel.split_inclusive(|byte| *byte == b'\n');
         match self.goes_line_by_line() {
-            true => pieces.next().unwrap_or_default(),
+            true => lines.next().unwrap_or_default(),
             false => &self.to_kernel,
         }
     }
@@ -151,22 +151,22 @@ impl Traffic {
         let is_last = self.has_input_ended && self.to_kernel.is_empty();
         if is_line && self.goes_line_by_line() && !is_last {
             self.tail.clear();
-            self.prompt = Some(Deadline::after(ANSWER_WITHIN));
+            self.prompt = Some(Deadline::after(RESPONSE_TIMEOUT));
         }
     }
 }
 
 /// The two ends of the time after the input ended.
-struct Farewell {
+struct Shutdown {
     silence: Deadline,
     total: Deadline,
 }
 
-impl Farewell {
+impl Shutdown {
     fn begin() -> Self {
-        Farewell {
-            silence: Deadline::after(SILENCE_MAX),
-            total: Deadline::after(FAREWELL_MAX),
+        Shutdown {
+            silence: Deadline::after(IDLE_TIMEOUT),
+            total: Deadline::after(SHUTDOWN_TIMEOUT),
         }
     }
 }
@@ -186,11 +186,11 @@ pub fn join_terminal(mut machine: Machine, waits_for_prompt: bool) -> anyhow::Re
         _ => None,
     };
     let is_scripted = raw_mode.is_none();
-    let end = carry(&serial, &stdin, &signals, resized.as_deref(), &mut traffic);
+    let end = relay(&serial, &stdin, &signals, resized.as_deref(), &mut traffic);
     drop(raw_mode);
     match end? {
         End::Machine => {
-            let ending = machine.wait(Deadline::after(END_WITHIN))?;
+            let ending = machine.wait(Deadline::after(END_TIMEOUT))?;
             match ending.map(|ending| ending.exit) {
                 Some(Exit::Success) if traffic.has_panicked && is_scripted => Ok(Outcome::Crashed),
                 Some(Exit::Success) => Ok(Outcome::Success),
@@ -227,14 +227,14 @@ enum End {
     OutOfTime,
 }
 
-fn carry(
+fn relay(
     mut serial: &UnixStream,
     stdin: &io::Stdin,
     signals: &UnixStream,
     resized: Option<&AtomicBool>,
     traffic: &mut Traffic,
 ) -> anyhow::Result<End> {
-    let mut farewell: Option<Farewell> = None;
+    let mut shutdown: Option<Shutdown> = None;
     let slice = Timespec {
         tv_sec: 0,
         tv_nsec: 200_000_000,
@@ -246,7 +246,7 @@ fn carry(
         {
             traffic.on_size(size.ws_col, size.ws_row);
         }
-        let serial_events = if traffic.piece().is_empty() {
+        let serial_events = if traffic.sendable().is_empty() {
             PollFlags::IN
         } else {
             PollFlags::IN | PollFlags::OUT
@@ -257,7 +257,7 @@ fn carry(
             PollFd::from_borrowed_fd(stdin.as_fd(), PollFlags::IN),
         ];
         // Input that has ended stays readable for ever and would keep this loop from sleeping.
-        let watched = if farewell.is_none() { 3 } else { 2 };
+        let watched = if shutdown.is_none() { 3 } else { 2 };
         match poll(&mut sources[..watched], Some(&slice)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error).context("waiting for the terminal and the machine"),
@@ -276,20 +276,20 @@ fn carry(
                     if show(&buffer[..count]).is_err() {
                         return Ok(End::User);
                     }
-                    if let Some(farewell) = &mut farewell {
-                        farewell.silence = Deadline::after(SILENCE_MAX);
+                    if let Some(shutdown) = &mut shutdown {
+                        shutdown.silence = Deadline::after(IDLE_TIMEOUT);
                     }
                 }
-                Err(error) if is_worth_a_retry(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 Err(_) => return Ok(End::Machine),
             }
         }
-        if farewell.is_none() && stdin_ready.intersects(has_input) {
+        if shutdown.is_none() && stdin_ready.intersects(has_input) {
             // Not through `Stdin`'s buffer: bytes in there would not wake `poll`.
             match rustix::io::read(stdin, &mut buffer) {
                 Ok(0) => {
                     traffic.on_end_of_input();
-                    farewell = Some(Farewell::begin());
+                    shutdown = Some(Shutdown::begin());
                 }
                 Ok(count) => traffic.on_typed(&buffer[..count]),
                 Err(rustix::io::Errno::INTR | rustix::io::Errno::AGAIN) => {}
@@ -298,22 +298,22 @@ fn carry(
         }
         traffic.maybe_stop_waiting();
         if traffic.is_prompt_awaited()
-            && let Some(farewell) = &mut farewell
+            && let Some(shutdown) = &mut shutdown
         {
             // A machine that boots, or works on a line, has not been told to power off yet.
-            *farewell = Farewell::begin();
+            *shutdown = Shutdown::begin();
         }
-        if !traffic.piece().is_empty() {
-            match serial.write(traffic.piece()) {
+        if !traffic.sendable().is_empty() {
+            match serial.write(traffic.sendable()) {
                 Ok(count) => traffic.on_sent(count),
-                Err(error) if is_worth_a_retry(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 // What the kernel said last is still to be read; the end shows there.
                 Err(_) => traffic.to_kernel.clear(),
             }
         }
-        if farewell
+        if shutdown
             .as_ref()
-            .is_some_and(|farewell| farewell.silence.earlier(farewell.total).is_over())
+            .is_some_and(|shutdown| shutdown.silence.earlier(shutdown.total).is_over())
         {
             return Ok(End::OutOfTime);
         }
@@ -345,7 +345,7 @@ fn resizes() -> anyhow::Result<Arc<AtomicBool>> {
     Ok(resized)
 }
 
-fn is_worth_a_retry(error: &io::Error) -> bool {
+fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted
@@ -379,17 +379,17 @@ mod tests {
             early
                 .chunks(chunk)
                 .for_each(|bytes| traffic.on_output(bytes));
-            assert!(traffic.piece().is_empty());
+            assert!(traffic.sendable().is_empty());
             traffic.on_output(last);
-            assert!(!traffic.piece().is_empty(), "chunks of {chunk}");
+            assert!(!traffic.sendable().is_empty(), "chunks of {chunk}");
         }
     }
 
     /// Sends what may be sent, as far as the line takes it.
     fn send(traffic: &mut Traffic) -> String {
-        let piece = traffic.piece().to_vec();
-        traffic.on_sent(piece.len());
-        String::from_utf8(piece).unwrap()
+        let sendable = traffic.sendable().to_vec();
+        traffic.on_sent(sendable.len());
+        String::from_utf8(sendable).unwrap()
     }
 
     #[test]
@@ -412,14 +412,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_script_waits_for_a_kernel_that_boots_again_and_for_none_that_hangs() {
+    fn a_script_waits_for_a_rebooting_kernel_but_not_a_hung_one() {
         let mut traffic = Traffic::new(false, true);
         traffic.on_output(b"rayos> ");
         traffic.on_typed(b"debug panic\ncpu\nmem\nuptime\n");
         send(&mut traffic);
         traffic.on_output(b"\x18panic: x\r\nrebooting\r\n");
         let left = traffic.prompt.and_then(Deadline::remaining);
-        assert!(left.is_some_and(|left| left <= PROMPT_WITHIN));
+        assert!(left.is_some_and(|left| left <= PROMPT_TIMEOUT));
         traffic.maybe_stop_waiting();
         assert_eq!(send(&mut traffic), "");
         traffic.on_output(b"rayos> ");
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_terminal_goes_to_the_kernel_behind_its_first_prompt() {
+    fn the_terminal_size_is_sent_after_the_first_prompt() {
         let mut traffic = Traffic::new(true, true);
         traffic.on_size(60, 24);
         assert_eq!(send(&mut traffic), "");

@@ -11,9 +11,9 @@ use crate::deadline::Deadline;
 use crate::qemu::{Boot, Ending, Machine, Shape};
 
 /// Long enough for a busy machine under emulation; a healthy kernel needs a hundredth of it.
-const DIRECT_BOOT_WITHIN: Duration = Duration::from_secs(60);
-const IMAGE_BOOT_WITHIN: Duration = Duration::from_secs(180);
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const DIRECT_BOOT_TIMEOUT: Duration = Duration::from_secs(60);
+const IMAGE_BOOT_TIMEOUT: Duration = Duration::from_secs(180);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than anybody waits.
 const FOR_EVER: Duration = Duration::from_secs(1 << 32);
 
@@ -39,33 +39,33 @@ pub struct Session {
 impl Session {
     /// Boots a machine and waits until its shell takes a line.
     pub fn boot(shape: &Shape) -> Result<Session, Failure> {
-        let within = if shape.boot == Boot::Pvh {
-            DIRECT_BOOT_WITHIN
+        let timeout = if shape.boot == Boot::Pvh {
+            DIRECT_BOOT_TIMEOUT
         } else {
-            IMAGE_BOOT_WITHIN
+            IMAGE_BOOT_TIMEOUT
         };
-        Session::boot_within(shape, within)
+        Session::boot_within(shape, timeout)
     }
 
-    pub fn boot_within(shape: &Shape, within: Duration) -> Result<Session, Failure> {
-        let mut session = Session::start(shape, within)?;
+    pub fn boot_within(shape: &Shape, timeout: Duration) -> Result<Session, Failure> {
+        let mut session = Session::start(shape, timeout)?;
         // Not since this call: building the kernel may have taken minutes.
         let elapsed = session
             .machine()
             .map_or(Duration::ZERO, |machine| machine.started().elapsed());
-        session.wait_until_ready(within.saturating_sub(elapsed))?;
+        session.wait_until_ready(timeout.saturating_sub(elapsed))?;
         Ok(session)
     }
 
     /// Starts a machine without waiting for its shell, for callers that want the serial log of a failing boot too.
     /// A shape that names no `shell=` gets the framed one.
-    pub fn start(shape: &Shape, within: Duration) -> Result<Session, Failure> {
+    pub fn start(shape: &Shape, timeout: Duration) -> Result<Session, Failure> {
         let shape = if shape.has_setting("shell") {
             shape.clone()
         } else {
             shape.clone().setting("shell=framed")
         };
-        Line::boot(&shape, within).map(Session::over)
+        Line::boot(&shape, timeout).map(Session::over)
     }
 
     /// A conversation over a line whose other end may not be ready yet.
@@ -80,47 +80,47 @@ impl Session {
     }
 
     /// Waits until the shell takes a line.
-    pub fn wait_until_ready(&mut self, within: Duration) -> Result<(), Failure> {
-        self.expect_ready(Deadline::after(within), within)
+    pub fn wait_until_ready(&mut self, timeout: Duration) -> Result<(), Failure> {
+        self.expect_ready(Deadline::after(timeout), timeout)
     }
 
     /// Sends one line and waits for its answer.
     pub fn run(&mut self, line: &str) -> Result<Answer, Failure> {
-        self.run_within(line, ANSWER_WITHIN)
+        self.run_within(line, RESPONSE_TIMEOUT)
     }
 
-    pub fn run_within(&mut self, line: &str, within: Duration) -> Result<Answer, Failure> {
-        self.run_heard(line, within, &mut |_| ())
+    pub fn run_within(&mut self, line: &str, timeout: Duration) -> Result<Answer, Failure> {
+        self.run_with(line, timeout, &mut |_| ())
     }
 
     /// Runs a line that may take as long as it likes, and hands over its output as it comes.
     pub fn follow(&mut self, line: &str, show: &mut dyn FnMut(&[u8])) -> Result<bool, Failure> {
-        let answer = self.run_heard(line, FOR_EVER, &mut |decoder| show(&decoder.take_output()))?;
+        let answer = self.run_with(line, FOR_EVER, &mut |decoder| show(&decoder.take_output()))?;
         show(answer.output.as_bytes());
         Ok(answer.ok)
     }
 
     /// `hear` is called whenever something has come.
-    fn run_heard(
+    fn run_with(
         &mut self,
         line: &str,
-        within: Duration,
-        hear: &mut dyn FnMut(&mut Decoder),
+        timeout: Duration,
+        on_data: &mut dyn FnMut(&mut Decoder),
     ) -> Result<Answer, Failure> {
         if line.contains(['\n', '\r']) {
             return Err(Failure::Unusable(
                 "a line for the shell cannot contain a line break".to_string(),
             ));
         }
-        let deadline = Deadline::after(within);
-        self.expect_ready(deadline, within)?;
+        let deadline = Deadline::after(timeout);
+        self.expect_ready(deadline, timeout)?;
         self.is_ready = false;
         self.line
             .send(format!("{line}\n").as_bytes(), deadline)
             .map_err(|failure| self.end(failure))?;
         loop {
             let waiting_for = format!("answer to \"{line}\"");
-            match self.next_event_heard(deadline, &waiting_for, within, hear)? {
+            match self.next_event_with(deadline, &waiting_for, timeout, on_data)? {
                 Event::Answer { output, ok } => return Ok(Answer { output, ok }),
                 // A kernel that asks for a line instead of answering has lost this one.
                 Event::Ready => {
@@ -132,10 +132,10 @@ impl Session {
     }
 
     /// Waits until the machine has ended, and says how. A panic on the way is a failure.
-    pub fn wait_for_end(&mut self, within: Duration) -> Result<Ending, Failure> {
-        let deadline = Deadline::after(within);
+    pub fn wait_for_end(&mut self, timeout: Duration) -> Result<Ending, Failure> {
+        let deadline = Deadline::after(timeout);
         loop {
-            match self.next_event(deadline, "end of the machine", within) {
+            match self.next_event(deadline, "end of the machine", timeout) {
                 Ok(_) => {}
                 Err(Failure::Ended(ending)) => return Ok(ending),
                 Err(failure) => return Err(failure),
@@ -158,9 +158,9 @@ impl Session {
         self.line.machine()
     }
 
-    fn expect_ready(&mut self, deadline: Deadline, within: Duration) -> Result<(), Failure> {
+    fn expect_ready(&mut self, deadline: Deadline, timeout: Duration) -> Result<(), Failure> {
         while !self.is_ready {
-            match self.next_event(deadline, "prompt", within)? {
+            match self.next_event(deadline, "prompt", timeout)? {
                 Event::Ready => self.is_ready = true,
                 Event::Answer { .. } => {
                     return Err(self.end(Failure::Garbled("an answer without a question".into())));
@@ -176,17 +176,17 @@ impl Session {
         &mut self,
         deadline: Deadline,
         waiting_for: &str,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Event, Failure> {
-        self.next_event_heard(deadline, waiting_for, within, &mut |_| ())
+        self.next_event_with(deadline, waiting_for, timeout, &mut |_| ())
     }
 
-    fn next_event_heard(
+    fn next_event_with(
         &mut self,
         deadline: Deadline,
         waiting_for: &str,
-        within: Duration,
-        hear: &mut dyn FnMut(&mut Decoder),
+        timeout: Duration,
+        on_data: &mut dyn FnMut(&mut Decoder),
     ) -> Result<Event, Failure> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
@@ -207,7 +207,7 @@ impl Session {
                 Received::Bytes(bytes) => {
                     self.events
                         .extend(bytes.into_iter().filter_map(|byte| self.decoder.push(byte)));
-                    hear(&mut self.decoder);
+                    on_data(&mut self.decoder);
                 }
                 received => {
                     let failure = match (self.decoder.unfinished_report(), received) {
@@ -218,7 +218,7 @@ impl Session {
                         (None, Received::End) => Failure::Ended(self.line.ending()),
                         (None, _) => Failure::TimedOut {
                             waiting_for: waiting_for.to_string(),
-                            after: within,
+                            after: timeout,
                         },
                     };
                     return Err(self.end(failure));
@@ -241,8 +241,8 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::thread::JoinHandle;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
-    const IMPATIENCE: Duration = Duration::from_millis(50);
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    const SHORT_TIMEOUT: Duration = Duration::from_millis(50);
 
     /// A peer that says `greeting`, and then for each line that comes the next of `answers`; returns the lines.
     fn peer(
@@ -259,12 +259,12 @@ mod tests {
             };
             say(greeting);
             let mut lines = BufReader::new(&theirs).lines();
-            let mut heard = Vec::new();
+            let mut received = Vec::new();
             for answer in answers {
-                heard.push(lines.next().unwrap().unwrap());
+                received.push(lines.next().unwrap().unwrap());
                 say(answer);
             }
-            heard
+            received
         });
         (Session::over(Line::over(ours).unwrap()), thread)
     }
@@ -285,11 +285,11 @@ mod tests {
                 chunk,
             );
             assert_eq!(
-                session.run_within("version", PATIENCE).unwrap(),
+                session.run_within("version", TIMEOUT).unwrap(),
                 expected("RayOS\n", true)
             );
             assert_eq!(
-                session.run_within("nonsense", PATIENCE).unwrap(),
+                session.run_within("nonsense", TIMEOUT).unwrap(),
                 expected("no such command\n", false)
             );
             assert_eq!(session.boot_log(), "boot\n");
@@ -298,20 +298,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_long_answer_says_is_there_once_and_in_order() {
+    fn streamed_output_arrives_once_and_in_order() {
         for chunk in [1, 3, 1000] {
             let (mut session, _thread) = peer(b"\x05", &[b"\x02one\ntwo\n\x031"], chunk);
-            let mut heard = Vec::new();
-            let ok = session.follow("long", &mut |bytes| heard.extend_from_slice(bytes));
-            assert_eq!((ok, &heard[..]), (Ok(false), &b"one\ntwo\n"[..]));
+            let mut received = Vec::new();
+            let ok = session.follow("long", &mut |bytes| received.extend_from_slice(bytes));
+            assert_eq!((ok, &received[..]), (Ok(false), &b"one\ntwo\n"[..]));
         }
     }
 
     #[test]
-    fn a_panic_in_the_middle_of_an_answer_is_told_with_its_report() {
+    fn a_panic_during_a_response_returns_its_report() {
         for chunk in [1, 1000] {
             let (mut session, _thread) = peer(b"\x05", &[b"\x02half\x18panic: why\n\x04"], chunk);
-            let failure = session.run_within("debug panic", PATIENCE).unwrap_err();
+            let failure = session.run_within("debug panic", TIMEOUT).unwrap_err();
             assert_eq!(
                 failure,
                 Failure::Panicked {
@@ -320,7 +320,7 @@ mod tests {
                 }
             );
             assert_eq!(
-                session.run_within("version", PATIENCE).unwrap_err(),
+                session.run_within("version", TIMEOUT).unwrap_err(),
                 failure,
                 "it is said again"
             );
@@ -328,9 +328,9 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_dies_in_its_panic_still_leaves_what_it_said() {
+    fn a_truncated_panic_report_is_returned() {
         let (mut session, _thread) = peer(b"\x05", &[b"\x18panic: wh"], 1000);
-        let failure = session.run_within("debug panic", PATIENCE).unwrap_err();
+        let failure = session.run_within("debug panic", TIMEOUT).unwrap_err();
         assert_eq!(
             failure,
             Failure::Panicked {
@@ -345,7 +345,7 @@ mod tests {
     fn a_peer_that_dies_is_an_end_and_not_a_time_out() {
         let (mut session, _thread) = peer(b"\x05", &[b"\x02half an ans"], 1000);
         assert!(matches!(
-            session.run_within("version", PATIENCE),
+            session.run_within("version", TIMEOUT),
             Err(Failure::Ended(_))
         ));
     }
@@ -354,7 +354,7 @@ mod tests {
     fn a_peer_that_was_never_ready_is_an_end_too() {
         let (mut session, _thread) = peer(b"boot", &[], 1000);
         assert!(matches!(
-            session.run_within("version", PATIENCE),
+            session.run_within("version", TIMEOUT),
             Err(Failure::Ended(_))
         ));
     }
@@ -363,7 +363,7 @@ mod tests {
     fn a_silent_peer_costs_the_time_it_was_given() {
         let (ours, _theirs) = UnixStream::pair().unwrap();
         let mut session = Session::over(Line::over(ours).unwrap());
-        let failure = session.run_within("version", IMPATIENCE).unwrap_err();
+        let failure = session.run_within("version", SHORT_TIMEOUT).unwrap_err();
         assert_eq!(failure.to_string(), "no prompt within 0.1 s");
         assert_eq!(failure.outcome(), crate::outcome::Outcome::TimedOut);
     }
@@ -374,12 +374,12 @@ mod tests {
         let mut session = Session::over(Line::over(ours).unwrap());
         theirs.write_all(b"\x05").unwrap();
         assert!(matches!(
-            session.run_within("slow", IMPATIENCE),
+            session.run_within("slow", SHORT_TIMEOUT),
             Err(Failure::TimedOut { .. })
         ));
         theirs.write_all(b"\x02late\n\x030\x05").unwrap();
         assert!(matches!(
-            session.run_within("version", PATIENCE),
+            session.run_within("version", TIMEOUT),
             Err(Failure::TimedOut { .. })
         ));
     }
@@ -388,7 +388,7 @@ mod tests {
     fn a_line_break_cannot_smuggle_a_second_command() {
         let (mut session, _thread) = peer(b"\x05", &[], 1000);
         assert!(matches!(
-            session.run_within("version\nreboot", PATIENCE),
+            session.run_within("version\nreboot", TIMEOUT),
             Err(Failure::Unusable(_))
         ));
     }
@@ -397,12 +397,12 @@ mod tests {
     fn a_broken_protocol_is_named() {
         let (mut session, _thread) = peer(b"\x05", &[b"\x05"], 1000);
         assert!(matches!(
-            session.run_within("version", PATIENCE),
+            session.run_within("version", TIMEOUT),
             Err(Failure::Garbled(_))
         ));
         let (mut session, _thread) = peer(b"\x02\x037", &[], 1000);
         assert!(matches!(
-            session.run_within("version", PATIENCE),
+            session.run_within("version", TIMEOUT),
             Err(Failure::Garbled(_))
         ));
     }
@@ -410,7 +410,7 @@ mod tests {
     #[test]
     fn every_byte_is_kept_in_the_log_file() {
         let (mut session, _thread) = peer(b"boot\n\x05", &[b"\x02a\n\x030"], 1000);
-        session.run_within("x", PATIENCE).unwrap();
+        session.run_within("x", TIMEOUT).unwrap();
         assert_eq!(
             std::fs::read(session.serial_log()).unwrap(),
             b"boot\n\x05\x02a\n\x030"
@@ -420,9 +420,9 @@ mod tests {
     #[test]
     fn waiting_for_the_end_passes_over_what_still_comes() {
         let (mut session, thread) = peer(b"\x05", &[b"\x02\x030", b"bye\n"], 1000);
-        assert!(session.run_within("poweroff", PATIENCE).unwrap().ok);
-        session.line.send(b"\n", Deadline::after(PATIENCE)).unwrap();
-        assert!(session.wait_for_end(PATIENCE).is_ok());
+        assert!(session.run_within("poweroff", TIMEOUT).unwrap().ok);
+        session.line.send(b"\n", Deadline::after(TIMEOUT)).unwrap();
+        assert!(session.wait_for_end(TIMEOUT).is_ok());
         assert_eq!(session.boot_log(), "bye\n");
         thread.join().unwrap();
     }

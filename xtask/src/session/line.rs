@@ -15,7 +15,7 @@ use crate::qemu::{Ending, Exit, Machine, Payload, Shape};
 use crate::workspace;
 
 /// Between the end of the serial line and the end of QEMU's process.
-const END_WITHIN: Duration = Duration::from_secs(10);
+const END_TIMEOUT: Duration = Duration::from_secs(10);
 /// A write waits only for a peer that does not read; it is tried in slices so that a deadline is kept.
 const WRITE_SLICE_MAX: Duration = Duration::from_millis(200);
 
@@ -39,7 +39,7 @@ pub struct Line {
 
 impl Line {
     /// Builds what has to be built, starts the machine and holds its serial line. The time begins after the build.
-    pub fn boot(shape: &Shape, within: Duration) -> Result<Line, Failure> {
+    pub fn boot(shape: &Shape, timeout: Duration) -> Result<Line, Failure> {
         // Before anything is built for it.
         if let Some(problem) = shape.problem() {
             return Err(Failure::Unusable(problem));
@@ -47,7 +47,7 @@ impl Line {
         let start = || {
             let kernel = kernel::ensure(shape.build)?;
             let payload = Payload::prepare(shape, &kernel)?;
-            Line::to_machine(Machine::start(shape, &payload, Deadline::after(within))?)
+            Line::to_machine(Machine::start(shape, &payload, Deadline::after(timeout))?)
         };
         start().map_err(|error: anyhow::Error| Failure::of_start(&error))
     }
@@ -100,7 +100,7 @@ impl Line {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {
                     return Ok(Received::End);
                 }
-                Err(error) if is_worth_a_retry(&error) => {}
+                Err(error) if is_retryable(&error) => {}
                 Err(error) => return Err(broken(error)),
             }
         }
@@ -127,7 +127,7 @@ impl Line {
             .map_err(broken)?;
         match self.stream.write(bytes) {
             Ok(count) => Ok(count),
-            Err(error) if is_worth_a_retry(&error) => Ok(0),
+            Err(error) if is_retryable(&error) => Ok(0),
             Err(error) if is_peer_gone(&error) => Ok(bytes.len()),
             Err(error) => Err(broken(error)),
         }
@@ -142,7 +142,7 @@ impl Line {
         let Some(machine) = &mut self.machine else {
             return unknown("its serial line closed");
         };
-        match machine.wait(Deadline::after(END_WITHIN)) {
+        match machine.wait(Deadline::after(END_TIMEOUT)) {
             Ok(Some(ending)) => ending,
             Ok(None) => unknown("its serial line closed while it still ran"),
             Err(error) => unknown(&error.to_string()),
@@ -154,7 +154,7 @@ fn broken(error: io::Error) -> Failure {
     Failure::Broken(error.to_string())
 }
 
-fn is_worth_a_retry(error: &io::Error) -> bool {
+fn is_retryable(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted

@@ -12,7 +12,7 @@ use crate::qemu::{Ending, Machine, Shape};
 pub const PROMPT: &str = "rayos> ";
 
 /// What was said while something is typed is there already.
-const SAID_WITHIN: Duration = Duration::from_millis(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub struct Terminal {
@@ -23,8 +23,8 @@ pub struct Terminal {
 
 impl Terminal {
     /// Boots a machine with an interactive shell. Nothing is waited for yet.
-    pub fn boot(shape: &Shape, within: Duration) -> Result<Terminal, Failure> {
-        Line::boot(shape, within).map(Terminal::over)
+    pub fn boot(shape: &Shape, timeout: Duration) -> Result<Terminal, Failure> {
+        Line::boot(shape, timeout).map(Terminal::over)
     }
 
     pub fn over(line: Line) -> Terminal {
@@ -36,23 +36,24 @@ impl Terminal {
 
     /// Types these bytes. What the kernel says meanwhile is read, as a terminal does: while nobody reads its answers,
     /// it takes no more commands.
-    pub fn send(&mut self, mut bytes: &[u8], within: Duration) -> Result<(), Failure> {
-        let deadline = Deadline::after(within);
+    pub fn send(&mut self, mut bytes: &[u8], timeout: Duration) -> Result<(), Failure> {
+        let deadline = Deadline::after(timeout);
         while !bytes.is_empty() {
             let count = self.line.send_some(bytes, deadline)?;
             bytes = &bytes[count..];
             while count == 0
-                && let Received::Bytes(said) = self.line.receive(Deadline::after(SAID_WITHIN))?
+                && let Received::Bytes(output) =
+                    self.line.receive(Deadline::after(DRAIN_TIMEOUT))?
             {
-                self.unread.extend(said);
+                self.unread.extend(output);
             }
         }
         Ok(())
     }
 
     /// Waits for this text and returns everything that came before it since the last wait.
-    pub fn expect(&mut self, text: &str, within: Duration) -> Result<String, Failure> {
-        let deadline = Deadline::after(within);
+    pub fn expect(&mut self, text: &str, timeout: Duration) -> Result<String, Failure> {
+        let deadline = Deadline::after(timeout);
         let wanted = text.as_bytes();
         let mut searched = 0;
         loop {
@@ -70,7 +71,7 @@ impl Terminal {
                     let waiting_for = format!("{text:?} on the serial line");
                     return Err(Failure::TimedOut {
                         waiting_for,
-                        after: within,
+                        after: timeout,
                     });
                 }
             }
@@ -78,8 +79,8 @@ impl Terminal {
     }
 
     /// Waits until the machine has ended, passing over what it still says.
-    pub fn wait_for_end(&mut self, within: Duration) -> Result<Ending, Failure> {
-        let deadline = Deadline::after(within);
+    pub fn wait_for_end(&mut self, timeout: Duration) -> Result<Ending, Failure> {
+        let deadline = Deadline::after(timeout);
         loop {
             match self.line.receive(deadline)? {
                 Received::Bytes(bytes) => self.unread.extend(bytes),
@@ -87,7 +88,7 @@ impl Terminal {
                 Received::Nothing => {
                     return Err(Failure::TimedOut {
                         waiting_for: "end of the machine".to_string(),
-                        after: within,
+                        after: timeout,
                     });
                 }
             }
@@ -123,7 +124,7 @@ mod tests {
     use std::io::Write;
     use std::os::unix::net::UnixStream;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn text_is_found_across_the_cuts_between_bytes() {
@@ -134,39 +135,39 @@ mod tests {
                 (&theirs).write_all(&[*byte]).unwrap();
             }
         });
-        assert_eq!(terminal.expect(PROMPT, PATIENCE).unwrap(), "boot\n");
-        assert_eq!(terminal.expect(PROMPT, PATIENCE).unwrap(), "hello\n");
+        assert_eq!(terminal.expect(PROMPT, TIMEOUT).unwrap(), "boot\n");
+        assert_eq!(terminal.expect(PROMPT, TIMEOUT).unwrap(), "hello\n");
         thread.join().unwrap();
         assert!(matches!(
-            terminal.expect(PROMPT, PATIENCE),
+            terminal.expect(PROMPT, TIMEOUT),
             Err(Failure::Ended(_))
         ));
         assert_eq!(terminal.unread(), "rest");
     }
 
     #[test]
-    fn whoever_types_a_lot_reads_what_is_answered_meanwhile() {
+    fn a_large_send_drains_output_meanwhile() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut terminal = Terminal::over(Line::over(ours).unwrap());
         let echo = std::thread::spawn(move || {
             std::io::copy(&mut theirs.try_clone().unwrap(), &mut theirs).unwrap()
         });
         let text = vec![b'x'; 1 << 20];
-        terminal.send(&text, PATIENCE).unwrap();
-        terminal.send(b"end", PATIENCE).unwrap();
-        assert_eq!(terminal.expect("end", PATIENCE).unwrap().len(), text.len());
+        terminal.send(&text, TIMEOUT).unwrap();
+        terminal.send(b"end", TIMEOUT).unwrap();
+        assert_eq!(terminal.expect("end", TIMEOUT).unwrap().len(), text.len());
         drop(terminal);
         echo.join().unwrap();
     }
 
     #[test]
-    fn the_end_is_waited_for_past_the_last_words() {
+    fn waiting_for_the_end_buffers_the_final_output() {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let mut terminal = Terminal::over(Line::over(ours).unwrap());
         assert!(terminal.wait_for_end(Duration::from_millis(50)).is_err());
         theirs.write_all(b"bye").unwrap();
         drop(theirs);
-        assert!(terminal.wait_for_end(PATIENCE).is_ok());
+        assert!(terminal.wait_for_end(TIMEOUT).is_ok());
         assert_eq!(terminal.unread(), "bye");
     }
 

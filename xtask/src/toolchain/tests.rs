@@ -41,7 +41,7 @@ fn an_installed_target_wins_over_every_source() {
         Some(&debian),
         &[PathBuf::from("/usr/bin/ld.lld")],
     ));
-    assert_eq!(toolchain.means, Means::InstalledTarget);
+    assert_eq!(toolchain.origin, CoreOrigin::InstalledTarget);
     assert_eq!(toolchain.linker, None);
 }
 
@@ -56,19 +56,19 @@ fn debian_serves_when_the_active_toolchain_has_neither_target_nor_source() {
         Some(&debian),
         std::slice::from_ref(&linker),
     ));
-    assert_eq!(toolchain.means, Means::DebianSource);
+    assert_eq!(toolchain.origin, CoreOrigin::DebianSource);
     assert_eq!(toolchain.rustc, PathBuf::from("/debian/rustc"));
     assert_eq!(toolchain.linker, Some(linker));
 }
 
 #[test]
-fn a_missing_linker_and_a_missing_core_are_told_apart() {
+fn a_missing_linker_is_distinguished_from_a_missing_core() {
     let scratch = Scratch::new().unwrap();
     let source_only = compiler_with(&scratch, "source", &[SOURCE]);
     let bare = compiler_with(&scratch, "bare", &[LINKER]);
     assert!(matches!(
         choose(None, Some(&source_only), &[]),
-        Search::LinkerMissing(Means::DebianSource)
+        Search::LinkerMissing(CoreOrigin::DebianSource)
     ));
     assert!(matches!(
         choose(Some(&bare), None, &[]),
@@ -79,7 +79,7 @@ fn a_missing_linker_and_a_missing_core_are_told_apart() {
 #[test]
 fn debians_cargo_never_meets_rustups_environment() {
     let toolchain = Toolchain {
-        means: Means::DebianSource,
+        origin: CoreOrigin::DebianSource,
         cargo: PathBuf::from("/usr/bin/cargo"),
         rustc: PathBuf::from("/usr/bin/rustc"),
         version: "1.96.0".to_string(),

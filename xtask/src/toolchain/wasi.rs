@@ -11,7 +11,7 @@ use anyhow::Context;
 use super::{
     Compiler, Environment, active_compiler, clean, debian_compiler, linkers_on_path, short,
 };
-use crate::examples::succeed;
+use crate::examples::run_checked;
 use crate::outcome::Unusable;
 use crate::workspace::{self, Scratch};
 
@@ -108,7 +108,7 @@ impl Wasi {
         cargo
             .current_dir(scratch.path())
             .env("RUSTC_BOOTSTRAP", "1");
-        succeed(cargo.args(["-Zbuild-std=std,panic_abort", "--target-dir", "."]))?;
+        run_checked(cargo.args(["-Zbuild-std=std,panic_abort", "--target-dir", "."]))?;
 
         let libraries = libraries(sysroot);
         let built = scratch.path().join(TARGET).join("release/deps");

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Subcommand;
-use rayos_kernel::cluster::notary::Document;
+use rayos_kernel::cluster::notary::NotaryDocument;
 
 use xtask::attest::bank::{hex, parse_hex};
 use xtask::attest::evidence::Files;
@@ -48,11 +48,11 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         quote,
     } = &options.action;
     let text = read(file)?;
-    let document = Document::find(&text)
+    let document = NotaryDocument::find(&text)
         .map_err(|error| Unusable(format!("{}: no certificate: {error}", file.display())))?;
-    match judge(&document, ledger.as_deref()) {
-        Ok(praise) => {
-            println!("{praise}");
+    match verify_certificate(&document, ledger.as_deref()) {
+        Ok(summary) => {
+            println!("{summary}");
             if let Some(directory) = quote {
                 write_quote(&document.certificate.text, directory)?;
             }
@@ -65,7 +65,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
 }
 
-fn judge(document: &Document, ledger: Option<&str>) -> Result<String, String> {
+fn verify_certificate(document: &NotaryDocument, ledger: Option<&str>) -> Result<String, String> {
     document.verify().map_err(|error| error.to_string())?;
     let name = document.ledger().to_string();
     if ledger.is_some_and(|ledger| !ledger.eq_ignore_ascii_case(&name)) {

@@ -17,13 +17,13 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 /// The capabilities that have a bit: the first eight.
 const CACHED: CapabilitySet = CapabilitySet::from_bits(0xff);
-const LIMITED_SHIFT: u32 = 16;
+const CONSTRAINED_SHIFT: u32 = 16;
 
-pub struct Cache {
+pub struct CapabilityCache {
     words: [AtomicU64; SUBJECTS_MAX],
 }
 
-impl Cache {
+impl CapabilityCache {
     pub const fn new() -> Self {
         Self {
             words: [const { AtomicU64::new(0) }; SUBJECTS_MAX],
@@ -41,22 +41,27 @@ impl Cache {
     /// that a flood of denied operations costs no search.
     pub fn may_hold(&self, subject: Subject, capability: Capability) -> bool {
         let word = self.words[subject.index()].load(Ordering::Acquire);
-        let either = CapabilitySet::from_bits((word | word >> LIMITED_SHIFT) as u16);
+        let either = CapabilitySet::from_bits((word | word >> CONSTRAINED_SHIFT) as u16);
         !CACHED.contains(capability) || either.contains(capability)
     }
 
-    pub(super) fn write(&self, place: usize, free: CapabilitySet, limited: CapabilitySet) {
-        self.words[place].store(Self::word(free, limited), Ordering::Release);
+    pub(super) fn write(
+        &self,
+        index: usize,
+        unconstrained: CapabilitySet,
+        constrained: CapabilitySet,
+    ) {
+        self.words[index].store(Self::word(unconstrained, constrained), Ordering::Release);
     }
 
-    pub(super) fn word(free: CapabilitySet, limited: CapabilitySet) -> u64 {
-        let free = free.intersection(CACHED);
-        let limited = limited.intersection(CACHED).without(free);
-        u64::from(free.bits()) | u64::from(limited.bits()) << LIMITED_SHIFT
+    pub(super) fn word(unconstrained: CapabilitySet, constrained: CapabilitySet) -> u64 {
+        let unconstrained = unconstrained.intersection(CACHED);
+        let constrained = constrained.intersection(CACHED).without(unconstrained);
+        u64::from(unconstrained.bits()) | u64::from(constrained.bits()) << CONSTRAINED_SHIFT
     }
 
     #[cfg(test)]
-    pub(super) fn read(&self, place: usize) -> u64 {
-        self.words[place].load(Ordering::Acquire)
+    pub(super) fn read(&self, index: usize) -> u64 {
+        self.words[index].load(Ordering::Acquire)
     }
 }

@@ -6,12 +6,12 @@ use crate::subject::Subject;
 use crate::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
-    Grant(Order),
+pub enum GrantChange {
+    Grant(GrantRequest),
     /// Delegates a part of the right `source` on behalf of its holder.
     Delegate {
         source: u64,
-        order: Order,
+        request: GrantRequest,
     },
     /// Ends a right and everything delegated from it.
     Revoke {
@@ -26,7 +26,7 @@ pub enum Change {
 
 /// A right to create, with its time to live.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Order {
+pub struct GrantRequest {
     pub to: Subject,
     pub capabilities: CapabilitySet,
     pub time_to_live: Duration,

@@ -1,8 +1,8 @@
 //! The full check: may a subject do this now, and by which right?
 
-use super::condition::Use;
+use super::active_constraint::ResourceDemand;
+use super::denial::CapabilityDenial;
 use super::grants::Grants;
-use super::refusal::Refusal;
 use super::right::Right;
 use super::{Capability, CapabilitySet};
 use crate::fixed::{Handle, Vec};
@@ -12,7 +12,7 @@ use crate::time::Instant;
 
 /// An operation to check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Asked {
+pub struct CapabilityRequest {
     pub subject: Subject,
     pub capability: Capability,
     /// The remote port; `None` for packets without ports. 0, which no range contains, for a
@@ -21,7 +21,7 @@ pub struct Asked {
     pub bytes: u64,
 }
 
-impl Asked {
+impl CapabilityRequest {
     /// An operation without port and data.
     pub const fn of(subject: Subject, capability: Capability) -> Self {
         Self {
@@ -32,8 +32,8 @@ impl Asked {
         }
     }
 
-    fn used(&self) -> Use {
-        Use {
+    fn demand(&self) -> ResourceDemand {
+        ResourceDemand {
             is_net: self.capability == Capability::Net,
             port: self.port,
             bytes: self.bytes,
@@ -43,7 +43,7 @@ impl Asked {
 
 /// What allows an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Basis {
+pub enum AccessBasis {
     Standing,
     /// The number of a grant or delegation.
     Right(u64),
@@ -51,19 +51,19 @@ pub enum Basis {
 
 /// The operation is allowed.
 #[derive(PartialEq, Eq, Debug)]
-pub struct Passed {
+pub struct CapabilityPermit {
     /// `None` if the fast check allowed it.
-    pub basis: Option<Basis>,
+    pub basis: Option<AccessBasis>,
     /// To be released when the operation ends, if a constraint limits concurrency.
-    pub ticket: Option<Ticket>,
+    pub ticket: Option<ConcurrencyTicket>,
 }
 
 /// The concurrency slots that an operation occupies, one for each such constraint in the
 /// delegation chain.
 #[must_use = "its places are taken until it is released"]
 #[derive(PartialEq, Eq, Debug)]
-pub struct Ticket {
-    places: Vec<Handle, { DELEGATION_HOPS_MAX + 1 }>,
+pub struct ConcurrencyTicket {
+    slots: Vec<Handle, { DELEGATION_HOPS_MAX + 1 }>,
 }
 
 impl Grants {
@@ -77,7 +77,7 @@ impl Grants {
 
     /// The fast check of one capability, after ending expired rights; counted if it passes.
     #[inline]
-    pub fn pass(&mut self, now: Instant, subject: Subject, capability: Capability) -> bool {
+    pub fn check_fast(&mut self, now: Instant, subject: Subject, capability: Capability) -> bool {
         self.on_time(now);
         let has_passed = self.cache.allows(subject, capability.into());
         if has_passed && let Some(count) = self.passes[subject.index()].get_mut(capability.index())
@@ -94,53 +94,61 @@ impl Grants {
     }
 
     /// The full check. An allowed operation uses up its constraints.
-    pub fn ask(&mut self, now: Instant, asked: &Asked) -> Result<Passed, Refusal> {
-        let (subject, capability) = (asked.subject, asked.capability);
-        if self.pass(now, subject, capability) {
-            return Ok(Passed {
+    pub fn check(
+        &mut self,
+        now: Instant,
+        request: &CapabilityRequest,
+    ) -> Result<CapabilityPermit, CapabilityDenial> {
+        let (subject, capability) = (request.subject, request.capability);
+        if self.check_fast(now, subject, capability) {
+            return Ok(CapabilityPermit {
                 basis: None,
                 ticket: None,
             });
         }
-        let found = self.explain(now, asked);
+        let found = self.explain(now, request);
         let right = match found {
-            Ok(Basis::Right(number)) => Some(number),
+            Ok(AccessBasis::Right(number)) => Some(number),
             _ => None,
         };
         self.events
             .on_check(now, subject, capability, found.is_ok(), right);
         let basis = found?;
-        Ok(Passed {
+        Ok(CapabilityPermit {
             basis: Some(basis),
-            ticket: right.and_then(|number| self.take(now, number, asked)),
+            ticket: right.and_then(|number| self.charge(now, number, request)),
         })
     }
 
     /// Which right allows it, or why none does. Uses up and counts nothing.
-    pub fn explain(&self, now: Instant, asked: &Asked) -> Result<Basis, Refusal> {
-        let (subject, capability) = (asked.subject, asked.capability);
+    pub fn explain(
+        &self,
+        now: Instant,
+        request: &CapabilityRequest,
+    ) -> Result<AccessBasis, CapabilityDenial> {
+        let (subject, capability) = (request.subject, request.capability);
         if !self.mandatory(subject).contains(capability) {
-            return Err(Refusal::Policy);
+            return Err(CapabilityDenial::Policy);
         }
         if self.standing(subject).contains(capability) {
-            return Ok(Basis::Standing);
+            return Ok(AccessBasis::Standing);
         }
         if !self.cache.may_hold(subject, capability) {
-            return Err(Refusal::NotHeld);
+            return Err(CapabilityDenial::NotHeld);
         }
         let rights = || {
             let rights = self.rights.iter();
             rights.filter(|right| right.covers(subject, capability) && right.expires_at > now)
         };
-        let mut free = rights().filter(|right| !right.limited().contains(capability));
-        if let Some(right) = free.next() {
-            return Ok(Basis::Right(right.number));
+        let mut unconstrained = rights().filter(|right| !right.constrained().contains(capability));
+        if let Some(right) = unconstrained.next() {
+            return Ok(AccessBasis::Right(right.number));
         }
-        let mut nearest = Refusal::NotHeld;
+        let mut nearest = CapabilityDenial::NotHeld;
         for right in rights() {
-            match self.check_chain(now, right, asked) {
-                Ok(()) => return Ok(Basis::Right(right.number)),
-                Err(refusal) => nearest = nearest.nearer(refusal),
+            match self.check_chain(now, right, request) {
+                Ok(()) => return Ok(AccessBasis::Right(right.number)),
+                Err(denial) => nearest = nearest.nearer(denial),
             }
         }
         Err(nearest)
@@ -157,48 +165,58 @@ impl Grants {
     }
 
     /// Ends an operation.
-    pub fn release(&mut self, ticket: Ticket) {
-        for place in &ticket.places {
-            self.conditions.give_back_place(*place);
+    pub fn release(&mut self, ticket: ConcurrencyTicket) {
+        for slot in &ticket.slots {
+            self.conditions.release_slot(*slot);
         }
     }
 
     /// Undoes the check of an operation that was not carried out.
-    pub fn take_back(&mut self, asked: &Asked, passed: Passed) {
-        if let Some(Basis::Right(number)) = passed.basis {
+    pub fn refund(&mut self, request: &CapabilityRequest, permit: CapabilityPermit) {
+        if let Some(AccessBasis::Right(number)) = permit.basis {
             for right in self.rights.chain(number) {
                 for condition in &right.conditions {
-                    self.conditions.give_back_bytes(*condition, asked.bytes);
+                    self.conditions.refund_bytes(*condition, request.bytes);
                 }
             }
         }
-        if let Some(ticket) = passed.ticket {
+        if let Some(ticket) = permit.ticket {
             self.release(ticket);
         }
     }
 
     /// Checks the constraints of the right and of everything it was delegated from.
-    fn check_chain(&self, now: Instant, right: &Right, asked: &Asked) -> Result<(), Refusal> {
-        let used = asked.used();
+    fn check_chain(
+        &self,
+        now: Instant,
+        right: &Right,
+        request: &CapabilityRequest,
+    ) -> Result<(), CapabilityDenial> {
+        let demand = request.demand();
         for right in self.rights.chain(right.number) {
             for condition in &right.conditions {
-                self.conditions.check(now, *condition, used)?;
+                self.conditions.check(now, *condition, demand)?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, now: Instant, number: u64, asked: &Asked) -> Option<Ticket> {
-        let used = asked.used();
-        let mut places = Vec::new();
+    fn charge(
+        &mut self,
+        now: Instant,
+        number: u64,
+        request: &CapabilityRequest,
+    ) -> Option<ConcurrencyTicket> {
+        let demand = request.demand();
+        let mut slots = Vec::new();
         for right in self.rights.chain(number) {
             for condition in &right.conditions {
-                if self.conditions.take(now, *condition, used) {
-                    let kept = places.push(*condition);
-                    crate::invariant!(kept.is_ok(), "a chain is longer than it can be");
+                if self.conditions.charge(now, *condition, demand) {
+                    let pushed = slots.push(*condition);
+                    crate::invariant!(pushed.is_ok(), "a chain is longer than it can be");
                 }
             }
         }
-        (!places.is_empty()).then_some(Ticket { places })
+        (!slots.is_empty()).then_some(ConcurrencyTicket { slots })
     }
 }

@@ -64,7 +64,7 @@ impl Constraints {
     }
 
     /// The capabilities that any of these constraints applies to.
-    pub fn limited(&self, capabilities: CapabilitySet) -> CapabilitySet {
+    pub fn constrained(&self, capabilities: CapabilitySet) -> CapabilitySet {
         let net = match self.ports {
             Some(_) => CapabilitySet::of(Capability::Net),
             None => CapabilitySet::NONE,
@@ -86,31 +86,31 @@ impl Constraints {
 
     /// Is any of them looser than the source's?
     pub fn is_looser_than(&self, source: &Self) -> bool {
-        fn is_more<T: PartialOrd>(own: Option<T>, source: Option<T>) -> bool {
+        fn exceeds<T: PartialOrd>(own: Option<T>, source: Option<T>) -> bool {
             own.zip(source).is_some_and(|(own, source)| own > source)
         }
         let ports = self.ports.zip(source.ports);
         ports.is_some_and(|(own, source)| !source.contains_all(own))
-            || is_more(self.bandwidth_bytes_per_s, source.bandwidth_bytes_per_s)
-            || is_more(self.concurrency, source.concurrency)
+            || exceeds(self.bandwidth_bytes_per_s, source.bandwidth_bytes_per_s)
+            || exceeds(self.concurrency, source.concurrency)
     }
 }
 
 /// As typed in the shell, or `none`.
 impl fmt::Display for Constraints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut gap = "";
+        let mut separator = "";
         if let Some(ports) = self.ports {
             write!(f, "ports={ports}")?;
-            gap = " ";
+            separator = " ";
         }
         if let Some(bytes) = self.bandwidth_bytes_per_s {
-            write!(f, "{gap}bandwidth={bytes}")?;
-            gap = " ";
+            write!(f, "{separator}bandwidth={bytes}")?;
+            separator = " ";
         }
         match self.concurrency {
-            Some(most) => write!(f, "{gap}concurrency={most}"),
-            None if gap.is_empty() => f.write_str("none"),
+            Some(max) => write!(f, "{separator}concurrency={max}"),
+            None if separator.is_empty() => f.write_str("none"),
             None => Ok(()),
         }
     }

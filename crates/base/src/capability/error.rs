@@ -4,15 +4,15 @@ use core::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum GrantError {
-    NothingNamed,
-    NoTimeToLive,
+    NoCapabilities,
+    InvalidTimeToLive,
     PortsWithoutNet,
     NoSuchRight,
     NotTheHolder,
-    DoesNotHold,
+    NotInSource,
     TooManyHops,
-    Circle,
-    LongerThanSource,
+    Cycle,
+    OutlivesSource,
     LooserConstraint,
     LastAdministrator,
     GrantsFull,
@@ -22,15 +22,15 @@ pub enum GrantError {
 
 impl GrantError {
     pub const ALL: [Self; 14] = [
-        Self::NothingNamed,
-        Self::NoTimeToLive,
+        Self::NoCapabilities,
+        Self::InvalidTimeToLive,
         Self::PortsWithoutNet,
         Self::NoSuchRight,
         Self::NotTheHolder,
-        Self::DoesNotHold,
+        Self::NotInSource,
         Self::TooManyHops,
-        Self::Circle,
-        Self::LongerThanSource,
+        Self::Cycle,
+        Self::OutlivesSource,
         Self::LooserConstraint,
         Self::LastAdministrator,
         Self::GrantsFull,
@@ -40,8 +40,8 @@ impl GrantError {
 
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::NothingNamed => "no capability given; name at least one, such as NET",
-            Self::NoTimeToLive => {
+            Self::NoCapabilities => "no capability given; name at least one, such as NET",
+            Self::InvalidTimeToLive => {
                 "the time to live must be between 1 second and 30 days, such as 10min or 2h"
             }
             Self::PortsWithoutNet => "ports= applies only to NET; add NET or remove the constraint",
@@ -49,14 +49,14 @@ impl GrantError {
             Self::NotTheHolder => {
                 "only its holder, its grantor or an administrator can do that; see cap list"
             }
-            Self::DoesNotHold => {
+            Self::NotInSource => {
                 "cannot delegate a capability that the source does not have; see cap list"
             }
             Self::TooManyHops => {
                 "the delegation chain is full (3 delegations at most); delegate from an earlier link"
             }
-            Self::Circle => "that subject is already in the delegation chain; choose another one",
-            Self::LongerThanSource => {
+            Self::Cycle => "that subject is already in the delegation chain; choose another one",
+            Self::OutlivesSource => {
                 "a delegation cannot outlive its source; use a shorter time to live"
             }
             Self::LooserConstraint => {

@@ -18,7 +18,7 @@ const MERGE_WITHIN: Duration = Duration::from_secs(1);
 const RESULTS: usize = 2;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum EventKind {
+pub enum CapabilityEventKind {
     Grant,
     Revoke,
     Delegate,
@@ -27,7 +27,7 @@ pub enum EventKind {
     CheckFail,
 }
 
-impl EventKind {
+impl CapabilityEventKind {
     pub const ALL: [Self; 6] = [
         Self::Grant,
         Self::Revoke,
@@ -50,9 +50,9 @@ impl EventKind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Event {
+pub struct CapabilityEvent {
     pub at: Instant,
-    pub kind: EventKind,
+    pub kind: CapabilityEventKind,
     /// The holder of the right, or the subject of the check.
     pub subject: Subject,
     pub capabilities: CapabilitySet,
@@ -62,32 +62,32 @@ pub struct Event {
     /// Who did it; `None` for expiry and checks.
     pub by: Option<Subject>,
     /// The number of merged checks.
-    pub times: u64,
+    pub count: u64,
 }
 
-pub struct Events {
-    ring: VecDeque<Event>,
-    forgotten: u64,
+pub struct CapabilityEventLog {
+    ring: VecDeque<CapabilityEvent>,
+    dropped: u64,
     /// The number of the latest check of each subject, capability and result, plus one.
     newest: Sparse<[[u64; RESULTS]; Capability::ALL.len()]>,
-    counts: [u64; EventKind::ALL.len()],
+    counts: [u64; CapabilityEventKind::ALL.len()],
 }
 
-impl Events {
+impl CapabilityEventLog {
     pub fn new() -> Self {
         Self {
             ring: VecDeque::with_capacity(CAPABILITY_EVENTS_MAX),
-            forgotten: 0,
+            dropped: 0,
             newest: Sparse::default(),
-            counts: [0; EventKind::ALL.len()],
+            counts: [0; CapabilityEventKind::ALL.len()],
         }
     }
 
-    pub fn push(&mut self, event: Event) {
-        self.counts[event.kind as usize] += event.times;
+    pub fn push(&mut self, event: CapabilityEvent) {
+        self.counts[event.kind as usize] += event.count;
         if self.ring.len() == CAPABILITY_EVENTS_MAX {
             self.ring.pop_front();
-            self.forgotten += 1;
+            self.dropped += 1;
         }
         self.ring.push_back(event);
     }
@@ -102,45 +102,45 @@ impl Events {
         right: Option<u64>,
     ) {
         let kind = match has_passed {
-            true => EventKind::CheckPass,
-            false => EventKind::CheckFail,
+            true => CapabilityEventKind::CheckPass,
+            false => CapabilityEventKind::CheckFail,
         };
-        let place = (subject.index(), capability.index(), usize::from(has_passed));
-        let newest = self.newest[place.0][place.1][place.2];
-        let number = newest.checked_sub(1 + self.forgotten);
+        let key = (subject.index(), capability.index(), usize::from(has_passed));
+        let newest = self.newest[key.0][key.1][key.2];
+        let number = newest.checked_sub(1 + self.dropped);
         let event = number.and_then(|number| self.ring.get_mut(number as usize));
         if let Some(event) = event
             && at.since(event.at) < MERGE_WITHIN
         {
-            event.times += 1;
+            event.count += 1;
             event.right = right;
             self.counts[kind as usize] += 1;
             return;
         }
-        self.push(Event {
+        self.push(CapabilityEvent {
             at,
             kind,
             subject,
             capabilities: capability.into(),
             right,
             by: None,
-            times: 1,
+            count: 1,
         });
-        let number = self.forgotten + self.ring.len() as u64;
-        self.newest[place.0][place.1][place.2] = number;
+        let number = self.dropped + self.ring.len() as u64;
+        self.newest[key.0][key.1][key.2] = number;
     }
 
     /// Oldest first.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Event> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &CapabilityEvent> {
         self.ring.iter()
     }
 
-    pub const fn forgotten(&self) -> u64 {
-        self.forgotten
+    pub const fn dropped(&self) -> u64 {
+        self.dropped
     }
 
     /// Events of a kind since boot, including merged ones.
-    pub const fn count(&self, kind: EventKind) -> u64 {
+    pub const fn count(&self, kind: CapabilityEventKind) -> u64 {
         self.counts[kind as usize]
     }
 

@@ -9,12 +9,12 @@
 //! its source; when a call returns, the cache agrees with the rights; every change has a
 //! version.
 
-use super::cache::Cache;
-use super::change::{Change, Order};
-use super::condition::Conditions;
+use super::active_constraint::ActiveConstraints;
+use super::cache::CapabilityCache;
+use super::change::{GrantChange, GrantRequest};
 use super::constraint::Constraints;
 use super::error::GrantError;
-use super::events::{Event, EventKind, Events};
+use super::events::{CapabilityEvent, CapabilityEventKind, CapabilityEventLog};
 use super::right::{Right, Rights};
 use super::{Capability, CapabilitySet};
 use crate::limits::{DELEGATION_HOPS_MAX, SUBJECTS_MAX};
@@ -31,13 +31,13 @@ const TIME_TO_LIVE_MAX: Duration = Duration::from_secs(30 * 86_400);
 const CACHED: usize = 8;
 
 pub struct Grants {
-    pub(super) cache: Box<Cache>,
+    pub(super) cache: Box<CapabilityCache>,
     standing: [CapabilitySet; SUBJECTS_MAX],
     /// What the security policy allows each subject at most.
     mandatory: [CapabilitySet; SUBJECTS_MAX],
     pub(super) rights: Rights,
-    pub(super) conditions: Conditions,
-    pub(super) events: Events,
+    pub(super) conditions: ActiveConstraints,
+    pub(super) events: CapabilityEventLog,
     /// Passed fast checks, by subject and capability.
     pub(super) passes: Sparse<[u64; CACHED]>,
     /// The standard subjects and all that ever held a right; new ones go to the end.
@@ -57,12 +57,12 @@ impl Grants {
             standing[subject.index()] = CapabilitySet::ALL;
         }
         let mut grants = Self {
-            cache: Box::new(Cache::new()),
+            cache: Box::new(CapabilityCache::new()),
             standing,
             mandatory: [CapabilitySet::ALL; SUBJECTS_MAX],
             rights: Rights::default(),
-            conditions: Conditions::default(),
-            events: Events::new(),
+            conditions: ActiveConstraints::default(),
+            events: CapabilityEventLog::new(),
             passes: Sparse::default(),
             subjects: Subject::all().filter(|it| it.is_standard()).collect(),
             version: 0,
@@ -70,7 +70,7 @@ impl Grants {
             next_due: None,
             refused: 0,
         };
-        grants.settle();
+        grants.recompute();
         grants
     }
 
@@ -82,13 +82,15 @@ impl Grants {
         &mut self,
         now: Instant,
         by: Subject,
-        change: &Change,
+        change: &GrantChange,
     ) -> Result<Option<u64>, GrantError> {
         match change {
-            Change::Grant(order) => self.grant(now, by, order).map(Some),
-            Change::Delegate { source, order } => self.delegate(now, by, *source, order).map(Some),
-            Change::Revoke { number } => self.revoke(now, by, *number).map(|()| None),
-            Change::SetStanding {
+            GrantChange::Grant(request) => self.grant(now, by, request).map(Some),
+            GrantChange::Delegate { source, request } => {
+                self.delegate(now, by, *source, request).map(Some)
+            }
+            GrantChange::Revoke { number } => self.revoke(now, by, *number).map(|()| None),
+            GrantChange::SetStanding {
                 subject,
                 capabilities,
             } => self
@@ -97,11 +99,16 @@ impl Grants {
         }
     }
 
-    pub fn grant(&mut self, now: Instant, by: Subject, order: &Order) -> Result<u64, GrantError> {
+    pub fn grant(
+        &mut self,
+        now: Instant,
+        by: Subject,
+        request: &GrantRequest,
+    ) -> Result<u64, GrantError> {
         self.on_time(now);
-        let checked = check_order(order);
-        let made = checked.and_then(|()| self.make(now, by, order, None));
-        self.counted(made)
+        let checked = check_request(request);
+        let created = checked.and_then(|()| self.create(now, by, request, None));
+        self.count_if_refused(created)
     }
 
     /// Delegates a part of a right on behalf of its holder.
@@ -110,12 +117,13 @@ impl Grants {
         now: Instant,
         by: Subject,
         source: u64,
-        order: &Order,
+        request: &GrantRequest,
     ) -> Result<u64, GrantError> {
         self.on_time(now);
-        let checked = check_order(order).and_then(|()| self.check_source(now, by, source, order));
-        let made = checked.and_then(|()| self.make(now, by, order, Some(source)));
-        self.counted(made)
+        let checked =
+            check_request(request).and_then(|()| self.check_source(now, by, source, request));
+        let created = checked.and_then(|()| self.create(now, by, request, Some(source)));
+        self.count_if_refused(created)
     }
 
     /// Ends a right and everything delegated from it before it returns.
@@ -123,12 +131,12 @@ impl Grants {
         self.on_time(now);
         let checked = match self.rights.find(number) {
             None => Err(GrantError::NoSuchRight),
-            Some(right) if self.may_end(by, right) => Ok(()),
+            Some(right) if self.may_revoke(by, right) => Ok(()),
             Some(_) => Err(GrantError::NotTheHolder),
         };
-        self.counted(checked)?;
-        self.end(now, number, EventKind::Revoke, Some(by));
-        self.settle();
+        self.count_if_refused(checked)?;
+        self.end(now, number, CapabilityEventKind::Revoke, Some(by));
+        self.recompute();
         Ok(())
     }
 
@@ -141,29 +149,32 @@ impl Grants {
         capabilities: CapabilitySet,
     ) -> Result<(), GrantError> {
         self.on_time(now);
-        let place = subject.index();
-        let before = self.standing[place];
-        let (added, taken) = (capabilities.without(before), before.without(capabilities));
-        if taken.contains(Capability::Administer) && self.is_last_administrator(subject) {
-            return self.counted(Err(GrantError::LastAdministrator));
+        let index = subject.index();
+        let before = self.standing[index];
+        let (added, removed) = (capabilities.without(before), before.without(capabilities));
+        if removed.contains(Capability::Administer) && self.is_last_administrator(subject) {
+            return self.count_if_refused(Err(GrantError::LastAdministrator));
         }
-        self.standing[place] = capabilities;
-        self.list(subject);
-        for (kind, changed) in [(EventKind::Grant, added), (EventKind::Revoke, taken)] {
+        self.standing[index] = capabilities;
+        self.track_subject(subject);
+        for (kind, changed) in [
+            (CapabilityEventKind::Grant, added),
+            (CapabilityEventKind::Revoke, removed),
+        ] {
             if !changed.is_empty() {
-                self.events.push(Event {
+                self.events.push(CapabilityEvent {
                     at: now,
                     kind,
                     subject,
                     capabilities: changed,
                     right: None,
                     by: Some(by),
-                    times: 1,
+                    count: 1,
                 });
             }
         }
         if before != capabilities {
-            self.settle();
+            self.recompute();
         }
         Ok(())
     }
@@ -172,7 +183,7 @@ impl Grants {
     pub fn set_mandatory(&mut self, subject: Subject, allowed: CapabilitySet) {
         let before = core::mem::replace(&mut self.mandatory[subject.index()], allowed);
         if before != allowed {
-            self.settle();
+            self.recompute();
         }
     }
 
@@ -181,10 +192,10 @@ impl Grants {
         if self.next_due.is_none_or(|due| now < due) {
             return;
         }
-        while let Some(number) = self.rights.due(now) {
-            self.end(now, number, EventKind::Expire, None);
+        while let Some(number) = self.rights.find_expired(now) {
+            self.end(now, number, CapabilityEventKind::Expire, None);
         }
-        self.settle();
+        self.recompute();
     }
 
     /// When the next right expires.
@@ -220,31 +231,31 @@ impl Grants {
     }
 
     /// How many rights were delegated from this one, directly or not.
-    pub fn heirs(&self, number: u64) -> usize {
-        let hangs = |right: &&Right| {
+    pub fn descendant_count(&self, number: u64) -> usize {
+        let is_descendant = |right: &&Right| {
             let mut sources = self.rights.chain(right.number).skip(1);
             sources.any(|source| source.number == number)
         };
-        self.rights.iter().filter(hangs).count()
+        self.rights.iter().filter(is_descendant).count()
     }
 
     /// Operations in flight under the right's own concurrency constraint.
-    pub fn running(&self, right: &Right) -> Option<u32> {
+    pub fn in_flight(&self, right: &Right) -> Option<u32> {
         let mut own = right.conditions.iter();
-        own.find_map(|handle| self.conditions.running(*handle))
+        own.find_map(|handle| self.conditions.in_flight(*handle))
     }
 
     /// Oldest first.
-    pub fn events(&self) -> impl ExactSizeIterator<Item = &Event> {
+    pub fn events(&self) -> impl ExactSizeIterator<Item = &CapabilityEvent> {
         self.events.iter()
     }
 
-    pub const fn events_forgotten(&self) -> u64 {
-        self.events.forgotten()
+    pub const fn events_dropped(&self) -> u64 {
+        self.events.dropped()
     }
 
     /// Events of a kind since boot, including merged ones.
-    pub const fn count(&self, kind: EventKind) -> u64 {
+    pub const fn count(&self, kind: CapabilityEventKind) -> u64 {
         self.events.count(kind)
     }
 
@@ -264,13 +275,13 @@ impl Grants {
         &self.subjects
     }
 
-    fn list(&mut self, subject: Subject) {
+    fn track_subject(&mut self, subject: Subject) {
         if !self.subjects.contains(&subject) {
             self.subjects.push(subject);
         }
     }
 
-    fn counted<T>(&mut self, result: Result<T, GrantError>) -> Result<T, GrantError> {
+    fn count_if_refused<T>(&mut self, result: Result<T, GrantError>) -> Result<T, GrantError> {
         self.refused += u64::from(result.is_err());
         result
     }
@@ -280,21 +291,21 @@ impl Grants {
         now: Instant,
         by: Subject,
         source: u64,
-        order: &Order,
+        request: &GrantRequest,
     ) -> Result<(), GrantError> {
         let right = self.rights.find(source).ok_or(GrantError::NoSuchRight)?;
         let mut chain = self.rights.chain(source);
         if by != right.to && !self.is_administrator(by) {
             Err(GrantError::NotTheHolder)
-        } else if !right.capabilities.contains_all(order.capabilities) {
-            Err(GrantError::DoesNotHold)
+        } else if !right.capabilities.contains_all(request.capabilities) {
+            Err(GrantError::NotInSource)
         } else if right.hops == DELEGATION_HOPS_MAX {
             Err(GrantError::TooManyHops)
-        } else if chain.any(|earlier| earlier.to == order.to) {
-            Err(GrantError::Circle)
-        } else if now + order.time_to_live > right.expires_at {
-            Err(GrantError::LongerThanSource)
-        } else if order.constraints.is_looser_than(&right.effective) {
+        } else if chain.any(|earlier| earlier.to == request.to) {
+            Err(GrantError::Cycle)
+        } else if now + request.time_to_live > right.expires_at {
+            Err(GrantError::OutlivesSource)
+        } else if request.constraints.is_looser_than(&right.effective) {
             Err(GrantError::LooserConstraint)
         } else {
             Ok(())
@@ -302,94 +313,95 @@ impl Grants {
     }
 
     /// Creates the right of a valid order.
-    fn make(
+    fn create(
         &mut self,
         now: Instant,
         by: Subject,
-        order: &Order,
+        request: &GrantRequest,
         source: Option<u64>,
     ) -> Result<u64, GrantError> {
         let (full, kind) = match source {
-            None => (GrantError::GrantsFull, EventKind::Grant),
-            Some(_) => (GrantError::DelegationsFull, EventKind::Delegate),
+            None => (GrantError::GrantsFull, CapabilityEventKind::Grant),
+            Some(_) => (GrantError::DelegationsFull, CapabilityEventKind::Delegate),
         };
-        self.rights.room(source).map_err(|_| full)?;
-        let conditions = self.conditions.add(&order.constraints);
+        self.rights.check_capacity(source).map_err(|_| full)?;
+        let conditions = self.conditions.add(&request.constraints);
         let conditions = conditions.map_err(|_| GrantError::ConstraintsFull)?;
-        let above = source.and_then(|source| self.rights.find(source));
-        let (hops, above) = match above {
+        let parent = source.and_then(|source| self.rights.find(source));
+        let (hops, parent) = match parent {
             None => (0, Constraints::NONE),
             Some(right) => (right.hops + 1, right.effective),
         };
         let number = self.next_number;
         self.next_number += 1;
-        self.list(order.to);
+        self.track_subject(request.to);
         self.rights.push(Right {
             number,
-            to: order.to,
-            capabilities: order.capabilities,
-            expires_at: now + order.time_to_live,
+            to: request.to,
+            capabilities: request.capabilities,
+            expires_at: now + request.time_to_live,
             by,
             version: self.version + 1,
             source,
             hops,
-            constraints: order.constraints,
-            effective: order.constraints.within(above),
+            constraints: request.constraints,
+            effective: request.constraints.within(parent),
             conditions,
         });
-        self.events.push(Event {
+        self.events.push(CapabilityEvent {
             at: now,
             kind,
-            subject: order.to,
-            capabilities: order.capabilities,
+            subject: request.to,
+            capabilities: request.capabilities,
             right: Some(number),
             by: Some(by),
-            times: 1,
+            count: 1,
         });
-        self.settle();
+        self.recompute();
         Ok(number)
     }
 
     /// Removes a right and everything delegated from it; the caller updates the cache.
-    fn end(&mut self, at: Instant, number: u64, kind: EventKind, by: Option<Subject>) {
+    fn end(&mut self, at: Instant, number: u64, kind: CapabilityEventKind, by: Option<Subject>) {
         let (conditions, events) = (&mut self.conditions, &mut self.events);
         self.rights.remove_tree(number, &mut |right| {
             conditions.remove(&right.conditions);
-            events.push(Event {
+            events.push(CapabilityEvent {
                 at,
                 kind,
                 subject: right.to,
                 capabilities: right.capabilities,
                 right: Some(right.number),
                 by,
-                times: 1,
+                count: 1,
             });
         });
     }
 
     /// After each change: updates the version, the cache and the next deadline.
-    fn settle(&mut self) {
+    fn recompute(&mut self) {
         self.version += 1;
         self.next_due = self.rights.next_deadline();
-        let mut limited = [CapabilitySet::NONE; SUBJECTS_MAX];
-        let mut free = self.standing;
+        let mut constrained = [CapabilitySet::NONE; SUBJECTS_MAX];
+        let mut unconstrained = self.standing;
         for right in self.rights.iter() {
-            let place = right.to.index();
-            let under = right.limited();
-            limited[place] = limited[place] | under;
-            free[place] = free[place] | right.capabilities.without(under);
+            let index = right.to.index();
+            let right_constrained = right.constrained();
+            constrained[index] = constrained[index] | right_constrained;
+            unconstrained[index] =
+                unconstrained[index] | right.capabilities.without(right_constrained);
         }
-        for place in self.subjects.iter().map(|subject| subject.index()) {
-            let allowed = self.mandatory[place];
-            let free = free[place].intersection(allowed);
-            let limited = limited[place].intersection(allowed);
-            self.cache.write(place, free, limited);
+        for index in self.subjects.iter().map(|subject| subject.index()) {
+            let allowed = self.mandatory[index];
+            let unconstrained = unconstrained[index].intersection(allowed);
+            let constrained = constrained[index].intersection(allowed);
+            self.cache.write(index, unconstrained, constrained);
         }
     }
 
     /// May `by` end the right? Its holder, its grantor, the holder of its source and
     /// administrators may.
-    fn may_end(&self, by: Subject, right: &Right) -> bool {
+    fn may_revoke(&self, by: Subject, right: &Right) -> bool {
         let source = right.source.and_then(|source| self.rights.find(source));
         by == right.to
             || by == right.by
@@ -402,9 +414,10 @@ impl Grants {
     }
 
     fn is_last_administrator(&self, subject: Subject) -> bool {
-        let mut others = Subject::all().filter(|other| *other != subject && can_type(*other));
+        let mut others =
+            Subject::all().filter(|other| *other != subject && is_admin_interface(*other));
         let is_held = |other: Subject| self.standing(other).contains(Capability::Administer);
-        can_type(subject) && !others.any(is_held)
+        is_admin_interface(subject) && !others.any(is_held)
     }
 }
 
@@ -418,22 +431,22 @@ const fn holds_all_at_boot(subject: Subject) -> bool {
     match subject {
         Subject::Tenant(tenant) => tenant.index() == 0,
         Subject::Console(_) | Subject::Api | Subject::Ssh => true,
-        Subject::Visitor => false,
+        Subject::Anonymous => false,
     }
 }
 
 /// Can the subject run commands that change something? `ssh` does not count, for its last key can be removed.
-const fn can_type(subject: Subject) -> bool {
+const fn is_admin_interface(subject: Subject) -> bool {
     matches!(subject, Subject::Console(_) | Subject::Api)
 }
 
-fn check_order(order: &Order) -> Result<(), GrantError> {
-    let is_of_net = order.capabilities.contains(Capability::Net);
-    if order.capabilities.is_empty() {
-        Err(GrantError::NothingNamed)
-    } else if !(TIME_TO_LIVE_MIN..=TIME_TO_LIVE_MAX).contains(&order.time_to_live) {
-        Err(GrantError::NoTimeToLive)
-    } else if order.constraints.ports.is_some() && !is_of_net {
+fn check_request(request: &GrantRequest) -> Result<(), GrantError> {
+    let has_net = request.capabilities.contains(Capability::Net);
+    if request.capabilities.is_empty() {
+        Err(GrantError::NoCapabilities)
+    } else if !(TIME_TO_LIVE_MIN..=TIME_TO_LIVE_MAX).contains(&request.time_to_live) {
+        Err(GrantError::InvalidTimeToLive)
+    } else if request.constraints.ports.is_some() && !has_net {
         Err(GrantError::PortsWithoutNet)
     } else {
         Ok(())

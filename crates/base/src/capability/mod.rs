@@ -2,26 +2,26 @@
 //!
 //! This is in L0 because the device handlers in L2 check capabilities at every operation.
 
+mod active_constraint;
 mod cache;
 mod change;
 mod check;
-mod condition;
 mod constraint;
+mod denial;
 mod error;
 mod events;
 mod grants;
-mod refusal;
 mod right;
 #[cfg(test)]
 mod tests;
 
-pub use change::{Change, Order};
-pub use check::{Asked, Basis, Passed, Ticket};
+pub use change::{GrantChange, GrantRequest};
+pub use check::{AccessBasis, CapabilityPermit, CapabilityRequest, ConcurrencyTicket};
 pub use constraint::{Constraints, PortRange};
+pub use denial::CapabilityDenial;
 pub use error::GrantError;
-pub use events::{Event, EventKind};
+pub use events::{CapabilityEvent, CapabilityEventKind};
 pub use grants::Grants;
-pub use refusal::Refusal;
 pub use right::Right;
 
 use core::fmt;

@@ -4,7 +4,7 @@
 //! Invariants: numbers grow and are never reused, so both lists are sorted by number; a
 //! source has a smaller number than its delegations, and ends no earlier.
 
-use super::condition::Own;
+use super::active_constraint::ConstraintHandles;
 use super::constraint::Constraints;
 use super::{Capability, CapabilitySet};
 use crate::fixed::{Full, Table};
@@ -31,13 +31,13 @@ pub struct Right {
     pub constraints: Constraints,
     /// The effective constraints: of each kind the tightest in the chain.
     pub effective: Constraints,
-    pub(super) conditions: Own,
+    pub(super) conditions: ConstraintHandles,
 }
 
 impl Right {
     /// The capabilities that constraints apply to.
-    pub fn limited(&self) -> CapabilitySet {
-        self.effective.limited(self.capabilities)
+    pub fn constrained(&self) -> CapabilitySet {
+        self.effective.constrained(self.capabilities)
     }
 
     pub fn covers(&self, subject: Subject, capability: Capability) -> bool {
@@ -51,43 +51,45 @@ pub struct Rights {
     delegations: Table<Right, DELEGATIONS_MAX>,
 }
 
-fn place(rights: &[Right], number: u64) -> Option<usize> {
+fn position(rights: &[Right], number: u64) -> Option<usize> {
     let found = rights.binary_search_by_key(&number, |right| right.number);
     found.ok()
 }
 
 impl Rights {
     /// Is there room for a grant (`None`) or a delegation? Counts a refusal.
-    pub fn room(&mut self, source: Option<u64>) -> Result<(), Full> {
+    pub fn check_capacity(&mut self, source: Option<u64>) -> Result<(), Full> {
         match source {
-            None => self.grants.room(),
-            Some(_) => self.delegations.room(),
+            None => self.grants.check_capacity(),
+            Some(_) => self.delegations.check_capacity(),
         }
     }
 
     /// The caller has checked that there is room, and the number is the largest so far.
     pub fn push(&mut self, right: Right) {
-        let kept = match right.source {
+        let pushed = match right.source {
             None => self.grants.push(right),
             Some(_) => self.delegations.push(right),
         };
         crate::invariant!(
-            kept.is_ok(),
+            pushed.is_ok(),
             "nobody asked whether there is room for a right"
         );
     }
 
     pub fn find(&self, number: u64) -> Option<&Right> {
-        match place(&self.grants, number) {
-            Some(place) => self.grants.get(place),
-            None => self.delegations.get(place(&self.delegations, number)?),
+        match position(&self.grants, number) {
+            Some(position) => self.grants.get(position),
+            None => self.delegations.get(position(&self.delegations, number)?),
         }
     }
 
     fn remove(&mut self, number: u64) -> Option<Right> {
-        match place(&self.grants, number) {
-            Some(place) => self.grants.remove(place),
-            None => self.delegations.remove(place(&self.delegations, number)?),
+        match position(&self.grants, number) {
+            Some(position) => self.grants.remove(position),
+            None => self
+                .delegations
+                .remove(position(&self.delegations, number)?),
         }
     }
 
@@ -108,18 +110,18 @@ impl Rights {
             on_removed(&right);
         }
         // A source comes before its delegations, so one pass is enough.
-        let mut place = 0;
-        while let Some(right) = self.delegations.get(place) {
+        let mut position = 0;
+        while let Some(right) = self.delegations.get(position) {
             if right.source.and_then(|source| self.find(source)).is_some() {
-                place += 1;
-            } else if let Some(right) = self.delegations.remove(place) {
+                position += 1;
+            } else if let Some(right) = self.delegations.remove(position) {
                 on_removed(&right);
             }
         }
     }
 
     /// The number of an expired right, if any; a source comes before its delegations.
-    pub fn due(&self, now: Instant) -> Option<u64> {
+    pub fn find_expired(&self, now: Instant) -> Option<u64> {
         let mut rights = self.iter();
         let right = rights.find(|right| right.expires_at <= now)?;
         Some(right.number)

@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_counted() {
+    fn rejected_items_are_counted() {
         let mut outbox: Outbox<u8, 1> = Outbox::new();
         assert_eq!((outbox.push(1), outbox.push(2)), (Ok(()), Err(Full)));
         assert_eq!(

@@ -13,7 +13,7 @@ pub struct Handle {
 
 impl Handle {
     /// Names nothing in any pool: for places that wait for their first handle.
-    pub const NOTHING: Self = Self {
+    pub const INVALID: Self = Self {
         slot: u32::MAX,
         generation: u32::MAX,
     };
@@ -52,7 +52,7 @@ pub struct Pool<T, const N: usize> {
 
 impl<T, const N: usize> Pool<T, N> {
     /// Is there room for `count` more? Counts a refusal.
-    pub const fn room(&mut self, count: usize) -> Result<(), Full> {
+    pub const fn check_capacity(&mut self, count: usize) -> Result<(), Full> {
         if self.used + count > N {
             self.refused += 1;
             return Err(Full);
@@ -61,7 +61,7 @@ impl<T, const N: usize> Pool<T, N> {
     }
 
     pub fn insert(&mut self, item: T) -> Result<Handle, Full> {
-        self.room(1)?;
+        self.check_capacity(1)?;
         let index = self.first_free;
         let slot = self.slots.get_mut(index as usize).ok_or(Full)?;
         slot.item = Some(item);

@@ -49,8 +49,8 @@ impl<T, const N: usize> Queue<T, N> {
             if let Some(item) = self.items.pop_front()
                 && keep(&item)
             {
-                let kept = self.items.push_back(item);
-                crate::invariant!(kept.is_ok(), "a queue is full after a removal");
+                let pushed = self.items.push_back(item);
+                crate::invariant!(pushed.is_ok(), "a queue is full after a removal");
             }
         }
     }
@@ -72,7 +72,7 @@ impl<T, const N: usize> Queue<T, N> {
     }
 
     /// `name` is the name of `N` in `limits.rs`.
-    pub fn level(&self, name: &'static str) -> Usage {
+    pub fn occupancy(&self, name: &'static str) -> Usage {
         Usage::of(name, N)
             .used(self.len() as u64)
             .high_water(self.high_water as u64)
@@ -125,11 +125,11 @@ mod tests {
             (queue.pop(), queue.pop(), queue.pop()),
             (Some(1), Some(2), None)
         );
-        assert_eq!(queue.level("N").high_water, Some(2));
+        assert_eq!(queue.occupancy("N").high_water, Some(2));
     }
 
     #[test]
-    fn bytes_come_out_as_they_went_in_across_the_seam() {
+    fn bytes_keep_their_order_across_the_wrap_around() {
         let mut queue: Queue<u8, 4> = Queue::new();
         assert_eq!(queue.push_some(b"abcde"), 4);
         queue.skip(3);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_retained_stays_in_order() {
+    fn retain_preserves_order() {
         let mut queue: Queue<u8, 4> = Queue::new();
         queue.push_some(&[1, 2, 3, 4]);
         queue.retain(|item| item % 2 == 0);

@@ -3,24 +3,24 @@
 #[derive(Clone, Debug)]
 pub struct Ring<T, const N: usize> {
     items: heapless::Deque<T, N>,
-    forgotten: u64,
+    dropped: u64,
 }
 
 impl<T, const N: usize> Ring<T, N> {
     pub const fn new() -> Self {
         Self {
             items: heapless::Deque::new(),
-            forgotten: 0,
+            dropped: 0,
         }
     }
 
     pub fn push(&mut self, item: T) {
         if self.items.is_full() {
             self.items.pop_front();
-            self.forgotten += 1;
+            self.dropped += 1;
         }
-        let kept = self.items.push_back(item);
-        crate::invariant!(kept.is_ok(), "a ring without capacity");
+        let pushed = self.items.push_back(item);
+        crate::invariant!(pushed.is_ok(), "a ring without capacity");
     }
 
     /// Puts `item` in the place of the newest; an empty ring gets its first.
@@ -53,8 +53,8 @@ impl<T, const N: usize> Ring<T, N> {
     }
 
     /// How many items were pushed out by newer ones.
-    pub const fn forgotten(&self) -> u64 {
-        self.forgotten
+    pub const fn dropped(&self) -> u64 {
+        self.dropped
     }
 
     pub fn clear(&mut self) {
@@ -80,7 +80,7 @@ mod tests {
             ring.iter().copied().collect::<std::vec::Vec<_>>(),
             [3, 4, 5]
         );
-        assert_eq!((ring.forgotten(), ring.newest()), (2, Some(&5)));
+        assert_eq!((ring.dropped(), ring.newest()), (2, Some(&5)));
         ring.replace_newest(6);
         assert_eq!((ring.len(), ring.newest()), (3, Some(&6)));
     }

@@ -15,7 +15,7 @@ pub struct Table<T, const N: usize> {
 
 impl<T, const N: usize> Table<T, N> {
     /// Is there room for one more? Counts a refusal.
-    pub fn room(&mut self) -> Result<(), Full> {
+    pub fn check_capacity(&mut self) -> Result<(), Full> {
         if self.is_full() {
             self.refused += 1;
             return Err(Full);
@@ -24,20 +24,20 @@ impl<T, const N: usize> Table<T, N> {
     }
 
     pub fn push(&mut self, item: T) -> Result<(), Full> {
-        self.room()?;
+        self.check_capacity()?;
         self.items.push(item);
         self.high_water = self.high_water.max(self.len());
         Ok(())
     }
 
     /// Adds an item; in a full table, the one with the smallest key makes room.
-    pub fn push_over<K: Ord>(&mut self, item: T, key: impl Fn(&T) -> K) {
-        let least = self.iter().enumerate().min_by_key(|(_, item)| key(item));
-        if let Some((index, _)) = least.filter(|_| self.is_full()) {
+    pub fn push_evicting<K: Ord>(&mut self, item: T, key: impl Fn(&T) -> K) {
+        let smallest = self.iter().enumerate().min_by_key(|(_, item)| key(item));
+        if let Some((index, _)) = smallest.filter(|_| self.is_full()) {
             self.items.remove(index);
         }
-        let kept = self.push(item);
-        crate::invariant!(kept.is_ok(), "a table without capacity");
+        let pushed = self.push(item);
+        crate::invariant!(pushed.is_ok(), "a table without capacity");
     }
 
     /// Takes the item at `index` out and closes the gap.
@@ -45,8 +45,8 @@ impl<T, const N: usize> Table<T, N> {
         (index < self.len()).then(|| self.items.remove(index))
     }
 
-    pub fn retain(&mut self, keeps: impl FnMut(&T) -> bool) {
-        self.items.retain(keeps);
+    pub fn retain(&mut self, keep: impl FnMut(&T) -> bool) {
+        self.items.retain(keep);
     }
 
     pub fn clear(&mut self) {
@@ -59,11 +59,11 @@ impl<T, const N: usize> Table<T, N> {
 
     /// `name` is the name of `N` in `limits.rs`.
     pub fn usage(&self, name: &'static str) -> Usage {
-        self.level(name).refused(self.refused)
+        self.occupancy(name).refused(self.refused)
     }
 
     /// The same for a table that refuses nothing, or whose refusals are counted elsewhere.
-    pub fn level(&self, name: &'static str) -> Usage {
+    pub fn occupancy(&self, name: &'static str) -> Usage {
         Usage::of(name, N)
             .used(self.len() as u64)
             .high_water(self.high_water as u64)
@@ -99,20 +99,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_remembers_how_full_it_was_and_what_it_refused() {
+    fn tracks_the_high_water_mark_and_rejections() {
         let mut table: Table<u8, 2> = Table::default();
         assert_eq!((table.push(1), table.push(2)), (Ok(()), Ok(())));
         assert_eq!((table.push(3), table.remove(0)), (Err(Full), Some(1)));
         let usage = Usage::of("N", 2).used(1).high_water(2);
         assert_eq!(table.usage("N"), usage.refused(1));
-        assert_eq!(table.level("N"), usage);
+        assert_eq!(table.occupancy("N"), usage);
     }
 
     #[test]
-    fn the_least_makes_room_only_in_a_full_table() {
+    fn evicts_the_smallest_item_only_when_full() {
         let mut table: Table<u8, 2> = Table::default();
         for item in [5, 4, 3] {
-            table.push_over(item, |item| *item);
+            table.push_evicting(item, |item| *item);
         }
         assert_eq!(&table[..], &[5, 3]);
     }

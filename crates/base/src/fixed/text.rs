@@ -7,21 +7,21 @@ use core::ops::{Deref, Range};
 #[derive(Clone, PartialEq, Eq)]
 pub struct Text<const N: usize> {
     inner: heapless::String<N>,
-    cut: bool,
+    is_truncated: bool,
 }
 
 impl<const N: usize> Text<N> {
     pub const fn new() -> Self {
         Self {
             inner: heapless::String::new(),
-            cut: false,
+            is_truncated: false,
         }
     }
 
     /// As much of `text` as fits; `is_cut` says whether that was all.
-    pub fn cut_from(text: &str) -> Self {
+    pub fn truncated(text: &str) -> Self {
         let mut result = Self::new();
-        result.push_cut(text);
+        result.push_truncated(text);
         result
     }
 
@@ -39,10 +39,10 @@ impl<const N: usize> Text<N> {
     }
 
     /// Adds as many whole characters of `text` as fit.
-    pub fn push_cut(&mut self, text: &str) {
+    pub fn push_truncated(&mut self, text: &str) {
         for character in text.chars() {
-            if self.cut || self.inner.push(character).is_err() {
-                self.cut = true;
+            if self.is_truncated || self.inner.push(character).is_err() {
+                self.is_truncated = true;
                 return;
             }
         }
@@ -64,22 +64,22 @@ impl<const N: usize> Text<N> {
     }
 
     /// Replaces the whole text, cut to the capacity.
-    pub fn set_cut(&mut self, text: &str) {
+    pub fn set_truncated(&mut self, text: &str) {
         self.clear();
-        self.push_cut(text);
+        self.push_truncated(text);
     }
 
     pub fn as_str(&self) -> &str {
         &self.inner
     }
 
-    pub const fn is_cut(&self) -> bool {
-        self.cut
+    pub const fn is_truncated(&self) -> bool {
+        self.is_truncated
     }
 
     pub fn clear(&mut self) {
         self.inner.clear();
-        self.cut = false;
+        self.is_truncated = false;
     }
 }
 
@@ -99,7 +99,7 @@ impl<const N: usize> Deref for Text<N> {
 
 impl<const N: usize> fmt::Write for Text<N> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.push_cut(text);
+        self.push_truncated(text);
         Ok(())
     }
 }
@@ -127,14 +127,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_cut_between_characters() {
-        let text: Text<4> = Text::cut_from("aé€");
-        assert_eq!((text.as_str(), text.is_cut()), ("aé", true));
+    fn truncates_at_a_character_boundary() {
+        let text: Text<4> = Text::truncated("aé€");
+        assert_eq!((text.as_str(), text.is_truncated()), ("aé", true));
     }
 
     #[test]
-    fn text_goes_in_whole_or_not_at_all() {
-        let mut text: Text<6> = Text::cut_from("a€");
+    fn insertion_is_all_or_nothing() {
+        let mut text: Text<6> = Text::truncated("a€");
         assert_eq!(text.insert_str(1, "bcd"), Err(Full));
         assert_eq!(text.insert_str(1, "bc"), Ok(()));
         assert_eq!(text.as_str(), "abc€");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_follows_after_a_cut() {
+    fn nothing_is_appended_after_truncation() {
         let text: Text<4> = Text::format(format_args!("{}{}", "abc€", "d"));
         assert_eq!(text.as_str(), "abc");
     }

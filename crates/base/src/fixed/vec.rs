@@ -31,8 +31,8 @@ impl<T, const N: usize> Vec<T, N> {
         (index < self.0.len()).then(|| self.0.remove(index))
     }
 
-    pub fn retain(&mut self, keeps: impl FnMut(&T) -> bool) {
-        self.0.retain(keeps);
+    pub fn retain(&mut self, keep: impl FnMut(&T) -> bool) {
+        self.0.retain(keep);
     }
 
     pub fn truncate(&mut self, length: usize) {

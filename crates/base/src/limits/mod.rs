@@ -35,7 +35,7 @@ pub const LIMITS: &[Limit] = &{
     while index < all.len() {
         all[index] = match index.checked_sub(OWN.len()) {
             None => OWN[index],
-            Some(behind) => storage::OWN[behind],
+            Some(storage_index) => storage::OWN[storage_index],
         };
         index += 1;
     }

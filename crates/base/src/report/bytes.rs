@@ -7,9 +7,9 @@ use core::fmt;
 const ROW_BYTES: usize = 16;
 
 /// A number of bytes as a sentence names it.
-pub struct Bytes(pub u64);
+pub struct ByteCount(pub u64);
 
-impl fmt::Display for Bytes {
+impl fmt::Display for ByteCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             1 => f.write_str("1 byte"),

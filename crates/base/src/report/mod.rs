@@ -10,8 +10,8 @@ mod rows;
 mod value;
 
 pub use block::{BlockKind, BlockView};
-pub use bytes::{Bytes, dump_from};
-pub use value::{LaterLines, Line, Value};
+pub use bytes::{ByteCount, dump_from};
+pub use value::{LazyLines, Line, Value};
 
 use crate::fixed::{Full, Text};
 use crate::limits::{
@@ -51,8 +51,8 @@ pub struct Report {
     cells: Vec<Cell>,
     text: String,
     /// What is written only when it is sent.
-    later: Option<Box<dyn LaterLines>>,
-    is_cut: bool,
+    lazy_lines: Option<Box<dyn LazyLines>>,
+    is_truncated: bool,
     /// Drops rows that the command's filters would drop in the end.
     filter: Option<fn(&mut Report)>,
     usage: ReportUsage,
@@ -77,12 +77,12 @@ impl Report {
             rows: Vec::with_capacity(REPORT_CELLS_MAX),
             cells: Vec::with_capacity(REPORT_CELLS_MAX),
             text: String::with_capacity(REPORT_TEXT_BYTES),
-            ..Self::hollow()
+            ..Self::placeholder()
         }
     }
 
     /// One without memory, to stand in for another.
-    pub const fn hollow() -> Self {
+    pub const fn placeholder() -> Self {
         Self {
             command: Text::new(),
             error: None,
@@ -90,8 +90,8 @@ impl Report {
             rows: Vec::new(),
             cells: Vec::new(),
             text: String::new(),
-            later: None,
-            is_cut: false,
+            lazy_lines: None,
+            is_truncated: false,
             filter: None,
             usage: ReportUsage {
                 blocks_high_water: 0,
@@ -113,7 +113,7 @@ impl Report {
     /// Empties the report for the answer to `command`.
     pub fn begin(&mut self, command: &str) {
         self.command.clear();
-        self.command.push_cut(command);
+        self.command.push_truncated(command);
         self.clear();
     }
 
@@ -124,8 +124,8 @@ impl Report {
         self.rows.clear();
         self.cells.clear();
         self.text.clear();
-        self.later = None;
-        self.is_cut = false;
+        self.lazy_lines = None;
+        self.is_truncated = false;
     }
 
     /// Turns the answer into an error; what was said before is dropped.
@@ -143,8 +143,8 @@ impl Report {
     }
 
     /// Did something not fit?
-    pub const fn is_cut(&self) -> bool {
-        self.is_cut
+    pub const fn is_truncated(&self) -> bool {
+        self.is_truncated
     }
 
     /// A block of keys and values.
@@ -180,7 +180,7 @@ impl Report {
 
     /// The newest block again if it is this table, else a new one: for answers that come
     /// piece by piece.
-    pub fn table_again(
+    pub fn continue_table(
         &mut self,
         title: &'static str,
         columns: &'static [&'static str],
@@ -195,7 +195,7 @@ impl Report {
     }
 
     /// The same for lines.
-    pub fn text_again(&mut self, title: &'static str) -> Lines<'_> {
+    pub fn continue_text(&mut self, title: &'static str) -> Lines<'_> {
         match self.is_newest(BlockKind::Text, title, TEXT_COLUMNS) {
             true => Lines {
                 report: self,
@@ -221,13 +221,13 @@ impl Report {
     }
 
     /// A block of lines that are written when they are sent; an answer has one at most.
-    pub fn text_later(&mut self, lines: Box<dyn LaterLines>) {
+    pub fn lazy_text(&mut self, lines: Box<dyn LazyLines>) {
         if self.open(BlockKind::Text, "", TEXT_COLUMNS) {
             for index in 0..lines.count() {
                 let lines = &*lines;
                 self.add_row(None, &[Value::Line(Line { lines, index })]);
             }
-            self.later = Some(lines);
+            self.lazy_lines = Some(lines);
         }
     }
 
@@ -277,7 +277,7 @@ impl Report {
     ) -> bool {
         if self.blocks.len() == REPORT_BLOCKS_MAX {
             self.usage.blocks_refused += 1;
-            self.is_cut = true;
+            self.is_truncated = true;
             return false;
         }
         self.blocks.push(Block {
@@ -295,11 +295,11 @@ impl Report {
     /// Adds one row to the newest block, or nothing of it.
     fn add_row(&mut self, name: Option<&'static str>, values: &[Value<'_>]) {
         let refused = (self.usage.cells_refused, self.usage.text_refused);
-        if !self.has_added_row(name, values) {
-            let has_room = self.maybe_make_room() && self.has_added_row(name, values);
-            match has_room {
+        if !self.add_row_or_roll_back(name, values) {
+            let fits = self.try_reclaim() && self.add_row_or_roll_back(name, values);
+            match fits {
                 true => (self.usage.cells_refused, self.usage.text_refused) = refused,
-                false => self.is_cut = true,
+                false => self.is_truncated = true,
             }
         }
         let usage = &mut self.usage;
@@ -307,7 +307,7 @@ impl Report {
         usage.text_high_water = usage.text_high_water.max(self.text.len());
     }
 
-    fn has_added_row(&mut self, name: Option<&'static str>, values: &[Value<'_>]) -> bool {
+    fn add_row_or_roll_back(&mut self, name: Option<&'static str>, values: &[Value<'_>]) -> bool {
         let (cells_before, text_before) = (self.cells.len(), self.text.len());
         let is_added = self.try_add_row(name, values).is_ok();
         if !is_added {
@@ -318,8 +318,8 @@ impl Report {
     }
 
     /// Has the filters drop rows, unless that was of little use before.
-    fn maybe_make_room(&mut self) -> bool {
-        let Some(filter) = self.filter.filter(|_| !self.is_cut) else {
+    fn try_reclaim(&mut self) -> bool {
+        let Some(filter) = self.filter.filter(|_| !self.is_truncated) else {
             return false;
         };
         filter(self);
@@ -338,7 +338,7 @@ impl Report {
             self.push_cell(Cell::Name(name))?;
         }
         for value in values {
-            let cell = self.keep(value)?;
+            let cell = self.store(value)?;
             self.push_cell(cell)?;
         }
         // Every row has a cell, and there are as many places for rows as for cells.
@@ -358,7 +358,7 @@ impl Report {
         Ok(())
     }
 
-    fn keep(&mut self, value: &Value<'_>) -> Result<Cell, Full> {
+    fn store(&mut self, value: &Value<'_>) -> Result<Cell, Full> {
         Ok(match *value {
             Value::Unknown => Cell::Unknown,
             Value::Bool(value) => Cell::Bool(value),
@@ -366,13 +366,13 @@ impl Report {
             Value::Signed(number) => Cell::Signed(number),
             Value::Ratio { to: 0, .. } => Cell::Unknown,
             Value::Ratio { of, to } => Cell::Ratio { of, to },
-            Value::Text(text) => Cell::Text(self.keep_text(format_args!("{text}"))?),
-            Value::Format(text) => Cell::Text(self.keep_text(text)?),
+            Value::Text(text) => Cell::Text(self.store_text(format_args!("{text}"))?),
+            Value::Format(text) => Cell::Text(self.store_text(text)?),
             Value::Line(line) => Cell::Line(line.index as u32),
         })
     }
 
-    fn keep_text(&mut self, text: fmt::Arguments<'_>) -> Result<Span, Full> {
+    fn store_text(&mut self, text: fmt::Arguments<'_>) -> Result<Span, Full> {
         let start = self.text.len();
         if fmt::write(&mut Bounded(&mut self.text), text).is_err() {
             self.usage.text_refused += 1;
@@ -392,7 +392,7 @@ impl Report {
             Cell::Signed(number) => Value::Signed(number),
             Cell::Ratio { of, to } => Value::Ratio { of, to },
             Cell::Name(name) => Value::Text(name),
-            Cell::Line(index) => self.later.as_deref().map_or(Value::Unknown, |lines| {
+            Cell::Line(index) => self.lazy_lines.as_deref().map_or(Value::Unknown, |lines| {
                 let index = index as usize;
                 Value::Line(Line { lines, index })
             }),
@@ -443,7 +443,7 @@ impl Fields<'_> {
     /// All counts of a struct that `counters!` has made.
     pub fn counters(&mut self, counters: &dyn Counters) -> &mut Self {
         counters.visit_fields(&mut |key, value| {
-            if let Measured::Count(count) = value {
+            if let Measured::Counter(count) = value {
                 self.count(key, count);
             }
         });

@@ -16,7 +16,7 @@ impl Report {
             return;
         };
         let first = self.blocks[index].first_row;
-        let mut kept = 0;
+        let mut retained = 0;
         for row in 0..count {
             let block = BlockView {
                 report: self,
@@ -24,11 +24,11 @@ impl Report {
             };
             if keep(&block, row) {
                 // `kept` is at most `row`, so no row that is still to be asked about moves.
-                self.rows.swap(first + kept, first + row);
-                kept += 1;
+                self.rows.swap(first + retained, first + row);
+                retained += 1;
             }
         }
-        self.blocks[index].row_count = kept;
+        self.blocks[index].row_count = retained;
     }
 
     /// Orders the rows of block `index` by one column; equals keep their order.
@@ -40,7 +40,7 @@ impl Report {
         let rows_of_block = &mut rows[block.first_row..block.first_row + block.row_count];
         sort_in_place(rows_of_block, |left, right| {
             let cell = |row: u32| self.resolve(self.cells[row as usize + column]);
-            let order = cell(left).order(&cell(right));
+            let order = cell(left).total_cmp(&cell(right));
             if is_descending {
                 order.reverse()
             } else {
@@ -70,14 +70,14 @@ impl Report {
                 self.rows[rows] = cells as u32;
                 rows += 1;
                 for cell in first..first + block.columns.len() {
-                    let mut kept = self.cells[cell];
-                    if let Cell::Text(span) = &mut kept {
+                    let mut retained = self.cells[cell];
+                    if let Cell::Text(span) = &mut retained {
                         let start = span.start as usize;
                         bytes.copy_within(start..start + span.length as usize, text);
                         span.start = text as u32;
                         text += span.length as usize;
                     }
-                    self.cells[cells] = kept;
+                    self.cells[cells] = retained;
                     cells += 1;
                 }
             }
@@ -106,7 +106,7 @@ impl Report {
 fn sort_in_place(rows: &mut [u32], order: impl Fn(u32, u32) -> Ordering) {
     for end in 1..rows.len() {
         let row = rows[end];
-        let place = rows[..end].partition_point(|&other| order(other, row) != Ordering::Greater);
-        rows[place..=end].rotate_right(1);
+        let position = rows[..end].partition_point(|&other| order(other, row) != Ordering::Greater);
+        rows[position..=end].rotate_right(1);
     }
 }

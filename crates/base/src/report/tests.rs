@@ -17,7 +17,7 @@ fn texts(report: &Report, block: usize, column: usize) -> Vec<std::string::Strin
 }
 
 #[test]
-fn values_come_out_as_they_went_in() {
+fn values_round_trip() {
     let mut report = Report::new();
     report.begin("mem");
     report
@@ -35,17 +35,17 @@ fn values_come_out_as_they_went_in() {
     assert_eq!(report.block(0).unwrap().key(0, 1), "total_bytes");
     assert_eq!(texts(&report, 1, 0), ["threads", "pool 2"]);
     assert_eq!(texts(&report, 2, 0), ["one", "two"]);
-    assert!(!report.is_cut());
+    assert!(!report.is_truncated());
 }
 
 #[test]
-fn a_row_that_does_not_fit_is_left_out_whole_and_said() {
+fn a_row_that_does_not_fit_is_omitted_and_marks_truncation() {
     let mut report = Report::new();
     let mut table = report.table("t", &["a", "b", "c"]);
     for row in 0..REPORT_CELLS_MAX as u64 {
         table.row(&[row.into(), row.into(), "x".into()]);
     }
-    assert!(report.is_cut());
+    assert!(report.is_truncated());
     assert_eq!(report.block(0).unwrap().row_count(), REPORT_CELLS_MAX / 3);
     assert_eq!(report.text.len(), REPORT_CELLS_MAX / 3);
 }
@@ -56,24 +56,24 @@ fn text_and_blocks_are_bounded_too() {
     let long = "x".repeat(REPORT_TEXT_BYTES - 1);
     report.text("a").line(long.as_str()).line("yy").line("z");
     assert_eq!(
-        (report.is_cut(), report.text.len()),
+        (report.is_truncated(), report.text.len()),
         (true, REPORT_TEXT_BYTES)
     );
     assert_eq!(report.block(0).unwrap().row_count(), 2);
 
     report.begin("next");
-    assert!(!report.is_cut());
+    assert!(!report.is_truncated());
     for _ in 0..=REPORT_BLOCKS_MAX {
         report.fields("f").count("n", 1);
     }
     assert_eq!(
-        (report.is_cut(), report.block_count()),
+        (report.is_truncated(), report.block_count()),
         (true, REPORT_BLOCKS_MAX)
     );
 }
 
 #[test]
-fn what_was_refused_is_counted_over_all_answers() {
+fn overflows_are_counted_across_commands() {
     let mut report = Report::new();
     for _ in 0..2 {
         report.begin("x");
@@ -91,7 +91,7 @@ fn what_was_refused_is_counted_over_all_answers() {
 }
 
 #[test]
-fn the_memory_taken_at_creation_is_all_there_ever_is() {
+fn never_reallocates() {
     let mut report = Report::new();
     let before = (
         report.blocks.capacity(),
@@ -112,7 +112,7 @@ fn the_memory_taken_at_creation_is_all_there_ever_is() {
 }
 
 #[test]
-fn rows_are_kept_sorted_and_limited_without_touching_their_neighbours() {
+fn filtering_sorting_and_limiting_affect_only_one_block() {
     let mut report = Report::new();
     for _ in 0..2 {
         let mut table = report.table("t", &["n", "name"]);
@@ -139,7 +139,7 @@ fn rows_are_kept_sorted_and_limited_without_touching_their_neighbours() {
 }
 
 #[test]
-fn an_error_replaces_what_was_said() {
+fn an_error_replaces_earlier_output() {
     let mut report = Report::new();
     report.begin("mem staus");
     report.fields("f").count("n", 1);
@@ -159,7 +159,7 @@ fn keep_sevens(report: &mut Report) {
 }
 
 #[test]
-fn a_filter_sees_every_row_though_the_report_has_no_room_for_all() {
+fn a_filter_sees_every_row_even_if_not_all_fit() {
     let mut report = Report::new();
     report.set_filter(keep_sevens);
     report.text("before").line("this line goes");
@@ -168,7 +168,7 @@ fn a_filter_sees_every_row_though_the_report_has_no_room_for_all() {
     for row in 0..rows {
         table.row(&[row.into(), format_args!("row {row}").into()]);
     }
-    assert!(!report.is_cut());
+    assert!(!report.is_truncated());
     keep_sevens(&mut report);
     let names = texts(&report, 1, 1);
     let sevens = (0..rows).filter(|number| number % 10 == 7);
@@ -186,17 +186,17 @@ fn a_filter_that_keeps_everything_leaves_a_full_report_as_it_is() {
     for row in 0..2 * REPORT_CELLS_MAX as u64 {
         table.row(&[row.into()]);
     }
-    assert!(report.is_cut());
+    assert!(report.is_truncated());
     assert_eq!(report.block(0).unwrap().row_count(), REPORT_CELLS_MAX);
 }
 
 #[test]
-fn an_answer_goes_on_in_its_newest_block() {
+fn incremental_output_continues_the_last_block() {
     let mut report = Report::new();
-    for piece in ["one", "two"] {
-        report.table_again("t", &["name"]).row(&[piece.into()]);
+    for name in ["one", "two"] {
+        report.continue_table("t", &["name"]).row(&[name.into()]);
     }
-    report.text_again("t").line("three");
+    report.continue_text("t").line("three");
     assert_eq!(report.block_count(), 2);
     assert_eq!(texts(&report, 0, 0), ["one", "two"]);
 }

@@ -25,7 +25,7 @@ pub enum Value<'a> {
 }
 
 /// Lines of which there may be more than a report has memory for.
-pub trait LaterLines {
+pub trait LazyLines {
     fn count(&self) -> usize;
     /// Writes a line without its end; it may be asked for several times.
     fn write(&self, index: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result;
@@ -34,7 +34,7 @@ pub trait LaterLines {
 /// One of them.
 #[derive(Clone, Copy)]
 pub struct Line<'a> {
-    pub lines: &'a dyn LaterLines,
+    pub lines: &'a dyn LazyLines,
     pub index: usize,
 }
 
@@ -52,7 +52,7 @@ impl Value<'_> {
     /// A total order: numbers by size, then no and yes, then text, the unknown last.
     ///
     /// `Format` is not compared: a report that was filled holds none.
-    pub fn order(&self, other: &Self) -> Ordering {
+    pub fn total_cmp(&self, other: &Self) -> Ordering {
         match (self.fraction(), other.fraction()) {
             (Some(left), Some(right)) => compare_fractions(left, right),
             _ => match (self, other) {
@@ -93,13 +93,15 @@ impl Value<'_> {
 
 /// Compares a/b with c/d as a*d with c*b; both denominators are above 0.
 fn compare_fractions(left: (i128, u64), right: (i128, u64)) -> Ordering {
-    let ((left, left_over), (right, right_over)) = (left, right);
+    let ((left, left_denominator), (right, right_denominator)) = (left, right);
     match (u128::try_from(left), u128::try_from(right)) {
         // Figures of 64 bits: their products fit 128.
         (Ok(left), Ok(right)) => {
-            (left * u128::from(right_over)).cmp(&(right * u128::from(left_over)))
+            (left * u128::from(right_denominator)).cmp(&(right * u128::from(left_denominator)))
         }
-        (Err(_), Err(_)) => (left * i128::from(right_over)).cmp(&(right * i128::from(left_over))),
+        (Err(_), Err(_)) => {
+            (left * i128::from(right_denominator)).cmp(&(right * i128::from(left_denominator)))
+        }
         _ => left.cmp(&right),
     }
 }
@@ -187,8 +189,8 @@ mod tests {
             (ratio(1, 0), Value::Count(9), Ordering::Greater),
         ];
         for (left, right, expected) in cases {
-            assert_eq!(left.order(&right), expected);
-            assert_eq!(right.order(&left), expected.reverse());
+            assert_eq!(left.total_cmp(&right), expected);
+            assert_eq!(right.total_cmp(&left), expected.reverse());
         }
     }
 }

@@ -13,7 +13,7 @@ pub struct SpanId([u8; 8]);
 
 /// What the next span of a trace has to know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Context {
+pub struct TraceContext {
     pub trace: TraceId,
     pub span: SpanId,
     /// Are the spans of this trace recorded?
@@ -54,19 +54,19 @@ impl SpanId {
     }
 }
 
-impl Context {
+impl TraceContext {
     /// Reads `traceparent`; one that cannot be read counts as none (Trace Context, 3.2.2).
     pub fn parse(header: &[u8]) -> Option<Self> {
         let (known, rest) = header.split_at_checked(BYTES)?;
         let [version] = digits(&known[..2])?;
         // Later versions may add something behind a dash.
-        let is_readable = match version {
+        let is_valid = match version {
             0 => rest.is_empty(),
             0xff => false,
             _ => matches!(rest, [] | [b'-', ..]),
         };
         let has_dashes = [2, 35, 52].iter().all(|at| known[*at] == b'-');
-        if !is_readable || !has_dashes {
+        if !is_valid || !has_dashes {
             return None;
         }
         let [flags] = digits(&known[53..])?;
@@ -109,7 +109,7 @@ impl fmt::Display for SpanId {
     }
 }
 
-impl fmt::Display for Context {
+impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let flags = u8::from(self.is_sampled);
         write!(f, "00-{}-{}-{flags:02x}", self.trace, self.span)
@@ -138,8 +138,8 @@ mod tests {
     const EXAMPLE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn a_header_is_written_as_it_was_read() {
-        let context = Context::parse(EXAMPLE.as_bytes()).unwrap();
+    fn a_header_round_trips() {
+        let context = TraceContext::parse(EXAMPLE.as_bytes()).unwrap();
         assert!(context.is_sampled);
         assert_eq!(context.header().as_str(), EXAMPLE);
         assert_eq!(
@@ -149,9 +149,9 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_may_say_more() {
+    fn a_later_version_may_append_fields() {
         let parse = |version: &str, rest: &str| {
-            Context::parse(std::format!("{version}{}{rest}", &EXAMPLE[2..]).as_bytes())
+            TraceContext::parse(std::format!("{version}{}{rest}", &EXAMPLE[2..]).as_bytes())
         };
         assert!(parse("cc", "").is_some());
         assert!(parse("cc", "-what the future will be").is_some());
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_header_is_none() {
+    fn rejects_invalid_headers() {
         for bad in [
             "",
             "00",
@@ -172,7 +172,7 @@ mod tests {
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-0x",
             "00 4bf92f3577b34da6a3ce929d0e0e4736 00f067aa0ba902b7 01",
         ] {
-            assert_eq!(Context::parse(bad.as_bytes()), None, "{bad}");
+            assert_eq!(TraceContext::parse(bad.as_bytes()), None, "{bad}");
         }
         let mut prng = Prng::new(1);
         for _ in 0..10_000 {
@@ -180,7 +180,7 @@ mod tests {
             let at = prng.below(bytes.len() as u64) as usize;
             bytes[at] = prng.next_u64() as u8;
             bytes.truncate(prng.below(bytes.len() as u64 + 1) as usize);
-            if let Some(context) = Context::parse(&bytes) {
+            if let Some(context) = TraceContext::parse(&bytes) {
                 assert_eq!(context.header().as_bytes()[3..], bytes[3..]);
             }
         }

@@ -4,17 +4,17 @@
 
 mod context;
 mod latency;
-mod places;
+mod pool;
 mod recorder;
 mod sampler;
 
 #[cfg(test)]
 mod tests;
 
-pub use context::{Context, SpanId, TraceId};
-pub use latency::Latency;
-pub use recorder::{Counts, Open, Spans};
-pub use sampler::Sampler;
+pub use context::{SpanId, TraceContext, TraceId};
+pub use latency::SpanLatency;
+pub use recorder::{Counts, OpenSpan, SpanRecorder};
+pub use sampler::TraceSampler;
 
 use crate::fixed::{Text, Vec};
 use crate::time::{Duration, Instant};
@@ -41,7 +41,7 @@ limits! {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum SpanKind {
     /// Works for a request that came from elsewhere.
     Server,
     /// Waits for the answer of somebody else.
@@ -50,7 +50,7 @@ pub enum Kind {
     Internal,
 }
 
-impl Kind {
+impl SpanKind {
     pub const ALL: [Self; 3] = [Self::Server, Self::Client, Self::Internal];
 
     pub const fn name(self) -> &'static str {
@@ -64,7 +64,7 @@ impl Kind {
 
 /// Why a span is kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kept {
+pub enum RetentionReason {
     /// Its trace was chosen when it began, with all of its spans.
     Sampled,
     /// It failed, alone of its trace.
@@ -73,7 +73,7 @@ pub enum Kept {
     Slow,
 }
 
-impl Kept {
+impl RetentionReason {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Sampled => "sampled",
@@ -84,26 +84,26 @@ impl Kept {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Value {
+pub enum AttributeValue {
     Number(u64),
     Text(Text<SPAN_TEXT_BYTES>),
 }
 
-impl From<u64> for Value {
+impl From<u64> for AttributeValue {
     fn from(number: u64) -> Self {
         Self::Number(number)
     }
 }
 
-impl From<&str> for Value {
+impl From<&str> for AttributeValue {
     fn from(text: &str) -> Self {
-        Self::Text(Text::cut_from(text))
+        Self::Text(Text::truncated(text))
     }
 }
 
 /// Something that happened at one moment of a span.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Event {
+pub struct SpanEvent {
     pub at: Instant,
     pub name: &'static str,
 }
@@ -111,19 +111,19 @@ pub struct Event {
 /// One that has ended.
 #[derive(Clone, Debug)]
 pub struct Span {
-    pub context: Context,
+    pub context: TraceContext,
     /// The span that caused it, here or elsewhere.
     pub parent: Option<SpanId>,
     /// A span that it follows from without being a part of it.
     pub follows: Option<(TraceId, SpanId)>,
     pub name: &'static str,
-    pub kind: Kind,
+    pub kind: SpanKind,
     pub start: Instant,
     pub end: Instant,
-    pub attributes: Vec<(&'static str, Value), SPAN_ATTRIBUTES_MAX>,
-    pub events: Vec<Event, SPAN_EVENTS_MAX>,
+    pub attributes: Vec<(&'static str, AttributeValue), SPAN_ATTRIBUTES_MAX>,
+    pub events: Vec<SpanEvent, SPAN_EVENTS_MAX>,
     pub error: Option<Text<SPAN_ERROR_BYTES>>,
-    pub kept: Kept,
+    pub retention: RetentionReason,
     /// The first one of its trace on this node.
     pub is_request: bool,
 }

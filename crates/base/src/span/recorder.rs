@@ -4,10 +4,12 @@
 //! in there, so it takes no place in the pool.
 //! Invariant: beginning and ending a span allocates nothing.
 
-use super::latency::Latency;
-use super::places::{NOWHERE, Places};
-use super::sampler::Sampler;
-use super::{Context, Event, Kept, Kind, Span, SpanId, TraceId, Value};
+use super::latency::SpanLatency;
+use super::pool::{NO_SLOT, SpanPool};
+use super::sampler::TraceSampler;
+use super::{
+    AttributeValue, RetentionReason, Span, SpanEvent, SpanId, SpanKind, TraceContext, TraceId,
+};
 use super::{SPAN_NAMES_MAX, TRACE_STATE_BYTES, TRACE_STATES_MAX};
 use crate::fixed::{Text, Vec as FixedVec};
 use crate::metric::Usage;
@@ -22,26 +24,26 @@ use core::fmt;
 /// When the pool is full, spans that have gone on for longer count as forgotten.
 const LOST_AFTER: Duration = Duration::from_secs(60);
 /// Forgotten spans are looked for so often, and so many ended at a time.
-const LOST_PERIOD: Duration = Duration::from_secs(1);
-const LOST_A_TIME: usize = 32;
+const LOST_SCAN_INTERVAL: Duration = Duration::from_secs(1);
+const LOST_PER_SCAN: usize = 32;
 
 /// A span that has begun, in the hands of whoever ends it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Open {
-    pub(super) context: Context,
+pub struct OpenSpan {
+    pub(super) context: TraceContext,
     parent: Option<SpanId>,
     name: &'static str,
-    kind: Kind,
+    kind: SpanKind,
     start: Instant,
     /// Where it is recorded.
-    pub(super) place: u32,
+    pub(super) slot: u32,
     /// The first of its trace here, which is kept if it fails or is slow.
     is_request: bool,
 }
 
-impl Open {
+impl OpenSpan {
     /// For whatever is done for it.
-    pub const fn context(&self) -> Context {
+    pub const fn context(&self) -> TraceContext {
         self.context
     }
 
@@ -69,37 +71,37 @@ counters! {
     }
 }
 
-pub struct Spans {
-    places: Places,
+pub struct SpanRecorder {
+    pool: SpanPool,
     /// Of traces that came from elsewhere, for whom they reach next.
     states: VecDeque<(TraceId, Text<TRACE_STATE_BYTES>)>,
     /// Of all that have ended since boot.
     written: u64,
-    latencies: Vec<Latency>,
+    latencies: Vec<SpanLatency>,
     /// Spans whose names found no place there.
-    nameless: u64,
-    pub sampler: Sampler,
+    untracked: u64,
+    pub sampler: TraceSampler,
     counts: Counts,
     prng: Prng,
-    look_for_lost_at: Instant,
+    next_lost_scan: Instant,
     /// What log records are about that are written now.
-    at_work: Option<Context>,
+    current: Option<TraceContext>,
 }
 
-impl Spans {
+impl SpanRecorder {
     /// Takes all the memory that it will ever use.
     pub fn new(seed: u64) -> Self {
         Self {
-            places: Places::default(),
+            pool: SpanPool::default(),
             states: VecDeque::with_capacity(TRACE_STATES_MAX),
             written: 0,
             latencies: Vec::with_capacity(SPAN_NAMES_MAX),
-            nameless: 0,
-            sampler: Sampler::default(),
+            untracked: 0,
+            sampler: TraceSampler::default(),
             counts: Counts::default(),
             prng: Prng::new(seed),
-            look_for_lost_at: Instant::ZERO,
-            at_work: None,
+            next_lost_scan: Instant::ZERO,
+            current: None,
         }
     }
 
@@ -110,31 +112,42 @@ impl Spans {
 
     /// Begins to work for a request. `from` is the context that came with it: whoever sent that has decided whether
     /// it is sampled.
-    pub fn request(&mut self, now: Instant, name: &'static str, from: Option<Context>) -> Open {
+    pub fn request(
+        &mut self,
+        now: Instant,
+        name: &'static str,
+        from: Option<TraceContext>,
+    ) -> OpenSpan {
         self.counts.requests += 1;
         let is_wanted = match from {
             Some(from) => from.is_sampled,
-            None => self.sampler.draws(&mut self.prng),
+            None => self.sampler.should_sample(&mut self.prng),
         };
-        let is_sampled = is_wanted && self.sampler.has_room(now);
+        let is_sampled = is_wanted && self.sampler.try_acquire(now);
         self.counts.sampled += u64::from(is_sampled);
         self.counts.over_rate += u64::from(is_wanted && !is_sampled);
         let trace = match from {
             Some(from) => from.trace,
             None => self.new_trace(),
         };
-        let context = Context {
+        let context = TraceContext {
             trace,
             span: self.new_span(),
             is_sampled,
         };
         let parent = from.map(|from| from.span);
-        self.open(now, name, Kind::Server, (context, parent), true)
+        self.open(now, name, SpanKind::Server, (context, parent), true)
     }
 
     /// Begins a part of something that has begun here or on another node.
-    pub fn begin(&mut self, now: Instant, name: &'static str, kind: Kind, of: Context) -> Open {
-        let context = Context {
+    pub fn begin(
+        &mut self,
+        now: Instant,
+        name: &'static str,
+        kind: SpanKind,
+        of: TraceContext,
+    ) -> OpenSpan {
+        let context = TraceContext {
             span: self.new_span(),
             ..of
         };
@@ -145,77 +158,82 @@ impl Spans {
         &mut self,
         now: Instant,
         name: &'static str,
-        kind: Kind,
-        (context, parent): (Context, Option<SpanId>),
+        kind: SpanKind,
+        (context, parent): (TraceContext, Option<SpanId>),
         is_request: bool,
-    ) -> Open {
-        let mut open = Open {
+    ) -> OpenSpan {
+        let mut open = OpenSpan {
             context,
             parent,
             name,
             kind,
             start: now,
-            place: NOWHERE,
+            slot: NO_SLOT,
             is_request,
         };
         if context.is_sampled {
             self.maybe_end_lost(now);
-            open.place = self.places.begin(&open);
+            open.slot = self.pool.begin(&open);
         }
         open
     }
 
-    pub fn set(&mut self, open: &Open, name: &'static str, value: impl Into<Value>) {
-        if let Some(span) = self.places.get_mut(open) {
+    pub fn set_attribute(
+        &mut self,
+        open: &OpenSpan,
+        name: &'static str,
+        value: impl Into<AttributeValue>,
+    ) {
+        if let Some(span) = self.pool.get_mut(open) {
             // A few are enough to tell what it was about.
             let _ = span.attributes.push((name, value.into()));
         }
     }
 
-    pub fn note(&mut self, now: Instant, open: &Open, name: &'static str) {
-        if let Some(span) = self.places.get_mut(open) {
+    pub fn add_event(&mut self, now: Instant, open: &OpenSpan, name: &'static str) {
+        if let Some(span) = self.pool.get_mut(open) {
             // The first ones tell how it began to go wrong.
-            let _ = span.events.push(Event { at: now, name });
+            let _ = span.events.push(SpanEvent { at: now, name });
         }
     }
 
     /// It was caused by that span, too, without being a part of it.
-    pub fn follow(&mut self, open: &Open, other: Context) {
-        if let Some(span) = self.places.get_mut(open) {
+    pub fn follows_from(&mut self, open: &OpenSpan, other: TraceContext) {
+        if let Some(span) = self.pool.get_mut(open) {
             span.follows = Some((other.trace, other.span));
         }
     }
 
-    pub fn end(&mut self, now: Instant, open: Open) {
+    pub fn end(&mut self, now: Instant, open: OpenSpan) {
         self.finish(now, open, None);
     }
 
-    pub fn fail(&mut self, now: Instant, open: Open, error: fmt::Arguments<'_>) {
+    pub fn fail(&mut self, now: Instant, open: OpenSpan, error: fmt::Arguments<'_>) {
         self.finish(now, open, Some(error));
     }
 
-    fn finish(&mut self, now: Instant, open: Open, error: Option<fmt::Arguments<'_>>) {
+    fn finish(&mut self, now: Instant, open: OpenSpan, error: Option<fmt::Arguments<'_>>) {
         let is_slow = (open.is_request || open.context.is_sampled)
-            && self.time(open.name, now.since(open.start));
-        let kept = match error {
-            _ if open.context.is_sampled => Kept::Sampled,
+            && self.record_latency(open.name, now.since(open.start));
+        let retention = match error {
+            _ if open.context.is_sampled => RetentionReason::Sampled,
             _ if !open.is_request => return,
-            Some(_) => Kept::Failed,
-            None if is_slow => Kept::Slow,
+            Some(_) => RetentionReason::Failed,
+            None if is_slow => RetentionReason::Slow,
             None => return,
         };
-        let span = match kept {
-            Kept::Sampled => self.places.end(&open),
-            _ if self.sampler.has_room(now) => Some(self.places.add(&open, kept)),
+        let span = match retention {
+            RetentionReason::Sampled => self.pool.end(&open),
+            _ if self.sampler.try_acquire(now) => Some(self.pool.add(&open, retention)),
             _ => None,
         };
         let Some(span) = span else {
             return;
         };
-        match kept {
-            Kept::Sampled => {}
-            Kept::Failed => self.counts.failed += 1,
-            Kept::Slow => self.counts.slow += 1,
+        match retention {
+            RetentionReason::Sampled => {}
+            RetentionReason::Failed => self.counts.failed += 1,
+            RetentionReason::Slow => self.counts.slow += 1,
         }
         span.end = now;
         if let Some(error) = error {
@@ -225,33 +243,33 @@ impl Spans {
     }
 
     /// Says whether that is slow for its name.
-    fn time(&mut self, name: &'static str, taken: Duration) -> bool {
+    fn record_latency(&mut self, name: &'static str, duration: Duration) -> bool {
         if let Some(latency) = self.latencies.iter_mut().find(|it| it.name == name) {
-            return latency.add(taken);
+            return latency.add(duration);
         }
         if self.latencies.len() == SPAN_NAMES_MAX {
-            self.nameless += 1;
+            self.untracked += 1;
             return false;
         }
-        let mut latency = Latency::new(name);
-        latency.add(taken);
+        let mut latency = SpanLatency::new(name);
+        latency.add(duration);
         self.latencies.push(latency);
         false
     }
 
     /// Makes room in a full pool.
     fn maybe_end_lost(&mut self, now: Instant) {
-        if !self.places.is_full() || now < self.look_for_lost_at {
+        if !self.pool.is_full() || now < self.next_lost_scan {
             return;
         }
-        self.look_for_lost_at = now + LOST_PERIOD;
-        for _ in 0..LOST_A_TIME {
+        self.next_lost_scan = now + LOST_SCAN_INTERVAL;
+        for _ in 0..LOST_PER_SCAN {
             let is_lost = |span: &Span| span.start + LOST_AFTER <= now;
-            let Some(span) = self.places.end_one(is_lost) else {
+            let Some(span) = self.pool.end_matching(is_lost) else {
                 break;
             };
             span.end = now;
-            span.error = Some(Text::cut_from("never ended"));
+            span.error = Some(Text::truncated("never ended"));
             self.counts.lost += 1;
             self.written += 1;
         }
@@ -259,7 +277,7 @@ impl Spans {
 
     /// Those that have ended and are still here, oldest first, with the number of the first one.
     pub fn ended(&self) -> (u64, impl DoubleEndedIterator<Item = &Span>) {
-        let ended = self.places.ended();
+        let ended = self.pool.ended();
         (self.written - ended.len() as u64, ended)
     }
 
@@ -278,10 +296,10 @@ impl Spans {
 
     /// Those that go on; their end is their start.
     pub fn live(&self) -> impl Iterator<Item = &Span> {
-        self.places.live()
+        self.pool.live()
     }
 
-    pub fn latencies(&self) -> &[Latency] {
+    pub fn latencies(&self) -> &[SpanLatency] {
         &self.latencies
     }
 
@@ -290,30 +308,35 @@ impl Spans {
     }
 
     /// Until the next call, all that is done is done for that: what is begun for others, and log records.
-    pub const fn work_on(&mut self, context: Option<Context>) {
-        self.at_work = context;
+    pub const fn set_current(&mut self, context: Option<TraceContext>) {
+        self.current = context;
     }
 
-    pub const fn at_work(&self) -> Option<Context> {
-        self.at_work
+    pub const fn current(&self) -> Option<TraceContext> {
+        self.current
     }
 
     /// To which trace log records belong.
     pub fn log_trace(&self) -> Option<TraceId> {
-        let sampled = self.at_work.filter(|context| context.is_sampled);
+        let sampled = self.current.filter(|context| context.is_sampled);
         sampled.map(|context| context.trace)
     }
 
     /// Begins something that is done for a part of a trace, or else for nothing that is known.
-    pub fn begin_for(&mut self, now: Instant, name: &'static str, cause: Option<Context>) -> Open {
+    pub fn begin_for(
+        &mut self,
+        now: Instant,
+        name: &'static str,
+        cause: Option<TraceContext>,
+    ) -> OpenSpan {
         match cause {
-            Some(cause) => self.begin(now, name, Kind::Internal, cause),
+            Some(cause) => self.begin(now, name, SpanKind::Internal, cause),
             None => self.request(now, name, None),
         }
     }
 
     /// Remembers what came with a trace and has to be passed on.
-    pub fn keep_state(&mut self, trace: TraceId, state: &[u8]) {
+    pub fn store_state(&mut self, trace: TraceId, state: &[u8]) {
         let state = core::str::from_utf8(state).unwrap_or_default();
         if state.is_empty() || state.len() > TRACE_STATE_BYTES {
             return;
@@ -321,11 +344,11 @@ impl Spans {
         if self.states.len() == TRACE_STATES_MAX {
             self.states.pop_front();
         }
-        self.states.push_back((trace, Text::cut_from(state)));
+        self.states.push_back((trace, Text::truncated(state)));
     }
 
     /// Header lines for a request to others that is done for that span.
-    pub fn headers(&self, context: Context) -> String {
+    pub fn headers(&self, context: TraceContext) -> String {
         let mut states = self.states.iter().rev();
         match states.find(|(trace, _)| *trace == context.trace) {
             Some((_, state)) => format!("traceparent: {context}\r\ntracestate: {state}\r\n"),
@@ -334,9 +357,9 @@ impl Spans {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        self.places.visit_usages(visit);
+        self.pool.visit_usages(visit);
         visit(&usage!(TRACE_STATES_MAX, used: self.states.len()).ring());
-        visit(&usage!(SPAN_NAMES_MAX, used: self.latencies.len(), refused: self.nameless));
+        visit(&usage!(SPAN_NAMES_MAX, used: self.latencies.len(), refused: self.untracked));
     }
 
     fn new_trace(&mut self) -> TraceId {
@@ -358,8 +381,8 @@ impl Spans {
     }
 }
 
-impl Open {
-    pub(super) fn span(&self, kept: Kept) -> Span {
+impl OpenSpan {
+    pub(super) fn span(&self, retention: RetentionReason) -> Span {
         Span {
             context: self.context,
             parent: self.parent,
@@ -371,13 +394,13 @@ impl Open {
             attributes: FixedVec::new(),
             events: FixedVec::new(),
             error: None,
-            kept,
+            retention,
             is_request: self.is_request,
         }
     }
 
     /// Makes another span this one.
-    pub(super) fn write(&self, kept: Kept, span: &mut Span) {
+    pub(super) fn write(&self, retention: RetentionReason, span: &mut Span) {
         span.context = self.context;
         span.parent = self.parent;
         span.follows = None;
@@ -387,7 +410,7 @@ impl Open {
         span.attributes.clear();
         span.events.clear();
         span.error = None;
-        span.kept = kept;
+        span.retention = retention;
         span.is_request = self.is_request;
     }
 }

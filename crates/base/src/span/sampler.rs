@@ -6,25 +6,25 @@ use crate::token_bucket::TokenBucket;
 
 const PERCENT: u8 = 10;
 /// A trace has about ten spans, so that the latest half a minute of a busy node is kept.
-const TRACES_A_SECOND: u64 = 8;
+const TRACES_PER_SECOND: u64 = 8;
 /// Somebody who tries something out sees all of it.
 const BURST: u64 = 64;
 
-pub struct Sampler {
+pub struct TraceSampler {
     percent: u8,
     bucket: TokenBucket,
 }
 
-impl Default for Sampler {
+impl Default for TraceSampler {
     fn default() -> Self {
         Self {
             percent: PERCENT,
-            bucket: TokenBucket::new(TRACES_A_SECOND, BURST),
+            bucket: TokenBucket::new(TRACES_PER_SECOND, BURST),
         }
     }
 }
 
-impl Sampler {
+impl TraceSampler {
     pub const fn percent(&self) -> u8 {
         self.percent
     }
@@ -34,15 +34,15 @@ impl Sampler {
     }
 
     /// Traces that are recorded in a second, once the first ones are.
-    pub const fn traces_a_second(&self) -> u64 {
+    pub const fn traces_per_second(&self) -> u64 {
         self.bucket.rate_per_s()
     }
 
-    pub(super) fn draws(&self, prng: &mut Prng) -> bool {
+    pub(super) fn should_sample(&self, prng: &mut Prng) -> bool {
         prng.below(100) < self.percent.into()
     }
 
-    pub(super) fn has_room(&mut self, now: Instant) -> bool {
+    pub(super) fn try_acquire(&mut self, now: Instant) -> bool {
         self.bucket.take(now, 1).is_ok()
     }
 }

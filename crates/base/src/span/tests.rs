@@ -7,24 +7,24 @@ fn at(micros: u64) -> Instant {
     Instant::ZERO + Duration::from_micros(micros)
 }
 
-fn sampling(percent: u8) -> Spans {
-    let mut spans = Spans::new(1);
+fn sampling(percent: u8) -> SpanRecorder {
+    let mut spans = SpanRecorder::new(1);
     spans.sampler.set_percent(percent);
     spans
 }
 
-fn names(spans: &Spans) -> Vec<(&'static str, Kept)> {
+fn names(spans: &SpanRecorder) -> Vec<(&'static str, RetentionReason)> {
     let ended = spans.ended().1;
-    ended.map(|span| (span.name, span.kept)).collect()
+    ended.map(|span| (span.name, span.retention)).collect()
 }
 
 #[test]
-fn parts_of_a_request_have_its_trace_and_name_their_parent() {
+fn child_spans_share_the_trace_and_name_their_parent() {
     let mut spans = sampling(100);
     let set = spans.request(at(1), "SET", None);
-    let forward = spans.begin(at(2), "forward", Kind::Client, set.context());
-    spans.set(&forward, "node", 2);
-    spans.note(at(3), &forward, "sent again");
+    let forward = spans.begin(at(2), "forward", SpanKind::Client, set.context());
+    spans.set_attribute(&forward, "node", 2);
+    spans.add_event(at(3), &forward, "sent again");
     assert_eq!(spans.live().count(), 2);
     spans.end(at(5), forward);
     spans.fail(at(6), set, format_args!("no leader"));
@@ -35,17 +35,17 @@ fn parts_of_a_request_have_its_trace_and_name_their_parent() {
     assert_eq!(forward.context.trace, set.context.trace);
     assert_eq!((forward.parent, set.parent), (Some(set.context.span), None));
     assert_eq!(forward.duration(), Duration::from_micros(3));
-    assert_eq!(forward.attributes[0], ("node", Value::Number(2)));
+    assert_eq!(forward.attributes[0], ("node", AttributeValue::Number(2)));
     assert_eq!(forward.events[0].at, at(3));
     assert_eq!(set.error.as_deref(), Some("no leader"));
 }
 
 #[test]
-fn whoever_sent_the_context_has_decided_about_sampling() {
+fn the_sampling_decision_of_the_sender_applies() {
     for (percent, header) in [(100, "00"), (0, "01")] {
         let mut spans = sampling(percent);
         let header = std::format!("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-{header}");
-        let from = Context::parse(header.as_bytes()).unwrap();
+        let from = TraceContext::parse(header.as_bytes()).unwrap();
         let open = spans.request(at(1), "GET", Some(from));
         assert_eq!(open.context().trace, from.trace);
         assert_eq!(open.context().is_sampled, from.is_sampled);
@@ -55,11 +55,11 @@ fn whoever_sent_the_context_has_decided_about_sampling() {
 }
 
 #[test]
-fn outside_of_the_sample_only_what_fails_or_is_slow_is_kept() {
+fn unsampled_requests_are_retained_only_if_failed_or_slow() {
     let mut spans = sampling(0);
     for number in 0..1000 {
         let open = spans.request(at(number * 10), "GET", None);
-        let part = spans.begin(at(number * 10), "read", Kind::Internal, open.context());
+        let part = spans.begin(at(number * 10), "read", SpanKind::Internal, open.context());
         assert_eq!(spans.live().count(), 0);
         spans.end(at(number * 10 + 1), part);
         spans.end(at(number * 10 + 1), open);
@@ -69,17 +69,23 @@ fn outside_of_the_sample_only_what_fails_or_is_slow_is_kept() {
     spans.end(at(30_000), slow);
     let failed = spans.request(at(30_000), "GET", None);
     spans.fail(at(30_001), failed, format_args!("no"));
-    assert_eq!(names(&spans), [("GET", Kept::Slow), ("GET", Kept::Failed)]);
+    assert_eq!(
+        names(&spans),
+        [
+            ("GET", RetentionReason::Slow),
+            ("GET", RetentionReason::Failed)
+        ]
+    );
     assert_eq!(spans.latencies()[0].times.count(), 1002);
 }
 
 #[test]
 fn about_a_tenth_is_sampled_unless_there_are_too_many() {
-    let mut spans = Spans::new(1);
-    let mut run = |count: u64, gap: u64, start: u64| {
+    let mut spans = SpanRecorder::new(1);
+    let mut run = |count: u64, interval: u64, start: u64| {
         let before = spans.counts().sampled;
         for number in 0..count {
-            let now = Instant::ZERO + Duration::from_millis(start + number * gap);
+            let now = Instant::ZERO + Duration::from_millis(start + number * interval);
             let open = spans.request(now, "GET", None);
             spans.end(now, open);
         }
@@ -94,20 +100,23 @@ fn about_a_tenth_is_sampled_unless_there_are_too_many() {
 }
 
 #[test]
-fn a_full_pool_refuses_until_forgotten_spans_are_old() {
+fn a_full_pool_rejects_spans_until_lost_ones_expire() {
     let mut spans = sampling(100);
     let first = spans.request(at(0), "watch", None);
     for _ in 1..SPANS_MAX + 5 {
-        spans.begin(at(0), "part", Kind::Internal, first.context());
+        spans.begin(at(0), "part", SpanKind::Internal, first.context());
     }
     let mut refused = None;
     spans.visit_usages(&mut |usage| refused = refused.or(usage.refused));
     assert_eq!((spans.live().count(), refused), (SPANS_MAX, Some(5)));
     let later = Instant::ZERO + Duration::from_secs(61);
-    let new = spans.begin(later, "new", Kind::Internal, first.context());
+    let new = spans.begin(later, "new", SpanKind::Internal, first.context());
     spans.end(later, new);
     assert!(spans.counts().lost > 0);
-    assert_eq!(names(&spans).last(), Some(&("new", Kept::Sampled)));
+    assert_eq!(
+        names(&spans).last(),
+        Some(&("new", RetentionReason::Sampled))
+    );
 }
 
 #[test]
@@ -115,7 +124,7 @@ fn the_newest_spans_are_read_by_number() {
     let mut spans = sampling(100);
     let request = spans.request(at(0), "GET", None);
     for number in 0..SPANS_KEPT_MAX as u64 + 3 {
-        let open = spans.begin(at(number), "part", Kind::Internal, request.context());
+        let open = spans.begin(at(number), "part", SpanKind::Internal, request.context());
         spans.end(at(number), open);
     }
     let (first, _) = spans.ended();
@@ -127,24 +136,24 @@ fn the_newest_spans_are_read_by_number() {
 }
 
 #[test]
-fn what_came_with_a_trace_goes_on_with_it() {
+fn tracestate_is_propagated() {
     let mut spans = sampling(100);
     let [one, other] = [0, 1].map(|number| spans.request(at(number), "GET", None).context());
-    spans.keep_state(one.trace, b"congo=t61rcWkgMzE");
-    spans.keep_state(one.trace, &[b'x'; TRACE_STATE_BYTES + 1]);
+    spans.store_state(one.trace, b"congo=t61rcWkgMzE");
+    spans.store_state(one.trace, &[b'x'; TRACE_STATE_BYTES + 1]);
     let expected = std::format!("traceparent: {one}\r\ntracestate: congo=t61rcWkgMzE\r\n");
     assert_eq!(spans.headers(one), expected);
     assert!(!spans.headers(other).contains("tracestate"));
 }
 
 #[test]
-fn log_records_belong_to_what_is_worked_on_if_that_is_sampled() {
+fn log_records_get_the_current_trace_if_it_is_sampled() {
     let mut spans = sampling(100);
     let open = spans.request(at(0), "GET", None);
-    spans.work_on(Some(open.context()));
+    spans.set_current(Some(open.context()));
     assert_eq!(spans.log_trace(), Some(open.context().trace));
     spans.sampler.set_percent(0);
     let other = spans.request(at(0), "GET", None);
-    spans.work_on(Some(other.context()));
+    spans.set_current(Some(other.context()));
     assert_eq!(spans.log_trace(), None);
 }

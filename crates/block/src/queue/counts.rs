@@ -1,6 +1,6 @@
 //! The counters of a queue.
 
-use crate::Priority;
+use crate::IoPriority;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::histogram::Histogram;
 use rayos_base::time::Duration;
@@ -50,19 +50,19 @@ counters! {
 }
 
 impl Counts {
-    pub fn on_answered(&mut self, operation: DiskOperation, sectors: u64, taken: Duration) {
+    pub fn on_completed(&mut self, operation: DiskOperation, sectors: u64, latency: Duration) {
         let bytes = sectors * SECTOR_BYTES as u64;
         match operation {
             DiskOperation::Read => {
                 self.reads += 1;
                 self.read_bytes += bytes;
-                self.read_latency.add(taken);
+                self.read_latency.add(latency);
             }
-            DiskOperation::Flush => self.flush_latency.add(taken),
+            DiskOperation::Flush => self.flush_latency.add(latency),
             _ => {
                 self.writes += 1;
                 self.written_bytes += bytes * u64::from(operation == DiskOperation::Write);
-                self.write_latency.add(taken);
+                self.write_latency.add(latency);
             }
         }
     }
@@ -74,16 +74,16 @@ impl Counts {
     }
 }
 
-pub struct QueueView<'a> {
+pub struct BlockQueueView<'a> {
     pub counts: &'a Counts,
     /// With the scheduler.
     pub waiting: usize,
     /// The same by class of priority: `Priority::CLASSES`.
-    pub waiting_by_class: [usize; Priority::CLASSES.len()],
+    pub waiting_by_class: [usize; IoPriority::CLASSES.len()],
     /// Flushes that wait for the one that is with the disk.
     pub waiting_to_flush: usize,
     /// Waiting for bandwidth of their tenants.
-    pub held_back: usize,
+    pub throttled: usize,
     pub in_flight: usize,
     pub depth: usize,
 }

@@ -1,9 +1,9 @@
 //! Flushes: one runs; those that arrive meanwhile are sent together.
 
 use super::BlockQueue;
-use super::slots::Stage;
-use super::transfer::Transfer;
-use super::writers::Writers;
+use super::slots::IoStage;
+use super::transfer::BlockTransfer;
+use super::writers::WriterSet;
 use crate::IoError;
 use crate::schedulers::SlotIndex;
 use rayos_base::disk::{Disk, DiskError, DiskOperation};
@@ -16,31 +16,31 @@ impl BlockQueue {
         if self.is_flushing {
             return;
         }
-        let Some(first) = self.slots.at_stage(Stage::WaitsToFlush).next() else {
+        let Some(first) = self.slots.at_stage(IoStage::AwaitingFlush).next() else {
             return;
         };
         let mut chain: Option<SlotIndex> = None;
-        let Some(mut transfer) = Transfer::of(&self.slots, first) else {
+        let Some(mut transfer) = BlockTransfer::of(&self.slots, first) else {
             return;
         };
-        let (suspect, mut asking) = (self.suspect, Writers::NONE);
+        let (suspect, mut requesters) = (self.suspect, WriterSet::NONE);
         for index in (0..IO_REQUESTS_MAX as u16).rev() {
             let slot = SlotIndex(index);
-            let Some(held) = self.slots.get_mut(slot) else {
+            let Some(queued) = self.slots.get_mut(slot) else {
                 continue;
             };
-            if held.stage != Stage::WaitsToFlush {
+            if queued.stage != IoStage::AwaitingFlush {
                 continue;
             }
-            let tag = held.request.tag;
+            let tag = queued.request.tag;
             if suspect.has(tag) {
-                self.suspect.remove(Writers::of(tag));
-                self.end(slot, Err(IoError::Disk(DiskError::Gone)));
+                self.suspect.remove(WriterSet::of(tag));
+                self.complete(slot, Err(IoError::Disk(DiskError::Gone)));
                 continue;
             }
-            asking.add(Writers::of(tag));
-            held.stage = Stage::Sent;
-            held.next = chain;
+            requesters.add(WriterSet::of(tag));
+            queued.stage = IoStage::Sent;
+            queued.next = chain;
             chain = Some(slot);
         }
         let Some(first) = chain else {
@@ -49,12 +49,12 @@ impl BlockQueue {
         transfer.first = first;
         // Writes that are answered from now on are not safe by it.
         let covered = self.unflushed.take();
-        self.unheard = covered;
-        self.unheard.remove(asking);
+        self.also_flushing = covered;
+        self.also_flushing.remove(requesters);
         if self.send(now, transfer, disk) {
             return;
         }
-        self.unheard = Writers::NONE;
+        self.also_flushing = WriterSet::NONE;
         self.unflushed.add(covered);
         // The disk takes no more now: they wait as before.
         if let Some(stalled) = self
@@ -62,9 +62,9 @@ impl BlockQueue {
             .take_if(|each| each.operation == DiskOperation::Flush)
         {
             let mut next = Some(stalled.first);
-            while let Some(held) = next.and_then(|slot| self.slots.get_mut(slot)) {
-                held.stage = Stage::WaitsToFlush;
-                next = held.next.take();
+            while let Some(queued) = next.and_then(|slot| self.slots.get_mut(slot)) {
+                queued.stage = IoStage::AwaitingFlush;
+                next = queued.next.take();
             }
         }
     }
@@ -73,9 +73,9 @@ impl BlockQueue {
     /// who asked for it hears now, the others with their next one.
     pub fn on_flushed(&mut self, result: Result<(), DiskError>) {
         self.is_flushing = false;
-        let unheard = self.unheard.take();
+        let others = self.also_flushing.take();
         if result.is_err() {
-            self.suspect.add(unheard);
+            self.suspect.add(others);
         }
     }
 }

@@ -9,14 +9,14 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
 
 #[derive(Default)]
-pub struct TenantLimits {
+pub struct IoThrottle {
     buckets: Sparse<Option<TokenBucket>>,
     /// Requests of each that are held back: those behind them wait, too.
-    held_back: Sparse<usize>,
+    throttled: Sparse<usize>,
     due_at: Option<Instant>,
 }
 
-impl TenantLimits {
+impl IoThrottle {
     /// `None` lifts the limit.
     pub fn set(&mut self, now: Instant, tenant: Tenant, bytes_per_s: Option<u64>) {
         // A tenth of a second at once, and one request of the largest size at least.
@@ -30,24 +30,24 @@ impl TenantLimits {
     }
 
     /// May a request that has just come pass? If not, it is held back from now on.
-    pub fn may_pass(&mut self, now: Instant, request: &IoRequest) -> bool {
+    pub fn try_admit(&mut self, now: Instant, request: &IoRequest) -> bool {
         let index = request.tenant.index();
-        if self.held_back[index] == 0 && self.take(now, request).is_ok() {
+        if self.throttled[index] == 0 && self.take(now, request).is_ok() {
             return true;
         }
-        self.held_back[index] += 1;
+        self.throttled[index] += 1;
         self.arm(now);
         false
     }
 
-    pub fn holds_back(&self, tenant: Tenant) -> bool {
-        self.held_back[tenant.index()] > 0
+    pub fn is_throttled(&self, tenant: Tenant) -> bool {
+        self.throttled[tenant.index()] > 0
     }
 
     /// The same for one that is held back.
-    pub fn may_pass_held(&mut self, now: Instant, request: &IoRequest) -> bool {
+    pub fn try_admit_throttled(&mut self, now: Instant, request: &IoRequest) -> bool {
         match self.take(now, request) {
-            Ok(()) => self.forget(request.tenant),
+            Ok(()) => self.release(request.tenant),
             Err(at) => {
                 self.arm(at);
                 return false;
@@ -62,8 +62,8 @@ impl TenantLimits {
     }
 
     /// One that was held back is no longer.
-    pub fn forget(&mut self, tenant: Tenant) {
-        self.held_back[tenant.index()] -= 1;
+    pub fn release(&mut self, tenant: Tenant) {
+        self.throttled[tenant.index()] -= 1;
     }
 
     fn arm(&mut self, at: Instant) {

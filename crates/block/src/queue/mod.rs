@@ -11,7 +11,7 @@
 //! the same writer was answered, for its cache may be lost, nor when a flush has failed
 //! that was to make that write safe and that another had asked for.
 
-mod answers;
+mod completion;
 mod counts;
 mod flush;
 mod limits;
@@ -21,97 +21,97 @@ mod tests;
 mod transfer;
 mod writers;
 
-pub use counts::QueueView;
+pub use counts::BlockQueueView;
 
-use crate::schedulers::{DiskNow, IoKind, Scheduler, SlotIndex};
-use crate::{IoDone, IoError, IoRequest, Priority};
+use crate::schedulers::{DispatchState, IoKind, IoScheduler, SlotIndex};
+use crate::{IoDone, IoError, IoPriority, IoRequest};
 use alloc::boxed::Box;
 use counts::Counts;
-pub use limits::TenantLimits;
-use rayos_base::disk::{Disk, DiskDone, DiskError, DiskFacts, DiskOperation};
+pub use limits::IoThrottle;
+use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation};
 use rayos_base::fixed::Queue;
 use rayos_base::limits::{BLOCK_REQUESTS_MAX, IO_MERGES_MAX, IO_REQUESTS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use slots::{Held, Slots, Stage};
-use transfer::{Spare, Transfer};
-use writers::Writers;
+use slots::{IoSlots, IoStage, QueuedIo};
+use transfer::{BlockTransfer, SpareLists};
+use writers::WriterSet;
 
 /// Longer than this nobody waits for others to be served first.
 pub const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often it is looked for requests that have waited too long.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Times that a disk may fail a request before its asker hears of it.
 pub const TRIES_MAX: u8 = 3;
 /// When a disk that refused a request without having any is asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 pub struct BlockQueue {
-    slots: Slots,
-    scheduler: Box<dyn Scheduler>,
+    slots: IoSlots,
+    scheduler: Box<dyn IoScheduler>,
     /// With the disk, by their tags.
-    transfers: Box<[Option<Transfer>; BLOCK_REQUESTS_MAX]>,
+    transfers: Box<[Option<BlockTransfer>; BLOCK_REQUESTS_MAX]>,
     in_flight: usize,
     /// Of those, what is no flush, by kind.
-    at_disk: [usize; IoKind::COUNT],
+    in_flight_by_kind: [usize; IoKind::COUNT],
     /// How many may be; the disk may take fewer.
     depth: usize,
     /// Picked, but the disk took no more.
-    stalled: Option<Transfer>,
-    ask_again_at: Option<Instant>,
+    stalled: Option<BlockTransfer>,
+    retry_at: Option<Instant>,
     /// Had the disk room when the scheduler was asked last?
-    has_room: bool,
-    spare: Box<Spare>,
-    ended: Box<Queue<SlotIndex, IO_REQUESTS_MAX>>,
-    limits: TenantLimits,
+    has_capacity: bool,
+    spare: Box<SpareLists>,
+    completed: Box<Queue<SlotIndex, IO_REQUESTS_MAX>>,
+    limits: IoThrottle,
     /// Is a flush with the disk?
     is_flushing: bool,
     /// Those with answered writes behind which no flush was sent.
-    unflushed: Writers,
+    unflushed: WriterSet,
     /// Whose writes the flush that is with the disk covers, though others asked for it.
-    unheard: Writers,
+    also_flushing: WriterSet,
     /// Those whose writes may be lost, and who have not heard of it.
-    suspect: Writers,
+    suspect: WriterSet,
     /// Would a write that was answered be lost with the disk's cache?
     has_write_cache: bool,
     /// How often the disk had been started when it was looked last.
     starts: Option<u32>,
     /// Behind the last sector that was asked for.
     head: u64,
-    looked_at: Instant,
+    overdue_checked_at: Instant,
     counts: Box<Counts>,
 }
 
 impl BlockQueue {
     #[inline(never)]
-    pub fn new(scheduler: Box<dyn Scheduler>) -> Self {
-        let mut spare: Box<Spare> = Box::default();
+    pub fn new(scheduler: Box<dyn IoScheduler>) -> Self {
+        let mut spare: Box<SpareLists> = Box::default();
         for _ in 0..IO_MERGES_MAX {
             // As many as there are places.
             let _ = spare.push(Box::default());
         }
         Self {
-            slots: Slots::new(),
+            slots: IoSlots::new(),
             scheduler,
             transfers: Box::new([None; BLOCK_REQUESTS_MAX]),
             in_flight: 0,
-            at_disk: [0; IoKind::COUNT],
+            in_flight_by_kind: [0; IoKind::COUNT],
             depth: BLOCK_REQUESTS_MAX,
             stalled: None,
-            ask_again_at: None,
-            has_room: false,
+            retry_at: None,
+            has_capacity: false,
             spare,
-            ended: Box::new(Queue::new()),
-            limits: TenantLimits::default(),
+            completed: Box::new(Queue::new()),
+            limits: IoThrottle::default(),
             is_flushing: false,
-            unflushed: Writers::NONE,
-            unheard: Writers::NONE,
-            suspect: Writers::NONE,
+            unflushed: WriterSet::NONE,
+            also_flushing: WriterSet::NONE,
+            suspect: WriterSet::NONE,
             has_write_cache: true,
             starts: None,
             head: 0,
-            looked_at: Instant::ZERO,
+            overdue_checked_at: Instant::ZERO,
             counts: Box::default(),
         }
     }
@@ -133,42 +133,42 @@ impl BlockQueue {
             return Err((IoError::Full, request));
         }
         let stage = match request.operation {
-            DiskOperation::Flush => Stage::WaitsToFlush,
-            _ if self.limits.may_pass(now, &request) => Stage::Waits,
-            _ => Stage::HeldBack,
+            DiskOperation::Flush => IoStage::AwaitingFlush,
+            _ if self.limits.try_admit(now, &request) => IoStage::Scheduled,
+            _ => IoStage::Throttled,
         };
-        let held = Held {
+        let queued = QueuedIo {
             request,
             arrived: now,
             waits_since: now,
             order: self.counts.submitted,
             stage,
             tries: 0,
-            is_alone: false,
+            no_merge: false,
             next: None,
         };
         let slot = self
             .slots
-            .insert(held)
+            .insert(queued)
             .map_err(|request| (IoError::Full, request))?;
         self.counts.submitted += 1;
         self.counts.high_water = self.counts.high_water.max(self.slots.used());
-        if stage == Stage::Waits {
-            self.hand_over(now, slot);
+        if stage == IoStage::Scheduled {
+            self.schedule(now, slot);
         }
         Ok(())
     }
 
     /// The next request that has ended.
     pub fn take_done(&mut self) -> Option<IoDone> {
-        let slot = self.ended.pop()?;
-        let held = self.slots.remove(slot)?;
-        let Stage::Ended(result) = held.stage else {
+        let slot = self.completed.pop()?;
+        let queued = self.slots.remove(slot)?;
+        let IoStage::Completed(result) = queued.stage else {
             invariant!(false, "a request has ended that still waits");
             return None;
         };
         Some(IoDone {
-            request: held.request,
+            request: queued.request,
             result,
         })
     }
@@ -176,25 +176,25 @@ impl BlockQueue {
     /// Sends what may go. Without a disk everything that waits ends.
     pub fn step(&mut self, now: Instant, disk: Option<&mut dyn Disk>) {
         let Some(disk) = disk else {
-            self.give_up(IoError::Disk(DiskError::Gone));
+            self.fail_waiting(IoError::Disk(DiskError::Gone));
             return;
         };
-        let facts = disk.facts();
-        self.ask_again_at = None;
-        self.look_for_restart(&facts);
-        self.release_held_back(now);
+        let facts = disk.info();
+        self.retry_at = None;
+        self.detect_restart(&facts);
+        self.release_throttled(now);
         if let Some(stalled) = self.stalled.take()
             && !self.send(now, stalled, disk)
         {
-            self.has_room = false;
+            self.has_capacity = false;
             disk.kick();
             return;
         }
         self.maybe_flush(now, disk);
-        self.has_room = false;
+        self.has_capacity = false;
         while self.in_flight < self.depth.min(facts.requests_max) {
             let Some(transfer) = self.pick(now, &facts) else {
-                self.has_room = true;
+                self.has_capacity = true;
                 break;
             };
             if !self.send(now, transfer, disk) {
@@ -205,10 +205,10 @@ impl BlockQueue {
     }
 
     /// The disk has answered.
-    pub fn on_done(&mut self, now: Instant, done: DiskDone) {
+    pub fn on_done(&mut self, now: Instant, done: DiskCompletion) {
         let index = usize::try_from(done.request.tag).unwrap_or(usize::MAX);
-        let place = self.transfers.get_mut(index);
-        let Some(transfer) = place.and_then(Option::take) else {
+        let entry = self.transfers.get_mut(index);
+        let Some(transfer) = entry.and_then(Option::take) else {
             self.counts.answers_ignored += 1;
             return;
         };
@@ -216,20 +216,23 @@ impl BlockQueue {
         transfer.unload(&mut self.slots, &mut self.spare, done.request.data);
         match transfer.operation {
             DiskOperation::Flush => self.on_flushed(done.result),
-            operation => self.at_disk[IoKind::of(operation) as usize] -= 1,
+            operation => self.in_flight_by_kind[IoKind::of(operation) as usize] -= 1,
         }
         if done.result == Err(DiskError::Gone) {
             self.suspect.add(self.unflushed.take());
         }
         let mut next = Some(transfer.first);
         while let Some(slot) = next {
-            next = self.slots.get_mut(slot).and_then(|held| held.next.take());
-            self.on_answer(now, slot, &transfer, done.result);
+            next = self
+                .slots
+                .get_mut(slot)
+                .and_then(|queued| queued.next.take());
+            self.on_result(now, slot, &transfer, done.result);
         }
     }
 
     /// Another scheduler for all that waits and will come.
-    pub fn set_scheduler(&mut self, now: Instant, scheduler: Box<dyn Scheduler>) {
+    pub fn set_scheduler(&mut self, now: Instant, scheduler: Box<dyn IoScheduler>) {
         let mut old = core::mem::replace(&mut self.scheduler, scheduler);
         while let Some(waiting) = old.drain() {
             self.scheduler.add(now, waiting);
@@ -240,26 +243,26 @@ impl BlockQueue {
         self.depth = depth.clamp(1, BLOCK_REQUESTS_MAX);
     }
 
-    pub const fn limits_mut(&mut self) -> &mut TenantLimits {
+    pub const fn limits_mut(&mut self) -> &mut IoThrottle {
         &mut self.limits
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        if !self.ended.is_empty() {
+        if !self.completed.is_empty() {
             // The disk would not have it: no answer of a disk tells its owner.
             return Some(now);
         }
         let waits = !self.scheduler.is_empty();
-        let looks = waits.then(|| now + LOOK_EVERY);
+        let overdue_check = waits.then(|| now + OVERDUE_CHECK_INTERVAL);
         let others = [
             // A full disk is not sent anything, whatever the scheduler would like.
             self.scheduler
                 .next_deadline()
-                .filter(|_| waits && self.has_room),
+                .filter(|_| waits && self.has_capacity),
             self.limits.next_deadline(),
-            self.ask_again_at,
+            self.retry_at,
         ];
-        others.into_iter().flatten().chain(looks).min()
+        others.into_iter().flatten().chain(overdue_check).min()
     }
 
     pub fn usage(&self) -> Usage {
@@ -273,36 +276,36 @@ impl BlockQueue {
         &self.counts
     }
 
-    pub fn view(&self) -> QueueView<'_> {
-        let mut waiting_by_class = [0; Priority::CLASSES.len()];
+    pub fn view(&self) -> BlockQueueView<'_> {
+        let mut waiting_by_class = [0; IoPriority::CLASSES.len()];
         let waiting = self.slots.iter();
-        for (_, held) in waiting.filter(|(_, held)| held.stage == Stage::Waits) {
-            waiting_by_class[held.request.priority.class_index()] += 1;
+        for (_, queued) in waiting.filter(|(_, queued)| queued.stage == IoStage::Scheduled) {
+            waiting_by_class[queued.request.priority.class_index()] += 1;
         }
-        QueueView {
+        BlockQueueView {
             counts: &self.counts,
             waiting: self.scheduler.len(),
             waiting_by_class,
-            waiting_to_flush: self.slots.at_stage(Stage::WaitsToFlush).count(),
-            held_back: self.slots.at_stage(Stage::HeldBack).count(),
+            waiting_to_flush: self.slots.at_stage(IoStage::AwaitingFlush).count(),
+            throttled: self.slots.at_stage(IoStage::Throttled).count(),
             in_flight: self.in_flight,
             depth: self.depth,
         }
     }
 
     /// To the scheduler, and to where neighbours find it.
-    fn hand_over(&mut self, now: Instant, slot: SlotIndex) {
-        if let Some(held) = self.slots.get_mut(slot) {
-            held.stage = Stage::Waits;
+    fn schedule(&mut self, now: Instant, slot: SlotIndex) {
+        if let Some(queued) = self.slots.get_mut(slot) {
+            queued.stage = IoStage::Scheduled;
         }
         if let Some(waiting) = self.slots.waiting(slot) {
             self.scheduler.add(now, waiting);
-            self.slots.place(waiting.sector, slot);
+            self.slots.add_to_index(waiting.sector, slot);
         }
     }
 
     /// A disk that has begun anew has lost what was in its cache.
-    fn look_for_restart(&mut self, facts: &DiskFacts) {
+    fn detect_restart(&mut self, facts: &DiskInfo) {
         self.has_write_cache = facts.has_write_cache;
         let before = self.starts.replace(facts.starts);
         if before.is_some_and(|before| before != facts.starts) {
@@ -310,47 +313,49 @@ impl BlockQueue {
         }
     }
 
-    fn release_held_back(&mut self, now: Instant) {
+    fn release_throttled(&mut self, now: Instant) {
         if !self.limits.take_due(now) {
             return;
         }
         for tenant in Tenant::all() {
-            while self.limits.holds_back(tenant)
-                && let Some(slot) = self.next_of(now, tenant)
+            while self.limits.is_throttled(tenant)
+                && let Some(slot) = self.next_throttled(now, tenant)
             {
-                if let Some(held) = self.slots.get_mut(slot) {
-                    held.waits_since = now;
+                if let Some(queued) = self.slots.get_mut(slot) {
+                    queued.waits_since = now;
                 }
-                self.hand_over(now, slot);
+                self.schedule(now, slot);
             }
         }
     }
 
     /// In the order of their coming, so that nobody is overtaken by a smaller one.
-    fn next_of(&mut self, now: Instant, tenant: Tenant) -> Option<SlotIndex> {
-        let is_its = |held: &Held| held.stage == Stage::HeldBack && held.request.tenant == tenant;
-        let held_back = self.slots.iter().filter(|(_, held)| is_its(held));
-        let (slot, held) = held_back.min_by_key(|(_, held)| held.order)?;
-        let may = self.limits.may_pass_held(now, &held.request);
+    fn next_throttled(&mut self, now: Instant, tenant: Tenant) -> Option<SlotIndex> {
+        let is_candidate = |queued: &QueuedIo| {
+            queued.stage == IoStage::Throttled && queued.request.tenant == tenant
+        };
+        let throttled = self.slots.iter().filter(|(_, queued)| is_candidate(queued));
+        let (slot, queued) = throttled.min_by_key(|(_, queued)| queued.order)?;
+        let may = self.limits.try_admit_throttled(now, &queued.request);
         may.then_some(slot)
     }
 
     /// What goes to the disk next, with the neighbours that go along.
-    fn pick(&mut self, now: Instant, facts: &DiskFacts) -> Option<Transfer> {
+    fn pick(&mut self, now: Instant, facts: &DiskInfo) -> Option<BlockTransfer> {
         let slot = self.take_overdue(now).or_else(|| {
-            let disk = DiskNow {
+            let disk = DispatchState {
                 head: self.head,
                 sectors: facts.sectors,
                 in_flight: self.in_flight,
                 depth: self.depth.min(facts.requests_max),
-                at_disk: self.at_disk,
+                in_flight_by_kind: self.in_flight_by_kind,
             };
             self.scheduler.next(now, disk).map(|waiting| waiting.slot)
         })?;
-        let mut transfer = Transfer::of(&self.slots, slot)?;
-        self.slots.unplace(transfer.sector, slot);
+        let mut transfer = BlockTransfer::of(&self.slots, slot)?;
+        self.slots.remove_from_index(transfer.sector, slot);
         if !self.spare.is_empty() {
-            transfer.gather(now, facts, &mut self.slots, self.scheduler.as_mut());
+            transfer.merge_adjacent(now, facts, &mut self.slots, self.scheduler.as_mut());
         }
         self.counts.merged += transfer.members as u64 - 1;
         Some(transfer)
@@ -358,15 +363,15 @@ impl BlockQueue {
 
     /// A request that has waited for too long, whatever the scheduler thinks.
     fn take_overdue(&mut self, now: Instant) -> Option<SlotIndex> {
-        if now.since(self.looked_at) < LOOK_EVERY {
+        if now.since(self.overdue_checked_at) < OVERDUE_CHECK_INTERVAL {
             return None;
         }
-        let waiting = self.slots.at_stage(Stage::Waits);
-        let since = |slot: &SlotIndex| self.slots.get(*slot).map(|held| held.waits_since);
+        let waiting = self.slots.at_stage(IoStage::Scheduled);
+        let since = |slot: &SlotIndex| self.slots.get(*slot).map(|queued| queued.waits_since);
         let oldest = waiting.min_by_key(since)?;
         let is_overdue = since(&oldest).is_some_and(|at| now.since(at) >= WAIT_MAX);
         if !is_overdue {
-            self.looked_at = now;
+            self.overdue_checked_at = now;
             return None;
         }
         self.counts.overdue += 1;
@@ -374,7 +379,7 @@ impl BlockQueue {
     }
 
     /// Gives a transfer to the disk; false when it takes no more now.
-    fn send(&mut self, now: Instant, mut transfer: Transfer, disk: &mut dyn Disk) -> bool {
+    fn send(&mut self, now: Instant, mut transfer: BlockTransfer, disk: &mut dyn Disk) -> bool {
         let free = self.transfers.iter().position(Option::is_none);
         let loaded = free.and_then(|index| {
             let payload = transfer.load(&mut self.slots, &mut self.spare)?;
@@ -392,28 +397,28 @@ impl BlockQueue {
                     DiskOperation::Flush => self.is_flushing = true,
                     operation => {
                         self.head = transfer.sector + transfer.sectors;
-                        self.at_disk[IoKind::of(operation) as usize] += 1;
+                        self.in_flight_by_kind[IoKind::of(operation) as usize] += 1;
                     }
                 }
                 self.transfers[index] = Some(transfer);
                 self.in_flight += 1;
                 self.counts.transfers += 1;
-                let most = &mut self.counts.in_flight_high_water;
-                *most = (*most).max(self.in_flight);
+                let high_water = &mut self.counts.in_flight_high_water;
+                *high_water = (*high_water).max(self.in_flight);
                 true
             }
             Err((error, request)) => {
                 transfer.unload(&mut self.slots, &mut self.spare, request.data);
-                self.on_refused(now, transfer, error)
+                self.on_rejected(now, transfer, error)
             }
         }
     }
 
     fn mark_sent(&mut self, first: SlotIndex) {
         let mut next = Some(first);
-        while let Some(held) = next.and_then(|slot| self.slots.get_mut(slot)) {
-            held.stage = Stage::Sent;
-            next = held.next;
+        while let Some(queued) = next.and_then(|slot| self.slots.get_mut(slot)) {
+            queued.stage = IoStage::Sent;
+            next = queued.next;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The requests of a queue, by slot and by position on the disk.
 
-use crate::schedulers::{SlotIndex, Waiting};
+use crate::schedulers::{SlotIndex, WaitingIo};
 use crate::{IoError, IoRequest};
 use alloc::boxed::Box;
 use rayos_base::disk::DiskOperation;
@@ -9,55 +9,55 @@ use rayos_base::limits::IO_REQUESTS_MAX;
 use rayos_base::time::Instant;
 
 /// One request in the queue.
-pub struct Held {
+pub struct QueuedIo {
     pub request: IoRequest,
     pub arrived: Instant,
     /// Since when the disk is what it waits for, and not its tenant's bandwidth.
     pub waits_since: Instant,
     /// Grows with each that comes.
     pub order: u64,
-    pub stage: Stage,
+    pub stage: IoStage,
     /// Times that the disk has failed it.
     pub tries: u8,
     /// It failed, so nothing is merged with it: what fails next is its own sector.
-    pub is_alone: bool,
+    pub no_merge: bool,
     /// Behind it in the transfer that it is part of.
     pub next: Option<SlotIndex>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub enum IoStage {
     /// Its tenant has used up its bandwidth.
-    HeldBack,
+    Throttled,
     /// A flush; no scheduler knows of it.
-    WaitsToFlush,
+    AwaitingFlush,
     /// With the scheduler.
-    Waits,
+    Scheduled,
     /// With the disk, or about to be: no scheduler knows of it.
     Sent,
-    Ended(Result<(), IoError>),
+    Completed(Result<(), IoError>),
 }
 
-pub struct Slots {
-    held: Box<[Option<Held>]>,
+pub struct IoSlots {
+    queued: Box<[Option<QueuedIo>]>,
     free: Box<Vec<SlotIndex, IO_REQUESTS_MAX>>,
     /// Of those that the scheduler has, by their first sectors.
-    by_place: Box<Vec<(u64, SlotIndex), IO_REQUESTS_MAX>>,
+    by_sector: Box<Vec<(u64, SlotIndex), IO_REQUESTS_MAX>>,
 }
 
-impl Slots {
+impl IoSlots {
     #[inline(never)]
     pub fn new() -> Self {
-        let held = (0..IO_REQUESTS_MAX).map(|_| None).collect();
+        let queued = (0..IO_REQUESTS_MAX).map(|_| None).collect();
         let mut free: Box<Vec<SlotIndex, IO_REQUESTS_MAX>> = Box::default();
         for index in (0..IO_REQUESTS_MAX as u16).rev() {
             // As many as there are slots.
             let _ = free.push(SlotIndex(index));
         }
         Self {
-            held,
+            queued,
             free,
-            by_place: Box::default(),
+            by_sector: Box::default(),
         }
     }
 
@@ -70,77 +70,79 @@ impl Slots {
     }
 
     /// Gives the request back when there is no slot for it.
-    pub fn insert(&mut self, held: Held) -> Result<SlotIndex, IoRequest> {
+    pub fn insert(&mut self, queued: QueuedIo) -> Result<SlotIndex, IoRequest> {
         let Some(slot) = self.free.pop() else {
-            return Err(held.request);
+            return Err(queued.request);
         };
-        self.held[usize::from(slot.0)] = Some(held);
+        self.queued[usize::from(slot.0)] = Some(queued);
         Ok(slot)
     }
 
-    pub fn remove(&mut self, slot: SlotIndex) -> Option<Held> {
-        let held = self.held[usize::from(slot.0)].take()?;
-        let kept = self.free.push(slot);
-        invariant!(kept.is_ok(), "more free slots than slots");
-        Some(held)
+    pub fn remove(&mut self, slot: SlotIndex) -> Option<QueuedIo> {
+        let queued = self.queued[usize::from(slot.0)].take()?;
+        let inserted = self.free.push(slot);
+        invariant!(inserted.is_ok(), "more free slots than slots");
+        Some(queued)
     }
 
-    pub fn get(&self, slot: SlotIndex) -> Option<&Held> {
-        self.held[usize::from(slot.0)].as_ref()
+    pub fn get(&self, slot: SlotIndex) -> Option<&QueuedIo> {
+        self.queued[usize::from(slot.0)].as_ref()
     }
 
-    pub fn get_mut(&mut self, slot: SlotIndex) -> Option<&mut Held> {
-        self.held[usize::from(slot.0)].as_mut()
+    pub fn get_mut(&mut self, slot: SlotIndex) -> Option<&mut QueuedIo> {
+        self.queued[usize::from(slot.0)].as_mut()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (SlotIndex, &Held)> {
-        let slots = self.held.iter().enumerate();
-        let held =
-            slots.filter_map(|(index, held)| Some((SlotIndex(index as u16), held.as_ref()?)));
+    pub fn iter(&self) -> impl Iterator<Item = (SlotIndex, &QueuedIo)> {
+        let slots = self.queued.iter().enumerate();
+        let queued =
+            slots.filter_map(|(index, queued)| Some((SlotIndex(index as u16), queued.as_ref()?)));
         // The lowest ones are taken first, so a few are found soon, and none at once.
-        held.take(self.used())
+        queued.take(self.used())
     }
 
     /// The slots of all that are at this stage.
-    pub fn at_stage(&self, stage: Stage) -> impl Iterator<Item = SlotIndex> {
+    pub fn at_stage(&self, stage: IoStage) -> impl Iterator<Item = SlotIndex> {
         self.iter()
-            .filter(move |(_, held)| held.stage == stage)
+            .filter(move |(_, queued)| queued.stage == stage)
             .map(|(slot, _)| slot)
     }
 
     /// What a scheduler may know of it.
-    pub fn waiting(&self, slot: SlotIndex) -> Option<Waiting> {
-        let held = self.get(slot)?;
-        let request = &held.request;
-        Some(Waiting {
+    pub fn waiting(&self, slot: SlotIndex) -> Option<WaitingIo> {
+        let queued = self.get(slot)?;
+        let request = &queued.request;
+        Some(WaitingIo {
             slot,
             operation: request.operation,
             sector: request.sector,
             sectors: request.sectors,
             priority: request.priority,
             tenant: request.tenant,
-            arrived: held.waits_since,
+            arrived: queued.waits_since,
             deadline: request.deadline,
         })
     }
 
     /// From now on its neighbours find it.
-    pub fn place(&mut self, sector: u64, slot: SlotIndex) {
-        let at = self.by_place.partition_point(|each| *each < (sector, slot));
-        let kept = self.by_place.insert(at, (sector, slot));
-        invariant!(kept.is_ok(), "more requests have a place than wait");
+    pub fn add_to_index(&mut self, sector: u64, slot: SlotIndex) {
+        let at = self
+            .by_sector
+            .partition_point(|each| *each < (sector, slot));
+        let inserted = self.by_sector.insert(at, (sector, slot));
+        invariant!(inserted.is_ok(), "more requests have a place than wait");
     }
 
-    pub fn unplace(&mut self, sector: u64, slot: SlotIndex) {
-        if let Ok(at) = self.by_place.binary_search(&(sector, slot)) {
-            self.by_place.remove(at);
+    pub fn remove_from_index(&mut self, sector: u64, slot: SlotIndex) {
+        if let Ok(at) = self.by_sector.binary_search(&(sector, slot)) {
+            self.by_sector.remove(at);
         }
     }
 
     /// A waiting request that begins at this sector and does the same.
     pub fn beginning_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
-        let at = self.by_place.partition_point(|(first, _)| *first < sector);
-        let here = self.by_place[at..].iter();
+        let at = self.by_sector.partition_point(|(first, _)| *first < sector);
+        let here = self.by_sector[at..].iter();
         here.take_while(|(first, _)| *first == sector)
             .map(|(_, slot)| *slot)
             .find(|slot| self.can_merge(*slot, operation))
@@ -148,17 +150,18 @@ impl Slots {
 
     /// A waiting request that ends before this sector and does the same.
     pub fn ending_at(&self, sector: u64, operation: DiskOperation) -> Option<SlotIndex> {
-        let at = self.by_place.partition_point(|(first, _)| *first < sector);
-        let (_, slot) = *self.by_place[..at].last()?;
+        let at = self.by_sector.partition_point(|(first, _)| *first < sector);
+        let (_, slot) = *self.by_sector[..at].last()?;
         let request = &self.get(slot)?.request;
-        let is_it = request.sector + request.sectors == sector && self.can_merge(slot, operation);
-        is_it.then_some(slot)
+        let is_match =
+            request.sector + request.sectors == sector && self.can_merge(slot, operation);
+        is_match.then_some(slot)
     }
 
     fn can_merge(&self, slot: SlotIndex, operation: DiskOperation) -> bool {
-        self.get(slot).is_some_and(|held| {
-            let request = &held.request;
-            request.operation == operation && !held.is_alone && request.data.is_some()
+        self.get(slot).is_some_and(|queued| {
+            let request = &queued.request;
+            request.operation == operation && !queued.no_merge && request.data.is_some()
         })
     }
 }

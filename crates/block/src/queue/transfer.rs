@@ -1,21 +1,21 @@
 //! One transfer to a disk: a request, or several merged ones.
 
-use super::slots::Slots;
-use crate::schedulers::{Scheduler, SlotIndex};
+use super::slots::IoSlots;
+use crate::schedulers::{IoScheduler, SlotIndex};
 use alloc::boxed::Box;
 use rayos_base::disk::{
-    DiskError, DiskFacts, DiskOperation, DiskRequest, Payload, Pieces, SECTOR_BYTES,
+    DiskError, DiskInfo, DiskOperation, DiskPayload, DiskRequest, DiskSegments, SECTOR_BYTES,
 };
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{IO_MERGED_BYTES_MAX, IO_MERGES_MAX, IO_PIECES_MAX};
 use rayos_base::time::Instant;
 
 /// Lists of pieces that no transfer uses.
-pub type Spare = Vec<Box<Pieces>, IO_MERGES_MAX>;
+pub type SpareLists = Vec<Box<DiskSegments>, IO_MERGES_MAX>;
 
 /// Requests in the order of their sectors, chained by `Held::next`.
 #[derive(Clone, Copy)]
-pub struct Transfer {
+pub struct BlockTransfer {
     pub first: SlotIndex,
     last: SlotIndex,
     pub members: usize,
@@ -25,9 +25,9 @@ pub struct Transfer {
     pub sent_at: Instant,
 }
 
-impl Transfer {
+impl BlockTransfer {
     /// Of one request.
-    pub fn of(slots: &Slots, slot: SlotIndex) -> Option<Self> {
+    pub fn of(slots: &IoSlots, slot: SlotIndex) -> Option<Self> {
         let request = &slots.get(slot)?.request;
         Some(Self {
             first: slot,
@@ -41,23 +41,23 @@ impl Transfer {
     }
 
     /// Takes in the neighbours that wait, as many as one transfer carries.
-    pub fn gather(
+    pub fn merge_adjacent(
         &mut self,
         now: Instant,
-        facts: &DiskFacts,
-        slots: &mut Slots,
-        scheduler: &mut dyn Scheduler,
+        facts: &DiskInfo,
+        slots: &mut IoSlots,
+        scheduler: &mut dyn IoScheduler,
     ) {
         let is_transfer = matches!(self.operation, DiskOperation::Read | DiskOperation::Write);
-        let is_alone = slots.get(self.first).is_none_or(|held| held.is_alone);
-        if !is_transfer || is_alone || !scheduler.merges() {
+        let no_merge = slots.get(self.first).is_none_or(|queued| queued.no_merge);
+        if !is_transfer || no_merge || !scheduler.merges() {
             return;
         }
         let bytes_max = IO_MERGED_BYTES_MAX.min(facts.transfer_bytes_max) as u64;
         let sectors_max = bytes_max / SECTOR_BYTES as u64;
-        while self.members < IO_PIECES_MAX.min(facts.pieces_max) {
-            let behind = slots.beginning_at(self.sector + self.sectors, self.operation);
-            let found = behind.or_else(|| slots.ending_at(self.sector, self.operation));
+        while self.members < IO_PIECES_MAX.min(facts.segments_max) {
+            let after = slots.beginning_at(self.sector + self.sectors, self.operation);
+            let found = after.or_else(|| slots.ending_at(self.sector, self.operation));
             let Some(slot) = found else {
                 return;
             };
@@ -68,7 +68,7 @@ impl Transfer {
                 return;
             }
             scheduler.take(now, slot);
-            slots.unplace(waiting.sector, slot);
+            slots.remove_from_index(waiting.sector, slot);
             self.chain(slots, slot, waiting.sector < self.sector);
             self.sector = self.sector.min(waiting.sector);
             self.sectors += waiting.sectors;
@@ -76,13 +76,13 @@ impl Transfer {
         }
     }
 
-    fn chain(&mut self, slots: &mut Slots, slot: SlotIndex, is_in_front: bool) {
+    fn chain(&mut self, slots: &mut IoSlots, slot: SlotIndex, is_in_front: bool) {
         let (from, to) = match is_in_front {
             true => (slot, self.first),
             false => (self.last, slot),
         };
-        if let Some(held) = slots.get_mut(from) {
-            held.next = Some(to);
+        if let Some(queued) = slots.get_mut(from) {
+            queued.next = Some(to);
         }
         match is_in_front {
             true => self.first = slot,
@@ -91,51 +91,51 @@ impl Transfer {
     }
 
     /// The requests' memory as the disk wants it. `None` when all lists are in use.
-    pub fn load(&self, slots: &mut Slots, spare: &mut Spare) -> Option<Payload> {
+    pub fn load(&self, slots: &mut IoSlots, spare: &mut SpareLists) -> Option<DiskPayload> {
         if self.members == 1 {
-            let held = slots.get_mut(self.first)?;
-            return Some(held.request.data.take().into());
+            let queued = slots.get_mut(self.first)?;
+            return Some(queued.request.data.take().into());
         }
-        let mut pieces = spare.pop()?;
-        self.visit(slots, &mut |held| {
-            if let Some(buffer) = held.request.data.take() {
-                let bytes = held.request.sectors as usize * SECTOR_BYTES;
-                let kept = pieces.push(buffer, bytes);
-                invariant!(kept.is_ok(), "a transfer has more pieces than a list");
+        let mut segments = spare.pop()?;
+        self.visit(slots, &mut |queued| {
+            if let Some(buffer) = queued.request.data.take() {
+                let bytes = queued.request.sectors as usize * SECTOR_BYTES;
+                let pushed = segments.push(buffer, bytes);
+                invariant!(pushed.is_ok(), "a transfer has more pieces than a list");
             }
         });
-        Some(Payload::Many(pieces))
+        Some(DiskPayload::Many(segments))
     }
 
     /// Gives its memory back to each request.
-    pub fn unload(&self, slots: &mut Slots, spare: &mut Spare, payload: Payload) {
+    pub fn unload(&self, slots: &mut IoSlots, spare: &mut SpareLists, payload: DiskPayload) {
         match payload {
-            Payload::Many(mut pieces) => {
+            DiskPayload::Many(mut segments) => {
                 // They were pushed in the order of the chain; reversed, `pop` keeps it.
-                pieces.0.reverse();
-                self.visit(slots, &mut |held| {
-                    held.request.data = pieces.0.pop().map(|(buffer, _)| buffer);
+                segments.0.reverse();
+                self.visit(slots, &mut |queued| {
+                    queued.request.data = segments.0.pop().map(|(buffer, _)| buffer);
                 });
-                let kept = spare.push(pieces);
-                invariant!(kept.is_ok(), "more lists of pieces than there were");
+                let pushed = spare.push(segments);
+                invariant!(pushed.is_ok(), "more lists of pieces than there were");
             }
             one => {
-                if let Some(held) = slots.get_mut(self.first) {
-                    held.request.data = one.into_one();
+                if let Some(queued) = slots.get_mut(self.first) {
+                    queued.request.data = one.into_one();
                 }
             }
         }
     }
 
-    fn visit(&self, slots: &mut Slots, visit: &mut dyn FnMut(&mut super::slots::Held)) {
+    fn visit(&self, slots: &mut IoSlots, visit: &mut dyn FnMut(&mut super::slots::QueuedIo)) {
         let mut next = Some(self.first);
-        while let Some(held) = next.and_then(|slot| slots.get_mut(slot)) {
-            visit(held);
-            next = held.next;
+        while let Some(queued) = next.and_then(|slot| slots.get_mut(slot)) {
+            visit(queued);
+            next = queued.next;
         }
     }
 
-    pub const fn request(&self, tag: u64, data: Payload) -> DiskRequest {
+    pub const fn request(&self, tag: u64, data: DiskPayload) -> DiskRequest {
         DiskRequest {
             tag,
             operation: self.operation,
@@ -148,7 +148,7 @@ impl Transfer {
 
 /// Is the disk not to be asked again, for it would say the same? Of a transfer of several
 /// requests one may lie beyond the end, and the others not.
-pub const fn is_final(error: DiskError, members: usize) -> bool {
+pub const fn is_permanent(error: DiskError, members: usize) -> bool {
     match error {
         DiskError::OutOfRange { .. } => members == 1,
         DiskError::ReadOnly | DiskError::Unsupported => true,

@@ -1,18 +1,18 @@
 //! Whose writes a flush covers: each owner, and each log by itself.
 
-use crate::{IoTag, Owner};
+use crate::{IoOwner, IoTag};
 
 /// A set of them. The logs have one owner, and the highest byte of a tag's number says
 /// which log it is; an error that one of them hears of is none that another has heard.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub struct Writers {
+pub struct WriterSet {
     /// A bit for each owner that is not the logs.
     owners: u64,
     /// A bit for each log.
     logs: [u64; 4],
 }
 
-impl Writers {
+impl WriterSet {
     pub const NONE: Self = Self {
         owners: 0,
         logs: [0; 4],
@@ -21,7 +21,7 @@ impl Writers {
     pub const fn of(tag: IoTag) -> Self {
         let mut it = Self::NONE;
         match tag.owner {
-            Owner::Log => {
+            IoOwner::Log => {
                 let log = (tag.number >> 56) as usize;
                 it.logs[log / 64] = 1 << (log % 64);
             }

@@ -4,9 +4,9 @@
 //! names: reads go first, writes are passed over `WRITES_STARVED` times at most, and a
 //! batch begins with the request that has expired if one has.
 
-use super::sorted::Sorted;
-use super::table::Table;
-use super::{SlotIndex, Waiting};
+use super::sorted::SortedSlots;
+use super::table::WaitingTable;
+use super::{SlotIndex, WaitingIo};
 use rayos_base::disk::DiskOperation;
 use rayos_base::time::{Duration, Instant};
 
@@ -36,24 +36,24 @@ impl Direction {
 
 #[derive(Default)]
 pub(super) struct Batches {
-    by_sector: Sorted,
-    by_expiry: Sorted,
+    by_sector: SortedSlots,
+    by_expiry: SortedSlots,
     /// Which requests go now, and how many of them went.
     batch: Option<(Direction, u32)>,
     /// Where the next read and the next write is sought.
-    places: [u64; 2],
+    positions: [u64; 2],
     starved: u32,
 }
 
 impl Batches {
-    pub fn add(&mut self, waiting: &Waiting) {
+    pub fn add(&mut self, waiting: &WaitingIo) {
         let (group, expiry) = keys(waiting);
         self.by_sector.insert(group, waiting.sector, waiting.slot);
         self.by_expiry
             .insert(group, expiry.as_nanos(), waiting.slot);
     }
 
-    pub fn remove(&mut self, waiting: &Waiting) {
+    pub fn remove(&mut self, waiting: &WaitingIo) {
         let (group, expiry) = keys(waiting);
         self.by_sector.remove(group, waiting.sector, waiting.slot);
         self.by_expiry
@@ -65,14 +65,19 @@ impl Batches {
     }
 
     /// The slot that goes next; the caller removes it. Writes may be out of the question.
-    pub fn pick(&mut self, now: Instant, may_write: bool, table: &Table) -> Option<SlotIndex> {
+    pub fn pick(
+        &mut self,
+        now: Instant,
+        may_write: bool,
+        table: &WaitingTable,
+    ) -> Option<SlotIndex> {
         let may = |direction| direction == Direction::Read || may_write;
-        if let Some((direction, went)) = self.batch
-            && went < BATCH_REQUESTS
+        if let Some((direction, dispatched)) = self.batch
+            && dispatched < BATCH_REQUESTS
             && may(direction)
             && let Some((sector, slot)) = self.ahead(direction)
         {
-            return Some(self.go(direction, sector, slot, went + 1));
+            return Some(self.dispatch(direction, sector, slot, dispatched + 1));
         }
         let has = [Direction::Read, Direction::Write].map(|it| may(it) && self.has(it));
         let direction = match has {
@@ -87,13 +92,13 @@ impl Batches {
             _ => 0,
         };
         let (sector, slot) = self.first_of_batch(now, direction, table)?;
-        Some(self.go(direction, sector, slot, 1))
+        Some(self.dispatch(direction, sector, slot, 1))
     }
 
     fn ahead(&self, direction: Direction) -> Option<(u64, SlotIndex)> {
         let group = direction as u16;
         self.by_sector
-            .at_or_above(group, self.places[direction as usize])
+            .at_or_above(group, self.positions[direction as usize])
     }
 
     /// What has expired longest, else what lies behind the batch before.
@@ -101,7 +106,7 @@ impl Batches {
         &self,
         now: Instant,
         direction: Direction,
-        table: &Table,
+        table: &WaitingTable,
     ) -> Option<(u64, SlotIndex)> {
         let (expiry, slot) = self.by_expiry.first(direction as u16)?;
         if expiry <= now.as_nanos() {
@@ -112,21 +117,29 @@ impl Batches {
             .or_else(|| self.by_sector.first(direction as u16))
     }
 
-    fn go(&mut self, direction: Direction, sector: u64, slot: SlotIndex, went: u32) -> SlotIndex {
-        self.batch = Some((direction, went));
-        self.places[direction as usize] = sector;
+    fn dispatch(
+        &mut self,
+        direction: Direction,
+        sector: u64,
+        slot: SlotIndex,
+        dispatched: u32,
+    ) -> SlotIndex {
+        self.batch = Some((direction, dispatched));
+        self.positions[direction as usize] = sector;
         slot
     }
 }
 
 /// Its group, and by when it is wanted: its own wish counts when it is earlier.
-fn keys(waiting: &Waiting) -> (u16, Instant) {
+fn keys(waiting: &WaitingIo) -> (u16, Instant) {
     let direction = Direction::of(waiting.operation);
     let after = match direction {
         Direction::Read => READ_EXPIRY,
         Direction::Write => WRITE_EXPIRY,
     };
-    let usual = waiting.arrived + after;
-    let expiry = waiting.deadline.map_or(usual, |wish| wish.min(usual));
+    let default_expiry = waiting.arrived + after;
+    let expiry = waiting
+        .deadline
+        .map_or(default_expiry, |deadline| deadline.min(default_expiry));
     (direction as u16, expiry)
 }

@@ -6,8 +6,8 @@
 //! shared disk the one goes whose turn would end first there (eligible, earliest finish).
 //! Classes go strictly in their order, but for what would starve.
 
-use super::share::{Asker, Askers, CLASSES};
-use super::{DiskNow, Finished, Scheduler, SlotIndex, Waiting};
+use super::share::{CLASSES, IoFlow, IoFlows};
+use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::limits::IO_MERGED_BYTES_MAX;
 use rayos_base::sparse::Sparse;
@@ -15,18 +15,18 @@ use rayos_base::time::{Duration, Instant};
 
 /// Sectors of a budget: 256 KiB, and up to 8 MiB for who goes through the disk. Longer
 /// turns of others would save no seeks.
-const BUDGET_LEAST: u64 = 512;
-const BUDGET_MOST: u64 = 16_384;
+const BUDGET_MIN: u64 = 512;
+const BUDGET_MAX: u64 = 16_384;
 /// Who does not use up a budget in this time goes behind, and pays for what it had.
-const TURN: Duration = Duration::from_millis(125);
+const BUDGET_TIMEOUT: Duration = Duration::from_millis(125);
 /// What one request counts for at most: a discard of a whole disk moves nothing, and its
 /// asker would wait until all others have had as much.
-const CHARGE_MOST: u64 = (IO_MERGED_BYTES_MAX / SECTOR_BYTES) as u64;
+const CHARGE_MAX: u64 = (IO_MERGED_BYTES_MAX / SECTOR_BYTES) as u64;
 /// Virtual time of one sector at weight one.
 const UNIT: u64 = 1 << 12;
 
 pub struct Bfq {
-    askers: Askers,
+    flows: IoFlows,
     entities: Sparse<Entity>,
     /// Of each class.
     virtual_time: [u64; CLASSES],
@@ -44,7 +44,7 @@ struct Entity {
 }
 
 struct Turn {
-    asker: Asker,
+    flow: IoFlow,
     served: u64,
     end: Instant,
 }
@@ -54,10 +54,10 @@ impl Default for Bfq {
         let entity = Entity {
             start: 0,
             finish: 0,
-            budget: BUDGET_LEAST,
+            budget: BUDGET_MIN,
         };
         Self {
-            askers: Askers::default(),
+            flows: IoFlows::default(),
             entities: Sparse::new(entity),
             virtual_time: [0; CLASSES],
             turn: None,
@@ -71,29 +71,29 @@ const fn virtual_span(sectors: u64, weight: u64) -> u64 {
 }
 
 impl Bfq {
-    fn whose(&mut self, now: Instant, class: u16) -> Option<Asker> {
+    fn select_flow(&mut self, now: Instant, class: u16) -> Option<IoFlow> {
         if let Some(turn) = &self.turn {
-            let asker = turn.asker;
-            let is_over = now >= turn.end || turn.served >= self.entities[asker.index()].budget;
-            let has = self.askers.has(asker);
-            if !is_over && asker.class() <= class {
-                if has {
-                    return Some(asker);
+            let flow = turn.flow;
+            let is_over = now >= turn.end || turn.served >= self.entities[flow.index()].budget;
+            let is_backlogged = self.flows.has(flow);
+            if !is_over && flow.class() <= class {
+                if is_backlogged {
+                    return Some(flow);
                 }
-                self.idle_until = self.askers.idle_until(now, asker, turn.end);
+                self.idle_until = self.flows.idle_until(now, flow, turn.end);
                 if self.idle_until.is_some() {
                     return None;
                 }
             }
-            self.end_turn(has);
+            self.end_turn(is_backlogged);
         }
-        let asker = self.earliest(class)?;
+        let flow = self.earliest(class)?;
         self.turn = Some(Turn {
-            asker,
+            flow,
             served: 0,
-            end: now + TURN,
+            end: now + BUDGET_TIMEOUT,
         });
-        Some(asker)
+        Some(flow)
     }
 
     /// It pays for what it had, and gets a budget that fits how it went.
@@ -101,98 +101,98 @@ impl Bfq {
         let Some(turn) = self.turn.take() else {
             return;
         };
-        let asker = turn.asker;
-        let class = asker.class();
-        let others = self.askers.waiting(class).filter(|it| *it != asker);
-        let weights = asker.weight() + others.map(Asker::weight).sum::<u64>();
+        let flow = turn.flow;
+        let class = flow.class();
+        let others = self.flows.waiting(class).filter(|it| *it != flow);
+        let weights = flow.weight() + others.map(IoFlow::weight).sum::<u64>();
         let virtual_time = &mut self.virtual_time[usize::from(class)];
         *virtual_time += virtual_span(turn.served, weights);
-        let is_sequential = self.askers.is_sequential(asker);
-        let entity = &mut self.entities[asker.index()];
+        let is_sequential = self.flows.is_sequential(flow);
+        let entity = &mut self.entities[flow.index()];
         let is_used_up = turn.served >= entity.budget;
         entity.budget = match (is_sequential, is_used_up) {
             (true, true) => entity.budget * 2,
             (true, false) => turn.served,
-            (false, _) => BUDGET_LEAST,
+            (false, _) => BUDGET_MIN,
         }
-        .clamp(BUDGET_LEAST, BUDGET_MOST);
-        entity.finish = entity.start + virtual_span(turn.served, asker.weight());
+        .clamp(BUDGET_MIN, BUDGET_MAX);
+        entity.finish = entity.start + virtual_span(turn.served, flow.weight());
         if has_more {
-            self.enter(asker, None);
+            self.activate(flow, None);
         }
     }
 
     /// Something waits, so a turn is waited for; not before `from`.
-    fn enter(&mut self, asker: Asker, from: Option<u64>) {
-        let entity = &mut self.entities[asker.index()];
+    fn activate(&mut self, flow: IoFlow, from: Option<u64>) {
+        let entity = &mut self.entities[flow.index()];
         entity.start = entity.finish.max(from.unwrap_or_default());
-        entity.finish = entity.start + virtual_span(entity.budget, asker.weight());
+        entity.finish = entity.start + virtual_span(entity.budget, flow.weight());
     }
 
     /// Of those that may begin the one that would end first.
-    fn earliest(&mut self, class: u16) -> Option<Asker> {
+    fn earliest(&mut self, class: u16) -> Option<IoFlow> {
         let entities = &self.entities;
-        let entity = |asker: Asker| entities[asker.index()];
-        let starts = self.askers.waiting(class).map(|asker| entity(asker).start);
+        let entity = |flow: IoFlow| entities[flow.index()];
+        let starts = self.flows.waiting(class).map(|flow| entity(flow).start);
         let virtual_time = &mut self.virtual_time[usize::from(class)];
         *virtual_time = (*virtual_time).max(starts.min()?);
         let now = *virtual_time;
-        let may_begin = |asker: &Asker| entity(*asker).start <= now;
-        let eligible = self.askers.waiting(class).filter(may_begin);
-        eligible.min_by_key(|asker| entity(*asker).finish)
+        let may_begin = |flow: &IoFlow| entity(*flow).start <= now;
+        let eligible = self.flows.waiting(class).filter(may_begin);
+        eligible.min_by_key(|flow| entity(*flow).finish)
     }
 
     /// Sectors that went to the disk, in its turn or along with a neighbour.
-    fn charge(&mut self, asker: Asker, sectors: u64) {
-        if let Some(turn) = self.turn.as_mut().filter(|turn| turn.asker == asker) {
+    fn charge(&mut self, flow: IoFlow, sectors: u64) {
+        if let Some(turn) = self.turn.as_mut().filter(|turn| turn.flow == flow) {
             turn.served += sectors;
             return;
         }
-        let span = virtual_span(sectors, asker.weight());
-        let entity = &mut self.entities[asker.index()];
+        let span = virtual_span(sectors, flow.weight());
+        let entity = &mut self.entities[flow.index()];
         entity.start += span;
         entity.finish += span;
     }
 }
 
-impl Scheduler for Bfq {
-    fn add(&mut self, now: Instant, waiting: Waiting) {
-        let asker = Asker::of(waiting.tenant, waiting.priority);
-        let is_idle = !self.askers.has(asker);
-        let is_its_turn = self.turn.as_ref().is_some_and(|turn| turn.asker == asker);
-        self.askers.add(now, waiting);
+impl IoScheduler for Bfq {
+    fn add(&mut self, now: Instant, waiting: WaitingIo) {
+        let flow = IoFlow::of(waiting.tenant, waiting.priority);
+        let is_idle = !self.flows.has(flow);
+        let is_its_turn = self.turn.as_ref().is_some_and(|turn| turn.flow == flow);
+        self.flows.add(now, waiting);
         if is_idle && !is_its_turn {
-            let virtual_time = self.virtual_time[usize::from(asker.class())];
-            self.enter(asker, Some(virtual_time));
+            let virtual_time = self.virtual_time[usize::from(flow.class())];
+            self.activate(flow, Some(virtual_time));
         }
     }
 
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<Waiting> {
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         self.idle_until = None;
-        self.askers.heal(disk);
-        let class = self.askers.class()?;
-        let slot = match self.askers.starved(now, class) {
+        self.flows.resync(disk);
+        let class = self.flows.class()?;
+        let slot = match self.flows.starved(now, class) {
             Some(slot) => slot,
             None => {
-                let asker = self.whose(now, class)?;
-                self.askers.pick(asker)?
+                let flow = self.select_flow(now, class)?;
+                self.flows.pick(flow)?
             }
         };
         self.take(now, slot)
     }
 
-    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<Waiting> {
-        let (asker, waiting) = self.askers.take(slot)?;
-        self.charge(asker, waiting.sectors.min(CHARGE_MOST));
+    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<WaitingIo> {
+        let (flow, waiting) = self.flows.take(slot)?;
+        self.charge(flow, waiting.sectors.min(CHARGE_MAX));
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
-        self.askers.drain()
+    fn drain(&mut self) -> Option<WaitingIo> {
+        self.flows.drain()
     }
 
-    fn on_done(&mut self, now: Instant, finished: &Finished) {
-        self.askers.on_done(now, finished);
+    fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
+        self.flows.on_done(now, finished);
     }
 
     fn next_deadline(&self) -> Option<Instant> {
@@ -200,7 +200,7 @@ impl Scheduler for Bfq {
     }
 
     fn len(&self) -> usize {
-        self.askers.len()
+        self.flows.len()
     }
 }
 
@@ -208,7 +208,7 @@ impl Scheduler for Bfq {
 mod tests {
     use super::super::tests::{DISK, at, done, read, reader, served};
     use super::*;
-    use crate::Priority;
+    use crate::IoPriority;
     use rayos_base::disk::DiskOperation;
     use rayos_base::tenant::Tenant;
 
@@ -216,9 +216,9 @@ mod tests {
     #[test]
     fn sectors_are_shared_by_weight_whatever_the_size_of_requests() {
         let readers = [
-            reader(1, Priority::best_effort(0), 8),
-            reader(2, Priority::best_effort(4), 64),
-            reader(3, Priority::best_effort(7), 24),
+            reader(1, IoPriority::best_effort(0), 8),
+            reader(2, IoPriority::best_effort(4), 64),
+            reader(3, IoPriority::best_effort(7), 24),
         ];
         let takes = |_| Duration::from_micros(300);
         let (sectors, _) = served(&mut Bfq::default(), &readers, takes, 120_000);
@@ -230,9 +230,12 @@ mod tests {
     }
 
     #[test]
-    fn who_slept_has_saved_up_nothing() {
+    fn an_idle_flow_gains_no_credit() {
         let mut bfq = Bfq::default();
-        let (busy, sleeper) = (reader(1, Priority::USUAL, 8), reader(2, Priority::USUAL, 8));
+        let (busy, sleeper) = (
+            reader(1, IoPriority::DEFAULT, 8),
+            reader(2, IoPriority::DEFAULT, 8),
+        );
         let takes = |_| Duration::from_micros(500);
         served(&mut bfq, &[busy], takes, 10_000);
         while bfq.drain().is_some() {}
@@ -242,9 +245,9 @@ mod tests {
     }
 
     #[test]
-    fn who_discards_a_disk_waits_for_no_more_than_for_a_mebibyte() {
+    fn a_whole_disk_discard_is_charged_as_one_mebibyte() {
         let mut bfq = Bfq::default();
-        let discard = Waiting {
+        let discard = WaitingIo {
             operation: DiskOperation::Discard,
             sectors: u64::from(u32::MAX),
             ..read(200, 0)
@@ -256,9 +259,9 @@ mod tests {
         for slot in 0..100 {
             bfq.add(
                 at(0),
-                Waiting {
+                WaitingIo {
                     slot: SlotIndex(slot),
-                    ..reader(1, Priority::USUAL, 8)
+                    ..reader(1, IoPriority::DEFAULT, 8)
                 },
             );
         }
@@ -272,10 +275,10 @@ mod tests {
     }
 
     #[test]
-    fn a_class_goes_before_a_lower_one_which_starves_not() {
+    fn a_higher_class_goes_first_without_starving_a_lower_one() {
         let readers = [
-            reader(1, Priority::real_time(7), 8),
-            reader(2, Priority::best_effort(0), 8),
+            reader(1, IoPriority::real_time(7), 8),
+            reader(2, IoPriority::best_effort(0), 8),
         ];
         let takes = |_| Duration::from_millis(2);
         let (sectors, _) = served(&mut Bfq::default(), &readers, takes, 4_000);
@@ -284,10 +287,10 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_is_kept_for_a_sequential_reader_for_a_moment() {
+    fn the_disk_idles_briefly_for_a_sequential_reader() {
         let mut bfq = Bfq::default();
-        let next = |sector| Waiting {
-            tenant: reader(1, Priority::USUAL, 8).tenant,
+        let next = |sector| WaitingIo {
+            tenant: reader(1, IoPriority::DEFAULT, 8).tenant,
             ..read(0, sector)
         };
         for step in 0..8 {

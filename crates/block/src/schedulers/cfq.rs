@@ -5,8 +5,8 @@
 //! next time, who was interrupted by a higher class goes on with the rest. Within a slice
 //! requests go by place, and the disk waits a moment for a sequential reader's next one.
 
-use super::share::{ASKERS, Asker, Askers, CLASSES};
-use super::{DiskNow, Finished, Scheduler, SlotIndex, Waiting};
+use super::share::{CLASSES, FLOWS, IoFlow, IoFlows};
+use super::{DispatchState, FinishedIo, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::sparse::Sparse;
 use rayos_base::time::{Duration, Instant};
 
@@ -14,10 +14,10 @@ use rayos_base::time::{Duration, Instant};
 const SLICE: Duration = Duration::from_millis(25);
 
 pub struct Cfq {
-    askers: Askers,
+    flows: IoFlows,
     turn: Option<Turn>,
     /// Who had the last turn of each class.
-    last: [Option<Asker>; CLASSES],
+    last: [Option<IoFlow>; CLASSES],
     /// What each has beyond its next slice, in nanoseconds; below 0 what it overran.
     credit: Sparse<i64>,
     /// Until when the disk is kept for whose turn it is.
@@ -25,16 +25,16 @@ pub struct Cfq {
 }
 
 struct Turn {
-    asker: Asker,
+    flow: IoFlow,
     end: Instant,
     /// When it had the disk last.
-    seen: Instant,
+    active_at: Instant,
 }
 
 impl Default for Cfq {
     fn default() -> Self {
         Self {
-            askers: Askers::default(),
+            flows: IoFlows::default(),
             turn: None,
             last: [None; CLASSES],
             credit: Sparse::new(0),
@@ -45,21 +45,21 @@ impl Default for Cfq {
 
 impl Cfq {
     /// Whose request goes now; `None` while the disk is kept for somebody.
-    fn whose(&mut self, now: Instant, class: u16) -> Option<Asker> {
+    fn select_flow(&mut self, now: Instant, class: u16) -> Option<IoFlow> {
         if let Some(turn) = self.turn.take() {
-            let asker = turn.asker;
+            let flow = turn.flow;
             if now >= turn.end {
-                self.credit[asker.index()] = -(turn.seen.since(turn.end).as_nanos() as i64);
-            } else if asker.class() > class {
-                self.interrupt(now, &turn);
+                self.credit[flow.index()] = -(turn.active_at.since(turn.end).as_nanos() as i64);
+            } else if flow.class() > class {
+                self.preempt(now, &turn);
             } else {
-                let has = self.askers.has(asker);
-                if !has {
-                    self.idle_until = self.askers.idle_until(now, asker, turn.end);
+                let is_backlogged = self.flows.has(flow);
+                if !is_backlogged {
+                    self.idle_until = self.flows.idle_until(now, flow, turn.end);
                 }
-                if has || self.idle_until.is_some() {
+                if is_backlogged || self.idle_until.is_some() {
                     self.turn = Some(turn);
-                    return has.then_some(asker);
+                    return is_backlogged.then_some(flow);
                 }
             }
         }
@@ -67,68 +67,72 @@ impl Cfq {
     }
 
     /// It goes on when its class has the disk again.
-    fn interrupt(&mut self, now: Instant, turn: &Turn) {
-        let asker = turn.asker;
-        self.credit[asker.index()] = turn.end.since(now).as_nanos() as i64 - slice(asker);
-        self.last[usize::from(asker.class())] = asker.0.checked_sub(1).map(Asker);
+    fn preempt(&mut self, now: Instant, turn: &Turn) {
+        let flow = turn.flow;
+        self.credit[flow.index()] = turn.end.since(now).as_nanos() as i64 - slice(flow);
+        self.last[usize::from(flow.class())] = flow.0.checked_sub(1).map(IoFlow);
     }
 
-    fn begin_turn(&mut self, now: Instant, class: u16) -> Option<Asker> {
+    fn begin_turn(&mut self, now: Instant, class: u16) -> Option<IoFlow> {
         let last = self.last[usize::from(class)];
-        let mut asker = self.askers.next_of_class(class, last)?;
+        let mut flow = self.flows.next_of_class(class, last)?;
         // Who overran by more than a slice is passed over, and has paid for one with it.
-        for _ in 0..ASKERS {
-            self.last[usize::from(class)] = Some(asker);
-            let credit = core::mem::take(&mut self.credit[asker.index()]);
-            if let Ok(nanos @ 1..) = u64::try_from(credit + slice(asker)) {
+        for _ in 0..FLOWS {
+            self.last[usize::from(class)] = Some(flow);
+            let credit = core::mem::take(&mut self.credit[flow.index()]);
+            if let Ok(nanos @ 1..) = u64::try_from(credit + slice(flow)) {
                 let end = now + Duration::from_nanos(nanos);
-                let seen = now;
-                self.turn = Some(Turn { asker, end, seen });
+                let active_at = now;
+                self.turn = Some(Turn {
+                    flow,
+                    end,
+                    active_at,
+                });
                 break;
             }
-            self.credit[asker.index()] = credit + slice(asker);
-            asker = self.askers.next_of_class(class, Some(asker))?;
+            self.credit[flow.index()] = credit + slice(flow);
+            flow = self.flows.next_of_class(class, Some(flow))?;
         }
-        Some(asker)
+        Some(flow)
     }
 }
 
-const fn slice(asker: Asker) -> i64 {
-    SLICE.as_nanos() as i64 * asker.weight() as i64
+const fn slice(flow: IoFlow) -> i64 {
+    SLICE.as_nanos() as i64 * flow.weight() as i64
 }
 
-impl Scheduler for Cfq {
-    fn add(&mut self, now: Instant, waiting: Waiting) {
-        self.askers.add(now, waiting);
+impl IoScheduler for Cfq {
+    fn add(&mut self, now: Instant, waiting: WaitingIo) {
+        self.flows.add(now, waiting);
     }
 
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<Waiting> {
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         self.idle_until = None;
-        self.askers.heal(disk);
-        let class = self.askers.class()?;
-        let slot = match self.askers.starved(now, class) {
+        self.flows.resync(disk);
+        let class = self.flows.class()?;
+        let slot = match self.flows.starved(now, class) {
             Some(slot) => slot,
             None => {
-                let asker = self.whose(now, class)?;
-                self.askers.pick(asker)?
+                let flow = self.select_flow(now, class)?;
+                self.flows.pick(flow)?
             }
         };
         self.take(now, slot)
     }
 
-    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<Waiting> {
-        self.askers.take(slot).map(|(_, waiting)| waiting)
+    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<WaitingIo> {
+        self.flows.take(slot).map(|(_, waiting)| waiting)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
-        self.askers.drain()
+    fn drain(&mut self) -> Option<WaitingIo> {
+        self.flows.drain()
     }
 
-    fn on_done(&mut self, now: Instant, finished: &Finished) {
-        self.askers.on_done(now, finished);
-        let asker = Asker::of(finished.tenant, finished.priority);
-        if let Some(turn) = self.turn.as_mut().filter(|turn| turn.asker == asker) {
-            turn.seen = now;
+    fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
+        self.flows.on_done(now, finished);
+        let flow = IoFlow::of(finished.tenant, finished.priority);
+        if let Some(turn) = self.turn.as_mut().filter(|turn| turn.flow == flow) {
+            turn.active_at = now;
         }
     }
 
@@ -137,7 +141,7 @@ impl Scheduler for Cfq {
     }
 
     fn len(&self) -> usize {
-        self.askers.len()
+        self.flows.len()
     }
 }
 
@@ -145,34 +149,34 @@ impl Scheduler for Cfq {
 mod tests {
     use super::super::tests::{DISK, at, reader, served};
     use super::*;
-    use crate::Priority;
+    use crate::IoPriority;
 
     #[test]
     fn time_is_shared_by_weight_whatever_a_request_takes() {
         // Requests of one take four times as long as those of the other.
         let readers = [
-            reader(1, Priority::best_effort(2), 8),
-            reader(2, Priority::best_effort(6), 32),
+            reader(1, IoPriority::best_effort(2), 8),
+            reader(2, IoPriority::best_effort(6), 32),
         ];
-        let takes = |asker: usize| Duration::from_micros([1_000, 4_000][asker]);
+        let takes = |flow: usize| Duration::from_micros([1_000, 4_000][flow]);
         let (_, times) = served(&mut Cfq::default(), &readers, takes, 40_000);
         let share = times[0].as_nanos() as f64 / times[1].as_nanos() as f64;
         assert!((2.85..3.15).contains(&share), "6 to 2: {share}");
     }
 
     #[test]
-    fn a_slice_that_a_higher_class_interrupts_goes_on_afterwards() {
+    fn a_preempted_slice_resumes() {
         let mut cfq = Cfq::default();
-        let of = |slot, tenant, priority| Waiting {
+        let of = |slot, tenant, priority| WaitingIo {
             slot: SlotIndex(slot),
             ..reader(tenant, priority, 8)
         };
         for slot in 0..20 {
-            cfq.add(at(0), of(slot, 1 + slot % 2, Priority::USUAL));
+            cfq.add(at(0), of(slot, 1 + slot % 2, IoPriority::DEFAULT));
         }
-        let tenant = |picked: Option<Waiting>| picked.map(|it| it.tenant.index());
+        let tenant = |picked: Option<WaitingIo>| picked.map(|it| it.tenant.index());
         assert_eq!(tenant(cfq.next(at(0), DISK)), Some(1));
-        cfq.add(at(10), of(30, 3, Priority::URGENT));
+        cfq.add(at(10), of(30, 3, IoPriority::URGENT));
         assert_eq!(tenant(cfq.next(at(10), DISK)), Some(3));
         assert_eq!(tenant(cfq.next(at(20), DISK)), Some(1));
         assert_eq!(tenant(cfq.next(at(109), DISK)), Some(1));

@@ -5,34 +5,34 @@
 //! expired goes first. Reads pass writes twice at most.
 
 use super::batches::Batches;
-use super::table::Table;
-use super::{DiskNow, Scheduler, SlotIndex, Waiting};
+use super::table::WaitingTable;
+use super::{DispatchState, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::Instant;
 
 #[derive(Default)]
 pub struct Deadline {
-    table: Table,
+    table: WaitingTable,
     batches: Batches,
 }
 
-impl Scheduler for Deadline {
-    fn add(&mut self, _: Instant, waiting: Waiting) {
+impl IoScheduler for Deadline {
+    fn add(&mut self, _: Instant, waiting: WaitingIo) {
         self.table.add(waiting);
         self.batches.add(&waiting);
     }
 
-    fn next(&mut self, now: Instant, _: DiskNow) -> Option<Waiting> {
+    fn next(&mut self, now: Instant, _: DispatchState) -> Option<WaitingIo> {
         let slot = self.batches.pick(now, true, &self.table)?;
         self.take(now, slot)
     }
 
-    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<Waiting> {
+    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<WaitingIo> {
         let (waiting, _) = self.table.remove(slot)?;
         self.batches.remove(&waiting);
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
+    fn drain(&mut self) -> Option<WaitingIo> {
         let slot = self.table.oldest()?;
         self.take(Instant::ZERO, slot)
     }
@@ -52,7 +52,7 @@ mod tests {
     use rayos_base::time::Duration;
 
     #[test]
-    fn what_has_expired_goes_before_what_is_near() {
+    fn an_expired_request_goes_before_a_near_one() {
         let mut scheduler = Deadline::default();
         scheduler.add(at(0), read(0, 900_000));
         for slot in 1..100 {
@@ -66,11 +66,11 @@ mod tests {
     #[test]
     fn an_own_deadline_counts_when_it_is_earlier() {
         let mut scheduler = Deadline::default();
-        let wish = Waiting {
+        let urgent = WaitingIo {
             deadline: Some(at(20)),
             ..read(0, 900_000)
         };
-        scheduler.add(at(0), wish);
+        scheduler.add(at(0), urgent);
         scheduler.add(at(0), read(1, 10));
         scheduler.add(at(0), read(2, 20));
         assert_eq!(scheduler.next(at(19), DISK).map(|it| it.sector), Some(10));
@@ -79,12 +79,12 @@ mod tests {
             scheduler.add(at(19), read(slot, u64::from(slot) * 10));
         }
         let picks = order(&mut scheduler, DISK);
-        let place = picks.iter().position(|sector| *sector == 900_000);
-        assert_eq!(place, Some(BATCH_REQUESTS as usize - 1));
+        let position = picks.iter().position(|sector| *sector == 900_000);
+        assert_eq!(position, Some(BATCH_REQUESTS as usize - 1));
     }
 
     #[test]
-    fn reads_pass_writes_so_many_batches_and_no_more() {
+    fn reads_pass_writes_for_a_bounded_number_of_batches() {
         let mut scheduler = Deadline::default();
         for slot in 0..100 {
             scheduler.add(at(0), read(slot, u64::from(slot)));
@@ -105,7 +105,7 @@ mod tests {
     /// A request a millisecond comes and goes, so that whoever has expired is behind a
     /// batch of each kind and behind what expired before it.
     #[test]
-    fn nobody_waits_much_longer_than_until_it_expires() {
+    fn no_request_waits_long_past_its_expiry() {
         let mut prng = Prng::new(5);
         let mut scheduler = Deadline::default();
         let mut free: Vec<u16> = (0..200).collect();
@@ -117,16 +117,16 @@ mod tests {
                     false => write(slot, sector),
                 };
                 let arrived = at(millis);
-                scheduler.add(arrived, Waiting { arrived, ..request });
+                scheduler.add(arrived, WaitingIo { arrived, ..request });
             }
             if millis >= 150 {
                 let picked = scheduler.next(at(millis), DISK).expect("some wait");
                 free.push(picked.slot.0);
-                let most = match picked.operation {
+                let max = match picked.operation {
                     DiskOperation::Read => Duration::from_millis(700),
                     _ => Duration::from_millis(5_200),
                 };
-                assert!(at(millis).since(picked.arrived) < most);
+                assert!(at(millis).since(picked.arrived) < max);
             }
         }
     }

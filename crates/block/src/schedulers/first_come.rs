@@ -1,16 +1,16 @@
 //! First come, first served.
 
-use super::sorted::Sorted;
-use super::table::Table;
-use super::{DiskNow, Scheduler, SlotIndex, Waiting};
+use super::sorted::SortedSlots;
+use super::table::WaitingTable;
+use super::{DispatchState, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::Instant;
 
 /// FCFS is the order to the letter, so nothing goes to the disk with another; NOOP
 /// leaves the order alone too, but lets neighbours be merged.
 pub struct FirstCome {
     merges: bool,
-    table: Table,
-    by_arrival: Sorted,
+    table: WaitingTable,
+    by_arrival: SortedSlots,
 }
 
 impl FirstCome {
@@ -25,8 +25,8 @@ impl FirstCome {
     fn new(merges: bool) -> Self {
         Self {
             merges,
-            table: Table::default(),
-            by_arrival: Sorted::default(),
+            table: WaitingTable::default(),
+            by_arrival: SortedSlots::default(),
         }
     }
 }
@@ -37,24 +37,24 @@ impl Default for FirstCome {
     }
 }
 
-impl Scheduler for FirstCome {
-    fn add(&mut self, _: Instant, waiting: Waiting) {
+impl IoScheduler for FirstCome {
+    fn add(&mut self, _: Instant, waiting: WaitingIo) {
         let arrival = self.table.add(waiting);
         self.by_arrival.insert(0, arrival, waiting.slot);
     }
 
-    fn next(&mut self, now: Instant, _: DiskNow) -> Option<Waiting> {
+    fn next(&mut self, now: Instant, _: DispatchState) -> Option<WaitingIo> {
         let (_, slot) = self.by_arrival.first(0)?;
         self.take(now, slot)
     }
 
-    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<Waiting> {
+    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<WaitingIo> {
         let (waiting, arrival) = self.table.remove(slot)?;
         self.by_arrival.remove(0, arrival, slot);
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
+    fn drain(&mut self) -> Option<WaitingIo> {
         let (_, slot) = self.by_arrival.first(0)?;
         self.take(Instant::ZERO, slot)
     }

@@ -9,9 +9,9 @@
 //! hundred are enough, and fewer where so many were slow that no more could mend it, so
 //! that depths are found within `ADAPTED_AFTER`.
 
-use super::sorted::Sorted;
-use super::table::Table;
-use super::{DiskNow, Finished, IoKind, Scheduler, SlotIndex, Waiting};
+use super::sorted::SortedSlots;
+use super::table::WaitingTable;
+use super::{DispatchState, FinishedIo, IoKind, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::{Duration, Instant};
 
 const KINDS: usize = IoKind::COUNT;
@@ -25,8 +25,8 @@ const TARGETS: [Duration; KINDS] = [
 /// Requests of a kind that go one after the other while another kind waits.
 const BATCHES: [u32; KINDS] = [16, 8, 1];
 /// Parts of a target in which times are counted, and how many parts are told apart.
-const PARTS: usize = 4;
-const BUCKETS: usize = 2 * PARTS;
+const GOOD_BUCKETS: usize = 4;
+const BUCKETS: usize = 2 * GOOD_BUCKETS;
 const WINDOW: Duration = Duration::from_millis(100);
 /// From so many times it can be said what 99 of 100 are within; or from those of a second.
 const SAMPLES: u32 = 100;
@@ -37,14 +37,14 @@ pub const ADAPTED_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub struct Kyber {
-    table: Table,
-    by_arrival: Sorted,
+    table: WaitingTable,
+    by_arrival: SortedSlots,
     kinds: [Kind; KINDS],
     /// The disk's, of which the tokens are a part.
     depth: usize,
     /// Whose turn it is, and how many of them went.
-    turn: usize,
-    went: u32,
+    current_kind: usize,
+    dispatched: u32,
     /// When the times are looked at again.
     window_end: Option<Instant>,
 }
@@ -53,26 +53,26 @@ pub struct Kyber {
 struct Kind {
     tokens: usize,
     /// From arrival to answer, and of that what the disk took.
-    total: Times,
-    disk: Times,
+    total: Latencies,
+    disk: Latencies,
     /// The part that 99 of 100 were within, for a window that has too few.
     last_p99: Option<usize>,
 }
 
 /// How many took so many parts of the target.
 #[derive(Default)]
-struct Times {
+struct Latencies {
     buckets: [u32; BUCKETS],
     since: Option<Instant>,
 }
 
-const fn kind_of(waiting: &Waiting) -> usize {
+const fn kind_of(waiting: &WaitingIo) -> usize {
     IoKind::of(waiting.operation) as usize
 }
 
-impl Times {
+impl Latencies {
     fn add(&mut self, now: Instant, took: Duration, target: Duration) {
-        let part = (target.as_nanos() / PARTS as u64).max(1);
+        let part = (target.as_nanos() / GOOD_BUCKETS as u64).max(1);
         let bucket = (took.as_nanos().saturating_sub(1) / part).min(BUCKETS as u64 - 1);
         self.buckets[bucket as usize] += 1;
         self.since.get_or_insert(now);
@@ -82,7 +82,7 @@ impl Times {
     /// say so; then counting begins again.
     fn take_percentile(&mut self, now: Instant, percent: u32) -> Option<usize> {
         let samples: u32 = self.buckets.iter().sum();
-        let misses: u32 = self.buckets[PARTS..].iter().sum();
+        let misses: u32 = self.buckets[GOOD_BUCKETS..].iter().sum();
         // With the rest of a hundred still to come it would be no better.
         let is_bad = misses * 100 > SAMPLES * (100 - percent);
         let is_enough = samples >= SAMPLES || is_bad || now.since(self.since?) >= SAMPLES_FOR;
@@ -100,22 +100,22 @@ impl Times {
 }
 
 impl Kyber {
-    fn may_go(&self, kind: usize, disk: DiskNow) -> Option<SlotIndex> {
+    fn dispatchable(&self, kind: usize, disk: DispatchState) -> Option<SlotIndex> {
         let (_, slot) = self.by_arrival.first(kind as u16)?;
-        (disk.at_disk[kind] < self.kinds[kind].tokens).then_some(slot)
+        (disk.in_flight_by_kind[kind] < self.kinds[kind].tokens).then_some(slot)
     }
 
-    fn pick(&mut self, disk: DiskNow) -> Option<SlotIndex> {
-        if self.went < BATCHES[self.turn]
-            && let Some(slot) = self.may_go(self.turn, disk)
+    fn pick(&mut self, disk: DispatchState) -> Option<SlotIndex> {
+        if self.dispatched < BATCHES[self.current_kind]
+            && let Some(slot) = self.dispatchable(self.current_kind, disk)
         {
-            self.went += 1;
+            self.dispatched += 1;
             return Some(slot);
         }
-        let turns = (1..=KINDS).map(|step| (self.turn + step) % KINDS);
-        let found = turns.filter_map(|kind| Some((kind, self.may_go(kind, disk)?)));
+        let candidates = (1..=KINDS).map(|step| (self.current_kind + step) % KINDS);
+        let found = candidates.filter_map(|kind| Some((kind, self.dispatchable(kind, disk)?)));
         let (kind, slot) = found.into_iter().next()?;
-        (self.turn, self.went) = (kind, 1);
+        (self.current_kind, self.dispatched) = (kind, 1);
         Some(slot)
     }
 
@@ -123,7 +123,7 @@ impl Kyber {
     fn adjust(&mut self, now: Instant) {
         // The slowest hundredth counts (Linux looks at the slowest tenth), for that is what
         // the targets are about.
-        let slow = |kind: &mut Kind| kind.disk.take_percentile(now, 99) >= Some(PARTS);
+        let slow = |kind: &mut Kind| kind.disk.take_percentile(now, 99) >= Some(GOOD_BUCKETS);
         // Both are looked at, so that counting begins again for both.
         let is_slow = self.kinds[..2]
             .iter_mut()
@@ -144,9 +144,9 @@ impl Kyber {
             // Half of the target: half of the tokens. Twice the target: twice as many, and
             // one more at least, or a kind that has come down to one would keep to it.
             let scaled = kind.tokens.saturating_mul(p99 + 1);
-            let tokens = match p99 >= PARTS {
-                true => scaled.div_ceil(PARTS),
-                false if is_slow => scaled / PARTS,
+            let tokens = match p99 >= GOOD_BUCKETS {
+                true => scaled.div_ceil(GOOD_BUCKETS),
+                false if is_slow => scaled / GOOD_BUCKETS,
                 false => kind.tokens,
             };
             kind.tokens = tokens.clamp(1, self.depth.max(1));
@@ -154,14 +154,14 @@ impl Kyber {
     }
 }
 
-impl Scheduler for Kyber {
-    fn add(&mut self, _: Instant, waiting: Waiting) {
+impl IoScheduler for Kyber {
+    fn add(&mut self, _: Instant, waiting: WaitingIo) {
         let arrival = self.table.add(waiting);
         let kind = kind_of(&waiting) as u16;
         self.by_arrival.insert(kind, arrival, waiting.slot);
     }
 
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<Waiting> {
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         if self.depth != disk.depth {
             // What was found says nothing of another depth.
             self.depth = disk.depth;
@@ -173,19 +173,19 @@ impl Scheduler for Kyber {
         self.take(now, slot)
     }
 
-    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<Waiting> {
+    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<WaitingIo> {
         let (waiting, arrival) = self.table.remove(slot)?;
         let kind = kind_of(&waiting) as u16;
         self.by_arrival.remove(kind, arrival, slot);
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
+    fn drain(&mut self) -> Option<WaitingIo> {
         let slot = self.table.oldest()?;
         self.take(Instant::ZERO, slot)
     }
 
-    fn on_done(&mut self, now: Instant, finished: &Finished) {
+    fn on_done(&mut self, now: Instant, finished: &FinishedIo) {
         let index = IoKind::of(finished.operation) as usize;
         let kind = &mut self.kinds[index];
         let total = Duration::from_nanos(
@@ -213,18 +213,18 @@ mod tests {
     use super::super::tests::{DISK, at, done, read, sent, write};
     use super::*;
 
-    const DEEP: DiskNow = DiskNow { depth: 32, ..DISK };
+    const DEEP: DispatchState = DispatchState { depth: 32, ..DISK };
 
-    fn answer(kyber: &mut Kyber, millis: u64, of: &Waiting, served: Duration) {
-        let finished = Finished { served, ..done(of) };
+    fn complete(kyber: &mut Kyber, millis: u64, of: &WaitingIo, served: Duration) {
+        let finished = FinishedIo { served, ..done(of) };
         kyber.on_done(at(millis), &finished);
     }
 
     /// Reads and writes that take so long, until times were looked at twice.
     fn run(kyber: &mut Kyber, read_takes: Duration, write_takes: Duration) {
         for millis in 0..3_000 {
-            answer(kyber, millis, &read(0, 0), read_takes);
-            answer(kyber, millis, &write(1, 0), write_takes);
+            complete(kyber, millis, &read(0, 0), read_takes);
+            complete(kyber, millis, &write(1, 0), write_takes);
         }
     }
 
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_has_the_whole_depth_while_targets_are_held() {
+    fn all_kinds_get_the_full_depth_while_targets_are_met() {
         let mut kyber = Kyber::default();
         assert!(kyber.next(at(0), DEEP).is_none());
         run(
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn who_misses_the_target_gets_tokens_back() {
+    fn a_kind_that_misses_its_target_regains_tokens() {
         let mut kyber = Kyber::default();
         assert!(kyber.next(at(0), DEEP).is_none());
         kyber.kinds[1].tokens = 1;
@@ -279,25 +279,29 @@ mod tests {
     }
 
     #[test]
-    fn another_depth_begins_anew() {
+    fn a_depth_change_resets_the_tokens() {
         let mut kyber = Kyber::default();
-        let shallow = DiskNow { depth: 1, ..DISK };
+        let shallow = DispatchState { depth: 1, ..DISK };
         assert!(kyber.next(at(0), shallow).is_none());
         assert_eq!(writes_at_once(&mut kyber), 32);
     }
 
     #[test]
-    fn two_slow_ones_are_enough_and_one_of_a_hundred_is_not() {
+    fn two_slow_samples_miss_the_target_but_one_in_a_hundred_does_not() {
         let target = TARGETS[0];
         let (quick, slow) = (Duration::from_micros(100), Duration::from_millis(3));
-        let mut times = Times::default();
-        times.add(at(0), slow, target);
-        assert_eq!(times.take_percentile(at(1), 99), None, "it may be the one");
-        times.add(at(2), slow, target);
-        assert!(times.take_percentile(at(3), 99) >= Some(PARTS));
-        times.add(at(4), slow, target);
-        (0..99).for_each(|_| times.add(at(5), quick, target));
-        assert_eq!(times.take_percentile(at(6), 99), Some(0));
+        let mut latencies = Latencies::default();
+        latencies.add(at(0), slow, target);
+        assert_eq!(
+            latencies.take_percentile(at(1), 99),
+            None,
+            "it may be the one"
+        );
+        latencies.add(at(2), slow, target);
+        assert!(latencies.take_percentile(at(3), 99) >= Some(GOOD_BUCKETS));
+        latencies.add(at(4), slow, target);
+        (0..99).for_each(|_| latencies.add(at(5), quick, target));
+        assert_eq!(latencies.take_percentile(at(6), 99), Some(0));
     }
 
     #[test]
@@ -307,7 +311,7 @@ mod tests {
             kyber.add(at(0), read(slot, 0));
             kyber.add(at(0), write(100 + slot, 0));
         }
-        let disk = DiskNow { depth: 100, ..DISK };
+        let disk = DispatchState { depth: 100, ..DISK };
         let picks = (0..48).map(|_| kyber.next(at(0), disk).expect("some wait"));
         let is_read: Vec<_> = picks.map(|it| kind_of(&it) == 0).collect();
         let expected = [[true; 16].as_slice(), &[false; 8], &[true; 16], &[false; 8]].concat();

@@ -14,9 +14,9 @@ mod kyber;
 mod mq_deadline;
 mod nearest;
 mod policy;
-mod rescue;
 mod share;
 mod sorted;
+mod starvation;
 mod sweep;
 mod table;
 #[cfg(test)]
@@ -28,11 +28,11 @@ pub use deadline::Deadline;
 pub use first_come::FirstCome;
 pub use kyber::{ADAPTED_AFTER, Kyber};
 pub use mq_deadline::MqDeadline;
-pub use nearest::Nearest;
-pub use policy::Policy;
-pub use sweep::Sweep;
+pub use nearest::Sstf;
+pub use policy::IoPolicy;
+pub use sweep::Elevator;
 
-use crate::Priority;
+use crate::IoPriority;
 use rayos_base::disk::DiskOperation;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
@@ -44,12 +44,12 @@ pub struct SlotIndex(pub u16);
 /// What a scheduler knows of a request that waits: reads, writes, discards and zeroes.
 /// Flushes are never scheduled; they go to the disk at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Waiting {
+pub struct WaitingIo {
     pub slot: SlotIndex,
     pub operation: DiskOperation,
     pub sector: u64,
     pub sectors: u64,
-    pub priority: Priority,
+    pub priority: IoPriority,
     pub tenant: Tenant,
     pub arrived: Instant,
     pub deadline: Option<Instant>,
@@ -57,7 +57,7 @@ pub struct Waiting {
 
 /// What the queue knows of its disk when it asks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DiskNow {
+pub struct DispatchState {
     /// Behind the last sector that the disk was sent to.
     pub head: u64,
     /// Of the whole disk.
@@ -66,7 +66,7 @@ pub struct DiskNow {
     pub in_flight: usize,
     pub depth: usize,
     /// Of those in flight, by `IoKind`; a flush is none of them.
-    pub at_disk: [usize; IoKind::COUNT],
+    pub in_flight_by_kind: [usize; IoKind::COUNT],
 }
 
 /// What is told apart where a disk's depth is shared out.
@@ -93,29 +93,29 @@ impl IoKind {
 /// A request that the disk has answered, well or not; there is one for each that was
 /// picked or taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Finished {
+pub struct FinishedIo {
     pub operation: DiskOperation,
     pub sectors: u64,
-    pub priority: Priority,
+    pub priority: IoPriority,
     pub tenant: Tenant,
     /// From its arrival until it went to the disk, and from then until the answer.
     pub waited: Duration,
     pub served: Duration,
 }
 
-pub trait Scheduler {
+pub trait IoScheduler {
     /// Takes a request in. There is always room: it has as many places as the queue.
-    fn add(&mut self, now: Instant, waiting: Waiting);
+    fn add(&mut self, now: Instant, waiting: WaitingIo);
 
     /// Picks the request that goes to the disk now and forgets it. `None` also while it
     /// would rather wait for a better one; then `next_deadline` says how long.
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<Waiting>;
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo>;
 
     /// Forgets a request that goes to the disk with a neighbour that was picked.
-    fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<Waiting>;
+    fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<WaitingIo>;
 
     /// Gives up the request that arrived first, for another scheduler to have.
-    fn drain(&mut self) -> Option<Waiting>;
+    fn drain(&mut self) -> Option<WaitingIo>;
 
     /// May neighbours of a request that was picked go with it?
     fn merges(&self) -> bool {
@@ -123,7 +123,7 @@ pub trait Scheduler {
     }
 
     /// Learns from an answer.
-    fn on_done(&mut self, _now: Instant, _finished: &Finished) {}
+    fn on_done(&mut self, _now: Instant, _finished: &FinishedIo) {}
 
     /// When it wants to be asked again though nothing has arrived or was answered.
     fn next_deadline(&self) -> Option<Instant> {

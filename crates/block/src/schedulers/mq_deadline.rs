@@ -5,10 +5,10 @@
 //! part of the disk's depth only, so that a read finds a place in the disk at once.
 
 use super::batches::{Batches, Direction};
-use super::sorted::Sorted;
-use super::table::Table;
-use super::{DiskNow, IoKind, Scheduler, SlotIndex, Waiting};
-use crate::Priority;
+use super::sorted::SortedSlots;
+use super::table::WaitingTable;
+use super::{DispatchState, IoKind, IoScheduler, SlotIndex, WaitingIo};
+use crate::IoPriority;
 use crate::queue::WAIT_MAX;
 use rayos_base::time::{Duration, Instant};
 
@@ -18,23 +18,24 @@ const AGING: Duration = Duration::from_secs(2);
 const _: () = assert!(AGING.as_nanos() < WAIT_MAX.as_nanos());
 /// For so long, a real-time request goes before aged ones, of which a flood has many.
 const FRESH: Duration = Duration::from_millis(50);
-const CLASSES: usize = Priority::CLASSES.len();
+const CLASSES: usize = IoPriority::CLASSES.len();
 
 #[derive(Default)]
 pub struct MqDeadline {
-    table: Table,
+    table: WaitingTable,
     classes: [Batches; CLASSES],
     /// A class a group.
-    by_arrival: Sorted,
+    by_arrival: SortedSlots,
 }
 
-const fn class_of(waiting: &Waiting) -> usize {
+const fn class_of(waiting: &WaitingIo) -> usize {
     waiting.priority.class_index()
 }
 
 /// The disk may have writes for three quarters of its depth at the same time.
-fn may_write(disk: DiskNow) -> bool {
-    let writes = disk.at_disk[IoKind::Write as usize] + disk.at_disk[IoKind::Other as usize];
+fn may_write(disk: DispatchState) -> bool {
+    let writes = disk.in_flight_by_kind[IoKind::Write as usize]
+        + disk.in_flight_by_kind[IoKind::Other as usize];
     writes < (disk.depth * 3 / 4).max(1)
 }
 
@@ -52,13 +53,13 @@ impl MqDeadline {
     fn is_real_time_fresh(&self, now: Instant) -> bool {
         let oldest = self
             .by_arrival
-            .first(Priority::REAL_TIME.class_index() as u16);
+            .first(IoPriority::REAL_TIME.class_index() as u16);
         oldest.is_some_and(|(arrived, _)| now.since(Instant::from_nanos(arrived)) < FRESH)
     }
 }
 
-impl Scheduler for MqDeadline {
-    fn add(&mut self, _: Instant, waiting: Waiting) {
+impl IoScheduler for MqDeadline {
+    fn add(&mut self, _: Instant, waiting: WaitingIo) {
         self.table.add(waiting);
         let class = class_of(&waiting);
         self.classes[class].add(&waiting);
@@ -66,7 +67,7 @@ impl Scheduler for MqDeadline {
         self.by_arrival.insert(class as u16, arrived, waiting.slot);
     }
 
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<Waiting> {
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         let may_write = may_write(disk);
         let slot = match self.aged(now, may_write) {
             Some(slot) => slot,
@@ -79,7 +80,7 @@ impl Scheduler for MqDeadline {
         self.take(now, slot)
     }
 
-    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<Waiting> {
+    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<WaitingIo> {
         let (waiting, _) = self.table.remove(slot)?;
         let class = class_of(&waiting);
         self.classes[class].remove(&waiting);
@@ -88,7 +89,7 @@ impl Scheduler for MqDeadline {
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
+    fn drain(&mut self) -> Option<WaitingIo> {
         let slot = self.table.oldest()?;
         self.take(Instant::ZERO, slot)
     }
@@ -104,8 +105,8 @@ mod tests {
     use super::*;
     use rayos_base::disk::DiskOperation;
 
-    fn of(priority: Priority, slot: u16) -> Waiting {
-        Waiting {
+    fn of(priority: IoPriority, slot: u16) -> WaitingIo {
+        WaitingIo {
             priority,
             ..read(slot, 1_000 - u64::from(slot))
         }
@@ -115,16 +116,16 @@ mod tests {
     fn classes_go_in_their_order_whatever_came_first() {
         let mut scheduler = MqDeadline::default();
         let steps = [
-            Priority::IDLE,
-            Priority::USUAL,
-            Priority::real_time(7),
-            Priority::URGENT,
+            IoPriority::IDLE,
+            IoPriority::DEFAULT,
+            IoPriority::real_time(7),
+            IoPriority::URGENT,
         ];
         for (slot, step) in steps.into_iter().enumerate() {
             // The more urgent, the farther away.
             let sector = slot as u64 * 100;
             let request = of(step, slot as u16);
-            scheduler.add(at(0), Waiting { sector, ..request });
+            scheduler.add(at(0), WaitingIo { sector, ..request });
         }
         let picks: Vec<_> =
             core::iter::from_fn(|| Some(scheduler.next(at(1), DISK)?.priority.class())).collect();
@@ -133,15 +134,15 @@ mod tests {
     }
 
     #[test]
-    fn who_has_waited_two_seconds_goes_before_higher_classes() {
+    fn a_request_aged_two_seconds_goes_before_higher_classes() {
         let mut scheduler = MqDeadline::default();
-        scheduler.add(at(0), of(Priority::IDLE, 0));
+        scheduler.add(at(0), of(IoPriority::IDLE, 0));
         let arrived = at(1_000);
         for slot in 1..100 {
-            let request = of(Priority::real_time(0), slot);
-            scheduler.add(arrived, Waiting { arrived, ..request });
+            let request = of(IoPriority::real_time(0), slot);
+            scheduler.add(arrived, WaitingIo { arrived, ..request });
         }
-        let class = |picked: Option<Waiting>| picked.map(|it| it.priority.class());
+        let class = |picked: Option<WaitingIo>| picked.map(|it| it.priority.class());
         assert_eq!(class(scheduler.next(at(1_999), DISK)), Some("real-time"));
         assert_eq!(class(scheduler.next(at(2_000), DISK)), Some("idle"));
         assert_eq!(class(scheduler.next(at(2_000), DISK)), Some("real-time"));
@@ -150,7 +151,7 @@ mod tests {
     #[test]
     fn writes_leave_a_part_of_the_depth_to_reads() {
         let mut scheduler = MqDeadline::default();
-        let mut disk = DiskNow { depth: 8, ..DISK };
+        let mut disk = DispatchState { depth: 8, ..DISK };
         for slot in 0..20 {
             scheduler.add(at(0), write(slot, u64::from(slot)));
         }
@@ -161,7 +162,7 @@ mod tests {
         scheduler.add(at(0), read(30, 5));
         let picked = scheduler.next(at(0), disk).expect("a read goes");
         assert_eq!(picked.operation, DiskOperation::Read);
-        disk.at_disk[IoKind::Write as usize] -= 1;
+        disk.in_flight_by_kind[IoKind::Write as usize] -= 1;
         assert!(scheduler.next(at(1), disk).is_some());
     }
 }

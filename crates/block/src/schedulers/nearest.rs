@@ -3,24 +3,24 @@
 //! It is the greediest of all, and has no bound of its own on how long a far request
 //! waits; the queue's bound holds for it.
 
-use super::sorted::Sorted;
-use super::table::Table;
-use super::{DiskNow, Scheduler, SlotIndex, Waiting};
+use super::sorted::SortedSlots;
+use super::table::WaitingTable;
+use super::{DispatchState, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::Instant;
 
 #[derive(Default)]
-pub struct Nearest {
-    table: Table,
-    by_sector: Sorted,
+pub struct Sstf {
+    table: WaitingTable,
+    by_sector: SortedSlots,
 }
 
-impl Scheduler for Nearest {
-    fn add(&mut self, _: Instant, waiting: Waiting) {
+impl IoScheduler for Sstf {
+    fn add(&mut self, _: Instant, waiting: WaitingIo) {
         self.table.add(waiting);
         self.by_sector.insert(0, waiting.sector, waiting.slot);
     }
 
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<Waiting> {
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         let above = self.by_sector.at_or_above(0, disk.head);
         let below = self.by_sector.below(0, disk.head);
         let distance = |found: &(u64, SlotIndex)| found.0.abs_diff(disk.head);
@@ -29,13 +29,13 @@ impl Scheduler for Nearest {
         self.take(now, slot)
     }
 
-    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<Waiting> {
+    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<WaitingIo> {
         let (waiting, _) = self.table.remove(slot)?;
         self.by_sector.remove(0, waiting.sector, slot);
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
+    fn drain(&mut self) -> Option<WaitingIo> {
         let slot = self.table.oldest()?;
         self.take(Instant::ZERO, slot)
     }
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn no_request_that_waits_is_nearer_than_the_one_that_is_picked() {
         let mut prng = Prng::new(3);
-        let mut scheduler = Nearest::default();
+        let mut scheduler = Sstf::default();
         let mut waiting = Vec::new();
         for slot in 0..200 {
             let sector = prng.below(DISK.sectors);
@@ -62,7 +62,7 @@ mod tests {
             scheduler.add(at(0), read(slot, sector));
         }
         let mut head = DISK.sectors / 2;
-        while let Some(picked) = scheduler.next(at(1), DiskNow { head, ..DISK }) {
+        while let Some(picked) = scheduler.next(at(1), DispatchState { head, ..DISK }) {
             let nearest = waiting.iter().map(|sector| sector.abs_diff(head)).min();
             assert_eq!(Some(picked.sector.abs_diff(head)), nearest);
             waiting.retain(|sector| *sector != picked.sector);

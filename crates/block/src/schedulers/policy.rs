@@ -1,10 +1,10 @@
 //! The twelve schedulers by name.
 
-use super::{Bfq, Cfq, Deadline, FirstCome, Kyber, MqDeadline, Nearest, Scheduler, Sweep};
+use super::{Bfq, Cfq, Deadline, Elevator, FirstCome, IoScheduler, Kyber, MqDeadline, Sstf};
 use alloc::boxed::Box;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Policy {
+pub enum IoPolicy {
     Fcfs,
     Sstf,
     Scan,
@@ -19,7 +19,7 @@ pub enum Policy {
     MqDeadline,
 }
 
-impl Policy {
+impl IoPolicy {
     pub const ALL: [Self; 12] = [
         Self::Fcfs,
         Self::Sstf,
@@ -60,7 +60,7 @@ impl Policy {
     }
 
     /// What it does, in a line.
-    pub const fn about(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::Fcfs => "strictly in order of arrival, without merging",
             Self::Sstf => "nearest request first",
@@ -79,14 +79,14 @@ impl Policy {
 
     /// A new one, with nothing in it. Out of line, for it is built on the stack first.
     #[inline(never)]
-    pub fn scheduler(self) -> Box<dyn Scheduler> {
+    pub fn scheduler(self) -> Box<dyn IoScheduler> {
         match self {
             Self::Fcfs => Box::new(FirstCome::fcfs()),
-            Self::Sstf => Box::new(Nearest::default()),
-            Self::Scan => Box::new(Sweep::scan()),
-            Self::CScan => Box::new(Sweep::c_scan()),
-            Self::Look => Box::new(Sweep::look()),
-            Self::CLook => Box::new(Sweep::c_look()),
+            Self::Sstf => Box::new(Sstf::default()),
+            Self::Scan => Box::new(Elevator::scan()),
+            Self::CScan => Box::new(Elevator::c_scan()),
+            Self::Look => Box::new(Elevator::look()),
+            Self::CLook => Box::new(Elevator::c_look()),
             Self::Deadline => Box::new(Deadline::default()),
             Self::Cfq => Box::new(Cfq::default()),
             Self::Noop => Box::new(FirstCome::noop()),

@@ -8,7 +8,7 @@ use rayos_base::limits::IO_REQUESTS_MAX;
 
 /// One run of entries for all groups: finding is a binary search, a change moves at
 /// most 4 KiB.
-pub(super) struct Sorted {
+pub(super) struct SortedSlots {
     /// Made with room for all, so that it never grows.
     entries: Vec<Entry>,
 }
@@ -20,7 +20,7 @@ struct Entry {
     slot: SlotIndex,
 }
 
-impl Default for Sorted {
+impl Default for SortedSlots {
     fn default() -> Self {
         Self {
             entries: Vec::with_capacity(IO_REQUESTS_MAX),
@@ -28,22 +28,22 @@ impl Default for Sorted {
     }
 }
 
-impl Sorted {
+impl SortedSlots {
     pub fn insert(&mut self, group: u16, key: u64, slot: SlotIndex) {
         invariant!(
             self.entries.len() < IO_REQUESTS_MAX,
             "more requests wait than the queue has places"
         );
         let entry = Entry { group, key, slot };
-        let place = self.entries.partition_point(|other| *other < entry);
-        self.entries.insert(place, entry);
+        let position = self.entries.partition_point(|other| *other < entry);
+        self.entries.insert(position, entry);
     }
 
     pub fn remove(&mut self, group: u16, key: u64, slot: SlotIndex) {
         let found = self.entries.binary_search(&Entry { group, key, slot });
         invariant!(found.is_ok(), "slot {} is not where it was put", slot.0);
-        if let Ok(place) = found {
-            self.entries.remove(place);
+        if let Ok(position) = found {
+            self.entries.remove(position);
         }
     }
 
@@ -53,18 +53,18 @@ impl Sorted {
 
     /// The lowest of the group's keys that are not below this one.
     pub fn at_or_above(&self, group: u16, key: u64) -> Option<(u64, SlotIndex)> {
-        self.in_group(group, self.entries.get(self.place(group, key)))
+        self.in_group(group, self.entries.get(self.position(group, key)))
     }
 
     /// The highest of the group's keys that are below this one.
     pub fn below(&self, group: u16, key: u64) -> Option<(u64, SlotIndex)> {
-        let before = self.place(group, key).checked_sub(1)?;
+        let before = self.position(group, key).checked_sub(1)?;
         self.in_group(group, self.entries.get(before))
     }
 
     /// The first group from this one on that is not empty.
     pub fn group_from(&self, group: u16) -> Option<u16> {
-        let entry = self.entries.get(self.place(group, 0))?;
+        let entry = self.entries.get(self.position(group, 0))?;
         Some(entry.group)
     }
 
@@ -72,7 +72,7 @@ impl Sorted {
         self.first(group).is_some()
     }
 
-    fn place(&self, group: u16, key: u64) -> usize {
+    fn position(&self, group: u16, key: u64) -> usize {
         let is_before = |entry: &Entry| (entry.group, entry.key) < (group, key);
         self.entries.partition_point(is_before)
     }
@@ -88,8 +88,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_knows_its_neighbours_and_none_of_another() {
-        let mut sorted = Sorted::default();
+    fn lookups_stay_within_their_group() {
+        let mut sorted = SortedSlots::default();
         for (group, key, slot) in [(1, 50, 1), (1, 10, 2), (0, 70, 3), (4, 20, 4), (1, 10, 5)] {
             sorted.insert(group, key, SlotIndex(slot));
         }

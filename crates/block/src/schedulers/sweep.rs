@@ -7,17 +7,17 @@
 //!
 //! A request waits at most for two sweeps: each pick is strictly ahead of the one before.
 
-use super::sorted::Sorted;
-use super::table::Table;
-use super::{DiskNow, Scheduler, SlotIndex, Waiting};
+use super::sorted::SortedSlots;
+use super::table::WaitingTable;
+use super::{DispatchState, IoScheduler, SlotIndex, WaitingIo};
 use rayos_base::time::Instant;
 
-pub struct Sweep {
+pub struct Elevator {
     turns: Turns,
     /// After a turn it begins at the other edge instead of going back.
     is_circular: bool,
-    table: Table,
-    by_sector: Sorted,
+    table: WaitingTable,
+    by_sector: SortedSlots,
     position: Position,
 }
 
@@ -36,7 +36,7 @@ enum Position {
     Down(u64),
 }
 
-impl Sweep {
+impl Elevator {
     pub fn scan() -> Self {
         Self::new(Turns::AtEdge, false)
     }
@@ -57,8 +57,8 @@ impl Sweep {
         Self {
             turns,
             is_circular,
-            table: Table::default(),
-            by_sector: Sorted::default(),
+            table: WaitingTable::default(),
+            by_sector: SortedSlots::default(),
             position: Position::Unknown,
         }
     }
@@ -73,15 +73,15 @@ impl Sweep {
     }
 
     /// Where the next sweep begins; `behind` is above all that it can find.
-    const fn turned(&self, behind: u64) -> Position {
+    const fn turned(&self, top: u64) -> Position {
         match self.position {
-            Position::Up(_) if !self.is_circular => Position::Down(behind),
+            Position::Up(_) if !self.is_circular => Position::Down(top),
             _ => Position::Up(0),
         }
     }
 
     /// Where the sweep is behind what was picked.
-    fn passed(&self, picked: &Waiting, disk: DiskNow) -> Position {
+    fn passed(&self, picked: &WaitingIo, disk: DispatchState) -> Position {
         let end = picked.sector.saturating_add(picked.sectors.max(1));
         let (passed, turned, is_at_edge) = match self.position {
             Position::Unknown | Position::Up(_) => {
@@ -101,13 +101,13 @@ impl Sweep {
     }
 }
 
-impl Scheduler for Sweep {
-    fn add(&mut self, _: Instant, waiting: Waiting) {
+impl IoScheduler for Elevator {
+    fn add(&mut self, _: Instant, waiting: WaitingIo) {
         self.table.add(waiting);
         self.by_sector.insert(0, waiting.sector, waiting.slot);
     }
 
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<Waiting> {
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
         if self.position == Position::Unknown {
             self.position = Position::Up(disk.head);
         }
@@ -124,13 +124,13 @@ impl Scheduler for Sweep {
         Some(picked)
     }
 
-    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<Waiting> {
+    fn take(&mut self, _: Instant, slot: SlotIndex) -> Option<WaitingIo> {
         let (waiting, _) = self.table.remove(slot)?;
         self.by_sector.remove(0, waiting.sector, slot);
         Some(waiting)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
+    fn drain(&mut self) -> Option<WaitingIo> {
         let slot = self.table.oldest()?;
         self.take(Instant::ZERO, slot)
     }
@@ -146,22 +146,22 @@ mod tests {
     use super::*;
     use rayos_base::prng::Prng;
 
-    fn filled(mut scheduler: Sweep, sectors: &[u64]) -> Sweep {
+    fn filled(mut scheduler: Elevator, sectors: &[u64]) -> Elevator {
         for (slot, sector) in sectors.iter().enumerate() {
             let sectors = 1;
             let waiting = read(slot as u16, *sector);
-            scheduler.add(at(0), Waiting { sectors, ..waiting });
+            scheduler.add(at(0), WaitingIo { sectors, ..waiting });
         }
         scheduler
     }
 
     /// A head in the midst, as in the textbooks.
-    const NOW: DiskNow = DiskNow { head: 53, ..DISK };
+    const NOW: DispatchState = DispatchState { head: 53, ..DISK };
     const SECTORS: [u64; 8] = [98, 183, 37, 122, 14, 124, 65, 67];
 
     #[test]
-    fn lifts_go_up_and_come_back_down() {
-        for scheduler in [Sweep::scan(), Sweep::look()] {
+    fn scan_and_look_sweep_up_and_then_down() {
+        for scheduler in [Elevator::scan(), Elevator::look()] {
             let found = order(&mut filled(scheduler, &SECTORS), NOW);
             assert_eq!(found, [65, 67, 98, 122, 124, 183, 37, 14]);
         }
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn circular_ones_begin_again_at_the_other_edge() {
-        for scheduler in [Sweep::c_scan(), Sweep::c_look()] {
+        for scheduler in [Elevator::c_scan(), Elevator::c_look()] {
             let found = order(&mut filled(scheduler, &SECTORS), NOW);
             assert_eq!(found, [65, 67, 98, 122, 124, 183, 14, 37]);
         }
@@ -177,21 +177,21 @@ mod tests {
 
     #[test]
     fn scan_goes_on_to_the_edge_where_look_has_turned() {
-        let last_and_later = |scheduler: Sweep, picks: &[u64]| {
+        let last_and_later = |scheduler: Elevator, picks: &[u64]| {
             let mut scheduler = filled(scheduler, &[10, 100]);
             assert_eq!(scheduler.next(at(1), NOW).map(|it| it.sector), Some(100));
             scheduler.add(at(1), read(9, 500));
             assert_eq!(order(&mut scheduler, NOW), picks);
         };
-        last_and_later(Sweep::scan(), &[500, 10]);
-        last_and_later(Sweep::c_scan(), &[500, 10]);
-        last_and_later(Sweep::look(), &[10, 500]);
-        last_and_later(Sweep::c_look(), &[10, 500]);
+        last_and_later(Elevator::scan(), &[500, 10]);
+        last_and_later(Elevator::c_scan(), &[500, 10]);
+        last_and_later(Elevator::look(), &[10, 500]);
+        last_and_later(Elevator::c_look(), &[10, 500]);
     }
 
     #[test]
     fn scan_turns_at_the_edge_itself() {
-        let mut scheduler = filled(Sweep::scan(), &[DISK.sectors - 1, 10]);
+        let mut scheduler = filled(Elevator::scan(), &[DISK.sectors - 1, 10]);
         let picked = scheduler.next(at(1), NOW).map(|it| it.sector);
         assert_eq!(picked, Some(DISK.sectors - 1));
         scheduler.add(at(1), read(9, 500));
@@ -200,12 +200,17 @@ mod tests {
 
     /// Somebody who asks for the same place again and again does not hold the sweep there.
     #[test]
-    fn what_comes_to_where_it_is_waits_for_the_next_sweep() {
-        for make in [Sweep::scan, Sweep::c_scan, Sweep::look, Sweep::c_look] {
+    fn a_request_at_the_current_position_waits_for_the_next_sweep() {
+        for make in [
+            Elevator::scan,
+            Elevator::c_scan,
+            Elevator::look,
+            Elevator::c_look,
+        ] {
             for head in [0, 900] {
                 // From the higher head some go down at first, and meet the others there.
                 let mut scheduler = filled(make(), &[1_000, 500, 10]);
-                let disk = DiskNow { head, ..DISK };
+                let disk = DispatchState { head, ..DISK };
                 let mut others = 3;
                 for slot in 10..30 {
                     let picked = scheduler.next(at(1), disk).expect("some wait");
@@ -220,7 +225,12 @@ mod tests {
     #[test]
     fn each_sweep_goes_one_way_and_a_request_waits_for_two_at_most() {
         let mut prng = Prng::new(11);
-        for make in [Sweep::scan, Sweep::c_scan, Sweep::look, Sweep::c_look] {
+        for make in [
+            Elevator::scan,
+            Elevator::c_scan,
+            Elevator::look,
+            Elevator::c_look,
+        ] {
             let mut scheduler = make();
             let mut turns_at_arrival = [0; 200];
             let (mut turns, mut before, mut position) = (0, 0, Position::Unknown);
@@ -237,11 +247,11 @@ mod tests {
                 let picked = scheduler.next(at(step), DISK).expect("some wait");
                 let was_up = !matches!(position, Position::Down(_));
                 let is_up = !matches!(scheduler.position, Position::Down(_));
-                let goes_on = match was_up {
+                let continues = match was_up {
                     true => picked.sector >= before,
                     false => picked.sector <= before,
                 };
-                turns += u32::from(!goes_on || was_up != is_up);
+                turns += u32::from(!continues || was_up != is_up);
                 (before, position) = (picked.sector, scheduler.position);
                 let waited = turns - turns_at_arrival[usize::from(picked.slot.0)];
                 assert!(waited <= 3, "{waited} turns");

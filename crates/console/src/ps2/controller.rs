@@ -9,7 +9,7 @@ use core::fmt;
 use rayos_base::limits::PS2_STATUS_READS_MAX;
 
 /// The controller's two ports. Reading the status takes about a microsecond.
-pub trait Ports {
+pub trait Ps2Ports {
     /// Port 0x60.
     fn read_data(&mut self) -> u8;
     fn write_data(&mut self, byte: u8);
@@ -22,7 +22,7 @@ pub trait Ports {
 const OUTPUT_FULL: u8 = 1 << 0;
 const INPUT_FULL: u8 = 1 << 1;
 /// The value read without a controller.
-const NOTHING_THERE: u8 = 0xff;
+const NO_CONTROLLER: u8 = 0xff;
 
 /// Commands to the controller.
 const READ_CONFIGURATION: u8 = 0x20;
@@ -115,18 +115,18 @@ impl fmt::Display for Ps2Error {
 
 /// The result of the initialisation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Started {
+pub struct Ps2Info {
     pub scancodes: ScancodeSet,
     /// False if no keyboard responded; one that is plugged in later still works.
     pub has_keyboard: bool,
 }
 
-pub struct Controller<P> {
+pub struct Ps2Controller<P> {
     ports: P,
     status_reads_left: u32,
 }
 
-impl<P: Ports> Controller<P> {
+impl<P: Ps2Ports> Ps2Controller<P> {
     pub const fn new(ports: P) -> Self {
         Self {
             ports,
@@ -136,15 +136,15 @@ impl<P: Ports> Controller<P> {
 
     /// Initialises the controller. From then on each byte from the keyboard raises interrupt 1,
     /// whose handler must read the data port.
-    pub fn start(&mut self) -> Result<Started, Ps2Error> {
-        if self.ports.read_status() == NOTHING_THERE {
+    pub fn start(&mut self) -> Result<Ps2Info, Ps2Error> {
+        if self.ports.read_status() == NO_CONTROLLER {
             return Err(Ps2Error::Missing);
         }
         self.command(DISABLE_KEYBOARD)?;
         self.command(DISABLE_MOUSE)?;
         self.flush()?;
-        let found = self.ask(READ_CONFIGURATION)?;
-        match self.ask(SELF_TEST)? {
+        let found = self.query(READ_CONFIGURATION)?;
+        match self.query(SELF_TEST)? {
             SELF_TEST_PASSED => {}
             answer => return Err(Ps2Error::SelfTest(answer)),
         }
@@ -153,18 +153,18 @@ impl<P: Ports> Controller<P> {
             | MOUSE_CLOCK_OFF
             | TRANSLATE;
         self.configure(quiet)?;
-        match self.ask(TEST_KEYBOARD_PORT)? {
+        match self.query(TEST_KEYBOARD_PORT)? {
             PORT_TEST_PASSED => {}
             answer => return Err(Ps2Error::PortTest(answer)),
         }
         self.command(ENABLE_KEYBOARD)?;
         let has_keyboard = self.start_keyboard()?;
         // Controllers without translation clear the bit.
-        let kept = self.ask(READ_CONFIGURATION)?;
+        let configuration = self.query(READ_CONFIGURATION)?;
         self.flush()?;
-        self.configure(kept | KEYBOARD_INTERRUPT)?;
-        let is_translated = kept & TRANSLATE != 0;
-        Ok(Started {
+        self.configure(configuration | KEYBOARD_INTERRUPT)?;
+        let is_translated = configuration & TRANSLATE != 0;
+        Ok(Ps2Info {
             scancodes: if is_translated {
                 ScancodeSet::One
             } else {
@@ -237,7 +237,7 @@ impl<P: Ports> Controller<P> {
     }
 
     /// Sends a command and reads its answer.
-    fn ask(&mut self, command: u8) -> Result<u8, Ps2Error> {
+    fn query(&mut self, command: u8) -> Result<u8, Ps2Error> {
         self.flush()?;
         self.command(command)?;
         if self.await_status(OUTPUT_FULL, OUTPUT_FULL, ANSWER_READS) {

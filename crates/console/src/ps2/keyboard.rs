@@ -7,11 +7,11 @@
 use super::accents::compose;
 use super::layout::{Layout, Shifts};
 use super::lights::Lights;
-use super::sequences::{Spelling, keypad_character, keypad_movement, spelling};
+use super::sequences::{EscapeForm, escape_form, keypad_character, keypad_movement};
 use core::fmt;
 use pc_keyboard::{KeyCode, KeyState, ScancodeSet as Decode, ScancodeSet1, ScancodeSet2};
 use rayos_base::fixed;
-use rayos_base::input::KeyboardLights;
+use rayos_base::input::KeyboardLeds;
 use rayos_base::input::Keymap;
 
 /// Answers of the keyboard to a command; no key has these codes in either set.
@@ -80,7 +80,7 @@ impl Keyboard {
     /// Num Lock starts on, as PC firmware leaves it.
     pub fn new(set: ScancodeSet, keymap: Keymap) -> Self {
         let mut lights = Lights::new();
-        lights.want(false, true);
+        lights.set(false, true);
         Self {
             decoder: Decoder::new(set),
             layout: Layout::of(keymap),
@@ -111,7 +111,7 @@ impl Keyboard {
     }
 
     /// The lights, if they have changed, for keyboards that take them as a whole.
-    pub fn take_lights(&mut self) -> Option<KeyboardLights> {
+    pub fn take_lights(&mut self) -> Option<KeyboardLeds> {
         self.lights.take_all()
     }
 
@@ -174,7 +174,7 @@ impl Keyboard {
             }
             _ => return false,
         }
-        self.lights.want(self.is_caps_lock, self.is_num_lock);
+        self.lights.set(self.is_caps_lock, self.is_num_lock);
         true
     }
 
@@ -228,18 +228,18 @@ impl Keyboard {
             KeyCode::PageDown if is_shift => return Some(Key::ScrollForward),
             _ => {}
         }
-        let spelling = spelling(key)?;
+        let form = escape_form(key)?;
         // xterm encodes modifiers as 1 plus one bit each.
         let modifiers =
             1 + u8::from(is_shift) + 2 * u8::from(self.is_alt()) + 4 * u8::from(self.is_control());
-        Some(bytes(&match (spelling, modifiers) {
-            (Spelling::Letter(letter), 1) => sequence(format_args!("[{letter}")),
-            (Spelling::Function(letter), 1) => sequence(format_args!("O{letter}")),
-            (Spelling::Letter(letter) | Spelling::Function(letter), _) => {
+        Some(bytes(&match (form, modifiers) {
+            (EscapeForm::Letter(letter), 1) => sequence(format_args!("[{letter}")),
+            (EscapeForm::Function(letter), 1) => sequence(format_args!("O{letter}")),
+            (EscapeForm::Letter(letter) | EscapeForm::Function(letter), _) => {
                 sequence(format_args!("[1;{modifiers}{letter}"))
             }
-            (Spelling::Number(number), 1) => sequence(format_args!("[{number}~")),
-            (Spelling::Number(number), _) => sequence(format_args!("[{number};{modifiers}~")),
+            (EscapeForm::Number(number), 1) => sequence(format_args!("[{number}~")),
+            (EscapeForm::Number(number), _) => sequence(format_args!("[{number};{modifiers}~")),
         }))
     }
 
@@ -249,13 +249,13 @@ impl Keyboard {
             is_alt_gr: self.is_alt_gr(),
             is_caps_lock: self.is_caps_lock,
         };
-        let printed = self.layout.printed(key, shifts)?;
-        let is_accent = printed.is_dead && self.dead.is_none() && !self.is_control();
+        let symbol = self.layout.symbol(key, shifts)?;
+        let is_accent = symbol.is_dead && self.dead.is_none() && !self.is_control();
         if is_accent {
-            self.dead = Some(printed.character);
+            self.dead = Some(symbol.character);
             return None;
         }
-        self.typed(printed.character)
+        self.typed(symbol.character)
     }
 
     /// Applies Control, Alt and a pending dead key to a character.
@@ -321,7 +321,7 @@ fn sequence(rest: fmt::Arguments<'_>) -> fixed::Text<12> {
 }
 
 fn push(text: &mut fixed::Text<12>, character: char) {
-    text.push_cut(character.encode_utf8(&mut [0; 4]));
+    text.push_truncated(character.encode_utf8(&mut [0; 4]));
 }
 
 fn bytes(text: &str) -> Key {

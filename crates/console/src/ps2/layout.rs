@@ -31,7 +31,7 @@ pub struct Layout {
 
 /// The character of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Printed {
+pub struct KeySymbol {
     pub character: char,
     pub is_dead: bool,
 }
@@ -46,13 +46,13 @@ impl Layout {
     }
 
     /// The character of a key; `None` for keys that print nothing.
-    pub fn printed(&self, key: KeyCode, shifts: Shifts) -> Option<Printed> {
+    pub fn symbol(&self, key: KeyCode, shifts: Shifts) -> Option<KeySymbol> {
         let position = position(key)?;
         // Without a character for AltGr, it is ignored.
         if shifts.is_alt_gr
-            && let Some(printed) = self.at(position, ALT_GR)
+            && let Some(symbol) = self.at(position, ALT_GR)
         {
-            return Some(printed);
+            return Some(symbol);
         }
         let plain = self.at(position, PLAIN);
         let shifted = self.at(position, SHIFT);
@@ -62,20 +62,20 @@ impl Layout {
             return unlocked;
         };
         if !shifts.is_shift {
-            Some(Printed {
+            Some(KeySymbol {
                 character: capital,
                 is_dead: false,
             })
-        } else if shifted.map(|printed| printed.character) == Some(capital) {
+        } else if shifted.map(|symbol| symbol.character) == Some(capital) {
             plain
         } else {
             shifted
         }
     }
 
-    fn at(&self, position: usize, level: usize) -> Option<Printed> {
+    fn at(&self, position: usize, level: usize) -> Option<KeySymbol> {
         let character = self.levels[level].chars().nth(position)?;
-        (character != ' ').then(|| Printed {
+        (character != ' ').then(|| KeySymbol {
             character,
             is_dead: self.dead[level].chars().any(|dead| dead == character),
         })
@@ -203,19 +203,19 @@ mod tests {
 
     #[test]
     fn caps_lock_makes_capitals_of_letters_only() {
-        let printed = |layout: &Layout, key, is_shift| {
+        let symbol = |layout: &Layout, key, is_shift| {
             let shifts = Shifts {
                 is_shift,
                 is_caps_lock: true,
                 ..Shifts::default()
             };
-            layout.printed(key, shifts).map(|printed| printed.character)
+            layout.symbol(key, shifts).map(|symbol| symbol.character)
         };
-        assert_eq!(printed(&DE, KeyCode::Oem1, false), Some('Ö'));
-        assert_eq!(printed(&DE, KeyCode::Oem1, true), Some('ö'));
-        assert_eq!(printed(&DE, KeyCode::OemMinus, false), Some('ß'));
-        assert_eq!(printed(&FR, KeyCode::Key2, false), Some('É'));
-        assert_eq!(printed(&FR, KeyCode::Key2, true), Some('2'));
-        assert_eq!(printed(&US, KeyCode::Key1, false), Some('1'));
+        assert_eq!(symbol(&DE, KeyCode::Oem1, false), Some('Ö'));
+        assert_eq!(symbol(&DE, KeyCode::Oem1, true), Some('ö'));
+        assert_eq!(symbol(&DE, KeyCode::OemMinus, false), Some('ß'));
+        assert_eq!(symbol(&FR, KeyCode::Key2, false), Some('É'));
+        assert_eq!(symbol(&FR, KeyCode::Key2, true), Some('2'));
+        assert_eq!(symbol(&US, KeyCode::Key1, false), Some('1'));
     }
 }

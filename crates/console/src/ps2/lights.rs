@@ -1,6 +1,6 @@
 //! Sets the keyboard's lights.
 
-use rayos_base::input::KeyboardLights;
+use rayos_base::input::KeyboardLeds;
 
 const SET_LIGHTS: u8 = 0xed;
 const NUM_LOCK: u8 = 1 << 1;
@@ -13,7 +13,7 @@ const ATTEMPTS_MAX: u8 = 3;
 enum State {
     Idle,
     CommandSent,
-    CommandTaken,
+    CommandAcknowledged,
     ValueSent(u8),
 }
 
@@ -35,7 +35,7 @@ impl Lights {
         }
     }
 
-    pub fn want(&mut self, is_caps_lock: bool, is_num_lock: bool) {
+    pub fn set(&mut self, is_caps_lock: bool, is_num_lock: bool) {
         let caps = if is_caps_lock { CAPS_LOCK } else { 0 };
         let num = if is_num_lock { NUM_LOCK } else { 0 };
         if self.wanted != caps | num {
@@ -56,12 +56,12 @@ impl Lights {
 
     pub fn on_acknowledge(&mut self) {
         match self.state {
-            State::CommandSent => self.state = State::CommandTaken,
+            State::CommandSent => self.state = State::CommandAcknowledged,
             State::ValueSent(value) => {
                 self.lit = Some(value);
                 self.state = State::Idle;
             }
-            State::Idle | State::CommandTaken => {}
+            State::Idle | State::CommandAcknowledged => {}
         }
     }
 
@@ -71,12 +71,12 @@ impl Lights {
     }
 
     /// Like `take_command`, for keyboards that take the lights as a whole.
-    pub fn take_all(&mut self) -> Option<KeyboardLights> {
+    pub fn take_all(&mut self) -> Option<KeyboardLeds> {
         if self.lit == Some(self.wanted) {
             return None;
         }
         self.lit = Some(self.wanted);
-        Some(KeyboardLights {
+        Some(KeyboardLeds {
             is_num_lock: self.wanted & NUM_LOCK != 0,
             is_caps_lock: self.wanted & CAPS_LOCK != 0,
         })
@@ -89,7 +89,7 @@ impl Lights {
                 self.state = State::CommandSent;
                 Some(SET_LIGHTS)
             }
-            State::CommandTaken => {
+            State::CommandAcknowledged => {
                 self.state = State::ValueSent(self.wanted);
                 Some(self.wanted)
             }
@@ -105,14 +105,14 @@ mod tests {
     #[test]
     fn the_lights_follow_the_locks() {
         let mut lights = Lights::new();
-        lights.want(true, false);
+        lights.set(true, false);
         assert_eq!(lights.take_command(), Some(SET_LIGHTS));
         assert_eq!(lights.take_command(), None);
         lights.on_acknowledge();
         assert_eq!(lights.take_command(), Some(CAPS_LOCK));
         lights.on_acknowledge();
         assert_eq!(lights.take_command(), None);
-        lights.want(false, true);
+        lights.set(false, true);
         assert_eq!(lights.take_command(), Some(SET_LIGHTS));
     }
 
@@ -132,7 +132,7 @@ mod tests {
         let mut lights = Lights::new();
         assert_eq!(lights.take_command(), Some(SET_LIGHTS));
         assert_eq!(lights.take_command(), None);
-        lights.want(true, true);
+        lights.set(true, true);
         assert_eq!(lights.take_command(), Some(SET_LIGHTS));
     }
 }

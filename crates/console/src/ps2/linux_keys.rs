@@ -10,12 +10,12 @@ pub type Scancodes = Vec<u8, 2>;
 /// The last key with the same number in both.
 const LAST_SAME: u16 = 88;
 /// 84 is unused, 85 is a key of Japanese keyboards.
-const NOT_ON_THE_BOARD: [u16; 3] = [0, 84, 85];
+const UNMAPPED_KEYS: [u16; 3] = [0, 84, 85];
 const EXTENDED: u8 = 0xe0;
 const RELEASED: u8 = 0x80;
 
 /// Keys with the prefix 0xe0 in set 1.
-const BEHIND_PREFIX: [(u16, u8); 17] = [
+const EXTENDED_KEYS: [(u16, u8); 17] = [
     (96, 0x1c),  // Enter of the keypad
     (97, 0x1d),  // right Control
     (98, 0x35),  // slash of the keypad
@@ -39,10 +39,10 @@ const BEHIND_PREFIX: [(u16, u8); 17] = [
 pub fn scancodes(key: u16, is_down: bool) -> Scancodes {
     let released = if is_down { 0 } else { RELEASED };
     let mut codes = Scancodes::new();
-    let found = BEHIND_PREFIX.iter().find(|(code, _)| *code == key);
+    let found = EXTENDED_KEYS.iter().find(|(code, _)| *code == key);
     let bytes: &[u8] = match (key, found) {
         (_, Some((_, code))) => &[EXTENDED, code | released],
-        (..=LAST_SAME, None) if !NOT_ON_THE_BOARD.contains(&key) => &[key as u8 | released],
+        (..=LAST_SAME, None) if !UNMAPPED_KEYS.contains(&key) => &[key as u8 | released],
         _ => &[],
     };
     // Two bytes at most, as there is room for.
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_type_what_stands_on_them() {
+    fn keys_type_their_labels() {
         // KEY_LEFTSHIFT 42, KEY_H 35, KEY_I 23, KEY_ENTER 28, KEY_UP 103, KEY_DELETE 111.
         let keys = [
             (42, true),

@@ -8,7 +8,7 @@ mod lights;
 pub mod linux_keys;
 mod sequences;
 
-pub use controller::{Controller, Ports, Ps2Error, Started};
+pub use controller::{Ps2Controller, Ps2Error, Ps2Info, Ps2Ports};
 pub use keyboard::{Key, KeyBytes, Keyboard, ScancodeSet};
 
 #[cfg(test)]

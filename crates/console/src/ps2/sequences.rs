@@ -4,7 +4,7 @@ use pc_keyboard::KeyCode;
 
 /// The form of an escape sequence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Spelling {
+pub enum EscapeForm {
     /// ESC [ letter, and with modifiers ESC [ 1 ; n letter.
     Letter(char),
     /// ESC O letter, and with modifiers ESC [ 1 ; n letter.
@@ -13,8 +13,8 @@ pub enum Spelling {
     Number(u8),
 }
 
-pub fn spelling(key: KeyCode) -> Option<Spelling> {
-    use Spelling::{Function, Letter, Number};
+pub fn escape_form(key: KeyCode) -> Option<EscapeForm> {
+    use EscapeForm::{Function, Letter, Number};
     Some(match key {
         KeyCode::ArrowUp => Letter('A'),
         KeyCode::ArrowDown => Letter('B'),

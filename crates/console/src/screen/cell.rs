@@ -38,14 +38,14 @@ impl Cell {
     pub const UNPAINTED: Self = Self(u32::MAX);
 
     pub fn new(character: char, style: Style) -> Self {
-        let (front, behind) = if style.is_inverse {
+        let (foreground, background) = if style.is_inverse {
             (style.background, style.foreground)
         } else {
             (style.foreground, style.background)
         };
         let mut bits = character as u32
-            | u32::from(front & 15) << FOREGROUND_SHIFT
-            | u32::from(behind & 15) << BACKGROUND_SHIFT;
+            | u32::from(foreground & 15) << FOREGROUND_SHIFT
+            | u32::from(background & 15) << BACKGROUND_SHIFT;
         if style.is_bold {
             bits |= BOLD;
         }
@@ -72,8 +72,8 @@ impl Cell {
     /// Is it invisible?
     pub const fn is_blank(self) -> bool {
         let is_plain = self.0 & (UNDERLINED | CURSOR) == 0;
-        let behind = (self.0 >> BACKGROUND_SHIFT) as Colour & 15;
-        is_plain && behind == BACKGROUND && self.0 & CHARACTER == ' ' as u32
+        let background = (self.0 >> BACKGROUND_SHIFT) as Colour & 15;
+        is_plain && background == BACKGROUND && self.0 & CHARACTER == ' ' as u32
     }
 
     pub fn under_cursor(self) -> Self {
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_gives_back_what_was_put_in() {
+    fn a_cell_preserves_its_character_and_style() {
         let style = Style {
             foreground: 9,
             background: 4,

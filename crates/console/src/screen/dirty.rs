@@ -14,7 +14,7 @@ pub struct Rectangle {
 /// There are two because they change independently: a ticking clock in the panel would
 /// otherwise enlarge the box of every typed character to the whole screen.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Dirty {
+pub struct DirtyRectangles {
     panel: Option<Rectangle>,
     text: Option<Rectangle>,
 }
@@ -34,16 +34,16 @@ impl Rectangle {
     }
 }
 
-impl Dirty {
+impl DirtyRectangles {
     pub fn add(&mut self, is_panel: bool, rectangle: Rectangle) {
         if rectangle.width == 0 || rectangle.height == 0 {
             return;
         }
-        let place = match is_panel {
+        let bounds = match is_panel {
             true => &mut self.panel,
             false => &mut self.text,
         };
-        *place = Some(match *place {
+        *bounds = Some(match *bounds {
             Some(before) => before.joined(rectangle),
             None => rectangle,
         });
@@ -82,8 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn the_panel_and_the_text_change_apart() {
-        let mut dirty = Dirty::default();
+    fn the_panel_and_the_text_are_tracked_separately() {
+        let mut dirty = DirtyRectangles::default();
         assert!(dirty.is_empty());
         dirty.add(true, rectangle(0, 0, 10, 5));
         dirty.add(false, rectangle(5, 50, 10, 10));

@@ -3,7 +3,7 @@
 //! Only the regular weight is included. Bold is made by widening strokes, and a few missing
 //! characters by overlaying two others.
 
-use super::drawn::{self, Canvas};
+use super::box_drawing::{self, Canvas};
 use noto_sans_mono_bitmap::{FontWeight, RasterHeight, get_raster, get_raster_width};
 
 /// The number of pixels of the largest glyph.
@@ -79,9 +79,10 @@ impl Font {
                 height,
                 pixels,
             };
-            if !drawn::draw(character, &mut canvas) && !self.draw_composed(character, canvas.pixels)
+            if !box_drawing::draw(character, &mut canvas)
+                && !self.draw_composed(character, canvas.pixels)
             {
-                drawn::draw_missing(&mut canvas);
+                box_drawing::draw_missing(&mut canvas);
             }
         } else if is_bold {
             embolden(pixels, width);
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn every_letter_that_layouts_type_has_a_picture_of_its_own() {
+    fn every_character_of_the_layouts_has_a_glyph() {
         let font = Font::for_display(640, 480);
         let picture = |character| {
             let mut buffer = [0; GLYPH_PIXELS_MAX];

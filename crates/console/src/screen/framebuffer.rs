@@ -108,8 +108,8 @@ impl<M: AsMut<[u8]>> Framebuffer<M> {
         let bytes_per_pixel = self.geometry.bytes_per_pixel;
         let pixel = self.encode(colour);
         let mut run = [0; RUN_PIXELS * PIXEL_BYTES_MAX];
-        for place in run.chunks_exact_mut(bytes_per_pixel) {
-            place.copy_from_slice(&pixel[..bytes_per_pixel]);
+        for slot in run.chunks_exact_mut(bytes_per_pixel) {
+            slot.copy_from_slice(&pixel[..bytes_per_pixel]);
         }
         let right = x.saturating_add(width).min(self.geometry.width);
         let bottom = y.saturating_add(height).min(self.geometry.height);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_needs_no_padding_behind_it() {
+    fn the_last_line_needs_no_padding() {
         let bytes = (163 * 99 + 160) * 3;
         assert_eq!(error(SMALL, bytes), None);
         assert_eq!(
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_and_what_lies_outside_are_never_written() {
+    fn padding_and_clipped_pixels_are_never_written() {
         let mut memory = vec![0xa5; (163 * 99 + 160) * 3];
         let Ok(mut framebuffer) = Framebuffer::new(SMALL, memory.as_mut_slice()) else {
             panic!("the geometry is right");

@@ -102,7 +102,7 @@ impl Grid {
         self.mark_all();
     }
 
-    pub fn forget_history(&mut self) {
+    pub fn clear_history(&mut self) {
         self.history = 0;
         self.view_to_bottom();
     }
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_lines_make_room_for_new_ones() {
+    fn the_oldest_lines_are_dropped_for_new_ones() {
         let all = SCREEN_SCROLL_BACK_LINES * 2 + 7;
         let mut grid = numbered(all);
         grid.move_view(isize::MAX);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn places_outside_the_grid_are_left_alone() {
+    fn positions_outside_the_grid_are_ignored() {
         let mut grid = numbered(1);
         grid.set(2, 0, cell('x'));
         grid.set(0, 1, cell('x'));

@@ -3,10 +3,10 @@
 //! `parser` and `terminal` turn bytes into the cells of `grid`; `painter` paints changed
 //! cells, as many per tick as there is time for.
 
+mod box_drawing;
 mod cell;
 pub mod console;
 pub mod dirty;
-mod drawn;
 mod font;
 pub mod framebuffer;
 mod grid;
@@ -16,7 +16,7 @@ mod panel;
 mod panic;
 mod parser;
 pub mod pixel;
-mod relay;
+mod reflow;
 mod terminal;
 mod text_console;
 mod utf8;

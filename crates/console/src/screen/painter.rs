@@ -4,7 +4,7 @@
 //! several ticks. A band above the text can be reserved for a panel.
 
 use super::cell::Cell;
-use super::dirty::{Dirty, Rectangle};
+use super::dirty::{DirtyRectangles, Rectangle};
 use super::font::{Font, GLYPH_PIXELS_MAX, SCALE_MAX};
 use super::framebuffer::Framebuffer;
 use super::palette::{self, BACKGROUND, Rgb};
@@ -33,7 +33,7 @@ pub struct Painter<M> {
     shades: Shades,
     cells_painted: u64,
     /// What was painted since the last `take_dirty`.
-    dirty: Dirty,
+    dirty: DirtyRectangles,
 }
 
 /// The shades between two colours, cached for the next cell.
@@ -54,8 +54,8 @@ impl<M: AsMut<[u8]>> Painter<M> {
             // Half a row of space above and below.
             rows => (rows + 1) * font.cell_height(),
         };
-        let fit = |pixels: usize, cell: usize, most: usize| {
-            (pixels.saturating_sub(2 * margin) / cell).clamp(1, most)
+        let fit = |pixels: usize, cell: usize, max: usize| {
+            (pixels.saturating_sub(2 * margin) / cell).clamp(1, max)
         };
         let columns = fit(geometry.width, font.cell_width(), SCREEN_COLUMNS_MAX);
         let rows = fit(geometry.height - band, font.cell_height(), SCREEN_ROWS_MAX);
@@ -73,7 +73,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
                 pixels: [[0; PIXEL_BYTES_MAX]; SHADES],
             },
             cells_painted: 0,
-            dirty: Dirty::default(),
+            dirty: DirtyRectangles::default(),
         };
         painter.paint_margins(geometry.width, geometry.height);
         painter.dirty.add_all(geometry.width, geometry.height);
@@ -107,7 +107,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
     /// Paints encoded pixels over a line.
     pub fn paint_pixels(&mut self, x: usize, y: usize, pixels: &[u8]) {
         self.framebuffer.write_run(x, y, pixels);
-        self.note_painted(
+        self.mark_dirty(
             x,
             y,
             pixels.len() / self.framebuffer.geometry().bytes_per_pixel,
@@ -116,7 +116,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
     }
 
     /// Has all text painted anew, after something else was shown.
-    pub fn start_over(&mut self, terminal: &mut Terminal) {
+    pub fn invalidate(&mut self, terminal: &mut Terminal) {
         let size = *self.framebuffer.geometry();
         self.paint_margins(size.width, size.height);
         self.dirty.add_all(size.width, size.height);
@@ -125,15 +125,15 @@ impl<M: AsMut<[u8]>> Painter<M> {
     }
 
     fn paint_margins(&mut self, width: usize, height: usize) {
-        let ground = palette::rgb(BACKGROUND);
+        let background = palette::rgb(BACKGROUND);
         let right = self.margin + self.columns * self.font.cell_width();
         let top = self.band + self.margin;
         let bottom = top + self.rows * self.font.cell_height();
         let framebuffer = &mut self.framebuffer;
-        framebuffer.fill(0, self.band, width, self.margin, ground);
-        framebuffer.fill(0, bottom, width, height, ground);
-        framebuffer.fill(0, top, self.margin, bottom - top, ground);
-        framebuffer.fill(right, top, width, bottom - top, ground);
+        framebuffer.fill(0, self.band, width, self.margin, background);
+        framebuffer.fill(0, bottom, width, height, background);
+        framebuffer.fill(0, top, self.margin, bottom - top, background);
+        framebuffer.fill(right, top, width, bottom - top, background);
     }
 
     /// Paints at most `cells_max` cells; returns an upper bound of those that are left.
@@ -143,7 +143,9 @@ impl<M: AsMut<[u8]>> Painter<M> {
         for _ in 0..self.rows {
             let row = self.next_row;
             if terminal.grid().is_changed(row) {
-                let cursor_column = cursor.filter(|place| place.0 == row).map(|place| place.1);
+                let cursor_column = cursor
+                    .filter(|position| position.0 == row)
+                    .map(|position| position.1);
                 let cells = terminal.grid().visible_row(row);
                 if !self.paint_row(row, cells, cursor_column, &mut budget) {
                     break;
@@ -169,8 +171,8 @@ impl<M: AsMut<[u8]>> Painter<M> {
             } else {
                 cell
             };
-            let place = row * self.columns + column;
-            if self.shown[place] == wanted {
+            let position = row * self.columns + column;
+            if self.shown[position] == wanted {
                 continue;
             }
             if *budget == 0 {
@@ -178,29 +180,36 @@ impl<M: AsMut<[u8]>> Painter<M> {
             }
             *budget -= 1;
             self.paint_cell(row, column, wanted);
-            self.shown[place] = wanted;
+            self.shown[position] = wanted;
         }
         true
     }
 
     fn paint_cell(&mut self, row: usize, column: usize, cell: Cell) {
         self.cells_painted += 1;
-        let (front, behind) = if cell.is_under_cursor() {
+        let (foreground, background) = if cell.is_under_cursor() {
             (palette::rgb(BACKGROUND), palette::CURSOR)
         } else {
             (
                 palette::rgb(cell.foreground()),
-                palette::ground(cell.background(), cell.foreground()),
+                palette::cell_background(cell.background(), cell.foreground()),
             )
         };
         let x = self.margin + column * self.font.cell_width();
         let y = self.band + self.margin + row * self.font.cell_height();
-        self.draw_at(x, y, cell, front, behind);
+        self.draw_at(x, y, cell, foreground, background);
     }
 
     /// Draws a cell at this position.
-    pub(super) fn draw_at(&mut self, x: usize, y: usize, cell: Cell, front: Rgb, behind: Rgb) {
-        self.shades.set(&self.framebuffer, behind, front);
+    pub(super) fn draw_at(
+        &mut self,
+        x: usize,
+        y: usize,
+        cell: Cell,
+        foreground: Rgb,
+        background: Rgb,
+    ) {
+        self.shades.set(&self.framebuffer, background, foreground);
         let mut buffer = [0; GLYPH_PIXELS_MAX];
         let coverage = self.font.draw(
             cell.character(),
@@ -227,17 +236,17 @@ impl<M: AsMut<[u8]>> Painter<M> {
             }
         }
         let (width, height) = (self.font.cell_width(), self.font.cell_height());
-        self.note_painted(x, y, width, height);
+        self.mark_dirty(x, y, width, height);
     }
 
     /// Fills a part of the panel's band.
     pub(super) fn fill_band(&mut self, y: usize, height: usize, colour: Rgb) {
         let width = self.framebuffer.geometry().width;
         self.framebuffer.fill(0, y, width, height, colour);
-        self.note_painted(0, y, width, height);
+        self.mark_dirty(0, y, width, height);
     }
 
-    fn note_painted(&mut self, x: usize, y: usize, width: usize, height: usize) {
+    fn mark_dirty(&mut self, x: usize, y: usize, width: usize, height: usize) {
         let display = self.framebuffer.geometry();
         let right = (x + width).min(display.width);
         let bottom = (y + height).min(display.height);
@@ -252,7 +261,7 @@ impl<M: AsMut<[u8]>> Painter<M> {
     }
 
     /// What was painted since the last call.
-    pub fn take_dirty(&mut self) -> Dirty {
+    pub fn take_dirty(&mut self) -> DirtyRectangles {
         core::mem::take(&mut self.dirty)
     }
 
@@ -279,21 +288,26 @@ impl<M: AsMut<[u8]>> Painter<M> {
 }
 
 impl Shades {
-    fn set<M: AsMut<[u8]>>(&mut self, framebuffer: &Framebuffer<M>, behind: Rgb, front: Rgb) {
-        if self.between == Some((behind, front)) {
+    fn set<M: AsMut<[u8]>>(
+        &mut self,
+        framebuffer: &Framebuffer<M>,
+        background: Rgb,
+        foreground: Rgb,
+    ) {
+        if self.between == Some((background, foreground)) {
             return;
         }
-        self.between = Some((behind, front));
+        self.between = Some((background, foreground));
         for (step, pixel) in self.pixels.iter_mut().enumerate() {
-            let colour = behind.towards(front, step as u32, SHADES as u32 - 1);
+            let colour = background.blend(foreground, step as u32, SHADES as u32 - 1);
             *pixel = framebuffer.encode(colour);
         }
     }
 
     /// Scales a line of a glyph horizontally.
     fn expand<const BYTES: usize>(&self, line: &[u8], scale: usize, run: &mut [u8]) {
-        let (places, _) = run.as_chunks_mut::<BYTES>();
-        for (group, &covered) in places.chunks_exact_mut(scale).zip(line) {
+        let (slots, _) = run.as_chunks_mut::<BYTES>();
+        for (group, &covered) in slots.chunks_exact_mut(scale).zip(line) {
             let pixel = &self.pixels[usize::from(covered) * SHADES / 256];
             if let Some(pixel) = pixel.first_chunk::<BYTES>() {
                 group.fill(*pixel);

@@ -38,19 +38,19 @@ pub fn rgb(colour: Colour) -> Rgb {
 
 /// The background of a cell. Bright backgrounds are dimmed behind bright letters, which
 /// would otherwise be illegible.
-pub fn ground(background: Colour, foreground: Colour) -> Rgb {
+pub fn cell_background(background: Colour, foreground: Colour) -> Rgb {
     let is_bright = |colour: Colour| rgb(colour).grey() > 100;
-    let ground = rgb(background);
+    let cell_background = rgb(background);
     if background != foreground && is_bright(background) && is_bright(foreground) {
-        ground.towards(rgb(BACKGROUND), 1, 2)
+        cell_background.blend(rgb(BACKGROUND), 1, 2)
     } else {
-        ground
+        cell_background
     }
 }
 
 impl Rgb {
     /// Interpolates between two colours.
-    pub fn towards(self, other: Self, step: u32, steps: u32) -> Self {
+    pub fn blend(self, other: Self, step: u32, steps: u32) -> Self {
         let mix = |from: u8, to: u8| {
             ((u32::from(from) * (steps - step) + u32::from(to) * step) / steps) as u8
         };

@@ -10,7 +10,7 @@ use rayos_base::panel::{PANEL_ITEMS, PanelItems};
 /// Its rows of text.
 pub const PANEL_ROWS: usize = 2;
 
-const GROUND: Rgb = Rgb(0x1e, 0x2a, 0x38);
+const PANEL_BACKGROUND: Rgb = Rgb(0x1e, 0x2a, 0x38);
 const EDGE: Rgb = Rgb(0xe6, 0xb4, 0x50);
 const EDGE_PIXELS: usize = 2;
 const LABEL: Rgb = Rgb(0x8c, 0x9b, 0xad);
@@ -26,7 +26,7 @@ impl Panel {
     /// Paints the empty panel.
     pub fn new<M: AsMut<[u8]>>(painter: &mut Painter<M>) -> Self {
         let edge = painter.band().saturating_sub(EDGE_PIXELS);
-        painter.fill_band(0, edge, GROUND);
+        painter.fill_band(0, edge, PANEL_BACKGROUND);
         painter.fill_band(edge, EDGE_PIXELS, EDGE);
         Self {
             shown: vec![(' ', VALUE); painter.columns() * PANEL_ROWS],
@@ -55,13 +55,13 @@ impl Panel {
         colour: Rgb,
         painter: &mut Painter<M>,
     ) {
-        let room = width.saturating_sub(1);
-        let is_cut = text.chars().count() > room;
+        let length_max = width.saturating_sub(1);
+        let is_cut = text.chars().count() > length_max;
         let mut characters = text.chars();
         for index in 0..width {
             let character = match characters.next() {
-                Some(_) if index >= room => ' ',
-                Some(_) if is_cut && index + 1 == room => '.',
+                Some(_) if index >= length_max => ' ',
+                Some(_) if is_cut && index + 1 == length_max => '.',
                 Some(character) => character,
                 None => ' ',
             };
@@ -89,6 +89,6 @@ impl Panel {
         let x = painter.margin() + column * width;
         let y = painter.margin() + row * height;
         let cell = Cell::new(character, Style::PLAIN);
-        painter.draw_at(x, y, cell, colour, GROUND);
+        painter.draw_at(x, y, cell, colour, PANEL_BACKGROUND);
     }
 }

@@ -133,7 +133,7 @@ impl Parser {
 
     fn on_ground(&mut self, byte: u8, mut act: impl FnMut(Action)) {
         let mut step = self.utf8.feed(byte);
-        if step == Utf8Step::CutShort {
+        if step == Utf8Step::Truncated {
             act(Action::Print(char::REPLACEMENT_CHARACTER));
             step = self.utf8.feed(byte);
         }
@@ -142,7 +142,7 @@ impl Parser {
             Utf8Step::Character(character @ '\0'..='\x1f') => act(Action::Control(character as u8)),
             Utf8Step::Character('\x7f'..='\u{9f}') | Utf8Step::Unfinished => {}
             Utf8Step::Character(character) => act(Action::Print(character)),
-            Utf8Step::Invalid | Utf8Step::CutShort => {
+            Utf8Step::Invalid | Utf8Step::Truncated => {
                 act(Action::Print(char::REPLACEMENT_CHARACTER));
             }
         }
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn characters_controls_and_sequences_are_told_apart() {
+    fn characters_controls_and_sequences_are_distinguished() {
         assert_eq!(meaning("aß\r\n".as_bytes()), "a ß ^0d ^0a");
         assert_eq!(
             meaning(b"\x1b[m\x1b[;7H\x1b[?25l\x1b7"),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_swallowed_whole() {
+    fn unknown_sequences_are_skipped_entirely() {
         assert_eq!(meaning(b"a\x1b[1 qb"), "a b");
         assert_eq!(meaning(b"a\x1b]0;title\x07b"), "a b");
         assert_eq!(meaning(b"a\x1bP1;2|xyz\x1b\\b"), "a esc:\\ b");
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_without_an_end_does_not_blind_the_screen() {
+    fn an_unterminated_string_does_not_swallow_all_output() {
         let mut bytes = alloc::vec![b'x'; ESCAPE_STRING_MAX + 10];
         bytes[..2].copy_from_slice(b"\x1b]");
         bytes.extend_from_slice(b"seen");

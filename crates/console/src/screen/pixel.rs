@@ -81,7 +81,7 @@ mod tests {
     const ORANGE: Rgb = Rgb(0xff, 0x80, 0x08);
 
     #[test]
-    fn each_format_keeps_each_colour_in_its_place() {
+    fn each_format_encodes_each_colour_at_its_position() {
         assert_eq!(PixelFormat::Rgb.encode(4, ORANGE), [0xff, 0x80, 0x08, 0]);
         assert_eq!(PixelFormat::Bgr.encode(3, ORANGE), [0x08, 0x80, 0xff, 0]);
         assert_eq!(PixelFormat::U8.encode(1, Rgb(255, 255, 255))[0], 255);

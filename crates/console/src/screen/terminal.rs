@@ -10,7 +10,7 @@ use super::cell::{Cell, Style};
 use super::grid::Grid;
 use super::palette::{BACKGROUND, FOREGROUND};
 use super::parser::{Action, Parser, Sequence};
-use super::relay::relay;
+use super::reflow::reflow;
 use core::ops::Range;
 use rayos_base::width::char_cells;
 
@@ -77,7 +77,7 @@ impl Terminal {
         if (page.grid.columns(), page.grid.rows()) == (columns, rows) {
             return page.grid.mark_all();
         }
-        let (grid, (row, column)) = relay(
+        let (grid, (row, column)) = reflow(
             &page.grid,
             (page.cursor.row, page.cursor.column),
             columns,
@@ -260,9 +260,9 @@ impl Page {
         self.grid.clear(row, columns, Cell::blank(self.style));
     }
 
-    fn erase_display(&mut self, what: u16) -> bool {
+    fn erase_display(&mut self, mode: u16) -> bool {
         let (row, rows) = (self.cursor.row, self.grid.rows());
-        match what {
+        match mode {
             0 => {
                 self.erase_line(0);
                 self.clear_rows(row + 1..rows);
@@ -272,15 +272,15 @@ impl Page {
                 self.erase_line(1);
             }
             2 => self.clear_rows(0..rows),
-            3 => self.grid.forget_history(),
+            3 => self.grid.clear_history(),
             _ => return false,
         }
         true
     }
 
-    fn erase_line(&mut self, what: u16) -> bool {
+    fn erase_line(&mut self, mode: u16) -> bool {
         let Cursor { row, column, .. } = self.cursor;
-        let columns = match what {
+        let columns = match mode {
             0 => column..self.grid.columns(),
             1 => 0..column + 1,
             2 => 0..self.grid.columns(),

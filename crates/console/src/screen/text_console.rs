@@ -6,7 +6,7 @@ use crate::ps2::{Key, Keyboard, ScancodeSet};
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
 use rayos_base::input::Keymap;
-use rayos_base::input::{InputEvent, KeyboardLights};
+use rayos_base::input::{InputEvent, KeyboardLeds};
 use rayos_base::limits::{KEYBOARD_INPUT_BYTES, SCREEN_WRITE_BYTES};
 
 /// The part of a console that is independent of the display.
@@ -79,7 +79,7 @@ impl TextConsole {
     }
 
     /// The lights, if they have changed.
-    pub fn take_lights(&mut self) -> Option<KeyboardLights> {
+    pub fn take_lights(&mut self) -> Option<KeyboardLeds> {
         self.keyboard.take_lights()
     }
 
@@ -105,10 +105,10 @@ impl Console for TextConsole {
 
     fn read(&mut self, buffer: &mut [u8]) -> usize {
         let mut count = 0;
-        while let Some(place) = buffer.get_mut(count)
+        while let Some(slot) = buffer.get_mut(count)
             && let Some(byte) = self.input.pop()
         {
-            *place = byte;
+            *slot = byte;
             count += 1;
         }
         count

@@ -20,7 +20,7 @@ pub enum Utf8Step {
     /// The byte is invalid here, and was consumed.
     Invalid,
     /// The previous character was truncated; feed the byte again.
-    CutShort,
+    Truncated,
 }
 
 impl Utf8Decoder {
@@ -39,7 +39,7 @@ impl Utf8Decoder {
         }
         if !(self.next_min..=self.next_max).contains(&byte) {
             *self = Self::new();
-            return Utf8Step::CutShort;
+            return Utf8Step::Truncated;
         }
         self.value = self.value << 6 | u32::from(byte & 0x3f);
         self.bytes_left -= 1;
@@ -83,7 +83,7 @@ mod tests {
         let mut text = String::new();
         for &byte in bytes {
             let mut step = decoder.feed(byte);
-            if step == Utf8Step::CutShort {
+            if step == Utf8Step::Truncated {
                 text.push(char::REPLACEMENT_CHARACTER);
                 step = decoder.feed(byte);
             }
@@ -91,7 +91,7 @@ mod tests {
                 Utf8Step::Character(character) => text.push(character),
                 Utf8Step::Invalid => text.push(char::REPLACEMENT_CHARACTER),
                 Utf8Step::Unfinished => {}
-                Utf8Step::CutShort => panic!("a byte was cut short twice"),
+                Utf8Step::Truncated => panic!("a byte was cut short twice"),
             }
         }
         if decoder.bytes_left > 0 {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn soup_is_decoded_as_the_standard_library_does() {
+    fn random_bytes_are_decoded_as_by_the_standard_library() {
         let mut prng = Prng::new(7);
         for _ in 0..20_000 {
             let mut bytes = [0; 12];

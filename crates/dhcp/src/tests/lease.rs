@@ -4,17 +4,17 @@ use crate::*;
 use rayos_base::time::{Duration, Instant};
 use std::vec::Vec;
 
-fn ack(address: [u8; 4], mask: [u8; 4]) -> Repr {
-    let mut repr = Repr::new(MessageType::Ack, 1, [2, 0, 0, 0, 0, 1]);
-    repr.your_address = Ipv4Addr::from(address);
-    repr.server = Some(Ipv4Addr::new(10, 0, 0, 1));
-    repr.lease_seconds = Some(800);
-    repr.parameters.subnet_mask = Some(Ipv4Addr::from(mask));
-    repr
+fn ack(address: [u8; 4], mask: [u8; 4]) -> DhcpMessage {
+    let mut message = DhcpMessage::new(DhcpMessageType::Ack, 1, [2, 0, 0, 0, 0, 1]);
+    message.your_address = Ipv4Addr::from(address);
+    message.server = Some(Ipv4Addr::new(10, 0, 0, 1));
+    message.lease_seconds = Some(800);
+    message.parameters.subnet_mask = Some(Ipv4Addr::from(mask));
+    message
 }
 
-fn accept(repr: &Repr) -> Result<Lease, Flaw> {
-    Lease::accept(repr, Instant::ZERO, &mut Flaws::default())
+fn accept(message: &DhcpMessage) -> Result<Lease, DhcpError> {
+    Lease::accept(message, Instant::ZERO, &mut DhcpErrorCounts::default())
 }
 
 fn routed(lease: &Lease) -> Vec<(Ipv4Addr, u8, Ipv4Addr)> {
@@ -25,7 +25,7 @@ fn routed(lease: &Lease) -> Vec<(Ipv4Addr, u8, Ipv4Addr)> {
 }
 
 #[test]
-fn t1_is_half_and_t2_seven_eighths_unless_the_server_says_better() {
+fn t1_and_t2_use_defaults_unless_the_server_sends_valid_ones() {
     let at = |seconds| Some(Instant::ZERO + Duration::from_secs(seconds));
     for (given, times) in [
         ((None, None), (400, 700)),
@@ -35,9 +35,9 @@ fn t1_is_half_and_t2_seven_eighths_unless_the_server_says_better() {
         ((Some(0), Some(100)), (400, 700)),
         ((Some(100), None), (400, 700)),
     ] {
-        let mut repr = ack([10, 0, 0, 9], [255, 255, 255, 0]);
-        (repr.renew_seconds, repr.rebind_seconds) = given;
-        let found = accept(&repr).unwrap().times;
+        let mut message = ack([10, 0, 0, 9], [255, 255, 255, 0]);
+        (message.renew_seconds, message.rebind_seconds) = given;
+        let found = accept(&message).unwrap().times;
         assert_eq!(
             (found.renew, found.rebind),
             (at(times.0), at(times.1)),
@@ -48,17 +48,25 @@ fn t1_is_half_and_t2_seven_eighths_unless_the_server_says_better() {
 }
 
 #[test]
-fn an_address_that_no_station_can_have_is_no_lease() {
+fn invalid_addresses_and_masks_are_rejected() {
     for (address, mask, expected) in [
         ([10, 0, 0, 9], [255, 255, 255, 0], None),
         ([10, 0, 0, 9], [255, 255, 255, 255], None),
         ([10, 0, 0, 8], [255, 255, 255, 254], None),
-        ([10, 0, 0, 8], [255, 255, 255, 252], Some(Flaw::Address)),
-        ([10, 0, 0, 11], [255, 255, 255, 252], Some(Flaw::Address)),
-        ([0, 0, 0, 9], [255, 255, 255, 0], Some(Flaw::Address)),
-        ([240, 0, 0, 9], [255, 255, 255, 0], Some(Flaw::Address)),
-        ([10, 0, 0, 9], [0, 0, 0, 0], Some(Flaw::Mask)),
-        ([10, 0, 0, 9], [255, 0, 255, 0], Some(Flaw::Mask)),
+        (
+            [10, 0, 0, 8],
+            [255, 255, 255, 252],
+            Some(DhcpError::Address),
+        ),
+        (
+            [10, 0, 0, 11],
+            [255, 255, 255, 252],
+            Some(DhcpError::Address),
+        ),
+        ([0, 0, 0, 9], [255, 255, 255, 0], Some(DhcpError::Address)),
+        ([240, 0, 0, 9], [255, 255, 255, 0], Some(DhcpError::Address)),
+        ([10, 0, 0, 9], [0, 0, 0, 0], Some(DhcpError::Mask)),
+        ([10, 0, 0, 9], [255, 0, 255, 0], Some(DhcpError::Mask)),
     ] {
         assert_eq!(
             accept(&ack(address, mask)).err(),
@@ -66,35 +74,35 @@ fn an_address_that_no_station_can_have_is_no_lease() {
             "{address:?} {mask:?}"
         );
     }
-    let mut repr = ack([172, 16, 0, 9], [0; 4]);
-    repr.parameters.subnet_mask = None;
-    assert_eq!(accept(&repr).unwrap().prefix, 16);
+    let mut message = ack([172, 16, 0, 9], [0; 4]);
+    message.parameters.subnet_mask = None;
+    assert_eq!(accept(&message).unwrap().prefix, 16);
 }
 
 #[test]
 fn a_router_outside_of_the_subnet_is_reached_over_a_route_of_its_own() {
-    let mut repr = ack([10, 0, 0, 9], [255, 255, 255, 255]);
+    let mut message = ack([10, 0, 0, 9], [255, 255, 255, 255]);
     let (any, router) = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(10, 9, 9, 1));
-    repr.parameters.routers.push(router).unwrap();
-    let lease = accept(&repr).unwrap();
+    message.parameters.routers.push(router).unwrap();
+    let lease = accept(&message).unwrap();
     assert_eq!(routed(&lease), [(router, 32, any), (any, 0, router)]);
     assert_eq!(lease.gateway(), Some(router));
 }
 
 #[test]
 fn classless_routes_replace_the_routers() {
-    let mut repr = ack([10, 0, 0, 9], [255, 255, 255, 0]);
+    let mut message = ack([10, 0, 0, 9], [255, 255, 255, 0]);
     let (any, router) = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(10, 0, 0, 1));
     let destination = Ipv4Addr::new(192, 168, 0, 0);
-    repr.parameters.routers.push(router).unwrap();
+    message.parameters.routers.push(router).unwrap();
     let prefix = 16;
     let route = LeasedRoute {
         destination,
         prefix,
         router,
     };
-    repr.parameters.routes.push(route).unwrap();
-    let mut lease = accept(&repr).unwrap();
+    message.parameters.routes.push(route).unwrap();
+    let mut lease = accept(&message).unwrap();
     assert_eq!(routed(&lease), [(destination, 16, router)]);
     assert_eq!(lease.gateway(), None);
     lease.parameters.routes.clear();
@@ -102,10 +110,17 @@ fn classless_routes_replace_the_routers() {
 }
 
 #[test]
-fn nobody_is_his_own_router() {
-    let mut repr = ack([10, 0, 0, 9], [255, 255, 255, 0]);
-    repr.parameters.routers.push(repr.your_address).unwrap();
-    let mut flaws = Flaws::default();
-    let lease = Lease::accept(&repr, Instant::ZERO, &mut flaws).unwrap();
-    assert_eq!((lease.gateway(), flaws.of(Flaw::ServerAddress)), (None, 1));
+fn the_leased_address_is_not_accepted_as_a_router() {
+    let mut message = ack([10, 0, 0, 9], [255, 255, 255, 0]);
+    message
+        .parameters
+        .routers
+        .push(message.your_address)
+        .unwrap();
+    let mut errors = DhcpErrorCounts::default();
+    let lease = Lease::accept(&message, Instant::ZERO, &mut errors).unwrap();
+    assert_eq!(
+        (lease.gateway(), errors.of(DhcpError::ServerAddress)),
+        (None, 1)
+    );
 }

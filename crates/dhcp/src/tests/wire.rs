@@ -52,11 +52,11 @@ fn message(head: &[u8], options: &[u8]) -> Vec<u8> {
     bytes[28..34].copy_from_slice(&HARDWARE_ADDRESS);
     bytes[236..].copy_from_slice(&COOKIE);
     bytes.extend(options);
-    bytes.resize(bytes.len().max(MESSAGE_BYTES_LEAST), 0);
+    bytes.resize(bytes.len().max(MESSAGE_BYTES_MIN), 0);
     bytes
 }
 
-fn emitted(repr: &Repr) -> Vec<u8> {
+fn emitted(repr: &DhcpMessage) -> Vec<u8> {
     // What was in the frame before must not shine through.
     let mut bytes = vec![0xa5; 1024];
     let length = repr.emit(&mut bytes).unwrap();
@@ -64,15 +64,15 @@ fn emitted(repr: &Repr) -> Vec<u8> {
     bytes
 }
 
-fn parsed(bytes: &[u8]) -> Repr {
-    let mut flaws = Flaws::default();
-    let repr = Repr::parse(bytes, &mut flaws).unwrap();
-    assert_eq!(flaws, Flaws::default());
+fn parsed(bytes: &[u8]) -> DhcpMessage {
+    let mut errors = DhcpErrorCounts::default();
+    let repr = DhcpMessage::parse(bytes, &mut errors).unwrap();
+    assert_eq!(errors, DhcpErrorCounts::default());
     repr
 }
 
-fn discover() -> Repr {
-    let identity = Identity::new(HARDWARE_ADDRESS, HARDWARE_ADDRESS, 3, "node");
+fn discover() -> DhcpMessage {
+    let identity = DhcpIdentity::new(HARDWARE_ADDRESS, HARDWARE_ADDRESS, 3, "node");
     let exchange = state::Exchange {
         transaction: 0xdead_beef,
         seconds: 7,
@@ -83,19 +83,19 @@ fn discover() -> Repr {
 }
 
 #[test]
-fn a_discover_is_these_bytes_both_ways() {
+fn a_discover_matches_its_golden_bytes() {
     let golden = message(&DISCOVER_HEAD, DISCOVER_OPTIONS);
     assert_eq!(emitted(&discover()), golden);
     assert_eq!(parsed(&golden), discover());
 }
 
 #[test]
-fn an_acknowledgement_is_these_bytes_both_ways() {
+fn an_ack_matches_its_golden_bytes() {
     let golden = message(&ACK_HEAD, ACK_OPTIONS);
     let repr = parsed(&golden);
     assert_eq!(emitted(&repr), golden);
     let parameters = &repr.parameters;
-    assert_eq!(repr.kind, MessageType::Ack);
+    assert_eq!(repr.kind, DhcpMessageType::Ack);
     assert_eq!(repr.lease_seconds, Some(86_400));
     assert_eq!(
         (repr.renew_seconds, repr.rebind_seconds),
@@ -114,38 +114,38 @@ fn an_acknowledgement_is_these_bytes_both_ways() {
 }
 
 #[test]
-fn every_kind_of_message_survives_the_wire() {
-    for kind in MessageType::ALL {
-        let mut repr = Repr::new(kind, 0x0102_0304, HARDWARE_ADDRESS);
+fn every_message_type_round_trips() {
+    for kind in DhcpMessageType::ALL {
+        let mut repr = DhcpMessage::new(kind, 0x0102_0304, HARDWARE_ADDRESS);
         repr.is_rapid_commit = true;
-        repr.message.push_cut("why not");
+        repr.message.push_truncated("why not");
         assert_eq!(parsed(&emitted(&repr)), repr);
     }
 }
 
 #[test]
-fn a_message_from_the_wrong_side_is_none() {
+fn an_opcode_that_contradicts_the_type_is_rejected() {
     let mut bytes = message(&ACK_HEAD, ACK_OPTIONS);
     bytes[0] = 1;
-    let result = Repr::parse(&bytes, &mut Flaws::default());
-    assert_eq!(result.err(), Some(Flaw::MessageType));
+    let result = DhcpMessage::parse(&bytes, &mut DhcpErrorCounts::default());
+    assert_eq!(result.err(), Some(DhcpError::MessageType));
 }
 
 #[test]
 fn headers_of_other_protocols_are_refused() {
     let good = message(&ACK_HEAD, ACK_OPTIONS);
-    for (place, value) in [(0, 3), (1, 6), (2, 16), (236, 0), (239, 0)] {
+    for (offset, value) in [(0, 3), (1, 6), (2, 16), (236, 0), (239, 0)] {
         let mut bytes = good.clone();
-        bytes[place] = value;
-        let result = Repr::parse(&bytes, &mut Flaws::default());
-        assert_eq!(result.err(), Some(Flaw::NotDhcp), "byte {place}");
+        bytes[offset] = value;
+        let result = DhcpMessage::parse(&bytes, &mut DhcpErrorCounts::default());
+        assert_eq!(result.err(), Some(DhcpError::NotDhcp), "byte {offset}");
     }
-    let result = Repr::parse(&good[..HEADER_BYTES - 1], &mut Flaws::default());
-    assert_eq!(result.err(), Some(Flaw::TooShort));
+    let result = DhcpMessage::parse(&good[..HEADER_BYTES - 1], &mut DhcpErrorCounts::default());
+    assert_eq!(result.err(), Some(DhcpError::TooShort));
 }
 
 #[test]
-fn a_frame_without_room_is_full_and_not_written_over() {
+fn emitting_into_a_short_buffer_fails() {
     for length in [0, 239, 240, 255, 297, 298, 299] {
         let mut bytes = vec![0xa5; length];
         assert!(discover().emit(&mut bytes).is_err(), "{length}");
@@ -160,17 +160,17 @@ fn lists_that_are_too_long_are_cut_and_counted() {
         3, 12, 127, 0, 0, 1, 10, 0, 0, 1, 255, 255, 255, 255, 42, 3, 1, 2, 3,
     ]);
     options.extend([15, 2, b'a', b' ', 26, 2, 0, 68, 1, 3, 255, 255, 255, 255]);
-    let mut flaws = Flaws::default();
-    let repr = Repr::parse(&message(&ACK_HEAD, &options), &mut flaws).unwrap();
+    let mut errors = DhcpErrorCounts::default();
+    let repr = DhcpMessage::parse(&message(&ACK_HEAD, &options), &mut errors).unwrap();
     assert_eq!(repr.parameters.name_servers.len(), 4);
     assert_eq!(repr.parameters.routers[..], [Ipv4Addr::new(10, 0, 0, 1)]);
-    for (flaw, times) in [
-        (Flaw::OptionCount, 2),
-        (Flaw::ServerAddress, 2),
-        (Flaw::OptionLength, 2),
-        (Flaw::OptionText, 1),
-        (Flaw::Mtu, 1),
+    for (error, times) in [
+        (DhcpError::OptionCount, 2),
+        (DhcpError::ServerAddress, 2),
+        (DhcpError::OptionLength, 2),
+        (DhcpError::OptionText, 1),
+        (DhcpError::Mtu, 1),
     ] {
-        assert_eq!(flaws.of(flaw), times, "{flaw:?}");
+        assert_eq!(errors.of(error), times, "{error:?}");
     }
 }

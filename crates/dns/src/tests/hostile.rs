@@ -2,7 +2,7 @@
 
 use crate::message;
 use crate::rig::{FIRST, OK, Rig, SECOND, a, cname, reply};
-use crate::{Kind, Name};
+use crate::{DnsRecordType, DomainName};
 use rayos_base::prng::Prng;
 
 const X: &str = "x.example";
@@ -10,8 +10,8 @@ const X: &str = "x.example";
 #[test]
 fn forged_replies_are_counted_and_change_nothing() {
     let mut rig = Rig::new();
-    let id = rig.ask(X, Kind::A);
-    let (socket, server, question) = rig.question();
+    let id = rig.resolve(X, DnsRecordType::A);
+    let (socket, server, question) = rig.next_query();
     let good = reply(&question, OK, &[a(X, 60, 1)], &[]);
     rig.wire.reply(socket, SECOND, &good);
     let mut other_id = good.clone();
@@ -36,9 +36,9 @@ fn forged_replies_are_counted_and_change_nothing() {
 }
 
 #[test]
-fn names_that_run_in_circles_and_counts_without_records_end() {
-    let asked = Name::parse(X).unwrap();
-    let question = message::query(7, &asked, Kind::A);
+fn pointer_loops_and_false_counts_are_malformed() {
+    let queried = DomainName::parse(X).unwrap();
+    let question = message::query(7, &queried, DnsRecordType::A);
     let good = reply(&question, OK, &[], &[]);
     for tail in [
         // A pointer to itself, to what follows, and out of the message.
@@ -53,22 +53,22 @@ fn names_that_run_in_circles_and_counts_without_records_end() {
         bytes.extend_from_slice(tail);
         bytes.extend_from_slice(&[0; 20]);
         assert_eq!(
-            message::parse(&bytes, 7, &asked, Kind::A),
-            Err(message::BadReply::Malformed)
+            message::parse(&bytes, 7, &queried, DnsRecordType::A),
+            Err(message::DnsReplyError::Malformed)
         );
     }
     let mut huge = good;
     huge[6..12].fill(0xff);
     assert_eq!(
-        message::parse(&huge, 7, &asked, Kind::A),
-        Err(message::BadReply::Malformed)
+        message::parse(&huge, 7, &queried, DnsRecordType::A),
+        Err(message::DnsReplyError::Malformed)
     );
 }
 
 #[test]
-fn a_hundred_thousand_spoilt_replies_end_in_an_answer_or_an_error() {
-    let asked = Name::parse(X).unwrap();
-    let question = message::query(7, &asked, Kind::A);
+fn mutated_replies_do_not_panic() {
+    let queried = DomainName::parse(X).unwrap();
+    let question = message::query(7, &queried, DnsRecordType::A);
     let records = [
         cname(X, 60, "b.example"),
         a("b.example", 60, 1),
@@ -88,7 +88,7 @@ fn a_hundred_thousand_spoilt_replies_end_in_an_answer_or_an_error() {
                 _ => bytes.insert(at, prng.next_u64() as u8),
             }
         }
-        read += usize::from(message::parse(&bytes, 7, &asked, Kind::A).is_ok());
+        read += usize::from(message::parse(&bytes, 7, &queried, DnsRecordType::A).is_ok());
     }
     assert!(read > 1_000);
 }

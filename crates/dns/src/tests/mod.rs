@@ -1,5 +1,5 @@
 //! Tests of the resolver against servers that a test plays.
 
 mod hostile;
+mod lookups;
 mod messages;
-mod promises;

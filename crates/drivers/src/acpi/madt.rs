@@ -1,7 +1,7 @@
 //! The interrupt table (ACPI 6.5, 5.2.12): cores, I/O APICs, overrides.
 
 use super::tables::Table;
-use super::{Acpi, IoApic, Override};
+use super::{Acpi, IoApic, IrqOverride};
 
 const ENTRIES: usize = 44;
 const ENABLED: u32 = 1;
@@ -29,7 +29,7 @@ fn parse_entry(table: &Table, offset: usize, entry: (u8, usize), acpi: &mut Acpi
         }
         (2, 10..) => {
             let flags = table.u16_at(offset + 8)?;
-            let entry = Override {
+            let entry = IrqOverride {
                 legacy: table.u8_at(offset + 3)?,
                 line: table.u32_at(offset + 4)?,
                 is_active_low: flags & 3 == 3,
@@ -50,6 +50,6 @@ fn parse_entry(table: &Table, offset: usize, entry: (u8, usize), acpi: &mut Acpi
 fn add_core(acpi: &mut Acpi, apic_id: u32, flags: u32) {
     let is_new = flags & ENABLED != 0 && !acpi.cores.contains(&apic_id);
     if is_new && acpi.cores.push(apic_id).is_err() {
-        acpi.cores_more += 1;
+        acpi.excess_cores += 1;
     }
 }

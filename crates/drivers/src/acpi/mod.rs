@@ -16,13 +16,13 @@ pub use power::{PowerButton, PowerOff, Register, Reset, Space};
 
 use rayos_base::fixed::Vec;
 use rayos_base::limits::CORES_MAX;
-use rayos_base::numa::Topology;
+use rayos_base::numa::NumaTopology;
 use rayos_base::tpm::TpmTable;
 use tables::{Reader, Table};
 
 /// An interrupt source override.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Override {
+pub struct IrqOverride {
     pub legacy: u8,
     pub line: u32,
     pub is_active_low: bool,
@@ -41,9 +41,9 @@ pub struct Acpi {
     /// Local APIC IDs of the usable cores, in table order.
     pub cores: Vec<u32, CORES_MAX>,
     /// Usable cores beyond `CORES_MAX`.
-    pub cores_more: usize,
+    pub excess_cores: usize,
     pub io_apics: Vec<IoApic, 8>,
-    pub overrides: Vec<Override, 16>,
+    pub overrides: Vec<IrqOverride, 16>,
     pub hpet: Option<u64>,
     /// PCI configuration space in memory.
     pub pci: Option<PciMemory>,
@@ -51,7 +51,7 @@ pub struct Acpi {
     pub reset: Option<Reset>,
     pub power_off: Option<PowerOff>,
     pub power_button: Option<PowerButton>,
-    pub topology: Topology,
+    pub topology: NumaTopology,
     /// The register of the real-time clock that holds the century.
     pub century: Option<u8>,
     /// Is there a keyboard controller, according to the tables?
@@ -110,9 +110,9 @@ impl Acpi {
     }
 
     /// Where the legacy interrupt `irq` is connected.
-    pub fn line_of(&self, irq: u8) -> Override {
+    pub fn line_of(&self, irq: u8) -> IrqOverride {
         let own = self.overrides.iter().find(|entry| entry.legacy == irq);
-        own.copied().unwrap_or(Override {
+        own.copied().unwrap_or(IrqOverride {
             legacy: irq,
             line: u32::from(irq),
             is_active_low: false,

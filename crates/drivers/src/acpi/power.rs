@@ -42,7 +42,7 @@ pub struct PowerButton {
     /// The control register, whose first bit says whether events raise that interrupt.
     pub control: u16,
     /// The port and the value that make the firmware set this bit.
-    pub hand_over: Option<(u16, u8)>,
+    pub acpi_enable: Option<(u16, u8)>,
     pub fixed_events: [Option<EventBlock>; 2],
     pub general_events: [Option<EventBlock>; 2],
 }
@@ -107,7 +107,7 @@ fn power_button(table: &Table) -> Option<PowerButton> {
     Some(PowerButton {
         irq: table.u16_at(46)?.try_into().ok()?,
         control: port_at(table, 64)?,
-        hand_over: port_at(table, 48).zip(table.u8_at(52)),
+        acpi_enable: port_at(table, 48).zip(table.u8_at(52)),
         fixed_events: [Some(block(56, 88)?), block(60, 88)],
         general_events: [block(80, 92), block(84, 93)],
     })
@@ -121,8 +121,8 @@ fn register_at(table: &Table, offset: usize) -> Option<Register> {
         _ => return None,
     };
     let address = table.u64_at(offset + 4)?;
-    let is_sound = address != 0 && (space == Space::Memory || address <= 0xffff);
-    is_sound.then_some(Register { space, address })
+    let is_valid = address != 0 && (space == Space::Memory || address <= 0xffff);
+    is_valid.then_some(Register { space, address })
 }
 
 /// The sleep types for S5, from the `_S5_` package in the DSDT.

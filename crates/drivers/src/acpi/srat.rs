@@ -1,13 +1,13 @@
 //! The affinity table (ACPI 6.5, 5.2.16): the NUMA nodes of cores and memory.
 
 use super::tables::Table;
-use rayos_base::numa::Topology;
+use rayos_base::numa::NumaTopology;
 
 const ENTRIES: usize = 48;
 const ENABLED: u32 = 1;
 
-pub fn parse(table: &Table) -> Topology {
-    let mut topology = Topology::default();
+pub fn parse(table: &Table) -> NumaTopology {
+    let mut topology = NumaTopology::default();
     for (offset, entry) in table.entries(ENTRIES) {
         // `None` for an entry that is disabled, unknown or too much.
         let _ = parse_entry(table, offset, entry, &mut topology);
@@ -19,7 +19,7 @@ fn parse_entry(
     table: &Table,
     at: usize,
     entry: (u8, usize),
-    topology: &mut Topology,
+    topology: &mut NumaTopology,
 ) -> Option<()> {
     let is_enabled = |offset| {
         table

@@ -20,7 +20,7 @@ impl<'a> Table<'a> {
             return None;
         }
         let bytes = read(address, length)?;
-        is_checksum_right(bytes).then_some(Self { bytes })
+        is_checksum_valid(bytes).then_some(Self { bytes })
     }
 
     pub fn signature(&self) -> &[u8; 4] {
@@ -78,12 +78,12 @@ impl List<'_> {
 /// Reads the table list from the root pointer (ACPI 6.5, 5.2.5).
 pub fn list<'a>(root: u64, read: Reader<'_, 'a>) -> Option<List<'a>> {
     let pointer = read(root, 20)?;
-    if !pointer.starts_with(b"RSD PTR ") || !is_checksum_right(pointer) {
+    if !pointer.starts_with(b"RSD PTR ") || !is_checksum_valid(pointer) {
         return None;
     }
     let revision = *pointer.get(15)?;
     if revision >= 2 {
-        let extended = read(root, 36).filter(|bytes| is_checksum_right(bytes));
+        let extended = read(root, 36).filter(|bytes| is_checksum_valid(bytes));
         let address = extended
             .and_then(|bytes| u64_at(bytes, 24))
             .filter(|address| *address != 0);
@@ -106,12 +106,12 @@ pub fn list<'a>(root: u64, read: Reader<'_, 'a>) -> Option<List<'a>> {
 pub fn search_root(read: Reader<'_, '_>) -> Option<u64> {
     let is_root = |address: &u64| {
         read(*address, 20)
-            .is_some_and(|bytes| bytes.starts_with(b"RSD PTR ") && is_checksum_right(bytes))
+            .is_some_and(|bytes| bytes.starts_with(b"RSD PTR ") && is_checksum_valid(bytes))
     };
     (0xe_0000..0x10_0000u64).step_by(16).find(is_root)
 }
 
-fn is_checksum_right(bytes: &[u8]) -> bool {
+fn is_checksum_valid(bytes: &[u8]) -> bool {
     bytes.iter().fold(0u8, |sum, byte| sum.wrapping_add(*byte)) == 0
 }
 

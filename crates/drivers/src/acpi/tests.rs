@@ -2,7 +2,7 @@
 
 use super::*;
 use rayos_base::prng::Prng;
-use rayos_base::tpm::{LogArea, OtherStart, TpmInterface};
+use rayos_base::tpm::{LogArea, TpmInterface, UnsupportedStartMethod};
 
 /// Memory at `BASE`, built table by table.
 struct Memory(std::vec::Vec<u8>);
@@ -132,7 +132,7 @@ fn a_machine_is_read_from_its_tables() {
 }
 
 #[test]
-fn a_tpm_is_driven_only_in_the_ways_that_are_known() {
+fn only_known_tpm_start_methods_are_accepted() {
     let read = |body: &[u8]| {
         let bytes: &'static [u8] = table(b"TPM2", body).leak();
         let table = Table::read(BASE, &Memory::read(bytes)).unwrap();
@@ -144,7 +144,7 @@ fn a_tpm_is_driven_only_in_the_ways_that_are_known() {
     assert_eq!(empty.log, None);
     for other in [0, 2, 8, 11, 13, 15, u32::MAX] {
         let table = read(&tpm_body(other, None)).unwrap();
-        assert_eq!(table.interface, Err(OtherStart(other)));
+        assert_eq!(table.interface, Err(UnsupportedStartMethod(other)));
     }
     // Truncated tables: without a start method there is no TPM, without a log area no log.
     let whole = tpm_body(7, Some((1, 1)));
@@ -156,7 +156,7 @@ fn a_tpm_is_driven_only_in_the_ways_that_are_known() {
 }
 
 #[test]
-fn a_root_that_is_not_there_is_said() {
+fn a_missing_root_is_reported() {
     let nothing = |_: u64, _: usize| None;
     assert_eq!(Acpi::read(None, &nothing).err(), Some(AcpiError::NoRoot));
     assert_eq!(
@@ -166,14 +166,14 @@ fn a_root_that_is_not_there_is_said() {
 }
 
 #[test]
-fn damage_never_reaches_a_panic() {
+fn damaged_tables_never_panic() {
     let (root, bytes) = machine();
     let mut prng = Prng::new(11);
     for _ in 0..3_000 {
         let mut damaged = bytes.clone();
         for _ in 0..=prng.below(4) {
-            let place = prng.below(damaged.len() as u64) as usize;
-            damaged[place] = prng.next_u64() as u8;
+            let index = prng.below(damaged.len() as u64) as usize;
+            damaged[index] = prng.next_u64() as u8;
         }
         // Checksums set right again, so that the damage gets past them.
         for start in (0..damaged.len() - 36)

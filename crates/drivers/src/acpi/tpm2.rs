@@ -1,7 +1,7 @@
 //! The `TPM2` table (TCG ACPI Specification 1.4, 8).
 
 use super::tables::Table;
-use rayos_base::tpm::{LogArea, OtherStart, TpmInterface, TpmTable};
+use rayos_base::tpm::{LogArea, TpmInterface, TpmTable, UnsupportedStartMethod};
 
 /// After the platform class and two reserved bytes.
 const CONTROL_AT: usize = 40;
@@ -15,7 +15,7 @@ pub fn parse(table: &Table) -> Option<TpmTable> {
     let interface = match table.u32_at(START_METHOD_AT)? {
         6 => Ok(TpmInterface::Tis),
         7 => Ok(TpmInterface::Crb),
-        other => Err(OtherStart(other)),
+        other => Err(UnsupportedStartMethod(other)),
     };
     let log = table.u32_at(LOG_BYTES_AT).zip(table.u64_at(LOG_ADDRESS_AT));
     let log = log.filter(|(bytes, address)| *bytes != 0 && *address != 0);

@@ -4,7 +4,7 @@
 //! Invariant: every buffer is in a pool, in one of the two rings, or with the caller.
 
 use super::{Error, Host, Result, invalid};
-use crate::virtio::network::frames::{ETHERNET_BYTES, Frames, Plan};
+use crate::virtio::network::frames::{BufferPlan, ETHERNET_BYTES, FramePools};
 use crate::virtio::protocol_error::ProtocolError;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -14,7 +14,7 @@ use rayos_base::buffer::Buffer;
 use rayos_base::limits::{
     NETWORK_RECEIVE_FRAMES_MAX, NETWORK_SEND_FRAMES_MAX, NETWORK_SEND_SEGMENTS_MAX,
 };
-use rayos_base::network_port::{FRAME_START, Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::network_port::{FRAME_START, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory;
 
@@ -24,18 +24,18 @@ pub const RECEIVE_BYTES: usize = 2048;
 pub const RECEIVE_ENTRIES: usize = 2 * NETWORK_RECEIVE_FRAMES_MAX;
 pub const SEND_ENTRIES: usize = 1024;
 /// Bytes that every card takes in one descriptor.
-pub const PIECE_BYTES: usize = 4096;
+pub const FRAGMENT_BYTES: usize = 4096;
 const SEGMENTS_BYTES_MAX: usize = 65_535;
 /// Descriptors of the largest frame, one for its offloads, and the gap before the ring's head.
-const FRAME_ENTRIES_MAX: usize = SEGMENTS_BYTES_MAX.div_ceil(PIECE_BYTES) + 2;
+const FRAME_ENTRIES_MAX: usize = SEGMENTS_BYTES_MAX.div_ceil(FRAGMENT_BYTES) + 2;
 /// Receive buffers that the card is told about together.
 const BATCH: usize = 32;
 /// Sent frames raise no interrupt; a stack that waits for buffers looks again after this time.
 const SEND_POLL: Duration = Duration::from_micros(200);
-const SEND_LIMIT: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The descriptors of a type of card. Positions count from its start and do not wrap.
-pub trait Rings {
+pub trait NicRings {
     /// Does the card complete checksums and cut TCP segments?
     fn has_offloads(&self) -> bool {
         true
@@ -52,25 +52,25 @@ pub trait Rings {
     /// Bytes of the frame in that buffer, once there is one; 0 for a damaged frame.
     fn received(&mut self, at: usize) -> Result<Option<usize>>;
     /// Writes the descriptors of a frame; returns the position behind them.
-    fn add_frame(&mut self, at: usize, piece: (u64, usize), tcp: Option<TcpOffload>) -> usize;
+    fn add_frame(&mut self, at: usize, buffer: (u64, usize), tcp: Option<TcpOffload>) -> usize;
     fn publish_frames(&self, host: &Host, end: usize);
     /// Has the card sent the frame that ends before this position?
     fn is_sent(&mut self, end: usize) -> Result<bool>;
 }
 
 /// A started card and its hardware address.
-pub struct Offer(Box<dyn Rings>, [u8; 6]);
+pub struct PendingCard(Box<dyn NicRings>, [u8; 6]);
 
 impl Host {
     /// Offers a card whose address is in these two registers.
-    pub fn offer_card(&self, rings: Box<dyn Rings>, low: u32, high: u32) -> Result {
+    pub fn register_card(&self, rings: Box<dyn NicRings>, low: u32, high: u32) -> Result {
         let number = u64::from(high & 0xffff) << 32 | u64::from(low);
         if number == 0 || number & 1 != 0 {
             return invalid("hardware address", number);
         }
         let [address @ .., _, _] = number.to_le_bytes();
-        self.card.set(Some(Offer(rings, address)));
-        self.has_news.set(true);
+        self.card.set(Some(PendingCard(rings, address)));
+        self.has_changes.set(true);
         self.is_started.set(true);
         Ok(())
     }
@@ -88,15 +88,15 @@ pub struct TcpOffload {
 }
 
 pub struct Card {
-    facts: PortFacts,
-    frames: Frames,
-    counters: PortCounters,
+    facts: NicInfo,
+    frames: FramePools,
+    counters: NicCounters,
     session: Option<Session>,
 }
 
 struct Session {
     host: Rc<Host>,
-    rings: Box<dyn Rings>,
+    rings: Box<dyn NicRings>,
     frame_start: usize,
     error: Option<Error>,
     buffers: VecDeque<Buffer>,
@@ -119,22 +119,22 @@ struct Session {
 impl Card {
     pub fn new(name: &'static str) -> Self {
         Self {
-            facts: PortFacts {
+            facts: NicInfo {
                 name,
                 hardware_address: [0; 6],
                 is_link_up: false,
                 mtu: MTU,
-                completes_checksums: true,
-                segments_bytes_max: 0,
+                has_checksum_offload: true,
+                tso_bytes_max: 0,
             },
-            frames: Frames::default(),
-            counters: PortCounters::default(),
+            frames: FramePools::default(),
+            counters: NicCounters::default(),
             session: None,
         }
     }
 
-    pub fn attach(&mut self, host: Rc<Host>, Offer(rings, address): Offer) -> Result {
-        let plan = Plan {
+    pub fn attach(&mut self, host: Rc<Host>, PendingCard(rings, address): PendingCard) -> Result {
+        let plan = BufferPlan {
             packet_bytes: RECEIVE_BYTES,
             receives_large: false,
             sends_large: rings.has_offloads(),
@@ -146,8 +146,8 @@ impl Card {
         let plan = plan.fit(memory::free_bytes().saturating_add(self.frames.bytes()));
         self.frames.prepare(&plan)?;
         self.facts.hardware_address = address;
-        self.facts.completes_checksums = rings.has_offloads();
-        self.facts.segments_bytes_max = if plan.sends_large {
+        self.facts.has_checksum_offload = rings.has_offloads();
+        self.facts.tso_bytes_max = if plan.sends_large {
             SEGMENTS_BYTES_MAX
         } else {
             0
@@ -190,7 +190,7 @@ impl Card {
     }
 
     /// Called before the loop sleeps; true if it must not.
-    pub fn rest(&mut self, now: Instant) -> Result<bool> {
+    pub fn prepare_sleep(&mut self, now: Instant) -> Result<bool> {
         self.reclaim_sent();
         self.refill();
         let Some(session) = &mut self.session else {
@@ -201,7 +201,7 @@ impl Card {
         let is_busy = session.sent_to < session.frames_published && session.host.is_link_up.get();
         if !is_busy || session.progress.0 != session.sent_to {
             session.progress = (session.sent_to, now);
-        } else if now.since(session.progress.1) >= SEND_LIMIT {
+        } else if now.since(session.progress.1) >= SEND_TIMEOUT {
             return Err(ProtocolError::Timeout {
                 name: "transmission",
             }
@@ -211,8 +211,8 @@ impl Card {
         if is_awaited && is_busy {
             session.host.wake_at(now + SEND_POLL);
         }
-        let has_room_again = is_awaited && session.sending.is_empty();
-        Ok(session.is_polled || has_room_again || session.has_received()?)
+        let has_space_again = is_awaited && session.sending.is_empty();
+        Ok(session.is_polled || has_space_again || session.has_received()?)
     }
 
     fn refill(&mut self) {
@@ -308,7 +308,7 @@ impl Session {
     }
 }
 
-fn release(frames: &mut Frames, (_, owner, frame): (usize, Option<u8>, Frame)) {
+fn release(frames: &mut FramePools, (_, owner, frame): (usize, Option<u8>, Frame)) {
     match owner {
         Some(owner) => frames.borrowed.push((owner, frame)),
         None => frames.put(frame.into_buffer()),
@@ -321,11 +321,11 @@ fn prepare(frame: &mut Frame) -> Option<Option<TcpOffload>> {
     let pending = frame.pending;
     let bytes = frame.bytes_mut();
     let is_short = (ETHERNET_BYTES..=RECEIVE_BYTES).contains(&bytes.len());
-    let Some((start, place)) = pending.open_checksum() else {
+    let Some((start, checksum_at)) = pending.partial_checksum() else {
         return is_short.then_some(None);
     };
-    let open = u16::from_be_bytes(*bytes.get(place..)?.first_chunk()?);
-    let tcp = find_tcp(bytes).filter(|it| it.tcp as usize == start && place == start + 16);
+    let partial_sum = u16::from_be_bytes(*bytes.get(checksum_at..)?.first_chunk()?);
+    let tcp = find_tcp(bytes).filter(|it| it.tcp as usize == start && checksum_at == start + 16);
     let (checksum, tcp) = match (tcp, pending) {
         (
             Some(mut tcp),
@@ -342,13 +342,13 @@ fn prepare(frame: &mut Frame) -> Option<Option<TcpOffload>> {
             }
             // The card adds the length of each segment to the pseudo header's sum.
             let length = (bytes.len() - start) as u16;
-            (fold(u64::from(open) + u64::from(!length)), Some(tcp))
+            (fold(u64::from(partial_sum) + u64::from(!length)), Some(tcp))
         }
         _ if !is_short => return None,
-        (Some(tcp), _) => (open, Some(tcp)),
+        (Some(tcp), _) => (partial_sum, Some(tcp)),
         (None, _) => (checksum(&bytes[start..]), None),
     };
-    bytes[place..place + 2].copy_from_slice(&checksum.to_be_bytes());
+    bytes[checksum_at..checksum_at + 2].copy_from_slice(&checksum.to_be_bytes());
     Some(tcp)
 }
 
@@ -388,8 +388,8 @@ const fn fold(sum: u64) -> u16 {
 }
 
 impl NetworkPort for Card {
-    fn facts(&self) -> PortFacts {
-        PortFacts {
+    fn info(&self) -> NicInfo {
+        NicInfo {
             is_link_up: self
                 .session
                 .as_ref()
@@ -478,7 +478,7 @@ impl NetworkPort for Card {
         }
     }
 
-    fn counters(&self) -> PortCounters {
+    fn counters(&self) -> NicCounters {
         self.counters
     }
 }

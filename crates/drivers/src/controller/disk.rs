@@ -12,13 +12,15 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read, Write, WriteZeroes};
-use rayos_base::disk::{Disk, DiskDone, DiskError, DiskFacts, DiskRequest, DiskView, SECTOR_BYTES};
+use rayos_base::disk::{
+    Disk, DiskCompletion, DiskError, DiskInfo, DiskRequest, DiskView, SECTOR_BYTES,
+};
 use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_PIECES_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::SharedMemory;
 
 /// A command without an answer for this long is considered lost.
-pub const ANSWER_MILLIS: u64 = 60_000;
+pub const COMMAND_TIMEOUT_MILLIS: u64 = 60_000;
 /// Blocks that one command discards or zeroes: ATA and NVMe count them in 16 bits.
 const RANGE_BLOCKS_MAX: u64 = 0x8000;
 const SECTOR: u64 = SECTOR_BYTES as u64;
@@ -50,9 +52,9 @@ pub struct Command {
 }
 
 /// The memory of a command: addresses for the device, and bytes. Each piece begins with a page.
-pub type Pieces = Vec<(u64, u32)>;
+pub type ScatterList = Vec<(u64, u32)>;
 
-pub struct Requests {
+pub struct DiskRequests {
     pub geometry: Geometry,
     /// Empty until the device table has named the disk.
     pub name: Cell<&'static str>,
@@ -65,7 +67,7 @@ pub struct Requests {
 struct Slots {
     slots: Vec<Option<Slot>>,
     waiting: VecDeque<usize>,
-    done: VecDeque<DiskDone>,
+    done: VecDeque<DiskCompletion>,
     view: DiskView,
     restarts: u32,
     is_removed: bool,
@@ -82,7 +84,7 @@ struct Slot {
 impl Slots {
     fn finish(&mut self, slot: usize, result: core::result::Result<(), DiskError>) {
         if let Some(Slot { request, .. }) = self.slots[slot].take() {
-            let done = DiskDone { request, result };
+            let done = DiskCompletion { request, result };
             self.view.in_flight -= 1;
             self.view.count(&done);
             self.done.push_back(done);
@@ -90,7 +92,7 @@ impl Slots {
     }
 }
 
-impl Requests {
+impl DiskRequests {
     pub(super) fn new(geometry: Geometry, driver_due: Rc<Cell<Instant>>) -> Result<Self> {
         if !matches!(geometry.block_bytes, 512 | 1024 | 2048 | 4096) {
             return invalid("block size", geometry.block_bytes);
@@ -118,21 +120,21 @@ impl Requests {
     }
 
     /// The next command for the device.
-    pub fn take(&self, now: Instant, pieces: &mut Pieces) -> Option<Command> {
+    pub fn take(&self, now: Instant, segments: &mut ScatterList) -> Option<Command> {
         let mut state = self.state.borrow_mut();
         let index = state.waiting.pop_front()?;
         let slot = state.slots[index].as_mut()?;
         let (request, geometry) = (&slot.request, &self.geometry);
         let left = request.sectors * SECTOR - slot.done_bytes;
-        let most = left.min(geometry.command_bytes_max as u64);
-        pieces.clear();
+        let max_bytes = left.min(geometry.command_bytes_max as u64);
+        segments.clear();
         let (operation, bytes) = match request.operation {
-            Read | Write => (request.operation, self.gather(slot, most, pieces)),
+            Read | Write => (request.operation, self.gather(slot, max_bytes, segments)),
             WriteZeroes if !geometry.can_write_zeroes => {
-                let bytes = (most as usize).min(IO_PIECES_MAX * PAGE_BYTES);
+                let bytes = (max_bytes as usize).min(IO_PIECES_MAX * PAGE_BYTES);
                 let sizes = (1..=bytes).rev().step_by(PAGE_BYTES);
                 let address = self.zeroes.device_address();
-                pieces.extend(sizes.map(|left| (address, left.min(PAGE_BYTES) as u32)));
+                segments.extend(sizes.map(|left| (address, left.min(PAGE_BYTES) as u32)));
                 (Write, bytes as u64)
             }
             other => (other, left.min(RANGE_BLOCKS_MAX * geometry.block_bytes)),
@@ -146,7 +148,7 @@ impl Requests {
         })
     }
 
-    fn gather(&self, slot: &Slot, mut room: u64, pieces: &mut Pieces) -> u64 {
+    fn gather(&self, slot: &Slot, mut budget: u64, segments: &mut ScatterList) -> u64 {
         let (mut skipped, mut gathered) = (slot.done_bytes, 0);
         let total = slot.request.sectors as usize * SECTOR_BYTES;
         slot.request.data.visit(total, &mut |buffer, bytes| {
@@ -154,17 +156,17 @@ impl Requests {
             skipped -= start;
             let left = bytes as u64 - start;
             // A buffer is cut only between pages.
-            let taken = if left <= room {
+            let taken = if left <= budget {
                 left
             } else {
-                room - room % PAGE_BYTES as u64
+                budget - budget % PAGE_BYTES as u64
             };
             if taken > 0 {
-                pieces.push((buffer.device_address() + start, taken as u32));
+                segments.push((buffer.device_address() + start, taken as u32));
             }
-            let is_ragged = !taken.is_multiple_of(PAGE_BYTES as u64);
-            let is_last = taken < left || is_ragged && self.geometry.needs_whole_pages;
-            room = if is_last { 0 } else { room - taken };
+            let is_partial_page = !taken.is_multiple_of(PAGE_BYTES as u64);
+            let is_last = taken < left || is_partial_page && self.geometry.needs_whole_pages;
+            budget = if is_last { 0 } else { budget - taken };
             gathered += taken;
         });
         gathered
@@ -190,7 +192,7 @@ impl Requests {
     }
 
     /// The device has dropped the command in this slot.
-    pub fn repeat(&self, index: usize) {
+    pub fn requeue(&self, index: usize) {
         let mut state = self.state.borrow_mut();
         if state.slots[index]
             .as_mut()
@@ -202,14 +204,14 @@ impl Requests {
     }
 
     /// Fails if the device has had a command for too long.
-    pub fn check_age(&self, now: Instant) -> Result {
+    pub fn check_timeouts(&self, now: Instant) -> Result {
         let mut state = self.state.borrow_mut();
         if now < state.next_check {
             return Ok(());
         }
         state.next_check = now + Duration::from_secs(1);
         let mut sent = state.slots.iter().flatten().filter_map(|slot| slot.sent);
-        match sent.any(|(_, since)| now.since(since).as_millis() >= ANSWER_MILLIS) {
+        match sent.any(|(_, since)| now.since(since).as_millis() >= COMMAND_TIMEOUT_MILLIS) {
             true => Err(ProtocolError::Timeout {
                 name: "disk command",
             }
@@ -243,7 +245,7 @@ impl Requests {
         self.geometry.blocks * (self.geometry.block_bytes / SECTOR)
     }
 
-    fn refusal(&self, request: &DiskRequest) -> Option<DiskError> {
+    fn validate(&self, request: &DiskRequest) -> Option<DiskError> {
         let DiskRequest {
             operation,
             sector,
@@ -252,24 +254,24 @@ impl Requests {
         } = *request;
         let geometry = &self.geometry;
         let is_valid = || {
-            let is_whole = (sector | sectors).is_multiple_of(geometry.block_bytes / SECTOR);
-            is_whole && sectors > 0 && sector.saturating_add(sectors) <= self.sectors()
+            let is_aligned = (sector | sectors).is_multiple_of(geometry.block_bytes / SECTOR);
+            is_aligned && sectors > 0 && sector.saturating_add(sectors) <= self.sectors()
         };
         let has_memory = || {
-            let (total, mut whole) = (sectors as usize * SECTOR_BYTES, 0);
-            let mut is_sound = true;
+            let (total, mut covered) = (sectors as usize * SECTOR_BYTES, 0);
+            let mut are_buffers_valid = true;
             request.data.visit(total, &mut |buffer, bytes| {
-                is_sound &= bytes <= buffer.capacity()
+                are_buffers_valid &= bytes <= buffer.capacity()
                     && (bytes as u64).is_multiple_of(geometry.block_bytes)
                     && buffer.device_address().is_multiple_of(PAGE_BYTES as u64);
-                whole += bytes;
+                covered += bytes;
             });
-            is_sound && whole == total
+            are_buffers_valid && covered == total
         };
         match operation {
             _ if self.is_removed() => Some(DiskError::Gone),
             Flush if sector | sectors == 0 => None,
-            _ if operation.is_change() && geometry.is_read_only => Some(DiskError::ReadOnly),
+            _ if operation.is_mutating() && geometry.is_read_only => Some(DiskError::ReadOnly),
             Discard if !geometry.can_discard => Some(DiskError::Unsupported),
             Read | Write if is_valid() && has_memory() => None,
             Discard | WriteZeroes if is_valid() => None,
@@ -279,12 +281,12 @@ impl Requests {
 }
 
 /// The kernel's handle to the requests that it shares with a driver.
-pub struct SharedDisk(pub Rc<Requests>);
+pub struct SharedDisk(pub Rc<DiskRequests>);
 
 impl Disk for SharedDisk {
-    fn facts(&self) -> DiskFacts {
+    fn info(&self) -> DiskInfo {
         let (state, geometry) = (self.0.state.borrow(), &self.0.geometry);
-        DiskFacts {
+        DiskInfo {
             name: self.0.name.get(),
             sectors: self.0.sectors(),
             is_read_only: geometry.is_read_only,
@@ -292,7 +294,7 @@ impl Disk for SharedDisk {
             can_discard: geometry.can_discard,
             can_write_zeroes: true,
             requests_max: if state.is_removed { 0 } else { geometry.slots },
-            pieces_max: IO_PIECES_MAX,
+            segments_max: IO_PIECES_MAX,
             transfer_bytes_max: BLOCK_REQUEST_BYTES_MAX,
             starts: state.restarts.wrapping_add(1),
         }
@@ -306,13 +308,13 @@ impl Disk for SharedDisk {
         if is_flush {
             request.sector = 0;
         }
-        let refusal = self.0.refusal(&request);
+        let error = self.0.validate(&request);
         let state = &mut *self.0.state.borrow_mut();
-        let has_room = state.view.in_flight + state.done.len() < state.slots.len();
+        let has_capacity = state.view.in_flight + state.done.len() < state.slots.len();
         let free = state.slots.iter().position(Option::is_none);
-        let Some(index) = free.filter(|_| has_room && refusal.is_none()) else {
+        let Some(index) = free.filter(|_| has_capacity && error.is_none()) else {
             state.view.refused += 1;
-            return Err((refusal.unwrap_or(DiskError::Busy), request));
+            return Err((error.unwrap_or(DiskError::Busy), request));
         };
         state.slots[index] = Some(Slot {
             request,
@@ -332,7 +334,7 @@ impl Disk for SharedDisk {
     /// The driver runs at the end of the tick.
     fn kick(&mut self) {}
 
-    fn completed(&mut self) -> Option<DiskDone> {
+    fn completed(&mut self) -> Option<DiskCompletion> {
         self.0.state.borrow_mut().done.pop_front()
     }
 

@@ -12,7 +12,7 @@ pub mod disk;
 pub mod unit;
 
 use crate::pci::config::SharedRegisters;
-use crate::pci::function::Function;
+use crate::pci::function::PciFunction;
 use crate::virtio::pci::PciTransport;
 use crate::virtio::protocol_error::ProtocolError;
 use alloc::boxed::Box;
@@ -41,11 +41,11 @@ pub const PAGE_BYTES: usize = 4096;
 /// A type of controller with a driver.
 pub struct ControllerKind {
     pub name: &'static str,
-    pub drives: fn(&Function) -> bool,
+    pub matches: fn(&PciFunction) -> bool,
     /// The BARs with its registers; none for a virtio device, whose capabilities name them.
     pub bars: &'static [u8],
     /// Does the device send all its interrupts to the first entry of its MSI-X table?
-    pub uses_message_table: bool,
+    pub uses_msix: bool,
     /// Resets and drives the device. It returns `Ok` only when the power may go.
     pub run: fn(&Host) -> Task<'_>,
     /// Tells the device to stop everything, without waiting.
@@ -67,11 +67,11 @@ pub struct Host {
     /// May the device have raised an interrupt since the last poll?
     pub is_interrupted: Cell<bool>,
     pub is_powering_off: Cell<bool>,
-    pub wants_memory_access: Cell<bool>,
+    pub wants_dma: Cell<bool>,
     /// Does the driver know where to look for attached devices?
     pub is_started: Cell<bool>,
     /// Has a disk or a card come or gone?
-    pub has_news: Cell<bool>,
+    pub has_changes: Cell<bool>,
     pub memory: RefCell<Vec<SharedMemory>>,
     /// Ordered by their paths.
     pub units: RefCell<Vec<Rc<Unit>>>,
@@ -79,12 +79,12 @@ pub struct Host {
     pub unit_errors: Cell<u64>,
     pub last_unit_error: Cell<Option<ProtocolError>>,
     /// A network card that waits for its name.
-    pub card: Cell<Option<card::Offer>>,
+    pub card: Cell<Option<card::PendingCard>>,
     pub is_link_up: Cell<bool>,
     pub wear_percent: Cell<Option<u8>>,
     pub keys: RefCell<Queue<InputEvent, USB_KEY_EVENTS_MAX>>,
     /// Lines for the log, which the table takes after each poll.
-    pub notes: RefCell<Vec<(Level, String)>>,
+    pub log_lines: RefCell<Vec<(Level, String)>>,
 }
 
 /// The error for a field with an invalid value.
@@ -117,15 +117,15 @@ impl Host {
 
     /// Frees memory that the device has given back.
     pub fn free(&self, memory: &SharedMemory) {
-        let mut all = self.memory.borrow_mut();
-        all.retain(|it| it.device_address() != memory.device_address());
+        let mut allocations = self.memory.borrow_mut();
+        allocations.retain(|it| it.device_address() != memory.device_address());
     }
 
     /// Enables bus mastering. Before its reset a device may remember addresses of freed memory.
-    pub async fn allow_memory_access(&self) {
-        self.wants_memory_access.set(true);
+    pub async fn enable_dma(&self) {
+        self.wants_dma.set(true);
         self.wake();
-        self.turn().await;
+        self.next_poll().await;
     }
 
     pub fn wake(&self) {
@@ -137,19 +137,19 @@ impl Host {
     }
 
     /// Waits for the next poll, which comes within a second.
-    pub async fn turn(&self) {
+    pub async fn next_poll(&self) {
         let mut has_waited = false;
         until(|| core::mem::replace(&mut has_waited, true)).await;
     }
 
-    pub async fn pause(&self, millis: u64) {
+    pub async fn sleep(&self, millis: u64) {
         // `now` is the time at which this poll began, and the pause must not be shorter.
         self.wake();
-        self.turn().await;
+        self.next_poll().await;
         let end = self.now.get() + Duration::from_millis(millis);
         while self.now.get() < end {
             self.wake_at(end);
-            self.turn().await;
+            self.next_poll().await;
         }
     }
 
@@ -157,17 +157,17 @@ impl Host {
     pub async fn wait_for(
         &self,
         name: &'static str,
-        limit_millis: u64,
+        timeout_millis: u64,
         mut is_done: impl FnMut() -> bool,
     ) -> Result {
         let start = self.now.get();
         while !is_done() {
             let waited = self.now.get().since(start).as_millis();
-            if waited >= limit_millis {
+            if waited >= timeout_millis {
                 return Err(ProtocolError::Timeout { name }.into());
             }
             self.wake_at(self.now.get() + Duration::from_millis(1 + waited / 8));
-            self.turn().await;
+            self.next_poll().await;
         }
         Ok(())
     }
@@ -176,11 +176,11 @@ impl Host {
     pub async fn wait_for_zero(
         &self,
         name: &'static str,
-        limit_millis: u64,
+        timeout_millis: u64,
         (offset, bits): (usize, u32),
     ) -> Result {
         let is_zero = || self.read(offset) & bits == 0;
-        self.wait_for(name, limit_millis, is_zero).await
+        self.wait_for(name, timeout_millis, is_zero).await
     }
 
     /// Runs `work` while nobody else holds the lock.
@@ -203,7 +203,7 @@ pub async fn until(mut is_true: impl FnMut() -> bool) {
 }
 
 /// Runs tasks side by side until all have ended or one has failed.
-pub async fn all(mut tasks: Vec<Task<'_>>) -> Result {
+pub async fn try_join_all(mut tasks: Vec<Task<'_>>) -> Result {
     poll_fn(|context| {
         let mut index = 0;
         while let Some(task) = tasks.get_mut(index) {

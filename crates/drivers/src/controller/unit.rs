@@ -2,7 +2,7 @@
 //!
 //! A unit fails alone: its protocol errors restart it and leave its neighbours running.
 
-use super::disk::{Geometry, Requests};
+use super::disk::{DiskRequests, Geometry};
 use super::{Error, Host, Result};
 use crate::devices::view::UnitView;
 use alloc::format;
@@ -18,7 +18,7 @@ use rayos_base::log::Level;
 enum UnitState {
     /// The controller was reset and has not found it again yet.
     #[default]
-    Unconfirmed,
+    Stale,
     Starting,
     Driven,
     Idle,
@@ -30,35 +30,35 @@ pub struct Unit {
     /// The ports that lead to it.
     pub path: Vec<u32>,
     state: Cell<UnitState>,
-    pub shown: RefCell<UnitView>,
-    pub disk: RefCell<Option<Rc<Requests>>>,
+    pub info: RefCell<UnitView>,
+    pub disk: RefCell<Option<Rc<DiskRequests>>>,
 }
 
 impl Unit {
-    pub fn describe(&self, what: &'static str, model: String) {
-        let mut shown = self.shown.borrow_mut();
-        (shown.what, shown.model) = (what, model);
+    pub fn describe(&self, description: &'static str, model: String) {
+        let mut info = self.info.borrow_mut();
+        (info.description, info.model) = (description, model);
     }
 
-    pub fn become_driven(&self) {
+    pub fn set_driven(&self) {
         self.state.set(UnitState::Driven);
     }
 
-    pub fn become_idle(&self, reason: String) {
+    pub fn set_idle(&self, reason: String) {
         self.state.set(UnitState::Idle);
-        self.shown.borrow_mut().reason = reason;
+        self.info.borrow_mut().reason = reason;
     }
 
     pub fn view(&self) -> UnitView {
         UnitView {
             label: self.disk.borrow().as_ref().map_or("", |it| it.name.get()),
             state: match self.state.get() {
-                UnitState::Unconfirmed | UnitState::Starting => "starting",
+                UnitState::Stale | UnitState::Starting => "starting",
                 UnitState::Driven => "driven",
                 UnitState::Idle => "idle",
                 UnitState::Failed => "failed",
             },
-            ..self.shown.borrow().clone()
+            ..self.info.borrow().clone()
         }
     }
 
@@ -81,7 +81,7 @@ impl Host {
                 ..Unit::default()
             };
             let ports: Vec<_> = path.iter().map(u32::to_string).collect();
-            unit.shown.borrow_mut().port = ports.join(".");
+            unit.info.borrow_mut().port = ports.join(".");
             unit.describe("device", String::new());
             units.insert(index, Rc::new(unit));
             index
@@ -91,24 +91,24 @@ impl Host {
     }
 
     /// The unit is a disk. If it is the one from before a reset, it keeps its name and requests.
-    pub fn offer_disk(&self, unit: &Unit, geometry: Geometry) -> Result<Rc<Requests>> {
+    pub fn register_disk(&self, unit: &Unit, geometry: Geometry) -> Result<Rc<DiskRequests>> {
         let known = unit.disk.borrow().clone();
         let disk = match known.filter(|disk| disk.geometry == geometry) {
             Some(disk) => disk,
             None => {
-                let disk = Rc::new(Requests::new(geometry, self.due.clone())?);
+                let disk = Rc::new(DiskRequests::new(geometry, self.due.clone())?);
                 self.remove_disk(unit);
                 unit.disk.replace(Some(disk.clone()));
                 disk
             }
         };
-        unit.become_driven();
+        unit.set_driven();
         Ok(disk)
     }
 
     /// The device must have none of the disk's requests.
     pub fn remove_disk(&self, unit: &Unit) {
-        self.has_news.set(true);
+        self.has_changes.set(true);
         if let Some(disk) = unit.disk.take() {
             disk.remove();
         }
@@ -117,16 +117,16 @@ impl Host {
     /// A unit has stopped and cannot access memory any more; says whether to start it again.
     pub fn on_unit_error(&self, unit: &Unit, error: Error) -> bool {
         if error == Error::Gone {
-            self.forget(unit);
+            self.remove_unit(unit);
             return false;
         }
-        unit.shown.borrow_mut().reason = error.to_string();
+        unit.info.borrow_mut().reason = error.to_string();
         if let Error::Protocol(error) = error {
             self.unit_errors.update(|count| count + 1);
             self.last_unit_error.set(Some(error));
-            unit.shown.borrow_mut().errors += 1;
-            if unit.shown.borrow().errors <= DEVICE_ERRORS_MAX as u64 {
-                self.note(
+            unit.info.borrow_mut().errors += 1;
+            if unit.info.borrow().errors <= DEVICE_ERRORS_MAX as u64 {
+                self.warn(
                     unit,
                     format_args!("was reset after a protocol error: {error}"),
                 );
@@ -134,34 +134,34 @@ impl Host {
                 return true;
             }
         }
-        self.note(unit, format_args!("was disabled: {error}"));
+        self.warn(unit, format_args!("was disabled: {error}"));
         unit.state.set(UnitState::Failed);
         self.remove_disk(unit);
         false
     }
 
     /// There is nothing at the unit's port.
-    pub fn forget(&self, unit: &Unit) {
+    pub fn remove_unit(&self, unit: &Unit) {
         if unit.state.replace(UnitState::Idle) == UnitState::Driven {
-            self.note(unit, format_args!("was unplugged"));
+            self.warn(unit, format_args!("was unplugged"));
         }
         self.remove_disk(unit);
         self.units.borrow_mut().retain(|it| it.path != unit.path);
     }
 
-    fn note(&self, unit: &Unit, text: fmt::Arguments<'_>) {
+    fn warn(&self, unit: &Unit, text: fmt::Arguments<'_>) {
         let view = unit.view();
         let name = if view.label.is_empty() {
-            view.what
+            view.description
         } else {
             view.label
         };
         let line = format!("port {}: {name} {text}", view.port);
-        self.notes.borrow_mut().push((Level::Warn, line));
+        self.log_lines.borrow_mut().push((Level::Warn, line));
     }
 
     /// Has the driver tried everything that is attached?
-    pub fn is_settled(&self) -> bool {
+    pub fn is_probed(&self) -> bool {
         let is_starting = |unit: &Rc<Unit>| unit.state.get() == UnitState::Starting;
         self.is_started.get() && !self.units.borrow().iter().any(is_starting)
     }
@@ -169,8 +169,8 @@ impl Host {
     /// Takes everything back from a controller that cannot access memory any more.
     pub fn reclaim(&self) {
         for unit in self.units.borrow().iter() {
-            unit.suspend(UnitState::Unconfirmed);
-            unit.shown.borrow_mut().errors = 0;
+            unit.suspend(UnitState::Stale);
+            unit.info.borrow_mut().errors = 0;
         }
         self.memory.take();
         self.card.take();
@@ -180,13 +180,13 @@ impl Host {
     }
 
     /// Removes the units that have not come back after a reset.
-    pub fn forget_unconfirmed(&self) {
+    pub fn remove_stale_units(&self) {
         self.units.borrow_mut().retain(|unit| {
-            let is_there = unit.state.get() != UnitState::Unconfirmed;
-            if !is_there {
+            let is_present = unit.state.get() != UnitState::Stale;
+            if !is_present {
                 self.remove_disk(unit);
             }
-            is_there
+            is_present
         });
     }
 }

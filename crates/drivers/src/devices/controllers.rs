@@ -1,6 +1,6 @@
 //! The life cycle of controllers, and the names of their disks and cards.
 
-use super::entry::{State, connect_line};
+use super::entry::{DeviceState, connect_line};
 use super::platform::{Signal, Signals};
 use super::view::{DeviceView, UnitView};
 use super::{Devices, POLL_INTERVAL};
@@ -9,8 +9,8 @@ use crate::controller::disk::SharedDisk;
 use crate::controller::{ControllerKind, Error, Host, Result, Task};
 use crate::pci::capabilities::Capabilities;
 use crate::pci::enumerate::BusRange;
-use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, COMMAND_NO_LINE, Header};
-use crate::pci::messages::{Message, MessageTable, set_single};
+use crate::pci::function::{COMMAND_INTX_DISABLE, COMMAND_MASTER, COMMAND_MEMORY, Header};
+use crate::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use crate::virtio::pci::{PciTransport, QUEUES_MESSAGE};
 use crate::virtio::{block, network};
 use alloc::boxed::Box;
@@ -24,7 +24,7 @@ use rayos_base::time::{Duration, Instant};
 /// The part of a BAR that is mapped.
 const REGISTER_BYTES_MAX: u64 = 1 << 20;
 /// How long the power waits for disks to write their caches.
-const POWER_PATIENCE: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Controller {
     entry: usize,
@@ -38,7 +38,7 @@ pub struct Controller {
 }
 
 enum Interrupt {
-    Message(&'static str, Message),
+    Message(&'static str, MsiMessage),
     Line(u8),
     Polled,
 }
@@ -84,7 +84,7 @@ impl Devices {
                     .command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
             }
         }
-        function.command(config, COMMAND_MEMORY | COMMAND_NO_LINE, 0);
+        function.command(config, COMMAND_MEMORY | COMMAND_INTX_DISABLE, 0);
         let capabilities = Capabilities::read(config, function);
         let map = &mut |physical, bytes| platform.map(physical, bytes);
         let mut host = Host::default();
@@ -97,18 +97,18 @@ impl Devices {
         if kind.bars.is_empty() {
             host.virtio = Some(PciTransport::find(function, &capabilities, bars, map)?);
         }
-        let table = MessageTable::find(function, &capabilities, bars, map);
+        let table = MsixTable::find(function, &capabilities, bars, map);
         let message = platform.allocate_message(kind.name, Signal::Queues(entry));
-        let interrupt = match (message, table.filter(|_| kind.uses_message_table)) {
+        let interrupt = match (message, table.filter(|_| kind.uses_msix)) {
             (Some(message), Some(table)) => {
-                table.switch(config, true);
+                table.set_enabled(config, true);
                 table.set(0, &message);
                 if let Some(transport) = &mut host.virtio {
-                    transport.set_messages(table.set(QUEUES_MESSAGE, &message));
+                    transport.set_msix(table.set(QUEUES_MESSAGE, &message));
                 }
                 Interrupt::Message("msi-x", message)
             }
-            (Some(message), None) if set_single(config, function, &capabilities, &message) => {
+            (Some(message), None) if enable_msi(config, function, &capabilities, &message) => {
                 Interrupt::Message("message", message)
             }
             _ => {
@@ -116,8 +116,7 @@ impl Devices {
                     .into_iter()
                     .for_each(|it| platform.release_message(it));
                 // Only the drivers of older devices acknowledge a line.
-                let line =
-                    (!kind.uses_message_table).then(|| connect_line(function, config, platform));
+                let line = (!kind.uses_msix).then(|| connect_line(function, config, platform));
                 line.flatten().map_or(Interrupt::Polled, Interrupt::Line)
             }
         };
@@ -131,19 +130,19 @@ impl Devices {
             interrupt,
             port: None,
         });
-        self.entries[entry].become_state(State::Driven, now, format_args!(""));
+        self.entries[entry].set_state(DeviceState::Driven, now, format_args!(""));
         Ok(())
     }
 
     /// Stops the driver and takes all memory back; the driver begins anew with the next poll.
-    pub(super) fn reset_controller(&mut self, index: usize, is_there: bool) {
+    pub(super) fn reset_controller(&mut self, index: usize, is_present: bool) {
         let (controller, config) = (&mut self.controllers[index], self.setup.config.as_ref());
-        if is_there {
+        if is_present {
             let function = self.entries[controller.entry].function;
             (controller.kind.halt)(&controller.host);
             function.command(config, 0, COMMAND_MASTER);
             // The answer to a read arrives behind everything that the device has written.
-            function.is_there(config);
+            function.is_present(config);
         }
         controller.task = task(controller.kind, controller.host.clone());
         controller.host.reclaim();
@@ -152,19 +151,19 @@ impl Devices {
         }
     }
 
-    pub(super) fn end_controller(&mut self, index: usize, is_there: bool) {
-        self.reset_controller(index, is_there);
+    pub(super) fn remove_controller(&mut self, index: usize, is_present: bool) {
+        self.reset_controller(index, is_present);
         let Controller {
             host, interrupt, ..
         } = self.controllers.remove(index);
-        host.forget_unconfirmed();
-        self.has_news = true;
+        host.remove_stale_units();
+        self.has_changes = true;
         if let Interrupt::Message(_, message) = interrupt {
             self.setup.platform.release_message(message);
         }
     }
 
-    pub(super) fn poll_controllers(&mut self, now: Instant, signals: &Signals, is_look: bool) {
+    pub(super) fn poll_controllers(&mut self, now: Instant, signals: &Signals, is_check_due: bool) {
         // Backwards, because one that fails is removed.
         for index in (0..self.controllers.len()).rev() {
             let Controller {
@@ -180,7 +179,7 @@ impl Devices {
                 Interrupt::Polled => true,
             };
             if is_interrupted
-                && !is_look
+                && !is_check_due
                 && port.is_some()
                 && matches!(interrupt, Interrupt::Message(..))
             {
@@ -188,23 +187,23 @@ impl Devices {
                 host.wake();
                 continue;
             }
-            let result = match is_look && !self.is_there(entry) {
+            let result = match is_check_due && !self.is_present(entry) {
                 true => Err(Error::Gone),
-                false => self.run(index, now, is_interrupted || is_look),
+                false => self.run(index, now, is_interrupted || is_check_due),
             };
             result.unwrap_or_else(|error| self.on_controller_error(entry, error, now));
         }
     }
 
     /// Passes new requests on; true if there is something for the next tick already.
-    pub(super) fn rest_controllers(&mut self, now: Instant) -> bool {
+    pub(super) fn prepare_controllers_for_sleep(&mut self, now: Instant) -> bool {
         let mut has_more = false;
         for index in (0..self.controllers.len()).rev() {
             let Controller { entry, port, .. } = self.controllers[index];
             let was_up = self.controllers[index].host.is_link_up.get();
             let result = self.run(index, now, false).and_then(|()| {
                 let card = port.and_then(|port| self.cards[port].as_mut());
-                card.map_or(Ok(false), |card| card.rest(now))
+                card.map_or(Ok(false), |card| card.prepare_sleep(now))
             });
             let host = &self.controllers[index].host;
             has_more |= result != Ok(false)
@@ -239,56 +238,56 @@ impl Devices {
         {
             (controller.task, result) = (None, ended);
         }
-        if host.wants_memory_access.take() {
+        if host.wants_dma.take() {
             self.entries[entry]
                 .function
                 .command(self.setup.config.as_ref(), COMMAND_MASTER, 0);
         }
-        if host.is_settled() {
-            host.forget_unconfirmed();
+        if host.is_probed() {
+            host.remove_stale_units();
         }
-        for (level, note) in host.notes.take() {
-            self.say(entry, level, now, format_args!("{note}"));
+        for (level, note) in host.log_lines.take() {
+            self.log(entry, level, now, format_args!("{note}"));
         }
-        self.has_news |= host.has_news.take();
+        self.has_changes |= host.has_changes.take();
         result
     }
 
-    fn is_there(&self, entry: usize) -> bool {
+    fn is_present(&self, entry: usize) -> bool {
         self.entries[entry]
             .function
-            .is_there(self.setup.config.as_ref())
+            .is_present(self.setup.config.as_ref())
     }
 
     fn on_controller_error(&mut self, entry: usize, error: Error, now: Instant) {
         match error {
-            _ if !self.is_there(entry) => {
-                self.lose(entry, "was removed without warning", false, now)
+            _ if !self.is_present(entry) => {
+                self.on_removed(entry, "was removed without warning", false, now)
             }
             Error::Protocol(error) => self.on_protocol_error(entry, error, now),
-            error => self.refuse(entry, &error, now),
+            error => self.fail_start(entry, &error, now),
         }
     }
 
     /// The first number that no device of this virtio type or its like has.
-    pub(super) fn free_place(&self, kind: u16) -> usize {
-        let is_taken = |place: &usize| match kind {
-            block::KIND if self.disks.get(*place).is_some_and(Option::is_some) => true,
-            network::KIND if self.cards.get(*place).is_some_and(Option::is_some) => true,
+    pub(super) fn free_instance(&self, kind: u16) -> usize {
+        let is_taken = |instance: &usize| match kind {
+            block::KIND if self.disks.get(*instance).is_some_and(Option::is_some) => true,
+            network::KIND if self.cards.get(*instance).is_some_and(Option::is_some) => true,
             _ => self
                 .drivers
                 .iter()
-                .any(|it| (it.kind, it.place) == (kind, *place)),
+                .any(|it| (it.kind, it.instance) == (kind, *instance)),
         };
         (0..usize::MAX).take_while(is_taken).count()
     }
 
     /// Names new disks and cards. The order does not depend on which of them was ready first.
-    pub(super) fn give_names(&mut self, now: Instant) {
+    pub(super) fn assign_names(&mut self, now: Instant) {
         // A name stays unused for a tick, so that nobody takes the next disk for the same one.
         let is_removed = |disk: &SharedDisk| disk.0.is_removed();
-        self.has_news = self.disks.iter().flatten().any(is_removed);
-        if self.has_news {
+        self.has_changes = self.disks.iter().flatten().any(is_removed);
+        if self.has_changes {
             for disk in &mut self.disks {
                 disk.take_if(|disk| disk.0.is_removed() && !disk.0.has_completions());
             }
@@ -312,27 +311,29 @@ impl Devices {
                 let Some(disk) = disk.filter(|it| it.geometry.is_removable == is_removable) else {
                     continue;
                 };
-                let place = self.free_place(block::KIND);
-                match block::NAMES.get(place) {
+                let instance = self.free_instance(block::KIND);
+                match block::NAMES.get(instance) {
                     Some(name) => {
-                        self.disks[place].insert(SharedDisk(disk)).0.name.set(name);
-                        unit.shown.borrow_mut().reason.clear();
+                        self.disks[instance]
+                            .insert(SharedDisk(disk))
+                            .0
+                            .name
+                            .set(name);
+                        unit.info.borrow_mut().reason.clear();
                     }
-                    None => {
-                        unit.shown.borrow_mut().reason = Error::TooMany("DISKS_MAX").to_string()
-                    }
+                    None => unit.info.borrow_mut().reason = Error::TooMany("DISKS_MAX").to_string(),
                 }
             }
         }
         for (entry, host) in hosts {
             if let Err(error) = self.name_card(entry, host) {
-                self.refuse(entry, &error, now);
+                self.fail_start(entry, &error, now);
             }
         }
     }
 
     fn name_card(&mut self, entry: usize, host: Rc<Host>) -> Result {
-        let Some((index, offer)) = self.controller_of(entry).zip(host.card.take()) else {
+        let Some((index, card)) = self.controller_of(entry).zip(host.card.take()) else {
             return Ok(());
         };
         let is_vacant = |port: &usize| {
@@ -341,19 +342,19 @@ impl Devices {
         let port = self.controllers[index]
             .port
             .or_else(|| (0..self.cards.len()).find(is_vacant));
-        let port = port.unwrap_or_else(|| self.free_place(network::KIND));
+        let port = port.unwrap_or_else(|| self.free_instance(network::KIND));
         let name = network::NAMES
             .get(port)
             .ok_or(Error::TooMany("NETWORK_PORTS_MAX"))?;
         self.controllers[index].port = Some(port);
         self.cards[port]
             .get_or_insert_with(|| Box::new(Card::new(name)))
-            .attach(host, offer)
+            .attach(host, card)
     }
 
     /// Lets disks write their caches and stop, before the power goes.
     pub fn shut_down(&mut self, clock: &mut dyn FnMut() -> Instant) {
-        let end = clock() + POWER_PATIENCE;
+        let end = clock() + SHUTDOWN_TIMEOUT;
         while self.controllers.iter().any(|it| it.task.is_some()) && clock() < end {
             for index in 0..self.controllers.len() {
                 self.controllers[index].host.is_powering_off.set(true);
@@ -366,7 +367,7 @@ impl Devices {
     /// The name of a controller's card.
     pub(super) fn card_name(&self, entry: usize) -> Option<&'static str> {
         let port = self.controllers[self.controller_of(entry)?].port?;
-        Some(self.cards[port].as_ref()?.facts().name)
+        Some(self.cards[port].as_ref()?.info().name)
     }
 
     pub(super) fn view_controller(
@@ -389,7 +390,7 @@ impl Devices {
             Interrupt::Line(_) => ("intx", None),
             Interrupt::Polled => ("polled", None),
         };
-        if !host.is_settled() {
+        if !host.is_probed() {
             view.state = "starting";
         }
         view.wear_percent = host.wear_percent.get();

@@ -32,11 +32,11 @@ pub trait Driver: Send {
     fn attach(&mut self, transport: Box<dyn Transport>, now: Instant) -> Result<(), StartError>;
 
     /// Handles events of the device. After a protocol error the device is reset.
-    fn poll(&mut self, now: Instant, event: Event) -> Result<(), ProtocolError>;
+    fn poll(&mut self, now: Instant, event: DeviceEvent) -> Result<(), ProtocolError>;
 
     /// Called before the loop sleeps: enables the interrupt for the next completion. True if
     /// one is already there, so the loop must not sleep.
-    fn rest(&mut self) -> Result<bool, ProtocolError> {
+    fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         Ok(false)
     }
 
@@ -88,7 +88,7 @@ pub trait Driver: Send {
 
 /// The reason for a poll.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Event {
+pub struct DeviceEvent {
     /// The device has used buffers of a queue.
     pub has_used: bool,
     /// The device's configuration has changed.

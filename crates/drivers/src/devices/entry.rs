@@ -5,17 +5,17 @@ use super::view::Reason;
 use crate::pci::bars::{self, Bars};
 use crate::pci::capabilities::Capabilities;
 use crate::pci::config::ConfigSpace;
-use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, COMMAND_NO_LINE, Function};
-use crate::pci::messages::{Message, MessageTable};
+use crate::pci::function::{COMMAND_INTX_DISABLE, COMMAND_MASTER, COMMAND_MEMORY, PciFunction};
+use crate::pci::msi::{MsiMessage, MsixTable};
 use crate::virtio::pci::{CONFIG_MESSAGE, PciTransport, QUEUES_MESSAGE};
 use crate::virtio::protocol_error::ProtocolError;
-use crate::virtio::transport::{Linked, StartError};
+use crate::virtio::transport::{InterruptTransport, StartError};
 use alloc::boxed::Box;
 use core::fmt;
 use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum DeviceState {
     /// It has no driver, or needs none.
     Idle,
     Driven,
@@ -29,7 +29,7 @@ pub enum State {
     Gone,
 }
 
-impl State {
+impl DeviceState {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Idle => "idle",
@@ -43,34 +43,34 @@ impl State {
 
 /// How a device signals events.
 pub enum Interrupts {
-    Messages {
-        table: MessageTable,
-        config: Message,
-        queues: Message,
+    Msix {
+        table: MsixTable,
+        config: MsiMessage,
+        queues: MsiMessage,
     },
     Line(u8),
     /// An input of the I/O APIC that it has to itself.
-    Edge(u32, Message),
+    Edge(u32, MsiMessage),
     /// It has no interrupt and is polled.
     Polled,
 }
 
 /// The resources of a device with a driver.
-pub struct Link {
-    pub transport: Box<dyn Linked>,
+pub struct DeviceLink {
+    pub transport: Box<dyn InterruptTransport>,
     pub interrupts: Interrupts,
 }
 
 pub struct Entry {
-    pub function: Function,
-    pub state: State,
+    pub function: PciFunction,
+    pub state: DeviceState,
     pub reason: Reason,
     /// Would a driver be of use to somebody?
-    pub is_missed: bool,
+    pub needs_driver: bool,
     pub since: Instant,
     /// The index of its driver.
     pub driver: Option<usize>,
-    pub link: Option<Link>,
+    pub link: Option<DeviceLink>,
     /// Known once it has been started.
     pub bars: Bars,
     pub resets: u64,
@@ -79,12 +79,12 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn new(function: Function, now: Instant) -> Self {
+    pub fn new(function: PciFunction, now: Instant) -> Self {
         Self {
             function,
-            state: State::Idle,
+            state: DeviceState::Idle,
             reason: Reason::new(),
-            is_missed: false,
+            needs_driver: false,
             since: now,
             driver: None,
             link: None,
@@ -95,19 +95,19 @@ impl Entry {
         }
     }
 
-    pub fn become_state(&mut self, state: State, now: Instant, reason: fmt::Arguments<'_>) {
+    pub fn set_state(&mut self, state: DeviceState, now: Instant, reason: fmt::Arguments<'_>) {
         self.state = state;
         self.since = now;
         self.reason = Reason::format(reason);
     }
 
     /// Reads and sizes its BARs. The device must not be in use.
-    pub fn size(&mut self, config: &dyn ConfigSpace) {
+    pub fn size_bars(&mut self, config: &dyn ConfigSpace) {
         self.bars = bars::size(config, &self.function);
     }
 
     /// Do all BARs that the driver needs have an address?
-    pub fn is_placed(&self, capabilities: &Capabilities) -> bool {
+    pub fn has_addresses(&self, capabilities: &Capabilities) -> bool {
         let mut needed = capabilities.needed_bars();
         needed.all(|index| self.bars.iter().any(|bar| bar.index == index))
     }
@@ -133,14 +133,14 @@ impl Entry {
         let map = &mut |physical, bytes| platform.map(physical, bytes);
         let function = &self.function;
         let mut transport = PciTransport::find(function, capabilities, &self.bars, map)?;
-        let table = MessageTable::find(function, capabilities, &self.bars, map);
+        let table = MsixTable::find(function, capabilities, &self.bars, map);
         let interrupts = match table.filter(|table| table.count() > QUEUES_MESSAGE) {
-            Some(table) => connect_messages(table, config, platform, index, source),
+            Some(table) => connect_msix(table, config, platform, index, source),
             None => connect_line(&self.function, config, platform)
                 .map_or(Interrupts::Polled, Interrupts::Line),
         };
-        transport.set_messages(matches!(interrupts, Interrupts::Messages { .. }));
-        self.link = Some(Link {
+        transport.set_msix(matches!(interrupts, Interrupts::Msix { .. }));
+        self.link = Some(DeviceLink {
             transport: Box::new(transport),
             interrupts,
         });
@@ -153,11 +153,11 @@ impl Entry {
         &mut self,
         config: &dyn ConfigSpace,
         platform: &mut dyn Platform,
-        is_there: bool,
+        is_present: bool,
     ) {
-        if is_there && self.function.address.mapped_number().is_none() {
+        if is_present && self.function.address.mmio_number().is_none() {
             let off = COMMAND_MASTER | COMMAND_MEMORY;
-            self.function.command(config, COMMAND_NO_LINE, off);
+            self.function.command(config, COMMAND_INTX_DISABLE, off);
         }
         let Some(link) = self.link.take() else {
             return;
@@ -165,14 +165,14 @@ impl Entry {
         if let Interrupts::Edge(line, message) = link.interrupts {
             platform.release_edge(line, message);
         }
-        if let Interrupts::Messages {
+        if let Interrupts::Msix {
             table,
             config: first,
             queues,
         } = link.interrupts
         {
-            if is_there {
-                table.switch(config, false);
+            if is_present {
+                table.set_enabled(config, false);
             }
             platform.release_message(first);
             platform.release_message(queues);
@@ -180,8 +180,8 @@ impl Entry {
     }
 }
 
-fn connect_messages(
-    table: MessageTable,
+fn connect_msix(
+    table: MsixTable,
     config: &dyn ConfigSpace,
     platform: &mut dyn Platform,
     index: usize,
@@ -196,8 +196,8 @@ fn connect_messages(
     };
     table.set(CONFIG_MESSAGE, &first);
     table.set(QUEUES_MESSAGE, &second);
-    table.switch(config, true);
-    Interrupts::Messages {
+    table.set_enabled(config, true);
+    Interrupts::Msix {
         table,
         config: first,
         queues: second,
@@ -205,19 +205,19 @@ fn connect_messages(
 }
 
 pub fn connect_line(
-    function: &Function,
+    function: &PciFunction,
     config: &dyn ConfigSpace,
     platform: &mut dyn Platform,
 ) -> Option<u8> {
     let line = platform.connect_line(function.interrupt_line(config)?)?;
-    function.command(config, 0, COMMAND_NO_LINE);
+    function.command(config, 0, COMMAND_INTX_DISABLE);
     Some(line)
 }
 
 impl Interrupts {
     pub const fn name(&self) -> &'static str {
         match self {
-            Self::Messages { .. } => "msi-x",
+            Self::Msix { .. } => "msi-x",
             Self::Line(_) => "intx",
             Self::Edge(..) => "line",
             Self::Polled => "polled",

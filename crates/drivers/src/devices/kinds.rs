@@ -2,7 +2,7 @@
 
 use super::driver::{Driver, VirtioKind};
 use crate::controller::ControllerKind;
-use crate::pci::function::Function;
+use crate::pci::function::PciFunction;
 use crate::virtio::block::{self, BlockDriver};
 use crate::virtio::console::{self, ConsoleDriver};
 use crate::virtio::entropy::{self, EntropyDriver};
@@ -26,8 +26,8 @@ static CONTROLLERS: &[ControllerKind] = &[
     vmxnet3::KIND,
 ];
 
-pub fn controller_for(function: &Function) -> Option<&'static ControllerKind> {
-    CONTROLLERS.iter().find(|kind| (kind.drives)(function))
+pub fn controller_for(function: &PciFunction) -> Option<&'static ControllerKind> {
+    CONTROLLERS.iter().find(|kind| (kind.matches)(function))
 }
 
 pub static KINDS: &[VirtioKind] = &kinds::<false>();
@@ -39,34 +39,34 @@ const fn kinds<const HAS_AGENT: bool>() -> [VirtioKind; 6] {
         VirtioKind {
             number: network::KIND,
             limit: "NETWORK_PORTS_MAX",
-            make: |place| NetworkCard::new(place).map(boxed),
+            make: |instance| NetworkCard::new(instance).map(boxed),
         },
         VirtioKind {
             number: block::KIND,
             limit: "DISKS_MAX",
-            make: |place| BlockDriver::new(place).map(boxed),
+            make: |instance| BlockDriver::new(instance).map(boxed),
         },
         VirtioKind {
             number: console::KIND,
             limit: "VIRTIO_CONSOLES_MAX",
-            make: |place| {
-                (place < VIRTIO_CONSOLES_MAX).then(|| boxed(ConsoleDriver::new(HAS_AGENT)))
+            make: |instance| {
+                (instance < VIRTIO_CONSOLES_MAX).then(|| boxed(ConsoleDriver::new(HAS_AGENT)))
             },
         },
         VirtioKind {
             number: entropy::KIND,
             limit: "ENTROPY_SOURCES_MAX",
-            make: |place| (place < ENTROPY_SOURCES_MAX).then(|| boxed(EntropyDriver::new())),
+            make: |instance| (instance < ENTROPY_SOURCES_MAX).then(|| boxed(EntropyDriver::new())),
         },
         VirtioKind {
             number: gpu::KIND,
             limit: "DISPLAYS_MAX",
-            make: |place| (place < DISPLAYS_MAX).then(|| boxed(GpuDriver::new())),
+            make: |instance| (instance < DISPLAYS_MAX).then(|| boxed(GpuDriver::new())),
         },
         VirtioKind {
             number: input::KIND,
             limit: "INPUT_DEVICES_MAX",
-            make: |place| InputDriver::new(place).map(boxed),
+            make: |instance| InputDriver::new(instance).map(boxed),
         },
     ]
 }

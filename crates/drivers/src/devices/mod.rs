@@ -4,13 +4,13 @@
 //! Drivers outlive their devices: a device that is plugged in again gets its previous
 //! driver, name and memory.
 
+mod access;
 mod controllers;
 pub mod driver;
 mod entry;
 pub mod kinds;
-mod life;
-mod mapped;
-mod offers;
+mod lifecycle;
+mod mmio;
 pub mod platform;
 mod slots;
 #[cfg(test)]
@@ -20,18 +20,18 @@ pub mod view;
 
 use crate::controller::card::Card;
 use crate::controller::disk::SharedDisk;
-use crate::pci::address::Address;
-use crate::pci::assign::Windows;
+use crate::pci::address::PciAddress;
+use crate::pci::assign::BridgeWindows;
 use crate::pci::class;
 use crate::pci::config::ConfigSpace;
 use crate::pci::enumerate::visit_all;
-use crate::pci::function::{Function, Header};
+use crate::pci::function::{Header, PciFunction};
 use crate::virtio::network;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use controllers::Controller;
 use driver::{Driver, VirtioKind};
-use entry::{Entry, Interrupts, State};
+use entry::{DeviceState, Entry, Interrupts};
 use platform::Platform;
 use rayos_base::fixed;
 use rayos_base::limits::{
@@ -40,7 +40,7 @@ use rayos_base::limits::{
 };
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
-use rayos_base::mmio_place::MmioPlace;
+use rayos_base::mmio_location::MmioLocation;
 use rayos_base::network_port::NetworkPort;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
@@ -50,33 +50,33 @@ use view::{DeviceView, DevicesView};
 /// The polling interval of devices without an interrupt.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often devices are checked for removal and for requested resets.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the boot waits for disks that spin up and for USB devices.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A driver, and the entry of its device.
 struct DriverSlot {
     kind: u16,
     /// Its number among the devices of its type.
-    place: usize,
+    instance: usize,
     driver: Box<dyn Driver>,
     entry: Option<usize>,
 }
 
 /// What the machine provides: its buses, and the drivers for them.
-pub struct Setup {
+pub struct DevicesSetup {
     pub config: Box<dyn ConfigSpace>,
     /// How configuration space is accessed, for reports.
     pub access: &'static str,
     pub platform: Box<dyn Platform>,
     /// Address windows for functions on the first bus without addresses from the firmware.
-    pub windows: Windows,
+    pub windows: BridgeWindows,
     pub kinds: &'static [VirtioKind],
-    pub mapped: Vec<MmioPlace>,
+    pub mapped: Vec<MmioLocation>,
 }
 
 pub struct Devices {
-    setup: Setup,
+    setup: DevicesSetup,
     entries: Vec<Entry>,
     drivers: Vec<DriverSlot>,
     slots: Vec<SlotEntry>,
@@ -85,20 +85,20 @@ pub struct Devices {
     disks: [Option<SharedDisk>; DISKS_MAX],
     cards: [Option<Box<Card>>; NETWORK_PORTS_MAX],
     /// Has one of them come or gone?
-    has_news: bool,
-    start: Start,
+    has_changes: bool,
+    start: ScanState,
     unlisted: u64,
-    next_look: Instant,
+    next_check: Instant,
 }
 
 /// The progress of the initial scan.
-enum Start {
+enum ScanState {
     Waiting,
     Searching,
     /// These functions are still to be added.
-    Adding(Vec<Function>),
+    Adding(Vec<PciFunction>),
     /// Controllers are looking for what is attached to them.
-    Settling {
+    Probing {
         until: Instant,
     },
     Done,
@@ -124,7 +124,7 @@ impl ResetError {
 
 impl Devices {
     /// Does not access any device yet; `poll` finds and starts them one by one.
-    pub fn new(setup: Setup, now: Instant) -> Self {
+    pub fn new(setup: DevicesSetup, now: Instant) -> Self {
         Self {
             setup,
             entries: Vec::with_capacity(PCI_FUNCTIONS_MAX),
@@ -133,25 +133,25 @@ impl Devices {
             controllers: Vec::new(),
             disks: Default::default(),
             cards: Default::default(),
-            has_news: false,
-            start: Start::Waiting,
+            has_changes: false,
+            start: ScanState::Waiting,
             unlisted: 0,
-            next_look: now + LOOK_INTERVAL,
+            next_check: now + CHECK_INTERVAL,
         }
     }
 
     /// Is the initial scan complete?
     pub const fn are_started(&self) -> bool {
-        matches!(self.start, Start::Done)
+        matches!(self.start, ScanState::Done)
     }
 
     /// Continues the initial scan by one step. The first call does nothing, so that the shell
     /// can show its prompt before buses are scanned.
-    fn go_on_starting(&mut self, now: Instant) {
+    fn advance_scan(&mut self, now: Instant) {
         match &mut self.start {
-            Start::Waiting => self.start = Start::Searching,
-            Start::Searching => {
-                let mut found = self.find_mapped(now);
+            ScanState::Waiting => self.start = ScanState::Searching,
+            ScanState::Searching => {
+                let mut found = self.find_mmio(now);
                 visit_all(
                     self.setup.config.as_ref(),
                     &mut |function| match found.len() < PCI_FUNCTIONS_MAX {
@@ -161,40 +161,40 @@ impl Devices {
                 );
                 // Functions are taken from the end.
                 found.reverse();
-                self.start = Start::Adding(found);
+                self.start = ScanState::Adding(found);
             }
-            Start::Adding(found) => match found.pop() {
+            ScanState::Adding(found) => match found.pop() {
                 Some(function) => self.add(function, now),
                 None => {
-                    self.start = Start::Settling {
-                        until: now + SETTLE_PATIENCE,
+                    self.start = ScanState::Probing {
+                        until: now + PROBE_TIMEOUT,
                     };
                     let (all, driven) = (self.entries.len(), self.drivers.len());
                     let text = format_args!("found {all} PCI functions, {driven} virtio devices");
                     self.setup.platform.log(now, Level::Debug, text);
                 }
             },
-            Start::Settling { .. } | Start::Done => {}
+            ScanState::Probing { .. } | ScanState::Done => {}
         }
     }
 
-    fn may_end_start(&self, now: Instant) -> bool {
-        let are_settled = || self.controllers.iter().all(|it| it.host.is_settled());
-        matches!(self.start, Start::Settling { until } if now >= until || are_settled())
+    fn can_finish_scan(&self, now: Instant) -> bool {
+        let are_probed = || self.controllers.iter().all(|it| it.host.is_probed());
+        matches!(self.start, ScanState::Probing { until } if now >= until || are_probed())
     }
 
     /// Takes a pause of the machine out of the timeouts of all devices.
     pub fn on_pause(&mut self, pause: Pause) {
-        if let Start::Settling { until } = &mut self.start {
+        if let ScanState::Probing { until } = &mut self.start {
             pause.postpone(until);
         }
         for entry in self.entries.iter_mut() {
-            if let State::Resetting { until } = &mut entry.state {
+            if let DeviceState::Resetting { until } = &mut entry.state {
                 pause.postpone(until);
             }
         }
-        for known in self.drivers.iter_mut() {
-            known.driver.on_pause(pause);
+        for slot in self.drivers.iter_mut() {
+            slot.driver.on_pause(pause);
         }
         for controller in self.controllers.iter() {
             controller.host.paused.update(|it| it.plus(pause.length));
@@ -203,44 +203,44 @@ impl Devices {
 
     /// Handles interrupts, deadlines and changes of all devices.
     pub fn poll(&mut self, now: Instant) {
-        self.go_on_starting(now);
+        self.advance_scan(now);
         let signals = self.setup.platform.take_signals();
-        let is_look = now >= self.next_look;
+        let is_check_due = now >= self.next_check;
         for index in 0..self.entries.len() {
             match self.entries[index].state {
-                State::Driven => self.poll_driven(index, now, &signals, is_look),
-                State::Resetting { .. } => self.continue_reset(index, now),
+                DeviceState::Driven => self.poll_driven(index, now, &signals, is_check_due),
+                DeviceState::Resetting { .. } => self.continue_reset(index, now),
                 _ => {}
             }
         }
-        self.poll_controllers(now, &signals, is_look);
-        if self.may_end_start(now) {
-            self.start = Start::Done;
+        self.poll_controllers(now, &signals, is_check_due);
+        if self.can_finish_scan(now) {
+            self.start = ScanState::Done;
         }
-        if self.has_news && self.are_started() {
-            self.give_names(now);
+        if self.has_changes && self.are_started() {
+            self.assign_names(now);
         }
         for line in 0..DEVICE_LINES_MAX as u8 {
             if signals.lines & 1 << line != 0 {
-                self.setup.platform.open_line(line);
+                self.setup.platform.unmask_line(line);
             }
         }
-        self.poll_slots(now, signals.slots, is_look);
-        if is_look {
-            self.next_look = now + LOOK_INTERVAL;
+        self.poll_slots(now, signals.slots, is_check_due);
+        if is_check_due {
+            self.next_check = now + CHECK_INTERVAL;
         }
     }
 
     /// Called before the loop sleeps; true if a device has something to handle already.
-    pub fn rest(&mut self, now: Instant) -> bool {
-        let mut has_more = !self.controllers.is_empty() && self.rest_controllers(now);
+    pub fn prepare_sleep(&mut self, now: Instant) -> bool {
+        let mut has_more = !self.controllers.is_empty() && self.prepare_controllers_for_sleep(now);
         has_more |= match self.start {
-            Start::Done => self.has_news,
-            Start::Settling { .. } => self.may_end_start(now),
+            ScanState::Done => self.has_changes,
+            ScanState::Probing { .. } => self.can_finish_scan(now),
             _ => true,
         };
         for index in 0..self.drivers.len() {
-            match self.drivers[index].driver.rest() {
+            match self.drivers[index].driver.prepare_sleep() {
                 Ok(more) => has_more |= more,
                 Err(error) => {
                     if let Some(entry) = self.drivers[index].entry {
@@ -253,12 +253,12 @@ impl Devices {
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let mut next = (!self.entries.is_empty()).then_some(self.next_look);
+        let mut next = (!self.entries.is_empty()).then_some(self.next_check);
         let mut earliest = |at: Instant| next = Some(next.map_or(at, |next| next.min(at)));
         for entry in &self.entries {
             let polled =
                 matches!(&entry.link, Some(link) if matches!(link.interrupts, Interrupts::Polled));
-            if polled || matches!(entry.state, State::Resetting { .. }) {
+            if polled || matches!(entry.state, DeviceState::Resetting { .. }) {
                 earliest(now + POLL_INTERVAL);
             }
         }
@@ -279,9 +279,9 @@ impl Devices {
     }
 
     /// Driver number `place` of a type, whether it has a device or not.
-    pub fn of_kind(&mut self, kind: u16, place: usize) -> Option<&mut (dyn Driver + 'static)> {
+    pub fn of_kind(&mut self, kind: u16, instance: usize) -> Option<&mut (dyn Driver + 'static)> {
         let mut slots = self.drivers.iter_mut();
-        let slot = slots.find(|slot| slot.kind == kind && slot.place == place)?;
+        let slot = slots.find(|slot| slot.kind == kind && slot.instance == instance)?;
         Some(slot.driver.as_mut())
     }
 
@@ -294,19 +294,19 @@ impl Devices {
     }
 
     /// Resets a device by command.
-    pub fn reset(&mut self, address: Address, now: Instant) -> Result<(), ResetError> {
+    pub fn reset(&mut self, address: PciAddress, now: Instant) -> Result<(), ResetError> {
         let index = self.find(address).ok_or(ResetError::NoSuchDevice)?;
         match self.entries[index].state {
-            State::Gone => Err(ResetError::Gone),
-            State::Idle if kinds::controller_for(&self.entries[index].function).is_none() => {
+            DeviceState::Gone => Err(ResetError::Gone),
+            DeviceState::Idle if kinds::controller_for(&self.entries[index].function).is_none() => {
                 Err(ResetError::NoDriver)
             }
-            State::Resetting { .. } => Ok(()),
-            State::Driven => {
+            DeviceState::Resetting { .. } => Ok(()),
+            DeviceState::Driven => {
                 self.begin_reset(index, now, format_args!("was reset by command"));
                 Ok(())
             }
-            State::Idle | State::Failed => {
+            DeviceState::Idle | DeviceState::Failed => {
                 self.entries[index].errors = 0;
                 self.start(index, now);
                 Ok(())
@@ -341,14 +341,14 @@ impl Devices {
             vendor: function.vendor,
             device: function.device,
             class: [function.class, function.subclass, function.interface],
-            what: what(function),
+            description: description(function),
             driver: slot.map_or(self.bridge_driver(entry), |slot| slot.driver.name()),
             label: slot.map_or("", |slot| slot.driver.label()),
             state: entry.state.name(),
             reason: entry.reason.clone(),
-            is_missed: match entry.state {
-                State::Idle => entry.is_missed,
-                State::Failed => true,
+            needs_driver: match entry.state {
+                DeviceState::Idle => entry.needs_driver,
+                DeviceState::Failed => true,
                 _ => false,
             },
             since: entry.since,
@@ -358,7 +358,7 @@ impl Devices {
                 (None, None) => "",
             },
             interrupts_count: match (interrupts, port) {
-                (Some(Interrupts::Messages { config, queues, .. }), _) => {
+                (Some(Interrupts::Msix { config, queues, .. }), _) => {
                     Some(counts(config) + counts(queues))
                 }
                 (Some(Interrupts::Edge(_, message)), _) => Some(counts(message)),
@@ -398,16 +398,16 @@ impl Devices {
             let units = host.units.borrow();
             if let count @ 1.. = units
                 .iter()
-                .filter(|it| it.shown.borrow().id.is_some())
+                .filter(|it| it.info.borrow().id.is_some())
                 .count()
             {
                 visit(&usage!(USB_DEVICES_MAX, used: count));
-                visit(&host.keys.borrow().level("USB_KEY_EVENTS_MAX"));
+                visit(&host.keys.borrow().occupancy("USB_KEY_EVENTS_MAX"));
             }
         }
     }
 
-    fn find(&self, address: Address) -> Option<usize> {
+    fn find(&self, address: PciAddress) -> Option<usize> {
         let mut entries = self.entries.iter();
         entries.position(|entry| entry.function.address == address)
     }
@@ -428,7 +428,7 @@ impl Devices {
 }
 
 /// The description of a function.
-fn what(function: &Function) -> &'static str {
+fn description(function: &PciFunction) -> &'static str {
     match function.virtio_kind() {
         Some(kind) => class::virtio_name(kind),
         None => class::name(function.class, function.subclass),

@@ -1,7 +1,7 @@
 //! What the device table needs from the machine.
 
 use crate::pci::config::SharedRegisters;
-use crate::pci::messages::Message;
+use crate::pci::msi::MsiMessage;
 use core::fmt;
 use rayos_base::log::Level;
 use rayos_base::time::Instant;
@@ -31,20 +31,20 @@ pub enum Signal {
 pub trait Platform: Send {
     fn map(&self, physical: u64, bytes: usize) -> Result<SharedRegisters, MemoryError>;
     /// Allocates a message interrupt that sets a bit; `None` if there is no free vector.
-    fn allocate_message(&mut self, source: &'static str, signal: Signal) -> Option<Message>;
-    fn release_message(&mut self, message: Message);
+    fn allocate_message(&mut self, source: &'static str, signal: Signal) -> Option<MsiMessage>;
+    fn release_message(&mut self, message: MsiMessage);
     /// How often the interrupt was raised.
-    fn count(&self, message: &Message) -> u64;
+    fn count(&self, message: &MsiMessage) -> u64;
     /// Connects an INTx line; returns its bit in `Signals::lines`, or `None` if it is not
     /// routed.
     fn connect_line(&mut self, irq: u8) -> Option<u8>;
     /// Unmasks a line after its devices were handled.
-    fn open_line(&mut self, line: u8);
+    fn unmask_line(&mut self, line: u8);
     /// Connects a rising edge of an input of the I/O APIC; `None` if there is no such input or no free vector.
-    fn connect_edge(&mut self, _: &'static str, _input: u32, _: Signal) -> Option<Message> {
+    fn connect_edge(&mut self, _: &'static str, _input: u32, _: Signal) -> Option<MsiMessage> {
         None
     }
-    fn release_edge(&mut self, _input: u32, _: Message) {}
+    fn release_edge(&mut self, _input: u32, _: MsiMessage) {}
     /// Takes the pending interrupts.
     fn take_signals(&mut self) -> Signals;
     fn log(&self, now: Instant, level: Level, text: fmt::Arguments<'_>);

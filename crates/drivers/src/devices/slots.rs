@@ -1,24 +1,24 @@
 //! Hot-plug slots and their devices.
 
 use super::Devices;
-use super::entry::State;
+use super::entry::DeviceState;
 use super::platform::{Platform, Signal};
 use crate::pci::bars;
 use crate::pci::capabilities::Capabilities;
 use crate::pci::config::ConfigSpace;
 use crate::pci::enumerate::visit_bus;
-use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, Function};
-use crate::pci::hot_plug::{Slot, SlotEvent};
-use crate::pci::messages::{Message, MessageTable, set_single};
+use crate::pci::function::{COMMAND_MASTER, COMMAND_MEMORY, PciFunction};
+use crate::pci::hot_plug::{HotPlugSlot, SlotEvent};
+use crate::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use rayos_base::fixed;
 use rayos_base::limits::PCI_FUNCTIONS_MAX;
 use rayos_base::log::Level;
 use rayos_base::time::Instant;
 
 pub struct SlotEntry {
-    pub slot: Slot,
+    pub slot: HotPlugSlot,
     /// `None` if the port has no interrupt; it is then polled once a second.
-    pub message: Option<Message>,
+    pub message: Option<MsiMessage>,
 }
 
 impl SlotEntry {
@@ -26,11 +26,11 @@ impl SlotEntry {
     pub fn find(
         config: &dyn ConfigSpace,
         platform: &mut dyn Platform,
-        function: &Function,
+        function: &PciFunction,
         number: usize,
     ) -> Option<Self> {
         let capabilities = Capabilities::read(config, function);
-        let slot = Slot::find(config, function, &capabilities)?;
+        let slot = HotPlugSlot::find(config, function, &capabilities)?;
         let message = platform
             .allocate_message("pcie slot", Signal::Slot(number))
             .and_then(|message| {
@@ -59,40 +59,40 @@ impl SlotEntry {
 fn connect(
     config: &dyn ConfigSpace,
     platform: &dyn Platform,
-    (function, capabilities): (&Function, &Capabilities),
-    message: &Message,
+    (function, capabilities): (&PciFunction, &Capabilities),
+    message: &MsiMessage,
 ) -> bool {
-    let bars = bars::placed(config, function);
+    let bars = bars::assigned(config, function);
     let map = &mut |physical, bytes| platform.map(physical, bytes);
     function.command(config, COMMAND_MEMORY | COMMAND_MASTER, 0);
-    if let Some(table) = MessageTable::find(function, capabilities, &bars, map) {
+    if let Some(table) = MsixTable::find(function, capabilities, &bars, map) {
         table.set(0, message);
-        table.switch(config, true);
+        table.set_enabled(config, true);
         return true;
     }
-    set_single(config, function, capabilities, message)
+    enable_msi(config, function, capabilities, message)
 }
 
 impl Devices {
     /// Handles events of slots that have signalled, or checks all slots.
-    pub(super) fn poll_slots(&mut self, now: Instant, signalled: u64, is_look: bool) {
+    pub(super) fn poll_slots(&mut self, now: Instant, signalled: u64, is_check_due: bool) {
         for index in 0..self.slots.len() {
-            let is_waking = self.slots[index].slot.next_deadline().is_some();
-            if signalled & 1 << index == 0 && !is_look && !is_waking {
+            let is_powering_up = self.slots[index].slot.next_deadline().is_some();
+            if signalled & 1 << index == 0 && !is_check_due && !is_powering_up {
                 continue;
             }
             let config = self.setup.config.as_ref();
-            match self.slots[index].slot.look(config, now) {
+            match self.slots[index].slot.poll(config, now) {
                 Some(SlotEvent::Plugged) => self.on_plugged(index, now),
-                Some(SlotEvent::UnplugWanted) => {
-                    self.lose_behind(index, "was unplugged", true, now);
+                Some(SlotEvent::UnplugRequested) => {
+                    self.remove_downstream(index, "was unplugged", true, now);
                     let config = self.setup.config.as_ref();
                     self.slots[index].slot.release(config);
                 }
-                Some(SlotEvent::Gone) => {
-                    self.lose_behind(index, "was removed without warning", false, now)
+                Some(SlotEvent::Removed) => {
+                    self.remove_downstream(index, "was removed without warning", false, now)
                 }
-                Some(SlotEvent::Silent) => {
+                Some(SlotEvent::Unresponsive) => {
                     let port = self.slots[index].slot.bridge.address;
                     let text =
                         format_args!("the card behind port {port} does not respond; unplug it");
@@ -105,30 +105,30 @@ impl Devices {
 
     fn on_plugged(&mut self, index: usize, now: Instant) {
         let bus = self.slots[index].slot.buses.first;
-        let mut found: fixed::Vec<Function, PCI_FUNCTIONS_MAX> = fixed::Vec::new();
+        let mut found: fixed::Vec<PciFunction, PCI_FUNCTIONS_MAX> = fixed::Vec::new();
         let mut unlisted = 0;
         visit_bus(self.setup.config.as_ref(), bus, 1, &mut |function| {
             unlisted += u64::from(found.push(function).is_err());
         });
         self.unlisted += unlisted;
         for function in &found {
-            let (address, what) = (function.address, super::what(function));
-            let text = format_args!("{what} {address} was plugged in");
+            let (address, description) = (function.address, super::description(function));
+            let text = format_args!("{description} {address} was plugged in");
             self.setup.platform.log(now, Level::Info, text);
             self.add(*function, now);
         }
     }
 
     /// Removes every device behind a slot; `is_there` if it still responds.
-    fn lose_behind(&mut self, index: usize, why: &str, is_there: bool, now: Instant) {
+    fn remove_downstream(&mut self, index: usize, reason: &str, is_present: bool, now: Instant) {
         let buses = self.slots[index].slot.buses;
         for entry in 0..self.entries.len() {
             let function = self.entries[entry].function;
-            let is_behind = buses.contains(function.address.bus());
-            if !is_behind || self.entries[entry].state == State::Gone {
+            let is_downstream = buses.contains(function.address.bus());
+            if !is_downstream || self.entries[entry].state == DeviceState::Gone {
                 continue;
             }
-            self.lose(entry, why, is_there, now);
+            self.on_removed(entry, reason, is_present, now);
         }
     }
 }

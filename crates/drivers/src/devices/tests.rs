@@ -8,15 +8,15 @@ mod usb_model;
 use super::kinds::KINDS;
 use super::platform::{Platform, Signal, Signals};
 use super::view::{DeviceView, DevicesView};
-use super::{Devices, ResetError, Setup};
-use crate::pci::address::Address;
-use crate::pci::assign::Windows;
+use super::{Devices, DevicesSetup, ResetError};
+use crate::pci::address::PciAddress;
+use crate::pci::assign::BridgeWindows;
 use crate::pci::config::SharedRegisters;
 use crate::pci::fake::{FakeConfig, FakeFunction};
-use crate::pci::messages::Message;
+use crate::pci::msi::MsiMessage;
 use crate::virtio::fake::FakeDevice;
 use crate::virtio::features::EVENT_INDEX;
-use crate::virtio::transport::QueuePlaces;
+use crate::virtio::transport::QueueLayout;
 use rayos_base::log::Level;
 use rayos_base::network_port::Offload;
 use rayos_base::registers::Registers;
@@ -30,8 +30,8 @@ use std::sync::{Arc, Mutex};
 use std::vec::Vec;
 
 /// The address of a function that is named here.
-fn at(bus: u8, device: u8, function: u8) -> Address {
-    Address::new(bus, device, function).unwrap()
+fn at(bus: u8, device: u8, function: u8) -> PciAddress {
+    PciAddress::new(bus, device, function).unwrap()
 }
 
 const BAR: u64 = 0xfe00_0000;
@@ -48,13 +48,13 @@ struct FakeBar {
 impl FakeBar {
     fn read(&self, offset: usize, size: usize) -> u32 {
         let mut transport = self.device.transport();
-        let place = self.offset + offset;
+        let register = self.offset + offset;
         if self.device.state().is_gone || offset + size > self.bytes {
             return u32::MAX;
         }
         let words = self.words.lock().unwrap();
         let queue = words[5] as u16;
-        match place {
+        match register {
             0x04 => (transport.offered_features() >> (32 * words[0])) as u32,
             0x12 => u32::from(transport.queues()),
             0x14 => u32::from(transport.status()),
@@ -62,8 +62,8 @@ impl FakeBar {
             0x18 => u32::from(transport.queue_size_max(queue)),
             0x1a => words[6],
             0x1e => u32::from(queue),
-            0x2000.. if size == 1 => u32::from(transport.config_u8(place - 0x2000)),
-            0x2000.. => u32::from(transport.config_u16(place - 0x2000)),
+            0x2000.. if size == 1 => u32::from(transport.config_u8(register - 0x2000)),
+            0x2000.. => u32::from(transport.config_u16(register - 0x2000)),
             _ => 0,
         }
     }
@@ -83,17 +83,17 @@ impl FakeBar {
             0x16 => words[5] = value,
             0x18 => words[4] = value,
             0x1a => words[6] = value,
-            place @ 0x20..0x38 => words[8 + (place - 0x20) / 4] = value,
+            register @ 0x20..0x38 => words[8 + (register - 0x20) / 4] = value,
             0x1c => {
                 let wide =
                     |index: usize| u64::from(words[index]) | u64::from(words[index + 1]) << 32;
-                let places = QueuePlaces {
+                let layout = QueueLayout {
                     size: words[4] as u16,
                     descriptors: wide(8),
                     available: wide(10),
                     used: wide(12),
                 };
-                transport.start_queue(words[5] as u16, &places).unwrap();
+                transport.start_queue(words[5] as u16, &layout).unwrap();
             }
             0x3000.. => transport.notify(value as u16),
             _ => {}
@@ -127,7 +127,7 @@ impl Registers for FakeBar {
 
 /// What the platform has given out, and what a test lets happen.
 #[derive(Default)]
-struct Given {
+struct PlatformState {
     vectors: Mutex<BTreeSet<u8>>,
     queues: AtomicU64,
     slots: AtomicU64,
@@ -136,7 +136,7 @@ struct Given {
 
 struct FakePlatform {
     card: FakeDevice,
-    given: Arc<Given>,
+    shared: Arc<PlatformState>,
 }
 
 impl Platform for FakePlatform {
@@ -152,22 +152,22 @@ impl Platform for FakePlatform {
         }))
     }
 
-    fn allocate_message(&mut self, _: &'static str, _: Signal) -> Option<Message> {
-        let mut vectors = self.given.vectors.lock().unwrap();
+    fn allocate_message(&mut self, _: &'static str, _: Signal) -> Option<MsiMessage> {
+        let mut vectors = self.shared.vectors.lock().unwrap();
         let vector = (48..60).find(|vector| !vectors.contains(vector))?;
         vectors.insert(vector);
-        Some(Message {
+        Some(MsiMessage {
             address: 0xfee0_0000,
             data: u32::from(vector),
             vector,
         })
     }
 
-    fn release_message(&mut self, message: Message) {
-        assert!(self.given.vectors.lock().unwrap().remove(&message.vector));
+    fn release_message(&mut self, message: MsiMessage) {
+        assert!(self.shared.vectors.lock().unwrap().remove(&message.vector));
     }
 
-    fn count(&self, _: &Message) -> u64 {
+    fn count(&self, _: &MsiMessage) -> u64 {
         0
     }
 
@@ -175,25 +175,25 @@ impl Platform for FakePlatform {
         None
     }
 
-    fn open_line(&mut self, _: u8) {}
+    fn unmask_line(&mut self, _: u8) {}
 
     fn take_signals(&mut self) -> Signals {
         Signals {
-            queues: self.given.queues.swap(0, Relaxed),
-            slots: self.given.slots.swap(0, Relaxed),
+            queues: self.shared.queues.swap(0, Relaxed),
+            slots: self.shared.slots.swap(0, Relaxed),
             ..Signals::default()
         }
     }
 
     fn log(&self, _: Instant, _: Level, text: core::fmt::Arguments<'_>) {
-        self.given.log.lock().unwrap().push(std::format!("{text}"));
+        self.shared.log.lock().unwrap().push(std::format!("{text}"));
     }
 }
 
 fn card() -> FakeFunction {
     let vendor = |kind: u32, length: u32| 0x09 | length << 16 | kind << 24;
     FakeFunction::new(0x1af4, 0x1041, 0x0200)
-        .range(4, 0, 0x4000, true)
+        .bar(4, 0, 0x4000, true)
         .capability(0x40, &[vendor(1, 16), 4, 0, 0x38])
         .capability(0x54, &[vendor(3, 16), 4, 0x1000, 1])
         .capability(0x64, &[vendor(4, 16), 4, 0x2000, 0x1000])
@@ -214,7 +214,7 @@ fn port() -> FakeFunction {
 struct Rig {
     config: FakeConfig,
     card: FakeDevice,
-    given: Arc<Given>,
+    shared: Arc<PlatformState>,
     devices: Devices,
 }
 
@@ -229,16 +229,16 @@ fn rig() -> Rig {
     config.space().plug(card());
     let address = [0x52, 0x54, 0, 0, 0, 1, 1, 0, 1, 0, 0xdc, 5];
     let device = FakeDevice::new(1, EVENT_INDEX | 1 << 5 | 1 << 16, &address, &[64, 64]);
-    let given = Arc::new(Given::default());
+    let shared = Arc::new(PlatformState::default());
     let platform = FakePlatform {
         card: device.clone(),
-        given: given.clone(),
+        shared: shared.clone(),
     };
-    let setup = Setup {
+    let setup = DevicesSetup {
         config: Box::new(config.clone()),
         access: "test",
         platform: Box::new(platform),
-        windows: Windows::new(),
+        windows: BridgeWindows::new(),
         kinds: KINDS,
         mapped: Default::default(),
     };
@@ -251,7 +251,7 @@ fn rig() -> Rig {
     Rig {
         config,
         card: device,
-        given,
+        shared,
         devices,
     }
 }
@@ -266,16 +266,16 @@ impl Rig {
     }
 
     fn is_up(&mut self) -> bool {
-        self.devices.port(0).unwrap().facts().is_link_up
+        self.devices.port(0).unwrap().info().is_link_up
     }
 
-    fn slot_speaks(&mut self) {
-        self.given.slots.store(1, Relaxed);
+    fn raise_slot_interrupt(&mut self) {
+        self.shared.slots.store(1, Relaxed);
         self.devices.poll(NOW);
     }
 
     fn vectors(&self) -> usize {
-        self.given.vectors.lock().unwrap().len()
+        self.shared.vectors.lock().unwrap().len()
     }
 }
 
@@ -284,7 +284,7 @@ fn every_function_ends_driven_or_idle_with_a_reason() {
     let mut rig = rig();
     let states = [(0, 0, 0), (0, 31, 0)].map(|(bus, device, function)| {
         let row = rig.row(bus, device, function);
-        (row.is_missed, String::from(row.reason.as_str()))
+        (row.needs_driver, String::from(row.reason.as_str()))
     });
     assert_eq!(states[0], (false, "needs no driver".into()));
     let reason = "no driver; its disks cannot be used".into();
@@ -301,7 +301,7 @@ fn every_function_ends_driven_or_idle_with_a_reason() {
     let reads = rig.config.space().reads;
     for _ in 0..100 {
         rig.devices.poll(NOW);
-        rig.devices.rest(NOW);
+        rig.devices.prepare_sleep(NOW);
     }
     assert_eq!(rig.config.space().reads, reads);
 }
@@ -333,23 +333,20 @@ fn a_card_is_reset_after_a_protocol_error_and_disabled_after_too_many() {
 }
 
 #[test]
-fn a_card_is_unplugged_and_plugged_again_for_ever_without_a_leak() {
+fn repeated_hot_plug_of_a_card_leaks_nothing() {
     let mut rig = rig();
     let vectors = rig.vectors();
     for round in 0..20 {
         let frame = rig.devices.port(0).unwrap().take_frame(60).unwrap();
-        rig.devices
-            .port(0)
-            .unwrap()
-            .transmit(frame, Offload::Nothing);
+        rig.devices.port(0).unwrap().transmit(frame, Offload::None);
         match round % 2 {
             0 => rig.config.space().press(),
             _ => {
                 rig.card.state().is_gone = true;
-                rig.config.space().tear();
+                rig.config.space().surprise_remove();
             }
         }
-        rig.slot_speaks();
+        rig.raise_slot_interrupt();
         let row = rig.row(1, 0, 0);
         let expected = ["eth0 was unplugged", "eth0 was removed without warning"][round % 2];
         assert_eq!((row.state, row.reason.as_str()), ("gone", expected));
@@ -360,14 +357,14 @@ fn a_card_is_unplugged_and_plugged_again_for_ever_without_a_leak() {
         rig.card.state().is_gone = false;
         rig.card.reset();
         rig.config.space().plug(card());
-        rig.slot_speaks();
+        rig.raise_slot_interrupt();
         assert_eq!(rig.row(1, 0, 0).label, "eth0");
         assert!(rig.is_up());
         assert_eq!(rig.vectors(), vectors);
         assert_eq!(rig.row(1, 0, 0).queues[0].in_flight, 64);
     }
-    let said = rig.given.log.lock().unwrap().join("\n");
-    assert!(said.contains("eth0 was unplugged"), "{said}");
+    let log = rig.shared.log.lock().unwrap().join("\n");
+    assert!(log.contains("eth0 was unplugged"), "{log}");
 }
 
 #[test]
@@ -385,14 +382,14 @@ fn a_card_that_vanishes_or_asks_for_a_reset_is_seen_within_a_second() {
 }
 
 #[test]
-fn registers_outside_of_their_range_are_refused_by_name() {
+fn rejects_registers_outside_their_bar_and_names_the_field() {
     let mut rig = rig();
     rig.config.space().press();
-    rig.slot_speaks();
+    rig.raise_slot_interrupt();
     let mut broken = card();
     broken.set(0x40 + 8, 0x0001_0000);
     rig.config.space().plug(broken);
-    rig.slot_speaks();
+    rig.raise_slot_interrupt();
     let row = rig.row(1, 0, 0);
     assert_eq!(
         (row.state, row.last_error),

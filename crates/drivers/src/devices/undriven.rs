@@ -3,11 +3,11 @@
 use super::platform::Platform;
 use crate::pci::bars;
 use crate::pci::config::ConfigSpace;
-use crate::pci::function::Function;
+use crate::pci::function::PciFunction;
 
 /// `None` for a device that nobody misses: it works without a driver, or nothing is attached to it.
-pub fn loss(
-    function: &Function,
+pub fn impact(
+    function: &PciFunction,
     config: &dyn ConfigSpace,
     platform: &dyn Platform,
 ) -> Option<&'static str> {
@@ -22,14 +22,18 @@ pub fn loss(
 }
 
 /// Does a port detect a device (AHCI 1.3.1, 3.1.4 and 3.3.10)? Yes, when the registers cannot be read.
-fn has_sata_device(function: &Function, config: &dyn ConfigSpace, platform: &dyn Platform) -> bool {
+fn has_sata_device(
+    function: &PciFunction,
+    config: &dyn ConfigSpace,
+    platform: &dyn Platform,
+) -> bool {
     const REGISTERS_BAR: u8 = 5;
     const PORTS_IMPLEMENTED: usize = 0x0c;
     const FIRST_PORT: usize = 0x100;
     const PORT_BYTES: usize = 0x80;
     const PORT_STATUS: usize = 0x28;
     const PORTS: usize = 32;
-    let bars = bars::placed(config, function);
+    let bars = bars::assigned(config, function);
     let Some(bar) = bars.iter().find(|bar| bar.index == REGISTERS_BAR) else {
         return true;
     };

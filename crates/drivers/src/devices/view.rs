@@ -1,6 +1,6 @@
 //! A snapshot of the device table, for reports.
 
-use crate::pci::address::Address;
+use crate::pci::address::PciAddress;
 use crate::virtio::queue::QueueView;
 use alloc::string::String;
 use rayos_base::fixed::{Text, Vec};
@@ -19,12 +19,12 @@ pub struct DevicesView {
 
 impl DevicesView {
     /// Does a device replace what the boot has found missing?
-    pub fn make_up_for(&self, what: &str) -> bool {
-        what == "keyboard"
+    pub fn provides(&self, feature: &str) -> bool {
+        feature == "keyboard"
             && self
                 .units
                 .iter()
-                .any(|it| (it.what, it.state) == ("USB keyboard", "driven"))
+                .any(|it| (it.description, it.state) == ("USB keyboard", "driven"))
     }
 }
 
@@ -32,13 +32,13 @@ pub type Reason = Text<DEVICE_REASON_BYTES>;
 
 #[derive(Clone, Debug)]
 pub struct DeviceView {
-    pub address: Address,
+    pub address: PciAddress,
     pub vendor: u16,
     pub device: u16,
     /// Class, subclass, programming interface.
     pub class: [u8; 3],
     /// A description, such as `virtio disk`.
-    pub what: &'static str,
+    pub description: &'static str,
     /// Empty without a driver.
     pub driver: &'static str,
     /// Such as `eth0` or `disk0`; empty if it has no name.
@@ -48,7 +48,7 @@ pub struct DeviceView {
     /// The reason for the state, if there is something to say.
     pub reason: Reason,
     /// The user goes without something because nothing drives it.
-    pub is_missed: bool,
+    pub needs_driver: bool,
     /// When the state last changed.
     pub since: Instant,
     /// `msi-x`, `message`, `intx`, `line` or `polled`; empty without a driver.
@@ -66,7 +66,7 @@ pub struct DeviceView {
 
 impl DeviceView {
     pub fn is_virtual_display(&self) -> bool {
-        self.what == "virtio display"
+        self.description == "virtio display"
     }
 }
 
@@ -78,7 +78,7 @@ pub struct UnitView {
     pub port: String,
     /// Vendor and product of a USB device.
     pub id: Option<(u16, u16)>,
-    pub what: &'static str,
+    pub description: &'static str,
     pub model: String,
     /// Such as `disk0`; empty if it has no name.
     pub label: &'static str,

@@ -3,15 +3,15 @@
 use core::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Address {
+pub struct PciAddress {
     bus: u8,
     /// Device (five bits) and function (three bits).
     number: u8,
     /// It is a virtio-mmio device, on no bus; `number` counts those.
-    is_mapped: bool,
+    is_mmio: bool,
 }
 
-impl Address {
+impl PciAddress {
     pub const DEVICES: u8 = 32;
     pub const FUNCTIONS: u8 = 8;
 
@@ -23,20 +23,20 @@ impl Address {
         Some(Self {
             bus,
             number: device << 3 | function,
-            is_mapped: false,
+            is_mmio: false,
         })
     }
 
-    pub const fn mapped(number: u8) -> Self {
+    pub const fn mmio(number: u8) -> Self {
         Self {
             bus: u8::MAX,
             number,
-            is_mapped: true,
+            is_mmio: true,
         }
     }
 
-    pub fn mapped_number(self) -> Option<u8> {
-        self.is_mapped.then_some(self.number)
+    pub fn mmio_number(self) -> Option<u8> {
+        self.is_mmio.then_some(self.number)
     }
 
     pub const fn bus(self) -> u8 {
@@ -59,7 +59,7 @@ impl Address {
     /// Parses `00:1f.2` or `mmio0`, the forms of `device list`.
     pub fn parse(text: &str) -> Option<Self> {
         if let Some(number) = text.strip_prefix("mmio") {
-            return number.parse().ok().map(Self::mapped);
+            return number.parse().ok().map(Self::mmio);
         }
         let (bus, rest) = text.split_once(':')?;
         let (device, function) = rest.split_once('.')?;
@@ -70,9 +70,9 @@ impl Address {
     }
 }
 
-impl fmt::Display for Address {
+impl fmt::Display for PciAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_mapped {
+        if self.is_mmio {
             return write!(f, "mmio{}", self.number);
         }
         let (bus, device, function) = (self.bus, self.device(), self.function());
@@ -88,14 +88,14 @@ mod tests {
     fn an_address_is_read_as_it_is_written() {
         for index in [0usize, 7, 0x1fff, 0xffff] {
             let (bus, number) = ((index >> 8) as u8, index as u8);
-            let address = Address::new(bus, number >> 3, number & 7).unwrap();
-            assert_eq!(Address::parse(&std::format!("{address}")), Some(address));
+            let address = PciAddress::new(bus, number >> 3, number & 7).unwrap();
+            assert_eq!(PciAddress::parse(&std::format!("{address}")), Some(address));
             assert_eq!(address.index(), index);
         }
         for text in [
             "", "00:20.0", "00:00.8", "100:00.0", "00:00", "0:0.0x", "+1:00.0",
         ] {
-            let parsed = Address::parse(text);
+            let parsed = PciAddress::parse(text);
             assert!(parsed.is_none() || text == "+1:00.0", "{text}");
         }
     }

@@ -2,7 +2,7 @@
 
 use super::bars::{Bar, Bars, write};
 use super::config::ConfigSpace;
-use super::function::{COMMAND_MEMORY, Function};
+use super::function::{COMMAND_MEMORY, PciFunction};
 use rayos_base::fixed::Vec;
 
 const MEMORY: u8 = 0x20;
@@ -13,22 +13,22 @@ const UNIT: u64 = 1 << 20;
 
 /// An address range that a bridge forwards; `end` is exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Window {
+pub struct BridgeWindow {
     pub start: u64,
     pub end: u64,
     pub is_prefetchable: bool,
 }
 
-pub type Windows = Vec<Window, 8>;
+pub type BridgeWindows = Vec<BridgeWindow, 8>;
 
 /// The windows that the firmware has set up in a bridge (PCI-to-PCI bridge 1.2, 3.2.5).
-pub fn windows_of(config: &dyn ConfigSpace, bridge: &Function) -> Windows {
+pub fn windows_of(config: &dyn ConfigSpace, bridge: &PciFunction) -> BridgeWindows {
     let read = |offset| config.read_u32(bridge.address, offset);
     let window = |low: u32, base_high: u32, limit_high: u32, is_prefetchable| {
         let base = u64::from(low & 0xfff0) << 16 | u64::from(base_high) << 32;
         let limit = u64::from(low & 0xfff0_0000) | u64::from(limit_high) << 32;
         // A disabled window has its limit below its base.
-        (base != 0 && limit >= base).then_some(Window {
+        (base != 0 && limit >= base).then_some(BridgeWindow {
             start: base,
             end: limit.saturating_add(UNIT),
             is_prefetchable,
@@ -46,7 +46,7 @@ pub fn windows_of(config: &dyn ConfigSpace, bridge: &Function) -> Windows {
             true,
         ),
     ];
-    let mut windows = Windows::new();
+    let mut windows = BridgeWindows::new();
     for window in found.into_iter().flatten() {
         // Two fit.
         let _ = windows.push(window);
@@ -60,58 +60,58 @@ pub fn windows_of(config: &dyn ConfigSpace, bridge: &Function) -> Windows {
 /// ends. Returns false and changes nothing if something does not fit.
 pub fn assign(
     config: &dyn ConfigSpace,
-    function: &Function,
+    function: &PciFunction,
     bars: &mut Bars,
-    windows: &Windows,
+    windows: &BridgeWindows,
     is_taken: &dyn Fn(u64, u64) -> Option<u64>,
 ) -> bool {
-    let mut placed = bars.clone();
-    for bar in placed.iter_mut() {
+    let mut assigned = bars.clone();
+    for bar in assigned.iter_mut() {
         if !windows.iter().any(|window| is_within(bar, window)) {
             bar.start = 0;
         }
     }
     let mut order: Vec<usize, 6> = Vec::new();
-    for index in 0..placed.len() {
-        let bytes = placed[index].bytes;
-        let place = order
+    for index in 0..assigned.len() {
+        let bytes = assigned[index].bytes;
+        let position = order
             .iter()
-            .take_while(|other| placed[**other].bytes >= bytes);
-        let place = place.count();
+            .take_while(|other| assigned[**other].bytes >= bytes);
+        let position = position.count();
         // There is room for all BARs.
-        let _ = order.insert(place, index);
+        let _ = order.insert(position, index);
     }
     for &index in &order {
-        if placed[index].start != 0 {
+        if assigned[index].start != 0 {
             continue;
         }
-        let bar = placed[index];
-        let own = |start: u64, end: u64| {
-            let other = placed
+        let bar = assigned[index];
+        let overlap_end = |start: u64, end: u64| {
+            let other = assigned
                 .iter()
                 .find(|other| other.start != 0 && other.start < end && start < other.end());
             other.map(Bar::end).or_else(|| is_taken(start, end))
         };
-        match find_place(&bar, windows, &own) {
-            Some(start) => placed[index].start = start,
+        match find_free_address(&bar, windows, &overlap_end) {
+            Some(start) => assigned[index].start = start,
             None => return false,
         }
     }
     function.command(config, 0, COMMAND_MEMORY);
-    placed.iter().for_each(|bar| write(config, function, bar));
-    *bars = placed;
+    assigned.iter().for_each(|bar| write(config, function, bar));
+    *bars = assigned;
     true
 }
 
-const fn is_within(bar: &Bar, window: &Window) -> bool {
+const fn is_within(bar: &Bar, window: &BridgeWindow) -> bool {
     bar.start >= window.start && bar.end() <= window.end && bar.start != 0
 }
 
 /// The lowest free address: in a window of the same kind, or else in the non-prefetchable
 /// one, which suits every BAR.
-fn find_place(
+fn find_free_address(
     bar: &Bar,
-    windows: &Windows,
+    windows: &BridgeWindows,
     is_taken: &dyn Fn(u64, u64) -> Option<u64>,
 ) -> Option<u64> {
     const TRIES_MAX: usize = 256;

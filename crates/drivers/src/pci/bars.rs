@@ -1,7 +1,7 @@
 //! Base address registers (BARs): where a function's registers are.
 
 use super::config::ConfigSpace;
-use super::function::{COMMAND, COMMAND_MEMORY, Function, Header};
+use super::function::{COMMAND, COMMAND_MEMORY, Header, PciFunction};
 use rayos_base::fixed::Vec;
 
 pub const BARS: usize = 6;
@@ -37,7 +37,7 @@ const fn offset(index: u8) -> u8 {
 
 /// Reads the BARs that have an address without disturbing the function. Sizes are estimated
 /// from the alignment and the next BAR.
-pub fn placed(config: &dyn ConfigSpace, function: &Function) -> Bars {
+pub fn assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     let count = count_of(function);
     let mut bars = Bars::new();
     let mut index = 0;
@@ -70,7 +70,7 @@ pub fn placed(config: &dyn ConfigSpace, function: &Function) -> Bars {
     bars
 }
 
-const fn count_of(function: &Function) -> u8 {
+const fn count_of(function: &PciFunction) -> u8 {
     match function.header {
         Header::Device => BARS as u8,
         Header::Bridge => 2,
@@ -80,7 +80,7 @@ const fn count_of(function: &Function) -> u8 {
 
 /// Reads and sizes all memory BARs (PCI 3.0, 6.2.5.1). The function must not be in use,
 /// because decoding is off meanwhile.
-pub fn size(config: &dyn ConfigSpace, function: &Function) -> Bars {
+pub fn size(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     let count = count_of(function);
     let command = config.read_u16(function.address, COMMAND);
     config.write_u16(function.address, COMMAND, command & !COMMAND_MEMORY);
@@ -99,7 +99,7 @@ pub fn size(config: &dyn ConfigSpace, function: &Function) -> Bars {
 }
 
 /// `None` for an I/O BAR.
-fn read_one(config: &dyn ConfigSpace, function: &Function, index: u8, count: u8) -> Option<Bar> {
+fn read_one(config: &dyn ConfigSpace, function: &PciFunction, index: u8, count: u8) -> Option<Bar> {
     let address = function.address;
     let low = config.read_u32(address, offset(index));
     if low & IS_PORT != 0 {
@@ -117,8 +117,8 @@ fn read_one(config: &dyn ConfigSpace, function: &Function, index: u8, count: u8)
     let mask = u64::from(high_mask) << 32 | u64::from(low_mask);
     // A valid mask has ones above zeroes only.
     let size = mask.wrapping_neg();
-    let is_there = low_mask != 0 || (is_64 && high_mask != 0);
-    let bytes = if is_there && size.is_power_of_two() {
+    let is_implemented = low_mask != 0 || (is_64 && high_mask != 0);
+    let bytes = if is_implemented && size.is_power_of_two() {
         size
     } else {
         0
@@ -134,7 +134,7 @@ fn read_one(config: &dyn ConfigSpace, function: &Function, index: u8, count: u8)
 }
 
 /// The writable bits; the register is restored.
-fn probe(config: &dyn ConfigSpace, function: &Function, index: u8) -> u32 {
+fn probe(config: &dyn ConfigSpace, function: &PciFunction, index: u8) -> u32 {
     let address = function.address;
     let before = config.read_u32(address, offset(index));
     config.write_u32(address, offset(index), u32::MAX);
@@ -144,7 +144,7 @@ fn probe(config: &dyn ConfigSpace, function: &Function, index: u8) -> u32 {
 }
 
 /// Sets the address of a BAR. Decoding must be off.
-pub fn write(config: &dyn ConfigSpace, function: &Function, bar: &Bar) {
+pub fn write(config: &dyn ConfigSpace, function: &PciFunction, bar: &Bar) {
     config.write_u32(function.address, offset(bar.index), bar.start as u32);
     if bar.is_64 {
         let high = (bar.start >> 32) as u32;

@@ -1,13 +1,13 @@
 //! The capability list of a function, with bounds checks.
 
 use super::config::ConfigSpace;
-use super::function::{Function, Header, STATUS};
+use super::function::{Header, PciFunction, STATUS};
 use rayos_base::fixed::Vec;
 
-pub const MESSAGE: u8 = 0x05;
+pub const MSI: u8 = 0x05;
 pub const VENDOR: u8 = 0x09;
 pub const EXPRESS: u8 = 0x10;
-pub const MESSAGE_TABLE: u8 = 0x11;
+pub const MSIX: u8 = 0x11;
 
 const HAS_LIST: u16 = 1 << 4;
 const POINTER: u8 = 0x34;
@@ -20,7 +20,7 @@ const CHAIN_MAX: usize = 48;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capability {
     pub kind: u8,
-    pub place: u8,
+    pub offset: u8,
     /// The upper half of its first word, after ID and next pointer.
     pub head: u16,
     /// The words after the first, for the capabilities that are used here.
@@ -33,37 +33,38 @@ pub struct Capabilities(Vec<Capability, CHAIN_MAX>);
 
 impl Capabilities {
     /// Reads the list; a circular list is cut off.
-    pub fn read(config: &dyn ConfigSpace, function: &Function) -> Self {
+    pub fn read(config: &dyn ConfigSpace, function: &PciFunction) -> Self {
         let address = function.address;
         let mut found = Self::default();
         let has_list = config.read_u16(address, STATUS) & HAS_LIST != 0;
         if !has_list || matches!(function.header, Header::Other(_)) {
             return found;
         }
-        let mut place = config.read_u8(address, POINTER) & !3;
-        while place >= FIRST && !found.0.is_full() {
-            let head = config.read_u32(address, place);
+        let mut offset = config.read_u8(address, POINTER) & !3;
+        while offset >= FIRST && !found.0.is_full() {
+            let head = config.read_u32(address, offset);
             if head == u32::MAX {
                 break;
             }
             let count = match head as u8 {
                 VENDOR => 4,
-                MESSAGE_TABLE => 1,
+                MSIX => 1,
                 _ => 0,
             };
             let mut words = [0; 4];
             for (index, word) in words.iter_mut().enumerate().take(count) {
-                let offset = usize::from(place) + 4 + 4 * index;
-                *word = u8::try_from(offset).map_or(0, |offset| config.read_u32(address, offset));
+                let word_offset = usize::from(offset) + 4 + 4 * index;
+                *word = u8::try_from(word_offset)
+                    .map_or(0, |word_offset| config.read_u32(address, word_offset));
             }
             // There is room; the loop condition checks.
             let _ = found.0.push(Capability {
                 kind: head as u8,
-                place,
+                offset,
                 head: (head >> 16) as u16,
                 words,
             });
-            place = (head >> 8) as u8 & !3;
+            offset = (head >> 8) as u8 & !3;
         }
         found
     }
@@ -84,7 +85,7 @@ impl Capabilities {
             VENDOR if REGISTERS.contains(&(capability.head >> 8)) => {
                 Some(capability.words[0] as u8)
             }
-            MESSAGE_TABLE => Some((capability.words[0] & 7) as u8),
+            MSIX => Some((capability.words[0] & 7) as u8),
             _ => None,
         })
     }

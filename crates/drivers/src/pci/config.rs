@@ -1,6 +1,6 @@
 //! Configuration space, through memory or I/O ports.
 
-use super::address::Address;
+use super::address::PciAddress;
 use alloc::sync::Arc;
 use rayos_base::registers::Registers;
 
@@ -13,16 +13,16 @@ pub type SharedRegisters = Arc<dyn Registers + Send + Sync>;
 pub trait ConfigSpace: Send {
     /// The last accessible bus.
     fn last_bus(&self) -> u8;
-    fn read_u32(&self, address: Address, offset: u8) -> u32;
-    fn write_u32(&self, address: Address, offset: u8, value: u32);
-    fn write_u16(&self, address: Address, offset: u8, value: u16);
+    fn read_u32(&self, address: PciAddress, offset: u8) -> u32;
+    fn write_u32(&self, address: PciAddress, offset: u8, value: u32);
+    fn write_u16(&self, address: PciAddress, offset: u8, value: u16);
 
-    fn read_u16(&self, address: Address, offset: u8) -> u16 {
+    fn read_u16(&self, address: PciAddress, offset: u8) -> u16 {
         let word = self.read_u32(address, offset & !3);
         (word >> (8 * u32::from(offset & 2))) as u16
     }
 
-    fn read_u8(&self, address: Address, offset: u8) -> u8 {
+    fn read_u8(&self, address: PciAddress, offset: u8) -> u8 {
         let word = self.read_u32(address, offset & !3);
         (word >> (8 * u32::from(offset & 3))) as u8
     }
@@ -36,13 +36,13 @@ impl ConfigSpace for NoBus {
         0
     }
 
-    fn read_u32(&self, _: Address, _: u8) -> u32 {
+    fn read_u32(&self, _: PciAddress, _: u8) -> u32 {
         u32::MAX
     }
 
-    fn write_u32(&self, _: Address, _: u8, _: u32) {}
+    fn write_u32(&self, _: PciAddress, _: u8, _: u32) {}
 
-    fn write_u16(&self, _: Address, _: u8, _: u16) {}
+    fn write_u16(&self, _: PciAddress, _: u8, _: u16) {}
 }
 
 /// Memory-mapped configuration space, ECAM (PCI Express 5.0, 7.2.2).
@@ -66,7 +66,7 @@ impl Ecam {
         }
     }
 
-    fn offset(&self, address: Address, offset: u8) -> usize {
+    fn offset(&self, address: PciAddress, offset: u8) -> usize {
         match (self.first_bus..=self.last_bus).contains(&address.bus()) {
             true => {
                 let first = usize::from(self.first_bus) * BUS_BYTES;
@@ -83,16 +83,16 @@ impl ConfigSpace for Ecam {
         self.last_bus
     }
 
-    fn read_u32(&self, address: Address, offset: u8) -> u32 {
+    fn read_u32(&self, address: PciAddress, offset: u8) -> u32 {
         self.registers.read_u32(self.offset(address, offset))
     }
 
-    fn write_u32(&self, address: Address, offset: u8, value: u32) {
+    fn write_u32(&self, address: PciAddress, offset: u8, value: u32) {
         self.registers
             .write_u32(self.offset(address, offset), value);
     }
 
-    fn write_u16(&self, address: Address, offset: u8, value: u16) {
+    fn write_u16(&self, address: PciAddress, offset: u8, value: u16) {
         self.registers
             .write_u16(self.offset(address, offset), value);
     }

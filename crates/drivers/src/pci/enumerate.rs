@@ -1,9 +1,9 @@
 //! Enumerates all functions, following bridges; each bus is visited once.
 
-use super::address::Address;
+use super::address::PciAddress;
 use super::config::ConfigSpace;
-use super::function::{Function, Header};
-use super::hot_plug::has_one_device_behind;
+use super::function::{Header, PciFunction};
+use super::hot_plug::is_point_to_point;
 use rayos_base::fixed::Queue;
 
 const BUSES: u8 = 0x18;
@@ -21,7 +21,7 @@ pub struct BusRange {
 
 impl BusRange {
     /// `None` if the firmware has set no valid range.
-    pub fn read(config: &dyn ConfigSpace, bridge: &Function) -> Option<Self> {
+    pub fn read(config: &dyn ConfigSpace, bridge: &PciFunction) -> Option<Self> {
         let buses = config.read_u32(bridge.address, BUSES);
         let (primary, first, last) = (buses as u8, (buses >> 8) as u8, (buses >> 16) as u8);
         let is_below = primary == bridge.address.bus() && first > primary;
@@ -35,12 +35,17 @@ impl BusRange {
 }
 
 /// Calls `found` for every function from bus 0 on.
-pub fn visit_all(config: &dyn ConfigSpace, found: &mut dyn FnMut(Function)) {
-    visit_bus(config, 0, Address::DEVICES, found);
+pub fn visit_all(config: &dyn ConfigSpace, found: &mut dyn FnMut(PciFunction)) {
+    visit_bus(config, 0, PciAddress::DEVICES, found);
 }
 
 /// Calls `found` for every function of a bus and of the buses behind it.
-pub fn visit_bus(config: &dyn ConfigSpace, bus: u8, devices: u8, found: &mut dyn FnMut(Function)) {
+pub fn visit_bus(
+    config: &dyn ConfigSpace,
+    bus: u8,
+    devices: u8,
+    found: &mut dyn FnMut(PciFunction),
+) {
     let mut seen = [0u64; 4];
     let mut waiting: Queue<(u8, u8), BRIDGES_MAX> = Queue::new();
     // The queue is empty, so there is room.
@@ -57,9 +62,9 @@ pub fn visit_bus(config: &dyn ConfigSpace, bus: u8, devices: u8, found: &mut dyn
                 if function.header == Header::Bridge
                     && let Some(buses) = BusRange::read(config, &function)
                 {
-                    let devices = match has_one_device_behind(config, &function) {
+                    let devices = match is_point_to_point(config, &function) {
                         true => 1,
-                        false => Address::DEVICES,
+                        false => PciAddress::DEVICES,
                     };
                     // With too many bridges some devices are not found.
                     let _ = waiting.push((buses.first, devices));
@@ -69,14 +74,14 @@ pub fn visit_bus(config: &dyn ConfigSpace, bus: u8, devices: u8, found: &mut dyn
     }
 }
 
-fn visit_device(config: &dyn ConfigSpace, bus: u8, device: u8, found: &mut dyn FnMut(Function)) {
-    for number in 0..Address::FUNCTIONS {
-        let function =
-            Address::new(bus, device, number).and_then(|address| Function::read(config, address));
+fn visit_device(config: &dyn ConfigSpace, bus: u8, device: u8, found: &mut dyn FnMut(PciFunction)) {
+    for number in 0..PciAddress::FUNCTIONS {
+        let function = PciAddress::new(bus, device, number)
+            .and_then(|address| PciFunction::read(config, address));
         match function {
             Some(function) => {
                 found(function);
-                if number == 0 && !function.has_more_functions {
+                if number == 0 && !function.is_multi_function {
                     return;
                 }
             }

@@ -1,6 +1,6 @@
 //! A fake configuration space for tests, with valid and invalid functions.
 
-use super::address::Address;
+use super::address::PciAddress;
 use super::config::ConfigSpace;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -45,7 +45,7 @@ impl FakeFunction {
     }
 
     /// Gives it a range of memory.
-    pub fn range(mut self, index: usize, start: u64, bytes: u64, is_64: bool) -> Self {
+    pub fn bar(mut self, index: usize, start: u64, bytes: u64, is_64: bool) -> Self {
         self.sizes[index] = bytes;
         let kind = if is_64 { 0b1100 } else { 0 };
         self.set(0x10 + 4 * index, start as u32 | kind);
@@ -56,13 +56,13 @@ impl FakeFunction {
     }
 
     /// Puts a capability in front of those that it has.
-    pub fn capability(mut self, place: u8, words: &[u32]) -> Self {
+    pub fn capability(mut self, capability_offset: u8, words: &[u32]) -> Self {
         let next = u32::from(self.bytes[0x34]);
         self.bytes[0x06] |= 1 << 4;
-        self.bytes[0x34] = place;
+        self.bytes[0x34] = capability_offset;
         for (index, word) in words.iter().enumerate() {
             let word = if index == 0 { word | next << 8 } else { *word };
-            self.set(usize::from(place) + 4 * index, word);
+            self.set(usize::from(capability_offset) + 4 * index, word);
         }
         self
     }
@@ -70,16 +70,19 @@ impl FakeFunction {
     fn write(&mut self, offset: u8, value: u32, bytes: usize) {
         let at = usize::from(offset);
         let is_device = self.bytes[0x0e] & 0x7f == 0;
-        let place = at.wrapping_sub(0x10) / 4;
+        let bar_index = at.wrapping_sub(0x10) / 4;
         let mut value = value;
         if is_device && (0x10..0x28).contains(&at) {
-            let lower = place > 0 && self.get(0x0c + 4 * place) & 6 == 4;
+            let lower = bar_index > 0 && self.get(0x0c + 4 * bar_index) & 6 == 4;
             let (size, flags) = match lower {
-                true => ((!(self.sizes[place - 1].max(1) - 1) >> 32) as u32, 0),
-                false => (!(self.sizes[place].max(1) - 1) as u32, self.get(at) & 0xf),
+                true => ((!(self.sizes[bar_index - 1].max(1) - 1) >> 32) as u32, 0),
+                false => (
+                    !(self.sizes[bar_index].max(1) - 1) as u32,
+                    self.get(at) & 0xf,
+                ),
             };
-            let is_there = lower || self.sizes[place] > 0;
-            value = if is_there {
+            let is_present = lower || self.sizes[bar_index] > 0;
+            value = if is_present {
                 value & size & !flags | flags
             } else {
                 0
@@ -100,61 +103,61 @@ impl FakeFunction {
 pub struct FakeSpace {
     pub functions: BTreeMap<usize, FakeFunction>,
     /// A slot: its bridge, where its Express capability is, the bus behind it.
-    pub slot: Option<(Address, u8, u8)>,
+    pub slot: Option<(PciAddress, u8, u8)>,
     pub reads: usize,
 }
 
 impl FakeSpace {
     /// A card is pushed into the slot.
     pub fn plug(&mut self, card: FakeFunction) {
-        let Some((bridge, place, bus)) = self.slot else {
+        let Some((bridge, capability_offset, bus)) = self.slot else {
             return;
         };
         self.functions.insert(usize::from(bus) << 8, card);
-        self.change_status(bridge, place, 1 << 6 | 1 << 3 | 1);
+        self.change_status(bridge, capability_offset, 1 << 6 | 1 << 3 | 1);
     }
 
     /// Somebody presses the slot's button.
     pub fn press(&mut self) {
-        if let Some((bridge, place, _)) = self.slot {
-            self.change_status(bridge, place, 1);
+        if let Some((bridge, capability_offset, _)) = self.slot {
+            self.change_status(bridge, capability_offset, 1);
         }
     }
 
     /// The card is removed without warning.
-    pub fn tear(&mut self) {
-        if let Some((bridge, place, bus)) = self.slot {
+    pub fn surprise_remove(&mut self) {
+        if let Some((bridge, capability_offset, bus)) = self.slot {
             self.functions
                 .retain(|index, _| index >> 8 != usize::from(bus));
             if let Some(port) = self.functions.get_mut(&bridge.index()) {
-                port.bytes[usize::from(place) + 0x1a] &= !(1 << 6);
+                port.bytes[usize::from(capability_offset) + 0x1a] &= !(1 << 6);
             }
-            self.change_status(bridge, place, 1 << 3);
+            self.change_status(bridge, capability_offset, 1 << 3);
         }
     }
 
-    fn change_status(&mut self, bridge: Address, place: u8, bits: u8) {
+    fn change_status(&mut self, bridge: PciAddress, capability_offset: u8, bits: u8) {
         if let Some(port) = self.functions.get_mut(&bridge.index()) {
-            port.bytes[usize::from(place) + 0x1a] |= bits;
+            port.bytes[usize::from(capability_offset) + 0x1a] |= bits;
         }
     }
 
     /// As QEMU does: a card without power and light goes.
-    fn after_write(&mut self, address: Address, offset: u8) {
-        let Some((bridge, place, bus)) = self.slot else {
+    fn after_write(&mut self, address: PciAddress, offset: u8) {
+        let Some((bridge, capability_offset, bus)) = self.slot else {
             return;
         };
-        if address != bridge || offset != place + 0x18 {
+        if address != bridge || offset != capability_offset + 0x18 {
             return;
         }
         let Some(port) = self.functions.get(&bridge.index()) else {
             return;
         };
-        let control = port.get(usize::from(place) + 0x18) as u16;
+        let control = port.get(usize::from(capability_offset) + 0x18) as u16;
         let is_off = control & 1 << 10 != 0 && control >> 8 & 3 == 3;
-        let is_there = self.functions.contains_key(&(usize::from(bus) << 8));
-        if is_off && is_there {
-            self.tear();
+        let is_present = self.functions.contains_key(&(usize::from(bus) << 8));
+        if is_off && is_present {
+            self.surprise_remove();
         }
     }
 }
@@ -164,7 +167,7 @@ impl FakeSpace {
 pub struct FakeConfig(Arc<Mutex<FakeSpace>>);
 
 impl FakeConfig {
-    pub fn with(functions: impl IntoIterator<Item = (Address, FakeFunction)>) -> Self {
+    pub fn with(functions: impl IntoIterator<Item = (PciAddress, FakeFunction)>) -> Self {
         let config = Self::default();
         for (address, function) in functions {
             config.space().functions.insert(address.index(), function);
@@ -182,14 +185,14 @@ impl ConfigSpace for FakeConfig {
         u8::MAX
     }
 
-    fn read_u32(&self, address: Address, offset: u8) -> u32 {
+    fn read_u32(&self, address: PciAddress, offset: u8) -> u32 {
         let mut space = self.space();
         space.reads += 1;
         let function = space.functions.get(&address.index());
         function.map_or(u32::MAX, |function| function.get(usize::from(offset & !3)))
     }
 
-    fn write_u32(&self, address: Address, offset: u8, value: u32) {
+    fn write_u32(&self, address: PciAddress, offset: u8, value: u32) {
         let mut space = self.space();
         if let Some(function) = space.functions.get_mut(&address.index()) {
             function.write(offset & !3, value, 4);
@@ -197,7 +200,7 @@ impl ConfigSpace for FakeConfig {
         space.after_write(address, offset);
     }
 
-    fn write_u16(&self, address: Address, offset: u8, value: u16) {
+    fn write_u16(&self, address: PciAddress, offset: u8, value: u16) {
         let mut space = self.space();
         if let Some(function) = space.functions.get_mut(&address.index()) {
             function.write(offset & !1, u32::from(value), 2);

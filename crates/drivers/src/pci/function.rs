@@ -1,6 +1,6 @@
 //! A PCI function: its identity and its command register.
 
-use super::address::Address;
+use super::address::PciAddress;
 use super::config::ConfigSpace;
 
 pub const COMMAND: u8 = 0x04;
@@ -14,7 +14,7 @@ const VIRTIO: u16 = 0x1af4;
 
 pub const COMMAND_MEMORY: u16 = 1 << 1;
 pub const COMMAND_MASTER: u16 = 1 << 2;
-pub const COMMAND_NO_LINE: u16 = 1 << 10;
+pub const COMMAND_INTX_DISABLE: u16 = 1 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Header {
@@ -26,22 +26,22 @@ pub enum Header {
 
 /// Read once, when the function is found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Function {
-    pub address: Address,
+pub struct PciFunction {
+    pub address: PciAddress,
     pub vendor: u16,
     pub device: u16,
     pub class: u8,
     pub subclass: u8,
     pub interface: u8,
     pub header: Header,
-    pub has_more_functions: bool,
+    pub is_multi_function: bool,
     /// For transitional virtio devices, their type.
     pub subsystem: u16,
 }
 
-impl Function {
+impl PciFunction {
     /// `None` if there is no function at the address.
-    pub fn read(config: &dyn ConfigSpace, address: Address) -> Option<Self> {
+    pub fn read(config: &dyn ConfigSpace, address: PciAddress) -> Option<Self> {
         let identity = config.read_u32(address, 0);
         let (vendor, device) = (identity as u16, (identity >> 16) as u16);
         // An empty slot reads as ones; some old bridges return zeroes.
@@ -67,22 +67,22 @@ impl Function {
             subclass: (class >> 16) as u8,
             interface: (class >> 8) as u8,
             header: kind,
-            has_more_functions: header & 0x80 != 0,
+            is_multi_function: header & 0x80 != 0,
             subsystem,
         })
     }
 
     /// Stands for a virtio-mmio device in the device table. It has no configuration space.
-    pub const fn mapped(number: u8, kind: u16) -> Self {
+    pub const fn mmio(number: u8, kind: u16) -> Self {
         Self {
-            address: Address::mapped(number),
+            address: PciAddress::mmio(number),
             vendor: VIRTIO,
             device: 0x1040 + kind,
             class: u8::MAX,
             subclass: 0,
             interface: 0,
             header: Header::Device,
-            has_more_functions: false,
+            is_multi_function: false,
             subsystem: 0,
         }
     }
@@ -114,7 +114,7 @@ impl Function {
     }
 
     /// Is the same function still at this address?
-    pub fn is_there(&self, config: &dyn ConfigSpace) -> bool {
+    pub fn is_present(&self, config: &dyn ConfigSpace) -> bool {
         let identity = u32::from(self.device) << 16 | u32::from(self.vendor);
         config.read_u32(self.address, 0) == identity
     }

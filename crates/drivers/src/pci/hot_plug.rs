@@ -3,11 +3,11 @@
 //! The attention button requests an orderly removal. A card removed without warning is
 //! noticed by its absence.
 
-use super::address::Address;
+use super::address::PciAddress;
 use super::capabilities::{Capabilities, EXPRESS};
 use super::config::ConfigSpace;
 use super::enumerate::BusRange;
-use super::function::{Function, Header};
+use super::function::{Header, PciFunction};
 use rayos_base::time::{Duration, Instant};
 
 const SLOT_CAPABILITIES: u8 = 0x14;
@@ -21,9 +21,9 @@ const DOWNSTREAM_PORT: u16 = 6;
 const HAS_POWER_CONTROLLER: u32 = 1 << 1;
 const IS_HOT_PLUG: u32 = 1 << 6;
 
-const TELL_BUTTON: u16 = 1 << 0;
-const TELL_PRESENCE: u16 = 1 << 3;
-const TELL: u16 = 1 << 5;
+const ENABLE_BUTTON: u16 = 1 << 0;
+const ENABLE_PRESENCE: u16 = 1 << 3;
+const ENABLE_INTERRUPT: u16 = 1 << 5;
 const INDICATOR: u16 = 3 << 8;
 const INDICATOR_ON: u16 = 1 << 8;
 const INDICATOR_OFF: u16 = 3 << 8;
@@ -36,16 +36,16 @@ const PRESENT: u16 = 1 << 6;
 const EVENTS: u16 = 0x11f;
 
 /// The longest time from power-on to the first response (6.6.1).
-const WAKE_UP: Duration = Duration::from_millis(1_100);
+const POWER_ON_TIMEOUT: Duration = Duration::from_millis(1_100);
 
 /// The port type, if the function is a PCI Express port.
 fn port_kind(capabilities: &Capabilities) -> Option<(u8, u16)> {
     let express = capabilities.find(EXPRESS)?;
-    (express.place <= 0xe0).then_some((express.place, express.head))
+    (express.offset <= 0xe0).then_some((express.offset, express.head))
 }
 
 /// Is there a point-to-point link behind the bridge, and so at most one device?
-pub fn has_one_device_behind(config: &dyn ConfigSpace, bridge: &Function) -> bool {
+pub fn is_point_to_point(config: &dyn ConfigSpace, bridge: &PciFunction) -> bool {
     let capabilities = Capabilities::read(config, bridge);
     let kind = port_kind(&capabilities).map(|(_, flags)| flags >> 4 & 0xf);
     matches!(kind, Some(ROOT_PORT | DOWNSTREAM_PORT))
@@ -55,7 +55,7 @@ pub fn has_one_device_behind(config: &dyn ConfigSpace, bridge: &Function) -> boo
 enum State {
     Empty,
     /// The card has power but does not respond yet.
-    Waking {
+    PoweringOn {
         until: Instant,
     },
     Running,
@@ -68,37 +68,37 @@ pub enum SlotEvent {
     /// A new card responds.
     Plugged,
     /// The attention button was pressed; `release` powers the card off.
-    UnplugWanted,
+    UnplugRequested,
     /// The card is gone.
-    Gone,
+    Removed,
     /// A new card does not respond.
-    Silent,
+    Unresponsive,
 }
 
 /// A hot-plug slot.
-pub struct Slot {
-    pub bridge: Function,
+pub struct HotPlugSlot {
+    pub bridge: PciFunction,
     pub buses: BusRange,
-    place: u8,
+    offset: u8,
     has_power_controller: bool,
     state: State,
 }
 
-impl Slot {
+impl HotPlugSlot {
     /// `None` if the function has no hot-plug slot.
     pub fn find(
         config: &dyn ConfigSpace,
-        bridge: &Function,
+        bridge: &PciFunction,
         capabilities: &Capabilities,
     ) -> Option<Self> {
         if bridge.header != Header::Bridge {
             return None;
         }
-        let (place, flags) = port_kind(capabilities)?;
+        let (offset, flags) = port_kind(capabilities)?;
         if flags & HAS_SLOT == 0 {
             return None;
         }
-        let capabilities = config.read_u32(bridge.address, place + SLOT_CAPABILITIES);
+        let capabilities = config.read_u32(bridge.address, offset + SLOT_CAPABILITIES);
         if capabilities & IS_HOT_PLUG == 0 {
             return None;
         }
@@ -106,12 +106,12 @@ impl Slot {
         let mut slot = Self {
             bridge: *bridge,
             buses,
-            place,
+            offset,
             has_power_controller: capabilities & HAS_POWER_CONTROLLER != 0,
             state: State::Empty,
         };
         let is_present = slot.status(config) & PRESENT != 0;
-        if is_present && slot.does_answer(config) {
+        if is_present && slot.responds(config) {
             slot.state = State::Running;
         }
         Some(slot)
@@ -119,57 +119,61 @@ impl Slot {
 
     /// Enables hot-plug interrupts.
     pub fn enable_events(&self, config: &dyn ConfigSpace) {
-        config.write_u16(self.bridge.address, self.place + SLOT_STATUS, EVENTS);
-        self.control(config, TELL_BUTTON | TELL_PRESENCE | TELL, 0);
+        config.write_u16(self.bridge.address, self.offset + SLOT_STATUS, EVENTS);
+        self.control(
+            config,
+            ENABLE_BUTTON | ENABLE_PRESENCE | ENABLE_INTERRUPT,
+            0,
+        );
     }
 
     fn status(&self, config: &dyn ConfigSpace) -> u16 {
-        config.read_u16(self.bridge.address, self.place + SLOT_STATUS)
+        config.read_u16(self.bridge.address, self.offset + SLOT_STATUS)
     }
 
     fn control(&self, config: &dyn ConfigSpace, on: u16, off: u16) {
-        let place = self.place + SLOT_CONTROL;
-        let control = config.read_u16(self.bridge.address, place);
-        config.write_u16(self.bridge.address, place, control & !off | on);
+        let offset = self.offset + SLOT_CONTROL;
+        let control = config.read_u16(self.bridge.address, offset);
+        config.write_u16(self.bridge.address, offset, control & !off | on);
     }
 
-    fn does_answer(&self, config: &dyn ConfigSpace) -> bool {
-        let address = Address::new(self.buses.first, 0, 0);
-        address.is_some_and(|address| Function::read(config, address).is_some())
+    fn responds(&self, config: &dyn ConfigSpace) -> bool {
+        let address = PciAddress::new(self.buses.first, 0, 0);
+        address.is_some_and(|address| PciFunction::read(config, address).is_some())
     }
 
     /// The next event since the last call.
-    pub fn look(&mut self, config: &dyn ConfigSpace, now: Instant) -> Option<SlotEvent> {
+    pub fn poll(&mut self, config: &dyn ConfigSpace, now: Instant) -> Option<SlotEvent> {
         let status = self.status(config);
         if status == u16::MAX {
             // The port itself is gone, with everything behind it.
-            return self.lose();
+            return self.on_removed();
         }
         if status & EVENTS != 0 {
-            let place = self.place + SLOT_STATUS;
-            config.write_u16(self.bridge.address, place, status & EVENTS);
+            let offset = self.offset + SLOT_STATUS;
+            config.write_u16(self.bridge.address, offset, status & EVENTS);
         }
         let is_present = status & PRESENT != 0;
         let is_pressed = status & BUTTON_PRESSED != 0;
         let is_changed = status & PRESENCE_CHANGED != 0;
         match self.state {
-            State::Empty if is_present => self.wake(config, now),
+            State::Empty if is_present => self.power_on(config, now),
             State::Released if !is_present => {
                 self.state = State::Empty;
                 None
             }
-            State::Released if is_pressed || is_changed => self.wake(config, now),
-            State::Running | State::Waking { .. } if !is_present => {
-                self.switch_off(config);
-                self.lose()
+            State::Released if is_pressed || is_changed => self.power_on(config, now),
+            State::Running | State::PoweringOn { .. } if !is_present => {
+                self.power_off(config);
+                self.on_removed()
             }
-            State::Running if is_changed && !self.does_answer(config) => {
+            State::Running if is_changed && !self.responds(config) => {
                 // The card was replaced; report the removal of the old one first.
-                self.switch_off(config);
-                self.lose()
+                self.power_off(config);
+                self.on_removed()
             }
-            State::Running if is_pressed => Some(SlotEvent::UnplugWanted),
-            State::Waking { until } => self.greet(config, now, until),
+            State::Running if is_pressed => Some(SlotEvent::UnplugRequested),
+            State::PoweringOn { until } => self.probe(config, now, until),
             _ => None,
         }
     }
@@ -177,31 +181,31 @@ impl Slot {
     /// When to check again if there is no interrupt.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.state {
-            State::Waking { until } => Some(until),
+            State::PoweringOn { until } => Some(until),
             _ => None,
         }
     }
 
-    fn lose(&mut self) -> Option<SlotEvent> {
+    fn on_removed(&mut self) -> Option<SlotEvent> {
         let was_running = self.state == State::Running;
         self.state = State::Empty;
-        was_running.then_some(SlotEvent::Gone)
+        was_running.then_some(SlotEvent::Removed)
     }
 
-    fn wake(&mut self, config: &dyn ConfigSpace, now: Instant) -> Option<SlotEvent> {
+    fn power_on(&mut self, config: &dyn ConfigSpace, now: Instant) -> Option<SlotEvent> {
         self.control(config, INDICATOR_ON, INDICATOR | self.power_bit());
-        let until = now + WAKE_UP;
-        self.state = State::Waking { until };
-        self.greet(config, now, until)
+        let until = now + POWER_ON_TIMEOUT;
+        self.state = State::PoweringOn { until };
+        self.probe(config, now, until)
     }
 
-    fn greet(
+    fn probe(
         &mut self,
         config: &dyn ConfigSpace,
         now: Instant,
         until: Instant,
     ) -> Option<SlotEvent> {
-        if self.does_answer(config) {
+        if self.responds(config) {
             self.state = State::Running;
             return Some(SlotEvent::Plugged);
         }
@@ -209,16 +213,16 @@ impl Slot {
             return None;
         }
         self.release(config);
-        Some(SlotEvent::Silent)
+        Some(SlotEvent::Unresponsive)
     }
 
     /// Powers the card off; it must not be in use. Then it can be removed.
     pub fn release(&mut self, config: &dyn ConfigSpace) {
         self.state = State::Released;
-        self.switch_off(config);
+        self.power_off(config);
     }
 
-    fn switch_off(&self, config: &dyn ConfigSpace) {
+    fn power_off(&self, config: &dyn ConfigSpace) {
         self.control(config, INDICATOR_OFF | self.power_bit(), INDICATOR);
     }
 

@@ -1,6 +1,6 @@
 //! Configuration space through I/O ports, for machines without ECAM.
 
-use super::address::Address;
+use super::address::PciAddress;
 use super::config::ConfigSpace;
 use rayos_base::sync::IrqLock;
 use rayos_platform::arch::port;
@@ -24,10 +24,10 @@ impl LegacyPorts {
         keeps.then_some(Self)
     }
 
-    fn with<R>(address: Address, offset: u8, body: impl FnOnce(u16) -> R) -> R {
+    fn with<R>(address: PciAddress, offset: u8, body: impl FnOnce(u16) -> R) -> R {
         PORTS.with(|()| {
-            let place = (address.index() as u32) << 8 | u32::from(offset & !3);
-            port::write_u32(ADDRESS, ENABLED | place);
+            let selector = (address.index() as u32) << 8 | u32::from(offset & !3);
+            port::write_u32(ADDRESS, ENABLED | selector);
             body(DATA + u16::from(offset & 3))
         })
     }
@@ -38,15 +38,15 @@ impl ConfigSpace for LegacyPorts {
         u8::MAX
     }
 
-    fn read_u32(&self, address: Address, offset: u8) -> u32 {
+    fn read_u32(&self, address: PciAddress, offset: u8) -> u32 {
         Self::with(address, offset, port::read_u32)
     }
 
-    fn write_u32(&self, address: Address, offset: u8, value: u32) {
+    fn write_u32(&self, address: PciAddress, offset: u8, value: u32) {
         Self::with(address, offset, |data| port::write_u32(data, value));
     }
 
-    fn write_u16(&self, address: Address, offset: u8, value: u16) {
+    fn write_u16(&self, address: PciAddress, offset: u8, value: u16) {
         Self::with(address, offset, |data| port::write_u16(data, value));
     }
 }

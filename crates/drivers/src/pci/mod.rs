@@ -16,6 +16,6 @@ pub mod function;
 pub mod hot_plug;
 #[cfg(target_os = "none")]
 pub mod legacy;
-pub mod messages;
+pub mod msi;
 #[cfg(test)]
 mod tests;

@@ -1,24 +1,24 @@
 //! What reading PCI promises, with functions of all kinds and of noise.
 
-use super::address::Address;
-use super::assign::{Window, Windows, assign, windows_of};
+use super::address::PciAddress;
+use super::assign::{BridgeWindow, BridgeWindows, assign, windows_of};
 use super::bars;
 use super::capabilities::{Capabilities, EXPRESS, VENDOR};
 use super::config::ConfigSpace;
 use super::enumerate::visit_all;
 use super::fake::{FakeConfig, FakeFunction};
-use super::function::{Function, Header};
-use super::hot_plug::{Slot, SlotEvent};
+use super::function::{Header, PciFunction};
+use super::hot_plug::{HotPlugSlot, SlotEvent};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use std::vec::Vec;
 
 /// The address of a function that is named here.
-fn at(bus: u8, device: u8, function: u8) -> Address {
-    Address::new(bus, device, function).unwrap()
+fn at(bus: u8, device: u8, function: u8) -> PciAddress {
+    PciAddress::new(bus, device, function).unwrap()
 }
 
-fn found(config: &dyn ConfigSpace) -> Vec<Function> {
+fn found(config: &dyn ConfigSpace) -> Vec<PciFunction> {
     let mut found = Vec::new();
     visit_all(config, &mut |function| found.push(function));
     found
@@ -53,7 +53,7 @@ fn functions_are_found_behind_bridges_and_beside_each_other() {
 }
 
 #[test]
-fn bridges_in_a_circle_are_passed_once() {
+fn a_cycle_of_bridges_is_scanned_once() {
     let config = FakeConfig::with([
         (at(0, 0, 0), device().bridge(0, 1, 255)),
         (at(0, 1, 0), device().bridge(0, 1, 255)),
@@ -66,7 +66,7 @@ fn bridges_in_a_circle_are_passed_once() {
 }
 
 #[test]
-fn a_chain_of_capabilities_ends_whatever_it_says() {
+fn a_malformed_capability_list_terminates() {
     let circle = device().capability(0x40, &[0x09]).capability(0x50, &[0x10]);
     let mut own = device().capability(0x60, &[0x09]);
     own.set(0x60, 0x6009);
@@ -76,7 +76,7 @@ fn a_chain_of_capabilities_ends_whatever_it_says() {
     at_the_end.set(0xfc, 0xfc09);
     let mut closed = circle.clone();
     closed.set(0x40, 0x5009);
-    for (function, least, most) in [
+    for (function, min, max) in [
         (circle, 2, 2),
         (closed, 2, 48),
         (own, 1, 48),
@@ -84,19 +84,19 @@ fn a_chain_of_capabilities_ends_whatever_it_says() {
         (at_the_end, 1, 48),
     ] {
         let config = FakeConfig::with([(at(0, 0, 0), function)]);
-        let function = Function::read(&config, at(0, 0, 0)).unwrap();
+        let function = PciFunction::read(&config, at(0, 0, 0)).unwrap();
         let count = Capabilities::read(&config, &function).iter().count();
-        assert!((least..=most).contains(&count), "{count}");
+        assert!((min..=max).contains(&count), "{count}");
     }
 }
 
 #[test]
-fn ranges_are_sized_and_left_as_they_were() {
+fn bars_are_sized_and_restored() {
     let fake = device()
-        .range(0, 0xfeb0_0000, 0x1000, false)
-        .range(4, 0x8_0000_4000, 0x4000, true);
+        .bar(0, 0xfeb0_0000, 0x1000, false)
+        .bar(4, 0x8_0000_4000, 0x4000, true);
     let config = FakeConfig::with([(at(0, 3, 0), fake.clone())]);
-    let function = Function::read(&config, at(0, 3, 0)).unwrap();
+    let function = PciFunction::read(&config, at(0, 3, 0)).unwrap();
     let sized = bars::size(&config, &function);
     let seen: Vec<_> = sized
         .iter()
@@ -106,9 +106,9 @@ fn ranges_are_sized_and_left_as_they_were() {
     let left = config.space().functions[&at(0, 3, 0).index()].bytes;
     assert_eq!(left, fake.bytes);
     // Unsized, a range is at most as large as its place allows.
-    let placed = bars::placed(&config, &function);
-    assert_eq!((placed.len(), placed[1].bytes), (2, 0x4000));
-    assert!(placed[0].bytes >= 0x1000);
+    let assigned = bars::assigned(&config, &function);
+    assert_eq!((assigned.len(), assigned[1].bytes), (2, 0x4000));
+    assert!(assigned[0].bytes >= 0x1000);
 }
 
 #[test]
@@ -118,13 +118,11 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
     bridge.set(0x24, 0x0011_0001);
     bridge.set(0x28, 8);
     bridge.set(0x2c, 8);
-    let card = device()
-        .range(1, 0, 0x1000, false)
-        .range(4, 0, 0x4000, true);
+    let card = device().bar(1, 0, 0x1000, false).bar(4, 0, 0x4000, true);
     let config = FakeConfig::with([(at(0, 2, 0), bridge), (at(1, 0, 0), card)]);
-    let bridge = Function::read(&config, at(0, 2, 0)).unwrap();
+    let bridge = PciFunction::read(&config, at(0, 2, 0)).unwrap();
     let windows = windows_of(&config, &bridge);
-    let window = |start, end, is_prefetchable| Window {
+    let window = |start, end, is_prefetchable| BridgeWindow {
         start,
         end,
         is_prefetchable,
@@ -136,7 +134,7 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
             window(0x8_0000_0000, 0x8_0020_0000, true)
         ]
     );
-    let function = Function::read(&config, at(1, 0, 0)).unwrap();
+    let function = PciFunction::read(&config, at(1, 0, 0)).unwrap();
     let mut sized = bars::size(&config, &function);
     let is_taken = |start: u64, _: u64| (start == 0xfe00_0000).then_some(0xfe00_0800);
     assert!(assign(&config, &function, &mut sized, &windows, &is_taken));
@@ -148,7 +146,7 @@ fn a_function_without_addresses_is_placed_in_the_bridges_windows() {
         &config,
         &function,
         &mut again,
-        &Windows::new(),
+        &BridgeWindows::new(),
         &|_, _| None
     ));
 }
@@ -162,58 +160,58 @@ fn port() -> FakeFunction {
     port
 }
 
-fn slot(has_card: bool) -> (FakeConfig, Slot) {
+fn slot(has_card: bool) -> (FakeConfig, HotPlugSlot) {
     let config = FakeConfig::with([(at(0, 2, 0), port())]);
     config.space().slot = Some((at(0, 2, 0), 0x40, 1));
     if has_card {
         config.space().plug(device());
     }
-    let bridge = Function::read(&config, at(0, 2, 0)).unwrap();
+    let bridge = PciFunction::read(&config, at(0, 2, 0)).unwrap();
     let capabilities = Capabilities::read(&config, &bridge);
-    let slot = Slot::find(&config, &bridge, &capabilities).unwrap();
+    let slot = HotPlugSlot::find(&config, &bridge, &capabilities).unwrap();
     slot.enable_events(&config);
     (config, slot)
 }
 
 #[test]
-fn a_card_is_let_go_after_the_button_and_comes_again() {
+fn a_card_is_released_after_the_button_and_can_be_replugged() {
     let (config, mut slot) = slot(true);
     let now = Instant::ZERO;
-    assert_eq!(slot.look(&config, now), None);
+    assert_eq!(slot.poll(&config, now), None);
     config.space().press();
-    assert_eq!(slot.look(&config, now), Some(SlotEvent::UnplugWanted));
+    assert_eq!(slot.poll(&config, now), Some(SlotEvent::UnplugRequested));
     slot.release(&config);
-    assert!(Function::read(&config, at(1, 0, 0)).is_none());
-    assert_eq!(slot.look(&config, now), None);
+    assert!(PciFunction::read(&config, at(1, 0, 0)).is_none());
+    assert_eq!(slot.poll(&config, now), None);
     config.space().plug(device());
-    assert_eq!(slot.look(&config, now), Some(SlotEvent::Plugged));
-    assert_eq!(slot.look(&config, now), None);
+    assert_eq!(slot.poll(&config, now), Some(SlotEvent::Plugged));
+    assert_eq!(slot.poll(&config, now), None);
 }
 
 #[test]
-fn a_card_that_is_torn_out_is_missed() {
+fn a_surprise_removal_is_detected() {
     let (config, mut slot) = slot(true);
-    config.space().tear();
-    assert_eq!(slot.look(&config, Instant::ZERO), Some(SlotEvent::Gone));
-    assert_eq!(slot.look(&config, Instant::ZERO), None);
+    config.space().surprise_remove();
+    assert_eq!(slot.poll(&config, Instant::ZERO), Some(SlotEvent::Removed));
+    assert_eq!(slot.poll(&config, Instant::ZERO), None);
     config.space().plug(device());
-    assert_eq!(slot.look(&config, Instant::ZERO), Some(SlotEvent::Plugged));
+    assert_eq!(slot.poll(&config, Instant::ZERO), Some(SlotEvent::Plugged));
 }
 
 #[test]
-fn a_card_that_never_answers_is_given_up() {
+fn an_unresponsive_card_times_out() {
     let (config, mut slot) = slot(false);
     config.space().plug(device());
     config.space().functions.remove(&at(1, 0, 0).index());
-    assert_eq!(slot.look(&config, Instant::ZERO), None);
+    assert_eq!(slot.poll(&config, Instant::ZERO), None);
     assert!(slot.next_deadline().is_some());
     let late = Instant::ZERO + Duration::from_secs(2);
-    assert_eq!(slot.look(&config, late), Some(SlotEvent::Silent));
-    assert_eq!(slot.look(&config, late), None);
+    assert_eq!(slot.poll(&config, late), Some(SlotEvent::Unresponsive));
+    assert_eq!(slot.poll(&config, late), None);
 }
 
 #[test]
-fn spaces_of_noise_are_read_to_their_end() {
+fn scanning_random_configuration_spaces_terminates() {
     let mut prng = Prng::new(17);
     for _ in 0..300 {
         let mut functions = Vec::new();
@@ -240,13 +238,13 @@ fn spaces_of_noise_are_read_to_their_end() {
             let capabilities = Capabilities::read(&config, &function);
             let _ = capabilities.find(VENDOR);
             let mut sized = bars::size(&config, &function);
-            bars::placed(&config, &function);
+            bars::assigned(&config, &function);
             let windows = windows_of(&config, &function);
             assign(&config, &function, &mut sized, &windows, &|_, _| None);
             if function.header == Header::Bridge
-                && let Some(mut slot) = Slot::find(&config, &function, &capabilities)
+                && let Some(mut slot) = HotPlugSlot::find(&config, &function, &capabilities)
             {
-                slot.look(&config, Instant::ZERO);
+                slot.poll(&config, Instant::ZERO);
                 slot.release(&config);
             }
         }

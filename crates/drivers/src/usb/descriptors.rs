@@ -1,6 +1,6 @@
 //! Reads and validates what a device says about itself (USB 2.0, 9.6).
 
-use super::device::{Device, Request, Speed};
+use super::device::{Speed, UsbDevice, UsbRequest};
 use crate::controller::{Error, PAGE_BYTES, Result, invalid, printable};
 use alloc::string::String;
 use alloc::vec;
@@ -61,19 +61,19 @@ impl Interface {
     }
 }
 
-const fn request(kind: u8, index: u8, language: u16) -> Request {
-    Request([0x80, 6], u16::from_le_bytes([index, kind]), language)
+const fn request(kind: u8, index: u8, language: u16) -> UsbRequest {
+    UsbRequest([0x80, 6], u16::from_le_bytes([index, kind]), language)
 }
 
-async fn read(device: &Device<'_>, kind: u8, bytes: &mut [u8]) -> Result {
-    device.ask(request(kind, 0, 0), bytes).await?;
+async fn read(device: &UsbDevice<'_>, kind: u8, bytes: &mut [u8]) -> Result {
+    device.request(request(kind, 0, 0), bytes).await?;
     match bytes[1] == kind {
         true => Ok(()),
         false => invalid("descriptor type", bytes[1]),
     }
 }
 
-pub async fn read_identity(device: &Device<'_>) -> Result<Identity> {
+pub async fn read_identity(device: &UsbDevice<'_>) -> Result<Identity> {
     let mut bytes = [0; 18];
     // Only at this speed devices choose their packet size; 8 bytes are one packet of any size.
     if device.speed == Speed::FULL {
@@ -93,11 +93,11 @@ pub async fn read_identity(device: &Device<'_>) -> Result<Identity> {
 }
 
 /// Empty if the device has none.
-async fn read_string(device: &Device<'_>, index: u8) -> Result<String> {
+async fn read_string(device: &UsbDevice<'_>, index: u8) -> Result<String> {
     let mut bytes = [0; 255];
     if index != 0 {
         device
-            .maybe_ask(request(STRING, index, ENGLISH), &mut bytes)
+            .try_request(request(STRING, index, ENGLISH), &mut bytes)
             .await?;
     }
     let letters = bytes[..bytes[0].into()].chunks_exact(2).skip(1);
@@ -107,7 +107,7 @@ async fn read_string(device: &Device<'_>, index: u8) -> Result<String> {
 }
 
 /// The number of the first configuration, and its interfaces.
-pub async fn read_configuration(device: &Device<'_>) -> Result<(u8, Vec<Interface>)> {
+pub async fn read_configuration(device: &UsbDevice<'_>) -> Result<(u8, Vec<Interface>)> {
     let mut head = [0; 9];
     read(device, CONFIGURATION, &mut head).await?;
     let total = usize::from(u16::from_le_bytes([head[2], head[3]]));
@@ -123,13 +123,13 @@ pub async fn read_configuration(device: &Device<'_>) -> Result<(u8, Vec<Interfac
 pub fn parse_interfaces(mut rest: &[u8]) -> Result<Vec<Interface>> {
     let mut interfaces = Vec::<Interface>::new();
     // A last descriptor that is cut off is left out.
-    while let Some((one, behind)) = rest
+    while let Some((descriptor, tail)) = rest
         .first()
         .and_then(|it| rest.split_at_checked((*it).into()))
     {
-        rest = behind;
+        rest = tail;
         let endpoints = interfaces.last_mut().map(|it| &mut it.endpoints);
-        match (one, endpoints) {
+        match (descriptor, endpoints) {
             (
                 &[
                     _,
@@ -162,7 +162,7 @@ pub fn parse_interfaces(mut rest: &[u8]) -> Result<Vec<Interface>> {
                 all.last_mut().into_iter().for_each(|it| it.burst = burst)
             }
             ([] | [_] | [_, INTERFACE, ..], _) | ([_, ENDPOINT, ..], Some(_)) => {
-                return invalid("descriptor length", one.len() as u64);
+                return invalid("descriptor length", descriptor.len() as u64);
             }
             _ => {}
         }

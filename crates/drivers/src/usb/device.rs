@@ -3,7 +3,7 @@
 //! A pipe has one transfer at a time. Sections are those of xHCI 1.2.
 
 use super::descriptors::Endpoint;
-use super::port::Port;
+use super::port::UsbPort;
 use super::xhci::{RING_BYTES, Ring, SUCCESS, Trb};
 use crate::controller::{Error, Host, PAGE_BYTES, Result, invalid, until};
 use core::cell::Cell;
@@ -20,7 +20,7 @@ const NORMAL: u32 = 1 << 10;
 const SETUP: u32 = 2 << 10 | 1 << 6;
 const DATA_IN: u32 = 3 << 10 | 1 << 16;
 const STATUS: u32 = 4 << 10;
-const REPORT: u32 = 1 << 5;
+const INTERRUPT_ON_COMPLETION: u32 = 1 << 5;
 const ENABLE_SLOT: u32 = 9 << 10;
 const DISABLE_SLOT: u32 = 10 << 10;
 const ADDRESS_DEVICE: u32 = 11 << 10;
@@ -34,7 +34,7 @@ const STALL: u8 = 6;
 const NO_SLOTS: u8 = 9;
 const SHORT: u8 = 13;
 /// USB 2.0, 9.2.6.1.
-const CONTROL_MILLIS: u64 = 5000;
+const CONTROL_TIMEOUT_MILLIS: u64 = 5000;
 
 /// As the controller numbers them; everything above `HIGH` is USB 3.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,7 +48,7 @@ impl Speed {
 
 /// A control request: its type and number, value, and index (USB 2.0, 9.3).
 #[derive(Clone, Copy)]
-pub struct Request(pub [u8; 2], pub u16, pub u16);
+pub struct UsbRequest(pub [u8; 2], pub u16, pub u16);
 
 pub struct Pipe {
     ring: Ring,
@@ -56,38 +56,38 @@ pub struct Pipe {
     index: u8,
 }
 
-pub struct Device<'a> {
-    pub port: &'a Port<'a>,
+pub struct UsbDevice<'a> {
+    pub port: &'a UsbPort<'a>,
     pub speed: Speed,
     pub memory: SharedMemory,
     /// Why it cannot go on. A hub's ports stop before the hub returns this.
     pub failure: Cell<Option<Error>>,
     slot: u8,
     control: Pipe,
-    controlling: Cell<bool>,
+    control_lock: Cell<bool>,
     /// A bit for each pipe whose transfer was given up.
     abandoned: Cell<u32>,
 }
 
-impl<'a> Device<'a> {
+impl<'a> UsbDevice<'a> {
     /// Takes a slot, which only `release` gives back.
-    pub async fn new(port: &'a Port<'a>) -> Result<Self> {
+    pub async fn new(port: &'a UsbPort<'a>) -> Result<Self> {
         let xhci = port.xhci;
         let memory = xhci.host.allocate(4 * PAGE_BYTES)?;
-        let answer = xhci.command(0, ENABLE_SLOT).await?;
-        let (slot, context) = (answer.slot, 8 * usize::from(answer.slot));
+        let completion = xhci.command(0, ENABLE_SLOT).await?;
+        let (slot, context) = (completion.slot, 8 * usize::from(completion.slot));
         // QEMU hands out more slots than it was told to use.
-        let is_spare = answer.code == SUCCESS && slot > xhci.slots;
-        if is_spare {
+        let is_excess = completion.code == SUCCESS && slot > xhci.slots;
+        if is_excess {
             xhci.command(0, DISABLE_SLOT | u32::from(slot) << 24)
                 .await?;
         }
-        if answer.code == NO_SLOTS || is_spare {
+        if completion.code == NO_SLOTS || is_excess {
             xhci.host.free(&memory);
             return Err(Error::TooMany("USB_DEVICES_MAX"));
         }
-        if answer.code != SUCCESS || slot == 0 || xhci.page.read_u64(context) != 0 {
-            xhci.must(invalid("slot number", slot)).await;
+        if completion.code != SUCCESS || slot == 0 || xhci.page.read_u64(context) != 0 {
+            xhci.reset_on_error(invalid("slot number", slot)).await;
         }
         xhci.page.write_u64(context, memory.device_address());
         Ok(Self {
@@ -99,7 +99,7 @@ impl<'a> Device<'a> {
                 ring: Ring::new(&memory, RINGS_AT),
                 index: 1,
             },
-            controlling: Cell::new(false),
+            control_lock: Cell::new(false),
             abandoned: Cell::new(0),
             memory,
         })
@@ -113,7 +113,7 @@ impl<'a> Device<'a> {
                 .command("stop status", 0, STOP_ENDPOINT | index << 16)
                 .await;
         }
-        xhci.must(self.command("slot release status", 0, DISABLE_SLOT).await)
+        xhci.reset_on_error(self.command("slot release status", 0, DISABLE_SLOT).await)
             .await;
         xhci.page.write_u64(8 * usize::from(self.slot), 0);
         xhci.host.free(&self.memory);
@@ -127,7 +127,7 @@ impl<'a> Device<'a> {
         self.failure.get().is_some() || self.port.has_lost_device()
     }
 
-    pub fn has_answer(&self, pipe: &Pipe) -> bool {
+    pub fn is_complete(&self, pipe: &Pipe) -> bool {
         self.port.xhci.is_complete(&pipe.ring)
     }
 
@@ -170,7 +170,7 @@ impl<'a> Device<'a> {
     }
 
     /// 6.2.3.
-    fn describe(&self, pipe: &Pipe, kind: u8, packet_bytes: u16) {
+    fn write_endpoint_context(&self, pipe: &Pipe, kind: u8, packet_bytes: u16) {
         const THREE_TRIES: u32 = 3 << 1;
         let at = self.input(pipe.index);
         self.memory.write_u32(
@@ -206,23 +206,24 @@ impl<'a> Device<'a> {
             Speed::FULL | Speed::HIGH => 64,
             _ => 512,
         };
-        self.describe(&self.control, 4, packet_bytes);
+        self.write_endpoint_context(&self.control, 4, packet_bytes);
         self.apply("address status", 0b11, ADDRESS_DEVICE).await?;
-        self.host().pause(10).await;
+        self.host().sleep(10).await;
         Ok(())
     }
 
     pub async fn set_control_packet(&self, bytes: u8) -> Result {
-        self.describe(&self.control, 4, bytes.into());
+        self.write_endpoint_context(&self.control, 4, bytes.into());
         self.apply("packet size status", 0b10, EVALUATE).await
     }
 
     pub async fn set_configuration(&self, value: u8) -> Result {
-        self.ask(Request([0, 9], value.into(), 0), &mut []).await
+        self.request(UsbRequest([0, 9], value.into(), 0), &mut [])
+            .await
     }
 
     /// Takes effect with `open` (6.2.2).
-    pub fn become_hub(&self, ports: u8, think_time: u8) {
+    pub fn set_hub(&self, ports: u8, think_time: u8) {
         let at = self.input(0);
         self.memory
             .write_u32(at, self.memory.read_u32(at) | 1 << 26);
@@ -245,7 +246,7 @@ impl<'a> Device<'a> {
                 index: it.address.rotate_left(1),
             };
             let at = self.input(pipe.index);
-            self.describe(&pipe, it.kind, it.packet_bytes);
+            self.write_endpoint_context(&pipe, it.kind, it.packet_bytes);
             self.memory.write_u8(at + 5, it.burst);
             if it.kind == Endpoint::INTERRUPT_IN {
                 // 125 us times a power of two; slow devices count milliseconds (6.2.3.6).
@@ -272,20 +273,20 @@ impl<'a> Device<'a> {
         &self,
         pipe: &Pipe,
         trbs: &[Trb],
-        limit_millis: Option<u64>,
+        timeout_millis: Option<u64>,
     ) -> Result<Option<u32>> {
         let xhci = self.port.xhci;
         if self.is_gone() {
             return Err(Error::Gone);
         }
-        xhci.begin(&pipe.ring, (self.slot, pipe.index), trbs);
-        let is_over = || xhci.is_complete(&pipe.ring) || self.is_gone();
+        xhci.submit(&pipe.ring, (self.slot, pipe.index), trbs);
+        let is_done = || xhci.is_complete(&pipe.ring) || self.is_gone();
         let mut waited = Ok(());
-        match limit_millis {
-            Some(limit) => waited = xhci.host.wait_for("transfer", limit, is_over).await,
-            None => until(is_over).await,
+        match timeout_millis {
+            Some(limit) => waited = xhci.host.wait_for("transfer", limit, is_done).await,
+            None => until(is_done).await,
         }
-        let Some(completion) = xhci.end(&pipe.ring) else {
+        let Some(completion) = xhci.take_completion(&pipe.ring) else {
             self.abandoned.update(|pipes| pipes | 1 << pipe.index);
             return waited.and(Err(Error::Gone));
         };
@@ -304,9 +305,9 @@ impl<'a> Device<'a> {
 
     /// A control transfer that reads `data`, at most a page; says whether the device knows the
     /// request. What the device does not send is zero.
-    pub async fn maybe_ask(
+    pub async fn try_request(
         &self,
-        Request(code, value, index): Request,
+        UsbRequest(code, value, index): UsbRequest,
         data: &mut [u8],
     ) -> Result<bool> {
         let words = [u16::from_le_bytes(code), value, index, data.len() as u16];
@@ -315,28 +316,31 @@ impl<'a> Device<'a> {
             .rfold(0, |all, word| all << 16 | u64::from(*word));
         let buffer = self.memory.device_address() + CONTROL_AT as u64;
         let trbs: &[Trb] = match data.len() as u32 {
-            0 => &[(setup, 8, SETUP), (0, 0, STATUS | REPORT | 1 << 16)],
+            0 => &[
+                (setup, 8, SETUP),
+                (0, 0, STATUS | INTERRUPT_ON_COMPLETION | 1 << 16),
+            ],
             bytes => &[
                 (setup, 8, SETUP | 3 << 16),
                 (buffer, bytes, DATA_IN),
-                (0, 0, STATUS | REPORT),
+                (0, 0, STATUS | INTERRUPT_ON_COMPLETION),
             ],
         };
         let run = async || {
             data.fill(0);
             self.memory.write_bytes(CONTROL_AT, data);
-            let answer = self
-                .exchange(&self.control, trbs, Some(CONTROL_MILLIS))
+            let completion = self
+                .exchange(&self.control, trbs, Some(CONTROL_TIMEOUT_MILLIS))
                 .await;
             self.memory.read_bytes(CONTROL_AT, data);
-            Ok(answer.inspect_err(|error| self.fail(*error))?.is_some())
+            Ok(completion.inspect_err(|error| self.fail(*error))?.is_some())
         };
-        self.host().locked(&self.controlling, run).await
+        self.host().locked(&self.control_lock, run).await
     }
 
     /// The same for a request that the device must know.
-    pub async fn ask(&self, request: Request, data: &mut [u8]) -> Result {
-        match self.maybe_ask(request, data).await? {
+    pub async fn request(&self, request: UsbRequest, data: &mut [u8]) -> Result {
+        match self.try_request(request, data).await? {
             true => Ok(()),
             false => invalid("refused request", request.0[1]),
         }
@@ -347,7 +351,7 @@ impl<'a> Device<'a> {
         &self,
         pipe: &Pipe,
         (address, bytes): (u64, u32),
-        limit_millis: Option<u64>,
+        timeout_millis: Option<u64>,
     ) -> Result<Option<u32>> {
         /// A block's memory must not cross a multiple of this (6.4.1).
         const BOUNDARY: u32 = 1 << 16;
@@ -356,15 +360,19 @@ impl<'a> Device<'a> {
             let start = address + u64::from(done);
             let size = (bytes - done).min(BOUNDARY - start as u32 % BOUNDARY);
             match self
-                .exchange(pipe, &[(start, size, NORMAL | REPORT)], limit_millis)
+                .exchange(
+                    pipe,
+                    &[(start, size, NORMAL | INTERRUPT_ON_COMPLETION)],
+                    timeout_millis,
+                )
                 .await?
             {
                 Some(0) => done += size,
                 Some(residue) if residue <= size => return Ok(Some(done + size - residue)),
                 Some(residue) => return invalid("transfer residue", residue),
                 None => {
-                    let clear_halt = Request([2, 1], 0, pipe.index.rotate_right(1).into());
-                    return self.ask(clear_halt, &mut []).await.map(|()| None);
+                    let clear_halt = UsbRequest([2, 1], 0, pipe.index.rotate_right(1).into());
+                    return self.request(clear_halt, &mut []).await.map(|()| None);
                 }
             }
         }

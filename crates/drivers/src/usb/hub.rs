@@ -1,10 +1,10 @@
 //! Hubs of USB 1 and 2 (USB 2.0, 11.23 and 11.24).
 
 use super::descriptors::{Endpoint, Interface};
-use super::device::{BUFFER_AT, Device, Pipe, Request};
-use super::port::Port;
+use super::device::{BUFFER_AT, Pipe, UsbDevice, UsbRequest};
+use super::port::UsbPort;
 use crate::controller::unit::Unit;
-use crate::controller::{Error, Result, Task, all, invalid};
+use crate::controller::{Error, Result, Task, invalid, try_join_all};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -20,30 +20,31 @@ const POWER: u16 = 8;
 /// The first of five changes; each has the same number as a feature and as a bit of the status.
 const CONNECTION_CHANGED: u16 = 16;
 
-pub async fn run(hub: &Device<'_>, unit: &Unit, interface: &Interface) -> Result {
+pub async fn run(hub: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
     if unit.path.len() > DEPTH_MAX {
         return Err(Error::Lacks("a place among the first five hubs of a chain"));
     }
     let mut descriptor = [0; 7];
-    hub.ask(Request([0xa0, 6], 0x2900, 0), &mut descriptor)
+    hub.request(UsbRequest([0xa0, 6], 0x2900, 0), &mut descriptor)
         .await?;
     let [_, _, count, features, _, power_time, _] = descriptor;
     if !(1..=PORTS_MAX).contains(&count) {
         return invalid("number of ports", count);
     }
-    hub.become_hub(count, features >> 5 & 3);
+    hub.set_hub(count, features >> 5 & 3);
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
     let [pipe] = hub.open([endpoint]).await?;
     for number in 1..=count {
-        hub.ask(Request(SET, POWER, number.into()), &mut []).await?;
+        hub.request(UsbRequest(SET, POWER, number.into()), &mut [])
+            .await?;
     }
-    hub.host().pause(2 * u64::from(power_time) + 100).await;
+    hub.host().sleep(2 * u64::from(power_time) + 100).await;
     for number in 1..=count {
         take_changes(hub, number).await?;
     }
-    unit.become_driven();
+    unit.set_driven();
     let ports: Vec<_> = (1..=count)
-        .map(|it| Port::new(hub.port.xhci, Some(hub), it))
+        .map(|it| UsbPort::new(hub.port.xhci, Some(hub), it))
         .collect();
     let mut tasks: Vec<_> = ports
         .iter()
@@ -56,18 +57,18 @@ pub async fn run(hub: &Device<'_>, unit: &Unit, interface: &Interface) -> Result
         }
         Ok(())
     }));
-    all(tasks).await?;
+    try_join_all(tasks).await?;
     Err(hub.failure.get().unwrap_or(Error::Gone))
 }
 
-async fn listen(hub: &Device<'_>, (pipe, bytes): (&Pipe, u16), ports: &[Port<'_>]) -> Result {
+async fn listen(hub: &UsbDevice<'_>, (pipe, bytes): (&Pipe, u16), ports: &[UsbPort<'_>]) -> Result {
     loop {
         hub.memory.write_u16(BUFFER_AT, 0);
         hub.transfer(pipe, hub.buffer(bytes.into()), None).await?;
         let changed = hub.memory.read_u16(BUFFER_AT);
         // The hub's own changes, of its power supply, are repeated until they are cleared.
         for feature in (0..2).filter(|_| changed & 1 != 0) {
-            hub.maybe_ask(Request([0x20, 1], feature, 0), &mut [])
+            hub.try_request(UsbRequest([0x20, 1], feature, 0), &mut [])
                 .await?;
         }
         for port in ports.iter().filter(|port| changed & 1 << port.number != 0) {
@@ -80,26 +81,28 @@ async fn listen(hub: &Device<'_>, (pipe, bytes): (&Pipe, u16), ports: &[Port<'_>
 }
 
 /// Clears the changes of a port; says whether its connection has changed.
-async fn take_changes(hub: &Device<'_>, port: u8) -> Result<bool> {
+async fn take_changes(hub: &UsbDevice<'_>, port: u8) -> Result<bool> {
     let status = port_status(hub, port).await?;
     for change in (CONNECTION_CHANGED..CONNECTION_CHANGED + 5).filter(|it| status & 1 << it != 0) {
-        hub.ask(Request(CLEAR, change, port.into()), &mut [])
+        hub.request(UsbRequest(CLEAR, change, port.into()), &mut [])
             .await?;
     }
     Ok(status & 1 << CONNECTION_CHANGED != 0)
 }
 
-pub async fn port_status(hub: &Device<'_>, port: u8) -> Result<u32> {
+pub async fn port_status(hub: &UsbDevice<'_>, port: u8) -> Result<u32> {
     let mut status = [0; 4];
-    hub.ask(Request([0xa3, 0], 0, port.into()), &mut status)
+    hub.request(UsbRequest([0xa3, 0], 0, port.into()), &mut status)
         .await?;
     Ok(u32::from_le_bytes(status))
 }
 
-pub async fn reset_port(hub: &Device<'_>, port: u8) -> Result {
-    hub.ask(Request(SET, RESET, port.into()), &mut []).await
+pub async fn reset_port(hub: &UsbDevice<'_>, port: u8) -> Result {
+    hub.request(UsbRequest(SET, RESET, port.into()), &mut [])
+        .await
 }
 
-pub async fn disable_port(hub: &Device<'_>, port: u8) -> Result {
-    hub.ask(Request(CLEAR, ENABLE, port.into()), &mut []).await
+pub async fn disable_port(hub: &UsbDevice<'_>, port: u8) -> Result {
+    hub.request(UsbRequest(CLEAR, ENABLE, port.into()), &mut [])
+        .await
 }

@@ -3,15 +3,15 @@
 //! A report lists the keys that are down. Unlike a PS/2 keyboard, the device does not repeat them.
 
 use super::descriptors::{Endpoint, Interface};
-use super::device::{BUFFER_AT, Device, Request};
+use super::device::{BUFFER_AT, UsbDevice, UsbRequest};
 use crate::controller::unit::Unit;
 use crate::controller::{Host, Result, with_events};
 use core::cell::Cell;
 use rayos_base::input::{InputEvent, event};
 use rayos_base::time::{Duration, Instant};
 
-const REPEAT_AFTER: Duration = Duration::from_millis(500);
-const REPEAT_EVERY: Duration = Duration::from_millis(33);
+const REPEAT_DELAY: Duration = Duration::from_millis(500);
+const REPEAT_INTERVAL: Duration = Duration::from_millis(33);
 
 /// The codes of Linux for the bits of the first byte, and for the usages of keys.
 const MODIFIERS: [u8; 8] = [29, 42, 56, 125, 97, 54, 100, 126];
@@ -31,19 +31,19 @@ struct Keyboard<'a> {
     repeated: Cell<Option<(u8, Instant)>>,
 }
 
-pub async fn run(device: &Device<'_>, unit: &Unit, interface: &Interface) -> Result {
+pub async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
     let endpoint = interface.endpoint(Endpoint::INTERRUPT_IN)?;
     let [pipe] = device.open([endpoint]).await?;
     // The boot protocol, and reports only of changes. A keyboard that knows nothing else may refuse.
     for request in [0x0b, 0x0a] {
         device
-            .maybe_ask(
-                Request([0x21, request], 0, interface.number.into()),
+            .try_request(
+                UsbRequest([0x21, request], 0, interface.number.into()),
                 &mut [],
             )
             .await?;
     }
-    unit.become_driven();
+    unit.set_driven();
     let keyboard = Keyboard {
         host: device.host(),
         report: Cell::default(),
@@ -59,7 +59,7 @@ pub async fn run(device: &Device<'_>, unit: &Unit, interface: &Interface) -> Res
         };
         let repeat = || {
             // After a long tick the key's release may be waiting.
-            if !device.has_answer(&pipe) {
+            if !device.is_complete(&pipe) {
                 keyboard.repeat();
             }
             Ok(())
@@ -97,7 +97,7 @@ impl Keyboard<'_> {
             self.send(key, 1);
             if !MODIFIERS.contains(&key) && !LOCKS.contains(&key) {
                 self.repeated
-                    .set(Some((key, self.host.now.get() + REPEAT_AFTER)));
+                    .set(Some((key, self.host.now.get() + REPEAT_DELAY)));
             }
         }
     }
@@ -106,7 +106,7 @@ impl Keyboard<'_> {
         if let Some((key, mut due)) = self.repeated.get() {
             if due <= self.host.now.get() {
                 self.send(key, 2);
-                due = self.host.now.get() + REPEAT_EVERY;
+                due = self.host.now.get() + REPEAT_INTERVAL;
             }
             self.repeated.set(Some((key, due)));
             self.host.wake_at(due);

@@ -1,7 +1,7 @@
 //! A port of the controller or of a hub, and the life of the devices on it.
 
 use super::descriptors::{self, Interface};
-use super::device::{Device, Speed};
+use super::device::{Speed, UsbDevice};
 use super::xhci::Xhci;
 use super::{hub, keyboard, storage};
 use crate::controller::unit::Unit;
@@ -16,16 +16,16 @@ const CONNECTED: u32 = 1;
 const ENABLED: u32 = 1 << 1;
 const RESETTING: u32 = 1 << 4;
 
-pub struct Port<'a> {
+pub struct UsbPort<'a> {
     pub xhci: &'a Xhci<'a>,
-    pub hub: Option<&'a Device<'a>>,
+    pub hub: Option<&'a UsbDevice<'a>>,
     pub number: u8,
     /// Something was plugged or unplugged since the device was started.
     pub has_changed: Cell<bool>,
 }
 
-impl<'a> Port<'a> {
-    pub const fn new(xhci: &'a Xhci<'a>, hub: Option<&'a Device<'a>>, number: u8) -> Self {
+impl<'a> UsbPort<'a> {
+    pub const fn new(xhci: &'a Xhci<'a>, hub: Option<&'a UsbDevice<'a>>, number: u8) -> Self {
         Self {
             xhci,
             hub,
@@ -43,7 +43,7 @@ impl<'a> Port<'a> {
 
     fn is_closed(&self) -> bool {
         self.hub
-            .map_or(self.xhci.host.is_powering_off.get(), Device::is_gone)
+            .map_or(self.xhci.host.is_powering_off.get(), UsbDevice::is_gone)
     }
 
     pub fn has_lost_device(&self) -> bool {
@@ -76,13 +76,13 @@ impl<'a> Port<'a> {
                 result = Box::pin(self.use_device(&unit)).await;
             }
             if !self.is_connected().await {
-                host.forget(&unit);
+                host.remove_unit(&unit);
             }
             until(|| self.has_lost_device()).await;
-            host.forget(&unit);
+            host.remove_unit(&unit);
             // Contacts bounce (USB 2.0, 7.1.7.3).
             while self.has_changed.take() && !self.is_closed() {
-                host.pause(100).await;
+                host.sleep(100).await;
             }
         }
         Ok(())
@@ -90,25 +90,25 @@ impl<'a> Port<'a> {
 
     /// When it returns, the controller has none of the device's memory.
     async fn use_device(&self, unit: &Unit) -> Result {
-        let (xhci, mut device) = (self.xhci, Device::new(self).await?);
+        let (xhci, mut device) = (self.xhci, UsbDevice::new(self).await?);
         let address = async || {
             let result = async { device.address(self.reset().await?).await }.await;
             if result.is_err() {
-                self.silence().await;
+                self.disable().await;
             }
             result
         };
-        let mut result = xhci.host.locked(&xhci.addressing, address).await;
+        let mut result = xhci.host.locked(&xhci.address_lock, address).await;
         if result.is_ok() {
             result = drive(&device, unit).await;
-            self.silence().await;
+            self.disable().await;
         }
         device.release().await;
         result
     }
 
     /// Keeps a device from answering to an address that another one on its hub will get.
-    async fn silence(&self) {
+    async fn disable(&self) {
         if let Some(hub) = self.hub {
             // If the hub fails, all its ports are disabled.
             let _ = hub::disable_port(hub, self.number).await;
@@ -122,7 +122,7 @@ impl<'a> Port<'a> {
         }
         let mut status = 0;
         for _ in 0..80 {
-            self.xhci.host.pause(10).await;
+            self.xhci.host.sleep(10).await;
             status = self.status().await?;
             if status & (RESETTING | ENABLED) == ENABLED || status & CONNECTED == 0 {
                 break;
@@ -132,7 +132,7 @@ impl<'a> Port<'a> {
             return invalid("port status after a reset", status);
         }
         // The device may take 10 ms to recover, and some take more (USB 2.0, 7.1.7.5).
-        self.xhci.host.pause(30).await;
+        self.xhci.host.sleep(30).await;
         Ok(match self.hub {
             None => Speed(status >> 10 & 15),
             Some(_) if status & 1 << 9 != 0 => Speed::LOW,
@@ -143,9 +143,9 @@ impl<'a> Port<'a> {
 }
 
 /// Runs the driver of the first interface that has one, until the device fails or is gone.
-async fn drive(device: &Device<'_>, unit: &Unit) -> Result {
+async fn drive(device: &UsbDevice<'_>, unit: &Unit) -> Result {
     let identity = descriptors::read_identity(device).await?;
-    unit.shown.borrow_mut().id = Some(identity.id);
+    unit.info.borrow_mut().id = Some(identity.id);
     unit.describe("USB device", identity.product);
     let (configuration, interfaces) = descriptors::read_configuration(device).await?;
     let name = |it: &Interface| match it.class {
@@ -158,15 +158,15 @@ async fn drive(device: &Device<'_>, unit: &Unit) -> Result {
     if found.is_none_or(|(it, _)| it.class[0] != 8) {
         device.host().remove_disk(unit);
     }
-    let Some((interface, what)) = found else {
+    let Some((interface, description)) = found else {
         let [class, subclass, protocol] = interfaces.first().map_or([0; 3], |it| it.class);
-        unit.become_idle(format!(
+        unit.set_idle(format!(
             "no driver for class {class:02x}{subclass:02x}{protocol:02x}"
         ));
         until(|| device.is_gone()).await;
         return Err(Error::Gone);
     };
-    unit.shown.borrow_mut().what = what;
+    unit.info.borrow_mut().description = description;
     device.set_configuration(configuration).await?;
     match interface.class[0] {
         3 => keyboard::run(device, unit, interface).await,

@@ -4,11 +4,11 @@
 //! the transport's own reset.
 
 use super::descriptors::{Endpoint, Interface};
-use super::device::{BUFFER_AT, Device, Pipe};
-use crate::controller::disk::{ANSWER_MILLIS, Geometry, Pieces, Requests};
+use super::device::{BUFFER_AT, Pipe, UsbDevice};
+use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskRequests, Geometry, ScatterList};
 use crate::controller::unit::Unit;
 use crate::controller::{Error, Result, invalid, until};
-use crate::scsi::{self, Cdb, REQUEST_SENSE, SENSE_BYTES, Status};
+use crate::scsi::{self, Cdb, REQUEST_SENSE, SENSE_BYTES, ScsiStatus};
 use alloc::string::String;
 use rayos_base::disk::DiskOperation;
 use rayos_base::time::Duration;
@@ -24,14 +24,14 @@ const COMMAND_BYTES_MAX: usize = 120 << 10;
 const MEDIUM_POLL: Duration = Duration::from_secs(2);
 
 struct Transport<'a> {
-    device: &'a Device<'a>,
+    device: &'a UsbDevice<'a>,
     input: Pipe,
     output: Pipe,
     tag: u32,
 }
 
 pub async fn run(
-    device: &Device<'_>,
+    device: &UsbDevice<'_>,
     unit: &Unit,
     interface: &Interface,
     serial: String,
@@ -51,11 +51,11 @@ pub async fn run(
         },
     );
     loop {
-        let ask = async |cdb, data: &mut [u8]| match transport.read(cdb, data).await? {
-            true => Ok(Status::Good),
+        let execute = async |cdb, data: &mut [u8]| match transport.read(cdb, data).await? {
+            true => Ok(ScsiStatus::Good),
             false => transport.sense().await,
         };
-        if let Some(found) = scsi::identify(host, (unit, "USB disk"), ask).await? {
+        if let Some(found) = scsi::identify(host, (unit, "USB disk"), execute).await? {
             let geometry = Geometry {
                 serial: serial.clone(),
                 is_removable: true,
@@ -66,29 +66,34 @@ pub async fn run(
                 needs_whole_pages: true,
                 ..found
             };
-            transport.serve(&*host.offer_disk(unit, geometry)?).await?;
+            transport
+                .serve(&*host.register_disk(unit, geometry)?)
+                .await?;
             host.remove_disk(unit);
         }
-        let again = host.now.get() + MEDIUM_POLL;
-        until(|| host.now.get() >= again || device.is_gone()).await;
+        let retry_at = host.now.get() + MEDIUM_POLL;
+        until(|| host.now.get() >= retry_at || device.is_gone()).await;
     }
 }
 
 impl Transport<'_> {
     /// Until the medium may be another one.
-    async fn serve(&mut self, disk: &Requests) -> Result {
-        let (device, mut pieces) = (self.device, Pieces::new());
+    async fn serve(&mut self, disk: &DiskRequests) -> Result {
+        let (device, mut segments) = (self.device, ScatterList::new());
         loop {
             until(|| disk.peek().is_some() || device.is_gone()).await;
             let command = disk
-                .take(device.host().now.get(), &mut pieces)
+                .take(device.host().now.get(), &mut segments)
                 .ok_or(Error::Gone)?;
             let is_read = command.operation == DiskOperation::Read;
             let missing = self
-                .execute(scsi::encode(command), &pieces, is_read)
+                .execute(scsi::encode(command), &segments, is_read)
                 .await?;
             if missing.is_none()
-                && matches!(self.sense().await?, Status::Attention | Status::NoMedium)
+                && matches!(
+                    self.sense().await?,
+                    ScsiStatus::UnitAttention | ScsiStatus::NoMedium
+                )
             {
                 return Ok(());
             }
@@ -97,10 +102,10 @@ impl Transport<'_> {
     }
 
     /// Why the last command has failed.
-    async fn sense(&mut self) -> Result<Status> {
+    async fn sense(&mut self) -> Result<ScsiStatus> {
         let mut sense = [0; SENSE_BYTES];
         self.read(REQUEST_SENSE, &mut sense).await?;
-        Ok(Status::of_sense(&sense))
+        Ok(ScsiStatus::from_sense(&sense))
     }
 
     /// Says whether the command has succeeded. What the device does not send is zero.
@@ -108,8 +113,8 @@ impl Transport<'_> {
         let memory = &self.device.memory;
         data.fill(0);
         memory.write_bytes(DATA_AT, data);
-        let piece = (memory.device_address() + DATA_AT as u64, data.len() as u32);
-        let missing = self.execute(cdb, &[piece], !data.is_empty()).await?;
+        let segment = (memory.device_address() + DATA_AT as u64, data.len() as u32);
+        let missing = self.execute(cdb, &[segment], !data.is_empty()).await?;
         memory.read_bytes(DATA_AT, data);
         Ok(missing.is_some())
     }
@@ -118,11 +123,15 @@ impl Transport<'_> {
     async fn execute(
         &mut self,
         cdb: Cdb,
-        pieces: &[(u64, u32)],
+        segments: &[(u64, u32)],
         is_read: bool,
     ) -> Result<Option<u32>> {
-        let (device, memory, limit) = (self.device, &self.device.memory, Some(ANSWER_MILLIS));
-        let mut missing = pieces.iter().map(|(_, bytes)| bytes).sum();
+        let (device, memory, timeout) = (
+            self.device,
+            &self.device.memory,
+            Some(COMMAND_TIMEOUT_MILLIS),
+        );
+        let mut missing = segments.iter().map(|(_, bytes)| bytes).sum();
         self.tag = self.tag.wrapping_add(1);
         memory.write_u32(BUFFER_AT, COMMAND_SIGNATURE);
         memory.write_u32(BUFFER_AT + 4, self.tag);
@@ -133,24 +142,24 @@ impl Transport<'_> {
         );
         memory.write_bytes(BUFFER_AT + 15, &cdb);
         if device
-            .transfer(&self.output, device.buffer(COMMAND_BYTES), limit)
+            .transfer(&self.output, device.buffer(COMMAND_BYTES), timeout)
             .await?
             .is_none()
         {
             return invalid("refused command", cdb[0]);
         }
         let pipe = if is_read { &self.input } else { &self.output };
-        for &piece in pieces {
-            let bytes = device.transfer(pipe, piece, limit).await?.unwrap_or(0);
+        for &segment in segments {
+            let bytes = device.transfer(pipe, segment, timeout).await?.unwrap_or(0);
             missing -= bytes;
-            if bytes < piece.1 {
+            if bytes < segment.1 {
                 break;
             }
         }
         // The end of short data may come first, as a stall or as an empty packet.
         for _ in 0..2 {
             if device
-                .transfer(&self.input, device.buffer(STATUS_BYTES), limit)
+                .transfer(&self.input, device.buffer(STATUS_BYTES), timeout)
                 .await?
                 > Some(0)
             {

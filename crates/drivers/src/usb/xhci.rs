@@ -1,8 +1,9 @@
 //! The host controller (xHCI 1.2): its start, rings, commands and events.
 
-use super::port::Port;
+use super::port::UsbPort;
 use crate::controller::{
-    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, all, invalid, until, with_events,
+    ControllerKind, Error, Host, PAGE_BYTES, Result, Task, invalid, try_join_all, until,
+    with_events,
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -12,17 +13,17 @@ use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {
     name: "xhci",
-    drives: |it| (it.class, it.subclass, it.interface) == (0x0c, 3, 0x30),
+    matches: |it| (it.class, it.subclass, it.interface) == (0x0c, 3, 0x30),
     bars: &[0],
-    uses_message_table: true,
+    uses_msix: true,
     run: |host| Box::pin(run(host)),
     halt,
 };
 
 // Capability registers.
-const SIZES: usize = 0x04;
-const MORE_SIZES: usize = 0x08;
-const FEATURES: usize = 0x10;
+const HCSPARAMS1: usize = 0x04;
+const HCSPARAMS2: usize = 0x08;
+const HCCPARAMS1: usize = 0x10;
 const DOORBELLS: usize = 0x14;
 const RUNTIME: usize = 0x18;
 // Operational registers.
@@ -82,7 +83,7 @@ pub struct Completion {
 }
 
 /// Somebody waits for a block of a ring.
-struct Awaited {
+struct PendingTrb {
     ring: u64,
     last: u64,
     completion: Option<Completion>,
@@ -93,7 +94,7 @@ pub struct Xhci<'a> {
     pub context_bytes: usize,
     pub slots: u8,
     /// Held while a device has the default address.
-    pub addressing: Cell<bool>,
+    pub address_lock: Cell<bool>,
     /// An error after which nothing may be taken back from the controller without a reset.
     failure: Cell<Option<Error>>,
     /// Begins with the addresses of the slots' contexts.
@@ -103,10 +104,10 @@ pub struct Xhci<'a> {
     interrupter: usize,
     doorbells: usize,
     commands: Ring,
-    commanding: Cell<bool>,
+    command_lock: Cell<bool>,
     events: SharedMemory,
     event_count: Cell<usize>,
-    awaited: RefCell<Vec<Awaited>>,
+    pending: RefCell<Vec<PendingTrb>>,
 }
 
 impl Ring {
@@ -167,31 +168,35 @@ fn halt(host: &Host) {
 
 async fn run(host: &Host) -> Result {
     // Intel's controllers hang if they are accessed in the first millisecond of a reset.
-    host.pause(1).await;
+    host.sleep(1).await;
     let xhci = Xhci::new(host)?;
     take_from_firmware(host).await;
     xhci.start().await?;
     let ports: Vec<_> = (1..=xhci.ports)
-        .map(|it| Port::new(&xhci, None, it))
+        .map(|it| UsbPort::new(&xhci, None, it))
         .collect();
     ports
         .iter()
         .for_each(|port| xhci.write_port(port.number, 0));
     // Power takes 20 ms, and a device 100 ms to show itself (USB 2.0, 7.1.7.3).
-    host.pause(120).await;
+    host.sleep(120).await;
     ports
         .iter()
         .for_each(|port| xhci.write_port(port.number, PORT_CHANGES));
     host.is_started.set(true);
     let tasks = ports.iter().map(|port| Box::pin(port.run()) as Task<'_>);
-    with_events(|| xhci.collect_events(&ports), all(tasks.collect())).await
+    with_events(
+        || xhci.collect_events(&ports),
+        try_join_all(tasks.collect()),
+    )
+    .await
 }
 
 /// Ends the firmware's emulation of a PS/2 keyboard (4.22.1).
 async fn take_from_firmware(host: &Host) {
     const FIRMWARE_OWNS: u32 = 1 << 16;
     const SYSTEM_OWNS: u32 = 1 << 24;
-    let (mut at, mut step) = (0, host.read(FEATURES) >> 16);
+    let (mut at, mut step) = (0, host.read(HCCPARAMS1) >> 16);
     while step != 0 && at < host.bars[0].bytes() {
         at += 4 * step as usize;
         let capability = host.read(at);
@@ -213,8 +218,11 @@ async fn take_from_firmware(host: &Host) {
 
 impl<'a> Xhci<'a> {
     fn new(host: &'a Host) -> Result<Self> {
-        let (sizes, features, operational) =
-            (host.read(SIZES), host.read(FEATURES), operational(host));
+        let (sizes, features, operational) = (
+            host.read(HCSPARAMS1),
+            host.read(HCCPARAMS1),
+            operational(host),
+        );
         if features & 1 == 0 || host.read(operational + PAGE_SIZES) & 1 == 0 {
             return Err(Error::Lacks("64-bit addresses with pages of 4 KiB"));
         }
@@ -231,18 +239,18 @@ impl<'a> Xhci<'a> {
             host,
             context_bytes: if features & 1 << 2 == 0 { 32 } else { 64 },
             slots: slots.min(USB_DEVICES_MAX as u8),
-            addressing: Cell::new(false),
+            address_lock: Cell::new(false),
             failure: Cell::new(None),
             ports,
             operational,
             interrupter: offset(RUNTIME)? + 0x20,
             doorbells: offset(DOORBELLS)?,
             commands: Ring::new(&page, COMMANDS_AT),
-            commanding: Cell::new(false),
+            command_lock: Cell::new(false),
             page,
             events: host.allocate(PAGE_BYTES)?,
             event_count: Cell::new(0),
-            awaited: RefCell::default(),
+            pending: RefCell::default(),
         })
     }
 
@@ -256,13 +264,13 @@ impl<'a> Xhci<'a> {
         host.wait_for("halt", 1000, || host.read(status) & HALTED != 0)
             .await?;
         host.write(command, RESET);
-        host.pause(1).await;
+        host.sleep(1).await;
         for bits in [(command, RESET), (status, NOT_READY)] {
             host.wait_for_zero("reset", 10_000, bits).await?;
         }
-        host.allow_memory_access().await;
+        host.enable_dma().await;
         // Pages for the controller's own use (4.20).
-        let sizes = host.read(MORE_SIZES) as usize;
+        let sizes = host.read(HCSPARAMS2) as usize;
         if let count @ 1.. = (sizes >> 21 & 31) << 5 | sizes >> 27 {
             let (list, pages) = (
                 host.allocate(8 * count)?,
@@ -301,7 +309,7 @@ impl<'a> Xhci<'a> {
             .write(self.port_register(number), PORT_POWER | bits);
     }
 
-    fn collect_events(&self, ports: &[Port<'_>]) -> Result {
+    fn collect_events(&self, ports: &[UsbPort<'_>]) -> Result {
         self.failure.get().map_or(Ok(()), Err)?;
         let (host, first) = (self.host, self.event_count.get());
         if host.is_interrupted.get() {
@@ -332,7 +340,7 @@ impl<'a> Xhci<'a> {
         Ok(())
     }
 
-    fn on_event(&self, kind: u16, at: usize, ports: &[Port<'_>]) -> Result {
+    fn on_event(&self, kind: u16, at: usize, ports: &[UsbPort<'_>]) -> Result {
         let (pointer, status) = (self.events.read_u64(at), self.events.read_u32(at + 8));
         let code = (status >> 24) as u8;
         match kind {
@@ -340,8 +348,8 @@ impl<'a> Xhci<'a> {
                 // A control transfer may fail before its last block.
                 let has_failed = matches!(code, 2..=6 | 36);
                 let ring = pointer & !(RING_BYTES as u64 - 1);
-                let mut awaited = self.awaited.borrow_mut();
-                match awaited
+                let mut pending = self.pending.borrow_mut();
+                match pending
                     .iter_mut()
                     .find(|it| it.last == pointer || has_failed && it.ring == ring)
                 {
@@ -376,9 +384,9 @@ impl<'a> Xhci<'a> {
     }
 
     /// Adds blocks to a ring and rings its doorbell.
-    pub fn begin(&self, ring: &Ring, (slot, endpoint): (u8, u8), trbs: &[Trb]) {
+    pub fn submit(&self, ring: &Ring, (slot, endpoint): (u8, u8), trbs: &[Trb]) {
         let last = trbs.iter().fold(0, |_, trb| ring.push(*trb));
-        self.awaited.borrow_mut().push(Awaited {
+        self.pending.borrow_mut().push(PendingTrb {
             ring: ring.address(),
             last,
             completion: None,
@@ -388,36 +396,36 @@ impl<'a> Xhci<'a> {
     }
 
     pub fn is_complete(&self, ring: &Ring) -> bool {
-        let awaited = self.awaited.borrow();
-        awaited
+        let pending = self.pending.borrow();
+        pending
             .iter()
             .any(|it| it.ring == ring.address() && it.completion.is_some())
     }
 
     /// Stops waiting for what `begin` has added.
-    pub fn end(&self, ring: &Ring) -> Option<Completion> {
-        let mut awaited = self.awaited.borrow_mut();
-        let index = awaited.iter().position(|it| it.ring == ring.address())?;
-        awaited.swap_remove(index).completion
+    pub fn take_completion(&self, ring: &Ring) -> Option<Completion> {
+        let mut pending = self.pending.borrow_mut();
+        let index = pending.iter().position(|it| it.ring == ring.address())?;
+        pending.swap_remove(index).completion
     }
 
     pub async fn command(&self, parameter: u64, control: u32) -> Result<Completion> {
         let run = async || {
-            self.begin(&self.commands, (0, 0), &[(parameter, 0, control)]);
+            self.submit(&self.commands, (0, 0), &[(parameter, 0, control)]);
             let is_complete = || self.is_complete(&self.commands);
-            self.must(
+            self.reset_on_error(
                 self.host
                     .wait_for("controller command", 10_000, is_complete)
                     .await,
             )
             .await;
-            self.end(&self.commands).ok_or(Error::Gone)
+            self.take_completion(&self.commands).ok_or(Error::Gone)
         };
-        self.host.locked(&self.commanding, run).await
+        self.host.locked(&self.command_lock, run).await
     }
 
     /// An error here is the controller's: the caller stops, and the controller is reset.
-    pub async fn must(&self, result: Result) {
+    pub async fn reset_on_error(&self, result: Result) {
         if let Err(error) = result {
             self.failure.set(Some(error));
             self.host.wake();

@@ -7,12 +7,12 @@
 use super::features::EVENT_INDEX;
 use super::negotiation;
 use super::protocol_error::ProtocolError;
-use super::queue::{Piece, Queue, QueueView, Used};
+use super::queue::{DmaRegion, QueueView, UsedElement, Virtqueue};
 use super::transport::{StartError, Transport};
-use crate::devices::driver::{Driver, Event};
+use crate::devices::driver::{DeviceEvent, Driver};
 use alloc::boxed::Box;
 use rayos_base::disk::{
-    Disk, DiskDone, DiskError, DiskFacts, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
+    Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
 };
 use rayos_base::fixed;
 use rayos_base::limits::{BLOCK_REQUESTS_MAX, DISKS_MAX, IO_PIECES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
@@ -33,7 +33,7 @@ pub const NAMES: [&str; DISKS_MAX] = [
 ];
 
 /// A request without an answer for this long is considered lost.
-const ANSWER_LIMIT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 const TYPE_READ: u32 = 0;
 const TYPE_WRITE: u32 = 1;
@@ -54,8 +54,8 @@ const SEGMENT_AT: usize = 16;
 const SEGMENT_BYTES: usize = 16;
 const STATUS_AT: usize = 32;
 /// Header, data, status.
-const PIECES_MAX: usize = 3;
-const _: () = assert!(BLOCK_REQUESTS_MAX * PIECES_MAX <= VIRTIO_QUEUE_ENTRIES_MAX);
+const REQUEST_DESCRIPTORS: usize = 3;
+const _: () = assert!(BLOCK_REQUESTS_MAX * REQUEST_DESCRIPTORS <= VIRTIO_QUEUE_ENTRIES_MAX);
 
 pub struct BlockDriver {
     name: &'static str,
@@ -64,12 +64,12 @@ pub struct BlockDriver {
     slots: Box<[Slot; BLOCK_REQUESTS_MAX]>,
     /// Slots with requests; the first free one is taken, so these are mostly in front.
     in_flight: usize,
-    done: fixed::Queue<DiskDone, BLOCK_REQUESTS_MAX>,
+    done: fixed::Queue<DiskCompletion, BLOCK_REQUESTS_MAX>,
     view: DiskView,
     /// The number of attaches, including those after a reset.
     starts: u32,
     /// Was there no device when memory was last reclaimed?
-    had_none: bool,
+    was_absent: bool,
     /// Set when a different device may have been attached. Until the next poll the disk accepts
     /// no requests, so that its queue notices the change and does not send the old disk's
     /// requests to the new one.
@@ -80,7 +80,7 @@ pub struct BlockDriver {
 /// The state that exists only while there is a device.
 struct Session {
     transport: Box<dyn Transport>,
-    queue: Queue,
+    queue: Virtqueue,
     memory: SharedMemory,
     config: Config,
     /// The registers must not be accessed any more.
@@ -95,23 +95,23 @@ struct Slot {
 
 impl BlockDriver {
     /// `None` if all names are in use.
-    pub fn new(place: usize) -> Option<Self> {
+    pub fn new(instance: usize) -> Option<Self> {
         Some(Self {
-            name: NAMES.get(place)?,
+            name: NAMES.get(instance)?,
             session: None,
             slots: Box::new(core::array::from_fn(|_| Slot::default())),
             in_flight: 0,
             done: fixed::Queue::new(),
             view: DiskView::default(),
             starts: 0,
-            had_none: false,
+            was_absent: false,
             replaced_at: None,
             now: Instant::ZERO,
         })
     }
 
     /// Handles the completion of the request in slot `used.token`.
-    fn on_used(&mut self, used: Used) -> Result<(), ProtocolError> {
+    fn on_used(&mut self, used: UsedElement) -> Result<(), ProtocolError> {
         let index = used.token as usize;
         let Some(session) = &self.session else {
             return Ok(());
@@ -121,10 +121,10 @@ impl BlockDriver {
             return Ok(());
         };
         let status = session.memory.read_u8(index * SLOT_BYTES + STATUS_AT);
-        match judge(&request, used, status) {
+        match parse_status(&request, used, status) {
             Ok(result) => {
                 self.in_flight -= 1;
-                self.finish(DiskDone { request, result });
+                self.finish(DiskCompletion { request, result });
                 Ok(())
             }
             Err(error) => {
@@ -135,10 +135,14 @@ impl BlockDriver {
         }
     }
 
-    fn finish(&mut self, done: DiskDone) {
+    fn finish(&mut self, done: DiskCompletion) {
         self.view.count(&done);
-        let kept = self.done.push(done);
-        invariant!(kept.is_ok(), "more answers than requests of {}", self.name);
+        let pushed = self.done.push(done);
+        invariant!(
+            pushed.is_ok(),
+            "more answers than requests of {}",
+            self.name
+        );
     }
 
     fn running(&mut self) -> Option<&mut Session> {
@@ -154,14 +158,14 @@ impl BlockDriver {
         match &self.session {
             Some(_) if self.replaced_at.is_some() => 0,
             Some(session) => {
-                (usize::from(session.queue.size()) / PIECES_MAX).min(BLOCK_REQUESTS_MAX)
+                (usize::from(session.queue.size()) / REQUEST_DESCRIPTORS).min(BLOCK_REQUESTS_MAX)
             }
             None => 0,
         }
     }
 
     /// Why the disk refuses the request, if it does.
-    fn refusal(&self, request: &DiskRequest) -> Option<DiskError> {
+    fn validate(&self, request: &DiskRequest) -> Option<DiskError> {
         let Some(session) = self.session.as_ref().filter(|session| !session.is_stopped) else {
             return Some(DiskError::Gone);
         };
@@ -193,14 +197,14 @@ impl Session {
             .write_u32(at + SEGMENT_AT + 8, request.sectors as u32);
         self.memory.write_u32(at + SEGMENT_AT + 12, 0);
         self.memory.write_u8(at + STATUS_AT, STATUS_UNWRITTEN);
-        let piece = |offset: usize, bytes: usize| Piece {
+        let region = |offset: usize, bytes: usize| DmaRegion {
             device_address: self.memory.device_address() + (at + offset) as u64,
             bytes: bytes as u32,
         };
-        let (header, segment) = (piece(0, HEADER_BYTES), piece(SEGMENT_AT, SEGMENT_BYTES));
-        let status = piece(STATUS_AT, 1);
+        let (header, segment) = (region(0, HEADER_BYTES), region(SEGMENT_AT, SEGMENT_BYTES));
+        let status = region(STATUS_AT, 1);
         let total = request.sectors as usize * SECTOR_BYTES;
-        let mut data: fixed::Vec<Piece, { IO_PIECES_MAX + 1 }> = fixed::Vec::new();
+        let mut data: fixed::Vec<DmaRegion, { IO_PIECES_MAX + 1 }> = fixed::Vec::new();
         let is_write = request.operation == DiskOperation::Write;
         let (queue, token) = (&mut self.queue, index as u32);
         if is_write {
@@ -208,11 +212,11 @@ impl Session {
         }
         let mut result = Ok(());
         request.data.visit(total, &mut |buffer, bytes| {
-            let piece = Piece {
+            let region = DmaRegion {
                 device_address: buffer.device_address(),
                 bytes: bytes as u32,
             };
-            result = result.and(data.push(piece));
+            result = result.and(data.push(region));
         });
         result?;
         match request.operation {
@@ -230,9 +234,9 @@ impl Session {
 }
 
 /// Parses the status of a request, and checks that it is valid.
-fn judge(
+fn parse_status(
     request: &DiskRequest,
-    used: Used,
+    used: UsedElement,
     status: u8,
 ) -> Result<Result<(), DiskError>, ProtocolError> {
     let field = |name, value: u64| Err(ProtocolError::Field { name, value });
@@ -277,19 +281,19 @@ impl Driver for BlockDriver {
         let mut config = Config::read(transport.as_mut(), features)?;
         let memory = SharedMemory::allocate(BLOCK_REQUESTS_MAX * SLOT_BYTES)?;
         let has_event_index = features & EVENT_INDEX != 0;
-        let queue = Queue::start(
+        let queue = Virtqueue::start(
             transport.as_mut(),
             0,
             VIRTIO_QUEUE_ENTRIES_MAX as u16,
             has_event_index,
         )?;
-        if usize::from(queue.size()) < PIECES_MAX {
+        if usize::from(queue.size()) < REQUEST_DESCRIPTORS {
             return Err(StartError::Lacks("a queue of 4 entries"));
         }
         config.fit(usize::from(queue.size()));
         negotiation::finish(transport.as_mut());
         // After a reset it is still the same disk, which was in use until now.
-        self.replaced_at = (self.starts > 0 && self.had_none).then_some(now);
+        self.replaced_at = (self.starts > 0 && self.was_absent).then_some(now);
         self.starts = self.starts.wrapping_add(1);
         self.session = Some(Session {
             transport,
@@ -301,7 +305,7 @@ impl Driver for BlockDriver {
         Ok(())
     }
 
-    fn poll(&mut self, now: Instant, event: Event) -> Result<(), ProtocolError> {
+    fn poll(&mut self, now: Instant, event: DeviceEvent) -> Result<(), ProtocolError> {
         self.now = now;
         self.replaced_at.take_if(|at| *at < now);
         if event.has_config_changed
@@ -312,12 +316,12 @@ impl Driver for BlockDriver {
         while let Some(session) = self.running() {
             match session.queue.pop()? {
                 Some(used) => self.on_used(used)?,
-                None if session.queue.want_interrupt()? => {}
+                None if session.queue.enable_interrupt()? => {}
                 None => break,
             }
         }
         match self.oldest() {
-            Some(since) if now.since(since) >= ANSWER_LIMIT => Err(ProtocolError::Field {
+            Some(since) if now.since(since) >= REQUEST_TIMEOUT => Err(ProtocolError::Field {
                 name: "request age in seconds",
                 value: now.since(since).as_millis() / 1000,
             }),
@@ -345,7 +349,7 @@ impl Driver for BlockDriver {
             .as_ref()
             .is_some_and(|session| !session.is_stopped);
         let oldest = self.oldest().filter(|_| is_running);
-        oldest.map(|since| since + ANSWER_LIMIT)
+        oldest.map(|since| since + REQUEST_TIMEOUT)
     }
 
     fn stop(&mut self) {
@@ -355,12 +359,12 @@ impl Driver for BlockDriver {
     }
 
     fn reclaim(&mut self) {
-        self.had_none = self.session.take().is_none();
+        self.was_absent = self.session.take().is_none();
         for index in 0..self.slots.len() {
             if let Some(request) = self.slots[index].request.take() {
                 self.in_flight -= 1;
                 let result = Err(DiskError::Gone);
-                self.finish(DiskDone { request, result });
+                self.finish(DiskCompletion { request, result });
             }
         }
     }
@@ -373,13 +377,13 @@ impl Driver for BlockDriver {
 
     fn disk(&mut self) -> Option<&mut dyn Disk> {
         // A removed disk exists until its last completions are taken.
-        let is_there = self.session.is_some() || !self.done.is_empty();
-        is_there.then_some(self)
+        let is_present = self.session.is_some() || !self.done.is_empty();
+        is_present.then_some(self)
     }
 }
 
 impl Disk for BlockDriver {
-    fn facts(&self) -> DiskFacts {
+    fn info(&self) -> DiskInfo {
         let config = self.session.as_ref().map(|session| session.config);
         config
             .unwrap_or_default()
@@ -387,7 +391,7 @@ impl Disk for BlockDriver {
     }
 
     fn submit(&mut self, request: DiskRequest) -> Result<(), (DiskError, DiskRequest)> {
-        if let Some(error) = self.refusal(&request) {
+        if let Some(error) = self.validate(&request) {
             self.view.refused += 1;
             return Err((error, request));
         }
@@ -397,7 +401,7 @@ impl Disk for BlockDriver {
         // Without a write cache, completed writes are already durable.
         if request.operation == DiskOperation::Flush && !session.config.has_flush() {
             let result = Ok(());
-            self.finish(DiskDone { request, result });
+            self.finish(DiskCompletion { request, result });
             return Ok(());
         }
         let free = self.slots.iter().position(|slot| slot.request.is_none());
@@ -421,7 +425,7 @@ impl Disk for BlockDriver {
         }
     }
 
-    fn completed(&mut self) -> Option<DiskDone> {
+    fn completed(&mut self) -> Option<DiskCompletion> {
         self.done.pop()
     }
 

@@ -8,13 +8,13 @@
 
 mod ports;
 
-use self::ports::Ports;
+use self::ports::ConsolePorts;
 use super::features::EVENT_INDEX;
 use super::negotiation;
 use super::protocol_error::ProtocolError;
-use super::queue::{Piece, Queue, QueueView};
+use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport::{StartError, Transport, read_config};
-use crate::devices::driver::{Driver, Event};
+use crate::devices::driver::{DeviceEvent, Driver};
 use alloc::boxed::Box;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed;
@@ -46,16 +46,16 @@ pub struct ConsoleDriver {
     output: Box<fixed::Queue<u8, VIRTIO_CONSOLE_TRANSMIT_BYTES>>,
     view: ConsoleView,
     /// The device may have more input than fitted.
-    is_behind: bool,
+    has_backlog: bool,
     now: Instant,
 }
 
 struct Session {
     transport: Box<dyn Transport>,
-    receive: Queue,
-    transmit: Queue,
+    receive: Virtqueue,
+    transmit: Virtqueue,
     /// For the agent, whose queues take the place of those of port 0 once it is found.
-    ports: Option<Ports>,
+    ports: Option<ConsolePorts>,
     memory: SharedMemory,
     /// Transmit buffers in flight, one bit each.
     busy: u32,
@@ -78,7 +78,7 @@ impl ConsoleDriver {
                 name: Self::NAME,
                 ..ConsoleView::default()
             },
-            is_behind: false,
+            has_backlog: false,
             now: Instant::ZERO,
         }
     }
@@ -88,13 +88,13 @@ impl ConsoleDriver {
         let Some(session) = &mut self.session else {
             return Ok(());
         };
-        self.is_behind = true;
+        self.has_backlog = true;
         while self.input.space() >= BUFFER_BYTES {
             let Some(used) = session.receive.pop()? else {
-                if session.receive.want_interrupt()? {
+                if session.receive.enable_interrupt()? {
                     continue;
                 }
-                self.is_behind = false;
+                self.has_backlog = false;
                 break;
             };
             let mut bytes = [0; BUFFER_BYTES];
@@ -103,7 +103,7 @@ impl ConsoleDriver {
             session.memory.read_bytes(index * BUFFER_BYTES, bytes);
             self.view.received_bytes += bytes.len() as u64;
             self.input.push_some(bytes);
-            session.offer(index);
+            session.post_buffer(index);
         }
         session.receive.flush(session.transport.as_mut());
         Ok(())
@@ -123,8 +123,8 @@ impl ConsoleDriver {
             let bytes = &oldest[..oldest.len().min(BUFFER_BYTES)];
             let at = TRANSMIT_AT + index * BUFFER_BYTES;
             session.memory.write_bytes(at, bytes);
-            let piece = session.piece(at, bytes.len());
-            if session.transmit.add(&[piece], &[], index as u32).is_err() {
+            let region = session.region(at, bytes.len());
+            if session.transmit.add(&[region], &[], index as u32).is_err() {
                 break;
             }
             session.busy |= 1 << index;
@@ -137,22 +137,22 @@ impl ConsoleDriver {
 }
 
 impl Session {
-    fn piece(&self, at: usize, bytes: usize) -> Piece {
-        Piece {
+    fn region(&self, at: usize, bytes: usize) -> DmaRegion {
+        DmaRegion {
             device_address: self.memory.device_address() + at as u64,
             bytes: bytes as u32,
         }
     }
 
     /// Adds a receive buffer to the queue.
-    fn offer(&mut self, index: usize) {
-        let piece = self.piece(index * BUFFER_BYTES, BUFFER_BYTES);
+    fn post_buffer(&mut self, index: usize) {
+        let region = self.region(index * BUFFER_BYTES, BUFFER_BYTES);
         // There is an entry for each buffer.
-        let _ = self.receive.add(&[], &[piece], index as u32);
+        let _ = self.receive.add(&[], &[region], index as u32);
     }
 
-    fn offer_all(&mut self) {
-        (0..usize::from(self.receive.size())).for_each(|index| self.offer(index));
+    fn post_all_buffers(&mut self) {
+        (0..usize::from(self.receive.size())).for_each(|index| self.post_buffer(index));
         self.receive.flush(self.transport.as_mut());
     }
 
@@ -185,12 +185,12 @@ impl Driver for ConsoleDriver {
         let has_event_index = features & EVENT_INDEX != 0;
         let mut queue = |index| {
             let size = VIRTIO_CONSOLE_BUFFERS as u16;
-            Queue::start(transport.as_mut(), index, size, has_event_index)
+            Virtqueue::start(transport.as_mut(), index, size, has_event_index)
         };
         let (receive, transmit) = (queue(RECEIVE)?, queue(TRANSMIT)?);
         let ports = self
             .is_for_agent
-            .then(|| Ports::new(transport.as_mut(), has_event_index));
+            .then(|| ConsolePorts::new(transport.as_mut(), has_event_index));
         let ports = ports.transpose()?;
         negotiation::finish(transport.as_mut());
         let mut session = Session {
@@ -208,7 +208,7 @@ impl Driver for ConsoleDriver {
         session.reread_size()?;
         match &mut session.ports {
             Some(ports) => ports.begin(session.transport.as_mut()),
-            None => session.offer_all(),
+            None => session.post_all_buffers(),
         }
         // The client at the other end may be a new one, so the old session's input is dropped.
         self.input.clear();
@@ -217,7 +217,7 @@ impl Driver for ConsoleDriver {
         Ok(())
     }
 
-    fn poll(&mut self, now: Instant, event: Event) -> Result<(), ProtocolError> {
+    fn poll(&mut self, now: Instant, event: DeviceEvent) -> Result<(), ProtocolError> {
         self.now = now;
         let Some(session) = self.session.as_mut().filter(|session| !session.is_stopped) else {
             return Ok(());
@@ -230,12 +230,12 @@ impl Driver for ConsoleDriver {
         {
             core::mem::swap(&mut session.receive, receive);
             core::mem::swap(&mut session.transmit, transmit);
-            session.offer_all();
+            session.post_all_buffers();
         }
         loop {
             match session.transmit.pop()? {
                 Some(used) => session.busy &= !(1 << (used.token % u32::BITS)),
-                None if session.transmit.want_interrupt()? => {}
+                None if session.transmit.enable_interrupt()? => {}
                 None => break,
             }
         }
@@ -249,8 +249,8 @@ impl Driver for ConsoleDriver {
             .session
             .as_ref()
             .is_some_and(|session| !session.is_stopped);
-        let has_room = self.input.space() >= BUFFER_BYTES;
-        (is_running && self.is_behind && has_room).then_some(self.now)
+        let has_space = self.input.space() >= BUFFER_BYTES;
+        (is_running && self.has_backlog && has_space).then_some(self.now)
     }
 
     fn stop(&mut self) {
@@ -271,13 +271,13 @@ impl Driver for ConsoleDriver {
     }
 
     fn console(&mut self) -> Option<&mut dyn Console> {
-        let is_there = self.session.is_some() && !self.is_for_agent;
-        is_there.then_some(self)
+        let is_present = self.session.is_some() && !self.is_for_agent;
+        is_present.then_some(self)
     }
 
     fn agent_port(&mut self) -> Option<&mut dyn Console> {
-        let is_there = self.session.is_some() && self.is_for_agent;
-        is_there.then_some(self)
+        let is_present = self.session.is_some() && self.is_for_agent;
+        is_present.then_some(self)
     }
 }
 
@@ -290,10 +290,10 @@ impl Console for ConsoleDriver {
         let mut count = 0;
         while count < buffer.len() && !self.input.is_empty() {
             let oldest = self.input.oldest();
-            let piece = oldest.len().min(buffer.len() - count);
-            buffer[count..count + piece].copy_from_slice(&oldest[..piece]);
-            self.input.skip(piece);
-            count += piece;
+            let length = oldest.len().min(buffer.len() - count);
+            buffer[count..count + length].copy_from_slice(&oldest[..length]);
+            self.input.skip(length);
+            count += length;
         }
         count
     }

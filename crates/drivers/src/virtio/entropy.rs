@@ -5,9 +5,9 @@
 use super::features::EVENT_INDEX;
 use super::negotiation;
 use super::protocol_error::ProtocolError;
-use super::queue::{Piece, Queue, QueueView};
+use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport::{StartError, Transport};
-use crate::devices::driver::{Driver, Event};
+use crate::devices::driver::{DeviceEvent, Driver};
 use alloc::boxed::Box;
 use rayos_base::entropy::{EntropySource, EntropyView};
 use rayos_base::limits::ENTROPY_BYTES;
@@ -32,7 +32,7 @@ pub struct EntropyDriver {
 
 struct Session {
     transport: Box<dyn Transport>,
-    queue: Queue,
+    queue: Virtqueue,
     memory: SharedMemory,
     is_stopped: bool,
 }
@@ -66,17 +66,17 @@ impl EntropyDriver {
         if let Some(session) = self.running()
             && session.queue.in_flight() == 0
         {
-            let place = Piece {
+            let region = DmaRegion {
                 device_address: session.memory.device_address(),
                 bytes: missing as u32,
             };
             // Nothing is in flight, so there is room.
-            let _ = session.queue.add(&[], &[place], 0);
+            let _ = session.queue.add(&[], &[region], 0);
             session.queue.flush(session.transport.as_mut());
         }
     }
 
-    fn on_answer(&mut self, bytes: usize) -> Result<(), ProtocolError> {
+    fn on_completion(&mut self, bytes: usize) -> Result<(), ProtocolError> {
         let Some(session) = &self.session else {
             return Ok(());
         };
@@ -91,10 +91,10 @@ impl EntropyDriver {
         session.memory.read_bytes(0, fresh);
         session.memory.fill_with_zeroes();
         if let Some(first) = fresh.first_chunk::<COMPARED_BYTES>() {
-            let (is_constant, is_again) =
+            let (is_constant, is_repeated) =
                 (first == &[first[0]; COMPARED_BYTES], first == &self.last);
             self.last = *first;
-            if is_constant || is_again {
+            if is_constant || is_repeated {
                 fresh.fill(0);
                 return error("repeated entropy byte", u64::from(self.last[0]));
             }
@@ -120,7 +120,7 @@ impl Driver for EntropyDriver {
         let features = negotiation::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         let memory = SharedMemory::allocate(ENTROPY_BYTES)?;
         let has_event_index = features & EVENT_INDEX != 0;
-        let queue = Queue::start(transport.as_mut(), 0, QUEUE_ENTRIES, has_event_index)?;
+        let queue = Virtqueue::start(transport.as_mut(), 0, QUEUE_ENTRIES, has_event_index)?;
         negotiation::finish(transport.as_mut());
         self.session = Some(Session {
             transport,
@@ -132,11 +132,11 @@ impl Driver for EntropyDriver {
         Ok(())
     }
 
-    fn poll(&mut self, _: Instant, _: Event) -> Result<(), ProtocolError> {
+    fn poll(&mut self, _: Instant, _: DeviceEvent) -> Result<(), ProtocolError> {
         while let Some(session) = self.running() {
             match session.queue.pop()? {
-                Some(used) => self.on_answer(used.bytes as usize)?,
-                None if session.queue.want_interrupt()? => {}
+                Some(used) => self.on_completion(used.bytes as usize)?,
+                None if session.queue.enable_interrupt()? => {}
                 None => break,
             }
         }
@@ -161,8 +161,8 @@ impl Driver for EntropyDriver {
     }
 
     fn entropy(&mut self) -> Option<&mut dyn EntropySource> {
-        let is_there = self.session.is_some();
-        is_there.then_some(self)
+        let is_present = self.session.is_some();
+        is_present.then_some(self)
     }
 }
 
@@ -203,24 +203,24 @@ mod tests {
     }
 
     fn poll(driver: &mut EntropyDriver) -> Result<(), ProtocolError> {
-        driver.poll(Instant::ZERO, Event::default())
+        driver.poll(Instant::ZERO, DeviceEvent::default())
     }
 
     fn noise(from: u8) -> [u8; ENTROPY_BYTES] {
         core::array::from_fn(|index| (index as u8).wrapping_mul(31).wrapping_add(from))
     }
 
-    fn answer(device: &FakeDevice, bytes: &[u8]) {
+    fn complete(device: &FakeDevice, bytes: &[u8]) {
         let request = device.take(0).expect("a request");
-        device.answer(0, &request, bytes);
+        device.complete(0, &request, bytes);
     }
 
     #[test]
-    fn a_byte_is_given_once_and_then_asked_for_anew() {
+    fn bytes_are_handed_out_once_and_refilled() {
         let (device, mut driver) = rig();
         let mut bytes = [0; 32];
         assert!(!driver.take(&mut bytes));
-        answer(&device, &noise(1));
+        complete(&device, &noise(1));
         poll(&mut driver).unwrap();
         assert!(driver.take(&mut bytes));
         assert_eq!(bytes, noise(1)[ENTROPY_BYTES - 32..]);
@@ -228,18 +228,18 @@ mod tests {
         for _ in 0..3 {
             assert!(driver.take(&mut bytes));
         }
-        answer(&device, &noise(2)[..100]);
+        complete(&device, &noise(2)[..100]);
         poll(&mut driver).unwrap();
         assert_eq!(driver.view().ready_bytes, 128 + 100);
         assert_eq!(driver.view().received_bytes, 356);
     }
 
     #[test]
-    fn an_answer_without_a_byte_or_one_that_repeats_is_a_lie() {
-        let field = |answers: &[&[u8]]| {
+    fn an_empty_or_repeated_response_is_a_protocol_error() {
+        let field = |responses: &[&[u8]]| {
             let (device, mut driver) = rig();
-            for (index, bytes) in answers.iter().enumerate() {
-                answer(&device, bytes);
+            for (index, bytes) in responses.iter().enumerate() {
+                complete(&device, bytes);
                 match poll(&mut driver) {
                     Err(error) => return (index, error.field()),
                     Ok(()) => drop(driver.take(&mut [0; ENTROPY_BYTES])),
@@ -256,9 +256,9 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_is_gone_leaves_what_it_gave() {
+    fn buffered_entropy_outlives_the_device() {
         let (device, mut driver) = rig();
-        answer(&device, &noise(1));
+        complete(&device, &noise(1));
         poll(&mut driver).unwrap();
         driver.stop();
         driver.reclaim();

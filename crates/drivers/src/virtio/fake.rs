@@ -1,8 +1,8 @@
 //! A fake virtio device for tests, which can also violate the protocol.
 
 use super::features::*;
-use super::queue::{Piece, Used};
-use super::transport::{QueuePlaces, StartError, Transport};
+use super::queue::{DmaRegion, UsedElement};
+use super::transport::{QueueLayout, StartError, Transport};
 use rayos_platform::memory::{read_as_device, write_as_device};
 use std::boxed::Box;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,7 @@ pub struct FakeState {
     pub config: Vec<u8>,
     pub generation: u8,
     /// Does the configuration change at every read?
-    pub is_config_restless: bool,
+    pub is_config_unstable: bool,
     /// Does it reject the negotiated features?
     pub refuses_features: bool,
     /// Is it unplugged? Then all registers read as ones.
@@ -29,7 +29,7 @@ pub struct FakeState {
 #[derive(Clone, Copy, Default)]
 pub struct FakeQueue {
     pub size_max: u16,
-    pub places: Option<QueuePlaces>,
+    pub layout: Option<QueueLayout>,
     pub next_available: u16,
     pub used_index: u16,
     pub notifications: usize,
@@ -41,7 +41,7 @@ pub struct FakeRequest {
     pub head: u16,
     /// The device-readable bytes.
     pub readable: Vec<u8>,
-    pub writable: Vec<Piece>,
+    pub writable: Vec<DmaRegion>,
 }
 
 /// A handle to the device; clones share it.
@@ -62,7 +62,7 @@ impl FakeDevice {
             status: 0,
             config: config.to_vec(),
             generation: 0,
-            is_config_restless: false,
+            is_config_unstable: false,
             refuses_features: false,
             is_gone: false,
             queues: sizes.iter().map(queue).collect(),
@@ -94,46 +94,46 @@ impl FakeDevice {
     pub fn take(&self, queue: usize) -> Option<FakeRequest> {
         let mut state = self.state();
         let queue = &mut state.queues[queue];
-        let places = queue.places?;
-        if read_u16(places.available + 2) == queue.next_available {
+        let layout = queue.layout?;
+        if read_u16(layout.available + 2) == queue.next_available {
             return None;
         }
-        let entry = u64::from(queue.next_available % places.size);
-        let head = read_u16(places.available + 4 + 2 * entry);
+        let entry = u64::from(queue.next_available % layout.size);
+        let head = read_u16(layout.available + 4 + 2 * entry);
         queue.next_available = queue.next_available.wrapping_add(1);
         let mut request = FakeRequest {
             head,
             readable: Vec::new(),
             writable: Vec::new(),
         };
-        let mut place = head;
+        let mut descriptor = head;
         loop {
-            let at = places.descriptors + 16 * u64::from(place);
-            let piece = Piece {
+            let at = layout.descriptors + 16 * u64::from(descriptor);
+            let region = DmaRegion {
                 device_address: read_u64(at),
                 bytes: read_u64(at + 8) as u32,
             };
             let flags = read_u16(at + 12);
             if flags & 2 == 0 {
-                let mut bytes = std::vec![0; piece.bytes as usize];
-                assert!(read_as_device(piece.device_address, &mut bytes));
+                let mut bytes = std::vec![0; region.bytes as usize];
+                assert!(read_as_device(region.device_address, &mut bytes));
                 request.readable.extend(bytes);
             } else {
-                request.writable.push(piece);
+                request.writable.push(region);
             }
             if flags & 1 == 0 {
                 return Some(request);
             }
-            place = read_u16(at + 14);
+            descriptor = read_u16(at + 14);
         }
     }
 
     /// Writes `bytes` to the device-writable part and completes the request.
-    pub fn answer(&self, queue: usize, request: &FakeRequest, bytes: &[u8]) {
+    pub fn complete(&self, queue: usize, request: &FakeRequest, bytes: &[u8]) {
         let mut rest = bytes;
-        for piece in &request.writable {
-            let (now, later) = rest.split_at(rest.len().min(piece.bytes as usize));
-            assert!(write_as_device(piece.device_address, now));
+        for region in &request.writable {
+            let (now, later) = rest.split_at(rest.len().min(region.bytes as usize));
+            assert!(write_as_device(region.device_address, now));
             rest = later;
         }
         let written = (bytes.len() - rest.len()) as u32;
@@ -145,10 +145,10 @@ impl FakeDevice {
         let index = {
             let mut state = self.state();
             let queue = &mut state.queues[queue];
-            let Some(places) = queue.places else {
+            let Some(layout) = queue.layout else {
                 return;
             };
-            let at = places.used + 4 + 8 * u64::from(queue.used_index % places.size);
+            let at = layout.used + 4 + 8 * u64::from(queue.used_index % layout.size);
             assert!(write_as_device(at, &id.to_le_bytes()));
             assert!(write_as_device(at + 4, &bytes.to_le_bytes()));
             queue.used_index.wrapping_add(1)
@@ -161,21 +161,21 @@ impl FakeDevice {
         let mut state = self.state();
         let queue = &mut state.queues[queue];
         queue.used_index = index;
-        if let Some(places) = queue.places {
-            assert!(write_as_device(places.used + 2, &index.to_le_bytes()));
+        if let Some(layout) = queue.layout {
+            assert!(write_as_device(layout.used + 2, &index.to_le_bytes()));
         }
     }
 
     /// The driver's used event index.
-    pub fn interrupt_wanted_at(&self, queue: usize) -> Option<u16> {
-        let places = self.state().queues[queue].places?;
-        Some(read_u16(places.available + 4 + 2 * u64::from(places.size)))
+    pub fn used_event(&self, queue: usize) -> Option<u16> {
+        let layout = self.state().queues[queue].layout?;
+        Some(read_u16(layout.available + 4 + 2 * u64::from(layout.size)))
     }
 
     /// Sets the device's available event index.
-    pub fn want_notification_at(&self, queue: usize, index: u16) {
-        if let Some(places) = self.state().queues[queue].places {
-            let at = places.used + 4 + 8 * u64::from(places.size);
+    pub fn set_available_event(&self, queue: usize, index: u16) {
+        if let Some(layout) = self.state().queues[queue].layout {
+            let at = layout.used + 4 + 8 * u64::from(layout.size);
             assert!(write_as_device(at, &index.to_le_bytes()));
         }
     }
@@ -186,8 +186,8 @@ impl FakeDevice {
 }
 
 /// An expected completion.
-pub const fn used(token: u32, bytes: u32) -> Option<Used> {
-    Some(Used { token, bytes })
+pub const fn used(token: u32, bytes: u32) -> Option<UsedElement> {
+    Some(UsedElement { token, bytes })
 }
 
 fn read_u16(address: u64) -> u16 {
@@ -207,7 +207,7 @@ struct FakeTransport(FakeDevice);
 impl FakeTransport {
     fn config<const N: usize>(&self, offset: usize) -> [u8; N] {
         let mut state = self.0.state();
-        if state.is_config_restless {
+        if state.is_config_unstable {
             state.generation = state.generation.wrapping_add(1);
         }
         let bytes = state
@@ -220,8 +220,8 @@ impl FakeTransport {
     }
 
     fn write_config(&self, offset: usize, bytes: &[u8]) {
-        if let Some(place) = self.0.state().config.get_mut(offset..offset + bytes.len()) {
-            place.copy_from_slice(bytes);
+        if let Some(target) = self.0.state().config.get_mut(offset..offset + bytes.len()) {
+            target.copy_from_slice(bytes);
         }
     }
 }
@@ -277,10 +277,10 @@ impl Transport for FakeTransport {
             .map_or(0, |queue| queue.size_max)
     }
 
-    fn start_queue(&mut self, queue: u16, places: &QueuePlaces) -> Result<(), StartError> {
+    fn start_queue(&mut self, queue: u16, layout: &QueueLayout) -> Result<(), StartError> {
         let mut state = self.0.state();
         let found = state.queues.get_mut(usize::from(queue));
-        found.ok_or(StartError::NoQueue(queue))?.places = Some(*places);
+        found.ok_or(StartError::NoQueue(queue))?.layout = Some(*layout);
         Ok(())
     }
 

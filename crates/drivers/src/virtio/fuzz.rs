@@ -1,11 +1,11 @@
 //! Fuzzes every virtio driver with devices that violate the protocol.
 
 use super::fake::FakeDevice;
-use crate::devices::driver::{Driver, Event, VirtioKind};
+use crate::devices::driver::{DeviceEvent, Driver, VirtioKind};
 use crate::devices::kinds::KINDS;
 use crate::virtio::network;
 use rayos_base::disk::{DiskOperation, DiskRequest};
-use rayos_base::input::KeyboardLights;
+use rayos_base::input::KeyboardLeds;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::allocate_buffer;
@@ -27,7 +27,7 @@ fn device(kind: &VirtioKind, prng: &mut Prng) -> FakeDevice {
         })
         .collect();
     let device = FakeDevice::new(kind.number, prng.next_u64(), &config, &sizes);
-    device.state().is_config_restless = prng.one_in(20);
+    device.state().is_config_unstable = prng.one_in(20);
     device
 }
 
@@ -70,7 +70,7 @@ fn use_driver(driver: &mut dyn Driver, prng: &mut Prng) {
     }
     if let Some(input) = driver.input() {
         while input.next_event().is_some() {}
-        input.set_lights(KeyboardLights::default());
+        input.set_leds(KeyboardLeds::default());
     }
 }
 
@@ -93,14 +93,14 @@ fn act(device: &FakeDevice, prng: &mut Prng) {
                 {
                     *last = 0;
                 }
-                device.answer(queue, &request, &bytes);
+                device.complete(queue, &request, &bytes);
             }
         }
     }
 }
 
 #[test]
-fn no_device_whatever_it_says_does_harm() {
+fn drivers_survive_arbitrary_device_behaviour() {
     let rounds = match std::env::var_os("RAYOS_LONG") {
         Some(_) => 100_000,
         None => {
@@ -125,7 +125,7 @@ fn no_device_whatever_it_says_does_harm() {
             for _ in 0..prng.below(30) {
                 use_driver(driver.as_mut(), &mut prng);
                 act(&device, &mut prng);
-                let event = Event {
+                let event = DeviceEvent {
                     has_used: true,
                     has_config_changed: prng.one_in(10),
                 };

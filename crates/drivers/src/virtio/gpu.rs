@@ -15,22 +15,22 @@ mod tests;
 use super::features::EVENT_INDEX;
 use super::negotiation;
 use super::protocol_error::ProtocolError;
-use super::queue::{Queue, QueueView};
+use super::queue::{QueueView, Virtqueue};
 use super::transport::{StartError, Transport};
-use crate::devices::driver::{Driver, Event};
+use crate::devices::driver::{DeviceEvent, Driver};
 use alloc::boxed::Box;
-use command::{Command, Size};
+use command::{GpuCommand, Size};
 use picture::Picture;
 use rayos_base::console::Console;
 use rayos_base::display::{Display, DisplayView, SWITCH_KEY};
 use rayos_base::fixed::Queue as Keys;
 use rayos_base::input::Keymap;
-use rayos_base::input::{InputEvent, KeyboardLights};
+use rayos_base::input::{InputEvent, KeyboardLeds};
 use rayos_base::limits::{GPU_COMMANDS_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use rayos_base::panel::PanelItems;
 use rayos_base::time::{Duration, Instant};
 use rayos_console::screen::TextConsole;
-use scanout::{Scanout, Step};
+use scanout::{Scanout, ScanoutStep};
 
 pub const KIND: u16 = 16;
 
@@ -39,12 +39,12 @@ const CONTROL_QUEUE: u16 = 0;
 const QUEUE_ENTRIES: u16 = 2 * GPU_COMMANDS_MAX as u16;
 const NAME: &str = "display";
 /// The shortest interval between updates.
-const SHOW_EVERY: Duration = Duration::from_millis(16);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(16);
 /// The default until the size of the display is known.
 const COLUMNS: usize = 80;
 const ROWS: usize = 25;
 /// Fallback sizes, when a display is too large for the memory or too small for text.
-const OTHER_SIZES: [Size; 2] = [
+const FALLBACK_SIZES: [Size; 2] = [
     Size {
         width: 1024,
         height: 768,
@@ -79,40 +79,40 @@ impl GpuDriver {
     }
 
     /// Continues when the device has no pending command.
-    fn go_on(&mut self, now: Instant) {
+    fn advance(&mut self, now: Instant) {
         let Some(scanout) = self.scanout.as_mut().filter(|scanout| scanout.is_idle()) else {
             return;
         };
         match scanout.take_step() {
-            Step::Ask => scanout.send(&[Command::DisplayInfo]),
-            Step::Fit(size) => self.fit(size),
-            Step::Replace(size) => {
-                self.give_up_picture();
+            ScanoutStep::QuerySize => scanout.send(&[GpuCommand::DisplayInfo]),
+            ScanoutStep::Fit(size) => self.fit(size),
+            ScanoutStep::Replace(size) => {
+                self.release_picture();
                 self.fit(size);
             }
-            Step::Attach => {
+            ScanoutStep::Attach => {
                 if let Some(picture) = &self.picture {
                     scanout.send(&[picture.attach()]);
                 }
             }
-            Step::Show => {
+            ScanoutStep::Show => {
                 if let Some(picture) = &self.picture {
                     scanout.send(&[picture.scanout()]);
                 }
             }
-            Step::Shrink => {
-                let had = self
+            ScanoutStep::Shrink => {
+                let previous = self
                     .picture
                     .as_ref()
                     .map(|picture| (picture.wanted(), picture.size()));
-                self.give_up_picture();
-                if let Some((wanted, size)) = had {
+                self.release_picture();
+                if let Some((wanted, size)) = previous {
                     self.make_picture(wanted, size.bytes());
                 }
             }
-            Step::Off if self.picture.is_some() => scanout.become_shown(),
-            Step::Off | Step::Dark => scanout.become_dark(),
-            Step::Shown => self.maybe_show(now),
+            ScanoutStep::Off if self.picture.is_some() => scanout.set_shown(),
+            ScanoutStep::Off | ScanoutStep::Blank => scanout.set_blank(),
+            ScanoutStep::Shown => self.maybe_show(now),
         }
     }
 
@@ -122,9 +122,11 @@ impl GpuDriver {
             return;
         };
         match &self.picture {
-            Some(picture) if picture.wanted() == wanted => scanout.become_shown(),
+            Some(picture) if picture.wanted() == wanted => scanout.set_shown(),
             // The device must detach it before its memory is reused.
-            Some(picture) => scanout.send_and_then(&[picture.forget()], Step::Replace(wanted)),
+            Some(picture) => {
+                scanout.send_and_then(&[picture.unref()], ScanoutStep::Replace(wanted))
+            }
             None => self.make_picture(wanted, u64::MAX),
         }
     }
@@ -136,10 +138,10 @@ impl GpuDriver {
             return;
         };
         let resource = scanout.next_resource();
-        let sizes = [wanted].into_iter().chain(OTHER_SIZES);
+        let sizes = [wanted].into_iter().chain(FALLBACK_SIZES);
         let mut fitting = sizes.filter(|size| size.bytes() < below);
         let Some(picture) = fitting.find_map(|size| Picture::new(wanted, size, resource)) else {
-            return scanout.become_dark();
+            return scanout.set_blank();
         };
         self.text.resize(picture.columns(), picture.rows());
         let size = picture.size();
@@ -148,11 +150,11 @@ impl GpuDriver {
         self.view.height = size.height as usize;
         self.view.columns = picture.columns();
         self.view.rows = picture.rows();
-        scanout.send_and_then(&[picture.create()], Step::Attach);
+        scanout.send_and_then(&[picture.create()], ScanoutStep::Attach);
         self.picture = Some(picture);
     }
 
-    fn give_up_picture(&mut self) {
+    fn release_picture(&mut self) {
         if let Some(picture) = self.picture.take() {
             picture.release();
         }
@@ -166,7 +168,7 @@ impl GpuDriver {
         if now < self.show_at || !picture.is_dirty() {
             return;
         }
-        self.show_at = now + SHOW_EVERY;
+        self.show_at = now + REFRESH_INTERVAL;
         let parts = picture.take_dirty();
         for part in parts.rectangles() {
             scanout.send(&picture.show(part));
@@ -199,7 +201,7 @@ impl Driver for GpuDriver {
         let features = negotiation::negotiate(transport.as_mut(), EVENT_INDEX, &[])?;
         scanout::check_config(transport.as_mut())?;
         let has_event_index = features & EVENT_INDEX != 0;
-        let queue = Queue::start(
+        let queue = Virtqueue::start(
             transport.as_mut(),
             CONTROL_QUEUE,
             QUEUE_ENTRIES,
@@ -210,11 +212,11 @@ impl Driver for GpuDriver {
         }
         let scanout = Scanout::new(transport, queue)?;
         self.scanout = Some(scanout);
-        self.go_on(now);
+        self.advance(now);
         Ok(())
     }
 
-    fn poll(&mut self, now: Instant, event: Event) -> Result<(), ProtocolError> {
+    fn poll(&mut self, now: Instant, event: DeviceEvent) -> Result<(), ProtocolError> {
         let Some(scanout) = self
             .scanout
             .as_mut()
@@ -225,10 +227,10 @@ impl Driver for GpuDriver {
         if event.has_config_changed {
             scanout.on_config_changed();
         }
-        while let Some((command, answer)) = scanout.next_answer()? {
-            scanout.on_answer(command, answer);
+        while let Some((command, response)) = scanout.next_response()? {
+            scanout.on_response(command, response);
         }
-        self.go_on(now);
+        self.advance(now);
         Ok(())
     }
 
@@ -247,7 +249,7 @@ impl Driver for GpuDriver {
 
     fn reclaim(&mut self) {
         self.scanout = None;
-        self.give_up_picture();
+        self.release_picture();
     }
 
     fn visit_queues(&self, visit: &mut dyn FnMut(&QueueView)) {
@@ -286,7 +288,7 @@ impl Display for GpuDriver {
         self.is_lent = is_lent;
         match &mut self.picture {
             Some(picture) if is_lent => picture.painter.blank(),
-            Some(picture) => picture.start_over(&mut self.text),
+            Some(picture) => picture.invalidate(&mut self.text),
             None => {}
         }
     }
@@ -301,7 +303,7 @@ impl Display for GpuDriver {
         self.keys.pop()
     }
 
-    fn take_lights(&mut self) -> Option<KeyboardLights> {
+    fn take_leds(&mut self) -> Option<KeyboardLeds> {
         self.text.take_lights()
     }
 
@@ -316,7 +318,7 @@ impl Display for GpuDriver {
             return false;
         };
         let has_more = !self.is_lent && picture.paint(&mut self.text, cells_max) > 0;
-        self.go_on(now);
+        self.advance(now);
         has_more
     }
 

@@ -7,12 +7,12 @@
 use super::features::EVENT_INDEX;
 use super::negotiation;
 use super::protocol_error::ProtocolError;
-use super::queue::{Piece, Queue, QueueView};
+use super::queue::{DmaRegion, QueueView, Virtqueue};
 use super::transport::{StartError, Transport};
-use crate::devices::driver::{Driver, Event};
+use crate::devices::driver::{DeviceEvent, Driver};
 use alloc::boxed::Box;
 use rayos_base::fixed::{self, Text};
-use rayos_base::input::{InputDevice, InputEvent, KeyboardLights, event};
+use rayos_base::input::{InputDevice, InputEvent, KeyboardLeds, event};
 use rayos_base::limits::{INPUT_DEVICES_MAX, VIRTIO_INPUT_EVENTS_MAX};
 use rayos_base::time::Instant;
 use rayos_platform::memory::SharedMemory;
@@ -27,20 +27,20 @@ const STATUS: u16 = 1;
 const STATUS_ENTRIES: u16 = 4;
 const EVENT_BYTES: usize = 8;
 /// The lights that the status queue sets.
-const LIGHT_EVENTS: usize = 2;
-const LIGHTS_AT: usize = VIRTIO_INPUT_EVENTS_MAX * EVENT_BYTES;
-const MEMORY_BYTES: usize = LIGHTS_AT + LIGHT_EVENTS * EVENT_BYTES;
-const LIGHT_NUM_LOCK: u16 = 0;
-const LIGHT_CAPS_LOCK: u16 = 1;
+const LED_EVENTS: usize = 2;
+const LEDS_AT: usize = VIRTIO_INPUT_EVENTS_MAX * EVENT_BYTES;
+const MEMORY_BYTES: usize = LEDS_AT + LED_EVENTS * EVENT_BYTES;
+const LED_NUM_LOCK: u16 = 0;
+const LED_CAPS_LOCK: u16 = 1;
 
 /// Configuration space is read by selecting one item at a time (5.8.4).
 const SELECT_AT: usize = 0;
 const SUBSELECT_AT: usize = 1;
 const SIZE_AT: usize = 2;
-const ANSWER_AT: usize = 8;
-const ASK_NAME: u8 = 1;
+const DATA_AT: usize = 8;
+const SELECT_NAME: u8 = 1;
 const NAME_MAX: usize = 32;
-const ANSWER_MAX: u8 = 128;
+const DATA_BYTES_MAX: u8 = 128;
 
 const _: () = assert!(VIRTIO_INPUT_EVENTS_MAX.is_power_of_two());
 
@@ -49,18 +49,18 @@ pub struct InputDriver {
     session: Option<Session>,
     events: fixed::Queue<InputEvent, VIRTIO_INPUT_EVENTS_MAX>,
     view: InputView,
-    is_behind: bool,
+    has_backlog: bool,
     now: Instant,
 }
 
 struct Session {
     transport: Box<dyn Transport>,
-    queue: Queue,
+    queue: Virtqueue,
     /// `None` for devices without a status queue.
-    status: Option<Queue>,
+    status: Option<Virtqueue>,
     memory: SharedMemory,
     /// Sent once the device has taken the previous ones.
-    wanted_lights: Option<KeyboardLights>,
+    pending_leds: Option<KeyboardLeds>,
     is_stopped: bool,
 }
 
@@ -75,13 +75,13 @@ pub struct InputView {
 
 impl InputDriver {
     /// `None` when no name is left.
-    pub fn new(place: usize) -> Option<Self> {
+    pub fn new(instance: usize) -> Option<Self> {
         Some(Self {
-            label: NAMES.get(place)?,
+            label: NAMES.get(instance)?,
             session: None,
             events: fixed::Queue::new(),
             view: InputView::default(),
-            is_behind: false,
+            has_backlog: false,
             now: Instant::ZERO,
         })
     }
@@ -94,13 +94,13 @@ impl InputDriver {
         let Some(session) = self.session.as_mut().filter(|session| !session.is_stopped) else {
             return Ok(());
         };
-        self.is_behind = true;
+        self.has_backlog = true;
         while self.events.space() > 0 {
             let Some(used) = session.queue.pop()? else {
-                if session.queue.want_interrupt()? {
+                if session.queue.enable_interrupt()? {
                     continue;
                 }
-                self.is_behind = false;
+                self.has_backlog = false;
                 break;
             };
             if used.bytes as usize != EVENT_BYTES {
@@ -117,7 +117,7 @@ impl InputDriver {
             }
             // There is room; the caller has checked.
             let _ = self.events.push(event);
-            session.offer(used.token as usize);
+            session.post_buffer(used.token as usize);
         }
         session.queue.flush(session.transport.as_mut());
         Ok(())
@@ -125,17 +125,17 @@ impl InputDriver {
 }
 
 impl Session {
-    fn piece(&self, at: usize, bytes: usize) -> Piece {
-        Piece {
+    fn region(&self, at: usize, bytes: usize) -> DmaRegion {
+        DmaRegion {
             device_address: self.memory.device_address() + at as u64,
             bytes: bytes as u32,
         }
     }
 
-    fn offer(&mut self, index: usize) {
-        let piece = self.piece(index * EVENT_BYTES, EVENT_BYTES);
+    fn post_buffer(&mut self, index: usize) {
+        let region = self.region(index * EVENT_BYTES, EVENT_BYTES);
         // There is an entry for each buffer.
-        let _ = self.queue.add(&[], &[piece], index as u32);
+        let _ = self.queue.add(&[], &[region], index as u32);
     }
 
     fn read_event(&self, index: usize) -> InputEvent {
@@ -149,51 +149,51 @@ impl Session {
 
     fn read_name(&mut self) -> Text<NAME_MAX> {
         let transport = self.transport.as_mut();
-        transport.write_config_u8(SELECT_AT, ASK_NAME);
+        transport.write_config_u8(SELECT_AT, SELECT_NAME);
         transport.write_config_u8(SUBSELECT_AT, 0);
-        let length = transport.config_u8(SIZE_AT).min(ANSWER_MAX);
+        let length = transport.config_u8(SIZE_AT).min(DATA_BYTES_MAX);
         let mut name = Text::new();
         for index in 0..usize::from(length) {
-            let byte = transport.config_u8(ANSWER_AT + index);
+            let byte = transport.config_u8(DATA_AT + index);
             if byte.is_ascii_graphic() || byte == b' ' {
-                name.push_cut(char::from(byte).encode_utf8(&mut [0; 4]));
+                name.push_truncated(char::from(byte).encode_utf8(&mut [0; 4]));
             }
         }
         name
     }
 
     /// Sends the lights, once the device has taken the previous ones.
-    fn send_lights(&mut self) -> Result<(), ProtocolError> {
+    fn send_leds(&mut self) -> Result<(), ProtocolError> {
         let Some(status) = &mut self.status else {
             return Ok(());
         };
         loop {
             while status.pop()?.is_some() {}
-            if !status.want_interrupt()? {
+            if !status.enable_interrupt()? {
                 break;
             }
         }
         if status.in_flight() > 0 {
             return Ok(());
         }
-        let Some(lights) = self.wanted_lights.take() else {
+        let Some(leds) = self.pending_leds.take() else {
             return Ok(());
         };
         let events = [
-            (LIGHT_NUM_LOCK, lights.is_num_lock),
-            (LIGHT_CAPS_LOCK, lights.is_caps_lock),
+            (LED_NUM_LOCK, leds.is_num_lock),
+            (LED_CAPS_LOCK, leds.is_caps_lock),
         ];
         for (index, (code, is_on)) in events.into_iter().enumerate() {
-            let at = LIGHTS_AT + index * EVENT_BYTES;
-            self.memory.write_u16(at, event::LIGHT);
+            let at = LEDS_AT + index * EVENT_BYTES;
+            self.memory.write_u16(at, event::LED);
             self.memory.write_u16(at + 2, code);
             self.memory.write_u32(at + 4, u32::from(is_on));
-            let piece = Piece {
+            let region = DmaRegion {
                 device_address: self.memory.device_address() + at as u64,
                 bytes: EVENT_BYTES as u32,
             };
             // A queue that is too small for both sets only one light.
-            let _ = status.add(&[piece], &[], index as u32);
+            let _ = status.add(&[region], &[], index as u32);
         }
         status.flush(self.transport.as_mut());
         Ok(())
@@ -219,10 +219,10 @@ impl Driver for InputDriver {
         let memory = SharedMemory::allocate(MEMORY_BYTES)?;
         let has_event_index = features & EVENT_INDEX != 0;
         let size = VIRTIO_INPUT_EVENTS_MAX as u16;
-        let queue = Queue::start(transport.as_mut(), EVENTS, size, has_event_index)?;
+        let queue = Virtqueue::start(transport.as_mut(), EVENTS, size, has_event_index)?;
         let mut status = match transport.queues() {
             0..=STATUS => None,
-            _ => Some(Queue::start(
+            _ => Some(Virtqueue::start(
                 transport.as_mut(),
                 STATUS,
                 STATUS_ENTRIES,
@@ -230,19 +230,19 @@ impl Driver for InputDriver {
             )?),
         };
         // QEMU reports read bytes as written; the length is not used here.
-        status.iter_mut().for_each(Queue::tolerate_lengths);
+        status.iter_mut().for_each(Virtqueue::tolerate_lengths);
         negotiation::finish(transport.as_mut());
         let mut session = Session {
             transport,
             queue,
             status,
             memory,
-            wanted_lights: None,
+            pending_leds: None,
             is_stopped: false,
         };
         self.view.name = session.read_name();
         for index in 0..usize::from(session.queue.size()) {
-            session.offer(index);
+            session.post_buffer(index);
         }
         session.queue.flush(session.transport.as_mut());
         self.events.clear();
@@ -250,10 +250,10 @@ impl Driver for InputDriver {
         Ok(())
     }
 
-    fn poll(&mut self, now: Instant, _: Event) -> Result<(), ProtocolError> {
+    fn poll(&mut self, now: Instant, _: DeviceEvent) -> Result<(), ProtocolError> {
         self.now = now;
         if let Some(session) = self.session.as_mut().filter(|session| !session.is_stopped) {
-            session.send_lights()?;
+            session.send_leds()?;
         }
         self.receive()
     }
@@ -263,13 +263,13 @@ impl Driver for InputDriver {
             .session
             .as_ref()
             .filter(|session| !session.is_stopped)?;
-        let has_more = self.is_behind && self.events.space() > 0;
-        let has_lights = session.wanted_lights.is_some()
+        let has_more = self.has_backlog && self.events.space() > 0;
+        let has_leds = session.pending_leds.is_some()
             && session
                 .status
                 .as_ref()
                 .is_some_and(|status| status.in_flight() == 0);
-        (has_more || has_lights).then_some(self.now)
+        (has_more || has_leds).then_some(self.now)
     }
 
     fn stop(&mut self) {
@@ -293,8 +293,8 @@ impl Driver for InputDriver {
     }
 
     fn input(&mut self) -> Option<&mut dyn InputDevice> {
-        let is_there = self.session.is_some();
-        is_there.then_some(self)
+        let is_present = self.session.is_some();
+        is_present.then_some(self)
     }
 }
 
@@ -303,9 +303,9 @@ impl InputDevice for InputDriver {
         self.events.pop()
     }
 
-    fn set_lights(&mut self, lights: KeyboardLights) {
+    fn set_leds(&mut self, leds: KeyboardLeds) {
         if let Some(session) = &mut self.session {
-            session.wanted_lights = Some(lights);
+            session.pending_leds = Some(leds);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Virtio over plain memory (virtio 1.2, 4.2), as in Firecracker.
 
-use super::transport::{Linked, QueuePlaces, StartError, Transport};
+use super::transport::{InterruptTransport, QueueLayout, StartError, Transport};
 use crate::pci::config::SharedRegisters;
 use alloc::boxed::Box;
 
@@ -17,7 +17,7 @@ const QUEUE_SIZE: usize = 0x38;
 const QUEUE_READY: usize = 0x44;
 const QUEUE_NOTIFY: usize = 0x50;
 const INTERRUPT: usize = 0x60;
-const INTERRUPT_DONE: usize = 0x64;
+const INTERRUPT_ACK: usize = 0x64;
 const STATUS: usize = 0x70;
 const QUEUE_DESCRIPTORS: usize = 0x80;
 const QUEUE_AVAILABLE: usize = 0x90;
@@ -55,7 +55,7 @@ impl MmioTransport {
     }
 }
 
-impl Linked for MmioTransport {
+impl InterruptTransport for MmioTransport {
     /// There are two causes. One that is left pending keeps the line up, and no edge would follow.
     fn take_interrupt_cause(&self) -> u8 {
         let mut causes = 0;
@@ -64,7 +64,7 @@ impl Linked for MmioTransport {
             if cause == 0 {
                 break;
             }
-            self.registers.write_u32(INTERRUPT_DONE, cause);
+            self.registers.write_u32(INTERRUPT_ACK, cause);
             causes |= cause as u8;
         }
         causes
@@ -109,13 +109,13 @@ impl Transport for MmioTransport {
         self.registers.read_u32(QUEUE_SIZE_MAX) as u16
     }
 
-    fn start_queue(&mut self, queue: u16, places: &QueuePlaces) -> Result<(), StartError> {
+    fn start_queue(&mut self, queue: u16, layout: &QueueLayout) -> Result<(), StartError> {
         let registers = &self.registers;
         registers.write_u32(QUEUE_SELECT, queue.into());
-        registers.write_u32(QUEUE_SIZE, places.size.into());
-        registers.write_u64(QUEUE_DESCRIPTORS, places.descriptors);
-        registers.write_u64(QUEUE_AVAILABLE, places.available);
-        registers.write_u64(QUEUE_USED, places.used);
+        registers.write_u32(QUEUE_SIZE, layout.size.into());
+        registers.write_u64(QUEUE_DESCRIPTORS, layout.descriptors);
+        registers.write_u64(QUEUE_AVAILABLE, layout.available);
+        registers.write_u64(QUEUE_USED, layout.used);
         registers.write_u32(QUEUE_READY, 1);
         Ok(())
     }

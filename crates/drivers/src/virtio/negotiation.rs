@@ -15,7 +15,7 @@ pub fn negotiate(
     match transport.status() {
         STATUS_GONE => return Err(StartError::Gone),
         0 => {}
-        _ => return Err(StartError::ResetHangs),
+        _ => return Err(StartError::ResetTimeout),
     }
     transport.set_status(STATUS_ACKNOWLEDGE);
     transport.set_status(STATUS_ACKNOWLEDGE | STATUS_DRIVER);

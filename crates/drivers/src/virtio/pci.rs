@@ -1,12 +1,12 @@
 //! Virtio over PCI (virtio 1.2, 4.1): registers are located by capabilities.
 
 use super::protocol_error::ProtocolError;
-use super::transport::{Linked, QueuePlaces, StartError, Transport};
+use super::transport::{InterruptTransport, QueueLayout, StartError, Transport};
 use crate::pci::bars::Bars;
 use crate::pci::capabilities::{Capabilities, VENDOR};
 use crate::pci::config::SharedRegisters;
-use crate::pci::function::Function;
-use crate::pci::messages::Map;
+use crate::pci::function::PciFunction;
+use crate::pci::msi::Map;
 use alloc::boxed::Box;
 use rayos_base::fixed::Vec;
 use rayos_base::registers::Registers;
@@ -58,12 +58,12 @@ pub struct PciTransport {
     kind: u16,
     common: Region,
     notify: Region,
-    notify_step: usize,
+    notify_multiplier: usize,
     interrupt: Region,
     device: Option<Region>,
-    has_messages: bool,
+    has_msix: bool,
     /// The queues that are set up, each with the offset of its register in `notify`.
-    places: Vec<(u16, usize), QUEUES_MAX>,
+    notify_offsets: Vec<(u16, usize), QUEUES_MAX>,
 }
 
 /// A virtio capability, not validated yet.
@@ -78,7 +78,7 @@ struct RegionCapability {
 impl PciTransport {
     /// Locates and maps the registers.
     pub fn find(
-        function: &Function,
+        function: &PciFunction,
         capabilities: &Capabilities,
         bars: &Bars,
         map: Map<'_>,
@@ -86,28 +86,29 @@ impl PciTransport {
         let kind = function
             .virtio_kind()
             .ok_or(StartError::Lacks("a virtio device ID"))?;
-        let places = read_regions(capabilities);
-        let mut region = |place: RegionCapability, least: u64| region(bars, place, least, map);
+        let regions = read_regions(capabilities);
+        let mut region =
+            |capability: RegionCapability, min_bytes: u64| region(bars, capability, min_bytes, map);
         let modern = "virtio 1 support; attach it with disable-legacy=on";
-        let [common, notify, interrupt, device] = places;
+        let [common, notify, interrupt, device] = regions;
         let common = region(common.ok_or(StartError::Lacks(modern))?, COMMON_BYTES)?;
-        let notify_place = notify.ok_or(StartError::Lacks("notification registers"))?;
+        let notify_capability = notify.ok_or(StartError::Lacks("notification registers"))?;
         let interrupt = interrupt.ok_or(StartError::Lacks("an interrupt register"))?;
         Ok(Self {
             kind,
             common,
-            notify: region(notify_place, 2)?,
-            notify_step: notify_place.step as usize,
+            notify: region(notify_capability, 2)?,
+            notify_multiplier: notify_capability.step as usize,
             interrupt: region(interrupt, 1)?,
-            device: device.map(|place| region(place, 1)).transpose()?,
-            has_messages: false,
-            places: Vec::new(),
+            device: device.map(|capability| region(capability, 1)).transpose()?,
+            has_msix: false,
+            notify_offsets: Vec::new(),
         })
     }
 
     /// Sets whether the device uses the two MSI-X entries above.
-    pub const fn set_messages(&mut self, has_messages: bool) {
-        self.has_messages = has_messages;
+    pub const fn set_msix(&mut self, has_msix: bool) {
+        self.has_msix = has_msix;
     }
 
     fn common(&self) -> &dyn Registers {
@@ -117,12 +118,12 @@ impl PciTransport {
 
 /// The first capability of each of the four types.
 fn read_regions(capabilities: &Capabilities) -> [Option<RegionCapability>; 4] {
-    let mut places = [None; 4];
+    let mut regions = [None; 4];
     for capability in capabilities.iter().filter(|found| found.kind == VENDOR) {
         // Length and type; then BAR, offset, length, and the notify multiplier.
         let (length, kind) = (capability.head as u8, (capability.head >> 8) as u8);
         let [bar, offset, bytes, step] = capability.words;
-        let least = if kind == NOTIFY { 20 } else { 16 };
+        let min_bytes = if kind == NOTIFY { 20 } else { 16 };
         let slot = match kind {
             COMMON => 0,
             NOTIFY => 1,
@@ -130,8 +131,8 @@ fn read_regions(capabilities: &Capabilities) -> [Option<RegionCapability>; 4] {
             DEVICE => 3,
             _ => continue,
         };
-        if length >= least && places[slot].is_none() {
-            places[slot] = Some(RegionCapability {
+        if length >= min_bytes && regions[slot].is_none() {
+            regions[slot] = Some(RegionCapability {
                 bar: bar as u8,
                 offset: u64::from(offset),
                 bytes: u64::from(bytes),
@@ -139,35 +140,35 @@ fn read_regions(capabilities: &Capabilities) -> [Option<RegionCapability>; 4] {
             });
         }
     }
-    places
+    regions
 }
 
 fn region(
     bars: &Bars,
-    place: RegionCapability,
-    least: u64,
+    capability: RegionCapability,
+    min_bytes: u64,
     map: Map<'_>,
 ) -> Result<Region, StartError> {
     let error = |name, value| Err(StartError::Protocol(ProtocolError::Field { name, value }));
-    let Some(bar) = bars.iter().find(|bar| bar.index == place.bar) else {
-        return error("capability's range", u64::from(place.bar));
+    let Some(bar) = bars.iter().find(|bar| bar.index == capability.bar) else {
+        return error("capability's range", u64::from(capability.bar));
     };
     if bar.start == 0 {
         return Err(StartError::Lacks("an address from the firmware"));
     }
-    let bytes = place.bytes.min(REGION_BYTES_MAX);
-    if bytes < least || !place.offset.is_multiple_of(4) {
-        return error("capability's length", place.bytes);
+    let bytes = capability.bytes.min(REGION_BYTES_MAX);
+    if bytes < min_bytes || !capability.offset.is_multiple_of(4) {
+        return error("capability's length", capability.bytes);
     }
-    if place.offset.saturating_add(bytes) > bar.bytes {
-        return error("capability's offset", place.offset);
+    if capability.offset.saturating_add(bytes) > bar.bytes {
+        return error("capability's offset", capability.offset);
     }
     let bytes = bytes as usize;
-    let registers = map(bar.start + place.offset, bytes)?;
+    let registers = map(bar.start + capability.offset, bytes)?;
     Ok(Region { registers, bytes })
 }
 
-impl Linked for PciTransport {
+impl InterruptTransport for PciTransport {
     fn take_interrupt_cause(&self) -> u8 {
         self.interrupt.registers.read_u8(0)
     }
@@ -201,7 +202,7 @@ impl Transport for PciTransport {
     fn set_status(&mut self, status: u8) {
         self.common().write_u8(STATUS, status);
         if status == 0 {
-            self.places.clear();
+            self.notify_offsets.clear();
         }
     }
 
@@ -214,39 +215,39 @@ impl Transport for PciTransport {
         self.common().read_u16(QUEUE_SIZE)
     }
 
-    fn start_queue(&mut self, queue: u16, places: &QueuePlaces) -> Result<(), StartError> {
+    fn start_queue(&mut self, queue: u16, layout: &QueueLayout) -> Result<(), StartError> {
         let (common, message) = (self.common.registers.clone(), self.message(QUEUES_MESSAGE));
-        if self.places.is_empty() {
+        if self.notify_offsets.is_empty() {
             common.write_u16(CONFIG_VECTOR, self.message(CONFIG_MESSAGE));
         }
         common.write_u16(QUEUE_SELECT, queue);
-        common.write_u16(QUEUE_SIZE, places.size);
+        common.write_u16(QUEUE_SIZE, layout.size);
         common.write_u16(QUEUE_VECTOR, message);
         // The device returns NO_VECTOR if it cannot allocate the vector.
-        if self.has_messages && common.read_u16(QUEUE_VECTOR) != message {
+        if self.has_msix && common.read_u16(QUEUE_VECTOR) != message {
             return Err(StartError::Lacks("a free interrupt vector"));
         }
-        common.write_u64(QUEUE_DESCRIPTORS, places.descriptors);
-        common.write_u64(QUEUE_AVAILABLE, places.available);
-        common.write_u64(QUEUE_USED, places.used);
+        common.write_u64(QUEUE_DESCRIPTORS, layout.descriptors);
+        common.write_u64(QUEUE_AVAILABLE, layout.available);
+        common.write_u64(QUEUE_USED, layout.used);
         let step = usize::from(common.read_u16(QUEUE_NOTIFY));
-        let place = step.saturating_mul(self.notify_step);
-        if place.saturating_add(2) > self.notify.bytes {
+        let offset = step.saturating_mul(self.notify_multiplier);
+        if offset.saturating_add(2) > self.notify.bytes {
             return Err(StartError::Protocol(ProtocolError::Field {
                 name: "queue notify offset",
                 value: step as u64,
             }));
         }
-        self.places.retain(|it| it.0 != queue);
-        let kept = self.places.push((queue, place));
-        kept.map_err(|_| StartError::NoQueue(queue))?;
+        self.notify_offsets.retain(|it| it.0 != queue);
+        let pushed = self.notify_offsets.push((queue, offset));
+        pushed.map_err(|_| StartError::NoQueue(queue))?;
         common.write_u16(QUEUE_ENABLE, 1);
         Ok(())
     }
 
     fn notify(&mut self, queue: u16) {
-        if let Some((_, place)) = self.places.iter().find(|it| it.0 == queue) {
-            self.notify.registers.write_u16(*place, queue);
+        if let Some((_, offset)) = self.notify_offsets.iter().find(|it| it.0 == queue) {
+            self.notify.registers.write_u16(*offset, queue);
         }
     }
 
@@ -292,6 +293,6 @@ impl Transport for PciTransport {
 
 impl PciTransport {
     const fn message(&self, entry: u16) -> u16 {
-        if self.has_messages { entry } else { NO_MESSAGE }
+        if self.has_msix { entry } else { NO_MESSAGE }
     }
 }

@@ -5,7 +5,7 @@
 //! Invariant: a chain is in flight from `add` until `pop` or `drain` returns its token.
 
 use super::protocol_error::ProtocolError;
-use super::transport::{QueuePlaces, StartError, Transport};
+use super::transport::{QueueLayout, StartError, Transport};
 use alloc::boxed::Box;
 use alloc::vec;
 use core::sync::atomic::{Ordering::SeqCst, fence};
@@ -24,14 +24,14 @@ const NO_NOTIFY: u16 = 1;
 
 /// A contiguous piece of memory of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Piece {
+pub struct DmaRegion {
     pub device_address: u64,
     pub bytes: u32,
 }
 
 /// A completed request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Used {
+pub struct UsedElement {
     /// The token given to `add`.
     pub token: u32,
     /// The number of bytes written, at most what was offered.
@@ -64,7 +64,7 @@ pub struct QueueView {
     pub refused: u64,
 }
 
-pub struct Queue {
+pub struct Virtqueue {
     index: u16,
     size: u16,
     mask: u16,
@@ -90,7 +90,7 @@ pub struct Queue {
     counts: QueueView,
 }
 
-impl Queue {
+impl Virtqueue {
     /// Creates a queue of `size` entries, a power of two; it is not set up in the device yet.
     pub fn new(index: u16, size: u16, has_event_index: bool) -> Result<Self, MemoryError> {
         invariant!(
@@ -126,7 +126,7 @@ impl Queue {
                 ..QueueView::default()
             },
         };
-        queue.empty();
+        queue.clear();
         Ok(queue)
     }
 
@@ -153,13 +153,13 @@ impl Queue {
         if usable_size(transport, self.index, self.size)? != self.size {
             return Err(StartError::NoQueue(self.index));
         }
-        self.empty();
-        transport.start_queue(self.index, &self.places())
+        self.clear();
+        transport.start_queue(self.index, &self.layout())
     }
 
-    pub fn places(&self) -> QueuePlaces {
+    pub fn layout(&self) -> QueueLayout {
         let start = self.memory.device_address();
-        QueuePlaces {
+        QueueLayout {
             size: self.size,
             descriptors: start,
             available: start + self.available as u64,
@@ -196,16 +196,21 @@ impl Queue {
     /// Adds a request: device-readable pieces first, then device-writable ones. The device sees
     /// it after `publish`; the token comes back with the completion.
     #[inline]
-    pub fn add(&mut self, readable: &[Piece], writable: &[Piece], token: u32) -> Result<(), Full> {
+    pub fn add(
+        &mut self,
+        readable: &[DmaRegion],
+        writable: &[DmaRegion],
+        token: u32,
+    ) -> Result<(), Full> {
         let count = readable.len() + writable.len();
         if count == 0 || count > usize::from(self.free) {
             self.counts.refused += 1;
             return Err(Full);
         }
         let head = self.free_head;
-        let mut place = head;
-        for (number, piece) in readable.iter().chain(writable).enumerate() {
-            let next = self.slots[usize::from(place)].next;
+        let mut descriptor = head;
+        for (number, region) in readable.iter().chain(writable).enumerate() {
+            let next = self.slots[usize::from(descriptor)].next;
             let mut flags = 0;
             if number >= readable.len() {
                 flags |= WRITABLE;
@@ -213,15 +218,15 @@ impl Queue {
             if number + 1 < count {
                 flags |= NEXT;
             }
-            self.describe(place, piece, flags, next);
-            place = next;
+            self.write_descriptor(descriptor, region, flags, next);
+            descriptor = next;
         }
-        let offered = writable.iter().map(|piece| piece.bytes);
+        let offered = writable.iter().map(|region| region.bytes);
         let slot = &mut self.slots[usize::from(head)];
         slot.chain = count as u16;
         slot.token = token;
         slot.offered = offered.fold(0, u32::saturating_add);
-        self.free_head = place;
+        self.free_head = descriptor;
         self.free -= count as u16;
         self.in_flight += 1;
         let entry = usize::from(self.next_available & self.mask);
@@ -232,11 +237,11 @@ impl Queue {
     }
 
     #[inline]
-    fn describe(&self, place: u16, piece: &Piece, flags: u16, next: u16) {
-        let at = DESCRIPTOR_BYTES * usize::from(place);
+    fn write_descriptor(&self, descriptor: u16, region: &DmaRegion, flags: u16, next: u16) {
+        let at = DESCRIPTOR_BYTES * usize::from(descriptor);
         let length_flags_next =
-            u64::from(piece.bytes) | u64::from(flags) << 32 | u64::from(next) << 48;
-        self.memory.write_u64(at, piece.device_address);
+            u64::from(region.bytes) | u64::from(flags) << 32 | u64::from(next) << 48;
+        self.memory.write_u64(at, region.device_address);
         self.memory.write_u64(at + 8, length_flags_next);
     }
 
@@ -281,8 +286,8 @@ impl Queue {
 
     /// The next completed request.
     #[inline]
-    pub fn pop(&mut self) -> Result<Option<Used>, ProtocolError> {
-        if self.next_used == self.seen_used && !self.look()? {
+    pub fn pop(&mut self) -> Result<Option<UsedElement>, ProtocolError> {
+        if self.next_used == self.seen_used && !self.refresh_used()? {
             return Ok(None);
         }
         let at = self.used + 4 + USED_BYTES * usize::from(self.next_used & self.mask);
@@ -311,14 +316,14 @@ impl Queue {
         self.next_used = self.next_used.wrapping_add(1);
         self.release(id as u16);
         self.counts.used += 1;
-        Ok(Some(Used {
+        Ok(Some(UsedElement {
             token: slot.token,
             bytes: bytes.min(slot.offered),
         }))
     }
 
     /// Reads the used index; true if there is something new.
-    fn look(&mut self) -> Result<bool, ProtocolError> {
+    fn refresh_used(&mut self) -> Result<bool, ProtocolError> {
         let index = self.memory.acquire_u16(self.used + 2);
         let ahead = index.wrapping_sub(self.next_used);
         if ahead > self.in_flight {
@@ -335,7 +340,7 @@ impl Queue {
 
     /// Enables the interrupt for the next completion; true if one has arrived meanwhile, which
     /// must be popped first.
-    pub fn want_interrupt(&mut self) -> Result<bool, ProtocolError> {
+    pub fn enable_interrupt(&mut self) -> Result<bool, ProtocolError> {
         self.wants_interrupts = true;
         match self.has_event_index {
             true => {
@@ -347,11 +352,11 @@ impl Queue {
         // The flag must be visible before the ring is checked; otherwise a completion could be
         // missed.
         fence(SeqCst);
-        self.look()
+        self.refresh_used()
     }
 
     /// Disables interrupts while the queue is polled anyway.
-    pub fn refuse_interrupts(&mut self) {
+    pub fn disable_interrupts(&mut self) {
         if self.wants_interrupts {
             self.wants_interrupts = false;
             match self.has_event_index {
@@ -367,16 +372,16 @@ impl Queue {
 
     /// Enables the interrupt for when `count` (at least one) completions are there; true if
     /// they are already. Devices without an event index interrupt for each.
-    pub fn want_interrupt_after(&mut self, count: u16) -> Result<bool, ProtocolError> {
+    pub fn enable_interrupt_after(&mut self, count: u16) -> Result<bool, ProtocolError> {
         if !self.has_event_index || count <= 1 {
-            return self.want_interrupt();
+            return self.enable_interrupt();
         }
         self.wants_interrupts = true;
         let event = self.next_used.wrapping_add(count - 1);
         let at = self.available + 4 + 2 * self.entries();
         self.memory.write_u16(at, event);
         fence(SeqCst);
-        self.look()?;
+        self.refresh_used()?;
         Ok(self.seen_used.wrapping_sub(self.next_used) >= count)
     }
 
@@ -407,11 +412,11 @@ impl Queue {
     }
 
     /// Clears the queue. Call `drain` first, because requests in flight are forgotten.
-    fn empty(&mut self) {
+    fn clear(&mut self) {
         self.memory.fill_with_zeroes();
-        for (place, slot) in self.slots.iter_mut().enumerate() {
+        for (descriptor, slot) in self.slots.iter_mut().enumerate() {
             *slot = Slot {
-                next: (place as u16 + 1) & self.mask,
+                next: (descriptor as u16 + 1) & self.mask,
                 ..Slot::default()
             };
         }

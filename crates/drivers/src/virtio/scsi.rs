@@ -6,11 +6,11 @@
 use super::features::EVENT_INDEX;
 use super::negotiation;
 use super::pci::PciTransport;
-use super::queue::{Piece, Queue};
+use super::queue::{DmaRegion, Virtqueue};
 use super::transport::Transport;
-use crate::controller::disk::{ANSWER_MILLIS, Geometry, Pieces, Requests};
+use crate::controller::disk::{COMMAND_TIMEOUT_MILLIS, DiskRequests, Geometry, ScatterList};
 use crate::controller::{ControllerKind, Error, Host, Result, invalid, printable};
-use crate::scsi::{self, Cdb, SENSE_BYTES, Status};
+use crate::scsi::{self, Cdb, SENSE_BYTES, ScsiStatus};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -22,9 +22,9 @@ use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {
     name: "virtio-scsi",
-    drives: |it| it.virtio_kind() == Some(8),
+    matches: |it| it.virtio_kind() == Some(8),
     bars: &[],
-    uses_message_table: true,
+    uses_msix: true,
     run: |host| Box::pin(run(host)),
     halt: |host| {
         host.virtio
@@ -52,9 +52,9 @@ type Lun = (u8, u16);
 struct Adapter<'a> {
     host: &'a Host,
     transport: PciTransport,
-    queue: Queue,
+    queue: Virtqueue,
     memory: SharedMemory,
-    chain: Vec<Piece>,
+    chain: Vec<DmaRegion>,
 }
 
 async fn run(host: &Host) -> Result {
@@ -62,11 +62,11 @@ async fn run(host: &Host) -> Result {
     transport.set_status(0);
     host.wait_for("reset", 1000, || transport.status() == 0)
         .await?;
-    host.allow_memory_access().await;
+    host.enable_dma().await;
     let has_event_index =
         negotiation::negotiate(&mut transport, EVENT_INDEX, &[])? & EVENT_INDEX != 0;
-    let mut start = |index, size: usize| -> Result<Queue> {
-        let queue = Queue::start(&mut transport, index, size as u16, has_event_index)?;
+    let mut start = |index, size: usize| -> Result<Virtqueue> {
+        let queue = Virtqueue::start(&mut transport, index, size as u16, has_event_index)?;
         host.memory.borrow_mut().push(queue.memory().clone());
         Ok(queue)
     };
@@ -75,8 +75,8 @@ async fn run(host: &Host) -> Result {
     let mut queue = start(REQUEST_QUEUE, VIRTIO_QUEUE_ENTRIES_MAX)?;
     // QEMU counts the data of a write, too; the length is not used here.
     queue.tolerate_lengths();
-    let (pieces_max, sectors_max) = (transport.config_u32(4), transport.config_u32(8));
-    if (pieces_max as usize).min(queue.size().saturating_sub(2).into()) < IO_PIECES_MAX
+    let (segments_max, sectors_max) = (transport.config_u32(4), transport.config_u32(8));
+    if (segments_max as usize).min(queue.size().saturating_sub(2).into()) < IO_PIECES_MAX
         || sectors_max < 8
     {
         return Err(Error::Lacks("a queue of 256 entries"));
@@ -93,21 +93,24 @@ async fn run(host: &Host) -> Result {
     let bytes_max = BLOCK_REQUEST_BYTES_MAX.min(sectors_max as usize / 8 * 4096);
     let disks = adapter.find_disks(bytes_max).await?;
     host.is_started.set(true);
-    let mut pieces = Pieces::new();
+    let mut segments = ScatterList::new();
     while !host.is_powering_off.get() {
-        adapter.serve(&disks, &mut pieces)?;
-        host.turn().await;
+        adapter.serve(&disks, &mut segments)?;
+        host.next_poll().await;
     }
     Ok(())
 }
 
 impl Adapter<'_> {
-    async fn find_disks(&mut self, command_bytes_max: usize) -> Result<Vec<(Lun, Rc<Requests>)>> {
+    async fn find_disks(
+        &mut self,
+        command_bytes_max: usize,
+    ) -> Result<Vec<(Lun, Rc<DiskRequests>)>> {
         let (host, mut luns, mut disks) = (self.host, Vec::new(), Vec::new());
         for target in 0..TARGETS {
-            let (mut report, mut list) = (scsi::short(0xa0, 0, 0), [0; 8 + 8 * DISKS_MAX]);
+            let (mut report, mut list) = (scsi::cdb6(0xa0, 0, 0), [0; 8 + 8 * DISKS_MAX]);
             report[9] = list.len() as u8;
-            if self.ask((target, 0), report, &mut list).await? == Status::Good {
+            if self.execute((target, 0), report, &mut list).await? == ScsiStatus::Good {
                 let count = usize::from(u16::from_be_bytes([list[2], list[3]])) / 8;
                 let listed = list[8..].chunks(8).take(count);
                 luns.extend(listed.map(|it| (target, u16::from_be_bytes([it[0] & 0x3f, it[1]]))));
@@ -121,12 +124,12 @@ impl Adapter<'_> {
                 host.on_unit_error(&unit, Error::TooMany("DISKS_MAX"));
                 continue;
             }
-            let ask = async |cdb, data: &mut [u8]| self.ask(lun, cdb, data).await;
-            if let Some(found) = scsi::identify(host, (&unit, "SCSI disk"), ask).await? {
+            let execute = async |cdb, data: &mut [u8]| self.execute(lun, cdb, data).await;
+            if let Some(found) = scsi::identify(host, (&unit, "SCSI disk"), execute).await? {
                 // The page with the unit's identifiers.
-                let (mut inquiry, mut page) = (scsi::short(0x12, 0x83, 64), [0; 64]);
+                let (mut inquiry, mut page) = (scsi::cdb6(0x12, 0x83, 64), [0; 64]);
                 inquiry[1] = 1;
-                self.ask(lun, inquiry, &mut page).await?;
+                self.execute(lun, inquiry, &mut page).await?;
                 let serial = printable(page.escape_ascii());
                 let geometry = Geometry {
                     serial,
@@ -134,17 +137,17 @@ impl Adapter<'_> {
                     command_bytes_max,
                     ..found
                 };
-                disks.push((lun, host.offer_disk(&unit, geometry)?));
+                disks.push((lun, host.register_disk(&unit, geometry)?));
             }
         }
         Ok(disks)
     }
 
     /// Runs a command that reads, while there are no others.
-    async fn ask(&mut self, lun: Lun, cdb: Cdb, data: &mut [u8]) -> Result<Status> {
+    async fn execute(&mut self, lun: Lun, cdb: Cdb, data: &mut [u8]) -> Result<ScsiStatus> {
         data.fill(0);
         self.memory.write_bytes(DATA_AT, data);
-        let piece = (
+        let region = (
             self.memory.device_address() + DATA_AT as u64,
             data.len() as u32,
         );
@@ -152,19 +155,19 @@ impl Adapter<'_> {
             0,
             lun,
             &cdb,
-            (piece.1 > 0).then_some(piece).as_slice(),
+            (region.1 > 0).then_some(region).as_slice(),
             false,
         );
         self.queue.flush(&mut self.transport);
-        let (host, mut answer) = (self.host, Ok(None));
-        let is_answered = || {
-            answer = self.take_answer();
-            answer != Ok(None)
+        let (host, mut completion) = (self.host, Ok(None));
+        let is_completed = || {
+            completion = self.take_completion();
+            completion != Ok(None)
         };
-        host.wait_for("disk command", ANSWER_MILLIS, is_answered)
+        host.wait_for("disk command", COMMAND_TIMEOUT_MILLIS, is_completed)
             .await?;
         self.memory.read_bytes(DATA_AT, data);
-        Ok(answer?.map_or(Status::Failed, |(_, status)| status))
+        Ok(completion?.map_or(ScsiStatus::Failed, |(_, status)| status))
     }
 
     fn add(
@@ -172,7 +175,7 @@ impl Adapter<'_> {
         token: usize,
         (target, lun): Lun,
         cdb: &Cdb,
-        pieces: &[(u64, u32)],
+        segments: &[(u64, u32)],
         is_write: bool,
     ) {
         let at = token * SLOT_BYTES;
@@ -184,18 +187,18 @@ impl Adapter<'_> {
         self.memory.write_bytes(at + 16, &[0; 3]);
         self.memory.write_bytes(at + 19, cdb);
         self.memory.write_u16(at + RESPONSE_AT + 10, u16::MAX);
-        let piece = |(device_address, bytes)| Piece {
+        let region = |(device_address, bytes)| DmaRegion {
             device_address,
             bytes,
         };
         let request = self.memory.device_address() + at as u64;
         self.chain.clear();
-        self.chain.push(piece((request, REQUEST_BYTES)));
-        self.chain.extend(pieces.iter().copied().map(piece));
+        self.chain.push(region((request, REQUEST_BYTES)));
+        self.chain.extend(segments.iter().copied().map(region));
         let readable = if is_write { self.chain.len() } else { 1 };
         self.chain.insert(
             readable,
-            piece((request + RESPONSE_AT as u64, RESPONSE_BYTES)),
+            region((request + RESPONSE_AT as u64, RESPONSE_BYTES)),
         );
         let added = self.queue.add(
             &self.chain[..readable],
@@ -205,55 +208,55 @@ impl Adapter<'_> {
         invariant!(added.is_ok(), "a queue with space refuses a command");
     }
 
-    fn take_answer(&mut self) -> Result<Option<(usize, Status)>> {
+    fn take_completion(&mut self) -> Result<Option<(usize, ScsiStatus)>> {
         let token = loop {
             match self.queue.pop()? {
                 Some(used) => break used.token as usize,
-                None if self.queue.want_interrupt()? => {}
+                None if self.queue.enable_interrupt()? => {}
                 None => return Ok(None),
             }
         };
         let at = token * SLOT_BYTES + RESPONSE_AT;
         let status = match self.memory.read_u16(at + 10).to_le_bytes() {
-            [0, 0] => Status::Good,
+            [0, 0] => ScsiStatus::Good,
             [2, 0] => {
                 let mut sense = [0; SENSE_BYTES];
                 self.memory.read_bytes(at + 12, &mut sense);
-                Status::of_sense(&sense)
+                ScsiStatus::from_sense(&sense)
             }
-            [_, BAD_TARGET] => Status::NoMedium,
-            [_, ..=12] => Status::Failed,
+            [_, BAD_TARGET] => ScsiStatus::NoMedium,
+            [_, ..=12] => ScsiStatus::Failed,
             [_, response] => return invalid("response code", response),
         };
         Ok(Some((token, status)))
     }
 
-    fn serve(&mut self, disks: &[(Lun, Rc<Requests>)], pieces: &mut Pieces) -> Result {
+    fn serve(&mut self, disks: &[(Lun, Rc<DiskRequests>)], segments: &mut ScatterList) -> Result {
         // The queue returns only tokens that it was given.
-        while let Some((token, status)) = self.take_answer()? {
-            if matches!(status, Status::Attention | Status::NoMedium) {
+        while let Some((token, status)) = self.take_completion()? {
+            if matches!(status, ScsiStatus::UnitAttention | ScsiStatus::NoMedium) {
                 return invalid("changed target", disks[token / SLOTS].0.0);
             }
             let is_whole = self.memory.read_u32(token * SLOT_BYTES + RESPONSE_AT + 4) == 0;
             disks[token / SLOTS]
                 .1
-                .complete(token % SLOTS, status == Status::Good && is_whole)?;
+                .complete(token % SLOTS, status == ScsiStatus::Good && is_whole)?;
         }
         let now = self.host.now.get();
         // The disks share the queue, and take turns in going first.
         let first = self.queue.view().notifications as usize;
         for index in (0..disks.len()).map(|it| (first + it) % disks.len()) {
             let (lun, disk) = &disks[index];
-            disk.check_age(now)?;
+            disk.check_timeouts(now)?;
             while usize::from(self.queue.space()) >= IO_PIECES_MAX + 2
-                && let Some(command) = disk.take(now, pieces)
+                && let Some(command) = disk.take(now, segments)
             {
                 let is_write = command.operation == DiskOperation::Write;
                 self.add(
                     index * SLOTS + command.slot,
                     *lun,
                     &scsi::encode(command),
-                    pieces,
+                    segments,
                     is_write,
                 );
             }

@@ -7,7 +7,7 @@ use rayos_platform::memory::MemoryError;
 
 /// The addresses of the three parts of a queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct QueuePlaces {
+pub struct QueueLayout {
     pub size: u16,
     pub descriptors: u64,
     pub available: u64,
@@ -28,7 +28,7 @@ pub trait Transport: Send {
     /// The largest supported size of a queue; 0 if it does not exist.
     fn queue_size_max(&mut self, queue: u16) -> u16;
     /// Sets up a queue and its interrupt.
-    fn start_queue(&mut self, queue: u16, places: &QueuePlaces) -> Result<(), StartError>;
+    fn start_queue(&mut self, queue: u16, layout: &QueueLayout) -> Result<(), StartError>;
     /// Notifies the device about a queue, which must have been set up.
     fn notify(&mut self, queue: u16);
     /// Another handle, which can notify the queues that are set up by now.
@@ -46,7 +46,7 @@ pub trait Transport: Send {
 }
 
 /// A transport as the device table has it.
-pub trait Linked: Transport {
+pub trait InterruptTransport: Transport {
     /// Reads and acknowledges the interrupt status: bit 0 for a queue, bit 1 for the
     /// configuration.
     fn take_interrupt_cause(&self) -> u8;
@@ -60,7 +60,7 @@ pub enum StartError {
     /// It rejected the negotiated features.
     FeaturesRefused,
     /// It does not complete its reset.
-    ResetHangs,
+    ResetTimeout,
     /// A required queue is missing.
     NoQueue(u16),
     Memory(MemoryError),
@@ -88,7 +88,7 @@ impl fmt::Display for StartError {
         match self {
             Self::Lacks(what) => write!(f, "the device lacks {what}"),
             Self::FeaturesRefused => f.write_str("feature negotiation failed"),
-            Self::ResetHangs => f.write_str("the device does not complete its reset"),
+            Self::ResetTimeout => f.write_str("the device does not complete its reset"),
             Self::NoQueue(queue) => write!(f, "the device has no queue {queue}"),
             Self::Memory(error) => error.fmt(f),
             Self::TooMany(limit) => {

@@ -8,7 +8,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};
 
 /// A sequence is over when nothing of it came for so long: the user pressed Escape.
-pub const SILENCE: Duration = Duration::from_millis(50);
+pub const ESCAPE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Sequences longer than this are not keys; they are still swallowed whole.
 const SEQUENCE_BYTES_MAX: usize = 32;
@@ -72,7 +72,7 @@ enum State {
     /// ESC `[[`: one more letter, a function key of the Linux console.
     LinuxFunction,
     /// An answer of the terminal (OSC, DCS, ...) up to BEL or ESC `\`.
-    Answer {
+    ControlString {
         length: usize,
         is_ending: bool,
     },
@@ -83,7 +83,7 @@ struct Sequence {
     is_alt: bool,
     is_ss3: bool,
     /// Has bytes that no key has.
-    is_strange: bool,
+    is_unsupported: bool,
     numbers: [u16; 2],
     numbers_seen: usize,
     length: usize,
@@ -91,13 +91,13 @@ struct Sequence {
 
 /// Whether a byte that ended something else is looked at again on its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Byte {
-    Used,
-    Again,
+enum Disposition {
+    Consumed,
+    Reprocess,
 }
 
 #[derive(Debug)]
-pub struct Decoder {
+pub struct KeyDecoder {
     state: State,
     deadline: Option<Instant>,
     /// The LF of a CR LF is no second Enter, however late it comes.
@@ -105,13 +105,13 @@ pub struct Decoder {
     view: KeysView,
 }
 
-impl Default for Decoder {
+impl Default for KeyDecoder {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Decoder {
+impl KeyDecoder {
     pub const fn new() -> Self {
         Self {
             state: State::Ground,
@@ -130,17 +130,17 @@ impl Decoder {
     pub fn step(&mut self, now: Instant, byte: u8) -> Vec<Key, 2> {
         let mut keys = Vec::new();
         loop {
-            let (key, rest) = self.advance(byte);
+            let (key, disposition) = self.advance(byte);
             if let Some(key) = key {
-                let kept = keys.push(key);
-                invariant!(kept.is_ok(), "one byte gave three keys");
+                let pushed = keys.push(key);
+                invariant!(pushed.is_ok(), "one byte gave three keys");
             }
-            if rest == Byte::Used {
+            if disposition == Disposition::Consumed {
                 break;
             }
         }
         let is_waiting = !matches!(self.state, State::Ground);
-        self.deadline = is_waiting.then(|| now + SILENCE);
+        self.deadline = is_waiting.then(|| now + ESCAPE_TIMEOUT);
         keys
     }
 
@@ -156,7 +156,7 @@ impl Decoder {
             State::Ground => None,
             State::Character { .. } => Some(self.bad_character()),
             State::Escape { .. } => Some(Key::Escape),
-            State::Sequence(_) | State::LinuxFunction | State::Answer { .. } => {
+            State::Sequence(_) | State::LinuxFunction | State::ControlString { .. } => {
                 self.view.unknown_sequences += 1;
                 None
             }
@@ -167,14 +167,16 @@ impl Decoder {
         self.view
     }
 
-    fn advance(&mut self, byte: u8) -> (Option<Key>, Byte) {
+    fn advance(&mut self, byte: u8) -> (Option<Key>, Disposition) {
         match self.state {
-            State::Ground => (self.on_ground(byte), Byte::Used),
+            State::Ground => (self.on_ground(byte), Disposition::Consumed),
             State::Character { bytes, length } => self.on_character(bytes, length, byte),
             State::Escape { is_alt } => self.on_escape(is_alt, byte),
             State::Sequence(sequence) => self.on_sequence(sequence, byte),
             State::LinuxFunction => (None, self.abandon(byte)),
-            State::Answer { length, is_ending } => (None, self.on_answer(length, is_ending, byte)),
+            State::ControlString { length, is_ending } => {
+                (None, self.on_control_string(length, is_ending, byte))
+            }
         }
     }
 
@@ -204,22 +206,27 @@ impl Decoder {
     }
 
     /// Adds a byte to the `length` bytes of a character that are there.
-    fn on_character(&mut self, mut bytes: [u8; 4], length: usize, byte: u8) -> (Option<Key>, Byte) {
+    fn on_character(
+        &mut self,
+        mut bytes: [u8; 4],
+        length: usize,
+        byte: u8,
+    ) -> (Option<Key>, Disposition) {
         bytes[length] = byte;
         let seen = &bytes[..=length];
         self.state = State::Ground;
         match core::str::from_utf8(seen) {
-            Ok(text) => (self.printable(text), Byte::Used),
+            Ok(text) => (self.printable(text), Disposition::Consumed),
             Err(error) if error.error_len().is_none() => {
                 self.state = State::Character {
                     bytes,
                     length: length + 1,
                 };
-                (None, Byte::Used)
+                (None, Disposition::Consumed)
             }
             // What was there is bad; the byte that showed it may begin something good.
-            Err(_) if length > 0 => (Some(self.bad_character()), Byte::Again),
-            Err(_) => (Some(self.bad_character()), Byte::Used),
+            Err(_) if length > 0 => (Some(self.bad_character()), Disposition::Reprocess),
+            Err(_) => (Some(self.bad_character()), Disposition::Consumed),
         }
     }
 
@@ -236,41 +243,41 @@ impl Decoder {
         Key::Char(char::REPLACEMENT_CHARACTER)
     }
 
-    fn on_escape(&mut self, is_alt: bool, byte: u8) -> (Option<Key>, Byte) {
+    fn on_escape(&mut self, is_alt: bool, byte: u8) -> (Option<Key>, Disposition) {
         self.state = State::Ground;
         match byte {
             0x1b => {
                 self.state = State::Escape { is_alt: true };
-                (is_alt.then_some(Key::Escape), Byte::Used)
+                (is_alt.then_some(Key::Escape), Disposition::Consumed)
             }
             b'[' | b'O' => {
                 self.state = State::Sequence(Sequence {
                     is_alt,
                     is_ss3: byte == b'O',
-                    is_strange: false,
+                    is_unsupported: false,
                     numbers: [0; 2],
                     numbers_seen: 0,
                     length: 0,
                 });
-                (None, Byte::Used)
+                (None, Disposition::Consumed)
             }
             b']' | b'P' | b'_' | b'^' | b'X' => {
-                self.state = State::Answer {
+                self.state = State::ControlString {
                     length: 0,
                     is_ending: false,
                 };
-                (None, Byte::Used)
+                (None, Disposition::Consumed)
             }
-            b' '..=0x7f => (Some(Key::Alt(char::from(byte))), Byte::Used),
-            0x08 => (Some(Key::Alt('\x7f')), Byte::Used),
+            b' '..=0x7f => (Some(Key::Alt(char::from(byte))), Disposition::Consumed),
+            0x08 => (Some(Key::Alt('\x7f')), Disposition::Consumed),
             _ => {
                 self.view.unknown_sequences += 1;
-                (None, Byte::Again)
+                (None, Disposition::Reprocess)
             }
         }
     }
 
-    fn on_sequence(&mut self, mut sequence: Sequence, byte: u8) -> (Option<Key>, Byte) {
+    fn on_sequence(&mut self, mut sequence: Sequence, byte: u8) -> (Option<Key>, Disposition) {
         let is_first = sequence.length == 0;
         sequence.length = sequence.length.saturating_add(1);
         match byte {
@@ -284,13 +291,13 @@ impl Decoder {
                 self.state = State::Sequence(sequence);
             }
             b' '..=b'?' => {
-                sequence.is_strange = true;
+                sequence.is_unsupported = true;
                 self.state = State::Sequence(sequence);
             }
-            b'@'..=b'~' => return (self.end_sequence(&sequence, byte), Byte::Used),
+            b'@'..=b'~' => return (self.end_sequence(&sequence, byte), Disposition::Consumed),
             _ => return (None, self.abandon(byte)),
         }
-        (None, Byte::Used)
+        (None, Disposition::Consumed)
     }
 
     fn end_sequence(&mut self, sequence: &Sequence, last: u8) -> Option<Key> {
@@ -307,48 +314,48 @@ impl Decoder {
     }
 
     /// Ends an unknown sequence; a byte that cannot belong to one is looked at again.
-    fn abandon(&mut self, byte: u8) -> Byte {
+    fn abandon(&mut self, byte: u8) -> Disposition {
         self.state = State::Ground;
         self.view.unknown_sequences += 1;
         match byte {
-            b' '..=b'~' => Byte::Used,
-            _ => Byte::Again,
+            b' '..=b'~' => Disposition::Consumed,
+            _ => Disposition::Reprocess,
         }
     }
 
-    fn on_answer(&mut self, length: usize, is_ending: bool, byte: u8) -> Byte {
+    fn on_control_string(&mut self, length: usize, is_ending: bool, byte: u8) -> Disposition {
         let length = length.saturating_add(1);
         self.state = State::Ground;
         match byte {
             b'\\' if is_ending => {}
             0x07 => {}
             0x1b => {
-                self.state = State::Answer {
+                self.state = State::ControlString {
                     length,
                     is_ending: true,
                 };
-                return Byte::Used;
+                return Disposition::Consumed;
             }
             // The escape was not the end but the beginning of something else.
             _ if is_ending => {
                 self.view.unknown_sequences += 1;
                 self.state = State::Escape { is_alt: false };
-                return Byte::Again;
+                return Disposition::Reprocess;
             }
             0x00..=0x1f => return self.abandon(byte),
             _ => {
-                self.state = State::Answer {
+                self.state = State::ControlString {
                     length,
                     is_ending: false,
                 };
-                return Byte::Used;
+                return Disposition::Consumed;
             }
         }
         match length > SEQUENCE_BYTES_MAX {
             true => self.view.overlong_sequences += 1,
             false => self.view.unknown_sequences += 1,
         }
-        Byte::Used
+        Disposition::Consumed
     }
 }
 
@@ -362,7 +369,7 @@ impl Sequence {
 
     /// The key that ends with `last`, as xterm, rxvt, the Linux console and PuTTY send them.
     fn key(&self, last: u8) -> Option<Key> {
-        if self.is_strange || self.numbers_seen > 2 {
+        if self.is_unsupported || self.numbers_seen > 2 {
             return None;
         }
         let [first, second] = self.numbers;

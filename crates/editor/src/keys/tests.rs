@@ -4,8 +4,8 @@ use super::*;
 
 const LATER: Instant = Instant::from_nanos(1_000_000_000);
 
-fn decode(bytes: &[u8]) -> (std::vec::Vec<Key>, Decoder) {
-    let mut decoder = Decoder::new();
+fn decode(bytes: &[u8]) -> (std::vec::Vec<Key>, KeyDecoder) {
+    let mut decoder = KeyDecoder::new();
     let mut keys = std::vec::Vec::new();
     for byte in bytes {
         keys.extend_from_slice(&decoder.step(Instant::ZERO, *byte));
@@ -18,7 +18,7 @@ fn keys(bytes: &[u8]) -> std::vec::Vec<Key> {
 }
 
 #[test]
-fn every_usual_sequence_is_its_key() {
+fn common_sequences_decode_to_their_keys() {
     let cases: [(&[&str], Key); 15] = [
         (&["\x1b[A", "\x1bOA"], Key::Up),
         (&["\x1b[B", "\x1bOB"], Key::Down),
@@ -64,7 +64,7 @@ fn every_usual_sequence_is_its_key() {
 }
 
 #[test]
-fn a_line_ends_once_however_it_ends() {
+fn cr_lf_and_crlf_each_yield_one_enter() {
     use Key::{Char, Enter};
     assert_eq!(
         keys(b"a\nb\rc\r\nd\n\ne\r\rf\r\n\n"),
@@ -89,7 +89,7 @@ fn a_line_ends_once_however_it_ends() {
 }
 
 #[test]
-fn a_bad_sequence_is_one_mark_and_takes_nothing_with_it() {
+fn invalid_utf8_is_replaced_without_losing_later_bytes() {
     let bad = Key::Char('\u{fffd}');
     let cases: [(&[u8], &[Key], u64); 8] = [
         (
@@ -167,11 +167,11 @@ fn control_characters_break_out_of_every_sequence() {
 }
 
 #[test]
-fn a_lone_escape_is_a_key_after_a_silence() {
+fn a_lone_escape_is_a_key_after_the_timeout() {
     let (keys, mut decoder) = decode(b"\x1b");
     assert_eq!(keys, []);
     let deadline = decoder.next_deadline().unwrap();
-    assert_eq!(deadline, Instant::ZERO + SILENCE);
+    assert_eq!(deadline, Instant::ZERO + ESCAPE_TIMEOUT);
     assert_eq!(decoder.on_time(Instant::ZERO), None);
     assert_eq!(decoder.on_time(deadline), Some(Key::Escape));
     assert_eq!(
@@ -181,7 +181,7 @@ fn a_lone_escape_is_a_key_after_a_silence() {
 }
 
 #[test]
-fn what_was_begun_ends_with_a_silence() {
+fn incomplete_sequences_time_out() {
     for (begun, key) in [("\x1b[1;", None), ("\x1b]0;ti", None), ("\x1bO", None)] {
         let (_, mut decoder) = decode(begun.as_bytes());
         assert_eq!(decoder.on_time(LATER), key);

@@ -1,7 +1,9 @@
 //! What each key does.
 
 use super::completion::{self, Completion};
-use super::{Complete, Event, LineEditor, Paste, Pen, Reach, Refusal, Towards};
+use super::{
+    Complete, EditDirection, EditUnit, EditorEvent, LineEditor, LineError, Paste, TerminalWriter,
+};
 use crate::keys::Key;
 use rayos_base::fixed::Text;
 use rayos_base::limits::LINE_MAX;
@@ -12,30 +14,30 @@ impl LineEditor {
         &mut self,
         key: Key,
         complete: &dyn Complete,
-        pen: &mut Pen<'_>,
-    ) -> Option<Event> {
-        if self.is_over {
+        writer: &mut TerminalWriter<'_>,
+    ) -> Option<EditorEvent> {
+        if self.has_ended {
             self.begin_line();
         }
         let had_rung = core::mem::take(&mut self.has_rung);
-        let had_bytes = self.buffer.text().len();
-        let had_refused = self.view.refused_characters;
+        let old_len = self.buffer.text().len();
+        let old_refused = self.view.refused_characters;
         let event = match key {
-            Key::Control('c') => Some(self.interrupt(pen)),
-            _ if self.paste.is_some() => self.on_pasted_key(key, pen),
-            _ => self.on_typed_key(key, complete, pen),
+            Key::Control('c') => Some(self.interrupt(writer)),
+            _ if self.paste.is_some() => self.on_pasted_key(key, writer),
+            _ => self.on_typed_key(key, complete, writer),
         };
         if self.has_rung && !had_rung {
-            pen.bell();
+            writer.bell();
         }
-        if self.buffer.text().len() < had_bytes {
+        if self.buffer.text().len() < old_len {
             self.is_overlong = false;
         }
         // A megabyte that finds no room changes nothing and must not cost a redraw a byte.
         let is_unchanged =
-            self.view.refused_characters > had_refused && self.buffer.text().len() == had_bytes;
+            self.view.refused_characters > old_refused && self.buffer.text().len() == old_len;
         if event.is_none() && !is_unchanged {
-            self.show(pen);
+            self.show(writer);
         }
         event
     }
@@ -44,25 +46,25 @@ impl LineEditor {
         &mut self,
         key: Key,
         complete: &dyn Complete,
-        pen: &mut Pen<'_>,
-    ) -> Option<Event> {
+        writer: &mut TerminalWriter<'_>,
+    ) -> Option<EditorEvent> {
         let is_list_next = core::mem::take(&mut self.is_list_next);
         if self.search.is_some() && !self.on_search_key(key) {
             return None;
         }
         match key {
             Key::Char(character) => self.insert(character),
-            Key::Enter => return Some(self.end_line(pen)),
+            Key::Enter => return Some(self.end_line(writer)),
             Key::Control('d') if self.buffer.is_empty() => {
-                self.leave_row(pen);
-                return Some(Event::EndOfInput);
+                self.leave_row(writer);
+                return Some(EditorEvent::EndOfInput);
             }
             Key::Control('l') => {
                 self.size.retry();
-                self.size.ask(pen);
-                return Some(Event::ClearScreen);
+                self.size.query(writer);
+                return Some(EditorEvent::ClearScreen);
             }
-            Key::Tab if is_list_next => self.list(complete, pen),
+            Key::Tab if is_list_next => self.list(complete, writer),
             Key::Tab => self.complete(complete),
             Key::Up | Key::Control('p') => self.recall_older(),
             Key::Down | Key::Control('n') => self.recall_newer(),
@@ -75,16 +77,16 @@ impl LineEditor {
 
     /// Keys that only move the cursor or take something out of the line.
     fn edit(&mut self, key: Key) {
-        use Reach::{All, Chunk, Cluster, Word};
-        use Towards::{End, Start};
+        use EditDirection::{End, Start};
+        use EditUnit::{All, Chunk, Cluster, Word};
         let buffer = &mut self.buffer;
         let has_changed = match key {
-            Key::Left | Key::Control('b') => return self.go(Start, Cluster),
-            Key::Right | Key::Control('f') => return self.go(End, Cluster),
-            Key::WordLeft | Key::Alt('b') => return self.go(Start, Word),
-            Key::WordRight | Key::Alt('f') => return self.go(End, Word),
-            Key::Home | Key::Control('a') => return self.go(Start, All),
-            Key::End | Key::Control('e') => return self.go(End, All),
+            Key::Left | Key::Control('b') => return self.move_cursor(Start, Cluster),
+            Key::Right | Key::Control('f') => return self.move_cursor(End, Cluster),
+            Key::WordLeft | Key::Alt('b') => return self.move_cursor(Start, Word),
+            Key::WordRight | Key::Alt('f') => return self.move_cursor(End, Word),
+            Key::Home | Key::Control('a') => return self.move_cursor(Start, All),
+            Key::End | Key::Control('e') => return self.move_cursor(End, All),
             Key::Backspace => buffer.remove(Start, Cluster),
             Key::Delete | Key::Control('d') => buffer.remove(End, Cluster),
             Key::Control('k') => buffer.cut(End, All),
@@ -106,10 +108,10 @@ impl LineEditor {
         }
     }
 
-    fn go(&mut self, towards: Towards, reach: Reach) {
-        let has_moved = self.buffer.go(towards, reach);
+    fn move_cursor(&mut self, direction: EditDirection, unit: EditUnit) {
+        let has_moved = self.buffer.move_cursor(direction, unit);
         // Who is at the end already wanted to be there.
-        self.has_rung |= !has_moved && reach != Reach::All;
+        self.has_rung |= !has_moved && unit != EditUnit::All;
     }
 
     fn insert(&mut self, character: char) {
@@ -126,12 +128,12 @@ impl LineEditor {
     pub(super) const fn begin_paste(&mut self) {
         self.paste = Some(Paste {
             has_line_end: false,
-            over_at: Instant::FAR_FUTURE,
+            deadline: Instant::FAR_FUTURE,
         });
     }
 
     /// Text that is pasted runs nothing: its lines are kept, its tabs become blanks.
-    fn on_pasted_key(&mut self, key: Key, pen: &mut Pen<'_>) -> Option<Event> {
+    fn on_pasted_key(&mut self, key: Key, writer: &mut TerminalWriter<'_>) -> Option<EditorEvent> {
         let character = match key {
             Key::Char(character) => character,
             Key::Tab => ' ',
@@ -153,21 +155,21 @@ impl LineEditor {
         };
         let paste = self.paste.as_mut();
         if paste.is_some_and(|paste| core::mem::take(&mut paste.has_line_end)) {
-            self.keep_line(pen);
+            self.queue_line(writer);
         }
         self.insert(character);
         None
     }
 
     /// What stands before the cursor is a line of its own, which waits for Enter above.
-    fn keep_line(&mut self, pen: &mut Pen<'_>) {
-        let rest: Text<LINE_MAX> = Text::cut_from(self.buffer.after_cursor());
-        self.buffer.remove(Towards::End, Reach::All);
-        self.show(pen);
-        pen.new_row();
+    fn queue_line(&mut self, writer: &mut TerminalWriter<'_>) {
+        let rest: Text<LINE_MAX> = Text::truncated(self.buffer.after_cursor());
+        self.buffer.remove(EditDirection::End, EditUnit::All);
+        self.show(writer);
+        writer.new_row();
         self.display.on_new_row();
         let is_whole = !core::mem::take(&mut self.is_overlong);
-        self.pasted.keep(self.buffer.text(), is_whole);
+        self.pasted.push(self.buffer.text(), is_whole);
         self.buffer.set(&rest);
         self.buffer.set_cursor(0);
     }
@@ -184,67 +186,67 @@ impl LineEditor {
         }
     }
 
-    fn list(&mut self, complete: &dyn Complete, pen: &mut Pen<'_>) {
+    fn list(&mut self, complete: &dyn Complete, writer: &mut TerminalWriter<'_>) {
         self.is_list_next = true;
         let display = &mut self.display;
-        completion::look(self.buffer.before_cursor(), complete, |candidates| {
-            pen.new_row();
-            candidates.list(display.columns(), pen);
+        completion::with_candidates(self.buffer.before_cursor(), complete, |candidates| {
+            writer.new_row();
+            candidates.list(display.columns(), writer);
             display.on_new_row();
         });
     }
 
-    fn interrupt(&mut self, pen: &mut Pen<'_>) -> Event {
+    fn interrupt(&mut self, writer: &mut TerminalWriter<'_>) -> EditorEvent {
         self.paste = None;
         self.pasted.clear();
-        self.display.go_to_end(pen);
-        pen.text("^C");
-        self.leave_row(pen);
+        self.display.move_to_end(writer);
+        writer.text("^C");
+        self.leave_row(writer);
         self.buffer.set("");
-        Event::Interrupt
+        EditorEvent::Interrupt
     }
 
-    pub(super) fn end_line(&mut self, pen: &mut Pen<'_>) -> Event {
-        self.show(pen);
-        self.leave_row(pen);
-        if let Some(refusal) = self.refusal() {
+    pub(super) fn end_line(&mut self, writer: &mut TerminalWriter<'_>) -> EditorEvent {
+        self.show(writer);
+        self.leave_row(writer);
+        if let Some(line_error) = self.line_error() {
             self.is_overlong = false;
             self.view.refused_lines += 1;
-            if refusal == Refusal::Damaged {
+            if line_error == LineError::Damaged {
                 // Up brings it back to be mended.
                 self.history.add(self.buffer.text());
             }
             self.pasted.clear();
             self.buffer.set("");
-            return Event::Refused(refusal);
+            return EditorEvent::Rejected(line_error);
         }
         if self.pasted.held() > 0 {
-            self.pasted.keep(self.buffer.text(), true);
+            self.pasted.push(self.buffer.text(), true);
             self.pasted.run();
-            return Event::Pasted;
+            return EditorEvent::Pasted;
         }
         self.view.lines += 1;
         self.history.add(self.buffer.text());
-        Event::Line
+        EditorEvent::Line
     }
 
-    fn refusal(&self) -> Option<Refusal> {
+    fn line_error(&self) -> Option<LineError> {
         let is_damaged = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
         let is_paste = self.pasted.held() > 0;
         if is_paste && (self.pasted.is_overlong() || self.is_overlong) {
-            Some(Refusal::PasteTooLong)
+            Some(LineError::PasteTooLong)
         } else if self.is_overlong {
-            Some(Refusal::TooLong)
+            Some(LineError::TooLong)
         } else if is_damaged(self.buffer.text()) || is_paste && is_damaged(self.pasted.text()) {
-            Some(Refusal::Damaged)
+            Some(LineError::Damaged)
         } else {
             None
         }
     }
 
-    fn leave_row(&mut self, pen: &mut Pen<'_>) {
-        pen.new_row();
+    fn leave_row(&mut self, writer: &mut TerminalWriter<'_>) {
+        writer.new_row();
         self.display.on_new_row();
-        self.is_over = true;
+        self.has_ended = true;
     }
 }

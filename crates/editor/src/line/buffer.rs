@@ -12,7 +12,7 @@ use rayos_base::width::char_cells;
 const SWAPPED_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub struct Buffer {
+pub struct LineBuffer {
     text: Text<LINE_MAX>,
     cursor: usize,
     cut: Text<LINE_MAX>,
@@ -22,14 +22,14 @@ pub struct Buffer {
 
 /// In which direction something is removed or the cursor moves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Towards {
+pub enum EditDirection {
     Start,
     End,
 }
 
 /// How far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reach {
+pub enum EditUnit {
     Cluster,
     /// Letters and digits.
     Word,
@@ -38,7 +38,7 @@ pub enum Reach {
     All,
 }
 
-impl Buffer {
+impl LineBuffer {
     pub const fn new() -> Self {
         Self {
             text: Text::new(),
@@ -70,22 +70,22 @@ impl Buffer {
 
     /// Replaces the whole line; the cursor goes to its end.
     pub fn set(&mut self, text: &str) {
-        self.text.set_cut(text);
+        self.text.set_truncated(text);
         self.cursor = self.text.len();
         self.is_cutting = false;
     }
 
     /// Puts the cursor before the cluster that holds byte `at`.
     pub fn set_cursor(&mut self, at: usize) {
-        let mut edge = 0;
-        while edge < at {
-            let next = self.edge_after(edge);
+        let mut boundary = 0;
+        while boundary < at {
+            let next = self.next_boundary(boundary);
             if next > at {
                 break;
             }
-            edge = next;
+            boundary = next;
         }
-        self.cursor = edge;
+        self.cursor = boundary;
         self.is_cutting = false;
     }
 
@@ -116,8 +116,8 @@ impl Buffer {
     }
 
     /// Says whether the cursor moved.
-    pub fn go(&mut self, towards: Towards, reach: Reach) -> bool {
-        let target = self.target(towards, reach);
+    pub fn move_cursor(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
+        let target = self.target(direction, unit);
         let has_moved = target != self.cursor;
         self.cursor = target;
         self.is_cutting = false;
@@ -125,8 +125,8 @@ impl Buffer {
     }
 
     /// Says whether there was something to remove.
-    pub fn remove(&mut self, towards: Towards, reach: Reach) -> bool {
-        let range = self.range(towards, reach);
+    pub fn remove(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
+        let range = self.range(direction, unit);
         self.cursor = range.start;
         self.is_cutting = false;
         self.text.remove_range(range.clone());
@@ -134,18 +134,18 @@ impl Buffer {
     }
 
     /// Removes and keeps for `paste`; cuts in a row are kept as the one text they were.
-    pub fn cut(&mut self, towards: Towards, reach: Reach) -> bool {
+    pub fn cut(&mut self, direction: EditDirection, unit: EditUnit) -> bool {
         if !self.is_cutting {
             self.cut.clear();
         }
         self.is_cutting = true;
-        let range = self.range(towards, reach);
-        let at = match towards {
-            Towards::Start => 0,
-            Towards::End => self.cut.len(),
+        let range = self.range(direction, unit);
+        let at = match direction {
+            EditDirection::Start => 0,
+            EditDirection::End => self.cut.len(),
         };
-        let kept = self.cut.insert_str(at, &self.text[range.clone()]);
-        invariant!(kept.is_ok(), "more was cut out of a line than it had");
+        let inserted = self.cut.insert_str(at, &self.text[range.clone()]);
+        invariant!(inserted.is_ok(), "more was cut out of a line than it had");
         self.cursor = range.start;
         self.text.remove_range(range.clone());
         !range.is_empty()
@@ -162,11 +162,11 @@ impl Buffer {
     pub fn swap(&mut self) -> bool {
         self.is_cutting = false;
         let second_start = match self.cursor == self.text.len() {
-            true => self.edge_before(self.cursor),
+            true => self.previous_boundary(self.cursor),
             false => self.cursor,
         };
-        let first_start = self.edge_before(second_start);
-        let second_end = self.edge_after(second_start);
+        let first_start = self.previous_boundary(second_start);
+        let second_end = self.next_boundary(second_start);
         let mut second: Text<SWAPPED_BYTES_MAX> = Text::new();
         let is_short = second
             .push_str(&self.text[second_start..second_end])
@@ -181,25 +181,25 @@ impl Buffer {
         true
     }
 
-    fn range(&self, towards: Towards, reach: Reach) -> Range<usize> {
-        let target = self.target(towards, reach);
+    fn range(&self, direction: EditDirection, unit: EditUnit) -> Range<usize> {
+        let target = self.target(direction, unit);
         self.cursor.min(target)..self.cursor.max(target)
     }
 
-    fn target(&self, towards: Towards, reach: Reach) -> usize {
-        let step = |at| match towards {
-            Towards::Start => self.edge_before(at),
-            Towards::End => self.edge_after(at),
+    fn target(&self, direction: EditDirection, unit: EditUnit) -> usize {
+        let step = |at| match direction {
+            EditDirection::Start => self.previous_boundary(at),
+            EditDirection::End => self.next_boundary(at),
         };
-        let is_in_word = |c: char| match reach {
-            Reach::Word => c.is_alphanumeric(),
+        let is_in_word = |c: char| match unit {
+            EditUnit::Word => c.is_alphanumeric(),
             _ => c != ' ',
         };
-        match (reach, towards) {
-            (Reach::Cluster, _) => step(self.cursor),
-            (Reach::All, Towards::Start) => 0,
-            (Reach::All, Towards::End) => self.text.len(),
-            (Reach::Word | Reach::Chunk, _) => {
+        match (unit, direction) {
+            (EditUnit::Cluster, _) => step(self.cursor),
+            (EditUnit::All, EditDirection::Start) => 0,
+            (EditUnit::All, EditDirection::End) => self.text.len(),
+            (EditUnit::Word | EditUnit::Chunk, _) => {
                 // First what is between words, then the word.
                 let mut at = self.skip(self.cursor, step, |c| !is_in_word(c));
                 at = self.skip(at, step, is_in_word);
@@ -213,26 +213,26 @@ impl Buffer {
         &self,
         mut at: usize,
         step: impl Fn(usize) -> usize,
-        passed: impl Fn(char) -> bool,
+        predicate: impl Fn(char) -> bool,
     ) -> usize {
         loop {
             let next = step(at);
             let first = self.text[at.min(next)..].chars().next();
-            if next == at || !first.is_some_and(&passed) {
+            if next == at || !first.is_some_and(&predicate) {
                 return at;
             }
             at = next;
         }
     }
 
-    fn edge_after(&self, at: usize) -> usize {
+    fn next_boundary(&self, at: usize) -> usize {
         let mut characters = self.text[at..].char_indices().skip(1);
         characters
             .find(|(_, character)| char_cells(*character) > 0)
             .map_or(self.text.len(), |(offset, _)| at + offset)
     }
 
-    fn edge_before(&self, at: usize) -> usize {
+    fn previous_boundary(&self, at: usize) -> usize {
         let mut characters = self.text[..at].char_indices().rev();
         characters
             .find(|(_, character)| char_cells(*character) > 0)
@@ -244,21 +244,21 @@ impl Buffer {
 mod tests {
     use super::*;
 
-    fn buffer(before: &str, after: &str) -> Buffer {
-        let mut buffer = Buffer::new();
+    fn buffer(before: &str, after: &str) -> LineBuffer {
+        let mut buffer = LineBuffer::new();
         buffer.set(&[before, after].concat());
         buffer.set_cursor(before.len());
         buffer
     }
 
-    fn state(buffer: &Buffer) -> (&str, &str) {
+    fn state(buffer: &LineBuffer) -> (&str, &str) {
         (buffer.before_cursor(), buffer.after_cursor())
     }
 
     #[test]
     fn the_cursor_steps_over_clusters_words_and_chunks() {
-        use Reach::*;
-        use Towards::*;
+        use EditDirection::*;
+        use EditUnit::*;
         let cases = [
             (("ab", "c"), Start, Cluster, ("a", "bc")),
             (("ae\u{301}", "c"), Start, Cluster, ("a", "e\u{301}c")),
@@ -271,29 +271,29 @@ mod tests {
             (("ab", "cd"), Start, All, ("", "abcd")),
             (("ab", "cd"), End, All, ("abcd", "")),
         ];
-        for ((before, after), towards, reach, expected) in cases {
+        for ((before, after), direction, unit, expected) in cases {
             let mut buffer = buffer(before, after);
-            buffer.go(towards, reach);
-            assert_eq!(state(&buffer), expected, "{before:?} {after:?} {reach:?}");
+            buffer.move_cursor(direction, unit);
+            assert_eq!(state(&buffer), expected, "{before:?} {after:?} {unit:?}");
         }
     }
 
     #[test]
     fn cuts_in_a_row_come_back_as_one_text() {
         let mut buffer = buffer("one two three", " four");
-        buffer.cut(Towards::Start, Reach::Chunk);
-        buffer.cut(Towards::Start, Reach::Chunk);
-        buffer.cut(Towards::End, Reach::All);
+        buffer.cut(EditDirection::Start, EditUnit::Chunk);
+        buffer.cut(EditDirection::Start, EditUnit::Chunk);
+        buffer.cut(EditDirection::End, EditUnit::All);
         assert_eq!(state(&buffer), ("one ", ""));
         assert_eq!(buffer.paste(), Ok(()));
         assert_eq!(state(&buffer), ("one two three four", ""));
-        buffer.cut(Towards::Start, Reach::Word);
+        buffer.cut(EditDirection::Start, EditUnit::Word);
         assert_eq!(buffer.paste(), Ok(()));
         assert_eq!(state(&buffer), ("one two three four", ""));
     }
 
     #[test]
-    fn neighbours_change_places() {
+    fn swap_transposes_adjacent_clusters() {
         for (line, expected) in [
             (("ab", ""), Some(("ba", ""))),
             (("a", "bc"), Some(("ba", "c"))),
@@ -309,13 +309,13 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_changes_nothing() {
+    fn text_that_does_not_fit_changes_nothing() {
         let mut buffer = buffer(&"x".repeat(LINE_MAX - 1), "");
         assert_eq!(buffer.insert("é"), Err(Full));
         assert_eq!(buffer.replace(0..1, "abc"), Err(Full));
         assert_eq!(buffer.insert_char('y'), Ok(()));
         assert_eq!(buffer.text().len(), LINE_MAX);
-        buffer.go(Towards::Start, Reach::All);
+        buffer.move_cursor(EditDirection::Start, EditUnit::All);
         assert_eq!(buffer.insert_char('\u{301}'), Err(Full));
     }
 }

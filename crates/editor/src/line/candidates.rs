@@ -2,7 +2,7 @@
 //!
 //! Limits: `CANDIDATES_MAX` and `CANDIDATES_BYTES` are listed; all count for what is in common.
 
-use super::pen::Pen;
+use super::terminal_writer::TerminalWriter;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{CANDIDATES_BYTES, CANDIDATES_MAX, LINE_MAX};
 use rayos_base::width::{char_cells, text_cells};
@@ -54,14 +54,14 @@ impl<'p> Candidates<'p> {
 
     /// Proposes a word; one that does not begin with the prefix is passed over.
     pub fn offer(&mut self, candidate: &str) {
-        let begins_well = candidate.starts_with(self.prefix)
+        let has_valid_start = candidate.starts_with(self.prefix)
             && candidate.chars().next().is_some_and(|c| char_cells(c) > 0);
         let is_typable = candidate.len() < LINE_MAX && !candidate.contains(char::is_control);
-        if !begins_well || !is_typable || self.iter().any(|other| other == candidate) {
+        if !has_valid_start || !is_typable || self.iter().any(|other| other == candidate) {
             return;
         }
         if self.is_empty() {
-            self.common.set_cut(candidate);
+            self.common.set_truncated(candidate);
         } else {
             let same = common_bytes(&self.common, candidate);
             self.common.remove_range(same..self.common.len());
@@ -71,8 +71,8 @@ impl<'p> Candidates<'p> {
             self.unlisted += 1;
             return;
         }
-        let kept = self.ends.push(end as u16);
-        invariant!(kept.is_ok(), "a list that was not full is full");
+        let pushed = self.ends.push(end as u16);
+        invariant!(pushed.is_ok(), "a list that was not full is full");
     }
 
     pub fn is_empty(&self) -> bool {
@@ -98,29 +98,29 @@ impl<'p> Candidates<'p> {
     }
 
     /// Writes the proposals in columns, each row ended; of a path its last part.
-    pub fn list(&self, columns: usize, pen: &mut Pen<'_>) {
+    pub fn list(&self, columns: usize, writer: &mut TerminalWriter<'_>) {
         let hidden = self.prefix.rfind('/').map_or(0, |end| end + 1);
         let listed = || self.iter().map(|candidate| &candidate[hidden..]);
         let widest = listed().map(text_cells).max().unwrap_or(0);
-        let in_row = match widest {
+        let per_row = match widest {
             0..=LISTED_CELLS_MAX => ((columns - 1) / (widest + LIST_GAP)).max(1),
             _ => 1,
         };
         let mut rest = self.ends.len();
         for (index, candidate) in listed().enumerate() {
             rest -= 1;
-            pen.text(candidate);
-            if rest == 0 || (index + 1) % in_row == 0 {
-                pen.new_row();
+            writer.text(candidate);
+            if rest == 0 || (index + 1) % per_row == 0 {
+                writer.new_row();
             } else {
-                pen.blanks(widest + LIST_GAP - text_cells(candidate));
+                writer.blanks(widest + LIST_GAP - text_cells(candidate));
             }
         }
         if self.unlisted > 0 {
-            pen.text("... and ");
-            pen.number(self.unlisted);
-            pen.text(" more");
-            pen.new_row();
+            writer.text("... and ");
+            writer.number(self.unlisted);
+            writer.text(" more");
+            writer.new_row();
         }
     }
 }
@@ -137,13 +137,13 @@ mod tests {
 
     fn listed(candidates: &Candidates<'_>, columns: usize) -> std::string::String {
         let mut out = std::boxed::Box::new(Output::new());
-        let mut pen = Pen::new(&mut out);
-        candidates.list(columns, &mut pen);
+        let mut writer = TerminalWriter::new(&mut out);
+        candidates.list(columns, &mut writer);
         out.iter().map(|byte| char::from(*byte)).collect()
     }
 
     #[test]
-    fn what_all_have_in_common_is_known_even_when_not_all_are_listed() {
+    fn the_common_prefix_covers_unlisted_candidates() {
         let mut candidates = Candidates::new("th");
         for number in 0..CANDIDATES_MAX + 5 {
             candidates.offer(&std::format!("threads{number}"));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_typed_is_not_proposed() {
+    fn untypable_candidates_are_ignored() {
         let mut candidates = Candidates::new("");
         candidates.offer("a\x1b[2J");
         candidates.offer("\u{301}");

@@ -1,9 +1,9 @@
 //! Tab: finds the word at the cursor, asks how it goes on, and puts that in.
 
-use super::buffer::Buffer;
+use super::buffer::LineBuffer;
 use super::candidates::Candidates;
 use crate::filter::FILTER_NAMES;
-use crate::words::{Ending, Scratch, Token};
+use crate::lexer::{LexerState, Token, TokenBuffer};
 use core::ops::Range;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{LINE_MAX, WORDS_MAX};
@@ -31,7 +31,7 @@ pub enum Completion {
 type Words<'s> = Vec<&'s str, WORDS_MAX>;
 
 /// The word at the cursor and what stands before it.
-struct Place<'s> {
+struct CompletionTarget<'s> {
     /// Where the word was typed, its quotes included.
     typed: Range<usize>,
     prefix: &'s str,
@@ -42,13 +42,13 @@ struct Place<'s> {
 }
 
 /// Completes the word before the cursor as far as it is certain.
-pub fn extend(buffer: &mut Buffer, complete: &dyn Complete) -> Completion {
-    let mut scratch = Scratch::new();
-    let Some(place) = find_place(buffer.before_cursor(), &mut scratch) else {
+pub fn extend(buffer: &mut LineBuffer, complete: &dyn Complete) -> Completion {
+    let mut scratch = TokenBuffer::new();
+    let Some(target) = find_target(buffer.before_cursor(), &mut scratch) else {
         return Completion::Nothing;
     };
-    let mut candidates = Candidates::new(place.prefix);
-    place.ask(complete, &mut candidates);
+    let mut candidates = Candidates::new(target.prefix);
+    target.collect_candidates(complete, &mut candidates);
     let common = candidates.common();
     if candidates.is_waiting() {
         return Completion::Waiting;
@@ -58,33 +58,33 @@ pub fn extend(buffer: &mut Buffer, complete: &dyn Complete) -> Completion {
     }
     // Behind a directory a name in it may follow.
     let is_whole = candidates.is_unique() && !common.ends_with('/');
-    if !is_whole && common.len() == place.prefix.len() {
+    if !is_whole && common.len() == target.prefix.len() {
         return Completion::Ambiguous;
     }
-    let Some(mut word) = typable(common, is_whole, place.has_open_quote) else {
+    let Some(mut word) = quote(common, is_whole, target.has_open_quote) else {
         return Completion::Nothing;
     };
     if is_whole && !buffer.after_cursor().starts_with(' ') && word.push_str(" ").is_err() {
         return Completion::Nothing;
     }
-    match buffer.replace(place.typed, &word) {
+    match buffer.replace(target.typed, &word) {
         Ok(()) => Completion::Extended,
         Err(_) => Completion::Nothing,
     }
 }
 
 /// Looks at the proposals for the word before the cursor, if there is such a place.
-pub fn look(before: &str, complete: &dyn Complete, see: impl FnOnce(&Candidates<'_>)) {
-    let mut scratch = Scratch::new();
-    if let Some(place) = find_place(before, &mut scratch) {
-        let mut candidates = Candidates::new(place.prefix);
-        place.ask(complete, &mut candidates);
-        see(&candidates);
+pub fn with_candidates(before: &str, complete: &dyn Complete, visit: impl FnOnce(&Candidates<'_>)) {
+    let mut scratch = TokenBuffer::new();
+    if let Some(target) = find_target(before, &mut scratch) {
+        let mut candidates = Candidates::new(target.prefix);
+        target.collect_candidates(complete, &mut candidates);
+        visit(&candidates);
     }
 }
 
-impl Place<'_> {
-    fn ask(&self, complete: &dyn Complete, out: &mut Candidates<'_>) {
+impl CompletionTarget<'_> {
+    fn collect_candidates(&self, complete: &dyn Complete, out: &mut Candidates<'_>) {
         let command = match &self.command[..] {
             ["watch"] => return,
             ["watch", _, command @ ..] => command,
@@ -100,9 +100,9 @@ impl Place<'_> {
     }
 }
 
-fn find_place<'s>(before: &str, scratch: &'s mut Scratch) -> Option<Place<'s>> {
-    let ending = scratch.cut(before).ok()?;
-    if matches!(ending, Ending::InBackslash { .. }) {
+fn find_target<'s>(before: &str, scratch: &'s mut TokenBuffer) -> Option<CompletionTarget<'s>> {
+    let ending = scratch.tokenize(before).ok()?;
+    if matches!(ending, LexerState::InBackslash { .. }) {
         return None;
     }
     let text = scratch.text();
@@ -132,17 +132,17 @@ fn find_place<'s>(before: &str, scratch: &'s mut Scratch) -> Option<Place<'s>> {
             }
         }
     }
-    Some(Place {
+    Some(CompletionTarget {
         typed,
         prefix,
-        has_open_quote: ending != Ending::Whole,
+        has_open_quote: ending != LexerState::Normal,
         command,
         filter,
     })
 }
 
 /// The word as it must be typed, with quotes where it needs them; open while it may go on.
-fn typable(word: &str, is_whole: bool, has_open_quote: bool) -> Option<Text<LINE_MAX>> {
+fn quote(word: &str, is_whole: bool, has_open_quote: bool) -> Option<Text<LINE_MAX>> {
     let mut typed = Text::new();
     let is_special = |c: char| matches!(c, ' ' | '|' | ';' | '"' | '\'' | '\\');
     if !word.contains(is_special) && (is_whole || !has_open_quote) {
@@ -166,9 +166,9 @@ fn typable(word: &str, is_whole: bool, has_open_quote: bool) -> Option<Text<LINE
 mod tests {
     use super::*;
 
-    struct Known;
+    struct TestCompleter;
 
-    impl Complete for Known {
+    impl Complete for TestCompleter {
         fn candidates(&self, words_before: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
             let known: &[&str] = match words_before {
                 [] => &["help", "mem", "status", "start", "echo"],
@@ -220,19 +220,19 @@ mod tests {
             ("mem pools|limit ", Nothing, "mem pools|limit "),
         ];
         for (line, completion, expected) in cases {
-            let mut buffer = Buffer::new();
+            let mut buffer = LineBuffer::new();
             buffer.set(line);
-            assert_eq!(extend(&mut buffer, &Known), completion, "{line}");
+            assert_eq!(extend(&mut buffer, &TestCompleter), completion, "{line}");
             assert_eq!(buffer.before_cursor(), expected, "{line}");
         }
     }
 
     #[test]
-    fn what_stands_behind_the_cursor_stays() {
-        let mut buffer = Buffer::new();
+    fn text_after_the_cursor_is_unchanged() {
+        let mut buffer = LineBuffer::new();
         buffer.set("he mem");
         buffer.set_cursor(2);
-        assert_eq!(extend(&mut buffer, &Known), Completion::Extended);
+        assert_eq!(extend(&mut buffer, &TestCompleter), Completion::Extended);
         assert_eq!(
             (buffer.before_cursor(), buffer.after_cursor()),
             ("help", " mem")
@@ -241,10 +241,10 @@ mod tests {
 
     #[test]
     fn a_completed_word_that_does_not_fit_is_left_as_it_was() {
-        let mut buffer = Buffer::new();
+        let mut buffer = LineBuffer::new();
         let line = std::format!("{};h", "x".repeat(LINE_MAX - 3));
         buffer.set(&line);
-        assert_eq!(extend(&mut buffer, &Known), Completion::Nothing);
+        assert_eq!(extend(&mut buffer, &TestCompleter), Completion::Nothing);
         assert_eq!(buffer.text(), line);
     }
 }

@@ -4,7 +4,7 @@
 //! written again. The last column stays empty: terminals disagree about what happens there.
 //! Invariants: the cursor's cell is in the row; what `shown` says is what the terminal shows.
 
-use super::pen::{ERASE_BYTES, MOVE_BYTES_MAX, Pen};
+use super::terminal_writer::{ERASE_BYTES, MOVE_BYTES_MAX, TerminalWriter};
 use core::ops::Range;
 use rayos_base::fixed::Text;
 use rayos_base::limits::{LINE_MAX, PROMPT_MAX};
@@ -25,12 +25,12 @@ pub const SHOW_BYTES_MAX: usize =
     "\r".len() + ERASE_BYTES + MOVE_BYTES_MAX + ROW_BYTES_MAX + ERASE_BYTES + MOVE_BYTES_MAX;
 
 #[derive(Debug)]
-pub struct Display {
+pub struct LineDisplay {
     columns: u16,
     /// What the terminal's row has in it, as far as the editor wrote it.
     shown: Row,
     /// The terminal's row has something in it that others wrote.
-    is_disturbed: bool,
+    is_dirty: bool,
     /// The byte of the line with which its shown part begins.
     window_start: usize,
 }
@@ -50,12 +50,12 @@ impl Row {
     };
 }
 
-impl Display {
+impl LineDisplay {
     pub const fn new() -> Self {
         Self {
             columns: COLUMNS_ASSUMED,
             shown: Row::EMPTY,
-            is_disturbed: false,
+            is_dirty: false,
             window_start: 0,
         }
     }
@@ -71,48 +71,54 @@ impl Display {
     /// The cursor is on a new empty row.
     pub fn on_new_row(&mut self) {
         self.shown = Row::EMPTY;
-        self.is_disturbed = false;
+        self.is_dirty = false;
         self.window_start = 0;
     }
 
     /// The row may hold anything; the next `show` writes all of it.
-    pub fn on_disturbed(&mut self) {
-        self.is_disturbed = true;
+    pub fn invalidate(&mut self) {
+        self.is_dirty = true;
     }
 
     /// Empties the row, so that others can write there.
-    pub fn hide(&mut self, pen: &mut Pen<'_>) {
-        if self.is_disturbed || !self.shown.text.is_empty() {
-            pen.text("\r");
-            pen.erase_rest_of_row();
+    pub fn hide(&mut self, writer: &mut TerminalWriter<'_>) {
+        if self.is_dirty || !self.shown.text.is_empty() {
+            writer.text("\r");
+            writer.erase_rest_of_row();
             self.shown = Row::EMPTY;
-            self.is_disturbed = false;
+            self.is_dirty = false;
         }
     }
 
     /// Moves behind the line, for what is written there at its end.
-    pub fn go_to_end(&mut self, pen: &mut Pen<'_>) {
-        pen.go(self.shown.cursor, self.shown.cells);
+    pub fn move_to_end(&mut self, writer: &mut TerminalWriter<'_>) {
+        writer.move_cursor(self.shown.cursor, self.shown.cells);
         self.shown.cursor = self.shown.cells;
     }
 
-    pub fn show(&mut self, prompt: &str, line: &str, cursor: usize, pen: &mut Pen<'_>) {
+    pub fn show(
+        &mut self,
+        prompt: &str,
+        line: &str,
+        cursor: usize,
+        writer: &mut TerminalWriter<'_>,
+    ) {
         let row = self.lay_out(prompt, line, cursor);
-        if self.is_disturbed {
-            self.hide(pen);
+        if self.is_dirty {
+            self.hide(writer);
         }
         let old = &self.shown;
-        let same = same_start(&old.text, &row.text);
+        let same = common_prefix_len(&old.text, &row.text);
         let changed = &row.text[same..];
         if changed.is_empty() && old.text.len() == same {
-            pen.go(old.cursor, row.cursor);
+            writer.move_cursor(old.cursor, row.cursor);
         } else {
-            pen.go(old.cursor, row.cells - text_cells(changed));
-            pen.text(changed);
+            writer.move_cursor(old.cursor, row.cells - text_cells(changed));
+            writer.text(changed);
             if row.cells < old.cells {
-                pen.erase_rest_of_row();
+                writer.erase_rest_of_row();
             }
-            pen.go(row.cells, row.cursor);
+            writer.move_cursor(row.cells, row.cursor);
         }
         self.shown = row;
     }
@@ -149,28 +155,28 @@ impl Display {
 
     /// The part of the line that is shown, and its cells; it stays where it was while the
     /// cursor is in it.
-    fn window(&mut self, line: &str, cursor: usize, room: usize) -> (Range<usize>, usize) {
-        let (bytes, cells) = fitting(line, room);
+    fn window(&mut self, line: &str, cursor: usize, max_cells: usize) -> (Range<usize>, usize) {
+        let (bytes, cells) = fitting_prefix(line, max_cells);
         if bytes == line.len() {
             self.window_start = 0;
             return (0..bytes, cells);
         }
-        if !self.has_in_window(line, cursor, room) {
-            self.window_start = go_back(line, cursor, room / 2);
+        if !self.is_in_window(line, cursor, max_cells) {
+            self.window_start = go_back(line, cursor, max_cells / 2);
         }
         let start = self.window_start;
-        let room = room - usize::from(start > 0);
-        let (mut bytes, mut cells) = fitting(&line[start..], room);
+        let max_cells = max_cells - usize::from(start > 0);
+        let (mut bytes, mut cells) = fitting_prefix(&line[start..], max_cells);
         if start + bytes < line.len() {
-            (bytes, cells) = fitting(&line[start..], room - 1);
+            (bytes, cells) = fitting_prefix(&line[start..], max_cells - 1);
         }
         (start..start + bytes, cells)
     }
 
-    fn has_in_window(&self, line: &str, cursor: usize, cells: usize) -> bool {
+    fn is_in_window(&self, line: &str, cursor: usize, cells: usize) -> bool {
         let start = self.window_start;
         if start == 0 {
-            return cursor <= fitting(line, cells - 1).0;
+            return cursor <= fitting_prefix(line, cells - 1).0;
         }
         let is_edge = start < cursor
             && line.is_char_boundary(start)
@@ -178,7 +184,7 @@ impl Display {
                 .chars()
                 .next()
                 .is_some_and(|c| char_cells(c) > 0);
-        is_edge && cursor - start <= fitting(&line[start..], cells - 2).0
+        is_edge && cursor - start <= fitting_prefix(&line[start..], cells - 2).0
     }
 }
 
@@ -192,16 +198,16 @@ fn add(text: &mut Text<ROW_BYTES_MAX>, part: &str) {
 
 /// Bytes and cells of the longest beginning of `text` that takes at most `room` cells, with
 /// all that joins its last character.
-fn fitting(text: &str, room: usize) -> (usize, usize) {
+fn fitting_prefix(text: &str, max_cells: usize) -> (usize, usize) {
     // With one more byte, to see that nothing joins the last character.
-    if text.as_bytes()[..text.len().min(room + 1)].is_ascii() {
-        let count = text.len().min(room);
+    if text.as_bytes()[..text.len().min(max_cells + 1)].is_ascii() {
+        let count = text.len().min(max_cells);
         return (count, count);
     }
     let mut used = 0;
     for (at, character) in text.char_indices() {
         let cells = char_cells(character);
-        if used + cells > room {
+        if used + cells > max_cells {
             return (at, used);
         }
         used += cells;
@@ -227,7 +233,7 @@ fn go_back(text: &str, from: usize, cells: usize) -> usize {
 }
 
 /// Bytes that both texts begin with, up to where in neither something joins what is before.
-fn same_start(old: &str, new: &str) -> usize {
+fn common_prefix_len(old: &str, new: &str) -> usize {
     let same = old.bytes().zip(new.bytes()).take_while(|(a, b)| a == b);
     let mut same = same.count();
     let joins = |text: &str, at: usize| {
@@ -258,15 +264,15 @@ mod tests {
             ("ae\u{301}", "ae", 1),
             ("e\u{301}\u{302}", "e\u{301}\u{303}", 0),
         ] {
-            assert_eq!(same_start(old, new), same, "{old:?} {new:?}");
+            assert_eq!(common_prefix_len(old, new), same, "{old:?} {new:?}");
         }
     }
 
     #[test]
     fn a_wide_character_is_not_cut_in_two() {
-        assert_eq!(fitting("日本", 3), (3, 2));
-        assert_eq!(fitting("日本", 4), (6, 4));
-        assert_eq!(fitting("ae\u{301}b", 2), (4, 2));
+        assert_eq!(fitting_prefix("日本", 3), (3, 2));
+        assert_eq!(fitting_prefix("日本", 4), (6, 4));
+        assert_eq!(fitting_prefix("ae\u{301}b", 2), (4, 2));
         assert_eq!(go_back("ab日", 5, 3), 1);
         assert_eq!(go_back("ae\u{301}b", 5, 2), 1);
     }

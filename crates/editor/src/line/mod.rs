@@ -11,49 +11,49 @@ mod candidates;
 mod completion;
 mod display;
 mod pasted;
-mod pen;
 mod recall;
 mod search;
 mod size;
+mod terminal_writer;
 #[cfg(test)]
 mod tests;
 
 pub use candidates::Candidates;
 pub use completion::Complete;
-pub use pen::{Output, Pen};
-pub use size::Size;
+pub use size::TerminalSize;
+pub use terminal_writer::{Output, TerminalWriter};
 
 use crate::history::History;
-use crate::keys::{Decoder, Key, KeysView};
-use buffer::{Buffer, Reach, Towards};
-use display::Display;
-use pasted::Pasted;
+use crate::keys::{Key, KeyDecoder, KeysView};
+use buffer::{EditDirection, EditUnit, LineBuffer};
+use display::LineDisplay;
+use pasted::PasteQueue;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{LINE_MAX, PROMPT_MAX, SESSION_OUTPUT_BYTES};
 use rayos_base::time::{Duration, Instant};
 use recall::Recall;
-use search::Search;
-use size::SizeFinder;
+use search::HistorySearch;
+use size::SizeDetector;
 
 /// The most that one call of the editor writes: two keys, each with a bell, a list and two rows.
 pub const STEP_OUTPUT_MAX: usize = 2
     * (2 * display::SHOW_BYTES_MAX
-        + size::QUESTION_BYTES
+        + size::QUERY_BYTES
         + candidates::LIST_BYTES_MAX
-        + pen::MOVE_BYTES_MAX
+        + terminal_writer::MOVE_BYTES_MAX
         + "\x07^C\r\n".len());
 const _: () = assert!(STEP_OUTPUT_MAX <= SESSION_OUTPUT_BYTES);
 
 /// A paste without its end is over when nothing came for so long.
-const PASTE_SILENCE: Duration = Duration::from_secs(1);
+const PASTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the session has to do; `start` begins the next line where one has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Event {
+pub enum EditorEvent {
     /// `line()` is to be run.
     Line,
     /// The line is not to be run.
-    Refused(Refusal),
+    Rejected(LineError),
     /// Pasted lines are to be run: each `start` is followed by `take_pasted`.
     Pasted,
     /// Ctrl-C; the line is gone.
@@ -66,7 +66,7 @@ pub enum Event {
 
 /// Why a line is not run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum LineError {
     /// Longer than `LINE_MAX`.
     TooLong,
     /// More than `PASTE_BYTES_MAX`, or a line of it longer than `LINE_MAX`.
@@ -88,32 +88,32 @@ pub struct EditorView {
     /// Output for which the session gave no room.
     pub lost_output_bytes: u64,
     pub history_lines: usize,
-    pub history_forgotten: u64,
+    pub history_evicted: u64,
 }
 
 #[derive(Debug)]
 struct Paste {
     /// A line ended in the paste; it is kept once more follows.
     has_line_end: bool,
-    over_at: Instant,
+    deadline: Instant,
 }
 
 #[derive(Debug)]
 pub struct LineEditor {
-    decoder: Decoder,
+    decoder: KeyDecoder,
     prompt: Text<PROMPT_MAX>,
-    buffer: Buffer,
-    display: Display,
+    buffer: LineBuffer,
+    display: LineDisplay,
     history: History,
     /// The line as it was before Up, Down or a search replaced it.
     unsaved: Text<LINE_MAX>,
     recall: Option<Recall>,
-    search: Option<Search>,
+    search: Option<HistorySearch>,
     paste: Option<Paste>,
-    pasted: Pasted,
-    size: SizeFinder,
+    pasted: PasteQueue,
+    size: SizeDetector,
     /// The line has ended and the next one was not started.
-    is_over: bool,
+    has_ended: bool,
     /// Characters of this line were refused and no key since then says that the user saw it.
     is_overlong: bool,
     /// The last key was a Tab that found several candidates.
@@ -124,9 +124,9 @@ pub struct LineEditor {
 }
 
 /// Knows nothing: what ends by time never asks for a completion.
-struct Nobody;
+struct NoCompletion;
 
-impl Complete for Nobody {
+impl Complete for NoCompletion {
     fn candidates(&self, _: &[&str], _: &str, _: &mut Candidates<'_>) {}
 }
 
@@ -139,59 +139,59 @@ impl Default for LineEditor {
 impl LineEditor {
     pub const fn new() -> Self {
         Self {
-            decoder: Decoder::new(),
+            decoder: KeyDecoder::new(),
             prompt: Text::new(),
-            buffer: Buffer::new(),
-            display: Display::new(),
+            buffer: LineBuffer::new(),
+            display: LineDisplay::new(),
             history: History::new(),
             unsaved: Text::new(),
             recall: None,
             search: None,
             paste: None,
-            pasted: Pasted::new(),
-            size: SizeFinder::new(),
-            is_over: true,
+            pasted: PasteQueue::new(),
+            size: SizeDetector::new(),
+            has_ended: true,
             is_overlong: false,
             is_list_next: false,
             has_rung: false,
             view: EditorView {
-                keys: Decoder::new().view(),
+                keys: KeyDecoder::new().view(),
                 lines: 0,
                 refused_characters: 0,
                 refused_lines: 0,
                 ignored_keys: 0,
                 lost_output_bytes: 0,
                 history_lines: 0,
-                history_forgotten: 0,
+                history_evicted: 0,
             },
         }
     }
 
     /// How large the terminal is, where it has said so.
-    pub const fn size(&self) -> Option<Size> {
+    pub const fn size(&self) -> Option<TerminalSize> {
         self.size.size()
     }
 
     /// For a terminal that need not be asked.
-    pub fn set_size(&mut self, size: Size) {
-        self.size.tell(size);
+    pub fn set_size(&mut self, size: TerminalSize) {
+        self.size.set(size);
         self.display.set_columns(Some(size.columns));
     }
 
     /// Begins a line. The cursor of the terminal must stand on a new row.
     pub fn start(&mut self, prompt: &str, out: &mut Output) {
-        self.prompt.set_cut(prompt);
+        self.prompt.set_truncated(prompt);
         self.display.on_new_row();
         self.begin_line();
-        let mut pen = Pen::new(out);
-        self.show(&mut pen);
+        let mut writer = TerminalWriter::new(out);
+        self.show(&mut writer);
         if !self.pasted.has_next() {
-            self.size.ask(&mut pen);
+            self.size.query(&mut writer);
             self.display
                 .set_columns(self.size().map(|size| size.columns));
-            self.size.mark_pastes(&mut pen);
+            self.size.enable_bracketed_paste(&mut writer);
         }
-        self.settle(&pen);
+        self.record_lost_output(&writer);
     }
 
     /// Is there a pasted line to run now?
@@ -200,12 +200,12 @@ impl LineEditor {
     }
 
     /// Puts the next pasted line behind the prompt, as if it was typed and ended.
-    pub fn take_pasted(&mut self, out: &mut Output) -> Option<Event> {
+    pub fn take_pasted(&mut self, out: &mut Output) -> Option<EditorEvent> {
         let line = self.pasted.next_line()?;
         self.buffer.set(line);
-        let mut pen = Pen::new(out);
-        let event = self.end_line(&mut pen);
-        self.settle(&pen);
+        let mut writer = TerminalWriter::new(out);
+        let event = self.end_line(&mut writer);
+        self.record_lost_output(&writer);
         Some(event)
     }
 
@@ -221,23 +221,23 @@ impl LineEditor {
         byte: u8,
         complete: &dyn Complete,
         out: &mut Output,
-    ) -> Option<Event> {
-        let mut pen = Pen::new(out);
+    ) -> Option<EditorEvent> {
+        let mut writer = TerminalWriter::new(out);
         let mut event = None;
-        for key in &self.decode(now, byte, &mut pen) {
-            event = event.or(self.on_key(*key, complete, &mut pen));
+        for key in &self.decode(now, byte, &mut writer) {
+            event = event.or(self.on_key(*key, complete, &mut writer));
         }
         if let Some(paste) = &mut self.paste {
-            paste.over_at = now + PASTE_SILENCE;
+            paste.deadline = now + PASTE_TIMEOUT;
         }
-        self.settle(&pen);
+        self.record_lost_output(&writer);
         event
     }
 
     /// The keys of a byte, for whoever has the terminal while no line is edited. Whoever gets
     /// `PasteStart` leaves what follows to the next line.
     pub fn keys(&mut self, now: Instant, byte: u8, out: &mut Output) -> Vec<Key, 2> {
-        let keys = self.decode(now, byte, &mut Pen::new(out));
+        let keys = self.decode(now, byte, &mut TerminalWriter::new(out));
         for key in &keys {
             match key {
                 Key::PasteStart => self.begin_paste(),
@@ -254,38 +254,38 @@ impl LineEditor {
     }
 
     /// The keys of a byte; what the terminal says of itself is none.
-    fn decode(&mut self, now: Instant, byte: u8, pen: &mut Pen<'_>) -> Vec<Key, 2> {
+    fn decode(&mut self, now: Instant, byte: u8, writer: &mut TerminalWriter<'_>) -> Vec<Key, 2> {
         self.size.on_byte(byte);
         let mut keys = Vec::new();
         for key in &self.decoder.step(now, byte) {
             if let Key::CursorAt { row, column } = *key {
                 let (columns, rows) = (column, row);
-                self.on_size(Size { columns, rows }, pen);
+                self.on_size(TerminalSize { columns, rows }, writer);
             } else {
-                let kept = keys.push(*key);
-                invariant!(kept.is_ok(), "a byte became more keys than it had");
+                let pushed = keys.push(*key);
+                invariant!(pushed.is_ok(), "a byte became more keys than it had");
             }
         }
         keys
     }
 
-    fn on_size(&mut self, size: Size, pen: &mut Pen<'_>) {
-        if self.size.on_answer(size) {
+    fn on_size(&mut self, size: TerminalSize, writer: &mut TerminalWriter<'_>) {
+        if self.size.on_response(size) {
             self.display.set_columns(Some(size.columns));
-            if !self.is_over {
+            if !self.has_ended {
                 // A terminal that changes its width moves what it shows.
-                self.display.on_disturbed();
-                self.show(pen);
+                self.display.invalidate();
+                self.show(writer);
             }
         }
-        if !self.is_over {
-            self.size.mark_pastes(pen);
+        if !self.has_ended {
+            self.size.enable_bracketed_paste(writer);
         }
     }
 
     /// When `on_time` has something to do.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let paste = self.paste.as_ref().map(|paste| paste.over_at);
+        let paste = self.paste.as_ref().map(|paste| paste.deadline);
         let deadlines = [self.decoder.next_deadline(), paste];
         deadlines.into_iter().flatten().min()
     }
@@ -293,38 +293,38 @@ impl LineEditor {
     /// Ends what only silence ends. To be called when no received byte is waiting, else a
     /// sequence that waits for its turn would be taken for the Escape key.
     pub fn on_time(&mut self, now: Instant, out: &mut Output) {
-        let mut pen = Pen::new(out);
+        let mut writer = TerminalWriter::new(out);
         if let Some(key) = self.decoder.on_time(now) {
-            let event = self.on_key(key, &Nobody, &mut pen);
+            let event = self.on_key(key, &NoCompletion, &mut writer);
             invariant!(event.is_none(), "a silence ended a line");
         }
         if self
             .paste
             .as_ref()
-            .is_some_and(|paste| now >= paste.over_at)
+            .is_some_and(|paste| now >= paste.deadline)
         {
             self.paste = None;
         }
-        self.settle(&pen);
+        self.record_lost_output(&writer);
     }
 
     /// Takes prompt and line off the terminal, so that others can write there.
     pub fn hide(&mut self, out: &mut Output) {
-        let mut pen = Pen::new(out);
-        if !self.is_over {
-            self.display.hide(&mut pen);
+        let mut writer = TerminalWriter::new(out);
+        if !self.has_ended {
+            self.display.hide(&mut writer);
         }
-        self.settle(&pen);
+        self.record_lost_output(&writer);
     }
 
     /// Shows prompt and line again, behind `hide` and what others wrote.
     pub fn redraw(&mut self, out: &mut Output) {
-        let mut pen = Pen::new(out);
-        if !self.is_over {
-            self.display.on_disturbed();
-            self.show(&mut pen);
+        let mut writer = TerminalWriter::new(out);
+        if !self.has_ended {
+            self.display.invalidate();
+            self.show(&mut writer);
         }
-        self.settle(&pen);
+        self.record_lost_output(&writer);
     }
 
     /// The line as it stands; behind `Event::Line` the one to run, up to the next `start`.
@@ -345,7 +345,7 @@ impl LineEditor {
         EditorView {
             keys: self.decoder.view(),
             history_lines: self.history.len(),
-            history_forgotten: self.history.forgotten(),
+            history_evicted: self.history.evicted(),
             ..self.view
         }
     }
@@ -354,14 +354,14 @@ impl LineEditor {
         self.buffer.set("");
         self.recall = None;
         self.search = None;
-        self.is_over = false;
+        self.has_ended = false;
         self.is_overlong = false;
     }
 
-    fn show(&mut self, pen: &mut Pen<'_>) {
+    fn show(&mut self, writer: &mut TerminalWriter<'_>) {
         let prompt = self.shown_prompt();
         let (line, cursor) = (self.buffer.text(), self.buffer.cursor());
-        self.display.show(&prompt, line, cursor, pen);
+        self.display.show(&prompt, line, cursor, writer);
     }
 
     /// The prompt, or what stands in its place.
@@ -374,10 +374,10 @@ impl LineEditor {
         }
     }
 
-    fn settle(&mut self, pen: &Pen<'_>) {
-        if pen.lost() > 0 {
-            self.view.lost_output_bytes += pen.lost();
-            self.display.on_disturbed();
+    fn record_lost_output(&mut self, writer: &TerminalWriter<'_>) {
+        if writer.lost() > 0 {
+            self.view.lost_output_bytes += writer.lost();
+            self.display.invalidate();
         }
     }
 }

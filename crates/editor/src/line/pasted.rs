@@ -9,7 +9,7 @@ use alloc::string::String;
 use rayos_base::limits::PASTE_BYTES_MAX;
 
 #[derive(Debug)]
-pub struct Pasted {
+pub struct PasteQueue {
     /// Each line ends in a line feed.
     text: String,
     /// Lines that wait.
@@ -21,7 +21,7 @@ pub struct Pasted {
     is_overlong: bool,
 }
 
-impl Pasted {
+impl PasteQueue {
     pub const fn new() -> Self {
         Self {
             text: String::new(),
@@ -51,15 +51,15 @@ impl Pasted {
     }
 
     /// Keeps a line; `is_whole` is false for one that was cut.
-    pub fn keep(&mut self, line: &str, is_whole: bool) {
+    pub fn push(&mut self, line: &str, is_whole: bool) {
         if self.is_running {
             // All of them were run.
             self.clear();
         }
         let bytes = line.len() + 1;
-        let has_room = self.text.len() + bytes <= PASTE_BYTES_MAX;
+        let fits = self.text.len() + bytes <= PASTE_BYTES_MAX;
         self.count += 1;
-        if is_whole && has_room && self.text.try_reserve(bytes).is_ok() {
+        if is_whole && fits && self.text.try_reserve(bytes).is_ok() {
             self.text.push_str(line);
             self.text.push('\n');
         } else {

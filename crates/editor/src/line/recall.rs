@@ -15,7 +15,7 @@ impl LineEditor {
         let (from, prefix) = match &self.recall {
             Some(recall) => (recall.age + 1, recall.prefix),
             None => {
-                self.unsaved.set_cut(self.buffer.text());
+                self.unsaved.set_truncated(self.buffer.text());
                 (0, self.buffer.cursor())
             }
         };

@@ -6,29 +6,29 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::{PROMPT_MAX, SEARCH_MAX};
 
 #[derive(Debug)]
-pub struct Search {
+pub struct HistorySearch {
     query: Text<SEARCH_MAX>,
     /// The age of the line that was found.
     age: usize,
     is_failing: bool,
 }
 
-impl Search {
+impl HistorySearch {
     pub fn prompt(&self) -> Text<PROMPT_MAX> {
-        let said = if self.is_failing {
+        let label = if self.is_failing {
             "no match"
         } else {
             "search"
         };
-        Text::format(format_args!("({said} '{}') ", self.query))
+        Text::format(format_args!("({label} '{}') ", self.query))
     }
 }
 
 impl LineEditor {
     pub(super) fn begin_search(&mut self) {
-        self.unsaved.set_cut(self.buffer.text());
+        self.unsaved.set_truncated(self.buffer.text());
         self.recall = None;
-        self.search = Some(Search {
+        self.search = Some(HistorySearch {
             query: Text::new(),
             age: 0,
             is_failing: false,

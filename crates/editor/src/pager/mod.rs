@@ -5,8 +5,8 @@
 //! Invariants: what is shown are the lines up to `line`; the last row is the pager's own.
 
 use crate::keys::Key;
-use crate::line::{Pen, Size};
-use crate::render::{Face, Rendering};
+use crate::line::{TerminalSize, TerminalWriter};
+use crate::render::{RenderMode, ReportRenderer};
 use alloc::string::String;
 use core::ops::Range;
 use rayos_base::fixed::Text;
@@ -31,33 +31,33 @@ pub struct Pager {
     count: usize,
     is_status_shown: bool,
     /// What is typed behind `/`.
-    typing: Option<Text<SEARCH_MAX>>,
-    sought: Text<SEARCH_MAX>,
+    search_input: Option<Text<SEARCH_MAX>>,
+    pattern: Text<SEARCH_MAX>,
     is_not_found: bool,
 }
 
 /// What comes of a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Paged {
-    More,
-    Over,
+pub enum PagerOutcome {
+    Continue,
+    Quit,
 }
 
 impl Pager {
     /// For an answer that has more lines than the screen has room for; `None` for others.
-    pub fn new(report: &Report, face: Face, size: Size) -> Option<Self> {
+    pub fn new(report: &Report, mode: RenderMode, size: TerminalSize) -> Option<Self> {
         let rows = usize::from(size.rows) - 1;
-        let mut lines = Lines::new(face);
-        while lines.next_piece(report).is_some() {}
+        let mut lines = Lines::new(mode);
+        while lines.next_fragment(report).is_some() {}
         (lines.number > rows).then(|| Self {
             rows,
             count: lines.number,
-            lines: Lines::new(face),
+            lines: Lines::new(mode),
             show_from: 0,
             show_until: rows,
             is_status_shown: false,
-            typing: None,
-            sought: Text::new(),
+            search_input: None,
+            pattern: Text::new(),
             is_not_found: false,
         })
     }
@@ -68,125 +68,132 @@ impl Pager {
     }
 
     /// Shows a piece. To be called while there is room for `STEP_OUTPUT_MAX`.
-    pub fn draw(&mut self, report: &Report, pen: &mut Pen<'_>) {
+    pub fn draw(&mut self, report: &Report, writer: &mut TerminalWriter<'_>) {
         if self.lines.number >= self.show_until {
-            return self.show_status(pen);
+            return self.show_status(writer);
         }
         let is_shown = self.lines.number >= self.show_from;
-        match self.lines.next_piece(report) {
-            Some(piece) if is_shown => pen.lines(piece),
+        match self.lines.next_fragment(report) {
+            Some(fragment) if is_shown => writer.lines(fragment),
             Some(_) => {}
             None => self.show_until = self.lines.number,
         }
     }
 
-    pub fn on_key(&mut self, key: Key, report: &Report, pen: &mut Pen<'_>) -> Paged {
+    pub fn on_key(
+        &mut self,
+        key: Key,
+        report: &Report,
+        writer: &mut TerminalWriter<'_>,
+    ) -> PagerOutcome {
         if self.is_drawing() && !matches!(key, Key::Char('q') | Key::Control('c') | Key::PasteStart)
         {
-            return Paged::More;
+            return PagerOutcome::Continue;
         }
-        self.hide_status(pen);
-        if self.typing.is_some() {
-            self.on_typed(key, report, pen);
-            return Paged::More;
+        self.hide_status(writer);
+        if self.search_input.is_some() {
+            self.on_search_key(key, report, writer);
+            return PagerOutcome::Continue;
         }
         let top = self.lines.number.saturating_sub(self.rows);
         match key {
             // What is pasted is for the prompt.
             Key::Char('q' | 'Q') | Key::Escape | Key::Control('c') | Key::PasteStart => {
-                return Paged::Over;
+                return PagerOutcome::Quit;
             }
-            Key::Char(' ') | Key::Enter if self.lines.number == self.count => return Paged::Over,
-            Key::Char(' ' | 'f') | Key::PageDown => self.go_on(self.rows),
-            Key::Char('j') | Key::Down | Key::Enter => self.go_on(1),
-            Key::Char('d') => self.go_on(self.rows / 2),
-            Key::Char('b') | Key::PageUp => self.go_to(top.saturating_sub(self.rows), pen),
-            Key::Char('k') | Key::Up => self.go_to(top.saturating_sub(1), pen),
-            Key::Char('u') => self.go_to(top.saturating_sub(self.rows / 2), pen),
-            Key::Char('g' | '<') | Key::Home => self.go_to(0, pen),
-            Key::Char('G' | '>') | Key::End => self.go_to(self.count - self.rows, pen),
-            Key::Char('/') => self.typing = Some(Text::new()),
-            Key::Char('n') => self.search(top + 1, report, pen),
+            Key::Char(' ') | Key::Enter if self.lines.number == self.count => {
+                return PagerOutcome::Quit;
+            }
+            Key::Char(' ' | 'f') | Key::PageDown => self.scroll_down(self.rows),
+            Key::Char('j') | Key::Down | Key::Enter => self.scroll_down(1),
+            Key::Char('d') => self.scroll_down(self.rows / 2),
+            Key::Char('b') | Key::PageUp => self.go_to(top.saturating_sub(self.rows), writer),
+            Key::Char('k') | Key::Up => self.go_to(top.saturating_sub(1), writer),
+            Key::Char('u') => self.go_to(top.saturating_sub(self.rows / 2), writer),
+            Key::Char('g' | '<') | Key::Home => self.go_to(0, writer),
+            Key::Char('G' | '>') | Key::End => self.go_to(self.count - self.rows, writer),
+            Key::Char('/') => self.search_input = Some(Text::new()),
+            Key::Char('n') => self.search(top + 1, report, writer),
             _ => {}
         }
-        Paged::More
+        PagerOutcome::Continue
     }
 
-    fn on_typed(&mut self, key: Key, report: &Report, pen: &mut Pen<'_>) {
-        let Some(typing) = &mut self.typing else {
+    fn on_search_key(&mut self, key: Key, report: &Report, writer: &mut TerminalWriter<'_>) {
+        let Some(search_input) = &mut self.search_input else {
             return;
         };
         match key {
-            Key::Char(character) => typing.push_cut(character.encode_utf8(&mut [0; 4])),
-            Key::Backspace if !typing.is_empty() => drop(typing.pop()),
+            Key::Char(character) => search_input.push_truncated(character.encode_utf8(&mut [0; 4])),
+            Key::Backspace if !search_input.is_empty() => drop(search_input.pop()),
             Key::Enter => {
-                if !typing.is_empty() {
-                    self.sought = typing.clone();
+                if !search_input.is_empty() {
+                    self.pattern = search_input.clone();
                 }
-                self.typing = None;
+                self.search_input = None;
                 let top = self.lines.number.saturating_sub(self.rows);
-                self.search(top, report, pen);
+                self.search(top, report, writer);
             }
-            _ => self.typing = None,
+            _ => self.search_input = None,
         }
     }
 
-    fn go_on(&mut self, lines: usize) {
+    fn scroll_down(&mut self, lines: usize) {
         self.show_until = (self.lines.number + lines).min(self.count);
     }
 
     /// Shows the page that begins with a line.
-    fn go_to(&mut self, line: usize, pen: &mut Pen<'_>) {
+    fn go_to(&mut self, line: usize, writer: &mut TerminalWriter<'_>) {
         let line = line.min(self.count - self.rows);
-        self.lines = Lines::new(self.lines.face);
+        self.lines = Lines::new(self.lines.mode);
         self.show_from = line;
         self.show_until = line + self.rows;
-        pen.text(CLEAR_SCREEN);
+        writer.text(CLEAR_SCREEN);
     }
 
-    fn search(&mut self, from: usize, report: &Report, pen: &mut Pen<'_>) {
-        let found = Lines::new(self.lines.face).find(&self.sought, from, report);
+    fn search(&mut self, from: usize, report: &Report, writer: &mut TerminalWriter<'_>) {
+        let found = Lines::new(self.lines.mode).find(&self.pattern, from, report);
         self.is_not_found = found.is_none();
         if let Some(line) = found {
-            self.go_to(line, pen);
+            self.go_to(line, writer);
         }
     }
 
-    fn show_status(&mut self, pen: &mut Pen<'_>) {
+    fn show_status(&mut self, writer: &mut TerminalWriter<'_>) {
         self.is_status_shown = true;
-        if let Some(typing) = &self.typing {
-            pen.text("/");
-            return pen.text(typing);
+        if let Some(search_input) = &self.search_input {
+            writer.text("/");
+            return writer.text(search_input);
         }
-        pen.text(REVERSE);
+        writer.text(REVERSE);
         if core::mem::take(&mut self.is_not_found) {
-            pen.text("not found: ");
-            pen.text(&self.sought);
+            writer.text("not found: ");
+            writer.text(&self.pattern);
         } else {
             let (line, count) = (self.lines.number, self.count);
             let position = Text::<64>::format(format_args!("line {line} of {count}"));
-            pen.text(&position);
-            pen.text(match line == count {
+            writer.text(&position);
+            writer.text(match line == count {
                 true => " (end; space or q quits)",
                 false => " (q quits, space goes on)",
             });
         }
-        pen.text(PLAIN);
+        writer.text(PLAIN);
     }
 
     /// Gives the row back to the answer.
-    fn hide_status(&mut self, pen: &mut Pen<'_>) {
+    fn hide_status(&mut self, writer: &mut TerminalWriter<'_>) {
         if core::mem::take(&mut self.is_status_shown) {
-            pen.text("\r");
-            pen.erase_rest_of_row();
+            writer.text("\r");
+            writer.erase_rest_of_row();
         }
     }
 }
 
 /// The answer as lines, from the first on.
 struct Lines {
-    face: Face,
-    rendering: Rendering,
+    mode: RenderMode,
+    rendering: ReportRenderer,
     chunk: [u8; CHUNK],
     unread: Range<usize>,
     /// Lines that have ended.
@@ -194,10 +201,10 @@ struct Lines {
 }
 
 impl Lines {
-    fn new(face: Face) -> Self {
+    fn new(mode: RenderMode) -> Self {
         Self {
-            face,
-            rendering: Rendering::new(face),
+            mode,
+            rendering: ReportRenderer::new(mode),
             chunk: [0; CHUNK],
             unread: 0..0,
             number: 0,
@@ -205,7 +212,7 @@ impl Lines {
     }
 
     /// The next bytes of the line, up to its line feed.
-    fn next_piece(&mut self, report: &Report) -> Option<&[u8]> {
+    fn next_fragment(&mut self, report: &Report) -> Option<&[u8]> {
         if self.unread.is_empty() {
             self.unread = 0..self.rendering.render(report, &mut self.chunk);
         }
@@ -214,7 +221,7 @@ impl Lines {
         let length = end.map_or(unread.len(), |end| end + 1);
         self.number += usize::from(end.is_some());
         self.unread.start += length;
-        Some(&unread[..length]).filter(|piece| !piece.is_empty())
+        Some(&unread[..length]).filter(|fragment| !fragment.is_empty())
     }
 
     /// The first line from `from` on that has the text.
@@ -222,10 +229,10 @@ impl Lines {
         let mut line = String::new();
         loop {
             let number = self.number;
-            let piece = self.next_piece(report)?;
-            let is_end = piece.ends_with(b"\n");
+            let fragment = self.next_fragment(report)?;
+            let is_end = fragment.ends_with(b"\n");
             // A piece may end within a character, which the text does not have then.
-            line.push_str(&String::from_utf8_lossy(piece));
+            line.push_str(&String::from_utf8_lossy(fragment));
             if number >= from && line.contains(text) {
                 return Some(number);
             }

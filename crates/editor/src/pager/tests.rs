@@ -5,11 +5,11 @@ use crate::line::Output;
 use std::boxed::Box;
 use std::string::String;
 
-const SIZE: Size = Size {
+const SIZE: TerminalSize = TerminalSize {
     columns: 80,
     rows: 5,
 };
-const FACE: Face = Face::Text { columns: Some(80) };
+const MODE: RenderMode = RenderMode::Text { columns: Some(80) };
 
 struct Reader {
     report: Report,
@@ -23,22 +23,23 @@ impl Reader {
         for number in 0..lines {
             text.line(format_args!("text {number}"));
         }
-        let pager = Pager::new(&report, FACE, SIZE).unwrap();
+        let pager = Pager::new(&report, MODE, SIZE).unwrap();
         Self { report, pager }
     }
 
     /// What a key brings to the terminal.
     fn press(&mut self, key: Key) -> String {
         let mut out = Box::new(Output::new());
-        let mut pen = Pen::new(&mut out);
-        let paged = self.pager.on_key(key, &self.report, &mut pen);
-        assert_eq!(paged, Paged::More);
+        let mut writer = TerminalWriter::new(&mut out);
+        let outcome = self.pager.on_key(key, &self.report, &mut writer);
+        assert_eq!(outcome, PagerOutcome::Continue);
         self.draw(out)
     }
 
     fn draw(&mut self, mut out: Box<Output>) -> String {
         while self.pager.is_drawing() {
-            self.pager.draw(&self.report, &mut Pen::new(&mut out));
+            self.pager
+                .draw(&self.report, &mut TerminalWriter::new(&mut out));
         }
         let text: String = out.iter().map(|byte| char::from(*byte)).collect();
         text.replace("\r\n", "|").replace('\x1b', "^")
@@ -61,19 +62,19 @@ impl Reader {
 }
 
 #[test]
-fn only_what_the_screen_cannot_hold_is_paged() {
+fn only_reports_longer_than_the_screen_are_paged() {
     let mut report = Report::new();
     let mut text = report.text("");
     for _ in 0..4 {
         text.line("x");
     }
-    assert!(Pager::new(&report, FACE, SIZE).is_none());
+    assert!(Pager::new(&report, MODE, SIZE).is_none());
     report.text("").line("x");
-    assert!(Pager::new(&report, FACE, SIZE).is_some());
+    assert!(Pager::new(&report, MODE, SIZE).is_some());
 }
 
 #[test]
-fn a_page_ends_with_a_row_that_says_how_to_go_on_and_goes_again() {
+fn a_page_ends_with_a_status_row_that_the_next_page_erases() {
     let mut reader = Reader::new(9);
     let first = reader.draw(Box::default());
     assert_eq!(
@@ -103,8 +104,10 @@ fn the_keys_are_those_of_less() {
     reader.type_text("none");
     assert!(reader.press(Key::Enter).contains("not found: none"));
     let mut out = Box::new(Output::new());
-    let over = reader
-        .pager
-        .on_key(Key::Char('q'), &reader.report, &mut Pen::new(&mut out));
-    assert_eq!(over, Paged::Over);
+    let outcome = reader.pager.on_key(
+        Key::Char('q'),
+        &reader.report,
+        &mut TerminalWriter::new(&mut out),
+    );
+    assert_eq!(outcome, PagerOutcome::Quit);
 }

@@ -2,20 +2,20 @@
 //!
 //! Numbers are in base units, unknown is `null`; keys, once shipped, stay.
 
-use super::Place;
+use super::ReportPart;
 use core::fmt::{self, Write};
 use rayos_base::json::{Escaping, Quoted};
 use rayos_base::report::{BlockKind, BlockView, Report, Value};
 
 /// Writes the part of the answer that stands at `place`.
-pub fn write_unit(report: &Report, place: Place, out: &mut dyn Write) -> fmt::Result {
-    match place {
-        Place::Start => write_start(report, out),
-        Place::Open(index) => write_open(report, index, out),
-        Place::Row(index, row) => write_row(report, index, row, out),
-        Place::Close(index) => write_close(report, index, out),
-        Place::End => write_end(report, out),
-        Place::Done => Ok(()),
+pub fn write_part(report: &Report, part: ReportPart, out: &mut dyn Write) -> fmt::Result {
+    match part {
+        ReportPart::Start => write_start(report, out),
+        ReportPart::Open(index) => write_open(report, index, out),
+        ReportPart::Row(index, row) => write_row(report, index, row, out),
+        ReportPart::Close(index) => write_close(report, index, out),
+        ReportPart::End => write_end(report, out),
+        ReportPart::Done => Ok(()),
     }
 }
 
@@ -90,7 +90,7 @@ fn write_end(report: &Report, out: &mut dyn Write) -> fmt::Result {
     if report.error().is_none() {
         out.write_char(']')?;
     }
-    if report.is_cut() {
+    if report.is_truncated() {
         out.write_str(",\"cut\":true")?;
     }
     out.write_str("}\n")
@@ -117,10 +117,10 @@ fn write_quoted(text: fmt::Arguments<'_>, out: &mut dyn Write) -> fmt::Result {
 
 /// A decimal number, rounded to six places, without zeros at its end.
 fn write_ratio(of: u128, to: u128, out: &mut dyn Write) -> fmt::Result {
-    const PLACES: u128 = 1_000_000;
-    let millionths = (of * PLACES + to / 2) / to;
-    write!(out, "{}", millionths / PLACES)?;
-    let (mut rest, mut width) = (millionths % PLACES, 6);
+    const SCALE: u128 = 1_000_000;
+    let millionths = (of * SCALE + to / 2) / to;
+    write!(out, "{}", millionths / SCALE)?;
+    let (mut rest, mut width) = (millionths % SCALE, 6);
     if rest == 0 {
         return Ok(());
     }
@@ -133,20 +133,20 @@ fn write_ratio(of: u128, to: u128, out: &mut dyn Write) -> fmt::Result {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Face, Rendering};
+    use super::super::{RenderMode, ReportRenderer};
     use super::*;
     use std::string::String;
 
     fn render(report: &Report) -> String {
-        let mut rendering = Rendering::new(Face::Json);
+        let mut renderer = ReportRenderer::new(RenderMode::Json);
         let mut bytes = [0; 64 * 1024];
-        let count = rendering.render(report, &mut bytes);
-        assert!(rendering.is_done());
+        let count = renderer.render(report, &mut bytes);
+        assert!(renderer.is_done());
         String::from_utf8(bytes[..count].to_vec()).unwrap()
     }
 
     #[test]
-    fn an_answer_is_the_line_that_the_design_promises() {
+    fn a_report_has_the_documented_format() {
         let mut report = Report::new();
         report.begin("mem status");
         report
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_the_line_that_the_design_promises() {
+    fn an_error_has_the_documented_format() {
         let mut report = Report::new();
         report.begin("mem staus");
         report.fail(format_args!(

@@ -3,19 +3,19 @@
 //! A face is rendered piece by piece into the room that there is, and continued
 //! where it stopped: a long report goes out as fast as its console takes it.
 
+mod human;
 mod json;
-mod people;
 mod text;
 mod window;
 
-pub use people::{Escaped, People, name_of_key};
+pub use human::{Escaped, HumanValue, name_of_key};
 
 use rayos_base::report::{BlockKind, Report};
-use text::Layout;
+use text::ColumnLayout;
 use window::Window;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Face {
+pub enum RenderMode {
     /// For people, on a console of so many columns where that is known.
     Text {
         columns: Option<u16>,
@@ -25,7 +25,7 @@ pub enum Face {
 
 /// The part of a report that is written as one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
+enum ReportPart {
     Start,
     Open(usize),
     Row(usize, usize),
@@ -34,7 +34,7 @@ enum Place {
     Done,
 }
 
-impl Place {
+impl ReportPart {
     fn next(self, report: &Report) -> Self {
         let open = |index: usize| match index < report.block_count() {
             true => Self::Open(index),
@@ -56,7 +56,7 @@ impl Place {
         }
     }
 
-    fn is_for_programs(self, report: &Report) -> bool {
+    fn is_json_only(self, report: &Report) -> bool {
         let (Self::Open(index) | Self::Row(index, _) | Self::Close(index)) = self else {
             return false;
         };
@@ -66,26 +66,26 @@ impl Place {
 }
 
 /// A face in the middle of being rendered.
-pub struct Rendering {
-    face: Face,
-    place: Place,
+pub struct ReportRenderer {
+    mode: RenderMode,
+    part: ReportPart,
     /// Bytes of the part at `place` that have been given out.
-    given: usize,
-    layout: Layout,
+    emitted: usize,
+    layout: ColumnLayout,
 }
 
-impl Rendering {
-    pub fn new(face: Face) -> Self {
+impl ReportRenderer {
+    pub fn new(mode: RenderMode) -> Self {
         Self {
-            face,
-            place: Place::Start,
-            given: 0,
-            layout: Layout::new(),
+            mode,
+            part: ReportPart::Start,
+            emitted: 0,
+            layout: ColumnLayout::new(),
         }
     }
 
     pub fn is_done(&self) -> bool {
-        self.place == Place::Done
+        self.part == ReportPart::Done
     }
 
     /// Writes as much as `out` holds and says how much that was.
@@ -94,21 +94,21 @@ impl Rendering {
     pub fn render(&mut self, report: &Report, out: &mut [u8]) -> usize {
         let mut filled = 0;
         while filled < out.len() && !self.is_done() {
-            let mut window = Window::new(&mut out[filled..], self.given);
-            let result = match self.face {
-                Face::Json => json::write_unit(report, self.place, &mut window),
-                Face::Text { .. } if self.place.is_for_programs(report) => Ok(()),
-                Face::Text { columns } => {
-                    self.layout.prepare(report, self.place, columns);
-                    text::write_unit(report, self.place, &self.layout, &mut window)
+            let mut window = Window::new(&mut out[filled..], self.emitted);
+            let result = match self.mode {
+                RenderMode::Json => json::write_part(report, self.part, &mut window),
+                RenderMode::Text { .. } if self.part.is_json_only(report) => Ok(()),
+                RenderMode::Text { columns } => {
+                    self.layout.prepare(report, self.part, columns);
+                    text::write_part(report, self.part, &self.layout, &mut window)
                 }
             };
             filled += window.filled();
             if result.is_ok() {
-                self.given = 0;
-                self.place = self.place.next(report);
+                self.emitted = 0;
+                self.part = self.part.next(report);
             } else {
-                self.given += window.filled();
+                self.emitted += window.filled();
             }
         }
         filled

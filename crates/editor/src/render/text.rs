@@ -3,8 +3,8 @@
 //! Where the console's width is known, long values and lines are wrapped, and a table that is
 //! wider becomes records, a block of named values per row. Nothing is cut off.
 
-use super::Place;
-use super::people::{Escaped, Heading, People};
+use super::ReportPart;
+use super::human::{Escaped, Heading, HumanValue};
 use super::window::Width;
 use core::fmt::{self, Write};
 use rayos_base::fixed::Vec;
@@ -25,29 +25,29 @@ struct Column {
 }
 
 /// How wide the columns of the block are that is being rendered.
-pub struct Layout {
+pub struct ColumnLayout {
     columns: Vec<Column, REPORT_COLUMNS_MAX>,
     /// The table is too wide: each row is a block of lines, whose names are so wide.
-    record_names: Option<usize>,
+    record_name_width: Option<usize>,
     /// Cells of a line, where they are known.
     line_width: Option<usize>,
 }
 
-impl Layout {
+impl ColumnLayout {
     pub const fn new() -> Self {
         Self {
             columns: Vec::new(),
-            record_names: None,
+            record_name_width: None,
             line_width: None,
         }
     }
 
     /// Measures the block that opens at `place`; does nothing inside a block.
-    pub fn prepare(&mut self, report: &Report, place: Place, console_columns: Option<u16>) {
+    pub fn prepare(&mut self, report: &Report, part: ReportPart, console_columns: Option<u16>) {
         self.line_width = console_columns
             .filter(|&columns| columns > 0)
             .map(usize::from);
-        if let Place::Open(index) = place
+        if let ReportPart::Open(index) = part
             && let Some(block) = report.block(index)
         {
             self.measure(&block);
@@ -56,18 +56,18 @@ impl Layout {
 
     fn measure(&mut self, block: &BlockView<'_>) {
         self.columns.clear();
-        self.record_names = None;
+        self.record_name_width = None;
         if block.kind() == BlockKind::Text {
             return;
         }
         for column in 0..block.columns().len() {
             let measured = measure_column(block, column);
             // A table is made with at most `REPORT_COLUMNS_MAX` columns.
-            let kept = self.columns.push(measured);
-            invariant!(kept.is_ok(), "a block with too many columns");
+            let pushed = self.columns.push(measured);
+            invariant!(pushed.is_ok(), "a block with too many columns");
         }
         let is_table = block.kind() == BlockKind::Table;
-        self.record_names = (is_table && !self.fits()).then(|| {
+        self.record_name_width = (is_table && !self.fits()).then(|| {
             let names = block.columns().iter().map(|key| width_of(&Heading(key)));
             names.max().unwrap_or(0)
         });
@@ -80,11 +80,11 @@ impl Layout {
             return true;
         };
         let before: usize = others.iter().map(|column| column.width + GAP).sum();
-        let least = match last.is_number {
+        let min_width = match last.is_number {
             true => last.width,
             false => last.width.min(WRAP_WIDTH_MIN),
         };
-        before + least <= line_width
+        before + min_width <= line_width
     }
 }
 
@@ -102,19 +102,21 @@ fn measure_column(block: &BlockView<'_>, column: usize) -> Column {
         let value = block.value(row, column);
         has_number |= value.is_number();
         has_text |= matches!(value, Value::Text(_) | Value::Format(_) | Value::Bool(_));
-        measured.width = measured.width.max(width_of(&shown(block, row, column)));
+        measured.width = measured
+            .width
+            .max(width_of(&display_cell(block, row, column)));
     }
     measured.is_number = has_number && !has_text;
     measured
 }
 
 /// The cell as it is shown; the key of a field reads like a heading.
-enum Shown<'a> {
+enum DisplayCell<'a> {
     Key(Heading<'a>),
-    Value(People<'a>),
+    Value(HumanValue<'a>),
 }
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for DisplayCell<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Key(key) => key.fmt(f),
@@ -123,11 +125,11 @@ impl fmt::Display for Shown<'_> {
     }
 }
 
-fn shown<'a>(block: &BlockView<'a>, row: usize, column: usize) -> Shown<'a> {
+fn display_cell<'a>(block: &BlockView<'a>, row: usize, column: usize) -> DisplayCell<'a> {
     if block.kind() == BlockKind::Fields && column == 0 {
-        return Shown::Key(Heading(block.key(row, 1)));
+        return DisplayCell::Key(Heading(block.key(row, 1)));
     }
-    Shown::Value(People {
+    DisplayCell::Value(HumanValue {
         unit: Unit::of_key(block.key(row, column)),
         value: block.value(row, column),
     })
@@ -141,35 +143,35 @@ fn width_of(item: &impl fmt::Display) -> usize {
 }
 
 /// Writes the part of the answer that stands at `place`.
-pub fn write_unit(
+pub fn write_part(
     report: &Report,
-    place: Place,
-    layout: &Layout,
+    part: ReportPart,
+    layout: &ColumnLayout,
     out: &mut dyn Write,
 ) -> fmt::Result {
-    match place {
-        Place::Start => write_error(report, layout, out),
-        Place::Open(index) => write_open(report, index, layout, out),
-        Place::Row(index, row) => match report.block(index) {
+    match part {
+        ReportPart::Start => write_error(report, layout, out),
+        ReportPart::Open(index) => write_open(report, index, layout, out),
+        ReportPart::Row(index, row) => match report.block(index) {
             Some(block) => write_row(&block, row, layout, out),
             None => Ok(()),
         },
-        Place::Close(index) => match report.block(index) {
-            Some(block) if is_worth_a_none(&block) => out.write_str("none\n"),
+        ReportPart::Close(index) => match report.block(index) {
+            Some(block) if needs_placeholder(&block) => out.write_str("none\n"),
             _ => Ok(()),
         },
-        Place::End if report.is_cut() => {
+        ReportPart::End if report.is_truncated() => {
             out.write_str("(cut: the answer did not fit its memory; narrow what is asked for)\n")
         }
-        Place::End | Place::Done => Ok(()),
+        ReportPart::End | ReportPart::Done => Ok(()),
     }
 }
 
-fn is_worth_a_none(block: &BlockView<'_>) -> bool {
+fn needs_placeholder(block: &BlockView<'_>) -> bool {
     block.row_count() == 0 && block.kind() != BlockKind::Text
 }
 
-fn write_error(report: &Report, layout: &Layout, out: &mut dyn Write) -> fmt::Result {
+fn write_error(report: &Report, layout: &ColumnLayout, out: &mut dyn Write) -> fmt::Result {
     let Some(error) = report.error() else {
         return Ok(());
     };
@@ -179,7 +181,12 @@ fn write_error(report: &Report, layout: &Layout, out: &mut dyn Write) -> fmt::Re
     out.write_char('\n')
 }
 
-fn write_open(report: &Report, index: usize, layout: &Layout, out: &mut dyn Write) -> fmt::Result {
+fn write_open(
+    report: &Report,
+    index: usize,
+    layout: &ColumnLayout,
+    out: &mut dyn Write,
+) -> fmt::Result {
     let Some(block) = report.block(index) else {
         return Ok(());
     };
@@ -189,7 +196,7 @@ fn write_open(report: &Report, index: usize, layout: &Layout, out: &mut dyn Writ
     if report.block_count() > 1 && !block.title().is_empty() {
         writeln!(out, "{}:", block.title())?;
     }
-    let has_headings = block.kind() == BlockKind::Table && layout.record_names.is_none();
+    let has_headings = block.kind() == BlockKind::Table && layout.record_name_width.is_none();
     if !has_headings || block.row_count() == 0 {
         return Ok(());
     }
@@ -203,11 +210,11 @@ fn write_open(report: &Report, index: usize, layout: &Layout, out: &mut dyn Writ
 fn write_row(
     block: &BlockView<'_>,
     row: usize,
-    layout: &Layout,
+    layout: &ColumnLayout,
     out: &mut dyn Write,
 ) -> fmt::Result {
     match block.kind() {
-        BlockKind::Table => match layout.record_names {
+        BlockKind::Table => match layout.record_name_width {
             Some(width) => return write_record(block, row, width, layout, out),
             None => write_table_row(block, row, layout, out)?,
         },
@@ -217,7 +224,7 @@ fn write_row(
             value => write!(
                 out,
                 "{}",
-                People {
+                HumanValue {
                     unit: Unit::Plain,
                     value
                 }
@@ -230,7 +237,7 @@ fn write_row(
 fn write_table_row(
     block: &BlockView<'_>,
     row: usize,
-    layout: &Layout,
+    layout: &ColumnLayout,
     out: &mut dyn Write,
 ) -> fmt::Result {
     let mut used = 0;
@@ -242,7 +249,13 @@ fn write_table_row(
             write_blanks(gap, out)?;
             return write_wrapped(text, used + gap, used + gap, layout.line_width, out);
         }
-        write_cell(&shown(block, row, column), column, *measured, layout, out)?;
+        write_cell(
+            &display_cell(block, row, column),
+            column,
+            *measured,
+            layout,
+            out,
+        )?;
         used += measured.width + if column > 0 { GAP } else { 0 };
     }
     Ok(())
@@ -253,7 +266,7 @@ fn write_record(
     block: &BlockView<'_>,
     row: usize,
     name_width: usize,
-    layout: &Layout,
+    layout: &ColumnLayout,
     out: &mut dyn Write,
 ) -> fmt::Result {
     if row > 0 {
@@ -272,11 +285,11 @@ fn write_record(
 fn write_field(
     block: &BlockView<'_>,
     row: usize,
-    layout: &Layout,
+    layout: &ColumnLayout,
     out: &mut dyn Write,
 ) -> fmt::Result {
     let key_width = layout.columns.first().map_or(0, |column| column.width);
-    let key = shown(block, row, 0);
+    let key = display_cell(block, row, 0);
     write!(out, "{key}")?;
     write_blanks(key_width + GAP - width_of(&key).min(key_width), out)?;
     write_value(block, row, 1, key_width + GAP, layout, out)
@@ -288,7 +301,7 @@ fn write_value(
     row: usize,
     column: usize,
     indent: usize,
-    layout: &Layout,
+    layout: &ColumnLayout,
     out: &mut dyn Write,
 ) -> fmt::Result {
     match block.value(row, column) {
@@ -298,7 +311,7 @@ fn write_value(
                 .filter(|width| indent + WRAP_WIDTH_MIN <= *width);
             write_wrapped(text, indent, indent, line_width, out)
         }
-        _ => write!(out, "{}", shown(block, row, column)),
+        _ => write!(out, "{}", display_cell(block, row, column)),
     }
 }
 
@@ -307,7 +320,7 @@ fn write_cell(
     cell: &impl fmt::Display,
     column: usize,
     measured: Column,
-    layout: &Layout,
+    layout: &ColumnLayout,
     out: &mut dyn Write,
 ) -> fmt::Result {
     if column > 0 {
@@ -339,10 +352,10 @@ fn write_wrapped(
     let Some(line_width) = line_width else {
         return write!(out, "{}", Escaped(text));
     };
-    let mut room = line_width.saturating_sub(used).max(1);
+    let mut max_cells = line_width.saturating_sub(used).max(1);
     let mut rest = text;
     loop {
-        let fitting = fitting_prefix(rest, room);
+        let fitting = fitting_prefix(rest, max_cells);
         if fitting.len() == rest.len() {
             return write!(out, "{}", Escaped(rest));
         }
@@ -355,19 +368,19 @@ fn write_wrapped(
         };
         write!(out, "{}\n{:indent$}", Escaped(line.trim_end()), "")?;
         rest = rest[line.len()..].trim_start();
-        room = line_width.saturating_sub(indent).max(1);
+        max_cells = line_width.saturating_sub(indent).max(1);
     }
 }
 
 /// As much of the text as takes up to `room` cells when escaped; at least one character.
-fn fitting_prefix(text: &str, room: usize) -> &str {
+fn fitting_prefix(text: &str, max_cells: usize) -> &str {
     let mut width = 0;
     for (at, character) in text.char_indices() {
         width += match character.is_control() {
             true => character.escape_default().len(),
             false => char_cells(character),
         };
-        if width > room && at > 0 {
+        if width > max_cells && at > 0 {
             return &text[..at];
         }
     }
@@ -376,16 +389,16 @@ fn fitting_prefix(text: &str, room: usize) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Face, Rendering};
+    use super::super::{RenderMode, ReportRenderer};
     use super::*;
     use std::string::String;
     use std::vec::Vec;
 
     fn render(report: &Report, columns: Option<u16>, chunk: usize) -> String {
-        let mut rendering = Rendering::new(Face::Text { columns });
+        let mut renderer = ReportRenderer::new(RenderMode::Text { columns });
         let (mut bytes, mut buffer) = (Vec::new(), std::vec![0; chunk]);
-        while !rendering.is_done() {
-            let count = rendering.render(report, &mut buffer);
+        while !renderer.is_done() {
+            let count = renderer.render(report, &mut buffer);
             bytes.extend_from_slice(&buffer[..count]);
         }
         String::from_utf8(bytes).unwrap()
@@ -412,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_aligned_and_numbers_stand_at_the_right() {
+    fn columns_are_aligned_and_numbers_are_right_aligned() {
         let expected = "\
 memory:
 total  127.0 MiB
@@ -431,7 +444,7 @@ none
     }
 
     #[test]
-    fn a_report_in_pieces_is_the_same_report() {
+    fn output_is_independent_of_chunk_size() {
         let whole = render(&sample(), Some(30), 4096);
         for chunk in 1..40 {
             assert_eq!(render(&sample(), Some(30), chunk), whole, "chunk {chunk}");

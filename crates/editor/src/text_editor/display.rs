@@ -1,7 +1,7 @@
 //! The editor's screen: writes only the rows that have changed.
 
 use super::TextEditor;
-use crate::line::{Pen, Size};
+use crate::line::{TerminalSize, TerminalWriter};
 use alloc::format;
 use alloc::string::String;
 use rayos_base::width::char_cells;
@@ -17,7 +17,7 @@ pub fn cell_at(line: &str, at: usize) -> usize {
 }
 
 /// The byte of a line that is shown in a cell, or the line's end.
-pub fn place_at(line: &str, cell: usize) -> usize {
+pub fn offset_at(line: &str, cell: usize) -> usize {
     let mut used = 0;
     for (at, character) in line.char_indices() {
         used = next_cell(used, character);
@@ -69,12 +69,12 @@ impl TextEditor {
     }
 
     /// Room that the output must have for `draw`.
-    pub fn room_for_row(&self) -> usize {
+    pub fn space_per_row(&self) -> usize {
         4 * usize::from(self.size.columns) + 64
     }
 
     /// Says whether the size is another one.
-    pub fn set_size(&mut self, size: Size) -> bool {
+    pub fn set_size(&mut self, size: TerminalSize) -> bool {
         let is_new = core::mem::replace(&mut self.size, size) != size;
         if is_new {
             self.redraw();
@@ -89,7 +89,7 @@ impl TextEditor {
 
     /// Writes the next row that is not as it should be, else puts the cursor in its place;
     /// says whether there may be more.
-    pub fn draw(&mut self, pen: &mut Pen<'_>) -> bool {
+    pub fn draw(&mut self, writer: &mut TerminalWriter<'_>) -> bool {
         self.scroll();
         self.shown.resize(self.rows() + 1, None);
         let mut start = Some(self.top);
@@ -108,16 +108,16 @@ impl TextEditor {
             if self.shown[index].as_ref() == Some(&row) {
                 continue;
             }
-            go(index, 0, pen);
-            pen.text(if is_status { REVERSE } else { "" });
-            pen.text(&row);
-            pen.text(if is_status { PLAIN } else { "" });
-            pen.erase_rest_of_row();
+            move_cursor(index, 0, writer);
+            writer.text(if is_status { REVERSE } else { "" });
+            writer.text(&row);
+            writer.text(if is_status { PLAIN } else { "" });
+            writer.erase_rest_of_row();
             self.shown[index] = Some(row);
             return true;
         }
-        let (row, cell) = self.cursor_place();
-        go(row, cell, pen);
+        let (row, cell) = self.cursor_position();
+        move_cursor(row, cell, writer);
         false
     }
 
@@ -127,7 +127,7 @@ impl TextEditor {
         if line <= self.top {
             self.top = line;
         }
-        while self.cursor_place().0 >= self.rows() {
+        while self.cursor_position().0 >= self.rows() {
             self.top = self.next_line(self.top).unwrap_or(line);
         }
         let cell = cell_at(&self.text[line..], self.cursor - line);
@@ -140,7 +140,7 @@ impl TextEditor {
     }
 
     /// The row and the cell of the screen in which the cursor is.
-    fn cursor_place(&self) -> (usize, usize) {
+    fn cursor_position(&self) -> (usize, usize) {
         let line = self.line_start(self.cursor);
         let rows = self.text[self.top..line].matches('\n').count();
         let cell = cell_at(&self.text[line..], self.cursor - line);
@@ -157,10 +157,10 @@ impl TextEditor {
     }
 }
 
-fn go(row: usize, cell: usize, pen: &mut Pen<'_>) {
-    pen.text("\x1b[");
-    pen.number(row as u64 + 1);
-    pen.text(";");
-    pen.number(cell as u64 + 1);
-    pen.text("H");
+fn move_cursor(row: usize, cell: usize, writer: &mut TerminalWriter<'_>) {
+    writer.text("\x1b[");
+    writer.number(row as u64 + 1);
+    writer.text(";");
+    writer.number(cell as u64 + 1);
+    writer.text("H");
 }

@@ -7,11 +7,11 @@
 mod display;
 
 use crate::keys::Key;
-use crate::line::Size;
+use crate::line::TerminalSize;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use display::{cell_at, place_at};
+use display::{cell_at, offset_at};
 use rayos_base::fixed::Text;
 use rayos_base::limits::TEXT_FILE_BYTES_MAX;
 
@@ -30,7 +30,7 @@ pub struct TextEditor {
     /// Ctrl-Q was pressed though something is not saved.
     is_warned: bool,
     message: Text<120>,
-    size: Size,
+    size: TerminalSize,
     /// The byte with which the first row begins, and the cell.
     top: usize,
     left: usize,
@@ -40,14 +40,14 @@ pub struct TextEditor {
 
 /// What the session has to do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wanted {
+pub enum EditorAction {
     Nothing,
     Save,
-    Leave,
+    Quit,
 }
 
 impl TextEditor {
-    pub fn new(path: &str, text: &str, size: Size) -> Self {
+    pub fn new(path: &str, text: &str, size: TerminalSize) -> Self {
         let has_carriage_returns =
             text.contains("\r\n") && !text.replace("\r\n", "").contains('\n');
         Self {
@@ -90,16 +90,16 @@ impl TextEditor {
         };
     }
 
-    pub fn on_key(&mut self, key: Key) -> Wanted {
+    pub fn on_key(&mut self, key: Key) -> EditorAction {
         self.message.clear();
         let was_warned = core::mem::take(&mut self.is_warned);
         let column = self.column.take();
         match key {
-            Key::Control('s') => return Wanted::Save,
-            Key::Control('q' | 'x') if was_warned || !self.is_changed => return Wanted::Leave,
+            Key::Control('s') => return EditorAction::Save,
+            Key::Control('q' | 'x') if was_warned || !self.is_changed => return EditorAction::Quit,
             Key::Control('q' | 'x') => {
                 self.is_warned = true;
-                self.message = Text::cut_from("not saved: ^S saves, ^Q again drops the changes");
+                self.message = Text::truncated("not saved: ^S saves, ^Q again drops the changes");
             }
             Key::Control('k') => self.cut_line(),
             Key::Control('u' | 'v') => self.insert(&self.cut.clone()),
@@ -109,17 +109,17 @@ impl TextEditor {
             Key::Tab => self.insert("\t"),
             Key::Backspace => self.remove(self.before_cursor()..self.cursor),
             Key::Delete | Key::Control('d') => self.remove(self.cursor..self.after_cursor()),
-            Key::Up | Key::Control('p') => self.go_rows(-1, column),
-            Key::Down | Key::Control('n') => self.go_rows(1, column),
-            Key::PageUp => self.go_rows(2 - self.rows() as isize, column),
-            Key::PageDown => self.go_rows(self.rows() as isize - 2, column),
+            Key::Up | Key::Control('p') => self.move_rows(-1, column),
+            Key::Down | Key::Control('n') => self.move_rows(1, column),
+            Key::PageUp => self.move_rows(2 - self.rows() as isize, column),
+            Key::PageDown => self.move_rows(self.rows() as isize - 2, column),
             Key::Left | Key::Control('b') => self.cursor = self.before_cursor(),
             Key::Right | Key::Control('f') => self.cursor = self.after_cursor(),
             Key::Home | Key::Control('a') => self.cursor = self.line_start(self.cursor),
             Key::End | Key::Control('e') => self.cursor = self.line_end(self.cursor),
             _ => {}
         }
-        Wanted::Nothing
+        EditorAction::Nothing
     }
 
     fn insert(&mut self, text: &str) {
@@ -172,7 +172,7 @@ impl TextEditor {
     }
 
     /// Moves by lines and stays in the column from which it began.
-    fn go_rows(&mut self, count: isize, column: Option<usize>) {
+    fn move_rows(&mut self, count: isize, column: Option<usize>) {
         let mut start = self.line_start(self.cursor);
         let column = column.unwrap_or_else(|| cell_at(&self.text[start..], self.cursor - start));
         for _ in 0..count.unsigned_abs() {
@@ -186,7 +186,7 @@ impl TextEditor {
             };
         }
         let line = &self.text[start..self.line_end(start)];
-        self.cursor = start + place_at(line, column);
+        self.cursor = start + offset_at(line, column);
         self.column = Some(column);
     }
 }

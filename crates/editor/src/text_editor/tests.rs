@@ -1,10 +1,10 @@
 //! What is typed, what the text is then, and what the screen shows.
 
 use super::*;
-use crate::line::{Output, Pen};
+use crate::line::{Output, TerminalWriter};
 use std::string::String;
 
-const SIZE: Size = Size {
+const SIZE: TerminalSize = TerminalSize {
     columns: 21,
     rows: 4,
 };
@@ -15,14 +15,14 @@ fn editor(text: &str) -> TextEditor {
 
 fn press(editor: &mut TextEditor, keys: &[Key]) {
     for key in keys {
-        assert_eq!(editor.on_key(*key), Wanted::Nothing, "{key:?}");
+        assert_eq!(editor.on_key(*key), EditorAction::Nothing, "{key:?}");
     }
 }
 
 /// What is written to the terminal, with `^` for the escape.
 fn draw(editor: &mut TextEditor) -> String {
     let mut out = Box::new(Output::new());
-    while editor.draw(&mut Pen::new(&mut out)) {}
+    while editor.draw(&mut TerminalWriter::new(&mut out)) {}
     let bytes: Vec<u8> = out.iter().copied().collect();
     String::from_utf8(bytes).unwrap().replace('\x1b', "^")
 }
@@ -56,19 +56,19 @@ fn up_and_down_keep_their_column_over_shorter_lines() {
 }
 
 #[test]
-fn what_is_not_saved_is_not_dropped_by_one_key() {
+fn quitting_with_unsaved_changes_needs_confirmation() {
     use Key::*;
     let mut editor = editor("a");
-    assert_eq!(editor.on_key(Control('q')), Wanted::Leave);
+    assert_eq!(editor.on_key(Control('q')), EditorAction::Quit);
     press(&mut editor, &[Char('b'), Control('q')]);
     assert!(draw(&mut editor).contains("not saved"));
     press(&mut editor, &[Char('c'), Control('q')]);
-    assert_eq!(editor.on_key(Control('q')), Wanted::Leave);
-    assert_eq!(editor.on_key(Control('s')), Wanted::Save);
+    assert_eq!(editor.on_key(Control('q')), EditorAction::Quit);
+    assert_eq!(editor.on_key(Control('s')), EditorAction::Save);
     editor.on_saved(Err("the disk is full"));
     press(&mut editor, &[Control('q')]);
     editor.on_saved(Ok(()));
-    assert_eq!(editor.on_key(Control('q')), Wanted::Leave);
+    assert_eq!(editor.on_key(Control('q')), EditorAction::Quit);
 }
 
 #[test]

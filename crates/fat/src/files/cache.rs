@@ -20,7 +20,7 @@ enum State {
     Loading(u64),
     /// The disk has its buffer, and nobody wants what it will bring.
     Abandoned,
-    Holds(u64),
+    Valid(u64),
 }
 
 struct Line {
@@ -30,14 +30,14 @@ struct Line {
 }
 
 #[derive(Default)]
-pub struct Cache {
+pub struct SectorCache {
     lines: Vec<Line, FILE_LINES_MAX>,
     uses: u64,
     pub hits: u64,
     pub misses: u64,
 }
 
-impl Cache {
+impl SectorCache {
     pub fn add_buffer(&mut self, buffer: Buffer) {
         let line = Line {
             buffer: Some(buffer),
@@ -62,7 +62,7 @@ impl Cache {
         for line in self.lines.iter_mut() {
             line.state = match line.state {
                 State::Loading(_) | State::Abandoned => State::Abandoned,
-                State::Holds(_) | State::Empty => State::Empty,
+                State::Valid(_) | State::Empty => State::Empty,
             };
         }
     }
@@ -79,12 +79,12 @@ impl Cache {
     }
 
     /// A sector of each line that is worth reading ahead, if the lines before this sector were read.
-    pub fn ahead_of(&self, sector: u64, end: u64) -> impl Iterator<Item = u64> + use<> {
+    pub fn read_ahead(&self, sector: u64, end: u64) -> impl Iterator<Item = u64> + use<> {
         let number = sector / LINE_SECTORS;
         let holds = |number| {
             self.lines
                 .iter()
-                .any(|line| line.state == State::Holds(number))
+                .any(|line| line.state == State::Valid(number))
         };
         let is_sequential = (1..=2).all(|back| holds(number.wrapping_sub(back)));
         let ahead = (number + 1..end / LINE_SECTORS).take(FILE_LINES_MAX / 2 - 1);
@@ -99,7 +99,7 @@ impl Cache {
     pub fn sector(&mut self, sector: u64) -> Option<&Sector> {
         let number = sector / LINE_SECTORS;
         let mut lines = self.lines.iter_mut();
-        let line = lines.find(|line| line.state == State::Holds(number));
+        let line = lines.find(|line| line.state == State::Valid(number));
         let Some(line) = line else {
             self.misses += 1;
             return None;
@@ -116,7 +116,7 @@ impl Cache {
     pub fn load(
         &mut self,
         sector: u64,
-        give: impl FnOnce(usize, Buffer) -> Result<(), Option<Buffer>>,
+        submit: impl FnOnce(usize, Buffer) -> Result<(), Option<Buffer>>,
     ) {
         let idle = self.lines.iter_mut().enumerate();
         let idle = idle.filter(|(_, line)| line.buffer.is_some());
@@ -124,13 +124,13 @@ impl Cache {
             State::Empty => 0,
             _ => line.used_at,
         });
-        let Some((place, line)) = oldest else {
+        let Some((slot, line)) = oldest else {
             return;
         };
         let Some(buffer) = line.buffer.take() else {
             return;
         };
-        line.state = match give(place, buffer) {
+        line.state = match submit(slot, buffer) {
             Ok(()) => State::Loading(sector / LINE_SECTORS),
             Err(buffer) => {
                 line.buffer = buffer;
@@ -140,20 +140,20 @@ impl Cache {
     }
 
     /// The disk has brought a line, or not; answers the line if somebody may want it.
-    pub fn on_loaded(&mut self, place: usize, buffer: Buffer, is_read: bool) -> Option<u64> {
-        let line = self.lines.get_mut(place)?;
+    pub fn on_loaded(&mut self, slot: usize, buffer: Buffer, is_read: bool) -> Option<u64> {
+        let line = self.lines.get_mut(slot)?;
         line.buffer = Some(buffer);
         match core::mem::replace(&mut line.state, State::Empty) {
             State::Loading(number) => {
                 if is_read {
                     self.uses += 1;
                     line.used_at = self.uses;
-                    line.state = State::Holds(number);
+                    line.state = State::Valid(number);
                 }
                 Some(number)
             }
             State::Abandoned => None,
-            state @ (State::Empty | State::Holds(_)) => {
+            state @ (State::Empty | State::Valid(_)) => {
                 line.state = state;
                 None
             }
@@ -164,7 +164,7 @@ impl Cache {
     pub fn on_written(&mut self, sector: u64, bytes: &Sector) {
         let number = sector / LINE_SECTORS;
         let mut lines = self.lines.iter_mut();
-        let line = lines.find(|line| line.state == State::Holds(number));
+        let line = lines.find(|line| line.state == State::Valid(number));
         if let Some(buffer) = line.and_then(|line| line.buffer.as_mut()) {
             let at = (sector % LINE_SECTORS) as usize * SECTOR_BYTES;
             buffer.bytes_mut()[at..at + SECTOR_BYTES].copy_from_slice(bytes);

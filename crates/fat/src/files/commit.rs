@@ -4,23 +4,23 @@
 //! Invariants: nothing of a stage is asked for before all of the stage before it was
 //! answered and, on a disk with a write cache, made safe.
 
-use super::overlay::Overlay;
-use super::volume::Volume;
-use crate::Stage;
+use super::overlay::SectorOverlay;
+use super::partition::FatPartition;
+use crate::CommitStage;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{FILE_CHANGED_SECTORS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX};
 use rayos_base::time::Instant;
-use rayos_block::{IoError, Submit};
+use rayos_block::{IoError, SubmitIo};
 
 /// The memory of writes, and where it is.
 #[derive(Default)]
-pub struct Writes {
+pub struct WriteBuffers {
     buffers: Vec<Option<Buffer>, FILE_WRITES_MAX>,
 }
 
-impl Writes {
+impl WriteBuffers {
     pub fn add_buffer(&mut self, buffer: Buffer) {
         // What is given beyond the capacity is not used.
         let _ = self.buffers.push(Some(buffer));
@@ -31,12 +31,12 @@ impl Writes {
     }
 
     pub fn in_use(&self) -> usize {
-        self.buffers.iter().filter(|place| place.is_none()).count()
+        self.buffers.iter().filter(|slot| slot.is_none()).count()
     }
 
-    pub fn give_back(&mut self, place: usize, buffer: Buffer) {
-        if let Some(place) = self.buffers.get_mut(place) {
-            *place = Some(buffer);
+    pub fn release(&mut self, slot: usize, buffer: Buffer) {
+        if let Some(slot) = self.buffers.get_mut(slot) {
+            *slot = Some(buffer);
         }
     }
 }
@@ -45,13 +45,13 @@ impl Writes {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     /// What was written before is made safe, so that this stage may begin.
-    Barrier(Stage),
-    Write(Stage),
+    Barrier(CommitStage),
+    Write(CommitStage),
     /// The last: what the asker hears of is safe.
     Final,
 }
 
-pub struct Commit {
+pub struct FatCommit {
     /// Slots of the overlay in the order in which they are written.
     order: Vec<u8, FILE_CHANGED_SECTORS_MAX>,
     next: usize,
@@ -62,16 +62,16 @@ pub struct Commit {
 }
 
 /// What a commit is made with.
-pub struct Around<'a> {
+pub struct CommitContext<'a> {
     pub now: Instant,
-    pub io: &'a mut dyn Submit,
-    pub volume: &'a mut Volume,
-    pub overlay: &'a Overlay,
-    pub writes: &'a mut Writes,
+    pub io: &'a mut dyn SubmitIo,
+    pub volume: &'a mut FatPartition,
+    pub overlay: &'a SectorOverlay,
+    pub writes: &'a mut WriteBuffers,
 }
 
-impl Commit {
-    pub fn new(overlay: &Overlay) -> Self {
+impl FatCommit {
+    pub fn new(overlay: &SectorOverlay) -> Self {
         let mut order = Vec::new();
         for slot in 0..overlay.slots().len() {
             // There is room for as many as the overlay has.
@@ -87,7 +87,7 @@ impl Commit {
         Self {
             order,
             next: 0,
-            step: Step::Write(Stage::Fresh),
+            step: Step::Write(CommitStage::Unreferenced),
             in_flight: 0,
             is_flushing: false,
             error: None,
@@ -95,7 +95,7 @@ impl Commit {
     }
 
     /// Goes on as far as it goes without waiting; says what came of it once it is over.
-    pub fn step(&mut self, around: &mut Around<'_>) -> Option<Result<(), IoError>> {
+    pub fn step(&mut self, cx: &mut CommitContext<'_>) -> Option<Result<(), IoError>> {
         loop {
             if self.error.is_some() && self.in_flight == 0 {
                 return self.error.map(Err);
@@ -105,19 +105,19 @@ impl Commit {
             }
             match self.step {
                 Step::Write(stage) => {
-                    if !self.write(stage, around) || self.in_flight > 0 {
+                    if !self.write(stage, cx) || self.in_flight > 0 {
                         return None;
                     }
-                    self.step = match self.next_stage(around.overlay) {
+                    self.step = match self.next_stage(cx.overlay) {
                         Some(stage) => Step::Barrier(stage),
-                        None if stage == Stage::Fresh => return Some(Ok(())),
+                        None if stage == CommitStage::Unreferenced => return Some(Ok(())),
                         None => Step::Final,
                     };
                 }
-                Step::Barrier(stage) if !around.volume.is_unsafe => self.step = Step::Write(stage),
-                Step::Final if !around.volume.is_unsafe => return Some(Ok(())),
+                Step::Barrier(stage) if !cx.volume.needs_flush => self.step = Step::Write(stage),
+                Step::Final if !cx.volume.needs_flush => return Some(Ok(())),
                 Step::Barrier(_) | Step::Final => {
-                    if !self.flush(around) {
+                    if !self.flush(cx) {
                         return None;
                     }
                 }
@@ -125,44 +125,44 @@ impl Commit {
         }
     }
 
-    fn stage_of(&self, at: usize, overlay: &Overlay) -> Option<(u64, Stage)> {
+    fn stage_of(&self, at: usize, overlay: &SectorOverlay) -> Option<(u64, CommitStage)> {
         let slot = usize::from(*self.order.get(at)?);
         overlay.slots().get(slot).copied()
     }
 
-    fn next_stage(&self, overlay: &Overlay) -> Option<Stage> {
+    fn next_stage(&self, overlay: &SectorOverlay) -> Option<CommitStage> {
         self.stage_of(self.next, overlay).map(|(_, stage)| stage)
     }
 
     /// Asks for the writes of a stage; says whether all were asked for.
-    fn write(&mut self, stage: Stage, around: &mut Around<'_>) -> bool {
-        while self.next_stage(around.overlay) == Some(stage) {
-            let mut places = around.writes.buffers.iter_mut().enumerate();
-            let free = places.find(|(_, place)| place.is_some());
-            let Some((place, buffer)) = free else {
+    fn write(&mut self, stage: CommitStage, cx: &mut CommitContext<'_>) -> bool {
+        while self.next_stage(cx.overlay) == Some(stage) {
+            let mut slots = cx.writes.buffers.iter_mut().enumerate();
+            let free = slots.find(|(_, slot)| slot.is_some());
+            let Some((slot, buffer)) = free else {
                 return false;
             };
-            if around.io.space(around.volume.region.disk) == 0 {
+            if cx.io.space(cx.volume.region.disk) == 0 {
                 return false;
             }
             let Some(mut data) = buffer.take() else {
                 return false;
             };
-            let most = around.volume.transfer_bytes_max.min(FILE_WRITE_BYTES) / SECTOR_BYTES;
-            let run = self.fill_run(stage, most.max(1), around.overlay, &mut data);
+            let max = cx.volume.transfer_bytes_max.min(FILE_WRITE_BYTES) / SECTOR_BYTES;
+            let run = self.fill_run(stage, max.max(1), cx.overlay, &mut data);
             let Some((first, count)) = run else {
                 *buffer = Some(data);
                 return false;
             };
-            let request = around
+            let request = cx
                 .volume
                 .request(DiskOperation::Write, first, count, Some(data));
-            let request = request.tagged(super::tag::Tag::Write(place));
-            match request.submit(around.now, around.io) {
+            let request = request.tagged(super::tag::FileIoTag::Write(slot));
+            match request.submit(cx.now, cx.io) {
                 Ok(()) => {
                     self.next += count as usize;
                     self.in_flight += 1;
-                    around.volume.is_unsafe = true;
+                    cx.volume.needs_flush = true;
                 }
                 Err((error, data)) => {
                     *buffer = data;
@@ -179,34 +179,34 @@ impl Commit {
     /// Copies neighbours into one piece; answers where they go, and how many they are.
     fn fill_run(
         &self,
-        stage: Stage,
-        most: usize,
-        overlay: &Overlay,
+        stage: CommitStage,
+        max: usize,
+        overlay: &SectorOverlay,
         data: &mut Buffer,
     ) -> Option<(u64, u64)> {
         let (first, _) = self.stage_of(self.next, overlay)?;
-        let places = data.bytes_mut().chunks_exact_mut(SECTOR_BYTES).take(most);
+        let chunks = data.bytes_mut().chunks_exact_mut(SECTOR_BYTES).take(max);
         let mut count = 0;
-        for place in places {
+        for chunk in chunks {
             let at = self.next + count as usize;
             if self.stage_of(at, overlay) != Some((first + count, stage)) {
                 break;
             }
             let slot = usize::from(*self.order.get(at)?);
-            place.copy_from_slice(overlay.bytes(slot)?);
+            chunk.copy_from_slice(overlay.bytes(slot)?);
             count += 1;
         }
         Some((first, count))
     }
 
-    fn flush(&mut self, around: &mut Around<'_>) -> bool {
-        if !around.volume.has_write_cache {
-            around.volume.is_unsafe = false;
+    fn flush(&mut self, cx: &mut CommitContext<'_>) -> bool {
+        if !cx.volume.has_write_cache {
+            cx.volume.needs_flush = false;
             return true;
         }
-        let request = around.volume.request(DiskOperation::Flush, 0, 0, None);
-        let request = request.tagged(super::tag::Tag::Flush);
-        match request.submit(around.now, around.io) {
+        let request = cx.volume.request(DiskOperation::Flush, 0, 0, None);
+        let request = request.tagged(super::tag::FileIoTag::Flush);
+        match request.submit(cx.now, cx.io) {
             Ok(()) => {
                 self.is_flushing = true;
                 self.in_flight += 1;
@@ -222,10 +222,10 @@ impl Commit {
         self.error = self.error.or(result.err());
     }
 
-    pub fn on_flushed(&mut self, result: Result<(), IoError>, volume: &mut Volume) {
+    pub fn on_flushed(&mut self, result: Result<(), IoError>, volume: &mut FatPartition) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.is_flushing = false;
-        volume.is_unsafe &= result.is_err();
+        volume.needs_flush &= result.is_err();
         self.error = self.error.or(result.err());
     }
 }

@@ -11,16 +11,16 @@ pub enum FileError {
     /// The path is that of the root directory.
     Root,
     /// The exchange partition cannot be used, and why.
-    NotMounted(Unusable),
+    NotMounted(FatMountError),
     /// The disk was unplugged or laid out anew meanwhile.
-    Gone,
+    DiskGone,
     /// The caller gave up.
-    Abandoned,
+    Cancelled,
 }
 
 /// Why an exchange partition cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Unusable {
+pub enum FatMountError {
     Fat(FatError),
     Disk(IoError),
     NoMemory,
@@ -41,13 +41,13 @@ impl fmt::Display for FileError {
             Self::NotMounted(reason) => {
                 write!(f, "cannot use the exchange partition: {reason}")
             }
-            Self::Gone => f.write_str("the disk was unplugged; see disk list"),
-            Self::Abandoned => f.write_str("cancelled"),
+            Self::DiskGone => f.write_str("the disk was unplugged; see disk list"),
+            Self::Cancelled => f.write_str("cancelled"),
         }
     }
 }
 
-impl fmt::Display for Unusable {
+impl fmt::Display for FatMountError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Fat(error) => error.fmt(f),

@@ -1,31 +1,33 @@
 //! Follows a path to an entry, or to where one could be created.
 
-use crate::{FatError, Found, Geometry, LongName, Lookup, Sectors, Stop, path_names};
+use crate::{
+    FatAbort, FatError, FatGeometry, FatLookup, FatLookupResult, LongName, Sectors, path_components,
+};
 use alloc::boxed::Box;
 
 /// Where a path leads.
-pub enum Located {
+pub enum ResolvedPath {
     Root,
     Entry {
         name: Box<LongName>,
         /// The directory that it is in, or would be; 0 for the root.
         parent: u32,
-        found: Found,
+        found: FatLookupResult,
     },
 }
 
 /// How far a path was followed.
 #[derive(Default)]
-pub struct Locate {
+pub struct PathWalk {
     at: usize,
     /// The directory of the name that is looked for; `None` for the root.
     directory: Option<u32>,
-    lookup: Option<Lookup>,
+    lookup: Option<FatLookup>,
     /// A directory that the path must not lead through; 0 for none.
     avoided: u32,
 }
 
-impl Locate {
+impl PathWalk {
     /// For the destination of a directory that moves: it must not end up in itself.
     pub fn avoiding(directory: u32) -> Self {
         Self {
@@ -38,36 +40,36 @@ impl Locate {
         &mut self,
         path: &str,
         sectors: &mut dyn Sectors,
-        geometry: &Geometry,
-    ) -> Result<Located, Stop> {
-        let names = path_names(path);
+        geometry: &FatGeometry,
+    ) -> Result<ResolvedPath, FatAbort> {
+        let names = path_components(path);
         loop {
             let Some(name) = names.clone().nth(self.at) else {
-                return Ok(Located::Root);
+                return Ok(ResolvedPath::Root);
             };
             let directory = self.directory.unwrap_or(geometry.root_cluster());
             let lookup = match &mut self.lookup {
                 Some(lookup) => lookup,
                 none => {
-                    let name = LongName::typed(name).map_err(FatError::Name)?;
-                    none.insert(Lookup::new(directory, name))
+                    let name = LongName::parse(name).map_err(FatError::Name)?;
+                    none.insert(FatLookup::new(directory, name))
                 }
             };
             let found = lookup.step(sectors, geometry)?;
             if names.clone().count() == self.at + 1 {
-                return Ok(Located::Entry {
+                return Ok(ResolvedPath::Entry {
                     name: Box::new(lookup.name().clone()),
                     parent: self.directory.unwrap_or(0),
                     found,
                 });
             }
-            let Found::Item(item) = found else {
+            let FatLookupResult::Present(item) = found else {
                 return Err(FatError::NotFound.into());
             };
             if !item.is_directory {
                 return Err(FatError::NotADirectory.into());
             }
-            if !geometry.has(item.first) {
+            if !geometry.has_cluster(item.first) {
                 let cluster = item.first;
                 return Err(FatError::BrokenChain { cluster }.into());
             }

@@ -9,74 +9,74 @@
 //! belong to no file, which `reclaiming` frees.
 
 mod cache;
+mod client;
 mod commit;
-mod draft;
 mod error;
-mod file_work;
+mod file_task;
+mod image;
 pub mod listing;
 mod locate;
+mod operation;
 mod overlay;
-mod performing;
+mod partition;
 mod reclaiming;
 mod report;
+mod request;
 mod sink;
 mod tag;
 #[cfg(test)]
 mod tests;
 mod view;
-mod volume;
-mod wish;
-mod work;
 
-pub use draft::FreshVolume;
-pub use error::{FileError, Unusable};
-pub use file_work::FileWork;
+pub use error::{FatMountError, FileError};
+pub use file_task::FileTask;
+pub use image::EmptyFatImage;
+pub use request::{FileAction, FileRequest, TIMEOUT};
 pub use view::{FilesState, FilesView};
-pub use wish::{Act, LIMIT, Wish};
 
-use crate::{Geometry, Search, Sectors, Stage, Stamp, Stop};
+use crate::{ClusterSearch, CommitStage, FatAbort, FatGeometry, FatTimestamp, Sectors};
 use alloc::boxed::Box;
-use cache::{Cache, LINE_SECTORS};
-use commit::{Around, Commit, Writes};
-use overlay::{OVERLAY_BYTES, Overlay, View};
+use cache::{LINE_SECTORS, SectorCache};
+use commit::{CommitContext, FatCommit, WriteBuffers};
+use operation::{FatContext, FileOperation, FileStep};
+use overlay::{OVERLAY_BYTES, OverlayView, SectorOverlay};
+use partition::FatPartition;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{FILE_LINE_BYTES, FILE_WORK_BYTES, FILE_WORKS_MAX, FILE_WRITE_BYTES};
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
-use rayos_block::region::Region;
-use rayos_block::{IoDone, IoError, Memory, Submit};
-use reclaiming::Reclaiming;
-use tag::Tag;
-use volume::Volume;
-use work::{Ground, Turn, Work};
+use rayos_block::region::DiskRegion;
+use rayos_block::{IoDone, IoError, IoMemory, SubmitIo};
+use reclaiming::ReclaimSchedule;
+use tag::FileIoTag;
 
 /// Turns of all works in one step.
-const TURNS_A_STEP: usize = 8;
+const STEP_BUDGET: usize = 8;
 /// The commands' works, and behind them the kernel's own.
-const PLACES: usize = FILE_WORKS_MAX + 1;
+const SLOTS: usize = FILE_WORKS_MAX + 1;
 
 enum State {
     /// No disk has an exchange partition.
     NoDisk,
     /// Its first sector is being read.
-    Mounting(Volume),
+    Mounting(FatPartition),
     Mounted(Box<Mounted>),
     /// With the disk, if it may be worth another look.
-    Failed(Unusable, Option<Volume>),
+    Failed(FatMountError, Option<FatPartition>),
 }
 
 struct Mounted {
-    volume: Volume,
-    geometry: Geometry,
-    search: Search,
+    volume: FatPartition,
+    geometry: FatGeometry,
+    search: ClusterSearch,
     /// Clusters, once they were counted.
     free: Option<u32>,
-    reclaiming: Reclaiming,
+    reclaiming: ReclaimSchedule,
     generation: u64,
     /// A change on its way, and whose it is.
-    commit: Option<(Box<Commit>, usize)>,
+    commit: Option<(Box<FatCommit>, usize)>,
 }
 
 pub struct Files {
@@ -84,14 +84,14 @@ pub struct Files {
     pub clock: WallClock,
     state: State,
     mounts: u32,
-    cache: Cache,
-    overlay: Overlay,
-    writes: Writes,
+    cache: SectorCache,
+    overlay: SectorOverlay,
+    writes: WriteBuffers,
     /// Of works that are not there.
-    spare: Vec<Buffer, PLACES>,
-    works: [Option<Box<Work>>; PLACES],
+    spare: Vec<Buffer, SLOTS>,
+    operations: [Option<Box<FileOperation>>; SLOTS],
     /// Whose turn is next.
-    turn: usize,
+    next_slot: usize,
     has_more: bool,
     counts: Counts,
 }
@@ -123,12 +123,12 @@ impl Default for Files {
             clock: WallClock::default(),
             state: State::NoDisk,
             mounts: 0,
-            cache: Cache::default(),
-            overlay: Overlay::default(),
-            writes: Writes::default(),
+            cache: SectorCache::default(),
+            overlay: SectorOverlay::default(),
+            writes: WriteBuffers::default(),
             spare: Vec::new(),
-            works: [const { None }; PLACES],
-            turn: 0,
+            operations: [const { None }; SLOTS],
+            next_slot: 0,
             has_more: false,
             counts: Counts::default(),
         }
@@ -143,19 +143,19 @@ impl Files {
     }
 
     /// Takes a partition into use. Its memory is taken at the first time and kept.
-    pub fn mount(&mut self, region: Region, memory: &mut dyn Memory) {
+    pub fn mount(&mut self, region: DiskRegion, memory: &mut dyn IoMemory) {
         self.unmount();
-        if self.take_memory(memory).is_none() {
-            self.state = State::Failed(Unusable::NoMemory, None);
+        if self.allocate_buffers(memory).is_none() {
+            self.state = State::Failed(FatMountError::NoMemory, None);
             return;
         }
         self.mounts += 1;
-        self.state = State::Mounting(Volume {
+        self.state = State::Mounting(FatPartition {
             region,
             mount: self.mounts,
             transfer_bytes_max: SECTOR_BYTES,
             has_write_cache: true,
-            is_unsafe: false,
+            needs_flush: false,
         });
         self.has_more = true;
     }
@@ -173,13 +173,13 @@ impl Files {
         self.state = State::NoDisk;
         self.cache.clear();
         self.overlay.clear();
-        for work in self.works.iter_mut().flatten() {
-            work.cut_off();
+        for operation in self.operations.iter_mut().flatten() {
+            operation.abort();
         }
         self.drop_ended();
     }
 
-    fn take_memory(&mut self, memory: &mut dyn Memory) -> Option<()> {
+    fn allocate_buffers(&mut self, memory: &mut dyn IoMemory) -> Option<()> {
         while !self.cache.is_full() {
             self.cache.add_buffer(memory.take_buffer(FILE_LINE_BYTES)?);
         }
@@ -190,8 +190,8 @@ impl Files {
         if !self.overlay.has_buffer() {
             self.overlay.set_buffer(memory.take_buffer(OVERLAY_BYTES)?);
         }
-        let running = self.works.iter().flatten().count();
-        for _ in running + self.spare.len()..PLACES {
+        let running = self.operations.iter().flatten().count();
+        for _ in running + self.spare.len()..SLOTS {
             // There is room for one of each work.
             let _ = self.spare.push(memory.take_buffer(FILE_WORK_BYTES)?);
         }
@@ -199,22 +199,22 @@ impl Files {
     }
 
     /// Does what can be done without waiting.
-    pub fn step(&mut self, now: Instant, io: &mut dyn Submit) {
+    pub fn step(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         self.has_more = false;
         self.drop_abandoned();
-        self.go_on(now, io);
-        self.ring();
+        self.advance(now, io);
+        self.notify_callers();
     }
 
-    fn go_on(&mut self, now: Instant, io: &mut dyn Submit) {
+    fn advance(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         if let State::Mounting(volume) = &self.state {
             let volume = *volume;
             self.continue_mounting(now, volume, io);
         }
         self.step_commit(now, io);
         self.maybe_reclaim(now);
-        for _ in 0..TURNS_A_STEP {
-            if !self.step_works(now, io) {
+        for _ in 0..STEP_BUDGET {
+            if !self.step_operations(now, io) {
                 return;
             }
             self.step_commit(now, io);
@@ -224,15 +224,15 @@ impl Files {
 
     /// When it wants the next step though no disk has answered.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let mut works = self.works.iter().flatten();
-        let has_answer = works.any(|work| work.has_news());
-        (self.has_more || has_answer || self.may_reclaim()).then_some(now)
+        let mut operations = self.operations.iter().flatten();
+        let has_output = operations.any(|operation| operation.needs_notification());
+        (self.has_more || has_output || self.may_reclaim()).then_some(now)
     }
 
-    fn continue_mounting(&mut self, now: Instant, mut volume: Volume, io: &mut dyn Submit) {
+    fn continue_mounting(&mut self, now: Instant, mut volume: FatPartition, io: &mut dyn SubmitIo) {
         let Some(facts) = io.facts(volume.region.disk) else {
-            self.state = State::Failed(Unusable::Disk(IoError::NoDisk), None);
-            self.end_works();
+            self.state = State::Failed(FatMountError::Disk(IoError::NoDisk), None);
+            self.fail_operations();
             return;
         };
         volume.transfer_bytes_max = facts.transfer_bytes_max;
@@ -241,25 +241,25 @@ impl Files {
             self.fetch(now, &volume, 0, io);
             return;
         };
-        self.state = match Geometry::parse(sector, volume.region.sectors) {
+        self.state = match FatGeometry::parse(sector, volume.region.sectors) {
             Ok(geometry) => State::Mounted(Box::new(Mounted {
                 volume,
                 geometry,
-                search: Search::default(),
+                search: ClusterSearch::default(),
                 free: None,
-                reclaiming: Reclaiming::new(now),
+                reclaiming: ReclaimSchedule::new(now),
                 generation: 0,
                 commit: None,
             })),
-            Err(error) => State::Failed(Unusable::Fat(error), None),
+            Err(error) => State::Failed(FatMountError::Fat(error), None),
         };
         if matches!(self.state, State::Failed(..)) {
-            self.end_works();
+            self.fail_operations();
         }
     }
 
     /// Asks for the line of a sector; one that is under way is not asked for twice.
-    fn fetch(&mut self, now: Instant, volume: &Volume, sector: u64, io: &mut dyn Submit) {
+    fn fetch(&mut self, now: Instant, volume: &FatPartition, sector: u64, io: &mut dyn SubmitIo) {
         if self.cache.is_loading_sector(sector) || io.space(volume.region.disk) == 0 {
             return;
         }
@@ -270,45 +270,46 @@ impl Files {
             .saturating_sub(first)
             .min(LINE_SECTORS);
         let mut failure = None;
-        self.cache.load(sector, |place, buffer| {
+        self.cache.load(sector, |slot, buffer| {
             let data = Some(buffer);
             let request = volume.request(DiskOperation::Read, first, count, data);
-            let sent = request.tagged(Tag::Line(place)).submit(now, io);
+            let sent = request.tagged(FileIoTag::Line(slot)).submit(now, io);
             sent.map_err(|(error, buffer)| {
                 failure = Some(error);
                 buffer
             })
         });
         if let Some(error) = failure.filter(|error| *error != IoError::Full) {
-            self.on_unreadable(sector / LINE_SECTORS, error);
+            self.on_read_error(sector / LINE_SECTORS, error);
         }
     }
 
     /// A line cannot be read: whoever waits for it waits in vain.
-    fn on_unreadable(&mut self, line: u64, error: IoError) {
+    fn on_read_error(&mut self, line: u64, error: IoError) {
         self.counts.failures += 1;
         if let State::Mounting(volume) = self.state {
-            self.state = State::Failed(Unusable::Disk(error), Some(volume));
-            self.end_works();
+            self.state = State::Failed(FatMountError::Disk(error), Some(volume));
+            self.fail_operations();
             return;
         }
-        let is_it = |work: &&mut Box<Work>| {
-            work.waits_for
+        let is_waiting = |operation: &&mut Box<FileOperation>| {
+            operation
+                .waits_for
                 .is_some_and(|sector| sector / LINE_SECTORS == line)
         };
-        for work in self.works.iter_mut().flatten().filter(is_it) {
-            work.waits_for = None;
-            work.fail(FileError::Disk(error));
+        for operation in self.operations.iter_mut().flatten().filter(is_waiting) {
+            operation.waits_for = None;
+            operation.fail(FileError::Disk(error));
         }
         self.has_more = true;
     }
 
     /// Works that were taken on before it was known that nothing can be done.
-    fn end_works(&mut self) {
+    fn fail_operations(&mut self) {
         if let State::Failed(reason, _) = self.state {
-            for work in self.works.iter_mut().flatten() {
-                work.cut_off();
-                work.result = Err(FileError::NotMounted(reason));
+            for operation in self.operations.iter_mut().flatten() {
+                operation.abort();
+                operation.result = Err(FileError::NotMounted(reason));
             }
         }
         self.drop_ended();
@@ -316,36 +317,36 @@ impl Files {
 
     /// The disk has answered.
     pub fn on_done(&mut self, _now: Instant, done: IoDone) {
-        let Some((tag, mount)) = Tag::parse(done.request.tag.number) else {
+        let Some((tag, mount)) = FileIoTag::parse(done.request.tag.number) else {
             self.counts.answers_ignored += 1;
             return;
         };
         let is_current = mount == self.mounts;
         match (tag, done.request.data) {
-            (Tag::Line(place), Some(buffer)) => {
+            (FileIoTag::Line(slot), Some(buffer)) => {
                 let is_read = done.result.is_ok();
-                let line = self.cache.on_loaded(place, buffer, is_read);
+                let line = self.cache.on_loaded(slot, buffer, is_read);
                 if let (Some(line), Err(error)) = (line.filter(|_| is_current), done.result) {
-                    self.on_unreadable(line, error);
+                    self.on_read_error(line, error);
                 }
             }
-            (Tag::Write(place), Some(buffer)) => {
-                self.writes.give_back(place, buffer);
+            (FileIoTag::Write(slot), Some(buffer)) => {
+                self.writes.release(slot, buffer);
                 if let Some((commit, _)) = self.commit_of(is_current) {
                     commit.on_written(done.result);
                 }
             }
-            (Tag::Flush, _) => {
+            (FileIoTag::Flush, _) => {
                 if let Some((commit, volume)) = self.commit_of(is_current) {
                     commit.on_flushed(done.result, volume);
                 }
             }
-            (Tag::Line(_) | Tag::Write(_), None) => self.counts.answers_ignored += 1,
+            (FileIoTag::Line(_) | FileIoTag::Write(_), None) => self.counts.answers_ignored += 1,
         }
         self.has_more = true;
     }
 
-    fn commit_of(&mut self, is_current: bool) -> Option<(&mut Commit, &mut Volume)> {
+    fn commit_of(&mut self, is_current: bool) -> Option<(&mut FatCommit, &mut FatPartition)> {
         match &mut self.state {
             State::Mounted(mounted) if is_current => {
                 let Mounted { volume, commit, .. } = &mut **mounted;
@@ -356,17 +357,18 @@ impl Files {
     }
 
     /// Goes on with the change that is on its way.
-    fn step_commit(&mut self, now: Instant, io: &mut dyn Submit) {
+    fn step_commit(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         let State::Mounted(mounted) = &mut self.state else {
             return;
         };
         // Reads and writes of the same sectors would meet on the way.
-        let Some((commit, work)) = mounted.commit.as_mut().filter(|_| !self.cache.is_loading())
+        let Some((commit, operation)) =
+            mounted.commit.as_mut().filter(|_| !self.cache.is_loading())
         else {
             return;
         };
-        let (work, overlay) = (*work, &self.overlay);
-        let ended = commit.step(&mut Around {
+        let (operation, overlay) = (*operation, &self.overlay);
+        let ended = commit.step(&mut CommitContext {
             now,
             io,
             volume: &mut mounted.volume,
@@ -379,16 +381,16 @@ impl Files {
             return;
         };
         mounted.commit = None;
-        if let Some(work) = &mut self.works[work] {
+        if let Some(operation) = &mut self.operations[operation] {
             match result {
-                Ok(()) => work.on_committed(),
-                Err(error) => work.on_torn(FileError::Disk(error)),
+                Ok(()) => operation.on_committed(),
+                Err(error) => operation.on_commit_failed(FileError::Disk(error)),
             }
         }
         let slots = self.overlay.slots().iter().enumerate();
         let mut is_visible = false;
         for (slot, (sector, stage)) in slots {
-            is_visible |= matches!(stage, Stage::Visible | Stage::Last);
+            is_visible |= matches!(stage, CommitStage::Visible | CommitStage::Last);
             if let Some(bytes) = self.overlay.bytes(slot) {
                 self.cache.on_written(*sector, bytes);
             }
@@ -401,79 +403,84 @@ impl Files {
             self.counts.failures += 1;
             self.cache.clear();
             mounted.free = None;
-            if work != reclaiming::PLACE {
-                mounted.reclaiming.begin_again();
+            if operation != reclaiming::SLOT {
+                mounted.reclaiming.reschedule();
             }
         }
         self.drop_ended();
     }
 
     /// Gives one work its turn; says whether there may be more to do now.
-    fn step_works(&mut self, now: Instant, io: &mut dyn Submit) -> bool {
-        let is_reclaiming = self.works[reclaiming::PLACE].is_some();
-        for offset in 0..PLACES {
+    fn step_operations(&mut self, now: Instant, io: &mut dyn SubmitIo) -> bool {
+        let is_reclaiming = self.operations[reclaiming::SLOT].is_some();
+        for offset in 0..SLOTS {
             let State::Mounted(mounted) = &mut self.state else {
                 return false;
             };
             if mounted.commit.is_some() {
                 return false;
             }
-            let index = (self.turn + offset) % PLACES;
-            let Some(work) = &mut self.works[index] else {
+            let index = (self.next_slot + offset) % SLOTS;
+            let Some(operation) = &mut self.operations[index] else {
                 continue;
             };
-            let is_held = is_reclaiming && index != reclaiming::PLACE && !work.wish.is_look();
+            let is_held =
+                is_reclaiming && index != reclaiming::SLOT && !operation.request.is_read_only();
             let is_loading = |sector| self.cache.is_loading_sector(sector);
             if is_held
-                || work.is_ended()
-                || work.is_idle()
-                || work.waits_for.is_some_and(is_loading)
+                || operation.is_ended()
+                || operation.is_idle()
+                || operation.waits_for.is_some_and(is_loading)
             {
                 continue;
             }
-            let mut view = View {
+            let mut view = OverlayView {
                 cache: &mut self.cache,
                 overlay: &mut self.overlay,
-                stamp: self.clock.at(now).map_or(Stamp::FIRST, Stamp::of),
+                timestamp: self
+                    .clock
+                    .at(now)
+                    .map_or(FatTimestamp::EPOCH, FatTimestamp::of),
             };
             let sectors: &mut dyn Sectors = &mut view;
-            let turn = work.turn(&mut Ground {
+            let status = operation.step(&mut FatContext {
                 sectors,
                 geometry: &mounted.geometry,
                 search: &mut mounted.search,
                 free: &mut mounted.free,
-                reclaimed: &mut mounted.reclaiming.found,
+                reclaimed: &mut mounted.reclaiming.last_result,
                 generation: mounted.generation,
                 changes: self.counts.changes + self.counts.failures,
             });
-            work.waits_for = None;
-            match turn {
-                Ok(Turn::Idle) => continue,
-                Ok(Turn::More) if self.overlay.is_empty() => {}
-                Ok(Turn::More) => {
-                    let commit = Box::new(Commit::new(&self.overlay));
+            operation.waits_for = None;
+            match status {
+                Ok(FileStep::Idle) => continue,
+                Ok(FileStep::More) if self.overlay.is_empty() => {}
+                Ok(FileStep::More) => {
+                    let commit = Box::new(FatCommit::new(&self.overlay));
                     mounted.commit = Some((commit, index));
-                    work.is_committing = true;
+                    operation.is_committing = true;
                 }
-                Err(Stop::Miss(sector)) => {
+                Err(FatAbort::CacheMiss(sector)) => {
                     self.overlay.clear();
-                    work.waits_for = Some(sector);
-                    let (volume, is_whole) = (mounted.volume, work.wish.act == Act::Send);
+                    operation.waits_for = Some(sector);
+                    let (volume, is_streaming) =
+                        (mounted.volume, operation.request.action == FileAction::Send);
                     self.fetch(now, &volume, sector, io);
                     // With other works, it could push out the lines that they wait for.
-                    if is_whole && self.works.iter().flatten().count() == 1 {
-                        for sector in self.cache.ahead_of(sector, volume.region.sectors) {
+                    if is_streaming && self.operations.iter().flatten().count() == 1 {
+                        for sector in self.cache.read_ahead(sector, volume.region.sectors) {
                             self.fetch(now, &volume, sector, io);
                         }
                     }
                     continue;
                 }
-                Err(Stop::Failed(error)) => {
+                Err(FatAbort::Failed(error)) => {
                     self.overlay.clear();
-                    work.fail(FileError::Fat(error));
+                    operation.fail(FileError::Fat(error));
                 }
             }
-            self.turn = index + 1;
+            self.next_slot = index + 1;
             self.drop_ended();
             return true;
         }
@@ -482,14 +489,14 @@ impl Files {
 
     /// Works that have ended and that nobody waits for give their places back.
     fn drop_ended(&mut self) {
-        for place in &mut self.works {
-            if place
+        for slot in &mut self.operations {
+            if slot
                 .as_ref()
-                .is_some_and(|work| work.is_ended() && work.by.is_none())
-                && let Some(work) = place.take()
+                .is_some_and(|operation| operation.is_ended() && operation.id.is_none())
+                && let Some(operation) = slot.take()
             {
                 // There is room for one of each work.
-                let _ = self.spare.push(work.buffer);
+                let _ = self.spare.push(operation.buffer);
             }
         }
     }

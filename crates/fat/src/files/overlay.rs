@@ -4,8 +4,8 @@
 //! Invariants: a sector is here once, in the latest of the stages that were asked for;
 //! nothing of it is on the disk before the change has come through.
 
-use super::cache::Cache;
-use crate::{FatError, Sector, Sectors, Stage, Stamp, Stop};
+use super::cache::SectorCache;
+use crate::{CommitStage, FatAbort, FatError, FatTimestamp, Sector, Sectors};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Table;
@@ -15,14 +15,14 @@ use rayos_base::metric::Usage;
 pub const OVERLAY_BYTES: usize = FILE_CHANGED_SECTORS_MAX * SECTOR_BYTES;
 
 #[derive(Default)]
-pub struct Overlay {
+pub struct SectorOverlay {
     /// `None` before the first mount.
     buffer: Option<Buffer>,
     /// What lies where in the buffer.
-    slots: Table<(u64, Stage), FILE_CHANGED_SECTORS_MAX>,
+    slots: Table<(u64, CommitStage), FILE_CHANGED_SECTORS_MAX>,
 }
 
-impl Overlay {
+impl SectorOverlay {
     pub fn set_buffer(&mut self, buffer: Buffer) {
         self.buffer = Some(buffer);
     }
@@ -39,7 +39,7 @@ impl Overlay {
         self.slots.is_empty()
     }
 
-    pub fn slots(&self) -> &[(u64, Stage)] {
+    pub fn slots(&self) -> &[(u64, CommitStage)] {
         &self.slots
     }
 
@@ -62,51 +62,51 @@ impl Overlay {
     }
 
     /// The slot of a sector: the one that it has, or a new one with what is in `bytes`.
-    fn slot(&mut self, sector: u64, stage: Stage, bytes: &Sector) -> Result<usize, Stop> {
+    fn slot(&mut self, sector: u64, stage: CommitStage, bytes: &Sector) -> Result<usize, FatAbort> {
         if let Some(slot) = self.find(sector) {
-            let kept = &mut self.slots[slot].1;
-            *kept = (*kept).max(stage);
+            let stored = &mut self.slots[slot].1;
+            *stored = (*stored).max(stage);
             return Ok(slot);
         }
         let slot = self.slots.len();
-        let kept = self.slots.push((sector, stage));
-        kept.map_err(|_| FatError::TooMuch)?;
+        let stored = self.slots.push((sector, stage));
+        stored.map_err(|_| FatError::ChangeTooLarge)?;
         match self.bytes_mut(slot) {
-            Some(place) => *place = *bytes,
-            None => return Err(FatError::TooMuch.into()),
+            Some(target) => *target = *bytes,
+            None => return Err(FatError::ChangeTooLarge.into()),
         }
         Ok(slot)
     }
 }
 
 /// The sectors of the volume as a change sees them.
-pub struct View<'a> {
-    pub cache: &'a mut Cache,
-    pub overlay: &'a mut Overlay,
-    pub stamp: Stamp,
+pub struct OverlayView<'a> {
+    pub cache: &'a mut SectorCache,
+    pub overlay: &'a mut SectorOverlay,
+    pub timestamp: FatTimestamp,
 }
 
-const NO_SLOT: Stop = Stop::Failed(FatError::TooMuch);
+const NO_SLOT: FatAbort = FatAbort::Failed(FatError::ChangeTooLarge);
 
-impl Sectors for View<'_> {
-    fn stamp(&self) -> Stamp {
-        self.stamp
+impl Sectors for OverlayView<'_> {
+    fn timestamp(&self) -> FatTimestamp {
+        self.timestamp
     }
 
-    fn read(&mut self, sector: u64) -> Result<&Sector, Stop> {
+    fn read(&mut self, sector: u64) -> Result<&Sector, FatAbort> {
         match self.overlay.find(sector) {
             Some(slot) => self.overlay.bytes(slot).ok_or(NO_SLOT),
-            None => self.cache.sector(sector).ok_or(Stop::Miss(sector)),
+            None => self.cache.sector(sector).ok_or(FatAbort::CacheMiss(sector)),
         }
     }
 
-    fn change(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop> {
+    fn modify(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort> {
         let bytes = *self.read(sector)?;
         let slot = self.overlay.slot(sector, stage, &bytes)?;
         self.overlay.bytes_mut(slot).ok_or(NO_SLOT)
     }
 
-    fn replace(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop> {
+    fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort> {
         let slot = self.overlay.slot(sector, stage, &[0; SECTOR_BYTES])?;
         let bytes = self.overlay.bytes_mut(slot).ok_or(NO_SLOT)?;
         bytes.fill(0);

@@ -4,48 +4,48 @@
 //! clusters that no directory leads to yet. Behind a mount it goes first, for a second at
 //! most; later it gives way to every command that changes files.
 
-use super::work::Work;
-use super::{Act, Files, Mounted, State, Wish};
-use crate::Reclaimed;
+use super::operation::FileOperation;
+use super::{FileAction, FileRequest, Files, Mounted, State};
+use crate::ReclaimedClusters;
 use alloc::boxed::Box;
 use rayos_base::limits::FILE_WORKS_MAX;
 use rayos_base::time::{Duration, Instant};
 
 /// Its place among the works.
-pub const PLACE: usize = FILE_WORKS_MAX;
+pub const SLOT: usize = FILE_WORKS_MAX;
 /// So long commands wait for it behind a mount.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
-pub struct Reclaiming {
+pub struct ReclaimSchedule {
     is_due: bool,
     /// No command has done anything yet, so none has to end first.
     is_fresh: bool,
     /// Until then others wait for it.
-    first_until: Instant,
+    priority_until: Instant,
     /// What it found last; `None` when it has not come to its end.
-    pub found: Option<Reclaimed>,
+    pub last_result: Option<ReclaimedClusters>,
 }
 
-impl Reclaiming {
+impl ReclaimSchedule {
     pub fn new(now: Instant) -> Self {
         Self {
             is_due: true,
             is_fresh: true,
-            first_until: now + PATIENCE,
-            found: None,
+            priority_until: now + PRIORITY_PERIOD,
+            last_result: None,
         }
     }
 
-    pub const fn begin_again(&mut self) {
+    pub const fn reschedule(&mut self) {
         self.is_due = true;
     }
 }
 
 impl Files {
     /// Does a command wait or work that does more than look?
-    fn has_changes(&self) -> bool {
-        let mut commands = self.works[..PLACE].iter().flatten();
-        commands.any(|work| !work.wish.is_look())
+    fn has_writers(&self) -> bool {
+        let mut commands = self.operations[..SLOT].iter().flatten();
+        commands.any(|operation| !operation.request.is_read_only())
     }
 
     /// Can it begin now?
@@ -56,13 +56,13 @@ impl Files {
         let Mounted {
             reclaiming, commit, ..
         } = &**mounted;
-        let is_quiet = reclaiming.is_fresh || !self.has_changes();
-        reclaiming.is_due && is_quiet && commit.is_none() && self.works[PLACE].is_none()
+        let is_quiet = reclaiming.is_fresh || !self.has_writers();
+        reclaiming.is_due && is_quiet && commit.is_none() && self.operations[SLOT].is_none()
     }
 
     /// Begins it when it is due, or gives it up when others have waited long enough.
     pub(super) fn maybe_reclaim(&mut self, now: Instant) {
-        let (may_begin, has_changes) = (self.may_reclaim(), self.has_changes());
+        let (may_begin, has_writers) = (self.may_reclaim(), self.has_writers());
         let State::Mounted(mounted) = &mut self.state else {
             return;
         };
@@ -70,19 +70,19 @@ impl Files {
         reclaiming.is_fresh = false;
         if may_begin && let Some(buffer) = self.spare.pop() {
             reclaiming.is_due = false;
-            let wish = Wish {
+            let request = FileRequest {
                 path: Box::default(),
-                act: Act::Reclaim,
+                action: FileAction::Reclaim,
             };
-            let work = Work::new(None, wish, buffer, mounted.generation);
-            self.works[PLACE] = Some(Box::new(work));
-        } else if let Some(work) = &mut self.works[PLACE]
-            && has_changes
-            && now >= reclaiming.first_until
-            && !work.is_committing
+            let operation = FileOperation::new(None, request, buffer, mounted.generation);
+            self.operations[SLOT] = Some(Box::new(operation));
+        } else if let Some(operation) = &mut self.operations[SLOT]
+            && has_writers
+            && now >= reclaiming.priority_until
+            && !operation.is_committing
         {
-            reclaiming.is_due |= !work.is_ended();
-            work.cut_off();
+            reclaiming.is_due |= !operation.is_ended();
+            operation.abort();
             self.drop_ended();
         }
     }

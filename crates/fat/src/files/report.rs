@@ -2,77 +2,90 @@
 
 use super::error::FileError;
 use super::listing;
-use super::view::Measured;
-use super::wish::Act;
-use super::work::Work;
+use super::operation::FileOperation;
+use super::request::FileAction;
+use super::view::FatStats;
 use rayos_base::digest::Hex;
-use rayos_base::report::{Bytes, dump_from};
+use rayos_base::report::{ByteCount, dump_from};
 use rayos_base::report::{Report, Value};
 
 /// Bytes of a binary file that are shown.
 const DUMPED_BYTES: usize = 256;
 
 /// What a work answers in the end.
-pub fn answer(work: &Work, measured: Option<Measured>, report: &mut Report) {
-    let path = match work.path() {
+pub fn finish(operation: &FileOperation, stats: Option<FatStats>, report: &mut Report) {
+    let path = match operation.path() {
         "" => "/",
         path => path,
     };
-    if let Err(error) = work.result {
-        return match work.wish.act {
-            Act::Measure => report.fail(format_args!("{error}")),
+    if let Err(error) = operation.result {
+        return match operation.request.action {
+            FileAction::CountFree => report.fail(format_args!("{error}")),
             _ => report.fail(format_args!("{path}: {error}")),
         };
     }
-    let source = &work.wish.path;
-    let old = match work.has_replaced {
+    let source = &operation.request.path;
+    let old = match operation.has_replaced {
         true => ", replacing the old file",
         false => "",
     };
-    match work.wish.act {
+    match operation.request.action {
         // It was shown already.
-        Act::List | Act::Show => {}
-        Act::Sum => sum(work, report),
-        Act::Script => script(path, &work.buffer.bytes()[..work.filled], work.size, report),
-        Act::Edit => edited(path, &work.buffer.bytes()[..work.filled], work.size, report),
-        Act::Put { .. } => line(
+        FileAction::List | FileAction::Show => {}
+        FileAction::Sum => sum(operation, report),
+        FileAction::Script => script(
+            path,
+            &operation.buffer.bytes()[..operation.filled],
+            operation.size,
             report,
-            format_args!("wrote {} to {path}{old}", Bytes(work.size)),
         ),
-        Act::Append { .. } => line(report, format_args!("{path} now has {}", Bytes(work.size))),
-        Act::Copy { .. } => line(report, format_args!("copied {source} to {path}{old}")),
-        Act::Move { .. } => line(report, format_args!("moved {source} to {path}{old}")),
-        Act::Remove => line(report, format_args!("removed {path}")),
-        Act::MakeDirectory => line(report, format_args!("created directory {path}")),
-        Act::Receive | Act::Send | Act::Reclaim => {}
-        Act::Measure => match measured {
-            Some(measured) => measure(&measured, report),
-            None => report.fail(format_args!("{}", FileError::Gone)),
+        FileAction::Edit => edited(
+            path,
+            &operation.buffer.bytes()[..operation.filled],
+            operation.size,
+            report,
+        ),
+        FileAction::Put { .. } => line(
+            report,
+            format_args!("wrote {} to {path}{old}", ByteCount(operation.size)),
+        ),
+        FileAction::Append { .. } => line(
+            report,
+            format_args!("{path} now has {}", ByteCount(operation.size)),
+        ),
+        FileAction::Copy { .. } => line(report, format_args!("copied {source} to {path}{old}")),
+        FileAction::Move { .. } => line(report, format_args!("moved {source} to {path}{old}")),
+        FileAction::Remove => line(report, format_args!("removed {path}")),
+        FileAction::MakeDirectory => line(report, format_args!("created directory {path}")),
+        FileAction::Receive | FileAction::Send | FileAction::Reclaim => {}
+        FileAction::CountFree => match stats {
+            Some(stats) => free_space(&stats, report),
+            None => report.fail(format_args!("{}", FileError::DiskGone)),
         },
     }
 }
 
 /// Takes what a listing or a file has so far, and ends it once there is no more room.
-pub fn show(work: &mut Work, report: &mut Report) {
-    if work.take_void() {
+pub fn show(operation: &mut FileOperation, report: &mut Report) {
+    if operation.take_stale() {
         report.clear();
     }
-    let bytes = match work.wish.act {
-        Act::List => list(&work.buffer.bytes()[..work.filled], report),
-        _ => text(work, report),
+    let bytes = match operation.request.action {
+        FileAction::List => list(&operation.buffer.bytes()[..operation.filled], report),
+        _ => text(operation, report),
     };
     match bytes {
-        Some(bytes) if !report.is_cut() => work.on_shown(bytes),
-        _ => work.stop_showing(),
+        Some(bytes) if !report.is_truncated() => operation.consume_output(bytes),
+        _ => operation.stop_output(),
     }
 }
 
-fn sum(work: &Work, report: &mut Report) {
-    let digest = work.hasher.clone().finish();
+fn sum(operation: &FileOperation, report: &mut Report) {
+    let digest = operation.hasher.clone().finish();
     report
         .fields("")
         .value("sha256", Value::Format(format_args!("{}", Hex(&digest))))
-        .count("size_bytes", work.size);
+        .count("size_bytes", operation.size);
 }
 
 fn line(report: &mut Report, text: core::fmt::Arguments<'_>) {
@@ -81,13 +94,13 @@ fn line(report: &mut Report, text: core::fmt::Arguments<'_>) {
 
 /// Answers how many bytes it has taken: all.
 fn list(bytes: &[u8], report: &mut Report) -> Option<usize> {
-    let mut table = report.table_again("files", &listing::COLUMNS);
+    let mut table = report.continue_table("files", &listing::COLUMNS);
     for row in listing::rows(bytes) {
         let (size, kind) = match row.is_directory {
             true => (Value::Unknown, "directory"),
             false => (u64::from(row.size).into(), "file"),
         };
-        let modified = Value::Format(format_args!("{}", row.stamp));
+        let modified = Value::Format(format_args!("{}", row.timestamp));
         table.row(&[row.name.into(), size, kind.into(), modified]);
     }
     Some(bytes.len())
@@ -108,15 +121,15 @@ fn text_of(bytes: &[u8], is_all: bool) -> Option<&str> {
 }
 
 /// Answers how many bytes it has taken: whole lines; `None` when the rest is no text.
-fn text(work: &Work, report: &mut Report) -> Option<usize> {
-    let bytes = &work.buffer.bytes()[..work.filled];
-    let is_last = work.is_ended();
+fn text(operation: &FileOperation, report: &mut Report) -> Option<usize> {
+    let bytes = &operation.buffer.bytes()[..operation.filled];
+    let is_last = operation.is_ended();
     let Some(text) = text_of(bytes, is_last) else {
-        if work.has_shown {
-            report.text_again("").line("... the rest is binary");
+        if operation.has_shown {
+            report.continue_text("").line("... the rest is binary");
             return None;
         }
-        let (shown, size) = (bytes.len().min(DUMPED_BYTES), work.size);
+        let (shown, size) = (bytes.len().min(DUMPED_BYTES), operation.size);
         line(
             report,
             format_args!("binary file; the first {shown} of {size} bytes:"),
@@ -128,7 +141,7 @@ fn text(work: &Work, report: &mut Report) -> Option<usize> {
         Some(at) if !is_last => at + 1,
         _ => text.len(),
     };
-    let mut lines = report.text_again("");
+    let mut lines = report.continue_text("");
     for text in text[..whole].lines() {
         lines.line(text);
     }
@@ -157,27 +170,27 @@ fn script(path: &str, bytes: &[u8], size: u64, report: &mut Report) {
 
 /// A text in one piece, with its own line ends.
 fn edited(path: &str, bytes: &[u8], size: u64, report: &mut Report) {
-    let most = bytes.len();
+    let max = bytes.len();
     match text_of(bytes, true) {
-        _ if most as u64 != size => report.fail(format_args!(
-            "{path}: {size} bytes are too many to edit (at most {most})"
+        _ if max as u64 != size => report.fail(format_args!(
+            "{path}: {size} bytes are too many to edit (at most {max})"
         )),
         Some(text) => drop(report.text("").line(text)),
         None => report.fail(format_args!("{path}: not a text file")),
     }
 }
 
-fn measure(measured: &Measured, report: &mut Report) {
-    let free = measured.free_bytes();
-    let used = free.map(|free| measured.total_bytes().saturating_sub(free));
+fn free_space(stats: &FatStats, report: &mut Report) {
+    let free = stats.free_bytes();
+    let used = free.map(|free| stats.total_bytes().saturating_sub(free));
     let known = |bytes: Option<u64>| bytes.map_or(Value::Unknown, Value::Count);
     report
         .fields("")
-        .text("label", &measured.label())
-        .text("kind", measured.kind.name())
-        .count("total_bytes", measured.total_bytes())
+        .text("label", &stats.label())
+        .text("kind", stats.kind.name())
+        .count("total_bytes", stats.total_bytes())
         .value("used_bytes", known(used))
         .value("free_bytes", known(free))
-        .count("cluster_bytes", u64::from(measured.cluster_bytes))
-        .value("reclaimed_bytes", known(measured.reclaimed_bytes()));
+        .count("cluster_bytes", u64::from(stats.cluster_bytes))
+        .value("reclaimed_bytes", known(stats.reclaimed_bytes()));
 }

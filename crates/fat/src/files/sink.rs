@@ -5,40 +5,45 @@ use alloc::vec::Vec;
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 
 impl FileSink for Files {
-    fn room(&mut self, of: FileId) -> usize {
-        self.work(of).map_or(0, |work| work.room())
+    fn write_space(&mut self, id: FileId) -> usize {
+        self.operation(id)
+            .map_or(0, |operation| operation.free_space())
     }
 
-    fn take(&mut self, of: FileId, bytes: &[u8]) -> usize {
-        let taken = self.work(of).map_or(0, |work| work.take(bytes));
+    fn write(&mut self, id: FileId, bytes: &[u8]) -> usize {
+        let taken = self
+            .operation(id)
+            .map_or(0, |operation| operation.push_input(bytes));
         self.has_more |= taken > 0;
         taken
     }
 
-    fn end(&mut self, of: FileId) {
-        if let Some(work) = self.work(of) {
-            work.end();
+    fn end(&mut self, id: FileId) {
+        if let Some(operation) = self.operation(id) {
+            operation.end_input();
             self.has_more = true;
         }
     }
 
-    fn give_up(&mut self, of: FileId) {
-        self.forget(of);
+    fn abort(&mut self, id: FileId) {
+        self.cancel(id);
     }
 
-    fn outcome(&mut self, of: FileId) -> Option<Result<u64, SinkError>> {
-        let work = self.work(of).filter(|work| !work.is_shown());
-        let Some(work) = work else {
-            return Some(Err(SinkError::cut_from("the file was given up")));
+    fn outcome(&mut self, id: FileId) -> Option<Result<u64, SinkError>> {
+        let operation = self
+            .operation(id)
+            .filter(|operation| !operation.streams_output());
+        let Some(operation) = operation else {
+            return Some(Err(SinkError::truncated("the file was given up")));
         };
-        if !work.is_ended() {
+        if !operation.is_ended() {
             return None;
         }
-        let outcome = match work.result {
-            Ok(()) => Ok(work.size),
+        let outcome = match operation.result {
+            Ok(()) => Ok(operation.size),
             Err(error) => Err(SinkError::format(format_args!("{error}"))),
         };
-        work.abandon();
+        operation.abandon();
         self.drop_ended();
         Some(outcome)
     }
@@ -47,24 +52,24 @@ impl FileSink for Files {
 impl Files {
     /// What was read of a file since the last call, maybe nothing; `None` behind its end. The bell rings when there is
     /// more.
-    pub fn read(&mut self, of: FileId) -> Option<Result<Vec<u8>, SinkError>> {
-        let Some(work) = self.work(of) else {
-            return Some(Err(SinkError::cut_from("the file was given up")));
+    pub fn read(&mut self, id: FileId) -> Option<Result<Vec<u8>, SinkError>> {
+        let Some(operation) = self.operation(id) else {
+            return Some(Err(SinkError::truncated("the file was given up")));
         };
-        if work.take_void() {
-            return Some(Err(SinkError::cut_from(Self::CHANGED)));
+        if operation.take_stale() {
+            return Some(Err(SinkError::truncated(Self::CHANGED)));
         }
-        if let Err(error) = work.result {
+        if let Err(error) = operation.result {
             return Some(Err(SinkError::format(format_args!("{error}"))));
         }
-        if !work.has_answer() {
+        if !operation.needs_caller() {
             return Some(Ok(Vec::new()));
         }
-        let bytes = work.buffer.bytes()[..work.filled].to_vec();
-        if bytes.is_empty() && work.is_ended() {
+        let bytes = operation.buffer.bytes()[..operation.filled].to_vec();
+        if bytes.is_empty() && operation.is_ended() {
             return None;
         }
-        work.on_shown(bytes.len());
+        operation.consume_output(bytes.len());
         self.has_more = true;
         Some(Ok(bytes))
     }

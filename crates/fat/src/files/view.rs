@@ -1,28 +1,28 @@
 //! The state of the files, for tables and tests.
 
-use super::error::Unusable;
+use super::error::FatMountError;
 use super::{Files, State};
-use crate::Kind;
+use crate::FatType;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
 use rayos_base::limits::{FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITES_MAX};
-use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
-use rayos_block::region::Region;
+use rayos_block::region::DiskRegion;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FilesState {
     NoDisk,
     Mounting,
-    Mounted(Measured),
-    Failed(Unusable),
+    Mounted(FatStats),
+    Failed(FatMountError),
 }
 
 /// A volume that is mounted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Measured {
-    pub region: Region,
-    pub kind: Kind,
+pub struct FatStats {
+    pub region: DiskRegion,
+    pub kind: FatType,
     pub label: [u8; 11],
     pub cluster_bytes: u32,
     pub clusters: u32,
@@ -35,7 +35,7 @@ pub struct Measured {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FilesView {
     pub state: FilesState,
-    pub works: usize,
+    pub operations: usize,
     /// Sectors that were here when they were wanted, and that were not.
     pub cache_hits: u64,
     pub cache_misses: u64,
@@ -45,10 +45,10 @@ pub struct FilesView {
     pub answers_ignored: u64,
 }
 
-impl Measured {
+impl FatStats {
     pub fn label(&self) -> Text<11> {
         let label = core::str::from_utf8(&self.label).unwrap_or_default();
-        Text::cut_from(label.trim_end())
+        Text::truncated(label.trim_end())
     }
 
     pub fn total_bytes(&self) -> u64 {
@@ -65,32 +65,32 @@ impl Measured {
 }
 
 impl Files {
-    pub fn measured(&self) -> Option<Measured> {
+    pub fn stats(&self) -> Option<FatStats> {
         let State::Mounted(mounted) = &self.state else {
             return None;
         };
         let geometry = &mounted.geometry;
-        Some(Measured {
+        Some(FatStats {
             region: mounted.volume.region,
             kind: geometry.kind,
             label: geometry.label,
             cluster_bytes: geometry.sectors_per_cluster * SECTOR_BYTES as u32,
             clusters: geometry.clusters,
             free: mounted.free,
-            reclaimed: mounted.reclaiming.found.map(|found| found.clusters),
+            reclaimed: mounted.reclaiming.last_result.map(|found| found.clusters),
         })
     }
 
     pub fn view(&self) -> FilesView {
         let counts = &self.counts;
         FilesView {
-            state: match (&self.state, self.measured()) {
+            state: match (&self.state, self.stats()) {
                 (State::Mounting(_), _) => FilesState::Mounting,
                 (State::Failed(reason, _), _) => FilesState::Failed(*reason),
-                (_, Some(measured)) => FilesState::Mounted(measured),
+                (_, Some(stats)) => FilesState::Mounted(stats),
                 (_, None) => FilesState::NoDisk,
             },
-            works: self.works.iter().flatten().count(),
+            operations: self.operations.iter().flatten().count(),
             cache_hits: self.cache.hits,
             cache_misses: self.cache.misses,
             changes: counts.changes,
@@ -102,31 +102,31 @@ impl Files {
     pub fn visit_measurements(&self, visit: &mut Visit<'_>) {
         self.counts.visit(&[], visit);
         let Some((total, free)) = self
-            .measured()
+            .stats()
             .and_then(|it| Some((it.total_bytes(), it.free_bytes()?)))
         else {
             return;
         };
-        let measured = [
+        let stats = [
             (
                 "files_total_bytes",
                 "Size of the file system.",
-                Value::Level(total),
+                Value::Gauge(total),
             ),
             (
                 "files_free_bytes",
                 "Room for more files.",
-                Value::Level(free),
+                Value::Gauge(free),
             ),
         ];
-        hand_out(&[], visit, &measured);
+        emit(&[], visit, &stats);
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let counts = &self.counts;
-        let works = self.works[..FILE_WORKS_MAX].iter().flatten().count();
+        let operations = self.operations[..FILE_WORKS_MAX].iter().flatten().count();
         visit(&usage!(
-            FILE_WORKS_MAX, used: works, high_water: counts.works_high_water,
+            FILE_WORKS_MAX, used: operations, high_water: counts.works_high_water,
             refused: counts.works_refused
         ));
         visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).ring());

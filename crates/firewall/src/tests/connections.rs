@@ -2,21 +2,21 @@
 
 use super::rig::*;
 use crate::flow::{ACK, RST, SYN};
-use crate::{Firewall, Reason, Stage, Verdict};
+use crate::{Firewall, FlowState, Verdict, VerdictReason};
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::Direction::{In, Out};
 use rayos_socket::packet::{PacketFacts, protocol};
 
 /// Decides about a segment of a connection that TCP has.
-fn goes_on(firewall: &mut Firewall, facts: &PacketFacts) -> bool {
+fn passes_connected(firewall: &mut Firewall, facts: &PacketFacts) -> bool {
     firewall.check(at(1_000), facts, || true) == Verdict::Allow
 }
 
 #[test]
-fn a_connection_is_forgotten_after_ten_silent_minutes_and_followed_again() {
-    let mut firewall = offered(80);
+fn a_flow_expires_after_ten_idle_minutes_and_is_recreated() {
+    let mut firewall = with_open_port(80);
     connect_in(&mut firewall, at(0), 1, 5);
-    assert_eq!(firewall.flows().in_stage(Stage::Established), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
     assert_eq!(firewall.next_deadline(), Some(at(600)));
     firewall.step(at(600));
     assert_eq!(
@@ -28,41 +28,41 @@ fn a_connection_is_forgotten_after_ten_silent_minutes_and_followed_again() {
     assert!(passes(&mut firewall, at(700), &data));
     let answer = with_remote(tcp(Out, 5, 80, ACK), 1);
     assert!(passes(&mut firewall, at(700), &answer));
-    assert_eq!(firewall.flows().in_stage(Stage::Established), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
 }
 
 #[test]
-fn a_connection_that_we_opened_goes_on_whoever_speaks_first() {
+fn an_outbound_connection_resumes_from_either_side() {
     for rules in [&[][..], &["deny in any"]] {
         let mut firewall = firewall(1);
         rules.iter().for_each(|rule| add(&mut firewall, rule));
         let (data, own) = (tcp(In, 443, 40_000, ACK), tcp(Out, 443, 40_000, ACK));
         // TCP knows nothing of it: a stranger's invention.
         assert!(!passes(&mut firewall, at(1_000), &data));
-        assert!(!goes_on(&mut firewall, &tcp(In, 443, 40_000, SYN)));
+        assert!(!passes_connected(&mut firewall, &tcp(In, 443, 40_000, SYN)));
         assert_eq!(firewall.flows().used(), 0);
-        assert!(goes_on(&mut firewall, &data));
-        assert_eq!(firewall.flows().in_stage(Stage::Established), 1);
+        assert!(passes_connected(&mut firewall, &data));
+        assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
         firewall.step(at(5_000));
-        assert!(goes_on(&mut firewall, &own));
+        assert!(passes_connected(&mut firewall, &own));
         assert!(passes(&mut firewall, at(1_000), &data));
     }
 }
 
 #[test]
 fn a_listener_that_closed_its_port_leaves_its_connections_alone() {
-    let mut firewall = offered(80);
+    let mut firewall = with_open_port(80);
     connect_in(&mut firewall, at(0), 1, 5);
-    firewall.withdraw(Tenant::KERNEL, protocol::TCP, 80);
+    firewall.close_port(Tenant::KERNEL, protocol::TCP, 80);
     firewall.step(at(1_000));
     let data = with_remote(tcp(In, 5, 80, ACK), 1);
     assert!(!passes(&mut firewall, at(1_000), &data));
-    assert!(goes_on(&mut firewall, &data));
+    assert!(passes_connected(&mut firewall, &data));
 }
 
 #[test]
-fn a_rule_ends_the_flows_that_it_denies_at_once_and_for_good() {
-    let mut firewall = offered(80);
+fn a_deny_rule_ends_matching_flows_immediately() {
+    let mut firewall = with_open_port(80);
     for remote in 1..=3 {
         connect_in(&mut firewall, at(0), remote, 5);
         connect_out(&mut firewall, at(0), 10 + remote, 50_000);
@@ -73,13 +73,13 @@ fn a_rule_ends_the_flows_that_it_denies_at_once_and_for_good() {
     assert_eq!(firewall.flows().counts().ended, 2);
     // What TCP still sends to the host does not open the way back.
     let data = with_remote(tcp(In, 5, 80, ACK), 2);
-    assert!(goes_on(
+    assert!(passes_connected(
         &mut firewall,
         &with_remote(tcp(Out, 5, 80, ACK), 2)
     ));
-    assert!(!goes_on(&mut firewall, &data));
+    assert!(!passes_connected(&mut firewall, &data));
     let out = with_remote(tcp(Out, 80, 50_000, ACK), 11);
-    assert!(!goes_on(&mut firewall, &out));
+    assert!(!passes_connected(&mut firewall, &out));
     assert_eq!(firewall.flows().used(), 4);
     // The others are not touched.
     assert!(passes(
@@ -88,12 +88,12 @@ fn a_rule_ends_the_flows_that_it_denies_at_once_and_for_good() {
         &with_remote(tcp(In, 5, 80, ACK), 3)
     ));
     assert!(firewall.remove(1).is_some());
-    assert!(goes_on(&mut firewall, &data));
+    assert!(passes_connected(&mut firewall, &data));
 }
 
 #[test]
-fn answers_leave_though_nothing_else_may() {
-    let mut firewall = offered(80);
+fn replies_pass_when_outbound_traffic_is_denied() {
+    let mut firewall = with_open_port(80);
     add(&mut firewall, "deny out any");
     connect_in(&mut firewall, at(0), 1, 5);
     assert!(!passes(&mut firewall, at(0), &tcp(Out, 80, 50_000, SYN)));
@@ -104,6 +104,6 @@ fn answers_leave_though_nothing_else_may() {
     assert!(passes(&mut firewall, at(0), &pong));
     assert_eq!(
         firewall.explain(at(0), &udp(Out, 53, 40_000)).reason,
-        Reason::Rule(0)
+        VerdictReason::Rule(0)
     );
 }

@@ -2,10 +2,10 @@
 
 use super::rig::*;
 use crate::flow::{ACK, SYN};
-use crate::{Firewall, Reason, Rule, Tuple, Verdict};
+use crate::{Firewall, Rule, Tuple, Verdict, VerdictReason};
 use rayos_base::prng::Prng;
 use rayos_socket::packet::Direction::{In, Out};
-use rayos_socket::packet::{Direction, PacketFacts, Quoted, protocol};
+use rayos_socket::packet::{Direction, PacketFacts, QuotedPacket, protocol};
 use std::vec::Vec;
 
 fn neighbour(direction: Direction, icmp_type: u8) -> PacketFacts {
@@ -18,7 +18,7 @@ fn neighbour(direction: Direction, icmp_type: u8) -> PacketFacts {
 }
 
 /// From router solicitations to neighbour advertisements, both ways.
-fn has_neighbours(firewall: &mut Firewall) -> bool {
+fn discovery_passes(firewall: &mut Firewall) -> bool {
     let mut types = 133..=136;
     types.all(|icmp_type| {
         passes(firewall, at(0), &neighbour(In, icmp_type))
@@ -29,11 +29,11 @@ fn has_neighbours(firewall: &mut Firewall) -> bool {
 #[test]
 fn neighbours_are_found_unless_a_rule_names_icmpv6() {
     let mut firewall = firewall(1);
-    assert!(has_neighbours(&mut firewall));
+    assert!(discovery_passes(&mut firewall));
     assert!(!passes(&mut firewall, at(0), &neighbour(In, 129)));
     add(&mut firewall, "deny any");
     add(&mut firewall, "deny from fe80::/10");
-    assert!(has_neighbours(&mut firewall));
+    assert!(discovery_passes(&mut firewall));
     // Pings are not needed.
     assert!(!passes(&mut firewall, at(0), &neighbour(In, 128)));
     add(&mut firewall, "deny in icmpv6");
@@ -42,7 +42,7 @@ fn neighbours_are_found_unless_a_rule_names_icmpv6() {
 }
 
 #[test]
-fn a_lease_is_kept_unless_a_rule_names_its_ports() {
+fn dhcp_passes_unless_a_rule_names_its_ports() {
     let mut firewall = firewall(1);
     let (request, answer) = (udp(Out, 67, 68), udp(In, 67, 68));
     assert!(!passes(&mut firewall, at(0), &answer));
@@ -64,18 +64,18 @@ fn a_lease_is_kept_unless_a_rule_names_its_ports() {
     firewall.set_dhcp_client(0, false);
     firewall.set_dhcp_client(1_000, true);
     let reason = firewall.explain(at(200), &answer).reason;
-    assert_eq!(reason, Reason::Rule(0));
+    assert_eq!(reason, VerdictReason::Rule(0));
 }
 
 #[test]
-fn a_path_says_how_much_it_carries_whatever_rules_say() {
+fn path_mtu_errors_pass_despite_deny_rules() {
     let mut firewall = firewall(1);
     add(&mut firewall, "deny in any");
     connect_out(&mut firewall, at(0), 1, 50_000);
     let sent = with_remote(tcp(Out, 80, 50_000, ACK), 1);
     let too_big = |port| PacketFacts {
         source: "203.0.113.1".parse().unwrap(),
-        quoted: Some(Quoted {
+        quoted: Some(QuotedPacket {
             source: sent.source,
             destination: sent.destination,
             protocol: protocol::TCP,
@@ -91,7 +91,7 @@ fn a_path_says_how_much_it_carries_whatever_rules_say() {
 #[test]
 fn the_machine_reaches_itself_unless_a_rule_names_the_loopback() {
     let mut firewall = firewall(1);
-    firewall.set_inside(0, true);
+    firewall.set_loopback(0, true);
     add(&mut firewall, "deny any");
     for direction in [In, Out] {
         assert!(passes(&mut firewall, at(0), &tcp(direction, 5, 80, SYN)));
@@ -112,7 +112,7 @@ fn the_machine_reaches_itself_unless_a_rule_names_the_loopback() {
 }
 
 #[test]
-fn of_the_rules_that_name_icmpv6_the_first_decides_as_a_plain_reading_says() {
+fn the_first_matching_icmpv6_rule_decides_neighbour_discovery() {
     let mut denied = 0;
     for seed in 0..300 {
         let mut prng = Prng::new(seed);

@@ -2,7 +2,7 @@
 
 use super::rig::*;
 use crate::rules::Rules;
-use crate::{Prefix, Rule, Side, Tuple, Verdict};
+use crate::{EndpointMatch, Prefix, Rule, Tuple, Verdict};
 use rayos_base::limits::FIREWALL_RULES_MAX;
 use rayos_base::prng::Prng;
 use rayos_socket::packet::{Direction, PacketFacts};
@@ -11,7 +11,7 @@ use std::vec::Vec;
 /// What the list means, written down without any thought of speed.
 fn naive(rules: &[Rule], facts: &PacketFacts) -> Option<usize> {
     rules.iter().position(|rule| {
-        let prefix_fits = |side: &Side, address: core::net::IpAddr| match side.prefix {
+        let prefix_fits = |side: &EndpointMatch, address: core::net::IpAddr| match side.prefix {
             None => true,
             Some(prefix) => match (prefix.address(), address) {
                 (core::net::IpAddr::V4(own), core::net::IpAddr::V4(other)) => (0..prefix.length())
@@ -25,7 +25,7 @@ fn naive(rules: &[Rule], facts: &PacketFacts) -> Option<usize> {
                 _ => false,
             },
         };
-        let port_fits = |side: &Side, port: u16| match side.ports {
+        let port_fits = |side: &EndpointMatch, port: u16| match side.ports {
             None => true,
             Some(ports) => {
                 [6, 17].contains(&facts.protocol) && (ports.first()..=ports.last()).contains(&port)
@@ -43,7 +43,7 @@ fn naive(rules: &[Rule], facts: &PacketFacts) -> Option<usize> {
 }
 
 #[test]
-fn a_million_packets_meet_the_rule_that_a_plain_reading_of_the_list_finds() {
+fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
     let mut checks = 0;
     let mut decided = [0_u64; 2];
     let mut paths = [0; 3];
@@ -54,16 +54,16 @@ fn a_million_packets_meet_the_rule_that_a_plain_reading_of_the_list_finds() {
         let mut list = Vec::new();
         for _ in 0..count {
             let rule = any_rule(&mut prng);
-            let place = prng.below(list.len() as u64 + 1) as usize;
-            assert_eq!(rules.add(rule, Some(place)), Ok(place));
-            list.insert(place, rule);
+            let index = prng.below(list.len() as u64 + 1) as usize;
+            assert_eq!(rules.add(rule, Some(index)), Ok(index));
+            list.insert(index, rule);
         }
         // Half of the packets come again and again, as those of a flow do.
         let known: Vec<_> = (0..150).map(|_| any_packet(&mut prng)).collect();
         for round in 0..6_200 {
             if round % 1_500 == 1_499 && !list.is_empty() {
-                let place = prng.below(list.len() as u64) as usize;
-                assert_eq!(rules.remove(place).unwrap().rule, list.remove(place));
+                let index = prng.below(list.len() as u64) as usize;
+                assert_eq!(rules.remove(index).unwrap().rule, list.remove(index));
             }
             let facts = match prng.one_in(2) {
                 true => any_of(&mut prng, &known),
@@ -87,7 +87,7 @@ fn a_million_packets_meet_the_rule_that_a_plain_reading_of_the_list_finds() {
 }
 
 #[test]
-fn a_host_is_denied_at_once_only_where_no_earlier_rule_lets_it_in() {
+fn the_deny_list_respects_earlier_allow_rules() {
     let mut firewall = firewall(1);
     add(
         &mut firewall,
@@ -117,12 +117,12 @@ fn a_host_is_denied_at_once_only_where_no_earlier_rule_lets_it_in() {
 }
 
 #[test]
-fn a_full_list_refuses_and_keeps_what_it_has() {
+fn a_full_list_refuses_new_rules_and_stays_intact() {
     let mut firewall = firewall(1);
     for number in 0..FIREWALL_RULES_MAX {
         let source = core::net::Ipv4Addr::from_bits(number as u32).into();
         let rule = Rule {
-            source: Side {
+            source: EndpointMatch {
                 prefix: Some(Prefix::host(source)),
                 ports: None,
             },
@@ -133,12 +133,12 @@ fn a_full_list_refuses_and_keeps_what_it_has() {
     assert!(firewall.add(Rule::any(Verdict::Deny), Some(1)).is_err());
     assert_eq!(firewall.rules().len(), FIREWALL_RULES_MAX);
     let mut facts = crate::workload::last_rule_packet(0);
-    for place in [0, 255, 256, 1000, FIREWALL_RULES_MAX - 1] {
-        facts.source = core::net::Ipv4Addr::from_bits(place as u32).into();
+    for index in [0, 255, 256, 1000, FIREWALL_RULES_MAX - 1] {
+        facts.source = core::net::Ipv4Addr::from_bits(index as u32).into();
         let reason = firewall
             .explain(rayos_base::time::Instant::ZERO, &facts)
             .reason;
-        assert_eq!(reason, crate::Reason::Rule(place));
+        assert_eq!(reason, crate::VerdictReason::Rule(index));
     }
     assert!(firewall.remove(0).is_none());
     assert!(firewall.remove(FIREWALL_RULES_MAX + 1).is_none());

@@ -2,15 +2,15 @@
 
 use super::rig::*;
 use crate::flow::{ACK, FIN, RST, SYN};
-use crate::{Stage, Verdict};
+use crate::{FlowState, Verdict};
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Direction::{In, Out};
-use rayos_socket::packet::{PacketFacts, Quoted, protocol};
+use rayos_socket::packet::{PacketFacts, QuotedPacket, protocol};
 
 #[test]
-fn what_we_ask_is_answered_and_nothing_else_comes_in() {
+fn only_replies_to_outbound_traffic_pass() {
     let mut firewall = firewall(1);
     assert!(!passes(
         &mut firewall,
@@ -42,106 +42,103 @@ fn what_we_ask_is_answered_and_nothing_else_comes_in() {
 }
 
 #[test]
-fn an_answer_to_one_tenant_or_interface_is_none_to_another() {
+fn flows_are_scoped_to_their_tenant_and_interface() {
     let mut firewall = firewall(1);
-    let question = udp(Out, 53, 40_000);
-    assert!(passes(&mut firewall, at(0), &question));
-    let answer = udp(In, 53, 40_000);
+    let query = udp(Out, 53, 40_000);
+    assert!(passes(&mut firewall, at(0), &query));
+    let reply = udp(In, 53, 40_000);
     let tenant = Tenant::new(2).unwrap();
     assert!(!passes(
         &mut firewall,
         at(0),
-        &PacketFacts { tenant, ..answer }
+        &PacketFacts { tenant, ..reply }
     ));
     let interface = 1;
     assert!(!passes(
         &mut firewall,
         at(0),
-        &PacketFacts {
-            interface,
-            ..answer
-        }
+        &PacketFacts { interface, ..reply }
     ));
-    assert!(passes(&mut firewall, at(0), &answer));
+    assert!(passes(&mut firewall, at(0), &reply));
 }
 
 #[test]
-fn a_port_is_open_as_long_as_somebody_listens() {
+fn a_port_is_open_while_it_has_a_listener() {
     let mut firewall = firewall(1);
     let syn = tcp(In, 5, 80, SYN);
     let tenant = Tenant::KERNEL;
     assert!(!passes(&mut firewall, at(0), &syn));
-    firewall.offer(tenant, protocol::TCP, 80).unwrap();
-    firewall.offer(tenant, protocol::TCP, 80).unwrap();
-    firewall.withdraw(tenant, protocol::TCP, 80);
+    firewall.open_port(tenant, protocol::TCP, 80).unwrap();
+    firewall.open_port(tenant, protocol::TCP, 80).unwrap();
+    firewall.close_port(tenant, protocol::TCP, 80);
     assert!(passes(&mut firewall, at(0), &syn));
     assert!(!passes(&mut firewall, at(0), &udp(In, 5, 80)));
-    let stranger = Tenant::new(1).unwrap();
+    let other_tenant = Tenant::new(1).unwrap();
     assert!(!passes(
         &mut firewall,
         at(0),
         &PacketFacts {
-            tenant: stranger,
+            tenant: other_tenant,
             ..syn
         }
     ));
     assert!(passes(&mut firewall, at(0), &tcp(Out, 5, 80, ACK)));
-    firewall.withdraw(tenant, protocol::TCP, 80);
-    firewall.withdraw(tenant, protocol::TCP, 80);
+    firewall.close_port(tenant, protocol::TCP, 80);
+    firewall.close_port(tenant, protocol::TCP, 80);
     // The connection that began before goes on, a new one does not begin.
     assert!(passes(&mut firewall, at(0), &tcp(In, 5, 80, ACK)));
     assert!(!passes(&mut firewall, at(0), &tcp(In, 6, 80, SYN)));
 }
 
 #[test]
-fn an_end_from_both_sides_or_a_reset_closes_and_a_new_handshake_opens_again() {
+fn two_fins_or_a_reset_close_a_flow_and_a_syn_reopens_it() {
     let mut firewall = firewall(1);
     connect_out(&mut firewall, at(0), 1, 50_000);
     let packet = |direction, flags| with_remote(tcp(direction, 80, 50_000, flags), 1);
     assert!(passes(&mut firewall, at(1), &packet(Out, FIN | ACK)));
-    assert_eq!(firewall.flows().in_stage(Stage::HalfClosed), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::HalfClosed), 1);
     assert!(passes(&mut firewall, at(2), &packet(In, ACK)));
     assert!(passes(&mut firewall, at(2), &packet(In, FIN | ACK)));
-    assert_eq!(firewall.flows().in_stage(Stage::Closing), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Closing), 1);
     // The last acknowledgement may be asked for again.
     assert!(passes(&mut firewall, at(30), &packet(In, FIN | ACK)));
     assert!(passes(&mut firewall, at(40), &packet(Out, SYN)));
-    assert_eq!(firewall.flows().in_stage(Stage::Opening), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Opening), 1);
     assert!(passes(&mut firewall, at(41), &packet(In, RST | ACK)));
-    assert_eq!(firewall.flows().in_stage(Stage::Closing), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Closing), 1);
     assert!(!passes(&mut firewall, at(41), &packet(In, SYN)));
 }
 
 #[test]
-fn a_reset_that_we_do_not_believe_ends_nothing() {
+fn a_reset_that_tcp_rejects_does_not_close_the_flow() {
     let mut firewall = firewall(1);
     connect_out(&mut firewall, at(0), 1, 50_000);
     let packet = |direction, flags| with_remote(tcp(direction, 80, 50_000, flags), 1);
     assert!(passes(&mut firewall, at(1), &packet(In, RST)));
-    assert_eq!(firewall.flows().in_stage(Stage::Closing), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Closing), 1);
     assert!(passes(&mut firewall, at(1), &packet(Out, ACK)));
-    assert_eq!(firewall.flows().in_stage(Stage::Established), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Established), 1);
 }
 
 #[test]
-fn a_conversation_over_udp_lives_longer_than_a_question() {
+fn a_udp_stream_outlives_a_query() {
     let mut firewall = firewall(1);
     assert!(passes(&mut firewall, at(0), &udp(Out, 53, 40_000)));
     assert!(passes(&mut firewall, at(1), &udp(In, 53, 40_000)));
-    assert_eq!(firewall.flows().in_stage(Stage::Query), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Query), 1);
     assert!(passes(&mut firewall, at(3), &udp(Out, 53, 40_000)));
-    assert_eq!(firewall.flows().in_stage(Stage::Stream), 1);
+    assert_eq!(firewall.flows().count_in_state(FlowState::Stream), 1);
     assert!(passes(&mut firewall, at(182), &udp(In, 53, 40_000)));
     assert!(!passes(&mut firewall, at(182 + 180), &udp(In, 53, 40_000)));
 }
 
 #[test]
-fn an_error_about_a_packet_of_ours_passes_and_an_invented_one_does_not() {
+fn related_icmp_errors_pass_and_forged_ones_do_not() {
     let mut firewall = firewall(1);
     assert!(passes(&mut firewall, at(0), &udp(Out, 53, 40_000)));
-    let quoted = |local| Quoted {
-        source: OURS,
-        destination: THEIRS,
+    let quoted = |local| QuotedPacket {
+        source: LOCAL,
+        destination: REMOTE,
         protocol: protocol::UDP,
         source_port: local,
         destination_port: 53,
@@ -173,7 +170,7 @@ fn a_thousand_pings_a_second_are_answered_and_no_more() {
 }
 
 #[test]
-fn a_flow_that_lived_by_a_rule_ends_with_it_and_counts_for_it() {
+fn a_flow_counts_towards_its_rule_and_ends_with_it() {
     let mut firewall = firewall(1);
     add(&mut firewall, "allow in tcp from any to any port 22");
     assert!(passes(&mut firewall, at(0), &tcp(In, 5, 22, SYN)));
@@ -189,7 +186,7 @@ fn a_flow_that_lived_by_a_rule_ends_with_it_and_counts_for_it() {
 }
 
 #[test]
-fn answers_to_what_is_rejected_are_few() {
+fn rejections_are_rate_limited() {
     let mut firewall = firewall(1);
     add(&mut firewall, "reject in tcp from any to any port 23");
     let verdicts = (0..1_000).map(|port| check(&mut firewall, at(0), &tcp(In, port, 23, SYN)));
@@ -197,12 +194,12 @@ fn answers_to_what_is_rejected_are_few() {
         .filter(|verdict| *verdict == Verdict::Reject)
         .count();
     assert_eq!(rejected, 20);
-    assert_eq!(firewall.counts().rejects_silenced, 980);
+    assert_eq!(firewall.counts().rejects_suppressed, 980);
     assert_eq!(firewall.rules()[0].hits.packets, 1_000);
 }
 
 #[test]
-fn noise_never_breaks_the_tables() {
+fn random_traffic_keeps_the_tables_consistent() {
     for seed in 0..6 {
         let mut prng = Prng::new(seed);
         let mut firewall = firewall(seed);
@@ -221,7 +218,7 @@ fn noise_never_breaks_the_tables() {
             }
             let mut facts = any_packet(&mut prng);
             facts.source_port = prng.below(300) as u16;
-            let quoted = Quoted {
+            let quoted = QuotedPacket {
                 source: facts.destination,
                 destination: facts.source,
                 protocol: facts.protocol,
@@ -240,11 +237,11 @@ fn noise_never_breaks_the_tables() {
                 );
             }
             let flows = firewall.flows().used();
-            let staged: usize = Stage::ALL
-                .map(|stage| firewall.flows().in_stage(stage))
+            let by_state: usize = FlowState::ALL
+                .map(|state| firewall.flows().count_in_state(state))
                 .iter()
                 .sum();
-            assert!(step % 100 != 0 || flows == staged);
+            assert!(step % 100 != 0 || flows == by_state);
         }
         let counts = firewall.counts();
         let decided: u64 = counts.by_reason.iter().map(|hits| hits.packets).sum();

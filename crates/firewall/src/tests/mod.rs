@@ -2,9 +2,9 @@
 
 mod connections;
 mod essentials;
+mod eviction;
 mod first_match;
 mod flows;
+mod parser;
 mod rig;
-mod room;
 mod speed;
-mod words;

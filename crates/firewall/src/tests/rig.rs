@@ -1,16 +1,16 @@
 //! Packets and rules to test with.
 
 use crate::flow::{ACK, SYN};
-use crate::words::parse_rule;
-use crate::{Firewall, PortRange, Prefix, Rule, Side, Verdict};
+use crate::parser::parse_rule;
+use crate::{EndpointMatch, Firewall, PortRange, Prefix, Rule, Verdict};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::{Direction, PacketFacts, protocol};
 
-pub const OURS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
-pub const THEIRS: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
+pub const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 15));
+pub const REMOTE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
 /// The firewall of the smallest machine, which follows `FLOWS` flows.
 pub fn firewall(seed: u64) -> Firewall {
@@ -49,8 +49,8 @@ pub fn icmp(direction: Direction, icmp_type: u8, identifier: u16) -> PacketFacts
 
 pub fn packet(direction: Direction, protocol: u8, remote: u16, local: u16) -> PacketFacts {
     let (source, destination) = match direction {
-        Direction::In => ((THEIRS, remote), (OURS, local)),
-        Direction::Out => ((OURS, local), (THEIRS, remote)),
+        Direction::In => ((REMOTE, remote), (LOCAL, local)),
+        Direction::Out => ((LOCAL, local), (REMOTE, remote)),
     };
     PacketFacts {
         direction,
@@ -84,17 +84,17 @@ pub fn with_remote(facts: PacketFacts, number: u32) -> PacketFacts {
 }
 
 pub fn add(firewall: &mut Firewall, line: &str) {
-    let words: std::vec::Vec<_> = line.split_whitespace().collect();
-    let new = parse_rule(&words).unwrap_or_else(|error| panic!("{line}: {error}"));
+    let args: std::vec::Vec<_> = line.split_whitespace().collect();
+    let new = parse_rule(&args).unwrap_or_else(|error| panic!("{line}: {error}"));
     firewall.add(new.rule, new.number).unwrap();
 }
 
 /// Addresses, ports and the rest come from few values, so that rules and packets meet.
 pub fn any_rule(prng: &mut Prng) -> Rule {
-    let is_version_6 = prng.one_in(3);
+    let is_ipv6 = prng.one_in(3);
     // A fifth are rules for all packets of one host, as on a deny list.
     let is_host_rule = prng.one_in(5);
-    let source = any_side(prng, is_version_6, is_host_rule);
+    let source = any_side(prng, is_ipv6, is_host_rule);
     if is_host_rule {
         return Rule {
             source,
@@ -113,15 +113,15 @@ pub fn any_rule(prng: &mut Prng) -> Rule {
             &[None, Some(6), Some(17), Some(1), Some(58), Some(200)],
         ),
         source,
-        destination: any_side(prng, is_version_6, false),
+        destination: any_side(prng, is_ipv6, false),
         tenant: any_of(prng, &[None, None, Tenant::new(0), Tenant::new(3)]),
         interface: any_of(prng, &[None, None, None, Some(0), Some(2), Some(18)]),
     }
 }
 
-fn any_side(prng: &mut Prng, is_version_6: bool, is_host: bool) -> Side {
-    let address = any_address(prng, is_version_6);
-    let lengths: &[u8] = match is_version_6 {
+fn any_side(prng: &mut Prng, is_ipv6: bool, is_host: bool) -> EndpointMatch {
+    let address = any_address(prng, is_ipv6);
+    let lengths: &[u8] = match is_ipv6 {
         true => &[0, 1, 64, 96, 120, 127, 128],
         false => &[0, 1, 8, 16, 24, 30, 31, 32],
     };
@@ -132,13 +132,13 @@ fn any_side(prng: &mut Prng, is_version_6: bool, is_host: bool) -> Side {
     let first = any_port(prng);
     let ports = PortRange::new(first, first.saturating_add(prng.below(4) as u16));
     let has_ports = !is_host && prng.one_in(3);
-    Side {
-        prefix: Prefix::around(address, length).filter(|_| is_host || !prng.one_in(4)),
+    EndpointMatch {
+        prefix: Prefix::containing(address, length).filter(|_| is_host || !prng.one_in(4)),
         ports: ports.filter(|_| has_ports),
     }
 }
 
-fn any_address(prng: &mut Prng, is_version_6: bool) -> IpAddr {
+fn any_address(prng: &mut Prng, is_ipv6: bool) -> IpAddr {
     let low = any_of(
         prng,
         &[
@@ -153,7 +153,7 @@ fn any_address(prng: &mut Prng, is_version_6: bool) -> IpAddr {
         ],
     );
     let low = low + prng.below(4) as u32;
-    match is_version_6 {
+    match is_ipv6 {
         // The first of these is what an IPv4 address would look like in 128 bits.
         true => {
             let high: u128 = any_of(prng, &[0, 0xfd00 << 112, 0xfe80 << 112]);
@@ -168,13 +168,13 @@ fn any_port(prng: &mut Prng) -> u16 {
 }
 
 pub fn any_packet(prng: &mut Prng) -> PacketFacts {
-    let is_version_6 = prng.one_in(3);
+    let is_ipv6 = prng.one_in(3);
     PacketFacts {
         direction: any_of(prng, &[Direction::In, Direction::Out]),
         interface: any_of(prng, &[0, 1, 2, 18]),
         tenant: any_of(prng, &[Tenant::KERNEL, Tenant::new(3).unwrap()]),
-        source: any_address(prng, is_version_6),
-        destination: any_address(prng, is_version_6),
+        source: any_address(prng, is_ipv6),
+        destination: any_address(prng, is_ipv6),
         protocol: any_of(prng, &[6, 17, 1, 58, 200]),
         source_port: any_port(prng) ^ prng.below(4) as u16,
         destination_port: any_port(prng) ^ prng.below(4) as u16,
@@ -194,9 +194,11 @@ pub fn passes(firewall: &mut Firewall, now: Instant, facts: &PacketFacts) -> boo
 }
 
 /// A firewall behind which somebody listens on that TCP port.
-pub fn offered(port: u16) -> Firewall {
+pub fn with_open_port(port: u16) -> Firewall {
     let mut firewall = firewall(9);
-    firewall.offer(Tenant::KERNEL, protocol::TCP, port).unwrap();
+    firewall
+        .open_port(Tenant::KERNEL, protocol::TCP, port)
+        .unwrap();
     firewall
 }
 

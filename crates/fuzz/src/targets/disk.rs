@@ -3,16 +3,16 @@
 use crate::{Harness, accepted, messages, padded};
 use rayos_base::crc32::crc32;
 use rayos_base::crc32c::crc32c;
-use rayos_fat::{Geometry, Sector, Sectors, Stage, Stamp, Stop};
+use rayos_fat::{CommitStage, FatAbort, FatGeometry, FatTimestamp, Sector, Sectors};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::persist::log;
 use rayos_kernel::security::audit;
-use rayos_kernel::update::package::Package;
+use rayos_kernel::update::package::UpdatePackage;
 use rayos_kernel::update::state::BootState;
 use rayos_partition::gpt;
-use rayos_volumes::pointer::Pointer;
+use rayos_volumes::pointer::BlockPointer;
 use rayos_volumes::{BLOCK_BYTES, directory, page, row};
-use rayos_wal::header::Header;
+use rayos_wal::header::BatchHeader;
 use rayos_wal::superblock::Superblock;
 use std::collections::BTreeMap;
 
@@ -24,12 +24,14 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(Superblock::parse(&with_checksum(it)))
     }),
     ("log-batch", log_batch),
-    ("log-message", |it| accepted(log::Message::parse(it))),
+    ("log-message", |it| {
+        accepted(log::PersistedMessage::parse(it))
+    }),
     ("audit-record", |it| {
-        accepted(audit::kept::Record::parse(it))
+        accepted(audit::stored::TrailRecord::parse(it))
     }),
     ("volume-rows", |it| {
-        accepted(row::Record::parse(it, &mut |_, _| Ok(())))
+        accepted(row::JournalRecord::parse(it, &mut |_, _| Ok(())))
     }),
     ("volume-page", volume_page),
     ("volume-directory", |it| {
@@ -59,29 +61,32 @@ impl Disk {
 }
 
 impl Sectors for Disk {
-    fn stamp(&self) -> Stamp {
-        Stamp { date: 0, time: 0 }
+    fn timestamp(&self) -> FatTimestamp {
+        FatTimestamp { date: 0, time: 0 }
     }
 
-    fn read(&mut self, sector: u64) -> Result<&Sector, Stop> {
+    fn read(&mut self, sector: u64) -> Result<&Sector, FatAbort> {
         assert!(sector < SECTORS, "read outside of the partition");
         Ok(self.get(sector))
     }
 
-    fn change(&mut self, sector: u64, _: Stage) -> Result<&mut Sector, Stop> {
+    fn modify(&mut self, sector: u64, _: CommitStage) -> Result<&mut Sector, FatAbort> {
         panic!("reading changed sector {sector}")
     }
 
-    fn replace(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop> {
-        self.change(sector, stage)
+    fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort> {
+        self.modify(sector, stage)
     }
 }
 
 /// Lists directories and reads the start of each file. Accepted if a file has data.
 fn file_system(input: &[u8]) -> Option<()> {
     let disk = &mut Disk::new(input);
-    let geometry = &Geometry::parse(disk.get(0), SECTORS).ok()?;
-    let (mut walks, mut has_data) = (vec![rayos_fat::Walk::new(geometry.root_cluster())], false);
+    let geometry = &FatGeometry::parse(disk.get(0), SECTORS).ok()?;
+    let (mut walks, mut has_data) = (
+        vec![rayos_fat::DirectoryWalk::new(geometry.root_cluster())],
+        false,
+    );
     // Directories may contain themselves.
     for _ in 0..64 {
         let Some(walk) = walks.last_mut() else { break };
@@ -91,10 +96,10 @@ fn file_system(input: &[u8]) -> Option<()> {
         };
         std::hint::black_box(item.name.to_string());
         if item.is_directory {
-            walks.push(rayos_fat::Walk::new(item.first));
+            walks.push(rayos_fat::DirectoryWalk::new(item.first));
             continue;
         }
-        let mut reading = rayos_fat::Reading::new(item.first, item.size);
+        let mut reading = rayos_fat::FatReader::new(item.first, item.size);
         for _ in 0..16 {
             if !reading.is_done() {
                 reading
@@ -117,11 +122,13 @@ fn partition_table(input: &[u8]) -> Option<()> {
     let (header, entries) = input.split_at_checked(92)?;
     let mut sector = padded(header);
     sector[16..20].copy_from_slice(&crc32(header).to_le_bytes());
-    let mut header = gpt::Header::parse(&sector, 1, SECTORS).ok()?;
+    let mut header = gpt::GptHeader::parse(&sector, 1, SECTORS).ok()?;
     let mut entries = entries.to_vec();
     entries.resize(header.entries_bytes(), 0);
     header.entries_crc = crc32(&entries);
-    let partitions = gpt::Table::parse(&header, &entries).ok()?.partitions;
+    let partitions = gpt::PartitionTable::parse(&header, &entries)
+        .ok()?
+        .partitions;
     assert!(partitions.iter().all(|it| it.first + it.sectors <= SECTORS));
     accepted(partitions)
 }
@@ -133,13 +140,13 @@ fn with_checksum(bytes: &[u8]) -> Vec<u8> {
 fn log_batch(input: &[u8]) -> Option<()> {
     let (header, records) = input.split_at_checked(72)?;
     let batch = [&with_checksum(header), records].concat();
-    Header::parse(&batch)?.records(&batch, |_, _| {}).ok()
+    BatchHeader::parse(&batch)?.records(&batch, |_, _| {}).ok()
 }
 
 fn volume_page(input: &[u8]) -> Option<()> {
-    let (mut bytes, root) = (padded::<BLOCK_BYTES>(input), page::Place::root(1));
+    let (mut bytes, root) = (padded::<BLOCK_BYTES>(input), page::PagePosition::root(1));
     page::set_header(&mut bytes, root, 9);
-    let pointer = Pointer {
+    let pointer = BlockPointer {
         block: 1,
         crc: crc32c(&bytes),
         birth: 9,
@@ -150,7 +157,7 @@ fn volume_page(input: &[u8]) -> Option<()> {
 /// The header of an update package, and the sector that says which kernel to boot.
 fn update(input: &[u8]) -> Option<()> {
     assert!(
-        Package::open(&padded(input), &[1; 32]).is_err(),
+        UpdatePackage::open(&padded(input), &[1; 32]).is_err(),
         "forged signature"
     );
     accepted(BootState::parse(&[0; 92], &padded::<512>(input)))

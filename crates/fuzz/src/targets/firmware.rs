@@ -6,7 +6,7 @@ mod pci;
 use crate::{Harness, accepted, messages};
 use rayos_drivers::acpi::Acpi;
 use rayos_drivers::usb::descriptors::parse_interfaces;
-use rayos_drivers::virtio::queue::{Piece, Queue};
+use rayos_drivers::virtio::queue::{DmaRegion, Virtqueue};
 use rayos_kernel::boot::{firmware_log, hand_over::HandOver, pvh};
 use rayos_tpm::codec::{attest, capability, key, nv, packet, pcr, session};
 
@@ -44,15 +44,15 @@ fn acpi(input: &[u8]) -> Option<()> {
 }
 
 fn tpm_response(input: &[u8]) -> Option<()> {
-    let response = packet::Response::new_checked(input).ok()?;
+    let response = packet::ResponsePacket::new_checked(input).ok()?;
     accepted(response.parts(0).or(response.parts(1)))
 }
 
 fn tpm_parameters(input: &[u8]) -> Option<()> {
     accepted(attest::Quoted::parse(input))
         .or(accepted(attest::Attest::parse(input)))
-        .or(accepted(capability::Identity::parse(input)))
-        .or(accepted(capability::Banks::parse(input)))
+        .or(accepted(capability::TpmIdentity::parse(input)))
+        .or(accepted(capability::ActiveBanks::parse(input)))
         .or(accepted(key::QuoteKey::parse(Some(0x8000_0000), input)))
         .or(accepted(nv::parse_public(input)))
         .or(accepted(pcr::PcrValues::parse(input)))
@@ -62,9 +62,9 @@ fn tpm_parameters(input: &[u8]) -> Option<()> {
 /// Each message is the used ring after the driver has filled the queue. Accepted if a request was completed.
 fn used_ring(input: &[u8]) -> Option<()> {
     let (has_event_index, input) = input.split_first()?;
-    let mut queue = Queue::new(0, 8, has_event_index & 1 != 0).ok()?;
-    let ring = (queue.places().used - queue.places().descriptors) as usize;
-    let pieces = [Piece {
+    let mut queue = Virtqueue::new(0, 8, has_event_index & 1 != 0).ok()?;
+    let ring = (queue.layout().used - queue.layout().descriptors) as usize;
+    let pieces = [DmaRegion {
         device_address: 0,
         bytes: 16,
     }; 2];
@@ -82,7 +82,7 @@ fn used_ring(input: &[u8]) -> Option<()> {
         queue
             .memory()
             .write_bytes(ring, &crate::padded::<70>(message));
-        queue.want_interrupt_after(2).ok()?;
+        queue.enable_interrupt_after(2).ok()?;
         while let Some(used) = queue.pop().ok()? {
             assert!(Some(used.bytes) <= offered[used.token as usize].take());
         }
@@ -93,7 +93,7 @@ fn used_ring(input: &[u8]) -> Option<()> {
 /// The RAM disk of the UEFI stage, or PVH's memory: message N is at address N, starting with the start info at 0.
 fn boot_loader(input: &[u8]) -> Option<()> {
     let at = |address: u64| messages(input).nth(address as usize);
-    let reader = pvh::Reader {
+    let reader = pvh::PhysicalReader {
         bytes: &|address, length| at(address)?.get(..length),
         text: &|address, length| crate::text(at(address)?.chunks(length).next()?),
     };

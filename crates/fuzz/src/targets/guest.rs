@@ -3,19 +3,19 @@
 use crate::{Harness, accepted, messages, padded};
 use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_base::time::Instant;
-use rayos_base::virtual_processor::State;
+use rayos_base::virtual_processor::VcpuState;
 use rayos_kernel::workloads::vm::apic::Apic;
-use rayos_kernel::workloads::vm::devices::Devices;
-use rayos_kernel::workloads::vm::devices::disk::Disk;
-use rayos_kernel::workloads::vm::devices::gpu::Gpu;
-use rayos_kernel::workloads::vm::devices::virtio::Transport;
+use rayos_kernel::workloads::vm::devices::VmDevices;
+use rayos_kernel::workloads::vm::devices::disk::GuestDisk;
+use rayos_kernel::workloads::vm::devices::gpu::GuestGpu;
+use rayos_kernel::workloads::vm::devices::virtio::GuestTransport;
 use rayos_kernel::workloads::vm::io_apic::IoApic;
-use rayos_kernel::workloads::vm::records::{Outline, Records};
-use rayos_kernel::workloads::vm::serial::Serial;
-use rayos_kernel::workloads::vm::settings::Settings;
+use rayos_kernel::workloads::vm::records::{VmManifest, VmRecordBuffer};
+use rayos_kernel::workloads::vm::serial::GuestUart;
+use rayos_kernel::workloads::vm::settings::VmSettings;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{BLOCK_BYTES, VolumeId, VolumeOperation};
-use rayos_wasi::{Arguments, Guest, IMPORTS, Start, World};
+use rayos_wasi::{IMPORTS, LinearMemory, WasiArguments, WasiConfig, WasiContext};
 use std::hint::black_box;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -29,7 +29,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 
 /// The first message is the program's memory. The others are the index of a function, and its arguments.
 fn wasi(input: &[u8]) -> Option<()> {
-    let mut world = World::new(Start {
+    let mut world = WasiContext::new(WasiConfig {
         arguments: vec!["fuzz".into()],
         environment: vec!["A=1".into()],
         ports: 1,
@@ -49,8 +49,8 @@ fn wasi(input: &[u8]) -> Option<()> {
             let width = bytes.len().min(if kind == 'I' { 8 } else { 4 });
             u64::from_le_bytes(padded(bytes.split_off(..width).unwrap_or_default()))
         });
-        let arguments = Arguments::new(values);
-        outcome = (import.function)(&mut world, &mut Guest(&mut memory), &arguments).ok();
+        let arguments = WasiArguments::new(values);
+        outcome = (import.function)(&mut world, &mut LinearMemory(&mut memory), &arguments).ok();
     }
     accepted(outcome)
 }
@@ -68,7 +68,7 @@ fn writes<'a>(messages: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = 
 
 /// The first message is the guest's memory. Accepted if its network card has sent a frame.
 fn virtio(input: &[u8]) -> Option<()> {
-    let mut devices = Devices::new(&Settings::parse("vm", &["kernel=k", "net=eth0"]).ok()?);
+    let mut devices = VmDevices::new(&VmSettings::parse("vm", &["kernel=k", "net=eth0"]).ok()?);
     let (mut messages, mut memory) = (messages(input), GuestMemory::new(2 << 20).ok()?);
     memory.write(0, messages.next()?)?;
     let mut has_sent = false;
@@ -85,12 +85,12 @@ fn virtio(input: &[u8]) -> Option<()> {
 
 /// The input is the guest's memory, with the available ring at 0 and 8 descriptors at 0x20.
 fn vm_disk(input: &[u8]) -> Option<()> {
-    let (mut transport, mut memory) = (Transport::default(), GuestMemory::new(2 << 20).ok()?);
+    let (mut transport, mut memory) = (GuestTransport::default(), GuestMemory::new(2 << 20).ok()?);
     memory.write(0, input)?;
     for (register, value) in [(0x38, 8), (0x80, 0x20), (0xa0, 0x1000), (0x44, 1)] {
         transport.write(register, value);
     }
-    let disk = Disk::new((VolumeId { slot: 0, id: 0 }, 64));
+    let disk = GuestDisk::new((VolumeId { slot: 0, id: 0 }, 64));
     let mut buffer = vec![0; VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES];
     for _ in 0..8 {
         let Some(message) = transport.take(0, &memory) else {
@@ -102,16 +102,16 @@ fn vm_disk(input: &[u8]) -> Option<()> {
             VolumeOperation::Read => assert_eq!(message.write(&mut memory, 0, data), data.len()),
             _ => message.read_into(&memory, 16, data),
         }
-        let room = message.room();
+        let room = message.writable_bytes();
         assert_eq!(message.write(&mut memory, room - 1, &[0]), 1);
-        transport.give_back(0, &mut memory, &[(message, room)]);
+        transport.add_used(0, &mut memory, &[(message, room)]);
     }
     (transport.counts.requests > 0).then_some(())
 }
 
 /// A message is the type of a command, and what follows its header. Accepted if a line was painted.
 fn vm_gpu(input: &[u8]) -> Option<()> {
-    let (mut gpu, memory) = (Gpu::new((64, 8)), GuestMemory::new(2 << 20).ok()?);
+    let (mut gpu, memory) = (GuestGpu::new((64, 8)), GuestMemory::new(2 << 20).ok()?);
     let mut painted = None;
     for message in messages(input).take(64) {
         let words: Vec<_> = message
@@ -121,7 +121,7 @@ fn vm_gpu(input: &[u8]) -> Option<()> {
             .collect();
         let (command, arguments) = words.split_first()?;
         accepted(gpu.execute(*command, arguments));
-        for line in std::mem::take(&mut gpu.changed) {
+        for line in std::mem::take(&mut gpu.dirty_lines) {
             assert!(line < gpu.size.1);
             painted = painted.or(gpu.read_line(&memory, line, &mut [0; 256]));
         }
@@ -132,8 +132,8 @@ fn vm_gpu(input: &[u8]) -> Option<()> {
 /// Accepted if an interrupt was raised.
 fn chips(input: &[u8]) -> Option<()> {
     let (mut apic, mut io_apic, mut serial) =
-        (Apic::default(), IoApic::default(), Serial::default());
-    let mut state = State::default();
+        (Apic::default(), IoApic::default(), GuestUart::default());
+    let mut state = VcpuState::default();
     for (register, value) in writes(messages(input)) {
         apic.write(register.into(), value);
         io_apic.write(register.into(), value as u32);
@@ -146,18 +146,18 @@ fn chips(input: &[u8]) -> Option<()> {
         if let Some(signal) = io_apic.signal(4) {
             apic.receive(signal);
         }
-        apic.pass_time(value);
+        apic.update_timer(value);
         apic.deliver(&mut state);
     }
-    (state.event.is_some() || state.wants_opening).then_some(())
+    (state.event.is_some() || state.wants_interrupt_window).then_some(())
 }
 
 fn saved_vm(input: &[u8]) -> Option<()> {
-    let (mut records, mut has_record) = (Records::default(), false);
+    let (mut records, mut has_record) = (VmRecordBuffer::default(), false);
     for message in messages(input) {
         records.add(message);
         while let Some((_, number, bytes)) = records.take().ok()? {
-            accepted(Outline::parse(number, bytes));
+            accepted(VmManifest::parse(number, bytes));
             has_record = true;
         }
     }

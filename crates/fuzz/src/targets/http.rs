@@ -1,29 +1,29 @@
 //! HTTP/1 as the API, the client, the mesh, S3 and request handlers read it.
 
 use crate::{Harness, accepted, messages, text};
-use rayos_base::span::Context;
-use rayos_http::{Chunked, Url, client, find_end, parse_head, websocket};
+use rayos_base::span::TraceContext;
+use rayos_http::{ChunkedDecoder, Url, client, find_end, parse_head, websocket};
 use rayos_kernel::api::line;
 use rayos_kernel::workloads::containers::handler::cgi;
 use rayos_objects::s3;
-use rayos_proxy::gateway::message::{Request, Response};
+use rayos_proxy::gateway::message::{MeshRequest, MeshResponse};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("request", request),
-    ("response", |it| accepted(client::answer::parse(it).ok()?)),
+    ("response", |it| accepted(client::response::parse(it).ok()?)),
     ("chunked", chunked),
     ("websocket", |it| {
-        accepted(websocket::Frame::parse(it, 1024).ok()?)
+        accepted(websocket::WebSocketFrame::parse(it, 1024).ok()?)
     }),
     ("mesh-request", mesh_request),
     ("mesh-response", mesh_response),
     ("s3-request", s3_request),
     ("s3-xml", s3_xml),
     ("cgi", |it| {
-        accepted(cgi::response(it, cgi::Delivery::default(), ""))
+        accepted(cgi::response(it, cgi::ResponseOptions::default(), ""))
     }),
     ("url", |it| accepted(Url::parse(text(it)?))),
-    ("traceparent", |it| accepted(Context::parse(it))),
+    ("traceparent", |it| accepted(TraceContext::parse(it))),
 ];
 
 fn request(input: &[u8]) -> Option<()> {
@@ -36,7 +36,7 @@ fn request(input: &[u8]) -> Option<()> {
 /// The result must not depend on how TCP splits the body.
 fn chunked(input: &[u8]) -> Option<()> {
     let decode = |piece_bytes: usize| {
-        let (mut decoder, mut rest, mut data) = (Chunked::default(), input, Vec::new());
+        let (mut decoder, mut rest, mut data) = (ChunkedDecoder::default(), input, Vec::new());
         while !decoder.is_done() && !rest.is_empty() {
             let (framing, length) = decoder.next(&rest[..rest.len().min(piece_bytes)]).ok()?;
             data.extend_from_slice(&rest[framing..][..length]);
@@ -50,7 +50,7 @@ fn chunked(input: &[u8]) -> Option<()> {
 }
 
 fn mesh_request(input: &[u8]) -> Option<()> {
-    let (mut request, mut head) = (Request::parse(input).ok()??, Vec::new());
+    let (mut request, mut head) = (MeshRequest::parse(input).ok()??, Vec::new());
     accepted(request.cookie("id"));
     request.write([10, 0, 0, 2].into(), &mut head);
     assert_crlf(&head);
@@ -58,7 +58,7 @@ fn mesh_request(input: &[u8]) -> Option<()> {
 }
 
 fn mesh_response(input: &[u8]) -> Option<()> {
-    let (mut response, mut head) = (Response::parse(input, false).ok()??, Vec::new());
+    let (mut response, mut head) = (MeshResponse::parse(input, false).ok()??, Vec::new());
     response.write("", &mut head);
     assert_crlf(&head);
     messages(&input[response.length..]).try_for_each(|it| accepted(response.body.advance(it)))
@@ -72,10 +72,10 @@ fn assert_crlf(head: &[u8]) {
 
 fn s3_request(input: &[u8]) -> Option<()> {
     const START_OF_2027: u64 = 1_798_761_600;
-    let request = s3::request::Request::parse(input).ok()?;
-    std::hint::black_box((request.kept_headers(), request.limit("max-keys")));
+    let request = s3::request::S3Request::parse(input).ok()?;
+    std::hint::black_box((request.stored_headers(), request.limit("max-keys")));
     accepted(request.matches("if-match", Some("tag")));
-    let signed = s3::signature::Signed::of(&request, START_OF_2027).ok()?;
+    let signed = s3::signature::SigV4::of(&request, START_OF_2027).ok()?;
     assert!(
         signed.check(&request, "secret").is_err(),
         "forged signature"

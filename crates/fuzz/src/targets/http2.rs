@@ -42,7 +42,7 @@ impl Application {
             }
             let state = streams.state(*id);
             let is_done =
-                state == StreamState::Gone || (state == StreamState::Ended && unsent.is_empty());
+                state == StreamState::Closed || (state == StreamState::Ended && unsent.is_empty());
             if is_done {
                 streams.release(*id);
             } else if state != StreamState::Connecting {

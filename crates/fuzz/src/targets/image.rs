@@ -1,17 +1,17 @@
 //! Images of containers and virtual machines, and the instructions that the monitor emulates.
 
 use crate::{Harness, accepted, messages, text};
-use rayos_base::virtual_processor::State;
+use rayos_base::virtual_processor::VcpuState;
 use rayos_kernel::workloads::containers::{login, program::Program, registry};
-use rayos_kernel::workloads::vm::access;
-use rayos_kernel::workloads::vm::linux::Loader;
+use rayos_kernel::workloads::vm::linux::LinuxLoader;
+use rayos_kernel::workloads::vm::mmio;
 use rayos_platform::memory::guest::GuestMemory;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("wasm", |it| accepted(Program::check(it, 16 << 20))),
     ("oci-manifest", |it| accepted(registry::parse_manifest(it))),
     ("oci-reference", |it| {
-        accepted(registry::Reference::parse(text(it)?))
+        accepted(registry::ImageReference::parse(text(it)?))
     }),
     ("bzimage", bzimage),
     ("instruction", instruction),
@@ -19,12 +19,14 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 ];
 
 fn bzimage(input: &[u8]) -> Option<()> {
-    let (mut loader, memory) = (Loader::default(), &mut GuestMemory::new(4 << 20).ok()?);
+    let (mut loader, memory) = (LinuxLoader::default(), &mut GuestMemory::new(4 << 20).ok()?);
     messages(input)
         .try_for_each(|it| loader.add_kernel(memory, it))
         .ok()?;
-    loader.add_ram_disk(memory, b"initrd").ok()?;
-    loader.finish(memory, &mut State::default(), &[], "").ok()
+    loader.add_initrd(memory, b"initrd").ok()?;
+    loader
+        .finish(memory, &mut VcpuState::default(), &[], "")
+        .ok()
 }
 
 /// The input is the instruction pointer and the guest's memory, which starts with its page table.
@@ -32,9 +34,9 @@ fn instruction(input: &[u8]) -> Option<()> {
     let (ip, bytes) = input.split_first_chunk()?;
     let mut memory = GuestMemory::new(2 << 20).ok()?;
     memory.write(0, bytes)?;
-    let state = State {
+    let state = VcpuState {
         ip: u64::from_le_bytes(*ip),
-        ..State::default()
+        ..VcpuState::default()
     };
-    accepted(access::decode(&state, &memory))
+    accepted(mmio::decode(&state, &memory))
 }

@@ -4,23 +4,23 @@ use crate::{Harness, accepted, messages, padded};
 use rayos_base::network_port::NetworkPort;
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::config::Config;
-use rayos_kernel::config::time_key::TimeKey;
+use rayos_kernel::config::time_key::NtpKey;
 use rayos_kernel::handlers::DeviceHandlers;
-use rayos_kernel::net::fabric::{bpdu::Bpdu, names::Query};
-use rayos_kernel::net::network::{Network, Setup};
-use rayos_kernel::net::ports::Ports;
+use rayos_kernel::net::fabric::{bpdu::Bpdu, names::NameQuery};
+use rayos_kernel::net::network::{Network, NetworkConfig};
+use rayos_kernel::net::nics::Nics;
 use rayos_kernel::net::{mdns, ntp};
 use rayos_sim::segment::{Segment, SegmentPort};
-use rayos_socket::checksum::{Sum, checksum};
+use rayos_socket::checksum::{InternetChecksum, checksum};
 use std::net::IpAddr;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("frames", frames),
     ("bpdu", |it| accepted(Bpdu::parse(it))),
     ("dhcp", |it| {
-        accepted(rayos_dhcp::Repr::parse(
+        accepted(rayos_dhcp::DhcpMessage::parse(
             it,
-            &mut rayos_dhcp::Flaws::default(),
+            &mut rayos_dhcp::DhcpErrorCounts::default(),
         ))
     }),
     ("dns-query", dns_query),
@@ -28,7 +28,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("mdns", |it| {
         accepted(mdns::message::parse(
             it,
-            &rayos_dns::Name::parse("node.local")?,
+            &rayos_dns::DomainName::parse("node.local")?,
             "node",
         ))
     }),
@@ -38,7 +38,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
 const TCP: u8 = 6;
 
 fn ntp_reply(input: &[u8]) -> Option<()> {
-    let key = TimeKey {
+    let key = NtpKey {
         id: 1,
         bytes: [7; 16],
     };
@@ -50,20 +50,20 @@ fn ntp_reply(input: &[u8]) -> Option<()> {
 }
 
 fn dns_query(input: &[u8]) -> Option<()> {
-    let local = Query::parse(input).map(|it| it.answer(Some([10, 0, 0, 1].into())));
-    rayos_dns::Question::parse(input)?.reply(rayos_dns::Verdict::NoSuchName);
+    let local = NameQuery::parse(input).map(|it| it.answer(Some([10, 0, 0, 1].into())));
+    rayos_dns::DnsQuestion::parse(input)?.reply(rayos_dns::DnsVerdict::NoSuchName);
     accepted(local)
 }
 
 fn dns_reply(input: &[u8]) -> Option<()> {
-    let name = rayos_dns::Name::parse("a.test")?;
+    let name = rayos_dns::DomainName::parse("a.test")?;
     let parse = |kind| rayos_dns::message::parse(input, 1, &name, kind);
-    accepted(parse(rayos_dns::Kind::A).or(parse(rayos_dns::Kind::Aaaa)))
+    accepted(parse(rayos_dns::DnsRecordType::A).or(parse(rayos_dns::DnsRecordType::Aaaa)))
 }
 
 struct OnePort(SegmentPort);
 
-impl Ports for OnePort {
+impl Nics for OnePort {
     fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
         (index == 0).then_some(&mut self.0)
     }
@@ -73,7 +73,7 @@ impl Ports for OnePort {
 /// packet other than a TCP reset to the peer after the last frame.
 fn frames(input: &[u8]) -> Option<()> {
     let config = Config::parse("ip=10.0.0.1/24 gateway=10.0.0.2 services=echo,discard");
-    let mut network = Network::new(Setup {
+    let mut network = Network::new(NetworkConfig {
         secret: [7; 32],
         memory_bytes: 16 << 20,
         tcp_buffer_bytes: 1 << 20,
@@ -160,9 +160,10 @@ pub fn fix_up(packet: &mut [u8], initial_sequence: u32) -> Option<()> {
             .wrapping_add(u32::from_be_bytes(*ack))
             .to_be_bytes();
     }
-    let pseudo_header = Sum::pseudo_header(source, destination, protocol, payload.len());
+    let pseudo_header =
+        InternetChecksum::pseudo_header(source, destination, protocol, payload.len());
     let (mut sum, at) = match protocol {
-        1 => (Sum::new(), 2),
+        1 => (InternetChecksum::new(), 2),
         TCP => (pseudo_header, 16),
         17 => (pseudo_header, 6),
         58 => (pseudo_header, 2),

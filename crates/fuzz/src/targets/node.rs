@@ -33,7 +33,7 @@ impl Node {
         });
         world.machine(0).heap.set_free_bytes(HEAP_BYTES);
         world.run_for(Duration::from_secs(3));
-        world.lay_out(0, "disk0");
+        world.format_disk(0, "disk0");
         for line in [
             "network create lan --nat --subnet 10.88.0.0/24 --overlay 42",
             "network connect lan eth1 --trunk 10,20 --native 1",
@@ -71,7 +71,7 @@ fn command(input: &[u8]) -> Option<()> {
         let answer = world.try_ask(0, line, timeout);
         if answer.is_none() {
             world.feed(0, b"\x03");
-            world.hear(0, timeout);
+            world.read_answer(0, timeout);
         }
         answer.is_some_and(|it| it.has_succeeded)
     })

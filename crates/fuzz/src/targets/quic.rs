@@ -5,9 +5,9 @@ use super::tls::config;
 use crate::{Harness, accepted, messages, padded};
 use rayos_base::time::Duration;
 use rayos_http::http3::{Http3, Http3Streams};
-use rayos_http::quic::parameters::Parameters;
-use rayos_http::quic::wire::NewHeader;
-use rayos_http::quic::{Path, Quic};
+use rayos_http::quic::parameters::TransportParameters;
+use rayos_http::quic::wire::OutgoingHeader;
+use rayos_http::quic::{Quic, QuicPath};
 use rayos_socket::stream::Streams;
 use rayos_socket::stream::memory::MemoryStreams;
 use rayos_socket::stream::{Alpn, Protection};
@@ -18,7 +18,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(Peer::server().exchange(vec![it.into(), padded::<1200>(it).into()]))
     }),
     ("initial", initial),
-    ("parameters", |it| accepted(Parameters::parse(it, true))),
+    ("parameters", |it| {
+        accepted(TransportParameters::parse(it, true))
+    }),
     ("server", |it| established(it, true)),
     ("client", |it| established(it, false)),
 ];
@@ -48,7 +50,7 @@ impl Peer {
         quic.shared.now = quic.shared.now + Duration::from_millis(20);
         for mut datagram in datagrams {
             quic.receive(
-                Path {
+                QuicPath {
                     local: SERVER,
                     remote: SERVER,
                 },
@@ -60,7 +62,7 @@ impl Peer {
             let computed = config().map(|config| job.run(config));
             self.http3
                 .quic
-                .on_computed(serial, computed.ok_or("no configuration"));
+                .on_job_done(serial, computed.ok_or("no configuration"));
         }
         self.application.step(&mut streams(&mut self.http3));
         self.http3
@@ -79,7 +81,7 @@ fn initial(input: &[u8]) -> Option<()> {
     let (mut server, destination) = (Peer::server(), &[1; 8]);
     let keys = KeyPair::initial(destination, true).local;
     for (number, frames) in (0..16).zip(messages(input)) {
-        let header = NewHeader {
+        let header = OutgoingHeader {
             level: Level::Initial,
             destination,
             source: &[],

@@ -21,7 +21,7 @@ fn bytes(input: &[u8]) -> Option<()> {
 fn packets(input: &[u8], mut client: Client) -> Option<()> {
     for payload in messages(input).take(64) {
         let mut packet = Vec::new();
-        client.outward.seal(payload, &mut packet);
+        client.outbound.seal(payload, &mut packet);
         client.events.clear();
         client.feed(&packet).ok()?;
         let is_login = |event: &Event| matches!(event, Event::LoggedIn(_));

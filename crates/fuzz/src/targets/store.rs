@@ -3,11 +3,11 @@
 use crate::{Harness, accepted, messages};
 use rayos_base::crc32c::crc32c;
 use rayos_base::time::Instant;
-use rayos_redis::clients::Clients;
+use rayos_redis::clients::RedisClients;
 use rayos_redis::commands::{GROUPS, find};
-use rayos_redis::entry::{Stamp, stamp};
-use rayos_redis::session::{Need, Node, Session};
-use rayos_redis::state::{Restore, State};
+use rayos_redis::entry::{EntryStamp, stamp};
+use rayos_redis::session::{RedisSession, SessionAction, SessionContext};
+use rayos_redis::state::{SnapshotLoader, StoreState};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("commands", commands),
@@ -22,17 +22,17 @@ const EXPANDED_BYTES_MAX: usize = 2 << 20;
 
 /// A leader with two clients, and a follower that applies the same log.
 struct Cluster {
-    leader: State,
-    follower: State,
-    clients: Clients,
-    sessions: [Session; 2],
+    leader: StoreState,
+    follower: StoreState,
+    clients: RedisClients,
+    sessions: [RedisSession; 2],
     now_ms: u64,
     has_replied: bool,
     has_failed: bool,
 }
 
-fn node(state: &State, now_ms: u64) -> Node<'_> {
-    Node {
+fn node(state: &StoreState, now_ms: u64) -> SessionContext<'_> {
+    SessionContext {
         state,
         now: Instant::from_nanos(now_ms * 1_000_000),
         now_ms,
@@ -46,11 +46,11 @@ fn node(state: &State, now_ms: u64) -> Node<'_> {
 
 impl Cluster {
     fn new() -> Self {
-        let mut clients = Clients::default();
+        let mut clients = RedisClients::default();
         Self {
-            leader: State::default(),
-            follower: State::default(),
-            sessions: [1, 2].map(|id| Session::new(id, &mut clients)),
+            leader: StoreState::default(),
+            follower: StoreState::default(),
+            sessions: [1, 2].map(|id| RedisSession::new(id, &mut clients)),
             clients,
             now_ms: 1_000_000,
             has_replied: false,
@@ -69,22 +69,25 @@ impl Cluster {
             (&mut self.sessions[client], &mut self.clients, self.now_ms);
         let taken = session.step(bytes, &node(&self.leader, now_ms), clients);
         *bytes = &bytes[taken..];
-        let need = session.need();
+        let need = session.take_action();
         let is_busy = need.is_some();
         match need {
             None => {}
-            Some(Need::Read) => session.read(&node(&self.leader, now_ms), now_ms, clients),
-            Some(Need::Write(entry)) => {
+            Some(SessionAction::Read) => session.read(&node(&self.leader, now_ms), now_ms, clients),
+            Some(SessionAction::Write(entry)) => {
                 let mut entry = entry.to_vec();
                 let executed = stamp(
                     &mut entry,
-                    Stamp {
+                    EntryStamp {
                         now_ms,
                         seed: now_ms,
                         quota: QUOTA_BYTES,
                     },
                 )
-                .and_then(|()| self.follower.apply(&entry, &mut Clients::default(), None))
+                .and_then(|()| {
+                    self.follower
+                        .apply(&entry, &mut RedisClients::default(), None)
+                })
                 .and_then(|_| self.leader.apply(&entry, clients, Some(session.replies())))
                 .unwrap_or_else(|error| panic!("a session proposed a bad entry: {error}"));
                 session.executed(executed, &node(&self.leader, now_ms), clients);
@@ -115,14 +118,14 @@ impl Cluster {
     }
 }
 
-fn snapshot(state: &mut State) -> Vec<u8> {
+fn snapshot(state: &mut StoreState) -> Vec<u8> {
     state.begin_snapshot();
-    let pieces: Vec<_> = std::iter::from_fn(|| state.next_snapshot_piece(1 << 16)).collect();
+    let pieces: Vec<_> = std::iter::from_fn(|| state.next_snapshot_chunk(1 << 16)).collect();
     pieces.concat()
 }
 
-fn restore(bytes: &[u8]) -> Option<State> {
-    let mut restore = Restore::default();
+fn restore(bytes: &[u8]) -> Option<StoreState> {
+    let mut restore = SnapshotLoader::default();
     restore.push(bytes).ok()?;
     restore.finish().ok()
 }
@@ -190,7 +193,7 @@ fn resp(input: &[u8]) -> Option<()> {
 }
 
 fn entries(input: &[u8]) -> Option<()> {
-    let (mut state, mut clients) = (State::default(), Clients::default());
+    let (mut state, mut clients) = (StoreState::default(), RedisClients::default());
     messages(input)
         .take(24)
         .try_for_each(|it| accepted(state.apply(it, &mut clients, None)))

@@ -2,9 +2,9 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::time::Instant;
-use rayos_editor::keys::Decoder;
-use rayos_editor::parse::{Line, Scratch};
-use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, Agent};
+use rayos_editor::keys::KeyDecoder;
+use rayos_editor::parse::{ParsedLine, TokenBuffer};
+use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, GuestAgent};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::config::{Config, alert_rule};
 use rayos_kernel::workloads::containers::compose;
@@ -20,18 +20,20 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(compose::parse_deployed(text(it)?))
     }),
     ("vm", |it| {
-        accepted(vm::settings::Settings::parse("vm", &words(it)?))
+        accepted(vm::settings::VmSettings::parse("vm", &words(it)?))
     }),
     ("firewall", |it| {
-        accepted(rayos_firewall::words::parse_rule(&words(it)?))
+        accepted(rayos_firewall::parser::parse_rule(&words(it)?))
     }),
     ("policy", |it| {
-        accepted(rayos_policy::words::parse_rule(&words(it)?))
+        accepted(rayos_policy::parser::parse_rule(&words(it)?))
     }),
-    ("alert", |it| accepted(alert_rule::Rule::parse(text(it)?))),
+    ("alert", |it| {
+        accepted(alert_rule::AlertRule::parse(text(it)?))
+    }),
     ("shell", |it| {
         accepted(
-            Line::parse(text(it)?, &mut Scratch::new())
+            ParsedLine::parse(text(it)?, &mut TokenBuffer::new())
                 .ok()?
                 .commands()
                 .last(),
@@ -53,7 +55,7 @@ fn cloud_init(input: &[u8]) -> Option<()> {
 }
 
 fn keys(input: &[u8]) -> Option<()> {
-    let mut decoder = Decoder::new();
+    let mut decoder = KeyDecoder::new();
     let counts = input
         .iter()
         .map(|it| decoder.step(Instant::ZERO, *it).len());
@@ -62,7 +64,7 @@ fn keys(input: &[u8]) -> Option<()> {
 
 /// Reads as the agent does from its port. Accepted if the last request is valid JSON.
 fn agent(mut input: &[u8]) -> Option<()> {
-    let (mut agent, mut last) = (Agent::default(), None);
+    let (mut agent, mut last) = (GuestAgent::default(), None);
     while !input.is_empty() {
         let room = AGENT_REQUEST_BYTES_MAX - agent.input.len();
         assert!(room > 0, "the agent is stuck");

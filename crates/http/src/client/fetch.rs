@@ -3,10 +3,10 @@
 //! Limits: `REDIRECTS_MAX`, `HTTP_HEADER_BYTES_MAX` of a head; of a text the first
 //! `HTTP_FETCH_SHOWN_BYTES` are kept, everything else is counted and dropped.
 
-use super::FetchAround as Around;
-use super::answer::{self, BodyEnd, Fetched};
+use super::FetchContext as Around;
 use super::fetch_error::FetchError;
-use super::request::{Outgoing, Posted};
+use super::request::{OutgoingRequest, PostBody};
+use super::response::{self, BodyEnd, FetchSummary};
 use super::url::{Host, Url};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -22,20 +22,20 @@ use rayos_socket::stream::{ConnectError, StreamId, StreamState};
 
 const NO_ROUTE: &str = "network is unreachable";
 const CONNECT_TIMED_OUT: &str = "connection timed out";
-const HALF_HEAD: &str = "the server closed the connection in the middle of its answer";
+const TRUNCATED_HEAD: &str = "the server closed the connection in the middle of its answer";
 const LONG_HEAD: &str = "the headers of the server's answer are too long";
 const REDIRECTS_MAX: usize = 5;
 /// How long a server is waited for that sends nothing.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pieces of a body that are read in one step.
-const PIECES_A_STEP: usize = 64;
+const READS_PER_STEP: usize = 64;
 
 enum Phase {
     /// The name of the address is to be looked up, or there is none.
     Start,
     Resolving(HostLookup),
     Connecting(StreamId),
-    Sending(StreamId, Outgoing),
+    Sending(StreamId, OutgoingRequest),
     Head(StreamId),
     Body(StreamId, BodyEnd),
     /// All is here, and the file is not safe on its disk yet.
@@ -46,20 +46,20 @@ enum Phase {
 pub struct Fetch {
     phase: Phase,
     began: Instant,
-    progress: Instant,
-    is_shown: bool,
+    last_progress: Instant,
+    has_preview: bool,
     /// What it sends, unless it only asks.
-    posted: Option<Posted>,
+    post_body: Option<PostBody>,
     /// More lines of the request's head, each with its end.
     headers: String,
     /// Where the body goes, when it is to be a file.
     file: Option<FileId>,
-    refusal: Option<SinkError>,
+    file_error: Option<SinkError>,
     /// `WWW-Authenticate` of a 401 from the server that was asked first.
     pub challenge: Option<Box<str>>,
-    facts: Fetched,
+    summary: FetchSummary,
     head: Box<Vec<u8, HTTP_HEADER_BYTES_MAX>>,
-    shown: Box<Vec<u8, HTTP_FETCH_SHOWN_BYTES>>,
+    preview: Box<Vec<u8, HTTP_FETCH_SHOWN_BYTES>>,
 }
 
 impl Fetch {
@@ -67,23 +67,23 @@ impl Fetch {
         Self {
             phase: Phase::Start,
             began: now,
-            progress: now,
-            is_shown: false,
-            posted: None,
+            last_progress: now,
+            has_preview: false,
+            post_body: None,
             headers: String::new(),
             file: None,
-            refusal: None,
+            file_error: None,
             challenge: None,
-            facts: Fetched::new(url),
+            summary: FetchSummary::new(url),
             head: Box::default(),
-            shown: Box::default(),
+            preview: Box::default(),
         }
     }
 
     /// It is a POST that sends this.
-    pub fn with_body(self, posted: Posted) -> Self {
+    pub fn with_body(self, post_body: PostBody) -> Self {
         Self {
-            posted: Some(posted),
+            post_body: Some(post_body),
             ..self
         }
     }
@@ -93,21 +93,21 @@ impl Fetch {
     }
 
     /// Its body becomes the file of that number.
-    pub fn into_file(self, of: FileId) -> Self {
+    pub fn into_file(self, file: FileId) -> Self {
         Self {
-            file: Some(of),
+            file: Some(file),
             ..self
         }
     }
 
     /// What is fetched: the address given, or the last one that a server sent us to.
     pub const fn url(&self) -> &Url {
-        &self.facts.url
+        &self.summary.url
     }
 
     /// Why the file could not be written.
-    pub fn refusal(&self) -> Option<&str> {
-        self.refusal.as_deref()
+    pub fn file_error(&self) -> Option<&str> {
+        self.file_error.as_deref()
     }
 
     pub const fn is_for_file(&self) -> bool {
@@ -115,43 +115,43 @@ impl Fetch {
     }
 
     /// What came of it, once it is over.
-    pub fn result(&self) -> Option<Result<&Fetched, FetchError>> {
+    pub fn result(&self) -> Option<Result<&FetchSummary, FetchError>> {
         match self.phase {
-            Phase::Done(result) => Some(result.map(|()| &self.facts)),
+            Phase::Done(result) => Some(result.map(|()| &self.summary)),
             _ => None,
         }
     }
 
     /// The first bytes of the body, where it is text.
-    pub fn shown(&self) -> &[u8] {
-        &self.shown
+    pub fn preview(&self) -> &[u8] {
+        &self.preview
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.phase {
             Phase::Start | Phase::Resolving(_) | Phase::Saving(_) | Phase::Done(_) => None,
-            _ => Some(self.progress + SILENCE_MAX),
+            _ => Some(self.last_progress + IDLE_TIMEOUT),
         }
     }
 
     /// Goes on as far as it goes without waiting; says whether there is more to do now.
-    pub fn step(&mut self, around: &mut Around<'_>) -> bool {
-        for _ in 0..PIECES_A_STEP {
-            match self.turn(around) {
+    pub fn step(&mut self, cx: &mut Around<'_>) -> bool {
+        for _ in 0..READS_PER_STEP {
+            match self.advance(cx) {
                 Ok(true) => {}
                 Ok(false) => {
-                    let is_late = self.next_deadline().is_some_and(|late| late <= around.now);
+                    let is_late = self.next_deadline().is_some_and(|late| late <= cx.now);
                     if is_late {
                         let error = match self.phase {
                             Phase::Connecting(_) => FetchError::NotConnected(CONNECT_TIMED_OUT),
-                            _ => FetchError::Silent,
+                            _ => FetchError::TimedOut,
                         };
-                        self.finish(Err(error), around);
+                        self.finish(Err(error), cx);
                     }
                     return false;
                 }
                 Err(error) => {
-                    self.finish(Err(error), around);
+                    self.finish(Err(error), cx);
                     return false;
                 }
             }
@@ -160,29 +160,29 @@ impl Fetch {
     }
 
     /// Gives back what it holds.
-    pub fn give_up(&mut self, around: &mut Around<'_>) {
+    pub fn abort(&mut self, cx: &mut Around<'_>) {
         if self.result().is_none() {
-            self.finish(Err(FetchError::Silent), around);
+            self.finish(Err(FetchError::TimedOut), cx);
         }
     }
 
-    fn turn(&mut self, around: &mut Around<'_>) -> Result<bool, FetchError> {
-        if let Some(of) = self.file
+    fn advance(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+        if let Some(file) = self.file
             && !matches!(self.phase, Phase::Saving(_) | Phase::Done(_))
         {
             // What cannot be saved is not worth being waited for.
-            self.look_at_file(of, around)?;
+            self.poll_file(file, cx)?;
         }
         match self.phase {
-            Phase::Start => self.start(around),
-            Phase::Resolving(_) => self.resolve(around),
-            Phase::Connecting(stream) => self.connect(stream, around),
-            Phase::Sending(..) => self.send(around),
-            Phase::Head(stream) => self.receive_head(stream, around),
-            Phase::Body(..) => self.receive_body(around),
-            Phase::Saving(of) => match self.look_at_file(of, around)? {
+            Phase::Start => self.start(cx),
+            Phase::Resolving(_) => self.resolve(cx),
+            Phase::Connecting(stream) => self.connect(stream, cx),
+            Phase::Sending(..) => self.send(cx),
+            Phase::Head(stream) => self.receive_head(stream, cx),
+            Phase::Body(..) => self.receive_body(cx),
+            Phase::Saving(file) => match self.poll_file(file, cx)? {
                 true => {
-                    self.finish(Ok(()), around);
+                    self.finish(Ok(()), cx);
                     Ok(false)
                 }
                 false => Ok(false),
@@ -191,46 +191,47 @@ impl Fetch {
         }
     }
 
-    fn start(&mut self, around: &mut Around<'_>) -> Result<bool, FetchError> {
-        match &self.facts.url.host {
+    fn start(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+        match &self.summary.url.host {
             Host::Address(address) => {
                 let address = *address;
-                self.dial(address, around)?;
+                self.dial(address, cx)?;
             }
             Host::Name(name) => {
-                let lookup = HostLookup::begin(around.now, name, around.resolver);
+                let lookup = HostLookup::begin(cx.now, name, cx.resolver);
                 self.phase = Phase::Resolving(lookup.map_err(FetchError::Name)?);
             }
         }
         Ok(true)
     }
 
-    fn resolve(&mut self, around: &mut Around<'_>) -> Result<bool, FetchError> {
-        let (Phase::Resolving(lookup), Host::Name(name)) = (&mut self.phase, &self.facts.url.host)
+    fn resolve(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+        let (Phase::Resolving(lookup), Host::Name(name)) =
+            (&mut self.phase, &self.summary.url.host)
         else {
             return Ok(false);
         };
-        let found = lookup.step(around.now, name, around.resolver, around.released);
+        let found = lookup.step(cx.now, name, cx.resolver, cx.released);
         let Some(found) = found else {
             return Ok(false);
         };
         self.phase = Phase::Start;
-        self.dial(found.map_err(FetchError::Name)?, around)?;
+        self.dial(found.map_err(FetchError::Name)?, cx)?;
         Ok(true)
     }
 
-    fn dial(&mut self, address: IpAddr, around: &mut Around<'_>) -> Result<(), FetchError> {
-        self.facts.server = address;
-        self.facts.looked_up = around.now.since(self.began);
-        self.progress = around.now;
-        let port = self.facts.url.port;
-        let (server, protection) = (Endpoint { address, port }, self.facts.url.protection());
-        let alpn = if self.facts.url.is_http3 {
+    fn dial(&mut self, address: IpAddr, cx: &mut Around<'_>) -> Result<(), FetchError> {
+        self.summary.server = address;
+        self.summary.looked_up = cx.now.since(self.began);
+        self.last_progress = cx.now;
+        let port = self.summary.url.port;
+        let (server, tls_mode) = (Endpoint { address, port }, self.summary.url.tls_mode());
+        let alpn = if self.summary.url.is_http3 {
             Alpn::Http3
         } else {
             Alpn::Http1
         };
-        let stream = around.streams.connect_with(server, &protection, alpn);
+        let stream = cx.streams.connect_with(server, &tls_mode, alpn);
         self.phase = Phase::Connecting(stream.map_err(|error| match error {
             ConnectError::Full => FetchError::ConnectionsFull,
             ConnectError::Unreachable => FetchError::NotConnected(NO_ROUTE),
@@ -238,68 +239,67 @@ impl Fetch {
         Ok(())
     }
 
-    fn connect(&mut self, stream: StreamId, around: &mut Around<'_>) -> Result<bool, FetchError> {
-        match around.streams.state(stream) {
+    fn connect(&mut self, stream: StreamId, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+        match cx.streams.state(stream) {
             StreamState::Connecting => return Ok(false),
-            StreamState::Gone => {
-                let reason = around.streams.failure(stream).unwrap_or(CONNECT_TIMED_OUT);
+            StreamState::Closed => {
+                let reason = cx.streams.failure(stream).unwrap_or(CONNECT_TIMED_OUT);
                 return Err(FetchError::NotConnected(reason));
             }
             StreamState::Open | StreamState::Ended => {}
         }
-        self.facts.connected = around.now.since(self.began);
-        self.progress = around.now;
+        self.summary.connected = cx.now.since(self.began);
+        self.last_progress = cx.now;
         self.head.clear();
-        let request = Outgoing::new(&self.facts.url, self.posted.as_ref(), &self.headers);
+        let request =
+            OutgoingRequest::new(&self.summary.url, self.post_body.as_ref(), &self.headers);
         self.phase = Phase::Sending(stream, request);
         Ok(true)
     }
 
-    fn send(&mut self, around: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn send(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
         let Phase::Sending(stream, request) = &mut self.phase else {
             return Ok(false);
         };
         let stream = *stream;
-        let written = request.write(stream, around.streams);
+        let written = request.write(stream, cx.streams);
         // Whoever answers before all has come does not want the rest.
-        let is_over = request.is_sent() || !around.streams.readable(stream).is_empty();
+        let is_over = request.is_sent() || !cx.streams.readable(stream).is_empty();
         if is_over {
             self.phase = Phase::Head(stream);
-        } else if written == 0 && around.streams.state(stream) != StreamState::Open {
-            return Err(broken(stream, around));
+        } else if written == 0 && cx.streams.state(stream) != StreamState::Open {
+            return Err(broken(stream, cx));
         }
         if written > 0 {
-            self.progress = around.now;
+            self.last_progress = cx.now;
         }
         Ok(is_over || written > 0)
     }
 
-    fn receive_head(
-        &mut self,
-        stream: StreamId,
-        around: &mut Around<'_>,
-    ) -> Result<bool, FetchError> {
-        let arrived = around.streams.readable(stream);
+    fn receive_head(&mut self, stream: StreamId, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+        let arrived = cx.streams.readable(stream);
         if arrived.is_empty() {
-            return match around.streams.state(stream) {
-                StreamState::Ended if !self.head.is_empty() => Err(FetchError::Broken(HALF_HEAD)),
-                StreamState::Ended | StreamState::Gone => Err(broken(stream, around)),
+            return match cx.streams.state(stream) {
+                StreamState::Ended if !self.head.is_empty() => {
+                    Err(FetchError::Broken(TRUNCATED_HEAD))
+                }
+                StreamState::Ended | StreamState::Closed => Err(broken(stream, cx)),
                 _ => Ok(false),
             };
         }
         if self.head.is_empty() {
-            self.facts.first_byte = around.now.since(self.began);
+            self.summary.first_byte = cx.now.since(self.began);
         }
-        self.progress = around.now;
+        self.last_progress = cx.now;
         let before = self.head.len();
         let count = arrived.len().min(self.head.capacity() - before);
-        let kept = self.head.extend_from_slice(&arrived[..count]);
-        invariant!(kept.is_ok(), "a head outgrew the room that was checked");
-        let head = match answer::parse(&self.head) {
+        let appended = self.head.extend_from_slice(&arrived[..count]);
+        invariant!(appended.is_ok(), "a head outgrew the room that was checked");
+        let head = match response::parse(&self.head) {
             Ok(Some(head)) => head,
             // A head that fills all the room has no end.
             Ok(None) if count > 0 => {
-                around.streams.consume(stream, count);
+                cx.streams.consume(stream, count);
                 return Ok(true);
             }
             Ok(None) => return Err(FetchError::Broken(LONG_HEAD)),
@@ -307,32 +307,32 @@ impl Fetch {
         };
         let (status, length) = (head.status, head.length);
         // What stands behind the head stays in the stream.
-        around.streams.consume(stream, length - before);
+        cx.streams.consume(stream, length - before);
         if (100..200).contains(&status) {
             self.head.clear();
             return Ok(true);
         }
         if let (301 | 302 | 303 | 307 | 308, Some(location)) = (status, head.location) {
-            let next = self.facts.url.join(location);
+            let next = self.summary.url.join(location);
             let next = next.map_err(FetchError::BadRedirect)?;
             if status == 303 {
                 // What was sent is dealt with; the answer is elsewhere (RFC 9110, 15.4.4).
-                self.posted = None;
+                self.post_body = None;
             }
-            return self.follow(next, stream, around);
+            return self.follow(next, stream, cx);
         }
-        if status == 401 && self.facts.redirects == 0 {
+        if status == 401 && self.summary.redirects == 0 {
             self.challenge = head.challenge.map(Box::from);
         }
         if self.file.is_some() && !(200..300).contains(&status) {
-            return Err(FetchError::NotGiven(status));
+            return Err(FetchError::BadStatus(status));
         }
-        self.facts.status = status;
-        self.facts.reason = Text::cut_from(head.reason);
-        self.facts.content_type = head.content_type.map(Text::cut_from);
-        self.facts.retry_after = head.retry_after;
-        self.facts.head_bytes = length as u64;
-        self.is_shown = self.file.is_none() && head.is_text();
+        self.summary.status = status;
+        self.summary.reason = Text::truncated(head.reason);
+        self.summary.content_type = head.content_type.map(Text::truncated);
+        self.summary.retry_after = head.retry_after;
+        self.summary.head_bytes = length as u64;
+        self.has_preview = self.file.is_none() && head.is_text();
         self.phase = Phase::Body(stream, head.end);
         Ok(true)
     }
@@ -341,64 +341,64 @@ impl Fetch {
         &mut self,
         next: Url,
         stream: StreamId,
-        around: &mut Around<'_>,
+        cx: &mut Around<'_>,
     ) -> Result<bool, FetchError> {
-        if self.facts.redirects == REDIRECTS_MAX {
+        if self.summary.redirects == REDIRECTS_MAX {
             return Err(FetchError::TooManyRedirects);
         }
-        around.streams.abort(stream);
-        around.streams.release(stream);
-        self.facts.redirects += 1;
+        cx.streams.abort(stream);
+        cx.streams.release(stream);
+        self.summary.redirects += 1;
         // A token is meant for one server.
-        if (&next.host, next.port) != (&self.facts.url.host, self.facts.url.port) {
+        if (&next.host, next.port) != (&self.summary.url.host, self.summary.url.port) {
             let lines = self.headers.split_inclusive('\n');
             self.headers = lines
                 .filter(|it| !it.starts_with("Authorization:"))
                 .collect();
         }
-        self.facts.url = next;
-        self.began = around.now;
+        self.summary.url = next;
+        self.began = cx.now;
         self.phase = Phase::Start;
         Ok(true)
     }
 
-    fn receive_body(&mut self, around: &mut Around<'_>) -> Result<bool, FetchError> {
+    fn receive_body(&mut self, cx: &mut Around<'_>) -> Result<bool, FetchError> {
         let Phase::Body(stream, end) = &mut self.phase else {
             return Ok(false);
         };
         let stream = *stream;
-        let arrived = around.streams.readable(stream);
+        let arrived = cx.streams.readable(stream);
         let has_ended = match end {
             BodyEnd::Length(left) => *left == 0,
             BodyEnd::Chunks(chunks) => chunks.is_done(),
             BodyEnd::Stream => false,
         };
         if has_ended {
-            return Ok(self.on_body_end(stream, around));
+            return Ok(self.on_body_end(stream, cx));
         }
         if arrived.is_empty() {
-            let is_over = around.streams.state(stream) == StreamState::Ended;
-            return match around.streams.state(stream) {
+            let is_over = cx.streams.state(stream) == StreamState::Ended;
+            return match cx.streams.state(stream) {
                 StreamState::Ended if matches!(end, BodyEnd::Stream) => {
-                    Ok(self.on_body_end(stream, around))
+                    Ok(self.on_body_end(stream, cx))
                 }
                 _ if is_over => Err(FetchError::Broken(
                     "the server closed the connection before all of the body had arrived",
                 )),
-                StreamState::Gone => Err(broken(stream, around)),
+                StreamState::Closed => Err(broken(stream, cx)),
                 _ => Ok(false),
             };
         }
         let arrived = match self.file {
-            Some(of) => &arrived[..arrived.len().min(around.files.room(of))],
+            Some(file) => &arrived[..arrived.len().min(cx.files.write_space(file))],
             None => arrived,
         };
         if arrived.is_empty() {
             // The disk is what is slow, not the server.
-            self.progress = around.now;
+            self.last_progress = cx.now;
             return Ok(false);
         }
-        let (marks, data) = match end {
+        let (framing_bytes, data) = match end {
             BodyEnd::Length(left) => {
                 let data = (arrived.len() as u64).min(*left);
                 *left -= data;
@@ -408,71 +408,73 @@ impl Fetch {
             BodyEnd::Chunks(chunks) => chunks.next(arrived).map_err(|_| FetchError::NotHttp)?,
             BodyEnd::Stream => (0, arrived.len()),
         };
-        if self.is_shown {
-            let room = self.shown.capacity() - self.shown.len();
-            let kept = self
-                .shown
-                .extend_from_slice(&arrived[marks..marks + data.min(room)]);
-            invariant!(kept.is_ok(), "a body outgrew the room that was checked");
+        if self.has_preview {
+            let space = self.preview.capacity() - self.preview.len();
+            let appended = self
+                .preview
+                .extend_from_slice(&arrived[framing_bytes..framing_bytes + data.min(space)]);
+            invariant!(appended.is_ok(), "a body outgrew the room that was checked");
         }
-        if let Some(of) = self.file {
-            let taken = around.files.take(of, &arrived[marks..marks + data]);
+        if let Some(file) = self.file {
+            let taken = cx
+                .files
+                .write(file, &arrived[framing_bytes..framing_bytes + data]);
             invariant!(taken == data, "a file had less room than it said");
         }
-        self.facts.body_bytes += data as u64;
-        self.progress = around.now;
-        around.streams.consume(stream, marks + data);
+        self.summary.body_bytes += data as u64;
+        self.last_progress = cx.now;
+        cx.streams.consume(stream, framing_bytes + data);
         Ok(true)
     }
 
     /// All has come; a file that it becomes may take a moment more.
-    fn on_body_end(&mut self, stream: StreamId, around: &mut Around<'_>) -> bool {
-        let Some(of) = self.file else {
-            self.finish(Ok(()), around);
+    fn on_body_end(&mut self, stream: StreamId, cx: &mut Around<'_>) -> bool {
+        let Some(file) = self.file else {
+            self.finish(Ok(()), cx);
             return false;
         };
-        around.files.end(of);
-        around.streams.finish(stream);
-        around.streams.release(stream);
-        self.phase = Phase::Saving(of);
+        cx.files.end(file);
+        cx.streams.finish(stream);
+        cx.streams.release(stream);
+        self.phase = Phase::Saving(file);
         true
     }
 
     /// Is the file safe? One that cannot be written ends the fetch.
-    fn look_at_file(&mut self, of: FileId, around: &mut Around<'_>) -> Result<bool, FetchError> {
-        match around.files.outcome(of) {
+    fn poll_file(&mut self, file: FileId, cx: &mut Around<'_>) -> Result<bool, FetchError> {
+        match cx.files.outcome(file) {
             None => Ok(false),
             Some(Ok(_)) => Ok(true),
-            Some(Err(refusal)) => {
-                self.refusal = Some(refusal);
+            Some(Err(file_error)) => {
+                self.file_error = Some(file_error);
                 Err(FetchError::NotSaved)
             }
         }
     }
 
-    fn finish(&mut self, result: Result<(), FetchError>, around: &mut Around<'_>) {
-        self.facts.total = around.now.since(self.began);
+    fn finish(&mut self, result: Result<(), FetchError>, cx: &mut Around<'_>) {
+        self.summary.total = cx.now.since(self.began);
         match core::mem::replace(&mut self.phase, Phase::Done(result)) {
-            Phase::Resolving(lookup) => (around.released)(lookup.id()),
+            Phase::Resolving(lookup) => (cx.released)(lookup.id()),
             Phase::Connecting(stream)
             | Phase::Sending(stream, _)
             | Phase::Head(stream)
             | Phase::Body(stream, _) => {
                 match result {
-                    Ok(()) => around.streams.finish(stream),
-                    Err(_) => around.streams.abort(stream),
+                    Ok(()) => cx.streams.finish(stream),
+                    Err(_) => cx.streams.abort(stream),
                 }
-                around.streams.release(stream);
+                cx.streams.release(stream);
             }
             Phase::Start | Phase::Saving(_) | Phase::Done(_) => {}
         }
-        if let (Some(of), Err(_)) = (self.file, result) {
-            around.files.give_up(of);
+        if let (Some(file), Err(_)) = (self.file, result) {
+            cx.files.abort(file);
         }
     }
 }
 
-fn broken(stream: StreamId, around: &Around<'_>) -> FetchError {
-    let reason = around.streams.failure(stream);
+fn broken(stream: StreamId, cx: &Around<'_>) -> FetchError {
+    let reason = cx.streams.failure(stream);
     FetchError::Broken(reason.unwrap_or("empty reply from server"))
 }

@@ -1,24 +1,24 @@
 //! Why something was not fetched, in the words of `curl`.
 
 use core::fmt;
-use rayos_dns::Failure;
+use rayos_dns::DnsError;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FetchError {
     /// The host's name was not resolved.
-    Name(Failure),
+    Name(DnsError),
     /// There is no connection to the server; why.
     NotConnected(&'static str),
     ConnectionsFull,
     /// The connection ended; why, where that is known.
     Broken(&'static str),
     /// The server sent nothing for too long.
-    Silent,
+    TimedOut,
     NotHttp,
     TooManyRedirects,
     BadRedirect(&'static str),
     /// There is nothing to be saved; what the server said instead.
-    NotGiven(u16),
+    BadStatus(u16),
     /// The file cannot be written; `refusal` says why.
     NotSaved,
 }
@@ -30,11 +30,11 @@ impl fmt::Display for FetchError {
             Self::NotConnected(reason) => write!(f, "could not connect: {reason}"),
             Self::ConnectionsFull => f.write_str("all connections are in use; try again"),
             Self::Broken(reason) => f.write_str(reason),
-            Self::Silent => f.write_str("operation timed out: the server sent nothing for 15 s"),
+            Self::TimedOut => f.write_str("operation timed out: the server sent nothing for 15 s"),
             Self::NotHttp => f.write_str("the server's answer is not valid HTTP/1.x"),
             Self::TooManyRedirects => f.write_str("too many redirects: 5 were followed"),
             Self::BadRedirect(reason) => write!(f, "bad redirect: {reason}"),
-            Self::NotGiven(status) => {
+            Self::BadStatus(status) => {
                 write!(f, "the server answered {status}; nothing was saved")
             }
             Self::NotSaved => f.write_str("the file could not be written"),

@@ -1,17 +1,17 @@
 //! The HTTP client: fetches a URL, or posts to it, and measures each step.
 
-pub mod answer;
 mod fetch;
 mod fetch_error;
 mod request;
+pub mod response;
 #[cfg(test)]
 mod tests;
 mod url;
 
-pub use answer::Fetched;
 pub use fetch::Fetch;
 pub use fetch_error::FetchError;
-pub use request::Posted;
+pub use request::PostBody;
+pub use response::FetchSummary;
 pub use url::{Host, Url};
 
 use rayos_base::file_sink::FileSink;
@@ -20,7 +20,7 @@ use rayos_dns::{LookupId, Resolver};
 use rayos_socket::stream::Streams;
 
 /// What a fetch needs from around it.
-pub struct FetchAround<'a> {
+pub struct FetchContext<'a> {
     pub now: Instant,
     pub streams: &'a mut dyn Streams,
     pub resolver: &'a mut Resolver,

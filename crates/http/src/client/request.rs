@@ -8,20 +8,20 @@ use core::fmt::Write;
 use rayos_socket::stream::{StreamId, Streams};
 
 /// What a POST sends.
-pub struct Posted {
+pub struct PostBody {
     pub content_type: &'static str,
     pub body: Box<[u8]>,
 }
 
-pub struct Outgoing {
+pub struct OutgoingRequest {
     bytes: Vec<u8>,
     sent: usize,
 }
 
-impl Outgoing {
-    pub fn new(url: &Url, posted: Option<&Posted>, headers: &str) -> Self {
+impl OutgoingRequest {
+    pub fn new(url: &Url, post_body: Option<&PostBody>, headers: &str) -> Self {
         let mut head = String::new();
-        let method = if posted.is_some() { "POST" } else { "GET" };
+        let method = if post_body.is_some() { "POST" } else { "GET" };
         let (path, host) = (&url.path, Authority(url));
         // Writing to a string cannot fail.
         let _ = write!(
@@ -29,7 +29,7 @@ impl Outgoing {
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: RayOS\r\nAccept: */*\r\nConnection: close\r\n"
         );
         head.push_str(headers);
-        if let Some(Posted { content_type, body }) = posted {
+        if let Some(PostBody { content_type, body }) = post_body {
             let length = body.len();
             let _ = write!(
                 head,
@@ -38,7 +38,7 @@ impl Outgoing {
         }
         head.push_str("\r\n");
         let mut bytes = head.into_bytes();
-        bytes.extend(posted.iter().flat_map(|posted| &posted.body));
+        bytes.extend(post_body.iter().flat_map(|post_body| &post_body.body));
         Self { bytes, sent: 0 }
     }
 

@@ -1,7 +1,7 @@
 //! Tests of the HTTP client against scripted servers.
 
-use super::FetchAround as Around;
-use super::{Fetch, FetchError, Fetched, Posted, Url};
+use super::FetchContext as Around;
+use super::{Fetch, FetchError, FetchSummary, PostBody, Url};
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 use rayos_base::limits::{HTTP_FETCH_SHOWN_BYTES, HTTP_HEADER_BYTES_MAX};
 use rayos_base::time::{Duration, Instant};
@@ -13,32 +13,32 @@ use std::string::String;
 
 /// A file that has as much room as a test gives it.
 #[derive(Default)]
-struct Saved {
+struct FakeFile {
     bytes: std::vec::Vec<u8>,
-    room: usize,
-    has_all: bool,
-    is_given_up: bool,
+    space: usize,
+    is_complete: bool,
+    is_aborted: bool,
     outcome: Option<Result<u64, SinkError>>,
 }
 
-impl FileSink for Saved {
-    fn room(&mut self, _: FileId) -> usize {
-        self.room
+impl FileSink for FakeFile {
+    fn write_space(&mut self, _: FileId) -> usize {
+        self.space
     }
 
-    fn take(&mut self, _: FileId, bytes: &[u8]) -> usize {
-        let count = bytes.len().min(self.room);
+    fn write(&mut self, _: FileId, bytes: &[u8]) -> usize {
+        let count = bytes.len().min(self.space);
         self.bytes.extend_from_slice(&bytes[..count]);
-        self.room -= count;
+        self.space -= count;
         count
     }
 
     fn end(&mut self, _: FileId) {
-        self.has_all = true;
+        self.is_complete = true;
     }
 
-    fn give_up(&mut self, _: FileId) {
-        self.is_given_up = true;
+    fn abort(&mut self, _: FileId) {
+        self.is_aborted = true;
     }
 
     fn outcome(&mut self, _: FileId) -> Option<Result<u64, SinkError>> {
@@ -50,7 +50,7 @@ struct Rig {
     now: Instant,
     streams: MemoryStreams,
     resolver: Resolver,
-    files: Saved,
+    files: FakeFile,
     fetch: Fetch,
 }
 
@@ -60,20 +60,20 @@ impl Rig {
             now: Instant::ZERO,
             streams: MemoryStreams::default(),
             resolver: Resolver::new(1),
-            files: Saved::default(),
+            files: FakeFile::default(),
             fetch: Fetch::new(Instant::ZERO, Url::parse(url).unwrap()),
         }
     }
 
     fn step(&mut self) {
-        let mut around = Around {
+        let mut cx = Around {
             now: self.now,
             streams: &mut self.streams,
             resolver: &mut self.resolver,
             files: &mut self.files,
             released: &mut |_| {},
         };
-        while self.fetch.step(&mut around) {}
+        while self.fetch.step(&mut cx) {}
     }
 
     /// The server's end of the next connection, with the request.
@@ -86,7 +86,7 @@ impl Rig {
         )
     }
 
-    fn result(&mut self) -> Option<Result<Fetched, FetchError>> {
+    fn result(&mut self) -> Option<Result<FetchSummary, FetchError>> {
         self.step();
         self.fetch.result().map(|result| result.cloned())
     }
@@ -94,21 +94,21 @@ impl Rig {
 
 /// What one answer, sent in pieces and ended or not, is taken for.
 fn fetch(
-    answer: &str,
-    piece: usize,
+    response: &str,
+    segment: usize,
     is_ended: bool,
-) -> (Option<Result<Fetched, FetchError>>, String) {
+) -> (Option<Result<FetchSummary, FetchError>>, String) {
     let mut rig = Rig::new("http://192.0.2.1:8000/a?b");
     let (server, _) = rig.accept(8000);
-    for piece in answer.as_bytes().chunks(piece) {
-        rig.streams.write(server, piece);
+    for segment in response.as_bytes().chunks(segment) {
+        rig.streams.write(server, segment);
         rig.step();
     }
     if is_ended {
         rig.streams.finish(server);
     }
     let result = rig.result();
-    let shown = String::from_utf8(rig.fetch.shown().to_vec()).unwrap();
+    let shown = String::from_utf8(rig.fetch.preview().to_vec()).unwrap();
     rig.streams.release(server);
     if result.is_some() {
         assert_eq!(rig.streams.in_use(), 0);
@@ -117,7 +117,7 @@ fn fetch(
 }
 
 #[test]
-fn a_request_is_these_bytes() {
+fn request_has_the_expected_wire_format() {
     let mut rig = Rig::new("192.0.2.1:8000/a?b#c");
     let (_, request) = rig.accept(8000);
     assert_eq!(
@@ -132,7 +132,7 @@ fn a_request_is_these_bytes() {
 fn posting(body: &[u8]) -> Rig {
     let mut rig = Rig::new("http://192.0.2.1/a");
     let url = Url::parse("http://192.0.2.1/a").unwrap();
-    rig.fetch = Fetch::new(Instant::ZERO, url).with_body(Posted {
+    rig.fetch = Fetch::new(Instant::ZERO, url).with_body(PostBody {
         content_type: "application/json",
         body: body.into(),
     });
@@ -140,7 +140,7 @@ fn posting(body: &[u8]) -> Rig {
 }
 
 #[test]
-fn a_body_that_is_posted_goes_out_whole_however_little_room_there_is() {
+fn post_body_is_sent_completely_through_a_small_window() {
     let body = "0123456789".repeat(50);
     let mut rig = posting(body.as_bytes());
     rig.streams.window = 7;
@@ -157,31 +157,31 @@ fn a_body_that_is_posted_goes_out_whole_however_little_room_there_is() {
             "POST /a HTTP/1.1\r\nHost: 192.0.2.1\r\nUser-Agent: RayOS\r\nAccept: */*\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: 500\r\n\r\n"
         )
     );
-    let answer = b"HTTP/1.1 503 Busy\r\nRetry-After: 20\r\nContent-Length: 0\r\n\r\n";
-    rig.streams.window = answer.len();
-    rig.streams.write(server, answer);
+    let response = b"HTTP/1.1 503 Busy\r\nRetry-After: 20\r\nContent-Length: 0\r\n\r\n";
+    rig.streams.window = response.len();
+    rig.streams.write(server, response);
     let fetched = rig.result().unwrap().unwrap();
     assert_eq!(fetched.status, 503);
     assert_eq!(fetched.retry_after, Some(Duration::from_secs(20)));
 }
 
 #[test]
-fn a_server_that_refuses_a_body_early_is_heard() {
+fn early_rejection_of_a_body_is_received() {
     let mut rig = posting(&[b'x'; 5000]);
     rig.streams.window = 200;
     let (server, _) = rig.accept(80);
-    let answer = b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n";
-    rig.streams.write(server, answer);
+    let response = b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n";
+    rig.streams.write(server, response);
     assert_eq!(rig.result().unwrap().unwrap().status, 413);
 }
 
 #[test]
-fn a_redirect_gets_the_body_too_unless_the_server_has_dealt_with_it() {
+fn redirects_resend_the_body_except_for_303() {
     for (status, method) in [(301, "POST"), (308, "POST"), (303, "GET")] {
         let mut rig = posting(b"xyz");
         let (server, _) = rig.accept(80);
-        let answer = format!("HTTP/1.1 {status} Moved\r\nLocation: /b\r\n\r\n");
-        rig.streams.write(server, answer.as_bytes());
+        let response = format!("HTTP/1.1 {status} Moved\r\nLocation: /b\r\n\r\n");
+        rig.streams.write(server, response.as_bytes());
         let (_, request) = rig.accept(80);
         assert!(request.starts_with(&format!("{method} /b ")), "{request}");
         assert_eq!(request.ends_with("xyz"), method == "POST");
@@ -203,9 +203,9 @@ fn every_way_to_end_a_body_is_understood() {
             false,
         ),
     ];
-    for (answer, is_ended) in cases {
-        for piece in [1, 2, 3, 7, 1000] {
-            let (result, shown) = fetch(&answer, piece, is_ended);
+    for (response, is_ended) in cases {
+        for segment in [1, 2, 3, 7, 1000] {
+            let (result, shown) = fetch(&response, segment, is_ended);
             let fetched = result.unwrap().unwrap();
             assert_eq!(
                 (fetched.status, fetched.body_bytes, shown.as_str()),
@@ -219,7 +219,7 @@ fn every_way_to_end_a_body_is_understood() {
 }
 
 #[test]
-fn a_long_text_is_shown_in_part_and_other_things_not_at_all() {
+fn only_text_is_previewed_and_long_text_is_truncated() {
     let length = 3 * HTTP_FETCH_SHOWN_BYTES;
     let body = "x".repeat(length);
     for (kind, shown_bytes) in [
@@ -248,8 +248,8 @@ fn redirects_are_followed_and_counted() {
     for (port, location, path) in steps {
         let (server, request) = rig.accept(port);
         assert!(request.starts_with(&format!("GET {path} ")), "{request}");
-        let answer = format!("HTTP/1.1 302 Found\r\nLocation: {location}\r\n\r\n");
-        rig.streams.write(server, answer.as_bytes());
+        let response = format!("HTTP/1.1 302 Found\r\nLocation: {location}\r\n\r\n");
+        rig.streams.write(server, response.as_bytes());
         rig.step();
         rig.streams.release(server);
     }
@@ -258,8 +258,8 @@ fn redirects_are_followed_and_counted() {
         FetchError::TooManyRedirects
     );
     for bad in ["https://a@b/", "ftp://x/"] {
-        let answer = format!("HTTP/1.1 301 Moved\r\nLocation: {bad}\r\n\r\n");
-        let (result, _) = fetch(&answer, 1000, false);
+        let response = format!("HTTP/1.1 301 Moved\r\nLocation: {bad}\r\n\r\n");
+        let (result, _) = fetch(&response, 1000, false);
         assert!(
             matches!(result, Some(Err(FetchError::BadRedirect(_)))),
             "{bad}"
@@ -268,7 +268,7 @@ fn redirects_are_followed_and_counted() {
 }
 
 #[test]
-fn what_is_no_answer_is_said_so() {
+fn malformed_responses_are_reported() {
     for bad in [
         "SSH-2.0-OpenSSH\r\n",
         "HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
@@ -304,7 +304,7 @@ fn what_is_no_answer_is_said_so() {
 }
 
 #[test]
-fn a_server_that_is_not_there_or_says_nothing_is_given_up() {
+fn unreachable_or_silent_server_fails_the_fetch() {
     let mut rig = Rig::new("http://192.0.2.1/");
     rig.streams.is_reachable = false;
     assert_eq!(
@@ -316,13 +316,13 @@ fn a_server_that_is_not_there_or_says_nothing_is_given_up() {
     rig.now = rig.now + Duration::from_secs(14);
     assert!(rig.result().is_none());
     rig.now = rig.now + Duration::from_secs(1);
-    assert_eq!(rig.result().unwrap().unwrap_err(), FetchError::Silent);
+    assert_eq!(rig.result().unwrap().unwrap_err(), FetchError::TimedOut);
     rig.streams.release(server);
     assert_eq!(rig.streams.in_use(), 0);
 }
 
 #[test]
-fn addresses_are_read_as_people_type_them() {
+fn urls_are_parsed_and_normalised() {
     let cases = [
         ("example.com", "http://example.com/"),
         ("HTTP://Example.com:80/x", "http://example.com/x"),
@@ -332,8 +332,8 @@ fn addresses_are_read_as_people_type_them() {
         ),
         ("10.0.2.2:8000/a#b", "http://10.0.2.2:8000/a"),
     ];
-    for (typed, meant) in cases {
-        assert_eq!(format!("{}", Url::parse(typed).unwrap()), meant);
+    for (typed, expected) in cases {
+        assert_eq!(format!("{}", Url::parse(typed).unwrap()), expected);
     }
     let long = "a".repeat(2000);
     for bad in [
@@ -354,17 +354,17 @@ fn addresses_are_read_as_people_type_them() {
 }
 
 /// A fetch into a file, with its answer on the way.
-fn saving(answer: &str) -> (Rig, StreamId) {
+fn saving(response: &str) -> (Rig, StreamId) {
     let mut rig = Rig::new("http://10.0.0.1/x");
     rig.fetch =
         Fetch::new(Instant::ZERO, Url::parse("http://10.0.0.1/x").unwrap()).into_file(FileId(1));
     let (stream, _) = rig.accept(80);
-    rig.streams.write(stream, answer.as_bytes());
+    rig.streams.write(stream, response.as_bytes());
     (rig, stream)
 }
 
 #[test]
-fn a_body_goes_into_a_file_as_fast_as_that_has_room() {
+fn file_sink_applies_backpressure() {
     for head in [
         "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n0123456789",
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n6\r\n012345\r\n4\r\n6789\r\n0\r\n\r\n",
@@ -373,11 +373,11 @@ fn a_body_goes_into_a_file_as_fast_as_that_has_room() {
         assert!(rig.result().is_none());
         assert_eq!(rig.files.bytes, b"");
         for _ in 0..40 {
-            rig.files.room = 1;
+            rig.files.space = 1;
             assert!(rig.result().is_none());
         }
         assert_eq!(
-            (&*rig.files.bytes, rig.files.has_all),
+            (&*rig.files.bytes, rig.files.is_complete),
             (&b"0123456789"[..], true)
         );
         rig.files.outcome = Some(Ok(10));
@@ -386,7 +386,7 @@ fn a_body_goes_into_a_file_as_fast_as_that_has_room() {
             .expect("the file is safe")
             .expect("all went well");
         assert_eq!(fetched.body_bytes, 10);
-        assert!(!rig.files.is_given_up && rig.fetch.shown().is_empty());
+        assert!(!rig.files.is_aborted && rig.fetch.preview().is_empty());
     }
 }
 
@@ -397,41 +397,41 @@ fn a_slow_disk_is_not_taken_for_a_silent_server() {
         rig.now = Instant::ZERO + Duration::from_secs(seconds);
         assert!(rig.result().is_none());
     }
-    rig.files.room = 4;
+    rig.files.space = 4;
     assert!(rig.result().is_none());
-    assert!(rig.files.has_all);
+    assert!(rig.files.is_complete);
 }
 
 #[test]
-fn what_cannot_be_saved_is_given_up_on_both_sides() {
+fn bad_status_or_write_error_aborts_a_download() {
     let (mut rig, _) = saving("HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\n0123");
     assert_eq!(
         rig.result().map(|result| result.err()),
-        Some(Some(FetchError::NotGiven(404)))
+        Some(Some(FetchError::BadStatus(404)))
     );
-    assert!(rig.files.is_given_up && rig.files.bytes.is_empty());
+    assert!(rig.files.is_aborted && rig.files.bytes.is_empty());
     let (mut rig, _) = saving("HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n0123");
-    rig.files.outcome = Some(Err(SinkError::cut_from("the disk is full")));
+    rig.files.outcome = Some(Err(SinkError::truncated("the disk is full")));
     assert_eq!(
         rig.result().map(|result| result.err()),
         Some(Some(FetchError::NotSaved))
     );
-    assert_eq!(rig.fetch.refusal(), Some("the disk is full"));
+    assert_eq!(rig.fetch.file_error(), Some("the disk is full"));
 }
 
 #[test]
-fn a_file_that_cannot_be_is_said_so_before_the_server_has_said_anything() {
-    let refusal = || Some(Err(SinkError::cut_from("there is no such file; see ls")));
+fn file_error_is_reported_before_the_server_responds() {
+    let file_error = || Some(Err(SinkError::truncated("there is no such file; see ls")));
     let not_saved = Some(Some(FetchError::NotSaved));
     let (mut rig, _) = saving("");
     assert!(rig.result().is_none());
-    rig.files.outcome = refusal();
+    rig.files.outcome = file_error();
     assert_eq!(rig.result().map(|result| result.err()), not_saved);
     // Not even a connection is wanted for it.
     let mut rig = Rig::new("http://10.0.0.1/x");
     let url = Url::parse("http://10.0.0.1/x").unwrap();
     rig.fetch = Fetch::new(Instant::ZERO, url).into_file(FileId(1));
-    rig.files.outcome = refusal();
+    rig.files.outcome = file_error();
     assert_eq!(rig.result().map(|result| result.err()), not_saved);
-    assert!(rig.files.is_given_up);
+    assert!(rig.files.is_aborted);
 }

@@ -5,13 +5,13 @@ use alloc::string::{String, ToString};
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_base::limits::HTTP_URL_MAX;
-use rayos_dns::Name;
+use rayos_dns::DomainName;
 use rayos_socket::stream::Protection;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Host {
     Address(IpAddr),
-    Name(Box<Name>),
+    Name(Box<DomainName>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -73,7 +73,7 @@ impl Url {
     }
 
     /// How the connection to its server is protected.
-    pub fn protection(&self) -> Protection {
+    pub fn tls_mode(&self) -> Protection {
         match &self.host {
             _ if !self.is_https => Protection::None,
             Host::Address(address) => Protection::Tls(address.to_string().into()),
@@ -109,9 +109,9 @@ impl Url {
             Some(_) => folder,
         });
         path.push_str(location.split('#').next().unwrap_or_default());
-        let is_fine =
+        let is_valid =
             path.len() <= HTTP_URL_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
-        match is_fine {
+        match is_valid {
             true => Ok(Self {
                 path: path.into(),
                 ..self.clone()
@@ -174,6 +174,6 @@ fn parse_host(host: &str) -> Option<Host> {
     }
     match host.parse::<Ipv4Addr>() {
         Ok(address) => Some(Host::Address(address.into())),
-        Err(_) => Name::parse(host).map(|name| Host::Name(Box::new(name))),
+        Err(_) => DomainName::parse(host).map(|name| Host::Name(Box::new(name))),
     }
 }

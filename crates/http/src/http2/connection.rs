@@ -4,12 +4,12 @@
 //! must number its streams in the order in which it sends their heads.
 //! Invariant: `open` has the streams that the protocol counts; `streams` also has those that wait for their release.
 
-use super::frame::{self, Reason, WINDOW_DEFAULT, emit};
+use super::frame::{self, Http2Reason, WINDOW_DEFAULT, emit};
 use super::head::RequestTraits;
-use super::incoming::Incoming;
-use super::memory::{Account, Purpose};
-use super::outgoing::Outgoing;
-use super::receive::{CONNECTION_WINDOW, Receiver};
+use super::incoming::IncomingMessage;
+use super::memory::{PeerAccount, ReservePurpose};
+use super::outgoing::OutgoingMessage;
+use super::receive::{CONNECTION_WINDOW, FrameReceiver};
 use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, Shared};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -21,13 +21,13 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 pub const CONNECTION_BYTES: usize = 4096;
 pub const STREAM_BYTES: usize = 1024;
 /// The receive window of a stream doubles from the first size to the second while its data is read.
-pub const WINDOW_FIRST: usize = 16 * 1024;
+pub const WINDOW_INITIAL: usize = 16 * 1024;
 const WINDOW_LARGEST: usize = 256 * 1024;
 /// nginx closes a connection after so many requests, and drops those that are on their way.
 const REQUESTS_MAX: u32 = 1000;
 /// If a request is given up and the server has been silent this long, the connection may be dead.
 const SUSPECT_AFTER: Duration = Duration::from_secs(5);
-const SETTINGS_WITHIN: Duration = Duration::from_secs(5);
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection without streams is kept. Few servers close theirs earlier than we do.
 const IDLE_AS_SERVER: Duration = Duration::from_secs(60);
 const IDLE_AS_CLIENT: Duration = Duration::from_secs(4);
@@ -42,8 +42,8 @@ pub struct Stream {
     /// 0 until a client has sent the head.
     pub number: u32,
     pub request: RequestTraits,
-    pub incoming: Incoming,
-    pub outgoing: Outgoing,
+    pub incoming: IncomingMessage,
+    pub outgoing: OutgoingMessage,
     /// What we may send, less the peer's initial window, which can change.
     pub send_credit: i64,
     pub receive_window: i64,
@@ -52,7 +52,7 @@ pub struct Stream {
     pub quota: usize,
     /// A write was cut short, and the writer waits for news.
     pub is_blocked: bool,
-    pub account: Account,
+    pub account: PeerAccount,
     pub charged: usize,
     pub failure: Option<&'static str>,
 }
@@ -60,10 +60,10 @@ pub struct Stream {
 pub struct Connection {
     serial: u32,
     pub role: Role,
-    pub account: Account,
+    pub account: PeerAccount,
     /// `None` once it is closed.
     pub transport: Option<StreamId>,
-    pub receiver: Receiver,
+    pub receiver: FrameReceiver,
     pub out: Vec<u8>,
     pub streams: BTreeMap<u32, Box<Stream>>,
     /// Keys by numbers.
@@ -82,7 +82,7 @@ pub struct Connection {
     pub has_blocked: bool,
     /// When it started, or last released a stream.
     used_at: Instant,
-    pub heard_at: Instant,
+    pub received_at: Instant,
     charged: usize,
 }
 
@@ -92,10 +92,10 @@ impl Connection {
         now: Instant,
         serial: u32,
         role: Role,
-        account: Account,
+        account: PeerAccount,
         transport: StreamId,
     ) -> Self {
-        let (mut out, of_role) = match role {
+        let (mut out, role_setting) = match role {
             Role::Server { .. } => (
                 Vec::new(),
                 (frame::MAX_CONCURRENT_STREAMS, HTTP2_STREAMS_MAX),
@@ -104,8 +104,8 @@ impl Connection {
         };
         let mut settings = Vec::new();
         for (setting, value) in [
-            of_role,
-            (frame::INITIAL_WINDOW_SIZE, WINDOW_FIRST),
+            role_setting,
+            (frame::INITIAL_WINDOW_SIZE, WINDOW_INITIAL),
             (frame::MAX_HEADER_LIST_SIZE, HTTP2_HEADER_BYTES_MAX),
         ] {
             settings.extend_from_slice(&setting.to_be_bytes());
@@ -124,7 +124,7 @@ impl Connection {
             role,
             account,
             transport: Some(transport),
-            receiver: Receiver::new(role),
+            receiver: FrameReceiver::new(role),
             out,
             streams: BTreeMap::new(),
             open: BTreeMap::new(),
@@ -138,7 +138,7 @@ impl Connection {
             is_draining: false,
             has_blocked: false,
             used_at: now,
-            heard_at: now,
+            received_at: now,
             charged: CONNECTION_BYTES,
         }
     }
@@ -147,31 +147,31 @@ impl Connection {
         StreamId::new(self.serial, key)
     }
 
-    pub fn tell(&self, key: u32, shared: &mut Shared) {
-        if shared.news.back() != Some(&self.id(key)) {
-            shared.news.push_back(self.id(key));
+    pub fn notify(&self, key: u32, shared: &mut Shared) {
+        if shared.events.back() != Some(&self.id(key)) {
+            shared.events.push_back(self.id(key));
         }
     }
 
-    pub fn takes_request(&self) -> bool {
+    pub fn accepts_requests(&self) -> bool {
         !self.is_draining && self.streams.len() < self.peer_streams_max.max(1)
     }
 
     /// Adds a stream for which `charged` bytes have been taken, and returns its key.
-    pub fn add_stream(&mut self, account: Account, charged: usize) -> (u32, &mut Stream) {
+    pub fn add_stream(&mut self, account: PeerAccount, charged: usize) -> (u32, &mut Stream) {
         self.last_key += 1;
         self.is_draining |= self.role == Role::Client && self.last_key >= REQUESTS_MAX;
         let stream = Box::new(Stream {
             number: 0,
             request: RequestTraits::default(),
-            incoming: Incoming::default(),
+            incoming: IncomingMessage::default(),
             outgoing: match self.role {
-                Role::Server { .. } => Outgoing::Response(Vec::new()),
-                Role::Client => Outgoing::Request(Vec::new()),
+                Role::Server { .. } => OutgoingMessage::Response(Vec::new()),
+                Role::Client => OutgoingMessage::Request(Vec::new()),
             },
             send_credit: 0,
-            receive_window: WINDOW_FIRST as i64,
-            window_size: WINDOW_FIRST,
+            receive_window: WINDOW_INITIAL as i64,
+            window_size: WINDOW_INITIAL,
             // A round must end, however many streams come.
             quota: if self.has_blocked { 0 } else { self.quota() },
             is_blocked: false,
@@ -187,7 +187,7 @@ impl Connection {
 
     pub fn state(&self, stream: &Stream) -> StreamState {
         if stream.failure.is_some() {
-            StreamState::Gone
+            StreamState::Closed
         } else if !self.receiver.has_settings {
             StreamState::Connecting
         } else if stream.incoming.has_ended && stream.incoming.readable().is_empty() {
@@ -211,7 +211,7 @@ impl Connection {
         if size < WINDOW_LARGEST
             && shared
                 .memory
-                .maybe_take(stream.account, size, Purpose::Speed)
+                .try_reserve(stream.account, size, ReservePurpose::GrowWindow)
         {
             stream.charged += size;
             stream.window_size += size;
@@ -245,23 +245,23 @@ impl Connection {
         };
         self.is_draining |= self.role == Role::Client
             && !stream.incoming.has_head
-            && shared.now.since(self.heard_at) >= SUSPECT_AFTER;
+            && shared.now.since(self.received_at) >= SUSPECT_AFTER;
         let reason = match self.role {
-            Role::Client => Reason::Cancelled,
+            Role::Client => Http2Reason::Cancelled,
             // The response did not need the rest of the request (RFC 9113, 8.1).
-            Role::Server { .. } if stream.outgoing.has_ended() => Reason::Done,
-            Role::Server { .. } => Reason::Broken,
+            Role::Server { .. } if stream.outgoing.has_ended() => Http2Reason::Done,
+            Role::Server { .. } => Http2Reason::Broken,
         };
         match stream.number {
-            0 => self.fail(key, reason.explain().1, shared),
+            0 => self.fail(key, reason.code_and_message().1, shared),
             number if self.open.contains_key(&number) => self.reset(number, reason, shared),
             _ => {}
         }
     }
 
-    pub fn reset(&mut self, number: u32, reason: Reason, shared: &mut Shared) {
+    pub fn reset(&mut self, number: u32, reason: Http2Reason, shared: &mut Shared) {
         reason.count(&mut shared.counters);
-        let (code, sentence) = reason.explain();
+        let (code, message) = reason.code_and_message();
         emit(
             &mut self.out,
             frame::RST_STREAM,
@@ -271,28 +271,28 @@ impl Connection {
         );
         self.last_reset = self.last_reset.max(number);
         if let Some(key) = self.open.get(&number) {
-            self.fail(*key, sentence, shared);
+            self.fail(*key, message, shared);
         }
     }
 
     /// Nothing more goes over the wire. A response that has arrived completely stays valid.
-    pub fn fail(&mut self, key: u32, why: &'static str, shared: &mut Shared) {
+    pub fn fail(&mut self, key: u32, message: &'static str, shared: &mut Shared) {
         let Some(stream) = self.streams.get_mut(&key) else {
             return;
         };
         self.open.remove(&stream.number);
-        stream.outgoing = Outgoing::Ended;
+        stream.outgoing = OutgoingMessage::Ended;
         if self.role != Role::Client || !stream.incoming.has_ended {
-            stream.failure.get_or_insert(why);
+            stream.failure.get_or_insert(message);
         }
-        self.tell(key, shared);
+        self.notify(key, shared);
     }
 
     pub fn release(&mut self, key: u32, shared: &mut Shared) {
         self.finish(key);
         self.abort(key, shared);
         if let Some(stream) = self.streams.remove(&key) {
-            shared.memory.give_back(stream.account, stream.charged);
+            shared.memory.release(stream.account, stream.charged);
         }
         if self.receiver.has_settings {
             self.used_at = shared.now;
@@ -300,7 +300,7 @@ impl Connection {
     }
 
     /// Sends what has been collected, pays for what stays buffered, and wakes writers that can go on.
-    pub fn settle(&mut self, below: &mut dyn Streams, shared: &mut Shared) {
+    pub fn end_step(&mut self, below: &mut dyn Streams, shared: &mut Shared) {
         if self.transport.is_none() {
             return;
         }
@@ -308,57 +308,53 @@ impl Connection {
         self.out.shrink_to_fit();
         let needed = CONNECTION_BYTES + self.out.len() + self.receiver.size();
         if needed <= self.charged {
-            shared.memory.give_back(self.account, self.charged - needed);
-        } else if !shared
-            .memory
-            .maybe_take(self.account, needed - self.charged, Purpose::Continue)
-        {
-            return self.go_away(Reason::NoMemory, below, shared);
+            shared.memory.release(self.account, self.charged - needed);
+        } else if !shared.memory.try_reserve(
+            self.account,
+            needed - self.charged,
+            ReservePurpose::Continue,
+        ) {
+            return self.go_away(Http2Reason::NoMemory, below, shared);
         }
         self.charged = needed;
         if self.is_expired(shared.now) {
-            self.go_away(Reason::Done, below, shared);
+            self.go_away(Http2Reason::Done, below, shared);
         } else if self.has_blocked && self.out.is_empty() {
             self.wake_writers(shared);
         }
     }
 
     pub fn is_expired(&self, now: Instant) -> bool {
-        let patience = match self.role {
-            _ if !self.receiver.has_settings => SETTINGS_WITHIN,
+        let timeout = match self.role {
+            _ if !self.receiver.has_settings => SETTINGS_TIMEOUT,
             _ if !self.streams.is_empty() => return false,
             Role::Client if self.is_draining => Duration::ZERO,
             Role::Client => IDLE_AS_CLIENT,
             Role::Server { .. } => IDLE_AS_SERVER,
         };
-        now.since(self.used_at) >= patience
+        now.since(self.used_at) >= timeout
     }
 
     /// Tells the peer why, and closes.
-    pub fn go_away(&mut self, reason: Reason, below: &mut dyn Streams, shared: &mut Shared) {
+    pub fn go_away(&mut self, reason: Http2Reason, below: &mut dyn Streams, shared: &mut Shared) {
         reason.count(&mut shared.counters);
-        let (code, sentence) = reason.explain();
+        let (code, message) = reason.code_and_message();
         let last = if self.role == Role::Client {
             0
         } else {
             self.last_number
         };
-        let payload = [
-            &last.to_be_bytes(),
-            &code.to_be_bytes(),
-            sentence.as_bytes(),
-        ]
-        .concat();
+        let payload = [&last.to_be_bytes(), &code.to_be_bytes(), message.as_bytes()].concat();
         emit(&mut self.out, frame::GOAWAY, 0, 0, &payload);
         match reason {
-            Reason::FrameSize | Reason::Protocol if !self.receiver.has_settings => {
+            Http2Reason::FrameSize | Http2Reason::Protocol if !self.receiver.has_settings => {
                 self.close("it does not speak HTTP/2", below, shared);
             }
-            _ => self.close(sentence, below, shared),
+            _ => self.close(message, below, shared),
         }
     }
 
-    pub fn close(&mut self, why: &'static str, below: &mut dyn Streams, shared: &mut Shared) {
+    pub fn close(&mut self, message: &'static str, below: &mut dyn Streams, shared: &mut Shared) {
         self.flush(below);
         let Some(transport) = self.transport.take() else {
             return;
@@ -371,9 +367,9 @@ impl Connection {
         below.release(transport);
         self.out = Vec::new();
         self.receiver.clear();
-        shared.memory.give_back(self.account, self.charged);
+        shared.memory.release(self.account, self.charged);
         for key in self.streams.keys().copied().collect::<Vec<_>>() {
-            self.fail(key, why, shared);
+            self.fail(key, message, shared);
         }
     }
 }

@@ -36,7 +36,7 @@ pub const MAX_HEADER_LIST_SIZE: u16 = 6;
 
 /// Why we end a stream or a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reason {
+pub enum Http2Reason {
     Done,
     Cancelled,
     /// The layer above broke off its response.
@@ -57,9 +57,9 @@ pub enum Reason {
     HeaderBomb,
 }
 
-impl Reason {
+impl Http2Reason {
     /// The error code of RFC 9113, 7, and a sentence for people.
-    pub const fn explain(self) -> (u32, &'static str) {
+    pub const fn code_and_message(self) -> (u32, &'static str) {
         match self {
             Self::Done => (0, "connection closed"),
             Self::Malformed => (1, "malformed HTTP/2 message"),
@@ -99,20 +99,20 @@ impl Reason {
     }
 }
 
-pub const fn require(holds: bool, otherwise: Reason) -> Result<(), Reason> {
+pub const fn require(holds: bool, otherwise: Http2Reason) -> Result<(), Http2Reason> {
     if holds { Ok(()) } else { Err(otherwise) }
 }
 
-pub struct Frame<'a> {
+pub struct Http2Frame<'a> {
     pub kind: u8,
     pub flags: u8,
     pub stream: u32,
     pub payload: &'a [u8],
 }
 
-impl<'a> Frame<'a> {
+impl<'a> Http2Frame<'a> {
     /// `None` until all of it has arrived. Checks that its length and its stream suit its kind.
-    pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, Reason> {
+    pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, Http2Reason> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
@@ -131,9 +131,9 @@ impl<'a> Frame<'a> {
         };
         require(
             has_right_length && length <= PAYLOAD_BYTES_MAX,
-            Reason::FrameSize,
+            Http2Reason::FrameSize,
         )?;
-        require(has_right_stream, Reason::Protocol)?;
+        require(has_right_stream, Http2Reason::Protocol)?;
         Ok(rest.get(..length).map(|payload| Self {
             kind,
             flags,
@@ -147,16 +147,16 @@ impl<'a> Frame<'a> {
     }
 
     /// The payload of DATA or HEADERS without padding and priority.
-    pub fn content(&self) -> Result<&'a [u8], Reason> {
+    pub fn content(&self) -> Result<&'a [u8], Http2Reason> {
         let mut content = self.payload;
         if self.has(PADDED) {
-            let (padding, rest) = content.split_first().ok_or(Reason::FrameSize)?;
+            let (padding, rest) = content.split_first().ok_or(Http2Reason::FrameSize)?;
             let length = rest.len().checked_sub(usize::from(*padding));
-            content = &rest[..length.ok_or(Reason::Protocol)?];
+            content = &rest[..length.ok_or(Http2Reason::Protocol)?];
         }
         if self.kind == HEADERS && self.has(HAS_PRIORITY) {
-            require(read_u31(content) != self.stream, Reason::Protocol)?;
-            content = content.get(5..).ok_or(Reason::Protocol)?;
+            require(read_u31(content) != self.stream, Http2Reason::Protocol)?;
+            content = content.get(5..).ok_or(Http2Reason::Protocol)?;
         }
         Ok(content)
     }

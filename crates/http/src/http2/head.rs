@@ -2,12 +2,12 @@
 //!
 //! Invariant: no field can add a line to the text or move the end of the message. `None` means malformed.
 
-use super::hpack::Fields;
+use super::hpack::HeaderFields;
 use crate::is_token;
 use alloc::vec::Vec;
 
 /// Headers that HTTP/2 forbids (8.2.2).
-pub const OF_CONNECTION: [&str; 5] = [
+pub const CONNECTION_HEADERS: [&str; 5] = [
     "connection",
     "keep-alive",
     "proxy-connection",
@@ -24,7 +24,7 @@ pub struct RequestTraits {
     pub is_https: bool,
 }
 
-pub struct Head {
+pub struct Http1Head {
     pub text: Vec<u8>,
     /// What the DATA frames must add up to.
     pub length: Option<u64>,
@@ -41,7 +41,10 @@ struct Checked<'a, const N: usize> {
     expects_trailers: bool,
 }
 
-fn check<'a, const N: usize>(fields: &'a Fields, pseudo: [&str; N]) -> Option<Checked<'a, N>> {
+fn check<'a, const N: usize>(
+    fields: &'a HeaderFields,
+    pseudo: [&str; N],
+) -> Option<Checked<'a, N>> {
     let mut checked = Checked {
         pseudo: [None; N],
         host: None,
@@ -56,12 +59,12 @@ fn check<'a, const N: usize>(fields: &'a Fields, pseudo: [&str; N]) -> Option<Ch
                 !has_regular && checked.pseudo[index].replace(value).is_none()
             }
             b"host" => checked.host.replace(value).is_none(),
-            b"content-length" => checked.length.replace(number(value)?).is_none(),
+            b"content-length" => checked.length.replace(parse_decimal(value)?).is_none(),
             b"te" => value.eq_ignore_ascii_case(b"trailers"),
             _ => {
                 is_token(name)
                     && !name.iter().any(u8::is_ascii_uppercase)
-                    && !OF_CONNECTION.iter().any(|it| it.as_bytes() == name)
+                    && !CONNECTION_HEADERS.iter().any(|it| it.as_bytes() == name)
             }
         };
         let has_control = value.iter().any(|it| it.is_ascii_control() && *it != b'\t');
@@ -75,7 +78,7 @@ fn check<'a, const N: usize>(fields: &'a Fields, pseudo: [&str; N]) -> Option<Ch
     Some(checked)
 }
 
-pub fn request(fields: &Fields, ends_stream: bool) -> Option<(Head, RequestTraits)> {
+pub fn request(fields: &HeaderFields, ends_stream: bool) -> Option<(Http1Head, RequestTraits)> {
     let checked = check(fields, [":method", ":scheme", ":path", ":authority"])?;
     let [method, scheme, path, authority] = checked.pseudo;
     let method = method.filter(|it| is_token(it))?;
@@ -86,9 +89,9 @@ pub fn request(fields: &Fields, ends_stream: bool) -> Option<(Head, RequestTrait
         _ => return None,
     };
     let host = authority.or(checked.host)?;
-    let is_of_host = |byte: &u8| byte.is_ascii_graphic() && !b"/\\@?#".contains(byte);
+    let is_host_byte = |byte: &u8| byte.is_ascii_graphic() && !b"/\\@?#".contains(byte);
     if target.iter().any(u8::is_ascii_whitespace)
-        || !host.iter().all(is_of_host)
+        || !host.iter().all(is_host_byte)
         || checked
             .host
             .is_some_and(|it| !it.eq_ignore_ascii_case(host))
@@ -107,7 +110,7 @@ pub fn request(fields: &Fields, ends_stream: bool) -> Option<(Head, RequestTrait
         text.extend_from_slice(b"content-length: 0\r\n");
     }
     write_fields(fields, is_chunked, &mut text);
-    let head = Head {
+    let head = Http1Head {
         text,
         length: checked.length,
         is_chunked,
@@ -122,10 +125,14 @@ pub fn request(fields: &Fields, ends_stream: bool) -> Option<(Head, RequestTrait
     ))
 }
 
-pub fn response(fields: &Fields, ends_stream: bool, request: RequestTraits) -> Option<Head> {
+pub fn response(
+    fields: &HeaderFields,
+    ends_stream: bool,
+    request: RequestTraits,
+) -> Option<Http1Head> {
     let checked = check(fields, [":status"])?;
     let digits = checked.pseudo[0].filter(|it| it.len() == 3)?;
-    let status = number(digits).filter(|it| *it >= 100 && *it != 101)?;
+    let status = parse_decimal(digits).filter(|it| *it >= 100 && *it != 101)?;
     let is_empty = request.is_head || matches!(status, 100..200 | 204 | 304);
     // Only chunks can be followed by trailers.
     let wants_chunks = checked.length.is_none() || checked.expects_trailers;
@@ -139,7 +146,7 @@ pub fn response(fields: &Fields, ends_stream: bool, request: RequestTraits) -> O
         text.extend_from_slice(b"content-length: 0\r\n");
     }
     write_fields(fields, is_chunked, &mut text);
-    Some(Head {
+    Some(Http1Head {
         text,
         length: if is_empty { Some(0) } else { checked.length },
         is_chunked,
@@ -148,14 +155,14 @@ pub fn response(fields: &Fields, ends_stream: bool, request: RequestTraits) -> O
 }
 
 /// Their lines, and the empty one behind them.
-pub fn trailers(fields: &Fields) -> Option<Vec<u8>> {
+pub fn trailers(fields: &HeaderFields) -> Option<Vec<u8>> {
     check(fields, []).filter(|it| it.host.is_none() && it.length.is_none())?;
     let mut text = Vec::new();
     write_fields(fields, false, &mut text);
     Some(text)
 }
 
-fn write_fields(fields: &Fields, is_chunked: bool, text: &mut Vec<u8>) {
+fn write_fields(fields: &HeaderFields, is_chunked: bool, text: &mut Vec<u8>) {
     let mut cookies = Vec::new();
     for (name, value) in fields.iter() {
         match name {
@@ -181,7 +188,7 @@ fn append(text: &mut Vec<u8>, parts: &[&[u8]]) {
     }
 }
 
-pub fn number(digits: &[u8]) -> Option<u64> {
+pub fn parse_decimal(digits: &[u8]) -> Option<u64> {
     let text = core::str::from_utf8(digits).ok()?;
     text.parse().ok().filter(|_| !text.starts_with('+'))
 }

@@ -3,7 +3,7 @@
 //! The encoder uses only the static table. So it has no state, and the size of one client's headers says nothing about
 //! those of another on the same connection (7.1).
 
-use super::frame::{Reason, require};
+use super::frame::{Http2Reason, require};
 use super::{HTTP2_HEADER_BYTES_MAX, huffman};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -81,13 +81,13 @@ static STATIC_TABLE: [(&str, &str); 61] = [
 ];
 
 /// The fields of a header block.
-pub struct Fields {
+pub struct HeaderFields {
     pub bytes: Vec<u8>,
     /// Where each name starts, where its value starts, and where that ends.
     pub bounds: Vec<[usize; 3]>,
 }
 
-impl Fields {
+impl HeaderFields {
     pub fn new() -> Self {
         Self {
             bytes: Vec::with_capacity(256),
@@ -105,14 +105,14 @@ impl Fields {
     }
 }
 
-pub struct Decoder {
+pub struct HpackDecoder {
     /// The newest first: name and value in one piece, and the length of the name.
     table: VecDeque<(Box<[u8]>, usize)>,
     size: usize,
     size_max: usize,
 }
 
-impl Decoder {
+impl HpackDecoder {
     pub const fn new() -> Self {
         Self {
             table: VecDeque::new(),
@@ -125,18 +125,21 @@ impl Decoder {
         self.size
     }
 
-    pub fn decode(&mut self, mut block: &[u8]) -> Result<Fields, Reason> {
-        let mut fields = Fields::new();
+    pub fn decode(&mut self, mut block: &[u8]) -> Result<HeaderFields, Http2Reason> {
+        let mut fields = HeaderFields::new();
         while !block.is_empty() {
             self.decode_one(&mut block, &mut fields)
-                .ok_or(Reason::Compression)?;
-            require(fields.size() <= HTTP2_HEADER_BYTES_MAX, Reason::HeaderBomb)?;
+                .ok_or(Http2Reason::Compression)?;
+            require(
+                fields.size() <= HTTP2_HEADER_BYTES_MAX,
+                Http2Reason::HeaderBomb,
+            )?;
         }
         Ok(fields)
     }
 
-    fn decode_one(&mut self, block: &mut &[u8], fields: &mut Fields) -> Option<()> {
-        let (is_indexed, is_kept, prefix) = match block.first()? {
+    fn decode_one(&mut self, block: &mut &[u8], fields: &mut HeaderFields) -> Option<()> {
+        let (is_indexed, adds_to_table, prefix) = match block.first()? {
             0x80.. => (true, false, 0x7f),
             0x40.. => (false, true, 0x3f),
             0x20.. => {
@@ -159,7 +162,7 @@ impl Decoder {
             false => read_string(block, 0x7f, bytes)?,
         }
         fields.bounds.push([name, value, bytes.len()]);
-        if is_kept {
+        if adds_to_table {
             self.size += bytes.len() - name + FIELD_OVERHEAD;
             self.table.push_front((bytes[name..].into(), value - name));
             self.evict();

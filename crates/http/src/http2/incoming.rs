@@ -3,13 +3,13 @@
 //! Chunks are formed when they are read, so that tiny DATA frames take no more memory than their content.
 //! Invariant: the reader sees a complete message only after the stream has ended with the announced length.
 
-use super::frame::{Reason, require};
-use super::head::Head;
+use super::frame::{Http2Reason, require};
+use super::head::Http1Head;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 #[derive(Default)]
-pub struct Incoming {
+pub struct IncomingMessage {
     /// Comes before `data`: a head, or the marks between chunks.
     text: VecDeque<u8>,
     data: VecDeque<u8>,
@@ -22,8 +22,8 @@ pub struct Incoming {
     pub has_ended: bool,
 }
 
-impl Incoming {
-    pub fn on_head(&mut self, head: Head) {
+impl IncomingMessage {
+    pub fn on_head(&mut self, head: Http1Head) {
         match self.text.is_empty() {
             true => self.text = head.text.into(),
             false => self.text.extend(&head.text),
@@ -35,15 +35,15 @@ impl Incoming {
         }
     }
 
-    pub fn on_data(&mut self, bytes: &[u8]) -> Result<(), Reason> {
-        require(self.has_head, Reason::Malformed)?;
+    pub fn on_data(&mut self, bytes: &[u8]) -> Result<(), Http2Reason> {
+        require(self.has_head, Http2Reason::Malformed)?;
         let length = self.data.len() + bytes.len();
         // Windows are powers of two, so the buffer does not outgrow what was reserved.
         let mut capacity = length.next_power_of_two();
         if let Some(missing) = &mut self.missing {
             *missing = missing
                 .checked_sub(bytes.len() as u64)
-                .ok_or(Reason::Malformed)?;
+                .ok_or(Http2Reason::Malformed)?;
             capacity = capacity.min(length.saturating_add(*missing as usize));
         }
         self.data.reserve_exact(capacity - self.data.len());
@@ -52,10 +52,10 @@ impl Incoming {
         Ok(())
     }
 
-    pub fn on_end(&mut self, trailers: Option<Vec<u8>>) -> Result<(), Reason> {
+    pub fn on_end(&mut self, trailers: Option<Vec<u8>>) -> Result<(), Http2Reason> {
         require(
             self.has_head && self.missing.unwrap_or(0) == 0,
-            Reason::Malformed,
+            Http2Reason::Malformed,
         )?;
         self.has_ended = true;
         self.trailers = trailers;
@@ -75,7 +75,7 @@ impl Incoming {
     }
 
     /// What an ended message did not need of its window. One with a length may not have reserved a whole window.
-    pub fn spare(&self, window_size: usize) -> usize {
+    pub fn unused_window(&self, window_size: usize) -> usize {
         match self.missing {
             Some(_) => 0,
             None => window_size.saturating_sub(self.data.capacity()),
@@ -83,13 +83,13 @@ impl Incoming {
     }
 
     pub fn readable(&self) -> &[u8] {
-        let (run, most) = match self.text.is_empty() {
+        let (run, limit) = match self.text.is_empty() {
             true => (self.data.as_slices().0, self.chunk.unwrap_or(usize::MAX)),
             false => (self.text.as_slices().0, usize::MAX),
         };
         let holds_last_byte = self.missing == Some(0) && self.chunk.is_none() && !self.has_ended;
         let all = (self.text.len() + self.data.len()).saturating_sub(usize::from(holds_last_byte));
-        &run[..run.len().min(most).min(all)]
+        &run[..run.len().min(limit).min(all)]
     }
 
     pub fn consume(&mut self, count: usize) {

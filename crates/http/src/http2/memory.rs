@@ -5,35 +5,35 @@
 
 use alloc::collections::BTreeMap;
 use rayos_base::metric::Usage;
-use rayos_socket::fairness::Client;
+use rayos_socket::fairness::ClientKey;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Account {
-    Client(Client),
+pub enum PeerAccount {
+    Client(ClientKey),
     /// With its port.
-    Server(Client, u16),
+    Server(ClientKey, u16),
 }
 
 #[derive(Clone, Copy)]
-pub enum Purpose {
+pub enum ReservePurpose {
     /// A larger window: only while three quarters of all memory are free.
-    Speed,
+    GrowWindow,
     /// A new connection or stream: a peer gets half of what the others leave.
     Start,
     /// Work that has started: a peer gets three quarters of what the others leave.
     Continue,
 }
 
-pub struct Memory {
+pub struct HttpMemory {
     limit: usize,
     /// The limit for now; lower while the heap is short.
     allowed: usize,
     used: usize,
     high_water: usize,
-    accounts: BTreeMap<Account, usize>,
+    accounts: BTreeMap<PeerAccount, usize>,
 }
 
-impl Memory {
+impl HttpMemory {
     pub const fn new(limit: usize) -> Self {
         Self {
             limit,
@@ -44,13 +44,18 @@ impl Memory {
         }
     }
 
-    pub fn maybe_take(&mut self, account: Account, bytes: usize, purpose: Purpose) -> bool {
+    pub fn try_reserve(
+        &mut self,
+        account: PeerAccount,
+        bytes: usize,
+        purpose: ReservePurpose,
+    ) -> bool {
         let held = self.accounts.get(&account).unwrap_or(&0) + bytes;
         let free = self.free().saturating_sub(bytes);
         let is_granted = match purpose {
-            Purpose::Speed => self.used + bytes <= self.allowed / 4,
-            Purpose::Start => held <= free,
-            Purpose::Continue => held <= 3 * free,
+            ReservePurpose::GrowWindow => self.used + bytes <= self.allowed / 4,
+            ReservePurpose::Start => held <= free,
+            ReservePurpose::Continue => held <= 3 * free,
         };
         if is_granted {
             self.accounts.insert(account, held);
@@ -69,7 +74,7 @@ impl Memory {
         self.allowed = self.limit.min(bytes);
     }
 
-    pub fn give_back(&mut self, account: Account, bytes: usize) {
+    pub fn release(&mut self, account: PeerAccount, bytes: usize) {
         if let Some(held) = self.accounts.get_mut(&account) {
             *held -= bytes;
             self.used -= bytes;

@@ -19,7 +19,7 @@ mod streams;
 mod tests;
 
 use self::connection::Connection;
-use self::memory::Memory;
+use self::memory::HttpMemory;
 use self::streams::Http2Streams;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -74,9 +74,9 @@ counters! {
 struct Shared {
     now: Instant,
     counters: Counters,
-    memory: Memory,
+    memory: HttpMemory,
     /// For `next_news`.
-    news: VecDeque<StreamId>,
+    events: VecDeque<StreamId>,
     /// For `accept`, with their ports.
     requests: VecDeque<(u16, StreamId)>,
 }
@@ -89,7 +89,7 @@ pub struct Http2 {
     /// Connections that may have frames to read.
     unread: BTreeSet<u32>,
     /// Connections that may have frames to send.
-    touched: BTreeSet<u32>,
+    dirty: BTreeSet<u32>,
     last_serial: u32,
     sweep_at: Instant,
     shared: Shared,
@@ -102,14 +102,14 @@ impl Http2 {
             by_transport: BTreeMap::new(),
             to_servers: BTreeMap::new(),
             unread: BTreeSet::new(),
-            touched: BTreeSet::new(),
+            dirty: BTreeSet::new(),
             last_serial: 0,
             sweep_at: Instant::ZERO,
             shared: Shared {
                 now: Instant::ZERO,
                 counters: Counters::default(),
-                memory: Memory::new(HTTP2_MEMORY_BYTES_MAX.min(heap_bytes / 4)),
-                news: VecDeque::new(),
+                memory: HttpMemory::new(HTTP2_MEMORY_BYTES_MAX.min(heap_bytes / 4)),
+                events: VecDeque::new(),
                 requests: VecDeque::new(),
             },
         }
@@ -123,7 +123,7 @@ impl Http2 {
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let shared = &self.shared;
-        match self.unread.is_empty() && shared.news.is_empty() && shared.requests.is_empty() {
+        match self.unread.is_empty() && shared.events.is_empty() && shared.requests.is_empty() {
             true => (!self.connections.is_empty()).then_some(self.sweep_at),
             false => Some(Instant::ZERO),
         }

@@ -2,8 +2,8 @@
 //!
 //! Only an incomplete head or incomplete trailers are buffered. Data that may not be sent yet stays with the writer.
 
-use super::head::{OF_CONNECTION, RequestTraits, number};
-use crate::Chunked;
+use super::head::{CONNECTION_HEADERS, RequestTraits, parse_decimal};
+use crate::ChunkedDecoder;
 use alloc::vec::Vec;
 use httparse::{EMPTY_HEADER, Header, Status};
 use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
@@ -16,26 +16,26 @@ const HEAD_BYTES_MAX: usize = HTTP_HEADER_BYTES_MAX + 1024;
 const _: () = assert!(HEAD_BYTES_MAX + 8 * HEADERS_MAX < super::frame::PAYLOAD_BYTES_MAX);
 
 /// Appends a field to a block, as HPACK or QPACK has it.
-pub type Encode = fn(&str, &[u8], &mut Vec<u8>);
+pub type FieldEncoder = fn(&str, &[u8], &mut Vec<u8>);
 
-pub enum Outgoing {
+pub enum OutgoingMessage {
     /// With what has been written of the head.
     Request(Vec<u8>),
     Response(Vec<u8>),
     Length(u64),
     /// With what has been written of the trailers.
-    Chunks(Chunked, Vec<u8>),
+    Chunks(ChunkedDecoder, Vec<u8>),
     UntilFinish,
     Ended,
 }
 
-pub enum Piece<'a> {
+pub enum MessagePart<'a> {
     Nothing,
     Block(Vec<u8>),
     Data(&'a [u8]),
 }
 
-impl Outgoing {
+impl OutgoingMessage {
     pub const fn has_ended(&self) -> bool {
         matches!(self, Self::Ended)
     }
@@ -54,8 +54,8 @@ impl Outgoing {
         &mut self,
         bytes: &'a [u8],
         request: &mut RequestTraits,
-        encode: Encode,
-    ) -> Option<(usize, Piece<'a>)> {
+        encode: FieldEncoder,
+    ) -> Option<(usize, MessagePart<'a>)> {
         let is_request = matches!(self, Self::Request(_));
         match self {
             Self::Request(head) | Self::Response(head) => {
@@ -68,38 +68,38 @@ impl Outgoing {
                     false => encode_response(head, *request, encode, &mut block)?,
                 };
                 let Status::Complete((length, body)) = parsed else {
-                    return (count > 0).then_some((count, Piece::Nothing));
+                    return (count > 0).then_some((count, MessagePart::Nothing));
                 };
                 *self = body;
-                Some((length - known, Piece::Block(block)))
+                Some((length - known, MessagePart::Block(block)))
             }
             Self::Length(left) => {
                 let count = (bytes.len() as u64).min(*left) as usize;
                 *self = Self::of_length(*left - count as u64);
-                Some((count, Piece::Data(&bytes[..count])))
+                Some((count, MessagePart::Data(&bytes[..count])))
             }
             Self::Chunks(chunks, _) if chunks.is_in_data() => {
                 let (_, count) = chunks.next(bytes).ok()?;
-                Some((count, Piece::Data(&bytes[..count])))
+                Some((count, MessagePart::Data(&bytes[..count])))
             }
             Self::Chunks(chunks, trailers) => {
-                let mark = bytes.get(..1)?;
+                let framing_byte = bytes.get(..1)?;
                 if chunks.is_in_trailers() {
-                    trailers.extend_from_slice(mark);
+                    trailers.extend_from_slice(framing_byte);
                 }
                 chunks
-                    .next(mark)
+                    .next(framing_byte)
                     .ok()
                     .filter(|_| trailers.len() <= HEAD_BYTES_MAX)?;
                 if !chunks.is_done() {
-                    return Some((1, Piece::Nothing));
+                    return Some((1, MessagePart::Nothing));
                 }
-                let piece = encode_trailers(trailers, encode)?;
+                let part = encode_trailers(trailers, encode)?;
                 *self = Self::Ended;
-                Some((1, piece))
+                Some((1, part))
             }
-            Self::UntilFinish => Some((bytes.len(), Piece::Data(bytes))),
-            Self::Ended => Some((bytes.len(), Piece::Nothing)),
+            Self::UntilFinish => Some((bytes.len(), MessagePart::Data(bytes))),
+            Self::Ended => Some((bytes.len(), MessagePart::Nothing)),
         }
     }
 
@@ -112,16 +112,16 @@ impl Outgoing {
 }
 
 /// The length of a complete head, and what follows it.
-type Parsed = Status<(usize, Outgoing)>;
+type Parsed = Status<(usize, OutgoingMessage)>;
 
 fn encode_request(
     head: &[u8],
     traits: &mut RequestTraits,
-    encode: Encode,
+    encode: FieldEncoder,
     block: &mut Vec<u8>,
 ) -> Option<Parsed> {
-    let mut room = [EMPTY_HEADER; HEADERS_MAX];
-    let mut request = httparse::Request::new(&mut room);
+    let mut header_slots = [EMPTY_HEADER; HEADERS_MAX];
+    let mut request = httparse::Request::new(&mut header_slots);
     let Status::Complete(length) = request.parse(head).ok()? else {
         return Some(Status::Partial);
     };
@@ -138,17 +138,20 @@ fn encode_request(
     // gRPC servers refuse requests without it.
     encode("te", b"trailers", block);
     let body = encode_headers(request.headers, encode, block);
-    Some(Status::Complete((length, body.unwrap_or(Outgoing::Ended))))
+    Some(Status::Complete((
+        length,
+        body.unwrap_or(OutgoingMessage::Ended),
+    )))
 }
 
 fn encode_response(
     head: &[u8],
     request: RequestTraits,
-    encode: Encode,
+    encode: FieldEncoder,
     block: &mut Vec<u8>,
 ) -> Option<Parsed> {
-    let mut room = [EMPTY_HEADER; HEADERS_MAX];
-    let mut response = httparse::Response::new(&mut room);
+    let mut header_slots = [EMPTY_HEADER; HEADERS_MAX];
+    let mut response = httparse::Response::new(&mut header_slots);
     let Status::Complete(length) = response.parse(head).ok()? else {
         return Some(Status::Partial);
     };
@@ -158,39 +161,47 @@ fn encode_response(
     let body = encode_headers(response.headers, encode, block);
     let next = match status {
         ..100 | 101 => return None,
-        100..200 => Outgoing::Response(Vec::new()),
-        204 | 304 => Outgoing::Ended,
-        _ if request.is_head => Outgoing::Ended,
-        _ => body.unwrap_or(Outgoing::UntilFinish),
+        100..200 => OutgoingMessage::Response(Vec::new()),
+        204 | 304 => OutgoingMessage::Ended,
+        _ if request.is_head => OutgoingMessage::Ended,
+        _ => body.unwrap_or(OutgoingMessage::UntilFinish),
     };
     Some(Status::Complete((length, next)))
 }
 
-fn encode_trailers(text: &[u8], encode: Encode) -> Option<Piece<'static>> {
-    let mut room = [EMPTY_HEADER; HEADERS_MAX];
-    let Status::Complete((_, headers)) = httparse::parse_headers(text, &mut room).ok()? else {
+fn encode_trailers(text: &[u8], encode: FieldEncoder) -> Option<MessagePart<'static>> {
+    let mut header_slots = [EMPTY_HEADER; HEADERS_MAX];
+    let Status::Complete((_, headers)) = httparse::parse_headers(text, &mut header_slots).ok()?
+    else {
         return None;
     };
     let mut block = Vec::new();
     match encode_headers(headers, encode, &mut block) {
         Some(_) => None,
-        None if block.is_empty() => Some(Piece::Data(&[])),
-        None => Some(Piece::Block(block)),
+        None if block.is_empty() => Some(MessagePart::Data(&[])),
+        None => Some(MessagePart::Block(block)),
     }
 }
 
 /// Returns the body that they announce.
-fn encode_headers(headers: &[Header<'_>], encode: Encode, block: &mut Vec<u8>) -> Option<Outgoing> {
+fn encode_headers(
+    headers: &[Header<'_>],
+    encode: FieldEncoder,
+    block: &mut Vec<u8>,
+) -> Option<OutgoingMessage> {
     let mut body = None;
     for header in headers {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
         let value = header.value.trim_ascii();
         if is("content-length") {
-            body = number(value).map(Outgoing::of_length);
+            body = parse_decimal(value).map(OutgoingMessage::of_length);
         } else if is("transfer-encoding") {
-            body = Some(Outgoing::Chunks(Chunked::with_long_trailers(), Vec::new()));
+            body = Some(OutgoingMessage::Chunks(
+                ChunkedDecoder::with_long_trailers(),
+                Vec::new(),
+            ));
         }
-        if !(OF_CONNECTION.into_iter().any(is) || is("host") || is("te")) {
+        if !(CONNECTION_HEADERS.into_iter().any(is) || is("host") || is("te")) {
             encode(header.name, value, block);
         }
     }

@@ -2,11 +2,13 @@
 //!
 //! An `Err` of an `on_` function ends the connection; one of a `take_` function ends only the stream.
 
-use super::connection::{Connection, Role, STREAM_BYTES, WINDOW_FIRST};
-use super::frame::{self, Frame, Reason, WINDOW_DEFAULT, WINDOW_MAX, emit, read_u31, require};
-use super::hpack::{Decoder, Fields};
-use super::incoming::Incoming;
-use super::memory::Purpose;
+use super::connection::{Connection, Role, STREAM_BYTES, WINDOW_INITIAL};
+use super::frame::{
+    self, Http2Frame, Http2Reason, WINDOW_DEFAULT, WINDOW_MAX, emit, read_u31, require,
+};
+use super::hpack::{HeaderFields, HpackDecoder};
+use super::incoming::IncomingMessage;
+use super::memory::ReservePurpose;
 use super::{HTTP2_HEADER_BYTES_MAX, HTTP2_STREAMS_MAX, Shared, UNPROCESSED, head};
 use alloc::vec::Vec;
 use rayos_base::token_bucket::TokenBucket;
@@ -15,7 +17,7 @@ use rayos_socket::stream::{StreamState, Streams};
 /// The windows of the streams bound the memory. This one never closes, so a stalled stream stalls no other.
 pub const CONNECTION_WINDOW: u32 = 1 << 30;
 /// Bytes that are read or decompressed before other connections have their turn, and what a frame counts on top.
-const TURN_BYTES: usize = 256 * 1024;
+const STEP_BYTES: usize = 256 * 1024;
 const FRAME_COST: usize = 256;
 const CONTINUATIONS_MAX: usize = 16;
 const SETTINGS_MAX: usize = 32;
@@ -36,12 +38,12 @@ struct PartialBlock {
     bytes: Vec<u8>,
 }
 
-pub struct Receiver {
+pub struct FrameReceiver {
     /// What is still missing of it.
     preface: &'static [u8],
     input: Vec<u8>,
     block: Option<PartialBlock>,
-    decoder: Decoder,
+    decoder: HpackDecoder,
     pub has_settings: bool,
     /// The peer has confirmed our settings.
     is_acknowledged: bool,
@@ -53,7 +55,7 @@ pub struct Receiver {
     control_frames: TokenBucket,
 }
 
-impl Receiver {
+impl FrameReceiver {
     pub fn new(role: Role) -> Self {
         Self {
             preface: if role == Role::Client {
@@ -63,7 +65,7 @@ impl Receiver {
             },
             input: Vec::new(),
             block: None,
-            decoder: Decoder::new(),
+            decoder: HpackDecoder::new(),
             has_settings: false,
             is_acknowledged: false,
             received: 0,
@@ -80,15 +82,15 @@ impl Receiver {
     }
 
     pub fn clear(&mut self) {
-        (self.input, self.block, self.decoder) = (Vec::new(), None, Decoder::new());
+        (self.input, self.block, self.decoder) = (Vec::new(), None, HpackDecoder::new());
     }
 
     pub fn on_content_sent(&mut self) {
-        self.control_frames.give_back(CONTROL_FRAMES_EARNED);
+        self.control_frames.refund(CONTROL_FRAMES_EARNED);
     }
 
     pub fn on_stream_complete(&mut self) {
-        self.resets.give_back(1);
+        self.resets.refund(1);
     }
 }
 
@@ -102,8 +104,8 @@ impl Connection {
         self.receiver.work = 0;
         let has_more = loop {
             let bytes = below.readable(transport);
-            let room = frame::HEADER_BYTES + frame::PAYLOAD_BYTES_MAX - input.len();
-            let count = bytes.len().min(room);
+            let space = frame::HEADER_BYTES + frame::PAYLOAD_BYTES_MAX - input.len();
+            let count = bytes.len().min(space);
             input.extend_from_slice(&bytes[..count]);
             below.consume(transport, count);
             let used = match self.on_bytes(&input, shared) {
@@ -114,7 +116,7 @@ impl Connection {
                 }
             };
             input.drain(..used);
-            if count + used == 0 || self.receiver.work >= TURN_BYTES {
+            if count + used == 0 || self.receiver.work >= STEP_BYTES {
                 break count + used > 0;
             }
         };
@@ -123,42 +125,51 @@ impl Connection {
         if !has_more
             && matches!(
                 below.state(transport),
-                StreamState::Ended | StreamState::Gone
+                StreamState::Ended | StreamState::Closed
             )
         {
-            let why = below.failure(transport).unwrap_or("connection closed");
-            self.close(why, below, shared);
+            let message = below.failure(transport).unwrap_or("connection closed");
+            self.close(message, below, shared);
         }
         has_more
     }
 
     /// Says how many it has used.
-    fn on_bytes(&mut self, bytes: &[u8], shared: &mut Shared) -> Result<usize, Reason> {
+    fn on_bytes(&mut self, bytes: &[u8], shared: &mut Shared) -> Result<usize, Http2Reason> {
         let mut used = bytes.len().min(self.receiver.preface.len());
         let missing = self.receiver.preface.strip_prefix(&bytes[..used]);
-        self.receiver.preface = missing.ok_or(Reason::Protocol)?;
-        while self.receiver.work < TURN_BYTES
-            && let Some(frame) = Frame::parse(&bytes[used..])?
+        self.receiver.preface = missing.ok_or(Http2Reason::Protocol)?;
+        while self.receiver.work < STEP_BYTES
+            && let Some(frame) = Http2Frame::parse(&bytes[used..])?
         {
             used += frame::HEADER_BYTES + frame.payload.len();
             self.receiver.work += FRAME_COST + frame.payload.len();
-            self.heard_at = shared.now;
+            self.received_at = shared.now;
             self.on_frame(&frame, shared)?;
-            require(self.out.len() <= UNSENT_BYTES_MAX, Reason::ControlFlood)?;
+            require(
+                self.out.len() <= UNSENT_BYTES_MAX,
+                Http2Reason::ControlFlood,
+            )?;
         }
         Ok(used)
     }
 
-    fn on_frame(&mut self, frame: &Frame<'_>, shared: &mut Shared) -> Result<(), Reason> {
+    fn on_frame(&mut self, frame: &Http2Frame<'_>, shared: &mut Shared) -> Result<(), Http2Reason> {
         if let Some(block) = self.receiver.block.take() {
             return self.on_continuation(block, frame, shared);
         }
         let is_settings = frame.kind == frame::SETTINGS && !frame.has(frame::ACK);
-        require(self.receiver.has_settings || is_settings, Reason::Protocol)?;
+        require(
+            self.receiver.has_settings || is_settings,
+            Http2Reason::Protocol,
+        )?;
         match frame.kind {
             frame::DATA => return self.on_data(frame, shared),
             frame::HEADERS => return self.on_headers(frame, shared),
-            frame::PRIORITY => require(read_u31(frame.payload) != frame.stream, Reason::Protocol)?,
+            frame::PRIORITY => require(
+                read_u31(frame.payload) != frame.stream,
+                Http2Reason::Protocol,
+            )?,
             frame::RST_STREAM => {
                 if let Some(key) = self.find(frame.stream)? {
                     self.fail(key, "stream reset by peer", shared);
@@ -172,57 +183,59 @@ impl Connection {
             }
             frame::GOAWAY if self.role == Role::Client => self.on_go_away(frame.payload, shared),
             frame::WINDOW_UPDATE => self.on_window_update(frame, shared)?,
-            frame::PUSH_PROMISE | frame::CONTINUATION => return Err(Reason::Protocol),
+            frame::PUSH_PROMISE | frame::CONTINUATION => return Err(Http2Reason::Protocol),
             _ => {}
         }
         self.count_control_frame(shared)
     }
 
-    fn count_control_frame(&mut self, shared: &Shared) -> Result<(), Reason> {
+    fn count_control_frame(&mut self, shared: &Shared) -> Result<(), Http2Reason> {
         let taken = self.receiver.control_frames.take(shared.now, 1);
-        require(taken.is_ok(), Reason::ControlFlood)
+        require(taken.is_ok(), Http2Reason::ControlFlood)
     }
 
     /// A server can only reset what we have started.
-    fn count_reset(&mut self, shared: &Shared) -> Result<(), Reason> {
+    fn count_reset(&mut self, shared: &Shared) -> Result<(), Http2Reason> {
         let taken = self.receiver.resets.take(shared.now, 1);
         require(
             taken.is_ok() || self.role == Role::Client,
-            Reason::ResetFlood,
+            Http2Reason::ResetFlood,
         )
     }
 
     /// The key of an open stream, `None` for a closed one, and an error for one that has not started.
-    fn find(&self, number: u32) -> Result<Option<u32>, Reason> {
+    fn find(&self, number: u32) -> Result<Option<u32>, Http2Reason> {
         require(
             number % 2 == 1 && number <= self.last_number,
-            Reason::Protocol,
+            Http2Reason::Protocol,
         )?;
         Ok(self.open.get(&number).copied())
     }
 
     /// As `find`; but content on a closed stream is an error unless it may have crossed our reset.
-    fn find_for_content(&self, number: u32) -> Result<Option<u32>, Reason> {
+    fn find_for_content(&self, number: u32) -> Result<Option<u32>, Http2Reason> {
         let key = self.find(number)?;
         let may_be_late = number <= self.last_reset || self.is_draining;
-        require(key.is_some() || may_be_late, Reason::StreamClosed)?;
+        require(key.is_some() || may_be_late, Http2Reason::StreamClosed)?;
         Ok(key)
     }
 
     fn on_stream_error(
         &mut self,
         number: u32,
-        reason: Reason,
+        reason: Http2Reason,
         shared: &mut Shared,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), Http2Reason> {
         self.reset(number, reason, shared);
         match reason {
-            Reason::TooManyStreams | Reason::NoMemoryToStart => self.count_control_frame(shared),
+            Http2Reason::TooManyStreams | Http2Reason::NoMemoryToStart => {
+                self.count_control_frame(shared)
+            }
             _ => self.count_reset(shared),
         }
     }
 
-    fn on_data(&mut self, frame: &Frame<'_>, shared: &mut Shared) -> Result<(), Reason> {
+    fn on_data(&mut self, frame: &Http2Frame<'_>, shared: &mut Shared) -> Result<(), Http2Reason> {
         let (content, key) = (frame.content()?, self.find_for_content(frame.stream)?);
         self.receiver.received += frame.payload.len() as u32;
         if self.receiver.received >= CONNECTION_WINDOW / 2 {
@@ -239,49 +252,53 @@ impl Connection {
     fn take_data(
         &mut self,
         key: u32,
-        frame: &Frame<'_>,
+        frame: &Http2Frame<'_>,
         content: &[u8],
         shared: &mut Shared,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), Http2Reason> {
         let stream = self
             .streams
             .get_mut(&key)
             .filter(|it| !it.incoming.has_ended);
-        let stream = stream.ok_or(Reason::StreamClosed)?;
+        let stream = stream.ok_or(Http2Reason::StreamClosed)?;
         stream.receive_window -= frame.payload.len() as i64;
         if stream.receive_window < 0 && !frame.payload.is_empty() {
             // Until it has our settings, the peer goes by the default window (RFC 9113, 6.9.3).
-            let is_within_default = stream.receive_window >= WINDOW_FIRST as i64 - WINDOW_DEFAULT;
+            let is_within_default = stream.receive_window >= WINDOW_INITIAL as i64 - WINDOW_DEFAULT;
             require(
                 is_within_default && !self.receiver.is_acknowledged,
-                Reason::FlowControl,
+                Http2Reason::FlowControl,
             )?;
             let buffer = (stream.incoming.buffered() + content.len()).next_power_of_two();
             let more = (STREAM_BYTES + buffer).saturating_sub(stream.charged);
             require(
                 shared
                     .memory
-                    .maybe_take(stream.account, more, Purpose::Continue),
-                Reason::NoMemory,
+                    .try_reserve(stream.account, more, ReservePurpose::Continue),
+                Http2Reason::NoMemory,
             )?;
             stream.charged += more;
         }
         stream.incoming.on_data(content)?;
         if frame.has(frame::END_STREAM) {
             stream.incoming.on_end(None)?;
-            let spare = stream.incoming.spare(stream.window_size);
+            let spare = stream.incoming.unused_window(stream.window_size);
             stream.charged -= spare;
-            shared.memory.give_back(stream.account, spare);
+            shared.memory.release(stream.account, spare);
             self.close_if_complete(key);
         } else if frame.has(frame::PADDED) {
             // Nobody reads padding, but it has used up window.
             self.consume(key, 0, shared);
         }
-        self.tell(key, shared);
+        self.notify(key, shared);
         Ok(())
     }
 
-    fn on_headers(&mut self, frame: &Frame<'_>, shared: &mut Shared) -> Result<(), Reason> {
+    fn on_headers(
+        &mut self,
+        frame: &Http2Frame<'_>,
+        shared: &mut Shared,
+    ) -> Result<(), Http2Reason> {
         let (number, ends_stream) = (frame.stream, frame.has(frame::END_STREAM));
         if frame.has(frame::END_HEADERS) {
             return self.on_block(number, ends_stream, frame.content()?, shared);
@@ -299,22 +316,22 @@ impl Connection {
     fn on_continuation(
         &mut self,
         mut block: PartialBlock,
-        frame: &Frame<'_>,
+        frame: &Http2Frame<'_>,
         shared: &mut Shared,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), Http2Reason> {
         require(
             frame.kind == frame::CONTINUATION && frame.stream == block.number,
-            Reason::Protocol,
+            Http2Reason::Protocol,
         )?;
         block.continuations += 1;
         block.bytes.extend_from_slice(frame.payload);
         require(
             block.continuations <= CONTINUATIONS_MAX,
-            Reason::ContinuationFlood,
+            Http2Reason::ContinuationFlood,
         )?;
         require(
             block.bytes.len() <= HTTP2_HEADER_BYTES_MAX,
-            Reason::HeaderBomb,
+            Http2Reason::HeaderBomb,
         )?;
         if frame.has(frame::END_HEADERS) {
             return self.on_block(block.number, block.ends_stream, &block.bytes, shared);
@@ -329,7 +346,7 @@ impl Connection {
         ends_stream: bool,
         block: &[u8],
         shared: &mut Shared,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), Http2Reason> {
         // Even a block that is ignored changes the table.
         let fields = self.receiver.decoder.decode(block)?;
         self.receiver.work += fields.size();
@@ -353,20 +370,23 @@ impl Connection {
 
     fn take_request(
         &mut self,
-        fields: &Fields,
+        fields: &HeaderFields,
         ends_stream: bool,
         shared: &mut Shared,
-    ) -> Result<u32, Reason> {
-        require(self.open.len() < HTTP2_STREAMS_MAX, Reason::TooManyStreams)?;
-        let (head, request) = head::request(fields, ends_stream).ok_or(Reason::Malformed)?;
+    ) -> Result<u32, Http2Reason> {
+        require(
+            self.open.len() < HTTP2_STREAMS_MAX,
+            Http2Reason::TooManyStreams,
+        )?;
+        let (head, request) = head::request(fields, ends_stream).ok_or(Http2Reason::Malformed)?;
         let body = if ends_stream {
             0
         } else {
             head.length.unwrap_or(u64::MAX)
         };
         // The layer above keeps two copies of the head: as it has read it, and as it passes it on.
-        let charged = STREAM_BYTES + 3 * fields.size() + body.min(WINDOW_FIRST as u64) as usize;
-        let mut incoming = Incoming::default();
+        let charged = STREAM_BYTES + 3 * fields.size() + body.min(WINDOW_INITIAL as u64) as usize;
+        let mut incoming = IncomingMessage::default();
         incoming.on_head(head);
         if ends_stream {
             incoming.on_end(None)?;
@@ -374,8 +394,8 @@ impl Connection {
         require(
             shared
                 .memory
-                .maybe_take(self.account, charged, Purpose::Start),
-            Reason::NoMemoryToStart,
+                .try_reserve(self.account, charged, ReservePurpose::Start),
+            Http2Reason::NoMemoryToStart,
         )?;
         let number = self.last_number;
         let (key, stream) = self.add_stream(self.account, charged);
@@ -389,55 +409,58 @@ impl Connection {
     fn take_fields(
         &mut self,
         key: u32,
-        fields: &Fields,
+        fields: &HeaderFields,
         ends_stream: bool,
         shared: &mut Shared,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), Http2Reason> {
         let stream = self
             .streams
             .get_mut(&key)
             .filter(|it| !it.incoming.has_ended);
-        let stream = stream.ok_or(Reason::StreamClosed)?;
+        let stream = stream.ok_or(Http2Reason::StreamClosed)?;
         require(
             shared
                 .memory
-                .maybe_take(stream.account, fields.size(), Purpose::Continue),
-            Reason::NoMemory,
+                .try_reserve(stream.account, fields.size(), ReservePurpose::Continue),
+            Http2Reason::NoMemory,
         )?;
         stream.charged += fields.size();
         let mut trailers = None;
         if stream.incoming.has_head {
             trailers = head::trailers(fields);
-            require(trailers.is_some() && ends_stream, Reason::Malformed)?;
+            require(trailers.is_some() && ends_stream, Http2Reason::Malformed)?;
         } else {
             let head = head::response(fields, ends_stream, stream.request);
-            stream.incoming.on_head(head.ok_or(Reason::Malformed)?);
+            stream.incoming.on_head(head.ok_or(Http2Reason::Malformed)?);
         }
         if ends_stream {
             stream.incoming.on_end(trailers)?;
             self.close_if_complete(key);
         }
-        self.tell(key, shared);
+        self.notify(key, shared);
         Ok(())
     }
 
-    fn on_settings(&mut self, payload: &[u8], shared: &mut Shared) -> Result<(), Reason> {
+    fn on_settings(&mut self, payload: &[u8], shared: &mut Shared) -> Result<(), Http2Reason> {
         let (settings, _) = payload.as_chunks::<6>();
-        require(settings.len() <= SETTINGS_MAX, Reason::ControlFlood)?;
+        require(settings.len() <= SETTINGS_MAX, Http2Reason::ControlFlood)?;
         for &[high, low, value @ ..] in settings {
             let value = u32::from_be_bytes(value);
             match u16::from_be_bytes([high, low]) {
                 frame::HEADER_TABLE_SIZE => self.owes_table_size = true,
-                frame::ENABLE_PUSH => require(value <= 1, Reason::Protocol)?,
+                frame::ENABLE_PUSH => require(value <= 1, Http2Reason::Protocol)?,
                 frame::MAX_CONCURRENT_STREAMS => {
                     self.peer_streams_max = HTTP2_STREAMS_MAX.min(value as usize)
                 }
                 frame::INITIAL_WINDOW_SIZE => {
                     self.peer_initial_window = i64::from(value);
-                    require(self.peer_initial_window <= WINDOW_MAX, Reason::FlowControl)?;
+                    require(
+                        self.peer_initial_window <= WINDOW_MAX,
+                        Http2Reason::FlowControl,
+                    )?;
                 }
                 frame::MAX_FRAME_SIZE => {
-                    require((1 << 14..1 << 24).contains(&value), Reason::Protocol)?
+                    require((1 << 14..1 << 24).contains(&value), Http2Reason::Protocol)?
                 }
                 _ => {}
             }
@@ -445,20 +468,26 @@ impl Connection {
         let credit = self.streams.values().map(|it| it.send_credit).max();
         require(
             self.peer_initial_window + credit.unwrap_or(0) <= WINDOW_MAX,
-            Reason::FlowControl,
+            Http2Reason::FlowControl,
         )?;
         emit(&mut self.out, frame::SETTINGS, frame::ACK, 0, &[]);
         if !core::mem::replace(&mut self.receiver.has_settings, true) {
-            self.streams.keys().for_each(|key| self.tell(*key, shared));
+            self.streams
+                .keys()
+                .for_each(|key| self.notify(*key, shared));
         }
         Ok(())
     }
 
-    fn on_window_update(&mut self, frame: &Frame<'_>, shared: &mut Shared) -> Result<(), Reason> {
+    fn on_window_update(
+        &mut self,
+        frame: &Http2Frame<'_>,
+        shared: &mut Shared,
+    ) -> Result<(), Http2Reason> {
         let increment = i64::from(read_u31(frame.payload));
         let check = |window| {
-            require(increment > 0, Reason::Protocol)?;
-            require(window <= WINDOW_MAX, Reason::FlowControl)
+            require(increment > 0, Http2Reason::Protocol)?;
+            require(window <= WINDOW_MAX, Http2Reason::FlowControl)
         };
         if frame.stream == 0 {
             self.send_window += increment;
@@ -477,7 +506,7 @@ impl Connection {
         let last = read_u31(payload);
         self.is_draining = true;
         // A server that has taken nothing would not take it on the next connection either.
-        let why = if last == 0 {
+        let message = if last == 0 {
             "it refuses requests"
         } else {
             UNPROCESSED
@@ -487,7 +516,7 @@ impl Connection {
             .iter()
             .filter(|(_, it)| !(1..=last).contains(&it.number));
         for key in late.map(|(key, _)| *key).collect::<Vec<_>>() {
-            self.fail(key, why, shared);
+            self.fail(key, message, shared);
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use super::Shared;
 use super::connection::{Connection, Stream};
-use super::frame::{self, Reason, emit};
+use super::frame::{self, Http2Reason, emit};
 use super::hpack::{NO_TABLE, encode};
-use super::outgoing::{Outgoing, Piece};
+use super::outgoing::{MessagePart, OutgoingMessage};
 use alloc::vec::Vec;
 use rayos_socket::stream::{StreamState, Streams};
 
@@ -22,8 +22,8 @@ impl Connection {
 
     /// What the peer allows a stream to send next.
     fn allowance(&self, stream: &Stream) -> usize {
-        let has_no_place = !self.receiver.has_settings || self.open.len() >= self.peer_streams_max;
-        if stream.failure.is_some() || stream.number == 0 && has_no_place {
+        let cannot_open = !self.receiver.has_settings || self.open.len() >= self.peer_streams_max;
+        if stream.failure.is_some() || stream.number == 0 && cannot_open {
             return 0;
         }
         let window = self
@@ -36,15 +36,15 @@ impl Connection {
     }
 
     pub fn write_space(&self, stream: &Stream, below: &dyn Streams) -> usize {
-        let room = match self.transport {
+        let space = match self.transport {
             Some(transport) if stream.outgoing.is_in_data() => {
-                let room = below.write_space(transport) + OVERFLOW_BYTES;
-                room.saturating_sub(self.out.len()).min(stream.quota)
+                let space = below.write_space(transport) + OVERFLOW_BYTES;
+                space.saturating_sub(self.out.len()).min(stream.quota)
             }
             _ => usize::MAX,
         };
         match self.out.len() < FLUSH_BYTES {
-            true => room.min(self.allowance(stream)),
+            true => space.min(self.allowance(stream)),
             false => 0,
         }
     }
@@ -60,25 +60,25 @@ impl Connection {
         while !rest.is_empty()
             && let Some(stream) = self.streams.get(&key)
         {
-            let most = self.write_space(stream, below).min(rest.len());
+            let limit = self.write_space(stream, below).min(rest.len());
             let Some(stream) = self.streams.get_mut(&key) else {
                 break;
             };
-            if most == 0 {
+            if limit == 0 {
                 (stream.is_blocked, self.has_blocked) = (true, true);
                 break;
             }
-            let Some((count, piece)) =
+            let Some((count, part)) =
                 stream
                     .outgoing
-                    .next(&rest[..most], &mut stream.request, encode)
+                    .next(&rest[..limit], &mut stream.request, encode)
             else {
-                Reason::Malformed.count(&mut shared.counters);
+                Http2Reason::Malformed.count(&mut shared.counters);
                 self.abort(key, shared);
                 break;
             };
             rest = &rest[count..];
-            self.send(key, piece);
+            self.send(key, part);
             if self.out.len() >= FLUSH_BYTES {
                 self.flush(below);
             }
@@ -86,7 +86,7 @@ impl Connection {
         bytes.len() - rest.len()
     }
 
-    fn send(&mut self, key: u32, piece: Piece<'_>) {
+    fn send(&mut self, key: u32, part: MessagePart<'_>) {
         let Some(stream) = self.streams.get_mut(&key) else {
             return;
         };
@@ -95,9 +95,9 @@ impl Connection {
         } else {
             0
         };
-        match piece {
-            Piece::Nothing => return,
-            Piece::Block(mut block) => {
+        match part {
+            MessagePart::Nothing => return,
+            MessagePart::Block(mut block) => {
                 if stream.number == 0 {
                     self.last_number = (self.last_number + 1) | 1;
                     stream.number = self.last_number;
@@ -109,7 +109,7 @@ impl Connection {
                 let flags = flags | frame::END_HEADERS;
                 emit(&mut self.out, frame::HEADERS, flags, stream.number, &block);
             }
-            Piece::Data(data) => {
+            MessagePart::Data(data) => {
                 self.send_window -= data.len() as i64;
                 stream.send_credit -= data.len() as i64;
                 stream.quota -= data.len();
@@ -122,10 +122,10 @@ impl Connection {
 
     pub fn finish(&mut self, key: u32) {
         if let Some(stream) = self.streams.get_mut(&key)
-            && matches!(stream.outgoing, Outgoing::UntilFinish)
+            && matches!(stream.outgoing, OutgoingMessage::UntilFinish)
         {
-            stream.outgoing = Outgoing::Ended;
-            self.send(key, Piece::Data(&[]));
+            stream.outgoing = OutgoingMessage::Ended;
+            self.send(key, MessagePart::Data(&[]));
         }
     }
 
@@ -146,11 +146,12 @@ impl Connection {
     pub fn wake_writers(&mut self, shared: &mut Shared) {
         let blocked = self.streams.iter().filter(|(_, it)| it.is_blocked);
         self.has_blocked = blocked.clone().next().is_some();
-        let able = blocked.filter(|(_, it)| self.allowance(it) > 0);
+        let writable = blocked.filter(|(_, it)| self.allowance(it) > 0);
         let is_owed = |it: &Stream| it.quota > 0 && it.outgoing.is_in_data();
-        let is_round_over = !able.clone().any(|(_, it)| is_owed(it));
-        let (able, quota): (Vec<u32>, _) = (able.map(|(key, _)| *key).collect(), self.quota());
-        for key in able {
+        let is_round_over = !writable.clone().any(|(_, it)| is_owed(it));
+        let (writable, quota): (Vec<u32>, _) =
+            (writable.map(|(key, _)| *key).collect(), self.quota());
+        for key in writable {
             let Some(stream) = self.streams.get_mut(&key) else {
                 continue;
             };
@@ -159,7 +160,7 @@ impl Connection {
             }
             if stream.quota > 0 || !stream.outgoing.is_in_data() {
                 stream.is_blocked = false;
-                self.tell(key, shared);
+                self.notify(key, shared);
             }
         }
     }

@@ -1,12 +1,12 @@
 //! Presents HTTP/2 streams side by side with the plain connections below.
 
-use super::connection::{CONNECTION_BYTES, Connection, Role, STREAM_BYTES, Stream, WINDOW_FIRST};
-use super::memory::{Account, Purpose};
+use super::connection::{CONNECTION_BYTES, Connection, Role, STREAM_BYTES, Stream, WINDOW_INITIAL};
+use super::memory::{PeerAccount, ReservePurpose};
 use super::{Http2, Shared};
 use alloc::boxed::Box;
 use core::net::IpAddr;
 use rayos_base::time::Duration;
-use rayos_socket::fairness::Client;
+use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, Protection};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
@@ -15,7 +15,7 @@ use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 const SERIALS: core::ops::Range<u32> = 1 << 30..1 << 31;
 /// The start of the preface, a method that is reserved for it. Clients send it in one piece.
 const PREFACE_METHOD: &[u8] = b"PRI ";
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Http2Streams<'a> {
     http2: &'a mut Http2,
@@ -43,24 +43,24 @@ impl<'a> Http2Streams<'a> {
 
     /// Reads before the layer above runs, so that it accepts new requests in the same step.
     fn catch_up(&mut self) {
-        while let Some(id) = self.next_plain_news() {
-            self.http2.shared.news.push_back(id);
+        while let Some(id) = self.next_plain_event() {
+            self.http2.shared.events.push_back(id);
         }
         for serial in core::mem::take(&mut self.http2.unread) {
             self.serve(serial, true);
         }
         let (now, http2) = (self.http2.shared.now, &mut *self.http2);
         if now >= http2.sweep_at {
-            http2.sweep_at = now + SWEEP_EVERY;
+            http2.sweep_at = now + SWEEP_INTERVAL;
             let all = http2.connections.iter();
             let due = all.filter(|(_, it)| it.is_expired(now) || !it.out.is_empty());
-            http2.touched.extend(due.map(|(serial, _)| serial));
+            http2.dirty.extend(due.map(|(serial, _)| serial));
         }
     }
 
-    fn next_plain_news(&mut self) -> Option<StreamId> {
+    fn next_plain_event(&mut self) -> Option<StreamId> {
         loop {
-            let id = self.below.next_news()?;
+            let id = self.below.next_event()?;
             match self.http2.by_transport.get(&id) {
                 Some(serial) => self.http2.unread.insert(*serial),
                 None => return Some(id),
@@ -78,7 +78,7 @@ impl<'a> Http2Streams<'a> {
         if reads && connection.receive(self.below, &mut http2.shared) {
             http2.unread.insert(serial);
         }
-        connection.settle(self.below, &mut http2.shared);
+        connection.end_step(self.below, &mut http2.shared);
         if connection.transport.is_some() {
             return;
         }
@@ -91,9 +91,11 @@ impl<'a> Http2Streams<'a> {
         }
     }
 
-    fn reserve(&mut self, account: Account, bytes: usize) -> Result<(), ConnectError> {
+    fn reserve(&mut self, account: PeerAccount, bytes: usize) -> Result<(), ConnectError> {
         let shared = &mut self.http2.shared;
-        let is_granted = shared.memory.maybe_take(account, bytes, Purpose::Start);
+        let is_granted = shared
+            .memory
+            .try_reserve(account, bytes, ReservePurpose::Start);
         shared.counters.out_of_memory += u64::from(!is_granted);
         is_granted.then_some(()).ok_or(ConnectError::Full)
     }
@@ -102,7 +104,7 @@ impl<'a> Http2Streams<'a> {
     fn add_connection(
         &mut self,
         role: Role,
-        account: Account,
+        account: PeerAccount,
         transport: StreamId,
     ) -> Result<u32, ConnectError> {
         if let Err(full) = self.reserve(account, CONNECTION_BYTES) {
@@ -135,7 +137,7 @@ impl<'a> Http2Streams<'a> {
             let Some(remote) = self.below.remote(id) else {
                 return Some(id);
             };
-            let account = Account::Client(Client::of(remote.address));
+            let account = PeerAccount::Client(ClientKey::of(remote.address));
             let added = self.add_connection(Role::Server { port }, account, id);
             self.http2.shared.counters.connections_accepted += u64::from(added.is_ok());
         }
@@ -147,7 +149,7 @@ impl<'a> Http2Streams<'a> {
             let requests = &mut self.http2.shared.requests;
             let (_, id) = requests.remove(requests.iter().position(|(at, _)| *at == port)?)?;
             match self.state(id) {
-                StreamState::Gone => self.release(id),
+                StreamState::Closed => self.release(id),
                 _ => return Some(id),
             }
         }
@@ -157,23 +159,23 @@ impl<'a> Http2Streams<'a> {
     fn connection_to(
         &mut self,
         remote: Endpoint,
-        protection: &Protection,
-        account: Account,
+        tls_mode: &Protection,
+        account: PeerAccount,
     ) -> Result<u32, ConnectError> {
         let http2 = &*self.http2;
-        let has_room = |serial| {
+        let is_usable = |serial| {
             http2
                 .connections
                 .get(serial)
-                .filter(|it| it.takes_request())
+                .filter(|it| it.accepts_requests())
                 .and_then(|it| it.transport)
-                .is_some_and(|it| self.below.has_protection(it, protection))
+                .is_some_and(|it| self.below.has_tls_mode(it, tls_mode))
         };
         let mut known = http2.to_servers.iter();
-        if let Some((serial, _)) = known.find(|(serial, to)| **to == remote && has_room(*serial)) {
+        if let Some((serial, _)) = known.find(|(serial, to)| **to == remote && is_usable(*serial)) {
             return Ok(*serial);
         }
-        let transport = self.below.connect_with(remote, protection, Alpn::Http2)?;
+        let transport = self.below.connect_with(remote, tls_mode, Alpn::Http2)?;
         let serial = self.add_connection(Role::Client, account, transport)?;
         self.http2.to_servers.insert(serial, remote);
         self.http2.shared.counters.connections_opened += 1;
@@ -205,7 +207,7 @@ impl<'a> Http2Streams<'a> {
 
     /// Calls `act` with the stream's connection and key. Kept apart so that plain connections pay only for a jump.
     #[inline(never)]
-    fn change<T: Default>(
+    fn with_stream<T: Default>(
         &mut self,
         id: StreamId,
         act: impl FnOnce(&mut Connection, u32, &mut dyn Streams, &mut Shared) -> T,
@@ -214,14 +216,14 @@ impl<'a> Http2Streams<'a> {
         let Some(connection) = http2.connections.get_mut(&serial) else {
             return T::default();
         };
-        http2.touched.insert(serial);
+        http2.dirty.insert(serial);
         act(connection, id.generation(), self.below, &mut http2.shared)
     }
 }
 
 impl Drop for Http2Streams<'_> {
     fn drop(&mut self) {
-        while let Some(serial) = self.http2.touched.pop_first() {
+        while let Some(serial) = self.http2.dirty.pop_first() {
             self.serve(serial, false);
         }
     }
@@ -243,9 +245,9 @@ impl Streams for Http2Streams<'_> {
         }
     }
 
-    fn next_news(&mut self) -> Option<StreamId> {
-        let known = self.http2.shared.news.pop_front();
-        known.or_else(|| self.next_plain_news())
+    fn next_event(&mut self) -> Option<StreamId> {
+        let known = self.http2.shared.events.pop_front();
+        known.or_else(|| self.next_plain_event())
     }
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
@@ -255,39 +257,39 @@ impl Streams for Http2Streams<'_> {
     fn connect_with(
         &mut self,
         remote: Endpoint,
-        protection: &Protection,
+        tls_mode: &Protection,
         alpn: Alpn,
     ) -> Result<StreamId, ConnectError> {
-        self.below.connect_with(remote, protection, alpn)
+        self.below.connect_with(remote, tls_mode, alpn)
     }
 
-    fn has_protection(&self, id: StreamId, protection: &Protection) -> bool {
+    fn has_tls_mode(&self, id: StreamId, tls_mode: &Protection) -> bool {
         self.below
-            .has_protection(self.transport(id).unwrap_or(id), protection)
+            .has_tls_mode(self.transport(id).unwrap_or(id), tls_mode)
     }
 
     fn connect_http2(
         &mut self,
         remote: Endpoint,
-        protection: &Protection,
+        tls_mode: &Protection,
         client: Option<IpAddr>,
     ) -> Result<StreamId, ConnectError> {
-        const BYTES: usize = STREAM_BYTES + WINDOW_FIRST;
-        let account = Account::Server(Client::of(remote.address), remote.port);
+        const BYTES: usize = STREAM_BYTES + WINDOW_INITIAL;
+        let account = PeerAccount::Server(ClientKey::of(remote.address), remote.port);
         // A server that never answers must leave memory for others, however many clients ask it.
         if self.streams_to(remote) * BYTES > 3 * self.http2.shared.memory.free() {
             self.http2.shared.counters.out_of_memory += 1;
             return Err(ConnectError::Full);
         }
-        let serial = self.connection_to(remote, protection, account)?;
-        let account = client.map_or(account, |it| Account::Client(Client::of(it)));
+        let serial = self.connection_to(remote, tls_mode, account)?;
+        let account = client.map_or(account, |it| PeerAccount::Client(ClientKey::of(it)));
         self.reserve(account, BYTES)?;
         self.http2.shared.counters.streams_opened += 1;
         let connection = self.http2.connections.get_mut(&serial);
         let (key, stream) = connection
             .ok_or(ConnectError::Full)?
             .add_stream(account, BYTES);
-        stream.request.is_https = matches!(protection, Protection::Tls(_));
+        stream.request.is_https = matches!(tls_mode, Protection::Tls(_));
         Ok(StreamId::new(serial, key))
     }
 
@@ -308,7 +310,7 @@ impl Streams for Http2Streams<'_> {
             true => self.below.state(id),
             false => self
                 .find(id)
-                .map_or(StreamState::Gone, |(it, stream)| it.state(stream)),
+                .map_or(StreamState::Closed, |(it, stream)| it.state(stream)),
         }
     }
 
@@ -337,7 +339,7 @@ impl Streams for Http2Streams<'_> {
     fn consume(&mut self, id: StreamId, count: usize) {
         match is_plain(id) {
             true => self.below.consume(id, count),
-            false => self.change(id, |it, key, _, shared| it.consume(key, count, shared)),
+            false => self.with_stream(id, |it, key, _, shared| it.consume(key, count, shared)),
         }
     }
 
@@ -351,15 +353,15 @@ impl Streams for Http2Streams<'_> {
     }
 
     /// Of a stream: those of its whole connection.
-    fn unconfirmed(&self, id: StreamId) -> usize {
+    fn unacknowledged(&self, id: StreamId) -> usize {
         self.transport(id)
-            .map_or(0, |it| self.below.unconfirmed(it))
+            .map_or(0, |it| self.below.unacknowledged(it))
     }
 
     fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {
         match is_plain(id) {
             true => self.below.write(id, bytes),
-            false => self.change(id, |it, key, below, shared| {
+            false => self.with_stream(id, |it, key, below, shared| {
                 it.write(key, bytes, below, shared)
             }),
         }
@@ -368,21 +370,21 @@ impl Streams for Http2Streams<'_> {
     fn finish(&mut self, id: StreamId) {
         match is_plain(id) {
             true => self.below.finish(id),
-            false => self.change(id, |it, key, _, _| it.finish(key)),
+            false => self.with_stream(id, |it, key, _, _| it.finish(key)),
         }
     }
 
     fn abort(&mut self, id: StreamId) {
         match is_plain(id) {
             true => self.below.abort(id),
-            false => self.change(id, |it, key, _, shared| it.abort(key, shared)),
+            false => self.with_stream(id, |it, key, _, shared| it.abort(key, shared)),
         }
     }
 
     fn release(&mut self, id: StreamId) {
         match is_plain(id) {
             true => self.below.release(id),
-            false => self.change(id, |it, key, _, shared| it.release(key, shared)),
+            false => self.with_stream(id, |it, key, _, shared| it.release(key, shared)),
         }
     }
 }

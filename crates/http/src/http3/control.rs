@@ -1,9 +1,9 @@
 //! The control stream, and those of QPACK (RFC 9114, 6.2).
 
 use super::HTTP3_HEADER_BYTES_MAX;
-use super::frame::{self, Part, Reader};
-use crate::quic::wire::{number, put};
-use crate::quic::{Connection, Fault, ONE_WAY, Shared};
+use super::frame::{self, FramePart, Http3FrameReader};
+use crate::quic::wire::{put_varints, read_varint};
+use crate::quic::{QuicConnection, QuicError, QuicShared, UNIDIRECTIONAL};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -20,44 +20,44 @@ const SETTINGS_BYTES_MAX: usize = 1024;
 const NO_TABLE: u8 = 0x20;
 
 #[derive(Default)]
-pub struct Control {
+pub struct ControlStreams {
     /// Ours.
-    own: Option<u64>,
+    local_stream: Option<u64>,
     /// The peer's, each with its type once that has come.
-    streams: BTreeMap<u64, (Option<u64>, Reader)>,
+    streams: BTreeMap<u64, (Option<u64>, Http3FrameReader)>,
     has_settings: bool,
     /// Of the frame that is being read.
     frame_bytes: usize,
 }
 
-impl Control {
+impl ControlStreams {
     /// Sends our settings, once.
-    pub fn start(&mut self, connection: &mut Connection, shared: &mut Shared) {
-        if self.own.is_none()
-            && let Some(id) = connection.streams.open(ONE_WAY, shared)
+    pub fn start(&mut self, connection: &mut QuicConnection, shared: &mut QuicShared) {
+        if self.local_stream.is_none()
+            && let Some(id) = connection.streams.open(UNIDIRECTIONAL, shared)
         {
             let (mut settings, mut out) = (Vec::new(), Vec::new());
-            put(
+            put_varints(
                 &mut settings,
                 &[MAX_FIELD_SECTION_SIZE, HTTP3_HEADER_BYTES_MAX as u64],
             );
-            put(&mut out, &[CONTROL, frame::SETTINGS, settings.len() as u64]);
+            put_varints(&mut out, &[CONTROL, frame::SETTINGS, settings.len() as u64]);
             connection.streams.write(id, &[out, settings].concat());
-            self.own = Some(id);
+            self.local_stream = Some(id);
         }
     }
 
     pub fn serve(
         &mut self,
         id: u64,
-        connection: &mut Connection,
-        shared: &mut Shared,
-    ) -> Result<(), Fault> {
+        connection: &mut QuicConnection,
+        shared: &mut QuicShared,
+    ) -> Result<(), QuicError> {
         while let Some(stream) = connection.streams.get(id) {
-            if self.own == Some(id) {
+            if self.local_stream == Some(id) {
                 return frame::CLOSED_STREAM.unless(!stream.is_cancelled());
             }
-            let (bytes, is_over) = (stream.readable(), stream.is_reset || stream.is_read_out());
+            let (bytes, is_over) = (stream.readable(), stream.is_reset || stream.is_fully_read());
             match (self.streams.entry(id).or_default().0, is_over) {
                 (Some(CONTROL | ENCODER | DECODER), true) => return Err(frame::CLOSED_STREAM),
                 (Some(UNKNOWN..), _) | (None, true) => {
@@ -74,11 +74,11 @@ impl Control {
         Ok(())
     }
 
-    fn read(&mut self, id: u64, bytes: &[u8], is_client: bool) -> Result<usize, Fault> {
+    fn read(&mut self, id: u64, bytes: &[u8], is_client: bool) -> Result<usize, QuicError> {
         let (kind, reader) = self.streams.entry(id).or_default();
         match *kind {
             None => {
-                *kind = reader.next_number(bytes[0]);
+                *kind = reader.next_varint(bytes[0]);
                 let kind = kind.filter(|it| *it <= DECODER);
                 let count = self.streams.values().filter(|(it, _)| *it == kind).count();
                 frame::BAD_STREAM.unless(kind.is_none_or(|it| it != PUSH && count == 1))?;
@@ -95,11 +95,11 @@ impl Control {
         }
     }
 
-    fn on_part(&mut self, part: Part<'_>, is_client: bool) -> Result<(), Fault> {
+    fn on_part(&mut self, part: FramePart<'_>, is_client: bool) -> Result<(), QuicError> {
         let (kind, payload) = match part {
-            Part::Nothing => return Ok(()),
-            Part::Data(_) => (frame::DATA, Vec::new()),
-            Part::Whole(kind, payload) => (kind, payload),
+            FramePart::Nothing => return Ok(()),
+            FramePart::Data(_) => (frame::DATA, Vec::new()),
+            FramePart::Whole(kind, payload) => (kind, payload),
         };
         self.frame_bytes = 0;
         let rest = &mut &payload[..];
@@ -107,7 +107,9 @@ impl Control {
             // We send no more than every peer takes, so only their form matters.
             (frame::SETTINGS, false) => {
                 while !rest.is_empty() {
-                    let (name, _) = number(rest).zip(number(rest)).ok_or(frame::BAD_FRAME)?;
+                    let (name, _) = read_varint(rest)
+                        .zip(read_varint(rest))
+                        .ok_or(frame::BAD_FRAME)?;
                     frame::BAD_SETTINGS.unless(!matches!(name, 0 | 2..=5))?;
                 }
                 Ok(())
@@ -116,7 +118,7 @@ impl Control {
             (frame::MAX_PUSH_ID, _) if is_client => Err(frame::UNEXPECTED),
             // We push nothing, and a server resets a request that it will not answer.
             (frame::GOAWAY | frame::MAX_PUSH_ID | frame::CANCEL_PUSH, _) => {
-                frame::BAD_FRAME.unless(number(rest).is_some() && rest.is_empty())
+                frame::BAD_FRAME.unless(read_varint(rest).is_some() && rest.is_empty())
             }
             _ => frame::UNEXPECTED.unless(!frame::is_known(kind)),
         }

@@ -1,8 +1,8 @@
 //! HTTP/3 frames and error codes (RFC 9114, 7 and 8).
 
 use super::HTTP3_HEADER_BYTES_MAX;
-use crate::quic::Fault;
-use crate::quic::wire::number;
+use crate::quic::QuicError;
+use crate::quic::wire::read_varint;
 use alloc::vec::Vec;
 
 pub const DATA: u64 = 0;
@@ -12,27 +12,27 @@ pub const SETTINGS: u64 = 4;
 pub const GOAWAY: u64 = 7;
 pub const MAX_PUSH_ID: u64 = 13;
 
-pub const DONE: Fault = Fault(0x100, "connection closed");
-pub const BROKEN: Fault = Fault(0x102, "incomplete response");
-pub const BAD_STREAM: Fault = Fault(0x103, "unexpected HTTP/3 stream");
-pub const CLOSED_STREAM: Fault = Fault(0x104, "an HTTP/3 control stream was closed");
-pub const UNEXPECTED: Fault = Fault(0x105, "unexpected HTTP/3 frame");
-pub const BAD_FRAME: Fault = Fault(0x106, "malformed HTTP/3 frame");
-pub const TOO_LARGE: Fault = Fault(0x107, "headers too large");
-pub const BAD_SETTINGS: Fault = Fault(0x109, "invalid HTTP/3 settings");
-pub const NO_SETTINGS: Fault = Fault(0x10a, "missing HTTP/3 settings");
-pub const REJECTED: Fault = Fault(0x10b, "request rejected");
-pub const CANCELLED: Fault = Fault(0x10c, "request cancelled");
-pub const MALFORMED: Fault = Fault(0x10e, "malformed HTTP/3 message");
-pub const COMPRESSION: Fault = Fault(0x200, "invalid or oversized QPACK block");
-pub const BAD_ENCODER: Fault = Fault(0x201, "invalid QPACK instruction");
+pub const NO_ERROR: QuicError = QuicError(0x100, "connection closed");
+pub const INTERNAL_ERROR: QuicError = QuicError(0x102, "incomplete response");
+pub const BAD_STREAM: QuicError = QuicError(0x103, "unexpected HTTP/3 stream");
+pub const CLOSED_STREAM: QuicError = QuicError(0x104, "an HTTP/3 control stream was closed");
+pub const UNEXPECTED: QuicError = QuicError(0x105, "unexpected HTTP/3 frame");
+pub const BAD_FRAME: QuicError = QuicError(0x106, "malformed HTTP/3 frame");
+pub const TOO_LARGE: QuicError = QuicError(0x107, "headers too large");
+pub const BAD_SETTINGS: QuicError = QuicError(0x109, "invalid HTTP/3 settings");
+pub const NO_SETTINGS: QuicError = QuicError(0x10a, "missing HTTP/3 settings");
+pub const REJECTED: QuicError = QuicError(0x10b, "request rejected");
+pub const CANCELLED: QuicError = QuicError(0x10c, "request cancelled");
+pub const MALFORMED: QuicError = QuicError(0x10e, "malformed HTTP/3 message");
+pub const COMPRESSION: QuicError = QuicError(0x200, "invalid or oversized QPACK block");
+pub const BAD_ENCODER: QuicError = QuicError(0x201, "invalid QPACK instruction");
 
 /// Is it one of HTTP/3, or one of HTTP/2 that is forbidden here? All others are ignored.
 pub const fn is_known(kind: u64) -> bool {
     matches!(kind, 0..=9 | MAX_PUSH_ID)
 }
 
-pub enum Part<'a> {
+pub enum FramePart<'a> {
     Nothing,
     /// Of a DATA frame.
     Data(&'a [u8]),
@@ -42,52 +42,53 @@ pub enum Part<'a> {
 
 /// Takes a stream apart, in whatever pieces it comes.
 #[derive(Default)]
-pub struct Reader {
+pub struct Http3FrameReader {
     /// The start of a frame's header, or of its payload.
-    held: Vec<u8>,
+    buffer: Vec<u8>,
     /// The type of the current frame, and how much of it is missing.
     current: Option<(u64, u64)>,
 }
 
-impl Reader {
+impl Http3FrameReader {
     pub const fn is_between_frames(&self) -> bool {
-        self.current.is_none() && self.held.is_empty()
+        self.current.is_none() && self.buffer.is_empty()
     }
 
     /// Takes one byte of an integer; `Some` with its last.
-    pub fn next_number(&mut self, byte: u8) -> Option<u64> {
-        self.held.push(byte);
-        number(&mut &self.held[..]).inspect(|_| self.held.clear())
+    pub fn next_varint(&mut self, byte: u8) -> Option<u64> {
+        self.buffer.push(byte);
+        read_varint(&mut &self.buffer[..]).inspect(|_| self.buffer.clear())
     }
 
     /// Takes at least one of the bytes, and says how many.
-    pub fn next<'a>(&mut self, bytes: &'a [u8]) -> Result<(usize, Part<'a>), Fault> {
+    pub fn next<'a>(&mut self, bytes: &'a [u8]) -> Result<(usize, FramePart<'a>), QuicError> {
         let mut used = 0;
         let (kind, missing) = loop {
             match (self.current, bytes.get(used)) {
                 (Some(current), _) => break current,
-                (None, None) => return Ok((used, Part::Nothing)),
-                (None, Some(byte)) => self.held.push(*byte),
+                (None, None) => return Ok((used, FramePart::Nothing)),
+                (None, Some(byte)) => self.buffer.push(*byte),
             }
             used += 1;
-            let header = &mut &self.held[..];
-            self.current = number(header).and_then(|kind| Some((kind, number(header)?)));
+            let header = &mut &self.buffer[..];
+            self.current = read_varint(header).and_then(|kind| Some((kind, read_varint(header)?)));
             if self.current.is_some() {
-                self.held.clear();
+                self.buffer.clear();
             }
         };
         let count = missing.min((bytes.len() - used) as u64);
-        let piece = &bytes[used..][..count as usize];
+        let fragment = &bytes[used..][..count as usize];
         self.current = (count < missing).then_some((kind, missing - count));
         if kind != DATA && is_known(kind) {
-            TOO_LARGE.unless(self.held.len() as u64 + missing <= HTTP3_HEADER_BYTES_MAX as u64)?;
-            self.held.extend_from_slice(piece);
+            TOO_LARGE
+                .unless(self.buffer.len() as u64 + missing <= HTTP3_HEADER_BYTES_MAX as u64)?;
+            self.buffer.extend_from_slice(fragment);
         }
         let part = match (kind, self.current) {
-            (DATA, _) => Part::Data(piece),
-            (_, None) => Part::Whole(kind, core::mem::take(&mut self.held)),
-            (_, Some(_)) => Part::Nothing,
+            (DATA, _) => FramePart::Data(fragment),
+            (_, None) => FramePart::Whole(kind, core::mem::take(&mut self.buffer)),
+            (_, Some(_)) => FramePart::Nothing,
         };
-        Ok((used + piece.len(), part))
+        Ok((used + fragment.len(), part))
     }
 }

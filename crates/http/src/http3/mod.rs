@@ -14,12 +14,12 @@ mod tests;
 
 pub use streams::Http3Streams;
 
-use self::control::Control;
-use self::request::{Owner, Request};
-use crate::quic::{Connection, Fault, ONE_WAY, Quic, Shared};
+use self::control::ControlStreams;
+use self::request::{RequestOwner, RequestStream};
+use crate::quic::{Quic, QuicConnection, QuicError, QuicShared, UNIDIRECTIONAL};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use rayos_socket::stream::Audience;
+use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::StreamId;
 
 limits! {
@@ -44,9 +44,9 @@ counters! {
 /// What HTTP/3 knows of a connection.
 #[derive(Default)]
 struct Session {
-    control: Control,
+    control: ControlStreams,
     /// By their stream's id, without its two lowest bits.
-    requests: BTreeMap<u32, Box<Request>>,
+    requests: BTreeMap<u32, Box<RequestStream>>,
 }
 
 /// The port of a service, and the requests that it has not accepted yet.
@@ -58,7 +58,7 @@ pub struct Http3 {
     sessions: BTreeMap<u32, Session>,
     /// By the QUIC port.
     backlogs: BTreeMap<u16, Backlog>,
-    news: BTreeSet<(Audience, StreamId)>,
+    events: BTreeSet<(SocketOwner, StreamId)>,
 }
 
 impl Http3 {
@@ -68,7 +68,7 @@ impl Http3 {
             counters: Counters::default(),
             sessions: BTreeMap::new(),
             backlogs: BTreeMap::new(),
-            news: BTreeSet::new(),
+            events: BTreeSet::new(),
         }
     }
 
@@ -134,7 +134,7 @@ impl Http3 {
         else {
             return;
         };
-        if id & ONE_WAY != 0 {
+        if id & UNIDIRECTIONAL != 0 {
             if let Err(fault) = session.control.serve(id, connection, shared) {
                 close(fault, connection, shared, &mut self.counters);
             }
@@ -145,7 +145,7 @@ impl Http3 {
             session
                 .requests
                 .entry(key)
-                .or_insert_with(|| Box::new(Request::new(id, Owner::Nobody)));
+                .or_insert_with(|| Box::new(RequestStream::new(id, RequestOwner::Unclaimed)));
         }
         let Some(request) = session.requests.get_mut(&key) else {
             return;
@@ -159,15 +159,16 @@ impl Http3 {
         }
         let backlog = self.backlogs.get_mut(&connection.path.local.port);
         match (request.owner, backlog.filter(|_| request.failure.is_none())) {
-            (Owner::User(audience), _) => {
-                self.news.insert((audience, StreamId::new(serial, key)));
+            (RequestOwner::User(socket_owner), _) => {
+                self.events
+                    .insert((socket_owner, StreamId::new(serial, key)));
             }
-            (Owner::Nobody, Some(Backlog(_, waiting))) if request.incoming.has_head => {
-                request.owner = Owner::Backlog;
+            (RequestOwner::Unclaimed, Some(Backlog(_, waiting))) if request.incoming.has_head => {
+                request.owner = RequestOwner::Backlog;
                 connection.users += 1;
                 waiting.push_back(StreamId::new(serial, key));
             }
-            (Owner::Nobody, None) => {
+            (RequestOwner::Unclaimed, None) => {
                 request.fail(frame::REJECTED, connection, shared);
                 session.requests.remove(&key);
             }
@@ -175,7 +176,7 @@ impl Http3 {
         }
     }
 
-    fn find(&self, id: StreamId) -> Option<(&Request, &Connection)> {
+    fn find(&self, id: StreamId) -> Option<(&RequestStream, &QuicConnection)> {
         let serial = id.slot() as u32;
         let request = self.sessions.get(&serial)?.requests.get(&id.generation())?;
         Some((request, self.quic.get(serial)?))
@@ -183,10 +184,10 @@ impl Http3 {
 
     /// Kept apart so that TCP connections pay only for a jump.
     #[inline(never)]
-    fn change<T: Default>(
+    fn with_request<T: Default>(
         &mut self,
         id: StreamId,
-        act: impl FnOnce(&mut Request, &mut Connection, &mut Shared) -> T,
+        act: impl FnOnce(&mut RequestStream, &mut QuicConnection, &mut QuicShared) -> T,
     ) -> T {
         let serial = id.slot() as u32;
         let request = self
@@ -199,18 +200,18 @@ impl Http3 {
     }
 
     fn release(&mut self, id: StreamId) {
-        let owner = self.change(id, |request, connection, shared| {
+        let owner = self.with_request(id, |request, connection, shared| {
             request.finish(connection);
             request.abort(connection, shared);
             connection.users -= 1;
             connection.used_at = shared.now;
             if connection.is_client {
-                connection.close(frame::DONE, shared);
+                connection.close(frame::NO_ERROR, shared);
             }
             Some(request.owner)
         });
-        if let Some(Owner::User(audience)) = owner {
-            self.news.remove(&(audience, id));
+        if let Some(RequestOwner::User(socket_owner)) = owner {
+            self.events.remove(&(socket_owner, id));
         }
         if let Some(session) = self.sessions.get_mut(&(id.slot() as u32)) {
             session.requests.remove(&id.generation());
@@ -218,7 +219,12 @@ impl Http3 {
     }
 }
 
-fn close(fault: Fault, connection: &mut Connection, shared: &mut Shared, counters: &mut Counters) {
+fn close(
+    fault: QuicError,
+    connection: &mut QuicConnection,
+    shared: &mut QuicShared,
+    counters: &mut Counters,
+) {
     if connection.failure().is_none() {
         counters.protocol_errors += 1;
         shared.last_failure = Some((connection.path.remote, fault.1));

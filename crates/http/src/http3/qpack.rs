@@ -2,7 +2,7 @@
 //!
 //! We offer no dynamic table and use none. So no request waits for another, and there is no state to attack.
 
-use crate::http2::hpack::{Fields, read_integer, read_string, write_integer};
+use crate::http2::hpack::{HeaderFields, read_integer, read_string, write_integer};
 use alloc::vec::Vec;
 
 /// The start of a block that refers to no dynamic entry.
@@ -121,11 +121,11 @@ static STATIC_TABLE: [(&str, &str); 99] = [
 ];
 
 /// `None` if the block is invalid, or its fields are larger than `most`.
-pub fn decode(mut block: &[u8], most: usize) -> Option<Fields> {
+pub fn decode(mut block: &[u8], size_max: usize) -> Option<HeaderFields> {
     let block = &mut block;
     read_integer(block, 0xff).filter(|required| *required == 0)?;
     read_integer(block, 0x7f)?;
-    let mut fields = Fields::new();
+    let mut fields = HeaderFields::new();
     while let Some(&first) = block.first() {
         let bytes = &mut fields.bytes;
         let (name, mut known_value) = (bytes.len(), None);
@@ -147,7 +147,7 @@ pub fn decode(mut block: &[u8], most: usize) -> Option<Fields> {
             None => read_string(block, 0x7f, bytes)?,
         }
         fields.bounds.push([name, value, bytes.len()]);
-        if fields.size() > most {
+        if fields.size() > size_max {
             return None;
         }
     }
@@ -159,12 +159,12 @@ pub fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
     let all = STATIC_TABLE.iter().enumerate();
     let mut named = all.filter(|(_, (it, _))| it.eq_ignore_ascii_case(name));
     if let Some((index, _)) = named.clone().find(|(_, (_, it))| it.as_bytes() == value) {
-        return write_marked(0xc0, index, 0x3f, out);
+        return write_with_pattern(0xc0, index, 0x3f, out);
     }
     match named.next() {
-        Some((index, _)) => write_marked(0x50, index, 0x0f, out),
+        Some((index, _)) => write_with_pattern(0x50, index, 0x0f, out),
         None => {
-            write_marked(0x20, name.len(), 0x07, out);
+            write_with_pattern(0x20, name.len(), 0x07, out);
             out.extend(name.bytes().map(|byte| byte.to_ascii_lowercase()));
         }
     }
@@ -172,8 +172,8 @@ pub fn encode(name: &str, value: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(value);
 }
 
-fn write_marked(mark: u8, value: usize, prefix: u8, out: &mut Vec<u8>) {
+fn write_with_pattern(pattern: u8, value: usize, prefix: u8, out: &mut Vec<u8>) {
     let start = out.len();
     write_integer(value, prefix, out);
-    out[start] |= mark;
+    out[start] |= pattern;
 }

@@ -1,14 +1,14 @@
 //! One request and its response: frames on one side, HTTP/1.1 on the other.
 
-use super::frame::{self, Part, Reader};
+use super::frame::{self, FramePart, Http3FrameReader};
 use super::{HTTP3_HEADER_BYTES_MAX, qpack};
 use crate::http2::head::{self, RequestTraits};
-use crate::http2::incoming::Incoming;
-use crate::http2::outgoing::{Outgoing, Piece};
-use crate::quic::wire::put;
-use crate::quic::{Connection, Fault, READER_BYTES, Shared};
+use crate::http2::incoming::IncomingMessage;
+use crate::http2::outgoing::{MessagePart, OutgoingMessage};
+use crate::quic::wire::put_varints;
+use crate::quic::{QuicConnection, QuicError, QuicShared, READER_BYTES};
 use alloc::vec::Vec;
-use rayos_socket::stream::Audience;
+use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::StreamState;
 
 /// Of a body that is taken from the transport before it is read.
@@ -19,36 +19,36 @@ const SLACK_BYTES: usize = 256;
 const _: () = assert!(HTTP3_HEADER_BYTES_MAX + 2 * BODY_BYTES <= READER_BYTES);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
+pub enum RequestOwner {
     /// The head has not arrived yet.
-    Nobody,
+    Unclaimed,
     Backlog,
-    User(Audience),
+    User(SocketOwner),
 }
 
-pub struct Request {
+pub struct RequestStream {
     id: u64,
-    pub owner: Owner,
-    pub incoming: Incoming,
+    pub owner: RequestOwner,
+    pub incoming: IncomingMessage,
     pub failure: Option<&'static str>,
-    reader: Reader,
+    reader: Http3FrameReader,
     trailers: Option<Vec<u8>>,
-    outgoing: Outgoing,
+    outgoing: OutgoingMessage,
     traits: RequestTraits,
 }
 
-impl Request {
-    pub fn new(id: u64, owner: Owner) -> Self {
+impl RequestStream {
+    pub fn new(id: u64, owner: RequestOwner) -> Self {
         Self {
             id,
             owner,
-            incoming: Incoming::default(),
+            incoming: IncomingMessage::default(),
             failure: None,
-            reader: Reader::default(),
+            reader: Http3FrameReader::default(),
             trailers: None,
             outgoing: match owner {
-                Owner::User(_) => Outgoing::Request(Vec::new()),
-                _ => Outgoing::Response(Vec::new()),
+                RequestOwner::User(_) => OutgoingMessage::Request(Vec::new()),
+                _ => OutgoingMessage::Response(Vec::new()),
             },
             traits: RequestTraits {
                 is_https: true,
@@ -57,12 +57,12 @@ impl Request {
         }
     }
 
-    pub fn state(&self, connection: &Connection) -> StreamState {
+    pub fn state(&self, connection: &QuicConnection) -> StreamState {
         // To a server of HTTP/1.1, the end of a connection would mean that the client has left.
         let is_over =
             self.incoming.has_ended && (connection.is_client || self.outgoing.has_ended());
         if self.failure.is_some() {
-            StreamState::Gone
+            StreamState::Closed
         } else if connection.streams.get(self.id).is_none() {
             StreamState::Connecting
         } else if is_over && self.incoming.readable().is_empty() {
@@ -75,14 +75,14 @@ impl Request {
     /// Takes what has arrived. An error ends the whole connection, unless it is `MALFORMED`.
     pub fn receive(
         &mut self,
-        connection: &mut Connection,
-        shared: &mut Shared,
-    ) -> Result<(), Fault> {
+        connection: &mut QuicConnection,
+        shared: &mut QuicShared,
+    ) -> Result<(), QuicError> {
         let is_client = connection.is_client;
         while let Some(stream) = connection.streams.get(self.id) {
             if stream.is_refused {
                 self.fail(
-                    Fault(frame::REJECTED.0, "out of memory for QUIC"),
+                    QuicError(frame::REJECTED.0, "out of memory for QUIC"),
                     connection,
                     shared,
                 );
@@ -90,7 +90,7 @@ impl Request {
                 self.fail(frame::CANCELLED, connection, shared);
             } else if self.incoming.has_ended {
                 break;
-            } else if stream.is_read_out() {
+            } else if stream.is_fully_read() {
                 frame::BAD_FRAME.unless(self.reader.is_between_frames())?;
                 self.incoming
                     .on_end(self.trailers.take())
@@ -121,15 +121,20 @@ impl Request {
         incoming.buffered() >= BODY_BYTES || !incoming.has_head && !incoming.readable().is_empty()
     }
 
-    fn on_part(&mut self, part: Part<'_>, is_last: bool, is_client: bool) -> Result<(), Fault> {
+    fn on_part(
+        &mut self,
+        part: FramePart<'_>,
+        is_last: bool,
+        is_client: bool,
+    ) -> Result<(), QuicError> {
         let block = match part {
-            Part::Nothing => return Ok(()),
-            Part::Data(bytes) => {
+            FramePart::Nothing => return Ok(()),
+            FramePart::Data(bytes) => {
                 frame::UNEXPECTED.unless(self.incoming.has_head && self.trailers.is_none())?;
                 return self.incoming.on_data(bytes).map_err(|_| frame::MALFORMED);
             }
-            Part::Whole(frame::HEADERS, block) if self.trailers.is_none() => block,
-            Part::Whole(kind, _) => return frame::UNEXPECTED.unless(!frame::is_known(kind)),
+            FramePart::Whole(frame::HEADERS, block) if self.trailers.is_none() => block,
+            FramePart::Whole(kind, _) => return frame::UNEXPECTED.unless(!frame::is_known(kind)),
         };
         let fields = qpack::decode(&block, HTTP3_HEADER_BYTES_MAX).ok_or(frame::COMPRESSION)?;
         if self.incoming.has_head {
@@ -155,61 +160,65 @@ impl Request {
     /// Nothing more goes over the wire, except a response that is complete.
     pub fn fail(
         &mut self,
-        Fault(code, reason): Fault,
-        connection: &mut Connection,
-        shared: &mut Shared,
+        QuicError(code, reason): QuicError,
+        connection: &mut QuicConnection,
+        shared: &mut QuicShared,
     ) {
         self.failure.get_or_insert(reason);
         connection.streams.release(self.id, code, shared);
     }
 
-    pub fn abort(&mut self, connection: &mut Connection, shared: &mut Shared) {
+    pub fn abort(&mut self, connection: &mut QuicConnection, shared: &mut QuicShared) {
         let fault = match (connection.is_client, self.outgoing.has_ended()) {
             (true, _) => frame::CANCELLED,
-            (false, true) => frame::DONE,
-            (false, false) => frame::BROKEN,
+            (false, true) => frame::NO_ERROR,
+            (false, false) => frame::INTERNAL_ERROR,
         };
         self.fail(fault, connection, shared);
     }
 
-    pub fn write_space(&self, connection: &Connection) -> usize {
-        self.room(connection).saturating_sub(SLACK_BYTES)
+    pub fn write_space(&self, connection: &QuicConnection) -> usize {
+        self.stream_space(connection).saturating_sub(SLACK_BYTES)
     }
 
-    fn room(&self, connection: &Connection) -> usize {
+    fn stream_space(&self, connection: &QuicConnection) -> usize {
         let stream = connection
             .streams
             .get(self.id)
             .filter(|_| self.failure.is_none());
-        stream.map_or(0, |it| it.room())
+        stream.map_or(0, |it| it.write_space())
     }
 
     pub fn write(
         &mut self,
         bytes: &[u8],
-        connection: &mut Connection,
-        shared: &mut Shared,
+        connection: &mut QuicConnection,
+        shared: &mut QuicShared,
     ) -> usize {
         let (mut rest, mut header) = (bytes, Vec::new());
         // A frame's header has at most nine bytes.
-        while let most @ 1.. = self.room(connection).saturating_sub(9).min(rest.len()) {
-            let Some((count, piece)) =
+        while let limit @ 1.. = self
+            .stream_space(connection)
+            .saturating_sub(9)
+            .min(rest.len())
+        {
+            let Some((count, part)) =
                 self.outgoing
-                    .next(&rest[..most], &mut self.traits, qpack::encode)
+                    .next(&rest[..limit], &mut self.traits, qpack::encode)
             else {
                 self.abort(connection, shared);
                 break;
             };
             rest = &rest[count..];
             header.clear();
-            let payload = match &piece {
-                Piece::Nothing | Piece::Data([]) => &[][..],
-                Piece::Data(data) => {
-                    put(&mut header, &[frame::DATA, data.len() as u64]);
+            let payload = match &part {
+                MessagePart::Nothing | MessagePart::Data([]) => &[][..],
+                MessagePart::Data(data) => {
+                    put_varints(&mut header, &[frame::DATA, data.len() as u64]);
                     data
                 }
-                Piece::Block(block) => {
-                    put(
+                MessagePart::Block(block) => {
+                    put_varints(
                         &mut header,
                         &[frame::HEADERS, (qpack::PREFIX.len() + block.len()) as u64],
                     );
@@ -227,9 +236,9 @@ impl Request {
         bytes.len() - rest.len()
     }
 
-    pub fn finish(&mut self, connection: &mut Connection) {
-        if matches!(self.outgoing, Outgoing::UntilFinish) {
-            self.outgoing = Outgoing::Ended;
+    pub fn finish(&mut self, connection: &mut QuicConnection) {
+        if matches!(self.outgoing, OutgoingMessage::UntilFinish) {
+            self.outgoing = OutgoingMessage::Ended;
             connection.streams.finish(self.id);
         }
     }

@@ -1,13 +1,13 @@
 //! Presents HTTP/3 requests side by side with the connections below.
 
 use super::Http3;
-use super::request::{Owner, Request};
-use crate::quic::{Path, SERIALS};
+use super::request::{RequestOwner, RequestStream};
+use crate::quic::{QuicPath, SERIALS};
 use alloc::boxed::Box;
 use core::net::IpAddr;
 use core::net::Ipv4Addr;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::Audience;
+use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::{Alpn, Protection};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
@@ -15,7 +15,7 @@ use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 pub struct Http3Streams<'a, Below> {
     http3: &'a mut Http3,
     below: Below,
-    audience: Audience,
+    owner: SocketOwner,
     /// Requests and other connections take turns in `accept`.
     prefers_request: bool,
 }
@@ -25,11 +25,11 @@ fn is_plain(id: StreamId) -> bool {
 }
 
 impl<'a, Below: Streams> Http3Streams<'a, Below> {
-    pub const fn new(http3: &'a mut Http3, below: Below, audience: Audience) -> Self {
+    pub const fn new(http3: &'a mut Http3, below: Below, owner: SocketOwner) -> Self {
         Self {
             http3,
             below,
-            audience,
+            owner,
             prefers_request: false,
         }
     }
@@ -44,12 +44,12 @@ impl<'a, Below: Streams> Http3Streams<'a, Below> {
                 .find(|it| it.0 == port)?
                 .1
                 .pop_front()?;
-            if self.state(id) == StreamState::Gone {
+            if self.state(id) == StreamState::Closed {
                 self.http3.release(id);
                 continue;
             }
-            self.http3.change(id, |request, _, _| {
-                request.owner = Owner::User(self.audience)
+            self.http3.with_request(id, |request, _, _| {
+                request.owner = RequestOwner::User(self.owner)
             });
             self.http3.counters.requests_accepted += 1;
             return Some(id);
@@ -81,10 +81,10 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
         }
     }
 
-    fn next_news(&mut self) -> Option<StreamId> {
-        let own = (self.audience, StreamId::new(0, 0))..(self.audience, StreamId::NOTHING);
-        let news = self.http3.news.extract_if(own, |_| true).next();
-        news.map(|(_, id)| id).or_else(|| self.below.next_news())
+    fn next_event(&mut self) -> Option<StreamId> {
+        let own = (self.owner, StreamId::new(0, 0))..(self.owner, StreamId::INVALID);
+        let event = self.http3.events.extract_if(own, |_| true).next();
+        event.map(|(_, id)| id).or_else(|| self.below.next_event())
     }
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
@@ -94,11 +94,11 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
     fn connect_with(
         &mut self,
         remote: Endpoint,
-        protection: &Protection,
+        tls_mode: &Protection,
         alpn: Alpn,
     ) -> Result<StreamId, ConnectError> {
-        let (Protection::Tls(name), Alpn::Http3) = (protection, alpn) else {
-            return self.below.connect_with(remote, protection, alpn);
+        let (Protection::Tls(name), Alpn::Http3) = (tls_mode, alpn) else {
+            return self.below.connect_with(remote, tls_mode, alpn);
         };
         let local = Endpoint {
             address: Ipv4Addr::UNSPECIFIED.into(),
@@ -107,14 +107,15 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
         let serial = self
             .http3
             .quic
-            .connect(Path { local, remote }, name.clone());
+            .connect(QuicPath { local, remote }, name.clone());
         let id = StreamId::new(serial.ok_or(ConnectError::Full)?, 0);
         let session = self.http3.sessions.entry(id.slot() as u32).or_default();
-        session
-            .requests
-            .insert(0, Box::new(Request::new(0, Owner::User(self.audience))));
+        session.requests.insert(
+            0,
+            Box::new(RequestStream::new(0, RequestOwner::User(self.owner))),
+        );
         self.http3
-            .change(id, |_, connection, _| connection.users += 1);
+            .with_request(id, |_, connection, _| connection.users += 1);
         self.http3.counters.requests_sent += 1;
         Ok(id)
     }
@@ -131,8 +132,8 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
         }
     }
 
-    fn has_protection(&self, id: StreamId, protection: &Protection) -> bool {
-        is_plain(id) && self.below.has_protection(id, protection)
+    fn has_tls_mode(&self, id: StreamId, tls_mode: &Protection) -> bool {
+        is_plain(id) && self.below.has_tls_mode(id, tls_mode)
     }
 
     fn state(&self, id: StreamId) -> StreamState {
@@ -141,7 +142,7 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
             false => self
                 .http3
                 .find(id)
-                .map_or(StreamState::Gone, |(it, connection)| it.state(connection)),
+                .map_or(StreamState::Closed, |(it, connection)| it.state(connection)),
         }
     }
 
@@ -162,7 +163,7 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
     fn remote(&self, id: StreamId) -> Option<Endpoint> {
         match is_plain(id) {
             true => self.below.remote(id),
-            false => Some(self.http3.find(id)?.1.proven_remote),
+            false => Some(self.http3.find(id)?.1.validated_remote),
         }
     }
 
@@ -180,7 +181,8 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
         if is_plain(id) {
             self.below.consume(id, count);
         } else if count > 0 {
-            self.http3.change(id, |it, _, _| it.incoming.consume(count));
+            self.http3
+                .with_request(id, |it, _, _| it.incoming.consume(count));
             self.http3
                 .serve(id.slot() as u32, u64::from(id.generation()) << 2);
         }
@@ -196,21 +198,21 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
         }
     }
 
-    fn unconfirmed(&self, id: StreamId) -> usize {
+    fn unacknowledged(&self, id: StreamId) -> usize {
         if is_plain(id) {
-            return self.below.unconfirmed(id);
+            return self.below.unacknowledged(id);
         }
         let stream = self
             .http3
             .find(id)
             .and_then(|(_, it)| it.streams.get(u64::from(id.generation()) << 2));
-        stream.map_or(0, |it| it.unconfirmed())
+        stream.map_or(0, |it| it.unacknowledged())
     }
 
     fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {
         match is_plain(id) {
             true => self.below.write(id, bytes),
-            false => self.http3.change(id, |it, connection, shared| {
+            false => self.http3.with_request(id, |it, connection, shared| {
                 it.write(bytes, connection, shared)
             }),
         }
@@ -221,14 +223,14 @@ impl<Below: Streams> Streams for Http3Streams<'_, Below> {
             true => self.below.finish(id),
             false => self
                 .http3
-                .change(id, |it, connection, _| it.finish(connection)),
+                .with_request(id, |it, connection, _| it.finish(connection)),
         }
     }
 
     fn abort(&mut self, id: StreamId) {
         match is_plain(id) {
             true => self.below.abort(id),
-            false => self.http3.change(id, Request::abort),
+            false => self.http3.with_request(id, RequestStream::abort),
         }
     }
 

@@ -2,14 +2,14 @@
 //!
 //! Invariant: a reply without a connection is shorter than the datagram that caused it.
 
-use super::parameters::Parameters;
-use super::wire::{self, ConnectionId, FIXED, Header, ID_BYTES, Kind, array};
-use super::{DATAGRAM_BYTES, Path, QUIC_UNVALIDATED_MAX, Quic, Shared};
-use crate::http2::memory::Account;
+use super::parameters::TransportParameters;
+use super::wire::{self, ConnectionId, FIXED, ID_BYTES, QuicHeader, QuicPacketKind, read_array};
+use super::{DATAGRAM_BYTES, QUIC_UNVALIDATED_MAX, Quic, QuicPath, QuicShared};
+use crate::http2::memory::PeerAccount;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::fairness::Client;
+use rayos_socket::fairness::ClientKey;
 use rayos_tls::quic::{Level, Secret};
 
 /// Replies that wait for the end of a tick.
@@ -22,41 +22,43 @@ impl Quic {
     /// Returns the new connection that the datagram is for.
     pub(super) fn admit(
         &mut self,
-        path: Path,
-        header: &Header<'_>,
+        path: QuicPath,
+        header: &QuicHeader<'_>,
         datagram: &[u8],
     ) -> Option<u32> {
         let requests = self.listeners.get(&path.local.port).copied();
         let is_padded = datagram.len() >= DATAGRAM_BYTES;
         match (header.kind, requests) {
-            (Kind::Protected(Level::Initial), Some(requests))
+            (QuicPacketKind::Protected(Level::Initial), Some(requests))
                 if is_padded && header.destination.len() >= ID_BYTES =>
             {
                 return self.on_initial(path, header, requests);
             }
-            (Kind::OtherVersion, Some(_)) if is_padded => {
+            (QuicPacketKind::OtherVersion, Some(_)) if is_padded => {
                 self.shared.counters.version_negotiations += 1;
-                self.reply(path, wire::versions(header));
+                self.reply(path, wire::version_negotiation(header));
             }
-            (Kind::Protected(Level::Application), Some(_))
+            (QuicPacketKind::Protected(Level::Application), Some(_))
                 if datagram.len() > *RESET_BYTES.start() =>
             {
                 let noise = (datagram.len() - 1).min(*RESET_BYTES.end()) - 16;
                 let mut reset =
-                    [self.shared.unguessable::<16>(), self.shared.unguessable()].concat();
+                    [self.shared.random_bytes::<16>(), self.shared.random_bytes()].concat();
                 reset.truncate(noise);
                 reset[0] = reset[0] & 0x3f | FIXED;
                 reset.extend(self.shared.reset_token(header.destination));
                 self.shared.counters.resets += 1;
                 self.reply(path, reset);
             }
-            (Kind::Protected(Level::Application), None) => self.maybe_on_reset(path, datagram),
+            (QuicPacketKind::Protected(Level::Application), None) => {
+                self.maybe_on_reset(path, datagram)
+            }
             _ => self.shared.counters.packets_dropped += 1,
         }
         None
     }
 
-    fn maybe_on_reset(&mut self, path: Path, datagram: &[u8]) {
+    fn maybe_on_reset(&mut self, path: QuicPath, datagram: &[u8]) {
         let mut all = self
             .slots
             .iter()
@@ -71,16 +73,21 @@ impl Quic {
         }
     }
 
-    fn reply(&mut self, path: Path, datagram: Vec<u8>) {
+    fn reply(&mut self, path: QuicPath, datagram: Vec<u8>) {
         if self.replies.len() < REPLIES_MAX {
             self.replies.push((path, datagram));
         }
     }
 
-    fn on_initial(&mut self, path: Path, header: &Header<'_>, requests: u64) -> Option<u32> {
+    fn on_initial(
+        &mut self,
+        path: QuicPath,
+        header: &QuicHeader<'_>,
+        requests: u64,
+    ) -> Option<u32> {
         let destination = ConnectionId::new(header.destination)?;
         ConnectionId::new(header.source)?;
-        let original_id = self.shared.redeem(path, header);
+        let original_id = self.shared.validate_token(path, header);
         let id = self.shared.new_id();
         // Forged addresses may take only a small part of the memory.
         if original_id.is_none()
@@ -93,31 +100,34 @@ impl Quic {
             self.reply(path, wire::retry(header, &id, &token));
             return None;
         }
-        let own = Parameters {
+        let own = TransportParameters {
             source_id: Some(id),
             original_id: original_id.or(Some(destination)),
             retry_id: original_id.map(|_| destination),
             reset_token: Some(self.shared.reset_token(&id)),
             streams: [requests, 0],
-            ..Parameters::DEFAULT
+            ..TransportParameters::DEFAULT
         };
         self.add(
-            (path, Account::Client(Client::of(path.remote.address))),
+            (
+                path,
+                PeerAccount::Client(ClientKey::of(path.remote.address)),
+            ),
             own,
             None,
         )
     }
 }
 
-impl Shared {
-    pub(super) fn unguessable<const COUNT: usize>(&mut self) -> [u8; COUNT] {
-        self.draws += 1;
-        let tag = self.secret.tag(b'U', &[&self.draws.to_be_bytes()]);
+impl QuicShared {
+    pub(super) fn random_bytes<const COUNT: usize>(&mut self) -> [u8; COUNT] {
+        self.random_counter += 1;
+        let tag = self.secret.tag(b'U', &[&self.random_counter.to_be_bytes()]);
         core::array::from_fn(|index| tag[index])
     }
 
     pub(super) fn new_id(&mut self) -> ConnectionId {
-        ConnectionId::new(&self.unguessable::<ID_BYTES>()).unwrap_or_default()
+        ConnectionId::new(&self.random_bytes::<ID_BYTES>()).unwrap_or_default()
     }
 
     fn reset_token(&self, id: &[u8]) -> [u8; 16] {
@@ -125,7 +135,7 @@ impl Shared {
     }
 
     /// Proves that the client gets what is sent to its address. With the id that it must come to, and its first one.
-    fn token(&self, at: Instant, path: Path, [id, original_id]: [&[u8]; 2]) -> Vec<u8> {
+    fn token(&self, at: Instant, path: QuicPath, [id, original_id]: [&[u8]; 2]) -> Vec<u8> {
         let (time, client) = (at.as_nanos().to_be_bytes(), path.remote.to_string());
         let lengths = [client.len() as u8, id.len() as u8];
         let tag = self
@@ -135,12 +145,12 @@ impl Shared {
     }
 
     /// The client's first id, if the token is ours and still valid.
-    fn redeem(&self, path: Path, header: &Header<'_>) -> Option<ConnectionId> {
+    fn validate_token(&self, path: QuicPath, header: &QuicHeader<'_>) -> Option<ConnectionId> {
         let mut rest = header.token;
-        let at = Instant::from_nanos(u64::from_be_bytes(array(&mut rest)?));
+        let at = Instant::from_nanos(u64::from_be_bytes(read_array(&mut rest)?));
         let original_id = ConnectionId::new(rest.get(16..)?)?;
         let expected = self.token(at, path, [header.destination, &original_id]);
-        (Secret::is_same(&expected, header.token) && self.now.since(at) < TOKEN_LIFETIME)
+        (Secret::constant_time_eq(&expected, header.token) && self.now.since(at) < TOKEN_LIFETIME)
             .then_some(original_id)
     }
 }

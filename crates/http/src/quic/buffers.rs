@@ -9,9 +9,9 @@ const GAPS_MAX: usize = 128;
 
 /// A set of numbers. Invariant: the ranges are in order, not empty, and do not touch.
 #[derive(Default, Debug)]
-pub struct Ranges(pub Vec<Range<u64>>);
+pub struct RangeSet(pub Vec<Range<u64>>);
 
-impl Ranges {
+impl RangeSet {
     pub fn insert(&mut self, new: Range<u64>) {
         if new.is_empty() {
             return;
@@ -24,13 +24,13 @@ impl Ranges {
         self.0.splice(first..end, [joined]);
     }
 
-    pub fn remove(&mut self, gone: Range<u64>) {
-        let first = self.0.partition_point(|it| it.end <= gone.start);
-        let end = self.0.partition_point(|it| it.start < gone.end);
-        if first < end && !gone.is_empty() {
+    pub fn remove(&mut self, removed: Range<u64>) {
+        let first = self.0.partition_point(|it| it.end <= removed.start);
+        let end = self.0.partition_point(|it| it.start < removed.end);
+        if first < end && !removed.is_empty() {
             let left = [
-                self.0[first].start..gone.start,
-                gone.end..self.0[end - 1].end,
+                self.0[first].start..removed.start,
+                removed.end..self.0[end - 1].end,
             ];
             self.0
                 .splice(first..end, left.into_iter().filter(|it| !it.is_empty()));
@@ -42,7 +42,7 @@ impl Ranges {
     }
 
     /// The first number that is missing.
-    fn whole(&self) -> u64 {
+    fn contiguous_end(&self) -> u64 {
         self.0
             .first()
             .filter(|it| it.start == 0)
@@ -56,25 +56,25 @@ impl Ranges {
 }
 
 #[derive(Default)]
-pub struct Inbox {
+pub struct QuicReceiveBuffer {
     /// From `read` on, with zeros in the gaps.
     data: VecDeque<u8>,
     pub read: u64,
-    arrived: Ranges,
+    arrived: RangeSet,
 }
 
-impl Inbox {
+impl QuicReceiveBuffer {
     /// Says whether it took the bytes. The caller has checked them against its window.
-    pub fn maybe_add(&mut self, offset: u64, bytes: &[u8]) -> bool {
-        let (whole, end) = (self.arrived.whole(), offset + bytes.len() as u64);
-        if end <= whole || bytes.is_empty() {
+    pub fn try_insert(&mut self, offset: u64, bytes: &[u8]) -> bool {
+        let (contiguous_end, end) = (self.arrived.contiguous_end(), offset + bytes.len() as u64);
+        if end <= contiguous_end || bytes.is_empty() {
             return true;
         }
-        if offset > whole && self.arrived.0.len() >= GAPS_MAX {
+        if offset > contiguous_end && self.arrived.0.len() >= GAPS_MAX {
             return false;
         }
         let (from, to) = (
-            (offset.max(whole) - self.read) as usize,
+            (offset.max(contiguous_end) - self.read) as usize,
             (end - self.read) as usize,
         );
         if to > self.data.len() {
@@ -96,7 +96,9 @@ impl Inbox {
     /// The oldest bytes that lie in one run.
     pub fn readable(&self) -> &[u8] {
         let run = self.data.as_slices().0;
-        &run[..run.len().min((self.arrived.whole() - self.read) as usize)]
+        &run[..run
+            .len()
+            .min((self.arrived.contiguous_end() - self.read) as usize)]
     }
 
     pub fn consume(&mut self, count: usize) {
@@ -111,39 +113,39 @@ impl Inbox {
 }
 
 #[derive(Default)]
-pub struct Outbox {
+pub struct QuicSendBuffer {
     /// From the first byte that is not acknowledged on.
     data: VecDeque<u8>,
     /// The first byte that was never sent.
     pub sent: u64,
-    acknowledged: Ranges,
-    lost: Ranges,
+    acknowledged: RangeSet,
+    lost: RangeSet,
 }
 
-impl Outbox {
+impl QuicSendBuffer {
     pub fn write(&mut self, bytes: &[u8]) {
         let capacity = (self.data.len() + bytes.len()).next_power_of_two();
         self.data.reserve_exact(capacity - self.data.len());
         self.data.extend(bytes);
     }
 
-    pub fn unconfirmed(&self) -> usize {
+    pub fn unacknowledged(&self) -> usize {
         self.data.len()
     }
 
     /// All bytes that were ever written.
     pub fn written(&self) -> u64 {
-        self.acknowledged.whole() + self.data.len() as u64
+        self.acknowledged.contiguous_end() + self.data.len() as u64
     }
 
     /// What to send next: lost bytes, or else new ones below `limit`. It may be empty.
-    pub fn take(&mut self, most: usize, limit: u64) -> Range<u64> {
+    pub fn take(&mut self, length_max: usize, limit: u64) -> Range<u64> {
         let next = match self.lost.0.first() {
             Some(lost) => lost.clone(),
             None if self.acknowledged.0.len() >= GAPS_MAX => self.sent..self.sent,
             None => self.sent..self.written().min(limit).max(self.sent),
         };
-        let next = next.start..next.end.min(next.start + most as u64);
+        let next = next.start..next.end.min(next.start + length_max as u64);
         self.lost.remove(next.clone());
         self.sent = self.sent.max(next.end);
         next
@@ -151,7 +153,7 @@ impl Outbox {
 
     /// Appends what `take` has named.
     pub fn copy(&self, range: &Range<u64>, out: &mut Vec<u8>) {
-        let (start, (front, back)) = (self.acknowledged.whole(), self.data.as_slices());
+        let (start, (front, back)) = (self.acknowledged.contiguous_end(), self.data.as_slices());
         let range = (range.start - start) as usize..(range.end - start) as usize;
         let (in_front, in_back) = split(range, front.len());
         out.extend_from_slice(&front[in_front]);
@@ -159,11 +161,11 @@ impl Outbox {
     }
 
     pub fn on_acknowledged(&mut self, range: Range<u64>) {
-        let before = self.acknowledged.whole();
+        let before = self.acknowledged.contiguous_end();
         self.acknowledged.insert(range.clone());
         self.lost.remove(range);
         self.data
-            .drain(..(self.acknowledged.whole() - before) as usize);
+            .drain(..(self.acknowledged.contiguous_end() - before) as usize);
     }
 
     /// Another packet may have brought some of these bytes.
@@ -181,7 +183,7 @@ impl Outbox {
 }
 
 /// The parts of a range before and behind a seam, each counted from its own start.
-fn split(range: Range<usize>, seam: usize) -> (Range<usize>, Range<usize>) {
-    let behind = range.start.saturating_sub(seam)..range.end.saturating_sub(seam);
-    (range.start.min(seam)..range.end.min(seam), behind)
+fn split(range: Range<usize>, mid: usize) -> (Range<usize>, Range<usize>) {
+    let after = range.start.saturating_sub(mid)..range.end.saturating_sub(mid);
+    (range.start.min(mid)..range.end.min(mid), after)
 }

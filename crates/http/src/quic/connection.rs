@@ -1,13 +1,13 @@
 //! One connection: its handshake, its timers and its end.
 
-use super::frame::Fault;
-use super::parameters::Parameters;
-use super::recovery::Pace;
-use super::space::{Control, Space};
-use super::streams::{BUFFER_FIRST, ONE_WAY_WINDOW, StreamTable};
-use super::wire::{ConnectionId, NUMBER_MAX};
-use super::{Path, Shared};
-use crate::http2::memory::Account;
+use super::frame::QuicError;
+use super::parameters::TransportParameters;
+use super::recovery::Congestion;
+use super::space::{ControlFrame, PacketSpace};
+use super::streams::{BUFFER_INITIAL, StreamTable, UNI_WINDOW};
+use super::wire::{ConnectionId, VARINT_MAX};
+use super::{QuicPath, QuicShared};
+use crate::http2::memory::PeerAccount;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -21,24 +21,24 @@ pub const LEVELS: [Level; 3] = [Level::Initial, Level::Handshake, Level::Applica
 pub const CONNECTION_BYTES: usize = 24 * 1024;
 pub const HANDSHAKE_BYTES: usize = 64 * 1024;
 /// Streams with one direction that a peer may have open; HTTP/3 needs three.
-const ONE_WAY_STREAMS: u64 = 8;
+const UNI_STREAMS_MAX: u64 = 8;
 /// Without a packet from the peer. It is also the time for a handshake.
-const IDLE_TIME: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Without a request, whatever else the peer sends.
-const UNUSED_TIME: Duration = Duration::from_secs(60);
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The next step of a handshake, for a worker.
-pub struct Job(Box<Handshake>, Vec<u8>);
-pub type Computed = Result<(Box<Handshake>, Progress), Alert>;
+pub struct QuicHandshakeJob(Box<Handshake>, Vec<u8>);
+pub type QuicHandshakeResult = Result<(Box<Handshake>, Progress), Alert>;
 
-impl Job {
-    pub fn run(mut self, config: &Config) -> Computed {
+impl QuicHandshakeJob {
+    pub fn run(mut self, config: &Config) -> QuicHandshakeResult {
         let progress = self.0.advance(config, &self.1)?;
         Ok((self.0, progress))
     }
 }
 
-pub(super) struct End {
+pub(super) struct Closing {
     pub reason: &'static str,
     /// What the peer is told, and whether the code is one of the application.
     pub close: Option<(u64, bool)>,
@@ -55,11 +55,11 @@ pub(super) struct PeerId {
     pub reset_token: Option<[u8; 16]>,
 }
 
-pub struct Connection {
+pub struct QuicConnection {
     pub is_client: bool,
-    pub path: Path,
+    pub path: QuicPath,
     /// The last address at which the peer has shown that it gets packets; only this one may be trusted.
-    pub proven_remote: Endpoint,
+    pub validated_remote: Endpoint,
     pub streams: StreamTable,
     /// Requests that the layer above holds. While there are any, the connection is kept alive, and kept after its end.
     pub users: usize,
@@ -72,48 +72,48 @@ pub struct Connection {
     /// By their sequence numbers; the first one is in use. Empty until the peer has been heard.
     pub(super) peer_ids: BTreeMap<u64, PeerId>,
     pub(super) retired_below: u64,
-    pub(super) peer: Parameters,
-    pub(super) spaces: [Space; 3],
+    pub(super) peer: TransportParameters,
+    pub(super) spaces: [PacketSpace; 3],
     /// `None` while a worker has it, and afterwards.
     handshake: Option<Box<Handshake>>,
-    unused_keys: Option<KeyPair>,
+    pending_keys: Option<KeyPair>,
     /// Packets that came before their keys.
-    pub(super) early: Vec<Vec<u8>>,
+    pub(super) early_packets: Vec<Vec<u8>>,
     pub(super) is_confirmed: bool,
     /// What may be sent to an address that is not validated yet (RFC 9000, 8).
-    pub(super) allowance: Option<usize>,
+    pub(super) amplification_credit: Option<usize>,
     pub(super) challenge: Option<[u8; 8]>,
     pub(super) response: Option<[u8; 8]>,
-    pub(super) pace: Pace,
+    pub(super) congestion: Congestion,
     pub(super) in_flight: usize,
     /// Probe timeouts in a row.
-    pub(super) timeouts: u32,
-    pub(super) forgeries: u64,
+    pub(super) pto_count: u32,
+    pub(super) decrypt_failures: u64,
     /// The last packet that must be acknowledged.
     pub(super) sent_at: Option<Instant>,
-    pub(super) heard_at: Instant,
+    pub(super) received_at: Instant,
     pub(super) has_pinged: bool,
-    pub(super) end: Option<End>,
+    pub(super) closing: Option<Closing>,
     /// Beside what the streams have taken.
     pub(super) charged: usize,
 }
 
-impl Connection {
+impl QuicConnection {
     /// `own` has our ids, and the number of requests that the peer may send at once. A client has a `server_name`.
     pub(super) fn new(
         now: Instant,
-        (path, account): (Path, Account),
-        mut own: Parameters,
+        (path, account): (QuicPath, PeerAccount),
+        mut own: TransportParameters,
         server_name: Option<Box<str>>,
     ) -> Self {
         let is_client = server_name.is_some();
         let original_id = own.original_id.unwrap_or_default();
         own.original_id.take_if(|_| is_client);
-        own.idle_ms = IDLE_TIME.as_millis();
-        own.max_data = NUMBER_MAX;
-        own.windows = [BUFFER_FIRST, BUFFER_FIRST, ONE_WAY_WINDOW].map(|it| it as u64);
-        own.streams[1] = ONE_WAY_STREAMS;
-        let mut spaces = <[Space; 3]>::default();
+        own.idle_ms = IDLE_TIMEOUT.as_millis();
+        own.max_data = VARINT_MAX;
+        own.windows = [BUFFER_INITIAL, BUFFER_INITIAL, UNI_WINDOW].map(|it| it as u64);
+        own.streams[1] = UNI_STREAMS_MAX;
+        let mut spaces = <[PacketSpace; 3]>::default();
         spaces[0].keys = Some(KeyPair::initial(
             &own.retry_id.unwrap_or(original_id),
             is_client,
@@ -121,7 +121,7 @@ impl Connection {
         Self {
             is_client,
             path,
-            proven_remote: path.remote,
+            validated_remote: path.remote,
             streams: StreamTable::new(is_client, own.streams, account),
             users: 0,
             used_at: now,
@@ -131,23 +131,23 @@ impl Connection {
             token: Vec::new(),
             peer_ids: BTreeMap::new(),
             retired_below: 0,
-            peer: Parameters::DEFAULT,
+            peer: TransportParameters::DEFAULT,
             spaces,
             handshake: Some(Box::new(Handshake::new(server_name, own.emit()))),
-            unused_keys: None,
-            early: Vec::new(),
+            pending_keys: None,
+            early_packets: Vec::new(),
             is_confirmed: false,
-            allowance: (!is_client && own.retry_id.is_none()).then_some(0),
+            amplification_credit: (!is_client && own.retry_id.is_none()).then_some(0),
             challenge: None,
             response: None,
-            pace: Pace::new(),
+            congestion: Congestion::new(),
             in_flight: 0,
-            timeouts: 0,
-            forgeries: 0,
+            pto_count: 0,
+            decrypt_failures: 0,
             sent_at: None,
-            heard_at: now,
+            received_at: now,
             has_pinged: false,
-            end: None,
+            closing: None,
             charged: CONNECTION_BYTES + HANDSHAKE_BYTES,
         }
     }
@@ -158,7 +158,7 @@ impl Connection {
 
     /// Why it is over.
     pub fn failure(&self) -> Option<&'static str> {
-        self.end.as_ref().map(|it| it.reason)
+        self.closing.as_ref().map(|it| it.reason)
     }
 
     /// The id that the client's Initial packets go to until the server has answered.
@@ -169,43 +169,46 @@ impl Connection {
     pub(super) fn has_job(&self) -> bool {
         self.handshake.as_ref().is_some_and(|it| {
             let is_new = self.is_client
-                && self.spaces[0].outbox.written() == 0
+                && self.spaces[0].crypto_out.written() == 0
                 && it.level() == Level::Initial;
-            is_new || !self.spaces[it.level() as usize].inbox.readable().is_empty()
+            is_new
+                || !self.spaces[it.level() as usize]
+                    .crypto_in
+                    .readable()
+                    .is_empty()
         })
     }
 
-    pub(super) fn take_job(&mut self) -> Option<Job> {
+    pub(super) fn take_job(&mut self) -> Option<QuicHandshakeJob> {
         let has_job = self.has_job();
         let handshake = self.handshake.take_if(|_| has_job)?;
         let (inbox, mut bytes) = (
-            &mut self.spaces[handshake.level() as usize].inbox,
+            &mut self.spaces[handshake.level() as usize].crypto_in,
             Vec::new(),
         );
         while let count @ 1.. = inbox.readable().len() {
             bytes.extend_from_slice(inbox.readable());
             inbox.consume(count);
         }
-        Some(Job(handshake, bytes))
+        Some(QuicHandshakeJob(handshake, bytes))
     }
 
-    pub(super) fn on_computed(
+    pub(super) fn on_job_done(
         &mut self,
-        computed: Result<(Box<Handshake>, Progress), Fault>,
-        shared: &mut Shared,
+        result: Result<(Box<Handshake>, Progress), QuicError>,
+        shared: &mut QuicShared,
     ) {
-        if self.end.is_some() {
+        if self.closing.is_some() {
             return;
         }
-        match computed
-            .and_then(|(handshake, progress)| self.on_progress(handshake, progress, shared))
+        match result.and_then(|(handshake, progress)| self.on_progress(handshake, progress, shared))
         {
             Ok(()) => {
-                for mut packet in core::mem::take(&mut self.early) {
+                for mut packet in core::mem::take(&mut self.early_packets) {
                     self.receive_packets(self.path, &mut packet, shared);
                 }
             }
-            Err(fault) => self.fail(fault, shared),
+            Err(error) => self.fail(error, shared),
         }
     }
 
@@ -213,32 +216,30 @@ impl Connection {
         &mut self,
         handshake: Box<Handshake>,
         progress: Progress,
-        shared: &mut Shared,
-    ) -> Result<(), Fault> {
+        shared: &mut QuicShared,
+    ) -> Result<(), QuicError> {
         for (space, bytes) in self.spaces.iter_mut().zip(&progress.outgoing) {
-            space.outbox.write(bytes);
+            space.crypto_out.write(bytes);
         }
         if progress.handshake_keys.is_some() {
             self.spaces[Level::Handshake as usize].keys = progress.handshake_keys;
         }
-        self.unused_keys = progress.application_keys.or(self.unused_keys.take());
+        self.pending_keys = progress.application_keys.or(self.pending_keys.take());
         if let Some(bytes) = progress.peer_parameters {
-            self.on_parameters(&bytes).ok_or(Fault::PARAMETERS)?;
+            self.on_parameters(&bytes).ok_or(QuicError::PARAMETERS)?;
         }
         if !progress.is_complete {
             self.handshake = Some(handshake);
             return Ok(());
         }
         let space = &mut self.spaces[Level::Application as usize];
-        space.keys = self.unused_keys.take();
+        space.keys = self.pending_keys.take();
         space.start_updates();
         shared.counters.handshakes += 1;
-        shared
-            .memory
-            .give_back(self.streams.account, HANDSHAKE_BYTES);
+        shared.memory.release(self.streams.account, HANDSHAKE_BYTES);
         self.charged -= HANDSHAKE_BYTES;
         if !self.is_client {
-            self.streams.controls.insert(Control::HandshakeDone);
+            self.streams.controls.insert(ControlFrame::HandshakeDone);
             self.confirm();
         }
         Ok(())
@@ -246,7 +247,7 @@ impl Connection {
 
     /// The ids in them prove that nobody has changed those in the first packets (RFC 9000, 7.3).
     fn on_parameters(&mut self, bytes: &[u8]) -> Option<()> {
-        self.peer = Parameters::parse(bytes, self.is_client)?;
+        self.peer = TransportParameters::parse(bytes, self.is_client)?;
         self.streams.on_parameters(&self.peer);
         let first = self.peer_ids.get_mut(&0)?;
         first.reset_token = self.peer.reset_token;
@@ -264,16 +265,16 @@ impl Connection {
         if self.spaces[level as usize].keys.is_some() {
             let space = core::mem::take(&mut self.spaces[level as usize]);
             self.in_flight -= space.sent.values().map(|it| it.bytes).sum::<usize>();
-            self.timeouts = 0;
+            self.pto_count = 0;
         }
     }
 
     /// Ends it with a code of the application.
-    pub fn close(&mut self, Fault(code, reason): Fault, shared: &Shared) {
+    pub fn close(&mut self, QuicError(code, reason): QuicError, shared: &QuicShared) {
         self.stop(reason, Some((code, true)), shared);
     }
 
-    pub(super) fn fail(&mut self, Fault(code, reason): Fault, shared: &mut Shared) {
+    pub(super) fn fail(&mut self, QuicError(code, reason): QuicError, shared: &mut QuicShared) {
         shared.counters.errors += 1;
         shared.last_failure = Some((self.path.remote, reason));
         self.stop(reason, Some((code, false)), shared);
@@ -284,11 +285,11 @@ impl Connection {
         &mut self,
         reason: &'static str,
         close: Option<(u64, bool)>,
-        shared: &Shared,
+        shared: &QuicShared,
     ) {
-        let until = shared.now + self.three_probes().min(IDLE_TIME);
+        let until = shared.now + self.three_ptos().min(IDLE_TIMEOUT);
         let (owes_close, arrivals) = (true, 0);
-        self.end.get_or_insert(End {
+        self.closing.get_or_insert(Closing {
             reason,
             close,
             owes_close,
@@ -298,40 +299,41 @@ impl Connection {
         self.handshake = None;
     }
 
-    fn three_probes(&self) -> Duration {
-        Duration::from_nanos(3 * self.patience(Level::Application).as_nanos())
+    fn three_ptos(&self) -> Duration {
+        Duration::from_nanos(3 * self.probe_timeout(Level::Application).as_nanos())
     }
 
-    fn idle_time(&self) -> Duration {
+    fn idle_timeout(&self) -> Duration {
         let wanted = Some(self.peer.idle_ms)
             .filter(|it| *it > 0)
             .map(Duration::from_millis);
         wanted
-            .unwrap_or(IDLE_TIME)
-            .max(self.three_probes())
-            .min(IDLE_TIME)
+            .unwrap_or(IDLE_TIMEOUT)
+            .max(self.three_ptos())
+            .min(IDLE_TIMEOUT)
     }
 
     fn idle_at(&self) -> Instant {
         match self.is_established() {
-            true => self.heard_at + self.idle_time(),
-            false => self.used_at + IDLE_TIME,
+            true => self.received_at + self.idle_timeout(),
+            false => self.used_at + IDLE_TIMEOUT,
         }
     }
 
     fn unused_at(&self) -> Option<Instant> {
-        (self.users == 0).then(|| self.used_at + UNUSED_TIME)
+        (self.users == 0).then(|| self.used_at + UNUSED_TIMEOUT)
     }
 
     /// A request may wait longer for its answer than a connection may be silent.
     fn ping_at(&self) -> Option<Instant> {
         let is_wanted = self.users > 0 && self.is_established() && !self.has_pinged;
-        is_wanted.then(|| self.heard_at + Duration::from_nanos(self.idle_time().as_nanos() / 2))
+        is_wanted
+            .then(|| self.received_at + Duration::from_nanos(self.idle_timeout().as_nanos() / 2))
     }
 
-    pub(super) fn on_time(&mut self, shared: &mut Shared) {
+    pub(super) fn on_timer(&mut self, shared: &mut QuicShared) {
         let now = shared.now;
-        if self.end.is_some() {
+        if self.closing.is_some() {
             return;
         }
         if now >= self.idle_at() {
@@ -339,11 +341,15 @@ impl Connection {
             return self.stop("connection timed out", None, shared);
         }
         if self.unused_at().is_some_and(|at| now >= at) {
-            return self.stop(Fault::UNUSED.1, Some((Fault::UNUSED.0, false)), shared);
+            return self.stop(
+                QuicError::UNUSED.1,
+                Some((QuicError::UNUSED.0, false)),
+                shared,
+            );
         }
         if self.ping_at().is_some_and(|at| now >= at) {
             self.has_pinged = true;
-            self.streams.controls.insert(Control::Ping);
+            self.streams.controls.insert(ControlFrame::Ping);
         }
         if let Some((_, level)) = self.recovery_deadline().filter(|(at, _)| now >= *at) {
             self.on_recovery_deadline(level, shared);
@@ -352,10 +358,10 @@ impl Connection {
 
     /// Asked when it has sent all that it could.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        if let Some(end) = &self.end {
-            return (self.users == 0).then_some(end.until);
+        if let Some(closing) = &self.closing {
+            return (self.users == 0).then_some(closing.until);
         }
-        let paced = self.has_unsent().then_some(self.pace.next_at);
+        let paced = self.has_unsent().then_some(self.congestion.next_at);
         // What is due and was not sent waits for the peer, not for the time.
         let sends = [paced, self.spaces[Level::Application as usize].ack_at]
             .map(|it| it.filter(|at| *at > now));

@@ -1,7 +1,7 @@
 //! Lets tests and fuzzers act as a peer that has the keys and breaks rules.
 
 use super::Quic;
-use super::wire::NewHeader;
+use super::wire::OutgoingHeader;
 use rayos_tls::quic::Level;
 
 impl Quic {
@@ -10,7 +10,7 @@ impl Quic {
         let connection = &mut self.slots.values_mut().next()?.connection;
         let space = &mut connection.spaces[Level::Application as usize];
         let (keys, mut out) = (&space.keys.as_ref()?.local, Vec::new());
-        let header = NewHeader {
+        let header = OutgoingHeader {
             level: Level::Application,
             destination: &connection.peer_ids.get(&0)?.id,
             source: &[],

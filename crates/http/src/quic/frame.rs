@@ -1,6 +1,8 @@
 //! Frames (RFC 9000, 19), and the errors that end a connection (20).
 
-use super::wire::{ConnectionId, NUMBER_MAX, array, counted, number, short};
+use super::wire::{
+    ConnectionId, VARINT_MAX, read_array, read_u8_prefixed, read_varint, read_varint_prefixed,
+};
 use core::ops::Range;
 
 pub const PING: u64 = 0x01;
@@ -30,9 +32,9 @@ pub const STREAMS_MAX: u64 = 1 << 60;
 
 /// An error code for the peer, and a sentence for people.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Fault(pub u64, pub &'static str);
+pub struct QuicError(pub u64, pub &'static str);
 
-impl Fault {
+impl QuicError {
     pub const UNUSED: Self = Self(0, "connection closed");
     pub const INTERNAL: u64 = 1;
     pub const FLOW_CONTROL: Self = Self(3, "QUIC flow control error");
@@ -46,7 +48,7 @@ impl Fault {
     /// Stands for an error of HTTP/3 before the handshake is done.
     pub const APPLICATION: u64 = 12;
     pub const CRYPTO_BUFFER: Self = Self(13, "the TLS handshake is too large");
-    pub const KEYS_WORN: Self = Self(15, "the QUIC keys have reached their limit");
+    pub const AEAD_LIMIT: Self = Self(15, "the QUIC keys have reached their limit");
     /// Plus the number of a TLS alert.
     pub const TLS: u64 = 0x100;
 
@@ -55,18 +57,18 @@ impl Fault {
     }
 }
 
-pub enum Frame<'a> {
+pub enum QuicFrame<'a> {
     Padding,
 
     Ping,
     /// The peer has reached one of our limits.
     Blocked,
     Ack(Ack<'a>),
-    Reset {
+    ResetStream {
         id: u64,
         size: u64,
     },
-    Stop {
+    StopSending {
         id: u64,
         code: u64,
     },
@@ -90,15 +92,15 @@ pub enum Frame<'a> {
         direction: usize,
         limit: u64,
     },
-    NewId {
+    NewConnectionId {
         sequence: u64,
-        retire_below: u64,
+        retire_prior_to: u64,
         id: ConnectionId,
         reset_token: [u8; 16],
     },
-    RetireId,
-    Challenge([u8; 8]),
-    Response([u8; 8]),
+    RetireConnectionId,
+    PathChallenge([u8; 8]),
+    PathResponse([u8; 8]),
     Close {
         code: u64,
         is_application: bool,
@@ -121,20 +123,20 @@ impl Iterator for Ack<'_> {
 
     fn next(&mut self) -> Option<Range<u64>> {
         let top = self.top?;
-        let bottom = top.checked_sub(number(&mut self.rest)?)?;
-        self.top = number(&mut self.rest).and_then(|gap| bottom.checked_sub(gap + 2));
+        let bottom = top.checked_sub(read_varint(&mut self.rest)?)?;
+        self.top = read_varint(&mut self.rest).and_then(|gap| bottom.checked_sub(gap + 2));
         Some(bottom..top + 1)
     }
 }
 
 impl<'a> Ack<'a> {
     fn parse(bytes: &mut &'a [u8], has_counts: bool) -> Option<Self> {
-        let [largest, delay, gaps] = numbers(bytes)?;
+        let [largest, delay, gaps] = read_varints(bytes)?;
         let all = *bytes;
-        (0..=2 * gaps).try_for_each(|_| number(bytes).map(drop))?;
+        (0..=2 * gaps).try_for_each(|_| read_varint(bytes).map(drop))?;
         let (top, rest) = (Some(largest), &all[..all.len() - bytes.len()]);
         if has_counts {
-            numbers::<3>(bytes)?;
+            read_varints::<3>(bytes)?;
         }
         let ack = Self {
             largest,
@@ -146,69 +148,77 @@ impl<'a> Ack<'a> {
     }
 }
 
-impl<'a> Frame<'a> {
+impl<'a> QuicFrame<'a> {
     pub fn parse(bytes: &mut &'a [u8]) -> Option<Self> {
-        Some(match number(bytes)? {
+        Some(match read_varint(bytes)? {
             0 => {
                 *bytes = &bytes[bytes.iter().take_while(|it| **it == 0).count()..];
                 Self::Padding
             }
             PING => Self::Ping,
             kind @ (ACK | ACK_WITH_COUNTS) => Self::Ack(Ack::parse(bytes, kind != ACK)?),
-            RESET_STREAM => numbers(bytes).map(|[id, _, size]| Self::Reset { id, size })?,
-            STOP_SENDING => numbers(bytes).map(|[id, code]| Self::Stop { id, code })?,
+            RESET_STREAM => {
+                read_varints(bytes).map(|[id, _, size]| Self::ResetStream { id, size })?
+            }
+            STOP_SENDING => read_varints(bytes).map(|[id, code]| Self::StopSending { id, code })?,
             CRYPTO => Self::Crypto {
-                offset: number(bytes)?,
-                data: counted(bytes)?,
+                offset: read_varint(bytes)?,
+                data: read_varint_prefixed(bytes)?,
             },
-            NEW_TOKEN => counted(bytes)?.first().map(|_| Self::NewToken)?,
+            NEW_TOKEN => read_varint_prefixed(bytes)?
+                .first()
+                .map(|_| Self::NewToken)?,
             kind @ 0x08..=0x0f => {
-                let id = number(bytes)?;
-                let offset = if kind & 4 == 0 { 0 } else { number(bytes)? };
+                let id = read_varint(bytes)?;
+                let offset = if kind & 4 == 0 {
+                    0
+                } else {
+                    read_varint(bytes)?
+                };
                 let data = if kind & 2 == 0 {
                     core::mem::take(bytes)
                 } else {
-                    counted(bytes)?
+                    read_varint_prefixed(bytes)?
                 };
                 let is_last = kind & 1 != 0;
-                (offset + data.len() as u64 <= NUMBER_MAX).then_some(Self::Stream {
+                (offset + data.len() as u64 <= VARINT_MAX).then_some(Self::Stream {
                     id,
                     offset,
                     data,
                     is_last,
                 })?
             }
-            MAX_DATA => Self::MaxData(number(bytes)?),
+            MAX_DATA => Self::MaxData(read_varint(bytes)?),
             MAX_STREAM_DATA => {
-                numbers(bytes).map(|[id, limit]| Self::MaxStreamData { id, limit })?
+                read_varints(bytes).map(|[id, limit]| Self::MaxStreamData { id, limit })?
             }
             kind @ (MAX_STREAMS | 0x13) => Self::MaxStreams {
                 direction: kind as usize & 1,
-                limit: number(bytes).filter(|it| *it <= STREAMS_MAX)?,
+                limit: read_varint(bytes).filter(|it| *it <= STREAMS_MAX)?,
             },
-            DATA_BLOCKED => number(bytes).map(|_| Self::Blocked)?,
-            STREAM_DATA_BLOCKED => numbers::<2>(bytes).map(|_| Self::Blocked)?,
-            0x16 | 0x17 => (number(bytes)? <= STREAMS_MAX).then_some(Self::Blocked)?,
+            DATA_BLOCKED => read_varint(bytes).map(|_| Self::Blocked)?,
+            STREAM_DATA_BLOCKED => read_varints::<2>(bytes).map(|_| Self::Blocked)?,
+            0x16 | 0x17 => (read_varint(bytes)? <= STREAMS_MAX).then_some(Self::Blocked)?,
             NEW_CONNECTION_ID => {
-                let [sequence, retire_below] =
-                    numbers(bytes).filter(|[own, below]| below <= own)?;
-                let id = ConnectionId::new(short(bytes)?).filter(|it| !it.is_empty())?;
-                Self::NewId {
+                let [sequence, retire_prior_to] =
+                    read_varints(bytes).filter(|[own, below]| below <= own)?;
+                let id = ConnectionId::new(read_u8_prefixed(bytes)?).filter(|it| !it.is_empty())?;
+                Self::NewConnectionId {
                     sequence,
-                    retire_below,
+                    retire_prior_to,
                     id,
-                    reset_token: array(bytes)?,
+                    reset_token: read_array(bytes)?,
                 }
             }
-            RETIRE_CONNECTION_ID => number(bytes).map(|_| Self::RetireId)?,
-            PATH_CHALLENGE => Self::Challenge(array(bytes)?),
-            PATH_RESPONSE => Self::Response(array(bytes)?),
+            RETIRE_CONNECTION_ID => read_varint(bytes).map(|_| Self::RetireConnectionId)?,
+            PATH_CHALLENGE => Self::PathChallenge(read_array(bytes)?),
+            PATH_RESPONSE => Self::PathResponse(read_array(bytes)?),
             kind @ (CLOSE | APPLICATION_CLOSE) => {
-                let (code, is_application) = (number(bytes)?, kind != CLOSE);
+                let (code, is_application) = (read_varint(bytes)?, kind != CLOSE);
                 if !is_application {
-                    number(bytes)?;
+                    read_varint(bytes)?;
                 }
-                counted(bytes).map(|_| Self::Close {
+                read_varint_prefixed(bytes).map(|_| Self::Close {
                     code,
                     is_application,
                 })?
@@ -227,12 +237,15 @@ impl<'a> Frame<'a> {
     pub const fn is_probing(&self) -> bool {
         matches!(
             self,
-            Self::Padding | Self::NewId { .. } | Self::Challenge(_) | Self::Response(_)
+            Self::Padding
+                | Self::NewConnectionId { .. }
+                | Self::PathChallenge(_)
+                | Self::PathResponse(_)
         )
     }
 
     /// May it come before the handshake is done (12.4)?
-    pub const fn is_of_handshake(&self) -> bool {
+    pub const fn is_allowed_in_handshake(&self) -> bool {
         matches!(
             self,
             Self::Padding
@@ -247,10 +260,10 @@ impl<'a> Frame<'a> {
     }
 }
 
-fn numbers<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u64; COUNT]> {
+fn read_varints<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u64; COUNT]> {
     let mut all = [0; COUNT];
-    for place in &mut all {
-        *place = number(bytes)?;
+    for slot in &mut all {
+        *slot = read_varint(bytes)?;
     }
     Some(all)
 }

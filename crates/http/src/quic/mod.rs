@@ -20,21 +20,21 @@ mod streams;
 pub mod tests;
 pub mod wire;
 
-pub use connection::{Computed, Connection, Job};
-pub use frame::Fault;
-pub use streams::{ONE_WAY, READER_BYTES};
+pub use connection::{QuicConnection, QuicHandshakeJob, QuicHandshakeResult};
+pub use frame::QuicError;
+pub use streams::{READER_BYTES, UNIDIRECTIONAL};
 
 use self::connection::{CONNECTION_BYTES, HANDSHAKE_BYTES};
-use self::parameters::Parameters;
-use self::wire::{ConnectionId, Header};
-use crate::http2::memory::{Account, Memory, Purpose};
+use self::parameters::TransportParameters;
+use self::wire::{ConnectionId, QuicHeader};
+use crate::http2::memory::{HttpMemory, PeerAccount, ReservePurpose};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use rayos_socket::fairness::Client;
+use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
 use rayos_tls::quic::Secret;
 
@@ -51,9 +51,9 @@ limits! {
 pub const SERIALS: Range<u32> = 1 << 31..u32::MAX;
 /// What every path must carry. We send nothing larger.
 const DATAGRAM_BYTES: usize = 1200;
-const DATAGRAMS_A_TURN: usize = 8;
+const DATAGRAMS_PER_BURST: usize = 8;
 /// Half of what a key of AES-GCM may protect (RFC 9001, 6.6).
-const PACKETS_A_KEY: u64 = 1 << 22;
+const PACKETS_PER_KEY: u64 = 1 << 22;
 
 counters! {
     /// What became of QUIC connections.
@@ -91,35 +91,35 @@ counters! {
 
 /// The two ends of a datagram. A client's own address is unspecified until it has been answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Path {
+pub struct QuicPath {
     pub local: Endpoint,
     pub remote: Endpoint,
 }
 
 /// What all connections use.
-pub struct Shared {
+pub struct QuicShared {
     pub now: Instant,
     pub counters: Counters,
     pub last_failure: Option<(Endpoint, &'static str)>,
-    pub memory: Memory,
+    pub memory: HttpMemory,
     secret: Secret,
-    draws: u64,
-    packets_a_key: u64,
+    random_counter: u64,
+    packets_per_key: u64,
 }
 
-impl Shared {
+impl QuicShared {
     const fn is_short_of_memory(&self) -> bool {
         self.memory.free() < QUIC_UNVALIDATED_MAX * (CONNECTION_BYTES + HANDSHAKE_BYTES)
     }
 }
 
 struct Slot {
-    connection: Connection,
+    connection: QuicConnection,
     timer: Option<Instant>,
 }
 
 pub struct Quic {
-    pub shared: Shared,
+    pub shared: QuicShared,
     /// The ports that take clients, each with the number of requests that one of them may have open.
     pub listeners: BTreeMap<u16, u64>,
     /// Connections of which the layer above has news; they may be gone.
@@ -128,34 +128,34 @@ pub struct Quic {
     by_id: BTreeMap<ConnectionId, u32>,
     timers: BTreeSet<(Instant, u32)>,
     /// Connections that may have something to send, and the one whose turn it was.
-    touched: BTreeSet<u32>,
+    dirty: BTreeSet<u32>,
     last_sent: u32,
     unvalidated: BTreeSet<u32>,
     /// Handshakes that wait for a worker. Addresses take turns.
-    waiting: BTreeSet<(Client, u32)>,
-    last_served: Option<Client>,
-    replies: Vec<(Path, Vec<u8>)>,
+    waiting: BTreeSet<(ClientKey, u32)>,
+    last_served: Option<ClientKey>,
+    replies: Vec<(QuicPath, Vec<u8>)>,
     last_serial: u32,
 }
 
 impl Quic {
     pub fn new(secret: [u8; 32], memory_bytes: usize) -> Self {
         Self {
-            shared: Shared {
+            shared: QuicShared {
                 now: Instant::ZERO,
                 counters: Counters::default(),
                 last_failure: None,
-                memory: Memory::new(QUIC_MEMORY_BYTES_MAX.min(memory_bytes / 16)),
+                memory: HttpMemory::new(QUIC_MEMORY_BYTES_MAX.min(memory_bytes / 16)),
                 secret: Secret(secret),
-                draws: 0,
-                packets_a_key: PACKETS_A_KEY,
+                random_counter: 0,
+                packets_per_key: PACKETS_PER_KEY,
             },
             listeners: BTreeMap::new(),
             woken: BTreeSet::new(),
             slots: BTreeMap::new(),
             by_id: BTreeMap::new(),
             timers: BTreeSet::new(),
-            touched: BTreeSet::new(),
+            dirty: BTreeSet::new(),
             last_sent: 0,
             unvalidated: BTreeSet::new(),
             waiting: BTreeSet::new(),
@@ -165,45 +165,45 @@ impl Quic {
         }
     }
 
-    pub fn get(&self, serial: u32) -> Option<&Connection> {
+    pub fn get(&self, serial: u32) -> Option<&QuicConnection> {
         self.slots.get(&serial).map(|it| &it.connection)
     }
 
     /// To change a connection; it gets a turn to send.
-    pub fn touch(&mut self, serial: u32) -> Option<(&mut Connection, &mut Shared)> {
+    pub fn touch(&mut self, serial: u32) -> Option<(&mut QuicConnection, &mut QuicShared)> {
         let slot = self.slots.get_mut(&serial)?;
-        self.touched.insert(serial);
+        self.dirty.insert(serial);
         Some((&mut slot.connection, &mut self.shared))
     }
 
-    fn wake(&mut self, serial: u32) -> Option<(&mut Connection, &mut Shared)> {
+    fn wake(&mut self, serial: u32) -> Option<(&mut QuicConnection, &mut QuicShared)> {
         self.woken.insert(serial);
         self.touch(serial)
     }
 
     /// The server must have a certificate for the name. `None` without memory.
-    pub fn connect(&mut self, path: Path, name: Box<str>) -> Option<u32> {
-        let own = Parameters {
+    pub fn connect(&mut self, path: QuicPath, name: Box<str>) -> Option<u32> {
+        let own = TransportParameters {
             source_id: Some(self.shared.new_id()),
             original_id: Some(self.shared.new_id()),
-            ..Parameters::DEFAULT
+            ..TransportParameters::DEFAULT
         };
-        let account = Account::Server(Client::of(path.remote.address), path.remote.port);
+        let account = PeerAccount::Server(ClientKey::of(path.remote.address), path.remote.port);
         let serial = self.add((path, account), own, Some(name))?;
-        self.review(serial);
+        self.track_handshake(serial);
         Some(serial)
     }
 
     fn add(
         &mut self,
-        (path, account): (Path, Account),
-        own: Parameters,
+        (path, account): (QuicPath, PeerAccount),
+        own: TransportParameters,
         name: Option<Box<str>>,
     ) -> Option<u32> {
-        if !self.shared.memory.maybe_take(
+        if !self.shared.memory.try_reserve(
             account,
             CONNECTION_BYTES + HANDSHAKE_BYTES,
-            Purpose::Start,
+            ReservePurpose::Start,
         ) {
             self.shared.counters.out_of_memory += 1;
             return None;
@@ -215,7 +215,7 @@ impl Quic {
                 break self.last_serial;
             }
         };
-        let connection = Connection::new(self.shared.now, (path, account), own, name);
+        let connection = QuicConnection::new(self.shared.now, (path, account), own, name);
         self.by_id.insert(connection.local_id, serial);
         if !connection.is_client {
             self.by_id.insert(connection.first_id(), serial);
@@ -227,7 +227,7 @@ impl Quic {
                 timer: None,
             }),
         );
-        self.touched.insert(serial);
+        self.dirty.insert(serial);
         Some(serial)
     }
 
@@ -245,28 +245,28 @@ impl Quic {
         let streams = &connection.streams;
         self.shared
             .memory
-            .give_back(streams.account, connection.charged + streams.charged);
+            .release(streams.account, connection.charged + streams.charged);
     }
 
     /// Keeps the lists of handshakes up to date.
-    fn review(&mut self, serial: u32) {
+    fn track_handshake(&mut self, serial: u32) {
         let Some(Slot { connection, .. }) = self.slots.get(&serial).map(|it| &**it) else {
             return;
         };
         if connection.has_job() {
             self.waiting
-                .insert((Client::of(connection.path.remote.address), serial));
+                .insert((ClientKey::of(connection.path.remote.address), serial));
         }
-        match connection.allowance.is_some() && !connection.is_established() {
+        match connection.amplification_credit.is_some() && !connection.is_established() {
             true => self.unvalidated.insert(serial),
             false => self.unvalidated.remove(&serial),
         };
     }
 
     /// The datagram is decrypted in place.
-    pub fn receive(&mut self, path: Path, datagram: &mut [u8]) {
+    pub fn receive(&mut self, path: QuicPath, datagram: &mut [u8]) {
         self.shared.counters.datagrams_received += 1;
-        let Some(header) = Header::parse(datagram) else {
+        let Some(header) = QuicHeader::parse(datagram) else {
             self.shared.counters.packets_dropped += 1;
             return;
         };
@@ -282,7 +282,7 @@ impl Quic {
         // What could not be decrypted leaves nothing behind.
         match known.is_none() && connection.peer_ids.is_empty() {
             true => self.remove(serial),
-            false => self.review(serial),
+            false => self.track_handshake(serial),
         }
     }
 
@@ -292,7 +292,7 @@ impl Quic {
         {
             self.timers.pop_first();
             if let Some((connection, shared)) = self.wake(serial) {
-                connection.on_time(shared);
+                connection.on_timer(shared);
             }
         }
     }
@@ -302,13 +302,13 @@ impl Quic {
     }
 
     /// Its result goes to `on_computed`.
-    pub fn next_job(&mut self) -> Option<(u32, Job)> {
+    pub fn next_job(&mut self) -> Option<(u32, QuicHandshakeJob)> {
         loop {
             let next = self
                 .last_served
                 .and_then(|last| self.waiting.range((last, u32::MAX)..).next());
-            let turn @ (client, serial) = *next.or(self.waiting.first())?;
-            self.waiting.remove(&turn);
+            let entry @ (client, serial) = *next.or(self.waiting.first())?;
+            self.waiting.remove(&entry);
             self.last_served = Some(client);
             if let Some(job) = self
                 .slots
@@ -321,34 +321,34 @@ impl Quic {
     }
 
     /// The outer error says why the job did not run.
-    pub fn on_computed(&mut self, serial: u32, computed: Result<Computed, &'static str>) {
-        let computed = computed.map_err(|why| Fault(Fault::INTERNAL, why));
-        let computed = computed.and_then(|it| {
-            it.map_err(|alert| Fault(Fault::TLS + u64::from(alert.0), alert.1.text()))
+    pub fn on_job_done(&mut self, serial: u32, result: Result<QuicHandshakeResult, &'static str>) {
+        let result = result.map_err(|why| QuicError(QuicError::INTERNAL, why));
+        let result = result.and_then(|it| {
+            it.map_err(|alert| QuicError(QuicError::TLS + u64::from(alert.0), alert.1.text()))
         });
         if let Some((connection, shared)) = self.wake(serial) {
-            connection.on_computed(computed, shared);
-            self.review(serial);
+            connection.on_job_done(result, shared);
+            self.track_handshake(serial);
         }
     }
 
     /// A datagram that `send` cannot get rid of is lost like any other.
-    pub fn transmit(&mut self, send: &mut dyn FnMut(Path, &[u8])) {
+    pub fn transmit(&mut self, send: &mut dyn FnMut(QuicPath, &[u8])) {
         for (path, reply) in core::mem::take(&mut self.replies) {
             self.shared.counters.datagrams_sent += 1;
             send(path, &reply);
         }
         let (mut budget, mut datagram) = (QUIC_DATAGRAMS_A_TICK, Vec::new());
-        while budget >= DATAGRAMS_A_TURN
+        while budget >= DATAGRAMS_PER_BURST
             && let Some(&serial) = self
-                .touched
+                .dirty
                 .range(self.last_sent + 1..)
                 .next()
-                .or(self.touched.first())
+                .or(self.dirty.first())
         {
             self.last_sent = serial;
-            let mut turn = DATAGRAMS_A_TURN;
-            while let Some(slot) = self.slots.get_mut(&serial).filter(|_| turn > 0) {
+            let mut burst = DATAGRAMS_PER_BURST;
+            while let Some(slot) = self.slots.get_mut(&serial).filter(|_| burst > 0) {
                 datagram.clear();
                 slot.connection.fill(&mut self.shared, &mut datagram);
                 if datagram.is_empty() {
@@ -356,22 +356,22 @@ impl Quic {
                 }
                 send(slot.connection.path, &datagram);
                 self.shared.counters.datagrams_sent += 1;
-                (turn, budget) = (turn - 1, budget - 1);
+                (burst, budget) = (burst - 1, budget - 1);
             }
-            if turn > 0 {
-                self.rest(serial);
+            if burst > 0 {
+                self.park(serial);
             }
         }
     }
 
     /// It has nothing more to send now: sets its timer, or forgets it.
-    fn rest(&mut self, serial: u32) {
-        self.touched.remove(&serial);
+    fn park(&mut self, serial: u32) {
+        self.dirty.remove(&serial);
         let (now, Some(slot)) = (self.shared.now, self.slots.get_mut(&serial)) else {
             return;
         };
         let at = slot.connection.next_deadline(now);
-        if slot.connection.end.is_some() && at.is_some_and(|at| at <= now) {
+        if slot.connection.closing.is_some() && at.is_some_and(|at| at <= now) {
             return self.remove(serial);
         }
         if let Some(before) = core::mem::replace(&mut slot.timer, at) {
@@ -381,13 +381,13 @@ impl Quic {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        match self.touched.is_empty() && self.woken.is_empty() {
+        match self.dirty.is_empty() && self.woken.is_empty() {
             true => self.timers.first().map(|(at, _)| *at),
             false => Some(Instant::ZERO),
         }
     }
 
-    pub fn connections(&self) -> impl Iterator<Item = &Connection> {
+    pub fn connections(&self) -> impl Iterator<Item = &QuicConnection> {
         self.slots.values().map(|it| &it.connection)
     }
 

@@ -1,7 +1,7 @@
 //! Transport parameters (RFC 9000, 18).
 
 use super::frame::STREAMS_MAX;
-use super::wire::{ConnectionId, counted, number, put};
+use super::wire::{ConnectionId, put_varints, read_varint, read_varint_prefixed};
 use alloc::vec::Vec;
 
 const ORIGINAL_ID: u64 = 0x00;
@@ -23,7 +23,7 @@ const RETRY_ID: u64 = 0x10;
 
 /// Of one side.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Parameters {
+pub struct TransportParameters {
     pub source_id: Option<ConnectionId>,
     /// These three come only from servers.
     pub original_id: Option<ConnectionId>,
@@ -39,7 +39,7 @@ pub struct Parameters {
     pub ack_delay_ms: u64,
 }
 
-impl Parameters {
+impl TransportParameters {
     /// What holds unless something else is said.
     pub const DEFAULT: Self = Self {
         source_id: None,
@@ -57,7 +57,7 @@ impl Parameters {
     pub fn parse(mut bytes: &[u8], is_from_server: bool) -> Option<Self> {
         let (mut all, mut seen) = (Self::DEFAULT, 0_u32);
         while !bytes.is_empty() {
-            let (kind, value) = (number(&mut bytes)?, counted(&mut bytes)?);
+            let (kind, value) = (read_varint(&mut bytes)?, read_varint_prefixed(&mut bytes)?);
             if kind > RETRY_ID {
                 continue;
             }
@@ -66,7 +66,7 @@ impl Parameters {
             }
             seen |= 1 << kind;
             let mut rest = value;
-            let integer = number(&mut rest).filter(|_| rest.is_empty());
+            let integer = read_varint(&mut rest).filter(|_| rest.is_empty());
             match kind {
                 ORIGINAL_ID | RESET_TOKEN | PREFERRED_ADDRESS | RETRY_ID if !is_from_server => {
                     return None;
@@ -96,7 +96,7 @@ impl Parameters {
     pub fn emit(&self) -> Vec<u8> {
         let mut out = Vec::new();
         let mut add = |kind, value: &[u8]| {
-            put(&mut out, &[kind, value.len() as u64]);
+            put_varints(&mut out, &[kind, value.len() as u64]);
             out.extend_from_slice(value);
         };
         for (kind, value) in [
@@ -111,7 +111,7 @@ impl Parameters {
         let limits = (WINDOWS..).zip(self.windows.into_iter().chain(self.streams));
         for (kind, integer) in limits.chain([(IDLE_MS, self.idle_ms), (MAX_DATA, self.max_data)]) {
             let mut value = Vec::new();
-            put(&mut value, &[integer]);
+            put_varints(&mut value, &[integer]);
             add(kind, &value);
         }
         out

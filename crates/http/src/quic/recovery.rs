@@ -1,9 +1,9 @@
 //! Finds lost packets and decides how fast to send (RFC 9002).
 
-use super::connection::{Connection, LEVELS};
-use super::frame::{Ack, Fault};
-use super::space::{Carried, Control};
-use super::{DATAGRAM_BYTES, Shared};
+use super::connection::{LEVELS, QuicConnection};
+use super::frame::{Ack, QuicError};
+use super::space::{ControlFrame, SentFrame};
+use super::{DATAGRAM_BYTES, QuicShared};
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::cubic::Cubic;
@@ -11,22 +11,22 @@ use rayos_tls::quic::Level;
 
 /// Of timers, in nanoseconds like the other times of `Pace`.
 const GRANULARITY: u64 = 1_000_000;
-const FIRST_ROUND_TRIP: u64 = 333_000_000;
+const INITIAL_RTT: u64 = 333_000_000;
 /// A packet is lost once so many later ones have arrived.
-const REORDERING: u64 = 3;
+const PACKET_THRESHOLD: u64 = 3;
 /// Packets that may leave without a pause.
 const BURST: u64 = 10;
 /// So many probes without an answer mean persistent congestion (7.6).
-const PROBES_OF_COLLAPSE: u32 = 3;
+const PERSISTENT_CONGESTION_THRESHOLD: u32 = 3;
 
 /// What is known of the path.
-pub struct Pace {
+pub struct Congestion {
     cubic: Cubic,
     /// `None` until a round trip was measured.
-    minimum: Option<u64>,
-    latest: u64,
-    smoothed: u64,
-    variation: u64,
+    min_rtt: Option<u64>,
+    latest_rtt: u64,
+    smoothed_rtt: u64,
+    rtt_variation: u64,
     /// The loss of a packet that left before it is no news.
     recovery_since: Option<Instant>,
     round_since: Instant,
@@ -34,14 +34,14 @@ pub struct Pace {
     pub next_at: Instant,
 }
 
-impl Pace {
+impl Congestion {
     pub fn new() -> Self {
         Self {
             cubic: Cubic::new(DATAGRAM_BYTES),
-            minimum: None,
-            latest: 0,
-            smoothed: FIRST_ROUND_TRIP,
-            variation: FIRST_ROUND_TRIP / 2,
+            min_rtt: None,
+            latest_rtt: 0,
+            smoothed_rtt: INITIAL_RTT,
+            rtt_variation: INITIAL_RTT / 2,
             recovery_since: None,
             round_since: Instant::ZERO,
             next_at: Instant::ZERO,
@@ -54,41 +54,43 @@ impl Pace {
 
     /// Spreads a window over half a round trip.
     pub fn on_sent(&mut self, now: Instant, bytes: usize) {
-        let time_of = |bytes: usize| self.smoothed * bytes as u64 / (2 * self.window() as u64);
+        let time_of = |bytes: usize| self.smoothed_rtt * bytes as u64 / (2 * self.window() as u64);
         let credit = (BURST * time_of(DATAGRAM_BYTES)).max(GRANULARITY);
         let earliest = Instant::from_nanos(now.as_nanos().saturating_sub(credit));
         self.next_at = self.next_at.max(earliest) + Duration::from_nanos(time_of(bytes));
     }
 
-    fn measure(&mut self, sample: u64, delay: u64) {
-        let minimum = self.minimum.map_or(sample, |it| it.min(sample));
-        self.latest = sample;
-        if self.minimum.replace(minimum).is_none() {
-            (self.smoothed, self.variation, self.next_at) = (sample, sample / 2, Instant::ZERO);
+    fn update_rtt(&mut self, sample: u64, delay: u64) {
+        let min_rtt = self.min_rtt.map_or(sample, |it| it.min(sample));
+        self.latest_rtt = sample;
+        if self.min_rtt.replace(min_rtt).is_none() {
+            (self.smoothed_rtt, self.rtt_variation, self.next_at) =
+                (sample, sample / 2, Instant::ZERO);
             return;
         }
         let adjusted = sample
             .checked_sub(delay)
-            .filter(|it| *it >= minimum)
+            .filter(|it| *it >= min_rtt)
             .unwrap_or(sample);
-        self.variation = (3 * self.variation + self.smoothed.abs_diff(adjusted)) / 4;
-        self.smoothed = (7 * self.smoothed + adjusted) / 8;
+        self.rtt_variation = (3 * self.rtt_variation + self.smoothed_rtt.abs_diff(adjusted)) / 4;
+        self.smoothed_rtt = (7 * self.smoothed_rtt + adjusted) / 8;
     }
 
-    fn is_news(&self, sent_at: Instant) -> bool {
+    fn is_after_recovery(&self, sent_at: Instant) -> bool {
         self.recovery_since.is_none_or(|since| sent_at > since)
     }
 }
 
-impl Connection {
+impl QuicConnection {
     /// How long an acknowledgement may take.
-    pub(super) fn patience(&self, level: Level) -> Duration {
+    pub(super) fn probe_timeout(&self, level: Level) -> Duration {
         let delay = if level == Level::Application {
             self.peer.ack_delay_ms
         } else {
             0
         };
-        let own = self.pace.smoothed + (4 * self.pace.variation).max(GRANULARITY);
+        let own =
+            self.congestion.smoothed_rtt + (4 * self.congestion.rtt_variation).max(GRANULARITY);
         Duration::from_nanos(own).plus(Duration::from_millis(delay))
     }
 
@@ -96,34 +98,35 @@ impl Connection {
         &mut self,
         level: Level,
         ack: Ack<'_>,
-        shared: &mut Shared,
-    ) -> Result<(), Fault> {
+        shared: &mut QuicShared,
+    ) -> Result<(), QuicError> {
         let (now, space) = (shared.now, &mut self.spaces[level as usize]);
-        Fault::PROTOCOL.unless(ack.largest < space.next_number)?;
+        QuicError::PROTOCOL.unless(ack.largest < space.next_number)?;
         space.largest_acknowledged = space.largest_acknowledged.max(Some(ack.largest));
         let sample = space.sent.get(&ack.largest).map(|it| now.since(it.at));
         if let Some(sample) = sample {
             let delay_us = ack.delay.saturating_mul(1 << self.peer.delay_exponent);
             let delay_us = delay_us.min(self.peer.ack_delay_ms * 1000);
-            self.pace.measure(sample.as_nanos(), delay_us * 1000);
+            self.congestion
+                .update_rtt(sample.as_nanos(), delay_us * 1000);
         }
-        let is_window_used = 2 * self.in_flight >= self.pace.window();
+        let is_window_used = 2 * self.in_flight >= self.congestion.window();
         let (mut grown, mut newest) = (0, None);
         for range in ack {
             while let Some(packet) = {
-                let mut named = self.spaces[level as usize]
+                let mut acknowledged = self.spaces[level as usize]
                     .sent
                     .extract_if(range.clone(), |_, _| true);
-                named.next().map(|(_, packet)| packet)
+                acknowledged.next().map(|(_, packet)| packet)
             } {
                 self.in_flight -= packet.bytes;
-                grown += if self.pace.is_news(packet.at) {
+                grown += if self.congestion.is_after_recovery(packet.at) {
                     packet.bytes
                 } else {
                     0
                 };
                 newest = newest.max(Some(packet.at));
-                for carried in packet.carried {
+                for carried in packet.frames {
                     self.on_delivered(level, carried, shared);
                 }
             }
@@ -131,51 +134,56 @@ impl Connection {
         let Some(newest) = newest else {
             return Ok(());
         };
-        if newest >= self.pace.round_since {
-            self.pace.round_since = now;
-            self.pace.cubic.on_round();
+        if newest >= self.congestion.round_since {
+            self.congestion.round_since = now;
+            self.congestion.cubic.on_round();
         }
-        let has_lost = self.find_losses(level, shared);
-        if has_lost && self.timeouts >= PROBES_OF_COLLAPSE {
-            self.pace.cubic.set_window(2 * DATAGRAM_BYTES);
+        let has_lost = self.detect_losses(level, shared);
+        if has_lost && self.pto_count >= PERSISTENT_CONGESTION_THRESHOLD {
+            self.congestion.cubic.set_window(2 * DATAGRAM_BYTES);
         } else if !has_lost && is_window_used && grown > 0 {
-            let round_trip = Duration::from_nanos(self.pace.smoothed);
-            self.pace
+            let round_trip = Duration::from_nanos(self.congestion.smoothed_rtt);
+            self.congestion
                 .cubic
                 .on_acknowledged(now, grown, DATAGRAM_BYTES, sample, round_trip);
         }
         if !self.must_probe() {
-            self.timeouts = 0;
+            self.pto_count = 0;
         }
         Ok(())
     }
 
-    fn on_delivered(&mut self, level: Level, carried: Carried, shared: &mut Shared) {
+    fn on_delivered(&mut self, level: Level, carried: SentFrame, shared: &mut QuicShared) {
         match carried {
-            Carried::Crypto(range) => self.spaces[level as usize].outbox.on_acknowledged(range),
-            Carried::Stream(id, range, is_last) => {
+            SentFrame::Crypto(range) => self.spaces[level as usize]
+                .crypto_out
+                .on_acknowledged(range),
+            SentFrame::Stream(id, range, is_last) => {
                 self.used_at = shared.now;
                 self.streams.on_delivered(id, range, is_last, shared);
             }
-            Carried::Control(Control::Reset(id)) => self.streams.on_reset_delivered(id, shared),
-            Carried::Control(_) => {}
+            SentFrame::Control(ControlFrame::ResetStream(id)) => {
+                self.streams.on_reset_delivered(id, shared)
+            }
+            SentFrame::Control(_) => {}
         }
     }
 
-    pub(super) fn send_again(&mut self, level: Level, carried: Vec<Carried>) {
+    pub(super) fn retransmit(&mut self, level: Level, carried: Vec<SentFrame>) {
         for carried in carried {
             match carried {
-                Carried::Crypto(range) => self.spaces[level as usize].outbox.on_lost(range),
-                Carried::Stream(id, range, is_last) => self.streams.on_lost(id, range, is_last),
-                Carried::Control(Control::Ping) => {}
-                Carried::Control(control) => _ = self.streams.controls.insert(control),
+                SentFrame::Crypto(range) => self.spaces[level as usize].crypto_out.on_lost(range),
+                SentFrame::Stream(id, range, is_last) => self.streams.on_lost(id, range, is_last),
+                SentFrame::Control(ControlFrame::Ping) => {}
+                SentFrame::Control(control) => _ = self.streams.controls.insert(control),
             }
         }
     }
 
     /// Says whether the congestion window has shrunk.
-    fn find_losses(&mut self, level: Level, shared: &mut Shared) -> bool {
-        let delay = (self.pace.smoothed.max(self.pace.latest) * 9 / 8).max(GRANULARITY);
+    fn detect_losses(&mut self, level: Level, shared: &mut QuicShared) -> bool {
+        let delay =
+            (self.congestion.smoothed_rtt.max(self.congestion.latest_rtt) * 9 / 8).max(GRANULARITY);
         let mut is_congested = false;
         loop {
             let space = &mut self.spaces[level as usize];
@@ -185,21 +193,21 @@ impl Connection {
                 break;
             };
             let loss_at = oldest.get().at + Duration::from_nanos(delay);
-            if loss_at > shared.now && oldest.key() + REORDERING > largest {
+            if loss_at > shared.now && oldest.key() + PACKET_THRESHOLD > largest {
                 space.loss_at = Some(loss_at);
                 break;
             }
             let packet = oldest.remove();
             shared.counters.packets_lost += 1;
             self.in_flight -= packet.bytes;
-            is_congested |= self.pace.is_news(packet.at);
-            self.send_again(level, packet.carried);
+            is_congested |= self.congestion.is_after_recovery(packet.at);
+            self.retransmit(level, packet.frames);
         }
         if is_congested {
-            let cubic = &mut self.pace.cubic;
+            let cubic = &mut self.congestion.cubic;
             cubic.on_loss(DATAGRAM_BYTES);
             cubic.set_window(cubic.threshold().unwrap_or(cubic.window()));
-            self.pace.recovery_since = Some(shared.now);
+            self.congestion.recovery_since = Some(shared.now);
         }
         is_congested
     }
@@ -217,14 +225,18 @@ impl Connection {
             .clone()
             .filter_map(|(it, level)| Some((it.loss_at?, level)))
             .min();
-        if loss.is_some() || self.allowance.is_some_and(|it| it < DATAGRAM_BYTES) {
+        if loss.is_some()
+            || self
+                .amplification_credit
+                .is_some_and(|it| it < DATAGRAM_BYTES)
+        {
             return loss;
         }
         let after = |sent_at: Instant, level| {
             let wait = self
-                .patience(level)
+                .probe_timeout(level)
                 .as_nanos()
-                .saturating_mul(1 << self.timeouts.min(20));
+                .saturating_mul(1 << self.pto_count.min(20));
             (sent_at + Duration::from_nanos(wait), level)
         };
         let probed = spaces
@@ -239,15 +251,15 @@ impl Connection {
         })
     }
 
-    pub(super) fn on_recovery_deadline(&mut self, level: Level, shared: &mut Shared) {
+    pub(super) fn on_recovery_deadline(&mut self, level: Level, shared: &mut QuicShared) {
         if self.spaces[level as usize].loss_at.is_some() {
-            self.find_losses(level, shared);
+            self.detect_losses(level, shared);
             return;
         }
-        self.timeouts += 1;
+        self.pto_count += 1;
         shared.counters.probe_timeouts += 1;
         self.spaces[level as usize].probes = 2;
         let oldest = self.spaces[level as usize].sent.values().take(2);
-        self.send_again(level, oldest.flat_map(|it| it.carried.clone()).collect());
+        self.retransmit(level, oldest.flat_map(|it| it.frames.clone()).collect());
     }
 }

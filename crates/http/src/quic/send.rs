@@ -1,10 +1,10 @@
 //! Fills the next datagram of a connection.
 
-use super::connection::{Connection, LEVELS};
-use super::frame::{self, Fault};
-use super::space::{Carried, Control, Sent};
-use super::wire::{NewHeader, put};
-use super::{DATAGRAM_BYTES, Shared};
+use super::connection::{LEVELS, QuicConnection};
+use super::frame::{self, QuicError};
+use super::space::{ControlFrame, SentFrame, SentPacket};
+use super::wire::{OutgoingHeader, put_varints};
+use super::{DATAGRAM_BYTES, QuicShared};
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_tls::quic::Level;
@@ -12,82 +12,82 @@ use rayos_tls::quic::Level;
 /// The longest control frame, and the longest start of a CRYPTO frame.
 const CONTROL_BYTES_MAX: usize = 25;
 /// A peer that takes tiny pieces gets no more packets at once than its memory pays for.
-const BYTES_FOR_A_PACKET: usize = 512;
+const BYTES_PER_PACKET: usize = 512;
 
 /// The content of a packet.
-struct Load {
+struct PendingPacket {
     level: Level,
     payload: Vec<u8>,
     /// Empty unless it must be acknowledged.
-    carried: Vec<Carried>,
+    frames: Vec<SentFrame>,
     needs_padding: bool,
 }
 
-impl Connection {
+impl QuicConnection {
     /// May there be something that waits for its turn?
     pub(super) fn has_unsent(&self) -> bool {
         self.streams.may_send() || !self.is_confirmed
     }
 
     /// Appends the next datagram to the empty `out`, if there is one to send now.
-    pub(super) fn fill(&mut self, shared: &mut Shared, out: &mut Vec<u8>) {
-        if self.end.as_ref().is_some_and(|it| !it.owes_close) {
+    pub(super) fn fill(&mut self, shared: &mut QuicShared, out: &mut Vec<u8>) {
+        if self.closing.as_ref().is_some_and(|it| !it.owes_close) {
             return;
         }
         self.maybe_update_keys(shared);
-        let mut room = self
-            .allowance
+        let mut capacity = self
+            .amplification_credit
             .map_or(DATAGRAM_BYTES, |it| it.min(DATAGRAM_BYTES));
-        let is_whole = room == DATAGRAM_BYTES;
-        let mut loads = LEVELS.map(|level| {
+        let is_full_size = capacity == DATAGRAM_BYTES;
+        let mut packets = LEVELS.map(|level| {
             self.spaces[level as usize]
                 .keys
                 .as_ref()
-                .filter(|_| is_whole || level != Level::Initial)?;
-            let most = room.checked_sub(self.header(level).overhead())?;
-            let load = self.load(level, most, shared.now);
-            if load.payload.is_empty() {
+                .filter(|_| is_full_size || level != Level::Initial)?;
+            let payload_max = capacity.checked_sub(self.header(level).overhead())?;
+            let packet = self.build_packet(level, payload_max, shared.now);
+            if packet.payload.is_empty() {
                 return None;
             }
-            room = most - load.payload.len();
-            Some(load)
+            capacity = payload_max - packet.payload.len();
+            Some(packet)
         });
-        if loads.iter().flatten().any(|it| it.needs_padding)
-            && let Some(first) = loads.iter_mut().flatten().next()
+        if packets.iter().flatten().any(|it| it.needs_padding)
+            && let Some(first) = packets.iter_mut().flatten().next()
         {
-            first.payload.resize(first.payload.len() + room, 0);
+            first.payload.resize(first.payload.len() + capacity, 0);
         }
-        for load in loads.into_iter().flatten() {
-            self.seal(load, shared.now, out);
+        for packet in packets.into_iter().flatten() {
+            self.seal(packet, shared.now, out);
         }
-        self.allowance = self.allowance.map(|it| it - out.len());
-        if let Some(end) = &mut self.end {
-            end.owes_close = false;
+        self.amplification_credit = self.amplification_credit.map(|it| it - out.len());
+        if let Some(closing) = &mut self.closing {
+            closing.owes_close = false;
         } else if self.is_client && self.spaces[Level::Handshake as usize].next_number > 0 {
             self.discard(Level::Initial);
         }
     }
 
-    fn maybe_update_keys(&mut self, shared: &mut Shared) {
+    fn maybe_update_keys(&mut self, shared: &mut QuicShared) {
         let space = &mut self.spaces[Level::Application as usize];
         let Some(first) = space.update.as_ref().map(|it| it.first_sent) else {
             return;
         };
         let used = space.next_number - first;
-        if used >= shared.packets_a_key
+        if used >= shared.packets_per_key
             && self.is_confirmed
             && space.largest_acknowledged >= Some(first)
         {
             space.update_keys();
             shared.counters.key_updates += 1;
-        } else if used >= 2 * super::PACKETS_A_KEY - 1 && self.end.is_none() {
-            self.fail(Fault::KEYS_WORN, shared);
+        } else if used >= 2 * super::PACKETS_PER_KEY - 1 && self.closing.is_none() {
+            self.fail(QuicError::AEAD_LIMIT, shared);
         }
     }
 
-    fn header(&self, level: Level) -> NewHeader<'_> {
+    fn header(&self, level: Level) -> OutgoingHeader<'_> {
         let (space, known) = (&self.spaces[level as usize], self.peer_ids.values().next());
-        NewHeader {
+        OutgoingHeader {
             level,
             destination: known
                 .map(|it| &it.id)
@@ -102,126 +102,135 @@ impl Connection {
 
     fn may_add(&self, level: Level, now: Instant) -> bool {
         let space = &self.spaces[level as usize];
-        let is_paid = space.sent.len() * BYTES_FOR_A_PACKET < self.charged + self.streams.charged;
+        let has_memory = space.sent.len() * BYTES_PER_PACKET < self.charged + self.streams.charged;
         // The packets to an old address must not hold up the challenge for the new one.
-        let has_window = self.in_flight < self.pace.window() || self.challenge.is_some();
-        space.probes > 0 || is_paid && has_window && self.pace.next_at <= now
+        let has_window = self.in_flight < self.congestion.window() || self.challenge.is_some();
+        space.probes > 0 || has_memory && has_window && self.congestion.next_at <= now
     }
 
-    fn load(&mut self, level: Level, room: usize, now: Instant) -> Load {
-        let mut load = Load {
+    fn build_packet(&mut self, level: Level, capacity: usize, now: Instant) -> PendingPacket {
+        let mut packet = PendingPacket {
             level,
             payload: Vec::new(),
-            carried: Vec::new(),
+            frames: Vec::new(),
             needs_padding: level == Level::Initial && self.is_client,
         };
-        if let Some(end) = &self.end {
-            match end.close.filter(|_| room >= CONTROL_BYTES_MAX) {
+        if let Some(closing) = &self.closing {
+            match closing.close.filter(|_| capacity >= CONTROL_BYTES_MAX) {
                 Some((code, true)) if level == Level::Application => {
-                    put(&mut load.payload, &[frame::APPLICATION_CLOSE, code, 0])
+                    put_varints(&mut packet.payload, &[frame::APPLICATION_CLOSE, code, 0])
                 }
-                Some((_, true)) => {
-                    put(&mut load.payload, &[frame::CLOSE, Fault::APPLICATION, 0, 0])
+                Some((_, true)) => put_varints(
+                    &mut packet.payload,
+                    &[frame::CLOSE, QuicError::APPLICATION, 0, 0],
+                ),
+                Some((code, false)) => {
+                    put_varints(&mut packet.payload, &[frame::CLOSE, code, 0, 0])
                 }
-                Some((code, false)) => put(&mut load.payload, &[frame::CLOSE, code, 0, 0]),
                 None => {}
             }
-            return load;
+            return packet;
         }
         let ack_at = self.spaces[level as usize].ack_at;
         if ack_at.is_some() {
-            self.spaces[level as usize].put_ack(now, &mut load.payload);
-            if load.payload.len() + CONTROL_BYTES_MAX > room {
-                load.payload.clear();
+            self.spaces[level as usize].put_ack(now, &mut packet.payload);
+            if packet.payload.len() + CONTROL_BYTES_MAX > capacity {
+                packet.payload.clear();
             }
         }
-        let ack_bytes = load.payload.len();
-        if self.may_add(level, now) && ack_bytes + CONTROL_BYTES_MAX <= room {
-            load.payload.reserve(room);
+        let ack_bytes = packet.payload.len();
+        if self.may_add(level, now) && ack_bytes + CONTROL_BYTES_MAX <= capacity {
+            packet.payload.reserve(capacity);
             match level {
-                Level::Application => self.load_streams(room, &mut load),
-                _ => self.load_handshake(room, &mut load),
+                Level::Application => self.add_stream_frames(capacity, &mut packet),
+                _ => self.add_crypto(capacity, &mut packet),
             }
             let probes = &mut self.spaces[level as usize].probes;
-            if load.carried.is_empty() && (*probes > 0 || load.payload.len() > ack_bytes) {
-                put(&mut load.payload, &[frame::PING]);
-                load.carried.push(Carried::Control(Control::Ping));
+            if packet.frames.is_empty() && (*probes > 0 || packet.payload.len() > ack_bytes) {
+                put_varints(&mut packet.payload, &[frame::PING]);
+                packet.frames.push(SentFrame::Control(ControlFrame::Ping));
             }
             *probes = probes.saturating_sub(1);
         }
-        if load.carried.is_empty() && ack_at.is_none_or(|at| at > now) {
-            load.payload.clear();
+        if packet.frames.is_empty() && ack_at.is_none_or(|at| at > now) {
+            packet.payload.clear();
         } else if ack_bytes > 0 {
             self.spaces[level as usize].ack_at = None;
         }
-        load.needs_padding |= level == Level::Initial && !load.carried.is_empty();
-        load
+        packet.needs_padding |= level == Level::Initial && !packet.frames.is_empty();
+        packet
     }
 
-    fn load_handshake(&mut self, room: usize, load: &mut Load) {
-        let outbox = &mut self.spaces[load.level as usize].outbox;
-        let range = outbox.take(room - load.payload.len() - CONTROL_BYTES_MAX, u64::MAX);
+    fn add_crypto(&mut self, capacity: usize, packet: &mut PendingPacket) {
+        let outbox = &mut self.spaces[packet.level as usize].crypto_out;
+        let range = outbox.take(
+            capacity - packet.payload.len() - CONTROL_BYTES_MAX,
+            u64::MAX,
+        );
         if !range.is_empty() {
-            put(
-                &mut load.payload,
+            put_varints(
+                &mut packet.payload,
                 &[frame::CRYPTO, range.start, range.end - range.start],
             );
-            outbox.copy(&range, &mut load.payload);
-            load.carried.push(Carried::Crypto(range));
+            outbox.copy(&range, &mut packet.payload);
+            packet.frames.push(SentFrame::Crypto(range));
         }
     }
 
-    fn load_streams(&mut self, room: usize, load: &mut Load) {
-        let out = &mut load.payload;
+    fn add_stream_frames(&mut self, capacity: usize, packet: &mut PendingPacket) {
+        let out = &mut packet.payload;
         if let Some(data) = self.response.take() {
-            put(out, &[frame::PATH_RESPONSE]);
+            put_varints(out, &[frame::PATH_RESPONSE]);
             out.extend(data);
-            load.needs_padding = true;
+            packet.needs_padding = true;
         }
-        while out.len() + CONTROL_BYTES_MAX <= room
+        while out.len() + CONTROL_BYTES_MAX <= capacity
             && let Some(control) = self.streams.controls.pop_first()
         {
             let before = out.len();
             match control {
-                Control::Challenge if let Some(data) = self.challenge => {
-                    put(out, &[frame::PATH_CHALLENGE]);
+                ControlFrame::Challenge if let Some(data) = self.challenge => {
+                    put_varints(out, &[frame::PATH_CHALLENGE]);
                     out.extend(data);
-                    load.needs_padding = true;
+                    packet.needs_padding = true;
                 }
-                Control::HandshakeDone => put(out, &[frame::HANDSHAKE_DONE]),
-                Control::RetireId(sequence) => put(out, &[frame::RETIRE_CONNECTION_ID, sequence]),
-                Control::Ping => put(out, &[frame::PING]),
+                ControlFrame::HandshakeDone => put_varints(out, &[frame::HANDSHAKE_DONE]),
+                ControlFrame::RetireId(sequence) => {
+                    put_varints(out, &[frame::RETIRE_CONNECTION_ID, sequence])
+                }
+                ControlFrame::Ping => put_varints(out, &[frame::PING]),
                 _ => self.streams.put_control(control, out),
             }
-            load.carried
-                .extend((out.len() > before).then_some(Carried::Control(control)));
+            packet
+                .frames
+                .extend((out.len() > before).then_some(SentFrame::Control(control)));
         }
         if self.challenge.is_none() {
-            self.streams.put_data(room, out, &mut load.carried);
+            self.streams.put_data(capacity, out, &mut packet.frames);
         }
     }
 
-    fn seal(&mut self, load: Load, now: Instant, out: &mut Vec<u8>) {
-        let (index, start) = (load.level as usize, out.len());
+    fn seal(&mut self, packet: PendingPacket, now: Instant, out: &mut Vec<u8>) {
+        let (index, start) = (packet.level as usize, out.len());
         if let Some(keys) = &self.spaces[index].keys {
-            self.header(load.level).seal(
-                &load.payload,
+            self.header(packet.level).seal(
+                &packet.payload,
                 (&keys.local.header, &keys.local.packet),
                 out,
             );
         }
         let (space, bytes) = (&mut self.spaces[index], out.len() - start);
-        if !load.carried.is_empty() {
+        if !packet.frames.is_empty() {
             space.sent.insert(
                 space.next_number,
-                Sent {
+                SentPacket {
                     at: now,
                     bytes,
-                    carried: load.carried,
+                    frames: packet.frames,
                 },
             );
             self.in_flight += bytes;
-            self.pace.on_sent(now, bytes);
+            self.congestion.on_sent(now, bytes);
             self.sent_at = Some(now);
         }
         space.next_number += 1;

@@ -1,8 +1,8 @@
 //! The keys and packets of one level (RFC 9000, 12.3 and 13).
 
-use super::buffers::{Inbox, Outbox, Ranges};
+use super::buffers::{QuicReceiveBuffer, QuicSendBuffer, RangeSet};
 use super::frame;
-use super::wire::{Unmasked, put};
+use super::wire::{UnmaskedPacket, put_varints};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem::replace;
@@ -17,47 +17,47 @@ const ACK_DELAY: Duration = Duration::from_millis(20);
 
 /// A frame that is sent again, with the latest values, until it is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Control {
+pub enum ControlFrame {
     Challenge,
     HandshakeDone,
     MaxStreams(usize),
-    Window(u64),
-    Reset(u64),
-    Stop(u64),
+    MaxStreamData(u64),
+    ResetStream(u64),
+    StopSending(u64),
     RetireId(u64),
     Ping,
 }
 
 #[derive(Clone, Debug)]
-pub enum Carried {
+pub enum SentFrame {
     Crypto(Range<u64>),
     /// With its id, and whether it ends here.
     Stream(u64, Range<u64>, bool),
-    Control(Control),
+    Control(ControlFrame),
 }
 
 /// A packet that must be acknowledged.
-pub struct Sent {
+pub struct SentPacket {
     pub at: Instant,
     pub bytes: usize,
-    pub carried: Vec<Carried>,
+    pub frames: Vec<SentFrame>,
 }
 
 #[derive(Default)]
-pub struct Space {
+pub struct PacketSpace {
     /// `None` before the handshake has made them, and after they were discarded.
     pub keys: Option<KeyPair>,
     pub update: Option<KeyUpdate>,
-    pub inbox: Inbox,
-    pub outbox: Outbox,
+    pub crypto_in: QuicReceiveBuffer,
+    pub crypto_out: QuicSendBuffer,
     pub next_number: u64,
-    pub sent: BTreeMap<u64, Sent>,
+    pub sent: BTreeMap<u64, SentPacket>,
     pub largest_acknowledged: Option<u64>,
     /// When the oldest packet that was overtaken counts as lost.
     pub loss_at: Option<Instant>,
     /// Packets that may leave whatever the congestion window says.
     pub probes: u8,
-    received: Ranges,
+    received: RangeSet,
     forgotten_below: u64,
     largest_at: Instant,
     /// When an acknowledgement must leave.
@@ -75,7 +75,7 @@ pub struct KeyUpdate {
     pub first_sent: u64,
 }
 
-impl Space {
+impl PacketSpace {
     pub fn start_updates(&mut self) {
         self.update = self.keys.as_ref().map(|keys| KeyUpdate {
             phase: false,
@@ -104,7 +104,7 @@ impl Space {
     }
 
     /// The payload if it is authentic, and whether the peer has updated its keys with it.
-    pub fn open<'a>(&mut self, packet: Unmasked<'a>) -> Option<(&'a [u8], bool)> {
+    pub fn open<'a>(&mut self, packet: UnmaskedPacket<'a>) -> Option<(&'a [u8], bool)> {
         let (number, current) = (packet.number, &self.keys.as_ref()?.remote.packet);
         let (payload, is_update) = match &self.update {
             Some(it) if packet.key_phase() != it.phase && number < it.first_received => {
@@ -147,7 +147,7 @@ impl Space {
             return;
         };
         let delay = now.since(self.largest_at).as_micros() >> 3;
-        put(
+        put_varints(
             out,
             &[
                 frame::ACK,
@@ -159,7 +159,7 @@ impl Space {
         );
         let mut above = top.start;
         for range in others.iter().rev() {
-            put(out, &[above - range.end - 1, range.end - range.start - 1]);
+            put_varints(out, &[above - range.end - 1, range.end - range.start - 1]);
             above = range.start;
         }
     }

@@ -1,14 +1,14 @@
 //! Examples of RFC 9001, and what other tests need of the inside.
 
-use super::buffers::Ranges;
-use super::wire::{Header, Unmasked};
+use super::buffers::RangeSet;
+use super::wire::{QuicHeader, UnmaskedPacket};
 use super::*;
 use rayos_base::prng::Prng;
 use rayos_tls::quic::KeyPair;
 
 impl Quic {
-    pub fn set_packets_a_key(&mut self, count: u64) {
-        self.shared.packets_a_key = count;
+    pub fn set_packets_per_key(&mut self, count: u64) {
+        self.shared.packets_per_key = count;
     }
 }
 
@@ -20,20 +20,20 @@ fn hex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn the_servers_initial_packet_of_the_standard_is_read() {
+fn decrypts_the_server_initial_of_the_rfc() {
     let mut packet = hex(
         "cf000000010008f067a5502a4262b5004075c0d95a482cd0991cd25b0aac406a5816b6394100f37a1c69797554780bb38cc5a99f5ede4cf7\
          3c3ec2493a1839b3dbcba3f6ea46c5b7684df3548e7ddeb9c3bf9c73cc3f3bded74b562bfb19fb84022f8ef4cdd93795d77d06edbb7aaf2f\
          58891850abbdca3d20398c276456cbc42158407dd074ee",
     );
     let keys = KeyPair::initial(&hex("8394c8f03e515708"), true).remote;
-    let header = Header::parse(&packet).unwrap();
+    let header = QuicHeader::parse(&packet).unwrap();
     assert_eq!(
         (header.source, header.length),
         (&hex("f067a5502a4262b5")[..], 135)
     );
     let number_at = header.number_at;
-    let packet = Unmasked::new(&mut packet, number_at, &keys.header, 0).unwrap();
+    let packet = UnmaskedPacket::new(&mut packet, number_at, &keys.header, 0).unwrap();
     assert_eq!(packet.number, 1);
     let payload = packet.open(&keys.packet).unwrap();
     assert!(
@@ -42,7 +42,7 @@ fn the_servers_initial_packet_of_the_standard_is_read() {
 }
 
 #[test]
-fn integers_are_those_of_the_standard() {
+fn varints_match_the_rfc_examples() {
     for (text, number) in [
         ("c2197c5eff14e88c", 151_288_809_941_952_652),
         ("9d7f3e7d", 494_878_333),
@@ -50,17 +50,17 @@ fn integers_are_those_of_the_standard() {
         ("25", 37),
     ] {
         let mut out = Vec::new();
-        wire::put(&mut out, &[number]);
+        wire::put_varints(&mut out, &[number]);
         assert_eq!(
-            (wire::number(&mut &hex(text)[..]), out),
+            (wire::read_varint(&mut &hex(text)[..]), out),
             (Some(number), hex(text))
         );
     }
 }
 
 #[test]
-fn ranges_hold_what_a_plain_set_holds() {
-    let (mut prng, mut ranges, mut plain) = (Prng::new(1), Ranges::default(), [false; 80]);
+fn range_set_matches_a_plain_set() {
+    let (mut prng, mut ranges, mut plain) = (Prng::new(1), RangeSet::default(), [false; 80]);
     for _ in 0..5000 {
         let (start, is_added) = (prng.below(70), prng.one_in(2));
         let range = start..start + prng.below(10);
@@ -76,7 +76,10 @@ fn ranges_hold_what_a_plain_set_holds() {
 
 #[test]
 fn parameters_that_break_the_rules_are_refused() {
-    assert!(Parameters::parse(&hex("1b03aabbcc010105"), false).is_some_and(|it| it.idle_ms == 5));
+    assert!(
+        TransportParameters::parse(&hex("1b03aabbcc010105"), false)
+            .is_some_and(|it| it.idle_ms == 5)
+    );
     for text in [
         "010105010105",
         "0000",
@@ -87,6 +90,10 @@ fn parameters_that_break_the_rules_are_refused() {
         "0808d000000000000001",
         "04",
     ] {
-        assert_eq!(Parameters::parse(&hex(text), false), None, "{text}");
+        assert_eq!(
+            TransportParameters::parse(&hex(text), false),
+            None,
+            "{text}"
+        );
     }
 }

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use rayos_tls::quic::{HeaderKey, Level, PacketKey, TAG_BYTES, retry_tag};
 
 pub const VERSION: u32 = 1;
-pub const NUMBER_MAX: u64 = (1 << 62) - 1;
+pub const VARINT_MAX: u64 = (1 << 62) - 1;
 /// Of the ids that we choose.
 pub const ID_BYTES: usize = 8;
 const ID_BYTES_MAX: usize = 20;
@@ -35,7 +35,7 @@ impl core::ops::Deref for ConnectionId {
 }
 
 /// Reads an integer of variable length.
-pub fn number(bytes: &mut &[u8]) -> Option<u64> {
+pub fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
     let (first, rest) = bytes
         .split_off(..1 << (bytes.first()? >> 6))?
         .split_first()?;
@@ -46,23 +46,23 @@ pub fn number(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Reads bytes behind their length.
-pub fn counted<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = number(bytes)?;
+pub fn read_varint_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = read_varint(bytes)?;
     bytes.split_off(..length as usize)
 }
 
 /// The same with a length of one byte.
-pub fn short<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub fn read_u8_prefixed<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = *bytes.split_off_first()?;
     bytes.split_off(..usize::from(length))
 }
 
-pub fn array<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u8; COUNT]> {
+pub fn read_array<const COUNT: usize>(bytes: &mut &[u8]) -> Option<[u8; COUNT]> {
     bytes.split_off(..COUNT)?.try_into().ok()
 }
 
 /// Appends integers of variable length.
-pub fn put(out: &mut Vec<u8>, numbers: &[u64]) {
+pub fn put_varints(out: &mut Vec<u8>, numbers: &[u64]) {
     for number in numbers {
         let size: u64 = match number {
             ..0x40 => 0,
@@ -76,18 +76,18 @@ pub fn put(out: &mut Vec<u8>, numbers: &[u64]) {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum QuicPacketKind {
     Protected(Level),
     EarlyData,
     Retry,
     /// Version Negotiation.
-    Versions,
+    VersionNegotiation,
     OtherVersion,
 }
 
 /// What can be read of the first packet in a datagram without keys.
-pub struct Header<'a> {
-    pub kind: Kind,
+pub struct QuicHeader<'a> {
+    pub kind: QuicPacketKind,
     pub destination: &'a [u8],
     pub source: &'a [u8],
     /// The token of an Initial or a Retry, or the list of versions.
@@ -97,11 +97,11 @@ pub struct Header<'a> {
     pub length: usize,
 }
 
-impl<'a> Header<'a> {
+impl<'a> QuicHeader<'a> {
     pub fn parse(datagram: &'a [u8]) -> Option<Self> {
         let (first, mut rest) = datagram.split_first()?;
         let mut header = Self {
-            kind: Kind::Protected(Level::Application),
+            kind: QuicPacketKind::Protected(Level::Application),
             destination: &[],
             source: &[],
             token: &[],
@@ -112,19 +112,29 @@ impl<'a> Header<'a> {
             header.destination = rest.get(..ID_BYTES)?;
             return (first & FIXED != 0).then_some(header);
         }
-        let version = u32::from_be_bytes(array(&mut rest)?);
-        (header.destination, header.source) = (short(&mut rest)?, short(&mut rest)?);
+        let version = u32::from_be_bytes(read_array(&mut rest)?);
+        (header.destination, header.source) =
+            (read_u8_prefixed(&mut rest)?, read_u8_prefixed(&mut rest)?);
         (header.kind, header.token) = match (version, first >> 4 & 7) {
-            (0, _) => (Kind::Versions, rest),
-            (VERSION, 4) => (Kind::Protected(Level::Initial), counted(&mut rest)?),
-            (VERSION, 5) => (Kind::EarlyData, &[][..]),
-            (VERSION, 6) => (Kind::Protected(Level::Handshake), &[][..]),
-            (VERSION, 7) => (Kind::Retry, rest.split_last_chunk::<TAG_BYTES>()?.0),
+            (0, _) => (QuicPacketKind::VersionNegotiation, rest),
+            (VERSION, 4) => (
+                QuicPacketKind::Protected(Level::Initial),
+                read_varint_prefixed(&mut rest)?,
+            ),
+            (VERSION, 5) => (QuicPacketKind::EarlyData, &[][..]),
+            (VERSION, 6) => (QuicPacketKind::Protected(Level::Handshake), &[][..]),
+            (VERSION, 7) => (
+                QuicPacketKind::Retry,
+                rest.split_last_chunk::<TAG_BYTES>()?.0,
+            ),
             (VERSION, _) => return None,
-            _ => (Kind::OtherVersion, &[][..]),
+            _ => (QuicPacketKind::OtherVersion, &[][..]),
         };
-        if matches!(header.kind, Kind::Protected(_) | Kind::EarlyData) {
-            let body = counted(&mut rest)?;
+        if matches!(
+            header.kind,
+            QuicPacketKind::Protected(_) | QuicPacketKind::EarlyData
+        ) {
+            let body = read_varint_prefixed(&mut rest)?;
             header.length -= rest.len();
             header.number_at = header.length - body.len();
         }
@@ -133,13 +143,13 @@ impl<'a> Header<'a> {
 }
 
 /// A packet whose header is readable, and whose payload is still encrypted.
-pub struct Unmasked<'a> {
+pub struct UnmaskedPacket<'a> {
     pub number: u64,
     header: &'a [u8],
     payload: &'a mut [u8],
 }
 
-impl<'a> Unmasked<'a> {
+impl<'a> UnmaskedPacket<'a> {
     /// `expected` is the number behind the largest one so far.
     pub fn new(
         packet: &'a mut [u8],
@@ -148,7 +158,7 @@ impl<'a> Unmasked<'a> {
         expected: u64,
     ) -> Option<Self> {
         let mask = key.mask(packet.get(number_at + 4..)?.first_chunk()?);
-        packet[0] ^= mask[0] & hidden_bits(packet[0]);
+        packet[0] ^= mask[0] & protected_bits(packet[0]);
         let count = usize::from(packet[0] & 3) + 1;
         let (header, payload) = packet.split_at_mut(number_at + count);
         let mut low = 0;
@@ -184,12 +194,12 @@ impl<'a> Unmasked<'a> {
     }
 }
 
-const fn hidden_bits(first: u8) -> u8 {
+const fn protected_bits(first: u8) -> u8 {
     if first & LONG == 0 { 0x1f } else { 0x0f }
 }
 
 /// The header of a packet to send.
-pub struct NewHeader<'a> {
+pub struct OutgoingHeader<'a> {
     pub level: Level,
     pub destination: &'a [u8],
     pub source: &'a [u8],
@@ -198,7 +208,7 @@ pub struct NewHeader<'a> {
     pub number: u64,
 }
 
-impl NewHeader<'_> {
+impl OutgoingHeader<'_> {
     /// What a packet has beside its payload.
     pub const fn overhead(&self) -> usize {
         let long = 4 + 2 + self.source.len() + 2;
@@ -224,7 +234,7 @@ impl NewHeader<'_> {
             };
             put_long(out, first | kind, VERSION, [self.destination, self.source]);
             if self.level == Level::Initial {
-                put(out, &[self.token.len() as u64]);
+                put_varints(out, &[self.token.len() as u64]);
                 out.extend_from_slice(self.token);
             }
             let length = (NUMBER_BYTES + payload.len() + TAG_BYTES) as u16;
@@ -237,7 +247,7 @@ impl NewHeader<'_> {
         let tag = key.seal(self.number, &header[start..], text);
         out.extend(tag);
         let [first, mask @ ..] = mask.mask(&core::array::from_fn(|index| out[end + index]));
-        out[start] ^= first & hidden_bits(out[start]);
+        out[start] ^= first & protected_bits(out[start]);
         for (byte, mask) in out[end - NUMBER_BYTES..].iter_mut().zip(mask) {
             *byte ^= mask;
         }
@@ -254,18 +264,18 @@ fn put_long(out: &mut Vec<u8>, first: u8, version: u32, ids: [&[u8]; 2]) {
 }
 
 /// Tells a client which version we speak.
-pub fn versions(asked: &Header<'_>) -> Vec<u8> {
+pub fn version_negotiation(received: &QuicHeader<'_>) -> Vec<u8> {
     let mut out = Vec::new();
-    put_long(&mut out, FIXED, 0, [asked.source, asked.destination]);
+    put_long(&mut out, FIXED, 0, [received.source, received.destination]);
     out.extend(VERSION.to_be_bytes());
     out
 }
 
 /// Asks a client to come again, to that id and with the token.
-pub fn retry(asked: &Header<'_>, id: &[u8], token: &[u8]) -> Vec<u8> {
+pub fn retry(received: &QuicHeader<'_>, id: &[u8], token: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    put_long(&mut out, 0x7f, VERSION, [asked.source, id]);
+    put_long(&mut out, 0x7f, VERSION, [received.source, id]);
     out.extend_from_slice(token);
-    out.extend(retry_tag(asked.destination, &out));
+    out.extend(retry_tag(received.destination, &out));
     out
 }

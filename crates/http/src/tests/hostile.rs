@@ -18,7 +18,7 @@ const SEEDS: [&[u8]; 9] = [
 ];
 
 /// A few requests, joined and spoilt.
-fn spoil(prng: &mut Prng) -> Vec<u8> {
+fn mutate(prng: &mut Prng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..=prng.below(3) {
         bytes.extend_from_slice(SEEDS[prng.below(SEEDS.len() as u64) as usize]);
@@ -42,29 +42,29 @@ fn spoil(prng: &mut Prng) -> Vec<u8> {
     bytes
 }
 
-fn is_answers(bytes: &[u8]) -> bool {
+fn is_response_or_empty(bytes: &[u8]) -> bool {
     bytes.is_empty() || bytes.starts_with(b"HTTP/1.1 ")
 }
 
 #[test]
-fn a_hundred_thousand_spoilt_requests_leave_the_server_as_it_was() {
+fn server_survives_mutated_requests_without_leaks() {
     let mut rig = Rig::new();
     let mut prng = Prng::new(7);
     let mut silent: Vec<StreamId> = Vec::new();
     for _ in 0..100_000 {
         let client = rig.dial();
-        let bytes = spoil(&mut prng);
-        rig.streams.run = 1 + prng.below(200) as usize;
+        let bytes = mutate(&mut prng);
+        rig.streams.read_max = 1 + prng.below(200) as usize;
         let mut rest = bytes.as_slice();
         while !rest.is_empty() {
-            let (piece, later) = rest.split_at(1 + prng.below(rest.len() as u64) as usize);
-            rig.streams.write(client, piece);
+            let (segment, later) = rest.split_at(1 + prng.below(rest.len() as u64) as usize);
+            rig.streams.write(client, segment);
             rig.server
                 .step(rig.now, &mut rig.streams, &mut rig.service, &mut rig.spans);
             rest = later;
         }
         rig.step();
-        assert!(is_answers(&rig.streams.take(client)));
+        assert!(is_response_or_empty(&rig.streams.take(client)));
         // Some stay in the middle of what they said.
         silent.push(client);
         if silent.len() > 20 || !prng.one_in(10) {
@@ -77,7 +77,7 @@ fn a_hundred_thousand_spoilt_requests_leave_the_server_as_it_was() {
     }
     let counters = rig.server.view().counters;
     assert!(counters.malformed > 20_000 && counters.succeeded_2xx > 20_000);
-    rig.assert_nothing_left();
-    let answer = rig.ask(SEEDS[0]);
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    rig.assert_no_leaks();
+    let response = rig.round_trip(SEEDS[0]);
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }

@@ -1,7 +1,7 @@
 //! Tests of the server over streams in memory.
 
 mod hostile;
-mod places;
-mod promises;
+mod protocol;
 mod rig;
-mod times;
+mod slots;
+mod timeouts;

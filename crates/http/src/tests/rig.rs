@@ -1,7 +1,10 @@
 //! A server with a service that is easy to foresee, and its clients.
 
-use crate::{Answer, AnswerHead, Job, Method, Reply, Request, Response, Server, Service, Status};
-use rayos_base::span::Spans;
+use crate::{
+    HttpAction, HttpJobId, HttpRequest, HttpResponse, HttpServer, HttpService, JobResponse,
+    JobResponseHead, Method, StatusCode,
+};
+use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::stream::memory::MemoryStreams;
 use rayos_socket::stream::{StreamId, Streams};
@@ -16,46 +19,49 @@ pub const HELLO: &[u8] = b"hello";
 pub struct Echo {
     pub jobs: Vec<Option<Vec<u8>>>,
     /// Jobs that may run at the same time.
-    pub places: usize,
+    pub jobs_max: usize,
     /// Bytes of a job that are known at a time.
-    pub piece: usize,
+    pub chunk_size: usize,
     /// Bytes that a job has before it answers.
-    pub wanted: usize,
+    pub respond_after: usize,
     pub requests: Vec<String>,
     /// Streams that were handed over.
-    pub opened: Vec<(Job, StreamId)>,
+    pub opened: Vec<(HttpJobId, StreamId)>,
 }
 
-impl Service for Echo {
-    fn request(&mut self, _: Instant, request: &Request<'_>) -> Reply {
+impl HttpService for Echo {
+    fn request(&mut self, _: Instant, request: &HttpRequest<'_>) -> HttpAction {
         let (method, path) = (request.head.method, request.head.path);
         let bytes = match (method, path) {
             (Method::Get | Method::Head, "/") => {
                 self.requests.push("/".into());
-                return Reply::Response(Response {
+                return HttpAction::Response(HttpResponse {
                     content_type: "text/plain",
                     body: [HELLO, b"", b""],
-                    ..Response::error(Status::OK, "")
+                    ..HttpResponse::error(StatusCode::OK, "")
                 });
             }
-            (Method::Put, "/file") if self.has_room() => Vec::new(),
+            (Method::Put, "/file") if self.has_capacity() => Vec::new(),
             (Method::Post, "/echo") => request.body.to_vec(),
-            (Method::Get, "/stream") => return Reply::Stream(7, "text/event-stream"),
+            (Method::Get, "/stream") => return HttpAction::Stream(7, "text/event-stream"),
             (Method::Get | Method::Head, path) => match path.strip_prefix("/job/") {
                 Some(length) => std::vec![b'j'; length.parse().unwrap_or(0).min(10_000)],
                 None => {
-                    return Reply::Response(Response::error(Status::NOT_FOUND, "nothing there"));
+                    return HttpAction::Response(HttpResponse::error(
+                        StatusCode::NOT_FOUND,
+                        "nothing there",
+                    ));
                 }
             },
             _ => {
-                return Reply::Response(Response {
+                return HttpAction::Response(HttpResponse {
                     headers: "Allow: GET, HEAD\r\n",
-                    ..Response::error(Status::METHOD_NOT_ALLOWED, "only GET")
+                    ..HttpResponse::error(StatusCode::METHOD_NOT_ALLOWED, "only GET")
                 });
             }
         };
-        if !self.has_room() {
-            return Reply::Wait;
+        if !self.has_capacity() {
+            return HttpAction::Wait;
         }
         self.requests.push(path.into());
         let free = self.jobs.iter().position(Option::is_none);
@@ -64,74 +70,74 @@ impl Service for Echo {
             self.jobs.len() - 1
         });
         self.jobs[index] = Some(bytes);
-        Reply::Job(index)
+        HttpAction::Job(index)
     }
 
-    fn has_room(&self) -> bool {
-        self.jobs.iter().flatten().count() < self.places
+    fn has_capacity(&self) -> bool {
+        self.jobs.iter().flatten().count() < self.jobs_max
     }
 
-    fn answer(&self, job: Job) -> Answer<'_> {
+    fn output(&self, job: HttpJobId) -> JobResponse<'_> {
         let bytes = self.jobs[job].as_ref().unwrap();
-        if bytes.len() < self.wanted {
-            return Answer {
+        if bytes.len() < self.respond_after {
+            return JobResponse {
                 head: None,
                 bytes: &[],
-                is_whole: false,
+                is_complete: false,
             };
         }
-        let count = bytes.len().min(self.piece);
-        Answer {
-            head: Some(AnswerHead {
-                status: Status::OK,
+        let count = bytes.len().min(self.chunk_size);
+        JobResponse {
+            head: Some(JobResponseHead {
+                status: StatusCode::OK,
                 content_type: "text/plain",
                 headers: "",
             }),
             bytes: &bytes[..count],
-            is_whole: count == bytes.len(),
+            is_complete: count == bytes.len(),
         }
     }
 
-    fn consume(&mut self, job: Job, count: usize) {
-        self.wanted = 0;
+    fn consume(&mut self, job: HttpJobId, count: usize) {
+        self.respond_after = 0;
         self.jobs[job].as_mut().unwrap().drain(..count);
     }
 
-    fn receive(&mut self, _: Instant, job: Job, bytes: &[u8]) {
+    fn receive(&mut self, _: Instant, job: HttpJobId, bytes: &[u8]) {
         self.jobs[job].as_mut().unwrap().extend_from_slice(bytes);
     }
 
-    fn open(&mut self, _: Instant, job: Job, stream: StreamId) {
+    fn open(&mut self, _: Instant, job: HttpJobId, stream: StreamId) {
         self.opened.push((job, stream));
     }
 
-    fn release(&mut self, _: Instant, job: Job) {
+    fn release(&mut self, _: Instant, job: HttpJobId) {
         assert!(self.jobs[job].take().is_some(), "released twice");
     }
 }
 
 pub struct Rig {
     pub now: Instant,
-    pub server: Server,
+    pub server: HttpServer,
     pub streams: MemoryStreams,
     pub service: Echo,
-    pub spans: Spans,
+    pub spans: SpanRecorder,
 }
 
 impl Rig {
     pub fn new() -> Self {
         let mut streams = MemoryStreams::default();
-        streams.is_for_requests = true;
+        streams.defers_accept = true;
         Self {
             now: Instant::ZERO,
-            server: Server::new(&[PORT]),
+            server: HttpServer::new(&[PORT]),
             streams,
             service: Echo {
-                places: 4,
-                piece: 1000,
+                jobs_max: 4,
+                chunk_size: 1000,
                 ..Echo::default()
             },
-            spans: Spans::new(1),
+            spans: SpanRecorder::new(1),
         }
     }
 
@@ -169,28 +175,28 @@ impl Rig {
     }
 
     /// One request on a connection of its own, and everything that comes back.
-    pub fn ask(&mut self, request: &[u8]) -> String {
+    pub fn round_trip(&mut self, request: &[u8]) -> String {
         let client = self.dial();
         self.write(client, request);
-        let answer = self.read(client);
+        let response = self.read(client);
         self.streams.release(client);
         self.step();
-        answer
+        response
     }
 
     /// The status of the answer to one request.
     pub fn status(&mut self, request: &[u8]) -> u16 {
-        let answer = self.ask(request);
-        let code = answer
+        let response = self.round_trip(request);
+        let code = response
             .strip_prefix("HTTP/1.1 ")
             .and_then(|rest| rest.get(..3));
-        code.unwrap_or_else(|| panic!("no answer: {answer:?}"))
+        code.unwrap_or_else(|| panic!("no answer: {response:?}"))
             .parse()
             .unwrap()
     }
 
     /// Everything that was taken has been given back.
-    pub fn assert_nothing_left(&mut self) {
+    pub fn assert_no_leaks(&mut self) {
         self.wait(100);
         self.wait(100);
         assert_eq!(self.server.view().connections, 0);

@@ -6,8 +6,8 @@
 
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::security::audit::{Event, Kind, Verb};
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::security::audit::{Kind, TrailEvent, Verb};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -24,12 +24,12 @@ limits! {
     AGENT_REQUEST_BYTES_MAX = 512;
 }
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     limits: &[OWN],
-    ..Entry::of(|around| {
-        Box::new(Agent {
-            is_on: around.boot().config.has_agent,
-            ..Agent::default()
+    ..SubsystemEntry::of(|cx| {
+        Box::new(GuestAgent {
+            is_enabled: cx.boot().config.has_agent,
+            ..GuestAgent::default()
         })
     })
 };
@@ -40,21 +40,21 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const SHUTDOWN: &str = "guest-shutdown";
 const SYNC_DELIMITED: &str = "guest-sync-delimited";
 
-type Handler = fn(&Value, &mut Around) -> Result<Value, &'static str>;
+type Handler = fn(&Value, &mut KernelContext) -> Result<Value, &'static str>;
 
 const COMMANDS: [(&str, Handler); 9] = [
     ("guest-ping", |_, _| Ok(json!({}))),
     ("guest-sync", sync),
     (SYNC_DELIMITED, sync),
     ("guest-info", info),
-    ("guest-get-osinfo", system),
-    ("guest-get-host-name", |_, around| {
-        Ok(json!({"host-name": around.get::<Network>().host_name.as_str()}))
+    ("guest-get-osinfo", os_info),
+    ("guest-get-host-name", |_, cx| {
+        Ok(json!({"host-name": cx.get::<Network>().host_name.as_str()}))
     }),
-    ("guest-get-time", |_, around| {
-        Ok(around
+    ("guest-get-time", |_, cx| {
+        Ok(cx
             .clock
-            .at(around.now())
+            .at(cx.now())
             .ok_or("the clock is not set")?
             .as_nanos()
             .into())
@@ -65,7 +65,7 @@ const COMMANDS: [(&str, Handler); 9] = [
 
 counters! {
     /// What the host has asked of the guest agent.
-    pub struct Counters: "agent" {
+    pub struct AgentCounters: "agent" {
         /// Requests to the guest agent.
         requests,
         /// Requests that the guest agent has answered with an error.
@@ -74,16 +74,16 @@ counters! {
 }
 
 #[derive(Default)]
-pub struct Agent {
-    is_on: bool,
+pub struct GuestAgent {
+    is_enabled: bool,
     pub input: Vec<u8>,
     output: Vec<u8>,
     /// Another request may have come with the last one.
     has_more: bool,
-    counters: Counters,
+    counters: AgentCounters,
 }
 
-impl Agent {
+impl GuestAgent {
     /// The next whole request, or why the input is none.
     pub fn take_request(&mut self) -> Option<Result<Value, &'static str>> {
         if let Some(at) = self.input.iter().rposition(|it| *it == DELIMITER) {
@@ -108,73 +108,73 @@ impl Agent {
         request
     }
 
-    fn answer(&mut self, around: &mut Around, request: Result<Value, &'static str>) {
+    fn respond(&mut self, cx: &mut KernelContext, request: Result<Value, &'static str>) {
         let error = |class: &str, text: &str| json!({"error": {"class": class, "desc": text}});
         let fields = request.as_ref().unwrap_or(&Value::Null);
         let name = fields["execute"].as_str().unwrap_or_default();
-        let mut answer = match (&request, COMMANDS.iter().find(|it| it.0 == name)) {
-            (Err(why), _) => error("GenericError", why),
+        let mut response = match (&request, COMMANDS.iter().find(|it| it.0 == name)) {
+            (Err(reason), _) => error("GenericError", reason),
             (_, None) => error(
                 "CommandNotFound",
                 &format!("The command {name} has not been found"),
             ),
-            (_, Some((_, run))) => match run(&fields["arguments"], around) {
+            (_, Some((_, run))) => match run(&fields["arguments"], cx) {
                 Ok(value) => json!({"return": value}),
-                Err(why) => error("GenericError", why),
+                Err(reason) => error("GenericError", reason),
             },
         };
-        let has_failed = answer.get("error").is_some();
+        let has_failed = response.get("error").is_some();
         self.counters.requests += 1;
         self.counters.errors += u64::from(has_failed);
         if let Some(id) = fields.get("id") {
-            answer["id"] = id.clone();
+            response["id"] = id.clone();
         }
         if name == SYNC_DELIMITED {
             self.output.push(DELIMITER);
         }
         if name != SHUTDOWN || has_failed {
             self.output
-                .extend(answer.to_string().bytes().chain([b'\n']));
+                .extend(response.to_string().bytes().chain([b'\n']));
         }
     }
 
-    fn flush(&mut self, around: &mut Around) {
-        if let Some(port) = around.machine.agent_port() {
+    fn flush(&mut self, cx: &mut KernelContext) {
+        if let Some(port) = cx.machine.agent_port() {
             self.output.drain(..port.write(&self.output));
         }
     }
 }
 
-fn sync(arguments: &Value, _: &mut Around) -> Result<Value, &'static str> {
+fn sync(arguments: &Value, _: &mut KernelContext) -> Result<Value, &'static str> {
     arguments.get("id").cloned().ok_or("missing id")
 }
 
-fn info(_: &Value, _: &mut Around) -> Result<Value, &'static str> {
+fn info(_: &Value, _: &mut KernelContext) -> Result<Value, &'static str> {
     let describe =
         |name| json!({"name": name, "enabled": true, "success-response": name != SHUTDOWN});
     let commands: Vec<_> = COMMANDS.iter().map(|it| describe(it.0)).collect();
     Ok(json!({"version": VERSION, "supported_commands": commands}))
 }
 
-fn system(_: &Value, _: &mut Around) -> Result<Value, &'static str> {
+fn os_info(_: &Value, _: &mut KernelContext) -> Result<Value, &'static str> {
     Ok(json!({
         "id": "rayos", "name": "RayOS", "pretty-name": format!("RayOS {VERSION}"),
         "version": VERSION, "kernel-release": VERSION, "machine": "x86_64",
     }))
 }
 
-fn interfaces(_: &Value, around: &mut Around) -> Result<Value, &'static str> {
+fn interfaces(_: &Value, cx: &mut KernelContext) -> Result<Value, &'static str> {
     let address = |address: IpAddr, prefix: u8| {
         let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
         json!({"ip-address": address.to_string(), "ip-address-type": family, "prefix": prefix})
     };
-    let all = around.get::<Network>().view().interfaces().map(|(_, it)| {
+    let all = cx.get::<Network>().view().interfaces().map(|(_, it)| {
         let ipv4 = it.ipv4.iter().map(|own| address(own.address, own.length));
         let ipv6 = it
             .slaac
             .addresses()
             .map(|own| address(own.address.into(), own.prefix_length));
-        let hardware: [String; 6] = it.hardware.0.map(|byte| format!("{byte:02x}"));
+        let hardware: [String; 6] = it.mac.0.map(|byte| format!("{byte:02x}"));
         json!({
             "name": it.name.as_str(),
             "hardware-address": hardware.join(":"),
@@ -184,35 +184,31 @@ fn interfaces(_: &Value, around: &mut Around) -> Result<Value, &'static str> {
     Ok(all.collect())
 }
 
-fn shut_down(arguments: &Value, around: &mut Around) -> Result<Value, &'static str> {
+fn shut_down(arguments: &Value, cx: &mut KernelContext) -> Result<Value, &'static str> {
     let (action, name) = match arguments["mode"].as_str() {
         None | Some("powerdown" | "halt") => (PowerAction::PowerOff, "poweroff"),
         Some("reboot") => (PowerAction::Reboot, "reboot"),
         Some(_) => return Err("mode must be powerdown, halt or reboot"),
     };
     let (now, text) = (
-        around.now(),
+        cx.now(),
         format_args!("{name} requested by the host through the guest agent"),
     );
-    around.note(Level::Warn, "power", text);
-    let event = Event::new(Kind::System, Verb::Perform, name).text(text);
-    around.get_mut::<Security>().audit.append(now, event);
-    around.want_power(action);
+    cx.write_log(Level::Warn, "power", text);
+    let event = TrailEvent::new(Kind::System, Verb::Perform, name).text(text);
+    cx.get_mut::<Security>().audit.append(now, event);
+    cx.request_power(action);
     Ok(Value::Null)
 }
 
-impl Subsystem for Agent {
-    fn step(&mut self, around: &mut Around) {
-        if !self.is_on {
+impl Subsystem for GuestAgent {
+    fn step(&mut self, cx: &mut KernelContext) {
+        if !self.is_enabled {
             return;
         }
-        self.flush(around);
+        self.flush(cx);
         self.has_more = false;
-        let Some(port) = around
-            .machine
-            .agent_port()
-            .filter(|_| self.output.is_empty())
-        else {
+        let Some(port) = cx.machine.agent_port().filter(|_| self.output.is_empty()) else {
             return;
         };
         let mut bytes = [0; 64];
@@ -222,22 +218,22 @@ impl Subsystem for Agent {
         if !self.input.is_empty()
             && let Some(request) = self.take_request()
         {
-            self.answer(around, request);
-            self.flush(around);
+            self.respond(cx, request);
+            self.flush(cx);
             self.has_more = true;
         }
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
         self.has_more.then_some(Instant::ZERO)
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
-        if self.is_on {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        if self.is_enabled {
             self.counters.visit(&[], visit);
         }
     }

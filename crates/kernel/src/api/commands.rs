@@ -7,19 +7,19 @@ use rayos_base::limits::{API_WORKERS_MAX, HTTP_CONNECTIONS_MAX};
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Network,
     "api",
     "show the HTTP server and its requests",
     "",
     actions! {
-        "status" [] "show counters of connections, requests and errors", LOOK, look(status);
-        "requests" [] "list the last requests, oldest first", LOOK, look(requests);
+        "status" [] "show counters of connections, requests and errors", READ_ONLY, read_only(status);
+        "requests" [] "list the last requests, oldest first", READ_ONLY, read_only(requests);
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let view = around.get::<Web>().view(around.get::<Network>());
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let view = cx.get::<Web>().view(cx.get::<Network>());
     report
         .fields("server")
         .count("port", HTTP_PORT.into())
@@ -35,14 +35,14 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn requests(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn requests(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![at_ns from method path status took_ns sent_bytes];
     let mut table = report.table("requests", columns);
-    for record in around.get::<Web>().requests() {
+    for record in cx.get::<Web>().requests() {
         table.row(cells! {
             record.at, Value::Format(format_args!("{}", record.peer)),
             record .method .map_or(Value::Unknown, |method| method.name().into()),
-            record.path.as_str(), u64::from(record.status.code()), record.took, record.sent_bytes
+            record.path.as_str(), u64::from(record.status.code()), record.latency, record.sent_bytes
         });
     }
     Ok(())

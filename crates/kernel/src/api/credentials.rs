@@ -9,20 +9,20 @@ use rayos_base::token::Token;
 
 /// Why a request is not let in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Denied {
+pub enum ApiAuthError {
     /// The kernel was booted without a token, so nobody can show one.
     NoToken,
     Missing,
     Wrong,
     /// Wrong, as many others that came from there.
-    ShutOut,
+    RateLimited,
 }
 
 /// What a request wants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Wanted {
-    Look,
-    Change,
+pub enum ApiAccess {
+    Read,
+    Write,
 }
 
 /// Judges requests by what they want: to look, or to change something.
@@ -42,38 +42,43 @@ impl Credentials {
         }
     }
 
-    pub fn judge(
+    pub fn authenticate(
         &mut self,
         now: Instant,
         peer: IpAddr,
         authorization: Option<&[u8]>,
-        wanted: Wanted,
-    ) -> Result<Subject, Denied> {
-        let is_enough = wanted == Wanted::Look && self.is_open;
-        if is_enough && authorization.is_none() {
-            return Ok(Subject::Visitor);
+        access: ApiAccess,
+    ) -> Result<Subject, ApiAuthError> {
+        let allows_anonymous = access == ApiAccess::Read && self.is_open;
+        if allows_anonymous && authorization.is_none() {
+            return Ok(Subject::Anonymous);
         }
         let Some(token) = &self.token else {
-            return match is_enough {
-                true => Ok(Subject::Visitor),
-                false => Err(Denied::NoToken),
+            return match allows_anonymous {
+                true => Ok(Subject::Anonymous),
+                false => Err(ApiAuthError::NoToken),
             };
         };
-        let shown = authorization.ok_or(Denied::Missing)?;
-        if bearer(shown).is_some_and(|shown| token.is(shown)) {
-            self.offenders.report_right(peer, now);
+        let presented = authorization.ok_or(ApiAuthError::Missing)?;
+        if bearer(presented).is_some_and(|presented| token.matches(presented)) {
+            self.offenders.report_success(peer, now);
             return Ok(Subject::Api);
         }
-        self.offenders.report_wrong(peer, now, &[shown]);
-        match self.offenders.on_wrong(peer, now) {
-            true => Err(Denied::ShutOut),
-            false => Err(Denied::Wrong),
+        self.offenders.report_failure(peer, now, &[presented]);
+        match self.offenders.on_failure(peer, now) {
+            true => Err(ApiAuthError::RateLimited),
+            false => Err(ApiAuthError::Wrong),
         }
     }
 
     /// When the token that a request shows may be judged; `None` is now.
-    pub fn next_try(&self, now: Instant, peer: IpAddr, shown: Option<&[u8]>) -> Option<Instant> {
-        shown.and_then(|_| self.offenders.next_try(peer, now))
+    pub fn next_try(
+        &self,
+        now: Instant,
+        peer: IpAddr,
+        presented: Option<&[u8]>,
+    ) -> Option<Instant> {
+        presented.and_then(|_| self.offenders.next_try(peer, now))
     }
 
     pub const fn has_token(&self) -> bool {
@@ -99,7 +104,7 @@ fn bearer(value: &[u8]) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use super::Wanted::{Change, Look};
+    use super::ApiAccess::{Read, Write};
     use super::*;
     use core::net::Ipv4Addr;
     use rayos_base::time::Duration;
@@ -116,29 +121,42 @@ mod tests {
     #[test]
     fn an_open_api_needs_the_token_only_for_changes() {
         let mut credentials = credentials("correct-horse");
-        let mut judge = |peer, shown, wanted| credentials.judge(Instant::ZERO, peer, shown, wanted);
-        assert_eq!(judge(HOST, None, Look), Ok(Subject::Visitor));
-        assert_eq!(judge(HOST, None, Change), Err(Denied::Missing));
+        let mut authenticate = |peer, presented, access| {
+            credentials.authenticate(Instant::ZERO, peer, presented, access)
+        };
+        assert_eq!(authenticate(HOST, None, Read), Ok(Subject::Anonymous));
+        assert_eq!(authenticate(HOST, None, Write), Err(ApiAuthError::Missing));
         for peer in [HOST, OTHER] {
-            for wanted in [Look, Change] {
-                assert_eq!(judge(peer, Some(GOOD), wanted), Ok(Subject::Api));
-                assert_eq!(judge(peer, Some(BAD), wanted), Err(Denied::Wrong));
+            for access in [Read, Write] {
+                assert_eq!(authenticate(peer, Some(GOOD), access), Ok(Subject::Api));
+                assert_eq!(
+                    authenticate(peer, Some(BAD), access),
+                    Err(ApiAuthError::Wrong)
+                );
             }
         }
         assert_eq!(
-            judge(HOST, Some(b"bearer  correct-horse "), Change),
+            authenticate(HOST, Some(b"bearer  correct-horse "), Write),
             Ok(Subject::Api)
         );
-        assert_eq!(judge(HOST, Some(b"Basic abc"), Change), Err(Denied::Wrong));
+        assert_eq!(
+            authenticate(HOST, Some(b"Basic abc"), Write),
+            Err(ApiAuthError::Wrong)
+        );
     }
 
     #[test]
     fn without_a_token_nobody_changes_anything() {
         let mut credentials = credentials("");
-        let mut judge = |peer, shown, wanted| credentials.judge(Instant::ZERO, peer, shown, wanted);
-        assert_eq!(judge(HOST, None, Look), Ok(Subject::Visitor));
-        assert_eq!(judge(HOST, Some(GOOD), Look), Ok(Subject::Visitor));
-        assert_eq!(judge(HOST, Some(GOOD), Change), Err(Denied::NoToken));
+        let mut authenticate = |peer, presented, access| {
+            credentials.authenticate(Instant::ZERO, peer, presented, access)
+        };
+        assert_eq!(authenticate(HOST, None, Read), Ok(Subject::Anonymous));
+        assert_eq!(authenticate(HOST, Some(GOOD), Read), Ok(Subject::Anonymous));
+        assert_eq!(
+            authenticate(HOST, Some(GOOD), Write),
+            Err(ApiAuthError::NoToken)
+        );
     }
 
     #[test]
@@ -146,17 +164,17 @@ mod tests {
         let mut credentials = credentials("correct-horse");
         let mut now = Instant::ZERO;
         for count in 0..20 {
-            let result = credentials.judge(now, OTHER, Some(BAD), Change);
+            let result = credentials.authenticate(now, OTHER, Some(BAD), Write);
             let expected = if count < 5 {
-                Denied::Wrong
+                ApiAuthError::Wrong
             } else {
-                Denied::ShutOut
+                ApiAuthError::RateLimited
             };
             assert_eq!(result, Err(expected));
             now = credentials.next_try(now, OTHER, Some(GOOD)).unwrap_or(now);
         }
         assert_eq!(now, Instant::ZERO + Duration::from_millis(1600));
-        let result = credentials.judge(now, OTHER, Some(GOOD), Change);
+        let result = credentials.authenticate(now, OTHER, Some(GOOD), Write);
         assert_eq!(result, Ok(Subject::Api));
         // Who shows none guesses none.
         assert_eq!(credentials.next_try(Instant::ZERO, OTHER, None), None);

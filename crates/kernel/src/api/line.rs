@@ -7,7 +7,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::LINE_MAX;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BadLine {
+pub enum ApiLineError {
     /// A percent sign without two hexadecimal digits behind it.
     Escape,
     NotText,
@@ -15,8 +15,8 @@ pub enum BadLine {
     TooLong,
 }
 
-impl BadLine {
-    pub const fn sentence(self) -> &'static str {
+impl ApiLineError {
+    pub const fn message(self) -> &'static str {
         match self {
             Self::Escape => "a percent sign in the path must be followed by two hexadecimal digits",
             Self::NotText => "the arguments are not UTF-8 text",
@@ -26,20 +26,20 @@ impl BadLine {
     }
 }
 
-pub type Line = Text<LINE_MAX>;
+pub type ApiLine = Text<LINE_MAX>;
 
 /// The command that the path and the body ask for: `net/ping/10.0.2.2`, one more argument
 /// a line of the body.
-pub fn build(path: &str, body: &[u8]) -> Result<Line, BadLine> {
-    let mut line = Line::new();
+pub fn build(path: &str, body: &[u8]) -> Result<ApiLine, ApiLineError> {
+    let mut line = ApiLine::new();
     let path = path.strip_suffix('/').unwrap_or(path);
     for part in path.split('/') {
         let mut bytes = [0; LINE_MAX];
         let length = decode(part, &mut bytes)?;
-        let word = core::str::from_utf8(&bytes[..length]).map_err(|_| BadLine::NotText)?;
+        let word = core::str::from_utf8(&bytes[..length]).map_err(|_| ApiLineError::NotText)?;
         add_word(&mut line, word)?;
     }
-    let body = core::str::from_utf8(body).map_err(|_| BadLine::NotText)?;
+    let body = core::str::from_utf8(body).map_err(|_| ApiLineError::NotText)?;
     for word in body.lines() {
         add_word(&mut line, word)?;
     }
@@ -47,18 +47,18 @@ pub fn build(path: &str, body: &[u8]) -> Result<Line, BadLine> {
 }
 
 /// Undoes `%20` (RFC 3986, 2.1); says how many bytes that gave.
-pub(super) fn decode(part: &str, out: &mut [u8; LINE_MAX]) -> Result<usize, BadLine> {
+pub(super) fn decode(part: &str, out: &mut [u8; LINE_MAX]) -> Result<usize, ApiLineError> {
     let mut bytes = part.bytes();
     let mut length = 0;
     while let Some(byte) = bytes.next() {
         let byte = match byte {
             b'%' => match (bytes.next().and_then(digit), bytes.next().and_then(digit)) {
                 (Some(high), Some(low)) => high << 4 | low,
-                _ => return Err(BadLine::Escape),
+                _ => return Err(ApiLineError::Escape),
             },
             byte => byte,
         };
-        *out.get_mut(length).ok_or(BadLine::TooLong)? = byte;
+        *out.get_mut(length).ok_or(ApiLineError::TooLong)? = byte;
         length += 1;
     }
     Ok(length)
@@ -71,22 +71,22 @@ fn digit(byte: u8) -> Option<u8> {
 
 /// Adds a word in quotes. `'` is the one sign that single quotes cannot keep; it stands
 /// between double quotes.
-fn add_word(line: &mut Line, word: &str) -> Result<(), BadLine> {
+fn add_word(line: &mut ApiLine, word: &str) -> Result<(), ApiLineError> {
     if word.chars().any(char::is_control) {
-        return Err(BadLine::ControlCharacter);
+        return Err(ApiLineError::ControlCharacter);
     }
-    let mut add = |text: &str| line.push_str(text).map_err(|_| BadLine::TooLong);
+    let mut add = |text: &str| line.push_str(text).map_err(|_| ApiLineError::TooLong);
     if is_plain(word) {
         // As a person would type it, for the answer repeats it.
         add(word)?;
         return add(" ");
     }
-    for (index, piece) in word.split('\'').enumerate() {
+    for (index, segment) in word.split('\'').enumerate() {
         if index > 0 {
             add("\"'\"")?;
         }
         add("'")?;
-        add(piece)?;
+        add(segment)?;
         add("'")?;
     }
     add(" ")
@@ -94,15 +94,15 @@ fn add_word(line: &mut Line, word: &str) -> Result<(), BadLine> {
 
 /// Nothing but signs that mean themselves everywhere in a line.
 fn is_plain(word: &str) -> bool {
-    let means_itself = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:/,=+@".contains(&byte);
-    !word.is_empty() && word.bytes().all(means_itself) && !word.starts_with("--")
+    let is_literal = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:/,=+@".contains(&byte);
+    !word.is_empty() && word.bytes().all(is_literal) && !word.starts_with("--")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn line(path: &str, body: &str) -> Result<std::string::String, BadLine> {
+    fn line(path: &str, body: &str) -> Result<std::string::String, ApiLineError> {
         build(path, body.as_bytes()).map(|line| line.trim_end().into())
     }
 
@@ -130,21 +130,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused() {
-        assert_eq!(line("echo/%4", ""), Err(BadLine::Escape));
-        assert_eq!(line("echo/%zz", ""), Err(BadLine::Escape));
-        assert_eq!(line("echo/%ff", ""), Err(BadLine::NotText));
+    fn invalid_or_overlong_text_is_rejected() {
+        assert_eq!(line("echo/%4", ""), Err(ApiLineError::Escape));
+        assert_eq!(line("echo/%zz", ""), Err(ApiLineError::Escape));
+        assert_eq!(line("echo/%ff", ""), Err(ApiLineError::NotText));
         for control in ["%00", "%03", "%0a", "%0d", "%1b", "%7f", "%c2%9b"] {
             assert_eq!(
                 line(&std::format!("echo/{control}"), ""),
-                Err(BadLine::ControlCharacter)
+                Err(ApiLineError::ControlCharacter)
             );
         }
-        assert_eq!(line("echo", "a\rb"), Err(BadLine::ControlCharacter));
-        assert_eq!(line(&"a".repeat(LINE_MAX + 1), ""), Err(BadLine::TooLong));
+        assert_eq!(line("echo", "a\rb"), Err(ApiLineError::ControlCharacter));
+        assert_eq!(
+            line(&"a".repeat(LINE_MAX + 1), ""),
+            Err(ApiLineError::TooLong)
+        );
         assert_eq!(
             line("echo", &"'".repeat(LINE_MAX / 2)),
-            Err(BadLine::TooLong)
+            Err(ApiLineError::TooLong)
         );
     }
 }

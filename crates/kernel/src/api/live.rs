@@ -4,12 +4,12 @@
 //! Invariants: who does not take what was sent is let go, and who holds most places gives one
 //! to a newcomer, so that others find a place.
 
-use crate::observe::history::{HISTORY_SERIES_MAX, History, LABEL_BYTES, Row};
+use crate::observe::history::{HISTORY_SERIES_MAX, History, HistoryRow, LABEL_BYTES};
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::fairness::{Client, greediest};
+use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
@@ -18,9 +18,9 @@ limits! {
 }
 
 /// A client that takes nothing for so long is let go, be it slow or gone without a word.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events for one client in one step; there are hundreds at first.
-const EVENTS_A_STEP: usize = 24;
+const EVENTS_PER_STEP: usize = 24;
 /// A row with a number of 18 digits for each series.
 const EVENT_BYTES: usize = 64 + 19 * HISTORY_SERIES_MAX;
 const _: () = assert!(EVENT_BYTES > 128 + LABEL_BYTES);
@@ -31,16 +31,16 @@ type Event = Text<EVENT_BYTES>;
 
 /// May the client see this? The security gate says so.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Gate {
-    Asked,
-    Open,
-    Shut,
+enum Authorization {
+    Pending,
+    Granted,
+    Denied,
 }
 
 struct Watcher {
     subject: Subject,
-    client: Client,
-    gate: Gate,
+    client: ClientKey,
+    authorization: Authorization,
     /// `None` until the head of the answer is out.
     stream: Option<StreamId>,
     /// Series that it was told of.
@@ -49,22 +49,22 @@ struct Watcher {
     seen: Instant,
     /// Bytes that it was sent, and how many of them it has taken.
     sent: usize,
-    taken: usize,
+    acked: usize,
     /// When it last took some, or had taken all.
-    since: Instant,
+    last_progress: Instant,
 }
 
 /// What a step has come to.
 #[derive(PartialEq, Eq)]
-enum Left {
-    Nothing,
+enum StepOutcome {
+    Idle,
     More,
-    Over,
+    Closed,
     TooSlow,
 }
 
 #[derive(Default)]
-pub struct Live {
+pub struct LiveViews {
     watchers: [Option<Watcher>; LIVE_WATCHERS_MAX],
     /// Streams of those whose places others have now.
     displaced: Vec<StreamId, LIVE_WATCHERS_MAX>,
@@ -74,69 +74,74 @@ pub struct Live {
     pub too_slow: u64,
 }
 
-impl Live {
+impl LiveViews {
     /// Keeps a place for somebody whose answer has begun.
-    pub fn reserve(&mut self, subject: Subject, client: Client) -> Option<usize> {
+    pub fn reserve(&mut self, subject: Subject, client: ClientKey) -> Option<usize> {
         let free = self.watchers.iter().position(Option::is_none);
-        let Some(place) = free.or_else(|| self.displace(client)) else {
+        let Some(slot) = free.or_else(|| self.displace(client)) else {
             self.refused += 1;
             return None;
         };
-        self.watchers[place] = Some(Watcher {
+        self.watchers[slot] = Some(Watcher {
             subject,
             client,
-            gate: Gate::Asked,
+            authorization: Authorization::Pending,
             stream: None,
             series: 0,
             seen: Instant::ZERO,
             sent: 0,
-            taken: 0,
-            since: Instant::ZERO,
+            acked: 0,
+            last_progress: Instant::ZERO,
         });
         self.high_water = self.high_water.max(self.used());
-        Some(place)
+        Some(slot)
     }
 
     /// Takes the place of the client with most of them, if it has more than its share.
-    fn displace(&mut self, newcomer: Client) -> Option<usize> {
+    fn displace(&mut self, new_client: ClientKey) -> Option<usize> {
         let watchers = self.watchers.iter().flatten();
-        let greedy = greediest(watchers.map(|watcher| watcher.client), newcomer)?;
+        let greedy = greediest(watchers.map(|watcher| watcher.client), new_client)?;
         let all = self.watchers.iter().enumerate();
-        let its = all.filter_map(|(place, watcher)| {
+        let candidates = all.filter_map(|(slot, watcher)| {
             let watcher = watcher.as_ref().filter(|it| it.client == greedy)?;
             // Its answer has begun, or else its stream is not known yet.
-            Some((watcher.since, place, watcher.stream?))
+            Some((watcher.last_progress, slot, watcher.stream?))
         });
-        let (_, place, stream) = its.min_by_key(|(since, place, _)| (*since, *place))?;
+        let (_, slot, stream) =
+            candidates.min_by_key(|(last_progress, slot, _)| (*last_progress, *slot))?;
         self.displaced.push(stream).ok()?;
-        Some(place)
+        Some(slot)
     }
 
-    pub fn open(&mut self, now: Instant, place: usize, stream: StreamId) {
-        if let Some(Some(watcher)) = self.watchers.get_mut(place) {
-            (watcher.stream, watcher.since) = (Some(stream), now);
+    pub fn open(&mut self, now: Instant, slot: usize, stream: StreamId) {
+        if let Some(Some(watcher)) = self.watchers.get_mut(slot) {
+            (watcher.stream, watcher.last_progress) = (Some(stream), now);
         }
     }
 
     /// The client was gone before its answer had begun.
-    pub fn release(&mut self, place: usize) {
-        if let Some(watcher) = self.watchers.get_mut(place) {
+    pub fn release(&mut self, slot: usize) {
+        if let Some(watcher) = self.watchers.get_mut(slot) {
             *watcher = None;
         }
     }
 
     /// Somebody of whom the security gate was not asked yet.
-    pub fn next_newcomer(&self) -> Option<(usize, Subject)> {
-        let mut places = self.watchers.iter().enumerate();
-        places.find_map(|(place, watcher)| {
+    pub fn next_pending(&self) -> Option<(usize, Subject)> {
+        let mut slots = self.watchers.iter().enumerate();
+        slots.find_map(|(slot, watcher)| {
             let watcher = watcher.as_ref()?;
-            (watcher.gate == Gate::Asked).then_some((place, watcher.subject))
+            (watcher.authorization == Authorization::Pending).then_some((slot, watcher.subject))
         })
     }
 
-    pub fn admit(&mut self, place: usize, is_allowed: bool) {
-        if let Some(Some(watcher)) = self.watchers.get_mut(place) {
-            watcher.gate = if is_allowed { Gate::Open } else { Gate::Shut };
+    pub fn admit(&mut self, slot: usize, is_allowed: bool) {
+        if let Some(Some(watcher)) = self.watchers.get_mut(slot) {
+            watcher.authorization = if is_allowed {
+                Authorization::Granted
+            } else {
+                Authorization::Denied
+            };
         }
     }
 
@@ -147,25 +152,25 @@ impl Live {
             streams.abort(stream);
             streams.release(stream);
         }
-        for place in &mut self.watchers {
-            let Some(watcher) = place else { continue };
+        for slot in &mut self.watchers {
+            let Some(watcher) = slot else { continue };
             let Some(stream) = watcher.stream else {
                 continue;
             };
             match watcher.step(now, stream, streams, history) {
-                Left::Nothing => continue,
-                Left::More => {
+                StepOutcome::Idle => continue,
+                StepOutcome::More => {
                     self.has_more = true;
                     continue;
                 }
-                Left::Over => streams.finish(stream),
-                Left::TooSlow => {
+                StepOutcome::Closed => streams.finish(stream),
+                StepOutcome::TooSlow => {
                     self.too_slow += 1;
                     streams.abort(stream);
                 }
             }
             streams.release(stream);
-            *place = None;
+            *slot = None;
         }
     }
 
@@ -193,36 +198,36 @@ impl Watcher {
         stream: StreamId,
         streams: &mut dyn Streams,
         history: &History,
-    ) -> Left {
+    ) -> StepOutcome {
         // It has said all that it had to say.
-        let said = streams.readable(stream).len();
-        streams.consume(stream, said);
+        let unread = streams.readable(stream).len();
+        streams.consume(stream, unread);
         if streams.state(stream) != StreamState::Open {
-            return Left::Over;
+            return StepOutcome::Closed;
         }
-        match self.gate {
-            Gate::Asked => return Left::Nothing,
-            Gate::Open => {}
-            Gate::Shut => {
+        match self.authorization {
+            Authorization::Pending => return StepOutcome::Idle,
+            Authorization::Granted => {}
+            Authorization::Denied => {
                 streams.write(stream, REFUSED);
-                return Left::Over;
+                return StepOutcome::Closed;
             }
         }
         // The head of the answer is not counted, and gone first.
-        let taken = self.sent.saturating_sub(streams.unconfirmed(stream));
-        if taken > self.taken || taken == self.sent {
-            (self.taken, self.since) = (taken, now);
+        let acked = self.sent.saturating_sub(streams.unacknowledged(stream));
+        if acked > self.acked || acked == self.sent {
+            (self.acked, self.last_progress) = (acked, now);
         }
-        if now.since(self.since) >= PATIENCE {
-            return Left::TooSlow;
+        if now.since(self.last_progress) >= STALL_TIMEOUT {
+            return StepOutcome::TooSlow;
         }
-        for _ in 0..EVENTS_A_STEP {
-            let has_room = streams.write_space(stream) >= EVENT_BYTES;
-            if !has_room || !self.send_next(stream, streams, history) {
-                return Left::Nothing;
+        for _ in 0..EVENTS_PER_STEP {
+            let has_space = streams.write_space(stream) >= EVENT_BYTES;
+            if !has_space || !self.send_next(stream, streams, history) {
+                return StepOutcome::Idle;
             }
         }
-        Left::More
+        StepOutcome::More
     }
 
     /// Is there one?
@@ -250,16 +255,16 @@ impl Watcher {
 }
 
 /// When the row ended and how long it was, in milliseconds, and a value for each series.
-fn row_event(row: &Row, history: &History) -> Event {
+fn row_event(row: &HistoryRow, history: &History) -> Event {
     let (to, took) = (row.to.as_nanos(), row.to.since(row.from));
     let (to, took) = (to / 1_000_000, took.as_millis());
     let mut event = Event::format(format_args!("data: [{to},{took}"));
     for series in &history.series {
         match row.value(series) {
-            Some(value) => event.push_cut(&Text::<20>::format(format_args!(",{value}"))),
-            None => event.push_cut(",null"),
+            Some(value) => event.push_truncated(&Text::<20>::format(format_args!(",{value}"))),
+            None => event.push_truncated(",null"),
         }
     }
-    event.push_cut("]\n\n");
+    event.push_truncated("]\n\n");
     event
 }

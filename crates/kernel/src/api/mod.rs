@@ -21,5 +21,5 @@ mod upload;
 pub mod web;
 mod worker;
 
-pub use credentials::Denied;
+pub use credentials::ApiAuthError;
 pub use service::Api;

@@ -5,10 +5,10 @@
 
 use crate::config::HostNames;
 use core::net::IpAddr;
-use rayos_http::Request;
+use rayos_http::HttpRequest;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Foreign {
+pub enum OriginError {
     /// The request was meant for a name that is not ours.
     Host,
     /// A page of another site made it.
@@ -17,10 +17,10 @@ pub enum Foreign {
 
 /// Accepts our own names, those of `trusted` reverse proxies, and the name in multicast DNS.
 pub fn check(
-    request: &Request<'_>,
+    request: &HttpRequest<'_>,
     trusted: &HostNames,
     local_name: Option<&str>,
-) -> Result<(), Foreign> {
+) -> Result<(), OriginError> {
     let is_trusted = |name: &str| {
         trusted
             .iter()
@@ -31,7 +31,7 @@ pub fn check(
     // HTTP/1.0 needs no host, and no browser speaks it.
     let host = request.head.host.unwrap_or("localhost");
     if !is_trusted(name_of(host)) && !is_own(name_of(host)) {
-        return Err(Foreign::Host);
+        return Err(OriginError::Host);
     }
     let Some(origin) = request.head.origin else {
         return Ok(());
@@ -42,7 +42,7 @@ pub fn check(
         // The proxy may have another port, may speak TLS, and may call us by our address.
         "http" | "https" if is_trusted(name_of(site)) => Ok(()),
         "http" | "https" if site.eq_ignore_ascii_case(host) => Ok(()),
-        _ => Err(Foreign::Origin),
+        _ => Err(OriginError::Origin),
     }
 }
 

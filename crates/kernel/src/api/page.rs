@@ -1,6 +1,6 @@
 //! The files of the page, each with its ETag.
 
-use rayos_http::{Response, Status};
+use rayos_http::{HttpResponse, StatusCode};
 
 /// Nothing from elsewhere is loaded, and no page of others may frame this one.
 const HEADERS: &str = concat!(
@@ -15,7 +15,7 @@ pub struct Asset {
     path: &'static str,
     content_type: &'static str,
     bytes: &'static [u8],
-    mark: &'static [u8; MARK_BYTES],
+    etag: &'static [u8; ETAG_BYTES],
 }
 
 macro_rules! assets {
@@ -24,7 +24,7 @@ macro_rules! assets {
             path: $path,
             content_type: $content_type,
             bytes: include_bytes!(concat!("page/", $file)),
-            mark: &mark(include_bytes!(concat!("page/", $file))),
+            etag: &etag(include_bytes!(concat!("page/", $file))),
         }),+]
     };
 }
@@ -57,20 +57,20 @@ pub fn find(path: &str) -> Option<&'static Asset> {
 
 impl Asset {
     /// The asset, or the word that the browser has it already.
-    pub fn response(&self, if_none_match: Option<&[u8]>) -> Response {
-        let mark = core::str::from_utf8(self.mark).unwrap_or_default();
-        let has_it = if_none_match.is_some_and(|marks| is_listed(self.mark, marks));
-        let whole = Response {
-            status: Status::OK,
+    pub fn response(&self, if_none_match: Option<&[u8]>) -> HttpResponse {
+        let etag = core::str::from_utf8(self.etag).unwrap_or_default();
+        let is_cached = if_none_match.is_some_and(|etags| is_listed(self.etag, etags));
+        let whole = HttpResponse {
+            status: StatusCode::OK,
             content_type: self.content_type,
             headers: HEADERS,
-            mark,
+            etag,
             retry_after_secs: None,
             body: [self.bytes, b"", b""],
         };
-        match has_it {
-            true => Response {
-                status: Status::NOT_MODIFIED,
+        match is_cached {
+            true => HttpResponse {
+                status: StatusCode::NOT_MODIFIED,
                 content_type: "",
                 body: Default::default(),
                 ..whole
@@ -81,18 +81,18 @@ impl Asset {
 }
 
 /// Does `If-None-Match` name that mark? Weak marks count as strong ones (RFC 9110, 13.1.2).
-fn is_listed(mark: &[u8], marks: &[u8]) -> bool {
-    if marks.trim_ascii() == b"*" {
+fn is_listed(etag: &[u8], etags: &[u8]) -> bool {
+    if etags.trim_ascii() == b"*" {
         return true;
     }
-    let mut rest = marks;
+    let mut rest = etags;
     // A mark may have commas in it, so the list is cut at its quotation marks.
     while let Some(start) = rest.iter().position(|byte| *byte == b'"') {
         let Some(length) = rest[start + 1..].iter().position(|byte| *byte == b'"') else {
             return false;
         };
         let end = start + length + 2;
-        if &rest[start..end] == mark {
+        if &rest[start..end] == etag {
             return true;
         }
         rest = &rest[end..];
@@ -101,19 +101,19 @@ fn is_listed(mark: &[u8], marks: &[u8]) -> bool {
 }
 
 /// Sixteen digits between quotation marks.
-const MARK_BYTES: usize = 18;
+const ETAG_BYTES: usize = 18;
 
 /// FNV-1a of the content: another content has another mark, which is all that is asked of it.
-const fn mark(bytes: &[u8]) -> [u8; MARK_BYTES] {
+const fn etag(bytes: &[u8]) -> [u8; ETAG_BYTES] {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
     let mut at = 0;
     while at < bytes.len() {
         hash = (hash ^ bytes[at] as u64).wrapping_mul(0x0100_0000_01b3);
         at += 1;
     }
-    let mut text = [b'"'; MARK_BYTES];
+    let mut text = [b'"'; ETAG_BYTES];
     let mut digit = 1;
-    while digit < MARK_BYTES - 1 {
+    while digit < ETAG_BYTES - 1 {
         text[digit] = b"0123456789abcdef"[(hash >> 60) as usize];
         hash <<= 4;
         digit += 1;
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_asks_for_nothing_but_its_own_files_and_the_kernel() {
+    fn the_page_loads_no_external_resources() {
         for asset in &ASSETS {
             let text = core::str::from_utf8(asset.bytes).unwrap();
             for import in named(text, "from \"./")
@@ -147,8 +147,8 @@ mod tests {
             // Only the name of a format, which nobody fetches, and links to other nodes.
             let outside = text.replace("http://www.w3.org/2000/svg", "");
             let outside = outside.replace("\"http://\" + peer.address", "");
-            for sign in ["http:", "https:", "//fonts", "url(", "@import", "import("] {
-                assert!(!outside.contains(sign), "{} has {sign}", asset.path);
+            for pattern in ["http:", "https:", "//fonts", "url(", "@import", "import("] {
+                assert!(!outside.contains(pattern), "{} has {pattern}", asset.path);
             }
         }
         assert!(HEADERS.contains("default-src 'none'") && !HEADERS.contains("unsafe"));
@@ -156,8 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_found_in_every_form_of_the_header() {
-        let mark = b"\"0123\"";
+    fn etags_are_found_in_every_form_of_the_header() {
+        let etag = b"\"0123\"";
         let listed = [
             "\"0123\"",
             "W/\"0123\"",
@@ -165,8 +165,8 @@ mod tests {
             "\"x\",\"0123\"",
             " * ",
         ];
-        for marks in listed {
-            assert!(is_listed(mark, marks.as_bytes()), "{marks}");
+        for etags in listed {
+            assert!(is_listed(etag, etags.as_bytes()), "{etags}");
         }
         let others = [
             "",
@@ -177,8 +177,8 @@ mod tests {
             "*, \"x\"",
             "\"\"",
         ];
-        for marks in others {
-            assert!(!is_listed(mark, marks.as_bytes()), "{marks}");
+        for etags in others {
+            assert!(!is_listed(etag, etags.as_bytes()), "{etags}");
         }
     }
 }

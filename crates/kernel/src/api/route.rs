@@ -9,10 +9,10 @@ const IMAGES: &str = "/images/";
 const SECRETS: &str = "/secrets/";
 const REGISTRY: &str = "/v2/";
 
-pub enum Route<'a> {
+pub enum ApiRoute<'a> {
     Asset(&'static Asset),
     /// What a command says, as it is.
-    Page(&'static subsystem::Route),
+    Page(&'static subsystem::CommandRoute),
     /// The path behind `/api/v1/`: a command with its words.
     Command(&'a str),
     /// The path behind `/images/`: a program is stored under that name.
@@ -27,46 +27,46 @@ pub enum Route<'a> {
     Terminal,
     /// `*`: the server as a whole.
     Server,
-    Nothing,
+    NotFound,
 }
 
 pub fn find<'a>(
     path: &'a str,
     accept: Option<&[u8]>,
-    pages: &[&'static subsystem::Route],
-) -> Route<'a> {
+    pages: &[&'static subsystem::CommandRoute],
+) -> ApiRoute<'a> {
     if let Some(asset) = page::find(path) {
-        return Route::Asset(asset);
+        return ApiRoute::Asset(asset);
     }
     // One that comes in several forms has the first that the client names.
-    let forms = || pages.iter().filter(|page| page.path == path);
-    let mut named = forms().filter(|page| is_named(page.content_type, accept));
-    if let Some(page) = named.next().or_else(|| forms().next()) {
-        return Route::Page(page);
+    let formats = || pages.iter().filter(|page| page.path == path);
+    let mut named = formats().filter(|page| is_accepted(page.content_type, accept));
+    if let Some(page) = named.next().or_else(|| formats().next()) {
+        return ApiRoute::Page(page);
     }
     if let Some(name) = path.strip_prefix(IMAGES) {
-        return Route::Image(name);
+        return ApiRoute::Image(name);
     }
     if let Some(name) = path.strip_prefix(SECRETS) {
-        return Route::Secret(name);
+        return ApiRoute::Secret(name);
     }
     if let Some(path) = path.strip_prefix(REGISTRY) {
-        return Route::Registry(path);
+        return ApiRoute::Registry(path);
     }
     match path.strip_prefix(COMMANDS) {
-        Some("" | "/") => Route::Command("help"),
+        Some("" | "/") => ApiRoute::Command("help"),
         Some(rest) => match rest.strip_prefix('/') {
-            Some(words) => Route::Command(words),
-            None => Route::Nothing,
+            Some(words) => ApiRoute::Command(words),
+            None => ApiRoute::NotFound,
         },
-        None if path == "/live" => Route::Live,
-        None if path == "/terminal" => Route::Terminal,
-        None if path == "*" => Route::Server,
-        None => Route::Nothing,
+        None if path == "/live" => ApiRoute::Live,
+        None if path == "/terminal" => ApiRoute::Terminal,
+        None if path == "*" => ApiRoute::Server,
+        None => ApiRoute::NotFound,
     }
 }
 
-fn is_named(content_type: &str, accept: Option<&[u8]>) -> bool {
+fn is_accepted(content_type: &str, accept: Option<&[u8]>) -> bool {
     let mut accepted = accept.unwrap_or_default().split(|byte| *byte == b',');
     accepted.any(|accepted| media_type(accepted) == media_type(content_type.as_bytes()))
 }
@@ -77,7 +77,7 @@ fn media_type(text: &[u8]) -> &[u8] {
     text[..end.unwrap_or(text.len())].trim_ascii()
 }
 
-impl Route<'_> {
+impl ApiRoute<'_> {
     /// The methods that make sense there, as a header line.
     pub const fn allow(&self) -> &'static str {
         match self {
@@ -88,7 +88,7 @@ impl Route<'_> {
     }
 
     /// The same as a sentence.
-    pub const fn refusal(&self) -> &'static str {
+    pub const fn method_error(&self) -> &'static str {
         match self {
             Self::Command(_) => "method not allowed; commands accept only GET, HEAD and POST",
             Self::Image(_) | Self::Secret(_) => "method not allowed; this path accepts only PUT",
@@ -111,23 +111,23 @@ impl Route<'_> {
 mod tests {
     use super::*;
 
-    const OPEN: subsystem::Route = subsystem::Route {
+    const OPEN: subsystem::CommandRoute = subsystem::CommandRoute {
         path: "/metrics",
         line: "open",
         content_type: "application/openmetrics-text; version=1.0.0",
     };
-    const PLAIN: subsystem::Route = subsystem::Route {
+    const PLAIN: subsystem::CommandRoute = subsystem::CommandRoute {
         line: "plain",
         content_type: "text/plain; version=0.0.4",
         ..OPEN
     };
 
     #[test]
-    fn a_page_comes_in_the_form_that_the_client_names() {
+    fn a_page_is_served_in_a_format_that_the_client_accepts() {
         let line = |accept: Option<&str>| {
             let accept = accept.map(str::as_bytes);
             match find("/metrics", accept, &[&OPEN, &PLAIN]) {
-                Route::Page(page) => page.line,
+                ApiRoute::Page(page) => page.line,
                 _ => "",
             }
         };

@@ -2,54 +2,54 @@
 //!
 //! Limits: `API_WORKERS_MAX` commands at a time; more requests wait for a worker.
 
-use super::credentials::{Credentials, Denied, Wanted};
-use super::line::{self, Line};
-use super::live::Live;
-use super::origin::{self, Foreign};
-use super::route::{self, Route};
-use super::terminal::{FIRST_TERMINAL, Terminals};
-use super::upload::Upload;
+use super::credentials::{ApiAccess, ApiAuthError, Credentials};
+use super::line::{self, ApiLine};
+use super::live::LiveViews;
+use super::origin::{self, OriginError};
+use super::route::{self, ApiRoute};
+use super::terminal::{FIRST_TERMINAL, WebTerminals};
+use super::upload::UploadKind;
 use super::web::METRICS_PORT;
-use super::worker::{End, Worker};
+use super::worker::{ApiWorker, WorkerOutcome};
 use crate::config::HostNames;
 use crate::subsystem;
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::asker::Asker;
+use rayos_base::caller::Caller;
 use rayos_base::console::Console;
 use rayos_base::evidence::EvidenceQueue;
 use rayos_base::fixed::Queue;
 use rayos_base::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use rayos_base::metric::Usage;
-use rayos_base::offenders::household;
+use rayos_base::offenders::client_prefix;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
 use rayos_base::verdict::Verdict;
 use rayos_http::{
-    Answer, AnswerHead, ApiCounters, FOR_NOW, JSON, Job, Method, Reply, Request, Response, Service,
-    Status,
+    ApiCounters, HttpAction, HttpJobId, HttpRequest, HttpResponse, HttpService, JSON, JobResponse,
+    JobResponseHead, Method, NO_STORE_HEADERS, StatusCode,
 };
-use rayos_socket::fairness::Client;
+use rayos_socket::fairness::ClientKey;
 use rayos_socket::stream::StreamId;
 
 const NO_TOKEN: &str = "no token is set; boot with token=SECRET on the command line to allow this";
 const TOKEN_MISSING: &str = "token required; send the header Authorization: Bearer TOKEN";
 const TOKEN_WRONG: &str = "wrong token";
-const SHUT_OUT: &str = "wrong token, after many others from this address";
+const RATE_LIMITED: &str = "wrong token, after many others from this address";
 const FOREIGN_HOST: &str = "unknown host name; use an address, or boot with hosts=NAME";
 const FOREIGN_ORIGIN: &str =
     "request from a page of another site; boot with hosts=NAME if it is a reverse proxy";
-const WANTS_TOKEN: &str = concat!(
+const CHALLENGE_HEADERS: &str = concat!(
     "WWW-Authenticate: Bearer realm=\"rayos\"\r\n",
     "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"
 );
 const ONLY_METRICS: &str = "this port serves only /metrics; everything else is at port 80";
-const ALL_WATCHING: &str =
+const LIVE_VIEWS_FULL: &str =
     "all live views are taken; use /api/v1/observe/history, or try again later";
 const EVENTS: &str = "text/event-stream";
 /// The jobs behind those of the workers are live views.
-const FIRST_WATCHER: Job = API_WORKERS_MAX;
+const FIRST_WATCHER: HttpJobId = API_WORKERS_MAX;
 const TIMED_OUT: &[u8] =
     b"{\"command\":\"\",\"ok\":false,\"error\":\"the command timed out after 60 s\"}\n";
 const UPLOAD_STALLED: &[u8] =
@@ -64,10 +64,10 @@ pub struct Api {
     /// When a request can go on that waits because somebody guesses tokens.
     retry_at: Option<Instant>,
     /// Paths of subsystems.
-    pages: Vec<&'static subsystem::Route>,
-    pub(super) workers: Vec<Worker>,
-    pub live: Live,
-    pub(super) terminals: Terminals,
+    pages: Vec<&'static subsystem::CommandRoute>,
+    pub(super) workers: Vec<ApiWorker>,
+    pub live: LiveViews,
+    pub(super) terminals: WebTerminals,
     high_water: usize,
     counters: ApiCounters,
     /// The longest file that is taken.
@@ -75,7 +75,7 @@ pub struct Api {
     /// Would the gate let a client with the token store an image?
     pub may_store_images: bool,
     /// Those that nobody was told of yet.
-    denials: Queue<(IpAddr, Denied), API_DENIALS_MAX>,
+    denials: Queue<(IpAddr, ApiAuthError), API_DENIALS_MAX>,
     denials_lost: u64,
 }
 
@@ -85,10 +85,10 @@ impl Api {
         token: Option<Token>,
         is_open: bool,
         hosts: HostNames,
-        pages: Vec<&'static subsystem::Route>,
+        pages: Vec<&'static subsystem::CommandRoute>,
     ) -> Self {
         let mut workers = Vec::with_capacity(API_WORKERS_MAX);
-        workers.resize_with(API_WORKERS_MAX, Worker::new);
+        workers.resize_with(API_WORKERS_MAX, ApiWorker::new);
         Self {
             credentials: Credentials::new(token, is_open),
             hosts,
@@ -96,8 +96,8 @@ impl Api {
             retry_at: None,
             pages,
             workers,
-            live: Live::default(),
-            terminals: Terminals::default(),
+            live: LiveViews::default(),
+            terminals: WebTerminals::default(),
             high_water: 0,
             counters: ApiCounters::default(),
             file_bytes_max: 0,
@@ -110,24 +110,24 @@ impl Api {
     /// What the session of a worker sits on; none while it is to forget what it does.
     pub fn console(&mut self, worker: usize) -> Option<&mut dyn Console> {
         let worker = self.workers.get_mut(worker)?;
-        match worker.is_away() {
+        match worker.is_resetting() {
             true => None,
             false => Some(worker),
         }
     }
 
     /// Whose command the next line of the worker's session is.
-    pub fn asker(&self, worker: usize) -> Asker {
+    pub fn caller(&self, worker: usize) -> Caller {
         let worker = self.workers.get(worker);
-        worker.map_or(Asker::looking(Subject::Visitor), Worker::asker)
+        worker.map_or(Caller::read_only(Subject::Anonymous), ApiWorker::caller)
     }
 
     /// The session of the worker has forgotten what it did.
     pub fn on_session_left(&mut self, worker: usize) {
         if let Some(worker) = self.workers.get_mut(worker)
-            && worker.is_away()
+            && worker.is_resetting()
         {
-            worker.on_left();
+            worker.on_reset();
         }
     }
 
@@ -136,8 +136,8 @@ impl Api {
         self.retry_at = self.retry_at.filter(|at| now < *at);
         for worker in &mut self.workers {
             let timeout = match worker.is_receiving() {
-                true => (End::UploadStalled, UPLOAD_STALLED),
-                false => (End::TimedOut, TIMED_OUT),
+                true => (WorkerOutcome::UploadStalled, UPLOAD_STALLED),
+                false => (WorkerOutcome::TimedOut, TIMED_OUT),
             };
             self.counters.timed_out += u64::from(worker.on_time(now, timeout));
         }
@@ -162,7 +162,7 @@ impl Api {
     }
 
     /// A request that was not let in, once, and who sent it.
-    pub fn take_denial(&mut self) -> Option<(IpAddr, Denied)> {
+    pub fn take_denial(&mut self) -> Option<(IpAddr, ApiAuthError)> {
         self.denials.pop()
     }
 
@@ -192,15 +192,15 @@ impl Api {
 
     /// Would somebody who is refused something be known by a token?
     fn would_token_help(&self, subject: Subject) -> bool {
-        subject == Subject::Visitor && self.has_token()
+        subject == Subject::Anonymous && self.has_token()
     }
 
-    fn check_origin(&mut self, request: &Request<'_>) -> Result<(), Response> {
+    fn check_origin(&mut self, request: &HttpRequest<'_>) -> Result<(), HttpResponse> {
         origin::check(request, &self.hosts, self.local_name.as_deref()).map_err(|foreign| {
             self.counters.of_foreign_pages += 1;
             match foreign {
-                Foreign::Host => Response::error(Status::MISDIRECTED, FOREIGN_HOST),
-                Foreign::Origin => Response::error(Status::FORBIDDEN, FOREIGN_ORIGIN),
+                OriginError::Host => HttpResponse::error(StatusCode::MISDIRECTED, FOREIGN_HOST),
+                OriginError::Origin => HttpResponse::error(StatusCode::FORBIDDEN, FOREIGN_ORIGIN),
             }
         })
     }
@@ -208,115 +208,140 @@ impl Api {
     pub(super) fn check_credentials(
         &mut self,
         now: Instant,
-        request: &Request<'_>,
-        wanted: Wanted,
-    ) -> Result<Subject, Reply> {
-        let shown = request.head.authorization;
-        if let Some(at) = self.credentials.next_try(now, request.peer, shown) {
+        request: &HttpRequest<'_>,
+        access: ApiAccess,
+    ) -> Result<Subject, HttpAction> {
+        let presented = request.head.authorization;
+        if let Some(at) = self.credentials.next_try(now, request.peer, presented) {
             self.retry_at = Some(self.retry_at.map_or(at, |other| other.min(at)));
-            return Err(Reply::Wait);
+            return Err(HttpAction::Wait);
         }
-        let judged = self.credentials.judge(now, request.peer, shown, wanted);
-        judged.map_err(|denied| {
+        let result = self
+            .credentials
+            .authenticate(now, request.peer, presented, access);
+        result.map_err(|denied| {
             // As one address, or who has many fills the trail with as many entries.
             if self
                 .denials
-                .push((household(request.peer), denied))
+                .push((client_prefix(request.peer), denied))
                 .is_err()
             {
                 self.denials_lost += 1;
             }
-            Reply::Response(self.denial(denied))
+            HttpAction::Response(self.denial_response(denied))
         })
     }
 
-    fn denial(&mut self, denied: Denied) -> Response {
+    fn denial_response(&mut self, denied: ApiAuthError) -> HttpResponse {
         let counter = match denied {
-            Denied::NoToken | Denied::Missing => &mut self.counters.without_token,
-            Denied::Wrong => &mut self.counters.wrong_token,
-            Denied::ShutOut => &mut self.counters.shut_out,
+            ApiAuthError::NoToken | ApiAuthError::Missing => &mut self.counters.without_token,
+            ApiAuthError::Wrong => &mut self.counters.wrong_token,
+            ApiAuthError::RateLimited => &mut self.counters.shut_out,
         };
         *counter += 1;
         match denied {
-            Denied::NoToken => Response::error(Status::FORBIDDEN, NO_TOKEN),
-            Denied::Missing => Response {
-                headers: WANTS_TOKEN,
-                ..Response::error(Status::UNAUTHORIZED, TOKEN_MISSING)
+            ApiAuthError::NoToken => HttpResponse::error(StatusCode::FORBIDDEN, NO_TOKEN),
+            ApiAuthError::Missing => HttpResponse {
+                headers: CHALLENGE_HEADERS,
+                ..HttpResponse::error(StatusCode::UNAUTHORIZED, TOKEN_MISSING)
             },
-            Denied::Wrong => Response {
+            ApiAuthError::Wrong => HttpResponse {
                 headers: concat!(
                     "WWW-Authenticate: Bearer realm=\"rayos\", error=\"invalid_token\"\r\n",
                     "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"
                 ),
-                ..Response::error(Status::UNAUTHORIZED, TOKEN_WRONG)
+                ..HttpResponse::error(StatusCode::UNAUTHORIZED, TOKEN_WRONG)
             },
-            Denied::ShutOut => Response {
+            ApiAuthError::RateLimited => HttpResponse {
                 retry_after_secs: Some(1),
-                ..Response::error(Status::TOO_MANY_REQUESTS, SHUT_OUT)
+                ..HttpResponse::error(StatusCode::TOO_MANY_REQUESTS, RATE_LIMITED)
             },
         }
     }
 
     /// Whose request it is, and what it may do; or why it gets nothing.
-    pub(super) fn asker_of(&mut self, now: Instant, request: &Request<'_>) -> Result<Asker, Reply> {
+    pub(super) fn caller_of(
+        &mut self,
+        now: Instant,
+        request: &HttpRequest<'_>,
+    ) -> Result<Caller, HttpAction> {
         let is_get = !matches!(request.head.method, Method::Post | Method::Put);
         // A GET changes nothing, even with the token: a browser follows links without being asked.
-        let wanted = if is_get { Wanted::Look } else { Wanted::Change };
-        let subject = self.check_credentials(now, request, wanted)?;
+        let access = if is_get {
+            ApiAccess::Read
+        } else {
+            ApiAccess::Write
+        };
+        let subject = self.check_credentials(now, request, access)?;
         if request.head.query.is_some() {
-            let sentence = "no query is expected; arguments are parts of the path";
-            return Err(Reply::Response(Response::error(
-                Status::BAD_REQUEST,
-                sentence,
+            let message = "no query is expected; arguments are parts of the path";
+            return Err(HttpAction::Response(HttpResponse::error(
+                StatusCode::BAD_REQUEST,
+                message,
             )));
         }
         Ok(match is_get {
-            true => Asker::looking(subject),
-            false => Asker::new(subject),
+            true => Caller::read_only(subject),
+            false => Caller::new(subject),
         }
-        .because_of(request.cause))
+        .with_cause(request.cause))
     }
 
-    fn command(&mut self, now: Instant, path: &str, request: &Request<'_>) -> Reply {
-        let asker = match self.asker_of(now, request) {
-            Ok(asker) => asker,
+    fn command(&mut self, now: Instant, path: &str, request: &HttpRequest<'_>) -> HttpAction {
+        let caller = match self.caller_of(now, request) {
+            Ok(caller) => caller,
             Err(reply) => return reply,
         };
         // The content of a GET means nothing (RFC 9110, 9.3.1).
-        let body = if asker.may_change { request.body } else { &[] };
+        let body = if caller.may_change { request.body } else { &[] };
         match line::build(path, body) {
-            Ok(line) => self.begin(now, &line, asker, JSON),
-            Err(bad) => Reply::Response(Response::error(Status::BAD_REQUEST, bad.sentence())),
+            Ok(line) => self.begin(now, &line, caller, JSON),
+            Err(error) => HttpAction::Response(HttpResponse::error(
+                StatusCode::BAD_REQUEST,
+                error.message(),
+            )),
         }
     }
 
-    fn page(&mut self, now: Instant, page: &subsystem::Route, request: &Request<'_>) -> Reply {
-        match self.asker_of(now, request) {
-            Ok(asker) => self.begin(now, &Line::cut_from(page.line), asker, page.content_type),
+    fn page(
+        &mut self,
+        now: Instant,
+        page: &subsystem::CommandRoute,
+        request: &HttpRequest<'_>,
+    ) -> HttpAction {
+        match self.caller_of(now, request) {
+            Ok(caller) => self.begin(
+                now,
+                &ApiLine::truncated(page.line),
+                caller,
+                page.content_type,
+            ),
             Err(reply) => reply,
         }
     }
 
-    fn watch(&mut self, now: Instant, request: &Request<'_>) -> Reply {
-        let asker = match self.asker_of(now, request) {
-            Ok(asker) => asker,
+    fn watch(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction {
+        let caller = match self.caller_of(now, request) {
+            Ok(caller) => caller,
             Err(reply) => return reply,
         };
-        let place = match request.head.method {
+        let slot = match request.head.method {
             Method::Head => {
-                return Reply::Response(Response {
+                return HttpAction::Response(HttpResponse {
                     content_type: EVENTS,
                     body: Default::default(),
-                    ..Response::error(Status::OK, "")
+                    ..HttpResponse::error(StatusCode::OK, "")
                 });
             }
-            _ => self.live.reserve(asker.subject, Client::of(request.peer)),
+            _ => self
+                .live
+                .reserve(caller.subject, ClientKey::of(request.peer)),
         };
-        match place {
-            Some(place) => Reply::Stream(FIRST_WATCHER + place, EVENTS),
-            None => Reply::Response(Response {
+        match slot {
+            Some(slot) => HttpAction::Stream(FIRST_WATCHER + slot, EVENTS),
+            None => HttpAction::Response(HttpResponse {
                 retry_after_secs: Some(10),
-                ..Response::error(Status::UNAVAILABLE, ALL_WATCHING)
+                ..HttpResponse::error(StatusCode::UNAVAILABLE, LIVE_VIEWS_FULL)
             }),
         }
     }
@@ -324,109 +349,112 @@ impl Api {
     pub(super) fn begin(
         &mut self,
         now: Instant,
-        line: &Line,
-        asker: Asker,
+        line: &ApiLine,
+        caller: Caller,
         content_type: &'static str,
-    ) -> Reply {
-        let Some(index) = self.workers.iter().position(Worker::is_free) else {
-            return Reply::Wait;
+    ) -> HttpAction {
+        let Some(index) = self.workers.iter().position(ApiWorker::is_free) else {
+            return HttpAction::Wait;
         };
-        self.workers[index].begin(now, line, asker, content_type);
+        self.workers[index].begin(now, line, caller, content_type);
         self.counters.started += 1;
         self.high_water = self.high_water.max(self.workers_busy());
-        Reply::Job(index)
+        HttpAction::Job(index)
     }
 }
 
-impl Service for Api {
-    fn request(&mut self, now: Instant, request: &Request<'_>) -> Reply {
+impl HttpService for Api {
+    fn request(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction {
         if let Err(response) = self.check_origin(request) {
-            return Reply::Response(response);
+            return HttpAction::Response(response);
         }
         let path = request.head.path;
         if request.port == METRICS_PORT && path != "/metrics" {
-            return Reply::Response(Response::error(Status::NOT_FOUND, ONLY_METRICS));
+            return HttpAction::Response(HttpResponse::error(StatusCode::NOT_FOUND, ONLY_METRICS));
         }
         let route = route::find(path, request.head.accept, &self.pages);
         let method = request.head.method;
         let response = match &route {
-            Route::Nothing => {
-                Response::error(Status::NOT_FOUND, "not found; commands are below /api/v1/")
-            }
-            route if !route.allows(method) => Response {
+            ApiRoute::NotFound => HttpResponse::error(
+                StatusCode::NOT_FOUND,
+                "not found; commands are below /api/v1/",
+            ),
+            route if !route.allows(method) => HttpResponse {
                 headers: route.allow(),
-                ..Response::error(Status::METHOD_NOT_ALLOWED, route.refusal())
+                ..HttpResponse::error(StatusCode::METHOD_NOT_ALLOWED, route.method_error())
             },
-            route if method == Method::Options => Response {
+            route if method == Method::Options => HttpResponse {
                 headers: route.allow(),
                 content_type: "",
                 body: Default::default(),
-                ..Response::error(Status::NO_CONTENT, "")
+                ..HttpResponse::error(StatusCode::NO_CONTENT, "")
             },
-            Route::Asset(asset) => asset.response(request.head.if_none_match),
-            Route::Page(page) => return self.page(now, page, request),
-            Route::Command(path) => return self.command(now, path, request),
-            Route::Image(name) => return self.store(now, Upload::Image, name, request),
-            Route::Secret(name) => return self.store(now, Upload::Secret, name, request),
-            Route::Registry(path) => return self.serve_image(now, path, request),
-            Route::Live => return self.watch(now, request),
-            Route::Terminal => return self.start_terminal(now, request),
-            Route::Server => {
-                Response::error(Status::BAD_REQUEST, "only OPTIONS can be used with *")
+            ApiRoute::Asset(asset) => asset.response(request.head.if_none_match),
+            ApiRoute::Page(page) => return self.page(now, page, request),
+            ApiRoute::Command(path) => return self.command(now, path, request),
+            ApiRoute::Image(name) => return self.store(now, UploadKind::Image, name, request),
+            ApiRoute::Secret(name) => return self.store(now, UploadKind::Secret, name, request),
+            ApiRoute::Registry(path) => return self.serve_image(now, path, request),
+            ApiRoute::Live => return self.watch(now, request),
+            ApiRoute::Terminal => return self.start_terminal(now, request),
+            ApiRoute::Server => {
+                HttpResponse::error(StatusCode::BAD_REQUEST, "only OPTIONS can be used with *")
             }
         };
-        Reply::Response(response)
+        HttpAction::Response(response)
     }
 
-    fn has_room(&self) -> bool {
-        self.workers.iter().any(Worker::is_free)
+    fn has_capacity(&self) -> bool {
+        self.workers.iter().any(ApiWorker::is_free)
     }
 
-    fn answer(&self, job: Job) -> Answer<'_> {
+    fn output(&self, job: HttpJobId) -> JobResponse<'_> {
         let Some(worker) = self.workers.get(job) else {
-            return Answer {
+            return JobResponse {
                 head: None,
                 bytes: &[],
-                is_whole: true,
+                is_complete: true,
             };
         };
         let head = match worker.end() {
-            Some(end) => Some(head(end, self.would_token_help(worker.asker().subject))),
+            Some(end) => Some(head(end, self.would_token_help(worker.caller().subject))),
             // An error would be whole by now.
-            None if worker.is_streaming() => Some(head(End::Verdict(Verdict::Succeeded), false)),
+            None if worker.is_streaming() => {
+                Some(head(WorkerOutcome::Verdict(Verdict::Succeeded), false))
+            }
             None => None,
         };
-        let head = head.map(|head| AnswerHead {
+        let head = head.map(|head| JobResponseHead {
             content_type: worker.content_type(),
             ..head
         });
-        Answer {
+        JobResponse {
             head,
-            bytes: worker.answer(),
-            is_whole: worker.is_whole(),
+            bytes: worker.response(),
+            is_complete: worker.is_complete(),
         }
     }
 
-    fn consume(&mut self, job: Job, count: usize) {
+    fn consume(&mut self, job: HttpJobId, count: usize) {
         if let Some(worker) = self.workers.get_mut(job) {
             worker.consume(count);
         }
     }
 
-    fn receive(&mut self, now: Instant, job: Job, bytes: &[u8]) {
+    fn receive(&mut self, now: Instant, job: HttpJobId, bytes: &[u8]) {
         if let Some(worker) = self.workers.get_mut(job) {
             worker.receive(now, bytes);
         }
     }
 
-    fn open(&mut self, now: Instant, job: Job, stream: StreamId) {
+    fn open(&mut self, now: Instant, job: HttpJobId, stream: StreamId) {
         match job {
             FIRST_TERMINAL.. => self.terminals.open(job, stream),
             _ => self.live.open(now, job - FIRST_WATCHER, stream),
         }
     }
 
-    fn release(&mut self, now: Instant, job: Job) {
+    fn release(&mut self, now: Instant, job: HttpJobId) {
         match self.workers.get_mut(job) {
             Some(worker) => self.counters.abandoned += u64::from(worker.release(now)),
             None if job >= FIRST_TERMINAL => self.terminals.release(job),
@@ -435,29 +463,29 @@ impl Service for Api {
     }
 }
 
-fn head(end: End, would_token_help: bool) -> AnswerHead {
-    let mut headers = FOR_NOW;
+fn head(end: WorkerOutcome, would_token_help: bool) -> JobResponseHead {
+    let mut headers = NO_STORE_HEADERS;
     let status = match end {
-        End::UploadStalled => Status::REQUEST_TIMEOUT,
-        End::TimedOut => Status::GATEWAY_TIMEOUT,
-        End::Verdict(Verdict::Succeeded) => Status::OK,
-        End::Verdict(Verdict::Failed) => Status::CONFLICT,
-        End::Verdict(Verdict::Unknown) => Status::NOT_FOUND,
-        End::Verdict(Verdict::Malformed) => Status::BAD_REQUEST,
-        End::Verdict(Verdict::Forbidden) if would_token_help => {
-            headers = WANTS_TOKEN;
-            Status::UNAUTHORIZED
+        WorkerOutcome::UploadStalled => StatusCode::REQUEST_TIMEOUT,
+        WorkerOutcome::TimedOut => StatusCode::GATEWAY_TIMEOUT,
+        WorkerOutcome::Verdict(Verdict::Succeeded) => StatusCode::OK,
+        WorkerOutcome::Verdict(Verdict::Failed) => StatusCode::CONFLICT,
+        WorkerOutcome::Verdict(Verdict::Unknown) => StatusCode::NOT_FOUND,
+        WorkerOutcome::Verdict(Verdict::Malformed) => StatusCode::BAD_REQUEST,
+        WorkerOutcome::Verdict(Verdict::Forbidden) if would_token_help => {
+            headers = CHALLENGE_HEADERS;
+            StatusCode::UNAUTHORIZED
         }
-        End::Verdict(Verdict::Forbidden) => Status::FORBIDDEN,
-        End::Verdict(Verdict::NotALook) => {
+        WorkerOutcome::Verdict(Verdict::Forbidden) => StatusCode::FORBIDDEN,
+        WorkerOutcome::Verdict(Verdict::NotReadOnly) => {
             headers = concat!(
                 "Allow: POST, OPTIONS\r\n",
                 "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"
             );
-            Status::METHOD_NOT_ALLOWED
+            StatusCode::METHOD_NOT_ALLOWED
         }
     };
-    AnswerHead {
+    JobResponseHead {
         status,
         content_type: JSON,
         headers,

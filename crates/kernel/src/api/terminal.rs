@@ -3,18 +3,20 @@
 //! Limits: `TERMINALS_MAX`, all with the token. A terminal has a worker only while a command runs.
 
 use super::Api;
-use super::credentials::Wanted;
-use super::line::{self, Line};
+use super::credentials::ApiAccess;
+use super::line::{self, ApiLine};
 use super::live::LIVE_WATCHERS_MAX;
-use super::worker::End;
+use super::worker::WorkerOutcome;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use rayos_base::asker::Asker;
+use rayos_base::caller::Caller;
 use rayos_base::limits::{API_ANSWER_BYTES, API_WORKERS_MAX, LINE_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
-use rayos_http::websocket::{self, CloseCode, Frame, Handshake, emit};
-use rayos_http::{JSON, Job, Method, Reply, Request, Response, Service, Status};
+use rayos_http::websocket::{self, CloseCode, WebSocketFrame, WebSocketHandshake, emit};
+use rayos_http::{
+    HttpAction, HttpJobId, HttpRequest, HttpResponse, HttpService, JSON, Method, StatusCode,
+};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
@@ -23,64 +25,64 @@ limits! {
 }
 
 /// Their jobs come behind those of workers and live views.
-pub const FIRST_TERMINAL: Job = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
+pub const FIRST_TERMINAL: HttpJobId = API_WORKERS_MAX + LIVE_WATCHERS_MAX;
 const PROTOCOL: &str = "rayos";
 /// Every byte of a command may be percent-encoded.
 const MESSAGE_BYTES_MAX: usize = 3 * LINE_MAX;
-const FRAMES_A_STEP: usize = 16;
-const IDLE_TIME: Duration = Duration::from_secs(300);
+const FRAMES_PER_STEP: usize = 16;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// A client that takes nothing for this long must not keep a worker.
-const SEND_WITHIN: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const _: () = assert!(API_ANSWER_BYTES < 1 << 16);
 
 #[derive(Default)]
-pub struct Terminals {
-    places: [Option<Box<Terminal>>; TERMINALS_MAX],
+pub struct WebTerminals {
+    slots: [Option<Box<Terminal>>; TERMINALS_MAX],
     has_more: bool,
     refused: u64,
 }
 
 struct Terminal {
-    asker: Asker,
+    caller: Caller,
     /// `None` until the server has handed it over.
     stream: Option<StreamId>,
     input: Vec<u8>,
     /// The fragments of a message so far.
     message: Option<Vec<u8>>,
     /// A command that waits for a worker.
-    line: Option<Line>,
-    worker: Option<Job>,
+    line: Option<ApiLine>,
+    worker: Option<HttpJobId>,
     /// A part of the report has been sent.
-    is_answering: bool,
+    is_responding: bool,
     out: Vec<u8>,
-    moved: Instant,
+    last_progress: Instant,
 }
 
-impl Terminals {
-    pub fn open(&mut self, job: Job, stream: StreamId) {
-        if let Some(terminal) = &mut self.places[job - FIRST_TERMINAL] {
+impl WebTerminals {
+    pub fn open(&mut self, job: HttpJobId, stream: StreamId) {
+        if let Some(terminal) = &mut self.slots[job - FIRST_TERMINAL] {
             terminal.stream = Some(stream);
             self.has_more = true;
         }
     }
 
     /// The client left before `open`.
-    pub fn release(&mut self, job: Job) {
-        self.places[job - FIRST_TERMINAL] = None;
+    pub fn release(&mut self, job: HttpJobId) {
+        self.slots[job - FIRST_TERMINAL] = None;
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let deadlines = self.places.iter().flatten().map(|it| it.deadline());
+        let deadlines = self.slots.iter().flatten().map(|it| it.deadline());
         deadlines.chain(self.has_more.then_some(now)).min()
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(TERMINALS_MAX, used: self.places.iter().flatten().count(), refused: self.refused)
+        usage!(TERMINALS_MAX, used: self.slots.iter().flatten().count(), refused: self.refused)
     }
 }
 
 /// Browsers cannot set `Authorization` on a WebSocket, so they offer the protocol `bearer.TOKEN`.
-fn offered_authorization(handshake: &Handshake<'_>) -> Option<Vec<u8>> {
+fn offered_authorization(handshake: &WebSocketHandshake<'_>) -> Option<Vec<u8>> {
     let encoded = handshake
         .offered()
         .find_map(|it| it.strip_prefix(b"bearer."))?;
@@ -90,52 +92,52 @@ fn offered_authorization(handshake: &Handshake<'_>) -> Option<Vec<u8>> {
 }
 
 impl Api {
-    pub(super) fn start_terminal(&mut self, now: Instant, request: &Request<'_>) -> Reply {
+    pub(super) fn start_terminal(&mut self, now: Instant, request: &HttpRequest<'_>) -> HttpAction {
         let mut head = *request.head;
         let (Method::Get, Some(response)) = (head.method, head.websocket.accept(PROTOCOL)) else {
-            return Reply::Response(Response {
+            return HttpAction::Response(HttpResponse {
                 headers: "Sec-WebSocket-Version: 13\r\n",
-                ..Response::error(Status::BAD_REQUEST, "expected a WebSocket handshake")
+                ..HttpResponse::error(StatusCode::BAD_REQUEST, "expected a WebSocket handshake")
             });
         };
         let offered = offered_authorization(&head.websocket);
         head.authorization = head.authorization.or(offered.as_deref());
-        let request = Request {
+        let request = HttpRequest {
             head: &head,
             ..*request
         };
-        let subject = match self.check_credentials(now, &request, Wanted::Change) {
+        let subject = match self.check_credentials(now, &request, ApiAccess::Write) {
             Ok(subject) => subject,
             Err(reply) => return reply,
         };
-        let Some(index) = self.terminals.places.iter().position(Option::is_none) else {
+        let Some(index) = self.terminals.slots.iter().position(Option::is_none) else {
             self.terminals.refused += 1;
-            let sentence = "all terminals are in use; send commands to /api/v1/";
-            return Reply::Response(Response::error(Status::UNAVAILABLE, sentence));
+            let message = "all terminals are in use; send commands to /api/v1/";
+            return HttpAction::Response(HttpResponse::error(StatusCode::UNAVAILABLE, message));
         };
-        self.terminals.places[index] = Some(Box::new(Terminal {
-            asker: Asker::new(subject),
+        self.terminals.slots[index] = Some(Box::new(Terminal {
+            caller: Caller::new(subject),
             stream: None,
             input: Vec::new(),
             message: None,
             line: None,
             worker: None,
-            is_answering: false,
+            is_responding: false,
             out: response.into_bytes(),
-            moved: now,
+            last_progress: now,
         }));
-        Reply::Upgrade(FIRST_TERMINAL + index)
+        HttpAction::Upgrade(FIRST_TERMINAL + index)
     }
 
     pub fn step_terminals(&mut self, now: Instant, streams: &mut dyn Streams) {
         self.terminals.has_more = false;
         for index in 0..TERMINALS_MAX {
-            let place = self.terminals.places[index].take_if(|it| it.stream.is_some());
-            let Some((stream, mut terminal)) = place.and_then(|it| Some((it.stream?, it))) else {
+            let slot = self.terminals.slots[index].take_if(|it| it.stream.is_some());
+            let Some((stream, mut terminal)) = slot.and_then(|it| Some((it.stream?, it))) else {
                 continue;
             };
             let Err(code) = terminal.step(now, stream, streams, self) else {
-                self.terminals.places[index] = Some(terminal);
+                self.terminals.slots[index] = Some(terminal);
                 continue;
             };
             if let Some(worker) = terminal.worker {
@@ -156,11 +158,11 @@ impl Api {
 
 impl Terminal {
     fn deadline(&self) -> Instant {
-        self.moved
+        self.last_progress
             + if self.out.is_empty() {
-                IDLE_TIME
+                IDLE_TIMEOUT
             } else {
-                SEND_WITHIN
+                SEND_TIMEOUT
             }
     }
 
@@ -171,53 +173,53 @@ impl Terminal {
         streams: &mut dyn Streams,
         api: &mut Api,
     ) -> Result<(), CloseCode> {
-        for _ in 0..FRAMES_A_STEP {
+        for _ in 0..FRAMES_PER_STEP {
             if streams.state(stream) != StreamState::Open || now >= self.deadline() {
                 return Err(CloseCode::GoingAway);
             }
-            let has_moved = match self.out.is_empty() {
-                true => self.maybe_answer(now, api)? || self.maybe_read(stream, streams)?,
+            let has_progressed = match self.out.is_empty() {
+                true => self.maybe_respond(now, api)? || self.maybe_read(stream, streams)?,
                 false => {
                     let count = streams.write(stream, &self.out);
                     self.out.drain(..count);
                     count > 0
                 }
             };
-            if !has_moved {
+            if !has_progressed {
                 return Ok(());
             }
-            self.moved = now;
+            self.last_progress = now;
         }
         api.terminals.has_more = true;
         Ok(())
     }
 
     /// Starts the command that waits, and passes on what there is of its report.
-    fn maybe_answer(&mut self, now: Instant, api: &mut Api) -> Result<bool, CloseCode> {
+    fn maybe_respond(&mut self, now: Instant, api: &mut Api) -> Result<bool, CloseCode> {
         if let Some(line) = &self.line
-            && let Reply::Job(worker) = api.begin(now, line, self.asker, JSON)
+            && let HttpAction::Job(worker) = api.begin(now, line, self.caller, JSON)
         {
             (self.line, self.worker) = (None, Some(worker));
         }
         let Some(worker) = self.worker else {
             return Ok(false);
         };
-        if self.is_answering && api.workers[worker].end() == Some(End::TimedOut) {
+        if self.is_responding && api.workers[worker].end() == Some(WorkerOutcome::TimedOut) {
             return Err(CloseCode::InternalError);
         }
-        let answer = api.answer(worker);
-        if answer.head.is_none() {
+        let response = api.output(worker);
+        if response.head.is_none() {
             return Ok(false);
         }
-        let opcode = if self.is_answering {
+        let opcode = if self.is_responding {
             websocket::CONTINUATION
         } else {
             websocket::TEXT
         };
-        emit(&mut self.out, opcode, answer.is_whole, answer.bytes);
-        self.is_answering = !answer.is_whole;
-        api.consume(worker, answer.bytes.len());
-        if !self.is_answering {
+        emit(&mut self.out, opcode, response.is_complete, response.bytes);
+        self.is_responding = !response.is_complete;
+        api.consume(worker, response.bytes.len());
+        if !self.is_responding {
             self.worker = None;
             api.release(now, worker);
         }
@@ -230,11 +232,11 @@ impl Terminal {
         streams: &mut dyn Streams,
     ) -> Result<bool, CloseCode> {
         let bytes = streams.readable(stream);
-        let room = websocket::HEADER_BYTES_MAX + MESSAGE_BYTES_MAX - self.input.len();
-        let count = bytes.len().min(room);
+        let space = websocket::HEADER_BYTES_MAX + MESSAGE_BYTES_MAX - self.input.len();
+        let count = bytes.len().min(space);
         self.input.extend_from_slice(&bytes[..count]);
         streams.consume(stream, count);
-        let Some((frame, length)) = Frame::parse(&self.input, MESSAGE_BYTES_MAX)? else {
+        let Some((frame, length)) = WebSocketFrame::parse(&self.input, MESSAGE_BYTES_MAX)? else {
             return Ok(count > 0);
         };
         match frame.opcode {
@@ -250,7 +252,7 @@ impl Terminal {
         Ok(true)
     }
 
-    fn on_text(&mut self, frame: &Frame) -> Result<(), CloseCode> {
+    fn on_text(&mut self, frame: &WebSocketFrame) -> Result<(), CloseCode> {
         if self.message.is_some() != (frame.opcode == websocket::CONTINUATION) {
             return Err(CloseCode::ProtocolError);
         }
@@ -267,7 +269,7 @@ impl Terminal {
         match line::build(path, &[]) {
             Ok(line) => self.line = Some(line),
             Err(bad) => {
-                let error = Response::error(Status::BAD_REQUEST, bad.sentence());
+                let error = HttpResponse::error(StatusCode::BAD_REQUEST, bad.message());
                 emit(&mut self.out, websocket::TEXT, true, &error.body.concat());
             }
         }

@@ -2,13 +2,13 @@
 
 use super::line;
 use super::service::Api;
-use super::worker::Worker;
-use crate::subsystem::BYTES;
+use super::worker::ApiWorker;
+use crate::subsystem::OCTET_STREAM;
 use crate::workloads::containers::{MANIFEST, SECRET_BYTES_MAX};
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
-use rayos_http::{Framing, JSON, Reply, Request, Response, Status};
+use rayos_http::{Framing, HttpAction, HttpRequest, HttpResponse, JSON, StatusCode};
 
 const NO_FILE: &str = "no file came with the request; use curl -T FILE";
 const TOO_LONG: &str =
@@ -17,7 +17,7 @@ const NO_MEMORY: &str = "no memory for the file; try again later";
 const SECRET_TOO_LONG: &str = "the secret is larger than 4 KiB";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Upload {
+pub enum UploadKind {
     Image,
     Secret,
 }
@@ -27,68 +27,76 @@ impl Api {
     pub(super) fn store(
         &mut self,
         now: Instant,
-        upload: Upload,
+        upload: UploadKind,
         name: &str,
-        request: &Request<'_>,
-    ) -> Reply {
-        let asker = match self.asker_of(now, request) {
-            Ok(asker) => asker,
+        request: &HttpRequest<'_>,
+    ) -> HttpAction {
+        let caller = match self.caller_of(now, request) {
+            Ok(caller) => caller,
             Err(reply) => return reply,
         };
-        let refused = |status, sentence| Reply::Response(Response::error(status, sentence));
+        let refused = |status, message| HttpAction::Response(HttpResponse::error(status, message));
         let Framing::Length(length) = request.head.framing else {
-            return refused(Status::LENGTH_REQUIRED, NO_FILE);
+            return refused(StatusCode::LENGTH_REQUIRED, NO_FILE);
         };
         let (command, bytes_max, too_long) = match upload {
-            Upload::Image => ("containers/receive", self.file_bytes_max, TOO_LONG),
-            Upload::Secret => (
+            UploadKind::Image => ("containers/receive", self.file_bytes_max, TOO_LONG),
+            UploadKind::Secret => (
                 "containers/secrets/receive",
                 SECRET_BYTES_MAX,
                 SECRET_TOO_LONG,
             ),
         };
         if length > bytes_max {
-            return refused(Status::CONTENT_TOO_LARGE, too_long);
+            return refused(StatusCode::CONTENT_TOO_LARGE, too_long);
         }
         // An upload may take any time, so one worker is kept for commands.
         let uploads = self.workers.iter().filter(|it| it.is_receiving()).count();
-        let free = self.workers.iter().position(Worker::is_free);
+        let free = self.workers.iter().position(ApiWorker::is_free);
         let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
-            return Reply::Wait;
+            return HttpAction::Wait;
         };
         let name = name.replace('/', "%2F");
         let line = match line::build(&format!("{command}/{name}/{index}"), &[]) {
             Ok(line) => line,
-            Err(bad) => return refused(Status::BAD_REQUEST, bad.sentence()),
+            Err(error) => return refused(StatusCode::BAD_REQUEST, error.message()),
         };
         // A sender without the right gets no memory. Its command still runs, so that the gate refuses and records it.
-        let is_kept = upload == Upload::Secret || self.may_store_images;
-        if !self.workers[index].expect_file(length, is_kept) {
-            return refused(Status::UNAVAILABLE, NO_MEMORY);
+        let is_buffered = upload == UploadKind::Secret || self.may_store_images;
+        if !self.workers[index].expect_file(length, is_buffered) {
+            return refused(StatusCode::UNAVAILABLE, NO_MEMORY);
         }
-        self.begin(now, &line, asker, JSON)
+        self.begin(now, &line, caller, JSON)
     }
 
     /// The part of the OCI distribution protocol that `containers pull` needs.
-    pub(super) fn serve_image(&mut self, now: Instant, path: &str, request: &Request<'_>) -> Reply {
-        let asker = match self.asker_of(now, request) {
-            Ok(asker) => asker,
+    pub(super) fn serve_image(
+        &mut self,
+        now: Instant,
+        path: &str,
+        request: &HttpRequest<'_>,
+    ) -> HttpAction {
+        let caller = match self.caller_of(now, request) {
+            Ok(caller) => caller,
             Err(reply) => return reply,
         };
         // One at a time, so that a file cannot go to the wrong request.
         if self
             .workers
             .iter()
-            .any(|it| it.awaited.as_deref() == Some(path))
+            .any(|it| it.awaited_path.as_deref() == Some(path))
         {
-            return Reply::Wait;
+            return HttpAction::Wait;
         }
         let reply = match line::build("containers/serve", path.as_bytes()) {
-            Ok(line) => self.begin(now, &line, asker, JSON),
-            Err(bad) => Reply::Response(Response::error(Status::BAD_REQUEST, bad.sentence())),
+            Ok(line) => self.begin(now, &line, caller, JSON),
+            Err(error) => HttpAction::Response(HttpResponse::error(
+                StatusCode::BAD_REQUEST,
+                error.message(),
+            )),
         };
-        if let Reply::Job(index) = reply {
-            self.workers[index].awaited = Some(path.into());
+        if let HttpAction::Job(index) = reply {
+            self.workers[index].awaited_path = Some(path.into());
         }
         reply
     }
@@ -98,10 +106,10 @@ impl Api {
         let content_type = if path.contains("/manifests/") {
             MANIFEST
         } else {
-            BYTES
+            OCTET_STREAM
         };
         let mut workers = self.workers.iter_mut();
-        if let Some(worker) = workers.find(|it| it.awaited.as_deref() == Some(path)) {
+        if let Some(worker) = workers.find(|it| it.awaited_path.as_deref() == Some(path)) {
             worker.attach(content_type, bytes);
         }
     }
@@ -113,6 +121,6 @@ impl Api {
     }
 
     pub fn is_busy(&self, worker: usize) -> bool {
-        self.workers.get(worker).is_some_and(Worker::is_busy)
+        self.workers.get(worker).is_some_and(ApiWorker::is_busy)
     }
 }

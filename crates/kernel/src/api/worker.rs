@@ -3,12 +3,12 @@
 //! To the session it is a console. What comes back stands between STX and ETX, with the
 //! verdict behind it; see the serial protocol.
 
-use super::line::Line;
-use crate::subsystem::BYTES;
+use super::line::ApiLine;
+use crate::subsystem::OCTET_STREAM;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use rayos_base::asker::Asker;
+use rayos_base::caller::Caller;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
 use rayos_base::heap::TryGrow;
@@ -25,77 +25,77 @@ const STX: u8 = 0x02;
 const ETX: u8 = 0x03;
 
 /// A command may run so long, and an upload may pause so long.
-const COMMAND_TIME: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The answer to `poweroff` gets so long to leave the machine.
-const SETTLE_TIME: Duration = Duration::from_millis(200);
+const LINGER_TIME: Duration = Duration::from_millis(200);
 /// From here on an answer is sent though its end is not known.
 const STREAM_BYTES: usize = API_ANSWER_BYTES / 2;
 
 /// Where the session's output stands.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum FrameState {
     Outside,
-    Answer,
+    Body,
     /// The next byte is the verdict.
     Verdict,
 }
 
 /// How the answer's end has come about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum WorkerOutcome {
     Verdict(Verdict),
     TimedOut,
     UploadStalled,
 }
 
-pub struct Worker {
+pub struct ApiWorker {
     /// The session waits for a line.
     is_ready: bool,
     /// Works for a request, until that releases it; the command has so long.
     busy_until: Option<Instant>,
-    line: Line,
+    line: ApiLine,
     /// Bytes of the line, its end included, that the session has not taken yet.
-    untyped: usize,
+    unread: usize,
     /// A file that the command is about, and how much of it is still to come; the line is typed behind it.
     file: Vec<u8>,
     file_left: usize,
     /// The path of a file that the command is to read.
-    pub awaited: Option<Box<str>>,
+    pub awaited_path: Option<Box<str>>,
     /// That file with its type. It is sent in place of the answer if the command succeeds.
     attached: Option<(&'static str, VecDeque<u8>)>,
-    place: Place,
-    answer: Box<Queue<u8, API_ANSWER_BYTES>>,
-    end: Option<End>,
-    asker: Asker,
+    frame_state: FrameState,
+    response: Box<Queue<u8, API_ANSWER_BYTES>>,
+    end: Option<WorkerOutcome>,
+    caller: Caller,
     /// Of its answer.
     content_type: &'static str,
     /// The first digit of a byte, where the answer is one of bytes.
-    half: Option<u8>,
+    high_nibble: Option<u8>,
     /// The session is to forget what it does; it finds no console until it has.
-    is_away: bool,
+    is_resetting: bool,
     /// When the last request was released, until that is long enough ago.
     released: Option<Instant>,
     view: ConsoleView,
 }
 
-impl Worker {
+impl ApiWorker {
     pub fn new() -> Self {
         Self {
             is_ready: false,
             busy_until: None,
-            line: Line::new(),
-            untyped: 0,
+            line: ApiLine::new(),
+            unread: 0,
             file: Vec::new(),
             file_left: 0,
-            awaited: None,
+            awaited_path: None,
             attached: None,
-            place: Place::Outside,
-            answer: Box::default(),
+            frame_state: FrameState::Outside,
+            response: Box::default(),
             end: None,
-            asker: Asker::looking(Subject::Visitor),
+            caller: Caller::read_only(Subject::Anonymous),
             content_type: JSON,
-            half: None,
-            is_away: false,
+            high_nibble: None,
+            is_resetting: false,
             released: None,
             view: ConsoleView {
                 name: "api",
@@ -105,29 +105,35 @@ impl Worker {
     }
 
     pub const fn is_free(&self) -> bool {
-        self.is_ready && self.busy_until.is_none() && !self.is_away
+        self.is_ready && self.busy_until.is_none() && !self.is_resetting
     }
 
     pub const fn is_busy(&self) -> bool {
         self.busy_until.is_some()
     }
 
-    pub fn begin(&mut self, now: Instant, line: &Line, asker: Asker, content_type: &'static str) {
+    pub fn begin(
+        &mut self,
+        now: Instant,
+        line: &ApiLine,
+        caller: Caller,
+        content_type: &'static str,
+    ) {
         self.content_type = content_type;
-        self.half = None;
+        self.high_nibble = None;
         self.is_ready = false;
-        self.busy_until = Some(now + COMMAND_TIME);
+        self.busy_until = Some(now + COMMAND_TIMEOUT);
         self.line.clone_from(line);
-        self.untyped = line.len() + 1;
-        self.answer.clear();
+        self.unread = line.len() + 1;
+        self.response.clear();
         self.end = None;
-        self.asker = asker;
+        self.caller = caller;
     }
 
     /// A file of that length comes first, and is kept or dropped. Says whether there is memory for it.
-    pub fn expect_file(&mut self, length: usize, is_kept: bool) -> bool {
+    pub fn expect_file(&mut self, length: usize, is_buffered: bool) -> bool {
         self.file = Vec::new();
-        let has_memory = !is_kept || self.file.try_grow_exact(length).is_ok();
+        let has_memory = !is_buffered || self.file.try_grow_exact(length).is_ok();
         self.file_left = if has_memory { length } else { 0 };
         has_memory
     }
@@ -137,7 +143,7 @@ impl Worker {
     }
 
     pub fn receive(&mut self, now: Instant, bytes: &[u8]) {
-        self.busy_until = Some(now + COMMAND_TIME);
+        self.busy_until = Some(now + COMMAND_TIMEOUT);
         let count = bytes.len().min(self.file_left);
         if self.file.capacity() > 0 {
             self.file.extend_from_slice(&bytes[..count]);
@@ -147,24 +153,24 @@ impl Worker {
 
     /// The file, once it is whole.
     pub fn take_file(&mut self) -> Option<Vec<u8>> {
-        let is_whole = self.file_left == 0 && !self.file.is_empty();
-        is_whole.then(|| core::mem::take(&mut self.file))
+        let is_complete = self.file_left == 0 && !self.file.is_empty();
+        is_complete.then(|| core::mem::take(&mut self.file))
     }
 
     pub fn attach(&mut self, content_type: &'static str, file: Vec<u8>) {
-        (self.awaited, self.attached) = (None, Some((content_type, file.into())));
+        (self.awaited_path, self.attached) = (None, Some((content_type, file.into())));
     }
 
     fn attachment(&self) -> Option<(&'static str, &[u8])> {
         let (content_type, file) = self.attached.as_ref()?;
         // It only shrinks from the front, so it is in one piece.
-        (self.end == Some(End::Verdict(Verdict::Succeeded)))
+        (self.end == Some(WorkerOutcome::Verdict(Verdict::Succeeded)))
             .then_some((*content_type, file.as_slices().0))
     }
 
     /// Whose command it is.
-    pub const fn asker(&self) -> Asker {
-        self.asker
+    pub const fn caller(&self) -> Caller {
+        self.caller
     }
 
     pub fn content_type(&self) -> &'static str {
@@ -172,81 +178,81 @@ impl Worker {
     }
 
     /// How it ended, once it has.
-    pub const fn end(&self) -> Option<End> {
+    pub const fn end(&self) -> Option<WorkerOutcome> {
         self.end
     }
 
     /// Is there so much that it should be sent before the end is known?
     pub fn is_streaming(&self) -> bool {
-        self.answer.len() >= STREAM_BYTES
+        self.response.len() >= STREAM_BYTES
     }
 
-    pub fn answer(&self) -> &[u8] {
-        self.attachment().map_or(self.answer.oldest(), |it| it.1)
+    pub fn response(&self) -> &[u8] {
+        self.attachment().map_or(self.response.oldest(), |it| it.1)
     }
 
     /// Is what `answer` shows all that there will be?
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.attachment().is_some()
-            || (self.end.is_some() && self.answer.oldest().len() == self.answer.len())
+            || (self.end.is_some() && self.response.oldest().len() == self.response.len())
     }
 
     pub fn consume(&mut self, count: usize) {
         match (&mut self.attached, self.end) {
-            (Some((_, file)), Some(End::Verdict(Verdict::Succeeded))) => {
+            (Some((_, file)), Some(WorkerOutcome::Verdict(Verdict::Succeeded))) => {
                 drop(file.drain(..count.min(file.len())))
             }
-            _ => self.answer.skip(count),
+            _ => self.response.skip(count),
         }
     }
 
     /// The request is over; says whether its command was still running.
     pub fn release(&mut self, now: Instant) -> bool {
         let was_running = self.end.is_none();
-        self.is_away |= was_running;
+        self.is_resetting |= was_running;
         self.busy_until = None;
         (self.file, self.file_left) = (Vec::new(), 0);
-        self.answer.clear();
-        (self.awaited, self.attached) = (None, None);
+        self.response.clear();
+        (self.awaited_path, self.attached) = (None, None);
         self.released = Some(now);
         was_running
     }
 
-    pub const fn is_away(&self) -> bool {
-        self.is_away
+    pub const fn is_resetting(&self) -> bool {
+        self.is_resetting
     }
 
     /// The session has forgotten what it did, and will ask for a line.
-    pub const fn on_left(&mut self) {
-        self.is_away = false;
+    pub const fn on_reset(&mut self) {
+        self.is_resetting = false;
         self.is_ready = false;
-        self.untyped = 0;
-        self.place = Place::Outside;
+        self.unread = 0;
+        self.frame_state = FrameState::Outside;
     }
 
     /// Says whether the command has run too long; then `error` is its answer.
-    pub fn on_time(&mut self, now: Instant, (end, error): (End, &[u8])) -> bool {
-        let is_settled = |released| now >= released + SETTLE_TIME;
-        self.released = self.released.filter(|released| !is_settled(*released));
+    pub fn on_time(&mut self, now: Instant, (end, error): (WorkerOutcome, &[u8])) -> bool {
+        let has_lingered = |released| now >= released + LINGER_TIME;
+        self.released = self.released.filter(|released| !has_lingered(*released));
         let is_late = self.busy_until.is_some_and(|deadline| deadline <= now);
         if self.end.is_some() || !is_late {
             return false;
         }
-        self.answer.clear();
-        self.answer.push_some(error);
+        self.response.clear();
+        self.response.push_some(error);
         self.content_type = JSON;
         self.end = Some(end);
-        self.is_away = true;
+        self.is_resetting = true;
         true
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        if self.is_away || (self.is_busy() && self.untyped > 0 && self.file_left == 0) {
+        if self.is_resetting || (self.is_busy() && self.unread > 0 && self.file_left == 0) {
             return Some(now);
         }
-        let settled = self.released.map(|released| released + SETTLE_TIME);
-        let late = self.busy_until.filter(|_| self.end.is_none());
-        settled.into_iter().chain(late).min()
+        let linger_deadline = self.released.map(|released| released + LINGER_TIME);
+        let timeout = self.busy_until.filter(|_| self.end.is_none());
+        linger_deadline.into_iter().chain(timeout).min()
     }
 
     /// Turns digits into bytes; anything else is the text of an error.
@@ -257,44 +263,48 @@ impl Worker {
             b'\r' | b'\n' => return,
             _ => {
                 self.content_type = TEXT;
-                self.answer.push_some(&[digit]);
+                self.response.push_some(&[digit]);
                 return;
             }
         };
-        match self.half.take() {
-            None => self.half = Some(value),
-            Some(half) => {
-                self.answer.push_some(&[half << 4 | value]);
+        match self.high_nibble.take() {
+            None => self.high_nibble = Some(value),
+            Some(high_nibble) => {
+                self.response.push_some(&[high_nibble << 4 | value]);
             }
         }
     }
 
     fn take_output(&mut self, bytes: &[u8]) -> usize {
         let first = bytes.first().copied().unwrap_or_default();
-        match self.place {
-            Place::Answer if self.content_type == BYTES && first != ETX => self.take_digit(first),
-            Place::Answer => {
+        match self.frame_state {
+            FrameState::Body if self.content_type == OCTET_STREAM && first != ETX => {
+                self.take_digit(first)
+            }
+            FrameState::Body => {
                 let end = bytes.iter().position(|byte| *byte == ETX);
-                let kept = self.answer.push_some(&bytes[..end.unwrap_or(bytes.len())]);
-                if Some(kept) != end {
-                    return kept;
+                let pushed = self
+                    .response
+                    .push_some(&bytes[..end.unwrap_or(bytes.len())]);
+                if Some(pushed) != end {
+                    return pushed;
                 }
-                self.place = Place::Verdict;
-                return kept + 1;
+                self.frame_state = FrameState::Verdict;
+                return pushed + 1;
             }
-            Place::Verdict => {
-                let verdict = Verdict::of_digit(first).unwrap_or(Verdict::Failed);
-                self.end = self.end.or(Some(End::Verdict(verdict)));
-                self.place = Place::Outside;
+            FrameState::Verdict => {
+                let verdict = Verdict::from_digit(first).unwrap_or(Verdict::Failed);
+                self.end = self.end.or(Some(WorkerOutcome::Verdict(verdict)));
+                self.frame_state = FrameState::Outside;
             }
-            Place::Outside if first == STX => self.place = Place::Answer,
-            Place::Outside => self.is_ready |= first == ENQ,
+            FrameState::Outside if first == STX => self.frame_state = FrameState::Body,
+            FrameState::Outside => self.is_ready |= first == ENQ,
         }
         1
     }
 }
 
-impl Console for Worker {
+impl Console for ApiWorker {
     fn name(&self) -> &'static str {
         self.view.name
     }
@@ -303,23 +313,23 @@ impl Console for Worker {
         if self.file_left > 0 {
             return 0;
         }
-        let typed = self.line.len() + 1 - self.untyped.min(self.line.len() + 1);
-        let rest = self.line.as_bytes()[typed.min(self.line.len())..].iter();
-        let rest = rest.chain(b"\n").take(self.untyped);
-        let count = buffer.len().min(self.untyped);
+        let consumed = self.line.len() + 1 - self.unread.min(self.line.len() + 1);
+        let rest = self.line.as_bytes()[consumed.min(self.line.len())..].iter();
+        let rest = rest.chain(b"\n").take(self.unread);
+        let count = buffer.len().min(self.unread);
         buffer
             .iter_mut()
             .zip(rest)
             .for_each(|(to, from)| *to = *from);
-        self.untyped -= count;
+        self.unread -= count;
         self.view.received_bytes += count as u64;
         count
     }
 
     fn write_space(&self) -> usize {
-        match self.place {
-            Place::Answer => self.answer.space(),
-            Place::Outside | Place::Verdict => API_ANSWER_BYTES,
+        match self.frame_state {
+            FrameState::Body => self.response.space(),
+            FrameState::Outside | FrameState::Verdict => API_ANSWER_BYTES,
         }
     }
 
@@ -352,22 +362,27 @@ mod tests {
     use std::vec::Vec;
 
     /// What a client gets of an answer of bytes.
-    fn answered(output: &[u8]) -> (Vec<u8>, &'static str) {
-        let mut worker = Worker::new();
-        let asker = Asker::looking(Subject::Visitor);
-        worker.begin(Instant::ZERO, &Line::cut_from("x"), asker, BYTES);
+    fn decode_response(output: &[u8]) -> (Vec<u8>, &'static str) {
+        let mut worker = ApiWorker::new();
+        let caller = Caller::read_only(Subject::Anonymous);
+        worker.begin(
+            Instant::ZERO,
+            &ApiLine::truncated("x"),
+            caller,
+            OCTET_STREAM,
+        );
         assert_eq!(worker.write(output), output.len());
-        assert!(worker.is_whole());
-        (worker.answer().to_vec(), worker.content_type())
+        assert!(worker.is_complete());
+        (worker.response().to_vec(), worker.content_type())
     }
 
     #[test]
     fn digits_become_bytes_and_errors_stay_text() {
         let bytes = b"\x02001F\n8B0\n3FF\n\x030";
         let expected = std::vec![0x00, 0x1f, 0x8b, 0x03, 0xff];
-        assert_eq!(answered(bytes), (expected, BYTES));
+        assert_eq!(decode_response(bytes), (expected, OCTET_STREAM));
         let error = b"error: no profile yet\n";
         let output = [&[STX], &error[..], &[ETX], b"1"].concat();
-        assert_eq!(answered(&output), (error.to_vec(), TEXT));
+        assert_eq!(decode_response(&output), (error.to_vec(), TEXT));
     }
 }

@@ -4,7 +4,7 @@ use super::machine::Metal;
 use super::notes::LOG;
 use super::screen;
 use crate::kernel::Kernel;
-use crate::sched::{self, PRIORITY_NORMAL, Spawn, ThreadId};
+use crate::sched::{self, PRIORITY_NORMAL, SpawnOptions, ThreadId};
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use core::sync::atomic::{AtomicU64, Ordering::*};
@@ -23,7 +23,7 @@ static TICK_SINCE: AtomicU64 = AtomicU64::new(0);
 
 pub fn start(metal: MakeMetal) {
     *START.lock() = Some(metal);
-    let thread = sched::spawn(Spawn {
+    let thread = sched::spawn(SpawnOptions {
         name: "control",
         priority: PRIORITY_NORMAL,
         pinned_to: Some(0),
@@ -52,7 +52,7 @@ fn run(_: usize) {
         TICK_SINCE.store(clock::now().as_nanos().max(1), Release);
         let next = kernel.tick();
         let metal: &mut Metal = kernel.machine_mut();
-        let has_more = screen::exchange() | metal.draw();
+        let has_more = screen::poll() | metal.draw();
         // What was drawn may have to be shown at a time of its own.
         let drawn = metal.next_device_deadline(clock::now());
         let next = next.into_iter().chain(drawn).min();

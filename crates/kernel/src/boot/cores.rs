@@ -1,6 +1,6 @@
 //! Starts the other cores, all at once, and waits for them for a bounded time.
 
-use super::notes::{Missing, note};
+use super::notes::{Missing, note_missing};
 use crate::sched;
 use core::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use rayos_base::fixed::{Text, Vec};
@@ -9,13 +9,13 @@ use rayos_base::pause::{PauseCursor, PauseDetector};
 use rayos_base::sync::IrqLock;
 use rayos_base::time::Duration;
 use rayos_drivers::acpi::Acpi;
-use rayos_platform::arch::smp::Parameters;
+use rayos_platform::arch::smp::TrampolineParameters;
 use rayos_platform::arch::{apic, clock, core_local, cpu, gdt, traps};
 use rayos_platform::memory::stacks::Stack;
-use rayos_platform::memory::{self, MemoryError, StartPage};
+use rayos_platform::memory::{self, MemoryError, TrampolinePage};
 
 /// How long a core may take from its start to its first line in Rust.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 static STACKS: IrqLock<Vec<Stack, CORES_MAX>> = IrqLock::new(Vec::new());
 
@@ -35,8 +35,8 @@ pub fn load_exception_stacks(core: usize) {
 }
 
 pub fn start_others(acpi: &Acpi, missing: &mut Missing) {
-    if acpi.cores_more > 0 {
-        note(missing, "cores", "more than CORES_MAX; the rest stay off");
+    if acpi.excess_cores > 0 {
+        note_missing(missing, "cores", "more than CORES_MAX; the rest stay off");
     }
     let own = apic::id();
     // Core 0 is the one that runs this, wherever the tables name it.
@@ -53,13 +53,13 @@ pub fn start_others(acpi: &Acpi, missing: &mut Missing) {
     match start_listed(&ids) {
         Ok(()) => {
             let is_up = |core: usize| {
-                core_local::of(core).is_some_and(|cells| cells.is_online.load(Acquire))
+                core_local::of(core).is_some_and(|local| local.is_online.load(Acquire))
             };
             if !(1..ids.len()).all(is_up) {
-                note(missing, "cores", "some did not start; see cpu");
+                note_missing(missing, "cores", "some did not start; see cpu");
             }
         }
-        Err(_) => note(missing, "cores", "not enough memory to start them"),
+        Err(_) => note_missing(missing, "cores", "not enough memory to start them"),
     }
 }
 
@@ -71,12 +71,12 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
         // As many as `ids`, whose capacity is the same.
         let _ = cores.push((*id, stack.top()));
         let _ = STACKS.with(|stacks| stacks.push(stack));
-        if let Some(cells) = core_local::of(core) {
-            cells.apic_id.store(*id, Relaxed);
+        if let Some(local) = core_local::of(core) {
+            local.apic_id.store(*id, Relaxed);
         }
     }
-    let parameters = Parameters::new(memory::root(), enter, &cores);
-    let page = StartPage::place(&parameters.page())?;
+    let parameters = TrampolineParameters::new(memory::root(), enter, &cores);
+    let page = TrampolinePage::install(&parameters.page())?;
     let others = &ids[1..];
     others.iter().for_each(|id| apic::send_init(*id));
     // Intel SDM 3A, 9.4.4: 10 ms; what a hypervisor offers needs none of it.
@@ -88,12 +88,12 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
         .for_each(|id| apic::send_start(*id, page.physical()));
     if !wait_for(others.len(), Duration::from_millis(20)) {
         for (core, id) in ids.iter().enumerate().skip(1) {
-            let is_up = core_local::of(core).is_some_and(|cells| cells.is_online.load(Acquire));
+            let is_up = core_local::of(core).is_some_and(|local| local.is_online.load(Acquire));
             if !is_up {
                 apic::send_start(*id, page.physical());
             }
         }
-        if !wait_for(others.len(), PATIENCE) {
+        if !wait_for(others.len(), TIMEOUT) {
             // One that is late is not to find its ground taken away.
             core::mem::forget(page);
         }
@@ -102,12 +102,12 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
 }
 
 /// Waits until the first core and `others` are online; false when time ran out.
-fn wait_for(others: usize, patience: Duration) -> bool {
+fn wait_for(others: usize, timeout: Duration) -> bool {
     let (pauses, mut cursor) = (PauseDetector::default(), PauseCursor::default());
     let mut deadline = None;
     while core_local::online().count() <= others {
         let now = clock::now();
-        let deadline = deadline.get_or_insert(now + patience);
+        let deadline = deadline.get_or_insert(now + timeout);
         if let Some(pause) = pauses.take(now, &mut cursor) {
             pause.postpone(deadline);
         }
@@ -130,7 +130,7 @@ fn pause(span: Duration) {
 extern "C" fn enter(core: usize) -> ! {
     core_local::install(core);
     traps::load();
-    cpu::protect();
+    cpu::enable_protections();
     memory::address_space::allow_write_combining();
     load_exception_stacks(core);
     apic::enable();

@@ -2,31 +2,31 @@
 
 use super::hand_over::HandOver;
 use core::fmt;
-use rayos_base::boot_inputs::Measured;
+use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::{COMMAND_LINE_MAX, MEMORY_RANGES_MAX};
 use rayos_console::screen::Geometry;
-use rayos_platform::memory::Range;
+use rayos_platform::memory::MemoryRange;
 
 /// A screen whose memory the firmware has set up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Screen {
+pub struct FirmwareScreen {
     pub physical: u64,
     pub bytes: u64,
     pub geometry: Geometry,
 }
 
 #[derive(Clone, Debug)]
-pub struct Description {
+pub struct BootDescription {
     /// `pvh`, `bios` or `uefi`.
     pub path: &'static str,
     /// The settings of the RAM disk, and behind them those of the command line.
     pub settings: Text<COMMAND_LINE_MAX>,
-    pub command_line: Measured,
-    pub ramdisk: Option<Measured>,
-    pub memory: Vec<Range, MEMORY_RANGES_MAX>,
+    pub command_line: SizedDigest,
+    pub ramdisk: Option<SizedDigest>,
+    pub memory: Vec<MemoryRange, MEMORY_RANGES_MAX>,
     pub acpi_root: Option<u64>,
-    pub screen: Option<Screen>,
+    pub screen: Option<FirmwareScreen>,
     /// What the boot loader hands over besides `rayos.cfg`.
     pub hand_over: Option<HandOver<'static>>,
     /// What should have had settings and had none or too many, and why.
@@ -61,12 +61,12 @@ impl fmt::Display for BootError {
     }
 }
 
-impl Description {
+impl BootDescription {
     pub fn new(path: &'static str) -> Self {
         Self {
             path,
             settings: Text::new(),
-            command_line: Measured::of(&[]),
+            command_line: SizedDigest::of(&[]),
             ramdisk: None,
             memory: Vec::new(),
             acpi_root: None,
@@ -78,25 +78,25 @@ impl Description {
 
     /// Measures and takes settings: of a key that comes twice, the command line's counts. So it
     /// is the RAM disk's end that is given up when both are too long together.
-    pub fn take_settings(
+    pub fn load_settings(
         &mut self,
         ramdisk: Option<&[u8]>,
         command_line: &str,
     ) -> Result<(), SettingsError> {
-        self.command_line = Measured::of_settings(command_line.as_bytes());
-        self.ramdisk = ramdisk.map(Measured::of_settings);
+        self.command_line = SizedDigest::of_settings(command_line.as_bytes());
+        self.ramdisk = ramdisk.map(SizedDigest::of_settings);
         let text = core::str::from_utf8(ramdisk.unwrap_or_default());
-        let own = text.unwrap_or_default().trim_end_matches('\0');
-        let room = COMMAND_LINE_MAX.saturating_sub(command_line.len() + 1);
-        let kept = &own[..own.floor_char_boundary(room)];
-        self.settings.set_cut(kept);
-        if !kept.is_empty() && !command_line.is_empty() {
-            self.settings.push_cut("\n");
+        let ramdisk_text = text.unwrap_or_default().trim_end_matches('\0');
+        let capacity = COMMAND_LINE_MAX.saturating_sub(command_line.len() + 1);
+        let retained = &ramdisk_text[..ramdisk_text.floor_char_boundary(capacity)];
+        self.settings.set_truncated(retained);
+        if !retained.is_empty() && !command_line.is_empty() {
+            self.settings.push_truncated("\n");
         }
-        self.settings.push_cut(command_line);
+        self.settings.push_truncated(command_line);
         match text {
             Err(_) => Err(SettingsError::NoText),
-            Ok(_) if kept.len() < own.len() || self.settings.is_cut() => {
+            Ok(_) if retained.len() < ramdisk_text.len() || self.settings.is_truncated() => {
                 Err(SettingsError::TooLong)
             }
             Ok(_) => Ok(()),
@@ -104,7 +104,7 @@ impl Description {
     }
 
     /// Adds a range; one that continues the last of its kind is joined to it.
-    pub fn add_memory(&mut self, range: Range) -> Result<(), BootError> {
+    pub fn add_memory(&mut self, range: MemoryRange) -> Result<(), BootError> {
         if range.bytes() == 0 {
             return Ok(());
         }
@@ -128,28 +128,33 @@ mod tests {
 
     #[test]
     fn neighbours_of_one_kind_are_joined_and_empty_ranges_left_out() {
-        let mut description = Description::new("pvh");
+        let mut description = BootDescription::new("pvh");
         for (start, end, kind) in [
             (0, 10, RangeKind::Usable),
             (10, 20, RangeKind::Usable),
             (20, 20, RangeKind::Acpi),
             (20, 30, RangeKind::Reserved),
         ] {
-            description.add_memory(Range { start, end, kind }).unwrap();
+            description
+                .add_memory(MemoryRange { start, end, kind })
+                .unwrap();
         }
         assert_eq!(description.memory.len(), 2);
         assert_eq!(description.memory[0].bytes(), 20);
     }
 
-    fn taken(ramdisk: Option<&[u8]>, command_line: &str) -> (Description, Option<SettingsError>) {
-        let mut description = Description::new("pvh");
-        let error = description.take_settings(ramdisk, command_line).err();
+    fn loaded(
+        ramdisk: Option<&[u8]>,
+        command_line: &str,
+    ) -> (BootDescription, Option<SettingsError>) {
+        let mut description = BootDescription::new("pvh");
+        let error = description.load_settings(ramdisk, command_line).err();
         (description, error)
     }
 
     #[test]
-    fn the_command_line_wins_and_is_measured_apart() {
-        let (description, error) = taken(Some(b"# mine\nkeymap=de\0\0"), "keymap=fr debug=1");
+    fn the_command_line_wins_and_is_measured_separately() {
+        let (description, error) = loaded(Some(b"# mine\nkeymap=de\0\0"), "keymap=fr debug=1");
         assert_eq!(error, None);
         assert_eq!(
             description.settings.as_str(),
@@ -161,46 +166,48 @@ mod tests {
         let texts = ["keymap=fr debug=1", "# mine\nkeymap=de\0\0"];
         assert_eq!(
             measured,
-            texts.map(|text| Some(Measured::of(text.as_bytes())))
+            texts.map(|text| Some(SizedDigest::of(text.as_bytes())))
         );
-        assert_eq!(taken(None, "").0.ramdisk, None);
+        assert_eq!(loaded(None, "").0.ramdisk, None);
     }
 
     #[test]
     fn a_comment_at_the_end_of_the_ram_disk_hides_no_word_of_the_command_line() {
         assert_eq!(
-            taken(Some(b"# mine"), "debug=1").0.settings.as_str(),
+            loaded(Some(b"# mine"), "debug=1").0.settings.as_str(),
             "# mine\ndebug=1"
         );
     }
 
     #[test]
-    fn a_ram_disk_that_is_too_long_loses_its_end_and_the_command_line_nothing() {
+    fn truncation_affects_the_ram_disk_and_not_the_command_line() {
         let long = "ü".repeat(COMMAND_LINE_MAX);
-        let (description, error) = taken(Some(long.as_bytes()), "keymap=de");
+        let (description, error) = loaded(Some(long.as_bytes()), "keymap=de");
         assert_eq!(error, Some(SettingsError::TooLong));
-        assert!(description.settings.ends_with("ü\nkeymap=de") && !description.settings.is_cut());
-        assert_eq!(description.ramdisk, Some(Measured::of(long.as_bytes())));
-        let (description, error) = taken(None, &"k=v ".repeat(COMMAND_LINE_MAX));
+        assert!(
+            description.settings.ends_with("ü\nkeymap=de") && !description.settings.is_truncated()
+        );
+        assert_eq!(description.ramdisk, Some(SizedDigest::of(long.as_bytes())));
+        let (description, error) = loaded(None, &"k=v ".repeat(COMMAND_LINE_MAX));
         assert_eq!(error, Some(SettingsError::TooLong));
         assert_eq!(description.settings.len(), COMMAND_LINE_MAX);
     }
 
     #[test]
-    fn a_ram_disk_that_is_no_text_is_measured_as_it_is() {
-        let (description, error) = taken(Some(b"token=secret-secret \xff"), "debug=1");
+    fn a_non_utf8_ram_disk_is_measured_as_is() {
+        let (description, error) = loaded(Some(b"token=secret-secret \xff"), "debug=1");
         assert_eq!(error, Some(SettingsError::NoText));
         assert_eq!(description.settings.as_str(), "debug=1");
         assert_eq!(
             description.ramdisk,
-            Some(Measured::of(b"token=secret-secret \xff"))
+            Some(SizedDigest::of(b"token=secret-secret \xff"))
         );
     }
 
     #[test]
     fn a_map_that_is_too_long_is_an_error() {
-        let mut description = Description::new("pvh");
-        let range = |index: u64| Range {
+        let mut description = BootDescription::new("pvh");
+        let range = |index: u64| MemoryRange {
             start: index * 20,
             end: index * 20 + 10,
             kind: RangeKind::Usable,

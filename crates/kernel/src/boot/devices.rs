@@ -1,7 +1,7 @@
 //! The devices of this machine: PCI configuration access and interrupts.
 
 use super::control;
-use super::notes::{LOG, Missing, note};
+use super::notes::{LOG, Missing, note_missing};
 use crate::config::Config;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -11,14 +11,14 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::DEVICE_LINES_MAX;
 use rayos_base::log::Level;
 use rayos_base::time::Instant;
-use rayos_drivers::acpi::{Acpi, Override};
-use rayos_drivers::devices::Setup;
+use rayos_drivers::acpi::{Acpi, IrqOverride};
+use rayos_drivers::devices::DevicesSetup;
 use rayos_drivers::devices::kinds::{KINDS, KINDS_WITH_AGENT};
 use rayos_drivers::devices::platform::{Platform, Signal, Signals};
-use rayos_drivers::pci::assign::Windows;
+use rayos_drivers::pci::assign::BridgeWindows;
 use rayos_drivers::pci::config::{BUS_BYTES, ConfigSpace, Ecam, NoBus, SharedRegisters};
 use rayos_drivers::pci::legacy::LegacyPorts;
-use rayos_drivers::pci::messages::Message;
+use rayos_drivers::pci::msi::MsiMessage;
 use rayos_platform::arch::{apic, interrupts, io_apic};
 use rayos_platform::memory::{DeviceRegisters, MemoryError};
 
@@ -29,20 +29,20 @@ static SLOTS: AtomicU64 = AtomicU64::new(0);
 static LINES: AtomicU64 = AtomicU64::new(0);
 
 /// Prepares to find all devices, which the control loop does once the shell has greeted.
-pub fn start(acpi: &Acpi, settings: &Config, missing: &mut Missing) -> Option<Setup> {
+pub fn start(acpi: &Acpi, settings: &Config, missing: &mut Missing) -> Option<DevicesSetup> {
     let without = || (!settings.mmio.is_empty()).then(|| (Box::new(NoBus) as _, "none"));
     let Some((config, access)) = find_config(acpi).or_else(without) else {
-        note(missing, "pci", "no PCI bus found");
+        note_missing(missing, "pci", "no PCI bus found");
         return None;
     };
-    Some(Setup {
+    Some(DevicesSetup {
         config,
         access,
-        platform: Box::new(Metal {
+        platform: Box::new(MetalPlatform {
             overrides: acpi.overrides.clone(),
             lines: Vec::new(),
         }),
-        windows: Windows::new(),
+        windows: BridgeWindows::new(),
         kinds: if settings.has_agent {
             KINDS_WITH_AGENT
         } else {
@@ -74,8 +74,8 @@ struct Line {
     input: u32,
 }
 
-struct Metal {
-    overrides: Vec<Override, 16>,
+struct MetalPlatform {
+    overrides: Vec<IrqOverride, 16>,
     lines: Vec<Line, DEVICE_LINES_MAX>,
 }
 
@@ -109,13 +109,13 @@ fn on_line(line: usize) {
 /// A write here interrupts the core whose number stands in bits 12 to 19.
 const MESSAGE_ADDRESS: u64 = 0xfee0_0000;
 
-impl Platform for Metal {
+impl Platform for MetalPlatform {
     fn map(&self, physical: u64, bytes: usize) -> Result<SharedRegisters, MemoryError> {
         let registers = DeviceRegisters::map(physical, bytes, "pci device")?;
         Ok(Arc::new(registers))
     }
 
-    fn allocate_message(&mut self, source: &'static str, signal: Signal) -> Option<Message> {
+    fn allocate_message(&mut self, source: &'static str, signal: Signal) -> Option<MsiMessage> {
         let (run, argument): (fn(usize), usize) = match signal {
             Signal::Config(function) => (on_config, function),
             Signal::Queues(function) => (on_queues, function),
@@ -124,18 +124,18 @@ impl Platform for Metal {
         // Eight bits: a core with a larger number cannot be named this way.
         let core = u8::try_from(apic::id()).ok()?;
         let vector = interrupts::allocate(source, None, 0, run, argument)?;
-        Some(Message {
+        Some(MsiMessage {
             address: MESSAGE_ADDRESS | u64::from(core) << 12,
             data: u32::from(vector),
             vector,
         })
     }
 
-    fn release_message(&mut self, message: Message) {
+    fn release_message(&mut self, message: MsiMessage) {
         interrupts::release(message.vector);
     }
 
-    fn count(&self, message: &Message) -> u64 {
+    fn count(&self, message: &MsiMessage) -> u64 {
         interrupts::count_of(message.vector)
     }
 
@@ -145,16 +145,16 @@ impl Platform for Metal {
             return Some(index as u8);
         }
         let index = self.lines.len();
-        let own = self.overrides.iter().find(|entry| entry.legacy == irq);
-        let input = own.map_or(u32::from(irq), |entry| entry.line);
+        let irq_override = self.overrides.iter().find(|entry| entry.legacy == irq);
+        let input = irq_override.map_or(u32::from(irq), |entry| entry.line);
         let line = Line { irq, input };
         if index == DEVICE_LINES_MAX {
             return None;
         }
         let vector = interrupts::allocate("pci line", Some(input), 0, on_line, index)?;
         INPUTS[index].store(u64::from(input), Relaxed);
-        let signal = io_apic::Signal {
-            is_active_low: own.is_some_and(|entry| entry.is_active_low),
+        let signal = io_apic::LineMode {
+            is_active_low: irq_override.is_some_and(|entry| entry.is_active_low),
             is_level: true,
         };
         if !io_apic::route(input, vector, apic::id(), signal) {
@@ -166,7 +166,7 @@ impl Platform for Metal {
         Some(index as u8)
     }
 
-    fn open_line(&mut self, line: u8) {
+    fn unmask_line(&mut self, line: u8) {
         if let Some(line) = self.lines.get(usize::from(line)) {
             io_apic::set_masked(line.input, false);
         }
@@ -177,8 +177,8 @@ impl Platform for Metal {
         source: &'static str,
         input: u32,
         signal: Signal,
-    ) -> Option<Message> {
-        const RISING: io_apic::Signal = io_apic::Signal {
+    ) -> Option<MsiMessage> {
+        const RISING: io_apic::LineMode = io_apic::LineMode {
             is_active_low: false,
             is_level: false,
         };
@@ -190,7 +190,7 @@ impl Platform for Metal {
         Some(message)
     }
 
-    fn release_edge(&mut self, input: u32, message: Message) {
+    fn release_edge(&mut self, input: u32, message: MsiMessage) {
         io_apic::set_masked(input, true);
         self.release_message(message);
     }

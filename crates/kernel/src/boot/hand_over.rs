@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_and_the_log_are_told_apart() {
+    fn the_config_and_the_log_are_separated() {
         let whole = bytes(b"debug=1\n", b"log", [1, 0x7000, 3]).leak();
         let expected = HandOver {
             config: b"debug=1\n",
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_trailer_is_none() {
+    fn a_damaged_trailer_is_rejected() {
         assert_eq!(HandOver::parse(b""), None);
         assert_eq!(HandOver::parse(b"debug=1\n"), None);
         let sound = bytes(b"debug=1\n", b"log", [0, 1, 2]);

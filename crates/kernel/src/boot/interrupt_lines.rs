@@ -1,6 +1,6 @@
 //! Routes a legacy interrupt line to its handler.
 
-use rayos_drivers::acpi::{Acpi, Override};
+use rayos_drivers::acpi::{Acpi, IrqOverride};
 use rayos_platform::arch::{apic, interrupts, io_apic};
 
 /// Routes a legacy interrupt to the first core; says in words why not.
@@ -14,13 +14,13 @@ pub(super) fn route(
 }
 
 pub(super) fn route_line(
-    line: Override,
+    line: IrqOverride,
     source: &'static str,
     run: fn(usize),
 ) -> Result<(), &'static str> {
     let vector = interrupts::allocate(source, Some(line.line), 0, run, 0)
         .ok_or("no free interrupt vector")?;
-    let signal = io_apic::Signal {
+    let signal = io_apic::LineMode {
         is_active_low: line.is_active_low,
         is_level: line.is_level,
     };

@@ -1,6 +1,6 @@
 //! Reads the boot information of the `bootloader` crate (disk images).
 
-use super::description::{BootError, Description, Screen, SettingsError};
+use super::description::{BootDescription, BootError, FirmwareScreen, SettingsError};
 use super::hand_over::HandOver;
 use bootloader_api::BootInfo;
 use bootloader_api::config::{BootloaderConfig, Mapping};
@@ -8,7 +8,7 @@ use bootloader_api::info::{FrameBuffer, MemoryRegionKind, PixelFormat};
 use rayos_console::screen::{Geometry, PixelFormat as Format};
 use rayos_platform::memory::address_space::translate;
 use rayos_platform::memory::layout::DIRECT_BASE;
-use rayos_platform::memory::{Range, RangeKind, physical};
+use rayos_platform::memory::{MemoryRange, RangeKind, physical};
 
 /// What this kernel asks of the loader: physical memory where it maps it itself.
 pub const CONFIG: BootloaderConfig = {
@@ -25,7 +25,7 @@ const UEFI_ACPI: [u32; 2] = [9, 10];
 /// The same in the BIOS's map.
 const BIOS_ACPI: [u32; 2] = [3, 4];
 
-pub fn describe(info: &mut BootInfo) -> Result<Description, BootError> {
+pub fn describe(info: &mut BootInfo) -> Result<BootDescription, BootError> {
     let has_direct_map = info.physical_memory_offset.into_option() == Some(DIRECT_BASE);
     if !has_direct_map {
         return Err(BootError::NoDirectMap);
@@ -34,10 +34,10 @@ pub fn describe(info: &mut BootInfo) -> Result<Description, BootError> {
         .memory_regions
         .iter()
         .any(|region| matches!(region.kind, MemoryRegionKind::UnknownUefi(_)));
-    let mut description = Description::new(if is_uefi { "uefi" } else { "bios" });
+    let mut description = BootDescription::new(if is_uefi { "uefi" } else { "bios" });
     for region in info.memory_regions.iter() {
         let kind = kind_of(region.kind);
-        description.add_memory(Range {
+        description.add_memory(MemoryRange {
             start: region.start,
             end: region.end,
             kind,
@@ -67,7 +67,7 @@ const fn kind_of(kind: MemoryRegionKind) -> RangeKind {
     }
 }
 
-fn screen_of(buffer: &FrameBuffer) -> Option<Screen> {
+fn screen_of(buffer: &FrameBuffer) -> Option<FirmwareScreen> {
     let info = buffer.info();
     let physical = translate(buffer.buffer().as_ptr() as u64)?.physical;
     let format = match info.pixel_format {
@@ -92,7 +92,7 @@ fn screen_of(buffer: &FrameBuffer) -> Option<Screen> {
         bytes_per_pixel: info.bytes_per_pixel,
         format,
     };
-    Some(Screen {
+    Some(FirmwareScreen {
         physical,
         bytes: info.byte_len as u64,
         geometry,
@@ -100,16 +100,16 @@ fn screen_of(buffer: &FrameBuffer) -> Option<Screen> {
 }
 
 /// `rayos.cfg`, which the loader brings along as its RAM disk.
-fn read_config(info: &BootInfo, description: &mut Description) {
+fn read_config(info: &BootInfo, description: &mut BootDescription) {
     let physical = info.ramdisk_addr.into_option().and_then(translate);
     let length = usize::try_from(info.ramdisk_len).unwrap_or(0);
-    let mut bytes = physical.and_then(|page| physical::left_by_firmware(page.physical, length));
+    let mut bytes = physical.and_then(|page| physical::firmware_bytes(page.physical, length));
     if description.path == "uefi" {
         description.hand_over = bytes.and_then(HandOver::parse);
         let config = description.hand_over.map(|hand_over| hand_over.config);
         bytes = config.or(bytes).filter(|bytes| !bytes.is_empty());
     }
-    let reason = match description.take_settings(bytes, "") {
+    let reason = match description.load_settings(bytes, "") {
         Ok(()) if bytes.is_some() => return,
         Ok(()) => "not found; using the defaults",
         Err(SettingsError::NoText) => "not valid UTF-8; ignored",

@@ -1,6 +1,6 @@
 //! Implements the trait `Machine` for bare metal, with `arch` and `drivers`.
 
-use super::notes::{CRASH_GUARD, LOG, TRACE, note};
+use super::notes::{CRASH_GUARD, LOG, TRACE, note_missing};
 use super::screen::{self, ScreenHandle};
 use super::{cloud, power, power_button};
 use crate::config::BootView;
@@ -9,7 +9,7 @@ use crate::sched::view::ThreadsView;
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use core::sync::atomic::Ordering::{Acquire, Relaxed};
-use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::buffer::Buffer;
 use rayos_base::console::Console;
 use rayos_base::crash_guard::CrashGuard;
@@ -20,7 +20,7 @@ use rayos_base::entropy::SeedSource;
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::input::{InputClass, InputEvent};
 use rayos_base::jitter;
-use rayos_base::job::{EndedJob, Job, Poll};
+use rayos_base::job::{FinishedJob, Job, PollFn};
 use rayos_base::log::Log;
 use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
 use rayos_base::metric::Usage;
@@ -31,11 +31,11 @@ use rayos_base::sensors::Sensors;
 use rayos_base::time::{Clock, Instant};
 use rayos_base::token::{self, Token};
 use rayos_base::tpm::TpmPort;
-use rayos_base::trace::Trace;
+use rayos_base::trace::TraceRing;
 use rayos_base::virtual_processor::VirtualProcessor;
 use rayos_drivers::devices::view::DevicesView;
-use rayos_drivers::devices::{Devices, ResetError, Setup};
-use rayos_drivers::pci::address::Address;
+use rayos_drivers::devices::{Devices, DevicesSetup, ResetError};
+use rayos_drivers::pci::address::PciAddress;
 use rayos_drivers::serial::{self, SerialConsole};
 use rayos_platform::arch::view::{CoreView, CpuView, InterruptsView};
 use rayos_platform::arch::{apic, clock, core_local, cpu, interrupts};
@@ -45,7 +45,7 @@ use rayos_platform::memory::view::MemoryView;
 use rayos_realtime::RealTimeCores;
 
 /// Cells of the virtual display that are painted in one tick, as for the screen.
-const CELLS_A_TICK: usize = 400;
+const CELLS_PER_TICK: usize = 400;
 
 pub struct Metal {
     boot: BootView,
@@ -62,7 +62,7 @@ impl Metal {
         boot: BootView,
         inputs: BootInputs,
         cores_present: usize,
-        devices: Option<Setup>,
+        devices: Option<DevicesSetup>,
         tpm: Option<Box<dyn TpmPort + Send>>,
     ) -> Self {
         let screen = boot.framebuffer.map(|_| ScreenHandle);
@@ -83,18 +83,20 @@ impl Metal {
     pub fn with_cloud_settings(mut self) -> Self {
         match self.boot.config.is_cloud.then(|| cloud::fetch(&mut self)) {
             None => {}
-            Some(Err(reason)) => note(&mut self.boot.missing, "cloud-init", reason),
-            Some(Ok(words)) => {
-                words.iter().for_each(|word| self.boot.config.apply(word));
-                let text = words.join(" ");
+            Some(Err(reason)) => note_missing(&mut self.boot.missing, "cloud-init", reason),
+            Some(Ok(settings)) => {
+                settings
+                    .iter()
+                    .for_each(|setting| self.boot.config.apply(setting));
+                let text = settings.join(" ");
                 let shown = alloc::format!("{}\n{text}", self.boot.command_line);
                 self.boot.command_line = token::redacted(&shown);
                 let parts = [
                     self.inputs.command_line,
-                    Measured::of_settings(text.as_bytes()),
+                    SizedDigest::of_settings(text.as_bytes()),
                 ];
                 self.inputs.command_line =
-                    Measured::of_parts(&[&parts[0].digest, &parts[1].digest]);
+                    SizedDigest::of_parts(&[&parts[0].digest, &parts[1].digest]);
                 self.inputs.token = self.boot.config.token.as_ref().map(Token::fingerprint);
             }
         }
@@ -104,7 +106,7 @@ impl Metal {
     /// Brings to the virtual display what has changed; true when more waits.
     pub fn draw(&mut self) -> bool {
         let display = self.devices.as_mut().and_then(Devices::display);
-        display.is_some_and(|display| display.draw(clock::now(), CELLS_A_TICK))
+        display.is_some_and(|display| display.draw(clock::now(), CELLS_PER_TICK))
     }
 }
 
@@ -113,7 +115,7 @@ impl Machine for Metal {
         clock::now()
     }
 
-    fn watch(&self) -> Clock {
+    fn clock_handle(&self) -> Clock {
         Box::new(clock::now)
     }
 
@@ -184,7 +186,7 @@ impl Machine for Metal {
         &CRASH_GUARD
     }
 
-    fn trace(&self) -> &Trace {
+    fn trace(&self) -> &TraceRing {
         &TRACE
     }
 
@@ -209,17 +211,17 @@ impl Machine for Metal {
             cores: Vec::new(),
         };
         for index in 0..self.cores_present {
-            let Some(cells) = core_local::of(index) else {
+            let Some(local) = core_local::of(index) else {
                 return;
             };
-            let used = sched::core_use(index, now);
+            let used = sched::core_usage(index, now);
             let row = CoreView {
                 index,
-                apic_id: cells.apic_id.load(Relaxed),
-                is_online: cells.is_online.load(Acquire),
+                apic_id: local.apic_id.load(Relaxed),
+                is_online: local.is_online.load(Acquire),
                 busy: used.busy,
                 idle: used.idle,
-                interrupts: cells.interrupts.load(Relaxed),
+                interrupts: local.interrupts.load(Relaxed),
                 switches: used.switches,
                 ready: used.ready,
             };
@@ -277,9 +279,9 @@ impl Machine for Metal {
         self.devices.as_ref().is_none_or(Devices::are_started)
     }
 
-    fn rest_devices(&mut self, now: Instant) -> bool {
+    fn prepare_sleep(&mut self, now: Instant) -> bool {
         let devices = self.devices.as_mut();
-        devices.is_some_and(|devices| devices.rest(now))
+        devices.is_some_and(|devices| devices.prepare_sleep(now))
     }
 
     fn next_device_deadline(&self, now: Instant) -> Option<Instant> {
@@ -293,7 +295,7 @@ impl Machine for Metal {
         }
     }
 
-    fn reset_device(&mut self, address: Address) -> Result<(), ResetError> {
+    fn reset_device(&mut self, address: PciAddress) -> Result<(), ResetError> {
         let now = clock::now();
         let devices = self.devices.as_mut();
         devices.map_or(Err(ResetError::NoSuchDevice), |devices| {
@@ -305,16 +307,16 @@ impl Machine for Metal {
         sched::jobs::start(job)
     }
 
-    fn take_ended_job(&mut self) -> Option<EndedJob> {
+    fn take_finished_job(&mut self) -> Option<FinishedJob> {
         sched::jobs::take_ended()
     }
 
-    fn start_poller(&mut self, rank: usize, poll: Poll) -> Result<(), &'static str> {
+    fn start_poller(&mut self, rank: usize, poll: PollFn) -> Result<(), &'static str> {
         sched::pollers::start(rank, poll)
     }
 
-    fn runs_guests(&self) -> bool {
-        rayos_platform::arch::svm::obstacle().is_none()
+    fn supports_vms(&self) -> bool {
+        rayos_platform::arch::svm::unsupported_reason().is_none()
     }
 
     fn virtual_processor(
@@ -356,7 +358,7 @@ impl Machine for Metal {
     }
 
     fn debug(&mut self, action: DebugAction) {
-        crate::failure::provoke(action);
+        crate::failure::inject_failure(action);
     }
 
     fn start_self_test(&mut self, test: SelfTest) -> Result<(), SelfTestError> {

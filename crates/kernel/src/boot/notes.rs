@@ -3,12 +3,12 @@
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::fixed::Vec;
 use rayos_base::log::{Level, Log};
-use rayos_base::trace::Trace;
+use rayos_base::trace::TraceRing;
 use rayos_platform::arch::clock;
 
 /// The log and the trace ring of this machine.
 pub static LOG: Log = Log::new();
-pub static TRACE: Trace = Trace::new();
+pub static TRACE: TraceRing = TraceRing::new();
 pub static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
 
 /// What is missing, each with the reason; `status` shows it.
@@ -19,7 +19,7 @@ pub(super) fn log(level: Level, text: core::fmt::Arguments<'_>) {
     LOG.write(clock::now(), level, "boot", text);
 }
 
-pub(super) fn note(missing: &mut Missing, what: &'static str, reason: &'static str) {
+pub(super) fn note_missing(missing: &mut Missing, what: &'static str, reason: &'static str) {
     // The greeting and `status` show it; as a warning it would be said twice.
     log(Level::Info, format_args!("{what} is missing: {reason}"));
     if missing.push((what, reason)).is_err() {

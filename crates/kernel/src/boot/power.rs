@@ -14,12 +14,12 @@ enum Target {
     Memory(IrqLock<DeviceByte>),
 }
 
-struct Ways {
+struct PowerMethods {
     reset: Option<(Target, u8)>,
-    off: Option<Off>,
+    off: Option<PowerOffMethod>,
 }
 
-enum Off {
+enum PowerOffMethod {
     Control {
         a: u16,
         value_a: u16,
@@ -29,11 +29,11 @@ enum Off {
     Sleep(Target, u8),
 }
 
-static WAYS: Once<Ways> = Once::new();
+static METHODS: Once<PowerMethods> = Once::new();
 
 /// Keeps what the tables say, with registers in memory mapped.
-pub fn set(acpi: &Acpi) {
-    WAYS.call_once(|| Ways {
+pub fn init(acpi: &Acpi) {
+    METHODS.call_once(|| PowerMethods {
         reset: acpi
             .reset
             .and_then(|Reset { register, value }| Some((target(register)?, value))),
@@ -43,13 +43,15 @@ pub fn set(acpi: &Acpi) {
                 value_a,
                 b,
                 value_b,
-            } => Some(Off::Control {
+            } => Some(PowerOffMethod::Control {
                 a,
                 value_a,
                 b,
                 value_b,
             }),
-            PowerOff::Sleep { register, value } => Some(Off::Sleep(target(register)?, value)),
+            PowerOff::Sleep { register, value } => {
+                Some(PowerOffMethod::Sleep(target(register)?, value))
+            }
         }),
     });
 }
@@ -86,21 +88,21 @@ pub fn reboot() -> ! {
     const RESET_CONTROL: u16 = 0xcf9;
     const KEYBOARD_COMMAND: u16 = 0x64;
     const PULSE_RESET: u8 = 0xfe;
-    if let Some((register, value)) = WAYS.get().and_then(|ways| ways.reset.as_ref()) {
+    if let Some((register, value)) = METHODS.get().and_then(|methods| methods.reset.as_ref()) {
         register.write(*value);
-        give_time();
+        io_delay();
     }
     port::write_u8(RESET_CONTROL, 0x06);
-    give_time();
+    io_delay();
     port::write_u8(KEYBOARD_COMMAND, PULSE_RESET);
-    give_time();
+    io_delay();
     cpu::triple_fault()
 }
 
 /// Switches the machine off; where it cannot be, says so and halts.
 pub fn power_off() -> ! {
-    match WAYS.get().and_then(|ways| ways.off.as_ref()) {
-        Some(Off::Control {
+    match METHODS.get().and_then(|methods| methods.off.as_ref()) {
+        Some(PowerOffMethod::Control {
             a,
             value_a,
             b,
@@ -111,17 +113,17 @@ pub fn power_off() -> ! {
                 port::write_u16(*b, *value_b);
             }
         }
-        Some(Off::Sleep(register, value)) => register.write(*value),
+        Some(PowerOffMethod::Sleep(register, value)) => register.write(*value),
         None => {}
     }
-    give_time();
+    io_delay();
     rayos_drivers::serial::write_in_emergency(b"\r\ncannot power off this machine; halted\r\n");
     cpu::halt_forever()
 }
 
 /// A second or so by port reads: a virtual machine ends when its host gets round to it,
 /// and the clock may be what is broken.
-fn give_time() {
+fn io_delay() {
     (0..1_000_000).for_each(|_| {
         port::read_u8(0x80);
     });

@@ -2,7 +2,7 @@
 
 use super::control;
 use super::interrupt_lines::route_line;
-use super::notes::{Missing, note};
+use super::notes::{Missing, note_missing};
 use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use rayos_drivers::acpi::{Acpi, PowerButton};
 use rayos_platform::arch::port;
@@ -20,12 +20,12 @@ pub fn start(acpi: &Acpi, missing: &mut Missing) {
     };
     BUTTON.call_once(|| button);
     if let Some((command, value)) = button
-        .hand_over
+        .acpi_enable
         .filter(|_| port::read_u16(button.control) & 1 == 0)
     {
         port::write_u8(command, value);
     }
-    silence_others(&button);
+    disable_other_events(&button);
     for (status, _) in button.fixed_events.into_iter().flatten() {
         // The press that has switched the machine on.
         port::write_u16(status, PRESSED);
@@ -36,12 +36,12 @@ pub fn start(acpi: &Acpi, missing: &mut Missing) {
         (line.is_level, line.is_active_low) = (true, true);
     }
     if let Err(reason) = route_line(line, "power button", on_interrupt) {
-        note(missing, "power button", reason);
+        note_missing(missing, "power button", reason);
     }
 }
 
 /// The other events need AML, and would keep the interrupt raised.
-fn silence_others(button: &PowerButton) {
+fn disable_other_events(button: &PowerButton) {
     for (status, enable) in button.general_events.into_iter().flatten() {
         (0..enable - status).for_each(|index| port::write_u8(enable + index, 0));
     }
@@ -55,7 +55,7 @@ fn on_interrupt(_: usize) {
         return;
     };
     // The firmware may have enabled some while it handed over.
-    silence_others(button);
+    disable_other_events(button);
     for (status, _) in button.fixed_events.into_iter().flatten() {
         if port::read_u16(status) & PRESSED != 0 {
             port::write_u16(status, PRESSED);

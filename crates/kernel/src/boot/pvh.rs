@@ -1,8 +1,8 @@
 //! Reads PVH's start info (Xen `start_info.h`), as QEMU's `-kernel` passes it.
 
-use super::description::{BootError, Description, SettingsError};
+use super::description::{BootDescription, BootError, SettingsError};
 use rayos_base::limits::COMMAND_LINE_MAX;
-use rayos_platform::memory::{Range, RangeKind};
+use rayos_platform::memory::{MemoryRange, RangeKind};
 
 const MAGIC: u32 = 0x336e_c578;
 const INFO_BYTES: usize = 56;
@@ -13,12 +13,12 @@ const COMMAND_LINE_READ_MAX: usize = 16 * COMMAND_LINE_MAX;
 const ENTRIES_MAX: usize = 256;
 
 /// Reads physical memory: bytes, or text up to its zero.
-pub struct Reader<'a> {
+pub struct PhysicalReader<'a> {
     pub bytes: &'a dyn Fn(u64, usize) -> Option<&'a [u8]>,
     pub text: &'a dyn Fn(u64, usize) -> Option<&'a str>,
 }
 
-pub fn describe(start_info: u64, read: &Reader<'_>) -> Result<Description, BootError> {
+pub fn describe(start_info: u64, read: &PhysicalReader<'_>) -> Result<BootDescription, BootError> {
     let info = (read.bytes)(start_info, INFO_BYTES).ok_or(BootError::StartInfo)?;
     if word(info, 0)? as u32 != MAGIC {
         return Err(BootError::StartInfo);
@@ -27,20 +27,20 @@ pub fn describe(start_info: u64, read: &Reader<'_>) -> Result<Description, BootE
     if version < 1 {
         return Err(BootError::NoMemoryMap);
     }
-    let mut description = Description::new("pvh");
+    let mut description = BootDescription::new("pvh");
     let command_line = match word(info, 24)? {
         0 => "",
         at => (read.text)(at, COMMAND_LINE_READ_MAX).ok_or(BootError::CommandLine)?,
     };
-    let (ramdisk, doubt) = first_module(info, read)?;
-    let doubt = match description.take_settings(ramdisk, command_line) {
-        Ok(()) => doubt,
+    let (ramdisk, warning) = first_module(info, read)?;
+    let warning = match description.load_settings(ramdisk, command_line) {
+        Ok(()) => warning,
         Err(SettingsError::NoText) => Some("not valid UTF-8; ignored"),
         Err(SettingsError::TooLong) => {
             Some("settings longer than COMMAND_LINE_MAX; the rest is ignored")
         }
     };
-    description.missing_config = doubt.map(|reason| ("ramdisk", reason));
+    description.missing_config = warning.map(|reason| ("ramdisk", reason));
     description.acpi_root = Some(word(info, 32)?).filter(|root| *root != 0);
     let (map, count) = (word(info, 40)?, (word(info, 48)? as u32) as usize);
     let bytes =
@@ -48,7 +48,7 @@ pub fn describe(start_info: u64, read: &Reader<'_>) -> Result<Description, BootE
     for entry in bytes.chunks_exact(ENTRY_BYTES) {
         let (start, length) = (word(entry, 0)?, word(entry, 8)?);
         let kind = kind_of(word(entry, 16)? as u32);
-        description.add_memory(Range {
+        description.add_memory(MemoryRange {
             start,
             end: start.saturating_add(length),
             kind,
@@ -61,21 +61,21 @@ pub fn describe(start_info: u64, read: &Reader<'_>) -> Result<Description, BootE
 /// memory that the kernel will take, so it is read before.
 fn first_module<'a>(
     info: &[u8],
-    read: &Reader<'a>,
+    read: &PhysicalReader<'a>,
 ) -> Result<(Option<&'a [u8]>, Option<&'static str>), BootError> {
     let count = (word(info, 8)? >> 32) as u32;
     if count == 0 {
         return Ok((None, None));
     }
     let module = (read.bytes)(word(info, 16)?, MODULE_BYTES);
-    let place = module.and_then(|module| Some((word(module, 0).ok()?, word(module, 8).ok()?)));
-    let bytes = place.and_then(|(start, length)| (read.bytes)(start, length.try_into().ok()?));
-    let doubt = match bytes {
+    let location = module.and_then(|module| Some((word(module, 0).ok()?, word(module, 8).ok()?)));
+    let bytes = location.and_then(|(start, length)| (read.bytes)(start, length.try_into().ok()?));
+    let warning = match bytes {
         None => Some("not in memory; ignored"),
         Some(_) if count > 1 => Some("more than one; only the first is used"),
         Some(_) => None,
     };
-    Ok((bytes.filter(|bytes| !bytes.is_empty()), doubt))
+    Ok((bytes.filter(|bytes| !bytes.is_empty()), warning))
 }
 
 /// The types of the BIOS's E820 map.
@@ -98,7 +98,7 @@ fn word(bytes: &[u8], offset: usize) -> Result<u64, BootError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_base::boot_inputs::Measured;
+    use rayos_base::boot_inputs::SizedDigest;
     use rayos_base::prng::Prng;
     use std::vec::Vec;
 
@@ -124,7 +124,7 @@ mod tests {
         head.chain(ramdisk.iter().copied()).collect()
     }
 
-    fn described(bytes: Vec<u8>) -> Result<Description, BootError> {
+    fn described(bytes: Vec<u8>) -> Result<BootDescription, BootError> {
         let bytes: &'static [u8] = bytes.leak();
         let read = |start: u64, length: usize| {
             let start = usize::try_from(start).ok()?;
@@ -133,7 +133,7 @@ mod tests {
         let text = |_: u64, _: usize| Some("debug=1");
         describe(
             0,
-            &Reader {
+            &PhysicalReader {
                 bytes: &read,
                 text: &text,
             },
@@ -144,7 +144,7 @@ mod tests {
     fn the_machine_is_described_as_the_loader_says() {
         let description = described(memory(MAGIC, 2, 0, b"")).unwrap();
         assert_eq!(description.settings.as_str(), "debug=1");
-        assert_eq!(description.command_line, Measured::of(b"debug=1"));
+        assert_eq!(description.command_line, SizedDigest::of(b"debug=1"));
         assert_eq!(description.ramdisk, None);
         assert_eq!(description.missing_config, None);
         assert_eq!(description.acpi_root, Some(0xf5a80));
@@ -172,22 +172,22 @@ mod tests {
             description.settings.as_str(),
             "keymap=de\ntoken=secret-secret\n\ndebug=1"
         );
-        let shown = Measured::of(b"keymap=de\ntoken=(hidden)\n");
+        let shown = SizedDigest::of(b"keymap=de\ntoken=(hidden)\n");
         assert_eq!(description.ramdisk, Some(shown));
         assert_eq!(description.missing_config, None);
     }
 
     #[test]
-    fn what_is_wrong_with_a_module_is_said_and_stops_nothing() {
+    fn a_bad_module_is_reported_and_does_not_stop_the_boot() {
         let several = described(memory(MAGIC, 2, 2, b"keymap=de")).unwrap();
         assert_eq!(several.settings.as_str(), "keymap=de\ndebug=1");
         assert!(several.missing_config.unwrap().1.contains("more than one"));
         let binary = described(memory(MAGIC, 2, 1, b"\x1f\x8b\xff")).unwrap();
         assert_eq!(binary.settings.as_str(), "debug=1");
-        assert_eq!(binary.ramdisk, Some(Measured::of(b"\x1f\x8b\xff")));
+        assert_eq!(binary.ramdisk, Some(SizedDigest::of(b"\x1f\x8b\xff")));
         assert!(binary.missing_config.unwrap().1.contains("UTF-8"));
         let long = described(memory(MAGIC, 2, 1, &[b'x'; 5000])).unwrap();
-        assert_eq!(long.ramdisk, Some(Measured::of(&[b'x'; 5000])));
+        assert_eq!(long.ramdisk, Some(SizedDigest::of(&[b'x'; 5000])));
         assert!(long.missing_config.unwrap().1.contains("COMMAND_LINE_MAX"));
         for at in [MODULE_AT, MODULE_AT + 8] {
             let mut bytes = memory(MAGIC, 2, 1, b"keymap=de");
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_the_loader_says_ends_in_a_description_or_an_error() {
+    fn corrupted_start_info_yields_a_description_or_an_error() {
         let mut prng = Prng::new(7);
         let sound = memory(MAGIC, 2, 1, b"keymap=de\ndebug=1\n");
         for _ in 0..10_000 {

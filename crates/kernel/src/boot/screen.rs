@@ -1,9 +1,9 @@
 //! Connects the screen and its keyboard to this machine's ports and memory.
 
 use super::control;
-use super::description::Screen as Display;
+use super::description::FirmwareScreen as Display;
 use super::interrupt_lines::route;
-use super::notes::{Missing, note};
+use super::notes::{Missing, note_missing};
 use core::fmt::Write;
 use rayos_base::console::{Console, ConsoleView};
 use rayos_base::fixed::Queue;
@@ -13,7 +13,7 @@ use rayos_base::late::Late;
 use rayos_base::limits::KEYBOARD_SCANCODES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::sync::IrqLock;
-use rayos_console::ps2::{Controller, Ports};
+use rayos_console::ps2::{Ps2Controller, Ps2Ports};
 use rayos_console::screen::{Framebuffer, ScreenConsole};
 use rayos_drivers::acpi::Acpi;
 use rayos_platform::arch::port;
@@ -40,20 +40,20 @@ pub fn start(
     missing: &mut Missing,
 ) -> Option<(usize, usize, usize)> {
     let Some(display) = display else {
-        note(missing, "screen", "no frame buffer; use the serial line");
+        note_missing(missing, "screen", "no frame buffer; use the serial line");
         return None;
     };
     let memory = match memory::map_framebuffer(display.physical, display.bytes) {
         Ok(memory) => memory,
         Err(_) => {
-            note(missing, "screen", "its memory cannot be mapped");
+            note_missing(missing, "screen", "its memory cannot be mapped");
             return None;
         }
     };
     let framebuffer = match Framebuffer::new(display.geometry, memory) {
         Ok(framebuffer) => framebuffer,
         Err(error) => {
-            note(missing, "screen", error.reason());
+            note_missing(missing, "screen", error.reason());
             return None;
         }
     };
@@ -65,24 +65,24 @@ pub fn start(
 }
 
 fn start_keyboard(console: &mut ScreenConsole, acpi: &Acpi, missing: &mut Missing) {
-    match Controller::new(I8042).start() {
+    match Ps2Controller::new(I8042).start() {
         Ok(started) => {
             console.set_scancode_set(started.scancodes);
             if !started.has_keyboard {
-                note(missing, "keyboard", "no PS/2 keyboard found; plug one in");
+                note_missing(missing, "keyboard", "no PS/2 keyboard found; plug one in");
             }
         }
-        Err(error) => return note(missing, "keyboard", error.reason()),
+        Err(error) => return note_missing(missing, "keyboard", error.reason()),
     }
     if let Err(reason) = route(acpi, KEYBOARD_IRQ, "keyboard", on_interrupt) {
-        note(missing, "keyboard interrupt", reason);
+        note_missing(missing, "keyboard interrupt", reason);
     }
 }
 
 /// The controller's ports.
 struct I8042;
 
-impl Ports for I8042 {
+impl Ps2Ports for I8042 {
     fn read_data(&mut self) -> u8 {
         port::read_u8(DATA)
     }
@@ -110,7 +110,7 @@ fn on_interrupt(_: usize) {
 }
 
 /// Takes what was typed, paints what has changed; true when more waits to be painted.
-pub fn exchange() -> bool {
+pub fn poll() -> bool {
     let mut console = CONSOLE.lock();
     let Some(console) = console.as_mut() else {
         return false;

@@ -1,17 +1,17 @@
 //! The steps of boot on the first core.
 
-use super::description::{BootError, Description};
+use super::description::{BootDescription, BootError};
 use super::firmware_log::{self, FirmwareLog};
 use super::interrupt_lines::route;
 use super::machine::Metal;
-use super::notes::{CRASH_GUARD, LOG, Missing, TRACE, log, note};
+use super::notes::{CRASH_GUARD, LOG, Missing, TRACE, log, note_missing};
 use super::{control, cores, devices, loader, power, pvh, screen, tpm, watchdog};
 use crate::config::BootView;
 use crate::config::Config;
 use crate::{failure, sched};
 use bootloader_api::BootInfo;
 use core::sync::atomic::Ordering::{Relaxed, Release};
-use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::contention;
 use rayos_base::last_panic::LastPanic;
 use rayos_base::late::Late;
@@ -20,25 +20,24 @@ use rayos_base::log::Level;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::Instant;
 use rayos_base::token::{self, Token};
-use rayos_base::trace::Kind;
+use rayos_base::trace::TraceEventKind;
 use rayos_base::wall_time::WallTime;
 use rayos_drivers::acpi::{Acpi, AcpiError, IoApic};
 use rayos_drivers::{rtc, serial};
 use rayos_platform::arch::{
-    apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, translations, traps,
-    vectors,
+    apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, shootdown, traps, vectors,
 };
 use rayos_platform::memory::stacks::Stack;
-use rayos_platform::memory::{self, image, physical, relic};
+use rayos_platform::memory::{self, crash_record, image, physical};
 
 /// What the first steps hand to those that run on the kernel's own stack.
-pub(super) struct Found {
-    pub description: Description,
+pub(super) struct EarlyBootState {
+    pub description: BootDescription,
     pub acpi: Result<Acpi, AcpiError>,
     pub config: Config,
     pub missing: Missing,
     pub stack: Stack,
-    pub data: Measured,
+    pub data: SizedDigest,
     pub firmware_log: FirmwareLog,
     pub last_panic: Option<LastPanic>,
 }
@@ -48,9 +47,9 @@ pub fn from_pvh(start_info: u64) -> ! {
     // First of all, before anything changes what it measures.
     let data = image::measure_data();
     prepare_core();
-    let read = pvh::Reader {
-        bytes: &physical::left_by_firmware,
-        text: &physical::text_left_by_firmware,
+    let read = pvh::PhysicalReader {
+        bytes: &physical::firmware_bytes,
+        text: &physical::firmware_text,
     };
     take_over(pvh::describe(start_info, &read), data)
 }
@@ -69,24 +68,24 @@ fn prepare_core() {
     core_local::install(0);
     gdt::load_early();
     traps::load();
-    cpu::protect();
+    cpu::enable_protections();
     pic::remap_and_mask();
 }
 
 /// Makes the machine the kernel's own, as far as that goes on the loader's stack.
-fn take_over(description: Result<Description, BootError>, data: Measured) -> ! {
+fn take_over(description: Result<BootDescription, BootError>, data: SizedDigest) -> ! {
     let mut missing = Missing::new();
     if let Err(error) = serial::start() {
-        note(&mut missing, "serial line", error.reason());
+        note_missing(&mut missing, "serial line", error.reason());
     }
     let mut description = match description {
         Ok(description) => description,
         Err(error) => panic!("cannot boot: {error}"),
     };
     let config = Config::parse(&description.settings);
-    failure::set_end(config.on_panic);
+    failure::set_panic_action(config.on_panic);
     LOG.set_levels(config.log_levels.clone());
-    let acpi = Acpi::read(description.acpi_root, &physical::left_by_firmware);
+    let acpi = Acpi::read(description.acpi_root, &physical::firmware_bytes);
     if let Err(error) = memory::init(&description.memory, &config.memory) {
         panic!("cannot set up memory: {error}");
     }
@@ -96,8 +95,8 @@ fn take_over(description: Result<Description, BootError>, data: Measured) -> ! {
         Ok(stack) => stack,
         Err(error) => panic!("cannot allocate a stack for the first core: {error}"),
     };
-    FOUND.with(|found| {
-        found.set(Found {
+    BOOT_STATE.with(|state| {
+        state.set(EarlyBootState {
             description,
             acpi,
             config,
@@ -111,73 +110,73 @@ fn take_over(description: Result<Description, BootError>, data: Measured) -> ! {
     context::continue_on(stack.top(), on_own_stack, 0)
 }
 
-static FOUND: IrqLock<Late<Found>> = IrqLock::new(Late::new());
+static BOOT_STATE: IrqLock<Late<EarlyBootState>> = IrqLock::new(Late::new());
 
 /// The rest of boot, as what becomes the first core's idle thread.
 extern "C" fn on_own_stack(_: usize) -> ! {
-    let Some(mut found) = FOUND.with(Late::take) else {
+    let Some(mut state) = BOOT_STATE.with(Late::take) else {
         panic!("the boot state is missing");
     };
     step("own page tables and stack");
     memory::reclaim_loader();
     cores::load_exception_stacks(0);
-    if let Some(LastPanic { core, reason, .. }) = &found.last_panic {
+    if let Some(LastPanic { core, reason, .. }) = &state.last_panic {
         let text = format_args!("the previous boot panicked on core {core}: {reason}");
         log(Level::Critical, text);
     }
-    if let Some((what, reason)) = found.description.missing_config {
-        note(&mut found.missing, what, reason);
+    if let Some((what, reason)) = state.description.missing_config {
+        note_missing(&mut state.missing, what, reason);
     }
-    if let Some(reason) = found.firmware_log.doubt {
-        note(&mut found.missing, "firmware log", reason);
+    if let Some(reason) = state.firmware_log.warning {
+        note_missing(&mut state.missing, "firmware log", reason);
     }
-    let acpi = known_or_usual(&mut found);
+    let acpi = acpi_or_default(&mut state);
     start_clock(&acpi);
-    start_interrupts(&acpi, &mut found.missing);
+    start_interrupts(&acpi, &mut state.missing);
     step("clock and interrupts");
-    if let Err(error) = sched::become_idle_thread(found.stack) {
+    if let Err(error) = sched::become_idle_thread(state.stack) {
         panic!("cannot create the first idle thread: {error}");
     }
-    cores::start_others(&acpi, &mut found.missing);
+    cores::start_others(&acpi, &mut state.missing);
     let apic_ids = core_local::online().map(|(core, it)| (core, it.apic_id.load(Relaxed)));
     memory::set_topology(&acpi.topology, apic_ids);
     step("cores");
-    power::set(&acpi);
-    super::power_button::start(&acpi, &mut found.missing);
-    connect_serial(&acpi, &mut found.missing);
+    power::init(&acpi);
+    super::power_button::start(&acpi, &mut state.missing);
+    connect_serial(&acpi, &mut state.missing);
     let screen = screen::start(
-        found.description.screen,
-        found.config.keymap,
+        state.description.screen,
+        state.config.keymap,
         &acpi,
-        &mut found.missing,
+        &mut state.missing,
     );
     step("screen and keyboard");
-    let devices = devices::start(&acpi, &found.config, &mut found.missing);
+    let devices = devices::start(&acpi, &state.config, &mut state.missing);
     step("devices");
-    let tpm = tpm::start(&acpi, &found.config, &mut found.missing);
+    let tpm = tpm::start(&acpi, &state.config, &mut state.missing);
     let boot = BootView {
-        path: found.description.path,
-        command_line: token::redacted(&found.description.settings),
-        config: found.config,
+        path: state.description.path,
+        command_line: token::redacted(&state.description.settings),
+        config: state.config,
         framebuffer: screen,
-        rtc: read_clock(&acpi, &mut found.missing),
-        last_panic: found.last_panic,
-        missing: found.missing,
+        rtc: read_clock(&acpi, &mut state.missing),
+        last_panic: state.last_panic,
+        missing: state.missing,
     };
     let inputs = BootInputs {
         code: image::code(),
-        data: Some(found.data),
-        command_line: found.description.command_line,
+        data: Some(state.data),
+        command_line: state.description.command_line,
         token: boot.config.token.as_ref().map(Token::fingerprint),
-        ramdisk: found.description.ramdisk,
-        firmware_log: found.firmware_log.bytes,
+        ramdisk: state.description.ramdisk,
+        firmware_log: state.firmware_log.bytes,
     };
     // First, so that there is no moment in which the loop could hang unseen.
     watchdog::start();
     if let Err(error) = sched::jobs::start_workers(control::wake) {
         log(Level::Error, format_args!("cannot start a worker: {error}"));
     }
-    let cores_present = acpi.cores.len() + acpi.cores_more;
+    let cores_present = acpi.cores.len() + acpi.excess_cores;
     let metal = move || Metal::new(boot, inputs, cores_present, devices, tpm).with_cloud_settings();
     control::start(alloc::boxed::Box::new(metal));
     sched::idle()
@@ -185,31 +184,31 @@ extern "C" fn on_own_stack(_: usize) -> ! {
 
 /// Copies the log while the memory that it lies in is nobody else's: the heap is there, and
 /// what the loader used is not free yet. Nothing of what the loader hands over is kept.
-fn read_firmware_log(description: &mut Description, acpi: Option<&Acpi>) -> FirmwareLog {
+fn read_firmware_log(description: &mut BootDescription, acpi: Option<&Acpi>) -> FirmwareLog {
     let hand_over = description.hand_over.take();
     let memory = &description.memory;
     let read = &|start, length_max| {
-        let length = memory::bytes_left_alone(memory, start, length_max);
-        physical::left_by_firmware(start, length).filter(|bytes| !bytes.is_empty())
+        let length = memory::unmanaged_bytes(memory, start, length_max);
+        physical::firmware_bytes(start, length).filter(|bytes| !bytes.is_empty())
     };
-    let mut found = FirmwareLog::default();
+    let mut event_log = FirmwareLog::default();
     if description.path == "uefi" && hand_over.is_none() {
-        found.doubt = Some("not passed on by the boot loader; rebuild the image");
+        event_log.warning = Some("not passed on by the boot loader; rebuild the image");
     }
     if let Some(hand_over) = hand_over {
-        found = firmware_log::with_final_events(hand_over.log, hand_over.final_events, read);
+        event_log = firmware_log::with_final_events(hand_over.log, hand_over.final_events, read);
         if hand_over.is_log_full {
-            found.doubt = Some("cut short by the firmware");
+            event_log.warning = Some("cut short by the firmware");
         }
     }
-    let place = acpi.and_then(|acpi| acpi.tpm?.log);
-    match place.filter(|_| found.bytes.is_empty()) {
-        None => found,
-        Some(place) => {
-            let area = read(place.address, place.bytes as usize);
-            let other = area.map_or_else(firmware_log::unreachable, firmware_log::of_area);
+    let location = acpi.and_then(|acpi| acpi.tpm?.log);
+    match location.filter(|_| event_log.bytes.is_empty()) {
+        None => event_log,
+        Some(location) => {
+            let area = read(location.address, location.bytes as usize);
+            let other = area.map_or_else(firmware_log::inaccessible, firmware_log::of_area);
             FirmwareLog {
-                doubt: found.doubt.or(other.doubt),
+                warning: event_log.warning.or(other.warning),
                 ..other
             }
         }
@@ -218,13 +217,13 @@ fn read_firmware_log(description: &mut Description, acpi: Option<&Acpi>) -> Firm
 
 /// It is told once: the boot after this one has another to follow.
 fn take_last_panic() -> Option<LastPanic> {
-    let memory = relic::take()?;
+    let memory = crash_record::take()?;
     let last = LastPanic::read(memory);
     if let Some(record) = memory.last_chunk() {
         CRASH_GUARD.load(record);
     }
     memory.fill(0);
-    relic::give_back(memory);
+    crash_record::release(memory);
     last
 }
 
@@ -233,20 +232,20 @@ fn step(name: &str) {
     TRACE.push(
         clock::now(),
         core_local::index() as u8,
-        Kind::Boot,
+        TraceEventKind::Boot,
         clock::ticks(),
         0,
     );
 }
 
 /// The tables, or what a PC without them has by custom.
-fn known_or_usual(found: &mut Found) -> Acpi {
+fn acpi_or_default(state: &mut EarlyBootState) -> Acpi {
     const LOCAL_APIC: u64 = 0xfee0_0000;
     const IO_APIC: u64 = 0xfec0_0000;
-    match core::mem::replace(&mut found.acpi, Err(AcpiError::NoRoot)) {
+    match core::mem::replace(&mut state.acpi, Err(AcpiError::NoRoot)) {
         Ok(acpi) => acpi,
         Err(error) => {
-            note(&mut found.missing, "acpi", error.reason());
+            note_missing(&mut state.missing, "acpi", error.reason());
             let mut acpi = Acpi {
                 local_apic: LOCAL_APIC,
                 ..Acpi::default()
@@ -263,10 +262,10 @@ fn known_or_usual(found: &mut Found) -> Acpi {
 
 /// What the real-time clock shows, and when.
 fn read_clock(acpi: &Acpi, missing: &mut Missing) -> Option<(Instant, WallTime)> {
-    let time = rtc::read_own(acpi.century);
+    let time = rtc::read_cmos(acpi.century);
     if time.is_none() {
         let reason = "the real-time clock was never set; ntp=SERVER asks a time server";
-        note(missing, "date and time", reason);
+        note_missing(missing, "date and time", reason);
     }
     Some((clock::now(), time?))
 }
@@ -292,23 +291,23 @@ fn start_interrupts(acpi: &Acpi, missing: &mut Missing) {
         let registers = memory::map_device(io_apic.address, APIC_BYTES, "i/o apic");
         let is_added = registers.is_ok_and(|registers| io_apic::add(registers, io_apic.first_line));
         if !is_added {
-            note(
+            note_missing(
                 missing,
                 "i/o apic",
                 "cannot map its registers, or too many of them",
             );
         }
     }
-    let cells = core_local::current();
-    cells.apic_id.store(apic::id(), Relaxed);
-    cells.is_online.store(true, Release);
+    let local = core_local::current();
+    local.apic_id.store(apic::id(), Relaxed);
+    local.is_online.store(true, Release);
     interrupts::set(vectors::TIMER, "timer", |_| apic::on_timer());
     interrupts::set(vectors::RESCHEDULE, "reschedule", |_| {});
-    interrupts::set(vectors::FLUSH, "tlb flush", translations::on_interrupt);
-    memory::cores::set_flush(translations::flush_everywhere);
+    interrupts::set(vectors::FLUSH, "tlb flush", shootdown::on_interrupt);
+    memory::cores::set_flush(shootdown::flush_everywhere);
     sched::sampling::watch_heap();
     sched::set_trace(&TRACE);
-    traps::set_hooks(traps::Hooks {
+    traps::set_hooks(traps::TrapHooks {
         is_paged: memory::paging::is_paged,
         page_in: memory::paging::page_in,
         exception: failure::on_exception,
@@ -324,6 +323,6 @@ fn connect_serial(acpi: &Acpi, missing: &mut Missing) {
     };
     match route(acpi, serial::IRQ, "serial", handler) {
         Ok(()) => serial::enable_interrupts(),
-        Err(reason) => note(missing, "serial interrupt", reason),
+        Err(reason) => note_missing(missing, "serial interrupt", reason),
     }
 }

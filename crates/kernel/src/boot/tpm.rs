@@ -1,6 +1,6 @@
 //! Finds the TPM that the ACPI tables describe.
 
-use super::notes::{Missing, note};
+use super::notes::{Missing, note_missing};
 use crate::config::Config;
 use alloc::boxed::Box;
 use rayos_base::tpm::TpmPort;
@@ -16,20 +16,20 @@ pub fn start(
 ) -> Option<Box<dyn TpmPort + Send>> {
     let table = acpi.tpm?;
     if !config.is_tpm_used {
-        note(missing, "tpm", "disabled by tpm=off");
+        note_missing(missing, "tpm", "disabled by tpm=off");
         return None;
     }
     let registers = match DeviceRegisters::map(REGISTERS_ADDRESS, REGISTERS_BYTES, "tpm") {
         Ok(registers) => registers,
         Err(_) => {
-            note(missing, "tpm", "its registers cannot be mapped");
+            note_missing(missing, "tpm", "its registers cannot be mapped");
             return None;
         }
     };
     match rayos_tpm::open(registers, &table) {
         Ok(port) => Some(port),
         Err(reason) => {
-            note(missing, "tpm", reason);
+            note_missing(missing, "tpm", reason);
             None
         }
     }

@@ -8,7 +8,7 @@
 use super::control;
 use super::notes::log;
 use crate::failure;
-use crate::sched::{self, PRIORITY_WATCHDOG, Spawn};
+use crate::sched::{self, PRIORITY_WATCHDOG, SpawnOptions};
 use rayos_base::limits::STACK_BYTES;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
@@ -21,7 +21,7 @@ const INTERVALS_MAX: u32 = 20;
 
 pub fn start() {
     let last = core_local::online().map(|(index, _)| index).last();
-    let started = sched::spawn(Spawn {
+    let started = sched::spawn(SpawnOptions {
         name: "watchdog",
         priority: PRIORITY_WATCHDOG,
         pinned_to: last,

@@ -1,7 +1,7 @@
 //! Turns files and a secret into a configuration for TLS. This runs in a job.
 
-use super::Facts;
-use super::reader::{DIRECTORY, Directory, SECRET_FILE};
+use super::IssueInputs;
+use super::reader::{DIRECTORY, SECRET_FILE, TlsDirectory};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -14,17 +14,17 @@ const ROOTS_FILE: &str = "roots.pem";
 /// For clients that ask for no name, or for an unknown one.
 const DEFAULT_FILES: [&str; 2] = ["default.pem", "default.crt"];
 
-pub struct Sources {
+pub struct BundleSources {
     pub provider: Provider,
-    pub facts: Facts,
+    pub inputs: IssueInputs,
     pub unix_secs: u64,
     /// For the authority, if neither the cluster nor the disk has one.
     pub secret: [u8; 32],
-    pub previous: Option<Arc<Bundle>>,
+    pub previous: Option<Arc<CertificateBundle>>,
 }
 
 /// The result of one load.
-pub struct Bundle {
+pub struct CertificateBundle {
     pub config: Arc<Config>,
     pub authority: Authority,
     /// Where the authority's secret comes from.
@@ -33,7 +33,7 @@ pub struct Bundle {
     pub files: BTreeMap<String, Certificate>,
     pub roots: Roots,
     pub problems: Vec<String>,
-    pub facts: Facts,
+    pub inputs: IssueInputs,
     pub issued_unix_secs: u64,
 }
 
@@ -46,15 +46,15 @@ struct Contents {
     problems: Vec<String>,
 }
 
-impl Bundle {
-    pub fn new(sources: Sources, directory: Directory) -> Result<Self, TlsError> {
+impl CertificateBundle {
+    pub fn new(sources: BundleSources, directory: TlsDirectory) -> Result<Self, TlsError> {
         let Contents {
             secret,
             files,
             roots,
             problems,
         } = Contents::parse(&directory, &sources);
-        let (secret, origin) = match (sources.facts.cluster_secret, secret) {
+        let (secret, origin) = match (sources.inputs.cluster_secret, secret) {
             (Some(secret), _) => (secret, "the cluster key"),
             (None, Some(secret)) => (secret, "tls/authority.secret"),
             (None, None) => (sources.secret, "memory; lost at reboot"),
@@ -67,7 +67,7 @@ impl Bundle {
         let fallback = DEFAULT_FILES.iter().find_map(|name| files.get(*name));
         let config = Config::new(
             &sources.provider,
-            (&authority, &sources.facts.names),
+            (&authority, &sources.inputs.names),
             (files.values().cloned().collect(), fallback),
             roots.clone(),
         )?;
@@ -79,14 +79,14 @@ impl Bundle {
             files,
             roots,
             problems,
-            facts: sources.facts,
+            inputs: sources.inputs,
             issued_unix_secs: sources.unix_secs,
         })
     }
 }
 
 impl Contents {
-    fn parse(directory: &Directory, sources: &Sources) -> Self {
+    fn parse(directory: &TlsDirectory, sources: &BundleSources) -> Self {
         let (mut own, previous) = (Self::default(), sources.previous.as_deref());
         if let Some(previous) = previous {
             (own.files, own.roots) = (previous.files.clone(), Some(previous.roots.clone()));
@@ -96,7 +96,7 @@ impl Contents {
             Err(why) => {
                 own.problems.extend(
                     sources
-                        .facts
+                        .inputs
                         .has_disk
                         .then(|| format!("{DIRECTORY}: {why}")),
                 );
@@ -110,17 +110,19 @@ impl Contents {
             let key = found
                 .get(&format!("{stem}.key"))
                 .and_then(|it| it.as_deref().ok());
-            let taken = match bytes {
-                Ok(bytes) => own.take(name, (bytes, key.unwrap_or_default()), &sources.provider),
+            let added = match bytes {
+                Ok(bytes) => {
+                    own.add_file(name, (bytes, key.unwrap_or_default()), &sources.provider)
+                }
                 Err(why) => Err(why.as_str()),
             };
             own.problems
-                .extend(taken.err().map(|why| format!("{DIRECTORY}/{name}: {why}")));
+                .extend(added.err().map(|why| format!("{DIRECTORY}/{name}: {why}")));
         }
         own
     }
 
-    fn take(
+    fn add_file(
         &mut self,
         name: &str,
         (bytes, key): (&[u8], &[u8]),

@@ -1,43 +1,43 @@
 //! `tls`: connections, certificates and the authority.
 
 use super::Certificates;
-use super::bundle::Bundle;
+use super::bundle::CertificateBundle;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_tls::Certificate;
 
 /// Longer than two loads wait for a disk.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 
-pub const AUTHORITY_ROUTE: Route = Route {
+pub const AUTHORITY_ROUTE: CommandRoute = CommandRoute {
     path: "/ca.pem",
     line: "tls authority | text",
     content_type: "application/x-pem-file",
 };
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Network,
     "tls",
     "show TLS connections, and manage certificates",
     "A certificate is a file tls/NAME.pem or tls/NAME.crt with its chain; its key is in the same file or in tls/NAME.key. tls/roots.pem adds trusted authorities. Without files, the node uses a certificate from the cluster's own authority.",
     actions! {
-        "status" [] "show ports, connections and handshakes", LOOK, look(status);
-        "certificates" [] "list the certificates that this node presents", LOOK, ask(certificates);
-        "authority" [] "print the root certificate of the cluster's authority", LOOK, ask(authority);
+        "status" [] "show ports, connections and handshakes", READ_ONLY, read_only(status);
+        "certificates" [] "list the certificates that this node presents", READ_ONLY, read_only_async(certificates);
+        "authority" [] "print the root certificate of the cluster's authority", READ_ONLY, read_only_async(authority);
         "reload" [] "read the files again and renew the node's key; connections stay open", ADMINISTER, change(reload);
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let tls = &around.get::<Network>().tls;
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let tls = &cx.get::<Network>().tls;
     let ports: Vec<_> = tls.ports().map(|port| port.to_string()).collect();
     let failure = tls.last_failure.map(|(peer, why)| format!("{peer}: {why}"));
     report
@@ -49,7 +49,11 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn certificates(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn certificates(
+    _: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     Ok(with_bundle(false, |bundle, report| {
         let mut table = report.table("certificates", columns![source key expires names]);
         let mut row = |source: &str, certificate: &Certificate, names: &[String]| {
@@ -58,7 +62,7 @@ fn certificates(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Fa
             let (expires, names) = (expires.text(), names.join(" "));
             table.row(cells! { source, certificate.key_kind, expires.as_str(), names.as_str() });
         };
-        row("authority", &bundle.config.identity, &bundle.facts.names);
+        row("authority", &bundle.config.identity, &bundle.inputs.names);
         for (file, certificate) in &bundle.files {
             row(file, certificate, &certificate.names);
         }
@@ -69,22 +73,26 @@ fn certificates(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Fa
             .text("secret", bundle.origin)
             .value("other_roots", bundle.roots.count());
         for problem in &bundle.problems {
-            report.text_again("problems").line(problem.as_str());
+            report.continue_text("problems").line(problem.as_str());
         }
         Ok(())
     }))
 }
 
-fn authority(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn authority(
+    _: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     Ok(with_bundle(false, |bundle, report| {
         for line in bundle.authority.pem().lines() {
-            report.text_again("").line(line);
+            report.continue_text("").line(line);
         }
         Ok(())
     }))
 }
 
-fn reload(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn reload(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     Ok(with_bundle(true, |bundle, report| {
         if let Some(problem) = bundle.problems.first() {
             return Err(problem.into());
@@ -98,20 +106,23 @@ fn reload(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure>
 }
 
 /// Shows what is loaded, after loading it if that is due or asked for.
-fn with_bundle(is_reload: bool, show: fn(&Bundle, &mut Report) -> Result<(), Failure>) -> Then {
-    Then::wait(PATIENCE, async move |mut cx| {
-        let (reply, answer) = question();
+fn with_bundle(
+    is_reload: bool,
+    show: fn(&CertificateBundle, &mut Report) -> Result<(), Failure>,
+) -> CommandOutcome {
+    CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        let (sender, receiver) = channel();
         cx.with(
-            |around, _| match around.get::<Certificates>().current(around) {
-                Some(bundle) if !is_reload => reply.send(Ok(bundle)),
+            |kernel, _| match kernel.get::<Certificates>().current(kernel) {
+                Some(bundle) if !is_reload => sender.send(Ok(bundle)),
                 _ => {
-                    let asking = &mut around.get_mut::<Certificates>().asking;
-                    asking.retain(|it| !it.is_abandoned());
-                    asking.push(reply);
+                    let queued = &mut kernel.get_mut::<Certificates>().queued;
+                    queued.retain(|it| !it.is_closed());
+                    queued.push(sender);
                 }
             },
         );
-        let bundle = answer.await??;
+        let bundle = receiver.await??;
         cx.show(|report| show(&bundle, report))
     })
 }

@@ -14,20 +14,20 @@ use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::{NODE_TLS_PORT, TlsPort};
 use crate::storage::Storage;
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use bundle::{Bundle, Sources};
-use rayos_base::job::Order;
+use bundle::{BundleSources, CertificateBundle};
+use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, hand_out};
-use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_tls::{Provider, TlsError, is_server_name};
-use reader::{Directory, Reader};
+use reader::{TlsDirectory, TlsDirectoryReader};
 
 limits! {
     /// Files with certificates and keys that are read.
@@ -36,11 +36,11 @@ limits! {
     TLS_FILES_BYTES_MAX = 512 * 1024;
 }
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
     limits: &[OWN],
     routes: &[commands::AUTHORITY_ROUTE],
-    ..Entry::of(|_| Box::<Certificates>::default())
+    ..SubsystemEntry::of(|_| Box::<Certificates>::default())
 };
 
 const RENEW_AFTER_SECS: u64 = 86_400;
@@ -50,17 +50,17 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 const COST: Duration = Duration::from_millis(10);
 const NO_CLOCK: &str = "TLS needs the date; set the clock";
 
-type Loaded = Result<Arc<Bundle>, &'static str>;
+type LoadResult = Result<Arc<CertificateBundle>, &'static str>;
 
 #[derive(Default)]
 pub struct Certificates {
     provider: Option<Provider>,
-    bundle: Option<Arc<Bundle>>,
+    bundle: Option<Arc<CertificateBundle>>,
     stage: Stage,
     check_at: Instant,
     /// Commands that wait for the next load, and for the current one: at most one for each session.
-    asking: Vec<Reply<Loaded>>,
-    waiting: Vec<Reply<Loaded>>,
+    queued: Vec<Sender<LoadResult>>,
+    waiting: Vec<Sender<LoadResult>>,
     is_node_port_open: bool,
 }
 
@@ -68,21 +68,21 @@ pub struct Certificates {
 enum Stage {
     #[default]
     Idle,
-    Reading(Box<Reader>, Sources),
-    Building(Answer<Result<Bundle, TlsError>>),
+    Reading(Box<TlsDirectoryReader>, BundleSources),
+    Building(Receiver<Result<CertificateBundle, TlsError>>),
 }
 
 /// What a node's certificate and authority depend on.
 #[derive(Clone, PartialEq, Eq)]
-struct Facts {
+struct IssueInputs {
     names: Vec<String>,
     cluster_secret: Option<[u8; 32]>,
     has_disk: bool,
 }
 
-impl Facts {
-    fn of(around: &Around) -> Self {
-        let config = &around.boot().config;
+impl IssueInputs {
+    fn of(cx: &KernelContext) -> Self {
+        let config = &cx.boot().config;
         let own = config
             .cluster
             .node
@@ -91,124 +91,124 @@ impl Facts {
             .map(String::from)
             .to_vec();
         names.extend(config.hosts.iter().map(|host| host.as_str().into()));
-        let responder = around.get::<Network>().mdns.responder();
+        let responder = cx.get::<Network>().mdns.responder();
         names.extend(responder.and_then(|it| it.claimed()).map(String::from));
-        names.extend(around.get::<Network>().addresses().map(|it| it.to_string()));
+        names.extend(cx.get::<Network>().addresses().map(|it| it.to_string()));
         names.retain(|name| is_server_name(name));
         Self {
             names,
-            cluster_secret: around.get::<Cluster>().authority_secret(),
-            has_disk: around.get::<Storage>().files.is_mounted(),
+            cluster_secret: cx.get::<Cluster>().authority_secret(),
+            has_disk: cx.get::<Storage>().files.is_mounted(),
         }
     }
 }
 
 impl Certificates {
     /// What is loaded, unless it is due for renewal.
-    fn current(&self, around: &Around) -> Option<Arc<Bundle>> {
-        let (bundle, secs) = (self.bundle.as_ref()?, unix_secs(around)?);
+    fn current(&self, cx: &KernelContext) -> Option<Arc<CertificateBundle>> {
+        let (bundle, secs) = (self.bundle.as_ref()?, unix_secs(cx)?);
         let is_fresh = secs.abs_diff(bundle.issued_unix_secs) < RENEW_AFTER_SECS;
-        (is_fresh && bundle.facts == Facts::of(around)).then(|| bundle.clone())
+        (is_fresh && bundle.inputs == IssueInputs::of(cx)).then(|| bundle.clone())
     }
 
-    fn is_due(&mut self, around: &mut Around) -> bool {
-        if !around.get::<Network>().has_waiting_handshakes() || around.now() < self.check_at {
+    fn is_due(&mut self, cx: &mut KernelContext) -> bool {
+        if !cx.get::<Network>().has_waiting_handshakes() || cx.now() < self.check_at {
             return false;
         }
-        self.check_at = around.now() + CHECK_PERIOD;
-        if let (Some(provider), Some(secs)) = (&self.provider, unix_secs(around)) {
+        self.check_at = cx.now() + CHECK_PERIOD;
+        if let (Some(provider), Some(secs)) = (&self.provider, unix_secs(cx)) {
             provider.set_time(secs);
         }
-        let is_due = self.current(around).is_none();
+        let is_due = self.current(cx).is_none();
         if is_due {
             // After a week without handshakes, the old certificate has expired.
-            around.get_mut::<Network>().tls.config = None;
+            cx.get_mut::<Network>().tls.config = None;
         }
         is_due
     }
 
-    fn begin(&mut self, around: &mut Around) -> Result<Stage, &'static str> {
-        self.waiting.append(&mut self.asking);
-        let unix_secs = unix_secs(around).ok_or(NO_CLOCK)?;
-        let (seed, secret) = (around.seed(), around.seed());
+    fn begin(&mut self, cx: &mut KernelContext) -> Result<Stage, &'static str> {
+        self.waiting.append(&mut self.queued);
+        let unix_secs = unix_secs(cx).ok_or(NO_CLOCK)?;
+        let (seed, secret) = (cx.seed(), cx.seed());
         let provider = self.provider.get_or_insert_with(|| Provider::new(seed));
         provider.set_time(unix_secs);
-        let sources = Sources {
+        let sources = BundleSources {
             provider: provider.clone(),
-            facts: Facts::of(around),
+            inputs: IssueInputs::of(cx),
             unix_secs,
             // A disk that is formatted later gets the authority that clients know already.
             secret: self.bundle.as_ref().map_or(secret, |it| it.secret),
             previous: self.bundle.clone(),
         };
         let own_secret = sources
-            .facts
+            .inputs
             .cluster_secret
             .is_none()
             .then_some(sources.secret);
         Ok(Stage::Reading(
-            Box::new(Reader::new(around.now(), own_secret)),
+            Box::new(TlsDirectoryReader::new(cx.now(), own_secret)),
             sources,
         ))
     }
 
     fn build(
-        mut sources: Sources,
-        directory: Directory,
-        around: &mut Around,
+        mut sources: BundleSources,
+        directory: TlsDirectory,
+        cx: &mut KernelContext,
     ) -> Result<Stage, &'static str> {
-        sources.facts.has_disk = around.get::<Storage>().files.is_mounted();
-        let job = around.start_job(Order::usual(COST), move || Bundle::new(sources, directory));
+        sources.inputs.has_disk = cx.get::<Storage>().files.is_mounted();
+        let job = cx.start_job(JobOptions::normal(COST), move || {
+            CertificateBundle::new(sources, directory)
+        });
         job.map(Stage::Building)
     }
 
-    fn advance(&mut self, around: &mut Around) -> Result<Stage, &'static str> {
+    fn advance(&mut self, cx: &mut KernelContext) -> Result<Stage, &'static str> {
         match core::mem::take(&mut self.stage) {
-            Stage::Idle if self.is_due(around) || !self.asking.is_empty() => self.begin(around),
+            Stage::Idle if self.is_due(cx) || !self.queued.is_empty() => self.begin(cx),
             Stage::Idle => Ok(Stage::Idle),
-            Stage::Reading(mut reader, sources) => {
-                match reader.step(around.now(), around.get_mut()) {
-                    Some(directory) => Self::build(sources, directory, around),
-                    None => Ok(Stage::Reading(reader, sources)),
-                }
-            }
-            Stage::Building(answer) => {
-                let Some(built) = answer.take() else {
-                    return Ok(Stage::Building(answer));
+            Stage::Reading(mut reader, sources) => match reader.step(cx.now(), cx.get_mut()) {
+                Some(directory) => Self::build(sources, directory, cx),
+                None => Ok(Stage::Reading(reader, sources)),
+            },
+            Stage::Building(receiver) => {
+                let Some(built) = receiver.try_recv() else {
+                    return Ok(Stage::Building(receiver));
                 };
                 let bundle = built
                     .unwrap_or(Err(TlsError::Internal))
                     .map_err(TlsError::text)?;
-                self.on_loaded(&Ok(Arc::new(bundle)), around);
+                self.on_loaded(&Ok(Arc::new(bundle)), cx);
                 Ok(Stage::Idle)
             }
         }
     }
 
-    fn on_loaded(&mut self, loaded: &Loaded, around: &mut Around) {
+    fn on_loaded(&mut self, loaded: &LoadResult, cx: &mut KernelContext) {
         if let Ok(bundle) = loaded {
             for problem in &bundle.problems {
-                around.note(Level::Warn, "tls", format_args!("{problem}"));
+                cx.write_log(Level::Warn, "tls", format_args!("{problem}"));
             }
             self.bundle = Some(bundle.clone());
         }
         let usable = self.bundle.clone().map_or_else(|| loaded.clone(), Ok);
-        around.get_mut::<Network>().tls.config = Some(usable.map(|it| it.config.clone()));
+        cx.get_mut::<Network>().tls.config = Some(usable.map(|it| it.config.clone()));
         self.waiting
             .drain(..)
-            .for_each(|reply| reply.send(loaded.clone()));
+            .for_each(|sender| sender.send(loaded.clone()));
     }
 
-    fn maybe_open_node_port(&mut self, around: &mut Around) {
-        if self.is_node_port_open || around.get::<Cluster>().node().is_none() {
+    fn maybe_open_node_port(&mut self, cx: &mut KernelContext) {
+        if self.is_node_port_open || cx.get::<Cluster>().node().is_none() {
             return;
         }
         self.is_node_port_open = true;
-        if let Err(why) = around
+        if let Err(why) = cx
             .get_mut::<Network>()
             .open_tls(NODE_TLS_PORT, TlsPort::Nodes)
         {
-            around.note(
+            cx.write_log(
                 Level::Error,
                 "tls",
                 format_args!("port {NODE_TLS_PORT}: {why}"),
@@ -218,38 +218,38 @@ impl Certificates {
 }
 
 impl Subsystem for Certificates {
-    fn step(&mut self, around: &mut Around) {
-        self.maybe_open_node_port(around);
-        match self.advance(around) {
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.maybe_open_node_port(cx);
+        match self.advance(cx) {
             Ok(stage) => self.stage = stage,
-            Err(why) => self.on_loaded(&Err(why), around),
+            Err(why) => self.on_loaded(&Err(why), cx),
         }
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
         match &self.stage {
-            Stage::Idle => (!self.asking.is_empty()).then_some(Instant::ZERO),
+            Stage::Idle => (!self.queued.is_empty()).then_some(Instant::ZERO),
             Stage::Reading(reader, _) => Some(reader.next_deadline()),
             Stage::Building(_) => None,
         }
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         matches!(self.stage, Stage::Idle)
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         for (file, certificate) in self.bundle.iter().flat_map(|it| &it.files) {
             let expiry = (
                 "tls_certificate_expiry",
                 "When a certificate expires, in seconds since 1970.",
-                Value::Level(certificate.expires_unix_secs),
+                Value::Gauge(certificate.expires_unix_secs),
             );
-            hand_out(&[("file", file)], visit, &[expiry]);
+            emit(&[("file", file)], visit, &[expiry]);
         }
     }
 }
 
-fn unix_secs(around: &Around) -> Option<u64> {
-    around.clock.at(around.now()).map(|time| time.as_secs())
+fn unix_secs(cx: &KernelContext) -> Option<u64> {
+    cx.clock.at(cx.now()).map(|time| time.as_secs())
 }

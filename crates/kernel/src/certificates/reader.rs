@@ -9,22 +9,22 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::FatError;
-use rayos_fat::files::{Act, FileWork, Files, listing};
+use rayos_fat::files::{FileAction, FileTask, Files, listing};
 
 pub const DIRECTORY: &str = "tls";
 pub const SECRET_FILE: &str = "authority.secret";
-const ENDINGS: [&str; 3] = [".pem", ".crt", ".key"];
+const EXTENSIONS: [&str; 3] = [".pem", ".crt", ".key"];
 /// When it is tried again while the disk or its files are busy.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Handshakes wait meanwhile, and a node with a stuck disk must stay reachable.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The contents of files by their names in lower case; or why a file, or all of them, cannot be read.
-pub type Directory = Result<BTreeMap<String, Result<Vec<u8>, String>>, String>;
+pub type TlsDirectory = Result<BTreeMap<String, Result<Vec<u8>, String>>, String>;
 
-pub struct Reader {
+pub struct TlsDirectoryReader {
     steps: VecDeque<Step>,
-    work: Option<FileWork>,
+    work: Option<FileTask>,
     found: BTreeMap<String, Result<Vec<u8>, String>>,
     /// What is saved if the directory has no secret.
     secret: Option<Vec<u8>>,
@@ -40,7 +40,7 @@ enum Step {
     Save(Vec<u8>),
 }
 
-impl Reader {
+impl TlsDirectoryReader {
     pub fn new(now: Instant, secret: Option<[u8; 32]>) -> Self {
         Self {
             steps: [Step::List].into(),
@@ -58,11 +58,11 @@ impl Reader {
     }
 
     /// The directory, once all of it is read.
-    pub fn step(&mut self, now: Instant, storage: &mut Storage) -> Option<Directory> {
-        self.next_at = now + AGAIN;
-        if now.since(self.began) >= PATIENCE {
+    pub fn step(&mut self, now: Instant, storage: &mut Storage) -> Option<TlsDirectory> {
+        self.next_at = now + RETRY_INTERVAL;
+        if now.since(self.began) >= TIMEOUT {
             if let Some(work) = self.work.take() {
-                work.give_up(&mut storage.files);
+                work.abort(&mut storage.files);
             }
             return Some(Err("the disk does not answer".into()));
         }
@@ -87,17 +87,22 @@ impl Reader {
         Some(Ok(core::mem::take(&mut self.found)))
     }
 
-    fn start(&self, step: &Step, files: &mut Files) -> Result<FileWork, String> {
+    fn start(&self, step: &Step, files: &mut Files) -> Result<FileTask, String> {
         let path = |name: &str| format!("{DIRECTORY}/{name}");
         match step {
-            Step::List => FileWork::read(files, DIRECTORY, Act::List, self.bytes_left),
-            Step::Read(name) => FileWork::read(files, &path(name), Act::Send, self.bytes_left),
+            Step::List => FileTask::read(files, DIRECTORY, FileAction::List, self.bytes_left),
+            Step::Read(name) => {
+                FileTask::read(files, &path(name), FileAction::Send, self.bytes_left)
+            }
             Step::MakeDirectory => {
-                FileWork::write(files, DIRECTORY, Act::MakeDirectory, Vec::new())
+                FileTask::write(files, DIRECTORY, FileAction::MakeDirectory, Vec::new())
             }
-            Step::Save(secret) => {
-                FileWork::write(files, &path(SECRET_FILE), Act::Receive, secret.clone())
-            }
+            Step::Save(secret) => FileTask::write(
+                files,
+                &path(SECRET_FILE),
+                FileAction::Receive,
+                secret.clone(),
+            ),
         }
     }
 
@@ -127,7 +132,7 @@ impl Reader {
             let name = row.name.to_ascii_lowercase();
             if name == SECRET_FILE && self.secret.take().is_some() {
                 self.steps.push_front(Step::Read(name));
-            } else if ENDINGS.iter().any(|ending| name.ends_with(ending)) {
+            } else if EXTENSIONS.iter().any(|extension| name.ends_with(extension)) {
                 self.steps.push_back(Step::Read(name));
             }
             if self.steps.len() > TLS_FILES_MAX {

@@ -1,7 +1,7 @@
 //! `net dns`, `net names`, `net fetch`: names and pages of other hosts.
 
-use crate::clients::Outbound;
-use crate::clients::{FETCH_LIMIT, LOOKUP_LIMIT, report};
+use crate::clients::NetClients;
+use crate::clients::{FETCH_TIMEOUT, LOOKUP_TIMEOUT, report};
 use crate::net::network::Network;
 use crate::net::ping::PingRequest;
 use crate::net::report_ping;
@@ -10,34 +10,34 @@ use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::capability::{Asked, Capability};
+use rayos_base::capability::{Capability, CapabilityRequest};
 use rayos_base::report::Report;
 use rayos_base::report::Value;
-use rayos_base::span::{self, Open};
+use rayos_base::span::{self, OpenSpan};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_base::token::redacted;
-use rayos_dns::{Kind, Name};
-use rayos_fat::files::{Act, Wish};
+use rayos_dns::{DnsRecordType, DomainName};
+use rayos_fat::files::{FileAction, FileRequest};
 use rayos_http::{Fetch, Url};
 
-const PING_COUNT: Word = Word::Number {
-    least: 1,
-    most: PINGS_MOST,
+const PING_COUNT: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: PING_COUNT_MAX,
 };
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "net",
     actions! {
-        "ping" [required("TARGET", Word::Text), optional("COUNT", PING_COUNT)]
+        "ping" [required("TARGET", ArgumentKind::Text), optional("COUNT", PING_COUNT)]
             "ping a host and measure the round trips", NET, change(ping);
-        "dns" [required("NAME", Word::Text), optional("KIND", Word::Keyword(KINDS))]
+        "dns" [required("NAME", ArgumentKind::Text), optional("KIND", ArgumentKind::Keyword(KINDS))]
             "look up a name", NET, change(dns);
-        "names" [] "show the name servers, lookups and cached answers", LOOK, look(names);
+        "names" [] "show the name servers, lookups and cached answers", READ_ONLY, read_only(names);
         "fetch" [
-            required("URL", Word::Text),
-            optional("-o", Word::Keyword(INTO)),
-            optional("FILE", Word::Text),
+            required("URL", ArgumentKind::Text),
+            optional("-o", ArgumentKind::Keyword(OUTPUT_OPTION)),
+            optional("FILE", ArgumentKind::Text),
         ]
             "fetch a URL by HTTP or HTTPS and measure the transfer; -o FILE saves it on the exchange partition",
             NET, change(fetch);
@@ -45,27 +45,27 @@ pub const ROWS: Rows = &[more(
 )];
 
 /// The option in front of the file that a fetch writes.
-pub const INTO: &[&str] = &["-o"];
+pub const OUTPUT_OPTION: &[&str] = &["-o"];
 
-pub const KINDS: &[&str] = &[Kind::A.name(), Kind::Aaaa.name()];
+pub const KINDS: &[&str] = &[DnsRecordType::A.name(), DnsRecordType::Aaaa.name()];
 
-fn dns(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn dns(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
     if word.parse::<IpAddr>().is_ok() {
-        return Err(refused(word, "this is an address; give a name"));
+        return Err(invalid_argument(word, "this is an address; give a name"));
     }
     let name = name(word)?;
     let kind = match call.text(1) {
-        Some(word) if word == Kind::Aaaa.name() => Kind::Aaaa,
-        _ => Kind::A,
+        Some(word) if word == DnsRecordType::Aaaa.name() => DnsRecordType::Aaaa,
+        _ => DnsRecordType::A,
     };
-    Ok(Then::wait(LOOKUP_LIMIT, async move |mut cx| {
-        cx.until(|around| around.get::<Network>().is_ready_for(None))
+    Ok(CommandOutcome::wait(LOOKUP_TIMEOUT, async move |mut cx| {
+        cx.until(|kernel| kernel.get::<Network>().is_ready_for(None))
             .await;
-        let answer = cx.ask(|around, reply| {
-            let now = around.now();
-            let outbound = around.get_mut::<Outbound>();
-            outbound.look_up(now, &name, kind, reply)
+        let answer = cx.request(|kernel, reply| {
+            let now = kernel.now();
+            let clients = kernel.get_mut::<NetClients>();
+            clients.look_up(now, &name, kind, reply)
         });
         let answer = answer.await?;
         cx.show(|out| report::lookup(&name, &answer, out));
@@ -74,40 +74,43 @@ fn dns(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure>
 }
 
 /// The word as the name of a host.
-pub fn name(word: &str) -> Result<Box<Name>, Failure> {
-    let name = Name::parse(word).map(Box::new);
-    name.ok_or_else(|| refused(word, "not a host name or address"))
+pub fn name(word: &str) -> Result<Box<DomainName>, Failure> {
+    let name = DomainName::parse(word).map(Box::new);
+    name.ok_or_else(|| invalid_argument(word, "not a host name or address"))
 }
 
-fn refused(word: &str, reason: &'static str) -> Failure {
+fn invalid_argument(word: &str, reason: &'static str) -> Failure {
     Failure::malformed(format_args!("\"{}\": {reason}", shown(word)))
 }
 
 /// The address of a host.
-pub async fn find(cx: &mut Cx, name: Box<Name>) -> Result<IpAddr, Failure> {
+pub async fn resolve(cx: &mut TaskContext, name: Box<DomainName>) -> Result<IpAddr, Failure> {
     let shown = name.clone();
-    let found = cx.ask(|around, reply| {
-        let now = around.now();
-        around.get_mut::<Outbound>().find(now, name, reply)
+    let found = cx.request(|kernel, reply| {
+        let now = kernel.now();
+        kernel.get_mut::<NetClients>().resolve(now, name, reply)
     });
     let found = found.await?;
     found.map_err(|failure| Failure::new(format_args!("{}", report::Unresolved(&shown, failure))))
 }
 
-fn fetch(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn fetch(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
-    let url = Url::parse(word).map_err(|reason| refused(word, reason))?;
+    let url = Url::parse(word).map_err(|reason| invalid_argument(word, reason))?;
     let file = match call.text(1) {
         None => None,
         Some(_) => {
-            let refusal =
-                "saving what is fetched needs DISK_W, which you may not use; see cap list";
-            may_use(Capability::DiskWrite, call.subject, around).ok_or(refusal)?;
-            let path = call.text(2).ok_or_else(|| call.misses(2))?;
-            Some(files::wish(path, Act::Receive)?)
+            let denied = "saving what is fetched needs DISK_W, which you may not use; see cap list";
+            may_use(Capability::DiskWrite, call.subject, kernel).ok_or(denied)?;
+            let path = call.text(2).ok_or_else(|| call.missing_argument(2))?;
+            Some(files::request(path, FileAction::Receive)?)
         }
     };
-    Ok(Then::wait(FETCH_LIMIT, async move |mut cx| {
+    Ok(CommandOutcome::wait(FETCH_TIMEOUT, async move |mut cx| {
         let fetched = get(&mut cx, url, file, "").await?;
         cx.show(|out| report::fetch(&fetched, out));
         Ok(())
@@ -116,51 +119,51 @@ fn fetch(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
 
 /// Fetches a page, into a file where one is wished.
 pub async fn get(
-    cx: &mut Cx,
+    cx: &mut TaskContext,
     url: Url,
-    file: Option<Wish>,
+    file: Option<FileRequest>,
     more_headers: &str,
 ) -> Result<Box<Fetch>, Failure> {
     let (address, is_saved) = (url.address(), file.is_some());
-    cx.until(|around| {
-        around.get::<Network>().is_ready_for(address) && (!is_saved || files::is_ready(around))
+    cx.until(|kernel| {
+        kernel.get::<Network>().is_ready_for(address) && (!is_saved || files::is_ready(kernel))
     })
     .await;
-    let span = cx.with(|around, _| begin_span(around, &url));
-    let fetched = cx.ask(|around, reply| {
-        let now = around.now();
-        let files = &mut around.get_mut::<Storage>().files;
-        let file = file.map(|wish| files.start(wish, None)).transpose()?;
-        let headers = span.map(|open| around.spans.headers(open.context()));
+    let span = cx.with(|kernel, _| begin_span(kernel, &url));
+    let fetched = cx.request(|kernel, reply| {
+        let now = kernel.now();
+        let files = &mut kernel.get_mut::<Storage>().files;
+        let file = file.map(|request| files.start(request, None)).transpose()?;
+        let headers = span.map(|open| kernel.spans.headers(open.context()));
         let headers = headers.unwrap_or_default() + more_headers;
-        let begun = around
-            .get_mut::<Outbound>()
+        let begun = kernel
+            .get_mut::<NetClients>()
             .fetch(now, url, (file, headers), reply);
         if let (Err(_), Some(file)) = (&begun, file) {
-            around.get_mut::<Storage>().files.forget(file);
+            kernel.get_mut::<Storage>().files.cancel(file);
         }
         begun
     });
     let fetched = fetched.await;
-    cx.with(|around, _| end_span(around, span, &fetched));
+    cx.with(|kernel, _| end_span(kernel, span, &fetched));
     fetched
 }
 
 /// It is a part of the command's trace, which the server may go on with.
-fn begin_span(around: &mut Around, url: &Url) -> Option<Open> {
-    let (now, cause) = (around.now(), around.spans.at_work()?);
-    let open = around.spans.begin(now, "fetch", span::Kind::Client, cause);
+fn begin_span(cx: &mut KernelContext, url: &Url) -> Option<OpenSpan> {
+    let (now, cause) = (cx.now(), cx.spans.current()?);
+    let open = cx.spans.begin(now, "fetch", span::SpanKind::Client, cause);
     let url = alloc::format!("{url}");
-    around.spans.set(&open, "url", &*redacted::<64>(&url));
+    cx.spans.set_attribute(&open, "url", &*redacted::<64>(&url));
     Some(open)
 }
 
-fn end_span(around: &mut Around, span: Option<Open>, fetched: &Result<Box<Fetch>, Failure>) {
-    let (now, spans) = (around.now(), &mut around.spans);
+fn end_span(cx: &mut KernelContext, span: Option<OpenSpan>, fetched: &Result<Box<Fetch>, Failure>) {
+    let (now, spans) = (cx.now(), &mut cx.spans);
     let Some(open) = span else { return };
     match fetched.as_ref().map(|fetch| fetch.result()) {
         Ok(Some(Ok(fetched))) => {
-            spans.set(&open, "status", u64::from(fetched.status));
+            spans.set_attribute(&open, "status", u64::from(fetched.status));
             spans.end(now, open);
         }
         Ok(Some(Err(error))) => spans.fail(now, open, format_args!("{error}")),
@@ -170,26 +173,26 @@ fn end_span(around: &mut Around, span: Option<Open>, fetched: &Result<Box<Fetch>
 }
 
 /// Asks for a capability that a command needs only with some arguments; the gate has asked for the others.
-pub fn may_use(capability: Capability, by: Subject, around: &mut Around) -> Option<()> {
-    let now = around.now();
-    let grants = around.handlers.grants_mut();
-    let passed = grants.ask(now, &Asked::of(by, capability)).ok()?;
+pub fn may_use(capability: Capability, by: Subject, cx: &mut KernelContext) -> Option<()> {
+    let now = cx.now();
+    let grants = cx.handlers.grants_mut();
+    let passed = grants
+        .check(now, &CapabilityRequest::of(by, capability))
+        .ok()?;
     if let Some(ticket) = passed.ticket {
         grants.release(ticket);
     }
     Some(())
 }
 
-fn names(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let now = around.now();
-    let servers = around
-        .get::<Network>()
-        .name_servers(&around.boot().config.dns);
+fn names(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let now = cx.now();
+    let servers = cx.get::<Network>().name_servers(&cx.boot().config.dns);
     let mut table = report.table("name servers", &["address"]);
     for server in &servers {
         table.row(&[Value::Format(format_args!("{server}"))]);
     }
-    let resolver = around.get::<Outbound>().resolver();
+    let resolver = cx.get::<NetClients>().resolver();
     let view = resolver.view(now);
     report
         .fields("lookups")
@@ -212,9 +215,9 @@ fn names(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
 }
 
 /// Requests of one ping: a quarter of an hour.
-pub const PINGS_MOST: u64 = 900;
+pub const PING_COUNT_MAX: u64 = 900;
 
-fn ping(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn ping(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
     let address = word.parse::<IpAddr>().ok();
     let mut request = PingRequest::new(address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)));
@@ -228,17 +231,17 @@ fn ping(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure
         Some(_) => None,
         None => Some(name(word)?),
     };
-    let limit = LOOKUP_LIMIT.plus(request.limit());
-    Ok(Then::wait(limit, async move |mut cx| {
+    let limit = LOOKUP_TIMEOUT.plus(request.max_duration());
+    Ok(CommandOutcome::wait(limit, async move |mut cx| {
         let known = address;
-        cx.until(|around| around.get::<Network>().is_ready_for(known))
+        cx.until(|kernel| kernel.get::<Network>().is_ready_for(known))
             .await;
         if let Some(name) = name {
-            request.target = find(&mut cx, name).await?;
+            request.target = resolve(&mut cx, name).await?;
         }
-        let view = cx.ask(|around, reply| {
-            let now = around.now();
-            around.get_mut::<Network>().ping_for(now, request, reply)
+        let view = cx.request(|kernel, reply| {
+            let now = kernel.now();
+            kernel.get_mut::<Network>().ping_for(now, request, reply)
         });
         let view = view.await?;
         cx.show(|report| report_ping(&view, report));

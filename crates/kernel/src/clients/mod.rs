@@ -5,11 +5,11 @@
 //! in the next step.
 
 pub mod commands;
-pub mod courier;
+pub mod delivery;
 pub mod report;
-mod turn;
+mod subsystem;
 
-pub use turn::ENTRY;
+pub use subsystem::ENTRY;
 
 use crate::config::BootView;
 use crate::net::ntp::{self, TimeKeeper};
@@ -20,70 +20,70 @@ use rayos_base::file_sink::{FileId, FileSink};
 use rayos_base::fixed::{Table, Vec};
 use rayos_base::limits::{DNS_LOOKUPS_MAX, HTTP_FETCHES_MAX};
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
-use rayos_dns::{Answer, Failure, HostLookup, Kind, LookupId, Name, Resolver};
-use rayos_http::{Fetch, FetchAround, Posted, Url};
-use rayos_socket::datagram::Datagrams;
+use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, HostLookup, LookupId, Resolver};
+use rayos_http::{Fetch, FetchContext, PostBody, Url};
+use rayos_socket::datagram::DatagramSockets;
 use rayos_socket::stream::Protection;
 use rayos_socket::stream::Streams;
 
 /// How long a command waits for the answer.
-pub const LOOKUP_LIMIT: Duration = Duration::from_secs(20);
-pub const FETCH_LIMIT: Duration = Duration::from_secs(120);
+pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
+pub const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What name servers say of a name.
-pub type Looked = Result<Answer, Failure>;
+pub type LookupResult = Result<DnsAnswer, DnsError>;
 
-struct Question {
-    reply: Reply<Looked>,
+struct PendingQuery {
+    reply: Sender<LookupResult>,
     lookup: LookupId,
 }
 
-struct Errand {
-    reply: Reply<Box<Fetch>>,
+struct PendingFetch {
+    reply: Sender<Box<Fetch>>,
     fetch: Box<Fetch>,
 }
 
 /// Somebody wants to know where a host is.
-struct Search {
-    reply: Reply<Result<IpAddr, Failure>>,
-    name: Box<Name>,
+struct PendingResolution {
+    reply: Sender<Result<IpAddr, DnsError>>,
+    name: Box<DomainName>,
     lookup: HostLookup,
 }
 
 /// Who is asked, in this order.
-pub struct Servers<'a> {
-    pub names: &'a [IpAddr],
+pub struct UpstreamServers<'a> {
+    pub dns: &'a [IpAddr],
     /// Time servers of the leases.
-    pub times: &'a [Ipv4Addr],
+    pub ntp: &'a [Ipv4Addr],
 }
 
-pub struct Outbound {
+pub struct NetClients {
     pub time: TimeKeeper,
     resolver: Resolver,
-    searches: Vec<Search, DNS_LOOKUPS_MAX>,
-    questions: Vec<Question, DNS_LOOKUPS_MAX>,
-    fetches: Table<Errand, HTTP_FETCHES_MAX>,
+    resolutions: Vec<PendingResolution, DNS_LOOKUPS_MAX>,
+    queries: Vec<PendingQuery, DNS_LOOKUPS_MAX>,
+    fetches: Table<PendingFetch, HTTP_FETCHES_MAX>,
     /// Lookups of fetches that nobody waits for any more.
     released: Vec<LookupId, DNS_LOOKUPS_MAX>,
     has_more: bool,
 }
 
-impl Outbound {
+impl NetClients {
     pub const BUSY: &str = "too many fetches are running; try again";
 
     /// `seed` is something that nobody can guess.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut resolver = Resolver::new(seed);
         if let Some(name) = &boot.config.dns_tls {
-            resolver.protection = Protection::Tls(name.as_str().into());
+            resolver.tls_mode = Protection::Tls(name.as_str().into());
         }
         Self {
             time: TimeKeeper::new(seed.rotate_left(32), boot),
             resolver,
-            searches: Vec::new(),
-            questions: Vec::new(),
+            resolutions: Vec::new(),
+            queries: Vec::new(),
             fetches: Table::default(),
             released: Vec::new(),
             has_more: false,
@@ -94,34 +94,34 @@ impl Outbound {
     pub fn look_up(
         &mut self,
         now: Instant,
-        name: &Name,
-        kind: Kind,
-        reply: Reply<Looked>,
+        name: &DomainName,
+        kind: DnsRecordType,
+        reply: Sender<LookupResult>,
     ) -> Result<(), &'static str> {
-        let lookup = self.resolver.ask(now, name, kind);
-        let lookup = lookup.map_err(Failure::sentence)?;
-        let kept = self.questions.push(Question { reply, lookup });
-        invariant!(kept.is_ok(), "more questions than lookups");
+        let lookup = self.resolver.resolve(now, name, kind);
+        let lookup = lookup.map_err(DnsError::message)?;
+        let pushed = self.queries.push(PendingQuery { reply, lookup });
+        invariant!(pushed.is_ok(), "more questions than lookups");
         Ok(())
     }
 
     /// Looks for the address of a host.
-    pub fn find(
+    pub fn resolve(
         &mut self,
         now: Instant,
-        name: Box<Name>,
-        reply: Reply<Result<IpAddr, Failure>>,
+        name: Box<DomainName>,
+        reply: Sender<Result<IpAddr, DnsError>>,
     ) -> Result<(), &'static str> {
-        if self.searches.is_full() {
-            return Err(Failure::Full.sentence());
+        if self.resolutions.is_full() {
+            return Err(DnsError::Full.message());
         }
         let lookup = HostLookup::begin(now, &name, &mut self.resolver);
-        let kept = self.searches.push(Search {
+        let pushed = self.resolutions.push(PendingResolution {
             reply,
             name,
-            lookup: lookup.map_err(Failure::sentence)?,
+            lookup: lookup.map_err(DnsError::message)?,
         });
-        invariant!(kept.is_ok(), "a list with room refuses a search");
+        invariant!(pushed.is_ok(), "a list with room refuses a search");
         Ok(())
     }
 
@@ -131,7 +131,7 @@ impl Outbound {
         now: Instant,
         url: Url,
         (file, headers): (Option<FileId>, String),
-        reply: Reply<Box<Fetch>>,
+        reply: Sender<Box<Fetch>>,
     ) -> Result<(), &'static str> {
         let fetch = Fetch::new(now, url).with_headers(headers);
         self.run(
@@ -148,36 +148,36 @@ impl Outbound {
         &mut self,
         now: Instant,
         url: Url,
-        posted: Posted,
-        reply: Reply<Box<Fetch>>,
+        body: PostBody,
+        reply: Sender<Box<Fetch>>,
     ) -> Result<(), &'static str> {
-        self.run(reply, Fetch::new(now, url).with_body(posted))
+        self.run(reply, Fetch::new(now, url).with_body(body))
     }
 
-    fn run(&mut self, reply: Reply<Box<Fetch>>, fetch: Fetch) -> Result<(), &'static str> {
+    fn run(&mut self, reply: Sender<Box<Fetch>>, fetch: Fetch) -> Result<(), &'static str> {
         let fetch = Box::new(fetch);
-        let kept = self.fetches.push(Errand { reply, fetch });
-        kept.map_err(|_| Self::BUSY)
+        let pushed = self.fetches.push(PendingFetch { reply, fetch });
+        pushed.map_err(|_| Self::BUSY)
     }
 
     pub fn step(
         &mut self,
         now: Instant,
-        servers: &Servers<'_>,
-        (datagrams, streams): (&mut dyn Datagrams, &mut dyn Streams),
+        servers: &UpstreamServers<'_>,
+        (datagrams, streams): (&mut dyn DatagramSockets, &mut dyn Streams),
         files: &mut dyn FileSink,
     ) {
         self.drop_abandoned(now, (datagrams, streams), files);
         // A fetch may ask for a name, and get its address out of the cache.
         self.step_fetches(now, streams, files);
-        self.resolver.step(now, servers.names, datagrams, streams);
+        self.resolver.step(now, servers.dns, datagrams, streams);
         self.step_fetches(now, streams, files);
-        self.step_searches(now);
-        self.answer();
+        self.step_resolutions(now);
+        self.send_results();
         self.release_lookups(datagrams, streams);
-        self.time.step(&mut ntp::Around {
+        self.time.step(&mut ntp::NtpContext {
             now,
-            leased: servers.times,
+            leased: servers.ntp,
             resolver: &mut self.resolver,
             datagrams,
             streams,
@@ -189,7 +189,7 @@ impl Outbound {
             return Some(now);
         }
         let fetches = self.fetches.iter();
-        let fetches = fetches.filter_map(|errand| errand.fetch.next_deadline());
+        let fetches = fetches.filter_map(|pending| pending.fetch.next_deadline());
         let others = [self.resolver.next_deadline(), self.time.next_deadline()];
         fetches.chain(others.into_iter().flatten()).min()
     }
@@ -198,10 +198,10 @@ impl Outbound {
     fn is_idle(&self) -> bool {
         self.fetches.iter().next().is_none()
             && self.resolver.next_deadline().is_none()
-            && !self.time.is_asking()
+            && !self.time.is_querying()
     }
 
-    pub fn forget_names(&mut self) {
+    pub fn flush_dns_cache(&mut self) {
         self.resolver.flush();
     }
 
@@ -216,33 +216,33 @@ impl Outbound {
 
     fn step_fetches(&mut self, now: Instant, streams: &mut dyn Streams, files: &mut dyn FileSink) {
         self.has_more = false;
-        for errand in self.fetches.iter_mut() {
+        for pending in self.fetches.iter_mut() {
             let released = &mut self.released;
-            self.has_more |= errand.fetch.step(&mut FetchAround {
+            self.has_more |= pending.fetch.step(&mut FetchContext {
                 now,
                 streams,
                 resolver: &mut self.resolver,
                 files,
-                released: &mut |lookup| keep(released, lookup),
+                released: &mut |lookup| defer_release(released, lookup),
             });
         }
     }
 
-    fn step_searches(&mut self, now: Instant) {
+    fn step_resolutions(&mut self, now: Instant) {
         let mut index = 0;
-        while let Some(search) = self.searches.get_mut(index) {
+        while let Some(resolution) = self.resolutions.get_mut(index) {
             let released = &mut self.released;
             let resolver = &mut self.resolver;
-            let found = search
+            let found = resolution
                 .lookup
-                .step(now, &search.name, resolver, &mut |lookup| {
-                    keep(released, lookup)
+                .step(now, &resolution.name, resolver, &mut |lookup| {
+                    defer_release(released, lookup)
                 });
             match found {
                 None => index += 1,
                 Some(found) => {
-                    if let Some(search) = self.searches.remove(index) {
-                        search.reply.send(found);
+                    if let Some(resolution) = self.resolutions.remove(index) {
+                        resolution.reply.send(found);
                     }
                 }
             }
@@ -250,21 +250,21 @@ impl Outbound {
     }
 
     /// Tells those who wait what has come.
-    fn answer(&mut self) {
+    fn send_results(&mut self) {
         let resolver = &self.resolver;
-        let is_answered = |asked: &Question| resolver.answer(asked.lookup).is_some();
-        while let Some(index) = self.questions.iter().position(is_answered) {
-            if let Some(question) = self.questions.remove(index)
-                && let Some(answer) = self.resolver.answer(question.lookup)
+        let is_answered = |query: &PendingQuery| resolver.answer(query.lookup).is_some();
+        while let Some(index) = self.queries.iter().position(is_answered) {
+            if let Some(query) = self.queries.remove(index)
+                && let Some(result) = self.resolver.answer(query.lookup)
             {
-                keep(&mut self.released, question.lookup);
-                question.reply.send(answer.clone());
+                defer_release(&mut self.released, query.lookup);
+                query.reply.send(result.clone());
             }
         }
-        let is_over = |errand: &Errand| errand.fetch.result().is_some();
+        let is_over = |pending: &PendingFetch| pending.fetch.result().is_some();
         while let Some(index) = self.fetches.iter().position(is_over) {
-            if let Some(errand) = self.fetches.remove(index) {
-                errand.reply.send(errand.fetch);
+            if let Some(pending) = self.fetches.remove(index) {
+                pending.reply.send(pending.fetch);
             }
         }
     }
@@ -273,41 +273,41 @@ impl Outbound {
     fn drop_abandoned(
         &mut self,
         now: Instant,
-        (datagrams, streams): (&mut dyn Datagrams, &mut dyn Streams),
+        (datagrams, streams): (&mut dyn DatagramSockets, &mut dyn Streams),
         files: &mut dyn FileSink,
     ) {
-        let is_left = |errand: &Errand| errand.reply.is_abandoned();
-        while let Some(at) = self.fetches.iter().position(is_left) {
-            if let Some(mut errand) = self.fetches.remove(at) {
+        let is_abandoned = |pending: &PendingFetch| pending.reply.is_closed();
+        while let Some(at) = self.fetches.iter().position(is_abandoned) {
+            if let Some(mut pending) = self.fetches.remove(at) {
                 let released = &mut self.released;
-                errand.fetch.give_up(&mut FetchAround {
+                pending.fetch.abort(&mut FetchContext {
                     now,
                     streams,
                     resolver: &mut self.resolver,
                     files,
-                    released: &mut |lookup| keep(released, lookup),
+                    released: &mut |lookup| defer_release(released, lookup),
                 });
             }
         }
         let released = &mut self.released;
-        self.questions.retain(|asked| {
-            let is_left = asked.reply.is_abandoned();
-            if is_left {
-                keep(released, asked.lookup);
+        self.queries.retain(|query| {
+            let is_abandoned = query.reply.is_closed();
+            if is_abandoned {
+                defer_release(released, query.lookup);
             }
-            !is_left
+            !is_abandoned
         });
-        self.searches.retain(|search| {
-            let is_left = search.reply.is_abandoned();
-            if is_left {
-                keep(released, search.lookup.id());
+        self.resolutions.retain(|resolution| {
+            let is_abandoned = resolution.reply.is_closed();
+            if is_abandoned {
+                defer_release(released, resolution.lookup.id());
             }
-            !is_left
+            !is_abandoned
         });
         self.release_lookups(datagrams, streams);
     }
 
-    fn release_lookups(&mut self, datagrams: &mut dyn Datagrams, streams: &mut dyn Streams) {
+    fn release_lookups(&mut self, datagrams: &mut dyn DatagramSockets, streams: &mut dyn Streams) {
         while let Some(lookup) = self.released.pop() {
             self.resolver.release(lookup, datagrams, streams);
         }
@@ -315,7 +315,7 @@ impl Outbound {
 }
 
 /// Every lookup has one holder, so there are never more than there is room for.
-fn keep(released: &mut Vec<LookupId, DNS_LOOKUPS_MAX>, lookup: LookupId) {
-    let kept = released.push(lookup);
-    invariant!(kept.is_ok(), "a lookup was released twice");
+fn defer_release(released: &mut Vec<LookupId, DNS_LOOKUPS_MAX>, lookup: LookupId) {
+    let pushed = released.push(lookup);
+    invariant!(pushed.is_ok(), "a lookup was released twice");
 }

@@ -6,13 +6,13 @@ use core::fmt::{self, Display, Write};
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_dns::{Answer, Failure, Name};
-use rayos_http::{Fetch, FetchError, Fetched};
+use rayos_dns::{DnsAnswer, DnsError, DomainName};
+use rayos_http::{Fetch, FetchError, FetchSummary};
 
 /// Bytes of one line of a body that are shown.
 const LINE_MAX: usize = 512;
 
-pub fn lookup(name: &Name, result: &Result<Answer, Failure>, report: &mut Report) {
+pub fn lookup(name: &DomainName, result: &Result<DnsAnswer, DnsError>, report: &mut Report) {
     let answer = match result {
         Ok(answer) => answer,
         Err(failure) => return report.fail(format_args!("{}", Unresolved(name, *failure))),
@@ -27,8 +27,8 @@ pub fn lookup(name: &Name, result: &Result<Answer, Failure>, report: &mut Report
         .value("ttl_ns", answer.ttl)
         .value("took_ns", answer.took)
         .value("from_cache", answer.is_cached);
-    if answer.more > 0 {
-        fields.value("addresses_not_shown", answer.more);
+    if answer.omitted > 0 {
+        fields.value("addresses_not_shown", answer.omitted);
     }
     let mut table = report.table("addresses", &["address"]);
     for address in &answer.addresses {
@@ -37,7 +37,7 @@ pub fn lookup(name: &Name, result: &Result<Answer, Failure>, report: &mut Report
 }
 
 pub fn fetch(fetch: &Fetch, report: &mut Report) {
-    let shown = fetch.shown();
+    let shown = fetch.preview();
     let fetched = match fetch.result() {
         Some(Ok(fetched)) => fetched,
         Some(Err(error)) => return report.fail(format_args!("{}", failure(error, fetch))),
@@ -72,7 +72,7 @@ pub fn fetch(fetch: &Fetch, report: &mut Report) {
 }
 
 /// No server knows the host, or none was reached.
-pub struct Unresolved<H>(pub H, pub Failure);
+pub struct Unresolved<H>(pub H, pub DnsError);
 
 impl<H: Display> Display for Unresolved<H> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,7 +89,7 @@ pub fn failure(error: FetchError, fetch: &Fetch) -> String {
             format!("could not connect to {host} port {port}: {reason}")
         }
         FetchError::NotSaved => {
-            let reason = fetch.refusal().unwrap_or("the operation was cancelled");
+            let reason = fetch.file_error().unwrap_or("the operation was cancelled");
             format!("could not save the file: {reason}")
         }
         error => error.to_string(),
@@ -97,13 +97,13 @@ pub fn failure(error: FetchError, fetch: &Fetch) -> String {
 }
 
 /// What the body came with, from the answer's first byte on.
-fn rate(fetched: &Fetched) -> Value<'static> {
+fn rate(fetched: &FetchSummary) -> Value<'static> {
     let span = fetched
         .total
         .as_nanos()
         .saturating_sub(fetched.first_byte.as_nanos());
-    let nanos_a_second = u128::from(Duration::from_secs(1).as_nanos());
-    match u128::from(fetched.body_bytes) * nanos_a_second / u128::from(span.max(1)) {
+    let nanos_per_second = u128::from(Duration::from_secs(1).as_nanos());
+    match u128::from(fetched.body_bytes) * nanos_per_second / u128::from(span.max(1)) {
         // Too short to say anything.
         _ if span == 0 => Value::Unknown,
         rate => Value::Count(u64::try_from(rate).unwrap_or(u64::MAX)),
@@ -116,12 +116,12 @@ fn body(shown: &[u8], whole_bytes: u64, report: &mut Report) {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let mut text = Text::<LINE_MAX>::new();
         for chunk in line.utf8_chunks() {
-            text.push_cut(chunk.valid());
+            text.push_truncated(chunk.valid());
             if !chunk.invalid().is_empty() {
-                text.push_cut("\u{fffd}");
+                text.push_truncated("\u{fffd}");
             }
         }
-        if text.is_cut() {
+        if text.is_truncated() {
             // There is room for the mark once something has made way.
             text.pop();
             let _ = text.write_str("...");

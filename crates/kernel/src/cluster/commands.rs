@@ -1,23 +1,20 @@
 //! `cluster`: this node and the others.
 
 use super::Cluster;
-use super::echo::{ECHO_BYTES_LEAST, ECHO_PATIENCE};
+use super::echo::{ECHO_BYTES_MIN, ECHO_TIMEOUT};
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PORT, PeerState};
 
-const NODE: Word = Word::Number {
-    least: 1,
-    most: 254,
+const NODE: ArgumentKind = ArgumentKind::Number { min: 1, max: 254 };
+
+const BYTES: ArgumentKind = ArgumentKind::Number {
+    min: ECHO_BYTES_MIN as u64,
+    max: CLUSTER_MESSAGE_BYTES_MAX as u64,
 };
 
-const BYTES: Word = Word::Number {
-    least: ECHO_BYTES_LEAST as u64,
-    most: CLUSTER_MESSAGE_BYTES_MAX as u64,
-};
-
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Cluster,
     "cluster",
     "show the nodes of the cluster and the messages between them",
@@ -27,15 +24,15 @@ pub const ROWS: Rows = &[command(
             "status",
             "show this node and what it ignored",
             &[],
-            LOOK,
-            look(status),
+            READ_ONLY,
+            read_only(status),
         ),
         action(
             "peers",
             "show the other nodes with their round trips and messages",
             &[],
-            LOOK,
-            look(peers),
+            READ_ONLY,
+            read_only(peers),
         ),
         action(
             "ping",
@@ -47,8 +44,8 @@ pub const ROWS: Rows = &[command(
     ],
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let cluster = around.get::<Cluster>();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let cluster = cx.get::<Cluster>();
     let mut fields = report.fields("cluster");
     let Some(transport) = cluster.transport() else {
         let advice = "none; boot with node=NUMBER cluster-key=SECRET, or see raft join";
@@ -94,9 +91,9 @@ const COLUMNS: &[&str] = &[
     "refused",
 ];
 
-fn peers(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn peers(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("peers", COLUMNS);
-    for peer in around.get::<Cluster>().peers() {
+    for peer in cx.get::<Cluster>().peers() {
         let counters = &peer.counters;
         table.row(&[
             peer.node.into(),
@@ -115,14 +112,14 @@ fn peers(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-fn ping(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn ping(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let node = call.number(0).unwrap_or_default() as u8;
     let bytes = call.number(1).unwrap_or(64) as usize;
-    let limit = ECHO_PATIENCE.plus(Duration::from_secs(1));
-    Ok(Then::wait(limit, async move |mut cx| {
-        let answer = cx.ask(|around, reply| {
-            let now = around.now();
-            around.get_mut::<Cluster>().ping(now, (node, bytes), reply)
+    let limit = ECHO_TIMEOUT.plus(Duration::from_secs(1));
+    Ok(CommandOutcome::wait(limit, async move |mut cx| {
+        let answer = cx.request(|kernel, reply| {
+            let now = kernel.now();
+            kernel.get_mut::<Cluster>().ping(now, (node, bytes), reply)
         });
         let Some(round_trip) = answer.await? else {
             return Err(Failure::new(format_args!("node {node} did not answer")));

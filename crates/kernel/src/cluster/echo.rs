@@ -5,22 +5,22 @@
 
 use rayos_base::fixed::Vec;
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::{CLUSTER_ECHOES_MAX, Channel, Refused, Transport};
+use rayos_peer::{CLUSTER_ECHOES_MAX, ClusterChannel, ClusterSendError, ClusterTransport};
 
 /// The transport gives a message up after a second, and the answer is another one.
-pub const ECHO_PATIENCE: Duration = Duration::from_secs(2);
+pub const ECHO_TIMEOUT: Duration = Duration::from_secs(2);
 
-const QUESTION: u8 = 0;
-const ANSWER: u8 = 1;
+const REQUEST: u8 = 0;
+const REPLY: u8 = 1;
 /// Bytes of the kind and the number.
-pub const ECHO_BYTES_LEAST: usize = 9;
+pub const ECHO_BYTES_MIN: usize = 9;
 
 #[derive(Default)]
-pub struct Echoes {
+pub struct EchoService {
     waiting: Vec<Echo, CLUSTER_ECHOES_MAX>,
-    asked: u64,
+    next_number: u64,
     refused: u64,
 }
 
@@ -29,50 +29,50 @@ struct Echo {
     node: u8,
     since: Instant,
     /// `None` is said when nothing came.
-    reply: Reply<Option<Duration>>,
+    reply: Sender<Option<Duration>>,
 }
 
-impl Echoes {
-    pub fn ask(
+impl EchoService {
+    pub fn ping(
         &mut self,
         now: Instant,
-        transport: &mut Transport,
+        transport: &mut ClusterTransport,
         (node, bytes): (u8, usize),
-        reply: Reply<Option<Duration>>,
-    ) -> Result<(), Refused> {
+        reply: Sender<Option<Duration>>,
+    ) -> Result<(), ClusterSendError> {
         if self.waiting.is_full() {
             self.refused += 1;
-            return Err(Refused::Full);
+            return Err(ClusterSendError::Full);
         }
-        let number = self.asked;
-        let mut message = alloc::vec![QUESTION; bytes.max(ECHO_BYTES_LEAST)];
-        message[1..ECHO_BYTES_LEAST].copy_from_slice(&number.to_le_bytes());
-        transport.send(node, Channel::Echo, &message)?;
-        self.asked += 1;
+        let number = self.next_number;
+        let mut message = alloc::vec![REQUEST; bytes.max(ECHO_BYTES_MIN)];
+        message[1..ECHO_BYTES_MIN].copy_from_slice(&number.to_le_bytes());
+        transport.send(node, ClusterChannel::Echo, &message)?;
+        self.next_number += 1;
         let echo = Echo {
             number,
             node,
             since: now,
             reply,
         };
-        self.waiting.push(echo).map_err(|_| Refused::Full)
+        self.waiting.push(echo).map_err(|_| ClusterSendError::Full)
     }
 
     /// Answers questions of others, and hears answers to own ones.
-    pub fn receive(&mut self, now: Instant, transport: &mut Transport) {
-        while let Some((from, message)) = transport.take(Channel::Echo) {
-            let Some(([kind, number @ ..], _)) = message.split_first_chunk::<ECHO_BYTES_LEAST>()
+    pub fn receive(&mut self, now: Instant, transport: &mut ClusterTransport) {
+        while let Some((from, message)) = transport.take(ClusterChannel::Echo) {
+            let Some(([kind, number @ ..], _)) = message.split_first_chunk::<ECHO_BYTES_MIN>()
             else {
                 continue;
             };
             let (kind, number) = (*kind, u64::from_le_bytes(*number));
-            if kind == QUESTION {
-                let mut answer = [ANSWER; ECHO_BYTES_LEAST];
-                answer[1..].copy_from_slice(&number.to_le_bytes());
+            if kind == REQUEST {
+                let mut response = [REPLY; ECHO_BYTES_MIN];
+                response[1..].copy_from_slice(&number.to_le_bytes());
                 // One that finds no room is missed, and that is the truth about the way.
-                let _ = transport.send(from, Channel::Echo, &answer);
+                let _ = transport.send(from, ClusterChannel::Echo, &response);
             } else {
-                self.end(
+                self.complete(
                     |echo| (echo.node, echo.number) == (from, number),
                     |echo| Some(now.since(echo.since)),
                 );
@@ -81,22 +81,26 @@ impl Echoes {
     }
 
     pub fn step(&mut self, now: Instant) {
-        self.end(|echo| echo.since + ECHO_PATIENCE <= now, |_| None);
+        self.complete(|echo| echo.since + ECHO_TIMEOUT <= now, |_| None);
     }
 
-    fn end(&mut self, is_over: impl Fn(&Echo) -> bool, answer: impl Fn(&Echo) -> Option<Duration>) {
+    fn complete(
+        &mut self,
+        is_done: impl Fn(&Echo) -> bool,
+        result: impl Fn(&Echo) -> Option<Duration>,
+    ) {
         self.waiting.retain(|echo| {
-            let is_over = is_over(echo);
-            if is_over {
-                echo.reply.offer(answer(echo));
+            let is_done = is_done(echo);
+            if is_done {
+                echo.reply.send_replace(result(echo));
             }
-            !is_over
+            !is_done
         });
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let first = self.waiting.first()?;
-        Some(first.since + ECHO_PATIENCE)
+        Some(first.since + ECHO_TIMEOUT)
     }
 
     pub fn usage(&self) -> Usage {

@@ -2,12 +2,12 @@
 
 mod commands;
 mod echo;
-mod guest;
+mod join_client;
 pub mod kv;
-mod messenger;
 pub mod notary;
 pub mod objects;
 pub mod overlays;
+mod subsystem;
 pub mod traces;
 
-pub use messenger::{Cluster, ENTRY};
+pub use subsystem::{Cluster, ENTRY};

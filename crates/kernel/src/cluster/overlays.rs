@@ -6,10 +6,10 @@
 //! a key, and nothing from before can be replayed.
 
 use super::Cluster;
-use crate::net::fabric::LANES;
-use crate::net::fabric::tunnel::{OverlayHost, SEAL_BYTES, Seal};
+use crate::net::fabric::PORT_QUEUES;
+use crate::net::fabric::tunnel::{OverlayHost, SEAL_BYTES, TunnelCipher};
 use crate::net::network::Network;
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
@@ -19,14 +19,14 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::sha256;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::cipher::{self, Key, TAG_BYTES};
-use rayos_peer::window::Window;
-use rayos_peer::{Channel, PeerState};
+use rayos_peer::window::ReplayWindow;
+use rayos_peer::{ClusterChannel, PeerState};
 use serde::{Deserialize, Serialize};
 
-pub const ENTRY: Entry = Entry::of(|_| Box::<Overlays>::default());
+pub const ENTRY: SubsystemEntry = SubsystemEntry::of(|_| Box::<Overlays>::default());
 
-const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
-const GONE_AFTER: Duration = Duration::from_secs(10);
+const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A frame's number has its lane in the highest byte, since lanes overtake each other.
 const LANE_SHIFT: u32 = 56;
 
@@ -42,9 +42,9 @@ pub struct Announcement {
 /// Another node in one overlay.
 struct Pairing {
     own_share: Key,
-    its_share: Option<Key>,
+    peer_share: Option<Key>,
     address: Ipv4Addr,
-    heard_at: Instant,
+    last_seen: Instant,
     /// They outlive a network that is deleted and created again.
     keys: Rc<RefCell<PairKeys>>,
 }
@@ -53,11 +53,11 @@ struct Pairing {
 struct PairKeys {
     sending: Key,
     receiving: Key,
-    sent: [u64; LANES],
-    received: [Window; LANES],
+    sent: [u64; PORT_QUEUES],
+    received: [ReplayWindow; PORT_QUEUES],
 }
 
-impl Seal for Rc<RefCell<PairKeys>> {
+impl TunnelCipher for Rc<RefCell<PairKeys>> {
     fn seal(&mut self, lane: u8, bytes: &mut [u8]) {
         let mut keys = self.borrow_mut();
         keys.sent[usize::from(lane)] += 1;
@@ -72,8 +72,8 @@ impl Seal for Rc<RefCell<PairKeys>> {
         let (sealed, number) = bytes.split_last_chunk_mut()?;
         let number = u64::from_be_bytes(*number);
         let window = keys.received.get_mut((number >> LANE_SHIFT) as usize);
-        let window = window.filter(|it| it.has(number) == Some(false))?;
-        cipher::open(&keys.receiving, number, &[], sealed).map(|_| window.add(number))
+        let window = window.filter(|it| it.contains(number) == Some(false))?;
+        cipher::open(&keys.receiving, number, &[], sealed).map(|_| window.insert(number))
     }
 }
 
@@ -86,8 +86,13 @@ pub struct Overlays {
 }
 
 impl Overlays {
-    fn on_announcement(&mut self, around: &mut Around, node: u8, said: Announcement) -> Option<()> {
-        let IpAddr::V4(address) = around
+    fn on_announcement(
+        &mut self,
+        cx: &mut KernelContext,
+        node: u8,
+        announcement: Announcement,
+    ) -> Option<()> {
+        let IpAddr::V4(address) = cx
             .get::<Cluster>()
             .peers()
             .find(|it| it.node == node)?
@@ -96,26 +101,27 @@ impl Overlays {
         else {
             return None;
         };
-        let (network, _) = around
-            .get::<Network>()
-            .fabric()?
-            .tunnels()
-            .find(|(_, it)| (it.vni, it.is_sealed) == (said.vni, said.is_sealed))?;
-        let now = around.now();
-        let pairing = self.pairings.entry((said.vni, node)).or_insert_with(|| {
-            self.announce_at = Some(now);
-            Pairing {
-                own_share: around.seed(),
-                its_share: None,
-                address,
-                heard_at: now,
-                keys: Rc::default(),
-            }
-        });
-        (pairing.address, pairing.heard_at) = (address, now);
-        let share = said.share?;
-        if pairing.its_share.replace(share) != Some(share) {
-            let secret = around.get::<Cluster>().authority_secret()?;
+        let (network, _) = cx.get::<Network>().fabric()?.tunnels().find(|(_, it)| {
+            (it.vni, it.is_encrypted) == (announcement.vni, announcement.is_sealed)
+        })?;
+        let now = cx.now();
+        let pairing = self
+            .pairings
+            .entry((announcement.vni, node))
+            .or_insert_with(|| {
+                self.announce_at = Some(now);
+                Pairing {
+                    own_share: cx.seed(),
+                    peer_share: None,
+                    address,
+                    last_seen: now,
+                    keys: Rc::default(),
+                }
+            });
+        (pairing.address, pairing.last_seen) = (address, now);
+        let share = announcement.share?;
+        if pairing.peer_share.replace(share) != Some(share) {
+            let secret = cx.get::<Cluster>().authority_secret()?;
             let key = |from: &Key, to: &Key| sha256(&[b"rayos overlay", &secret, from, to]);
             let mut keys = pairing.keys.borrow_mut();
             (keys.sending, keys.receiving) = (
@@ -124,22 +130,23 @@ impl Overlays {
             );
             keys.received = Default::default();
         }
-        let peer = around.get_mut::<Network>().fabric_mut()?.on_announced(
+        let peer = cx.get_mut::<Network>().fabric_mut()?.on_announced(
             now,
             network,
             (node, address),
-            said.hosts,
+            announcement.hosts,
         )?;
-        if said.is_sealed {
-            peer.seal = Some(Box::new(pairing.keys.clone()));
+        if announcement.is_sealed {
+            peer.cipher = Some(Box::new(pairing.keys.clone()));
         }
         Some(())
     }
 
-    fn announce(&mut self, cluster: &mut Cluster, around: &mut Around) -> Option<()> {
-        let now = around.now();
-        let fabric = around.get_mut::<Network>().fabric_mut()?;
-        self.pairings.retain(|_, it| now < it.heard_at + GONE_AFTER);
+    fn announce(&mut self, cluster: &mut Cluster, cx: &mut KernelContext) -> Option<()> {
+        let now = cx.now();
+        let fabric = cx.get_mut::<Network>().fabric_mut()?;
+        self.pairings
+            .retain(|_, it| now < it.last_seen + PEER_TIMEOUT);
         fabric.remove_peers(|vni, peer| {
             peer.node.is_some_and(|node| {
                 self.pairings
@@ -159,14 +166,18 @@ impl Overlays {
                     .get(&(tunnel.vni, node))
                     .map(|it| it.own_share);
                 let hosts = share.map(|_| fabric.hosts_of(network)).unwrap_or_default();
-                let said = Announcement {
+                let announcement = Announcement {
                     vni: tunnel.vni,
-                    is_sealed: tunnel.is_sealed,
+                    is_sealed: tunnel.is_encrypted,
                     share,
                     hosts,
                 };
                 // One that finds no room is repeated in a second.
-                let _ = cluster.send(node, Channel::Overlays, &postcard::to_allocvec(&said).ok()?);
+                let _ = cluster.send(
+                    node,
+                    ClusterChannel::Overlays,
+                    &postcard::to_allocvec(&announcement).ok()?,
+                );
             }
         }
         Some(())
@@ -174,29 +185,29 @@ impl Overlays {
 }
 
 impl Subsystem for Overlays {
-    fn step(&mut self, around: &mut Around) {
-        while let Some((node, message)) = around.get_mut::<Cluster>().take(Channel::Overlays) {
-            if let Ok(said) = postcard::from_bytes(message) {
-                self.on_announcement(around, node, said);
+    fn step(&mut self, cx: &mut KernelContext) {
+        while let Some((node, message)) = cx.get_mut::<Cluster>().take(ClusterChannel::Overlays) {
+            if let Ok(announcement) = postcard::from_bytes(message) {
+                self.on_announcement(cx, node, announcement);
             }
         }
-        if around
+        if cx
             .get::<Network>()
             .fabric()
             .is_none_or(|it| it.tunnels().next().is_none())
         {
             self.announce_at = None;
-        } else if self.announce_at.is_none_or(|at| at <= around.now()) {
-            self.announce_at = Some(around.now() + ANNOUNCE_EVERY);
-            around.with(|cluster, around| self.announce(cluster, around));
+        } else if self.announce_at.is_none_or(|at| at <= cx.now()) {
+            self.announce_at = Some(cx.now() + ANNOUNCE_PERIOD);
+            cx.with(|cluster, cx| self.announce(cluster, cx));
         }
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
         self.announce_at
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         self.announce_at.is_none()
     }
 }

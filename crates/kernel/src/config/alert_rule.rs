@@ -7,7 +7,7 @@ use core::iter::Peekable;
 use core::str::Split;
 use rayos_base::fixed::Text;
 use rayos_base::limits::ALERT_RULE_BYTES_MAX;
-use rayos_base::quantity::{Quantity, parse_span};
+use rayos_base::quantity::{Quantity, parse_duration};
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
 
@@ -19,10 +19,10 @@ pub type RuleLine = Text<ALERT_LINE_BYTES_MAX>;
 pub type RuleName = Text<NAME_BYTES_MAX>;
 pub type RuleText = Text<ALERT_RULE_BYTES_MAX>;
 /// The name of a measurement, or the value of a label.
-pub type MeasuredName = Text<48>;
+pub type MeasurementName = Text<48>;
 
 /// How long a measurement has to be fine before its alert is over, unless the rule says more.
-const QUIET: Duration = Duration::from_secs(60);
+const DEFAULT_QUIET: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Severity {
@@ -44,14 +44,14 @@ impl Severity {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Rule {
+pub struct AlertRule {
     pub name: RuleName,
     /// All of it in its usual form, behind the name.
     pub text: RuleText,
-    pub measured: MeasuredName,
+    pub measurement: MeasurementName,
     /// The value of a label; empty when the rule is for each label by itself.
-    pub label: MeasuredName,
-    pub condition: Condition,
+    pub label: MeasurementName,
+    pub condition: AlertCondition,
     /// How long the condition has to hold.
     pub hold: Duration,
     /// How long it must not hold before the alert is over.
@@ -62,62 +62,64 @@ pub struct Rule {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Condition {
+pub enum AlertCondition {
     /// Nobody measures it.
     Absent,
-    Beyond(Bound),
+    Beyond(AlertThreshold),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Bound {
+pub struct AlertThreshold {
     pub is_above: bool,
     pub limit: Quantity,
     /// Where the alert may end; on the other side of the limit, or the limit itself.
     pub until: Quantity,
-    pub scale: Scale,
+    pub scale: ThresholdScale,
     /// That of the limit: bytes, a time, or none.
     pub unit: Unit,
 }
 
 /// What of a measurement is compared.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Scale {
+pub enum ThresholdScale {
     Value,
     PerSecond,
     /// Its share of another measurement.
-    Of(MeasuredName),
+    FractionOf(MeasurementName),
 }
 
-type Words<'a> = Peekable<Split<'a, char>>;
+type Tokens<'a> = Peekable<Split<'a, char>>;
 
-impl Rule {
+impl AlertRule {
     /// Reads a name and the rule behind it.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        let text = tidy(text);
-        if text.is_cut() {
+        let text = normalize(text);
+        if text.is_truncated() {
             return Err("a rule has at most 160 characters");
         }
         let (name, text) = text.split_once(' ').unwrap_or((&text, ""));
-        let mut words = text.split(' ').peekable();
-        let (measured, label) = parse_measured(words.next().unwrap_or_default())?;
-        let condition = match words.next() {
-            Some("absent") => Condition::Absent,
-            Some(side @ ("<" | ">")) => Condition::Beyond(parse_bound(side == ">", &mut words)?),
+        let mut tokens = text.split(' ').peekable();
+        let (measurement, label) = parse_measurement(tokens.next().unwrap_or_default())?;
+        let condition = match tokens.next() {
+            Some("absent") => AlertCondition::Absent,
+            Some(side @ ("<" | ">")) => {
+                AlertCondition::Beyond(parse_bound(side == ">", &mut tokens)?)
+            }
             _ => return Err("use MEASUREMENT < LIMIT, MEASUREMENT > LIMIT or MEASUREMENT absent"),
         };
         let mut rule = Self {
             name: parse_name(name)?,
-            text: Text::cut_from(text),
-            measured,
+            text: Text::truncated(text),
+            measurement,
             label,
             condition,
             hold: Duration::ZERO,
-            quiet: QUIET,
+            quiet: DEFAULT_QUIET,
             severity: Severity::Warning,
             critical_after: None,
         };
-        while let Some(word) = words.next() {
-            rule.add_clause(word, &mut words)?;
+        while let Some(token) = tokens.next() {
+            rule.add_clause(token, &mut tokens)?;
         }
         Ok(rule)
     }
@@ -127,19 +129,19 @@ impl Rule {
         Text::format(format_args!("{} {}", self.name, self.text))
     }
 
-    fn add_clause(&mut self, word: &str, words: &mut Words<'_>) -> Result<(), &'static str> {
-        match word {
-            "for" => self.hold = parse_time(words)?,
-            "quiet" => self.quiet = parse_time(words)?,
+    fn add_clause(&mut self, token: &str, tokens: &mut Tokens<'_>) -> Result<(), &'static str> {
+        match token {
+            "for" => self.hold = parse_time(tokens)?,
+            "quiet" => self.quiet = parse_time(tokens)?,
             "until" => match &mut self.condition {
-                Condition::Beyond(bound) => bound.set_until(words)?,
-                Condition::Absent => return Err("until needs a limit"),
+                AlertCondition::Beyond(bound) => bound.set_until(tokens)?,
+                AlertCondition::Absent => return Err("until needs a limit"),
             },
-            "critical" if words.next_if_eq(&"after").is_some() => {
-                self.critical_after = Some(parse_time(words)?);
+            "critical" if tokens.next_if_eq(&"after").is_some() => {
+                self.critical_after = Some(parse_time(tokens)?);
             }
             _ => {
-                let name = word.strip_prefix("severity=").unwrap_or(word);
+                let name = token.strip_prefix("severity=").unwrap_or(token);
                 let mut all = Severity::ALL.into_iter();
                 self.severity = all.find(|severity| severity.name() == name).ok_or(
                     "behind the limit come for, until, quiet, info, warning, critical or critical after",
@@ -150,23 +152,23 @@ impl Rule {
     }
 }
 
-impl Bound {
-    fn set_until(&mut self, words: &mut Words<'_>) -> Result<(), &'static str> {
-        let (until, kind, unit) = parse_limit(words)?;
-        let is_alike = kind
+impl AlertThreshold {
+    fn set_until(&mut self, tokens: &mut Tokens<'_>) -> Result<(), &'static str> {
+        let (until, kind, unit) = parse_limit(tokens)?;
+        let is_same_kind = kind
             == match self.scale {
-                Scale::Value => Kind::Value,
-                Scale::PerSecond => Kind::PerSecond,
-                Scale::Of(_) => Kind::Share,
+                ThresholdScale::Value => Kind::Value,
+                ThresholdScale::PerSecond => Kind::PerSecond,
+                ThresholdScale::FractionOf(_) => Kind::Share,
             };
         let product = |a: Quantity, b: Quantity| a.numerator.saturating_mul(b.denominator.into());
-        let (until_is, limit_is) = (product(until, self.limit), product(self.limit, until));
-        let is_calmer = match self.is_above {
-            true => until_is <= limit_is,
-            false => until_is >= limit_is,
+        let (scaled_until, scaled_limit) = (product(until, self.limit), product(self.limit, until));
+        let is_on_healthy_side = match self.is_above {
+            true => scaled_until <= scaled_limit,
+            false => scaled_until >= scaled_limit,
         };
         self.until = until;
-        match is_alike && is_calmer && unit == self.unit {
+        match is_same_kind && is_on_healthy_side && unit == self.unit {
             true => Ok(()),
             false => Err("until needs a value like the limit, on its other side"),
         }
@@ -174,43 +176,48 @@ impl Bound {
 }
 
 /// One blank between two words, and `<` and `>` are words.
-fn tidy(text: &str) -> RuleLine {
-    let mut tidy = Text::new();
-    let words = text.split(|character: char| character.is_whitespace() || character == ',');
-    for mut word in words {
-        while !word.is_empty() {
-            let end = word.find(['<', '>']).unwrap_or(word.len()).max(1);
-            let (part, rest) = word.split_at(end);
-            if !tidy.is_empty() {
-                tidy.push_cut(" ");
+fn normalize(text: &str) -> RuleLine {
+    let mut normalized = Text::new();
+    let tokens = text.split(|character: char| character.is_whitespace() || character == ',');
+    for mut token in tokens {
+        while !token.is_empty() {
+            let end = token.find(['<', '>']).unwrap_or(token.len()).max(1);
+            let (part, rest) = token.split_at(end);
+            if !normalized.is_empty() {
+                normalized.push_truncated(" ");
             }
-            tidy.push_cut(part);
-            word = rest;
+            normalized.push_truncated(part);
+            token = rest;
         }
     }
-    tidy
+    normalized
 }
 
 fn parse_name(name: &str) -> Result<RuleName, &'static str> {
-    let is_sign = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    let is_name = !name.is_empty() && name.bytes().all(is_sign);
-    let name = RuleName::cut_from(name);
-    match is_name && !name.is_cut() {
+    let is_name_char =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_name = !name.is_empty() && name.bytes().all(is_name_char);
+    let name = RuleName::truncated(name);
+    match is_name && !name.is_truncated() {
         true => Ok(name),
         false => Err("the name of a rule has up to 24 small letters, digits and hyphens"),
     }
 }
 
 /// `disk_errors`, or `disk_errors{disk=0}` for one label.
-fn parse_measured(word: &str) -> Result<(MeasuredName, MeasuredName), &'static str> {
-    let (name, label) = match word.strip_suffix('}').and_then(|word| word.split_once('{')) {
+fn parse_measurement(token: &str) -> Result<(MeasurementName, MeasurementName), &'static str> {
+    let (name, label) = match token
+        .strip_suffix('}')
+        .and_then(|token| token.split_once('{'))
+    {
         Some((name, label)) => (name, label.rsplit('=').next().unwrap_or_default()),
-        None => (word, ""),
+        None => (token, ""),
     };
-    let is_sign = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    let is_name = !name.is_empty() && name.bytes().all(is_sign);
-    let (name, label) = (Text::cut_from(name), Text::cut_from(label));
-    match is_name && !name.is_cut() && !label.is_cut() {
+    let is_name_char =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    let is_name = !name.is_empty() && name.bytes().all(is_name_char);
+    let (name, label) = (Text::truncated(name), Text::truncated(label));
+    match is_name && !name.is_truncated() && !label.is_truncated() {
         true => Ok((name, label)),
         false => Err("the first word must be a measurement, such as memory_free_bytes"),
     }
@@ -223,18 +230,18 @@ enum Kind {
     Share,
 }
 
-fn parse_bound(is_above: bool, words: &mut Words<'_>) -> Result<Bound, &'static str> {
-    let (limit, kind, unit) = parse_limit(words)?;
+fn parse_bound(is_above: bool, tokens: &mut Tokens<'_>) -> Result<AlertThreshold, &'static str> {
+    let (limit, kind, unit) = parse_limit(tokens)?;
     let scale = match kind {
-        Kind::Value => Scale::Value,
-        Kind::PerSecond => Scale::PerSecond,
+        Kind::Value => ThresholdScale::Value,
+        Kind::PerSecond => ThresholdScale::PerSecond,
         Kind::Share => {
-            let of = words.next_if_eq(&"of").and_then(|_| words.next());
+            let of = tokens.next_if_eq(&"of").and_then(|_| tokens.next());
             let of = of.ok_or("a share needs the whole: 10% of MEASUREMENT")?;
-            Scale::Of(parse_measured(of)?.0)
+            ThresholdScale::FractionOf(parse_measurement(of)?.0)
         }
     };
-    Ok(Bound {
+    Ok(AlertThreshold {
         is_above,
         limit,
         until: limit,
@@ -244,17 +251,22 @@ fn parse_bound(is_above: bool, words: &mut Words<'_>) -> Result<Bound, &'static 
 }
 
 /// `5`, `64MiB`, `20ms`, `10/s`, `1MiB/s` or `10%`.
-fn parse_limit(words: &mut Words<'_>) -> Result<(Quantity, Kind, Unit), &'static str> {
-    let word = words.next().unwrap_or_default();
-    let (number, kind, unit) = match word.strip_suffix("/s") {
+fn parse_limit(tokens: &mut Tokens<'_>) -> Result<(Quantity, Kind, Unit), &'static str> {
+    let token = tokens.next().unwrap_or_default();
+    let (number, kind, unit) = match token.strip_suffix("/s") {
         Some(number) => (number, Kind::PerSecond, Unit::Plain),
-        None if word.ends_with('%') => (word, Kind::Share, Unit::Share),
-        None => (word, Kind::Value, Unit::Plain),
+        None if token.ends_with('%') => (token, Kind::Share, Unit::Ratio),
+        None => (token, Kind::Value, Unit::Plain),
     };
-    let has_unit = number.ends_with(|sign: char| sign.is_ascii_alphabetic());
+    let has_unit = number.ends_with(|character: char| character.is_ascii_alphabetic());
     let named = if has_unit { Unit::Bytes } else { unit };
     let quantity = Quantity::parse(number, unit).map(|quantity| (quantity, named));
-    let as_time = || Some((Quantity::parse(number, Unit::Span(1))?, Unit::Span(1)));
+    let as_time = || {
+        Some((
+            Quantity::parse(number, Unit::Duration(1))?,
+            Unit::Duration(1),
+        ))
+    };
     let quantity = quantity.or_else(as_time);
     let quantity = quantity.filter(|(quantity, _)| quantity.numerator >= 0);
     let reason = "a limit is a number, such as 5, 64MiB, 20ms, 10/s or 10% of MEASUREMENT";
@@ -262,8 +274,8 @@ fn parse_limit(words: &mut Words<'_>) -> Result<(Quantity, Kind, Unit), &'static
     Ok((quantity, kind, unit))
 }
 
-fn parse_time(words: &mut Words<'_>) -> Result<Duration, &'static str> {
-    let time = words.next().and_then(parse_span);
+fn parse_time(tokens: &mut Tokens<'_>) -> Result<Duration, &'static str> {
+    let time = tokens.next().and_then(parse_duration);
     time.ok_or("a time is a number with a unit, such as 30s, 10m or 1h")
 }
 
@@ -271,49 +283,54 @@ fn parse_time(words: &mut Words<'_>) -> Result<Duration, &'static str> {
 mod tests {
     use super::*;
 
-    fn bound(text: &str) -> Bound {
-        match Rule::parse(text).unwrap().condition {
-            Condition::Beyond(bound) => bound,
-            Condition::Absent => panic!("{text}"),
+    fn bound(text: &str) -> AlertThreshold {
+        match AlertRule::parse(text).unwrap().condition {
+            AlertCondition::Beyond(bound) => bound,
+            AlertCondition::Absent => panic!("{text}"),
         }
     }
 
     #[test]
-    fn a_rule_says_what_a_person_would_say() {
+    fn parses_all_clauses() {
         let rule = "low memory_free_bytes < 10% of memory_total_bytes for 30s until 20% critical";
-        let rule = Rule::parse(rule).unwrap();
+        let rule = AlertRule::parse(rule).unwrap();
         assert_eq!(rule.name.as_str(), "low");
-        assert_eq!(rule.measured.as_str(), "memory_free_bytes");
+        assert_eq!(rule.measurement.as_str(), "memory_free_bytes");
         assert_eq!(rule.hold, Duration::from_secs(30));
         assert_eq!(rule.severity, Severity::Critical);
-        let rule = Rule::parse("a disk_errors{disk=0}>0/s warning critical after 10m quiet 5m");
+        let rule =
+            AlertRule::parse("a disk_errors{disk=0}>0/s warning critical after 10m quiet 5m");
         let rule = rule.unwrap();
         assert_eq!(rule.label.as_str(), "0");
         assert_eq!(rule.severity, Severity::Warning);
         assert_eq!(rule.critical_after, Some(Duration::from_secs(600)));
         assert_eq!(rule.quiet, Duration::from_secs(300));
-        assert!(Rule::parse("a raft_leader absent for 1m").is_ok());
+        assert!(AlertRule::parse("a raft_leader absent for 1m").is_ok());
     }
 
     #[test]
-    fn settings_write_it_without_blanks_and_mean_the_same() {
-        let typed = Rule::parse("slow  disk_latency > 20ms for 1m severity=info").unwrap();
-        let set = Rule::parse("slow,disk_latency>20ms,for,1m,severity=info").unwrap();
+    fn commas_are_equivalent_to_spaces() {
+        let typed = AlertRule::parse("slow  disk_latency > 20ms for 1m severity=info").unwrap();
+        let set = AlertRule::parse("slow,disk_latency>20ms,for,1m,severity=info").unwrap();
         assert_eq!(typed, set);
         assert_eq!(
             set.text.as_str(),
             "disk_latency > 20ms for 1m severity=info"
         );
-        assert_eq!(Rule::parse(&set.line()), Ok(set));
+        assert_eq!(AlertRule::parse(&set.line()), Ok(set));
     }
 
     #[test]
     fn limits_have_units() {
         for (text, numerator, scale) in [
-            ("a b > 64MiB", 64 << 20, Scale::Value),
-            ("a b > 20ms", 20_000_000, Scale::Value),
-            ("a b > 1KiB/s", 1024, Scale::PerSecond),
-            ("a b > 10% of c", 10, Scale::Of(Text::cut_from("c"))),
+            ("a b > 64MiB", 64 << 20, ThresholdScale::Value),
+            ("a b > 20ms", 20_000_000, ThresholdScale::Value),
+            ("a b > 1KiB/s", 1024, ThresholdScale::PerSecond),
+            (
+                "a b > 10% of c",
+                10,
+                ThresholdScale::FractionOf(Text::truncated("c")),
+            ),
         ] {
             let bound = bound(text);
             assert_eq!((bound.limit.numerator, bound.scale), (numerator, scale));
@@ -321,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn rejects_invalid_rules() {
         let long = std::format!("a b > 1 {}", "for 1s ".repeat(40));
         for text in [
             "",
@@ -346,7 +363,7 @@ mod tests {
             "a-name-that-is-longer-than-24 b > 1",
             &long,
         ] {
-            assert!(Rule::parse(text).is_err(), "{text}");
+            assert!(AlertRule::parse(text).is_err(), "{text}");
         }
     }
 }

@@ -2,14 +2,14 @@
 
 /// How much of the forecast growth is kept free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reserve {
+pub enum ReservePolicy {
     None,
     Conservative,
     Balanced,
     Aggressive,
 }
 
-impl Reserve {
+impl ReservePolicy {
     const ALL: [Self; 4] = [
         Self::None,
         Self::Conservative,
@@ -29,7 +29,7 @@ impl Reserve {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Strategy {
+pub enum RecoveryStrategy {
     Defragment,
     FlushCaches,
     Throttle,
@@ -44,7 +44,7 @@ pub enum Strategy {
     Shutdown,
 }
 
-impl Strategy {
+impl RecoveryStrategy {
     pub const ALL: [Self; 12] = [
         Self::Defragment,
         Self::FlushCaches,
@@ -87,7 +87,7 @@ impl Strategy {
         self as u8 <= Self::Degrade as u8
     }
 
-    pub const fn ends_the_node(self) -> bool {
+    pub const fn stops_node(self) -> bool {
         matches!(self, Self::Reboot | Self::Shutdown)
     }
 }
@@ -103,11 +103,11 @@ impl StrategySet {
     pub fn parse(list: &str) -> Result<Self, &'static str> {
         let mut set = Self::NONE;
         for word in list.split(',').filter(|_| list != "off") {
-            let is_meant = |it: &Strategy| {
+            let is_selected = |it: &RecoveryStrategy| {
                 word == it.name() || word == "all" || word == "safe" && it.is_safe()
             };
-            let meant = Strategy::ALL.into_iter().filter(is_meant);
-            match meant.fold(0, |bits, it| bits | 1 << it as u8) {
+            let selected = RecoveryStrategy::ALL.into_iter().filter(is_selected);
+            match selected.fold(0, |bits, it| bits | 1 << it as u8) {
                 0 => return Err("must be off, safe, all, or names from recover strategies"),
                 bits => set.0 |= bits,
             }
@@ -115,7 +115,7 @@ impl StrategySet {
         Ok(set)
     }
 
-    pub const fn has(self, strategy: Strategy) -> bool {
+    pub const fn contains(self, strategy: RecoveryStrategy) -> bool {
         self.0 & 1 << strategy as u8 != 0
     }
 }
@@ -123,14 +123,14 @@ impl StrategySet {
 #[derive(Clone, Copy, Debug)]
 pub struct ForesightSettings {
     pub is_on: bool,
-    pub reserve: Reserve,
+    pub reserve: ReservePolicy,
     pub automatic: StrategySet,
 }
 
 impl ForesightSettings {
-    pub const USUAL: Self = Self {
+    pub const DEFAULT: Self = Self {
         is_on: true,
-        reserve: Reserve::None,
+        reserve: ReservePolicy::None,
         automatic: StrategySet::NONE,
     };
 }

@@ -3,9 +3,9 @@
 //! An unknown key or a bad value becomes a problem that boot and `status` show;
 //! it never stops anything.
 
-use alert_rule::{Rule, RuleLine};
+use alert_rule::{AlertRule, RuleLine};
 use core::net::{IpAddr, Ipv4Addr};
-use foresight::{ForesightSettings, Reserve, StrategySet};
+use foresight::{ForesightSettings, ReservePolicy, StrategySet};
 use rayos_base::digest::{Digest, parse_hex};
 use rayos_base::evidence::ThreatMode;
 use rayos_base::fixed::{Text, Vec};
@@ -16,17 +16,17 @@ use rayos_base::limits::{
     ALERT_SETTINGS_MAX, CONFIG_PROBLEMS_MAX, DNS_NAME_MAX, HOST_NAMES_MAX, LEASE_ADDRESSES_MAX,
     NATIVE_PROGRAMS_MAX, TIME_SERVER_NAME_MAX,
 };
-use rayos_base::log::Levels;
+use rayos_base::log::LogFilter;
 use rayos_base::membership::{self, Membership};
 use rayos_base::memory_settings::{self, CompressionLevel, MemorySettings, parse_overcommit};
-use rayos_base::mmio_place::MmioPlace;
+use rayos_base::mmio_location::MmioLocation;
 use rayos_base::time::Instant;
 use rayos_base::token::{self, Secret, Token};
 use rayos_base::wall_time::WallTime;
-use rayos_socket::address::is_station;
+use rayos_socket::address::is_host_address;
 use rayos_ssh::Fingerprint;
-use service::ServiceSet;
-use time_key::TimeKey;
+use service::TestServiceSet;
+use time_key::NtpKey;
 
 pub mod alert_rule;
 pub mod foresight;
@@ -79,7 +79,7 @@ pub struct Config {
     pub keymap: Keymap,
     pub memory: MemorySettings,
     pub shell: ShellMode,
-    pub log_levels: Levels,
+    pub log_levels: LogFilter,
     pub ip: AddressSource,
     /// The router to the rest of the world, where the address is a fixed one.
     pub gateway: Option<Ipv4Addr>,
@@ -90,9 +90,9 @@ pub struct Config {
     pub has_mdns: bool,
     pub time_servers: TimeServers,
     /// With one, only answers that prove it set the clock.
-    pub time_key: Option<TimeKey>,
+    pub time_key: Option<NtpKey>,
     /// Services for measuring that are offered from the start.
-    pub services: ServiceSet,
+    pub services: TestServiceSet,
     /// Who shows it may change something by HTTP; without one nobody may.
     pub token: Option<Token>,
     /// Names by which reverse proxies offer the page.
@@ -131,7 +131,7 @@ pub struct Config {
     pub is_cloud: bool,
     /// Is the virtio console the port of a QEMU guest agent, instead of a shell?
     pub has_agent: bool,
-    pub mmio: Vec<MmioPlace, MMIO_SETTINGS_MAX>,
+    pub mmio: Vec<MmioLocation, MMIO_SETTINGS_MAX>,
     /// The level of `optimize`.
     pub optimize: u8,
     pub foresight: ForesightSettings,
@@ -139,14 +139,14 @@ pub struct Config {
     pub is_observed: bool,
     /// Are all requests traced, too, and all cores profiled all the time?
     pub is_observed_fully: bool,
-    pub problems: Vec<Problem, CONFIG_PROBLEMS_MAX>,
+    pub problems: Vec<ConfigProblem, CONFIG_PROBLEMS_MAX>,
     /// Problems beyond those that are kept.
-    pub problems_more: u64,
+    pub problems_dropped: u64,
 }
 
 /// A word that was not understood, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
+pub struct ConfigProblem {
     pub word: Text<48>,
     pub reason: &'static str,
 }
@@ -157,9 +157,9 @@ impl Config {
             is_debug: false,
             on_panic: OnPanic::Reboot,
             keymap: Keymap::Us,
-            memory: MemorySettings::USUAL,
+            memory: MemorySettings::DEFAULT,
             shell: ShellMode::Interactive,
-            log_levels: Levels::new(),
+            log_levels: LogFilter::new(),
             ip: AddressSource::Dhcp,
             gateway: None,
             dns: Vec::new(),
@@ -167,7 +167,7 @@ impl Config {
             has_mdns: true,
             time_servers: None,
             time_key: None,
-            services: ServiceSet::NONE,
+            services: TestServiceSet::NONE,
             token: None,
             hosts: Vec::new(),
             is_api_open: false,
@@ -191,11 +191,11 @@ impl Config {
             has_agent: false,
             mmio: Vec::new(),
             optimize: 1,
-            foresight: ForesightSettings::USUAL,
+            foresight: ForesightSettings::DEFAULT,
             is_observed: true,
             is_observed_fully: false,
             problems: Vec::new(),
-            problems_more: 0,
+            problems_dropped: 0,
         }
     }
 
@@ -217,8 +217,8 @@ impl Config {
         };
         if let Err(reason) = result {
             let word = token::redacted(word);
-            if self.problems.push(Problem { word, reason }).is_err() {
-                self.problems_more += 1;
+            if self.problems.push(ConfigProblem { word, reason }).is_err() {
+                self.problems_dropped += 1;
             }
         }
     }
@@ -244,8 +244,8 @@ impl Config {
         match key {
             "debug" => self.is_debug = parse_switch(value)?,
             "panic" => self.on_panic = parse_on_panic(value)?,
-            "foresight" => self.foresight.is_on = parse_on(value)?,
-            "reserve" => self.foresight.reserve = Reserve::parse(value)?,
+            "foresight" => self.foresight.is_on = parse_on_off(value)?,
+            "reserve" => self.foresight.reserve = ReservePolicy::parse(value)?,
             "recover" => self.foresight.automatic = StrategySet::parse(value)?,
             "keymap" => self.keymap = parse_keymap(value)?,
             "heap" => self.memory.heap_bytes = Some(memory_settings::parse_heap(value)?),
@@ -253,14 +253,14 @@ impl Config {
             "compress" => self.memory.compression = CompressionLevel::parse(value)?,
             "overcommit" => self.memory.overcommit_percent = parse_overcommit(value)?,
             "shell" => self.shell = parse_shell(value)?,
-            "services" => self.services = ServiceSet::parse(value)?,
-            "log" => self.log_levels = Levels::parse(value)?,
+            "services" => self.services = TestServiceSet::parse(value)?,
+            "log" => self.log_levels = LogFilter::parse(value)?,
             "ip" => self.ip = parse_address_source(value)?,
             "gateway" => self.gateway = parse_gateway(value)?,
             "dns" => self.dns = parse_name_servers(value)?,
             "dns-tls" => self.dns_tls = parse_server_name(value)?,
-            "mdns" => self.has_mdns = parse_on(value)?,
-            "ntp-key" => self.time_key = Some(TimeKey::parse(value)?),
+            "mdns" => self.has_mdns = parse_on_off(value)?,
+            "ntp-key" => self.time_key = Some(NtpKey::parse(value)?),
             "api" => self.is_api_open = parse_api(value)?,
             "hosts" => self.hosts = parse_hosts(value)?,
             "ntp" => self.time_servers = parse_time_servers(value)?,
@@ -270,7 +270,9 @@ impl Config {
             "peers" => self.cluster.peers = membership::parse_peers(value)?,
             "region" => self.cluster.region = Some(membership::parse_region(value)?),
             "link" => self.cluster.link_mbit_per_s = Some(membership::parse_link(value)?),
-            "founders" => self.cluster.founders = Some(membership::parse_founders(value)?),
+            "founders" => {
+                self.cluster.bootstrap_nodes = Some(membership::parse_bootstrap_nodes(value)?)
+            }
             "store" => self.is_store_open = parse_store(value)?,
             "store-password" => {
                 let password = Secret::parse(value);
@@ -288,9 +290,9 @@ impl Config {
             "observe" => self.set_observed(value)?,
             "name" => self.name = Some(parse_name(value)?),
             "cloud" => self.is_cloud = parse_cloud(value)?,
-            "agent" => self.has_agent = parse_on(value)?,
+            "agent" => self.has_agent = parse_on_off(value)?,
             "threat" => self.threat = ThreatMode::parse(value)?,
-            "tpm" => self.is_tpm_used = parse_on(value)?,
+            "tpm" => self.is_tpm_used = parse_on_off(value)?,
             "disk-key" => self.disk_key = Some(Secret::parse(value)?),
             "ssh-key" => self.add_ssh_key(value)?,
             "tpm-owner" => self.tpm_owner = Some(Secret::parse_foreign(value)?),
@@ -316,16 +318,16 @@ impl Config {
     }
 
     fn add_mmio(&mut self, value: &str) -> Result<(), &'static str> {
-        let place = MmioPlace::parse(value)?;
-        if self.mmio.iter().any(|it| it.address == place.address) {
+        let device = MmioLocation::parse(value)?;
+        if self.mmio.iter().any(|it| it.address == device.address) {
             return Err("this address was named before");
         }
-        let added = self.mmio.push(place);
+        let added = self.mmio.push(device);
         added.map_err(|_| "at most 16 devices can be named")
     }
 
     fn add_alert(&mut self, value: &str) -> Result<(), &'static str> {
-        let added = self.alerts.push(Rule::parse(value)?.line());
+        let added = self.alerts.push(AlertRule::parse(value)?.line());
         added.map_err(|_| "at most 8 alerts can be set; add others in the shell")
     }
 }

@@ -1,13 +1,13 @@
 //! The test services echo, discard and chargen, and sets of them.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Service {
+pub enum TestService {
     Echo,
     Discard,
     Chargen,
 }
 
-impl Service {
+impl TestService {
     pub const ALL: [Self; 3] = [Self::Echo, Self::Discard, Self::Chargen];
 
     pub fn of(name: &str) -> Option<Self> {
@@ -33,17 +33,17 @@ impl Service {
 
 /// Which services are wanted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ServiceSet([bool; Service::ALL.len()]);
+pub struct TestServiceSet([bool; TestService::ALL.len()]);
 
-impl ServiceSet {
-    pub const NONE: Self = Self([false; Service::ALL.len()]);
+impl TestServiceSet {
+    pub const NONE: Self = Self([false; TestService::ALL.len()]);
 
-    pub const fn has(self, service: Service) -> bool {
+    pub const fn contains(self, service: TestService) -> bool {
         self.0[service as usize]
     }
 
-    pub const fn with(mut self, service: Service, is_wanted: bool) -> Self {
-        self.0[service as usize] = is_wanted;
+    pub const fn with(mut self, service: TestService, is_enabled: bool) -> Self {
+        self.0[service as usize] = is_enabled;
         self
     }
 
@@ -54,7 +54,7 @@ impl ServiceSet {
             return Ok(set);
         }
         for name in text.split(',') {
-            let service = Service::of(name);
+            let service = TestService::of(name);
             let service = service
                 .ok_or("must be off, or a comma-separated list of echo, discard and chargen")?;
             set = set.with(service, true);
@@ -69,10 +69,14 @@ mod tests {
 
     #[test]
     fn a_list_of_names_is_a_set() {
-        let set = ServiceSet::parse("chargen,echo").unwrap();
-        assert!(set.has(Service::Echo) && set.has(Service::Chargen) && !set.has(Service::Discard));
+        let set = TestServiceSet::parse("chargen,echo").unwrap();
+        assert!(
+            set.contains(TestService::Echo)
+                && set.contains(TestService::Chargen)
+                && !set.contains(TestService::Discard)
+        );
         for text in ["", "echo,", "daytime", "echo discard"] {
-            assert!(ServiceSet::parse(text).is_err(), "{text}");
+            assert!(TestServiceSet::parse(text).is_err(), "{text}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn what_is_not_understood_is_kept_and_stops_nothing() {
+fn invalid_settings_are_recorded_and_not_fatal() {
     let config = Config::parse("debug=1 nonsense panic=halt speed=9 keymap=xx\n# debug=0\n");
     assert!(config.is_debug);
     assert_eq!(config.on_panic, OnPanic::Halt);
@@ -16,7 +16,7 @@ fn what_is_not_understood_is_kept_and_stops_nothing() {
 }
 
 #[test]
-fn addresses_are_those_that_a_station_can_have() {
+fn addresses_must_be_host_addresses() {
     let config = Config::parse("ip=10.0.0.2/24 gateway=10.0.0.1 dns=10.0.0.3,fd00::3");
     let (address, prefix) = (Ipv4Addr::new(10, 0, 0, 2), 24);
     assert_eq!(config.ip, AddressSource::Fixed { address, prefix });
@@ -80,12 +80,12 @@ fn time_servers_are_names_or_addresses() {
 }
 
 #[test]
-fn a_token_is_kept_and_a_bad_one_is_not_shown() {
+fn a_valid_token_is_stored_and_an_invalid_one_is_redacted() {
     let config = Config::parse("token=0123456789abcdef");
     assert!(
         config
             .token
-            .is_some_and(|token| token.is(b"0123456789abcdef"))
+            .is_some_and(|token| token.matches(b"0123456789abcdef"))
     );
     let config = Config::parse("token=tooshor");
     assert_eq!(config.token, None);
@@ -98,7 +98,11 @@ fn a_token_is_kept_and_a_bad_one_is_not_shown() {
 fn a_tpm_is_used_unless_it_is_off_and_its_owner_is_not_shown() {
     let config = Config::parse("tpm-owner=hunter2");
     assert!(config.is_tpm_used);
-    assert!(config.tpm_owner.is_some_and(|owner| owner.is(b"hunter2")));
+    assert!(
+        config
+            .tpm_owner
+            .is_some_and(|owner| owner.matches(b"hunter2"))
+    );
     assert!(!Config::parse("tpm=off").is_tpm_used);
     let config = Config::parse("tpm=no tpm-owner=");
     assert!(config.is_tpm_used && config.tpm_owner.is_none());
@@ -110,7 +114,7 @@ fn a_tpm_is_used_unless_it_is_off_and_its_owner_is_not_shown() {
 fn problems_beyond_the_list_are_counted() {
     let config = Config::parse("a b c d e f g h i j");
     assert_eq!(
-        (config.problems.len(), config.problems_more),
+        (config.problems.len(), config.problems_dropped),
         (CONFIG_PROBLEMS_MAX, 2)
     );
 }
@@ -127,13 +131,13 @@ fn a_node_has_a_number_and_a_key() {
             .key
             .as_ref()
             .unwrap()
-            .is(b"5f0c9a7e31d84b62c07e19f3a6d2b845")
+            .matches(b"5f0c9a7e31d84b62c07e19f3a6d2b845")
     );
     assert!(config.problems.is_empty());
 }
 
 #[test]
-fn what_is_impossible_is_a_problem() {
+fn invalid_values_are_reported() {
     for (words, bad) in [
         ("node=0", "node=0"),
         ("node=255", "node=255"),

@@ -6,13 +6,13 @@ use rayos_base::token::HIDDEN;
 
 /// For AES-128-CMAC.
 #[derive(Clone)]
-pub struct TimeKey {
+pub struct NtpKey {
     /// Its number in the server's file of keys.
     pub id: u32,
     pub bytes: [u8; 16],
 }
 
-impl TimeKey {
+impl NtpKey {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let reason = "must be the key's number, a colon and 32 hexadecimal digits";
         let (id, digits) = text.split_once(':').ok_or(reason)?;
@@ -25,7 +25,7 @@ impl TimeKey {
     }
 }
 
-impl fmt::Debug for TimeKey {
+impl fmt::Debug for NtpKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(HIDDEN)
     }

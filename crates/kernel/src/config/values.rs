@@ -10,7 +10,7 @@ pub(super) fn parse_switch(value: &str) -> Result<bool, &'static str> {
     }
 }
 
-pub(super) fn parse_on(value: &str) -> Result<bool, &'static str> {
+pub(super) fn parse_on_off(value: &str) -> Result<bool, &'static str> {
     match value {
         "on" => Ok(true),
         "off" => Ok(false),
@@ -49,9 +49,9 @@ pub(super) fn parse_cloud(value: &str) -> Result<bool, &'static str> {
 }
 
 pub(super) fn parse_name(value: &str) -> Result<HostName, &'static str> {
-    let name = HostName::cut_from(value);
-    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
-    match !value.is_empty() && !name.is_cut() && value.bytes().all(is_part) {
+    let name = HostName::truncated(value);
+    let is_name_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+    match !value.is_empty() && !name.is_truncated() && value.bytes().all(is_name_char) {
         true => Ok(name),
         false => Err("must be at most 63 letters, digits, - and ."),
     }
@@ -75,9 +75,9 @@ pub(super) fn parse_api(value: &str) -> Result<bool, &'static str> {
 }
 
 pub(super) fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str> {
-    let url = Text::cut_from(value);
+    let url = Text::truncated(value);
     let has_scheme = value.starts_with("http://") || value.starts_with("https://");
-    match has_scheme && !url.is_cut() {
+    match has_scheme && !url.is_truncated() {
         true => Ok(url),
         false => Err("must be a URL such as http://10.0.0.3:9093/alerts"),
     }
@@ -85,11 +85,11 @@ pub(super) fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str
 
 /// Only the levels are checked; whoever sends to it reads the rest.
 pub(super) fn parse_syslog(value: &str) -> Result<Text<SYSLOG_BYTES_MAX>, &'static str> {
-    let target = Text::cut_from(value);
+    let target = Text::truncated(value);
     if let Some((_, levels)) = value.split_once(',') {
-        Levels::parse(levels)?;
+        LogFilter::parse(levels)?;
     }
-    match target.is_cut() {
+    match target.is_truncated() {
         true => Err("is too long"),
         false => Ok(target),
     }
@@ -134,7 +134,7 @@ fn parse_fixed(value: &str) -> Result<AddressSource, &'static str> {
     let (address, prefix) = value.split_once('/').ok_or(reason)?;
     let address = address.parse().map_err(|_| reason)?;
     let prefix = prefix.parse().map_err(|_| reason)?;
-    match is_station(address) && (1..=32).contains(&prefix) {
+    match is_host_address(address) && (1..=32).contains(&prefix) {
         true => Ok(AddressSource::Fixed { address, prefix }),
         false => Err("not a host address"),
     }
@@ -142,7 +142,7 @@ fn parse_fixed(value: &str) -> Result<AddressSource, &'static str> {
 
 pub(super) fn parse_gateway(value: &str) -> Result<Option<Ipv4Addr>, &'static str> {
     match value.parse() {
-        Ok(address) if is_station(address) => Ok(Some(address)),
+        Ok(address) if is_host_address(address) => Ok(Some(address)),
         Err(_) if value == "off" => Ok(None),
         _ => Err("must be off or a router's address such as 10.0.0.1"),
     }
@@ -158,11 +158,11 @@ pub(super) fn parse_name_servers(
     }
     for word in value.split(',') {
         let address = word.parse().map_err(|_| reason)?;
-        let is_possible = match address {
-            IpAddr::V4(address) => is_station(address),
+        let is_valid = match address {
+            IpAddr::V4(address) => is_host_address(address),
             IpAddr::V6(address) => !address.is_multicast() && !address.is_unspecified(),
         };
-        if !is_possible || servers.push(address).is_err() {
+        if !is_valid || servers.push(address).is_err() {
             return Err(reason);
         }
     }
@@ -181,8 +181,8 @@ pub(super) fn parse_hosts(value: &str) -> Result<HostNames, &'static str> {
             && name
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-        let is_possible = is_name || name.parse::<IpAddr>().is_ok();
-        if !is_possible || hosts.push(Text::cut_from(name)).is_err() {
+        let is_valid = is_name || name.parse::<IpAddr>().is_ok();
+        if !is_valid || hosts.push(Text::truncated(name)).is_err() {
             return Err(reason);
         }
     }
@@ -202,10 +202,10 @@ pub(super) fn parse_time_servers(value: &str) -> Result<TimeServers, &'static st
     if value == "off" {
         return Ok(Some(servers));
     }
-    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b".-:".contains(&byte);
+    let is_name_char = |byte: u8| byte.is_ascii_alphanumeric() || b".-:".contains(&byte);
     for word in value.split(',') {
-        let name = Text::cut_from(word);
-        let is_name = !word.is_empty() && !name.is_cut() && word.bytes().all(is_part);
+        let name = Text::truncated(word);
+        let is_name = !word.is_empty() && !name.is_truncated() && word.bytes().all(is_name_char);
         if !is_name || servers.push(name).is_err() {
             return Err("must be off or up to 4 names or addresses, separated by commas");
         }

@@ -14,102 +14,102 @@ use self::health::inject::Injection;
 use self::predict::Predictor;
 use self::predict::resources::{CONNECTIONS, CONTAINER_CPU, MEMORY, Totals};
 use self::recover::Recovery;
-use crate::config::foresight::Reserve;
+use crate::config::foresight::ReservePolicy;
 use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::measurement::Visit;
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
 /// Between two samples.
 pub const PERIOD: Duration = Duration::from_secs(5);
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         predict::commands::ROWS,
         health::commands::ROWS,
         recover::commands::ROWS,
     ],
     limits: &[predict::OWN, health::OWN, recover::OWN],
-    ..Entry::of(|around| Box::new(Foresight::new(around)))
+    ..SubsystemEntry::of(|cx| Box::new(Foresight::new(cx)))
 };
 
-type Running = Answer<Result<(), Failure>>;
+type RunningTask = Receiver<Result<(), Failure>>;
 
 pub struct Foresight {
     pub predictor: Predictor,
     pub health: Health,
     pub recovery: Recovery,
-    reserve: Reserve,
+    reserve: ReservePolicy,
     /// `FAR_FUTURE` while it is off.
     due: Instant,
     /// The sample is due, and waits for a tick of its own: with those of `observe` it would exceed the budget.
-    is_next: bool,
-    senses: health::sense::Senses,
+    is_deferred: bool,
+    sampler: health::sampler::SignalSampler,
     /// The action that `recovery` has decided on.
-    action: Option<Running>,
+    action: Option<RunningTask>,
     injection: Injection,
 }
 
 impl Foresight {
-    fn new(around: &Around) -> Self {
-        let settings = around.boot().config.foresight;
+    fn new(cx: &KernelContext) -> Self {
+        let settings = cx.boot().config.foresight;
         Self {
             predictor: Predictor::default(),
             health: Health::default(),
             recovery: Recovery::new(settings.automatic),
             reserve: settings.reserve,
             due: match settings.is_on {
-                true => around.now().grid_after(PERIOD),
+                true => cx.now().next_multiple(PERIOD),
                 false => Instant::FAR_FUTURE,
             },
-            is_next: false,
-            senses: health::sense::Senses::default(),
+            is_deferred: false,
+            sampler: health::sampler::SignalSampler::default(),
             action: None,
             injection: Injection::default(),
         }
     }
 
     /// For commands that need samples.
-    fn of(around: &Around) -> Result<&Self, &'static str> {
-        match around.boot().config.foresight.is_on {
-            true => Ok(around.get()),
+    fn of(cx: &KernelContext) -> Result<&Self, &'static str> {
+        match cx.boot().config.foresight.is_on {
+            true => Ok(cx.get()),
             false => Err("foresight is off; boot without foresight=off"),
         }
     }
 
     #[inline(never)]
-    fn sample(&mut self, around: &mut Around) {
-        let now = around.now();
+    fn sample(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
         let late = now.since(self.due);
         // No interval is shorter than half a period, so that a late loop does not sample twice at once.
-        self.due = (now + Duration::from_nanos(PERIOD.as_nanos() / 2)).grid_after(PERIOD);
-        self.injection.step(around);
-        let mut totals = Totals::of_machine(around);
-        let mut gauges = health::sense::Gauges::default();
-        around.visit_events(&mut |measurement| {
+        self.due = (now + Duration::from_nanos(PERIOD.as_nanos() / 2)).next_multiple(PERIOD);
+        self.injection.step(cx);
+        let mut totals = Totals::of_machine(cx);
+        let mut gauges = health::sampler::Gauges::default();
+        cx.visit_without_limits(&mut |measurement| {
             totals.add(measurement);
-            gauges.take(measurement);
+            gauges.record(measurement);
         });
         self.predictor.sample(now, totals);
-        self.keep_reserves(around);
-        let readings = self.senses.read(around, &gauges, late);
+        self.apply_reserves(cx);
+        let readings = self.sampler.read(cx, &gauges, late);
         self.health
             .sample(now, readings, &mut |watch| match watch.is_warning() {
-                true => around.note(Level::Warn, "health", format_args!("{watch}")),
-                false => around.note(
+                true => cx.write_log(Level::Warn, "health", format_args!("{watch}")),
+                false => cx.write_log(
                     Level::Info,
                     "health",
                     format_args!("{}: cleared", watch.key),
                 ),
             });
-        self.recover(around);
+        self.recover(cx);
     }
 
     /// Bytes of memory, TCP connections, and percent of a core that are kept free.
@@ -118,43 +118,43 @@ impl Foresight {
             .map(|it| self.predictor.growth(it) * self.reserve.percent() / 100)
     }
 
-    fn keep_reserves(&self, around: &mut Around) {
+    fn apply_reserves(&self, cx: &mut KernelContext) {
         let [bytes, connections, cpu_percent] = self.reserves();
-        let restraint = &mut around.get_mut::<Containers>().restraint;
-        (restraint.reserve_bytes, restraint.reserve_cpu_percent) = (bytes, cpu_percent);
-        let table = around.get::<Network>().tcp().view().connections;
+        let throttle = &mut cx.get_mut::<Containers>().throttle;
+        (throttle.reserve_bytes, throttle.reserve_cpu_percent) = (bytes, cpu_percent);
+        let table = cx.get::<Network>().tcp().view().connections;
         let free = table.capacity.saturating_sub(table.used.unwrap_or(0));
-        let gateway = &mut around.get_mut::<Mesh>().gateway;
-        let room = (free + gateway.idle.len() as u64).saturating_sub(connections);
-        gateway.idle.most = (connections > 0).then_some(room as usize);
+        let gateway = &mut cx.get_mut::<Mesh>().gateway;
+        let idle_max = (free + gateway.idle.len() as u64).saturating_sub(connections);
+        gateway.idle.limit = (connections > 0).then_some(idle_max as usize);
     }
 }
 
 impl Subsystem for Foresight {
-    fn step(&mut self, around: &mut Around) {
+    fn step(&mut self, cx: &mut KernelContext) {
         if self.action.is_some() {
-            self.take_action(around);
+            self.poll_action(cx);
         }
-        if around.now() >= self.due {
-            self.is_next = !self.is_next;
-            if !self.is_next {
-                self.sample(around);
+        if cx.now() >= self.due {
+            self.is_deferred = !self.is_deferred;
+            if !self.is_deferred {
+                self.sample(cx);
             }
         }
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
         match &self.action {
-            Some(action) if action.has_come() => Some(Instant::ZERO),
+            Some(action) if action.is_ready() => Some(Instant::ZERO),
             _ => Some(self.due).filter(|due| *due != Instant::FAR_FUTURE),
         }
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         self.action.is_none()
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         self.predictor.visit_usages(visit);
         self.health.visit_usages(visit);
         visit(&self.recovery.usage());
@@ -166,7 +166,7 @@ impl Subsystem for Foresight {
         }
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         self.predictor.counters.visit(&[], visit);
         self.health.counters.visit(&[], visit);
         self.recovery.counters.visit(&[], visit);
@@ -174,8 +174,8 @@ impl Subsystem for Foresight {
 }
 
 /// Appends to a list that keeps its newest `most` items.
-fn remember<T>(list: &mut alloc::collections::VecDeque<T>, most: usize, item: T) {
-    if list.len() == most {
+fn push_bounded<T>(list: &mut alloc::collections::VecDeque<T>, capacity: usize, item: T) {
+    if list.len() == capacity {
         list.pop_front();
     }
     list.push_back(item);

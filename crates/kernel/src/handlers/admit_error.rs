@@ -2,7 +2,7 @@
 
 use super::resource::Resource;
 use core::fmt;
-use rayos_base::capability::{Capability, Refusal};
+use rayos_base::capability::{Capability, CapabilityDenial};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
@@ -20,8 +20,8 @@ impl AdmitError {
     pub const fn ready_at(&self) -> Option<Instant> {
         match self {
             Self::Quota(error) => error.ready_at,
-            Self::Capability(error) => match error.refusal {
-                Refusal::Bandwidth { ready_at } => ready_at,
+            Self::Capability(error) => match error.reason {
+                CapabilityDenial::Bandwidth { ready_at } => ready_at,
                 _ => None,
             },
         }
@@ -42,21 +42,21 @@ impl fmt::Display for AdmitError {
 pub struct CapabilityError {
     pub tenant: Tenant,
     pub capability: Capability,
-    pub refusal: Refusal,
+    pub reason: CapabilityDenial,
 }
 
 impl fmt::Display for CapabilityError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (tenant, name) = (self.tenant, self.capability.name());
         let subject = Subject::Tenant(tenant);
-        match self.refusal {
-            Refusal::NotHeld => write!(
+        match self.reason {
+            CapabilityDenial::NotHeld => write!(
                 f,
                 "tenant {tenant} does not hold {name}; grant it with cap grant {subject} {name} 1h"
             ),
-            refusal => write!(
+            reason => write!(
                 f,
-                "tenant {tenant} cannot use {name} now: {refusal}; see cap list"
+                "tenant {tenant} cannot use {name} now: {reason}; see cap list"
             ),
         }
     }
@@ -69,7 +69,7 @@ pub struct QuotaError {
     pub resource: Resource,
     pub limit: u64,
     /// The requested amount.
-    pub wanted: u64,
+    pub requested: u64,
     /// When the operation would be allowed; `None` if waiting does not help.
     pub ready_at: Option<Instant>,
 }

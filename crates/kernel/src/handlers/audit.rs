@@ -6,7 +6,7 @@
 use super::admit_error::{AdmitError, CapabilityError, QuotaError};
 use super::resource::Resource;
 use alloc::collections::VecDeque;
-use rayos_base::capability::{Capability, Refusal};
+use rayos_base::capability::{Capability, CapabilityDenial};
 use rayos_base::fixed::Text;
 use rayos_base::limits::{DEVICE_AUDIT_MAX, DEVICE_AUDIT_TEXT_MAX};
 use rayos_base::metric::Usage;
@@ -32,14 +32,14 @@ pub enum AuditEvent {
         resource: Resource,
         limit: u64,
         /// The largest requested amount.
-        wanted: u64,
+        requested: u64,
         times: u64,
     },
     /// Denied for lack of a capability, or by its constraints.
     Forbidden {
         capability: Capability,
         /// The latest reason.
-        refusal: Refusal,
+        reason: CapabilityDenial,
         times: u64,
     },
     /// Allowed, and audited by a rule of the security policy.
@@ -61,11 +61,11 @@ pub struct Audit {
     /// Never grows beyond its initial capacity.
     records: VecDeque<AuditRecord>,
     next: u64,
-    forgotten: u64,
+    overwritten: u64,
     /// The latest denial of each tenant and quota.
-    denials: Sparse<[Option<u64>; Resource::ALL.len()]>,
+    quota_denials: Sparse<[Option<u64>; Resource::ALL.len()]>,
     /// The latest denial of each tenant and capability.
-    refusals: Sparse<[Option<u64>; Capability::ALL.len()]>,
+    capability_denials: Sparse<[Option<u64>; Capability::ALL.len()]>,
     /// The latest audited use of each tenant and capability.
     uses: Sparse<[Option<u64>; Capability::ALL.len()]>,
 }
@@ -75,9 +75,9 @@ impl Audit {
         Self {
             records: VecDeque::with_capacity(DEVICE_AUDIT_MAX),
             next: 0,
-            forgotten: 0,
-            denials: Sparse::default(),
-            refusals: Sparse::default(),
+            overwritten: 0,
+            quota_denials: Sparse::default(),
+            capability_denials: Sparse::default(),
             uses: Sparse::default(),
         }
     }
@@ -90,28 +90,28 @@ impl Audit {
     }
 
     fn on_forbidden(&mut self, now: Instant, error: &CapabilityError) {
-        let place = (error.tenant.index(), error.capability.index());
-        let newest = self.refusals[place.0][place.1];
+        let key = (error.tenant.index(), error.capability.index());
+        let newest = self.capability_denials[key.0][key.1];
         if let Some(record) = newest.and_then(|number| self.find(number))
             && now.since(record.at) < MERGE_WITHIN
-            && let AuditEvent::Forbidden { refusal, times, .. } = &mut record.event
+            && let AuditEvent::Forbidden { reason, times, .. } = &mut record.event
         {
-            *refusal = error.refusal;
+            *reason = error.reason;
             *times += 1;
             return;
         }
         let event = AuditEvent::Forbidden {
             capability: error.capability,
-            refusal: error.refusal,
+            reason: error.reason,
             times: 1,
         };
         let number = self.push(now, error.tenant, event);
-        self.refusals[place.0][place.1] = Some(number);
+        self.capability_denials[key.0][key.1] = Some(number);
     }
 
     pub fn on_used(&mut self, now: Instant, tenant: Tenant, capability: Capability) {
-        let place = (tenant.index(), capability.index());
-        let newest = self.uses[place.0][place.1];
+        let key = (tenant.index(), capability.index());
+        let newest = self.uses[key.0][key.1];
         if let Some(record) = newest.and_then(|number| self.find(number))
             && now.since(record.at) < MERGE_WITHIN
             && let AuditEvent::Used { times, .. } = &mut record.event
@@ -123,16 +123,18 @@ impl Audit {
             capability,
             times: 1,
         };
-        self.uses[place.0][place.1] = Some(self.push(now, tenant, event));
+        self.uses[key.0][key.1] = Some(self.push(now, tenant, event));
     }
 
     fn on_denied(&mut self, now: Instant, error: &QuotaError) {
-        let newest = self.denials[error.tenant.index()][error.resource.index()];
+        let newest = self.quota_denials[error.tenant.index()][error.resource.index()];
         if let Some(record) = newest.and_then(|number| self.find(number))
             && now.since(record.at) < MERGE_WITHIN
-            && let AuditEvent::Denied { wanted, times, .. } = &mut record.event
+            && let AuditEvent::Denied {
+                requested, times, ..
+            } = &mut record.event
         {
-            *wanted = (*wanted).max(error.wanted);
+            *requested = (*requested).max(error.requested);
             *times += 1;
             return;
         }
@@ -142,18 +144,18 @@ impl Audit {
             AuditEvent::Denied {
                 resource: error.resource,
                 limit: error.limit,
-                wanted: error.wanted,
+                requested: error.requested,
                 times: 1,
             },
         );
-        self.denials[error.tenant.index()][error.resource.index()] = Some(number);
+        self.quota_denials[error.tenant.index()][error.resource.index()] = Some(number);
     }
 
     /// Adds a record; returns its number.
     pub fn push(&mut self, at: Instant, tenant: Tenant, event: AuditEvent) -> u64 {
         if self.records.len() == DEVICE_AUDIT_MAX {
             self.records.pop_front();
-            self.forgotten += 1;
+            self.overwritten += 1;
         }
         let number = self.next;
         self.next += 1;
@@ -167,7 +169,7 @@ impl Audit {
     }
 
     fn find(&mut self, number: u64) -> Option<&mut AuditRecord> {
-        let index = usize::try_from(number.checked_sub(self.forgotten)?).ok()?;
+        let index = usize::try_from(number.checked_sub(self.overwritten)?).ok()?;
         self.records.get_mut(index)
     }
 
@@ -177,8 +179,8 @@ impl Audit {
     }
 
     /// Records that were overwritten.
-    pub const fn forgotten(&self) -> u64 {
-        self.forgotten
+    pub const fn overwritten(&self) -> u64 {
+        self.overwritten
     }
 
     pub fn usage(&self) -> Usage {

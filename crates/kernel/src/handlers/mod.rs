@@ -15,10 +15,10 @@ mod tests;
 pub use admit_error::{AdmitError, CapabilityError, QuotaError};
 pub use audit::{AuditEvent, AuditRecord, MERGE_WITHIN as DENIALS_MERGED_WITHIN};
 pub use operation::{InputKind, Operation};
-pub use resource::{Device, Measure, Resource};
+pub use resource::{DeviceClass, QuotaKind, Resource};
 
 use audit::Audit;
-use rayos_base::capability::{Asked, CapabilitySet, Grants, Ticket};
+use rayos_base::capability::{CapabilityRequest, CapabilitySet, ConcurrencyTicket, Grants};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
 use rayos_base::limits::*;
@@ -40,7 +40,7 @@ pub struct DeviceHandlers {
 #[derive(Clone)]
 struct TenantState {
     quotas: [QuotaState; Resource::ALL.len()],
-    counts: [Counts; Device::ALL.len()],
+    counts: [Counts; DeviceClass::ALL.len()],
     inputs: [u64; InputKind::ALL.len()],
     /// Capabilities whose use must be audited.
     audited: CapabilitySet,
@@ -117,7 +117,7 @@ impl DeviceHandlers {
         now: Instant,
         tenant: Tenant,
         operation: Operation,
-    ) -> Result<Option<Ticket>, AdmitError> {
+    ) -> Result<Option<ConcurrencyTicket>, AdmitError> {
         self.admit_frame(now, tenant, operation, || None)
     }
 
@@ -128,7 +128,7 @@ impl DeviceHandlers {
         tenant: Tenant,
         operation: Operation,
         port: impl FnOnce() -> Option<u16>,
-    ) -> Result<Option<Ticket>, AdmitError> {
+    ) -> Result<Option<ConcurrencyTicket>, AdmitError> {
         let result = self.try_admit(now, tenant, operation, port);
         let state = &mut self.tenants[tenant.index()];
         let counts = &mut state.counts[operation.device().index()];
@@ -160,28 +160,28 @@ impl DeviceHandlers {
         tenant: Tenant,
         operation: Operation,
         port: impl FnOnce() -> Option<u16>,
-    ) -> Result<Option<Ticket>, AdmitError> {
+    ) -> Result<Option<ConcurrencyTicket>, AdmitError> {
         let (subject, capability) = (Subject::Tenant(tenant), operation.capability());
         let cost = Cost::of(operation);
         let state = &mut self.tenants[tenant.index()];
-        if self.grants.pass(now, subject, capability) {
-            let taken = state.try_take(now, tenant, &cost);
+        if self.grants.check_fast(now, subject, capability) {
+            let taken = state.try_charge(now, tenant, &cost);
             return taken.map(|()| None).map_err(AdmitError::Quota);
         }
-        let asked = Asked {
+        let request = CapabilityRequest {
             port: port(),
             bytes: operation.bytes(),
-            ..Asked::of(subject, capability)
+            ..CapabilityRequest::of(subject, capability)
         };
-        let passed = self.grants.ask(now, &asked).map_err(|refusal| {
+        let passed = self.grants.check(now, &request).map_err(|reason| {
             AdmitError::Capability(CapabilityError {
                 tenant,
                 capability,
-                refusal,
+                reason,
             })
         })?;
-        if let Err(error) = state.try_take(now, tenant, &cost) {
-            self.grants.take_back(&asked, passed);
+        if let Err(error) = state.try_charge(now, tenant, &cost) {
+            self.grants.refund(&request, passed);
             return Err(AdmitError::Quota(error));
         }
         match passed.ticket {
@@ -193,7 +193,12 @@ impl DeviceHandlers {
     }
 
     /// Ends an authorised operation: memory was freed, a request completed, or an event taken.
-    pub fn release(&mut self, tenant: Tenant, operation: Operation, ticket: Option<Ticket>) {
+    pub fn release(
+        &mut self,
+        tenant: Tenant,
+        operation: Operation,
+        ticket: Option<ConcurrencyTicket>,
+    ) {
         if let Some(ticket) = ticket {
             self.grants.release(ticket);
         }
@@ -222,23 +227,23 @@ impl DeviceHandlers {
     }
 
     /// Gives a tenant the default quotas of `like`; its usage and counters stay.
-    pub fn reset_quotas(&mut self, tenant: Tenant, like: Tenant) {
+    pub fn reset_quotas(&mut self, tenant: Tenant, template: Tenant) {
         for (quota, resource) in self.tenants[tenant.index()]
             .quotas
             .iter_mut()
             .zip(Resource::ALL)
         {
-            let default = QuotaState::new(like, resource);
+            let default = QuotaState::new(template, resource);
             (quota.limit, quota.bucket) = (default.limit, default.bucket);
         }
     }
 
     /// Records a line typed on a tenant's console, without its secrets.
     pub fn on_console_line(&mut self, now: Instant, tenant: Tenant, line: &str) {
-        let counts = &mut self.tenants[tenant.index()].counts[Device::Console.index()];
+        let counts = &mut self.tenants[tenant.index()].counts[DeviceClass::Console.index()];
         counts.allowed += 1;
         counts.bytes += line.len() as u64;
-        let text = Text::cut_from(&redacted::<LINE_MAX>(line));
+        let text = Text::truncated(&redacted::<LINE_MAX>(line));
         self.audit
             .push(now, tenant, AuditEvent::ConsoleLine { text });
     }
@@ -253,7 +258,7 @@ impl DeviceHandlers {
     ) {
         let quota = &mut self.tenants[tenant.index()].quotas[resource.index()];
         let before = core::mem::replace(&mut quota.limit, limit);
-        if resource.measure() == Measure::Rate {
+        if resource.kind() == QuotaKind::Rate {
             quota.bucket = limit.map(|limit| resource.bucket(limit));
         }
         let event = AuditEvent::QuotaSet {
@@ -267,7 +272,7 @@ impl DeviceHandlers {
     pub fn quotas(&self, tenant: Tenant) -> impl Iterator<Item = QuotaView> {
         let quotas = self.tenants[tenant.index()].quotas.iter();
         quotas.zip(Resource::ALL).map(|(quota, resource)| {
-            let is_held = resource.measure() == Measure::Held;
+            let is_held = resource.kind() == QuotaKind::Held;
             QuotaView {
                 resource,
                 limit: quota.limit,
@@ -278,7 +283,7 @@ impl DeviceHandlers {
         })
     }
 
-    pub fn counts(&self, tenant: Tenant, device: Device) -> Counts {
+    pub fn counts(&self, tenant: Tenant, device: DeviceClass) -> Counts {
         self.tenants[tenant.index()].counts[device.index()]
     }
 
@@ -292,8 +297,8 @@ impl DeviceHandlers {
         self.audit.records()
     }
 
-    pub const fn audit_forgotten(&self) -> u64 {
-        self.audit.forgotten()
+    pub const fn audit_overwritten(&self) -> u64 {
+        self.audit.overwritten()
     }
 
     /// Reports the tenant with the highest usage of each quota.
@@ -344,43 +349,47 @@ impl TenantState {
     fn new(tenant: Tenant) -> Self {
         Self {
             quotas: Resource::ALL.map(|resource| QuotaState::new(tenant, resource)),
-            counts: [Counts::default(); Device::ALL.len()],
+            counts: [Counts::default(); DeviceClass::ALL.len()],
             inputs: [0; InputKind::ALL.len()],
             audited: CapabilitySet::NONE,
         }
     }
 
     /// Takes everything that the operation needs, or nothing.
-    fn try_take(&mut self, now: Instant, tenant: Tenant, cost: &Cost) -> Result<(), QuotaError> {
-        let over = |resource, wanted, limit, ready_at| QuotaError {
+    fn try_charge(&mut self, now: Instant, tenant: Tenant, cost: &Cost) -> Result<(), QuotaError> {
+        let over = |resource, requested, limit, ready_at| QuotaError {
             tenant,
             resource,
             limit,
-            wanted,
+            requested,
             ready_at,
         };
-        if let Some((resource, wanted)) = cost.bound
+        if let Some((resource, requested)) = cost.bound
             && let Some(limit) = self.quotas[resource.index()].limit
-            && wanted > limit
+            && requested > limit
         {
-            return Err(over(resource, wanted, limit, None));
+            return Err(over(resource, requested, limit, None));
         }
-        if let Some((resource, wanted)) = cost.held {
+        if let Some((resource, requested)) = cost.held {
             let quota = &self.quotas[resource.index()];
             let limit = quota.limit.unwrap_or(u64::MAX);
-            if quota.used.checked_add(wanted).is_none_or(|sum| sum > limit) {
-                return Err(over(resource, wanted, limit, None));
+            if quota
+                .used
+                .checked_add(requested)
+                .is_none_or(|sum| sum > limit)
+            {
+                return Err(over(resource, requested, limit, None));
             }
         }
-        if let Some((resource, wanted)) = cost.rate
+        if let Some((resource, requested)) = cost.rate
             && let Some(bucket) = &mut self.quotas[resource.index()].bucket
-            && let Err(ready_at) = bucket.take(now, wanted)
+            && let Err(ready_at) = bucket.take(now, requested)
         {
-            return Err(over(resource, wanted, bucket.rate_per_s(), ready_at));
+            return Err(over(resource, requested, bucket.rate_per_s(), ready_at));
         }
-        if let Some((resource, wanted)) = cost.held {
+        if let Some((resource, requested)) = cost.held {
             let quota = &mut self.quotas[resource.index()];
-            quota.used += wanted;
+            quota.used += requested;
             quota.high_water = quota.high_water.max(quota.used);
         }
         Ok(())
@@ -390,7 +399,7 @@ impl TenantState {
 impl QuotaState {
     fn new(tenant: Tenant, resource: Resource) -> Self {
         let limit = resource.default_limit(tenant);
-        let is_rate = resource.measure() == Measure::Rate;
+        let is_rate = resource.kind() == QuotaKind::Rate;
         Self {
             limit,
             used: 0,

@@ -1,6 +1,6 @@
 //! The operations of tenants on devices.
 
-use super::resource::Device;
+use super::resource::DeviceClass;
 use rayos_base::capability::Capability;
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -56,13 +56,15 @@ impl InputKind {
 }
 
 impl Operation {
-    pub const fn device(self) -> Device {
+    pub const fn device(self) -> DeviceClass {
         match self {
-            Self::GpuAllocate { .. } | Self::GpuRender => Device::Gpu,
-            Self::NetworkReceive { .. } | Self::NetworkSend { .. } => Device::Network,
-            Self::BlockRead { .. } | Self::BlockWrite { .. } | Self::BlockFlush => Device::Block,
-            Self::Input(_) => Device::Input,
-            Self::ConsoleWrite { .. } => Device::Console,
+            Self::GpuAllocate { .. } | Self::GpuRender => DeviceClass::Gpu,
+            Self::NetworkReceive { .. } | Self::NetworkSend { .. } => DeviceClass::Network,
+            Self::BlockRead { .. } | Self::BlockWrite { .. } | Self::BlockFlush => {
+                DeviceClass::Block
+            }
+            Self::Input(_) => DeviceClass::Input,
+            Self::ConsoleWrite { .. } => DeviceClass::Console,
         }
     }
 

@@ -7,7 +7,7 @@ use rayos_base::token_bucket::TokenBucket;
 
 /// A class of devices with separate counters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Device {
+pub enum DeviceClass {
     Gpu,
     Network,
     Block,
@@ -15,7 +15,7 @@ pub enum Device {
     Console,
 }
 
-impl Device {
+impl DeviceClass {
     pub const ALL: [Self; 5] = [
         Self::Gpu,
         Self::Network,
@@ -64,7 +64,7 @@ pub enum Resource {
 
 /// How a quota is enforced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Measure {
+pub enum QuotaKind {
     /// Usage that is taken and released.
     Held,
     /// A rate per second.
@@ -109,26 +109,26 @@ impl Resource {
             .find(|resource| resource.name() == name)
     }
 
-    pub const fn device(self) -> Device {
+    pub const fn device(self) -> DeviceClass {
         match self {
-            Self::GpuMemory | Self::GpuQueue => Device::Gpu,
-            Self::NetworkIn | Self::NetworkOut => Device::Network,
+            Self::GpuMemory | Self::GpuQueue => DeviceClass::Gpu,
+            Self::NetworkIn | Self::NetworkOut => DeviceClass::Network,
             Self::BlockSpace | Self::BlockReads | Self::BlockWrites | Self::BlockRequests => {
-                Device::Block
+                DeviceClass::Block
             }
-            Self::InputQueue => Device::Input,
+            Self::InputQueue => DeviceClass::Input,
         }
     }
 
-    pub const fn measure(self) -> Measure {
+    pub const fn kind(self) -> QuotaKind {
         match self {
             Self::GpuMemory | Self::GpuQueue | Self::BlockRequests | Self::InputQueue => {
-                Measure::Held
+                QuotaKind::Held
             }
             Self::NetworkIn | Self::NetworkOut | Self::BlockReads | Self::BlockWrites => {
-                Measure::Rate
+                QuotaKind::Rate
             }
-            Self::BlockSpace => Measure::Bound,
+            Self::BlockSpace => QuotaKind::Bound,
         }
     }
 
@@ -162,14 +162,14 @@ impl Resource {
 
     /// A token bucket for `limit` per second with a short burst.
     pub(super) fn bucket(self, limit: u64) -> TokenBucket {
-        let least = match self {
+        let min_burst = match self {
             // With segmentation offload one frame has up to 64 KiB.
             Self::NetworkIn | Self::NetworkOut => NETWORK_BURST_BYTES_MIN,
             _ => 1,
         };
         let share = u128::from(limit) * u128::from(BURST.as_millis()) / 1_000;
         let share = u64::try_from(share).unwrap_or(u64::MAX);
-        TokenBucket::new(limit, share.max(least))
+        TokenBucket::new(limit, share.max(min_burst))
     }
 
     pub(super) const fn index(self) -> usize {

@@ -19,53 +19,53 @@ const OPTIONS_MAX: usize = 64;
 const NAME_SERVERS_START: usize = 6;
 const ADDRESS_BYTES: usize = 16;
 /// Addresses are made from prefixes of this length only.
-pub const ADDRESS_PREFIX: u8 = 64;
+pub const SLAAC_PREFIX_LENGTH: u8 = 64;
 /// A provider gets no more than such a network; no link has a larger one.
-const ON_LINK_PREFIX_LEAST: u8 = 32;
+const ON_LINK_PREFIX_MIN: u8 = 32;
 /// No router may ask for packets below what IPv6 promises (RFC 8200 5).
-const MTU_LEAST: u32 = 1280;
+const MTU_MIN: u32 = 1280;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AnnouncedPrefix {
+pub struct AdvertisedPrefix {
     pub address: Ipv6Addr,
     pub length: u8,
     pub is_on_link: bool,
-    pub is_for_addresses: bool,
+    pub is_autonomous: bool,
     pub preferred_seconds: u32,
     pub valid_seconds: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Advertisement {
+pub struct RouterAdvertisement {
     /// How long it is a default router; 0 when it is none.
     pub router_seconds: u16,
     pub mtu: Option<u32>,
-    pub hardware: Option<EthernetAddress>,
+    pub mac: Option<EthernetAddress>,
     /// What is more than we could use is left out.
-    pub prefixes: Vec<AnnouncedPrefix, ROUTER_PREFIXES_MAX>,
+    pub prefixes: Vec<AdvertisedPrefix, ROUTER_PREFIXES_MAX>,
     pub name_servers: Vec<(Ipv6Addr, u32), ROUTER_NAME_SERVERS_MAX>,
 }
 
-impl Advertisement {
+impl RouterAdvertisement {
     /// `None` when an option has no length or is longer than the message.
     pub fn parse(packet: &Icmpv6Packet<&[u8]>) -> Option<Self> {
-        let mut told = Self {
+        let mut advertisement = Self {
             router_seconds: packet.router_lifetime().secs() as u16,
             ..Self::default()
         };
-        visit_options(packet.payload(), |option| told.on_option(option))?;
-        Some(told)
+        visit_options(packet.payload(), |option| advertisement.on_option(option))?;
+        Some(advertisement)
     }
 
     fn on_option(&mut self, option: &NdiscOption<&[u8]>) {
         match option.option_type() {
-            NdiscOptionType::SourceLinkLayerAddr => self.hardware = hardware(option),
+            NdiscOptionType::SourceLinkLayerAddr => self.mac = link_layer_address(option),
             NdiscOptionType::Mtu if option.data_len() == 1 => {
-                self.mtu = Some(option.mtu()).filter(|mtu| *mtu >= MTU_LEAST);
+                self.mtu = Some(option.mtu()).filter(|mtu| *mtu >= MTU_MIN);
             }
             NdiscOptionType::PrefixInformation if option.data_len() == 4 => {
-                let prefix = announced(option);
-                if is_routable(prefix.address) && (prefix.is_on_link || prefix.is_for_addresses) {
+                let prefix = parse_prefix(option);
+                if is_routable(prefix.address) && (prefix.is_on_link || prefix.is_autonomous) {
                     // A list that is full has all that we could use.
                     let _ = self.prefixes.push(prefix);
                 }
@@ -96,20 +96,20 @@ impl Advertisement {
     }
 }
 
-fn announced(option: &NdiscOption<&[u8]>) -> AnnouncedPrefix {
+fn parse_prefix(option: &NdiscOption<&[u8]>) -> AdvertisedPrefix {
     let (flags, length) = (option.prefix_flags(), option.prefix_len());
     let (preferred_seconds, valid_seconds) = (
         seconds(option.preferred_lifetime().secs()),
         seconds(option.valid_lifetime().secs()),
     );
-    AnnouncedPrefix {
+    AdvertisedPrefix {
         address: option.prefix(),
         length,
         is_on_link: flags.contains(NdiscPrefixInfoFlags::ON_LINK)
-            && (ON_LINK_PREFIX_LEAST..=128).contains(&length),
+            && (ON_LINK_PREFIX_MIN..=128).contains(&length),
         // RFC 4862 5.5.3.
-        is_for_addresses: flags.contains(NdiscPrefixInfoFlags::ADDRCONF)
-            && length == ADDRESS_PREFIX
+        is_autonomous: flags.contains(NdiscPrefixInfoFlags::ADDRCONF)
+            && length == SLAAC_PREFIX_LENGTH
             && preferred_seconds <= valid_seconds,
         preferred_seconds,
         valid_seconds,
@@ -121,7 +121,7 @@ fn seconds(seconds: u64) -> u32 {
 }
 
 /// The hardware address of a link-layer option on Ethernet.
-pub fn hardware(option: &NdiscOption<&[u8]>) -> Option<EthernetAddress> {
+pub fn link_layer_address(option: &NdiscOption<&[u8]>) -> Option<EthernetAddress> {
     if option.data_len() != 1 {
         return None;
     }

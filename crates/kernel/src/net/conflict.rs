@@ -8,46 +8,46 @@ use core::net::Ipv4Addr;
 use rayos_base::time::{Duration, Instant};
 use smoltcp::wire::EthernetAddress;
 
-const DEFEND_EVERY: Duration = Duration::from_secs(10);
+const DEFEND_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Conflict {
+pub struct AddressConflict {
     pub address: Ipv4Addr,
     /// Who claims it.
-    pub hardware: EthernetAddress,
+    pub mac: EthernetAddress,
 }
 
 #[derive(Default)]
-pub struct Conflicts {
+pub struct AddressDefence {
     defended_at: Option<Instant>,
-    news: Option<Conflict>,
+    unlogged: Option<AddressConflict>,
 }
 
-impl Conflicts {
+impl AddressDefence {
     /// Is the address to be defended now?
-    pub fn on_claim(&mut self, now: Instant, conflict: Conflict) -> bool {
+    pub fn on_claim(&mut self, now: Instant, conflict: AddressConflict) -> bool {
         let is_due = self
             .defended_at
-            .is_none_or(|before| now.since(before) >= DEFEND_EVERY);
+            .is_none_or(|before| now.since(before) >= DEFEND_INTERVAL);
         if is_due {
             self.defended_at = Some(now);
-            self.news = Some(conflict);
+            self.unlogged = Some(conflict);
         }
         is_due
     }
 
     /// What the log does not say yet.
-    pub const fn take_news(&mut self) -> Option<Conflict> {
-        self.news.take()
+    pub const fn take_unlogged(&mut self) -> Option<AddressConflict> {
+        self.unlogged.take()
     }
 }
 
-impl fmt::Display for Conflict {
+impl fmt::Display for AddressConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { address, hardware } = self;
+        let Self { address, mac } = self;
         write!(
             f,
-            "{hardware} claims this machine's address {address}; one of the two needs another"
+            "{mac} claims this machine's address {address}; one of the two needs another"
         )
     }
 }

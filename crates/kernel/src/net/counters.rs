@@ -56,9 +56,9 @@ reasons! {
 
 /// Drops by reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Drops([u64; DropReason::ALL.len()]);
+pub struct DropCounters([u64; DropReason::ALL.len()]);
 
-impl Drops {
+impl DropCounters {
     pub const fn count(&mut self, reason: DropReason) {
         self.0[reason as usize] += 1;
     }
@@ -68,7 +68,7 @@ impl Drops {
     }
 
     /// Those that another time would not have been dropped.
-    pub fn for_room(&self) -> u64 {
+    pub fn overflows(&self) -> u64 {
         let full = [
             DropReason::FragmentFull,
             DropReason::QueueFull,
@@ -79,7 +79,7 @@ impl Drops {
     }
 }
 
-impl Index<DropReason> for Drops {
+impl Index<DropReason> for DropCounters {
     type Output = u64;
 
     fn index(&self, reason: DropReason) -> &u64 {
@@ -87,13 +87,13 @@ impl Index<DropReason> for Drops {
     }
 }
 
-impl Counted for Drops {
+impl Counted for DropCounters {
     fn value(&self) -> Value<'_> {
-        Value::Count(self.total())
+        Value::Counter(self.total())
     }
 }
 
-impl Default for Drops {
+impl Default for DropCounters {
     fn default() -> Self {
         Self([0; DropReason::ALL.len()])
     }
@@ -112,9 +112,9 @@ counters! {
         /// Bytes that an interface has sent.
         sent_bytes,
         /// Frames and packets that were dropped on their way in.
-        received_drops: Drops,
+        received_drops: DropCounters,
         /// Frames and packets that were dropped on their way out.
-        sent_drops: Drops,
+        sent_drops: DropCounters,
     }
 }
 
@@ -133,7 +133,7 @@ counters! {
 
 /// All protocols together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Protocols {
+pub struct ProtocolStats {
     pub arp: ProtocolCounters,
     pub ipv4: ProtocolCounters,
     pub ipv6: ProtocolCounters,
@@ -143,7 +143,7 @@ pub struct Protocols {
     pub tcp: ProtocolCounters,
 }
 
-impl Protocols {
+impl ProtocolStats {
     pub const fn rows(&self) -> [(&'static str, ProtocolCounters); 7] {
         [
             ("arp", self.arp),
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn every_reason_has_a_counter_of_its_own() {
-        let mut drops = Drops::default();
+        let mut drops = DropCounters::default();
         for (index, reason) in DropReason::ALL.iter().enumerate() {
             assert_eq!(*reason as usize, index);
             drops.count(*reason);

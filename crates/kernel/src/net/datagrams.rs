@@ -2,7 +2,7 @@
 
 use super::dhcp::write_udp;
 use super::ip::HOP_LIMIT;
-use super::outlet::{Content, Outlet};
+use super::tx::{IpParameters, Tx};
 use super::udp::{Datagram, UdpError, UdpSocket};
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
@@ -11,7 +11,7 @@ use rayos_tcp::segment::SendError;
 
 const UDP_HEADER_BYTES: usize = 8;
 
-impl Outlet<'_> {
+impl Tx<'_> {
     /// Listens on a port; port 0 asks for a free one that is hard to guess.
     pub fn bind_udp(
         &mut self,
@@ -64,18 +64,18 @@ impl Outlet<'_> {
     ) -> Result<(), SendError> {
         let local = self.stack.udp.local(socket);
         let (tenant, address, port) = local.ok_or(SendError::Unreachable)?;
-        let leg = self.leg(tenant, source.or(address), to.address, interface);
-        let leg = leg.ok_or(SendError::Unreachable)?;
-        let content = Content {
+        let path = self.path(tenant, source.or(address), to.address, interface);
+        let path = path.ok_or(SendError::Unreachable)?;
+        let content = IpParameters {
             protocol: protocol::UDP,
             hop_limit,
-            congestion: 0,
+            ecn: 0,
             bytes: UDP_HEADER_BYTES + payload.len(),
         };
         if content.bytes > usize::from(u16::MAX) {
             return Err(SendError::TooLarge);
         }
-        self.send_packet(&leg, content, &mut |bytes| {
+        self.send_packet(&path, content, &mut |bytes| {
             write_udp(bytes, port, to.port, payload);
         })?;
         self.stack.udp.on_sent(socket, payload.len());
@@ -90,7 +90,7 @@ impl Outlet<'_> {
     /// Gives the memory of a datagram back.
     pub fn release_udp(&mut self, datagram: Datagram) {
         self.stack.udp.on_released();
-        self.recycle(datagram.into_carrier());
+        self.recycle(datagram.into_buffer());
     }
 
     pub fn close_udp(&mut self, socket: UdpSocket) {

@@ -1,12 +1,12 @@
 //! Connects DHCP clients to interfaces: packets, addresses, routes.
 
-use super::inlet::Inlet;
 use super::ip::HOP_LIMIT;
-use super::outlet::{Content, Hop, Leg};
 use super::routes::{RouteEntry, RouteSource};
+use super::rx::Rx;
+use super::tx::{Hop, IpParameters, TxPath};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::fixed::Full;
-use rayos_dhcp::{CLIENT_PORT, Lease, Output, Repr, SERVER_PORT};
+use rayos_dhcp::{CLIENT_PORT, DhcpMessage, DhcpOutput, Lease, SERVER_PORT};
 use rayos_socket::address::Prefix;
 use rayos_socket::packet::protocol;
 use smoltcp::wire::{EthernetAddress, UdpPacket};
@@ -15,16 +15,16 @@ const UDP_HEADER_BYTES: usize = 8;
 /// The network of addresses that hosts give themselves (RFC 3927).
 const LINK_LOCAL_LENGTH: u8 = 16;
 
-impl Inlet<'_> {
+impl Rx<'_> {
     /// Lets the client of an interface take a step; says whether there is one.
-    pub(super) fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::Input<'_>) -> bool {
-        let now = self.out.now;
+    pub(super) fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::DhcpInput<'_>) -> bool {
+        let now = self.tx.now;
         let has_client = self.dhcp.step(interface, now, input, self.dhcp_outputs);
-        self.do_dhcp_outputs(interface);
+        self.apply_dhcp_outputs(interface);
         has_client
     }
 
-    fn do_dhcp_outputs(&mut self, interface: usize) {
+    fn apply_dhcp_outputs(&mut self, interface: usize) {
         while let Some(output) = self.dhcp_outputs.pop() {
             self.on_dhcp_output(interface, output);
         }
@@ -34,38 +34,40 @@ impl Inlet<'_> {
     pub(super) fn command_dhcp(
         &mut self,
         interface: usize,
-        command: rayos_dhcp::Command,
+        command: rayos_dhcp::DhcpCommand,
     ) -> Result<(), &'static str> {
-        let known = self.out.stack.interfaces.get(interface);
-        let own = known.and_then(|known| known.ipv4.first());
-        let by_hand = own.and_then(|own| match own.address {
+        let entry = self.tx.stack.interfaces.get(interface);
+        let own = entry.and_then(|entry| entry.ipv4.first());
+        let static_address = own.and_then(|own| match own.address {
             IpAddr::V4(address) => Some(address),
             IpAddr::V6(_) => None,
         });
-        let now = self.out.now;
+        let now = self.tx.now;
         let outputs = &mut *self.dhcp_outputs;
         self.dhcp
-            .command(interface, command, by_hand, now, outputs)?;
-        self.do_dhcp_outputs(interface);
+            .command(interface, command, static_address, now, outputs)?;
+        self.apply_dhcp_outputs(interface);
         Ok(())
     }
 
-    fn on_dhcp_output(&mut self, interface: usize, output: Output) {
+    fn on_dhcp_output(&mut self, interface: usize, output: DhcpOutput) {
         match output {
-            Output::SendDatagram {
+            DhcpOutput::SendDatagram {
                 source,
                 destination,
                 repr,
             } => self.send_dhcp(interface, source, destination, &repr),
-            Output::ArpProbe { address } => self.out.probe_by_arp(interface, address),
-            Output::ArpAnnounce { address } => self.out.announce_by_arp(interface, address),
-            Output::Configure(lease) => self.use_lease(interface, &lease),
-            Output::ConfigureLinkLocal { address } => {
-                self.use_address(interface, address, LINK_LOCAL_LENGTH);
+            DhcpOutput::ArpProbe { address } => self.tx.send_arp_probe(interface, address),
+            DhcpOutput::ArpAnnounce { address } => {
+                self.tx.send_arp_announcement(interface, address)
             }
-            Output::Deconfigure { address } => self.drop_address(interface, address),
+            DhcpOutput::Configure(lease) => self.apply_lease(interface, &lease),
+            DhcpOutput::ConfigureLinkLocal { address } => {
+                self.set_leased_address(interface, address, LINK_LOCAL_LENGTH);
+            }
+            DhcpOutput::Deconfigure { address } => self.drop_address(interface, address),
             // The client remembers both; they are looked up where they are needed.
-            Output::Informed(_) | Output::History(_) => {}
+            DhcpOutput::Informed(_) | DhcpOutput::History(_) => {}
         }
     }
 
@@ -75,52 +77,57 @@ impl Inlet<'_> {
         interface: usize,
         source: Ipv4Addr,
         destination: Ipv4Addr,
-        repr: &Repr,
+        repr: &DhcpMessage,
     ) {
         let mut message = [0; rayos_dhcp::CLIENT_MESSAGE_BYTES_MAX];
         let Ok(length) = repr.emit(&mut message) else {
             return;
         };
         let message = message.get(..length).unwrap_or_default();
-        let Some(leg) = self.dhcp_leg(interface, source, destination) else {
+        let Some(path) = self.dhcp_path(interface, source, destination) else {
             return;
         };
-        let content = Content {
+        let content = IpParameters {
             protocol: protocol::UDP,
             hop_limit: HOP_LIMIT,
-            congestion: 0,
+            ecn: 0,
             bytes: UDP_HEADER_BYTES + message.len(),
         };
-        self.out.send_if_possible(&leg, content, &mut |bytes| {
+        self.tx.send_best_effort(&path, content, &mut |bytes| {
             write_udp(bytes, CLIENT_PORT, SERVER_PORT, message);
         });
     }
 
-    fn dhcp_leg(&self, interface: usize, source: Ipv4Addr, destination: Ipv4Addr) -> Option<Leg> {
-        let known = self.out.stack.interfaces.get(interface)?;
+    fn dhcp_path(
+        &self,
+        interface: usize,
+        source: Ipv4Addr,
+        destination: Ipv4Addr,
+    ) -> Option<TxPath> {
+        let entry = self.tx.stack.interfaces.get(interface)?;
         let (source, destination) = (IpAddr::V4(source), IpAddr::V4(destination));
         let routed = self
-            .out
-            .leg(known.tenant, None, destination, Some(interface))
+            .tx
+            .path(entry.tenant, None, destination, Some(interface))
             .filter(|_| destination != IpAddr::V4(Ipv4Addr::BROADCAST));
-        Some(Leg {
+        Some(TxPath {
             interface,
-            tenant: known.tenant,
+            tenant: entry.tenant,
             source,
             destination,
-            hop: routed.map_or(Hop::Direct(EthernetAddress::BROADCAST), |leg| leg.hop),
-            mtu: known.mtu(),
+            hop: routed.map_or(Hop::Direct(EthernetAddress::BROADCAST), |path| path.hop),
+            mtu: entry.mtu(),
         })
     }
 
-    fn use_lease(&mut self, interface: usize, lease: &Lease) {
-        self.use_address(interface, lease.address, lease.prefix);
-        if let Some(known) = self.out.stack.interfaces.get_mut(interface) {
-            known.leased_mtu = lease.parameters.mtu;
+    fn apply_lease(&mut self, interface: usize, lease: &Lease) {
+        self.set_leased_address(interface, lease.address, lease.prefix);
+        if let Some(entry) = self.tx.stack.interfaces.get_mut(interface) {
+            entry.leased_mtu = lease.parameters.mtu;
         }
         for route in lease.routes() {
             let gateway = (!route.router.is_unspecified()).then_some(IpAddr::V4(route.router));
-            let added = self.out.stack.routes.add(RouteEntry {
+            let added = self.tx.stack.routes.add(RouteEntry {
                 prefix: Prefix::new(IpAddr::V4(route.destination), route.prefix),
                 gateway,
                 interface,
@@ -132,21 +139,21 @@ impl Inlet<'_> {
     }
 
     /// The interface's leased address is this one, instead of what it had.
-    fn use_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
-        let stack = &mut self.out.stack;
+    fn set_leased_address(&mut self, interface: usize, address: Ipv4Addr, length: u8) {
+        let stack = &mut self.tx.stack;
         let is_old = |route: &RouteEntry| {
-            let is_of_lease = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
-            route.interface == interface && is_of_lease && route.prefix.address.is_ipv4()
+            let is_leased = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
+            route.interface == interface && is_leased && route.prefix.address.is_ipv4()
         };
         stack.routes.remove(is_old);
-        let Some(known) = stack.interfaces.get_mut(interface) else {
+        let Some(entry) = stack.interfaces.get_mut(interface) else {
             return;
         };
         let prefix = Prefix::new(IpAddr::V4(address), length);
-        known.leased_mtu = None;
-        known.ipv4.clear();
-        let kept = known.ipv4.push(prefix);
-        invariant!(kept.is_ok(), "an empty list of addresses refuses one");
+        entry.leased_mtu = None;
+        entry.ipv4.clear();
+        let pushed = entry.ipv4.push(prefix);
+        invariant!(pushed.is_ok(), "an empty list of addresses refuses one");
         // As above.
         let _ = stack.routes.add(RouteEntry {
             prefix,
@@ -157,17 +164,17 @@ impl Inlet<'_> {
     }
 
     fn drop_address(&mut self, interface: usize, address: Ipv4Addr) {
-        let stack = &mut self.out.stack;
-        if let Some(known) = stack.interfaces.get_mut(interface) {
-            let is_it = |own: &Prefix| own.address == IpAddr::V4(address);
-            if let Some(index) = known.ipv4.iter().position(is_it) {
-                known.ipv4.remove(index);
-                known.leased_mtu = None;
+        let stack = &mut self.tx.stack;
+        if let Some(entry) = stack.interfaces.get_mut(interface) {
+            let is_match = |own: &Prefix| own.address == IpAddr::V4(address);
+            if let Some(index) = entry.ipv4.iter().position(is_match) {
+                entry.ipv4.remove(index);
+                entry.leased_mtu = None;
             }
         }
         stack.routes.remove(|route| {
-            let is_of_lease = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
-            route.interface == interface && is_of_lease && route.prefix.address.is_ipv4()
+            let is_leased = matches!(route.source, RouteSource::Dhcp | RouteSource::Address);
+            route.interface == interface && is_leased && route.prefix.address.is_ipv4()
         });
     }
 }

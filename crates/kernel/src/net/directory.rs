@@ -6,21 +6,21 @@ use alloc::vec::Vec;
 use rayos_socket::packet::Endpoint;
 
 /// The servers of each service, with their regions.
-pub type Listings = BTreeMap<String, Vec<(Endpoint, Option<String>)>>;
+pub type ServiceListings = BTreeMap<String, Vec<(Endpoint, Option<String>)>>;
 
 #[derive(Default)]
-pub struct Directory {
-    listings: Listings,
+pub struct ServiceDirectory {
+    listings: ServiceListings,
     version: u64,
 }
 
-impl Directory {
-    pub fn replace(&mut self, listings: Listings) {
+impl ServiceDirectory {
+    pub fn replace(&mut self, listings: ServiceListings) {
         self.version += u64::from(listings != self.listings);
         self.listings = listings;
     }
 
-    pub const fn listings(&self) -> &Listings {
+    pub const fn listings(&self) -> &ServiceListings {
         &self.listings
     }
 

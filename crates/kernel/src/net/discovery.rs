@@ -1,14 +1,12 @@
 //! Neighbour discovery: hosts and routers on a link (RFC 4861).
 
-use super::advertisement::{Advertisement, hardware, visit_options};
-use super::inlet::{Inlet, Place};
+use super::advertisement::{RouterAdvertisement, link_layer_address, visit_options};
 use super::ip::IpHeader;
-use super::neighbours::Claim;
-use super::outlet::{Content, Hop, Leg, Outlet};
+use super::neighbours::NeighbourClaim;
+use super::rx::{Ingress, Rx};
+use super::tx::{Hop, IpParameters, Tx, TxPath};
 use core::net::{IpAddr, Ipv6Addr};
-use rayos_socket::address::{
-    ALL_NODES, ALL_ROUTERS, group_hardware, is_link_local, solicited_node,
-};
+use rayos_socket::address::{ALL_NODES, ALL_ROUTERS, is_link_local, multicast_mac, solicited_node};
 use rayos_socket::packet::protocol;
 use rayos_tcp::segment::SendError;
 use smoltcp::phy::ChecksumCapabilities;
@@ -20,30 +18,30 @@ use smoltcp::wire::{
 /// Only hosts on the link can send it: each router takes one off (RFC 4861 7.1).
 const HOP_LIMIT: u8 = 255;
 
-impl Outlet<'_> {
+impl Tx<'_> {
     /// Asks for a hardware address by the protocol of the address's family.
-    pub(super) fn ask_for_neighbour(
+    pub(super) fn solicit_neighbour(
         &mut self,
         interface: usize,
         address: IpAddr,
-        directly: Option<EthernetAddress>,
+        unicast: Option<EthernetAddress>,
     ) {
         match address {
-            IpAddr::V4(address) => self.ask_by_arp(interface, address, directly),
+            IpAddr::V4(address) => self.send_arp_request(interface, address, unicast),
             IpAddr::V6(address) => {
-                let Some(known) = self.stack.interfaces.get(interface) else {
+                let Some(iface) = self.stack.interfaces.get(interface) else {
                     return;
                 };
-                if let Some(IpAddr::V6(source)) = known.source_for(IpAddr::V6(address)) {
+                if let Some(IpAddr::V6(source)) = iface.source_for(IpAddr::V6(address)) {
                     // If it is lost, the neighbour is asked again.
-                    let _ = self.solicit(interface, source, address, directly);
+                    let _ = self.solicit(interface, source, address, unicast);
                 }
             }
         }
     }
 
     /// Asks whether another host has the address already (RFC 4862 5.4.2).
-    pub(super) fn ask_about(
+    pub(super) fn send_dad_probe(
         &mut self,
         interface: usize,
         address: Ipv6Addr,
@@ -56,28 +54,28 @@ impl Outlet<'_> {
         interface: usize,
         source: Ipv6Addr,
         target: Ipv6Addr,
-        directly: Option<EthernetAddress>,
+        unicast: Option<EthernetAddress>,
     ) -> Result<(), SendError> {
-        let own = self.own_hardware(interface);
+        let own = self.own_mac(interface);
         let repr = NdiscRepr::NeighborSolicit {
             target_addr: target,
             lladdr: own.filter(|_| !source.is_unspecified()),
         };
-        let destination = match directly {
+        let destination = match unicast {
             Some(_) => target,
             None => solicited_node(target),
         };
-        self.send_discovery(interface, source, destination, directly, repr)
+        self.send_discovery(interface, source, destination, unicast, repr)
     }
 
     pub(super) fn solicit_routers(&mut self, interface: usize) -> Result<(), SendError> {
-        let known = self.stack.interfaces.get(interface);
-        let known = known.ok_or(SendError::Unreachable)?;
-        let source = match known.source_for(IpAddr::V6(ALL_ROUTERS)) {
+        let iface = self.stack.interfaces.get(interface);
+        let iface = iface.ok_or(SendError::Unreachable)?;
+        let source = match iface.source_for(IpAddr::V6(ALL_ROUTERS)) {
             Some(IpAddr::V6(source)) => source,
             _ => Ipv6Addr::UNSPECIFIED,
         };
-        let own = self.own_hardware(interface);
+        let own = self.own_mac(interface);
         let lladdr = own.filter(|_| !source.is_unspecified());
         let repr = NdiscRepr::RouterSolicit { lladdr };
         self.send_discovery(interface, source, ALL_ROUTERS, None, repr)
@@ -95,18 +93,17 @@ impl Outlet<'_> {
         let repr = NdiscRepr::NeighborAdvert {
             flags,
             target_addr: address,
-            lladdr: self.own_hardware(interface),
+            lladdr: self.own_mac(interface),
         };
-        let (destination, directly) = to.map_or((ALL_NODES, None), |(address, hardware)| {
-            (address, Some(hardware))
-        });
+        let (destination, unicast) =
+            to.map_or((ALL_NODES, None), |(address, mac)| (address, Some(mac)));
         // If it is lost, the host asks again.
-        let _ = self.send_discovery(interface, address, destination, directly, repr);
+        let _ = self.send_discovery(interface, address, destination, unicast, repr);
     }
 
-    fn own_hardware(&self, interface: usize) -> Option<RawHardwareAddress> {
-        let known = self.stack.interfaces.get(interface)?;
-        Some(RawHardwareAddress::from_bytes(known.hardware.as_bytes()))
+    fn own_mac(&self, interface: usize) -> Option<RawHardwareAddress> {
+        let iface = self.stack.interfaces.get(interface)?;
+        Some(RawHardwareAddress::from_bytes(iface.mac.as_bytes()))
     }
 
     fn send_discovery(
@@ -114,28 +111,28 @@ impl Outlet<'_> {
         interface: usize,
         source: Ipv6Addr,
         destination: Ipv6Addr,
-        directly: Option<EthernetAddress>,
+        unicast: Option<EthernetAddress>,
         repr: NdiscRepr<'_>,
     ) -> Result<(), SendError> {
-        let known = self.stack.interfaces.get(interface);
-        let known = known.ok_or(SendError::Unreachable)?;
-        let group = group_hardware(IpAddr::V6(destination));
-        let leg = Leg {
+        let iface = self.stack.interfaces.get(interface);
+        let iface = iface.ok_or(SendError::Unreachable)?;
+        let group = multicast_mac(IpAddr::V6(destination));
+        let path = TxPath {
             interface,
-            tenant: known.tenant,
+            tenant: iface.tenant,
             source: IpAddr::V6(source),
             destination: IpAddr::V6(destination),
-            hop: Hop::Direct(directly.unwrap_or(group)),
-            mtu: known.mtu_to(IpAddr::V6(destination)),
+            hop: Hop::Direct(unicast.unwrap_or(group)),
+            mtu: iface.mtu_to(IpAddr::V6(destination)),
         };
         let repr = Icmpv6Repr::Ndisc(repr);
-        let content = Content {
+        let content = IpParameters {
             protocol: protocol::ICMPV6,
             hop_limit: HOP_LIMIT,
-            congestion: 0,
+            ecn: 0,
             bytes: repr.buffer_len(),
         };
-        self.send_packet(&leg, content, &mut |bytes| {
+        self.send_packet(&path, content, &mut |bytes| {
             let mut packet = Icmpv6Packet::new_unchecked(bytes);
             let none = ChecksumCapabilities::ignored();
             repr.emit(&source, &destination, &mut packet, &none);
@@ -143,11 +140,11 @@ impl Outlet<'_> {
     }
 }
 
-impl Inlet<'_> {
+impl Rx<'_> {
     /// A message about neighbours and routers whose checksum is right.
     pub(super) fn on_discovery(
         &mut self,
-        place: &Place,
+        ingress: &Ingress,
         header: &IpHeader,
         packet: &Icmpv6Packet<&[u8]>,
     ) {
@@ -155,65 +152,69 @@ impl Inlet<'_> {
         else {
             return;
         };
-        let is_sound = header.hop_limit == HOP_LIMIT
+        let is_valid = header.hop_limit == HOP_LIMIT
             && packet.msg_code() == 0
             && match packet.msg_type() {
-                Icmpv6Message::NeighborSolicit => self.on_solicitation(place, source, packet),
-                Icmpv6Message::NeighborAdvert => self.on_neighbour(place, destination, packet),
-                Icmpv6Message::RouterAdvert => self.on_router(place, source, packet),
+                Icmpv6Message::NeighborSolicit => self.on_solicitation(ingress, source, packet),
+                Icmpv6Message::NeighborAdvert => {
+                    self.on_neighbour_advertisement(ingress, destination, packet)
+                }
+                Icmpv6Message::RouterAdvert => {
+                    self.on_router_advertisement(ingress, source, packet)
+                }
                 _ => true,
             };
-        if !is_sound {
-            self.out.stack.protocols.icmpv6.errors += 1;
+        if !is_valid {
+            self.tx.stack.protocols.icmpv6.errors += 1;
         }
     }
 
     /// Says whether the message was valid, like the other handlers.
     fn on_solicitation(
         &mut self,
-        place: &Place,
+        ingress: &Ingress,
         source: Ipv6Addr,
         packet: &Icmpv6Packet<&[u8]>,
     ) -> bool {
         let target = packet.target_addr();
         let wanted = NdiscOptionType::SourceLinkLayerAddr;
-        let Some(asker) = link_layer(packet, wanted) else {
+        let Some(source_mac) = link_layer(packet, wanted) else {
             return false;
         };
-        let Some(known) = self.out.stack.interfaces.get_mut(place.interface) else {
+        let Some(iface) = self.tx.stack.interfaces.get_mut(ingress.interface) else {
             return true;
         };
-        if known.slaac.is_tentative(target) {
+        if iface.slaac.is_tentative(target) {
             if source.is_unspecified() {
                 // Two hosts want it at the same time: neither gets it (RFC 4862 5.4.3).
-                known.slaac.on_defended(target);
+                iface.slaac.on_duplicate(target);
             }
             return true;
         }
-        if !known.slaac.has_usable(target) {
+        if !iface.slaac.has_usable(target) {
             return true;
         }
         if source.is_unspecified() {
-            self.out.advertise(place.interface, target, None);
-            return asker.is_none();
+            self.tx.advertise(ingress.interface, target, None);
+            return source_mac.is_none();
         }
-        if let Some(hardware) = asker {
-            self.on_claim(Claim {
-                interface: place.interface,
+        if let Some(mac) = source_mac {
+            self.on_claim(NeighbourClaim {
+                interface: ingress.interface,
                 address: IpAddr::V6(source),
-                hardware,
-                is_answer: false,
+                mac,
+                is_solicited: false,
                 may_add: true,
             });
         }
-        let to = (source, asker.unwrap_or(place.from));
-        self.out.advertise(place.interface, target, Some(to));
+        let to = (source, source_mac.unwrap_or(ingress.from));
+        self.tx.advertise(ingress.interface, target, Some(to));
         true
     }
 
-    fn on_neighbour(
+    fn on_neighbour_advertisement(
         &mut self,
-        place: &Place,
+        ingress: &Ingress,
         destination: Ipv6Addr,
         packet: &Icmpv6Packet<&[u8]>,
     ) -> bool {
@@ -222,44 +223,49 @@ impl Inlet<'_> {
         if target.is_multicast() || (is_solicited && destination.is_multicast()) {
             return false;
         }
-        let Some(told) = link_layer(packet, NdiscOptionType::TargetLinkLayerAddr) else {
+        let Some(target_mac) = link_layer(packet, NdiscOptionType::TargetLinkLayerAddr) else {
             return false;
         };
-        let Some(known) = self.out.stack.interfaces.get_mut(place.interface) else {
+        let Some(iface) = self.tx.stack.interfaces.get_mut(ingress.interface) else {
             return true;
         };
         if is_solicited {
-            known.slaac.on_neighbour(target);
+            iface.slaac.on_neighbour(target);
         }
-        if known.slaac.is_tentative(target) {
-            known.slaac.on_defended(target);
-        } else if !known.slaac.has_usable(target) {
-            self.on_claim(Claim {
-                interface: place.interface,
+        if iface.slaac.is_tentative(target) {
+            iface.slaac.on_duplicate(target);
+        } else if !iface.slaac.has_usable(target) {
+            self.on_claim(NeighbourClaim {
+                interface: ingress.interface,
                 address: IpAddr::V6(target),
-                hardware: told.unwrap_or(place.from),
-                is_answer: is_solicited,
+                mac: target_mac.unwrap_or(ingress.from),
+                is_solicited,
                 may_add: false,
             });
         }
         true
     }
 
-    fn on_router(&mut self, place: &Place, source: Ipv6Addr, packet: &Icmpv6Packet<&[u8]>) -> bool {
-        let told = Advertisement::parse(packet);
-        let Some(told) = told.filter(|_| is_link_local(source)) else {
+    fn on_router_advertisement(
+        &mut self,
+        ingress: &Ingress,
+        source: Ipv6Addr,
+        packet: &Icmpv6Packet<&[u8]>,
+    ) -> bool {
+        let advertisement = RouterAdvertisement::parse(packet);
+        let Some(advertisement) = advertisement.filter(|_| is_link_local(source)) else {
             return false;
         };
-        let now = self.out.now;
-        if let Some(known) = self.out.stack.interfaces.get_mut(place.interface) {
-            known.slaac.on_advertisement(now, source, &told);
+        let now = self.tx.now;
+        if let Some(iface) = self.tx.stack.interfaces.get_mut(ingress.interface) {
+            iface.slaac.on_advertisement(now, source, &advertisement);
         }
-        if let Some(hardware) = told.hardware {
-            self.on_claim(Claim {
-                interface: place.interface,
+        if let Some(mac) = advertisement.mac {
+            self.on_claim(NeighbourClaim {
+                interface: ingress.interface,
                 address: IpAddr::V6(source),
-                hardware,
-                is_answer: false,
+                mac,
+                is_solicited: false,
                 may_add: true,
             });
         }
@@ -275,7 +281,7 @@ fn link_layer(
     let mut found = None;
     visit_options(packet.payload(), |option| {
         if option.option_type() == wanted {
-            found = hardware(option);
+            found = link_layer_address(option);
         }
     })?;
     Some(found)

@@ -7,14 +7,14 @@
 //! Limits: `HELD_BYTES_MAX` for one address at a time.
 
 use super::counters::DropReason;
-use super::inlet::{Inlet, Place};
 use super::interface::LOOPBACK;
 use super::ip::IpHeader;
 use super::network::Network;
-use super::outlet::{Content, Outlet};
+use super::rx::{Ingress, Rx};
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport;
-use crate::subsystem::Around;
+use super::tx::{IpParameters, Tx};
+use crate::subsystem::KernelContext;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -27,16 +27,16 @@ const HELD_BYTES_MAX: usize = 128 << 10;
 pub type FloatingRoutes = BTreeMap<IpAddr, IpAddr>;
 
 #[derive(Default)]
-pub struct Floating {
+pub struct FloatingAddresses {
     pub routes: FloatingRoutes,
     /// Of the network between the nodes.
     interface: usize,
-    held: Option<Held>,
+    held: Option<HeldSegments>,
 }
 
-struct Held {
+struct HeldSegments {
     address: IpAddr,
-    packets: Vec<(Place, Vec<u8>)>,
+    packets: Vec<(Ingress, Vec<u8>)>,
     bytes: usize,
 }
 
@@ -44,7 +44,7 @@ impl Network {
     /// Does nothing on a machine without a port for the network between the nodes.
     pub fn route_floating(&mut self, change: impl FnOnce(&mut FloatingRoutes)) {
         let (floating, interfaces) = (&mut self.stack.floating, &mut self.stack.interfaces);
-        if let Some(own) = self.setup.lan
+        if let Some(own) = self.config.lan
             && let Some(index) = interfaces.owner(Tenant::KERNEL, own.address)
             && let Some(interface) = interfaces.get_mut(index)
         {
@@ -52,7 +52,8 @@ impl Network {
             change(&mut floating.routes);
             gone.retain(|address, _| !floating.routes.contains_key(address));
             if !gone.is_empty() {
-                self.tcp.give_up_on(|address| gone.contains_key(&address));
+                self.tcp
+                    .fail_unreachable(|address| gone.contains_key(&address));
             }
             let here = floating
                 .routes
@@ -69,7 +70,7 @@ impl Network {
 
     /// Keeps TCP segments for this address until `release_held`.
     pub fn hold(&mut self, address: IpAddr) {
-        self.stack.floating.held = Some(Held {
+        self.stack.floating.held = Some(HeldSegments {
             address,
             packets: Vec::new(),
             bytes: 0,
@@ -77,46 +78,52 @@ impl Network {
     }
 
     /// They go to wherever their address is by now.
-    pub fn release_held(&mut self, around: &mut Around) {
+    pub fn release_held(&mut self, cx: &mut KernelContext) {
         let held = self.stack.floating.held.take();
-        let mut inlet = self.inlet(around.now(), &mut around.machine, &mut around.handlers);
-        for (place, packet) in held.into_iter().flat_map(|it| it.packets) {
-            inlet.on_ip(&place, &packet, 0);
+        let mut rx = self.rx(cx.now(), &mut cx.machine, &mut cx.handlers);
+        for (ingress, packet) in held.into_iter().flat_map(|it| it.packets) {
+            rx.on_ip(&ingress, &packet, 0);
         }
     }
 }
 
-impl Inlet<'_> {
+impl Rx<'_> {
     /// Holds or passes on a TCP segment for a floating address; says whether it did.
-    pub(super) fn maybe_divert(&mut self, place: &Place, header: &IpHeader, packet: &[u8]) -> bool {
-        let (stack, to) = (&mut *self.out.stack, header.destination);
-        let is_meant = stack.floating.routes.contains_key(&to)
-            && [LOOPBACK, stack.floating.interface].contains(&place.interface)
-            && (header.protocol, place.tenant) == (protocol::TCP, Tenant::KERNEL)
+    pub(super) fn maybe_divert(
+        &mut self,
+        ingress: &Ingress,
+        header: &IpHeader,
+        packet: &[u8],
+    ) -> bool {
+        let (stack, to) = (&mut *self.tx.stack, header.destination);
+        let applies = stack.floating.routes.contains_key(&to)
+            && [LOOPBACK, stack.floating.interface].contains(&ingress.interface)
+            && (header.protocol, ingress.tenant) == (protocol::TCP, Tenant::KERNEL)
             && header.fragment.is_none()
-            && !place.is_group;
-        if !is_meant {
+            && !ingress.is_multicast;
+        if !applies {
             return false;
         }
         let is_here = stack.interfaces.owner(Tenant::KERNEL, to).is_some();
         match stack.floating.held.as_mut().filter(|it| it.address == to) {
             Some(held) if held.bytes >= HELD_BYTES_MAX => {
-                self.drop_at(place.interface, DropReason::QueueFull)
+                self.drop_at(ingress.interface, DropReason::QueueFull)
             }
             Some(held) => {
                 held.bytes += packet.len();
-                held.packets.push((*place, packet.into()));
+                held.packets.push((*ingress, packet.into()));
             }
             None if is_here => return false,
             None => {
                 let segment = packet.get(header.payload_start..header.end);
-                let segment =
-                    segment.filter(|it| place.is_trusted || transport::is_sound(header, it));
+                let segment = segment.filter(|it| {
+                    ingress.is_checksum_valid || transport::verify_checksum(header, it)
+                });
                 if segment
-                    .and_then(|it| self.out.pass_on(header, it))
+                    .and_then(|it| self.tx.forward_segment(header, it))
                     .is_none()
                 {
-                    self.drop_at(place.interface, DropReason::NotForUs);
+                    self.drop_at(ingress.interface, DropReason::NotForUs);
                 }
             }
         }
@@ -124,31 +131,31 @@ impl Inlet<'_> {
     }
 }
 
-impl Outlet<'_> {
+impl Tx<'_> {
     /// The firewall that judges it is that of the node where it ends.
-    fn pass_on(&mut self, old: &IpHeader, segment: &[u8]) -> Option<()> {
-        let mut leg = self.leg(Tenant::KERNEL, None, old.destination, None)?;
-        leg.source = old.source;
-        let content = Content {
+    fn forward_segment(&mut self, old: &IpHeader, segment: &[u8]) -> Option<()> {
+        let mut path = self.path(Tenant::KERNEL, None, old.destination, None)?;
+        path.source = old.source;
+        let content = IpParameters {
             protocol: protocol::TCP,
             hop_limit: old.hop_limit.checked_sub(1)?,
-            congestion: old.congestion,
+            ecn: old.ecn,
             bytes: segment.len(),
         };
-        let header =
-            Some(self.header(&leg, &content)).filter(|it| it.bytes() + segment.len() <= leg.mtu)?;
+        let header = Some(self.header(&path, &content))
+            .filter(|it| it.bytes() + segment.len() <= path.mtu)?;
         let start = ETHERNET_HEADER_BYTES + header.bytes();
-        let mut carrier = self.take(leg.interface, start + segment.len()).ok()?;
-        let (head, payload) = carrier.bytes_mut().split_at_mut(start);
+        let mut buffer = self.allocate(path.interface, start + segment.len()).ok()?;
+        let (head, payload) = buffer.bytes_mut().split_at_mut(start);
         header.emit(&mut head[ETHERNET_HEADER_BYTES..]);
         payload.copy_from_slice(segment);
-        let offload = transport::seal(
-            (leg.source, leg.destination),
+        let offload = transport::fill_checksum(
+            (path.source, path.destination),
             protocol::TCP,
             payload,
             start,
             false,
         );
-        self.address(&leg, carrier, offload).ok()
+        self.resolve_and_send(&path, buffer, offload).ok()
     }
 }

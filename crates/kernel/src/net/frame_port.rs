@@ -6,14 +6,14 @@ use rayos_socket::packet::{Direction, protocol};
 use smoltcp::wire::{EthernetFrame, EthernetProtocol};
 
 /// No port, and in no range of ports.
-const UNREADABLE: u16 = 0;
+const INVALID_PORT: u16 = 0;
 
 /// `None` for what has no port: other protocols, and fragments behind the first one.
 ///
 /// What should have one and cannot be read has port 0.
-pub fn others_port(frame: &[u8], direction: Direction) -> Option<u16> {
+pub fn remote_port(frame: &[u8], direction: Direction) -> Option<u16> {
     let Ok(frame) = EthernetFrame::new_checked(frame) else {
-        return Some(UNREADABLE);
+        return Some(INVALID_PORT);
     };
     if !matches!(
         frame.ethertype(),
@@ -24,17 +24,17 @@ pub fn others_port(frame: &[u8], direction: Direction) -> Option<u16> {
     let packet = frame.into_inner().get(ETHERNET_HEADER_BYTES..);
     let packet = packet.unwrap_or_default();
     let Ok(header) = IpHeader::parse(packet) else {
-        return Some(UNREADABLE);
+        return Some(INVALID_PORT);
     };
     let is_later = header.fragment.is_some_and(|fragment| fragment.offset > 0);
     if is_later || !matches!(header.protocol, protocol::TCP | protocol::UDP) {
         return None;
     }
-    let own = packet.get(header.payload_start..header.end);
-    let port = match (own, direction) {
+    let payload = packet.get(header.payload_start..header.end);
+    let port = match (payload, direction) {
         (Some([_, _, high, low, ..]), Direction::Out) => u16::from_be_bytes([*high, *low]),
         (Some([high, low, _, _, ..]), Direction::In) => u16::from_be_bytes([*high, *low]),
-        _ => UNREADABLE,
+        _ => INVALID_PORT,
     };
     Some(port)
 }
@@ -57,11 +57,11 @@ mod tests {
     }
 
     fn ports(frame: &[u8]) -> [Option<u16>; 2] {
-        [Direction::In, Direction::Out].map(|direction| others_port(frame, direction))
+        [Direction::In, Direction::Out].map(|direction| remote_port(frame, direction))
     }
 
     #[test]
-    fn it_is_where_an_arrived_frame_comes_from_and_where_a_sent_one_goes() {
+    fn remote_port_is_the_source_inbound_and_the_destination_outbound() {
         let udp = [0x12, 0x34, 0, 80, 0, 9, 0, 0, 1];
         for next in [protocol::UDP, protocol::TCP] {
             assert_eq!(ports(&frame(next, &udp)), [Some(0x1234), Some(80)]);
@@ -74,8 +74,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_fragment_has_one() {
-        let piece = |offset: u8| {
+    fn only_the_first_fragment_has_a_port() {
+        let fragment = |offset: u8| {
             [
                 17,
                 0,
@@ -95,12 +95,12 @@ mod tests {
                 0,
             ]
         };
-        assert_eq!(ports(&frame(44, &piece(0))), [Some(0x1234), Some(80)]);
-        assert_eq!(ports(&frame(44, &piece(8))), [None; 2]);
+        assert_eq!(ports(&frame(44, &fragment(0))), [Some(0x1234), Some(80)]);
+        assert_eq!(ports(&frame(44, &fragment(8))), [None; 2]);
     }
 
     #[test]
-    fn what_cannot_be_read_is_in_no_range_and_nothing_makes_it_fail() {
+    fn malformed_frames_yield_port_zero_and_never_panic() {
         assert_eq!(ports(&[]), [Some(0); 2]);
         assert_eq!(ports(&frame(protocol::UDP, &[1, 2, 3])), [Some(0); 2]);
         let mut cut = frame(protocol::UDP, &[1; 12]);
@@ -110,8 +110,8 @@ mod tests {
         for _ in 0..20_000 {
             let mut bytes = frame(protocol::UDP, &[0x77; 40]);
             for _ in 0..prng.below(6) {
-                let place = prng.below(bytes.len() as u64) as usize;
-                bytes[place] = prng.below(256) as u8;
+                let index = prng.below(bytes.len() as u64) as usize;
+                bytes[index] = prng.below(256) as u8;
             }
             bytes.truncate(prng.below(bytes.len() as u64 + 1) as usize);
             ports(&bytes);

@@ -1,14 +1,14 @@
 //! ICMP of both versions: echo, errors sent and errors received.
 
-use super::inlet::{Inlet, Place};
 use super::ip::{HOP_LIMIT, IpHeader};
-use super::outlet::{Content, Hop, Leg, Outlet};
-use super::ping::EchoDue;
+use super::ping::EchoRequest;
+use super::rx::{Ingress, Rx};
 use super::transport;
+use super::tx::{Hop, IpParameters, Tx, TxPath};
 use super::unreachable::Unreachable;
 use core::net::IpAddr;
 use rayos_socket::address::is_valid_source;
-use rayos_socket::packet::{Endpoint, Quoted, protocol};
+use rayos_socket::packet::{Endpoint, QuotedPacket, protocol};
 use rayos_tcp::segment::SendError;
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Icmpv6Packet};
 
@@ -20,68 +20,68 @@ const IPV4_NEEDS_FRAGMENTS: u8 = 4;
 
 /// What was wrong with a packet that came in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Trouble {
+pub enum IcmpError {
     /// Nobody listens on the port.
-    Port,
+    PortUnreachable,
     /// Nobody speaks the protocol; where its number stands in the packet.
-    Protocol {
+    ProtocolUnreachable {
         pointer: u32,
     },
     Prohibited,
     /// Its fragments did not come in time.
-    Reassembly,
+    ReassemblyTimeout,
     /// An unknown header that must not be ignored.
-    Parameter {
+    ParameterProblem {
         code: u8,
         pointer: u32,
     },
 }
 
-impl Trouble {
+impl IcmpError {
     /// Type, code, and the four bytes behind the checksum.
     const fn code(self, is_ipv6: bool) -> (u8, u8, u32) {
         match (self, is_ipv6) {
-            (Self::Port, false) => (3, 3, 0),
-            (Self::Port, true) => (1, 4, 0),
-            (Self::Protocol { .. }, false) => (3, 2, 0),
-            (Self::Protocol { pointer }, true) => (4, 1, pointer),
+            (Self::PortUnreachable, false) => (3, 3, 0),
+            (Self::PortUnreachable, true) => (1, 4, 0),
+            (Self::ProtocolUnreachable { .. }, false) => (3, 2, 0),
+            (Self::ProtocolUnreachable { pointer }, true) => (4, 1, pointer),
             (Self::Prohibited, false) => (3, 13, 0),
             (Self::Prohibited, true) => (1, 1, 0),
-            (Self::Reassembly, false) => (11, 1, 0),
-            (Self::Reassembly, true) => (3, 1, 0),
-            (Self::Parameter { code, pointer }, _) => (4, code, pointer),
+            (Self::ReassemblyTimeout, false) => (11, 1, 0),
+            (Self::ReassemblyTimeout, true) => (3, 1, 0),
+            (Self::ParameterProblem { code, pointer }, _) => (4, code, pointer),
         }
     }
 }
 
-impl Outlet<'_> {
+impl Tx<'_> {
     /// Tells the sender of a packet what went wrong, unless that could do harm
     /// (RFC 1122 3.2.2, RFC 4443 2.4). `packet` begins with its IP header.
-    pub(super) fn report(&mut self, place: &Place, packet: &[u8], trouble: Trouble) {
-        let Some(leg) = self.way_back(place, packet) else {
+    pub(super) fn send_icmp_error(&mut self, ingress: &Ingress, packet: &[u8], error: IcmpError) {
+        let Some(path) = self.error_path(ingress, packet) else {
             return;
         };
-        if self.stack.icmp_errors.take(self.now, 1).is_err() {
+        if self.stack.icmp_error_limit.take(self.now, 1).is_err() {
             self.stack.icmp_errors_withheld += 1;
             return;
         }
-        let is_ipv6 = leg.source.is_ipv6();
-        let (most, header_bytes, number) = match is_ipv6 {
+        let is_ipv6 = path.source.is_ipv6();
+        let (max_bytes, header_bytes, number) = match is_ipv6 {
             true => (IPV6_ERROR_BYTES, 40, protocol::ICMPV6),
             false => (IPV4_ERROR_BYTES, 20, protocol::ICMP),
         };
-        let room = most
-            .min(leg.mtu)
+        let quote_max = max_bytes
+            .min(path.mtu)
             .saturating_sub(header_bytes + ICMP_HEADER_BYTES);
-        let quoted = &packet[..packet.len().min(room)];
-        let (kind, code, rest) = trouble.code(is_ipv6);
-        let content = Content {
+        let quoted = &packet[..packet.len().min(quote_max)];
+        let (kind, code, rest) = error.code(is_ipv6);
+        let content = IpParameters {
             protocol: number,
             hop_limit: HOP_LIMIT,
-            congestion: 0,
+            ecn: 0,
             bytes: ICMP_HEADER_BYTES + quoted.len(),
         };
-        self.send_if_possible(&leg, content, &mut |bytes| {
+        self.send_best_effort(&path, content, &mut |bytes| {
             let (head, body) = bytes.split_at_mut(ICMP_HEADER_BYTES);
             head[..4].copy_from_slice(&[kind, code, 0, 0]);
             head[4..].copy_from_slice(&rest.to_be_bytes());
@@ -90,60 +90,60 @@ impl Outlet<'_> {
     }
 
     /// The way of an error about a packet; `None` when there must be none.
-    fn way_back(&mut self, place: &Place, packet: &[u8]) -> Option<Leg> {
+    fn error_path(&mut self, ingress: &Ingress, packet: &[u8]) -> Option<TxPath> {
         let header = IpHeader::parse(packet).ok();
-        let quoted = transport::quote(packet)?;
-        let is_later_piece = header
+        let quoted = transport::parse_quoted(packet)?;
+        let is_later_fragment = header
             .and_then(|header| header.fragment)
             .is_some_and(|fragment| fragment.offset > 0);
         let is_about_error = header.is_some_and(|header| {
             let payload = packet.get(header.payload_start..).unwrap_or_default();
             is_icmp_error(header.protocol, payload)
         });
-        let is_local = place.interface == super::interface::LOOPBACK;
-        let is_to_one = !place.is_group && !quoted.destination.is_multicast();
-        let comes_from_one = is_local || is_valid_source(quoted.source);
-        if is_later_piece || is_about_error || !is_to_one || !comes_from_one {
+        let is_local = ingress.interface == super::interface::LOOPBACK;
+        let is_to_unicast = !ingress.is_multicast && !quoted.destination.is_multicast();
+        let is_from_unicast = is_local || is_valid_source(quoted.source);
+        if is_later_fragment || is_about_error || !is_to_unicast || !is_from_unicast {
             return None;
         }
-        self.leg_from(place, quoted.destination, quoted.source)
+        self.reply_path(ingress, quoted.destination, quoted.source)
     }
 
     /// The way back to who sent something to an address of ours.
-    pub(super) fn leg_from(&self, place: &Place, own: IpAddr, to: IpAddr) -> Option<Leg> {
-        let on = (place.interface != super::interface::LOOPBACK).then_some(place.interface);
-        if let Some(leg) = self.leg(place.tenant, Some(own), to, on) {
-            return Some(leg);
+    pub(super) fn reply_path(&self, ingress: &Ingress, own: IpAddr, to: IpAddr) -> Option<TxPath> {
+        let on = (ingress.interface != super::interface::LOOPBACK).then_some(ingress.interface);
+        if let Some(path) = self.path(ingress.tenant, Some(own), to, on) {
+            return Some(path);
         }
         // Without a route the neighbour that it came from is the way back.
-        let interface = self.stack.interfaces.get(place.interface)?;
-        let is_known = interface.has_address(own) && place.from.0 != [0; 6];
-        is_known.then_some(Leg {
-            interface: place.interface,
-            tenant: place.tenant,
+        let interface = self.stack.interfaces.get(ingress.interface)?;
+        let is_known = interface.has_address(own) && ingress.from.0 != [0; 6];
+        is_known.then_some(TxPath {
+            interface: ingress.interface,
+            tenant: ingress.tenant,
             source: own,
             destination: to,
-            hop: Hop::Direct(place.from),
+            hop: Hop::Direct(ingress.from),
             mtu: interface.mtu_to(to),
         })
     }
 
     /// Sends one echo request of a ping.
-    pub(super) fn send_echo(&mut self, due: &EchoDue) -> Result<(), SendError> {
-        let leg = self.leg(due.tenant, None, due.target, None);
-        let leg = leg.ok_or(SendError::Unreachable)?;
+    pub(super) fn send_echo(&mut self, due: &EchoRequest) -> Result<(), SendError> {
+        let path = self.path(due.tenant, None, due.target, None);
+        let path = path.ok_or(SendError::Unreachable)?;
         let (number, kind) = match due.target {
             IpAddr::V4(_) => (protocol::ICMP, u8::from(Icmpv4Message::EchoRequest)),
             IpAddr::V6(_) => (protocol::ICMPV6, u8::from(Icmpv6Message::EchoRequest)),
         };
-        let content = Content {
+        let content = IpParameters {
             protocol: number,
             hop_limit: HOP_LIMIT,
-            congestion: 0,
+            ecn: 0,
             bytes: ICMP_HEADER_BYTES + due.size,
         };
         let (identifier, sequence) = (due.identifier.to_be_bytes(), due.sequence.to_be_bytes());
-        self.send_packet(&leg, content, &mut |bytes| {
+        self.send_packet(&path, content, &mut |bytes| {
             let (head, body) = bytes.split_at_mut(ICMP_HEADER_BYTES);
             head[..4].copy_from_slice(&[kind, 0, 0, 0]);
             head[4..6].copy_from_slice(&identifier);
@@ -169,80 +169,80 @@ fn is_icmp_error(number: u8, payload: &[u8]) -> bool {
     }
 }
 
-impl Inlet<'_> {
+impl Rx<'_> {
     /// An ICMP message, whole and with a right checksum.
-    pub(super) fn on_icmp(&mut self, place: &Place, header: &IpHeader, bytes: &[u8]) {
+    pub(super) fn on_icmp(&mut self, ingress: &Ingress, header: &IpHeader, bytes: &[u8]) {
         let [kind, code, ..] = *bytes else {
             return;
         };
         match header.protocol {
             protocol::ICMP => match Icmpv4Message::from(kind) {
                 // A question to all is answered by none, or all would answer (RFC 1122 3.2.2.6).
-                Icmpv4Message::EchoRequest if !place.is_group => {
-                    self.answer_echo(place, header, bytes, Icmpv4Message::EchoReply.into());
+                Icmpv4Message::EchoRequest if !ingress.is_multicast => {
+                    self.reply_to_echo(ingress, header, bytes, Icmpv4Message::EchoReply.into());
                 }
                 Icmpv4Message::EchoReply => self.on_echo_reply(header, bytes),
                 Icmpv4Message::DstUnreachable if code == IPV4_NEEDS_FRAGMENTS => {
                     let mtu = word(bytes, 6);
-                    self.on_too_big(place, bytes, mtu.map_or(0, usize::from));
+                    self.on_too_big(ingress, bytes, mtu.map_or(0, usize::from));
                 }
                 Icmpv4Message::DstUnreachable => {
-                    self.on_unreachable(place, bytes, Unreachable::of_icmpv4(code));
+                    self.on_unreachable(ingress, bytes, Unreachable::from_icmpv4(code));
                 }
                 Icmpv4Message::TimeExceeded => {
-                    self.on_unreachable(place, bytes, Unreachable::TimeExceeded);
+                    self.on_unreachable(ingress, bytes, Unreachable::TimeExceeded);
                 }
                 _ => {}
             },
-            _ => self.on_icmpv6(place, header, bytes),
+            _ => self.on_icmpv6(ingress, header, bytes),
         }
     }
 
-    fn on_icmpv6(&mut self, place: &Place, header: &IpHeader, bytes: &[u8]) {
+    fn on_icmpv6(&mut self, ingress: &Ingress, header: &IpHeader, bytes: &[u8]) {
         let Ok(packet) = Icmpv6Packet::new_checked(bytes) else {
-            self.out.stack.protocols.icmpv6.errors += 1;
+            self.tx.stack.protocols.icmpv6.errors += 1;
             return;
         };
         let code = packet.msg_code();
         match packet.msg_type() {
             Icmpv6Message::EchoRequest => {
-                self.answer_echo(place, header, bytes, Icmpv6Message::EchoReply.into());
+                self.reply_to_echo(ingress, header, bytes, Icmpv6Message::EchoReply.into());
             }
             Icmpv6Message::EchoReply => self.on_echo_reply(header, bytes),
             Icmpv6Message::PktTooBig => {
                 let mtu = packet.pkt_too_big_mtu() as usize;
-                self.on_too_big(place, bytes, mtu);
+                self.on_too_big(ingress, bytes, mtu);
             }
             Icmpv6Message::DstUnreachable => {
-                self.on_unreachable(place, bytes, Unreachable::of_icmpv6(code));
+                self.on_unreachable(ingress, bytes, Unreachable::from_icmpv6(code));
             }
             Icmpv6Message::TimeExceeded => {
-                self.on_unreachable(place, bytes, Unreachable::TimeExceeded);
+                self.on_unreachable(ingress, bytes, Unreachable::TimeExceeded);
             }
-            kind if kind.is_ndisc() => self.on_discovery(place, header, &packet),
+            kind if kind.is_ndisc() => self.on_discovery(ingress, header, &packet),
             _ => {}
         }
     }
 
-    fn answer_echo(&mut self, place: &Place, header: &IpHeader, bytes: &[u8], kind: u8) {
+    fn reply_to_echo(&mut self, ingress: &Ingress, header: &IpHeader, bytes: &[u8], kind: u8) {
         let own = match header.destination.is_multicast() {
             false => Some(header.destination),
             true => {
-                let interface = self.out.stack.interfaces.get(place.interface);
+                let interface = self.tx.stack.interfaces.get(ingress.interface);
                 interface.and_then(|interface| interface.source_for(header.source))
             }
         };
-        let leg = own.and_then(|own| self.out.leg_from(place, own, header.source));
-        let Some(leg) = leg else {
+        let path = own.and_then(|own| self.tx.reply_path(ingress, own, header.source));
+        let Some(path) = path else {
             return;
         };
-        let content = Content {
+        let content = IpParameters {
             protocol: header.protocol,
             hop_limit: HOP_LIMIT,
-            congestion: 0,
+            ecn: 0,
             bytes: bytes.len(),
         };
-        self.out.send_if_possible(&leg, content, &mut |reply| {
+        self.tx.send_best_effort(&path, content, &mut |reply| {
             reply.copy_from_slice(bytes);
             reply[..4].copy_from_slice(&[kind, 0, 0, 0]);
         });
@@ -250,19 +250,19 @@ impl Inlet<'_> {
 
     fn on_echo_reply(&mut self, header: &IpHeader, bytes: &[u8]) {
         if let (Some(identifier), Some(sequence)) = (word(bytes, 4), word(bytes, 6)) {
-            let pings = &mut self.out.stack.pings;
-            pings.on_reply(self.out.now, header.source, identifier, sequence);
+            let pings = &mut self.tx.stack.pings;
+            pings.on_reply(self.tx.now, header.source, identifier, sequence);
         }
     }
 
     /// What an error quotes, if it is about a packet that came from us.
-    fn quoted_by(&self, place: &Place, bytes: &[u8]) -> Option<(Quoted, u32)> {
+    fn quoted_by(&self, ingress: &Ingress, bytes: &[u8]) -> Option<(QuotedPacket, u32)> {
         let inner = bytes.get(ICMP_HEADER_BYTES..)?;
-        let quoted = transport::quote(inner)?;
-        self.out
+        let quoted = transport::parse_quoted(inner)?;
+        self.tx
             .stack
             .interfaces
-            .owner(place.tenant, quoted.source)?;
+            .owner(ingress.tenant, quoted.source)?;
         let start = match inner.first()? >> 4 {
             4 => usize::from(inner.first()? & 0xf) * 4,
             _ => 40,
@@ -272,41 +272,47 @@ impl Inlet<'_> {
         Some((quoted, u32::from_be_bytes(sequence)))
     }
 
-    fn on_unreachable(&mut self, place: &Place, bytes: &[u8], why: Unreachable) {
-        let Some((quoted, sequence)) = self.quoted_by(place, bytes) else {
+    fn on_unreachable(&mut self, ingress: &Ingress, bytes: &[u8], reason: Unreachable) {
+        let Some((quoted, sequence)) = self.quoted_by(ingress, bytes) else {
             return;
         };
         match quoted.protocol {
             protocol::TCP => {
-                let (local, remote) = ends(&quoted);
-                let now = self.out.now;
-                self.tcp
-                    .on_unreachable(now, place.tenant, local, remote, sequence, why.end());
+                let (local, remote) = endpoints(&quoted);
+                let now = self.tx.now;
+                self.tcp.on_unreachable(
+                    now,
+                    ingress.tenant,
+                    local,
+                    remote,
+                    sequence,
+                    reason.close_reason(),
+                );
             }
             protocol::ICMP | protocol::ICMPV6 => {
-                let pings = &mut self.out.stack.pings;
-                pings.on_unreachable(quoted.destination, quoted.source_port, why);
+                let pings = &mut self.tx.stack.pings;
+                pings.on_unreachable(quoted.destination, quoted.source_port, reason);
             }
             _ => {}
         }
     }
 
-    fn on_too_big(&mut self, place: &Place, bytes: &[u8], mtu: usize) {
-        let Some((quoted, sequence)) = self.quoted_by(place, bytes) else {
+    fn on_too_big(&mut self, ingress: &Ingress, bytes: &[u8], mtu: usize) {
+        let Some((quoted, sequence)) = self.quoted_by(ingress, bytes) else {
             return;
         };
-        let now = self.out.now;
-        let paths = &mut self.out.stack.paths;
+        let now = self.tx.now;
+        let paths = &mut self.tx.stack.path_mtus;
         let mtu = paths.on_too_big(now, quoted.destination, mtu);
         if quoted.protocol == protocol::TCP {
-            let (local, remote) = ends(&quoted);
+            let (local, remote) = endpoints(&quoted);
             self.tcp
-                .on_path_mtu(now, place.tenant, local, remote, sequence, mtu);
+                .on_path_mtu(now, ingress.tenant, local, remote, sequence, mtu);
         }
     }
 }
 
-fn ends(quoted: &Quoted) -> (Endpoint, Endpoint) {
+fn endpoints(quoted: &QuotedPacket) -> (Endpoint, Endpoint) {
     let local = Endpoint {
         address: quoted.source,
         port: quoted.source_port,

@@ -9,7 +9,7 @@ use rayos_base::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX, NETWORK_PORTS_MAX};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_socket::address::{
-    ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, group_hardware, is_link_local, solicited_node,
+    ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, is_link_local, multicast_mac, solicited_node,
 };
 use smoltcp::wire::EthernetAddress;
 
@@ -17,7 +17,7 @@ use smoltcp::wire::EthernetAddress;
 pub const LOOPBACK: usize = 0;
 
 /// What every link carries for IPv6 (RFC 8200 5).
-const IPV6_MTU_LEAST: usize = 1280;
+const IPV6_MTU_MIN: usize = 1280;
 
 /// What an interface sends through.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,7 +34,7 @@ pub struct Interface {
     pub name: Text<16>,
     pub medium: Medium,
     pub tenant: Tenant,
-    pub hardware: EthernetAddress,
+    pub mac: EthernetAddress,
     /// Bytes of the largest IP packet that the port takes.
     pub port_mtu: usize,
     /// The same as the DHCP server has it.
@@ -88,14 +88,14 @@ impl Interface {
     }
 
     /// Is a frame to this hardware address for the interface?
-    pub fn takes(&self, hardware: EthernetAddress) -> bool {
-        if hardware == self.hardware || hardware.is_broadcast() {
+    pub fn accepts(&self, mac: EthernetAddress) -> bool {
+        if mac == self.mac || mac.is_broadcast() {
             return true;
         }
-        if !hardware.is_multicast() {
+        if !mac.is_multicast() {
             return false;
         }
-        let is_group = |group: IpAddr| group_hardware(group) == hardware;
+        let is_group = |group: IpAddr| multicast_mac(group) == mac;
         is_group(IpAddr::V4(ALL_SYSTEMS))
             || is_group(IpAddr::V4(MDNS_GROUP))
             || is_group(IpAddr::V6(ALL_NODES))
@@ -108,11 +108,14 @@ impl Interface {
     /// Bytes of the largest IP packet: what the port takes, or less where the DHCP server
     /// or a router says so.
     pub fn mtu(&self) -> usize {
-        let told = [
+        let advertised = [
             self.leased_mtu.map(usize::from),
             self.slaac.routers().mtu().map(|mtu| mtu as usize),
         ];
-        told.into_iter().flatten().fold(self.port_mtu, usize::min)
+        advertised
+            .into_iter()
+            .flatten()
+            .fold(self.port_mtu, usize::min)
     }
 
     /// Bytes of the largest packet to that address.
@@ -120,23 +123,23 @@ impl Interface {
         match destination {
             IpAddr::V4(_) => self.mtu(),
             // A lease may go down to 576, and IPv6 may not.
-            IpAddr::V6(_) => self.mtu().max(self.port_mtu.min(IPV6_MTU_LEAST)),
+            IpAddr::V6(_) => self.mtu().max(self.port_mtu.min(IPV6_MTU_MIN)),
         }
     }
 
     /// The address that packets to a host on the link come from.
     pub fn source_for(&self, destination: IpAddr) -> Option<IpAddr> {
-        self.source_towards(destination, None)
+        self.source_via(destination, None)
     }
 
     /// The address that packets to `destination` come from, by way of a gateway or not
     /// (RFC 6724, as far as it matters here).
-    pub fn source_towards(&self, destination: IpAddr, gateway: Option<IpAddr>) -> Option<IpAddr> {
+    pub fn source_via(&self, destination: IpAddr, gateway: Option<IpAddr>) -> Option<IpAddr> {
         match (self.medium, destination) {
             (Medium::Loopback, address) => Some(address),
             (_, IpAddr::V4(_)) => {
-                let near = self.ipv4.iter().find(|own| own.contains(destination));
-                let chosen = near.or_else(|| self.ipv4.first());
+                let on_link = self.ipv4.iter().find(|own| own.contains(destination));
+                let chosen = on_link.or_else(|| self.ipv4.first());
                 chosen.map(|own| own.address)
             }
             (_, IpAddr::V6(destination)) => {
@@ -155,7 +158,7 @@ impl Interface {
         let score = |own: Ipv6Addr| {
             let common = (own.to_bits() ^ destination.to_bits()).leading_zeros();
             // Another router need not know the way back to it (rule 5.5).
-            let is_of_router = router.is_some_and(|router| router.announces(own));
+            let is_of_router = router.is_some_and(|router| router.advertises(own));
             (is_link_local(own) == wants_link_local, is_of_router, common)
         };
         let preferred = usable().filter(|own| own.is_preferred());
@@ -184,10 +187,10 @@ impl Interfaces {
     pub fn new(loopback_mtu: usize) -> Self {
         let mut entries = alloc::vec::Vec::with_capacity(INTERFACES_MAX);
         let loopback = Interface {
-            name: Text::cut_from("lo"),
+            name: Text::truncated("lo"),
             medium: Medium::Loopback,
             tenant: Tenant::KERNEL,
-            hardware: EthernetAddress([0; 6]),
+            mac: EthernetAddress([0; 6]),
             port_mtu: loopback_mtu,
             leased_mtu: None,
             is_up: true,
@@ -222,9 +225,9 @@ impl Interfaces {
 
     /// The others keep their places.
     pub fn remove(&mut self, index: usize) {
-        if let Some(known) = self.entries.get_mut(index) {
-            (known.is_removed, known.is_up) = (true, false);
-            known.ipv4.clear();
+        if let Some(iface) = self.entries.get_mut(index) {
+            (iface.is_removed, iface.is_up) = (true, false);
+            iface.ipv4.clear();
         }
     }
 

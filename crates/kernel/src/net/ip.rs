@@ -12,7 +12,7 @@ pub const IPV4_HEADER_BYTES: usize = 20;
 pub const IPV6_HEADER_BYTES: usize = 40;
 pub const FRAGMENT_HEADER_BYTES: usize = 8;
 /// The codepoint of congestion that routers set (RFC 3168).
-pub const CONGESTION_MARKED: u8 = 0b11;
+pub const ECN_CE: u8 = 0b11;
 /// Hops that packets of ours may take.
 pub const HOP_LIMIT: u8 = 64;
 
@@ -30,7 +30,7 @@ pub struct IpHeader {
     pub protocol: u8,
     pub hop_limit: u8,
     /// The two bits of explicit congestion notification.
-    pub congestion: u8,
+    pub ecn: u8,
     /// Where the payload begins, and where the packet ends.
     pub payload_start: usize,
     pub end: usize,
@@ -99,7 +99,7 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
         destination: IpAddr::V4(packet.dst_addr()),
         protocol: packet.next_header().into(),
         hop_limit: packet.hop_limit(),
-        congestion: packet.ecn(),
+        ecn: packet.ecn(),
         payload_start: header_bytes,
         end,
         fragment,
@@ -109,18 +109,18 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
 /// Looks through IPv4 options for a route that the sender wants (RFC 7126 4.3).
 fn has_source_route(mut options: &[u8]) -> Result<bool, IpError> {
     const END: u8 = 0;
-    const NOTHING: u8 = 1;
+    const NOP: u8 = 1;
     const LOOSE_ROUTE: u8 = 131;
     const STRICT_ROUTE: u8 = 137;
     while let Some((kind, rest)) = options.split_first() {
         match *kind {
             END => return Ok(false),
-            NOTHING => options = rest,
+            NOP => options = rest,
             LOOSE_ROUTE | STRICT_ROUTE => return Ok(true),
             _ => {
                 let length = rest.first().map_or(0, |length| usize::from(*length));
-                let behind = options.get(length..).filter(|_| length >= 2);
-                options = behind.ok_or(IpError::Malformed)?;
+                let remaining = options.get(length..).filter(|_| length >= 2);
+                options = remaining.ok_or(IpError::Malformed)?;
             }
         }
     }
@@ -138,14 +138,14 @@ fn parse_ipv6(bytes: &[u8]) -> Result<IpHeader, IpError> {
         destination: IpAddr::V6(packet.dst_addr()),
         protocol: packet.next_header().into(),
         hop_limit: packet.hop_limit(),
-        congestion: packet.traffic_class() & 0b11,
+        ecn: packet.traffic_class() & 0b11,
         payload_start: IPV6_HEADER_BYTES,
         end,
         fragment: None,
     };
     let whole = bytes.get(..end).ok_or(IpError::Malformed)?;
     for position in 0..EXTENSION_HEADERS_MAX {
-        if !header.step_over(whole, position)? {
+        if !header.skip_extension(whole, position)? {
             return Ok(header);
         }
     }
@@ -154,7 +154,7 @@ fn parse_ipv6(bytes: &[u8]) -> Result<IpHeader, IpError> {
 
 impl IpHeader {
     /// Goes behind one extension header; false when there is none, or none that we may pass.
-    fn step_over(&mut self, whole: &[u8], position: usize) -> Result<bool, IpError> {
+    fn skip_extension(&mut self, whole: &[u8], position: usize) -> Result<bool, IpError> {
         let rest = whole.get(self.payload_start..).ok_or(IpError::Malformed)?;
         match self.protocol {
             HOP_BY_HOP if position > 0 => Err(IpError::Parameter {
@@ -176,12 +176,12 @@ impl IpHeader {
                 }
                 Ok(true)
             }
-            FRAGMENT => self.step_over_fragment(rest),
+            FRAGMENT => self.skip_fragment_header(rest),
             _ => Ok(false),
         }
     }
 
-    fn step_over_fragment(&mut self, rest: &[u8]) -> Result<bool, IpError> {
+    fn skip_fragment_header(&mut self, rest: &[u8]) -> Result<bool, IpError> {
         let (head, body) = rest
             .split_at_checked(FRAGMENT_HEADER_BYTES)
             .ok_or(IpError::Malformed)?;
@@ -243,18 +243,18 @@ fn extension(bytes: &[u8]) -> Result<(u8, &[u8]), IpError> {
 
 /// What is written in front of a payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NewHeader {
+pub struct OutgoingIpHeader {
     pub source: IpAddr,
     pub destination: IpAddr,
     pub protocol: u8,
     pub hop_limit: u8,
-    pub congestion: u8,
+    pub ecn: u8,
     pub payload_bytes: usize,
     pub may_fragment: bool,
     pub fragment: Option<Fragment>,
 }
 
-impl NewHeader {
+impl OutgoingIpHeader {
     pub const fn bytes(&self) -> usize {
         match self.destination {
             IpAddr::V4(_) => IPV4_HEADER_BYTES,
@@ -281,7 +281,7 @@ impl NewHeader {
         packet.set_version(4);
         packet.set_header_len(IPV4_HEADER_BYTES as u8);
         packet.set_dscp(0);
-        packet.set_ecn(self.congestion);
+        packet.set_ecn(self.ecn);
         packet.set_total_len((IPV4_HEADER_BYTES + self.payload_bytes) as u16);
         packet.clear_flags();
         packet.set_dont_frag(!self.may_fragment);
@@ -305,10 +305,10 @@ impl NewHeader {
     fn emit_ipv6(&self, source: Ipv6Addr, destination: Ipv6Addr, buffer: &mut [u8]) {
         let mut packet = Ipv6Packet::new_unchecked(&mut *buffer);
         packet.set_version(6);
-        packet.set_traffic_class(self.congestion);
+        packet.set_traffic_class(self.ecn);
         packet.set_flow_label(0);
-        let behind = self.bytes() - IPV6_HEADER_BYTES + self.payload_bytes;
-        packet.set_payload_len(behind as u16);
+        let payload_length = self.bytes() - IPV6_HEADER_BYTES + self.payload_bytes;
+        packet.set_payload_len(payload_length as u16);
         packet.set_hop_limit(self.hop_limit);
         packet.set_src_addr(source);
         packet.set_dst_addr(destination);

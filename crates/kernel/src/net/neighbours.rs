@@ -16,26 +16,26 @@ use rayos_base::metric::Usage;
 use rayos_base::network_port::Offload;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
-use rayos_socket::carrier::Carrier;
+use rayos_socket::packet_buffer::PacketBuffer;
 use smoltcp::wire::EthernetAddress;
 
 /// How long an answer is believed without a new one (RFC 4861 10, REACHABLE_TIME).
-const REACHABLE_FOR: Duration = Duration::from_secs(30);
+const REACHABLE_TIME: Duration = Duration::from_secs(30);
 /// How long somebody's traffic may confirm a stale entry before we ask.
-const DELAY_FOR: Duration = Duration::from_secs(5);
+const DELAY_FIRST_PROBE_TIME: Duration = Duration::from_secs(5);
 /// Time between two questions.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const RETRANS_TIMER: Duration = Duration::from_secs(1);
 /// New neighbours that are asked for; what is sent to further ones is lost.
-const QUESTIONS_PER_S: u64 = 1_000;
+const RESOLUTIONS_PER_S: u64 = 1_000;
 /// Questions before a neighbour counts as silent.
-const ASKED_MAX: u8 = 3;
+const SOLICITATIONS_MAX: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NeighbourState {
     /// Asked for, to all.
     Incomplete {
-        asked: u8,
-        ask_at: Instant,
+        attempts: u8,
+        retry_at: Instant,
     },
     Reachable {
         until: Instant,
@@ -48,8 +48,8 @@ pub enum NeighbourState {
     },
     /// Asked for, directly.
     Probe {
-        asked: u8,
-        ask_at: Instant,
+        attempts: u8,
+        retry_at: Instant,
     },
 }
 
@@ -66,7 +66,7 @@ impl NeighbourState {
 
     const fn deadline(&self) -> Option<Instant> {
         match *self {
-            Self::Incomplete { ask_at, .. } | Self::Probe { ask_at, .. } => Some(ask_at),
+            Self::Incomplete { retry_at, .. } | Self::Probe { retry_at, .. } => Some(retry_at),
             Self::Delay { until } => Some(until),
             Self::Reachable { .. } | Self::Stale => None,
         }
@@ -75,8 +75,8 @@ impl NeighbourState {
 
 /// A packet whose next hop is being asked for.
 #[derive(Debug)]
-pub struct Waiting {
-    pub carrier: Carrier,
+pub struct PendingPacket {
+    pub buffer: PacketBuffer,
     pub offload: Offload,
 }
 
@@ -84,11 +84,11 @@ pub struct Waiting {
 struct Neighbour {
     interface: usize,
     address: IpAddr,
-    hardware: EthernetAddress,
+    mac: EthernetAddress,
     state: NeighbourState,
     used_at: Option<Instant>,
     updated_at: Instant,
-    waiting: Option<Waiting>,
+    pending: Option<PendingPacket>,
 }
 
 /// A neighbour as tables show it.
@@ -96,18 +96,18 @@ struct Neighbour {
 pub struct NeighbourView {
     pub interface: usize,
     pub address: IpAddr,
-    pub hardware: Option<EthernetAddress>,
+    pub mac: Option<EthernetAddress>,
     pub state: &'static str,
     pub updated_at: Instant,
 }
 
 /// What a packet to a neighbour needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lookup {
+pub enum NeighbourLookup {
     Known(EthernetAddress),
     /// The packet has to wait; `must_ask` says that nobody has asked yet.
     Unknown {
-        must_ask: bool,
+        must_solicit: bool,
     },
     /// There are too many questions; the packet is lost.
     Full,
@@ -115,46 +115,46 @@ pub enum Lookup {
 
 /// What is to be done about a neighbour whose time has come.
 #[derive(Debug)]
-pub enum Overdue {
+pub enum NeighbourTimeout {
     /// Ask all on the link, or the neighbour itself.
-    Ask {
+    Solicit {
         interface: usize,
         address: IpAddr,
-        directly: Option<EthernetAddress>,
+        unicast: Option<EthernetAddress>,
     },
     /// It does not answer; the packet that waited is handed back.
-    Silent {
+    Unreachable {
         interface: usize,
         address: IpAddr,
-        waiting: Option<Waiting>,
+        pending: Option<PendingPacket>,
     },
 }
 
 /// What somebody said about an address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Claim {
+pub struct NeighbourClaim {
     pub interface: usize,
     pub address: IpAddr,
-    pub hardware: EthernetAddress,
+    pub mac: EthernetAddress,
     /// An answer to a question of ours.
-    pub is_answer: bool,
+    pub is_solicited: bool,
     /// May it make a new entry?
     pub may_add: bool,
 }
 
 #[derive(Debug)]
-pub struct Neighbours {
+pub struct NeighbourCache {
     keys: Vec<u64>,
     entries: Table<Neighbour, NEIGHBOURS_MAX>,
     seed: u64,
     refused: u64,
     /// Of a question that gave way.
-    displaced: Option<Waiting>,
+    displaced: Option<PendingPacket>,
     /// Strangers make us ask for whom they like, so questions are bounded.
-    questions: TokenBucket,
+    resolution_limit: TokenBucket,
 }
 
-impl Neighbours {
+impl NeighbourCache {
     /// Takes all the memory that it will ever use.
     pub fn new(seed: u64) -> Self {
         Self {
@@ -163,53 +163,58 @@ impl Neighbours {
             seed,
             refused: 0,
             displaced: None,
-            questions: TokenBucket::new(QUESTIONS_PER_S, NEIGHBOURS_ASKED_MAX as u64),
+            resolution_limit: TokenBucket::new(RESOLUTIONS_PER_S, NEIGHBOURS_ASKED_MAX as u64),
         }
     }
 
     /// Where to send a packet, and what is to be done if that is not known.
-    pub fn lookup(&mut self, now: Instant, interface: usize, address: IpAddr) -> Lookup {
+    pub fn lookup(&mut self, now: Instant, interface: usize, address: IpAddr) -> NeighbourLookup {
         if let Some(entry) = self.find(interface, address) {
             entry.used_at = Some(now);
             return entry.on_used(now);
         }
-        if self.questions.take(now, 1).is_err() {
+        if self.resolution_limit.take(now, 1).is_err() {
             self.refused += 1;
-            return Lookup::Full;
+            return NeighbourLookup::Full;
         }
-        if self.asked() >= NEIGHBOURS_ASKED_MAX {
+        if self.incomplete_count() >= NEIGHBOURS_ASKED_MAX {
             self.refused += 1;
-            self.drop_oldest_question();
+            self.evict_oldest_incomplete();
         }
         let state = NeighbourState::Incomplete {
-            asked: 1,
-            ask_at: now + ASK_EVERY,
+            attempts: 1,
+            retry_at: now + RETRANS_TIMER,
         };
-        let hardware = EthernetAddress([0; 6]);
-        match self.add(now, interface, address, hardware, state) {
+        let mac = EthernetAddress([0; 6]);
+        match self.add(now, interface, address, mac, state) {
             Some(entry) => {
                 entry.used_at = Some(now);
-                Lookup::Unknown { must_ask: true }
+                NeighbourLookup::Unknown { must_solicit: true }
             }
-            None => Lookup::Full,
+            None => NeighbourLookup::Full,
         }
     }
 
     /// Keeps a packet until its neighbour answers; one that waited before is handed back.
-    pub fn wait(&mut self, interface: usize, address: IpAddr, waiting: Waiting) -> Option<Waiting> {
+    pub fn enqueue(
+        &mut self,
+        interface: usize,
+        address: IpAddr,
+        pending: PendingPacket,
+    ) -> Option<PendingPacket> {
         let displaced = self.displaced.take();
         let before = match self.find(interface, address) {
             Some(entry) if matches!(entry.state, NeighbourState::Incomplete { .. }) => {
-                entry.waiting.replace(waiting)
+                entry.pending.replace(pending)
             }
-            _ => Some(waiting),
+            _ => Some(pending),
         };
         // A new question has no packet yet, so there is one of them at most.
         before.or(displaced)
     }
 
     /// The hardware address of a neighbour that has answered; nobody new is asked.
-    pub fn known(
+    pub fn cached(
         &mut self,
         now: Instant,
         interface: usize,
@@ -217,20 +222,20 @@ impl Neighbours {
     ) -> Option<EthernetAddress> {
         self.find(interface, address)?;
         match self.lookup(now, interface, address) {
-            Lookup::Known(hardware) => Some(hardware),
-            Lookup::Unknown { .. } | Lookup::Full => None,
+            NeighbourLookup::Known(mac) => Some(mac),
+            NeighbourLookup::Unknown { .. } | NeighbourLookup::Full => None,
         }
     }
 
     /// Is there a question about this address that nobody has answered?
-    pub fn is_awaited(&mut self, interface: usize, address: IpAddr) -> bool {
+    pub fn is_resolving(&mut self, interface: usize, address: IpAddr) -> bool {
         let entry = self.find(interface, address);
         entry.is_some_and(|entry| matches!(entry.state, NeighbourState::Incomplete { .. }))
     }
 
     /// Takes in what somebody said; hands out the packet that waited for it.
-    pub fn on_claim(&mut self, now: Instant, claim: Claim) -> Option<Waiting> {
-        if !claim.hardware.is_unicast() || claim.hardware.0 == [0; 6] {
+    pub fn on_claim(&mut self, now: Instant, claim: NeighbourClaim) -> Option<PendingPacket> {
+        if !claim.mac.is_unicast() || claim.mac.0 == [0; 6] {
             return None;
         }
         if let Some(entry) = self.find(claim.interface, claim.address) {
@@ -239,28 +244,30 @@ impl Neighbours {
         if claim.may_add {
             let (interface, address) = (claim.interface, claim.address);
             let state = NeighbourState::Stale;
-            self.add(now, interface, address, claim.hardware, state);
+            self.add(now, interface, address, claim.mac, state);
         }
         None
     }
 
     /// The next neighbour whose time has come; asked until there is none.
-    pub fn overdue(&mut self, now: Instant) -> Option<Overdue> {
+    pub fn poll_timeout(&mut self, now: Instant) -> Option<NeighbourTimeout> {
         let is_due = |entry: &Neighbour| entry.state.deadline().is_some_and(|at| at <= now);
         let index = self.entries.iter().position(is_due)?;
         let entry = self.entries.get_mut(index)?;
         let (interface, address) = (entry.interface, entry.address);
-        match entry.next_question(now) {
-            Some(directly) => Some(Overdue::Ask {
+        match entry.next_solicitation(now) {
+            Some(unicast) => Some(NeighbourTimeout::Solicit {
                 interface,
                 address,
-                directly,
+                unicast,
             }),
-            None => self.remove(index).map(|entry| Overdue::Silent {
-                interface,
-                address,
-                waiting: entry.waiting,
-            }),
+            None => self
+                .remove(index)
+                .map(|entry| NeighbourTimeout::Unreachable {
+                    interface,
+                    address,
+                    pending: entry.pending,
+                }),
         }
     }
 
@@ -270,10 +277,10 @@ impl Neighbours {
     }
 
     /// Forgets a neighbour of the interface, any of them, and hands out what waited for it.
-    pub fn forget_one(&mut self, interface: usize) -> Option<Option<Waiting>> {
+    pub fn remove_one(&mut self, interface: usize) -> Option<Option<PendingPacket>> {
         let mut entries = self.entries.iter();
         let index = entries.position(|entry| entry.interface == interface)?;
-        self.remove(index).map(|entry| entry.waiting)
+        self.remove(index).map(|entry| entry.pending)
     }
 
     pub fn visit(&self, visit: &mut dyn FnMut(&NeighbourView)) {
@@ -282,7 +289,7 @@ impl Neighbours {
             visit(&NeighbourView {
                 interface: entry.interface,
                 address: entry.address,
-                hardware: is_known.then_some(entry.hardware),
+                mac: is_known.then_some(entry.mac),
                 state: entry.state.name(),
                 updated_at: entry.updated_at,
             });
@@ -290,30 +297,30 @@ impl Neighbours {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(&self.entries.level("NEIGHBOURS_MAX"));
-        visit(&usage!(NEIGHBOURS_ASKED_MAX, used: self.asked(), refused: self.refused));
+        visit(&self.entries.occupancy("NEIGHBOURS_MAX"));
+        visit(&usage!(NEIGHBOURS_ASKED_MAX, used: self.incomplete_count(), refused: self.refused));
     }
 
-    fn asked(&self) -> usize {
-        let is_asked =
+    fn incomplete_count(&self) -> usize {
+        let is_soliciting =
             |entry: &&Neighbour| matches!(entry.state, NeighbourState::Incomplete { .. });
-        self.entries.iter().filter(is_asked).count()
+        self.entries.iter().filter(is_soliciting).count()
     }
 
-    fn drop_oldest_question(&mut self) {
+    fn evict_oldest_incomplete(&mut self) {
         let entries = self.entries.iter().enumerate();
-        let asked =
+        let incomplete =
             entries.filter(|(_, entry)| matches!(entry.state, NeighbourState::Incomplete { .. }));
-        let oldest = asked.min_by_key(|(_, entry)| entry.updated_at);
+        let oldest = incomplete.min_by_key(|(_, entry)| entry.updated_at);
         if let Some((index, _)) = oldest {
-            self.displaced = self.remove(index).and_then(|entry| entry.waiting);
+            self.displaced = self.remove(index).and_then(|entry| entry.pending);
         }
     }
 
     fn find(&mut self, interface: usize, address: IpAddr) -> Option<&mut Neighbour> {
         let key = self.key(interface, address);
-        for (index, known) in self.keys.iter().enumerate() {
-            if *known != key {
+        for (index, cached) in self.keys.iter().enumerate() {
+            if *cached != key {
                 continue;
             }
             let entry = self.entries.get(index)?;
@@ -341,10 +348,10 @@ impl Neighbours {
         now: Instant,
         interface: usize,
         address: IpAddr,
-        hardware: EthernetAddress,
+        mac: EthernetAddress,
         state: NeighbourState,
     ) -> Option<&mut Neighbour> {
-        if self.entries.is_full() && !self.make_room(now) {
+        if self.entries.is_full() && !self.evict_idle(now) {
             self.refused += 1;
             return None;
         }
@@ -352,11 +359,11 @@ impl Neighbours {
         let entry = Neighbour {
             interface,
             address,
-            hardware,
+            mac,
             state,
             used_at: None,
             updated_at: now,
-            waiting: None,
+            pending: None,
         };
         self.entries.push(entry).ok()?;
         self.keys.push(key);
@@ -364,7 +371,7 @@ impl Neighbours {
     }
 
     /// Gives up the stale entry that was not used for the longest time.
-    fn make_room(&mut self, now: Instant) -> bool {
+    fn evict_idle(&mut self, now: Instant) -> bool {
         let is_idle = |entry: &Neighbour| match entry.state {
             NeighbourState::Stale => true,
             NeighbourState::Reachable { until } => until <= now || entry.used_at.is_none(),
@@ -387,64 +394,71 @@ impl Neighbours {
 }
 
 impl Neighbour {
-    fn on_used(&mut self, now: Instant) -> Lookup {
+    fn on_used(&mut self, now: Instant) -> NeighbourLookup {
         match self.state {
-            NeighbourState::Incomplete { .. } => return Lookup::Unknown { must_ask: false },
+            NeighbourState::Incomplete { .. } => {
+                return NeighbourLookup::Unknown {
+                    must_solicit: false,
+                };
+            }
             NeighbourState::Reachable { until } if now < until => {}
             NeighbourState::Reachable { .. } | NeighbourState::Stale => {
-                let until = now + DELAY_FOR;
+                let until = now + DELAY_FIRST_PROBE_TIME;
                 self.state = NeighbourState::Delay { until };
             }
             NeighbourState::Delay { .. } | NeighbourState::Probe { .. } => {}
         }
-        Lookup::Known(self.hardware)
+        NeighbourLookup::Known(self.mac)
     }
 
-    fn on_claim(&mut self, now: Instant, claim: &Claim) -> Option<Waiting> {
+    fn on_claim(&mut self, now: Instant, claim: &NeighbourClaim) -> Option<PendingPacket> {
         let is_unknown = matches!(self.state, NeighbourState::Incomplete { .. });
-        let is_asked = is_unknown || matches!(self.state, NeighbourState::Probe { .. });
-        if self.hardware != claim.hardware && !is_unknown {
+        let is_soliciting = is_unknown || matches!(self.state, NeighbourState::Probe { .. });
+        if self.mac != claim.mac && !is_unknown {
             // Anybody may claim an address. The one we know is asked first, and only
             // when it is silent, all are asked again: so a liar breaks no connection.
-            if !is_asked {
+            if !is_soliciting {
                 self.state = NeighbourState::Delay { until: now };
             }
             return None;
         }
-        self.hardware = claim.hardware;
+        self.mac = claim.mac;
         self.updated_at = now;
-        if claim.is_answer && is_asked {
-            let until = now + REACHABLE_FOR;
+        if claim.is_solicited && is_soliciting {
+            let until = now + REACHABLE_TIME;
             self.state = NeighbourState::Reachable { until };
         } else if is_unknown {
             self.state = NeighbourState::Stale;
         }
-        self.waiting.take()
+        self.pending.take()
     }
 
     /// Whom to ask; `None` when it was asked often enough.
-    fn next_question(&mut self, now: Instant) -> Option<Option<EthernetAddress>> {
-        let ask_at = now + ASK_EVERY;
+    fn next_solicitation(&mut self, now: Instant) -> Option<Option<EthernetAddress>> {
+        let retry_at = now + RETRANS_TIMER;
         match &mut self.state {
             NeighbourState::Incomplete {
-                asked,
-                ask_at: next,
-            } if *asked < ASKED_MAX => {
-                *asked += 1;
-                *next = ask_at;
+                attempts,
+                retry_at: next,
+            } if *attempts < SOLICITATIONS_MAX => {
+                *attempts += 1;
+                *next = retry_at;
                 Some(None)
             }
             NeighbourState::Probe {
-                asked,
-                ask_at: next,
-            } if *asked < ASKED_MAX => {
-                *asked += 1;
-                *next = ask_at;
-                Some(Some(self.hardware))
+                attempts,
+                retry_at: next,
+            } if *attempts < SOLICITATIONS_MAX => {
+                *attempts += 1;
+                *next = retry_at;
+                Some(Some(self.mac))
             }
             NeighbourState::Delay { .. } => {
-                self.state = NeighbourState::Probe { asked: 1, ask_at };
-                Some(Some(self.hardware))
+                self.state = NeighbourState::Probe {
+                    attempts: 1,
+                    retry_at,
+                };
+                Some(Some(self.mac))
             }
             _ => None,
         }

@@ -4,36 +4,36 @@
 //! Limits: `FRAMES_A_TICK_MAX` of each port a tick, ports in turn; the rest stays in
 //! the device, so a flood on one port or for one tenant does not stop the others.
 
-use super::conflict::Conflict;
-use super::directory::Directory;
+use super::conflict::AddressConflict;
+use super::directory::ServiceDirectory;
 use super::fabric::Fabric;
-use super::inlet::Inlet;
 use super::interface::Medium;
 use super::mdns::Mdns;
-use super::outlet::Outlet;
+use super::nics::Nics;
 use super::ping::{PingId, PingRequest, PingView};
-use super::ports::Ports;
 use super::quic_sockets::QuicSockets;
+use super::rx::Rx;
 use super::services::ServiceHost;
 use super::stack::Stack;
 use super::tls::Tls;
-use crate::config::service::ServiceSet;
+use super::tx::Tx;
+use crate::config::service::TestServiceSet;
 use crate::config::{AddressSource, HostName};
 use crate::handlers::DeviceHandlers;
 use alloc::boxed::Box;
 use core::net::Ipv4Addr;
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::limits::{FRAMES_A_TICK_MAX, LOOPBACK_FRAMES_MAX, NETWORK_PORTS_MAX, PINGS_MAX};
-use rayos_base::network_port::PortFacts;
-use rayos_base::oneshot::Reply;
+use rayos_base::network_port::NicInfo;
+use rayos_base::oneshot::Sender;
 use rayos_base::time::Instant;
 use rayos_socket::address::Prefix;
-use rayos_socket::carrier::Carrier;
+use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::Tcp;
 
 /// What is known before there is a network.
 #[derive(Clone, Debug)]
-pub struct Setup {
+pub struct NetworkConfig {
     /// Random, and nobody else's to know.
     pub secret: [u8; 32],
     /// The machine's memory, from which the number of flows follows.
@@ -46,11 +46,11 @@ pub struct Setup {
     /// The address of the second port, in the network between the nodes of a cluster.
     pub lan: Option<Prefix>,
     /// What is offered from the start to measure the network.
-    pub services: ServiceSet,
+    pub services: TestServiceSet,
 }
 
 pub struct Network {
-    pub directory: Directory,
+    pub directory: ServiceDirectory,
     pub host_name: HostName,
     pub(super) stack: Stack,
     /// Virtual networks and queues, once somebody has asked for them.
@@ -59,64 +59,64 @@ pub struct Network {
     pub tls: Box<Tls>,
     pub quic: Box<QuicSockets>,
     pub mdns: Mdns,
-    pub(super) dhcp: rayos_dhcp::Clients,
+    pub(super) dhcp: rayos_dhcp::DhcpClients,
     services: Box<ServiceHost>,
-    pub(super) dhcp_outputs: Box<rayos_dhcp::Outputs>,
-    pub(super) setup: Setup,
+    pub(super) dhcp_outputs: Box<rayos_dhcp::DhcpOutputs>,
+    pub(super) config: NetworkConfig,
     /// What was last seen of each port.
-    pub(super) known_ports: [Option<PortFacts>; NETWORK_PORTS_MAX],
+    pub(super) nic_states: [Option<NicInfo>; NETWORK_PORTS_MAX],
     /// Did the last `receive` leave frames where they were?
     has_more: bool,
     /// Pings that somebody waits for.
-    pub(super) awaited_pings: Vec<(Reply<PingView>, PingId), PINGS_MAX>,
+    pub(super) awaited_pings: Vec<(Sender<PingView>, PingId), PINGS_MAX>,
 }
 
 impl Network {
     /// Takes all the memory that it will ever use.
-    pub fn new(setup: Setup) -> Self {
-        let [a, b, c, d, e, f, g, h, rest @ ..] = setup.secret;
+    pub fn new(config: NetworkConfig) -> Self {
+        let [a, b, c, d, e, f, g, h, rest @ ..] = config.secret;
         let mut secret = [0; 16];
-        for (place, byte) in secret.iter_mut().zip(rest) {
-            *place = byte;
+        for (slot, byte) in secret.iter_mut().zip(rest) {
+            *slot = byte;
         }
         Self {
-            directory: Directory::default(),
-            host_name: HostName::cut_from("rayos"),
+            directory: ServiceDirectory::default(),
+            host_name: HostName::truncated("rayos"),
             stack: Stack::new(
                 u64::from_le_bytes([a, b, c, d, e, f, g, h]),
-                setup.memory_bytes,
+                config.memory_bytes,
             ),
             fabric: None,
-            tcp: Box::new(Tcp::new(secret, setup.tcp_buffer_bytes)),
-            tls: Box::new(Tls::new(setup.tcp_buffer_bytes)),
-            quic: Box::new(QuicSockets::new(setup.secret, setup.memory_bytes)),
+            tcp: Box::new(Tcp::new(secret, config.tcp_buffer_bytes)),
+            tls: Box::new(Tls::new(config.tcp_buffer_bytes)),
+            quic: Box::new(QuicSockets::new(config.secret, config.memory_bytes)),
             mdns: Mdns::default(),
-            dhcp: rayos_dhcp::Clients::new(),
-            services: Box::new(ServiceHost::new(setup.services)),
-            dhcp_outputs: Box::new(rayos_dhcp::Outputs::new()),
-            setup,
-            known_ports: [None; NETWORK_PORTS_MAX],
+            dhcp: rayos_dhcp::DhcpClients::new(),
+            services: Box::new(ServiceHost::new(config.services)),
+            dhcp_outputs: Box::new(rayos_dhcp::DhcpOutputs::new()),
+            config,
+            nic_states: [None; NETWORK_PORTS_MAX],
             has_more: false,
             awaited_pings: Vec::new(),
         }
     }
 
     /// Looks after the ports and takes in what has arrived.
-    pub fn receive(&mut self, now: Instant, ports: &mut dyn Ports, handlers: &mut DeviceHandlers) {
-        self.watch_ports(now, ports, handlers);
-        self.stack.gathering.settle(ports, &mut self.tcp);
-        let is_received = self.receive_switched(now, ports, handlers);
+    pub fn receive(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
+        self.poll_links(now, nics, handlers);
+        self.stack.scatter_gather.sync_pins(nics, &mut self.tcp);
+        let is_received = self.receive_switched(now, nics, handlers);
         let mut is_empty = [is_received; NETWORK_PORTS_MAX];
-        let mut inlet = self.inlet(now, ports, handlers);
+        let mut rx = self.rx(now, nics, handlers);
         for frames in 0..FRAMES_A_TICK_MAX {
-            if !is_empty.contains(&false) || inlet.out.stack.udp.needs_reading(frames) {
+            if !is_empty.contains(&false) || rx.tx.stack.udp.needs_reading(frames) {
                 break;
             }
             for (index, is_empty) in is_empty.iter_mut().enumerate() {
                 if *is_empty {
                     continue;
                 }
-                let port = inlet.out.ports.port(index);
+                let port = rx.tx.nics.port(index);
                 let Some((port, frame)) = port.and_then(|port| {
                     let frame = port.receive()?;
                     Some((port, frame))
@@ -124,17 +124,17 @@ impl Network {
                     *is_empty = true;
                     continue;
                 };
-                let stations = &mut inlet.out.stack.stations;
-                if !stations.are_none() && stations.deliver(index, frame.bytes(), frame.pending) {
+                let vm_nics = &mut rx.tx.stack.vm_nics;
+                if !vm_nics.is_empty() && vm_nics.deliver(index, frame.bytes(), frame.pending) {
                     port.recycle(frame);
                     continue;
                 }
-                inlet.on_carrier(index, Carrier::of_port(index, frame));
+                rx.on_buffer(index, PacketBuffer::from_nic(index, frame));
             }
         }
         for _ in 0..LOOPBACK_FRAMES_MAX {
-            match inlet.out.stack.loopback.pop_front() {
-                Some((tenant, carrier)) => inlet.on_loopback(tenant, carrier),
+            match rx.tx.stack.loopback.pop_front() {
+                Some((tenant, buffer)) => rx.on_loopback(tenant, buffer),
                 None => break,
             }
         }
@@ -142,42 +142,42 @@ impl Network {
     }
 
     /// Does what its time has come for.
-    pub fn step(&mut self, now: Instant, ports: &mut dyn Ports, handlers: &mut DeviceHandlers) {
-        let mut inlet = self.inlet(now, ports, handlers);
-        inlet.step_neighbours();
-        inlet.step_interfaces();
-        inlet.step_reassembly();
-        inlet.step_pings();
-        for interface in &inlet.dhcp.due(now) {
-            inlet.step_dhcp(*interface, rayos_dhcp::Input::Timer);
+    pub fn step(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
+        let mut rx = self.rx(now, nics, handlers);
+        rx.step_neighbours();
+        rx.step_interfaces();
+        rx.step_reassembly();
+        rx.step_pings();
+        for interface in &rx.dhcp.due(now) {
+            rx.step_dhcp(*interface, rayos_dhcp::DhcpInput::Timer);
         }
         self.stack.firewall.step(now);
-        let out = &mut Outlet {
+        let tx = &mut Tx {
             stack: &mut self.stack,
-            ports,
+            nics,
             handlers,
             now,
         };
-        self.services.step(&mut self.tcp, out);
+        self.services.step(&mut self.tcp, tx);
         self.tls.step(now, &mut self.tcp);
-        self.answer_pings();
+        self.complete_pings();
     }
 
     /// Offers these services for measuring and no others.
     pub fn offer_services(
         &mut self,
         now: Instant,
-        ports: &mut dyn Ports,
+        nics: &mut dyn Nics,
         handlers: &mut DeviceHandlers,
-        wanted: ServiceSet,
+        wanted: TestServiceSet,
     ) -> Result<(), &'static str> {
-        let out = &mut Outlet {
+        let tx = &mut Tx {
             stack: &mut self.stack,
-            ports,
+            nics,
             handlers,
             now,
         };
-        self.services.offer(wanted, &mut self.tcp, out)
+        self.services.offer(wanted, &mut self.tcp, tx)
     }
 
     pub const fn services(&self) -> &ServiceHost {
@@ -185,18 +185,18 @@ impl Network {
     }
 
     /// Sends what connections have to send, and tells the devices.
-    pub fn transmit(&mut self, now: Instant, ports: &mut dyn Ports, handlers: &mut DeviceHandlers) {
-        let mut outlet = Outlet {
+    pub fn transmit(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
+        let mut tx = Tx {
             stack: &mut self.stack,
-            ports,
+            nics,
             handlers,
             now,
         };
-        self.tcp.transmit(now, &mut outlet);
-        self.stack.gathering.settle(ports, &mut self.tcp);
-        self.transmit_switched(now, ports, handlers);
+        self.tcp.transmit(now, &mut tx);
+        self.stack.scatter_gather.sync_pins(nics, &mut self.tcp);
+        self.transmit_switched(now, nics, handlers);
         for index in 0..NETWORK_PORTS_MAX {
-            if let Some(port) = ports.port(index) {
+            if let Some(port) = nics.port(index) {
                 port.flush();
             }
         }
@@ -209,8 +209,8 @@ impl Network {
         }
         let stack = &self.stack;
         let interfaces = stack.interfaces.iter();
-        let interfaces = interfaces.filter(|(_, known)| known.is_up);
-        let addresses = interfaces.filter_map(|(_, known)| known.slaac.next_deadline());
+        let interfaces = interfaces.filter(|(_, iface)| iface.is_up);
+        let addresses = interfaces.filter_map(|(_, iface)| iface.slaac.next_deadline());
         let own = [
             self.tcp.next_deadline(),
             self.tls.next_deadline(),
@@ -227,30 +227,30 @@ impl Network {
     }
 
     /// The way out for services, between `receive` and `transmit`.
-    pub fn outlet<'a>(
+    pub fn tx<'a>(
         &'a mut self,
         now: Instant,
-        ports: &'a mut dyn Ports,
+        nics: &'a mut dyn Nics,
         handlers: &'a mut DeviceHandlers,
-    ) -> Outlet<'a> {
-        Outlet {
+    ) -> Tx<'a> {
+        Tx {
             stack: &mut self.stack,
-            ports,
+            nics,
             handlers,
             now,
         }
     }
 
-    pub(super) fn inlet<'a>(
+    pub(super) fn rx<'a>(
         &'a mut self,
         now: Instant,
-        ports: &'a mut dyn Ports,
+        nics: &'a mut dyn Nics,
         handlers: &'a mut DeviceHandlers,
-    ) -> Inlet<'a> {
-        Inlet {
-            out: Outlet {
+    ) -> Rx<'a> {
+        Rx {
+            tx: Tx {
                 stack: &mut self.stack,
-                ports,
+                nics,
                 handlers,
                 now,
             },
@@ -268,7 +268,7 @@ impl Network {
         &mut self.tcp
     }
 
-    pub const fn dhcp(&self) -> &rayos_dhcp::Clients {
+    pub const fn dhcp(&self) -> &rayos_dhcp::DhcpClients {
         &self.dhcp
     }
 
@@ -277,13 +277,13 @@ impl Network {
     }
 
     /// Another machine claims an address of ours, and the log does not say so yet.
-    pub const fn take_conflict(&mut self) -> Option<Conflict> {
-        self.stack.conflicts.take_news()
+    pub const fn take_conflict(&mut self) -> Option<AddressConflict> {
+        self.stack.conflicts.take_unlogged()
     }
 
     pub fn firewall_mut(&mut self) -> &mut rayos_firewall::Firewall {
         if let Some(fabric) = &mut self.fabric {
-            fabric.recall_verdicts();
+            fabric.invalidate_verdicts();
         }
         &mut self.stack.firewall
     }
@@ -305,22 +305,22 @@ impl Network {
     pub fn command_dhcp(
         &mut self,
         now: Instant,
-        ports: &mut dyn Ports,
+        nics: &mut dyn Nics,
         handlers: &mut DeviceHandlers,
         interface: Option<usize>,
-        command: rayos_dhcp::Command,
+        command: rayos_dhcp::DhcpCommand,
     ) -> Result<(), &'static str> {
         let mut result = Err("no DHCP client runs; it needs a network port and ip=dhcp");
         for index in 0..self.stack.interfaces.len() {
-            let is_meant = match interface {
+            let is_selected = match interface {
                 Some(chosen) => chosen == index,
                 None => self.dhcp.views().any(|client| client.interface == index),
             };
-            if is_meant {
-                let mut inlet = self.inlet(now, ports, handlers);
-                let answer = inlet.command_dhcp(index, command);
+            if is_selected {
+                let mut rx = self.rx(now, nics, handlers);
+                let outcome = rx.command_dhcp(index, command);
                 // Of several clients, one that can is enough.
-                result = result.or(answer);
+                result = result.or(outcome);
             }
         }
         result
@@ -329,14 +329,14 @@ impl Network {
     /// The interface with that name.
     pub fn find_interface(&self, name: &str) -> Option<usize> {
         let mut interfaces = self.stack.interfaces.iter();
-        let found = interfaces.find(|(_, known)| known.name == *name);
+        let found = interfaces.find(|(_, iface)| iface.name == *name);
         found.map(|(index, _)| index)
     }
 
     /// Interfaces of a port, the first one included.
     pub(super) fn interfaces_of(&self, port: usize) -> impl Iterator<Item = usize> {
         let interfaces = self.stack.interfaces.iter();
-        let stands_there = move |medium: Medium| medium == Medium::Port(port);
-        interfaces.filter_map(move |(index, known)| stands_there(known.medium).then_some(index))
+        let is_on_port = move |medium: Medium| medium == Medium::Port(port);
+        interfaces.filter_map(move |(index, iface)| is_on_port(iface.medium).then_some(index))
     }
 }

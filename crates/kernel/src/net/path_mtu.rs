@@ -7,10 +7,10 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 /// Afterwards larger packets are tried again (RFC 1191 6.3).
-const BELIEVED_FOR: Duration = Duration::from_secs(600);
+const LIFETIME: Duration = Duration::from_secs(600);
 /// Nobody can make us send smaller packets than these (RFC 1191 3, RFC 8200 5).
-const IPV4_LEAST: usize = 576;
-const IPV6_LEAST: usize = 1280;
+const IPV4_MTU_MIN: usize = 576;
+const IPV6_MTU_MIN: usize = 1280;
 
 #[derive(Debug)]
 struct Path {
@@ -20,12 +20,12 @@ struct Path {
 }
 
 #[derive(Debug)]
-pub struct PathMtus {
+pub struct PathMtuCache {
     /// In the order in which they were told; the oldest makes room.
     paths: Vec<Path>,
 }
 
-impl PathMtus {
+impl PathMtuCache {
     /// Takes all the memory that it will ever use.
     pub fn new() -> Self {
         Self {
@@ -34,13 +34,13 @@ impl PathMtus {
     }
 
     /// A router says what its next link carries; an answer says what we believe.
-    pub fn on_too_big(&mut self, now: Instant, to: IpAddr, told: usize) -> usize {
-        let least = match to {
-            IpAddr::V4(_) => IPV4_LEAST,
-            IpAddr::V6(_) => IPV6_LEAST,
+    pub fn on_too_big(&mut self, now: Instant, to: IpAddr, reported: usize) -> usize {
+        let min = match to {
+            IpAddr::V4(_) => IPV4_MTU_MIN,
+            IpAddr::V6(_) => IPV6_MTU_MIN,
         };
-        let mtu = told.max(least);
-        let until = now + BELIEVED_FOR;
+        let mtu = reported.max(min);
+        let until = now + LIFETIME;
         let mut paths = self.paths.iter_mut();
         if let Some(path) = paths.find(|path| path.to == to) {
             // Only downwards: a forged message must not undo a true one.
@@ -65,7 +65,7 @@ impl PathMtus {
     }
 }
 
-impl Default for PathMtus {
+impl Default for PathMtuCache {
     fn default() -> Self {
         Self::new()
     }
@@ -76,14 +76,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_believed_for_a_while_and_only_downwards() {
-        let mut paths = PathMtus::default();
+    fn a_path_mtu_only_decreases_and_expires() {
+        let mut paths = PathMtuCache::default();
         let (now, to) = (Instant::ZERO, "192.0.2.1".parse().unwrap());
         assert_eq!(paths.on_too_big(now, to, 1400), 1400);
         assert_eq!(paths.on_too_big(now, to, 1450), 1400);
-        assert_eq!(paths.on_too_big(now, to, 0), IPV4_LEAST);
-        assert_eq!(paths.get(now, to), Some(IPV4_LEAST));
-        assert_eq!(paths.get(now + BELIEVED_FOR, to), None);
+        assert_eq!(paths.on_too_big(now, to, 0), IPV4_MTU_MIN);
+        assert_eq!(paths.get(now, to), Some(IPV4_MTU_MIN));
+        assert_eq!(paths.get(now + LIFETIME, to), None);
         for host in 0..200 {
             paths.on_too_big(now, [192, 0, 3, host].into(), 1000);
         }

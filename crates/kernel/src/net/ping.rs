@@ -56,12 +56,12 @@ pub struct PingView {
     /// Why the last one did not arrive, where that is known.
     pub error: Option<Unreachable>,
     /// `None` before the first reply.
-    pub shortest: Option<Duration>,
+    pub rtt_min: Option<Duration>,
     pub average: Option<Duration>,
-    pub longest: Option<Duration>,
+    pub rtt_max: Option<Duration>,
     /// Mean deviation, as other implementations of ping print it.
     pub deviation: Option<Duration>,
-    pub newest: Option<Duration>,
+    pub rtt_last: Option<Duration>,
     pub is_done: bool,
 }
 
@@ -69,7 +69,7 @@ pub type PingId = Handle;
 
 /// One echo request that is due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EchoDue {
+pub struct EchoRequest {
     pub id: PingId,
     pub tenant: Tenant,
     pub target: IpAddr,
@@ -127,17 +127,17 @@ impl Pings {
     }
 
     /// The next request that is due; asked until there is none.
-    pub fn due(&mut self, now: Instant) -> Option<EchoDue> {
+    pub fn due(&mut self, now: Instant) -> Option<EchoRequest> {
         let mut ids: Vec<PingId, PINGS_MAX> = Vec::new();
         for (id, _) in self.pings.iter() {
-            let kept = ids.push(id);
-            invariant!(kept.is_ok(), "a pool holds more than its size");
+            let pushed = ids.push(id);
+            invariant!(pushed.is_ok(), "a pool holds more than its size");
         }
         for &id in &ids {
             if let Some(ping) = self.pings.get_mut(id)
                 && let Some(sequence) = ping.step(now)
             {
-                return Some(EchoDue {
+                return Some(EchoRequest {
                     id,
                     tenant: ping.request.tenant,
                     target: ping.request.target,
@@ -151,11 +151,11 @@ impl Pings {
     }
 
     /// A request that was due did not get out; why, unless the next one may.
-    pub fn on_unsent(&mut self, id: PingId, why: Option<Unreachable>) {
+    pub fn on_unsent(&mut self, id: PingId, reason: Option<Unreachable>) {
         if let Some(ping) = self.pings.get_mut(id) {
             ping.view.unsent += 1;
-            if let Some(why) = why {
-                ping.on_error(why);
+            if let Some(reason) = reason {
+                ping.on_error(reason);
             }
         }
     }
@@ -175,10 +175,10 @@ impl Pings {
     }
 
     /// A request to `target` could not be delivered.
-    pub fn on_unreachable(&mut self, target: IpAddr, identifier: u16, why: Unreachable) {
+    pub fn on_unreachable(&mut self, target: IpAddr, identifier: u16, reason: Unreachable) {
         if let Some(ping) = self.find(target, identifier) {
             ping.view.unreachable += 1;
-            ping.on_error(why);
+            ping.on_error(reason);
         }
     }
 
@@ -211,11 +211,11 @@ impl PingView {
             unsent: 0,
             unreachable: 0,
             error: None,
-            shortest: None,
+            rtt_min: None,
             average: None,
-            longest: None,
+            rtt_max: None,
             deviation: None,
-            newest: None,
+            rtt_last: None,
             is_done: request.count == 0,
         }
     }
@@ -246,12 +246,12 @@ impl Ping {
             self.outstanding.remove(0);
         }
         let sequence = (self.view.sent & 0xffff) as u16;
-        let kept = self.outstanding.push(Outstanding {
+        let pushed = self.outstanding.push(Outstanding {
             sequence,
             at: now,
             is_answered: false,
         });
-        invariant!(kept.is_ok(), "no room was made for a request");
+        invariant!(pushed.is_ok(), "no room was made for a request");
         self.view.sent += 1;
         self.next_at = now + self.request.interval;
         Some(sequence)
@@ -259,8 +259,8 @@ impl Ping {
 
     /// Nobody waits for the rest of a ping that cannot be answered; one that was answered
     /// before counts what is lost.
-    fn on_error(&mut self, why: Unreachable) {
-        self.view.error = Some(why);
+    fn on_error(&mut self, reason: Unreachable) {
+        self.view.error = Some(reason);
         self.view.is_done |= self.view.received == 0;
     }
 
@@ -292,12 +292,12 @@ impl Ping {
         let average = self.sum_nanos / count;
         let variance = (self.sum_squares / count).saturating_sub(average * average);
         let span = |nanos: u128| Some(Duration::from_nanos(nanos as u64));
-        view.newest = Some(time);
-        view.shortest = view
-            .shortest
+        view.rtt_last = Some(time);
+        view.rtt_min = view
+            .rtt_min
             .map_or(Some(time), |known| Some(known.min(time)));
-        view.longest = view
-            .longest
+        view.rtt_max = view
+            .rtt_max
             .map_or(Some(time), |known| Some(known.max(time)));
         view.average = span(average);
         view.deviation = span(variance.isqrt());

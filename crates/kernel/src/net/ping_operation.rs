@@ -3,7 +3,7 @@
 use super::network::Network;
 use super::ping::{PingRequest, PingView};
 use rayos_base::fixed::Full;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::{Duration, Instant};
 
@@ -13,19 +13,19 @@ impl Network {
         &mut self,
         now: Instant,
         request: PingRequest,
-        reply: Reply<PingView>,
+        reply: Sender<PingView>,
     ) -> Result<(), &'static str> {
         let full = "too many pings run; wait until one has ended";
         let id = self.start_ping(now, request).map_err(|Full| full)?;
-        let kept = self.awaited_pings.push((reply, id));
-        invariant!(kept.is_ok(), "more pings are awaited than run");
+        let pushed = self.awaited_pings.push((reply, id));
+        invariant!(pushed.is_ok(), "more pings are awaited than run");
         Ok(())
     }
 
     /// Answers those that are over, and ends those that nobody waits for.
-    pub(super) fn answer_pings(&mut self) {
+    pub(super) fn complete_pings(&mut self) {
         while let Some(index) = self.awaited_pings.iter().position(|(reply, id)| {
-            reply.is_abandoned() || self.ping(*id).is_none_or(|view| view.is_done)
+            reply.is_closed() || self.ping(*id).is_none_or(|view| view.is_done)
         }) {
             if let Some((reply, id)) = self.awaited_pings.remove(index) {
                 if let Some(view) = self.ping(id) {
@@ -52,24 +52,24 @@ pub fn report(view: &PingView, report: &mut Report) {
                 to: u64::from(view.sent),
             },
         )
-        .value("shortest_ns", view.shortest)
+        .value("shortest_ns", view.rtt_min)
         .value("average_ns", view.average)
-        .value("longest_ns", view.longest)
+        .value("longest_ns", view.rtt_max)
         .value("deviation_ns", view.deviation);
-    let mut odd = report.fields("remarks");
+    let mut remarks = report.fields("remarks");
     for (name, count) in [
         ("duplicates", view.duplicates),
         ("unreachable", view.unreachable),
         ("not_sent", view.unsent),
     ] {
-        odd.value(name, count);
+        remarks.value(name, count);
     }
     if view.received == 0 {
         let (sent, target) = (view.sent, view.target);
         match view.error {
-            Some(why) => report.fail(format_args!(
+            Some(reason) => report.fail(format_args!(
                 "no reply from {target}: {} ({sent} sent, 0 received)",
-                why.text()
+                reason.text()
             )),
             None => report.fail(format_args!(
                 "no reply from {target} ({sent} sent, 0 received)"
@@ -80,7 +80,7 @@ pub fn report(view: &PingView, report: &mut Report) {
 
 impl PingRequest {
     /// How long it takes at most.
-    pub const fn limit(&self) -> Duration {
+    pub const fn max_duration(&self) -> Duration {
         let spans = self.interval.as_nanos().saturating_mul(self.count as u64);
         let waits = self.timeout.as_nanos().saturating_mul(2);
         Duration::from_nanos(spans.saturating_add(waits))

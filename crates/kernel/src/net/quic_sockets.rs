@@ -1,31 +1,31 @@
 //! Connects QUIC to its UDP sockets and to the workers.
 
 use super::network::Network;
-use super::outlet::Outlet;
 use super::tls::TLS_JOBS_MAX;
+use super::tx::Tx;
 use super::udp::{UdpError, UdpSocket};
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
-use rayos_base::job::Order;
-use rayos_base::oneshot::Answer;
+use rayos_base::job::JobOptions;
+use rayos_base::oneshot::Receiver;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_http::http3::Http3;
-use rayos_http::quic::{Computed, Path, Quic};
+use rayos_http::quic::{Quic, QuicHandshakeResult, QuicPath};
 use rayos_socket::packet::protocol;
 
 /// About what a key exchange and a signature take.
 const COST: Duration = Duration::from_micros(300);
 /// Even a node with a full heap takes a connection, so that it can be administered.
-const BYTES_LEAST: usize = 512 << 10;
+const BYTES_MIN: usize = 512 << 10;
 
 pub struct QuicSockets {
     pub http3: Http3,
     /// With their ports. Those whose service has ended stay until their connections have, as does that of our requests.
     sockets: Vec<(u16, UdpSocket)>,
     client: Option<UdpSocket>,
-    jobs: Vec<(u32, Answer<Computed>)>,
+    jobs: Vec<(u32, Receiver<QuicHandshakeResult>)>,
 }
 
 impl QuicSockets {
@@ -55,9 +55,9 @@ impl Network {
         requests: usize,
     ) -> Result<(), &'static str> {
         if self.quic.socket_at(port).is_none() {
-            let refusal =
+            let to_message =
                 |_: UdpError| "the UDP port cannot be opened; see net sockets and firewall list";
-            let socket = self.open_datagrams(port).map_err(refusal)?;
+            let socket = self.open_datagrams(port).map_err(to_message)?;
             self.quic.sockets.push((port, socket));
         }
         self.quic.http3.listen(port, service, requests as u64);
@@ -65,41 +65,41 @@ impl Network {
     }
 
     /// Runs before the services do.
-    pub(super) fn step_quic(&mut self, around: &mut Around) {
-        let (now, own) = (around.now(), &mut *self.quic);
+    pub(super) fn step_quic(&mut self, cx: &mut KernelContext) {
+        let (now, own) = (cx.now(), &mut *self.quic);
         let quic = &mut own.http3.quic;
         quic.shared.now = now;
         quic.shared
             .memory
-            .set_spare(self.tls.spare_bytes + BYTES_LEAST);
-        for (serial, answer) in own.jobs.extract_if(.., |(_, it)| it.has_come()) {
-            let computed = answer.take().and_then(Result::ok);
-            quic.on_computed(serial, computed.ok_or("internal TLS error"));
+            .set_spare(self.tls.spare_bytes + BYTES_MIN);
+        for (serial, receiver) in own.jobs.extract_if(.., |(_, it)| it.is_ready()) {
+            let result = receiver.try_recv().and_then(Result::ok);
+            quic.on_job_done(serial, result.ok_or("internal TLS error"));
         }
-        let (ports, handlers) = (&mut around.machine, &mut *around.handlers);
-        let mut outlet = Outlet {
+        let (ports, handlers) = (&mut cx.machine, &mut *cx.handlers);
+        let mut tx = Tx {
             stack: &mut self.stack,
-            ports,
+            nics: ports,
             handlers,
             now,
         };
         let mut bytes = Vec::new();
         for socket in own.sockets.iter().map(|(_, it)| *it).chain(own.client) {
-            while let Some(datagram) = outlet.take_udp(socket) {
+            while let Some(datagram) = tx.take_udp(socket) {
                 let (local, remote) = (datagram.local, datagram.remote);
                 datagram.payload().clone_into(&mut bytes);
-                outlet.release_udp(datagram);
-                let guard = &mut outlet.stack.firewall.guard;
+                tx.release_udp(datagram);
+                let guard = &mut tx.stack.firewall.guard;
                 if Some(socket) != own.client && guard.blocks(remote.address) {
                     guard.dropped += 1;
-                } else if outlet
+                } else if tx
                     .stack
                     .interfaces
                     .owner(Tenant::KERNEL, local.address)
                     .is_some()
                     || local.address.is_loopback()
                 {
-                    quic.receive(Path { local, remote }, &mut bytes);
+                    quic.receive(QuicPath { local, remote }, &mut bytes);
                 }
             }
         }
@@ -107,65 +107,60 @@ impl Network {
     }
 
     /// Runs after the services have.
-    pub(super) fn send_quic(&mut self, around: &mut Around) {
-        self.start_quic_jobs(around);
-        let (now, own) = (around.now(), &mut *self.quic);
-        let (ports, handlers) = (&mut around.machine, &mut *around.handlers);
-        let mut outlet = Outlet {
+    pub(super) fn send_quic(&mut self, cx: &mut KernelContext) {
+        self.start_quic_jobs(cx);
+        let (now, own) = (cx.now(), &mut *self.quic);
+        let (ports, handlers) = (&mut cx.machine, &mut *cx.handlers);
+        let mut tx = Tx {
             stack: &mut self.stack,
-            ports,
+            nics: ports,
             handlers,
             now,
         };
         let quic = &mut own.http3.quic;
         quic.shared.now = now;
-        quic.transmit(&mut |Path { local, remote }, datagram| {
+        quic.transmit(&mut |QuicPath { local, remote }, datagram| {
             let listening = own.sockets.iter().find(|(port, _)| *port == local.port);
             if listening.is_none() && own.client.is_none() {
-                own.client = outlet.bind_udp(Tenant::KERNEL, None, 0).ok();
+                own.client = tx.bind_udp(Tenant::KERNEL, None, 0).ok();
             }
             if let Some(socket) = listening.map(|(_, it)| *it).or(own.client) {
                 // Why it did not leave is counted below; to QUIC it is lost.
-                let _ = outlet.send_udp_from(
-                    socket,
-                    listening.map(|_| local.address),
-                    remote,
-                    datagram,
-                );
+                let _ =
+                    tx.send_udp_from(socket, listening.map(|_| local.address), remote, datagram);
             }
         });
         if let Some(socket) = own
             .client
             .take_if(|_| !quic.connections().any(|it| it.is_client))
         {
-            outlet.close_udp(socket);
+            tx.close_udp(socket);
         }
         let is_used = |port| {
             quic.listeners.contains_key(&port)
                 || quic.connections().any(|it| it.path.local.port == port)
         };
         for (port, socket) in own.sockets.extract_if(.., |(port, _)| !is_used(*port)) {
-            outlet
-                .stack
+            tx.stack
                 .firewall
-                .withdraw(Tenant::KERNEL, protocol::UDP, port);
-            outlet.close_udp(socket);
+                .close_port(Tenant::KERNEL, protocol::UDP, port);
+            tx.close_udp(socket);
         }
     }
 
-    fn start_quic_jobs(&mut self, around: &mut Around) {
+    fn start_quic_jobs(&mut self, cx: &mut KernelContext) {
         let QuicSockets { http3, jobs, .. } = &mut *self.quic;
         while http3.quic.has_waiting_handshakes()
             && jobs.len() < TLS_JOBS_MAX
-            && around.jobs.has_room()
+            && cx.jobs.has_capacity()
             && let Some(config) = self.tls.config.clone()
             && let Some((serial, job)) = http3.quic.next_job()
         {
             match config
-                .and_then(|config| around.start_job(Order::usual(COST), move || job.run(&config)))
+                .and_then(|config| cx.start_job(JobOptions::normal(COST), move || job.run(&config)))
             {
-                Ok(answer) => jobs.push((serial, answer)),
-                Err(reason) => http3.quic.on_computed(serial, Err(reason)),
+                Ok(receiver) => jobs.push((serial, receiver)),
+                Err(reason) => http3.quic.on_job_done(serial, Err(reason)),
             }
         }
     }

@@ -4,17 +4,17 @@
 //! `REASSEMBLY_PIECES_MAX`. Pieces that overlap spoil their datagram: nothing of it
 //! is ever delivered, and its memory is free at once.
 
-use super::ip::{Fragment, IpHeader, NewHeader};
+use super::ip::{Fragment, IpHeader, OutgoingIpHeader};
 use core::net::IpAddr;
 use core::ops::Range;
 use rayos_base::fixed::{Table, Vec};
 use rayos_base::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::carrier::{Carrier, OwnFrames};
+use rayos_socket::packet_buffer::{PacketBuffer, PacketPool};
 
 /// RFC 791 suggests 15 to 30 s, RFC 8200 demands 60 s; the memory is worth more.
-const WAIT_FOR: Duration = Duration::from_secs(30);
+const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Key {
@@ -32,31 +32,31 @@ struct Datagram {
     header_bytes: usize,
     protocol: u8,
     hop_limit: u8,
-    congestion: u8,
+    ecn: u8,
     /// Bytes of the whole payload, once the last piece is here.
     total: Option<usize>,
     /// What is here, in order, neighbours joined.
-    pieces: Vec<Range<usize>, REASSEMBLY_PIECES_MAX>,
+    ranges: Vec<Range<usize>, REASSEMBLY_PIECES_MAX>,
     /// `None` when the datagram is spoilt.
-    carrier: Option<Carrier>,
+    buffer: Option<PacketBuffer>,
 }
 
 /// What became of a piece.
 #[derive(Debug)]
-pub enum Taken {
-    Waits,
+pub enum FragmentOutcome {
+    Incomplete,
     /// The whole packet; its header says so.
-    Whole(Carrier),
+    Complete(PacketBuffer),
     /// It spoils its datagram, whose memory is handed back.
-    Spoilt(Option<Carrier>),
+    Invalid(Option<PacketBuffer>),
     NoMemory,
 }
 
 /// A datagram that was given up.
 #[derive(Debug)]
-pub struct GivenUp {
+pub struct AbandonedDatagram {
     pub interface: usize,
-    pub carrier: Option<Carrier>,
+    pub buffer: Option<PacketBuffer>,
     /// Is its beginning here, so that the sender can be told (RFC 8200 4.5)?
     pub quoted_bytes: usize,
 }
@@ -68,15 +68,15 @@ pub struct Reassembly {
 
 impl Reassembly {
     /// Takes one piece. When there is no room, `make_room` must have been called before.
-    pub fn on_piece(
+    pub fn on_fragment(
         &mut self,
         now: Instant,
         interface: usize,
         header: &IpHeader,
         fragment: Fragment,
         payload: &[u8],
-        memory: &mut OwnFrames,
-    ) -> Taken {
+        pool: &mut PacketPool,
+    ) -> FragmentOutcome {
         let key = Key {
             interface,
             source: header.source,
@@ -91,21 +91,21 @@ impl Reassembly {
             .position(|datagram| datagram.key == key);
         let index = match known {
             Some(index) => index,
-            None => match self.begin(now, key, header, memory) {
+            None => match self.begin(now, key, header, pool) {
                 Some(index) => index,
-                None => return Taken::NoMemory,
+                None => return FragmentOutcome::NoMemory,
             },
         };
         let datagram = &mut self.datagrams[index];
         match datagram.put(header, fragment, payload) {
-            Err(Spoilt) => {
-                datagram.pieces.clear();
-                Taken::Spoilt(datagram.carrier.take())
+            Err(Invalid) => {
+                datagram.ranges.clear();
+                FragmentOutcome::Invalid(datagram.buffer.take())
             }
-            Ok(false) => Taken::Waits,
+            Ok(false) => FragmentOutcome::Incomplete,
             Ok(true) => {
                 let whole = self.datagrams.remove(index).and_then(Datagram::finish);
-                whole.map_or(Taken::Waits, Taken::Whole)
+                whole.map_or(FragmentOutcome::Incomplete, FragmentOutcome::Complete)
             }
         }
     }
@@ -115,37 +115,37 @@ impl Reassembly {
         now: Instant,
         key: Key,
         header: &IpHeader,
-        memory: &mut OwnFrames,
+        pool: &mut PacketPool,
     ) -> Option<usize> {
-        self.datagrams.room().ok()?;
-        let carrier = memory.take(DATAGRAM_BYTES_MAX)?;
+        self.datagrams.check_capacity().ok()?;
+        let buffer = pool.take(DATAGRAM_BYTES_MAX)?;
         let begun = self.datagrams.push(Datagram {
             key,
-            until: now + WAIT_FOR,
+            until: now + REASSEMBLY_TIMEOUT,
             header_bytes: if header.is_ipv6() { 40 } else { 20 },
             protocol: header.protocol,
             hop_limit: header.hop_limit,
-            congestion: header.congestion,
+            ecn: header.ecn,
             total: None,
-            pieces: Vec::new(),
-            carrier: Some(carrier),
+            ranges: Vec::new(),
+            buffer: Some(buffer),
         });
         invariant!(begun.is_ok(), "no room for a datagram though there was");
         Some(self.datagrams.len() - 1)
     }
 
     /// Gives up the oldest datagram when all places or all memory are in use.
-    pub fn make_room(&mut self, memory: &OwnFrames) -> Option<GivenUp> {
-        let is_needed = self.datagrams.is_full() || memory.is_exhausted();
+    pub fn evict_if_full(&mut self, pool: &PacketPool) -> Option<AbandonedDatagram> {
+        let is_needed = self.datagrams.is_full() || pool.is_exhausted();
         // They lie in the order of their beginning.
-        is_needed.then(|| self.datagrams.remove(0))??.give_up()
+        is_needed.then(|| self.datagrams.remove(0))??.abandon()
     }
 
     /// Gives up a datagram whose time is over; asked until there is none.
-    pub fn overdue(&mut self, now: Instant) -> Option<GivenUp> {
+    pub fn pop_expired(&mut self, now: Instant) -> Option<AbandonedDatagram> {
         let mut datagrams = self.datagrams.iter();
         let index = datagrams.position(|datagram| datagram.until <= now)?;
-        self.datagrams.remove(index)?.give_up()
+        self.datagrams.remove(index)?.abandon()
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -158,7 +158,7 @@ impl Reassembly {
 }
 
 /// The pieces of a datagram contradict each other.
-struct Spoilt;
+struct Invalid;
 
 impl Datagram {
     /// Says whether that was the last piece that was missing.
@@ -167,30 +167,31 @@ impl Datagram {
         header: &IpHeader,
         fragment: Fragment,
         payload: &[u8],
-    ) -> Result<bool, Spoilt> {
-        let Some(carrier) = &mut self.carrier else {
+    ) -> Result<bool, Invalid> {
+        let Some(buffer) = &mut self.buffer else {
             return Ok(false);
         };
         let range = fragment.offset..fragment.offset + payload.len();
-        let is_cut_wrong = fragment.has_more && !payload.len().is_multiple_of(8);
-        let place = carrier.bytes_mut().get_mut(self.header_bytes..);
-        let Some(place) = place.and_then(|place| place.get_mut(range.clone())) else {
-            return Err(Spoilt);
+        let is_misaligned = fragment.has_more && !payload.len().is_multiple_of(8);
+        let target = buffer.bytes_mut().get_mut(self.header_bytes..);
+        let Some(target) = target.and_then(|target| target.get_mut(range.clone())) else {
+            return Err(Invalid);
         };
-        if payload.is_empty() || is_cut_wrong || self.total.is_some_and(|total| range.end > total) {
-            return Err(Spoilt);
+        if payload.is_empty() || is_misaligned || self.total.is_some_and(|total| range.end > total)
+        {
+            return Err(Invalid);
         }
-        let mut pieces = self.pieces.iter();
-        if let Some(known) = pieces.find(|known| known.start < range.end && range.start < known.end)
+        let mut ranges = self.ranges.iter();
+        if let Some(known) = ranges.find(|known| known.start < range.end && range.start < known.end)
         {
             // A copy made on the way is harmless; anything else is an attack.
-            let is_copy = known.start <= range.start && range.end <= known.end && place == payload;
-            return if is_copy { Ok(false) } else { Err(Spoilt) };
+            let is_copy = known.start <= range.start && range.end <= known.end && target == payload;
+            return if is_copy { Ok(false) } else { Err(Invalid) };
         }
         if !fragment.has_more {
-            let reached = self.pieces.last().map_or(0, |last| last.end);
+            let reached = self.ranges.last().map_or(0, |last| last.end);
             if self.total.is_some() || reached > range.end {
-                return Err(Spoilt);
+                return Err(Invalid);
             }
             self.total = Some(range.end);
         }
@@ -198,69 +199,69 @@ impl Datagram {
             self.protocol = header.protocol;
             self.hop_limit = header.hop_limit;
         }
-        self.congestion |= header.congestion;
-        place.copy_from_slice(payload);
-        self.note(range)?;
+        self.ecn |= header.ecn;
+        target.copy_from_slice(payload);
+        self.insert_range(range)?;
         let whole = 0..self.total.unwrap_or(usize::MAX);
-        Ok(*self.pieces == [whole])
+        Ok(*self.ranges == [whole])
     }
 
     /// Joins a piece with its neighbours.
-    fn note(&mut self, range: Range<usize>) -> Result<(), Spoilt> {
+    fn insert_range(&mut self, range: Range<usize>) -> Result<(), Invalid> {
         let index = self
-            .pieces
+            .ranges
             .partition_point(|known| known.end <= range.start);
         let touches_next = self
-            .pieces
+            .ranges
             .get(index)
             .is_some_and(|next| next.start == range.end);
         let before = index.checked_sub(1);
-        let before = before.filter(|before| self.pieces[*before].end == range.start);
+        let before = before.filter(|before| self.ranges[*before].end == range.start);
         match (before, touches_next) {
             (Some(before), true) => {
-                self.pieces[before].end = self.pieces[index].end;
-                self.pieces.remove(index);
+                self.ranges[before].end = self.ranges[index].end;
+                self.ranges.remove(index);
             }
-            (Some(before), false) => self.pieces[before].end = range.end,
-            (None, true) => self.pieces[index].start = range.start,
+            (Some(before), false) => self.ranges[before].end = range.end,
+            (None, true) => self.ranges[index].start = range.start,
             (None, false) => {
-                return self.pieces.insert(index, range).map_err(|_| Spoilt);
+                return self.ranges.insert(index, range).map_err(|_| Invalid);
             }
         }
         Ok(())
     }
 
     /// The packet as if it had come in one piece.
-    fn finish(self) -> Option<Carrier> {
+    fn finish(self) -> Option<PacketBuffer> {
         let total = self.total?;
         self.write_header(total)
     }
 
-    fn write_header(self, payload_bytes: usize) -> Option<Carrier> {
-        let mut carrier = self.carrier?;
-        carrier.truncate(self.header_bytes + payload_bytes);
-        let header = NewHeader {
+    fn write_header(self, payload_bytes: usize) -> Option<PacketBuffer> {
+        let mut buffer = self.buffer?;
+        buffer.truncate(self.header_bytes + payload_bytes);
+        let header = OutgoingIpHeader {
             source: self.key.source,
             destination: self.key.destination,
             protocol: self.protocol,
             hop_limit: self.hop_limit,
-            congestion: self.congestion,
+            ecn: self.ecn,
             payload_bytes,
             may_fragment: true,
             fragment: None,
         };
-        header.emit(carrier.bytes_mut());
-        Some(carrier)
+        header.emit(buffer.bytes_mut());
+        Some(buffer)
     }
 
-    fn give_up(self) -> Option<GivenUp> {
-        let begin = self.pieces.first().filter(|piece| piece.start == 0);
-        let begin = begin.map_or(0, |piece| piece.end);
+    fn abandon(self) -> Option<AbandonedDatagram> {
+        let begin = self.ranges.first().filter(|range| range.start == 0);
+        let begin = begin.map_or(0, |range| range.end);
         let (interface, header_bytes) = (self.key.interface, self.header_bytes);
-        let carrier = self.write_header(begin);
-        Some(GivenUp {
+        let buffer = self.write_header(begin);
+        Some(AbandonedDatagram {
             interface,
-            carrier,
+            buffer,
             quoted_bytes: if begin > 0 { header_bytes + begin } else { 0 },
         })
     }

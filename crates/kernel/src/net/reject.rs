@@ -1,51 +1,55 @@
 //! Answers to packets that the firewall rejects.
 
-use super::icmp::Trouble;
-use super::inlet::{Inlet, Place};
+use super::icmp::IcmpError;
 use super::ip::{HOP_LIMIT, IpHeader};
-use super::outlet::Content;
-use super::transport::Transport;
+use super::rx::{Ingress, Rx};
+use super::transport::TransportHeader;
+use super::tx::IpParameters;
 use rayos_socket::packet::protocol;
 use smoltcp::wire::{TcpPacket, TcpSeqNumber};
 
 const TCP_HEADER_BYTES: usize = 20;
 
-impl Inlet<'_> {
+impl Rx<'_> {
     /// A reset for TCP, an ICMP error for others.
     pub(super) fn reject(
         &mut self,
-        place: &Place,
+        ingress: &Ingress,
         header: &IpHeader,
         packet: &[u8],
-        read: &Transport,
+        parsed: &TransportHeader,
     ) {
         if header.protocol != protocol::TCP {
-            self.out.report(place, packet, Trouble::Prohibited);
+            self.tx
+                .send_icmp_error(ingress, packet, IcmpError::Prohibited);
             return;
         }
         let payload = packet.get(header.payload_start..).unwrap_or_default();
         let Ok(segment) = TcpPacket::new_checked(payload) else {
             return;
         };
-        if segment.rst() || place.is_group {
+        if segment.rst() || ingress.is_multicast {
             return;
         }
-        let now = self.out.now;
-        if self.out.stack.icmp_errors.take(now, 1).is_err() {
-            self.out.stack.icmp_errors_withheld += 1;
+        let now = self.tx.now;
+        if self.tx.stack.icmp_error_limit.take(now, 1).is_err() {
+            self.tx.stack.icmp_errors_withheld += 1;
             return;
         }
-        let Some(leg) = self.out.leg_from(place, header.destination, header.source) else {
+        let Some(path) = self
+            .tx
+            .reply_path(ingress, header.destination, header.source)
+        else {
             return;
         };
-        let content = Content {
+        let content = IpParameters {
             protocol: protocol::TCP,
             hop_limit: HOP_LIMIT,
-            congestion: 0,
+            ecn: 0,
             bytes: TCP_HEADER_BYTES,
         };
-        let (from, to) = (read.destination_port, read.source_port);
-        self.out.send_if_possible(&leg, content, &mut |bytes| {
+        let (from, to) = (parsed.destination_port, parsed.source_port);
+        self.tx.send_best_effort(&path, content, &mut |bytes| {
             bytes.fill(0);
             let mut reset = TcpPacket::new_unchecked(bytes);
             reset.set_header_len(TCP_HEADER_BYTES as u8);

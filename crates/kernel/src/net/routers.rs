@@ -6,7 +6,7 @@
 //!
 //! Limits: `ROUTERS_MAX`; `ROUTER_PREFIXES_MAX` and `ROUTER_NAME_SERVERS_MAX` of each.
 
-use super::advertisement::{ADDRESS_PREFIX, Advertisement};
+use super::advertisement::{RouterAdvertisement, SLAAC_PREFIX_LENGTH};
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX, ROUTERS_MAX};
@@ -27,18 +27,18 @@ struct NameServer {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Standing {
+enum Reachability {
     /// Not asked yet whether it is there.
     New,
-    Asked,
-    Answered,
+    Solicited,
+    Reachable,
 }
 
 #[derive(Debug)]
 pub struct Router {
     address: Ipv6Addr,
-    standing: Standing,
-    heard_at: Instant,
+    reachability: Reachability,
+    advertised_at: Instant,
     /// How long it is a default router; `None` when it is none.
     default_until: Option<Instant>,
     mtu: Option<u32>,
@@ -49,21 +49,21 @@ pub struct Router {
 
 impl Router {
     /// Does it announce the prefix that the address was made from?
-    pub fn announces(&self, address: Ipv6Addr) -> bool {
+    pub fn advertises(&self, address: Ipv6Addr) -> bool {
         self.prefixes.iter().any(|known| {
-            known.prefix.length == ADDRESS_PREFIX && known.prefix.contains(IpAddr::V6(address))
+            known.prefix.length == SLAAC_PREFIX_LENGTH && known.prefix.contains(IpAddr::V6(address))
         })
     }
 
-    fn hear(&mut self, now: Instant, told: &Advertisement) {
-        self.heard_at = now;
-        if self.standing != Standing::Answered {
-            self.standing = Standing::New;
+    fn on_advertisement(&mut self, now: Instant, advertisement: &RouterAdvertisement) {
+        self.advertised_at = now;
+        if self.reachability != Reachability::Reachable {
+            self.reachability = Reachability::New;
         }
-        let life = Duration::from_secs(u64::from(told.router_seconds));
-        self.default_until = (told.router_seconds > 0).then(|| now + life);
-        self.mtu = told.mtu;
-        for announced in &told.prefixes {
+        let lifetime = Duration::from_secs(u64::from(advertisement.router_seconds));
+        self.default_until = (advertisement.router_seconds > 0).then(|| now + lifetime);
+        self.mtu = advertisement.mtu;
+        for announced in &advertisement.prefixes {
             let prefix = Prefix::new(IpAddr::V6(announced.address), announced.length).network();
             remove(&mut self.prefixes, |known| known.prefix == prefix);
             if announced.valid_seconds > 0 {
@@ -75,7 +75,7 @@ impl Router {
                 push_newest(&mut self.prefixes, fresh);
             }
         }
-        for &(address, seconds) in &told.name_servers {
+        for &(address, seconds) in &advertisement.name_servers {
             remove(&mut self.name_servers, |known| known.address == address);
             if seconds > 0 {
                 let until = until(now, seconds);
@@ -101,33 +101,33 @@ impl Router {
 }
 
 #[derive(Debug, Default)]
-pub struct Routers {
+pub struct RouterList {
     known: Vec<Router, ROUTERS_MAX>,
 }
 
-impl Routers {
+impl RouterList {
     /// Takes in an advertisement, and hands out the router whose place its sender needed.
     /// `Full` when every place has a router that has answered.
-    pub fn hear(
+    pub fn on_advertisement(
         &mut self,
         now: Instant,
         address: Ipv6Addr,
-        told: &Advertisement,
+        advertisement: &RouterAdvertisement,
     ) -> Result<Option<Router>, Full> {
         if let Some(router) = self.find(address) {
-            router.hear(now, told);
+            router.on_advertisement(now, advertisement);
             return Ok(None);
         }
         let mut router = Router {
             address,
-            standing: Standing::New,
-            heard_at: now,
+            reachability: Reachability::New,
+            advertised_at: now,
             default_until: None,
             mtu: None,
             prefixes: Vec::new(),
             name_servers: Vec::new(),
         };
-        router.hear(now, told);
+        router.on_advertisement(now, advertisement);
         if router.is_useless() {
             return Ok(None);
         }
@@ -142,42 +142,42 @@ impl Routers {
     /// Takes out the router that was silent for longest, of those that never answered.
     fn displace(&mut self) -> Option<Router> {
         let routers = self.known.iter().enumerate();
-        let unproven = routers.filter(|(_, router)| router.standing != Standing::Answered);
-        let (index, _) = unproven.min_by_key(|(_, router)| router.heard_at)?;
+        let unproven = routers.filter(|(_, router)| router.reachability != Reachability::Reachable);
+        let (index, _) = unproven.min_by_key(|(_, router)| router.advertised_at)?;
         self.known.remove(index)
     }
 
     /// The link was away: it may be another one.
-    pub fn ask_anew(&mut self) {
+    pub fn reset_reachability(&mut self) {
         for router in self.known.iter_mut() {
-            router.standing = Standing::New;
+            router.reachability = Reachability::New;
         }
     }
 
     /// The next router to send a neighbour solicitation to.
-    pub fn next_to_ask(&mut self) -> Option<Ipv6Addr> {
+    pub fn next_to_solicit(&mut self) -> Option<Ipv6Addr> {
         let mut routers = self.known.iter_mut();
-        let router = routers.find(|router| router.standing == Standing::New)?;
-        router.standing = Standing::Asked;
+        let router = routers.find(|router| router.reachability == Reachability::New)?;
+        router.reachability = Reachability::Solicited;
         Some(router.address)
     }
 
     /// Says whether it is a router that was asked.
-    pub fn on_answer(&mut self, address: Ipv6Addr) -> bool {
-        let asked = self.find(address);
-        let asked = asked.filter(|router| router.standing == Standing::Asked);
-        asked.is_some_and(|router| {
-            router.standing = Standing::Answered;
+    pub fn on_reachable(&mut self, address: Ipv6Addr) -> bool {
+        let solicited = self.find(address);
+        let solicited = solicited.filter(|router| router.reachability == Reachability::Solicited);
+        solicited.is_some_and(|router| {
+            router.reachability = Reachability::Reachable;
             true
         })
     }
 
     /// A router no longer answers; says whether it did before.
-    pub fn on_silent(&mut self, address: Ipv6Addr) -> bool {
+    pub fn on_unreachable(&mut self, address: Ipv6Addr) -> bool {
         let lost = self.find(address);
-        let lost = lost.filter(|router| router.standing == Standing::Answered);
+        let lost = lost.filter(|router| router.reachability == Reachability::Reachable);
         lost.is_some_and(|router| {
-            router.standing = Standing::Asked;
+            router.reachability = Reachability::Solicited;
             true
         })
     }
@@ -211,10 +211,11 @@ impl Routers {
         defaults.map(|router| router.address)
     }
 
-    pub fn has_answered_default(&self) -> bool {
+    pub fn has_reachable_default(&self) -> bool {
         let mut routers = self.known.iter();
-        routers
-            .any(|router| router.default_until.is_some() && router.standing == Standing::Answered)
+        routers.any(|router| {
+            router.default_until.is_some() && router.reachability == Reachability::Reachable
+        })
     }
 
     /// Networks whose hosts are on the link.
@@ -238,8 +239,8 @@ impl Routers {
     }
 
     /// Does any router announce the prefix that the address was made from?
-    pub fn announce(&self, address: Ipv6Addr) -> bool {
-        self.known.iter().any(|router| router.announces(address))
+    pub fn any_advertises(&self, address: Ipv6Addr) -> bool {
+        self.known.iter().any(|router| router.advertises(address))
     }
 
     pub fn get(&self, address: Ipv6Addr) -> Option<&Router> {
@@ -256,9 +257,11 @@ impl Routers {
     }
 
     fn in_order(&self) -> impl Iterator<Item = &Router> {
-        let of = |has_answered: bool| {
+        let of = |is_reachable: bool| {
             let routers = self.known.iter();
-            routers.filter(move |router| (router.standing == Standing::Answered) == has_answered)
+            routers.filter(move |router| {
+                (router.reachability == Reachability::Reachable) == is_reachable
+            })
         };
         of(true).chain(of(false))
     }
@@ -269,8 +272,8 @@ fn push_newest<T, const N: usize>(list: &mut Vec<T, N>, item: T) {
     if list.is_full() {
         list.remove(0);
     }
-    let kept = list.push(item);
-    invariant!(kept.is_ok(), "no room was made in a list");
+    let pushed = list.push(item);
+    invariant!(pushed.is_ok(), "no room was made in a list");
 }
 
 /// Says whether there was something to remove.

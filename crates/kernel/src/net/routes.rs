@@ -39,11 +39,11 @@ pub struct RouteEntry {
 }
 
 #[derive(Debug, Default)]
-pub struct Routes {
+pub struct RouteTable {
     entries: Table<RouteEntry, ROUTES_MAX>,
 }
 
-impl Routes {
+impl RouteTable {
     /// Adds a route; the same prefix with the same gateway and interface is there once.
     pub fn add(&mut self, entry: RouteEntry) -> Result<(), Full> {
         let entry = RouteEntry {
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn the_longest_prefix_over_a_usable_interface_wins() {
-        let mut routes = Routes::default();
+        let mut routes = RouteTable::default();
         routes
             .add(entry("0.0.0.0", 0, Some("10.0.2.2"), 1))
             .unwrap();
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_full_table_refuses_and_keeps_its_routes() {
-        let mut routes = Routes::default();
+        let mut routes = RouteTable::default();
         for index in 0..ROUTES_MAX {
             let prefix = std::format!("10.{}.{}.0", index / 256, index % 256);
             routes.add(entry(&prefix, 24, None, 1)).unwrap();

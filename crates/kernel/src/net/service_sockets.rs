@@ -1,9 +1,9 @@
 //! The network as the kernel's services see it: streams and datagrams.
 
 use super::network::Network;
-use super::outlet::{Hop, Outlet};
-use super::ports::Ports;
+use super::nics::Nics;
 use super::tls::{TlsPort, TlsStreams};
+use super::tx::{Hop, Tx};
 use super::udp::{Datagram, UdpError, UdpSocket};
 use crate::handlers::DeviceHandlers;
 use core::cell::RefCell;
@@ -12,10 +12,10 @@ use rayos_base::fixed::{Full, Vec};
 use rayos_base::limits::NAME_SERVERS_MAX;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_dhcp::Addresses;
+use rayos_dhcp::LeaseAddresses;
 use rayos_http::http3::Http3Streams;
 use rayos_socket::address::Prefix;
-use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::stream::Streams;
 use rayos_tcp::segment::SegmentSink;
@@ -32,11 +32,11 @@ impl Network {
         &mut self,
         services: &mut ServicePorts,
         port: u16,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), &'static str> {
-        let opened = services.listen_for_requests(&mut self.tcp, port, patience);
+        let opened = services.listen_for_requests(&mut self.tcp, port, timeout);
         opened.map_err(|_| NOT_OPENED)?;
-        self.let_in(port)
+        self.open_in_firewall(port)
     }
 
     /// The same for a server that hears of clients before they say something; so many may
@@ -49,19 +49,19 @@ impl Network {
     ) -> Result<(), &'static str> {
         let opened = services.listen(&mut self.tcp, port, backlog);
         opened.map_err(|_| NOT_OPENED)?;
-        self.let_in(port)
+        self.open_in_firewall(port)
     }
 
     /// Listens for TLS connections; the port closes with the service that gets them.
     pub fn open_tls(&mut self, port: u16, kind: TlsPort) -> Result<(), &'static str> {
         let opened = self.tls.listen(&mut self.tcp, port, kind);
         opened.map_err(|_| NOT_OPENED)?;
-        self.let_in(port)
+        self.open_in_firewall(port)
     }
 
-    fn let_in(&mut self, port: u16) -> Result<(), &'static str> {
+    fn open_in_firewall(&mut self, port: u16) -> Result<(), &'static str> {
         let firewall = &mut self.stack.firewall;
-        let offered = firewall.offer(Tenant::KERNEL, protocol::TCP, port);
+        let offered = firewall.open_port(Tenant::KERNEL, protocol::TCP, port);
         offered.map_err(|_| NOT_OPENED)
     }
 
@@ -72,7 +72,7 @@ impl Network {
         let tls_port = self.tls.unlisten(&mut self.tcp, port);
         let firewall = &mut self.stack.firewall;
         for port in tls_port.into_iter().chain([port]) {
-            firewall.withdraw(Tenant::KERNEL, protocol::TCP, port);
+            firewall.close_port(Tenant::KERNEL, protocol::TCP, port);
         }
     }
 
@@ -88,7 +88,9 @@ impl Network {
         let socket = stack
             .udp
             .bind(Tenant::KERNEL, None, port, &mut stack.prng)?;
-        let offered = stack.firewall.offer(Tenant::KERNEL, protocol::UDP, port);
+        let offered = stack
+            .firewall
+            .open_port(Tenant::KERNEL, protocol::UDP, port);
         if offered.is_err() {
             stack.udp.close(socket);
         }
@@ -99,16 +101,18 @@ impl Network {
     pub fn close_datagrams(
         &mut self,
         now: Instant,
-        (ports, handlers): (&mut dyn Ports, &mut DeviceHandlers),
+        (nics, handlers): (&mut dyn Nics, &mut DeviceHandlers),
         socket: UdpSocket,
     ) {
         let stack = &mut self.stack;
         if let Some(port) = stack.udp.port(socket) {
-            stack.firewall.withdraw(Tenant::KERNEL, protocol::UDP, port);
+            stack
+                .firewall
+                .close_port(Tenant::KERNEL, protocol::UDP, port);
         }
-        Outlet {
+        Tx {
             stack,
-            ports,
+            nics,
             handlers,
             now,
         }
@@ -119,32 +123,32 @@ impl Network {
     pub fn answer_datagrams(
         &mut self,
         now: Instant,
-        (ports, handlers): (&mut dyn Ports, &mut DeviceHandlers),
+        (nics, handlers): (&mut dyn Nics, &mut DeviceHandlers),
         socket: UdpSocket,
         reply: &mut dyn FnMut(&Datagram) -> Option<alloc::vec::Vec<u8>>,
     ) {
         let stack = &mut self.stack;
-        let mut outlet = Outlet {
+        let mut tx = Tx {
             stack,
-            ports,
+            nics,
             handlers,
             now,
         };
-        while let Some(datagram) = outlet.take_udp(socket) {
+        while let Some(datagram) = tx.take_udp(socket) {
             if let Some(reply) = reply(&datagram) {
                 // The client asks again if its reply is lost.
-                let _ = outlet.send_udp(socket, datagram.remote, &reply);
+                let _ = tx.send_udp(socket, datagram.remote, &reply);
             }
-            outlet.release_udp(datagram);
+            tx.release_udp(datagram);
         }
     }
 
     /// Our address in the network in which other machines are likely to be ours: that of the
     /// second port, or else of the first.
-    pub fn neighbourhood(&self) -> Option<Prefix> {
-        let interfaces = self.stack.interfaces.iter().map(|(_, known)| known);
-        let own = interfaces.filter(|known| known.is_up && known.tenant == Tenant::KERNEL);
-        let networks = own.filter_map(|known| Some((known.port()?, known.ipv4.first()?)));
+    pub fn peer_network(&self) -> Option<Prefix> {
+        let interfaces = self.stack.interfaces.iter().map(|(_, iface)| iface);
+        let own = interfaces.filter(|iface| iface.is_up && iface.tenant == Tenant::KERNEL);
+        let networks = own.filter_map(|iface| Some((iface.port()?, iface.ipv4.first()?)));
         networks.max_by_key(|(port, _)| *port).map(|(_, own)| *own)
     }
 
@@ -152,18 +156,18 @@ impl Network {
     pub fn with_sockets(
         &mut self,
         now: Instant,
-        (ports, handlers): (&mut dyn Ports, &mut DeviceHandlers),
+        (nics, handlers): (&mut dyn Nics, &mut DeviceHandlers),
         services: &ServicePorts,
-        work: impl FnOnce(&mut dyn Streams, &mut dyn Datagrams),
+        work: impl FnOnce(&mut dyn Streams, &mut dyn DatagramSockets),
     ) {
-        let outlet = RefCell::new(Outlet {
+        let tx = RefCell::new(Tx {
             stack: &mut self.stack,
-            ports,
+            nics,
             handlers,
             now,
         });
         let mut source_of = |to| {
-            let route = outlet.borrow_mut().route(Tenant::KERNEL, None, to)?;
+            let route = tx.borrow_mut().route(Tenant::KERNEL, None, to)?;
             Some(route.source)
         };
         let plain = TcpStreams {
@@ -173,8 +177,8 @@ impl Network {
             source_of: &mut source_of,
         };
         let below = TlsStreams::new(plain, &mut self.tls);
-        let mut streams = Http3Streams::new(&mut self.quic.http3, below, services.audience);
-        work(&mut streams, &mut OutletDatagrams(&outlet));
+        let mut streams = Http3Streams::new(&mut self.quic.http3, below, services.owner);
+        work(&mut streams, &mut KernelUdp(&tx));
     }
 
     /// Lends the connections that exist or wait at these ports; none can be opened. Unlike `with_sockets`, it leaves the
@@ -196,26 +200,26 @@ impl Network {
 
     /// The kernel's addresses on its ports, without the link-local ones of IPv6.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let interfaces = self.stack.interfaces.iter().map(|(_, known)| known);
+        let interfaces = self.stack.interfaces.iter().map(|(_, iface)| iface);
         let own =
-            interfaces.filter(|known| known.tenant == Tenant::KERNEL && known.port().is_some());
-        own.flat_map(|known| {
-            let ipv6 = known.slaac.addresses().map(|own| own.address);
+            interfaces.filter(|iface| iface.tenant == Tenant::KERNEL && iface.port().is_some());
+        own.flat_map(|iface| {
+            let ipv6 = iface.slaac.addresses().map(|own| own.address);
             let ipv6 = ipv6
                 .filter(|it| !it.is_unicast_link_local())
                 .map(IpAddr::V6);
-            known.ipv4.iter().map(|own| own.address).chain(ipv6)
+            iface.ipv4.iter().map(|own| own.address).chain(ipv6)
         })
     }
 
     /// Does it lead back to this machine?
-    pub fn is_own(&self, address: IpAddr) -> bool {
+    pub fn is_local_address(&self, address: IpAddr) -> bool {
         let interfaces = &self.stack.interfaces;
         interfaces.owner(Tenant::KERNEL, address).is_some()
     }
 
     /// Servers for names: those of the configuration, or else of leases and routers.
-    pub fn name_servers(&self, chosen: &[IpAddr]) -> NameServers {
+    pub fn name_servers(&self, configured: &[IpAddr]) -> NameServers {
         let mut servers = NameServers::new();
         let mut add = |server: IpAddr| {
             if !servers.contains(&server) {
@@ -223,24 +227,24 @@ impl Network {
                 let _ = servers.push(server);
             }
         };
-        chosen.iter().copied().for_each(&mut add);
-        if chosen.is_empty() {
+        configured.iter().copied().for_each(&mut add);
+        if configured.is_empty() {
             for client in self.dhcp.views() {
                 let lease = client.client.lease.iter();
                 let leased = lease.flat_map(|lease| lease.parameters.name_servers.iter());
                 leased.for_each(|server| add((*server).into()));
             }
             for (_, interface) in self.stack.interfaces.iter() {
-                let known = interface.slaac.routers().name_servers();
-                known.for_each(|server| add(server.into()));
+                let advertised = interface.slaac.routers().name_servers();
+                advertised.for_each(|server| add(server.into()));
             }
         }
         servers
     }
 
     /// Time servers that the DHCP servers name.
-    pub fn time_servers(&self) -> Addresses {
-        let mut servers = Addresses::new();
+    pub fn time_servers(&self) -> LeaseAddresses {
+        let mut servers = LeaseAddresses::new();
         for client in self.dhcp.views() {
             let leased = client.client.lease.iter();
             for server in leased.flat_map(|lease| lease.parameters.time_servers.iter()) {
@@ -255,12 +259,12 @@ impl Network {
 }
 
 /// UDP sockets of the kernel.
-struct OutletDatagrams<'a, 'o>(&'a RefCell<Outlet<'o>>);
+struct KernelUdp<'a, 'o>(&'a RefCell<Tx<'o>>);
 
-impl Datagrams for OutletDatagrams<'_, '_> {
+impl DatagramSockets for KernelUdp<'_, '_> {
     fn open(&mut self) -> Option<SocketId> {
-        let mut outlet = self.0.borrow_mut();
-        outlet.bind_udp(Tenant::KERNEL, None, 0).ok()
+        let mut tx = self.0.borrow_mut();
+        tx.bind_udp(Tenant::KERNEL, None, 0).ok()
     }
 
     fn send(&mut self, socket: SocketId, to: Endpoint, payload: &[u8]) -> bool {
@@ -268,21 +272,21 @@ impl Datagrams for OutletDatagrams<'_, '_> {
     }
 
     fn is_resolving(&mut self, to: Endpoint) -> bool {
-        let mut outlet = self.0.borrow_mut();
-        let Some(leg) = outlet.leg(Tenant::KERNEL, None, to.address, None) else {
+        let mut tx = self.0.borrow_mut();
+        let Some(path) = tx.path(Tenant::KERNEL, None, to.address, None) else {
             return false;
         };
-        let neighbours = &mut outlet.stack.neighbours;
-        matches!(leg.hop, Hop::Neighbour(hop) if neighbours.is_awaited(leg.interface, hop))
+        let neighbours = &mut tx.stack.neighbours;
+        matches!(path.hop, Hop::Neighbour(hop) if neighbours.is_resolving(path.interface, hop))
     }
 
     fn receive(&mut self, socket: SocketId, take: &mut dyn FnMut(Endpoint, &[u8])) -> bool {
-        let mut outlet = self.0.borrow_mut();
-        let Some(datagram) = outlet.take_udp(socket) else {
+        let mut tx = self.0.borrow_mut();
+        let Some(datagram) = tx.take_udp(socket) else {
             return false;
         };
         take(datagram.remote, datagram.payload());
-        outlet.release_udp(datagram);
+        tx.release_udp(datagram);
         true
     }
 

@@ -3,19 +3,19 @@
 //! Invariants: an address is used only after nobody on the link has defended it;
 //! preferred lifetimes are at most valid lifetimes.
 
-use super::advertisement::{ADDRESS_PREFIX, Advertisement};
-use super::routers::{Router, Routers, remove, until};
+use super::advertisement::{RouterAdvertisement, SLAAC_PREFIX_LENGTH};
+use super::routers::{Router, RouterList, remove, until};
 use core::net::Ipv6Addr;
 use rayos_base::fixed::Vec;
 use rayos_base::limits::IPV6_ADDRESSES_MAX;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::address::{is_link_local, stable_address};
+use rayos_socket::address::{eui64_address, is_link_local};
 use smoltcp::wire::EthernetAddress;
 
 /// Time for a defence of an address (RFC 4861 10, RETRANS_TIMER).
-const DEFENCE_TIME: Duration = Duration::from_secs(1);
+const DAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two router solicitations, and how many there are (RFC 4861 10).
-const SOLICIT_EVERY: Duration = Duration::from_secs(4);
+const SOLICIT_INTERVAL: Duration = Duration::from_secs(4);
 const SOLICITATIONS_MAX: u8 = 3;
 /// A router cannot shorten a life below this without proof of who it is (RFC 4862 5.5.3).
 const TWO_HOURS: Duration = Duration::from_secs(7200);
@@ -26,7 +26,7 @@ const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
 pub enum AddressState {
     /// To be asked about, or asked about and not yet silent for long enough.
     Tentative {
-        is_asked: bool,
+        is_probed: bool,
         at: Instant,
     },
     Valid,
@@ -35,7 +35,7 @@ pub enum AddressState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct OwnAddress {
+pub struct SlaacAddress {
     pub address: Ipv6Addr,
     pub prefix_length: u8,
     pub state: AddressState,
@@ -45,7 +45,7 @@ pub struct OwnAddress {
     is_deprecated: bool,
 }
 
-impl OwnAddress {
+impl SlaacAddress {
     pub const fn is_usable(&self) -> bool {
         matches!(self.state, AddressState::Valid)
     }
@@ -66,13 +66,13 @@ impl OwnAddress {
 
 /// What is to be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SlaacDue {
+pub enum SlaacAction {
     /// Does anybody have this address?
-    AskAbout(Ipv6Addr),
+    SendDadProbe(Ipv6Addr),
     /// Is there a router?
     SolicitRouters,
     /// Is the router with this address there?
-    AskRouter(Ipv6Addr),
+    ProbeRouter(Ipv6Addr),
     /// Routes are to be taken anew: something has come or gone.
     Changed,
 }
@@ -85,10 +85,10 @@ struct Solicitation {
 
 #[derive(Debug, Default)]
 pub struct Slaac {
-    addresses: Vec<OwnAddress, IPV6_ADDRESSES_MAX>,
-    routers: Routers,
+    addresses: Vec<SlaacAddress, IPV6_ADDRESSES_MAX>,
+    routers: RouterList,
     solicitation: Option<Solicitation>,
-    hardware: EthernetAddress,
+    mac: EthernetAddress,
     has_changed: bool,
     /// Advertisements, and addresses, that there was no place for.
     refused: u64,
@@ -96,18 +96,18 @@ pub struct Slaac {
 
 impl Slaac {
     /// The link is there: all addresses are checked, routers are asked for.
-    pub fn on_link_up(&mut self, now: Instant, hardware: EthernetAddress, delay: Duration) {
-        if self.hardware != hardware {
+    pub fn on_link_up(&mut self, now: Instant, mac: EthernetAddress, delay: Duration) {
+        if self.mac != mac {
             self.addresses.clear();
-            self.hardware = hardware;
+            self.mac = mac;
         }
-        let is_asked = false;
+        let is_probed = false;
         let at = now + delay;
         for own in self.addresses.iter_mut() {
-            own.state = AddressState::Tentative { is_asked, at };
+            own.state = AddressState::Tentative { is_probed, at };
         }
         self.add_address(LINK_LOCAL, None, None, at);
-        self.routers.ask_anew();
+        self.routers.reset_reachability();
         self.solicitation = Some(Solicitation { sent: 0, at });
         self.has_changed = true;
     }
@@ -117,11 +117,11 @@ impl Slaac {
         self.solicitation = None;
     }
 
-    pub fn addresses(&self) -> impl Iterator<Item = &OwnAddress> + Clone {
+    pub fn addresses(&self) -> impl Iterator<Item = &SlaacAddress> + Clone {
         self.addresses.iter()
     }
 
-    pub const fn routers(&self) -> &Routers {
+    pub const fn routers(&self) -> &RouterList {
         &self.routers
     }
 
@@ -131,7 +131,7 @@ impl Slaac {
 
     pub fn has_usable(&self, address: Ipv6Addr) -> bool {
         let own = self.find(address);
-        own.is_some_and(OwnAddress::is_usable)
+        own.is_some_and(SlaacAddress::is_usable)
     }
 
     /// Is it asked about at the moment? Then a question of somebody else is a defence, too.
@@ -141,7 +141,7 @@ impl Slaac {
     }
 
     /// Somebody has an address that we wanted (RFC 4862 5.4.5).
-    pub fn on_defended(&mut self, address: Ipv6Addr) {
+    pub fn on_duplicate(&mut self, address: Ipv6Addr) {
         let mut own = self.addresses.iter_mut();
         if let Some(own) = own.find(|own| own.address == address) {
             own.state = AddressState::Duplicate;
@@ -149,106 +149,118 @@ impl Slaac {
         }
     }
 
-    pub fn on_advertisement(&mut self, now: Instant, router: Ipv6Addr, told: &Advertisement) {
-        let Ok(displaced) = self.routers.hear(now, router, told) else {
+    pub fn on_advertisement(
+        &mut self,
+        now: Instant,
+        router: Ipv6Addr,
+        advertised: &RouterAdvertisement,
+    ) {
+        let Ok(displaced) = self.routers.on_advertisement(now, router, advertised) else {
             self.refused += 1;
             return;
         };
         self.has_changed = true;
         if let Some(displaced) = displaced {
-            self.forget_addresses_of(&displaced);
+            self.remove_addresses_of(&displaced);
         }
-        for prefix in told.prefixes.iter().filter(|told| told.is_for_addresses) {
-            let lives = (prefix.preferred_seconds, prefix.valid_seconds);
-            self.on_address_prefix(now, prefix.address, lives);
+        for prefix in advertised
+            .prefixes
+            .iter()
+            .filter(|advertised| advertised.is_autonomous)
+        {
+            let lifetimes = (prefix.preferred_seconds, prefix.valid_seconds);
+            self.on_address_prefix(now, prefix.address, lifetimes);
         }
     }
 
     /// Somebody on the link answers for this address; routers are asked when they are new.
     pub fn on_neighbour(&mut self, address: Ipv6Addr) {
-        if self.routers.on_answer(address) {
+        if self.routers.on_reachable(address) {
             self.has_changed = true;
-            if self.routers.has_answered_default() {
+            if self.routers.has_reachable_default() {
                 self.solicitation = None;
             }
         }
     }
 
     /// A neighbour does not answer any more: another router is better.
-    pub fn on_silent(&mut self, address: Ipv6Addr) {
-        self.has_changed |= self.routers.on_silent(address);
+    pub fn on_unreachable(&mut self, address: Ipv6Addr) {
+        self.has_changed |= self.routers.on_unreachable(address);
     }
 
     /// May there be an address soon that is not there yet?
-    pub fn is_preparing(&self) -> bool {
-        let is_tentative = |own: &OwnAddress| matches!(own.state, AddressState::Tentative { .. });
+    pub fn is_configuring(&self) -> bool {
+        let is_tentative = |own: &SlaacAddress| matches!(own.state, AddressState::Tentative { .. });
         self.solicitation.is_some() || self.addresses.iter().any(is_tentative)
     }
 
     /// The next thing to be done; asked until there is none.
-    pub fn due(&mut self, now: Instant) -> Option<SlaacDue> {
+    pub fn due(&mut self, now: Instant) -> Option<SlaacAction> {
         self.expire(now);
         if core::mem::take(&mut self.has_changed) {
-            return Some(SlaacDue::Changed);
+            return Some(SlaacAction::Changed);
         }
         for own in self.addresses.iter_mut() {
             match own.state {
                 AddressState::Tentative {
-                    is_asked: false,
+                    is_probed: false,
                     at,
                 } if at <= now => {
                     own.state = AddressState::Tentative {
-                        is_asked: true,
-                        at: now + DEFENCE_TIME,
+                        is_probed: true,
+                        at: now + DAD_TIMEOUT,
                     };
-                    return Some(SlaacDue::AskAbout(own.address));
+                    return Some(SlaacAction::SendDadProbe(own.address));
                 }
-                AddressState::Tentative { is_asked: true, at } if at <= now => {
+                AddressState::Tentative {
+                    is_probed: true,
+                    at,
+                } if at <= now => {
                     own.state = AddressState::Valid;
-                    return Some(SlaacDue::Changed);
+                    return Some(SlaacAction::Changed);
                 }
                 _ => {}
             }
         }
-        if self.addresses.iter().any(OwnAddress::is_usable)
-            && let Some(router) = self.routers.next_to_ask()
+        if self.addresses.iter().any(SlaacAddress::is_usable)
+            && let Some(router) = self.routers.next_to_solicit()
         {
-            return Some(SlaacDue::AskRouter(router));
+            return Some(SlaacAction::ProbeRouter(router));
         }
         let solicitation = self.solicitation.as_mut()?;
         if solicitation.at > now {
             return None;
         }
         solicitation.sent += 1;
-        solicitation.at = now + SOLICIT_EVERY;
+        solicitation.at = now + SOLICIT_INTERVAL;
         if solicitation.sent == SOLICITATIONS_MAX {
             self.solicitation = None;
         }
-        Some(SlaacDue::SolicitRouters)
+        Some(SlaacAction::SolicitRouters)
     }
 
     /// What was due could not be sent: it is due again.
-    pub fn ask_again(&mut self, now: Instant, due: SlaacDue) {
+    pub fn reschedule(&mut self, now: Instant, due: SlaacAction) {
         match due {
-            SlaacDue::AskAbout(address) => {
+            SlaacAction::SendDadProbe(address) => {
                 let mut own = self.addresses.iter_mut();
                 if let Some(own) = own.find(|own| own.address == address) {
                     own.state = AddressState::Tentative {
-                        is_asked: false,
-                        at: now + DEFENCE_TIME,
+                        is_probed: false,
+                        at: now + DAD_TIMEOUT,
                     };
                 }
             }
-            SlaacDue::SolicitRouters => {
+            SlaacAction::SolicitRouters => {
                 let known = self.solicitation.take();
                 let sent = known.map_or(SOLICITATIONS_MAX, |known| known.sent);
                 self.solicitation = Some(Solicitation {
                     sent: sent.saturating_sub(1),
-                    at: now + SOLICIT_EVERY,
+                    at: now + SOLICIT_INTERVAL,
                 });
             }
             // Its next advertisement has it asked again.
-            SlaacDue::AskRouter(_) | SlaacDue::Changed => {}
+            SlaacAction::ProbeRouter(_) | SlaacAction::Changed => {}
         }
     }
 
@@ -260,16 +272,16 @@ impl Slaac {
             AddressState::Tentative { at, .. } => Some(at),
             _ => None,
         });
-        let lives = self.addresses.iter().flat_map(|own| {
+        let lifetimes = self.addresses.iter().flat_map(|own| {
             let preferred = own.preferred_until.filter(|_| !own.is_deprecated);
             preferred.into_iter().chain(own.valid_until)
         });
         let solicitation = self.solicitation.iter().map(|known| known.at);
-        let times = tentative.chain(lives).chain(solicitation);
+        let times = tentative.chain(lifetimes).chain(solicitation);
         times.chain(self.routers.next_deadline()).min()
     }
 
-    fn find(&self, address: Ipv6Addr) -> Option<&OwnAddress> {
+    fn find(&self, address: Ipv6Addr) -> Option<&SlaacAddress> {
         self.addresses.iter().find(|own| own.address == address)
     }
 
@@ -280,18 +292,18 @@ impl Slaac {
         valid_until: Option<Instant>,
         at: Instant,
     ) {
-        let address = stable_address(prefix, self.hardware);
+        let address = eui64_address(prefix, self.mac);
         if self.find(address).is_some() {
             return;
         }
         if self.addresses.is_full() {
-            self.forget_orphan();
+            self.evict_orphan();
         }
-        let added = self.addresses.push(OwnAddress {
+        let added = self.addresses.push(SlaacAddress {
             address,
-            prefix_length: ADDRESS_PREFIX,
+            prefix_length: SLAAC_PREFIX_LENGTH,
             state: AddressState::Tentative {
-                is_asked: false,
+                is_probed: false,
                 at,
             },
             preferred_until,
@@ -302,23 +314,24 @@ impl Slaac {
     }
 
     /// Makes room: the routers announce fewer prefixes than there are places.
-    fn forget_orphan(&mut self) {
+    fn evict_orphan(&mut self) {
         let mut own = self.addresses.iter();
-        let orphan =
-            own.position(|own| !is_link_local(own.address) && !self.routers.announce(own.address));
+        let orphan = own.position(|own| {
+            !is_link_local(own.address) && !self.routers.any_advertises(own.address)
+        });
         orphan.and_then(|index| self.addresses.remove(index));
     }
 
-    fn forget_addresses_of(&mut self, router: &Router) {
+    fn remove_addresses_of(&mut self, router: &Router) {
         let routers = &self.routers;
         remove(&mut self.addresses, |own| {
-            router.announces(own.address) && !routers.announce(own.address)
+            router.advertises(own.address) && !routers.any_advertises(own.address)
         });
     }
 
-    fn on_address_prefix(&mut self, now: Instant, prefix: Ipv6Addr, lives: (u32, u32)) {
-        let (preferred, valid) = lives;
-        let address = stable_address(prefix, self.hardware);
+    fn on_address_prefix(&mut self, now: Instant, prefix: Ipv6Addr, lifetimes: (u32, u32)) {
+        let (preferred, valid) = lifetimes;
+        let address = eui64_address(prefix, self.mac);
         let mut own = self.addresses.iter_mut();
         let Some(own) = own.find(|own| own.address == address) else {
             if valid > 0 {
@@ -328,13 +341,15 @@ impl Slaac {
         };
         own.preferred_until = until(now, preferred);
         own.is_deprecated = preferred == 0;
-        let told = until(now, valid);
-        let rest = own.valid_until.map(|until| until.since(now));
-        own.valid_until = match (told, rest) {
+        let advertised = until(now, valid);
+        let remaining = own.valid_until.map(|until| until.since(now));
+        own.valid_until = match (advertised, remaining) {
             (None, _) => None,
-            (Some(told), _) if told.since(now) > TWO_HOURS => Some(told),
-            (Some(told), Some(rest)) if told.since(now) > rest => Some(told),
-            (_, Some(rest)) if rest <= TWO_HOURS => own.valid_until,
+            (Some(advertised), _) if advertised.since(now) > TWO_HOURS => Some(advertised),
+            (Some(advertised), Some(remaining)) if advertised.since(now) > remaining => {
+                Some(advertised)
+            }
+            (_, Some(remaining)) if remaining <= TWO_HOURS => own.valid_until,
             _ => Some(now + TWO_HOURS),
         };
         // Both were told by the same router; the life that was kept may be the shorter one.

@@ -1,18 +1,18 @@
 //! The state of the stack below TCP.
 
-use super::conflict::Conflicts;
-use super::counters::{DropReason, Protocols};
-use super::fabric::Junction;
-use super::floating::Floating;
-use super::gathering::Gathering;
+use super::conflict::AddressDefence;
+use super::counters::{DropReason, ProtocolStats};
+use super::fabric::FabricHandoff;
+use super::floating::FloatingAddresses;
 use super::interface::{Interfaces, LOOPBACK};
-use super::neighbours::Neighbours;
-use super::path_mtu::PathMtus;
+use super::neighbours::NeighbourCache;
+use super::path_mtu::PathMtuCache;
 use super::ping::Pings;
 use super::reassembly::Reassembly;
-use super::routes::Routes;
-use super::stations::Stations;
+use super::routes::RouteTable;
+use super::scatter_gather::ScatterGather;
 use super::udp::Udp;
+use super::vm_nics::VmNics;
 use rayos_base::limits::{
     DATAGRAM_BYTES_MAX, ICMP_ERRORS_PER_S, LOOPBACK_FRAME_BYTES, LOOPBACK_FRAMES_MAX,
     REASSEMBLIES_MAX,
@@ -21,8 +21,8 @@ use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_firewall::Firewall;
-use rayos_socket::carrier::{Carrier, OwnFrames, OwnMemory};
 use rayos_socket::packet::Direction;
+use rayos_socket::packet_buffer::{PacketBuffer, PacketPool, PacketPools};
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -33,24 +33,24 @@ const LONG_FRAMES_FOR_SENDING: usize = 2;
 
 pub struct Stack {
     pub interfaces: Interfaces,
-    pub neighbours: Neighbours,
-    pub conflicts: Conflicts,
-    pub routes: Routes,
-    pub floating: Floating,
-    pub paths: PathMtus,
+    pub neighbours: NeighbourCache,
+    pub conflicts: AddressDefence,
+    pub routes: RouteTable,
+    pub floating: FloatingAddresses,
+    pub path_mtus: PathMtuCache,
     pub reassembly: Reassembly,
     pub udp: Udp,
     pub pings: Box<Pings>,
     pub firewall: Firewall,
-    pub stations: Stations,
-    pub junction: Junction,
-    pub gathering: Gathering,
-    pub own: OwnMemory,
+    pub vm_nics: VmNics,
+    pub handoff: FabricHandoff,
+    pub scatter_gather: ScatterGather,
+    pub pools: PacketPools,
     /// Frames on their way from the machine to itself.
-    pub loopback: VecDeque<(Tenant, Carrier)>,
-    pub protocols: Protocols,
+    pub loopback: VecDeque<(Tenant, PacketBuffer)>,
+    pub protocols: ProtocolStats,
     /// Bounds the ICMP errors that we send.
-    pub icmp_errors: TokenBucket,
+    pub icmp_error_limit: TokenBucket,
     pub icmp_errors_withheld: u64,
     pub prng: Prng,
     pub next_identification: u32,
@@ -61,29 +61,29 @@ impl Stack {
     pub fn new(seed: u64, memory_bytes: u64) -> Self {
         let mut prng = Prng::new(seed);
         let mut firewall = Firewall::new(prng.next_u64(), memory_bytes);
-        firewall.set_inside(LOOPBACK, true);
+        firewall.set_loopback(LOOPBACK, true);
         let long_frames = REASSEMBLIES_MAX + LONG_FRAMES_FOR_SENDING;
         Self {
             interfaces: Interfaces::new(LOOPBACK_FRAME_BYTES - ETHERNET_HEADER_BYTES),
-            neighbours: Neighbours::new(prng.next_u64()),
-            conflicts: Conflicts::default(),
-            routes: Routes::default(),
-            floating: Floating::default(),
-            paths: PathMtus::default(),
+            neighbours: NeighbourCache::new(prng.next_u64()),
+            conflicts: AddressDefence::default(),
+            routes: RouteTable::default(),
+            floating: FloatingAddresses::default(),
+            path_mtus: PathMtuCache::default(),
             reassembly: Reassembly::default(),
             udp: Udp::default(),
             pings: Box::default(),
             firewall,
-            stations: Stations::default(),
-            junction: Junction::default(),
-            gathering: Gathering::default(),
-            own: OwnMemory {
-                short: OwnFrames::new(LOOPBACK_FRAMES_MAX, LOOPBACK_FRAME_BYTES),
-                long: OwnFrames::new(long_frames, DATAGRAM_BYTES_MAX),
+            vm_nics: VmNics::default(),
+            handoff: FabricHandoff::default(),
+            scatter_gather: ScatterGather::default(),
+            pools: PacketPools {
+                short: PacketPool::new(LOOPBACK_FRAMES_MAX, LOOPBACK_FRAME_BYTES),
+                long: PacketPool::new(long_frames, DATAGRAM_BYTES_MAX),
             },
             loopback: VecDeque::with_capacity(LOOPBACK_FRAMES_MAX),
-            protocols: Protocols::default(),
-            icmp_errors: TokenBucket::new(ICMP_ERRORS_PER_S as u64, ICMP_ERRORS_PER_S as u64),
+            protocols: ProtocolStats::default(),
+            icmp_error_limit: TokenBucket::new(ICMP_ERRORS_PER_S as u64, ICMP_ERRORS_PER_S as u64),
             icmp_errors_withheld: 0,
             next_identification: prng.next_u64() as u32,
             prng,

@@ -1,11 +1,11 @@
 //! What the stack does when time has passed.
 
 use super::counters::DropReason;
-use super::icmp::Trouble;
-use super::inlet::{Inlet, Place};
-use super::neighbours::Overdue;
+use super::icmp::IcmpError;
+use super::neighbours::NeighbourTimeout;
 use super::routes::{RouteEntry, RouteSource};
-use super::slaac::SlaacDue;
+use super::rx::{Ingress, Rx};
+use super::slaac::SlaacAction;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport;
 use super::unreachable::Unreachable;
@@ -16,31 +16,31 @@ use rayos_socket::packet::{Direction, Endpoint, protocol};
 use rayos_tcp::segment::SendError;
 use smoltcp::wire::EthernetAddress;
 
-impl Inlet<'_> {
+impl Rx<'_> {
     pub(super) fn step_neighbours(&mut self) {
-        let now = self.out.now;
-        while let Some(overdue) = self.out.stack.neighbours.overdue(now) {
-            match overdue {
-                Overdue::Ask {
+        let now = self.tx.now;
+        while let Some(timeout) = self.tx.stack.neighbours.poll_timeout(now) {
+            match timeout {
+                NeighbourTimeout::Solicit {
                     interface,
                     address,
-                    directly,
-                } => self.out.ask_for_neighbour(interface, address, directly),
-                Overdue::Silent {
+                    unicast,
+                } => self.tx.solicit_neighbour(interface, address, unicast),
+                NeighbourTimeout::Unreachable {
                     interface,
                     address,
-                    waiting,
+                    pending,
                 } => {
                     if let IpAddr::V6(address) = address
-                        && let Some(known) = self.out.stack.interfaces.get_mut(interface)
+                        && let Some(iface) = self.tx.stack.interfaces.get_mut(interface)
                     {
-                        known.slaac.on_silent(address);
+                        iface.slaac.on_unreachable(address);
                     }
-                    if let Some(waiting) = waiting {
+                    if let Some(pending) = pending {
                         let reason = DropReason::Neighbour;
-                        self.out.stack.count_drop(interface, Direction::Out, reason);
-                        self.on_undelivered(interface, waiting.carrier.bytes());
-                        self.out.recycle(waiting.carrier);
+                        self.tx.stack.count_drop(interface, Direction::Out, reason);
+                        self.on_undelivered(interface, pending.buffer.bytes());
+                        self.tx.recycle(pending.buffer);
                     }
                 }
             }
@@ -50,14 +50,14 @@ impl Inlet<'_> {
     /// A frame of ours found no neighbour: its sender gets the error that a router would send.
     fn on_undelivered(&mut self, interface: usize, frame: &[u8]) {
         let packet = frame.get(ETHERNET_HEADER_BYTES..).unwrap_or_default();
-        let Some(quoted) = transport::quote(packet) else {
+        let Some(quoted) = transport::parse_quoted(packet) else {
             return;
         };
-        let tenant = self.out.stack.interfaces.get(interface);
-        let Some(tenant) = tenant.map(|known| known.tenant) else {
+        let tenant = self.tx.stack.interfaces.get(interface);
+        let Some(tenant) = tenant.map(|iface| iface.tenant) else {
             return;
         };
-        let nobody = Unreachable::Host;
+        let reason = Unreachable::Host;
         match quoted.protocol {
             protocol::TCP => {
                 let local = Endpoint {
@@ -72,61 +72,67 @@ impl Inlet<'_> {
                 let sequence = packet.get(start + 4..start + 8).unwrap_or_default();
                 let sequence = <[u8; 4]>::try_from(sequence).unwrap_or_default();
                 let sequence = u32::from_be_bytes(sequence);
-                let now = self.out.now;
-                self.tcp
-                    .on_unreachable(now, tenant, local, remote, sequence, nobody.end());
+                let now = self.tx.now;
+                self.tcp.on_unreachable(
+                    now,
+                    tenant,
+                    local,
+                    remote,
+                    sequence,
+                    reason.close_reason(),
+                );
             }
             protocol::ICMP | protocol::ICMPV6 => {
-                let pings = &mut self.out.stack.pings;
-                pings.on_unreachable(quoted.destination, quoted.source_port, nobody);
+                let pings = &mut self.tx.stack.pings;
+                pings.on_unreachable(quoted.destination, quoted.source_port, reason);
             }
             _ => {}
         }
     }
 
     pub(super) fn step_interfaces(&mut self) {
-        let now = self.out.now;
-        for index in 0..self.out.stack.interfaces.len() {
-            while let Some(known) = self.out.stack.interfaces.get_mut(index)
-                && known.is_up
-                && let Some(due) = known.slaac.due(now)
+        let now = self.tx.now;
+        for index in 0..self.tx.stack.interfaces.len() {
+            while let Some(iface) = self.tx.stack.interfaces.get_mut(index)
+                && iface.is_up
+                && let Some(due) = iface.slaac.due(now)
             {
-                let asked = match due {
-                    SlaacDue::AskAbout(address) => self.out.ask_about(index, address),
-                    SlaacDue::SolicitRouters => self.out.solicit_routers(index),
-                    SlaacDue::AskRouter(address) => {
-                        self.out.ask_for_neighbour(index, IpAddr::V6(address), None);
+                let sent = match due {
+                    SlaacAction::SendDadProbe(address) => self.tx.send_dad_probe(index, address),
+                    SlaacAction::SolicitRouters => self.tx.solicit_routers(index),
+                    SlaacAction::ProbeRouter(address) => {
+                        self.tx.solicit_neighbour(index, IpAddr::V6(address), None);
                         Ok(())
                     }
-                    SlaacDue::Changed => {
-                        self.take_routers(index);
+                    SlaacAction::Changed => {
+                        self.sync_router_routes(index);
                         Ok(())
                     }
                 };
                 // Over a quota, or not allowed yet: the neighbour was not asked, so it was not silent.
-                if asked == Err(SendError::Busy)
-                    && let Some(known) = self.out.stack.interfaces.get_mut(index)
+                if sent == Err(SendError::Busy)
+                    && let Some(iface) = self.tx.stack.interfaces.get_mut(index)
                 {
-                    known.slaac.ask_again(now, due);
+                    iface.slaac.reschedule(now, due);
                 }
             }
         }
     }
 
     /// Makes the routes of an interface those that its routers announce.
-    fn take_routers(&mut self, index: usize) {
-        let stack = &mut self.out.stack;
+    fn sync_router_routes(&mut self, index: usize) {
+        let stack = &mut self.tx.stack;
         let is_of_routers =
             |route: &RouteEntry| route.interface == index && route.source == RouteSource::Router;
         stack.routes.remove(is_of_routers);
-        let Some(known) = stack.interfaces.get_mut(index) else {
+        let Some(iface) = stack.interfaces.get_mut(index) else {
             return;
         };
-        let everything = Prefix::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
-        let routers = known.slaac.routers();
+        let default_prefix = Prefix::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0);
+        let routers = iface.slaac.routers();
         let prefixes = routers.on_link().map(|prefix| (prefix, None));
         let defaults = routers.defaults();
-        let defaults = defaults.map(|router| (everything, Some(IpAddr::V6(router))));
+        let defaults = defaults.map(|router| (default_prefix, Some(IpAddr::V6(router))));
         for (prefix, gateway) in prefixes.chain(defaults) {
             let added = stack.routes.add(RouteEntry {
                 prefix,
@@ -140,36 +146,37 @@ impl Inlet<'_> {
     }
 
     pub(super) fn step_reassembly(&mut self) {
-        let now = self.out.now;
-        while let Some(given_up) = self.out.stack.reassembly.overdue(now) {
-            let index = given_up.interface;
+        let now = self.tx.now;
+        while let Some(abandoned) = self.tx.stack.reassembly.pop_expired(now) {
+            let index = abandoned.interface;
             self.drop_at(index, DropReason::FragmentLate);
-            let quoted_bytes = given_up.quoted_bytes;
-            let Some(carrier) = given_up.carrier else {
+            let quoted_bytes = abandoned.quoted_bytes;
+            let Some(buffer) = abandoned.buffer else {
                 continue;
             };
-            let known = self.out.stack.interfaces.get(index);
-            let place = known.map(|known| Place {
+            let iface = self.tx.stack.interfaces.get(index);
+            let ingress = iface.map(|iface| Ingress {
                 interface: index,
-                tenant: known.tenant,
+                tenant: iface.tenant,
                 from: EthernetAddress([0; 6]),
-                is_group: false,
-                is_trusted: true,
+                is_multicast: false,
+                is_checksum_valid: true,
             });
-            if let Some(place) = place.filter(|_| quoted_bytes > 0) {
-                let packet = carrier.bytes().get(..quoted_bytes).unwrap_or_default();
-                self.out.report(&place, packet, Trouble::Reassembly);
+            if let Some(ingress) = ingress.filter(|_| quoted_bytes > 0) {
+                let packet = buffer.bytes().get(..quoted_bytes).unwrap_or_default();
+                self.tx
+                    .send_icmp_error(&ingress, packet, IcmpError::ReassemblyTimeout);
             }
-            self.out.recycle(carrier);
+            self.tx.recycle(buffer);
         }
     }
 
     pub(super) fn step_pings(&mut self) {
-        let now = self.out.now;
-        while let Some(due) = self.out.stack.pings.due(now) {
-            if let Err(error) = self.out.send_echo(&due) {
-                let why = Unreachable::of_sending(error);
-                self.out.stack.pings.on_unsent(due.id, why);
+        let now = self.tx.now;
+        while let Some(due) = self.tx.stack.pings.due(now) {
+            if let Err(error) = self.tx.send_echo(&due) {
+                let reason = Unreachable::from_send_error(error);
+                self.tx.stack.pings.on_unsent(due.id, reason);
             }
         }
     }

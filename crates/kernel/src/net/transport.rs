@@ -4,8 +4,8 @@ use super::ip::IpHeader;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
-use rayos_socket::checksum::Sum;
-use rayos_socket::packet::{Direction, Endpoint, PacketFacts, Quoted, protocol};
+use rayos_socket::checksum::InternetChecksum;
+use rayos_socket::packet::{Direction, Endpoint, PacketFacts, QuotedPacket, protocol};
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Ipv4Packet, Ipv6Packet, TcpPacket, UdpPacket};
 
 /// Bytes of a quoted packet that are always there: its ports (RFC 792).
@@ -15,18 +15,18 @@ const ICMP_HEADER_BYTES: usize = 8;
 
 /// The headers of a transport protocol, read once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Transport {
+pub struct TransportHeader {
     pub source_port: u16,
     pub destination_port: u16,
     pub tcp_flags: u8,
     pub icmp_type: u8,
-    pub quoted: Option<Quoted>,
+    pub quoted: Option<QuotedPacket>,
     /// Bytes of the header, and of header and data together.
     pub header_bytes: usize,
     pub bytes: usize,
 }
 
-impl Transport {
+impl TransportHeader {
     /// `None` when the header contradicts the length; protocols that are not known have none.
     pub fn parse(number: u8, bytes: &[u8]) -> Option<Self> {
         let all = Self {
@@ -88,7 +88,7 @@ impl Transport {
             source_port: identifier,
             destination_port: identifier,
             icmp_type: kind,
-            quoted: is_error.then(|| quote(quoted)).flatten(),
+            quoted: is_error.then(|| parse_quoted(quoted)).flatten(),
             header_bytes: ICMP_HEADER_BYTES,
             bytes: bytes.len(),
             ..Self::default()
@@ -96,7 +96,7 @@ impl Transport {
     }
 
     /// The packet's destination and its source, with their ports.
-    pub const fn ends(&self, destination: IpAddr, source: IpAddr) -> (Endpoint, Endpoint) {
+    pub const fn endpoints(&self, destination: IpAddr, source: IpAddr) -> (Endpoint, Endpoint) {
         let destination = Endpoint {
             address: destination,
             port: self.destination_port,
@@ -134,7 +134,7 @@ impl Transport {
 }
 
 /// Whose packet an error repeats; what is repeated is mostly cut off.
-pub fn quote(bytes: &[u8]) -> Option<Quoted> {
+pub fn parse_quoted(bytes: &[u8]) -> Option<QuotedPacket> {
     let (source, destination, number, start) = match bytes.first()? >> 4 {
         4 => {
             let packet = Ipv4Packet::new_unchecked(bytes.get(..20).map(|_| bytes)?);
@@ -166,7 +166,7 @@ pub fn quote(bytes: &[u8]) -> Option<Quoted> {
         },
         _ => (0, 0),
     };
-    Some(Quoted {
+    Some(QuotedPacket {
         source,
         destination,
         protocol: number,
@@ -176,13 +176,13 @@ pub fn quote(bytes: &[u8]) -> Option<Quoted> {
 }
 
 /// Is the checksum of a transport packet right? `bytes` is the packet, padding left out.
-pub fn is_sound(header: &IpHeader, bytes: &[u8]) -> bool {
+pub fn verify_checksum(header: &IpHeader, bytes: &[u8]) -> bool {
     let mut sum = match header.protocol {
-        protocol::ICMP => Sum::new(),
+        protocol::ICMP => InternetChecksum::new(),
         protocol::UDP if !header.is_ipv6() && bytes.get(6..8) == Some(&[0, 0]) => return true,
         protocol::TCP | protocol::UDP | protocol::ICMPV6 => {
             let (source, destination) = (header.source, header.destination);
-            Sum::pseudo_header(source, destination, header.protocol, bytes.len())
+            InternetChecksum::pseudo_header(source, destination, header.protocol, bytes.len())
         }
         _ => return true,
     };
@@ -191,7 +191,7 @@ pub fn is_sound(header: &IpHeader, bytes: &[u8]) -> bool {
 }
 
 /// Where the checksum of a protocol stands in its header.
-const fn checksum_place(number: u8) -> Option<usize> {
+const fn checksum_offset(number: u8) -> Option<usize> {
     match number {
         protocol::ICMP | protocol::ICMPV6 => Some(2),
         protocol::UDP => Some(6),
@@ -203,28 +203,28 @@ const fn checksum_place(number: u8) -> Option<usize> {
 /// Fills the checksum of a packet that is to be sent, or leaves it to the device.
 ///
 /// `start` is where `bytes` lie in the frame, `completes` says what the device can do.
-pub fn seal(
+pub fn fill_checksum(
     (source, destination): (IpAddr, IpAddr),
     number: u8,
     bytes: &mut [u8],
     start: usize,
-    completes: bool,
+    has_offload: bool,
 ) -> Offload {
-    let Some(place) = checksum_place(number) else {
-        return Offload::Nothing;
+    let Some(at) = checksum_offset(number) else {
+        return Offload::None;
     };
-    let Some(field) = bytes.get_mut(place..place + 2) else {
-        return Offload::Nothing;
+    let Some(field) = bytes.get_mut(at..at + 2) else {
+        return Offload::None;
     };
     field.fill(0);
-    let can_offload = completes && matches!(number, protocol::TCP | protocol::UDP);
+    let can_offload = has_offload && matches!(number, protocol::TCP | protocol::UDP);
     let mut sum = match number {
-        protocol::ICMP => Sum::new(),
-        _ => Sum::pseudo_header(source, destination, number, bytes.len()),
+        protocol::ICMP => InternetChecksum::new(),
+        _ => InternetChecksum::pseudo_header(source, destination, number, bytes.len()),
     };
     if can_offload {
-        let (start, offset) = (start as u16, place as u16);
-        set(bytes, place, sum.partial());
+        let (start, offset) = (start as u16, at as u16);
+        set(bytes, at, sum.partial());
         return Offload::Checksum { start, offset };
     }
     sum.add(bytes);
@@ -233,12 +233,12 @@ pub fn seal(
         (protocol::UDP, 0) => u16::MAX,
         (_, value) => value,
     };
-    set(bytes, place, value);
-    Offload::Nothing
+    set(bytes, at, value);
+    Offload::None
 }
 
-fn set(bytes: &mut [u8], place: usize, value: u16) {
-    if let Some(field) = bytes.get_mut(place..place + 2) {
+fn set(bytes: &mut [u8], at: usize, value: u16) {
+    if let Some(field) = bytes.get_mut(at..at + 2) {
         field.copy_from_slice(&value.to_be_bytes());
     }
 }

@@ -15,8 +15,8 @@ use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
-use rayos_socket::carrier::Carrier;
 use rayos_socket::packet::Endpoint;
+use rayos_socket::packet_buffer::PacketBuffer;
 
 /// The first port that a socket gets when it does not name one (RFC 6335).
 const EPHEMERAL_FIRST: u16 = 49_152;
@@ -24,7 +24,7 @@ const EPHEMERAL_FIRST: u16 = 49_152;
 const EPHEMERAL_TRIES: usize = 16 * UDP_SOCKETS_MAX;
 
 /// Queues that are allocated at boot; further sockets allocate theirs as datagrams arrive.
-const READY_QUEUES: usize = 32;
+const PREALLOCATED_QUEUES: usize = 32;
 
 pub type UdpSocket = Handle;
 
@@ -53,7 +53,7 @@ pub struct Datagram {
     /// The interface's place in the table of interfaces.
     pub interface: usize,
     pub at: Instant,
-    carrier: Carrier,
+    buffer: PacketBuffer,
     window: Range<usize>,
 }
 
@@ -63,7 +63,7 @@ impl Datagram {
         (local, remote): (Endpoint, Endpoint),
         interface: usize,
         at: Instant,
-        carrier: Carrier,
+        buffer: PacketBuffer,
         window: Range<usize>,
     ) -> Self {
         Self {
@@ -71,20 +71,20 @@ impl Datagram {
             remote,
             interface,
             at,
-            carrier,
+            buffer,
             window,
         }
     }
 
     pub fn payload(&self) -> &[u8] {
-        self.carrier
+        self.buffer
             .bytes()
             .get(self.window.clone())
             .unwrap_or_default()
     }
 
-    pub fn into_carrier(self) -> Carrier {
-        self.carrier
+    pub fn into_buffer(self) -> PacketBuffer {
+        self.buffer
     }
 }
 
@@ -124,7 +124,7 @@ pub struct Udp {
     /// Queues that no socket has.
     queues: Vec<VecDeque<Datagram>>,
     held: usize,
-    held_most: usize,
+    held_high_water: usize,
     refused: u64,
 }
 
@@ -133,9 +133,9 @@ impl Udp {
         let queue = |_| VecDeque::with_capacity(UDP_QUEUE_MAX);
         Self {
             sockets: Pool::default(),
-            queues: (0..READY_QUEUES).map(queue).collect(),
+            queues: (0..PREALLOCATED_QUEUES).map(queue).collect(),
             held: 0,
-            held_most: 0,
+            held_high_water: 0,
             refused: 0,
         }
     }
@@ -163,7 +163,9 @@ impl Udp {
         if self.sockets.iter().any(collides) {
             return Err(UdpError::PortInUse { port });
         }
-        self.sockets.room(1).map_err(|Full| UdpError::Full)?;
+        self.sockets
+            .check_capacity(1)
+            .map_err(|Full| UdpError::Full)?;
         let socket = Socket {
             tenant,
             address,
@@ -187,7 +189,7 @@ impl Udp {
     /// Forgets the socket. What it holds must be taken and released before.
     pub fn close(&mut self, socket: UdpSocket) {
         if let Some(socket) = self.sockets.remove(socket)
-            && self.queues.len() < READY_QUEUES
+            && self.queues.len() < PREALLOCATED_QUEUES
         {
             self.queues.push(socket.queue);
         }
@@ -237,7 +239,7 @@ impl Udp {
         socket.counters.received_bytes += datagram.window.len() as u64;
         socket.queue.push_back(datagram);
         self.held += 1;
-        self.held_most = self.held_most.max(self.held);
+        self.held_high_water = self.held_high_water.max(self.held);
         Ok(())
     }
 
@@ -274,7 +276,7 @@ impl Udp {
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.sockets.usage("UDP_SOCKETS_MAX"));
         visit(&usage!(
-            UDP_HELD_MAX, used: self.held, high_water: self.held_most, refused: self.refused
+            UDP_HELD_MAX, used: self.held, high_water: self.held_high_water, refused: self.refused
         ));
         let queues = self.sockets.iter().map(|(_, socket)| socket.queue.len());
         visit(&usage!(UDP_QUEUE_MAX, used: queues.max().unwrap_or(0)));

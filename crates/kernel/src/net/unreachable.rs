@@ -1,6 +1,6 @@
 //! Reasons why a packet of ours does not arrive.
 
-use rayos_tcp::End;
+use rayos_tcp::TcpCloseReason;
 use rayos_tcp::segment::SendError;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,7 +23,7 @@ pub enum Unreachable {
 
 impl Unreachable {
     /// By the code of an ICMPv4 "destination unreachable" (RFC 792, RFC 1812 5.2.7.1).
-    pub const fn of_icmpv4(code: u8) -> Self {
+    pub const fn from_icmpv4(code: u8) -> Self {
         match code {
             0 | 5 | 6 | 11 => Self::Network,
             2 | 3 => Self::Port,
@@ -33,7 +33,7 @@ impl Unreachable {
     }
 
     /// The same of ICMPv6 (RFC 4443 3.1).
-    pub const fn of_icmpv6(code: u8) -> Self {
+    pub const fn from_icmpv6(code: u8) -> Self {
         match code {
             0 | 6 => Self::Network,
             1 | 5 => Self::Filtered,
@@ -43,7 +43,7 @@ impl Unreachable {
     }
 
     /// Why a packet was not sent; `None` when another one may be.
-    pub const fn of_sending(error: SendError) -> Option<Self> {
+    pub const fn from_send_error(error: SendError) -> Option<Self> {
         match error {
             SendError::Unreachable => Some(Self::NoRoute),
             SendError::Forbidden => Some(Self::Blocked),
@@ -52,12 +52,12 @@ impl Unreachable {
     }
 
     /// How a connection ends that was about to be opened.
-    pub const fn end(self) -> End {
+    pub const fn close_reason(self) -> TcpCloseReason {
         match self {
-            Self::NoRoute | Self::Network => End::Unreachable,
-            Self::Host | Self::Filtered | Self::TimeExceeded => End::HostUnreachable,
-            Self::Port => End::Refused,
-            Self::Blocked => End::Forbidden,
+            Self::NoRoute | Self::Network => TcpCloseReason::Unreachable,
+            Self::Host | Self::Filtered | Self::TimeExceeded => TcpCloseReason::HostUnreachable,
+            Self::Port => TcpCloseReason::Refused,
+            Self::Blocked => TcpCloseReason::Forbidden,
         }
     }
 

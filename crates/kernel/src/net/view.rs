@@ -1,6 +1,6 @@
 //! What can be seen of the network.
 
-use super::counters::{InterfaceCounters, Protocols};
+use super::counters::{InterfaceCounters, ProtocolStats};
 use super::interface::{Interface, LOOPBACK};
 use super::neighbours::NeighbourView;
 use super::network::Network;
@@ -9,7 +9,7 @@ use super::slaac::Slaac;
 use super::udp::UdpView;
 use core::net::IpAddr;
 use rayos_base::limits::{INTERFACES_MAX, ROUTERS_MAX};
-use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_socket::address::is_link_local;
@@ -31,11 +31,11 @@ impl<'a> NetworkView<'a> {
 
     /// The first address that is not the loopback's: of IPv4 where there is one.
     pub fn first_address(self) -> Option<(IpAddr, u8)> {
-        let outside = || self.interfaces().filter(|(index, _)| *index != LOOPBACK);
-        let ipv4 = outside().find_map(|(_, interface)| interface.ipv4.first());
+        let external = || self.interfaces().filter(|(index, _)| *index != LOOPBACK);
+        let ipv4 = external().find_map(|(_, interface)| interface.ipv4.first());
         let ipv4 = ipv4.map(|own| (own.address, own.length));
         ipv4.or_else(|| {
-            let mut all = outside().flat_map(|(_, interface)| interface.slaac.addresses());
+            let mut all = external().flat_map(|(_, interface)| interface.slaac.addresses());
             all.next()
                 .map(|own| (IpAddr::V6(own.address), own.prefix_length))
         })
@@ -61,7 +61,7 @@ impl<'a> NetworkView<'a> {
         self.0.services()
     }
 
-    pub const fn protocols(self) -> Protocols {
+    pub const fn protocols(self) -> ProtocolStats {
         self.0.stack.protocols
     }
 
@@ -71,7 +71,7 @@ impl<'a> NetworkView<'a> {
     }
 
     /// The sum of all interfaces but the loopback.
-    pub fn outside(self) -> InterfaceCounters {
+    pub fn external_totals(self) -> InterfaceCounters {
         let mut sum = InterfaceCounters::default();
         for (index, interface) in self.interfaces() {
             if index != LOOPBACK {
@@ -90,23 +90,24 @@ impl Network {
     /// Can that address be reached, or will waiting not help? `None` stands for hosts whose
     /// names are still to be looked up: that needs what an IPv4 address needs.
     pub fn is_ready_for(&self, target: Option<IpAddr>) -> bool {
-        let outside = || {
+        let external = || {
             let interfaces = self.stack.interfaces.iter();
-            interfaces.filter(|(_, known)| {
-                known.is_up && known.port().is_some() && known.tenant == Tenant::KERNEL
+            interfaces.filter(|(_, iface)| {
+                iface.is_up && iface.port().is_some() && iface.tenant == Tenant::KERNEL
             })
         };
         match target {
             Some(target) if target.is_loopback() => true,
             Some(IpAddr::V6(target)) => {
-                let is_near = is_link_local(target);
-                let mut addresses = outside().flat_map(|(_, known)| known.slaac.addresses());
-                addresses.any(|own| own.is_usable() && is_link_local(own.address) == is_near)
-                    || !outside().any(|(_, known)| known.slaac.is_preparing())
+                let wants_link_local = is_link_local(target);
+                let mut addresses = external().flat_map(|(_, iface)| iface.slaac.addresses());
+                addresses
+                    .any(|own| own.is_usable() && is_link_local(own.address) == wants_link_local)
+                    || !external().any(|(_, iface)| iface.slaac.is_configuring())
             }
             _ => {
-                outside().any(|(_, known)| !known.ipv4.is_empty())
-                    || !outside().any(|(index, _)| self.dhcp.is_working(index))
+                external().any(|(_, iface)| !iface.ipv4.is_empty())
+                    || !external().any(|(index, _)| self.dhcp.is_active(index))
             }
         }
     }
@@ -120,20 +121,20 @@ impl Network {
             let (labels, counters) = (&[("interface", &*interface.name)], &interface.counters);
             counters.visit(labels, visit);
             let dropped = counters.received_drops.total() + counters.sent_drops.total();
-            let for_room = counters.received_drops.for_room() + counters.sent_drops.for_room();
+            let overflows = counters.received_drops.overflows() + counters.sent_drops.overflows();
             let measured = [
                 (
                     "interface_dropped",
                     "Frames and packets that an interface has dropped.",
-                    Value::Count(dropped),
+                    Value::Counter(dropped),
                 ),
                 (
                     "interface_dropped_for_room",
                     "Those of them that found a queue or a table full.",
-                    Value::Count(for_room),
+                    Value::Counter(overflows),
                 ),
             ];
-            hand_out(labels, visit, &measured);
+            emit(labels, visit, &measured);
         }
         for (name, counters) in self.stack.protocols.rows() {
             counters.visit(&[("protocol", name)], visit);
@@ -150,19 +151,19 @@ impl Network {
         let stack = &self.stack;
         let interfaces = &stack.interfaces;
         visit(&usage!(INTERFACES_MAX, used: interfaces.len(), refused: interfaces.refused()));
-        let slaac = || interfaces.iter().map(|(_, known)| &known.slaac);
+        let slaac = || interfaces.iter().map(|(_, iface)| &iface.slaac);
         let routers = slaac().map(|slaac| slaac.routers().count()).max();
         let refused = slaac().map(Slaac::refused).sum::<u64>();
         visit(&usage!(ROUTERS_MAX, used: routers.unwrap_or(0), refused: refused));
         visit(&stack.routes.usage());
         stack.neighbours.visit_usages(visit);
-        visit(&stack.paths.usage());
+        visit(&stack.path_mtus.usage());
         visit(&stack.reassembly.usage());
         stack.udp.visit_usages(visit);
         visit(&stack.pings.usage());
-        visit(&stack.own.short.usage("LOOPBACK_FRAMES_MAX"));
+        visit(&stack.pools.short.usage("LOOPBACK_FRAMES_MAX"));
         stack.firewall.visit_usages(visit);
-        stack.stations.visit_usages(visit);
+        stack.vm_nics.visit_usages(visit);
         self.dhcp.visit_usages(visit);
         visit(&self.services().usage());
         let tcp = self.tcp.view();

@@ -10,7 +10,7 @@ pub mod optimize;
 mod panel;
 pub mod profile;
 pub mod protobuf;
-pub mod refusals;
+pub mod rejections;
 pub mod threat;
 mod tracing;
 

@@ -4,9 +4,9 @@
 
 use super::commands::metrics;
 use super::panel::PanelWriter;
-use super::refusals::Refusals;
+use super::rejections::RejectionTracker;
 use crate::net::network::Network;
-use crate::subsystem::{Around, Entry, Route, Subsystem};
+use crate::subsystem::{CommandRoute, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::fixed::Text;
 use rayos_base::log::Level;
@@ -16,19 +16,19 @@ use rayos_base::span;
 use rayos_base::time::Instant;
 use rayos_drivers::input_queue::InputQueue;
 
-const LOG: Route = Route {
+const LOG: CommandRoute = CommandRoute {
     path: "/log",
     line: "log | text",
     content_type: "text/plain; charset=utf-8",
 };
 
-pub const ENTRY: Entry = Entry {
-    routes: &[LOG, metrics::OPEN_ROUTE, metrics::PLAIN_ROUTE],
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    routes: &[LOG, metrics::OPENMETRICS_ROUTE, metrics::PROMETHEUS_ROUTE],
     commands: super::commands::ROWS,
     limits: &[span::OWN],
-    ..Entry::of(|around| {
-        if around.boot().config.is_observed_fully {
-            around.spans.sampler.set_percent(100);
+    ..SubsystemEntry::of(|cx| {
+        if cx.boot().config.is_observed_fully {
+            cx.spans.sampler.set_percent(100);
         }
         Box::<Observer>::default()
     })
@@ -39,52 +39,50 @@ pub struct Observer {
     /// What pointers and touch screens have done.
     pub pointers: InputQueue,
     /// Which tables were full, and since when.
-    pub refusals: Refusals,
+    pub rejections: RejectionTracker,
     panel: PanelWriter,
 }
 
 impl Subsystem for Observer {
-    fn receive(&mut self, around: &mut Around) {
+    fn receive(&mut self, cx: &mut KernelContext) {
         let pointers = &mut self.pointers;
-        around
-            .machine
-            .route_input(&mut |event| pointers.push(*event));
+        cx.machine.route_input(&mut |event| pointers.push(*event));
     }
 
     /// Writes to the log which tables have refused something since the last look.
-    fn step(&mut self, around: &mut Around) {
-        let now = around.now();
-        if !self.refusals.maybe_look(now) {
+    fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        if !self.rejections.maybe_begin_check(now) {
             return;
         }
-        let refusals = &mut self.refusals;
-        around.visit_usages(&mut |usage| refusals.on_usage(now, usage));
-        self.refusals.tell(now, &mut |notice| {
-            around.note(Level::Warn, "limits", format_args!("{notice}"));
+        let rejections = &mut self.rejections;
+        cx.visit_usages(&mut |usage| rejections.on_usage(now, usage));
+        self.rejections.end_check(now, &mut |notice| {
+            cx.write_log(Level::Warn, "limits", format_args!("{notice}"));
         });
     }
 
-    fn send(&mut self, around: &mut Around) {
-        self.panel.maybe_show(around, |around| {
-            let address = around.get::<Network>().view().first_address();
+    fn send(&mut self, cx: &mut KernelContext) {
+        self.panel.maybe_show(cx, |cx| {
+            let address = cx.get::<Network>().view().first_address();
             address.map(|(address, length)| Text::format(format_args!("{address}/{length}")))
         });
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
-        let deadlines = [self.panel.next_deadline(), self.refusals.next_deadline()];
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        let deadlines = [self.panel.next_deadline(), self.rejections.next_deadline()];
         deadlines.into_iter().flatten().min()
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
-    fn visit_measurements(&self, around: &Around, visit: &mut Visit<'_>) {
-        around.spans.counts().visit(&[], visit);
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {
+        cx.spans.counts().visit(&[], visit);
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.pointers.usage());
     }
 }

@@ -1,16 +1,16 @@
 //! What the panel of the virtual display says, put together once a second.
 
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use core::fmt;
 use rayos_base::fixed::Text;
 use rayos_base::panel::{PanelItem, PanelItems};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::arch::view::CpuView;
 
-const EVERY: Duration = Duration::from_secs(1);
+const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 const MEBIBYTE: u64 = 1 << 20;
 
-pub type Address = Text<40>;
+pub type AddressText = Text<40>;
 
 #[derive(Default)]
 pub struct PanelWriter {
@@ -25,21 +25,21 @@ impl PanelWriter {
     /// Writes the panel when it is time; `address` is the machine's first one.
     pub fn maybe_show(
         &mut self,
-        around: &mut Around,
-        address: impl FnOnce(&Around) -> Option<Address>,
+        cx: &mut KernelContext,
+        address: impl FnOnce(&KernelContext) -> Option<AddressText>,
     ) {
-        let now = around.now();
+        let now = cx.now();
         if self.next.is_some_and(|next| now < next) {
             return;
         }
-        if around.machine.display().is_none() {
+        if cx.machine.display().is_none() {
             self.next = None;
             return;
         }
-        self.next = Some(now + EVERY);
-        let address = address(around);
-        let items = self.items(around, address);
-        if let Some(display) = around.machine.display() {
+        self.next = Some(now + UPDATE_INTERVAL);
+        let address = address(cx);
+        let items = self.items(cx, address);
+        if let Some(display) = cx.machine.display() {
             display.show_panel(&items);
         }
     }
@@ -50,7 +50,7 @@ impl PanelWriter {
     }
 
     /// The share of all cores' time, since it was taken last, in which threads ran.
-    fn take_load(&mut self, cpu: &CpuView) {
+    fn update_load(&mut self, cpu: &CpuView) {
         let cores = cpu.cores.iter();
         let sums = cores.fold((0, 0), |(busy, idle), core| {
             (busy + core.busy.as_nanos(), idle + core.idle.as_nanos())
@@ -64,14 +64,14 @@ impl PanelWriter {
         });
     }
 
-    fn items(&mut self, around: &mut Around, address: Option<Address>) -> PanelItems {
-        let (now, cpu, memory) = (around.now(), around.cpu(), around.memory());
-        self.take_load(&cpu);
+    fn items(&mut self, cx: &mut KernelContext, address: Option<AddressText>) -> PanelItems {
+        let (now, cpu, memory) = (cx.now(), cx.cpu(), cx.memory());
+        self.update_load(&cpu);
         let cores = cpu.cores.len();
         let plural = if cores == 1 { "" } else { "s" };
         let used = memory.total_bytes.saturating_sub(memory.free_bytes) / MEBIBYTE;
         let total = memory.total_bytes / MEBIBYTE;
-        let port = around.machine.port(0).map(|port| port.facts());
+        let port = cx.machine.port(0).map(|port| port.info());
         let item = |label, value| PanelItem { label, value };
         let text = |text: fmt::Arguments<'_>| Some(Text::format(text));
         [

@@ -12,7 +12,7 @@ const LENGTH_MAX: usize = 5;
 
 /// How the value of a field is stored.
 #[derive(Clone, Copy)]
-enum Wire {
+enum WireType {
     Varint = 0,
     Fixed64 = 1,
     Bytes = 2,
@@ -22,13 +22,13 @@ pub struct Writer<'a> {
     bytes: &'a mut [u8],
     len: usize,
     /// Bytes that may be written now: the rest is for the lengths of the messages around.
-    room: usize,
+    limit: usize,
 }
 
 impl<'a> Writer<'a> {
     pub const fn new(bytes: &'a mut [u8]) -> Self {
-        let (len, room) = (0, bytes.len());
-        Self { bytes, len, room }
+        let (len, limit) = (0, bytes.len());
+        Self { bytes, len, limit }
     }
 
     pub fn written(&self) -> &[u8] {
@@ -37,16 +37,16 @@ impl<'a> Writer<'a> {
 
     /// Fields of the types `uint32`, `uint64`, `bool` and `enum`, and of `int64` by `as u64`.
     pub fn uint(&mut self, field: u32, value: u64) -> Result<(), Full> {
-        self.whole(|out| {
-            out.key(field, Wire::Varint)?;
+        self.atomically(|out| {
+            out.key(field, WireType::Varint)?;
             out.varint(value)
         })
     }
 
     /// Fields of the type `fixed64`, and of `double` by `f64::to_bits`.
     pub fn fixed64(&mut self, field: u32, value: u64) -> Result<(), Full> {
-        self.whole(|out| {
-            out.key(field, Wire::Fixed64)?;
+        self.atomically(|out| {
+            out.key(field, WireType::Fixed64)?;
             out.put(&value.to_le_bytes())
         })
     }
@@ -77,12 +77,12 @@ impl<'a> Writer<'a> {
         field: u32,
         fill: impl FnOnce(&mut Self) -> Result<(), Full>,
     ) -> Result<(), Full> {
-        self.whole(|out| {
-            out.key(field, Wire::Bytes)?;
-            let (start, room) = (out.len, out.room);
-            out.room = room.saturating_sub(LENGTH_MAX);
+        self.atomically(|out| {
+            out.key(field, WireType::Bytes)?;
+            let (start, limit) = (out.len, out.limit);
+            out.limit = limit.saturating_sub(LENGTH_MAX);
             let filled = fill(out);
-            out.room = room;
+            out.limit = limit;
             filled?;
             // The length stands in front, but is known only now.
             let end = out.len;
@@ -93,12 +93,12 @@ impl<'a> Writer<'a> {
     }
 
     /// Takes back what `fill` has written if not all of it fits.
-    fn whole(&mut self, fill: impl FnOnce(&mut Self) -> Result<(), Full>) -> Result<(), Full> {
+    fn atomically(&mut self, fill: impl FnOnce(&mut Self) -> Result<(), Full>) -> Result<(), Full> {
         let start = self.len;
         fill(self).inspect_err(|_| self.len = start)
     }
 
-    fn key(&mut self, field: u32, wire: Wire) -> Result<(), Full> {
+    fn key(&mut self, field: u32, wire: WireType) -> Result<(), Full> {
         self.varint(u64::from(field) << 3 | wire as u64)
     }
 
@@ -116,8 +116,8 @@ impl<'a> Writer<'a> {
 
     fn put(&mut self, bytes: &[u8]) -> Result<(), Full> {
         let end = self.len + bytes.len();
-        let place = self.bytes[..self.room].get_mut(self.len..end);
-        place.ok_or(Full)?.copy_from_slice(bytes);
+        let target = self.bytes[..self.limit].get_mut(self.len..end);
+        target.ok_or(Full)?.copy_from_slice(bytes);
         self.len = end;
         Ok(())
     }
@@ -129,7 +129,7 @@ mod tests {
 
     /// The examples of the specification's page on encoding.
     #[test]
-    fn the_bytes_are_those_of_the_specification() {
+    fn matches_the_examples_of_the_specification() {
         let mut bytes = [0xa5; 64];
         let mut out = Writer::new(&mut bytes);
         out.uint(1, 150).unwrap();
@@ -157,23 +157,23 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_leaves_no_trace() {
-        for room in 0..20 {
-            let mut bytes = std::vec![0; room];
+    fn a_field_that_does_not_fit_is_rolled_back() {
+        for limit in 0..20 {
+            let mut bytes = std::vec![0; limit];
             let mut out = Writer::new(&mut bytes);
             let written = out.message(1, |out| {
                 out.text(1, "twelve bytes")?;
                 out.uint(2, u64::MAX)
             });
-            assert_eq!((written, out.written().len()), (Err(Full), 0), "{room}");
-            assert_eq!(out.uint(1, 1).is_ok(), room >= 2);
+            assert_eq!((written, out.written().len()), (Err(Full), 0), "{limit}");
+            assert_eq!(out.uint(1, 1).is_ok(), limit >= 2);
         }
     }
 
     #[test]
-    fn a_list_is_as_long_as_there_is_room() {
-        for room in 20..400 {
-            let mut bytes = std::vec![0; room];
+    fn a_repeated_field_can_fill_the_buffer() {
+        for limit in 20..400 {
+            let mut bytes = std::vec![0; limit];
             let mut out = Writer::new(&mut bytes);
             let mut listed = 0;
             let written = out.message(1, |out| {
@@ -182,10 +182,10 @@ mod tests {
                 }
                 Ok(())
             });
-            assert_eq!(written, Ok(()), "{room}");
+            assert_eq!(written, Ok(()), "{limit}");
             let head = if listed * 6 < 128 { 2 } else { 3 };
             assert_eq!(out.written().len(), head + listed * 6);
-            assert!(listed * 6 + 1 + LENGTH_MAX + LENGTH_MAX + 6 >= room);
+            assert!(listed * 6 + 1 + LENGTH_MAX + LENGTH_MAX + 6 >= limit);
         }
     }
 }

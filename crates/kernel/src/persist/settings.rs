@@ -4,7 +4,7 @@
 //! never leaves a machine without its network, or a port forward without its firewall rule.
 
 use crate::storage::Storage;
-use crate::subsystem::{Around, Entry, Saved, Subsystem};
+use crate::subsystem::{KernelContext, SavedSettings, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,9 +14,9 @@ use rayos_base::measurement::Visit;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::LogArea;
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     logs: &[LOG],
-    ..Entry::of(|_| Box::<SettingsKeeper>::default())
+    ..SubsystemEntry::of(|_| Box::<SettingsStore>::default())
 };
 
 const LOG: LogArea = LogArea::small("settings", 24, 1);
@@ -29,7 +29,7 @@ const NAMED: u8 = 4;
 /// A script of many changes does not write a copy for each.
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 /// The log must hold the old copy until the new one is whole, and gives up a part of itself at a time.
-const COPIES_IN_LOG: u64 = 4;
+const SNAPSHOTS_IN_LOG: u64 = 4;
 
 counters! {
     /// What became of changed settings.
@@ -42,9 +42,9 @@ counters! {
 }
 
 #[derive(Default)]
-struct SettingsKeeper {
+struct SettingsStore {
     /// What the disk has or is getting, including lists that only a newer kernel knows.
-    saved: Saved,
+    saved: SavedSettings,
     /// The log is open, and subsystems have got its lists.
     is_restored: bool,
     is_too_large: bool,
@@ -54,29 +54,29 @@ struct SettingsKeeper {
     counters: SaveCounters,
 }
 
-impl SettingsKeeper {
-    fn learn(&mut self, record: &[u8]) {
-        let Some((marks, part)) = record.split_first() else {
+impl SettingsStore {
+    fn replay(&mut self, record: &[u8]) {
+        let Some((flags, part)) = record.split_first() else {
             return;
         };
-        if marks & FIRST != 0 {
+        if flags & FIRST != 0 {
             self.partial = Some(Vec::new());
         }
         self.partial
             .iter_mut()
             .for_each(|it| it.extend_from_slice(part));
-        if let Some(bytes) = self.partial.take_if(|_| marks & LAST != 0) {
-            self.saved = match marks & NAMED {
-                0 => Saved([("machines".into(), bytes)].into()),
+        if let Some(bytes) = self.partial.take_if(|_| flags & LAST != 0) {
+            self.saved = match flags & NAMED {
+                0 => SavedSettings([("machines".into(), bytes)].into()),
                 _ => postcard::from_bytes(&bytes).unwrap_or_default(),
             };
         }
     }
 
     /// Says whether the log is open.
-    fn step_log(&mut self, around: &mut Around) -> bool {
-        let (now, storage) = (around.now(), around.get_mut::<Storage>());
-        let log = storage.step_log(&LOG, now, &mut |_, record| self.learn(record));
+    fn step_log(&mut self, cx: &mut KernelContext) -> bool {
+        let (now, storage) = (cx.now(), cx.get_mut::<Storage>());
+        let log = storage.step_log(&LOG, now, &mut |_, record| self.replay(record));
         let Some(log) = log.filter(|it| it.is_open()) else {
             if core::mem::take(&mut self.is_restored) {
                 (self.saved, self.unwritten) = Default::default();
@@ -87,19 +87,19 @@ impl SettingsKeeper {
         while self
             .unwritten
             .front()
-            .is_some_and(|it| log.append_newest(it).is_ok())
+            .is_some_and(|it| log.append_evicting(it).is_ok())
         {
             self.unwritten.pop_front();
         }
         true
     }
 
-    fn collect(&mut self, around: &Around) {
+    fn collect(&mut self, cx: &KernelContext) {
         let mut saved = self.saved.clone();
-        around.subsystems().for_each(|it| it.save(&mut saved));
-        let Some(logs) = around
+        cx.subsystems().for_each(|it| it.save(&mut saved));
+        let Some(logs) = cx
             .get::<Storage>()
-            .home
+            .system_disk
             .logs()
             .filter(|_| saved != self.saved)
         else {
@@ -109,67 +109,65 @@ impl SettingsKeeper {
             postcard::to_allocvec(&saved).unwrap_or_default(),
             logs.get(&LOG).view(),
         );
-        if bytes.len() as u64 * log.copies * COPIES_IN_LOG > log.area_sectors * SECTOR_BYTES as u64
+        if bytes.len() as u64 * log.copies * SNAPSHOTS_IN_LOG
+            > log.area_sectors * SECTOR_BYTES as u64
         {
             self.counters.saves_refused += 1;
             if !core::mem::replace(&mut self.is_too_large, true) {
                 let text =
                     format_args!("not saved: the disk is too small for so many rules and machines");
-                around.note(Level::Error, "settings", text);
+                cx.write_log(Level::Error, "settings", text);
             }
             return;
         }
         let last = bytes.len().saturating_sub(1) / PART_BYTES;
-        let marks = |index| [NAMED + u8::from(index == 0) * FIRST + u8::from(index == last) * LAST];
+        let flags = |index| [NAMED + u8::from(index == 0) * FIRST + u8::from(index == last) * LAST];
         let parts = bytes.chunks(PART_BYTES).enumerate();
         self.unwritten = parts
-            .map(|(index, part)| [&marks(index), part].concat())
+            .map(|(index, part)| [&flags(index), part].concat())
             .collect();
         (self.saved, self.is_too_large) = (saved, false);
         self.counters.saves += 1;
     }
 }
 
-impl Subsystem for SettingsKeeper {
-    fn step(&mut self, around: &mut Around) {
-        if !self.step_log(around) {
+impl Subsystem for SettingsStore {
+    fn step(&mut self, cx: &mut KernelContext) {
+        if !self.step_log(cx) {
             return;
         }
         // Networks name cards.
-        if !self.is_restored && around.machine.are_devices_started() {
-            around.each(|it, around| it.restore(around, &self.saved));
-            (self.is_restored, around.is_unsaved) = (true, true);
+        if !self.is_restored && cx.machine.are_devices_started() {
+            cx.each(|it, cx| it.restore(cx, &self.saved));
+            (self.is_restored, cx.is_unsaved) = (true, true);
         }
-        if self
-            .next_deadline(around)
-            .is_some_and(|due| due <= around.now())
-        {
-            (around.is_unsaved, self.not_before) = (false, around.now() + WRITE_EVERY);
-            self.collect(around);
-            self.step_log(around);
+        if self.next_deadline(cx).is_some_and(|due| due <= cx.now()) {
+            (cx.is_unsaved, self.not_before) = (false, cx.now() + WRITE_EVERY);
+            self.collect(cx);
+            self.step_log(cx);
         }
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        (around.is_unsaved && self.is_restored && self.unwritten.is_empty())
-            .then_some(self.not_before)
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        (cx.is_unsaved && self.is_restored && self.unwritten.is_empty()).then_some(self.not_before)
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
-    fn settle(&mut self) {
+    fn quiesce(&mut self) {
         self.not_before = Instant::ZERO;
     }
 
-    fn is_settled(&self, around: &Around) -> bool {
-        let logs = around.get::<Storage>().home.logs();
-        let is_safe = self.unwritten.is_empty() && logs.is_none_or(|it| it.get(&LOG).is_safe());
-        !self.is_restored || !around.is_unsaved && is_safe
+    fn is_quiesced(&self, cx: &KernelContext) -> bool {
+        let logs = cx.get::<Storage>().system_disk.logs();
+        let is_durable =
+            self.unwritten.is_empty() && logs.is_none_or(|it| it.get(&LOG).is_flushed());
+        !self.is_restored || !cx.is_unsaved && is_durable
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         self.counters.visit(&[], visit);
     }
 }
@@ -179,13 +177,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_an_older_kernel_counts_until_a_newer_copy_is_whole() {
-        let mut keeper = SettingsKeeper::default();
+    fn an_old_format_snapshot_is_used_until_a_newer_one_is_complete() {
+        let mut store = SettingsStore::default();
         for record in [&[FIRST, 7][..], &[LAST, 8], &[NAMED | FIRST, 1, 1, b'a']] {
-            keeper.learn(record);
+            store.replay(record);
         }
-        assert_eq!(keeper.saved.0, [("machines".into(), [7, 8].into())].into());
-        keeper.learn(&[NAMED | LAST, 1, 9]);
-        assert_eq!(keeper.saved.0, [("a".into(), [9].into())].into());
+        assert_eq!(store.saved.0, [("machines".into(), [7, 8].into())].into());
+        store.replay(&[NAMED | LAST, 1, 9]);
+        assert_eq!(store.saved.0, [("a".into(), [9].into())].into());
     }
 }

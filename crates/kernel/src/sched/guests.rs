@@ -10,33 +10,33 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::sync::atomic::Ordering::Relaxed;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::virtual_processor::{Doorbell, Exit, State, Ticks, VirtualProcessor};
+use rayos_base::virtual_processor::{Doorbell, TscReading, VcpuState, VirtualProcessor, VmExit};
 use rayos_platform::arch::{apic, clock, core_local, svm};
 use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY};
 use rayos_platform::memory::{self, SharedMemory};
 use x86_64::instructions::interrupts::without_interrupts;
 
 /// How long an interrupt waits for a guest that cannot report its opening.
-const SHADOW: Duration = Duration::from_micros(200);
+const SHADOW_TIMEOUT: Duration = Duration::from_micros(200);
 
 struct Guest {
-    processor: svm::Processor,
-    bell: Arc<Doorbell>,
+    processor: svm::SvmVcpu,
+    doorbell: Arc<Doorbell>,
     _tables: SharedMemory,
 }
 
 /// A processor that reaches this memory.
 pub fn create(memory: &mut GuestMemory) -> Result<Box<dyn VirtualProcessor>, &'static str> {
-    if let Some(obstacle) = svm::obstacle() {
-        return Err(obstacle);
+    if let Some(reason) = svm::unsupported_reason() {
+        return Err(reason);
     }
-    let own = memory::allocate_buffer(svm::OWN_BYTES).map_err(|_| NO_MEMORY)?;
-    let bell = Arc::new(Doorbell::new(interrupt));
-    let tables = memory.attach(bell.clone());
-    let processor = svm::Processor::new(own, tables.device_address());
+    let pages = memory::allocate_buffer(svm::VCPU_BYTES).map_err(|_| NO_MEMORY)?;
+    let doorbell = Arc::new(Doorbell::new(interrupt));
+    let tables = memory.attach(doorbell.clone());
+    let processor = svm::SvmVcpu::new(pages, tables.device_address());
     Ok(Box::new(Guest {
         processor,
-        bell,
+        doorbell,
         _tables: tables,
     }))
 }
@@ -63,12 +63,12 @@ fn set_alarm(at: Instant) {
 }
 
 impl VirtualProcessor for Guest {
-    fn state(&mut self) -> &mut State {
+    fn state(&mut self) -> &mut VcpuState {
         &mut self.processor.state
     }
 
     fn doorbell(&self) -> Arc<Doorbell> {
-        self.bell.clone()
+        self.doorbell.clone()
     }
 
     fn start_at(&mut self, page: u8) {
@@ -83,33 +83,33 @@ impl VirtualProcessor for Guest {
         self.processor.restore(saved)
     }
 
-    fn run(&mut self, mut until: Instant) -> Exit {
-        if self.processor.state.wants_opening && self.processor.is_shadowed() {
-            until = until.min(clock::now() + SHADOW);
+    fn run(&mut self, mut until: Instant) -> VmExit {
+        if self.processor.state.wants_interrupt_window && self.processor.is_shadowed() {
+            until = until.min(clock::now() + SHADOW_TIMEOUT);
         }
         // An alarm that went off before the entry would never stop the guest.
         without_interrupts(|| {
             set_alarm(until);
             match clock::now() < until {
-                true => self.processor.run(&self.bell),
-                false => Exit::Paused,
+                true => self.processor.run(&self.doorbell),
+                false => VmExit::Paused,
             }
         })
     }
 
     fn is_core_wanted(&self) -> bool {
-        jobs::are_waiting()
+        jobs::has_queued()
     }
 
     fn wake_node(&self) {
         jobs::wake_loop();
     }
 
-    fn identify(&self, leaf: u32, subleaf: u32) -> [u32; 4] {
-        svm::identify(leaf, subleaf)
+    fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4] {
+        svm::cpuid(leaf, subleaf)
     }
 
-    fn time(&self) -> Ticks {
+    fn time(&self) -> TscReading {
         svm::time()
     }
 }

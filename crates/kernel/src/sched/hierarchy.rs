@@ -2,7 +2,7 @@
 //!
 //! A core without tasks has no schedule, and only passes the calls on to `FixedPriority`.
 
-use super::policy::{FixedPriority, Policy, Runnable};
+use super::policy::{FixedPriority, Runnable, SchedulingPolicy};
 use super::threads::{PRIORITY_IDLE, PRIORITY_NORMAL};
 use alloc::boxed::Box;
 use rayos_base::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use rayos_realtime::spec::{Band, NEVER};
 /// How soon an isolated core comes back to evict a thread whose stack it was still on.
 const EVICT_AFTER: Duration = Duration::from_micros(100);
 
-pub struct Hierarchy {
+pub struct CorePolicy {
     ordinary: FixedPriority,
     /// Present if there are tasks, or if the core is isolated.
     pub schedule: Option<Box<Schedule>>,
@@ -22,7 +22,7 @@ pub struct Hierarchy {
     span: Option<Duration>,
 }
 
-impl Hierarchy {
+impl CorePolicy {
     pub const fn new() -> Self {
         Self {
             ordinary: FixedPriority::new(),
@@ -75,7 +75,7 @@ impl Hierarchy {
     }
 }
 
-impl Policy for Hierarchy {
+impl SchedulingPolicy for CorePolicy {
     #[inline]
     fn add(&mut self, thread: Runnable, now: Instant) -> bool {
         match (thread.task, &mut self.schedule) {
@@ -101,8 +101,8 @@ impl Policy for Hierarchy {
         }
     }
 
-    fn give_away(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
-        self.ordinary.give_away(may_move)
+    fn steal(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
+        self.ordinary.steal(may_move)
     }
 
     #[inline]
@@ -116,10 +116,10 @@ impl Policy for Hierarchy {
 
     #[inline]
     fn slice(&self, running: &Runnable) -> Option<Duration> {
-        let turn = self.ordinary.slice(running);
+        let quantum = self.ordinary.slice(running);
         match (&self.schedule, self.span) {
-            (Some(_), Some(span)) => Some(turn.map_or(span, |turn| turn.min(span))),
-            _ => turn,
+            (Some(_), Some(span)) => Some(quantum.map_or(span, |quantum| quantum.min(span))),
+            _ => quantum,
         }
     }
 

@@ -40,9 +40,9 @@ pub fn evict(core: usize) {
                 .slot;
             let (thread, target) = (&THREADS[slot], last_shared_core());
             if thread.is_pinned.swap(false, Relaxed) {
-                thread.exiled_from.store(core, Relaxed);
+                thread.evicted_from.store(core, Relaxed);
             }
-            thread.home.store(target, Release);
+            thread.core.store(target, Release);
             CORES[core].ready.fetch_sub(1, Relaxed);
             Some((slot, target))
         })
@@ -55,19 +55,19 @@ pub fn evict(core: usize) {
 
 /// Pins a waking exile again if it may return, and says where.
 pub fn maybe_return(thread: &Thread) -> Option<usize> {
-    let core = thread.exiled_from.load(Relaxed);
+    let core = thread.evicted_from.load(Relaxed);
     (core != 0 && !is_isolated(core)).then(|| {
-        thread.exiled_from.store(0, Relaxed);
+        thread.evicted_from.store(0, Relaxed);
         thread.is_pinned.store(true, Relaxed);
         core
     })
 }
 
 /// Lets those return that only their timer would wake.
-pub fn wake_exiles(core: usize) {
+pub fn wake_evicted(core: usize) {
     for (slot, thread) in THREADS.iter().enumerate() {
         let generation = thread.generation.load(Relaxed);
-        if thread.exiled_from.load(Relaxed) == core {
+        if thread.evicted_from.load(Relaxed) == core {
             unpark(ThreadId { slot, generation });
         }
     }

@@ -5,11 +5,11 @@
 //! A job that panics ends with its worker, and another worker takes its place.
 //! A tenant that has real-time tasks has their threads as its workers, and no others.
 
-use super::spawn::{Spawn, SpawnError, end, prepare};
+use super::spawn::{SpawnError, SpawnOptions, end, prepare};
 use super::table::{ThreadId, current};
-use super::threads::{PRIORITY_LOW, park, run_programs, unpark};
+use super::threads::{PRIORITY_LOW, enable_programs, park, unpark};
 use rayos_base::fixed::{Full, Vec};
-use rayos_base::job::{EndedJob, Job, JobQueue, Order};
+use rayos_base::job::{FinishedJob, Job, JobOptions, JobQueue};
 use rayos_base::limits::{JOBS_MAX, LARGE_STACK_BYTES, TENANTS_MAX, THREADS_MAX};
 use rayos_base::sync::IrqLock;
 use rayos_base::tenant::Tenant;
@@ -29,9 +29,9 @@ enum Role {
 }
 
 impl Role {
-    fn takes(self, order: &Order, has_task: &[bool; TENANTS_MAX]) -> bool {
+    fn accepts(self, order: &JobOptions, has_task: &[bool; TENANTS_MAX]) -> bool {
         match self {
-            Self::Short(core) if super::pollers::has_to_itself(core) => false,
+            Self::Short(core) if super::pollers::is_dedicated(core) => false,
             Self::Short(_) => !order.is_long && !has_task[order.tenant.index()],
             Self::Long => order.is_long,
             Self::Task(_, tenant) => !order.is_long && tenant == Some(order.tenant),
@@ -53,7 +53,7 @@ struct Jobs {
     /// By tenant; follows from `workers`.
     has_task: [bool; TENANTS_MAX],
     /// Not taken yet; as many as may wait and run.
-    ended: Vec<EndedJob, { JOBS_MAX + WORKERS_MAX }>,
+    ended: Vec<FinishedJob, { JOBS_MAX + WORKERS_MAX }>,
 }
 
 const WORKERS_MAX: usize = THREADS_MAX;
@@ -81,7 +81,7 @@ pub fn start_workers(wake: fn()) -> Result<(), SpawnError> {
 }
 
 fn start_worker(role: Role) -> Result<(), SpawnError> {
-    let wanted = Spawn {
+    let options = SpawnOptions {
         name: "worker",
         priority: PRIORITY_LOW,
         pinned_to: match role {
@@ -92,7 +92,7 @@ fn start_worker(role: Role) -> Result<(), SpawnError> {
         argument: 0,
         stack_bytes: LARGE_STACK_BYTES,
     };
-    let thread = prepare(wanted, None)?;
+    let thread = prepare(options, None)?;
     add(thread, role);
     unpark(thread);
     Ok(())
@@ -100,8 +100,8 @@ fn start_worker(role: Role) -> Result<(), SpawnError> {
 
 fn add(thread: ThreadId, role: Role) {
     let job = None;
-    let kept = JOBS.with(|jobs| jobs.workers.push(Worker { thread, role, job }));
-    invariant!(kept.is_ok(), "more workers than threads");
+    let pushed = JOBS.with(|jobs| jobs.workers.push(Worker { thread, role, job }));
+    invariant!(pushed.is_ok(), "more workers than threads");
 }
 
 /// Registers a task's thread before it enters `run`.
@@ -139,26 +139,26 @@ fn set_role(task: TaskId, role: Role) {
 pub fn start(job: Job) -> Result<(), Full> {
     let mut idle: Vec<ThreadId, WORKERS_MAX> = Vec::new();
     JOBS.with(|jobs| {
-        let order = job.order;
+        let order = job.options;
         jobs.queue.push(job)?;
-        let takes =
-            |worker: &&Worker| worker.job.is_none() && worker.role.takes(&order, &jobs.has_task);
+        let accepts =
+            |worker: &&Worker| worker.job.is_none() && worker.role.accepts(&order, &jobs.has_task);
         jobs.workers
             .iter()
-            .filter(takes)
+            .filter(accepts)
             .try_for_each(|worker| idle.push(worker.thread))
     })?;
     idle.iter().for_each(|worker| unpark(*worker));
     Ok(())
 }
 
-pub fn take_ended() -> Option<EndedJob> {
+pub fn take_ended() -> Option<FinishedJob> {
     JOBS.with(|jobs| jobs.ended.pop())
 }
 
 pub(super) fn run(_: usize) {
     let thread = current();
-    run_programs();
+    enable_programs();
     let take = |jobs: &mut Jobs| {
         let index = jobs
             .workers
@@ -169,8 +169,8 @@ pub(super) fn run(_: usize) {
             jobs.workers.remove(index);
             return None;
         }
-        let job = jobs.queue.take(|order| role.takes(order, &jobs.has_task));
-        jobs.workers[index].job = job.as_ref().map(|job| (job.number, job.order.tenant));
+        let job = jobs.queue.take(|order| role.accepts(order, &jobs.has_task));
+        jobs.workers[index].job = job.as_ref().map(|job| (job.number, job.options.tenant));
         Some(job)
     };
     while let Some(next) = JOBS.with(take) {
@@ -181,7 +181,7 @@ pub(super) fn run(_: usize) {
     }
 }
 
-fn on_ended(thread: ThreadId, ended: EndedJob) {
+fn on_ended(thread: ThreadId, ended: FinishedJob) {
     JOBS.with(|jobs| {
         let worker = jobs
             .workers
@@ -190,13 +190,13 @@ fn on_ended(thread: ThreadId, ended: EndedJob) {
         if let Some((_, tenant)) = worker.and_then(|worker| worker.job.take()) {
             jobs.queue.on_ended(tenant);
         }
-        let kept = jobs.ended.push(ended);
-        invariant!(kept.is_ok(), "more jobs have ended than were begun");
+        let pushed = jobs.ended.push(ended);
+        invariant!(pushed.is_ok(), "more jobs have ended than were begun");
     });
     wake_loop();
 }
 
-pub(super) fn are_waiting() -> bool {
+pub(super) fn has_queued() -> bool {
     JOBS.with(|jobs| !jobs.queue.is_empty())
 }
 
@@ -247,9 +247,9 @@ pub fn fail() -> ! {
             let begun = None;
             on_ended(
                 thread,
-                EndedJob {
+                FinishedJob {
                     number,
-                    begun,
+                    started_at: begun,
                     result,
                 },
             );

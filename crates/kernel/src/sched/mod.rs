@@ -32,8 +32,8 @@ mod table;
 #[cfg(target_os = "none")]
 mod threads;
 #[cfg(target_os = "none")]
-pub use spawn::{Spawn, SpawnError, become_idle_thread, spawn};
+pub use spawn::{SpawnError, SpawnOptions, become_idle_thread, spawn};
 #[cfg(target_os = "none")]
-pub use table::{ThreadId, Whereabouts, current, current_name, view, whereabouts};
+pub use table::{ThreadId, ThreadLocation, current, current_name, locate, view};
 #[cfg(target_os = "none")]
 pub use threads::*;

@@ -18,7 +18,7 @@ pub struct Runnable {
 }
 
 /// The ready threads of one core, without the running one.
-pub trait Policy {
+pub trait SchedulingPolicy {
     /// Adds a ready thread; false if there is no room, which cannot happen with the size of the
     /// thread table.
     fn add(&mut self, thread: Runnable, now: Instant) -> bool;
@@ -27,7 +27,7 @@ pub trait Policy {
     fn pick(&mut self, now: Instant) -> Option<Runnable>;
 
     /// Removes and returns a thread for another core; `may_move` is checked last.
-    fn give_away(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable>;
+    fn steal(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable>;
 
     /// Should a ready thread pre-empt `running`, which has run for `ran`?
     fn preempts(&self, running: &Runnable, ran: Duration) -> bool;
@@ -45,7 +45,7 @@ pub struct FixedPriority {
 }
 
 /// The time slice among equal threads.
-const TURN: Duration = Duration::from_millis(10);
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
 impl FixedPriority {
     pub const fn new() -> Self {
@@ -73,17 +73,17 @@ impl Default for FixedPriority {
     }
 }
 
-impl Policy for FixedPriority {
+impl SchedulingPolicy for FixedPriority {
     #[inline]
     fn add(&mut self, thread: Runnable, _now: Instant) -> bool {
         if self.highest() < Some(thread.priority) {
             return self.threads.push(thread).is_ok();
         }
         // Before its equals in the list, so it runs after them.
-        let place = self
+        let index = self
             .threads
             .partition_point(|other| other.priority < thread.priority);
-        self.threads.insert(place, thread).is_ok()
+        self.threads.insert(index, thread).is_ok()
     }
 
     #[inline]
@@ -91,14 +91,15 @@ impl Policy for FixedPriority {
         self.threads.pop()
     }
 
-    fn give_away(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
+    fn steal(&mut self, may_move: impl Fn(&Runnable) -> bool) -> Option<Runnable> {
         self.take(|thread| !thread.is_pinned && may_move(thread))
     }
 
     #[inline]
     fn preempts(&self, running: &Runnable, ran: Duration) -> bool {
         self.threads.last().is_some_and(|next| {
-            next.priority > running.priority || (next.priority == running.priority && ran >= TURN)
+            next.priority > running.priority
+                || (next.priority == running.priority && ran >= TIME_SLICE)
         })
     }
 
@@ -108,7 +109,7 @@ impl Policy for FixedPriority {
             .threads
             .last()
             .is_some_and(|next| next.priority >= running.priority);
-        has_equal.then_some(TURN)
+        has_equal.then_some(TIME_SLICE)
     }
 
     #[inline]
@@ -148,17 +149,17 @@ mod tests {
     }
 
     #[test]
-    fn an_equal_waits_for_the_end_of_the_turn_and_a_higher_one_does_not() {
+    fn an_equal_waits_for_the_end_of_the_slice_and_a_higher_one_does_not() {
         let policy = filled(&[thread(1, 5)]);
         assert!(!policy.preempts(&thread(2, 5), Duration::ZERO));
-        assert!(policy.preempts(&thread(2, 5), TURN));
+        assert!(policy.preempts(&thread(2, 5), TIME_SLICE));
         assert!(policy.preempts(&thread(2, 4), Duration::ZERO));
         assert!(!policy.preempts(&thread(2, 6), Duration::from_secs(1)));
         assert_eq!(policy.slice(&thread(2, 6)), None);
     }
 
     #[test]
-    fn a_pinned_thread_is_not_given_away() {
+    fn a_pinned_thread_is_not_stolen() {
         let mut policy = filled(&[
             Runnable {
                 is_pinned: true,
@@ -166,11 +167,8 @@ mod tests {
             },
             thread(2, 5),
         ]);
-        assert_eq!(
-            policy.give_away(|_| true).map(|thread| thread.slot),
-            Some(2)
-        );
-        assert_eq!(policy.give_away(|_| true), None);
+        assert_eq!(policy.steal(|_| true).map(|thread| thread.slot), Some(2));
+        assert_eq!(policy.steal(|_| true), None);
         assert_eq!(policy.ready(), 1);
     }
 }

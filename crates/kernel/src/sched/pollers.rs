@@ -2,17 +2,17 @@
 //!
 //! Jobs stay away from such a core, unless no other is left for them.
 
-use super::spawn::{Spawn, spawn};
+use super::spawn::{SpawnOptions, spawn};
 use super::threads::{PRIORITY_LOW, yield_now};
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicU8, Ordering::Relaxed};
-use rayos_base::job::{Poll, Polled};
+use rayos_base::job::{PollFn, PollOutcome};
 use rayos_base::limits::{CORES_MAX, STACK_BYTES};
 use rayos_base::sync::IrqLock;
 use rayos_platform::arch::core_local;
 
 /// Work whose thread has not begun yet, with its core.
-static STARTING: IrqLock<Vec<(usize, Poll)>> = IrqLock::new(Vec::new());
+static STARTING: IrqLock<Vec<(usize, PollFn)>> = IrqLock::new(Vec::new());
 /// Of each core; one that ends may overlap with the next.
 static POLLERS: [AtomicU8; CORES_MAX] = [const { AtomicU8::new(0) }; CORES_MAX];
 
@@ -23,12 +23,12 @@ fn spare_cores() -> impl Iterator<Item = usize> {
         .filter(|core| *core != 0)
 }
 
-pub fn start(rank: usize, poll: Poll) -> Result<(), &'static str> {
-    let place = spare_cores().count().checked_sub(rank + 1);
-    let core = place.and_then(|it| spare_cores().nth(it));
+pub fn start(rank: usize, poll: PollFn) -> Result<(), &'static str> {
+    let index = spare_cores().count().checked_sub(rank + 1);
+    let core = index.and_then(|it| spare_cores().nth(it));
     let core = core.ok_or("the machine has too few cores; core 0 is the control loop's")?;
     STARTING.with(|it| it.push((core, poll)));
-    let wanted = Spawn {
+    let options = SpawnOptions {
         name: "poller",
         priority: PRIORITY_LOW,
         pinned_to: Some(core),
@@ -36,13 +36,13 @@ pub fn start(rank: usize, poll: Poll) -> Result<(), &'static str> {
         argument: core,
         stack_bytes: STACK_BYTES,
     };
-    spawn(wanted).map(|_| ()).map_err(|_| {
+    spawn(options).map(|_| ()).map_err(|_| {
         drop(take(core));
         "cannot start a thread; see threads and mem"
     })
 }
 
-fn take(core: usize) -> Option<Poll> {
+fn take(core: usize) -> Option<PollFn> {
     STARTING.with(|all| Some(all.remove(all.iter().rposition(|it| it.0 == core)?).1))
 }
 
@@ -51,16 +51,16 @@ fn run(core: usize) {
     POLLERS[core].fetch_add(1, Relaxed);
     loop {
         match poll() {
-            Polled::GoesOn => {}
-            Polled::NeedsLoop => super::jobs::wake_loop(),
-            Polled::Ended => break,
+            PollOutcome::Continue => {}
+            PollOutcome::NeedsTick => super::jobs::wake_loop(),
+            PollOutcome::Ended => break,
         }
         yield_now();
     }
     POLLERS[core].fetch_sub(1, Relaxed);
 }
 
-pub(super) fn has_to_itself(core: usize) -> bool {
+pub(super) fn is_dedicated(core: usize) -> bool {
     let is_polling = |core: usize| POLLERS[core].load(Relaxed) > 0;
     is_polling(core) && !spare_cores().all(is_polling)
 }

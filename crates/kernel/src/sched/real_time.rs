@@ -3,9 +3,9 @@
 //! The thread of a deleted task becomes an ordinary one, notices that, and ends.
 
 use super::thread_metric;
-use crate::sched::hierarchy::Hierarchy;
-use crate::sched::spawn::{Spawn, prepare, spawn};
-use crate::sched::table::{CURRENT, State, THREADS};
+use crate::sched::hierarchy::CorePolicy;
+use crate::sched::spawn::{SpawnOptions, prepare, spawn};
+use crate::sched::table::{CURRENT, THREADS, ThreadState};
 use crate::sched::threads::{CORES, PRIORITY_LOW, enqueue, notify, reschedule, unpark};
 use crate::sched::{isolation, jobs};
 use alloc::boxed::Box;
@@ -18,8 +18,8 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_platform::arch::{clock, core_local};
 use rayos_realtime::schedule::Schedule;
-use rayos_realtime::spec::{Nanos, Resource, Spec, Work};
-use rayos_realtime::task::{Miss, Statistics, Task};
+use rayos_realtime::spec::{Nanos, RealTimeSpec, RealTimeWork, Resource};
+use rayos_realtime::task::{DeadlineMiss, RealTimeStatistics, Task};
 use rayos_realtime::{RealTimeCores, TaskId};
 use x86_64::instructions::interrupts::without_interrupts;
 
@@ -34,9 +34,9 @@ static LOAD: AtomicUsize = AtomicUsize::new(0);
 pub struct Cores;
 
 impl RealTimeCores for Cores {
-    fn create(&self, id: TaskId, name: &str, spec: Spec) -> Result<(), &'static str> {
+    fn create(&self, id: TaskId, name: &str, spec: RealTimeSpec) -> Result<(), &'static str> {
         let start = |entry: fn(usize), stack_bytes| {
-            let wanted = Spawn {
+            let options = SpawnOptions {
                 name,
                 priority: PRIORITY_LOW,
                 pinned_to: Some(id.core),
@@ -44,17 +44,17 @@ impl RealTimeCores for Cores {
                 argument: 0,
                 stack_bytes,
             };
-            prepare(wanted, Some(id.index))
+            prepare(options, Some(id.index))
                 .map(Some)
                 .map_err(|_| NO_THREAD)
         };
         let thread = match spec.work {
-            Work::Periodic => start(run_periodic, STACK_BYTES)?,
-            Work::Service => start(run_service, STACK_BYTES)?,
-            Work::Tenant => {
+            RealTimeWork::Periodic => start(run_periodic, STACK_BYTES)?,
+            RealTimeWork::Service => start(run_service, STACK_BYTES)?,
+            RealTimeWork::Tenant => {
                 start(jobs::run, LARGE_STACK_BYTES)?.inspect(|it| jobs::add_task(*it, id))
             }
-            Work::Group => None,
+            RealTimeWork::Group => None,
         };
         let task = Box::new(Task::new(id.index, spec, thread.map(|it| it.slot())));
         edit(id.core, |policy| {
@@ -66,7 +66,7 @@ impl RealTimeCores for Cores {
         Ok(())
     }
 
-    fn change(&self, id: TaskId, spec: Spec) {
+    fn change(&self, id: TaskId, spec: RealTimeSpec) {
         edit(id.core, |policy| {
             if let Some(schedule) = &mut policy.schedule
                 && let Some(mut task) = schedule.remove(id.index, now())
@@ -83,7 +83,7 @@ impl RealTimeCores for Cores {
             let task = queue.policy.schedule.as_mut()?.remove(id.index, now())?;
             if let Some(slot) = task.slot.filter(|slot| is_thread_of(id, *slot)) {
                 THREADS[slot].set_task(None);
-                if THREADS[slot].state() == State::Ready {
+                if THREADS[slot].state() == ThreadState::Ready {
                     enqueue(id.core, queue, slot, clock::now());
                 }
             }
@@ -97,7 +97,7 @@ impl RealTimeCores for Cores {
         jobs::assign(id, tenant);
     }
 
-    fn statistics(&self, id: TaskId) -> Option<Statistics> {
+    fn statistics(&self, id: TaskId) -> Option<RealTimeStatistics> {
         CORES[id.core].queue.with(|queue| {
             let task = queue.policy.schedule.as_ref()?.task(id.index)?;
             let is_alive = task.slot.is_none_or(|slot| is_thread_of(id, slot));
@@ -105,7 +105,7 @@ impl RealTimeCores for Cores {
         })
     }
 
-    fn take_miss(&self, core: usize) -> Option<Miss> {
+    fn take_miss(&self, core: usize) -> Option<DeadlineMiss> {
         CORES[core]
             .queue
             .with(|queue| queue.policy.schedule.as_mut()?.take_miss())
@@ -116,7 +116,7 @@ impl RealTimeCores for Cores {
             policy.is_isolated = is_isolated;
             isolation::set(core, is_isolated);
         });
-        isolation::wake_exiles(core);
+        isolation::wake_evicted(core);
     }
 
     fn load(&self, core: Option<usize>) -> Result<(), &'static str> {
@@ -125,7 +125,7 @@ impl RealTimeCores for Cores {
             .into_iter()
             .filter(|_| core.is_some())
         {
-            let wanted = Spawn {
+            let options = SpawnOptions {
                 name: "load",
                 priority: PRIORITY_LOW,
                 pinned_to: core,
@@ -133,7 +133,7 @@ impl RealTimeCores for Cores {
                 argument,
                 stack_bytes: STACK_BYTES,
             };
-            spawn(wanted).map_err(|_| NO_THREAD)?;
+            spawn(options).map_err(|_| NO_THREAD)?;
         }
         Ok(())
     }
@@ -150,12 +150,15 @@ fn now() -> Nanos {
 /// After a panic, the slot may be another thread's.
 fn is_thread_of(id: TaskId, slot: usize) -> bool {
     let thread = &THREADS[slot];
-    let is_alive = !matches!(thread.state(), State::Ended | State::Free | State::Claimed);
-    is_alive && thread.task() == Some(id.index as u8) && thread.home.load(Relaxed) == id.core
+    let is_alive = !matches!(
+        thread.state(),
+        ThreadState::Ended | ThreadState::Free | ThreadState::Claimed
+    );
+    is_alive && thread.task() == Some(id.index as u8) && thread.core.load(Relaxed) == id.core
 }
 
 /// Changes a core's policy, which has a schedule meanwhile and keeps it only if it needs one.
-fn edit(core: usize, change: impl FnOnce(&mut Hierarchy)) {
+fn edit(core: usize, change: impl FnOnce(&mut CorePolicy)) {
     // The heap is not used under the lock.
     let mut spare = Some(Box::<Schedule>::default());
     let _unused = CORES[core].queue.with(|queue| {
@@ -168,7 +171,7 @@ fn edit(core: usize, change: impl FnOnce(&mut Hierarchy)) {
 }
 
 /// Calls the schedule as the running task; `None` if that was deleted.
-fn ask<R>(call: impl FnOnce(&mut Schedule, usize, Nanos) -> R) -> Option<R> {
+fn with_schedule<R>(call: impl FnOnce(&mut Schedule, usize, Nanos) -> R) -> Option<R> {
     without_interrupts(|| {
         let core = core_local::index();
         CORES[core].queue.with(|queue| {
@@ -181,13 +184,13 @@ fn ask<R>(call: impl FnOnce(&mut Schedule, usize, Nanos) -> R) -> Option<R> {
 /// The same for calls after which the task may have to wait.
 fn wait(call: impl FnOnce(&mut Schedule, usize, Nanos)) {
     without_interrupts(|| {
-        ask(call);
+        with_schedule(call);
         reschedule();
     });
 }
 
 fn run_periodic(_: usize) {
-    while let Some(job) = ask(Schedule::begin) {
+    while let Some(job) = with_schedule(Schedule::begin) {
         if let Some(spec) = job {
             if spec.resource.is_some() {
                 wait(|schedule, index, now| schedule.request(index, spec.hold, now));
@@ -204,7 +207,7 @@ fn run_periodic(_: usize) {
 
 /// A message says how long to compute.
 fn run_service(_: usize) {
-    while let Some(message) = ask(|schedule, index, _| schedule.receive(index)) {
+    while let Some(message) = with_schedule(|schedule, index, _| schedule.receive(index)) {
         message.into_iter().for_each(compute);
         wait(|schedule, index, _| schedule.release(index));
     }
@@ -212,7 +215,7 @@ fn run_service(_: usize) {
 
 /// Keeps the processor busy until the job has had this much of it, or is dropped.
 fn compute(total: Nanos) {
-    let used = || ask(|schedule, index, now| schedule.used(index, now)).flatten();
+    let used = || with_schedule(|schedule, index, now| schedule.used(index, now)).flatten();
     while used().is_some_and(|used| used < total) {
         spin();
     }

@@ -11,7 +11,7 @@ use core::sync::atomic::{AtomicU64, Ordering::*};
 use rayos_base::contention::{self, LockWaits};
 use rayos_base::limits::{CORES_MAX, SAMPLE_FRAMES_MAX};
 use rayos_base::prng::Prng;
-use rayos_base::profiler::{Frames, Profiler, SampleRing, Taken, frame_of};
+use rayos_base::profiler::{Profiler, SampleRing, SamplingStats, StackFrames, frame_of};
 use rayos_base::symbols::{Symbols, SymbolsError};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::arch::traps::TrapFrame;
@@ -75,19 +75,19 @@ fn maybe_take(core: usize, at: Option<u64>, frame_pointer: u64, stack_pointer: u
 
 #[inline(never)]
 fn take(core: usize, now: Instant, at: Option<u64>, (frame_pointer, stack_pointer): (u64, u64)) {
-    let cells = &CORES[core];
-    cells.next.store(moment_after(now, core), Relaxed);
+    let state = &CORES[core];
+    state.next.store(next_sample_time(now, core), Relaxed);
     let is_idle = idle_slot(core) == Some(CURRENT[core].load(Relaxed));
-    let Some(ring) = cells.ring.get().filter(|_| !is_idle) else {
+    let Some(ring) = state.ring.get().filter(|_| !is_idle) else {
         return;
     };
     let mut frames = [0; SAMPLE_FRAMES_MAX];
     let count = walk(&mut frames, at, frame_pointer, stack_pointer);
     ring.push(&frames[..count]);
     let cost = clock::now().since(now).as_nanos();
-    cells.samples.fetch_add(1, Relaxed);
-    cells.cost_nanos.fetch_add(cost, Relaxed);
-    cells.longest_nanos.fetch_max(cost, Relaxed);
+    state.samples.fetch_add(1, Relaxed);
+    state.cost_nanos.fetch_add(cost, Relaxed);
+    state.longest_nanos.fetch_max(cost, Relaxed);
 }
 
 /// Collects the functions that are running, innermost first.
@@ -97,8 +97,8 @@ fn walk(frames: &mut [u32], at: Option<u64>, frame_pointer: u64, stack_pointer: 
     };
     let mut count = 0;
     let mut add = |address| {
-        if let (Some(place), Some(frame)) = (frames.get_mut(count), frame_of(address)) {
-            *place = frame;
+        if let (Some(slot), Some(frame)) = (frames.get_mut(count), frame_of(address)) {
+            *slot = frame;
             count += 1;
         }
     };
@@ -123,7 +123,7 @@ pub fn watch_heap() {
 }
 
 /// The next moment of that core behind `now`; 0 once nobody wants any.
-fn moment_after(now: Instant, core: usize) -> u64 {
+fn next_sample_time(now: Instant, core: usize) -> u64 {
     let period = PERIOD.load(Relaxed);
     if period == 0 {
         return 0;
@@ -144,12 +144,12 @@ impl Profiler for Sampler {
     fn start(&self, rate: u64) {
         PERIOD.store(1_000_000_000 / rate.max(1), Relaxed);
         let now = clock::now();
-        for (core, cells) in core_local::online() {
+        for (core, state) in core_local::online() {
             CORES[core].ring.call_once(SampleRing::default);
-            CORES[core].next.store(moment_after(now, core), Release);
+            CORES[core].next.store(next_sample_time(now, core), Release);
             if core != core_local::index() {
                 // So that it sets its timer.
-                apic::send_reschedule(cells.apic_id.load(Relaxed));
+                apic::send_reschedule(state.apic_id.load(Relaxed));
             }
         }
     }
@@ -161,15 +161,15 @@ impl Profiler for Sampler {
         }
     }
 
-    fn take(&self, frames: &mut Frames) -> Option<usize> {
+    fn take(&self, frames: &mut StackFrames) -> Option<usize> {
         let rings = CORES.iter().filter_map(|core| core.ring.get());
         rings.map(|ring| ring.pop(frames)).find(Option::is_some)?
     }
 
-    fn taken(&self) -> Taken {
+    fn stats(&self) -> SamplingStats {
         let sum = |read: fn(&Core) -> u64| CORES.iter().map(read).sum();
         let longest = CORES.iter().map(|core| core.longest_nanos.load(Relaxed));
-        Taken {
+        SamplingStats {
             samples: sum(|core| core.samples.load(Relaxed)),
             lost: sum(|core| core.ring.get().map_or(0, SampleRing::lost)),
             cost: Duration::from_nanos(sum(|core| core.cost_nanos.load(Relaxed))),
@@ -186,7 +186,7 @@ impl Profiler for Sampler {
             .for_each(|block| visit(block.bytes, &block.frames[..block.frame_count]));
     }
 
-    fn names(&self) -> Result<Symbols<'static>, SymbolsError> {
+    fn symbols(&self) -> Result<Symbols<'static>, SymbolsError> {
         Symbols::parse(image::symbols())
     }
 }

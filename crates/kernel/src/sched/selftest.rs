@@ -2,7 +2,7 @@
 //!
 //! One test at a time. Its threads write their results into the statics below.
 
-use super::spawn::{Spawn, spawn};
+use super::spawn::{SpawnOptions, spawn};
 use super::table::ThreadId;
 use super::threads::{
     PRIORITY_HIGH, PRIORITY_LOW, PRIORITY_NORMAL, park, park_until, sleep_until, unpark,
@@ -51,7 +51,7 @@ pub fn view() -> SelfTestView {
 
 fn switches() -> u64 {
     core_local::online()
-        .map(|(core, _)| super::core_use(core, clock::now()).switches)
+        .map(|(core, _)| super::core_usage(core, clock::now()).switches)
         .sum()
 }
 
@@ -75,7 +75,7 @@ pub fn start(test: SelfTest) -> Result<(), SelfTestError> {
         GOAL.store(0, Release);
         open_ring();
     }
-    leave();
+    on_thread_done();
     result
 }
 
@@ -83,8 +83,8 @@ fn set_name(name: &'static str) {
     NAME.with(|current| *current = name);
 }
 
-fn note(is_right: bool, subject: u64) {
-    match is_right {
+fn record(is_passed: bool, subject: u64) {
+    match is_passed {
         true => {
             PASSED.fetch_add(1, Relaxed);
         }
@@ -97,7 +97,7 @@ fn note(is_right: bool, subject: u64) {
 }
 
 /// The last thread to end ends the test.
-fn leave() {
+fn on_thread_done() {
     if LEFT.fetch_sub(1, AcqRel) == 1 {
         IS_RUNNING.store(false, Release);
     }
@@ -112,7 +112,7 @@ fn start_thread(
 ) -> Result<ThreadId, SelfTestError> {
     let name: Text<THREAD_NAME_MAX> = Text::format(format_args!("{name}-{argument}"));
     LEFT.fetch_add(1, AcqRel);
-    spawn(Spawn {
+    spawn(SpawnOptions {
         name: &name,
         priority,
         pinned_to,
@@ -131,15 +131,15 @@ fn start_exceptions() -> Result<(), SelfTestError> {
     set_name("exceptions");
     let run = |core: usize| {
         for vector in selftest::RAISED {
-            note(selftest::raise(vector), u64::from(vector));
+            record(selftest::raise(vector), u64::from(vector));
         }
         for vector in 0..32 {
-            note(
+            record(
                 selftest::enter(vector),
                 100 + u64::from(vector) + 1000 * core as u64,
             );
         }
-        leave();
+        on_thread_done();
     };
     for (core, _) in core_local::online() {
         start_thread("exceptions", PRIORITY_NORMAL, Some(core), run, core)?;
@@ -174,11 +174,11 @@ fn start_wake_ups(count: u64) -> Result<(), SelfTestError> {
         )?;
         SLOTS.with(|slots| slots[player] = Some(thread));
     }
-    start_thread("wake-ups-judge", PRIORITY_HIGH, None, judge, 0)?;
+    start_thread("wake-ups-judge", PRIORITY_HIGH, None, supervise, 0)?;
     Ok(())
 }
 
-fn play(own: usize) {
+fn play(index: usize) {
     let players = PLAYERS.load(Acquire) as u64;
     while !IS_OPEN.load(Acquire) {
         park();
@@ -188,15 +188,15 @@ fn play(own: usize) {
         if turn >= GOAL.load(Acquire) {
             break;
         }
-        if turn % players != own as u64 {
+        if turn % players != index as u64 {
             park();
             continue;
         }
         TURN.store(turn + 1, Release);
-        note(true, turn);
+        record(true, turn);
         wake_player(((turn + 1) % players) as usize);
     }
-    leave();
+    on_thread_done();
 }
 
 fn wake_player(number: usize) {
@@ -213,7 +213,7 @@ fn open_ring() {
 }
 
 /// Starts the test when all threads are ready; ends it if there is no progress.
-fn judge(_: usize) {
+fn supervise(_: usize) {
     open_ring();
     let (mut seen, mut stalled_checks) = (0, 0);
     while TURN.load(Acquire) < GOAL.load(Acquire) {
@@ -222,13 +222,13 @@ fn judge(_: usize) {
         if turn != seen {
             (seen, stalled_checks) = (turn, 0);
         } else if stalled_checks > STALLED_CHECKS_MAX {
-            note(false, turn);
+            record(false, turn);
             GOAL.store(0, Release);
         }
         sleep_until(clock::now() + CHECK_INTERVAL);
     }
     open_ring();
-    leave();
+    on_thread_done();
 }
 
 /// Tests pre-emption: threads check their registers and stacks, while one thread per core
@@ -257,12 +257,12 @@ fn disturb(core: usize) {
         let pause = Duration::from_nanos(20_000 + prng.below(480_000));
         park_until(clock::now() + pause);
     }
-    leave();
+    on_thread_done();
 }
 
 fn hold(worker: usize) {
     const STACK_WORDS: usize = 512;
-    super::run_programs();
+    super::enable_programs();
     let mut prng = Prng::new(clock::ticks() ^ (worker as u64) << 32);
     while !is_over() {
         let seed = prng.next_u64();
@@ -273,8 +273,8 @@ fn hold(worker: usize) {
         let is_held = selftest::hold_registers(seed, rounds) == 0
             && selftest::hold_vectors(seed, rounds) == 0;
         let mut expected = Prng::new(seed);
-        let is_kept = words.iter().all(|word| *word == expected.next_u64());
-        note(is_held && is_kept, worker as u64);
+        let is_stack_intact = words.iter().all(|word| *word == expected.next_u64());
+        record(is_held && is_stack_intact, worker as u64);
     }
-    leave();
+    on_thread_done();
 }

@@ -36,7 +36,7 @@ impl Semaphore {
     }
 
     #[inline]
-    pub fn take(&self) {
+    pub fn acquire(&self) {
         if self.count.fetch_sub(1, AcqRel) <= 0 {
             self.wait();
         }
@@ -44,7 +44,7 @@ impl Semaphore {
 
     /// Wakes the waiting thread with the highest priority. Interrupt handlers may call it.
     #[inline]
-    pub fn give(&self) {
+    pub fn release(&self) {
         if self.count.fetch_add(1, AcqRel) < 0 {
             self.wake();
         }
@@ -92,18 +92,18 @@ impl<T, const N: usize> Mailbox<T, N> {
     }
 
     pub fn send(&self, message: T) {
-        self.free.take();
-        let kept = self.messages.with(|messages| messages.push(message));
-        invariant!(kept.is_ok(), "a mailbox has lost a place");
-        self.filled.give();
+        self.free.acquire();
+        let pushed = self.messages.with(|messages| messages.push(message));
+        invariant!(pushed.is_ok(), "a mailbox has lost a place");
+        self.filled.release();
     }
 
     pub fn receive(&self) -> T {
-        self.filled.take();
+        self.filled.acquire();
         let Some(message) = self.messages.with(Queue::pop) else {
             panic!("a mailbox has lost a message");
         };
-        self.free.give();
+        self.free.release();
         message
     }
 }

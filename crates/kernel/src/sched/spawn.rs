@@ -1,7 +1,7 @@
 //! Starts and ends threads.
 
-use super::table::{CURRENT, RUNS_SINCE, State, THREADS, ThreadId, claim};
-use super::threads::{CORES, PRIORITY_IDLE, leave, unpark};
+use super::table::{CURRENT, RUNNING_SINCE, THREADS, ThreadId, ThreadState, claim};
+use super::threads::{CORES, PRIORITY_IDLE, suspend, unpark};
 use core::fmt;
 use core::sync::atomic::Ordering::{Relaxed, Release};
 use rayos_base::fixed::Text;
@@ -26,7 +26,7 @@ impl fmt::Display for SpawnError {
 }
 
 /// The parameters of a new thread.
-pub struct Spawn<'a> {
+pub struct SpawnOptions<'a> {
     pub name: &'a str,
     pub priority: u8,
     /// The core to pin it to.
@@ -38,46 +38,51 @@ pub struct Spawn<'a> {
 }
 
 /// Starts a thread; it ends when `entry` returns.
-pub fn spawn(wanted: Spawn<'_>) -> Result<ThreadId, SpawnError> {
-    prepare(wanted, None).inspect(|thread| unpark(*thread))
+pub fn spawn(options: SpawnOptions<'_>) -> Result<ThreadId, SpawnError> {
+    prepare(options, None).inspect(|thread| unpark(*thread))
 }
 
 /// Creates a parked thread, for the real-time task with this index if there is one.
-pub(super) fn prepare(wanted: Spawn<'_>, task: Option<usize>) -> Result<ThreadId, SpawnError> {
+pub(super) fn prepare(
+    options: SpawnOptions<'_>,
+    task: Option<usize>,
+) -> Result<ThreadId, SpawnError> {
     let slot = claim().ok_or(SpawnError::TableFull)?;
     let thread = &THREADS[slot];
-    let old_stack = thread.label.with(|label| label.stack);
+    let old_stack = thread.info.with(|label| label.stack);
     let stack = match old_stack {
         // A smaller stack is lost. There are two sizes, so that happens at most once per slot.
-        Some(stack) if stack.bytes() >= wanted.stack_bytes as u64 => {
-            memory::rename_stack(stack, wanted.name);
+        Some(stack) if stack.bytes() >= options.stack_bytes as u64 => {
+            memory::rename_stack(stack, options.name);
             stack
         }
-        _ => memory::allocate_stack(wanted.name, wanted.stack_bytes as u64).map_err(|error| {
-            thread.set_state(State::Free);
+        _ => memory::allocate_stack(options.name, options.stack_bytes as u64).map_err(|error| {
+            thread.set_state(ThreadState::Free);
             SpawnError::Memory(error)
         })?,
     };
-    thread.label.with(|label| {
-        label.name = Text::cut_from(wanted.name);
+    thread.info.with(|label| {
+        label.name = Text::truncated(options.name);
         label.stack = Some(stack);
-        label.entry = Some(wanted.entry);
-        label.argument = wanted.argument;
+        label.entry = Some(options.entry);
+        label.argument = options.argument;
     });
-    thread.priority.store(wanted.priority, Relaxed);
-    thread.is_pinned.store(wanted.pinned_to.is_some(), Relaxed);
-    thread.exiled_from.store(0, Relaxed);
+    thread.priority.store(options.priority, Relaxed);
+    thread.is_pinned.store(options.pinned_to.is_some(), Relaxed);
+    thread.evicted_from.store(0, Relaxed);
     thread.set_task(task);
     thread.is_notified.store(false, Relaxed);
     thread.run_nanos.store(0, Relaxed);
     thread.switches.store(0, Relaxed);
-    thread.stack_seen.store(0, Relaxed);
+    thread.stack_scanned_at.store(0, Relaxed);
     thread.context.prepare(stack.top(), run, slot);
-    let home = wanted.pinned_to.unwrap_or_else(core_local::index);
-    thread.home.store(home, Release);
+    let core = options.pinned_to.unwrap_or_else(core_local::index);
+    thread.core.store(core, Release);
     // Under the lock, so that a late wake-up of the slot's previous thread is recognised by its
     // generation.
-    CORES[home].queue.with(|_| thread.set_state(State::Parked));
+    CORES[core]
+        .queue
+        .with(|_| thread.set_state(ThreadState::Parked));
     Ok(ThreadId {
         slot,
         generation: thread.generation.load(Relaxed),
@@ -87,7 +92,7 @@ pub(super) fn prepare(wanted: Spawn<'_>, task: Option<usize>) -> Result<ThreadId
 /// The entry point of every thread.
 extern "C" fn run(slot: usize) -> ! {
     let (entry, argument) = THREADS[slot]
-        .label
+        .info
         .with(|label| (label.entry, label.argument));
     if let Some(entry) = entry {
         entry(argument);
@@ -99,7 +104,7 @@ extern "C" fn run(slot: usize) -> ! {
 pub(super) fn end() -> ! {
     interrupts::disable();
     loop {
-        leave(State::Ended, None);
+        suspend(ThreadState::Ended, None);
     }
 }
 
@@ -108,17 +113,17 @@ pub fn become_idle_thread(stack: Stack) -> Result<(), SpawnError> {
     let core = core_local::index();
     let slot = claim().ok_or(SpawnError::TableFull)?;
     let thread = &THREADS[slot];
-    thread.label.with(|label| {
+    thread.info.with(|label| {
         label.name = Text::format(format_args!("idle-{core}"));
         label.stack = Some(stack);
     });
     thread.priority.store(PRIORITY_IDLE, Relaxed);
     thread.is_pinned.store(true, Relaxed);
-    thread.home.store(core, Relaxed);
+    thread.core.store(core, Relaxed);
     thread.context.adopt_current();
-    thread.set_state(State::Running);
+    thread.set_state(ThreadState::Running);
     CURRENT[core].store(slot, Relaxed);
-    RUNS_SINCE[core].store(clock::now().as_nanos(), Relaxed);
+    RUNNING_SINCE[core].store(clock::now().as_nanos(), Relaxed);
     CORES[core].set_idle(slot);
     Ok(())
 }

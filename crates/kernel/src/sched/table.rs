@@ -13,7 +13,7 @@ use rayos_base::limits::{CORES_MAX, THREAD_NAME_MAX, THREADS_MAX};
 use rayos_base::metric::Counter;
 use rayos_base::sync::IrqLock;
 use rayos_base::time::{Duration, Instant};
-use rayos_platform::arch::context::Context;
+use rayos_platform::arch::context::ThreadContext;
 use rayos_platform::arch::core_local;
 use rayos_platform::memory::stacks::Stack;
 
@@ -32,7 +32,7 @@ impl ThreadId {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub(super) enum State {
+pub(super) enum ThreadState {
     Free,
     /// Reserved for a new thread that cannot be woken yet.
     Claimed,
@@ -46,7 +46,7 @@ pub(super) enum State {
     Ended,
 }
 
-impl State {
+impl ThreadState {
     const ALL: [Self; 7] = [
         Self::Free,
         Self::Claimed,
@@ -71,7 +71,7 @@ impl State {
 }
 
 /// The data that `spawn` sets for each use of a slot.
-pub(super) struct Label {
+pub(super) struct ThreadInfo {
     pub name: Text<THREAD_NAME_MAX>,
     pub stack: Option<Stack>,
     pub entry: Option<fn(usize)>,
@@ -79,15 +79,15 @@ pub(super) struct Label {
 }
 
 pub(super) struct Thread {
-    pub context: Context,
-    pub label: IrqLock<Label>,
+    pub context: ThreadContext,
+    pub info: IrqLock<ThreadInfo>,
     state: AtomicU8,
     pub generation: AtomicU64,
     pub priority: AtomicU8,
     pub is_pinned: AtomicBool,
-    pub home: AtomicUsize,
+    pub core: AtomicUsize,
     /// The isolated core that it was pinned to; 0 if there is none.
-    pub exiled_from: AtomicUsize,
+    pub evicted_from: AtomicUsize,
     /// Its index among the real-time tasks of its core plus 1; 0 for an ordinary thread.
     task: AtomicU8,
     /// Woken while it was not waiting, so its next wait ends at once.
@@ -103,29 +103,29 @@ pub(super) struct Thread {
     pub alarm: AtomicU64,
     /// The deepest use of its stack when that was looked at last, and when that was.
     stack_high_water: AtomicU64,
-    pub stack_seen: AtomicU64,
+    pub stack_scanned_at: AtomicU64,
 }
 
 /// A look at a stack reads all that was never used of it.
-const STACK_LOOK_EVERY: Duration = Duration::from_secs(10);
+const STACK_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Thread {
     const fn new() -> Self {
-        let label = Label {
+        let info = ThreadInfo {
             name: Text::new(),
             stack: None,
             entry: None,
             argument: 0,
         };
         Self {
-            context: Context::new(),
-            label: IrqLock::new(label),
-            state: AtomicU8::new(State::Free as u8),
+            context: ThreadContext::new(),
+            info: IrqLock::new(info),
+            state: AtomicU8::new(ThreadState::Free as u8),
             generation: AtomicU64::new(0),
             priority: AtomicU8::new(0),
             is_pinned: AtomicBool::new(false),
-            home: AtomicUsize::new(0),
-            exiled_from: AtomicUsize::new(0),
+            core: AtomicUsize::new(0),
+            evicted_from: AtomicUsize::new(0),
             task: AtomicU8::new(0),
             is_notified: AtomicBool::new(false),
             run_nanos: AtomicU64::new(0),
@@ -135,23 +135,23 @@ impl Thread {
             switches: AtomicU64::new(0),
             alarm: AtomicU64::new(0),
             stack_high_water: AtomicU64::new(0),
-            stack_seen: AtomicU64::new(0),
+            stack_scanned_at: AtomicU64::new(0),
         }
     }
 
     fn stack_high_water(&self, stack: Stack, now: Instant) -> u64 {
-        let seen = Instant::from_nanos(self.stack_seen.load(Relaxed));
-        if seen == Instant::ZERO || now.since(seen) >= STACK_LOOK_EVERY {
+        let scanned_at = Instant::from_nanos(self.stack_scanned_at.load(Relaxed));
+        if scanned_at == Instant::ZERO || now.since(scanned_at) >= STACK_SCAN_INTERVAL {
             let bytes = stack.high_water_bytes();
             self.stack_high_water.store(bytes, Relaxed);
-            self.stack_seen.store(now.as_nanos(), Relaxed);
+            self.stack_scanned_at.store(now.as_nanos(), Relaxed);
         }
         self.stack_high_water.load(Relaxed)
     }
 
     #[inline]
-    pub fn state(&self) -> State {
-        State::ALL[usize::from(self.state.load(Acquire))]
+    pub fn state(&self) -> ThreadState {
+        ThreadState::ALL[usize::from(self.state.load(Acquire))]
     }
 
     #[inline]
@@ -174,7 +174,7 @@ impl Thread {
     }
 
     #[inline]
-    pub fn set_state(&self, state: State) {
+    pub fn set_state(&self, state: ThreadState) {
         self.state
             .store(state as u8, core::sync::atomic::Ordering::Release);
     }
@@ -184,26 +184,26 @@ pub(super) static THREADS: [Thread; THREADS_MAX] = [const { Thread::new() }; THR
 /// The running thread of each core.
 pub(super) static CURRENT: [AtomicUsize; CORES_MAX] = [const { AtomicUsize::new(0) }; CORES_MAX];
 /// When it started to run.
-pub(super) static RUNS_SINCE: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
+pub(super) static RUNNING_SINCE: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 pub(super) static REFUSED: Counter = Counter::new();
 static HIGH_WATER: AtomicUsize = AtomicUsize::new(0);
 
 /// Held while a slot is allocated.
-static CHOICE: IrqLock<()> = IrqLock::new(());
+static CLAIM_LOCK: IrqLock<()> = IrqLock::new(());
 
 /// Allocates a slot that is free, or whose thread has ended and left its stack.
 pub(super) fn claim() -> Option<usize> {
-    CHOICE.with(|()| {
+    CLAIM_LOCK.with(|()| {
         let is_usable = |thread: &Thread| match thread.state() {
-            State::Free => true,
-            State::Ended => thread.context.is_saved(),
+            ThreadState::Free => true,
+            ThreadState::Ended => thread.context.is_saved(),
             _ => false,
         };
         let Some(slot) = THREADS.iter().position(is_usable) else {
             REFUSED.increment();
             return None;
         };
-        THREADS[slot].set_state(State::Claimed);
+        THREADS[slot].set_state(ThreadState::Claimed);
         THREADS[slot].generation.fetch_add(1, Relaxed);
         HIGH_WATER.fetch_max(used(), Relaxed);
         Some(slot)
@@ -211,7 +211,8 @@ pub(super) fn claim() -> Option<usize> {
 }
 
 fn used() -> usize {
-    let is_used = |thread: &&Thread| !matches!(thread.state(), State::Free | State::Ended);
+    let is_used =
+        |thread: &&Thread| !matches!(thread.state(), ThreadState::Free | ThreadState::Ended);
     THREADS.iter().filter(is_used).count()
 }
 
@@ -231,26 +232,26 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
     view.threads.clear();
     for (slot, thread) in THREADS.iter().enumerate() {
         let state = thread.state();
-        if matches!(state, State::Free | State::Ended) {
+        if matches!(state, ThreadState::Free | ThreadState::Ended) {
             continue;
         }
-        let home = thread.home.load(Relaxed);
+        let core = thread.core.load(Relaxed);
         let mut nanos = thread.run_nanos.load(Relaxed);
-        if state == State::Running && CURRENT[home].load(Relaxed) == slot {
-            let since = Instant::from_nanos(RUNS_SINCE[home].load(Relaxed));
+        if state == ThreadState::Running && CURRENT[core].load(Relaxed) == slot {
+            let since = Instant::from_nanos(RUNNING_SINCE[core].load(Relaxed));
             nanos += now.since(since).as_nanos();
         }
-        let (name, stack) = thread.label.with(|label| (label.name.clone(), label.stack));
+        let (name, stack) = thread.info.with(|info| (info.name.clone(), info.stack));
         let row = ThreadView {
             id: slot as u64,
             name,
             state: match (state, thread.task()) {
                 // Only the schedule knows whether it waits for its period or for the core.
-                (State::Ready, Some(_)) => "waiting",
+                (ThreadState::Ready, Some(_)) => "waiting",
                 _ => state.name(),
             },
             priority: thread.priority.load(Relaxed),
-            core: home,
+            core,
             is_pinned: thread.is_pinned.load(Relaxed),
             run_time: Duration::from_nanos(nanos),
             switches: thread.switches.load(Relaxed),
@@ -270,23 +271,23 @@ pub fn view(view: &mut ThreadsView, now: Instant) {
 pub fn current_name() -> Option<Text<THREAD_NAME_MAX>> {
     let slot = CURRENT[core_local::index()].load(Relaxed);
     THREADS[slot]
-        .label
-        .try_with(|label| label.name.clone())
+        .info
+        .try_with(|info| info.name.clone())
         .filter(|name| !name.is_empty())
 }
 
 /// Where a thread is, for panic reports.
-pub struct Whereabouts {
+pub struct ThreadLocation {
     pub core: usize,
     /// Its saved stack pointer, unless it is running.
     pub saved_stack: Option<u64>,
 }
 
-pub fn whereabouts(id: ThreadId) -> Whereabouts {
+pub fn locate(id: ThreadId) -> ThreadLocation {
     let thread = &THREADS[id.slot];
     let is_saved = thread.context.is_saved();
-    Whereabouts {
-        core: thread.home.load(Relaxed),
+    ThreadLocation {
+        core: thread.core.load(Relaxed),
         saved_stack: is_saved.then(|| thread.context.saved_stack_pointer()),
     }
 }

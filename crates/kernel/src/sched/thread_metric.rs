@@ -5,7 +5,8 @@
 use super::real_time::NO_THREAD;
 use crate::sched::semaphore::{Mailbox, Semaphore};
 use crate::sched::{
-    PRIORITY_WATCHDOG, Spawn, ThreadId, isolation, park, sleep_until, spawn, unpark, yield_now,
+    PRIORITY_WATCHDOG, SpawnOptions, ThreadId, isolation, park, sleep_until, spawn, unpark,
+    yield_now,
 };
 use alloc::vec::Vec;
 use core::hint::black_box;
@@ -15,7 +16,7 @@ use rayos_base::sync::IrqLock;
 use rayos_base::time::Duration;
 use rayos_platform::arch::{apic, clock, core_local, interrupts};
 
-const PLAYERS_MAX: usize = 5;
+const TEST_THREADS_MAX: usize = 5;
 
 struct Test {
     /// Of its threads.
@@ -39,10 +40,10 @@ const fn test(priorities: &'static [u8], body: fn(usize)) -> Test {
 /// In the order of `THREAD_METRIC`.
 static TESTS: [Test; rayos_realtime::THREAD_METRIC.len()] = [
     test(&[0], basic),
-    test(&[0; 5], |own| repeat(own, yield_now)),
+    test(&[0; 5], |index| repeat(index, yield_now)),
     test(&[0, 1, 2, 3, 4], preemptive),
     Test {
-        handler: |_| SEMAPHORE.give(),
+        handler: |_| SEMAPHORE.release(),
         ..test(&[0], interrupt)
     },
     Test {
@@ -52,16 +53,16 @@ static TESTS: [Test; rayos_realtime::THREAD_METRIC.len()] = [
     },
     test(&[0], message),
     test(&[0], synchronization),
-    test(&[0], |own| {
-        repeat(own, || drop(black_box(Vec::<u8>::with_capacity(128))))
+    test(&[0], |index| {
+        repeat(index, || drop(black_box(Vec::<u8>::with_capacity(128))))
     }),
 ];
 
 static IS_RUNNING: AtomicBool = AtomicBool::new(false);
 static SPAN: AtomicU64 = AtomicU64::new(0);
 static VECTOR: AtomicU8 = AtomicU8::new(0);
-static ROUNDS: [AtomicU64; PLAYERS_MAX] = [const { AtomicU64::new(0) }; _];
-static PLAYERS: IrqLock<[Option<ThreadId>; PLAYERS_MAX]> = IrqLock::new([None; _]);
+static ROUNDS: [AtomicU64; TEST_THREADS_MAX] = [const { AtomicU64::new(0) }; _];
+static TEST_THREADS: IrqLock<[Option<ThreadId>; TEST_THREADS_MAX]> = IrqLock::new([None; _]);
 static SEMAPHORE: Semaphore = Semaphore::new(0);
 static ENDED: Semaphore = Semaphore::new(0);
 static RESULT: Mailbox<Result<u64, &str>, 1> = Mailbox::new();
@@ -75,7 +76,7 @@ pub fn run(test: usize, span: Duration) -> Result<u64, &'static str> {
     SPAN.store(span.as_nanos(), Relaxed);
     let reporter = start(
         core,
-        PLAYERS_MAX as u8,
+        TEST_THREADS_MAX as u8,
         |test| RESULT.send(report(&TESTS[test])),
         test,
     );
@@ -86,7 +87,7 @@ pub fn run(test: usize, span: Duration) -> Result<u64, &'static str> {
 
 fn start(core: usize, priority: u8, entry: fn(usize), argument: usize) -> Option<ThreadId> {
     let priority = PRIORITY_WATCHDOG + 1 + priority;
-    spawn(Spawn {
+    spawn(SpawnOptions {
         name: "thread-metric",
         priority,
         pinned_to: Some(core),
@@ -100,17 +101,17 @@ fn start(core: usize, priority: u8, entry: fn(usize), argument: usize) -> Option
 /// Runs above the threads of the test, which therefore stand still while it counts.
 fn report(test: &Test) -> Result<u64, &'static str> {
     let count = test.priorities.len();
-    let players = core::array::from_fn(|own| {
+    let threads = core::array::from_fn(|index| {
         start(
             core_local::index(),
-            *test.priorities.get(own)?,
+            *test.priorities.get(index)?,
             test.body,
-            own,
+            index,
         )
     });
-    PLAYERS.with(|all| *all = players);
+    TEST_THREADS.with(|all| *all = threads);
     ROUNDS.iter().for_each(|rounds| rounds.store(0, Relaxed));
-    let is_complete = players.iter().flatten().count() == count;
+    let is_complete = threads.iter().flatten().count() == count;
     IS_RUNNING.store(is_complete, Relaxed);
     let begun = clock::now();
     sleep_until(begun + Duration::from_nanos(SPAN.load(Relaxed)));
@@ -118,7 +119,7 @@ fn report(test: &Test) -> Result<u64, &'static str> {
     let rounds = ROUNDS.each_ref().map(|rounds| rounds.load(Relaxed));
     IS_RUNNING.store(false, Relaxed);
     (0..count).for_each(resume);
-    players.iter().flatten().for_each(|_| ENDED.take());
+    threads.iter().flatten().for_each(|_| ENDED.acquire());
     // The suite allows a difference of 1. Here a thread also loses its turn when the machine stalls for a time slice.
     let is_even = rounds[..count]
         .iter()
@@ -132,25 +133,25 @@ fn report(test: &Test) -> Result<u64, &'static str> {
     }
 }
 
-fn repeat(own: usize, mut round: impl FnMut()) {
-    let rounds = &ROUNDS[own];
+fn repeat(index: usize, mut round: impl FnMut()) {
+    let rounds = &ROUNDS[index];
     while IS_RUNNING.load(Relaxed) {
         round();
         rounds.store(rounds.load(Relaxed) + 1, Relaxed);
     }
-    ENDED.give();
+    ENDED.release();
 }
 
-fn resume(player: usize) {
-    if let Some(thread) = PLAYERS.with(|players| *players.get(player)?) {
+fn resume(index: usize) {
+    if let Some(thread) = TEST_THREADS.with(|threads| *threads.get(index)?) {
         unpark(thread);
     }
 }
 
-fn basic(own: usize) {
+fn basic(index: usize) {
     let words = [const { AtomicU64::new(0) }; 1024];
-    repeat(own, || {
-        let round = ROUNDS[own].load(Relaxed);
+    repeat(index, || {
+        let round = ROUNDS[index].load(Relaxed);
         for word in black_box(&words) {
             word.store(
                 word.load(Relaxed).wrapping_add(round) ^ word.load(Relaxed),
@@ -160,27 +161,27 @@ fn basic(own: usize) {
     });
 }
 
-fn preemptive(own: usize) {
-    repeat(own, || {
-        if own > 0 {
+fn preemptive(index: usize) {
+    repeat(index, || {
+        if index > 0 {
             park();
         }
-        resume(own + 1);
+        resume(index + 1);
     });
 }
 
-fn interrupt(own: usize) {
-    repeat(own, || {
+fn interrupt(index: usize) {
+    repeat(index, || {
         apic::send_to_self(VECTOR.load(Relaxed));
-        SEMAPHORE.take();
+        SEMAPHORE.acquire();
     });
 }
 
-fn interrupt_preemption(own: usize) {
-    if own == 1 {
-        return repeat(own, park);
+fn interrupt_preemption(index: usize) {
+    if index == 1 {
+        return repeat(index, park);
     }
-    repeat(own, || {
+    repeat(index, || {
         let before = ROUNDS[1].load(Relaxed);
         apic::send_to_self(VECTOR.load(Relaxed));
         // Unlike a trap, the interrupt may come some instructions later.
@@ -188,20 +189,20 @@ fn interrupt_preemption(own: usize) {
     });
 }
 
-fn message(own: usize) {
+fn message(index: usize) {
     let mailbox = Mailbox::<u128, 8>::new();
     let mut number = 0;
-    repeat(own, || {
+    repeat(index, || {
         number += 1;
         black_box(&mailbox).send(number);
         invariant!(mailbox.receive() == number, "a message has changed");
     });
 }
 
-fn synchronization(own: usize) {
+fn synchronization(index: usize) {
     let semaphore = Semaphore::new(1);
-    repeat(own, || {
-        black_box(&semaphore).take();
-        semaphore.give();
+    repeat(index, || {
+        black_box(&semaphore).acquire();
+        semaphore.release();
     });
 }

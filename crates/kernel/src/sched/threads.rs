@@ -6,9 +6,9 @@
 //! thread can move to another core, unless it is pinned or its old core is still on its
 //! stack.
 
-use super::hierarchy::Hierarchy;
-use super::policy::{Policy, Runnable};
-use super::table::{CURRENT, RUNS_SINCE, State, THREADS, Thread, ThreadId};
+use super::hierarchy::CorePolicy;
+use super::policy::{Runnable, SchedulingPolicy};
+use super::table::{CURRENT, RUNNING_SINCE, THREADS, Thread, ThreadId, ThreadState};
 use super::{guests, isolation, sampling};
 use core::sync::atomic::{
     AtomicU64, AtomicUsize,
@@ -18,7 +18,7 @@ use rayos_base::fixed::Vec;
 use rayos_base::limits::{CORES_MAX, THREADS_MAX};
 use rayos_base::sync::IrqLock;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::trace::{Kind, Trace};
+use rayos_base::trace::{TraceEventKind, TraceRing};
 use rayos_platform::arch::{apic, clock, context, core_local};
 use x86_64::instructions::interrupts;
 
@@ -29,15 +29,15 @@ pub const PRIORITY_HIGH: u8 = 24;
 pub const PRIORITY_WATCHDOG: u8 = 31;
 
 /// The scheduler state of one core.
-pub(super) struct Queue {
-    pub(super) policy: Hierarchy,
+pub(super) struct RunQueue {
+    pub(super) policy: CorePolicy,
     /// Sorted by deadline; the earliest is last.
     sleepers: Vec<(Instant, usize), THREADS_MAX>,
     defers_devices: bool,
 }
 
 pub(super) struct Core {
-    pub(super) queue: IrqLock<Queue>,
+    pub(super) queue: IrqLock<RunQueue>,
     /// The slot of its idle thread plus 1; 0 if there is none yet.
     idle: AtomicUsize,
     switches: AtomicU64,
@@ -64,8 +64,8 @@ pub(super) fn idle_slot(core: usize) -> Option<usize> {
 
 pub(super) static CORES: [Core; CORES_MAX] = [const {
     Core {
-        queue: IrqLock::new(Queue {
-            policy: Hierarchy::new(),
+        queue: IrqLock::new(RunQueue {
+            policy: CorePolicy::new(),
             sleepers: Vec::new(),
             defers_devices: false,
         }),
@@ -77,14 +77,14 @@ pub(super) static CORES: [Core; CORES_MAX] = [const {
     }
 }; CORES_MAX];
 
-static TRACE: spin::Once<&'static Trace> = spin::Once::new();
+static TRACE: spin::Once<&'static TraceRing> = spin::Once::new();
 
 /// Enables tracing of switches and wake-ups.
-pub fn set_trace(trace: &'static Trace) {
+pub fn set_trace(trace: &'static TraceRing) {
     TRACE.call_once(|| trace);
 }
 
-fn trace(now: Instant, kind: Kind, first: usize, second: usize) {
+fn trace(now: Instant, kind: TraceEventKind, first: usize, second: usize) {
     if let Some(trace) = TRACE.get() {
         trace.push(
             now,
@@ -132,8 +132,8 @@ fn maybe_steal() -> bool {
         let taken = CORES[victim].queue.with(|queue| {
             let taken = queue
                 .policy
-                .give_away(|thread| THREADS[thread.slot].context.is_saved())?;
-            THREADS[taken.slot].home.store(thief, Release);
+                .steal(|thread| THREADS[thread.slot].context.is_saved())?;
+            THREADS[taken.slot].core.store(thief, Release);
             CORES[victim].ready.store(queue.policy.ready(), Relaxed);
             Some(taken)
         });
@@ -151,7 +151,7 @@ pub(super) fn add_ready(core: usize, slot: usize) {
         .with(|queue| enqueue(core, queue, slot, clock::now()));
 }
 
-pub(super) fn enqueue(core: usize, queue: &mut Queue, slot: usize, now: Instant) {
+pub(super) fn enqueue(core: usize, queue: &mut RunQueue, slot: usize, now: Instant) {
     let thread = runnable(slot);
     // One that another core has taken over has waited since before.
     let since = &THREADS[slot].ready_since;
@@ -187,8 +187,8 @@ pub fn sleep_until(deadline: Instant) {
 }
 
 /// Has the running thread keep what compiled programs need of the processor; it costs each switch some 100 ns.
-pub fn run_programs() {
-    THREADS[current_slot()].context.run_programs();
+pub fn enable_programs() {
+    THREADS[current_slot()].context.enable_programs();
 }
 
 /// Lets threads of equal priority run first.
@@ -197,7 +197,7 @@ pub fn yield_now() {
         let core = core_local::index();
         let slot = CURRENT[core].load(Relaxed);
         CORES[core].queue.with(|queue| {
-            THREADS[slot].set_state(State::Ready);
+            THREADS[slot].set_state(ThreadState::Ready);
             enqueue(core, queue, slot, clock::now());
         });
         reschedule();
@@ -211,35 +211,35 @@ fn current_slot() -> usize {
 fn wait(deadline: Option<Instant>) {
     interrupts::without_interrupts(|| {
         let state = if deadline.is_some() {
-            State::Sleeping
+            ThreadState::Sleeping
         } else {
-            State::Parked
+            ThreadState::Parked
         };
-        leave(state, deadline);
+        suspend(state, deadline);
     });
 }
 
 /// Suspends the current thread, unless it has been woken already.
-pub(super) fn leave(state: State, deadline: Option<Instant>) {
+pub(super) fn suspend(state: ThreadState, deadline: Option<Instant>) {
     let core = core_local::index();
     let slot = CURRENT[core].load(Relaxed);
     let thread = &THREADS[slot];
-    let has_left = CORES[core].queue.with(|queue| {
+    let is_suspended = CORES[core].queue.with(|queue| {
         let is_due = deadline.is_some_and(|deadline| deadline <= clock::now());
-        if state != State::Ended && (thread.is_notified.swap(false, AcqRel) || is_due) {
+        if state != ThreadState::Ended && (thread.is_notified.swap(false, AcqRel) || is_due) {
             return false;
         }
         if let Some(deadline) = deadline {
-            let place = queue
+            let index = queue
                 .sleepers
                 .partition_point(|(other, _)| *other > deadline);
-            let is_added = queue.sleepers.insert(place, (deadline, slot)).is_ok();
+            let is_added = queue.sleepers.insert(index, (deadline, slot)).is_ok();
             invariant!(is_added, "more sleepers than threads");
         }
         thread.set_state(state);
         true
     });
-    if has_left {
+    if is_suspended {
         reschedule();
     }
 }
@@ -259,16 +259,16 @@ pub fn unpark(id: ThreadId) {
     let thread = &THREADS[id.slot];
     interrupts::without_interrupts(|| {
         loop {
-            let home = thread.home.load(Acquire);
-            let woken = CORES[home].queue.with(|queue| {
-                let is_here = thread.home.load(Acquire) == home;
-                is_here.then(|| wake_at_home(queue, id, home))
+            let core = thread.core.load(Acquire);
+            let woken = CORES[core].queue.with(|queue| {
+                let is_here = thread.core.load(Acquire) == core;
+                is_here.then(|| wake_locked(queue, id, core))
             });
             match woken {
                 // It has moved meanwhile.
                 None => continue,
                 Some(Woken::NotWaiting) => return,
-                Some(Woken::Queued(now)) => return announce(home, id.slot, now),
+                Some(Woken::Queued(now)) => return announce(core, id.slot, now),
                 Some(Woken::Moved(other)) => {
                     add_ready(other, id.slot);
                     return announce(other, id.slot, clock::now());
@@ -279,50 +279,50 @@ pub fn unpark(id: ThreadId) {
 }
 
 /// Called under the lock of `home`.
-fn wake_at_home(queue: &mut Queue, id: ThreadId, home: usize) -> Woken {
+fn wake_locked(queue: &mut RunQueue, id: ThreadId, core: usize) -> Woken {
     let thread = &THREADS[id.slot];
     if thread.generation.load(Relaxed) != id.generation {
         return Woken::NotWaiting;
     }
     match thread.state() {
-        State::Parked => {}
-        State::Sleeping => {
+        ThreadState::Parked => {}
+        ThreadState::Sleeping => {
             if let Some(index) = queue.sleepers.iter().position(|(_, slot)| *slot == id.slot) {
                 queue.sleepers.remove(index);
             }
         }
-        State::Ready | State::Running => {
+        ThreadState::Ready | ThreadState::Running => {
             thread.is_notified.store(true, Release);
             return Woken::NotWaiting;
         }
-        State::Free | State::Claimed | State::Ended => return Woken::NotWaiting,
+        ThreadState::Free | ThreadState::Claimed | ThreadState::Ended => return Woken::NotWaiting,
     }
-    thread.set_state(State::Ready);
-    match idle_core_for(thread, home) {
+    thread.set_state(ThreadState::Ready);
+    match idle_core_for(thread, core) {
         Some(other) => {
-            thread.home.store(other, Release);
+            thread.core.store(other, Release);
             Woken::Moved(other)
         }
         None => {
             let now = clock::now();
-            enqueue(home, queue, id.slot, now);
+            enqueue(core, queue, id.slot, now);
             Woken::Queued(now)
         }
     }
 }
 
 /// An idle core that can run the thread while its home is busy, or the core that an exile returns to.
-fn idle_core_for(thread: &Thread, home: usize) -> Option<usize> {
+fn idle_core_for(thread: &Thread, own_core: usize) -> Option<usize> {
     let may_move = !thread.is_pinned.load(Relaxed) && thread.context.is_saved();
     if may_move && let Some(core) = isolation::maybe_return(thread) {
         return Some(core);
     }
-    if !may_move || is_idle(home) {
+    if !may_move || is_idle(own_core) {
         return None;
     }
     core_local::online()
         .map(|(index, _)| index)
-        .find(|&index| index != home && is_idle(index) && !isolation::is_isolated(index))
+        .find(|&index| index != own_core && is_idle(index) && !isolation::is_isolated(index))
 }
 
 fn is_idle(core: usize) -> bool {
@@ -331,15 +331,15 @@ fn is_idle(core: usize) -> bool {
 
 /// Makes `core` notice a thread that has become ready.
 fn announce(core: usize, slot: usize, now: Instant) {
-    trace(now, Kind::Wake, slot, core);
+    trace(now, TraceEventKind::Wake, slot, core);
     notify(core);
 }
 
 /// Makes `core` decide again what to run. Interrupts are off.
 pub(super) fn notify(core: usize) {
     if core != core_local::index() {
-        if let Some(cells) = core_local::of(core) {
-            apic::send_reschedule(cells.apic_id.load(Relaxed));
+        if let Some(state) = core_local::of(core) {
+            apic::send_reschedule(state.apic_id.load(Relaxed));
         }
     } else if core_local::current().interrupt_depth.load(Relaxed) == 0 {
         reschedule();
@@ -365,13 +365,13 @@ pub fn reschedule() {
     if to == from {
         return;
     }
-    let since = Instant::from_nanos(RUNS_SINCE[core].swap(now.as_nanos(), Relaxed));
+    let since = Instant::from_nanos(RUNNING_SINCE[core].swap(now.as_nanos(), Relaxed));
     account(core, from, now.since(since));
     THREADS[to].switches.fetch_add(1, Relaxed);
     CORES[core].switches.fetch_add(1, Relaxed);
     trace(
         now,
-        Kind::Switch,
+        TraceEventKind::Switch,
         to,
         usize::from(THREADS[to].priority.load(Relaxed)),
     );
@@ -380,7 +380,7 @@ pub fn reschedule() {
 
 /// Under the core's lock: wakes due sleepers, chooses the thread to run, and sets the
 /// timer.
-fn choose(queue: &mut Queue, core: usize, (from, idle): (usize, usize), now: Instant) -> usize {
+fn choose(queue: &mut RunQueue, core: usize, (from, idle): (usize, usize), now: Instant) -> usize {
     while let Some((_, slot)) = queue
         .sleepers
         .last()
@@ -388,13 +388,13 @@ fn choose(queue: &mut Queue, core: usize, (from, idle): (usize, usize), now: Ins
         .filter(|(due, _)| *due <= now)
     {
         queue.sleepers.pop();
-        THREADS[slot].set_state(State::Ready);
+        THREADS[slot].set_state(ThreadState::Ready);
         enqueue(core, queue, slot, now);
     }
-    let ran = now.since(Instant::from_nanos(RUNS_SINCE[core].load(Relaxed)));
-    let is_running = THREADS[from].state() == State::Running;
+    let ran = now.since(Instant::from_nanos(RUNNING_SINCE[core].load(Relaxed)));
+    let is_running = THREADS[from].state() == ThreadState::Running;
     if queue.policy.schedule.is_some() || queue.defers_devices {
-        let is_awake = is_running || THREADS[from].state() == State::Ready;
+        let is_awake = is_running || THREADS[from].state() == ThreadState::Ready;
         queue.policy.decide(runnable(from), is_awake, now);
         // Handlers only wake the control loop, which has to wait anyway. This way they cost a task nothing.
         if queue.defers_devices != queue.policy.is_urgent() {
@@ -407,7 +407,7 @@ fn choose(queue: &mut Queue, core: usize, (from, idle): (usize, usize), now: Ins
         from
     } else {
         if is_running {
-            THREADS[from].set_state(State::Ready);
+            THREADS[from].set_state(ThreadState::Ready);
             if from != idle {
                 enqueue(core, queue, from, now);
             }
@@ -419,7 +419,7 @@ fn choose(queue: &mut Queue, core: usize, (from, idle): (usize, usize), now: Ins
             thread.slot
         });
         CORES[core].ready.store(queue.policy.ready(), Relaxed);
-        THREADS[next].set_state(State::Running);
+        THREADS[next].set_state(ThreadState::Running);
         CURRENT[core].store(next, Relaxed);
         next
     };
@@ -449,28 +449,28 @@ fn account(core: usize, slot: usize, ran: Duration) {
 }
 
 /// The scheduler statistics of a core.
-pub struct CoreUse {
+pub struct CoreUsage {
     pub busy: Duration,
     pub idle: Duration,
     pub switches: u64,
     pub ready: usize,
 }
 
-pub fn core_use(core: usize, now: Instant) -> CoreUse {
-    let cells = &CORES[core];
-    let mut busy = cells.busy_nanos.load(Relaxed);
-    let mut idle = cells.idle_nanos.load(Relaxed);
+pub fn core_usage(core: usize, now: Instant) -> CoreUsage {
+    let state = &CORES[core];
+    let mut busy = state.busy_nanos.load(Relaxed);
+    let mut idle = state.idle_nanos.load(Relaxed);
     let running_for = now
-        .since(Instant::from_nanos(RUNS_SINCE[core].load(Relaxed)))
+        .since(Instant::from_nanos(RUNNING_SINCE[core].load(Relaxed)))
         .as_nanos();
     match is_idle(core) {
         true => idle += running_for,
         false => busy += running_for,
     }
-    CoreUse {
+    CoreUsage {
         busy: Duration::from_nanos(busy),
         idle: Duration::from_nanos(idle),
-        switches: cells.switches.load(Relaxed),
-        ready: cells.ready.load(Relaxed),
+        switches: state.switches.load(Relaxed),
+        ready: state.ready.load(Relaxed),
     }
 }

@@ -1,11 +1,11 @@
 //! Checks what a workload uses in its tenant's name, and records denials.
 
 use super::Security;
-use super::audit::{Event, Kind, Level, Outcome, Verb as Did};
+use super::audit::{Kind, Level, Outcome, TrailEvent, Verb as Did};
 use crate::handlers::DeviceHandlers;
 use alloc::format;
 use alloc::string::{String, ToString};
-use rayos_base::capability::{Asked, Refusal};
+use rayos_base::capability::{CapabilityDenial, CapabilityRequest};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_policy::{Effect, Object, Verb};
@@ -22,7 +22,7 @@ impl Security {
         let decision = self.policy.check(subject, verb, object);
         self.policy.count(&decision);
         let event = || {
-            let event = Event::new(Kind::Security, Did::Use, &object.to_string());
+            let event = TrailEvent::new(Kind::Security, Did::Use, &object.to_string());
             event.by(subject).text(format_args!("{verb} by {workload}"))
         };
         if !decision.is_allowed() {
@@ -42,25 +42,27 @@ impl Security {
         &mut self,
         now: Instant,
         handlers: &mut DeviceHandlers,
-        asked: &Asked,
+        request: &CapabilityRequest,
         workload: &str,
     ) -> Result<(), String> {
         self.enforce(handlers);
-        let (subject, name) = (asked.subject, asked.capability.name());
-        let why = match handlers.grants().explain(now, asked) {
+        let (subject, name) = (request.subject, request.capability.name());
+        let why = match handlers.grants().explain(now, request) {
             // These two pass with time.
-            Ok(_) | Err(Refusal::Concurrency | Refusal::Bandwidth { .. }) => return Ok(()),
-            Err(Refusal::NotHeld) => format!(
+            Ok(_) | Err(CapabilityDenial::Concurrency | CapabilityDenial::Bandwidth { .. }) => {
+                return Ok(());
+            }
+            Err(CapabilityDenial::NotHeld) => format!(
                 "{subject} does not hold {name}; grant it with cap grant {subject} {name} 1h"
             ),
-            Err(refusal) => format!("{subject} cannot use {name}: {refusal}"),
+            Err(denial) => format!("{subject} cannot use {name}: {denial}"),
         };
-        let event = Event::new(Kind::Security, Did::Use, name).by(subject);
+        let event = TrailEvent::new(Kind::Security, Did::Use, name).by(subject);
         self.record_denial(now, event.text(format_args!("needed by {workload}")));
         Err(why)
     }
 
-    fn record_denial(&mut self, now: Instant, event: Event) {
+    fn record_denial(&mut self, now: Instant, event: TrailEvent) {
         self.gate.denied += 1;
         self.audit
             .append(now, event.level(Level::Warning).outcome(Outcome::Denied));

@@ -2,8 +2,8 @@
 
 use super::Security;
 use super::audit::compliance::{BootFacts, ComplianceFacts, DefaultFacts, Denials, PolicyFacts};
-use super::measured::boot::Root;
-use crate::handlers::{Device, DeviceHandlers};
+use super::measured::boot::RootOfTrust;
+use crate::handlers::{DeviceClass, DeviceHandlers};
 use rayos_base::capability::Capability;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -18,13 +18,13 @@ impl Security {
                 recorded: self.audit.operations_denied(handlers),
             }),
             boot: Some(BootFacts {
-                has_tpm: *self.measured.root() == Root::Tpm,
+                has_tpm: *self.measured.root() == RootOfTrust::Tpm,
                 is_lost: self.measured.is_lost(),
-                is_doubted: self.measured.doubt().is_some(),
+                is_incomplete: self.measured.unattested_reason().is_some(),
                 phases_unmeasured: unmeasured.count() as u32,
             }),
             policy: Some(PolicyFacts {
-                in_force: *self.policy.digest(),
+                active: *self.policy.digest(),
                 measured: self.measured.policy_digest(),
             }),
             tenants_with_admin: Some(tenants_with_admin(handlers)),
@@ -51,7 +51,7 @@ fn tenants(handlers: &DeviceHandlers) -> impl Iterator<Item = Tenant> {
 
 fn device_denials(handlers: &DeviceHandlers) -> u64 {
     let of = |tenant| {
-        let denied = Device::ALL.map(|device| handlers.counts(tenant, device).denied);
+        let denied = DeviceClass::ALL.map(|device| handlers.counts(tenant, device).denied);
         denied.iter().sum::<u64>()
     };
     handlers.tenants().map(of).sum()

@@ -5,16 +5,18 @@
 //! trail.
 
 use super::Security;
-use super::audit::{Event, Outcome};
+use super::audit::{Outcome, TrailEvent};
 use crate::handlers::DeviceHandlers;
 use core::fmt;
-use rayos_base::capability::{Asked, Capability, CapabilitySet, Grants, Refusal as Missing};
+use rayos_base::capability::{
+    Capability, CapabilityDenial as Missing, CapabilityRequest, CapabilitySet, Grants,
+};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_policy::{Decision, Effect, Name, Object, Verb};
 
 /// A command to authorise.
-pub struct Case<'a> {
+pub struct GateRequest<'a> {
     pub subject: Subject,
     /// The policy's name for the command.
     pub name: &'a Name,
@@ -24,7 +26,7 @@ pub struct Case<'a> {
     pub line: &'a str,
 }
 
-impl Case<'_> {
+impl GateRequest<'_> {
     const fn verb(&self) -> Verb {
         match self.is_change {
             true if self.needs.contains(Capability::Administer) => Verb::Administer,
@@ -37,7 +39,7 @@ impl Case<'_> {
 
 /// Why a command was denied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum GateDenial {
     Policy {
         subject: Subject,
         verb: Verb,
@@ -50,7 +52,7 @@ pub enum Refusal {
     },
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for GateDenial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Policy {
@@ -95,18 +97,18 @@ counters! {
 
 impl Security {
     /// May this command run once?
-    pub fn authorize(
+    pub fn authorize_command(
         &mut self,
         now: Instant,
         grants: &mut Grants,
-        wanted: &Case<'_>,
-    ) -> Result<(), Refusal> {
-        let judged = self.judge(now, grants, wanted);
-        let outcome = match &judged {
+        request: &GateRequest<'_>,
+    ) -> Result<(), GateDenial> {
+        let result = self.decide(now, grants, request);
+        let outcome = match &result {
             Ok(effect) => {
                 self.gate.allowed += 1;
-                let is_worth_an_entry = !wanted.needs.is_empty() || *effect == Effect::Audit;
-                is_worth_an_entry.then_some(Outcome::Allowed)
+                let is_audited = !request.needs.is_empty() || *effect == Effect::Audit;
+                is_audited.then_some(Outcome::Allowed)
             }
             Err(_) => {
                 self.gate.denied += 1;
@@ -114,33 +116,33 @@ impl Security {
             }
         };
         if let Some(outcome) = outcome {
-            let event = Event::command(wanted.subject, wanted.name, wanted.line, outcome);
+            let event = TrailEvent::command(request.subject, request.name, request.line, outcome);
             self.audit.append(now, event);
         }
-        judged.map(drop)
+        result.map(drop)
     }
 
-    fn judge(
+    fn decide(
         &mut self,
         now: Instant,
         grants: &mut Grants,
-        wanted: &Case<'_>,
-    ) -> Result<Effect, Refusal> {
-        let (subject, verb) = (wanted.subject, wanted.verb());
+        request: &GateRequest<'_>,
+    ) -> Result<Effect, GateDenial> {
+        let (subject, verb) = (request.subject, request.verb());
         let decision = self
             .policy
-            .check(subject, verb, &Object::command(wanted.name));
+            .check(subject, verb, &Object::command(request.name));
         self.policy.count(&decision);
         if !decision.is_allowed() {
-            return Err(Refusal::Policy {
+            return Err(GateDenial::Policy {
                 subject,
                 verb,
                 decision,
             });
         }
-        for capability in wanted.needs.iter() {
-            let asked = grants.ask(now, &Asked::of(subject, capability));
-            let passed = asked.map_err(|missing| Refusal::Capability {
+        for capability in request.needs.iter() {
+            let checked = grants.check(now, &CapabilityRequest::of(subject, capability));
+            let passed = checked.map_err(|missing| GateDenial::Capability {
                 subject,
                 capabilities: capability.into(),
                 missing,
@@ -166,10 +168,10 @@ impl Security {
             // ADMIN does not apply to devices; the policy is checked for each command that
             // needs it.
             let allowed = self.policy.mandatory_mask(subject);
-            let beyond = CapabilitySet::ALL.without(rayos_policy::Policy::MASKED);
+            let unmasked = CapabilitySet::ALL.without(rayos_policy::Policy::MASKED);
             handlers
                 .grants_mut()
-                .set_mandatory(subject, allowed.union(beyond));
+                .set_mandatory(subject, allowed.union(unmasked));
             if let Subject::Tenant(tenant) = subject {
                 handlers.set_audited(tenant, self.policy.audited_mask(subject));
             }

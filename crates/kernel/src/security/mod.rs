@@ -8,7 +8,7 @@ pub mod gate;
 mod launch;
 mod leases;
 pub mod measured;
-mod turn;
+mod subsystem;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -17,14 +17,14 @@ use audit::{Anchor, AuditTrail};
 use gate::GateCounts;
 use measured::MeasuredBoot;
 use measured::boot::Sequence;
-use measured::record::Record;
-use rayos_base::boot_inputs::{BootInputs, Measured};
+use measured::record::PolicyRecord;
+use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::Digest;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::pause::PauseCursor;
 use rayos_base::tenant::Tenant;
 use rayos_policy::Policy;
-pub use turn::{ENTRY, ask_tpm};
+pub use subsystem::{ENTRY, request_tpm};
 
 /// The security state of a machine.
 pub struct Security {
@@ -40,11 +40,11 @@ pub struct Security {
     /// Compiled programs that are in the event log, which bounds their number.
     programs: BTreeSet<Digest>,
     /// The digest of the kernel's code, on its way.
-    code: Option<Answer<Measured>>,
+    code: Option<Receiver<SizedDigest>>,
     /// The pending anchor, and the number of its measurement.
     anchoring: Option<(Anchor, Sequence)>,
     /// The state of the measured boot that has been recorded in the trail.
-    told: turn::Told,
+    audited: subsystem::AuditedBootState,
     secrets: SecretFacts,
     /// Saved on the disk for the random number generator.
     next_boot_seed: Option<Digest>,
@@ -52,7 +52,7 @@ pub struct Security {
 }
 
 /// What the machine provides at boot.
-pub struct Setup {
+pub struct SecuritySetup {
     pub inputs: BootInputs,
     /// The boot path.
     pub path: &'static str,
@@ -66,15 +66,15 @@ impl Security {
     /// Allocates everything up front. Large parts are boxed one by one; otherwise they would
     /// all be on the stack at once.
     #[inline(never)]
-    pub fn new(setup: Setup) -> Box<Self> {
+    pub fn new(setup: SecuritySetup) -> Box<Self> {
         let (seed, genesis) = (
-            purposed(&setup.seed, b"tpm"),
-            purposed(&setup.seed, b"audit"),
+            derive_seed(&setup.seed, b"tpm"),
+            derive_seed(&setup.seed, b"audit"),
         );
         let mut audit = Box::<AuditTrail>::default();
         audit.begin(&genesis);
         Box::new(Self {
-            policy: Policy::shipped(),
+            policy: Policy::builtin(),
             audit,
             compliance: Compliance::new(),
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),
@@ -84,7 +84,7 @@ impl Security {
             programs: BTreeSet::new(),
             code: None,
             anchoring: None,
-            told: turn::Told::default(),
+            audited: subsystem::AuditedBootState::default(),
             secrets: setup.secrets,
             next_boot_seed: None,
             pause_cursor: PauseCursor::default(),
@@ -92,9 +92,9 @@ impl Security {
     }
 
     /// What is in force, as the TPM keeps it.
-    pub fn record(&self) -> Record {
+    pub fn record(&self) -> PolicyRecord {
         let head = self.audit.head();
-        Record {
+        PolicyRecord {
             policy_version: self.policy.version(),
             policy_digest: *self.policy.digest(),
             audit_head: head.hash,
@@ -109,6 +109,6 @@ impl Security {
 }
 
 /// Derives a separate seed for each purpose, so that one does not reveal another.
-fn purposed(seed: &Digest, purpose: &[u8]) -> Digest {
+fn derive_seed(seed: &Digest, purpose: &[u8]) -> Digest {
     rayos_base::digest::sha256(&[seed, purpose])
 }

@@ -1,7 +1,7 @@
 //! The one table of commands: those of the shell, and what subsystems bring.
 
 use super::commands;
-use crate::registry::ROSTER;
+use crate::registry::REGISTRY;
 use crate::subsystem::Command;
 use alloc::vec::Vec;
 use spin::Once;
@@ -9,16 +9,16 @@ use spin::Once;
 /// All of them, by group, in the order in which `help` lists them.
 pub fn commands() -> impl Iterator<Item = &'static Command> + Clone {
     static ALL: Once<Vec<Command>> = Once::new();
-    ALL.call_once(join).iter()
+    ALL.call_once(merge_rows).iter()
 }
 
 /// One noun is one command, whoever adds to it.
-fn join() -> Vec<Command> {
-    let brought = ROSTER.iter().flat_map(|entry| entry.commands);
+fn merge_rows() -> Vec<Command> {
+    let registered = REGISTRY.iter().flat_map(|entry| entry.commands);
     let rows = || {
         commands::ROWS
             .iter()
-            .chain(brought.clone())
+            .chain(registered.clone())
             .copied()
             .flat_map(|rows| rows.iter())
     };

@@ -1,8 +1,8 @@
 //! Why a command was not run, and what the user can do about it.
 
-use crate::subsystem::{Action, Argument, Command, FullName, UsageLine, Word};
+use crate::subsystem::{Action, Argument, ArgumentKind, Command, FullName, UsageLine};
 use core::fmt;
-use rayos_base::failure::{Failure, Shown};
+use rayos_base::failure::{Excerpt, Failure};
 use rayos_base::fixed::Text;
 use rayos_base::limits::{SCRIPT_DEPTH_MAX, TENANTS_MAX};
 use rayos_base::verdict::Verdict;
@@ -10,13 +10,13 @@ use rayos_base::verdict::Verdict;
 /// Errors of commands; those of a line's syntax are `ParseError`.
 pub enum CommandError {
     UnknownCommand {
-        word: Shown,
-        meant: Option<&'static str>,
+        word: Excerpt,
+        suggestion: Option<&'static str>,
     },
     UnknownAction {
         command: &'static Command,
-        word: Shown,
-        meant: Option<&'static str>,
+        word: Excerpt,
+        suggestion: Option<&'static str>,
     },
     /// The command does nothing without a subcommand.
     MissingAction {
@@ -30,26 +30,26 @@ pub enum CommandError {
     TooManyArguments {
         command: &'static Command,
         action: &'static Action,
-        word: Shown,
+        word: Excerpt,
     },
     NotOneOf {
         argument: &'static Argument,
-        word: Shown,
-        meant: Option<&'static str>,
+        word: Excerpt,
+        suggestion: Option<&'static str>,
     },
     NotANumber {
         argument: &'static Argument,
-        least: u64,
-        most: u64,
-        word: Shown,
+        min: u64,
+        max: u64,
+        word: Excerpt,
     },
     /// `watch` in the middle of a command.
-    OnlyInFront {
+    MustBeFirst {
         command: &'static Command,
     },
     NotATenant {
-        least: usize,
-        word: Shown,
+        min: usize,
+        word: Excerpt,
     },
     /// The command changes something, and the request had no token.
     NeedsToken {
@@ -59,10 +59,10 @@ pub enum CommandError {
     /// A request gets one answer, and a script has many.
     ScriptNeedsAConsole,
     ScriptTooDeep,
-    WatchNeedsAPerson,
-    WatchOfAnAct,
+    WatchNotInteractive,
+    WatchNotReadOnly,
     NeedsATerminal,
-    NeedsAPerson,
+    NotInteractive,
 }
 
 impl CommandError {
@@ -70,40 +70,40 @@ impl CommandError {
     pub const fn verdict(&self) -> Verdict {
         match self {
             Self::UnknownCommand { .. } | Self::UnknownAction { .. } => Verdict::Unknown,
-            Self::NeedsToken { .. } => Verdict::NotALook,
+            Self::NeedsToken { .. } => Verdict::NotReadOnly,
             Self::ScriptTooDeep => Verdict::Failed,
             _ => Verdict::Malformed,
         }
     }
 
-    pub fn shown(typed: &str) -> Shown {
-        Text::cut_from(typed)
+    pub fn excerpt(typed: &str) -> Excerpt {
+        Text::truncated(typed)
     }
 }
 
 impl From<CommandError> for Failure {
     fn from(error: CommandError) -> Self {
-        Self::of(error.verdict(), format_args!("{}", Sentence(&error)))
+        Self::of(error.verdict(), format_args!("{}", ErrorMessage(&error)))
     }
 }
 
-struct Sentence<'a>(&'a CommandError);
+struct ErrorMessage<'a>(&'a CommandError);
 
-impl fmt::Display for Sentence<'_> {
+impl fmt::Display for ErrorMessage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
-            CommandError::UnknownCommand { word, meant } => {
+            CommandError::UnknownCommand { word, suggestion } => {
                 write!(f, "unknown command \"{word}\"; ")?;
-                fmt_meant(*meant, "see help", f)
+                fmt_suggestion(*suggestion, "see help", f)
             }
             CommandError::UnknownAction {
                 command,
                 word,
-                meant,
+                suggestion,
             } => {
                 write!(f, "unknown subcommand \"{word}\" of {}; ", command.name)?;
-                match meant {
-                    Some(meant) => fmt_meant(Some(meant), "", f),
+                match suggestion {
+                    Some(suggestion) => fmt_suggestion(Some(suggestion), "", f),
                     None => fmt_actions(command, f),
                 }
             }
@@ -118,7 +118,7 @@ impl fmt::Display for Sentence<'_> {
             } => write!(
                 f,
                 "missing {}; usage: {}",
-                argument.shown(),
+                argument.display_name(),
                 UsageLine { command, action }
             ),
             CommandError::TooManyArguments {
@@ -133,35 +133,35 @@ impl fmt::Display for Sentence<'_> {
             CommandError::NotOneOf {
                 argument,
                 word,
-                meant,
+                suggestion,
             } => {
-                if let Word::Keyword([only]) = argument.kind {
+                if let ArgumentKind::Keyword([only]) = argument.kind {
                     return write!(f, "unexpected \"{word}\"; expected {only}");
                 }
                 write!(f, "invalid {} \"{word}\"; ", argument.name)?;
-                match (meant, argument.kind) {
-                    (None, Word::Keyword(words)) => fmt_expected(words.iter().copied(), f),
-                    _ => fmt_meant(*meant, "see help", f),
+                match (suggestion, argument.kind) {
+                    (None, ArgumentKind::Keyword(words)) => fmt_expected(words.iter().copied(), f),
+                    _ => fmt_suggestion(*suggestion, "see help", f),
                 }
             }
             CommandError::NotANumber {
                 argument,
-                least,
-                most,
+                min,
+                max,
                 word,
             } => write!(
                 f,
-                "invalid {} \"{word}\"; expected a number from {least} to {most}",
+                "invalid {} \"{word}\"; expected a number from {min} to {max}",
                 argument.name
             ),
-            CommandError::OnlyInFront { command } => {
+            CommandError::MustBeFirst { command } => {
                 write!(f, "{} must be the first word of a command", command.name)
             }
-            CommandError::NotATenant { least, word } => {
+            CommandError::NotATenant { min, word } => {
                 let last = TENANTS_MAX - 1;
                 write!(
                     f,
-                    "no tenant \"{word}\"; tenants are tenant-{least} to tenant-{last}"
+                    "no tenant \"{word}\"; tenants are tenant-{min} to tenant-{last}"
                 )
             }
             CommandError::NeedsToken { command, action } => write!(
@@ -174,21 +174,25 @@ impl fmt::Display for Sentence<'_> {
                 f,
                 "scripts are nested too deep (at most {SCRIPT_DEPTH_MAX}); does one run itself?"
             ),
-            CommandError::WatchNeedsAPerson => f.write_str("watch needs an interactive console"),
-            CommandError::NeedsAPerson => f.write_str("this needs an interactive console"),
+            CommandError::WatchNotInteractive => f.write_str("watch needs an interactive console"),
+            CommandError::NotInteractive => f.write_str("this needs an interactive console"),
             CommandError::NeedsATerminal => f.write_str(
                 "edit needs a terminal of known size; press Enter at an empty prompt and try again, or use ssh -t",
             ),
-            CommandError::WatchOfAnAct => {
+            CommandError::WatchNotReadOnly => {
                 f.write_str("watch repeats only commands that show something")
             }
         }
     }
 }
 
-fn fmt_meant(meant: Option<&str>, otherwise: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    match meant {
-        Some(meant) => write!(f, "did you mean \"{meant}\"?"),
+fn fmt_suggestion(
+    suggestion: Option<&str>,
+    otherwise: &str,
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    match suggestion {
+        Some(suggestion) => write!(f, "did you mean \"{suggestion}\"?"),
         None => f.write_str(otherwise),
     }
 }

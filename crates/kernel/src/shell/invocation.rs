@@ -3,20 +3,20 @@
 use crate::shell::catalog;
 use crate::shell::command_error::CommandError;
 use crate::shell::suggest;
-use crate::subsystem::{Action, Argument, Call, Command, Word};
+use crate::subsystem::{Action, Argument, ArgumentKind, Call, Command};
 use rayos_base::closest::closest;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 
 /// Finds and checks what the words ask for.
 pub fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, CommandError> {
-    if let Some(call) = of_help(words, subject) {
+    if let Some(call) = help_call(words, subject) {
         return Ok(call);
     }
     let (name, rest) = words.split_first().unwrap_or((&"", &[]));
     let command = catalog::find(name).ok_or_else(|| CommandError::UnknownCommand {
-        word: CommandError::shown(name),
-        meant: suggest::command(name),
+        word: CommandError::excerpt(name),
+        suggestion: suggest::command(name),
     })?;
     let (action, arguments) = find_action(command, rest)?;
     let call = Call {
@@ -31,7 +31,7 @@ pub fn resolve<'a>(words: &'a [&'a str], subject: Subject) -> Result<Call<'a>, C
 
 /// `net ping --help` is `help net ping`. Behind arguments it is one of them, so that every
 /// text can be printed and written to files.
-fn of_help<'a>(words: &'a [&'a str], subject: Subject) -> Option<Call<'a>> {
+fn help_call<'a>(words: &'a [&'a str], subject: Subject) -> Option<Call<'a>> {
     let (&("--help" | "-h"), arguments) = words.split_last()? else {
         return None;
     };
@@ -54,7 +54,7 @@ fn check(call: &Call<'_>) -> Result<(), CommandError> {
             return Err(CommandError::TooManyArguments {
                 command,
                 action,
-                word: CommandError::shown(word),
+                word: CommandError::excerpt(word),
             });
         };
         check_kind(argument, word)?;
@@ -99,40 +99,40 @@ fn find_action<'a>(
 pub fn unknown_action(command: &'static Command, word: &str) -> CommandError {
     CommandError::UnknownAction {
         command,
-        word: CommandError::shown(word),
-        meant: closest(word, command.actions.iter().map(|action| action.name)),
+        word: CommandError::excerpt(word),
+        suggestion: closest(word, command.actions.iter().map(|action| action.name)),
     }
 }
 
 fn check_kind(argument: &'static Argument, word: &str) -> Result<(), CommandError> {
-    let not_one_of = |meant| CommandError::NotOneOf {
+    let not_one_of = |suggestion| CommandError::NotOneOf {
         argument,
-        word: CommandError::shown(word),
-        meant,
+        word: CommandError::excerpt(word),
+        suggestion,
     };
     match argument.kind {
-        Word::Text | Word::File | Word::Phrase(_) => Ok(()),
-        Word::Keyword(words) if words.contains(&word) => Ok(()),
-        Word::Keyword(words) => Err(not_one_of(closest(word, words.iter().copied()))),
-        Word::Command if catalog::find(word).is_some() => Ok(()),
-        Word::Command => {
+        ArgumentKind::Text | ArgumentKind::File | ArgumentKind::Phrase(_) => Ok(()),
+        ArgumentKind::Keyword(words) if words.contains(&word) => Ok(()),
+        ArgumentKind::Keyword(words) => Err(not_one_of(closest(word, words.iter().copied()))),
+        ArgumentKind::Command if catalog::find(word).is_some() => Ok(()),
+        ArgumentKind::Command => {
             let names = catalog::commands().map(|command| command.name);
             Err(not_one_of(closest(word, names)))
         }
-        Word::Tenant { least } => match Tenant::parse(word) {
-            Some(tenant) if tenant.index() >= least => Ok(()),
+        ArgumentKind::Tenant { min } => match Tenant::parse(word) {
+            Some(tenant) if tenant.index() >= min => Ok(()),
             _ => Err(CommandError::NotATenant {
-                least,
-                word: CommandError::shown(word),
+                min,
+                word: CommandError::excerpt(word),
             }),
         },
-        Word::Number { least, most } => match word.parse() {
-            Ok(number) if (least..=most).contains(&number) => Ok(()),
+        ArgumentKind::Number { min, max } => match word.parse() {
+            Ok(number) if (min..=max).contains(&number) => Ok(()),
             _ => Err(CommandError::NotANumber {
                 argument,
-                least,
-                most,
-                word: CommandError::shown(word),
+                min,
+                max,
+                word: CommandError::excerpt(word),
             }),
         },
     }

@@ -4,7 +4,7 @@ use crate::shell::catalog::commands;
 use rayos_base::closest::closest;
 
 /// What other systems call it.
-const ELSEWHERE: [(&str, &str); 41] = [
+const EQUIVALENTS: [(&str, &str); 41] = [
     ("?", "help"),
     ("cls", "clear"),
     ("copy", "cp"),
@@ -50,9 +50,9 @@ const ELSEWHERE: [(&str, &str); 41] = [
 
 /// The command that was meant by a word that is none.
 pub fn command(word: &str) -> Option<&'static str> {
-    let elsewhere = ELSEWHERE.iter().find(|(name, _)| *name == word);
+    let equivalent = EQUIVALENTS.iter().find(|(name, _)| *name == word);
     let closest = || closest(word, commands().map(|command| command.name));
-    elsewhere.map(|(_, ours)| *ours).or_else(closest)
+    equivalent.map(|(_, ours)| *ours).or_else(closest)
 }
 
 #[cfg(test)]
@@ -60,8 +60,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_other_systems_call_a_command_leads_to_it() {
-        for (name, ours) in ELSEWHERE {
+    fn commands_of_other_systems_suggest_their_equivalents() {
+        for (name, ours) in EQUIVALENTS {
             assert!(crate::shell::catalog::find(name).is_none(), "{name}");
             let words: std::vec::Vec<_> = ours.split(' ').collect();
             let command = crate::shell::catalog::find(words[0]).expect(ours);

@@ -7,37 +7,39 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::log::Level;
-use rayos_base::log::Tell;
+use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use rayos_block::retry::Retry;
-use rayos_block::{IoDone, Memory, Submit};
-use rayos_partition::Layout;
+use rayos_block::retry::DiskBackoff;
+use rayos_block::{IoDone, IoMemory, SubmitIo};
+use rayos_partition::DiskLayout;
 use rayos_partition::setup;
 use rayos_wal::LogArea;
-use rayos_wal::{Log, LogError, LogId, LogNews, Lsn};
+use rayos_wal::{Log, LogError, LogId, Lsn, WalEvent};
 
-pub struct Logs {
-    kept: Vec<Kept>,
+pub struct SubsystemLogs {
+    entries: Vec<OpenLog>,
 }
 
-struct Kept {
+struct OpenLog {
     area: &'static LogArea,
     log: Box<Log>,
     /// When it is read anew after its disk has failed it.
-    retry: Retry,
+    retry: DiskBackoff,
 }
 
 /// Reports damage to the kernel log, once.
-pub fn tell_news(log: &mut Log, name: &str, tell: &mut Tell<'_>) {
-    let Some(news) = log.take_news() else { return };
+pub fn log_events(log: &mut Log, name: &str, emit: &mut LogFn<'_>) {
+    let Some(event) = log.take_event() else {
+        return;
+    };
     let disk = log.view().region.disk;
-    match news {
-        LogNews::Damaged(damage) => tell(
+    match event {
+        WalEvent::Damaged(damage) => emit(
             Level::Error,
             format_args!("{name} log on disk{disk}: {damage}; see storage accept-loss"),
         ),
-        LogNews::Mended { batches } => tell(
+        WalEvent::Repaired { batches } => emit(
             Level::Warn,
             format_args!(
                 "{name} log on disk{disk}: repaired from its second copy (batches: {batches})"
@@ -46,55 +48,56 @@ pub fn tell_news(log: &mut Log, name: &str, tell: &mut Tell<'_>) {
     }
 }
 
-pub const fn why_not_accepted(error: LogError) -> &'static str {
+pub const fn accept_loss_message(error: LogError) -> &'static str {
     match error {
         LogError::Recovering => "the log is still being read; try again",
         _ => "the log is not damaged; see storage logs",
     }
 }
 
-impl Logs {
+impl SubsystemLogs {
     pub const NO_DISK: &str = "nothing is stored: no disk is in use; see storage format";
 
     /// `identity` is random, for those that the disk does not have yet.
     #[inline(never)]
     pub fn open(
-        layout: &Layout,
+        layout: &DiskLayout,
         areas: &[&'static LogArea],
         identity: u64,
-        memory: &mut dyn Memory,
+        memory: &mut dyn IoMemory,
     ) -> Result<Self, LogError> {
-        let mut kept = Vec::with_capacity(areas.len());
+        let mut entries = Vec::with_capacity(areas.len());
         for area in areas {
             let mut setup = setup(layout, area);
-            setup.fresh = (area.first >= LogArea::FREE_FIRST).then_some(identity ^ area.first);
+            setup.new_identity =
+                (area.first >= LogArea::FREE_FIRST).then_some(identity ^ area.first);
             match Log::open(&setup, memory) {
-                Ok(log) => kept.push(Kept {
+                Ok(log) => entries.push(OpenLog {
                     area,
                     log: Box::new(log),
-                    retry: Retry::default(),
+                    retry: DiskBackoff::default(),
                 }),
                 Err(error) => {
-                    Self { kept }.close(&mut |buffer| memory.give_back(buffer));
+                    Self { entries }.close(&mut |buffer| memory.release_buffer(buffer));
                     return Err(error);
                 }
             }
         }
-        Ok(Self { kept })
+        Ok(Self { entries })
     }
 
     /// One that a subsystem has asked for.
     pub fn get(&self, area: &LogArea) -> &Log {
-        let found = self.kept.iter().find(|kept| kept.area == area);
-        found.map_or_else(|| absent(area), |kept| &kept.log)
+        let found = self.entries.iter().find(|entries| entries.area == area);
+        found.map_or_else(|| absent(area), |entries| &entries.log)
     }
 
     pub fn get_mut(&mut self, area: &LogArea) -> &mut Log {
-        &mut self.kept_mut(area).log
+        &mut self.entry_mut(area).log
     }
 
-    fn kept_mut(&mut self, area: &LogArea) -> &mut Kept {
-        let found = self.kept.iter_mut().find(|kept| kept.area == area);
+    fn entry_mut(&mut self, area: &LogArea) -> &mut OpenLog {
+        let found = self.entries.iter_mut().find(|entries| entries.area == area);
         found.unwrap_or_else(|| absent(area))
     }
 
@@ -104,10 +107,10 @@ impl Logs {
         &mut self,
         area: &LogArea,
         now: Instant,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
         recovered: &mut dyn FnMut(Lsn, &[u8]),
     ) {
-        let Kept { log, retry, .. } = self.kept_mut(area);
+        let OpenLog { log, retry, .. } = self.entry_mut(area);
         let is_lost = log.damage().is_some();
         log.step(now, io, &mut |lsn, record| {
             if !is_lost {
@@ -115,57 +118,64 @@ impl Logs {
             }
         });
         if log.may_reopen() && retry.is_due(now) {
-            let is_patient = retry.begin(now);
-            log.reopen(is_patient);
+            let is_strict = retry.begin(now);
+            log.reopen(is_strict);
         }
     }
 
     /// What was appended goes to the disk.
-    pub fn send(&mut self, now: Instant, io: &mut dyn Submit) {
-        let open = self.kept.iter_mut().filter(|kept| kept.log.is_open());
-        open.for_each(|kept| kept.log.step(now, io, &mut |_, _| {}));
+    pub fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+        let open = self
+            .entries
+            .iter_mut()
+            .filter(|entries| entries.log.is_open());
+        open.for_each(|entries| entries.log.step(now, io, &mut |_, _| {}));
     }
 
     /// When the disks have nothing of them: their memory goes to the next ones.
-    pub fn close(self, give: &mut dyn FnMut(Buffer)) {
-        self.kept.into_iter().for_each(|kept| kept.log.close(give));
+    pub fn close(self, release: &mut dyn FnMut(Buffer)) {
+        self.entries
+            .into_iter()
+            .for_each(|entries| entries.log.close(release));
     }
 
-    pub fn tell_news(&mut self, tell: &mut Tell<'_>) {
-        for kept in &mut self.kept {
-            tell_news(&mut kept.log, kept.area.name, tell);
+    pub fn log_events(&mut self, emit: &mut LogFn<'_>) {
+        for entries in &mut self.entries {
+            log_events(&mut entries.log, entries.area.name, emit);
         }
     }
 
     pub fn on_done(&mut self, now: Instant, done: IoDone) {
         let id = LogId::of_tag(done.request.tag.number);
-        let mut kept = self.kept.iter_mut();
-        if let Some(kept) = kept.find(|kept| LogId::of(kept.area) == id) {
-            kept.log.on_done(now, done);
+        let mut entries = self.entries.iter_mut();
+        if let Some(entries) = entries.find(|entries| LogId::of(entries.area) == id) {
+            entries.log.on_done(now, done);
         }
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let deadlines = self
-            .kept
+            .entries
             .iter()
-            .filter_map(|kept| match kept.log.may_reopen() {
+            .filter_map(|entries| match entries.log.may_reopen() {
                 // When it is tried again is said by the next step.
-                true => kept.retry.next_deadline().or(Some(Instant::ZERO)),
-                false => kept.log.next_deadline(),
+                true => entries.retry.next_deadline().or(Some(Instant::ZERO)),
+                false => entries.log.next_deadline(),
             });
         deadlines.min()
     }
 
     pub fn accept_loss(&mut self, name: &str) -> Result<(), LogError> {
-        let mut kept = self.kept.iter_mut();
-        let found = kept.find(|kept| kept.area.name == name);
-        found.map_or(Err(LogError::NotDamaged), |kept| kept.log.accept_loss())
+        let mut entries = self.entries.iter_mut();
+        let found = entries.find(|entries| entries.area.name == name);
+        found.map_or(Err(LogError::NotDamaged), |entries| {
+            entries.log.accept_loss()
+        })
     }
 
     /// Have the disks nothing of them?
     pub fn are_idle(&self) -> bool {
-        self.kept.iter().all(|kept| kept.log.is_idle())
+        self.entries.iter().all(|entries| entries.log.is_idle())
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -175,7 +185,9 @@ impl Logs {
     }
 
     pub fn all(&self) -> impl Iterator<Item = (&'static LogArea, &Log)> {
-        self.kept.iter().map(|kept| (kept.area, &*kept.log))
+        self.entries
+            .iter()
+            .map(|entries| (entries.area, &*entries.log))
     }
 }
 

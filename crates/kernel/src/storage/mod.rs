@@ -1,19 +1,19 @@
 //! Storage: disk queues, files, logs and volumes, and commands on disks.
 
+pub mod benchmark;
+mod buffer_pool;
 pub mod commands;
-pub mod errand;
-mod errands;
-mod floor;
-mod home;
 mod logs;
-pub mod measure;
 pub mod pool;
-mod shelf;
-mod turn;
+pub mod raw_command;
+mod raw_runner;
+mod state;
+mod subsystem;
+mod system_disk;
 
-pub use errand::{Errand, Wish};
-pub use errands::{Errands, Served};
-pub use floor::Storage;
-pub use home::Home;
-pub use logs::Logs;
-pub use turn::ENTRY;
+pub use logs::SubsystemLogs;
+pub use raw_command::{RawDiskAction, RawDiskCommand};
+pub use raw_runner::{RawDiskResult, RawDiskRunner};
+pub use state::Storage;
+pub use subsystem::ENTRY;
+pub use system_disk::SystemDisk;

@@ -2,23 +2,23 @@
 //!
 //! Limits: whoever starts them bounds their number. Their reports are dropped.
 
-use super::{Around, Cx, Lender, Purpose, Task};
+use super::{ContextOwner, KernelContext, Task, TaskContext, TaskPurpose};
 use alloc::boxed::Box;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 
-impl Around {
+impl KernelContext {
     /// The task takes no further step once the answer is dropped.
-    pub fn start_task<W>(&mut self, limit: Duration, work: W) -> Answer<Result<(), Failure>>
+    pub fn start_task<W>(&mut self, timeout: Duration, work: W) -> Receiver<Result<(), Failure>>
     where
-        W: AsyncFnOnce(Cx) -> Result<(), Failure> + 'static,
+        W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
     {
-        let (reply, answer) = question();
+        let (sender, receiver) = channel();
         self.background
-            .push((Task::new(limit, Purpose::Shown, work), reply));
-        answer
+            .push((Task::new(timeout, TaskPurpose::Show, work), sender));
+        receiver
     }
 
     pub fn background_deadline(&self, now: Instant) -> Option<Instant> {
@@ -29,15 +29,15 @@ impl Around {
     }
 }
 
-impl Lender {
+impl ContextOwner {
     pub fn step_background(&mut self) {
-        for (mut task, reply) in core::mem::take(&mut self.background) {
-            if reply.is_abandoned() {
+        for (mut task, sender) in core::mem::take(&mut self.background) {
+            if sender.is_closed() {
                 continue;
             }
-            match task.go_on(self, &mut Box::new(Report::hollow())) {
-                Some(result) => reply.send(result),
-                None => self.background.push((task, reply)),
+            match task.advance(self, &mut Box::new(Report::placeholder())) {
+                Some(result) => sender.send(result),
+                None => self.background.push((task, sender)),
             }
         }
     }

@@ -1,7 +1,7 @@
 //! A command as it was called, its arguments checked.
 
 use super::command::{Action, Command, UsageLine};
-use rayos_base::failure::{Failure, Shown, shown};
+use rayos_base::failure::{Excerpt, Failure, shown};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 
@@ -31,14 +31,17 @@ impl<'a> Call<'a> {
     }
 
     /// The argument at `index` for an error, or nothing.
-    pub fn shown(&self, index: usize) -> Shown {
+    pub fn excerpt(&self, index: usize) -> Excerpt {
         shown(self.text(index).unwrap_or_default())
     }
 
     /// An argument is missing that only some of the others need.
-    pub fn misses(&self, index: usize) -> Failure {
+    pub fn missing_argument(&self, index: usize) -> Failure {
         let (command, action) = (self.command, self.action);
-        let name = action.arguments.get(index).map_or("", |it| it.shown());
+        let name = action
+            .arguments
+            .get(index)
+            .map_or("", |it| it.display_name());
         let usage = UsageLine { command, action };
         Failure::malformed(format_args!("missing {name}; usage: {usage}"))
     }

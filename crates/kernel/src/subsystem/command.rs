@@ -1,38 +1,39 @@
 //! What a command is: a row for the shell, its help, completion and the book.
 
-use super::around::Around;
 use super::call::Call;
+use super::context::KernelContext;
 use super::permit::Permit;
-use super::task::Then;
+use super::task::CommandOutcome;
 use core::fmt;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::failure::Failure;
 use rayos_base::report::Report;
 
 /// Shows something, and cannot change anything.
-pub type Look = fn(&Call<'_>, &Around, &mut Report) -> Result<(), Failure>;
+pub type ReadOnlyFn = fn(&Call<'_>, &KernelContext, &mut Report) -> Result<(), Failure>;
 
 /// Does something, or begins to.
-pub type Change = fn(&Call<'_>, &mut Around, &mut Report) -> Result<Then, Failure>;
+pub type HandlerFn =
+    fn(&Call<'_>, &mut KernelContext, &mut Report) -> Result<CommandOutcome, Failure>;
 
 /// What an action runs.
 #[derive(Clone, Copy, Debug)]
-pub enum Run {
-    Look(Look),
-    Change(Guarded),
+pub enum ActionHandler {
+    ReadOnly(ReadOnlyFn),
+    Change(GuardedHandler),
     /// Shows something that has to be waited for, and changes nothing.
-    Ask(Change),
+    ReadOnlyAsync(HandlerFn),
     /// The session itself does it.
-    Session(Act),
+    Session(SessionAction),
 }
 
 /// A change that only a permit opens.
 #[derive(Clone, Copy, Debug)]
-pub struct Guarded(Change);
+pub struct GuardedHandler(HandlerFn);
 
 /// What concerns a session alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Act {
+pub enum SessionAction {
     ClearScreen,
     /// Long answers are shown page by page, or not.
     Pager,
@@ -42,33 +43,33 @@ pub enum Act {
     Exit,
 }
 
-pub const fn look(run: Look) -> Run {
-    Run::Look(run)
+pub const fn read_only(run: ReadOnlyFn) -> ActionHandler {
+    ActionHandler::ReadOnly(run)
 }
 
-pub const fn ask(run: Change) -> Run {
-    Run::Ask(run)
+pub const fn read_only_async(run: HandlerFn) -> ActionHandler {
+    ActionHandler::ReadOnlyAsync(run)
 }
 
-pub const fn change(run: Change) -> Run {
-    Run::Change(Guarded(run))
+pub const fn change(run: HandlerFn) -> ActionHandler {
+    ActionHandler::Change(GuardedHandler(run))
 }
 
-impl Run {
+impl ActionHandler {
     pub const fn is_change(&self) -> bool {
         matches!(self, Self::Change(_))
     }
 }
 
-impl Guarded {
-    pub fn open(
+impl GuardedHandler {
+    pub fn invoke(
         self,
         _permit: &Permit,
         call: &Call<'_>,
-        around: &mut Around,
+        cx: &mut KernelContext,
         report: &mut Report,
-    ) -> Result<Then, Failure> {
-        (self.0)(call, around, report)
+    ) -> Result<CommandOutcome, Failure> {
+        (self.0)(call, cx, report)
     }
 }
 
@@ -79,7 +80,7 @@ pub struct Access {
 }
 
 /// Shows what everybody may see who gets as far as asking.
-pub const LOOK: Access = Access {
+pub const READ_ONLY: Access = Access {
     needs: CapabilitySet::NONE,
     is_change: false,
 };
@@ -132,33 +133,33 @@ impl Access {
 
 /// What an argument may be: for checking and for completion.
 #[derive(Clone, Copy, Debug)]
-pub enum Word {
+pub enum ArgumentKind {
     Keyword(&'static [&'static str]),
     Number {
-        least: u64,
-        most: u64,
+        min: u64,
+        max: u64,
     },
     /// `1` or `tenant-1`; `least` is 0 where the kernel itself may be named.
     Tenant {
-        least: usize,
+        min: usize,
     },
     /// The name of a command.
     Command,
     /// Words of a small language, which the handler reads itself.
-    Phrase(Expect),
+    Phrase(CompleteFn),
     /// The path of a file or directory of the exchange partition.
     File,
     Text,
 }
 
 /// Offers the words that may stand behind those of a phrase.
-pub type Expect = fn(&[&str], &mut dyn FnMut(&'static str));
+pub type CompleteFn = fn(&[&str], &mut dyn FnMut(&'static str));
 
 #[derive(Debug)]
 pub struct Argument {
     /// In capitals, as help shows it.
     pub name: &'static str,
-    pub kind: Word,
+    pub kind: ArgumentKind,
     pub is_required: bool,
     /// May it be given more than once? Only the last one of an action.
     pub is_repeated: bool,
@@ -172,7 +173,7 @@ pub struct Action {
     pub summary: &'static str,
     pub arguments: &'static [Argument],
     pub access: Access,
-    pub run: Run,
+    pub run: ActionHandler,
 }
 
 impl Group {
@@ -215,7 +216,7 @@ pub enum Group {
 }
 
 /// The commands of a file.
-pub type Rows = &'static [Command];
+pub type CommandTable = &'static [Command];
 
 #[derive(Clone, Debug)]
 pub struct Command {
@@ -231,9 +232,9 @@ pub struct Command {
 
 impl Argument {
     /// As usage lines and errors show it: the word itself where only one is possible.
-    pub const fn shown(&self) -> &'static str {
+    pub const fn display_name(&self) -> &'static str {
         match self.kind {
-            Word::Keyword([word]) => word,
+            ArgumentKind::Keyword([word]) => word,
             _ => self.name,
         }
     }
@@ -262,7 +263,7 @@ impl Command {
     /// The first action, if its keywords may follow the name of the command: `log warn`.
     fn default_for(&'static self, words: &[&str]) -> Option<&'static Action> {
         let action = self.actions.first().filter(|_| self.has_default)?;
-        let Word::Keyword(known) = action.arguments.first()?.kind else {
+        let ArgumentKind::Keyword(known) = action.arguments.first()?.kind else {
             return None;
         };
         let is_known = words.first().is_none_or(|word| known.contains(word));
@@ -327,8 +328,8 @@ impl fmt::Display for UsageLine<'_> {
         for argument in action.arguments {
             let dots = if argument.is_repeated { "..." } else { "" };
             match argument.is_required {
-                true => write!(f, " {}{dots}", argument.shown())?,
-                false => write!(f, " [{}{dots}]", argument.shown())?,
+                true => write!(f, " {}{dots}", argument.display_name())?,
+                false => write!(f, " [{}{dots}]", argument.display_name())?,
             }
         }
         Ok(())
@@ -362,7 +363,7 @@ pub const fn command(
 }
 
 /// Subcommands for a command that is explained elsewhere.
-pub const fn more(name: &'static str, actions: &'static [Action]) -> Command {
+pub const fn extend_command(name: &'static str, actions: &'static [Action]) -> Command {
     Command {
         has_default: false,
         ..command(Group::Shell, name, "", "", actions)
@@ -370,7 +371,7 @@ pub const fn more(name: &'static str, actions: &'static [Action]) -> Command {
 }
 
 /// The only action of a command without subcommands.
-pub const fn only(arguments: &'static [Argument], access: Access, run: Run) -> Action {
+pub const fn only(arguments: &'static [Argument], access: Access, run: ActionHandler) -> Action {
     action("", "", arguments, access, run)
 }
 
@@ -379,7 +380,7 @@ pub const fn action(
     summary: &'static str,
     arguments: &'static [Argument],
     access: Access,
-    run: Run,
+    run: ActionHandler,
 ) -> Action {
     assert!(
         !run.is_change() || !access.needs().is_empty(),
@@ -394,7 +395,7 @@ pub const fn action(
     }
 }
 
-pub const fn optional(name: &'static str, kind: Word) -> Argument {
+pub const fn optional(name: &'static str, kind: ArgumentKind) -> Argument {
     Argument {
         name,
         kind,
@@ -403,7 +404,7 @@ pub const fn optional(name: &'static str, kind: Word) -> Argument {
     }
 }
 
-pub const fn required(name: &'static str, kind: Word) -> Argument {
+pub const fn required(name: &'static str, kind: ArgumentKind) -> Argument {
     Argument {
         name,
         kind,
@@ -412,7 +413,7 @@ pub const fn required(name: &'static str, kind: Word) -> Argument {
     }
 }
 
-pub const fn any_number_of(name: &'static str, kind: Word) -> Argument {
+pub const fn any_number_of(name: &'static str, kind: ArgumentKind) -> Argument {
     Argument {
         name,
         kind,

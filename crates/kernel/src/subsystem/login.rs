@@ -5,7 +5,7 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use core::cell::RefCell;
 use rayos_base::console::{Console, ConsoleView};
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::subject::Subject;
 use rayos_base::verdict::Verdict;
 
@@ -33,21 +33,23 @@ pub struct Pipe {
     pub size: Option<(u16, u16)>,
     pub has_input_ended: bool,
     /// The client has left.
-    pub is_gone: bool,
+    pub is_disconnected: bool,
     /// The program has ended, and all that it said is in here.
     pub verdict: Option<Verdict>,
     /// A line that runs in the next tick, for the audit trail.
-    pub begun: Option<String>,
+    pub started_line: Option<String>,
     /// The program holds something that others may wait for.
     pub is_holding: bool,
     /// For a program that is a task: rung when the client has done something.
-    pub bell: Option<Reply<()>>,
+    pub notifier: Option<Sender<()>>,
     pub counts: ConsoleView,
 }
 
 impl Pipe {
-    pub fn ring(&self) {
-        self.bell.iter().for_each(|bell| bell.offer(()));
+    pub fn notify(&self) {
+        self.notifier
+            .iter()
+            .for_each(|notifier| notifier.send_replace(()));
     }
 }
 
@@ -59,7 +61,7 @@ impl Console for Pipe {
     fn read(&mut self, buffer: &mut [u8]) -> usize {
         let count = buffer.len().min(self.input.len());
         let pairs = buffer.iter_mut().zip(self.input.drain(..count));
-        pairs.for_each(|(place, byte)| *place = byte);
+        pairs.for_each(|(slot, byte)| *slot = byte);
         count
     }
 

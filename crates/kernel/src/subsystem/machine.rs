@@ -14,7 +14,7 @@ use rayos_base::display::Display;
 use rayos_base::entropy::SeedSource;
 use rayos_base::fixed::Full;
 use rayos_base::input::InputEvent;
-use rayos_base::job::{EndedJob, Job, Poll};
+use rayos_base::job::{FinishedJob, Job, PollFn};
 use rayos_base::log::Log;
 use rayos_base::machine::{DebugAction, PowerAction, SelfTest, SelfTestError, SelfTestView};
 use rayos_base::metric::Usage;
@@ -24,11 +24,11 @@ use rayos_base::profiler::Profiler;
 use rayos_base::sensors::Sensors;
 use rayos_base::time::{Clock, Instant};
 use rayos_base::tpm::TpmPort;
-use rayos_base::trace::Trace;
+use rayos_base::trace::TraceRing;
 use rayos_base::virtual_processor::VirtualProcessor;
 use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::view::DevicesView;
-use rayos_drivers::pci::address::Address;
+use rayos_drivers::pci::address::PciAddress;
 use rayos_platform::arch::view::{CpuView, InterruptsView};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_platform::memory::view::MemoryView;
@@ -38,7 +38,7 @@ use rayos_realtime::RealTimeCores;
 pub trait Machine: Any {
     fn now(&self) -> Instant;
     /// The same clock, for who works on another core.
-    fn watch(&self) -> Clock;
+    fn clock_handle(&self) -> Clock;
     /// Raw input for the generator, if the source has some ready. Everything else uses `Around::seed`.
     fn entropy(&mut self, source: SeedSource) -> Option<Seed>;
     /// Console `index`: 0 is the serial line, 1 the screen with its keyboard, 2 the
@@ -68,7 +68,7 @@ pub trait Machine: Any {
     fn route_input(&mut self, _other: &mut dyn FnMut(&InputEvent)) {}
     fn log(&self) -> &Log;
     fn crash_guard(&self) -> &'static CrashGuard;
-    fn trace(&self) -> &Trace;
+    fn trace(&self) -> &TraceRing;
     fn boot(&self) -> &BootView;
     /// What was booted, for measuring.
     fn boot_inputs(&self) -> &BootInputs;
@@ -98,7 +98,7 @@ pub trait Machine: Any {
         true
     }
     /// The loop is about to sleep; true when a device has something already.
-    fn rest_devices(&mut self, _now: Instant) -> bool {
+    fn prepare_sleep(&mut self, _now: Instant) -> bool {
         false
     }
     /// When the devices want to be looked at though nothing happens.
@@ -110,15 +110,15 @@ pub trait Machine: Any {
         *view = DevicesView::default();
     }
     /// Brings a device down and up again.
-    fn reset_device(&mut self, _address: Address) -> Result<(), ResetError> {
+    fn reset_device(&mut self, _address: PciAddress) -> Result<(), ResetError> {
         Err(ResetError::NoSuchDevice)
     }
     /// Has another core do something.
     fn start_job(&mut self, job: Job) -> Result<(), Full>;
     /// A job that is over, once.
-    fn take_ended_job(&mut self) -> Option<EndedJob>;
+    fn take_finished_job(&mut self) -> Option<FinishedJob>;
     /// Has the highest core but `rank` call `poll` in a loop, until it says that it has ended.
-    fn start_poller(&mut self, _rank: usize, _poll: Poll) -> Result<(), &'static str> {
+    fn start_poller(&mut self, _rank: usize, _poll: PollFn) -> Result<(), &'static str> {
         Err("cores do not poll in the simulator")
     }
     /// A processor for a virtual machine with this memory, or why there is none.
@@ -130,7 +130,7 @@ pub trait Machine: Any {
     }
 
     /// Can it make such processors at all?
-    fn runs_guests(&self) -> bool {
+    fn supports_vms(&self) -> bool {
         false
     }
     /// Takes samples of its cores; `None` where they are simulated.

@@ -1,12 +1,12 @@
 //! The permission to change something: only `Around::authorize` gives one.
 
-use super::around::Around;
 use super::command::{Action, Command, FullName};
+use super::context::KernelContext;
 use rayos_base::failure::Failure;
 use rayos_base::subject::Subject;
 
 /// A command that somebody wants to run.
-pub struct Wanted<'a> {
+pub struct CommandRequest<'a> {
     pub subject: Subject,
     pub command: &'static Command,
     pub action: &'static Action,
@@ -38,18 +38,18 @@ impl Permit {
     }
 }
 
-impl Around {
-    pub fn authorize(&mut self, wanted: &Wanted<'_>) -> Result<Permit, Failure> {
-        let mut judgement = Ok(());
-        self.each(|subsystem, around| {
-            if judgement.is_ok() {
-                judgement = subsystem.judge(around, wanted);
+impl KernelContext {
+    pub fn authorize(&mut self, request: &CommandRequest<'_>) -> Result<Permit, Failure> {
+        let mut decision = Ok(());
+        self.each(|subsystem, cx| {
+            if decision.is_ok() {
+                decision = subsystem.authorize(cx, request);
             }
         });
-        judgement.map(|()| Permit {
-            subject: wanted.subject,
-            command: wanted.command,
-            action: wanted.action,
+        decision.map(|()| Permit {
+            subject: request.subject,
+            command: request.command,
+            action: request.action,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Settings that subsystems get back after a reboot: a list for each name.
 
-use super::Around;
+use super::KernelContext;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 /// A list whose items change their form needs a new name; new variants at the end of an enum do not.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved(pub BTreeMap<String, Vec<u8>>);
+pub struct SavedSettings(pub BTreeMap<String, Vec<u8>>);
 
-impl Saved {
+impl SavedSettings {
     pub fn put<T: Serialize>(&mut self, name: &str, items: impl Iterator<Item = T>) {
         let items: Vec<_> = items.collect();
         match postcard::to_allocvec(&items) {
@@ -26,14 +26,14 @@ impl Saved {
     pub fn restore<T: DeserializeOwned, E: Display>(
         &self,
         name: &str,
-        around: &mut Around,
-        mut add: impl FnMut(&mut Around, T) -> Result<(), E>,
+        cx: &mut KernelContext,
+        mut add: impl FnMut(&mut KernelContext, T) -> Result<(), E>,
     ) {
-        let warn = |around: &Around, why: &dyn Display| {
-            around.note(
+        let warn = |cx: &KernelContext, reason: &dyn Display| {
+            cx.write_log(
                 Level::Warn,
                 "settings",
-                format_args!("{name}: not restored: {why}"),
+                format_args!("{name}: not restored: {reason}"),
             );
         };
         let items = self
@@ -41,11 +41,11 @@ impl Saved {
             .get(name)
             .map(|it| postcard::from_bytes::<Vec<T>>(it));
         let Ok(items) = items.transpose() else {
-            return warn(around, &"saved by another version of RayOS");
+            return warn(cx, &"saved by another version of RayOS");
         };
         for item in items.into_iter().flatten() {
-            if let Err(why) = add(around, item) {
-                warn(around, &why);
+            if let Err(reason) = add(cx, item) {
+                warn(cx, &reason);
             }
         }
     }

@@ -11,7 +11,7 @@ pub struct TickView {
     pub ready_at: Option<Instant>,
     pub phases: [PhaseView; 4],
     /// Nanoseconds from the arrival of what was typed until the end of the tick that has answered it.
-    pub answers: Ring<u32, ANSWERS_REMEMBERED>,
+    pub input_latencies: Ring<u32, ANSWERS_REMEMBERED>,
 }
 
 impl TickView {

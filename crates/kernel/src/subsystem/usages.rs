@@ -1,11 +1,11 @@
 //! How full the kernel's bounded things are.
 
-use super::Around;
+use super::KernelContext;
 use alloc::vec::Vec;
 use rayos_base::limits::*;
 use rayos_base::metric::Usage;
 
-impl Around {
+impl KernelContext {
     /// One for each capacity: the fullest of its things, and all refusals.
     pub fn usages(&self) -> Vec<Usage> {
         let mut usages: Vec<Usage> = Vec::with_capacity(self.limits().count());
@@ -28,7 +28,7 @@ impl Around {
 
     /// A name may come more than once.
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        self.seen.usages.iter().for_each(&mut *visit);
+        self.snapshot.usages.iter().for_each(&mut *visit);
         visit(&self.jobs.usage());
         for subsystem in self.subsystems() {
             subsystem.visit_usages(self, visit);
@@ -42,21 +42,21 @@ impl Around {
     }
 }
 
-fn visit_machine(around: &Around, visit: &mut dyn FnMut(&Usage)) {
-    let cpu = around.cpu();
+fn visit_machine(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+    let cpu = cx.cpu();
     let (online, present) = (cpu.cores.len() as u64, cpu.cores_present as u64);
     visit(&usage!(CORES_MAX, used: online, refused: present.saturating_sub(CORES_MAX as u64)));
-    let ranges = around.memory().ranges.len() as u64;
+    let ranges = cx.memory().ranges.len() as u64;
     visit(&usage!(MEMORY_RANGES_MAX, used: ranges));
-    let sources = around.interrupts().sources.len() as u64;
+    let sources = cx.interrupts().sources.len() as u64;
     visit(&usage!(INTERRUPT_SOURCES_MAX, used: sources));
-    let consoles = around.seen.consoles.iter().flatten().count() as u64;
+    let consoles = cx.snapshot.consoles.iter().flatten().count() as u64;
     visit(&usage!(CONSOLES_MAX, used: consoles));
-    visit(&usage!(DISKS_MAX, used: around.seen.disks.len()));
+    visit(&usage!(DISKS_MAX, used: cx.snapshot.disks.len()));
 }
 
-fn visit_threads(around: &Around, visit: &mut dyn FnMut(&Usage)) {
-    let view = around.threads();
+fn visit_threads(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+    let view = cx.threads();
     visit(&usage!(
         THREADS_MAX, used: view.threads.len(), high_water: view.high_water, refused: view.refused
     ));
@@ -71,21 +71,21 @@ fn visit_threads(around: &Around, visit: &mut dyn FnMut(&Usage)) {
     }
 }
 
-fn visit_records(around: &Around, visit: &mut dyn FnMut(&Usage)) {
-    let kept = around.log().view().kept;
-    visit(&usage!(LOG_RECORDS_MAX, used: kept).ring());
-    let events = around.trace().written().min(TRACE_EVENTS_MAX as u64);
+fn visit_records(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+    let retained = cx.log().view().retained;
+    visit(&usage!(LOG_RECORDS_MAX, used: retained).ring());
+    let events = cx.trace().written().min(TRACE_EVENTS_MAX as u64);
     visit(&usage!(TRACE_EVENTS_MAX, used: events).ring());
-    around.spans.visit_usages(visit);
+    cx.spans.visit_usages(visit);
 }
 
-fn visit_boot(around: &Around, visit: &mut dyn FnMut(&Usage)) {
-    let boot = around.boot();
+fn visit_boot(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+    let boot = cx.boot();
     visit(&usage!(
         COMMAND_LINE_MAX, used: boot.command_line.len(),
-        refused: u64::from(boot.command_line.is_cut())
+        refused: u64::from(boot.command_line.is_truncated())
     ));
     visit(&usage!(
-        CONFIG_PROBLEMS_MAX, used: boot.config.problems.len(), refused: boot.config.problems_more
+        CONFIG_PROBLEMS_MAX, used: boot.config.problems.len(), refused: boot.config.problems_dropped
     ));
 }

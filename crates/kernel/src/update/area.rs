@@ -2,27 +2,27 @@
 
 use super::state::BootState;
 use crate::storage::Storage;
-use crate::storage::errand::{Errand, Wish};
-use crate::subsystem::{Around, Cx};
+use crate::storage::raw_command::{RawDiskAction, RawDiskCommand};
+use crate::subsystem::{KernelContext, TaskContext};
 use alloc::boxed::Box;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::failure::Failure;
 use rayos_base::limits::DISK_ERRAND_BYTES;
-use rayos_block::region::Region;
+use rayos_block::region::DiskRegion;
 use rayos_partition::{BOOT_STATE_AT, UPDATE_SLOT_SECTORS};
 
 const TABLE_HEADER_AT: u64 = 1;
 
 #[derive(Clone, Copy)]
-pub struct Area(Region);
+pub struct UpdateArea(DiskRegion);
 
-impl Area {
+impl UpdateArea {
     pub const SLOT_BYTES: u64 = UPDATE_SLOT_SECTORS * SECTOR_BYTES as u64;
 
     /// Of the disk in use.
-    pub fn find(around: &Around) -> Option<Self> {
-        let region = around.get::<Storage>().home.layout()?.updates?;
+    pub fn find(cx: &KernelContext) -> Option<Self> {
+        let region = cx.get::<Storage>().system_disk.layout()?.updates?;
         (region.sectors >= 2 * UPDATE_SLOT_SECTORS).then_some(Self(region))
     }
 
@@ -31,26 +31,38 @@ impl Area {
         self.0.first + UPDATE_SLOT_SECTORS * u64::from(state.good.sector == self.0.first)
     }
 
-    pub async fn state(self, cx: &mut Cx) -> Result<BootState, Failure> {
+    pub async fn state(self, cx: &mut TaskContext) -> Result<BootState, Failure> {
         let header = self.read(cx, TABLE_HEADER_AT, SECTOR_BYTES).await?;
         let sector = self.read(cx, BOOT_STATE_AT, SECTOR_BYTES).await?;
         Ok(BootState::parse(&header, &sector).ok_or("cannot read the boot state")?)
     }
 
     /// What was written before is durable first.
-    pub async fn set_state(self, cx: &mut Cx, state: &BootState) -> Result<(), Failure> {
-        self.ask(cx, Wish::Flush).await?;
+    pub async fn set_state(self, cx: &mut TaskContext, state: &BootState) -> Result<(), Failure> {
+        self.submit(cx, RawDiskAction::Flush).await?;
         self.write(cx, BOOT_STATE_AT, &state.emit()).await?;
-        self.ask(cx, Wish::Flush).await.map(drop)
+        self.submit(cx, RawDiskAction::Flush).await.map(drop)
     }
 
     /// At most `DISK_ERRAND_BYTES`; the last sector is padded.
-    pub async fn write(self, cx: &mut Cx, sector: u64, bytes: &[u8]) -> Result<(), Failure> {
+    pub async fn write(
+        self,
+        cx: &mut TaskContext,
+        sector: u64,
+        bytes: &[u8],
+    ) -> Result<(), Failure> {
         let bytes = bytes.into();
-        self.ask(cx, Wish::Update { sector, bytes }).await.map(drop)
+        self.submit(cx, RawDiskAction::Update { sector, bytes })
+            .await
+            .map(drop)
     }
 
-    pub async fn digest(self, cx: &mut Cx, first: u64, bytes: u64) -> Result<Digest, Failure> {
+    pub async fn digest(
+        self,
+        cx: &mut TaskContext,
+        first: u64,
+        bytes: u64,
+    ) -> Result<Digest, Failure> {
         let mut hasher = Hasher::default();
         for at in (0..bytes).step_by(DISK_ERRAND_BYTES) {
             let count = DISK_ERRAND_BYTES.min((bytes - at) as usize);
@@ -63,21 +75,31 @@ impl Area {
         Ok(hasher.finish())
     }
 
-    async fn read(self, cx: &mut Cx, sector: u64, bytes: usize) -> Result<Box<[u8]>, Failure> {
+    async fn read(
+        self,
+        cx: &mut TaskContext,
+        sector: u64,
+        bytes: usize,
+    ) -> Result<Box<[u8]>, Failure> {
         let sectors = bytes.div_ceil(SECTOR_BYTES) as u64;
-        self.ask(cx, Wish::Read { sector, sectors }).await
+        self.submit(cx, RawDiskAction::Read { sector, sectors })
+            .await
     }
 
-    async fn ask(self, cx: &mut Cx, wish: Wish) -> Result<Box<[u8]>, Failure> {
-        let errand = Errand {
+    async fn submit(
+        self,
+        cx: &mut TaskContext,
+        request: RawDiskAction,
+    ) -> Result<Box<[u8]>, Failure> {
+        let command = RawDiskCommand {
             disk: self.0.disk,
-            wish,
+            action: request,
         };
-        let served = cx.ask(|around, reply| {
-            let (now, storage) = (around.now(), around.get_mut::<Storage>());
+        let served = cx.request(|kernel, reply| {
+            let (now, storage) = (kernel.now(), kernel.get_mut::<Storage>());
             storage
-                .errands
-                .start(now, reply, errand, &mut storage.queues)
+                .raw_runner
+                .start(now, reply, command, &mut storage.queues)
         });
         served.await?.into_bytes()
     }

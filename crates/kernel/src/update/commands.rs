@@ -1,10 +1,10 @@
 //! `update`: installs a signed kernel beside the running one.
 
 use super::Updates;
-use super::area::Area;
-use super::package::{NO_UPDATE, Package};
-use super::state::{BootState, Slot, Trial};
-use crate::storage::commands::files::{is_ready, pass_pieces};
+use super::area::UpdateArea;
+use super::package::{NO_UPDATE, UpdatePackage};
+use super::state::{BootState, KernelSlot, UpdateTrial};
+use crate::storage::commands::files::{is_ready, stream_chunks};
 use crate::subsystem::*;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -16,31 +16,31 @@ use rayos_base::log::Level;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
-const LIMIT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 const NO_AREA: &str =
     "this node was not installed on its disk, so it takes no updates; see install";
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "update",
     "update the kernel of an installed node",
     "FILE is made by cargo xtask update, and gets here by net fetch or scp. The next boot tries the new kernel once; if it does not get ready, the old one returns.",
     actions! {
-        "status" [] "show which kernel boots, and what became of the last update", LOOK, ask(status);
-        "install" [required("FILE", Word::Text)] "check an update, and write it to the free slot",
+        "status" [] "show which kernel boots, and what became of the last update", READ_ONLY, read_only_async(status);
+        "install" [required("FILE", ArgumentKind::Text)] "check an update, and write it to the free slot",
             ADMINISTER_FROM_FILE, change(install);
     },
 )];
 
-async fn area(cx: &mut Cx) -> Option<Area> {
+async fn area(cx: &mut TaskContext) -> Option<UpdateArea> {
     cx.until(is_ready).await;
-    cx.with(|around, _| Area::find(around))
+    cx.with(|kernel, _| UpdateArea::find(kernel))
 }
 
-fn status(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    Ok(Then::wait(LIMIT, async |mut cx| {
+fn status(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    Ok(CommandOutcome::wait(TIMEOUT, async |mut cx| {
         let Some(area) = area(&mut cx).await else {
-            cx.say(format_args!("{NO_AREA}"));
+            cx.print_line(format_args!("{NO_AREA}"));
             return Ok(());
         };
         let BootState {
@@ -48,16 +48,16 @@ fn status(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure>
         } = area.state(&mut cx).await?;
         cx.show(|report| {
             let mut table = report.table("kernels", columns![name state digest]);
-            let code = |slot: &Slot| alloc::format!("{}", Hex(&slot.code[..8]));
+            let code = |slot: &KernelSlot| alloc::format!("{}", Hex(&slot.code[..8]));
             match good.bytes {
                 0 => table.row(cells!["as installed", "confirmed", ""]),
                 _ => table.row(cells![&*good.name, "confirmed", &*code(&good)]),
             };
             let state = match trial {
-                Trial::None => return,
-                Trial::Waiting => "boots next",
-                Trial::Begun => "on trial",
-                Trial::Failed => "rolled back",
+                UpdateTrial::None => return,
+                UpdateTrial::Pending => "boots next",
+                UpdateTrial::Started => "on trial",
+                UpdateTrial::Failed => "rolled back",
             };
             table.row(cells![&*new.name, state, &*code(&new)]);
         });
@@ -65,26 +65,30 @@ fn status(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure>
     }))
 }
 
-fn install(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let key = around.boot().config.update_key;
+fn install(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let key = kernel.boot().config.update_key;
     let key = key.ok_or("no key is trusted to sign updates; set update-key in rayos.cfg")?;
     let path = String::from(call.text(0).unwrap_or_default());
-    let updates = around.get_mut::<Updates>();
+    let updates = kernel.get_mut::<Updates>();
     if updates.installing.strong_count() > 0 {
         return Err("another update is being installed".into());
     }
     let claim = Rc::new(());
     updates.installing = Rc::downgrade(&claim);
-    Ok(Then::wait(LIMIT, async move |mut cx| {
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let written = write(&mut cx, &path, &key).await;
         drop(claim);
-        cx.with(|around, _| {
-            around.get_mut::<Updates>().counters.refused += u64::from(written.is_err())
+        cx.with(|kernel, _| {
+            kernel.get_mut::<Updates>().counters.refused += u64::from(written.is_err())
         });
         let new = written?;
-        cx.with(|around, _| {
-            around.get_mut::<Updates>().counters.installed += 1;
-            around.note(
+        cx.with(|kernel, _| {
+            kernel.get_mut::<Updates>().counters.installed += 1;
+            kernel.write_log(
                 Level::Info,
                 "update",
                 format_args!(
@@ -94,47 +98,47 @@ fn install(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then,
                 ),
             );
         });
-        cx.say(format_args!("installed {}; reboot to try it", new.name));
+        cx.print_line(format_args!("installed {}; reboot to try it", new.name));
         Ok(())
     }))
 }
 
 /// Nothing is written before the signature is checked, and nothing boots before it was read back.
-async fn write(cx: &mut Cx, path: &str, key: &[u8; 32]) -> Result<Slot, Failure> {
+async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<KernelSlot, Failure> {
     let area = area(cx).await.ok_or(NO_AREA)?;
     let mut state = area.state(cx).await?;
-    if state.trial == Trial::Begun {
+    if state.trial == UpdateTrial::Started {
         return Err("the last update is still on trial; see update status".into());
     }
-    let (first, mut waiting, mut written, mut package) =
+    let (first, mut buffer, mut written, mut package) =
         (area.free_slot(&state), Vec::new(), 0, None);
-    pass_pieces(cx, path, async |cx, piece| {
-        waiting.extend_from_slice(piece);
-        if let (None, Some(header)) = (&package, waiting.first_chunk()) {
-            package = Some(Package::open(header, key)?);
-            waiting.drain(..Package::HEADER_BYTES);
+    stream_chunks(cx, path, async |cx, chunk| {
+        buffer.extend_from_slice(chunk);
+        if let (None, Some(header)) = (&package, buffer.first_chunk()) {
+            package = Some(UpdatePackage::open(header, key)?);
+            buffer.drain(..UpdatePackage::HEADER_BYTES);
             // An update that waits is in the slot that is overwritten now.
-            state.trial = Trial::None;
+            state.trial = UpdateTrial::None;
             area.set_state(cx, &state).await?;
         }
         let Some(package) = &package else {
             return Ok(());
         };
-        if written + waiting.len() as u64 > package.bytes.min(Area::SLOT_BYTES) {
+        if written + buffer.len() as u64 > package.bytes.min(UpdateArea::SLOT_BYTES) {
             return Err("the kernel is larger than its header says, or than a slot".into());
         }
         while let count @ 1.. = DISK_ERRAND_BYTES.min((package.bytes - written) as usize)
-            && waiting.len() >= count
+            && buffer.len() >= count
         {
-            area.write(cx, first + written / SECTOR_BYTES as u64, &waiting[..count])
+            area.write(cx, first + written / SECTOR_BYTES as u64, &buffer[..count])
                 .await?;
-            waiting.drain(..count);
+            buffer.drain(..count);
             written += count as u64;
         }
         Ok(())
     })
     .await?;
-    let Package {
+    let UpdatePackage {
         bytes,
         digest,
         code,
@@ -145,14 +149,14 @@ async fn write(cx: &mut Cx, path: &str, key: &[u8; 32]) -> Result<Slot, Failure>
             "the kernel is not the one that was signed; the file or the disk is damaged".into(),
         );
     }
-    state.new = Slot {
+    state.new = KernelSlot {
         sector: first,
         bytes,
         code,
         name,
     };
-    state.trial = Trial::Waiting;
-    state.needs_address = cx.with(|around, _| super::has_address(around));
+    state.trial = UpdateTrial::Pending;
+    state.needs_address = cx.with(|kernel, _| super::has_address(kernel));
     area.set_state(cx, &state).await?;
     Ok(state.new)
 }

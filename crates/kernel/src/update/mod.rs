@@ -7,29 +7,29 @@ mod commands;
 pub mod package;
 pub mod state;
 
-use self::area::Area;
-use self::state::Trial;
+use self::area::UpdateArea;
+use self::state::UpdateTrial;
 use crate::net::network::Network;
-use crate::subsystem::{Around, Cx, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext};
 use alloc::boxed::Box;
 use alloc::rc::Weak;
-use rayos_base::boot_inputs::Measured;
+use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::failure::Failure;
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::machine::PowerAction;
 use rayos_base::measurement::Visit;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    ..Entry::of(|_| Box::<Updates>::default())
+    ..SubsystemEntry::of(|_| Box::<Updates>::default())
 };
 
 /// A kernel on trial must have run for the first of these, and be ready by the second.
-const TRIAL: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
-const JUDGE_LIMIT: Duration = Duration::from_secs(600);
+const TRIAL_WINDOW: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
+const TRIAL_TASK_TIMEOUT: Duration = Duration::from_secs(600);
 
 counters! {
     /// What became of updates since boot.
@@ -45,25 +45,25 @@ counters! {
 
 #[derive(Default)]
 pub struct Updates {
-    has_looked: bool,
-    judging: Option<Answer<Result<(), Failure>>>,
+    is_trial_checked: bool,
+    trial_task: Option<Receiver<Result<(), Failure>>>,
     /// Lives as long as the command that writes an update.
     installing: Weak<()>,
     counters: Counters,
 }
 
-fn has_address(around: &Around) -> bool {
-    around.get::<Network>().addresses().next().is_some()
+fn has_address(cx: &KernelContext) -> bool {
+    cx.get::<Network>().addresses().next().is_some()
 }
 
 /// Confirms the running kernel if it is on trial and gets ready, and reboots if it does not.
-async fn judge(mut cx: Cx, area: Area) -> Result<(), Failure> {
+async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure> {
     let mut state = area.state(&mut cx).await?;
-    let note = |cx: &mut Cx, level, name: &str, what: &str| {
-        cx.with(|around, _| around.note(level, "update", format_args!("{name} {what}")));
+    let note = |cx: &mut TaskContext, level, name: &str, message: &str| {
+        cx.with(|kernel, _| kernel.write_log(level, "update", format_args!("{name} {message}")));
     };
-    if state.trial == Trial::Failed {
-        cx.with(|around, _| around.get_mut::<Updates>().counters.rolled_back = 1);
+    if state.trial == UpdateTrial::Failed {
+        cx.with(|kernel, _| kernel.get_mut::<Updates>().counters.rolled_back = 1);
         note(
             &mut cx,
             Level::Warn,
@@ -72,29 +72,31 @@ async fn judge(mut cx: Cx, area: Area) -> Result<(), Failure> {
         );
     }
     // A stick may have booted in the middle of a trial.
-    if state.trial != Trial::Begun || own_code(&mut cx).await?.digest != state.new.code {
+    if state.trial != UpdateTrial::Started
+        || measure_own_code(&mut cx).await?.digest != state.new.code
+    {
         return Ok(());
     }
-    let [earliest, latest] = cx.with(|around, _| TRIAL.map(|it| around.now() + it));
-    let is_ready = |around: &Around| {
-        around.now() >= earliest
-            && around.is_listening()
-            && (has_address(around) || !state.needs_address)
+    let [earliest, latest] = cx.with(|kernel, _| TRIAL_WINDOW.map(|it| kernel.now() + it));
+    let is_ready = |kernel: &KernelContext| {
+        kernel.now() >= earliest
+            && kernel.accepts_commands()
+            && (has_address(kernel) || !state.needs_address)
     };
-    while !cx.with(|around, _| is_ready(around)) {
-        if cx.with(|around, _| around.now() >= latest) {
+    while !cx.with(|kernel, _| is_ready(kernel)) {
+        if cx.with(|kernel, _| kernel.now() >= latest) {
             note(
                 &mut cx,
                 Level::Error,
                 &state.new.name,
                 "has no address; rebooting into the old kernel",
             );
-            cx.with(|around, _| around.want_power(PowerAction::Reboot));
+            cx.with(|kernel, _| kernel.request_power(PowerAction::Reboot));
             return Ok(());
         }
         cx.until(&is_ready).await;
     }
-    (state.good, state.trial) = (core::mem::take(&mut state.new), Trial::None);
+    (state.good, state.trial) = (core::mem::take(&mut state.new), UpdateTrial::None);
     area.set_state(&mut cx, &state).await?;
     note(
         &mut cx,
@@ -105,34 +107,35 @@ async fn judge(mut cx: Cx, area: Area) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn own_code(cx: &mut Cx) -> Result<Measured, Failure> {
-    let job = cx.with(|around, _| {
-        let parts = around.machine.boot_inputs().code;
-        around.start_job(Order::long(Duration::from_millis(100)), move || {
-            Measured::of_parts(&parts)
+async fn measure_own_code(cx: &mut TaskContext) -> Result<SizedDigest, Failure> {
+    let job = cx.with(|kernel, _| {
+        let parts = kernel.machine.boot_inputs().code;
+        kernel.start_job(JobOptions::long(Duration::from_millis(100)), move || {
+            SizedDigest::of_parts(&parts)
         })
     });
     Ok(job?.await?)
 }
 
 impl Subsystem for Updates {
-    fn step(&mut self, around: &mut Around) {
-        if !self.has_looked
-            && let Some(area) = Area::find(around)
+    fn step(&mut self, kernel: &mut KernelContext) {
+        if !self.is_trial_checked
+            && let Some(area) = UpdateArea::find(kernel)
         {
-            self.has_looked = true;
-            self.judging =
-                Some(around.start_task(JUDGE_LIMIT, async move |cx| judge(cx, area).await));
+            self.is_trial_checked = true;
+            self.trial_task = Some(kernel.start_task(TRIAL_TASK_TIMEOUT, async move |cx| {
+                run_trial(cx, area).await
+            }));
         }
-        if let Some(result) = self.judging.as_ref().and_then(Answer::take) {
-            self.judging = None;
+        if let Some(result) = self.trial_task.as_ref().and_then(Receiver::try_recv) {
+            self.trial_task = None;
             if let Ok(Err(failure)) = result {
-                around.note(Level::Error, "update", format_args!("{}", failure.text));
+                kernel.write_log(Level::Error, "update", format_args!("{}", failure.text));
             }
         }
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
@@ -145,7 +148,7 @@ impl Subsystem for Updates {
         }
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         self.counters.visit(&[], visit);
     }
 }

@@ -6,10 +6,10 @@ use rayos_base::digest::Digest;
 use rayos_drivers::controller::printable;
 
 const MAGIC: &[u8; 16] = b"RAYOS PACKAGE 1\0";
-const SIGNED_BYTES: usize = MAGIC.len() + 8 + 32 + 32 + Package::NAME_BYTES;
+const SIGNED_BYTES: usize = MAGIC.len() + 8 + 32 + 32 + UpdatePackage::NAME_BYTES;
 pub const NO_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
 
-pub struct Package {
+pub struct UpdatePackage {
     /// The length and the SHA-256 of the kernel's file.
     pub bytes: u64,
     pub digest: Digest,
@@ -18,7 +18,7 @@ pub struct Package {
     pub name: String,
 }
 
-impl Package {
+impl UpdatePackage {
     pub const NAME_BYTES: usize = 32;
     pub const HEADER_BYTES: usize = SIGNED_BYTES + 64;
 

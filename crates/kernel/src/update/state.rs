@@ -4,7 +4,7 @@
 //! it begun. So only a kernel that confirms itself is loaded a second time.
 //! Invariant: the slot of `good` is never written.
 
-use super::package::Package;
+use super::package::UpdatePackage;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
@@ -15,18 +15,18 @@ const MAGIC: &[u8; 16] = b"RAYOS UPDATES 1\0";
 const GUID_AT: usize = 56;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Trial {
+pub enum UpdateTrial {
     #[default]
     None,
     /// For the next boot.
-    Waiting,
-    Begun,
+    Pending,
+    Started,
     Failed,
 }
 
 /// A kernel on the disk; without bytes, the one that was installed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Slot {
+pub struct KernelSlot {
     pub sector: u64,
     pub bytes: u64,
     /// Of its code, as in the event log.
@@ -37,15 +37,15 @@ pub struct Slot {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BootState {
     guid: [u8; 16],
-    pub trial: Trial,
+    pub trial: UpdateTrial,
     /// The node had an address when the update was installed, so the new kernel is not ready without one.
     pub needs_address: bool,
-    pub good: Slot,
-    pub new: Slot,
+    pub good: KernelSlot,
+    pub new: KernelSlot,
 }
 
 const SLOTS_AT: usize = 40;
-const SLOT_BYTES: usize = 16 + 32 + Package::NAME_BYTES;
+const SLOT_BYTES: usize = 16 + 32 + UpdatePackage::NAME_BYTES;
 
 impl BootState {
     /// A sector that is not of this installation says that there was no update yet.
@@ -63,20 +63,25 @@ impl BootState {
                 .split_first_chunk()?;
             let (bytes, rest) = rest.split_first_chunk()?;
             let (code, rest) = rest.split_first_chunk()?;
-            Some(Slot {
+            Some(KernelSlot {
                 sector: u64::from_le_bytes(*first),
                 bytes: u64::from_le_bytes(*bytes),
                 code: *code,
-                name: Package::name_of(rest.first_chunk()?),
+                name: UpdatePackage::name_of(rest.first_chunk()?),
             })
         };
-        let trials = [Trial::None, Trial::Waiting, Trial::Begun, Trial::Failed];
+        let trials = [
+            UpdateTrial::None,
+            UpdateTrial::Pending,
+            UpdateTrial::Started,
+            UpdateTrial::Failed,
+        ];
         Some(Self {
             guid,
             trial: trials
                 .get(usize::from(*sector.get(32)?))
                 .copied()
-                .unwrap_or(Trial::Failed),
+                .unwrap_or(UpdateTrial::Failed),
             needs_address: *sector.get(33)? != 0,
             good: slot(0)?,
             new: slot(1)?,
@@ -111,12 +116,12 @@ mod tests {
     #[test]
     fn a_state_belongs_to_one_installation() {
         let mut state = BootState::parse(&[7; 512], &[0; 512]).unwrap();
-        state.trial = Trial::Waiting;
-        state.new = Slot {
+        state.trial = UpdateTrial::Pending;
+        state.new = KernelSlot {
             sector: 9,
             bytes: 5,
             code: [3; 32],
-            name: "x".repeat(Package::NAME_BYTES),
+            name: "x".repeat(UpdatePackage::NAME_BYTES),
         };
         let sector = state.emit();
         // What the loader reads.
@@ -124,7 +129,7 @@ mod tests {
         assert_eq!(BootState::parse(&[7; 512], &sector), Some(state));
         assert_eq!(
             BootState::parse(&[8; 512], &sector).unwrap().trial,
-            Trial::None
+            UpdateTrial::None
         );
     }
 }

@@ -10,5 +10,5 @@ pub type Name = Text<NAME_BYTES_MAX>;
 pub fn parse(name: &str) -> Option<Name> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     let fits = !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_valid);
-    fits.then(|| Text::cut_from(name))
+    fits.then(|| Text::truncated(name))
 }

@@ -1,23 +1,23 @@
 //! S3 requests on buckets.
 
-use super::request::{Request, decode as unescape, encode};
-use super::xml::{Xml, elements, text_of};
-use crate::catalog::{Catalog, Edit, decode};
-use crate::error::Outcome;
-use crate::node::Node;
-use crate::objects::Page;
+use super::request::{S3Request, decode as unescape, encode};
+use super::xml::{XmlWriter, elements, text_of};
+use crate::catalog::{Catalog, CatalogEdit, decode};
+use crate::error::ObjectStoreResult;
+use crate::node::ObjectNode;
+use crate::objects::ListingPage;
 
-pub fn list_buckets(_: &Request, catalog: &Catalog) -> Outcome<Xml> {
-    let mut xml = Xml::new("ListAllMyBucketsResult");
+pub fn list_buckets(_: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+    let mut xml = XmlWriter::new("ListAllMyBucketsResult");
     xml.open("Owner")
         .add("ID", &"rayos")
         .close()
         .open("Buckets");
-    for (name, record) in (Page {
-        most: 1000,
-        ..Page::default()
+    for (name, record) in (ListingPage {
+        limit: 1000,
+        ..ListingPage::default()
     })
-    .of(catalog, "b/")
+    .list(catalog, "b/")
     .0
     {
         xml.open("Bucket")
@@ -28,33 +28,46 @@ pub fn list_buckets(_: &Request, catalog: &Catalog) -> Outcome<Xml> {
     Ok(xml)
 }
 
-pub fn location(request: &Request, catalog: &Catalog) -> Outcome<Xml> {
+pub fn location(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request
         .name
         .check_bucket(catalog)
-        .map(|()| Xml::new("LocationConstraint"))
+        .map(|()| XmlWriter::new("LocationConstraint"))
 }
 
-pub fn create(node: &Node, request: &Request, _: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
+pub fn create(
+    node: &ObjectNode,
+    request: &S3Request,
+    _: &str,
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     request
         .name
         .create_bucket(edit, node.state().wall_secs)
-        .map(|()| Xml::default())
+        .map(|()| XmlWriter::default())
 }
 
-pub fn delete(_: &Node, request: &Request, _: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
-    request.name.delete_bucket(edit).map(|()| Xml::default())
+pub fn delete(
+    _: &ObjectNode,
+    request: &S3Request,
+    _: &str,
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<XmlWriter> {
+    request
+        .name
+        .delete_bucket(edit)
+        .map(|()| XmlWriter::default())
 }
 
 pub fn delete_objects(
-    _: &Node,
-    request: &Request,
+    _: &ObjectNode,
+    request: &S3Request,
     body: &str,
-    edit: &mut Edit<'_>,
-) -> Outcome<Xml> {
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(edit.catalog)?;
     let (mut xml, is_quiet) = (
-        Xml::new("DeleteResult"),
+        XmlWriter::new("DeleteResult"),
         elements(body, "Quiet") == ["true"],
     );
     for object in elements(body, "Object") {
@@ -76,17 +89,17 @@ pub fn delete_objects(
 }
 
 /// Both versions of ListObjects.
-pub fn list_objects(request: &Request, catalog: &Catalog) -> Outcome<Xml> {
+pub fn list_objects(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let token = unescape(request.parameter("continuation-token")).unwrap_or_default();
-    let page = Page {
+    let page = ListingPage {
         prefix: request.parameter("prefix"),
         delimiter: request.parameter("delimiter"),
         after: request
             .parameter("marker")
             .max(request.parameter("start-after"))
             .max(&token),
-        most: request.limit("max-keys"),
+        limit: request.limit("max-keys"),
     };
     let is_encoded = request.parameter("encoding-type") == "url";
     let shown = |text: &str| {
@@ -96,10 +109,10 @@ pub fn list_objects(request: &Request, catalog: &Catalog) -> Outcome<Xml> {
             text.into()
         }
     };
-    let mut xml = Xml::new("ListBucketResult");
+    let mut xml = XmlWriter::new("ListBucketResult");
     xml.add("Name", &request.name.bucket)
         .add("Prefix", &shown(page.prefix))
-        .add("MaxKeys", &page.most);
+        .add("MaxKeys", &page.limit);
     if !page.delimiter.is_empty() {
         xml.add("Delimiter", &shown(page.delimiter));
     }
@@ -107,7 +120,7 @@ pub fn list_objects(request: &Request, catalog: &Catalog) -> Outcome<Xml> {
         xml.add("EncodingType", &"url");
     }
     let ((mut names, has_more), mut last, mut count) =
-        (page.of(catalog, &request.name.field()), "", 0);
+        (page.list(catalog, &request.name.field()), "", 0);
     while !xml.is_long()
         && let Some((name, record)) = names.pop_first()
     {

@@ -1,12 +1,12 @@
 //! One S3 request on its connection: the head, the body and the response.
 
-use super::request::{Request, UNSIGNED};
-use super::server::Socket;
-use super::xml::Xml;
-use super::{Handled, MALFORMED, S3Error};
-use crate::catalog::{Catalog, Edit};
-use crate::error::Outcome;
-use crate::node::{Node, PATIENCE};
+use super::request::{S3Request, UNSIGNED};
+use super::server::S3Socket;
+use super::xml::XmlWriter;
+use super::{MALFORMED, S3Error, S3Result};
+use crate::catalog::{Catalog, CatalogEdit};
+use crate::error::ObjectStoreResult;
+use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
@@ -25,10 +25,10 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT: S3Error = S3Error(400, "RequestTimeout", "the client is too slow, or has left");
 const SLOW_DOWN: S3Error = S3Error(503, "SlowDown", "this access key has too many requests");
 
-pub struct Exchange {
-    pub node: Node,
-    pub request: Rc<Request>,
-    socket: Rc<RefCell<Socket>>,
+pub struct S3Exchange {
+    pub node: ObjectNode,
+    pub request: Rc<S3Request>,
+    socket: Rc<RefCell<S3Socket>>,
     /// Of the body.
     unread: u64,
     hasher: Hasher,
@@ -36,11 +36,12 @@ pub struct Exchange {
 }
 
 /// Changes the catalog as a request with this body asks.
-type Change = fn(&Node, &Request, &str, &mut Edit<'_>) -> Outcome<Xml>;
+type Mutation =
+    fn(&ObjectNode, &S3Request, &str, &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter>;
 
-impl Exchange {
+impl S3Exchange {
     /// Answers what has arrived; says whether the connection can be used again.
-    pub async fn serve(node: Node, socket: Rc<RefCell<Socket>>) -> bool {
+    pub async fn serve(node: ObjectNode, socket: Rc<RefCell<S3Socket>>) -> bool {
         loop {
             let mut exchange = Self {
                 node: node.clone(),
@@ -50,9 +51,9 @@ impl Exchange {
                 hasher: Hasher::default(),
                 has_responded: false,
             };
-            let goes_on = exchange.run().await;
-            if !goes_on || socket.borrow().input.is_empty() {
-                return goes_on;
+            let is_reusable = exchange.run().await;
+            if !is_reusable || socket.borrow().input.is_empty() {
+                return is_reusable;
             }
         }
     }
@@ -68,7 +69,7 @@ impl Exchange {
         }
         if let Err(S3Error(status, code, text)) = result {
             self.node.state().counters.s3_errors += 1;
-            let mut xml = Xml::new("Error");
+            let mut xml = XmlWriter::new("Error");
             xml.add("Code", &code).add("Message", &text);
             // In the middle of a response, only its early end can tell the client.
             if self.has_responded || self.send_xml(status, xml).await.is_err() {
@@ -97,7 +98,7 @@ impl Exchange {
     }
 
     /// Waits until the key that has signed the request is within its quota.
-    pub async fn acquire_quota(&self, access_key: &str) -> Handled {
+    pub async fn acquire_quota(&self, access_key: &str) -> S3Result {
         self.socket
             .borrow_mut()
             .access_key
@@ -110,8 +111,8 @@ impl Exchange {
     async fn wait<T>(
         &self,
         timeout: Duration,
-        mut check: impl FnMut(&mut Socket) -> Option<T>,
-    ) -> Handled<T> {
+        mut check: impl FnMut(&mut S3Socket) -> Option<T>,
+    ) -> S3Result<T> {
         let mut deadline = self.node.now() + timeout;
         while self.node.now() < deadline {
             if let Some(found) = self
@@ -135,7 +136,7 @@ impl Exchange {
         wanted: usize,
         timeout: Duration,
         find: &dyn Fn(&[u8]) -> Option<usize>,
-    ) -> Handled<Vec<u8>> {
+    ) -> S3Result<Vec<u8>> {
         self.socket.borrow_mut().wanted = wanted;
         let found = self.wait(timeout, |socket| {
             let count = find(&socket.input).or((socket.input.len() >= wanted).then_some(wanted));
@@ -149,24 +150,24 @@ impl Exchange {
         Ok(replace(&mut socket.input, rest))
     }
 
-    async fn read_head(&mut self) -> Handled {
+    async fn read_head(&mut self) -> S3Result {
         let end = |bytes: &[u8]| Some(bytes.windows(4).position(|it| it == b"\r\n\r\n")? + 4);
         self.request =
-            Request::parse(&self.take(HEAD_BYTES_MAX, SHORT_TIMEOUT, &end).await?)?.into();
+            S3Request::parse(&self.take(HEAD_BYTES_MAX, SHORT_TIMEOUT, &end).await?)?.into();
         self.unread = self.request.length;
         Ok(())
     }
 
     /// Lets a client that waits for it send the body.
-    pub async fn invite(&self) -> Handled {
+    pub async fn send_continue(&self) -> S3Result {
         match self.request.header("expect") {
             Some(_) => self.send(b"HTTP/1.1 100 Continue\r\n\r\n".into()).await,
             None => Ok(()),
         }
     }
 
-    pub async fn read(&mut self, count: usize) -> Handled<Vec<u8>> {
-        let bytes = self.take(count, PATIENCE, &|_| None).await?;
+    pub async fn read(&mut self, count: usize) -> S3Result<Vec<u8>> {
+        let bytes = self.take(count, REQUEST_TIMEOUT, &|_| None).await?;
         self.unread -= count as u64;
         if self.request.payload_hash() != UNSIGNED {
             self.hasher.update(&bytes);
@@ -175,7 +176,7 @@ impl Exchange {
     }
 
     /// Is the body the one that was signed?
-    pub fn check_body(&mut self) -> Handled {
+    pub fn check_body(&mut self) -> S3Result {
         let digest = Hex(&take(&mut self.hasher).finish()).to_string();
         let is_right = [UNSIGNED, &digest].contains(&self.request.payload_hash());
         is_right.then_some(()).ok_or(S3Error(
@@ -185,9 +186,9 @@ impl Exchange {
         ))
     }
 
-    pub async fn send(&self, bytes: Vec<u8>) -> Handled {
+    pub async fn send(&self, bytes: Vec<u8>) -> S3Result {
         self.socket.borrow_mut().output = bytes;
-        let sent = self.wait(PATIENCE, |socket| {
+        let sent = self.wait(REQUEST_TIMEOUT, |socket| {
             (socket.output.is_empty() || socket.is_gone).then_some(!socket.is_gone)
         });
         sent.await?.then_some(()).ok_or(TIMEOUT)
@@ -200,7 +201,7 @@ impl Exchange {
         headers: &str,
         length: u64,
         start: &[u8],
-    ) -> Handled {
+    ) -> S3Result {
         let date = HttpDate(WallTime::from_secs(self.node.state().wall_secs));
         // botocore does not understand a status without a reason.
         let reason = if status < 400 { "OK" } else { "Error" };
@@ -228,7 +229,7 @@ impl Exchange {
         .await
     }
 
-    pub async fn send_xml(&mut self, status: u16, xml: Xml) -> Handled {
+    pub async fn send_xml(&mut self, status: u16, xml: XmlWriter) -> S3Result {
         let text = xml.finish();
         self.respond(
             status,
@@ -239,16 +240,19 @@ impl Exchange {
         .await
     }
 
-    pub async fn show(&mut self, show: fn(&Request, &Catalog) -> Outcome<Xml>) -> Handled {
+    pub async fn query(
+        &mut self,
+        query: fn(&S3Request, &Catalog) -> ObjectStoreResult<XmlWriter>,
+    ) -> S3Result {
         let request = self.request.clone();
         let xml = self
             .node
-            .look_up(move |catalog| show(&request, catalog))
+            .look_up(move |catalog| query(&request, catalog))
             .await?;
         self.send_xml(200, xml).await
     }
 
-    pub async fn change(&mut self, change: Change) -> Handled {
+    pub async fn mutate(&mut self, mutate: Mutation) -> S3Result {
         if self.unread > DOCUMENT_BYTES_MAX {
             return Err(S3Error(
                 400,
@@ -256,14 +260,14 @@ impl Exchange {
                 "a document has at most 256 KiB",
             ));
         }
-        self.invite().await?;
+        self.send_continue().await?;
         let body =
             String::from_utf8(self.read(self.unread as usize).await?).map_err(|_| MALFORMED)?;
         self.check_body()?;
-        let xml = Rc::<Cell<Xml>>::default();
+        let xml = Rc::<Cell<XmlWriter>>::default();
         let (node, request, result) = (self.node.clone(), self.request.clone(), xml.clone());
         self.node
-            .edit(move |edit| change(&node, &request, &body, edit).map(|it| result.set(it)))
+            .edit(move |edit| mutate(&node, &request, &body, edit).map(|it| result.set(it)))
             .await?;
         self.send_xml(
             if self.request.method == "DELETE" {

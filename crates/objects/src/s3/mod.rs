@@ -12,17 +12,17 @@ pub mod signature;
 mod uploads;
 pub mod xml;
 
-pub use server::{PORT, Server};
+pub use server::{PORT, S3Server};
 
-use crate::error::StoreError;
+use crate::error::ObjectStoreError;
 use crate::map::Consistency;
-use exchange::Exchange;
+use exchange::S3Exchange;
 
 /// Status, the code that clients know, and a sentence.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct S3Error(u16, &'static str, &'static str);
 
-type Handled<T = ()> = Result<T, S3Error>;
+type S3Result<T = ()> = Result<T, S3Error>;
 
 const MALFORMED: S3Error = S3Error(400, "InvalidRequest", "the request is malformed");
 const UNSUPPORTED: S3Error = S3Error(
@@ -34,45 +34,45 @@ const UNSUPPORTED: S3Error = S3Error(
 /// Any other one selects a feature that is missing, and must not be taken for a plain PUT or DELETE.
 const PARAMETERS: &str = "continuation-token delete delimiter encoding-type fetch-owner key-marker list-type location marker max-keys max-parts max-uploads part-number-marker partNumber prefix start-after upload-id-marker uploadId uploads x-id";
 /// Promises that must not be ignored silently.
-const REFUSED_HEADERS: [&str; 3] = [
+const UNSUPPORTED_HEADERS: [&str; 3] = [
     "x-amz-server-side-encryption",
     "x-amz-object-lock",
     "x-amz-write-offset",
 ];
 
-impl From<StoreError> for S3Error {
-    fn from(error: StoreError) -> Self {
+impl From<ObjectStoreError> for S3Error {
+    fn from(error: ObjectStoreError) -> Self {
         let (status, code) = match error {
-            StoreError::NoBucket => (404, "NoSuchBucket"),
-            StoreError::NoObject => (404, "NoSuchKey"),
-            StoreError::NoUpload => (404, "NoSuchUpload"),
-            StoreError::NoAccessKey => (403, "InvalidAccessKeyId"),
-            StoreError::NotEmpty => (409, "BucketNotEmpty"),
-            StoreError::Changed => (412, "PreconditionFailed"),
-            StoreError::BadName => (400, "InvalidBucketName"),
-            StoreError::BadPart => (400, "InvalidPart"),
-            StoreError::Full | StoreError::CatalogFull => (507, "InsufficientStorage"),
-            StoreError::NoCatalog | StoreError::NoQuorum => (503, "ServiceUnavailable"),
+            ObjectStoreError::NoBucket => (404, "NoSuchBucket"),
+            ObjectStoreError::NoObject => (404, "NoSuchKey"),
+            ObjectStoreError::NoUpload => (404, "NoSuchUpload"),
+            ObjectStoreError::NoAccessKey => (403, "InvalidAccessKeyId"),
+            ObjectStoreError::NotEmpty => (409, "BucketNotEmpty"),
+            ObjectStoreError::PreconditionFailed => (412, "PreconditionFailed"),
+            ObjectStoreError::BadName => (400, "InvalidBucketName"),
+            ObjectStoreError::BadPart => (400, "InvalidPart"),
+            ObjectStoreError::Full | ObjectStoreError::CatalogFull => (507, "InsufficientStorage"),
+            ObjectStoreError::NoCatalog | ObjectStoreError::NoQuorum => (503, "ServiceUnavailable"),
             _ => (500, "InternalError"),
         };
         Self(status, code, error.text())
     }
 }
 
-impl Exchange {
+impl S3Exchange {
     /// Checks the signature against this node's copy of the catalog.
-    async fn verify(&self, signed: &signature::Signed<'_>) -> Handled {
+    async fn verify(&self, signed: &signature::SigV4<'_>) -> S3Result {
         let field = ["k/", signed.access_key].concat();
         let secret = self
             .node
             .look_up(move |it| crate::catalog::get::<alloc::string::String>(it, &field))
             .await?;
-        signed.check(&self.request, &secret.ok_or(StoreError::NoAccessKey)?)
+        signed.check(&self.request, &secret.ok_or(ObjectStoreError::NoAccessKey)?)
     }
 
-    async fn admit(&self) -> Handled {
+    async fn admit(&self) -> S3Result {
         let request = &self.request;
-        let signed = signature::Signed::of(request, self.node.state().wall_secs)?;
+        let signed = signature::SigV4::of(request, self.node.state().wall_secs)?;
         // Only the holder of a key may cause work on other nodes.
         self.verify(&signed).await?;
         self.acquire_quota(signed.access_key).await?;
@@ -85,7 +85,7 @@ impl Exchange {
         }
         let is_known =
             |name: &str| name.starts_with("X-Amz-") || PARAMETERS.split(' ').any(|it| it == name);
-        let is_refused = |name: &str| REFUSED_HEADERS.iter().any(|it| name.starts_with(it));
+        let is_refused = |name: &str| UNSUPPORTED_HEADERS.iter().any(|it| name.starts_with(it));
         let is_supported = request.query.keys().all(|it| is_known(it))
             && !request.headers.keys().any(|it| is_refused(it));
         (is_supported && !request.payload_hash().starts_with("STREAMING"))
@@ -93,32 +93,32 @@ impl Exchange {
             .ok_or(UNSUPPORTED)
     }
 
-    async fn handle(&mut self) -> Handled {
+    async fn handle(&mut self) -> S3Result {
         self.admit().await?;
         let request = self.request.clone();
         let has = |name| request.query.contains_key(name);
         match (&*request.method, &*request.name.bucket, &*request.name.key) {
-            ("GET", "", "") => self.show(buckets::list_buckets).await,
-            ("GET", _, "") if has("location") => self.show(buckets::location).await,
-            ("GET", _, "") if has("uploads") => self.show(uploads::list_uploads).await,
-            ("GET", _, "") => self.show(buckets::list_objects).await,
-            ("HEAD", _, "") => self.show(buckets::location).await,
-            ("PUT", _, "") => self.change(buckets::create).await,
-            ("DELETE", _, "") => self.change(buckets::delete).await,
-            ("POST", _, "") if has("delete") => self.change(buckets::delete_objects).await,
+            ("GET", "", "") => self.query(buckets::list_buckets).await,
+            ("GET", _, "") if has("location") => self.query(buckets::location).await,
+            ("GET", _, "") if has("uploads") => self.query(uploads::list_uploads).await,
+            ("GET", _, "") => self.query(buckets::list_objects).await,
+            ("HEAD", _, "") => self.query(buckets::location).await,
+            ("PUT", _, "") => self.mutate(buckets::create).await,
+            ("DELETE", _, "") => self.mutate(buckets::delete).await,
+            ("POST", _, "") if has("delete") => self.mutate(buckets::delete_objects).await,
             (_, _, "") => Err(UNSUPPORTED),
-            ("POST", ..) if has("uploads") => self.change(uploads::create).await,
-            ("POST", ..) if has("uploadId") => self.change(uploads::complete).await,
-            ("GET", ..) if has("uploadId") => self.show(uploads::list_parts).await,
-            ("DELETE", ..) if has("uploadId") => self.change(uploads::abort).await,
+            ("POST", ..) if has("uploads") => self.mutate(uploads::create).await,
+            ("POST", ..) if has("uploadId") => self.mutate(uploads::complete).await,
+            ("GET", ..) if has("uploadId") => self.query(uploads::list_parts).await,
+            ("DELETE", ..) if has("uploadId") => self.mutate(uploads::abort).await,
             ("PUT", ..) if has("uploadId") => self.put(uploads::put_part).await,
             _ if has("partNumber") => Err(UNSUPPORTED),
             ("PUT", ..) if request.header(objects::COPY_SOURCE).is_some() => {
-                self.change(objects::copy).await
+                self.mutate(objects::copy).await
             }
             ("PUT", ..) => self.put(objects::put).await,
             ("GET" | "HEAD", ..) => self.get().await,
-            ("DELETE", ..) => self.change(objects::delete).await,
+            ("DELETE", ..) => self.mutate(objects::delete).await,
             _ => Err(UNSUPPORTED),
         }
     }

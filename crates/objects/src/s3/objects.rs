@@ -1,13 +1,13 @@
 //! S3 requests on objects.
 
-use super::exchange::Exchange;
-use super::request::{Request, decode};
-use super::xml::Xml;
-use super::{Handled, S3Error};
-use crate::catalog::Edit;
-use crate::error::{Outcome, StoreError};
-use crate::node::Node;
-use crate::objects::{Draft, Object, ObjectName, Reader};
+use super::exchange::S3Exchange;
+use super::request::{S3Request, decode};
+use super::xml::XmlWriter;
+use super::{S3Error, S3Result};
+use crate::catalog::CatalogEdit;
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::node::ObjectNode;
+use crate::objects::{ObjectName, ObjectReader, ObjectRecord, ObjectWriter};
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -19,54 +19,74 @@ use rayos_http::websocket::base64;
 pub const COPY_SOURCE: &str = "x-amz-copy-source";
 const PUT_BYTES_MAX: u64 = 5 << 30;
 
-type Publish = fn(&Node, &Request, &mut Edit<'_>, &Object) -> Outcome<()>;
+type Publish =
+    fn(&ObjectNode, &S3Request, &mut CatalogEdit<'_>, &ObjectRecord) -> ObjectStoreResult<()>;
 
 /// `prefix` is what stands before `if-match` in the names of the headers.
-fn check_conditions(request: &Request, prefix: &str, object: Option<&Object>) -> Outcome<()> {
+fn check_conditions(
+    request: &S3Request,
+    prefix: &str,
+    object: Option<&ObjectRecord>,
+) -> ObjectStoreResult<()> {
     let matches = |name| request.matches(&[prefix, name].concat(), object.map(|it| &*it.etag));
     (matches("if-match") != Some(false) && matches("if-none-match") != Some(true))
         .then_some(())
-        .ok_or(StoreError::Changed)
+        .ok_or(ObjectStoreError::PreconditionFailed)
 }
 
-pub fn put(node: &Node, request: &Request, edit: &mut Edit<'_>, object: &Object) -> Outcome<()> {
+pub fn put(
+    node: &ObjectNode,
+    request: &S3Request,
+    edit: &mut CatalogEdit<'_>,
+    object: &ObjectRecord,
+) -> ObjectStoreResult<()> {
     check_conditions(request, "", edit.get(&request.name.field())?.as_ref())?;
     request.name.put(node, edit, object)
 }
 
-pub fn delete(_: &Node, request: &Request, _: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
+pub fn delete(
+    _: &ObjectNode,
+    request: &S3Request,
+    _: &str,
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(edit.catalog)?;
     check_conditions(request, "", edit.get(&request.name.field())?.as_ref())?;
     edit.remove(&request.name.field());
-    Ok(Xml::default())
+    Ok(XmlWriter::default())
 }
 
-fn source(request: &Request) -> Outcome<ObjectName> {
+fn source(request: &S3Request) -> ObjectStoreResult<ObjectName> {
     Ok(ObjectName::parse(
         &request
             .header(COPY_SOURCE)
             .and_then(decode)
-            .ok_or(StoreError::NoObject)?,
+            .ok_or(ObjectStoreError::NoObject)?,
     ))
 }
 
 /// The copy shares the data of its source.
-pub fn copy(node: &Node, request: &Request, _: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
-    let mut object: Object = edit
+pub fn copy(
+    node: &ObjectNode,
+    request: &S3Request,
+    _: &str,
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<XmlWriter> {
+    let mut object: ObjectRecord = edit
         .get(&source(request)?.field())?
-        .ok_or(StoreError::NoObject)?;
+        .ok_or(ObjectStoreError::NoObject)?;
     check_conditions(request, "x-amz-copy-source-", Some(&object))?;
     object.modified_secs = node.state().wall_secs;
     if request.header("x-amz-metadata-directive") == Some("REPLACE") {
-        object.headers = request.kept_headers();
+        object.headers = request.stored_headers();
     }
-    let mut xml = Xml::new("CopyObjectResult");
+    let mut xml = XmlWriter::new("CopyObjectResult");
     xml.object(&object);
     put(node, request, edit, &object).map(|()| xml)
 }
 
 /// A header that is not one range of bytes is ignored (RFC 9110, 14.2).
-fn range(header: Option<&str>, size: u64) -> Handled<Option<Range<u64>>> {
+fn range(header: Option<&str>, size: u64) -> S3Result<Option<Range<u64>>> {
     let parse = || match header?.strip_prefix("bytes=")?.split_once('-')? {
         ("", count) => Some(size.saturating_sub(count.parse().ok()?)..size),
         (first, "") => Some(first.parse().ok()?..size),
@@ -84,8 +104,8 @@ fn range(header: Option<&str>, size: u64) -> Handled<Option<Range<u64>>> {
     }
 }
 
-impl Exchange {
-    pub async fn get(&mut self) -> Handled {
+impl S3Exchange {
+    pub async fn get(&mut self) -> S3Result {
         let request = self.request.clone();
         let object = self.node.find(request.name.clone()).await?;
         let (size, etag, modified) = (
@@ -115,7 +135,7 @@ impl Exchange {
         }
         let (status, bytes) = part.map_or((200, 0..size), |it| (206, it));
         let length = bytes.end - bytes.start;
-        let mut reader = Reader::new(
+        let mut reader = ObjectReader::new(
             &self.node,
             &object,
             if request.method == "HEAD" {
@@ -138,25 +158,25 @@ impl Exchange {
     }
 
     /// Stores an object or a part.
-    pub async fn put(&mut self, publish: Publish) -> Handled {
+    pub async fn put(&mut self, publish: Publish) -> S3Result {
         let (request, name) = (self.request.clone(), self.request.name.clone());
         self.node
             .look_up(move |catalog| name.check_bucket(catalog))
             .await?;
         let is_copy = request.header(COPY_SOURCE).is_some();
-        let draft = if is_copy {
+        let writer = if is_copy {
             self.copy_part().await?
         } else {
             self.receive().await?
         };
-        let object = draft
+        let object = writer
             .publish(
-                request.kept_headers(),
+                request.stored_headers(),
                 Rc::new(move |node, edit, object| publish(node, &request, edit, object)),
             )
             .await?;
         if is_copy {
-            let mut xml = Xml::new("CopyPartResult");
+            let mut xml = XmlWriter::new("CopyPartResult");
             xml.object(&object);
             return self.send_xml(200, xml).await;
         }
@@ -164,7 +184,7 @@ impl Exchange {
             .await
     }
 
-    async fn receive(&mut self) -> Handled<Draft> {
+    async fn receive(&mut self) -> S3Result<ObjectWriter> {
         if self.request.length > PUT_BYTES_MAX {
             return Err(S3Error(
                 400,
@@ -172,23 +192,23 @@ impl Exchange {
                 "use a multipart upload for more than 5 GiB",
             ));
         }
-        let mut draft = Draft::begin(&self.node, self.request.length).await?;
-        self.invite().await?;
-        while let Some(count) = draft.wanted() {
-            draft.write(self.read(count).await?).await?;
+        let mut writer = ObjectWriter::begin(&self.node, self.request.length).await?;
+        self.send_continue().await?;
+        while let Some(count) = writer.next_chunk_len() {
+            writer.write(self.read(count).await?).await?;
         }
         self.check_body()?;
         match self.request.header("content-md5") {
-            Some(given) if given != base64(&draft.md5()) => Err(S3Error(
+            Some(given) if given != base64(&writer.md5()) => Err(S3Error(
                 400,
                 "BadDigest",
                 "the body does not match Content-MD5",
             )),
-            _ => Ok(draft),
+            _ => Ok(writer),
         }
     }
 
-    async fn copy_part(&self) -> Handled<Draft> {
+    async fn copy_part(&self) -> S3Result<ObjectWriter> {
         let object = self.node.find(source(&self.request)?).await?;
         check_conditions(&self.request, "x-amz-copy-source-", Some(&object))?;
         let bytes = range(
@@ -196,15 +216,15 @@ impl Exchange {
             object.bytes(),
         )?
         .unwrap_or(0..object.bytes());
-        let mut draft = Draft::begin(&self.node, bytes.end - bytes.start).await?;
-        let (mut reader, mut data) = (Reader::new(&self.node, &object, bytes), Vec::new());
-        while let Some(count) = draft.wanted() {
+        let mut writer = ObjectWriter::begin(&self.node, bytes.end - bytes.start).await?;
+        let (mut reader, mut data) = (ObjectReader::new(&self.node, &object, bytes), Vec::new());
+        while let Some(count) = writer.next_chunk_len() {
             while data.len() < count {
-                data.append(&mut reader.next().await?.ok_or(StoreError::Lost)?);
+                data.append(&mut reader.next().await?.ok_or(ObjectStoreError::Lost)?);
             }
             let rest = data.split_off(count);
-            draft.write(core::mem::replace(&mut data, rest)).await?;
+            writer.write(core::mem::replace(&mut data, rest)).await?;
         }
-        Ok(draft)
+        Ok(writer)
     }
 }

@@ -1,6 +1,6 @@
 //! The head of an S3 request.
 
-use super::{Handled, MALFORMED, S3Error};
+use super::{MALFORMED, S3Error, S3Result};
 use crate::objects::ObjectName;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -11,8 +11,8 @@ use rayos_http::unescape;
 
 const HEADERS_MAX: usize = 96;
 const KEY_BYTES_MAX: usize = 1024;
-const KEPT_BYTES_MAX: usize = 3072;
-const KEPT_HEADERS: [&str; 6] = [
+const STORED_HEADER_BYTES_MAX: usize = 3072;
+const STORED_HEADERS: [&str; 6] = [
     "cache-control",
     "content-disposition",
     "content-encoding",
@@ -23,7 +23,7 @@ const KEPT_HEADERS: [&str; 6] = [
 pub const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
 
 #[derive(Default)]
-pub struct Request {
+pub struct S3Request {
     pub method: String,
     /// As it was sent.
     pub path: String,
@@ -51,8 +51,8 @@ pub fn encode(text: &str) -> String {
     encoded
 }
 
-impl Request {
-    pub fn parse(head: &[u8]) -> Handled<Self> {
+impl S3Request {
+    pub fn parse(head: &[u8]) -> S3Result<Self> {
         let request = Self::parse_head(head).ok_or(MALFORMED)?;
         if request.header("transfer-encoding").is_some() {
             return Err(S3Error(
@@ -68,7 +68,7 @@ impl Request {
                 "a key has at most 1024 bytes",
             ));
         }
-        if request.kept_headers().len() > KEPT_BYTES_MAX {
+        if request.stored_headers().len() > STORED_HEADER_BYTES_MAX {
             return Err(S3Error(
                 400,
                 "MetadataTooLarge",
@@ -135,11 +135,12 @@ impl Request {
     }
 
     /// The lines that are stored with an object.
-    pub fn kept_headers(&self) -> String {
-        let kept = self.headers.iter().filter(|(name, _)| {
-            name.starts_with("x-amz-meta-") || KEPT_HEADERS.contains(&name.as_str())
+    pub fn stored_headers(&self) -> String {
+        let stored = self.headers.iter().filter(|(name, _)| {
+            name.starts_with("x-amz-meta-") || STORED_HEADERS.contains(&name.as_str())
         });
-        kept.map(|(name, value)| format!("{name}: {value}\r\n"))
+        stored
+            .map(|(name, value)| format!("{name}: {value}\r\n"))
             .collect()
     }
 

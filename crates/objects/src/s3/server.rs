@@ -3,15 +3,15 @@
 //! A client that has shown no valid signature keeps its place only while it makes progress, or nobody else wants it.
 //! One access key gets at most three quarters of the requests that may run.
 
-use super::exchange::Exchange;
+use super::exchange::S3Exchange;
 use crate::S3_REQUESTS_MAX;
 use crate::chunk::CHUNK_BYTES;
-use crate::node::Node;
+use crate::node::ObjectNode;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::Instant;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
@@ -20,7 +20,7 @@ pub const PORT: u16 = 9000;
 const REQUEST_BYTES: usize = 6 * CHUNK_BYTES;
 
 #[derive(Default)]
-pub struct Socket {
+pub struct S3Socket {
     pub input: Vec<u8>,
     /// So much of it is read from TCP.
     pub wanted: usize,
@@ -41,26 +41,26 @@ pub struct Socket {
 
 struct Connection {
     stream: StreamId,
-    socket: Rc<RefCell<Socket>>,
+    socket: Rc<RefCell<S3Socket>>,
     /// Whether the connection can be used again.
-    end: Answer<bool>,
+    end: Receiver<bool>,
 }
 
 #[derive(Default)]
-pub struct Server {
+pub struct S3Server {
     connections: Vec<Connection>,
 }
 
-impl Socket {
+impl S3Socket {
     /// Says whether the task has something new.
     fn pump(&mut self, now: Instant, stream: StreamId, streams: &mut dyn Streams) -> bool {
         let (before, sent) = (self.progress(), self.sent);
         while self.input.len() < self.wanted
             && let bytes @ [_, ..] = streams.readable(stream)
         {
-            let room = self.wanted - self.input.len();
-            let count = bytes.len().min(room);
-            self.input.reserve_exact(room);
+            let space = self.wanted - self.input.len();
+            let count = bytes.len().min(space);
+            self.input.reserve_exact(space);
             self.input.extend_from_slice(&bytes[..count]);
             streams.consume(stream, count);
         }
@@ -70,15 +70,15 @@ impl Socket {
         if self.sent == self.output.len() {
             (self.output, self.sent) = (Vec::new(), 0);
         }
-        self.is_gone = streams.state(stream) == StreamState::Gone;
+        self.is_gone = streams.state(stream) == StreamState::Closed;
         self.has_ended =
             streams.state(stream) != StreamState::Open && streams.readable(stream).is_empty();
-        let has_news = before != self.progress();
-        if has_news || sent != self.sent {
+        let has_progress = before != self.progress();
+        if has_progress || sent != self.sent {
             self.active_at = now;
         }
-        self.is_stalled &= !has_news;
-        has_news
+        self.is_stalled &= !has_progress;
+        has_progress
     }
 
     fn progress(&self) -> (usize, usize, bool, bool) {
@@ -86,38 +86,38 @@ impl Socket {
         (input, output, self.has_ended, self.is_gone)
     }
 
-    fn gives_way(&self) -> bool {
+    fn is_evictable(&self) -> bool {
         self.is_stalled && !self.is_admitted
     }
 }
 
 impl Connection {
     /// Its task ends at its next turn, as if the client had left.
-    fn evict(self, node: &Node, streams: &mut dyn Streams) {
+    fn evict(self, node: &ObjectNode, streams: &mut dyn Streams) {
         streams.abort(self.stream);
         streams.release(self.stream);
         let (mut socket, mut state) = (self.socket.borrow_mut(), node.state());
         (socket.has_ended, socket.is_gone) = (true, true);
         state.counters.s3_evicted += 1;
-        state.has_news = true;
+        state.needs_poll = true;
     }
 }
 
-impl Server {
+impl S3Server {
     pub fn requests(&self) -> usize {
         self.connections.len()
     }
 
     /// Admits the signed connections whose key has fewer than `quota`, oldest first.
-    fn admit(&self, node: &Node, quota: usize) {
+    fn admit(&self, node: &ObjectNode, quota: usize) {
         let sockets = || self.connections.iter().map(|it| &it.socket);
-        let is_waiting = |it: &Socket| it.access_key.is_some() && !it.is_admitted;
+        let is_waiting = |it: &S3Socket| it.access_key.is_some() && !it.is_admitted;
         for socket in sockets().filter(|it| is_waiting(&it.borrow())) {
-            let is_rival =
-                |it: &Socket| it.is_admitted && it.access_key == socket.borrow().access_key;
-            if sockets().filter(|it| is_rival(&it.borrow())).count() < quota {
+            let shares_quota =
+                |it: &S3Socket| it.is_admitted && it.access_key == socket.borrow().access_key;
+            if sockets().filter(|it| shares_quota(&it.borrow())).count() < quota {
                 socket.borrow_mut().is_admitted = true;
-                node.state().has_news = true;
+                node.state().needs_poll = true;
             }
         }
     }
@@ -125,15 +125,15 @@ impl Server {
     pub fn step(
         &mut self,
         now: Instant,
-        node: &Node,
+        node: &ObjectNode,
         streams: &mut dyn Streams,
         spare_bytes: usize,
     ) {
         self.connections.retain(|it| {
-            let end = it.end.take();
+            let end = it.end.try_recv();
             match end {
                 None => {
-                    node.state().has_news |= it.socket.borrow_mut().pump(now, it.stream, streams)
+                    node.state().needs_poll |= it.socket.borrow_mut().pump(now, it.stream, streams)
                 }
                 Some(Ok(true)) => streams.park(it.stream, PORT),
                 Some(_) => {
@@ -143,12 +143,12 @@ impl Server {
             }
             end.is_none()
         });
-        let places = S3_REQUESTS_MAX.min(spare_bytes / REQUEST_BYTES);
-        self.admit(node, (places * 3 / 4).max(1));
+        let slots = S3_REQUESTS_MAX.min(spare_bytes / REQUEST_BYTES);
+        self.admit(node, (slots * 3 / 4).max(1));
         loop {
-            let is_full = self.connections.len() >= places;
+            let is_full = self.connections.len() >= slots;
             let mut sockets = self.connections.iter().map(|it| it.socket.borrow());
-            let stalled = sockets.position(|it| is_full && it.gives_way());
+            let stalled = sockets.position(|it| is_full && it.is_evictable());
             if is_full && stalled.is_none() {
                 return;
             }
@@ -159,9 +159,9 @@ impl Server {
                 self.connections.remove(index).evict(node, streams);
             }
             streams.set_no_delay(stream);
-            let socket = Rc::<RefCell<Socket>>::default();
+            let socket = Rc::<RefCell<S3Socket>>::default();
             let own = socket.clone();
-            let end = node.spawn(async move |node| Exchange::serve(node, own).await);
+            let end = node.spawn(async move |node| S3Exchange::serve(node, own).await);
             self.connections.push(Connection {
                 stream,
                 socket,

@@ -1,14 +1,14 @@
 //! AWS Signature Version 4, in a header or in a presigned URL.
 
-use super::request::{Request, encode};
-use super::{Handled, S3Error};
+use super::request::{S3Request, encode};
+use super::{S3Error, S3Result};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use hmac::{Hmac, KeyInit, Mac};
 use rayos_base::digest::{Hex, parse_hex, sha256};
-use rayos_base::wall_time::{Calendar, WallTime};
+use rayos_base::wall_time::{CalendarTime, WallTime};
 use sha2::Sha256;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -27,7 +27,7 @@ const EXPIRED: S3Error = S3Error(
 );
 const WRONG: S3Error = S3Error(403, "SignatureDoesNotMatch", "the signature is wrong");
 
-pub struct Signed<'a> {
+pub struct SigV4<'a> {
     pub access_key: &'a str,
     scope: &'a str,
     time: &'a str,
@@ -36,15 +36,15 @@ pub struct Signed<'a> {
     signature: &'a str,
 }
 
-impl<'a> Signed<'a> {
-    pub fn of(request: &'a Request, wall_secs: u64) -> Handled<Self> {
+impl<'a> SigV4<'a> {
+    pub fn of(request: &'a S3Request, wall_secs: u64) -> S3Result<Self> {
         let signed = Self::parse(request).ok_or(MISSING)?;
-        let secs = seconds(signed.time).ok_or(MISSING)?;
+        let secs = parse_timestamp(signed.time).ok_or(MISSING)?;
         let is_valid = secs <= wall_secs + SKEW_SECS && wall_secs <= secs + signed.lifetime_secs;
         is_valid.then_some(signed).ok_or(EXPIRED)
     }
 
-    fn parse(request: &'a Request) -> Option<Self> {
+    fn parse(request: &'a S3Request) -> Option<Self> {
         let header = request.header("authorization");
         let part = |name: &str| match header {
             Some(header) => header
@@ -77,7 +77,7 @@ impl<'a> Signed<'a> {
         })
     }
 
-    pub fn check(&self, request: &Request, secret: &str) -> Handled {
+    pub fn check(&self, request: &S3Request, secret: &str) -> S3Result {
         // Else the holder of a presigned PUT could add x-amz-copy-source.
         let mut essential = request
             .headers
@@ -89,7 +89,7 @@ impl<'a> Signed<'a> {
             .ok_or(WRONG)
     }
 
-    fn verify(&self, request: &Request, secret: &str) -> Option<()> {
+    fn verify(&self, request: &S3Request, secret: &str) -> Option<()> {
         // A name that is repeated would take much memory.
         self.headers
             .split(';')
@@ -132,10 +132,10 @@ impl<'a> Signed<'a> {
 }
 
 /// Of `20130524T000000Z`.
-fn seconds(time: &str) -> Option<u64> {
+fn parse_timestamp(time: &str) -> Option<u64> {
     let two = |at: usize| time.get(at..at + 2)?.parse().ok();
     let year = time.get(..4)?.parse().ok().filter(|it| *it < 2500)?;
-    let calendar = Calendar {
+    let calendar = CalendarTime {
         year,
         month: two(4)?,
         day: two(6)?,
@@ -158,9 +158,9 @@ mod tests {
         x-amz-content-sha256: e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855\r\n\
         x-amz-date: 20130524T000000Z\r\n\r\n";
 
-    fn check(head: &[u8], age_secs: u64) -> Handled {
-        let request = Request::parse(head)?;
-        let signed = Signed::of(&request, 1_369_353_600 + age_secs)?;
+    fn check(head: &[u8], age_secs: u64) -> S3Result {
+        let request = S3Request::parse(head)?;
+        let signed = SigV4::of(&request, 1_369_353_600 + age_secs)?;
         let is_known = signed.access_key == "AKIAIOSFODNN7EXAMPLE";
         signed.check(
             &request,

@@ -1,12 +1,12 @@
 //! Multipart uploads. Completing one joins the extents and moves no data.
 
 use super::objects;
-use super::request::Request;
-use super::xml::{Xml, elements, text_of};
-use crate::catalog::{self, Catalog, Edit, decode};
-use crate::error::{Outcome, StoreError};
-use crate::node::Node;
-use crate::objects::{Object, Page};
+use super::request::S3Request;
+use super::xml::{XmlWriter, elements, text_of};
+use crate::catalog::{self, Catalog, CatalogEdit, decode};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::node::ObjectNode;
+use crate::objects::{ListingPage, ObjectRecord};
 use alloc::format;
 use alloc::string::String;
 use md5::{Digest, Md5};
@@ -14,11 +14,11 @@ use rayos_base::digest::{Hex, parse_hex};
 
 const PARTS_MAX: u32 = 10_000;
 
-fn field(request: &Request, id: &str) -> String {
+fn field(request: &S3Request, id: &str) -> String {
     format!("u/{}/{id}/{}", request.name.bucket, request.name.key)
 }
 
-fn upload(request: &Request) -> String {
+fn upload(request: &S3Request) -> String {
     field(request, request.parameter("uploadId"))
 }
 
@@ -26,59 +26,74 @@ fn part(upload: &str, number: u32) -> String {
     format!("p/{number}/{upload}")
 }
 
-fn about(root: &'static str, request: &Request) -> Xml {
-    let mut xml = Xml::new(root);
+fn result_xml(root: &'static str, request: &S3Request) -> XmlWriter {
+    let mut xml = XmlWriter::new(root);
     xml.add("Bucket", &request.name.bucket)
         .add("Key", &request.name.key);
     xml
 }
 
-pub fn create(node: &Node, request: &Request, _: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
-    let id = format!("{:016x}", node.state().unique());
-    edit.require(&request.name.bucket_field(), StoreError::NoBucket)?;
-    let object = Object {
+pub fn create(
+    node: &ObjectNode,
+    request: &S3Request,
+    _: &str,
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<XmlWriter> {
+    let id = format!("{:016x}", node.state().unique_id());
+    edit.require(&request.name.bucket_field(), ObjectStoreError::NoBucket)?;
+    let object = ObjectRecord {
         modified_secs: node.state().wall_secs,
-        headers: request.kept_headers(),
-        ..Object::default()
+        headers: request.stored_headers(),
+        ..ObjectRecord::default()
     };
     edit.set(&field(request, &id), &object);
-    let mut xml = about("InitiateMultipartUploadResult", request);
+    let mut xml = result_xml("InitiateMultipartUploadResult", request);
     xml.add("UploadId", &id);
     Ok(xml)
 }
 
-pub fn put_part(_: &Node, request: &Request, edit: &mut Edit<'_>, object: &Object) -> Outcome<()> {
+pub fn put_part(
+    _: &ObjectNode,
+    request: &S3Request,
+    edit: &mut CatalogEdit<'_>,
+    object: &ObjectRecord,
+) -> ObjectStoreResult<()> {
     let number = request
         .parameter("partNumber")
         .parse()
         .ok()
         .filter(|it| (1..=PARTS_MAX).contains(it));
     edit.set(
-        &part(&upload(request), number.ok_or(StoreError::BadPart)?),
+        &part(&upload(request), number.ok_or(ObjectStoreError::BadPart)?),
         object,
     );
-    edit.require(&upload(request), StoreError::NoUpload)
+    edit.require(&upload(request), ObjectStoreError::NoUpload)
 }
 
-pub fn complete(node: &Node, request: &Request, body: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
+pub fn complete(
+    node: &ObjectNode,
+    request: &S3Request,
+    body: &str,
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     let (upload, parts, mut md5, mut last) =
         (upload(request), elements(body, "Part"), Md5::new(), 0);
-    let mut object: Object = edit.get(&upload)?.ok_or(StoreError::NoUpload)?;
-    parts.first().ok_or(StoreError::BadPart)?;
-    object.is_confirmed = true;
+    let mut object: ObjectRecord = edit.get(&upload)?.ok_or(ObjectStoreError::NoUpload)?;
+    parts.first().ok_or(ObjectStoreError::BadPart)?;
+    object.is_replicated = true;
     for named in &parts {
         last = text_of(named, "PartNumber")
             .and_then(|it| it.parse().ok())
             .filter(|it| *it > last)
-            .ok_or(StoreError::BadPart)?;
+            .ok_or(ObjectStoreError::BadPart)?;
         let etag = text_of(named, "ETag").unwrap_or_default();
         let found = edit
-            .get::<Object>(&part(&upload, last))?
+            .get::<ObjectRecord>(&part(&upload, last))?
             .filter(|it| it.etag == etag.trim_matches('"'))
-            .ok_or(StoreError::BadPart)?;
+            .ok_or(ObjectStoreError::BadPart)?;
         md5.update(parse_hex(&found.etag, &mut [0; 16]).unwrap_or_default());
         object.extents.extend(found.extents);
-        object.is_confirmed &= found.is_confirmed;
+        object.is_replicated &= found.is_replicated;
     }
     (object.etag, object.modified_secs) = (
         format!("{}-{}", Hex(&md5.finalize()), parts.len()),
@@ -86,21 +101,28 @@ pub fn complete(node: &Node, request: &Request, body: &str, edit: &mut Edit<'_>)
     );
     // The records of its parts are collected as garbage.
     edit.remove(&upload);
-    let mut xml = about("CompleteMultipartUploadResult", request);
+    let mut xml = result_xml("CompleteMultipartUploadResult", request);
     xml.object(&object);
     objects::put(node, request, edit, &object).map(|()| xml)
 }
 
-pub fn abort(_: &Node, request: &Request, _: &str, edit: &mut Edit<'_>) -> Outcome<Xml> {
+pub fn abort(
+    _: &ObjectNode,
+    request: &S3Request,
+    _: &str,
+    edit: &mut CatalogEdit<'_>,
+) -> ObjectStoreResult<XmlWriter> {
     edit.remove(&upload(request));
-    edit.require(&upload(request), StoreError::NoUpload)
-        .map(|()| Xml::default())
+    edit.require(&upload(request), ObjectStoreError::NoUpload)
+        .map(|()| XmlWriter::default())
 }
 
-pub fn list_parts(request: &Request, catalog: &Catalog) -> Outcome<Xml> {
-    let (upload, mut xml) = (upload(request), about("ListPartsResult", request));
-    catalog.get(upload.as_bytes()).ok_or(StoreError::NoUpload)?;
-    let numbers = catalog::under(catalog, "p/").filter_map(|(name, _)| {
+pub fn list_parts(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
+    let (upload, mut xml) = (upload(request), result_xml("ListPartsResult", request));
+    catalog
+        .get(upload.as_bytes())
+        .ok_or(ObjectStoreError::NoUpload)?;
+    let numbers = catalog::with_prefix(catalog, "p/").filter_map(|(name, _)| {
         name.split_once('/')
             .filter(|it| it.1 == upload)?
             .0
@@ -125,30 +147,30 @@ pub fn list_parts(request: &Request, catalog: &Catalog) -> Outcome<Xml> {
 }
 
 /// In the order of their ids.
-pub fn list_uploads(request: &Request, catalog: &Catalog) -> Outcome<Xml> {
+pub fn list_uploads(request: &S3Request, catalog: &Catalog) -> ObjectStoreResult<XmlWriter> {
     request.name.check_bucket(catalog)?;
     let after = format!(
         "{}/{}",
         request.parameter("upload-id-marker"),
         request.parameter("key-marker")
     );
-    let page = Page {
+    let page = ListingPage {
         after: &after,
-        most: request.limit("max-uploads").min(100),
-        ..Page::default()
+        limit: request.limit("max-uploads").min(100),
+        ..ListingPage::default()
     };
-    let (uploads, has_more) = page.of(catalog, &format!("u/{}/", request.name.bucket));
-    let (mut xml, mut id, mut key) = (Xml::new("ListMultipartUploadsResult"), "", "");
+    let (uploads, has_more) = page.list(catalog, &format!("u/{}/", request.name.bucket));
+    let (mut xml, mut id, mut key) = (XmlWriter::new("ListMultipartUploadsResult"), "", "");
     for (name, record) in uploads {
         (id, key) = name.split_once('/').unwrap_or_default();
         if key.starts_with(request.parameter("prefix")) {
-            let began = decode::<Object>(record.unwrap_or_default())?
+            let initiated = decode::<ObjectRecord>(record.unwrap_or_default())?
                 .0
                 .modified_secs;
             xml.open("Upload")
                 .add("Key", &key)
                 .add("UploadId", &id)
-                .time("Initiated", began)
+                .time("Initiated", initiated)
                 .close();
         }
     }

@@ -1,6 +1,6 @@
 //! The XML of S3: elements with text, and no attributes that matter.
 
-use crate::objects::Object;
+use crate::objects::ObjectRecord;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -17,20 +17,20 @@ const ENTITIES: [(&str, char); 5] = [
 
 /// The default is no document at all.
 #[derive(Default)]
-pub struct Xml {
+pub struct XmlWriter {
     text: String,
     open: Vec<&'static str>,
 }
 
-impl Xml {
+impl XmlWriter {
     pub fn new(root: &'static str) -> Self {
-        let space = if root == "Error" {
+        let namespace = if root == "Error" {
             ""
         } else {
             r#" xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#
         };
         Self {
-            text: format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<{root}{space}>"),
+            text: format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<{root}{namespace}>"),
             open: [root].into(),
         }
     }
@@ -49,10 +49,10 @@ impl Xml {
 
     pub fn add(&mut self, name: &'static str, value: &dyn Display) -> &mut Self {
         self.open(name);
-        for sign in value.to_string().chars() {
-            match matches!(sign, '&' | '<' | '>' | '\0'..' ') {
-                true => drop(write!(self.text, "&#{};", u32::from(sign))),
-                false => self.text.push(sign),
+        for character in value.to_string().chars() {
+            match matches!(character, '&' | '<' | '>' | '\0'..' ') {
+                true => drop(write!(self.text, "&#{};", u32::from(character))),
+                false => self.text.push(character),
             }
         }
         self.close()
@@ -68,7 +68,7 @@ impl Xml {
         )
     }
 
-    pub fn object(&mut self, object: &Object) -> &mut Self {
+    pub fn object(&mut self, object: &ObjectRecord) -> &mut Self {
         self.time("LastModified", object.modified_secs)
             .add("ETag", &format_args!("\"{}\"", object.etag))
             .add("Size", &object.bytes())
@@ -98,10 +98,10 @@ pub fn elements<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
 
 /// The text of the first element of that name.
 pub fn text_of(text: &str, name: &str) -> Option<String> {
-    let mut pieces = elements(text, name).first()?.split('&');
-    let mut plain = String::from(pieces.next()?);
-    for piece in pieces {
-        let (entity, rest) = piece.split_once(';')?;
+    let mut segments = elements(text, name).first()?.split('&');
+    let mut plain = String::from(segments.next()?);
+    for segment in segments {
+        let (entity, rest) = segment.split_once(';')?;
         plain.push(
             match (entity.strip_prefix("#x"), entity.strip_prefix('#')) {
                 (Some(digits), _) => char::from_u32(u32::from_str_radix(digits, 16).ok()?)?,

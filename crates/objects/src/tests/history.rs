@@ -63,7 +63,7 @@ impl History {
 }
 
 #[test]
-fn an_old_value_may_be_read_only_until_the_new_one_was() {
+fn an_old_value_is_illegal_once_the_new_one_was_read() {
     for (start, is_allowed) in [(3, true), (5, false)] {
         let mut history = History::default();
         history.begin_write(7, 1);

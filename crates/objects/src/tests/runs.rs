@@ -1,13 +1,13 @@
 //! Random lives: users under faults, then a calm in which all must heal.
 
 use super::history::History;
-use super::world::{Bug, World};
-use crate::catalog::{decode, under};
-use crate::chunk::{BLOCK_BYTES, Blocks, CHUNK_BYTES, STORED_BLOCKS, shard_of};
-use crate::error::{Outcome, StoreError};
-use crate::map::{Consistency, Map, ShardSet};
-use crate::node::Node;
-use crate::objects::{Object, ObjectName};
+use super::simulation::{Bug, Simulation};
+use crate::catalog::{decode, with_prefix};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, STORED_BLOCKS, StampedBlocks, shard_of};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{Consistency, PlacementMap, ShardSet};
+use crate::node::ObjectNode;
+use crate::objects::{ObjectName, ObjectRecord};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use std::cell::RefCell;
@@ -16,12 +16,12 @@ use std::rc::Rc;
 
 const VOLUMES: [&str; 2] = ["strong", "weak"];
 /// Users read and write two blocks from here on: overlapping, and over the edge of a shard.
-const PLACES: [u64; 3] = [0, 1, 255];
+const OFFSETS: [u64; 3] = [0, 1, 255];
 const OBJECTS: u64 = 4;
 
 #[derive(Clone)]
 struct User {
-    node: Node,
+    node: ObjectNode,
     history: Rc<RefCell<History>>,
 }
 
@@ -40,7 +40,7 @@ impl User {
         self.history.borrow_mut().now()
     }
 
-    async fn write(&self, name: &str, first: u64) -> Outcome<()> {
+    async fn write(&self, name: &str, first: u64) -> ObjectStoreResult<()> {
         let volume = self
             .node
             .map()
@@ -48,7 +48,7 @@ impl User {
             .get(name)
             .copied()
             .filter(|it| it.writer == self.node.number)
-            .ok_or(StoreError::NotAttached)?;
+            .ok_or(ObjectStoreError::NotAttached)?;
         let (value, registers) = (
             self.now(),
             [first, first + 1].map(|it| volume.id * 1000 + it),
@@ -77,18 +77,18 @@ impl User {
         Ok(())
     }
 
-    async fn read(&self, name: &str, first: u64, is_calm: bool) -> Outcome<()> {
+    async fn read(&self, name: &str, first: u64, is_healed: bool) -> ObjectStoreResult<()> {
         let (volume, start) = (
             *self
                 .node
                 .map()
                 .volumes
                 .get(name)
-                .ok_or(StoreError::NoVolume)?,
+                .ok_or(ObjectStoreError::NoVolume)?,
             self.now(),
         );
         let data = self.node.read_volume(volume.id, first..first + 2).await?;
-        let may_be_old = volume.consistency == Consistency::Eventual && !is_calm;
+        let may_be_old = volume.consistency == Consistency::Eventual && !is_healed;
         let (start, end) = if may_be_old {
             (0, u64::MAX)
         } else {
@@ -102,7 +102,7 @@ impl User {
         Ok(())
     }
 
-    async fn put(&self, key: u64) -> Outcome<()> {
+    async fn put(&self, key: u64) -> ObjectStoreResult<()> {
         let value = self.now();
         self.history.borrow_mut().begin_write(key, value);
         let data = value
@@ -116,7 +116,7 @@ impl User {
         Ok(())
     }
 
-    async fn get(&self, key: u64) -> Outcome<()> {
+    async fn get(&self, key: u64) -> ObjectStoreResult<()> {
         let start = self.now();
         self.node.refresh().await?;
         let value = match self
@@ -124,7 +124,7 @@ impl User {
             .find(ObjectName::parse(&format!("bucket/{key}")))
             .await
         {
-            Err(StoreError::NoBucket | StoreError::NoObject) => 0,
+            Err(ObjectStoreError::NoBucket | ObjectStoreError::NoObject) => 0,
             found => value_of(&self.node.get(&found?, u64::MAX).await?),
         };
         let end = self.now();
@@ -134,39 +134,39 @@ impl User {
 }
 
 struct Run {
-    world: World,
+    sim: Simulation,
     history: Rc<RefCell<History>>,
     /// Users stop when this is dropped.
-    storm: Rc<()>,
+    fault_phase: Rc<()>,
     has_flipped: bool,
 }
 
 impl Run {
     fn user(&self, host: usize) -> User {
         User {
-            node: self.world.node(host),
+            node: self.sim.node(host),
             history: self.history.clone(),
         }
     }
 
     fn start_users(&mut self, host: usize) {
         for role in 0..4 {
-            let (user, storm, mut prng) = (
+            let (user, fault_phase, mut prng) = (
                 self.user(host),
-                Rc::downgrade(&self.storm),
-                Prng::new(self.world.prng.next_u64()),
+                Rc::downgrade(&self.fault_phase),
+                Prng::new(self.sim.prng.next_u64()),
             );
-            self.world.node(host).spawn(async move |node| {
-                while storm.strong_count() > 0 {
-                    let (place, key) = (PLACES[prng.below(3) as usize], prng.below(OBJECTS));
+            self.sim.node(host).spawn(async move |node| {
+                while fault_phase.strong_count() > 0 {
+                    let (offset, key) = (OFFSETS[prng.below(3) as usize], prng.below(OBJECTS));
                     // Under faults anything may fail.
                     let _ = match role {
-                        0 | 1 => user.write(VOLUMES[role], place).await,
-                        2 => user.read(VOLUMES[key as usize % 2], place, false).await,
+                        0 | 1 => user.write(VOLUMES[role], offset).await,
+                        2 => user.read(VOLUMES[key as usize % 2], offset, false).await,
                         _ if prng.one_in(2) => user.put(key).await,
                         _ => user.get(key).await,
                     };
-                    node.pause(Duration::from_millis(
+                    node.sleep(Duration::from_millis(
                         prng.below([500, 500, 300, 1000][role]),
                     ))
                     .await;
@@ -176,44 +176,44 @@ impl Run {
     }
 
     fn heal(&mut self) {
-        self.world.cuts.clear();
-        self.world.slow.clear();
-        for host in 0..self.world.hosts.len() {
-            self.world.hosts[host].is_cut_from_store = false;
-            if self.world.hosts[host].engine.is_none() {
-                self.world.boot(host);
+        self.sim.cuts.clear();
+        self.sim.slow.clear();
+        for host in 0..self.sim.hosts.len() {
+            self.sim.hosts[host].is_cut_from_store = false;
+            if self.sim.hosts[host].engine.is_none() {
+                self.sim.boot(host);
                 self.start_users(host);
             }
         }
     }
 
     /// Only host 1 loses data: two replicas may be all that a write has.
-    fn disturb(&mut self) {
-        let (count, world) = (self.world.hosts.len(), &mut self.world);
-        let [host, other] = [0; 2].map(|_| world.prng.below(count as u64) as usize);
-        match world.prng.below(21) {
+    fn inject_fault(&mut self) {
+        let (count, sim) = (self.sim.hosts.len(), &mut self.sim);
+        let [host, other] = [0; 2].map(|_| sim.prng.below(count as u64) as usize);
+        match sim.prng.below(21) {
             0..3 => self.heal(),
-            3 => world.crash(host),
-            4 if world.prng.one_in(3) => {
-                (0..count).for_each(|it| world.crash(it));
+            3 => sim.crash(host),
+            4 if sim.prng.one_in(3) => {
+                (0..count).for_each(|it| sim.crash(it));
                 self.heal();
             }
-            4 | 5 => world.cuts.extend([(host, other)]),
-            6 => world
+            4 | 5 => sim.cuts.extend([(host, other)]),
+            6 => sim
                 .cuts
                 .extend((0..count).flat_map(|it| [(host, it), (it, host)])),
-            7 => world.slow.extend((0..count).map(|it| (host, it))),
-            8 => world.slow.extend([(host, other)]),
-            9 | 10 => world.hosts[host].is_cut_from_store = true,
-            11 if world.prng.one_in(2) => {
-                world.wipe(1);
+            7 => sim.slow.extend((0..count).map(|it| (host, it))),
+            8 => sim.slow.extend([(host, other)]),
+            9 | 10 => sim.hosts[host].is_cut_from_store = true,
+            11 if sim.prng.one_in(2) => {
+                sim.wipe(1);
                 self.heal();
             }
             11 | 20 => {
-                let rarity = 1 + world.prng.below(8);
+                let rarity = 1 + sim.prng.below(8);
                 self.has_flipped = true;
-                for (block, bytes) in &mut world.hosts[1].blocks {
-                    match (world.prng.below(rarity), bytes) {
+                for (block, bytes) in &mut sim.hosts[1].blocks {
+                    match (sim.prng.below(rarity), bytes) {
                         (0, bytes) => *bytes = None,
                         // Damage that the volume does not notice, as in memory.
                         (1, Some(bytes)) if block % STORED_BLOCKS > 0 && bytes[0] > 0 => {
@@ -223,21 +223,19 @@ impl Run {
                     }
                 }
             }
-            _ if world.hosts[host].engine.is_none() => {
-                world.boot(host);
+            _ if sim.hosts[host].engine.is_none() => {
+                sim.boot(host);
                 self.start_users(host);
             }
             12 | 13 => drop(
-                world
-                    .node(host)
+                sim.node(host)
                     .spawn(async |node| node.plan(Duration::ZERO).await),
             ),
             choice @ 14..18 => drop(
-                world
-                    .node(host)
+                sim.node(host)
                     .spawn(async move |node| node.drain(other as u8, choice < 16).await),
             ),
-            choice => drop(world.node(host).spawn(async move |node| {
+            choice => drop(sim.node(host).spawn(async move |node| {
                 node.attach_volume(VOLUMES[choice as usize % 2].into())
                     .await
             })),
@@ -246,17 +244,17 @@ impl Run {
 
     /// Blocks of an earlier owner of the chunk may differ.
     fn compare_replicas(&self) -> Result<(), String> {
-        let map = self.world.node(0).map();
-        let objects = under(&self.world.catalog, "o/")
-            .flat_map(|(_, it)| decode::<Object>(it).unwrap().0.extents);
+        let map = self.sim.node(0).map();
+        let objects = with_prefix(&self.sim.catalog, "o/")
+            .flat_map(|(_, it)| decode::<ObjectRecord>(it).unwrap().0.extents);
         for extent in objects.chain(map.volumes.values().map(|it| it.extent)) {
             for chunk in extent.chunks() {
                 let stamps = map.shards[shard_of(chunk)].members.iter().map(|it| {
-                    let header = self.world.hosts[usize::from(it.node)]
+                    let header = self.sim.hosts[usize::from(it.node)]
                         .blocks
                         .get(&(chunk * STORED_BLOCKS));
                     let stamps = header
-                        .and_then(|it| Blocks::parse(it.clone()?))
+                        .and_then(|it| StampedBlocks::parse(it.clone()?))
                         .unwrap_or_default()
                         .stamps;
                     stamps
@@ -272,26 +270,28 @@ impl Run {
         Ok(())
     }
 
-    fn check_calm(&mut self) -> Result<(), String> {
-        self.world.run_for(8000);
+    fn check_recovery(&mut self) -> Result<(), String> {
+        self.sim.run_for(8000);
         if self.has_flipped {
-            self.world.node(1).state().own.unscrubbed = ShardSet::ALL;
+            self.sim.node(1).state().own.unscrubbed = ShardSet::ALL;
         }
-        if !self.world.run_until(120, World::is_healthy) {
-            return Err(format!("it stays {}", self.world.node(0).health()));
+        if !self.sim.run_until(120, Simulation::is_healthy) {
+            return Err(format!("it stays {}", self.sim.node(0).health()));
         }
         self.compare_replicas()?;
-        for host in 0..self.world.hosts.len() {
+        for host in 0..self.sim.hosts.len() {
             let user = self.user(host);
-            let read_all = async move |_| -> Outcome<()> {
+            let read_all = async move |_| -> ObjectStoreResult<()> {
                 for index in 0..6 {
-                    user.read(VOLUMES[index % 2], PLACES[index / 2], true)
+                    user.read(VOLUMES[index % 2], OFFSETS[index / 2], true)
                         .await?;
                     user.get(index as u64 % OBJECTS).await?;
                 }
                 Ok(())
             };
-            self.world.on(host, read_all).map_err(|it| it.to_string())?;
+            self.sim
+                .run_on(host, read_all)
+                .map_err(|it| it.to_string())?;
         }
         self.history.borrow().check()
     }
@@ -300,9 +300,9 @@ impl Run {
 /// Returns the number of operations that were checked.
 pub fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
     // So small that addresses are used again.
-    let mut world = World::new(seed, 3 + seed as usize % 3, &Map::new(1, 3, 80));
+    let mut sim = Simulation::new(seed, 3 + seed as usize % 3, &PlacementMap::new(1, 3, 80));
     let weak = [Consistency::Causal, Consistency::Eventual][seed as usize % 2];
-    world.on(0, async move |node| {
+    sim.run_on(0, async move |node| {
         for name in VOLUMES {
             node.create_volume(name.into(), 20 * CHUNK_BYTES as u64)
                 .await
@@ -310,22 +310,22 @@ pub fn run(seed: u64, bug: Option<Bug>) -> Result<u64, String> {
         }
         node.set_consistency(VOLUMES[1].into(), weak).await.unwrap();
     });
-    (world.bug, world.is_lossy) = (bug, true);
+    (sim.bug, sim.is_lossy) = (bug, true);
     let mut run = Run {
-        world,
+        sim,
         history: Rc::default(),
-        storm: Rc::default(),
+        fault_phase: Rc::default(),
         has_flipped: false,
     };
-    (0..run.world.hosts.len()).for_each(|host| run.start_users(host));
+    (0..run.sim.hosts.len()).for_each(|host| run.start_users(host));
     for _ in 0..40 {
-        let millis = run.world.prng.below(1200);
-        run.world.run_for(millis);
-        run.disturb();
+        let millis = run.sim.prng.below(1200);
+        run.sim.run_for(millis);
+        run.inject_fault();
     }
     run.heal();
-    (run.storm, run.world.is_lossy) = (Rc::default(), false);
+    (run.fault_phase, run.sim.is_lossy) = (Rc::default(), false);
     run.history.borrow().check()?;
-    run.check_calm()?;
+    run.check_recovery()?;
     Ok(run.history.borrow().operations)
 }

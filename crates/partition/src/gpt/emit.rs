@@ -1,7 +1,10 @@
 //! Writes partition tables.
 
 use super::header::{CRC_AT, HEADER_BYTES, REVISION, SIGNATURE};
-use super::{BACK_SECTORS, ENTRIES, ENTRY_BYTES, ENTRY_SECTORS, FRONT_SECTORS, Partition, Table};
+use super::{
+    BACKUP_SECTORS, ENTRIES, ENTRY_BYTES, ENTRY_SECTORS, GptPartition, PRIMARY_SECTORS,
+    PartitionTable,
+};
 use rayos_base::crc32::crc32;
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -10,24 +13,24 @@ const PROTECTIVE: u8 = 0xee;
 const PARTITION_AT: usize = 446;
 
 /// Where the front or the back copy is, and how long.
-pub const fn copy_sectors(sectors: u64, is_front: bool) -> (u64, u64) {
-    match is_front {
-        true => (0, FRONT_SECTORS),
-        false => (sectors - BACK_SECTORS, BACK_SECTORS),
+pub const fn copy_sectors(sectors: u64, is_primary: bool) -> (u64, u64) {
+    match is_primary {
+        true => (0, PRIMARY_SECTORS),
+        false => (sectors - BACKUP_SECTORS, BACKUP_SECTORS),
     }
 }
 
 /// Fills `bytes` with one copy for a disk of so many sectors.
-pub fn emit(table: &Table, sectors: u64, is_front: bool, bytes: &mut [u8]) {
-    let (_, length) = copy_sectors(sectors, is_front);
+pub fn emit(table: &PartitionTable, sectors: u64, is_primary: bool, bytes: &mut [u8]) {
+    let (_, length) = copy_sectors(sectors, is_primary);
     let bytes = &mut bytes[..length as usize * SECTOR_BYTES];
     bytes.fill(0);
     let entries_length = ENTRY_SECTORS as usize * SECTOR_BYTES;
-    let (entries_start, header_start) = match is_front {
+    let (entries_start, header_start) = match is_primary {
         true => (2 * SECTOR_BYTES, SECTOR_BYTES),
         false => (0, entries_length),
     };
-    if is_front {
+    if is_primary {
         emit_protective(sectors, &mut bytes[..SECTOR_BYTES]);
     }
     let entries = &mut bytes[entries_start..entries_start + entries_length];
@@ -40,22 +43,28 @@ pub fn emit(table: &Table, sectors: u64, is_front: bool, bytes: &mut [u8]) {
     }
     let entries_crc = crc32(entries);
     let header = &mut bytes[header_start..header_start + SECTOR_BYTES];
-    emit_header(table, sectors, is_front, entries_crc, header);
+    emit_header(table, sectors, is_primary, entries_crc, header);
 }
 
-fn emit_header(table: &Table, sectors: u64, is_front: bool, entries_crc: u32, header: &mut [u8]) {
-    let (front, back) = (1, sectors - 1);
-    let (own, other, entries_at) = match is_front {
-        true => (front, back, 2),
-        false => (back, front, sectors - BACK_SECTORS),
+fn emit_header(
+    table: &PartitionTable,
+    sectors: u64,
+    is_primary: bool,
+    entries_crc: u32,
+    header: &mut [u8],
+) {
+    let (primary, backup) = (1, sectors - 1);
+    let (own, other, entries_at) = match is_primary {
+        true => (primary, backup, 2),
+        false => (backup, primary, sectors - BACKUP_SECTORS),
     };
     header[..8].copy_from_slice(SIGNATURE);
     write_u32(header, 8, REVISION);
     write_u32(header, 12, HEADER_BYTES as u32);
     write_u64(header, 24, own);
     write_u64(header, 32, other);
-    write_u64(header, 40, FRONT_SECTORS);
-    write_u64(header, 48, sectors - BACK_SECTORS - 1);
+    write_u64(header, 40, PRIMARY_SECTORS);
+    write_u64(header, 48, sectors - BACKUP_SECTORS - 1);
     header[56..72].copy_from_slice(table.disk.bytes());
     write_u64(header, 72, entries_at);
     write_u32(header, 80, ENTRIES as u32);
@@ -65,14 +74,14 @@ fn emit_header(table: &Table, sectors: u64, is_front: bool, entries_crc: u32, he
     write_u32(header, CRC_AT, crc);
 }
 
-fn emit_entry(partition: &Partition, entry: &mut [u8]) {
+fn emit_entry(partition: &GptPartition, entry: &mut [u8]) {
     entry[..16].copy_from_slice(partition.kind.bytes());
     entry[16..32].copy_from_slice(partition.id.bytes());
     write_u64(entry, 32, partition.first);
     write_u64(entry, 40, partition.first + partition.sectors - 1);
     let name = partition.name.as_str().encode_utf16();
-    for (unit, place) in name.zip(entry[56..128].chunks_exact_mut(2)) {
-        place.copy_from_slice(&unit.to_le_bytes());
+    for (unit, target) in name.zip(entry[56..128].chunks_exact_mut(2)) {
+        target.copy_from_slice(&unit.to_le_bytes());
     }
 }
 

@@ -20,7 +20,7 @@ impl Guid {
     }
 
     /// A random one of this generator.
-    pub fn drawn(prng: &mut Prng) -> Self {
+    pub fn generate(prng: &mut Prng) -> Self {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&prng.next_u64().to_le_bytes());
         bytes[8..].copy_from_slice(&prng.next_u64().to_le_bytes());

@@ -14,10 +14,10 @@ const ENTRIES_MAX: u32 = 1024;
 const ENTRY_BYTES_MAX: u32 = 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Header {
+pub struct GptHeader {
     /// Where it stands, and where its twin does.
-    pub own: u64,
-    pub other: u64,
+    pub my_lba: u64,
+    pub alternate_lba: u64,
     pub first_usable: u64,
     pub last_usable: u64,
     pub disk: Guid,
@@ -27,7 +27,7 @@ pub struct Header {
     pub entries_crc: u32,
 }
 
-impl Header {
+impl GptHeader {
     /// Of the sector `at` of a disk with so many.
     pub fn parse(sector: &[u8; SECTOR_BYTES], at: u64, sectors: u64) -> Result<Self, GptError> {
         let field = |name, value| Err(GptError::Field { name, value });
@@ -56,8 +56,8 @@ impl Header {
             return field("entry length", u64::from(entry_bytes));
         }
         let header = Self {
-            own: read_u64(sector, 24),
-            other: read_u64(sector, 32),
+            my_lba: read_u64(sector, 24),
+            alternate_lba: read_u64(sector, 32),
             first_usable: read_u64(sector, 40),
             last_usable: read_u64(sector, 48),
             disk: Guid::read(sector, 56),
@@ -72,8 +72,8 @@ impl Header {
 
     fn check(&self, at: u64, sectors: u64) -> Result<(), GptError> {
         let field = |name, value| Err(GptError::Field { name, value });
-        if self.own != at {
-            return field("own sector", self.own);
+        if self.my_lba != at {
+            return field("own sector", self.my_lba);
         }
         if self.first_usable > self.last_usable || self.last_usable >= sectors {
             return field("last usable sector", self.last_usable);

@@ -11,7 +11,7 @@ mod tests;
 
 pub use emit::{copy_sectors, emit, is_protective};
 pub use guid::Guid;
-pub use header::Header;
+pub use header::GptHeader;
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -28,14 +28,14 @@ const ENTRIES: usize = 128;
 pub const ENTRY_SECTORS: u64 = (ENTRIES * ENTRY_BYTES / SECTOR_BYTES) as u64;
 /// Sectors before the first one that a partition may have: the protective record, the
 /// header, the entries.
-pub const FRONT_SECTORS: u64 = 2 + ENTRY_SECTORS;
+pub const PRIMARY_SECTORS: u64 = 2 + ENTRY_SECTORS;
 /// Behind the last one: the entries again, the header again.
-pub const BACK_SECTORS: u64 = 1 + ENTRY_SECTORS;
+pub const BACKUP_SECTORS: u64 = 1 + ENTRY_SECTORS;
 /// Bytes of a name in UTF-8; 36 UTF-16 units on the disk.
 const NAME_BYTES: usize = 72;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Partition {
+pub struct GptPartition {
     pub kind: Guid,
     pub id: Guid,
     pub first: u64,
@@ -44,10 +44,10 @@ pub struct Partition {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Table {
+pub struct PartitionTable {
     pub disk: Guid,
     /// At most `PARTITIONS_MAX`; on the heap, for it is looked at once and would fill a stack.
-    pub partitions: Vec<Partition>,
+    pub partitions: Vec<GptPartition>,
 }
 
 /// Why bytes are no partition table.
@@ -71,10 +71,10 @@ pub enum GptError {
     },
 }
 
-impl Table {
+impl PartitionTable {
     /// Of the copy whose header stands at `at`: the header's sector, then the sectors of
     /// its entries, as many as `Header::entry_sectors` says.
-    pub fn parse(header: &Header, entries: &[u8]) -> Result<Self, GptError> {
+    pub fn parse(header: &GptHeader, entries: &[u8]) -> Result<Self, GptError> {
         let bytes = header.entries_bytes();
         let entries = entries.get(..bytes).ok_or(GptError::Field {
             name: "length of the entries",
@@ -95,9 +95,9 @@ impl Table {
         for (index, one) in partitions.iter().enumerate() {
             let others = partitions[index + 1..].iter();
             for other in others {
-                let is_apart = one.first + one.sectors <= other.first
+                let is_disjoint = one.first + one.sectors <= other.first
                     || other.first + other.sectors <= one.first;
-                if !is_apart {
+                if !is_disjoint {
                     return Err(GptError::Overlap { first: other.first });
                 }
             }
@@ -108,13 +108,13 @@ impl Table {
         })
     }
 
-    pub fn find(&self, kind: Guid) -> Option<&Partition> {
+    pub fn find(&self, kind: Guid) -> Option<&GptPartition> {
         self.partitions.iter().find(|each| each.kind == kind)
     }
 }
 
 /// `None` for an entry that is not used.
-fn parse_entry(bytes: &[u8], header: &Header) -> Result<Option<Partition>, GptError> {
+fn parse_entry(bytes: &[u8], header: &GptHeader) -> Result<Option<GptPartition>, GptError> {
     let kind = Guid::read(bytes, 0);
     if kind == Guid::ZERO {
         return Ok(None);
@@ -134,9 +134,9 @@ fn parse_entry(bytes: &[u8], header: &Header) -> Result<Option<Partition>, GptEr
         let letter = letter.unwrap_or(char::REPLACEMENT_CHARACTER);
         let shown = if letter.is_control() { '?' } else { letter };
         // 36 units are at most 108 bytes; what does not fit is cut.
-        name.push_cut(shown.encode_utf8(&mut [0; 4]));
+        name.push_truncated(shown.encode_utf8(&mut [0; 4]));
     }
-    Ok(Some(Partition {
+    Ok(Some(GptPartition {
         kind,
         id: Guid::read(bytes, 16),
         first,

@@ -6,53 +6,53 @@ use std::vec;
 
 const SECTORS: u64 = 65_536;
 
-fn table() -> Table {
+fn table() -> PartitionTable {
     let mut partitions = Vec::new();
     for (number, name) in ["exchange", "a longer name, \u{e9}"]
         .into_iter()
         .enumerate()
     {
-        let partition = Partition {
+        let partition = GptPartition {
             kind: Guid::new(0xebd0_a0a2, 0xb9e5, 0x4433, 0x87c0, 0x68b6_b726_99c7),
             id: Guid::random([number as u8 + 1; 16]),
             first: 2048 * (number as u64 + 1),
             sectors: 2048,
-            name: Text::cut_from(name),
+            name: Text::truncated(name),
         };
         partitions.push(partition);
     }
-    Table {
+    PartitionTable {
         disk: Guid::random([9; 16]),
         partitions,
     }
 }
 
 /// The copy as it stands on the disk, read again.
-fn reread(bytes: &[u8], is_front: bool) -> Result<Table, GptError> {
-    let (first, _) = copy_sectors(SECTORS, is_front);
-    let at = if is_front { 1 } else { SECTORS - 1 };
+fn reread(bytes: &[u8], is_primary: bool) -> Result<PartitionTable, GptError> {
+    let (first, _) = copy_sectors(SECTORS, is_primary);
+    let at = if is_primary { 1 } else { SECTORS - 1 };
     let sector = |sector: u64| (sector - first) as usize * SECTOR_BYTES;
     let header: &[u8; SECTOR_BYTES] = bytes[sector(at)..].first_chunk().unwrap();
-    let header = Header::parse(header, at, SECTORS)?;
+    let header = GptHeader::parse(header, at, SECTORS)?;
     let (start, sectors) = (header.entries_at, header.entry_sectors());
     let entries = start
         .checked_sub(first)
         .and_then(|start| bytes.get(start as usize * SECTOR_BYTES..))
         .and_then(|rest| rest.get(..sectors as usize * SECTOR_BYTES));
-    Table::parse(&header, entries.unwrap_or_default())
+    PartitionTable::parse(&header, entries.unwrap_or_default())
 }
 
 #[test]
-fn both_copies_say_what_was_laid_out() {
-    for is_front in [true, false] {
-        let mut bytes = vec![0xa5; FRONT_SECTORS as usize * SECTOR_BYTES];
-        emit(&table(), SECTORS, is_front, &mut bytes);
-        assert_eq!(reread(&bytes, is_front), Ok(table()));
+fn both_copies_round_trip() {
+    for is_primary in [true, false] {
+        let mut bytes = vec![0xa5; PRIMARY_SECTORS as usize * SECTOR_BYTES];
+        emit(&table(), SECTORS, is_primary, &mut bytes);
+        assert_eq!(reread(&bytes, is_primary), Ok(table()));
     }
 }
 
 #[test]
-fn a_guid_is_written_as_everybody_writes_it() {
+fn a_guid_is_displayed_in_the_standard_form() {
     let basic = table().partitions[0].kind;
     assert_eq!(
         std::format!("{basic}"),
@@ -62,7 +62,7 @@ fn a_guid_is_written_as_everybody_writes_it() {
 
 #[test]
 fn every_changed_byte_of_a_table_is_found() {
-    let mut bytes = vec![0; FRONT_SECTORS as usize * SECTOR_BYTES];
+    let mut bytes = vec![0; PRIMARY_SECTORS as usize * SECTOR_BYTES];
     emit(&table(), SECTORS, true, &mut bytes);
     let header = SECTOR_BYTES..SECTOR_BYTES + 92;
     let entries = 2 * SECTOR_BYTES..bytes.len();
@@ -89,8 +89,8 @@ fn seal(bytes: &mut [u8]) {
 }
 
 #[test]
-fn hostile_tables_are_errors_or_tables_that_lie_on_the_disk() {
-    let mut whole = vec![0; FRONT_SECTORS as usize * SECTOR_BYTES];
+fn hostile_tables_are_rejected_or_stay_within_the_disk() {
+    let mut whole = vec![0; PRIMARY_SECTORS as usize * SECTOR_BYTES];
     emit(&table(), SECTORS, true, &mut whole);
     let mut taken = 0;
     for seed in 0..20_000 {
@@ -113,8 +113,8 @@ fn hostile_tables_are_errors_or_tables_that_lie_on_the_disk() {
         for (index, one) in table.partitions.iter().enumerate() {
             assert!(one.sectors > 0 && one.first + one.sectors <= SECTORS);
             for other in &table.partitions[index + 1..] {
-                let is_behind = one.first >= other.first + other.sectors;
-                assert!(is_behind || one.first + one.sectors <= other.first);
+                let is_after = one.first >= other.first + other.sectors;
+                assert!(is_after || one.first + one.sectors <= other.first);
             }
         }
     }

@@ -3,7 +3,7 @@
 use crate::runs;
 use crate::world::{Plan, SECOND, World};
 use rayos_base::prng::Prng;
-use rayos_pbft::{Kind, Lie, Record, Sizes};
+use rayos_pbft::{BftRecord, ByzantineFault, QuorumSizes, StatementKind};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bug {
@@ -11,7 +11,7 @@ pub enum Bug {
     QuorumOfTwoThirds,
     RequestsAreNotChecked,
     PreparesAreNotChecked,
-    SendersAreBelieved,
+    SendersAreNotChecked,
     StatesAreNotChecked,
     ViewChangesAreNotChecked,
     VotesAreNotStored,
@@ -19,7 +19,7 @@ pub enum Bug {
     ViewsAreNotStored,
     FlushesAreIgnored,
     VotesCountTwice,
-    ReadsAskNobody,
+    ReadsSkipQuorum,
     /// For messages that no honest member would send.
     NothingIsChecked,
 }
@@ -30,7 +30,7 @@ impl Bug {
         (Self::QuorumOfTwoThirds, 0),
         (Self::RequestsAreNotChecked, 0),
         (Self::PreparesAreNotChecked, 9),
-        (Self::SendersAreBelieved, 0),
+        (Self::SendersAreNotChecked, 0),
         (Self::StatesAreNotChecked, 0),
         (Self::ViewChangesAreNotChecked, 1),
         (Self::VotesAreNotStored, 1),
@@ -38,42 +38,42 @@ impl Bug {
         (Self::ViewsAreNotStored, 64),
         (Self::FlushesAreIgnored, 6),
         (Self::VotesCountTwice, 0),
-        (Self::ReadsAskNobody, 2),
+        (Self::ReadsSkipQuorum, 2),
     ];
 
     /// Does a member look at signatures of that kind?
-    pub fn checks(self, kind: Kind) -> bool {
+    pub fn checks(self, kind: StatementKind) -> bool {
         !matches!(
             (self, kind),
             (Self::NothingIsChecked, _)
-                | (Self::RequestsAreNotChecked, Kind::Request)
-                | (Self::PreparesAreNotChecked, Kind::Prepare)
-                | (Self::StatesAreNotChecked, Kind::Executed)
-                | (Self::ViewChangesAreNotChecked, Kind::ViewChange)
+                | (Self::RequestsAreNotChecked, StatementKind::Request)
+                | (Self::PreparesAreNotChecked, StatementKind::Prepare)
+                | (Self::StatesAreNotChecked, StatementKind::Executed)
+                | (Self::ViewChangesAreNotChecked, StatementKind::ViewChange)
         )
     }
 
     pub fn stores(self, record: &[u8]) -> bool {
         !matches!(
-            (self, Record::parse(record)),
-            (Self::VotesAreNotStored, Ok(Record::Accepted(..)))
-                | (Self::PreparedIsNotStored, Ok(Record::Prepared(_)))
-                | (Self::ViewsAreNotStored, Ok(Record::View(..)))
+            (self, BftRecord::parse(record)),
+            (Self::VotesAreNotStored, Ok(BftRecord::Accepted(..)))
+                | (Self::PreparedIsNotStored, Ok(BftRecord::Prepared(_)))
+                | (Self::ViewsAreNotStored, Ok(BftRecord::View(..)))
         )
     }
 }
 
 /// Who finds the weak place.
-fn exploit(bug: Bug) -> Vec<Lie> {
+fn exploit(bug: Bug) -> Vec<ByzantineFault> {
     match bug {
-        Bug::QuorumOfTwoThirds => vec![Lie::Equivocate],
-        Bug::PreparesAreNotChecked | Bug::SendersAreBelieved | Bug::VotesCountTwice => {
-            vec![Lie::Equivocate, Lie::Impersonate]
+        Bug::QuorumOfTwoThirds => vec![ByzantineFault::Equivocate],
+        Bug::PreparesAreNotChecked | Bug::SendersAreNotChecked | Bug::VotesCountTwice => {
+            vec![ByzantineFault::Equivocate, ByzantineFault::Impersonate]
         }
-        Bug::RequestsAreNotChecked => vec![Lie::Impersonate],
-        Bug::StatesAreNotChecked => vec![Lie::ForgeCheckpoints],
-        Bug::ViewChangesAreNotChecked => vec![Lie::ForgeViews],
-        _ => vec![Lie::ProposeTwice],
+        Bug::RequestsAreNotChecked => vec![ByzantineFault::Impersonate],
+        Bug::StatesAreNotChecked => vec![ByzantineFault::ForgeCheckpoints],
+        Bug::ViewChangesAreNotChecked => vec![ByzantineFault::ForgeViews],
+        _ => vec![ByzantineFault::ProposeTwice],
     }
 }
 
@@ -82,20 +82,20 @@ fn find(seed: u64, bug: Bug, is_planted: bool) -> Option<String> {
     let mut prng = Prng::new(seed);
     let is_large = bug == Bug::QuorumOfTwoThirds;
     let members = if is_large { 32 } else { 4 };
-    let sizes = Sizes::of(members);
+    let sizes = QuorumSizes::of(members);
     let mut plan = Plan {
         bug: is_planted.then_some(bug),
         lies: exploit(bug),
         // The first leaders lie.
-        liars: (1 << sizes.faulty) - 1,
+        byzantine: (1 << sizes.faulty) - 1,
         ..runs::plan(&mut prng, members, sizes.faulty)
     };
     if is_large {
         (plan.crashes, plan.lost) = (0, 0);
         if is_planted {
-            plan.settings.sizes = |members| Sizes {
+            plan.settings.sizes = |members| QuorumSizes {
                 quorum: 21,
-                ..Sizes::of(members)
+                ..QuorumSizes::of(members)
             };
         }
         return World::new(prng, plan).run_until(SECOND).err();

@@ -1,25 +1,25 @@
 //! What must be true of all honest members, whatever the others do.
 
-use crate::keys::Ring;
+use crate::keys::FakeKeyring;
 use crate::owners::planned;
 use crate::world::Plan;
-use rayos_pbft::{Bft, Certificate, Decided, Keyring, Lineage, State};
+use rayos_pbft::{Bft, DecidedBatch, EntryCertificate, EpochChain, Keyring, LedgerState};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub struct Checks {
     /// The state behind each batch of each era, as the first member that executed it knew it.
-    states: BTreeMap<(u8, u64), State>,
+    states: BTreeMap<(u8, u64), LedgerState>,
     /// What nodes have asked for.
     pub appended: BTreeSet<(u8, Vec<u8>)>,
     /// The batch in which each of them was found.
     found: BTreeMap<Vec<u8>, u64>,
     /// As far as any honest node knows them.
-    pub lineage: Lineage,
+    pub lineage: EpochChain,
     pub entries: u64,
 }
 
 impl Checks {
-    pub const fn new(lineage: Lineage) -> Self {
+    pub const fn new(lineage: EpochChain) -> Self {
         Self {
             states: BTreeMap::new(),
             appended: BTreeSet::new(),
@@ -31,23 +31,19 @@ impl Checks {
 
     /// All execute the same, and nobody ever says that it is otherwise. The members are those that the honest want.
     pub fn on_step(&mut self, plan: &Plan, bft: &mut Bft) -> Result<(), String> {
-        let view = bft.view();
-        if let Some(trouble) = view.trouble {
-            return Err(format!("member {} stopped: {trouble}", view.me.0));
+        let view = bft.status();
+        if let Some(error) = view.error {
+            return Err(format!("member {} stopped: {error}", view.me.0));
         }
         self.on_state(bft.state())?;
         self.entries = self.entries.max(view.entries);
-        while let Some(last) = bft
-            .lineage()
-            .handovers()
-            .get(self.lineage.handovers().len())
-        {
-            let is_planned = last.state.agreed == planned(plan, self.lineage.present());
+        while let Some(last) = bft.epochs().handovers().get(self.lineage.handovers().len()) {
+            let is_planned = last.state.agreed_change == planned(plan, self.lineage.current());
             self.lineage.push(last.clone());
-            if !is_planned || !self.lineage.is_valid(&Ring::default()) {
+            if !is_planned || !self.lineage.is_valid(&FakeKeyring::default()) {
                 return Err(format!(
                     "the honest never agreed to {:?}",
-                    last.state.agreed
+                    last.state.agreed_change
                 ));
             }
         }
@@ -57,8 +53,8 @@ impl Checks {
         Ok(())
     }
 
-    fn on_state(&mut self, state: &State) -> Result<(), String> {
-        let known = self.states.entry((state.era, state.sequence));
+    fn on_state(&mut self, state: &LedgerState) -> Result<(), String> {
+        let known = self.states.entry((state.epoch, state.sequence));
         match known.or_insert_with(|| state.clone()) == state {
             true => Ok(()),
             false => Err(format!("two states behind batch {}", state.sequence)),
@@ -66,10 +62,10 @@ impl Checks {
     }
 
     /// Entries are those of their authors, each is there once, and certificates prove them.
-    fn on_decided(&mut self, plan: &Plan, decided: &Decided) -> Result<(), String> {
+    fn on_decided(&mut self, plan: &Plan, decided: &DecidedBatch) -> Result<(), String> {
         self.on_state(&decided.checkpoint.state)?;
         let sequence = decided.checkpoint.state.sequence;
-        let era = self.lineage.era(decided.before.era);
+        let epoch = self.lineage.epoch(decided.before.epoch);
         let mut before = decided.before.clone();
         let mut entry = None;
         for request in decided.batch.requests() {
@@ -77,7 +73,7 @@ impl Checks {
                 continue;
             }
             entry = Some((request.author, request.number));
-            let node = era
+            let node = epoch
                 .members
                 .node(request.author)
                 .ok_or("a stranger's entry")?;
@@ -95,10 +91,10 @@ impl Checks {
         let Some((author, number)) = entry else {
             return Ok(());
         };
-        let certificate = Certificate::of(decided, author, number);
+        let certificate = EntryCertificate::of(decided, author, number);
         let certificate = certificate.ok_or("an entry without a certificate")?;
-        let sizes = (plan.settings.sizes)(era.members.list().len());
-        (certificate.verify(&*Ring::default().keys(era), &sizes))
+        let sizes = (plan.settings.sizes)(epoch.members.list().len());
+        (certificate.verify(&*FakeKeyring::default().keys(epoch), &sizes))
             .map_err(|why| format!("the certificate of batch {sequence}: {why}"))
     }
 

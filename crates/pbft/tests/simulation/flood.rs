@@ -3,7 +3,7 @@
 use crate::runs;
 use crate::world::{SECOND, World};
 use rayos_base::prng::Prng;
-use rayos_pbft::Lie;
+use rayos_pbft::ByzantineFault;
 use std::sync::atomic::Ordering;
 
 const SECONDS: u64 = 3;
@@ -13,17 +13,23 @@ const SECONDS: u64 = 3;
 fn cost(floods: usize) -> (u64, u64) {
     let mut prng = Prng::new(3);
     let mut plan = runs::plan(&mut prng, 4, 0);
-    plan.liars = 1 << 3;
-    plan.lies = vec![Lie::ForgeViews, Lie::ForgeCheckpoints, Lie::Impersonate];
-    plan.lies.extend(vec![Lie::Flood; floods]);
-    (plan.lost, plan.doubled, plan.crashes) = (0, 0, 0);
+    plan.byzantine = 1 << 3;
+    plan.lies = vec![
+        ByzantineFault::ForgeViews,
+        ByzantineFault::ForgeCheckpoints,
+        ByzantineFault::Impersonate,
+    ];
+    plan.lies.extend(vec![ByzantineFault::Flood; floods]);
+    (plan.lost, plan.duplicated, plan.crashes) = (0, 0, 0);
     let mut world = World::new(prng, plan);
     let run = world.run_until(SECONDS * SECOND);
     run.expect("one of four may lie");
     let (node, entries) = (&world.nodes[0], world.checks.entries);
-    let (heard, checked) = (node.heard, node.ring.checked.load(Ordering::Relaxed));
-    println!("{floods} floods: {heard} messages, {checked} signatures checked, {entries} entries");
-    (heard, checked)
+    let (received, checked) = (node.received, node.ring.checked.load(Ordering::Relaxed));
+    println!(
+        "{floods} floods: {received} messages, {checked} signatures checked, {entries} entries"
+    );
+    (received, checked)
 }
 
 #[test]

@@ -1,21 +1,24 @@
 //! Signatures that cost nothing: only the simulation knows the secrets.
 
 use crate::bugs::Bug;
-use rayos_pbft::{Era, Keyring, Member, Signature, Signatures, Signer, Statement, Tag, Verifier};
+use rayos_pbft::{
+    Keyring, LedgerEpoch, LedgerMember, MacTag, MemberKeys, Signature, Signer, Statement,
+    StatementVerifier,
+};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub fn member(node: usize) -> Member {
+pub fn member(node: usize) -> LedgerMember {
     let node = node as u8;
-    Member {
+    LedgerMember {
         node,
         key: [node; 32],
     }
 }
 
 #[derive(Clone, Default)]
-pub struct Ring {
+pub struct FakeKeyring {
     pub node: usize,
     pub bug: Option<Bug>,
     /// How many signatures were checked.
@@ -23,17 +26,17 @@ pub struct Ring {
 }
 
 struct Keys {
-    ring: Ring,
-    era: Era,
+    ring: FakeKeyring,
+    epoch: LedgerEpoch,
     me: Signer,
 }
 
-impl Keyring for Ring {
-    fn keys(&self, era: &Era) -> Arc<dyn Signatures> {
+impl Keyring for FakeKeyring {
+    fn keys(&self, epoch: &LedgerEpoch) -> Arc<dyn MemberKeys> {
         Arc::new(Keys {
             ring: self.clone(),
-            era: era.clone(),
-            me: era.signer(&member(self.node)),
+            epoch: epoch.clone(),
+            me: epoch.signer(&member(self.node)),
         })
     }
 }
@@ -41,7 +44,7 @@ impl Keyring for Ring {
 impl Keys {
     fn of(&self, signer: Signer, statement: &Statement) -> Signature {
         let mut hasher = DefaultHasher::new();
-        (signer, self.era.number()).hash(&mut hasher);
+        (signer, self.epoch.number()).hash(&mut hasher);
         (statement.kind as u8, statement.view, statement.sequence).hash(&mut hasher);
         statement.digest.hash(&mut hasher);
         let mut signature = [0; 64];
@@ -50,10 +53,10 @@ impl Keys {
     }
 }
 
-impl Verifier for Keys {
+impl StatementVerifier for Keys {
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
         self.ring.checked.fetch_add(1, Ordering::Relaxed);
-        let members = self.era.members.list().len() as u8;
+        let members = self.epoch.members.list().len() as u8;
         let is_checked = self.ring.bug.is_none_or(|bug| bug.checks(statement.kind));
         let is_of = |signer| *signature == self.of(signer, statement);
         let is_right = match self.ring.bug {
@@ -64,15 +67,15 @@ impl Verifier for Keys {
     }
 }
 
-impl Signatures for Keys {
+impl MemberKeys for Keys {
     fn sign(&self, statement: &Statement) -> Signature {
         self.of(self.me, statement)
     }
 
     /// The network changes no bytes, so it is enough to name the sender.
-    fn tag(&self, from: Signer, _: Signer, _: &[u8]) -> Tag {
+    fn tag(&self, from: Signer, _: Signer, _: &[u8]) -> MacTag {
         match self.ring.bug {
-            Some(Bug::SendersAreBelieved | Bug::NothingIsChecked) => Tag::default(),
+            Some(Bug::SendersAreNotChecked | Bug::NothingIsChecked) => MacTag::default(),
             _ => [from.0; 16],
         }
     }

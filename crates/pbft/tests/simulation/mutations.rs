@@ -8,7 +8,7 @@ use rayos_base::seeds::seeds;
 use rayos_base::time::Instant;
 
 #[test]
-fn changed_messages_reach_no_invariant_for_any_seed() {
+fn mutated_messages_break_no_invariant_for_any_seed() {
     for seed in seeds(0..20) {
         mutate(seed, 5_000);
     }
@@ -34,11 +34,11 @@ fn mutate(seed: u64, messages: u64) {
         let Some(party) = &mut world.nodes[0].party else {
             panic!("the member was just started");
         };
-        let place = count * recorded.len() as u64 / messages + prng.below(30);
-        let mut bytes = recorded[place as usize % recorded.len()].clone();
+        let index = count * recorded.len() as u64 / messages + prng.below(30);
+        let mut bytes = recorded[index as usize % recorded.len()].clone();
         for _ in 0..prng.below(3) {
-            let place = prng.below(bytes.len() as u64) as usize;
-            bytes[place] = [0, 1, 0xff, prng.next_u64() as u8][prng.below(4) as usize];
+            let index = prng.below(bytes.len() as u64) as usize;
+            bytes[index] = [0, 1, 0xff, prng.next_u64() as u8][prng.below(4) as usize];
         }
         bytes.truncate(bytes.len() - [0, 0, 0, 1][prng.below(4) as usize]);
         let now = Instant::from_nanos(world.now + count * MILLISECOND);

@@ -5,28 +5,28 @@ use crate::keys::member;
 use crate::world::{Plan, SECOND, World};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
-use rayos_pbft::{Change, Era, Members};
+use rayos_pbft::{LedgerEpoch, LedgerMemberChange, LedgerMembers};
 
 /// What all honest owners want in that era. It leaves no more liars than the members can bear.
-pub fn planned(plan: &Plan, era: &Era) -> Option<Change> {
-    let mut prng = Prng::new(era.domain[0].into());
+pub fn planned(plan: &Plan, epoch: &LedgerEpoch) -> Option<LedgerMemberChange> {
+    let mut prng = Prng::new(epoch.domain[0].into());
     let changes = (0..8).map(|_| {
-        let node = prng.below((plan.founders + plan.spares) as u64) as u8;
-        match era.members.signer(node) {
-            Some(_) => Change::Remove(node),
-            None => Change::Admit(member(node.into())),
+        let node = prng.below((plan.initial_members + plan.spares) as u64) as u8;
+        match epoch.members.signer(node) {
+            Some(_) => LedgerMemberChange::Remove(node),
+            None => LedgerMemberChange::Admit(member(node.into())),
         }
     });
-    let is_safe = |members: Members| {
-        let liars = members
+    let is_safe = |members: LedgerMembers| {
+        let byzantine = members
             .list()
             .iter()
             .filter(|it| !plan.is_honest(it.node.into()));
-        liars.count() <= members.sizes().faulty
+        byzantine.count() <= members.sizes().faulty
     };
     changes
         .into_iter()
-        .find(|it| it.apply(&era.members).is_ok_and(is_safe))
+        .find(|it| it.apply(&epoch.members).is_ok_and(is_safe))
 }
 
 impl World {
@@ -58,21 +58,22 @@ impl World {
     }
 
     /// A read shows every entry that had a certificate anywhere when it began.
-    pub fn judge_read(&mut self, index: usize) -> Result<(), String> {
-        let asks = self.plan.bug != Some(Bug::ReadsAskNobody);
-        let (Some((number, least)), Some(bft)) = (self.nodes[index].read, self.bft(index)) else {
+    pub fn check_read(&mut self, index: usize) -> Result<(), String> {
+        let needs_quorum = self.plan.bug != Some(Bug::ReadsSkipQuorum);
+        let (Some((number, min_entries)), Some(bft)) = (self.nodes[index].read, self.bft(index))
+        else {
             return Ok(());
         };
-        if asks && !bft.is_read(number) {
+        if needs_quorum && !bft.is_read_ready(number) {
             return Ok(());
         }
         bft.end_read(number);
-        let entries = bft.view().entries;
+        let entries = bft.status().entries;
         self.nodes[index].read = None;
-        match entries >= least {
+        match entries >= min_entries {
             true => Ok(()),
             false => Err(format!(
-                "node {index} has read {entries} of {least} entries"
+                "node {index} has read {entries} of {min_entries} entries"
             )),
         }
     }
@@ -84,13 +85,13 @@ impl World {
             let Some(bft) = self.bft(index) else {
                 continue;
             };
-            let era = bft.lineage().present();
-            let mut nodes = era.members.list().iter().map(|it| it.node);
+            let epoch = bft.epochs().current();
+            let mut nodes = epoch.members.list().iter().map(|it| it.node);
             let change = match plan.is_honest(index) {
-                true => planned(&plan, era),
+                true => planned(&plan, epoch),
                 false => nodes
                     .find(|it| plan.is_honest((*it).into()))
-                    .map(Change::Remove),
+                    .map(LedgerMemberChange::Remove),
             };
             if bft.consent(now, change).is_ok() {
                 self.tick(index)?;
@@ -101,29 +102,29 @@ impl World {
 
     /// No more faults, except that the liars go on. Then each honest member must be served, though nobody else writes
     /// any more, and all of them must have the same ledger.
-    pub fn heal(&mut self, patience: u64) -> Result<(), String> {
+    pub fn heal(&mut self, timeout: u64) -> Result<(), String> {
         self.end_faults();
         let mut texts = vec![None; self.nodes.len()];
-        let end = self.now + patience;
+        let end = self.now + timeout;
         while self.now < end {
             self.run_until(self.now + SECOND)?;
-            let (era, entries) = (self.checks.lineage.present().clone(), self.checks.entries);
+            let (epoch, entries) = (self.checks.lineage.current().clone(), self.checks.entries);
             let mut is_served = true;
-            for index in era.members.list().iter().map(|it| usize::from(it.node)) {
+            for index in epoch.members.list().iter().map(|it| usize::from(it.node)) {
                 if !self.plan.is_honest(index) {
                     continue;
                 }
-                let is_there = self.bft(index).is_some_and(|bft| {
-                    bft.state().era == era.number() && bft.view().entries == entries
+                let is_caught_up = self.bft(index).is_some_and(|bft| {
+                    bft.state().epoch == epoch.number() && bft.status().entries == entries
                 });
-                if texts[index].is_none() && is_there {
+                if texts[index].is_none() && is_caught_up {
                     texts[index] = self.append(index)?;
                     self.read(index)?;
                 }
                 let is_found = texts[index]
                     .as_ref()
                     .is_some_and(|it| self.checks.is_found(it));
-                is_served &= is_there && is_found && self.nodes[index].read.is_none();
+                is_served &= is_caught_up && is_found && self.nodes[index].read.is_none();
             }
             if is_served {
                 return Ok(());
@@ -137,9 +138,9 @@ impl World {
         for index in 0..self.nodes.len() {
             let read = self.nodes[index].read;
             if let Some(bft) = self.bft(index) {
-                let (era, view) = (bft.state().era, bft.view());
+                let (epoch, view) = (bft.state().epoch, bft.status());
                 let slots: Vec<_> = bft.open_slots().collect();
-                text += &format!("\n{index} in era {era}: {view:?} {slots:?} {read:?}");
+                text += &format!("\n{index} in era {epoch}: {view:?} {slots:?} {read:?}");
             }
         }
         text

@@ -3,11 +3,11 @@
 use crate::world::{MILLISECOND, Plan, SECOND, World};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
-use rayos_pbft::{Lie, Settings, Sizes};
+use rayos_pbft::{BftConfig, ByzantineFault, QuorumSizes};
 
 const MEMBERS: [usize; 5] = [4, 7, 10, 16, 32];
 
-fn some_of(prng: &mut Prng, members: usize, count: usize) -> u32 {
+fn random_subset(prng: &mut Prng, members: usize, count: usize) -> u32 {
     let mut chosen = 0_u32;
     while (chosen.count_ones() as usize) < count {
         chosen |= 1 << prng.below(members as u64);
@@ -15,28 +15,28 @@ fn some_of(prng: &mut Prng, members: usize, count: usize) -> u32 {
     chosen
 }
 
-pub fn plan(prng: &mut Prng, members: usize, liars: usize) -> Plan {
-    let lies = (0..1 + prng.below(2)).map(|_| Lie::ALL[prng.below(11) as usize].0);
+pub fn plan(prng: &mut Prng, members: usize, byzantine: usize) -> Plan {
+    let lies = (0..1 + prng.below(2)).map(|_| ByzantineFault::ALL[prng.below(11) as usize].0);
     let lies = lies.map(|lie| match lie {
         // Simulating several floods takes minutes; `flood.rs` measures one.
-        Lie::Flood if liars > 1 => Lie::Replay,
+        ByzantineFault::Flood if byzantine > 1 => ByzantineFault::Replay,
         lie => lie,
     });
     let lies = lies.collect();
     Plan {
-        founders: members,
+        initial_members: members,
         spares: 0,
-        liars: some_of(prng, members, liars),
+        byzantine: random_subset(prng, members, byzantine),
         lies,
         delay: (MILLISECOND / 10, MILLISECOND * (1 + prng.below(40))),
         lost: prng.below(3) * prng.below(100),
-        doubled: prng.below(100),
+        duplicated: prng.below(100),
         crashes: prng.below(3) * prng.below(20),
         flush: prng.below(5 * MILLISECOND),
-        checking: prng.below(2) * prng.below(10 * MILLISECOND),
-        settings: Settings {
+        verify_delay: prng.below(2) * prng.below(10 * MILLISECOND),
+        settings: BftConfig {
             ledger_bytes_max: [2_000, 1 << 20][prng.below(2) as usize],
-            ..Settings::default()
+            ..BftConfig::default()
         },
         bug: None,
     }
@@ -50,8 +50,8 @@ fn run(seed: u64) -> Result<[u64; 2], String> {
         1 | 2 => 16,
         chance => [4, 4, 4, 7, 10][chance as usize % 5],
     };
-    let liars = prng.below(Sizes::of(members).faulty as u64 + 1) as usize;
-    let mut plan = plan(&mut prng, members, liars);
+    let byzantine = prng.below(QuorumSizes::of(members).faulty as u64 + 1) as usize;
+    let mut plan = plan(&mut prng, members, byzantine);
     if members < 32 && prng.one_in(2) {
         plan.spares = 2;
     }
@@ -66,7 +66,7 @@ fn run(seed: u64) -> Result<[u64; 2], String> {
 }
 
 #[test]
-fn the_honest_keep_one_ledger_for_any_seed() {
+fn honest_members_keep_one_ledger_for_any_seed() {
     let (mut entries, mut changes) = (0, 0);
     for seed in seeds(0..30) {
         let counts = run(seed).unwrap_or_else(|why| panic!("{why}"));
@@ -84,25 +84,26 @@ pub fn find(prng: Prng, plan: Plan) -> Option<String> {
 
 /// So many are in any two quorums, and can sign both of what these decide.
 #[test]
-fn too_many_liars_are_found_out() {
+fn too_many_byzantine_members_fail_the_checks() {
     for members in MEMBERS {
-        let sizes = Sizes::of(members);
-        let liars = 2 * sizes.quorum - members;
-        assert!(liars > sizes.faulty);
+        let sizes = QuorumSizes::of(members);
+        let byzantine = 2 * sizes.quorum - members;
+        assert!(byzantine > sizes.faulty);
         let found = (0..50).find_map(|seed| {
             let mut prng = Prng::new(seed);
             let plan = Plan {
                 // The first leader is one of them.
-                liars: (1 << liars) - 1,
-                lies: vec![Lie::Equivocate],
+                byzantine: (1 << byzantine) - 1,
+                lies: vec![ByzantineFault::Equivocate],
                 crashes: 0,
                 lost: 0,
-                ..plan(&mut prng, members, liars)
+                ..plan(&mut prng, members, byzantine)
             };
             Some((seed, find(prng, plan)?))
         });
-        let (seed, why) = found.unwrap_or_else(|| panic!("{liars} of {members} change nothing"));
-        println!("{liars} of {members}, seed {seed}: {why}");
+        let (seed, why) =
+            found.unwrap_or_else(|| panic!("{byzantine} of {members} change nothing"));
+        println!("{byzantine} of {members}, seed {seed}: {why}");
     }
 }
 
@@ -114,16 +115,16 @@ fn members_decide_within_300_ms() -> Result<(), String> {
         let plan = Plan {
             delay: (MILLISECOND, MILLISECOND),
             lost: 0,
-            doubled: 0,
+            duplicated: 0,
             crashes: 0,
             flush: MILLISECOND,
-            checking: MILLISECOND,
+            verify_delay: MILLISECOND,
             ..plan(&mut prng, members, 0)
         };
         let mut world = World::new(prng, plan);
         let mut slowest = 0;
-        for turn in 0..50 {
-            let text = world.append(turn % members)?;
+        for round in 0..50 {
+            let text = world.append(round % members)?;
             let (text, began) = (text.ok_or("refused")?, world.now);
             while !world.checks.is_found(&text) {
                 world.run_until(world.now + MILLISECOND)?;

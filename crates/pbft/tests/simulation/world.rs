@@ -2,11 +2,12 @@
 
 use crate::bugs::Bug;
 use crate::checks::Checks;
-use crate::keys::{Ring, member};
+use crate::keys::{FakeKeyring, member};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_pbft::{
-    Bft, Envelope, Lie, Lies, Lineage, Members, Message, Party, Recovery, Settings, Start,
+    Bft, BftConfig, BftEnvelope, BftMessage, BftNode, BftRecovery, BftStartup, ByzantineConfig,
+    ByzantineFault, EpochChain, LedgerMembers,
 };
 use rayos_wal::{LogModel, Lsn};
 use std::cmp::Reverse;
@@ -19,29 +20,29 @@ pub const SECOND: u64 = 1_000 * MILLISECOND;
 /// What is different in each world.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    pub founders: usize,
+    pub initial_members: usize,
     /// Nodes that may be admitted; without any, the members never change.
     pub spares: usize,
     /// Those that lie, by their bits, and how.
-    pub liars: u32,
-    pub lies: Vec<Lie>,
+    pub byzantine: u32,
+    pub lies: Vec<ByzantineFault>,
     /// The way from member to member takes between these.
     pub delay: (u64, u64),
     /// Of a thousand messages.
     pub lost: u64,
-    pub doubled: u64,
+    pub duplicated: u64,
     /// Honest members whose power goes in a minute.
     pub crashes: u64,
     pub flush: u64,
     /// So long signatures wait for their check.
-    pub checking: u64,
-    pub settings: Settings,
+    pub verify_delay: u64,
+    pub settings: BftConfig,
     pub bug: Option<Bug>,
 }
 
 impl Plan {
     pub const fn is_honest(&self, node: usize) -> bool {
-        self.liars >> node & 1 == 0
+        self.byzantine >> node & 1 == 0
     }
 }
 
@@ -60,10 +61,10 @@ enum Event {
 
 #[derive(Default)]
 pub struct Node {
-    pub party: Option<Party>,
-    pub ring: Ring,
+    pub party: Option<BftNode>,
+    pub ring: FakeKeyring,
     /// Messages that it got.
-    pub heard: u64,
+    pub received: u64,
     /// The number of its read, and the entries that there were when it began.
     pub read: Option<(u64, u64)>,
     disk: LogModel,
@@ -83,17 +84,17 @@ pub struct World {
     events: BinaryHeap<Reverse<(u64, u64, Event)>>,
     count: u64,
     /// Members that hear only each other, by their bits.
-    island: u32,
+    partition: u32,
     is_healed: bool,
 }
 
 impl World {
     pub fn new(prng: Prng, plan: Plan) -> Self {
-        let nodes = (0..plan.founders + plan.spares)
+        let nodes = (0..plan.initial_members + plan.spares)
             .map(|_| Node::default())
             .collect();
-        let founders = Members::new((0..plan.founders).map(member).collect());
-        let checks = Checks::new(Lineage::new(founders.expect("1 to 32 founders")));
+        let founders = LedgerMembers::new((0..plan.initial_members).map(member).collect());
+        let checks = Checks::new(EpochChain::new(founders.expect("1 to 32 founders")));
         let mut world = Self {
             nodes,
             now: 0,
@@ -102,7 +103,7 @@ impl World {
             prng,
             events: BinaryHeap::new(),
             count: 0,
-            island: 0,
+            partition: 0,
             is_healed: false,
             plan,
         };
@@ -133,25 +134,25 @@ impl World {
     pub fn start(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         (node.ring.node, node.ring.bug) = (index, self.plan.bug);
-        let mut recovery = Recovery::default();
+        let mut recovery = BftRecovery::default();
         for (lsn, record) in node.disk.records() {
-            let read = recovery.learn(lsn, record);
+            let read = recovery.replay(lsn, record);
             read.expect("a member reads what it wrote");
         }
-        let start = Start {
+        let start = BftStartup {
             own: member(index),
             founders: self.checks.lineage.founders().clone(),
             settings: self.plan.settings,
             keyring: Rc::new(node.ring.clone()),
         };
-        let party = Party::new(recovery, start, Instant::from_nanos(self.now));
+        let party = BftNode::new(recovery, start, Instant::from_nanos(self.now));
         let party = node
             .party
             .insert(party.expect("the log has all that is needed"));
-        party.lie((!self.plan.is_honest(index)).then(|| {
-            Lies {
-                ways: self.plan.lies.clone(),
-                accomplices: (0..32)
+        party.inject_faults((!self.plan.is_honest(index)).then(|| {
+            ByzantineConfig {
+                faults: self.plan.lies.clone(),
+                colluders: (0..32)
                     .filter(|it| !self.plan.is_honest(usize::from(*it)))
                     .collect(),
                 seed: self.prng.next_u64(),
@@ -167,19 +168,19 @@ impl World {
                 break;
             }
             self.now = at;
-            self.happen(event)?;
+            self.handle(event)?;
         }
         self.now = end;
         Ok(())
     }
 
-    fn happen(&mut self, event: Event) -> Result<(), String> {
+    fn handle(&mut self, event: Event) -> Result<(), String> {
         match event {
             Event::Deliver(from, to, bytes) => self.deliver(from, to, &bytes),
             Event::Check(index) => {
                 self.nodes[index].is_checking = false;
                 if let Some(bft) = self.bft(index) {
-                    bft.check_here();
+                    bft.verify_inline();
                 }
                 self.tick(index)
             }
@@ -213,7 +214,7 @@ impl World {
             }
             Event::Crash => self.crash(),
             Event::Cut => {
-                self.island = match self.prng.one_in(2) {
+                self.partition = match self.prng.one_in(2) {
                     true => 0,
                     false => self.prng.next_u64() as u32,
                 };
@@ -229,25 +230,25 @@ impl World {
         let Some(party) = &mut node.party else {
             return Ok(());
         };
-        node.heard += 1;
+        node.received += 1;
         let now = Instant::from_nanos(self.now);
-        let understood = party.receive(now, from as u8, bytes);
+        let result = party.receive(now, from as u8, bytes);
         if self.plan.is_honest(from) {
-            understood.map_err(|why| why.to_string())?;
-        } else if let Ok(Envelope::Sealed(era, _, message)) = Envelope::parse(bytes)
-            && self.plan.lies.contains(&Lie::Impersonate)
-            && let Ok(Message::Vote(vote)) = Message::parse(message)
-            && let Some(other) = party.bft.lineage().era(era).members.node(vote.signer)
+            result.map_err(|why| why.to_string())?;
+        } else if let Ok(BftEnvelope::Authenticated(epoch, _, message)) = BftEnvelope::parse(bytes)
+            && self.plan.lies.contains(&ByzantineFault::Impersonate)
+            && let Ok(BftMessage::Vote(vote)) = BftMessage::parse(message)
+            && let Some(other) = party.bft.epochs().epoch(epoch).members.node(vote.signer)
         {
             // It knows the cluster key, so it can deceive the transport, too.
             party
                 .receive(now, other, bytes)
                 .map_err(|why| why.to_string())?;
         }
-        if self.plan.checking == 0 {
-            party.bft.check_here();
+        if self.plan.verify_delay == 0 {
+            party.bft.verify_inline();
         } else if !std::mem::replace(&mut node.is_checking, true) {
-            self.after(self.plan.checking, Event::Check(to));
+            self.after(self.plan.verify_delay, Event::Check(to));
         }
         self.tick(to)
     }
@@ -256,7 +257,7 @@ impl World {
     pub fn advance(&mut self, index: usize, now: Instant) {
         let node = &mut self.nodes[index];
         if let Some(party) = &mut node.party {
-            party.bft.check_here();
+            party.bft.verify_inline();
             party.step(now, node.disk.durable());
             party
                 .bft
@@ -303,7 +304,7 @@ impl World {
         }
         if self.plan.is_honest(index) {
             self.checks.on_step(&self.plan, bft)?;
-            self.judge_read(index)?;
+            self.check_read(index)?;
         }
         if let Some(number) = flush {
             self.after(self.plan.flush, Event::Flushed(index, number));
@@ -318,10 +319,10 @@ impl World {
     }
 
     fn send(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
-        let is_cut = (self.island >> from ^ self.island >> to) & 1 == 1;
+        let is_cut = (self.partition >> from ^ self.partition >> to) & 1 == 1;
         let copies = match self.prng.below(1000) {
             chance if chance < self.plan.lost => 0,
-            chance if chance < self.plan.lost + self.plan.doubled => 2,
+            chance if chance < self.plan.lost + self.plan.duplicated => 2,
             _ => 1,
         };
         if is_cut && !self.is_healed {
@@ -331,8 +332,8 @@ impl World {
             recorded.push(bytes.clone());
         }
         for _ in 0..copies {
-            let (least, most) = self.plan.delay;
-            let wait = least + self.prng.below(most - least + 1);
+            let (min, max) = self.plan.delay;
+            let wait = min + self.prng.below(max - min + 1);
             self.after(wait, Event::Deliver(from, to, bytes.clone()));
         }
     }
@@ -373,8 +374,8 @@ impl World {
         node.party = None;
         node.flushing = None;
         node.read = None;
-        let (kept, last) = (node.disk.durable().through().0, node.disk.last_lsn().0);
-        let survivor = kept + self.prng.below(last - kept + 1);
+        let (durable, last) = (node.disk.durable().through().0, node.disk.last_lsn().0);
+        let survivor = durable + self.prng.below(last - durable + 1);
         node.disk.crash(Lsn(survivor));
         if self.plan.bug == Some(Bug::FlushesAreIgnored) {
             let records: Vec<_> = (node.disk.records()).map(|(_, it)| it.to_vec()).collect();
@@ -389,7 +390,7 @@ impl World {
 
     pub fn end_faults(&mut self) {
         self.is_healed = true;
-        (self.plan.lost, self.plan.doubled) = (0, 0);
+        (self.plan.lost, self.plan.duplicated) = (0, 0);
         self.plan.delay = (MILLISECOND, 2 * MILLISECOND);
         for index in 0..self.nodes.len() {
             self.after(0, Event::Start(index));

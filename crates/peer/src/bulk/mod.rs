@@ -9,13 +9,13 @@ pub mod stream;
 #[cfg(test)]
 mod tests;
 
-use crate::{CLUSTER_PEER_MESSAGES_MAX, Channel, Transport};
+use crate::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterTransport};
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::time::Instant;
-use stream::{Head, Kind, Stream};
+use stream::{BulkHeader, BulkMessageKind, BulkStream};
 
 limits! {
     /// Streams to and from other nodes; together they leave short messages for others.
@@ -45,14 +45,14 @@ pub enum BulkError {
     /// The other node has closed or refused the stream, or has restarted.
     Closed,
     /// The other node has been silent for five seconds.
-    Lost,
+    TimedOut,
 }
 
 /// Takes a message for a node, or says that it has no room now.
-type Post<'a> = dyn FnMut(u8, &[u8]) -> bool + 'a;
+type MessageSink<'a> = dyn FnMut(u8, &[u8]) -> bool + 'a;
 
-pub struct Bulk {
-    streams: Vec<Stream>,
+pub struct BulkStreams {
+    streams: Vec<BulkStream>,
     /// Begins at random, so that no other node and no other boot has the same numbers.
     next_number: u64,
     /// Streams that the other node has and this one does not.
@@ -60,7 +60,7 @@ pub struct Bulk {
     refused: u64,
 }
 
-impl Bulk {
+impl BulkStreams {
     pub const fn new(seed: u64) -> Self {
         Self {
             streams: Vec::new(),
@@ -82,11 +82,11 @@ impl Bulk {
             node,
             number: self.next_number,
         };
-        self.add(Stream::opening(now, id, service as u8))?;
+        self.add(BulkStream::opening(now, id, service as u8))?;
         Ok(id)
     }
 
-    fn add(&mut self, stream: Stream) -> Result<(), BulkError> {
+    fn add(&mut self, stream: BulkStream) -> Result<(), BulkError> {
         if self.streams.len() == BULK_STREAMS_MAX {
             self.refused += 1;
             return Err(BulkError::Full);
@@ -96,7 +96,7 @@ impl Bulk {
     }
 
     /// Does a stream wait for `accept`?
-    pub fn has_offers(&self) -> bool {
+    pub fn has_incoming(&self) -> bool {
         self.streams.iter().any(|it| it.offered_to.is_some())
     }
 
@@ -108,7 +108,7 @@ impl Bulk {
         Some(stream.id)
     }
 
-    fn stream(&mut self, id: BulkId) -> Result<&mut Stream, BulkError> {
+    fn stream(&mut self, id: BulkId) -> Result<&mut BulkStream, BulkError> {
         let found = self.streams.iter_mut().find(|it| it.id == id);
         found.ok_or(BulkError::Closed)
     }
@@ -119,9 +119,9 @@ impl Bulk {
     }
 
     /// Written bytes that have not reached the other node; the rest of `BULK_WINDOW_BYTES` is free.
-    pub fn unconfirmed(&self, id: BulkId) -> usize {
+    pub fn unacked(&self, id: BulkId) -> usize {
         let found = self.streams.iter().find(|it| it.id == id);
-        found.map_or(0, Stream::unconfirmed)
+        found.map_or(0, BulkStream::unacked)
     }
 
     /// Gives 0 if nothing has come yet, and an error only after the last byte.
@@ -136,8 +136,8 @@ impl Bulk {
         }
     }
 
-    pub fn receive(&mut self, now: Instant, transport: &mut Transport) {
-        while let Some((node, message)) = transport.take(Channel::Bulk) {
+    pub fn receive(&mut self, now: Instant, transport: &mut ClusterTransport) {
+        while let Some((node, message)) = transport.take(ClusterChannel::Bulk) {
             self.on_message(now, node, message);
         }
         self.step(now);
@@ -152,38 +152,40 @@ impl Bulk {
     }
 
     fn on_message(&mut self, now: Instant, node: u8, message: &[u8]) {
-        let Some((head, bytes)) = Head::parse(message) else {
+        let Some((header, bytes)) = BulkHeader::parse(message) else {
             return;
         };
         let id = BulkId {
             node,
-            number: head.number,
+            number: header.number,
         };
-        let is_handled = match (self.stream(id), head.kind) {
-            (Ok(stream), _) => return stream.on_message(now, &head, bytes),
-            (_, Kind::Open(service)) => self.add(Stream::offered(now, id, service)).is_ok(),
-            (_, kind) => kind == Kind::Closed,
+        let is_handled = match (self.stream(id), header.kind) {
+            (Ok(stream), _) => return stream.on_message(now, &header, bytes),
+            (_, BulkMessageKind::Open(service)) => {
+                self.add(BulkStream::offered(now, id, service)).is_ok()
+            }
+            (_, kind) => kind == BulkMessageKind::Closed,
         };
         if !is_handled && !self.unknown.contains(&id) {
             self.unknown.push(id);
         }
     }
 
-    pub fn send(&mut self, transport: &mut Transport) {
+    pub fn send(&mut self, transport: &mut ClusterTransport) {
         self.transmit(&mut |node, message| {
             transport.backlog(node) < CLUSTER_PEER_MESSAGES_MAX / 2
-                && transport.send(node, Channel::Bulk, message).is_ok()
+                && transport.send(node, ClusterChannel::Bulk, message).is_ok()
         });
     }
 
-    fn transmit(&mut self, post: &mut Post<'_>) {
-        let over = self.streams.extract_if(.., |it| it.is_over());
-        for id in over.map(|it| it.id).chain(self.unknown.drain(..)) {
+    fn transmit(&mut self, sink: &mut MessageSink<'_>) {
+        let finished = self.streams.extract_if(.., |it| it.is_finished());
+        for id in finished.map(|it| it.id).chain(self.unknown.drain(..)) {
             // If this is lost, the other node's next message brings it up again.
-            post(id.node, &Head::closed(id).bytes());
+            sink(id.node, &BulkHeader::closed(id).bytes());
         }
         for stream in &mut self.streams {
-            stream.transmit(post);
+            stream.transmit(sink);
         }
         // Streams to the same node take turns at its queue.
         let first = self.streams.len().min(1);
@@ -191,7 +193,10 @@ impl Bulk {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.streams.iter().filter_map(Stream::next_deadline).min()
+        self.streams
+            .iter()
+            .filter_map(BulkStream::next_deadline)
+            .min()
     }
 
     pub fn usage(&self) -> Usage {
@@ -205,7 +210,7 @@ impl fmt::Display for BulkError {
         f.write_str(match self {
             Self::Full => "too many transfers are under way; try again",
             Self::Closed => "the other node has ended the transfer",
-            Self::Lost => "the other node does not answer",
+            Self::TimedOut => "the other node does not answer",
         })
     }
 }

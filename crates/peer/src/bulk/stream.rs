@@ -2,34 +2,34 @@
 //!
 //! Invariant: `Open` is sent once and arrives at most once, so no stream is accepted twice.
 
-use super::{BULK_WINDOW_BYTES, BulkError, BulkId, Post};
-use crate::PIECE_BYTES;
+use super::{BULK_WINDOW_BYTES, BulkError, BulkId, MessageSink};
+use crate::FRAGMENT_BYTES;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 
-const HEAD_BYTES: usize = 1 + 4 * 8;
+const HEADER_BYTES: usize = 1 + 4 * 8;
 /// A message is one datagram: the few buffers for longer ones are left to the replicated log.
-const DATA_BYTES: usize = PIECE_BYTES - HEAD_BYTES;
+const DATA_BYTES: usize = FRAGMENT_BYTES - HEADER_BYTES;
 const WINDOW: u64 = BULK_WINDOW_BYTES as u64;
 /// Messages that wait for an earlier one.
-const EARLY_MAX: usize = 128;
-const TELL_EVERY: Duration = Duration::from_millis(250);
+const OUT_OF_ORDER_MAX: usize = 128;
+const ACK_INTERVAL: Duration = Duration::from_millis(250);
 /// Until then the transport repeats what was lost.
-const REPEAT_AFTER: Duration = Duration::from_secs(1);
-const LOST_AFTER: Duration = Duration::from_secs(5);
+const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum BulkMessageKind {
     Data,
     Closed,
     /// With the number of a service.
     Open(u8),
 }
 
-pub struct Head {
-    pub kind: Kind,
+pub struct BulkHeader {
+    pub kind: BulkMessageKind,
     pub number: u64,
     /// Of the bytes that follow.
     offset: u64,
@@ -38,10 +38,10 @@ pub struct Head {
     read: u64,
 }
 
-impl Head {
+impl BulkHeader {
     pub const fn closed(id: BulkId) -> Self {
         Self {
-            kind: Kind::Closed,
+            kind: BulkMessageKind::Closed,
             number: id.number,
             offset: 0,
             received: 0,
@@ -50,30 +50,30 @@ impl Head {
     }
 
     pub fn parse(message: &[u8]) -> Option<(Self, &[u8])> {
-        let ([kind, words @ ..], bytes) = message.split_first_chunk::<HEAD_BYTES>()?;
+        let ([kind, words @ ..], bytes) = message.split_first_chunk::<HEADER_BYTES>()?;
         let words: [[u8; 8]; 4] = words.as_chunks().0.try_into().ok()?;
         let [number, offset, received, read] = words.map(u64::from_le_bytes);
         let kind = match kind {
-            0 => Kind::Data,
-            1 => Kind::Closed,
-            _ => Kind::Open(kind - 2),
+            0 => BulkMessageKind::Data,
+            1 => BulkMessageKind::Closed,
+            _ => BulkMessageKind::Open(kind - 2),
         };
-        let head = Self {
+        let header = Self {
             kind,
             number,
             offset,
             received,
             read,
         };
-        (bytes.len() <= DATA_BYTES).then_some((head, bytes))
+        (bytes.len() <= DATA_BYTES).then_some((header, bytes))
     }
 
-    pub fn bytes(&self) -> [u8; HEAD_BYTES] {
-        let mut bytes = [0; HEAD_BYTES];
+    pub fn bytes(&self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
         bytes[0] = match self.kind {
-            Kind::Data => 0,
-            Kind::Closed => 1,
-            Kind::Open(service) => service + 2,
+            BulkMessageKind::Data => 0,
+            BulkMessageKind::Closed => 1,
+            BulkMessageKind::Open(service) => service + 2,
         };
         let words = [self.number, self.offset, self.received, self.read];
         bytes[1..].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());
@@ -89,7 +89,7 @@ enum State {
     Failed(BulkError),
 }
 
-pub struct Stream {
+pub struct BulkStream {
     pub id: BulkId,
     /// The service that has yet to accept it.
     pub offered_to: Option<u8>,
@@ -97,21 +97,21 @@ pub struct Stream {
     is_closed: bool,
     /// Begins at `confirmed`.
     outgoing: VecDeque<u8>,
-    confirmed: u64,
+    acked: u64,
     sent: u64,
     /// The other side has room up to here.
-    allowed: u64,
+    send_limit: u64,
     /// Begins at `read`.
     incoming: VecDeque<u8>,
     read: u64,
-    early: BTreeMap<u64, Vec<u8>>,
-    must_tell: bool,
-    tell_at: Instant,
-    repeat_at: Instant,
-    heard_at: Instant,
+    out_of_order: BTreeMap<u64, Vec<u8>>,
+    must_ack: bool,
+    ack_at: Instant,
+    resend_at: Instant,
+    last_seen: Instant,
 }
 
-impl Stream {
+impl BulkStream {
     pub fn opening(now: Instant, id: BulkId, service: u8) -> Self {
         Self {
             offered_to: None,
@@ -127,16 +127,16 @@ impl Stream {
             state: State::Open,
             is_closed: false,
             outgoing: VecDeque::new(),
-            confirmed: 0,
+            acked: 0,
             sent: 0,
-            allowed: WINDOW,
+            send_limit: WINDOW,
             incoming: VecDeque::new(),
             read: 0,
-            early: BTreeMap::new(),
-            must_tell: true,
-            tell_at: now,
-            repeat_at: now,
-            heard_at: now,
+            out_of_order: BTreeMap::new(),
+            must_ack: true,
+            ack_at: now,
+            resend_at: now,
+            last_seen: now,
         }
     }
 
@@ -149,7 +149,7 @@ impl Stream {
         Ok(count)
     }
 
-    pub fn unconfirmed(&self) -> usize {
+    pub fn unacked(&self) -> usize {
         self.outgoing.len()
     }
 
@@ -166,14 +166,14 @@ impl Stream {
     fn discard(&mut self, count: usize) {
         self.incoming.drain(..count);
         self.read += count as u64;
-        self.must_tell |= count > 0;
+        self.must_ack |= count > 0;
     }
 
     pub const fn close(&mut self) {
         self.is_closed = true;
     }
 
-    pub fn is_over(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         let is_done = self.outgoing.is_empty() || matches!(self.state, State::Failed(_));
         self.offered_to.is_some() || self.is_closed && is_done
     }
@@ -182,29 +182,29 @@ impl Stream {
         self.read + self.incoming.len() as u64
     }
 
-    pub fn on_message(&mut self, now: Instant, head: &Head, bytes: &[u8]) {
-        match (self.state, head.kind) {
+    pub fn on_message(&mut self, now: Instant, header: &BulkHeader, bytes: &[u8]) {
+        match (self.state, header.kind) {
             (State::Failed(_), _) => return,
-            (_, Kind::Closed) => return self.state = State::Failed(BulkError::Closed),
-            _ => (self.state, self.heard_at) = (State::Open, now),
+            (_, BulkMessageKind::Closed) => return self.state = State::Failed(BulkError::Closed),
+            _ => (self.state, self.last_seen) = (State::Open, now),
         }
-        let news = head.received.saturating_sub(self.confirmed);
-        if (1..=self.outgoing.len() as u64).contains(&news) {
-            self.outgoing.drain(..news as usize);
-            (self.confirmed, self.repeat_at) = (head.received, now + REPEAT_AFTER);
-            self.sent = self.sent.max(self.confirmed);
+        let newly_acked = header.received.saturating_sub(self.acked);
+        if (1..=self.outgoing.len() as u64).contains(&newly_acked) {
+            self.outgoing.drain(..newly_acked as usize);
+            (self.acked, self.resend_at) = (header.received, now + RESEND_TIMEOUT);
+            self.sent = self.sent.max(self.acked);
         }
-        self.allowed = self.allowed.max(head.read.saturating_add(WINDOW));
-        if bytes.is_empty() || head.offset > self.read + WINDOW - bytes.len() as u64 {
+        self.send_limit = self.send_limit.max(header.read.saturating_add(WINDOW));
+        if bytes.is_empty() || header.offset > self.read + WINDOW - bytes.len() as u64 {
             return;
         }
-        self.must_tell = true;
-        if !self.maybe_append(head.offset, bytes) && self.early.len() < EARLY_MAX {
-            self.early.insert(head.offset, bytes.to_vec());
+        self.must_ack = true;
+        if !self.maybe_append(header.offset, bytes) && self.out_of_order.len() < OUT_OF_ORDER_MAX {
+            self.out_of_order.insert(header.offset, bytes.to_vec());
         }
-        while let Some((offset, bytes)) = self.early.pop_first() {
+        while let Some((offset, bytes)) = self.out_of_order.pop_first() {
             if !self.maybe_append(offset, &bytes) {
-                self.early.insert(offset, bytes);
+                self.out_of_order.insert(offset, bytes);
                 break;
             }
         }
@@ -220,18 +220,18 @@ impl Stream {
     }
 
     pub fn on_pause(&mut self, pause: Pause) {
-        pause.exclude(&mut self.heard_at);
+        pause.exclude(&mut self.last_seen);
     }
 
     pub fn step(&mut self, now: Instant) {
-        if now >= self.heard_at + LOST_AFTER && !matches!(self.state, State::Failed(_)) {
-            self.state = State::Failed(BulkError::Lost);
+        if now >= self.last_seen + PEER_TIMEOUT && !matches!(self.state, State::Failed(_)) {
+            self.state = State::Failed(BulkError::TimedOut);
         }
-        if now >= self.tell_at {
-            (self.must_tell, self.tell_at) = (true, now + TELL_EVERY);
+        if now >= self.ack_at {
+            (self.must_ack, self.ack_at) = (true, now + ACK_INTERVAL);
         }
-        if now >= self.repeat_at || self.sent == self.confirmed {
-            (self.sent, self.repeat_at) = (self.confirmed, now + REPEAT_AFTER);
+        if now >= self.resend_at || self.sent == self.acked {
+            (self.sent, self.resend_at) = (self.acked, now + RESEND_TIMEOUT);
         }
         // Else two closed ends with full windows would wait for each other.
         if self.is_closed {
@@ -239,30 +239,28 @@ impl Stream {
         }
     }
 
-    pub fn transmit(&mut self, post: &mut Post<'_>) {
+    pub fn transmit(&mut self, sink: &mut MessageSink<'_>) {
         if let State::MustOpen(service) = self.state
-            && post(self.id.node, &self.head(Kind::Open(service)))
+            && sink(self.id.node, &self.header(BulkMessageKind::Open(service)))
         {
             self.state = State::Opening;
         }
-        let end = self
-            .allowed
-            .min(self.confirmed + self.outgoing.len() as u64);
-        while self.state == State::Open && (self.must_tell || self.sent < end) {
+        let end = self.send_limit.min(self.acked + self.outgoing.len() as u64);
+        while self.state == State::Open && (self.must_ack || self.sent < end) {
             let count = (end.saturating_sub(self.sent) as usize).min(DATA_BYTES);
-            let message = &mut [0; PIECE_BYTES][..HEAD_BYTES + count];
-            message[..HEAD_BYTES].copy_from_slice(&self.head(Kind::Data));
-            let start = (self.sent - self.confirmed) as usize;
-            copy_from(&self.outgoing, start, &mut message[HEAD_BYTES..]);
-            if !post(self.id.node, message) {
+            let message = &mut [0; FRAGMENT_BYTES][..HEADER_BYTES + count];
+            message[..HEADER_BYTES].copy_from_slice(&self.header(BulkMessageKind::Data));
+            let start = (self.sent - self.acked) as usize;
+            copy_from(&self.outgoing, start, &mut message[HEADER_BYTES..]);
+            if !sink(self.id.node, message) {
                 return;
             }
-            (self.sent, self.must_tell) = (self.sent + count as u64, false);
+            (self.sent, self.must_ack) = (self.sent + count as u64, false);
         }
     }
 
-    fn head(&self, kind: Kind) -> [u8; HEAD_BYTES] {
-        Head {
+    fn header(&self, kind: BulkMessageKind) -> [u8; HEADER_BYTES] {
+        BulkHeader {
             kind,
             number: self.id.number,
             offset: self.sent,
@@ -273,7 +271,7 @@ impl Stream {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        (!matches!(self.state, State::Failed(_))).then_some(self.tell_at)
+        (!matches!(self.state, State::Failed(_))).then_some(self.ack_at)
     }
 }
 

@@ -7,19 +7,19 @@ use rayos_base::time::Duration;
 
 struct Pair {
     now: Instant,
-    nodes: [Bulk; 2],
-    flying: Vec<(u8, Vec<u8>)>,
+    nodes: [BulkStreams; 2],
+    in_flight: Vec<(u8, Vec<u8>)>,
     loss_percent: u64,
     prng: Prng,
 }
 
 impl Pair {
     fn connected(seed: u64) -> (Self, BulkId, BulkId) {
-        let nodes = [Bulk::new(0), Bulk::new(1 << 32)];
+        let nodes = [BulkStreams::new(0), BulkStreams::new(1 << 32)];
         let mut pair = Self {
             now: Instant::ZERO,
             nodes,
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             loss_percent: 0,
             prng: Prng::new(seed),
         };
@@ -35,16 +35,17 @@ impl Pair {
     fn tick(&mut self) {
         self.now = self.now + Duration::from_millis(10);
         for node in &mut self.nodes {
-            let full = self.flying.len() + 32;
+            let full = self.in_flight.len() + 32;
             node.transmit(&mut |to, message| {
-                let has_room = self.flying.len() < full;
-                self.flying.extend(has_room.then(|| (to, message.to_vec())));
-                has_room
+                let has_space = self.in_flight.len() < full;
+                self.in_flight
+                    .extend(has_space.then(|| (to, message.to_vec())));
+                has_space
             });
         }
-        for _ in 0..self.flying.len().div_ceil(2) {
-            let index = self.prng.below(self.flying.len() as u64) as usize;
-            let (to, message) = self.flying.swap_remove(index);
+        for _ in 0..self.in_flight.len().div_ceil(2) {
+            let index = self.prng.below(self.in_flight.len() as u64) as usize;
+            let (to, message) = self.in_flight.swap_remove(index);
             if self.prng.below(100) >= self.loss_percent {
                 self.nodes[usize::from(to)].on_message(self.now, 1 - to, &message);
             }
@@ -79,7 +80,7 @@ fn a_slow_reader_gets_all_bytes_in_order_and_then_the_end() {
 #[test]
 fn an_idle_stream_lasts_until_the_other_node_is_silent() {
     let (mut pair, id, _) = Pair::connected(1);
-    for (loss_percent, expected) in [(0, Ok(0)), (100, Err(BulkError::Lost))] {
+    for (loss_percent, expected) in [(0, Ok(0)), (100, Err(BulkError::TimedOut))] {
         pair.loss_percent = loss_percent;
         (0..600).for_each(|_| pair.tick());
         assert_eq!(pair.nodes[0].read(id, &mut [0]), expected);
@@ -89,7 +90,7 @@ fn an_idle_stream_lasts_until_the_other_node_is_silent() {
 #[test]
 fn a_restart_closes_a_stream_and_so_does_a_service_that_does_not_accept() {
     let (mut pair, id, _) = Pair::connected(1);
-    pair.nodes[1] = Bulk::new(2 << 32);
+    pair.nodes[1] = BulkStreams::new(2 << 32);
     let mut open = || pair.nodes[0].open(pair.now, 1, BulkService::Machines);
     let others: Vec<_> = (1..BULK_STREAMS_MAX).map(|_| open().unwrap()).collect();
     assert_eq!(open(), Err(BulkError::Full));

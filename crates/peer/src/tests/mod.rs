@@ -1,209 +1,209 @@
 //! What holds between nodes, whatever the network does.
 
 mod attacks;
-mod world;
+mod simulation;
 
 use crate::{
-    CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PEER_MESSAGES_MAX, JoinToken, Joiner, Outcome, PeerState,
-    Refusal, Refused, Transport,
+    CLUSTER_MESSAGE_BYTES_MAX, CLUSTER_PEER_MESSAGES_MAX, ClusterSendError, ClusterTransport,
+    JoinOutcome, JoinToken, Joiner, PeerRejection, PeerState,
 };
 use rayos_base::seeds::seeds;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
-use world::{FINE, Weather, World};
+use simulation::{LinkFaults, NO_FAULTS, Simulation};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn on_a_bad_network_every_message_comes_once_and_unchanged_or_not_at_all_for_any_seed() {
     for seed in seeds(0..6) {
-        let mut world = World::new(seed, 4);
-        world.weather = Weather {
+        let mut sim = Simulation::new(seed, 4);
+        sim.faults = LinkFaults {
             lost: [5, 15, 30][seed as usize % 3],
-            doubled: 10,
+            duplicated: 10,
             damaged: 5,
             replayed: 20,
             delay: Duration::from_millis([1, 20][seed as usize % 2]),
         };
-        world.run_for(Duration::from_secs(10));
+        sim.run_for(Duration::from_secs(10));
         let mut sent = 0;
         for _ in 0..300 {
-            let [from, to, kind] = [4, 4, 10].map(|bound| world.prng.below(bound) as usize);
-            let most = if kind == 0 {
+            let [from, to, kind] = [4, 4, 10].map(|bound| sim.prng.below(bound) as usize);
+            let max = if kind == 0 {
                 CLUSTER_MESSAGE_BYTES_MAX
             } else {
                 2000
             };
-            let length = world.prng.below(most as u64 + 1) as usize;
-            sent += usize::from(from != to && world.send(from, to, length).is_ok());
-            world.run_for(Duration::from_millis(10));
+            let length = sim.prng.below(max as u64 + 1) as usize;
+            sent += usize::from(from != to && sim.send(from, to, length).is_ok());
+            sim.run_for(Duration::from_millis(10));
         }
-        world.run_for(Duration::from_secs(2));
-        let received = world.received.len();
+        sim.run_for(Duration::from_secs(2));
+        let received = sim.received.len();
         assert!(received * 10 > sent * 8, "{received} of {sent} arrived");
-        world.weather = FINE;
-        world.run_for(Duration::from_secs(10));
-        assert!(world.all_have_joined());
+        sim.faults = NO_FAULTS;
+        sim.run_for(Duration::from_secs(10));
+        assert!(sim.all_have_joined());
         for (from, to) in [(0, 1), (3, 0), (2, 3)] {
-            let number = world.send(from, to, CLUSTER_MESSAGE_BYTES_MAX).unwrap();
-            world.run_for(SECOND);
-            assert!(world.received.contains(&number));
+            let number = sim.send(from, to, CLUSTER_MESSAGE_BYTES_MAX).unwrap();
+            sim.run_for(SECOND);
+            assert!(sim.received.contains(&number));
         }
     }
 }
 
 #[test]
-fn a_replayed_datagram_and_rubbish_are_counted_and_change_nothing() {
-    let mut world = World::new(1, 2);
-    world.run_for(SECOND);
+fn replays_and_garbage_are_counted_and_change_nothing() {
+    let mut sim = Simulation::new(1, 2);
+    sim.run_for(SECOND);
     for length in 0..200 {
-        world.send(0, 1, 10 * length).unwrap();
-        world.run_for(Duration::from_millis(10));
+        sim.send(0, 1, 10 * length).unwrap();
+        sim.run_for(Duration::from_millis(10));
     }
-    let before = (world.received.len(), world.log.clone());
+    let before = (sim.received.len(), sim.log.clone());
     assert_eq!(before.0, 200);
-    let ignored = |world: &World| {
-        let counters = world.nodes[1].counters();
+    let ignored = |sim: &Simulation| {
+        let counters = sim.nodes[1].counters();
         counters.replayed + counters.late
     };
-    let ignored_before = ignored(&world);
-    world.replay_all();
+    let ignored_before = ignored(&sim);
+    sim.replay_all();
     for length in 0..100 {
         let mut rubbish = std::vec![0; length];
-        world.prng.fill(&mut rubbish);
-        world.launch(0, 1, rubbish);
+        sim.prng.fill(&mut rubbish);
+        sim.inject(0, 1, rubbish);
     }
-    world.run_for(Duration::from_secs(2));
-    assert!(ignored(&world) > ignored_before);
-    assert_eq!(world.nodes[1].counters().foreign, 100);
-    assert_eq!((world.received.len(), world.log.clone()), before);
-    assert!(world.all_have_joined());
+    sim.run_for(Duration::from_secs(2));
+    assert!(ignored(&sim) > ignored_before);
+    assert_eq!(sim.nodes[1].counters().foreign, 100);
+    assert_eq!((sim.received.len(), sim.log.clone()), before);
+    assert!(sim.all_have_joined());
 }
 
 #[test]
-fn a_wrong_key_is_named_on_both_sides_and_nothing_passes() {
-    let mut world = World::new(2, 2);
-    world.add(3, [8; 32]);
-    world.run_for(Duration::from_secs(5));
+fn a_wrong_key_is_logged_on_both_sides_and_blocks_messages() {
+    let mut sim = Simulation::new(2, 2);
+    sim.add(3, [8; 32]);
+    sim.run_for(Duration::from_secs(5));
     for (of, at) in [(2, 0), (2, 1), (0, 2), (1, 2)] {
-        assert_eq!(world.state(of, at), None);
-        assert_eq!(world.send(at, of, 1), Err(Refused::Unknown));
+        assert_eq!(sim.state(of, at), None);
+        assert_eq!(sim.send(at, of, 1), Err(ClusterSendError::UnknownNode));
         let node = of + 1;
         let line = std::format!("node {node} at 10.77.0.{node} has another cluster-key");
-        let lines = world.told(at);
-        assert_eq!(lines.iter().filter(|told| **told == line).count(), 1);
+        let lines = sim.log_lines(at);
+        assert_eq!(lines.iter().filter(|logged| **logged == line).count(), 1);
     }
-    assert_eq!(world.state(0, 1), Some(PeerState::Joined));
+    assert_eq!(sim.state(0, 1), Some(PeerState::Joined));
 }
 
 #[test]
 fn without_broadcasts_one_address_on_one_side_is_enough() {
     for (first, second) in [(&[1][..], &[][..]), (&[], &[0])] {
-        let mut world = World::new(8, 0);
-        world.is_lan = false;
-        world.add_with_peers(1, [7; 32], first);
-        world.add_with_peers(2, [7; 32], second);
-        world.weather.lost = 30;
-        world.run_for(Duration::from_secs(30));
-        assert!(world.all_have_joined());
+        let mut sim = Simulation::new(8, 0);
+        sim.is_lan = false;
+        sim.add_with_peers(1, [7; 32], first);
+        sim.add_with_peers(2, [7; 32], second);
+        sim.faults.lost = 30;
+        sim.run_for(Duration::from_secs(30));
+        assert!(sim.all_have_joined());
     }
 }
 
 #[test]
-fn a_cut_is_noticed_and_heals_even_if_it_is_one_way() {
+fn a_partition_is_detected_and_heals_even_if_one_way() {
     for cuts in [&[(0, 1), (1, 0)][..], &[(0, 1)], &[(1, 0)]] {
-        let mut world = World::new(3, 3);
-        world.run_for(SECOND);
-        assert!(world.all_have_joined());
-        world.cuts.extend(cuts);
-        world.run_for(Duration::from_secs(5));
+        let mut sim = Simulation::new(3, 3);
+        sim.run_for(SECOND);
+        assert!(sim.all_have_joined());
+        sim.cuts.extend(cuts);
+        sim.run_for(Duration::from_secs(5));
         for (from, to) in cuts {
-            assert_eq!(world.state(*from, *to), Some(PeerState::Gone));
+            assert_eq!(sim.state(*from, *to), Some(PeerState::Gone));
         }
-        assert_eq!(world.state(2, 0), Some(PeerState::Joined));
-        world.cuts.clear();
-        world.run_for(Duration::from_secs(5));
-        assert!(world.all_have_joined());
-        let number = world.send(0, 1, 5000).unwrap();
-        world.run_for(SECOND);
-        assert!(world.received.contains(&number));
+        assert_eq!(sim.state(2, 0), Some(PeerState::Joined));
+        sim.cuts.clear();
+        sim.run_for(Duration::from_secs(5));
+        assert!(sim.all_have_joined());
+        let number = sim.send(0, 1, 5000).unwrap();
+        sim.run_for(SECOND);
+        assert!(sim.received.contains(&number));
     }
 }
 
 #[test]
-fn a_node_that_has_started_anew_is_known_at_once() {
-    let mut world = World::new(4, 3);
-    world.run_for(SECOND);
+fn a_restarted_node_rejoins_at_once() {
+    let mut sim = Simulation::new(4, 3);
+    sim.run_for(SECOND);
     for index in [0, 2, 1, 2] {
-        world.restart(index);
-        world.run_for(SECOND);
-        assert!(world.all_have_joined(), "after a restart of {index}");
+        sim.restart(index);
+        sim.run_for(SECOND);
+        assert!(sim.all_have_joined(), "after a restart of {index}");
         for (from, to) in [(index, (index + 1) % 3), ((index + 1) % 3, index)] {
-            let number = world.send(from, to, 3000).unwrap();
-            world.run_for(SECOND);
-            assert!(world.received.contains(&number));
+            let number = sim.send(from, to, 3000).unwrap();
+            sim.run_for(SECOND);
+            assert!(sim.received.contains(&number));
         }
     }
 }
 
 #[test]
-fn a_way_that_has_become_much_longer_is_measured() {
-    let mut world = World::new(9, 2);
-    world.run_for(SECOND);
-    world.weather.delay = Duration::from_millis(400);
+fn a_sharp_rise_in_latency_is_measured() {
+    let mut sim = Simulation::new(9, 2);
+    sim.run_for(SECOND);
+    sim.faults.delay = Duration::from_millis(400);
     for _ in 0..200 {
-        let _ = world.send(0, 1, 100);
-        world.run_for(Duration::from_millis(50));
+        let _ = sim.send(0, 1, 100);
+        sim.run_for(Duration::from_millis(50));
     }
-    let round_trip = world.nodes[0].round_trip(2).unwrap();
+    let round_trip = sim.nodes[0].round_trip(2).unwrap();
     assert!(round_trip > Duration::from_millis(200), "{round_trip:?}");
 }
 
 #[test]
-fn two_machines_with_one_number_are_told_so() {
-    let mut world = World::new(5, 2);
-    world.add(2, [7; 32]);
-    world.run_for(Duration::from_secs(20));
+fn a_duplicate_node_id_is_logged_on_both_machines() {
+    let mut sim = Simulation::new(5, 2);
+    sim.add(2, [7; 32]);
+    sim.run_for(Duration::from_secs(20));
     for machine in [1, 2] {
-        let told = world.told(machine);
-        let mut lines = told.iter();
+        let logged = sim.log_lines(machine);
+        let mut lines = logged.iter();
         assert!(lines.any(|line| line.starts_with("two machines are node 2")));
     }
 }
 
 #[test]
 fn a_node_that_is_silent_costs_the_others_nothing() {
-    let mut world = World::new(6, 3);
-    world.run_for(SECOND);
-    world.cuts.extend([(0, 1), (1, 0)]);
+    let mut sim = Simulation::new(6, 3);
+    sim.run_for(SECOND);
+    sim.cuts.extend([(0, 1), (1, 0)]);
     let mut refused = 0;
     for _ in 0..4 * CLUSTER_PEER_MESSAGES_MAX {
-        refused += usize::from(world.send(0, 1, 1000) == Err(Refused::Full));
-        world.send(0, 2, 1000).unwrap();
-        world.run_for(Duration::from_millis(3));
+        refused += usize::from(sim.send(0, 1, 1000) == Err(ClusterSendError::Full));
+        sim.send(0, 2, 1000).unwrap();
+        sim.run_for(Duration::from_millis(3));
     }
-    world.run_for(SECOND);
+    sim.run_for(SECOND);
     assert!(refused > 0);
-    assert_eq!(world.received.len(), 4 * CLUSTER_PEER_MESSAGES_MAX);
+    assert_eq!(sim.received.len(), 4 * CLUSTER_PEER_MESSAGES_MAX);
 }
 
 #[test]
-fn keys_are_changed_and_no_message_is_lost_by_it() {
-    let mut world = World::new(7, 2);
-    world.run_for(SECOND);
-    let before = world.nodes[0].counters().handshakes;
+fn rekeying_loses_no_message() {
+    let mut sim = Simulation::new(7, 2);
+    sim.run_for(SECOND);
+    let before = sim.nodes[0].counters().handshakes;
     for _ in 0..4000 {
-        world.send(0, 1, 100).unwrap();
-        world.send(1, 0, 3000).unwrap();
-        world.run_for(Duration::from_millis(500));
+        sim.send(0, 1, 100).unwrap();
+        sim.send(1, 0, 3000).unwrap();
+        sim.run_for(Duration::from_millis(500));
     }
-    world.run_for(SECOND);
-    assert_eq!(world.received.len(), 8000);
-    assert_eq!(world.nodes[0].counters().handshakes, before + 2);
+    sim.run_for(SECOND);
+    assert_eq!(sim.received.len(), 8000);
+    assert_eq!(sim.nodes[0].counters().handshakes, before + 2);
 }
 
 /// What the node answers to the machine at once.
-fn answer(node: &mut Transport, joiner: &mut Joiner, now: Instant) -> Option<Outcome> {
+fn try_join(node: &mut ClusterTransport, joiner: &mut Joiner, now: Instant) -> Option<JoinOutcome> {
     let at = Endpoint {
         address: [10, 77, 0, 9].into(),
         port: 5000,
@@ -220,17 +220,17 @@ fn answer(node: &mut Transport, joiner: &mut Joiner, now: Instant) -> Option<Out
 }
 
 #[test]
-fn the_key_leaves_only_for_a_token_that_was_given_up() {
-    let mut world = World::new(10, 1);
-    let (node, mut now) = (&mut world.nodes[0], Instant::ZERO);
+fn the_key_is_sent_only_for_a_consumed_token() {
+    let mut sim = Simulation::new(10, 1);
+    let (node, mut now) = (&mut sim.nodes[0], Instant::ZERO);
     let token = node.join_token(*b"abcd");
     let mut joiners = [1, 2].map(|secret| Joiner::new(now, 9, &token, [secret; 32]));
     for joiner in &mut joiners {
-        assert!(answer(node, joiner, now).is_none());
+        assert!(try_join(node, joiner, now).is_none());
     }
-    let [first, second] = [0; 2].map(|_| node.next_shown_token().unwrap());
+    let [first, second] = [0; 2].map(|_| node.next_presented_token().unwrap());
     assert_eq!(
-        (first.1, second.1, node.next_shown_token()),
+        (first.1, second.1, node.next_presented_token()),
         (*b"abcd", *b"abcd", None)
     );
     node.on_token_checked(now, first.0, Some(true));
@@ -238,10 +238,10 @@ fn the_key_leaves_only_for_a_token_that_was_given_up() {
     // The answer to the first one was lost.
     node.transmit(now, &mut |_, _| true);
     now = now + SECOND;
-    assert!(answer(node, &mut joiners[0], now) == Some(Outcome::Admitted([7; 32])));
-    let refused = Some(Outcome::Refused(Refusal::BadToken));
-    assert!(answer(node, &mut joiners[1], now) == refused);
-    assert_eq!(node.next_shown_token(), None);
+    assert!(try_join(node, &mut joiners[0], now) == Some(JoinOutcome::Admitted([7; 32])));
+    let refused = Some(JoinOutcome::Rejected(PeerRejection::BadToken));
+    assert!(try_join(node, &mut joiners[1], now) == refused);
+    assert_eq!(node.next_presented_token(), None);
     assert_eq!(
         (node.counters().admitted, node.counters().tokens_refused),
         (1, 2)
@@ -249,21 +249,21 @@ fn the_key_leaves_only_for_a_token_that_was_given_up() {
 }
 
 #[test]
-fn a_token_of_another_cluster_and_a_number_that_is_taken_are_refused() {
-    let mut world = World::new(11, 2);
-    world.run_for(SECOND);
-    let (now, node) = (world.now, &mut world.nodes[0]);
+fn rejects_a_foreign_token_and_a_duplicate_node_id() {
+    let mut sim = Simulation::new(11, 2);
+    sim.run_for(SECOND);
+    let (now, node) = (sim.now, &mut sim.nodes[0]);
     let foreign = JoinToken::parse("61626364.00112233445566778899aabbccddeeff").unwrap();
     for (number, token, reason) in [
-        (9, foreign, Refusal::BadToken),
-        (2, node.join_token(*b"abcd"), Refusal::NumberTaken),
+        (9, foreign, PeerRejection::BadToken),
+        (2, node.join_token(*b"abcd"), PeerRejection::DuplicateNodeId),
     ] {
         let mut joiner = Joiner::new(now, number, &token, [3; 32]);
-        let at_once = answer(node, &mut joiner, now);
+        let at_once = try_join(node, &mut joiner, now);
         // Anybody could have sent the refusal of a foreign token.
         assert_eq!(at_once.is_none(), token == foreign);
-        let outcome = at_once.or(joiner.give_up(now + Duration::from_secs(10)));
-        assert!(outcome == Some(Outcome::Refused(reason)));
+        let outcome = at_once.or(joiner.check_timeout(now + Duration::from_secs(10)));
+        assert!(outcome == Some(JoinOutcome::Rejected(reason)));
     }
-    assert_eq!(node.next_shown_token(), None);
+    assert_eq!(node.next_presented_token(), None);
 }

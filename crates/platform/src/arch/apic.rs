@@ -223,8 +223,8 @@ fn send(target: u32, command: u32) {
             write(COMMAND_HIGH, target << 24);
             write(COMMAND_LOW, command);
             // Accepted within microseconds; timeouts are counted.
-            let is_taken = (0..100_000).any(|_| read(COMMAND_LOW) & DELIVERY_PENDING == 0);
-            if !is_taken {
+            let is_accepted = (0..100_000).any(|_| read(COMMAND_LOW) & DELIVERY_PENDING == 0);
+            if !is_accepted {
                 UNDELIVERED.fetch_add(1, Relaxed);
             }
         }

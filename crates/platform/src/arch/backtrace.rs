@@ -16,8 +16,8 @@ pub fn walk(
 ) {
     let mut frame = frame_pointer;
     for _ in 0..FRAMES_MAX {
-        let is_sound = frame != 0 && frame.is_multiple_of(8) && is_readable(frame, FRAME_BYTES);
-        if !is_sound {
+        let is_valid = frame != 0 && frame.is_multiple_of(8) && is_readable(frame, FRAME_BYTES);
+        if !is_valid {
             return;
         }
         // SAFETY: the caller's check says that both words are mapped.

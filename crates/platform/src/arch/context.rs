@@ -4,25 +4,25 @@
 //! left it has switched to another stack. Every switch checks both.
 
 use super::core_local;
-use super::vector_registers::Saved;
+use super::vector_registers::SavedVectors;
 use core::arch::naked_asm;
 use core::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::*};
 
 /// The entry point of a thread; it never returns.
-pub type Entry = extern "C" fn(argument: usize) -> !;
+pub type ThreadEntry = extern "C" fn(argument: usize) -> !;
 
 const EMPTY: u8 = 0;
 const SAVED: u8 = 1;
 const RUNNING: u8 = 2;
 
-pub struct Context {
+pub struct ThreadContext {
     stack_pointer: AtomicU64,
     state: AtomicU8,
     /// Does it run compiled programs? They use vector registers, and pages that other cores unmap.
     runs_programs: AtomicBool,
 }
 
-impl Context {
+impl ThreadContext {
     pub const fn new() -> Self {
         Self {
             stack_pointer: AtomicU64::new(0),
@@ -32,7 +32,7 @@ impl Context {
     }
 
     /// Has every switch keep what compiled programs need, too; for the running code.
-    pub fn run_programs(&self) {
+    pub fn enable_programs(&self) {
         self.runs_programs.store(true, Relaxed);
     }
 
@@ -42,7 +42,7 @@ impl Context {
     }
 
     /// Prepares a stack on which the first switch starts `entry`.
-    pub fn prepare(&self, stack_top: u64, entry: Entry, argument: usize) {
+    pub fn prepare(&self, stack_top: u64, entry: ThreadEntry, argument: usize) {
         invariant!(
             self.state.load(Acquire) != RUNNING,
             "a running context cannot be prepared"
@@ -77,7 +77,7 @@ impl Context {
     }
 }
 
-impl Default for Context {
+impl Default for ThreadContext {
     fn default() -> Self {
         Self::new()
     }
@@ -85,11 +85,11 @@ impl Default for Context {
 
 /// Switches from `from`, which is running, to `to`; returns when something switches back.
 /// Interrupts must be off.
-pub fn switch(from: &'static Context, to: &'static Context) {
+pub fn switch(from: &'static ThreadContext, to: &'static ThreadContext) {
     // A thread that begins finds zero.
     let word = core_local::swap_thread_word(0);
     let runs_programs = from.runs_programs.load(Relaxed);
-    let mut vectors = Saved::empty();
+    let mut vectors = SavedVectors::empty();
     if runs_programs {
         vectors.save();
         super::fiber::clear_breakpoint();
@@ -106,7 +106,7 @@ pub fn switch(from: &'static Context, to: &'static Context) {
 
 /// Switches only the stack. Both contexts must stay where they are until something switches back.
 #[inline(always)]
-pub(super) fn swap(from: &Context, to: &Context) {
+pub(super) fn swap(from: &ThreadContext, to: &ThreadContext) {
     invariant!(
         !x86_64::instructions::interrupts::are_enabled(),
         "a switch of threads with interrupts on"
@@ -174,13 +174,13 @@ unsafe extern "C" fn start() -> ! {
 }
 
 /// Continues at `entry` on another stack and abandons the current one.
-pub fn continue_on(stack_top: u64, entry: Entry, argument: usize) -> ! {
-    let context = Context::new();
+pub fn continue_on(stack_top: u64, entry: ThreadEntry, argument: usize) -> ! {
+    let context = ThreadContext::new();
     context.prepare(stack_top, entry, argument);
     x86_64::instructions::interrupts::disable();
     // SAFETY: `prepare` has laid the frame that is taken up here; nothing of the
     // present stack is used again. Interrupts come on with `start`.
-    unsafe { abandon_for(context.stack_pointer.load(Relaxed)) }
+    unsafe { jump_to_stack(context.stack_pointer.load(Relaxed)) }
 }
 
 /// As `swap_stacks`, with nothing to come back to.
@@ -189,7 +189,7 @@ pub fn continue_on(stack_top: u64, entry: Entry, argument: usize) -> ! {
 ///
 /// `to` was laid by `prepare`; nothing on the present stack is used again.
 #[unsafe(naked)]
-unsafe extern "C" fn abandon_for(to: u64) -> ! {
+unsafe extern "C" fn jump_to_stack(to: u64) -> ! {
     naked_asm!(
         "mov rsp, rdi",
         "pop r15",

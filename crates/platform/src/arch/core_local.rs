@@ -62,9 +62,9 @@ static CORES: [CoreLocal; CORES_MAX] = [const { CoreLocal::new() }; CORES_MAX];
 
 /// Sets up the data of the running core; must be the first thing it does.
 pub fn install(index: usize) {
-    let cells = &CORES[index];
-    cells.index.store(index, Relaxed);
-    GsBase::write(VirtAddr::from_ptr(cells));
+    let local = &CORES[index];
+    local.index.store(index, Relaxed);
+    GsBase::write(VirtAddr::from_ptr(local));
 }
 
 /// The index of the running core. Unless interrupts are off, the thread may have moved by
@@ -108,5 +108,5 @@ pub fn online() -> impl Iterator<Item = (usize, &'static CoreLocal)> {
     CORES
         .iter()
         .enumerate()
-        .filter(|(_, cells)| cells.is_online.load(Acquire))
+        .filter(|(_, local)| local.is_online.load(Acquire))
 }

@@ -12,7 +12,7 @@ use x86_64::registers::model_specific::{Efer, EferFlags};
 
 /// The protections that the kernel enables if available.
 #[derive(Clone, Copy)]
-struct Offered {
+struct SupportedFeatures {
     smep: bool,
     smap: bool,
     umip: bool,
@@ -20,7 +20,7 @@ struct Offered {
     global_pages: bool,
 }
 
-impl Offered {
+impl SupportedFeatures {
     fn read() -> Self {
         let cpuid = CpuId::new();
         let extended = cpuid.get_extended_feature_info();
@@ -37,17 +37,20 @@ impl Offered {
 }
 
 /// Enables the protection features of the running core.
-pub fn protect() {
-    let offered = Offered::read();
+pub fn enable_protections() {
+    let supported = SupportedFeatures::read();
     let mut wanted = Cr4::read() | Cr4Flags::PAGE_SIZE_EXTENSION;
-    wanted.set(Cr4Flags::SUPERVISOR_MODE_EXECUTION_PROTECTION, offered.smep);
-    wanted.set(Cr4Flags::SUPERVISOR_MODE_ACCESS_PREVENTION, offered.smap);
-    wanted.set(Cr4Flags::USER_MODE_INSTRUCTION_PREVENTION, offered.umip);
-    wanted.set(Cr4Flags::PAGE_GLOBAL, offered.global_pages);
+    wanted.set(
+        Cr4Flags::SUPERVISOR_MODE_EXECUTION_PROTECTION,
+        supported.smep,
+    );
+    wanted.set(Cr4Flags::SUPERVISOR_MODE_ACCESS_PREVENTION, supported.smap);
+    wanted.set(Cr4Flags::USER_MODE_INSTRUCTION_PREVENTION, supported.umip);
+    wanted.set(Cr4Flags::PAGE_GLOBAL, supported.global_pages);
     // SAFETY: only bits that CPUID offers are set, and none that paging or the
     // running code relies on is cleared; no user pages exist.
     unsafe {
-        if offered.no_execute {
+        if supported.no_execute {
             Efer::update(|flags| flags.insert(EferFlags::NO_EXECUTE_ENABLE));
         }
         Cr4::write(wanted);
@@ -58,12 +61,12 @@ pub fn protect() {
 
 pub fn vendor() -> Text<12> {
     let vendor = CpuId::new().get_vendor_info();
-    vendor.map_or(Text::new(), |info| Text::cut_from(info.as_str()))
+    vendor.map_or(Text::new(), |info| Text::truncated(info.as_str()))
 }
 
 pub fn brand() -> Text<48> {
     let brand = CpuId::new().get_processor_brand_string();
-    brand.map_or(Text::new(), |brand| Text::cut_from(brand.as_str().trim()))
+    brand.map_or(Text::new(), |brand| Text::truncated(brand.as_str().trim()))
 }
 
 pub fn has_tsc_deadline() -> bool {
@@ -80,7 +83,7 @@ pub fn is_in_x2apic_mode() -> bool {
 
 /// The features for the `cpu` command.
 pub fn features() -> Vec<FeatureView, 16> {
-    let offered = Offered::read();
+    let supported = SupportedFeatures::read();
     let (cr4, efer) = (Cr4::read(), Efer::read());
     let is_on = |flag| cr4.contains(flag);
     let cpuid = CpuId::new();
@@ -89,27 +92,27 @@ pub fn features() -> Vec<FeatureView, 16> {
     let rows = [
         (
             "nx",
-            offered.no_execute,
+            supported.no_execute,
             efer.contains(EferFlags::NO_EXECUTE_ENABLE),
         ),
         (
             "smep",
-            offered.smep,
+            supported.smep,
             is_on(Cr4Flags::SUPERVISOR_MODE_EXECUTION_PROTECTION),
         ),
         (
             "smap",
-            offered.smap,
+            supported.smap,
             is_on(Cr4Flags::SUPERVISOR_MODE_ACCESS_PREVENTION),
         ),
         (
             "umip",
-            offered.umip,
+            supported.umip,
             is_on(Cr4Flags::USER_MODE_INSTRUCTION_PREVENTION),
         ),
         (
             "global-pages",
-            offered.global_pages,
+            supported.global_pages,
             is_on(Cr4Flags::PAGE_GLOBAL),
         ),
         (
@@ -146,9 +149,9 @@ pub fn rdrand() -> Option<Seed> {
 
 /// `None` if the processor lacks RDSEED, or if it is exhausted for the moment.
 pub fn rdseed() -> Option<Seed> {
-    static IS_OFFERED: Once<bool> = Once::new();
+    static IS_SUPPORTED: Once<bool> = Once::new();
     let features = || CpuId::new().get_extended_feature_info();
-    if !*IS_OFFERED.call_once(|| features().is_some_and(|info| info.has_rdseed())) {
+    if !*IS_SUPPORTED.call_once(|| features().is_some_and(|info| info.has_rdseed())) {
         return None;
     }
     read_seed(|| {
@@ -191,13 +194,13 @@ pub fn is_virtual() -> bool {
 
 /// Resets the machine by a triple fault.
 pub fn triple_fault() -> ! {
-    let nothing = x86_64::structures::DescriptorTablePointer {
+    let empty_idt = x86_64::structures::DescriptorTablePointer {
         limit: 0,
         base: x86_64::VirtAddr::zero(),
     };
     // SAFETY: the machine restarts at the next instruction; nothing runs after it.
     unsafe {
-        x86_64::instructions::tables::lidt(&nothing);
+        x86_64::instructions::tables::lidt(&empty_idt);
         core::arch::asm!("int3", options(noreturn));
     }
 }

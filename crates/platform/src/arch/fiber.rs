@@ -6,10 +6,10 @@
 //!
 //! Invariant: a fiber is preempted only in its program's own functions, where it holds no lock and can be ended by a trap.
 
-use super::context::{self, Context};
+use super::context::{self, ThreadContext};
 use super::traps::TrapFrame;
-use super::vector_registers::Saved;
-use super::{apic, backtrace, compiled, core_local};
+use super::vector_registers::SavedVectors;
+use super::{apic, backtrace, core_local, wasmtime_hooks};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::ops::Range;
@@ -28,7 +28,7 @@ static TICKS: AtomicU64 = AtomicU64::new(0);
 
 /// Where a program's machine code is.
 #[derive(Clone)]
-pub struct Text {
+pub struct CodeRanges {
     /// Its own functions, without the engine's trampolines.
     pub functions: Range<u64>,
     /// A function that the engine knows, and that traps.
@@ -37,16 +37,16 @@ pub struct Text {
 
 /// Dropping one that has not ended makes it end first.
 pub struct Fiber {
-    control: Arc<Control>,
+    control: Arc<FiberControl>,
     _stack: Box<dyn AsMut<[u8]> + Send>,
 }
 
 /// The thread's word points to it while the fiber runs.
-pub(super) struct Control {
-    own: Context,
-    caller: Context,
+pub(super) struct FiberControl {
+    context: ThreadContext,
+    caller: ThreadContext,
     stack: Range<u64>,
-    text: Text,
+    text: CodeRanges,
     body: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     /// The tick at which its slice is over.
     deadline: AtomicU64,
@@ -63,13 +63,13 @@ impl Fiber {
     /// The stack needs a guard page below it.
     pub fn new(
         mut stack: Box<dyn AsMut<[u8]> + Send>,
-        text: Text,
+        text: CodeRanges,
         body: Box<dyn FnOnce() + Send>,
     ) -> Self {
         let Range { start, end } = (*stack).as_mut().as_mut_ptr_range();
-        let control = Arc::new(Control {
-            own: Context::new(),
-            caller: Context::new(),
+        let control = Arc::new(FiberControl {
+            context: ThreadContext::new(),
+            caller: ThreadContext::new(),
             stack: start as u64..end as u64,
             text,
             body: Mutex::new(Some(body)),
@@ -78,7 +78,7 @@ impl Fiber {
             has_ended: AtomicBool::new(false),
             engine_word: AtomicUsize::new(0),
         });
-        control.own.prepare(end as u64, run, 0);
+        control.context.prepare(end as u64, run, 0);
         Self {
             control,
             _stack: stack,
@@ -94,7 +94,7 @@ impl Fiber {
         control.deadline.store(TICKS.load(Relaxed) + ticks, Relaxed);
         without_interrupts(|| {
             let word = core_local::swap_thread_word(Arc::as_ptr(&self.control) as usize);
-            context::swap(&control.caller, &control.own);
+            context::swap(&control.caller, &control.context);
             core_local::swap_thread_word(word);
             clear_breakpoint();
         });
@@ -118,26 +118,28 @@ extern "C" fn run(_: usize) -> ! {
         }
         control.has_ended.store(true, Relaxed);
         interrupts::disable();
-        context::swap(&control.own, &control.caller);
+        context::swap(&control.context, &control.caller);
     });
     panic!("a fiber was resumed after its end")
 }
 
 /// `None` if the running thread is not in a fiber.
-pub(super) fn with_current<T>(look: impl FnOnce(&Control) -> T) -> Option<T> {
+pub(super) fn with_current<T>(f: impl FnOnce(&FiberControl) -> T) -> Option<T> {
     // SAFETY: only `resume` sets the word, and code that sees it runs only while `resume` holds the fiber.
-    unsafe { (core_local::thread_word() as *const Control).as_ref() }.map(look)
+    unsafe { (core_local::thread_word() as *const FiberControl).as_ref() }.map(f)
 }
 
 /// Ends the slice of the running fiber; returns in its next one.
 pub fn suspend() -> Result<(), Cancelled> {
-    let goes_on = with_current(|control| {
+    let should_continue = with_current(|control| {
         if !control.is_cancelled.load(Relaxed) {
-            without_interrupts(|| context::swap(&control.own, &control.caller));
+            without_interrupts(|| context::swap(&control.context, &control.caller));
         }
         !control.is_cancelled.load(Relaxed)
     });
-    (goes_on == Some(true)).then_some(()).ok_or(Cancelled)
+    (should_continue == Some(true))
+        .then_some(())
+        .ok_or(Cancelled)
 }
 
 /// Lets time pass for all fibers, and interrupts the cores that run one.
@@ -157,17 +159,17 @@ pub(super) fn maybe_preempt(frame: &mut TrapFrame) {
         if !control.text.functions.contains(&frame.rip) {
             return control.break_at_return(frame);
         }
-        let mut vectors = Saved::empty();
+        let mut vectors = SavedVectors::empty();
         vectors.save();
         match suspend() {
             // SAFETY: they were saved above.
             Ok(()) => unsafe { vectors.restore() },
-            Err(Cancelled) => compiled::force_trap(frame, &control.text.trap),
+            Err(Cancelled) => wasmtime_hooks::force_trap(frame, &control.text.trap),
         }
     });
 }
 
-impl Control {
+impl FiberControl {
     /// A wrong address does no harm, and the next tick tries again.
     fn break_at_return(&self, frame: &TrapFrame) {
         let is_readable = |at, bytes| (self.stack.start..=self.stack.end - bytes).contains(&at);
@@ -184,7 +186,7 @@ impl Control {
 }
 
 /// Handles the exception if it comes from the breakpoint; says whether it does.
-pub(super) fn take_breakpoint(frame: &mut TrapFrame) -> bool {
+pub(super) fn handle_breakpoint(frame: &mut TrapFrame) -> bool {
     let is_own = frame.vector == DEBUG && clear_breakpoint();
     if is_own {
         maybe_preempt(frame);

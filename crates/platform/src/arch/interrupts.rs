@@ -40,7 +40,7 @@ pub fn set(vector: u8, source: &'static str, run: fn(usize)) {
     };
     ENTRIES[usize::from(vector)]
         .handler
-        .with(|place| place.set(handler));
+        .with(|slot| slot.set(handler));
 }
 
 /// Allocates a vector for a device on `core`; `None` if all are in use.
@@ -60,10 +60,10 @@ pub fn allocate(
     };
     (DEVICE_FIRST..=DEVICE_LAST).find(|vector| {
         let entry = &ENTRIES[usize::from(*vector)];
-        entry.handler.with(|place| {
-            let is_free = place.as_ref().is_none();
+        entry.handler.with(|slot| {
+            let is_free = slot.as_ref().is_none();
             if is_free {
-                place.set(handler);
+                slot.set(handler);
                 entry.count.store(0, Relaxed);
             }
             is_free
@@ -90,13 +90,13 @@ pub(super) fn count(vector: u8) {
 }
 
 pub(super) fn dispatch(vector: u8) {
-    let cells = core_local::current();
-    cells.interrupts.fetch_add(1, Relaxed);
-    cells.interrupt_depth.fetch_add(1, Relaxed);
+    let local = core_local::current();
+    local.interrupts.fetch_add(1, Relaxed);
+    local.interrupt_depth.fetch_add(1, Relaxed);
     count(vector);
     let handler = ENTRIES[usize::from(vector)]
         .handler
-        .with(|place| place.as_ref().copied());
+        .with(|slot| slot.as_ref().copied());
     if let Some(handler) = handler {
         (handler.run)(handler.argument);
     }
@@ -104,7 +104,7 @@ pub(super) fn dispatch(vector: u8) {
     if is_from_local_apic {
         apic::end_of_interrupt();
     }
-    cells.interrupt_depth.fetch_sub(1, Relaxed);
+    local.interrupt_depth.fetch_sub(1, Relaxed);
 }
 
 /// All sources with a handler, and all vectors that fired without one.
@@ -113,7 +113,7 @@ pub fn view(view: &mut InterruptsView) {
     view.undelivered = apic::undelivered();
     for (vector, entry) in ENTRIES.iter().enumerate() {
         let count = entry.count.load(Relaxed);
-        let handler = entry.handler.with(|place| place.as_ref().copied());
+        let handler = entry.handler.with(|slot| slot.as_ref().copied());
         if count == 0 && handler.is_none() {
             continue;
         }

@@ -13,7 +13,7 @@ struct Controller {
 
 /// Polarity and trigger mode of a line, from the firmware's overrides.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Signal {
+pub struct LineMode {
     pub is_active_low: bool,
     pub is_level: bool,
 }
@@ -78,7 +78,7 @@ pub fn set_masked(line: u32, is_masked: bool) {
 }
 
 /// Routes `line` to `vector` on core `apic_id`; false if no controller has the line.
-pub fn route(line: u32, vector: u8, apic_id: u32, signal: Signal) -> bool {
+pub fn route(line: u32, vector: u8, apic_id: u32, signal: LineMode) -> bool {
     CONTROLLERS.with(|controllers| {
         let owner = controllers.iter().find(|it| it.has_line(line));
         let Some(controller) = owner else {

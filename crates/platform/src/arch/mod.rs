@@ -11,8 +11,6 @@ pub mod backtrace;
 #[cfg(target_os = "none")]
 pub mod clock;
 #[cfg(target_os = "none")]
-mod compiled;
-#[cfg(target_os = "none")]
 pub mod context;
 #[cfg(target_os = "none")]
 pub mod core_local;
@@ -37,11 +35,11 @@ pub mod selftest;
 #[cfg(target_os = "none")]
 pub mod sensors;
 #[cfg(target_os = "none")]
+pub mod shootdown;
+#[cfg(target_os = "none")]
 pub mod smp;
 #[cfg(target_os = "none")]
 pub mod svm;
-#[cfg(target_os = "none")]
-pub mod translations;
 #[cfg(target_os = "none")]
 pub mod traps;
 #[cfg(target_os = "none")]
@@ -50,3 +48,5 @@ pub mod uart;
 pub mod vector_registers;
 #[cfg(target_os = "none")]
 pub mod vectors;
+#[cfg(target_os = "none")]
+mod wasmtime_hooks;

@@ -104,18 +104,18 @@ fn float_error_arrives() -> bool {
 
 /// Sends a non-maskable interrupt to this core and waits for it for a bounded time.
 fn non_maskable_arrives() -> bool {
-    let cells = core_local::current();
-    cells.seen_error.store(NONE_SEEN, Relaxed);
+    let local = core_local::current();
+    local.seen_error.store(NONE_SEEN, Relaxed);
     // It can arrive anywhere, so there is no place to resume at.
-    cells.resume_at.store(0, Relaxed);
-    cells.expected_exception.store(3, Relaxed);
+    local.resume_at.store(0, Relaxed);
+    local.expected_exception.store(3, Relaxed);
     apic::send_non_maskable(apic::id());
     let deadline = super::clock::now() + Duration::from_millis(100);
-    while super::clock::now() < deadline && cells.seen_error.load(Relaxed) == NONE_SEEN {
+    while super::clock::now() < deadline && local.seen_error.load(Relaxed) == NONE_SEEN {
         core::hint::spin_loop();
     }
-    cells.expected_exception.store(0, Relaxed);
-    cells.seen_error.load(Relaxed) == 0
+    local.expected_exception.store(0, Relaxed);
+    local.seen_error.load(Relaxed) == 0
 }
 
 /// Keeps fourteen registers at values derived from `seed` during `rounds` of a loop;

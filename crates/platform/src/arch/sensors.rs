@@ -1,7 +1,7 @@
 //! Reads the machine-check banks and the thermal sensor of the running core.
 
 use raw_cpuid::CpuId;
-use rayos_base::sensors::{Sensors, corrected_errors, heat_margin};
+use rayos_base::sensors::{Sensors, corrected_errors, thermal_margin};
 use x86_64::registers::model_specific::Msr;
 
 const MACHINE_CHECK_CAPABILITIES: u32 = 0x179;
@@ -23,7 +23,7 @@ pub fn read() -> Sensors {
     let capabilities = has_banks.then(|| unsafe { Msr::new(MACHINE_CHECK_CAPABILITIES).read() });
     Sensors {
         corrected_errors: capabilities.and_then(take_errors),
-        heat_margin: thermal.and_then(heat_margin),
+        thermal_margin: thermal.and_then(thermal_margin),
     }
 }
 

@@ -3,7 +3,7 @@
 //! The trampoline is copied to a page below 1 MiB. Its parameters follow at `PARAMETERS`:
 //! page tables, entry point, and a stack for each core.
 
-use super::context::Entry;
+use super::context::ThreadEntry;
 use core::arch::global_asm;
 use rayos_base::limits::CORES_MAX;
 
@@ -102,7 +102,7 @@ pub const PARAMETERS: usize = 0x800;
 
 /// The trampoline reads these fields at fixed offsets.
 #[repr(C)]
-pub struct Parameters {
+pub struct TrampolineParameters {
     page_tables: u64,
     entry: u64,
     count: u64,
@@ -112,15 +112,15 @@ pub struct Parameters {
     stacks: [u64; CORES_MAX],
 }
 
-const _: () = assert!(core::mem::offset_of!(Parameters, count) == 0x810 - PARAMETERS);
-const _: () = assert!(core::mem::offset_of!(Parameters, apic_ids) == 0x820 - PARAMETERS);
-const _: () = assert!(core::mem::offset_of!(Parameters, stacks) == 0x900 - PARAMETERS);
-const _: () = assert!(PARAMETERS + size_of::<Parameters>() <= 4096);
+const _: () = assert!(core::mem::offset_of!(TrampolineParameters, count) == 0x810 - PARAMETERS);
+const _: () = assert!(core::mem::offset_of!(TrampolineParameters, apic_ids) == 0x820 - PARAMETERS);
+const _: () = assert!(core::mem::offset_of!(TrampolineParameters, stacks) == 0x900 - PARAMETERS);
+const _: () = assert!(PARAMETERS + size_of::<TrampolineParameters>() <= 4096);
 
-impl Parameters {
+impl TrampolineParameters {
     /// `cores` has the local APIC ID and stack top of each core; entry 0, the boot core, is
     /// unused.
-    pub fn new(page_tables: u64, entry: Entry, cores: &[(u32, u64)]) -> Self {
+    pub fn new(page_tables: u64, entry: ThreadEntry, cores: &[(u32, u64)]) -> Self {
         let mut parameters = Self {
             page_tables,
             entry: entry as *const () as u64,

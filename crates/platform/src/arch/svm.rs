@@ -13,7 +13,9 @@ use core::arch::x86_64::__cpuid_count;
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rayos_base::buffer::Buffer;
 use rayos_base::limits::CORES_MAX;
-use rayos_base::virtual_processor::{Doorbell, Event, Exit, PortAccess, RAX, RSP, State, Ticks};
+use rayos_base::virtual_processor::{
+    Doorbell, InjectedEvent, PortAccess, RAX, RSP, TscReading, VcpuState, VmExit,
+};
 use x86_64::instructions::interrupts::without_interrupts;
 use x86_64::registers::control::{Cr0Flags, Cr4Flags};
 use x86_64::registers::debug::{DebugAddressRegister, Dr0, Dr1, Dr2, Dr3};
@@ -21,88 +23,88 @@ use x86_64::registers::model_specific::{Efer, EferFlags, Msr};
 
 const PAGE: usize = 4096;
 /// Pages that the processor and this file need: control block, host state twice, port map, register map.
-const CONTROL: usize = 0;
+const VMCB: usize = 0;
 const HOST: usize = PAGE;
 const HOST_SAVED: usize = 2 * PAGE;
-const PORTS: usize = 3 * PAGE;
-const REGISTERS: usize = 6 * PAGE;
-pub const OWN_BYTES: usize = 8 * PAGE;
+const IOPM: usize = 3 * PAGE;
+const MSRPM: usize = 6 * PAGE;
+pub const VCPU_BYTES: usize = 8 * PAGE;
 
 /// Where things are in the control block (AMD64 APM 2, appendix B).
-const EXCEPTIONS: usize = 0x08;
-const MORE_STOPS: usize = 0x10;
+const INTERCEPTS: usize = 0x08;
+const INTERCEPTS_2: usize = 0x10;
 const PAUSE_FILTER: usize = 0x38;
-const PORT_MAP: usize = 0x40;
-const REGISTER_MAP: usize = 0x48;
-const TIME_OFFSET: usize = 0x50;
-const ADDRESS_SPACE: usize = 0x58;
-const INTERRUPTS: usize = 0x60;
+const IOPM_BASE: usize = 0x40;
+const MSRPM_BASE: usize = 0x48;
+const TSC_OFFSET: usize = 0x50;
+const ASID: usize = 0x58;
+const INTERRUPT_CONTROL: usize = 0x60;
 const SHADOW: usize = 0x68;
-const EXIT: usize = 0x70;
-const EXIT_DETAIL: usize = 0x78;
-const EXIT_ADDRESS: usize = 0x80;
-const UNDELIVERED: usize = 0x88;
-const NESTED: usize = 0x90;
-const EVENT: usize = 0xa8;
-const NESTED_TABLES: usize = 0xb0;
+const EXIT_CODE: usize = 0x70;
+const EXIT_INFO_1: usize = 0x78;
+const EXIT_INFO_2: usize = 0x80;
+const EXIT_INT_INFO: usize = 0x88;
+const NP_ENABLE: usize = 0x90;
+const EVENT_INJECTION: usize = 0xa8;
+const NESTED_CR3: usize = 0xb0;
 const SEGMENTS: usize = 0x400;
-const FEATURES: usize = 0x4d0;
+const EFER: usize = 0x4d0;
 const CR4: usize = 0x548;
 const CR3: usize = 0x550;
 const CR0: usize = 0x558;
 const DR7: usize = 0x560;
 const DR6: usize = 0x568;
-const FLAGS: usize = 0x570;
-const IP: usize = 0x578;
-const STACK: usize = 0x5d8;
-const ACCUMULATOR: usize = 0x5f8;
-const PAGE_ATTRIBUTES: usize = 0x668;
-const SAVED_END: usize = 0x670;
+const RFLAGS: usize = 0x570;
+const GUEST_RIP: usize = 0x578;
+const GUEST_RSP: usize = 0x5d8;
+const GUEST_RAX: usize = 0x5f8;
+const GUEST_PAT: usize = 0x668;
+const SAVE_AREA_END: usize = 0x670;
 
 /// The delivery of these faults can cause them again for ever, and no interrupt would end that.
 const DEBUG: u64 = 1;
 const ALIGNMENT: u64 = 17;
 /// Interrupts, non-maskable ones, SMI, INIT, the opening for interrupts, RDPMC, CPUID, INVD, PAUSE, HLT, INVLPGA, ports,
 /// registers, shutdown.
-const STOPS_WANTED: u64 = 0x1f | 1 << 15 | 1 << 18 | 0b111 << 22 | 0b111 << 26 | 1 << 31;
+const INTERCEPT_MASK: u64 = 0x1f | 1 << 15 | 1 << 18 | 0b111 << 22 | 0b111 << 26 | 1 << 31;
 /// All that belongs to AMD-V, SKINIT, WBINVD, MONITOR, MWAIT and XSETBV, which is not switched.
-const MORE_STOPS_WANTED: u64 = 0x7f | 0b1_1111 << 9;
+const INTERCEPT_MASK_2: u64 = 0x7f | 0b1_1111 << 9;
 /// Processors with a filter stop after 3,000 PAUSEs that are at most 128 cycles apart, as under KVM.
 const PAUSES: u64 = 3000 << 48 | 128 << 32;
-const MASKS_HOST_INTERRUPTS: u64 = 1 << 24;
-const WANTS_OPENING: u64 = 1 << 8 | 1 << 20;
-const SVM_ON: u64 = 1 << 12;
-const INTERRUPTS_ON: u64 = 1 << 9;
+const V_INTR_MASKING: u64 = 1 << 24;
+const REQUEST_INTERRUPT_WINDOW: u64 = 1 << 8 | 1 << 20;
+const EFER_SVME: u64 = 1 << 12;
+const RFLAGS_IF: u64 = 1 << 9;
 const VALID: u64 = 1 << 31;
 const FAULT: u64 = VALID | 3 << 8;
 const WITH_CODE: u64 = 1 << 11;
 
-const HOST_STATE_AREA: u32 = 0xc001_0117;
+const VM_HSAVE_PA: u32 = 0xc001_0117;
 /// Registers that a guest may use without asking: they are switched. The first of a run, and how many.
-const FREE_REGISTERS: [(u32, u32); 3] = [(0x174, 3), (0xc000_0081, 4), (0xc000_0100, 3)];
+const PASSTHROUGH_MSRS: [(u32, u32); 3] = [(0x174, 3), (0xc000_0081, 4), (0xc000_0100, 3)];
 
 /// Which guest has run on a core last, by its number: what the core remembers of page tables is that one's.
-static LAST: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
-static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
+static LAST_VCPU: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
+static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 #[repr(align(16))]
-struct Vectors([u8; 512]);
+struct FxsaveArea([u8; 512]);
 
-pub struct Processor {
+pub struct SvmVcpu {
     /// Never given twice, as the pages are.
-    number: u64,
-    own: Buffer,
+    id: u64,
+    pages: Buffer,
     /// Where it ran last.
     core: usize,
     /// DR0 to DR3.
     breakpoints: [u64; 4],
-    pub state: State,
+    pub state: VcpuState,
     /// Registers of floating point and vectors, which the kernel does not use itself.
-    vectors: Box<Vectors>,
+    vectors: Box<FxsaveArea>,
 }
 
 /// Why no virtual machine can run here.
-pub fn obstacle() -> Option<&'static str> {
+pub fn unsupported_reason() -> Option<&'static str> {
     const NEEDED: &str =
         "this processor has no AMD-V with nested paging, which virtual machines need";
     let extended = __cpuid_count(0x8000_0000, 0).eax >= 0x8000_000a;
@@ -111,66 +113,69 @@ pub fn obstacle() -> Option<&'static str> {
     (!has_nested_paging).then_some(NEEDED)
 }
 
-impl Processor {
+impl SvmVcpu {
     /// `own` has `OWN_BYTES`. The nested page tables at `tables` must last as long as the processor.
-    pub fn new(own: Buffer, tables: u64) -> Self {
-        let mut vectors = Box::new(Vectors([0; 512]));
+    pub fn new(pages: Buffer, tables: u64) -> Self {
+        let mut vectors = Box::new(FxsaveArea([0; 512]));
         vectors.0[..2].copy_from_slice(&0x37f_u16.to_le_bytes());
         vectors.0[24..28].copy_from_slice(&0x1f80_u32.to_le_bytes());
-        let state = State {
-            page_attributes: 0x0007_0406_0007_0406,
-            ..State::default()
+        let state = VcpuState {
+            pat: 0x0007_0406_0007_0406,
+            ..VcpuState::default()
         };
         let mut processor = Self {
-            number: NEXT_NUMBER.fetch_add(1, Relaxed),
-            own,
+            id: NEXT_ID.fetch_add(1, Relaxed),
+            pages,
             core: 0,
             breakpoints: [0; 4],
             state,
             vectors,
         };
-        processor.lay_out(tables);
+        processor.init_vmcb(tables);
         processor
     }
 
     /// It cannot run any more.
     pub fn take_buffer(&mut self) -> Buffer {
-        core::mem::replace(&mut self.own, Buffer::new(&mut [], 0))
+        core::mem::replace(&mut self.pages, Buffer::new(&mut [], 0))
     }
 
-    fn own_address(&self, offset: usize) -> u64 {
-        self.own.device_address() + offset as u64
+    fn page_address(&self, offset: usize) -> u64 {
+        self.pages.device_address() + offset as u64
     }
 
     fn set(&mut self, offset: usize, value: u64) {
-        self.own.bytes_mut()[offset..offset + 8].copy_from_slice(&value.to_le_bytes());
+        self.pages.bytes_mut()[offset..offset + 8].copy_from_slice(&value.to_le_bytes());
     }
 
     fn get(&self, offset: usize) -> u64 {
         let mut bytes = [0; 8];
-        bytes.copy_from_slice(&self.own.bytes()[offset..offset + 8]);
+        bytes.copy_from_slice(&self.pages.bytes()[offset..offset + 8]);
         u64::from_le_bytes(bytes)
     }
 
     /// A processor in 64-bit mode, with flat segments and paging on.
-    fn lay_out(&mut self, tables: u64) {
-        self.own.bytes_mut().fill(0);
-        self.own.bytes_mut()[PORTS..OWN_BYTES].fill(0xff);
-        for (first, count) in FREE_REGISTERS {
+    fn init_vmcb(&mut self, tables: u64) {
+        self.pages.bytes_mut().fill(0);
+        self.pages.bytes_mut()[IOPM..VCPU_BYTES].fill(0xff);
+        for (first, count) in PASSTHROUGH_MSRS {
             for register in first..first + count {
                 // Two bits each; those from C000_0000 on have a map of their own.
-                let number = (register & 0x1fff) as usize;
-                let map = REGISTERS + if register >= 0xc000_0000 { 0x800 } else { 0 };
-                self.own.bytes_mut()[map + number / 4] &= !(0b11 << (number % 4 * 2));
+                let index = (register & 0x1fff) as usize;
+                let map = MSRPM + if register >= 0xc000_0000 { 0x800 } else { 0 };
+                self.pages.bytes_mut()[map + index / 4] &= !(0b11 << (index % 4 * 2));
             }
         }
-        self.set(EXCEPTIONS, STOPS_WANTED << 32 | 1 << DEBUG | 1 << ALIGNMENT);
-        self.set(MORE_STOPS, MORE_STOPS_WANTED);
+        self.set(
+            INTERCEPTS,
+            INTERCEPT_MASK << 32 | 1 << DEBUG | 1 << ALIGNMENT,
+        );
+        self.set(INTERCEPTS_2, INTERCEPT_MASK_2);
         self.set(PAUSE_FILTER, PAUSES);
-        self.set(PORT_MAP, self.own_address(PORTS));
-        self.set(REGISTER_MAP, self.own_address(REGISTERS));
-        self.set(NESTED, 1);
-        self.set(NESTED_TABLES, tables);
+        self.set(IOPM_BASE, self.page_address(IOPM));
+        self.set(MSRPM_BASE, self.page_address(MSRPM));
+        self.set(NP_ENABLE, 1);
+        self.set(NESTED_CR3, tables);
         self.reset(
             0xffff_ffff << 32 | 0xa9b << 16 | 0x10,
             0xffff_ffff << 32 | 0xc93 << 16 | 0x18,
@@ -179,12 +184,12 @@ impl Processor {
         self.set(CR0, mode.bits());
         self.set(CR4, Cr4Flags::PHYSICAL_ADDRESS_EXTENSION.bits());
         let features = EferFlags::LONG_MODE_ENABLE | EferFlags::LONG_MODE_ACTIVE;
-        self.state.features = features.bits();
+        self.state.efer = features.bits();
     }
 
     /// A segment is its limit, attributes and selector.
     fn reset(&mut self, code: u64, data: u64) {
-        self.own.bytes_mut()[SEGMENTS..SAVED_END].fill(0);
+        self.pages.bytes_mut()[SEGMENTS..SAVE_AREA_END].fill(0);
         let (table, task) = (0xffff << 32 | 0x82 << 16, 0xffff << 32 | 0x8b << 16);
         // ES, CS, SS, DS, FS, GS, GDTR, LDTR, IDTR, TR.
         let segments = [data, code, data, data, data, data, 0, table, 0, task];
@@ -194,9 +199,9 @@ impl Processor {
         self.set(CR0, Cr0Flags::EXTENSION_TYPE.bits());
         self.set(DR6, 0xffff_0ff0);
         self.set(DR7, 0x400);
-        self.set(FLAGS, 2);
-        self.set(UNDELIVERED, 0);
-        self.number = NEXT_NUMBER.fetch_add(1, Relaxed);
+        self.set(RFLAGS, 2);
+        self.set(EXIT_INT_INFO, 0);
+        self.id = NEXT_ID.fetch_add(1, Relaxed);
     }
 
     pub fn start_at(&mut self, page: u8) {
@@ -207,19 +212,19 @@ impl Processor {
             0xffff << 32 | 0x93 << 16,
         );
         self.set(CODE_BASE, page << 12);
-        self.state = State {
-            page_attributes: self.state.page_attributes,
-            time_offset: self.state.time_offset,
-            ..State::default()
+        self.state = VcpuState {
+            pat: self.state.pat,
+            tsc_offset: self.state.tsc_offset,
+            ..VcpuState::default()
         };
     }
 
     pub fn save(&self) -> Vec<u8> {
         let [a, b, c, d] = self.breakpoints;
-        let words = [self.get(UNDELIVERED), self.get(SHADOW), a, b, c, d].map(u64::to_le_bytes);
+        let words = [self.get(EXIT_INT_INFO), self.get(SHADOW), a, b, c, d].map(u64::to_le_bytes);
         [
             &self.vectors.0,
-            &self.own.bytes()[SEGMENTS..SAVED_END],
+            &self.pages.bytes()[SEGMENTS..SAVE_AREA_END],
             words.as_flattened(),
         ]
         .concat()
@@ -228,14 +233,14 @@ impl Processor {
     /// Takes only the guest's own registers; the processor refuses to run invalid ones.
     pub fn restore(&mut self, saved: &[u8]) -> Option<()> {
         let (vectors, rest) = saved.split_first_chunk()?;
-        let (area, words) = rest.split_at_checked(SAVED_END - SEGMENTS)?;
+        let (area, words) = rest.split_at_checked(SAVE_AREA_END - SEGMENTS)?;
         let words: [[u8; 8]; 6] = words.as_chunks().0.try_into().ok()?;
         let [undelivered, shadow, breakpoints @ ..] = words.map(u64::from_le_bytes);
         self.vectors.0 = *vectors;
         // Loading reserved bits of MXCSR would be a fault of the kernel.
         self.vectors.0[26..28].fill(0);
-        self.own.bytes_mut()[SEGMENTS..SAVED_END].copy_from_slice(area);
-        self.set(UNDELIVERED, undelivered);
+        self.pages.bytes_mut()[SEGMENTS..SAVE_AREA_END].copy_from_slice(area);
+        self.set(EXIT_INT_INFO, undelivered);
         self.set(SHADOW, shadow & 1);
         self.breakpoints = breakpoints;
         Some(())
@@ -248,53 +253,53 @@ impl Processor {
     }
 
     /// Runs until the guest, the bell or an interrupt of this core stops it.
-    pub fn run(&mut self, bell: &Doorbell) -> Exit {
+    pub fn run(&mut self, doorbell: &Doorbell) -> VmExit {
         let (state, is_shadowed) = (self.state, self.is_shadowed());
-        self.set(TIME_OFFSET, state.time_offset);
-        self.set(ACCUMULATOR, state.general[RAX]);
-        self.set(STACK, state.general[RSP]);
-        self.set(IP, state.ip);
-        self.set(CR3, state.page_tables);
-        self.set(FEATURES, state.features | SVM_ON);
-        self.set(PAGE_ATTRIBUTES, state.page_attributes);
-        let opening = if state.wants_opening && !is_shadowed {
-            WANTS_OPENING
+        self.set(TSC_OFFSET, state.tsc_offset);
+        self.set(GUEST_RAX, state.general[RAX]);
+        self.set(GUEST_RSP, state.general[RSP]);
+        self.set(GUEST_RIP, state.ip);
+        self.set(CR3, state.cr3);
+        self.set(EFER, state.efer | EFER_SVME);
+        self.set(GUEST_PAT, state.pat);
+        let window = if state.wants_interrupt_window && !is_shadowed {
+            REQUEST_INTERRUPT_WINDOW
         } else {
             0
         };
-        self.set(INTERRUPTS, MASKS_HOST_INTERRUPTS | opening);
+        self.set(INTERRUPT_CONTROL, V_INTR_MASKING | window);
         // What was on its way to the guest when it stopped comes before all else.
-        let undelivered = self.get(UNDELIVERED);
+        let undelivered = self.get(EXIT_INT_INFO);
         let event = match state.event {
             _ if undelivered & VALID != 0 => undelivered,
-            Some(Event::Interrupt(vector)) => VALID | u64::from(vector),
-            Some(Event::InvalidOpcode) => FAULT | 6,
-            Some(Event::NonMaskable) => VALID | 2 << 8 | 2,
-            Some(Event::Protection) => FAULT | WITH_CODE | 13,
+            Some(InjectedEvent::Interrupt(vector)) => VALID | u64::from(vector),
+            Some(InjectedEvent::InvalidOpcode) => FAULT | 6,
+            Some(InjectedEvent::NonMaskable) => VALID | 2 << 8 | 2,
+            Some(InjectedEvent::GeneralProtection) => FAULT | WITH_CODE | 13,
             None => 0,
         };
-        self.set(EVENT, event);
+        self.set(EVENT_INJECTION, event);
         if !without_interrupts(|| {
-            bell.maybe_enter(core_local::index(), |is_stale| self.enter(is_stale))
+            doorbell.maybe_enter(core_local::index(), |is_stale| self.enter(is_stale))
         }) {
-            return Exit::Paused;
+            return VmExit::Paused;
         }
-        if is_shadowed && self.get(IP) == state.ip {
+        if is_shadowed && self.get(GUEST_RIP) == state.ip {
             self.set(SHADOW, 1);
         }
         if undelivered & VALID == 0 {
             self.state.event = None;
         }
-        self.leave()
+        self.decode_exit()
     }
 
     /// Interrupts are off.
     fn enter(&mut self, is_stale: bool) {
-        let control = self.own_address(CONTROL);
+        let control = self.page_address(VMCB);
         let core = core_local::index();
         let has_moved = core::mem::replace(&mut self.core, core) != core;
-        let is_another = LAST[core].swap(self.number, Relaxed) != self.number || has_moved;
-        self.set(ADDRESS_SPACE, 1 | u64::from(is_another || is_stale) << 32);
+        let needs_flush = LAST_VCPU[core].swap(self.id, Relaxed) != self.id || has_moved;
+        self.set(ASID, 1 | u64::from(needs_flush || is_stale) << 32);
         let [a, b, c, d] = self.breakpoints;
         Dr0::write(a);
         Dr1::write(b);
@@ -306,46 +311,49 @@ impl Processor {
         // vector registers, which the kernel does not use; how they compute is set back for compiled programs.
         unsafe {
             Efer::update(|flags| flags.insert(EferFlags::SECURE_VIRTUAL_MACHINE_ENABLE));
-            Msr::new(HOST_STATE_AREA).write(self.own_address(HOST_SAVED));
+            Msr::new(VM_HSAVE_PA).write(self.page_address(HOST_SAVED));
             asm!("fxrstor64 [{}]", in(reg) vectors, options(nostack));
-            switch::enter(&mut self.state.general, control, self.own_address(HOST));
+            switch::enter(&mut self.state.general, control, self.page_address(HOST));
             asm!("fxsave64 [{}]", in(reg) vectors, options(nostack));
-            vector_registers::set_usual_control();
+            vector_registers::reset_control();
         }
         self.breakpoints = [Dr0::read(), Dr1::read(), Dr2::read(), Dr3::read()];
     }
 
     /// Takes over what the guest has left, and says why it has stopped.
-    fn leave(&mut self) -> Exit {
+    fn decode_exit(&mut self) -> VmExit {
         const INTERRUPT: u64 = 0x60;
         const SMI_INIT: [u64; 3] = [0x61, 0x62, 0x63];
-        const OPENING: u64 = 0x64;
+        const VINTR: u64 = 0x64;
         const FORBIDDEN: [u64; 12] = [
             0x6f, 0x7a, 0x80, 0x82, 0x83, 0x84, 0x85, 0x86, 0x8a, 0x8b, 0x8c, 0x8d,
         ];
-        let (code, detail) = (self.get(EXIT) as u32 as u64, self.get(EXIT_DETAIL));
-        let address = self.get(EXIT_ADDRESS);
-        let (ip, flags) = (self.get(IP), self.get(FLAGS));
-        self.state.general[RAX] = self.get(ACCUMULATOR);
-        self.state.general[RSP] = self.get(STACK);
-        self.state.page_tables = self.get(CR3);
-        self.state.features = self.get(FEATURES) & !SVM_ON;
-        self.state.page_attributes = self.get(PAGE_ATTRIBUTES);
+        let (code, detail) = (self.get(EXIT_CODE) as u32 as u64, self.get(EXIT_INFO_1));
+        let address = self.get(EXIT_INFO_2);
+        let (ip, flags) = (self.get(GUEST_RIP), self.get(RFLAGS));
+        self.state.general[RAX] = self.get(GUEST_RAX);
+        self.state.general[RSP] = self.get(GUEST_RSP);
+        self.state.cr3 = self.get(CR3);
+        self.state.efer = self.get(EFER) & !EFER_SVME;
+        self.state.pat = self.get(GUEST_PAT);
         // INT, INT3 and INTO are executed again instead.
-        if matches!(self.get(UNDELIVERED) & 0x7ff, 0x303 | 0x304 | 0x400..=0x4ff) {
-            self.set(UNDELIVERED, 0);
+        if matches!(
+            self.get(EXIT_INT_INFO) & 0x7ff,
+            0x303 | 0x304 | 0x400..=0x4ff
+        ) {
+            self.set(EXIT_INT_INFO, 0);
         }
         let (exit, length) = match code {
-            INTERRUPT => (Exit::Paused, 0),
-            code if SMI_INIT.contains(&code) => (Exit::Paused, 0),
-            OPENING => (Exit::Open, 0),
+            INTERRUPT => (VmExit::Paused, 0),
+            code if SMI_INIT.contains(&code) => (VmExit::Paused, 0),
+            VINTR => (VmExit::InterruptWindow, 0),
             0x41 => (self.reflect(DEBUG), 0),
             0x51 => (self.reflect(WITH_CODE | ALIGNMENT), 0),
             // INVD and WBINVD: the caches belong to the node.
-            0x76 | 0x89 => (Exit::Paused, 2),
-            0x77 => (Exit::Spins, 2),
-            0x72 => (Exit::Identify, 2),
-            0x78 => (Exit::Halted, 1),
+            0x76 | 0x89 => (VmExit::Paused, 2),
+            0x77 => (VmExit::SpinLoop, 2),
+            0x72 => (VmExit::Cpuid, 2),
+            0x78 => (VmExit::Halted, 1),
             0x7b => {
                 let access = PortAccess {
                     port: (detail >> 16) as u16,
@@ -353,43 +361,43 @@ impl Processor {
                     is_read: detail & 1 != 0,
                     is_string: detail & 1 << 2 != 0,
                 };
-                (Exit::Port(access), address.wrapping_sub(ip))
+                (VmExit::Port(access), address.wrapping_sub(ip))
             }
-            0x7c if detail == 0 => (Exit::ReadRegister, 2),
-            0x7c => (Exit::WriteRegister, 2),
-            0x7f => (Exit::Shutdown, 0),
-            0x81 => (Exit::Call, 3),
-            0x400 => (Exit::Memory { address }, 0),
+            0x7c if detail == 0 => (VmExit::ReadMsr, 2),
+            0x7c => (VmExit::WriteMsr, 2),
+            0x7f => (VmExit::Shutdown, 0),
+            0x81 => (VmExit::Hypercall, 3),
+            0x400 => (VmExit::Memory { address }, 0),
             code if FORBIDDEN.contains(&code) => {
-                self.state.event = Some(Event::InvalidOpcode);
-                (Exit::Fault, 0)
+                self.state.event = Some(InjectedEvent::InvalidOpcode);
+                (VmExit::Fault, 0)
             }
-            code => (Exit::Unexpected(code), 0),
+            code => (VmExit::Unexpected(code), 0),
         };
         self.state.ip = ip.wrapping_add(length);
         // For one instruction after some others there are no interrupts; one that was done here was that one.
         if length > 0 {
             self.set(SHADOW, 0);
         }
-        let is_busy = self.get(UNDELIVERED) & VALID != 0 || self.is_shadowed();
-        self.state.is_open = flags & INTERRUPTS_ON != 0 && !is_busy;
+        let is_busy = self.get(EXIT_INT_INFO) & VALID != 0 || self.is_shadowed();
+        self.state.is_interruptible = flags & RFLAGS_IF != 0 && !is_busy;
         exit
     }
 
     /// Hands an intercepted fault back to the guest.
-    fn reflect(&mut self, fault: u64) -> Exit {
-        self.set(UNDELIVERED, FAULT | fault);
-        Exit::Fault
+    fn reflect(&mut self, fault: u64) -> VmExit {
+        self.set(EXIT_INT_INFO, FAULT | fault);
+        VmExit::Fault
     }
 }
 
-pub fn identify(leaf: u32, subleaf: u32) -> [u32; 4] {
-    let said = __cpuid_count(leaf, subleaf);
-    [said.eax, said.ebx, said.ecx, said.edx]
+pub fn cpuid(leaf: u32, subleaf: u32) -> [u32; 4] {
+    let result = __cpuid_count(leaf, subleaf);
+    [result.eax, result.ebx, result.ecx, result.edx]
 }
 
-pub fn time() -> Ticks {
-    Ticks {
+pub fn time() -> TscReading {
+    TscReading {
         now: clock::now(),
         count: clock::ticks(),
         hz: clock::hz(),

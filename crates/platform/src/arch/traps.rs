@@ -2,7 +2,7 @@
 
 use super::gdt::ExceptionStack;
 use super::vectors::{PAGE_FAULT, has_error_code};
-use super::{compiled, core_local, fiber, interrupts};
+use super::{core_local, fiber, interrupts, wasmtime_hooks};
 use core::arch::{asm, naked_asm};
 use core::sync::atomic::Ordering::*;
 use spin::Once;
@@ -42,7 +42,7 @@ pub struct TrapFrame {
 }
 
 /// What higher floors do on exceptions and after interrupts.
-pub struct Hooks {
+pub struct TrapHooks {
     /// Can the missing page at this address be brought back?
     pub is_paged: fn(u64) -> bool,
     /// Does that, on the stack and with the interrupt flag of the faulting code.
@@ -55,9 +55,9 @@ pub struct Hooks {
     pub after_interrupt: fn(&TrapFrame),
 }
 
-static HOOKS: Once<Hooks> = Once::new();
+static HOOKS: Once<TrapHooks> = Once::new();
 
-pub fn set_hooks(hooks: Hooks) {
+pub fn set_hooks(hooks: TrapHooks) {
     HOOKS.call_once(|| hooks);
 }
 
@@ -131,10 +131,10 @@ extern "C" fn dispatch(frame: &mut TrapFrame) {
         return;
     }
     interrupts::count(vector);
-    if resume_announced(frame)
-        || take_paged(frame)
-        || compiled::take_fault(frame)
-        || fiber::take_breakpoint(frame)
+    if resume_expected(frame)
+        || handle_page_fault(frame)
+        || wasmtime_hooks::handle_fault(frame)
+        || fiber::handle_breakpoint(frame)
     {
         return;
     }
@@ -147,7 +147,7 @@ extern "C" fn dispatch(frame: &mut TrapFrame) {
 
 /// Moves the frame of a fault that can be repaired to the faulting stack, and returns into `page_in`. That takes long,
 /// and a thread cannot be preempted on the core's exception stack.
-fn take_paged(frame: &mut TrapFrame) -> bool {
+fn handle_page_fault(frame: &mut TrapFrame) -> bool {
     const WAS_PRESENT: u64 = 1;
     const WAS_WRITE: u64 = 2;
     let address = super::cpu::fault_address();
@@ -179,14 +179,14 @@ unsafe extern "C" fn call_and_leave() {
 }
 
 /// Resumes a self-test that expected this exception.
-fn resume_announced(frame: &mut TrapFrame) -> bool {
-    let cells = core_local::current();
-    if cells.expected_exception.load(Relaxed) != frame.vector + 1 {
+fn resume_expected(frame: &mut TrapFrame) -> bool {
+    let local = core_local::current();
+    if local.expected_exception.load(Relaxed) != frame.vector + 1 {
         return false;
     }
-    cells.expected_exception.store(0, Relaxed);
-    cells.seen_error.store(frame.error, Relaxed);
-    let resume_at = cells.resume_at.load(Relaxed);
+    local.expected_exception.store(0, Relaxed);
+    local.seen_error.store(frame.error, Relaxed);
+    let resume_at = local.resume_at.load(Relaxed);
     if resume_at != 0 {
         frame.rip = resume_at;
     }
@@ -235,8 +235,8 @@ fn gate(vector: u8) -> Gate {
 /// exception was dispatched. This tests vectors that cannot be raised on purpose.
 pub fn enter_stub(vector: u8) -> bool {
     let stub = stubs as *const () as u64 + u64::from(vector) * STUB_BYTES as u64;
-    let cells = core_local::current();
-    cells.seen_error.store(u64::MAX, Relaxed);
+    let local = core_local::current();
+    local.seen_error.store(u64::MAX, Relaxed);
     // SAFETY: the frame pushed is the one `iretq` takes; the dispatcher resumes at
     // the label since the exception is announced; every register the block does
     // not name comes back unchanged through the stub.
@@ -262,12 +262,12 @@ pub fn enter_stub(vector: u8) -> bool {
             "3:",
             scratch = out(reg) _,
             announced = inout(reg) u64::from(vector) + 1 => _,
-            resume = in(reg) cells.resume_at.as_ptr(),
-            expected = in(reg) cells.expected_exception.as_ptr(),
+            resume = in(reg) local.resume_at.as_ptr(),
+            expected = in(reg) local.expected_exception.as_ptr(),
             has_error = in(reg) u64::from(has_error_code(vector)),
             stub = in(reg) stub,
         );
     }
     let wanted = if has_error_code(vector) { 0x5a } else { 0 };
-    cells.seen_error.load(Relaxed) == wanted
+    local.seen_error.load(Relaxed) == wanted
 }

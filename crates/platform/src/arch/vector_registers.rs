@@ -7,7 +7,7 @@ use x86_64::registers::control::{Cr0, Cr0Flags, Cr4, Cr4Flags};
 /// What the instruction `fxsave64` writes.
 const SAVED_BYTES: usize = 512;
 /// All errors are masked, and numbers are rounded to the nearest.
-const USUAL_CONTROL: u32 = 0x1f80;
+const DEFAULT_MXCSR: u32 = 0x1f80;
 
 /// Makes them usable on the running core; every processor with 64 bits has them.
 pub fn enable() {
@@ -19,20 +19,20 @@ pub fn enable() {
         });
         Cr4::update(|flags| flags.insert(Cr4Flags::OSFXSR | Cr4Flags::OSXMMEXCPT_ENABLE));
     }
-    set_usual_control();
+    reset_control();
 }
 
 /// How programs expect them to compute. They have to be enabled.
-pub fn set_usual_control() {
+pub fn reset_control() {
     // SAFETY: it reads a constant, and changes only registers that the kernel does not use.
-    unsafe { asm!("fninit", "ldmxcsr [{}]", in(reg) &USUAL_CONTROL, options(nostack)) };
+    unsafe { asm!("fninit", "ldmxcsr [{}]", in(reg) &DEFAULT_MXCSR, options(nostack)) };
 }
 
 /// The registers of a thread that does not run.
 #[repr(C, align(16))]
-pub struct Saved(MaybeUninit<[u8; SAVED_BYTES]>);
+pub struct SavedVectors(MaybeUninit<[u8; SAVED_BYTES]>);
 
-impl Saved {
+impl SavedVectors {
     pub const fn empty() -> Self {
         Self(MaybeUninit::uninit())
     }

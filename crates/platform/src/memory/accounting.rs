@@ -1,13 +1,13 @@
 //! Accounts for all memory by purpose, for reports.
 
-use super::address_space::Protection;
-use super::frames::Purpose;
+use super::address_space::PageProtection;
+use super::frames::FramePurpose;
 use super::layout::{
-    BIG_PAGE_BYTES, DEVICES_BASE, DIRECT_BASE, HEAP_BASE, PAGE_BYTES, STACKS_BASE,
+    DEVICES_BASE, DIRECT_BASE, HEAP_BASE, HUGE_PAGE_BYTES, PAGE_BYTES, STACKS_BASE,
 };
 use super::owner::{Memory, with};
 use super::view::{MappingView, MemoryView, RangeView};
-use super::{Range, heap, heap_samples, image, programs};
+use super::{MemoryRange, heap, heap_samples, image, programs};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{MMIO_RANGES_MAX, STACK_SLOTS_MAX};
 use rayos_base::metric::Usage;
@@ -20,21 +20,23 @@ pub fn view(view: &mut MemoryView) {
         let reserved = memory.ranges.iter().filter(|range| !range.is_memory());
         *view = MemoryView {
             total_bytes: frames.total_bytes(),
-            reserved_bytes: reserved.map(Range::bytes).fold(0, u64::saturating_add),
+            reserved_bytes: reserved
+                .map(MemoryRange::bytes)
+                .fold(0, u64::saturating_add),
             free_bytes: frames.free_bytes(),
-            kernel_image_bytes: frames.taken_bytes(Purpose::Image),
+            kernel_image_bytes: frames.allocated_bytes(FramePurpose::Image),
             heap_bytes: heap::share_bytes(),
-            heap_mapped_bytes: frames.taken_bytes(Purpose::Heap),
-            heap_kept_bytes: frames.unused_bytes() - frames.free_bytes(),
+            heap_mapped_bytes: frames.allocated_bytes(FramePurpose::Heap),
+            heap_reserved_bytes: frames.unused_bytes() - frames.free_bytes(),
             heap_used_bytes,
             heap_high_water_bytes,
             heap_refused,
-            page_tables_bytes: frames.taken_bytes(Purpose::PageTables),
-            stacks_bytes: frames.taken_bytes(Purpose::Stacks),
-            dma_bytes: frames.taken_bytes(Purpose::Dma),
-            programs_bytes: frames.taken_bytes(Purpose::Programs),
-            compressed_bytes: frames.taken_bytes(Purpose::Compressed),
-            other_bytes: frames.taken_bytes(Purpose::Other),
+            page_tables_bytes: frames.allocated_bytes(FramePurpose::PageTables),
+            stacks_bytes: frames.allocated_bytes(FramePurpose::Stacks),
+            dma_bytes: frames.allocated_bytes(FramePurpose::Dma),
+            programs_bytes: frames.allocated_bytes(FramePurpose::Programs),
+            compressed_bytes: frames.allocated_bytes(FramePurpose::Compressed),
+            other_bytes: frames.allocated_bytes(FramePurpose::Other),
             mmio_mapped_bytes: memory.devices.bytes(),
             ranges: Vec::new(),
             mappings: Vec::new(),
@@ -65,18 +67,18 @@ fn add_mappings(memory: &Memory, view: &mut MemoryView) {
         name: segment.name,
         start: segment.start,
         bytes: segment.end - segment.start,
-        is_writable: segment.protection == Protection::Write,
-        is_executable: segment.protection == Protection::Execute,
+        is_writable: segment.protection == PageProtection::Write,
+        is_executable: segment.protection == PageProtection::Execute,
         page_bytes: PAGE_BYTES,
     });
-    let stacks_bytes = memory.frames.taken_bytes(Purpose::Stacks);
-    let heap_page_bytes = if heap::extent_bytes() as u64 == BIG_PAGE_BYTES {
-        BIG_PAGE_BYTES
+    let stacks_bytes = memory.frames.allocated_bytes(FramePurpose::Stacks);
+    let heap_page_bytes = if heap::extent_bytes() as u64 == HUGE_PAGE_BYTES {
+        HUGE_PAGE_BYTES
     } else {
         PAGE_BYTES
     };
     let areas = [
-        area("direct", DIRECT_BASE, memory.direct_bytes, BIG_PAGE_BYTES),
+        area("direct", DIRECT_BASE, memory.direct_bytes, HUGE_PAGE_BYTES),
         area("heap", HEAP_BASE, heap::mapped_bytes(), heap_page_bytes),
         area("stacks", STACKS_BASE, stacks_bytes, PAGE_BYTES),
         area("devices", DEVICES_BASE, memory.devices.bytes(), PAGE_BYTES),

@@ -1,7 +1,7 @@
 //! The kernel's page tables. No page is both writable and executable.
 
-use super::frames::{Frames, Purpose};
-use super::layout::{BIG_PAGE_BYTES, DIRECT_BASE, PAGE_BYTES, to_direct};
+use super::frames::{FrameAllocator, FramePurpose};
+use super::layout::{DIRECT_BASE, HUGE_PAGE_BYTES, PAGE_BYTES, to_direct};
 use super::{MemoryError, physical};
 use core::ops::Range;
 use core::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -12,7 +12,7 @@ use x86_64::{PhysAddr, VirtAddr};
 
 /// The protection and cache mode of a page.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Protection {
+pub enum PageProtection {
     Read,
     Write,
     Execute,
@@ -22,14 +22,14 @@ pub enum Protection {
     Framebuffer,
 }
 
-impl Protection {
+impl PageProtection {
     const fn flags(self) -> Flags {
-        let kept = Flags::PRESENT.union(Flags::GLOBAL);
-        let data = kept.union(Flags::NO_EXECUTE);
+        let base = Flags::PRESENT.union(Flags::GLOBAL);
+        let data = base.union(Flags::NO_EXECUTE);
         match self {
             Self::Read => data,
             Self::Write => data.union(Flags::WRITABLE),
-            Self::Execute => kept,
+            Self::Execute => base,
             Self::Device => data
                 .union(Flags::WRITABLE)
                 .union(Flags::NO_CACHE)
@@ -42,7 +42,7 @@ impl Protection {
 }
 
 /// The bits of an entry that hold its frame.
-pub(super) const FRAME: u64 = 0x000f_ffff_ffff_f000;
+pub(super) const FRAME_MASK: u64 = 0x000f_ffff_ffff_f000;
 const WRITE_THROUGH: Flags = Flags::WRITE_THROUGH;
 /// Upper levels permit everything; the last level has the protection.
 const LINK: Flags = Flags::PRESENT.union(Flags::WRITABLE);
@@ -52,7 +52,7 @@ pub struct AddressSpace {
 }
 
 impl AddressSpace {
-    pub fn new(frames: &mut Frames) -> Result<Self, MemoryError> {
+    pub fn new(frames: &mut FrameAllocator) -> Result<Self, MemoryError> {
         Ok(Self {
             root: new_table(frames)?,
         })
@@ -72,21 +72,21 @@ impl AddressSpace {
 
     pub fn map(
         &mut self,
-        frames: &mut Frames,
+        frames: &mut FrameAllocator,
         address: u64,
         frame: u64,
-        protection: Protection,
+        protection: PageProtection,
     ) -> Result<(), MemoryError> {
         self.link(frames, address, 1, frame, protection.flags())
     }
 
     /// Maps a 2 MiB page; both addresses must be aligned.
-    pub fn map_big(
+    pub fn map_huge(
         &mut self,
-        frames: &mut Frames,
+        frames: &mut FrameAllocator,
         address: u64,
         frame: u64,
-        protection: Protection,
+        protection: PageProtection,
     ) -> Result<(), MemoryError> {
         let flags = protection.flags() | Flags::HUGE_PAGE;
         self.link(frames, address, 2, frame, flags)
@@ -94,7 +94,7 @@ impl AddressSpace {
 
     fn link(
         &mut self,
-        frames: &mut Frames,
+        frames: &mut FrameAllocator,
         address: u64,
         level: u64,
         frame: u64,
@@ -110,16 +110,16 @@ impl AddressSpace {
 
     /// Gives a page of a program this protection, and an empty frame if it has none. Such pages are not global, so that
     /// a core forgets them when it loads its tables anew.
-    pub fn provide(
+    pub fn populate(
         &mut self,
-        frames: &mut Frames,
+        frames: &mut FrameAllocator,
         address: u64,
-        protection: Protection,
+        protection: PageProtection,
     ) -> Result<(), MemoryError> {
         let flags = protection.flags() - Flags::GLOBAL;
         let entry = self.entry(frames, address, 1)?;
         if entry.is_unused() {
-            let frame = frames.allocate(Purpose::Programs)?;
+            let frame = frames.allocate(FramePurpose::Programs)?;
             physical::zero(frame, PAGE_BYTES);
             entry.set_addr(PhysAddr::new(frame), flags);
         } else {
@@ -131,7 +131,7 @@ impl AddressSpace {
     /// The unused entry of a 4 KiB page, for the caller to fill in.
     pub(super) fn prepare(
         &mut self,
-        frames: &mut Frames,
+        frames: &mut FrameAllocator,
         address: u64,
     ) -> Result<&'static AtomicU64, MemoryError> {
         let entry = self.entry(frames, address, 1)?;
@@ -144,7 +144,7 @@ impl AddressSpace {
 
     /// Unmaps a 4 KiB page and returns its frame. Other cores may still have the translation
     /// cached; the caller must flush it there.
-    pub fn unmap(&mut self, frames: &mut Frames, address: u64) -> Result<u64, MemoryError> {
+    pub fn unmap(&mut self, frames: &mut FrameAllocator, address: u64) -> Result<u64, MemoryError> {
         let entry = self.entry(frames, address, 1)?;
         if entry.is_unused() {
             return Err(MemoryError::NotMapped(address));
@@ -159,7 +159,7 @@ impl AddressSpace {
     /// it.
     fn entry(
         &mut self,
-        frames: &mut Frames,
+        frames: &mut FrameAllocator,
         address: u64,
         level: u64,
     ) -> Result<&mut PageTableEntry, MemoryError> {
@@ -190,7 +190,7 @@ pub(super) fn next_entry(pages: &mut Range<u64>) -> Option<(&'static AtomicU64, 
         let entry = unsafe { AtomicU64::from_ptr(entry_at(table, index).cast()) };
         let (value, bytes) = (entry.load(SeqCst), PAGE_BYTES << (9 * (level - 1)));
         if value != 0 && level > 1 && value & Flags::HUGE_PAGE.bits() == 0 {
-            (table, level) = (value & FRAME, level - 1);
+            (table, level) = (value & FRAME_MASK, level - 1);
             continue;
         }
         pages.start = (pages.start | (bytes - 1)) + 1;
@@ -212,8 +212,8 @@ const fn index_at(address: u64, level: u64) -> usize {
     (address >> (12 + 9 * (level - 1)) & 0x1ff) as usize
 }
 
-fn new_table(frames: &mut Frames) -> Result<u64, MemoryError> {
-    let frame = frames.allocate(Purpose::PageTables)?;
+fn new_table(frames: &mut FrameAllocator) -> Result<u64, MemoryError> {
+    let frame = frames.allocate(FramePurpose::PageTables)?;
     physical::zero(frame, PAGE_BYTES);
     Ok(frame)
 }
@@ -297,19 +297,19 @@ pub fn allow_write_combining() {
 /// `is_fixed` is true.
 pub fn map_direct(
     space: &mut AddressSpace,
-    frames: &mut Frames,
+    frames: &mut FrameAllocator,
     end: u64,
-    is_fixed: impl Fn(u64, u64) -> bool,
+    is_read_only: impl Fn(u64, u64) -> bool,
 ) -> Result<(), MemoryError> {
-    for big in (0..end).step_by(BIG_PAGE_BYTES as usize) {
-        if !is_fixed(big, big + BIG_PAGE_BYTES) {
-            space.map_big(frames, DIRECT_BASE + big, big, Protection::Write)?;
+    for big in (0..end).step_by(HUGE_PAGE_BYTES as usize) {
+        if !is_read_only(big, big + HUGE_PAGE_BYTES) {
+            space.map_huge(frames, DIRECT_BASE + big, big, PageProtection::Write)?;
             continue;
         }
-        for page in (big..big + BIG_PAGE_BYTES).step_by(PAGE_BYTES as usize) {
-            let protection = match is_fixed(page, page + PAGE_BYTES) {
-                true => Protection::Read,
-                false => Protection::Write,
+        for page in (big..big + HUGE_PAGE_BYTES).step_by(PAGE_BYTES as usize) {
+            let protection = match is_read_only(page, page + PAGE_BYTES) {
+                true => PageProtection::Read,
+                false => PageProtection::Write,
             };
             space.map(frames, DIRECT_BASE + page, page, protection)?;
         }

@@ -12,7 +12,7 @@ pub mod host;
 #[cfg(target_os = "none")]
 mod metal {
     use crate::memory::MemoryError;
-    use crate::memory::frames::{FRAME_BYTES, Purpose};
+    use crate::memory::frames::{FRAME_BYTES, FramePurpose};
     use crate::memory::layout::to_direct;
     use crate::memory::owner::with;
     use crate::memory::physical;
@@ -27,7 +27,7 @@ mod metal {
         /// Allocates at least `bytes`; the old contents stay unless they are zeroed.
         pub fn allocate(bytes: usize, is_zeroed: bool) -> Result<Self, MemoryError> {
             let count = (bytes as u64).div_ceil(FRAME_BYTES).max(1);
-            let run = with(|memory| memory.frames.allocate_run(count, 0, Purpose::Dma));
+            let run = with(|memory| memory.frames.allocate_run(count, 0, FramePurpose::Dma));
             let physical = run.unwrap_or(Err(MemoryError::NoUsableMemory))?;
             let bytes = count * FRAME_BYTES;
             if is_zeroed {
@@ -37,7 +37,7 @@ mod metal {
         }
 
         /// Takes ownership of frames that were allocated earlier, to free them.
-        pub(crate) const fn taken(physical: u64, bytes: u64) -> Self {
+        pub(crate) const fn from_raw(physical: u64, bytes: u64) -> Self {
             Self { physical, bytes }
         }
 
@@ -58,7 +58,7 @@ mod metal {
         fn drop(&mut self) {
             with(|memory| {
                 let count = self.bytes / FRAME_BYTES;
-                memory.frames.free(self.physical, count, Purpose::Dma)
+                memory.frames.free(self.physical, count, FramePurpose::Dma)
             });
         }
     }

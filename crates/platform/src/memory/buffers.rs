@@ -22,7 +22,7 @@ pub fn allocate_buffer(bytes: usize) -> Result<Buffer, MemoryError> {
 #[cfg(not(target_os = "none"))]
 pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     let is_own = buffer.bytes().as_ptr() as u64 == buffer.device_address();
-    match Backing::taken(buffer.device_address(), buffer.capacity() as u64) {
+    match Backing::from_raw(buffer.device_address(), buffer.capacity() as u64) {
         Some(backing) if is_own => {
             drop(backing);
             Ok(())
@@ -51,7 +51,7 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     if !is_own {
         return Err(buffer);
     }
-    drop(Backing::taken(physical, bytes));
+    drop(Backing::from_raw(physical, bytes));
     Ok(())
 }
 
@@ -80,7 +80,7 @@ mod tests {
     use crate::memory::{read_as_device, write_as_device};
 
     #[test]
-    fn a_device_reaches_a_buffer_until_it_is_given_back() {
+    fn a_device_can_access_a_buffer_until_it_is_released() {
         let mut buffer = allocate_buffer(5000).unwrap();
         assert_eq!(buffer.capacity(), 8192);
         let address = buffer.device_address();
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_given_out_is_not_taken_back() {
+    fn a_foreign_buffer_cannot_be_released() {
         let foreign = Buffer::new(std::vec![0; 4096].leak(), 4096);
         assert!(release_buffer(foreign).is_err());
     }

@@ -1,40 +1,40 @@
 //! What commands can see and do of the heap and of programs' pages.
 
 use super::allocators::slab::Pool;
-use super::heap_samples::Frames;
-use super::sweep::{Aim, Swept};
+use super::heap_samples::HeapCallStack;
+use super::sweep::{SweepMode, SweepProgress};
 use rayos_base::limits::{CORES_MAX, NUMA_RANGES_MAX};
-use rayos_base::numa::Topology;
+use rayos_base::numa::NumaTopology;
 
 /// Functions that return an `Option` need their mode of `heap-debug`.
-pub struct Control {
+pub struct MemoryControl {
     pub has_surplus: fn() -> bool,
     /// This and `sweep` wait for other cores, so they run as jobs.
     pub shrink_heap: fn(),
     /// Works on some pages of compiled programs, from a position on.
-    pub sweep: fn(Aim, u64) -> Swept,
+    pub sweep: fn(SweepMode, u64) -> SweepProgress,
     pub set_compressing: fn(bool),
     pub fragmentation: fn() -> Fragmentation,
     pub numa: fn() -> Option<NumaView>,
     pub visit_pools: fn(&mut dyn FnMut(PoolView)),
     pub visit_sites: fn(&mut VisitSite<'_>) -> Option<()>,
     pub mark: fn() -> Option<()>,
-    pub provoke: fn() -> Option<()>,
+    pub inject_errors: fn() -> Option<()>,
     /// Its physical address, and the number of events.
     pub recording: fn() -> Option<(u64, usize)>,
 }
 
-type VisitSite<'a> = dyn FnMut(&Site) + 'a;
+type VisitSite<'a> = dyn FnMut(&AllocationSite) + 'a;
 
 #[cfg(not(target_os = "none"))]
-pub const fn control() -> Result<&'static Control, &'static str> {
+pub const fn control() -> Result<&'static MemoryControl, &'static str> {
     Err("the simulator does not manage memory")
 }
 
 #[cfg(target_os = "none")]
-pub const fn control() -> Result<&'static Control, &'static str> {
+pub const fn control() -> Result<&'static MemoryControl, &'static str> {
     use super::{compression, heap, owner, paging};
-    Ok(&Control {
+    Ok(&MemoryControl {
         has_surplus: heap::has_surplus,
         shrink_heap: heap::shrink,
         sweep: paging::sweep,
@@ -44,8 +44,8 @@ pub const fn control() -> Result<&'static Control, &'static str> {
         visit_pools: |visit| heap::pools().chain(compression::pools()).for_each(visit),
         visit_sites: |visit| heap::check::visit_sites(visit),
         mark: heap::check::mark,
-        provoke: heap::check::provoke,
-        recording: heap::recording::place,
+        inject_errors: heap::check::inject_errors,
+        recording: heap::recording::location,
     })
 }
 
@@ -59,7 +59,7 @@ pub struct Fragmentation {
 }
 
 pub struct NumaView {
-    pub topology: Topology,
+    pub topology: NumaTopology,
     /// Of each core, and of each range of the topology.
     pub nodes: [Option<u32>; CORES_MAX],
     pub unused_bytes: [u64; NUMA_RANGES_MAX],
@@ -99,9 +99,9 @@ impl HeapError {
 
 /// A call stack that allocates.
 #[derive(Clone, Copy)]
-pub struct Site {
+pub struct AllocationSite {
     /// Innermost first, then zeros.
-    pub frames: Frames,
+    pub frames: HeapCallStack,
     /// In use, and allocated since the last mark.
     pub blocks: u64,
     pub bytes: u64,

@@ -22,6 +22,6 @@ pub fn set_flush(flush: fn()) {
 }
 
 /// Returns when no core has an old translation. Interrupts must be on.
-pub(super) fn flush_translations() {
+pub(super) fn flush_tlbs() {
     FLUSH.wait()();
 }

@@ -1,27 +1,27 @@
 //! Maps device registers, uncached and permanently.
 
 use super::MemoryError;
-use super::address_space::{AddressSpace, Protection};
-use super::frames::Frames;
-use super::layout::{BIG_PAGE_BYTES, DEVICES_BASE, PAGE_BYTES};
+use super::address_space::{AddressSpace, PageProtection};
+use super::frames::FrameAllocator;
+use super::layout::{DEVICES_BASE, HUGE_PAGE_BYTES, PAGE_BYTES};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::MMIO_RANGES_MAX;
 
 #[derive(Clone, Copy)]
-pub(super) struct Mapped {
+pub(super) struct MmioMapping {
     pub name: &'static str,
     pub physical: u64,
     pub address: u64,
     pub bytes: u64,
-    pub protection: Protection,
+    pub protection: PageProtection,
 }
 
-pub(super) struct Devices {
-    ranges: Vec<Mapped, MMIO_RANGES_MAX>,
+pub(super) struct MmioMappings {
+    ranges: Vec<MmioMapping, MMIO_RANGES_MAX>,
     next: u64,
 }
 
-impl Devices {
+impl MmioMappings {
     pub const fn new() -> Self {
         Self {
             ranges: Vec::new(),
@@ -34,10 +34,10 @@ impl Devices {
     pub fn map(
         &mut self,
         space: &mut AddressSpace,
-        frames: &mut Frames,
+        frames: &mut FrameAllocator,
         range: (u64, u64),
         name: &'static str,
-        protection: Protection,
+        protection: PageProtection,
     ) -> Result<u64, MemoryError> {
         let (physical, bytes) = range;
         let first = physical / PAGE_BYTES * PAGE_BYTES;
@@ -53,12 +53,13 @@ impl Devices {
         if let Some(known) = known {
             return Ok(known.address + (physical - known.physical));
         }
-        let is_big = first.is_multiple_of(BIG_PAGE_BYTES) && length.is_multiple_of(BIG_PAGE_BYTES);
-        let address = match is_big {
-            true => self.next.next_multiple_of(BIG_PAGE_BYTES),
+        let is_huge =
+            first.is_multiple_of(HUGE_PAGE_BYTES) && length.is_multiple_of(HUGE_PAGE_BYTES);
+        let address = match is_huge {
+            true => self.next.next_multiple_of(HUGE_PAGE_BYTES),
             false => self.next,
         };
-        let mapped = Mapped {
+        let mapped = MmioMapping {
             name,
             physical: first,
             address,
@@ -68,12 +69,12 @@ impl Devices {
         self.ranges
             .push(mapped)
             .map_err(|_| MemoryError::TableFull("device ranges"))?;
-        let step = if is_big { BIG_PAGE_BYTES } else { PAGE_BYTES };
+        let step = if is_huge { HUGE_PAGE_BYTES } else { PAGE_BYTES };
         for offset in (0..length).step_by(step as usize) {
-            let (seen, place) = (address + offset, first + offset);
-            match is_big {
-                true => space.map_big(frames, seen, place, protection)?,
-                false => space.map(frames, seen, place, protection)?,
+            let (page, frame) = (address + offset, first + offset);
+            match is_huge {
+                true => space.map_huge(frames, page, frame, protection)?,
+                false => space.map(frames, page, frame, protection)?,
             }
         }
         // An unmapped page separates two devices.
@@ -81,7 +82,7 @@ impl Devices {
         Ok(address + (physical - first))
     }
 
-    pub fn ranges(&self) -> &[Mapped] {
+    pub fn ranges(&self) -> &[MmioMapping] {
         &self.ranges
     }
 

@@ -3,14 +3,14 @@
 use super::image;
 use super::layout::{DEVICES_BASE, DIRECT_BASE, HEAP_BASE, PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE};
 use super::owner::{MEMORY, Memory};
-use super::stacks::{self, Owner};
+use super::stacks::{self, StackOwner};
 
 /// What is at an address.
 #[derive(Clone, Debug)]
 pub enum AddressKind {
     Null,
-    StackGuard(Owner),
-    Stack(Owner),
+    StackGuard(StackOwner),
+    Stack(StackOwner),
     UnusedStackSlot,
     Heap,
     Program,

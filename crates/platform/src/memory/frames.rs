@@ -9,13 +9,13 @@ use super::MemoryError;
 use super::allocators::buddy::Buddy;
 use super::control::{Fragmentation, NumaView};
 use rayos_base::limits::CORES_MAX;
-use rayos_base::numa::Topology;
+use rayos_base::numa::NumaTopology;
 
 pub const FRAME_BYTES: u64 = 4096;
 
 /// The purpose of an allocation; `mem` shows the total of each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
+pub enum FramePurpose {
     Image,
     PageTables,
     Heap,
@@ -27,21 +27,21 @@ pub enum Purpose {
 }
 
 const PURPOSES: usize = 8;
-const BIG_PAGE_FRAMES: usize = 512;
+const HUGE_PAGE_FRAMES: usize = 512;
 
 /// Its tables are in memory provided by the caller.
 #[derive(Debug)]
-pub struct Frames {
+pub struct FrameAllocator {
     buddy: Buddy<'static>,
     free: u64,
     reserved: u64,
-    taken: [u64; PURPOSES],
+    allocated: [u64; PURPOSES],
     /// The heap can always grow to so many frames.
     heap_share: u64,
     /// Others leave it so many free ones even beyond its share.
     heap_margin: u64,
     refused: u64,
-    topology: Topology,
+    topology: NumaTopology,
     /// By the index of the core.
     nodes: [Option<u32>; CORES_MAX],
     /// Movable frames that came from the node of their core, and from another.
@@ -49,7 +49,7 @@ pub struct Frames {
     remote: u64,
 }
 
-impl Frames {
+impl FrameAllocator {
     /// The size of the tables for memory up to `end`.
     pub const fn words_for(end: u64) -> usize {
         Buddy::words_for(end.div_ceil(FRAME_BYTES) as usize)
@@ -61,11 +61,11 @@ impl Frames {
             buddy: Buddy::new(words),
             free: 0,
             reserved: 0,
-            taken: [0; PURPOSES],
+            allocated: [0; PURPOSES],
             heap_share: 0,
             heap_margin: 0,
             refused: 0,
-            topology: Topology::default(),
+            topology: NumaTopology::default(),
             nodes: [None; CORES_MAX],
             local: 0,
             remote: 0,
@@ -74,14 +74,14 @@ impl Frames {
 
     pub fn set_topology(
         &mut self,
-        topology: Topology,
+        topology: NumaTopology,
         apic_ids: impl Iterator<Item = (usize, u32)>,
     ) {
         apic_ids.for_each(|(core, id)| self.nodes[core] = topology.node_of_core(id));
         self.topology = topology;
     }
 
-    pub const fn keep_for_heap(&mut self, share_bytes: u64, margin_bytes: u64) {
+    pub const fn set_heap_reserve(&mut self, share_bytes: u64, margin_bytes: u64) {
         (self.heap_share, self.heap_margin) =
             (share_bytes / FRAME_BYTES, margin_bytes / FRAME_BYTES);
     }
@@ -103,18 +103,18 @@ impl Frames {
     }
 
     /// Allocates all free frames that overlap `start..end`.
-    pub fn take_range(&mut self, start: u64, end: u64, purpose: Purpose) {
-        self.taken[purpose as usize] += self.remove(start, end);
+    pub fn take_range(&mut self, start: u64, end: u64, purpose: FramePurpose) {
+        self.allocated[purpose as usize] += self.remove(start, end);
     }
 
-    fn available(&self, purpose: Purpose) -> u64 {
-        let kept = self
+    fn available(&self, purpose: FramePurpose) -> u64 {
+        let heap_reserve = self
             .heap_share
-            .saturating_sub(self.taken[Purpose::Heap as usize]);
+            .saturating_sub(self.allocated[FramePurpose::Heap as usize]);
         match purpose {
             // The heap needs tables to grow, and compressing a page frees more than it takes.
-            Purpose::Heap | Purpose::PageTables | Purpose::Compressed => self.free,
-            _ => self.free.saturating_sub(kept.max(self.heap_margin)),
+            FramePurpose::Heap | FramePurpose::PageTables | FramePurpose::Compressed => self.free,
+            _ => self.free.saturating_sub(heap_reserve.max(self.heap_margin)),
         }
     }
 
@@ -122,7 +122,7 @@ impl Frames {
         &mut self,
         first: Option<usize>,
         count: u64,
-        purpose: Purpose,
+        purpose: FramePurpose,
     ) -> Result<u64, MemoryError> {
         let wanted_bytes = count * FRAME_BYTES;
         let Some(first) = first.filter(|_| count <= self.available(purpose)) else {
@@ -135,7 +135,7 @@ impl Frames {
     }
 
     /// Allocates a frame; returns its address.
-    pub fn allocate(&mut self, purpose: Purpose) -> Result<u64, MemoryError> {
+    pub fn allocate(&mut self, purpose: FramePurpose) -> Result<u64, MemoryError> {
         self.take(self.buddy.lowest(1), 1, purpose)
     }
 
@@ -144,7 +144,7 @@ impl Frames {
         &mut self,
         count: u64,
         align: u64,
-        purpose: Purpose,
+        purpose: FramePurpose,
     ) -> Result<u64, MemoryError> {
         // In blocks, hundreds of buffers of 17 frames would each leave a gap of 15.
         let first = match align > FRAME_BYTES {
@@ -155,8 +155,10 @@ impl Frames {
     }
 
     pub fn allocate_movable(&mut self, core: usize) -> Result<u64, MemoryError> {
-        let first = self.near(core).map(|it| (it / FRAME_BYTES) as usize);
-        self.take(first, 1, Purpose::Programs)
+        let first = self
+            .nearest_free(core)
+            .map(|it| (it / FRAME_BYTES) as usize);
+        self.take(first, 1, FramePurpose::Programs)
     }
 
     /// The highest free frame of a node, or of all.
@@ -174,7 +176,7 @@ impl Frames {
     }
 
     /// The best free frame for a page that this core uses.
-    fn near(&mut self, core: usize) -> Option<u64> {
+    fn nearest_free(&mut self, core: usize) -> Option<u64> {
         let Some(node) = self.nodes[core] else {
             return self.highest_free(None);
         };
@@ -186,13 +188,13 @@ impl Frames {
     pub fn allocate_above(&mut self, address: u64) -> Option<u64> {
         let highest = self.highest_free(self.topology.node_of_address(address));
         let frame = highest.filter(|it| *it >= address && self.free > 0)?;
-        self.take_range(frame, frame + FRAME_BYTES, Purpose::Programs);
+        self.take_range(frame, frame + FRAME_BYTES, FramePurpose::Programs);
         Some(frame)
     }
 
     /// Sets movable frames aside without choosing them, if so many bytes stay free.
-    pub fn maybe_reserve(&mut self, count: u64, spared_bytes: u64) -> bool {
-        let fits = count * FRAME_BYTES + spared_bytes <= self.free_bytes();
+    pub fn maybe_reserve(&mut self, count: u64, min_free_bytes: u64) -> bool {
+        let fits = count * FRAME_BYTES + min_free_bytes <= self.free_bytes();
         if fits {
             self.reserve(count);
         }
@@ -202,38 +204,38 @@ impl Frames {
     const fn reserve(&mut self, count: u64) {
         self.free -= count;
         self.reserved += count;
-        self.taken[Purpose::Programs as usize] += count;
+        self.allocated[FramePurpose::Programs as usize] += count;
     }
 
     pub const fn unreserve(&mut self, count: u64) {
         self.free += count;
         self.reserved -= count;
-        self.taken[Purpose::Programs as usize] -= count;
+        self.allocated[FramePurpose::Programs as usize] -= count;
     }
 
     pub fn allocate_reserved(&mut self, core: usize) -> Option<u64> {
         self.unreserve(1);
-        let frame = self.near(core)?;
-        self.take_range(frame, frame + FRAME_BYTES, Purpose::Programs);
+        let frame = self.nearest_free(core)?;
+        self.take_range(frame, frame + FRAME_BYTES, FramePurpose::Programs);
         Some(frame)
     }
 
     /// Frees a frame, but keeps its reservation.
     pub fn free_reserved(&mut self, address: u64) {
-        self.free(address, 1, Purpose::Programs);
+        self.free(address, 1, FramePurpose::Programs);
         self.reserve(1);
     }
 
     /// Frees frames that were allocated for `purpose`.
-    pub fn free(&mut self, address: u64, count: u64, purpose: Purpose) {
+    pub fn free(&mut self, address: u64, count: u64, purpose: FramePurpose) {
         let freed = self.add(address, address + count * FRAME_BYTES);
         invariant!(freed == count, "a frame at {address:#x} is freed twice");
-        self.taken[purpose as usize] -= count;
+        self.allocated[purpose as usize] -= count;
     }
 
     /// Without what is kept for the heap.
     pub fn free_bytes(&self) -> u64 {
-        self.available(Purpose::Programs) * FRAME_BYTES
+        self.available(FramePurpose::Programs) * FRAME_BYTES
     }
 
     /// With what is kept for the heap.
@@ -243,7 +245,7 @@ impl Frames {
 
     pub fn fragmentation(&self) -> Fragmentation {
         let unused = self.free + self.reserved;
-        let joined = self.buddy.count(BIG_PAGE_FRAMES) * BIG_PAGE_FRAMES;
+        let joined = self.buddy.count(HUGE_PAGE_FRAMES) * HUGE_PAGE_FRAMES;
         Fragmentation {
             unused_bytes: unused * FRAME_BYTES,
             scattered_bytes: (unused - joined as u64) * FRAME_BYTES,
@@ -270,13 +272,13 @@ impl Frames {
         view
     }
 
-    pub const fn taken_bytes(&self, purpose: Purpose) -> u64 {
-        self.taken[purpose as usize] * FRAME_BYTES
+    pub const fn allocated_bytes(&self, purpose: FramePurpose) -> u64 {
+        self.allocated[purpose as usize] * FRAME_BYTES
     }
 
     /// The total memory of the allocator.
     pub fn total_bytes(&self) -> u64 {
-        (self.free + self.taken.iter().sum::<u64>()) * FRAME_BYTES
+        (self.free + self.allocated.iter().sum::<u64>()) * FRAME_BYTES
     }
 
     pub const fn refused(&self) -> u64 {
@@ -289,36 +291,36 @@ mod tests {
     use super::*;
     use rayos_base::prng::Prng;
 
-    fn frames(count: u64) -> Frames {
-        let words = vec![0; Frames::words_for(count * FRAME_BYTES)];
-        let mut frames = Frames::new(words.leak());
+    fn frames(count: u64) -> FrameAllocator {
+        let words = vec![0; FrameAllocator::words_for(count * FRAME_BYTES)];
+        let mut frames = FrameAllocator::new(words.leak());
         frames.add(0, count * FRAME_BYTES);
         frames
     }
 
     #[test]
     fn parts_of_a_frame_are_not_usable() {
-        let mut frames = Frames::new(vec![0; Frames::words_for(1 << 20)].leak());
+        let mut frames = FrameAllocator::new(vec![0; FrameAllocator::words_for(1 << 20)].leak());
         frames.add(100, 3 * FRAME_BYTES + 100);
         assert_eq!(frames.free_bytes(), 2 * FRAME_BYTES);
     }
 
     #[test]
-    fn memory_that_is_out_is_said_and_counted() {
+    fn out_of_memory_is_reported_and_counted() {
         let mut frames = frames(2);
-        assert_eq!(frames.allocate(Purpose::Heap), Ok(0));
-        assert_eq!(frames.allocate(Purpose::Heap), Ok(FRAME_BYTES));
-        assert!(frames.allocate(Purpose::Heap).is_err());
-        assert!(frames.allocate_run(1, 0, Purpose::Dma).is_err());
+        assert_eq!(frames.allocate(FramePurpose::Heap), Ok(0));
+        assert_eq!(frames.allocate(FramePurpose::Heap), Ok(FRAME_BYTES));
+        assert!(frames.allocate(FramePurpose::Heap).is_err());
+        assert!(frames.allocate_run(1, 0, FramePurpose::Dma).is_err());
         assert_eq!((frames.refused(), frames.free_bytes()), (2, 0));
     }
 
     #[test]
     fn the_heap_keeps_its_share_and_its_margin_but_takes_no_reserved_frame() {
         let mut frames = frames(100);
-        frames.keep_for_heap(40 * FRAME_BYTES, 5 * FRAME_BYTES);
+        frames.set_heap_reserve(40 * FRAME_BYTES, 5 * FRAME_BYTES);
         assert!(!frames.maybe_reserve(61, 0) && frames.maybe_reserve(10, 0));
-        frames.allocate_run(70, 0, Purpose::Heap).unwrap();
+        frames.allocate_run(70, 0, FramePurpose::Heap).unwrap();
         assert_eq!(
             (0..)
                 .take_while(|_| frames.allocate_movable(0).is_ok())
@@ -327,7 +329,7 @@ mod tests {
         );
         assert_eq!(
             (0..)
-                .take_while(|_| frames.allocate(Purpose::Heap).is_ok())
+                .take_while(|_| frames.allocate(FramePurpose::Heap).is_ok())
                 .count(),
             5
         );
@@ -335,9 +337,9 @@ mod tests {
     }
 
     #[test]
-    fn a_page_comes_from_the_node_of_its_core_while_that_has_one_and_stays_there() {
+    fn movable_frames_prefer_the_local_node_and_stay_on_it() {
         let (mut frames, half) = (frames(256), 128 * FRAME_BYTES);
-        let mut topology = Topology::default();
+        let mut topology = NumaTopology::default();
         for (node, range) in [(5, 0..half), (6, half..2 * half)] {
             topology.ranges.push((range, node)).unwrap();
             topology.cores.push((node + 10, node)).unwrap();
@@ -353,11 +355,15 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_aligned_and_steps_over_what_is_taken() {
+    fn a_run_is_aligned_and_skips_allocated_frames() {
         let mut frames = frames(2048);
-        frames.take_range(513 * FRAME_BYTES, 514 * FRAME_BYTES, Purpose::Image);
-        let big = frames.allocate_run(512, 2 << 20, Purpose::Heap).unwrap();
-        let next = frames.allocate_run(512, 2 << 20, Purpose::Heap).unwrap();
+        frames.take_range(513 * FRAME_BYTES, 514 * FRAME_BYTES, FramePurpose::Image);
+        let big = frames
+            .allocate_run(512, 2 << 20, FramePurpose::Heap)
+            .unwrap();
+        let next = frames
+            .allocate_run(512, 2 << 20, FramePurpose::Heap)
+            .unwrap();
         assert_eq!((big, next), (0, 4 << 20));
     }
 
@@ -369,11 +375,11 @@ mod tests {
         for _ in 0..5_000 {
             if prng.one_in(2) && !held.is_empty() {
                 let (address, count) = held.swap_remove(prng.below(held.len() as u64) as usize);
-                frames.free(address, count, Purpose::Dma);
+                frames.free(address, count, FramePurpose::Dma);
                 continue;
             }
             let count = 1 + prng.below(16);
-            let Ok(address) = frames.allocate_run(count, 0, Purpose::Dma) else {
+            let Ok(address) = frames.allocate_run(count, 0, FramePurpose::Dma) else {
                 continue;
             };
             let is_overlap = held.iter().any(|&(other, length)| {
@@ -382,7 +388,7 @@ mod tests {
             assert!(!is_overlap);
             held.push((address, count));
             let sum: u64 = held.iter().map(|(_, count)| count * FRAME_BYTES).sum();
-            assert_eq!(frames.taken_bytes(Purpose::Dma), sum);
+            assert_eq!(frames.allocated_bytes(FramePurpose::Dma), sum);
             assert_eq!(frames.total_bytes(), 1000 * FRAME_BYTES);
         }
     }

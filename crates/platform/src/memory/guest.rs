@@ -10,7 +10,7 @@ mod cold;
 pub(super) mod page;
 
 use super::SharedMemory;
-use super::compression::Stored;
+use super::compression::CompressedPage;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -29,23 +29,23 @@ const ENTRIES: usize = DIRECTORIES + (BYTES_MAX >> 30) * PAGE_BYTES;
 const READABLE: u64 = 0b101;
 const WRITABLE: u64 = 0b010;
 /// Accessed and dirty, so that the processor need not write to the tables.
-const USED: u64 = 0b11 << 5;
+const ACCESSED_DIRTY: u64 = 0b11 << 5;
 /// The node polls a ring there, so it is not compressed.
 const PINNED: u64 = 1 << 53;
 /// Pages that are taken together, because a fault costs more than clearing a page.
-const GROUP: usize = 32;
+const PAGES_PER_FAULT: usize = 32;
 /// While a page is copied, both are there.
 const SPARE: usize = 1;
 
 pub struct GuestMemory {
     pages: Vec<Option<Arc<Page>>>,
     /// Empty until a page is compressed.
-    stored: Vec<Option<Arc<Stored>>>,
+    stored: Vec<Option<Arc<CompressedPage>>>,
     compressed: usize,
     /// Where it sweeps on when it has to make room itself.
-    hand: u64,
+    clock_hand: u64,
     tables: SharedMemory,
-    bells: Vec<Arc<Doorbell>>,
+    doorbells: Vec<Arc<Doorbell>>,
     present: usize,
     /// At least `present`.
     reserved: usize,
@@ -75,17 +75,17 @@ impl GuestMemory {
             pages,
             stored: Vec::new(),
             compressed: 0,
-            hand: 0,
+            clock_hand: 0,
             tables,
-            bells: Vec::new(),
+            doorbells: Vec::new(),
             present: 0,
             reserved: count,
         })
     }
 
     /// The page tables for the processor behind this bell.
-    pub fn attach(&mut self, bell: Arc<Doorbell>) -> SharedMemory {
-        self.bells.push(bell);
+    pub fn attach(&mut self, doorbell: Arc<Doorbell>) -> SharedMemory {
+        self.doorbells.push(doorbell);
         self.tables.clone()
     }
 
@@ -108,7 +108,7 @@ impl GuestMemory {
     }
 
     /// Cuts a range at the ends of pages: the page, the offset in it, and the part of the range.
-    fn pieces(
+    fn chunks(
         &self,
         address: u64,
         length: usize,
@@ -123,7 +123,7 @@ impl GuestMemory {
     }
 
     pub fn read(&self, address: u64, into: &mut [u8]) -> Option<()> {
-        for (index, offset, part) in self.pieces(address, into.len())? {
+        for (index, offset, part) in self.chunks(address, into.len())? {
             let part = &mut into[part];
             match &self.pages[index] {
                 // SAFETY: the piece ends within the page, which `self` keeps; any bytes are valid.
@@ -144,8 +144,8 @@ impl GuestMemory {
     }
 
     pub fn write(&mut self, address: u64, bytes: &[u8]) -> Option<()> {
-        for (index, offset, part) in self.pieces(address, bytes.len())? {
-            let (page, part) = (self.writable(index)?, &bytes[part]);
+        for (index, offset, part) in self.chunks(address, bytes.len())? {
+            let (page, part) = (self.make_writable(index)?, &bytes[part]);
             // SAFETY: the piece ends within the page, which only this machine has.
             unsafe {
                 page.add(offset)
@@ -157,7 +157,7 @@ impl GuestMemory {
 
     /// Reads the index of a ring in one step.
     pub fn load(&self, address: u64) -> Option<u16> {
-        let (index, offset, _) = self.pieces(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
+        let (index, offset, _) = self.chunks(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
         if self.entry(index) & PINNED == 0 {
             self.set_entry(index, self.entry(index) | PINNED);
         }
@@ -170,8 +170,8 @@ impl GuestMemory {
 
     /// Writes the index of a ring in one step.
     pub fn store(&mut self, address: u64, value: u16) -> Option<()> {
-        let (index, offset, _) = self.pieces(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
-        let page = self.writable(index)?;
+        let (index, offset, _) = self.chunks(address, 2)?.next().filter(|it| it.1 % 2 == 0)?;
+        let page = self.make_writable(index)?;
         // SAFETY: the word is aligned and within the page, which only this machine has.
         unsafe { AtomicU16::from_ptr(page.add(offset).cast()) }.store(value, SeqCst);
         Some(())
@@ -184,27 +184,27 @@ impl GuestMemory {
             && !self.is_used(index)
             && self.reserved + self.compressed >= self.pages.len()
         {
-            let first = index / GROUP * GROUP;
-            for other in first..self.pages.len().min(first + GROUP) {
+            let first = index / PAGES_PER_FAULT * PAGES_PER_FAULT;
+            for other in first..self.pages.len().min(first + PAGES_PER_FAULT) {
                 if !self.is_used(other) {
-                    self.writable(other)?;
+                    self.make_writable(other)?;
                 }
             }
         }
-        self.writable(index).map(drop)
+        self.make_writable(index).map(drop)
     }
 
-    fn writable(&mut self, index: usize) -> Option<*mut u8> {
+    fn make_writable(&mut self, index: usize) -> Option<*mut u8> {
         let mut replaced = None;
         match &self.pages[index] {
             None if self.stored(index).is_some() => self.restore(index)?,
             None => {
                 self.reserve(self.reserved.max(self.present + 1))?;
-                self.pages[index] = Some(Arc::new(Page::take()?));
+                self.pages[index] = Some(Arc::new(Page::allocate()?));
                 self.present += 1;
             }
             Some(shared) if Arc::strong_count(shared) > 1 => {
-                let copy = Page::take()?;
+                let copy = Page::allocate()?;
                 // SAFETY: both are whole pages, and nobody writes to a shared one.
                 unsafe {
                     copy.start()
@@ -223,10 +223,10 @@ impl GuestMemory {
         self.pages[index].as_ref().map(|page| page.start())
     }
 
-    fn map(&self, index: usize, rights: u64) {
+    fn map(&self, index: usize, permissions: u64) {
         let entry = self.pages[index]
             .as_ref()
-            .map_or(0, |page| page.physical | rights | USED);
+            .map_or(0, |page| page.physical | permissions | ACCESSED_DIRTY);
         self.set_entry(index, entry | self.entry(index) & PINNED);
     }
 
@@ -235,7 +235,9 @@ impl GuestMemory {
     }
 
     fn flush(&self) {
-        self.bells.iter().for_each(|bell| bell.flush_translations());
+        self.doorbells
+            .iter()
+            .for_each(|doorbell| doorbell.flush_tlb());
     }
 
     /// The numbers of the pages in use; all others read as zeros.
@@ -270,22 +272,22 @@ impl GuestMemory {
 
     /// Gives pages back; they read as zeros afterwards.
     pub fn discard(&mut self, numbers: impl Iterator<Item = u32>) {
-        let mut gone = Vec::new();
+        let mut discarded = Vec::new();
         for index in numbers.map(|number| number as usize) {
             if let Some(page) = self.pages.get_mut(index).and_then(Option::take) {
                 self.map(index, 0);
-                gone.push(page);
+                discarded.push(page);
             } else if self.stored.get_mut(index).and_then(Option::take).is_some() {
                 self.map(index, 0);
                 self.compressed -= 1;
             }
         }
-        self.present -= gone.len();
+        self.present -= discarded.len();
         self.flush();
     }
 
     /// Leaves so many unused pages to the node. If fewer cannot be reserved again, each is tried at its first use.
-    pub fn leave_to_node(&mut self, count: usize) {
+    pub fn set_ballooned(&mut self, count: usize) {
         self.reserve(
             self.pages
                 .len()
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_outside_is_reached_and_discarded_pages_are_empty() {
+    fn out_of_range_access_fails_and_discarded_pages_read_as_zero() {
         let mut memory = GuestMemory::new(8192).unwrap();
         for address in [8191, 8192, u64::MAX - 1] {
             assert_eq!(memory.write(address, b"ab"), None);
@@ -349,7 +351,7 @@ mod tests {
         assert_eq!(memory.store(4095, 1), None);
         memory.write(4095, b"ab").unwrap();
         memory.discard([1, 1, 99].into_iter());
-        memory.leave_to_node(3);
+        memory.set_ballooned(3);
         assert_eq!(
             (memory.array(4095), memory.reserved_bytes()),
             (Some(*b"a\0"), 4096)

@@ -15,13 +15,13 @@ use spin::Once;
 /// Blocks whose addresses lead to the same places.
 const BUCKET: usize = 8;
 
-pub type Frames = [u32; HEAP_SAMPLE_FRAMES];
+pub type HeapCallStack = [u32; HEAP_SAMPLE_FRAMES];
 
 /// Writes the functions that are running, innermost first, and says how many they are.
-pub type Callers = fn(&mut Frames) -> usize;
+pub type Callers = fn(&mut HeapCallStack) -> usize;
 
 #[derive(Clone, Copy)]
-pub struct Block {
+pub struct HeapSample {
     /// How much memory it stands for.
     pub bytes: u64,
     pub frames: [u32; HEAP_SAMPLE_FRAMES],
@@ -35,9 +35,9 @@ static INTERVAL: AtomicU64 = AtomicU64::new(0);
 static LEFT: AtomicI64 = AtomicI64::new(0);
 /// The addresses of the noted blocks; 0 where there is none.
 static ADDRESSES: [AtomicU64; HEAP_SAMPLES_MAX] = [const { AtomicU64::new(0) }; HEAP_SAMPLES_MAX];
-static BLOCKS: IrqLock<[Block; HEAP_SAMPLES_MAX]> = IrqLock::new(
+static BLOCKS: IrqLock<[HeapSample; HEAP_SAMPLES_MAX]> = IrqLock::new(
     [const {
-        Block {
+        HeapSample {
             bytes: 0,
             frames: [0; HEAP_SAMPLE_FRAMES],
             frame_count: 0,
@@ -51,7 +51,7 @@ pub fn set_callers(callers: Callers) {
 }
 
 /// The calls that are running, then zeros.
-pub fn callers() -> Frames {
+pub fn callers() -> HeapCallStack {
     let mut frames = [0; HEAP_SAMPLE_FRAMES];
     CALLERS.get().map(|callers| callers(&mut frames));
     frames
@@ -75,12 +75,12 @@ pub fn on_allocated(address: u64, bytes: u64) {
         return;
     }
     if bytes >= interval {
-        return note(address, bytes);
+        return record(address, bytes);
     }
     if LEFT.fetch_sub(bytes as i64, Relaxed) <= bytes as i64 {
         let next = 1 + Prng::new(address ^ bytes).below(2 * interval);
         LEFT.fetch_add(next as i64, Relaxed);
-        note(address, interval);
+        record(address, interval);
     }
 }
 
@@ -90,16 +90,16 @@ pub fn on_freed(address: u64) {
     if INTERVAL.load(Relaxed) == 0 {
         return;
     }
-    let places = ADDRESSES[bucket(address)..].iter().take(BUCKET);
-    for place in places {
-        if place.load(Relaxed) == address {
-            place.store(0, Release);
+    let slots = ADDRESSES[bucket(address)..].iter().take(BUCKET);
+    for slot in slots {
+        if slot.load(Relaxed) == address {
+            slot.store(0, Release);
         }
     }
 }
 
 #[cold]
-fn note(address: u64, bytes: u64) {
+fn record(address: u64, bytes: u64) {
     let Some(callers) = CALLERS.get() else {
         return;
     };
@@ -107,27 +107,27 @@ fn note(address: u64, bytes: u64) {
     let frame_count = callers(&mut frames);
     let first = bucket(address);
     BLOCKS.with(|blocks| {
-        let mut places = ADDRESSES[first..].iter().take(BUCKET);
-        let free = places.position(|place| place.load(Acquire) == 0);
-        let place = first + free.unwrap_or(0);
-        blocks[place] = Block {
+        let mut slots = ADDRESSES[first..].iter().take(BUCKET);
+        let free = slots.position(|slot| slot.load(Acquire) == 0);
+        let slot = first + free.unwrap_or(0);
+        blocks[slot] = HeapSample {
             bytes,
             frames,
             frame_count,
         };
-        ADDRESSES[place].store(address, Release);
+        ADDRESSES[slot].store(address, Release);
     });
 }
 
 /// The noted blocks that are in use.
-pub fn blocks() -> impl Iterator<Item = Block> {
-    let places = ADDRESSES.iter().enumerate();
-    let used = places.filter(|(_, address)| address.load(Acquire) != 0);
-    used.map(|(place, _)| BLOCKS.with(|blocks| blocks[place]))
+pub fn blocks() -> impl Iterator<Item = HeapSample> {
+    let slots = ADDRESSES.iter().enumerate();
+    let used = slots.filter(|(_, address)| address.load(Acquire) != 0);
+    used.map(|(slot, _)| BLOCKS.with(|blocks| blocks[slot]))
 }
 
 pub fn usage() -> Usage {
-    let used = ADDRESSES.iter().filter(|place| place.load(Relaxed) != 0);
+    let used = ADDRESSES.iter().filter(|slot| slot.load(Relaxed) != 0);
     usage!(HEAP_SAMPLES_MAX, used: used.count()).ring()
 }
 
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_stand_for_the_memory_that_is_in_use() {
+    fn samples_approximate_the_memory_in_use() {
         const HEAP: u64 = 64 << 20;
         set_heap(HEAP);
         set_callers(|frames| {

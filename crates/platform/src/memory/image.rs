@@ -1,7 +1,7 @@
 //! The segments of the kernel image, as placed by the linker script.
 
-use super::address_space::Protection;
-use rayos_base::boot_inputs::Measured;
+use super::address_space::PageProtection;
+use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::symbols::{self, HEADER_BYTES};
 
 unsafe extern "C" {
@@ -44,10 +44,10 @@ pub fn code() -> [&'static [u8]; 2] {
 
 /// Measures the loaded part of the writable segment. Must be called before any variable
 /// with a non-zero initial value is written.
-pub fn measure_data() -> Measured {
+pub fn measure_data() -> SizedDigest {
     // SAFETY: the names frame what was loaded of the segment. The slice does not outlive this
     // call, and until it returns, this core alone runs and only uses its stack.
-    Measured::of(unsafe { between(&raw const __data_start, &raw const __data_file_end) })
+    SizedDigest::of(unsafe { between(&raw const __data_start, &raw const __data_file_end) })
 }
 
 /// # Safety
@@ -63,7 +63,7 @@ pub struct Segment {
     pub name: &'static str,
     pub start: u64,
     pub end: u64,
-    pub protection: Protection,
+    pub protection: PageProtection,
 }
 
 /// The three segments; each has its own protection.
@@ -79,19 +79,19 @@ pub fn segments() -> [Segment; 3] {
             "rodata",
             &raw const __rodata_start,
             &raw const __rodata_end,
-            Protection::Read,
+            PageProtection::Read,
         ),
         segment(
             "text",
             &raw const __text_start,
             &raw const __text_end,
-            Protection::Execute,
+            PageProtection::Execute,
         ),
         segment(
             "data",
             &raw const __data_start,
             &raw const __data_end,
-            Protection::Write,
+            PageProtection::Write,
         ),
     ]
 }

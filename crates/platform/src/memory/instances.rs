@@ -8,7 +8,7 @@
 use super::MemoryError;
 use super::address_space::translate;
 use super::layout::PAGE_BYTES;
-use super::programs::{extend, forget_translations, is_lost, release, reserve, withdraw};
+use super::programs::{extend, is_lost, release, reserve, sync_tlb, unmap};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use rayos_base::fixed::Vec;
@@ -62,7 +62,7 @@ impl Lease {
         let mut lease = Self(area, spares);
         lease.resize(bytes)?;
         // Another core may have changed these addresses since this one's slice began.
-        forget_translations();
+        sync_tlb();
         if is_cleared {
             lease.clear(area.mapped.min(bytes));
         }
@@ -80,7 +80,7 @@ impl Lease {
             return Err(MemoryError::NotMapped(start + capacity));
         }
         if bytes < mapped {
-            withdraw(start + bytes..start + mapped);
+            unmap(start + bytes..start + mapped);
         } else if bytes > mapped {
             // Faults are handled on the stack, so that has to stay.
             extend(
@@ -88,7 +88,7 @@ impl Lease {
                 bytes - mapped,
                 core::ptr::eq(self.1, &MEMORIES),
             )
-            .inspect_err(|_| withdraw(start + mapped..start + bytes))?;
+            .inspect_err(|_| unmap(start + mapped..start + bytes))?;
         }
         self.0.mapped = bytes;
         Ok(())
@@ -130,10 +130,10 @@ impl AsMut<[u8]> for Lease {
     }
 }
 
-pub(super) struct Creator;
+pub(super) struct LinearMemoryCreator;
 
 // SAFETY: by this file's invariant; the reservation and the guard are those that compiled code relies on.
-unsafe impl MemoryCreator for Creator {
+unsafe impl MemoryCreator for LinearMemoryCreator {
     fn new_memory(
         &self,
         _: MemoryType,

@@ -16,7 +16,7 @@ pub const DEVICES_BASE: u64 = 0xffff_e000_0000_0000;
 pub const KERNEL_BASE: u64 = 0xffff_ffff_8000_0000;
 
 pub const PAGE_BYTES: u64 = 4096;
-pub const BIG_PAGE_BYTES: u64 = 2 << 20;
+pub const HUGE_PAGE_BYTES: u64 = 2 << 20;
 
 /// Twice the largest stack, so that the guard is at least as large as the stack.
 pub const STACK_SLOT_BYTES: u64 = 2 * LARGE_STACK_BYTES as u64;

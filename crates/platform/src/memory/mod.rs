@@ -23,6 +23,8 @@ pub mod address_space;
 #[cfg(target_os = "none")]
 pub mod cores;
 #[cfg(target_os = "none")]
+pub mod crash_record;
+#[cfg(target_os = "none")]
 pub mod devices;
 #[cfg(target_os = "none")]
 mod explain;
@@ -47,8 +49,6 @@ pub mod programs;
 #[cfg(target_os = "none")]
 mod registers;
 #[cfg(target_os = "none")]
-pub mod relic;
-#[cfg(target_os = "none")]
 pub mod stacks;
 #[cfg(target_os = "none")]
 mod take_over;
@@ -58,8 +58,8 @@ pub use accounting::{view, visit_usages};
 pub use explain::{AddressKind, explain};
 #[cfg(target_os = "none")]
 pub use owner::{
-    DeviceByte, StartPage, allocate_stack, free_bytes, map_device, map_framebuffer, rename_stack,
-    root, set_topology,
+    DeviceByte, TrampolinePage, allocate_stack, free_bytes, map_device, map_framebuffer,
+    rename_stack, root, set_topology,
 };
 #[cfg(target_os = "none")]
 pub use registers::DeviceRegisters;
@@ -98,13 +98,13 @@ impl RangeKind {
 
 /// A range of physical memory; `end` is exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Range {
+pub struct MemoryRange {
     pub start: u64,
     pub end: u64,
     pub kind: RangeKind,
 }
 
-impl Range {
+impl MemoryRange {
     pub const fn bytes(&self) -> u64 {
         self.end.saturating_sub(self.start)
     }
@@ -120,7 +120,7 @@ impl Range {
 ///
 /// Addresses from firmware may point anywhere, including memory that the kernel uses by
 /// now.
-pub fn bytes_left_alone(ranges: &[Range], start: u64, length_max: usize) -> usize {
+pub fn unmanaged_bytes(ranges: &[MemoryRange], start: u64, length_max: usize) -> usize {
     let own = ranges
         .iter()
         .filter(|range| range.is_memory() && range.end > start);
@@ -171,14 +171,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_lies_in_the_kernel_s_memory_is_never_the_firmware_s() {
-        let range = |start, end, kind| Range { start, end, kind };
+    fn unmanaged_bytes_exclude_kernel_memory() {
+        let range = |start, end, kind| MemoryRange { start, end, kind };
         let ranges = [
             range(0x1000, 0x2000, RangeKind::Usable),
             range(0x3000, 0x4000, RangeKind::Acpi),
             range(0x4000, 0x5000, RangeKind::Loader),
         ];
-        let left = |start, length| bytes_left_alone(&ranges, start, length);
+        let left = |start, length| unmanaged_bytes(&ranges, start, length);
         assert_eq!(left(0x3000, 16), 16);
         assert_eq!(left(0x3ff0, 0x4000), 16);
         assert_eq!(left(0, usize::MAX), 0x1000);

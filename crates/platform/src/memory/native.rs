@@ -3,9 +3,9 @@
 //! The functions `wasmtime_...` are those that Wasmtime asks of a platform (`vm/sys/custom/capi.rs` there). They are found
 //! by their names.
 
-use super::address_space::Protection;
-use super::instances::Creator;
-use super::programs::{provide, release, reserve};
+use super::address_space::PageProtection;
+use super::instances::LinearMemoryCreator;
+use super::programs::{populate, release, reserve};
 use alloc::sync::Arc;
 use core::ptr::null_mut;
 use raw_cpuid::CpuId;
@@ -14,7 +14,7 @@ use spin::Once;
 use wasmtime::{Config, Engine, Error, Module};
 
 /// What a program's own calls may take of its stack; the rest is for the kernel's functions and interrupts.
-const OWN_STACK_PART: usize = 2;
+const WASM_STACK_DIVISOR: usize = 2;
 
 /// An engine whose programs have stacks of that size. The settings are those of `crates/compiler`.
 pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
@@ -23,8 +23,8 @@ pub fn engine(stack_bytes: usize) -> Result<Engine, Error> {
         .memory_init_cow(false)
         .debug_symbols(false)
         .wasm_backtrace_max_frames(None)
-        .max_wasm_stack(stack_bytes / OWN_STACK_PART)
-        .with_host_memory(Arc::new(Creator));
+        .max_wasm_stack(stack_bytes / WASM_STACK_DIVISOR)
+        .with_host_memory(Arc::new(LinearMemoryCreator));
     // SAFETY: no function that programs call has a floating point number as argument or result, and the answers about the
     // processor are its own.
     unsafe {
@@ -64,11 +64,11 @@ pub fn load(
         both.split_at_checked(both.len().checked_sub(length)?)
             .filter(|_| length > 0)
     });
-    let (own, trap) = parts
+    let (program, trap) = parts
         .ok_or_else(|| Error::msg("the code is for another version of RayOS; compile it again"))?;
     // SAFETY: a compiler that is trusted has made it, and it has not changed since.
     let module = |bytes| unsafe { Module::deserialize(engine, bytes) };
-    Ok((module(own)?, TRAP.try_call_once(|| module(trap))?))
+    Ok((module(program)?, TRAP.try_call_once(|| module(trap))?))
 }
 
 const WRITABLE: u32 = 2;
@@ -77,23 +77,23 @@ const EXECUTABLE: u32 = 4;
 /// 0, or 1 for an error.
 fn protect(start: *mut u8, bytes: usize, flags: u32) -> i32 {
     let protection = match flags {
-        _ if flags & EXECUTABLE != 0 => Protection::Execute,
-        _ if flags & WRITABLE != 0 => Protection::Write,
-        _ => Protection::Read,
+        _ if flags & EXECUTABLE != 0 => PageProtection::Execute,
+        _ if flags & WRITABLE != 0 => PageProtection::Write,
+        _ => PageProtection::Read,
     };
-    provide(start as u64, bytes as u64, protection)
+    populate(start as u64, bytes as u64, protection)
         .is_err()
         .into()
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn wasmtime_mmap_new(bytes: usize, flags: u32, place: &mut *mut u8) -> i32 {
+extern "C" fn wasmtime_mmap_new(bytes: usize, flags: u32, address: &mut *mut u8) -> i32 {
     let Ok(start) = reserve(bytes as u64) else {
         return 1;
     };
-    *place = start as *mut u8;
+    *address = start as *mut u8;
     // Without any right, only the addresses are wanted.
-    if flags != 0 && protect(*place, bytes, flags) != 0 {
+    if flags != 0 && protect(*address, bytes, flags) != 0 {
         release(start);
         return 1;
     }

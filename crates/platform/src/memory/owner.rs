@@ -1,24 +1,24 @@
 //! The global owner of all memory, and the functions that higher floors use.
 
-use super::address_space::{AddressSpace, Protection};
-use super::devices::Devices;
-use super::frames::{FRAME_BYTES, Frames, Purpose};
+use super::address_space::{AddressSpace, PageProtection};
+use super::devices::MmioMappings;
+use super::frames::{FRAME_BYTES, FrameAllocator, FramePurpose};
 use super::layout::{PAGE_BYTES, STACK_SLOT_BYTES, to_direct};
-use super::stacks::{Slots, Stack};
-use super::{MemoryError, Range, physical};
+use super::stacks::{Stack, StackSlots};
+use super::{MemoryError, MemoryRange, physical};
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use rayos_base::fixed::Vec;
 use rayos_base::late::Late;
 use rayos_base::limits::MEMORY_RANGES_MAX;
-use rayos_base::numa::Topology;
+use rayos_base::numa::NumaTopology;
 use rayos_base::sync::IrqLock;
 
 pub(super) struct Memory {
-    pub frames: Frames,
+    pub frames: FrameAllocator,
     pub space: AddressSpace,
-    pub slots: Slots,
-    pub devices: Devices,
-    pub ranges: Vec<Range, MEMORY_RANGES_MAX>,
+    pub slots: StackSlots,
+    pub devices: MmioMappings,
+    pub ranges: Vec<MemoryRange, MEMORY_RANGES_MAX>,
     pub direct_bytes: u64,
 }
 
@@ -42,7 +42,7 @@ pub(super) fn unused_bytes() -> u64 {
 /// Allocates words for the heap's own use, with any contents. They are never freed.
 pub(super) fn allocate_table(words: usize) -> Result<&'static mut [u64], MemoryError> {
     let count = (8 * words as u64).div_ceil(FRAME_BYTES);
-    let run = with(|memory| memory.frames.allocate_run(count, 0, Purpose::Other));
+    let run = with(|memory| memory.frames.allocate_run(count, 0, FramePurpose::Other));
     let start = to_direct(run.unwrap_or(Err(MemoryError::NoUsableMemory))?);
     // SAFETY: the frames are mapped, and belong to the caller for good.
     Ok(unsafe { core::slice::from_raw_parts_mut(start as *mut u64, words) })
@@ -65,9 +65,9 @@ pub fn allocate_stack(owner: &str, bytes: u64) -> Result<Stack, MemoryError> {
             .take(owner, bytes)
             .ok_or(MemoryError::TableFull("stacks"))?;
         for page in (stack.bottom()..stack.top()).step_by(PAGE_BYTES as usize) {
-            let frame = frames.allocate(Purpose::Stacks)?;
+            let frame = frames.allocate(FramePurpose::Stacks)?;
             physical::zero(frame, FRAME_BYTES);
-            space.map(frames, page, frame, Protection::Write)?;
+            space.map(frames, page, frame, PageProtection::Write)?;
         }
         Ok(stack)
     });
@@ -81,13 +81,13 @@ pub fn rename_stack(stack: Stack, owner: &str) {
 
 /// Maps device registers.
 pub fn map_device(physical: u64, bytes: u64, name: &'static str) -> Result<u64, MemoryError> {
-    map_range((physical, bytes), name, Protection::Device)
+    map_range((physical, bytes), name, PageProtection::Device)
 }
 
 fn map_range(
     range: (u64, u64),
     name: &'static str,
-    protection: Protection,
+    protection: PageProtection,
 ) -> Result<u64, MemoryError> {
     let result = with(|memory| {
         let Memory {
@@ -119,14 +119,18 @@ impl DeviceByte {
 
 /// Maps the frame buffer.
 pub fn map_framebuffer(physical: u64, bytes: u64) -> Result<&'static mut [u8], MemoryError> {
-    let address = map_range((physical, bytes), "framebuffer", Protection::Framebuffer)?;
+    let address = map_range(
+        (physical, bytes),
+        "framebuffer",
+        PageProtection::Framebuffer,
+    )?;
     // SAFETY: the range is mapped writable for good; boot asks for it once and
     // hands it to the one console that draws.
     Ok(unsafe { core::slice::from_raw_parts_mut(address as *mut u8, bytes as usize) })
 }
 
 /// Does any of it overlap RAM?
-pub(super) fn is_memory(physical: u64, bytes: u64) -> bool {
+pub(super) fn overlaps_ram(physical: u64, bytes: u64) -> bool {
     let end = physical.saturating_add(bytes);
     with(|memory| {
         let mut ranges = memory.ranges.iter().filter(|range| range.is_memory());
@@ -136,7 +140,7 @@ pub(super) fn is_memory(physical: u64, bytes: u64) -> bool {
 }
 
 /// From now on, pages of programs come from the node of the core that asks for them.
-pub fn set_topology(topology: &Topology, apic_ids: impl Iterator<Item = (usize, u32)>) {
+pub fn set_topology(topology: &NumaTopology, apic_ids: impl Iterator<Item = (usize, u32)>) {
     with(|memory| memory.frames.set_topology(topology.clone(), apic_ids));
 }
 
@@ -152,12 +156,12 @@ pub fn root() -> u64 {
 
 /// A page below 1 MiB for starting cores, identity-mapped until it is dropped, because they
 /// start with paging off.
-pub struct StartPage {
+pub struct TrampolinePage {
     physical: u64,
 }
 
-impl StartPage {
-    pub fn place(content: &[u8; PAGE_BYTES as usize]) -> Result<Self, MemoryError> {
+impl TrampolinePage {
+    pub fn install(content: &[u8; PAGE_BYTES as usize]) -> Result<Self, MemoryError> {
         let result = with(|memory| {
             let usable = memory.ranges.iter().filter(|range| range.is_memory());
             let physical = usable
@@ -174,9 +178,12 @@ impl StartPage {
                 })?;
             // SAFETY: usable low memory is handed out to nobody else.
             unsafe { (to_direct(physical) as *mut [u8; PAGE_BYTES as usize]).write(*content) };
-            memory
-                .space
-                .map(&mut memory.frames, physical, physical, Protection::Execute)?;
+            memory.space.map(
+                &mut memory.frames,
+                physical,
+                physical,
+                PageProtection::Execute,
+            )?;
             Ok(Self { physical })
         });
         result.unwrap_or(Err(MemoryError::NoUsableMemory))
@@ -187,7 +194,7 @@ impl StartPage {
     }
 }
 
-impl Drop for StartPage {
+impl Drop for TrampolinePage {
     fn drop(&mut self) {
         with(|memory| memory.space.unmap(&mut memory.frames, self.physical));
     }

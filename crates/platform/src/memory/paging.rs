@@ -6,12 +6,14 @@
 //!
 //! Invariants: a frame is copied only after all cores have forgotten it; only the owner changes a stored entry.
 
-use super::address_space::{FRAME, next_entry, translate};
-use super::compression::{self, Compressor, PageBytes, Stored};
-use super::frames::Purpose;
+use super::address_space::{FRAME_MASK, next_entry, translate};
+use super::compression::{self, CompressedPage, Compressor, PageBytes};
+use super::frames::FramePurpose;
 use super::layout::{PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE, to_direct};
 use super::owner::{free_bytes, with};
-use super::sweep::{ACCESSED, Aim, BATCH_MAX, INCOMPRESSIBLE, SEEN_MAX, Swept, aged};
+use super::sweep::{
+    ACCESSED, BATCH_MAX, INCOMPRESSIBLE, SCANNED_MAX, SweepMode, SweepProgress, aged,
+};
 use super::{MemoryError, cores, physical, programs};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use rayos_base::fixed::Vec;
@@ -27,15 +29,15 @@ const DATA: u64 = 0b11 | 1 << 63;
 const MOVABLE: u64 = 1 << 53;
 const SINK: u64 = 1 << 54;
 /// A page that comes back counts as written, so that it is cleared for the next program.
-const RETURNED: u64 = DATA | MOVABLE | 1 << 6;
+const RESTORED: u64 = DATA | MOVABLE | 1 << 6;
 /// Faults keep so much free, for devices and for programs that are being ended.
-pub(super) const FAULT_FLOOR_BYTES: u64 = 2 << 20;
+pub(super) const FAULT_WATERMARK_BYTES: u64 = 2 << 20;
 /// More than that, so that programs are refused new memory before they lose what they have.
-pub(super) const GROWTH_FLOOR_BYTES: u64 = 4 << 20;
+pub(super) const GROWTH_WATERMARK_BYTES: u64 = 4 << 20;
 
 static IS_COMPRESSING: AtomicBool = AtomicBool::new(false);
 /// Where the next one who needs room sweeps on.
-static HAND: AtomicU64 = AtomicU64::new(0);
+static CLOCK_HAND: AtomicU64 = AtomicU64::new(0);
 static BATCHES: AtomicU64 = AtomicU64::new(0);
 
 #[repr(align(4096))]
@@ -71,9 +73,13 @@ pub(super) fn map_movable(address: u64) -> Result<(), MemoryError> {
 pub(super) fn release(entry: u64) {
     if entry & (PRESENT | STORED) == STORED {
         // SAFETY: the entry was its only owner.
-        drop(unsafe { Stored::from_bits(entry >> 2) });
+        drop(unsafe { CompressedPage::from_bits(entry >> 2) });
     } else if entry & (PRESENT | SINK) != PRESENT | SINK {
-        with(|memory| memory.frames.free(entry & FRAME, 1, Purpose::Programs));
+        with(|memory| {
+            memory
+                .frames
+                .free(entry & FRAME_MASK, 1, FramePurpose::Programs)
+        });
     }
 }
 
@@ -81,7 +87,7 @@ fn maybe_replace(entry: &AtomicU64, old: u64, new: u64) -> bool {
     entry.compare_exchange(old, new, SeqCst, SeqCst).is_ok()
 }
 
-pub(super) fn sweep(aim: Aim, from: u64) -> Swept {
+pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
     // Tells this batch from a later one that takes the same page and frame; it uses the bits around the frame.
     let number = BATCHES.fetch_add(1, SeqCst);
     let ticket = (number & 0x3ff) << 2 | number >> 10 << 52;
@@ -89,45 +95,49 @@ pub(super) fn sweep(aim: Aim, from: u64) -> Swept {
         .flatten()
         .unwrap_or(0);
     let mut pages = PROGRAMS_BASE + from..STACKS_BASE;
-    let (mut swept, mut batch) = (Swept::default(), Vec::<_, BATCH_MAX>::new());
-    while swept.seen < SEEN_MAX
-        && batch.len() < aim.batch()
+    let (mut swept, mut batch) = (SweepProgress::default(), Vec::<_, BATCH_MAX>::new());
+    while swept.scanned < SCANNED_MAX
+        && batch.len() < mode.batch()
         && let Some((entry, _)) = next_entry(&mut pages)
     {
         let old = entry.load(SeqCst);
         if old & (PRESENT | MOVABLE) != PRESENT | MOVABLE {
             continue;
         }
-        swept.seen += 1;
-        let (kept, is_taken) = match aim {
-            Aim::Compress { age, .. } => aged(old, age),
-            Aim::Compact => (old, old & FRAME < highest),
+        swept.scanned += 1;
+        let (updated, is_selected) = match mode {
+            SweepMode::Compress { age, .. } => aged(old, age),
+            SweepMode::Compact => (old, old & FRAME_MASK < highest),
         };
-        let new = if is_taken { old & FRAME | ticket } else { kept };
-        if maybe_replace(entry, old, new) && is_taken {
+        let new = if is_selected {
+            old & FRAME_MASK | ticket
+        } else {
+            updated
+        };
+        if maybe_replace(entry, old, new) && is_selected {
             let _ = batch.push((entry, new));
         }
     }
     swept.next = (!pages.is_empty()).then_some(pages.start - PROGRAMS_BASE);
     // A core sets the accessed bit again only after it has forgotten the page.
-    if swept.seen > 0 {
-        cores::flush_translations();
+    if swept.scanned > 0 {
+        cores::flush_tlbs();
     }
-    let mut compressor = match aim {
-        Aim::Compress { level, .. } => Some(Compressor::new(level)),
-        Aim::Compact => None,
+    let mut compressor = match mode {
+        SweepMode::Compress { level, .. } => Some(Compressor::new(level)),
+        SweepMode::Compact => None,
     };
-    for &(entry, leaving) in &batch {
-        swept.done += u64::from(maybe_evict(entry, leaving, compressor.as_mut()));
+    for &(entry, migrating) in &batch {
+        swept.done += u64::from(maybe_evict(entry, migrating, compressor.as_mut()));
     }
     swept
 }
 
-fn maybe_evict(entry: &AtomicU64, leaving: u64, compressor: Option<&mut Compressor>) -> bool {
-    let frame = leaving & FRAME;
+fn maybe_evict(entry: &AtomicU64, migrating: u64, compressor: Option<&mut Compressor>) -> bool {
+    let frame = migrating & FRAME_MASK;
     // SAFETY: the direct map has every frame. If the owner takes it back meanwhile, the copy is thrown away.
     let page = unsafe { (to_direct(frame) as *const PageBytes).read() };
-    if entry.load(SeqCst) != leaving {
+    if entry.load(SeqCst) != migrating {
         return false;
     }
     let new = match compressor {
@@ -141,42 +151,42 @@ fn maybe_evict(entry: &AtomicU64, leaving: u64, compressor: Option<&mut Compress
             .map(|higher| {
                 // SAFETY: the frame is new.
                 unsafe { (to_direct(higher) as *mut PageBytes).write(page) };
-                higher | RETURNED
+                higher | RESTORED
             }),
     };
     match new {
         Ok(new) => {
-            let is_done = maybe_replace(entry, leaving, new);
-            release(if is_done { leaving } else { new });
+            let is_done = maybe_replace(entry, migrating, new);
+            release(if is_done { migrating } else { new });
             is_done
         }
         Err(mark) => {
-            maybe_replace(entry, leaving, frame | RETURNED | mark);
+            maybe_replace(entry, migrating, frame | RESTORED | mark);
             false
         }
     }
 }
 
 /// Compresses pages until so much is free; says whether it is. If no page is cold, any page goes.
-pub(super) fn maybe_make_room(bytes: u64) -> bool {
+pub(super) fn maybe_reclaim(bytes: u64) -> bool {
     if free_bytes() >= bytes {
         return true;
     }
     compression::count(|it| it.counters.stalls += 1);
     // The caller waits, and a program's stack is too small for deflate.
     let level = CompressionLevel::Fast;
-    let (mut laps, mut hand) = (0, HAND.load(SeqCst));
+    let (mut laps, mut hand) = (0, CLOCK_HAND.load(SeqCst));
     // The first lap is a part of one.
     while laps < 4 && free_bytes() < bytes && interrupts::are_enabled() {
         let swept = sweep(
-            Aim::Compress {
+            SweepMode::Compress {
                 level,
                 age: u64::from(laps < 3),
             },
             hand,
         );
         hand = swept.next.unwrap_or(0);
-        HAND.store(hand, SeqCst);
+        CLOCK_HAND.store(hand, SeqCst);
         // Others may take the room first; that is no reason to give up.
         laps = if swept.done > 0 {
             0
@@ -206,18 +216,18 @@ pub extern "C" fn page_in(address: u64, is_write: bool) {
     };
     let old = entry.load(SeqCst);
     if old & (PRESENT | STORED) == 0 {
-        maybe_replace(entry, old, old & FRAME | RETURNED | ACCESSED);
+        maybe_replace(entry, old, old & FRAME_MASK | RESTORED | ACCESSED);
     }
     if old & (PRESENT | STORED) != STORED {
         return;
     }
     let frame = frame_for(address, is_write);
     // SAFETY: the entry owns it, and is overwritten below.
-    let stored = unsafe { Stored::from_bits(old >> 2) };
+    let stored = unsafe { CompressedPage::from_bits(old >> 2) };
     let new = frame.map(|frame| {
         // SAFETY: the frame is new.
         stored.read(unsafe { &mut *(to_direct(frame) as *mut PageBytes) });
-        frame | RETURNED | ACCESSED
+        frame | RESTORED | ACCESSED
     });
     let sink = || translate(SINK_PAGE.0.as_ptr() as u64).map_or(0, |it| it.physical | DATA | SINK);
     entry.store(new.unwrap_or_else(sink), SeqCst);
@@ -227,8 +237,8 @@ pub extern "C" fn page_in(address: u64, is_write: bool) {
 fn frame_for(address: u64, is_write: bool) -> Option<u64> {
     let take = || with(|memory| memory.frames.allocate_movable(super::cores::index()).ok())?;
     while !programs::is_lost(address) {
-        if !maybe_make_room(FAULT_FLOOR_BYTES) {
-            programs::lose(address);
+        if !maybe_reclaim(FAULT_WATERMARK_BYTES) {
+            programs::mark_lost(address);
             compression::count(|it| it.counters.out_of_memory += 1);
         } else if let Some(frame) = take() {
             return Some(frame);
@@ -236,6 +246,6 @@ fn frame_for(address: u64, is_write: bool) -> Option<u64> {
     }
     // What that call reads may reach a file, so it has to be right; such pages can be compressed again.
     (!is_write)
-        .then(|| maybe_make_room(PAGE_BYTES))
+        .then(|| maybe_reclaim(PAGE_BYTES))
         .and_then(|_| take())
 }

@@ -15,7 +15,7 @@ pub(super) fn set_mapped_end(end: u64) {
 ///
 /// `None` if it is not mapped. The frames must not have been allocated: boot reads them
 /// before it frees any, and later only those that `bytes_left_alone` covers.
-pub fn left_by_firmware(start: u64, length: usize) -> Option<&'static [u8]> {
+pub fn firmware_bytes(start: u64, length: usize) -> Option<&'static [u8]> {
     let end = start.checked_add(length as u64)?;
     if start == 0 || end > MAPPED_END.load(Acquire) {
         return None;
@@ -26,13 +26,13 @@ pub fn left_by_firmware(start: u64, length: usize) -> Option<&'static [u8]> {
 }
 
 /// Reads a zero-terminated text of at most `length_max` bytes.
-pub fn text_left_by_firmware(start: u64, length_max: usize) -> Option<&'static str> {
+pub fn firmware_text(start: u64, length_max: usize) -> Option<&'static str> {
     let bytes = (1..=length_max)
-        .map_while(|length| left_by_firmware(start, length))
+        .map_while(|length| firmware_bytes(start, length))
         .find(|bytes| bytes.last() == Some(&0));
     let bytes = match bytes {
         Some([text @ .., _]) => text,
-        _ => left_by_firmware(start, length_max)?,
+        _ => firmware_bytes(start, length_max)?,
     };
     core::str::from_utf8(bytes).ok()
 }

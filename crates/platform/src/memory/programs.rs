@@ -6,7 +6,7 @@
 //!
 //! Limits: `PROGRAM_AREAS_MAX`.
 
-use super::address_space::{Protection, next_entry};
+use super::address_space::{PageProtection, next_entry};
 use super::layout::{PAGE_BYTES, PROGRAMS_BASE, STACKS_BASE};
 use super::owner::{Memory, with};
 use super::{MemoryError, cores, paging};
@@ -20,7 +20,7 @@ use x86_64::VirtAddr;
 use x86_64::instructions::{interrupts, tlb};
 
 /// Up to that, forgetting single pages is cheaper than forgetting all.
-const FEW_BYTES: u64 = 32 * PAGE_BYTES;
+const PAGE_FLUSH_BYTES_MAX: u64 = 32 * PAGE_BYTES;
 
 /// Where each area begins, and its bytes; sorted. Between two of them is a page at least that is never mapped.
 struct Areas {
@@ -39,8 +39,8 @@ static AREAS: IrqLock<Areas> = IrqLock::new(Areas {
 });
 
 /// How often pages of programs have changed, and how many of those changes each core knows.
-static CHANGES: AtomicU64 = AtomicU64::new(0);
-static CHANGES_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
+static GENERATION: AtomicU64 = AtomicU64::new(0);
+static GENERATION_SEEN: [AtomicU64; CORES_MAX] = [const { AtomicU64::new(0) }; CORES_MAX];
 /// Spares `is_lost` the lock.
 static HAS_LOST: AtomicBool = AtomicBool::new(false);
 
@@ -48,18 +48,18 @@ impl Areas {
     fn reserve(&mut self, bytes: u64) -> Option<u64> {
         let mut start = PROGRAMS_BASE + PAGE_BYTES;
         let is_free = |start: u64, end: u64| start.checked_add(bytes).is_some_and(|it| it < end);
-        let mut place = 0;
-        while let Some((other, length)) = self.list.get(place)
+        let mut index = 0;
+        while let Some((other, length)) = self.list.get(index)
             && !is_free(start, *other)
         {
             start = other + length + PAGE_BYTES;
-            place += 1;
+            index += 1;
         }
-        let is_kept =
-            is_free(start, STACKS_BASE) && self.list.insert(place, (start, bytes)).is_ok();
-        self.refused += u64::from(!is_kept);
+        let is_reserved =
+            is_free(start, STACKS_BASE) && self.list.insert(index, (start, bytes)).is_ok();
+        self.refused += u64::from(!is_reserved);
         self.high_water = self.high_water.max(self.list.len());
-        is_kept.then_some(start)
+        is_reserved.then_some(start)
     }
 
     fn contains(&self, start: u64, bytes: u64) -> bool {
@@ -77,23 +77,27 @@ pub(super) fn reserve(bytes: u64) -> Result<u64, MemoryError> {
 }
 
 /// Gives pages of an area this protection; those without memory get some, all zeroes.
-pub(super) fn provide(start: u64, bytes: u64, protection: Protection) -> Result<(), MemoryError> {
-    let provided = map(start, bytes, |page| map_fixed(page, protection));
+pub(super) fn populate(
+    start: u64,
+    bytes: u64,
+    protection: PageProtection,
+) -> Result<(), MemoryError> {
+    let result = map(start, bytes, |page| map_fixed(page, protection));
     on_changed(start..start.saturating_add(bytes));
-    provided
+    result
 }
 
 /// Gives memory to pages that have none. Processors do not remember missing pages, so this is no change.
 pub(super) fn extend(start: u64, bytes: u64, is_movable: bool) -> Result<(), MemoryError> {
     map(start, bytes, |page| match is_movable {
         true => paging::map_movable(page),
-        false => map_fixed(page, Protection::Write),
+        false => map_fixed(page, PageProtection::Write),
     })
 }
 
-fn map_fixed(page: u64, protection: Protection) -> Result<(), MemoryError> {
-    let provided = with(|Memory { frames, space, .. }| space.provide(frames, page, protection));
-    provided.unwrap_or(Err(MemoryError::NoUsableMemory))
+fn map_fixed(page: u64, protection: PageProtection) -> Result<(), MemoryError> {
+    let result = with(|Memory { frames, space, .. }| space.populate(frames, page, protection));
+    result.unwrap_or(Err(MemoryError::NoUsableMemory))
 }
 
 fn map(
@@ -105,7 +109,7 @@ fn map(
         return Err(MemoryError::NotMapped(start));
     }
     for page in (start..start + bytes).step_by(PAGE_BYTES as usize) {
-        if paging::is_compressing() && !paging::maybe_make_room(paging::GROWTH_FLOOR_BYTES) {
+        if paging::is_compressing() && !paging::maybe_reclaim(paging::GROWTH_WATERMARK_BYTES) {
             return Err(MemoryError::NoFrames {
                 wanted_bytes: bytes,
             });
@@ -116,7 +120,7 @@ fn map(
 }
 
 /// Marks the area of this address as lost.
-pub(super) fn lose(address: u64) {
+pub(super) fn mark_lost(address: u64) {
     AREAS.with(|areas| {
         let mut all = areas
             .list
@@ -148,7 +152,7 @@ pub(super) fn release(start: u64) {
     let Some((_, bytes)) = area else {
         return;
     };
-    withdraw(start..start + bytes);
+    unmap(start..start + bytes);
     // Only now may others get the addresses.
     AREAS.with(|areas| {
         areas.list.retain(|(other, _)| *other != start);
@@ -158,7 +162,7 @@ pub(super) fn release(start: u64) {
 }
 
 /// Frees the memory of some pages of the caller's area.
-pub(super) fn withdraw(pages: Range<u64>) {
+pub(super) fn unmap(pages: Range<u64>) {
     let mut rest = pages.clone();
     while let Some((entry, _)) = next_entry(&mut rest) {
         paging::release(entry.swap(0, SeqCst));
@@ -169,8 +173,8 @@ pub(super) fn withdraw(pages: Range<u64>) {
 /// A core that knows all other changes need only forget these pages.
 fn on_changed(pages: Range<u64>) {
     interrupts::without_interrupts(|| {
-        let before = CHANGES.fetch_add(1, SeqCst);
-        if swap_seen(before + 1) == before && pages.end - pages.start <= FEW_BYTES {
+        let before = GENERATION.fetch_add(1, SeqCst);
+        if swap_seen(before + 1) == before && pages.end - pages.start <= PAGE_FLUSH_BYTES_MAX {
             let pages = pages.step_by(PAGE_BYTES as usize);
             pages.for_each(|page| tlb::flush(VirtAddr::new_truncate(page)));
         } else {
@@ -179,16 +183,16 @@ fn on_changed(pages: Range<u64>) {
     });
 }
 
-fn swap_seen(changes: u64) -> u64 {
-    CHANGES_SEEN[cores::index()].swap(changes, SeqCst)
+fn swap_seen(generation: u64) -> u64 {
+    GENERATION_SEEN[cores::index()].swap(generation, SeqCst)
 }
 
 /// Has this core look at the page tables again before it uses programs' memory, if they have changed.
-pub fn forget_translations() {
+pub fn sync_tlb() {
     // The thread must stay on its core meanwhile.
     interrupts::without_interrupts(|| {
-        let changes = CHANGES.load(SeqCst);
-        if swap_seen(changes) != changes {
+        let generation = GENERATION.load(SeqCst);
+        if swap_seen(generation) != generation {
             tlb::flush_all();
         }
     });

@@ -1,7 +1,7 @@
 //! Memory-mapped device registers, as drivers use them.
 
 use super::MemoryError;
-use super::owner::{is_memory, map_device};
+use super::owner::{map_device, overlaps_ram};
 use rayos_base::registers::Registers;
 
 /// Permanently mapped registers; copies refer to the same ones.
@@ -17,14 +17,14 @@ impl DeviceRegisters {
         let is_reachable = physical
             .checked_add(bytes as u64)
             .is_some_and(|end| end <= physical_end());
-        if bytes == 0 || !is_reachable || is_memory(physical, bytes as u64) {
+        if bytes == 0 || !is_reachable || overlaps_ram(physical, bytes as u64) {
             return Err(MemoryError::NoRegisters(physical));
         }
         let address = map_device(physical, bytes as u64, name)?;
         Ok(Self { address, bytes })
     }
 
-    fn place<T>(&self, offset: usize) -> Option<*mut T> {
+    fn pointer<T>(&self, offset: usize) -> Option<*mut T> {
         let end = offset.checked_add(size_of::<T>())?;
         let address = self.address.wrapping_add(offset as u64);
         let is_inside = end <= self.bytes && address.is_multiple_of(size_of::<T>() as u64);
@@ -32,18 +32,18 @@ impl DeviceRegisters {
     }
 
     fn read<T>(&self, offset: usize, absent: T) -> T {
-        match self.place::<T>(offset) {
+        match self.pointer::<T>(offset) {
             // SAFETY: inside of registers that are mapped uncached for good and are no
             // memory; what a device does when it is read is its driver's affair.
-            Some(place) => unsafe { place.read_volatile() },
+            Some(pointer) => unsafe { pointer.read_volatile() },
             None => absent,
         }
     }
 
     fn write<T>(&self, offset: usize, value: T) {
-        if let Some(place) = self.place::<T>(offset) {
+        if let Some(pointer) = self.pointer::<T>(offset) {
             // SAFETY: as for reading.
-            unsafe { place.write_volatile(value) };
+            unsafe { pointer.write_volatile(value) };
         }
     }
 }

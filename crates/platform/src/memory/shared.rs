@@ -122,14 +122,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "no word at")]
-    fn a_word_across_the_end_is_a_mistake() {
+    fn an_out_of_bounds_word_panics() {
         let memory = SharedMemory::allocate(64).unwrap();
         memory.read_u32(memory.bytes() - 2);
     }
 
     #[test]
     #[should_panic(expected = "no word at")]
-    fn a_crooked_word_is_a_mistake() {
+    fn a_misaligned_word_panics() {
         SharedMemory::allocate(64).unwrap().write_u16(3, 1);
     }
 }

@@ -9,7 +9,7 @@ use rayos_base::limits::{STACK_SLOTS_MAX, THREAD_NAME_MAX};
 /// Bytes that are looked at together.
 const STRIDE: usize = 256;
 
-pub type Owner = Text<THREAD_NAME_MAX>;
+pub type StackOwner = Text<THREAD_NAME_MAX>;
 
 /// A mapped stack. It is never unmapped; its user keeps it for reuse.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,12 +73,12 @@ pub fn end_of(address: u64) -> Option<u64> {
 }
 
 /// The slots and their owners.
-pub(super) struct Slots {
-    owners: [Option<(Owner, u64)>; STACK_SLOTS_MAX],
+pub(super) struct StackSlots {
+    owners: [Option<(StackOwner, u64)>; STACK_SLOTS_MAX],
     used: usize,
 }
 
-impl Slots {
+impl StackSlots {
     pub const fn new() -> Self {
         Self {
             owners: [const { None }; STACK_SLOTS_MAX],
@@ -88,14 +88,14 @@ impl Slots {
 
     pub fn take(&mut self, owner: &str, bytes: u64) -> Option<Stack> {
         let slot = self.owners.iter().position(Option::is_none)?;
-        self.owners[slot] = Some((Owner::cut_from(owner), bytes));
+        self.owners[slot] = Some((StackOwner::truncated(owner), bytes));
         self.used += 1;
         Some(Stack::new(slot, bytes))
     }
 
     pub fn rename(&mut self, stack: Stack, owner: &str) {
         if let Some((name, _)) = &mut self.owners[stack.slot()] {
-            *name = Owner::cut_from(owner);
+            *name = StackOwner::truncated(owner);
         }
     }
 
@@ -104,7 +104,7 @@ impl Slots {
     }
 
     /// The owner of the stack at an address, and whether the address is in the guard.
-    pub fn find(&self, address: u64) -> Option<(&Owner, bool)> {
+    pub fn find(&self, address: u64) -> Option<(&StackOwner, bool)> {
         let slot = (address.checked_sub(STACKS_BASE)? / STACK_SLOT_BYTES) as usize;
         let (owner, bytes) = self.owners.get(slot)?.as_ref()?;
         let is_guard = address < Stack::new(slot, *bytes).bottom();

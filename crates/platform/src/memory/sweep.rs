@@ -11,11 +11,11 @@ const AGE_MAX: u64 = 7;
 /// It is not tried again until it has been used.
 pub(super) const INCOMPRESSIBLE: u64 = 1 << 52;
 /// What one step of a sweep looks at.
-pub(super) const SEEN_MAX: u64 = 8192;
+pub(super) const SCANNED_MAX: u64 = 8192;
 pub(super) const BATCH_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Aim {
+pub enum SweepMode {
     /// Compresses the pages of at least that age.
     Compress { level: CompressionLevel, age: u64 },
     /// Moves pages into the highest free frames.
@@ -24,15 +24,15 @@ pub enum Aim {
 
 /// What one step of a sweep has done.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Swept {
+pub struct SweepProgress {
     /// Where it goes on; `None` at the end.
     pub next: Option<u64>,
-    pub seen: u64,
+    pub scanned: u64,
     /// Compressed or moved.
     pub done: u64,
 }
 
-impl Aim {
+impl SweepMode {
     /// Pages in one step, so that it takes milliseconds.
     pub(super) const fn batch(self) -> usize {
         match self {

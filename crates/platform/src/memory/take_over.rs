@@ -1,12 +1,12 @@
 //! Takes over memory management from the boot loader.
 
-use super::address_space::{self, AddressSpace, Protection, translate};
-use super::devices::Devices;
-use super::frames::{Frames, Purpose};
-use super::layout::{BIG_PAGE_BYTES, PAGE_BYTES, to_direct};
+use super::address_space::{self, AddressSpace, PageProtection, translate};
+use super::devices::MmioMappings;
+use super::frames::{FrameAllocator, FramePurpose};
+use super::layout::{HUGE_PAGE_BYTES, PAGE_BYTES, to_direct};
 use super::owner::{MEMORY, Memory, with};
-use super::stacks::Slots;
-use super::{MemoryError, Range, RangeKind, heap, image, physical, relic};
+use super::stacks::StackSlots;
+use super::{MemoryError, MemoryRange, RangeKind, crash_record, heap, image, physical};
 use rayos_base::fixed::Vec;
 use rayos_base::memory_settings::MemorySettings;
 
@@ -17,12 +17,12 @@ const LOW_MEMORY_END: u64 = 1 << 20;
 ///
 /// Starts on the boot loader's tables and stack; that stack stays usable until
 /// `reclaim_loader`.
-pub fn init(ranges: &[Range], settings: &MemorySettings) -> Result<(), MemoryError> {
+pub fn init(ranges: &[MemoryRange], settings: &MemorySettings) -> Result<(), MemoryError> {
     let mut frames = start_frames(ranges)?;
     let mut space = AddressSpace::new(&mut frames)?;
-    let direct_bytes = memory_end(ranges).next_multiple_of(BIG_PAGE_BYTES);
+    let direct_bytes = memory_end(ranges).next_multiple_of(HUGE_PAGE_BYTES);
     let fixed = image::segments().map(|segment| match segment.protection {
-        Protection::Write => None,
+        PageProtection::Write => None,
         _ => translate(segment.start)
             .map(|page| (page.physical, page.physical + (segment.end - segment.start))),
     });
@@ -36,29 +36,30 @@ pub fn init(ranges: &[Range], settings: &MemorySettings) -> Result<(), MemoryErr
     map_running_stack(&mut space, &mut frames)?;
     space.activate();
     physical::set_mapped_end(direct_bytes);
-    let mut kept = Vec::new();
+    let mut memory_map = Vec::new();
     for range in ranges {
-        kept.push(*range)
+        memory_map
+            .push(*range)
             .map_err(|_| MemoryError::TableFull("memory ranges"))?;
     }
     let memory = Memory {
         frames,
         space,
-        slots: Slots::new(),
-        devices: Devices::new(),
-        ranges: kept,
+        slots: StackSlots::new(),
+        devices: MmioMappings::new(),
+        ranges: memory_map,
         direct_bytes,
     };
     MEMORY.with(|owner| owner.set(memory));
     let total_bytes = ranges
         .iter()
         .filter(|it| it.is_memory())
-        .map(Range::bytes)
+        .map(MemoryRange::bytes)
         .sum();
     heap::start(total_bytes, settings)
 }
 
-fn memory_end(ranges: &[Range]) -> u64 {
+fn memory_end(ranges: &[MemoryRange]) -> u64 {
     ranges
         .iter()
         .filter(|range| range.is_memory())
@@ -68,15 +69,15 @@ fn memory_end(ranges: &[Range]) -> u64 {
 }
 
 /// Places the bitmap of the frame allocator in usable memory.
-fn start_frames(ranges: &[Range]) -> Result<Frames, MemoryError> {
+fn start_frames(ranges: &[MemoryRange]) -> Result<FrameAllocator, MemoryError> {
     const EARLY_MAP_END: u64 = 4 << 30;
-    let count = Frames::words_for(memory_end(ranges));
+    let count = FrameAllocator::words_for(memory_end(ranges));
     let bytes = (count * size_of::<u64>()) as u64;
     let image = image_frames();
     let usable = ranges
         .iter()
         .filter(|range| range.kind == RangeKind::Usable);
-    let place = usable
+    let bitmap = usable
         .map(|range| {
             let start = range.start.max(LOW_MEMORY_END).next_multiple_of(PAGE_BYTES);
             // After the image, if the image is in this range.
@@ -90,8 +91,8 @@ fn start_frames(ranges: &[Range]) -> Result<Frames, MemoryError> {
         .ok_or(MemoryError::NoUsableMemory)?;
     // SAFETY: the range is usable memory, mapped by the entry's direct map, outside
     // the image; it is marked as taken below, before anything else is handed out.
-    let words = unsafe { core::slice::from_raw_parts_mut(to_direct(place.0) as *mut u64, count) };
-    let mut frames = Frames::new(words);
+    let words = unsafe { core::slice::from_raw_parts_mut(to_direct(bitmap.0) as *mut u64, count) };
+    let mut frames = FrameAllocator::new(words);
     for range in ranges
         .iter()
         .filter(|range| range.kind == RangeKind::Usable)
@@ -99,20 +100,20 @@ fn start_frames(ranges: &[Range]) -> Result<Frames, MemoryError> {
         frames.add(range.start, range.end);
     }
     // A memory map may contradict itself; ranges that are also listed as reserved are not used.
-    let is_doubted = |reserved: &&Range| {
+    let overlaps_usable = |reserved: &&MemoryRange| {
         let mut usable = ranges
             .iter()
             .filter(|range| range.kind == RangeKind::Usable);
         !reserved.is_memory()
             && usable.any(|range| range.start < reserved.end && reserved.start < range.end)
     };
-    for range in ranges.iter().filter(is_doubted) {
+    for range in ranges.iter().filter(overlaps_usable) {
         frames.remove(range.start, range.end);
     }
-    frames.take_range(0, LOW_MEMORY_END, Purpose::Other);
-    frames.take_range(place.0, place.0 + bytes, Purpose::Other);
-    frames.take_range(image.0, image.1, Purpose::Image);
-    relic::reserve(&mut frames, ranges, [image, (place.0, place.0 + bytes)]);
+    frames.take_range(0, LOW_MEMORY_END, FramePurpose::Other);
+    frames.take_range(bitmap.0, bitmap.0 + bytes, FramePurpose::Other);
+    frames.take_range(image.0, image.1, FramePurpose::Image);
+    crash_record::reserve(&mut frames, ranges, [image, (bitmap.0, bitmap.0 + bytes)]);
     Ok(frames)
 }
 
@@ -130,7 +131,7 @@ fn image_frames() -> (u64, u64) {
     }
 }
 
-fn map_image(space: &mut AddressSpace, frames: &mut Frames) -> Result<(), MemoryError> {
+fn map_image(space: &mut AddressSpace, frames: &mut FrameAllocator) -> Result<(), MemoryError> {
     for segment in image::segments() {
         for page in (segment.start..segment.end).step_by(PAGE_BYTES as usize) {
             let old = translate(page).ok_or(MemoryError::NotMapped(page))?;
@@ -141,7 +142,10 @@ fn map_image(space: &mut AddressSpace, frames: &mut Frames) -> Result<(), Memory
 }
 
 /// Maps the running stack at its current address, until boot leaves it.
-fn map_running_stack(space: &mut AddressSpace, frames: &mut Frames) -> Result<(), MemoryError> {
+fn map_running_stack(
+    space: &mut AddressSpace,
+    frames: &mut FrameAllocator,
+) -> Result<(), MemoryError> {
     let marker = 0u8;
     let here = (&raw const marker) as u64 / PAGE_BYTES * PAGE_BYTES;
     let is_in_image = image::segments()
@@ -150,10 +154,10 @@ fn map_running_stack(space: &mut AddressSpace, frames: &mut Frames) -> Result<()
     if is_in_image {
         return Ok(());
     }
-    const AROUND: u64 = 32 * PAGE_BYTES;
-    for page in (here - AROUND..here + AROUND).step_by(PAGE_BYTES as usize) {
+    const MARGIN_BYTES: u64 = 32 * PAGE_BYTES;
+    for page in (here - MARGIN_BYTES..here + MARGIN_BYTES).step_by(PAGE_BYTES as usize) {
         if let Some(old) = translate(page) {
-            space.map(frames, page, old.physical, Protection::Write)?;
+            space.map(frames, page, old.physical, PageProtection::Write)?;
         }
     }
     Ok(())
@@ -177,7 +181,7 @@ pub fn reclaim_loader() {
                 if let Some(page) = translate(page) {
                     memory
                         .frames
-                        .take_range(page.physical, page.physical + 1, Purpose::Image);
+                        .take_range(page.physical, page.physical + 1, FramePurpose::Image);
                 }
             }
         }

@@ -16,7 +16,7 @@ pub struct MemoryView {
     pub heap_bytes: u64,
     pub heap_mapped_bytes: u64,
     /// Not mapped yet, and not counted as free.
-    pub heap_kept_bytes: u64,
+    pub heap_reserved_bytes: u64,
     pub heap_used_bytes: u64,
     pub heap_high_water_bytes: u64,
     /// Refused heap allocations.

@@ -56,12 +56,12 @@ fn each_way_to_lock_everybody_out_is_refused_and_undone() {
         let result = add_rule(&mut policy, line, Some(2));
         refuse(&mut policy, result);
     }
-    let result = policy.apply(Change::RemoveRule { number: 2 });
+    let result = policy.apply(PolicyChange::RemoveRule { number: 2 });
     refuse(&mut policy, result);
     let result = set_label(
         &mut policy,
         "command:security",
-        Level::Internal,
+        SensitivityLevel::Internal,
         "7:7",
         "rwx------",
     );
@@ -72,9 +72,11 @@ fn each_way_to_lock_everybody_out_is_refused_and_undone() {
         None,
     )
     .unwrap();
-    let result = policy.apply(Change::MoveRule { number: 8, to: 1 });
+    let result = policy.apply(PolicyChange::MoveRule { number: 8, to: 1 });
     refuse(&mut policy, result);
-    policy.apply(Change::RemoveRule { number: 8 }).unwrap();
+    policy
+        .apply(PolicyChange::RemoveRule { number: 8 })
+        .unwrap();
     assert_eq!(dump(&policy), before);
     // The same rule after the operators' own does no harm.
     add_rule(&mut policy, "deny * * *", Some(4)).unwrap();
@@ -83,34 +85,37 @@ fn each_way_to_lock_everybody_out_is_refused_and_undone() {
 #[test]
 fn every_table_is_full_at_its_limit_counts_it_and_takes_more_after_a_removal() {
     let mut policy = Policy::default();
-    let change = |table: Table, number: usize| match table {
-        Table::Rules => Change::AddRule {
+    let change = |table: PolicyTable, number: usize| match table {
+        PolicyTable::Rules => PolicyChange::AddRule {
             rule: rule(&format!("allow tenant-1 read file:f{number}")),
             number: None,
         },
-        Table::Contexts => {
-            Change::CreateContext(wish(&format!("made-{number}"), Level::Private, 7, 0))
-        }
-        Table::Labels => Change::SetLabel {
+        PolicyTable::Contexts => PolicyChange::CreateContext(new_context(
+            &format!("made-{number}"),
+            SensitivityLevel::Private,
+            7,
+            0,
+        )),
+        PolicyTable::Labels => PolicyChange::SetLabel {
             object: object(&format!("file:f{number}")),
-            label: Label::of_class(Class::File),
+            label: Label::of_class(ObjectClass::File),
         },
-        Table::Transitions => Change::AddTransition {
-            from: Name::cut_from("tenant-1"),
+        PolicyTable::Transitions => PolicyChange::AddTransition {
+            from: Name::truncated("tenant-1"),
             object: object(&format!("file:f{number}")),
-            to: Name::cut_from("load"),
+            to: Name::truncated("load"),
         },
     };
-    let removal = |table: Table, number: usize| match table {
-        Table::Rules => Change::RemoveRule { number },
-        Table::Contexts => Change::RemoveContext {
-            name: Name::cut_from(&format!("made-{number}")),
+    let removal = |table: PolicyTable, number: usize| match table {
+        PolicyTable::Rules => PolicyChange::RemoveRule { number },
+        PolicyTable::Contexts => PolicyChange::RemoveContext {
+            name: Name::truncated(&format!("made-{number}")),
         },
-        Table::Labels => Change::RemoveLabel {
+        PolicyTable::Labels => PolicyChange::RemoveLabel {
             object: object(&format!("file:f{number}")),
         },
-        Table::Transitions => Change::RemoveTransition {
-            from: Name::cut_from("tenant-1"),
+        PolicyTable::Transitions => PolicyChange::RemoveTransition {
+            from: Name::truncated("tenant-1"),
             object: object(&format!("file:f{number}")),
         },
     };
@@ -120,7 +125,7 @@ fn every_table_is_full_at_its_limit_counts_it_and_takes_more_after_a_removal() {
         ("POLICY_LABELS_MAX", POLICY_LABELS_MAX),
         ("POLICY_TRANSITIONS_MAX", POLICY_TRANSITIONS_MAX),
     ];
-    for (table, (name, limit)) in Table::ALL.into_iter().zip(limits) {
+    for (table, (name, limit)) in PolicyTable::ALL.into_iter().zip(limits) {
         let used = |policy: &Policy| policy.usages()[table as usize].used.unwrap() as usize;
         let shipped = used(&policy);
         for number in shipped..limit {
@@ -132,7 +137,7 @@ fn every_table_is_full_at_its_limit_counts_it_and_takes_more_after_a_removal() {
         assert_eq!((usage.name, usage.capacity), (name, limit as u64));
         assert_eq!((used(&policy), usage.refused), (limit, Some(1)));
         // An existing label can be changed even if the table is full.
-        if table == Table::Labels {
+        if table == PolicyTable::Labels {
             policy.apply(change(table, limit - 1)).unwrap();
         }
         policy.apply(removal(table, limit - 1)).unwrap();
@@ -141,14 +146,14 @@ fn every_table_is_full_at_its_limit_counts_it_and_takes_more_after_a_removal() {
 }
 
 #[test]
-fn what_cannot_be_done_is_said_by_its_name() {
+fn invalid_changes_return_specific_errors() {
     let mut policy = Policy::default();
     let shipped = policy.rules().len();
     for number in [0, shipped + 1, usize::MAX] {
         for change in [
-            Change::RemoveRule { number },
-            Change::MoveRule { number, to: 1 },
-            Change::MoveRule {
+            PolicyChange::RemoveRule { number },
+            PolicyChange::MoveRule { number, to: 1 },
+            PolicyChange::MoveRule {
                 number: 1,
                 to: number,
             },
@@ -166,25 +171,27 @@ fn what_cannot_be_done_is_said_by_its_name() {
         ("api", PolicyError::ContextExists),
     ];
     for (name, expected) in cases {
-        let change = Change::CreateContext(wish(name, Level::Public, 7, 0));
+        let change = PolicyChange::CreateContext(new_context(name, SensitivityLevel::Public, 7, 0));
         assert_eq!(policy.apply(change), Err(expected), "{name}");
     }
-    let name = Name::cut_from("nobody");
-    let change = Change::RemoveContext { name };
+    let name = Name::truncated("nobody");
+    let change = PolicyChange::RemoveContext { name };
     assert_eq!(policy.apply(change), Err(PolicyError::NoSuchContext));
     let object = object("file:none");
-    let change = Change::RemoveLabel { object };
+    let change = PolicyChange::RemoveLabel { object };
     assert_eq!(policy.apply(change), Err(PolicyError::NoSuchLabel));
 }
 
 #[test]
-fn what_was_counted_stays_with_its_rule_when_that_moves() {
+fn hit_counts_move_with_their_rule() {
     let mut policy = Policy::default();
     let decision = policy.check(subject("visitor"), Verb::Look, &Object::command("a"));
     policy.count(&decision);
-    policy.apply(Change::MoveRule { number: 4, to: 7 }).unwrap();
+    policy
+        .apply(PolicyChange::MoveRule { number: 4, to: 7 })
+        .unwrap();
     assert_eq!(policy.rules()[6].hits, 1);
-    let refused = policy.apply(Change::RemoveRule { number: 2 });
+    let refused = policy.apply(PolicyChange::RemoveRule { number: 2 });
     assert_eq!(refused, Err(PolicyError::LocksOut));
     assert_eq!(policy.rules()[6].hits, 1);
 }

@@ -9,11 +9,11 @@ use std::string::String;
 use std::vec::Vec;
 
 #[test]
-fn two_policies_have_the_same_digest_exactly_when_they_decide_by_the_same() {
+fn digests_are_equal_exactly_when_policies_are() {
     let mut prng = Prng::new(99);
     let mut by_dump: BTreeMap<Vec<String>, Digest> = BTreeMap::new();
     let mut by_digest: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
-    let (mut met_again, mut states) = (0, 0);
+    let (mut repeats, mut states) = (0, 0);
     for _ in 0..150 {
         let mut policy = Policy::default();
         for _ in 0..30 {
@@ -23,7 +23,7 @@ fn two_policies_have_the_same_digest_exactly_when_they_decide_by_the_same() {
             states += 1;
             if let Some(known) = by_dump.insert(dump.clone(), digest) {
                 assert_eq!(known, digest, "{dump:#?}");
-                met_again += 1;
+                repeats += 1;
             }
             if let Some(known) = by_digest.insert(digest, dump.clone()) {
                 assert_eq!(known, dump);
@@ -31,31 +31,35 @@ fn two_policies_have_the_same_digest_exactly_when_they_decide_by_the_same() {
         }
     }
     assert!(
-        met_again > 100 && by_digest.len() > states / 4,
-        "{met_again} {states}"
+        repeats > 100 && by_digest.len() > states / 4,
+        "{repeats} {states}"
     );
 }
 
 #[test]
-fn the_order_of_rules_decides_and_that_of_everything_else_does_not() {
-    let build = |names: [&str; 2], is_turned: bool| {
+fn only_the_order_of_rules_affects_the_digest() {
+    let build = |names: [&str; 2], is_reversed: bool| {
         let mut policy = Policy::default();
         for name in names {
-            create(&mut policy, wish(name, Level::Private, 7, 1)).unwrap();
+            create(
+                &mut policy,
+                new_context(name, SensitivityLevel::Private, 7, 1),
+            )
+            .unwrap();
         }
         for name in names {
             let file = std::format!("file:{name}");
-            set_label(&mut policy, &file, Level::Public, "1:2", "644").unwrap();
+            set_label(&mut policy, &file, SensitivityLevel::Public, "1:2", "644").unwrap();
             policy
-                .apply(Change::AddTransition {
-                    from: Name::cut_from("tenant-1"),
+                .apply(PolicyChange::AddTransition {
+                    from: Name::truncated("tenant-1"),
                     object: object(&file),
-                    to: Name::cut_from(name),
+                    to: Name::truncated(name),
                 })
                 .unwrap();
         }
         let mut lines = ["deny api read key:a", "audit api read key:*"];
-        if is_turned {
+        if is_reversed {
             lines.reverse();
         }
         for line in lines {
@@ -69,21 +73,26 @@ fn the_order_of_rules_decides_and_that_of_everything_else_does_not() {
 
 #[test]
 fn every_bit_of_a_context_counts_the_reserved_capabilities_included() {
-    let build = |wish: NewContext| {
+    let build = |spec: NewContext| {
         let mut policy = Policy::default();
-        let id = create(&mut policy, wish.clone()).unwrap();
-        assert_eq!(policy.context(id).unwrap().capabilities, wish.capabilities);
+        let id = create(&mut policy, spec.clone()).unwrap();
+        assert_eq!(policy.context(id).unwrap().capabilities, spec.capabilities);
         *policy.digest()
     };
-    let plain = || wish("made", Level::Private, 7, 1);
+    let plain = || new_context("made", SensitivityLevel::Private, 7, 1);
     let mut digests = std::vec![build(plain())];
     assert_eq!(build(plain()), digests[0]);
     for bit in 1..64 {
-        digests.push(build(wish("made", Level::Private, 7, 1 | 1 << bit)));
+        digests.push(build(new_context(
+            "made",
+            SensitivityLevel::Private,
+            7,
+            1 | 1 << bit,
+        )));
     }
-    digests.push(build(wish("made", Level::Internal, 7, 1)));
-    digests.push(build(wish("made", Level::Private, 8, 1)));
-    digests.push(build(wish("made2", Level::Private, 7, 1)));
+    digests.push(build(new_context("made", SensitivityLevel::Internal, 7, 1)));
+    digests.push(build(new_context("made", SensitivityLevel::Private, 8, 1)));
+    digests.push(build(new_context("made2", SensitivityLevel::Private, 7, 1)));
     let mut other_group = plain();
     other_group.owner.gid = 8;
     digests.push(build(other_group));
@@ -106,6 +115,8 @@ fn the_version_grows_with_changes_and_only_with_these() {
     assert_ne!(*policy.digest(), digest);
     assert!(add_rule(&mut policy, "deny * * *", Some(1)).is_err());
     assert_eq!(policy.version(), version + 1);
-    policy.apply(Change::RemoveRule { number: 8 }).unwrap();
+    policy
+        .apply(PolicyChange::RemoveRule { number: 8 })
+        .unwrap();
     assert_eq!((policy.version(), *policy.digest()), (version + 2, digest));
 }

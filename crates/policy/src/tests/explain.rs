@@ -19,13 +19,13 @@ fn the_first_stage_that_denies_is_the_one_of_the_decision() {
             let why = policy.explain(id, verb, &object.as_object()).unwrap();
             let decision = policy.check_in(id, verb, &object.as_object());
             assert_eq!(why.decision, decision);
-            let effect = why.rule.map(|place| policy.rules()[place].rule.effect);
+            let effect = why.rule.map(|index| policy.rules()[index].rule.effect);
             let expected = match (why.levels, effect) {
                 (Err(reason), _) => Some(reason),
-                (_, None) => Some(Reason::Default),
-                (_, Some(Effect::Deny)) => why.rule.map(Reason::Rule),
-                _ if !why.is_mode_open => Some(Reason::Mode(why.party)),
-                _ if !why.holds => why.needs.map(Reason::Capability),
+                (_, None) => Some(DecisionReason::Default),
+                (_, Some(Effect::Deny)) => why.rule.map(DecisionReason::Rule),
+                _ if !why.mode_allows => Some(DecisionReason::Mode(why.party)),
+                _ if !why.may_hold => why.needs.map(DecisionReason::Capability),
                 _ => None,
             };
             assert_eq!(decision.is_allowed(), expected.is_none());
@@ -34,7 +34,7 @@ fn the_first_stage_that_denies_is_the_one_of_the_decision() {
                 stages[decision.stage().index()] += 1;
             } else {
                 assert_eq!(Some(decision.effect), effect);
-                assert_eq!(decision.reason, Reason::Rule(why.rule.unwrap()));
+                assert_eq!(decision.reason, DecisionReason::Rule(why.rule.unwrap()));
             }
         }
     }
@@ -42,35 +42,43 @@ fn the_first_stage_that_denies_is_the_one_of_the_decision() {
 }
 
 #[test]
-fn a_subject_reads_down_and_tells_up_but_not_the_other_way() {
+fn a_subject_may_only_read_down_and_write_up() {
     let mut policy = Policy::default();
     add_rule(&mut policy, "allow * * file:*", Some(1)).unwrap();
-    let levels = [Level::Public, Level::Internal, Level::Private];
+    let levels = [
+        SensitivityLevel::Public,
+        SensitivityLevel::Internal,
+        SensitivityLevel::Private,
+    ];
     for own in levels {
         let name = std::format!("of-{own}");
-        let id = create(&mut policy, wish(&name, own, 7, u64::MAX)).unwrap();
-        for its in levels {
-            set_label(&mut policy, "file:a", its, "7:7", "rwxrwxrwx").unwrap();
+        let id = create(&mut policy, new_context(&name, own, 7, u64::MAX)).unwrap();
+        for object_level in levels {
+            set_label(&mut policy, "file:a", object_level, "7:7", "rwxrwxrwx").unwrap();
             for verb in Verb::ALL {
                 let decision = policy.check_in(id, verb, &object("file:a").as_object());
                 let expected = match verb.observes() {
-                    true => own >= its,
-                    false => own <= its,
+                    true => own >= object_level,
+                    false => own <= object_level,
                 };
-                assert_eq!(decision.is_allowed(), expected, "{own} {verb} {its}");
+                assert_eq!(
+                    decision.is_allowed(),
+                    expected,
+                    "{own} {verb} {object_level}"
+                );
             }
         }
     }
 }
 
 #[test]
-fn what_is_isolated_is_its_owner_s_and_of_those_who_are_trusted() {
+fn isolated_objects_admit_only_their_owner_and_trusted_contexts() {
     let mut policy = Policy::default();
     add_rule(&mut policy, "allow * * key:*", Some(1)).unwrap();
     set_label(
         &mut policy,
         "key:a",
-        Level::Isolated,
+        SensitivityLevel::Isolated,
         "1001:1001",
         "rwxrwxrwx",
     )
@@ -85,29 +93,37 @@ fn what_is_isolated_is_its_owner_s_and_of_those_who_are_trusted() {
     ] {
         let decision = policy.check(subject(who), Verb::Read, &key.as_object());
         assert_eq!(decision.is_allowed(), expected, "{who}");
-        let is_of_levels = decision.reason == Reason::Isolated;
+        let is_of_levels = decision.reason == DecisionReason::Isolated;
         assert_eq!(is_of_levels, !expected, "{who}");
     }
     // A high level is not enough.
-    let id = create(&mut policy, wish("high", Level::Isolated, 7, u64::MAX)).unwrap();
+    let id = create(
+        &mut policy,
+        new_context("high", SensitivityLevel::Isolated, 7, u64::MAX),
+    )
+    .unwrap();
     let decision = policy.check_in(id, Verb::Read, &key.as_object());
-    assert_eq!(decision.reason, Reason::Isolated);
+    assert_eq!(decision.reason, DecisionReason::Isolated);
 }
 
 #[test]
-fn nobody_is_above_the_mode_of_what_somebody_else_owns() {
+fn the_mode_applies_to_trusted_contexts_too() {
     let mut policy = Policy::default();
     set_label(
         &mut policy,
         "file:a",
-        Level::Private,
+        SensitivityLevel::Private,
         "1001:1001",
         "rwx------",
     )
     .unwrap();
     for who in ["kernel", "serial", "api"] {
         let decision = policy.check(subject(who), Verb::Read, &object("file:a").as_object());
-        assert_eq!(decision.reason, Reason::Mode(Party::Others), "{who}");
+        assert_eq!(
+            decision.reason,
+            DecisionReason::Mode(Party::Others),
+            "{who}"
+        );
         // It matched a rule, and that is said as well.
         assert!(decision.rule.is_some());
     }

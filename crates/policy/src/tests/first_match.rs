@@ -7,7 +7,7 @@ use std::format;
 use std::string::String;
 
 #[test]
-fn the_first_rule_that_means_it_decides_and_its_number_is_said() {
+fn the_first_matching_rule_decides_and_is_reported() {
     let mut policy = Policy::default();
     let shipped = policy.rules().len();
     for number in shipped..POLICY_RULES_MAX {
@@ -18,33 +18,33 @@ fn the_first_rule_that_means_it_decides_and_its_number_is_said() {
         )
         .unwrap();
     }
-    for place in shipped..POLICY_RULES_MAX {
-        let name = format!("d{place}");
+    for index in shipped..POLICY_RULES_MAX {
+        let name = format!("d{index}");
         let decision = policy.check(subject("tenant-1"), Verb::Read, &Object::device(&name));
         // The shipped rule about all devices comes first.
         assert_eq!(decision.rule, Some(4), "{name}");
     }
     policy
-        .apply(Change::MoveRule { number: 5, to: 256 })
+        .apply(PolicyChange::MoveRule { number: 5, to: 256 })
         .unwrap();
-    for place in shipped..POLICY_RULES_MAX {
-        let name = format!("d{place}");
+    for index in shipped..POLICY_RULES_MAX {
+        let name = format!("d{index}");
         let decision = policy.check(subject("tenant-1"), Verb::Read, &Object::device(&name));
-        assert_eq!(decision.reason, Reason::Rule(place - 1), "{name}");
+        assert_eq!(decision.reason, DecisionReason::Rule(index - 1), "{name}");
         let decision = policy.check(subject("tenant-2"), Verb::Read, &Object::device(&name));
-        assert_eq!(decision.reason, Reason::Rule(POLICY_RULES_MAX - 1));
+        assert_eq!(decision.reason, DecisionReason::Rule(POLICY_RULES_MAX - 1));
     }
 }
 
 #[test]
-fn a_star_stands_for_any_end_and_names_without_one_for_themselves() {
+fn a_star_matches_any_suffix_and_other_names_match_exactly() {
     let mut policy = Policy::default();
     add_rule(&mut policy, "allow level>=private read file:ab*", None).unwrap();
     add_rule(&mut policy, "allow level>=private write file:ab", None).unwrap();
     set_label(
         &mut policy,
         "file:ab",
-        Level::Private,
+        SensitivityLevel::Private,
         "1001:0",
         "rwx------",
     )
@@ -52,13 +52,13 @@ fn a_star_stands_for_any_end_and_names_without_one_for_themselves() {
     set_label(
         &mut policy,
         "file:abc",
-        Level::Private,
+        SensitivityLevel::Private,
         "1001:0",
         "rwx------",
     )
     .unwrap();
     let allows = |verb, name| {
-        let object = Object::new(Class::File, name);
+        let object = Object::new(ObjectClass::File, name);
         policy
             .check(subject("tenant-1"), verb, &object)
             .is_allowed()
@@ -69,7 +69,7 @@ fn a_star_stands_for_any_end_and_names_without_one_for_themselves() {
 }
 
 #[test]
-fn a_name_longer_than_tables_keep_is_meant_by_its_beginning_only() {
+fn an_overlong_name_matches_only_by_prefix() {
     let mut policy = Policy::default();
     let longest: String = "n".repeat(POLICY_NAME_MAX);
     add_rule(
@@ -85,7 +85,7 @@ fn a_name_longer_than_tables_keep_is_meant_by_its_beginning_only() {
     )
     .unwrap();
     let decide = |verb, name: &str| {
-        let object = Object::new(Class::File, name);
+        let object = Object::new(ObjectClass::File, name);
         policy.check(subject("api"), verb, &object).is_allowed()
     };
     let longer = format!("{longest}n");
@@ -95,7 +95,7 @@ fn a_name_longer_than_tables_keep_is_meant_by_its_beginning_only() {
 }
 
 #[test]
-fn what_is_counted_is_found_under_its_effect_its_stage_and_its_rule() {
+fn decisions_are_counted_by_effect_stage_and_rule() {
     let mut policy = Policy::default();
     let cases = [
         ("api", Verb::Read, "file:a"),

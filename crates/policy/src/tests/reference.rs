@@ -10,9 +10,9 @@ use std::string::{String, ToString};
 use std::vec::Vec;
 
 /// Does the text fit the pattern, in which only a last star stands for anything?
-fn fits(pattern: &str, text: &str) -> bool {
+fn matches_pattern(pattern: &str, text: &str) -> bool {
     match pattern.strip_suffix('*') {
-        Some(beginning) => text.get(..beginning.len()) == Some(beginning),
+        Some(prefix) => text.get(..prefix.len()) == Some(prefix),
         None => pattern == text,
     }
 }
@@ -22,13 +22,13 @@ fn rank(level: &str) -> usize {
     order.iter().position(|name| *name == level).unwrap()
 }
 
-fn is_meant(subject: &str, context: &Context) -> bool {
+fn matches_subject(subject: &str, context: &SecurityContext) -> bool {
     if let Some(level) = subject.strip_prefix("level>=") {
         return rank(context.level.name()) >= rank(level);
     }
     match subject.strip_prefix("uid=") {
         Some(uid) => uid == context.owner.uid.to_string(),
-        None => fits(subject, &context.name),
+        None => matches_pattern(subject, &context.name),
     }
 }
 
@@ -54,50 +54,55 @@ fn label_of(policy: &Policy, class: &str, object: &str) -> (String, Owner, Strin
 }
 
 fn needed(verb: &str, class: &str, name: &str) -> Option<Capability> {
-    let tells = matches!(verb, "write" | "create" | "delete" | "administer");
+    let writes = matches!(verb, "write" | "create" | "delete" | "administer");
     match (class, name) {
         _ if verb == "administer" => Some(Capability::Administer),
-        ("command", _) if tells => Some(Capability::Administer),
+        ("command", _) if writes => Some(Capability::Administer),
         ("network", _) | ("device", "network") => Some(Capability::Net),
-        ("device", "disk") | ("volume", _) if tells => Some(Capability::DiskWrite),
+        ("device", "disk") | ("volume", _) if writes => Some(Capability::DiskWrite),
         ("device", "disk") | ("volume", _) => Some(Capability::DiskRead),
         ("device", "gpu") => Some(Capability::Gpu),
         ("device", "input") => Some(Capability::Input),
-        ("device", "console") if tells => Some(Capability::ConsoleWrite),
+        ("device", "console") if writes => Some(Capability::ConsoleWrite),
         ("device", "console") => Some(Capability::ConsoleRead),
-        ("log", _) if !tells => Some(Capability::Audit),
+        ("log", _) if !writes => Some(Capability::Audit),
         _ => None,
     }
 }
 
 /// The effect and what decided.
-fn evaluate(policy: &Policy, context: &Context, verb: &str, object: &str) -> (String, String) {
+fn evaluate(
+    policy: &Policy,
+    context: &SecurityContext,
+    verb: &str,
+    object: &str,
+) -> (String, String) {
     let deny = |reason: &str| ("deny".to_string(), reason.to_string());
     let (class, name) = object.split_once(':').unwrap();
     let (level, owner, mode) = label_of(policy, class, object);
-    let (own, its) = (rank(context.level.name()), rank(&level));
-    let tells = matches!(verb, "write" | "create" | "delete" | "administer");
+    let (own, object_rank) = (rank(context.level.name()), rank(&level));
+    let writes = matches!(verb, "write" | "create" | "delete" | "administer");
     if level == "isolated" {
         if !context.is_trusted && context.owner.uid != owner.uid {
             return deny("isolated");
         }
-    } else if !tells && own < its {
+    } else if !writes && own < object_rank {
         return deny("no read up");
-    } else if tells && own > its && !context.is_trusted {
+    } else if writes && own > object_rank && !context.is_trusted {
         return deny("no write down");
     }
     let lines = policy.rules().iter().map(|entry| entry.rule.to_string());
     let first = lines.enumerate().find(|(_, line)| {
         let words: Vec<&str> = line.split(' ').collect();
         let has_verb = words[2] == "*" || words[2].split(',').any(|word| word == verb);
-        is_meant(words[1], context) && has_verb && fits(words[3], object)
+        matches_subject(words[1], context) && has_verb && matches_pattern(words[3], object)
     });
-    let Some((place, line)) = first else {
+    let Some((index, line)) = first else {
         return deny("default");
     };
     let effect = line.split(' ').next().unwrap().to_string();
     if effect == "deny" {
-        return deny(&format!("rule {place}"));
+        return deny(&format!("rule {index}"));
     }
     let (party, triple) = if context.owner.uid == owner.uid {
         ("owner", &mode[..3])
@@ -118,15 +123,15 @@ fn evaluate(policy: &Policy, context: &Context, verb: &str, object: &str) -> (St
         Some(needed) if context.capabilities.0 & 1 << needed.index() == 0 => {
             deny(&format!("capability {}", needed.name()))
         }
-        _ => (effect, format!("rule {place}")),
+        _ => (effect, format!("rule {index}")),
     }
 }
 
-fn said(decision: &Decision) -> (String, String) {
+fn describe(decision: &Decision) -> (String, String) {
     let reason = match decision.reason {
-        Reason::Rule(place) => format!("rule {place}"),
-        Reason::Mode(party) => format!("mode {}", party.name()),
-        Reason::Capability(capability) => format!("capability {}", capability.name()),
+        DecisionReason::Rule(index) => format!("rule {index}"),
+        DecisionReason::Mode(party) => format!("mode {}", party.name()),
+        DecisionReason::Capability(capability) => format!("capability {}", capability.name()),
         reason => reason.name().to_string(),
     };
     (decision.effect.to_string(), reason)
@@ -148,7 +153,7 @@ fn a_slow_evaluator_decides_the_same_for_the_same_reason() {
             let decision = policy.check_in(id, verb, &object.as_object());
             let expected = evaluate(&policy, context, verb.name(), &object.to_string());
             assert_eq!(
-                said(&decision),
+                describe(&decision),
                 expected,
                 "{} {verb} {object}\n{:#?}",
                 context.name,
@@ -178,7 +183,7 @@ fn a_slow_evaluator_decides_the_same_for_the_same_reason() {
 }
 
 #[test]
-fn the_mask_agrees_with_checks_by_somebody_who_holds_everything_and_owns_everything() {
+fn the_mask_agrees_with_the_mandatory_stages() {
     let mut prng = Prng::new(7);
     let operations: [(Capability, &[Verb], &str); 8] = [
         (
@@ -205,7 +210,7 @@ fn the_mask_agrees_with_checks_by_somebody_who_holds_everything_and_owns_everyth
                 let checked = verbs.iter().map(|verb| {
                     let id = policy.context_of(subject);
                     let why = policy.explain(id, *verb, &object.as_object()).unwrap();
-                    let rule = why.rule.map(|place| policy.rules()[place].rule.effect);
+                    let rule = why.rule.map(|index| policy.rules()[index].rule.effect);
                     (why.levels.is_ok(), rule)
                 });
                 let checked: Vec<_> = checked.collect();

@@ -1,6 +1,6 @@
 //! Random policies with few names, so that rules and checks often match.
 
-use crate::words::parse_rule;
+use crate::parser::parse_rule;
 use crate::*;
 use rayos_base::prng::Prng;
 use rayos_base::subject::Subject;
@@ -24,7 +24,7 @@ pub const NAMES: [&str; 14] = [
     "security",
     "a-name-of-as-many-letters-as-names-can-have-48-x",
 ];
-const BEGINNINGS: [&str; 7] = [
+const PREFIXES: [&str; 7] = [
     "",
     "a",
     "ab",
@@ -68,43 +68,43 @@ pub fn rule(line: &str) -> Rule {
 
 pub fn add_rule(policy: &mut Policy, line: &str, number: Option<usize>) -> Result<(), PolicyError> {
     let rule = rule(line);
-    policy.apply(Change::AddRule { rule, number })
+    policy.apply(PolicyChange::AddRule { rule, number })
 }
 
 pub fn set_label(
     policy: &mut Policy,
     name: &str,
-    level: Level,
+    level: SensitivityLevel,
     owner: &str,
     mode: &str,
 ) -> Result<(), PolicyError> {
-    policy.apply(Change::SetLabel {
+    policy.apply(PolicyChange::SetLabel {
         object: object(name),
         label: Label {
             level,
             owner: Owner::parse(owner).unwrap(),
-            mode: Mode::parse(mode).unwrap(),
+            mode: PermissionMode::parse(mode).unwrap(),
         },
     })
 }
 
-pub fn wish(name: &str, level: Level, id: u32, bits: u64) -> NewContext {
+pub fn new_context(name: &str, level: SensitivityLevel, id: u32, bits: u64) -> NewContext {
     NewContext {
-        name: Name::cut_from(name),
+        name: Name::truncated(name),
         level,
         owner: Owner { uid: id, gid: id },
         capabilities: CapabilityBits(bits),
     }
 }
 
-pub fn create(policy: &mut Policy, wish: NewContext) -> Result<ContextId, PolicyError> {
-    let name = wish.name.clone();
-    policy.apply(Change::CreateContext(wish))?;
+pub fn create(policy: &mut Policy, spec: NewContext) -> Result<ContextId, PolicyError> {
+    let name = spec.name.clone();
+    policy.apply(PolicyChange::CreateContext(spec))?;
     Ok(policy.find_context(&name).unwrap())
 }
 
 pub fn any_object(prng: &mut Prng) -> ObjectName {
-    let class = pick(prng, &Class::ALL);
+    let class = pick(prng, &ObjectClass::ALL);
     ObjectName::new(class, pick(prng, &NAMES)).unwrap()
 }
 
@@ -114,10 +114,10 @@ pub fn any_rule(prng: &mut Prng) -> Rule {
         true => VerbSet::ALL,
         false => VerbSet::of(pick(prng, &Verb::ALL)).with(pick(prng, &Verb::ALL)),
     };
-    let class = pick(prng, &Class::ALL);
+    let class = pick(prng, &ObjectClass::ALL);
     let object = match prng.below(4) {
         0 => "*".to_string(),
-        1 => format!("{class}:{}*", pick(prng, &BEGINNINGS)),
+        1 => format!("{class}:{}*", pick(prng, &PREFIXES)),
         _ => format!("{class}:{}", pick(prng, &NAMES)),
     };
     let subject = pick(prng, &SUBJECTS);
@@ -127,22 +127,22 @@ pub fn any_rule(prng: &mut Prng) -> Rule {
 fn any_label(prng: &mut Prng) -> Label {
     let id = |prng: &mut Prng| pick(prng, &[0, 7, 1_001, 1_002, 65_534]);
     Label {
-        level: pick(prng, &Level::ALL),
+        level: pick(prng, &SensitivityLevel::ALL),
         owner: Owner {
             uid: id(prng),
             gid: id(prng),
         },
-        mode: Mode::from_bits(match prng.one_in(3) {
+        mode: PermissionMode::from_bits(match prng.one_in(3) {
             true => prng.next_u64() as u16,
             false => 0o777,
         }),
     }
 }
 
-fn any_wish(prng: &mut Prng) -> NewContext {
+fn any_context(prng: &mut Prng) -> NewContext {
     NewContext {
-        name: Name::cut_from(pick(prng, &CONTEXTS)),
-        level: pick(prng, &Level::ALL),
+        name: Name::truncated(pick(prng, &CONTEXTS)),
+        level: pick(prng, &SensitivityLevel::ALL),
         owner: Owner {
             uid: pick(prng, &[0, 7, 1_001]),
             gid: pick(prng, &[0, 7, 1_001]),
@@ -152,37 +152,37 @@ fn any_wish(prng: &mut Prng) -> NewContext {
 }
 
 /// A random change, which may be invalid or lock everybody out.
-pub fn any_change(prng: &mut Prng, policy: &Policy) -> Change {
+pub fn any_change(prng: &mut Prng, policy: &Policy) -> PolicyChange {
     let rules = policy.rules().len() as u64;
     let number = |prng: &mut Prng| prng.below(rules + 2) as usize;
-    let name = |prng: &mut Prng| Name::cut_from(pick(prng, &CONTEXTS));
+    let name = |prng: &mut Prng| Name::truncated(pick(prng, &CONTEXTS));
     match prng.below(14) {
-        0..=3 => Change::AddRule {
+        0..=3 => PolicyChange::AddRule {
             rule: any_rule(prng),
             number: prng.one_in(2).then(|| number(prng)),
         },
-        4 => Change::RemoveRule {
+        4 => PolicyChange::RemoveRule {
             number: number(prng),
         },
-        5 => Change::MoveRule {
+        5 => PolicyChange::MoveRule {
             number: number(prng),
             to: number(prng),
         },
-        6 | 7 => Change::CreateContext(any_wish(prng)),
-        8 => Change::RemoveContext { name: name(prng) },
-        9 | 10 => Change::SetLabel {
+        6 | 7 => PolicyChange::CreateContext(any_context(prng)),
+        8 => PolicyChange::RemoveContext { name: name(prng) },
+        9 | 10 => PolicyChange::SetLabel {
             object: any_object(prng),
             label: any_label(prng),
         },
-        11 => Change::RemoveLabel {
+        11 => PolicyChange::RemoveLabel {
             object: any_object(prng),
         },
-        12 => Change::AddTransition {
+        12 => PolicyChange::AddTransition {
             from: name(prng),
             object: any_object(prng),
             to: name(prng),
         },
-        _ => Change::RemoveTransition {
+        _ => PolicyChange::RemoveTransition {
             from: name(prng),
             object: any_object(prng),
         },
@@ -211,9 +211,9 @@ pub fn dump(policy: &Policy) -> Vec<String> {
     let labels = policy.labels().iter();
     rest.extend(labels.map(|label| format!("{label:?}")));
     let name = |id| policy.context(id).unwrap().name.to_string();
-    rest.extend(policy.transitions().iter().map(|way| {
-        let (from, to) = (name(way.from), name(way.to));
-        format!("{from} {} {to}", way.object)
+    rest.extend(policy.transitions().iter().map(|transition| {
+        let (from, to) = (name(transition.from), name(transition.to));
+        format!("{from} {} {to}", transition.object)
     }));
     rest.sort();
     lines.extend(rest);

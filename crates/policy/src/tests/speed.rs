@@ -19,12 +19,17 @@ fn nanos(mut check: impl FnMut()) -> u128 {
 }
 
 /// A linear search without an index, for comparison.
-fn first_by_reading(policy: &Policy, context: &Context, verb: Verb, object: &Object<'_>) -> usize {
+fn linear_search(
+    policy: &Policy,
+    context: &SecurityContext,
+    verb: Verb,
+    object: &Object<'_>,
+) -> usize {
     let mut rules = policy.rules().iter();
-    let place = rules.position(|Entry { rule, .. }| {
+    let index = rules.position(|RuleEntry { rule, .. }| {
         rule.subject.matches(context) && rule.verbs.contains(verb) && rule.object.matches(object)
     });
-    place.unwrap_or(usize::MAX)
+    index.unwrap_or(usize::MAX)
 }
 
 /// Rules that differ where nothing can be ruled out early: all for the same tenant, verb
@@ -32,14 +37,23 @@ fn first_by_reading(policy: &Policy, context: &Context, verb: Verb, object: &Obj
 fn filled(name: impl Fn(usize) -> String) -> Policy {
     let mut policy = Policy::default();
     let shipped = policy.rules().len();
-    policy.apply(Change::RemoveRule { number: 5 }).unwrap();
-    for place in shipped - 1..POLICY_RULES_MAX {
-        let line = format!("allow tenant-1 read device:{}", name(place));
+    policy
+        .apply(PolicyChange::RemoveRule { number: 5 })
+        .unwrap();
+    for index in shipped - 1..POLICY_RULES_MAX {
+        let line = format!("allow tenant-1 read device:{}", name(index));
         add_rule(&mut policy, &line, None).unwrap();
     }
     for number in 0..255 {
         let object = format!("device:label-{number}");
-        set_label(&mut policy, &object, Level::Private, "0:0", "777").unwrap();
+        set_label(
+            &mut policy,
+            &object,
+            SensitivityLevel::Private,
+            "0:0",
+            "777",
+        )
+        .unwrap();
     }
     policy
 }
@@ -48,7 +62,7 @@ fn filled(name: impl Fn(usize) -> String) -> Policy {
 fn the_time_of_a_check_is_measured() {
     let tenant = subject("tenant-1");
     std::println!("rules  names                 meets  check ns  reading ns");
-    let long = |place: usize| format!("a-name-that-begins-like-all-of-the-others-{place:03}");
+    let long = |index: usize| format!("a-name-that-begins-like-all-of-the-others-{index:03}");
     let cases = [
         (
             "short",
@@ -64,14 +78,14 @@ fn the_time_of_a_check_is_measured() {
         ),
         (
             "long, alike, stars",
-            filled(|place| long(place) + "*"),
+            filled(|index| long(index) + "*"),
             long(255) + "x",
             "last",
         ),
         ("long, alike", filled(long), long(999), "none"),
     ];
-    for (names, policy, asked, meets) in cases {
-        let object = Object::device(&asked);
+    for (names, policy, name, meets) in cases {
+        let object = Object::device(&name);
         let id = policy.context_of(tenant);
         let context = policy.context(id).unwrap();
         let expected = (meets == "last").then_some(POLICY_RULES_MAX - 1);
@@ -80,7 +94,7 @@ fn the_time_of_a_check_is_measured() {
             black_box(policy.check(black_box(tenant), Verb::Read, black_box(&object)));
         });
         let reading = nanos(|| {
-            black_box(first_by_reading(
+            black_box(linear_search(
                 &policy,
                 context,
                 Verb::Read,
@@ -109,18 +123,20 @@ fn time_of_a_change() -> u128 {
     for number in policy.contexts().count()..POLICY_CONTEXTS_MAX {
         create(
             &mut policy,
-            wish(&format!("made-{number}"), Level::Private, 7, 0),
+            new_context(&format!("made-{number}"), SensitivityLevel::Private, 7, 0),
         )
         .unwrap();
     }
     let start = Instant::now();
     for number in 0..CHANGES {
         let to = POLICY_RULES_MAX - number;
-        policy.apply(Change::MoveRule { number: 200, to }).unwrap();
+        policy
+            .apply(PolicyChange::MoveRule { number: 200, to })
+            .unwrap();
     }
     start.elapsed().as_micros() / CHANGES as u128
 }
 
-fn short_name(place: usize) -> String {
-    format!("d{place}")
+fn short_name(index: usize) -> String {
+    format!("d{index}")
 }

@@ -8,10 +8,10 @@ use std::vec::Vec;
 const DEVICES: u64 = 0b0111_1111;
 
 fn add(policy: &mut Policy, from: &str, name: &str, to: &str) -> Result<(), PolicyError> {
-    policy.apply(Change::AddTransition {
-        from: Name::cut_from(from),
+    policy.apply(PolicyChange::AddTransition {
+        from: Name::truncated(from),
         object: object(name),
-        to: Name::cut_from(to),
+        to: Name::truncated(to),
     })
 }
 
@@ -19,15 +19,15 @@ fn add(policy: &mut Policy, from: &str, name: &str, to: &str) -> Result<(), Poli
 fn no_transition_gains_anything() {
     let mut policy = Policy::default();
     for (name, level, bits) in [
-        ("same", Level::Private, DEVICES),
-        ("less", Level::Private, 1),
-        ("more", Level::Private, DEVICES | 1 << 7),
-        ("reserved", Level::Private, DEVICES | 1 << 40),
-        ("lower", Level::Internal, DEVICES),
-        ("higher", Level::Isolated, DEVICES),
-        ("public", Level::Public, 0),
+        ("same", SensitivityLevel::Private, DEVICES),
+        ("less", SensitivityLevel::Private, 1),
+        ("more", SensitivityLevel::Private, DEVICES | 1 << 7),
+        ("reserved", SensitivityLevel::Private, DEVICES | 1 << 40),
+        ("lower", SensitivityLevel::Internal, DEVICES),
+        ("higher", SensitivityLevel::Isolated, DEVICES),
+        ("public", SensitivityLevel::Public, 0),
     ] {
-        create(&mut policy, wish(name, level, 7, bits)).unwrap();
+        create(&mut policy, new_context(name, level, 7, bits)).unwrap();
     }
     let cases = [
         ("tenant-1", "same", Ok(())),
@@ -89,12 +89,12 @@ fn no_transition_gains_anything() {
 fn a_transition_is_taken_only_where_it_is_listed_and_may_be_executed() {
     let mut policy = Policy::default();
     let load = policy.find_context("load").unwrap();
-    let program = Object::new(Class::File, LOAD_PROGRAM);
+    let program = Object::new(ObjectClass::File, LOAD_PROGRAM);
     let tenant = subject("tenant-1");
-    let home = policy.context_of(tenant);
-    assert_eq!(policy.transition(home, &program), Some(load));
-    let other = Object::new(Class::File, "other");
-    assert_eq!(policy.transition(home, &other), None);
+    let initial = policy.context_of(tenant);
+    assert_eq!(policy.transition(initial, &program), Some(load));
+    let other = Object::new(ObjectClass::File, "other");
+    assert_eq!(policy.transition(initial, &other), None);
     assert_eq!(
         policy.transition(policy.context_of(subject("visitor")), &program),
         None
@@ -106,24 +106,26 @@ fn a_transition_is_taken_only_where_it_is_listed_and_may_be_executed() {
         "deny level>=public execute file:load",
     ] {
         add_rule(&mut policy, denial, Some(4)).unwrap();
-        assert_eq!(policy.transition(home, &program), None, "{denial}");
+        assert_eq!(policy.transition(initial, &program), None, "{denial}");
         assert_eq!(policy.execute(tenant, &program), None);
         assert_eq!(policy.enter(tenant, load), Err(PolicyError::NoTransition));
-        policy.apply(Change::RemoveRule { number: 4 }).unwrap();
+        policy
+            .apply(PolicyChange::RemoveRule { number: 4 })
+            .unwrap();
     }
     set_label(
         &mut policy,
         "file:load",
-        Level::Internal,
+        SensitivityLevel::Internal,
         "0:0",
         "rwxrwx---",
     )
     .unwrap();
-    assert_eq!(policy.transition(home, &program), None);
+    assert_eq!(policy.transition(initial, &program), None);
 }
 
 #[test]
-fn whoever_enters_a_context_has_its_rights_until_he_leaves() {
+fn a_subject_has_the_rights_of_an_entered_context_until_it_leaves() {
     let mut policy = Policy::default();
     add_rule(&mut policy, "deny load write device:disk", Some(1)).unwrap();
     let (tenant, load) = (subject("tenant-1"), policy.find_context("load").unwrap());
@@ -153,38 +155,45 @@ fn whoever_enters_a_context_has_its_rights_until_he_leaves() {
 }
 
 #[test]
-fn a_context_stays_while_somebody_is_in_it_or_a_transition_names_it() {
+fn a_context_in_use_or_referenced_cannot_be_removed() {
     let mut policy = Policy::default();
-    let made = create(&mut policy, wish("made", Level::Private, 7, 0)).unwrap();
+    let made = create(
+        &mut policy,
+        new_context("made", SensitivityLevel::Private, 7, 0),
+    )
+    .unwrap();
     add(&mut policy, "tenant-1", "file:made", "made").unwrap();
     add_rule(&mut policy, "allow tenant-1 execute file:made", None).unwrap();
     set_label(
         &mut policy,
         "file:made",
-        Level::Private,
+        SensitivityLevel::Private,
         "1001:1001",
         "rwx------",
     )
     .unwrap();
-    let remove = || Change::RemoveContext {
-        name: Name::cut_from("made"),
+    let remove = || PolicyChange::RemoveContext {
+        name: Name::truncated("made"),
     };
-    assert_eq!(policy.apply(remove()), Err(PolicyError::ContextIsNamed));
+    assert_eq!(
+        policy.apply(remove()),
+        Err(PolicyError::ContextIsReferenced)
+    );
     policy.enter(subject("tenant-1"), made).unwrap();
-    let way = Change::RemoveTransition {
-        from: Name::cut_from("tenant-1"),
+    let removal = PolicyChange::RemoveTransition {
+        from: Name::truncated("tenant-1"),
         object: object("file:made"),
     };
-    policy.apply(way).unwrap();
-    assert_eq!(policy.apply(remove()), Err(PolicyError::ContextIsEntered));
+    policy.apply(removal).unwrap();
+    assert_eq!(policy.apply(remove()), Err(PolicyError::ContextInUse));
     policy.leave(subject("tenant-1"));
     assert_eq!(policy.apply(remove()), Ok(()));
     // What asks with the number of a context that is gone is denied everything.
     let decision = policy.check_in(made, Verb::Look, &Object::command("a"));
-    assert_eq!(decision.reason, Reason::Default);
+    assert_eq!(decision.reason, DecisionReason::Default);
     let shipped: Vec<Name> = policy.contexts().map(|(_, own)| own.name.clone()).collect();
     for name in shipped {
-        let change = Change::RemoveContext { name };
-        assert_eq!(policy.apply(change), Err(PolicyError::ContextIsShipped));
+        let change = PolicyChange::RemoveContext { name };
+        assert_eq!(policy.apply(change), Err(PolicyError::ContextIsBuiltin));
     }
 }

@@ -1,22 +1,22 @@
 //! The body of a message on its way: its end is known, its content is not.
 
-use rayos_http::{BadChunk, Chunked};
+use rayos_http::{BadChunk, ChunkedDecoder};
 use rayos_socket::stream::{StreamId, Streams};
 
 /// So much moves on before others have their turn.
 const STEP_BYTES: usize = 256 * 1024;
-const PIECE_BYTES: usize = 4096;
+const BUFFER_BYTES: usize = 4096;
 
 /// What is still to come of a body.
 #[derive(Clone, Debug)]
-pub enum Body {
+pub enum ProxiedBody {
     Length(u64),
-    Chunks(Chunked),
+    Chunks(ChunkedDecoder),
     /// Everything until the connection ends.
     Stream,
 }
 
-impl Body {
+impl ProxiedBody {
     pub const NONE: Self = Self::Length(0);
 
     pub fn is_done(&self) -> bool {
@@ -40,7 +40,7 @@ impl Body {
                 while let rest @ [_, ..] = bytes.get(taken..).unwrap_or_default() {
                     match chunks.next(rest)? {
                         (0, 0) => break,
-                        (marks, data) => taken += marks + data,
+                        (framing_bytes, data) => taken += framing_bytes + data,
                     }
                 }
                 Ok(taken)
@@ -50,28 +50,28 @@ impl Body {
     }
 
     /// Passes on what has arrived of it, as far as the other connection takes it; says how much.
-    pub fn pass(
+    pub fn forward(
         &mut self,
         from: StreamId,
         to: StreamId,
         streams: &mut dyn Streams,
-        on_passed: &mut dyn FnMut(&[u8]),
+        on_forwarded: &mut dyn FnMut(&[u8]),
     ) -> Result<usize, BadChunk> {
         let mut moved = 0;
         while moved < STEP_BYTES && !self.is_done() {
-            let mut piece = [0; PIECE_BYTES];
+            let mut buffer = [0; BUFFER_BYTES];
             let bytes = streams.readable(from);
-            let length = bytes.len().min(PIECE_BYTES);
-            piece[..length].copy_from_slice(&bytes[..length]);
+            let length = bytes.len().min(BUFFER_BYTES);
+            buffer[..length].copy_from_slice(&bytes[..length]);
             let before = self.clone();
-            let count = self.advance(&piece[..length])?;
-            let written = streams.write(to, &piece[..count]);
+            let count = self.advance(&buffer[..length])?;
+            let written = streams.write(to, &buffer[..count]);
             if written < count {
                 *self = before;
-                self.advance(&piece[..written])?;
+                self.advance(&buffer[..written])?;
             }
             streams.consume(from, written);
-            on_passed(&piece[..written]);
+            on_forwarded(&buffer[..written]);
             moved += written;
             if written == 0 || written < count {
                 break;
@@ -87,12 +87,12 @@ mod tests {
     use rayos_socket::stream::memory::MemoryStreams;
 
     #[test]
-    fn only_the_body_moves_on_however_little_the_receiver_takes() {
+    fn forwards_exactly_the_body_through_a_small_window() {
         let chunked = b"5\r\nhello\r\n3;x=y\r\nyou\r\n0\r\nTrailer: t\r\n\r\n";
         let plain = b"hello you";
         for (mut body, bytes) in [
-            (Body::Chunks(Chunked::new()), &chunked[..]),
-            (Body::Length(9), &plain[..]),
+            (ProxiedBody::Chunks(ChunkedDecoder::new()), &chunked[..]),
+            (ProxiedBody::Length(9), &plain[..]),
         ] {
             let mut streams = MemoryStreams::default();
             let (client, server) = (streams.dial(1), streams.dial(2));
@@ -101,15 +101,15 @@ mod tests {
             streams.write(client, bytes);
             streams.write(client, b"GET /next");
             streams.window = 3;
-            let mut heard = std::vec::Vec::new();
+            let mut received = std::vec::Vec::new();
             while !body.is_done() {
                 let moved = body
-                    .pass(near, server, &mut streams, &mut |_| ())
+                    .forward(near, server, &mut streams, &mut |_| ())
                     .expect("it is valid");
                 assert!(moved > 0, "it stands still");
-                heard.extend(streams.take(far));
+                received.extend(streams.take(far));
             }
-            assert_eq!(heard, bytes);
+            assert_eq!(received, bytes);
             assert_eq!(streams.readable(near), b"GET /next");
         }
     }

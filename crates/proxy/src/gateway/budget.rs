@@ -4,23 +4,21 @@
 
 /// What a retry costs, in requests.
 const COST: u32 = 5;
-const CREDIT_MOST: u32 = 10 * COST;
+const CREDIT_MAX: u32 = 10 * COST;
 
-pub struct Budget {
+pub struct RetryBudget {
     credit: u32,
 }
 
-impl Default for Budget {
+impl Default for RetryBudget {
     fn default() -> Self {
-        Self {
-            credit: CREDIT_MOST,
-        }
+        Self { credit: CREDIT_MAX }
     }
 }
 
-impl Budget {
+impl RetryBudget {
     pub fn on_request(&mut self) {
-        self.credit = (self.credit + 1).min(CREDIT_MOST);
+        self.credit = (self.credit + 1).min(CREDIT_MAX);
     }
 
     /// May another request be tried again?
@@ -39,11 +37,11 @@ mod tests {
 
     #[test]
     fn a_service_that_always_fails_gets_a_fifth_more_requests() {
-        let mut budget = Budget::default();
-        let tried_again = (0..10_000).filter(|_| {
+        let mut budget = RetryBudget::default();
+        let retries = (0..10_000).filter(|_| {
             budget.on_request();
             budget.take()
         });
-        assert_eq!(tried_again.count(), 10_000 / 5 + 9);
+        assert_eq!(retries.count(), 10_000 / 5 + 9);
     }
 }

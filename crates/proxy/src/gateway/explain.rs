@@ -1,9 +1,9 @@
 //! Which way a request would take, and why: what `mesh explain` shows.
 
 use super::Gateway;
-use super::registry::Registry;
-use super::routes::Facts;
-use super::service::Service;
+use super::registry::MeshRegistry;
+use super::routes::RouteQuery;
+use super::service::MeshService;
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -14,38 +14,38 @@ use rayos_base::time::Instant;
 use rayos_http::{Host, Url};
 
 /// Headers as they are typed: `x-beta=1`, or `x-beta: 1`.
-fn headers<'a>(words: &[&'a str]) -> Result<Vec<(&'a str, &'a str)>, Failure> {
+fn headers<'a>(arguments: &[&'a str]) -> Result<Vec<(&'a str, &'a str)>, Failure> {
     let header = |word: &&'a str| {
         let parts = word.split_once(['=', ':']);
         let parts = parts.map(|(name, value)| (name.trim(), value.trim()));
         parts.ok_or_else(|| Failure::malformed(format_args!("a header is written as NAME=VALUE")))
     };
-    words.iter().map(header).collect()
+    arguments.iter().map(header).collect()
 }
 
 pub fn explain(
     gateway: &Gateway,
     now: Instant,
     url: &Url,
-    words: &[&str],
+    arguments: &[&str],
     report: &mut Report,
 ) -> Result<(), Failure> {
     let host: String = match &url.host {
         Host::Name(name) => name.to_string(),
         Host::Address(address) => address.to_string(),
     };
-    let headers = headers(words)?;
+    let headers = headers(arguments)?;
     let header = |name: &str| {
         let mut headers = headers.iter();
         let found = headers.find(|(known, _)| known.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.as_bytes())
     };
-    let facts = Facts::new(&host, &url.path, &header);
+    let query = RouteQuery::new(&host, &url.path, &header);
     let registry = &gateway.registry;
     let mut taken = None;
     let mut table = report.table("routes", columns![route takes_it to]);
     for route in &registry.routes {
-        let mismatch = route.mismatch(&facts);
+        let mismatch = route.mismatch(&query);
         let verdict = match (mismatch, taken.is_some()) {
             (Some(why), _) => why,
             (None, true) => "no: an earlier one does",
@@ -61,14 +61,14 @@ pub fn explain(
         let to: Vec<_> = to.collect();
         table.row(cells! { &*route.name, verdict, to.join(" ").as_str() });
     }
-    let own = [(facts.named().into(), 1)];
+    let own = [(query.service_name().into(), 1)];
     let to = taken.map_or(&own[..], |route| &route.to);
     instances(registry, now, &with_canaries(registry, to), report);
     Ok(())
 }
 
 /// The services' shares after their canaries have taken theirs.
-fn with_canaries<'a>(registry: &'a Registry, to: &'a [(Box<str>, u8)]) -> Vec<(&'a str, u64)> {
+fn with_canaries<'a>(registry: &'a MeshRegistry, to: &'a [(Box<str>, u8)]) -> Vec<(&'a str, u64)> {
     let mut shares = Vec::new();
     for (name, weight) in to {
         let canary = registry.named(name).and_then(|it| it.canary.as_ref());
@@ -83,7 +83,7 @@ fn with_canaries<'a>(registry: &'a Registry, to: &'a [(Box<str>, u8)]) -> Vec<(&
     shares
 }
 
-fn instances(registry: &Registry, now: Instant, to: &[(&str, u64)], report: &mut Report) {
+fn instances(registry: &MeshRegistry, now: Instant, to: &[(&str, u64)], report: &mut Report) {
     let all: u64 = to.iter().map(|(_, weight)| weight).sum();
     let columns = columns![service share_ratio instance state part_ratio];
     let mut table = report.table("instances", columns);
@@ -107,7 +107,7 @@ fn instances(registry: &Registry, now: Instant, to: &[(&str, u64)], report: &mut
 }
 
 /// What each instance gets of all requests for the service.
-fn parts(service: &Service, now: Instant) -> Vec<u64> {
+fn parts(service: &MeshService, now: Instant) -> Vec<u64> {
     let share = service.group.shares(now, &[]);
     service.group.backends().iter().map(share).collect()
 }

@@ -3,26 +3,26 @@
 //! Each request has `SHORT_BYTES` for itself, so clients that fill the rest with long heads shut nobody else out.
 
 use super::LONG_HEADS_BYTES_MAX;
-use super::session::{Around, Session};
-use crate::sessions::Next;
+use super::session::{GatewayContext, Session};
+use crate::sessions::SessionPoll;
 use rayos_base::metric::Usage;
 use rayos_socket::stream::Streams;
 
 const SHORT_BYTES: usize = 2048;
 /// Small machines spend only this part of their heap.
-const HEAP_OVER_HEADS: usize = 32;
+const HEAP_DIVISOR: usize = 32;
 
-pub struct Heads {
+pub struct HeadBudget {
     bytes_max: usize,
     bytes: usize,
     high_water: usize,
     refused: u64,
 }
 
-impl Heads {
+impl HeadBudget {
     pub fn new(heap_bytes: usize) -> Self {
         Self {
-            bytes_max: LONG_HEADS_BYTES_MAX.min(heap_bytes / HEAP_OVER_HEADS),
+            bytes_max: LONG_HEADS_BYTES_MAX.min(heap_bytes / HEAP_DIVISOR),
             bytes: 0,
             high_water: 0,
             refused: 0,
@@ -33,18 +33,18 @@ impl Heads {
     pub fn step(
         &mut self,
         session: &mut Session,
-        around: &mut Around<'_>,
+        cx: &mut GatewayContext<'_>,
         streams: &mut dyn Streams,
-    ) -> Next {
+    ) -> SessionPoll {
         let excess = |session: &Session| session.head_bytes().saturating_sub(SHORT_BYTES);
         self.bytes -= excess(session);
-        let next = session.step(around, streams);
-        if next == Next::Over {
+        let next = session.step(cx, streams);
+        if next == SessionPoll::Done {
             return next;
         }
         if self.bytes + excess(session) > self.bytes_max {
             self.refused += 1;
-            return session.give_up(around, streams);
+            return session.abort(cx, streams);
         }
         self.bytes += excess(session);
         self.high_water = self.high_water.max(self.bytes);

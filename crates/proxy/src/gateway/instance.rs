@@ -4,12 +4,12 @@ use crate::settings::{COUNT, count};
 use rayos_base::membership::{Region, parse_region};
 use rayos_base::options::Choice;
 
-pub struct Instance {
+pub struct InstanceOptions {
     pub weight: u8,
     pub region: Option<Region>,
 }
 
-impl Default for Instance {
+impl Default for InstanceOptions {
     fn default() -> Self {
         Self {
             weight: 1,
@@ -18,7 +18,7 @@ impl Default for Instance {
     }
 }
 
-pub const INSTANCE_OPTIONS: &[Choice<Instance>] = &[
+pub const INSTANCE_OPTIONS: &[Choice<InstanceOptions>] = &[
     Choice {
         name: "--weight",
         expected: COUNT,

@@ -3,39 +3,45 @@
 //! What two servers could understand differently is refused (RFC 9112, 11.2). Headers that are meant for one connection
 //! stay behind.
 
-use super::body::Body;
+use super::body::ProxiedBody;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use httparse::{Header, Status as Parsed};
 use rayos_base::fixed::Vec as Few;
 use rayos_base::limits::{HTTP_HEADER_BYTES_MAX, HTTP_HEADERS_MAX};
-use rayos_http::{Chunked, Status};
+use rayos_http::{ChunkedDecoder, StatusCode};
 use rayos_socket::stream::{StreamId, Streams};
 
 type Headers<'a> = Few<Header<'a>, HTTP_HEADERS_MAX>;
 
 /// Why a request is not passed on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Refusal(pub Status, pub &'static str);
+pub struct MeshRejection(pub StatusCode, pub &'static str);
 
 const HOPS_MAX: usize = 8;
-const MALFORMED: Refusal = Refusal(Status::BAD_REQUEST, "this is not a valid HTTP/1.x request");
-const BAD_LENGTH: Refusal = Refusal(Status::BAD_REQUEST, "the length of the body is ambiguous");
-const TOO_LONG: Refusal = Refusal(
-    Status::HEADERS_TOO_LARGE,
+const MALFORMED: MeshRejection = MeshRejection(
+    StatusCode::BAD_REQUEST,
+    "this is not a valid HTTP/1.x request",
+);
+const BAD_LENGTH: MeshRejection = MeshRejection(
+    StatusCode::BAD_REQUEST,
+    "the length of the body is ambiguous",
+);
+const TOO_LONG: MeshRejection = MeshRejection(
+    StatusCode::HEADERS_TOO_LARGE,
     "the headers are longer than 8192 bytes, or more than 64",
 );
-pub const LONG_ANSWER: &str =
+pub const LONG_RESPONSE: &str =
     "the headers of the answer are longer than 8192 bytes, or more than 64";
 
-pub struct Request<'a> {
+pub struct MeshRequest<'a> {
     pub method: &'a str,
     /// Without the scheme and the host that proxies are told.
     pub target: &'a str,
     /// The name without the port.
     pub host: &'a str,
     headers: Headers<'a>,
-    pub body: Body,
+    pub body: ProxiedBody,
     pub is_version_1_1: bool,
     pub keeps_alive: bool,
     /// It wants another protocol, such as WebSocket.
@@ -84,19 +90,19 @@ impl Fields {
     }
 
     /// `None` without any sign of a body.
-    fn body(&self) -> Option<Body> {
+    fn body(&self) -> Option<ProxiedBody> {
         match self.is_chunked {
-            true => Some(Body::Chunks(Chunked::with_long_trailers())),
-            false => self.length.map(Body::Length),
+            true => Some(ProxiedBody::Chunks(ChunkedDecoder::with_long_trailers())),
+            false => self.length.map(ProxiedBody::Length),
         }
     }
 }
 
-impl<'a> Request<'a> {
+impl<'a> MeshRequest<'a> {
     /// `None` as long as the head is not there whole.
-    pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, Refusal> {
-        let mut room = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
-        let mut parsed = httparse::Request::new(&mut room);
+    pub fn parse(bytes: &'a [u8]) -> Result<Option<Self>, MeshRejection> {
+        let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+        let mut parsed = httparse::Request::new(&mut header_slots);
         let length = match parsed.parse(bytes) {
             Ok(Parsed::Complete(length)) => length,
             Ok(Parsed::Partial) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
@@ -113,8 +119,8 @@ impl<'a> Request<'a> {
             .iter()
             .filter(|it| it.name.eq_ignore_ascii_case("x-forwarded-for"));
         if hops.count() >= HOPS_MAX {
-            return Err(Refusal(
-                Status::BAD_GATEWAY,
+            return Err(MeshRejection(
+                StatusCode::BAD_GATEWAY,
                 "loop detected: the request has passed too many proxies",
             ));
         }
@@ -124,23 +130,24 @@ impl<'a> Request<'a> {
             return Err(BAD_LENGTH);
         }
         let target = parsed.path.ok_or(MALFORMED)?;
-        let (named, target) = split_target(target).ok_or(MALFORMED)?;
+        let (authority, target) = split_target(target).ok_or(MALFORMED)?;
         let mut hosts = headers
             .iter()
             .filter(|it| it.name.eq_ignore_ascii_case("host"));
         let host = hosts.next().map(|it| core::str::from_utf8(it.value));
         if hosts.next().is_some() || (host.is_none() && is_version_1_1) {
-            return Err(Refusal(
-                Status::BAD_REQUEST,
+            return Err(MeshRejection(
+                StatusCode::BAD_REQUEST,
                 "exactly one Host header is needed",
             ));
         }
         let host = host.unwrap_or(Ok("")).map_err(|_| MALFORMED)?;
         let mut upgrades = fields.upgrades;
         for header in headers.iter_mut() {
-            if let Some(named) = named.filter(|_| header.name.eq_ignore_ascii_case("host")) {
+            if let Some(authority) = authority.filter(|_| header.name.eq_ignore_ascii_case("host"))
+            {
                 // The instance must see the host by which the request was routed (RFC 9112, 3.2.2).
-                header.value = named.as_bytes();
+                header.value = authority.as_bytes();
             } else if header.name.eq_ignore_ascii_case("upgrade") {
                 // A tunnel that speaks HTTP/2 would carry requests past all routes and rate limits.
                 upgrades &= !header
@@ -156,9 +163,9 @@ impl<'a> Request<'a> {
                 .filter(|it| *it != "CONNECT")
                 .ok_or(MALFORMED)?,
             target,
-            host: without_port(named.unwrap_or(host).trim()),
+            host: without_port(authority.unwrap_or(host).trim()),
             headers,
-            body: fields.body().unwrap_or(Body::NONE),
+            body: fields.body().unwrap_or(ProxiedBody::NONE),
             is_version_1_1,
             keeps_alive: !fields.closes && (is_version_1_1 || fields.keeps_alive),
             upgrades,
@@ -183,7 +190,7 @@ impl<'a> Request<'a> {
     }
 
     /// May it be sent twice without doing more than once (RFC 9110, 9.2.2)?
-    pub fn is_repeatable(&self) -> bool {
+    pub fn is_idempotent(&self) -> bool {
         let methods = ["GET", "HEAD", "OPTIONS", "PUT", "DELETE", "TRACE"];
         methods.contains(&self.method)
     }
@@ -229,26 +236,28 @@ pub fn without_port(host: &str) -> &str {
     }
 }
 
-pub struct Response<'a> {
+pub struct MeshResponse<'a> {
     pub status: u16,
     reason: &'a str,
     headers: Headers<'a>,
-    pub body: Body,
+    pub body: ProxiedBody,
     /// Does the back end take another request behind it?
     pub keeps_alive: bool,
     pub length: usize,
 }
 
-impl<'a> Response<'a> {
+impl<'a> MeshResponse<'a> {
     /// `None` as long as the head is not there whole. An answer to HEAD has no body.
-    pub fn parse(bytes: &'a [u8], is_to_head: bool) -> Result<Option<Self>, &'static str> {
+    pub fn parse(bytes: &'a [u8], is_head: bool) -> Result<Option<Self>, &'static str> {
         const MALFORMED: &str = "the answer is not valid HTTP";
-        let mut room = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
-        let mut parsed = httparse::Response::new(&mut room);
+        let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+        let mut parsed = httparse::Response::new(&mut header_slots);
         let length = match parsed.parse(bytes) {
             Ok(Parsed::Complete(length)) => length,
             Ok(Parsed::Partial) if bytes.len() < HTTP_HEADER_BYTES_MAX => return Ok(None),
-            Ok(Parsed::Partial) | Err(httparse::Error::TooManyHeaders) => return Err(LONG_ANSWER),
+            Ok(Parsed::Partial) | Err(httparse::Error::TooManyHeaders) => {
+                return Err(LONG_RESPONSE);
+            }
             Err(_) => return Err(MALFORMED),
         };
         let status = parsed.code.ok_or(MALFORMED)?;
@@ -260,13 +269,13 @@ impl<'a> Response<'a> {
         headers
             .extend_from_slice(parsed.headers)
             .map_err(|_| MALFORMED)?;
-        let is_empty = is_to_head || matches!(status, 100..200 | 204 | 304);
+        let is_empty = is_head || matches!(status, 100..200 | 204 | 304);
         let body = match is_empty {
-            true => Body::NONE,
-            false => fields.body().unwrap_or(Body::Stream),
+            true => ProxiedBody::NONE,
+            false => fields.body().unwrap_or(ProxiedBody::Stream),
         };
-        let is_usual = parsed.version == Some(1) || fields.keeps_alive;
-        let keeps_alive = is_usual && !fields.closes && !matches!(body, Body::Stream);
+        let is_persistent = parsed.version == Some(1) || fields.keeps_alive;
+        let keeps_alive = is_persistent && !fields.closes && !matches!(body, ProxiedBody::Stream);
         Ok(Some(Self {
             status,
             reason: parsed.reason.unwrap_or_default(),
@@ -289,9 +298,9 @@ impl<'a> Response<'a> {
 
 /// All but those that concern one connection only (RFC 9110, 7.6.1).
 fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
-    const OF_CONNECTION: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "te"];
+    const HOP_BY_HOP: [&str; 4] = ["connection", "keep-alive", "proxy-connection", "te"];
     // Without them the next server would see another end of the message, whatever `Connection` names.
-    const OF_MESSAGE: [&str; 3] = ["host", "content-length", "transfer-encoding"];
+    const ALWAYS_FORWARDED: [&str; 3] = ["host", "content-length", "transfer-encoding"];
     let connection = |it: &&Header<'_>| it.name.eq_ignore_ascii_case("connection");
     for header in headers {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
@@ -302,12 +311,12 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
                     .eq_ignore_ascii_case(header.name.as_bytes())
             })
         };
-        let stays = OF_CONNECTION.into_iter().any(is)
-            || (headers.iter().filter(connection).any(is_named) && !OF_MESSAGE.into_iter().any(is))
+        let is_dropped = HOP_BY_HOP.into_iter().any(is)
+            || (headers.iter().filter(connection).any(is_named) && !ALWAYS_FORWARDED.into_iter().any(is))
             // Only this node knows how the client has connected.
 || is("x-forwarded-proto")
             || is("upgrade");
-        if !stays || (upgrades && is("upgrade")) {
+        if !is_dropped || (upgrades && is("upgrade")) {
             out.extend_from_slice(header.name.as_bytes());
             out.extend_from_slice(b": ");
             out.extend_from_slice(header.value);
@@ -321,20 +330,20 @@ fn write_headers(headers: &[Header<'_>], upgrades: bool, out: &mut Vec<u8>) {
 
 /// Collects what arrives until `parse` finds a whole head and says how long it is. What is behind it stays.
 pub fn read_head<T, E>(
-    heard: &mut Vec<u8>,
+    buffer: &mut Vec<u8>,
     from: StreamId,
     streams: &mut dyn Streams,
     mut parse: impl FnMut(&[u8]) -> Result<Option<(usize, T)>, E>,
 ) -> Result<Option<T>, E> {
     loop {
-        let known = heard.len();
+        let known = buffer.len();
         let bytes = streams.readable(from);
         let count = bytes.len().min(HTTP_HEADER_BYTES_MAX.saturating_sub(known));
         if count == 0 {
             return Ok(None);
         }
-        heard.extend_from_slice(&bytes[..count]);
-        if let Some((length, found)) = parse(heard)? {
+        buffer.extend_from_slice(&bytes[..count]);
+        if let Some((length, found)) = parse(buffer)? {
             streams.consume(from, length.saturating_sub(known));
             return Ok(Some(found));
         }
@@ -347,8 +356,8 @@ mod tests {
     use super::*;
     use std::string::String;
 
-    fn passed(head: &str) -> String {
-        let request = Request::parse(head.as_bytes()).expect("it is valid");
+    fn forwarded(head: &str) -> String {
+        let request = MeshRequest::parse(head.as_bytes()).expect("it is valid");
         let mut out = Vec::new();
         let client = "10.0.0.9".parse().expect("an address");
         request.expect("it is whole").write(client, &mut out);
@@ -356,30 +365,31 @@ mod tests {
     }
 
     #[test]
-    fn headers_of_one_connection_stay_behind() {
+    fn hop_by_hop_headers_are_removed() {
         let head = "GET http://a.mesh/x HTTP/1.1\r\nHost: b\r\nConnection: close, X-Own\r\nX-Own: 1\r\nUpgrade: h2c\r\nAccept: */*\r\n\r\n";
         let expected =
             "GET /x HTTP/1.1\r\nHost: a.mesh\r\nAccept: */*\r\nX-Forwarded-For: 10.0.0.9\r\n\r\n";
-        assert_eq!(passed(head), expected);
+        assert_eq!(forwarded(head), expected);
         let head = "GET / HTTP/1.1\r\nHost: b\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
-        let told = passed(head);
-        assert!(told.contains("Upgrade: websocket\r\nConnection: upgrade\r\n"));
-        assert!(!passed(&head.replace("websocket", "websocket, H2C")).contains("pgrade"));
+        let sent = forwarded(head);
+        assert!(sent.contains("Upgrade: websocket\r\nConnection: upgrade\r\n"));
+        assert!(!forwarded(&head.replace("websocket", "websocket, H2C")).contains("pgrade"));
     }
 
     #[test]
     fn a_client_cannot_hide_where_its_body_ends() {
-        let kept = "Host: b\r\nContent-Length: 3\r\n";
+        let retained = "Host: b\r\nContent-Length: 3\r\n";
         let head =
-            std::format!("POST / HTTP/1.1\r\n{kept}Connection: content-length, Host\r\n\r\n");
-        assert!(passed(&head).contains(kept));
-        let kept = "Host: b\r\nTransfer-Encoding: chunked\r\n";
-        let head = std::format!("POST / HTTP/1.1\r\n{kept}Connection: Transfer-Encoding\r\n\r\n");
-        assert!(passed(&head).contains(kept));
+            std::format!("POST / HTTP/1.1\r\n{retained}Connection: content-length, Host\r\n\r\n");
+        assert!(forwarded(&head).contains(retained));
+        let retained = "Host: b\r\nTransfer-Encoding: chunked\r\n";
+        let head =
+            std::format!("POST / HTTP/1.1\r\n{retained}Connection: Transfer-Encoding\r\n\r\n");
+        assert!(forwarded(&head).contains(retained));
     }
 
     #[test]
-    fn what_two_servers_could_read_differently_is_refused() {
+    fn ambiguous_requests_are_rejected() {
         for lines in [
             "Content-Length: 3\r\nContent-Length: 3",
             "Content-Length: 3\r\nTransfer-Encoding: chunked",
@@ -390,23 +400,26 @@ mod tests {
             "X: 1\r\n folded",
         ] {
             let head = std::format!("POST / HTTP/1.1\r\nHost: a\r\n{lines}\r\n\r\n");
-            assert!(Request::parse(head.as_bytes()).is_err(), "{lines}");
+            assert!(MeshRequest::parse(head.as_bytes()).is_err(), "{lines}");
         }
         let old = b"POST / HTTP/1.0\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n";
-        assert!(Request::parse(old).is_err());
-        assert!(Request::parse(b"CONNECT / HTTP/1.1\r\nHost: a\r\n\r\n").is_err());
-        assert!(Request::parse(b"GET / HTTP/1.1\r\n\r\n").is_err());
-        assert!(matches!(Request::parse(b"GET / HTTP/1.1\r\nHo"), Ok(None)));
+        assert!(MeshRequest::parse(old).is_err());
+        assert!(MeshRequest::parse(b"CONNECT / HTTP/1.1\r\nHost: a\r\n\r\n").is_err());
+        assert!(MeshRequest::parse(b"GET / HTTP/1.1\r\n\r\n").is_err());
+        assert!(matches!(
+            MeshRequest::parse(b"GET / HTTP/1.1\r\nHo"),
+            Ok(None)
+        ));
         let long = [b"GET /".as_slice(), &[b'a'; HTTP_HEADER_BYTES_MAX]].concat();
-        assert_eq!(Request::parse(&long).err(), Some(TOO_LONG));
+        assert_eq!(MeshRequest::parse(&long).err(), Some(TOO_LONG));
     }
 
     #[test]
-    fn the_end_of_an_answer_depends_on_what_was_asked() {
-        let kind = |head: &str, is_to_head| {
-            let answer = Response::parse(head.as_bytes(), is_to_head);
-            let answer = answer.expect("it is valid").expect("it is whole");
-            (answer.body.is_done(), answer.keeps_alive)
+    fn response_framing_depends_on_the_request() {
+        let kind = |head: &str, is_head| {
+            let response = MeshResponse::parse(head.as_bytes(), is_head);
+            let response = response.expect("it is valid").expect("it is whole");
+            (response.body.is_done(), response.keeps_alive)
         };
         let sized = "HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n";
         assert_eq!(kind(sized, false), (false, true));

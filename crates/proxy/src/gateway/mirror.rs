@@ -3,13 +3,13 @@
 //! Limits: `MIRRORS_MAX` copies at a time, of `MIRROR_BYTES_MAX` each; others are counted and dropped.
 //! Invariant: the original request never waits for its copy.
 
-use super::asked::Asked;
-use super::body::Body;
-use super::message::{Response, read_head};
-use super::service::Service;
-use super::session::Around;
+use super::body::ProxiedBody;
+use super::message::{MeshResponse, read_head};
+use super::pending_request::ProxiedRequest;
+use super::service::MeshService;
+use super::session::GatewayContext;
 use super::{MIRROR_BYTES_MAX, MIRRORS_MAX};
-use crate::backend::Number;
+use crate::backend::BackendId;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
@@ -18,7 +18,7 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 /// Hands out copies, and takes them back when their bodies are complete.
 #[derive(Default)]
-pub struct Copies {
+pub struct MirrorCopies {
     pub complete: Vec<RequestCopy>,
     /// Every copy holds a reference, wherever it is dropped.
     alive: Rc<()>,
@@ -28,24 +28,28 @@ pub struct Copies {
 pub struct RequestCopy {
     service: u32,
     key: u64,
-    is_to_head: bool,
+    is_head: bool,
     /// `None` once it has become too long.
     bytes: Option<Vec<u8>>,
     _alive: Rc<()>,
 }
 
-impl Copies {
-    pub fn begin(&mut self, mirror: &mut Service, asked: &Asked) -> Option<RequestCopy> {
+impl MirrorCopies {
+    pub fn begin(
+        &mut self,
+        mirror: &mut MeshService,
+        pending: &ProxiedRequest,
+    ) -> Option<RequestCopy> {
         if self.count() >= MIRRORS_MAX {
             self.refused += 1;
             mirror.counters.mirrors_dropped += 1;
             return None;
         }
         Some(RequestCopy {
-            service: mirror.number,
-            key: asked.key,
-            is_to_head: asked.is_to_head,
-            bytes: Some(asked.head.clone()),
+            service: mirror.id,
+            key: pending.key,
+            is_head: pending.is_head,
+            bytes: Some(pending.head.clone()),
             _alive: self.alive.clone(),
         })
     }
@@ -78,12 +82,12 @@ pub struct Mirrors(Vec<Delivery>);
 struct Delivery {
     copy: RequestCopy,
     server: StreamId,
-    backend: Number,
+    backend: BackendId,
     since: Instant,
     deadline: Instant,
-    heard: Vec<u8>,
+    head_buffer: Vec<u8>,
     /// What is left of the answer, and whether the connection stays after it.
-    answer: Option<(Body, bool)>,
+    response: Option<(ProxiedBody, bool)>,
 }
 
 enum Progress {
@@ -93,19 +97,19 @@ enum Progress {
 }
 
 impl Mirrors {
-    pub fn step(&mut self, around: &mut Around<'_>, streams: &mut dyn Streams) {
-        for copy in core::mem::take(&mut around.registry.copies.complete) {
+    pub fn step(&mut self, cx: &mut GatewayContext<'_>, streams: &mut dyn Streams) {
+        for copy in core::mem::take(&mut cx.registry.copies.complete) {
             let service = copy.service;
-            if let Some(delivery) = Delivery::begin(copy, around, streams) {
+            if let Some(delivery) = Delivery::begin(copy, cx, streams) {
                 self.0.push(delivery);
-            } else if let Some(service) = around.registry.get(service) {
+            } else if let Some(service) = cx.registry.get(service) {
                 service.counters.mirrors_dropped += 1;
             }
         }
         self.0.retain_mut(|delivery| match delivery.step(streams) {
-            Progress::Waiting if around.now < delivery.deadline => true,
+            Progress::Waiting if cx.now < delivery.deadline => true,
             progress => {
-                delivery.end(&progress, around, streams);
+                delivery.end(&progress, cx, streams);
                 false
             }
         });
@@ -119,23 +123,23 @@ impl Mirrors {
 impl Delivery {
     fn begin(
         copy: RequestCopy,
-        around: &mut Around<'_>,
+        cx: &mut GatewayContext<'_>,
         streams: &mut dyn Streams,
     ) -> Option<Self> {
-        let service = around
+        let service = cx
             .registry
             .get(copy.service)
             .filter(|_| copy.bytes.is_some())?;
-        let backend = service.group.choose(around.now, copy.key, &[])?;
+        let backend = service.group.choose(cx.now, copy.key, &[])?;
         let address = service.group.get(backend)?.address;
-        let rules = &service.group.rules;
-        let idle = around
+        let rules = &service.group.policy;
+        let idle = cx
             .idle
-            .take((copy.service, backend), &rules.protection, streams);
+            .take((copy.service, backend), &rules.tls_mode, streams);
         let connect = || {
             rules
                 .protocol
-                .connect(address, &rules.protection, None, streams)
+                .connect(address, &rules.tls_mode, None, streams)
         };
         let Ok(server) = idle.map_or_else(connect, Ok) else {
             service.group.get(backend)?.on_end();
@@ -145,10 +149,10 @@ impl Delivery {
             copy,
             server,
             backend,
-            since: around.now,
-            deadline: around.now + service.settings.timeout,
-            heard: Vec::new(),
-            answer: None,
+            since: cx.now,
+            deadline: cx.now + service.settings.timeout,
+            head_buffer: Vec::new(),
+            response: None,
         })
     }
 
@@ -165,13 +169,13 @@ impl Delivery {
         }
         let is_over = matches!(
             streams.state(server),
-            StreamState::Ended | StreamState::Gone
+            StreamState::Ended | StreamState::Closed
         );
-        match &self.answer {
-            Some((body, stays)) if body.is_done() => Progress::Answered {
-                keeps_alive: *stays && is_sent,
+        match &self.response {
+            Some((body, is_persistent)) if body.is_done() => Progress::Answered {
+                keeps_alive: *is_persistent && is_sent,
             },
-            Some((Body::Stream, _)) if is_over => Progress::Answered { keeps_alive: false },
+            Some((ProxiedBody::Stream, _)) if is_over => Progress::Answered { keeps_alive: false },
             _ if is_over => Progress::Failed,
             _ => Progress::Waiting,
         }
@@ -179,35 +183,34 @@ impl Delivery {
 
     /// Discards what has arrived of the answer; `None` if it is not HTTP.
     fn read(&mut self, streams: &mut dyn Streams) -> Option<()> {
-        while self.answer.is_none() {
-            let head = read_head(&mut self.heard, self.server, streams, |bytes| {
-                let head = Response::parse(bytes, self.copy.is_to_head);
+        while self.response.is_none() {
+            let head = read_head(&mut self.head_buffer, self.server, streams, |bytes| {
+                let head = MeshResponse::parse(bytes, self.copy.is_head);
                 head.map(|head| head.map(|it| (it.length, (it.status, it.body, it.keeps_alive))))
             });
             let Some((status, body, keeps_alive)) = head.ok()? else {
                 return Some(());
             };
-            self.heard.clear();
-            self.answer = (status >= 200).then_some((body, keeps_alive));
+            self.head_buffer.clear();
+            self.response = (status >= 200).then_some((body, keeps_alive));
         }
-        let (body, _) = self.answer.as_mut()?;
+        let (body, _) = self.response.as_mut()?;
         while let count @ 1.. = body.advance(streams.readable(self.server)).ok()? {
             streams.consume(self.server, count);
         }
         Some(())
     }
 
-    fn end(&self, progress: &Progress, around: &mut Around<'_>, streams: &mut dyn Streams) {
-        let now = around.now;
+    fn end(&self, progress: &Progress, cx: &mut GatewayContext<'_>, streams: &mut dyn Streams) {
+        let now = cx.now;
         if let Progress::Answered { keeps_alive: true } = progress {
-            around
-                .idle
-                .keep(now, (self.copy.service, self.backend), self.server, streams);
+            cx.idle
+                .put(now, (self.copy.service, self.backend), self.server, streams);
         } else {
             streams.abort(self.server);
             streams.release(self.server);
         }
-        let Some(service) = around.registry.get(self.copy.service) else {
+        let Some(service) = cx.registry.get(self.copy.service) else {
             return;
         };
         let Some(backend) = service.group.get(self.backend) else {

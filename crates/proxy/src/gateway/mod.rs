@@ -3,8 +3,6 @@
 //! Every node takes requests at `MESH_PORT`, and knows the same services, which the store holds.
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`, and TCP's connections.
 
-mod answering;
-mod asked;
 mod body;
 mod budget;
 pub mod explain;
@@ -13,7 +11,9 @@ mod idle;
 pub mod instance;
 pub mod message;
 mod mirror;
+mod pending_request;
 pub mod registry;
+mod respond;
 pub mod routes;
 pub mod service;
 mod session;
@@ -21,13 +21,13 @@ mod session;
 mod tests;
 pub mod workload;
 
-use self::heads::Heads;
-use self::idle::Idle;
+use self::heads::HeadBudget;
+use self::idle::IdlePool;
 use self::mirror::Mirrors;
-use self::registry::Registry;
-use self::session::{Around, Session};
-use crate::sessions::Sessions;
-use rayos_base::log::Tell;
+use self::registry::MeshRegistry;
+use self::session::{GatewayContext, Session};
+use crate::sessions::ProxySessions;
+use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_http::http2::Http2;
@@ -55,25 +55,25 @@ pub const MESH_PORT: u16 = 8000;
 /// The same with TLS.
 pub const MESH_TLS_PORT: u16 = 8443;
 /// New requests in a tick, so that the old ones are served as well.
-const ACCEPTS_A_STEP: usize = 256;
+const ACCEPTS_PER_STEP: usize = 256;
 
 pub struct Gateway {
-    pub registry: Registry,
-    heads: Heads,
+    pub registry: MeshRegistry,
+    heads: HeadBudget,
     mirrors: Mirrors,
-    sessions: Sessions<Session>,
-    pub idle: Idle,
+    sessions: ProxySessions<Session>,
+    pub idle: IdlePool,
     pub http2: Http2,
 }
 
 impl Gateway {
     pub fn new(heap_bytes: usize) -> Self {
         Self {
-            registry: Registry::new(1),
-            heads: Heads::new(heap_bytes),
+            registry: MeshRegistry::new(1),
+            heads: HeadBudget::new(heap_bytes),
             mirrors: Mirrors::default(),
-            sessions: Sessions::default(),
-            idle: Idle::default(),
+            sessions: ProxySessions::default(),
+            idle: IdlePool::default(),
             http2: Http2::new(heap_bytes),
         }
     }
@@ -83,23 +83,24 @@ impl Gateway {
         for service in &mut self.registry.services {
             service.group.check(now, streams);
         }
-        self.registry.forget_left();
-        for _ in 0..ACCEPTS_A_STEP {
+        self.registry.remove_drained();
+        for _ in 0..ACCEPTS_PER_STEP {
             let Some(client) = streams.accept(MESH_PORT) else {
                 break;
             };
             let peer = streams.remote(client).map(|peer| peer.address);
-            self.sessions.enter(client, Session::new(now, client, peer));
+            self.sessions
+                .insert(client, Session::new(now, client, peer));
         }
-        let around = &mut Around {
+        let cx = &mut GatewayContext {
             now,
             registry: &mut self.registry,
             idle: &mut self.idle,
         };
         self.sessions.step(now, streams, &mut |session, streams| {
-            self.heads.step(session, around, streams)
+            self.heads.step(session, cx, streams)
         });
-        self.mirrors.step(around, streams);
+        self.mirrors.step(cx, streams);
         self.idle.sweep(now, streams);
     }
 
@@ -119,16 +120,16 @@ impl Gateway {
         self.sessions.len() > 0 || self.idle.len() > 0 || self.http2.next_deadline().is_some()
     }
 
-    pub fn tell(&mut self, now: Instant, log: &mut Tell<'_>) {
-        let mut has_news = false;
+    pub fn log_changes(&mut self, now: Instant, log: &mut LogFn<'_>) {
+        let mut has_changes = false;
         for service in &mut self.registry.services {
             let name = &service.name;
-            service.group.take_news(&mut |backend| {
-                has_news = true;
-                backend.tell(now, name, log);
+            service.group.take_changes(&mut |backend| {
+                has_changes = true;
+                backend.log_state(now, name, log);
             });
         }
-        if has_news {
+        if has_changes {
             // Whoever waits for an instance that has died may try another.
             self.sessions.wake_all();
         }
@@ -139,12 +140,12 @@ impl Gateway {
         visit(&self.registry.copies.usage());
         let services = &self.registry.services;
         let instances: usize = services.iter().map(|it| it.group.backends().len()).sum();
-        for (name, most, used) in [
+        for (name, limit, used) in [
             ("SERVICES_MAX", SERVICES_MAX, services.len()),
             ("INSTANCES_MAX", INSTANCES_MAX, instances),
             ("ROUTES_MAX", ROUTES_MAX, self.registry.routes.len()),
         ] {
-            visit(&Usage::of(name, most).used(used as u64));
+            visit(&Usage::of(name, limit).used(used as u64));
         }
         visit(&self.http2.usage());
     }

@@ -4,15 +4,15 @@
 //! `--weight 2`. So every node reads the same, and the newest node as the oldest.
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`.
 
-use super::asked::Asked;
-use super::instance::{INSTANCE_OPTIONS, Instance};
-use super::message::{Refusal, Request};
-use super::mirror::Copies;
-use super::routes::{Facts, Route, normalized};
-use super::service::{Diversion, Service};
+use super::instance::{INSTANCE_OPTIONS, InstanceOptions};
+use super::message::{MeshRejection, MeshRequest};
+use super::mirror::MirrorCopies;
+use super::pending_request::ProxiedRequest;
+use super::routes::{MeshRoute, RouteQuery, normalized};
+use super::service::{Diversion, MeshService};
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::algorithm::{digest, digest_of_address};
-use crate::settings::{self, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
+use crate::settings::{self, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, SocketAddr};
@@ -20,19 +20,19 @@ use rayos_base::membership::Region;
 use rayos_base::options::{Choice, read};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
-use rayos_http::Status;
+use rayos_http::StatusCode;
 use rayos_socket::packet::Endpoint;
 
-const NO_SERVICE: Refusal = Refusal(
-    Status::NOT_FOUND,
+const NO_SERVICE: MeshRejection = MeshRejection(
+    StatusCode::NOT_FOUND,
     "no route matches; name a service in the Host header",
 );
-const LIMITED: Refusal = Refusal(
-    Status::TOO_MANY_REQUESTS,
+const LIMITED: MeshRejection = MeshRejection(
+    StatusCode::TOO_MANY_REQUESTS,
     "the service gets more requests than it may",
 );
 
-pub const ROUTE_OPTIONS: &[Choice<Route>] = &[
+pub const ROUTE_OPTIONS: &[Choice<MeshRoute>] = &[
     Choice {
         name: "--host",
         expected: "a host without port or wildcard",
@@ -74,33 +74,33 @@ pub const ROUTE_OPTIONS: &[Choice<Route>] = &[
     },
 ];
 
-pub struct Registry {
-    pub services: Vec<Service>,
-    pub routes: Vec<Route>,
+pub struct MeshRegistry {
+    pub services: Vec<MeshService>,
+    pub routes: Vec<MeshRoute>,
     /// This node's.
     pub region: Option<Region>,
-    pub copies: Copies,
-    numbers: u32,
+    pub copies: MirrorCopies,
+    last_id: u32,
     prng: Prng,
 }
 
-impl Registry {
+impl MeshRegistry {
     pub fn new(seed: u64) -> Self {
         Self {
             services: Vec::new(),
             routes: Vec::new(),
             region: None,
-            copies: Copies::default(),
-            numbers: 0,
+            copies: MirrorCopies::default(),
+            last_id: 0,
             prng: Prng::new(seed),
         }
     }
 
     /// Becomes what the fields say. What they say as before stays as it is, with its counts.
-    pub fn learn<'a>(&mut self, fields: impl Iterator<Item = (&'a str, &'a str)>) {
-        let mut instances: Vec<(String, Endpoint, Instance)> = Vec::new();
+    pub fn reload<'a>(&mut self, fields: impl Iterator<Item = (&'a str, &'a str)>) {
+        let mut instances: Vec<(String, Endpoint, InstanceOptions)> = Vec::new();
         let mut diversions = Vec::new();
-        let mut settings: Vec<(String, Settings)> = Vec::new();
+        let mut settings: Vec<(String, ProxySettings)> = Vec::new();
         self.routes.clear();
         for (field, value) in fields {
             let (field, value): (Vec<_>, Vec<_>) = (
@@ -110,21 +110,21 @@ impl Registry {
             match field[..] {
                 ["service", name] => {
                     // What a newer node may write counts as far as it is understood.
-                    let mut wanted = Settings::of_service();
+                    let mut wanted = ProxySettings::of_service();
                     let _ = read(&value, &[SHARED_OPTIONS, SERVICE_OPTIONS], &mut wanted);
                     settings.push((name.into(), wanted));
                 }
                 ["instance", name, address] if instances.len() < INSTANCES_MAX => {
-                    let mut instance = Instance::default();
+                    let mut instance = InstanceOptions::default();
                     let _ = read(&value, &[INSTANCE_OPTIONS], &mut instance);
                     if let Some(address) = endpoint(address) {
                         instances.push((name.into(), address, instance));
                     }
                 }
                 ["route", name] if self.routes.len() < ROUTES_MAX => {
-                    let mut route = Route {
+                    let mut route = MeshRoute {
                         name: name.into(),
-                        ..Route::default()
+                        ..MeshRoute::default()
                     };
                     let _ = read(&value, &[ROUTE_OPTIONS], &mut route);
                     self.routes.push(route);
@@ -135,7 +135,7 @@ impl Registry {
                 _ => {}
             }
         }
-        self.routes.sort_by_key(Route::rank);
+        self.routes.sort_by_key(MeshRoute::rank);
         // The order of a hash means nothing, and turns of instances should.
         instances.sort_by_key(|(_, address, _)| *address);
         self.set_services(&settings, &instances);
@@ -152,8 +152,8 @@ impl Registry {
 
     fn set_services(
         &mut self,
-        settings: &[(String, Settings)],
-        instances: &[(String, Endpoint, Instance)],
+        settings: &[(String, ProxySettings)],
+        instances: &[(String, Endpoint, InstanceOptions)],
     ) {
         let named = settings.iter().map(|(name, _)| name);
         let mut names: Vec<_> = named
@@ -168,10 +168,10 @@ impl Registry {
                 service.group.sync(&[]);
             }
         }
-        self.forget_left();
+        self.remove_drained();
         for name in names {
             let wanted = settings.iter().find(|(it, _)| it == name);
-            let wanted = wanted.map_or_else(Settings::of_service, |(_, it)| it.clone());
+            let wanted = wanted.map_or_else(ProxySettings::of_service, |(_, it)| it.clone());
             let own = instances.iter().filter(|(service, ..)| service == name);
             let weights: Vec<_> = own
                 .clone()
@@ -182,7 +182,7 @@ impl Registry {
                 continue;
             };
             service.group.sync(&weights);
-            for (_, address, Instance { region, .. }) in own {
+            for (_, address, InstanceOptions { region, .. }) in own {
                 if let Ok(backend) = service.group.at(*address) {
                     backend.is_remote = here.is_some() && region.is_some() && here != *region;
                     backend.region = region.clone();
@@ -192,59 +192,60 @@ impl Registry {
     }
 
     /// Removed services stay until their last request has ended.
-    pub fn forget_left(&mut self) {
+    pub fn remove_drained(&mut self) {
         self.services
             .retain(|it| !it.is_leaving || !it.group.is_empty());
     }
 
     /// The service of that name with these settings, new or known.
-    fn service(&mut self, name: &str, settings: Settings) -> Option<&mut Service> {
-        let place = self.place_of(name);
-        if let Err(place) = place {
-            self.numbers += 1;
+    fn service(&mut self, name: &str, settings: ProxySettings) -> Option<&mut MeshService> {
+        let index = self.index_of(name);
+        if let Err(index) = index {
+            self.last_id += 1;
             let seed = self.prng.next_u64();
-            let service = Service::new(self.numbers, settings::name(name)?, settings.clone(), seed);
-            self.services.insert(place, service);
+            let service =
+                MeshService::new(self.last_id, settings::name(name)?, settings.clone(), seed);
+            self.services.insert(index, service);
         }
-        let service = self.services.get_mut(place.unwrap_or_else(|place| place))?;
+        let service = self.services.get_mut(index.unwrap_or_else(|index| index))?;
         service.set(settings);
         Some(service)
     }
 
     /// They are sorted by their names.
-    fn place_of(&self, name: &str) -> Result<usize, usize> {
+    fn index_of(&self, name: &str) -> Result<usize, usize> {
         self.services
             .binary_search_by(|service| service.name.as_str().cmp(name))
     }
 
-    pub fn named(&self, name: &str) -> Option<&Service> {
-        self.services.get(self.place_of(name).ok()?)
+    pub fn named(&self, name: &str) -> Option<&MeshService> {
+        self.services.get(self.index_of(name).ok()?)
     }
 
-    pub fn get(&mut self, number: u32) -> Option<&mut Service> {
-        self.services.iter_mut().find(|it| it.number == number)
+    pub fn get(&mut self, id: u32) -> Option<&mut MeshService> {
+        self.services.iter_mut().find(|it| it.id == id)
     }
 
     /// The place of the service that gets a request.
-    pub fn find(&mut self, facts: &Facts<'_>) -> Option<usize> {
+    pub fn find(&mut self, query: &RouteQuery<'_>) -> Option<usize> {
         let mut routes = self.routes.iter();
-        let name = match routes.find(|route| route.mismatch(facts).is_none()) {
-            Some(route) => route.draw(&mut self.prng)?,
-            None => facts.named(),
+        let name = match routes.find(|route| route.mismatch(query).is_none()) {
+            Some(route) => route.pick(&mut self.prng)?,
+            None => query.service_name(),
         };
-        let place = self.place_of_host(name)?;
-        let canary = self.services.get(place)?.canary.as_ref();
-        let canary = canary.and_then(|it| it.draw(&mut self.prng));
+        let index = self.index_of_host(name)?;
+        let canary = self.services.get(index)?.canary.as_ref();
+        let canary = canary.and_then(|it| it.pick(&mut self.prng));
         Some(
             canary
-                .and_then(|name| self.place_of(name).ok())
-                .unwrap_or(place),
+                .and_then(|name| self.index_of(name).ok())
+                .unwrap_or(index),
         )
     }
 
-    pub fn place_of_host(&self, name: &str) -> Option<usize> {
+    pub fn index_of_host(&self, name: &str) -> Option<usize> {
         let services = self.services.iter();
-        self.place_of(name).ok().or_else(|| {
+        self.index_of(name).ok().or_else(|| {
             // Case means nothing in names of hosts.
             let mut names = services.map(|it| it.name.as_str());
             names.position(|it| it.eq_ignore_ascii_case(name))
@@ -252,16 +253,16 @@ impl Registry {
     }
 
     /// Takes a request for one of the services, or says why not.
-    pub fn ask(
+    pub fn admit(
         &mut self,
         now: Instant,
-        request: &Request<'_>,
+        request: &MeshRequest<'_>,
         client: IpAddr,
-    ) -> Result<Asked, Refusal> {
+    ) -> Result<ProxiedRequest, MeshRejection> {
         let header = |name: &str| request.header(name);
-        let facts = Facts::new(request.host, request.target, &header);
-        let place = self.find(&facts).ok_or(NO_SERVICE)?;
-        let service = self.services.get_mut(place).ok_or(NO_SERVICE)?;
+        let query = RouteQuery::new(request.host, request.target, &header);
+        let index = self.find(&query).ok_or(NO_SERVICE)?;
+        let service = self.services.get_mut(index).ok_or(NO_SERVICE)?;
         if !service.admit(now) {
             return Err(LIMITED);
         }
@@ -276,31 +277,31 @@ impl Registry {
             || digest_of_address(client),
             |value| digest(value.trim_ascii()),
         );
-        let mut asked = Asked::new(now, service.number, request, head, key);
-        asked.copy = self
-            .mirror_of(place)
-            .filter(|_| !asked.upgrades)
-            .and_then(|mirror| self.copies.begin(self.services.get_mut(mirror)?, &asked));
-        Ok(asked)
+        let mut pending = ProxiedRequest::new(now, service.id, request, head, key);
+        pending.copy = self
+            .mirror_of(index)
+            .filter(|_| !pending.upgrades)
+            .and_then(|mirror| self.copies.begin(self.services.get_mut(mirror)?, &pending));
+        Ok(pending)
     }
 
     /// The place of the service that gets a copy of this request.
-    fn mirror_of(&mut self, place: usize) -> Option<usize> {
+    fn mirror_of(&mut self, index: usize) -> Option<usize> {
         let name = self
             .services
-            .get(place)?
+            .get(index)?
             .mirror
             .as_ref()?
-            .draw(&mut self.prng)?;
-        self.place_of(name).ok()
+            .pick(&mut self.prng)?;
+        self.index_of(name).ok()
     }
 }
 
 /// The address and port of a server.
 pub fn endpoint(word: &str) -> Option<Endpoint> {
     let address = word.parse::<SocketAddr>().ok()?;
-    let is_somewhere = address.port() != 0 && !address.ip().is_unspecified();
-    is_somewhere.then(|| Endpoint {
+    let is_specified = address.port() != 0 && !address.ip().is_unspecified();
+    is_specified.then(|| Endpoint {
         address: address.ip(),
         port: address.port(),
     })
@@ -310,13 +311,13 @@ pub fn endpoint(word: &str) -> Option<Endpoint> {
 mod tests {
     use super::*;
 
-    fn host<'a>(host: &'a str, path: &'a str) -> Facts<'a> {
-        Facts::new(host, path, &|_| None)
+    fn host<'a>(host: &'a str, path: &'a str) -> RouteQuery<'a> {
+        RouteQuery::new(host, path, &|_| None)
     }
 
     #[test]
-    fn services_follow_what_the_store_says_and_keep_their_counts() {
-        let mut registry = Registry::new(1);
+    fn reload_follows_the_store_and_keeps_counters() {
+        let mut registry = MeshRegistry::new(1);
         let fields = [
             ("instance web 10.0.0.1:80", "--weight 2"),
             ("instance web 10.0.0.2:80", ""),
@@ -325,20 +326,20 @@ mod tests {
             ("nonsense", "x"),
             ("instance web nowhere", ""),
         ];
-        registry.learn(fields.into_iter());
+        registry.reload(fields.into_iter());
         assert_eq!(registry.find(&host("web.mesh", "/")), Some(0));
         assert_eq!(registry.find(&host("Web.MESH", "/")), Some(0));
         assert_eq!(registry.find(&host("other", "/api/v1")), Some(0));
         assert_eq!(registry.find(&host("other", "/")), None);
         let service = &mut registry.services[0];
-        assert_eq!(service.settings.rules.algorithm.name(), "leastconn");
+        assert_eq!(service.settings.policy.algorithm.name(), "leastconn");
         assert!(service.admit(Instant::ZERO));
-        registry.learn(fields[1..3].iter().copied());
+        registry.reload(fields[1..3].iter().copied());
         let service = registry.named("web").expect("it is known");
         assert_eq!(service.counters.requests, 1);
         let addresses = service.group.backends().iter().map(|it| it.address.port);
         assert_eq!(addresses.collect::<Vec<_>>(), [80]);
-        registry.learn([].into_iter());
+        registry.reload([].into_iter());
         assert!(registry.services.is_empty() && registry.routes.is_empty());
     }
 }

@@ -3,7 +3,7 @@
 //! Of several routes that match, the most exact one counts: that with most headers, then with a host, then with the
 //! longest path. Without any, the host names the service itself: `web`, or `web.mesh`.
 
-use crate::algorithm::by_share;
+use crate::algorithm::weighted_random;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -15,14 +15,14 @@ use rayos_http::unescape;
 pub const DOMAIN: &str = ".mesh";
 
 /// What is known of a request.
-pub struct Facts<'a> {
+pub struct RouteQuery<'a> {
     host: &'a str,
     /// Normalized, and without the query.
     path: Cow<'a, str>,
     header: &'a dyn Fn(&str) -> Option<&'a [u8]>,
 }
 
-impl<'a> Facts<'a> {
+impl<'a> RouteQuery<'a> {
     /// `target` is the path, with the query if there is one.
     pub fn new(
         host: &'a str,
@@ -37,7 +37,7 @@ impl<'a> Facts<'a> {
     }
 
     /// The service that the host names by itself.
-    pub fn named(&self) -> &'a str {
+    pub fn service_name(&self) -> &'a str {
         let name = self.host.strip_suffix('.').unwrap_or(self.host);
         let end = name.len().saturating_sub(DOMAIN.len());
         let is_ours = |domain: &str| domain.eq_ignore_ascii_case(DOMAIN);
@@ -66,7 +66,7 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Route {
+pub struct MeshRoute {
     pub name: Box<str>,
     /// All hosts if it is empty.
     pub host: Box<str>,
@@ -77,19 +77,19 @@ pub struct Route {
     pub to: Vec<(Box<str>, u8)>,
 }
 
-impl Route {
+impl MeshRoute {
     /// Why it is not for this request.
-    pub fn mismatch(&self, facts: &Facts<'_>) -> Option<&'static str> {
-        if !self.host.is_empty() && !self.host.eq_ignore_ascii_case(facts.host) {
+    pub fn mismatch(&self, query: &RouteQuery<'_>) -> Option<&'static str> {
+        if !self.host.is_empty() && !self.host.eq_ignore_ascii_case(query.host) {
             return Some("other host");
         }
-        let (path, prefix) = (facts.path.as_bytes(), self.path.trim_end_matches('/'));
+        let (path, prefix) = (query.path.as_bytes(), self.path.trim_end_matches('/'));
         let is_whole_part = matches!(path.get(prefix.len()), None | Some(b'/'));
         if !is_whole_part || !path.starts_with(prefix.as_bytes()) {
             return Some("other path");
         }
         let has = |(name, value): &(Box<str>, Box<str>)| {
-            let header = (facts.header)(name);
+            let header = (query.header)(name);
             header.is_some_and(|header| header.trim_ascii() == value.as_bytes())
         };
         (!self.headers.iter().all(has)).then_some("other headers")
@@ -97,14 +97,14 @@ impl Route {
 
     /// The more exact one comes first.
     pub fn rank(&self) -> impl Ord + use<> {
-        let exactness = (self.headers.len(), !self.host.is_empty(), self.path.len());
-        (core::cmp::Reverse(exactness), self.name.clone())
+        let specificity = (self.headers.len(), !self.host.is_empty(), self.path.len());
+        (core::cmp::Reverse(specificity), self.name.clone())
     }
 
     /// The service that gets this request.
-    pub fn draw(&self, prng: &mut Prng) -> Option<&str> {
+    pub fn pick(&self, prng: &mut Prng) -> Option<&str> {
         let shares = self.to.iter().map(|(_, weight)| u64::from(*weight));
-        let (service, _) = self.to.get(by_share(shares, prng)?)?;
+        let (service, _) = self.to.get(weighted_random(shares, prng)?)?;
         Some(service)
     }
 }
@@ -113,23 +113,23 @@ impl Route {
 mod tests {
     use super::*;
 
-    fn route(host: &str, path: &str, headers: &[(&str, &str)]) -> Route {
+    fn route(host: &str, path: &str, headers: &[(&str, &str)]) -> MeshRoute {
         let headers = headers
             .iter()
             .map(|(name, value)| ((*name).into(), (*value).into()));
-        Route {
+        MeshRoute {
             host: host.into(),
             path: path.into(),
             headers: headers.collect(),
-            ..Route::default()
+            ..MeshRoute::default()
         }
     }
 
     #[test]
-    fn a_path_matches_whole_parts_only() {
+    fn path_prefix_matches_whole_segments_only() {
         let beta = |name: &str| (name == "x-beta").then_some(b"1".as_slice());
-        let facts = |target| Facts::new("Shop", target, &beta);
-        let mismatch = |route: Route, path| route.mismatch(&facts(path));
+        let query = |target| RouteQuery::new("Shop", target, &beta);
+        let mismatch = |route: MeshRoute, path| route.mismatch(&query(path));
         assert_eq!(mismatch(route("shop", "/api", &[]), "/api?x=1"), None);
         assert_eq!(mismatch(route("", "/api/", &[]), "/api/v1"), None);
         assert_eq!(
@@ -153,20 +153,20 @@ mod tests {
             route("shop", "/", &[]),
             route("", "/", &[("x-beta", "1")]),
         ];
-        routes.sort_by_key(Route::rank);
+        routes.sort_by_key(MeshRoute::rank);
         let paths = routes.map(|route| (route.headers.len(), route.host.len(), route.path.len()));
         assert_eq!(paths, [(1, 0, 1), (0, 4, 1), (0, 0, 7), (0, 0, 1)]);
     }
 
     #[test]
     fn a_canary_of_ten_per_cent_gets_ten_per_cent() {
-        let route = Route {
+        let route = MeshRoute {
             to: Vec::from([("web".into(), 90), ("canary".into(), 10)]),
-            ..Route::default()
+            ..MeshRoute::default()
         };
         let prng = &mut Prng::new(1);
         const REQUESTS: u64 = 100_000;
-        let drawn = (0..REQUESTS).filter(|_| route.draw(prng) == Some("canary"));
+        let drawn = (0..REQUESTS).filter(|_| route.pick(prng) == Some("canary"));
         let (canary, expected) = (drawn.count() as f64, REQUESTS as f64 / 10.0);
         // With one degree of freedom, chance alone exceeds 10.8 once in a thousand times.
         let square = (canary - expected).powi(2);

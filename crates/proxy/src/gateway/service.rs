@@ -1,8 +1,8 @@
 //! A service: its instances, and how many requests it takes.
 
-use super::budget::Budget;
-use crate::group::Group;
-use crate::settings::{self, Name, Settings};
+use super::budget::RetryBudget;
+use crate::group::BackendGroup;
+use crate::settings::{self, Name, ProxySettings};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
@@ -33,27 +33,27 @@ pub struct Diversion {
 }
 
 impl Diversion {
-    pub fn parse(words: &[&str]) -> Option<Self> {
+    pub fn parse(arguments: &[&str]) -> Option<Self> {
         Some(Self {
-            to: settings::name(words.first()?)?,
-            percent: settings::count(words.get(1)?)?,
+            to: settings::name(arguments.first()?)?,
+            percent: settings::count(arguments.get(1)?)?,
         })
     }
 
     /// The service, if this request is of that part.
-    pub fn draw(&self, prng: &mut Prng) -> Option<&str> {
+    pub fn pick(&self, prng: &mut Prng) -> Option<&str> {
         (prng.below(100) < self.percent.into()).then_some(self.to.as_str())
     }
 }
 
-pub struct Service {
+pub struct MeshService {
     /// No other one has the same, even after it was removed.
-    pub number: u32,
+    pub id: u32,
     pub name: Name,
-    pub settings: Settings,
-    pub group: Group,
+    pub settings: ProxySettings,
+    pub group: BackendGroup,
     pub counters: Counters,
-    pub budget: Budget,
+    pub budget: RetryBudget,
     /// Answers requests instead of this service.
     pub canary: Option<Diversion>,
     /// Gets copies of requests.
@@ -63,16 +63,16 @@ pub struct Service {
     limiter: Option<TokenBucket>,
 }
 
-impl Service {
-    pub fn new(number: u32, name: Name, settings: Settings, seed: u64) -> Self {
-        let group = Group::new(settings.rules.clone(), seed);
+impl MeshService {
+    pub fn new(id: u32, name: Name, settings: ProxySettings, seed: u64) -> Self {
+        let group = BackendGroup::new(settings.policy.clone(), seed);
         let mut service = Self {
-            number,
+            id,
             name,
-            settings: Settings::default(),
+            settings: ProxySettings::default(),
             group,
             counters: Counters::default(),
-            budget: Budget::default(),
+            budget: RetryBudget::default(),
             canary: None,
             mirror: None,
             is_leaving: false,
@@ -83,11 +83,11 @@ impl Service {
     }
 
     /// Changes nothing if they are the same, so that counts and states stay.
-    pub fn set(&mut self, settings: Settings) {
+    pub fn set(&mut self, settings: ProxySettings) {
         if self.settings == settings {
             return;
         }
-        self.group.rules = settings.rules.clone();
+        self.group.policy = settings.policy.clone();
         let rate = settings.requests_per_s;
         self.limiter = (rate > 0).then(|| TokenBucket::new(rate, rate));
         self.settings = settings;

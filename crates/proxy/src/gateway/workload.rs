@@ -1,14 +1,14 @@
 //! A full mesh for measuring: each request takes the last of all routes.
 
-use super::registry::Registry;
-use super::routes::Facts;
+use super::registry::MeshRegistry;
+use super::routes::RouteQuery;
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 
-pub fn registry() -> Registry {
+pub fn registry() -> MeshRegistry {
     let mut fields: Vec<(String, String)> = Vec::new();
     for number in 0..INSTANCES_MAX {
         let service = number % SERVICES_MAX;
@@ -20,22 +20,22 @@ pub fn registry() -> Registry {
         fields.push((format!("route route-{number}"), options));
     }
     fields.push(("route last".into(), "--path /api --to service-0".into()));
-    let mut registry = Registry::new(1);
+    let mut registry = MeshRegistry::new(1);
     let fields = fields.iter();
-    registry.learn(fields.map(|(field, options)| (field.as_str(), options.as_str())));
+    registry.reload(fields.map(|(field, options)| (field.as_str(), options.as_str())));
     registry
 }
 
 /// Finds the route, the service and the instance for a request of this client; says whether there are all.
-pub fn look_up(registry: &mut Registry, now: Instant, client: u64) -> bool {
-    let facts = Facts::new("shop.example", "/api/service-x/orders?page=2", &|_| None);
-    let place = registry.find(&facts);
-    let service = place.and_then(|place| registry.services.get_mut(place));
+pub fn look_up(registry: &mut MeshRegistry, now: Instant, client: u64) -> bool {
+    let query = RouteQuery::new("shop.example", "/api/service-x/orders?page=2", &|_| None);
+    let index = registry.find(&query);
+    let service = index.and_then(|index| registry.services.get_mut(index));
     let Some(group) = service.map(|service| &mut service.group) else {
         return false;
     };
     let chosen = group.choose(now, client, &[]);
-    let backend = chosen.and_then(|number| group.get(number));
+    let backend = chosen.and_then(|id| group.get(id));
     backend.map(|backend| backend.on_end()).is_some()
 }
 

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::vec::Vec;
 
 fn follower() -> Raft {
-    let start = Start {
+    let start = RaftStartup {
         node: NodeId(1),
         new_identity: member(1).identity,
         seed: 1,
-        settings: Settings::default(),
+        settings: RaftConfig::default(),
     };
     let token = LogModel::default().durable();
-    let mut raft = Raft::new(Recovery::default(), start, Instant::ZERO, token).unwrap();
-    raft.found(&[1, 2, 3].map(member)).unwrap();
+    let mut raft = Raft::new(RaftRecovery::default(), start, Instant::ZERO, token).unwrap();
+    raft.bootstrap(&[1, 2, 3].map(member)).unwrap();
     raft
 }
 
@@ -29,60 +29,63 @@ fn number(prng: &mut Prng) -> u64 {
     }
 }
 
-fn position(prng: &mut Prng) -> Position {
+fn position(prng: &mut Prng) -> LogPosition {
     let (term, index) = (number(prng), number(prng));
-    Position { term, index }
+    LogPosition { term, index }
 }
 
-fn body(prng: &mut Prng) -> Body {
+fn body(prng: &mut Prng) -> RaftMessageBody {
     let members = Membership::of_voters(&[2, 3].map(member)).unwrap();
     let contents = [
-        Content::Start,
-        Content::Data(Arc::from([1, 2])),
-        Content::Members(Arc::new(members.clone())),
+        EntryPayload::Noop,
+        EntryPayload::Data(Arc::from([1, 2])),
+        EntryPayload::Members(Arc::new(members.clone())),
     ];
     match prng.below(11) {
-        0..4 => Body::Append(Append {
-            before: position(prng),
+        0..4 => RaftMessageBody::AppendEntries(AppendEntries {
+            previous: position(prng),
             commit: number(prng),
             stamp: number(prng),
             entries: (0..prng.below(4))
-                .map(|_| Entry {
+                .map(|_| RaftEntry {
                     term: number(prng),
-                    content: contents[prng.below(3) as usize].clone(),
+                    payload: contents[prng.below(3) as usize].clone(),
                 })
                 .collect(),
         }),
-        4 => Body::Appended(Appended {
+        4 => RaftMessageBody::AppendResponse(AppendResponse {
             verified: number(prng),
-            stored: Kept::reported(number(prng)),
+            stored: Persisted::reported(number(prng)),
             stamp: number(prng),
-            obstacle: match prng.below(3) {
+            reject: match prng.below(3) {
                 0 => None,
-                1 => Some(Obstacle::Full),
-                _ => Some(Obstacle::Gap {
-                    before: number(prng),
+                1 => Some(AppendReject::Full),
+                _ => Some(AppendReject::Mismatch {
+                    previous: number(prng),
                     hint: position(prng),
                 }),
             },
         }),
-        5 => Body::Chunk(Chunk {
+        5 => RaftMessageBody::SnapshotChunk(SnapshotChunk {
             at: position(prng),
             number: number(prng) as u32,
             count: number(prng) as u32,
             members: Arc::new(members),
             bytes: Arc::from([7; 5]),
         }),
-        6 => Body::ChunkWanted {
+        6 => RaftMessageBody::ChunkAck {
             index: number(prng),
             next: number(prng) as u32,
         },
-        7 => Body::Lead,
-        8 => Body::Removed(number(prng)),
-        9 => Body::Granted(Kept::reported(())),
-        _ => Body::Ask {
-            ballot: [BallotKind::Trial, BallotKind::Real, BallotKind::Handover]
-                [prng.below(3) as usize],
+        7 => RaftMessageBody::TimeoutNow,
+        8 => RaftMessageBody::Removed(number(prng)),
+        9 => RaftMessageBody::VoteGranted(Persisted::reported(())),
+        _ => RaftMessageBody::RequestVote {
+            kind: [
+                CampaignKind::PreVote,
+                CampaignKind::Election,
+                CampaignKind::Transfer,
+            ][prng.below(3) as usize],
             last: position(prng),
         },
     }
@@ -90,14 +93,14 @@ fn body(prng: &mut Prng) -> Body {
 
 /// What was committed stays, and nothing breaks an invariant.
 #[test]
-fn messages_that_no_node_sends_change_nothing_that_is_committed_for_any_seed() {
+fn invalid_messages_never_undo_a_commit_for_any_seed() {
     for seed in seeds(0..2_000) {
         let mut prng = Prng::new(seed);
         let (mut raft, mut log) = (follower(), LogModel::default());
         let (mut now, mut commit) = (Instant::ZERO, 0);
         for _ in 0..50 {
             let from = member(2 + prng.below(2) as u8);
-            let message = Message {
+            let message = RaftMessage {
                 from: from.identity,
                 to: member(1).identity,
                 term: number(&mut prng),
@@ -116,21 +119,21 @@ fn messages_that_no_node_sends_change_nothing_that_is_committed_for_any_seed() {
             log.flush(log.last_lsn());
             while raft.next_message().is_some() {}
             while raft.next_committed().is_some() {}
-            assert!(raft.view().commit >= commit, "seed {seed}");
-            commit = raft.view().commit;
+            assert!(raft.status().commit >= commit, "seed {seed}");
+            commit = raft.status().commit;
         }
     }
 }
 
 #[test]
-fn a_message_that_is_cut_off_is_malformed() {
+fn a_truncated_message_is_malformed() {
     let mut prng = Prng::new(1);
     for _ in 0..500 {
         let (from, to, term) = (1, 2, 3);
         let body = body(&mut prng);
-        let is_open_ended = matches!(body, Body::Append(_));
+        let is_open_ended = matches!(body, RaftMessageBody::AppendEntries(_));
         let mut bytes = Vec::new();
-        Message {
+        RaftMessage {
             from,
             to,
             term,
@@ -138,7 +141,7 @@ fn a_message_that_is_cut_off_is_malformed() {
         }
         .emit(&mut bytes);
         for length in 0..bytes.len() {
-            let parsed = Message::parse(&bytes[..length]);
+            let parsed = RaftMessage::parse(&bytes[..length]);
             // Entries have no count, so the end of one may be the end of all.
             assert!(parsed.is_err() || is_open_ended, "{length} of {bytes:?}");
         }

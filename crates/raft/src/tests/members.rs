@@ -1,7 +1,7 @@
 //! Who votes before, during and after a change.
 
 use super::member;
-use crate::{Change, ChangeError, Membership, NodeId, RAFT_VOTERS_MAX, quorum};
+use crate::{Membership, MembershipChange, MembershipError, NodeId, RAFT_VOTERS_MAX, quorum};
 use std::vec::Vec;
 
 fn of_voters(count: u8) -> Membership {
@@ -9,18 +9,18 @@ fn of_voters(count: u8) -> Membership {
     Membership::of_voters(&voters).unwrap()
 }
 
-fn decides(members: &Membership, nodes: &[u8]) -> bool {
+fn is_quorum(members: &Membership, nodes: &[u8]) -> bool {
     quorum::has_majority(members, |member| nodes.contains(&member.node.0))
 }
 
 #[test]
-fn a_change_needs_a_majority_of_the_voters_before_and_of_those_after() {
-    let learners = [4, 5].map(|node| Change::Add(member(node)));
-    let before = of_voters(3).change(&learners).unwrap().settled();
-    assert!(decides(&before, &[1, 2]));
-    assert!(!decides(&before, &[1, 4, 5]));
+fn a_change_needs_majorities_of_old_and_new_voters() {
+    let learners = [4, 5].map(|node| MembershipChange::Add(member(node)));
+    let before = of_voters(3).change(&learners).unwrap().leave_joint();
+    assert!(is_quorum(&before, &[1, 2]));
+    assert!(!is_quorum(&before, &[1, 4, 5]));
 
-    let (out, new) = (Change::Remove, Change::Promote);
+    let (out, new) = (MembershipChange::Remove, MembershipChange::Promote);
     let changes = [
         out(NodeId(1)),
         out(NodeId(2)),
@@ -29,43 +29,53 @@ fn a_change_needs_a_majority_of_the_voters_before_and_of_those_after() {
     ];
     let during = before.change(&changes).unwrap();
     assert!(during.is_joint());
-    assert!(!decides(&during, &[1, 2, 3]));
-    assert!(!decides(&during, &[3, 4, 5]));
-    assert!(decides(&during, &[2, 3, 4]));
+    assert!(!is_quorum(&during, &[1, 2, 3]));
+    assert!(!is_quorum(&during, &[3, 4, 5]));
+    assert!(is_quorum(&during, &[2, 3, 4]));
 
-    let after = during.settled();
+    let after = during.leave_joint();
     assert!(!after.is_joint());
-    assert!(decides(&after, &[4, 5]));
-    assert!(!decides(&after, &[1, 2, 3]));
+    assert!(is_quorum(&after, &[4, 5]));
+    assert!(!is_quorum(&after, &[1, 2, 3]));
 }
 
 #[test]
-fn whoever_lost_its_disk_comes_back_as_a_learner() {
+fn a_node_that_lost_its_disk_rejoins_as_a_learner() {
     let mut empty = member(2);
     empty.identity = 77;
-    let during = of_voters(3).change(&[Change::Add(empty)]).unwrap();
+    let during = of_voters(3)
+        .change(&[MembershipChange::Add(empty)])
+        .unwrap();
     assert!(during.is_voter(member(2)));
-    let after = during.settled();
+    let after = during.leave_joint();
     assert!(!after.is_voter(member(2)) && !after.is_voter(empty));
-    assert!(after.seats().iter().any(|seat| seat.member == empty));
+    assert!(after.configs().iter().any(|config| config.member == empty));
 }
 
 #[test]
-fn impossible_changes_have_reasons() {
+fn invalid_changes_return_specific_errors() {
     let members = of_voters(1);
     let change = |change| members.change(&[change]);
     assert_eq!(
-        change(Change::Remove(NodeId(1))),
-        Err(ChangeError::NoVoters)
+        change(MembershipChange::Remove(NodeId(1))),
+        Err(MembershipError::NoVoters)
     );
-    let unknown = ChangeError::Unknown(NodeId(9));
-    assert_eq!(change(Change::Promote(NodeId(9))), Err(unknown));
-    assert_eq!(change(Change::Add(member(1))), Err(ChangeError::Unchanged));
+    let unknown = MembershipError::Unknown(NodeId(9));
+    assert_eq!(change(MembershipChange::Promote(NodeId(9))), Err(unknown));
+    assert_eq!(
+        change(MembershipChange::Add(member(1))),
+        Err(MembershipError::Unchanged)
+    );
 
     let full = of_voters(RAFT_VOTERS_MAX as u8);
-    let added = full.change(&[Change::Add(member(40))]).unwrap().settled();
-    let one_more = added.change(&[Change::Promote(NodeId(40))]);
-    assert_eq!(one_more, Err(ChangeError::Full));
-    let many: Vec<_> = (50..60).map(|node| Change::Add(member(node))).collect();
-    assert_eq!(full.change(&many), Err(ChangeError::Full));
+    let added = full
+        .change(&[MembershipChange::Add(member(40))])
+        .unwrap()
+        .leave_joint();
+    let one_more = added.change(&[MembershipChange::Promote(NodeId(40))]);
+    assert_eq!(one_more, Err(MembershipError::Full));
+    let many: Vec<_> = (50..60)
+        .map(|node| MembershipChange::Add(member(node)))
+        .collect();
+    assert_eq!(full.change(&many), Err(MembershipError::Full));
 }

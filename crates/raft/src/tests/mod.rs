@@ -1,10 +1,10 @@
 //! Bytes of messages and records, members, and what a restarted node finds.
 
-mod bytes;
+mod encoding;
 mod hostile;
 mod members;
-mod pace;
 mod restart;
+mod timing;
 
 use crate::{Member, NodeId};
 use std::vec::Vec;

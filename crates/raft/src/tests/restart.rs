@@ -1,21 +1,21 @@
 //! A node finds the same state in its log, wherever the log begins.
 
 use super::member;
-use crate::{Committed, Content, Raft, Recovery, Settings, Start};
+use crate::{Committed, EntryPayload, Raft, RaftConfig, RaftRecovery, RaftStartup};
 use rayos_base::time::Instant;
 use rayos_wal::{LogModel, Lsn};
 use std::sync::Arc;
 
-fn start(log: &LogModel) -> Result<Raft, rayos_base::codec::Unreadable> {
-    let mut recovery = Recovery::default();
+fn start(log: &LogModel) -> Result<Raft, rayos_base::codec::DecodeError> {
+    let mut recovery = RaftRecovery::default();
     for (lsn, record) in log.records() {
-        recovery.learn(lsn, record)?;
+        recovery.replay(lsn, record)?;
     }
-    let start = Start {
+    let start = RaftStartup {
         node: member(1).node,
         new_identity: member(1).identity,
         seed: 1,
-        settings: Settings::default(),
+        settings: RaftConfig::default(),
     };
     Raft::new(recovery, start, Instant::ZERO, log.durable())
 }
@@ -32,7 +32,7 @@ fn run(raft: &mut Raft, log: &mut LogModel) {
 fn apply(raft: &mut Raft, state: &mut std::vec::Vec<u8>) {
     while let Some(committed) = raft.next_committed() {
         match committed {
-            Committed::Entry(_, Content::Data(data)) => state.extend_from_slice(&data),
+            Committed::Entry(_, EntryPayload::Data(data)) => state.extend_from_slice(&data),
             Committed::Entry(..) => {}
             Committed::Snapshot(snapshot) => *state = snapshot.chunks.concat(),
         }
@@ -40,18 +40,18 @@ fn apply(raft: &mut Raft, state: &mut std::vec::Vec<u8>) {
 }
 
 #[test]
-fn a_log_may_begin_anywhere_before_what_is_needed() {
+fn recovers_after_truncation_at_any_unneeded_record() {
     let mut log = LogModel::default();
     let mut raft = start(&log).unwrap();
-    raft.found(&[member(1)]).unwrap();
+    raft.bootstrap(&[member(1)]).unwrap();
     run(&mut raft, &mut log);
     let (mut state, mut needed) = (std::vec::Vec::new(), Lsn(1));
     for letter in b'a'..=b'z' {
         raft.propose(Arc::from([letter])).unwrap();
         if letter % 5 == 0 {
-            let mut draft = raft.draft_snapshot(Instant::ZERO).unwrap();
-            draft.write(&state).unwrap();
-            raft.save_snapshot(draft);
+            let mut builder = raft.begin_snapshot(Instant::ZERO).unwrap();
+            builder.write(&state).unwrap();
+            raft.save_snapshot(builder);
         }
         run(&mut raft, &mut log);
         apply(&mut raft, &mut state);

@@ -4,7 +4,8 @@
 
 use crate::disk::Disk;
 use rayos_raft::{
-    Body, Content, Kept, Message, NodeId, Part, Position, Raft, Record, RoleView, Vote,
+    EntryPayload, LogPosition, MemberRole, NodeId, Persisted, Raft, RaftMessage, RaftMessageBody,
+    RaftRecord, RaftRole, Vote,
 };
 use rayos_wal::{LogModel, Lsn};
 
@@ -12,12 +13,12 @@ use rayos_wal::{LogModel, Lsn};
 pub enum Bug {
     VotesAreNotStored,
     FlushesAreIgnored,
-    EntriesAreConfirmedBeforeTheyAreStored,
+    EntriesAreAcknowledgedBeforeTheyAreStored,
     OlderTermsAreCommittedByCounting,
     IncompleteLogsWinElections,
     VotesCountTwice,
     EntriesAreNotCompared,
-    ReadsAskNobody,
+    ReadsSkipQuorum,
     WritesAreAcknowledgedAtOnce,
     SnapshotLacksAnEntry,
     EmptyDisksKeepTheirIdentity,
@@ -29,12 +30,12 @@ impl Bug {
     pub const ALL: [(Self, u64); 12] = [
         (Self::VotesAreNotStored, 3),
         (Self::FlushesAreIgnored, 0),
-        (Self::EntriesAreConfirmedBeforeTheyAreStored, 11),
+        (Self::EntriesAreAcknowledgedBeforeTheyAreStored, 11),
         (Self::OlderTermsAreCommittedByCounting, 19),
         (Self::IncompleteLogsWinElections, 0),
         (Self::VotesCountTwice, 106),
         (Self::EntriesAreNotCompared, 0),
-        (Self::ReadsAskNobody, 9),
+        (Self::ReadsSkipQuorum, 9),
         (Self::WritesAreAcknowledgedAtOnce, 0),
         (Self::SnapshotLacksAnEntry, 1),
         (Self::EmptyDisksKeepTheirIdentity, 7),
@@ -43,35 +44,38 @@ impl Bug {
 
     /// Another record instead, or `None` for the right one.
     pub fn on_record(self, record: &[u8]) -> Option<Vec<u8>> {
-        match (self, Record::parse(record)) {
-            (Self::VotesAreNotStored, Ok(Record::Vote { identity, .. })) => {
+        match (self, RaftRecord::parse(record)) {
+            (Self::VotesAreNotStored, Ok(RaftRecord::Vote { identity, .. })) => {
                 let vote = Vote::default();
                 let mut changed = Vec::new();
-                Record::Vote { identity, vote }.emit(&mut changed);
+                RaftRecord::Vote { identity, vote }.emit(&mut changed);
                 Some(changed)
             }
             _ => None,
         }
     }
 
-    pub fn on_send(self, raft: &Raft, message: &mut Message) {
+    pub fn on_send(self, raft: &Raft, message: &mut RaftMessage) {
         match (self, &mut message.body) {
-            (Self::EntriesAreConfirmedBeforeTheyAreStored, Body::Appended(appended)) => {
+            (
+                Self::EntriesAreAcknowledgedBeforeTheyAreStored,
+                RaftMessageBody::AppendResponse(appended),
+            ) => {
                 let nothing = LogModel::default().durable();
-                if let Some(kept) = Kept::prove(appended.verified, Lsn(0), nothing) {
-                    appended.stored = kept;
+                if let Some(durable) = Persisted::prove(appended.verified, Lsn(0), nothing) {
+                    appended.stored = durable;
                 }
             }
-            (Self::OlderTermsAreCommittedByCounting, Body::Append(append)) => {
-                append.commit = append.commit.max(count(raft));
+            (Self::OlderTermsAreCommittedByCounting, RaftMessageBody::AppendEntries(append)) => {
+                append.commit = append.commit.max(majority_index(raft));
                 // The entry with which a leader starts would nearly always prevent the worst, so
                 // it waits for another one.
-                append
-                    .entries
-                    .pop_if(|entry| entry.term == message.term && entry.content == Content::Start);
+                append.entries.pop_if(|entry| {
+                    entry.term == message.term && entry.payload == EntryPayload::Noop
+                });
             }
-            (Self::IncompleteLogsWinElections, Body::Ask { last, .. }) => {
-                *last = Position {
+            (Self::IncompleteLogsWinElections, RaftMessageBody::RequestVote { last, .. }) => {
+                *last = LogPosition {
                     term: message.term,
                     index: 1 << 40,
                 };
@@ -89,25 +93,25 @@ impl Bug {
         bytes: &[u8],
     ) -> Vec<(NodeId, Vec<u8>)> {
         let mut received = vec![(from, bytes.to_vec())];
-        let Ok(mut message) = Message::parse(bytes) else {
+        let Ok(mut message) = RaftMessage::parse(bytes) else {
             return received;
         };
-        let emit = |message: &Message| {
+        let emit = |message: &RaftMessage| {
             let mut bytes = Vec::new();
             message.emit(&mut bytes);
             bytes
         };
         match (self, &mut message.body) {
-            (Self::VotesCountTwice, Body::Granted(_)) => {
+            (Self::VotesCountTwice, RaftMessageBody::VoteGranted(_)) => {
                 let mut others = raft.members().voters();
                 if let Some(other) = others.find(|it| it.node != from && *it != raft.me()) {
                     message.from = other.identity;
                     received.push((other.node, emit(&message)));
                 }
             }
-            (Self::EntriesAreNotCompared, Body::Append(append)) => {
-                if let Some((term, _)) = disk.entries.get(&append.before.index) {
-                    append.before.term = *term;
+            (Self::EntriesAreNotCompared, RaftMessageBody::AppendEntries(append)) => {
+                if let Some((term, _)) = disk.entries.get(&append.previous.index) {
+                    append.previous.term = *term;
                     received = vec![(from, emit(&message))];
                 }
             }
@@ -118,19 +122,19 @@ impl Bug {
 }
 
 /// What a majority has, of whatever term it is.
-fn count(raft: &Raft) -> u64 {
-    let view = raft.view();
-    let seats = raft.members().seats();
-    if view.role != RoleView::Leader || raft.members().is_joint() {
+fn majority_index(raft: &Raft) -> u64 {
+    let view = raft.status();
+    let members = raft.members().configs();
+    if view.role != RaftRole::Leader || raft.members().is_joint() {
         return 0;
     }
-    let voters = seats.iter().filter(|seat| seat.now == Part::Voter);
+    let voters = members.iter().filter(|it| it.role == MemberRole::Voter);
     let mut matched: Vec<_> = voters
-        .map(|seat| match seat.member == view.me {
+        .map(|it| match it.member == view.me {
             true => view.stored,
             false => {
                 let mut peers = raft.peers();
-                let peer = peers.find(|peer| peer.member == seat.member);
+                let peer = peers.find(|peer| peer.member == it.member);
                 peer.map_or(0, |peer| peer.matched)
             }
         })

@@ -1,7 +1,7 @@
 //! What must hold at every moment, seen from outside of the nodes.
 
 use crate::disk::Position;
-use rayos_raft::{Content, Member, Term};
+use rayos_raft::{EntryPayload, Member, Term};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -15,14 +15,14 @@ pub struct Checks {
 }
 
 /// Continues the number of the entries before by one more.
-pub fn link(before: u64, term: Term, content: &Content) -> u64 {
+pub fn link(before: u64, term: Term, content: &EntryPayload) -> u64 {
     let mut hasher = DefaultHasher::new();
     (before, term).hash(&mut hasher);
     match content {
-        Content::Start => {}
+        EntryPayload::Noop => {}
         // Behind that are only zeros.
-        Content::Data(data) => (data.len(), &data[..data.len().min(64)]).hash(&mut hasher),
-        Content::Members(members) => format!("{members:?}").hash(&mut hasher),
+        EntryPayload::Data(data) => (data.len(), &data[..data.len().min(64)]).hash(&mut hasher),
+        EntryPayload::Members(members) => format!("{members:?}").hash(&mut hasher),
     }
     hasher.finish()
 }
@@ -73,7 +73,7 @@ impl Checks {
 
     /// Leader completeness: a leader has all entries that were committed in earlier terms. Those
     /// before `first` are in its snapshot; `log` gives the chains on its disk.
-    pub fn judge_leader(
+    pub fn check_leader(
         &self,
         term: Term,
         first: u64,

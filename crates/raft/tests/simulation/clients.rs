@@ -9,7 +9,7 @@ pub struct Request(pub u32);
 
 /// How a request ends.
 #[derive(Clone, Copy, Debug)]
-pub enum Ending {
+pub enum RequestOutcome {
     Answered(Answer),
     /// It has certainly not happened, and never will.
     Refused,
@@ -36,8 +36,8 @@ impl Clients {
             self.live.push(self.registers.len());
             self.registers.push(Vec::new());
         }
-        let place = prng.below(self.live.len() as u64) as usize;
-        let register = self.live[place];
+        let index = prng.below(self.live.len() as u64) as usize;
+        let register = self.live[index];
         let value = u64::from(request.0) + 1;
         let action = match prng.below(8) {
             0..4 => Action::Read,
@@ -55,7 +55,7 @@ impl Clients {
         self.requests.push((register, Some(operation)));
         self.registers[register].push(request.0);
         if self.registers[register].len() == OPERATIONS_MAX {
-            self.live.swap_remove(place);
+            self.live.swap_remove(index);
         }
         request
     }
@@ -79,11 +79,11 @@ impl Clients {
         Some((*register, operation.as_ref()?.action))
     }
 
-    pub fn on_end(&mut self, at: u64, request: Request, ending: Ending) {
+    pub fn on_end(&mut self, at: u64, request: Request, outcome: RequestOutcome) {
         let (_, operation) = &mut self.requests[request.0 as usize];
-        match ending {
-            Ending::Refused => *operation = None,
-            Ending::Answered(answer) => {
+        match outcome {
+            RequestOutcome::Refused => *operation = None,
+            RequestOutcome::Answered(answer) => {
                 if let Some(operation) = operation {
                     operation.returned = Some((at, answer));
                 }
@@ -96,14 +96,14 @@ impl Clients {
     }
 
     /// All registers behave as one copy would.
-    pub fn judge(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         for (register, requests) in self.registers.iter().enumerate() {
             let operations = requests
                 .iter()
                 .filter_map(|at| self.requests[*at as usize].1);
             // A read without an answer says nothing.
-            let says = |it: &Operation| it.returned.is_some() || it.action != Action::Read;
-            let operations: Vec<_> = operations.filter(says).collect();
+            let is_relevant = |it: &Operation| it.returned.is_some() || it.action != Action::Read;
+            let operations: Vec<_> = operations.filter(is_relevant).collect();
             if !is_linearizable(&operations) {
                 return Err(format!(
                     "register {register} is not linearizable: {operations:#?}"

@@ -3,7 +3,7 @@
 use crate::lab::{Done, Lab};
 use crate::words::describe_members;
 use rayos_base::time::Duration;
-use rayos_raft::{Change, FlowView, NodeId, RoleView};
+use rayos_raft::{MembershipChange, NodeId, RaftRole, ReplicationState};
 use rayos_testkit::framed::Answer;
 use rayos_testkit::scenario::Target;
 use rayos_wal::LogModel;
@@ -11,14 +11,14 @@ use std::fmt::Write;
 
 impl Target for Lab {
     fn run(&mut self, line: &str) -> Result<Answer, String> {
-        self.said.clear();
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let done = self.obey(&words);
+        self.output.clear();
+        let args: Vec<&str> = line.split_whitespace().collect();
+        let done = self.execute(&args);
         if let Err(why) = &done {
-            let _ = writeln!(self.said, "error: {why}");
+            let _ = writeln!(self.output, "error: {why}");
         }
         Ok(Answer {
-            text: std::mem::take(&mut self.said),
+            text: std::mem::take(&mut self.output),
             has_succeeded: done.is_ok(),
         })
     }
@@ -36,12 +36,12 @@ impl Target for Lab {
     }
 
     fn act(&mut self, action: &str) -> Done {
-        let words: Vec<&str> = action.split_whitespace().collect();
+        let args: Vec<&str> = action.split_whitespace().collect();
         let node = |at: usize| -> Result<u8, String> {
-            let word = words.get(at).ok_or("which node?")?;
-            word.parse().map_err(|_| format!("{word} is no node"))
+            let arg = args.get(at).ok_or("which node?")?;
+            arg.parse().map_err(|_| format!("{arg} is no node"))
         };
-        match words[0] {
+        match args[0] {
             "cut" => self
                 .cut
                 .extend([(node(1)?, node(2)?), (node(2)?, node(1)?)]),
@@ -78,12 +78,12 @@ impl Target for Lab {
 }
 
 impl Lab {
-    fn obey(&mut self, words: &[&str]) -> Done {
-        let number = |at: usize| words.get(at).and_then(|word| word.parse::<u64>().ok());
+    fn execute(&mut self, args: &[&str]) -> Done {
+        let number = |at: usize| args.get(at).and_then(|arg| arg.parse::<u64>().ok());
         let first = number(1).unwrap_or(0) as u8;
-        match words[0] {
-            "nodes" => self.found(first, &words[2..]),
-            "silence" => self.silence(words),
+        match args[0] {
+            "nodes" => self.bootstrap(first, &args[2..]),
+            "silence" => self.silence(args),
             "timeout" => self.timeout(first),
             "elect" => self.elect(first),
             "run" => self.deliver(None, true),
@@ -93,36 +93,36 @@ impl Lab {
                 self.node(first)?.is_slow = false;
                 self.step(usize::from(first) - 1)
             }
-            "write" => self.write(first, words.get(2).copied().unwrap_or_default()),
+            "write" => self.write(first, args.get(2).copied().unwrap_or_default()),
             "fill" => self.fill(first, number(2).unwrap_or(0), number(3).unwrap_or(0)),
             "load" => self.load(
                 first,
                 number(2).unwrap_or(0),
                 number(3).unwrap_or(0) as usize,
             ),
-            "read" => self.read(first, words.get(2).copied().unwrap_or("it")),
-            "change" => self.change(first, &words[2..]),
+            "read" => self.read(first, args.get(2).copied().unwrap_or("it")),
+            "change" => self.change(first, &args[2..]),
             "transfer" => {
                 let to = number(2).map(|to| NodeId(to as u8));
                 let now = self.node(first)?.now;
-                let handed = self.raft(first)?.hand_over(now, to);
+                let handed = self.raft(first)?.transfer_leadership(now, to);
                 handed.map_err(|why| why.to_string())?;
                 self.step(usize::from(first) - 1)
             }
             "snapshot" => self.snapshot(first, number(2).unwrap_or(0) as usize),
-            "inject" => self.inject(first, words),
-            "status" => self.say_status(),
-            "log" => self.say_logs(),
-            "peers" => self.say_peers(first),
+            "inject" => self.inject(first, args),
+            "status" => self.print_status(),
+            "log" => self.print_logs(),
+            "peers" => self.print_peers(first),
             other => Err(format!("unknown command {other}")),
         }
     }
 
     /// So long that they do not insist on their leader any more.
-    fn silence(&mut self, words: &[&str]) -> Done {
+    fn silence(&mut self, args: &[&str]) -> Done {
         let timeout = self.settings.election_timeout;
-        for word in &words[1..] {
-            let node = self.node(word.parse().map_err(|_| "which node?")?)?;
+        for arg in &args[1..] {
+            let node = self.node(arg.parse().map_err(|_| "which node?")?)?;
             node.now = node.now + timeout;
         }
         Ok(())
@@ -138,19 +138,19 @@ impl Lab {
     /// The shortest way to a leader.
     fn elect(&mut self, number: u8) -> Done {
         let all: Vec<_> = (1..=self.nodes.len()).map(|at| at.to_string()).collect();
-        let others = all.iter().filter(|word| **word != number.to_string());
-        let words: Vec<_> = ["silence"]
+        let others = all.iter().filter(|arg| **arg != number.to_string());
+        let args: Vec<_> = ["silence"]
             .into_iter()
             .chain(others.map(String::as_str))
             .collect();
-        self.silence(&words)?;
+        self.silence(&args)?;
         self.timeout(number)?;
         self.deliver(None, false)?;
         self.timeout(number)?;
         self.deliver(None, false)?;
-        self.said.clear();
-        match self.raft(number)?.view().role {
-            RoleView::Leader => Ok(()),
+        self.output.clear();
+        match self.raft(number)?.status().role {
+            RaftRole::Leader => Ok(()),
             role => Err(format!("node {number} is {role:?}")),
         }
     }
@@ -158,7 +158,7 @@ impl Lab {
     fn write(&mut self, number: u8, text: &str) -> Done {
         let position = self.raft(number)?.propose(text.as_bytes().into());
         let position = position.map_err(|why| why.to_string())?;
-        let _ = writeln!(self.said, "{position}");
+        let _ = writeln!(self.output, "{position}");
         self.step(usize::from(number) - 1)
     }
 
@@ -180,7 +180,7 @@ impl Lab {
             self.fill(number, 1, 20_000)?;
             self.deliver(None, false)?;
             for node in 1..=self.nodes.len() as u8 {
-                if self.raft(node).is_ok_and(|raft| raft.wants_snapshot()) {
+                if self.raft(node).is_ok_and(|raft| raft.is_snapshot_due()) {
                     self.snapshot(node, snapshot)?;
                 }
             }
@@ -200,20 +200,20 @@ impl Lab {
     }
 
     /// `change 1 +4 ^4 v3 -2`: add, promote, demote, remove.
-    fn change(&mut self, number: u8, words: &[&str]) -> Done {
+    fn change(&mut self, number: u8, args: &[&str]) -> Done {
         let mut changes = Vec::new();
-        for word in words {
-            let (sign, node) = word.split_at(1);
+        for arg in args {
+            let (sign, node) = arg.split_at(1);
             let node = node.parse().map_err(|_| "which node?")?;
             let member = self.node(node)?.member;
             changes.push(match sign {
-                "+" => Change::Add(member),
-                "^" => Change::Promote(member.node),
-                "v" => Change::Demote(member.node),
-                _ => Change::Remove(member.node),
+                "+" => MembershipChange::Add(member),
+                "^" => MembershipChange::Promote(member.node),
+                "v" => MembershipChange::Demote(member.node),
+                _ => MembershipChange::Remove(member.node),
             });
         }
-        let changed = self.raft(number)?.change(&changes);
+        let changed = self.raft(number)?.change_membership(&changes);
         changed.map_err(|why| why.to_string())?;
         self.step(usize::from(number) - 1)
     }
@@ -222,12 +222,12 @@ impl Lab {
         let node = self.node(number)?;
         let (now, state) = (node.now, node.state.clone());
         let raft = self.raft(number)?;
-        let mut draft = raft.draft_snapshot(now).ok_or("nothing was applied")?;
-        let written = draft.write(state.as_bytes());
-        let written = written.and_then(|()| draft.write(&vec![0; padding]));
+        let mut builder = raft.begin_snapshot(now).ok_or("nothing was applied")?;
+        let written = builder.write(state.as_bytes());
+        let written = written.and_then(|()| builder.write(&vec![0; padding]));
         written.map_err(|_| "too long")?;
-        let _ = writeln!(self.said, "{number} has a snapshot at {}", draft.at());
-        self.raft(number)?.save_snapshot(draft);
+        let _ = writeln!(self.output, "{number} has a snapshot at {}", builder.at());
+        self.raft(number)?.save_snapshot(builder);
         self.step(usize::from(number) - 1)?;
         let node = self.node(number)?;
         if let Some(needed) = node.raft.as_ref().and_then(|raft| raft.needed_from()) {
@@ -237,9 +237,9 @@ impl Lab {
     }
 
     /// Bytes that no node of this version sends, in hexadecimal digits.
-    fn inject(&mut self, number: u8, words: &[&str]) -> Done {
-        let byte = |word: &&str| u8::from_str_radix(word, 16).map_err(|why| why.to_string());
-        let bytes: Result<Vec<_>, _> = words[2..].iter().map(byte).collect();
+    fn inject(&mut self, number: u8, args: &[&str]) -> Done {
+        let byte = |arg: &&str| u8::from_str_radix(arg, 16).map_err(|why| why.to_string());
+        let bytes: Result<Vec<_>, _> = args[2..].iter().map(byte).collect();
         let node = self.node(number)?;
         let raft = node.raft.as_mut().ok_or("it is off")?;
         let from = NodeId(99);
@@ -247,17 +247,17 @@ impl Lab {
             .map_err(|why| why.to_string())
     }
 
-    fn say_status(&mut self) -> Done {
+    fn print_status(&mut self) -> Done {
         for node in &self.nodes {
             let number = node.member.node;
             let _ = match &node.raft {
-                None => writeln!(self.said, "{number}  off"),
+                None => writeln!(self.output, "{number}  off"),
                 Some(raft) => {
-                    let view = raft.view();
+                    let view = raft.status();
                     let role = format!("{:?}", view.role).to_lowercase();
                     let (term, members) = (view.term, describe_members(raft.members()));
                     writeln!(
-                        self.said,
+                        self.output,
                         "{number}  {role:9}  term {term}  last {}  committed {}  {members}  \"{}\"",
                         view.last, view.commit, node.state
                     )
@@ -267,31 +267,31 @@ impl Lab {
         Ok(())
     }
 
-    fn say_logs(&mut self) -> Done {
+    fn print_logs(&mut self) -> Done {
         for node in &self.nodes {
             let entries: Vec<_> = node.entries.values().map(String::as_str).collect();
-            let _ = writeln!(self.said, "{}  {}", node.member.node, entries.join(", "));
+            let _ = writeln!(self.output, "{}  {}", node.member.node, entries.join(", "));
         }
         Ok(())
     }
 
-    fn say_peers(&mut self, number: u8) -> Done {
+    fn print_peers(&mut self, number: u8) -> Done {
         let peers: Vec<_> = self.raft(number)?.peers().collect();
         for peer in peers {
-            let flow = match peer.flow {
-                FlowView::Probe => "probe".to_string(),
-                FlowView::Stream => "stream".to_string(),
-                FlowView::Snapshot(done, all) => format!("snapshot {done} of {all}"),
+            let flow = match peer.state {
+                ReplicationState::Probe => "probe".to_string(),
+                ReplicationState::Replicate => "stream".to_string(),
+                ReplicationState::Snapshot(done, all) => format!("snapshot {done} of {all}"),
             };
-            let stranger = peer.stranger.map(|it| format!(", now has disk {it}"));
+            let new_disk = peer.new_identity.map(|it| format!(", now has disk {it}"));
             let _ = writeln!(
-                self.said,
+                self.output,
                 "{}  {flow}: matched {}, next {}, {} messages in flight{}",
                 peer.member.node,
                 peer.matched,
                 peer.next,
                 peer.messages_in_flight,
-                stranger.unwrap_or_default()
+                new_disk.unwrap_or_default()
             );
         }
         Ok(())

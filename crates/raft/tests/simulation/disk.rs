@@ -2,7 +2,7 @@
 
 use crate::checks::{Checks, link};
 use rayos_base::prng::Prng;
-use rayos_raft::{Index, Record, Term};
+use rayos_raft::{Index, RaftRecord, Term};
 use rayos_wal::{Durable, LogModel, Lsn};
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ impl Disk {
     }
 
     fn observe(&mut self, record: &[u8], checks: &mut Checks) -> Result<(), String> {
-        match Record::parse(record).map_err(|why| why.to_string())? {
-            Record::Entries { first, entries } => {
+        match RaftRecord::parse(record).map_err(|why| why.to_string())? {
+            RaftRecord::Entries { first, entries } => {
                 self.entries.split_off(&first);
                 for (index, entry) in (first..).zip(entries) {
                     let position = (entry.term, index);
@@ -34,7 +34,7 @@ impl Disk {
                         1 => Some(0),
                         _ => self.entries.get(&(index - 1)).map(|(_, chain)| *chain),
                     };
-                    let linked = before.map(|before| link(before, entry.term, &entry.content));
+                    let linked = before.map(|before| link(before, entry.term, &entry.payload));
                     // Behind a snapshot, and where an old log begins, others know it.
                     let chain = linked.or_else(|| checks.chain(position));
                     let chain = chain.ok_or(format!("entry {position:?} comes from nowhere"))?;
@@ -42,7 +42,7 @@ impl Disk {
                     self.entries.insert(index, (entry.term, chain));
                 }
             }
-            Record::Snapshot(end) => {
+            RaftRecord::Snapshot(end) => {
                 if end.replaces_log {
                     self.entries.clear();
                 }
@@ -77,10 +77,11 @@ impl Disk {
 
     /// The power goes: what was not flushed is cut off anywhere.
     pub fn crash(&mut self, prng: &mut Prng, checks: &mut Checks) -> Result<(), String> {
-        let (kept, last) = (self.log.durable().through().0, self.log.last_lsn().0);
+        let (durable, last) = (self.log.durable().through().0, self.log.last_lsn().0);
         self.flushing = None;
-        self.log.crash(Lsn(kept + prng.below(last - kept + 1)));
-        self.read_again(checks)
+        self.log
+            .crash(Lsn(durable + prng.below(last - durable + 1)));
+        self.reload(checks)
     }
 
     /// What a disk that does not flush may lose besides, although it was called durable.
@@ -102,7 +103,7 @@ impl Disk {
         self.log.flush(self.log.last_lsn());
     }
 
-    pub fn read_again(&mut self, checks: &mut Checks) -> Result<(), String> {
+    pub fn reload(&mut self, checks: &mut Checks) -> Result<(), String> {
         self.entries.clear();
         let log = std::mem::take(&mut self.log);
         let read = log

@@ -4,7 +4,7 @@ use crate::bugs::Bug;
 use crate::node::Clock;
 use crate::world::{MICROSECOND, MILLISECOND, SECOND, World};
 use rayos_base::prng::Prng;
-use rayos_raft::{Change, Membership, NodeId, Part, Raft, RoleView};
+use rayos_raft::{MemberRole, Membership, MembershipChange, NodeId, Raft, RaftRole};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Fault {
@@ -89,20 +89,20 @@ impl Faults {
 
     /// A machine that was just switched on.
     pub fn clock(&self, prng: &mut Prng) -> Clock {
-        let most = match (self.has_wild_clocks, self.has_leases) {
+        let max_drift = match (self.has_wild_clocks, self.has_leases) {
             (true, _) => 900,
             (_, true) => 45,
             _ => 300,
         };
         Clock {
             ahead: prng.below(1_000 * SECOND),
-            drift: prng.below(2 * most) as i64 - most as i64,
+            drift: prng.below(2 * max_drift) as i64 - max_drift as i64,
         }
     }
 
     /// Does something bad, or ends it; says when to come again.
-    pub fn strike(&mut self, world: &mut World) -> Result<u64, String> {
-        let prng = &mut world.around.prng;
+    pub fn inject(&mut self, world: &mut World) -> Result<u64, String> {
+        let prng = &mut world.cx.prng;
         let wait = prng.below(2 * self.pause);
         let Some(kind) = self.kinds.get(prng.below(self.kinds.len() as u64) as usize) else {
             return Ok(wait);
@@ -111,7 +111,7 @@ impl Faults {
         if prng.one_in(3) {
             world.network.cut.clear();
             world.network.lost = 0;
-            world.network.delay = 500 * MICROSECOND;
+            world.network.jitter = 500 * MICROSECOND;
         }
         match *kind {
             Fault::CrashAny => self.crash(world, any),
@@ -120,7 +120,7 @@ impl Faults {
                     self.crash(world, leader);
                 }
             }
-            Fault::CrashNextLeader => world.around.dooms_next_leader = true,
+            Fault::CrashNextLeader => world.cx.crashes_next_leader = true,
             Fault::CrashAll => {
                 for node in 0..world.nodes.len() {
                     if world.nodes[node].raft.is_some() {
@@ -130,16 +130,16 @@ impl Faults {
                 }
             }
             Fault::Pause => {
-                let pause = world.around.prng.below(SECOND);
+                let pause = world.cx.prng.below(SECOND);
                 world.paused_until[any] = world.now + pause;
             }
             Fault::ClockJump => {
-                let ahead = world.around.prng.below(2 * SECOND);
+                let ahead = world.cx.prng.below(2 * SECOND);
                 world.nodes[any].clock.ahead += ahead;
             }
             Fault::SlowDisk => {
                 let times = [2 * MILLISECOND, 20 * MILLISECOND, 300 * MILLISECOND];
-                world.flush_time[any] = times[world.around.prng.below(3) as usize];
+                world.flush_time[any] = times[world.cx.prng.below(3) as usize];
             }
             Fault::HandOver => hand_over(world),
             Fault::ChangeMembers => change_members(world),
@@ -151,7 +151,7 @@ impl Faults {
 
     /// In the middle of whatever the node does next.
     fn crash(&self, world: &mut World, node: usize) {
-        let prng = &mut world.around.prng;
+        let prng = &mut world.cx.prng;
         world.nodes[node].fuse = 1 + prng.below(60);
         if world.nodes[node].raft.is_none() {
             world.nodes[node].clock = self.clock(prng);
@@ -162,7 +162,7 @@ impl Faults {
 fn disturb_network(world: &mut World, kind: Fault, any: usize) {
     let size = world.nodes.len();
     let leader = world.leader().unwrap_or(any);
-    let prng = &mut world.around.prng;
+    let prng = &mut world.cx.prng;
     let side: Vec<bool> = (0..size).map(|_| prng.one_in(2)).collect();
     let is_outward = prng.one_in(2);
     let is_cut = |from: usize, to: usize| match kind {
@@ -174,14 +174,14 @@ fn disturb_network(world: &mut World, kind: Fault, any: usize) {
         Fault::CutLeader => from == leader || to == leader,
         _ => false,
     };
-    let ways = (0..size).flat_map(|from| (0..size).map(move |to| (from, to)));
-    let cut = ways.filter(|(from, to)| is_cut(*from, *to));
+    let links = (0..size).flat_map(|from| (0..size).map(move |to| (from, to)));
+    let cut = links.filter(|(from, to)| is_cut(*from, *to));
     world.network.cut = cut.collect();
     if kind == Fault::BadNetwork {
         world.network.lost = [0, 20, 300][prng.below(3) as usize];
-        world.network.doubled = [0, 100][prng.below(2) as usize];
+        world.network.duplicated = [0, 100][prng.below(2) as usize];
         let delays = [MILLISECOND, 20 * MILLISECOND, 200 * MILLISECOND];
-        world.network.delay = delays[prng.below(3) as usize];
+        world.network.jitter = delays[prng.below(3) as usize];
     }
 }
 
@@ -191,21 +191,21 @@ fn leading(world: &mut World) -> Option<&mut Raft> {
 }
 
 fn hand_over(world: &mut World) {
-    let to = world.around.prng.below(2 * world.nodes.len() as u64) as u8;
+    let to = world.cx.prng.below(2 * world.nodes.len() as u64) as u8;
     let to = (usize::from(to) < world.nodes.len()).then_some(NodeId(to + 1));
     let now = world
         .leader()
         .map(|leader| world.nodes[leader].now(world.now));
     if let (Some(now), Some(raft)) = (now, leading(world)) {
         // Refused while the members change, or when it is the leader itself.
-        let _ = raft.hand_over(now, to);
+        let _ = raft.transfer_leadership(now, to);
     }
 }
 
 /// Any change that keeps three voters, so that one disk can be lost.
 fn change_members(world: &mut World) {
     let members: Vec<_> = world.nodes.iter().map(|node| node.member()).collect();
-    let mut prng = Prng::new(world.around.prng.next_u64());
+    let mut prng = Prng::new(world.cx.prng.next_u64());
     let Some(raft) = leading(world) else {
         return;
     };
@@ -214,28 +214,28 @@ fn change_members(world: &mut World) {
         (current != peer.member).then_some(current)
     });
     if let Some(current) = lost {
-        let _ = raft.change(&[Change::Add(current)]);
+        let _ = raft.change_membership(&[MembershipChange::Add(current)]);
         return;
     }
     let mut changes = Vec::new();
     for _ in 0..1 + prng.below(3) {
         let member = members[prng.below(members.len() as u64) as usize];
         changes.push(match prng.below(5) {
-            0 => Change::Remove(member.node),
-            1 => Change::Demote(member.node),
-            2 => Change::Add(member),
-            _ => Change::Promote(member.node),
+            0 => MembershipChange::Remove(member.node),
+            1 => MembershipChange::Demote(member.node),
+            2 => MembershipChange::Add(member),
+            _ => MembershipChange::Promote(member.node),
         });
     }
     let voters = |members: &Membership| {
-        let seats = members.seats().iter();
-        seats.filter(|seat| seat.now == Part::Voter).count()
+        let members = members.configs().iter();
+        members.filter(|it| it.role == MemberRole::Voter).count()
     };
     if let Ok(after) = raft.members().change(&changes)
         && voters(&after) >= voters(raft.members()).min(3)
     {
         // Refused while another one is under way, or a learner is behind.
-        let _ = raft.change(&changes);
+        let _ = raft.change_membership(&changes);
     }
 }
 
@@ -252,8 +252,8 @@ fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
     let Some(raft) = &world.nodes[leader].raft else {
         return Ok(());
     };
-    let (view, members) = (raft.view(), raft.members());
-    let is_calm = view.role == RoleView::Leader
+    let (view, members) = (raft.status(), raft.members());
+    let is_calm = view.role == RaftRole::Leader
         && view.commit == view.last.index
         && !members.is_joint()
         && members.voters().count() >= 3
@@ -262,8 +262,8 @@ fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
             .all(|it| is_current(world, it.node, it.identity));
     if is_calm {
         world.crash(any)?;
-        let identity = world.around.prng.next_u64();
-        if world.around.bug != Some(Bug::EmptyDisksKeepTheirIdentity) {
+        let identity = world.cx.prng.next_u64();
+        if world.cx.bug != Some(Bug::EmptyDisksKeepTheirIdentity) {
             world.nodes[any].identity = identity;
         }
         world.nodes[any].disk = crate::disk::Disk::default();

@@ -5,8 +5,8 @@
 use crate::words::{describe, describe_entry};
 use rayos_base::time::Instant;
 use rayos_raft::{
-    Committed, Content, Member, Message, NodeId, Raft, ReadState, ReadTicket, Record, Recovery,
-    RoleView, Settings, Start,
+    Committed, EntryPayload, Member, NodeId, Raft, RaftConfig, RaftMessage, RaftRecord,
+    RaftRecovery, RaftRole, RaftStartup, ReadState, ReadTicket,
 };
 use rayos_wal::{LogModel, Lsn};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ pub struct Node {
     pub state: String,
     pub reads: Vec<(ReadTicket, String)>,
     /// What was said of it last.
-    pub known: Option<(RoleView, u64, Option<NodeId>)>,
+    pub last_printed: Option<(RaftRole, u64, Option<NodeId>)>,
 }
 
 #[derive(Default)]
@@ -35,8 +35,8 @@ pub struct Lab {
     /// Those that come a second time.
     pub recorded: Vec<(NodeId, NodeId, Vec<u8>)>,
     pub cut: Vec<(u8, u8)>,
-    pub settings: Settings,
-    pub said: String,
+    pub settings: RaftConfig,
+    pub output: String,
 }
 
 pub type Done = Result<(), String>;
@@ -55,7 +55,7 @@ impl Lab {
     }
 
     /// `nodes 5 voters=3 leases log=4000`
-    pub fn found(&mut self, count: u8, options: &[&str]) -> Done {
+    pub fn bootstrap(&mut self, count: u8, options: &[&str]) -> Done {
         let mut voters = count;
         for option in options {
             match option.split_once('=') {
@@ -77,30 +77,32 @@ impl Lab {
                 entries: BTreeMap::new(),
                 state: String::new(),
                 reads: Vec::new(),
-                known: None,
+                last_printed: None,
             });
         }
-        let founders: Vec<_> = self.nodes.iter().map(|node| node.member).collect();
+        let members: Vec<_> = self.nodes.iter().map(|node| node.member).collect();
         for number in 1..=count {
             self.prepare(number)?;
             if number <= voters {
-                let founded = self.raft(number)?.found(&founders[..voters.into()]);
-                founded.map_err(|why| why.to_string())?;
+                let result = self.raft(number)?.bootstrap(&members[..voters.into()]);
+                result.map_err(|why| why.to_string())?;
             }
             self.step(usize::from(number) - 1)?;
         }
-        self.said.clear();
+        self.output.clear();
         Ok(())
     }
 
     pub fn prepare(&mut self, number: u8) -> Done {
         let settings = self.settings;
         let node = self.node(number)?;
-        let mut recovery = Recovery::default();
+        let mut recovery = RaftRecovery::default();
         for (lsn, record) in node.log.records() {
-            recovery.learn(lsn, record).map_err(|why| why.to_string())?;
+            recovery
+                .replay(lsn, record)
+                .map_err(|why| why.to_string())?;
         }
-        let start = Start {
+        let start = RaftStartup {
             node: node.member.node,
             new_identity: node.member.identity,
             seed: number.into(),
@@ -121,7 +123,7 @@ impl Lab {
     /// All that was not flushed is gone.
     pub fn crash(&mut self, number: u8) -> Done {
         let node = self.node(number)?;
-        (node.raft, node.known) = (None, None);
+        (node.raft, node.last_printed) = (None, None);
         node.reads.clear();
         node.log.crash(Lsn(0));
         node.entries.clear();
@@ -162,7 +164,7 @@ impl Lab {
         }
         while let Some(committed) = raft.next_committed() {
             match committed {
-                Committed::Entry(_, Content::Data(data)) => {
+                Committed::Entry(_, EntryPayload::Data(data)) => {
                     let is_long = data.len() > 20;
                     node.state += &if is_long {
                         "#".into()
@@ -185,46 +187,46 @@ impl Lab {
                     continue;
                 }
                 ReadState::Ready => format!("reads \"{}\"", node.state),
-                ReadState::Void => "is told to ask again".to_string(),
+                ReadState::Aborted => "is told to ask again".to_string(),
             };
-            let _ = writeln!(self.said, "{name} {what}");
+            let _ = writeln!(self.output, "{name} {what}");
         }
-        let view = raft.view();
-        let known = (view.role, view.term, view.leader);
-        if node.known.replace(known) != Some(known) {
+        let view = raft.status();
+        let last_printed = (view.role, view.term, view.leader);
+        if node.last_printed.replace(last_printed) != Some(last_printed) {
             let role = match (view.role, view.leader) {
-                (RoleView::Leader, _) => "leads".to_string(),
-                (RoleView::Candidate, _) => "wants to lead".to_string(),
+                (RaftRole::Leader, _) => "leads".to_string(),
+                (RaftRole::Candidate, _) => "wants to lead".to_string(),
                 (_, Some(leader)) => format!("follows {leader}"),
                 (_, None) => "has no leader".to_string(),
             };
-            let _ = writeln!(self.said, "    {number} {role} in term {}", view.term);
+            let _ = writeln!(self.output, "    {number} {role} in term {}", view.term);
         }
         Ok(())
     }
 
     /// Delivers messages and those that follow from them, all or those of one way.
-    pub fn deliver(&mut self, way: Option<(u8, u8)>, is_shown: bool) -> Done {
-        let said = self.said.clone();
+    pub fn deliver(&mut self, link: Option<(u8, u8)>, is_shown: bool) -> Done {
+        let output = self.output.clone();
         for _ in 0..20_000 {
             let fits = |(from, to, _): &(NodeId, NodeId, Vec<u8>)| {
-                way.is_none_or(|way| way == (from.0, to.0))
+                link.is_none_or(|link| link == (from.0, to.0))
             };
             let Some(next) = self.sent.iter().position(fits) else {
                 if !is_shown {
-                    self.said = said;
+                    self.output = output;
                 }
                 return Ok(());
             };
             let (from, to, bytes) = self.sent.remove(next);
-            if let Ok(message) = Message::parse(&bytes) {
-                let _ = writeln!(self.said, "{from} -> {to}  {}", describe(&message));
+            if let Ok(message) = RaftMessage::parse(&bytes) {
+                let _ = writeln!(self.output, "{from} -> {to}  {}", describe(&message));
             }
             let node = self.node(to.0)?;
             if let Some(raft) = &mut node.raft {
                 let received = raft.receive(node.now, from, &bytes);
                 if let Err(why) = received {
-                    let _ = writeln!(self.said, "    {to} refuses it: {why}");
+                    let _ = writeln!(self.output, "    {to} refuses it: {why}");
                 }
                 self.step(usize::from(to.0) - 1)?;
             }
@@ -234,8 +236,8 @@ impl Lab {
 }
 
 fn observe(entries: &mut BTreeMap<u64, String>, record: &[u8]) {
-    match Record::parse(record) {
-        Ok(Record::Entries {
+    match RaftRecord::parse(record) {
+        Ok(RaftRecord::Entries {
             first,
             entries: new,
         }) => {
@@ -245,14 +247,14 @@ fn observe(entries: &mut BTreeMap<u64, String>, record: &[u8]) {
                 (index, text)
             }));
         }
-        Ok(Record::Snapshot(end)) => {
-            let kept = entries.split_off(&(end.at.index + 1));
-            let kept = if end.replaces_log {
+        Ok(RaftRecord::Snapshot(end)) => {
+            let retained = entries.split_off(&(end.at.index + 1));
+            let retained = if end.replaces_log {
                 BTreeMap::new()
             } else {
-                kept
+                retained
             };
-            *entries = kept;
+            *entries = retained;
             entries.insert(end.at.index, format!("snapshot {}", end.at));
         }
         _ => {}

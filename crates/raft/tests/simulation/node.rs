@@ -2,13 +2,13 @@
 
 use crate::bugs::Bug;
 use crate::checks::{Checks, link};
-use crate::clients::{Ending, Request};
+use crate::clients::{Request, RequestOutcome};
 use crate::disk::Disk;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{
-    Body, Committed, Content, Index, Member, NodeId, Position, Raft, ReadState, ReadTicket,
-    Recovery, RoleView, Settings, SnapshotDraft, Start, Term,
+    Committed, EntryPayload, Index, LogPosition, Member, NodeId, Raft, RaftConfig, RaftMessageBody,
+    RaftRecovery, RaftRole, RaftStartup, ReadState, ReadTicket, SnapshotBuilder, Term,
 };
 use rayos_testkit::history::{Action, Answer, apply};
 use rayos_wal::Lsn;
@@ -18,19 +18,19 @@ use std::collections::BTreeMap;
 const NEAR: Duration = Duration::from_millis(25);
 
 /// What a node changes outside of itself.
-pub struct Around {
+pub struct SimContext {
     pub prng: Prng,
     pub checks: Checks,
     pub bug: Option<Bug>,
-    pub settings: Settings,
+    pub settings: RaftConfig,
     /// Between any two nodes, as a node has measured it.
     pub round_trip: Duration,
     /// One message with entries in so many is cut short, as if less fitted into it.
     pub short_messages: u64,
     /// Whoever is elected next loses its power soon.
-    pub dooms_next_leader: bool,
+    pub crashes_next_leader: bool,
     pub sent: Vec<(NodeId, NodeId, Vec<u8>)>,
-    pub answers: Vec<(Request, Ending)>,
+    pub answers: Vec<(Request, RequestOutcome)>,
 }
 
 pub struct Clock {
@@ -73,7 +73,7 @@ pub struct Node {
     writes: BTreeMap<Index, (Term, Request)>,
     reads: Vec<(ReadTicket, Request, u32)>,
     /// A snapshot that is being written, and for how many ticks it will be.
-    draft: Option<(SnapshotDraft, u64)>,
+    builder: Option<(SnapshotBuilder, u64)>,
     /// The term that it leads, until its log was judged.
     elected: Option<Term>,
 }
@@ -91,7 +91,7 @@ impl Node {
             stale: State::default(),
             writes: BTreeMap::new(),
             reads: Vec::new(),
-            draft: None,
+            builder: None,
             elected: None,
         }
     }
@@ -101,17 +101,17 @@ impl Node {
         Member { node, identity }
     }
 
-    pub fn start(&mut self, at: u64, around: &mut Around) -> Result<(), String> {
-        let mut recovery = Recovery::default();
+    pub fn start(&mut self, at: u64, cx: &mut SimContext) -> Result<(), String> {
+        let mut recovery = RaftRecovery::default();
         for (lsn, record) in self.disk.log.records() {
-            let learnt = recovery.learn(lsn, record);
-            learnt.map_err(|why| format!("record {lsn} of node {}: {why}", self.node))?;
+            let replayed = recovery.replay(lsn, record);
+            replayed.map_err(|why| format!("record {lsn} of node {}: {why}", self.node))?;
         }
-        let start = Start {
+        let start = RaftStartup {
             node: self.node,
             new_identity: self.identity,
-            seed: around.prng.next_u64(),
-            settings: around.settings,
+            seed: cx.prng.next_u64(),
+            settings: cx.settings,
         };
         let now = self.clock.local(at);
         let raft = Raft::new(recovery, start, now, self.disk.token());
@@ -121,45 +121,45 @@ impl Node {
         Ok(())
     }
 
-    pub fn crash(&mut self, around: &mut Around) -> Result<(), String> {
+    pub fn crash(&mut self, cx: &mut SimContext) -> Result<(), String> {
         self.raft = None;
         (self.state, self.stale) = Default::default();
-        (self.draft, self.elected) = (None, None);
+        (self.builder, self.elected) = (None, None);
         self.writes.clear();
         self.reads.clear();
-        if around.bug == Some(Bug::FlushesAreIgnored) {
-            self.disk.forget_tail(&mut around.prng);
+        if cx.bug == Some(Bug::FlushesAreIgnored) {
+            self.disk.forget_tail(&mut cx.prng);
         }
-        self.disk.crash(&mut around.prng, &mut around.checks)
+        self.disk.crash(&mut cx.prng, &mut cx.checks)
     }
 
     /// One action less until the power goes; has it gone?
-    const fn burns(&mut self) -> bool {
+    const fn burn_fuse(&mut self) -> bool {
         self.fuse = self.fuse.saturating_sub(1);
         self.fuse == 0
     }
 
     /// Does all that there is to do now.
-    pub fn tick(&mut self, at: u64, around: &mut Around) -> Result<(), String> {
+    pub fn tick(&mut self, at: u64, cx: &mut SimContext) -> Result<(), String> {
         let Some(mut raft) = self.raft.take() else {
             return Ok(());
         };
         // Short round trips change nothing, so it measures them seldom.
-        if around.round_trip > NEAR || around.prng.one_in(8) {
-            raft.measure(|_| Some(around.round_trip));
+        if cx.round_trip > NEAR || cx.prng.one_in(8) {
+            raft.update_timeout(|_| Some(cx.round_trip));
         }
         raft.step(self.clock.local(at), self.disk.token());
-        self.observe(&raft, around)?;
+        self.observe(&raft, cx)?;
         // What must be on the disk first is kept back in whatever order this is done.
-        if around.prng.one_in(4) {
-            self.send(&mut raft, around);
+        if cx.prng.one_in(4) {
+            self.send(&mut raft, cx);
         }
-        self.persist(&mut raft, around)?;
-        self.send(&mut raft, around);
-        self.apply(&mut raft, around)?;
-        self.write_snapshot(at, &mut raft, around);
+        self.persist(&mut raft, cx)?;
+        self.send(&mut raft, cx);
+        self.apply(&mut raft, cx)?;
+        self.write_snapshot(at, &mut raft, cx);
         match self.fuse {
-            0 => self.crash(around),
+            0 => self.crash(cx),
             _ => {
                 self.raft = Some(raft);
                 Ok(())
@@ -167,27 +167,27 @@ impl Node {
         }
     }
 
-    fn observe(&mut self, raft: &Raft, around: &mut Around) -> Result<(), String> {
+    fn observe(&mut self, raft: &Raft, cx: &mut SimContext) -> Result<(), String> {
         let is_leader = raft.leader_node() == Some(self.node);
-        if is_leader && around.checks.on_leader(raft.term(), raft.me())? {
+        if is_leader && cx.checks.on_leader(raft.term(), raft.me())? {
             self.elected = Some(raft.term());
-            if std::mem::take(&mut around.dooms_next_leader) {
-                self.fuse = 1 + around.prng.below(9);
+            if std::mem::take(&mut cx.crashes_next_leader) {
+                self.fuse = 1 + cx.prng.below(9);
             }
         }
         Ok(())
     }
 
-    fn persist(&mut self, raft: &mut Raft, around: &mut Around) -> Result<(), String> {
+    fn persist(&mut self, raft: &mut Raft, cx: &mut SimContext) -> Result<(), String> {
         let mut result = Ok(());
-        let is_busy = around.prng.one_in(20);
+        let is_busy = cx.prng.one_in(20);
         raft.persist(&mut |record| {
-            if is_busy || self.burns() {
+            if is_busy || self.burn_fuse() {
                 return None;
             }
-            let changed = around.bug.and_then(|bug| bug.on_record(record));
+            let changed = cx.bug.and_then(|bug| bug.on_record(record));
             let record = changed.as_deref().unwrap_or(record);
-            match self.disk.append(record, &mut around.checks) {
+            match self.disk.append(record, &mut cx.checks) {
                 Ok(lsn) => Some(lsn),
                 Err(why) => {
                     result = Err(why);
@@ -197,62 +197,62 @@ impl Node {
         });
         result?;
         if let Some(term) = self.elected {
-            let view = raft.view();
+            let view = raft.status();
             if term != view.term || self.disk.entries.contains_key(&view.last.index) {
                 self.elected = None;
             }
             if term == view.term && self.elected.is_none() {
                 let first = view.snapshot.map_or(1, |snapshot| snapshot.at.index + 1);
                 let log = &self.disk.entries;
-                around.checks.judge_leader(term, first, log)?;
+                cx.checks.check_leader(term, first, log)?;
             }
         }
         Ok(())
     }
 
-    fn send(&mut self, raft: &mut Raft, around: &mut Around) {
-        while !self.burns()
+    fn send(&mut self, raft: &mut Raft, cx: &mut SimContext) {
+        while !self.burn_fuse()
             && let Some((to, mut message)) = raft.next_message()
         {
-            if let Body::Append(append) = &mut message.body
-                && around.prng.one_in(around.short_messages)
+            if let RaftMessageBody::AppendEntries(append) = &mut message.body
+                && cx.prng.one_in(cx.short_messages)
             {
-                let kept = around.prng.below(append.entries.len() as u64 + 1);
-                append.entries.truncate(kept as usize);
+                let retained = cx.prng.below(append.entries.len() as u64 + 1);
+                append.entries.truncate(retained as usize);
             }
-            if let Some(bug) = around.bug {
+            if let Some(bug) = cx.bug {
                 bug.on_send(raft, &mut message);
             }
             let mut bytes = Vec::new();
             message.emit(&mut bytes);
-            around.sent.push((self.node, to, bytes));
+            cx.sent.push((self.node, to, bytes));
         }
     }
 
-    fn apply(&mut self, raft: &mut Raft, around: &mut Around) -> Result<(), String> {
-        while !self.burns()
+    fn apply(&mut self, raft: &mut Raft, cx: &mut SimContext) -> Result<(), String> {
+        while !self.burn_fuse()
             && let Some(committed) = raft.next_committed()
         {
             match committed {
                 Committed::Entry(position, content) => {
-                    self.apply_entry(raft.term(), position, &content, around)?
+                    self.apply_entry(raft.term(), position, &content, cx)?
                 }
                 Committed::Snapshot(snapshot) => {
                     self.state = State::parse(&snapshot.chunks.concat());
                     let (index, chain) = (self.state.index, self.state.chain);
-                    around.checks.on_snapshot(snapshot.at.index, chain)?;
+                    cx.checks.on_snapshot(snapshot.at.index, chain)?;
                     // Nobody knows how these writes have ended.
                     self.writes = self.writes.split_off(&(index + 1));
                 }
             }
         }
-        let (state, answers) = (&self.state, &mut around.answers);
+        let (state, answers) = (&self.state, &mut cx.answers);
         self.reads.retain(|&(ticket, request, register)| {
             let value = state.registers.get(&register).copied().unwrap_or(0);
             answers.push(match raft.read_state(ticket) {
                 ReadState::Waiting => return true,
-                ReadState::Ready => (request, Ending::Answered(Answer::Value(value))),
-                ReadState::Void => (request, Ending::Refused),
+                ReadState::Ready => (request, RequestOutcome::Answered(Answer::Value(value))),
+                ReadState::Aborted => (request, RequestOutcome::Refused),
             });
             false
         });
@@ -262,58 +262,56 @@ impl Node {
     fn apply_entry(
         &mut self,
         own_term: Term,
-        at: Position,
-        content: &Content,
-        around: &mut Around,
+        at: LogPosition,
+        content: &EntryPayload,
+        cx: &mut SimContext,
     ) -> Result<(), String> {
-        if around.bug == Some(Bug::SnapshotLacksAnEntry) {
+        if cx.bug == Some(Bug::SnapshotLacksAnEntry) {
             self.stale = self.state.clone();
         }
         let answer = self.state.apply(at, content);
         let chain = self.state.chain;
-        around
-            .checks
-            .on_applied(own_term, (at.term, at.index), chain)?;
+        cx.checks.on_applied(own_term, (at.term, at.index), chain)?;
         if let Some((term, request)) = self.writes.remove(&at.index) {
-            let ending = match answer {
-                Some(answer) if term == at.term => Ending::Answered(answer),
-                _ => Ending::Refused,
+            let outcome = match answer {
+                Some(answer) if term == at.term => RequestOutcome::Answered(answer),
+                _ => RequestOutcome::Refused,
             };
-            around.answers.push((request, ending));
+            cx.answers.push((request, outcome));
         }
         Ok(())
     }
 
-    fn write_snapshot(&mut self, at: u64, raft: &mut Raft, around: &mut Around) {
-        if let Some((draft, ticks)) = self.draft.take() {
+    fn write_snapshot(&mut self, at: u64, raft: &mut Raft, cx: &mut SimContext) {
+        if let Some((builder, ticks)) = self.builder.take() {
             match ticks {
-                0 => raft.save_snapshot(draft),
-                _ => self.draft = Some((draft, ticks - 1)),
+                0 => raft.save_snapshot(builder),
+                _ => self.builder = Some((builder, ticks - 1)),
             }
-        } else if raft.wants_snapshot()
-            && let Some(mut draft) = raft.draft_snapshot(self.clock.local(at))
+        } else if raft.is_snapshot_due()
+            && let Some(mut builder) = raft.begin_snapshot(self.clock.local(at))
         {
-            let state = match around.bug {
+            let state = match cx.bug {
                 Some(Bug::SnapshotLacksAnEntry) => &self.stale,
                 _ => &self.state,
             };
-            let written = draft.write(&state.emit());
+            let written = builder.write(&state.emit());
             assert!(written.is_ok(), "the state is small");
-            self.draft = Some((draft, around.prng.below(5)));
+            self.builder = Some((builder, cx.prng.below(5)));
         }
         if let Some(needed) = raft.needed_from() {
             // A log may give up less than it is asked to.
-            let kept = needed.0.saturating_sub(around.prng.below(9));
-            self.disk.log.checkpoint(Lsn(kept));
+            let retained = needed.0.saturating_sub(cx.prng.below(9));
+            self.disk.log.checkpoint(Lsn(retained));
         }
     }
 
-    pub fn receive(&mut self, at: u64, from: NodeId, bytes: &[u8], around: &mut Around) {
+    pub fn receive(&mut self, at: u64, from: NodeId, bytes: &[u8], cx: &mut SimContext) {
         let now = self.clock.local(at);
         let Some(raft) = &mut self.raft else {
             return;
         };
-        let bug = around.bug;
+        let bug = cx.bug;
         let changed = bug.map(|bug| bug.on_receive(raft, &self.disk, from, bytes));
         for (from, bytes) in changed.iter().flatten() {
             let _ = raft.receive(now, *from, bytes);
@@ -330,35 +328,35 @@ impl Node {
         request: Request,
         register: u32,
         action: Action,
-        around: &mut Around,
+        cx: &mut SimContext,
     ) {
         let now = self.clock.local(at);
         let Some(raft) = &mut self.raft else {
-            return around.answers.push((request, Ending::Refused));
+            return cx.answers.push((request, RequestOutcome::Refused));
         };
-        let is_leader = raft.view().role == RoleView::Leader;
+        let is_leader = raft.status().role == RaftRole::Leader;
         let result = match action {
-            Action::Read if is_leader && around.bug == Some(Bug::ReadsAskNobody) => {
+            Action::Read if is_leader && cx.bug == Some(Bug::ReadsSkipQuorum) => {
                 let value = self.state.registers.get(&register).copied().unwrap_or(0);
-                let ending = Ending::Answered(Answer::Value(value));
-                return around.answers.push((request, ending));
+                let outcome = RequestOutcome::Answered(Answer::Value(value));
+                return cx.answers.push((request, outcome));
             }
             Action::Read => raft
                 .read(now)
                 .map(|ticket| self.reads.push((ticket, request, register))),
             _ => {
-                let data = emit_write(register, action, &mut around.prng);
+                let data = emit_write(register, action, &mut cx.prng);
                 raft.propose(data.into()).map(|position| {
-                    if around.bug == Some(Bug::WritesAreAcknowledgedAtOnce) {
-                        let ending = Ending::Answered(Answer::Written);
-                        around.answers.push((request, ending));
+                    if cx.bug == Some(Bug::WritesAreAcknowledgedAtOnce) {
+                        let outcome = RequestOutcome::Answered(Answer::Written);
+                        cx.answers.push((request, outcome));
                     }
                     self.writes.insert(position.index, (position.term, request));
                 })
             }
         };
         if result.is_err() {
-            around.answers.push((request, Ending::Refused));
+            cx.answers.push((request, RequestOutcome::Refused));
         }
     }
 
@@ -402,10 +400,10 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 impl State {
-    fn apply(&mut self, at: Position, content: &Content) -> Option<Answer> {
+    fn apply(&mut self, at: LogPosition, content: &EntryPayload) -> Option<Answer> {
         self.chain = link(self.chain, at.term, content);
         self.index = at.index;
-        let Content::Data(data) = content else {
+        let EntryPayload::Data(data) = content else {
             return None;
         };
         let register = number(&data[1..5]) as u32;

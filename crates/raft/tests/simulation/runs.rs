@@ -35,7 +35,7 @@ fn find(seed: u64, bug: Bug) -> Option<String> {
     let run = || {
         let mut world = World::new(prng, size, faults, Some(bug))?;
         world.run_until(20 * SECOND)?;
-        world.clients.judge()
+        world.clients.check()
     };
     run().err()
 }
@@ -59,7 +59,7 @@ fn planted_bugs_are_found() {
 fn distant_nodes_elect_a_leader_and_keep_it() -> Result<(), String> {
     for size in [3, 32] {
         let mut world = World::new(Prng::new(1), size, Faults::none(), None)?;
-        world.network.distance = 200 * MILLISECOND;
+        world.network.latency = 200 * MILLISECOND;
         let mut wait = 0;
         for _ in 0..3 {
             world.run_until(world.now + 10 * SECOND)?;
@@ -104,7 +104,7 @@ fn a_new_leader_is_there_within_100_ms() -> Result<(), String> {
                 .leader()
                 .and_then(|node| world.nodes[node].raft.as_ref());
             let election = next.and_then(|raft| raft.elections().newest().copied());
-            elections.extend(election.map(|election| election.took.as_millis()));
+            elections.extend(election.map(|election| election.duration.as_millis()));
             world.start_after(leader, 0);
         }
         elections.sort_unstable();

@@ -2,12 +2,12 @@
 
 use crate::bugs::Bug;
 use crate::checks::Checks;
-use crate::clients::{Clients, Ending, Request};
+use crate::clients::{Clients, Request, RequestOutcome};
 use crate::faults::Faults;
-use crate::node::{Around, Node};
+use crate::node::{Node, SimContext};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
-use rayos_raft::{Member, NodeId, RoleView, Settings};
+use rayos_raft::{Member, NodeId, RaftConfig, RaftRole};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const MICROSECOND: u64 = 1_000;
@@ -27,7 +27,7 @@ enum Event {
     /// The disk has written, if the node still lives the same life.
     Flushed {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     Wake {
         node: usize,
@@ -45,10 +45,10 @@ enum Event {
     },
     Answer {
         request: Request,
-        ending: Ending,
+        outcome: RequestOutcome,
     },
     /// The client waits no longer.
-    GiveUp {
+    Timeout {
         client: usize,
         request: Request,
     },
@@ -60,10 +60,10 @@ pub struct Network {
     pub cut: BTreeSet<(usize, usize)>,
     /// Of a thousand messages.
     pub lost: u64,
-    pub doubled: u64,
+    pub duplicated: u64,
     /// What every message takes, and up to so much more.
-    pub distance: u64,
-    pub delay: u64,
+    pub latency: u64,
+    pub jitter: u64,
 }
 
 impl Network {
@@ -71,9 +71,9 @@ impl Network {
         Self {
             cut: BTreeSet::new(),
             lost: 0,
-            doubled: 0,
-            distance: 0,
-            delay: 500 * MICROSECOND,
+            duplicated: 0,
+            latency: 0,
+            jitter: 500 * MICROSECOND,
         }
     }
 }
@@ -81,19 +81,19 @@ impl Network {
 pub struct World {
     pub now: u64,
     pub nodes: Vec<Node>,
-    pub around: Around,
+    pub cx: SimContext,
     pub clients: Clients,
     pub network: Network,
     /// How long each disk takes at most.
     pub flush_time: Vec<u64>,
     pub paused_until: Vec<u64>,
-    lives: Vec<u32>,
+    incarnations: Vec<u32>,
     wakes: Vec<u64>,
     faults: Option<Faults>,
     /// What each client waits for.
-    waits: [Option<Request>; CLIENTS],
+    pending: [Option<Request>; CLIENTS],
     /// Whom each client asks: who led when it looked for a leader.
-    asked: [usize; CLIENTS],
+    targets: [usize; CLIENTS],
     /// By time and a number of their own.
     events: BTreeMap<(u64, u64), Event>,
     serial: u64,
@@ -106,10 +106,10 @@ impl World {
         faults: Faults,
         bug: Option<Bug>,
     ) -> Result<Self, String> {
-        let settings = Settings {
+        let settings = RaftConfig {
             has_lease_reads: faults.has_leases,
             log_bytes_max: 64 << (10 + prng.below(4)),
-            ..Settings::default()
+            ..RaftConfig::default()
         };
         let mut world = Self {
             now: 0,
@@ -119,14 +119,14 @@ impl World {
                     Node::new(NodeId(node), identity, faults.clock(&mut prng))
                 })
                 .collect(),
-            around: Around {
+            cx: SimContext {
                 round_trip: Duration::ZERO,
                 short_messages: [2, 10, u64::MAX][prng.below(3) as usize],
                 prng,
                 checks: Checks::default(),
                 bug,
                 settings,
-                dooms_next_leader: false,
+                crashes_next_leader: false,
                 sent: Vec::new(),
                 answers: Vec::new(),
             },
@@ -134,33 +134,37 @@ impl World {
             network: Network::calm(),
             flush_time: vec![2 * MILLISECOND; size],
             paused_until: vec![0; size],
-            lives: vec![0; size],
+            incarnations: vec![0; size],
             wakes: vec![u64::MAX; size],
             faults: Some(faults),
-            waits: [None; CLIENTS],
-            asked: [0; CLIENTS],
+            pending: [None; CLIENTS],
+            targets: [0; CLIENTS],
             events: BTreeMap::new(),
             serial: 0,
         };
-        world.found()?;
+        world.bootstrap()?;
         Ok(world)
     }
 
     /// Some of the nodes found the cluster, the others may join later.
-    fn found(&mut self) -> Result<(), String> {
+    fn bootstrap(&mut self) -> Result<(), String> {
         let size = self.nodes.len() as u64;
-        let founders = match self.around.prng.below(4) {
-            0 => 1 + self.around.prng.below(size),
+        let voter_count = match self.cx.prng.below(4) {
+            0 => 1 + self.cx.prng.below(size),
             _ => size,
         };
-        let voters = self.nodes.iter().take(founders as usize).map(Node::member);
+        let voters = self
+            .nodes
+            .iter()
+            .take(voter_count as usize)
+            .map(Node::member);
         let voters: Vec<Member> = voters.collect();
         for node in 0..self.nodes.len() {
             self.start(node)?;
             if let Some(raft) = &mut self.nodes[node].raft
                 && node < voters.len()
             {
-                raft.found(&voters).map_err(|why| why.to_string())?;
+                raft.bootstrap(&voters).map_err(|why| why.to_string())?;
             }
             self.tick(node)?;
         }
@@ -211,11 +215,11 @@ impl World {
         match event {
             Event::Message { from, bytes, .. } => {
                 let node = node.unwrap_or_default();
-                self.nodes[node].receive(self.now, from, &bytes, &mut self.around);
+                self.nodes[node].receive(self.now, from, &bytes, &mut self.cx);
                 self.tick_soon(node)?;
             }
-            Event::Flushed { node, life } => {
-                if self.lives[node] == life {
+            Event::Flushed { node, incarnation } => {
+                if self.incarnations[node] == incarnation {
                     self.nodes[node].disk.end_flush();
                     self.tick(node)?;
                 }
@@ -232,7 +236,7 @@ impl World {
             }
             Event::Fault => {
                 if let Some(mut faults) = self.faults.take() {
-                    let wait = faults.strike(self)?;
+                    let wait = faults.inject(self)?;
                     self.faults = Some(faults);
                     self.schedule(wait, Event::Fault);
                 }
@@ -245,29 +249,29 @@ impl World {
     fn on_client(&mut self, event: Event) -> Result<(), String> {
         match event {
             Event::Call { client } => {
-                let request = self.clients.call(self.now, &mut self.around.prng);
-                self.waits[client] = Some(request);
-                let (node, delay) = (self.asked[client], self.delay());
+                let request = self.clients.call(self.now, &mut self.cx.prng);
+                self.pending[client] = Some(request);
+                let (node, delay) = (self.targets[client], self.delay());
                 self.schedule(delay, Event::Request { request, node });
-                self.schedule(300 * MILLISECOND, Event::GiveUp { client, request });
+                self.schedule(300 * MILLISECOND, Event::Timeout { client, request });
             }
             Event::Request { request, node } => {
                 if let Some((register, action)) = self.clients.action(request) {
-                    let (now, around) = (self.now, &mut self.around);
-                    self.nodes[node].request(now, request, register as u32, action, around);
+                    let (now, cx) = (self.now, &mut self.cx);
+                    self.nodes[node].request(now, request, register as u32, action, cx);
                 }
                 self.tick_soon(node)?;
             }
-            Event::Answer { request, ending } => {
-                self.clients.on_end(self.now, request, ending);
-                if let Some(client) = self.waits.iter().position(|it| *it == Some(request)) {
-                    if let Ending::Refused = ending {
+            Event::Answer { request, outcome } => {
+                self.clients.on_end(self.now, request, outcome);
+                if let Some(client) = self.pending.iter().position(|it| *it == Some(request)) {
+                    if let RequestOutcome::Refused = outcome {
                         self.find_leader(client);
                     }
                     self.end_wait(client);
                 }
             }
-            Event::GiveUp { client, request } if self.waits[client] == Some(request) => {
+            Event::Timeout { client, request } if self.pending[client] == Some(request) => {
                 self.find_leader(client);
                 self.end_wait(client);
             }
@@ -277,31 +281,28 @@ impl World {
     }
 
     fn end_wait(&mut self, client: usize) {
-        self.waits[client] = None;
-        let pause = self.around.prng.below(100 * MILLISECOND);
+        self.pending[client] = None;
+        let pause = self.cx.prng.below(100 * MILLISECOND);
         self.schedule(pause, Event::Call { client });
     }
 
     /// The client asks any node who leads.
     fn find_leader(&mut self, client: usize) {
-        let any = self.around.prng.below(self.nodes.len() as u64) as usize;
+        let any = self.cx.prng.below(self.nodes.len() as u64) as usize;
         let leader = self.nodes[any].raft.as_ref();
         let leader = leader.and_then(|raft| raft.leader_node());
-        self.asked[client] = leader.map_or(any, |leader| usize::from(leader.0) - 1);
+        self.targets[client] = leader.map_or(any, |leader| usize::from(leader.0) - 1);
     }
 
     fn delay(&mut self) -> u64 {
-        20 * MICROSECOND + self.network.distance + self.around.prng.below(self.network.delay)
+        20 * MICROSECOND + self.network.latency + self.cx.prng.below(self.network.jitter)
     }
 
     /// At once, or a little later with what arrives until then.
     fn tick_soon(&mut self, node: usize) -> Result<(), String> {
-        match self.around.prng.below(2) {
+        match self.cx.prng.below(2) {
             0 => self.tick(node)?,
-            _ => self.wake(
-                node,
-                self.around.settings.election_timeout.as_nanos() / 1_000,
-            ),
+            _ => self.wake(node, self.cx.settings.election_timeout.as_nanos() / 1_000),
         }
         Ok(())
     }
@@ -314,7 +315,7 @@ impl World {
     }
 
     fn start(&mut self, node: usize) -> Result<(), String> {
-        self.nodes[node].start(self.now, &mut self.around)
+        self.nodes[node].start(self.now, &mut self.cx)
     }
 
     pub fn start_after(&mut self, node: usize, after: u64) {
@@ -322,33 +323,33 @@ impl World {
     }
 
     pub fn crash(&mut self, node: usize) -> Result<(), String> {
-        self.lives[node] += 1;
-        self.nodes[node].crash(&mut self.around)
+        self.incarnations[node] += 1;
+        self.nodes[node].crash(&mut self.cx)
     }
 
     pub fn tick(&mut self, node: usize) -> Result<(), String> {
         let was_alive = self.nodes[node].raft.is_some();
         // Each node has measured something else, and something else each time.
-        let spread = self.around.prng.below(2 * self.network.delay);
-        self.around.round_trip = Duration::from_nanos(2 * self.network.distance + spread);
-        self.nodes[node].tick(self.now, &mut self.around)?;
+        let spread = self.cx.prng.below(2 * self.network.jitter);
+        self.cx.round_trip = Duration::from_nanos(2 * self.network.latency + spread);
+        self.nodes[node].tick(self.now, &mut self.cx)?;
         if was_alive && self.nodes[node].raft.is_none() {
-            self.lives[node] += 1;
-            let most = [20 * MILLISECOND, 2 * SECOND][self.around.prng.below(2) as usize];
-            let pause = self.around.prng.below(most);
+            self.incarnations[node] += 1;
+            let max = [20 * MILLISECOND, 2 * SECOND][self.cx.prng.below(2) as usize];
+            let pause = self.cx.prng.below(max);
             self.start_after(node, pause);
         }
-        for (from, to, bytes) in std::mem::take(&mut self.around.sent) {
-            self.carry(from, to, bytes);
+        for (from, to, bytes) in std::mem::take(&mut self.cx.sent) {
+            self.transmit(from, to, bytes);
         }
-        for (request, ending) in std::mem::take(&mut self.around.answers) {
+        for (request, outcome) in std::mem::take(&mut self.cx.answers) {
             let delay = self.delay();
-            self.schedule(delay, Event::Answer { request, ending });
+            self.schedule(delay, Event::Answer { request, outcome });
         }
         if self.nodes[node].disk.start_flush().is_some() {
-            let life = self.lives[node];
-            let time = 50 * MICROSECOND + self.around.prng.below(self.flush_time[node]);
-            self.schedule(time, Event::Flushed { node, life });
+            let incarnation = self.incarnations[node];
+            let time = 50 * MICROSECOND + self.cx.prng.below(self.flush_time[node]);
+            self.schedule(time, Event::Flushed { node, incarnation });
         }
         if let Some(idle) = self.nodes[node].idle_time(self.now) {
             self.wake(node, idle);
@@ -356,13 +357,13 @@ impl World {
         Ok(())
     }
 
-    fn carry(&mut self, from: NodeId, to: NodeId, bytes: Vec<u8>) {
-        let way = (usize::from(from.0) - 1, usize::from(to.0) - 1);
-        let prng = &mut self.around.prng;
-        if self.network.cut.contains(&way) || prng.below(1_000) < self.network.lost {
+    fn transmit(&mut self, from: NodeId, to: NodeId, bytes: Vec<u8>) {
+        let link = (usize::from(from.0) - 1, usize::from(to.0) - 1);
+        let prng = &mut self.cx.prng;
+        if self.network.cut.contains(&link) || prng.below(1_000) < self.network.lost {
             return;
         }
-        if prng.below(1_000) < self.network.doubled {
+        if prng.below(1_000) < self.network.duplicated {
             let bytes = bytes.clone();
             let delay = self.delay();
             self.schedule(delay, Event::Message { from, to, bytes });
@@ -374,15 +375,15 @@ impl World {
     /// The leader of the latest term, if there is one.
     pub fn leader(&self) -> Option<usize> {
         let views = self.nodes.iter().enumerate();
-        let views = views.filter_map(|(node, it)| Some((node, it.raft.as_ref()?.view())));
-        let leaders = views.filter(|(_, view)| view.role == RoleView::Leader);
+        let views = views.filter_map(|(node, it)| Some((node, it.raft.as_ref()?.status())));
+        let leaders = views.filter(|(_, view)| view.role == RaftRole::Leader);
         Some(leaders.max_by_key(|(_, view)| view.term)?.0)
     }
 
     /// All faults end; then clients must be served again, and all members get the same state.
     pub fn heal(&mut self) -> Result<(), String> {
         self.faults = None;
-        self.around.dooms_next_leader = false;
+        self.cx.crashes_next_leader = false;
         self.network = Network::calm();
         self.flush_time.fill(2 * MILLISECOND);
         self.nodes.iter_mut().for_each(|node| node.fuse = u64::MAX);
@@ -396,23 +397,23 @@ impl World {
         if self.clients.written < written + 10 {
             return Err(format!("no progress after healing: {}", self.describe()));
         }
-        let is_call = |event: &mut Event| !matches!(event, Event::Call { .. });
-        self.events.retain(|_, event| is_call(event));
-        self.waits = [None; CLIENTS];
+        let is_retained = |event: &mut Event| !matches!(event, Event::Call { .. });
+        self.events.retain(|_, event| is_retained(event));
+        self.pending = [None; CLIENTS];
         self.run_until(self.now + 5 * SECOND)?;
-        self.judge_convergence()?;
-        self.clients.judge()
+        self.check_convergence()?;
+        self.clients.check()
     }
 
-    fn judge_convergence(&self) -> Result<(), String> {
+    fn check_convergence(&self) -> Result<(), String> {
         let leader = self
             .leader()
             .and_then(|node| self.nodes[node].raft.as_ref());
         let leader = leader.ok_or("no leader after healing")?;
-        let last = leader.view().last.index;
-        for seat in leader.members().seats() {
-            let node = &self.nodes[usize::from(seat.member.node.0) - 1];
-            if node.member() == seat.member && node.applied() != last {
+        let last = leader.status().last.index;
+        for entry in leader.members().configs() {
+            let node = &self.nodes[usize::from(entry.member.node.0) - 1];
+            if node.member() == entry.member && node.applied() != last {
                 return Err(format!(
                     "node {} has not caught up after healing: {}",
                     node.node,
@@ -430,7 +431,7 @@ impl World {
                 text += &format!("\nnode {} is off", node.node);
                 continue;
             };
-            text += &format!("\n{:?}\n  {:?}", raft.view(), raft.members().seats());
+            text += &format!("\n{:?}\n  {:?}", raft.status(), raft.members().configs());
             for peer in raft.peers() {
                 text += &format!("\n    {peer:?}");
             }

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn task(algorithm: Algorithm, budget_ms: u64, period_ms: u64) -> Spec {
-    Spec::new(algorithm, budget_ms * MS, period_ms * MS)
+fn task(algorithm: SchedulingAlgorithm, budget_ms: u64, period_ms: u64) -> RealTimeSpec {
+    RealTimeSpec::new(algorithm, budget_ms * MS, period_ms * MS)
 }
 
 #[test]
@@ -26,7 +26,7 @@ fn an_overrunning_server_gets_its_budget_and_the_blame() {
         (ConstantBandwidth, EarliestDeadline),
         (SporadicServer, RateMonotonic),
     ] {
-        let greedy = Spec {
+        let greedy = RealTimeSpec {
             run: NEVER,
             ..task(server, 1, 4)
         };
@@ -40,7 +40,7 @@ fn an_overrunning_server_gets_its_budget_and_the_blame() {
 fn inversion_lasts_one_critical_section_through_locks_and_messages() {
     for resource in [Resource::Lock(0), Resource::Service(3)] {
         for algorithm in [RateMonotonic, EarliestDeadline] {
-            let user = |hold, spec| Spec {
+            let user = |hold, spec| RealTimeSpec {
                 resource: Some(resource),
                 hold,
                 ..spec
@@ -49,8 +49,8 @@ fn inversion_lasts_one_critical_section_through_locks_and_messages() {
                 user(100 * US, task(algorithm, 1, 7)),
                 task(algorithm, 20, 47),
                 user(2 * MS, task(algorithm, 3, 101)),
-                Spec {
-                    work: Work::Service,
+                RealTimeSpec {
+                    work: RealTimeWork::Service,
                     ..task(algorithm, 0, 1)
                 },
             ];
@@ -62,9 +62,9 @@ fn inversion_lasts_one_critical_section_through_locks_and_messages() {
 }
 
 #[test]
-fn a_late_job_goes_on_or_is_dropped_or_uses_idle_time() {
+fn a_late_job_continues_or_is_dropped_or_uses_idle_time() {
     let outcomes = [Strictness::Hard, Strictness::Firm, Strictness::Soft].map(|strictness| {
-        let spec = Spec {
+        let spec = RealTimeSpec {
             strictness,
             run: 3 * MS,
             ..task(EarliestDeadline, 2, 10)
@@ -80,8 +80,8 @@ fn a_late_job_goes_on_or_is_dropped_or_uses_idle_time() {
 }
 
 #[test]
-fn a_miss_names_who_ran_longest_meanwhile() {
-    let victim = Spec {
+fn a_miss_names_the_task_that_ran_longest_meanwhile() {
+    let victim = RealTimeSpec {
         strictness: Strictness::Soft,
         deadline: 5 * MS,
         ..task(RateMonotonic, 2, 20)
@@ -92,18 +92,18 @@ fn a_miss_names_who_ran_longest_meanwhile() {
         victim,
     ];
     assert!(is_admitted(&specs, 0));
-    let miss = Miss {
+    let miss = DeadlineMiss {
         task: 2,
         deadline: 5 * MS,
         culprit: Some(1),
-        taken: 3 * MS,
+        culprit_time: 3 * MS,
     };
     assert_eq!(Core::new(&specs, 0).run(19 * MS).misses, [miss]);
 }
 
 #[test]
 fn shares_and_workers_divide_the_rest_by_weight() {
-    let share = |weight| Spec {
+    let share = |weight| RealTimeSpec {
         weight,
         run: NEVER,
         ..task(ProportionalShare, 0, 10)

@@ -3,10 +3,10 @@
 mod examples;
 mod random;
 
-use super::spec::{Algorithm::*, *};
-use crate::analysis::{Check, analyze};
+use super::spec::{SchedulingAlgorithm::*, *};
+use crate::analysis::{SchedulabilityCheck, analyze};
 use crate::schedule::Schedule;
-use crate::task::{Miss, Statistics, Task};
+use crate::task::{DeadlineMiss, RealTimeStatistics, Task};
 use rayos_base::prng::Prng;
 
 const US: Nanos = 1_000;
@@ -24,18 +24,18 @@ enum Step {
 
 struct Core {
     schedule: Schedule,
-    specs: Vec<Spec>,
+    specs: Vec<RealTimeSpec>,
     steps: Vec<Step>,
     /// When a tenant's thread wakes or falls asleep next, and whether it is awake.
-    moods: Vec<(Nanos, bool)>,
+    wake_states: Vec<(Nanos, bool)>,
     prng: Prng,
     now: Nanos,
     ordinary: Option<Band>,
     ordinary_ran: Nanos,
-    misses: Vec<Miss>,
+    misses: Vec<DeadlineMiss>,
 }
 
-fn checks(specs: &[Spec], reserve: Nanos) -> Vec<Check> {
+fn checks(specs: &[RealTimeSpec], reserve: Nanos) -> Vec<SchedulabilityCheck> {
     specs
         .iter()
         .for_each(|it| assert_eq!(it.check(), Ok(()), "{it:?}"));
@@ -45,16 +45,18 @@ fn checks(specs: &[Spec], reserve: Nanos) -> Vec<Check> {
     )
 }
 
-fn is_admitted(specs: &[Spec], reserve: Nanos) -> bool {
-    !checks(specs, reserve).iter().any(Check::refuses)
+fn is_admitted(specs: &[RealTimeSpec], reserve: Nanos) -> bool {
+    !checks(specs, reserve)
+        .iter()
+        .any(SchedulabilityCheck::blocks_admission)
 }
 
 impl Core {
     /// With seed 0, all tasks start together.
-    fn new(specs: &[Spec], seed: u64) -> Self {
+    fn new(specs: &[RealTimeSpec], seed: u64) -> Self {
         let (mut schedule, mut prng) = (Schedule::default(), Prng::new(seed));
         for (index, spec) in specs.iter().enumerate() {
-            let start = if seed == 0 || spec.work == Work::Group {
+            let start = if seed == 0 || spec.work == RealTimeWork::Group {
                 0
             } else {
                 prng.below(spec.period)
@@ -62,13 +64,22 @@ impl Core {
             schedule.insert(Box::new(Task::new(index, *spec, None)), start);
             schedule.set_awake(index, true, 0);
         }
-        let mood = |it: &Spec| (if it.work == Work::Tenant { 0 } else { NEVER }, false);
+        let wake_state = |it: &RealTimeSpec| {
+            (
+                if it.work == RealTimeWork::Tenant {
+                    0
+                } else {
+                    NEVER
+                },
+                false,
+            )
+        };
         Self {
             schedule,
             prng,
             specs: specs.to_vec(),
             steps: vec![Step::Begin; specs.len()],
-            moods: specs.iter().map(mood).collect(),
+            wake_states: specs.iter().map(wake_state).collect(),
             now: 0,
             ordinary: Some(Band::Share),
             ordinary_ran: 0,
@@ -79,7 +90,7 @@ impl Core {
     fn run(mut self, until: Nanos) -> Self {
         while self.now < until {
             let mut next = until;
-            for (index, (at, is_awake)) in self.moods.iter_mut().enumerate() {
+            for (index, (at, is_awake)) in self.wake_states.iter_mut().enumerate() {
                 if *at <= self.now {
                     *is_awake = !*is_awake;
                     let longest = (2 * self.specs[index].period) >> self.prng.below(8);
@@ -90,7 +101,7 @@ impl Core {
             }
             let (chosen, event) = self.schedule.decide(self.now, self.ordinary);
             next = next.min(event).max(self.now);
-            match chosen.filter(|it| self.specs[*it].work != Work::Tenant) {
+            match chosen.filter(|it| self.specs[*it].work != RealTimeWork::Tenant) {
                 Some(index) => self.execute(index, next),
                 None => {
                     self.ordinary_ran += chosen.map_or(next - self.now, |_| 0);
@@ -117,7 +128,7 @@ impl Core {
             self.now += left;
         }
         self.steps[index] = match step {
-            Step::Begin if spec.work == Work::Service => {
+            Step::Begin if spec.work == RealTimeWork::Service => {
                 Step::Release(schedule.receive(index).unwrap())
             }
             Step::Begin => match schedule.begin(index, self.now).unwrap().resource {
@@ -135,7 +146,7 @@ impl Core {
             }
             Step::Release(_) => {
                 schedule.release(index);
-                if spec.work == Work::Service {
+                if spec.work == RealTimeWork::Service {
                     Step::Begin
                 } else {
                     Step::Finish(spec.run)
@@ -148,7 +159,7 @@ impl Core {
         };
     }
 
-    fn of(&self, index: usize) -> &Statistics {
+    fn of(&self, index: usize) -> &RealTimeStatistics {
         &self.schedule.task(index).unwrap().statistics
     }
 }

@@ -1,7 +1,7 @@
 //! Random task sets: what the analysis says is what the schedule does.
 
 use super::*;
-use crate::analysis::Test;
+use crate::analysis::SchedulabilityTest;
 use rayos_base::seeds::{chosen_seed, seeds};
 
 /// Their least common multiple is `HYPERPERIOD`.
@@ -15,7 +15,11 @@ fn one_of<T: Copy>(prng: &mut Prng, all: &[T]) -> T {
 }
 
 /// Two to ten tasks with exactly this utilization.
-fn set(prng: &mut Prng, algorithms: &[Algorithm], mut per_mille: u64) -> Vec<Spec> {
+fn set(
+    prng: &mut Prng,
+    algorithms: &[SchedulingAlgorithm],
+    mut per_mille: u64,
+) -> Vec<RealTimeSpec> {
     let tasks = (0..2 + prng.below(9)).rev().map(|others| {
         let share = if others == 0 {
             per_mille
@@ -24,7 +28,7 @@ fn set(prng: &mut Prng, algorithms: &[Algorithm], mut per_mille: u64) -> Vec<Spe
         };
         per_mille -= share;
         let period = one_of(prng, &PERIODS_MS);
-        Spec::new(one_of(prng, algorithms), period * share * US, period * MS)
+        RealTimeSpec::new(one_of(prng, algorithms), period * share * US, period * MS)
     });
     tasks.collect()
 }
@@ -80,20 +84,20 @@ fn a_set_is_refused_exactly_if_it_misses_for_any_seed() {
 }
 
 /// Task 0 is a group, task 1 a service.
-fn any_task(prng: &mut Prng) -> Spec {
+fn any_task(prng: &mut Prng) -> RealTimeSpec {
     let period = one_of(prng, &PERIODS_MS) * MS + prng.below(MS);
     let budget = BUDGET_MIN + prng.below(period / 4);
     let resources = [Resource::Lock(0), Resource::Lock(1), Resource::Service(1)];
     let resource = prng.one_in(2).then(|| one_of(prng, &resources));
-    Spec {
+    RealTimeSpec {
         strictness: one_of(
             prng,
             &[Strictness::Hard, Strictness::Firm, Strictness::Soft],
         ),
         work: if prng.one_in(4) {
-            Work::Tenant
+            RealTimeWork::Tenant
         } else {
-            Work::Periodic
+            RealTimeWork::Periodic
         },
         deadline: period - prng.below(2) * prng.below(period / 2),
         run: one_of(prng, &[budget, budget, budget, 2 * budget, NEVER]),
@@ -101,7 +105,7 @@ fn any_task(prng: &mut Prng) -> Spec {
         group: prng.one_in(4).then_some(0),
         resource,
         hold: resource.map_or(0, |_| 1 + prng.below(budget - 1)),
-        ..Spec::new(one_of(prng, &Algorithm::ALL), budget, period)
+        ..RealTimeSpec::new(one_of(prng, &SchedulingAlgorithm::ALL), budget, period)
     }
 }
 
@@ -110,9 +114,9 @@ fn guarantees_hold_in_any_mix_whatever_other_tasks_do_for_any_seed() {
     const RESERVE: Nanos = 50 * MS;
     for seed in seeds(SEEDS) {
         let mut prng = Prng::new(seed);
-        let server = Spec::new(ConstantBandwidth, 100 * US + prng.below(MS), 2 * MS);
-        let mut specs = [Work::Group, Work::Service]
-            .map(|work| Spec { work, ..server })
+        let server = RealTimeSpec::new(ConstantBandwidth, 100 * US + prng.below(MS), 2 * MS);
+        let mut specs = [RealTimeWork::Group, RealTimeWork::Service]
+            .map(|work| RealTimeSpec { work, ..server })
             .to_vec();
         for spec in (0..40)
             .map(|_| any_task(&mut prng))
@@ -137,7 +141,9 @@ fn guarantees_hold_in_any_mix_whatever_other_tasks_do_for_any_seed() {
         for (index, spec) in specs.iter().enumerate() {
             if spec.strictness != Strictness::Soft && spec.run <= spec.budget {
                 assert_eq!(core.of(index).misses, 0, "seed {seed}: {spec:?}");
-                let bound = checks.iter().find(|it| it.test == Test::Response(index));
+                let bound = checks
+                    .iter()
+                    .find(|it| it.test == SchedulabilityTest::Response(index));
                 assert!(
                     bound.is_none_or(|it| core.of(index).response_max <= it.needed),
                     "seed {seed}: {spec:?}"

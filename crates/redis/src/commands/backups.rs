@@ -1,33 +1,34 @@
 //! `RAYOS.RESTORE`: a backup comes in pieces, then replaces all data.
 
-use super::{Command, NO_KEY, write};
+use super::{NO_KEY, RedisCommand, write};
 use crate::arguments::Arguments;
+use crate::error::RedisError;
 use crate::number::integer;
-use crate::refusal::Refusal;
-use crate::resp::Reply;
-use crate::state::Writing;
+use crate::resp::RespWriter;
+use crate::state::WriteContext;
 
-pub const ROWS: &[Command] =
+pub const ROWS: &[RedisCommand] =
     &[write("rayos.restore", -3, NO_KEY, restore).note("is what `kv restore` sends")];
 
 /// Name of the backup, where the piece begins, and the piece; without one, that was all.
 fn restore(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let name = integer(words.at(1))?;
-    let at = usize::try_from(integer(words.at(2))?).map_err(|_| Refusal::NotInteger)?;
-    match words.len() {
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let name = integer(args.at(1))?;
+    let at = usize::try_from(integer(args.at(2))?).map_err(|_| RedisError::NotInteger)?;
+    match args.len() {
         3 => {
-            let keys = to.restore(name, at).map_err(Refusal::Backup)?;
+            let keys = to.restore(name, at).map_err(RedisError::Backup)?;
             reply.count(keys);
         }
         4 => {
-            to.receive(name, at, words.at(3)).map_err(Refusal::Backup)?;
+            to.receive(name, at, args.at(3))
+                .map_err(RedisError::Backup)?;
             reply.ok();
         }
-        _ => return Err(Refusal::Syntax),
+        _ => return Err(RedisError::Syntax),
     }
     Ok(())
 }

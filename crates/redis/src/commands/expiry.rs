@@ -1,59 +1,59 @@
 //! When keys expire: `EXPIRE` and its like, and the options of `SET`.
 
-use super::{Command, KEY, is, read, write};
+use super::{KEY, RedisCommand, is, read, write};
 use crate::arguments::Arguments;
+use crate::error::RedisError;
 use crate::number::{float, integer};
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::resp::RespWriter;
 use crate::state::value::Item;
-use crate::state::{Reading, Writing};
+use crate::state::{ReadContext, WriteContext};
 
-pub const ROWS: &[Command] = &[
-    write("expire", -3, KEY, |to, words, reply| {
-        expire(to, words, reply, "expire", SECONDS)
+pub const ROWS: &[RedisCommand] = &[
+    write("expire", -3, KEY, |to, args, reply| {
+        expire(to, args, reply, "expire", SECONDS)
     }),
-    write("expireat", -3, KEY, |to, words, reply| {
-        expire(to, words, reply, "expireat", SECONDS.at())
+    write("expireat", -3, KEY, |to, args, reply| {
+        expire(to, args, reply, "expireat", SECONDS.at())
     }),
-    write("pexpire", -3, KEY, |to, words, reply| {
-        expire(to, words, reply, "pexpire", MILLISECONDS)
+    write("pexpire", -3, KEY, |to, args, reply| {
+        expire(to, args, reply, "pexpire", MILLISECONDS)
     }),
-    write("pexpireat", -3, KEY, |to, words, reply| {
-        expire(to, words, reply, "pexpireat", MILLISECONDS.at())
+    write("pexpireat", -3, KEY, |to, args, reply| {
+        expire(to, args, reply, "pexpireat", MILLISECONDS.at())
     }),
     write("persist", 2, KEY, persist),
-    read("ttl", 2, KEY, |from, words, reply| {
-        remaining(from, words, reply, SECONDS)
+    read("ttl", 2, KEY, |from, args, reply| {
+        remaining(from, args, reply, SECONDS)
     }),
-    read("pttl", 2, KEY, |from, words, reply| {
-        remaining(from, words, reply, MILLISECONDS)
+    read("pttl", 2, KEY, |from, args, reply| {
+        remaining(from, args, reply, MILLISECONDS)
     }),
-    read("expiretime", 2, KEY, |from, words, reply| {
-        remaining(from, words, reply, SECONDS.at())
+    read("expiretime", 2, KEY, |from, args, reply| {
+        remaining(from, args, reply, SECONDS.at())
     }),
-    read("pexpiretime", 2, KEY, |from, words, reply| {
-        remaining(from, words, reply, MILLISECONDS.at())
+    read("pexpiretime", 2, KEY, |from, args, reply| {
+        remaining(from, args, reply, MILLISECONDS.at())
     }),
 ];
 
 /// How a command names a moment.
 #[derive(Clone, Copy)]
-pub struct Unit {
+pub struct ExpiryUnit {
     milliseconds: i64,
     /// Counts from 1970, not from now.
     is_absolute: bool,
 }
 
-pub const SECONDS: Unit = Unit {
+pub const SECONDS: ExpiryUnit = ExpiryUnit {
     milliseconds: 1000,
     is_absolute: false,
 };
-pub const MILLISECONDS: Unit = Unit {
+pub const MILLISECONDS: ExpiryUnit = ExpiryUnit {
     milliseconds: 1,
     is_absolute: false,
 };
 
-impl Unit {
+impl ExpiryUnit {
     pub const fn at(self) -> Self {
         Self {
             is_absolute: true,
@@ -62,7 +62,7 @@ impl Unit {
     }
 
     /// The unit that an option such as `PX` stands for.
-    pub fn of_option(word: &[u8]) -> Option<Self> {
+    pub fn from_option(arg: &[u8]) -> Option<Self> {
         let options = [
             ("ex", SECONDS),
             ("px", MILLISECONDS),
@@ -71,35 +71,40 @@ impl Unit {
         ];
         options
             .iter()
-            .find(|(name, _)| is(word, name))
+            .find(|(name, _)| is(arg, name))
             .map(|(_, unit)| *unit)
     }
 
     /// Milliseconds since 1970; `None` if they do not fit.
-    fn moment(self, value: i64, now: u64) -> Option<i64> {
+    fn expiry_ms(self, value: i64, now: u64) -> Option<i64> {
         let start = if self.is_absolute { 0 } else { now as i64 };
         value.checked_mul(self.milliseconds)?.checked_add(start)
     }
 
     /// The moment of a value that is being set, which must be positive.
-    pub fn of_value(self, word: &[u8], now: u64, command: &'static str) -> Result<u64, Refusal> {
-        let value = integer(word)?;
-        let moment = self.moment(value, now).filter(|_| value > 0);
-        moment
-            .map(|moment| moment as u64)
-            .ok_or(Refusal::ExpireTime(command))
+    pub fn parse_expiry(
+        self,
+        arg: &[u8],
+        now: u64,
+        command: &'static str,
+    ) -> Result<u64, RedisError> {
+        let value = integer(arg)?;
+        let expiry_ms = self.expiry_ms(value, now).filter(|_| value > 0);
+        expiry_ms
+            .map(|expiry_ms| expiry_ms as u64)
+            .ok_or(RedisError::ExpireTime(command))
     }
 }
 
 /// Milliseconds that a command waits for elements; 0 is for ever.
-pub fn timeout(word: &[u8]) -> Result<u64, Refusal> {
-    let invalid = Refusal::Other("ERR timeout is not a float or out of range");
-    let seconds = float(word).map_err(|_| invalid)?;
+pub fn timeout(arg: &[u8]) -> Result<u64, RedisError> {
+    let invalid = RedisError::Other("ERR timeout is not a float or out of range");
+    let seconds = float(arg).map_err(|_| invalid)?;
     if seconds < 0.0 {
-        return Err(Refusal::Other("ERR timeout is negative"));
+        return Err(RedisError::Other("ERR timeout is negative"));
     }
     if seconds * 1000.0 > i64::MAX as f64 {
-        return Err(Refusal::Other("ERR timeout is out of range"));
+        return Err(RedisError::Other("ERR timeout is out of range"));
     }
     // Rounded up, so that a tiny limit is not none.
     let milliseconds = (seconds * 1000.0) as u64;
@@ -115,15 +120,15 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(words: Arguments<'_>) -> Result<Self, Refusal> {
+    fn parse(args: Arguments<'_>) -> Result<Self, RedisError> {
         let mut conditions = Self::default();
-        for word in words {
+        for arg in args {
             let condition = match () {
-                () if is(word, "nx") => &mut conditions.has_none,
-                () if is(word, "xx") => &mut conditions.has_one,
-                () if is(word, "gt") => &mut conditions.is_later,
-                () if is(word, "lt") => &mut conditions.is_earlier,
-                () => return Err(Refusal::Other("ERR Unsupported option")),
+                () if is(arg, "nx") => &mut conditions.has_none,
+                () if is(arg, "xx") => &mut conditions.has_one,
+                () if is(arg, "gt") => &mut conditions.is_later,
+                () if is(arg, "lt") => &mut conditions.is_earlier,
+                () => return Err(RedisError::Other("ERR Unsupported option")),
             };
             *condition = true;
         }
@@ -135,10 +140,10 @@ impl Conditions {
         } = conditions;
         if has_none && (has_one || is_later || is_earlier) {
             let text = "ERR NX and XX, GT or LT options at the same time are not compatible";
-            return Err(Refusal::Other(text));
+            return Err(RedisError::Other(text));
         }
         if is_later && is_earlier {
-            return Err(Refusal::Other(
+            return Err(RedisError::Other(
                 "ERR GT and LT options at the same time are not compatible",
             ));
         }
@@ -155,49 +160,49 @@ impl Conditions {
 }
 
 fn expire(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     name: &'static str,
-    unit: Unit,
-) -> Result<(), Refusal> {
-    let conditions = Conditions::parse(words.after(3))?;
-    let moment = unit.moment(integer(words.at(2))?, to.now);
-    let moment = moment.ok_or(Refusal::ExpireTime(name))?;
-    let key = words.at(1);
-    let old = to.reading().item(key).map(|item| item.expires);
-    let is_allowed = old.is_some_and(|old| conditions.allow(old, moment));
-    if is_allowed && moment <= to.now as i64 {
+    unit: ExpiryUnit,
+) -> Result<(), RedisError> {
+    let conditions = Conditions::parse(args.after(3))?;
+    let expiry_ms = unit.expiry_ms(integer(args.at(2))?, to.now);
+    let expiry_ms = expiry_ms.ok_or(RedisError::ExpireTime(name))?;
+    let key = args.at(1);
+    let old = to.as_read().item(key).map(|item| item.expires);
+    let is_allowed = old.is_some_and(|old| conditions.allow(old, expiry_ms));
+    if is_allowed && expiry_ms <= to.now as i64 {
         to.remove(key);
     } else if is_allowed {
-        to.set_expiry(key, moment as u64);
+        to.set_expiry(key, expiry_ms as u64);
     }
-    reply.truth(is_allowed);
+    reply.boolean(is_allowed);
     Ok(())
 }
 
 fn persist(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let key = words.at(1);
-    let item = to.reading().item(key);
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let key = args.at(1);
+    let item = to.as_read().item(key);
     let has_expiry = item.is_some_and(|item| item.expires != Item::NEVER);
     if has_expiry {
         to.set_expiry(key, Item::NEVER);
     }
-    reply.truth(has_expiry);
+    reply.boolean(has_expiry);
     Ok(())
 }
 
 fn remaining(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    unit: Unit,
-) -> Result<(), Refusal> {
-    reply.integer(match from.item(words.at(1)) {
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    unit: ExpiryUnit,
+) -> Result<(), RedisError> {
+    reply.integer(match from.item(args.at(1)) {
         None => -2,
         Some(item) if item.expires == Item::NEVER => -1,
         Some(item) => {

@@ -1,24 +1,24 @@
 //! Commands on hashes.
 
-use super::scan::{Scan, draw};
+use super::scan::{Scan, reply_random};
 use super::strings::add_floats;
-use super::{Command, KEY, grow, is, read, write};
+use super::{KEY, RedisCommand, grow, is, read, write};
 use crate::arguments::Arguments;
+use crate::error::RedisError;
 use crate::number::{float, integer};
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::resp::RespWriter;
 use crate::state::legacy::DISTSTORE;
 use crate::state::value::Hash;
-use crate::state::{Reading, Writing};
+use crate::state::{ReadContext, WriteContext};
 
-pub const ROWS: &[Command] = &[
-    grow("hset", -4, KEY, |to, words, reply| {
-        let added = set(to, words, "hset")?;
+pub const ROWS: &[RedisCommand] = &[
+    grow("hset", -4, KEY, |to, args, reply| {
+        let added = set(to, args, "hset")?;
         reply.count(added);
         Ok(())
     }),
-    grow("hmset", -4, KEY, |to, words, reply| {
-        set(to, words, "hmset")?;
+    grow("hmset", -4, KEY, |to, args, reply| {
+        set(to, args, "hmset")?;
         reply.ok();
         Ok(())
     }),
@@ -41,12 +41,16 @@ pub const ROWS: &[Command] = &[
 
 /// The key, a number of conditions, then fields with values: first those that must be there, then those to set. An empty
 /// value is an absent field. A full store refuses only more fields, so that failed nodes can still be replaced.
-fn swap(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let count = usize::try_from(integer(words.at(2))?)
+fn swap(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let count = usize::try_from(integer(args.at(2))?)
         .ok()
-        .filter(|_| to.is_legacy() && words.at(1) == DISTSTORE)
-        .ok_or(Refusal::Syntax)?;
-    let pairs = || words.after(3).zip(words.after(4)).step_by(2);
+        .filter(|_| to.is_legacy() && args.at(1) == DISTSTORE)
+        .ok_or(RedisError::Syntax)?;
+    let pairs = || args.after(3).zip(args.after(4)).step_by(2);
     let hash = to.get::<Hash>(DISTSTORE)?;
     let old = |field| hash.and_then(|it| it.get(field)).map_or(&[][..], |it| it);
     let holds = pairs()
@@ -56,7 +60,7 @@ fn swap(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
         .skip(count)
         .map(|(field, value)| i64::from(old(field).is_empty()) - i64::from(value.is_empty()));
     if added.sum::<i64>() > 0 {
-        to.check_room(0)?;
+        to.check_quota(0)?;
     }
     if holds {
         to.change(DISTSTORE, |hash: &mut Hash| {
@@ -69,17 +73,21 @@ fn swap(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
             Ok(())
         })?;
     }
-    reply.truth(holds);
+    reply.boolean(holds);
     Ok(())
 }
 
-fn set(to: &mut Writing<'_>, words: Arguments<'_>, name: &'static str) -> Result<usize, Refusal> {
-    if !words.len().is_multiple_of(2) {
-        return Err(Refusal::Arity(name));
+fn set(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    name: &'static str,
+) -> Result<usize, RedisError> {
+    if !args.len().is_multiple_of(2) {
+        return Err(RedisError::Arity(name));
     }
-    to.change(words.at(1), |hash: &mut Hash| {
+    to.change(args.at(1), |hash: &mut Hash| {
         let before = hash.len();
-        let mut pairs = words.after(2);
+        let mut pairs = args.after(2);
         while let (Some(field), Some(value)) = (pairs.next(), pairs.next()) {
             hash.insert(field, value.into());
         }
@@ -88,71 +96,87 @@ fn set(to: &mut Writing<'_>, words: Arguments<'_>, name: &'static str) -> Result
 }
 
 fn set_new(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let (key, field) = (words.at(1), words.at(2));
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (key, field) = (args.at(1), args.at(2));
     let is_new = !to
         .get::<Hash>(key)?
         .is_some_and(|hash| hash.contains(field));
     if is_new {
         to.change(key, |hash: &mut Hash| {
-            Ok(hash.insert(field, words.at(3).into()))
+            Ok(hash.insert(field, args.at(3).into()))
         })?;
     }
-    reply.truth(is_new);
+    reply.boolean(is_new);
     Ok(())
 }
 
 /// The value of the field that the command names.
-fn value<'a>(from: &Reading<'a>, words: Arguments<'_>) -> Result<Option<&'a [u8]>, Refusal> {
-    let hash = from.get::<Hash>(words.at(1))?;
+fn value<'a>(from: &ReadContext<'a>, args: Arguments<'_>) -> Result<Option<&'a [u8]>, RedisError> {
+    let hash = from.get::<Hash>(args.at(1))?;
     Ok(hash
-        .and_then(|hash| hash.get(words.at(2)))
+        .and_then(|hash| hash.get(args.at(2)))
         .map(|value| &**value))
 }
 
-fn get(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    reply.bulk_or_null(value(from, words)?);
+fn get(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.bulk_or_null(value(from, args)?);
     Ok(())
 }
 
-fn exists(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    reply.truth(value(from, words)?.is_some());
+fn exists(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.boolean(value(from, args)?.is_some());
     Ok(())
 }
 
 fn value_length(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    reply.count(value(from, words)?.map_or(0, <[u8]>::len));
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.count(value(from, args)?.map_or(0, <[u8]>::len));
     Ok(())
 }
 
-fn length(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    reply.count(from.get::<Hash>(words.at(1))?.map_or(0, Hash::len));
+fn length(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.count(from.get::<Hash>(args.at(1))?.map_or(0, Hash::len));
     Ok(())
 }
 
 fn get_many(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let hash = from.get::<Hash>(words.at(1))?;
-    reply.array(words.len() - 2);
-    for field in words.after(2) {
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let hash = from.get::<Hash>(args.at(1))?;
+    reply.array(args.len() - 2);
+    for field in args.after(2) {
         let value = hash.and_then(|hash| hash.get(field));
         reply.bulk_or_null(value.map(|value| &**value));
     }
     Ok(())
 }
 
-fn get_all(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let hash = from.get::<Hash>(words.at(1))?;
+fn get_all(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let hash = from.get::<Hash>(args.at(1))?;
     reply.map(hash.map_or(0, Hash::len));
     for (field, value) in hash.into_iter().flat_map(Hash::iter) {
         reply.bulk(field);
@@ -161,8 +185,12 @@ fn get_all(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> R
     Ok(())
 }
 
-fn fields(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let hash = from.get::<Hash>(words.at(1))?;
+fn fields(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let hash = from.get::<Hash>(args.at(1))?;
     reply.array(hash.map_or(0, Hash::len));
     hash.into_iter()
         .flat_map(Hash::iter)
@@ -170,8 +198,12 @@ fn fields(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
     Ok(())
 }
 
-fn values(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let hash = from.get::<Hash>(words.at(1))?;
+fn values(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let hash = from.get::<Hash>(args.at(1))?;
     reply.array(hash.map_or(0, Hash::len));
     hash.into_iter()
         .flat_map(Hash::iter)
@@ -180,12 +212,12 @@ fn values(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
 }
 
 fn delete(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let deleted = to.change(words.at(1), |hash: &mut Hash| {
-        Ok(words
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let deleted = to.change(args.at(1), |hash: &mut Hash| {
+        Ok(args
             .after(2)
             .filter(|field| hash.remove(field).is_some())
             .count())
@@ -194,61 +226,71 @@ fn delete(
     Ok(())
 }
 
-fn add(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let amount = integer(words.at(3))?;
-    let old = value(&to.reading(), words)?.map_or(Ok(0), integer);
-    let old = old.map_err(|_| Refusal::Other("ERR hash value is not an integer"))?;
+fn add(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let amount = integer(args.at(3))?;
+    let old = value(&to.as_read(), args)?.map_or(Ok(0), integer);
+    let old = old.map_err(|_| RedisError::Other("ERR hash value is not an integer"))?;
     let sum = old.checked_add(amount);
-    let sum = sum.ok_or(Refusal::Other("ERR increment or decrement would overflow"))?;
+    let sum = sum.ok_or(RedisError::Other(
+        "ERR increment or decrement would overflow",
+    ))?;
     let text = alloc::format!("{sum}").into_bytes();
-    to.change(words.at(1), |hash: &mut Hash| {
-        Ok(hash.insert(words.at(2), text.into()))
+    to.change(args.at(1), |hash: &mut Hash| {
+        Ok(hash.insert(args.at(2), text.into()))
     })?;
     reply.integer(sum);
     Ok(())
 }
 
 fn add_float(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    float(words.at(3))?;
-    let old = value(&to.reading(), words)?.unwrap_or(b"0");
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    float(args.at(3))?;
+    let old = value(&to.as_read(), args)?.unwrap_or(b"0");
     let sum = add_floats(
         to.budget,
         old,
-        words.at(3),
-        Refusal::Other("ERR hash value is not a float"),
+        args.at(3),
+        RedisError::Other("ERR hash value is not a float"),
     )?;
     reply.bulk(&sum);
-    to.change(words.at(1), |hash: &mut Hash| {
-        Ok(hash.insert(words.at(2), sum.into()))
+    to.change(args.at(1), |hash: &mut Hash| {
+        Ok(hash.insert(args.at(2), sum.into()))
     })?;
     Ok(())
 }
 
-fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let hash = from.get::<Hash>(words.at(1))?;
-    if words.len() == 2 {
+fn random(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let hash = from.get::<Hash>(args.at(1))?;
+    if args.len() == 2 {
         let mut prng = rayos_base::prng::Prng::new(from.seed);
         let pick = hash.and_then(|hash| hash.pick(&mut prng));
         reply.bulk_or_null(pick.map(|(field, _)| field));
         return Ok(());
     }
-    let count = integer(words.at(2))?;
-    let has_values = words.len() == 4 && is(words.at(3), "withvalues");
-    if words.len() > 3 && !has_values {
-        return Err(Refusal::Syntax);
+    let count = integer(args.at(2))?;
+    let has_values = args.len() == 4 && is(args.at(3), "withvalues");
+    if args.len() > 3 && !has_values {
+        return Err(RedisError::Syntax);
     }
-    let begin = |reply: &mut Reply<'_>, count| {
+    let begin = |reply: &mut RespWriter<'_>, count| {
         if has_values {
             reply.pairs(count)
         } else {
             reply.array(count)
         }
     };
-    draw(hash, count, from, reply, begin, |field, value, reply| {
+    reply_random(hash, count, from, reply, begin, |field, value, reply| {
         if has_values {
             reply.pair();
         }
@@ -259,9 +301,13 @@ fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
     })
 }
 
-fn scan(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let table = from.get::<Hash>(words.at(1))?;
-    Scan::parse(words.after(2), table.is_none(), false)?.run(
+fn scan(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let table = from.get::<Hash>(args.at(1))?;
+    Scan::parse(args.after(2), table.is_none(), false)?.run(
         from,
         table,
         reply,

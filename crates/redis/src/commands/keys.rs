@@ -1,34 +1,34 @@
 //! Commands on keys, whatever they hold.
 
 use super::scan::Scan;
-use super::{ALL_KEYS, Command, KEY, Keys, NO_KEY, TWO_KEYS, is, read, write};
+use super::{ALL_KEYS, KEY, KeySpec, NO_KEY, RedisCommand, TWO_KEYS, is, read, write};
 use crate::arguments::Arguments;
+use crate::error::RedisError;
 use crate::glob;
 use crate::number::integer;
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::resp::RespWriter;
 use crate::state::table::Weight;
 use crate::state::value::{Item, Value};
-use crate::state::{Reading, Writing};
+use crate::state::{ReadContext, WriteContext};
 use rayos_base::prng::Prng;
 
-pub const ROWS: &[Command] = &[
+pub const ROWS: &[RedisCommand] = &[
     write("del", -2, ALL_KEYS, delete),
     write("unlink", -2, ALL_KEYS, delete),
     read("exists", -2, ALL_KEYS, exists),
     read("touch", -2, ALL_KEYS, exists),
     read("type", 2, KEY, kind),
-    write("rename", 3, TWO_KEYS, |to, words, reply| {
-        rename(to, words.at(1), words.at(2))?;
+    write("rename", 3, TWO_KEYS, |to, args, reply| {
+        rename(to, args.at(1), args.at(2))?;
         reply.ok();
         Ok(())
     }),
-    write("renamenx", 3, TWO_KEYS, |to, words, reply| {
-        let is_free = !to.contains(words.at(2));
-        if is_free || !to.contains(words.at(1)) {
-            rename(to, words.at(1), words.at(2))?;
+    write("renamenx", 3, TWO_KEYS, |to, args, reply| {
+        let is_free = !to.contains(args.at(2));
+        if is_free || !to.contains(args.at(1)) {
+            rename(to, args.at(1), args.at(2))?;
         }
-        reply.truth(is_free);
+        reply.boolean(is_free);
         Ok(())
     }),
     read("keys", 2, NO_KEY, keys).visits(),
@@ -38,75 +38,81 @@ pub const ROWS: &[Command] = &[
         reply.count(from.keys.len());
         Ok(())
     }),
-    write("flushdb", -1, NO_KEY, |to, words, reply| {
-        check_flush(words)?;
+    write("flushdb", -1, NO_KEY, |to, args, reply| {
+        check_flush(args)?;
         to.clear();
         reply.ok();
         Ok(())
     }),
-    write("flushall", -1, NO_KEY, |to, words, reply| {
-        check_flush(words)?;
+    write("flushall", -1, NO_KEY, |to, args, reply| {
+        check_flush(args)?;
         to.clear_all();
         reply.ok();
         Ok(())
     }),
-    read("object", -2, Keys::At(2, 2, 1), object)
+    read("object", -2, KeySpec::At(2, 2, 1), object)
         .note("`ENCODING`, `REFCOUNT` and `IDLETIME`, which is always 0"),
-    read("memory", -2, Keys::At(2, 2, 1), memory).note("only `USAGE`"),
+    read("memory", -2, KeySpec::At(2, 2, 1), memory).note("only `USAGE`"),
 ];
 
 fn delete(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    reply.count(
-        words
-            .after(1)
-            .filter(|key| to.remove(key).is_some())
-            .count(),
-    );
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.count(args.after(1).filter(|key| to.remove(key).is_some()).count());
     Ok(())
 }
 
-fn exists(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    reply.count(
-        words
-            .after(1)
-            .filter(|key| from.item(key).is_some())
-            .count(),
-    );
+fn exists(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.count(args.after(1).filter(|key| from.item(key).is_some()).count());
     Ok(())
 }
 
-fn kind(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
+fn kind(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
     reply.status(
-        from.item(words.at(1))
+        from.item(args.at(1))
             .map_or("none", |item| item.value.kind()),
     );
     Ok(())
 }
 
-fn rename(to: &mut Writing<'_>, from: &[u8], name: &[u8]) -> Result<(), Refusal> {
+fn rename(to: &mut WriteContext<'_>, from: &[u8], name: &[u8]) -> Result<(), RedisError> {
     if name.len() > from.len() && to.contains(from) {
         to.check_hard_quota((name.len() - from.len()) as u64)?;
     }
-    let item = to.remove(from).ok_or(Refusal::NoSuchKey)?;
+    let item = to.remove(from).ok_or(RedisError::NoSuchKey)?;
     to.put(name, item.value, item.expires);
     Ok(())
 }
 
-fn keys(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
+fn keys(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
     let items = from.keys.items().iter();
     let live = items.filter(|(_, item)| from.is_listed(item));
-    let names = glob::filter(words.at(1), live.map(|(name, _)| name), from.budget)?;
+    let names = glob::filter(args.at(1), live.map(|(name, _)| name), from.budget)?;
     reply.array(names.len());
     names.iter().for_each(|name| reply.bulk(name));
     Ok(())
 }
 
-fn scan(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let scan = Scan::parse(words.after(1), false, true)?;
+fn scan(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let scan = Scan::parse(args.after(1), false, true)?;
     scan.run(from, Some(from.keys.items()), reply, |name, item, reply| {
         let is_wanted = scan.kind.is_none_or(|kind| is(kind, item.value.kind()));
         if !from.is_listed(item) || !is_wanted {
@@ -117,7 +123,11 @@ fn scan(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Resu
     })
 }
 
-fn random(from: &Reading<'_>, _: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
+fn random(
+    from: &ReadContext<'_>,
+    _: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
     /// Expired keys are soon deleted, so a live one is found long before.
     const TRIES: usize = 100;
     let mut prng = Prng::new(from.seed);
@@ -132,26 +142,30 @@ fn random(from: &Reading<'_>, _: Arguments<'_>, reply: &mut Reply<'_>) -> Result
     Ok(())
 }
 
-fn check_flush(words: Arguments<'_>) -> Result<(), Refusal> {
-    let mut options = words.after(1);
+fn check_flush(args: Arguments<'_>) -> Result<(), RedisError> {
+    let mut options = args.after(1);
     let is_known = options
         .next()
-        .is_none_or(|word| is(word, "async") || is(word, "sync"));
-    let is_right = is_known && options.next().is_none();
-    is_right.then_some(()).ok_or(Refusal::Syntax)
+        .is_none_or(|arg| is(arg, "async") || is(arg, "sync"));
+    let is_valid = is_known && options.next().is_none();
+    is_valid.then_some(()).ok_or(RedisError::Syntax)
 }
 
-fn object(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let Some(item) = from.item(words.at(2)) else {
+fn object(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let Some(item) = from.item(args.at(2)) else {
         reply.null();
         return Ok(());
     };
-    match words.at(1) {
-        word if is(word, "encoding") => reply.bulk(encoding(item).as_bytes()),
-        word if is(word, "refcount") => reply.integer(1),
-        word if is(word, "idletime") => reply.integer(0),
+    match args.at(1) {
+        arg if is(arg, "encoding") => reply.bulk(encoding(item).as_bytes()),
+        arg if is(arg, "refcount") => reply.integer(1),
+        arg if is(arg, "idletime") => reply.integer(0),
         _ => {
-            return Err(Refusal::Other(
+            return Err(RedisError::Other(
                 "ERR unknown subcommand. Try OBJECT ENCODING.",
             ));
         }
@@ -171,12 +185,18 @@ fn encoding(item: &Item) -> &'static str {
     }
 }
 
-fn memory(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    if !is(words.at(1), "usage") {
-        return Err(Refusal::Other("ERR unknown subcommand. Try MEMORY USAGE."));
+fn memory(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    if !is(args.at(1), "usage") {
+        return Err(RedisError::Other(
+            "ERR unknown subcommand. Try MEMORY USAGE.",
+        ));
     }
-    match from.item(words.at(2)) {
-        Some(item) => reply.count(Item::ENTRY + words.at(2).len() + item.weight()),
+    match from.item(args.at(2)) {
+        Some(item) => reply.count(Item::ENTRY + args.at(2).len() + item.weight()),
         None => reply.null(),
     }
     Ok(())

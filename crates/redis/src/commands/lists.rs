@@ -1,37 +1,39 @@
 //! Commands on lists, and those that wait for their elements.
 
-use super::{Command, KEY, Keys, TWO_KEYS, fitting, grow, is, positive, read, timeout, write};
+use super::{
+    KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, is, positive, read, timeout, write,
+};
 use crate::arguments::Arguments;
 use crate::budget::VISIT_WORK;
+use crate::error::RedisError;
 use crate::number::{integer, span};
-use crate::refusal::Refusal;
-use crate::resp::Reply;
-use crate::state::list::{End, List};
-use crate::state::{Reading, Writing};
+use crate::resp::RespWriter;
+use crate::state::list::{List, ListEnd};
+use crate::state::{ReadContext, WriteContext};
 
-const KEYS_AND_TIMEOUT: Keys = Keys::At(1, -2, 1);
+const KEYS_AND_TIMEOUT: KeySpec = KeySpec::At(1, -2, 1);
 
-pub const ROWS: &[Command] = &[
-    grow("lpush", -3, KEY, |to, words, reply| {
-        push(to, words, reply, End::Left, false)
+pub const ROWS: &[RedisCommand] = &[
+    grow("lpush", -3, KEY, |to, args, reply| {
+        push(to, args, reply, ListEnd::Left, false)
     }),
-    grow("rpush", -3, KEY, |to, words, reply| {
-        push(to, words, reply, End::Right, false)
+    grow("rpush", -3, KEY, |to, args, reply| {
+        push(to, args, reply, ListEnd::Right, false)
     }),
-    grow("lpushx", -3, KEY, |to, words, reply| {
-        push(to, words, reply, End::Left, true)
+    grow("lpushx", -3, KEY, |to, args, reply| {
+        push(to, args, reply, ListEnd::Left, true)
     }),
-    grow("rpushx", -3, KEY, |to, words, reply| {
-        push(to, words, reply, End::Right, true)
+    grow("rpushx", -3, KEY, |to, args, reply| {
+        push(to, args, reply, ListEnd::Right, true)
     }),
-    write("lpop", -2, KEY, |to, words, reply| {
-        pop(to, words, reply, End::Left)
+    write("lpop", -2, KEY, |to, args, reply| {
+        pop(to, args, reply, ListEnd::Left)
     }),
-    write("rpop", -2, KEY, |to, words, reply| {
-        pop(to, words, reply, End::Right)
+    write("rpop", -2, KEY, |to, args, reply| {
+        pop(to, args, reply, ListEnd::Right)
     }),
-    read("llen", 2, KEY, |from, words, reply| {
-        reply.count(from.get::<List>(words.at(1))?.map_or(0, List::len));
+    read("llen", 2, KEY, |from, args, reply| {
+        reply.count(from.get::<List>(args.at(1))?.map_or(0, List::len));
         Ok(())
     }),
     read("lindex", 3, KEY, index),
@@ -41,67 +43,65 @@ pub const ROWS: &[Command] = &[
     grow("linsert", 5, KEY, insert).visits(),
     write("lrem", 4, KEY, remove).visits(),
     write("ltrim", 4, KEY, trim).visits(),
-    grow("lmove", 5, TWO_KEYS, |to, words, reply| {
-        move_element(to, words, reply, end(words.at(3))?, end(words.at(4))?)
+    grow("lmove", 5, TWO_KEYS, |to, args, reply| {
+        move_element(to, args, reply, end(args.at(3))?, end(args.at(4))?)
     }),
-    grow("rpoplpush", 3, TWO_KEYS, |to, words, reply| {
-        move_element(to, words, reply, End::Right, End::Left)
+    grow("rpoplpush", 3, TWO_KEYS, |to, args, reply| {
+        move_element(to, args, reply, ListEnd::Right, ListEnd::Left)
     }),
-    write("lmpop", -4, Keys::Counted(1), |to, words, reply| {
-        pop_many(to, words.after(1), reply)
+    write("lmpop", -4, KeySpec::Counted(1), |to, args, reply| {
+        pop_many(to, args.after(1), reply)
     }),
-    write("blpop", -3, KEYS_AND_TIMEOUT, |to, words, reply| {
-        pop_first(to, words, reply, End::Left)
+    write("blpop", -3, KEYS_AND_TIMEOUT, |to, args, reply| {
+        pop_first(to, args, reply, ListEnd::Left)
     })
-    .waits(false, usize::MAX),
-    write("brpop", -3, KEYS_AND_TIMEOUT, |to, words, reply| {
-        pop_first(to, words, reply, End::Right)
+    .blocking(false, usize::MAX),
+    write("brpop", -3, KEYS_AND_TIMEOUT, |to, args, reply| {
+        pop_first(to, args, reply, ListEnd::Right)
     })
-    .waits(false, usize::MAX),
-    grow("blmove", 6, TWO_KEYS, |to, words, reply| {
-        timeout(words.at(5))?;
-        move_element(to, words, reply, end(words.at(3))?, end(words.at(4))?)
+    .blocking(false, usize::MAX),
+    grow("blmove", 6, TWO_KEYS, |to, args, reply| {
+        timeout(args.at(5))?;
+        move_element(to, args, reply, end(args.at(3))?, end(args.at(4))?)
     })
-    .waits(false, 1),
-    grow("brpoplpush", 4, TWO_KEYS, |to, words, reply| {
-        timeout(words.at(3))?;
-        move_element(to, words, reply, End::Right, End::Left)
+    .blocking(false, 1),
+    grow("brpoplpush", 4, TWO_KEYS, |to, args, reply| {
+        timeout(args.at(3))?;
+        move_element(to, args, reply, ListEnd::Right, ListEnd::Left)
     })
-    .waits(false, 1),
-    write("blmpop", -5, Keys::Counted(2), |to, words, reply| {
-        timeout(words.at(1))?;
-        pop_many(to, words.after(2), reply)
+    .blocking(false, 1),
+    write("blmpop", -5, KeySpec::Counted(2), |to, args, reply| {
+        timeout(args.at(1))?;
+        pop_many(to, args.after(2), reply)
     })
-    .waits(true, usize::MAX),
+    .blocking(true, usize::MAX),
 ];
 
-fn end(word: &[u8]) -> Result<End, Refusal> {
+fn end(arg: &[u8]) -> Result<ListEnd, RedisError> {
     match () {
-        () if is(word, "left") => Ok(End::Left),
-        () if is(word, "right") => Ok(End::Right),
-        () => Err(Refusal::Syntax),
+        () if is(arg, "left") => Ok(ListEnd::Left),
+        () if is(arg, "right") => Ok(ListEnd::Right),
+        () => Err(RedisError::Syntax),
     }
 }
 
 /// The place that an index means, if the list is so long.
-fn place(list: &List, index: i64) -> Option<usize> {
-    let place = if index < 0 {
+fn resolve_index(list: &List, index: i64) -> Option<usize> {
+    let at = if index < 0 {
         index + list.len() as i64
     } else {
         index
     };
-    usize::try_from(place)
-        .ok()
-        .filter(|place| *place < list.len())
+    usize::try_from(at).ok().filter(|at| *at < list.len())
 }
 
 /// Pays for comparing up to `count` elements of a list with `element`.
 fn charge_search(
-    from: &Reading<'_>,
+    from: &ReadContext<'_>,
     key: &[u8],
     element: &[u8],
     count: usize,
-) -> Result<(), Refusal> {
+) -> Result<(), RedisError> {
     /// Bytes that one unit of work compares.
     const COMPARED_BYTES: usize = 8;
     let Ok(Some(list)) = from.get::<List>(key) else {
@@ -114,18 +114,18 @@ fn charge_search(
 }
 
 fn push(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    end: End,
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    end: ListEnd,
     must_exist: bool,
-) -> Result<(), Refusal> {
-    if must_exist && to.get::<List>(words.at(1))?.is_none() {
+) -> Result<(), RedisError> {
+    if must_exist && to.get::<List>(args.at(1))?.is_none() {
         reply.integer(0);
         return Ok(());
     }
-    let length = to.change(words.at(1), |list: &mut List| {
-        words.after(2).for_each(|element| list.push(end, element));
+    let length = to.change(args.at(1), |list: &mut List| {
+        args.after(2).for_each(|element| list.push(end, element));
         Ok(list.len())
     });
     reply.count(length?);
@@ -134,16 +134,16 @@ fn push(
 
 /// Takes up to `count` elements, but no more than a reply can hold.
 fn take(
-    to: &mut Writing<'_>,
+    to: &mut WriteContext<'_>,
     key: &[u8],
-    end: End,
+    end: ListEnd,
     count: usize,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
     to.change(key, |list: &mut List| {
         let count = match end {
-            End::Left => fitting(list.iter().take(count)),
-            End::Right => fitting(list.iter().rev().take(count)),
+            ListEnd::Left => fitting(list.iter().take(count)),
+            ListEnd::Right => fitting(list.iter().rev().take(count)),
         };
         reply.array(count);
         for _ in 0..count {
@@ -154,17 +154,17 @@ fn take(
 }
 
 fn pop(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    end: End,
-) -> Result<(), Refusal> {
-    let key = words.at(1);
-    let count = match words.len() {
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    end: ListEnd,
+) -> Result<(), RedisError> {
+    let key = args.at(1);
+    let count = match args.len() {
         2 => None,
-        3 => Some(positive(words.at(2))?),
+        3 => Some(positive(args.at(2))?),
         _ => {
-            return Err(Refusal::Arity(if end == End::Left {
+            return Err(RedisError::Arity(if end == ListEnd::Left {
                 "lpop"
             } else {
                 "rpop"
@@ -185,12 +185,12 @@ fn pop(
 
 /// `LMPOP`, from the number of keys on.
 fn pop_many(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let (keys, mut options) = super::counted_keys(words)?;
-    let end = end(options.next().ok_or(Refusal::Syntax)?)?;
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (keys, mut options) = super::counted_keys(args)?;
+    let end = end(options.next().ok_or(RedisError::Syntax)?)?;
     let count = super::pop_count(options)?;
     for key in keys {
         if to.get::<List>(key)?.is_some() {
@@ -204,13 +204,13 @@ fn pop_many(
 }
 
 fn pop_first(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    end: End,
-) -> Result<(), Refusal> {
-    timeout(words.at(words.len() - 1))?;
-    for key in words.first(words.len() - 1).after(1) {
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    end: ListEnd,
+) -> Result<(), RedisError> {
+    timeout(args.at(args.len() - 1))?;
+    for key in args.first(args.len() - 1).after(1) {
         if to.get::<List>(key)?.is_some() {
             let element = to.change(key, |list: &mut List| Ok(list.pop(end)))?;
             reply.array(2);
@@ -224,13 +224,13 @@ fn pop_first(
 }
 
 fn move_element(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    from: End,
-    into: End,
-) -> Result<(), Refusal> {
-    let (source, target) = (words.at(1), words.at(2));
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    from: ListEnd,
+    into: ListEnd,
+) -> Result<(), RedisError> {
+    let (source, target) = (args.at(1), args.at(2));
     if to.get::<List>(source)?.is_none() {
         reply.null();
         return Ok(());
@@ -253,34 +253,46 @@ fn move_element(
     Ok(())
 }
 
-fn index(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let Some(list) = from.get::<List>(words.at(1))? else {
+fn index(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let Some(list) = from.get::<List>(args.at(1))? else {
         reply.null();
         return Ok(());
     };
-    let index = integer(words.at(2))?;
-    reply.bulk_or_null(place(list, index).and_then(|place| list.get(place)));
+    let index = integer(args.at(2))?;
+    reply.bulk_or_null(resolve_index(list, index).and_then(|at| list.get(at)));
     Ok(())
 }
 
-fn range(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let (first, last) = (integer(words.at(2))?, integer(words.at(3))?);
-    let Some(list) = from.get::<List>(words.at(1))? else {
+fn range(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
+    let Some(list) = from.get::<List>(args.at(1))? else {
         reply.array(0);
         return Ok(());
     };
-    let places = span(first, last, list.len());
-    reply.array(places.len());
-    list.range(places).for_each(|element| reply.bulk(element));
+    let indexes = span(first, last, list.len());
+    reply.array(indexes.len());
+    list.range(indexes).for_each(|element| reply.bulk(element));
     Ok(())
 }
 
-fn set(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    to.get::<List>(words.at(1))?.ok_or(Refusal::NoSuchKey)?;
-    let index = integer(words.at(2))?;
-    to.change(words.at(1), |list: &mut List| {
-        let place = place(list, index).ok_or(Refusal::Other("ERR index out of range"))?;
-        list.replace(place, words.at(3));
+fn set(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    to.get::<List>(args.at(1))?.ok_or(RedisError::NoSuchKey)?;
+    let index = integer(args.at(2))?;
+    to.change(args.at(1), |list: &mut List| {
+        let at = resolve_index(list, index).ok_or(RedisError::Other("ERR index out of range"))?;
+        list.replace(at, args.at(3));
         Ok(())
     })?;
     reply.ok();
@@ -288,24 +300,24 @@ fn set(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Res
 }
 
 fn insert(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let behind = match words.at(2) {
-        word if is(word, "before") => 0,
-        word if is(word, "after") => 1,
-        _ => return Err(Refusal::Syntax),
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let offset = match args.at(2) {
+        arg if is(arg, "before") => 0,
+        arg if is(arg, "after") => 1,
+        _ => return Err(RedisError::Syntax),
     };
-    let list = to.get::<List>(words.at(1))?;
-    charge_search(&to.reading(), words.at(1), words.at(3), usize::MAX)?;
-    let pivot = list.map(|list| list.iter().position(|element| element == words.at(3)));
+    let list = to.get::<List>(args.at(1))?;
+    charge_search(&to.as_read(), args.at(1), args.at(3), usize::MAX)?;
+    let pivot = list.map(|list| list.iter().position(|element| element == args.at(3)));
     match pivot {
         None => reply.integer(0),
         Some(None) => reply.integer(-1),
-        Some(Some(place)) => {
-            let length = to.change(words.at(1), |list: &mut List| {
-                list.insert(place + behind, words.at(4));
+        Some(Some(at)) => {
+            let length = to.change(args.at(1), |list: &mut List| {
+                list.insert(at + offset, args.at(4));
                 Ok(list.len())
             });
             reply.count(length?);
@@ -315,13 +327,13 @@ fn insert(
 }
 
 fn remove(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let (count, element) = (integer(words.at(2))?, words.at(3));
-    charge_search(&to.reading(), words.at(1), element, usize::MAX)?;
-    let removed = to.change(words.at(1), |list: &mut List| {
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (count, element) = (integer(args.at(2))?, args.at(3));
+    charge_search(&to.as_read(), args.at(1), element, usize::MAX)?;
+    let removed = to.change(args.at(1), |list: &mut List| {
         let all = list.iter().filter(|other| *other == element).count() as u64;
         let wanted = if count == 0 {
             all
@@ -342,15 +354,19 @@ fn remove(
     Ok(())
 }
 
-fn trim(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let (first, last) = (integer(words.at(2))?, integer(words.at(3))?);
-    to.change(words.at(1), |list: &mut List| {
-        let kept = span(first, last, list.len());
-        for _ in kept.end..list.len() {
-            list.pop(End::Right);
+fn trim(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
+    to.change(args.at(1), |list: &mut List| {
+        let retained = span(first, last, list.len());
+        for _ in retained.end..list.len() {
+            list.pop(ListEnd::Right);
         }
-        for _ in 0..kept.start {
-            list.pop(End::Left);
+        for _ in 0..retained.start {
+            list.pop(ListEnd::Left);
         }
         Ok(())
     })?;
@@ -359,48 +375,48 @@ fn trim(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
 }
 
 fn position(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let (mut rank, mut count, mut longest) = (1, None, 0);
-    let mut options = words.after(3);
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (mut rank, mut count, mut max_len) = (1, None, 0);
+    let mut options = args.after(3);
     while let Some(option) = options.next() {
-        let value = options.next().ok_or(Refusal::Syntax)?;
-        let natural = |error| positive(value).map_err(|_| Refusal::Other(error));
+        let value = options.next().ok_or(RedisError::Syntax)?;
+        let natural = |error| positive(value).map_err(|_| RedisError::Other(error));
         if is(option, "rank") {
             rank = integer(value)?;
             if rank == 0 {
-                return Err(Refusal::Other(
+                return Err(RedisError::Other(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to start from the end of the list",
                 ));
             }
         } else if is(option, "count") {
             count = Some(natural("ERR COUNT can't be negative")?);
         } else if is(option, "maxlen") {
-            longest = natural("ERR MAXLEN can't be negative")?;
+            max_len = natural("ERR MAXLEN can't be negative")?;
         } else {
-            return Err(Refusal::Syntax);
+            return Err(RedisError::Syntax);
         }
     }
-    let list = from.get::<List>(words.at(1))?;
+    let list = from.get::<List>(args.at(1))?;
     let length = list.map_or(0, List::len);
-    let longest = if longest == 0 { length } else { longest };
-    charge_search(from, words.at(1), words.at(2), longest)?;
+    let max_len = if max_len == 0 { length } else { max_len };
+    charge_search(from, args.at(1), args.at(2), max_len)?;
     let wanted = count.map_or(1, |count| if count == 0 { length } else { count });
-    let places = (0..length).map(|place| if rank < 0 { length - 1 - place } else { place });
-    let is_match = |place: &usize| list.and_then(|list| list.get(*place)) == Some(words.at(2));
+    let indexes = (0..length).map(|at| if rank < 0 { length - 1 - at } else { at });
+    let is_match = |at: &usize| list.and_then(|list| list.get(*at)) == Some(args.at(2));
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
-    let mut found = places
-        .take(longest)
+    let mut found = indexes
+        .take(max_len)
         .filter(is_match)
         .skip(skipped)
         .take(wanted);
     if count.is_some() {
-        reply.array_of(|reply| found.map(|place| reply.count(place)).count());
+        reply.array_of(|reply| found.map(|at| reply.count(at)).count());
     } else {
         match found.next() {
-            Some(place) => reply.count(place),
+            Some(at) => reply.count(at),
             None => reply.null(),
         }
     }

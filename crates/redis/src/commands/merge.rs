@@ -2,54 +2,54 @@
 //!
 //! Plain sets count with score 1.
 
-use super::sets::Rule;
-use super::{Command, Keys, grow, is, read};
+use super::sets::SetOperation;
+use super::{KeySpec, RedisCommand, grow, is, read};
 use crate::arguments::Arguments;
 use crate::budget::TREE_WORK;
+use crate::error::RedisError;
 use crate::number::float;
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::resp::RespWriter;
 use crate::state::sorted::Sorted;
 use crate::state::value::{Item, Stored, Value};
-use crate::state::{Reading, Writing};
+use crate::state::{ReadContext, WriteContext};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-const SOURCES: Keys = Keys::Counted(1);
-const STORED_SOURCES: Keys = Keys::Counted(2);
+const SOURCES: KeySpec = KeySpec::Counted(1);
+const STORED_SOURCES: KeySpec = KeySpec::Counted(2);
 
-pub const ROWS: &[Command] = &[
-    read("zunion", -3, SOURCES, |from, words, reply| {
-        merge(from, words, reply, Rule::Union)
+pub const ROWS: &[RedisCommand] = &[
+    read("zunion", -3, SOURCES, |from, args, reply| {
+        merge(from, args, reply, SetOperation::Union)
     })
     .visits(),
-    read("zinter", -3, SOURCES, |from, words, reply| {
-        merge(from, words, reply, Rule::Intersection)
+    read("zinter", -3, SOURCES, |from, args, reply| {
+        merge(from, args, reply, SetOperation::Intersection)
     })
     .visits(),
-    read("zdiff", -3, SOURCES, |from, words, reply| {
-        merge(from, words, reply, Rule::Difference)
+    read("zdiff", -3, SOURCES, |from, args, reply| {
+        merge(from, args, reply, SetOperation::Difference)
     })
     .visits(),
-    read("zintercard", -3, SOURCES, |from, words, reply| {
-        let (keys, options) = super::counted_keys(words.after(1))?;
+    read("zintercard", -3, SOURCES, |from, args, reply| {
+        let (keys, options) = super::counted_keys(args.after(1))?;
         let merge = Merge::of(from, keys)?;
         let limit = super::length_limit(options)?;
-        let merged = merge.run(Rule::Intersection);
+        let merged = merge.run(SetOperation::Intersection);
         reply.count(merged.len().min(limit));
         Ok(())
     })
     .visits(),
-    grow("zunionstore", -4, STORED_SOURCES, |to, words, reply| {
-        store(to, words, reply, Rule::Union)
+    grow("zunionstore", -4, STORED_SOURCES, |to, args, reply| {
+        store(to, args, reply, SetOperation::Union)
     })
     .visits(),
-    grow("zinterstore", -4, STORED_SOURCES, |to, words, reply| {
-        store(to, words, reply, Rule::Intersection)
+    grow("zinterstore", -4, STORED_SOURCES, |to, args, reply| {
+        store(to, args, reply, SetOperation::Intersection)
     })
     .visits(),
-    grow("zdiffstore", -4, STORED_SOURCES, |to, words, reply| {
-        store(to, words, reply, Rule::Difference)
+    grow("zdiffstore", -4, STORED_SOURCES, |to, args, reply| {
+        store(to, args, reply, SetOperation::Difference)
     })
     .visits(),
 ];
@@ -57,22 +57,22 @@ pub const ROWS: &[Command] = &[
 #[derive(Clone, Copy)]
 enum Aggregate {
     Sum,
-    Least,
-    Greatest,
+    Min,
+    Max,
 }
 
 impl Aggregate {
     fn join(self, one: f64, other: f64) -> f64 {
         match self {
-            Self::Sum => some(one + other),
-            Self::Least => one.min(other),
-            Self::Greatest => one.max(other),
+            Self::Sum => nan_to_zero(one + other),
+            Self::Min => one.min(other),
+            Self::Max => one.max(other),
         }
     }
 }
 
 /// Infinity minus infinity is 0, and so is 0 times infinity.
-fn some(score: f64) -> f64 {
+fn nan_to_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
@@ -84,14 +84,14 @@ struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
-    fn of(from: &Reading<'a>, keys: Arguments<'_>) -> Result<Self, Refusal> {
+    fn of(from: &ReadContext<'a>, keys: Arguments<'_>) -> Result<Self, RedisError> {
         let (mut sources, mut bytes) = (Vec::with_capacity(keys.len()), 0);
         for key in keys {
             let source = from.item(key).map(|item| &item.value);
             bytes += match source {
                 Some(Value::Sorted(sorted)) => sorted.scores().bytes(),
                 Some(Value::Set(set)) => set.bytes(),
-                Some(_) => return Err(Refusal::WrongType),
+                Some(_) => return Err(RedisError::WrongType),
                 None => 0,
             };
             sources.push(source);
@@ -106,49 +106,49 @@ impl<'a> Merge<'a> {
     }
 
     fn parse(
-        from: &Reading<'a>,
-        words: Arguments<'_>,
-        rule: Rule,
+        from: &ReadContext<'a>,
+        args: Arguments<'_>,
+        operation: SetOperation,
         is_stored: bool,
-    ) -> Result<Self, Refusal> {
-        let (keys, mut options) = super::counted_keys(words)?;
+    ) -> Result<Self, RedisError> {
+        let (keys, mut options) = super::counted_keys(args)?;
         let mut merge = Self::of(from, keys)?;
         while let Some(option) = options.next() {
-            let is_plain = rule == Rule::Difference;
+            let is_plain = operation == SetOperation::Difference;
             if !is_plain && is(option, "weights") && options.len() >= keys.len() {
-                for (weight, word) in merge.weights.iter_mut().zip(options) {
-                    *weight = float(word)
-                        .map_err(|_| Refusal::Other("ERR weight value is not a float"))?;
+                for (weight, arg) in merge.weights.iter_mut().zip(options) {
+                    *weight = float(arg)
+                        .map_err(|_| RedisError::Other("ERR weight value is not a float"))?;
                 }
                 options = options.after(keys.len());
             } else if !is_plain && is(option, "aggregate") {
                 merge.aggregate = match options.next().unwrap_or_default() {
-                    word if is(word, "sum") => Aggregate::Sum,
-                    word if is(word, "min") => Aggregate::Least,
-                    word if is(word, "max") => Aggregate::Greatest,
-                    _ => return Err(Refusal::Syntax),
+                    arg if is(arg, "sum") => Aggregate::Sum,
+                    arg if is(arg, "min") => Aggregate::Min,
+                    arg if is(arg, "max") => Aggregate::Max,
+                    _ => return Err(RedisError::Syntax),
                 };
             } else if !is_stored && is(option, "withscores") {
                 merge.has_scores = true;
             } else {
-                return Err(Refusal::Syntax);
+                return Err(RedisError::Syntax);
             }
         }
         Ok(merge)
     }
 
     /// The members in their new order.
-    fn run(&self, rule: Rule) -> Vec<(&'a [u8], f64)> {
+    fn run(&self, operation: SetOperation) -> Vec<(&'a [u8], f64)> {
         // Scores, and in how many sources a member is.
         let mut members = BTreeMap::<&[u8], (f64, usize)>::new();
         for (index, (source, weight)) in self.sources.iter().zip(&self.weights).enumerate() {
             let mut add = |member: &'a [u8], score: f64| {
-                let score = some(score * weight);
+                let score = nan_to_zero(score * weight);
                 match members.get_mut(member) {
                     Some((old, count)) => {
                         (*old, *count) = (self.aggregate.join(*old, score), *count + 1)
                     }
-                    None if rule == Rule::Union || index == 0 => {
+                    None if operation == SetOperation::Union || index == 0 => {
                         members.insert(member, (score, 1));
                     }
                     None => {}
@@ -162,10 +162,10 @@ impl<'a> Merge<'a> {
                 _ => {}
             }
         }
-        let is_in = |count| match rule {
-            Rule::Union => true,
-            Rule::Intersection => count == self.sources.len(),
-            Rule::Difference => count == 1,
+        let is_in = |count| match operation {
+            SetOperation::Union => true,
+            SetOperation::Intersection => count == self.sources.len(),
+            SetOperation::Difference => count == 1,
         };
         let members = members.into_iter().filter(|(_, (_, count))| is_in(*count));
         let mut result: Vec<_> = members
@@ -178,13 +178,13 @@ impl<'a> Merge<'a> {
 }
 
 fn merge(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    rule: Rule,
-) -> Result<(), Refusal> {
-    let merge = Merge::parse(from, words.after(1), rule, false)?;
-    let result = merge.run(rule);
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    operation: SetOperation,
+) -> Result<(), RedisError> {
+    let merge = Merge::parse(from, args.after(1), operation, false)?;
+    let result = merge.run(operation);
     if merge.has_scores {
         reply.pairs(result.len());
     } else {
@@ -203,13 +203,13 @@ fn merge(
 }
 
 fn store(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    rule: Rule,
-) -> Result<(), Refusal> {
-    let members = Merge::parse(&to.reading(), words.after(2), rule, true)?.run(rule);
-    to.check_room(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    operation: SetOperation,
+) -> Result<(), RedisError> {
+    let members = Merge::parse(&to.as_read(), args.after(2), operation, true)?.run(operation);
+    to.check_quota(
         members
             .iter()
             .map(|(member, _)| Sorted::weight_of(member))
@@ -222,6 +222,6 @@ fn store(
     }
     drop(editor);
     reply.count(result.len());
-    to.put(words.at(1), result.into_value(), Item::NEVER);
+    to.put(args.at(1), result.into_value(), Item::NEVER);
     Ok(())
 }

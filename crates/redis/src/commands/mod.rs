@@ -17,32 +17,38 @@ mod strings;
 
 use crate::STORE_REPLY_BYTES_MAX;
 use crate::arguments::Arguments;
-use crate::clients::Clients;
+use crate::clients::RedisClients;
+use crate::error::RedisError;
 use crate::number::integer;
-use crate::refusal::Refusal;
-use crate::resp::Reply;
-use crate::session::{self, Node, Session};
-use crate::state::{Keyspace, Reading, Writing};
+use crate::resp::RespWriter;
+use crate::session::{self, RedisSession, SessionContext};
+use crate::state::{Keyspace, ReadContext, WriteContext};
 
 pub use expiry::timeout;
 
 /// Handlers get all words, the command's name as the first.
-type Read = fn(&Reading<'_>, Arguments<'_>, &mut Reply<'_>) -> Result<(), Refusal>;
-type Write = fn(&mut Writing<'_>, Arguments<'_>, &mut Reply<'_>) -> Result<(), Refusal>;
-type Talk = fn(&mut Session, Arguments<'_>, &Node<'_>, &mut Clients) -> Result<(), Refusal>;
+type Read = fn(&ReadContext<'_>, Arguments<'_>, &mut RespWriter<'_>) -> Result<(), RedisError>;
+type Write =
+    fn(&mut WriteContext<'_>, Arguments<'_>, &mut RespWriter<'_>) -> Result<(), RedisError>;
+type SessionFn = fn(
+    &mut RedisSession,
+    Arguments<'_>,
+    &SessionContext<'_>,
+    &mut RedisClients,
+) -> Result<(), RedisError>;
 
 #[derive(Clone, Copy)]
-pub enum Run {
+pub enum RedisHandler {
     Read(Read),
     /// Goes through the log.
     Write(Write),
     /// Is the business of the client's own connection.
-    Session(Talk),
+    Session(SessionFn),
 }
 
 /// Which words are keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Keys {
+pub enum KeySpec {
     None,
     /// The first and the last one (negative: from the end), and the step between them.
     At(i8, i8, i8),
@@ -52,7 +58,7 @@ pub enum Keys {
 
 /// How a command waits for elements.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Waiting {
+pub struct BlockingSpec {
     /// Whether its time limit is the first argument; else it is the last one.
     pub has_timeout_first: bool,
     /// Of its keys, so many are waited for.
@@ -72,64 +78,64 @@ enum Work {
     Visits,
 }
 
-pub struct Command {
+pub struct RedisCommand {
     pub name: &'static str,
     /// Number of words; negative if there may be more.
     pub arity: i8,
-    pub keys: Keys,
-    pub run: Run,
+    pub keys: KeySpec,
+    pub run: RedisHandler,
     /// Refused when the memory is full.
     pub may_grow: bool,
-    pub waits: Option<Waiting>,
+    pub blocking: Option<BlockingSpec>,
     work: Work,
     /// How it differs from Redis.
     pub note: &'static str,
 }
 
-const NO_KEY: Keys = Keys::None;
-const KEY: Keys = Keys::At(1, 1, 1);
-const TWO_KEYS: Keys = Keys::At(1, 2, 1);
-const ALL_KEYS: Keys = Keys::At(1, -1, 1);
+const NO_KEY: KeySpec = KeySpec::None;
+const KEY: KeySpec = KeySpec::At(1, 1, 1);
+const TWO_KEYS: KeySpec = KeySpec::At(1, 2, 1);
+const ALL_KEYS: KeySpec = KeySpec::At(1, -1, 1);
 
-const fn command(name: &'static str, arity: i8, keys: Keys, run: Run) -> Command {
-    Command {
+const fn command(name: &'static str, arity: i8, keys: KeySpec, run: RedisHandler) -> RedisCommand {
+    RedisCommand {
         name,
         arity,
         keys,
         run,
         may_grow: false,
-        waits: None,
+        blocking: None,
         work: Work::Constant,
         note: "",
     }
 }
 
-const fn read(name: &'static str, arity: i8, keys: Keys, run: Read) -> Command {
-    command(name, arity, keys, Run::Read(run))
+const fn read(name: &'static str, arity: i8, keys: KeySpec, run: Read) -> RedisCommand {
+    command(name, arity, keys, RedisHandler::Read(run))
 }
 
 /// A write that is possible when the memory is full.
-const fn write(name: &'static str, arity: i8, keys: Keys, run: Write) -> Command {
-    command(name, arity, keys, Run::Write(run))
+const fn write(name: &'static str, arity: i8, keys: KeySpec, run: Write) -> RedisCommand {
+    command(name, arity, keys, RedisHandler::Write(run))
 }
 
-const fn grow(name: &'static str, arity: i8, keys: Keys, run: Write) -> Command {
-    Command {
+const fn grow(name: &'static str, arity: i8, keys: KeySpec, run: Write) -> RedisCommand {
+    RedisCommand {
         may_grow: true,
         ..write(name, arity, keys, run)
     }
 }
 
-pub(crate) const fn talk(name: &'static str, arity: i8, run: Talk) -> Command {
-    command(name, arity, NO_KEY, Run::Session(run))
+pub(crate) const fn local(name: &'static str, arity: i8, run: SessionFn) -> RedisCommand {
+    command(name, arity, NO_KEY, RedisHandler::Session(run))
 }
 
-impl Command {
+impl RedisCommand {
     pub(crate) const fn note(self, note: &'static str) -> Self {
         Self { note, ..self }
     }
 
-    pub(crate) const fn on(self, keys: Keys) -> Self {
+    pub(crate) const fn on(self, keys: KeySpec) -> Self {
         Self { keys, ..self }
     }
 
@@ -148,26 +154,26 @@ impl Command {
     }
 
     /// The elements that the command will look at.
-    pub fn work(&self, keys: &Keyspace, words: Arguments<'_>) -> usize {
+    pub fn work(&self, keys: &Keyspace, args: Arguments<'_>) -> usize {
         /// So many elements are moved while one is looked at.
-        const MOVES: usize = 128;
+        const MOVES_PER_VISIT: usize = 128;
         let length = |key| keys.items().get(key).map_or(0, |item| item.value.len());
         let elements = || {
-            self.keys_of(words)
+            self.keys_of(args)
                 .map(length)
                 .fold(0, usize::saturating_add)
         };
         match (self.work, self.keys) {
             (Work::Constant, _) => 0,
-            (Work::Moves, _) => elements() / MOVES,
-            (Work::Visits, Keys::None) => keys.len(),
+            (Work::Moves, _) => elements() / MOVES_PER_VISIT,
+            (Work::Visits, KeySpec::None) => keys.len(),
             (Work::Visits, _) => elements(),
         }
     }
 
-    const fn waits(self, has_timeout_first: bool, keys: usize) -> Self {
+    const fn blocking(self, has_timeout_first: bool, keys: usize) -> Self {
         Self {
-            waits: Some(Waiting {
+            blocking: Some(BlockingSpec {
                 has_timeout_first,
                 keys,
             }),
@@ -175,55 +181,55 @@ impl Command {
         }
     }
 
-    pub const fn check(&self, words: usize) -> Result<(), Refusal> {
-        let least = self.arity.unsigned_abs() as usize;
-        if words == least || (self.arity < 0 && words > least) {
+    pub const fn check_arity(&self, count: usize) -> Result<(), RedisError> {
+        let min = self.arity.unsigned_abs() as usize;
+        if count == min || (self.arity < 0 && count > min) {
             Ok(())
         } else {
-            Err(Refusal::Arity(self.name))
+            Err(RedisError::Arity(self.name))
         }
     }
 
     /// The keys among the words of a command.
-    pub fn keys_of<'a>(&self, words: Arguments<'a>) -> impl Iterator<Item = &'a [u8]> {
+    pub fn keys_of<'a>(&self, args: Arguments<'a>) -> impl Iterator<Item = &'a [u8]> {
         let (first, count, step) = match self.keys {
-            Keys::None => (0, 0, 1),
-            Keys::At(first, last, step) => {
+            KeySpec::None => (0, 0, 1),
+            KeySpec::At(first, last, step) => {
                 let first = first.max(0) as usize;
                 let last = usize::try_from(last).ok();
-                let last = last.unwrap_or_else(|| words.len().saturating_sub(self.keys_end()));
+                let last = last.unwrap_or_else(|| args.len().saturating_sub(self.keys_end()));
                 (
                     first,
                     (last + 1).saturating_sub(first),
                     step.max(1) as usize,
                 )
             }
-            Keys::Counted(at) => {
-                let count = integer(words.at(at.into())).unwrap_or(0);
+            KeySpec::Counted(at) => {
+                let count = integer(args.at(at.into())).unwrap_or(0);
                 (usize::from(at) + 1, count.max(0) as usize, 1)
             }
         };
-        words.after(first).first(count).step_by(step)
+        args.after(first).first(count).step_by(step)
     }
 
     /// How far from the end the last key stands.
     const fn keys_end(&self) -> usize {
         match self.keys {
-            Keys::At(_, last, _) => last.unsigned_abs() as usize,
+            KeySpec::At(_, last, _) => last.unsigned_abs() as usize,
             _ => 0,
         }
     }
 }
 
 /// A part of the table, with its title in `docs/store.md`.
-pub struct Group {
+pub struct RedisCommandGroup {
     pub title: &'static str,
-    pub commands: &'static [Command],
+    pub commands: &'static [RedisCommand],
 }
 
-pub static GROUPS: &[Group] = GROUP_ROWS;
+pub static GROUPS: &[RedisCommandGroup] = GROUP_ROWS;
 
-const GROUP_ROWS: &[Group] = &[
+const GROUP_ROWS: &[RedisCommandGroup] = &[
     group("Strings", strings::ROWS),
     group("Keys", keys::ROWS),
     group("Expiry", expiry::ROWS),
@@ -241,8 +247,8 @@ const GROUP_ROWS: &[Group] = &[
     group("Backups", backups::ROWS),
 ];
 
-const fn group(title: &'static str, commands: &'static [Command]) -> Group {
-    Group { title, commands }
+const fn group(title: &'static str, commands: &'static [RedisCommand]) -> RedisCommandGroup {
+    RedisCommandGroup { title, commands }
 }
 
 const SLOTS: usize = 1024;
@@ -279,7 +285,7 @@ const fn slot(name: &[u8]) -> usize {
 }
 
 /// Upper and lower case are the same.
-pub fn find(name: &[u8]) -> Option<&'static Command> {
+pub fn find(name: &[u8]) -> Option<&'static RedisCommand> {
     if name.len() > NAME_BYTES_MAX {
         return None;
     }
@@ -295,11 +301,11 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 }
 
 /// A number of elements to take.
-fn positive(word: &[u8]) -> Result<usize, Refusal> {
-    let count = integer(word)
+fn positive(arg: &[u8]) -> Result<usize, RedisError> {
+    let count = integer(arg)
         .ok()
         .and_then(|count| usize::try_from(count).ok());
-    count.ok_or(Refusal::Other(
+    count.ok_or(RedisError::Other(
         "ERR value is out of range, must be positive",
     ))
 }
@@ -307,31 +313,31 @@ fn positive(word: &[u8]) -> Result<usize, Refusal> {
 /// How many of these elements a reply can hold: a command that removes them takes no more, so that none is lost.
 fn fitting<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
     /// More than a reply has for an element and its score.
-    const ELEMENT: usize = 64;
+    const ELEMENT_OVERHEAD: usize = 64;
     let mut bytes = 0;
     let fitting = elements.take_while(|element| {
-        bytes += ELEMENT + element.len();
+        bytes += ELEMENT_OVERHEAD + element.len();
         bytes <= STORE_REPLY_BYTES_MAX
     });
     fitting.count()
 }
 
 /// The keys behind their number, and the words behind them.
-fn counted_keys(words: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), Refusal> {
-    let count = integer(words.at(0))
+fn counted_keys(args: Arguments<'_>) -> Result<(Arguments<'_>, Arguments<'_>), RedisError> {
+    let count = integer(args.at(0))
         .ok()
         .and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| *count > 0);
-    let count = count.ok_or(Refusal::Other("ERR numkeys should be greater than 0"))?;
-    let rest = words.after(1);
+    let count = count.ok_or(RedisError::Other("ERR numkeys should be greater than 0"))?;
+    let rest = args.after(1);
     if count > rest.len() {
-        return Err(Refusal::Syntax);
+        return Err(RedisError::Syntax);
     }
     Ok((rest.first(count), rest.after(count)))
 }
 
 /// The option `COUNT` of `LMPOP` and `ZMPOP`.
-fn pop_count(mut options: Arguments<'_>) -> Result<usize, Refusal> {
+fn pop_count(mut options: Arguments<'_>) -> Result<usize, RedisError> {
     match (options.next(), options.next(), options.next()) {
         (None, ..) => Ok(1),
         (Some(option), Some(count), None) if is(option, "count") => {
@@ -339,28 +345,28 @@ fn pop_count(mut options: Arguments<'_>) -> Result<usize, Refusal> {
                 .ok()
                 .and_then(|count| usize::try_from(count).ok());
             let count = count.filter(|count| *count > 0);
-            count.ok_or(Refusal::Other("ERR count should be greater than 0"))
+            count.ok_or(RedisError::Other("ERR count should be greater than 0"))
         }
-        _ => Err(Refusal::Syntax),
+        _ => Err(RedisError::Syntax),
     }
 }
 
 /// The option `LIMIT` of `SINTERCARD` and `ZINTERCARD`; 0 is none.
-fn length_limit(mut options: Arguments<'_>) -> Result<usize, Refusal> {
+fn length_limit(mut options: Arguments<'_>) -> Result<usize, RedisError> {
     match (options.next(), options.next(), options.next()) {
         (None, ..) => Ok(usize::MAX),
         (Some(option), Some(limit), None) if is(option, "limit") => {
             let limit = integer(limit)
                 .ok()
                 .and_then(|limit| usize::try_from(limit).ok());
-            let limit = limit.ok_or(Refusal::Other("ERR LIMIT can't be negative"))?;
+            let limit = limit.ok_or(RedisError::Other("ERR LIMIT can't be negative"))?;
             Ok(if limit == 0 { usize::MAX } else { limit })
         }
-        _ => Err(Refusal::Syntax),
+        _ => Err(RedisError::Syntax),
     }
 }
 
 /// Is the word this option, in upper or lower case?
-fn is(word: &[u8], option: &str) -> bool {
-    word.eq_ignore_ascii_case(option.as_bytes())
+fn is(arg: &[u8], option: &str) -> bool {
+    arg.eq_ignore_ascii_case(option.as_bytes())
 }

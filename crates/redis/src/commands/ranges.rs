@@ -2,52 +2,52 @@
 //!
 //! Each is first turned into places in the order, so counting, reading, storing and removing have the rest in common.
 
-use super::{Command, KEY, TWO_KEYS, grow, is, read, write};
+use super::{KEY, RedisCommand, TWO_KEYS, grow, is, read, write};
 use crate::arguments::Arguments;
 use crate::budget::TREE_WORK;
+use crate::error::RedisError;
 use crate::number::{float, integer, span};
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::resp::RespWriter;
 use crate::state::sorted::Sorted;
 use crate::state::value::{Item, Stored};
-use crate::state::{Reading, Writing};
+use crate::state::{ReadContext, WriteContext};
 use core::ops::Range;
 
-pub const ROWS: &[Command] = &[
-    read("zrange", -4, KEY, |from, words, reply| {
-        reply_range(from, words, reply, By::Index, false)
+pub const ROWS: &[RedisCommand] = &[
+    read("zrange", -4, KEY, |from, args, reply| {
+        reply_range(from, args, reply, By::Index, false)
     }),
-    read("zrevrange", -4, KEY, |from, words, reply| {
-        reply_range(from, words, reply, By::Index, true)
+    read("zrevrange", -4, KEY, |from, args, reply| {
+        reply_range(from, args, reply, By::Index, true)
     }),
-    read("zrangebyscore", -4, KEY, |from, words, reply| {
-        reply_range(from, words, reply, By::Score, false)
+    read("zrangebyscore", -4, KEY, |from, args, reply| {
+        reply_range(from, args, reply, By::Score, false)
     }),
-    read("zrevrangebyscore", -4, KEY, |from, words, reply| {
-        reply_range(from, words, reply, By::Score, true)
+    read("zrevrangebyscore", -4, KEY, |from, args, reply| {
+        reply_range(from, args, reply, By::Score, true)
     }),
-    read("zrangebylex", -4, KEY, |from, words, reply| {
-        reply_range(from, words, reply, By::Member, false)
+    read("zrangebylex", -4, KEY, |from, args, reply| {
+        reply_range(from, args, reply, By::Member, false)
     }),
-    read("zrevrangebylex", -4, KEY, |from, words, reply| {
-        reply_range(from, words, reply, By::Member, true)
+    read("zrevrangebylex", -4, KEY, |from, args, reply| {
+        reply_range(from, args, reply, By::Member, true)
     }),
-    read("zcount", 4, KEY, |from, words, reply| {
-        count(from, words, reply, By::Score)
+    read("zcount", 4, KEY, |from, args, reply| {
+        count(from, args, reply, By::Score)
     }),
-    read("zlexcount", 4, KEY, |from, words, reply| {
-        count(from, words, reply, By::Member)
+    read("zlexcount", 4, KEY, |from, args, reply| {
+        count(from, args, reply, By::Member)
     }),
-    write("zremrangebyrank", 4, KEY, |to, words, reply| {
-        remove(to, words, reply, By::Index)
+    write("zremrangebyrank", 4, KEY, |to, args, reply| {
+        remove(to, args, reply, By::Index)
     })
     .moves(),
-    write("zremrangebyscore", 4, KEY, |to, words, reply| {
-        remove(to, words, reply, By::Score)
+    write("zremrangebyscore", 4, KEY, |to, args, reply| {
+        remove(to, args, reply, By::Score)
     })
     .moves(),
-    write("zremrangebylex", 4, KEY, |to, words, reply| {
-        remove(to, words, reply, By::Member)
+    write("zremrangebylex", 4, KEY, |to, args, reply| {
+        remove(to, args, reply, By::Member)
     })
     .moves(),
     grow("zrangestore", -5, TWO_KEYS, store).visits(),
@@ -77,15 +77,15 @@ enum Bound<'a> {
 }
 
 impl<'a> Bound<'a> {
-    fn parse(word: &'a [u8], by: By) -> Result<Self, Refusal> {
-        let invalid = Refusal::Other("ERR min or max not valid string range item");
-        Ok(match (by, word) {
-            (By::Index, _) => Self::Index(integer(word)?),
+    fn parse(arg: &'a [u8], by: By) -> Result<Self, RedisError> {
+        let invalid = RedisError::Other("ERR min or max not valid string range item");
+        Ok(match (by, arg) {
+            (By::Index, _) => Self::Index(integer(arg)?),
             (By::Score, _) => {
-                let excluded = word.strip_prefix(b"(");
-                let score = float(excluded.unwrap_or(word));
+                let excluded = arg.strip_prefix(b"(");
+                let score = float(excluded.unwrap_or(arg));
                 Self::Score {
-                    score: score.map_err(|_| Refusal::Other("ERR min or max is not a float"))?,
+                    score: score.map_err(|_| RedisError::Other("ERR min or max is not a float"))?,
                     is_excluded: excluded.is_some(),
                 }
             }
@@ -100,7 +100,7 @@ impl<'a> Bound<'a> {
     }
 
     /// How many members stand in front of this bound, the first or the last one of its range.
-    fn place(&self, sorted: &Sorted, is_last: bool) -> usize {
+    fn rank(&self, sorted: &Sorted, is_last: bool) -> usize {
         match *self {
             // A range of indexes is cut as a whole.
             Self::Index(_) | Self::Lowest => 0,
@@ -128,7 +128,7 @@ struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    fn new(first: &'a [u8], last: &'a [u8], by: By) -> Result<Self, Refusal> {
+    fn new(first: &'a [u8], last: &'a [u8], by: By) -> Result<Self, RedisError> {
         Ok(Self {
             first: Bound::parse(first, by)?,
             last: Bound::parse(last, by)?,
@@ -140,13 +140,13 @@ impl<'a> Selection<'a> {
 
     /// Two bounds and options; `is_general` allows those of `ZRANGE`.
     fn parse(
-        words: Arguments<'a>,
+        args: Arguments<'a>,
         mut by: By,
         mut is_reversed: bool,
         is_general: bool,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, RedisError> {
         let (mut limit, mut has_scores) = (None, false);
-        let mut options = words.after(2);
+        let mut options = args.after(2);
         while let Some(option) = options.next() {
             if is(option, "withscores") {
                 has_scores = true;
@@ -160,20 +160,20 @@ impl<'a> Selection<'a> {
             } else if is_general && by == By::Index && is(option, "bylex") {
                 by = By::Member;
             } else {
-                return Err(Refusal::Syntax);
+                return Err(RedisError::Syntax);
             }
         }
         if limit.is_some() && by == By::Index {
-            return Err(Refusal::Other(
+            return Err(RedisError::Other(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
         if has_scores && by == By::Member {
-            return Err(Refusal::Other(
+            return Err(RedisError::Other(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        let (mut first, mut last) = (words.at(0), words.at(1));
+        let (mut first, mut last) = (args.at(0), args.at(1));
         if is_reversed && by != By::Index {
             core::mem::swap(&mut first, &mut last);
         }
@@ -185,18 +185,18 @@ impl<'a> Selection<'a> {
         })
     }
 
-    fn places(&self, sorted: &Sorted) -> Range<usize> {
+    fn ranks(&self, sorted: &Sorted) -> Range<usize> {
         let length = sorted.len();
         if let (Bound::Index(first), Bound::Index(last)) = (&self.first, &self.last) {
-            let places = span(*first, *last, length);
+            let ranks = span(*first, *last, length);
             return if self.is_reversed {
-                length - places.end..length - places.start
+                length - ranks.end..length - ranks.start
             } else {
-                places
+                ranks
             };
         }
-        let start = self.first.place(sorted, false);
-        let end = self.last.place(sorted, true).max(start);
+        let start = self.first.rank(sorted, false);
+        let end = self.last.rank(sorted, true).max(start);
         let Some((skipped, taken)) = self.limit else {
             return start..end;
         };
@@ -215,23 +215,23 @@ impl<'a> Selection<'a> {
 }
 
 fn reply_range(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     by: By,
     is_reversed: bool,
-) -> Result<(), Refusal> {
-    let is_general = is(words.at(0), "zrange");
-    let selection = Selection::parse(words.after(2), by, is_reversed, is_general)?;
-    let Some(sorted) = from.get::<Sorted>(words.at(1))? else {
+) -> Result<(), RedisError> {
+    let is_general = is(args.at(0), "zrange");
+    let selection = Selection::parse(args.after(2), by, is_reversed, is_general)?;
+    let Some(sorted) = from.get::<Sorted>(args.at(1))? else {
         reply.array(0);
         return Ok(());
     };
-    let places = selection.places(sorted);
+    let ranks = selection.ranks(sorted);
     if selection.has_scores {
-        reply.pairs(places.len());
+        reply.pairs(ranks.len());
     } else {
-        reply.array(places.len());
+        reply.array(ranks.len());
     }
     let mut write = |(member, score): (&[u8], f64)| {
         if selection.has_scores {
@@ -242,7 +242,7 @@ fn reply_range(
             reply.double(score);
         }
     };
-    let members = sorted.range(places);
+    let members = sorted.range(ranks);
     if selection.is_reversed {
         members.rev().for_each(&mut write);
     } else {
@@ -252,50 +252,54 @@ fn reply_range(
 }
 
 fn count(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     by: By,
-) -> Result<(), Refusal> {
-    let selection = Selection::new(words.at(2), words.at(3), by)?;
-    let sorted = from.get::<Sorted>(words.at(1))?;
-    reply.count(sorted.map_or(0, |sorted| selection.places(sorted).len()));
+) -> Result<(), RedisError> {
+    let selection = Selection::new(args.at(2), args.at(3), by)?;
+    let sorted = from.get::<Sorted>(args.at(1))?;
+    reply.count(sorted.map_or(0, |sorted| selection.ranks(sorted).len()));
     Ok(())
 }
 
 fn remove(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     by: By,
-) -> Result<(), Refusal> {
-    let selection = Selection::new(words.at(2), words.at(3), by)?;
-    let removed = to.change(words.at(1), |sorted: &mut Sorted| {
-        let places = selection.places(sorted);
-        sorted.remove_range(places.clone());
-        Ok(places.len())
+) -> Result<(), RedisError> {
+    let selection = Selection::new(args.at(2), args.at(3), by)?;
+    let removed = to.change(args.at(1), |sorted: &mut Sorted| {
+        let ranks = selection.ranks(sorted);
+        sorted.remove_range(ranks.clone());
+        Ok(ranks.len())
     });
     reply.count(removed?);
     Ok(())
 }
 
-fn store(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let selection = Selection::parse(words.after(3), By::Index, false, true)?;
+fn store(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let selection = Selection::parse(args.after(3), By::Index, false, true)?;
     if selection.has_scores {
-        return Err(Refusal::Syntax);
+        return Err(RedisError::Syntax);
     }
     let mut result = Sorted::default();
-    if let Some(sorted) = to.get::<Sorted>(words.at(2))? {
-        let places = selection.places(sorted);
-        let members = sorted.range(places.clone());
+    if let Some(sorted) = to.get::<Sorted>(args.at(2))? {
+        let ranks = selection.ranks(sorted);
+        let members = sorted.range(ranks.clone());
         let bytes = members.map(|(member, _)| Sorted::weight_of(member)).sum();
-        to.check_room(bytes)?;
+        to.check_quota(bytes)?;
         to.budget.charge(TREE_WORK * bytes)?;
-        for (member, score) in sorted.range(places) {
+        for (member, score) in sorted.range(ranks) {
             result.insert(member, score);
         }
     }
     reply.count(result.len());
-    to.put(words.at(1), result.into_value(), Item::NEVER);
+    to.put(args.at(1), result.into_value(), Item::NEVER);
     Ok(())
 }

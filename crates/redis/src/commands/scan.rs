@@ -3,11 +3,11 @@
 use super::is;
 use crate::arguments::Arguments;
 use crate::budget::VISIT_WORK;
+use crate::error::RedisError;
 use crate::glob;
 use crate::number::integer;
-use crate::refusal::Refusal;
-use crate::resp::Reply;
-use crate::state::Reading;
+use crate::resp::RespWriter;
+use crate::state::ReadContext;
 use crate::state::table::{Table, Weight};
 use alloc::vec::Vec;
 use rayos_base::prng::Prng;
@@ -27,23 +27,23 @@ pub struct Scan<'a> {
 impl<'a> Scan<'a> {
     /// Where there is nothing to scan, Redis looks at nothing but the cursor.
     pub fn parse(
-        mut words: Arguments<'a>,
+        mut args: Arguments<'a>,
         is_empty: bool,
         has_kind: bool,
-    ) -> Result<Self, Refusal> {
-        let cursor = core::str::from_utf8(words.next().unwrap_or_default());
+    ) -> Result<Self, RedisError> {
+        let cursor = core::str::from_utf8(args.next().unwrap_or_default());
         let cursor = cursor.ok().and_then(|cursor| cursor.parse().ok());
         let mut scan = Self {
-            cursor: cursor.ok_or(Refusal::Other("ERR invalid cursor"))?,
+            cursor: cursor.ok_or(RedisError::Other("ERR invalid cursor"))?,
             count: 10,
             pattern: b"*",
             kind: None,
         };
-        while let Some(option) = words.next().filter(|_| !is_empty) {
-            let value = words.next().ok_or(Refusal::Syntax)?;
+        while let Some(option) = args.next().filter(|_| !is_empty) {
+            let value = args.next().ok_or(RedisError::Syntax)?;
             if is(option, "count") {
                 let count = usize::try_from(integer(value)?).ok();
-                let count = count.filter(|count| *count > 0).ok_or(Refusal::Syntax)?;
+                let count = count.filter(|count| *count > 0).ok_or(RedisError::Syntax)?;
                 scan.count = count.min(COUNT_MAX);
             } else if is(option, "match") {
                 glob::check(value)?;
@@ -51,7 +51,7 @@ impl<'a> Scan<'a> {
             } else if is(option, "type") && has_kind {
                 scan.kind = Some(value);
             } else {
-                return Err(Refusal::Syntax);
+                return Err(RedisError::Syntax);
             }
         }
         Ok(scan)
@@ -60,11 +60,11 @@ impl<'a> Scan<'a> {
     /// Replies with the next cursor and what `write` writes of each entry: it returns the number of elements.
     pub fn run<V: Weight>(
         &self,
-        from: &Reading<'_>,
+        from: &ReadContext<'_>,
         table: Option<&Table<V>>,
-        reply: &mut Reply<'_>,
-        mut write: impl FnMut(&[u8], &V, &mut Reply<'_>) -> usize,
-    ) -> Result<(), Refusal> {
+        reply: &mut RespWriter<'_>,
+        mut write: impl FnMut(&[u8], &V, &mut RespWriter<'_>) -> usize,
+    ) -> Result<(), RedisError> {
         let (mut visited, mut found) = (Vec::new(), Vec::new());
         let next = table.map_or(0, |table| {
             table.scan(self.cursor, self.count, &mut |name, value| {
@@ -90,14 +90,14 @@ impl<'a> Scan<'a> {
 }
 
 /// How many entries `HRANDFIELD` and its like are asked for; a negative number allows the same one twice.
-pub fn draw<V: Weight>(
+pub fn reply_random<V: Weight>(
     table: Option<&Table<V>>,
     count: i64,
-    from: &Reading<'_>,
-    reply: &mut Reply<'_>,
-    begin: impl FnOnce(&mut Reply<'_>, usize),
-    mut write: impl FnMut(&[u8], &V, &mut Reply<'_>),
-) -> Result<(), Refusal> {
+    from: &ReadContext<'_>,
+    reply: &mut RespWriter<'_>,
+    begin: impl FnOnce(&mut RespWriter<'_>, usize),
+    mut write: impl FnMut(&[u8], &V, &mut RespWriter<'_>),
+) -> Result<(), RedisError> {
     let mut prng = Prng::new(from.seed);
     let Some(table) = table else {
         reply.array(0);
@@ -112,7 +112,7 @@ pub fn draw<V: Weight>(
         return Ok(());
     }
     if wanted > COUNT_MAX {
-        return Err(Refusal::Other("ERR value is out of range"));
+        return Err(RedisError::Other("ERR value is out of range"));
     }
     from.budget.charge(wanted * table.pick_work())?;
     begin(reply, wanted);

@@ -1,74 +1,73 @@
 //! Commands on sets, and what several of them have in common.
 
-use super::scan::{Scan, draw};
-use super::{ALL_KEYS, Command, KEY, Keys, TWO_KEYS, fitting, grow, positive, read, write};
+use super::scan::{Scan, reply_random};
+use super::{ALL_KEYS, KEY, KeySpec, RedisCommand, TWO_KEYS, fitting, grow, positive, read, write};
 use crate::arguments::Arguments;
 use crate::budget::TREE_WORK;
+use crate::error::RedisError;
 use crate::number::integer;
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::resp::RespWriter;
 use crate::state::table::Weight;
 use crate::state::value::{Item, Set, Stored};
-use crate::state::{Reading, Writing};
+use crate::state::{ReadContext, WriteContext};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 
-pub const ROWS: &[Command] = &[
+pub const ROWS: &[RedisCommand] = &[
     grow("sadd", -3, KEY, add),
     write("srem", -3, KEY, remove),
-    read("sismember", 3, KEY, |from, words, reply| {
-        let set = from.get::<Set>(words.at(1))?;
-        reply.truth(set.is_some_and(|set| set.contains(words.at(2))));
+    read("sismember", 3, KEY, |from, args, reply| {
+        let set = from.get::<Set>(args.at(1))?;
+        reply.boolean(set.is_some_and(|set| set.contains(args.at(2))));
         Ok(())
     }),
-    read("smismember", -3, KEY, |from, words, reply| {
-        let set = from.get::<Set>(words.at(1))?;
-        reply.array(words.len() - 2);
-        words
-            .after(2)
-            .for_each(|member| reply.truth(set.is_some_and(|set| set.contains(member))));
+    read("smismember", -3, KEY, |from, args, reply| {
+        let set = from.get::<Set>(args.at(1))?;
+        reply.array(args.len() - 2);
+        args.after(2)
+            .for_each(|member| reply.boolean(set.is_some_and(|set| set.contains(member))));
         Ok(())
     }),
-    read("scard", 2, KEY, |from, words, reply| {
-        reply.count(from.get::<Set>(words.at(1))?.map_or(0, Set::len));
+    read("scard", 2, KEY, |from, args, reply| {
+        reply.count(from.get::<Set>(args.at(1))?.map_or(0, Set::len));
         Ok(())
     }),
-    read("smembers", 2, KEY, |from, words, reply| {
-        combine(from, words, reply, Rule::Union)
+    read("smembers", 2, KEY, |from, args, reply| {
+        combine(from, args, reply, SetOperation::Union)
     }),
     write("spop", -2, KEY, pop).visits(),
     read("srandmember", -2, KEY, random).visits(),
     grow("smove", 4, TWO_KEYS, move_member),
-    read("sunion", -2, ALL_KEYS, |from, words, reply| {
-        combine(from, words, reply, Rule::Union)
+    read("sunion", -2, ALL_KEYS, |from, args, reply| {
+        combine(from, args, reply, SetOperation::Union)
     })
     .visits(),
-    read("sinter", -2, ALL_KEYS, |from, words, reply| {
-        combine(from, words, reply, Rule::Intersection)
+    read("sinter", -2, ALL_KEYS, |from, args, reply| {
+        combine(from, args, reply, SetOperation::Intersection)
     })
     .visits(),
-    read("sdiff", -2, ALL_KEYS, |from, words, reply| {
-        combine(from, words, reply, Rule::Difference)
+    read("sdiff", -2, ALL_KEYS, |from, args, reply| {
+        combine(from, args, reply, SetOperation::Difference)
     })
     .visits(),
-    read("sintercard", -3, Keys::Counted(1), intersection_length).visits(),
-    grow("sunionstore", -3, ALL_KEYS, |to, words, reply| {
-        store(to, words, reply, Rule::Union)
+    read("sintercard", -3, KeySpec::Counted(1), intersection_length).visits(),
+    grow("sunionstore", -3, ALL_KEYS, |to, args, reply| {
+        store(to, args, reply, SetOperation::Union)
     })
     .visits(),
-    grow("sinterstore", -3, ALL_KEYS, |to, words, reply| {
-        store(to, words, reply, Rule::Intersection)
+    grow("sinterstore", -3, ALL_KEYS, |to, args, reply| {
+        store(to, args, reply, SetOperation::Intersection)
     })
     .visits(),
-    grow("sdiffstore", -3, ALL_KEYS, |to, words, reply| {
-        store(to, words, reply, Rule::Difference)
+    grow("sdiffstore", -3, ALL_KEYS, |to, args, reply| {
+        store(to, args, reply, SetOperation::Difference)
     })
     .visits(),
-    read("sscan", -3, KEY, |from, words, reply| {
-        let table = from.get::<Set>(words.at(1))?;
-        Scan::parse(words.after(2), table.is_none(), false)?.run(
+    read("sscan", -3, KEY, |from, args, reply| {
+        let table = from.get::<Set>(args.at(1))?;
+        Scan::parse(args.after(2), table.is_none(), false)?.run(
             from,
             table,
             reply,
@@ -82,7 +81,7 @@ pub const ROWS: &[Command] = &[
 
 /// What becomes of several sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Rule {
+pub enum SetOperation {
     Union,
     Intersection,
     /// Of the first one, without the others.
@@ -90,10 +89,10 @@ pub enum Rule {
 }
 
 fn members<'a>(
-    from: &Reading<'a>,
+    from: &ReadContext<'a>,
     keys: Arguments<'_>,
-    rule: Rule,
-) -> Result<Vec<&'a [u8]>, Refusal> {
+    operation: SetOperation,
+) -> Result<Vec<&'a [u8]>, RedisError> {
     let sets = keys
         .map(|key| from.get::<Set>(key))
         .collect::<Result<Vec<_>, _>>()?;
@@ -104,9 +103,9 @@ fn members<'a>(
     };
     let bytes = |set: &Option<&Set>| set.map_or(0, Set::bytes);
     let smallest = sets.iter().min_by_key(|set| set.map_or(0, Set::len));
-    let visited_bytes = match rule {
-        Rule::Intersection => smallest.map_or(0, bytes) * sets.len(),
-        Rule::Union | Rule::Difference => sets.iter().map(bytes).sum(),
+    let visited_bytes = match operation {
+        SetOperation::Intersection => smallest.map_or(0, bytes) * sets.len(),
+        SetOperation::Union | SetOperation::Difference => sets.iter().map(bytes).sum(),
     };
     from.budget.charge(TREE_WORK * visited_bytes)?;
     let all = |sets: &[Option<&'a Set>]| {
@@ -115,17 +114,17 @@ fn members<'a>(
         all.extend(sets.iter().flat_map(|set| of(*set)));
         all
     };
-    Ok(match rule {
-        Rule::Union => all(&sets).into_iter().collect(),
-        Rule::Intersection => {
+    Ok(match operation {
+        SetOperation::Union => all(&sets).into_iter().collect(),
+        SetOperation::Intersection => {
             let contains = |set: &Option<&Set>, member| set.is_some_and(|set| set.contains(member));
             let candidates = smallest.into_iter().flat_map(|set| of(*set));
             candidates
                 .filter(|member| sets.iter().all(|set| contains(set, member)))
                 .collect()
         }
-        Rule::Difference => {
-            let (first, others) = sets.split_first().ok_or(Refusal::Syntax)?;
+        SetOperation::Difference => {
+            let (first, others) = sets.split_first().ok_or(RedisError::Syntax)?;
             let others = all(others);
             of(*first)
                 .filter(|member| !others.contains(member))
@@ -135,25 +134,25 @@ fn members<'a>(
 }
 
 fn combine(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    rule: Rule,
-) -> Result<(), Refusal> {
-    let members = members(from, words.after(1), rule)?;
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    operation: SetOperation,
+) -> Result<(), RedisError> {
+    let members = members(from, args.after(1), operation)?;
     reply.set(members.len());
     members.iter().for_each(|member| reply.bulk(member));
     Ok(())
 }
 
 fn store(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    rule: Rule,
-) -> Result<(), Refusal> {
-    let members = members(&to.reading(), words.after(2), rule)?;
-    to.check_room(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    operation: SetOperation,
+) -> Result<(), RedisError> {
+    let members = members(&to.as_read(), args.after(2), operation)?;
+    to.check_quota(
         members
             .iter()
             .map(|member| member.len() + <()>::ENTRY)
@@ -164,30 +163,34 @@ fn store(
         set.insert(member, ());
     }
     reply.count(set.len());
-    to.put(words.at(1), set.into_value(), Item::NEVER);
+    to.put(args.at(1), set.into_value(), Item::NEVER);
     Ok(())
 }
 
 fn intersection_length(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    if integer(words.at(1)).is_ok_and(|count| count > words.len() as i64 - 2) {
-        return Err(Refusal::Other(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    if integer(args.at(1)).is_ok_and(|count| count > args.len() as i64 - 2) {
+        return Err(RedisError::Other(
             "ERR Number of keys can't be greater than number of args",
         ));
     }
-    let (keys, options) = super::counted_keys(words.after(1))?;
+    let (keys, options) = super::counted_keys(args.after(1))?;
     let limit = super::length_limit(options)?;
-    let length = members(from, keys, Rule::Intersection)?.len();
+    let length = members(from, keys, SetOperation::Intersection)?.len();
     reply.count(length.min(limit));
     Ok(())
 }
 
-fn add(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let added = to.change(words.at(1), |set: &mut Set| {
-        Ok(words
+fn add(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let added = to.change(args.at(1), |set: &mut Set| {
+        Ok(args
             .after(2)
             .filter(|member| set.insert(member, ()).is_none())
             .count())
@@ -197,12 +200,12 @@ fn add(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Res
 }
 
 fn remove(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let removed = to.change(words.at(1), |set: &mut Set| {
-        Ok(words
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let removed = to.change(args.at(1), |set: &mut Set| {
+        Ok(args
             .after(2)
             .filter(|member| set.remove(member).is_some())
             .count())
@@ -211,14 +214,18 @@ fn remove(
     Ok(())
 }
 
-fn pop(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
+fn pop(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
     let mut prng = Prng::new(to.seed);
-    let count = match words.len() {
+    let count = match args.len() {
         2 => None,
-        3 => Some(positive(words.at(2))?),
-        _ => return Err(Refusal::Syntax),
+        3 => Some(positive(args.at(2))?),
+        _ => return Err(RedisError::Syntax),
     };
-    to.change(words.at(1), |set: &mut Set| {
+    to.change(args.at(1), |set: &mut Set| {
         let Some(count) = count else {
             let member = set
                 .pick(&mut prng)
@@ -241,9 +248,13 @@ fn pop(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Res
     })
 }
 
-fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let set = from.get::<Set>(words.at(1))?;
-    match words.len() {
+fn random(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let set = from.get::<Set>(args.at(1))?;
+    match args.len() {
         2 => {
             let mut prng = Prng::new(from.seed);
             let pick = set.and_then(|set| set.pick(&mut prng));
@@ -251,8 +262,8 @@ fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
             Ok(())
         }
         3 => {
-            let count = integer(words.at(2))?;
-            draw(
+            let count = integer(args.at(2))?;
+            reply_random(
                 set,
                 count,
                 from,
@@ -261,16 +272,16 @@ fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Re
                 |member, (), reply| reply.bulk(member),
             )
         }
-        _ => Err(Refusal::Syntax),
+        _ => Err(RedisError::Syntax),
     }
 }
 
 fn move_member(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let (source, target, member) = (words.at(1), words.at(2), words.at(3));
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (source, target, member) = (args.at(1), args.at(2), args.at(3));
     let Some(set) = to.get::<Set>(source)? else {
         reply.integer(0);
         return Ok(());
@@ -281,6 +292,6 @@ fn move_member(
         to.change(source, |set: &mut Set| Ok(set.remove(member)))?;
         to.change(target, |set: &mut Set| Ok(set.insert(member, ())))?;
     }
-    reply.truth(is_in);
+    reply.boolean(is_in);
     Ok(())
 }

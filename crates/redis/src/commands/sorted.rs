@@ -1,27 +1,27 @@
 //! Commands on sorted sets, but for ranges and combinations.
 
-use super::scan::{Scan, draw};
-use super::{Command, KEY, Keys, fitting, grow, is, positive, read, timeout, write};
+use super::scan::{Scan, reply_random};
+use super::{KEY, KeySpec, RedisCommand, fitting, grow, is, positive, read, timeout, write};
 use crate::arguments::Arguments;
-use crate::number::{Shortest, float, integer};
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::error::RedisError;
+use crate::number::{ShortestFloat, float, integer};
+use crate::resp::RespWriter;
 use crate::state::sorted::Sorted;
-use crate::state::{Reading, Writing};
+use crate::state::{ReadContext, WriteContext};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::prng::Prng;
 
-const KEYS_AND_TIMEOUT: Keys = Keys::At(1, -2, 1);
+const KEYS_AND_TIMEOUT: KeySpec = KeySpec::At(1, -2, 1);
 
-pub const ROWS: &[Command] = &[
+pub const ROWS: &[RedisCommand] = &[
     grow("zadd", -4, KEY, add).moves(),
-    grow("zincrby", 4, KEY, |to, words, reply| {
-        let amount = float(words.at(2))?;
+    grow("zincrby", 4, KEY, |to, args, reply| {
+        let amount = float(args.at(2))?;
         let score = change_score(
             to,
-            words.at(1),
-            words.at(3),
+            args.at(1),
+            args.at(3),
             amount,
             &Conditions {
                 is_sum: true,
@@ -32,11 +32,11 @@ pub const ROWS: &[Command] = &[
         Ok(())
     })
     .moves(),
-    write("zrem", -3, KEY, |to, words, reply| {
+    write("zrem", -3, KEY, |to, args, reply| {
         let budget = to.budget;
-        let removed = to.change(words.at(1), |sorted: &mut Sorted| {
-            let mut editor = sorted.edit(words.len() - 2, budget)?;
-            Ok(words
+        let removed = to.change(args.at(1), |sorted: &mut Sorted| {
+            let mut editor = sorted.edit(args.len() - 2, budget)?;
+            Ok(args
                 .after(2)
                 .filter(|member| editor.set(member, None).is_some())
                 .count())
@@ -45,55 +45,55 @@ pub const ROWS: &[Command] = &[
         Ok(())
     })
     .moves(),
-    read("zcard", 2, KEY, |from, words, reply| {
-        reply.count(from.get::<Sorted>(words.at(1))?.map_or(0, Sorted::len));
+    read("zcard", 2, KEY, |from, args, reply| {
+        reply.count(from.get::<Sorted>(args.at(1))?.map_or(0, Sorted::len));
         Ok(())
     }),
-    read("zscore", 3, KEY, |from, words, reply| {
-        scores(from.get(words.at(1))?, words.after(2), reply)
+    read("zscore", 3, KEY, |from, args, reply| {
+        scores(from.get(args.at(1))?, args.after(2), reply)
     }),
-    read("zmscore", -3, KEY, |from, words, reply| {
-        reply.array(words.len() - 2);
-        scores(from.get(words.at(1))?, words.after(2), reply)
+    read("zmscore", -3, KEY, |from, args, reply| {
+        reply.array(args.len() - 2);
+        scores(from.get(args.at(1))?, args.after(2), reply)
     }),
-    read("zrank", 3, KEY, |from, words, reply| {
-        rank(from, words, reply, false)
+    read("zrank", 3, KEY, |from, args, reply| {
+        rank(from, args, reply, false)
     }),
-    read("zrevrank", 3, KEY, |from, words, reply| {
-        rank(from, words, reply, true)
+    read("zrevrank", 3, KEY, |from, args, reply| {
+        rank(from, args, reply, true)
     }),
-    write("zpopmin", -2, KEY, |to, words, reply| {
-        pop(to, words, reply, Side::Lowest)
+    write("zpopmin", -2, KEY, |to, args, reply| {
+        pop(to, args, reply, Side::Lowest)
     }),
-    write("zpopmax", -2, KEY, |to, words, reply| {
-        pop(to, words, reply, Side::Highest)
+    write("zpopmax", -2, KEY, |to, args, reply| {
+        pop(to, args, reply, Side::Highest)
     }),
-    write("zmpop", -4, Keys::Counted(1), |to, words, reply| {
-        pop_many(to, words.after(1), reply)
+    write("zmpop", -4, KeySpec::Counted(1), |to, args, reply| {
+        pop_many(to, args.after(1), reply)
     }),
-    write("bzpopmin", -3, KEYS_AND_TIMEOUT, |to, words, reply| {
-        pop_first(to, words, reply, Side::Lowest)
+    write("bzpopmin", -3, KEYS_AND_TIMEOUT, |to, args, reply| {
+        pop_first(to, args, reply, Side::Lowest)
     })
-    .waits(false, usize::MAX),
-    write("bzpopmax", -3, KEYS_AND_TIMEOUT, |to, words, reply| {
-        pop_first(to, words, reply, Side::Highest)
+    .blocking(false, usize::MAX),
+    write("bzpopmax", -3, KEYS_AND_TIMEOUT, |to, args, reply| {
+        pop_first(to, args, reply, Side::Highest)
     })
-    .waits(false, usize::MAX),
-    write("bzmpop", -5, Keys::Counted(2), |to, words, reply| {
-        timeout(words.at(1))?;
-        pop_many(to, words.after(2), reply)
+    .blocking(false, usize::MAX),
+    write("bzmpop", -5, KeySpec::Counted(2), |to, args, reply| {
+        timeout(args.at(1))?;
+        pop_many(to, args.after(2), reply)
     })
-    .waits(true, usize::MAX),
+    .blocking(true, usize::MAX),
     read("zrandmember", -2, KEY, random).visits(),
-    read("zscan", -3, KEY, |from, words, reply| {
-        let table = from.get::<Sorted>(words.at(1))?.map(Sorted::scores);
-        Scan::parse(words.after(2), table.is_none(), false)?.run(
+    read("zscan", -3, KEY, |from, args, reply| {
+        let table = from.get::<Sorted>(args.at(1))?.map(Sorted::scores);
+        Scan::parse(args.after(2), table.is_none(), false)?.run(
             from,
             table,
             reply,
             |member, score, reply| {
                 reply.bulk(member);
-                reply.bulk_text(&Shortest(*score));
+                reply.bulk_text(&ShortestFloat(*score));
                 2
             },
         )
@@ -115,20 +115,20 @@ struct Conditions {
 
 impl Conditions {
     /// Reads the options and leaves the pairs of scores and members.
-    fn parse(words: &mut Arguments<'_>) -> Result<Self, Refusal> {
+    fn parse(args: &mut Arguments<'_>) -> Result<Self, RedisError> {
         let mut conditions = Self::default();
         loop {
-            let condition = match words.at(0) {
-                word if is(word, "nx") => &mut conditions.is_new,
-                word if is(word, "xx") => &mut conditions.is_old,
-                word if is(word, "gt") => &mut conditions.is_greater,
-                word if is(word, "lt") => &mut conditions.is_less,
-                word if is(word, "ch") => &mut conditions.counts_changes,
-                word if is(word, "incr") => &mut conditions.is_sum,
+            let condition = match args.at(0) {
+                arg if is(arg, "nx") => &mut conditions.is_new,
+                arg if is(arg, "xx") => &mut conditions.is_old,
+                arg if is(arg, "gt") => &mut conditions.is_greater,
+                arg if is(arg, "lt") => &mut conditions.is_less,
+                arg if is(arg, "ch") => &mut conditions.counts_changes,
+                arg if is(arg, "incr") => &mut conditions.is_sum,
                 _ => break,
             };
             *condition = true;
-            words.next();
+            args.next();
         }
         let Self {
             is_new,
@@ -138,11 +138,11 @@ impl Conditions {
             is_sum,
             ..
         } = conditions;
-        let pairs = words.len() / 2;
-        if !words.len().is_multiple_of(2) || pairs == 0 {
-            Err(Refusal::Syntax)
+        let pairs = args.len() / 2;
+        if !args.len().is_multiple_of(2) || pairs == 0 {
+            Err(RedisError::Syntax)
         } else if is_new && is_old {
-            Err(Refusal::Other(
+            Err(RedisError::Other(
                 "ERR XX and NX options at the same time are not compatible",
             ))
         } else if [is_greater, is_less, is_new]
@@ -151,11 +151,11 @@ impl Conditions {
             .count()
             > 1
         {
-            Err(Refusal::Other(
+            Err(RedisError::Other(
                 "ERR GT, LT, and/or NX options at the same time are not compatible",
             ))
         } else if is_sum && pairs > 1 {
-            Err(Refusal::Other(
+            Err(RedisError::Other(
                 "ERR INCR option supports a single increment-element pair",
             ))
         } else {
@@ -164,13 +164,15 @@ impl Conditions {
     }
 
     /// The new score of a member; `None` leaves it as it is.
-    fn apply(&self, old: Option<f64>, score: f64) -> Result<Option<f64>, Refusal> {
+    fn apply(&self, old: Option<f64>, score: f64) -> Result<Option<f64>, RedisError> {
         let Some(old) = old else {
             return Ok((!self.is_old).then_some(score));
         };
         let new = if self.is_sum { old + score } else { score };
         if new.is_nan() {
-            return Err(Refusal::Other("ERR resulting score is not a number (NaN)"));
+            return Err(RedisError::Other(
+                "ERR resulting score is not a number (NaN)",
+            ));
         }
         let is_refused = self.is_new || self.is_greater && new <= old || self.is_less && new >= old;
         Ok((!is_refused).then_some(new))
@@ -178,12 +180,12 @@ impl Conditions {
 }
 
 fn change_score(
-    to: &mut Writing<'_>,
+    to: &mut WriteContext<'_>,
     key: &[u8],
     member: &[u8],
     score: f64,
     conditions: &Conditions,
-) -> Result<Option<f64>, Refusal> {
+) -> Result<Option<f64>, RedisError> {
     to.change(key, |sorted: &mut Sorted| {
         let new = conditions.apply(sorted.score(member), score)?;
         new.map(|new| sorted.insert(member, new));
@@ -191,8 +193,12 @@ fn change_score(
     })
 }
 
-fn add(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let mut pairs = words.after(2);
+fn add(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let mut pairs = args.after(2);
     let conditions = Conditions::parse(&mut pairs)?;
     for score in pairs.step_by(2) {
         float(score)?;
@@ -200,7 +206,7 @@ fn add(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Res
     if conditions.is_sum {
         match change_score(
             to,
-            words.at(1),
+            args.at(1),
             pairs.at(1),
             float(pairs.at(0))?,
             &conditions,
@@ -211,7 +217,7 @@ fn add(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Res
         return Ok(());
     }
     let budget = to.budget;
-    let changed = to.change(words.at(1), |sorted: &mut Sorted| {
+    let changed = to.change(args.at(1), |sorted: &mut Sorted| {
         let mut editor = sorted.edit(pairs.len() / 2, budget)?;
         let mut changed = 0;
         while let (Some(score), Some(member)) = (pairs.next(), pairs.next()) {
@@ -231,8 +237,8 @@ fn add(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Res
 fn scores(
     sorted: Option<&Sorted>,
     members: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
     for member in members {
         match sorted.and_then(|sorted| sorted.score(member)) {
             Some(score) => reply.double(score),
@@ -243,13 +249,13 @@ fn scores(
 }
 
 fn rank(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     is_reversed: bool,
-) -> Result<(), Refusal> {
-    let sorted = from.get::<Sorted>(words.at(1))?;
-    match sorted.and_then(|sorted| Some((sorted.rank(words.at(2))?, sorted.len()))) {
+) -> Result<(), RedisError> {
+    let sorted = from.get::<Sorted>(args.at(1))?;
+    match sorted.and_then(|sorted| Some((sorted.rank(args.at(2))?, sorted.len()))) {
         Some((rank, length)) => reply.count(if is_reversed { length - 1 - rank } else { rank }),
         None => reply.null(),
     }
@@ -266,7 +272,12 @@ enum Side {
 type Members = Vec<(Box<[u8]>, f64)>;
 
 /// Removes up to `count` members, but no more than a reply can hold.
-fn take(to: &mut Writing<'_>, key: &[u8], side: Side, count: usize) -> Result<Members, Refusal> {
+fn take(
+    to: &mut WriteContext<'_>,
+    key: &[u8],
+    side: Side,
+    count: usize,
+) -> Result<Members, RedisError> {
     to.change(key, |sorted: &mut Sorted| {
         let count = match side {
             Side::Lowest => fitting(sorted.iter().take(count).map(|(member, _)| member)),
@@ -279,18 +290,18 @@ fn take(to: &mut Writing<'_>, key: &[u8], side: Side, count: usize) -> Result<Me
 }
 
 fn pop(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     side: Side,
-) -> Result<(), Refusal> {
-    let has_count = words.len() == 3;
-    let count = match words.len() {
+) -> Result<(), RedisError> {
+    let has_count = args.len() == 3;
+    let count = match args.len() {
         2 => 1,
-        3 => positive(words.at(2))?,
-        _ => return Err(Refusal::Syntax),
+        3 => positive(args.at(2))?,
+        _ => return Err(RedisError::Syntax),
     };
-    let taken = take(to, words.at(1), side, count)?;
+    let taken = take(to, args.at(1), side, count)?;
     if has_count {
         reply.pairs(taken.len());
     } else {
@@ -308,15 +319,15 @@ fn pop(
 
 /// `ZMPOP`, from the number of keys on.
 fn pop_many(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let (keys, mut options) = super::counted_keys(words)?;
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (keys, mut options) = super::counted_keys(args)?;
     let side = match options.next().unwrap_or_default() {
-        word if is(word, "min") => Side::Lowest,
-        word if is(word, "max") => Side::Highest,
-        _ => return Err(Refusal::Syntax),
+        arg if is(arg, "min") => Side::Lowest,
+        arg if is(arg, "max") => Side::Highest,
+        _ => return Err(RedisError::Syntax),
     };
     let count = super::pop_count(options)?;
     for key in keys {
@@ -339,13 +350,13 @@ fn pop_many(
 }
 
 fn pop_first(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     side: Side,
-) -> Result<(), Refusal> {
-    timeout(words.at(words.len() - 1))?;
-    for key in words.first(words.len() - 1).after(1) {
+) -> Result<(), RedisError> {
+    timeout(args.at(args.len() - 1))?;
+    for key in args.first(args.len() - 1).after(1) {
         if to.get::<Sorted>(key)?.is_some() {
             for (member, score) in take(to, key, side, 1)? {
                 reply.array(3);
@@ -360,27 +371,31 @@ fn pop_first(
     Ok(())
 }
 
-fn random(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let scores = from.get::<Sorted>(words.at(1))?.map(Sorted::scores);
-    if words.len() == 2 {
+fn random(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let scores = from.get::<Sorted>(args.at(1))?.map(Sorted::scores);
+    if args.len() == 2 {
         let mut prng = Prng::new(from.seed);
         let pick = scores.and_then(|scores| scores.pick(&mut prng));
         reply.bulk_or_null(pick.map(|(member, _)| member));
         return Ok(());
     }
-    let count = integer(words.at(2))?;
-    let has_scores = words.len() == 4 && is(words.at(3), "withscores");
-    if words.len() > 3 && !has_scores {
-        return Err(Refusal::Syntax);
+    let count = integer(args.at(2))?;
+    let has_scores = args.len() == 4 && is(args.at(3), "withscores");
+    if args.len() > 3 && !has_scores {
+        return Err(RedisError::Syntax);
     }
-    let begin = |reply: &mut Reply<'_>, count| {
+    let begin = |reply: &mut RespWriter<'_>, count| {
         if has_scores {
             reply.pairs(count)
         } else {
             reply.array(count)
         }
     };
-    draw(scores, count, from, reply, begin, |member, score, reply| {
+    reply_random(scores, count, from, reply, begin, |member, score, reply| {
         if has_scores {
             reply.pair();
         }

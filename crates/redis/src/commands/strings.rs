@@ -1,29 +1,29 @@
 //! Commands on strings, also those that are numbers.
 
-use super::expiry::{MILLISECONDS, SECONDS, Unit};
-use super::{ALL_KEYS, Command, KEY, Keys, grow, is, read, write};
+use super::expiry::{ExpiryUnit, MILLISECONDS, SECONDS};
+use super::{ALL_KEYS, KEY, KeySpec, RedisCommand, grow, is, read, write};
 use crate::STORE_STRING_BYTES_MAX;
 use crate::arguments::Arguments;
 use crate::budget::{BYTE_WORK, Budget};
 use crate::decimal;
-use crate::number::{Shortest, float, integer, span};
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::error::RedisError;
+use crate::number::{ShortestFloat, float, integer, span};
+use crate::resp::RespWriter;
 use crate::state::value::{Bytes, Item, Stored};
-use crate::state::{Reading, Writing};
+use crate::state::{ReadContext, WriteContext};
 use alloc::vec::Vec;
 
-const PAIRS: Keys = Keys::At(1, -1, 2);
+const PAIRS: KeySpec = KeySpec::At(1, -1, 2);
 
-pub const ROWS: &[Command] = &[
+pub const ROWS: &[RedisCommand] = &[
     read("get", 2, KEY, get),
     grow("set", -3, KEY, set),
     grow("setnx", 3, KEY, set_new),
-    grow("setex", 4, KEY, |to, words, reply| {
-        set_expiring(to, words, reply, "setex", SECONDS)
+    grow("setex", 4, KEY, |to, args, reply| {
+        set_expiring(to, args, reply, "setex", SECONDS)
     }),
-    grow("psetex", 4, KEY, |to, words, reply| {
-        set_expiring(to, words, reply, "psetex", MILLISECONDS)
+    grow("psetex", 4, KEY, |to, args, reply| {
+        set_expiring(to, args, reply, "psetex", MILLISECONDS)
     }),
     grow("getset", 3, KEY, get_set),
     write("getdel", 2, KEY, get_delete),
@@ -36,26 +36,30 @@ pub const ROWS: &[Command] = &[
     read("getrange", 4, KEY, range),
     read("substr", 4, KEY, range),
     grow("setrange", 4, KEY, set_range),
-    grow("incr", 2, KEY, |to, words, reply| add(to, words, reply, 1)),
-    grow("decr", 2, KEY, |to, words, reply| add(to, words, reply, -1)),
-    grow("incrby", 3, KEY, |to, words, reply| {
-        add(to, words, reply, integer(words.at(2))?)
+    grow("incr", 2, KEY, |to, args, reply| add(to, args, reply, 1)),
+    grow("decr", 2, KEY, |to, args, reply| add(to, args, reply, -1)),
+    grow("incrby", 3, KEY, |to, args, reply| {
+        add(to, args, reply, integer(args.at(2))?)
     }),
-    grow("decrby", 3, KEY, |to, words, reply| {
-        let amount = integer(words.at(2))?.checked_neg();
+    grow("decrby", 3, KEY, |to, args, reply| {
+        let amount = integer(args.at(2))?.checked_neg();
         add(
             to,
-            words,
+            args,
             reply,
-            amount.ok_or(Refusal::Other("ERR decrement would overflow"))?,
+            amount.ok_or(RedisError::Other("ERR decrement would overflow"))?,
         )
     }),
     grow("incrbyfloat", 3, KEY, add_float)
         .note("adds decimal numbers exactly, where Redis rounds to 17 digits"),
 ];
 
-fn get(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    reply.bulk_or_null(from.get::<Bytes>(words.at(1))?.map(Bytes::get));
+fn get(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.bulk_or_null(from.get::<Bytes>(args.at(1))?.map(Bytes::get));
     Ok(())
 }
 
@@ -69,40 +73,44 @@ struct SetOptions {
 }
 
 impl SetOptions {
-    fn parse(mut words: Arguments<'_>, now: u64) -> Result<Self, Refusal> {
+    fn parse(mut args: Arguments<'_>, now: u64) -> Result<Self, RedisError> {
         let mut options = Self {
             must_exist: None,
             expires: Some(Item::NEVER),
             returns_old: false,
         };
-        while let Some(word) = words.next() {
+        while let Some(arg) = args.next() {
             let has_expiry = options.expires != Some(Item::NEVER);
-            if is(word, "nx") && options.must_exist != Some(true) {
+            if is(arg, "nx") && options.must_exist != Some(true) {
                 options.must_exist = Some(false);
-            } else if is(word, "xx") && options.must_exist != Some(false) {
+            } else if is(arg, "xx") && options.must_exist != Some(false) {
                 options.must_exist = Some(true);
-            } else if is(word, "get") {
+            } else if is(arg, "get") {
                 options.returns_old = true;
-            } else if is(word, "keepttl") && !has_expiry {
+            } else if is(arg, "keepttl") && !has_expiry {
                 options.expires = None;
-            } else if let Some(unit) = Unit::of_option(word).filter(|_| !has_expiry) {
-                let value = words.next().ok_or(Refusal::Syntax)?;
-                options.expires = Some(unit.of_value(value, now, "set")?);
+            } else if let Some(unit) = ExpiryUnit::from_option(arg).filter(|_| !has_expiry) {
+                let value = args.next().ok_or(RedisError::Syntax)?;
+                options.expires = Some(unit.parse_expiry(value, now, "set")?);
             } else {
-                return Err(Refusal::Syntax);
+                return Err(RedisError::Syntax);
             }
         }
         Ok(options)
     }
 }
 
-fn set(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let (key, value) = (words.at(1), words.at(2));
-    let options = SetOptions::parse(words.after(3), to.now)?;
+fn set(
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (key, value) = (args.at(1), args.at(2));
+    let options = SetOptions::parse(args.after(3), to.now)?;
     if options.returns_old {
         reply.bulk_or_null(to.get::<Bytes>(key)?.map(Bytes::get));
     }
-    let old = to.reading().item(key).map(|item| item.expires);
+    let old = to.as_read().item(key).map(|item| item.expires);
     let is_set = options
         .must_exist
         .is_none_or(|must_exist| must_exist == old.is_some());
@@ -119,75 +127,67 @@ fn set(to: &mut Writing<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Res
 }
 
 fn set_new(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let is_new = !to.contains(words.at(1));
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let is_new = !to.contains(args.at(1));
     if is_new {
-        to.put(
-            words.at(1),
-            Bytes::new(words.at(2)).into_value(),
-            Item::NEVER,
-        );
+        to.put(args.at(1), Bytes::new(args.at(2)).into_value(), Item::NEVER);
     }
-    reply.truth(is_new);
+    reply.boolean(is_new);
     Ok(())
 }
 
 fn set_expiring(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     name: &'static str,
-    unit: Unit,
-) -> Result<(), Refusal> {
-    let expires = unit.of_value(words.at(2), to.now, name)?;
-    to.put(words.at(1), Bytes::new(words.at(3)).into_value(), expires);
+    unit: ExpiryUnit,
+) -> Result<(), RedisError> {
+    let expires = unit.parse_expiry(args.at(2), to.now, name)?;
+    to.put(args.at(1), Bytes::new(args.at(3)).into_value(), expires);
     reply.ok();
     Ok(())
 }
 
 fn get_set(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    reply.bulk_or_null(to.get::<Bytes>(words.at(1))?.map(Bytes::get));
-    to.put(
-        words.at(1),
-        Bytes::new(words.at(2)).into_value(),
-        Item::NEVER,
-    );
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.bulk_or_null(to.get::<Bytes>(args.at(1))?.map(Bytes::get));
+    to.put(args.at(1), Bytes::new(args.at(2)).into_value(), Item::NEVER);
     Ok(())
 }
 
 fn get_delete(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    reply.bulk_or_null(to.get::<Bytes>(words.at(1))?.map(Bytes::get));
-    to.remove(words.at(1));
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.bulk_or_null(to.get::<Bytes>(args.at(1))?.map(Bytes::get));
+    to.remove(args.at(1));
     Ok(())
 }
 
 fn get_expiring(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let mut options = words.after(2);
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let mut options = args.after(2);
     let change = match (options.next(), options.next(), options.next()) {
         (None, ..) => None,
-        (Some(word), None, _) if is(word, "persist") => Some(None),
-        (Some(word), Some(value), None) => {
-            let unit = Unit::of_option(word).ok_or(Refusal::Syntax)?;
+        (Some(arg), None, _) if is(arg, "persist") => Some(None),
+        (Some(arg), Some(value), None) => {
+            let unit = ExpiryUnit::from_option(arg).ok_or(RedisError::Syntax)?;
             Some(Some((unit, value)))
         }
-        _ => return Err(Refusal::Syntax),
+        _ => return Err(RedisError::Syntax),
     };
-    let Some(value) = to.get::<Bytes>(words.at(1))? else {
+    let Some(value) = to.get::<Bytes>(args.at(1))? else {
         reply.null();
         return Ok(());
     };
@@ -195,119 +195,127 @@ fn get_expiring(
     let expires = match change {
         None => return Ok(()),
         Some(None) => Item::NEVER,
-        Some(Some((unit, value))) => unit.of_value(value, to.now, "getex")?,
+        Some(Some((unit, value))) => unit.parse_expiry(value, to.now, "getex")?,
     };
-    to.set_expiry(words.at(1), expires);
+    to.set_expiry(args.at(1), expires);
     Ok(())
 }
 
 fn get_many(
-    from: &Reading<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    reply.array(words.len() - 1);
-    for key in words.after(1) {
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    reply.array(args.len() - 1);
+    for key in args.after(1) {
         reply.bulk_or_null(from.get::<Bytes>(key).ok().flatten().map(Bytes::get));
     }
     Ok(())
 }
 
-fn put_all(to: &mut Writing<'_>, mut pairs: Arguments<'_>) {
+fn put_all(to: &mut WriteContext<'_>, mut pairs: Arguments<'_>) {
     while let (Some(key), Some(value)) = (pairs.next(), pairs.next()) {
         to.put(key, Bytes::new(value).into_value(), Item::NEVER);
     }
 }
 
 fn set_many(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    if words.len().is_multiple_of(2) {
-        return Err(Refusal::Arity("mset"));
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    if args.len().is_multiple_of(2) {
+        return Err(RedisError::Arity("mset"));
     }
-    put_all(to, words.after(1));
+    put_all(to, args.after(1));
     reply.ok();
     Ok(())
 }
 
 fn set_many_new(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    if words.len().is_multiple_of(2) {
-        return Err(Refusal::Arity("msetnx"));
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    if args.len().is_multiple_of(2) {
+        return Err(RedisError::Arity("msetnx"));
     }
-    let are_new = !words.after(1).step_by(2).any(|key| to.contains(key));
+    let are_new = !args.after(1).step_by(2).any(|key| to.contains(key));
     if are_new {
-        put_all(to, words.after(1));
+        put_all(to, args.after(1));
     }
-    reply.truth(are_new);
+    reply.boolean(are_new);
     Ok(())
 }
 
 fn append(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let length = to.change(words.at(1), |value: &mut Bytes| {
-        write_at(value, value.get().len(), words.at(2))
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let length = to.change(args.at(1), |value: &mut Bytes| {
+        write_at(value, value.get().len(), args.at(2))
     })?;
     reply.count(length);
     Ok(())
 }
 
-fn write_at(value: &mut Bytes, at: usize, bytes: &[u8]) -> Result<usize, Refusal> {
+fn write_at(value: &mut Bytes, at: usize, bytes: &[u8]) -> Result<usize, RedisError> {
     if at.saturating_add(bytes.len()) > STORE_STRING_BYTES_MAX {
-        return Err(Refusal::LongString);
+        return Err(RedisError::LongString);
     }
     value.write(at, bytes);
     Ok(value.get().len())
 }
 
-fn length(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let value = from.get::<Bytes>(words.at(1))?;
+fn length(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let value = from.get::<Bytes>(args.at(1))?;
     reply.count(value.map_or(0, |value| value.get().len()));
     Ok(())
 }
 
-fn range(from: &Reading<'_>, words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
-    let (first, last) = (integer(words.at(2))?, integer(words.at(3))?);
-    let value = from.get::<Bytes>(words.at(1))?.map_or(&[][..], Bytes::get);
+fn range(
+    from: &ReadContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
+    let value = from.get::<Bytes>(args.at(1))?.map_or(&[][..], Bytes::get);
     // Redis takes an end in front of the string as its first byte, unless both ends count from behind and are swapped.
     let is_swapped = first < 0 && last < 0 && first > last;
     let last = last.max(-(value.len() as i64));
-    let places = if is_swapped {
+    let indexes = if is_swapped {
         0..0
     } else {
         span(first, last, value.len())
     };
-    reply.bulk(&value[places]);
+    reply.bulk(&value[indexes]);
     Ok(())
 }
 
 fn set_range(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let (key, bytes) = (words.at(1), words.at(3));
-    let at = usize::try_from(integer(words.at(2))?);
-    let at = at.map_err(|_| Refusal::Other("ERR offset is out of range"))?;
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let (key, bytes) = (args.at(1), args.at(3));
+    let at = usize::try_from(integer(args.at(2))?);
+    let at = at.map_err(|_| RedisError::Other("ERR offset is out of range"))?;
     if bytes.is_empty() {
-        return length(&to.reading(), words, reply);
+        return length(&to.as_read(), args, reply);
     }
-    to.check_room(at.min(STORE_STRING_BYTES_MAX))?;
+    to.check_quota(at.min(STORE_STRING_BYTES_MAX))?;
     let length = to.change(key, |value: &mut Bytes| write_at(value, at, bytes))?;
     reply.count(length);
     Ok(())
 }
 
 /// Sets a string and keeps its expiry.
-fn replace(to: &mut Writing<'_>, key: &[u8], text: &[u8]) -> Result<(), Refusal> {
+fn replace(to: &mut WriteContext<'_>, key: &[u8], text: &[u8]) -> Result<(), RedisError> {
     to.change(key, |value: &mut Bytes| {
         *value = Bytes::new(text);
         Ok(())
@@ -315,28 +323,30 @@ fn replace(to: &mut Writing<'_>, key: &[u8], text: &[u8]) -> Result<(), Refusal>
 }
 
 fn add(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
     amount: i64,
-) -> Result<(), Refusal> {
-    let old = to.get::<Bytes>(words.at(1))?;
+) -> Result<(), RedisError> {
+    let old = to.get::<Bytes>(args.at(1))?;
     let old = old.map_or(Ok(0), |old| integer(old.get()))?;
     let sum = old.checked_add(amount);
-    let sum = sum.ok_or(Refusal::Other("ERR increment or decrement would overflow"))?;
-    replace(to, words.at(1), alloc::format!("{sum}").as_bytes())?;
+    let sum = sum.ok_or(RedisError::Other(
+        "ERR increment or decrement would overflow",
+    ))?;
+    replace(to, args.at(1), alloc::format!("{sum}").as_bytes())?;
     reply.integer(sum);
     Ok(())
 }
 
 fn add_float(
-    to: &mut Writing<'_>,
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), Refusal> {
-    let old = to.get::<Bytes>(words.at(1))?.map_or(&b"0"[..], Bytes::get);
-    let sum = add_floats(to.budget, old, words.at(2), Refusal::NotFloat)?;
-    replace(to, words.at(1), &sum)?;
+    to: &mut WriteContext<'_>,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+) -> Result<(), RedisError> {
+    let old = to.get::<Bytes>(args.at(1))?.map_or(&b"0"[..], Bytes::get);
+    let sum = add_floats(to.budget, old, args.at(2), RedisError::NotFloat)?;
+    replace(to, args.at(1), &sum)?;
     reply.bulk(&sum);
     Ok(())
 }
@@ -346,15 +356,15 @@ pub fn add_floats(
     budget: &Budget,
     old: &[u8],
     amount: &[u8],
-    invalid: Refusal,
-) -> Result<Vec<u8>, Refusal> {
+    invalid: RedisError,
+) -> Result<Vec<u8>, RedisError> {
     budget.charge(BYTE_WORK * old.len())?;
     let sum = float(amount)? + float(old).map_err(|_| invalid)?;
     if !sum.is_finite() {
-        return Err(Refusal::Other(
+        return Err(RedisError::Other(
             "ERR increment would produce NaN or Infinity",
         ));
     }
     let exact = decimal::sum(old, amount);
-    Ok(exact.unwrap_or_else(|| alloc::format!("{}", Shortest(sum)).into_bytes()))
+    Ok(exact.unwrap_or_else(|| alloc::format!("{}", ShortestFloat(sum)).into_bytes()))
 }

@@ -1,37 +1,33 @@
 //! Commands that people type by hand: words between spaces, with quotes.
 
-use super::request::{ProtocolError, Request};
+use super::request::{RespError, RespRequest};
 use alloc::vec::Vec;
 
 /// Adds the words of a line to a request, as Redis splits them.
-pub fn split(mut line: &[u8], request: &mut Request) -> Result<(), ProtocolError> {
-    let mut word = Vec::new();
+pub fn split(mut line: &[u8], request: &mut RespRequest) -> Result<(), RespError> {
+    let mut arg = Vec::new();
     loop {
         line = line.trim_ascii_start();
         if line.is_empty() {
             return Ok(());
         }
-        word.clear();
+        arg.clear();
         while let Some((&byte, rest)) = line.split_first() {
             line = match byte {
-                b'"' | b'\'' => quoted(rest, byte, &mut word)?,
+                b'"' | b'\'' => quoted(rest, byte, &mut arg)?,
                 _ if byte.is_ascii_whitespace() => break,
                 _ => {
-                    word.push(byte);
+                    arg.push(byte);
                     rest
                 }
             };
         }
-        request.push(&word);
+        request.push(&arg);
     }
 }
 
 /// Adds what stands before the next `quote`, and returns what follows that.
-fn quoted<'a>(
-    mut line: &'a [u8],
-    quote: u8,
-    word: &mut Vec<u8>,
-) -> Result<&'a [u8], ProtocolError> {
+fn quoted<'a>(mut line: &'a [u8], quote: u8, arg: &mut Vec<u8>) -> Result<&'a [u8], RespError> {
     loop {
         let (byte, rest) = match line {
             [end, rest @ ..] if *end == quote => {
@@ -39,7 +35,7 @@ fn quoted<'a>(
                 return if is_end {
                     Ok(rest)
                 } else {
-                    Err(ProtocolError::Quotes)
+                    Err(RespError::Quotes)
                 };
             }
             [b'\\', b'\'', rest @ ..] if quote == b'\'' => (b'\'', rest),
@@ -50,9 +46,9 @@ fn quoted<'a>(
             }
             [b'\\', letter, rest @ ..] if quote == b'"' => (escaped(*letter), rest),
             [byte, rest @ ..] => (*byte, rest),
-            [] => return Err(ProtocolError::Quotes),
+            [] => return Err(RespError::Quotes),
         };
-        word.push(byte);
+        arg.push(byte);
         line = rest;
     }
 }

@@ -4,12 +4,12 @@ mod inline;
 mod reply;
 mod request;
 
-pub use reply::{Mark, Reply};
-pub use request::{Parser, ProtocolError, Request};
+pub use reply::{ReplyMark, RespWriter};
+pub use request::{RespError, RespParser, RespRequest};
 
 /// Which kinds of replies a client understands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Protocol {
+pub enum RespVersion {
     #[default]
     Resp2,
     /// With maps, sets, numbers and messages out of turn; a client asks for it with `HELLO 3`.

@@ -1,8 +1,8 @@
 //! Writes replies, for clients of either protocol.
 
-use super::Protocol;
-use crate::number::Shortest;
-use crate::refusal::Refusal;
+use super::RespVersion;
+use crate::error::RedisError;
+use crate::number::ShortestFloat;
 use crate::{STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use alloc::vec::Vec;
 use core::fmt;
@@ -15,14 +15,14 @@ const SHORT_BYTES: usize = 80;
 
 /// Where a command's reply begins.
 #[derive(Clone, Copy)]
-pub struct Mark {
+pub struct ReplyMark {
     weight: usize,
 }
 
-pub struct Reply<'a> {
+pub struct RespWriter<'a> {
     /// `None` on nodes that apply a command for a client of another one.
     out: Option<&'a mut Vec<u8>>,
-    protocol: Protocol,
+    protocol: RespVersion,
     /// The size of what was written, which is the same on all nodes, whether they write it or not.
     weight: usize,
     /// The weight from which on nothing more is written.
@@ -36,8 +36,8 @@ pub struct Reply<'a> {
     is_dropped: bool,
 }
 
-impl<'a> Reply<'a> {
-    pub const fn new(protocol: Protocol, out: Option<&'a mut Vec<u8>>) -> Self {
+impl<'a> RespWriter<'a> {
+    pub const fn new(protocol: RespVersion, out: Option<&'a mut Vec<u8>>) -> Self {
         Self {
             out,
             protocol,
@@ -61,7 +61,7 @@ impl<'a> Reply<'a> {
         self
     }
 
-    pub const fn weight_since(&self, mark: Mark) -> usize {
+    pub const fn weight_since(&self, mark: ReplyMark) -> usize {
         self.weight - mark.weight
     }
 
@@ -77,28 +77,34 @@ impl<'a> Reply<'a> {
     }
 
     /// Begins the reply to the next command.
-    pub fn begin(&mut self) -> Mark {
+    pub fn begin(&mut self) -> ReplyMark {
         self.limit = self.weight + self.bytes_max;
         self.start = self.out.as_ref().map_or(0, |out| out.len());
-        Mark {
+        ReplyMark {
             weight: self.weight,
         }
     }
 
     /// Ends it: what was refused or has become too long is replaced by an error.
-    pub fn end(&mut self, mark: Mark, result: Result<(), Refusal>) -> Result<(), Refusal> {
+    pub fn end(
+        &mut self,
+        mark: ReplyMark,
+        result: Result<(), RedisError>,
+    ) -> Result<(), RedisError> {
         let result = match self.weight > self.limit {
-            true if self.bytes_max < STORE_REPLY_BYTES_MAX => result.and(Err(Refusal::NoRoom)),
-            true => result.and(Err(Refusal::LongReply)),
+            true if self.bytes_max < STORE_REPLY_BYTES_MAX => {
+                result.and(Err(RedisError::NoReplyMemory))
+            }
+            true => result.and(Err(RedisError::LongReply)),
             false => result,
         };
-        let dropped = core::mem::take(&mut self.is_dropped).then_some(Refusal::ReplyDropped);
-        if let Some(refusal) = result.err().or(dropped) {
+        let dropped = core::mem::take(&mut self.is_dropped).then_some(RedisError::ReplyDropped);
+        if let Some(reason) = result.err().or(dropped) {
             if let Some(out) = &mut self.out {
                 out.truncate(self.start);
             }
-            let mut error = Reply::new(self.protocol, self.out.as_deref_mut());
-            error.error(&refusal);
+            let mut error = RespWriter::new(self.protocol, self.out.as_deref_mut());
+            error.error(&reason);
             if result.is_err() {
                 self.weight = mark.weight + error.weight;
             }
@@ -137,7 +143,7 @@ impl<'a> Reply<'a> {
         self.header(b':', number as i64);
     }
 
-    pub fn truth(&mut self, is_true: bool) {
+    pub fn boolean(&mut self, is_true: bool) {
         self.header(b':', is_true.into());
     }
 
@@ -158,26 +164,26 @@ impl<'a> Reply<'a> {
     }
 
     pub fn null(&mut self) {
-        self.nothing(b"$-1\r\n");
+        self.write_null(b"$-1\r\n");
     }
 
     pub fn null_array(&mut self) {
-        self.nothing(b"*-1\r\n");
+        self.write_null(b"*-1\r\n");
     }
 
-    fn nothing(&mut self, in_resp2: &[u8]) {
+    fn write_null(&mut self, in_resp2: &[u8]) {
         self.write(&[match self.protocol {
-            Protocol::Resp2 => in_resp2,
-            Protocol::Resp3 => b"_\r\n",
+            RespVersion::Resp2 => in_resp2,
+            RespVersion::Resp3 => b"_\r\n",
         }]);
     }
 
     pub fn double(&mut self, number: f64) {
         match self.protocol {
-            Protocol::Resp2 => self.bulk_text(&Shortest(number)),
-            Protocol::Resp3 => {
+            RespVersion::Resp2 => self.bulk_text(&ShortestFloat(number)),
+            RespVersion::Resp3 => {
                 self.write(&[b","]);
-                self.text(&Shortest(number));
+                self.text(&ShortestFloat(number));
                 self.write(&[b"\r\n"]);
             }
         }
@@ -195,8 +201,8 @@ impl<'a> Reply<'a> {
     /// Twice as many elements follow.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
-            Protocol::Resp2 => self.array(2 * pairs),
-            Protocol::Resp3 => self.header(b'%', pairs as i64),
+            RespVersion::Resp2 => self.array(2 * pairs),
+            RespVersion::Resp3 => self.header(b'%', pairs as i64),
         }
     }
 
@@ -208,7 +214,7 @@ impl<'a> Reply<'a> {
 
     /// Pairs that are arrays in RESP3, and stand one behind the other in RESP2.
     pub fn pairs(&mut self, pairs: usize) {
-        self.array(if self.protocol == Protocol::Resp3 {
+        self.array(if self.protocol == RespVersion::Resp3 {
             pairs
         } else {
             2 * pairs
@@ -217,7 +223,7 @@ impl<'a> Reply<'a> {
 
     /// Begins one of them.
     pub fn pair(&mut self) {
-        if self.protocol == Protocol::Resp3 {
+        if self.protocol == RespVersion::Resp3 {
             self.array(2);
         }
     }
@@ -237,8 +243,8 @@ impl<'a> Reply<'a> {
 
     const fn or_array(&self, kind: u8) -> u8 {
         match self.protocol {
-            Protocol::Resp2 => b'*',
-            Protocol::Resp3 => kind,
+            RespVersion::Resp2 => b'*',
+            RespVersion::Resp3 => kind,
         }
     }
 
@@ -258,7 +264,7 @@ impl<'a> Reply<'a> {
     }
 
     fn text(&mut self, text: &dyn fmt::Display) {
-        let _ = fmt::Write::write_fmt(&mut Texts(self), format_args!("{text}"));
+        let _ = fmt::Write::write_fmt(&mut FmtAdapter(self), format_args!("{text}"));
     }
 
     fn write(&mut self, parts: &[&[u8]]) {
@@ -285,9 +291,9 @@ impl<'a> Reply<'a> {
 }
 
 /// Lets `write!` append to a reply.
-struct Texts<'r, 'a>(&'r mut Reply<'a>);
+struct FmtAdapter<'r, 'a>(&'r mut RespWriter<'a>);
 
-impl fmt::Write for Texts<'_, '_> {
+impl fmt::Write for FmtAdapter<'_, '_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.0.write(&[text.as_bytes()]);
         Ok(())

@@ -2,39 +2,39 @@
 
 use super::inline;
 use crate::STORE_WORD_BYTES_MAX;
-use crate::arguments::{Arguments, push_word};
+use crate::arguments::{Arguments, push_arg};
 use crate::number::integer;
 use alloc::vec::Vec;
 use core::fmt;
 
 /// Words that a request may announce, as in Redis; its bytes end it earlier.
-const WORDS_MAX: i64 = 1024 * 1024;
+const ARGS_MAX: i64 = 1024 * 1024;
 /// `*` or `$` with a number; Redis waits for as much as 64 KiB.
 const HEADER_BYTES_MAX: usize = 32;
 const INLINE_BYTES_MAX: usize = 4096;
 /// What an idle connection keeps for its next request.
-const KEPT_BYTES: usize = 64;
+const IDLE_CAPACITY: usize = 64;
 
 /// What is no request; the connection ends, because nobody knows where the next one begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProtocolError {
-    WordCount,
-    WordLength,
+pub enum RespError {
+    ArgCount,
+    ArgLength,
     /// Something else where a word's length should be.
-    NoWord(u8),
+    ExpectedBulk(u8),
     LongHeader,
     LongInline,
     Quotes,
     Http,
 }
 
-impl fmt::Display for ProtocolError {
+impl fmt::Display for RespError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ERR Protocol error: ")?;
         match self {
-            Self::WordCount => f.write_str("invalid multibulk length"),
-            Self::WordLength => f.write_str("invalid bulk length"),
-            Self::NoWord(byte) => write!(f, "expected '$', got '{}'", byte.escape_ascii()),
+            Self::ArgCount => f.write_str("invalid multibulk length"),
+            Self::ArgLength => f.write_str("invalid bulk length"),
+            Self::ExpectedBulk(byte) => write!(f, "expected '$', got '{}'", byte.escape_ascii()),
             Self::LongHeader => f.write_str("too big mbulk count string"),
             Self::LongInline => f.write_str("too big inline request"),
             Self::Http => f.write_str("this is no web server"),
@@ -45,25 +45,25 @@ impl fmt::Display for ProtocolError {
 
 /// A whole request.
 #[derive(Default, Debug)]
-pub struct Request {
-    words: Vec<u8>,
+pub struct RespRequest {
+    args: Vec<u8>,
     count: usize,
     /// Longer than a command may be; its words were not kept.
     pub is_too_long: bool,
 }
 
-impl Request {
+impl RespRequest {
     /// What it takes of the memory.
     pub const fn bytes(&self) -> usize {
-        self.words.capacity()
+        self.args.capacity()
     }
 
-    pub fn words(&self) -> Arguments<'_> {
-        Arguments::new(self.count, &self.words)
+    pub fn args(&self) -> Arguments<'_> {
+        Arguments::new(self.count, &self.args)
     }
 
-    pub(super) fn push(&mut self, word: &[u8]) {
-        push_word(&mut self.words, word);
+    pub(super) fn push(&mut self, arg: &[u8]) {
+        push_arg(&mut self.args, arg);
         self.count += 1;
     }
 }
@@ -75,7 +75,7 @@ enum Step {
     /// The line with the length of the next word.
     Length,
     /// The next word, and the end of its line.
-    Word {
+    Arg {
         missing: usize,
     },
     LineEnd {
@@ -84,19 +84,19 @@ enum Step {
 }
 
 #[derive(Default)]
-pub struct Parser {
-    request: Request,
+pub struct RespParser {
+    request: RespRequest,
     step: Step,
     /// Words that have not begun.
-    announced: i64,
+    args_left: i64,
     /// The part of a line that has arrived.
     line: Vec<u8>,
 }
 
-impl Parser {
+impl RespParser {
     /// What it takes of the memory.
     pub fn bytes(&self) -> usize {
-        self.request.words.capacity() + self.line.capacity()
+        self.request.args.capacity() + self.line.capacity()
     }
 
     /// Takes bytes until a request is complete or none are left. One that becomes longer than `bytes_max` is not kept.
@@ -104,7 +104,7 @@ impl Parser {
         &mut self,
         bytes: &mut &[u8],
         bytes_max: usize,
-    ) -> Result<Option<Request>, ProtocolError> {
+    ) -> Result<Option<RespRequest>, RespError> {
         loop {
             match self.step {
                 Step::Begin => {
@@ -117,29 +117,29 @@ impl Parser {
                     if !self.take_line(bytes)? {
                         return Ok(None);
                     }
-                    self.begin_word(bytes_max)?;
+                    self.begin_arg(bytes_max)?;
                 }
-                Step::Word { missing } => {
+                Step::Arg { missing } => {
                     let (part, rest) = bytes.split_at(missing.min(bytes.len()));
                     *bytes = rest;
                     // Other clients may have taken the memory since the word was announced.
-                    if !part.is_empty() && self.request.words.len() + part.len() > bytes_max {
+                    if !part.is_empty() && self.request.args.len() + part.len() > bytes_max {
                         self.request.is_too_long = true;
-                        self.request.words = Vec::new();
+                        self.request.args = Vec::new();
                     }
                     if !self.request.is_too_long {
-                        self.request.words.extend_from_slice(part);
+                        self.request.args.extend_from_slice(part);
                     }
                     self.step = match missing - part.len() {
                         0 => Step::LineEnd { missing: 2 },
-                        missing => Step::Word { missing },
+                        missing => Step::Arg { missing },
                     };
                 }
                 Step::LineEnd { missing } => {
                     let taken = missing.min(bytes.len());
                     *bytes = &bytes[taken..];
                     match missing - taken {
-                        0 => self.end_word(),
+                        0 => self.end_arg(),
                         missing => self.step = Step::LineEnd { missing },
                     }
                 }
@@ -155,24 +155,22 @@ impl Parser {
     }
 
     /// Gives back the memory of a request that is done with.
-    pub fn reuse(&mut self, mut request: Request) {
-        let is_idle = self.request.words.capacity() == 0;
-        if is_idle && request.words.capacity() <= KEPT_BYTES {
-            request.words.clear();
-            self.request.words = request.words;
+    pub fn reuse(&mut self, mut request: RespRequest) {
+        let is_idle = self.request.args.capacity() == 0;
+        if is_idle && request.args.capacity() <= IDLE_CAPACITY {
+            request.args.clear();
+            self.request.args = request.args;
         }
     }
 
     /// Appends to `line` up to its end; says whether that has come.
-    fn take_line(&mut self, bytes: &mut &[u8]) -> Result<bool, ProtocolError> {
+    fn take_line(&mut self, bytes: &mut &[u8]) -> Result<bool, RespError> {
         let end = bytes.iter().position(|&byte| byte == b'\n');
         let (part, rest) = bytes.split_at(end.map_or(bytes.len(), |end| end + 1));
         let first = self.line.first().or(part.first());
         let (max, error) = match (&self.step, first) {
-            (Step::Begin, Some(byte)) if *byte != b'*' => {
-                (INLINE_BYTES_MAX, ProtocolError::LongInline)
-            }
-            _ => (HEADER_BYTES_MAX, ProtocolError::LongHeader),
+            (Step::Begin, Some(byte)) if *byte != b'*' => (INLINE_BYTES_MAX, RespError::LongInline),
+            _ => (HEADER_BYTES_MAX, RespError::LongHeader),
         };
         if self.line.len() + part.len() > max {
             return Err(error);
@@ -182,30 +180,30 @@ impl Parser {
         Ok(end.is_some())
     }
 
-    fn begin(&mut self) -> Result<(), ProtocolError> {
+    fn begin(&mut self) -> Result<(), RespError> {
         let line = trimmed(&self.line);
         if let Some(count) = line.strip_prefix(b"*") {
-            self.announced = integer(count)
+            self.args_left = integer(count)
                 .ok()
-                .filter(|count| *count <= WORDS_MAX)
-                .ok_or(ProtocolError::WordCount)?;
-            if self.announced > 0 {
+                .filter(|count| *count <= ARGS_MAX)
+                .ok_or(RespError::ArgCount)?;
+            if self.args_left > 0 {
                 self.step = Step::Length;
             }
         } else {
             inline::split(line, &mut self.request)?;
         }
         self.line.clear();
-        if self.line.capacity() > KEPT_BYTES {
+        if self.line.capacity() > IDLE_CAPACITY {
             self.line = Vec::new();
         }
         Ok(())
     }
 
-    fn begin_word(&mut self, bytes_max: usize) -> Result<(), ProtocolError> {
+    fn begin_arg(&mut self, bytes_max: usize) -> Result<(), RespError> {
         let line = trimmed(&self.line);
         let Some(length) = line.strip_prefix(b"$") else {
-            return Err(ProtocolError::NoWord(
+            return Err(RespError::ExpectedBulk(
                 line.first().copied().unwrap_or(b'\r'),
             ));
         };
@@ -214,26 +212,26 @@ impl Parser {
             .and_then(|length| usize::try_from(length).ok());
         let missing = length
             .filter(|length| *length <= STORE_WORD_BYTES_MAX)
-            .ok_or(ProtocolError::WordLength)?;
+            .ok_or(RespError::ArgLength)?;
         self.line.clear();
-        let words = &mut self.request.words;
-        if self.request.is_too_long || words.len() + 4 + missing > bytes_max {
+        let args = &mut self.request.args;
+        if self.request.is_too_long || args.len() + 4 + missing > bytes_max {
             self.request.is_too_long = true;
-            *words = Vec::new();
+            *args = Vec::new();
         } else {
-            words.extend_from_slice(&(missing as u32).to_le_bytes());
+            args.extend_from_slice(&(missing as u32).to_le_bytes());
         }
         self.step = match missing {
             0 => Step::LineEnd { missing: 2 },
-            _ => Step::Word { missing },
+            _ => Step::Arg { missing },
         };
         Ok(())
     }
 
-    fn end_word(&mut self) {
+    fn end_arg(&mut self) {
         self.request.count += 1;
-        self.announced -= 1;
-        self.step = if self.announced > 0 {
+        self.args_left -= 1;
+        self.step = if self.args_left > 0 {
             Step::Length
         } else {
             Step::Begin

@@ -1,28 +1,31 @@
 //! Whether a client may use the command that a request names.
 
-use super::{Node, Session, connection, subscriptions};
+use super::{RedisSession, SessionContext, connection, subscriptions};
 use crate::STORE_COMMAND_BYTES_MAX;
 use crate::arguments::Arguments;
-use crate::commands::{self, Command};
-use crate::resp::{Protocol, Request};
+use crate::commands::{self, RedisCommand};
+use crate::resp::{RespRequest, RespVersion};
 use alloc::string::String;
 
-impl Session {
+impl RedisSession {
     /// The command that a request names, if this client may use it now.
     pub(super) fn check(
         &self,
-        request: &Request,
-        node: &Node<'_>,
-    ) -> Result<&'static Command, String> {
+        request: &RespRequest,
+        node: &SessionContext<'_>,
+    ) -> Result<&'static RedisCommand, String> {
         if request.is_too_long {
             return Err(alloc::format!(
                 "ERR the command is too long; at most {} bytes are possible, less when clients hold much memory",
                 STORE_COMMAND_BYTES_MAX
             ));
         }
-        let words = request.words();
-        let command = commands::find(words.at(0)).ok_or_else(|| unknown(words))?;
-        if node.password.is_some() && !self.is_authenticated && !connection::is_open(command) {
+        let args = request.args();
+        let command = commands::find(args.at(0)).ok_or_else(|| unknown(args))?;
+        if node.password.is_some()
+            && !self.is_authenticated
+            && !connection::is_allowed_before_auth(command)
+        {
             return Err("NOAUTH Authentication required.".into());
         }
         // A client could otherwise interrupt an operator's restore.
@@ -30,9 +33,9 @@ impl Session {
             return Err("NOPERM this command is not available to clients".into());
         }
         command
-            .check(words.len())
-            .map_err(|refusal| alloc::format!("{refusal}"))?;
-        if self.protocol == Protocol::Resp2
+            .check_arity(args.len())
+            .map_err(|error| alloc::format!("{error}"))?;
+        if self.protocol == RespVersion::Resp2
             && !self.subscriptions.is_empty()
             && !subscriptions::is_allowed(command)
         {
@@ -46,30 +49,30 @@ impl Session {
 }
 
 /// Web pages can make a browser send requests here, whose contents would be commands.
-pub fn is_http(words: Arguments<'_>) -> bool {
-    let first = words.at(0);
+pub fn is_http(args: Arguments<'_>) -> bool {
+    let first = args.at(0);
     [&b"POST"[..], b"HOST:"]
         .iter()
         .any(|it| first.eq_ignore_ascii_case(it))
 }
 
-fn unknown(words: Arguments<'_>) -> String {
+fn unknown(args: Arguments<'_>) -> String {
     /// What Redis repeats of a command that it does not know.
     const SHOWN_MAX: usize = 128;
-    let shown = |word: &[u8]| {
-        let word = &word[..word.len().min(SHOWN_MAX)];
-        String::from_utf8_lossy(word).replace(['\r', '\n'], " ")
+    let shown = |arg: &[u8]| {
+        let arg = &arg[..arg.len().min(SHOWN_MAX)];
+        String::from_utf8_lossy(arg).replace(['\r', '\n'], " ")
     };
     let mut text = alloc::format!(
         "ERR unknown command '{}', with args beginning with: ",
-        shown(words.at(0))
+        shown(args.at(0))
     );
     let start = text.len();
-    for word in words.after(1) {
+    for arg in args.after(1) {
         if text.len() - start >= SHOWN_MAX {
             break;
         }
-        text += &alloc::format!("'{}' ", shown(word));
+        text += &alloc::format!("'{}' ", shown(arg));
     }
     text
 }

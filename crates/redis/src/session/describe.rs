@@ -1,12 +1,12 @@
 //! What clients ask about the server: `INFO`, `COMMAND`, `CONFIG GET`.
 
-use super::{Node, Session};
+use super::{RedisSession, SessionContext};
 use crate::arguments::Arguments;
 use crate::budget::VISIT_WORK;
-use crate::clients::Clients;
-use crate::commands::{self, Command, GROUPS, Keys, Run};
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::clients::RedisClients;
+use crate::commands::{self, GROUPS, KeySpec, RedisCommand, RedisHandler};
+use crate::error::RedisError;
+use crate::resp::RespWriter;
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_DATABASES, glob};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -15,16 +15,16 @@ use alloc::string::{String, ToString};
 /// The version of Redis whose commands and errors these are; clients look whether it is new enough.
 pub const VERSION: &str = "7.0.15";
 
-fn is(word: &[u8], option: &str) -> bool {
-    word.eq_ignore_ascii_case(option.as_bytes())
+fn is(arg: &[u8], option: &str) -> bool {
+    arg.eq_ignore_ascii_case(option.as_bytes())
 }
 
 pub fn info(
-    session: &mut Session,
-    words: Arguments<'_>,
-    node: &Node<'_>,
-    clients: &mut Clients,
-) -> Result<(), Refusal> {
+    session: &mut RedisSession,
+    args: Arguments<'_>,
+    node: &SessionContext<'_>,
+    clients: &mut RedisClients,
+) -> Result<(), RedisError> {
     let used = node.state.bytes();
     let mut keyspace = String::new();
     for number in 0..STORE_DATABASES as u8 {
@@ -33,7 +33,7 @@ pub fn info(
             keyspace += &format!("db{number}:keys={keys},expires={expiring}\r\n");
         }
     }
-    let waiting = clients.waiting();
+    let waiting = clients.blocked();
     clients.work += VISIT_WORK * waiting;
     let counters = clients.counters;
     let redirects = node.state.directory().is_some_and(|it| it.redirects);
@@ -81,27 +81,26 @@ pub fn info(
     ];
     let is_all = ["all", "default", "everything"];
     let is_wanted = |title: &str| {
-        let mut wanted = words.after(1);
-        words.len() == 1
-            || wanted.any(|word| is(word, title) || is_all.iter().any(|all| is(word, all)))
+        let mut wanted = args.after(1);
+        args.len() == 1 || wanted.any(|arg| is(arg, title) || is_all.iter().any(|all| is(arg, all)))
     };
     let mut text = String::new();
     for (title, lines) in sections.iter().filter(|(title, _)| is_wanted(title)) {
-        let gap = if text.is_empty() { "" } else { "\r\n" };
-        text += &format!("{gap}# {title}\r\n{lines}");
+        let separator = if text.is_empty() { "" } else { "\r\n" };
+        text += &format!("{separator}# {title}\r\n{lines}");
     }
     session.reply().bulk(text.as_bytes());
     Ok(())
 }
 
 pub fn config(
-    session: &mut Session,
-    words: Arguments<'_>,
-    node: &Node<'_>,
-    clients: &mut Clients,
-) -> Result<(), Refusal> {
-    if !is(words.at(1), "get") || words.len() < 3 {
-        return Err(Refusal::Other("ERR only CONFIG GET is possible"));
+    session: &mut RedisSession,
+    args: Arguments<'_>,
+    node: &SessionContext<'_>,
+    clients: &mut RedisClients,
+) -> Result<(), RedisError> {
+    if !is(args.at(1), "get") || args.len() < 3 {
+        return Err(RedisError::Other("ERR only CONFIG GET is possible"));
     }
     let settings = [
         ("appendonly", "yes".to_string()),
@@ -116,7 +115,7 @@ pub fn config(
     ];
     session.long_reply(clients, |reply, _, budget| {
         let mut wanted = BTreeSet::new();
-        for pattern in words.after(2) {
+        for pattern in args.after(2) {
             let names = settings.iter().map(|(name, _)| name.as_bytes());
             wanted.extend(glob::filter(&pattern.to_ascii_lowercase(), names, budget)?);
         }
@@ -134,19 +133,19 @@ pub fn config(
 }
 
 pub fn command(
-    session: &mut Session,
-    words: Arguments<'_>,
-    _: &Node<'_>,
-    clients: &mut Clients,
-) -> Result<(), Refusal> {
-    session.long_reply(clients, |reply, _, _| describe_commands(words, reply));
+    session: &mut RedisSession,
+    args: Arguments<'_>,
+    _: &SessionContext<'_>,
+    clients: &mut RedisClients,
+) -> Result<(), RedisError> {
+    session.long_reply(clients, |reply, _, _| describe_commands(args, reply));
     Ok(())
 }
 
-fn describe_commands(words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), Refusal> {
+fn describe_commands(args: Arguments<'_>, reply: &mut RespWriter<'_>) -> Result<(), RedisError> {
     let all = || GROUPS.iter().flat_map(|group| group.commands);
-    let (action, names) = (words.at(1), words.after(2));
-    if words.len() == 1 || (is(action, "info") && names.len() == 0) {
+    let (action, names) = (args.at(1), args.after(2));
+    if args.len() == 1 || (is(action, "info") && names.len() == 0) {
         reply.array(all().count());
         all().for_each(|command| describe(command, reply));
     } else if is(action, "count") {
@@ -166,47 +165,47 @@ fn describe_commands(words: Arguments<'_>, reply: &mut Reply<'_>) -> Result<(), 
         }
     } else if is(action, "getkeys") && names.len() > 0 {
         let command = commands::find(names.at(0));
-        let command = command.ok_or(Refusal::Other("ERR Invalid command specified"))?;
-        if command.check(names.len()).is_err() {
-            return Err(Refusal::Other(
+        let command = command.ok_or(RedisError::Other("ERR Invalid command specified"))?;
+        if command.check_arity(names.len()).is_err() {
+            return Err(RedisError::Other(
                 "ERR Invalid number of arguments specified for command",
             ));
         }
         if command.keys_of(names).next().is_none() {
-            return Err(Refusal::Other("ERR The command has no key arguments"));
+            return Err(RedisError::Other("ERR The command has no key arguments"));
         }
         reply.array_of(|reply| command.keys_of(names).map(|key| reply.bulk(key)).count());
     } else {
-        return Err(Refusal::Other(
+        return Err(RedisError::Other(
             "ERR unknown subcommand or wrong number of arguments. Try COMMAND INFO.",
         ));
     }
     Ok(())
 }
 
-fn describe(command: &Command, reply: &mut Reply<'_>) {
+fn describe(command: &RedisCommand, reply: &mut RespWriter<'_>) {
     let kind = match command.run {
-        Run::Read(_) => "readonly",
-        Run::Write(_) => "write",
-        Run::Session(_) => "loading",
+        RedisHandler::Read(_) => "readonly",
+        RedisHandler::Write(_) => "write",
+        RedisHandler::Session(_) => "loading",
     };
     let (first, last, step) = match command.keys {
-        Keys::At(first, last, step) => (first, last, step),
-        Keys::None | Keys::Counted(_) => (0, 0, 0),
+        KeySpec::At(first, last, step) => (first, last, step),
+        KeySpec::None | KeySpec::Counted(_) => (0, 0, 0),
     };
     let flags = [
         Some(kind),
         command.may_grow.then_some("denyoom"),
-        command.waits.map(|_| "blocking"),
-        matches!(command.keys, Keys::Counted(_)).then_some("movablekeys"),
+        command.blocking.map(|_| "blocking"),
+        matches!(command.keys, KeySpec::Counted(_)).then_some("movablekeys"),
     ];
     reply.array(10);
     reply.bulk(command.name.as_bytes());
     reply.integer(command.arity.into());
     reply.set(flags.iter().flatten().count());
     flags.iter().flatten().for_each(|flag| reply.status(flag));
-    for place in [first, last, step] {
-        reply.integer(place.into());
+    for index in [first, last, step] {
+        reply.integer(index.into());
     }
     // Categories, tips, places of keys and subcommands, which clients expect since Redis 7.
     (0..4).for_each(|_| reply.array(0));

@@ -7,50 +7,55 @@
 //! are refused, and who has fetched nothing for a while has to go. Connections that have not authenticated have a small
 //! allowance outside of it, and the server limits their number.
 
-use super::{Node, Phase, Session};
+use super::{Phase, RedisSession, SessionContext};
 use crate::budget::{BYTE_WORK, Budget};
-use crate::clients::{Clients, SHORT_BYTES};
-use crate::refusal::Refusal;
-use crate::resp::{Reply, Request};
+use crate::clients::{GUARANTEED_BYTES, RedisClients};
+use crate::error::RedisError;
+use crate::resp::{RespRequest, RespWriter};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_OUTPUT_BYTES_MAX, STORE_REPLY_BYTES_MAX};
 use rayos_base::time::{Duration, Instant};
 
 /// More than a connection can hold before it authenticates: one inline command, and short replies.
 pub const UNAUTHENTICATED_BYTES: usize = 32 * 1024;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
-pub const NO_MEMORY: Refusal =
-    Refusal::Other("OOM clients hold too much memory; try again, or ask for less at once");
+pub const NO_MEMORY: RedisError =
+    RedisError::Other("OOM clients hold too much memory; try again, or ask for less at once");
 /// The network is slow at times, but not that slow.
-const STALLED_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-impl Session {
+impl RedisSession {
     /// Bytes of a command that may arrive now.
-    pub(super) fn command_bytes_max(&self, clients: &Clients) -> usize {
+    pub(super) fn command_bytes_max(&self, clients: &RedisClients) -> usize {
         if self.auth_deadline.is_some() {
-            return SHORT_BYTES;
+            return GUARANTEED_BYTES;
         }
         let others = clients.memory.saturating_sub(self.parser.bytes());
-        (clients.memory_max.saturating_sub(others) / 4).clamp(SHORT_BYTES, STORE_COMMAND_BYTES_MAX)
+        (clients.memory_max.saturating_sub(others) / 4)
+            .clamp(GUARANTEED_BYTES, STORE_COMMAND_BYTES_MAX)
     }
 
     /// Bytes of unsent output above which no further command is taken.
-    pub(super) fn output_bytes_max(&self, clients: &Clients) -> usize {
+    pub(super) fn output_bytes_max(&self, clients: &RedisClients) -> usize {
         match self.auth_deadline {
-            Some(_) => SHORT_BYTES,
-            None => clients.room().clamp(SHORT_BYTES, STORE_OUTPUT_BYTES_MAX),
+            Some(_) => GUARANTEED_BYTES,
+            None => clients
+                .free_bytes()
+                .clamp(GUARANTEED_BYTES, STORE_OUTPUT_BYTES_MAX),
         }
     }
 
     /// Bytes of a reply that may be written now.
-    pub(super) fn reply_bytes_max(clients: &Clients) -> usize {
-        clients.room().clamp(SHORT_BYTES, STORE_REPLY_BYTES_MAX)
+    pub(super) fn reply_bytes_max(clients: &RedisClients) -> usize {
+        clients
+            .free_bytes()
+            .clamp(GUARANTEED_BYTES, STORE_REPLY_BYTES_MAX)
     }
 
     /// Writes a reply that may be much longer than its command, or an error if it does not fit.
     pub(super) fn long_reply(
         &mut self,
-        clients: &mut Clients,
-        write: impl FnOnce(&mut Reply<'_>, &Clients, &Budget) -> Result<(), Refusal>,
+        clients: &mut RedisClients,
+        write: impl FnOnce(&mut RespWriter<'_>, &RedisClients, &Budget) -> Result<(), RedisError>,
     ) {
         let mut reply = self.reply().up_to(Self::reply_bytes_max(clients));
         let (mark, budget) = (reply.begin(), Budget::default());
@@ -60,8 +65,12 @@ impl Session {
     }
 
     /// Admits more subscriptions, watched or awaited keys. They stay for long, so they leave half of the memory free.
-    pub(super) fn check_retain(&self, bytes: usize, clients: &Clients) -> Result<(), Refusal> {
-        let fits = self.retained_bytes() + bytes <= 2 * SHORT_BYTES
+    pub(super) fn check_retain(
+        &self,
+        bytes: usize,
+        clients: &RedisClients,
+    ) -> Result<(), RedisError> {
+        let fits = self.retained_bytes() + bytes <= 2 * GUARANTEED_BYTES
             || clients.memory + bytes <= clients.memory_max / 2;
         fits.then_some(()).ok_or(NO_MEMORY)
     }
@@ -71,15 +80,15 @@ impl Session {
     }
 
     /// Counts what this connection holds now.
-    pub(super) fn account(&mut self, clients: &mut Clients) {
+    pub(super) fn account(&mut self, clients: &mut RedisClients) {
         let parts = [
             size_of::<Self>(),
             self.name.len(),
             self.parser.bytes(),
-            self.held.iter().flatten().map(Request::bytes).sum(),
+            self.held.iter().flatten().map(RespRequest::bytes).sum(),
             self.batch
                 .as_ref()
-                .map_or(0, |it| it.draft.allocated_bytes()),
+                .map_or(0, |it| it.builder.allocated_bytes()),
             self.transaction.as_ref().map_or(0, |it| it.bytes()),
             self.output.bytes(),
             self.retained_bytes(),
@@ -95,7 +104,11 @@ impl Session {
         self.auth_deadline
     }
 
-    pub(super) fn check_auth_deadline(&mut self, node: &Node<'_>, clients: &mut Clients) {
+    pub(super) fn check_auth_deadline(
+        &mut self,
+        node: &SessionContext<'_>,
+        clients: &mut RedisClients,
+    ) {
         if self.is_authenticated || node.password.is_none() {
             self.auth_deadline = None;
         } else if node.now >= *self.auth_deadline.get_or_insert(node.now + AUTH_TIMEOUT) {
@@ -104,25 +117,25 @@ impl Session {
     }
 
     /// Drops a client that has not fetched anything for long, if others need the memory.
-    pub(super) fn check_stalled(&mut self, node: &Node<'_>, clients: &mut Clients) {
-        if self.output.has_moved() {
-            self.moved = node.now;
-        } else if node.now >= self.moved + STALLED_MAX {
+    pub(super) fn check_stalled(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
+        if self.output.has_progressed() {
+            self.last_progress = node.now;
+        } else if node.now >= self.last_progress + STALL_TIMEOUT {
             // If there is enough memory now, this sets the time of the next check.
-            self.moved = node.now;
-            if clients.room() < clients.memory_max / 2 {
+            self.last_progress = node.now;
+            if clients.free_bytes() < clients.memory_max / 2 {
                 self.drop_client(clients);
             }
         }
     }
 
-    pub(super) fn drop_client(&mut self, clients: &mut Clients) {
+    pub(super) fn drop_client(&mut self, clients: &mut RedisClients) {
         clients.counters.dropped += 1;
         self.output.clear();
         self.phase = Phase::Closing;
     }
 
     pub(super) fn stalled_deadline(&self) -> Option<Instant> {
-        (self.output.len() > 0).then(|| self.moved + STALLED_MAX)
+        (self.output.len() > 0).then(|| self.last_progress + STALL_TIMEOUT)
     }
 }

@@ -3,6 +3,7 @@
 //! Commands that arrive together become one entry of the log, so a pipeline is committed at once. At most one request
 //! is under way for a client. Meanwhile its further bytes stay where they are, in the socket.
 
+mod blocking;
 mod check;
 mod connection;
 mod describe;
@@ -11,21 +12,20 @@ mod output;
 mod routing;
 mod subscriptions;
 mod transaction;
-mod waiting;
 
 pub use connection::ROWS as CONNECTION;
 pub use memory::UNAUTHENTICATED_BYTES;
-pub use routing::{ROWS as SHARDS, Routed, Served};
+pub use routing::{ROWS as SHARDS, RoutedBatch, RoutedReply};
 pub use subscriptions::ROWS as SUBSCRIPTIONS;
 pub use transaction::ROWS as TRANSACTIONS;
 
 use crate::arguments::Arguments;
 use crate::budget::{BYTE_WORK, request_work};
-use crate::clients::{ClientId, Clients};
-use crate::commands::{Command, Run};
-use crate::entry::{Draft, Entry, Stamp, WatchedKey};
-use crate::resp::{Parser, Protocol, ProtocolError, Reply, Request};
-use crate::state::{Executed, State};
+use crate::clients::{ClientId, RedisClients};
+use crate::commands::{RedisCommand, RedisHandler};
+use crate::entry::{EntryBuilder, EntryStamp, StoreEntry, WatchedKey};
+use crate::resp::{RespError, RespParser, RespRequest, RespVersion, RespWriter};
+use crate::state::{EntryOutcome, StoreState};
 use crate::{STORE_ENTRY_BYTES_MAX, STORE_OUTPUT_BYTES_MAX};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -37,8 +37,8 @@ use rayos_base::token::Token;
 use subscriptions::Subscriptions;
 
 /// What a session learns of its node.
-pub struct Node<'a> {
-    pub state: &'a State,
+pub struct SessionContext<'a> {
+    pub state: &'a StoreState,
     pub now: Instant,
     /// The store's clock, in milliseconds since 1970.
     pub now_ms: u64,
@@ -54,7 +54,7 @@ pub struct Node<'a> {
 
 /// What a session needs from its node before it goes on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Need<'a> {
+pub enum SessionAction<'a> {
     /// Call `read` once the node's data includes everything that was acknowledged before now.
     Read,
     /// An entry for the log. When this node applies it, the replies go to `replies`, and then call `executed`.
@@ -95,7 +95,7 @@ impl Failure {
 
 /// What the commands under way are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum BatchKind {
     Reads,
     Writes,
     Transaction,
@@ -109,8 +109,8 @@ pub enum Kind {
 }
 
 struct Batch {
-    draft: Draft,
-    kind: Kind,
+    builder: EntryBuilder,
+    kind: BatchKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,38 +119,38 @@ enum Phase {
     Open,
     /// The batch is to be executed; `is_told` says whether the node knows.
     Busy {
-        is_told: bool,
+        is_submitted: bool,
     },
     /// The batch is a command that waits for elements; it looks for them itself now and then.
-    Waiting {
+    Blocked {
         is_woken: bool,
-        again: Instant,
+        poll_at: Instant,
     },
     Closing,
 }
 
-pub struct Session {
+pub struct RedisSession {
     id: ClientId,
     /// The number of this node, as of the latest `step`.
     node: u32,
     /// Set it if it is known.
     pub peer: Option<SocketAddr>,
-    parser: Parser,
+    parser: RespParser,
     /// Has to wait for the replies to what came before it.
-    held: Option<Result<Request, ProtocolError>>,
+    held: Option<Result<RespRequest, RespError>>,
     batch: Option<Batch>,
     /// The name of its first command.
     command: &'static str,
     phase: Phase,
     output: Output,
-    protocol: Protocol,
+    protocol: RespVersion,
     database: u8,
     name: Box<[u8]>,
     /// It has shown the password, or needs none.
     pub is_authenticated: bool,
     auth_deadline: Option<Instant>,
     /// Then the password that it has sent is looked at.
-    slowed_until: Option<Instant>,
+    throttled_until: Option<Instant>,
     transaction: Option<transaction::Transaction>,
     watched: Vec<WatchedKey>,
     /// Memory of the watched keys, and of the keys that a blocking command waits for.
@@ -160,42 +160,47 @@ pub struct Session {
     /// What `Clients::memory` counts of this connection.
     accounted: usize,
     /// When the client has last fetched something.
-    moved: Instant,
+    last_progress: Instant,
 }
 
-impl Session {
-    pub fn new(id: ClientId, clients: &mut Clients) -> Self {
+impl RedisSession {
+    pub fn new(id: ClientId, clients: &mut RedisClients) -> Self {
         clients.connected += 1;
         clients.counters.connections += 1;
         Self {
             id,
             node: 0,
             peer: None,
-            parser: Parser::default(),
+            parser: RespParser::default(),
             held: None,
             batch: None,
             command: "",
             phase: Phase::Open,
             output: Output::default(),
-            protocol: Protocol::default(),
+            protocol: RespVersion::default(),
             database: 0,
             name: Box::default(),
             is_authenticated: false,
             auth_deadline: None,
-            slowed_until: None,
+            throttled_until: None,
             transaction: None,
             watched: Vec::new(),
             watched_bytes: 0,
             awaited_bytes: 0,
             subscriptions: Subscriptions::default(),
             accounted: 0,
-            moved: Instant::ZERO,
+            last_progress: Instant::ZERO,
         }
     }
 
     /// Takes what has arrived and returns how many bytes of it; the rest has to come again. Call it also without bytes:
     /// after replies, after events, when output was sent, and at `next_deadline`.
-    pub fn step(&mut self, input: &[u8], node: &Node<'_>, clients: &mut Clients) -> usize {
+    pub fn step(
+        &mut self,
+        input: &[u8],
+        node: &SessionContext<'_>,
+        clients: &mut RedisClients,
+    ) -> usize {
         let mut rest = input;
         self.node = node.number;
         self.check_stalled(node, clients);
@@ -216,64 +221,70 @@ impl Session {
             };
             let Some(next) = next else { break };
             let unsent = self.output.len();
-            if !self.take(&next, node, clients) {
+            if !self.dispatch(&next, node, clients) {
                 self.held = Some(next);
                 break;
             }
             if let Ok(request) = next {
                 clients.work +=
-                    request_work(request.words()) + BYTE_WORK * (self.output.len() - unsent);
+                    request_work(request.args()) + BYTE_WORK * (self.output.len() - unsent);
                 self.parser.reuse(request);
             }
             self.check_auth_deadline(node, clients);
             self.account(clients);
         }
         if self.phase == Phase::Open && self.batch.is_some() {
-            self.phase = Phase::Busy { is_told: false };
+            self.phase = Phase::Busy {
+                is_submitted: false,
+            };
         }
         self.account(clients);
         input.len() - rest.len()
     }
 
     /// The first of the commands under way, and how many there are.
-    pub fn under_way(&self) -> (&'static str, usize) {
+    pub fn in_flight(&self) -> (&'static str, usize) {
         let batch = self.batch.as_ref();
-        (self.command, batch.map_or(0, |batch| batch.draft.len()))
+        (self.command, batch.map_or(0, |batch| batch.builder.len()))
     }
 
-    fn has_need(&self) -> bool {
-        self.phase == Phase::Busy { is_told: false } && self.output.len() <= STORE_OUTPUT_BYTES_MAX
+    fn has_action(&self) -> bool {
+        self.phase
+            == Phase::Busy {
+                is_submitted: false,
+            }
+            && self.output.len() <= STORE_OUTPUT_BYTES_MAX
     }
 
     /// What the session waits for; each need is told once.
-    pub fn need(&mut self) -> Option<Need<'_>> {
-        if !self.has_need() {
+    pub fn take_action(&mut self) -> Option<SessionAction<'_>> {
+        if !self.has_action() {
             return None;
         }
-        self.phase = Phase::Busy { is_told: true };
+        self.phase = Phase::Busy { is_submitted: true };
         let batch = self.batch.as_mut()?;
         Some(match batch.kind {
-            Kind::Reads | Kind::Watch => Need::Read,
-            _ => Need::Write(batch.draft.next_part((self.node, self.id))),
+            BatchKind::Reads | BatchKind::Watch => SessionAction::Read,
+            _ => SessionAction::Write(batch.builder.next_part((self.node, self.id))),
         })
     }
 
     /// Answers the reads that `need` has told of.
-    pub fn read(&mut self, node: &Node<'_>, seed: u64, clients: &mut Clients) {
+    pub fn read(&mut self, node: &SessionContext<'_>, seed: u64, clients: &mut RedisClients) {
         let Some(batch) = &self.batch else { return };
         let is_refused = |entry| !node.state.admits(&entry);
         if node.state.directory().is_some()
-            && Entry::parse(batch.draft.bytes()).is_ok_and(is_refused)
+            && StoreEntry::parse(batch.builder.bytes()).is_ok_and(is_refused)
         {
-            return self.repeat();
+            return self.retry();
         }
-        if batch.kind == Kind::Watch {
+        if batch.kind == BatchKind::Watch {
             let database = self.database;
             self.watch(|key| node.state.version(database, key, node.now_ms));
             self.end_batch();
             return;
         }
-        let stamp = Stamp {
+        let stamp = EntryStamp {
             now_ms: node.now_ms,
             seed,
             quota: node.quota,
@@ -282,7 +293,7 @@ impl Session {
         let replies = self.output.buffer();
         let executed = node
             .state
-            .read(batch.draft.bytes(), stamp, bytes_max, replies);
+            .read(batch.builder.bytes(), stamp, bytes_max, replies);
         match executed {
             Ok(executed) => {
                 clients.work += executed.work;
@@ -298,32 +309,42 @@ impl Session {
     }
 
     /// The entry was applied, or a part of it.
-    pub fn executed(&mut self, executed: Executed, node: &Node<'_>, clients: &mut Clients) {
+    pub fn executed(
+        &mut self,
+        executed: EntryOutcome,
+        node: &SessionContext<'_>,
+        clients: &mut RedisClients,
+    ) {
         let Some(batch) = &mut self.batch else { return };
         if executed.is_deferred {
-            self.repeat();
-        } else if batch.kind != Kind::Reads && batch.draft.advance() {
+            self.retry();
+        } else if batch.kind != BatchKind::Reads && batch.builder.advance() {
             self.resume();
         } else {
             self.on_replied(executed, node, clients);
         }
     }
 
-    fn on_replied(&mut self, executed: Executed, node: &Node<'_>, clients: &mut Clients) {
+    fn on_replied(
+        &mut self,
+        executed: EntryOutcome,
+        node: &SessionContext<'_>,
+        clients: &mut RedisClients,
+    ) {
         self.account(clients);
         let Some(batch) = &mut self.batch else { return };
         clients.counters.commands += executed.commands as u64;
         clients.counters.refused += executed.refused as u64;
 
-        if let Kind::Pop { .. } = batch.kind
+        if let BatchKind::Pop { .. } = batch.kind
             && self.phase != Phase::Closing
-            && self.output.take_back_null()
+            && self.output.pop_null()
         {
             self.wait_again(node, clients);
             return;
         }
-        batch.draft.remove_first(executed.commands);
-        if batch.draft.is_empty() || batch.kind == Kind::Transaction {
+        batch.builder.remove_first(executed.commands);
+        if batch.builder.is_empty() || batch.kind == BatchKind::Transaction {
             self.end_batch();
         } else {
             self.resume();
@@ -333,8 +354,8 @@ impl Session {
     /// What `need` has told of will not be answered.
     pub fn fail(&mut self, failure: Failure) {
         let Some(batch) = &self.batch else { return };
-        let is_one = batch.kind == Kind::Transaction;
-        let replies = if is_one { 1 } else { batch.draft.len() };
+        let is_one = batch.kind == BatchKind::Transaction;
+        let replies = if is_one { 1 } else { batch.builder.len() };
         for _ in 0..replies {
             self.reply().error(&failure.text());
         }
@@ -347,7 +368,7 @@ impl Session {
     }
 
     pub fn on_sent(&mut self, bytes: usize) {
-        self.output.remove(bytes);
+        self.output.consume(bytes);
     }
 
     /// Whether the connection is to be closed as soon as the output is sent.
@@ -360,15 +381,15 @@ impl Session {
         let deadlines = [
             self.waiting_deadline(),
             self.stalled_deadline(),
-            self.slowed_until,
+            self.throttled_until,
             self.auth_deadline,
         ];
         deadlines.into_iter().flatten().min()
     }
 
     /// The connection has ended.
-    pub fn close(mut self, clients: &mut Clients) {
-        self.leave(clients);
+    pub fn close(mut self, clients: &mut RedisClients) {
+        self.cancel_wait(clients);
         self.unsubscribe_all(clients);
         clients.connected = clients.connected.saturating_sub(1);
         clients.memory = clients.memory.saturating_sub(self.accounted);
@@ -377,7 +398,9 @@ impl Session {
     /// Submits the rest of the batch, unless the client was dropped meanwhile.
     fn resume(&mut self) {
         if self.phase != Phase::Closing {
-            self.phase = Phase::Busy { is_told: false };
+            self.phase = Phase::Busy {
+                is_submitted: false,
+            };
         }
     }
 
@@ -390,103 +413,103 @@ impl Session {
     }
 
     /// Starts a command or adds it to the batch; false if it has to wait for the batch.
-    fn take(
+    fn dispatch(
         &mut self,
-        next: &Result<Request, ProtocolError>,
-        node: &Node<'_>,
-        clients: &mut Clients,
+        next: &Result<RespRequest, RespError>,
+        node: &SessionContext<'_>,
+        clients: &mut RedisClients,
     ) -> bool {
         let is_first = self.batch.is_none();
         let next = match next {
-            Ok(request) if check::is_http(request.words()) => &Err(ProtocolError::Http),
+            Ok(request) if check::is_http(request.args()) => &Err(RespError::Http),
             next => next,
         };
         let request = match next {
             Ok(request) => request,
             Err(error) => {
                 if is_first {
-                    self.refuse(error, clients);
+                    self.reject(error, clients);
                     clients.counters.dropped += 1;
                     self.phase = Phase::Closing;
                 }
                 return is_first;
             }
         };
-        let words = request.words();
-        let refusal = match self.check(request, node) {
+        let args = request.args();
+        let reason = match self.check(request, node) {
             Ok(command) if self.transaction.is_some() && !transaction::is_direct(command) => self
-                .queue(command, words, clients)
+                .queue(command, args, clients)
                 .err()
-                .map(|refusal| alloc::format!("{refusal}")),
-            Ok(command) => return self.start(command, words, node, clients),
-            Err(refusal) => Some(refusal),
+                .map(|reason| alloc::format!("{reason}")),
+            Ok(command) => return self.start(command, args, node, clients),
+            Err(reason) => Some(reason),
         };
-        if let Some(refusal) = refusal {
+        if let Some(reason) = reason {
             if !is_first {
                 return false;
             }
-            self.refuse(&refusal, clients);
-            self.break_transaction();
+            self.reject(&reason, clients);
+            self.abort_transaction();
         }
         true
     }
 
     fn start(
         &mut self,
-        command: &'static Command,
-        words: Arguments<'_>,
-        node: &Node<'_>,
-        clients: &mut Clients,
+        command: &'static RedisCommand,
+        args: Arguments<'_>,
+        node: &SessionContext<'_>,
+        clients: &mut RedisClients,
     ) -> bool {
         if self.batch.is_none() {
             self.command = command.name;
         }
         let kind = match command.run {
-            Run::Read(_) => Kind::Reads,
-            Run::Write(_) => Kind::Writes,
-            Run::Session(talk) => {
-                if self.batch.is_some() || self.is_slowed(command, node, clients) {
+            RedisHandler::Read(_) => BatchKind::Reads,
+            RedisHandler::Write(_) => BatchKind::Writes,
+            RedisHandler::Session(handler) => {
+                if self.batch.is_some() || self.is_throttled(command, node, clients) {
                     return false;
                 }
                 clients.counters.commands += 1;
-                if let Err(refusal) = talk(self, words, node, clients) {
-                    self.refuse(&refusal, clients);
+                if let Err(reason) = handler(self, args, node, clients) {
+                    self.reject(&reason, clients);
                 }
                 return true;
             }
         };
         let bytes_max = self.command_bytes_max(clients).min(STORE_ENTRY_BYTES_MAX);
         match &mut self.batch {
-            None if command.waits.is_some() => {
-                if let Err(refusal) = self.start_pop(command, words, node, clients) {
-                    self.refuse(&refusal, clients);
+            None if command.blocking.is_some() => {
+                if let Err(reason) = self.start_pop(command, args, node, clients) {
+                    self.reject(&reason, clients);
                 }
                 true
             }
             None => {
-                self.begin(kind, words);
+                self.begin(kind, args);
                 true
             }
             // Reads need no log, as long as no write comes before them.
             Some(batch) => {
-                let fits =
-                    command.waits.is_none() && (batch.kind == Kind::Writes || kind == Kind::Reads);
-                fits && batch.draft.push(words, bytes_max)
+                let fits = command.blocking.is_none()
+                    && (batch.kind == BatchKind::Writes || kind == BatchKind::Reads);
+                fits && batch.builder.push(args, bytes_max)
             }
         }
     }
 
-    fn begin(&mut self, kind: Kind, words: Arguments<'_>) {
-        let mut draft = Draft::new(self.protocol, self.database);
-        draft.push(words, STORE_ENTRY_BYTES_MAX);
-        self.batch = Some(Batch { draft, kind });
+    fn begin(&mut self, kind: BatchKind, args: Arguments<'_>) {
+        let mut builder = EntryBuilder::new(self.protocol, self.database);
+        builder.push(args, STORE_ENTRY_BYTES_MAX);
+        self.batch = Some(Batch { builder, kind });
     }
 
-    fn reply(&mut self) -> Reply<'_> {
-        Reply::new(self.protocol, Some(self.output.buffer()))
+    fn reply(&mut self) -> RespWriter<'_> {
+        RespWriter::new(self.protocol, Some(self.output.buffer()))
     }
 
-    fn refuse(&mut self, text: &dyn Display, clients: &mut Clients) {
+    fn reject(&mut self, text: &dyn Display, clients: &mut RedisClients) {
         clients.counters.refused += 1;
         self.reply().error(text);
     }

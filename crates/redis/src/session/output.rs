@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 /// What an idle connection keeps.
-const KEPT_BYTES: usize = 64;
+const IDLE_CAPACITY: usize = 64;
 
 #[derive(Default)]
 pub struct Output {
@@ -11,7 +11,7 @@ pub struct Output {
     sent: usize,
     /// Where the latest reply begins.
     start: usize,
-    has_moved: bool,
+    has_progressed: bool,
 }
 
 impl Output {
@@ -35,21 +35,21 @@ impl Output {
     }
 
     /// Whether the client has fetched something since the last question, or has nothing to fetch.
-    pub fn has_moved(&mut self) -> bool {
-        core::mem::take(&mut self.has_moved) || self.len() == 0
+    pub fn has_progressed(&mut self) -> bool {
+        core::mem::take(&mut self.has_progressed) || self.len() == 0
     }
 
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 
-    pub fn remove(&mut self, bytes: usize) {
-        self.has_moved |= bytes > 0;
+    pub fn consume(&mut self, bytes: usize) {
+        self.has_progressed |= bytes > 0;
         self.sent = self.bytes.len().min(self.sent + bytes);
         if self.sent == self.bytes.len() {
             self.sent = 0;
             self.bytes.clear();
-            if self.bytes.capacity() > KEPT_BYTES {
+            if self.bytes.capacity() > IDLE_CAPACITY {
                 self.bytes = Vec::new();
             }
         } else if self.sent > self.len() {
@@ -60,7 +60,7 @@ impl Output {
     }
 
     /// Removes the latest reply if it says that there is nothing.
-    pub fn take_back_null(&mut self) -> bool {
+    pub fn pop_null(&mut self) -> bool {
         let reply = self.bytes.get(self.start..).unwrap_or_default();
         let is_null = [&b"*-1\r\n"[..], b"$-1\r\n", b"_\r\n"].contains(&reply);
         if is_null {

@@ -1,27 +1,27 @@
 //! Commands that the first shard cannot answer alone go to the router.
 
-use super::{Kind, Node, Phase, Session};
+use super::{BatchKind, Phase, RedisSession, SessionContext};
 use crate::arguments::Arguments;
-use crate::clients::Clients;
-use crate::commands::{Command, talk};
-use crate::entry::Entry;
-use crate::refusal::Refusal;
-use crate::sharding::{Replies, is_for_first};
-use crate::state::Executed;
+use crate::clients::RedisClients;
+use crate::commands::{RedisCommand, local};
+use crate::entry::StoreEntry;
+use crate::error::RedisError;
+use crate::sharding::{RespReplies, is_for_first};
+use crate::state::EntryOutcome;
 use alloc::vec::Vec;
 
-pub const ROWS: &[Command] = &[
-    talk("cluster", -2, route)
+pub const ROWS: &[RedisCommand] = &[
+    local("cluster", -2, route)
         .note("`SLOTS`, `SHARDS`, `NODES`, `INFO`, `MYID`, `KEYSLOT`; see [shards.md](shards.md)"),
-    talk("readonly", 1, accept).note("has no effect: leaders answer all reads"),
-    talk("readwrite", 1, accept),
-    talk("dtxn", -2, route).note("see [transactions.md](transactions.md)"),
+    local("readonly", 1, accept).note("has no effect: leaders answer all reads"),
+    local("readwrite", 1, accept),
+    local("dtxn", -2, route).note("see [transactions.md](transactions.md)"),
 ];
 
 /// A batch for the router.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Routed {
-    pub kind: Kind,
+pub struct RoutedBatch {
+    pub kind: BatchKind,
     pub entry: Vec<u8>,
     /// It came over the network, not from the kernel or its shell.
     pub is_remote: bool,
@@ -29,7 +29,7 @@ pub struct Routed {
 }
 
 /// What the router has made of it.
-pub enum Served {
+pub enum RoutedReply {
     /// To as many of the first commands as there are replies.
     Replies(Vec<u8>),
     /// Of the keys that `WATCH` names.
@@ -37,56 +37,68 @@ pub enum Served {
 }
 
 fn route(
-    session: &mut Session,
-    words: Arguments<'_>,
-    _: &Node<'_>,
-    _: &mut Clients,
-) -> Result<(), Refusal> {
-    session.begin(Kind::Router, words);
-    session.phase = Phase::Busy { is_told: false };
+    session: &mut RedisSession,
+    args: Arguments<'_>,
+    _: &SessionContext<'_>,
+    _: &mut RedisClients,
+) -> Result<(), RedisError> {
+    session.begin(BatchKind::Router, args);
+    session.phase = Phase::Busy {
+        is_submitted: false,
+    };
     Ok(())
 }
 
 fn accept(
-    session: &mut Session,
+    session: &mut RedisSession,
     _: Arguments<'_>,
-    _: &Node<'_>,
-    _: &mut Clients,
-) -> Result<(), Refusal> {
+    _: &SessionContext<'_>,
+    _: &mut RedisClients,
+) -> Result<(), RedisError> {
     session.reply().ok();
     Ok(())
 }
 
-impl Session {
+impl RedisSession {
     /// Takes the batch if it is the router's. Call it before `need`, and answer with `on_served` or `fail`.
-    pub fn route(&mut self, node: &Node<'_>, clients: &Clients) -> Option<Routed> {
-        let batch = self.batch.as_ref().filter(|_| self.has_need())?;
-        let is_elsewhere = || Entry::parse(batch.draft.bytes()).is_ok_and(|it| !is_for_first(&it));
-        if batch.kind != Kind::Router && !(node.state.is_split() && is_elsewhere()) {
+    pub fn route(
+        &mut self,
+        node: &SessionContext<'_>,
+        clients: &RedisClients,
+    ) -> Option<RoutedBatch> {
+        let batch = self.batch.as_ref().filter(|_| self.has_action())?;
+        let is_elsewhere =
+            || StoreEntry::parse(batch.builder.bytes()).is_ok_and(|it| !is_for_first(&it));
+        if batch.kind != BatchKind::Router && !(node.state.is_split() && is_elsewhere()) {
             return None;
         }
-        self.phase = Phase::Busy { is_told: true };
-        Some(Routed {
+        self.phase = Phase::Busy { is_submitted: true };
+        Some(RoutedBatch {
             kind: batch.kind,
-            entry: batch.draft.bytes().into(),
+            entry: batch.builder.bytes().into(),
             is_remote: self.peer.is_some(),
             reply_bytes_max: Self::reply_bytes_max(clients),
         })
     }
 
-    pub fn on_served(&mut self, served: Served, node: &Node<'_>, clients: &mut Clients) {
+    pub fn on_served(
+        &mut self,
+        served: RoutedReply,
+        node: &SessionContext<'_>,
+        clients: &mut RedisClients,
+    ) {
         match served {
-            Served::Versions(versions) => {
+            RoutedReply::Versions(versions) => {
                 let mut versions = versions.into_iter();
                 self.watch(|_| versions.next().unwrap_or_default());
                 self.end_batch();
             }
-            Served::Replies(replies) => {
-                let mut executed = Executed::default();
+            RoutedReply::Replies(replies) => {
+                let mut executed = EntryOutcome::default();
                 let mut out = self
                     .reply()
                     .with_buffer_limit(clients.write_reply_bytes_max());
-                for reply in Replies(&replies) {
+                for reply in RespReplies(&replies) {
                     out.forward(reply);
                     executed.commands += 1;
                     executed.refused += usize::from(reply.starts_with(b"-"));
@@ -97,9 +109,9 @@ impl Session {
     }
 
     /// The first shard has refused the batch, because keys have moved or are locked: it begins again.
-    pub(super) fn repeat(&mut self) {
+    pub(super) fn retry(&mut self) {
         if let Some(batch) = &mut self.batch {
-            batch.draft.rewind();
+            batch.builder.rewind();
             self.resume();
         }
     }

@@ -1,34 +1,34 @@
 //! `SUBSCRIBE`, `PUBLISH` and what comes of them.
 
-use super::{Phase, Session};
+use super::{Phase, RedisSession};
 use crate::arguments::Arguments;
 use crate::budget::Budget;
-use crate::clients::{Clients, Event, Subscribers};
-use crate::commands::{Command, talk};
+use crate::clients::{RedisClientEvent, RedisClients, Subscribers};
+use crate::commands::{RedisCommand, local};
+use crate::error::RedisError;
 use crate::glob;
-use crate::refusal::Refusal;
-use crate::resp::Reply;
+use crate::resp::RespWriter;
 use crate::{STORE_OUTPUT_BYTES_MAX, STORE_SUBSCRIPTIONS_MAX};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-pub const ROWS: &[Command] = &[
-    talk("subscribe", -2, |session, words, _, clients| {
-        subscribe(session, words, clients, false)
+pub const ROWS: &[RedisCommand] = &[
+    local("subscribe", -2, |session, args, _, clients| {
+        subscribe(session, args, clients, false)
     }),
-    talk("psubscribe", -2, |session, words, _, clients| {
-        subscribe(session, words, clients, true)
+    local("psubscribe", -2, |session, args, _, clients| {
+        subscribe(session, args, clients, true)
     }),
-    talk("unsubscribe", -1, |session, words, _, clients| {
-        unsubscribe(session, words, clients, false)
+    local("unsubscribe", -1, |session, args, _, clients| {
+        unsubscribe(session, args, clients, false)
     }),
-    talk("punsubscribe", -1, |session, words, _, clients| {
-        unsubscribe(session, words, clients, true)
+    local("punsubscribe", -1, |session, args, _, clients| {
+        unsubscribe(session, args, clients, true)
     }),
-    talk("pubsub", -2, |session, words, _, clients| {
+    local("pubsub", -2, |session, args, _, clients| {
         session.long_reply(clients, |reply, clients, budget| {
-            pubsub(words, reply, clients, budget)
+            pubsub(args, reply, clients, budget)
         });
         Ok(())
     })
@@ -36,7 +36,7 @@ pub const ROWS: &[Command] = &[
 ];
 
 /// Commands that a subscriber may use in RESP2.
-pub fn is_allowed(command: &Command) -> bool {
+pub fn is_allowed(command: &RedisCommand) -> bool {
     [
         "subscribe",
         "psubscribe",
@@ -56,7 +56,7 @@ pub struct Subscriptions {
     pub bytes: usize,
 }
 
-const TOO_MANY: Refusal = Refusal::Other("ERR too many subscriptions");
+const TOO_MANY: RedisError = RedisError::Other("ERR too many subscriptions");
 
 /// The memory of a subscription, in the session and in `Clients`.
 const fn subscription_bytes(name: &[u8]) -> usize {
@@ -81,7 +81,7 @@ impl Subscriptions {
     }
 }
 
-const fn subscribers(clients: &mut Clients, are_patterns: bool) -> &mut Subscribers {
+const fn subscribers(clients: &mut RedisClients, are_patterns: bool) -> &mut Subscribers {
     if are_patterns {
         &mut clients.patterns
     } else {
@@ -89,26 +89,26 @@ const fn subscribers(clients: &mut Clients, are_patterns: bool) -> &mut Subscrib
     }
 }
 
-impl Session {
+impl RedisSession {
     /// What `Clients::deliver` has for this client; call `step` afterwards.
-    pub fn on_event(&mut self, event: Event<'_>) {
+    pub fn on_event(&mut self, event: RedisClientEvent<'_>) {
         // `deliver` has added them to the memory of all clients.
         self.accounted += event.bytes();
         match event {
             _ if self.is_closing() => {}
-            Event::Ready => {
-                if let Phase::Waiting { is_woken, .. } = &mut self.phase {
+            RedisClientEvent::Ready => {
+                if let Phase::Blocked { is_woken, .. } = &mut self.phase {
                     *is_woken = true;
                 }
             }
-            Event::Message {
+            RedisClientEvent::Message {
                 pattern,
                 channel,
                 payload,
             } if self.output.len() <= STORE_OUTPUT_BYTES_MAX => {
                 self.write_message(pattern, channel, payload)
             }
-            Event::Message { .. } | Event::Overflow => {
+            RedisClientEvent::Message { .. } | RedisClientEvent::Overflow => {
                 self.output.clear();
                 self.phase = Phase::Closing;
             }
@@ -132,7 +132,7 @@ impl Session {
         reply.bulk(payload);
     }
 
-    pub(super) fn unsubscribe_all(&mut self, clients: &mut Clients) {
+    pub(super) fn unsubscribe_all(&mut self, clients: &mut RedisClients) {
         self.subscriptions.bytes = 0;
         for are_patterns in [false, true] {
             for name in core::mem::take(self.subscriptions.of(are_patterns)) {
@@ -141,7 +141,7 @@ impl Session {
         }
     }
 
-    fn confirm(&mut self, kind: &str, name: Option<&[u8]>) {
+    fn acknowledge(&mut self, kind: &str, name: Option<&[u8]>) {
         let count = self.subscriptions.len();
         let mut reply = self.reply();
         reply.push(3);
@@ -152,22 +152,22 @@ impl Session {
 }
 
 fn subscribe(
-    session: &mut Session,
-    words: Arguments<'_>,
-    clients: &mut Clients,
+    session: &mut RedisSession,
+    args: Arguments<'_>,
+    clients: &mut RedisClients,
     are_patterns: bool,
-) -> Result<(), Refusal> {
-    if session.subscriptions.len() + words.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
+) -> Result<(), RedisError> {
+    if session.subscriptions.len() + args.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
         return Err(TOO_MANY);
     }
-    words.after(1).try_for_each(glob::check)?;
-    session.check_retain(words.after(1).map(subscription_bytes).sum(), clients)?;
-    for name in words.after(1) {
+    args.after(1).try_for_each(glob::check)?;
+    session.check_retain(args.after(1).map(subscription_bytes).sum(), clients)?;
+    for name in args.after(1) {
         if session.subscriptions.of(are_patterns).insert(name.into()) {
             session.subscriptions.bytes += subscription_bytes(name);
         }
         subscribers(clients, are_patterns).add(name, session.id);
-        session.confirm(
+        session.acknowledge(
             if are_patterns {
                 "psubscribe"
             } else {
@@ -180,12 +180,12 @@ fn subscribe(
 }
 
 fn unsubscribe(
-    session: &mut Session,
-    words: Arguments<'_>,
-    clients: &mut Clients,
+    session: &mut RedisSession,
+    args: Arguments<'_>,
+    clients: &mut RedisClients,
     are_patterns: bool,
-) -> Result<(), Refusal> {
-    if words.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
+) -> Result<(), RedisError> {
+    if args.len() > 1 + STORE_SUBSCRIPTIONS_MAX {
         return Err(TOO_MANY);
     }
     let kind = if are_patterns {
@@ -193,51 +193,51 @@ fn unsubscribe(
     } else {
         "unsubscribe"
     };
-    let names: Vec<Box<[u8]>> = match words.len() {
+    let names: Vec<Box<[u8]>> = match args.len() {
         1 => session
             .subscriptions
             .of(are_patterns)
             .iter()
             .cloned()
             .collect(),
-        _ => words.after(1).map(Box::from).collect(),
+        _ => args.after(1).map(Box::from).collect(),
     };
     for name in &names {
         if session.subscriptions.of(are_patterns).remove(name) {
             session.subscriptions.bytes -= subscription_bytes(name);
         }
         subscribers(clients, are_patterns).remove(name, session.id);
-        session.confirm(kind, Some(name));
+        session.acknowledge(kind, Some(name));
     }
     if names.is_empty() {
-        session.confirm(kind, None);
+        session.acknowledge(kind, None);
     }
     Ok(())
 }
 
 fn pubsub(
-    words: Arguments<'_>,
-    reply: &mut Reply<'_>,
-    clients: &Clients,
+    args: Arguments<'_>,
+    reply: &mut RespWriter<'_>,
+    clients: &RedisClients,
     budget: &Budget,
-) -> Result<(), Refusal> {
-    match words.at(1).to_ascii_lowercase().as_slice() {
+) -> Result<(), RedisError> {
+    match args.at(1).to_ascii_lowercase().as_slice() {
         b"channels" => {
-            let pattern = words.after(2).next().unwrap_or(b"*");
+            let pattern = args.after(2).next().unwrap_or(b"*");
             let names = glob::filter(pattern, clients.channels.names(), budget)?;
             reply.array(names.len());
             names.iter().for_each(|name| reply.bulk(name));
         }
         b"numsub" => {
-            reply.array(2 * (words.len() - 2));
-            for name in words.after(2) {
+            reply.array(2 * (args.len() - 2));
+            for name in args.after(2) {
                 reply.bulk(name);
                 reply.count(clients.channels.count(name));
             }
         }
         b"numpat" => reply.count(clients.patterns.names().len()),
         _ => {
-            return Err(Refusal::Other(
+            return Err(RedisError::Other(
                 "ERR unknown subcommand. Try PUBSUB CHANNELS.",
             ));
         }

@@ -3,7 +3,7 @@
 //! It is part of the first shard's data. A node's copy may be old, so every shard checks itself what it owns.
 //! Invariant: numbers of shards, seats and transfers are never used twice.
 
-use super::{BLOCK_SLOTS, BLOCKS, Blocks, block_of};
+use super::{BLOCK_SLOTS, BLOCKS, SlotBlockSet, block_of};
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -12,18 +12,18 @@ use serde::{Deserialize, Serialize};
 pub type ShardId = u32;
 
 /// The Raft group of all nodes. It has all keys until the store is split.
-pub const FIRST: ShardId = 0;
+pub const FIRST_SHARD: ShardId = 0;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Directory {
+pub struct ShardDirectory {
     pub version: u64,
-    pub shards: BTreeMap<ShardId, Placement>,
+    pub shards: BTreeMap<ShardId, ShardPlacement>,
     /// The shard of each block, and the shard that is to get it.
     pub owners: Vec<ShardId>,
     pub goal: Vec<ShardId>,
-    pub transfer: Option<Transfer>,
-    pub newest_shard: ShardId,
-    pub newest_seat: u32,
+    pub transfer: Option<SlotTransfer>,
+    pub last_shard_id: ShardId,
+    pub last_replica_id: u32,
     /// Requests per second above which a shard is split; `None` if the load is not balanced.
     pub split_rate: Option<u64>,
     /// Clients get `MOVED` instead of having their commands forwarded.
@@ -31,9 +31,9 @@ pub struct Directory {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Placement {
-    pub seats: Vec<Seat>,
-    pub founders: Vec<Seat>,
+pub struct ShardPlacement {
+    pub replicas: Vec<ShardReplica>,
+    pub initial_replicas: Vec<ShardReplica>,
     /// The node that leads if it can.
     pub leader: u8,
     /// The number of the last transfer from or to it.
@@ -42,9 +42,9 @@ pub struct Placement {
 
 /// A replica of a shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Seat {
+pub struct ShardReplica {
     /// Its identity in Raft, so a node that gets a shard a second time cannot vote twice.
-    pub number: u32,
+    pub id: u32,
     pub node: u8,
     /// The identity of the node's disk.
     pub disk: u64,
@@ -53,36 +53,36 @@ pub struct Seat {
 
 /// Blocks on their way to another shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Transfer {
+pub struct SlotTransfer {
     pub number: u64,
     pub from: ShardId,
     pub to: ShardId,
-    pub blocks: Blocks,
+    pub blocks: SlotBlockSet,
 }
 
-impl Default for Directory {
+impl Default for ShardDirectory {
     fn default() -> Self {
         Self {
             version: 0,
-            shards: [(FIRST, Placement::default())].into(),
-            owners: vec![FIRST; BLOCKS],
-            goal: vec![FIRST; BLOCKS],
+            shards: [(FIRST_SHARD, ShardPlacement::default())].into(),
+            owners: vec![FIRST_SHARD; BLOCKS],
+            goal: vec![FIRST_SHARD; BLOCKS],
             transfer: None,
-            newest_shard: FIRST,
-            newest_seat: 0,
+            last_shard_id: FIRST_SHARD,
+            last_replica_id: 0,
             split_rate: None,
             redirects: false,
         }
     }
 }
 
-impl Directory {
+impl ShardDirectory {
     pub fn is_split(&self) -> bool {
         self.shards.len() > 1
     }
 
     pub fn owner(&self, key: &[u8]) -> ShardId {
-        block_of(key).map_or(FIRST, |block| self.owners[block])
+        block_of(key).map_or(FIRST_SHARD, |block| self.owners[block])
     }
 
     pub fn epoch(&self, shard: ShardId) -> u64 {
@@ -90,21 +90,21 @@ impl Directory {
     }
 
     /// Was it merged into others and deleted?
-    pub fn is_gone(&self, shard: ShardId) -> bool {
-        shard <= self.newest_shard && !self.shards.contains_key(&shard)
+    pub fn is_deleted(&self, shard: ShardId) -> bool {
+        shard <= self.last_shard_id && !self.shards.contains_key(&shard)
     }
 
     /// The shards that are to have blocks.
-    pub fn wanted(&self) -> Vec<ShardId> {
+    pub fn goal_shards(&self) -> Vec<ShardId> {
         let all = self.shards.keys().copied();
         all.filter(|shard| self.goal.contains(shard)).collect()
     }
 
     /// Have all splits, merges and moves ended?
-    pub fn is_settled(&self) -> bool {
-        let is_staying = |(shard, placement): (&ShardId, &Placement)| {
-            (*shard == FIRST || self.goal.contains(shard))
-                && placement.seats.iter().all(|seat| !seat.is_leaving)
+    pub fn is_converged(&self) -> bool {
+        let is_staying = |(shard, placement): (&ShardId, &ShardPlacement)| {
+            (*shard == FIRST_SHARD || self.goal.contains(shard))
+                && placement.replicas.iter().all(|replica| !replica.is_leaving)
         };
         self.transfer.is_none() && self.owners == self.goal && self.shards.iter().all(is_staying)
     }
@@ -119,12 +119,12 @@ impl Directory {
     }
 }
 
-impl Placement {
-    pub fn staying(&self) -> impl Iterator<Item = &Seat> {
-        self.seats.iter().filter(|seat| !seat.is_leaving)
+impl ShardPlacement {
+    pub fn staying(&self) -> impl Iterator<Item = &ShardReplica> {
+        self.replicas.iter().filter(|replica| !replica.is_leaving)
     }
 
     pub fn is_on(&self, node: u8) -> bool {
-        self.staying().any(|seat| seat.node == node)
+        self.staying().any(|replica| replica.node == node)
     }
 }

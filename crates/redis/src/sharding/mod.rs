@@ -9,8 +9,12 @@ mod plan;
 mod replies;
 mod slots;
 
-pub use directory::{Directory, FIRST, Placement, Seat, ShardId, Transfer};
-pub use operation::{Answer, Blob, Cursor, Operation, Piece, TransactionId, Work};
-pub use plan::{Plan, is_for_first, is_global, keys_of, shard_of};
-pub use replies::Replies;
-pub use slots::{BLOCK_SLOTS, BLOCKS, Blocks, block_of, slot_of};
+pub use directory::{
+    FIRST_SHARD, ShardDirectory, ShardId, ShardPlacement, ShardReplica, SlotTransfer,
+};
+pub use operation::{
+    Blob, ExportCursor, ShardOperation, ShardResponse, ShardWork, TransactionId, TransferChunk,
+};
+pub use plan::{TransactionPlan, is_for_first, is_global, keys_of, shard_of};
+pub use replies::RespReplies;
+pub use slots::{BLOCK_SLOTS, BLOCKS, SlotBlockSet, block_of, slot_of};

@@ -2,8 +2,8 @@
 //!
 //! An operation is the header of an entry, followed by `postcard`. It is stored in logs: add variants at the end.
 
-use super::{Directory, ShardId, Transfer};
-use crate::entry::{self, BadEntry, HEADER_BYTES};
+use super::{ShardDirectory, ShardId, SlotTransfer};
+use crate::entry::{self, EntryError, HEADER_BYTES};
 use alloc::vec::Vec;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -21,7 +21,7 @@ pub struct TransactionId {
 
 /// One shard's part of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Work {
+pub struct ShardWork {
     /// Watched keys and commands.
     pub entry: Blob,
     /// Keys with values, to be stored after the commands.
@@ -31,11 +31,11 @@ pub struct Work {
 }
 
 /// A database and a place in its table.
-pub type Cursor = (u8, u64);
+pub type ExportCursor = (u8, u64);
 
 /// Some keys of a transfer.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Piece {
+pub struct TransferChunk {
     pub database: u8,
     pub items: Blob,
     /// Versions and time must not go back when a key moves.
@@ -44,29 +44,29 @@ pub struct Piece {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Operation {
-    Run(Work),
+pub enum ShardOperation {
+    Run(ShardWork),
     Read {
-        work: Work,
+        work: ShardWork,
         bytes_max: usize,
     },
     /// A read that also returns the version of its key. A dirty one ignores locks.
     Inspect {
-        work: Work,
+        work: ShardWork,
         is_dirty: bool,
     },
     /// Checks the watched keys, locks all keys and keeps the work. A second one replaces the work.
     Prepare {
         id: TransactionId,
         primary: ShardId,
-        work: Work,
+        work: ShardWork,
         wants_items: bool,
     },
     /// Runs the primary's work and records that the `others` must commit. Forgets the `finished` decisions.
     Decide {
         id: TransactionId,
         others: Vec<ShardId>,
-        work: Work,
+        work: ShardWork,
         finished: Vec<TransactionId>,
     },
     Finish {
@@ -77,17 +77,17 @@ pub enum Operation {
     Resolve(TransactionId),
     Forget(TransactionId),
     /// The steps of a transfer, in their order. Each may be repeated at any later time.
-    Freeze(Transfer),
-    Export(Transfer, Cursor),
-    Import(Transfer, Piece),
-    Adopt(Transfer),
-    Release(Transfer),
+    Freeze(SlotTransfer),
+    Export(SlotTransfer, ExportCursor),
+    Import(SlotTransfer, TransferChunk),
+    Adopt(SlotTransfer),
+    Release(SlotTransfer),
     /// Does no transaction need this shard any more?
     IsIdle,
     /// A node has started.
     Hello,
     /// Replaces the directory that has the version before this one.
-    Publish(Directory),
+    Publish(ShardDirectory),
     /// A part of an operation that is too long for one entry.
     Part {
         name: u64,
@@ -98,7 +98,7 @@ pub enum Operation {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Answer {
+pub enum ShardResponse {
     Done,
     /// With a reply for each command that has run.
     Executed(Blob),
@@ -110,7 +110,7 @@ pub enum Answer {
         items: Blob,
         clock: u64,
     },
-    Exported(Piece, Option<Cursor>),
+    Exported(TransferChunk, Option<ExportCursor>),
     Welcome {
         boot: u64,
         version: u64,
@@ -126,10 +126,10 @@ pub enum Answer {
     Full,
     TooLarge,
     /// The operation was executed before, and that answer is gone.
-    Repeated,
+    Duplicate,
 }
 
-impl Operation {
+impl ShardOperation {
     /// Can the leader answer it without the log?
     pub const fn is_read(&self) -> bool {
         matches!(
@@ -142,9 +142,9 @@ impl Operation {
         postcard::to_extend(self, entry::operation_header().to_vec()).unwrap_or_default()
     }
 
-    pub fn parse(entry: &[u8]) -> Result<Self, BadEntry> {
+    pub fn parse(entry: &[u8]) -> Result<Self, EntryError> {
         let body = entry.get(HEADER_BYTES..).unwrap_or_default();
-        postcard::from_bytes(body).map_err(|_| BadEntry::Malformed)
+        postcard::from_bytes(body).map_err(|_| EntryError::Malformed)
     }
 }
 

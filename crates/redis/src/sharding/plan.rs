@@ -4,84 +4,88 @@
 //! needs values of several shards at once (`RENAME`, `SUNION`), the coordinator gathers the locked values, runs the
 //! transaction on them, and sends back what has changed.
 
-use super::replies::{Join, Replies};
-use super::{Blob, Directory, FIRST, ShardId, Work, block_of};
+use super::replies::{ReplyMerge, RespReplies};
+use super::{Blob, FIRST_SHARD, ShardDirectory, ShardId, ShardWork, block_of};
 use crate::arguments::Arguments;
-use crate::clients::Clients;
-use crate::commands::{self, Keys};
-use crate::entry::{Draft, Entry, Stamp, WatchedKey, watched_version};
-use crate::refusal::Refusal;
-use crate::resp::Protocol;
-use crate::state::State;
+use crate::clients::RedisClients;
+use crate::commands::{self, KeySpec};
+use crate::entry::{EntryBuilder, EntryStamp, StoreEntry, WatchedKey, watched_version};
+use crate::error::RedisError;
+use crate::resp::RespVersion;
+use crate::state::StoreState;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
 /// Stands for the coordinator among the shards.
-const HERE: ShardId = ShardId::MAX;
+const COORDINATOR: ShardId = ShardId::MAX;
 
 /// All keys that a command reads or writes.
-pub fn keys_of(words: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
-    commands::find(words.at(0))
+pub fn keys_of(args: Arguments<'_>) -> impl Iterator<Item = &[u8]> {
+    commands::find(args.at(0))
         .into_iter()
         .flat_map(move |command| {
             // The destination of `ZUNIONSTORE` comes before the number of its sources.
-            let stores = command.keys == Keys::Counted(2) && command.waits.is_none();
+            let stores = command.keys == KeySpec::Counted(2) && command.blocking.is_none();
             stores
-                .then(|| words.at(1))
+                .then(|| args.at(1))
                 .into_iter()
-                .chain(command.keys_of(words))
+                .chain(command.keys_of(args))
         })
 }
 
 /// Does it read or write all keys?
-pub fn is_global(words: Arguments<'_>) -> bool {
-    commands::find(words.at(0)).is_some_and(|it| it.keys == Keys::None && it.name != "publish")
+pub fn is_global(args: Arguments<'_>) -> bool {
+    commands::find(args.at(0)).is_some_and(|it| it.keys == KeySpec::None && it.name != "publish")
 }
 
 /// Does it need only what never leaves the first shard?
-pub fn is_for_first(entry: &Entry<'_>) -> bool {
+pub fn is_for_first(entry: &StoreEntry<'_>) -> bool {
     entry.keys().all(|key| block_of(key).is_none()) && !entry.is_global()
 }
 
 /// The shard that can run a command alone.
-pub fn shard_of(words: Arguments<'_>, directory: &Directory) -> Option<ShardId> {
-    let mut owners = keys_of(words).map(|key| directory.owner(key));
+pub fn shard_of(args: Arguments<'_>, directory: &ShardDirectory) -> Option<ShardId> {
+    let mut owners = keys_of(args).map(|key| directory.owner(key));
     match owners.next() {
         Some(first) => owners.all(|other| other == first).then_some(first),
-        None => (!is_global(words)).then_some(FIRST),
+        None => (!is_global(args)).then_some(FIRST_SHARD),
     }
 }
 
-fn name_of(words: Arguments<'_>) -> &'static str {
-    commands::find(words.at(0)).map_or("", |command| command.name)
+fn name_of(args: Arguments<'_>) -> &'static str {
+    commands::find(args.at(0)).map_or("", |command| command.name)
 }
 
 /// If a command can be cut: the number of words for each key, and how the replies are joined.
-fn cut_of(words: Arguments<'_>) -> Option<(usize, Join)> {
-    match name_of(words) {
-        "mget" => Some((1, Join::Concatenate)),
-        "del" | "unlink" | "exists" | "touch" => Some((1, Join::Sum)),
-        "mset" if words.len() % 2 == 1 => Some((2, Join::Same)),
+fn split_rule(args: Arguments<'_>) -> Option<(usize, ReplyMerge)> {
+    match name_of(args) {
+        "mget" => Some((1, ReplyMerge::Concatenate)),
+        "del" | "unlink" | "exists" | "touch" => Some((1, ReplyMerge::Sum)),
+        "mset" if args.len() % 2 == 1 => Some((2, ReplyMerge::Same)),
         _ => None,
     }
 }
 
-pub struct Plan<'a> {
-    directory: &'a Directory,
-    protocol: Protocol,
+pub struct TransactionPlan<'a> {
+    directory: &'a ShardDirectory,
+    protocol: RespVersion,
     database: u8,
     /// Commands and items of each participant.
-    parts: BTreeMap<ShardId, (Draft, Blob)>,
+    parts: BTreeMap<ShardId, (EntryBuilder, Blob)>,
     /// For each of the client's commands, whose replies make its reply.
-    steps: Vec<(Join, Vec<ShardId>)>,
+    steps: Vec<(ReplyMerge, Vec<ShardId>)>,
     gathered: BTreeSet<&'a [u8]>,
     replies: BTreeMap<ShardId, Vec<u8>>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> TransactionPlan<'a> {
     /// For the first `count` commands of the entry.
-    pub fn new(entry: &Entry<'a>, count: usize, directory: &'a Directory) -> Result<Self, Refusal> {
+    pub fn new(
+        entry: &StoreEntry<'a>,
+        count: usize,
+        directory: &'a ShardDirectory,
+    ) -> Result<Self, RedisError> {
         let mut plan = Self {
             directory,
             protocol: entry.protocol,
@@ -92,26 +96,26 @@ impl<'a> Plan<'a> {
             replies: BTreeMap::new(),
         };
         plan.watch(entry.watched);
-        let gathers = entry.commands.take(count).any(|words| {
-            shard_of(words, directory).is_none() && !is_global(words) && cut_of(words).is_none()
+        let gathers = entry.commands.take(count).any(|args| {
+            shard_of(args, directory).is_none() && !is_global(args) && split_rule(args).is_none()
         });
-        for words in entry.commands.take(count) {
-            let step = plan.add(words, gathers)?;
+        for args in entry.commands.take(count) {
+            let step = plan.add(args, gathers)?;
             plan.steps.push(step);
         }
         for key in plan.gathered.clone() {
             // It locks the key; nobody reads its reply.
             plan.part(directory.owner(key))
                 .0
-                .push_words(&[b"exists", key]);
+                .push_args(&[b"exists", key]);
         }
         Ok(plan)
     }
 
-    fn watch(&mut self, mut words: Arguments<'_>) {
+    fn watch(&mut self, mut args: Arguments<'_>) {
         let mut watched = BTreeMap::<_, Vec<_>>::new();
         while let (Some(key), Some((database, version))) =
-            (words.next(), words.next().and_then(watched_version))
+            (args.next(), args.next().and_then(watched_version))
         {
             let (shard, key) = (self.directory.owner(key), key.into());
             watched.entry(shard).or_default().push(WatchedKey {
@@ -121,14 +125,14 @@ impl<'a> Plan<'a> {
             });
         }
         for (shard, keys) in watched {
-            self.part(shard).0 = Draft::transaction(self.protocol, self.database, &keys);
+            self.part(shard).0 = EntryBuilder::transaction(self.protocol, self.database, &keys);
         }
     }
 
-    fn part(&mut self, shard: ShardId) -> &mut (Draft, Blob) {
+    fn part(&mut self, shard: ShardId) -> &mut (EntryBuilder, Blob) {
         let empty = || {
             (
-                Draft::transaction(self.protocol, self.database, &[]),
+                EntryBuilder::transaction(self.protocol, self.database, &[]),
                 Blob::default(),
             )
         };
@@ -137,51 +141,52 @@ impl<'a> Plan<'a> {
 
     fn add(
         &mut self,
-        words: Arguments<'a>,
+        args: Arguments<'a>,
         gathers: bool,
-    ) -> Result<(Join, Vec<ShardId>), Refusal> {
+    ) -> Result<(ReplyMerge, Vec<ShardId>), RedisError> {
         let directory = self.directory;
-        let (join, shards) = if gathers && keys_of(words).next().is_some() {
-            self.gathered.extend(keys_of(words));
-            (Join::Same, vec![HERE])
-        } else if let Some(shard) = shard_of(words, directory) {
-            (Join::Same, vec![shard])
-        } else if let Some((step, join)) = cut_of(words) {
-            let arguments: Vec<_> = words.after(1).collect();
-            let shards = arguments.chunks(step).map(|piece| {
-                let shard = directory.owner(piece[0]);
+        let (join, shards) = if gathers && keys_of(args).next().is_some() {
+            self.gathered.extend(keys_of(args));
+            (ReplyMerge::Same, vec![COORDINATOR])
+        } else if let Some(shard) = shard_of(args, directory) {
+            (ReplyMerge::Same, vec![shard])
+        } else if let Some((step, join)) = split_rule(args) {
+            let operands: Vec<_> = args.after(1).collect();
+            let shards = operands.chunks(step).map(|chunk| {
+                let shard = directory.owner(chunk[0]);
                 self.part(shard)
                     .0
-                    .push_words(&[&[words.at(0)], piece].concat());
+                    .push_args(&[&[args.at(0)], chunk].concat());
                 shard
             });
             return Ok((join, shards.collect()));
         } else {
-            let join = match name_of(words) {
+            let join = match name_of(args) {
                 _ if gathers => {
-                    return Err(Refusal::Other(
+                    return Err(RedisError::Other(
                         "CROSSSLOT a transaction cannot both combine values of several shards and use all keys",
                     ));
                 }
-                "dbsize" => Join::Sum,
-                "keys" => Join::Concatenate,
-                "scan" => Join::Scan,
-                "randomkey" => Join::Random,
-                "flushdb" | "flushall" => Join::Same,
+                "dbsize" => ReplyMerge::Sum,
+                "keys" => ReplyMerge::Concatenate,
+                "scan" => ReplyMerge::Scan,
+                "randomkey" => ReplyMerge::Random,
+                "flushdb" | "flushall" => ReplyMerge::Same,
                 _ => {
-                    return Err(Refusal::Other(
+                    return Err(RedisError::Other(
                         "ERR not possible while the store is split; see shard resize",
                     ));
                 }
             };
-            let has_keys = |shard: &ShardId| *shard == FIRST || directory.owners.contains(shard);
+            let has_keys =
+                |shard: &ShardId| *shard == FIRST_SHARD || directory.owners.contains(shard);
             (
                 join,
                 directory.shards.keys().copied().filter(has_keys).collect(),
             )
         };
         for shard in &shards {
-            self.part(*shard).0.push(words, usize::MAX);
+            self.part(*shard).0.push(args, usize::MAX);
         }
         Ok((join, shards))
     }
@@ -191,7 +196,7 @@ impl<'a> Plan<'a> {
         self.parts
             .keys()
             .copied()
-            .filter(|it| *it != HERE)
+            .filter(|it| *it != COORDINATOR)
             .collect()
     }
 
@@ -199,32 +204,37 @@ impl<'a> Plan<'a> {
         !self.gathered.is_empty()
     }
 
-    pub fn work(&self, shard: ShardId) -> Work {
+    pub fn work(&self, shard: ShardId) -> ShardWork {
         self.parts
             .get(&shard)
-            .map_or_else(Work::default, |(draft, items)| Work {
-                entry: Blob(draft.bytes().into()),
+            .map_or_else(ShardWork::default, |(builder, items)| ShardWork {
+                entry: Blob(builder.bytes().into()),
                 items: items.clone(),
                 epoch: self.directory.epoch(shard),
             })
     }
 
     /// Runs the commands on the gathered values, and adds the changes to the participants' work.
-    pub fn compute(&mut self, items: &[u8], stamp: Stamp) -> Option<()> {
-        let (mut state, database) = (State::migrated(), self.database);
+    pub fn compute(&mut self, items: &[u8], stamp: EntryStamp) -> Option<()> {
+        let (mut state, database) = (StoreState::migrated(), self.database);
         state.load(database, items).ok()?;
         let keys = core::mem::take(&mut self.gathered);
-        let version = |state: &State, key| state.version(database, key, stamp.now_ms);
+        let version = |state: &StoreState, key| state.version(database, key, stamp.now_ms);
         let before: Vec<_> = keys.iter().map(|key| version(&state, key)).collect();
-        let (work, mut replies) = (self.work(HERE), Vec::new());
+        let (work, mut replies) = (self.work(COORDINATOR), Vec::new());
         state
-            .run(&work, stamp, &mut Clients::default(), Some(&mut replies))
+            .run(
+                &work,
+                stamp,
+                &mut RedisClients::default(),
+                Some(&mut replies),
+            )
             .ok()?;
-        self.on_replies(HERE, replies);
+        self.on_replies(COORDINATOR, replies);
         for (key, before) in keys.iter().zip(before) {
             if version(&state, key) != before {
-                let (draft, items) = self.part(self.directory.owner(key));
-                draft.push_words(&[b"del", key]);
+                let (builder, items) = self.part(self.directory.owner(key));
+                builder.push_args(&[b"del", key]);
                 state.dump(database, key, &mut items.0);
             }
         }
@@ -240,7 +250,7 @@ impl<'a> Plan<'a> {
         let mut left: Vec<_> = self
             .replies
             .iter()
-            .map(|(shard, it)| (shard, Replies(it)))
+            .map(|(shard, it)| (shard, RespReplies(it)))
             .collect();
         let mut out = Vec::new();
         for (join, shards) in &self.steps {

@@ -1,13 +1,13 @@
 //! Joins the replies of several shards to one command.
 
 use crate::number::integer;
-use crate::resp::{Protocol, Reply};
-use crate::state::table::place;
+use crate::resp::{RespVersion, RespWriter};
+use crate::state::table::key_hash;
 use alloc::vec::Vec;
 
 /// Encoded replies, one after the other.
 #[derive(Clone, Copy, Default)]
-pub struct Replies<'a>(pub &'a [u8]);
+pub struct RespReplies<'a>(pub &'a [u8]);
 
 /// The type of a reply, the number in its first line, and what follows that line.
 fn head(reply: &[u8]) -> Option<(u8, usize, &[u8])> {
@@ -17,9 +17,9 @@ fn head(reply: &[u8]) -> Option<(u8, usize, &[u8])> {
     Some((kind, number.max(0) as usize, reply.get(end + 2..)?))
 }
 
-impl<'a> Replies<'a> {
+impl<'a> RespReplies<'a> {
     /// The elements of an array.
-    pub fn within(array: &'a [u8]) -> Self {
+    pub fn elements(array: &'a [u8]) -> Self {
         Self(head(array).map_or(&[], |(.., rest)| rest))
     }
 
@@ -30,7 +30,7 @@ impl<'a> Replies<'a> {
     }
 }
 
-impl<'a> Iterator for Replies<'a> {
+impl<'a> Iterator for RespReplies<'a> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
@@ -50,7 +50,7 @@ impl<'a> Iterator for Replies<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Join {
+pub enum ReplyMerge {
     /// All say the same.
     Same,
     Sum,
@@ -59,7 +59,7 @@ pub enum Join {
     Random,
 }
 
-impl Join {
+impl ReplyMerge {
     pub fn write(self, replies: &[&[u8]], seed: u64, out: &mut Vec<u8>) {
         if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
             return out.extend_from_slice(error);
@@ -68,7 +68,7 @@ impl Join {
         let sum = || heads().map(|(_, number, _)| number).sum();
         let first = replies.first().copied().unwrap_or_default();
         // Both protocols write these replies in the same way.
-        let mut reply = Reply::new(Protocol::Resp2, Some(out));
+        let mut reply = RespWriter::new(RespVersion::Resp2, Some(out));
         match self {
             Self::Same => out.extend_from_slice(first),
             Self::Sum => reply.count(sum()),
@@ -78,7 +78,7 @@ impl Join {
             }
             Self::Scan => scan(replies, out),
             Self::Random => {
-                let keys = replies.iter().filter(|it| Replies::text(it).is_some());
+                let keys = replies.iter().filter(|it| RespReplies::text(it).is_some());
                 let chosen = seed as usize % keys.clone().count().max(1);
                 out.extend_from_slice(keys.copied().nth(chosen).unwrap_or(first));
             }
@@ -89,13 +89,16 @@ impl Join {
 /// All shards order their keys by the same hash. The scan goes on where the slowest one stopped, so a cursor stays
 /// valid while keys move.
 fn scan(replies: &[&[u8]], out: &mut Vec<u8>) {
-    let cursor = |reply: &&[u8]| integer(Replies::text(Replies::within(reply).next()?)?).ok();
+    let cursor =
+        |reply: &&[u8]| integer(RespReplies::text(RespReplies::elements(reply).next()?)?).ok();
     let next = replies.iter().filter_map(cursor).filter(|it| *it > 0).min();
-    let is_before = |key: &[u8]| next.is_none_or(|next| place(key) < next as u64);
-    let lists = replies.iter().filter_map(|it| Replies::within(it).nth(1));
-    let keys = lists.flat_map(Replies::within);
-    let keys = keys.filter(|key| Replies::text(key).is_some_and(is_before));
-    let mut reply = Reply::new(Protocol::Resp2, Some(out));
+    let is_before = |key: &[u8]| next.is_none_or(|next| key_hash(key) < next as u64);
+    let lists = replies
+        .iter()
+        .filter_map(|it| RespReplies::elements(it).nth(1));
+    let keys = lists.flat_map(RespReplies::elements);
+    let keys = keys.filter(|key| RespReplies::text(key).is_some_and(is_before));
+    let mut reply = RespWriter::new(RespVersion::Resp2, Some(out));
     reply.array(2);
     reply.bulk_text(&next.unwrap_or(0));
     reply.array(keys.clone().count());

@@ -28,9 +28,9 @@ pub fn block_of(key: &[u8]) -> Option<usize> {
 
 /// A set of blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Blocks([u64; BLOCKS / 64]);
+pub struct SlotBlockSet([u64; BLOCKS / 64]);
 
-impl Blocks {
+impl SlotBlockSet {
     pub const ALL: Self = Self([u64::MAX; BLOCKS / 64]);
 
     pub const fn has(&self, block: usize) -> bool {
@@ -46,7 +46,7 @@ impl Blocks {
     }
 }
 
-impl FromIterator<usize> for Blocks {
+impl FromIterator<usize> for SlotBlockSet {
     fn from_iter<I: IntoIterator<Item = usize>>(blocks: I) -> Self {
         let mut set = Self::default();
         for block in blocks {

@@ -3,13 +3,13 @@
 use super::keyspace::Keyspace;
 use super::system::SYSTEM;
 use super::value::{Item, Stored, Value};
-use super::{State, legacy};
+use super::{StoreState, legacy};
 use crate::budget::{Budget, hard_quota};
-use crate::clients::Clients;
-use crate::refusal::Refusal;
+use crate::clients::RedisClients;
+use crate::error::RedisError;
 
 /// The database of the client, at the time of the command.
-pub struct Reading<'a> {
+pub struct ReadContext<'a> {
     pub keys: &'a Keyspace,
     /// Milliseconds since 1970.
     pub now: u64,
@@ -18,7 +18,7 @@ pub struct Reading<'a> {
     pub budget: &'a Budget,
 }
 
-impl<'a> Reading<'a> {
+impl<'a> ReadContext<'a> {
     pub fn item(&self, key: &[u8]) -> Option<&'a Item> {
         self.keys.get(key, self.now)
     }
@@ -29,16 +29,16 @@ impl<'a> Reading<'a> {
     }
 
     /// The value of a key, which must be of this kind.
-    pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&'a T>, Refusal> {
+    pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&'a T>, RedisError> {
         let item = self.item(key);
-        item.map(|item| T::of(&item.value).ok_or(Refusal::WrongType))
+        item.map(|item| T::of(&item.value).ok_or(RedisError::WrongType))
             .transpose()
     }
 }
 
-pub struct Writing<'a> {
-    pub(super) state: &'a mut State,
-    pub clients: &'a mut Clients,
+pub struct WriteContext<'a> {
+    pub(super) state: &'a mut StoreState,
+    pub clients: &'a mut RedisClients,
     pub database: u8,
     pub now: u64,
     pub seed: u64,
@@ -48,9 +48,9 @@ pub struct Writing<'a> {
     pub(super) version: u8,
 }
 
-impl Writing<'_> {
-    pub fn reading(&self) -> Reading<'_> {
-        Reading {
+impl WriteContext<'_> {
+    pub fn as_read(&self) -> ReadContext<'_> {
+        ReadContext {
             keys: &self.state.databases[usize::from(self.database)],
             now: self.now,
             seed: self.seed,
@@ -58,32 +58,32 @@ impl Writing<'_> {
         }
     }
 
-    pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, Refusal> {
-        self.reading().get(key)
+    pub fn get<T: Stored>(&self, key: &[u8]) -> Result<Option<&T>, RedisError> {
+        self.as_read().get(key)
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
-        self.reading().item(key).is_some()
+        self.as_read().item(key).is_some()
     }
 
     /// Refuses what would need more memory than there is.
-    pub fn check_room(&self, bytes: usize) -> Result<(), Refusal> {
+    pub fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
         let is_enough = self.state.bytes().saturating_add(bytes as u64) <= self.quota;
-        is_enough.then_some(()).ok_or(Refusal::Full)
+        is_enough.then_some(()).ok_or(RedisError::Full)
     }
 
     /// Like `check_room`, but allows the margin above the quota.
-    pub fn check_hard_quota(&self, bytes: u64) -> Result<(), Refusal> {
+    pub fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
         let fits = self.state.bytes() + bytes <= hard_quota(self.version, self.quota);
-        fits.then_some(()).ok_or(Refusal::Full)
+        fits.then_some(()).ok_or(RedisError::Full)
     }
 
     /// See `Keyspace::change`.
     pub fn change<T: Stored, R>(
         &mut self,
         key: &[u8],
-        act: impl FnOnce(&mut T) -> Result<R, Refusal>,
-    ) -> Result<R, Refusal> {
+        act: impl FnOnce(&mut T) -> Result<R, RedisError>,
+    ) -> Result<R, RedisError> {
         let now = self.now;
         let result = self.keys().change(key, now, act);
         self.wake(key);
@@ -128,8 +128,8 @@ impl Writing<'_> {
 
     /// Tells clients that wait for elements of this key.
     fn wake(&mut self, key: &[u8]) {
-        if self.clients.is_waiting()
-            && let Some(item) = self.reading().item(key)
+        if self.clients.has_blocked()
+            && let Some(item) = self.as_read().item(key)
             && let Value::List(_) | Value::Sorted(_) = item.value
         {
             let elements = item.value.len();

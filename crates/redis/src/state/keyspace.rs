@@ -1,10 +1,10 @@
 //! One database: its keys, when they expire, and what a snapshot needs.
 
-use super::noted::Noted;
-use super::snapshot::Saving;
-use super::table::{Table, place};
+use super::changes::ChangedKeys;
+use super::snapshot::KeyspaceSnapshot;
+use super::table::{Table, key_hash};
 use super::value::{Item, Stored, Value};
-use crate::refusal::Refusal;
+use crate::error::RedisError;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -16,19 +16,19 @@ pub struct Keyspace {
     expiring: BTreeSet<(u64, u64)>,
     /// Counts changes; the newest item has this version.
     pub(super) changes: u64,
-    pub(super) saving: Option<Saving>,
+    pub(super) snapshot: Option<KeyspaceSnapshot>,
     /// Kept only while somebody watches.
-    pub(super) noted: Option<Noted>,
+    pub(super) changed_keys: Option<ChangedKeys>,
     /// The last cleared table, whose memory is freed little by little.
     pub(super) cleared: Option<Table<Item>>,
 }
 
 /// What an entry of `expiring` takes.
-const EXPIRING: usize = 32;
+const EXPIRY_ENTRY_BYTES: usize = 32;
 
 impl Keyspace {
     pub fn bytes(&self) -> usize {
-        self.items.bytes() + EXPIRING * self.expiring.len()
+        self.items.bytes() + EXPIRY_ENTRY_BYTES * self.expiring.len()
     }
 
     /// With those that have expired and were not deleted yet, as `DBSIZE` counts them.
@@ -78,8 +78,8 @@ impl Keyspace {
         &mut self,
         key: &[u8],
         now: u64,
-        act: impl FnOnce(&mut T) -> Result<R, Refusal>,
-    ) -> Result<R, Refusal> {
+        act: impl FnOnce(&mut T) -> Result<R, RedisError>,
+    ) -> Result<R, RedisError> {
         if self.get(key, now).is_none() {
             let mut value = T::default();
             let result = act(&mut value)?;
@@ -89,11 +89,11 @@ impl Keyspace {
         self.before_change(key);
         let version = self.next_version();
         let changed = self.items.change(key, |item| {
-            let result = act(T::of_mut(&mut item.value).ok_or(Refusal::WrongType)?)?;
+            let result = act(T::of_mut(&mut item.value).ok_or(RedisError::WrongType)?)?;
             item.version = version;
             Ok((result, item.value.is_empty()))
         });
-        let (result, is_empty) = changed.unwrap_or(Err(Refusal::NoSuchKey))?;
+        let (result, is_empty) = changed.unwrap_or(Err(RedisError::NoSuchKey))?;
         if is_empty {
             self.remove(key);
         }
@@ -143,12 +143,12 @@ impl Keyspace {
     }
 
     pub fn clear(&mut self) {
-        if let Some(noted) = &mut self.noted {
-            noted.is_cleared = true;
+        if let Some(changed_keys) = &mut self.changed_keys {
+            changed_keys.is_cleared = true;
         }
         let items = core::mem::take(&mut self.items);
-        let cleared = match &mut self.saving {
-            Some(saving) => saving.keep_all(items),
+        let cleared = match &mut self.snapshot {
+            Some(snapshot) => snapshot.preserve_all(items),
             None => Some(items),
         };
         self.free_later(cleared);
@@ -167,27 +167,27 @@ impl Keyspace {
     pub fn expire(&mut self, now: u64, max: usize) -> usize {
         let mut count = 0;
         while count < max
-            && let Some(&(expires, place)) =
+            && let Some(&(expires, hash)) =
                 self.expiring.first().filter(|(expires, _)| *expires <= now)
         {
-            let here = self
+            let colliding = self
                 .items
-                .from(place)
-                .take_while(|(other, ..)| *other == place);
-            let expired = here.filter(|(.., item)| item.expires <= now);
+                .from(hash)
+                .take_while(|(other, ..)| *other == hash);
+            let expired = colliding.filter(|(.., item)| item.expires <= now);
             let names: Vec<Box<[u8]>> = expired.map(|(_, name, _)| name.into()).collect();
             for name in &names {
                 self.remove(name);
             }
-            self.expiring.remove(&(expires, place));
+            self.expiring.remove(&(expires, hash));
             count += names.len().max(1);
         }
         count
     }
 
     /// Ends the snapshot of this database.
-    pub(super) fn end_saving(&mut self) {
-        let cleared = self.saving.take().and_then(|saving| saving.cleared);
+    pub(super) fn end_snapshot(&mut self) {
+        let cleared = self.snapshot.take().and_then(|snapshot| snapshot.cleared);
         self.free_later(cleared);
     }
 
@@ -207,26 +207,26 @@ impl Keyspace {
         if old == new {
             return;
         }
-        let place = place(key);
+        let hash = key_hash(key);
         if old != Item::NEVER {
             // Two keys of one place and one time share an entry; the second one is then deleted when it is next used.
-            self.expiring.remove(&(old, place));
+            self.expiring.remove(&(old, hash));
         }
         if new != Item::NEVER {
-            self.expiring.insert((new, place));
+            self.expiring.insert((new, hash));
         }
     }
 
     /// A snapshot that has not come to this key yet gets it as it was.
     fn before_change(&mut self, key: &[u8]) {
-        if let Some(noted) = &mut self.noted {
+        if let Some(changed_keys) = &mut self.changed_keys {
             let version = self.items.get(key).map_or(0, |item| item.version);
-            noted.keys.entry(key.into()).or_insert(version);
+            changed_keys.keys.entry(key.into()).or_insert(version);
         }
-        if let Some(saving) = &mut self.saving
+        if let Some(snapshot) = &mut self.snapshot
             && let Some(item) = self.items.get(key)
         {
-            saving.keep(key, item);
+            snapshot.preserve(key, item);
         }
     }
 }

@@ -5,10 +5,10 @@
 
 use super::system::SYSTEM;
 use super::value::{Hash, Item, Value};
-use super::{Keyspace, State, Writing};
+use super::{Keyspace, StoreState, WriteContext};
 use crate::arguments::Arguments;
-use crate::entry::{Entry, SYSTEM_VERSION};
-use crate::refusal::Refusal;
+use crate::entry::{SYSTEM_VERSION, StoreEntry};
+use crate::error::RedisError;
 use alloc::vec::Vec;
 
 /// A table has the name of its old key without this prefix.
@@ -24,7 +24,7 @@ const HASHES: [&[u8]; 5] = [
     b"rayos:mesh",
 ];
 
-impl State {
+impl StoreState {
     /// An empty state that will never see old entries.
     pub fn migrated() -> Self {
         Self {
@@ -33,7 +33,7 @@ impl State {
         }
     }
 
-    pub(super) fn migrate_before(&mut self, entry: &Entry<'_>) {
+    pub(super) fn migrate_before(&mut self, entry: &StoreEntry<'_>) {
         if entry.version >= SYSTEM_VERSION {
             self.migrate();
         }
@@ -81,15 +81,15 @@ impl State {
     }
 
     /// Reads bypass the log, so they can arrive before the migration.
-    pub(super) fn check_legacy_read(&self, mut words: Arguments<'_>) -> Result<(), Refusal> {
-        match self.needs_migration() && words.any(|word| HASHES.contains(&word)) {
-            true => Err(Refusal::Other("NOPERM No permissions to access a key")),
+    pub(super) fn check_legacy_read(&self, mut args: Arguments<'_>) -> Result<(), RedisError> {
+        match self.needs_migration() && args.any(|arg| HASHES.contains(&arg)) {
+            true => Err(RedisError::Other("NOPERM No permissions to access a key")),
             false => Ok(()),
         }
     }
 }
 
-impl Writing<'_> {
+impl WriteContext<'_> {
     pub const fn is_legacy(&self) -> bool {
         !self.state.is_migrated
     }

@@ -4,10 +4,10 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
 /// What an element takes beside its bytes.
-const ELEMENT: usize = 40;
+const ELEMENT_OVERHEAD: usize = 40;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum ListEnd {
     Left,
     Right,
 }
@@ -40,31 +40,31 @@ impl List {
     }
 
     /// The elements at these places.
-    pub fn range(&self, places: core::ops::Range<usize>) -> impl Iterator<Item = &[u8]> {
-        self.elements.range(places).map(|element| &**element)
+    pub fn range(&self, indexes: core::ops::Range<usize>) -> impl Iterator<Item = &[u8]> {
+        self.elements.range(indexes).map(|element| &**element)
     }
 
-    pub fn push(&mut self, end: End, element: &[u8]) {
-        self.bytes += ELEMENT + element.len();
+    pub fn push(&mut self, end: ListEnd, element: &[u8]) {
+        self.bytes += ELEMENT_OVERHEAD + element.len();
         match end {
-            End::Left => self.elements.push_front(element.into()),
-            End::Right => self.elements.push_back(element.into()),
+            ListEnd::Left => self.elements.push_front(element.into()),
+            ListEnd::Right => self.elements.push_back(element.into()),
         }
     }
 
-    pub fn pop(&mut self, end: End) -> Option<Box<[u8]>> {
+    pub fn pop(&mut self, end: ListEnd) -> Option<Box<[u8]>> {
         let element = match end {
-            End::Left => self.elements.pop_front(),
-            End::Right => self.elements.pop_back(),
+            ListEnd::Left => self.elements.pop_front(),
+            ListEnd::Right => self.elements.pop_back(),
         }?;
-        self.bytes -= ELEMENT + element.len();
+        self.bytes -= ELEMENT_OVERHEAD + element.len();
         shrink(&mut self.elements);
         Some(element)
     }
 
     /// Puts an element in front of the one at `index`, which is at most the length.
     pub fn insert(&mut self, index: usize, element: &[u8]) {
-        self.bytes += ELEMENT + element.len();
+        self.bytes += ELEMENT_OVERHEAD + element.len();
         self.elements.insert(index, element.into());
     }
 
@@ -76,14 +76,14 @@ impl List {
     }
 
     /// Keeps the elements for which `is_kept` is true.
-    pub fn retain(&mut self, mut is_kept: impl FnMut(&[u8]) -> bool) {
+    pub fn retain(&mut self, mut keep: impl FnMut(&[u8]) -> bool) {
         let bytes = &mut self.bytes;
         self.elements.retain(|element| {
-            let is_kept = is_kept(element);
-            if !is_kept {
-                *bytes -= ELEMENT + element.len();
+            let keep = keep(element);
+            if !keep {
+                *bytes -= ELEMENT_OVERHEAD + element.len();
             }
-            is_kept
+            keep
         });
         shrink(&mut self.elements);
     }

@@ -4,12 +4,12 @@
 //! the same data, and any of them can write the reply.
 
 mod access;
-mod incoming;
+mod changes;
 mod keyspace;
 pub(crate) mod legacy;
 pub mod list;
-mod noted;
 mod participant;
+mod pending_restore;
 mod restore;
 mod shard;
 mod snapshot;
@@ -19,42 +19,42 @@ pub mod table;
 mod transfer;
 pub mod value;
 
-pub use access::{Reading, Writing};
+pub use access::{ReadContext, WriteContext};
 pub use keyspace::Keyspace;
-pub use participant::Transactions;
-pub use restore::{Restore, RestoreError};
+pub use participant::ParticipantState;
+pub use restore::{RestoreError, SnapshotLoader};
 
 use crate::arguments::Arguments;
 use crate::budget::{self, Budget};
-use crate::clients::Clients;
-use crate::commands::{self, Command, Run};
-use crate::entry::{self, BadEntry, Entry, Stamp};
-use crate::parts::Parts;
-use crate::refusal::Refusal;
-use crate::resp::{Protocol, Reply};
+use crate::clients::RedisClients;
+use crate::commands::{self, RedisCommand, RedisHandler};
+use crate::entry::{self, EntryError, EntryStamp, StoreEntry};
+use crate::error::RedisError;
+use crate::parts::PartialEntries;
+use crate::resp::{RespVersion, RespWriter};
 use crate::{
     STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY, STORE_OUTPUT_BYTES_MAX,
     STORE_REPLY_BYTES_MAX,
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use incoming::Incoming;
+use pending_restore::PendingRestore;
 use system::{SYSTEM, SystemResult};
 
 /// Replies and work of a transaction, which cannot be cut; the commands behind that are refused.
 const TRANSACTION_WEIGHT_MAX: usize = 4 * STORE_REPLY_BYTES_MAX;
 
 #[derive(Default)]
-pub struct State {
+pub struct StoreState {
     /// The kernel's state has left database 0 (`legacy.rs`).
     is_migrated: bool,
     /// Those of the clients, then the system keyspace.
     databases: [Keyspace; STORE_DATABASES + 1],
     /// The latest time of an entry; it never goes back, even if the next leader's clock is behind.
     clock: u64,
-    parts: Parts,
-    incoming: Option<Incoming>,
-    progress: Option<snapshot::Progress>,
+    parts: PartialEntries,
+    pending_restore: Option<PendingRestore>,
+    progress: Option<snapshot::StoreSnapshotProgress>,
     /// `None` in a store that was never split.
     shard: Option<Box<shard::Shard>>,
 }
@@ -62,7 +62,7 @@ pub struct State {
 /// What became of an entry or of reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[must_use]
-pub struct Executed {
+pub struct EntryOutcome {
     /// The result of a system entry.
     pub system: Option<SystemResult>,
     /// Commands that were executed. The others have to come again, because the replies became too long.
@@ -75,76 +75,76 @@ pub struct Executed {
     pub work: usize,
 }
 
-impl State {
+impl StoreState {
     /// Executes the next entry of the log. The replies go to `out` on the node whose client waits for them; the others
     /// pass `None`.
     pub fn apply(
         &mut self,
         entry: &[u8],
-        clients: &mut Clients,
+        clients: &mut RedisClients,
         out: Option<&mut Vec<u8>>,
-    ) -> Result<Executed, BadEntry> {
+    ) -> Result<EntryOutcome, EntryError> {
         let (stamp, part) = entry::parse_part(entry)?;
         let Some(part) = part else {
-            return self.admit(Entry::parse(entry)?, clients, out);
+            return self.admit(StoreEntry::parse(entry)?, clients, out);
         };
         match self.parts.add(part, stamp.quota) {
             Some(whole) => {
-                let entry = Entry::parse(&whole)?;
-                self.admit(Entry { stamp, ..entry }, clients, out)
+                let entry = StoreEntry::parse(&whole)?;
+                self.admit(StoreEntry { stamp, ..entry }, clients, out)
             }
             None if part.is_last => {
-                let refusal = match part.exceeds(stamp.quota) {
+                let error = match part.exceeds(stamp.quota) {
                     true => {
-                        Refusal::Other("OOM the command is larger than a quarter of 'maxmemory'")
+                        RedisError::Other("OOM the command is larger than a quarter of 'maxmemory'")
                     }
-                    false => Refusal::Interrupted,
+                    false => RedisError::Interrupted,
                 };
-                Reply::new(Protocol::Resp2, out).error(&refusal);
-                Ok(Executed {
+                RespWriter::new(RespVersion::Resp2, out).error(&error);
+                Ok(EntryOutcome {
                     commands: 1,
                     refused: 1,
-                    ..Executed::default()
+                    ..EntryOutcome::default()
                 })
             }
-            None => Ok(Executed::default()),
+            None => Ok(EntryOutcome::default()),
         }
     }
 
     fn admit(
         &mut self,
-        entry: Entry<'_>,
-        clients: &mut Clients,
+        entry: StoreEntry<'_>,
+        clients: &mut RedisClients,
         out: Option<&mut Vec<u8>>,
-    ) -> Result<Executed, BadEntry> {
+    ) -> Result<EntryOutcome, EntryError> {
         match self.admits(&entry) {
             true => self.apply_whole(entry, clients, out),
-            false => Ok(Executed {
+            false => Ok(EntryOutcome {
                 is_deferred: true,
-                ..Executed::default()
+                ..EntryOutcome::default()
             }),
         }
     }
 
     fn apply_whole(
         &mut self,
-        entry: Entry<'_>,
-        clients: &mut Clients,
+        entry: StoreEntry<'_>,
+        clients: &mut RedisClients,
         out: Option<&mut Vec<u8>>,
-    ) -> Result<Executed, BadEntry> {
+    ) -> Result<EntryOutcome, EntryError> {
         self.clock = self.clock.max(entry.stamp.now_ms);
         self.expire();
         self.migrate_before(&entry);
         if entry.is_system {
-            return Ok(Executed {
+            return Ok(EntryOutcome {
                 system: Some(self.apply_system(&entry, clients)?),
-                ..Executed::default()
+                ..EntryOutcome::default()
             });
         }
-        let mut executed = Executed::default();
+        let mut executed = EntryOutcome::default();
         let budget = Budget::for_entry(entry.version, self.bytes());
         let mut reply =
-            Reply::new(entry.protocol, out).with_buffer_limit(clients.write_reply_bytes_max());
+            RespWriter::new(entry.protocol, out).with_buffer_limit(clients.write_reply_bytes_max());
         if entry.is_transaction {
             if !self.is_unchanged(entry.watched) {
                 reply.null_array();
@@ -153,23 +153,23 @@ impl State {
             }
             reply.array(entry.commands.count());
         }
-        for words in entry.commands {
+        for args in entry.commands {
             let is_full = reply.weight() > STORE_OUTPUT_BYTES_MAX;
             if (is_full || budget.ends_pipeline(entry.version)) && !entry.is_transaction {
                 break;
             }
-            let command = command_of(words);
-            let elements = self.work(&entry, &command, words);
+            let command = command_of(args);
+            let elements = self.work(&entry, &command, args);
             reply.charge(elements);
             let mark = reply.begin();
             let result = if is_full && reply.weight() > TRANSACTION_WEIGHT_MAX {
-                Err(Refusal::LongTransaction)
+                Err(RedisError::LongTransaction)
             } else {
                 self.execute(
                     &entry,
                     &budget,
                     executed.commands,
-                    words,
+                    args,
                     clients,
                     &mut reply,
                 )
@@ -187,33 +187,33 @@ impl State {
     pub fn read(
         &self,
         commands: &[u8],
-        stamp: Stamp,
+        stamp: EntryStamp,
         bytes_max: usize,
         out: &mut Vec<u8>,
-    ) -> Result<Executed, BadEntry> {
-        let entry = Entry::parse(commands)?;
-        let mut executed = Executed::default();
-        let mut reply = Reply::new(entry.protocol, Some(out)).up_to(bytes_max);
+    ) -> Result<EntryOutcome, EntryError> {
+        let entry = StoreEntry::parse(commands)?;
+        let mut executed = EntryOutcome::default();
+        let mut reply = RespWriter::new(entry.protocol, Some(out)).up_to(bytes_max);
         let budget = Budget::for_entry(entry.version, self.bytes());
-        for words in entry.commands {
+        for args in entry.commands {
             if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max)
                 || budget.ends_pipeline(entry.version)
             {
                 break;
             }
-            let command = command_of(words);
-            let elements = self.work(&entry, &command, words);
+            let command = command_of(args);
+            let elements = self.work(&entry, &command, args);
             reply.charge(elements);
             let mark = reply.begin();
-            budget.record(budget::request_work(words));
-            let reading = self.reading(entry.database, stamp, executed.commands, &budget);
+            budget.record(budget::request_work(args));
+            let read_context = self.read_context(entry.database, stamp, executed.commands, &budget);
             let result = command.and_then(|command| match command.run {
-                Run::Read(run) => {
-                    self.check_legacy_read(words)?;
-                    run(&reading, words, &mut reply)
+                RedisHandler::Read(run) => {
+                    self.check_legacy_read(args)?;
+                    run(&read_context, args, &mut reply)
                 }
-                Run::Write(_) | Run::Session(_) => {
-                    Err(Refusal::Other("ERR only reads are possible here"))
+                RedisHandler::Write(_) | RedisHandler::Session(_) => {
+                    Err(RedisError::Other("ERR only reads are possible here"))
                 }
             });
             budget.record_command(elements, reply.weight_since(mark));
@@ -227,8 +227,8 @@ impl State {
     /// Bytes that the data takes, counted in the same way on all nodes.
     pub fn bytes(&self) -> u64 {
         let data: usize = self.databases.iter().map(Keyspace::bytes).sum();
-        let incoming = self.incoming.as_ref().map_or(0, |it| it.bytes);
-        (data + self.parts.bytes() + incoming) as u64
+        let pending_restore = self.pending_restore.as_ref().map_or(0, |it| it.bytes);
+        (data + self.parts.bytes() + pending_restore) as u64
     }
 
     /// The latest time of an entry.
@@ -243,7 +243,7 @@ impl State {
     /// When the leader should propose `entry::expire()`, in milliseconds since 1970.
     pub fn next_expiry(&self) -> Option<u64> {
         let keys = self.databases.iter().filter_map(Keyspace::next_expiry);
-        keys.chain(self.incoming.as_ref().map(Incoming::expires))
+        keys.chain(self.pending_restore.as_ref().map(PendingRestore::expires))
             .chain(self.needs_migration().then_some(0))
             .min()
     }
@@ -260,8 +260,8 @@ impl State {
     }
 
     fn is_unchanged(&self, watched: Arguments<'_>) -> bool {
-        let mut words = watched;
-        while let (Some(key), Some(version)) = (words.next(), words.next()) {
+        let mut args = watched;
+        while let (Some(key), Some(version)) = (args.next(), args.next()) {
             let version = entry::watched_version(version);
             let is_same = |(database, version)| self.version(database, key, self.clock) == version;
             if !version.is_some_and(is_same) {
@@ -273,7 +273,7 @@ impl State {
 
     fn expire(&mut self) {
         let now = self.clock;
-        self.incoming.take_if(|it| it.expires() <= now);
+        self.pending_restore.take_if(|it| it.expires() <= now);
         let mut left = STORE_EXPIRED_AN_ENTRY;
         for keys in &mut self.databases {
             left = left.saturating_sub(keys.expire(now, left));
@@ -283,28 +283,28 @@ impl State {
 
     fn execute(
         &mut self,
-        entry: &Entry<'_>,
+        entry: &StoreEntry<'_>,
         budget: &Budget,
         index: usize,
-        words: Arguments<'_>,
-        clients: &mut Clients,
-        reply: &mut Reply<'_>,
-    ) -> Result<(), Refusal> {
-        let command = command_of(words)?;
-        budget.charge(budget::request_work(words))?;
+        args: Arguments<'_>,
+        clients: &mut RedisClients,
+        reply: &mut RespWriter<'_>,
+    ) -> Result<(), RedisError> {
+        let command = command_of(args)?;
+        budget.charge(budget::request_work(args))?;
         let before = self.bytes();
-        let needed = before + words.size() as u64;
+        let needed = before + args.size() as u64;
         if command.may_grow && needed > entry.stamp.quota {
-            return Err(Refusal::Full);
+            return Err(RedisError::Full);
         }
         match command.run {
-            Run::Read(run) => run(
-                &self.reading(entry.database, entry.stamp, index, budget),
-                words,
+            RedisHandler::Read(run) => run(
+                &self.read_context(entry.database, entry.stamp, index, budget),
+                args,
                 reply,
             ),
-            Run::Write(run) => {
-                let mut writing = Writing {
+            RedisHandler::Write(run) => {
+                let mut write_context = WriteContext {
                     now: self.clock,
                     seed: entry.stamp.seed.wrapping_add(index as u64),
                     quota: entry.stamp.quota,
@@ -315,9 +315,9 @@ impl State {
                     budget,
                 };
                 if command.may_grow {
-                    writing.check_hard_quota(budget::stored_bytes(words))?;
+                    write_context.check_hard_quota(budget::stored_bytes(args))?;
                 }
-                let result = run(&mut writing, words, reply);
+                let result = run(&mut write_context, args, reply);
                 let after = self.bytes();
                 if after > before {
                     budget.record((after - before) as usize);
@@ -325,7 +325,7 @@ impl State {
                 }
                 result
             }
-            Run::Session(_) => Err(Refusal::NotInTransaction),
+            RedisHandler::Session(_) => Err(RedisError::NotInTransaction),
         }
     }
 
@@ -341,22 +341,22 @@ impl State {
 
     fn work(
         &self,
-        entry: &Entry<'_>,
-        command: &Result<&Command, Refusal>,
-        words: Arguments<'_>,
+        entry: &StoreEntry<'_>,
+        command: &Result<&RedisCommand, RedisError>,
+        args: Arguments<'_>,
     ) -> usize {
         let keys = &self.databases[usize::from(entry.database)];
-        command.map_or(0, |command| command.work(keys, words))
+        command.map_or(0, |command| command.work(keys, args))
     }
 
-    fn reading<'a>(
+    fn read_context<'a>(
         &'a self,
         database: u8,
-        stamp: Stamp,
+        stamp: EntryStamp,
         index: usize,
         budget: &'a Budget,
-    ) -> Reading<'a> {
-        Reading {
+    ) -> ReadContext<'a> {
+        ReadContext {
             budget,
             keys: &self.databases[usize::from(database)],
             now: stamp.now_ms.max(self.clock),
@@ -365,8 +365,8 @@ impl State {
     }
 }
 
-fn command_of(words: Arguments<'_>) -> Result<&'static Command, Refusal> {
-    let command = commands::find(words.at(0)).ok_or(Refusal::Other("ERR unknown command"))?;
-    command.check(words.len())?;
+fn command_of(args: Arguments<'_>) -> Result<&'static RedisCommand, RedisError> {
+    let command = commands::find(args.at(0)).ok_or(RedisError::Other("ERR unknown command"))?;
+    command.check_arity(args.len())?;
     Ok(command)
 }

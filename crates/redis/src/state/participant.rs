@@ -3,20 +3,22 @@
 //! Invariants: prepared work can always run. A decision to commit is kept until all participants have committed, so a
 //! transaction without one is aborted. A transaction that was once reported as aborted is never committed.
 
-use super::State;
+use super::StoreState;
 use super::table::Weight;
 use crate::budget::{hard_quota, stored_bytes};
-use crate::entry::{BadEntry, Entry, SYSTEM_VERSION};
-use crate::sharding::{Answer, Blob, Blocks, ShardId, TransactionId, Work, block_of, keys_of};
+use crate::entry::{EntryError, SYSTEM_VERSION, StoreEntry};
+use crate::sharding::{
+    Blob, ShardId, ShardResponse, ShardWork, SlotBlockSet, TransactionId, block_of, keys_of,
+};
 use crate::{STORE_GATHERED_BYTES_MAX, commands};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Transactions {
+pub struct ParticipantState {
     /// With the primary, which decides.
-    pub prepared: BTreeMap<TransactionId, (ShardId, Work)>,
+    pub prepared: BTreeMap<TransactionId, (ShardId, ShardWork)>,
     /// Those that were decided here, with the other participants.
     pub committed: BTreeMap<TransactionId, Vec<ShardId>>,
     /// A lock covers the key in all databases.
@@ -26,12 +28,12 @@ pub struct Transactions {
     fences: BTreeMap<u8, TransactionId>,
 }
 
-impl Transactions {
+impl ParticipantState {
     pub fn is_empty(&self) -> bool {
         self.prepared.is_empty() && self.committed.is_empty()
     }
 
-    pub(super) fn blocks(&self, entry: &Entry<'_>) -> bool {
+    pub(super) fn blocks(&self, entry: &StoreEntry<'_>) -> bool {
         // Old logs have the kernel's keys in no block, and those did not wait for `FLUSHALL`.
         let is_locked = |key| {
             self.locks.contains(key)
@@ -41,13 +43,13 @@ impl Transactions {
         !self.prepared.is_empty() && (entry.keys().any(is_locked) || entry.is_global())
     }
 
-    pub(super) fn has_locks_in(&self, blocks: &Blocks) -> bool {
+    pub(super) fn has_locks_in(&self, blocks: &SlotBlockSet) -> bool {
         self.is_all_locked || self.locks.iter().any(|key| blocks.has_key(key))
     }
 
-    pub(super) fn unlock(&mut self, id: TransactionId) -> Option<Work> {
+    pub(super) fn unlock(&mut self, id: TransactionId) -> Option<ShardWork> {
         let (_, work) = self.prepared.remove(&id)?;
-        let entry = Entry::parse(&work.entry.0).ok()?;
+        let entry = StoreEntry::parse(&work.entry.0).ok()?;
         for key in entry.keys() {
             self.locks.remove(key);
         }
@@ -55,7 +57,7 @@ impl Transactions {
         Some(work)
     }
 
-    pub(super) fn maybe_commit(&mut self, id: TransactionId, others: Vec<ShardId>) -> bool {
+    pub(super) fn try_commit(&mut self, id: TransactionId, others: Vec<ShardId>) -> bool {
         self.unlock(id);
         let is_open = self.fences.get(&id.node).is_none_or(|fence| id > *fence);
         if is_open {
@@ -64,13 +66,13 @@ impl Transactions {
         is_open
     }
 
-    pub(super) fn resolve(&mut self, id: TransactionId) -> Answer {
+    pub(super) fn resolve(&mut self, id: TransactionId) -> ShardResponse {
         if self.committed.contains_key(&id) {
-            return Answer::Committed;
+            return ShardResponse::Committed;
         }
         let fence = self.fences.entry(id.node).or_insert(id);
         *fence = id.max(*fence);
-        Answer::Aborted
+        ShardResponse::Aborted
     }
 
     pub(super) fn forget(&mut self, finished: &[TransactionId]) {
@@ -80,29 +82,29 @@ impl Transactions {
     }
 }
 
-impl State {
+impl StoreState {
     /// Why the work can neither run nor be prepared.
     pub(super) fn check(
         &self,
         id: Option<TransactionId>,
-        work: &Work,
+        work: &ShardWork,
         quota: u64,
-    ) -> Result<Option<Answer>, BadEntry> {
-        let entry = Entry::parse(&work.entry.0)?;
+    ) -> Result<Option<ShardResponse>, EntryError> {
+        let entry = StoreEntry::parse(&work.entry.0)?;
         let prepared = self.transactions().map(|it| &it.prepared);
         let has_locks = id
             .zip(prepared)
             .is_some_and(|(id, all)| all.contains_key(&id));
-        let obstacle = self.obstacle(&entry, work.epoch).filter(|_| !has_locks);
-        if obstacle.is_some() || !entry.is_transaction {
-            return Ok(obstacle);
+        let rejection = self.rejection(&entry, work.epoch).filter(|_| !has_locks);
+        if rejection.is_some() || !entry.is_transaction {
+            return Ok(rejection);
         }
         if !self.is_unchanged(entry.watched) {
-            return Ok(Some(Answer::Conflict));
+            return Ok(Some(ShardResponse::Conflict));
         }
         let growing = entry
             .commands
-            .filter(|words| commands::find(words.at(0)).is_some_and(|it| it.may_grow));
+            .filter(|args| commands::find(args.at(0)).is_some_and(|it| it.may_grow));
         let growth = growing.map(stored_bytes).sum::<u64>() + work.items.0.len() as u64;
         let promised = prepared
             .into_iter()
@@ -114,23 +116,23 @@ impl State {
             .sum();
         let is_full = self.bytes() + bytes as u64 > quota
             || self.bytes() + growth > hard_quota(entry.version, quota);
-        Ok((growth > 0 && is_full).then_some(Answer::Full))
+        Ok((growth > 0 && is_full).then_some(ShardResponse::Full))
     }
 
     pub(super) fn prepare_work(
         &mut self,
         (id, primary): (TransactionId, ShardId),
-        work: Work,
+        work: ShardWork,
         wants_items: bool,
-    ) -> Result<Answer, BadEntry> {
-        let (entry, mut items) = (Entry::parse(&work.entry.0)?, Blob::default());
+    ) -> Result<ShardResponse, EntryError> {
+        let (entry, mut items) = (StoreEntry::parse(&work.entry.0)?, Blob::default());
         self.migrate_before(&entry);
         if wants_items {
             let keys = || entry.commands.flat_map(keys_of);
             let values =
                 keys().filter_map(|key| self.database(entry.database)?.get(key, self.clock));
             if values.map(Weight::weight).sum::<usize>() > STORE_GATHERED_BYTES_MAX {
-                return Ok(Answer::TooLarge);
+                return Ok(ShardResponse::TooLarge);
             }
             keys().for_each(|key| self.dump(entry.database, key, &mut items.0));
         }
@@ -138,6 +140,6 @@ impl State {
         transactions.locks.extend(entry.keys().map(Vec::from));
         transactions.is_all_locked |= entry.is_global();
         transactions.prepared.insert(id, (primary, work));
-        Ok(Answer::Prepared { items, clock })
+        Ok(ShardResponse::Prepared { items, clock })
     }
 }

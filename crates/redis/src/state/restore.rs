@@ -1,10 +1,11 @@
 //! Reads a snapshot or a backup, piece by piece, into a new state.
 
-use super::State;
-use super::incoming::Incoming;
-use super::list::{End, List};
+use super::StoreState;
+use super::list::{List, ListEnd};
+use super::pending_restore::PendingRestore;
 use super::snapshot::{
-    DATABASE, ELEMENT, END, HEADER_BYTES, KEY, LEGACY_VERSION, MAGIC, PART, PIECE, SHARD, VERSION,
+    BACKUP_CHUNK, DATABASE, ELEMENT, END, HEADER_BYTES, KEY, LEGACY_VERSION, MAGIC, PART, SHARD,
+    VERSION,
 };
 use super::sorted::Sorted;
 use super::system::SYSTEM;
@@ -58,8 +59,8 @@ struct Current {
 }
 
 #[derive(Default)]
-pub struct Restore {
-    state: State,
+pub struct SnapshotLoader {
+    state: StoreState,
     /// What has arrived and is not read yet: less than a record, after `push`.
     bytes: Vec<u8>,
     checksum: u32,
@@ -69,45 +70,45 @@ pub struct Restore {
     current: Option<Current>,
     shard: Vec<u8>,
     /// For a backup, which takes the place of other data: the bytes that it may take meanwhile.
-    room: Option<u64>,
+    bytes_max: Option<u64>,
 }
 
-impl Restore {
+impl SnapshotLoader {
     pub const HEADER_BYTES: usize = HEADER_BYTES;
 
     /// Reads a backup that is to take the place of the `present` data, both of them in `quota` bytes.
-    pub(super) fn in_place_of(present: &State, quota: u64) -> Self {
-        let mut restore = Self {
-            room: Some(quota.saturating_sub(present.bytes())),
+    pub(super) fn replacing(present: &StoreState, quota: u64) -> Self {
+        let mut loader = Self {
+            bytes_max: Some(quota.saturating_sub(present.bytes())),
             ..Self::default()
         };
-        restore.state.clock = present.clock;
+        loader.state.clock = present.clock;
         // Whoever watches a key, and a snapshot that is being written, sees that it is another one.
-        let databases = restore.state.databases.iter_mut();
+        let databases = loader.state.databases.iter_mut();
         for (new, old) in databases.zip(&present.databases) {
             new.changes = old.changes;
         }
-        restore
+        loader
     }
 
     /// Reads the next piece; pieces may have any length.
-    pub fn push(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        self.bytes.extend_from_slice(piece);
+    pub fn push(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.bytes.extend_from_slice(chunk);
         let bytes = core::mem::take(&mut self.bytes);
         let mut rest = &*bytes;
         if !self.has_header {
-            let Some((header, behind)) = rest.split_at_checked(HEADER_BYTES) else {
+            let Some((header, tail)) = rest.split_at_checked(HEADER_BYTES) else {
                 self.bytes = bytes;
                 return Ok(());
             };
             self.read_header(header)?;
             self.checksum = crc32c::extend(0, header);
-            rest = behind;
+            rest = tail;
         }
-        while let Some((record, behind)) = split_record(rest)? {
+        while let Some((record, tail)) = split_record(rest)? {
             self.read_record(record)?;
             self.checksum = crc32c::extend(self.checksum, record);
-            rest = behind;
+            rest = tail;
         }
         self.bytes = rest.to_vec();
         Ok(())
@@ -115,15 +116,15 @@ impl Restore {
 
     /// Reads records of keys alone.
     pub(super) fn items(records: &[u8]) -> Option<Table<Item>> {
-        let mut restore = Self {
+        let mut loader = Self {
             has_header: true,
             ..Self::default()
         };
-        restore.push(records).ok()?;
-        Some(core::mem::take(&mut restore.state.databases[0].items))
+        loader.push(records).ok()?;
+        Some(core::mem::take(&mut loader.state.databases[0].items))
     }
 
-    pub fn finish(mut self) -> Result<State, RestoreError> {
+    pub fn finish(mut self) -> Result<StoreState, RestoreError> {
         if self.is_complete && !self.shard.is_empty() {
             let shard = postcard::from_bytes(&self.shard);
             self.state.shard = Some(shard.map_err(|_| RestoreError::Damaged)?);
@@ -143,7 +144,7 @@ impl Restore {
         if !(1..=VERSION).contains(&version) {
             return Err(RestoreError::Version(version));
         }
-        if self.room.is_none() {
+        if self.bytes_max.is_none() {
             self.state.clock = u64::from_le_bytes(take(&mut rest)?);
         }
         self.state.is_migrated = version > LEGACY_VERSION;
@@ -159,7 +160,7 @@ impl Restore {
                 read_element(&mut current.item.value, rest).ok_or(RestoreError::Damaged)?;
                 current.missing -= 1;
                 let bytes = self.state.bytes() + current.item.weight() as u64;
-                if self.room.is_some_and(|room| bytes > room) {
+                if self.bytes_max.is_some_and(|bytes_max| bytes > bytes_max) {
                     return Err(RestoreError::TooLarge);
                 }
                 if current.missing == 0 {
@@ -173,20 +174,27 @@ impl Restore {
                 let keys = self.state.databases.get_mut(self.database);
                 let keys = keys.filter(|_| self.database < SYSTEM || self.state.is_migrated);
                 let keys = keys.ok_or(RestoreError::Damaged)?;
-                if self.room.is_none() {
+                if self.bytes_max.is_none() {
                     keys.changes = u64::from_le_bytes(take(&mut rest)?);
                 }
                 Ok(())
             }
             (KEY, None) if !self.is_complete => self.read_key(rest),
             // What had not arrived completely is no part of a backup.
-            (PART | PIECE | SHARD, None) if !self.is_complete && self.room.is_some() => Ok(()),
-            (PIECE, None) if !self.is_complete => {
+            (PART | BACKUP_CHUNK | SHARD, None)
+                if !self.is_complete && self.bytes_max.is_some() =>
+            {
+                Ok(())
+            }
+            (BACKUP_CHUNK, None) if !self.is_complete => {
                 let name = i64::from_le_bytes(take(&mut rest)?);
                 let since = u64::from_le_bytes(take(&mut rest)?);
-                let incoming = self.state.incoming.get_or_insert_with(Incoming::default);
-                (incoming.name, incoming.since) = (name, since);
-                incoming.push(rest);
+                let pending = self
+                    .state
+                    .pending_restore
+                    .get_or_insert_with(PendingRestore::default);
+                (pending.name, pending.since) = (name, since);
+                pending.push(rest);
                 Ok(())
             }
             (SHARD, None) if !self.is_complete => {
@@ -240,7 +248,7 @@ impl Restore {
         if let Some(mut current) = self.current.take()
             && let Some(keys) = self.state.databases.get_mut(self.database)
         {
-            if self.room.is_some() {
+            if self.bytes_max.is_some() {
                 if current.item.expires <= now {
                     return;
                 }
@@ -259,7 +267,7 @@ fn read_element(value: &mut Value, mut rest: &[u8]) -> Option<()> {
             let (field, value) = rest.split_at_checked(length as usize)?;
             hash.insert(field, value.into());
         }
-        Value::List(list) => list.push(End::Right, rest),
+        Value::List(list) => list.push(ListEnd::Right, rest),
         Value::Set(set) => {
             set.insert(rest, ());
         }

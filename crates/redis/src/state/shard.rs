@@ -2,129 +2,133 @@
 //!
 //! Invariant: a command runs only on keys that the shard owns, that are not moving, and that are not locked.
 
-use super::State;
-use super::participant::Transactions;
+use super::StoreState;
+use super::participant::ParticipantState;
 use crate::STORE_REPLY_BYTES_MAX;
 use crate::arguments::Arguments;
 use crate::budget::BOUNDED_VERSION;
-use crate::clients::Clients;
+use crate::clients::RedisClients;
 use crate::commands;
-use crate::entry::{self, BadEntry, Entry, Stamp};
+use crate::entry::{self, EntryError, EntryStamp, StoreEntry};
 use crate::sharding::{
-    Answer, BLOCKS, Blob, Blocks, Directory, Operation, Replies, Work, block_of,
+    BLOCKS, Blob, RespReplies, ShardDirectory, ShardOperation, ShardResponse, ShardWork,
+    SlotBlockSet, block_of,
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 /// The next part of a long operation may take this long.
-const PART_PATIENCE_MS: u64 = 5000;
+const PART_TIMEOUT_MS: u64 = 5000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Shard {
     /// The blocks that it serves.
-    pub owned: Blocks,
+    pub owned: SlotBlockSet,
     /// The last transfer that has ended here, and whether a later one has begun.
     pub epoch: u64,
     pub is_moving: bool,
-    pub transactions: Transactions,
+    pub transactions: ParticipantState,
     /// Long operations whose end has not come: name, time of the last part, bytes.
     parts: Vec<(u64, u64, Blob)>,
     /// Only the first shard has these.
-    directory: Option<Directory>,
+    directory: Option<ShardDirectory>,
     boots: u64,
 }
 
-impl State {
+impl StoreState {
     /// A new shard, which owns nothing.
-    pub fn of_shard() -> Self {
+    pub fn new_shard() -> Self {
         Self {
             shard: Some(Box::default()),
             ..Self::default()
         }
     }
 
-    pub fn directory(&self) -> Option<&Directory> {
+    pub fn directory(&self) -> Option<&ShardDirectory> {
         self.shard.as_ref()?.directory.as_ref()
     }
 
     pub fn is_split(&self) -> bool {
-        self.directory().is_some_and(Directory::is_split)
+        self.directory().is_some_and(ShardDirectory::is_split)
     }
 
-    pub fn transactions(&self) -> Option<&Transactions> {
+    pub fn transactions(&self) -> Option<&ParticipantState> {
         Some(&self.shard.as_ref()?.transactions)
     }
 
     pub(super) fn shard(&mut self) -> &mut Shard {
         self.shard.get_or_insert_with(|| {
             Box::new(Shard {
-                owned: Blocks::ALL,
+                owned: SlotBlockSet::ALL,
                 ..Shard::default()
             })
         })
     }
 
     /// Can it run an entry of a node that may not know of other shards?
-    pub fn admits(&self, entry: &Entry<'_>) -> bool {
+    pub fn admits(&self, entry: &StoreEntry<'_>) -> bool {
         self.shard.as_ref().is_none_or(|shard| {
-            self.obstacle(entry, shard.epoch).is_none() && !(self.is_split() && entry.is_global())
+            self.rejection(entry, shard.epoch).is_none() && !(self.is_split() && entry.is_global())
         })
     }
 
     /// Why the entry cannot run now.
-    pub(super) fn obstacle(&self, entry: &Entry<'_>, epoch: u64) -> Option<Answer> {
+    pub(super) fn rejection(&self, entry: &StoreEntry<'_>, epoch: u64) -> Option<ShardResponse> {
         let shard = self.shard.as_ref()?;
         let is_owned = |key| block_of(key).is_none_or(|block| shard.owned.has(block));
         let has_changed = shard.is_moving || shard.epoch != epoch;
         if !entry.keys().all(is_owned) || has_changed && entry.is_global() {
-            return Some(Answer::Moved);
+            return Some(ShardResponse::Moved);
         }
-        shard.transactions.blocks(entry).then_some(Answer::Busy)
+        shard
+            .transactions
+            .blocks(entry)
+            .then_some(ShardResponse::Busy)
     }
 
     /// Executes an entry that is an operation. Only the node that answers needs the replies of commands.
-    pub fn operate(
+    pub fn apply_operation(
         &mut self,
         entry: &[u8],
-        clients: &mut Clients,
-        answers: bool,
-    ) -> Result<Answer, BadEntry> {
+        clients: &mut RedisClients,
+        wants_replies: bool,
+    ) -> Result<ShardResponse, EntryError> {
         let (stamp, _) = entry::parse_part(entry)?;
         self.clock = self.clock.max(stamp.now_ms);
-        let operation = match Operation::parse(entry)? {
-            Operation::Part {
+        let operation = match ShardOperation::parse(entry)? {
+            ShardOperation::Part {
                 name,
                 offset,
                 bytes,
                 is_last,
             } => {
                 let Some(whole) = self.add_part((name, offset), &bytes.0, stamp.quota) else {
-                    return Ok(Answer::Busy);
+                    return Ok(ShardResponse::Busy);
                 };
                 if !is_last {
                     let clock = self.clock;
                     self.shard().parts.push((name, clock, whole));
-                    return Ok(Answer::Done);
+                    return Ok(ShardResponse::Done);
                 }
-                Operation::parse(&whole.0)?
+                ShardOperation::parse(&whole.0)?
             }
             operation => operation,
         };
         let work = match self.change(operation, stamp, clients)? {
-            Next::Answer(answer) => return Ok(answer),
+            Next::Respond(response) => return Ok(response),
             Next::Run(work) => work,
         };
         let mut replies = Vec::new();
-        self.run(&work, stamp, clients, answers.then_some(&mut replies))?;
-        Ok(Answer::Executed(Blob(replies)))
+        self.run(&work, stamp, clients, wants_replies.then_some(&mut replies))?;
+        Ok(ShardResponse::Executed(Blob(replies)))
     }
 
     /// Discards an entry. If it would have finished a transaction, the prepared work is discarded too: otherwise its
     /// keys would stay locked, and recovery would propose it again.
     pub fn skip(&mut self, entry: &[u8]) {
         if entry::is_operation(entry)
-            && let Ok(Operation::Finish { id, .. }) = Operation::parse(entry)
+            && let Ok(ShardOperation::Finish { id, .. }) = ShardOperation::parse(entry)
         {
             self.shard().transactions.unlock(id);
         }
@@ -132,25 +136,25 @@ impl State {
 
     fn change(
         &mut self,
-        operation: Operation,
-        stamp: Stamp,
-        clients: &mut Clients,
-    ) -> Result<Next, BadEntry> {
-        Ok(Next::Answer(match operation {
-            Operation::Run(work) => match self.check(None, &work, stamp.quota)? {
-                Some(refusal) => refusal,
+        operation: ShardOperation,
+        stamp: EntryStamp,
+        clients: &mut RedisClients,
+    ) -> Result<Next, EntryError> {
+        Ok(Next::Respond(match operation {
+            ShardOperation::Run(work) => match self.check(None, &work, stamp.quota)? {
+                Some(rejection) => rejection,
                 None => return Ok(Next::Run(work)),
             },
-            Operation::Prepare {
+            ShardOperation::Prepare {
                 id,
                 primary,
                 work,
                 wants_items,
             } => match self.check(Some(id), &work, stamp.quota)? {
-                Some(refusal) => refusal,
+                Some(rejection) => rejection,
                 None => self.prepare_work((id, primary), work, wants_items)?,
             },
-            Operation::Decide {
+            ShardOperation::Decide {
                 id,
                 others,
                 work,
@@ -158,34 +162,36 @@ impl State {
             } => {
                 self.shard().transactions.forget(&finished);
                 match self.check(Some(id), &work, stamp.quota)? {
-                    Some(refusal) => refusal,
-                    None if self.shard().transactions.maybe_commit(id, others) => {
+                    Some(rejection) => rejection,
+                    None if self.shard().transactions.try_commit(id, others) => {
                         return Ok(Next::Run(work));
                     }
-                    None => Answer::Aborted,
+                    None => ShardResponse::Aborted,
                 }
             }
-            Operation::Finish { id, is_committed } => match self.shard().transactions.unlock(id) {
-                Some(work) if is_committed => return Ok(Next::Run(work)),
-                _ => Answer::Done,
-            },
-            Operation::Resolve(id) => self.shard().transactions.resolve(id),
-            Operation::Forget(id) => {
-                self.shard().transactions.forget(&[id]);
-                Answer::Done
+            ShardOperation::Finish { id, is_committed } => {
+                match self.shard().transactions.unlock(id) {
+                    Some(work) if is_committed => return Ok(Next::Run(work)),
+                    _ => ShardResponse::Done,
+                }
             }
-            Operation::Freeze(transfer) => self.freeze(&transfer),
-            Operation::Import(transfer, piece) => self.import(&transfer, &piece)?,
-            Operation::Adopt(transfer) => self.adopt(&transfer),
-            Operation::Release(transfer) => self.release(&transfer),
-            Operation::Hello => {
+            ShardOperation::Resolve(id) => self.shard().transactions.resolve(id),
+            ShardOperation::Forget(id) => {
+                self.shard().transactions.forget(&[id]);
+                ShardResponse::Done
+            }
+            ShardOperation::Freeze(transfer) => self.freeze(&transfer),
+            ShardOperation::Import(transfer, chunk) => self.import(&transfer, &chunk)?,
+            ShardOperation::Adopt(transfer) => self.adopt(&transfer),
+            ShardOperation::Release(transfer) => self.release(&transfer),
+            ShardOperation::Hello => {
                 self.shard().boots += 1;
-                Answer::Welcome {
+                ShardResponse::Welcome {
                     boot: self.shard().boots,
                     version: self.directory_version(),
                 }
             }
-            Operation::Publish(directory) => self.publish(directory),
+            ShardOperation::Publish(directory) => self.publish(directory),
             read => self.query(&read, stamp, clients)?,
         }))
     }
@@ -194,21 +200,21 @@ impl State {
         self.directory().map_or(0, |it| it.version)
     }
 
-    fn publish(&mut self, directory: Directory) -> Answer {
+    fn publish(&mut self, directory: ShardDirectory) -> ShardResponse {
         let is_whole = directory.owners.len() == BLOCKS && directory.goal.len() == BLOCKS;
         if !is_whole || directory.version != self.directory_version() + 1 {
-            return Answer::Conflict;
+            return ShardResponse::Conflict;
         }
         self.shard().directory = Some(directory);
-        Answer::Done
+        ShardResponse::Done
     }
 
     /// Takes out what has come of a long operation, with this part. `None` if it has to begin again.
     fn add_part(&mut self, (name, offset): (u64, usize), bytes: &[u8], quota: u64) -> Option<Blob> {
         let (clock, parts) = (self.clock, &mut self.shard().parts);
-        let place = parts.iter().position(|it| it.0 == name);
-        let mut whole = place.map_or_else(Blob::default, |place| parts.remove(place).2);
-        parts.retain(|it| clock - it.1 < PART_PATIENCE_MS);
+        let index = parts.iter().position(|it| it.0 == name);
+        let mut whole = index.map_or_else(Blob::default, |index| parts.remove(index).2);
+        parts.retain(|it| clock - it.1 < PART_TIMEOUT_MS);
         let others: usize = parts.iter().map(|it| it.2.0.len()).sum();
         if whole.0.len() != offset || others as u64 > quota / 8 {
             // The clock stands still after it has jumped ahead, so refusals make abandoned parts older, too.
@@ -224,18 +230,18 @@ impl State {
     /// Runs work that has passed its checks, and writes one reply for each command.
     pub fn run(
         &mut self,
-        work: &Work,
-        mut stamp: Stamp,
-        clients: &mut Clients,
+        work: &ShardWork,
+        mut stamp: EntryStamp,
+        clients: &mut RedisClients,
         mut out: Option<&mut Vec<u8>>,
-    ) -> Result<(), BadEntry> {
+    ) -> Result<(), EntryError> {
         /// A stored key is at most so many times larger than its command.
         const GROWTH: u64 = 32;
-        let entry = Entry::parse(&work.entry.0)?;
+        let entry = StoreEntry::parse(&work.entry.0)?;
         let (database, is_transaction) = (entry.database, entry.is_transaction);
         // `check` promises nothing to other commands, and `RENAME` must not grow the data without limit.
         let may_grow =
-            |words: Arguments<'_>| commands::find(words.at(0)).is_some_and(|it| it.may_grow);
+            |args: Arguments<'_>| commands::find(args.at(0)).is_some_and(|it| it.may_grow);
         if is_transaction
             && (entry.version < BOUNDED_VERSION || entry.commands.into_iter().any(may_grow))
         {
@@ -244,14 +250,14 @@ impl State {
                 .quota
                 .max(self.bytes() + GROWTH * work.entry.0.len() as u64);
         }
-        let entry = Entry {
+        let entry = StoreEntry {
             stamp,
             watched: Arguments::default(),
             ..entry
         };
         let _ = self.apply_whole(entry, clients, out.as_deref_mut())?;
         if let Some(out) = out.filter(|_| is_transaction) {
-            out.drain(..out.len() - Replies::within(out).0.len());
+            out.drain(..out.len() - RespReplies::elements(out).0.len());
         }
         self.load(database, &work.items.0)
     }
@@ -259,20 +265,20 @@ impl State {
     /// Answers an operation that changes nothing.
     pub fn query(
         &self,
-        operation: &Operation,
-        stamp: Stamp,
-        clients: &mut Clients,
-    ) -> Result<Answer, BadEntry> {
+        operation: &ShardOperation,
+        stamp: EntryStamp,
+        clients: &mut RedisClients,
+    ) -> Result<ShardResponse, EntryError> {
         let mut replies = Vec::new();
         Ok(match operation {
-            Operation::Read { work, bytes_max } => {
-                let entry = Entry::parse(&work.entry.0)?;
+            ShardOperation::Read { work, bytes_max } => {
+                let entry = StoreEntry::parse(&work.entry.0)?;
                 // A busy shard always has some lock, so a read of all keys does not wait for them.
                 match self
-                    .obstacle(&entry, work.epoch)
-                    .filter(|it| *it != Answer::Busy || !entry.is_global())
+                    .rejection(&entry, work.epoch)
+                    .filter(|it| *it != ShardResponse::Busy || !entry.is_global())
                 {
-                    Some(obstacle) => obstacle,
+                    Some(rejection) => rejection,
                     None => {
                         let executed = self.read(
                             &work.entry.0,
@@ -281,36 +287,40 @@ impl State {
                             &mut replies,
                         )?;
                         clients.work += executed.work;
-                        Answer::Executed(Blob(replies))
+                        ShardResponse::Executed(Blob(replies))
                     }
                 }
             }
-            Operation::Inspect { work, is_dirty } => {
-                let entry = Entry::parse(&work.entry.0)?;
-                let obstacle = self.obstacle(&entry, work.epoch);
-                if let Some(obstacle) = obstacle.filter(|it| !is_dirty || *it != Answer::Busy) {
-                    return Ok(obstacle);
+            ShardOperation::Inspect { work, is_dirty } => {
+                let entry = StoreEntry::parse(&work.entry.0)?;
+                let rejection = self.rejection(&entry, work.epoch);
+                if let Some(rejection) =
+                    rejection.filter(|it| !is_dirty || *it != ShardResponse::Busy)
+                {
+                    return Ok(rejection);
                 }
                 let executed =
                     self.read(&work.entry.0, stamp, STORE_REPLY_BYTES_MAX, &mut replies)?;
                 clients.work += executed.work;
                 let version = |key| self.version(entry.database, key, stamp.now_ms);
-                Answer::Inspected {
+                ShardResponse::Inspected {
                     reply: Blob(replies),
                     version: entry.keys().next().map_or(0, version),
                 }
             }
-            Operation::Export(transfer, cursor) => self.export(transfer, *cursor),
-            Operation::IsIdle if self.transactions().is_none_or(Transactions::is_empty) => {
-                Answer::Done
+            ShardOperation::Export(transfer, cursor) => self.export(transfer, *cursor),
+            ShardOperation::IsIdle
+                if self.transactions().is_none_or(ParticipantState::is_empty) =>
+            {
+                ShardResponse::Done
             }
-            Operation::IsIdle => Answer::Busy,
-            _ => return Err(BadEntry::Malformed),
+            ShardOperation::IsIdle => ShardResponse::Busy,
+            _ => return Err(EntryError::Malformed),
         })
     }
 }
 
 enum Next {
-    Answer(Answer),
-    Run(Work),
+    Respond(ShardResponse),
+    Run(ShardWork),
 }

@@ -14,9 +14,9 @@
 //!
 //! Keys are written in the order of the table. One that changes before its turn is written first, as it was.
 
-use super::State;
-use super::incoming::Incoming;
-use super::table::{Table, place};
+use super::StoreState;
+use super::pending_restore::PendingRestore;
+use super::table::{Table, key_hash};
 use super::value::{Item, Value};
 use crate::STORE_STRING_BYTES_MAX;
 use alloc::collections::VecDeque;
@@ -39,7 +39,7 @@ pub(super) const KEY: u8 = 2;
 pub(super) const ELEMENT: u8 = 3;
 pub(super) const END: u8 = 4;
 pub(super) const PART: u8 = 5;
-pub(super) const PIECE: u8 = 6;
+pub(super) const BACKUP_CHUNK: u8 = 6;
 pub(super) const SHARD: u8 = 7;
 
 const CHUNK_BYTES: usize = 16 * 1024;
@@ -85,22 +85,22 @@ impl Pending {
     }
 
     fn take(&mut self, bytes_max: usize) -> Vec<u8> {
-        let mut piece = Vec::with_capacity(bytes_max.min(self.bytes));
-        while piece.len() < bytes_max
+        let mut chunk = Vec::with_capacity(bytes_max.min(self.bytes));
+        while chunk.len() < bytes_max
             && let Some(first) = self.chunks.front_mut()
         {
-            piece.extend(first.drain(..first.len().min(bytes_max - piece.len())));
+            chunk.extend(first.drain(..first.len().min(bytes_max - chunk.len())));
             if first.is_empty() {
                 self.chunks.pop_front();
             }
         }
-        self.bytes -= piece.len();
-        piece
+        self.bytes -= chunk.len();
+        chunk
     }
 }
 
 /// What a database remembers for the snapshot that is being written.
-pub struct Saving {
+pub struct KeyspaceSnapshot {
     /// Newer versions do not belong to it.
     until: u64,
     /// Keys in front of this place are written.
@@ -111,15 +111,15 @@ pub struct Saving {
     pub(super) cleared: Option<Table<Item>>,
 }
 
-impl Saving {
-    pub fn keep(&mut self, key: &[u8], item: &Item) {
-        if self.cleared.is_none() && item.version <= self.until && place(key) >= self.cursor {
+impl KeyspaceSnapshot {
+    pub fn preserve(&mut self, key: &[u8], item: &Item) {
+        if self.cleared.is_none() && item.version <= self.until && key_hash(key) >= self.cursor {
             write_item(&mut self.early, key, item);
         }
     }
 
     /// Keeps a table that is being cleared; returns it if the snapshot has an older one.
-    pub fn keep_all(&mut self, items: Table<Item>) -> Option<Table<Item>> {
+    pub fn preserve_all(&mut self, items: Table<Item>) -> Option<Table<Item>> {
         if self.cleared.is_some() {
             return Some(items);
         }
@@ -129,10 +129,10 @@ impl Saving {
 }
 
 /// How far the snapshot is that is being written.
-pub struct Progress {
+pub struct StoreSnapshotProgress {
     /// A backup that is being received, and how many pieces of it are written.
-    incoming: Option<Incoming>,
-    pieces: usize,
+    pending_restore: Option<PendingRestore>,
+    chunks_written: usize,
     database: usize,
     ready: Pending,
     /// Of everything that was handed out.
@@ -140,12 +140,12 @@ pub struct Progress {
     is_ended: bool,
 }
 
-impl State {
+impl StoreState {
     /// Begins a snapshot of the data as it is now; one that is being written is given up.
     pub fn begin_snapshot(&mut self) {
         let mut ready = Pending::default();
         ready.write(MAGIC);
-        ready.write(&[match (&self.shard, &self.incoming) {
+        ready.write(&[match (&self.shard, &self.pending_restore) {
             _ if self.is_migrated => VERSION,
             (Some(_), _) => LEGACY_VERSION,
             (None, Some(_)) => UNSPLIT_VERSION,
@@ -165,17 +165,17 @@ impl State {
             write_record(&mut ready, PART, &[&node, &client, bytes]);
         }
         for keys in &mut self.databases {
-            keys.end_saving();
-            keys.saving = Some(Saving {
+            keys.end_snapshot();
+            keys.snapshot = Some(KeyspaceSnapshot {
                 until: keys.changes,
                 cursor: 0,
                 early: Pending::default(),
                 cleared: None,
             });
         }
-        self.progress = Some(Progress {
-            incoming: self.incoming.clone(),
-            pieces: 0,
+        self.progress = Some(StoreSnapshotProgress {
+            pending_restore: self.pending_restore.clone(),
+            chunks_written: 0,
             database: 0,
             ready,
             checksum: 0,
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// The next piece, of at most `bytes`; `None` behind the last one.
-    pub fn next_snapshot_piece(&mut self, bytes: usize) -> Option<Vec<u8>> {
+    pub fn next_snapshot_chunk(&mut self, bytes: usize) -> Option<Vec<u8>> {
         let mut progress = self.progress.take()?;
         while progress.ready.bytes < bytes && !progress.is_ended {
             self.prepare(&mut progress, bytes);
@@ -192,20 +192,23 @@ impl State {
         if progress.ready.bytes == 0 {
             return None;
         }
-        let piece = progress.ready.take(bytes);
-        progress.checksum = crc32c::extend(progress.checksum, &piece);
+        let chunk = progress.ready.take(bytes);
+        progress.checksum = crc32c::extend(progress.checksum, &chunk);
         self.progress = Some(progress);
-        Some(piece)
+        Some(chunk)
     }
 
-    fn prepare(&mut self, progress: &mut Progress, bytes: usize) {
+    fn prepare(&mut self, progress: &mut StoreSnapshotProgress, bytes: usize) {
         let ready = &mut progress.ready;
-        if let Some(incoming) = &progress.incoming
-            && let Some(piece) = incoming.pieces.get(progress.pieces)
+        if let Some(pending_restore) = &progress.pending_restore
+            && let Some(chunk) = pending_restore.chunks.get(progress.chunks_written)
         {
-            let (name, since) = (incoming.name.to_le_bytes(), incoming.since.to_le_bytes());
-            write_record(ready, PIECE, &[&name, &since, piece]);
-            progress.pieces += 1;
+            let (name, since) = (
+                pending_restore.name.to_le_bytes(),
+                pending_restore.since.to_le_bytes(),
+            );
+            write_record(ready, BACKUP_CHUNK, &[&name, &since, chunk]);
+            progress.chunks_written += 1;
             return;
         }
         let Some(keys) = self.databases.get_mut(progress.database) else {
@@ -217,28 +220,28 @@ impl State {
             progress.is_ended = true;
             return;
         };
-        let Some(saving) = &mut keys.saving else {
+        let Some(snapshot) = &mut keys.snapshot else {
             progress.database += 1;
             return;
         };
-        if saving.cursor == 0 && saving.until > 0 {
+        if snapshot.cursor == 0 && snapshot.until > 0 {
             let number = [progress.database as u8];
-            write_record(ready, DATABASE, &[&number, &saving.until.to_le_bytes()]);
+            write_record(ready, DATABASE, &[&number, &snapshot.until.to_le_bytes()]);
         }
-        ready.append(core::mem::take(&mut saving.early));
-        let items = saving.cleared.as_ref().unwrap_or(&keys.items);
+        ready.append(core::mem::take(&mut snapshot.early));
+        let items = snapshot.cleared.as_ref().unwrap_or(&keys.items);
         let mut last = None;
-        for (place, name, item) in items.from(saving.cursor) {
-            if ready.bytes >= bytes && last != Some(place) {
-                saving.cursor = place;
+        for (hash, name, item) in items.from(snapshot.cursor) {
+            if ready.bytes >= bytes && last != Some(hash) {
+                snapshot.cursor = hash;
                 return;
             }
-            last = Some(place);
-            if item.version <= saving.until {
+            last = Some(hash);
+            if item.version <= snapshot.until {
                 write_item(ready, name, item);
             }
         }
-        keys.end_saving();
+        keys.end_snapshot();
         progress.database += 1;
     }
 }

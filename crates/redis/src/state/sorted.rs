@@ -3,7 +3,7 @@
 use super::list::shrink;
 use super::table::{Table, Weight};
 use crate::budget::{Budget, TREE_WORK};
-use crate::refusal::Refusal;
+use crate::error::RedisError;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::cmp::Ordering;
@@ -57,15 +57,15 @@ impl Sorted {
     /// The members at these places.
     pub fn range(
         &self,
-        places: core::ops::Range<usize>,
+        ranks: core::ops::Range<usize>,
     ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
         self.order
-            .range(places)
+            .range(ranks)
             .map(|(score, member)| (&**member, *score))
     }
 
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
-        Some(self.place(self.score(member)?, member))
+        Some(self.position(self.score(member)?, member))
     }
 
     /// How many members come first, as long as `is_before` is true for them.
@@ -82,9 +82,13 @@ impl Sorted {
     }
 
     /// Begins up to `count` changes, if the budget covers their worst case.
-    pub fn edit<'a>(&'a mut self, count: usize, budget: &'a Budget) -> Result<Editor<'a>, Refusal> {
+    pub fn edit<'a>(
+        &'a mut self,
+        count: usize,
+        budget: &'a Budget,
+    ) -> Result<SortedSetEditor<'a>, RedisError> {
         budget.check((count * self.len()).min(2 * self.sort_work()))?;
-        Ok(Editor {
+        Ok(SortedSetEditor {
             sorted: self,
             budget,
             moved: 0,
@@ -103,12 +107,12 @@ impl Sorted {
         }
         let (mut moved, mut removed) = (0, None);
         if let Some(score) = old {
-            let index = self.place(score, member);
+            let index = self.position(score, member);
             moved += index.min(self.len() - index);
             removed = self.order.remove(index);
         }
         if let Some(score) = new {
-            let index = self.place(score, member);
+            let index = self.position(score, member);
             moved += index.min(self.len() - index);
             let member = removed.map_or_else(|| member.into(), |(_, member)| member);
             self.order.insert(index, (score, member));
@@ -129,15 +133,15 @@ impl Sorted {
         Some((member, score))
     }
 
-    pub fn remove_range(&mut self, places: core::ops::Range<usize>) {
-        for (_, member) in self.order.drain(places) {
+    pub fn remove_range(&mut self, ranks: core::ops::Range<usize>) {
+        for (_, member) in self.order.drain(ranks) {
             self.scores.remove(&member);
         }
         shrink(&mut self.order);
     }
 
     /// Where the member stands, or would.
-    fn place(&self, score: f64, member: &[u8]) -> usize {
+    fn position(&self, score: f64, member: &[u8]) -> usize {
         let is_before = |other: &(f64, Box<[u8]>)| match other.0.partial_cmp(&score) {
             Some(Ordering::Equal) | None => *other.1 < *member,
             Some(order) => order == Ordering::Less,
@@ -149,14 +153,14 @@ impl Sorted {
 /// Changes many members in less than quadratic time.
 ///
 /// Each change moves other members. Once that has cost as much as sorting, the order is rebuilt on drop instead.
-pub struct Editor<'a> {
+pub struct SortedSetEditor<'a> {
     sorted: &'a mut Sorted,
     budget: &'a Budget,
     moved: usize,
     needs_sort: bool,
 }
 
-impl Editor<'_> {
+impl SortedSetEditor<'_> {
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         self.sorted.score(member)
     }
@@ -175,7 +179,7 @@ impl Editor<'_> {
     }
 }
 
-impl Drop for Editor<'_> {
+impl Drop for SortedSetEditor<'_> {
     fn drop(&mut self) {
         self.budget.record(self.moved);
         if self.needs_sort {

@@ -5,10 +5,10 @@
 
 use super::table::Weight;
 use super::value::{Hash, Item, Stored};
-use super::{Keyspace, RestoreError, State};
+use super::{Keyspace, RestoreError, StoreState};
 use crate::STORE_DATABASES;
-use crate::clients::Clients;
-use crate::entry::{BadEntry, Entry};
+use crate::clients::RedisClients;
+use crate::entry::{EntryError, StoreEntry};
 use crate::session::Failure;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -22,9 +22,9 @@ pub(super) const SYSTEM: usize = STORE_DATABASES;
 /// An atomic change of one table, which takes effect only if all its conditions hold.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[must_use]
-pub struct Update {
+pub struct TableUpdate {
     table: String,
-    conditions: Vec<(String, Condition)>,
+    conditions: Vec<(String, FieldCondition)>,
     /// `None` deletes the field.
     writes: Vec<(String, Option<Vec<u8>>)>,
     ttl_ms: Option<u64>,
@@ -32,13 +32,13 @@ pub struct Update {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub enum Condition {
+pub enum FieldCondition {
     Absent,
     Present,
     Equals(Vec<u8>),
 }
 
-impl Update {
+impl TableUpdate {
     pub fn new(table: &str) -> Self {
         Self {
             table: table.into(),
@@ -46,7 +46,7 @@ impl Update {
         }
     }
 
-    pub fn require(mut self, field: &str, condition: Condition) -> Self {
+    pub fn require(mut self, field: &str, condition: FieldCondition) -> Self {
         self.conditions.push((field.into(), condition));
         self
     }
@@ -81,8 +81,8 @@ impl Update {
 /// The contents of a system entry, in `postcard`.
 #[derive(Serialize, Deserialize)]
 pub enum SystemRequest {
-    Update {
-        update: Update,
+    TableUpdate {
+        update: TableUpdate,
         /// Bytes that the store may take beyond its quota.
         reserve: u64,
     },
@@ -118,7 +118,7 @@ impl fmt::Display for SystemError {
     }
 }
 
-impl State {
+impl StoreState {
     /// A table and the number of its last change. An empty table does not exist.
     pub fn table(&self, name: &str) -> Option<(u64, &Hash)> {
         let item = match self.is_migrated {
@@ -135,11 +135,11 @@ impl State {
 
     pub(super) fn apply_system(
         &mut self,
-        entry: &Entry<'_>,
-        clients: &mut Clients,
-    ) -> Result<SystemResult, BadEntry> {
+        entry: &StoreEntry<'_>,
+        clients: &mut RedisClients,
+    ) -> Result<SystemResult, EntryError> {
         Ok(match entry.system_request()? {
-            SystemRequest::Update { update, reserve } => {
+            SystemRequest::TableUpdate { update, reserve } => {
                 self.update(update, entry.stamp.quota, reserve)
             }
             SystemRequest::Restore { .. } if self.is_split() => {
@@ -159,17 +159,17 @@ impl State {
         })
     }
 
-    fn update(&mut self, update: Update, quota: u64, reserve: u64) -> SystemResult {
+    fn update(&mut self, update: TableUpdate, quota: u64, reserve: u64) -> SystemResult {
         let table = self.table(&update.table);
         let old = |field: &str| {
             table
                 .and_then(|it| it.1.get(field.as_bytes()))
                 .map(|it| &**it)
         };
-        let holds = |(field, condition): &(String, Condition)| match condition {
-            Condition::Absent => old(field).is_none(),
-            Condition::Present => old(field).is_some(),
-            Condition::Equals(value) => old(field) == Some(value.as_slice()),
+        let holds = |(field, condition): &(String, FieldCondition)| match condition {
+            FieldCondition::Absent => old(field).is_none(),
+            FieldCondition::Present => old(field).is_some(),
+            FieldCondition::Equals(value) => old(field) == Some(value.as_slice()),
         };
         if !update.conditions.iter().all(holds) {
             return Ok(false);

@@ -12,7 +12,7 @@ use core::ops::Bound;
 use rayos_base::prng::Prng;
 
 /// Clients in JavaScript keep cursors in numbers that are exact up to 53 bits.
-const PLACE_BITS: u32 = 48;
+const HASH_BITS: u32 = 48;
 /// Up to this length a random entry is found by counting, which is exactly fair.
 const COUNTED_MAX: usize = 1024;
 /// In longer tables, one of so many behind a random place: how far that is from its neighbours matters little then.
@@ -27,7 +27,7 @@ pub trait Weight {
 }
 
 /// Where a name stands: a hash of 48 bits.
-pub fn place(name: &[u8]) -> u64 {
+pub fn key_hash(name: &[u8]) -> u64 {
     let start = 0x9e37_79b9_7f4a_7c15 ^ name.len() as u64;
     let hash = name.chunks(8).fold(start, |hash, chunk| {
         let mut word = [0; 8];
@@ -36,68 +36,68 @@ pub fn place(name: &[u8]) -> u64 {
         let product = u128::from(mixed) * 0xd6e8_feb8_6659_fd93;
         product as u64 ^ (product >> 64) as u64
     });
-    hash >> (64 - PLACE_BITS)
+    hash >> (64 - HASH_BITS)
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
-    place: u64,
+    hash: u64,
     bytes: Box<[u8]>,
 }
 
 /// A name that is looked for, without a copy of it.
-struct Sought<'a> {
-    place: u64,
+struct NameRef<'a> {
+    hash: u64,
     bytes: &'a [u8],
 }
 
 /// What both have in common, so that the map can compare them.
-trait Placed {
+trait HashedKey {
     fn key(&self) -> (u64, &[u8]);
 }
 
-impl Placed for Name {
+impl HashedKey for Name {
     fn key(&self) -> (u64, &[u8]) {
-        (self.place, &self.bytes)
+        (self.hash, &self.bytes)
     }
 }
 
-impl Placed for Sought<'_> {
+impl HashedKey for NameRef<'_> {
     fn key(&self) -> (u64, &[u8]) {
-        (self.place, self.bytes)
+        (self.hash, self.bytes)
     }
 }
 
-impl Ord for dyn Placed + '_ {
+impl Ord for dyn HashedKey + '_ {
     fn cmp(&self, other: &Self) -> Ordering {
         self.key().cmp(&other.key())
     }
 }
 
-impl PartialOrd for dyn Placed + '_ {
+impl PartialOrd for dyn HashedKey + '_ {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for dyn Placed + '_ {
+impl PartialEq for dyn HashedKey + '_ {
     fn eq(&self, other: &Self) -> bool {
         self.key() == other.key()
     }
 }
 
-impl Eq for dyn Placed + '_ {}
+impl Eq for dyn HashedKey + '_ {}
 
-impl<'a> Borrow<dyn Placed + 'a> for Name {
-    fn borrow(&self) -> &(dyn Placed + 'a) {
+impl<'a> Borrow<dyn HashedKey + 'a> for Name {
+    fn borrow(&self) -> &(dyn HashedKey + 'a) {
         self
     }
 }
 
-impl<'a> Sought<'a> {
+impl<'a> NameRef<'a> {
     fn new(bytes: &'a [u8]) -> Self {
-        let place = place(bytes);
-        Self { place, bytes }
+        let hash = key_hash(bytes);
+        Self { hash, bytes }
     }
 }
 
@@ -130,7 +130,7 @@ impl<V: Weight> Table<V> {
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&V> {
-        self.entries.get(&Sought::new(name) as &dyn Placed)
+        self.entries.get(&NameRef::new(name) as &dyn HashedKey)
     }
 
     pub fn contains(&self, name: &[u8]) -> bool {
@@ -139,22 +139,22 @@ impl<V: Weight> Table<V> {
 
     /// Returns what was there before.
     pub fn insert(&mut self, name: &[u8], value: V) -> Option<V> {
-        let sought = Sought::new(name);
+        let key = NameRef::new(name);
         self.bytes += value.weight();
-        if let Some(old) = self.entries.get_mut(&sought as &dyn Placed) {
+        if let Some(old) = self.entries.get_mut(&key as &dyn HashedKey) {
             self.bytes -= old.weight();
             return Some(core::mem::replace(old, value));
         }
         self.bytes += name.len() + V::ENTRY;
         let name = Name {
-            place: sought.place,
+            hash: key.hash,
             bytes: name.into(),
         };
         self.entries.insert(name, value)
     }
 
     pub fn remove(&mut self, name: &[u8]) -> Option<V> {
-        let old = self.entries.remove(&Sought::new(name) as &dyn Placed)?;
+        let old = self.entries.remove(&NameRef::new(name) as &dyn HashedKey)?;
         self.bytes -= name.len() + V::ENTRY + old.weight();
         Some(old)
     }
@@ -165,7 +165,9 @@ impl<V: Weight> Table<V> {
     }
 
     pub fn change<R>(&mut self, name: &[u8], act: impl FnOnce(&mut V) -> R) -> Option<R> {
-        let value = self.entries.get_mut(&Sought::new(name) as &dyn Placed)?;
+        let value = self
+            .entries
+            .get_mut(&NameRef::new(name) as &dyn HashedKey)?;
         let before = value.weight();
         let result = act(value);
         self.bytes = self.bytes - before + value.weight();
@@ -185,11 +187,11 @@ impl<V: Weight> Table<V> {
     }
 
     /// The entries from a place on, each with its place.
-    pub fn from(&self, place: u64) -> impl Iterator<Item = (u64, &[u8], &V)> {
-        let first = Sought { place, bytes: b"" };
-        let range = (Bound::Included(&first as &dyn Placed), Bound::Unbounded);
-        let entries = self.entries.range::<dyn Placed, _>(range);
-        entries.map(|(name, value)| (name.place, &*name.bytes, value))
+    pub fn from(&self, hash: u64) -> impl Iterator<Item = (u64, &[u8], &V)> {
+        let first = NameRef { hash, bytes: b"" };
+        let range = (Bound::Included(&first as &dyn HashedKey), Bound::Unbounded);
+        let entries = self.entries.range::<dyn HashedKey, _>(range);
+        entries.map(|(name, value)| (name.hash, &*name.bytes, value))
     }
 
     /// Visits some `count` entries from `cursor` on; returns where the next ones begin, 0 at the end.
@@ -200,12 +202,12 @@ impl<V: Weight> Table<V> {
         visit: &mut dyn FnMut(&'a [u8], &'a V),
     ) -> u64 {
         let mut last = None;
-        for (visited, (place, name, value)) in self.from(cursor).enumerate() {
+        for (visited, (hash, name, value)) in self.from(cursor).enumerate() {
             // Entries of the same place must come together.
-            if visited >= count && last != Some(place) {
-                return place;
+            if visited >= count && last != Some(hash) {
+                return hash;
             }
-            last = Some(place);
+            last = Some(hash);
             visit(name, value);
         }
         0
@@ -221,7 +223,7 @@ impl<V: Weight> Table<V> {
         if self.len() <= COUNTED_MAX {
             return self.iter().nth(prng.below(self.len() as u64) as usize);
         }
-        let from = prng.below(1 << PLACE_BITS);
+        let from = prng.below(1 << HASH_BITS);
         let entries = self.from(from).map(|(_, name, value)| (name, value));
         entries.chain(self.iter()).nth(prng.below(SPREAD) as usize)
     }

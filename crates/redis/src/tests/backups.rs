@@ -2,33 +2,33 @@
 
 use super::snapshots::{restore, snapshot};
 use super::{Rig, readable};
-use crate::clients::Clients;
-use crate::state::State;
+use crate::clients::RedisClients;
+use crate::state::StoreState;
 use std::format;
 use std::string::String;
 use std::vec::Vec;
 
-const PIECE: usize = 1000;
+const CHUNK: usize = 1000;
 
-fn request(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
+fn request(args: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        bytes.extend_from_slice(arg);
         bytes.extend_from_slice(b"\r\n");
     }
     bytes
 }
 
-fn send(rig: &mut Rig, client: u64, words: &[&[u8]]) -> String {
-    readable(&rig.send(client, &request(words)))
+fn send(rig: &mut Rig, client: u64, args: &[&[u8]]) -> String {
+    readable(&rig.send(client, &request(args)))
 }
 
 /// Sends all pieces; the last reply, or the first error.
 fn load(rig: &mut Rig, client: u64, backup: &[u8]) -> String {
-    for (index, piece) in backup.chunks(PIECE).enumerate() {
-        let at = format!("{}", index * PIECE);
-        let reply = send(rig, client, &[b"RAYOS.RESTORE", b"7", at.as_bytes(), piece]);
+    for (index, chunk) in backup.chunks(CHUNK).enumerate() {
+        let at = format!("{}", index * CHUNK);
+        let reply = send(rig, client, &[b"RAYOS.RESTORE", b"7", at.as_bytes(), chunk]);
         if reply != "+OK" {
             return reply;
         }
@@ -54,7 +54,7 @@ fn filled() -> Rig {
 
 #[test]
 fn a_backup_replaces_the_data_of_another_cluster() {
-    let backup = snapshot(&mut filled().state, PIECE);
+    let backup = snapshot(&mut filled().state, CHUNK);
     let mut rig = Rig::new();
     let (client, watcher) = (rig.connect(), rig.connect());
     rig.ask(
@@ -79,7 +79,7 @@ fn a_backup_replaces_the_data_of_another_cluster() {
 
 #[test]
 fn a_backup_that_cannot_be_read_changes_nothing() {
-    let backup = snapshot(&mut filled().state, PIECE);
+    let backup = snapshot(&mut filled().state, CHUNK);
     let mut rig = Rig::new();
     let client = rig.connect();
     rig.ask(client, "SET old 1");
@@ -116,22 +116,22 @@ fn the_backup_of_a_full_store_fits_into_it_again() {
         send(&mut rig, client, &[b"SET", key, &[0; 10_000]]);
     }
     assert!(rig.state.bytes() > rig.quota);
-    let backup = snapshot(&mut rig.state, PIECE);
+    let backup = snapshot(&mut rig.state, CHUNK);
     rig.ask(client, "FLUSHALL");
     assert_eq!(load(&mut rig, client, &backup), ":4");
 }
 
 #[test]
-fn a_restore_that_nobody_ends_gives_its_memory_back() {
-    let backup = snapshot(&mut filled().state, PIECE);
+fn an_abandoned_restore_releases_its_memory() {
+    let backup = snapshot(&mut filled().state, CHUNK);
     let mut rig = Rig::new();
     let client = rig.connect();
     send(
         &mut rig,
         client,
-        &[b"RAYOS.RESTORE", b"7", b"0", &backup[..PIECE]],
+        &[b"RAYOS.RESTORE", b"7", b"0", &backup[..CHUNK]],
     );
-    assert_eq!(rig.state.bytes(), PIECE as u64);
+    assert_eq!(rig.state.bytes(), CHUNK as u64);
     rig.now_ms = rig.state.next_expiry().expect("the leader is to look then");
     rig.ask(client, "DEL a");
     assert_eq!((rig.state.bytes(), rig.state.next_expiry()), (0, None));
@@ -140,8 +140,8 @@ fn a_restore_that_nobody_ends_gives_its_memory_back() {
 }
 
 #[test]
-fn a_node_that_gets_a_snapshot_in_the_middle_of_a_restore_ends_it_as_the_others() {
-    let backup = snapshot(&mut filled().state, PIECE);
+fn a_snapshot_taken_during_a_restore_leads_to_the_same_state() {
+    let backup = snapshot(&mut filled().state, CHUNK);
     let mut rig = filled();
     let client = rig.connect();
     rig.log.clear();
@@ -150,8 +150,10 @@ fn a_node_that_gets_a_snapshot_in_the_middle_of_a_restore_ends_it_as_the_others(
     assert!(entries > 5);
     for known in 0..entries {
         let mut node = filled().state;
-        let apply = |node: &mut State, entry| {
-            let _ = node.apply(entry, &mut Clients::default(), None).unwrap();
+        let apply = |node: &mut StoreState, entry| {
+            let _ = node
+                .apply(entry, &mut RedisClients::default(), None)
+                .unwrap();
         };
         rig.log[..known]
             .iter()
@@ -160,18 +162,18 @@ fn a_node_that_gets_a_snapshot_in_the_middle_of_a_restore_ends_it_as_the_others(
         node.begin_snapshot();
         let mut rest = rig.log[known..].iter();
         let mut bytes = Vec::new();
-        while let Some(piece) = node.next_snapshot_piece(PIECE) {
-            bytes.extend_from_slice(&piece);
+        while let Some(chunk) = node.next_snapshot_chunk(CHUNK) {
+            bytes.extend_from_slice(&chunk);
             rest.next()
                 .into_iter()
                 .for_each(|entry| apply(&mut node, entry));
         }
-        let mut node = restore(&bytes, PIECE).unwrap();
+        let mut node = restore(&bytes, CHUNK).unwrap();
         rig.log[known..]
             .iter()
             .for_each(|entry| apply(&mut node, entry));
         assert!(
-            snapshot(&mut node, PIECE) == snapshot(&mut rig.state, PIECE),
+            snapshot(&mut node, CHUNK) == snapshot(&mut rig.state, CHUNK),
             "{known}"
         );
     }

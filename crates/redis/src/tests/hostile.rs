@@ -7,7 +7,7 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use std::vec::Vec;
 
-const WORDS: [&str; 24] = [
+const ARGS: [&str; 24] = [
     "",
     "0",
     "1",
@@ -44,21 +44,21 @@ fn request(prng: &mut Prng) -> Vec<u8> {
     let commands: Vec<_> = GROUPS.iter().flat_map(|group| group.commands).collect();
     let command = commands[prng.below(commands.len() as u64) as usize];
     let arity = usize::from(command.arity.unsigned_abs());
-    let words = arity
+    let count = arity
         + if command.arity < 0 {
             prng.below(5) as usize
         } else {
             0
         };
     let mut bytes = std::format!(
-        "*{words}\r\n${}\r\n{}\r\n",
+        "*{count}\r\n${}\r\n{}\r\n",
         command.name.len(),
         command.name
     )
     .into_bytes();
-    for _ in 1..words {
-        let word = WORDS[prng.below(WORDS.len() as u64) as usize];
-        bytes.extend_from_slice(std::format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+    for _ in 1..count {
+        let arg = ARGS[prng.below(ARGS.len() as u64) as usize];
+        bytes.extend_from_slice(std::format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
     }
     if prng.one_in(20) {
         let at = prng.below(bytes.len() as u64) as usize;
@@ -68,7 +68,7 @@ fn request(prng: &mut Prng) -> Vec<u8> {
 }
 
 #[test]
-fn whatever_a_client_sends_it_and_others_are_served_for_any_seed() {
+fn random_requests_do_not_disturb_other_clients_for_any_seed() {
     for seed in seeds(0..3000) {
         let mut prng = Prng::new(seed);
         let mut rig = Rig::new();
@@ -94,7 +94,7 @@ fn whatever_a_client_sends_it_and_others_are_served_for_any_seed() {
 }
 
 #[test]
-fn damaged_entries_and_backups_are_refused_or_mean_something() {
+fn damaged_entries_and_backups_cause_no_panic() {
     let mut rig = Rig::new();
     let client = rig.connect();
     let mut prng = Prng::new(1);

@@ -1,9 +1,9 @@
 //! Tests of the store as a whole.
 
-use crate::clients::{ClientId, Clients};
-use crate::entry::{Stamp, stamp};
-use crate::session::{Need, Session};
-use crate::state::State;
+use crate::clients::{ClientId, RedisClients};
+use crate::entry::{EntryStamp, stamp};
+use crate::session::{RedisSession, SessionAction};
+use crate::state::StoreState;
 use rayos_base::token::Token;
 use std::collections::BTreeMap;
 use std::string::{String, ToString};
@@ -11,9 +11,9 @@ use std::vec::Vec;
 
 /// A cluster of one node: every entry is committed at once.
 pub struct Rig {
-    pub state: State,
-    pub clients: Clients,
-    pub sessions: BTreeMap<ClientId, Session>,
+    pub state: StoreState,
+    pub clients: RedisClients,
+    pub sessions: BTreeMap<ClientId, RedisSession>,
     /// All entries, as another node would get them.
     pub log: Vec<Vec<u8>>,
     pub now_ms: u64,
@@ -25,7 +25,7 @@ pub struct Rig {
 /// What a session learns; a macro, because sessions and clients are borrowed beside it.
 macro_rules! node {
     ($rig:expr) => {
-        &$crate::session::Node {
+        &$crate::session::SessionContext {
             state: &$rig.state,
             now: rayos_base::time::Instant::from_nanos($rig.now_ms * 1_000_000),
             now_ms: $rig.now_ms,
@@ -50,8 +50,8 @@ mod snapshots;
 impl Rig {
     pub fn new() -> Self {
         Self {
-            state: State::default(),
-            clients: Clients::default(),
+            state: StoreState::default(),
+            clients: RedisClients::default(),
             sessions: BTreeMap::new(),
             log: Vec::new(),
             now_ms: 1_700_000_000_000,
@@ -63,7 +63,7 @@ impl Rig {
 
     pub fn connect(&mut self) -> ClientId {
         self.next += 1;
-        let session = Session::new(self.next, &mut self.clients);
+        let session = RedisSession::new(self.next, &mut self.clients);
         self.sessions.insert(self.next, session);
         self.next
     }
@@ -88,15 +88,15 @@ impl Rig {
     fn serve(&mut self, client: ClientId) -> bool {
         let seed = self.log.len() as u64;
         let session = self.sessions.get_mut(&client).unwrap();
-        match session.need() {
+        match session.take_action() {
             None => return false,
-            Some(Need::Read) => session.read(node!(self), seed, &mut self.clients),
-            Some(Need::Write(entry)) => {
+            Some(SessionAction::Read) => session.read(node!(self), seed, &mut self.clients),
+            Some(SessionAction::Write(entry)) => {
                 let mut entry = entry.to_vec();
                 let (now_ms, quota) = (self.now_ms, self.quota);
                 stamp(
                     &mut entry,
-                    Stamp {
+                    EntryStamp {
                         now_ms,
                         seed,
                         quota,
@@ -115,12 +115,12 @@ impl Rig {
     }
 
     fn deliver(&mut self) {
-        let mut told = Vec::new();
+        let mut notified = Vec::new();
         self.clients.deliver(&mut |client, event| {
             self.sessions.get_mut(&client).unwrap().on_event(event);
-            told.push(client);
+            notified.push(client);
         });
-        for client in told {
+        for client in notified {
             self.wake(client);
         }
     }

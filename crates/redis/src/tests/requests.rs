@@ -1,15 +1,15 @@
 //! Requests however their bytes arrive, and what is none.
 
-use crate::resp::{Parser, ProtocolError, Request};
+use crate::resp::{RespError, RespParser, RespRequest};
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_WORD_BYTES_MAX};
 use std::format;
 use std::vec::Vec;
 
-fn words(request: &Request) -> Vec<&[u8]> {
-    request.words().collect()
+fn args(request: &RespRequest) -> Vec<&[u8]> {
+    request.args().collect()
 }
 
-fn parse(parser: &mut Parser, mut bytes: &[u8]) -> Result<Vec<Request>, ProtocolError> {
+fn parse(parser: &mut RespParser, mut bytes: &[u8]) -> Result<Vec<RespRequest>, RespError> {
     let mut requests = Vec::new();
     while !bytes.is_empty() {
         requests.extend(parser.feed(&mut bytes, STORE_COMMAND_BYTES_MAX)?);
@@ -18,16 +18,16 @@ fn parse(parser: &mut Parser, mut bytes: &[u8]) -> Result<Vec<Request>, Protocol
 }
 
 #[test]
-fn a_request_may_be_cut_anywhere() {
+fn a_request_may_be_split_anywhere() {
     let bytes =
         b"*2\r\n$3\r\nGET\r\n$4\r\na\r\nb\r\n*0\r\nset 'a b' \"\\x41\\n\"\r\n\r\n*1\r\n$0\r\n\r\n";
     for cut in 0..=bytes.len() {
-        let mut parser = Parser::default();
+        let mut parser = RespParser::default();
         let mut requests = parse(&mut parser, &bytes[..cut]).unwrap();
         requests.extend(parse(&mut parser, &bytes[cut..]).unwrap());
         let expected: [&[&[u8]]; 3] = [&[b"GET", b"a\r\nb"], &[b"set", b"a b", b"A\n"], &[b""]];
         assert_eq!(
-            requests.iter().map(words).collect::<Vec<_>>(),
+            requests.iter().map(args).collect::<Vec<_>>(),
             expected,
             "cut at {cut}"
         );
@@ -35,7 +35,7 @@ fn a_request_may_be_cut_anywhere() {
 }
 
 #[test]
-fn what_is_no_request_is_refused_as_redis_does() {
+fn malformed_requests_get_the_errors_of_redis() {
     for (bytes, expected) in [
         (&b"*a\r\n"[..], "invalid multibulk length"),
         (b"*1048577\r\n", "invalid multibulk length"),
@@ -45,7 +45,7 @@ fn what_is_no_request_is_refused_as_redis_does() {
         (b"get 'a\r\n", "unbalanced quotes in request"),
         (&[b'a'; 5000], "too big inline request"),
     ] {
-        let error = parse(&mut Parser::default(), bytes).unwrap_err();
+        let error = parse(&mut RespParser::default(), bytes).unwrap_err();
         assert_eq!(
             format!("{error}"),
             format!("ERR Protocol error: {expected}")
@@ -54,14 +54,14 @@ fn what_is_no_request_is_refused_as_redis_does() {
 }
 
 #[test]
-fn a_request_that_is_too_long_is_read_to_its_end_and_not_kept() {
+fn an_oversized_request_is_read_to_its_end_and_discarded() {
     let length = STORE_COMMAND_BYTES_MAX + 1;
     assert!(length < STORE_WORD_BYTES_MAX);
     let mut bytes = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${length}\r\n").into_bytes();
     bytes.resize(bytes.len() + length, b'x');
     bytes.extend_from_slice(b"\r\nPING\r\n");
-    let requests = parse(&mut Parser::default(), &bytes).unwrap();
+    let requests = parse(&mut RespParser::default(), &bytes).unwrap();
     assert_eq!(requests.len(), 2);
     assert!(requests[0].is_too_long && !requests[1].is_too_long);
-    assert_eq!(words(&requests[1]), [b"PING"]);
+    assert_eq!(args(&requests[1]), [b"PING"]);
 }

@@ -1,7 +1,7 @@
 //! What a client sees, also beside others.
 
 use super::Rig;
-use crate::session::{Failure, Need};
+use crate::session::{Failure, SessionAction};
 use core::net::{Ipv4Addr, SocketAddr};
 use rayos_base::token::Token;
 
@@ -27,7 +27,7 @@ fn the_latest_expiry_time_can_be_read_in_seconds() {
 }
 
 #[test]
-fn reads_are_no_entries() {
+fn reads_bypass_the_log() {
     let mut rig = Rig::new();
     let client = rig.connect();
     assert_eq!(rig.ask(client, "GET a\r\nTTL a"), "$-1 :-2");
@@ -88,7 +88,7 @@ fn a_transaction_with_a_refused_command_is_discarded() {
 }
 
 #[test]
-fn messages_reach_those_who_listen() {
+fn messages_reach_subscribers() {
     let mut rig = Rig::new();
     let (one, other, sender) = (rig.connect(), rig.connect(), rig.connect());
     assert_eq!(rig.ask(one, "SUBSCRIBE news"), "*3 $9 subscribe $4 news :1");
@@ -121,7 +121,7 @@ fn messages_reach_those_who_listen() {
 }
 
 #[test]
-fn a_subscriber_that_does_not_read_has_to_go() {
+fn a_subscriber_that_does_not_read_is_dropped() {
     let mut rig = Rig::new();
     let (lazy, sender) = (rig.connect(), rig.connect());
     rig.ask(lazy, "SUBSCRIBE news");
@@ -140,8 +140,11 @@ fn every_command_of_a_lost_entry_gets_an_error() {
     let session = rig.sessions.get_mut(&client).unwrap();
     let node = node!(rig);
     session.step(b"SET a 1\r\nSET b 1\r\n", node, &mut rig.clients);
-    assert!(matches!(session.need(), Some(Need::Write(_))));
-    assert_eq!(session.need(), None);
+    assert!(matches!(
+        session.take_action(),
+        Some(SessionAction::Write(_))
+    ));
+    assert_eq!(session.take_action(), None);
     assert_eq!(session.step(b"PING\r\n", node, &mut rig.clients), 0);
     session.fail(Failure::NoLeader);
     assert_eq!(session.step(b"PING\r\n", node, &mut rig.clients), 6);
@@ -151,7 +154,7 @@ fn every_command_of_a_lost_entry_gets_an_error() {
 }
 
 #[test]
-fn long_replies_come_in_pieces_and_too_long_ones_are_refused() {
+fn long_replies_are_batched_and_oversized_ones_are_rejected() {
     let mut rig = Rig::new();
     let client = rig.connect();
     let value = "x".repeat(50_000);
@@ -174,12 +177,12 @@ fn long_replies_come_in_pieces_and_too_long_ones_are_refused() {
 }
 
 #[test]
-fn who_waits_for_elements_gets_them_in_the_order_of_coming() {
+fn blocked_clients_get_elements_in_arrival_order() {
     let mut rig = Rig::new();
     let (first, second, sender) = (rig.connect(), rig.connect(), rig.connect());
     assert_eq!(rig.ask(first, "BLPOP none queue 0"), "");
     assert_eq!(rig.ask(second, "BLMOVE queue done LEFT RIGHT 5"), "");
-    assert_eq!((rig.log.len(), rig.clients.waiting()), (0, 3));
+    assert_eq!((rig.log.len(), rig.clients.blocked()), (0, 3));
     assert_eq!(rig.ask(sender, "RPUSH queue a"), ":1");
     assert_eq!(super::readable(&rig.fetch(first)), "*2 $5 queue $1 a");
     assert_eq!(rig.ask(sender, "RPUSH queue b c"), ":2");
@@ -189,13 +192,13 @@ fn who_waits_for_elements_gets_them_in_the_order_of_coming() {
         "*1 $1 c *1 $1 b"
     );
     assert_eq!(
-        (rig.ask(first, "PING"), rig.clients.waiting()),
+        (rig.ask(first, "PING"), rig.clients.blocked()),
         ("+PONG".into(), 0)
     );
 }
 
 #[test]
-fn who_waits_too_long_gets_nothing_and_goes_on() {
+fn a_blocked_client_times_out_with_null_and_continues() {
     let mut rig = Rig::new();
     let (client, sender) = (rig.connect(), rig.connect());
     assert_eq!(rig.ask(client, "BZPOPMIN scores 0.5"), "");
@@ -210,7 +213,7 @@ fn who_waits_too_long_gets_nothing_and_goes_on() {
 }
 
 #[test]
-fn what_a_client_leaves_goes_to_the_next_one() {
+fn a_closing_client_passes_its_wake_up_to_the_next() {
     let mut rig = Rig::new();
     let (first, second) = (rig.connect(), rig.connect());
     rig.ask(first, "BRPOP queue 0");
@@ -226,7 +229,7 @@ fn what_a_client_leaves_goes_to_the_next_one() {
 }
 
 #[test]
-fn elements_that_nobody_was_woken_for_are_found_all_the_same() {
+fn a_missed_wake_up_is_recovered_by_polling() {
     let mut rig = Rig::new();
     let (client, sender) = (rig.connect(), rig.connect());
     rig.ask(client, "BLPOP queue 0");
@@ -242,7 +245,7 @@ fn elements_that_nobody_was_woken_for_are_found_all_the_same() {
 }
 
 #[test]
-fn thousands_of_half_commands_leave_room_for_whole_ones() {
+fn partial_commands_do_not_starve_complete_ones() {
     let mut rig = Rig::new();
     rig.clients.memory_max = 1 << 20;
     let half = [
@@ -267,7 +270,7 @@ fn thousands_of_half_commands_leave_room_for_whole_ones() {
 }
 
 #[test]
-fn who_does_not_fetch_replies_has_to_go_when_memory_is_short() {
+fn stalled_clients_are_dropped_when_memory_is_short() {
     let mut rig = Rig::new();
     rig.clients.memory_max = 1 << 20;
     let client = rig.connect();

@@ -1,26 +1,26 @@
 //! Snapshots and backups, also of data that changes while they are written.
 
 use super::Rig;
-use crate::clients::Clients;
-use crate::entry::{Stamp, stamp};
-use crate::session::Need;
-use crate::state::{Restore, RestoreError, State};
+use crate::clients::RedisClients;
+use crate::entry::{EntryStamp, stamp};
+use crate::session::SessionAction;
+use crate::state::{RestoreError, SnapshotLoader, StoreState};
 use crate::{STORE_ENTRY_BYTES_MAX, STORE_PARTS_BYTES_MAX};
 use rayos_base::prng::Prng;
 use std::format;
 use std::vec::Vec;
 
-pub fn snapshot(state: &mut State, bytes: usize) -> Vec<u8> {
+pub fn snapshot(state: &mut StoreState, bytes: usize) -> Vec<u8> {
     state.begin_snapshot();
-    core::iter::from_fn(|| state.next_snapshot_piece(bytes))
+    core::iter::from_fn(|| state.next_snapshot_chunk(bytes))
         .flatten()
         .collect()
 }
 
-pub fn restore(bytes: &[u8], piece: usize) -> Result<State, RestoreError> {
-    let mut restore = Restore::default();
-    for piece in bytes.chunks(piece) {
-        restore.push(piece)?;
+pub fn restore(bytes: &[u8], chunk: usize) -> Result<StoreState, RestoreError> {
+    let mut restore = SnapshotLoader::default();
+    for chunk in bytes.chunks(chunk) {
+        restore.push(chunk)?;
     }
     restore.finish()
 }
@@ -40,7 +40,7 @@ fn random_command(prng: &mut Prng) -> std::string::String {
 }
 
 #[test]
-fn a_snapshot_is_the_data_at_its_beginning_whatever_happens_meanwhile() {
+fn a_snapshot_is_unaffected_by_concurrent_writes() {
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
         let mut rig = Rig::new();
@@ -51,16 +51,16 @@ fn a_snapshot_is_the_data_at_its_beginning_whatever_happens_meanwhile() {
         }
         let expected = snapshot(&mut rig.state, 1000);
         rig.state.begin_snapshot();
-        let mut pieces = Vec::new();
-        while let Some(piece) = rig.state.next_snapshot_piece(200) {
-            assert!(piece.len() <= 200);
-            pieces.extend_from_slice(&piece);
+        let mut chunks = Vec::new();
+        while let Some(chunk) = rig.state.next_snapshot_chunk(200) {
+            assert!(chunk.len() <= 200);
+            chunks.extend_from_slice(&chunk);
             for _ in 0..prng.below(20) {
                 rig.now_ms += 1000;
                 rig.ask(client, &random_command(&mut prng));
             }
         }
-        let mut restored = restore(&pieces, 77).unwrap();
+        let mut restored = restore(&chunks, 77).unwrap();
         assert!(snapshot(&mut restored, 4096) == expected, "seed {seed}");
     }
 }
@@ -70,7 +70,7 @@ fn a_node_that_applies_the_log_or_a_snapshot_has_the_same_data() {
     let mut prng = Prng::new(1);
     let mut rig = Rig::new();
     let client = rig.connect();
-    let mut halfway = State::default();
+    let mut halfway = StoreState::default();
     for round in 0..2000 {
         if round == 1000 {
             halfway = restore(&snapshot(&mut rig.state, 100), 100).unwrap();
@@ -81,7 +81,9 @@ fn a_node_that_applies_the_log_or_a_snapshot_has_the_same_data() {
     }
     for entry in &rig.log {
         // Nobody on that node waits for the replies.
-        let _ = halfway.apply(entry, &mut Clients::default(), None).unwrap();
+        let _ = halfway
+            .apply(entry, &mut RedisClients::default(), None)
+            .unwrap();
     }
     assert_eq!(halfway.bytes(), rig.state.bytes());
     assert!(snapshot(&mut halfway, 100) == snapshot(&mut rig.state, 100));
@@ -121,7 +123,7 @@ fn expired_keys_are_gone_at_once_and_deleted_soon() {
         let now_ms = rig.now_ms;
         crate::entry::stamp(
             &mut entry,
-            super::Stamp {
+            super::EntryStamp {
                 now_ms,
                 ..Default::default()
             },
@@ -134,7 +136,7 @@ fn expired_keys_are_gone_at_once_and_deleted_soon() {
 }
 
 #[test]
-fn a_full_memory_refuses_what_needs_more_and_keeps_the_rest_usable() {
+fn a_full_store_rejects_growth_and_stays_usable() {
     let mut rig = Rig::new();
     rig.quota = 100_000;
     let client = rig.connect();
@@ -155,7 +157,7 @@ fn a_full_memory_refuses_what_needs_more_and_keeps_the_rest_usable() {
 }
 
 #[test]
-fn a_long_command_travels_in_parts_also_through_a_snapshot() {
+fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
     let mut rig = Rig::new();
     let (client, other) = (rig.connect(), rig.connect());
     let value = "0123456789".repeat(30_000);
@@ -178,7 +180,7 @@ fn a_long_command_travels_in_parts_also_through_a_snapshot() {
     );
     // Another node gets a snapshot while only some parts are there.
     for known in 1..rig.log.len() {
-        let mut node = State::default();
+        let mut node = StoreState::default();
         for entry in &rig.log[..known] {
             let _ = node.apply(entry, &mut rig.clients, None).unwrap();
         }
@@ -194,7 +196,7 @@ fn a_long_command_travels_in_parts_also_through_a_snapshot() {
 }
 
 #[test]
-fn parts_that_nobody_completes_make_room_and_a_late_end_is_refused() {
+fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
     let mut rig = Rig::new();
     let value = "x".repeat(900_000);
     let set = format!(
@@ -207,16 +209,16 @@ fn parts_that_nobody_completes_make_room_and_a_late_end_is_refused() {
         let client = rig.connect();
         let session = rig.sessions.get_mut(&client).unwrap();
         session.step(set.as_bytes(), node!(rig), &mut rig.clients);
-        while let Some(Need::Write(part)) = session.need() {
+        while let Some(SessionAction::Write(part)) = session.take_action() {
             if part.len() < STORE_ENTRY_BYTES_MAX {
                 ends.push((client, part.to_vec()));
                 break;
             }
             let mut part = part.to_vec();
             let quota = 4 * STORE_PARTS_BYTES_MAX as u64;
-            let given = Stamp {
+            let given = EntryStamp {
                 quota,
-                ..Stamp::default()
+                ..EntryStamp::default()
             };
             stamp(&mut part, given).unwrap();
             let executed = rig.state.apply(&part, &mut rig.clients, None).unwrap();
@@ -224,11 +226,11 @@ fn parts_that_nobody_completes_make_room_and_a_late_end_is_refused() {
         }
         assert!(rig.state.bytes() <= STORE_PARTS_BYTES_MAX as u64);
     }
-    let roomy = Stamp {
+    let large_quota = EntryStamp {
         quota: 4 * STORE_PARTS_BYTES_MAX as u64,
-        ..Stamp::default()
+        ..EntryStamp::default()
     };
-    stamp(&mut ends[0].1, roomy).unwrap();
+    stamp(&mut ends[0].1, large_quota).unwrap();
     let mut replies = ends.iter().map(|(_, end)| {
         let mut reply = Vec::new();
         let _ = rig
@@ -253,7 +255,7 @@ fn parts_that_nobody_completes_make_room_and_a_late_end_is_refused() {
 }
 
 #[test]
-fn long_replies_cut_a_pipeline_at_the_same_place_on_all_nodes() {
+fn long_replies_split_a_pipeline_identically_on_all_nodes() {
     let mut rig = Rig::new();
     let client = rig.connect();
     let value = "x".repeat(50_000);
@@ -272,9 +274,11 @@ fn long_replies_cut_a_pipeline_at_the_same_place_on_all_nodes() {
         100 * (50_010 + 4)
     );
     assert!(rig.log.len() > before + 2);
-    let mut other = State::default();
+    let mut other = StoreState::default();
     for entry in &rig.log {
-        let _ = other.apply(entry, &mut Clients::default(), None).unwrap();
+        let _ = other
+            .apply(entry, &mut RedisClients::default(), None)
+            .unwrap();
     }
     assert!(snapshot(&mut other, 1000) == snapshot(&mut rig.state, 1000));
     assert_eq!(other.bytes(), 0);
@@ -295,7 +299,7 @@ fn a_cleared_database_is_empty_at_once_and_freed_soon() {
 }
 
 #[test]
-fn long_work_is_cut_and_a_transaction_of_it_ends() {
+fn expensive_pipelines_are_split_and_expensive_transactions_stop_early() {
     let mut rig = Rig::new();
     let client = rig.connect();
     for start in (0..20_000).step_by(500) {

@@ -73,7 +73,7 @@ pub const ATTACKS: &[Case] = &[
         guess(s, 1, 1..200)
     }),
     case("guessing the store's password", &[Sign::Guessing], |s| {
-        s.lay_out();
+        s.format_disk();
         s.repeat(100, |s, round| {
             s.request(ATTACKER, 6379, &format!("AUTH password{round}\r\n"));
             s.pause(1..200);
@@ -220,7 +220,7 @@ pub const HONEST: &[Case] = &[
     case("background noise of the internet", &[], |s| {
         s.repeat(2000, |s, _| {
             let (source, port) = (
-                stranger(s),
+                random_source(s),
                 [22, 23, 80, 445, 3389, 8080][s.pick(0..6) as usize],
             );
             s.forge(source, (TCP, port), SYN);
@@ -283,7 +283,7 @@ pub const HONEST: &[Case] = &[
     }),
     case("noise at all ports, one every 5 s", &[], |s| {
         s.repeat(300, |s, _| {
-            let (source, port) = (stranger(s), s.pick(1024..32_768) as u16);
+            let (source, port) = (random_source(s), s.pick(1024..32_768) as u16);
             s.forge(source, (TCP, port), SYN);
             s.pause(1..10_000);
         });
@@ -315,7 +315,7 @@ pub const HONEST: &[Case] = &[
     }),
 ];
 
-fn stranger(stage: &mut Stage) -> Ipv4Addr {
+fn random_source(stage: &mut Stage) -> Ipv4Addr {
     Ipv4Addr::from_bits(0xc612_0000 + stage.pick(0..1 << 17) as u32)
 }
 
@@ -323,7 +323,7 @@ fn flood(stage: &mut Stage, to: (u8, u16), per_second: Range<u64>) {
     let each = stage.pick(per_second) / 100;
     stage.repeat(2000, |stage, _| {
         for _ in 0..each {
-            let source = stranger(stage);
+            let source = random_source(stage);
             stage.forge(source, to, SYN);
         }
         stage.wait(10);
@@ -339,28 +339,28 @@ fn hold(stage: &mut Stage, connections: Range<u64>, seconds: u64) {
 }
 
 /// 40 of the first 1024 ports, about so many milliseconds apart.
-fn scan(stage: &mut Stage, (protocol, flags): (u8, u8), apart: Range<u64>) {
-    let apart = stage.pick(apart);
+fn scan(stage: &mut Stage, (protocol, flags): (u8, u8), gap_ms: Range<u64>) {
+    let gap_ms = stage.pick(gap_ms);
     stage.repeat(40, |stage, _| {
         let port = stage.pick(1..1024) as u16;
         stage.forge(host(ATTACKER), (protocol, port), flags);
-        stage.pause(apart.div_ceil(2)..apart * 3 / 2 + 1);
+        stage.pause(gap_ms.div_ceil(2)..gap_ms * 3 / 2 + 1);
     });
 }
 
-fn guess(stage: &mut Stage, addresses: u64, apart: Range<u64>) {
-    let apart = stage.pick(apart);
+fn guess(stage: &mut Stage, addresses: u64, gap_ms: Range<u64>) {
+    let gap_ms = stage.pick(gap_ms);
     stage.repeat(100, |stage, round| {
         stage.guess(ATTACKER + (round % addresses) as u8);
-        stage.wait(apart);
+        stage.wait(gap_ms);
     });
 }
 
-fn browse(stage: &mut Stage, clients: u64, requests: u64, apart: Range<u64>) {
+fn browse(stage: &mut Stage, clients: u64, requests: u64, gap_ms: Range<u64>) {
     stage.repeat(requests, |stage, _| {
         let client = stage.pick(100..100 + clients);
         stage.get(client as u8, TOKEN);
-        stage.pause(apart.clone());
+        stage.pause(gap_ms.clone());
     });
     stage.watch(5);
 }
@@ -426,8 +426,8 @@ fn batch(stage: &mut Stage) {
 
 /// 30 calls of a verb, 10 ms to 5 s apart.
 fn misbehave(stage: &mut Stage, verb: &str, arguments: Range<u64>) {
-    let apart = stage.pick(10..5000);
-    let step = |_| call(verb, stage.pick(arguments.clone())) + &call("sleep", apart);
+    let gap_ms = stage.pick(10..5000);
+    let step = |_| call(verb, stage.pick(arguments.clone())) + &call("sleep", gap_ms);
     let script: String = (0..30).map(step).collect();
     stage.run(&script, "");
     stage.watch(200);

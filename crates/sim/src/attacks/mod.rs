@@ -8,7 +8,7 @@ pub mod stage;
 
 pub use cases::{ATTACKS, Case, HONEST};
 use rayos_base::time::Duration;
-use rayos_kernel::observe::threat::Response;
+use rayos_kernel::observe::threat::ThreatResponse;
 use stage::Stage;
 use std::fmt::Write;
 use std::ops::Range;
@@ -21,34 +21,34 @@ const FALSE_GOAL_PERCENT: usize = 5;
 
 /// The first event of a run.
 #[derive(Debug)]
-pub struct Noticed {
+pub struct Detection {
     pub is_right: bool,
     /// From the beginning of the attack.
     pub after: Duration,
     /// From the last piece of evidence, in simulated time.
     pub took: Duration,
-    pub response: Response,
+    pub response: ThreatResponse,
 }
 
 impl Case {
-    pub fn run(&self, seed: u64) -> Option<Noticed> {
+    pub fn run(&self, seed: u64) -> Option<Detection> {
         let mut stage = Stage::new(seed, "threat=respond debug=1");
         (self.play)(&mut stage);
         stage.wait(2000);
         let began = stage.began;
         let event = stage.events().next()?;
-        Some(Noticed {
+        Some(Detection {
             is_right: event.at >= began && event.sign.is_some_and(|it| self.signs.contains(&it)),
             after: event.at.since(began),
-            took: event.took,
+            took: event.latency,
             response: event.response,
         })
     }
 
     /// The runs that count: detections of an attack, or false positives.
-    fn flagged(&self, seeds: Range<u64>) -> Vec<Noticed> {
-        let noticed = seeds.filter_map(|seed| self.run(seed));
-        noticed
+    fn flagged(&self, seeds: Range<u64>) -> Vec<Detection> {
+        let detections = seeds.filter_map(|seed| self.run(seed));
+        detections
             .filter(|it| it.is_right || self.signs.is_empty())
             .collect()
     }

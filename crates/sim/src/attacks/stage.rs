@@ -6,8 +6,8 @@ use crate::{DiskSettings, Host, Settings, World};
 use rayos_base::invariant;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::observe::threat::{Event, Threats};
-use rayos_socket::checksum::Sum;
+use rayos_kernel::observe::threat::{ThreatEvent, Threats};
+use rayos_socket::checksum::InternetChecksum;
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 use smoltcp::wire::Ipv4Packet;
@@ -20,8 +20,8 @@ pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
 pub const SYN: u8 = 0x02;
 /// The first port of a segment.
-const NODE_HARDWARE: [u8; 6] = [0x52, 0x54, 0x00, 0x77, 0x00, 1];
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const NODE_MAC: [u8; 6] = [0x52, 0x54, 0x00, 0x77, 0x00, 1];
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// 1 is the gateway, 2 the node, 3 the machine that its containers talk to.
 pub const fn host(number: u8) -> Ipv4Addr {
@@ -92,8 +92,8 @@ impl Stage {
         self.wait(milliseconds);
     }
 
-    pub fn events(&mut self) -> impl Iterator<Item = &Event> {
-        self.world.kernel(0).around().get::<Threats>().events()
+    pub fn events(&mut self) -> impl Iterator<Item = &ThreatEvent> {
+        self.world.kernel(0).cx().get::<Threats>().events()
     }
 
     /// Does something so many times, or until the node has noticed anything.
@@ -126,7 +126,8 @@ impl Stage {
             segment.extend([0, 8, 0, 0]);
             6
         };
-        let mut sum = Sum::pseudo_header(source.into(), host(2).into(), protocol, segment.len());
+        let mut sum =
+            InternetChecksum::pseudo_header(source.into(), host(2).into(), protocol, segment.len());
         sum.add(&segment);
         segment[sum_at..][..2].copy_from_slice(&sum.checksum().to_be_bytes());
         let mut header = vec![
@@ -148,7 +149,7 @@ impl Stage {
         let own = self.forger.hardware_address();
         self.forger.advance(self.world.now());
         self.forger
-            .send(&[&NODE_HARDWARE[..], &own, &[8, 0], &header, &segment].concat());
+            .send(&[&NODE_MAC[..], &own, &[8, 0], &header, &segment].concat());
     }
 
     /// Begins a real connection from a host.
@@ -167,7 +168,7 @@ impl Stage {
         let handle = self.connect(from, port);
         let (mut is_sent, mut answer) = (false, None);
         self.world
-            .run_with(&mut self.hosts, ANSWER_WITHIN, |_, hosts| {
+            .run_with(&mut self.hosts, RESPONSE_TIMEOUT, |_, hosts| {
                 let Some(socket) = hosts.0.get_mut(&from).map(|it| it.socket(handle)) else {
                     return true;
                 };
@@ -204,15 +205,15 @@ impl Stage {
     }
 
     /// The store and containers need a disk.
-    pub fn lay_out(&mut self) {
-        self.world.lay_out(0, "disk0");
+    pub fn format_disk(&mut self) {
+        self.world.format_disk(0, "disk0");
         self.wait(3000);
         self.began = self.world.now();
     }
 
     /// Runs the container `actor`; `actor.wat` has the verbs of its script.
     pub fn run(&mut self, script: &str, options: &str) {
-        self.lay_out();
+        self.format_disk();
         let text = include_str!("actor.wat").replace("    SCRIPT", script);
         let program = wat::parse_str(text).map_err(|error| error.to_string());
         let stored = program.and_then(|bytes| self.world.put_file(0, "actor.wasm", &bytes));

@@ -1,7 +1,7 @@
 //! What must hold for a DHCP client whatever its servers do.
 
 use rayos_base::time::{Duration, Instant};
-use rayos_dhcp::{Lease, LeaseTimes, MessageType, Output, Repr};
+use rayos_dhcp::{DhcpMessage, DhcpMessageType, DhcpOutput, Lease, LeaseTimes};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -19,12 +19,12 @@ pub struct Checker {
     /// Leases taken into use, renewals with changed settings included.
     pub configurations: u64,
     pub declines: u64,
-    pub sent: Vec<(Instant, Repr)>,
+    pub sent: Vec<(Instant, DhcpMessage)>,
 }
 
 /// The newest DISCOVER or REQUEST of an exchange, and how often it was sent.
 struct Sent {
-    kind: MessageType,
+    kind: DhcpMessageType,
     transaction: u32,
     at: Instant,
     times: u32,
@@ -32,20 +32,20 @@ struct Sent {
 
 impl Checker {
     /// Another station has shown that the address is in use.
-    pub fn on_contradiction(&mut self, address: Ipv4Addr) {
+    pub fn on_conflict(&mut self, address: Ipv4Addr) {
         // From here on it takes a new probe.
         self.probed.remove(&address);
     }
 
-    pub fn on_output(&mut self, now: Instant, output: &Output) {
+    pub fn on_output(&mut self, now: Instant, output: &DhcpOutput) {
         match output {
-            Output::SendDatagram {
+            DhcpOutput::SendDatagram {
                 source,
                 destination,
                 repr,
             } => self.on_sent(now, *source, *destination, repr),
-            Output::ArpProbe { address } => self.on_probe(*address),
-            Output::ArpAnnounce { address } => {
+            DhcpOutput::ArpProbe { address } => self.on_probe(*address),
+            DhcpOutput::ArpAnnounce { address } => {
                 let lease = self.configured.as_ref().map(|lease| lease.address);
                 let own = [lease, self.link_local];
                 assert!(
@@ -53,8 +53,8 @@ impl Checker {
                     "{address} is announced and not in use"
                 );
             }
-            Output::Configure(lease) => self.on_configured(lease),
-            Output::ConfigureLinkLocal { address } => {
+            DhcpOutput::Configure(lease) => self.on_configured(lease),
+            DhcpOutput::ConfigureLinkLocal { address } => {
                 assert!(
                     self.configured.is_none(),
                     "a link-local address beside a leased one"
@@ -62,8 +62,8 @@ impl Checker {
                 self.assert_probed(*address);
                 self.link_local = Some(*address);
             }
-            Output::Deconfigure { address } => self.on_deconfigured(*address),
-            Output::Informed(_) | Output::History(_) => {}
+            DhcpOutput::Deconfigure { address } => self.on_deconfigured(*address),
+            DhcpOutput::Informed(_) | DhcpOutput::History(_) => {}
         }
     }
 
@@ -74,7 +74,7 @@ impl Checker {
         if let Some(lease) = lease {
             assert_in_order(&lease.times);
             assert!(
-                !lease.times.is_over(now),
+                !lease.times.is_expired(now),
                 "a lease in use is over: {lease:?} at {now}"
             );
         }
@@ -121,26 +121,32 @@ impl Checker {
         );
     }
 
-    fn on_sent(&mut self, now: Instant, source: Ipv4Addr, destination: Ipv4Addr, repr: &Repr) {
+    fn on_sent(
+        &mut self,
+        now: Instant,
+        source: Ipv4Addr,
+        destination: Ipv4Addr,
+        repr: &DhcpMessage,
+    ) {
         self.sent.push((now, repr.clone()));
         let is_unaddressed = repr.client_address.is_unspecified();
         assert_eq!(source, repr.client_address, "source and ciaddr differ");
         match repr.kind {
-            MessageType::Discover => {
+            DhcpMessageType::Discover => {
                 assert!(is_unaddressed && destination.is_broadcast());
                 self.on_search(now, repr);
             }
-            MessageType::Request if is_unaddressed => {
+            DhcpMessageType::Request if is_unaddressed => {
                 assert!(repr.requested_address.is_some() && destination.is_broadcast());
                 if repr.server.is_some() {
                     self.on_search(now, repr);
                 }
             }
-            MessageType::Request => {
+            DhcpMessageType::Request => {
                 assert!(repr.requested_address.is_none() && repr.server.is_none());
                 assert!(self.configured.is_some(), "a renewal of nothing");
             }
-            MessageType::Decline => {
+            DhcpMessageType::Decline => {
                 assert!(is_unaddressed && destination.is_broadcast());
                 assert!(repr.requested_address.is_some() && repr.server.is_some());
                 assert!(
@@ -150,35 +156,39 @@ impl Checker {
                 self.declines += 1;
                 self.last_search = None;
             }
-            MessageType::Release => {
+            DhcpMessageType::Release => {
                 assert!(!is_unaddressed && repr.server == Some(destination));
             }
-            MessageType::Inform => assert!(!is_unaddressed && repr.lease_seconds.is_none()),
+            DhcpMessageType::Inform => assert!(!is_unaddressed && repr.lease_seconds.is_none()),
             kind => panic!("a client sent {}", kind.name()),
         }
     }
 
     /// One transaction number from DISCOVER to REQUEST, and waits of 4, 8, 16, 32, 64 s +-1.
-    fn on_search(&mut self, now: Instant, repr: &Repr) {
+    fn on_search(&mut self, now: Instant, repr: &DhcpMessage) {
         let (kind, transaction) = (repr.kind, repr.transaction);
         let mut times = 1;
         match &self.last_search {
             Some(last) if (last.kind, last.transaction) == (kind, transaction) => {
                 let wait = now.since(last.at);
                 let usual = 4u64 << (last.times - 1).min(4);
-                let least = Duration::from_secs(usual - 1);
+                let min = Duration::from_secs(usual - 1);
                 // A tick's time late at most.
-                let most = Duration::from_millis(1000 * (usual + 1) + 1);
-                assert!(least <= wait && wait <= most, "{usual} s were {wait}");
+                let max = Duration::from_millis(1000 * (usual + 1) + 1);
+                assert!(min <= wait && wait <= max, "{usual} s were {wait}");
                 times = last.times + 1;
             }
-            Some(last) if kind == MessageType::Request => {
+            Some(last) if kind == DhcpMessageType::Request => {
                 assert_eq!(
                     last.transaction, transaction,
                     "two transactions in one exchange"
                 );
             }
-            _ => assert_eq!(kind, MessageType::Discover, "a request before any discover"),
+            _ => assert_eq!(
+                kind,
+                DhcpMessageType::Discover,
+                "a request before any discover"
+            ),
         }
         self.last_search = Some(Sent {
             kind,

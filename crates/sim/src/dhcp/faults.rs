@@ -2,7 +2,7 @@
 
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
-use rayos_dhcp::{COOKIE, HEADER_BYTES, LEASE_FOR_EVER, MessageType, Repr, code};
+use rayos_dhcp::{COOKIE, DhcpMessage, DhcpMessageType, HEADER_BYTES, LEASE_INFINITE, code};
 use std::net::Ipv4Addr;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub enum Fault {
     Address(Ipv4Addr),
     BadMask,
     /// Acknowledges another address than it has offered.
-    ChangesItsMind,
+    AcksOtherAddress,
     /// Does not answer renewals, but what is broadcast.
     IgnoresRenewals,
     /// Gives a router outside of the subnet.
@@ -47,7 +47,7 @@ impl Fault {
     pub const LEASES: [Self; 3] = [
         Self::LeaseSeconds(0),
         Self::LeaseSeconds(1),
-        Self::LeaseSeconds(LEASE_FOR_EVER),
+        Self::LeaseSeconds(LEASE_INFINITE),
     ];
 
     /// All of them, with the figures that hurt.
@@ -71,7 +71,7 @@ impl Fault {
             Self::NoLeaseTime,
             Self::AbsurdTimers,
             Self::BadMask,
-            Self::ChangesItsMind,
+            Self::AcksOtherAddress,
             Self::IgnoresRenewals,
             Self::RouterOutside,
         ];
@@ -91,12 +91,12 @@ impl Fault {
     }
 
     /// Changes what the server means to say.
-    pub fn bend(self, repr: &mut Repr) {
-        let is_lease = repr.kind != MessageType::Nak;
+    pub fn alter(self, repr: &mut DhcpMessage) {
+        let is_lease = repr.kind != DhcpMessageType::Nak;
         match self {
             Self::WrongTransaction => repr.transaction ^= 0x0101_0101,
             Self::WrongHardwareAddress => repr.hardware_address[5] ^= 0xff,
-            Self::WrongServer if repr.kind == MessageType::Ack => {
+            Self::WrongServer if repr.kind == DhcpMessageType::Ack => {
                 repr.server = Some(Ipv4Addr::new(10, 1, 0, 99));
             }
             Self::NoServer => repr.server = None,
@@ -111,22 +111,22 @@ impl Fault {
             Self::RouterOutside => {
                 let outside = Ipv4Addr::new(192, 168, 77, 1);
                 repr.parameters.routers.clear();
-                let kept = repr.parameters.routers.push(outside);
-                assert!(kept.is_ok(), "an empty list has room");
+                let pushed = repr.parameters.routers.push(outside);
+                assert!(pushed.is_ok(), "an empty list has room");
             }
             _ => {}
         }
     }
 
     /// Changes the bytes of what it says.
-    pub fn spoil(self, message: &mut Vec<u8>, prng: &mut Prng) {
+    pub fn corrupt(self, message: &mut Vec<u8>, prng: &mut Prng) {
         match self {
             Self::NoMessageType => hide(message, code::MESSAGE_TYPE),
             Self::TruncatedOptions => {
                 message.truncate(find(message, code::END));
                 message.extend([code::DOMAIN_NAME, 200, b'x']);
             }
-            Self::OverloadLoop => open_fields(message),
+            Self::OverloadLoop => overload_fields(message),
             Self::DoubledOptions => {
                 let options = message[HEADER_BYTES..].to_vec();
                 message.truncate(find(message, code::END));
@@ -165,11 +165,11 @@ fn find(message: &[u8], wanted: u8) -> usize {
 }
 
 /// Fills both fields with options that say that options go on in both fields.
-fn open_fields(message: &mut Vec<u8>) {
+fn overload_fields(message: &mut Vec<u8>) {
     let overload = [code::OVERLOAD, 1, 3];
     for field in [44..108, 108..236] {
-        for place in message[field].chunks_exact_mut(3) {
-            place.copy_from_slice(&overload);
+        for chunk in message[field].chunks_exact_mut(3) {
+            chunk.copy_from_slice(&overload);
         }
     }
     // 64 and 128 bytes leave one and two over.

@@ -1,6 +1,6 @@
 //! A DHCP server as a host on a segment: its frames, its ARP, its time server, and stations in the way.
 
-use super::server::{Answer, DhcpServer};
+use super::server::{DhcpReply, DhcpServer};
 use crate::host::Host;
 use crate::segment::{Segment, SegmentPort};
 use crate::world::World;
@@ -14,7 +14,7 @@ const BROADCAST: [u8; 6] = [0xff; 6];
 const IPV4: [u8; 2] = [8, 0];
 const ARP: [u8; 2] = [8, 6];
 const UDP: u8 = 17;
-const TIME_PORT: u16 = 123;
+const NTP_PORT: u16 = 123;
 /// 1900, when the time of the protocol begins, to 1970.
 const SECONDS_BEFORE_1970: u64 = 2_208_988_800;
 /// Ethernet, IP without options, UDP.
@@ -26,12 +26,12 @@ pub struct DhcpHost {
     /// Addresses of stations that nobody gave them; the host answers for them.
     pub squatted: Vec<Ipv4Addr>,
     /// Answers that are not due yet; the number keeps those of one moment in order.
-    waiting: BTreeMap<(Instant, u64), Answer>,
+    waiting: BTreeMap<(Instant, u64), DhcpReply>,
     answers: u64,
     /// What its clock showed when the world began; `None` leaves questions about the time unanswered.
     pub time: Option<WallTime>,
     /// Questions about the time.
-    pub time_asked: u64,
+    pub ntp_requests: u64,
 }
 
 impl DhcpHost {
@@ -45,7 +45,7 @@ impl DhcpHost {
             waiting: BTreeMap::new(),
             answers: 0,
             time: None,
-            time_asked: 0,
+            ntp_requests: 0,
         }
     }
 
@@ -80,8 +80,8 @@ impl DhcpHost {
         let target = address_at(bytes, 38);
         let is_here = target == self.server.address || self.squatted.contains(&target);
         if is_request && is_here && address_at(bytes, 28) != target {
-            let asker = hardware_at(bytes, 22);
-            self.send_arp(2, target, asker, address_at(bytes, 28));
+            let sender = hardware_at(bytes, 22);
+            self.send_arp(2, target, sender, address_at(bytes, 28));
         }
     }
 
@@ -107,8 +107,8 @@ impl DhcpHost {
         let to_port = u16::from_be_bytes([bytes[36], bytes[37]]);
         let destination = address_at(bytes, 30);
         let is_for_us = destination.is_broadcast() || destination == self.server.address;
-        if is_udp && to_port == TIME_PORT && is_for_us {
-            return self.on_time_question(now, bytes);
+        if is_udp && to_port == NTP_PORT && is_for_us {
+            return self.on_ntp_request(now, bytes);
         }
         if !is_udp || to_port != SERVER_PORT || !is_for_us {
             return;
@@ -130,7 +130,7 @@ impl DhcpHost {
     }
 
     /// To the client's hardware address, which it has before its IP address.
-    fn send_answer(&mut self, answer: &Answer) {
+    fn send_answer(&mut self, answer: &DhcpReply) {
         let (to, destination) = match answer.to {
             Some(to) => (to, address_at(&answer.message, 16)),
             None => (BROADCAST, Ipv4Addr::BROADCAST),
@@ -143,9 +143,9 @@ impl DhcpHost {
     }
 
     /// As a server of stratum 1 answers (RFC 5905).
-    fn on_time_question(&mut self, now: Instant, bytes: &[u8]) {
-        self.time_asked += 1;
-        let (Some(start), Some(question)) = (self.time, bytes.get(42..90)) else {
+    fn on_ntp_request(&mut self, now: Instant, bytes: &[u8]) {
+        self.ntp_requests += 1;
+        let (Some(start), Some(request)) = (self.time, bytes.get(42..90)) else {
             return;
         };
         let time = start + now.since(Instant::ZERO);
@@ -154,9 +154,9 @@ impl DhcpHost {
         let stamp = [seconds, (fraction as u32).to_be_bytes()].concat();
         let mut answer = vec![0x24, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
         answer.extend(b"GPS\0");
-        answer.extend([&stamp, &question[40..], &stamp, &stamp].concat());
+        answer.extend([&stamp, &request[40..], &stamp, &stamp].concat());
         let client_port = u16::from_be_bytes([bytes[34], bytes[35]]);
-        let ports = (TIME_PORT, client_port);
+        let ports = (NTP_PORT, client_port);
         self.send_udp(hardware_at(bytes, 6), address_at(bytes, 26), ports, &answer);
     }
 

@@ -1,19 +1,21 @@
 //! A link with DHCP clients, servers and other stations, in simulated time, from one seed.
 
 use super::checker::Checker;
-use super::server::{Answer, DhcpServer};
+use super::server::{DhcpReply, DhcpServer};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_dhcp::{Client, Identity, Input, Output, Outputs, Repr, Sender};
+use rayos_dhcp::{
+    DhcpClient, DhcpIdentity, DhcpInput, DhcpMessage, DhcpOutput, DhcpOutputs, DhcpSource,
+};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// From one end of the link to the other.
-const TRAVEL: Duration = Duration::from_micros(100);
+const LATENCY: Duration = Duration::from_micros(100);
 
 /// A station that has an address nobody gave it.
 #[derive(Clone, Copy, Debug)]
-pub struct Station {
+pub struct StaticHost {
     pub hardware_address: [u8; 6],
     pub address: Ipv4Addr,
 }
@@ -21,13 +23,13 @@ pub struct Station {
 pub struct Link {
     now: Instant,
     prng: Prng,
-    pub clients: Vec<Client>,
+    pub clients: Vec<DhcpClient>,
     pub checkers: Vec<Checker>,
     pub servers: Vec<DhcpServer>,
-    stations: Vec<Station>,
+    static_hosts: Vec<StaticHost>,
     /// One frame in so many is lost, and one in so many comes twice; 0 for none.
     pub loss_one_in: u64,
-    pub twice_one_in: u64,
+    pub duplicate_one_in: u64,
     /// The number keeps those of one moment in order.
     queue: BTreeMap<(Instant, u64), Event>,
     events: u64,
@@ -35,14 +37,14 @@ pub struct Link {
 
 enum Event {
     /// A datagram for the servers.
-    Asked {
+    ToServers {
         bytes: Vec<u8>,
         destination: Ipv4Addr,
     },
     /// A datagram for the client with that hardware address, or for all.
-    Answered {
+    ToClients {
         bytes: Vec<u8>,
-        sender: Sender,
+        sender: DhcpSource,
         to: Option<[u8; 6]>,
     },
     Arp {
@@ -59,8 +61,9 @@ impl Link {
         let mut all = Vec::new();
         for index in 0..clients {
             let hardware_address = [2, 0, 0, 0, 1, index as u8];
-            let identity = Identity::new(hardware_address, [2, 0, 0, 0, 1, 0], index as u32, "sim");
-            all.push(Client::new(identity, prng.next_u64()));
+            let identity =
+                DhcpIdentity::new(hardware_address, [2, 0, 0, 0, 1, 0], index as u32, "sim");
+            all.push(DhcpClient::new(identity, prng.next_u64()));
         }
         let mut link = Self {
             now: Instant::from_nanos(1),
@@ -68,15 +71,20 @@ impl Link {
             checkers: all.iter().map(|_| Checker::default()).collect(),
             clients: all,
             servers,
-            stations: Vec::new(),
+            static_hosts: Vec::new(),
             loss_one_in: 0,
-            twice_one_in: 0,
+            duplicate_one_in: 0,
             queue: BTreeMap::new(),
             events: 0,
         };
         for index in 0..clients {
-            link.input(index, Input::Start { remembered: None });
-            link.input(index, Input::LinkUp);
+            link.input(
+                index,
+                DhcpInput::Start {
+                    previous_address: None,
+                },
+            );
+            link.input(index, DhcpInput::LinkUp);
         }
         link
     }
@@ -86,37 +94,37 @@ impl Link {
     }
 
     /// Gives an input to a client and sees to what it wants.
-    pub fn input(&mut self, index: usize, input: Input<'_>) {
-        let mut out = Outputs::new();
+    pub fn input(&mut self, index: usize, input: DhcpInput<'_>) {
+        let mut out = DhcpOutputs::new();
         self.clients[index].step(self.now, input, &mut out);
         assert_eq!(out.refused(), 0, "a step had more to say than fits");
         while let Some(output) = out.pop() {
             self.checkers[index].on_output(self.now, &output);
-            self.carry_out(index, output);
+            self.handle_output(index, output);
         }
         let lease = self.clients[index].view().lease;
         self.checkers[index].on_step_done(self.now, lease);
     }
 
     /// A station appears with an address and tells so.
-    pub fn add_station(&mut self, number: u8, address: Ipv4Addr) {
+    pub fn add_static_host(&mut self, number: u8, address: Ipv4Addr) {
         let hardware_address = [2, 0, 0, 0, 2, number];
-        self.stations.push(Station {
+        self.static_hosts.push(StaticHost {
             hardware_address,
             address,
         });
         self.arp(hardware_address, address, address);
     }
 
-    pub fn remove_stations(&mut self) {
-        self.stations.clear();
+    pub fn remove_static_hosts(&mut self) {
+        self.static_hosts.clear();
     }
 
     /// The station says again that the address is its own.
     pub fn claim(&mut self, address: Ipv4Addr) {
-        let stations = self.stations.clone();
-        for station in stations.iter().filter(|station| station.address == address) {
-            self.arp(station.hardware_address, address, address);
+        let static_hosts = self.static_hosts.clone();
+        for host in static_hosts.iter().filter(|host| host.address == address) {
+            self.arp(host.hardware_address, address, address);
         }
     }
 
@@ -133,7 +141,7 @@ impl Link {
                 return is_reached(self);
             };
             self.now = self.now.max(next);
-            self.happen();
+            self.step();
         }
         true
     }
@@ -144,16 +152,16 @@ impl Link {
 
     fn next_event(&self) -> Option<Instant> {
         let queued = self.queue.keys().next().map(|(at, _)| *at);
-        let deadlines = self.clients.iter().filter_map(Client::next_deadline);
+        let deadlines = self.clients.iter().filter_map(DhcpClient::next_deadline);
         deadlines.chain(queued).min()
     }
 
     /// Timers first, then one thing that arrives.
-    fn happen(&mut self) {
+    fn step(&mut self) {
         for index in 0..self.clients.len() {
             let deadline = self.clients[index].next_deadline();
             if deadline.is_some_and(|at| at <= self.now) {
-                self.input(index, Input::Timer);
+                self.input(index, DhcpInput::Timer);
             }
         }
         let now = self.now;
@@ -165,13 +173,13 @@ impl Link {
             return;
         };
         match event {
-            Event::Asked { bytes, destination } => self.ask_servers(&bytes, destination),
-            Event::Answered { bytes, sender, to } => self.answer(&bytes, sender, to),
+            Event::ToServers { bytes, destination } => self.ask_servers(&bytes, destination),
+            Event::ToClients { bytes, sender, to } => self.answer(&bytes, sender, to),
             Event::Arp {
                 sender_mac,
                 sender_ip,
                 target_ip,
-            } => self.spread_arp(sender_mac, sender_ip, target_ip),
+            } => self.broadcast_arp(sender_mac, sender_ip, target_ip),
         }
     }
 
@@ -184,25 +192,25 @@ impl Link {
         self.loss_one_in > 0 && self.prng.one_in(self.loss_one_in)
     }
 
-    fn carry_out(&mut self, index: usize, output: Output) {
+    fn handle_output(&mut self, index: usize, output: DhcpOutput) {
         let own = self.clients[index].view().identity.hardware_address;
         match output {
-            Output::SendDatagram {
+            DhcpOutput::SendDatagram {
                 destination, repr, ..
             } => self.send(&repr, destination),
-            Output::ArpProbe { address } => self.arp(own, Ipv4Addr::UNSPECIFIED, address),
-            Output::ArpAnnounce { address } => self.arp(own, address, address),
+            DhcpOutput::ArpProbe { address } => self.arp(own, Ipv4Addr::UNSPECIFIED, address),
+            DhcpOutput::ArpAnnounce { address } => self.arp(own, address, address),
             _ => {}
         }
     }
 
-    fn send(&mut self, repr: &Repr, destination: Ipv4Addr) {
+    fn send(&mut self, repr: &DhcpMessage, destination: Ipv4Addr) {
         let mut bytes = vec![0xa5; rayos_dhcp::CLIENT_MESSAGE_BYTES_MAX];
         let length = repr.emit(&mut bytes);
         let length = length.unwrap_or_else(|_| panic!("{:?} does not fit", repr.kind));
         bytes.truncate(length);
         if !self.is_lost() {
-            self.schedule(TRAVEL, Event::Asked { bytes, destination });
+            self.schedule(LATENCY, Event::ToServers { bytes, destination });
         }
     }
 
@@ -212,7 +220,7 @@ impl Link {
             sender_ip,
             target_ip,
         };
-        self.schedule(TRAVEL, event);
+        self.schedule(LATENCY, event);
     }
 
     fn ask_servers(&mut self, bytes: &[u8], destination: Ipv4Addr) {
@@ -222,7 +230,7 @@ impl Link {
             if !is_broadcast && destination != server.address {
                 continue;
             }
-            let sender = Sender {
+            let sender = DhcpSource {
                 hardware_address: server.hardware_address,
                 address: server.address,
             };
@@ -232,8 +240,8 @@ impl Link {
         }
     }
 
-    fn deliver(&mut self, answer: Answer, sender: Sender) {
-        let times = match self.twice_one_in > 0 && self.prng.one_in(self.twice_one_in) {
+    fn deliver(&mut self, answer: DhcpReply, sender: DhcpSource) {
+        let times = match self.duplicate_one_in > 0 && self.prng.one_in(self.duplicate_one_in) {
             true => 2,
             false => 1,
         };
@@ -241,7 +249,7 @@ impl Link {
             if self.is_lost() {
                 continue;
             }
-            let event = Event::Answered {
+            let event = Event::ToClients {
                 bytes: answer.message.clone(),
                 sender,
                 to: answer.to,
@@ -250,35 +258,35 @@ impl Link {
         }
     }
 
-    fn answer(&mut self, bytes: &[u8], sender: Sender, to: Option<[u8; 6]>) {
+    fn answer(&mut self, bytes: &[u8], sender: DhcpSource, to: Option<[u8; 6]>) {
         for index in 0..self.clients.len() {
             let own = self.clients[index].view().identity.hardware_address;
             if to.is_none_or(|to| to == own) {
-                self.input(index, Input::Datagram { bytes, sender });
+                self.input(index, DhcpInput::Datagram { bytes, sender });
             }
         }
     }
 
     /// To all stations, the one that has sent it included, as some switches do.
-    fn spread_arp(&mut self, sender_mac: [u8; 6], sender_ip: Ipv4Addr, target_ip: Ipv4Addr) {
+    fn broadcast_arp(&mut self, sender_mac: [u8; 6], sender_ip: Ipv4Addr, target_ip: Ipv4Addr) {
         for index in 0..self.clients.len() {
             if self.clients[index].view().identity.hardware_address != sender_mac {
-                self.checkers[index].on_contradiction(sender_ip);
+                self.checkers[index].on_conflict(sender_ip);
             }
             self.input(
                 index,
-                Input::ArpSeen {
+                DhcpInput::ArpSeen {
                     sender_mac,
                     sender_ip,
                     target_ip,
                 },
             );
         }
-        let stations = self.stations.clone();
-        for station in stations {
-            let is_asked = station.address == target_ip && sender_mac != station.hardware_address;
-            if is_asked && sender_ip != target_ip {
-                self.arp(station.hardware_address, station.address, sender_ip);
+        let static_hosts = self.static_hosts.clone();
+        for host in static_hosts {
+            let is_target = host.address == target_ip && sender_mac != host.hardware_address;
+            if is_target && sender_ip != target_ip {
+                self.arp(host.hardware_address, host.address, sender_ip);
             }
         }
     }

@@ -9,5 +9,5 @@ mod server;
 pub use checker::Checker;
 pub use faults::Fault;
 pub use host::DhcpHost;
-pub use link::{Link, Station};
-pub use server::{Answer, DhcpServer, Offered};
+pub use link::{Link, StaticHost};
+pub use server::{DhcpReply, DhcpServer, Offered};

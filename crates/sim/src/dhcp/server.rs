@@ -3,7 +3,7 @@
 use super::faults::Fault;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_dhcp::{Flaws, MessageType, Repr};
+use rayos_dhcp::{DhcpErrorCounts, DhcpMessage, DhcpMessageType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
@@ -25,7 +25,7 @@ pub struct DhcpServer {
     bindings: BTreeMap<Vec<u8>, Binding>,
     declined: BTreeSet<Ipv4Addr>,
     /// What it has received, in order.
-    pub received: Vec<MessageType>,
+    pub received: Vec<DhcpMessageType>,
     prng: Prng,
 }
 
@@ -40,7 +40,7 @@ pub struct Offered {
 type Binding = Offered;
 
 /// A message on its way to a client.
-pub struct Answer {
+pub struct DhcpReply {
     pub after: Duration,
     pub message: Vec<u8>,
     /// The frame's destination; `None` for all stations.
@@ -76,28 +76,28 @@ impl DhcpServer {
     }
 
     /// What it says to a message; `is_broadcast` as the message came.
-    pub fn receive(&mut self, now: Instant, bytes: &[u8], is_broadcast: bool) -> Option<Answer> {
-        let request = Repr::parse(bytes, &mut Flaws::default()).ok()?;
-        if request.kind.is_of_server() {
+    pub fn receive(&mut self, now: Instant, bytes: &[u8], is_broadcast: bool) -> Option<DhcpReply> {
+        let request = DhcpMessage::parse(bytes, &mut DhcpErrorCounts::default()).ok()?;
+        if request.kind.is_from_server() {
             return None;
         }
         self.received.push(request.kind);
-        let is_renewal = request.kind == MessageType::Request && !is_broadcast;
+        let is_renewal = request.kind == DhcpMessageType::Request && !is_broadcast;
         match self.fault {
             Some(Fault::Silent) => return None,
             Some(Fault::IgnoresRenewals) if is_renewal => return None,
             _ => {}
         }
         let mut reply = match request.kind {
-            MessageType::Discover => self.offer(now, &request)?,
-            MessageType::Request => self.acknowledge(now, &request)?,
-            MessageType::Inform => self.describe(MessageType::Ack, &request),
-            MessageType::Decline => {
+            DhcpMessageType::Discover => self.offer(now, &request)?,
+            DhcpMessageType::Request => self.acknowledge(now, &request)?,
+            DhcpMessageType::Inform => self.describe(DhcpMessageType::Ack, &request),
+            DhcpMessageType::Decline => {
                 self.bindings.remove(&request.client_id[..]);
                 self.declined.extend(request.requested_address);
                 return None;
             }
-            MessageType::Release => {
+            DhcpMessageType::Release => {
                 self.bindings.remove(&request.client_id[..]);
                 return None;
             }
@@ -106,11 +106,11 @@ impl DhcpServer {
         self.send(&request, &mut reply)
     }
 
-    fn send(&mut self, request: &Repr, reply: &mut Repr) -> Option<Answer> {
+    fn send(&mut self, request: &DhcpMessage, reply: &mut DhcpMessage) -> Option<DhcpReply> {
         let mut message = vec![0; 1024];
         let mut after = ANSWER_TIME;
         if let Some(fault) = self.fault {
-            fault.bend(reply);
+            fault.alter(reply);
             if let Fault::Slow(late) = fault {
                 after = late;
             }
@@ -118,23 +118,23 @@ impl DhcpServer {
         let length = reply.emit(&mut message).ok()?;
         message.truncate(length);
         if let Some(fault) = self.fault {
-            fault.spoil(&mut message, &mut self.prng);
+            fault.corrupt(&mut message, &mut self.prng);
         }
-        let is_to_all = request.is_broadcast || reply.kind == MessageType::Nak;
+        let is_to_all = request.is_broadcast || reply.kind == DhcpMessageType::Nak;
         let to = (!is_to_all).then_some(request.hardware_address);
-        Some(Answer { after, message, to })
+        Some(DhcpReply { after, message, to })
     }
 
-    fn offer(&mut self, now: Instant, request: &Repr) -> Option<Repr> {
+    fn offer(&mut self, now: Instant, request: &DhcpMessage) -> Option<DhcpMessage> {
         let address = self.pick(now, request)?;
         let known = self.bindings.get(&request.client_id[..]);
         let until = known.and_then(|known| known.until);
         self.bindings
             .insert(request.client_id.to_vec(), Binding { address, until });
-        Some(self.lease(MessageType::Offer, request, address))
+        Some(self.lease(DhcpMessageType::Offer, request, address))
     }
 
-    fn acknowledge(&mut self, now: Instant, request: &Repr) -> Option<Repr> {
+    fn acknowledge(&mut self, now: Instant, request: &DhcpMessage) -> Option<DhcpMessage> {
         if request.server.is_some_and(|server| server != self.address) {
             // It has chosen another server.
             self.bindings.remove(&request.client_id[..]);
@@ -145,7 +145,7 @@ impl DhcpServer {
         let wanted = request.requested_address.unwrap_or(request.client_address);
         match self.fault {
             Some(Fault::OffersOnly) => return None,
-            Some(Fault::NakStorm) => return Some(self.refuse(request)),
+            Some(Fault::NakStorm) => return Some(self.nak(request)),
             _ => {}
         }
         if !is_known
@@ -161,34 +161,39 @@ impl DhcpServer {
         let Some(binding) = self.bindings.get(&request.client_id[..]) else {
             // Of another server, perhaps: RFC 2131 4.3.2 wants silence.
             return match self.is_mine(wanted) {
-                true => Some(self.refuse(request)),
+                true => Some(self.nak(request)),
                 false => None,
             };
         };
         let mut address = binding.address;
         if address != wanted {
-            return Some(self.refuse(request));
+            return Some(self.nak(request));
         }
-        if self.fault == Some(Fault::ChangesItsMind) && is_selecting {
+        if self.fault == Some(Fault::AcksOtherAddress) && is_selecting {
             self.bindings.remove(&request.client_id[..]);
             address = self.free(now, request, Some(wanted))?;
         }
         let until = Some(now + Duration::from_secs(self.lease_seconds.into()));
         self.bindings
             .insert(request.client_id.to_vec(), Binding { address, until });
-        Some(self.lease(MessageType::Ack, request, address))
+        Some(self.lease(DhcpMessageType::Ack, request, address))
     }
 
-    fn lease(&self, kind: MessageType, request: &Repr, address: Ipv4Addr) -> Repr {
-        Repr {
+    fn lease(
+        &self,
+        kind: DhcpMessageType,
+        request: &DhcpMessage,
+        address: Ipv4Addr,
+    ) -> DhcpMessage {
+        DhcpMessage {
             your_address: address,
             lease_seconds: Some(self.lease_seconds),
             ..self.describe(kind, request)
         }
     }
 
-    fn describe(&self, kind: MessageType, request: &Repr) -> Repr {
-        let mut repr = Repr::new(kind, request.transaction, request.hardware_address);
+    fn describe(&self, kind: DhcpMessageType, request: &DhcpMessage) -> DhcpMessage {
+        let mut repr = DhcpMessage::new(kind, request.transaction, request.hardware_address);
         repr.server = Some(self.address);
         repr.is_broadcast = request.is_broadcast;
         repr.parameters.subnet_mask = Some(MASK);
@@ -198,20 +203,20 @@ impl DhcpServer {
             &mut repr.parameters.name_servers,
         ];
         for list in lists {
-            let kept = list.push(self.address);
-            assert!(kept.is_ok(), "an empty list has room");
+            let pushed = list.push(self.address);
+            assert!(pushed.is_ok(), "an empty list has room");
         }
         if self.has_time {
-            let kept = repr.parameters.time_servers.push(self.address);
-            assert!(kept.is_ok(), "an empty list has room");
+            let pushed = repr.parameters.time_servers.push(self.address);
+            assert!(pushed.is_ok(), "an empty list has room");
         }
-        repr.parameters.domain_name.push_cut("sim.test");
+        repr.parameters.domain_name.push_truncated("sim.test");
         repr
     }
 
-    fn refuse(&self, request: &Repr) -> Repr {
-        let mut repr = Repr::new(
-            MessageType::Nak,
+    fn nak(&self, request: &DhcpMessage) -> DhcpMessage {
+        let mut repr = DhcpMessage::new(
+            DhcpMessageType::Nak,
             request.transaction,
             request.hardware_address,
         );
@@ -220,7 +225,7 @@ impl DhcpServer {
     }
 
     /// The client's address of before, the one it wants, or a free one.
-    fn pick(&mut self, now: Instant, request: &Repr) -> Option<Ipv4Addr> {
+    fn pick(&mut self, now: Instant, request: &DhcpMessage) -> Option<Ipv4Addr> {
         if let Some(binding) = self.bindings.get(&request.client_id[..]) {
             return Some(binding.address);
         }
@@ -232,9 +237,14 @@ impl DhcpServer {
             .or_else(|| self.free(now, request, None))
     }
 
-    fn free(&self, now: Instant, request: &Repr, but: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+    fn free(
+        &self,
+        now: Instant,
+        request: &DhcpMessage,
+        except: Option<Ipv4Addr>,
+    ) -> Option<Ipv4Addr> {
         let mut addresses = self.pool.clone().map(|last| Ipv4Addr::new(10, 1, 0, last));
-        addresses.find(|address| Some(*address) != but && !self.is_taken(now, *address, request))
+        addresses.find(|address| Some(*address) != except && !self.is_taken(now, *address, request))
     }
 
     fn is_mine(&self, address: Ipv4Addr) -> bool {
@@ -242,7 +252,7 @@ impl DhcpServer {
         [a, b, c] == [10, 1, 0] && self.pool.contains(&last)
     }
 
-    fn is_taken(&self, now: Instant, address: Ipv4Addr, request: &Repr) -> bool {
+    fn is_taken(&self, now: Instant, address: Ipv4Addr, request: &DhcpMessage) -> bool {
         let is_of_other = self.bindings.iter().any(|(client, binding)| {
             let is_over = binding.until.is_some_and(|until| until <= now);
             binding.address == address && !is_over && client[..] != request.client_id[..]

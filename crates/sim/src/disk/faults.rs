@@ -28,11 +28,11 @@ pub struct DiskFaults {
     pub failing_per_mille: u64,
 }
 
-pub enum Fate {
-    Well,
+pub enum FaultEffect {
+    Normal,
     Lost,
-    Elsewhere { sector: u64 },
-    Rotten { bit: u64 },
+    Misdirected { sector: u64 },
+    BitFlip { bit: u64 },
     Fails { sector: u64 },
 }
 
@@ -61,18 +61,18 @@ impl Faults {
     }
 
     /// What becomes of a request that is carried out now.
-    pub fn fate(
+    pub fn effect(
         &mut self,
         operation: DiskOperation,
         sectors: Range<u64>,
         sectors_max: u64,
-    ) -> Fate {
+    ) -> FaultEffect {
         self.requests += 1;
         let faults = &self.faults;
         if operation != DiskOperation::Flush {
             let mut bad = faults.bad_sectors.iter();
             if let Some(sector) = bad.find(|bad| sectors.contains(bad)) {
-                return Fate::Fails { sector: *sector };
+                return FaultEffect::Fails { sector: *sector };
             }
         }
         let dying = faults.dying_after;
@@ -80,7 +80,7 @@ impl Faults {
         if dying > 0 && self.prng.below(2 * dying) < self.requests.min(dying)
             || failing > 0 && self.prng.below(1000) < failing
         {
-            return Fate::Fails {
+            return FaultEffect::Fails {
                 sector: sectors.start,
             };
         }
@@ -90,23 +90,23 @@ impl Faults {
         match operation {
             DiskOperation::Read if happens(faults.rotten_read_one_in) => {
                 let bit = self.prng.below(bits);
-                Fate::Rotten { bit }
+                FaultEffect::BitFlip { bit }
             }
-            DiskOperation::Write if happens(faults.lost_one_in) => Fate::Lost,
+            DiskOperation::Write if happens(faults.lost_one_in) => FaultEffect::Lost,
             DiskOperation::Write if happens(faults.misdirected_one_in) => {
                 let sector = self.prng.below(sectors_max - count + 1);
-                Fate::Elsewhere { sector }
+                FaultEffect::Misdirected { sector }
             }
             DiskOperation::Write if happens(faults.rotten_write_one_in) => {
                 let bit = self.prng.below(bits);
-                Fate::Rotten { bit }
+                FaultEffect::BitFlip { bit }
             }
-            DiskOperation::Flush if happens(faults.lying_flush_one_in) => Fate::Lost,
-            _ => Fate::Well,
+            DiskOperation::Flush if happens(faults.lying_flush_one_in) => FaultEffect::Lost,
+            _ => FaultEffect::Normal,
         }
     }
 
-    pub fn slowness(&self, sectors: Range<u64>) -> Duration {
+    pub fn extra_delay(&self, sectors: Range<u64>) -> Duration {
         let touches = |slow: &Range<u64>| slow.start < sectors.end && sectors.start < slow.end;
         match self.faults.slow_sectors.iter().any(touches) {
             true => self.faults.slower_by,
@@ -114,10 +114,10 @@ impl Faults {
         }
     }
 
-    pub fn jitter(&mut self, most: Duration) -> Duration {
-        match most {
+    pub fn jitter(&mut self, max: Duration) -> Duration {
+        match max {
             Duration::ZERO => Duration::ZERO,
-            most => Duration::from_nanos(self.prng.below(most.as_nanos())),
+            max => Duration::from_nanos(self.prng.below(max.as_nanos())),
         }
     }
 }

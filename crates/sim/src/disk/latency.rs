@@ -19,7 +19,7 @@ impl Timer {
         }
     }
 
-    pub fn answer_at(&mut self, now: Instant, request: &DiskRequest) -> Instant {
+    pub fn completion_time(&mut self, now: Instant, request: &DiskRequest) -> Instant {
         match self {
             Self::Fixed(latency) => now + *latency,
             Self::Model(model) => model.service(

@@ -13,18 +13,18 @@ pub use faults::DiskFaults;
 pub use model::{Access, Model, ModelKind};
 pub use settings::{DiskModel, DiskSettings};
 
-use faults::{Fate, Faults};
+use faults::{FaultEffect, Faults};
 use latency::Timer;
 use rayos_base::disk::{
-    Disk, DiskDone, DiskError, DiskFacts, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
+    Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, DiskRequest, DiskView, SECTOR_BYTES,
 };
 use rayos_base::time::Instant;
 use store::Store;
 
 /// What the disk does with requests from now on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DiskMood {
-    Well,
+pub enum DiskMode {
+    Healthy,
     /// Every request fails.
     Failing,
     /// Nothing is answered.
@@ -37,7 +37,7 @@ pub struct SimDisk {
     store: Store,
     faults: Faults,
     timer: Timer,
-    mood: DiskMood,
+    mode: DiskMode,
     now: Instant,
     /// In the order in which they came, each with the time of its answer.
     in_flight: Vec<(Instant, DiskRequest)>,
@@ -65,7 +65,7 @@ impl SimDisk {
             store: Store::new(settings.sectors),
             faults: Faults::new(settings.faults.clone(), seed),
             timer: Timer::new(settings.model),
-            mood: DiskMood::Well,
+            mode: DiskMode::Healthy,
             now: Instant::ZERO,
             in_flight: Vec::new(),
             view: DiskView::default(),
@@ -75,8 +75,8 @@ impl SimDisk {
         }
     }
 
-    pub fn set_mood(&mut self, mood: DiskMood) {
-        self.mood = mood;
+    pub fn set_mode(&mut self, mode: DiskMode) {
+        self.mode = mode;
     }
 
     /// What goes wrong from now on.
@@ -86,12 +86,12 @@ impl SimDisk {
 
     /// What is on the disk, its cache included, as the kernel sees it.
     pub fn sectors_mut(&mut self) -> &mut [u8] {
-        self.store.seen_mut()
+        self.store.visible_mut()
     }
 
     /// What would be left after a power cut.
-    pub fn safe(&self) -> &[u8] {
-        self.store.safe()
+    pub fn durable(&self) -> &[u8] {
+        self.store.durable()
     }
 
     /// Changes what is on the disk, behind the kernel's back and for good.
@@ -122,7 +122,7 @@ impl SimDisk {
                 self.store.write(&request);
             }
         }
-        let is_torn = self.settings.is_torn;
+        let is_torn = self.settings.tears_writes;
         self.store.cut_power(self.faults.prng(), is_torn);
         self.cut_at = None;
     }
@@ -132,8 +132,8 @@ impl SimDisk {
     pub fn after_cut(&self, seed: u64) -> Self {
         let mut disk = Self::new(0, self.settings.clone(), seed);
         disk.store = self.store.clone();
-        let under_way = self.in_flight.iter().map(|(_, request)| request);
-        for request in under_way.filter(|request| changes(request.operation)) {
+        let in_flight = self.in_flight.iter().map(|(_, request)| request);
+        for request in in_flight.filter(|request| changes(request.operation)) {
             disk.store.write(request);
         }
         disk.cut_power();
@@ -145,7 +145,7 @@ impl SimDisk {
     pub fn reset(&mut self) {
         for (_, mut request) in std::mem::take(&mut self.in_flight) {
             // Nobody hears of its result.
-            let _ = self.carry_out(&mut request);
+            let _ = self.execute(&mut request);
         }
     }
 
@@ -155,7 +155,7 @@ impl SimDisk {
 
     /// When it answers next.
     pub fn next_event(&self) -> Option<Instant> {
-        if self.mood == DiskMood::Silent || self.is_off() {
+        if self.mode == DiskMode::Silent || self.is_off() {
             return None;
         }
         self.in_flight.iter().map(|(at, _)| *at).min()
@@ -166,9 +166,9 @@ impl SimDisk {
         end.is_some_and(|end| end <= self.settings.sectors)
     }
 
-    fn carry_out(&mut self, request: &mut DiskRequest) -> Result<(), DiskError> {
+    fn execute(&mut self, request: &mut DiskRequest) -> Result<(), DiskError> {
         let sector = request.sector;
-        if self.mood == DiskMood::Failing {
+        if self.mode == DiskMode::Failing {
             self.view.failed += 1;
             return Err(DiskError::Device { sector });
         }
@@ -179,24 +179,24 @@ impl SimDisk {
         let sectors = sector..sector + request.sectors;
         match self
             .faults
-            .fate(request.operation, sectors, self.settings.sectors)
+            .effect(request.operation, sectors, self.settings.sectors)
         {
-            Fate::Well => self.obey(request),
+            FaultEffect::Normal => self.apply(request),
             // It says that it did.
-            Fate::Lost => self.count(request),
-            Fate::Elsewhere { sector } => {
+            FaultEffect::Lost => self.count(request),
+            FaultEffect::Misdirected { sector } => {
                 let right = std::mem::replace(&mut request.sector, sector);
-                self.obey(request);
+                self.apply(request);
                 request.sector = right;
             }
-            Fate::Rotten { bit } => {
-                self.obey(request);
+            FaultEffect::BitFlip { bit } => {
+                self.apply(request);
                 match request.operation {
                     DiskOperation::Read => flip(request, bit),
                     _ => self.store.flip(request, bit),
                 }
             }
-            Fate::Fails { sector } => {
+            FaultEffect::Fails { sector } => {
                 self.view.failed += 1;
                 return Err(DiskError::Device { sector });
             }
@@ -204,7 +204,7 @@ impl SimDisk {
         Ok(())
     }
 
-    fn obey(&mut self, request: &mut DiskRequest) {
+    fn apply(&mut self, request: &mut DiskRequest) {
         match request.operation {
             DiskOperation::Read => self.store.read(request),
             DiskOperation::Flush => self.store.flush(),
@@ -250,8 +250,8 @@ fn flip(request: &mut DiskRequest, bit: u64) {
 }
 
 impl Disk for SimDisk {
-    fn facts(&self) -> DiskFacts {
-        DiskFacts {
+    fn info(&self) -> DiskInfo {
+        DiskInfo {
             name: self.name,
             sectors: self.settings.sectors,
             is_read_only: false,
@@ -259,7 +259,7 @@ impl Disk for SimDisk {
             can_discard: true,
             can_write_zeroes: true,
             requests_max: self.settings.requests_max,
-            pieces_max: self.settings.pieces_max,
+            segments_max: self.settings.segments_max,
             transfer_bytes_max: self.settings.transfer_bytes_max,
             starts: 1,
         }
@@ -272,9 +272,9 @@ impl Disk for SimDisk {
         } else if !self.is_in_range(&request) {
             DiskError::OutOfRange { sector }
         } else {
-            let slow = self.faults.slowness(sector..sector + request.sectors);
+            let slow = self.faults.extra_delay(sector..sector + request.sectors);
             let jitter = self.faults.jitter(self.settings.jitter);
-            let at = self.timer.answer_at(self.now, &request);
+            let at = self.timer.completion_time(self.now, &request);
             self.in_flight.push((at + slow + jitter, request));
             let in_flight = self.in_flight.len();
             self.view.in_flight_high_water = self.view.in_flight_high_water.max(in_flight);
@@ -286,15 +286,15 @@ impl Disk for SimDisk {
 
     fn kick(&mut self) {}
 
-    fn completed(&mut self) -> Option<DiskDone> {
+    fn completed(&mut self) -> Option<DiskCompletion> {
         if self.next_event().is_none_or(|at| at > self.now) {
             return None;
         }
         let in_flight = self.in_flight.iter().enumerate();
         let (first, _) = in_flight.min_by_key(|(_, (at, _))| *at)?;
         let (_, mut request) = self.in_flight.remove(first);
-        let result = crate::heap::uncharged(|| self.carry_out(&mut request));
-        Some(DiskDone { request, result })
+        let result = crate::heap::uncharged(|| self.execute(&mut request));
+        Some(DiskCompletion { request, result })
     }
 
     fn view(&self) -> DiskView {

@@ -10,10 +10,10 @@ pub struct DiskSettings {
     pub model: DiskModel,
     pub has_write_cache: bool,
     /// Does a power cut tear writes, or keep and lose whole ones?
-    pub is_torn: bool,
+    pub tears_writes: bool,
     /// Requests that it takes at the same time.
     pub requests_max: usize,
-    pub pieces_max: usize,
+    pub segments_max: usize,
     pub transfer_bytes_max: usize,
     /// Up to so much later each answer comes, so that answers overtake each other.
     pub jitter: Duration,
@@ -35,9 +35,9 @@ impl Default for DiskSettings {
             sectors: 64,
             model: DiskModel::Fixed(Duration::from_millis(2)),
             has_write_cache: true,
-            is_torn: true,
+            tears_writes: true,
             requests_max: 8,
-            pieces_max: 1,
+            segments_max: 1,
             transfer_bytes_max: 64 * 512,
             jitter: Duration::ZERO,
             faults: DiskFaults::default(),
@@ -61,7 +61,7 @@ impl DiskSettings {
             sectors: mebibytes << 11,
             model: DiskModel::Of(kind),
             requests_max: kind.model().requests_max(),
-            pieces_max: 126,
+            segments_max: 126,
             transfer_bytes_max: 1 << 20,
             ..Self::default()
         }

@@ -7,9 +7,9 @@ use std::ops::Range;
 #[derive(Clone)]
 pub struct Store {
     /// What a reader sees.
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     /// What is there whatever happens.
-    safe: Vec<u8>,
+    durable: Vec<u8>,
     /// Writes in their order that were not flushed: where they begin, and their bytes.
     cached: Vec<(usize, Vec<u8>)>,
 }
@@ -18,33 +18,33 @@ impl Store {
     pub fn new(sectors: u64) -> Self {
         let bytes = sectors as usize * SECTOR_BYTES;
         Self {
-            seen: vec![0; bytes],
-            safe: vec![0; bytes],
+            visible: vec![0; bytes],
+            durable: vec![0; bytes],
             cached: Vec::new(),
         }
     }
 
-    pub fn seen_mut(&mut self) -> &mut [u8] {
-        &mut self.seen
+    pub fn visible_mut(&mut self) -> &mut [u8] {
+        &mut self.visible
     }
 
-    pub fn safe(&self) -> &[u8] {
-        &self.safe
+    pub fn durable(&self) -> &[u8] {
+        &self.durable
     }
 
     pub fn change(&mut self, sector: u64, change: impl Fn(&mut [u8])) {
         let range = sectors(sector, 1);
-        change(&mut self.seen[range.clone()]);
-        change(&mut self.safe[range]);
+        change(&mut self.visible[range.clone()]);
+        change(&mut self.durable[range]);
     }
 
     pub fn read(&self, request: &mut DiskRequest) {
         let range = sectors(request.sector, request.sectors);
-        let mut rest = &self.seen[range.clone()];
+        let mut rest = &self.visible[range.clone()];
         request.data.visit_mut(range.len(), &mut |bytes| {
-            let (front, behind) = rest.split_at(bytes.len());
+            let (front, tail) = rest.split_at(bytes.len());
             bytes.copy_from_slice(front);
-            rest = behind;
+            rest = tail;
         });
     }
 
@@ -59,15 +59,15 @@ impl Store {
             written.clear();
         }
         written.resize(range.len(), 0);
-        self.seen[range.clone()].copy_from_slice(&written);
+        self.visible[range.clone()].copy_from_slice(&written);
         self.cached.push((range.start, written));
     }
 
     /// Turns a bit of what was just written.
     pub fn flip(&mut self, request: &DiskRequest, bit: u64) {
         let at = (bit / 8) as usize;
-        let place = sectors(request.sector, request.sectors).start + at;
-        self.seen[place] ^= 1 << (bit % 8);
+        let offset = sectors(request.sector, request.sectors).start + at;
+        self.visible[offset] ^= 1 << (bit % 8);
         if let Some((_, bytes)) = self.cached.last_mut() {
             bytes[at] ^= 1 << (bit % 8);
         }
@@ -75,12 +75,12 @@ impl Store {
 
     pub fn flush(&mut self) {
         for (start, bytes) in self.cached.drain(..) {
-            self.safe[start..start + bytes.len()].copy_from_slice(&bytes);
+            self.durable[start..start + bytes.len()].copy_from_slice(&bytes);
         }
     }
 
     /// Each write that was not flushed is kept, lost or torn, and they go in any order.
-    pub fn cut_power(&mut self, prng: &mut Prng, is_torn: bool) {
+    pub fn cut_power(&mut self, prng: &mut Prng, tears_writes: bool) {
         let mut cached = std::mem::take(&mut self.cached);
         let touched: Vec<_> = cached
             .iter()
@@ -89,21 +89,21 @@ impl Store {
         while !cached.is_empty() {
             let any = prng.below(cached.len() as u64) as usize;
             let (start, bytes) = cached.swap_remove(any);
-            let fate = prng.below(if is_torn { 3 } else { 2 });
+            let outcome = prng.below(if tears_writes { 3 } else { 2 });
             for (index, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
-                let is_kept = match fate {
+                let survives = match outcome {
                     0 => false,
                     1 => true,
                     _ => prng.one_in(2),
                 };
-                if is_kept {
+                if survives {
                     let at = start + index * SECTOR_BYTES;
-                    self.safe[at..at + sector.len()].copy_from_slice(sector);
+                    self.durable[at..at + sector.len()].copy_from_slice(sector);
                 }
             }
         }
         for range in touched {
-            self.seen[range.clone()].copy_from_slice(&self.safe[range]);
+            self.visible[range.clone()].copy_from_slice(&self.durable[range]);
         }
     }
 }

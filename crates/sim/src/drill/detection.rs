@@ -2,7 +2,7 @@
 
 use super::curve::Form;
 use super::fit::fit;
-use super::rig::{self, Plan, Record, Trouble};
+use super::rig::{self, DrillFault, Plan, Record};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_kernel::foresight::health::signals::Family;
@@ -10,14 +10,14 @@ use rayos_kernel::foresight::health::trend::MEANINGS;
 use std::fmt::Write;
 use std::ops::Range;
 
-pub const GRADUAL: [Trouble; 7] = [
-    Trouble::ContainerLeak,
-    Trouble::KernelLeak,
-    Trouble::Files,
-    Trouble::Heat,
-    Trouble::SlowDisk,
-    Trouble::DiskErrors,
-    Trouble::PacketLoss,
+pub const GRADUAL: [DrillFault; 7] = [
+    DrillFault::ContainerLeak,
+    DrillFault::KernelLeak,
+    DrillFault::Files,
+    DrillFault::Heat,
+    DrillFault::SlowDisk,
+    DrillFault::DiskErrors,
+    DrillFault::PacketLoss,
 ];
 /// Runs of one trouble in which every failing form and every benign one is there equally often.
 pub const ROUND: u64 = 30;
@@ -29,16 +29,16 @@ const LEAD_SECONDS: Range<u64> = 30..600;
 const HORIZON_SECONDS: u64 = 180;
 
 /// Every other run fails.
-pub fn plan(trouble: Trouble, run: u64) -> Plan {
+pub fn plan(fault: DrillFault, run: u64) -> Plan {
     let forms: &[Form] = if run.is_multiple_of(2) {
         &Form::FAILING
     } else {
         &Form::BENIGN
     };
     Plan {
-        trouble,
+        fault,
         form: forms[run as usize / 2 % forms.len()],
-        seed: run << 8 | trouble as u64,
+        seed: run << 8 | fault as u64,
         recover: "off",
         is_curable: false,
     }
@@ -57,14 +57,14 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn add(&mut self, trouble: Trouble, record: &Record) {
+    pub fn add(&mut self, fault: DrillFault, record: &Record) {
         let lead = |at: u64| record.seconds.saturating_sub(at);
         let is_true = |at: u64| record.has_failed && lead(at) < LEAD_SECONDS.end;
         let alarms = record.warnings.iter().filter(|it| !is_true(it.0)).count() as u64;
         let first = record
             .warnings
             .iter()
-            .find(|it| is_true(it.0) && it.1 == trouble.signal());
+            .find(|it| is_true(it.0) && it.1 == fault.signal());
         self.leads.extend(first.map(|it| lead(it.0)));
         self.false_alarms += alarms;
         if record.has_failed {
@@ -89,18 +89,18 @@ impl Tally {
 }
 
 pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
-    let mut troubles = GRADUAL.map(|it| (it.signal().name(), Tally::default()));
+    let mut faults = GRADUAL.map(|it| (it.signal().name(), Tally::default()));
     let mut forms = Form::BENIGN.map(|it| (it, Tally::default()));
     let mut all = Tally::default();
-    for (trouble, (_, own)) in GRADUAL.into_iter().zip(&mut troubles) {
-        for plan in (0..runs).map(|run| plan(trouble, run)) {
+    for (fault, (_, own)) in GRADUAL.into_iter().zip(&mut faults) {
+        for plan in (0..runs).map(|run| plan(fault, run)) {
             let record = rig::run(plan)?;
             let form = forms
                 .iter_mut()
                 .filter(|it| it.0 == plan.form)
                 .map(|it| &mut it.1);
             form.chain([&mut *own, &mut all])
-                .for_each(|it| it.add(trouble, &record));
+                .for_each(|it| it.add(fault, &record));
         }
     }
     let columns = &[
@@ -116,7 +116,7 @@ pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
         "failures predicted 30 s ahead; the goal is 80% at a precision of 80%",
         columns,
     );
-    for (name, mut it) in troubles.into_iter().chain([("all", all)]) {
+    for (name, mut it) in faults.into_iter().chain([("all", all)]) {
         it.leads.sort_unstable();
         let (warned, lead) = (it.leads.len() as u64, it.leads.get(it.leads.len() / 2));
         let is_met = 5 * it.in_time() >= 4 * it.failures && warned >= 4 * it.false_alarms;
@@ -165,12 +165,12 @@ pub fn train() -> Result<String, String> {
         ("DEGRADING", Family::Degrading),
     ] {
         let mut examples = Vec::new();
-        for trouble in GRADUAL
+        for fault in GRADUAL
             .into_iter()
             .filter(|it| it.signal().family() == Some(family))
         {
             for run in TRAINING_RUNS {
-                let record = rig::run(plan(trouble, run))?;
+                let record = rig::run(plan(fault, run))?;
                 let fails_soon = |at| record.has_failed && record.seconds - at <= HORIZON_SECONDS;
                 examples.extend(
                     record

@@ -2,20 +2,24 @@
 
 use super::detection::{GRADUAL, plan};
 use super::programs::{self, PAGES_MAX};
-use super::rig::{self, Plan, Trouble};
+use super::rig::{self, DrillFault, Plan};
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 
 /// Each with its name, and whether a strategy can help.
-pub const CASES: [(&str, Trouble, bool); 7] = [
-    ("container leaks", Trouble::ContainerLeak, true),
-    ("unused images pile up", Trouble::Images, true),
-    ("disk hangs until reset", Trouble::HungDisk, true),
-    ("disk fails until reset", Trouble::DiskErrors, true),
-    ("card loses packets until reset", Trouble::PacketLoss, true),
-    ("disk wears out", Trouble::SlowDisk, false),
-    ("kernel leaks", Trouble::KernelLeak, false),
+pub const CASES: [(&str, DrillFault, bool); 7] = [
+    ("container leaks", DrillFault::ContainerLeak, true),
+    ("unused images pile up", DrillFault::Images, true),
+    ("disk hangs until reset", DrillFault::HungDisk, true),
+    ("disk fails until reset", DrillFault::DiskErrors, true),
+    (
+        "card loses packets until reset",
+        DrillFault::PacketLoss,
+        true,
+    ),
+    ("disk wears out", DrillFault::SlowDisk, false),
+    ("kernel leaks", DrillFault::KernelLeak, false),
 ];
 
 /// Runs, failures without recovery, failures with it, and attempts.
@@ -52,10 +56,10 @@ fn add(sums: &mut Sums, more: Sums) {
 
 pub fn measure(report: &mut Report, runs: u64) -> Result<(), String> {
     let (mut rows, mut curable, mut all) = (Vec::new(), [0; 4], [0; 4]);
-    for (name, trouble, is_curable) in CASES {
+    for (name, fault, is_curable) in CASES {
         let sums = compare((0..runs).step_by(2).map(|run| Plan {
             is_curable,
-            ..plan(trouble, run)
+            ..plan(fault, run)
         }))?;
         add(&mut all, sums);
         add(&mut curable, if is_curable { sums } else { [0; 4] });

@@ -5,14 +5,14 @@
 
 use super::curve::{Curve, Form};
 use super::programs::{self, PAGES_MAX};
-use super::traffic::{Readers, Talkers};
+use super::traffic::{EchoClients, Readers};
 use crate::segment::{Faults, Segment};
-use crate::{DiskFaults, DiskMood, DiskSettings, Settings, World};
+use crate::{DiskFaults, DiskMode, DiskSettings, Settings, World};
 use rayos_base::measurement::Value;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::foresight::Foresight;
-use rayos_kernel::foresight::health::sense::{FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT};
+use rayos_kernel::foresight::health::sampler::{FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT};
 use rayos_kernel::foresight::health::signals::{Family, Signal};
 use rayos_kernel::foresight::health::trend::Features;
 use rayos_kernel::storage::Storage;
@@ -25,7 +25,7 @@ const HANG_SECONDS: u64 = 60;
 const OVERTIME_SECONDS: u64 = 30;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Trouble {
+pub enum DrillFault {
     ContainerLeak,
     KernelLeak,
     Files,
@@ -39,7 +39,7 @@ pub enum Trouble {
     HungDisk,
 }
 
-impl Trouble {
+impl DrillFault {
     pub const fn signal(self) -> Signal {
         match self {
             Self::ContainerLeak => Signal::ContainerMemory,
@@ -60,7 +60,7 @@ impl Trouble {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    pub trouble: Trouble,
+    pub fault: DrillFault,
     pub form: Form,
     pub seed: u64,
     /// The value of the setting `recover`.
@@ -87,10 +87,10 @@ struct Rig {
     prng: Prng,
     segment: Segment,
     readers: Readers,
-    talkers: Option<Talkers>,
+    echo_clients: Option<EchoClients>,
     /// Files or images that were written and not removed by the drill, and the size of each.
-    pieces: u64,
-    piece_bytes: u64,
+    file_count: u64,
+    file_bytes: u64,
 }
 
 /// A node that measures nothing but what foresight needs, with a formatted disk if that is wanted.
@@ -114,7 +114,7 @@ pub fn node(seed: u64, settings: &str, segment: Option<&Segment>, is_formatted: 
     world.machine(0).hardware.labels = vec!["disk0", "eth0"];
     world.run_for(Duration::from_secs(1));
     if is_formatted {
-        world.lay_out(0, "disk0");
+        world.format_disk(0, "disk0");
         world.run_for(Duration::from_secs(1));
     }
     world
@@ -132,8 +132,8 @@ pub fn start_container(world: &mut World, name: &str, program: &[u8]) -> Result<
 /// Programs that have ended with an error.
 pub fn crashes(world: &mut World) -> u64 {
     let mut crashes = 0;
-    world.kernel(0).around().visit_events(&mut |it| {
-        if let ("containers_failed", Value::Count(count)) = (it.name, it.value) {
+    world.kernel(0).cx().visit_without_limits(&mut |it| {
+        if let ("containers_failed", Value::Counter(count)) = (it.name, it.value) {
             crashes = count;
         }
     });
@@ -141,15 +141,15 @@ pub fn crashes(world: &mut World) -> u64 {
 }
 
 pub fn foresight(world: &mut World) -> &Foresight {
-    world.kernel(0).around().get()
+    world.kernel(0).cx().get()
 }
 
 pub fn run(plan: Plan) -> Result<Record, String> {
     let mut rig = Rig::new(plan)?;
     let (began, mut record) = (rig.world.now(), Record::default());
-    let overtime = match plan.trouble {
-        Trouble::HungDisk => HANG_SECONDS,
-        trouble => OVERTIME_SECONDS * u64::from(trouble.runs_out()),
+    let overtime = match plan.fault {
+        DrillFault::HungDisk => HANG_SECONDS,
+        fault => OVERTIME_SECONDS * u64::from(fault.runs_out()),
     };
     let mut samples = 0;
     while record.seconds < rig.curve.seconds() + overtime && !record.has_failed {
@@ -159,12 +159,12 @@ pub fn run(plan: Plan) -> Result<Record, String> {
         let own = foresight(&mut rig.world);
         let is_new = std::mem::replace(&mut samples, own.predictor.counters.samples) != samples;
         let mut watches = own.health.watches.iter();
-        let watch = watches.find(|it| is_new && it.key.signal == plan.trouble.signal());
+        let watch = watches.find(|it| is_new && it.key.signal == plan.fault.signal());
         record
             .features
             .extend(watch.and_then(|it| Some((record.seconds, it.trend.features()?))));
     }
-    record.has_failed |= plan.form.is_failing() && !plan.trouble.runs_out() && !rig.is_cured();
+    record.has_failed |= plan.form.is_failing() && !plan.fault.runs_out() && !rig.is_cured();
     let own = foresight(&mut rig.world);
     let warnings = own.health.history.iter();
     record.warnings = warnings
@@ -181,32 +181,32 @@ pub fn run(plan: Plan) -> Result<Record, String> {
 
 impl Rig {
     fn new(plan: Plan) -> Result<Self, String> {
-        let Plan { trouble, seed, .. } = plan;
+        let Plan { fault, seed, .. } = plan;
         let mut prng = Prng::new(seed);
-        let is_hard = trouble.signal().family() == Some(Family::Filling);
+        let is_hard = fault.signal().family() == Some(Family::Filling);
         let (curve, segment) = (
             Curve::draw(plan.form, is_hard, &mut prng),
             Segment::new(seed),
         );
-        let cable = (trouble == Trouble::PacketLoss).then_some(&segment);
+        let cable = (fault == DrillFault::PacketLoss).then_some(&segment);
         let mut world = node(
             seed,
             &format!("recover={}", plan.recover),
             cable,
-            trouble.runs_out(),
+            fault.runs_out(),
         );
         // The node sees all of its memory free once, as after every boot.
         world.run_for(Duration::from_secs(5));
-        if trouble == Trouble::ContainerLeak {
+        if fault == DrillFault::ContainerLeak {
             let pages = |second| (curve.level(second) * (PAGES_MAX + 1) as f64 + 1e-6) as u64;
             let program = programs::growing((0..=curve.seconds()).map(pages), 1000)?;
             start_container(&mut world, "grow", &program)?;
         }
         Ok(Self {
-            talkers: cable.map(|segment| Talkers::new(segment, seed, 8 + prng.below(8))),
+            echo_clients: cable.map(|segment| EchoClients::new(segment, seed, 8 + prng.below(8))),
             readers: Readers::new(5 + prng.below(25)),
-            piece_bytes: (40 + prng.below(60)) << 10,
-            pieces: 0,
+            file_bytes: (40 + prng.below(60)) << 10,
+            file_count: 0,
             world,
             plan,
             curve,
@@ -233,24 +233,24 @@ impl Rig {
         };
         let noise = self.noise();
         let mut faults = DiskFaults::default();
-        match self.plan.trouble {
-            Trouble::ContainerLeak => {
+        match self.plan.fault {
+            DrillFault::ContainerLeak => {
                 // A program that has crashed is away for a second.
-                let containers = self.world.kernel(0).around().get::<Containers>();
+                let containers = self.world.kernel(0).cx().get::<Containers>();
                 return Ok(containers.programs().count() == 1 || crashes(&mut self.world) == 0);
             }
-            Trouble::Files | Trouble::Images => return self.fill_files(level),
-            Trouble::KernelLeak => {
+            DrillFault::Files | DrillFault::Images => return self.fill_files(level),
+            DrillFault::KernelLeak => {
                 let leaked = (level + noise / 200.0) * (MEMORY_BYTES / 8 - (2 << 20)) as f64;
                 self.world.machine(0).hardware.leaked_bytes = leaked as u64;
                 return Ok(true);
             }
-            Trouble::Heat => {
+            DrillFault::Heat => {
                 let margin = (1.0 - level) * f64::from(HEAT_RANGE) + noise + 0.5;
-                self.world.machine(0).hardware.sensors.heat_margin = Some(margin as u8);
+                self.world.machine(0).hardware.sensors.thermal_margin = Some(margin as u8);
                 return Ok(true);
             }
-            Trouble::PacketLoss => {
+            DrillFault::PacketLoss => {
                 // A segment is sent again whether it or its acknowledgement is lost.
                 let loss_one_in =
                     (2000.0 / (level.max(1e-4) * FAILED_PER_MILLE_LIMIT as f64)) as u64;
@@ -260,20 +260,20 @@ impl Rig {
                 });
                 return Ok(true);
             }
-            Trouble::SlowDisk => {
+            DrillFault::SlowDisk => {
                 let nanos = level * (1.0 + noise / 2.0) * LATENCY_LIMIT.as_nanos() as f64;
                 faults.slow_sectors.push(0..u64::MAX);
                 faults.slower_by = Duration::from_nanos(nanos as u64);
             }
-            Trouble::DiskErrors => {
+            DrillFault::DiskErrors => {
                 faults.failing_per_mille = (level * FAILED_PER_MILLE_LIMIT as f64) as u64
             }
-            Trouble::HungDisk => {
+            DrillFault::HungDisk => {
                 let is_hung = second >= self.curve.seconds() && !self.is_cured();
-                self.world.machine(0).disks[0].set_mood(if is_hung {
-                    DiskMood::Silent
+                self.world.machine(0).disks[0].set_mode(if is_hung {
+                    DiskMode::Silent
                 } else {
-                    DiskMood::Well
+                    DiskMode::Healthy
                 });
             }
         }
@@ -283,23 +283,24 @@ impl Rig {
     }
 
     fn fill_files(&mut self, level: f64) -> Result<bool, String> {
-        let files = &self.world.kernel(0).around().get::<Storage>().files;
+        let files = &self.world.kernel(0).cx().get::<Storage>().files;
         let total = files
-            .measured()
+            .stats()
             .ok_or("the files are not mounted")?
             .total_bytes();
-        let wanted = (level * (total / self.piece_bytes + 1) as f64 + 1e-6) as u64;
-        while self.pieces > wanted {
-            self.pieces -= 1;
-            self.world.answer_of(0, &format!("rm p{}.bin", self.pieces));
+        let wanted = (level * (total / self.file_bytes + 1) as f64 + 1e-6) as u64;
+        while self.file_count > wanted {
+            self.file_count -= 1;
+            self.world
+                .answer_of(0, &format!("rm p{}.bin", self.file_count));
         }
-        while self.pieces < wanted {
-            let (number, is_image) = (self.pieces, self.plan.trouble == Trouble::Images);
-            self.pieces += 1;
+        while self.file_count < wanted {
+            let (number, is_image) = (self.file_count, self.plan.fault == DrillFault::Images);
+            self.file_count += 1;
             let path = format!("p{}.bin", if is_image { 0 } else { number });
             let is_written = self
                 .world
-                .put_file(0, &path, &programs::padded(number, self.piece_bytes)?)
+                .put_file(0, &path, &programs::padded(number, self.file_bytes)?)
                 .is_ok();
             let pull = format!("containers pull {path} build:{number}");
             if !is_written || is_image && !self.world.ask(0, &pull).has_succeeded {
@@ -312,8 +313,8 @@ impl Rig {
     fn run_until(&mut self, end: Instant) {
         let span = end.since(self.world.now());
         self.world.wake(0);
-        match &mut self.talkers {
-            Some(talkers) => talkers.talk(&mut self.world, span),
+        match &mut self.echo_clients {
+            Some(echo_clients) => echo_clients.send(&mut self.world, span),
             None => self.world.run_for(span),
         }
     }

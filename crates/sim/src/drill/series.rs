@@ -2,7 +2,7 @@
 
 use rayos_base::report::{Report, Value};
 use rayos_kernel::foresight::predict::SCALES;
-use rayos_kernel::foresight::predict::forecaster::{Forecaster, Lengths};
+use rayos_kernel::foresight::predict::forecaster::{Forecaster, SeriesLengths};
 use std::ops::RangeInclusive;
 
 /// Samples are the last fields of their lines; lines without a number there are skipped. `windows` are the samples
@@ -20,15 +20,15 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
         .collect::<Option<Vec<_>>>();
     let windows = windows.ok_or("anomalies are ranges of samples, such as 10-20,50-60")?;
     // Two hours ahead, with a day as the season, as on the kernel's long scale.
-    let lengths = Lengths {
+    let lengths = SeriesLengths {
         horizon: per_day / 12,
         season: per_day,
         ..SCALES[1].lengths
     };
-    if lengths.horizon == 0 || per_day >= lengths.kept || values.len() < 3 * per_day {
+    if lengths.horizon == 0 || per_day >= lengths.retained || values.len() < 3 * per_day {
         return Err(format!(
             "it needs three days, of 12 to {} samples each",
-            lengths.kept - 1
+            lengths.retained - 1
         ));
     }
     let mut forecaster = Forecaster::new(lengths);
@@ -40,12 +40,12 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
             (values.get(then), forecaster.forecast(), at >= per_day)
         {
             sum += outcome;
-            for (error, said) in
+            for (error, predicted) in
                 errors
                     .iter_mut()
                     .zip([forecast.value, *value, values[then - per_day]])
             {
-                *error += said.abs_diff(*outcome);
+                *error += predicted.abs_diff(*outcome);
             }
         }
     }

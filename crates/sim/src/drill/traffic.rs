@@ -7,7 +7,7 @@ use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
-use rayos_block::{IoRequest, IoTag, Owner, Priority, Submit};
+use rayos_block::{IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 use rayos_kernel::storage::Storage;
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
@@ -30,11 +30,11 @@ impl Readers {
     /// A sector each.
     pub fn read(&mut self, world: &mut World) {
         let now = world.now();
-        let storage = world.kernel(0).around().get_mut::<Storage>();
+        let storage = world.kernel(0).cx().get_mut::<Storage>();
         // The kernel's own loads look at these only once there has been one.
         self.buffers.extend(
             storage
-                .for_loads
+                .load_completions
                 .drain(..)
                 .filter_map(|done| done.request.data),
         );
@@ -43,14 +43,14 @@ impl Readers {
             let request = IoRequest {
                 disk: 0,
                 tag: IoTag {
-                    owner: Owner::Load,
+                    owner: IoOwner::Load,
                     number,
                 },
                 operation: DiskOperation::Read,
                 sector: 2 * number,
                 sectors: 1,
                 data: Some(self.buffers.pop().unwrap_or_else(fresh)),
-                priority: Priority::USUAL,
+                priority: IoPriority::DEFAULT,
                 deadline: None,
                 tenant: Tenant::KERNEL,
             };
@@ -62,12 +62,12 @@ impl Readers {
 }
 
 /// Clients of the node's echo service.
-pub struct Talkers {
+pub struct EchoClients {
     peer: Peer,
     sockets: Vec<SocketHandle>,
 }
 
-impl Talkers {
+impl EchoClients {
     pub fn new(segment: &Segment, seed: u64, count: u64) -> Self {
         let mut peer = Peer::new(segment, seed, &[([10, 77, 0, 9].into(), 24)], 1500);
         let buffer = || SocketBuffer::new(vec![0; 4096]);
@@ -78,7 +78,7 @@ impl Talkers {
     }
 
     /// A message each.
-    pub fn talk(&mut self, world: &mut World, span: Duration) {
+    pub fn send(&mut self, world: &mut World, span: Duration) {
         for handle in &self.sockets {
             let socket = self.peer.socket(*handle);
             // One that is not connected yet, or is held up, skips its turn.

@@ -53,8 +53,8 @@ impl Peer {
     }
 
     /// Where the host is on its segment.
-    pub const fn station(&self) -> usize {
-        self.device.port.station()
+    pub const fn index(&self) -> usize {
+        self.device.port.index()
     }
 
     pub fn connect(

@@ -1,7 +1,7 @@
 //! A simulated disk: it has no data, only answer times.
 
 use crate::disk::{Access, Model, ModelKind};
-use rayos_base::disk::{Disk, DiskDone, DiskError, DiskFacts, DiskRequest, DiskView};
+use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskRequest, DiskView};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{BLOCK_REQUESTS_MAX, IO_MERGED_BYTES_MAX, IO_PIECES_MAX};
 use rayos_base::time::Instant;
@@ -37,8 +37,8 @@ impl ModelDisk {
 }
 
 impl Disk for ModelDisk {
-    fn facts(&self) -> DiskFacts {
-        DiskFacts {
+    fn info(&self) -> DiskInfo {
+        DiskInfo {
             name: "model",
             sectors: SECTORS,
             is_read_only: false,
@@ -46,7 +46,7 @@ impl Disk for ModelDisk {
             can_discard: true,
             can_write_zeroes: true,
             requests_max: self.model.requests_max(),
-            pieces_max: IO_PIECES_MAX,
+            segments_max: IO_PIECES_MAX,
             transfer_bytes_max: IO_MERGED_BYTES_MAX,
             starts: 1,
         }
@@ -62,15 +62,15 @@ impl Disk for ModelDisk {
             sectors: request.sectors,
         };
         let end = self.model.service(self.now, &access);
-        let kept = self.in_flight.push((end, request));
-        rayos_base::invariant!(kept.is_ok(), "a model takes more than a queue sends");
+        let pushed = self.in_flight.push((end, request));
+        rayos_base::invariant!(pushed.is_ok(), "a model takes more than a queue sends");
         Ok(())
     }
 
     /// A model begins at once.
     fn kick(&mut self) {}
 
-    fn completed(&mut self) -> Option<DiskDone> {
+    fn completed(&mut self) -> Option<DiskCompletion> {
         let ends = self.in_flight.iter().enumerate();
         let (index, (end, _)) = ends.min_by_key(|(_, (end, _))| *end)?;
         if *end > self.now {
@@ -78,7 +78,7 @@ impl Disk for ModelDisk {
         }
         let (_, request) = self.in_flight.remove(index)?;
         let result = Ok(());
-        Some(DiskDone { request, result })
+        Some(DiskCompletion { request, result })
     }
 
     fn view(&self) -> DiskView {

@@ -14,7 +14,7 @@ pub use workload::{SHARES, Workload};
 
 use crate::disk::ModelKind;
 use rayos_base::report::Report;
-use rayos_block::schedulers::Policy;
+use rayos_block::schedulers::IoPolicy;
 use round::Round;
 
 /// Runs a workload with a scheduler on a disk of that kind.
@@ -22,18 +22,18 @@ pub fn run(setting: Setting) -> Outcome {
     let mut round = Round::boxed(setting);
     let began = std::time::Instant::now();
     while !round.is_over() {
-        round.event();
+        round.step();
     }
     round.outcome(began.elapsed())
 }
 
 /// Runs all that is wanted, workload by workload; `None` stands for every one.
-pub fn compare(policy: Option<Policy>, workload: Option<Workload>) -> Report {
+pub fn compare(policy: Option<IoPolicy>, workload: Option<Workload>) -> Report {
     let mut outcomes = Vec::new();
     let workloads = Workload::ALL.into_iter();
     for workload in workloads.filter(|it| workload.is_none_or(|wanted| wanted == *it)) {
         for kind in ModelKind::ALL {
-            let policies = Policy::ALL.into_iter();
+            let policies = IoPolicy::ALL.into_iter();
             let wanted = policies.filter(|it| policy.is_none_or(|wanted| wanted == *it));
             outcomes.extend(wanted.map(|policy| {
                 run(Setting {

@@ -71,13 +71,17 @@ fn row(outcome: &Outcome) -> [Value<'static>; SHARED.len()] {
         nanos => Value::Count((u128::from(count) * 1_000_000_000 / u128::from(nanos)) as u64),
     };
     let micros = |taken: Option<Duration>| taken.map_or(Value::Unknown, |it| it.as_micros().into());
-    let cpu = Value::Count(outcome.worked.as_nanos() as u64 / outcome.requests.max(1));
+    let cpu = Value::Count(outcome.cpu_time.as_nanos() as u64 / outcome.requests.max(1));
     let part = |of: u64, to: u64| Value::Ratio { of, to };
     let total: u64 = outcome.shares.iter().sum();
     let share = |index: usize| part(outcome.shares[index], total);
     let special = match outcome.setting.workload {
         Workload::Shares => [0, 1, 2].map(share),
-        _ => [outcome.wanted.into(), outcome.missed.into(), Value::Unknown],
+        _ => [
+            outcome.deadlines.into(),
+            outcome.missed.into(),
+            Value::Unknown,
+        ],
     };
     const { assert!(SHARES.len() == 3) };
     let [first, second, third] = special;

@@ -1,7 +1,7 @@
 //! Runs one workload with one scheduler on one simulated disk.
 
 use super::disk::{ModelDisk, SECTORS};
-use super::workload::{Pace, Places, SHARES, Stream, Workload};
+use super::workload::{AccessPattern, Pace, SHARES, Stream, Workload};
 use crate::disk::ModelKind;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
@@ -10,8 +10,8 @@ use rayos_base::histogram::Histogram;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::schedulers::Policy;
-use rayos_block::{BlockQueue, IoRequest, IoTag, Owner};
+use rayos_block::schedulers::IoPolicy;
+use rayos_block::{BlockQueue, IoOwner, IoRequest, IoTag};
 
 const STREAMS_MAX: usize = 4;
 /// Bits of a request's number that say whose it is; the others say when it came.
@@ -20,7 +20,7 @@ const STREAM_BITS: u32 = 2;
 /// What is compared with what.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Setting {
-    pub policy: Policy,
+    pub policy: IoPolicy,
     pub workload: Workload,
     pub kind: ModelKind,
 }
@@ -41,9 +41,9 @@ pub struct Round {
 
 /// How far a stream is.
 struct State {
-    under_way: usize,
+    in_flight: usize,
     /// Where the next request is, for one that goes through its part of the disk.
-    place: u64,
+    next_sector: u64,
     /// When the next comes at the earliest.
     next_at: Instant,
 }
@@ -61,12 +61,12 @@ pub struct Outcome {
     /// Requests that went to the disk with another one.
     pub merged: u64,
     /// Requests with a deadline that have ended, and those that ended after it.
-    pub wanted: u64,
+    pub deadlines: u64,
     pub missed: u64,
     /// Bytes of each stream, as far as there are so many.
     pub shares: [u64; SHARES.len()],
     /// What the machine's own processor needed for all of it, which is measured.
-    pub worked: std::time::Duration,
+    pub cpu_time: std::time::Duration,
 }
 
 impl Round {
@@ -77,8 +77,8 @@ impl Round {
         for index in 0..streams.len().min(STREAMS_MAX) {
             // As many as there is room for.
             let _ = states.push(State {
-                under_way: 0,
-                place: SECTORS / STREAMS_MAX as u64 * index as u64,
+                in_flight: 0,
+                next_sector: SECTORS / STREAMS_MAX as u64 * index as u64,
                 next_at: Instant::ZERO,
             });
         }
@@ -101,10 +101,10 @@ impl Round {
                 p99: None,
                 others_p99: None,
                 merged: 0,
-                wanted: 0,
+                deadlines: 0,
                 missed: 0,
                 shares: [0; SHARES.len()],
-                worked: std::time::Duration::ZERO,
+                cpu_time: std::time::Duration::ZERO,
             },
         })
     }
@@ -115,9 +115,9 @@ impl Round {
     }
 
     /// Until something happens next, and what happens then.
-    pub fn event(&mut self) {
+    pub fn step(&mut self) {
         for index in 0..self.states.len() {
-            self.ask(index);
+            self.submit_due(index);
         }
         self.queue.step(self.now, Some(&mut self.disk));
         // What is due and found no place comes when there is one.
@@ -143,14 +143,12 @@ impl Round {
     }
 
     /// Puts the requests of a stream into the queue that are to come now.
-    fn ask(&mut self, index: usize) {
+    fn submit_due(&mut self, index: usize) {
         let stream = &self.setting.workload.streams()[index];
         while self.queue.space() > 0 {
             let state = &mut self.states[index];
             let arrived = match stream.pace {
-                Pace::AtOnce(most) if state.under_way < most && state.next_at <= self.now => {
-                    self.now
-                }
+                Pace::AtOnce(max) if state.in_flight < max && state.next_at <= self.now => self.now,
                 Pace::Every { hdd, ssd } if state.next_at <= self.now => {
                     let due = state.next_at;
                     let gap = match self.setting.kind {
@@ -162,7 +160,7 @@ impl Round {
                 }
                 _ => return,
             };
-            state.under_way += 1;
+            state.in_flight += 1;
             let request = self.request(index, stream, arrived);
             let taken = self.queue.submit(self.now, request);
             rayos_base::invariant!(taken.is_ok(), "a queue with space is full");
@@ -171,12 +169,12 @@ impl Round {
 
     fn request(&mut self, index: usize, stream: &Stream, arrived: Instant) -> IoRequest {
         let state = &mut self.states[index];
-        let sector = match stream.places {
-            Places::Random => self.prng.below(SECTORS / stream.sectors) * stream.sectors,
-            Places::Sequential => {
-                let place = state.place % SECTORS;
-                state.place = place + stream.sectors;
-                place
+        let sector = match stream.pattern {
+            AccessPattern::Random => self.prng.below(SECTORS / stream.sectors) * stream.sectors,
+            AccessPattern::Sequential => {
+                let start = state.next_sector % SECTORS;
+                state.next_sector = start + stream.sectors;
+                start
             }
         };
         let operation = match self.prng.below(8) < stream.writes {
@@ -186,7 +184,7 @@ impl Round {
         IoRequest {
             disk: 0,
             tag: IoTag {
-                owner: Owner::Bench(None),
+                owner: IoOwner::Bench(None),
                 number: arrived.as_nanos() << STREAM_BITS | index as u64,
             },
             operation,
@@ -195,7 +193,7 @@ impl Round {
             // A model looks at no data, so none is there; requests are merged all the same.
             data: Some(Buffer::new(&mut [], 0)),
             priority: stream.priority,
-            deadline: stream.wanted_within.map(|within| arrived + within),
+            deadline: stream.deadline.map(|within| arrived + within),
             tenant: Tenant::new(stream.tenant).unwrap_or(Tenant::KERNEL),
         }
     }
@@ -210,9 +208,9 @@ impl Round {
         let bytes = request.sectors * SECTOR_BYTES as u64;
         let stream = &self.setting.workload.streams()[index];
         let state = &mut self.states[index];
-        state.under_way -= 1;
-        if stream.thinks > Duration::ZERO {
-            state.next_at = self.now + stream.thinks;
+        state.in_flight -= 1;
+        if stream.think_time > Duration::ZERO {
+            state.next_at = self.now + stream.think_time;
         }
         if arrived >= Instant::ZERO + self.setting.workload.timed_from() {
             let latencies = match stream.is_timed {
@@ -229,15 +227,15 @@ impl Round {
             *share += bytes;
         }
         if let Some(deadline) = request.deadline {
-            outcome.wanted += 1;
+            outcome.deadlines += 1;
             outcome.missed += u64::from(self.now > deadline);
         }
     }
 
     /// `worked`: the processor's time for all of it.
-    pub fn outcome(&self, worked: std::time::Duration) -> Outcome {
+    pub fn outcome(&self, cpu_time: std::time::Duration) -> Outcome {
         Outcome {
-            worked,
+            cpu_time,
             p50: self.latencies.per_mille(500),
             p99: self.latencies.per_mille(990),
             others_p99: self.others.per_mille(990),

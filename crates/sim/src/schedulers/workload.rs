@@ -2,7 +2,7 @@
 
 use crate::disk::ModelKind;
 use rayos_base::time::Duration;
-use rayos_block::Priority;
+use rayos_block::IoPriority;
 use rayos_block::schedulers::ADAPTED_AFTER;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,22 +20,22 @@ pub enum Workload {
 /// Somebody who asks for the same kind of thing again and again.
 pub struct Stream {
     pub tenant: usize,
-    pub priority: Priority,
-    pub places: Places,
+    pub priority: IoPriority,
+    pub pattern: AccessPattern,
     /// Of eight requests.
     pub writes: u64,
     pub sectors: u64,
     pub pace: Pace,
     /// From an answer to the next request.
-    pub thinks: Duration,
+    pub think_time: Duration,
     /// By when each is wanted.
-    pub wanted_within: Option<Duration>,
+    pub deadline: Option<Duration>,
     /// Is it what latencies are shown of?
     pub is_timed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Places {
+pub enum AccessPattern {
     Random,
     /// One behind the other, in a part of the disk of its own.
     Sequential,
@@ -53,14 +53,14 @@ pub const SHARES: [u64; 3] = [4, 2, 1];
 
 const USUAL: Stream = Stream {
     tenant: 0,
-    priority: Priority::USUAL,
-    places: Places::Random,
+    priority: IoPriority::DEFAULT,
+    pattern: AccessPattern::Random,
     writes: 0,
     // 4 KiB.
     sectors: 8,
     pace: Pace::AtOnce(128),
-    thinks: Duration::ZERO,
-    wanted_within: None,
+    think_time: Duration::ZERO,
+    deadline: None,
     is_timed: true,
 };
 
@@ -68,10 +68,10 @@ const USUAL: Stream = Stream {
 const fn small_steps(tenant: usize, writes: u64) -> Stream {
     Stream {
         tenant,
-        places: Places::Sequential,
+        pattern: AccessPattern::Sequential,
         writes,
         pace: Pace::AtOnce(32),
-        thinks: Duration::from_micros(100),
+        think_time: Duration::from_micros(100),
         ..USUAL
     }
 }
@@ -83,7 +83,7 @@ const SMALL_STEPS: &[Stream] = &[
     small_steps(4, 8),
 ];
 
-const fn sharer(tenant: usize, priority: Priority) -> Stream {
+const fn sharer(tenant: usize, priority: IoPriority) -> Stream {
     Stream {
         tenant,
         priority,
@@ -114,7 +114,7 @@ const fn writes_at_once(count: usize) -> Stream {
 const FLOOD: &[Stream] = &[
     writes_at_once(200),
     Stream {
-        wanted_within: Some(Duration::from_millis(500)),
+        deadline: Some(Duration::from_millis(500)),
         ..READS
     },
 ];
@@ -122,8 +122,8 @@ const FLOOD: &[Stream] = &[
 const REAL_TIME: &[Stream] = &[
     writes_at_once(200),
     Stream {
-        priority: Priority::REAL_TIME,
-        wanted_within: Some(Duration::from_millis(50)),
+        priority: IoPriority::REAL_TIME,
+        deadline: Some(Duration::from_millis(50)),
         ..READS
     },
 ];
@@ -131,9 +131,9 @@ const REAL_TIME: &[Stream] = &[
 const BACKGROUND: &[Stream] = &[writes_at_once(64), READS];
 
 const SHARERS: &[Stream] = &[
-    sharer(1, Priority::best_effort(4)),
-    sharer(2, Priority::best_effort(6)),
-    sharer(3, Priority::best_effort(7)),
+    sharer(1, IoPriority::best_effort(4)),
+    sharer(2, IoPriority::best_effort(6)),
+    sharer(3, IoPriority::best_effort(7)),
 ];
 
 impl Workload {
@@ -192,7 +192,7 @@ impl Workload {
         match self {
             Self::Random => &[USUAL],
             Self::Sequential => &[Stream {
-                places: Places::Sequential,
+                pattern: AccessPattern::Sequential,
                 sectors: 128,
                 pace: Pace::AtOnce(4),
                 ..USUAL
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_shares_has_the_weights_that_are_said() {
+    fn tenants_have_the_documented_weights() {
         let streams = Workload::Shares.streams();
         let weights = streams.iter().map(|it| u64::from(it.priority.weight()));
         assert!(weights.eq(SHARES));

@@ -55,8 +55,8 @@ impl Memory {
             return Err(ResponseCode::NV_AUTHORIZATION);
         }
         let start = usize::from(request.offset);
-        let place = data.get_mut(start..start + request.data.len());
-        place
+        let target = data.get_mut(start..start + request.data.len());
+        target
             .ok_or(ResponseCode::NV_RANGE)?
             .copy_from_slice(request.data);
         public.attributes |= attribute::WRITTEN;

@@ -13,13 +13,13 @@ use rayos_base::fixed::Vec as FixedVec;
 use rayos_base::limits::TPM_MESSAGE_BYTES_MAX;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::tpm::{TpmFacts, TpmFault, TpmPort};
+use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 use rayos_tpm::codec::bytes::{Malformed, Writer};
-use rayos_tpm::codec::capability::{Asked, GetCapability, emit_banks, emit_properties};
+use rayos_tpm::codec::capability::{CapabilityQuery, GetCapability, emit_banks, emit_properties};
 use rayos_tpm::codec::codes::{CommandCode, handle, tag};
 use rayos_tpm::codec::nv::{NvDefineSpace, NvRead, NvReadPublic, NvUndefineSpace, NvWrite};
-use rayos_tpm::codec::packet::{Command, Request, emit_refusal};
-use rayos_tpm::codec::pcr::{DIGESTS_A_READ, PcrExtend, PcrRead, PcrSelection, PcrValues};
+use rayos_tpm::codec::packet::{CommandPacket, TpmCommand, emit_error};
+use rayos_tpm::codec::pcr::{DIGESTS_PER_READ, PcrExtend, PcrRead, PcrSelection, PcrValues};
 use rayos_tpm::codec::response_code::ResponseCode;
 use rayos_tpm::codec::session::{AuthArea, StartAuthSession};
 use rayos_tpm::codec::simple::{FlushContext, GetRandom, SelfTest, Shutdown, Startup};
@@ -29,7 +29,7 @@ const ALL_PCRS: u32 = (1 << PCRS) - 1;
 /// Bytes of one answer with random ones, as in TPMs whose longest hash is SHA-256.
 const RANDOM_BYTES_MAX: usize = 32;
 /// When a transport gives up a TPM that stalls.
-const PATIENCE: Duration = Duration::from_millis(5000);
+const TIMEOUT: Duration = Duration::from_millis(5000);
 
 /// What a simulated TPM is made with.
 #[derive(Clone, Debug)]
@@ -135,22 +135,22 @@ impl SimTpm {
         if let Some(from) = self.settings.fails_from
             && self.commands >= from
         {
-            return refusal(ResponseCode::FAILURE);
+            return error_response(ResponseCode::FAILURE);
         }
-        let Ok(command) = Command::new_checked(bytes) else {
-            return refusal(ResponseCode::COMMAND_SIZE);
+        let Ok(command) = CommandPacket::new_checked(bytes) else {
+            return error_response(ResponseCode::COMMAND_SIZE);
         };
         let Some(code) = CommandCode::from_number(command.code) else {
-            return refusal(ResponseCode::COMMAND_CODE);
+            return error_response(ResponseCode::COMMAND_CODE);
         };
         if !self.is_started && code != CommandCode::Startup {
-            return refusal(ResponseCode::INITIALIZE);
+            return error_response(ResponseCode::INITIALIZE);
         }
         self.is_shut_down = false;
-        self.carry_out(code, &command).unwrap_or_else(refusal)
+        self.dispatch(code, &command).unwrap_or_else(error_response)
     }
 
-    fn carry_out(&mut self, code: CommandCode, command: &Command<'_>) -> Body {
+    fn dispatch(&mut self, code: CommandCode, command: &CommandPacket<'_>) -> Body {
         match code {
             CommandCode::Startup => self.startup(command),
             CommandCode::Shutdown => {
@@ -169,7 +169,7 @@ impl SimTpm {
             }
             CommandCode::NvRead => {
                 let (read, area) = parse::<NvRead>(command)?;
-                self.open(area)?;
+                self.check_empty_password(area)?;
                 self.memory.read(&read).map(|body| with_password(&body))
             }
             CommandCode::StartAuthSession => {
@@ -181,17 +181,19 @@ impl SimTpm {
                 self.owner.flush(handle).map(|()| plain(&[]))
             }
             CommandCode::NvDefineSpace => self
-                .owned::<NvDefineSpace>(command, |memory, request| memory.define(request.public)),
+                .as_owner::<NvDefineSpace>(command, |memory, request| {
+                    memory.define(request.public)
+                }),
             CommandCode::NvUndefineSpace => self
-                .owned::<NvUndefineSpace>(command, |memory, request| {
+                .as_owner::<NvUndefineSpace>(command, |memory, request| {
                     memory.undefine(request.index)
                 }),
-            CommandCode::NvWrite => self.owned::<NvWrite<'_>>(command, Memory::write),
+            CommandCode::NvWrite => self.as_owner::<NvWrite<'_>>(command, Memory::write),
             CommandCode::CreatePrimary | CommandCode::Quote => Err(ResponseCode::COMMAND_CODE),
         }
     }
 
-    fn startup(&mut self, command: &Command<'_>) -> Body {
+    fn startup(&mut self, command: &CommandPacket<'_>) -> Body {
         parse::<Startup>(command)?;
         match self.is_started {
             true => Err(ResponseCode::INITIALIZE),
@@ -202,57 +204,57 @@ impl SimTpm {
         }
     }
 
-    fn random(&mut self, command: &Command<'_>) -> Body {
+    fn random(&mut self, command: &CommandPacket<'_>) -> Body {
         let (GetRandom { bytes }, _) = parse(command)?;
         let mut random = vec![0; usize::from(bytes).min(RANDOM_BYTES_MAX)];
         self.prng.fill(&mut random);
         Ok(plain(&sized(&random)))
     }
 
-    fn pcr_read(&mut self, command: &Command<'_>) -> Body {
+    fn pcr_read(&mut self, command: &CommandPacket<'_>) -> Body {
         let (PcrRead { selection }, _) = parse(command)?;
         let mut values = FixedVec::new();
         let mut pcrs = 0;
         let is_here = selection.algorithm == PcrSelection::sha256(0).algorithm;
         for (pcr, value) in self.pcrs.iter().enumerate() {
             let is_wanted = is_here && selection.pcrs & 1 << pcr != 0;
-            if is_wanted && values.len() < DIGESTS_A_READ && values.push(*value).is_ok() {
+            if is_wanted && values.len() < DIGESTS_PER_READ && values.push(*value).is_ok() {
                 pcrs |= 1 << pcr;
             }
         }
-        let answer = PcrValues {
+        let response = PcrValues {
             update_counter: self.update_counter,
             selection: PcrSelection { pcrs, ..selection },
             values,
         };
-        Ok(plain(&written(|out| answer.emit(out))))
+        Ok(plain(&written(|out| response.emit(out))))
     }
 
-    fn pcr_extend(&mut self, command: &Command<'_>) -> Body {
+    fn pcr_extend(&mut self, command: &CommandPacket<'_>) -> Body {
         let (PcrExtend { pcr, digests }, area) = parse(command)?;
-        self.open(area)?;
-        let place = self.pcrs.get_mut(pcr as usize);
-        let place = place.ok_or(ResponseCode::VALUE.about_handle(1))?;
+        self.check_empty_password(area)?;
+        let target = self.pcrs.get_mut(pcr as usize);
+        let target = target.ok_or(ResponseCode::VALUE.for_handle(1))?;
         if let Some(digest) = digests.sha256 {
-            *place = sha256(&[place, &digest]);
+            *target = sha256(&[target, &digest]);
             self.update_counter += 1;
         }
         Ok(with_password(&[]))
     }
 
     /// What has no secret is open to everybody who gives an empty password.
-    fn open(&self, area: Option<AuthArea<'_>>) -> Result<(), ResponseCode> {
+    fn check_empty_password(&self, area: Option<AuthArea<'_>>) -> Result<(), ResponseCode> {
         let area = area.ok_or(ResponseCode::AUTH_MISSING)?;
         match area.handle == handle::PASSWORD && area.hmac.is_empty() {
             true => Ok(()),
-            false => Err(ResponseCode::BAD_AUTH.about_session(1)),
+            false => Err(ResponseCode::BAD_AUTH.for_session(1)),
         }
     }
 
     /// What only the owner may do.
-    fn owned<'a, R: Request<'a>>(
+    fn as_owner<'a, R: TpmCommand<'a>>(
         &mut self,
-        command: &Command<'a>,
+        command: &CommandPacket<'a>,
         act: impl FnOnce(&mut Memory, R) -> Result<(), ResponseCode>,
     ) -> Body {
         let (request, _) = parse::<R>(command)?;
@@ -260,7 +262,7 @@ impl SimTpm {
         let area = parts.authorisation.ok_or(ResponseCode::AUTH_MISSING)?;
         let handles = &parts.handles[..R::HANDLES];
         if handles.first() != Some(&handle::OWNER) {
-            return Err(ResponseCode::VALUE.about_handle(1));
+            return Err(ResponseCode::VALUE.for_handle(1));
         }
         let name = self.memory.name(handles.get(1).copied());
         let proof = self
@@ -271,17 +273,17 @@ impl SimTpm {
     }
 }
 
-fn capability(command: &Command<'_>) -> Body {
+fn capability(command: &CommandPacket<'_>) -> Body {
     const PROPERTIES: [(u32, u32); 4] = [
         (0x105, u32::from_be_bytes(*b"SIM\0")),
         (0x106, u32::from_be_bytes(*b"simu")),
         (0x107, u32::from_be_bytes(*b"late")),
         (0x108, u32::from_be_bytes(*b"d\0\0\0")),
     ];
-    let (GetCapability(asked), _) = parse(command)?;
-    let body = written(|out| match asked {
-        Asked::Pcrs => emit_banks(&[PcrSelection::sha256(ALL_PCRS)], out),
-        Asked::Properties { first, count } => {
+    let (GetCapability(query), _) = parse(command)?;
+    let body = written(|out| match query {
+        CapabilityQuery::Pcrs => emit_banks(&[PcrSelection::sha256(ALL_PCRS)], out),
+        CapabilityQuery::Properties { first, count } => {
             let end = first.saturating_add(count);
             let rows = PROPERTIES.into_iter();
             let rows: Vec<_> = rows.filter(|row| (first..end).contains(&row.0)).collect();
@@ -291,19 +293,19 @@ fn capability(command: &Command<'_>) -> Body {
     Ok(plain(&body))
 }
 
-fn parse<'a, R: Request<'a>>(
-    command: &Command<'a>,
+fn parse<'a, R: TpmCommand<'a>>(
+    command: &CommandPacket<'a>,
 ) -> Result<(R, Option<AuthArea<'a>>), ResponseCode> {
     command.parse().map_err(on_malformed)
 }
 
 fn on_malformed(_: Malformed) -> ResponseCode {
-    ResponseCode::SIZE.about_parameter(1)
+    ResponseCode::SIZE.for_parameter(1)
 }
 
-fn refusal(code: ResponseCode) -> Vec<u8> {
+fn error_response(code: ResponseCode) -> Vec<u8> {
     let mut bytes = [0; 16];
-    let length = emit_refusal(code, &mut bytes).unwrap_or(0);
+    let length = emit_error(code, &mut bytes).unwrap_or(0);
     bytes[..length].to_vec()
 }
 
@@ -355,8 +357,8 @@ fn with_password(body: &[u8]) -> Vec<u8> {
 }
 
 impl TpmPort for SimTpm {
-    fn facts(&self) -> TpmFacts {
-        TpmFacts {
+    fn info(&self) -> TpmInfo {
+        TpmInfo {
             interface: "simulated",
             vendor_id: 0,
             device_id: 0,
@@ -381,18 +383,18 @@ impl TpmPort for SimTpm {
         self.pending = Some(match is_stalled || is_late {
             true => {
                 let waited_for = "answer";
-                (now + PATIENCE, Err(TpmFault::TimedOut { waited_for }))
+                (now + TIMEOUT, Err(TpmFault::TimedOut { waited_for }))
             }
             false => (now + self.settings.latency, Ok(self.execute(command))),
         });
         Ok(())
     }
 
-    fn poll(&mut self, now: Instant, answer: &mut [u8]) -> Option<Result<usize, TpmFault>> {
+    fn poll(&mut self, now: Instant, response: &mut [u8]) -> Option<Result<usize, TpmFault>> {
         let (_, result) = self.pending.take_if(|(at, _)| *at <= now)?;
-        let result = result.and_then(|bytes| match answer.get_mut(..bytes.len()) {
-            Some(place) => {
-                place.copy_from_slice(&bytes);
+        let result = result.and_then(|bytes| match response.get_mut(..bytes.len()) {
+            Some(target) => {
+                target.copy_from_slice(&bytes);
                 Ok(bytes.len())
             }
             None => Err(TpmFault::TooLong {

@@ -52,9 +52,9 @@ impl Owner {
     }
 
     pub fn flush(&mut self, handle: u32) -> Result<(), ResponseCode> {
-        let place = self.sessions.iter().position(|own| own.handle == handle);
-        let place = place.ok_or(ResponseCode::HANDLE.about_parameter(1))?;
-        self.sessions.remove(place);
+        let index = self.sessions.iter().position(|own| own.handle == handle);
+        let index = index.ok_or(ResponseCode::HANDLE.for_parameter(1))?;
+        self.sessions.remove(index);
         Ok(())
     }
 
@@ -66,16 +66,16 @@ impl Owner {
         parameters: &[u8],
         area: &AuthArea<'_>,
     ) -> Result<Proof, ResponseCode> {
-        let wrong = ResponseCode::BAD_AUTH.about_session(1);
+        let wrong = ResponseCode::BAD_AUTH.for_session(1);
         if area.handle == handle::PASSWORD {
             let is_right = area.hmac == self.secret;
             return is_right.then_some(Proof::Password).ok_or(wrong);
         }
         let sessions = &mut self.sessions;
         let session = sessions.iter_mut().find(|own| own.handle == area.handle);
-        let session = session.ok_or(ResponseCode::HANDLE.about_session(1))?;
+        let session = session.ok_or(ResponseCode::HANDLE.for_session(1))?;
         let hash = command_hash(code, handles, index_name, parameters);
-        match session.is_command_right(&self.secret, &hash, area) {
+        match session.verify_command(&self.secret, &hash, area) {
             true => Ok(Proof::Session {
                 handle: area.handle,
                 attributes: area.attributes,

@@ -32,7 +32,7 @@ struct Seen {
     register_operations: u64,
     transactions: Vec<Transaction>,
     registers: BTreeMap<u64, Vec<Operation>>,
-    complaints: Vec<String>,
+    violations: Vec<String>,
 }
 
 /// Odd keys are lists of Redis, even ones strings with commas.
@@ -45,7 +45,7 @@ fn command(step: &Step) -> String {
     }
 }
 
-async fn good(connection: &mut impl Connection, lines: &str) -> Option<Reply> {
+async fn ask_ok(connection: &mut impl Connection, lines: &str) -> Option<Reply> {
     connection
         .ask(lines)
         .await
@@ -65,7 +65,7 @@ impl Workload {
 
     pub async fn prepare(connection: &mut impl Connection) -> Option<()> {
         let resting: String = (0..RESTING).map(|it| format!(" {it}:resting 1")).collect();
-        good(
+        ask_ok(
             connection,
             &format!("MULTI\nSADD 0:purse 0 1 2\nMSET{resting}\nEXEC"),
         )
@@ -80,13 +80,13 @@ impl Workload {
             0..5 => self.run(connection, self.steps(1, prng)).await,
             5..9 => self.run(connection, self.steps(2 + a % 3, prng)).await,
             9..13 => self.interact(connection, self.steps(2 + a % 2, prng)).await,
-            13..15 => good(
+            13..15 => ask_ok(
                 connection,
                 &format!("MULTI\nDECRBY {a}:account {amount}\nINCRBY {b}:account {amount}\nEXEC"),
             )
             .await
             .map(drop),
-            15 => good(
+            15 => ask_ok(
                 connection,
                 &format!(
                     "SMOVE {}:purse {}:purse {}",
@@ -153,15 +153,15 @@ impl Workload {
     /// Appends by reading and writing back.
     async fn interact(&self, connection: &mut impl Connection, mut steps: Vec<Step>) -> Option<()> {
         let called = self.tick();
-        let id = good(connection, "DTXN BEGIN").await?.text();
+        let id = ask_ok(connection, "DTXN BEGIN").await?.text();
         for step in &mut steps {
             let (Step::Append(key, _) | Step::Read(key, _)) = step;
             *key &= !1;
-            let old = good(connection, &format!("DTXN GET {id} {key}:list")).await?;
+            let old = ask_ok(connection, &format!("DTXN GET {id} {key}:list")).await?;
             match step {
                 Step::Read(_, list) => *list = old.numbers(),
                 Step::Append(key, value) => drop(
-                    good(
+                    ask_ok(
                         connection,
                         &format!("DTXN PUT {id} {key}:list {},{value}", old.text()),
                     )
@@ -185,19 +185,19 @@ impl Workload {
             0 => (
                 Action::Read,
                 Some(Answer::Value(value(
-                    good(connection, &format!("GET {key}")).await?,
+                    ask_ok(connection, &format!("GET {key}")).await?,
                 ))),
             ),
             1 => (
                 Action::Write(called),
-                good(connection, &format!("SET {key} {called}"))
+                ask_ok(connection, &format!("SET {key} {called}"))
                     .await
                     .map(|_| Answer::Written),
             ),
             _ => {
-                good(connection, &format!("WATCH {key}")).await?;
-                let old = value(good(connection, &format!("GET {key}")).await?);
-                let reply = good(
+                ask_ok(connection, &format!("WATCH {key}")).await?;
+                let old = value(ask_ok(connection, &format!("GET {key}")).await?);
+                let reply = ask_ok(
                     connection,
                     &format!("MULTI\nSET {key} {called}\nINCR swaps\nEXEC"),
                 )
@@ -233,16 +233,16 @@ impl Workload {
             (format!("MGET{accounts}"), 0),
             (format!("MULTI\n{purses}EXEC"), 3),
         ] {
-            let numbers = good(connection, &lines).await?.numbers();
+            let numbers = ask_ok(connection, &lines).await?.numbers();
             if numbers.iter().sum::<i64>() != sum {
                 self.seen()
-                    .complaints
+                    .violations
                     .push(format!("{numbers:?} do not add up to {sum}"));
             }
         }
-        let keys = good(connection, "KEYS *:resting").await?.text();
+        let keys = ask_ok(connection, "KEYS *:resting").await?.text();
         if keys.split(',').count() != RESTING {
-            self.seen().complaints.push(format!("KEYS returns {keys}"));
+            self.seen().violations.push(format!("KEYS returns {keys}"));
         }
         Some(())
     }
@@ -267,12 +267,12 @@ impl Workload {
             .count()
     }
 
-    pub fn judge(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         let seen = self.seen();
         cycles::check(&seen.transactions).map_err(|anomaly| format!("{anomaly:?}"))?;
         if let Some((register, _)) = seen.registers.iter().find(|it| !is_linearizable(it.1)) {
             return Err(format!("register {register} is not linearizable"));
         }
-        seen.complaints.first().cloned().map_or(Ok(()), Err)
+        seen.violations.first().cloned().map_or(Ok(()), Err)
     }
 }

@@ -32,7 +32,7 @@ impl Lab {
         });
         let mut world = World::new(machines.collect());
         world.run_for(Duration::from_secs(1));
-        (0..command_lines.len()).for_each(|node| world.lay_out(node, "disk0"));
+        (0..command_lines.len()).for_each(|node| world.format_disk(node, "disk0"));
         world.run_for(Duration::from_secs(3));
         let host = |last: u8| Peer::new(&lan, last.into(), &[([10, 77, 0, last].into(), 24)], 1500);
         let hosts = [100, 101, 102].map(host);

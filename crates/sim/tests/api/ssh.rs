@@ -104,7 +104,7 @@ fn keys_and_the_host_key_survive_a_power_cut() {
     world.answer_of(0, &format!("ssh add {KEY} me@home"));
     let first = field(&mut world, "fingerprint");
     assert!(field(&mut world, "host key kept").starts_with("until the reboot"));
-    world.lay_out(0, "disk0");
+    world.format_disk(0, "disk0");
     reboot(&mut world);
     assert_eq!(field(&mut world, "fingerprint"), first);
     assert!(world.answer_of(0, "ssh keys").contains("me@home"));
@@ -135,7 +135,7 @@ fn a_node_without_a_disk_derives_its_host_key() {
 }
 
 #[test]
-fn a_flood_displaces_only_its_own_and_silent_clients_time_out() {
+fn a_flood_evicts_only_its_own_connections_and_silent_clients_time_out() {
     let (mut world, lan) = boot(&format!("ssh-key={KEY}"), 0);
     let (mut honest, mut flood) = (peer(&lan, 8), peer(&lan, 9));
     let oldest = dial(&mut world, &mut honest);
@@ -148,10 +148,10 @@ fn a_flood_displaces_only_its_own_and_silent_clients_time_out() {
         honest.socket(oldest).state(),
         smoltcp::socket::tcp::State::Established
     );
-    let ticks = world.kernel(0).around().tick.ticks;
+    let ticks = world.kernel(0).cx().tick.ticks;
     world.run_for(Duration::from_secs(61));
     assert!(
-        world.kernel(0).around().tick.ticks < ticks + 2000,
+        world.kernel(0).cx().tick.ticks < ticks + 2000,
         "the node is not idle"
     );
     assert_eq!(field(&mut world, "timed out"), "32");

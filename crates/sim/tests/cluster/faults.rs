@@ -1,6 +1,6 @@
 //! The store with wrong clocks, entries that crash a node, and small disks.
 
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Duration;
 use rayos_base::wall_clock::TimeSource;
 use rayos_base::wall_time::WallTime;
@@ -33,7 +33,7 @@ fn cluster_with(nodes: usize, change: impl Fn(usize, &mut Settings)) -> World {
     };
     let mut world = World::new((0..nodes).map(node).collect());
     wait(&mut world, 1);
-    (0..nodes).for_each(|node| world.lay_out(node, "disk0"));
+    (0..nodes).for_each(|node| world.format_disk(node, "disk0"));
     wait(&mut world, 3);
     world
 }
@@ -55,7 +55,7 @@ fn set_skew(world: &mut World, node: usize, skew: i64) {
     world.machine(node).settings.rtc = Some(wall(skew));
     let now = world.now();
     let time = WallTime::from_nanos(wall(skew).as_nanos() + now.as_nanos());
-    let clock = &mut world.kernel(node).around().clock;
+    let clock = &mut world.kernel(node).cx().clock;
     clock.set(now, time, TimeSource::Rtc);
 }
 
@@ -69,26 +69,26 @@ fn power_cycle(world: &mut World, skews: &[i64]) {
 }
 
 fn database(world: &mut World, node: usize) -> &mut Database {
-    world.kernel(node).around().get_mut()
+    world.kernel(node).cx().get_mut()
 }
 
-fn send(world: &mut World, node: usize, line: &str) -> Answer<Vec<u8>> {
-    let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
-    let (reply, answer) = question();
+fn send(world: &mut World, node: usize, line: &str) -> Receiver<Vec<u8>> {
+    let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+    let (sender, receiver) = channel();
     assert!(
         database(world, node)
-            .ask(request(&words), None, reply)
+            .execute(request(&args), None, sender)
             .is_ok()
     );
     world.wake(node);
-    answer
+    receiver
 }
 
 /// `None` if the node has crashed meanwhile.
 fn try_redis(world: &mut World, node: usize, line: &str) -> Option<String> {
-    let answer = send(world, node, line);
-    world.run_until(Duration::from_secs(10), |_| answer.has_come());
-    let reply = answer.take()?.ok()?;
+    let receiver = send(world, node, line);
+    world.run_until(Duration::from_secs(10), |_| receiver.is_ready());
+    let reply = receiver.try_recv()?.ok()?;
     Some(String::from_utf8_lossy(&reply).trim_end().to_string())
 }
 
@@ -295,7 +295,7 @@ fn expensive_reads_of_one_shard_do_not_delay_the_others() {
         let read = format!("SINTERCARD 200{}", format!(" {busy}").repeat(200));
         let reads: Vec<_> = (0..20).map(|_| send(&mut world, 0, &read)).collect();
         redis(&mut world, 0, &format!("EXISTS {other}"));
-        let answered = || reads.iter().filter(|it| it.has_come()).count();
+        let answered = || reads.iter().filter(|it| it.is_ready()).count();
         assert!(answered() < 10, "{}", answered());
         wait(&mut world, 1);
         assert_eq!(answered(), 20);

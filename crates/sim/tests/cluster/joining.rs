@@ -25,19 +25,19 @@ fn world() -> World {
     };
     let mut world = World::new((1..=4).map(machine).collect());
     world.run_for(SECOND);
-    (0..4).for_each(|node| world.lay_out(node, "disk0"));
+    (0..4).for_each(|node| world.format_disk(node, "disk0"));
     world.run_for(SECOND);
     world
 }
 
-fn refusal(world: &mut World, machine: usize, line: &str) -> String {
+fn error_of(world: &mut World, machine: usize, line: &str) -> String {
     let answer = world.ask(machine, line);
     assert!(!answer.has_succeeded, "{line}: {}", answer.text);
     answer.text
 }
 
 #[test]
-fn a_token_of_any_member_is_good_once_at_any_member() {
+fn a_token_from_any_member_works_once_at_any_member() {
     let mut world = world();
     world.answer_of(0, "kv set greeting hello");
     let line = world.answer_of(0, "raft token");
@@ -51,14 +51,14 @@ fn a_token_of_any_member_is_good_once_at_any_member() {
         "joined the cluster; see raft nodes\n"
     );
     assert_eq!(world.answer_of(2, "kv get greeting"), "hello\n");
-    let refused = refusal(&mut world, 3, line.trim());
+    let refused = error_of(&mut world, 3, line.trim());
     assert!(refused.contains("wrong, used or expired"), "{refused}");
     let status = world.answer_of(0, "cluster status");
     let counted = status
         .lines()
         .find(|line| line.starts_with("tokens refused"));
     assert!(counted.is_some_and(|line| line.ends_with('1')), "{status}");
-    let refused = refusal(&mut world, 2, &join);
+    let refused = error_of(&mut world, 2, &join);
     assert!(
         refused.contains("belongs to a cluster already"),
         "{refused}"
@@ -66,7 +66,7 @@ fn a_token_of_any_member_is_good_once_at_any_member() {
 }
 
 #[test]
-fn a_node_that_joined_is_one_after_each_restart() {
+fn a_node_that_joined_stays_a_member_across_restarts() {
     let mut world = world();
     let line = world.answer_of(1, "raft token");
     world.answer_of(3, line.trim());
@@ -83,7 +83,7 @@ fn a_node_that_joined_is_one_after_each_restart() {
 }
 
 #[test]
-fn whoever_asks_in_vain_learns_why() {
+fn a_failed_join_reports_its_reason() {
     let mut world = world();
     let token = "61626364.00112233445566778899aabbccddeeff";
     for (machine, line, reason) in [
@@ -109,7 +109,7 @@ fn whoever_asks_in_vain_learns_why() {
         ),
         (2, "raft token".into(), "this machine is not in a cluster"),
     ] {
-        let answer = refusal(&mut world, machine, &line);
+        let answer = error_of(&mut world, machine, &line);
         assert!(answer.contains(reason), "{line}: {answer}");
     }
     // A token that nobody shall use any more.
@@ -121,6 +121,6 @@ fn whoever_asks_in_vain_learns_why() {
     // Neither a client nor a restore revives it.
     world.answer_of(1, "raft restore all.kv force");
     world.answer_of(1, &format!("kv set rayos:join:{id} good"));
-    let answer = refusal(&mut world, 2, line.trim());
+    let answer = error_of(&mut world, 2, line.trim());
     assert!(answer.contains("wrong, used or expired"), "{answer}");
 }

@@ -23,7 +23,7 @@ fn cluster() -> World {
     };
     let mut world = World::new((1..=NODES as u64).map(node).collect());
     world.run_for(SECOND);
-    (0..NODES).for_each(|node| world.lay_out(node, "disk0"));
+    (0..NODES).for_each(|node| world.format_disk(node, "disk0"));
     world.run_for(Duration::from_secs(3));
     world
 }
@@ -36,8 +36,8 @@ fn field(world: &mut World, node: usize, command: &str, key: &str) -> u64 {
     value.unwrap_or_else(|| panic!("no {key} in {text}"))
 }
 
-fn leader(world: &mut World, asked: usize) -> usize {
-    field(world, asked, "raft", "leader") as usize - 1
+fn leader(world: &mut World, node: usize) -> usize {
+    field(world, node, "raft", "leader") as usize - 1
 }
 
 /// The host resumes one node after the other, beginning with `first`.
@@ -65,7 +65,7 @@ fn nodes_that_are_paused_together_keep_their_leader_and_their_peers() {
 }
 
 #[test]
-fn requests_that_are_under_way_survive_a_pause() {
+fn in_flight_requests_survive_a_pause() {
     let mut world = cluster();
     let view = field(&mut world, 0, "bft", "view");
     for node in 0..NODES {
@@ -74,7 +74,7 @@ fn requests_that_are_under_way_survive_a_pause() {
             world.feed(node, line.as_bytes());
             world.run_for(Duration::from_micros(20));
             pause_all(&mut world, node);
-            let answer = world.hear(node, SECOND).expect("an answer");
+            let answer = world.read_answer(node, SECOND).expect("an answer");
             assert!(answer.has_succeeded, "{line}{}", answer.text);
             world.run_for(SECOND);
         }

@@ -20,7 +20,7 @@ fn cluster() -> World {
     };
     let mut world = World::new(vec![node(1), node(2)]);
     world.run_for(Duration::from_secs(1));
-    (0..2).for_each(|node| world.lay_out(node, "disk0"));
+    (0..2).for_each(|node| world.format_disk(node, "disk0"));
     world.run_for(Duration::from_secs(2));
     world
 }
@@ -39,7 +39,7 @@ fn a_watch_shows_what_the_clients_of_other_nodes_change() {
     ] {
         world.answer_of(1, line);
     }
-    let answer = world.hear(0, Duration::from_secs(1));
+    let answer = world.read_answer(0, Duration::from_secs(1));
     let answer = answer.expect("that was the third");
     let rows = answer
         .text

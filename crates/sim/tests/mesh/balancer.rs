@@ -15,7 +15,7 @@ const CLIENTS: usize = 8;
 /// How often clients ask.
 const ROUND: Duration = Duration::from_millis(20);
 /// An answer that takes longer never comes.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: 10.77.0.1\r\nConnection: close\r\n\r\n";
 
 /// Clients that ask again as soon as they have an answer, each time over a new connection.
@@ -25,7 +25,7 @@ struct Load {
     peer: Peer,
     clients: Vec<Client>,
     /// They have said that they are done, and are gone in the next round.
-    leaving: Vec<SocketHandle>,
+    closing: Vec<SocketHandle>,
     answered: usize,
     /// When requests had begun that got no answer.
     lost: Vec<Instant>,
@@ -34,7 +34,7 @@ struct Load {
 struct Client {
     socket: SocketHandle,
     begun: Instant,
-    has_asked: bool,
+    has_sent: bool,
     answer: Vec<u8>,
 }
 
@@ -52,7 +52,7 @@ impl Load {
         let mut world = World::new((1..=4).map(machine).collect());
         world.run_for(Duration::from_secs(3));
         if port == MESH_PORT {
-            world.lay_out(0, "disk0");
+            world.format_disk(0, "disk0");
             world.run_for(Duration::from_secs(1));
         }
         let client = Ipv4Addr::new(10, 77, 0, 99);
@@ -61,27 +61,27 @@ impl Load {
             world,
             peer: Peer::new(&segment, 1, &[(client.into(), 24)], 1500),
             clients: Vec::new(),
-            leaving: Vec::new(),
+            closing: Vec::new(),
             answered: 0,
             lost: Vec::new(),
         };
         let add = match port {
             MESH_PORT => {
-                load.tell("mesh route all --path / --to web");
+                load.command("mesh route all --path / --to web");
                 "mesh register"
             }
             _ => {
-                load.tell("lb create web 8080 --algorithm leastconn");
+                load.command("lb create web 8080 --algorithm leastconn");
                 "lb add"
             }
         };
         for server in 2..=4 {
-            load.tell(&format!("{add} web 10.77.0.{server}:80"));
+            load.command(&format!("{add} web 10.77.0.{server}:80"));
         }
         load
     }
 
-    fn tell(&mut self, line: &str) -> String {
+    fn command(&mut self, line: &str) -> String {
         let answer = self.world.answer_of(0, line);
         assert!(!answer.starts_with("error"), "{line}: {answer}");
         answer
@@ -103,7 +103,7 @@ impl Load {
                 });
                 false
             });
-            for socket in self.leaving.drain(..) {
+            for socket in self.closing.drain(..) {
                 self.peer.remove(socket);
             }
             let now = self.world.now();
@@ -113,7 +113,7 @@ impl Load {
                     continue;
                 }
                 self.peer.socket(client.socket).close();
-                self.leaving.push(client.socket);
+                self.closing.push(client.socket);
                 match client.answer.starts_with(b"HTTP/1.1 200 ") {
                     true => self.answered += 1,
                     false => self.lost.push(client.begun),
@@ -129,22 +129,22 @@ impl Client {
         Self {
             socket: peer.connect(Socket::new(buffer(), buffer()), SocketAddr::new(NODE, port)),
             begun: now,
-            has_asked: false,
+            has_sent: false,
             answer: Vec::new(),
         }
     }
 
     fn is_done(&mut self, now: Instant, peer: &mut Peer) -> bool {
         let socket = peer.socket(self.socket);
-        if socket.can_send() && !self.has_asked {
-            self.has_asked = socket.send_slice(REQUEST).is_ok();
+        if socket.can_send() && !self.has_sent {
+            self.has_sent = socket.send_slice(REQUEST).is_ok();
         }
         while socket.can_recv() {
             let taken = socket.recv(|bytes| (bytes.len(), bytes.to_vec()));
             self.answer.extend(taken.expect("it can receive"));
         }
-        let is_over = !socket.is_open() || (self.has_asked && !socket.may_recv());
-        is_over || now.since(self.begun) > PATIENCE
+        let is_over = !socket.is_open() || (self.has_sent && !socket.may_recv());
+        is_over || now.since(self.begun) > TIMEOUT
     }
 }
 
@@ -152,18 +152,18 @@ impl Client {
 fn draining_a_server_under_load_loses_no_request() {
     let mut load = Load::new(BALANCER_PORT);
     load.run_for(Duration::from_secs(1));
-    load.tell("lb drain web 10.77.0.3:80");
+    load.command("lb drain web 10.77.0.3:80");
     load.run_for(Duration::from_secs(1));
-    let told = load.tell("lb show web | where server=10.77.0.3:80");
-    assert!(told.contains("offline"), "{told}");
-    load.tell("lb remove web 10.77.0.3:80");
+    let output = load.command("lb show web | where server=10.77.0.3:80");
+    assert!(output.contains("offline"), "{output}");
+    load.command("lb remove web 10.77.0.3:80");
     load.run_for(Duration::from_secs(1));
     assert!(load.lost.is_empty(), "{} were lost", load.lost.len());
     assert!(load.answered > 500, "only {} requests", load.answered);
 }
 
 #[test]
-fn killing_a_server_costs_only_the_answers_that_it_owed() {
+fn killing_a_server_loses_only_its_in_flight_requests() {
     let mut load = Load::new(BALANCER_PORT);
     load.run_for(Duration::from_secs(1));
     let killed = load.world.now();
@@ -171,12 +171,12 @@ fn killing_a_server_costs_only_the_answers_that_it_owed() {
     load.run_for(Duration::from_secs(12));
     assert!(load.lost.len() < CLIENTS, "{} were lost", load.lost.len());
     assert!(load.lost.iter().all(|begun| *begun <= killed));
-    let told = load.tell("lb show web | where server=10.77.0.3:80");
-    assert!(told.contains("unhealthy"), "{told}");
+    let output = load.command("lb show web | where server=10.77.0.3:80");
+    assert!(output.contains("unhealthy"), "{output}");
     load.world.restart(2);
     load.run_for(Duration::from_secs(12));
-    let told = load.tell("lb show web | where server=10.77.0.3:80");
-    assert!(told.contains(" healthy"), "{told}");
+    let output = load.command("lb show web | where server=10.77.0.3:80");
+    assert!(output.contains(" healthy"), "{output}");
 }
 
 #[test]
@@ -185,12 +185,12 @@ fn the_mesh_answers_every_request_though_instances_die_and_leave() {
     load.run_for(Duration::from_secs(1));
     load.world.crash(2);
     load.run_for(Duration::from_secs(20));
-    load.tell("mesh deregister web 10.77.0.4:80");
+    load.command("mesh deregister web 10.77.0.4:80");
     load.run_for(Duration::from_secs(1));
     assert!(load.lost.is_empty(), "{} were lost", load.lost.len());
-    let told = load.tell("mesh show web");
+    let output = load.command("mesh show web");
     assert!(
-        told.contains("unhealthy") && !told.contains("10.77.0.4"),
-        "{told}"
+        output.contains("unhealthy") && !output.contains("10.77.0.4"),
+        "{output}"
     );
 }

@@ -2,7 +2,7 @@
 
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
-use rayos_dhcp::MessageType;
+use rayos_dhcp::DhcpMessageType;
 use rayos_sim::dhcp::{DhcpHost, DhcpServer, Fault};
 use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{Settings, World};
@@ -59,8 +59,8 @@ impl Lab {
 
     /// The leased addresses of a machine.
     fn addresses(&mut self, node: usize) -> Vec<Ipv4Addr> {
-        let told = self.ask(node, "dhcp leases");
-        let words = told.split_whitespace();
+        let output = self.ask(node, "dhcp leases");
+        let words = output.split_whitespace();
         let addresses = words.filter_map(|word| word.strip_suffix("/24")?.parse().ok());
         addresses.collect()
     }
@@ -73,30 +73,30 @@ impl Lab {
             if addresses.len() == count {
                 return addresses;
             }
-            let told = self.ask(node, "dhcp status");
-            assert!(self.world.now() < end, "not {count} leases: {told}");
+            let output = self.ask(node, "dhcp status");
+            assert!(self.world.now() < end, "not {count} leases: {output}");
             self.run_for(Duration::from_millis(200));
         }
     }
 }
 
 #[test]
-fn a_kernel_has_an_address_before_anybody_has_typed() {
+fn a_kernel_gets_an_address_at_boot() {
     let mut lab = Lab::new(1, 1, None);
     lab.run_for(seconds(2));
     assert_eq!(lab.addresses(0), [Ipv4Addr::new(10, 1, 0, 20)]);
-    let told = lab.ask(0, "dhcp status");
+    let output = lab.ask(0, "dhcp status");
     for word in ["bound", "10.1.0.20/24", "sim.test", "renews in", "10.1.0.1"] {
-        assert!(told.contains(word), "{word}: {told}");
+        assert!(output.contains(word), "{word}: {output}");
     }
-    let told = lab.ask(0, "dhcp history");
-    assert!(told.contains("acknowledged"), "{told}");
-    let told = lab.ask(0, "net routes");
-    assert!(told.contains("10.1.0.1"), "{told}");
+    let output = lab.ask(0, "dhcp history");
+    assert!(output.contains("acknowledged"), "{output}");
+    let output = lab.ask(0, "net routes");
+    assert!(output.contains("10.1.0.1"), "{output}");
 }
 
 #[test]
-fn what_the_shell_asks_for_reaches_the_server() {
+fn shell_commands_reach_the_server() {
     let mut lab = Lab::new(2, 1, None);
     let first = lab.expect(0, 1, seconds(3));
     for command in ["dhcp renew eth0", "dhcp inform", "dhcp release"] {
@@ -106,11 +106,11 @@ fn what_the_shell_asks_for_reaches_the_server() {
     assert_eq!(
         lab.host.server.received,
         [
-            MessageType::Discover,
-            MessageType::Request,
-            MessageType::Request,
-            MessageType::Inform,
-            MessageType::Release,
+            DhcpMessageType::Discover,
+            DhcpMessageType::Request,
+            DhcpMessageType::Request,
+            DhcpMessageType::Inform,
+            DhcpMessageType::Release,
         ]
     );
     assert!(lab.ask(0, "dhcp release").contains("no address is leased"));
@@ -121,7 +121,7 @@ fn what_the_shell_asks_for_reaches_the_server() {
 }
 
 #[test]
-fn what_needs_an_address_right_after_the_boot_waits_for_the_lease() {
+fn commands_right_after_boot_wait_for_the_lease() {
     let mut lab = Lab::new(10, 2, None);
     let other = lab.expect(1, 1, seconds(3))[0];
     for (command, expected) in [
@@ -133,24 +133,27 @@ fn what_needs_an_address_right_after_the_boot_waits_for_the_lease() {
     ] {
         lab.world.crash(0);
         lab.world.restart(0);
-        let told = lab.ask(0, "echo ready") + &lab.ask(0, &command);
-        assert!(told.contains(expected), "{command}: {told}");
+        let output = lab.ask(0, "echo ready") + &lab.ask(0, &command);
+        assert!(output.contains(expected), "{command}: {output}");
     }
     lab.run_for(seconds(1));
     let last = lab.host.server.received.last();
-    assert_eq!(last, Some(&MessageType::Inform));
+    assert_eq!(last, Some(&DhcpMessageType::Inform));
 }
 
 #[test]
 fn the_mtu_of_a_lease_is_that_of_the_interface() {
     let mut lab = Lab::new(11, 1, None);
-    for (told, expected) in [(1400, "1400"), (9000, "1500"), (500, "1500")] {
-        lab.host.server.mtu = Some(told);
+    for (offered, expected) in [(1400, "1400"), (9000, "1500"), (500, "1500")] {
+        lab.host.server.mtu = Some(offered);
         lab.ask(0, "dhcp renew");
         lab.expect(0, 1, seconds(3));
         lab.run_for(seconds(1));
         let shown = lab.ask(0, "net interfaces | where name=eth0 | json");
-        assert!(shown.contains(&format!(",{expected},")), "{told}: {shown}");
+        assert!(
+            shown.contains(&format!(",{expected},")),
+            "{offered}: {shown}"
+        );
     }
     lab.ask(0, "dhcp release");
     let shown = lab.ask(0, "net interfaces | where name=eth0 | json");
@@ -164,17 +167,20 @@ fn a_release_reaches_a_server_that_was_never_spoken_to_directly() {
     // The server's hardware address is asked for, and told when the own address is gone.
     lab.ask(0, "dhcp release");
     lab.run_for(seconds(1));
-    assert_eq!(lab.host.server.received.last(), Some(&MessageType::Release));
+    assert_eq!(
+        lab.host.server.received.last(),
+        Some(&DhcpMessageType::Release)
+    );
 }
 
 #[test]
-fn an_address_that_a_station_sits_on_is_declined() {
+fn an_address_in_use_is_declined() {
     let mut lab = Lab::new(3, 1, None);
     let taken = Ipv4Addr::new(10, 1, 0, 20);
     lab.host.squatted.push(taken);
     let addresses = lab.expect(0, 1, seconds(20));
     assert_ne!(addresses, [taken]);
-    assert!(lab.host.server.received.contains(&MessageType::Decline));
+    assert!(lab.host.server.received.contains(&DhcpMessageType::Decline));
     // One that comes later and insists gets it, too.
     lab.run_for(seconds(30));
     let own = addresses[0];
@@ -187,7 +193,7 @@ fn an_address_that_a_station_sits_on_is_declined() {
 }
 
 #[test]
-fn a_cut_link_takes_the_address_and_a_mended_one_brings_it_back() {
+fn the_address_is_lost_and_regained_with_the_link() {
     let mut lab = Lab::new(4, 1, None);
     let first = lab.expect(0, 1, seconds(3));
     lab.segment.set_link(0, false);
@@ -223,18 +229,18 @@ fn a_tenant_gets_its_address_by_itself_once_it_may_use_the_network() {
     assert!(added.contains("added"), "{added}");
     lab.run_for(seconds(100));
     assert_eq!(lab.addresses(0), own);
-    let told = lab.ask(0, "device audit | match forbidden | limit 1");
-    assert!(told.contains("NET: not held"), "{told}");
+    let output = lab.ask(0, "device audit | match forbidden | limit 1");
+    assert!(output.contains("NET: not held"), "{output}");
     lab.ask(0, "cap grant tenant-1 NET 1h");
     // The longest pause of its retransmissions, and the probe of what it is offered.
     lab.expect(0, 2, seconds(75));
     lab.ask(0, "cap revoke 1");
-    let told = lab.ask(0, "cap check tenant-1 NET");
-    assert!(told.contains("not held"), "{told}");
+    let output = lab.ask(0, "cap check tenant-1 NET");
+    assert!(output.contains("not held"), "{output}");
 }
 
 #[test]
-fn a_bad_wire_delays_an_address_and_spoils_none() {
+fn a_faulty_link_only_delays_leases() {
     let mut lab = Lab::new(6, 3, None);
     lab.segment.set_faults(Faults {
         loss_one_in: 4,

@@ -1,7 +1,7 @@
 //! Several kernels on one wire: they find each other and answer, whatever the wire does.
 
 use rayos_base::time::Duration;
-use rayos_sim::segment::{DeviceShape, Faults, Segment};
+use rayos_sim::segment::{Faults, NicFeatures, Segment};
 use rayos_sim::{Settings, World};
 
 fn machine(segment: &Segment, number: u64) -> Settings {
@@ -30,8 +30,8 @@ fn ask(world: &mut World, node: usize, command: &str, span: Duration) -> String 
 }
 
 /// The value of a field in an answer.
-fn field<'a>(told: &'a str, name: &str) -> &'a str {
-    let mut lines = told.lines().filter_map(|line| line.split_once(' '));
+fn field<'a>(output: &'a str, name: &str) -> &'a str {
+    let mut lines = output.lines().filter_map(|line| line.split_once(' '));
     let found = lines.find(|(key, _)| *key == name);
     found.map_or("", |(_, value)| value.trim())
 }
@@ -41,66 +41,66 @@ fn kernels_on_one_wire_ping_each_other_over_both_protocols() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 3);
     for (from, to) in [(0, "10.77.0.2"), (1, "10.77.0.3"), (2, "10.77.0.1")] {
-        let told = ask(
+        let output = ask(
             &mut world,
             from,
             &format!("net ping {to} 3"),
             Duration::from_secs(9),
         );
-        assert_eq!(field(&told, "received"), "3", "{told}");
+        assert_eq!(field(&output, "received"), "3", "{output}");
     }
     let to = "fe80::5054:ff:fe77:3";
-    let told = ask(
+    let output = ask(
         &mut world,
         0,
         &format!("net ping {to} 2"),
         Duration::from_secs(9),
     );
-    assert_eq!(field(&told, "received"), "2", "{told}");
-    let told = ask(
+    assert_eq!(field(&output, "received"), "2", "{output}");
+    let output = ask(
         &mut world,
         0,
         "net ping 127.0.0.1 2",
         Duration::from_secs(9),
     );
-    assert_eq!(field(&told, "received"), "2", "{told}");
+    assert_eq!(field(&output, "received"), "2", "{output}");
 }
 
 #[test]
-fn a_rule_against_everything_leaves_neighbours_and_the_machine_itself() {
+fn a_deny_all_rule_spares_neighbour_discovery_and_loopback() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 2);
     let span = Duration::from_secs(9);
-    let told = ask(&mut world, 0, "firewall add deny in any", span);
-    assert!(told.contains("added as"), "{told}");
+    let output = ask(&mut world, 0, "firewall add deny in any", span);
+    assert!(output.contains("added as"), "{output}");
     // Long enough for neighbours to be asked for again.
     world.run_for(Duration::from_secs(60));
     for to in ["10.77.0.2", "fe80::5054:ff:fe77:2", "127.0.0.1"] {
-        let told = ask(&mut world, 0, &format!("net ping {to} 2"), span);
-        assert_eq!(field(&told, "received"), "2", "{told}");
+        let output = ask(&mut world, 0, &format!("net ping {to} 2"), span);
+        assert_eq!(field(&output, "received"), "2", "{output}");
     }
     let span = Duration::from_secs(20);
-    let told = ask(&mut world, 1, "net ping fe80::5054:ff:fe77:1 2", span);
-    assert_ne!(field(&told, "received"), "2", "{told}");
+    let output = ask(&mut world, 1, "net ping fe80::5054:ff:fe77:1 2", span);
+    assert_ne!(field(&output, "received"), "2", "{output}");
 }
 
 #[test]
-fn a_host_that_is_not_there_is_said_to_be_so() {
+fn an_absent_host_is_reported_as_unreachable() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 1);
-    let told = ask(
+    let output = ask(
         &mut world,
         0,
         "net ping 10.77.0.99 2",
         Duration::from_secs(20),
     );
-    assert!(told.contains("destination host unreachable"), "{told}");
-    let told = ask(&mut world, 0, "net ping 8.8.8.8 1", Duration::from_secs(1));
-    assert!(told.contains("network is unreachable"), "{told}");
+    assert!(output.contains("destination host unreachable"), "{output}");
+    let output = ask(&mut world, 0, "net ping 8.8.8.8 1", Duration::from_secs(1));
+    assert!(output.contains("network is unreachable"), "{output}");
 }
 
 #[test]
-fn each_way_not_to_reach_a_server_has_its_error_as_soon_as_it_is_known() {
+fn each_connection_failure_is_reported_promptly_with_its_own_error() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 2);
     for (url, seconds, error) in [
@@ -129,23 +129,23 @@ fn each_way_not_to_reach_a_server_has_its_error_as_soon_as_it_is_known() {
         ),
     ] {
         ask(&mut world, 1, "net serve discard", Duration::from_secs(1));
-        let told = ask(
+        let output = ask(
             &mut world,
             0,
             &format!("net fetch http://{url}/"),
             Duration::from_secs(seconds),
         );
-        assert!(told.contains(error), "{url}: {told}");
+        assert!(output.contains(error), "{url}: {output}");
     }
-    let told = ask(&mut world, 0, "net ping a.test", Duration::from_secs(1));
-    assert!(told.contains("could not resolve host a.test"), "{told}");
-    let told = ask(
+    let output = ask(&mut world, 0, "net ping a.test", Duration::from_secs(1));
+    assert!(output.contains("could not resolve host a.test"), "{output}");
+    let output = ask(
         &mut world,
         0,
         "net ping localhost 2",
         Duration::from_secs(3),
     );
-    assert_eq!(field(&told, "received"), "2", "{told}");
+    assert_eq!(field(&output, "received"), "2", "{output}");
 }
 
 #[test]
@@ -157,23 +157,23 @@ fn without_a_dhcp_server_a_command_waits_ten_seconds_for_an_address() {
     }]);
     world.run_for(Duration::from_millis(100));
     let began = world.now();
-    let told = ask(&mut world, 0, "net ping 8.8.8.8", Duration::from_secs(20));
-    assert!(told.contains("network is unreachable"), "{told}");
+    let output = ask(&mut world, 0, "net ping 8.8.8.8", Duration::from_secs(20));
+    assert!(output.contains("network is unreachable"), "{output}");
     let waited = world.now().since(began);
     assert!((9..=11).contains(&(waited.as_millis() / 1000)), "{waited}");
-    let told = ask(&mut world, 0, "net ping ::1 1", Duration::from_secs(1));
-    assert_eq!(field(&told, "received"), "1", "{told}");
+    let output = ask(&mut world, 0, "net ping ::1 1", Duration::from_secs(1));
+    assert_eq!(field(&output, "received"), "1", "{output}");
 }
 
 #[test]
 fn a_bad_wire_costs_replies_and_breaks_nothing() {
     for seed in 0..20 {
-        let shape = DeviceShape {
+        let features = NicFeatures {
             completes_checksums: seed % 2 == 0,
             is_trusted: false,
-            ..DeviceShape::default()
+            ..NicFeatures::default()
         };
-        let segment = Segment::with_shape(seed, shape);
+        let segment = Segment::with_features(seed, features);
         segment.set_faults(Faults {
             loss_one_in: 10,
             duplicate_one_in: 10,
@@ -182,24 +182,28 @@ fn a_bad_wire_costs_replies_and_breaks_nothing() {
             ..Faults::default()
         });
         let mut world = world(&segment, 2);
-        let told = ask(
+        let output = ask(
             &mut world,
             0,
             "net ping 10.77.0.2 30",
             Duration::from_secs(90),
         );
-        let count: u32 = field(&told, "received").parse().unwrap();
-        assert!((8..=30).contains(&count), "seed {seed}: {told}");
+        let count: u32 = field(&output, "received").parse().unwrap();
+        assert!((8..=30).contains(&count), "seed {seed}: {output}");
         segment.set_faults(Faults::default());
-        let told = ask(
+        let output = ask(
             &mut world,
             0,
             "net ping 10.77.0.2 4",
             Duration::from_secs(90),
         );
-        assert_eq!(field(&told, "received"), "4", "seed {seed}: {told}");
+        assert_eq!(field(&output, "received"), "4", "seed {seed}: {output}");
         for node in 0..2 {
-            assert_eq!(world.machine(node).ports[0].outside(), 0, "frames leaked");
+            assert_eq!(
+                world.machine(node).ports[0].outstanding(),
+                0,
+                "frames leaked"
+            );
         }
     }
 }
@@ -214,27 +218,27 @@ fn a_cable_that_is_pulled_and_a_card_that_is_unplugged_come_back() {
             _ => segment.set_plugged(1, false),
         }
         world.wake(1);
-        let told = ask(
+        let output = ask(
             &mut world,
             0,
             "net ping 10.77.0.2 2",
             Duration::from_secs(20),
         );
-        assert!(told.contains("no reply from"), "{told}");
-        let told = ask(&mut world, 1, "net interfaces", Duration::from_secs(1));
-        assert!(told.contains("down"), "{told}");
+        assert!(output.contains("no reply from"), "{output}");
+        let output = ask(&mut world, 1, "net interfaces", Duration::from_secs(1));
+        assert!(output.contains("down"), "{output}");
         match round {
             0 => segment.set_link(1, true),
             _ => segment.set_plugged(1, true),
         }
         world.wake(1);
         world.run_for(Duration::from_secs(3));
-        let told = ask(
+        let output = ask(
             &mut world,
             0,
             "net ping 10.77.0.2 2",
             Duration::from_secs(20),
         );
-        assert_eq!(field(&told, "received"), "2", "{told}");
+        assert_eq!(field(&output, "received"), "2", "{output}");
     }
 }

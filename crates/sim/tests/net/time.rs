@@ -40,23 +40,29 @@ fn lines(world: &mut World, command: &str) -> String {
 fn a_machine_without_a_clock_does_not_know_the_time_until_a_server_says_it() {
     let time = WallTime::EARLIEST + Duration::from_secs(86_400);
     let (mut world, mut host) = with_server(settings(None, ""), time);
-    let told = lines(&mut world, "date");
-    assert!(told.starts_with("time unknown\n"), "{told}");
+    let output = lines(&mut world, "date");
+    assert!(output.starts_with("time unknown\n"), "{output}");
     assert!(lines(&mut world, "uptime").starts_with("started unknown\n"));
 
     host.run_for(&mut world, Duration::from_secs(10));
-    let told = lines(&mut world, "date");
-    assert!(told.starts_with("time 2025-01-02T00:00:10Z\n"), "{told}");
-    assert!(told.contains("source ntp 10.1.0.1\n"), "{told}");
-    assert!(told.ends_with("ntp synchronized"), "{told}");
+    let output = lines(&mut world, "date");
+    assert!(
+        output.starts_with("time 2025-01-02T00:00:10Z\n"),
+        "{output}"
+    );
+    assert!(output.contains("source ntp 10.1.0.1\n"), "{output}");
+    assert!(output.ends_with("ntp synchronized"), "{output}");
     // Moments before that have a time now, too.
-    let told = lines(&mut world, "uptime");
-    assert!(told.starts_with("started 2025-01-02T00:00:00Z\n"), "{told}");
-    let told = lines(&mut world, "log | match clock");
-    assert!(told.contains("set to 2025-01-02T00:00:0"), "{told}");
+    let output = lines(&mut world, "uptime");
+    assert!(
+        output.starts_with("started 2025-01-02T00:00:00Z\n"),
+        "{output}"
+    );
+    let output = lines(&mut world, "log | match clock");
+    assert!(output.contains("set to 2025-01-02T00:00:0"), "{output}");
     // One question was enough, and more are not asked for a while.
     host.run_for(&mut world, Duration::from_secs(600));
-    assert_eq!(host.time_asked, 1);
+    assert_eq!(host.ntp_requests, 1);
 }
 
 #[test]
@@ -65,10 +71,10 @@ fn a_clock_that_is_a_little_off_is_slewed() {
     let (mut world, mut host) =
         with_server(settings(Some(rtc), ""), rtc + Duration::from_millis(100));
     host.run_for(&mut world, Duration::from_secs(10));
-    let told = lines(&mut world, "date");
+    let output = lines(&mut world, "date");
     assert!(
-        told.contains("offset 100.0 ms\n") || told.contains("offset 99.9 ms\n"),
-        "{told}"
+        output.contains("offset 100.0 ms\n") || output.contains("offset 99.9 ms\n"),
+        "{output}"
     );
     assert!(
         lines(&mut world, "log | match clock").ends_with("set to 2025-01-01T00:00:00Z from rtc")
@@ -79,10 +85,10 @@ fn a_clock_that_is_a_little_off_is_slewed() {
 fn time_servers_of_a_lease_are_left_alone_when_the_configuration_says_so() {
     let (mut world, mut host) = with_server(settings(None, "ntp=off"), WallTime::EARLIEST);
     host.run_for(&mut world, Duration::from_secs(60));
-    assert_eq!(host.time_asked, 0);
-    let told = lines(&mut world, "date");
+    assert_eq!(host.ntp_requests, 0);
+    let output = lines(&mut world, "date");
     assert!(
-        told.ends_with("ntp no server; boot with ntp=SERVER"),
-        "{told}"
+        output.ends_with("ntp no server; boot with ntp=SERVER"),
+        "{output}"
     );
 }

@@ -31,7 +31,7 @@ fn cluster() -> (World, Peer) {
     };
     let mut world = World::new((1..=3).map(machine).collect());
     world.run_for(SECOND);
-    (0..2).for_each(|node| world.lay_out(node, "disk0"));
+    (0..2).for_each(|node| world.format_disk(node, "disk0"));
     world.run_for(SECOND);
     let address = Ipv4Addr::new(10, 77, 0, 99).into();
     (world, Peer::new(&lan, 1, &[(address, 24)], 1500))
@@ -48,7 +48,7 @@ fn single(settings: Settings) -> World {
 }
 
 fn tls(world: &mut World, node: usize) -> &Tls {
-    &world.kernel(node).around().get::<Network>().tls
+    &world.kernel(node).cx().get::<Network>().tls
 }
 
 #[track_caller]
@@ -70,7 +70,7 @@ fn dial(world: &mut World, peer: &mut Peer, port: u16) -> SocketHandle {
 }
 
 /// What comes back within a second.
-fn say(world: &mut World, peer: &mut Peer, socket: SocketHandle, bytes: &[u8]) -> String {
+fn exchange(world: &mut World, peer: &mut Peer, socket: SocketHandle, bytes: &[u8]) -> String {
     peer.socket(socket).send_slice(bytes).expect("it is open");
     world.run_with(peer, SECOND, |_, _| false);
     let mut answer = [0; 4096];
@@ -166,7 +166,7 @@ fn new_identities_break_no_connection_between_nodes() {
         sockets.push(dial(&mut world, &mut peer, 8080));
         world.answer_of(renewed, "tls reload");
         for socket in &sockets {
-            let answer = say(
+            let answer = exchange(
                 &mut world,
                 &mut peer,
                 *socket,
@@ -193,7 +193,7 @@ fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
     world.answer_of(0, "lb create web 8080 --tls node2 --check none");
     world.answer_of(0, "lb add web 10.77.0.2:443");
     let [half, idle] = [443, 8080].map(|port| dial(&mut world, &mut peer, port));
-    say(&mut world, &mut peer, half, &[22, 3, 1]);
+    exchange(&mut world, &mut peer, half, &[22, 3, 1]);
     world.run_with(&mut peer, Duration::from_secs(11), |_, _| false);
     assert!(!peer.socket(half).may_recv() && peer.socket(idle).may_recv());
     assert_eq!(tls(&mut world, 0).counters.timed_out, 1);
@@ -211,7 +211,7 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
     });
     let root = world.answer_of(0, "tls authority");
     expect(&mut world, "tls certificates", "lost at reboot");
-    world.lay_out(0, "disk0");
+    world.format_disk(0, "disk0");
     world.run_for(SECOND);
     expect(&mut world, "tls certificates", "tls/authority.secret");
     world.crash(0);

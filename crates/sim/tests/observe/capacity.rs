@@ -2,7 +2,7 @@
 
 use rayos_base::limits::{CONFIG_PROBLEMS_MAX, LINE_MAX, TRACE_EVENTS_MAX};
 use rayos_base::time::{Duration, Instant};
-use rayos_base::trace::Kind;
+use rayos_base::trace::TraceEventKind;
 use rayos_kernel::subsystem::Machine;
 use rayos_sim::framed::{Answer, Decoder, Event};
 use rayos_sim::{Settings, World};
@@ -24,8 +24,8 @@ fn run(world: &mut World, line: &[u8]) -> Answer {
     let mut answer = None;
     world.run_until(Duration::from_secs(5), |world| {
         for byte in world.serial(0).take_arrived() {
-            if let Some(Event::Answer(came)) = decoder.push(byte) {
-                answer = Some(came);
+            if let Some(Event::Answer(received)) = decoder.push(byte) {
+                answer = Some(received);
             }
         }
         answer.is_some()
@@ -38,7 +38,7 @@ fn a_report_that_does_not_fit_is_cut_at_a_row_and_says_so() {
     let mut world = world("");
     for number in 0..TRACE_EVENTS_MAX as u64 {
         let trace = world.machine(0).trace();
-        trace.push(Instant::ZERO, 0, Kind::Wake, number, 7);
+        trace.push(Instant::ZERO, 0, TraceEventKind::Wake, number, 7);
     }
     let line = format!("trace-ring {TRACE_EVENTS_MAX}");
     let answer = run(&mut world, line.as_bytes());
@@ -75,7 +75,7 @@ fn a_line_that_is_too_long_or_no_text_is_refused_and_the_next_one_works() {
 }
 
 #[test]
-fn more_configuration_problems_than_are_kept_are_counted() {
+fn excess_configuration_problems_are_counted() {
     let words: Vec<String> = (0..CONFIG_PROBLEMS_MAX + 3)
         .map(|n| format!("w{n}"))
         .collect();
@@ -86,7 +86,7 @@ fn more_configuration_problems_than_are_kept_are_counted() {
 }
 
 #[test]
-fn a_refusal_stands_in_the_log_and_in_status() {
+fn a_rejection_appears_in_the_log_and_in_status() {
     let mut world = world("");
     assert!(
         !run(&mut world, b"status")

@@ -22,13 +22,13 @@ fn each_measurement_comes_once_and_its_name_means_one_thing() {
         disks: vec![DiskSettings::ssd(64)],
         ..Settings::default()
     });
-    world.lay_out(0, "disk0");
+    world.format_disk(0, "disk0");
     world.run_for(Duration::from_secs(2));
     assert_eq!(world.answer_of(0, "kv set a b").trim(), "OK");
 
     let (mut seen, mut meanings) = (BTreeSet::new(), BTreeMap::new());
-    let around = world.kernel(0).around();
-    around.visit_measurements(&mut |measured| {
+    let cx = world.kernel(0).cx();
+    cx.visit_measurements(&mut |measured| {
         let (name, labels) = (measured.name, format!("{:?}", measured.labels));
         assert!(seen.insert((name, labels)), "{measured:?} comes twice");
         let is_plain = |letter: u8| matches!(letter, b'a'..=b'z' | b'0'..=b'9' | b'_');
@@ -38,7 +38,10 @@ fn each_measurement_comes_once_and_its_name_means_one_thing() {
         let known = meanings.entry(name).or_insert_with(|| meaning.clone());
         assert_eq!(*known, meaning, "{name} has two meanings");
         if name == "store_commands" {
-            assert!(matches!(measured.value, Value::Count(1..)), "{measured:?}");
+            assert!(
+                matches!(measured.value, Value::Counter(1..)),
+                "{measured:?}"
+            );
         }
     });
     for name in RELIED_ON.split_whitespace() {

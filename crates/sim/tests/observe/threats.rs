@@ -131,7 +131,7 @@ fn a_throttled_address_gets_fewer_connections_and_a_disconnected_one_loses_them(
         let network = stage
             .world
             .kernel(0)
-            .around()
+            .cx()
             .get::<rayos_kernel::net::network::Network>();
         network.tcp().connections().count()
     };

@@ -15,7 +15,7 @@ fn keys_never_repeat_with_jitter_as_the_only_source() {
             entropy,
             ..Settings::default()
         });
-        assert!((0..100).all(|_| keys.insert(world.kernel(0).around().seed())));
+        assert!((0..100).all(|_| keys.insert(world.kernel(0).cx().seed())));
     }
 }
 
@@ -44,7 +44,7 @@ fn the_tpm_and_the_seed_of_the_last_boot_contribute() {
             .unwrap();
         ["rdrand", "tpm", "disk"].map(|source| line.contains(source))
     };
-    world.lay_out(0, "disk0");
+    world.format_disk(0, "disk0");
     assert_eq!(sources(&mut world), [true, true, false]);
     world.crash(0);
     world.restart(0);

@@ -5,21 +5,21 @@ use rayos_base::digest::Digest;
 use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
 use rayos_kernel::shell::catalog::commands;
-use rayos_kernel::subsystem::{Action, Argument, Command, Word};
+use rayos_kernel::subsystem::{Action, Argument, ArgumentKind, Command};
 use rayos_sim::framed::{Answer, Decoder, Event};
 use rayos_sim::{Settings, World};
 
-struct Desk(World);
+struct Rig(World);
 
-impl Desk {
+impl Rig {
     fn new() -> Self {
-        let mut desk = Self(World::single(Settings {
+        let mut rig = Self(World::single(Settings {
             command_line: "shell=framed debug=1".to_string(),
             ..Settings::default()
         }));
-        desk.0.run_for(Duration::from_millis(50));
-        desk.0.serial(0).take_arrived();
-        desk
+        rig.0.run_for(Duration::from_millis(50));
+        rig.0.serial(0).take_arrived();
+        rig
     }
 
     fn ask(&mut self, line: &str) -> Answer {
@@ -38,7 +38,7 @@ impl Desk {
     }
 
     fn policy(&mut self) -> Digest {
-        *self.0.kernel(0).around().get::<Security>().policy.digest()
+        *self.0.kernel(0).cx().get::<Security>().policy.digest()
     }
 }
 
@@ -59,26 +59,26 @@ fn sample(command: &Command, action: &Action) -> String {
         "watch" => Some("1 version"),
         _ => None,
     };
-    if let Some(words) = whole {
-        return format!("{line} {words}");
+    if let Some(args) = whole {
+        return format!("{line} {args}");
     }
     for argument in action
         .arguments
         .iter()
         .filter(|argument| argument.is_required)
     {
-        line = format!("{line} {}", word(argument));
+        line = format!("{line} {}", sample_argument(argument));
     }
     line
 }
 
-fn word(argument: &Argument) -> String {
+fn sample_argument(argument: &Argument) -> String {
     match argument.kind {
-        Word::Keyword(words) => words[0].to_string(),
-        Word::Number { least, .. } => least.to_string(),
-        Word::Tenant { least } => format!("tenant-{least}"),
-        Word::Command => "version".to_string(),
-        Word::Phrase(_) | Word::File | Word::Text => match argument.name {
+        ArgumentKind::Keyword(args) => args[0].to_string(),
+        ArgumentKind::Number { min, .. } => min.to_string(),
+        ArgumentKind::Tenant { min } => format!("tenant-{min}"),
+        ArgumentKind::Command => "version".to_string(),
+        ArgumentKind::Phrase(_) | ArgumentKind::File | ArgumentKind::Text => match argument.name {
             "NONCE" => "00ff".to_string(),
             "SUBJECT" => "tenant-1".to_string(),
             "CAPABILITIES" => "NET".to_string(),
@@ -103,20 +103,20 @@ fn actions() -> impl Iterator<Item = (&'static Command, &'static Action)> {
 /// The promise of the catalog: a handler that wants something done and whose row needs no
 /// capability would break an invariant here; and what needs one is not done without it.
 #[test]
-fn without_a_capability_every_command_only_looks() {
-    let mut desk = Desk::new();
-    assert!(desk.ask("cap standing serial none").has_succeeded);
-    let before = desk.policy();
-    let (mut refused, mut looked) = (0, 0);
+fn without_a_capability_only_read_only_commands_run() {
+    let mut rig = Rig::new();
+    assert!(rig.ask("cap standing serial none").has_succeeded);
+    let before = rig.policy();
+    let (mut refused, mut allowed) = (0, 0);
     for (command, action) in actions() {
         let line = sample(command, action);
-        let answer = desk.ask(&line);
+        let answer = rig.ask(&line);
         let needs = action.access.needs();
         if needs.is_empty() {
             // What was refused before may stand in an answer.
             let is_refused = !answer.has_succeeded && answer.text.contains("permission denied");
             assert!(!is_refused, "{line}");
-            looked += 1;
+            allowed += 1;
             continue;
         }
         assert!(!answer.has_succeeded, "{line}: {}", answer.text);
@@ -130,16 +130,16 @@ fn without_a_capability_every_command_only_looks() {
         refused += 1;
     }
     assert!(
-        refused > 40 && looked > 40,
-        "{refused} refused, {looked} looked"
+        refused > 40 && allowed > 40,
+        "{refused} refused, {allowed} looked"
     );
-    assert_eq!(desk.policy(), before);
-    let machine = desk.0.machine(0);
+    assert_eq!(rig.policy(), before);
+    let machine = rig.0.machine(0);
     assert!(machine.power_actions.is_empty() && machine.debug_actions.is_empty());
 }
 
 #[test]
-fn what_changes_something_needs_a_capability_and_what_is_for_everybody_changes_nothing() {
+fn every_mutating_action_needs_a_capability() {
     for (command, action) in actions() {
         let access = action.access;
         let is_named = !access.needs().is_empty();
@@ -154,9 +154,9 @@ fn what_changes_something_needs_a_capability_and_what_is_for_everybody_changes_n
 
 /// Looking really ran to its end: what a sample line could not reach would prove nothing.
 #[test]
-fn every_look_succeeds_for_who_holds_nothing() {
-    let mut desk = Desk::new();
-    desk.ask("cap standing serial none");
+fn every_read_only_command_succeeds_without_capabilities() {
+    let mut rig = Rig::new();
+    rig.ask("cap standing serial none");
     // One is for a person, the others show what this machine does not have.
     let absent = [
         "watch",
@@ -182,31 +182,31 @@ fn every_look_succeeds_for_who_holds_nothing() {
         if absent.iter().any(|known| line.starts_with(known)) {
             continue;
         }
-        let answer = desk.ask(&line);
+        let answer = rig.ask(&line);
         assert!(answer.has_succeeded, "{line}: {}", answer.text);
     }
 }
 
 #[test]
 fn a_right_that_was_taken_is_gone_for_the_next_command_of_the_same_line() {
-    let mut desk = Desk::new();
-    let answer = desk.ask("cap standing serial none; poweroff; net ping 127.0.0.1");
+    let mut rig = Rig::new();
+    let answer = rig.ask("cap standing serial none; poweroff; net ping 127.0.0.1");
     assert!(
         answer.text.contains("poweroff needs ADMIN"),
         "{}",
         answer.text
     );
     assert!(answer.text.contains("needs NET"), "{}", answer.text);
-    assert!(desk.0.machine(0).power_actions.is_empty());
+    assert!(rig.0.machine(0).power_actions.is_empty());
 }
 
 #[test]
-fn the_policy_is_asked_before_the_capabilities_and_says_so() {
-    let mut desk = Desk::new();
+fn the_policy_is_checked_before_capabilities_and_named_in_the_error() {
+    let mut rig = Rig::new();
     let rule = "security rule add at 1 deny operator execute command:disk.flush";
-    let added = desk.ask(rule);
+    let added = rig.ask(rule);
     assert!(added.has_succeeded, "{}", added.text);
-    let answer = desk.ask("disk flush disk0");
+    let answer = rig.ask("disk flush disk0");
     assert!(!answer.has_succeeded);
     assert!(
         answer
@@ -215,52 +215,52 @@ fn the_policy_is_asked_before_the_capabilities_and_says_so() {
         "{}",
         answer.text
     );
-    assert!(desk.ask("security rule remove 1").has_succeeded);
-    assert!(desk.ask("disk flush disk0").has_succeeded);
+    assert!(rig.ask("security rule remove 1").has_succeeded);
+    assert!(rig.ask("disk flush disk0").has_succeeded);
 }
 
 #[test]
 fn every_denial_is_in_the_trail_and_the_requirement_holds() {
-    let mut desk = Desk::new();
-    desk.ask("cap standing serial AUDIT");
+    let mut rig = Rig::new();
+    rig.ask("cap standing serial AUDIT");
     for _ in 0..3 {
-        assert!(!desk.ask("poweroff").has_succeeded);
+        assert!(!rig.ask("poweroff").has_succeeded);
     }
-    let trail = desk.ask("audit filter outcome=denied").text;
+    let trail = rig.ask("audit filter outcome=denied").text;
     assert!(trail.contains("poweroff"), "{trail}");
-    let requirements = desk
+    let requirements = rig
         .ask("audit compliance | where requirement=denials-recorded")
         .text;
     assert!(
         requirements.contains("met") && !requirements.contains("violated"),
         "{requirements}"
     );
-    assert!(desk.ask("audit verify").has_succeeded);
+    assert!(rig.ask("audit verify").has_succeeded);
 }
 
 #[test]
 fn a_tenant_does_nothing_with_devices_before_it_is_granted_something() {
-    let mut desk = Desk::new();
+    let mut rig = Rig::new();
     let start = "device load start 1 console 10 5";
-    assert!(desk.ask(start).has_succeeded);
-    desk.0.run_for(Duration::from_secs(3));
+    assert!(rig.ask(start).has_succeeded);
+    rig.0.run_for(Duration::from_secs(3));
     let counts = "device quota 1 | where device=console | limit 1";
-    let refused = desk.ask(counts).text;
+    let refused = rig.ask(counts).text;
     assert!(
-        desk.ask("device audit | match CONSOLE_W")
+        rig.ask("device audit | match CONSOLE_W")
             .text
             .contains("CONSOLE_W"),
         "{refused}"
     );
-    desk.ask("device load stop 1");
-    assert!(desk.ask("cap grant tenant-1 CONSOLE_W 10m").has_succeeded);
-    desk.0.run_for(Duration::from_secs(3));
-    assert!(desk.ask(start).has_succeeded);
-    desk.0.run_for(Duration::from_secs(2));
-    let load = desk.ask("device load").text;
+    rig.ask("device load stop 1");
+    assert!(rig.ask("cap grant tenant-1 CONSOLE_W 10m").has_succeeded);
+    rig.0.run_for(Duration::from_secs(3));
+    assert!(rig.ask(start).has_succeeded);
+    rig.0.run_for(Duration::from_secs(2));
+    let load = rig.ask("device load").text;
     assert!(load.contains("console"), "{load}");
-    let handlers = &desk.0.kernel(0).around().handlers;
+    let handlers = &rig.0.kernel(0).cx().handlers;
     let tenant = rayos_base::tenant::Tenant::new(1).unwrap();
-    let counts = handlers.counts(tenant, rayos_kernel::handlers::Device::Console);
+    let counts = handlers.counts(tenant, rayos_kernel::handlers::DeviceClass::Console);
     assert!(counts.allowed > 0 && counts.denied > 0, "{counts:?}");
 }

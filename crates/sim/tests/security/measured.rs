@@ -3,15 +3,15 @@
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
-use rayos_kernel::security::measured::record::Record;
+use rayos_kernel::security::measured::record::PolicyRecord;
 use rayos_kernel::security::measured::request::NV_INDEX;
 use rayos_sim::framed::{Answer, Decoder, Event};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, SimTpm, TpmSettings, World};
 
-struct Desk(World);
+struct Rig(World);
 
-impl Desk {
+impl Rig {
     fn new(tpm: Option<TpmSettings>, settings: &str) -> Self {
         Self(World::single(Settings {
             command_line: format!("shell=framed {settings}"),
@@ -58,16 +58,16 @@ impl Desk {
 
     fn ticks(&mut self) -> u64 {
         let answer = self.maybe_ask("status | match ticks", Duration::from_millis(10));
-        number_behind(&answer.unwrap().text, "ticks")
+        number_after(&answer.unwrap().text, "ticks")
     }
 
     /// The number behind the last of those words.
     fn number(&mut self, line: &str, name: &str) -> u64 {
-        number_behind(&self.ask(line).text, name)
+        number_after(&self.ask(line).text, name)
     }
 }
 
-fn number_behind(text: &str, name: &str) -> u64 {
+fn number_after(text: &str, name: &str) -> u64 {
     let mut lines = text.lines().rev();
     let found = lines.find_map(|line| line.trim().strip_prefix(name));
     let found = found.unwrap_or_else(|| panic!("{name}: {text}"));
@@ -75,13 +75,13 @@ fn number_behind(text: &str, name: &str) -> u64 {
 }
 
 #[test]
-fn what_was_booted_is_in_the_tpm_and_the_log_gives_the_same() {
-    let mut desk = Desk::with_tpm();
-    let status = desk.ask("tpm status");
+fn the_boot_is_measured_and_the_log_replays_to_the_same_pcrs() {
+    let mut rig = Rig::with_tpm();
+    let status = rig.ask("tpm status");
     assert!(status.text.contains("attested") && !status.text.contains("not attested"));
     assert!(!status.text.contains("pending"), "{}", status.text);
-    assert!(desk.ask("tpm verify").has_succeeded);
-    let log = desk.ask("tpm log").text;
+    assert!(rig.ask("tpm verify").has_succeeded);
+    let log = rig.ask("tpm log").text;
     let mut replayed: [Digest; 16] = Default::default();
     for line in log.lines().skip(1) {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -93,19 +93,19 @@ fn what_was_booted_is_in_the_tpm_and_the_log_gives_the_same() {
         replayed[pcr] = sha256(&[&replayed[pcr], &digest]);
     }
     for (pcr, replayed) in replayed.iter().enumerate() {
-        assert_eq!(desk.register(pcr), *replayed, "register {pcr}");
+        assert_eq!(rig.register(pcr), *replayed, "register {pcr}");
     }
     for pcr in [0, 4, 8, 9, 10] {
-        assert_ne!(desk.register(pcr), Digest::default(), "register {pcr}");
+        assert_ne!(rig.register(pcr), Digest::default(), "register {pcr}");
     }
 }
 
 #[test]
-fn another_command_line_or_token_is_another_register() {
+fn a_different_command_line_or_token_changes_a_pcr() {
     let registers = |settings: &str| {
-        let mut desk = Desk::new(Some(TpmSettings::default()), settings);
-        desk.ask("version");
-        [4, 8, 9, 10].map(|pcr| desk.register(pcr))
+        let mut rig = Rig::new(Some(TpmSettings::default()), settings);
+        rig.ask("version");
+        [4, 8, 9, 10].map(|pcr| rig.register(pcr))
     };
     let plain = registers("");
     assert_eq!(registers(""), plain);
@@ -126,17 +126,17 @@ fn another_command_line_or_token_is_another_register() {
 
 #[test]
 fn a_changed_policy_a_launch_and_an_anchor_are_measured() {
-    let mut desk = Desk::with_tpm();
-    desk.ask("version");
-    let before = [10, 11, 12].map(|pcr| desk.register(pcr));
-    assert!(desk.ask("security rule add deny visitor * *").has_succeeded);
-    assert!(desk.ask("device load start 1 console 1 1").has_succeeded);
-    assert!(desk.ask("audit anchor").has_succeeded);
-    let after = [10, 11, 12].map(|pcr| desk.register(pcr));
+    let mut rig = Rig::with_tpm();
+    rig.ask("version");
+    let before = [10, 11, 12].map(|pcr| rig.register(pcr));
+    assert!(rig.ask("security rule add deny visitor * *").has_succeeded);
+    assert!(rig.ask("device load start 1 console 1 1").has_succeeded);
+    assert!(rig.ask("audit anchor").has_succeeded);
+    let after = [10, 11, 12].map(|pcr| rig.register(pcr));
     for index in 0..3 {
         assert_ne!(before[index], after[index], "{index}");
     }
-    let log = desk.ask("tpm log").text;
+    let log = rig.ask("tpm log").text;
     for text in [
         "rayos policy sha256=",
         "rayos launch for=tenant-1 file=load",
@@ -144,20 +144,20 @@ fn a_changed_policy_a_launch_and_an_anchor_are_measured() {
     ] {
         assert!(log.contains(text), "{text}: {log}");
     }
-    assert!(desk.ask("tpm verify").has_succeeded);
+    assert!(rig.ask("tpm verify").has_succeeded);
 }
 
 #[test]
 fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before() {
-    let mut desk = Desk::with_tpm();
-    desk.ask("version");
-    desk.0
+    let mut rig = Rig::with_tpm();
+    rig.ask("version");
+    rig.0
         .machine(0)
         .tpm
         .as_mut()
         .unwrap()
         .extend_unseen(8, &[7; 32]);
-    let answer = desk.ask("tpm verify");
+    let answer = rig.ask("tpm verify");
     assert!(!answer.has_succeeded);
     assert!(
         answer.text.contains("PCR 8, \"rayos kernel-data"),
@@ -174,9 +174,9 @@ fn an_extension_that_is_not_logged_is_named_by_its_register_and_the_event_before
 /// Whenever it fails, the kernel runs, takes commands, and does not call itself attested.
 #[test]
 fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
-    let mut sound = Desk::with_tpm();
-    sound.ask("version");
-    let commands = sound.0.machine(0).tpm.as_ref().unwrap().commands();
+    let mut healthy = Rig::with_tpm();
+    healthy.ask("version");
+    let commands = healthy.0.machine(0).tpm.as_ref().unwrap().commands();
     assert!(commands > 10);
     for from in 1..=commands {
         for stalls in [false, true] {
@@ -185,8 +185,8 @@ fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
                 true => settings.stalls_from = Some(from),
                 false => settings.fails_from = Some(from),
             }
-            let mut desk = Desk::new(Some(settings), "");
-            let answer = desk.maybe_ask("tpm status | match registers", Duration::from_secs(120));
+            let mut rig = Rig::new(Some(settings), "");
+            let answer = rig.maybe_ask("tpm status | match registers", Duration::from_secs(120));
             let text = answer
                 .unwrap_or_else(|| panic!("{from} {stalls}: no answer"))
                 .text;
@@ -195,7 +195,7 @@ fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
             let is_before_the_end = from + 2 < commands;
             assert!(is_marked || !is_before_the_end, "{from} {stalls}: {text}");
             assert!(
-                desk.maybe_ask("tpm verify", Duration::from_secs(120))
+                rig.maybe_ask("tpm verify", Duration::from_secs(120))
                     .is_some()
             );
         }
@@ -217,16 +217,16 @@ fn the_loop_sleeps_while_a_tpm_stalls_fails_or_is_done() {
     ];
     for tpm in settings {
         let shown = format!("{tpm:?}");
-        let mut desk = Desk::new(tpm, "");
-        desk.0.run_for(Duration::from_secs(600));
-        let ticks = desk.0.kernel(0).around().tick.ticks;
+        let mut rig = Rig::new(tpm, "");
+        rig.0.run_for(Duration::from_secs(600));
+        let ticks = rig.0.kernel(0).cx().tick.ticks;
         assert!(ticks < 60_000, "{shown}: {ticks} ticks in ten minutes");
     }
 }
 
 #[test]
-fn without_a_tpm_every_face_says_software_and_nothing_is_signed() {
-    let mut desk = Desk::new(None, "");
+fn without_a_tpm_every_report_says_software_and_nothing_is_signed() {
+    let mut rig = Rig::new(None, "");
     for line in [
         "status",
         "tpm status",
@@ -234,11 +234,11 @@ fn without_a_tpm_every_face_says_software_and_nothing_is_signed() {
         "tpm verify",
         "tpm status --json",
     ] {
-        let text = desk.ask(line).text;
+        let text = rig.ask(line).text;
         assert!(text.contains("software (not attested)"), "{line}: {text}");
     }
     for line in ["tpm quote 00", "tpm nv store", "tpm nv load"] {
-        let answer = desk.ask(line);
+        let answer = rig.ask(line);
         assert!(!answer.has_succeeded, "{line}");
         assert!(
             answer.text.contains("software (not attested)"),
@@ -249,80 +249,79 @@ fn without_a_tpm_every_face_says_software_and_nothing_is_signed() {
 }
 
 #[test]
-fn a_tpm_that_is_to_be_left_alone_is_not_touched() {
-    let mut desk = Desk::new(Some(TpmSettings::default()), "tpm=off");
+fn a_disabled_tpm_is_not_touched() {
+    let mut rig = Rig::new(Some(TpmSettings::default()), "tpm=off");
     assert!(
-        desk.ask("tpm status")
+        rig.ask("tpm status")
             .text
             .contains("software (not attested)")
     );
-    assert_eq!(desk.0.machine(0).tpm.as_ref().unwrap().commands(), 0);
+    assert_eq!(rig.0.machine(0).tpm.as_ref().unwrap().commands(), 0);
 }
 
 #[test]
-fn thousands_of_programs_are_measured_and_only_a_full_log_launches_nothing() {
-    let mut desk = Desk::with_tpm();
-    desk.ask("version");
+fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
+    let mut rig = Rig::with_tpm();
+    rig.ask("version");
     let refused = (0_u32..).find(|number| {
         if number % 16 == 0 {
-            desk.maybe_ask("", Duration::from_millis(30));
+            rig.maybe_ask("", Duration::from_millis(30));
         }
-        let around = desk.0.kernel(0).around();
-        let (now, code) = (around.now(), sha256(&[&number.to_le_bytes()]));
-        around
-            .get_mut::<Security>()
+        let cx = rig.0.kernel(0).cx();
+        let (now, code) = (cx.now(), sha256(&[&number.to_le_bytes()]));
+        cx.get_mut::<Security>()
             .measure_program(now, &code)
             .is_err()
     });
     assert!(refused > Some(6_000), "{refused:?}");
-    assert!(desk.is_attested());
-    assert!(desk.ask("tpm log 5000").text.contains("5255"));
+    assert!(rig.is_attested());
+    assert!(rig.ask("tpm log 5000").text.contains("5255"));
     // Pending measurements had reserved more than they needed.
     for _ in 0..16 {
-        desk.maybe_ask("echo one; audit anchor", Duration::from_millis(400));
+        rig.maybe_ask("echo one; audit anchor", Duration::from_millis(400));
     }
-    let refused = desk.ask("limits | where refused>0").text;
+    let refused = rig.ask("limits | where refused>0").text;
     assert!(refused.contains("EVENT_LOG_BYTES_MAX"), "{refused}");
-    let launched = desk.ask("device load start 1 console 1 1");
+    let launched = rig.ask("device load start 1 console 1 1");
     assert!(!launched.has_succeeded);
     assert!(launched.text.contains("log is full"), "{}", launched.text);
     // The log and the registers still say the same.
-    assert!(desk.ask("tpm verify").has_succeeded);
+    assert!(rig.ask("tpm verify").has_succeeded);
     // A policy that cannot be measured is refused once, and not the one that was stored.
-    assert!(desk.ask("tpm nv store").has_succeeded);
-    let before = desk.number("tpm status", "refused");
-    assert!(desk.ask("security rule add deny visitor * *").has_succeeded);
+    assert!(rig.ask("tpm nv store").has_succeeded);
+    let before = rig.number("tpm status", "refused");
+    assert!(rig.ask("security rule add deny visitor * *").has_succeeded);
     for _ in 0..10 {
-        desk.maybe_ask("version", Duration::from_millis(100));
+        rig.maybe_ask("version", Duration::from_millis(100));
     }
-    assert_eq!(desk.number("tpm status", "refused"), before + 1);
-    assert!(!desk.is_attested());
-    let loaded = desk.ask("tpm nv load | match force").text;
+    assert_eq!(rig.number("tpm status", "refused"), before + 1);
+    assert!(!rig.is_attested());
+    let loaded = rig.ask("tpm nv load | match force").text;
     assert!(loaded.contains("no"), "{loaded}");
 }
 
 #[test]
-fn registers_that_held_something_that_no_log_names_are_not_called_attested() {
-    let mut desk = Desk::with_tpm();
-    desk.tpm().extend_unseen(2, &[7; 32]);
-    let state = desk.ask("tpm status | match state").text;
+fn pcrs_with_unlogged_extensions_are_not_attested() {
+    let mut rig = Rig::with_tpm();
+    rig.tpm().extend_unseen(2, &[7; 32]);
+    let state = rig.ask("tpm status | match state").text;
     assert!(state.contains("not attested"), "{state}");
     let requirement = "audit compliance | where requirement=boot-attested";
-    assert!(desk.ask(requirement).text.contains("violated"));
+    assert!(rig.ask(requirement).text.contains("violated"));
 }
 
 #[test]
-fn a_record_from_another_hand_with_the_largest_number_is_no_danger() {
-    let mut desk = Desk::with_tpm();
-    assert!(desk.ask("tpm nv store").has_succeeded);
-    let record = Record {
+fn a_forged_record_with_the_maximum_counter_is_harmless() {
+    let mut rig = Rig::with_tpm();
+    assert!(rig.ask("tpm nv store").has_succeeded);
+    let record = PolicyRecord {
         stored: u64::MAX,
-        ..Record::default()
+        ..PolicyRecord::default()
     };
-    *desk.tpm().nv_mut(NV_INDEX).unwrap() = record.emit().to_vec();
-    assert!(desk.ask("tpm nv load").has_succeeded);
-    assert!(desk.ask("tpm nv store").has_succeeded);
-    assert!(desk.ask("version").has_succeeded);
+    *rig.tpm().nv_mut(NV_INDEX).unwrap() = record.emit().to_vec();
+    assert!(rig.ask("tpm nv load").has_succeeded);
+    assert!(rig.ask("tpm nv store").has_succeeded);
+    assert!(rig.ask("version").has_succeeded);
 }
 
 #[test]
@@ -340,85 +339,85 @@ fn waiting_for_a_slow_tpm_costs_few_ticks_and_nobody_is_let_in_meanwhile() {
         ..TpmSettings::default()
     };
     let machines = vec![machine(1, None), machine(2, Some(slow))];
-    let mut desk = Desk(World::new(machines));
-    desk.0.run_for(Duration::from_secs(2));
-    desk.0.serial(0).take_arrived();
+    let mut rig = Rig(World::new(machines));
+    rig.0.run_for(Duration::from_secs(2));
+    rig.0.serial(0).take_arrived();
     let page = "net fetch http://10.77.0.2/";
     // The connection is tried again and again, or refused.
-    let early = desk.maybe_ask(page, Duration::from_secs(3));
+    let early = rig.maybe_ask(page, Duration::from_secs(3));
     assert!(early.is_none_or(|answer| !answer.has_succeeded));
-    desk.0.run_for(Duration::from_secs(100));
-    desk.0.serial(0).take_arrived();
-    let later = desk.ask(page);
+    rig.0.run_for(Duration::from_secs(100));
+    rig.0.serial(0).take_arrived();
+    let later = rig.ask(page);
     assert!(later.has_succeeded, "{}", later.text);
-    desk.0.feed(1, b"status | match ticks\n");
-    desk.0.run_for(Duration::from_secs(1));
-    let told = desk.0.serial(1).take_arrived();
-    let told = String::from_utf8_lossy(&told);
-    let (_, behind) = told.rsplit_once("ticks ").expect("it is told");
-    let ticks: u64 = behind.split_whitespace().next().unwrap().parse().unwrap();
+    rig.0.feed(1, b"status | match ticks\n");
+    rig.0.run_for(Duration::from_secs(1));
+    let output = rig.0.serial(1).take_arrived();
+    let output = String::from_utf8_lossy(&output);
+    let (_, after) = output.rsplit_once("ticks ").expect("it is told");
+    let ticks: u64 = after.split_whitespace().next().unwrap().parse().unwrap();
     assert!(ticks < 20_000, "{ticks}");
 }
 
 #[test]
-fn an_anchor_that_a_slow_tpm_does_not_reach_keeps_nobody_awake() {
-    let mut desk = Desk::with_tpm();
-    desk.ask("version");
-    desk.tpm().settings_mut().latency = Duration::from_secs(4);
+fn an_anchor_pending_on_a_slow_tpm_causes_no_busy_loop() {
+    let mut rig = Rig::with_tpm();
+    rig.ask("version");
+    rig.tpm().settings_mut().latency = Duration::from_secs(4);
     // They are measured first, one after the other.
     for _ in 0..20 {
         let rule = "security rule add deny visitor * *";
-        desk.maybe_ask(rule, Duration::from_millis(10));
+        rig.maybe_ask(rule, Duration::from_millis(10));
     }
-    desk.maybe_ask("audit anchor", Duration::from_secs(61));
-    let before = desk.ticks();
-    desk.maybe_ask("audit anchor", Duration::from_millis(10));
-    desk.0.run_for(Duration::from_millis(100));
-    let ticks = desk.ticks() - before;
+    rig.maybe_ask("audit anchor", Duration::from_secs(61));
+    let before = rig.ticks();
+    rig.maybe_ask("audit anchor", Duration::from_millis(10));
+    rig.0.run_for(Duration::from_millis(100));
+    let ticks = rig.ticks() - before;
     assert!(ticks < 100, "{ticks}");
 }
 
 #[test]
-fn a_tpm_is_told_before_the_machine_restarts_or_is_switched_off() {
+fn the_tpm_is_shut_down_before_reboot_or_poweroff() {
     for command in ["reboot", "poweroff"] {
-        let mut desk = Desk::with_tpm();
-        desk.ask("tpm verify");
-        let is_told = |desk: &mut Desk| desk.0.machine(0).tpm.as_ref().unwrap().is_shut_down();
-        assert!(!is_told(&mut desk));
-        desk.maybe_ask(command, Duration::from_secs(5));
-        assert_eq!(desk.0.machine(0).power_actions.len(), 1);
-        assert!(is_told(&mut desk), "{command}");
+        let mut rig = Rig::with_tpm();
+        rig.ask("tpm verify");
+        let is_shut_down = |rig: &mut Rig| rig.0.machine(0).tpm.as_ref().unwrap().is_shut_down();
+        assert!(!is_shut_down(&mut rig));
+        rig.maybe_ask(command, Duration::from_secs(5));
+        assert_eq!(rig.0.machine(0).power_actions.len(), 1);
+        assert!(is_shut_down(&mut rig), "{command}");
     }
 }
 
 #[test]
 fn a_pause_during_the_boot_does_not_disable_the_tpm() {
-    let mut desk = Desk::with_tpm();
-    desk.0.run_for(Duration::from_millis(3));
-    desk.0.pause(0, Duration::from_secs(600));
-    desk.0.run_for(Duration::from_secs(601));
-    let status = desk.ask("tpm status | json").text;
+    let mut rig = Rig::with_tpm();
+    rig.0.run_for(Duration::from_millis(3));
+    rig.0.pause(0, Duration::from_secs(600));
+    rig.0.run_for(Duration::from_secs(601));
+    let status = rig.ask("tpm status | json").text;
     assert!(status.contains(r#""state":"attested""#), "{status}");
 }
 
 #[test]
 fn a_timeout_at_any_command_of_the_boot_is_recovered_from() {
-    let mut sound = Desk::with_tpm();
-    sound.ask("version");
-    for command in 1..=sound.tpm().commands() {
+    let mut healthy = Rig::with_tpm();
+    healthy.ask("version");
+    for command in 1..=healthy.tpm().commands() {
         for (late_at, stalls_from) in [(Some(command), None), (None, Some(command))] {
             let tpm = TpmSettings {
                 late_at,
                 stalls_from,
                 ..TpmSettings::default()
             };
-            let mut desk = Desk::new(Some(tpm.clone()), "");
-            desk.0.run_for(Duration::from_secs(25));
-            desk.tpm().settings_mut().stalls_from = None;
-            desk.0.run_for(Duration::from_secs(15));
-            assert!(desk.is_attested(), "{tpm:?}");
+            let mut rig = Rig::new(Some(tpm.clone()), "");
+            rig.0.run_for(Duration::from_secs(25));
+            rig.tpm().settings_mut().stalls_from = None;
+            rig.0.run_for(Duration::from_secs(15));
+            assert!(rig.is_attested(), "{tpm:?}");
             for pcr in [0, 4, 8, 9, 10] {
-                assert_eq!(desk.register(pcr), sound.register(pcr), "{tpm:?}");
+                assert_eq!(rig.register(pcr), healthy.register(pcr), "{tpm:?}");
             }
         }
     }
@@ -426,13 +425,13 @@ fn a_timeout_at_any_command_of_the_boot_is_recovered_from() {
 
 #[test]
 fn a_tpm_that_was_extended_during_an_outage_is_not_attested() {
-    let mut desk = Desk::with_tpm();
-    desk.ask("version");
-    desk.tpm().settings_mut().stalls_from = Some(0);
-    desk.ask("audit anchor");
-    desk.tpm().extend_unseen(8, &[7; 32]);
-    desk.tpm().settings_mut().stalls_from = None;
-    desk.0.run_for(Duration::from_secs(40));
-    assert!(desk.ask("tpm nv store").has_succeeded);
-    assert!(!desk.is_attested());
+    let mut rig = Rig::with_tpm();
+    rig.ask("version");
+    rig.tpm().settings_mut().stalls_from = Some(0);
+    rig.ask("audit anchor");
+    rig.tpm().extend_unseen(8, &[7; 32]);
+    rig.tpm().settings_mut().stalls_from = None;
+    rig.0.run_for(Duration::from_secs(40));
+    assert!(rig.ask("tpm nv store").has_succeeded);
+    assert!(!rig.is_attested());
 }

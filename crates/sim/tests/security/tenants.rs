@@ -2,21 +2,21 @@
 
 use rayos_base::buffer::Buffer;
 use rayos_base::capability::{
-    Capability, CapabilitySet, Constraints, Order as CapabilityOrder, PortRange,
+    Capability, CapabilitySet, Constraints, GrantRequest as CapabilityOrder, PortRange,
 };
 use rayos_base::disk::{Disk, Disks};
-use rayos_base::network_port::{Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::Queues;
+use rayos_block::BlockQueues;
 use rayos_kernel::config::AddressSource;
-use rayos_kernel::config::service::ServiceSet;
-use rayos_kernel::handlers::{Device, DeviceHandlers, Resource};
-use rayos_kernel::net::network::{Network, Setup};
-use rayos_kernel::net::ports::Ports;
+use rayos_kernel::config::service::TestServiceSet;
+use rayos_kernel::handlers::{DeviceClass, DeviceHandlers, Resource};
+use rayos_kernel::net::network::{Network, NetworkConfig};
+use rayos_kernel::net::nics::Nics;
 use rayos_kernel::net::udp::UdpSocket;
-use rayos_kernel::workloads::load::{LoadView, Loads, Order, Work};
+use rayos_kernel::workloads::load::{LoadKind, LoadSpec, LoadView, Loads};
 use rayos_sim::SimDisk;
 use rayos_socket::packet::{Endpoint, protocol};
 use std::collections::VecDeque;
@@ -73,7 +73,7 @@ impl Port {
             Some(buffer) if self.arrived.len() < FRAMES => {
                 let mut frame = Frame::new(buffer, 0..bytes.len());
                 frame.bytes_mut().copy_from_slice(bytes);
-                frame.checksums = Checksums::Trusted;
+                frame.checksums = ChecksumStatus::Trusted;
                 self.arrived.push_back(frame);
             }
             buffer => {
@@ -85,14 +85,14 @@ impl Port {
 }
 
 impl NetworkPort for Port {
-    fn facts(&self) -> PortFacts {
-        PortFacts {
+    fn info(&self) -> NicInfo {
+        NicInfo {
             name: "eth0",
             hardware_address: [0x52, 0x54, 0, 0x12, 0x34, 0x56],
             is_link_up: true,
             mtu: 1_500,
-            completes_checksums: true,
-            segments_bytes_max: 0,
+            has_checksum_offload: true,
+            tso_bytes_max: 0,
         }
     }
 
@@ -117,12 +117,12 @@ impl NetworkPort for Port {
 
     fn flush(&mut self) {}
 
-    fn counters(&self) -> PortCounters {
-        PortCounters::default()
+    fn counters(&self) -> NicCounters {
+        NicCounters::default()
     }
 }
 
-impl Ports for Port {
+impl Nics for Port {
     fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
         (index == 0).then_some(self)
     }
@@ -139,14 +139,14 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let setup = Setup {
+        let setup = NetworkConfig {
             secret: [7; 32],
             memory_bytes: 64 << 20,
             tcp_buffer_bytes: 1 << 20,
             address: AddressSource::Off,
             gateway: None,
             lan: None,
-            services: ServiceSet::NONE,
+            services: TestServiceSet::NONE,
         };
         let mut world = Self {
             now: Instant::ZERO,
@@ -184,26 +184,26 @@ impl World {
             let (now, port, handlers) = (self.now, &mut self.port, &mut self.handlers);
             self.network.receive(now, port, handlers);
             self.network.step(now, port, handlers);
-            let mut outlet = self.network.outlet(now, port, handlers);
-            self.loads.step(now, &mut outlet);
+            let mut tx = self.network.tx(now, port, handlers);
+            self.loads.step(now, &mut tx);
             self.network.transmit(now, port, handlers);
             port.drain();
         }
     }
 
-    fn start(&mut self, tenant: Tenant, work: Work, per_s: u64) {
-        let order = Order {
+    fn start(&mut self, tenant: Tenant, work: LoadKind, per_s: u64) {
+        let request = LoadSpec {
             tenant,
             work,
             per_s,
             duration: Duration::from_secs(SECONDS),
         };
-        self.loads.start(self.now, order).unwrap();
+        self.loads.start(self.now, request).unwrap();
     }
 
     fn load_of(&self, tenant: Tenant) -> LoadView {
         let mut views = self.loads.view(self.now);
-        views.find(|view| view.order.tenant == tenant).unwrap()
+        views.find(|view| view.spec.tenant == tenant).unwrap()
     }
 
     /// The tenant's address on its own interface, and the hardware address there.
@@ -211,33 +211,33 @@ impl World {
         let mut interfaces = self.network.view().interfaces();
         let (_, own) = interfaces.find(|(_, own)| own.tenant == tenant).unwrap();
         let address = own.slaac.addresses().next().unwrap().address;
-        (address, own.hardware.0)
+        (address, own.mac.0)
     }
 
     fn listen(&mut self, tenant: Tenant) -> UdpSocket {
         let firewall = self.network.firewall_mut();
-        firewall.offer(tenant, protocol::UDP, 9).unwrap();
-        let mut outlet = self
+        firewall.open_port(tenant, protocol::UDP, 9).unwrap();
+        let mut tx = self
             .network
-            .outlet(self.now, &mut self.port, &mut self.handlers);
-        outlet.bind_udp(tenant, None, 9).unwrap()
+            .tx(self.now, &mut self.port, &mut self.handlers);
+        tx.bind_udp(tenant, None, 9).unwrap()
     }
 
     fn take_all(&mut self, socket: UdpSocket) -> u64 {
-        let mut outlet = self
+        let mut tx = self
             .network
-            .outlet(self.now, &mut self.port, &mut self.handlers);
+            .tx(self.now, &mut self.port, &mut self.handlers);
         let mut bytes = 0;
-        while let Some(datagram) = outlet.take_udp(socket) {
+        while let Some(datagram) = tx.take_udp(socket) {
             bytes += datagram.payload().len() as u64;
-            outlet.release_udp(datagram);
+            tx.release_udp(datagram);
         }
         bytes
     }
 }
 
 #[test]
-fn an_address_is_not_used_before_it_could_be_asked_about() {
+fn an_address_is_not_used_until_it_can_be_probed() {
     let mut world = World::new();
     let tenant = Tenant::new(3).unwrap();
     let (now, handlers) = (world.now, &mut world.handlers);
@@ -252,20 +252,20 @@ fn an_address_is_not_used_before_it_could_be_asked_about() {
         addresses.any(|own| own.is_usable())
     };
     world.run(Duration::from_secs(20), |_| {});
-    let counts = world.handlers.counts(tenant, Device::Network);
+    let counts = world.handlers.counts(tenant, DeviceClass::Network);
     assert!(!is_usable(&world) && counts.allowed == 0 && counts.denied >= 10);
     world.allow(tenant);
     world.run(Duration::from_secs(3), |_| {});
-    let counts = world.handlers.counts(tenant, Device::Network);
+    let counts = world.handlers.counts(tenant, DeviceClass::Network);
     assert!(is_usable(&world) && counts.allowed >= 1);
 }
 
 #[test]
-fn a_right_for_some_ports_lets_out_what_goes_there_and_what_has_no_port() {
+fn a_port_restricted_grant_allows_those_ports_and_portless_traffic() {
     let mut world = World::new();
     let tenant = Tenant::new(3).unwrap();
     let grant = |world: &mut World, port| {
-        let order = CapabilityOrder {
+        let request = CapabilityOrder {
             to: Subject::Tenant(tenant),
             capabilities: Capability::Net.into(),
             time_to_live: Duration::from_secs(60),
@@ -275,7 +275,7 @@ fn a_right_for_some_ports_lets_out_what_goes_there_and_what_has_no_port() {
             },
         };
         let grants = world.handlers.grants_mut();
-        grants.grant(world.now, Subject::KERNEL, &order).unwrap()
+        grants.grant(world.now, Subject::KERNEL, &request).unwrap()
     };
     grant(&mut world, 10);
     let (now, handlers) = (world.now, &mut world.handlers);
@@ -287,7 +287,7 @@ fn a_right_for_some_ports_lets_out_what_goes_there_and_what_has_no_port() {
     // Who has this address, is there a router: neither has a port.
     world.run(Duration::from_secs(3), |_| {});
     let send = |world: &mut World| {
-        world.start(tenant, everybody(), 1_000_000);
+        world.start(tenant, multicast(), 1_000_000);
         world.run(Duration::from_secs(SECONDS + 1), |_| {});
         world.load_of(tenant)
     };
@@ -302,9 +302,9 @@ fn a_right_for_some_ports_lets_out_what_goes_there_and_what_has_no_port() {
     assert!(refused.done == 0 && refused.denied > 1_000);
 }
 
-fn everybody() -> Work {
+fn multicast() -> LoadKind {
     let address: IpAddr = "ff02::1234".parse().unwrap();
-    Work::Network {
+    LoadKind::Network {
         to: Endpoint { address, port: 9 },
     }
 }
@@ -337,14 +337,14 @@ fn change(alone: u64, beside: u64) -> f64 {
 fn sending_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant() {
     let sent_beside = |flood: u64| {
         let mut world = World::new();
-        world.start(MODEST, everybody(), HALF);
+        world.start(MODEST, multicast(), HALF);
         if flood > 0 {
-            world.start(FLOODING, everybody(), flood * QUOTA);
+            world.start(FLOODING, multicast(), flood * QUOTA);
         }
         world.run(Duration::from_secs(SECONDS + 1), |_| {});
         if flood > 0 {
             let view = world.load_of(FLOODING);
-            let counts = world.handlers.counts(FLOODING, Device::Network);
+            let counts = world.handlers.counts(FLOODING, DeviceClass::Network);
             assert!(view.denied > view.done, "{view:?}");
             assert_eq!(counts.denied, view.denied);
             // With headers, and a burst at the beginning.
@@ -364,7 +364,7 @@ fn sending_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
 }
 
 #[test]
-fn being_sent_ten_times_the_quota_does_not_slow_what_the_next_tenant_is_sent() {
+fn receiving_at_ten_times_the_quota_does_not_slow_the_next_tenant() {
     let received_beside = |flood: u64| {
         let mut world = World::new();
         let sockets = [world.listen(FLOODING), world.listen(MODEST)];
@@ -384,7 +384,7 @@ fn being_sent_ten_times_the_quota_does_not_slow_what_the_next_tenant_is_sent() {
                 *bytes += world.take_all(socket);
             }
         });
-        let denied = world.handlers.counts(FLOODING, Device::Network).denied;
+        let denied = world.handlers.counts(FLOODING, DeviceClass::Network).denied;
         assert_eq!(denied > 0, flood > 0);
         assert!(received[0] <= QUOTA * SECONDS + QUOTA / 4);
         received[1]
@@ -398,10 +398,10 @@ fn being_sent_ten_times_the_quota_does_not_slow_what_the_next_tenant_is_sent() {
 }
 
 #[test]
-fn every_quota_of_a_load_refuses_it_and_gives_back_what_it_held() {
+fn quotas_limit_a_load_and_are_released_when_it_ends() {
     let mut world = World::new();
-    world.start(FLOODING, Work::Gpu, 1_000);
-    world.start(MODEST, Work::Input, 1_000);
+    world.start(FLOODING, LoadKind::Gpu, 1_000);
+    world.start(MODEST, LoadKind::Input, 1_000);
     world.run(Duration::from_secs(SECONDS - 1), |_| {});
     let held = |world: &World, tenant, resource: Resource| {
         let mut quotas = world.handlers.quotas(tenant);
@@ -419,7 +419,7 @@ fn every_quota_of_a_load_refuses_it_and_gives_back_what_it_held() {
     assert_eq!((gpu.done, input.done), (128, 64));
     assert!(gpu.denied > 2_000 && input.denied > 2_000);
     // A console has no quota.
-    world.start(MODEST, Work::Console, 1_000);
+    world.start(MODEST, LoadKind::Console, 1_000);
     world.run(Duration::from_secs(SECONDS + 1), |_| {});
     let console = world.load_of(MODEST);
     assert!(console.denied == 0 && console.done.abs_diff(3_000) <= 20);
@@ -438,7 +438,7 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
     const READ_BYTES: u64 = 4_096;
     let read_beside = |flood: u64| {
         let mut world = World::new();
-        let (mut disk, mut queues) = (OneDisk(SimDisk::default()), Queues::default());
+        let (mut disk, mut queues) = (OneDisk(SimDisk::default()), BlockQueues::default());
         for _ in 0..16 {
             let memory = Box::leak(vec![0; READ_BYTES as usize].into());
             world.loads.add_buffer(Buffer::new(memory, 0));
@@ -447,9 +447,13 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
             let (now, handlers) = (world.now, &mut world.handlers);
             handlers.set_quota(now, tenant, Resource::BlockReads, Some(500));
         }
-        world.start(MODEST, Work::Block { disk: 0 }, 250 * READ_BYTES);
+        world.start(MODEST, LoadKind::Block { disk: 0 }, 250 * READ_BYTES);
         if flood > 0 {
-            world.start(FLOODING, Work::Block { disk: 0 }, flood * 500 * READ_BYTES);
+            world.start(
+                FLOODING,
+                LoadKind::Block { disk: 0 },
+                flood * 500 * READ_BYTES,
+            );
         }
         world.run(Duration::from_secs(SECONDS + 1), |world| {
             disk.0.advance(world.now);

@@ -33,7 +33,7 @@ fn a_line_is_answered_in_a_frame_and_the_next_is_awaited() {
 }
 
 #[test]
-fn the_answer_to_poweroff_is_out_before_the_power_is() {
+fn poweroff_answers_before_it_cuts_the_power() {
     let mut world = World::single(Settings::default());
     world.serial(0).set_speed(100);
     world.feed(0, b"poweroff\n");

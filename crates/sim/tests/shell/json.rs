@@ -2,7 +2,7 @@
 
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
-use rayos_editor::render::{Face, Rendering};
+use rayos_editor::render::{RenderMode, ReportRenderer};
 use rayos_sim::scenario::{self, Item, Scenario};
 use rayos_sim::{Settings, World};
 use std::path::Path;
@@ -40,7 +40,7 @@ fn every_answer_is_one_line_of_json_also_an_error() {
 }
 
 #[test]
-fn what_scenarios_ask_is_answered_in_json_too() {
+fn scenario_commands_also_answer_in_json() {
     let mut world = world();
     for path in scenario::files(Path::new("../..")).unwrap() {
         let text = std::fs::read_to_string(path).unwrap();
@@ -62,7 +62,7 @@ fn what_scenarios_ask_is_answered_in_json_too() {
 }
 
 #[test]
-fn any_report_in_any_pieces_is_the_same_valid_line() {
+fn any_report_renders_the_same_valid_line_in_any_chunk_size() {
     let mut prng = Prng::new(7);
     for _ in 0..200 {
         let mut report = Report::new();
@@ -85,30 +85,30 @@ fn any_report_in_any_pieces_is_the_same_valid_line() {
             report.text("t").line(text.as_str());
         }
         for face in [
-            Face::Json,
-            Face::Text { columns: Some(40) },
-            Face::Text { columns: None },
+            RenderMode::Json,
+            RenderMode::Text { columns: Some(40) },
+            RenderMode::Text { columns: None },
         ] {
             let whole = render(&report, face, || 1 << 20);
-            let pieces = render(&report, face, || 1 + prng.below(40) as usize);
-            assert_eq!(whole, pieces);
+            let chunked = render(&report, face, || 1 + prng.below(40) as usize);
+            assert_eq!(whole, chunked);
             let is_clean = |byte: &u8| *byte >= b' ' || *byte == b'\n';
             assert!(whole.iter().all(is_clean), "a control byte got through");
         }
-        let line = render(&report, Face::Json, || 1 << 20);
+        let line = render(&report, RenderMode::Json, || 1 << 20);
         let parsed: serde_json::Value = serde_json::from_slice(&line).unwrap();
         assert_eq!(parsed["command"], report.command());
         assert_eq!(line.iter().filter(|byte| **byte == b'\n').count(), 1);
     }
 }
 
-fn render(report: &Report, face: Face, mut room: impl FnMut() -> usize) -> Vec<u8> {
-    let mut rendering = Rendering::new(face);
+fn render(report: &Report, face: RenderMode, mut chunk_bytes: impl FnMut() -> usize) -> Vec<u8> {
+    let mut rendering = ReportRenderer::new(face);
     let mut bytes = Vec::new();
     while !rendering.is_done() {
-        let mut piece = vec![0; room()];
-        let count = rendering.render(report, &mut piece);
-        bytes.extend_from_slice(&piece[..count]);
+        let mut chunk = vec![0; chunk_bytes()];
+        let count = rendering.render(report, &mut chunk);
+        bytes.extend_from_slice(&chunk[..count]);
     }
     bytes
 }

@@ -3,31 +3,31 @@
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::limits::DISK_ERRANDS_MAX;
 use rayos_base::time::Duration;
-use rayos_sim::{DiskMood, Settings, TextScreen, Wire, World};
+use rayos_sim::{DiskMode, Settings, TextScreen, Wire, World};
 
 const SERIAL: usize = 0;
 const SCREEN: usize = 1;
 /// Longer than any operation may take.
 const LATE: Duration = Duration::from_secs(40);
 
-struct Desk {
+struct Rig {
     world: World,
     screens: [TextScreen; 2],
 }
 
-impl Desk {
+impl Rig {
     fn new() -> Self {
         let world = World::single(Settings {
             command_line: String::new(),
             screen_columns: Some(100),
             ..Settings::default()
         });
-        let mut desk = Self {
+        let mut rig = Self {
             world,
             screens: [TextScreen::new(200), TextScreen::new(100)],
         };
-        desk.run(Duration::from_millis(1));
-        desk
+        rig.run(Duration::from_millis(1));
+        rig
     }
 
     fn wire(&mut self, console: usize) -> &mut Wire {
@@ -38,8 +38,8 @@ impl Desk {
         }
     }
 
-    fn set_mood(&mut self, mood: DiskMood) {
-        self.world.machine(0).disks[0].set_mood(mood);
+    fn set_mode(&mut self, mode: DiskMode) {
+        self.world.machine(0).disks[0].set_mode(mode);
     }
 
     fn run(&mut self, span: Duration) {
@@ -70,95 +70,95 @@ impl Desk {
 
 #[test]
 fn the_answer_of_an_operation_comes_when_it_has_ended() {
-    let mut desk = Desk::new();
-    desk.world.machine(0).disks[0].sectors_mut()[SECTOR_BYTES..][..5].copy_from_slice(b"there");
-    desk.type_at(SERIAL, "disk read disk0 1 | match there; echo next\r");
-    let text = desk.screens[SERIAL].text();
+    let mut rig = Rig::new();
+    rig.world.machine(0).disks[0].sectors_mut()[SECTOR_BYTES..][..5].copy_from_slice(b"there");
+    rig.type_at(SERIAL, "disk read disk0 1 | match there; echo next\r");
+    let text = rig.screens[SERIAL].text();
     assert!(text.contains("there..........."), "{text}");
-    assert_eq!(desk.answer(SERIAL), "next");
+    assert_eq!(rig.answer(SERIAL), "next");
 }
 
 #[test]
-fn what_is_written_is_safe_only_behind_a_flush() {
-    let mut desk = Desk::new();
-    desk.type_at(SERIAL, "disk write disk0 3 kept force\r");
+fn a_write_is_durable_only_after_a_flush() {
+    let mut rig = Rig::new();
+    rig.type_at(SERIAL, "disk write disk0 3 kept force\r");
     assert_eq!(
-        desk.world.machine(0).disks[0].safe()[3 * SECTOR_BYTES..][..4],
+        rig.world.machine(0).disks[0].durable()[3 * SECTOR_BYTES..][..4],
         [0; 4]
     );
-    desk.type_at(SERIAL, "disk flush disk0\r");
-    assert_eq!(desk.answer(SERIAL), "flushed the write cache of disk0");
+    rig.type_at(SERIAL, "disk flush disk0\r");
+    assert_eq!(rig.answer(SERIAL), "flushed the write cache of disk0");
     assert_eq!(
-        desk.world.machine(0).disks[0].safe()[3 * SECTOR_BYTES..][..4],
+        rig.world.machine(0).disks[0].durable()[3 * SECTOR_BYTES..][..4],
         *b"kept"
     );
 }
 
 #[test]
-fn an_operation_that_fails_says_so_and_the_line_goes_on() {
-    let mut desk = Desk::new();
-    desk.set_mood(DiskMood::Failing);
-    desk.type_at(SERIAL, "disk flush disk0; echo next\r");
-    let text = desk.screens[SERIAL].text();
+fn a_failed_operation_is_reported_and_the_line_continues() {
+    let mut rig = Rig::new();
+    rig.set_mode(DiskMode::Failing);
+    rig.type_at(SERIAL, "disk flush disk0; echo next\r");
+    let text = rig.screens[SERIAL].text();
     assert!(text.contains("error: disk0: the disk failed at sector 0\nnext"));
 }
 
 #[test]
-fn ctrl_c_ends_the_wait_and_what_comes_late_harms_nobody() {
-    let mut desk = Desk::new();
-    desk.set_mood(DiskMood::Silent);
-    desk.type_at(SERIAL, "disk read disk0 1; echo never\r");
-    assert!(desk.waits(SERIAL));
-    desk.type_at(SERIAL, "\x03");
-    assert_eq!(desk.answer(SERIAL), "^C");
-    desk.set_mood(DiskMood::Well);
-    desk.run(Duration::from_secs(1));
-    assert_eq!(desk.answer(SERIAL), "^C");
-    desk.type_at(SERIAL, "disk flush disk0\r");
-    assert_eq!(desk.answer(SERIAL), "flushed the write cache of disk0");
+fn ctrl_c_ends_the_wait_and_a_late_result_is_ignored() {
+    let mut rig = Rig::new();
+    rig.set_mode(DiskMode::Silent);
+    rig.type_at(SERIAL, "disk read disk0 1; echo never\r");
+    assert!(rig.waits(SERIAL));
+    rig.type_at(SERIAL, "\x03");
+    assert_eq!(rig.answer(SERIAL), "^C");
+    rig.set_mode(DiskMode::Healthy);
+    rig.run(Duration::from_secs(1));
+    assert_eq!(rig.answer(SERIAL), "^C");
+    rig.type_at(SERIAL, "disk flush disk0\r");
+    assert_eq!(rig.answer(SERIAL), "flushed the write cache of disk0");
 }
 
 #[test]
 fn an_operation_without_an_answer_ends_by_its_deadline() {
-    let mut desk = Desk::new();
-    desk.set_mood(DiskMood::Silent);
-    desk.type_at(SERIAL, "disk read disk0 1\r");
-    desk.run(LATE);
-    let text = desk.screens[SERIAL].text();
+    let mut rig = Rig::new();
+    rig.set_mode(DiskMode::Silent);
+    rig.type_at(SERIAL, "disk read disk0 1\r");
+    rig.run(LATE);
+    let text = rig.screens[SERIAL].text();
     assert!(text.contains("\nerror: timed out after 30"), "{text}");
-    assert!(desk.answer(SERIAL).contains("health: disk-stall of disk0"));
+    assert!(rig.answer(SERIAL).contains("health: disk-stall of disk0"));
 }
 
 #[test]
 fn two_sessions_wait_for_an_operation_each() {
-    let mut desk = Desk::new();
-    desk.type_at(SERIAL, "disk write disk0 1 serial force\r");
-    desk.type_at(SERIAL, "disk write disk0 2 screen force\r");
-    desk.set_mood(DiskMood::Silent);
-    desk.type_at(SERIAL, "disk read disk0 1 | match serial\r");
-    desk.type_at(SCREEN, "disk read disk0 2 | match screen\r");
-    assert!(desk.waits(SERIAL) && desk.waits(SCREEN));
-    desk.set_mood(DiskMood::Well);
-    desk.run(Duration::from_millis(10));
-    assert!(desk.answer(SERIAL).ends_with("serial.........."));
-    assert!(desk.answer(SCREEN).ends_with("screen.........."));
+    let mut rig = Rig::new();
+    rig.type_at(SERIAL, "disk write disk0 1 serial force\r");
+    rig.type_at(SERIAL, "disk write disk0 2 screen force\r");
+    rig.set_mode(DiskMode::Silent);
+    rig.type_at(SERIAL, "disk read disk0 1 | match serial\r");
+    rig.type_at(SCREEN, "disk read disk0 2 | match screen\r");
+    assert!(rig.waits(SERIAL) && rig.waits(SCREEN));
+    rig.set_mode(DiskMode::Healthy);
+    rig.run(Duration::from_millis(10));
+    assert!(rig.answer(SERIAL).ends_with("serial.........."));
+    assert!(rig.answer(SCREEN).ends_with("screen.........."));
 }
 
 #[test]
-fn a_disk_that_keeps_everything_is_asked_for_no_more() {
-    let mut desk = Desk::new();
-    desk.set_mood(DiskMood::Silent);
+fn pending_commands_on_a_hung_disk_are_limited() {
+    let mut rig = Rig::new();
+    rig.set_mode(DiskMode::Silent);
     for _ in 0..DISK_ERRANDS_MAX {
-        desk.type_at(SERIAL, "disk read disk0 1\r");
-        desk.type_at(SERIAL, "\x03");
+        rig.type_at(SERIAL, "disk read disk0 1\r");
+        rig.type_at(SERIAL, "\x03");
     }
-    desk.type_at(SERIAL, "disk read disk0 1\r");
+    rig.type_at(SERIAL, "disk read disk0 1\r");
     assert_eq!(
-        desk.answer(SERIAL),
+        rig.answer(SERIAL),
         "error: too many disk commands are running; try again later"
     );
-    desk.set_mood(DiskMood::Well);
-    desk.run(Duration::from_millis(10));
-    desk.type_at(SERIAL, "disk flush disk0\r");
-    assert_eq!(desk.answer(SERIAL), "flushed the write cache of disk0");
+    rig.set_mode(DiskMode::Healthy);
+    rig.run(Duration::from_millis(10));
+    rig.type_at(SERIAL, "disk flush disk0\r");
+    assert_eq!(rig.answer(SERIAL), "flushed the write cache of disk0");
 }

@@ -1,48 +1,48 @@
 //! A person at a terminal: what is pasted, narrow windows, long answers, files by name, a text editor.
 
 use rayos_base::time::Duration;
-use rayos_kernel::registry::ROSTER;
+use rayos_kernel::registry::REGISTRY;
 use rayos_sim::{DiskSettings, Settings, TextScreen, World};
 
 const DISK_MEBIBYTES: u64 = 24;
 
 /// A terminal at the serial line of a machine.
-struct Desk {
+struct Rig {
     world: World,
     screen: TextScreen,
 }
 
-impl Desk {
+impl Rig {
     fn new(disks: Vec<DiskSettings>) -> Self {
         let world = World::single(Settings {
             command_line: String::new(),
             disks,
             ..Settings::default()
         });
-        let mut desk = Self {
+        let mut rig = Self {
             world,
             screen: TextScreen::new(200),
         };
-        desk.run(Duration::from_millis(200));
-        desk
+        rig.run(Duration::from_millis(200));
+        rig
     }
 
     fn with_files(lines: &[&str]) -> Self {
-        let mut desk = Self::new(vec![DiskSettings::ssd(DISK_MEBIBYTES)]);
+        let mut rig = Self::new(vec![DiskSettings::ssd(DISK_MEBIBYTES)]);
         let format = "storage format disk0 ";
-        let text = desk.type_in(&format!("{format}\r"));
+        let text = rig.type_in(&format!("{format}\r"));
         let code = text.rsplit(format).next().and_then(|rest| rest.get(..8));
-        desk.type_in(&format!("{format}{}\r", code.expect("a code to type")));
-        desk.run(Duration::from_secs(10));
+        rig.type_in(&format!("{format}{}\r", code.expect("a code to type")));
+        rig.run(Duration::from_secs(10));
         for line in lines {
-            desk.type_in(&format!("{line}\r"));
+            rig.type_in(&format!("{line}\r"));
         }
         assert!(
-            !desk.screen.text().contains("error"),
+            !rig.screen.text().contains("error"),
             "{}",
-            desk.screen.text()
+            rig.screen.text()
         );
-        desk
+        rig
     }
 
     fn run(&mut self, span: Duration) {
@@ -79,57 +79,57 @@ fn lines(count: usize) -> String {
 }
 
 #[test]
-fn of_lines_that_come_faster_than_they_run_none_is_lost() {
-    let mut desk = Desk::new(vec![]);
+fn lines_that_arrive_faster_than_they_run_are_not_lost() {
+    let mut rig = Rig::new(vec![]);
     // A slow line: answers pile up, and what is typed has to wait.
-    desk.world.serial(0).set_speed(100_000);
-    desk.type_in(&lines(600));
-    desk.run(Duration::from_secs(60));
-    let text = desk.screen.text();
+    rig.world.serial(0).set_speed(100_000);
+    rig.type_in(&lines(600));
+    rig.run(Duration::from_secs(60));
+    let text = rig.screen.text();
     let answers = text.lines().filter(|line| line.starts_with("line "));
     let numbers = answers.map(|line| line.split(' ').nth(1).unwrap().parse::<usize>().unwrap());
     assert!(numbers.eq(0..600), "{text}");
-    assert!(desk.is_at_prompt());
+    assert!(rig.is_at_prompt());
 }
 
 #[test]
 fn pasted_lines_run_in_order_once_enter_is_pressed() {
-    let mut desk = Desk::new(vec![]);
-    let text = desk.type_in(&format!("\x1b[200~{}\x1b[201~", lines(500)));
+    let mut rig = Rig::new(vec![]);
+    let text = rig.type_in(&format!("\x1b[200~{}\x1b[201~", lines(500)));
     assert!(
         !text.lines().any(|line| line.starts_with("line ")),
         "{text}"
     );
-    desk.type_in("\r");
-    desk.run(Duration::from_secs(10));
-    let text = desk.screen.text();
+    rig.type_in("\r");
+    rig.run(Duration::from_secs(10));
+    let text = rig.screen.text();
     let answers = text.lines().filter(|line| line.starts_with("line "));
     assert_eq!(answers.count(), 500);
-    desk.type_in(&format!("\x1b[200~{}\x1b[201~\x03", lines(3)));
-    assert!(desk.is_at_prompt());
+    rig.type_in(&format!("\x1b[200~{}\x1b[201~\x03", lines(3)));
+    assert!(rig.is_at_prompt());
 }
 
 #[test]
 fn ctrl_c_ends_pasted_lines_that_run() {
-    let mut desk = Desk::new(vec![]);
-    desk.type_in("\x1b[200~watch 1 version\recho never\recho neither\x1b[201~\r");
-    let text = desk.type_in("\x03");
+    let mut rig = Rig::new(vec![]);
+    rig.type_in("\x1b[200~watch 1 version\recho never\recho neither\x1b[201~\r");
+    let text = rig.type_in("\x03");
     assert!(
         !text.contains("\nnever") && !text.contains("\nneither"),
         "{text}"
     );
-    assert!(desk.is_at_prompt());
+    assert!(rig.is_at_prompt());
 }
 
 #[test]
 fn a_line_that_lost_a_byte_is_refused() {
-    let mut desk = Desk::new(vec![]);
-    let text = desk.type_in("echo o\r");
+    let mut rig = Rig::new(vec![]);
+    let text = rig.type_in("echo o\r");
     assert!(text.contains("\no\n"));
-    desk.world.serial(0).set_loss(1);
-    desk.type_in("x");
-    desk.world.serial(0).set_loss(0);
-    let text = desk.type_in("echo two\r");
+    rig.world.serial(0).set_loss(1);
+    rig.type_in("x");
+    rig.world.serial(0).set_loss(0);
+    let text = rig.type_in("echo two\r");
     assert!(
         text.contains("error: the line was damaged") && !text.contains("\ntwo"),
         "{text}"
@@ -138,10 +138,10 @@ fn a_line_that_lost_a_byte_is_refused() {
 
 #[test]
 fn a_narrow_terminal_shows_wide_tables_as_records() {
-    let mut desk = Desk::new(vec![]);
-    assert!(desk.type_in("threads\r").contains("\nid  name"));
-    desk.resize(60, 500);
-    let text = desk.type_in("threads\r");
+    let mut rig = Rig::new(vec![]);
+    assert!(rig.type_in("threads\r").contains("\nid  name"));
+    rig.resize(60, 500);
+    let text = rig.type_in("threads\r");
     assert!(
         text.contains("\nname:") && text.contains("\nstate:"),
         "{text}"
@@ -154,37 +154,37 @@ fn a_narrow_terminal_shows_wide_tables_as_records() {
 
 #[test]
 fn an_answer_longer_than_the_screen_is_read_page_by_page() {
-    let mut desk = Desk::new(vec![]);
-    desk.resize(100, 24);
-    let own = ROSTER.iter().flat_map(|entry| entry.limits);
+    let mut rig = Rig::new(vec![]);
+    rig.resize(100, 24);
+    let own = REGISTRY.iter().flat_map(|entry| entry.limits);
     let last = own.copied().flatten().last().expect("there are some").name;
-    let text = desk.type_in("limits; echo behind\r");
+    let text = rig.type_in("limits; echo behind\r");
     assert!(text.ends_with("(q quits, space goes on)"), "{text}");
     assert!(text.contains("CORES_MAX") && !text.contains(last), "{text}");
-    assert!(desk.type_in("G").contains(last));
-    let text = desk.type_in("q");
+    assert!(rig.type_in("G").contains(last));
+    let text = rig.type_in("q");
     assert!(text.ends_with("\nbehind\nrayos>"), "{text}");
     // What is typed ahead is for the prompt, not for a pager.
-    let text = desk.type_in("limits\recho ahead\r");
+    let text = rig.type_in("limits\recho ahead\r");
     assert!(text.ends_with("\nahead\nrayos>"), "{text}");
     // Its size is unknown again when it leaves questions unanswered.
-    desk.resize(100, 24);
-    desk.type_in("pager off\r");
-    desk.type_in("limits\r");
-    assert!(desk.is_at_prompt());
+    rig.resize(100, 24);
+    rig.type_in("pager off\r");
+    rig.type_in("limits\r");
+    assert!(rig.is_at_prompt());
 }
 
 #[test]
-fn what_is_pasted_while_an_answer_is_read_waits_for_enter() {
-    let mut desk = Desk::new(vec![]);
-    desk.resize(100, 24);
-    desk.type_in("limits\r");
-    let text = desk.type_in("\x1b[200~echo quota\recho two\x1b[201~");
+fn text_pasted_in_the_pager_waits_for_enter() {
+    let mut rig = Rig::new(vec![]);
+    rig.resize(100, 24);
+    rig.type_in("limits\r");
+    let text = rig.type_in("\x1b[200~echo quota\recho two\x1b[201~");
     assert!(
         text.ends_with("echo two") && !text.contains("\nquota"),
         "{text}"
     );
-    let text = desk.type_in("\r");
+    let text = rig.type_in("\r");
     assert!(
         text.contains("\nquota\n") && text.ends_with("\ntwo\nrayos>"),
         "{text}"
@@ -193,19 +193,19 @@ fn what_is_pasted_while_an_answer_is_read_waits_for_enter() {
 
 #[test]
 fn tab_completes_the_names_of_files() {
-    let mut desk = Desk::with_files(&["put notes.txt hello", "mkdir logs", "put logs/today fine"]);
-    assert!(desk.type_in("cat no\t").ends_with("rayos> cat notes.txt"));
-    assert!(desk.type_in("\r").ends_with("\nhello\nrayos>"));
+    let mut rig = Rig::with_files(&["put notes.txt hello", "mkdir logs", "put logs/today fine"]);
+    assert!(rig.type_in("cat no\t").ends_with("rayos> cat notes.txt"));
+    assert!(rig.type_in("\r").ends_with("\nhello\nrayos>"));
     assert!(
-        desk.type_in("cat l\t\t\r")
+        rig.type_in("cat l\t\t\r")
             .ends_with("rayos> cat logs/today\nfine\nrayos>")
     );
     assert!(
-        desk.type_in("cat missing/\tx")
+        rig.type_in("cat missing/\tx")
             .ends_with("rayos> cat missing/x")
     );
-    desk.type_in("\x03put logs/tomorrow x\r");
-    let text = desk.type_in("cat logs/to\t\t");
+    rig.type_in("\x03put logs/tomorrow x\r");
+    let text = rig.type_in("cat logs/to\t\t");
     assert!(
         text.ends_with("\ntoday     tomorrow\nrayos> cat logs/to"),
         "{text}"
@@ -214,32 +214,32 @@ fn tab_completes_the_names_of_files() {
 
 #[test]
 fn a_file_is_edited_saved_and_left() {
-    let mut desk = Desk::with_files(&["put notes.txt hello"]);
-    let text = desk.type_in("edit notes.txt\r");
+    let mut rig = Rig::with_files(&["put notes.txt hello"]);
+    let text = rig.type_in("edit notes.txt\r");
     assert!(text.contains("edit needs a terminal"), "{text}");
-    desk.resize(80, 10);
-    let text = desk.type_in("edit notes.txt\r");
+    rig.resize(80, 10);
+    let text = rig.type_in("edit notes.txt\r");
     assert!(
         text.starts_with("hello\n") && text.contains("^S save"),
         "{text}"
     );
-    let text = desk.type_in("first\r\x1b[F!\x11");
+    let text = rig.type_in("first\r\x1b[F!\x11");
     assert!(
         text.starts_with("first\nhello!\n") && text.contains("not saved"),
         "{text}"
     );
-    let text = desk.type_in("\x13");
+    let text = rig.type_in("\x13");
     assert!(text.contains("saved 13 bytes"), "{text}");
-    desk.type_in("\x11");
-    assert!(desk.is_at_prompt());
+    rig.type_in("\x11");
+    assert!(rig.is_at_prompt());
     assert!(
-        desk.type_in("cat notes.txt\r")
+        rig.type_in("cat notes.txt\r")
             .ends_with("\nfirst\nhello!\nrayos>")
     );
-    desk.resize(80, 10);
-    desk.type_in("edit new.txt\r");
-    let text = desk.type_in("new\x13\x11");
-    assert!(desk.is_at_prompt(), "{text}");
-    let text = desk.type_in("cat new.txt\r");
+    rig.resize(80, 10);
+    rig.type_in("edit new.txt\r");
+    let text = rig.type_in("new\x13\x11");
+    assert!(rig.is_at_prompt(), "{text}");
+    let text = rig.type_in("cat new.txt\r");
     assert!(text.ends_with("\nnew\nrayos>"), "{text}");
 }

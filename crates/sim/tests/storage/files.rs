@@ -9,12 +9,12 @@ use rayos_sim::{DiskSettings, Settings, TextScreen, World};
 const DISK_MEBIBYTES: u64 = 24;
 const CUTS: u64 = 40;
 
-struct Desk {
+struct Rig {
     world: World,
     screen: TextScreen,
 }
 
-impl Desk {
+impl Rig {
     /// A disk that is laid out, a program at the serial line, a person at the screen.
     fn new() -> Self {
         let world = World::single(Settings {
@@ -23,14 +23,14 @@ impl Desk {
             disks: vec![DiskSettings::ssd(DISK_MEBIBYTES)],
             ..Settings::default()
         });
-        let mut desk = Self {
+        let mut rig = Self {
             world,
             screen: TextScreen::new(100),
         };
-        desk.run(Duration::from_millis(200));
-        desk.world.lay_out(0, "disk0");
-        assert!(desk.ask("ls").has_succeeded);
-        desk
+        rig.run(Duration::from_millis(200));
+        rig.world.format_disk(0, "disk0");
+        assert!(rig.ask("ls").has_succeeded);
+        rig
     }
 
     fn run(&mut self, span: Duration) {
@@ -58,27 +58,27 @@ impl Desk {
 
 #[test]
 fn a_key_ends_a_watched_line_of_a_script_and_ctrl_c_ends_all_scripts() {
-    let mut desk = Desk::new();
+    let mut rig = Rig::new();
     for line in [
         "put inner.txt watch 1 version",
         "append inner.txt echo of the inner",
         "put outer.txt run inner.txt",
         "append outer.txt echo of the outer",
     ] {
-        assert!(desk.ask(line).has_succeeded, "{line}");
+        assert!(rig.ask(line).has_succeeded, "{line}");
     }
-    desk.type_in("run outer.txt\r");
-    let seen = desk.type_in("x");
+    rig.type_in("run outer.txt\r");
+    let seen = rig.type_in("x");
     assert!(
         seen.contains("of the inner") && seen.contains("of the outer"),
         "{seen}"
     );
-    assert_eq!(desk.screen.cursor_row().trim_end(), "rayos>");
-    desk.type_in("clear\rrun outer.txt\r");
-    let seen = desk.type_in("\x03");
+    assert_eq!(rig.screen.cursor_row().trim_end(), "rayos>");
+    rig.type_in("clear\rrun outer.txt\r");
+    let seen = rig.type_in("\x03");
     assert!(!seen.contains("of the"), "{seen}");
     // Nothing of it is left for the next line.
-    let seen = desk.type_in("echo well\r");
+    let seen = rig.type_in("echo well\r");
     assert!(
         seen.contains("\nwell\n") && !seen.contains("of the"),
         "{seen}"
@@ -88,39 +88,39 @@ fn a_key_ends_a_watched_line_of_a_script_and_ctrl_c_ends_all_scripts() {
 #[test]
 fn filters_search_all_of_a_directory_and_of_a_file_though_neither_fits_an_answer() {
     const FILES: usize = 2000;
-    let mut desk = Desk::new();
-    desk.ask("mkdir many");
+    let mut rig = Rig::new();
+    rig.ask("mkdir many");
     let numbers: Vec<usize> = (0..FILES).collect();
     for numbers in numbers.chunks(8) {
         let commands = numbers.iter().map(|number| format!("put many/{number}"));
         let line = commands.collect::<Vec<_>>().join("; ");
-        assert!(desk.ask(&line).has_succeeded, "{line}");
+        assert!(rig.ask(&line).has_succeeded, "{line}");
     }
-    let last = desk.ask("ls many | match 1999").text;
+    let last = rig.ask("ls many | match 1999").text;
     assert_eq!(last.lines().count(), 2, "{last}");
     let count = |answer: Answer| answer.text.lines().count() - 1;
-    assert_eq!(count(desk.ask("ls many | where name=7")), 1);
-    assert!(desk.ask("put many/1234 largest").has_succeeded);
-    let largest = desk.ask("ls many | sort size desc | limit 1").text;
+    assert_eq!(count(rig.ask("ls many | where name=7")), 1);
+    assert!(rig.ask("put many/1234 largest").has_succeeded);
+    let largest = rig.ask("ls many | sort size desc | limit 1").text;
     assert!(largest.contains("1234"), "{largest}");
     let line = format!("append log.txt {}", "x".repeat(900));
     for _ in 0..100 {
-        assert!(desk.ask(&line).has_succeeded);
+        assert!(rig.ask(&line).has_succeeded);
     }
-    desk.ask("append log.txt the needle");
-    assert_eq!(desk.ask("cat log.txt | match needle").text, "the needle\n");
+    rig.ask("append log.txt the needle");
+    assert_eq!(rig.ask("cat log.txt | match needle").text, "the needle\n");
 }
 
 #[test]
-fn what_was_answered_is_there_after_a_power_cut() {
-    let mut desk = Desk::new();
+fn acknowledged_writes_survive_a_power_cut() {
+    let mut rig = Rig::new();
     let mut prng = Prng::new(11);
     let mut counts = vec![];
     for number in 0..CUTS {
         let name = format!("file of round {}.txt", number % 5);
         let line = format!("put '{name}' round {number}");
-        assert!(desk.ask(&line).has_succeeded);
-        assert!(desk.ask("append log.txt x").has_succeeded);
+        assert!(rig.ask(&line).has_succeeded);
+        assert!(rig.ask("append log.txt x").has_succeeded);
         counts.push(number);
         // Something that the cut is in the middle of.
         let line = match prng.below(4) {
@@ -129,14 +129,14 @@ fn what_was_answered_is_there_after_a_power_cut() {
             2 => "mkdir another; rm another".to_string(),
             _ => format!("put cut.txt {}", "long ".repeat(150)),
         };
-        desk.world.feed(0, format!("{line}\n").as_bytes());
-        desk.world.run_for(Duration::from_micros(prng.below(6_000)));
-        desk.world.crash(0);
-        desk.world.restart(0);
-        desk.run(Duration::from_millis(200));
-        let shown = desk.ask(&format!("cat '{name}'"));
+        rig.world.feed(0, format!("{line}\n").as_bytes());
+        rig.world.run_for(Duration::from_micros(prng.below(6_000)));
+        rig.world.crash(0);
+        rig.world.restart(0);
+        rig.run(Duration::from_millis(200));
+        let shown = rig.ask(&format!("cat '{name}'"));
         assert_eq!(shown.text.trim_end(), format!("round {number}"));
-        let lines = desk.ask("cat log.txt").text.lines().count() as u64;
+        let lines = rig.ask("cat log.txt").text.lines().count() as u64;
         let answered = counts.len() as u64;
         assert!(lines >= answered, "{lines} lines of {answered}");
         // What the cut let through counts as answered from now on.

@@ -8,21 +8,21 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
 use rayos_sim::framed::{Answer, Decoder, Event};
-use rayos_sim::life::{Act, State, Texts, VOLUME};
+use rayos_sim::life::{State, StorageOperation, Texts, VOLUME};
 use rayos_sim::programs;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World};
 use serde_json::Value;
 
 const MEBIBYTES: u64 = 24;
-const ACTS: usize = 40;
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+const OPERATIONS: usize = 40;
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Desk {
+struct Rig {
     world: World,
     decoder: Decoder,
 }
 
-impl Desk {
+impl Rig {
     fn new(disk: Option<SimDisk>) -> Self {
         let mut world = World::single(Settings {
             command_line: "shell=framed-json".to_string(),
@@ -32,21 +32,21 @@ impl Desk {
         if let Some(disk) = disk {
             world.machine(0).disks[0] = disk;
         }
-        let mut desk = Self {
+        let mut rig = Self {
             world,
             decoder: Decoder::default(),
         };
-        desk.world.run_for(Duration::from_millis(200));
-        desk
+        rig.world.run_for(Duration::from_millis(200));
+        rig
     }
 
     /// A disk that was laid out, with a volume for objects.
     fn fresh() -> Self {
-        let mut desk = Self::new(None);
-        desk.world.lay_out(0, "disk0");
-        desk.wait_for_pool();
-        desk.ask(&format!("storage create {VOLUME} object 2M"));
-        desk
+        let mut rig = Self::new(None);
+        rig.world.format_disk(0, "disk0");
+        rig.wait_for_pool();
+        rig.ask(&format!("storage create {VOLUME} object 2M"));
+        rig
     }
 
     fn wait_for_pool(&mut self) {
@@ -111,12 +111,12 @@ fn column(document: &Value, name: &str) -> Vec<String> {
         .find(|block| block["kind"] == "table")
         .expect("a table");
     let columns = table["columns"].as_array().expect("columns");
-    let place = columns
+    let index = columns
         .iter()
         .position(|column| column == name)
         .expect("the column");
     let rows = table["rows"].as_array().expect("rows").iter();
-    rows.map(|row| row[place].as_str().expect("a text").to_string())
+    rows.map(|row| row[index].as_str().expect("a text").to_string())
         .collect()
 }
 
@@ -132,18 +132,18 @@ fn lines(document: &Value) -> impl Iterator<Item = String> {
 }
 
 /// Boots another kernel on what a cut now would leave.
-fn check_cut(desk: &mut Desk, seed: u64, state: &State, running: &Act) {
-    let disk = desk.world.machine(0).disks[0].after_cut(seed);
-    let mut later = Desk::new(Some(disk));
+fn check_cut(rig: &mut Rig, seed: u64, state: &State, running: &StorageOperation) {
+    let disk = rig.world.machine(0).disks[0].after_cut(seed);
+    let mut later = Rig::new(Some(disk));
     later.wait_for_pool();
     let seen = later.read();
-    if state.is_seen_in(&seen) {
+    if state.matches(&seen) {
         return;
     }
     let mut done = state.clone();
     done.apply(running);
     assert!(
-        done.is_seen_in(&seen),
+        done.matches(&seen),
         "seed {seed}, {}:{}\nor{}",
         running.command(),
         state.difference(&seen),
@@ -154,12 +154,12 @@ fn check_cut(desk: &mut Desk, seed: u64, state: &State, running: &Act) {
 }
 
 #[test]
-fn what_ran_is_back_after_a_cut_as_its_policy_says() {
-    let mut desk = Desk::fresh();
+fn containers_follow_their_restart_policy_after_a_power_cut() {
+    let mut rig = Rig::fresh();
     for name in ["web", "hello", "count"] {
         let program = programs::compile(name).expect("a program");
         let file = format!("{name}.wasm");
-        desk.world.put_file(0, &file, &program).expect("a file");
+        rig.world.put_file(0, &file, &program).expect("a file");
     }
     for command in [
         "containers run web.wasm --name kept --port 8081 --restart always --memory 512K",
@@ -170,11 +170,11 @@ fn what_ran_is_back_after_a_cut_as_its_policy_says() {
         "containers run count.wasm --volume data:/data --memory 512K",
         "rm web.wasm",
     ] {
-        desk.ask(command);
+        rig.ask(command);
     }
-    desk.world.run_for(Duration::from_secs(1));
-    let disk = desk.world.machine(0).disks[0].after_cut(1);
-    let mut later = Desk::new(Some(disk));
+    rig.world.run_for(Duration::from_secs(1));
+    let disk = rig.world.machine(0).disks[0].after_cut(1);
+    let mut later = Rig::new(Some(disk));
     later.wait_for_pool();
     later.world.run_for(Duration::from_secs(1));
     let list = later.ask("containers list");
@@ -198,33 +198,38 @@ fn what_ran_is_back_after_a_cut_as_its_policy_says() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_of_a_random_life_for_any_seed() {
+fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_for_any_seed() {
     let mut cuts = 0;
     for seed in seeds(0..1) {
         let mut prng = Prng::new(seed);
-        let (mut desk, mut state) = (Desk::fresh(), State::default());
-        for _ in 0..ACTS {
-            let act = state.choose(&mut prng);
-            desk.type_in(&act.command());
+        let (mut rig, mut state) = (Rig::fresh(), State::default());
+        for _ in 0..OPERATIONS {
+            let operation = state.choose(&mut prng);
+            rig.type_in(&operation.command());
             let answer = loop {
-                let before = desk.boundaries();
+                let before = rig.boundaries();
                 let mut is_over = false;
-                desk.world.run_until(ANSWER_WITHIN, |world| {
+                rig.world.run_until(ANSWER_TIMEOUT, |world| {
                     is_over = world.machine(0).disks[0].boundaries() > before;
                     is_over || !world.serial(0).arrived().is_empty()
                 });
-                if let Some(answer) = desk.answer() {
+                if let Some(answer) = rig.answer() {
                     break answer;
                 }
                 if is_over {
                     cuts += 1;
-                    check_cut(&mut desk, prng.next_u64(), &state, &act);
+                    check_cut(&mut rig, prng.next_u64(), &state, &operation);
                 }
             };
-            assert!(answer.has_succeeded, "{}: {}", act.command(), answer.text);
-            state.apply(&act);
+            assert!(
+                answer.has_succeeded,
+                "{}: {}",
+                operation.command(),
+                answer.text
+            );
+            state.apply(&operation);
         }
-        assert!(state.is_seen_in(&desk.read()));
+        assert!(state.matches(&rig.read()));
     }
-    assert!(cuts > 5 * ACTS, "only {cuts} writes were cut");
+    assert!(cuts > 5 * OPERATIONS, "only {cuts} writes were cut");
 }

@@ -1,11 +1,11 @@
 //! The claims of the book about schedulers.
 
 use rayos_base::time::Duration;
-use rayos_block::schedulers::Policy;
+use rayos_block::schedulers::IoPolicy;
 use rayos_sim::ModelKind;
 use rayos_sim::schedulers::{self, Outcome, SHARES, Setting, Workload};
 
-fn outcome(policy: Policy, workload: Workload, kind: ModelKind) -> Outcome {
+fn outcome(policy: IoPolicy, workload: Workload, kind: ModelKind) -> Outcome {
     schedulers::run(Setting {
         policy,
         workload,
@@ -13,7 +13,7 @@ fn outcome(policy: Policy, workload: Workload, kind: ModelKind) -> Outcome {
     })
 }
 
-fn hdd(policy: Policy, workload: Workload) -> Outcome {
+fn hdd(policy: IoPolicy, workload: Workload) -> Outcome {
     outcome(policy, workload, ModelKind::Hdd)
 }
 
@@ -23,8 +23,8 @@ fn per_s(outcome: &Outcome) -> f64 {
 
 #[test]
 fn sweeps_are_twice_as_fast_as_arrival_order_on_a_hard_disk() {
-    let fcfs = per_s(&hdd(Policy::Fcfs, Workload::Random));
-    for policy in [Policy::Look, Policy::CLook] {
+    let fcfs = per_s(&hdd(IoPolicy::Fcfs, Workload::Random));
+    for policy in [IoPolicy::Look, IoPolicy::CLook] {
         let sweep = per_s(&hdd(policy, Workload::Random));
         let ratio = sweep / fcfs;
         assert!(
@@ -38,19 +38,22 @@ fn sweeps_are_twice_as_fast_as_arrival_order_on_a_hard_disk() {
 #[test]
 fn deadline_holds_its_expiry_under_a_flood_of_writes() {
     for kind in ModelKind::ALL {
-        let deadline = outcome(Policy::Deadline, Workload::Flood, kind);
+        let deadline = outcome(IoPolicy::Deadline, Workload::Flood, kind);
         let p99 = deadline.p99.expect("reads were timed");
         assert!(p99 <= Duration::from_millis(500), "{}: {p99}", kind.name());
     }
-    let fcfs = hdd(Policy::Fcfs, Workload::Flood);
-    assert!(fcfs.missed * 2 > fcfs.wanted, "the flood is one: {fcfs:?}");
+    let fcfs = hdd(IoPolicy::Fcfs, Workload::Flood);
+    assert!(
+        fcfs.missed * 2 > fcfs.deadlines,
+        "the flood is one: {fcfs:?}"
+    );
 }
 
 #[test]
-fn bfq_shares_by_weight_within_five_in_a_hundred() {
+fn bfq_shares_by_weight_within_five_percent() {
     let weights: u64 = SHARES.iter().sum();
     for kind in ModelKind::ALL {
-        let outcome = outcome(Policy::Bfq, Workload::Shares, kind);
+        let outcome = outcome(IoPolicy::Bfq, Workload::Shares, kind);
         for (bytes, weight) in outcome.shares.into_iter().zip(SHARES) {
             let share = bytes as f64 / outcome.bytes as f64;
             let error = share / (weight as f64 / weights as f64) - 1.0;
@@ -60,13 +63,13 @@ fn bfq_shares_by_weight_within_five_in_a_hundred() {
 }
 
 #[test]
-fn most_of_what_sequential_programs_ask_for_is_merged() {
-    for policy in Policy::ALL {
+fn most_sequential_requests_are_merged() {
+    for policy in IoPolicy::ALL {
         for kind in ModelKind::ALL {
             let outcome = outcome(policy, Workload::SequentialMixed, kind);
             let ratio = outcome.merged as f64 / outcome.requests as f64;
             let holds = match policy {
-                Policy::Fcfs => ratio == 0.0,
+                IoPolicy::Fcfs => ratio == 0.0,
                 _ => ratio >= 0.6,
             };
             assert!(holds, "{} on {}: {ratio}", policy.name(), kind.name());
@@ -77,7 +80,7 @@ fn most_of_what_sequential_programs_ask_for_is_merged() {
 #[test]
 fn kyber_holds_its_targets_from_ten_windows_on() {
     let of = |policy| outcome(policy, Workload::Background, ModelKind::Ssd);
-    let (kyber, noop) = (of(Policy::Kyber), of(Policy::Noop));
+    let (kyber, noop) = (of(IoPolicy::Kyber), of(IoPolicy::Noop));
     let target = Some(Duration::from_millis(2));
     assert!(kyber.p99.is_some() && kyber.p99 <= target, "{kyber:?}");
     let of_writes = Some(Duration::from_millis(10));
@@ -90,11 +93,14 @@ fn kyber_holds_its_targets_from_ten_windows_on() {
 }
 
 #[test]
-fn a_comparison_is_the_same_every_time_but_for_the_processors_part() {
+fn results_are_deterministic_except_for_cpu_time() {
     let [first, second] = [0, 1].map(|_| {
-        let worked = std::time::Duration::ZERO;
-        let outcome = outcome(Policy::Bfq, Workload::Mixed, ModelKind::Ssd);
-        Outcome { worked, ..outcome }
+        let cpu_time = std::time::Duration::ZERO;
+        let outcome = outcome(IoPolicy::Bfq, Workload::Mixed, ModelKind::Ssd);
+        Outcome {
+            cpu_time,
+            ..outcome
+        }
     });
     assert_eq!(first, second);
 }
@@ -102,9 +108,12 @@ fn a_comparison_is_the_same_every_time_but_for_the_processors_part() {
 #[test]
 fn real_time_reads_are_answered_within_50_ms_under_a_flood() {
     for kind in ModelKind::ALL {
-        let outcome = outcome(Policy::MqDeadline, Workload::RealTime, kind);
-        assert!(outcome.wanted > 100 && outcome.missed == 0, "{outcome:?}");
+        let outcome = outcome(IoPolicy::MqDeadline, Workload::RealTime, kind);
+        assert!(
+            outcome.deadlines > 100 && outcome.missed == 0,
+            "{outcome:?}"
+        );
     }
-    let classless = hdd(Policy::Deadline, Workload::RealTime);
+    let classless = hdd(IoPolicy::Deadline, Workload::RealTime);
     assert!(classless.missed > 0, "the flood is one: {classless:?}");
 }

@@ -15,20 +15,20 @@ fn world(disks: Vec<DiskSettings>) -> World {
 }
 
 #[test]
-fn the_loop_sleeps_while_the_logs_of_subsystems_at_rest_are_read() {
+fn the_loop_sleeps_while_the_logs_of_idle_subsystems_are_read() {
     let mut world = world(vec![DiskSettings::ssd(DISK_MEBIBYTES)]);
     world.run_for(Duration::from_secs(1));
-    world.lay_out(0, "disk0");
+    world.format_disk(0, "disk0");
     world.run_for(Duration::from_secs(1));
-    let ticks = world.kernel(0).around().tick.ticks;
+    let ticks = world.kernel(0).cx().tick.ticks;
     assert!(ticks < 1000, "{ticks}");
 }
 
 #[test]
-fn what_is_asked_right_behind_a_format_or_a_boot_waits_for_the_pool() {
+fn commands_right_after_a_format_or_boot_wait_for_the_pool() {
     let mut world = world(vec![DiskSettings::hdd(DISK_MEBIBYTES)]);
     world.run_for(Duration::from_secs(1));
-    world.lay_out(0, "disk0");
+    world.format_disk(0, "disk0");
     world.answer_of(0, "storage create bag object 4M");
     world.answer_of(0, "storage put bag a first");
     for line in [
@@ -49,13 +49,13 @@ fn what_is_asked_right_behind_a_format_or_a_boot_waits_for_the_pool() {
 }
 
 #[test]
-fn a_disk_that_is_looked_at_is_measured_and_formatted_as_what_it_is() {
+fn bench_and_format_wait_for_the_disk_probe() {
     let slow = DiskSettings::hdd(DISK_MEBIBYTES);
     let mut fresh = world(vec![slow.clone()]);
     let measured = fresh.answer_of(0, "disk bench write disk0 force 1 write-4k 1");
     assert!(measured.contains("write-4k"), "{measured}");
     let mut fresh = world(vec![slow]);
-    fresh.lay_out(0, "disk0");
+    fresh.format_disk(0, "disk0");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Modules that are built to make the interpreter allocate, on a heap that counts.
 
-use crate::workloads::wasi::world;
+use crate::workloads::wasi::wasi_context;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_sim::Heap;
 
@@ -62,10 +62,10 @@ const SHAPES: &[(&str, &str, usize)] = &[
 fn the_interpreter_stays_within_the_footprint() {
     for (open, close, count) in SHAPES {
         let (bytes, heap) = (module(open, close, *count), Heap::default());
-        let world = world(Vec::new(), Vec::new(), 0, 0);
+        let wasi = wasi_context(Vec::new(), Vec::new(), 0, 0);
         let footprint = heap.charge(|| {
             let program = Program::new(&bytes).unwrap();
-            program.start(world, 0).unwrap().run();
+            program.start(wasi, 0).unwrap().run();
             program.footprint()
         });
         let peak = heap.take_peak_bytes();

@@ -4,7 +4,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::workloads::containers::program::{Instance, Program};
 use rayos_sim::programs;
-use rayos_wasi::Connection;
+use rayos_wasi::WasiConnection;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
 
@@ -17,42 +17,46 @@ impl Server {
 
     fn with_memory(bytes: usize) -> Self {
         let program = Program::new(&programs::compile("cgi").unwrap()).unwrap();
-        let world =
-            crate::workloads::wasi::world(vec!["cgi".into()], vec!["OWN=1".into()], 1, 1 << 16);
-        let mut server = Self(program.serve(world, bytes).unwrap());
+        let wasi = crate::workloads::wasi::wasi_context(
+            vec!["cgi".into()],
+            vec!["OWN=1".into()],
+            1,
+            1 << 16,
+        );
+        let mut server = Self(program.serve(wasi, bytes).unwrap());
         server.set_seconds(0);
         server
     }
 
     fn set_seconds(&mut self, seconds: u64) {
-        self.0.world_mut().clock = Box::new(move || Instant::ZERO + Duration::from_secs(seconds));
+        self.0.wasi_mut().clock = Box::new(move || Instant::ZERO + Duration::from_secs(seconds));
     }
 
     fn connect(&mut self) -> usize {
-        self.0.world_mut().connections.open(0).unwrap()
+        self.0.wasi_mut().connections.open(0).unwrap()
     }
 
-    fn connection(&mut self, place: usize) -> &mut Connection {
-        self.0.world_mut().connections.get(place).unwrap()
+    fn connection(&mut self, slot: usize) -> &mut WasiConnection {
+        self.0.wasi_mut().connections.get(slot).unwrap()
     }
 
     /// What comes back until nothing moves any more.
-    fn say(&mut self, place: usize, text: impl AsRef<[u8]>) -> String {
-        let (mut rest, mut heard) = (text.as_ref(), Vec::new());
+    fn exchange(&mut self, slot: usize, text: impl AsRef<[u8]>) -> String {
+        let (mut rest, mut received) = (text.as_ref(), Vec::new());
         loop {
-            let before = (rest.len(), heard.len());
-            rest = &rest[self.connection(place).received.push_some(rest)..];
+            let before = (rest.len(), received.len());
+            rest = &rest[self.connection(slot).received.push_some(rest)..];
             self.0.run();
-            heard.extend(std::iter::from_fn(|| self.connection(place).sent.pop()));
-            if before == (rest.len(), heard.len()) {
-                return String::from_utf8_lossy(&heard).replace('\0', "|");
+            received.extend(std::iter::from_fn(|| self.connection(slot).sent.pop()));
+            if before == (rest.len(), received.len()) {
+                return String::from_utf8_lossy(&received).replace('\0', "|");
             }
         }
     }
 
     fn ask(&mut self, text: &str) -> String {
-        let place = self.connect();
-        self.say(place, text)
+        let slot = self.connect();
+        self.exchange(slot, text)
     }
 }
 
@@ -93,10 +97,13 @@ fn bodies_arrive_whole_however_they_are_cut() {
             .ends_with(&format!("CONTENT_LENGTH=50000|{body}"))
     );
     let chunks = "POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n";
-    let place = server.connect();
-    let heard: String = chunks.bytes().map(|it| server.say(place, [it])).collect();
-    expect(&heard, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK");
-    expect(&heard, "CONTENT_LENGTH=3|abc");
+    let slot = server.connect();
+    let received: String = chunks
+        .bytes()
+        .map(|it| server.exchange(slot, [it]))
+        .collect();
+    expect(&received, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 OK");
+    expect(&received, "CONTENT_LENGTH=3|abc");
 }
 
 #[test]
@@ -136,17 +143,20 @@ fn a_failure_costs_one_request_and_is_logged() {
     ] {
         expect(&server.ask(&post(body)), "HTTP/1.1 502");
         expect(
-            &String::from_utf8_lossy(server.0.world_mut().output.oldest()),
+            &String::from_utf8_lossy(server.0.wasi_mut().output.oldest()),
             reason,
         );
         expect(&server.ask(GET), "HTTP/1.1 200");
     }
     let (sleeper, next) = (server.connect(), server.connect());
-    assert_eq!(server.say(sleeper, post("~")) + &server.say(next, GET), "");
+    assert_eq!(
+        server.exchange(sleeper, post("~")) + &server.exchange(next, GET),
+        ""
+    );
     server.set_seconds(10);
-    expect(&server.say(sleeper, ""), "HTTP/1.1 504");
-    expect(&server.say(next, ""), "HTTP/1.1 200");
-    let counts = &server.0.world_mut().exchange;
+    expect(&server.exchange(sleeper, ""), "HTTP/1.1 504");
+    expect(&server.exchange(next, ""), "HTTP/1.1 200");
+    let counts = &server.0.wasi_mut().exchange;
     assert_eq!((counts.answered, counts.failed), (5, 5));
 }
 
@@ -162,7 +172,10 @@ fn slow_and_greedy_clients_are_bounded() {
         "HTTP/1.1 400",
     );
     let (slow, unfinished) = (server.connect(), &post(&"a".repeat(1 << 20))[..900_000]);
-    assert_eq!(server.say(slow, unfinished) + &server.ask(unfinished), "");
+    assert_eq!(
+        server.exchange(slow, unfinished) + &server.ask(unfinished),
+        ""
+    );
     expect(&server.ask(unfinished), "HTTP/1.1 503");
     expect(&server.ask(GET), "HTTP/1.1 200");
     server.set_seconds(10);
@@ -179,13 +192,13 @@ fn damaged_requests_and_outputs_end_with_their_connection() {
             .into_bytes();
         let at = prng.below(bytes.len() as u64) as usize;
         bytes[at] = (prng.next_u64() as u8).max(1);
-        let place = server.connect();
-        server.connection(place).is_ended = true;
+        let slot = server.connect();
+        server.connection(slot).is_ended = true;
         // That would make the program sleep.
         bytes.retain(|byte| *byte != b'~');
-        server.say(place, bytes);
-        assert!(server.connection(place).is_closed);
-        server.0.world_mut().connections.remove(place);
+        server.exchange(slot, bytes);
+        assert!(server.connection(slot).is_closed);
+        server.0.wasi_mut().connections.remove(slot);
     }
 }
 
@@ -194,9 +207,9 @@ fn requests_and_unread_responses_count_as_memory() {
     let mut server = Server::with_memory(512 << 10);
     expect(&server.ask(&post(&"a".repeat(200_000))), "HTTP/1.1 413");
     for _ in 0..16 {
-        let place = server.connect();
-        for piece in post(&"a".repeat(50_000)).as_bytes().chunks(4096) {
-            server.connection(place).received.push_some(piece);
+        let slot = server.connect();
+        for chunk in post(&"a".repeat(50_000)).as_bytes().chunks(4096) {
+            server.connection(slot).received.push_some(chunk);
             server.0.run();
         }
     }
@@ -209,12 +222,12 @@ fn a_slow_upload_completes_and_a_trickle_does_not() {
     let mut server = Server::new();
     let (slow, trickle) = (server.connect(), server.connect());
     let request = post(&"a".repeat(40_000));
-    server.say(trickle, &request[..100]);
+    server.exchange(trickle, &request[..100]);
     let mut response = String::new();
-    for (round, piece) in (0..).zip(request.as_bytes().chunks(2000)) {
+    for (round, chunk) in (0..).zip(request.as_bytes().chunks(2000)) {
         server.set_seconds(5 * round);
-        response += &server.say(slow, piece);
-        server.say(trickle, "a");
+        response += &server.exchange(slow, chunk);
+        server.exchange(trickle, "a");
     }
     expect(&response, "HTTP/1.1 200");
     assert!(server.connection(trickle).is_closed);

@@ -1,12 +1,12 @@
 //! Hostile and damaged programs: each ends with its reason in the log, and a server beside it goes on.
 
-use crate::workloads::wasi::world;
+use crate::workloads::wasi::wasi_context;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
-use rayos_kernel::workloads::containers::program::{Program, Turn};
+use rayos_kernel::workloads::containers::program::{Program, SliceOutcome};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World, hostile, programs};
-use rayos_wasi::{Arguments, Content, Errno, Guest, IMPORTS, NodeId, Stop};
+use rayos_wasi::{Errno, IMPORTS, InodeContent, InodeId, LinearMemory, WasiArguments, WasiStop};
 use std::collections::BTreeMap;
 
 struct Node(World);
@@ -20,7 +20,7 @@ impl Node {
             ..Settings::default()
         });
         world.run_for(Duration::from_secs(3));
-        world.lay_out(0, "disk0");
+        world.format_disk(0, "disk0");
         world.run_for(Duration::from_secs(1));
         let web = programs::compile("web").unwrap();
         world.put_file(0, "web.wasm", &web).unwrap();
@@ -131,8 +131,8 @@ fn no_arguments_make_a_function_of_wasi_panic() {
     };
     let (mut faults, mut successes) = (0, 0);
     for _ in 0..100 {
-        let mut world = world(vec!["bad".into()], vec!["A=1".into()], 1, 1 << 16);
-        world.connections.open(0);
+        let mut wasi = wasi_context(vec!["bad".into()], vec!["A=1".into()], 1, 1 << 16);
+        wasi.connections.open(0);
         let words = (0..BYTES / 4).flat_map(|_| (value() as u32).to_le_bytes());
         let mut memory: Vec<u8> = words.collect();
         for import in IMPORTS.iter().cycle().take(5_000) {
@@ -142,8 +142,8 @@ fn no_arguments_make_a_function_of_wasi_panic() {
             if ["fd_close", "fd_renumber"].contains(&import.name) && values[..2].contains(&4) {
                 continue;
             }
-            let arguments = Arguments::new(values.into_iter());
-            let outcome = (import.function)(&mut world, &mut Guest(&mut memory), &arguments);
+            let arguments = WasiArguments::new(values.into_iter());
+            let outcome = (import.function)(&mut wasi, &mut LinearMemory(&mut memory), &arguments);
             faults += usize::from(outcome == Err(Errno::Fault.into()));
             successes += usize::from(outcome.is_ok());
         }
@@ -158,26 +158,24 @@ fn one_call_for_many_random_bytes_does_not_keep_a_core() {
         "(drop (memory.grow (i32.const 3))) (drop (call $random (i32.const 0) (i32.const 0x40000)))
          (call $exit (i64.eqz (i64.load (i32.const 0x3fff8))))",
     );
-    let world = world(Vec::new(), Vec::new(), 0, 0);
-    let mut instance = Program::new(&module)
-        .unwrap()
-        .start(world, 1 << 20)
-        .unwrap();
+    let wasi = wasi_context(Vec::new(), Vec::new(), 0, 0);
+    let mut instance = Program::new(&module).unwrap().start(wasi, 1 << 20).unwrap();
     for _ in 0..3 {
-        assert!(matches!(instance.run(), Turn::Waits(Some(_))));
+        assert!(matches!(instance.run(), SliceOutcome::Blocked(Some(_))));
     }
-    assert!(matches!(instance.run(), Turn::Exited(0)));
+    assert!(matches!(instance.run(), SliceOutcome::Exited(0)));
 }
 
 #[test]
 fn a_link_cannot_blow_a_path_up() {
-    let mut world = world(Vec::new(), Vec::new(), 0, 1 << 20);
-    let link = Content::Link(format!("a{}", "/".repeat(4000)).into());
-    world.files.create(NodeId::ROOT, "a", link, 0).unwrap();
+    let mut wasi = wasi_context(Vec::new(), Vec::new(), 0, 1 << 20);
+    let link = InodeContent::Link(format!("a{}", "/".repeat(4000)).into());
+    wasi.files.create(InodeId::ROOT, "a", link, 0).unwrap();
     let stat = IMPORTS.iter().find(|it| it.name == "path_filestat_get");
-    let arguments = Arguments::new([3, 1, 0, 1, 0].into_iter());
-    let outcome = (stat.unwrap().function)(&mut world, &mut Guest(&mut [b'a'; 64]), &arguments);
-    assert_eq!(outcome, Err(Stop::Failed(Errno::NameTooLong)));
+    let arguments = WasiArguments::new([3, 1, 0, 1, 0].into_iter());
+    let outcome =
+        (stat.unwrap().function)(&mut wasi, &mut LinearMemory(&mut [b'a'; 64]), &arguments);
+    assert_eq!(outcome, Err(WasiStop::Failed(Errno::NameTooLong)));
 }
 
 #[test]

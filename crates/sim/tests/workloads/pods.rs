@@ -17,7 +17,7 @@ impl Node {
             ..Settings::default()
         });
         world.run_for(Duration::from_secs(3));
-        world.lay_out(0, "disk0");
+        world.format_disk(0, "disk0");
         world.run_for(Duration::from_secs(1));
         for name in ["count", "hello", "secret", "sleep", "trap", "web"] {
             world
@@ -141,7 +141,8 @@ fn with_a_key_a_secret_is_not_on_the_disk_in_the_clear() {
         node.expect("containers logs secret", VALUE);
         // That is how the log spells it; the file has it as it is.
         let digits = Hex(VALUE.as_bytes()).to_string();
-        let is_clear = String::from_utf8_lossy(node.0.machine(0).disks[0].safe()).contains(&digits);
+        let is_clear =
+            String::from_utf8_lossy(node.0.machine(0).disks[0].durable()).contains(&digits);
         assert_eq!(is_clear, setting.is_empty() && !has_tpm);
         if has_tpm {
             node.0.machine(0).tpm = Some(rayos_sim::SimTpm::new(TpmSettings::default(), 9));

@@ -5,9 +5,9 @@
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
-use rayos_kernel::workloads::containers::program::{Program, Turn};
+use rayos_kernel::workloads::containers::program::{Program, SliceOutcome};
 use rayos_sim::programs;
-use rayos_wasi::{Start, World};
+use rayos_wasi::{WasiConfig, WasiContext};
 use std::cell::Cell;
 
 /// Whatever is in a file, it is refused, or its program ends or goes on, and nothing else happens.
@@ -29,8 +29,8 @@ fn damaged_programs_harm_nobody() {
         let Ok(program) = Program::new(&bytes) else {
             continue;
         };
-        let world = world(vec!["damaged".to_owned()], Vec::new(), 1, 1 << 16);
-        if let Ok(mut instance) = program.start(world, 1 << 20) {
+        let wasi = wasi_context(vec!["damaged".to_owned()], Vec::new(), 1, 1 << 16);
+        if let Ok(mut instance) = program.start(wasi, 1 << 20) {
             started += 1;
             (0..2).for_each(|_| drop(instance.run()));
             assert!(instance.memory_bytes() <= 1 << 20);
@@ -41,28 +41,28 @@ fn damaged_programs_harm_nobody() {
 
 /// Else it would have a core to itself, and nobody could stop it.
 #[test]
-fn a_program_that_only_calls_its_surroundings_gives_its_core_back() {
+fn a_program_that_only_makes_host_calls_yields_its_core() {
     let program = Program::new(&programs::compile("random").unwrap()).unwrap();
-    let world = world(vec!["random".to_owned()], Vec::new(), 0, 0);
-    let mut instance = program.start(world, 1 << 20).unwrap();
+    let wasi = wasi_context(vec!["random".to_owned()], Vec::new(), 0, 0);
+    let mut instance = program.start(wasi, 1 << 20).unwrap();
     for _ in 0..3 {
-        assert!(matches!(instance.run(), Turn::Spent));
+        assert!(matches!(instance.run(), SliceOutcome::Preempted));
     }
 }
 
-pub fn world(
+pub fn wasi_context(
     arguments: Vec<String>,
     environment: Vec<String>,
     ports: usize,
     file_bytes: usize,
-) -> World {
+) -> WasiContext {
     // Each reading advances the clock by a millisecond.
     let nanos = Cell::new(0);
     let clock = move || {
         nanos.set(nanos.get() + 1_000_000);
         Instant::from_nanos(nanos.get())
     };
-    World::new(Start {
+    WasiContext::new(WasiConfig {
         arguments,
         environment,
         ports,
@@ -76,7 +76,7 @@ pub fn world(
 
 mod interop {
     use super::*;
-    use rayos_wasi::{Content, Forest, NodeId};
+    use rayos_wasi::{InodeContent, InodeId, MountTable};
     use std::collections::BTreeMap;
     use std::fs;
     use std::path::Path;
@@ -143,25 +143,25 @@ mod interop {
             .map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or_default()))
             .collect();
         let file_bytes = if wanted["root"].is_null() { 0 } else { 1 << 20 };
-        let mut world = world(arguments, environment, 0, file_bytes);
+        let mut wasi = wasi_context(arguments, environment, 0, file_bytes);
         if let Some(root) = wanted["root"].as_str() {
-            copy(&test.with_file_name(root), &mut world.files, NodeId::ROOT);
+            copy(&test.with_file_name(root), &mut wasi.files, InodeId::ROOT);
         }
         let program = Program::new(&fs::read(test).expect("the test can be read"));
         let mut instance = program
-            .and_then(|program| program.start(world, MEMORY_BYTES))
+            .and_then(|program| program.start(wasi, MEMORY_BYTES))
             .map_err(|error| error.to_string())?;
         let mut output = Vec::new();
         for _ in 0..SLICES_MAX {
-            let turn = instance.run();
-            let printed = &mut instance.world_mut().output;
-            while !printed.is_empty() {
-                output.extend_from_slice(printed.oldest());
-                printed.skip(printed.oldest().len());
+            let outcome = instance.run();
+            let stdout = &mut instance.wasi_mut().output;
+            while !stdout.is_empty() {
+                output.extend_from_slice(stdout.oldest());
+                stdout.skip(stdout.oldest().len());
             }
-            match turn {
-                Turn::Spent | Turn::Waits(_) => {}
-                Turn::Exited(code)
+            match outcome {
+                SliceOutcome::Preempted | SliceOutcome::Blocked(_) => {}
+                SliceOutcome::Exited(code)
                     if u64::from(code) == wanted["exit_code"].as_u64().unwrap_or(0) =>
                 {
                     let expected = wanted["stdout"].as_str().unwrap_or_default();
@@ -176,13 +176,13 @@ mod interop {
         Err("it does not end".to_owned())
     }
 
-    fn copy(from: &Path, files: &mut Forest, into: NodeId) {
+    fn copy(from: &Path, files: &mut MountTable, into: InodeId) {
         for entry in fs::read_dir(from).expect("the test's files can be read") {
             let path = entry.expect("the test's files can be read").path();
             let name = path.file_name().expect("it has a name").to_string_lossy();
             let content = match path.is_dir() {
-                true => Content::Directory(BTreeMap::new()),
-                false => Content::File(fs::read(&path).expect("the test's files can be read")),
+                true => InodeContent::Directory(BTreeMap::new()),
+                false => InodeContent::File(fs::read(&path).expect("the test's files can be read")),
             };
             let made = files
                 .create(into, &name, content, 0)

@@ -15,7 +15,7 @@ struct End {
     other: Option<StreamId>,
     received: Vec<u8>,
     has_ended: bool,
-    is_gone: bool,
+    is_closed: bool,
 }
 
 pub struct MemoryStreams {
@@ -24,9 +24,9 @@ pub struct MemoryStreams {
     /// Bytes that an end holds for its reader.
     pub window: usize,
     /// Bytes that `readable` shows at once.
-    pub run: usize,
+    pub read_max: usize,
     /// Is every port one for requests?
-    pub is_for_requests: bool,
+    pub defers_accept: bool,
     /// Are connections answered at all?
     pub is_reachable: bool,
     /// Makes `connect` fail as if all connections were in use.
@@ -39,8 +39,8 @@ impl Default for MemoryStreams {
             ends: Pool::default(),
             waiting: VecDeque::new(),
             window: 64 * 1024,
-            run: usize::MAX,
-            is_for_requests: false,
+            read_max: usize::MAX,
+            defers_accept: false,
             is_reachable: true,
             is_full: false,
         }
@@ -57,7 +57,7 @@ impl MemoryStreams {
             other: None,
             received: Vec::new(),
             has_ended: false,
-            is_gone: false,
+            is_closed: false,
         };
         let (Ok(ours), Ok(theirs)) = (
             self.ends.insert(end(port, local)),
@@ -97,7 +97,8 @@ impl MemoryStreams {
                 return;
             };
             let end = self.ends.get(id);
-            match end.is_some_and(|end| end.received.is_empty() && (end.has_ended || end.is_gone)) {
+            match end.is_some_and(|end| end.received.is_empty() && (end.has_ended || end.is_closed))
+            {
                 true => self.release(id),
                 false => self.waiting.push_back(id),
             }
@@ -112,15 +113,15 @@ impl MemoryStreams {
 
 impl Streams for MemoryStreams {
     fn accept(&mut self, port: u16) -> Option<StreamId> {
-        if self.is_for_requests {
+        if self.defers_accept {
             self.hang_up();
         }
-        let (ends, is_for_requests) = (&self.ends, self.is_for_requests);
-        let is_there = |id: &StreamId| {
+        let (ends, defers_accept) = (&self.ends, self.defers_accept);
+        let is_ready = |id: &StreamId| {
             let end = ends.get(*id).filter(|end| end.port == port);
-            end.is_some_and(|end| !is_for_requests || !end.received.is_empty())
+            end.is_some_and(|end| !defers_accept || !end.received.is_empty())
         };
-        let index = self.waiting.iter().position(is_there)?;
+        let index = self.waiting.iter().position(is_ready)?;
         self.waiting.remove(index)
     }
 
@@ -128,7 +129,7 @@ impl Streams for MemoryStreams {
         self.waiting.push_back(id);
     }
 
-    fn next_news(&mut self) -> Option<StreamId> {
+    fn next_event(&mut self) -> Option<StreamId> {
         None
     }
 
@@ -146,11 +147,11 @@ impl Streams for MemoryStreams {
 
     fn state(&self, id: StreamId) -> StreamState {
         match self.ends.get(id) {
-            Some(end) if !end.is_gone => match end.has_ended {
+            Some(end) if !end.is_closed => match end.has_ended {
                 true => StreamState::Ended,
                 false => StreamState::Open,
             },
-            _ => StreamState::Gone,
+            _ => StreamState::Closed,
         }
     }
 
@@ -164,7 +165,7 @@ impl Streams for MemoryStreams {
 
     fn readable(&self, id: StreamId) -> &[u8] {
         self.ends.get(id).map_or(&[], |end| {
-            let count = end.received.len().min(self.run);
+            let count = end.received.len().min(self.read_max);
             &end.received[..count]
         })
     }
@@ -181,7 +182,7 @@ impl Streams for MemoryStreams {
         self.window.saturating_sub(held)
     }
 
-    fn unconfirmed(&self, id: StreamId) -> usize {
+    fn unacknowledged(&self, id: StreamId) -> usize {
         self.window - self.write_space(id)
     }
 
@@ -201,11 +202,11 @@ impl Streams for MemoryStreams {
 
     fn abort(&mut self, id: StreamId) {
         if let Some(other) = self.other(id) {
-            other.is_gone = true;
+            other.is_closed = true;
             other.received.clear();
         }
         if let Some(end) = self.ends.get_mut(id) {
-            end.is_gone = true;
+            end.is_closed = true;
             end.received.clear();
         }
     }

@@ -15,7 +15,7 @@ const FORWARD_BYTES: usize = 4096;
 pub type StreamId = Handle;
 
 /// A server that hears of its own connections: the number of its list, below `TCP_AUDIENCES_MAX`.
-pub type Audience = u8;
+pub type SocketOwner = u8;
 
 /// The application protocols that one side offers (RFC 7301).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -49,7 +49,7 @@ pub enum StreamState {
     /// The other side sends nothing more; what it sent may still be read, and we may write.
     Ended,
     /// Over, by either side or by time; nothing can be read or written.
-    Gone,
+    Closed,
 }
 
 /// Why there is no connection.
@@ -73,7 +73,7 @@ pub trait Streams {
 
     /// A connection to which something has happened since it was named last. Each audience
     /// hears of its own.
-    fn next_news(&mut self) -> Option<StreamId>;
+    fn next_event(&mut self) -> Option<StreamId>;
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError>;
 
@@ -81,10 +81,10 @@ pub trait Streams {
     fn connect_with(
         &mut self,
         remote: Endpoint,
-        protection: &Protection,
+        tls_mode: &Protection,
         _alpn: Alpn,
     ) -> Result<StreamId, ConnectError> {
-        match protection {
+        match tls_mode {
             Protection::None => self.connect(remote),
             _ => Err(ConnectError::Unreachable),
         }
@@ -95,7 +95,7 @@ pub trait Streams {
     fn connect_http2(
         &mut self,
         _remote: Endpoint,
-        _protection: &Protection,
+        _tls_mode: &Protection,
         _client: Option<IpAddr>,
     ) -> Result<StreamId, ConnectError> {
         Err(ConnectError::Unreachable)
@@ -109,8 +109,8 @@ pub trait Streams {
     fn set_no_delay(&mut self, id: StreamId);
 
     /// Was it opened with this protection? Of accepted connections, only those without TLS have `None`.
-    fn has_protection(&self, _id: StreamId, protection: &Protection) -> bool {
-        *protection == Protection::None
+    fn has_tls_mode(&self, _id: StreamId, tls_mode: &Protection) -> bool {
+        *tls_mode == Protection::None
     }
 
     fn state(&self, id: StreamId) -> StreamState;
@@ -133,10 +133,10 @@ pub trait Streams {
 
     /// Moves received bytes on to another connection, at most `most`, and says how many. What
     /// that one has no room for stays, and so slows its sender down.
-    fn forward(&mut self, from: StreamId, to: StreamId, most: usize) -> usize {
+    fn forward(&mut self, from: StreamId, to: StreamId, limit: usize) -> usize {
         let mut bounce = Vec::<u8, FORWARD_BYTES>::new();
         let bytes = self.readable(from);
-        let count = bytes.len().min(most).min(FORWARD_BYTES);
+        let count = bytes.len().min(limit).min(FORWARD_BYTES);
         if count == 0 || bounce.extend_from_slice(&bytes[..count]).is_err() {
             return 0;
         }
@@ -148,7 +148,7 @@ pub trait Streams {
     fn write_space(&self, id: StreamId) -> usize;
 
     /// Bytes that were written and that the other side has not confirmed.
-    fn unconfirmed(&self, id: StreamId) -> usize;
+    fn unacknowledged(&self, id: StreamId) -> usize;
 
     /// Takes as many bytes as fit and says how many.
     fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize;

@@ -2,7 +2,7 @@
 //!
 //! Limits: `CHANNELS_MAX`; a channel has at most `WINDOW_BYTES` that were not consumed.
 
-use super::{Connection, Event, Exchange, OUTPUT_BYTES};
+use super::{Connection, Event, KexState, OUTPUT_BYTES};
 use crate::SshError;
 use crate::wire::{Reader, Writer, number};
 use alloc::string::String;
@@ -50,10 +50,10 @@ pub struct Channel {
     stage: Stage,
     terminal: Option<Size>,
     /// Bytes that we may send, in all and in one packet.
-    credit: u32,
+    remote_window: u32,
     packet_bytes_max: u32,
     /// Bytes that the client may send, and those that it may send again once it is told.
-    window: usize,
+    local_window: usize,
     consumed: usize,
 }
 
@@ -61,17 +61,17 @@ impl Connection {
     /// Sends as many of the bytes as the client takes now, and says how many.
     pub fn write(&mut self, id: u32, stream: Stream, bytes: &[u8]) -> usize {
         let mut rest = bytes;
-        while let Exchange::Idle = self.exchange {
-            let room = OUTPUT_BYTES.saturating_sub(self.output.len());
+        while let KexState::Idle = self.exchange {
+            let space = OUTPUT_BYTES.saturating_sub(self.output.len());
             let Some(channel) = self.running(id) else {
                 break;
             };
-            let allowed = channel.credit.min(channel.packet_bytes_max) as usize;
-            let count = rest.len().min(allowed).min(room);
+            let allowed = channel.remote_window.min(channel.packet_bytes_max) as usize;
+            let count = rest.len().min(allowed).min(space);
             if count == 0 {
                 break;
             }
-            channel.credit -= count as u32;
+            channel.remote_window -= count as u32;
             let head = match stream {
                 Stream::Output => Writer::new(number::CHANNEL_DATA).u32(channel.peer),
                 Stream::Errors => Writer::new(number::CHANNEL_EXTENDED_DATA)
@@ -93,7 +93,7 @@ impl Connection {
         channel.consumed += count;
         if channel.consumed >= WINDOW_BYTES / 4 {
             let more = core::mem::take(&mut channel.consumed);
-            channel.window += more;
+            channel.local_window += more;
             let message = Writer::new(number::CHANNEL_WINDOW_ADJUST).u32(channel.peer);
             self.send(message.u32(more as u32));
         }
@@ -129,16 +129,16 @@ impl Connection {
 
     pub(super) fn on_open(&mut self, mut reader: Reader<'_>) -> Result<(), SshError> {
         let (kind, peer) = (reader.string()?, reader.u32()?);
-        let (credit, packet_bytes_max) = (reader.u32()?, reader.u32()?);
-        let refusal = |code, reason| {
+        let (remote_window, packet_bytes_max) = (reader.u32()?, reader.u32()?);
+        let open_failure = |code, reason| {
             let message = Writer::new(number::CHANNEL_OPEN_FAILURE)
                 .u32(peer)
                 .u32(code);
             message.string(reason).string("")
         };
         let id = self.channels_opened;
-        let answer = match id.checked_add(1) {
-            _ if kind != b"session" => refusal(PROHIBITED, "RayOS forwards nothing"),
+        let reply = match id.checked_add(1) {
+            _ if kind != b"session" => open_failure(PROHIBITED, "RayOS forwards nothing"),
             Some(next) if self.channels.len() < CHANNELS_MAX => {
                 self.channels_opened = next;
                 self.channels.push(Channel {
@@ -146,9 +146,9 @@ impl Connection {
                     peer,
                     stage: Stage::Opened,
                     terminal: None,
-                    credit,
+                    remote_window,
                     packet_bytes_max,
-                    window: WINDOW_BYTES,
+                    local_window: WINDOW_BYTES,
                     consumed: 0,
                 });
                 let message = Writer::new(number::CHANNEL_OPEN_CONFIRMATION)
@@ -156,9 +156,9 @@ impl Connection {
                     .u32(id);
                 message.u32(WINDOW_BYTES as u32).u32(DATA_BYTES_MAX as u32)
             }
-            _ => refusal(RESOURCE_SHORTAGE, "too many sessions on this connection"),
+            _ => open_failure(RESOURCE_SHORTAGE, "too many sessions on this connection"),
         };
-        self.send(answer);
+        self.send(reply);
         Ok(())
     }
 
@@ -182,21 +182,21 @@ impl Connection {
             }
             _ if stage == Stage::Closing => return Ok(None),
             number::CHANNEL_WINDOW_ADJUST => {
-                channel.credit = channel.credit.saturating_add(reader.u32()?);
+                channel.remote_window = channel.remote_window.saturating_add(reader.u32()?);
                 return Ok(None);
             }
             number::CHANNEL_DATA if stage == Stage::Running => {
                 let bytes = reader.string()?;
-                let left = channel.window.checked_sub(bytes.len());
-                channel.window = left.ok_or(SshError::WindowExceeded)?;
+                let left = channel.local_window.checked_sub(bytes.len());
+                channel.local_window = left.ok_or(SshError::WindowExceeded)?;
                 Event::Data(id, bytes.into())
             }
             number::CHANNEL_EOF => Event::InputEnded(id),
             number::CHANNEL_REQUEST => {
-                let (name, wants_answer) = (reader.string()?, reader.flag()?);
-                let (answer, event) = channel.on_request(name, reader)?;
-                if wants_answer {
-                    self.send(Writer::new(answer).u32(peer));
+                let (name, wants_reply) = (reader.string()?, reader.flag()?);
+                let (reply, event) = channel.on_request(name, reader)?;
+                if wants_reply {
+                    self.send(Writer::new(reply).u32(peer));
                 }
                 return Ok(event);
             }

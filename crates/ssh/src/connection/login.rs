@@ -4,7 +4,7 @@ use super::{Connection, Event};
 use crate::SshError;
 use crate::keys::{Fingerprint, UserKey};
 use crate::wire::{Reader, Writer, number};
-use crate::work::Problem;
+use crate::work::Operation;
 
 const SERVICE: &str = "ssh-userauth";
 const METHOD: &str = "publickey";
@@ -12,21 +12,21 @@ const METHOD: &str = "publickey";
 const ATTEMPTS_MAX: u8 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Login {
-    Unasked,
+pub enum AuthState {
+    NotStarted,
     /// With the attempts so far.
-    Trying(u8),
+    InProgress(u8),
     Done,
 }
 
 impl Connection {
     pub(super) fn on_service_request(&mut self, mut reader: Reader<'_>) -> Result<(), SshError> {
-        if reader.text()? != SERVICE || self.login == Login::Done {
+        if reader.text()? != SERVICE || self.login == AuthState::Done {
             return Err(SshError::Unexpected);
         }
         // Some clients ask again before each attempt.
-        if self.login == Login::Unasked {
-            self.login = Login::Trying(0);
+        if self.login == AuthState::NotStarted {
+            self.login = AuthState::InProgress(0);
         }
         self.send(Writer::new(number::SERVICE_ACCEPT).string(SERVICE));
         Ok(())
@@ -38,10 +38,10 @@ impl Connection {
         mut reader: Reader<'_>,
         is_authorized: &dyn Fn(&Fingerprint) -> bool,
     ) -> Result<Option<Event>, SshError> {
-        let session = match (&mut self.login, self.session) {
-            (Login::Done, _) => return Ok(None),
-            (Login::Trying(ATTEMPTS_MAX), _) => return Err(SshError::TooManyAttempts),
-            (Login::Trying(attempts), Some(session)) => {
+        let session = match (&mut self.login, self.session_id) {
+            (AuthState::Done, _) => return Ok(None),
+            (AuthState::InProgress(ATTEMPTS_MAX), _) => return Err(SshError::TooManyAttempts),
+            (AuthState::InProgress(attempts), Some(session)) => {
                 *attempts += 1;
                 session
             }
@@ -49,14 +49,14 @@ impl Connection {
         };
         let (_user, service, method) = (reader.string()?, reader.text()?, reader.text()?);
         if service != "ssh-connection" || method != METHOD {
-            self.refuse();
+            self.send_auth_failure();
             return Ok(None);
         }
         let (is_signed, algorithm, blob) = (reader.flag()?, reader.text()?, reader.string()?);
         let fingerprint = Fingerprint::of(blob);
         let is_usable = UserKey::parse(blob)?.is_some_and(|key| key.signs_with(algorithm));
         if !is_usable || !is_authorized(&fingerprint) {
-            self.refuse();
+            self.send_auth_failure();
             return Ok(Some(Event::Refused(fingerprint)));
         }
         if !is_signed {
@@ -72,7 +72,7 @@ impl Connection {
         if signature.text()? != algorithm {
             return Err(SshError::Malformed);
         }
-        self.wait_for(Problem::Verify {
+        self.wait_for(Operation::Verify {
             blob: blob.into(),
             algorithm: algorithm.into(),
             message: Writer::default().string(session).raw(signed).0,
@@ -83,15 +83,15 @@ impl Connection {
 
     pub(super) fn on_verified(&mut self, key: Fingerprint, is_valid: bool) -> Event {
         if !is_valid {
-            self.refuse();
+            self.send_auth_failure();
             return Event::Refused(key);
         }
-        self.login = Login::Done;
+        self.login = AuthState::Done;
         self.send(Writer::new(number::USERAUTH_SUCCESS));
         Event::LoggedIn(key)
     }
 
-    fn refuse(&mut self) {
+    fn send_auth_failure(&mut self) {
         self.send(Writer::new(number::USERAUTH_FAILURE).string(METHOD).byte(0));
     }
 }

@@ -11,10 +11,10 @@ pub use channels::{CHANNELS_MAX, Program, Size, Stream, WINDOW_BYTES};
 
 use crate::SshError;
 use crate::cipher::{Cipher, Direction, LENGTH_BYTES};
-use crate::exchange::{self, Agreement, Choice, Hash, Question};
+use crate::exchange::{self, Hash, KexInput, KexOutput, Negotiated};
 use crate::keys::{Fingerprint, HostKey, SIGNATURES};
 use crate::wire::{Reader, Writer, number};
-use crate::work::{Outcome, Problem, Solution, Work};
+use crate::work::{Operation, OperationResult, Outcome, Work};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 use channels::Channel;
 use core::fmt::Display;
 use core::mem;
-use login::Login;
+use login::AuthState;
 use sha2::{Digest, Sha256};
 
 pub const VERSION: &str = "SSH-2.0-RayOS";
@@ -30,9 +30,9 @@ const VERSION_BYTES_MAX: usize = 255;
 /// What every implementation must take (RFC 4253, section 6.1).
 const PACKET_BYTES_MAX: usize = 35_000;
 /// Before the login; the longest honest packet is a KEXINIT of 4 KiB.
-const STRANGER_PACKET_BYTES_MAX: usize = 8192;
+const PREAUTH_PACKET_BYTES_MAX: usize = 8192;
 /// Before the login; an honest client needs seven, and one or two for each key that it tries.
-const STRANGER_PACKETS_MAX: u32 = 64;
+const PREAUTH_PACKETS_MAX: u32 = 64;
 const OUTPUT_BYTES: usize = 32 * 1024;
 /// Answers that wait for the end of a key exchange.
 const HELD_MAX: usize = 256;
@@ -57,12 +57,12 @@ pub enum Event {
     Closed(u32),
 }
 
-enum Exchange {
+enum KexState {
     Idle,
     /// With our KEXINIT.
-    Offered(Vec<u8>),
-    Chosen(Choice, Sha256),
-    Computing(Choice),
+    KexInitSent(Vec<u8>),
+    Negotiated(Negotiated, Sha256),
+    Computing(Negotiated),
     /// The client's packets have this cipher behind its NEWKEYS.
     Switching(Cipher),
 }
@@ -75,20 +75,20 @@ pub struct Connection {
     version: Vec<u8>,
     input: Vec<u8>,
     output: Vec<u8>,
-    inward: Direction,
-    outward: Direction,
-    exchange: Exchange,
+    inbound: Direction,
+    outbound: Direction,
+    exchange: KexState,
     /// The hash of the first exchange.
-    session: Option<Hash>,
+    session_id: Option<Hash>,
     /// The first exchange has ended.
-    is_secure: bool,
+    is_encrypted: bool,
     is_strict: bool,
     pub(crate) rekey_bytes: u64,
     held: Vec<Writer>,
     work: Option<Work>,
     is_waiting: bool,
-    stranger_packets: u32,
-    login: Login,
+    preauth_packets: u32,
+    login: AuthState,
     channels: Vec<Channel>,
     channels_opened: u32,
 }
@@ -101,33 +101,33 @@ impl Connection {
             version: Vec::new(),
             input: Vec::new(),
             output: [VERSION, "\r\n"].concat().into_bytes(),
-            inward: Direction::default(),
-            outward: Direction::default(),
-            exchange: Exchange::Idle,
-            session: None,
-            is_secure: false,
+            inbound: Direction::default(),
+            outbound: Direction::default(),
+            exchange: KexState::Idle,
+            session_id: None,
+            is_encrypted: false,
             is_strict: false,
             rekey_bytes: REKEY_BYTES,
             held: Vec::new(),
             work: None,
             is_waiting: false,
-            stranger_packets: 0,
-            login: Login::Unasked,
+            preauth_packets: 0,
+            login: AuthState::NotStarted,
             channels: Vec::new(),
             channels_opened: 0,
         };
-        connection.maybe_offer();
+        connection.maybe_send_kexinit();
         connection
     }
 
     /// How far the client has come: 0 before its version, 4 once it is logged in.
     pub fn progress(&self) -> u8 {
-        let has_shared = self.session.is_some() || self.is_waiting;
+        let has_shared = self.session_id.is_some() || self.is_waiting;
         let steps = [
             !self.version.is_empty(),
             has_shared,
-            self.is_secure,
-            self.login == Login::Done,
+            self.is_encrypted,
+            self.login == AuthState::Done,
         ];
         steps.into_iter().map(u8::from).sum()
     }
@@ -164,19 +164,19 @@ impl Connection {
         let Some(head) = self.input.first_chunk() else {
             return Ok((taken, None));
         };
-        let most = match self.login {
-            Login::Done => PACKET_BYTES_MAX,
-            _ => STRANGER_PACKET_BYTES_MAX,
+        let max = match self.login {
+            AuthState::Done => PACKET_BYTES_MAX,
+            _ => PREAUTH_PACKET_BYTES_MAX,
         };
-        let whole = self.inward.packet_bytes(*head, most)?;
+        let whole = self.inbound.packet_bytes(*head, max)?;
         taken += self.fill(&bytes[taken..], whole);
         if self.input.len() < whole {
             return Ok((taken, None));
         }
         let mut packet = mem::take(&mut self.input);
-        let payload = self.inward.open(&mut packet)?;
+        let payload = self.inbound.open(&mut packet)?;
         let event = self.on_message(payload, is_authorized)?;
-        if self.held.len() > HELD_MAX || self.inward.used_bytes > 2 * REKEY_BYTES {
+        if self.held.len() > HELD_MAX || self.inbound.used_bytes > 2 * REKEY_BYTES {
             return Err(SshError::StaleKeys);
         }
         self.maybe_rekey();
@@ -195,12 +195,14 @@ impl Connection {
     pub fn on_outcome(&mut self, outcome: Outcome) -> Result<Option<Event>, SshError> {
         self.is_waiting = false;
         match (outcome.0, &self.exchange) {
-            (Solution::Verified(key, is_valid), _) => Ok(Some(self.on_verified(key, is_valid))),
-            (Solution::Exchanged(Some(agreement)), Exchange::Computing(choice)) => {
-                self.on_agreed(*agreement, *choice);
+            (OperationResult::Verified(key, is_valid), _) => {
+                Ok(Some(self.on_verified(key, is_valid)))
+            }
+            (OperationResult::Exchanged(Some(output)), KexState::Computing(negotiated)) => {
+                self.on_kex_output(*output, *negotiated);
                 Ok(None)
             }
-            (Solution::Exchanged(_), _) => Err(SshError::BadShare),
+            (OperationResult::Exchanged(_), _) => Err(SshError::BadShare),
         }
     }
 
@@ -248,8 +250,8 @@ impl Connection {
             VERSION_BYTES_MAX,
         );
         if self.input.last() != Some(&b'\n') {
-            let has_room = self.input.len() < VERSION_BYTES_MAX;
-            return has_room.then_some(taken).ok_or(SshError::NotSsh);
+            let has_space = self.input.len() < VERSION_BYTES_MAX;
+            return has_space.then_some(taken).ok_or(SshError::NotSsh);
         }
         let line = mem::take(&mut self.input);
         let line = line
@@ -269,20 +271,20 @@ impl Connection {
     ) -> Result<Option<Event>, SshError> {
         let mut reader = Reader(payload);
         let kind = reader.byte()?;
-        if self.login != Login::Done {
-            self.stranger_packets += 1;
-            if self.stranger_packets > STRANGER_PACKETS_MAX {
+        if self.login != AuthState::Done {
+            self.preauth_packets += 1;
+            if self.preauth_packets > PREAUTH_PACKETS_MAX {
                 return Err(SshError::TooManyAttempts);
             }
         }
         // The client may not have seen our KEXINIT yet.
         let is_open =
-            self.is_secure && matches!(self.exchange, Exchange::Idle | Exchange::Offered(_));
+            self.is_encrypted && matches!(self.exchange, KexState::Idle | KexState::KexInitSent(_));
         match kind {
             number::DISCONNECT => return Err(SshError::Disconnected),
             number::IGNORE | number::UNIMPLEMENTED | number::DEBUG
-                if self.is_secure || !self.is_strict => {}
-            number::KEXINIT => self.on_offer(payload, reader)?,
+                if self.is_encrypted || !self.is_strict => {}
+            number::KEXINIT => self.on_kexinit(payload, reader)?,
             number::KEX_SHARE => self.on_share(reader)?,
             number::NEWKEYS => return self.on_new_keys(),
             _ if !is_open => return Err(SshError::Unexpected),
@@ -290,7 +292,7 @@ impl Connection {
             number::USERAUTH_REQUEST => {
                 return self.on_login_request(payload, reader, is_authorized);
             }
-            number::GLOBAL_REQUEST.. if self.login != Login::Done => {
+            number::GLOBAL_REQUEST.. if self.login != AuthState::Done => {
                 return Err(SshError::Unexpected);
             }
             number::GLOBAL_REQUEST => {
@@ -303,90 +305,91 @@ impl Connection {
             number::CHANNEL_WINDOW_ADJUST..=number::CHANNEL_REQUEST => {
                 return self.on_channel(kind, reader);
             }
-            _ => self
-                .send(Writer::new(number::UNIMPLEMENTED).u32(self.inward.sequence.wrapping_sub(1))),
+            _ => self.send(
+                Writer::new(number::UNIMPLEMENTED).u32(self.inbound.sequence.wrapping_sub(1)),
+            ),
         }
         Ok(None)
     }
 
-    fn draw(&mut self) -> Hash {
+    fn next_random(&mut self) -> Hash {
         let [next, drawn] = [0, 1].map(|purpose| exchange::hash(&[&self.random, &[purpose]]));
         self.random = next;
         drawn
     }
 
-    fn maybe_offer(&mut self) {
-        if let Exchange::Idle = self.exchange {
-            let offer = exchange::offer(&self.draw()[..16]);
-            self.send_now(&offer);
-            self.exchange = Exchange::Offered(offer.0);
+    fn maybe_send_kexinit(&mut self) {
+        if let KexState::Idle = self.exchange {
+            let kexinit = exchange::kexinit(&self.next_random()[..16]);
+            self.send_now(&kexinit);
+            self.exchange = KexState::KexInitSent(kexinit.0);
         }
     }
 
     fn maybe_rekey(&mut self) {
-        let used_bytes = self.inward.used_bytes.max(self.outward.used_bytes);
-        if used_bytes >= self.rekey_bytes && self.login == Login::Done {
-            self.maybe_offer();
+        let used_bytes = self.inbound.used_bytes.max(self.outbound.used_bytes);
+        if used_bytes >= self.rekey_bytes && self.login == AuthState::Done {
+            self.maybe_send_kexinit();
         }
     }
 
-    fn on_offer(&mut self, payload: &[u8], reader: Reader<'_>) -> Result<(), SshError> {
+    fn on_kexinit(&mut self, payload: &[u8], reader: Reader<'_>) -> Result<(), SshError> {
         // A stranger gets one exchange for each connection.
-        if self.is_secure && self.login != Login::Done {
+        if self.is_encrypted && self.login != AuthState::Done {
             return Err(SshError::Unexpected);
         }
-        self.maybe_offer();
-        let Exchange::Offered(own) = &self.exchange else {
+        self.maybe_send_kexinit();
+        let KexState::KexInitSent(own) = &self.exchange else {
             return Err(SshError::Unexpected);
         };
-        let choice = Choice::parse(reader)?;
-        if !self.is_secure {
-            self.is_strict = choice.is_strict;
-            if self.is_strict && self.inward.sequence != 1 {
+        let negotiated = Negotiated::parse(reader)?;
+        if !self.is_encrypted {
+            self.is_strict = negotiated.is_strict;
+            if self.is_strict && self.inbound.sequence != 1 {
                 return Err(SshError::Unexpected);
             }
         }
-        let said = Writer::default()
+        let transcript = Writer::default()
             .string(&self.version)
             .string(VERSION)
             .string(payload)
             .string(own);
-        self.exchange = Exchange::Chosen(choice, Sha256::new_with_prefix(said.0));
+        self.exchange = KexState::Negotiated(negotiated, Sha256::new_with_prefix(transcript.0));
         Ok(())
     }
 
     fn on_share(&mut self, mut reader: Reader<'_>) -> Result<(), SshError> {
-        let random = [self.draw(), self.draw()];
-        let Exchange::Chosen(choice, transcript) = &mut self.exchange else {
+        let random = [self.next_random(), self.next_random()];
+        let KexState::Negotiated(negotiated, transcript) = &mut self.exchange else {
             return Err(SshError::Unexpected);
         };
-        if mem::take(&mut choice.has_wrong_guess) {
+        if mem::take(&mut negotiated.has_wrong_guess) {
             return Ok(());
         }
-        let question = Question {
-            choice: *choice,
+        let input = KexInput {
+            negotiated: *negotiated,
             transcript: transcript.clone(),
             share: reader.string()?.to_vec(),
-            session: self.session,
+            session_id: self.session_id,
             random,
         };
-        self.exchange = Exchange::Computing(question.choice);
-        self.wait_for(Problem::Exchange(question, self.host.clone()));
+        self.exchange = KexState::Computing(input.negotiated);
+        self.wait_for(Operation::Exchange(input, self.host.clone()));
         Ok(())
     }
 
-    fn wait_for(&mut self, problem: Problem) {
-        (self.work, self.is_waiting) = (Some(Work(Box::new(problem))), true);
+    fn wait_for(&mut self, operation: Operation) {
+        (self.work, self.is_waiting) = (Some(Work(Box::new(operation))), true);
     }
 
-    fn on_agreed(&mut self, agreement: Agreement, choice: Choice) {
-        let [inward, outward] = agreement.ciphers;
-        self.send_now(&agreement.reply);
+    fn on_kex_output(&mut self, output: KexOutput, negotiated: Negotiated) {
+        let [inbound, outbound] = output.ciphers;
+        self.send_now(&output.reply);
         self.send_now(&Writer::new(number::NEWKEYS));
-        self.outward.switch(outward, self.is_strict);
-        (self.session, self.exchange) = (Some(agreement.session), Exchange::Switching(inward));
+        self.outbound.switch(outbound, self.is_strict);
+        (self.session_id, self.exchange) = (Some(output.session_id), KexState::Switching(inbound));
         // Without it, clients would sign with RSA and SHA-1 (RFC 8308).
-        if !self.is_secure && choice.takes_extensions {
+        if !self.is_encrypted && negotiated.supports_ext_info {
             let message = Writer::new(number::EXT_INFO)
                 .u32(1)
                 .string("server-sig-algs");
@@ -398,22 +401,22 @@ impl Connection {
     }
 
     fn on_new_keys(&mut self) -> Result<Option<Event>, SshError> {
-        let Exchange::Switching(cipher) = &mut self.exchange else {
+        let KexState::Switching(cipher) = &mut self.exchange else {
             return Err(SshError::Unexpected);
         };
-        self.inward.switch(mem::take(cipher), self.is_strict);
-        self.exchange = Exchange::Idle;
-        Ok(mem::replace(&mut self.is_secure, true).then_some(Event::Rekeyed))
+        self.inbound.switch(mem::take(cipher), self.is_strict);
+        self.exchange = KexState::Idle;
+        Ok(mem::replace(&mut self.is_encrypted, true).then_some(Event::Rekeyed))
     }
 
     fn send(&mut self, message: Writer) {
         match self.exchange {
-            Exchange::Idle | Exchange::Switching(_) => self.send_now(&message),
+            KexState::Idle | KexState::Switching(_) => self.send_now(&message),
             _ => self.held.push(message),
         }
     }
 
     fn send_now(&mut self, message: &Writer) {
-        self.outward.seal(&message.0, &mut self.output);
+        self.outbound.seal(&message.0, &mut self.output);
     }
 }

@@ -16,8 +16,8 @@ pub const USER: [u8; 32] = [2; 32];
 pub struct Client {
     pub server: Connection,
     pub events: Vec<Event>,
-    pub outward: Direction,
-    inward: Direction,
+    pub outbound: Direction,
+    inbound: Direction,
     cipher: (&'static str, Algorithm),
     authorized: Fingerprint,
     pub session: Option<Hash>,
@@ -39,8 +39,8 @@ impl Client {
         Self {
             server,
             events: Vec::new(),
-            outward: Direction::default(),
-            inward: Direction::default(),
+            outbound: Direction::default(),
+            inbound: Direction::default(),
             cipher: CIPHERS[cipher % 2],
             authorized: HostKey::new(&USER).fingerprint(),
             session: None,
@@ -100,7 +100,7 @@ impl Client {
 
     pub fn seal(&mut self, message: &Writer) -> Vec<u8> {
         let mut packet = Vec::new();
-        self.outward.seal(&message.0, &mut packet);
+        self.outbound.seal(&message.0, &mut packet);
         packet
     }
 
@@ -113,9 +113,9 @@ impl Client {
         self.received.extend(self.server.output());
         self.server.on_sent(self.server.output().len());
         let head = *self.received.make_contiguous().first_chunk()?;
-        let bytes = self.inward.packet_bytes(head, 35_000).unwrap();
+        let bytes = self.inbound.packet_bytes(head, 35_000).unwrap();
         let mut packet: Vec<u8> = self.received.drain(..bytes).collect();
-        Some(self.inward.open(&mut packet).unwrap().into())
+        Some(self.inbound.open(&mut packet).unwrap().into())
     }
 
     #[track_caller]
@@ -155,34 +155,34 @@ impl Client {
         let mut reply = Reader(&reply[1..]);
         let (host, point) = (reply.string()?, reply.string()?);
         let secret = Writer::default()
-            .magnitude(&x25519([4; 32], point.try_into().unwrap()))
+            .mpint(&x25519([4; 32], point.try_into().unwrap()))
             .0;
-        let said = Writer::default()
+        let transcript = Writer::default()
             .string(VERSION)
             .string("SSH-2.0-RayOS")
             .string(self.offer(STRICT).0);
-        let said = said
+        let transcript = transcript
             .string(theirs)
             .string(host)
             .raw(&share().0[1..])
             .string(point);
-        let digest = exchange::hash(&[&said.0, &secret]);
+        let digest = exchange::hash(&[&transcript.0, &secret]);
         let session = *self.session.get_or_insert(digest);
-        let [outward, inward] = exchange::derive([self.cipher.1; 2], &secret, &digest, &session);
+        let [outbound, inbound] = exchange::derive([self.cipher.1; 2], &secret, &digest, &session);
         self.expect(number::NEWKEYS);
-        self.inward.switch(inward, true);
+        self.inbound.switch(inbound, true);
         self.send(Writer::new(number::NEWKEYS))?;
-        self.outward.switch(outward, true);
+        self.outbound.switch(outbound, true);
         Ok(())
     }
 
     /// Shows the key of one seed, and signs with that of the other.
-    pub fn login(&self, shown: &[u8; 32], signer: &[u8; 32]) -> Writer {
+    pub fn login(&self, presented: &[u8; 32], signer: &[u8; 32]) -> Writer {
         let message = Writer::new(number::USERAUTH_REQUEST)
             .string("me")
             .string("ssh-connection");
         let message = message.string("publickey").byte(1).string("ssh-ed25519");
-        let message = message.string(HostKey::new(shown).blob());
+        let message = message.string(HostKey::new(presented).blob());
         let signed = Writer::default()
             .string(self.session.unwrap_or_default())
             .raw(&message.0);

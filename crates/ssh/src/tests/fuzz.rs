@@ -58,7 +58,7 @@ fn message(rng: &mut Rng, client: &Client) -> Writer {
 }
 
 #[test]
-fn no_message_panics_or_lets_a_stranger_in() {
+fn no_message_panics_or_bypasses_authentication() {
     for seed in 0..rounds(500) {
         let (rng, cipher, stage) = (&mut Rng::with_seed(seed), (seed / 5) as usize, seed % 5);
         let mut client = match stage {
@@ -109,9 +109,7 @@ fn no_key_or_signature_panics_or_is_accepted() {
             Writer::default().string([1; 32]).string([2; 32]).0,
         ),
         (
-            named("ssh-rsa")
-                .magnitude(&[1, 0, 1])
-                .magnitude(&[0xd7; 256]),
+            named("ssh-rsa").mpint(&[1, 0, 1]).mpint(&[0xd7; 256]),
             vec![1; 256],
         ),
     ];

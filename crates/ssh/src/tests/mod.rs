@@ -27,7 +27,7 @@ fn only_a_signature_of_an_authorised_key_for_this_session_logs_in() {
 }
 
 #[test]
-fn a_stranger_gets_no_channel_no_second_exchange_and_few_attempts() {
+fn an_unauthenticated_client_gets_no_channel_no_rekey_and_few_attempts() {
     for stage in [Client::greeted, Client::secure] {
         assert_eq!(stage(0).send(open("session", 1)), Err(SshError::Unexpected));
         assert_eq!(stage(0).send(data(9000)), Err(SshError::TooLong));
@@ -78,7 +78,7 @@ fn weak_shares_and_unknown_methods_are_refused() {
 }
 
 #[test]
-fn a_changed_or_repeated_packet_brings_nothing() {
+fn a_modified_or_replayed_packet_is_rejected() {
     for cipher in 0..2 {
         for at in 0..36 {
             let mut client = Client::with_shell(cipher, 0);
@@ -122,17 +122,17 @@ fn channels_are_few_and_only_for_sessions() {
     let mut client = Client::logged_in(0);
     client.send(open("direct-tcpip", 1)).unwrap();
     client.expect(number::CHANNEL_OPEN_FAILURE);
-    let mut answer = || {
+    let mut reply = || {
         client
             .send(open("session", 1))
             .map(|()| client.receive().unwrap()[0])
     };
-    let opened = (0..).take_while(|_| answer() == Ok(number::CHANNEL_OPEN_CONFIRMATION));
+    let opened = (0..).take_while(|_| reply() == Ok(number::CHANNEL_OPEN_CONFIRMATION));
     assert_eq!(opened.count(), CHANNELS_MAX);
 }
 
 #[test]
-fn the_server_asks_for_new_keys_and_holds_its_answers_back_meanwhile() {
+fn the_server_initiates_a_rekey_and_holds_replies_meanwhile() {
     for cipher in 0..2 {
         let mut client = Client::with_shell(cipher, 100);
         client.server.rekey_bytes = 2000;

@@ -1,10 +1,10 @@
 //! Connections come and go, and leave nothing behind.
 
-use super::world::{Weather, World, address};
+use super::simulation::{LinkConditions, Simulation, address};
 use crate::header::{HEADER_BYTES_MAX, Header, flags};
-use crate::segment::Arrival;
+use crate::segment::IncomingSegment;
 use crate::sequence::Sequence;
-use crate::{Event, Tcp, TcpError};
+use crate::{Tcp, TcpError, TcpEvent};
 use rayos_base::limits::{TCP_HALF_OPEN_MAX, TCP_TIME_WAIT_MAX};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
@@ -17,24 +17,24 @@ fn used(tcp: &Tcp) -> [Option<u64>; 2] {
 }
 
 /// One request, one answer, closed by one side or the other, or broken off.
-fn serve_one(world: &mut World, round: usize) {
-    let (client, server) = world.open();
-    assert_eq!(world.sides[0].write(client, b"ping"), 4);
-    world.run_for(Duration::from_millis(15));
-    assert_eq!(world.sides[1].readable(server), b"ping");
-    world.sides[1].consume(server, 4);
-    assert_eq!(world.sides[1].write(server, b"pong"), 4);
+fn serve_one(sim: &mut Simulation, round: usize) {
+    let (client, server) = sim.open();
+    assert_eq!(sim.sides[0].write(client, b"ping"), 4);
+    sim.run_for(Duration::from_millis(15));
+    assert_eq!(sim.sides[1].readable(server), b"ping");
+    sim.sides[1].consume(server, 4);
+    assert_eq!(sim.sides[1].write(server, b"pong"), 4);
     match round % 4 {
-        0 => world.sides[1].release(server),
-        1 => world.sides[0].shutdown(client),
-        2 => world.sides[0].abort(client),
+        0 => sim.sides[1].release(server),
+        1 => sim.sides[0].shutdown(client),
+        2 => sim.sides[0].abort(client),
         _ => {}
     }
-    world.run_for(Duration::from_millis(15));
-    world.sides[0].release(client);
-    world.sides[1].release(server);
-    assert_eq!(world.sides[0].status(client), None);
-    world.run_for(Duration::from_millis(40));
+    sim.run_for(Duration::from_millis(15));
+    sim.sides[0].release(client);
+    sim.sides[1].release(server);
+    assert_eq!(sim.sides[0].status(client), None);
+    sim.run_for(Duration::from_millis(40));
 }
 
 #[test]
@@ -44,17 +44,17 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
     if !is_long {
         std::println!("shortened to 1,000; RAYOS_LONG=1 opens and closes 100,000");
     }
-    let mut world = World::new(1, Weather::default());
-    world.is_checked = false;
+    let mut sim = Simulation::new(1, LinkConditions::default());
+    sim.is_checked = false;
     for round in 0..rounds {
-        serve_one(&mut world, round);
-        while world.sides[0].next_event(0).is_some() {}
+        serve_one(&mut sim, round);
+        while sim.sides[0].next_event(0).is_some() {}
         if round % 100 == 0 {
-            world.sides.iter().for_each(Tcp::assert_consistent);
+            sim.sides.iter().for_each(Tcp::assert_consistent);
         }
     }
-    world.run_for(Duration::from_secs(300));
-    for tcp in &world.sides {
+    sim.run_for(Duration::from_secs(300));
+    for tcp in &sim.sides {
         assert_eq!(used(tcp), [Some(0); 2]);
         let view = tcp.view();
         assert_eq!(
@@ -64,30 +64,30 @@ fn a_thousand_connections_leave_every_pool_as_it_was() {
         assert!(view.time_wait.high_water <= Some(TCP_TIME_WAIT_MAX as u64));
     }
     assert_eq!(
-        world.sides[1].view().counters.connections_accepted,
+        sim.sides[1].view().counters.connections_accepted,
         rounds as u64
     );
 }
 
 #[test]
-fn a_full_table_refuses_and_what_runs_goes_on() {
+fn a_full_table_refuses_new_connections_and_serves_existing_ones() {
     // Memory for eight connections.
-    let mut world = World::with_memory(2, Weather::default(), [16 << 20, 8 * 2048]);
-    let pairs: Vec<_> = (0..8).map(|_| world.open()).collect();
-    let late = world.connect();
-    world.run_for(Duration::from_millis(500));
-    assert_eq!(world.sides[1].accept(world.listener), None);
-    assert!(world.sides[1].view().counters.connections_refused > 0);
+    let mut sim = Simulation::with_memory(2, LinkConditions::default(), [16 << 20, 8 * 2048]);
+    let pairs: Vec<_> = (0..8).map(|_| sim.open()).collect();
+    let late = sim.connect();
+    sim.run_for(Duration::from_millis(500));
+    assert_eq!(sim.sides[1].accept(sim.listener), None);
+    assert!(sim.sides[1].view().counters.connections_refused > 0);
     let (client, server) = pairs[3];
-    assert_eq!(world.sides[0].write(client, &[5; 3000]), 3000);
-    world.run_for(Duration::from_millis(100));
-    assert_eq!(world.sides[1].readable(server).len(), 3000);
+    assert_eq!(sim.sides[0].write(client, &[5; 3000]), 3000);
+    sim.run_for(Duration::from_millis(100));
+    assert_eq!(sim.sides[1].readable(server).len(), 3000);
     // A place becomes free, and the late one gets it.
-    world.sides[1].abort(pairs[0].1);
-    world.sides[1].release(pairs[0].1);
-    world.run_for(Duration::from_secs(30));
-    assert!(world.sides[1].accept(world.listener).is_some());
-    assert_eq!(world.sides[0].status(late).and_then(|it| it.end), None);
+    sim.sides[1].abort(pairs[0].1);
+    sim.sides[1].release(pairs[0].1);
+    sim.run_for(Duration::from_secs(30));
+    assert!(sim.sides[1].accept(sim.listener).is_some());
+    assert_eq!(sim.sides[0].status(late).and_then(|it| it.end), None);
     // Connections of our own do not give way.
     let mut tcp = Tcp::new([0; 16], 2048);
     let remote = Endpoint {
@@ -95,15 +95,15 @@ fn a_full_table_refuses_and_what_runs_goes_on() {
         port: 9,
     };
     let mut connect = |now| tcp.connect(now, Tenant::KERNEL, address(1), remote);
-    assert!(connect(world.now).is_ok());
-    let later = world.now + Duration::from_secs(100);
+    assert!(connect(sim.now).is_ok());
+    let later = sim.now + Duration::from_secs(100);
     assert_eq!(connect(later), Err(TcpError::ConnectionsFull));
 }
 
 #[test]
-fn a_flood_of_requests_breaks_nothing_that_is_open() {
-    let mut world = World::new(3, Weather::default());
-    let (client, server) = world.open();
+fn a_syn_flood_does_not_affect_open_connections() {
+    let mut sim = Simulation::new(3, LinkConditions::default());
+    let (client, server) = sim.open();
     for index in 0..4 * TCP_HALF_OPEN_MAX as u32 {
         let header = Header {
             sequence: Sequence::new(index),
@@ -116,7 +116,7 @@ fn a_flood_of_requests_breaks_nothing_that_is_open() {
             address: core::net::IpAddr::V4(core::net::Ipv4Addr::from_bits(0x0b00_0000 + index)),
             port: 1 + index as u16,
         };
-        let arrival = Arrival {
+        let arrival = IncomingSegment {
             tenant: Tenant::KERNEL,
             local: Endpoint {
                 address: address(1),
@@ -127,68 +127,69 @@ fn a_flood_of_requests_breaks_nothing_that_is_open() {
             payload: &[],
             is_congestion_marked: false,
         };
-        world.sides[1].on_segment(world.now, &arrival);
+        sim.sides[1].on_segment(sim.now, &arrival);
     }
-    world.sides[1].assert_consistent();
-    let counters = world.sides[1].view().counters;
+    sim.sides[1].assert_consistent();
+    let counters = sim.sides[1].view().counters;
     assert_eq!(counters.cookies_sent, 3 * TCP_HALF_OPEN_MAX as u64);
-    assert_eq!(world.sides[0].write(client, b"still here"), 10);
-    world.run_for(Duration::from_millis(100));
-    assert_eq!(world.sides[1].readable(server), b"still here");
+    assert_eq!(sim.sides[0].write(client, b"still here"), 10);
+    sim.run_for(Duration::from_millis(100));
+    assert_eq!(sim.sides[1].readable(server), b"still here");
     // The flood never answers, and after a while a new connection is as good as ever.
-    world.open();
-    world.run_for(Duration::from_secs(100));
-    assert_eq!(world.sides[1].view().half_open.used, Some(0));
+    sim.open();
+    sim.run_for(Duration::from_secs(100));
+    assert_eq!(sim.sides[1].view().half_open.used, Some(0));
 }
 
 #[test]
-fn events_are_told_once_and_in_order() {
-    let mut world = World::new(4, Weather::default());
-    let (client, server) = world.open();
+fn events_are_delivered_once_and_in_order() {
+    let mut sim = Simulation::new(4, LinkConditions::default());
+    let (client, server) = sim.open();
     let mut block = 0;
     loop {
-        let count = world.sides[0].write(client, &[1; 50_000]);
+        let count = sim.sides[0].write(client, &[1; 50_000]);
         block += count;
         if count == 0 {
             break;
         }
     }
-    assert!(block >= 256 * 1024 && world.sides[0].writable(client) == 0);
-    world.run_for(Duration::from_millis(500));
-    let told = core::iter::from_fn(|| world.sides[1].next_event(0)).collect::<Vec<_>>();
-    assert_eq!(told, [(server, Event::Readable)]);
-    while !world.sides[1].readable(server).is_empty() {
-        let count = world.sides[1].readable(server).len();
-        world.sides[1].consume(server, count);
+    assert!(block >= 256 * 1024 && sim.sides[0].writable(client) == 0);
+    sim.run_for(Duration::from_millis(500));
+    let events = core::iter::from_fn(|| sim.sides[1].next_event(0)).collect::<Vec<_>>();
+    assert_eq!(events, [(server, TcpEvent::Readable)]);
+    while !sim.sides[1].readable(server).is_empty() {
+        let count = sim.sides[1].readable(server).len();
+        sim.sides[1].consume(server, count);
     }
-    world.run_for(Duration::from_millis(500));
-    world.sides[1].abort(server);
-    world.run_for(Duration::from_millis(500));
-    let told = core::iter::from_fn(|| world.sides[0].next_event(0)).collect::<Vec<_>>();
-    let expected = [Event::Opened, Event::Writable, Event::Closed].map(|event| (client, event));
-    assert_eq!(told, expected);
-    world.sides[0].release(client);
-    world.sides[1].release(server);
-    assert_eq!(world.sides[0].readable(client), b"");
-    assert_eq!(world.sides[0].write(client, b"x"), 0);
+    sim.run_for(Duration::from_millis(500));
+    sim.sides[1].abort(server);
+    sim.run_for(Duration::from_millis(500));
+    let events = core::iter::from_fn(|| sim.sides[0].next_event(0)).collect::<Vec<_>>();
+    let expected =
+        [TcpEvent::Opened, TcpEvent::Writable, TcpEvent::Closed].map(|event| (client, event));
+    assert_eq!(events, expected);
+    sim.sides[0].release(client);
+    sim.sides[1].release(server);
+    assert_eq!(sim.sides[0].readable(client), b"");
+    assert_eq!(sim.sides[0].write(client, b"x"), 0);
 }
 
 #[test]
-fn a_listener_that_closes_takes_those_along_that_wait() {
-    let mut world = World::new(5, Weather::default());
-    let client = world.connect();
-    world.run_for(Duration::from_millis(50));
-    world.connect();
-    world.run_for(Duration::from_millis(6));
-    let listener = world.listener;
-    world.sides[1].unlisten(listener);
-    world.run_for(Duration::from_millis(50));
-    assert!(world.sides[0].status(client).unwrap().end.is_some());
-    assert_eq!(used(&world.sides[1]), [Some(0); 2]);
-    assert_eq!(world.sides[1].accept(listener), None);
-    assert!(world.sides[1].listen(Tenant::KERNEL, None, 80, 1).is_ok());
+fn closing_a_listener_aborts_unaccepted_connections() {
+    let mut sim = Simulation::new(5, LinkConditions::default());
+    let client = sim.connect();
+    sim.run_for(Duration::from_millis(50));
+    sim.connect();
+    sim.run_for(Duration::from_millis(6));
+    let listener = sim.listener;
+    sim.sides[1].unlisten(listener);
+    sim.run_for(Duration::from_millis(50));
+    assert!(sim.sides[0].status(client).unwrap().end.is_some());
+    assert_eq!(used(&sim.sides[1]), [Some(0); 2]);
+    assert_eq!(sim.sides[1].accept(listener), None);
+    assert!(sim.sides[1].listen(Tenant::KERNEL, None, 80, 1).is_ok());
     assert_eq!(
-        world.sides[1].listen(Tenant::KERNEL, None, 80, 1),
+        sim.sides[1].listen(Tenant::KERNEL, None, 80, 1),
         Err(TcpError::PortInUse)
     );
 }

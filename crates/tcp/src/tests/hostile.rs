@@ -1,8 +1,8 @@
 //! Segments of somebody who means no good, against connections in every state.
 
-use super::world::{PORT, address};
+use super::simulation::{PORT, address};
 use crate::header::{HEADER_BYTES_MAX, Header, Timestamps};
-use crate::segment::{Arrival, Departure, Route, SegmentSink, SendError};
+use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
 use crate::{ConnectionId, Tcp};
 use core::net::IpAddr;
@@ -33,13 +33,13 @@ impl SegmentSink for Sniffer {
         (!self.prng.one_in(50)).then(|| Route {
             source: address(1),
             mtu: mtus[self.prng.below(5) as usize],
-            departure_bytes_max: self.prng.below(80_000) as usize,
+            payload_bytes_max: self.prng.below(80_000) as usize,
         })
     }
 
-    fn send(&mut self, departure: &Departure<'_>) -> Result<(), SendError> {
+    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
         let header = Header::parse(departure.header).unwrap();
-        let bytes: usize = departure.payload.iter().map(|piece| piece.len()).sum();
+        let bytes: usize = departure.payload.iter().map(|slice| slice.len()).sum();
         assert!(departure.header.len() + bytes <= usize::from(u16::MAX) - 40);
         assert!(departure.segment_bytes > 0);
         let seen = Seen {
@@ -109,7 +109,7 @@ impl Attack {
                 .push((Sequence::new(start), Sequence::new(start) + length));
         }
         if self.prng.one_in(3) {
-            header.segment_bytes_max = Some(self.prng.next_u64() as u16 >> self.prng.below(16));
+            header.mss = Some(self.prng.next_u64() as u16 >> self.prng.below(16));
             header.is_sack_permitted = self.prng.one_in(2);
             header.window_shift = Some(self.prng.below(20) as u8);
             // Not all of it fits; the options that we write stay as they are.
@@ -123,7 +123,7 @@ impl Attack {
         }
         let length = self.prng.below(60_000) as usize >> self.prng.below(16);
         let payload = std::vec![0x5a; if self.prng.one_in(2) { 0 } else { length }];
-        let arrival = Arrival {
+        let arrival = IncomingSegment {
             tenant: Tenant::KERNEL,
             local: Endpoint {
                 address: address(1),
@@ -192,7 +192,7 @@ impl Attack {
                     local,
                     remote,
                     sequence,
-                    crate::End::HostUnreachable,
+                    crate::TcpCloseReason::HostUnreachable,
                 );
             }
             _ => {}
@@ -201,7 +201,7 @@ impl Attack {
 }
 
 #[test]
-fn hostile_segments_break_no_promise_for_any_seed() {
+fn hostile_segments_break_no_invariant_for_any_seed() {
     const SHORT_SEEDS: u64 = 12;
     let mut states = BTreeMap::new();
     for seed in seeds(0..SHORT_SEEDS) {

@@ -5,7 +5,7 @@ mod hostile;
 mod pressure;
 mod scenarios;
 mod script;
+mod simulation;
 mod speed;
 mod streams;
 mod transfer;
-mod world;

@@ -1,11 +1,11 @@
 //! Many peers, some of them greedy: who is served when places are few.
 
-use super::world::{PORT, address};
+use super::simulation::{PORT, address};
 use crate::connection::Connection;
 use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
-use crate::segment::{Arrival, Departure, Route, SegmentSink, SendError};
+use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
-use crate::{ConnectionFilter, ConnectionId, Event, ListenerId, StateName, Tcp};
+use crate::{ConnectionFilter, ConnectionId, ListenerId, Tcp, TcpEvent, TcpState};
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::limits::{TCP_CHUNK_BYTES, TCP_HALF_OPEN_MAX};
 use rayos_base::tenant::Tenant;
@@ -14,7 +14,7 @@ use rayos_socket::packet::Endpoint;
 use std::collections::BTreeMap;
 use std::vec::Vec;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// The last segment that each peer was sent.
@@ -26,11 +26,11 @@ impl SegmentSink for Peers {
         Some(Route {
             source: address(1),
             mtu: 1500,
-            departure_bytes_max: 1460,
+            payload_bytes_max: 1460,
         })
     }
 
-    fn send(&mut self, departure: &Departure<'_>) -> Result<(), SendError> {
+    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
         let header = Header::parse(departure.header).unwrap();
         self.0.insert(departure.remote, header);
         Ok(())
@@ -45,9 +45,9 @@ struct Server {
 }
 
 impl Server {
-    fn with_places(connections: usize) -> Self {
+    fn with_slots(connections: usize) -> Self {
         let mut tcp = Tcp::new([7; 16], connections * 2048);
-        let listener = tcp.listen_for_requests(Tenant::KERNEL, None, PORT, PATIENCE);
+        let listener = tcp.listen_deferred(Tenant::KERNEL, None, PORT, TIMEOUT);
         Self {
             tcp,
             now: Instant::from_nanos(1 << 40),
@@ -62,7 +62,7 @@ impl Server {
             address: address(1),
             port: PORT,
         };
-        let arrival = Arrival {
+        let arrival = IncomingSegment {
             tenant: Tenant::KERNEL,
             local,
             remote,
@@ -88,14 +88,14 @@ impl Server {
     }
 
     /// The first segment of a peer; its answer, if there is one.
-    fn ask(&mut self, remote: Endpoint, request: &Header) -> Option<Header> {
+    fn send_syn(&mut self, remote: Endpoint, syn: &Header) -> Option<Header> {
         self.peers.0.remove(&remote);
-        self.send(remote, request, &[]);
+        self.send(remote, syn, &[]);
         self.peers.0.get(&remote).copied()
     }
 
     /// Answers what the peer was sent last.
-    fn confirm(&mut self, remote: Endpoint, payload: &[u8]) {
+    fn send_ack(&mut self, remote: Endpoint, payload: &[u8]) {
         let theirs = self.peers.0[&remote];
         let length = theirs.sequence_length(0);
         let header = Header {
@@ -114,11 +114,11 @@ impl Server {
 
     /// Is the peer connected? It opens with no window, as one that will read nothing.
     fn open(&mut self, remote: Endpoint) -> bool {
-        if self.ask(remote, &request(5)).is_none() {
+        if self.send_syn(remote, &syn(5)).is_none() {
             return false;
         }
         let before = self.tcp.view().counters.connections_accepted;
-        self.confirm(remote, &[]);
+        self.send_ack(remote, &[]);
         self.tcp.view().counters.connections_accepted > before
     }
 
@@ -142,11 +142,11 @@ impl Server {
     }
 }
 
-fn request(sequence: u32) -> Header {
+fn syn(sequence: u32) -> Header {
     Header {
         sequence: Sequence::new(sequence),
         flags: flags::SYN,
-        segment_bytes_max: Some(1460),
+        mss: Some(1460),
         window_shift: Some(7),
         is_sack_permitted: true,
         timestamps: Some(Timestamps { value: 9, echo: 0 }),
@@ -164,18 +164,18 @@ fn peer(host: u32, port: u16) -> Endpoint {
 
 #[test]
 fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
-    let mut server = Server::with_places(16 * 1024);
+    let mut server = Server::with_slots(16 * 1024);
     for index in 0..10_000_u16 {
         let remote = peer(u32::from(index % 7), index);
-        let answer = {
-            let arrival = request(5);
+        let syn_ack = {
+            let arrival = syn(5);
             server.peers.0.clear();
             deliver(&mut server, remote, &arrival, &[]);
             server.peers.0[&remote]
         };
         let header = Header {
-            sequence: answer.acknowledgement,
-            acknowledgement: answer.sequence + 1,
+            sequence: syn_ack.acknowledgement,
+            acknowledgement: syn_ack.sequence + 1,
             flags: flags::ACK,
             ..Header::default()
         };
@@ -191,7 +191,7 @@ fn ten_thousand_idle_connections_fit_a_gibibyte_and_have_no_buffers() {
 /// Without looking at everything each time.
 fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8]) {
     let mut buffer = [0; HEADER_BYTES_MAX];
-    let arrival = Arrival {
+    let arrival = IncomingSegment {
         tenant: Tenant::KERNEL,
         local: Endpoint {
             address: address(1),
@@ -207,8 +207,8 @@ fn deliver(server: &mut Server, remote: Endpoint, header: &Header, payload: &[u8
 }
 
 #[test]
-fn a_full_table_takes_the_quietest_place_of_the_greediest_address() {
-    let mut server = Server::with_places(16);
+fn a_full_table_evicts_the_idlest_connection_of_the_top_address() {
+    let mut server = Server::with_slots(16);
     assert!((0..15).all(|port| server.open(peer(1, port))));
     assert!(server.open(peer(2, 0)));
     // Another address gets a place of the one with most.
@@ -217,7 +217,7 @@ fn a_full_table_takes_the_quietest_place_of_the_greediest_address() {
     // The greediest gets no more while all of its own are fresh, and then one of them.
     assert!(!server.open(peer(1, 20)));
     server.wait(Duration::from_secs(1));
-    server.confirm(peer(1, 1), b"I am busy");
+    server.send_ack(peer(1, 1), b"I am busy");
     assert!(server.open(peer(1, 21)) && server.was_reset(peer(1, 2)));
     assert!(server.is_open(peer(1, 1)));
     let view = server.tcp.view();
@@ -227,33 +227,33 @@ fn a_full_table_takes_the_quietest_place_of_the_greediest_address() {
 }
 
 #[test]
-fn a_trickle_gives_way_to_its_own_address_and_a_transfer_does_not() {
-    for (bytes, gives_way) in [(1, true), (1000, false)] {
-        let mut server = Server::with_places(16);
+fn an_address_evicts_its_own_trickle_but_not_its_transfer() {
+    for (bytes, is_evicted) in [(1, true), (1000, false)] {
+        let mut server = Server::with_slots(16);
         assert!((0..16).all(|port| server.open(peer(1, port))));
         let mut accepted = std::vec::Vec::new();
         for _ in 0..25 {
             server.wait(Duration::from_millis(50));
             for port in 0..16 {
-                server.confirm(peer(1, port), &[0; 1000][..bytes]);
+                server.send_ack(peer(1, port), &[0; 1000][..bytes]);
                 accepted.extend(server.accept());
                 let id = accepted[usize::from(port)];
                 server.tcp.consume(id, bytes);
             }
         }
-        assert_eq!(server.open(peer(1, 20)), gives_way);
+        assert_eq!(server.open(peer(1, 20)), is_evicted);
     }
 }
 
 #[test]
-fn a_connection_with_a_user_gives_way_and_its_user_hears_of_it() {
-    let mut server = Server::with_places(4);
+fn the_owner_sees_that_its_connection_was_evicted() {
+    let mut server = Server::with_slots(4);
     assert!((0..4).all(|port| server.open(peer(1, port))));
-    server.confirm(peer(1, 0), b"hello");
+    server.send_ack(peer(1, 0), b"hello");
     let held = server.accept().unwrap();
     server.wait(Duration::from_secs(1));
     for port in 1..4 {
-        server.confirm(peer(1, port), b"x");
+        server.send_ack(peer(1, port), b"x");
     }
     assert!(server.open(peer(2, 0)) && server.was_reset(peer(1, 0)));
     assert!(server.tcp.status(held).unwrap().end.is_some());
@@ -262,11 +262,11 @@ fn a_connection_with_a_user_gives_way_and_its_user_hears_of_it() {
 }
 
 #[test]
-fn orphans_are_few_go_first_and_do_not_wait_for_a_closed_window() {
-    let mut server = Server::with_places(32);
+fn orphans_are_limited_evicted_first_and_time_out_on_a_zero_window() {
+    let mut server = Server::with_slots(32);
     let release = |server: &mut Server, remote: Endpoint| {
         assert!(server.open(remote));
-        server.confirm(remote, b"GET /");
+        server.send_ack(remote, b"GET /");
         let id = server.accept().unwrap();
         assert_eq!(server.tcp.write(id, &[1; 5000]), 5000);
         server.tcp.release(id);
@@ -287,7 +287,7 @@ fn orphans_are_few_go_first_and_do_not_wait_for_a_closed_window() {
         server.wait(Duration::from_secs(1));
         for remote in all {
             if server.is_open(remote) {
-                server.confirm(remote, &[]);
+                server.send_ack(remote, &[]);
             }
         }
     }
@@ -296,28 +296,28 @@ fn orphans_are_few_go_first_and_do_not_wait_for_a_closed_window() {
 }
 
 #[test]
-fn a_flood_of_requests_keeps_nobody_out() {
-    let mut server = Server::with_places(64);
+fn clients_connect_during_a_syn_flood() {
+    let mut server = Server::with_slots(64);
     let flood = |server: &mut Server, from: u32| {
         for host in 0..2 * TCP_HALF_OPEN_MAX as u32 {
-            deliver(server, peer(100 + from + host, 0), &request(host), &[]);
+            deliver(server, peer(100 + from + host, 0), &syn(host), &[]);
         }
     };
     flood(&mut server, 0);
     // The answer comes from 100 ms away, through more of the flood.
     for (port, has_timestamps) in [(0, true), (1, false)] {
-        let wish = Header {
-            timestamps: request(0).timestamps.filter(|_| has_timestamps),
-            ..request(77)
+        let header = Header {
+            timestamps: syn(0).timestamps.filter(|_| has_timestamps),
+            ..syn(77)
         };
-        let answer = server.ask(peer(1, port), &wish).unwrap();
-        assert_eq!(answer.flags, flags::SYN | flags::ACK);
-        assert_eq!(answer.segment_bytes_max, Some(1460));
-        assert_eq!(answer.window_shift.is_some(), has_timestamps);
-        assert_eq!(answer.is_sack_permitted, has_timestamps);
+        let syn_ack = server.send_syn(peer(1, port), &header).unwrap();
+        assert_eq!(syn_ack.flags, flags::SYN | flags::ACK);
+        assert_eq!(syn_ack.mss, Some(1460));
+        assert_eq!(syn_ack.window_shift.is_some(), has_timestamps);
+        assert_eq!(syn_ack.is_sack_permitted, has_timestamps);
         server.wait(Duration::from_millis(100));
         flood(&mut server, 10_000);
-        server.confirm(peer(1, port), b"GET /");
+        server.send_ack(peer(1, port), b"GET /");
         let id = server.accept().unwrap();
         assert_eq!(server.tcp.readable(id), b"GET /");
         let all = server.tcp.connections();
@@ -325,7 +325,7 @@ fn a_flood_of_requests_keeps_nobody_out() {
         let segment = if has_timestamps { 1448 } else { 1460 };
         assert_eq!(
             (view.state, view.segment_bytes),
-            (StateName::Established, segment)
+            (TcpState::Established, segment)
         );
         server.tcp.abort(id);
         server.tcp.release(id);
@@ -334,32 +334,32 @@ fn a_flood_of_requests_keeps_nobody_out() {
 }
 
 #[test]
-fn a_confirmation_that_was_not_asked_for_or_is_old_opens_nothing() {
-    let mut server = Server::with_places(64);
+fn forged_or_expired_cookies_are_rejected() {
+    let mut server = Server::with_slots(64);
     for host in 0..TCP_HALF_OPEN_MAX as u32 {
-        deliver(&mut server, peer(100 + host, 0), &request(host), &[]);
+        deliver(&mut server, peer(100 + host, 0), &syn(host), &[]);
     }
     let (honest, forger) = (peer(1, 0), peer(1, 1));
-    let answer = server.ask(honest, &request(5)).unwrap();
+    let syn_ack = server.send_syn(honest, &syn(5)).unwrap();
     for change in 0..1000 {
         let forged = Header {
-            sequence: answer.acknowledgement,
-            acknowledgement: answer.sequence + 1 + change,
+            sequence: syn_ack.acknowledgement,
+            acknowledgement: syn_ack.sequence + 1 + change,
             flags: flags::ACK,
             ..Header::default()
         };
         deliver(&mut server, forger, &forged, &[]);
     }
     assert!(!server.is_open(forger) && server.was_reset(forger));
-    server.peers.0.insert(honest, answer);
+    server.peers.0.insert(honest, syn_ack);
     server.wait(Duration::from_secs(129));
-    server.confirm(honest, &[]);
+    server.send_ack(honest, &[]);
     assert!(!server.is_open(honest) && server.was_reset(honest));
 }
 
 #[test]
-fn a_server_of_requests_hears_of_a_client_that_speaks() {
-    let mut server = Server::with_places(64);
+fn a_deferred_listener_accepts_only_clients_that_send_data() {
+    let mut server = Server::with_slots(64);
     let (silent, brief, chatty) = (peer(1, 0), peer(1, 1), peer(1, 2));
     assert!(
         [silent, brief, chatty]
@@ -367,7 +367,7 @@ fn a_server_of_requests_hears_of_a_client_that_speaks() {
             .all(|it| server.open(it))
     );
     assert_eq!(server.accept(), None);
-    server.confirm(chatty, b"GET /");
+    server.send_ack(chatty, b"GET /");
     let first = server.accept().unwrap();
     server.tcp.consume(first, 5);
     // It comes again when it says more, and nobody can use the old id.
@@ -376,7 +376,7 @@ fn a_server_of_requests_hears_of_a_client_that_speaks() {
     assert_eq!((server.accept(), server.tcp.status(first)), (None, None));
     let theirs = server.peers.0[&chatty];
     server.peers.0.insert(chatty, theirs);
-    server.confirm(chatty, b"GET /2");
+    server.send_ack(chatty, b"GET /2");
     let again = server.accept().unwrap();
     assert_ne!(first, again);
     assert_eq!(server.tcp.readable(again), b"GET /2");
@@ -393,24 +393,24 @@ fn a_server_of_requests_hears_of_a_client_that_speaks() {
         ..Header::default()
     };
     server.send(brief, &end, &[]);
-    server.confirm(brief, &[]);
+    server.send_ack(brief, &[]);
     assert!(server.accept().is_none() && !server.is_open(brief));
-    server.wait(PATIENCE);
-    assert_eq!(server.tcp.hung_up(PORT), 1);
+    server.wait(TIMEOUT);
+    assert_eq!(server.tcp.idle_closed(PORT), 1);
     assert!(server.peers.0[&silent].has(flags::FIN) && server.accept().is_none());
     server.wait(Duration::from_secs(16));
     assert_eq!(server.used()[0], 1);
 }
 
 #[test]
-fn who_reads_nothing_leaves_memory_for_others() {
-    let mut server = Server::with_places(256);
-    let places = 256 * 2048 / TCP_CHUNK_BYTES;
+fn a_peer_that_never_reads_leaves_memory_for_others() {
+    let mut server = Server::with_slots(256);
+    let chunks = 256 * 2048 / TCP_CHUNK_BYTES;
     let mut written = Vec::new();
     for host in [1, 1, 1, 1, 2] {
         let remote = peer(host, written.len() as u16);
         assert!(server.open(remote));
-        server.confirm(remote, b"GET /");
+        server.send_ack(remote, b"GET /");
         let id = server.accept().unwrap();
         let mut bytes = 0;
         loop {
@@ -423,7 +423,7 @@ fn who_reads_nothing_leaves_memory_for_others() {
         written.push((id, bytes));
     }
     let greedy: usize = written[..4].iter().map(|(_, bytes)| bytes).sum();
-    assert!(greedy <= places * 2 / 3 * TCP_CHUNK_BYTES, "{greedy}");
+    assert!(greedy <= chunks * 2 / 3 * TCP_CHUNK_BYTES, "{greedy}");
     assert!(written[4].1 >= 4 * TCP_CHUNK_BYTES, "{written:?}");
     // Who was refused is asked again once memory has come back.
     server.wait(MILLISECOND);
@@ -433,16 +433,16 @@ fn who_reads_nothing_leaves_memory_for_others() {
     server.tcp.release(written[0].0);
     server.tcp.transmit(server.now, &mut server.peers);
     assert_eq!(server.tcp.next_deadline(), Some(Instant::ZERO));
-    let mut news = core::iter::from_fn(|| server.tcp.next_event(0));
-    assert!(news.any(|it| it == (written[3].0, Event::Writable)));
+    let mut events = core::iter::from_fn(|| server.tcp.next_event(0));
+    assert!(events.any(|it| it == (written[3].0, TcpEvent::Writable)));
 }
 
 #[test]
-fn all_clients_are_answered_at_once_though_there_are_fewer_pieces() {
-    let mut server = Server::with_places(64);
+fn small_replies_to_all_clients_need_no_chunks() {
+    let mut server = Server::with_slots(64);
     for port in 0..64 {
         assert!(server.open(peer(1, port)));
-        server.confirm(peer(1, port), b"PING");
+        server.send_ack(peer(1, port), b"PING");
         let id = server.accept().unwrap();
         server.tcp.consume(id, 4);
         assert_eq!(server.tcp.write(id, b"+PONG\r\n"), 7);
@@ -450,8 +450,8 @@ fn all_clients_are_answered_at_once_though_there_are_fewer_pieces() {
 }
 
 #[test]
-fn connections_are_closed_by_either_end() {
-    let mut server = Server::with_places(64);
+fn kill_matches_either_endpoint() {
+    let mut server = Server::with_slots(64);
     let all = [peer(1, 0), peer(1, 1), peer(2, 0)];
     assert!(all.into_iter().all(|it| server.open(it)));
     let mut kill = |text: &str| {

@@ -96,7 +96,7 @@ release
 }
 
 #[test]
-fn a_refused_connection_says_so() {
+fn a_refused_connection_is_reported() {
     check(
         "connect
   > S 0 win 65535 mss 1460 sackok ws 6 ts 0
@@ -109,7 +109,7 @@ status
 }
 
 #[test]
-fn a_request_that_nobody_answers_is_repeated_and_given_up() {
+fn an_unanswered_syn_is_retransmitted_until_it_times_out() {
     check(
         "connect
   > S 0 win 65535 mss 1460 sackok ws 6 ts 0
@@ -128,7 +128,7 @@ status
 }
 
 #[test]
-fn an_answer_to_a_request_is_repeated_and_forgotten() {
+fn a_syn_ack_is_retransmitted_until_it_expires() {
     check(
         "listen
 < S 0 win 64000 mss 1460
@@ -146,7 +146,7 @@ fn an_answer_to_a_request_is_repeated_and_forgotten() {
 }
 
 #[test]
-fn a_reset_ends_only_at_the_right_place() {
+fn a_reset_needs_the_exact_sequence_number() {
     check(accepted!(
         "< R 100 win 0
   > A 1 ack 1 win 2048
@@ -160,7 +160,7 @@ status
 }
 
 #[test]
-fn a_syn_in_an_open_connection_is_challenged_once_in_a_while() {
+fn a_syn_on_an_open_connection_gets_a_rate_limited_challenge() {
     check(accepted!(
         "< S 500 win 64000
   > A 1 ack 1 win 2048
@@ -175,7 +175,7 @@ status
 }
 
 #[test]
-fn an_acknowledgement_of_the_future_is_challenged() {
+fn an_ack_of_unsent_data_is_challenged() {
     check(accepted!(
         "< A 1+10 ack 5000 win 64000
   > A 1 ack 1 win 2048
@@ -186,7 +186,7 @@ read
 }
 
 #[test]
-fn a_timestamp_from_the_past_is_not_believed() {
+fn an_old_timestamp_is_rejected() {
     check(
         "listen
 < S 0 win 64000 mss 1460 sackok ws 0 ts 1000
@@ -209,7 +209,7 @@ status
 }
 
 #[test]
-fn strangers_are_reset() {
+fn segments_without_a_connection_are_reset() {
     check(
         "listen
 < A 1 ack 1 win 64000
@@ -222,7 +222,7 @@ fn strangers_are_reset() {
 }
 
 #[test]
-fn an_abort_says_so() {
+fn an_abort_sends_a_reset() {
     check(accepted!(
         "write 10
   > PA 1+10 ack 1 win 2048
@@ -237,7 +237,7 @@ release
 }
 
 #[test]
-fn a_release_sends_what_was_written_and_takes_nothing_more() {
+fn a_released_connection_flushes_and_rejects_new_data() {
     check(accepted!(
         "write 10
   > PA 1+10 ack 1 win 2048
@@ -251,7 +251,7 @@ release
 }
 
 #[test]
-fn the_end_of_a_connection_is_remembered() {
+fn time_wait_acks_fins_ignores_resets_and_allows_reuse() {
     check(accepted!(
         "shutdown
   > FPA 1 ack 1 win 2048
@@ -272,7 +272,7 @@ release
 }
 
 #[test]
-fn a_silent_peer_is_asked_whether_it_is_there() {
+fn keep_alive_probes_an_idle_peer() {
     check(accepted!(
         "keep-alive 60
 +61000

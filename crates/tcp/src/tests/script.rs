@@ -5,11 +5,11 @@
 //! Indented below stands what it brings: `> ...` segments, `! ...` events. Sequence numbers
 //! count from each side's SYN, which is 0. Times are milliseconds since the action began.
 
-use super::world::{PORT, address};
+use super::simulation::{PORT, address};
 use crate::header::{HEADER_BYTES_MAX, Header, Timestamps, flags};
-use crate::segment::{Arrival, Departure, Route, SegmentSink, SendError};
+use crate::segment::{IncomingSegment, OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sequence::Sequence;
-use crate::{ConnectionId, ListenerId, Options, Tcp};
+use crate::{ConnectionId, ListenerId, Tcp, TcpOptions};
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use std::fmt::Write as _;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-const THEIR_FIRST: u32 = 0xffff_fff0;
+const PEER_ISN: u32 = 0xffff_fff0;
 const LETTERS: [(char, u8); 5] = [
     ('S', flags::SYN),
     ('F', flags::FIN),
@@ -55,9 +55,9 @@ pub fn check(text: &str) {
     }
     let expected = text.trim().to_string() + "\n";
     assert!(
-        script.seen == expected,
+        script.transcript == expected,
         "what came out is this:\n\n{}",
-        script.seen
+        script.transcript
     );
 }
 
@@ -69,8 +69,8 @@ struct Script {
     listener: Option<ListenerId>,
     connection: Option<ConnectionId>,
     local_port: u16,
-    our_first: Option<u32>,
-    seen: String,
+    our_isn: Option<u32>,
+    transcript: String,
     clock: Option<u32>,
     first_clock: Option<u32>,
 }
@@ -86,13 +86,13 @@ impl SegmentSink for Recorder {
         Some(Route {
             source: address(1),
             mtu: self.mtu,
-            departure_bytes_max: 1,
+            payload_bytes_max: 1,
         })
     }
 
-    fn send(&mut self, departure: &Departure<'_>) -> Result<(), SendError> {
+    fn send(&mut self, departure: &OutgoingSegment<'_>) -> Result<(), SendError> {
         let header = Header::parse(departure.header).unwrap();
-        let bytes = departure.payload.iter().map(|piece| piece.len()).sum();
+        let bytes = departure.payload.iter().map(|slice| slice.len()).sum();
         self.out.push((header, bytes, departure.local.port));
         Ok(())
     }
@@ -108,16 +108,16 @@ impl Script {
             listener: None,
             connection: None,
             local_port: PORT,
-            our_first: None,
-            seen: String::new(),
+            our_isn: None,
+            transcript: String::new(),
             clock: None,
             first_clock: None,
         }
     }
 
     fn run(&mut self, line: &str) {
-        self.seen.push_str(line);
-        self.seen.push('\n');
+        self.transcript.push_str(line);
+        self.transcript.push('\n');
         self.began = self.now;
         let mut words = line.split_whitespace();
         let verb = words.next().unwrap();
@@ -132,7 +132,7 @@ impl Script {
                 let bytes = std::vec![b'x'; argument.unwrap().parse().unwrap()];
                 let count = self.tcp.write(self.id(), &bytes);
                 if count < bytes.len() {
-                    let _ = writeln!(self.seen, "  = {count}");
+                    let _ = writeln!(self.transcript, "  = {count}");
                 }
             }
             "read" => self.read(),
@@ -141,15 +141,15 @@ impl Script {
             "release" => self.tcp.release(self.id()),
             "keep-alive" => {
                 let seconds = argument.unwrap().parse().unwrap();
-                let options = Options {
+                let options = TcpOptions {
                     keep_alive: Some(Duration::from_secs(seconds)),
-                    ..Options::default()
+                    ..TcpOptions::default()
                 };
                 self.tcp.set_options(self.id(), options);
             }
             "too-large" => {
                 let mtu = argument.unwrap().parse().unwrap();
-                let sequence = self.our_first.unwrap().wrapping_add(1);
+                let sequence = self.our_isn.unwrap().wrapping_add(1);
                 let (local, remote) = (self.local(), remote());
                 self.tcp
                     .on_path_mtu(self.now, Tenant::KERNEL, local, remote, sequence, mtu);
@@ -163,14 +163,14 @@ impl Script {
                         None => status.state.name().to_string(),
                     },
                 };
-                let _ = writeln!(self.seen, "  = {text}");
+                let _ = writeln!(self.transcript, "  = {text}");
             }
             "window" => {
                 let (_, view) = self.tcp.connections().next().unwrap();
                 let segments = view.congestion_window_bytes / view.segment_bytes;
-                let _ = writeln!(self.seen, "  = {segments} segments");
+                let _ = writeln!(self.transcript, "  = {segments} segments");
             }
-            "<" => self.arrive(words.collect()),
+            "<" => self.inject(words.collect()),
             _ => {
                 let millis = verb.strip_prefix('+').expect("no such action");
                 self.wait(Duration::from_millis(millis.parse().unwrap()));
@@ -211,7 +211,7 @@ impl Script {
         }
         let status = self.tcp.status(self.id()).unwrap();
         let end = if status.is_end_of_stream { " end" } else { "" };
-        let _ = writeln!(self.seen, "  = {count}{end}");
+        let _ = writeln!(self.transcript, "  = {count}{end}");
     }
 
     fn wait(&mut self, span: Duration) {
@@ -225,22 +225,22 @@ impl Script {
         self.now = deadline;
     }
 
-    fn arrive(&mut self, words: Vec<&str>) {
+    fn inject(&mut self, words: Vec<&str>) {
         let mut header = Header::default();
         for letter in words[0].chars() {
             header.flags |= LETTERS.iter().find(|(name, _)| *name == letter).unwrap().1;
         }
         let (sequence, bytes) = words[1].split_once('+').unwrap_or((words[1], "0"));
         let bytes: usize = bytes.parse().unwrap();
-        header.sequence = Sequence::new(THEIR_FIRST) + place(sequence);
-        let ours = self.our_first.unwrap_or_default();
+        header.sequence = Sequence::new(PEER_ISN) + parse_offset(sequence);
+        let ours = self.our_isn.unwrap_or_default();
         let mut rest = words[2..].iter();
         while let Some(word) = rest.next() {
             let mut value = || *rest.next().unwrap();
             match *word {
-                "ack" => header.acknowledgement = Sequence::new(ours) + place(value()),
+                "ack" => header.acknowledgement = Sequence::new(ours) + parse_offset(value()),
                 "win" => header.window = value().parse().unwrap(),
-                "mss" => header.segment_bytes_max = Some(value().parse().unwrap()),
+                "mss" => header.mss = Some(value().parse().unwrap()),
                 "ws" => header.window_shift = Some(value().parse().unwrap()),
                 "sackok" => header.is_sack_permitted = true,
                 "ts" => {
@@ -255,14 +255,14 @@ impl Script {
                 }
                 "sack" => {
                     let (start, end) = value().split_once('-').unwrap();
-                    let at = |text| Sequence::new(ours) + place(text);
+                    let at = |text| Sequence::new(ours) + parse_offset(text);
                     header.sack.push((at(start), at(end)));
                 }
                 other => panic!("no such word: {other}"),
             }
         }
         let mut buffer = [0; HEADER_BYTES_MAX];
-        let arrival = Arrival {
+        let arrival = IncomingSegment {
             tenant: Tenant::KERNEL,
             local: self.local(),
             remote: remote(),
@@ -285,19 +285,19 @@ impl Script {
         self.tcp.transmit(self.now, &mut recorder);
         for (header, bytes, port) in recorder.out {
             self.local_port = port;
-            self.write_down(&header, bytes);
+            self.record(&header, bytes);
         }
         while let Some((id, event)) = self.tcp.next_event(0) {
             assert_eq!(Some(id), self.connection);
-            let _ = writeln!(self.seen, "  ! {event:?}");
+            let _ = writeln!(self.transcript, "  ! {event:?}");
         }
     }
 
-    fn write_down(&mut self, header: &Header, bytes: usize) {
+    fn record(&mut self, header: &Header, bytes: usize) {
         if header.has(flags::SYN) {
-            self.our_first.get_or_insert(header.sequence.number());
+            self.our_isn.get_or_insert(header.sequence.number());
         }
-        let ours = Sequence::new(self.our_first.unwrap_or_default());
+        let ours = Sequence::new(self.our_isn.unwrap_or_default());
         let letters = LETTERS.iter().filter(|(_, flag)| header.has(*flag));
         let letters: String = letters.map(|(letter, _)| letter).collect();
         let sequence = header.sequence.number().wrapping_sub(ours.number()) as i32;
@@ -306,7 +306,7 @@ impl Script {
             let _ = write!(line, "+{bytes}");
         }
         if header.has(flags::ACK) {
-            let theirs = |at: Sequence| at.number().wrapping_sub(THEIR_FIRST) as i32;
+            let theirs = |at: Sequence| at.number().wrapping_sub(PEER_ISN) as i32;
             let _ = write!(line, " ack {}", theirs(header.acknowledgement));
             for (start, end) in header.sack.as_slice() {
                 let _ = write!(line, " sack {}-{}", theirs(*start), theirs(*end));
@@ -315,7 +315,7 @@ impl Script {
         if !header.has(flags::RST) {
             let _ = write!(line, " win {}", header.window);
         }
-        if let Some(bytes) = header.segment_bytes_max {
+        if let Some(bytes) = header.mss {
             let _ = write!(line, " mss {bytes}");
         }
         if header.is_sack_permitted {
@@ -333,8 +333,8 @@ impl Script {
         if millis > 0 {
             let _ = write!(line, " @{millis}");
         }
-        self.seen.push_str(&line);
-        self.seen.push('\n');
+        self.transcript.push_str(&line);
+        self.transcript.push('\n');
     }
 }
 
@@ -346,6 +346,6 @@ fn remote() -> Endpoint {
 }
 
 /// A place in the stream; a negative one lies before it.
-fn place(text: &str) -> usize {
+fn parse_offset(text: &str) -> usize {
     text.parse::<i32>().unwrap() as u32 as usize
 }

@@ -3,7 +3,7 @@
 use super::script::{accepted, check};
 
 #[test]
-fn a_lost_segment_is_sent_again_when_three_behind_it_have_arrived() {
+fn three_sacked_segments_trigger_fast_retransmit() {
     check(accepted!(
         "write 14600
   > A 1+1460 ack 1 win 2048
@@ -32,7 +32,7 @@ window
 }
 
 #[test]
-fn without_sack_three_repetitions_do_the_same() {
+fn without_sack_three_duplicate_acks_trigger_fast_retransmit() {
     check(
         "listen
 < S 0 win 64000 mss 1460
@@ -89,7 +89,7 @@ window
 }
 
 #[test]
-fn silence_is_answered_by_ever_longer_waits() {
+fn retransmissions_back_off_exponentially() {
     check(accepted!(
         "write 1000
   > PA 1+1000 ack 1 win 2048
@@ -129,7 +129,7 @@ write 3000
 }
 
 #[test]
-fn an_answer_to_a_probe_is_no_sign_of_haste() {
+fn a_dsack_for_a_window_probe_does_not_widen_the_reorder_window() {
     // The loss is found after a quarter of the shortest round trip, as without a probe.
     check(accepted!(
         "write 1460
@@ -173,7 +173,7 @@ read
 }
 
 #[test]
-fn a_window_that_cannot_be_scaled_opens_again_though_the_user_was_fast_before() {
+fn an_unscaled_window_reopens_after_the_buffer_has_grown() {
     check(
         "listen
 < S 0 win 64000 mss 1460
@@ -243,7 +243,7 @@ read
 }
 
 #[test]
-fn data_out_of_order_is_told_and_kept() {
+fn out_of_order_data_is_sacked_and_buffered() {
     check(accepted!(
         "< A 1001+1000 ack 1 win 64000
   > A 1 ack 1 sack 1001-2001 win 2048
@@ -264,7 +264,7 @@ read
 }
 
 #[test]
-fn a_repeated_segment_is_told_as_a_duplicate() {
+fn a_duplicate_segment_is_reported_by_dsack() {
     check(accepted!(
         "< A 1+1000 ack 1 win 64000
   > A 1 ack 1001 win 2032
@@ -276,7 +276,7 @@ fn a_repeated_segment_is_told_as_a_duplicate() {
 }
 
 #[test]
-fn confirmations_wait_when_nothing_is_urgent() {
+fn acks_are_delayed_when_not_urgent() {
     // Sixteen at once at the start, then within 40 ms, or with the second full segment. A peer
     // that sends nothing more before it is confirmed does not wait every time.
     check(
@@ -353,7 +353,7 @@ fn confirmations_wait_when_nothing_is_urgent() {
 }
 
 #[test]
-fn short_segments_wait_for_each_other() {
+fn nagle_delays_short_segments() {
     check(accepted!(
         "write 100
   > PA 1+100 ack 1 win 2048
@@ -372,7 +372,7 @@ write 2000
 }
 
 #[test]
-fn a_narrow_path_makes_smaller_segments() {
+fn a_lower_path_mtu_shrinks_segments() {
     check(accepted!(
         "write 2920
   > A 1+1460 ack 1 win 2048
@@ -387,7 +387,7 @@ too-large 1000
 }
 
 #[test]
-fn a_needless_recovery_is_taken_back() {
+fn a_spurious_recovery_is_undone() {
     check(
         "listen
 < S 0 win 64000 mss 1460 sackok ws 0 ts 1000

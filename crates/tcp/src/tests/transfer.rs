@@ -1,6 +1,6 @@
 //! Streams arrive whole and in order, whatever the wire does to them.
 
-use super::world::{Weather, World};
+use super::simulation::{LinkConditions, Simulation};
 use crate::{ConnectionId, Tcp};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
@@ -79,46 +79,46 @@ impl Peer {
 }
 
 /// Sends `bytes` each way and returns the simulated time that it took.
-fn transfer(world: &mut World, bytes: [usize; 2]) -> Duration {
-    transfer_with(world, bytes, |_, _| {})
+fn transfer(sim: &mut Simulation, bytes: [usize; 2]) -> Duration {
+    transfer_with(sim, bytes, |_, _| {})
 }
 
 /// `meddle` gets the server's end before each step.
 fn transfer_with(
-    world: &mut World,
+    sim: &mut Simulation,
     bytes: [usize; 2],
-    meddle: fn(&mut World, &mut ConnectionId),
+    before_step: fn(&mut Simulation, &mut ConnectionId),
 ) -> Duration {
-    let before = usages(world);
-    let (client, server) = world.open();
-    let start = world.now;
+    let before = usages(sim);
+    let (client, server) = sim.open();
+    let start = sim.now;
     let mut peers = [
         Peer::new(client, (11, 22), bytes[0]),
         Peer::new(server, (22, 11), bytes[1]),
     ];
-    let deadline = world.now + Duration::from_secs(20_000);
+    let deadline = sim.now + Duration::from_secs(20_000);
     loop {
-        meddle(world, &mut peers[1].id);
-        for (peer, tcp) in peers.iter_mut().zip(&mut world.sides) {
+        before_step(sim, &mut peers[1].id);
+        for (peer, tcp) in peers.iter_mut().zip(&mut sim.sides) {
             peer.act(tcp);
         }
         if peers.iter().all(|peer| peer.is_done) {
             break;
         }
-        assert!(world.step(deadline), "the transfer stands still");
+        assert!(sim.step(deadline), "the transfer stands still");
     }
-    let took = world.now.since(start);
+    let took = sim.now.since(start);
     assert_eq!((peers[0].read, peers[1].read), (bytes[1], bytes[0]));
-    for (peer, tcp) in peers.iter().zip(&mut world.sides) {
+    for (peer, tcp) in peers.iter().zip(&mut sim.sides) {
         tcp.release(peer.id);
     }
-    world.run_for(Duration::from_secs(200));
-    assert_eq!(usages(world), before, "something was not given back");
+    sim.run_for(Duration::from_secs(200));
+    assert_eq!(usages(sim), before, "something was not given back");
     took
 }
 
-fn usages(world: &World) -> Vec<Option<u64>> {
-    let views = world.sides.iter().map(Tcp::view);
+fn usages(sim: &Simulation) -> Vec<Option<u64>> {
+    let views = sim.sides.iter().map(Tcp::view);
     views
         .flat_map(|view| {
             [
@@ -132,7 +132,7 @@ fn usages(world: &World) -> Vec<Option<u64>> {
 }
 
 /// 10 MB, or the promised 100 MB where time is not short.
-fn promised_bytes() -> usize {
+fn bulk_bytes() -> usize {
     if std::env::var_os("RAYOS_LONG").is_some() {
         100 << 20
     } else {
@@ -141,9 +141,9 @@ fn promised_bytes() -> usize {
     }
 }
 
-fn report(name: &str, world: &World, took: Duration, bytes: usize) {
+fn report(name: &str, sim: &Simulation, took: Duration, bytes: usize) {
     let rate = bytes as u64 * 1_000 / took.as_millis().max(1);
-    let counters = world.sides[0].view().counters;
+    let counters = sim.sides[0].view().counters;
     std::println!(
         "{name}: {took}, {rate} bytes/s, {} of {} segments sent again, {} time-outs, {} recoveries, {} undone, {} probes",
         counters.segments_retransmitted,
@@ -155,151 +155,151 @@ fn report(name: &str, world: &World, took: Duration, bytes: usize) {
     );
 }
 
-fn rough(lost: u64) -> Weather {
-    Weather {
+fn lossy(lost: u64) -> LinkConditions {
+    LinkConditions {
         jitter: Duration::from_millis(2),
         lost,
-        repeated: 5,
-        ..Weather::default()
+        duplicated: 5,
+        ..LinkConditions::default()
     }
 }
 
 #[test]
-fn much_arrives_unchanged_without_loss() {
-    let bytes = promised_bytes();
-    let mut world = World::new(1, Weather::default());
-    world.is_checked = false;
-    let took = transfer(&mut world, [bytes, bytes]);
-    report("0 %", &world, took, bytes);
-    assert_eq!(world.sides[0].view().counters.segments_retransmitted, 0);
+fn a_bulk_transfer_is_intact_without_loss() {
+    let bytes = bulk_bytes();
+    let mut sim = Simulation::new(1, LinkConditions::default());
+    sim.is_checked = false;
+    let took = transfer(&mut sim, [bytes, bytes]);
+    report("0 %", &sim, took, bytes);
+    assert_eq!(sim.sides[0].view().counters.segments_retransmitted, 0);
 }
 
 #[test]
-fn much_arrives_unchanged_at_five_percent_loss_with_reordering() {
-    let bytes = promised_bytes();
-    let mut world = World::new(2, rough(50));
-    world.is_checked = false;
-    let took = transfer(&mut world, [bytes, bytes]);
-    report("5 %", &world, took, bytes);
+fn a_bulk_transfer_survives_five_percent_loss_with_reordering() {
+    let bytes = bulk_bytes();
+    let mut sim = Simulation::new(2, lossy(50));
+    sim.is_checked = false;
+    let took = transfer(&mut sim, [bytes, bytes]);
+    report("5 %", &sim, took, bytes);
 }
 
 #[test]
-fn every_step_is_consistent_under_all_that_a_wire_does() {
+fn invariants_hold_under_all_link_faults() {
     for seed in 0..6 {
-        let weather = Weather {
+        let conditions = LinkConditions {
             refused: 50,
             departure_bytes_max: [1460, 65_000][seed as usize % 2],
-            is_joined: seed % 3 == 2,
-            ..rough([0, 50, 200][seed as usize % 3])
+            is_coalesced: seed % 3 == 2,
+            ..lossy([0, 50, 200][seed as usize % 3])
         };
-        let mut world = World::new(seed, weather);
-        let took = transfer(&mut world, [300_000, 100_000]);
-        report("rough", &world, took, 300_000);
+        let mut sim = Simulation::new(seed, conditions);
+        let took = transfer(&mut sim, [300_000, 100_000]);
+        report("rough", &sim, took, 300_000);
     }
 }
 
 #[test]
-fn a_fifth_lost_is_still_a_stream() {
-    let mut world = World::new(4, rough(200));
-    world.is_checked = false;
-    let took = transfer(&mut world, [1 << 20, 1 << 20]);
-    report("20 %", &world, took, 1 << 20);
+fn a_transfer_survives_twenty_percent_loss() {
+    let mut sim = Simulation::new(4, lossy(200));
+    sim.is_checked = false;
+    let took = transfer(&mut sim, [1 << 20, 1 << 20]);
+    report("20 %", &sim, took, 1 << 20);
 }
 
 #[test]
 fn reordering_alone_is_not_taken_for_loss() {
-    let weather = Weather {
+    let conditions = LinkConditions {
         jitter: Duration::from_millis(3),
         rate: Some(20_000_000),
         queue: Duration::from_millis(200),
-        ..Weather::default()
+        ..LinkConditions::default()
     };
-    let mut world = World::new(5, weather);
-    world.is_checked = false;
-    let took = transfer(&mut world, [4 << 20, 0]);
-    report("reordered", &world, took, 4 << 20);
-    let counters = world.sides[0].view().counters;
+    let mut sim = Simulation::new(5, conditions);
+    sim.is_checked = false;
+    let took = transfer(&mut sim, [4 << 20, 0]);
+    report("reordered", &sim, took, 4 << 20);
+    let counters = sim.sides[0].view().counters;
     assert!(counters.segments_retransmitted * 20 < counters.segments_sent);
 }
 
 /// Go-back-N sends a whole window again for each loss: with p = 5 % and a window of W
 /// segments it needs 1 / (1 - p + W p) of the time at best, and one time-out a loss.
 #[test]
-fn losses_cost_little_more_than_what_was_lost() {
+fn retransmissions_barely_exceed_losses() {
     let bytes = 4 << 20;
-    let mut world = World::new(
+    let mut sim = Simulation::new(
         6,
-        Weather {
+        LinkConditions {
             lost: 50,
-            ..Weather::default()
+            ..LinkConditions::default()
         },
     );
-    world.is_checked = false;
-    let took = transfer(&mut world, [bytes, 0]);
-    report("selective", &world, took, bytes);
-    let counters = world.sides[0].view().counters;
+    sim.is_checked = false;
+    let took = transfer(&mut sim, [bytes, 0]);
+    report("selective", &sim, took, bytes);
+    let counters = sim.sides[0].view().counters;
     let again = counters.segments_retransmitted as f64 / counters.segments_sent as f64;
     assert!(again < 0.07, "{again} of all segments were sent again");
     assert!(counters.timeouts < 12, "{} time-outs", counters.timeouts);
 }
 
 #[test]
-fn little_memory_makes_it_slow_and_not_wrong() {
-    let mut world = World::with_memory(7, rough(20), [4 * 8192, 2 * 8192]);
-    let took = transfer(&mut world, [400_000, 50_000]);
-    report("little memory", &world, took, 400_000);
+fn a_transfer_completes_with_little_memory() {
+    let mut sim = Simulation::with_memory(7, lossy(20), [4 * 8192, 2 * 8192]);
+    let took = transfer(&mut sim, [400_000, 50_000]);
+    report("little memory", &sim, took, 400_000);
 }
 
 #[test]
-fn a_wire_that_comes_back_goes_on() {
-    let mut world = World::new(8, Weather::default());
-    let (client, server) = world.open();
-    let sent = world.sides[0].write(client, &[7; 100_000]);
-    world.run_for(Duration::from_millis(12));
-    world.wire.is_cut = true;
-    world.run_for(Duration::from_secs(20));
-    world.wire.is_cut = false;
-    let deadline = world.now + Duration::from_secs(60);
+fn a_transfer_resumes_after_an_outage() {
+    let mut sim = Simulation::new(8, LinkConditions::default());
+    let (client, server) = sim.open();
+    let sent = sim.sides[0].write(client, &[7; 100_000]);
+    sim.run_for(Duration::from_millis(12));
+    sim.wire.is_cut = true;
+    sim.run_for(Duration::from_secs(20));
+    sim.wire.is_cut = false;
+    let deadline = sim.now + Duration::from_secs(60);
     let mut read = 0;
     while read < sent {
-        assert!(world.step(deadline));
+        assert!(sim.step(deadline));
         loop {
-            let count = world.sides[1].readable(server).len();
-            world.sides[1].consume(server, count);
+            let count = sim.sides[1].readable(server).len();
+            sim.sides[1].consume(server, count);
             read += count;
             if count == 0 {
                 break;
             }
         }
     }
-    assert!(world.sides[0].view().counters.timeouts >= 3);
+    assert!(sim.sides[0].view().counters.timeouts >= 3);
 }
 
 /// Two streams share a slow line and its queue.
 #[test]
-fn two_streams_share_a_line() {
-    let weather = Weather {
+fn two_streams_share_a_link_fairly() {
+    let conditions = LinkConditions {
         rate: Some(2_500_000),
         delay: Duration::from_millis(10),
         jitter: Duration::from_nanos(50_000),
-        ..Weather::default()
+        ..LinkConditions::default()
     };
-    let mut world = World::new(9, weather);
-    world.is_checked = false;
-    let pairs = [world.open(), world.open()];
+    let mut sim = Simulation::new(9, conditions);
+    sim.is_checked = false;
+    let pairs = [sim.open(), sim.open()];
     let block = [1; 16_384];
     let (mut read, mut counted) = ([0_u64; 2], [0_u64; 2]);
     let (begin, end) = (
-        world.now + Duration::from_secs(5),
-        world.now + Duration::from_secs(65),
+        sim.now + Duration::from_secs(5),
+        sim.now + Duration::from_secs(65),
     );
-    while world.step(end) {
+    while sim.step(end) {
         for (index, (client, server)) in pairs.iter().enumerate() {
-            while world.sides[0].write(*client, &block) > 0 {}
-            let count = world.sides[1].readable(*server).len();
-            world.sides[1].consume(*server, count);
+            while sim.sides[0].write(*client, &block) > 0 {}
+            let count = sim.sides[1].readable(*server).len();
+            sim.sides[1].consume(*server, count);
             read[index] += count as u64;
-            if world.now >= begin {
+            if sim.now >= begin {
                 counted[index] += count as u64;
             }
         }
@@ -313,14 +313,14 @@ fn two_streams_share_a_line() {
 }
 
 #[test]
-fn a_connection_goes_on_wherever_it_is_saved_and_restored() {
+fn a_connection_survives_save_and_restore_at_any_point() {
     for seed in 0..60 {
-        let mut world = World::new(seed, rough(seed));
-        transfer_with(&mut world, [seed as usize * 2_000, 60_000], |world, id| {
-            if world.wire.prng.one_in(20)
-                && let Some(saved) = world.sides[1].save(world.now, *id)
+        let mut sim = Simulation::new(seed, lossy(seed));
+        transfer_with(&mut sim, [seed as usize * 2_000, 60_000], |sim, id| {
+            if sim.wire.prng.one_in(20)
+                && let Some(saved) = sim.sides[1].save(sim.now, *id)
             {
-                *id = world.sides[1].restore(world.now, &saved).unwrap();
+                *id = sim.sides[1].restore(sim.now, &saved).unwrap();
             }
         });
     }
@@ -328,24 +328,25 @@ fn a_connection_goes_on_wherever_it_is_saved_and_restored() {
 
 #[test]
 fn a_port_moves_with_connections_that_are_opening_waiting_or_closing() {
-    let mut world = World::new(1, Weather::default());
-    let client = world.connect();
-    let (_, port) = world.sides[0].endpoints(client).unwrap();
-    world.sides[0].write(client, b"question");
+    let mut sim = Simulation::new(1, LinkConditions::default());
+    let client = sim.connect();
+    let (_, port) = sim.sides[0].endpoints(client).unwrap();
+    sim.sides[0].write(client, b"question");
     for step in 0..40 {
-        world.run_for(Duration::from_millis(3));
+        sim.run_for(Duration::from_millis(3));
         if step == 20 {
-            let tcp = &mut world.sides[1];
-            let server = tcp.accept(world.listener).unwrap();
+            let tcp = &mut sim.sides[1];
+            let server = tcp.accept(sim.listener).unwrap();
             assert_eq!(tcp.readable(server), b"question");
             tcp.write(server, b"answer");
             tcp.release(server);
         }
-        let saved = world.sides[1].save_port(world.now, port);
-        [_, world.sides[1]] = World::with_memory(1, Weather::default(), [1 << 20; 2]).sides;
-        world.sides[1].restore_port(world.now, &saved);
+        let saved = sim.sides[1].save_port(sim.now, port);
+        [_, sim.sides[1]] =
+            Simulation::with_memory(1, LinkConditions::default(), [1 << 20; 2]).sides;
+        sim.sides[1].restore_port(sim.now, &saved);
     }
-    let tcp = &world.sides[0];
+    let tcp = &sim.sides[0];
     assert_eq!(tcp.readable(client), b"answer");
     assert_eq!(tcp.status(client).unwrap().state.name(), "close-wait");
 }

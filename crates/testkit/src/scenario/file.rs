@@ -86,13 +86,13 @@ impl Scenario {
                 }
                 let blank = answer.iter().rev().take_while(|line| line.is_empty());
                 let expected_count = answer.len() - blank.count();
-                let behind = answer.split_off(expected_count);
+                let trailing = answer.split_off(expected_count);
                 scenario.items.push(Item::Command(Command {
                     line: command.to_string(),
                     expected: answer,
                     number,
                 }));
-                scenario.items.extend(behind.into_iter().map(Item::Other));
+                scenario.items.extend(trailing.into_iter().map(Item::Other));
             } else if let Some(span) = line.strip_prefix("@ ") {
                 let Some(span) = parse_span(span) else {
                     return wrong("a span is a number with ns, us, ms or s, such as 150ms");
@@ -117,8 +117,8 @@ impl Scenario {
     }
 
     fn read_comment(&mut self, line: &str) -> Result<(), &'static str> {
-        if let Some(place) = line.strip_prefix("# only: ") {
-            self.only = Some(match place {
+        if let Some(target) = line.strip_prefix("# only: ") {
+            self.only = Some(match target {
                 "sim" => Only::Sim,
                 "qemu" => Only::Qemu,
                 _ => return Err("a scenario is for sim or qemu only"),
@@ -177,8 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_step_is_refused_with_its_place() {
-        for (text, place) in [
+    fn invalid_lines_are_rejected_with_their_location() {
+        for (text, location) in [
             ("> a\nb\n", "x:1:"),
             ("\nhello\n", "x:2:"),
             ("@ soon\n", "x:1:"),
@@ -187,7 +187,7 @@ mod tests {
             ("# nodes: 1\n", "x:1:"),
         ] {
             let error = Scenario::parse("x", text).err().unwrap();
-            assert!(error.starts_with(place), "{error}");
+            assert!(error.starts_with(location), "{error}");
         }
     }
 }

@@ -63,10 +63,10 @@ fn match_line(expected: &str, actual: &str) -> bool {
 }
 
 fn match_text(expected: &str, actual: &str) -> bool {
-    let places = PLACEHOLDERS
+    let positions = PLACEHOLDERS
         .iter()
         .filter_map(|name| Some((expected.find(name)?, *name)));
-    let Some((at, name)) = places.min() else {
+    let Some((at, name)) = positions.min() else {
         return expected == actual;
     };
     let rest = &expected[at + name.len()..];

@@ -88,10 +88,10 @@ impl Scenario {
             expected,
             number,
         } = command;
-        let place = format!("{}:{number}: > {line}", self.name);
+        let location = format!("{}:{number}: > {line}", self.name);
         let answer = match target.run(line) {
             Ok(answer) => answer,
-            Err(reason) => return Err(format!("{place}\n    {reason}")),
+            Err(reason) => return Err(format!("{location}\n    {reason}")),
         };
         let mut actual: Vec<&str> = answer.text.lines().collect();
         // Empty lines at the end look in the file like those between two steps.
@@ -103,7 +103,7 @@ impl Scenario {
             let _ = writeln!(rewritten, "{text}");
         }
         if !is_match(expected, &actual) {
-            return Err(difference(&place, expected, &actual));
+            return Err(difference(&location, expected, &actual));
         }
         // A page that was fetched may say so, too, further down.
         let is_json_failure = actual.first().is_some_and(|it| it.contains("\"ok\":false"));
@@ -111,14 +111,16 @@ impl Scenario {
             is_json_failure || actual.iter().any(|line| line.starts_with("error: "));
         if shows_failure == answer.has_succeeded {
             let status = if answer.has_succeeded { "0" } else { "1" };
-            return Err(format!("{place}\n    the answer came with status {status}"));
+            return Err(format!(
+                "{location}\n    the answer came with status {status}"
+            ));
         }
         Ok(())
     }
 }
 
-fn difference(place: &str, expected: &[String], actual: &[&str]) -> String {
-    let mut text = format!("{place}\n  expected:\n");
+fn difference(location: &str, expected: &[String], actual: &[&str]) -> String {
+    let mut text = format!("{location}\n  expected:\n");
     for line in expected {
         let _ = writeln!(text, "    {line}");
     }

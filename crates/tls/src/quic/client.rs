@@ -1,7 +1,7 @@
 //! The client's side of a handshake. It sends a share for each of its groups, so no server has to ask for another.
 
 use super::message::*;
-use super::schedule::Schedule;
+use super::schedule::KeySchedule;
 use super::{Alert, Progress};
 use crate::{Config, TlsError};
 use alloc::boxed::Box;
@@ -19,13 +19,13 @@ pub enum State {
     Start,
     /// With our hello.
     Hello(Vec<u8>, Vec<Box<dyn ActiveKeyExchange>>),
-    Extensions(Schedule),
+    Extensions(KeySchedule),
     /// In these three, the flag says that the server has asked for our certificate.
-    Certificate(Schedule, bool),
-    Verify(Schedule, bool, CertificateDer<'static>),
-    Finished(Schedule, bool),
+    Certificate(KeySchedule, bool),
+    Verify(KeySchedule, bool, CertificateDer<'static>),
+    Finished(KeySchedule, bool),
     #[default]
-    Over,
+    Done,
 }
 
 pub fn hello(
@@ -42,11 +42,17 @@ pub fn hello(
         .flat_map(|it| extension(it.group().into(), it.pub_key()));
     let schemes = crypto.signature_verification_algorithms.supported_schemes();
     let mut extensions = [
-        extension(VERSIONS, &vector(1, &[&TLS_1_3])),
-        extension(GROUPS, &list(shares.iter().map(|it| it.group().into()))),
+        extension(SUPPORTED_VERSIONS, &vector(1, &[&TLS_1_3])),
+        extension(
+            SUPPORTED_GROUPS,
+            &list(shares.iter().map(|it| it.group().into())),
+        ),
         extension(KEY_SHARE, &vector(2, &[&public.collect::<Vec<u8>>()])),
-        extension(SIGNATURE_SCHEMES, &list(schemes.into_iter().map(u16::from))),
-        protocol(),
+        extension(
+            SIGNATURE_ALGORITHMS,
+            &list(schemes.into_iter().map(u16::from)),
+        ),
+        alpn_extension(),
         extension(TRANSPORT_PARAMETERS, parameters),
     ]
     .concat();
@@ -83,9 +89,11 @@ impl State {
             }
             Self::Extensions(mut schedule) => {
                 let extensions = Reader::body(received, ENCRYPTED_EXTENSIONS)?.extensions()?;
-                let chosen = extensions.get(PROTOCOLS).map_err(|_| Alert::NO_PROTOCOL)?;
-                if extension(PROTOCOLS, chosen.0) != protocol() {
-                    return Err(Alert::NO_PROTOCOL);
+                let chosen = extensions
+                    .get(ALPN)
+                    .map_err(|_| Alert::NO_APPLICATION_PROTOCOL)?;
+                if extension(ALPN, chosen.0) != alpn_extension() {
+                    return Err(Alert::NO_APPLICATION_PROTOCOL);
                 }
                 progress.peer_parameters = Some(extensions.get(TRANSPORT_PARAMETERS)?.0.to_vec());
                 schedule.add(received);
@@ -95,27 +103,31 @@ impl State {
                 schedule.add(received);
                 Self::Certificate(schedule, true)
             }
-            Self::Certificate(mut schedule, is_asked) => {
+            Self::Certificate(mut schedule, wants_certificate) => {
                 schedule.add(received);
-                Self::Verify(schedule, is_asked, check_chain(config, name, received)?)
+                Self::Verify(
+                    schedule,
+                    wants_certificate,
+                    check_chain(config, name, received)?,
+                )
             }
-            Self::Verify(mut schedule, is_asked, certificate) => {
+            Self::Verify(mut schedule, wants_certificate, certificate) => {
                 check_signature(config, &certificate, &schedule.signed_text(), received)?;
                 schedule.add(received);
-                Self::Finished(schedule, is_asked)
+                Self::Finished(schedule, wants_certificate)
             }
-            Self::Finished(mut schedule, is_asked) => {
+            Self::Finished(mut schedule, wants_certificate) => {
                 schedule.check_finished(received)?;
                 progress.application_keys = Some(schedule.application_keys());
-                if is_asked {
+                if wants_certificate {
                     progress.outgoing[1] = message(CERTIFICATE, &[&[0], &vector(3, &[])]);
                     schedule.add(&progress.outgoing[1]);
                 }
                 progress.outgoing[1].extend(schedule.finished());
                 progress.is_complete = true;
-                Self::Over
+                Self::Done
             }
-            Self::Start | Self::Over => return Err(Alert::UNEXPECTED),
+            Self::Start | Self::Done => return Err(Alert::UNEXPECTED_MESSAGE),
         })
     }
 }
@@ -125,13 +137,16 @@ fn on_hello(
     own: &[u8],
     shares: Vec<Box<dyn ActiveKeyExchange>>,
     received: &[u8],
-) -> Result<Schedule, Alert> {
+) -> Result<KeySchedule, Alert> {
     let mut body = Reader::body(received, SERVER_HELLO)?;
     body.take(2 + 32)?;
     let (session, suite, compression) = (body.vector(1)?, body.number()?, body.take(1)?);
     let extensions = body.extensions()?;
-    if !extensions.get(VERSIONS).is_ok_and(|it| it.0 == TLS_1_3) {
-        return Err(Alert::OLD_VERSION);
+    if !extensions
+        .get(SUPPORTED_VERSIONS)
+        .is_ok_and(|it| it.0 == TLS_1_3)
+    {
+        return Err(Alert::PROTOCOL_VERSION);
     }
     let mut suites = config.provider.crypto.cipher_suites.iter();
     let suite = suites
@@ -142,8 +157,8 @@ fn on_hello(
     let (group, share) = (share.number()?, share.last_vector(2)?);
     let exchange = shares.into_iter().find(|it| u16::from(it.group()) == group);
     let shared = exchange.and_then(|it| it.complete(share).ok());
-    let (suite, shared) = suite.zip(shared).ok_or(Alert::ILLEGAL)?;
-    Ok(Schedule::new(
+    let (suite, shared) = suite.zip(shared).ok_or(Alert::ILLEGAL_PARAMETER)?;
+    Ok(KeySchedule::new(
         suite,
         true,
         &[own, received].concat(),
@@ -164,15 +179,16 @@ fn check_chain(
         chain.push(CertificateDer::from(entries.vector(3)?));
         entries.vector(2)?;
     }
-    let (first, others) = chain.split_first().ok_or(Alert::MALFORMED)?;
+    let (first, others) = chain.split_first().ok_or(Alert::DECODE_ERROR)?;
     let now = config
         .provider
         .clock
         .current_time()
         .ok_or(Alert::INTERNAL)?;
-    let verified = config
-        .servers
-        .verify_server_cert(first, others, &server_name(name)?, &[], now);
+    let verified =
+        config
+            .server_verifier
+            .verify_server_cert(first, others, &server_name(name)?, &[], now);
     verified.map_err(|why| Alert(BAD_CERTIFICATE, why.into()))?;
     Ok(first.clone().into_owned())
 }
@@ -193,10 +209,12 @@ fn check_signature(
         .iter();
     let found = known.find(|(it, _)| u16::from(*it) == scheme && signs_handshakes(scheme));
     // The first one has the curve that the scheme names.
-    let algorithm = found.and_then(|(_, it)| it.first()).ok_or(Alert::ILLEGAL)?;
+    let algorithm = found
+        .and_then(|(_, it)| it.first())
+        .ok_or(Alert::ILLEGAL_PARAMETER)?;
     let parsed = webpki::EndEntityCert::try_from(certificate);
     let verified = parsed.and_then(|it| it.verify_signature(*algorithm, text, signature));
-    verified.map_err(|_| Alert::FORGED)
+    verified.map_err(|_| Alert::DECRYPT_ERROR)
 }
 
 fn server_name(name: &str) -> Result<ServerName<'_>, Alert> {

@@ -206,7 +206,7 @@ impl Secret {
     }
 
     /// Compares in a time that does not depend on the content.
-    pub fn is_same(one: &[u8], other: &[u8]) -> bool {
+    pub fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
         let pairs = one.iter().zip(other);
         let difference = pairs.fold(0, |sum, (one, other)| black_box(sum | (one ^ other)));
         difference == 0 && one.len() == other.len()

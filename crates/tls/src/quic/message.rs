@@ -13,10 +13,10 @@ pub const FINISHED: u8 = 20;
 pub const MESSAGE_HASH: u8 = 254;
 
 pub const SERVER_NAME: u16 = 0;
-pub const GROUPS: u16 = 10;
-pub const SIGNATURE_SCHEMES: u16 = 13;
-pub const PROTOCOLS: u16 = 16;
-pub const VERSIONS: u16 = 43;
+pub const SUPPORTED_GROUPS: u16 = 10;
+pub const SIGNATURE_ALGORITHMS: u16 = 13;
+pub const ALPN: u16 = 16;
+pub const SUPPORTED_VERSIONS: u16 = 43;
 pub const KEY_SHARE: u16 = 51;
 pub const TRANSPORT_PARAMETERS: u16 = 57;
 
@@ -32,12 +32,12 @@ impl<'a> Reader<'a> {
     pub fn body(message: &'a [u8], kind: u8) -> Result<Self, Alert> {
         match message {
             [found, _, _, _, body @ ..] if *found == kind => Ok(Self(body)),
-            _ => Err(Alert::UNEXPECTED),
+            _ => Err(Alert::UNEXPECTED_MESSAGE),
         }
     }
 
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], Alert> {
-        self.0.split_off(..count).ok_or(Alert::MALFORMED)
+        self.0.split_off(..count).ok_or(Alert::DECODE_ERROR)
     }
 
     pub fn number(&mut self) -> Result<u16, Alert> {
@@ -54,7 +54,10 @@ impl<'a> Reader<'a> {
     /// The same, at the end.
     pub fn last_vector(mut self, width: usize) -> Result<&'a [u8], Alert> {
         let bytes = self.vector(width)?;
-        self.0.is_empty().then_some(bytes).ok_or(Alert::MALFORMED)
+        self.0
+            .is_empty()
+            .then_some(bytes)
+            .ok_or(Alert::DECODE_ERROR)
     }
 
     pub fn extensions(self) -> Result<Extensions<'a>, Alert> {
@@ -62,7 +65,7 @@ impl<'a> Reader<'a> {
         while !list.0.is_empty() {
             let kind = list.number()?;
             if all.get(kind).is_ok() || all.0.len() == EXTENSIONS_MAX {
-                return Err(Alert::ILLEGAL);
+                return Err(Alert::ILLEGAL_PARAMETER);
             }
             all.0.push((kind, list.vector(2)?));
         }
@@ -75,7 +78,9 @@ pub struct Extensions<'a>(Vec<(u16, &'a [u8])>);
 impl<'a> Extensions<'a> {
     pub fn get(&self, kind: u16) -> Result<Reader<'a>, Alert> {
         let found = self.0.iter().find(|(it, _)| *it == kind);
-        found.map(|(_, bytes)| Reader(bytes)).ok_or(Alert::MISSING)
+        found
+            .map(|(_, bytes)| Reader(bytes))
+            .ok_or(Alert::MISSING_EXTENSION)
     }
 }
 
@@ -98,8 +103,8 @@ pub fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
 }
 
 /// The extension that names HTTP/3.
-pub fn protocol() -> Vec<u8> {
-    extension(PROTOCOLS, &vector(2, &[&vector(1, &[super::HTTP3])]))
+pub fn alpn_extension() -> Vec<u8> {
+    extension(ALPN, &vector(2, &[&vector(1, &[super::HTTP3])]))
 }
 
 /// SHA-1 and RSA with PKCS #1 may sign only certificates (RFC 8446, 4.2.3).

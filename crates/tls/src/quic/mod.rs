@@ -35,15 +35,15 @@ pub enum Level {
 pub struct Alert(pub u8, pub TlsError);
 
 impl Alert {
-    const UNEXPECTED: Self = Self(10, TlsError::Protocol);
-    const INCOMPATIBLE: Self = Self(40, TlsError::Incompatible);
-    const ILLEGAL: Self = Self(47, TlsError::Protocol);
-    const MALFORMED: Self = Self(50, TlsError::Protocol);
-    const FORGED: Self = Self(51, TlsError::Protocol);
-    const OLD_VERSION: Self = Self(70, TlsError::OldVersion);
+    const UNEXPECTED_MESSAGE: Self = Self(10, TlsError::Protocol);
+    const HANDSHAKE_FAILURE: Self = Self(40, TlsError::Incompatible);
+    const ILLEGAL_PARAMETER: Self = Self(47, TlsError::Protocol);
+    const DECODE_ERROR: Self = Self(50, TlsError::Protocol);
+    const DECRYPT_ERROR: Self = Self(51, TlsError::Protocol);
+    const PROTOCOL_VERSION: Self = Self(70, TlsError::OldVersion);
     pub const INTERNAL: Self = Self(80, TlsError::Internal);
-    const MISSING: Self = Self(109, TlsError::Protocol);
-    const NO_PROTOCOL: Self = Self(120, TlsError::Incompatible);
+    const MISSING_EXTENSION: Self = Self(109, TlsError::Protocol);
+    const NO_APPLICATION_PROTOCOL: Self = Self(120, TlsError::Incompatible);
 }
 
 /// What one step of a handshake has produced.
@@ -101,7 +101,7 @@ impl Handshake {
         while let [_, a, b, c, ..] = self.incoming[..] {
             let length = 4 + u32::from_be_bytes([0, a, b, c]) as usize;
             if length > MESSAGE_BYTES_MAX {
-                return Err(Alert::ILLEGAL);
+                return Err(Alert::ILLEGAL_PARAMETER);
             }
             let Some(message) = self.incoming.get(..length) else {
                 break;
@@ -127,7 +127,7 @@ impl Handshake {
             };
             // What follows a change of keys must come under the new ones (RFC 9001, 4.1.3).
             if core::mem::replace(&mut self.level, level) != level && !self.incoming.is_empty() {
-                return Err(Alert::UNEXPECTED);
+                return Err(Alert::UNEXPECTED_MESSAGE);
             }
         }
         Ok(progress)

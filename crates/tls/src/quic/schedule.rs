@@ -12,7 +12,7 @@ use rustls::crypto::tls13::{HkdfExpander, OkmBlock};
 pub type Suite = &'static Tls13CipherSuite;
 
 /// From the server's hello on.
-pub struct Schedule {
+pub struct KeySchedule {
     suite: Suite,
     is_client: bool,
     transcript: Box<dyn Context>,
@@ -21,7 +21,7 @@ pub struct Schedule {
     master: Box<dyn HkdfExpander>,
 }
 
-impl Schedule {
+impl KeySchedule {
     /// `hellos` are all messages so far.
     pub fn new(suite: Suite, is_client: bool, hellos: &[u8], shared: &[u8]) -> Self {
         let (hkdf, hash) = (suite.hkdf_provider, suite.common.hash_provider);
@@ -31,12 +31,12 @@ impl Schedule {
         let early = hkdf.extract_from_zero_ikm(None);
         let handshake = hkdf.extract_from_secret(Some(salt(&*early).as_ref()), shared);
         let labels = own_first(is_client, [b"c hs traffic", b"s hs traffic"]);
-        let seen = transcript.fork_finish();
+        let transcript_hash = transcript.fork_finish();
         Self {
             suite,
             is_client,
             transcript,
-            secrets: labels.map(|label| derive(&*handshake, label, seen.as_ref())),
+            secrets: labels.map(|label| derive(&*handshake, label, transcript_hash.as_ref())),
             master: hkdf.extract_from_zero_ikm(Some(salt(&*handshake).as_ref())),
         }
     }
@@ -52,8 +52,8 @@ impl Schedule {
     /// Right after the server's Finished.
     pub fn application_keys(&self) -> KeyPair {
         let labels = own_first(self.is_client, [b"c ap traffic", b"s ap traffic"]);
-        let seen = self.transcript.fork_finish();
-        self.keys(labels.map(|label| derive(&*self.master, label, seen.as_ref())))
+        let transcript_hash = self.transcript.fork_finish();
+        self.keys(labels.map(|label| derive(&*self.master, label, transcript_hash.as_ref())))
     }
 
     fn keys(&self, secrets: [OkmBlock; 2]) -> KeyPair {
@@ -63,29 +63,31 @@ impl Schedule {
 
     /// What the server signs (4.4.3).
     pub fn signed_text(&self) -> Vec<u8> {
-        let seen = self.transcript.fork_finish();
+        let transcript_hash = self.transcript.fork_finish();
         let purpose = b"TLS 1.3, server CertificateVerify\0";
-        [&[b' '; 64][..], purpose, seen.as_ref()].concat()
+        [&[b' '; 64][..], purpose, transcript_hash.as_ref()].concat()
     }
 
     pub fn finished(&self) -> Vec<u8> {
-        message(FINISHED, &[&self.proof(&self.secrets[0])])
+        message(FINISHED, &[&self.verify_data(&self.secrets[0])])
     }
 
     pub fn check_finished(&mut self, message: &[u8]) -> Result<(), Alert> {
-        let proof = Reader::body(message, FINISHED)?.0;
-        if !Secret::is_same(proof, &self.proof(&self.secrets[1])) {
-            return Err(Alert::FORGED);
+        let verify_data = Reader::body(message, FINISHED)?.0;
+        if !Secret::constant_time_eq(verify_data, &self.verify_data(&self.secrets[1])) {
+            return Err(Alert::DECRYPT_ERROR);
         }
         self.add(message);
         Ok(())
     }
 
-    fn proof(&self, secret: &OkmBlock) -> Vec<u8> {
+    fn verify_data(&self, secret: &OkmBlock) -> Vec<u8> {
         let hkdf = self.suite.hkdf_provider;
         let key = derive(&*hkdf.expander_for_okm(secret), b"finished", &[]);
-        let seen = self.transcript.fork_finish();
-        hkdf.hmac_sign(&key, seen.as_ref()).as_ref().to_vec()
+        let transcript_hash = self.transcript.fork_finish();
+        hkdf.hmac_sign(&key, transcript_hash.as_ref())
+            .as_ref()
+            .to_vec()
     }
 }
 

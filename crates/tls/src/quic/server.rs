@@ -1,7 +1,7 @@
 //! The server's side of a handshake.
 
 use super::message::*;
-use super::schedule::{Schedule, Suite};
+use super::schedule::{KeySchedule, Suite};
 use super::{Alert, HTTP3, Progress};
 use crate::Config;
 use alloc::vec::Vec;
@@ -16,12 +16,12 @@ pub enum State {
     Start,
     /// The client was asked for another key share. With the transcript, and the suite that was chosen.
     SecondHello(Vec<u8>, Suite),
-    Finished(Schedule),
+    Finished(KeySchedule),
     #[default]
-    Over,
+    Done,
 }
 
-struct Hello<'a> {
+struct ClientHello<'a> {
     suite: Suite,
     extensions: Extensions<'a>,
 }
@@ -40,28 +40,28 @@ impl State {
             Self::Finished(mut schedule) => {
                 schedule.check_finished(message)?;
                 progress.is_complete = true;
-                return Ok(Self::Over);
+                return Ok(Self::Done);
             }
-            Self::Over => return Err(Alert::UNEXPECTED),
+            Self::Done => return Err(Alert::UNEXPECTED_MESSAGE),
         };
-        let hello = Hello::parse(config, message)?;
+        let hello = ClientHello::parse(config, message)?;
         if chosen.is_some_and(|it| it != hello.suite) {
-            return Err(Alert::ILLEGAL);
+            return Err(Alert::ILLEGAL_PARAMETER);
         }
         let Some((group, share)) = hello.share(config)? else {
             return match chosen {
-                None => hello.ask_again(config, message, progress),
-                Some(_) => Err(Alert::ILLEGAL),
+                None => hello.request_retry(config, message, progress),
+                Some(_) => Err(Alert::ILLEGAL_PARAMETER),
             };
         };
         let exchange = group.start_and_complete(share);
-        let exchange = exchange.map_err(|_| Alert::ILLEGAL)?;
+        let exchange = exchange.map_err(|_| Alert::ILLEGAL_PARAMETER)?;
         let own_share = extension(exchange.group.into(), &exchange.pub_key);
-        let answer = hello.answer(&config.provider.random.bytes(), &own_share);
-        hellos.extend(message.iter().chain(&answer));
-        progress.outgoing[0].extend(answer);
+        let server_hello = hello.server_hello(&config.provider.random.bytes(), &own_share);
+        hellos.extend(message.iter().chain(&server_hello));
+        progress.outgoing[0].extend(server_hello);
         let mut schedule =
-            Schedule::new(hello.suite, false, &hellos, exchange.secret.secret_bytes());
+            KeySchedule::new(hello.suite, false, &hellos, exchange.secret.secret_bytes());
         progress.handshake_keys = Some(schedule.handshake_keys());
         progress.outgoing[1] = hello.authenticate(config, parameters, &mut schedule)?;
         progress.application_keys = Some(schedule.application_keys());
@@ -70,27 +70,37 @@ impl State {
     }
 }
 
-impl<'a> Hello<'a> {
+impl<'a> ClientHello<'a> {
     fn parse(config: &Config, message: &'a [u8]) -> Result<Self, Alert> {
         let mut body = Reader::body(message, CLIENT_HELLO)?;
         body.take(2 + 32)?;
         let (session, suites, compression) = (body.vector(1)?, body.vector(2)?, body.vector(1)?);
         let extensions = body.extensions()?;
-        let versions = extensions.get(VERSIONS).map_err(|_| Alert::OLD_VERSION)?;
+        let versions = extensions
+            .get(SUPPORTED_VERSIONS)
+            .map_err(|_| Alert::PROTOCOL_VERSION)?;
         if !versions.last_vector(1)?.as_chunks().0.contains(&TLS_1_3) {
-            return Err(Alert::OLD_VERSION);
+            return Err(Alert::PROTOCOL_VERSION);
         }
         // QUIC has no compatibility mode (RFC 9001, 8.4).
         if !session.is_empty() || compression != [0] {
-            return Err(Alert::ILLEGAL);
+            return Err(Alert::ILLEGAL_PARAMETER);
         }
-        let protocols = extensions.get(PROTOCOLS).map_err(|_| Alert::NO_PROTOCOL)?;
+        let protocols = extensions
+            .get(ALPN)
+            .map_err(|_| Alert::NO_APPLICATION_PROTOCOL)?;
         let mut protocols = Reader(protocols.last_vector(2)?);
-        while protocols.vector(1).map_err(|_| Alert::NO_PROTOCOL)? != HTTP3 {}
+        while protocols
+            .vector(1)
+            .map_err(|_| Alert::NO_APPLICATION_PROTOCOL)?
+            != HTTP3
+        {}
         extensions.get(TRANSPORT_PARAMETERS)?;
         let mut own = config.provider.crypto.cipher_suites.iter();
         let suite = own.find(|own| numbers(suites).any(|it| it == u16::from(own.suite())));
-        let suite = suite.and_then(|it| it.tls13()).ok_or(Alert::INCOMPATIBLE)?;
+        let suite = suite
+            .and_then(|it| it.tls13())
+            .ok_or(Alert::HANDSHAKE_FAILURE)?;
         Ok(Self { suite, extensions })
     }
 
@@ -109,18 +119,18 @@ impl<'a> Hello<'a> {
     }
 
     /// HelloRetryRequest (RFC 8446, 4.1.4).
-    fn ask_again(
+    fn request_retry(
         &self,
         config: &Config,
         hello: &[u8],
         progress: &mut Progress,
     ) -> Result<State, Alert> {
-        let offered = self.extensions.get(GROUPS)?.last_vector(2)?;
+        let offered = self.extensions.get(SUPPORTED_GROUPS)?.last_vector(2)?;
         let own = config.provider.crypto.kx_groups.iter();
         let mut own = own.map(|it| u16::from(it.name()));
         let group = own.find(|own| numbers(offered).any(|it| it == *own));
-        let group = group.ok_or(Alert::INCOMPATIBLE)?.to_be_bytes();
-        let request = self.answer(&Sha256::digest(b"HelloRetryRequest").into(), &group);
+        let group = group.ok_or(Alert::HANDSHAKE_FAILURE)?.to_be_bytes();
+        let request = self.server_hello(&Sha256::digest(b"HelloRetryRequest").into(), &group);
         let hash = self.suite.common.hash_provider.hash(hello);
         let mut hellos = message(MESSAGE_HASH, &[hash.as_ref()]);
         hellos.extend(&request);
@@ -128,11 +138,14 @@ impl<'a> Hello<'a> {
         Ok(State::SecondHello(hellos, self.suite))
     }
 
-    fn answer(&self, random: &[u8; 32], share: &[u8]) -> Vec<u8> {
+    fn server_hello(&self, random: &[u8; 32], share: &[u8]) -> Vec<u8> {
         let suite = u16::from(self.suite.common.suite).to_be_bytes();
         let extensions = vector(
             2,
-            &[&extension(VERSIONS, &TLS_1_3), &extension(KEY_SHARE, share)],
+            &[
+                &extension(SUPPORTED_VERSIONS, &TLS_1_3),
+                &extension(KEY_SHARE, share),
+            ],
         );
         message(
             SERVER_HELLO,
@@ -152,9 +165,9 @@ impl<'a> Hello<'a> {
         &self,
         config: &Config,
         parameters: &[u8],
-        schedule: &mut Schedule,
+        schedule: &mut KeySchedule,
     ) -> Result<Vec<u8>, Alert> {
-        let schemes = numbers(self.extensions.get(SIGNATURE_SCHEMES)?.last_vector(2)?);
+        let schemes = numbers(self.extensions.get(SIGNATURE_ALGORITHMS)?.last_vector(2)?);
         let schemes = schemes.filter(|it| signs_handshakes(*it));
         let schemes: Vec<_> = schemes.map(SignatureScheme::from).collect();
         let name = self.server_name().map(str::to_ascii_lowercase);
@@ -162,10 +175,13 @@ impl<'a> Hello<'a> {
         let signer = chain
             .key
             .choose_scheme(&schemes)
-            .ok_or(Alert::INCOMPATIBLE)?;
+            .ok_or(Alert::HANDSHAKE_FAILURE)?;
         let extensions = vector(
             2,
-            &[&protocol(), &extension(TRANSPORT_PARAMETERS, parameters)],
+            &[
+                &alpn_extension(),
+                &extension(TRANSPORT_PARAMETERS, parameters),
+            ],
         );
         let mut flight = message(ENCRYPTED_EXTENSIONS, &[&extensions]);
         let entries = chain

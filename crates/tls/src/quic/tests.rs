@@ -54,7 +54,7 @@ fn chacha20_and_its_update_are_those_of_the_standard() {
 }
 
 /// `wire` may change each flight. Returns whether both sides have finished.
-fn shake(
+fn run_handshake(
     configs: [&Config; 2],
     name: &str,
     mut wire: impl FnMut(&mut Vec<u8>),
@@ -83,17 +83,17 @@ fn shake(
 
 #[test]
 fn a_server_needs_the_right_name_time_and_authority() {
-    let stranger = Authority::new(b"stranger").unwrap();
+    let untrusted = Authority::new(b"stranger").unwrap();
     for (name, authority, issued, expected) in [
         ("10.0.0.1", &*OURS, NOW, Ok(true)),
         ("web.mesh", &OURS, NOW, Ok(true)),
         ("10.0.0.2", &OURS, NOW, Err(TlsError::WrongName)),
         ("node1", &OURS, NOW - 8 * DAY, Err(TlsError::Expired)),
-        ("node1", &stranger, NOW, Err(TlsError::UnknownAuthority)),
+        ("node1", &untrusted, NOW, Err(TlsError::UnknownAuthority)),
     ] {
         let sides = [&node(&OURS, 1, NOW), &node(authority, 2, issued)];
         assert_eq!(
-            shake(sides, name, |_| {}).map_err(|it| it.1),
+            run_handshake(sides, name, |_| {}).map_err(|it| it.1),
             expected,
             "{name}"
         );
@@ -113,7 +113,10 @@ fn a_certificate_without_its_key_proves_nothing() {
         issued: crate::cache::Cache::new(),
     }
     .into();
-    assert_eq!(shake([&own, &thief], "node1", |_| {}), Err(Alert::FORGED));
+    assert_eq!(
+        run_handshake([&own, &thief], "node1", |_| {}),
+        Err(Alert::DECRYPT_ERROR)
+    );
 }
 
 #[test]
@@ -124,16 +127,16 @@ fn no_handshake_with_a_changed_byte_is_completed() {
         7
     };
     let own = node(&OURS, 1, NOW);
-    for place in (0_usize..).step_by(step) {
+    for offset in (0_usize..).step_by(step) {
         let (mut passed, mut is_changed) = (0, false);
-        let result = shake([&own, &own], "node1", |flight| {
-            if let Some(byte) = flight.get_mut(place.wrapping_sub(passed)) {
-                *byte ^= 1 << (place % 8);
+        let result = run_handshake([&own, &own], "node1", |flight| {
+            if let Some(byte) = flight.get_mut(offset.wrapping_sub(passed)) {
+                *byte ^= 1 << (offset % 8);
                 is_changed = true;
             }
             passed += flight.len();
         });
-        assert_eq!(result == Ok(true), !is_changed, "{place}");
+        assert_eq!(result == Ok(true), !is_changed, "{offset}");
         if !is_changed {
             return;
         }

@@ -20,14 +20,14 @@ pub const RANDOM_BYTES_MAX: usize = 32;
 
 /// The number of a job; never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct JobId(pub(super) u64);
+pub struct TpmJobId(pub(super) u64);
 
 /// The contents of an NV index.
 pub type NvData = Vec<u8, TPM_NV_BYTES>;
 pub type Nonce = Vec<u8, NONCE_BYTES_MAX>;
 
 #[derive(Clone, Debug)]
-pub enum Job {
+pub enum TpmJob {
     /// Needs a digest for each active bank.
     Extend {
         pcr: u32,
@@ -58,7 +58,7 @@ pub enum Job {
     },
 }
 
-impl Job {
+impl TpmJob {
     /// The time limit, from the start of the job.
     pub(super) const fn duration_max(&self) -> Duration {
         match self {
@@ -70,7 +70,7 @@ impl Job {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum TpmOutput {
     Extended,
     Pcrs(Box<PcrReport>),
     Random(Vec<u8, RANDOM_BYTES_MAX>),
@@ -117,9 +117,9 @@ pub enum TpmError {
     /// The HMAC of an answer is wrong: it does not come from the TPM, or was modified.
     Forged,
     /// The PCRs changed during every attempt to read them.
-    Unsteady,
+    PcrsChanged,
     /// The time limit was exceeded.
-    Late,
+    TimedOut,
     NoDigestFor(Bank),
     NoSha256Bank,
     TooManyBytes,
@@ -137,8 +137,8 @@ impl TpmError {
     /// Whether the TPM gave no usable answer, so that a later attempt may succeed.
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::Fault(_) | Self::Malformed(_) | Self::Late => true,
-            Self::Refused { code, .. } => code.is_passing(),
+            Self::Fault(_) | Self::Malformed(_) | Self::TimedOut => true,
+            Self::Refused { code, .. } => code.is_transient(),
             _ => false,
         }
     }
@@ -175,8 +175,8 @@ impl fmt::Display for TpmError {
             Self::Forged => f.write_str(
                 "the answer's HMAC is wrong: something between the processor and the TPM modifies it",
             ),
-            Self::Unsteady => f.write_str("the PCRs changed while being read; try again"),
-            Self::Late => f.write_str("the TPM timed out; try again"),
+            Self::PcrsChanged => f.write_str("the PCRs changed while being read; try again"),
+            Self::TimedOut => f.write_str("the TPM timed out; try again"),
             Self::NoDigestFor(bank) => {
                 write!(
                     f,

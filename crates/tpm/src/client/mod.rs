@@ -18,26 +18,26 @@ mod tests;
 mod verdict;
 mod view;
 
-pub use job::{Answer, Job, JobId, Nonce, NvData, PcrReport, QuoteReport, TpmError};
-pub use view::{ClientState, ClientView, Counters};
+pub use job::{Nonce, NvData, PcrReport, QuoteReport, TpmError, TpmJob, TpmJobId, TpmOutput};
+pub use view::{Counters, TpmClientState, TpmClientView};
 
 use crate::codec::bank::BankSet;
-use crate::codec::capability::{Banks, Identity};
+use crate::codec::capability::{ActiveBanks, TpmIdentity};
 use alloc::boxed::Box;
 use alloc::vec;
-use procedure::{Came, Next, Nonces, Outgoing, Pending, Procedure};
+use procedure::{CommandWriter, EncodedCommand, LastResponse, Next, Nonces, Procedure};
 use rayos_base::digest::Digest;
 use rayos_base::fixed::{Full, Table};
 use rayos_base::limits::{TPM_JOBS_MAX, TPM_MESSAGE_BYTES_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
-use rayos_base::tpm::{TpmFacts, TpmFault, TpmPort};
+use rayos_base::tpm::{TpmFault, TpmInfo, TpmPort};
 use start::Start;
-use verdict::{is_end, judge, may_repeat, pause};
+use verdict::{is_fatal, may_retry, parse_response, retry_delay};
 
 /// The most commands that are sent or completed in one step.
-const EVENTS_A_STEP: usize = 4;
+const EVENTS_PER_STEP: usize = 4;
 /// Attempts to start the TPM, and the pause between them.
 const STARTS_MAX: u32 = 3;
 const START_PAUSE: Duration = Duration::from_millis(1000);
@@ -47,11 +47,11 @@ const GRACE: Duration = Duration::from_secs(10);
 
 struct Running {
     /// `None` for the startup, which is not a job.
-    id: Option<JobId>,
+    id: Option<TpmJobId>,
     procedure: Procedure,
     deadline: Instant,
     /// It has been asked to clean up, because its time is over.
-    is_late: bool,
+    is_timed_out: bool,
 }
 
 /// The pending command.
@@ -60,12 +60,12 @@ enum Exchange {
     None,
     /// Waits until then before sending.
     ToSend {
-        pending: Pending,
+        pending: EncodedCommand,
         at: Instant,
         retries: u32,
     },
     Sent {
-        pending: Pending,
+        pending: EncodedCommand,
         at: Instant,
         retries: u32,
     },
@@ -75,38 +75,38 @@ enum Exchange {
     },
 }
 
-pub struct Client {
-    state: ClientState,
-    facts: Option<TpmFacts>,
-    identity: Identity,
-    banks: Banks,
+pub struct TpmClient {
+    state: TpmClientState,
+    facts: Option<TpmInfo>,
+    identity: TpmIdentity,
+    banks: ActiveBanks,
     /// Oldest first.
-    queue: Table<(JobId, Job), TPM_JOBS_MAX>,
+    queue: Table<(TpmJobId, TpmJob), TPM_JOBS_MAX>,
     last_id: u64,
     running: Option<Running>,
     exchange: Exchange,
     /// When to retry a failed start.
     starts: u32,
     start_at: Instant,
-    done: Option<(JobId, Result<Answer, TpmError>)>,
+    done: Option<(TpmJobId, Result<TpmOutput, TpmError>)>,
     command: Box<[u8]>,
-    answer: Box<[u8]>,
+    response: Box<[u8]>,
     nonces: Nonces,
     counters: Counters,
     /// When to poll the port next.
     port_deadline: Option<Instant>,
     /// Has `step` been called? Before that it is unknown whether there is a TPM.
-    is_looked_for: bool,
+    is_probed: bool,
 }
 
-impl Client {
+impl TpmClient {
     /// `seed` must be unpredictable; session nonces are derived from it.
     pub fn new(seed: Digest) -> Self {
         Self {
-            state: ClientState::Absent,
+            state: TpmClientState::Absent,
             facts: None,
-            identity: Identity::default(),
-            banks: Banks::default(),
+            identity: TpmIdentity::default(),
+            banks: ActiveBanks::default(),
             queue: Table::default(),
             last_id: 0,
             running: None,
@@ -115,17 +115,17 @@ impl Client {
             start_at: Instant::ZERO,
             done: None,
             command: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
-            answer: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
+            response: vec![0; TPM_MESSAGE_BYTES_MAX].into(),
             nonces: Nonces::new(seed),
             counters: Counters::default(),
             port_deadline: None,
-            is_looked_for: false,
+            is_probed: false,
         }
     }
 
     /// Queues a job; `take_done` eventually returns its answer.
-    pub fn request(&mut self, job: Job) -> Result<JobId, Full> {
-        let id = JobId(self.last_id + 1);
+    pub fn request(&mut self, job: TpmJob) -> Result<TpmJobId, Full> {
+        let id = TpmJobId(self.last_id + 1);
         self.queue.push((id, job))?;
         self.last_id = id.0;
         Ok(id)
@@ -133,32 +133,32 @@ impl Client {
 
     /// Does everything that is due. Without a port there is no TPM.
     pub fn step(&mut self, now: Instant, port: Option<&mut dyn TpmPort>) {
-        self.is_looked_for = true;
+        self.is_probed = true;
         let Some(port) = port else {
             return self.on_absent();
         };
-        if self.state == ClientState::Absent {
-            self.state = ClientState::Starting;
+        if self.state == TpmClientState::Absent {
+            self.state = TpmClientState::Starting;
             (self.starts, self.start_at) = (0, now);
         }
-        for _ in 0..EVENTS_A_STEP {
+        for _ in 0..EVENTS_PER_STEP {
             if !self.advance(now, port) {
                 break;
             }
         }
-        self.facts = Some(port.facts());
+        self.facts = Some(port.info());
         self.port_deadline = port.next_deadline(now);
     }
 
     /// Starts a failed TPM again. The PCRs of one that is already started keep their values.
     pub fn restart(&mut self, now: Instant) {
-        if matches!(self.state, ClientState::Failed(error) if error.is_transient()) {
-            (self.state, self.starts, self.start_at) = (ClientState::Starting, 0, now);
+        if matches!(self.state, TpmClientState::Failed(error) if error.is_transient()) {
+            (self.state, self.starts, self.start_at) = (TpmClientState::Starting, 0, now);
         }
     }
 
     /// Drops a job without an answer, unless it has already started.
-    pub fn cancel(&mut self, job: JobId) {
+    pub fn cancel(&mut self, job: TpmJobId) {
         self.queue.retain(|(id, _)| *id != job);
     }
 
@@ -174,8 +174,8 @@ impl Client {
     }
 
     /// The next finished job.
-    pub fn take_done(&mut self) -> Option<(JobId, Result<Answer, TpmError>)> {
-        self.maybe_refuse();
+    pub fn take_done(&mut self) -> Option<(TpmJobId, Result<TpmOutput, TpmError>)> {
+        self.fail_queued();
         self.done.take()
     }
 
@@ -195,13 +195,13 @@ impl Client {
                 self.port_deadline.into_iter().chain([until]).min()
             }
             (Exchange::None, _) => match self.state {
-                ClientState::Starting => Some(self.start_at),
+                TpmClientState::Starting => Some(self.start_at),
                 _ => (!self.queue.is_empty()).then_some(now),
             },
         }
     }
 
-    pub const fn state(&self) -> ClientState {
+    pub const fn state(&self) -> TpmClientState {
         self.state
     }
 
@@ -210,8 +210,8 @@ impl Client {
         self.banks.active
     }
 
-    pub fn view(&self) -> ClientView {
-        ClientView {
+    pub fn view(&self) -> TpmClientView {
+        TpmClientView {
             state: self.state,
             facts: self.facts,
             identity: self.identity.clone(),
@@ -230,23 +230,23 @@ impl Client {
         self.exchange = Exchange::None;
         self.port_deadline = None;
         self.facts = None;
-        self.state = ClientState::Absent;
+        self.state = TpmClientState::Absent;
         if let Some(running) = self.running.take() {
-            self.answer_job(running.id, Err(TpmError::Fault(TpmFault::Gone)));
+            self.complete_job(running.id, Err(TpmError::Fault(TpmFault::Gone)));
         }
     }
 
     /// Fails all queued jobs if there is no TPM or it has failed.
-    fn maybe_refuse(&mut self) {
+    fn fail_queued(&mut self) {
         let reason = match self.state {
-            ClientState::Absent if self.is_looked_for => TpmError::Absent,
-            ClientState::Failed(reason) => reason,
+            TpmClientState::Absent if self.is_probed => TpmError::Absent,
+            TpmClientState::Failed(reason) => reason,
             _ => return,
         };
         if self.done.is_none()
             && let Some((id, _)) = self.queue.remove(0)
         {
-            self.answer_job(Some(id), Err(reason));
+            self.complete_job(Some(id), Err(reason));
         }
     }
 
@@ -260,7 +260,7 @@ impl Client {
                 retries,
             } => {
                 if now < at {
-                    return self.maybe_late(now);
+                    return self.check_timeout(now);
                 }
                 self.send(now, port, pending, retries);
                 true
@@ -269,8 +269,8 @@ impl Client {
                 pending,
                 at,
                 retries,
-            } => match port.poll(now, &mut self.answer) {
-                None => self.maybe_late(now),
+            } => match port.poll(now, &mut self.response) {
+                None => self.check_timeout(now),
                 Some(result) => {
                     self.counters.latency.add(now.since(at));
                     self.on_exchange(now, pending, retries, result);
@@ -282,13 +282,13 @@ impl Client {
     }
 
     fn wait_abandoned(&mut self, now: Instant, port: &mut dyn TpmPort, until: Instant) -> bool {
-        if port.poll(now, &mut self.answer).is_some() {
+        if port.poll(now, &mut self.response).is_some() {
             self.exchange = Exchange::None;
             return true;
         }
         if now >= until {
             self.exchange = Exchange::None;
-            self.state = ClientState::Failed(TpmError::Late);
+            self.state = TpmClientState::Failed(TpmError::TimedOut);
         }
         false
     }
@@ -299,18 +299,18 @@ impl Client {
             return false;
         }
         let running = match self.state {
-            ClientState::Starting if now >= self.start_at => Running {
+            TpmClientState::Starting if now >= self.start_at => Running {
                 id: None,
                 procedure: Procedure::Start(Start::default()),
                 deadline: now + START_DURATION_MAX,
-                is_late: false,
+                is_timed_out: false,
             },
-            ClientState::Ready => match self.queue.remove(0) {
+            TpmClientState::Ready => match self.queue.remove(0) {
                 Some((id, job)) => Running {
                     id: Some(id),
                     deadline: now + job.duration_max(),
                     procedure: Procedure::of(job),
-                    is_late: false,
+                    is_timed_out: false,
                 },
                 None => return false,
             },
@@ -321,7 +321,13 @@ impl Client {
         true
     }
 
-    fn send(&mut self, now: Instant, port: &mut dyn TpmPort, pending: Pending, retries: u32) {
+    fn send(
+        &mut self,
+        now: Instant,
+        port: &mut dyn TpmPort,
+        pending: EncodedCommand,
+        retries: u32,
+    ) {
         self.counters.commands += 1;
         let command = &self.command[..pending.bytes];
         match port.send(now, command) {
@@ -344,7 +350,7 @@ impl Client {
     fn on_exchange(
         &mut self,
         now: Instant,
-        pending: Pending,
+        pending: EncodedCommand,
         retries: u32,
         result: Result<usize, TpmFault>,
     ) {
@@ -353,41 +359,41 @@ impl Client {
             Err(fault) => return self.on_fault(now, fault),
         };
         // Taken out for a moment, because the next command is built from it.
-        let answer = core::mem::take(&mut self.answer);
-        let bytes = answer.get(..bytes).unwrap_or_default();
-        match judge(pending, bytes) {
-            Err(TpmError::Refused { code, .. }) if may_repeat(pending, code, retries) => {
+        let response = core::mem::take(&mut self.response);
+        let bytes = response.get(..bytes).unwrap_or_default();
+        match parse_response(pending, bytes) {
+            Err(TpmError::Refused { code, .. }) if may_retry(pending, code, retries) => {
                 self.counters.retries += 1;
                 self.exchange = Exchange::ToSend {
                     pending,
-                    at: now + pause(retries),
+                    at: now + retry_delay(retries),
                     retries: retries + 1,
                 };
             }
-            came => {
-                match &came {
+            received => {
+                match &received {
                     Err(TpmError::Refused { .. }) => self.counters.refusals += 1,
                     Err(_) => self.counters.malformed += 1,
                     Ok(_) => {}
                 }
-                self.feed(now, Some(came));
+                self.feed(now, Some(received));
             }
         }
-        self.answer = answer;
+        self.response = response;
     }
 
     /// Passes the answer to the procedure, and takes its next command.
-    fn feed(&mut self, now: Instant, came: Came<'_>) {
+    fn feed(&mut self, now: Instant, received: LastResponse<'_>) {
         self.exchange = Exchange::None;
         let Some(running) = &mut self.running else {
             return;
         };
-        let mut out = Outgoing {
+        let mut out = CommandWriter {
             buffer: &mut self.command,
             nonces: &mut self.nonces,
             banks: self.banks.active,
         };
-        match running.procedure.step(came, &mut out) {
+        match running.procedure.step(received, &mut out) {
             Next::Send(pending) => {
                 self.exchange = Exchange::ToSend {
                     pending,
@@ -399,7 +405,7 @@ impl Client {
         }
     }
 
-    fn finish(&mut self, now: Instant, result: Result<Answer, TpmError>) {
+    fn finish(&mut self, now: Instant, result: Result<TpmOutput, TpmError>) {
         let Some(running) = self.running.take() else {
             return;
         };
@@ -407,11 +413,11 @@ impl Client {
             Procedure::Start(start) => self.on_started(now, start, result.map(drop)),
             _ => {
                 if let Err(error) = &result
-                    && is_end(error)
+                    && is_fatal(error)
                 {
-                    self.state = ClientState::Failed(*error);
+                    self.state = TpmClientState::Failed(*error);
                 }
-                self.answer_job(running.id, result);
+                self.complete_job(running.id, result);
             }
         }
     }
@@ -422,16 +428,16 @@ impl Client {
             Ok(()) => {
                 self.identity = start.identity;
                 self.banks = start.banks;
-                self.state = ClientState::Ready;
+                self.state = TpmClientState::Ready;
             }
-            Err(error) if self.starts >= STARTS_MAX || is_end(&error) => {
-                self.state = ClientState::Failed(error);
+            Err(error) if self.starts >= STARTS_MAX || is_fatal(&error) => {
+                self.state = TpmClientState::Failed(error);
             }
             Err(_) => self.start_at = now + START_PAUSE,
         }
     }
 
-    fn answer_job(&mut self, id: Option<JobId>, result: Result<Answer, TpmError>) {
+    fn complete_job(&mut self, id: Option<TpmJobId>, result: Result<TpmOutput, TpmError>) {
         let Some(id) = id else { return };
         match &result {
             Ok(_) => self.counters.jobs_done += 1,
@@ -441,7 +447,7 @@ impl Client {
     }
 
     /// Ends a job that is late; true if something changed.
-    fn maybe_late(&mut self, now: Instant) -> bool {
+    fn check_timeout(&mut self, now: Instant) -> bool {
         let Some(running) = &mut self.running else {
             return false;
         };
@@ -450,17 +456,17 @@ impl Client {
         }
         match self.exchange {
             // No command is pending, so it can clean up, once.
-            Exchange::ToSend { .. } if !running.is_late => {
-                running.is_late = true;
+            Exchange::ToSend { .. } if !running.is_timed_out => {
+                running.is_timed_out = true;
                 running.deadline = now + GRACE;
-                self.feed(now, Some(Err(TpmError::Late)));
+                self.feed(now, Some(Err(TpmError::TimedOut)));
             }
             Exchange::Sent { .. } => {
-                self.finish(now, Err(TpmError::Late));
+                self.finish(now, Err(TpmError::TimedOut));
                 self.exchange = Exchange::Abandoned { until: now + GRACE };
             }
             _ => {
-                self.finish(now, Err(TpmError::Late));
+                self.finish(now, Err(TpmError::TimedOut));
                 self.exchange = Exchange::None;
             }
         }

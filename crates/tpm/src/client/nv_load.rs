@@ -1,7 +1,7 @@
 //! Reads an NV index.
 
-use super::job::{Answer, NvData, TpmError};
-use super::procedure::{Came, Next, Outgoing};
+use super::job::{NvData, TpmError, TpmOutput};
+use super::procedure::{CommandWriter, LastResponse, Next};
 use crate::codec::bytes::Malformed;
 use crate::codec::codes::CommandCode;
 use crate::codec::nv::{NvPublic, NvRead, NvReadPublic, parse_public};
@@ -25,11 +25,11 @@ impl NvLoad {
         }
     }
 
-    pub fn step(&mut self, came: Came<'_>, out: &mut Outgoing<'_>) -> Next {
+    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         let index = self.index;
-        let result = match (came, self.public) {
-            (None, _) => return out.plain(&NvReadPublic { index }),
-            (Some(came), None) => look_at(index, came),
+        let result = match (response, self.public) {
+            (None, _) => return out.without_auth(&NvReadPublic { index }),
+            (Some(response), None) => parse_read_public(index, response),
             (Some(Ok(parts)), Some(public)) => return Next::End(loaded(&parts, &public)),
             (Some(Err(error)), Some(_)) => Err(error),
         };
@@ -38,8 +38,8 @@ impl NvLoad {
             Ok(Some(public)) if !public.is_written() => TpmError::NotStored { index }.into(),
             Ok(Some(public)) => {
                 self.public = Some(public);
-                out.open(&NvRead {
-                    by: index,
+                out.with_empty_password(&NvRead {
+                    auth_handle: index,
                     index,
                     bytes: length(&public),
                     offset: 0,
@@ -54,22 +54,22 @@ fn length(public: &NvPublic) -> u16 {
     public.bytes.min(TPM_NV_BYTES as u16)
 }
 
-fn loaded(parts: &ResponseParts<'_>, public: &NvPublic) -> Result<Answer, TpmError> {
+fn loaded(parts: &ResponseParts<'_>, public: &NvPublic) -> Result<TpmOutput, TpmError> {
     let data = parse_one_sized(parts.parameters, "NV data")?;
-    let mut kept: Box<NvData> = Box::default();
-    let is_whole = data.len() == usize::from(length(public));
-    match is_whole && kept.extend_from_slice(data).is_ok() {
-        true => Ok(Answer::NvLoaded(kept)),
+    let mut contents: Box<NvData> = Box::default();
+    let is_complete = data.len() == usize::from(length(public));
+    match is_complete && contents.extend_from_slice(data).is_ok() {
+        true => Ok(TpmOutput::NvLoaded(contents)),
         false => Err(Malformed("NV data").into()),
     }
 }
 
 /// Parses the answer to `NvReadPublic`; `None` if the index does not exist.
-pub fn look_at(
+pub fn parse_read_public(
     index: u32,
-    came: Result<ResponseParts<'_>, TpmError>,
+    response: Result<ResponseParts<'_>, TpmError>,
 ) -> Result<Option<NvPublic>, TpmError> {
-    let parts = match came {
+    let parts = match response {
         Ok(parts) => parts,
         Err(TpmError::Refused {
             command: CommandCode::NvReadPublic,

@@ -3,18 +3,18 @@
 //! The owner's secret never crosses the bus: an HMAC session proves that both sides know
 //! it. The session is closed by its last command, or flushed after a failure.
 
-use super::job::{Answer, TpmError};
-use super::nv_load::look_at;
-use super::procedure::{Came, Next, Outgoing};
+use super::job::{TpmError, TpmOutput};
+use super::nv_load::parse_read_public;
+use super::procedure::{CommandWriter, LastResponse, Next};
 use crate::codec::codes::{CommandCode, handle};
 use crate::codec::nv::{NvDefineSpace, NvPublic, NvReadPublic, NvUndefineSpace, NvWrite};
-use crate::codec::packet::{Request, ResponseParts};
+use crate::codec::packet::{ResponseParts, TpmCommand};
 use crate::codec::session::{Authorisation, Session, StartAuthSession};
 use crate::codec::simple::FlushContext;
 use rayos_base::limits::TPM_NV_BYTES;
 use rayos_base::token::Secret;
 
-pub struct NvOwned {
+pub struct NvUpdate {
     stage: Stage,
     public: NvPublic,
     owner: Option<Secret>,
@@ -29,8 +29,8 @@ pub struct NvOwned {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Begin,
-    Look,
-    Open,
+    ReadPublic,
+    StartSession,
     Define,
     Write,
     Remove,
@@ -38,7 +38,7 @@ enum Stage {
     End,
 }
 
-impl NvOwned {
+impl NvUpdate {
     pub const fn store(index: u32, owner: Option<Secret>, data: [u8; TPM_NV_BYTES]) -> Self {
         Self::new(index, owner, Some(data))
     }
@@ -59,12 +59,12 @@ impl NvOwned {
         }
     }
 
-    pub fn step(&mut self, came: Came<'_>, out: &mut Outgoing<'_>) -> Next {
-        let result = match came {
-            None => Ok(Stage::Look),
+    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+        let result = match response {
+            None => Ok(Stage::ReadPublic),
             // A failure to close the session does not change the result.
             Some(_) if self.stage == Stage::Close => Ok(Stage::End),
-            Some(came) => self.on_answer(came),
+            Some(response) => self.on_response(response),
         };
         self.stage = result.unwrap_or_else(|error| {
             self.result = Err(error);
@@ -73,31 +73,38 @@ impl NvOwned {
         self.send(out)
     }
 
-    fn send(&mut self, out: &mut Outgoing<'_>) -> Next {
-        let (by, index) = (handle::OWNER, self.public.index);
+    fn send(&mut self, out: &mut CommandWriter<'_>) -> Next {
+        let (auth_handle, index) = (handle::OWNER, self.public.index);
         let data = self.data.unwrap_or([0; TPM_NV_BYTES]);
         match self.stage {
-            Stage::Begin | Stage::Look => out.plain(&NvReadPublic { index }),
-            Stage::Open => {
+            Stage::Begin | Stage::ReadPublic => out.without_auth(&NvReadPublic { index }),
+            Stage::StartSession => {
                 let nonce = out.nonces.next();
-                out.plain(&StartAuthSession { nonce })
+                out.without_auth(&StartAuthSession { nonce })
             }
             Stage::Define => {
                 let public = self.public;
-                self.authorised(&NvDefineSpace { by, public }, true, out)
+                self.authorised(
+                    &NvDefineSpace {
+                        auth_handle,
+                        public,
+                    },
+                    true,
+                    out,
+                )
             }
             Stage::Write => {
                 let request = NvWrite {
-                    by,
+                    auth_handle,
                     index,
                     data: &data,
                     offset: 0,
                 };
                 self.authorised(&request, false, out)
             }
-            Stage::Remove => self.authorised(&NvUndefineSpace { by, index }, false, out),
+            Stage::Remove => self.authorised(&NvUndefineSpace { auth_handle, index }, false, out),
             Stage::Close => match self.session.take() {
-                Some(session) => out.plain(&FlushContext {
+                Some(session) => out.without_auth(&FlushContext {
                     handle: session.handle,
                 }),
                 None => self.end(),
@@ -106,11 +113,11 @@ impl NvOwned {
         }
     }
 
-    fn authorised<'r, R: Request<'r>>(
+    fn authorised<'r, R: TpmCommand<'r>>(
         &mut self,
         request: &R,
         is_continued: bool,
-        out: &mut Outgoing<'_>,
+        out: &mut CommandWriter<'_>,
     ) -> Next {
         let Some(session) = &mut self.session else {
             return self.end();
@@ -129,19 +136,22 @@ impl NvOwned {
 
     fn end(&self) -> Next {
         Next::End(self.result.map(|()| match self.data {
-            Some(_) => Answer::NvStored {
+            Some(_) => TpmOutput::NvStored {
                 is_new: self.is_new,
             },
-            None => Answer::NvRemoved,
+            None => TpmOutput::NvRemoved,
         }))
     }
 
     /// Decides on the next stage.
-    fn on_answer(&mut self, came: Result<ResponseParts<'_>, TpmError>) -> Result<Stage, TpmError> {
+    fn on_response(
+        &mut self,
+        response: Result<ResponseParts<'_>, TpmError>,
+    ) -> Result<Stage, TpmError> {
         match self.stage {
-            Stage::Look => self.on_look(came),
-            Stage::Open => {
-                let parts = came?;
+            Stage::ReadPublic => self.on_read_public(response),
+            Stage::StartSession => {
+                let parts = response?;
                 self.session = Some(Session::parse(parts.handle, parts.parameters)?);
                 Ok(match (self.data, self.is_new) {
                     (None, _) => Stage::Remove,
@@ -150,30 +160,33 @@ impl NvOwned {
                 })
             }
             Stage::Define => {
-                self.check(CommandCode::NvDefineSpace, came)?;
+                self.check(CommandCode::NvDefineSpace, response)?;
                 Ok(Stage::Write)
             }
-            Stage::Write => self.check_last(CommandCode::NvWrite, came),
-            Stage::Remove => self.check_last(CommandCode::NvUndefineSpace, came),
+            Stage::Write => self.check_last(CommandCode::NvWrite, response),
+            Stage::Remove => self.check_last(CommandCode::NvUndefineSpace, response),
             Stage::Begin | Stage::Close | Stage::End => Ok(Stage::End),
         }
     }
 
-    fn on_look(&mut self, came: Result<ResponseParts<'_>, TpmError>) -> Result<Stage, TpmError> {
+    fn on_read_public(
+        &mut self,
+        response: Result<ResponseParts<'_>, TpmError>,
+    ) -> Result<Stage, TpmError> {
         let index = self.public.index;
-        match look_at(index, came)? {
+        match parse_read_public(index, response)? {
             // An index of another size was not created by this kernel.
             Some(public) if usize::from(public.bytes) != TPM_NV_BYTES => {
                 Err(TpmError::Foreign { index })
             }
             Some(public) => {
                 self.public = public;
-                Ok(Stage::Open)
+                Ok(Stage::StartSession)
             }
             None if self.data.is_none() => Err(TpmError::NotStored { index }),
             None => {
                 self.is_new = true;
-                Ok(Stage::Open)
+                Ok(Stage::StartSession)
             }
         }
     }
@@ -182,9 +195,9 @@ impl NvOwned {
     fn check_last(
         &mut self,
         code: CommandCode,
-        came: Result<ResponseParts<'_>, TpmError>,
+        response: Result<ResponseParts<'_>, TpmError>,
     ) -> Result<Stage, TpmError> {
-        self.check(code, came)?;
+        self.check(code, response)?;
         self.session = None;
         Ok(Stage::End)
     }
@@ -193,12 +206,12 @@ impl NvOwned {
     fn check(
         &mut self,
         code: CommandCode,
-        came: Result<ResponseParts<'_>, TpmError>,
+        response: Result<ResponseParts<'_>, TpmError>,
     ) -> Result<(), TpmError> {
-        let parts = came?;
+        let parts = response?;
         let secret = self.owner.as_ref().map_or(&[][..], Secret::expose);
         let session = self.session.as_mut().ok_or(TpmError::Forged)?;
-        match session.is_answer_right(code, secret, &parts) {
+        match session.verify_response(code, secret, &parts) {
             true => Ok(()),
             false => Err(TpmError::Forged),
         }

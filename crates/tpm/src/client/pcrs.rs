@@ -1,7 +1,7 @@
 //! Extends PCRs, and reads a consistent set of sixteen.
 
-use super::job::{Answer, PcrReport, TpmError};
-use super::procedure::{Came, Next, Outgoing};
+use super::job::{PcrReport, TpmError, TpmOutput};
+use super::procedure::{CommandWriter, LastResponse, Next};
 use crate::codec::bank::BankDigests;
 use crate::codec::bytes::Malformed;
 use crate::codec::pcr::{PcrExtend, PcrRead, PcrSelection, PcrValues};
@@ -19,17 +19,17 @@ pub struct Extend {
 }
 
 impl Extend {
-    pub fn step(&mut self, came: Came<'_>, out: &mut Outgoing<'_>) -> Next {
-        match came {
+    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+        match response {
             None => match self.digests.missing(out.banks) {
                 // A bank that is not extended could be extended by anyone later.
                 Some(bank) => TpmError::NoDigestFor(bank).into(),
-                None => out.open(&PcrExtend {
+                None => out.with_empty_password(&PcrExtend {
                     pcr: self.pcr,
                     digests: self.digests.only(out.banks),
                 }),
             },
-            Some(Ok(_)) => Next::End(Ok(Answer::Extended)),
+            Some(Ok(_)) => Next::End(Ok(TpmOutput::Extended)),
             Some(Err(error)) => error.into(),
         }
     }
@@ -37,16 +37,16 @@ impl Extend {
 
 /// Collects values that belong to the same update counter.
 #[derive(Default)]
-pub struct Collector {
+pub struct PcrCollector {
     report: PcrReport,
-    have: u32,
+    read_mask: u32,
     restarts: u32,
 }
 
-impl Collector {
+impl PcrCollector {
     /// The next PCRs to read; `None` if all are there.
     pub fn missing(&self) -> Option<PcrRead> {
-        let missing = SHOWN & !self.have;
+        let missing = SHOWN & !self.read_mask;
         (missing != 0).then_some(PcrRead {
             selection: PcrSelection::sha256(missing),
         })
@@ -61,28 +61,28 @@ impl Collector {
         if new == 0 {
             return Err(TpmError::NoSha256Bank);
         }
-        if new & !(SHOWN & !self.have) != 0 {
+        if new & !(SHOWN & !self.read_mask) != 0 {
             return Err(Malformed("PCR selection").into());
         }
-        if self.have != 0 && read.update_counter != self.report.update_counter {
+        if self.read_mask != 0 && read.update_counter != self.report.update_counter {
             return self.restart();
         }
         self.report.update_counter = read.update_counter;
-        let places = (0..PCRS_SHOWN).filter(|pcr| new & 1 << pcr != 0);
-        for (place, value) in places.zip(&read.values) {
-            self.report.values[place] = *value;
+        let indices = (0..PCRS_SHOWN).filter(|pcr| new & 1 << pcr != 0);
+        for (index, value) in indices.zip(&read.values) {
+            self.report.values[index] = *value;
         }
-        self.have |= new;
+        self.read_mask |= new;
         Ok(())
     }
 
     /// Starts reading again; fails after `READS_MAX` times.
     pub fn restart(&mut self) -> Result<(), TpmError> {
-        self.have = 0;
+        self.read_mask = 0;
         self.restarts += 1;
         match self.restarts < READS_MAX {
             true => Ok(()),
-            false => Err(TpmError::Unsteady),
+            false => Err(TpmError::PcrsChanged),
         }
     }
 
@@ -92,19 +92,19 @@ impl Collector {
 }
 
 #[derive(Default)]
-pub struct ReadPcrs(Collector);
+pub struct ReadPcrs(PcrCollector);
 
 impl ReadPcrs {
-    pub fn step(&mut self, came: Came<'_>, out: &mut Outgoing<'_>) -> Next {
-        let added = match came {
+    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+        let added = match response {
             None => Ok(()),
             Some(Ok(parts)) => self.0.add(parts.parameters),
             Some(Err(error)) => Err(error),
         };
         match (added, self.0.missing()) {
             (Err(error), _) => error.into(),
-            (Ok(()), Some(read)) => out.plain(&read),
-            (Ok(()), None) => Next::End(Ok(Answer::Pcrs(Box::new(*self.0.report())))),
+            (Ok(()), Some(read)) => out.without_auth(&read),
+            (Ok(()), None) => Next::End(Ok(TpmOutput::Pcrs(Box::new(*self.0.report())))),
         }
     }
 }

@@ -1,33 +1,33 @@
 //! The interface of procedures: take an answer, return the next command.
 
-use super::job::{Answer, Job, TpmError};
+use super::job::{TpmError, TpmJob, TpmOutput};
 use super::nv_load::NvLoad;
-use super::nv_write::NvOwned;
+use super::nv_write::NvUpdate;
 use super::pcrs::{Extend, ReadPcrs};
 use super::quote::Quote;
 use super::random::Random;
 use super::start::Start;
 use crate::codec::bank::BankSet;
 use crate::codec::codes::CommandCode;
-use crate::codec::packet::{self, Request, ResponseParts};
+use crate::codec::packet::{self, ResponseParts, TpmCommand};
 use crate::codec::session::Authorisation;
 use alloc::boxed::Box;
 use rayos_base::digest::{Digest, sha256};
 
 /// The answer to the last command; `None` at the start.
-pub type Came<'a> = Option<Result<ResponseParts<'a>, TpmError>>;
+pub type LastResponse<'a> = Option<Result<ResponseParts<'a>, TpmError>>;
 
 /// An encoded command.
 #[derive(Clone, Copy, Debug)]
-pub struct Pending {
+pub struct EncodedCommand {
     pub code: CommandCode,
     pub bytes: usize,
-    pub answer_handles: usize,
+    pub response_handles: usize,
 }
 
 pub enum Next {
-    Send(Pending),
-    End(Result<Answer, TpmError>),
+    Send(EncodedCommand),
+    End(Result<TpmOutput, TpmError>),
 }
 
 impl From<TpmError> for Next {
@@ -37,34 +37,34 @@ impl From<TpmError> for Next {
 }
 
 /// What a procedure needs to write a command.
-pub struct Outgoing<'a> {
+pub struct CommandWriter<'a> {
     pub buffer: &'a mut [u8],
     pub nonces: &'a mut Nonces,
     /// The active banks.
     pub banks: BankSet,
 }
 
-impl Outgoing<'_> {
-    pub fn plain<'r, R: Request<'r>>(&mut self, request: &R) -> Next {
+impl CommandWriter<'_> {
+    pub fn without_auth<'r, R: TpmCommand<'r>>(&mut self, request: &R) -> Next {
         self.send(request, &mut Authorisation::None)
     }
 
     /// Writes a command that is authorised with the empty password.
-    pub fn open<'r, R: Request<'r>>(&mut self, request: &R) -> Next {
+    pub fn with_empty_password<'r, R: TpmCommand<'r>>(&mut self, request: &R) -> Next {
         self.send(request, &mut Authorisation::EmptyPassword)
     }
 
-    pub fn send<'r, R: Request<'r>>(
+    pub fn send<'r, R: TpmCommand<'r>>(
         &mut self,
         request: &R,
         authorisation: &mut Authorisation<'_>,
     ) -> Next {
         let bytes = packet::emit(request, authorisation, self.buffer);
         invariant!(bytes.is_some(), "a TPM command does not fit its buffer");
-        Next::Send(Pending {
+        Next::Send(EncodedCommand {
             code: R::CODE,
             bytes: bytes.unwrap_or_default(),
-            answer_handles: R::ANSWER_HANDLES,
+            response_handles: R::RESPONSE_HANDLES,
         })
     }
 }
@@ -93,36 +93,36 @@ pub enum Procedure {
     ReadPcrs(Box<ReadPcrs>),
     Random(Random),
     Quote(Box<Quote>),
-    NvOwned(Box<NvOwned>),
+    NvOwned(Box<NvUpdate>),
     NvLoad(NvLoad),
 }
 
 impl Procedure {
-    pub fn of(job: Job) -> Self {
+    pub fn of(job: TpmJob) -> Self {
         match job {
-            Job::Extend { pcr, digests } => Self::Extend(Extend { pcr, digests }),
-            Job::ReadPcrs => Self::ReadPcrs(Box::default()),
-            Job::Random { bytes } => Self::Random(Random::new(bytes)),
-            Job::Quote { nonce } => Self::Quote(Box::new(Quote::new(nonce))),
-            Job::NvStore { index, owner, data } => {
-                Self::NvOwned(Box::new(NvOwned::store(index, owner, data)))
+            TpmJob::Extend { pcr, digests } => Self::Extend(Extend { pcr, digests }),
+            TpmJob::ReadPcrs => Self::ReadPcrs(Box::default()),
+            TpmJob::Random { bytes } => Self::Random(Random::new(bytes)),
+            TpmJob::Quote { nonce } => Self::Quote(Box::new(Quote::new(nonce))),
+            TpmJob::NvStore { index, owner, data } => {
+                Self::NvOwned(Box::new(NvUpdate::store(index, owner, data)))
             }
-            Job::NvLoad { index } => Self::NvLoad(NvLoad::new(index)),
-            Job::NvRemove { index, owner } => {
-                Self::NvOwned(Box::new(NvOwned::remove(index, owner)))
+            TpmJob::NvLoad { index } => Self::NvLoad(NvLoad::new(index)),
+            TpmJob::NvRemove { index, owner } => {
+                Self::NvOwned(Box::new(NvUpdate::remove(index, owner)))
             }
         }
     }
 
-    pub fn step(&mut self, came: Came<'_>, out: &mut Outgoing<'_>) -> Next {
+    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         match self {
-            Self::Start(procedure) => procedure.step(came, out),
-            Self::Extend(procedure) => procedure.step(came, out),
-            Self::ReadPcrs(procedure) => procedure.step(came, out),
-            Self::Random(procedure) => procedure.step(came, out),
-            Self::Quote(procedure) => procedure.step(came, out),
-            Self::NvOwned(procedure) => procedure.step(came, out),
-            Self::NvLoad(procedure) => procedure.step(came, out),
+            Self::Start(procedure) => procedure.step(response, out),
+            Self::Extend(procedure) => procedure.step(response, out),
+            Self::ReadPcrs(procedure) => procedure.step(response, out),
+            Self::Random(procedure) => procedure.step(response, out),
+            Self::Quote(procedure) => procedure.step(response, out),
+            Self::NvOwned(procedure) => procedure.step(response, out),
+            Self::NvLoad(procedure) => procedure.step(response, out),
         }
     }
 }

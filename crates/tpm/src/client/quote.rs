@@ -3,9 +3,9 @@
 //! A quote contains only a digest of the PCRs, so their values are read before and after.
 //! Values are returned only if they match the signed digest.
 
-use super::job::{Answer, Nonce, QuoteReport, TpmError};
-use super::pcrs::{Collector, SHOWN};
-use super::procedure::{Came, Next, Outgoing};
+use super::job::{Nonce, QuoteReport, TpmError, TpmOutput};
+use super::pcrs::{PcrCollector, SHOWN};
+use super::procedure::{CommandWriter, LastResponse, Next};
 use crate::codec::attest::{self, Attest, Quoted};
 use crate::codec::bytes::Malformed;
 use crate::codec::key::{CreatePrimary, QuoteKey};
@@ -21,19 +21,19 @@ pub struct Quote {
     report: Box<QuoteReport>,
     /// The handle of the key while it is loaded.
     key: Option<u32>,
-    before: Collector,
-    after: Collector,
+    before: PcrCollector,
+    after: PcrCollector,
     result: Result<(), TpmError>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Begin,
-    MakeKey,
+    CreateKey,
     ReadBefore,
     Sign,
     ReadAfter,
-    ForgetKey,
+    FlushKey,
 }
 
 impl Quote {
@@ -45,46 +45,46 @@ impl Quote {
                 ..QuoteReport::default()
             }),
             key: None,
-            before: Collector::default(),
-            after: Collector::default(),
+            before: PcrCollector::default(),
+            after: PcrCollector::default(),
             result: Ok(()),
         }
     }
 
-    pub fn step(&mut self, came: Came<'_>, out: &mut Outgoing<'_>) -> Next {
-        if self.stage == Stage::ForgetKey {
+    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+        if self.stage == Stage::FlushKey {
             // A failure to flush the key does not change the result.
             return self.end();
         }
-        let result = match came {
-            None => Ok(Stage::MakeKey),
-            Some(came) => came.and_then(|parts| self.on_answer(&parts)),
+        let result = match response {
+            None => Ok(Stage::CreateKey),
+            Some(response) => response.and_then(|parts| self.on_response(&parts)),
         };
         self.stage = result.unwrap_or_else(|error| {
             self.result = Err(error);
-            Stage::ForgetKey
+            Stage::FlushKey
         });
         self.send(out)
     }
 
-    fn send(&mut self, out: &mut Outgoing<'_>) -> Next {
+    fn send(&mut self, out: &mut CommandWriter<'_>) -> Next {
         let key = self.key.unwrap_or_default();
         let read = match self.stage {
             Stage::ReadAfter => self.after.missing(),
             _ => self.before.missing(),
         };
         match (self.stage, read) {
-            (Stage::Begin | Stage::MakeKey, _) => out.open(&CreatePrimary),
-            (Stage::ReadBefore | Stage::ReadAfter, Some(read)) => out.plain(&read),
-            (Stage::Sign, _) => out.open(&attest::Quote {
+            (Stage::Begin | Stage::CreateKey, _) => out.with_empty_password(&CreatePrimary),
+            (Stage::ReadBefore | Stage::ReadAfter, Some(read)) => out.without_auth(&read),
+            (Stage::Sign, _) => out.with_empty_password(&attest::Quote {
                 key,
                 nonce: &self.report.nonce,
                 selection: PcrSelection::sha256(SHOWN),
             }),
             _ => match self.key.take() {
                 Some(handle) => {
-                    self.stage = Stage::ForgetKey;
-                    out.plain(&FlushContext { handle })
+                    self.stage = Stage::FlushKey;
+                    out.without_auth(&FlushContext { handle })
                 }
                 None => self.end(),
             },
@@ -93,13 +93,13 @@ impl Quote {
 
     fn end(&mut self) -> Next {
         let report = take(&mut self.report);
-        Next::End(self.result.map(|()| Answer::Quote(report)))
+        Next::End(self.result.map(|()| TpmOutput::Quote(report)))
     }
 
     /// Decides on the next stage.
-    fn on_answer(&mut self, parts: &ResponseParts<'_>) -> Result<Stage, TpmError> {
+    fn on_response(&mut self, parts: &ResponseParts<'_>) -> Result<Stage, TpmError> {
         match self.stage {
-            Stage::MakeKey => {
+            Stage::CreateKey => {
                 // The key must be flushed even if the rest of the answer is invalid.
                 self.key = parts.handle;
                 self.report.public = QuoteKey::parse(parts.handle, parts.parameters)?.public;
@@ -113,32 +113,32 @@ impl Quote {
                 })
             }
             Stage::Sign => {
-                self.keep(parts.parameters)?;
+                self.store_quote(parts.parameters)?;
                 Ok(Stage::ReadAfter)
             }
             Stage::ReadAfter => {
                 self.after.add(parts.parameters)?;
                 match self.after.missing() {
                     Some(_) => Ok(Stage::ReadAfter),
-                    None => self.judge(),
+                    None => self.verify(),
                 }
             }
-            Stage::Begin | Stage::ForgetKey => Ok(Stage::ForgetKey),
+            Stage::Begin | Stage::FlushKey => Ok(Stage::FlushKey),
         }
     }
 
-    fn keep(&mut self, parameters: &[u8]) -> Result<(), TpmError> {
+    fn store_quote(&mut self, parameters: &[u8]) -> Result<(), TpmError> {
         let quoted = Quoted::parse(parameters)?;
         let report = &mut self.report;
         report.message.clear();
         report.signature.clear();
-        let kept = report.message.extend_from_slice(quoted.message);
-        let kept = kept.and(report.signature.extend_from_slice(quoted.signature));
-        kept.map_err(|_| Malformed("quote").into())
+        let copied = report.message.extend_from_slice(quoted.message);
+        let copied = copied.and(report.signature.extend_from_slice(quoted.signature));
+        copied.map_err(|_| Malformed("quote").into())
     }
 
     /// Do the values match the signed digest? If not, starts again.
-    fn judge(&mut self) -> Result<Stage, TpmError> {
+    fn verify(&mut self) -> Result<Stage, TpmError> {
         let attest = Attest::parse(&self.report.message)?;
         if attest.nonce != &self.report.nonce[..] {
             return Err(Malformed("quote nonce").into());
@@ -151,7 +151,7 @@ impl Quote {
         if self.before.report() == self.after.report() {
             self.report.pcrs = *self.before.report();
             return match is_signed {
-                true => Ok(Stage::ForgetKey),
+                true => Ok(Stage::FlushKey),
                 false => Err(Malformed("quote digest").into()),
             };
         }

@@ -1,7 +1,7 @@
 //! Reads random bytes.
 
-use super::job::{Answer, RANDOM_BYTES_MAX, TpmError};
-use super::procedure::{Came, Next, Outgoing};
+use super::job::{RANDOM_BYTES_MAX, TpmError, TpmOutput};
+use super::procedure::{CommandWriter, LastResponse, Next};
 use crate::codec::bytes::Malformed;
 use crate::codec::simple::{GetRandom, parse_one_sized};
 use rayos_base::fixed::Vec;
@@ -20,11 +20,11 @@ impl Random {
     }
 
     /// An answer may have fewer bytes than requested, but at least one.
-    pub fn step(&mut self, came: Came<'_>, out: &mut Outgoing<'_>) -> Next {
+    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
         if self.wanted > RANDOM_BYTES_MAX {
             return TpmError::TooManyBytes.into();
         }
-        let taken = match came {
+        let taken = match response {
             None => Ok(()),
             Some(Ok(parts)) => self.take(parts.parameters),
             Some(Err(error)) => Err(error),
@@ -33,8 +33,8 @@ impl Random {
             return error.into();
         }
         match self.wanted - self.bytes.len() {
-            0 => Next::End(Ok(Answer::Random(self.bytes.clone()))),
-            missing => out.plain(&GetRandom {
+            0 => Next::End(Ok(TpmOutput::Random(self.bytes.clone()))),
+            missing => out.without_auth(&GetRandom {
                 bytes: missing as u16,
             }),
         }

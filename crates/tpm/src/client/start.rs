@@ -1,9 +1,9 @@
 //! Starts the TPM: startup, self-test, identity and active banks.
 
-use super::job::{Answer, TpmError};
-use super::procedure::{Came, Next, Outgoing};
+use super::job::{TpmError, TpmOutput};
+use super::procedure::{CommandWriter, LastResponse, Next};
 use crate::codec::capability::{
-    Asked, Banks, GetCapability, IDENTITY_PROPERTIES, Identity, MANUFACTURER,
+    ActiveBanks, CapabilityQuery, GetCapability, IDENTITY_PROPERTIES, MANUFACTURER, TpmIdentity,
 };
 use crate::codec::packet::ResponseParts;
 use crate::codec::response_code::ResponseCode;
@@ -12,58 +12,61 @@ use crate::codec::simple::{SelfTest, Startup};
 #[derive(Default)]
 pub struct Start {
     stage: Stage,
-    pub identity: Identity,
-    pub banks: Banks,
+    pub identity: TpmIdentity,
+    pub banks: ActiveBanks,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 enum Stage {
     #[default]
     Begin,
-    SwitchOn,
+    Startup,
     Test,
     Identity,
     Banks,
 }
 
 impl Start {
-    pub fn step(&mut self, came: Came<'_>, out: &mut Outgoing<'_>) -> Next {
-        let Some(came) = came else {
-            self.stage = Stage::SwitchOn;
-            return out.plain(&Startup { is_clear: true });
+    pub fn step(&mut self, response: LastResponse<'_>, out: &mut CommandWriter<'_>) -> Next {
+        let Some(response) = response else {
+            self.stage = Stage::Startup;
+            return out.without_auth(&Startup { is_clear: true });
         };
-        match self.on_answer(came) {
-            Ok(Stage::Test) => out.plain(&SelfTest { is_full: true }),
-            Ok(Stage::Identity) => out.plain(&GetCapability(Asked::Properties {
+        match self.on_response(response) {
+            Ok(Stage::Test) => out.without_auth(&SelfTest { is_full: true }),
+            Ok(Stage::Identity) => out.without_auth(&GetCapability(CapabilityQuery::Properties {
                 first: MANUFACTURER,
                 count: IDENTITY_PROPERTIES,
             })),
-            Ok(Stage::Banks) => out.plain(&GetCapability(Asked::Pcrs)),
+            Ok(Stage::Banks) => out.without_auth(&GetCapability(CapabilityQuery::Pcrs)),
             // The startup is not a job, so the answer is ignored.
-            Ok(Stage::Begin | Stage::SwitchOn) => Next::End(Ok(Answer::Extended)),
+            Ok(Stage::Begin | Stage::Startup) => Next::End(Ok(TpmOutput::Extended)),
             Err(error) => error.into(),
         }
     }
 
     /// Decides on the next stage; `Begin` when everything is known.
-    fn on_answer(&mut self, came: Result<ResponseParts<'_>, TpmError>) -> Result<Stage, TpmError> {
+    fn on_response(
+        &mut self,
+        response: Result<ResponseParts<'_>, TpmError>,
+    ) -> Result<Stage, TpmError> {
         self.stage = match self.stage {
-            Stage::Begin | Stage::SwitchOn => {
+            Stage::Begin | Stage::Startup => {
                 // The firmware may have started it already.
-                passed_over(came, ResponseCode::INITIALIZE)?;
+                tolerate(response, ResponseCode::INITIALIZE)?;
                 Stage::Test
             }
             Stage::Test => {
                 // The test continues in the background; commands that depend on it wait.
-                passed_over(came, ResponseCode::TESTING)?;
+                tolerate(response, ResponseCode::TESTING)?;
                 Stage::Identity
             }
             Stage::Identity => {
-                self.identity = Identity::parse(came?.parameters)?;
+                self.identity = TpmIdentity::parse(response?.parameters)?;
                 Stage::Banks
             }
             Stage::Banks => {
-                self.banks = Banks::parse(came?.parameters)?;
+                self.banks = ActiveBanks::parse(response?.parameters)?;
                 Stage::Begin
             }
         };
@@ -72,13 +75,13 @@ impl Start {
 }
 
 /// Accepts success or this one error code.
-fn passed_over(
-    came: Result<ResponseParts<'_>, TpmError>,
-    good: ResponseCode,
+fn tolerate(
+    response: Result<ResponseParts<'_>, TpmError>,
+    tolerated: ResponseCode,
 ) -> Result<(), TpmError> {
-    match came {
+    match response {
         Ok(_) => Ok(()),
-        Err(TpmError::Refused { code, .. }) if code == good => Ok(()),
+        Err(TpmError::Refused { code, .. }) if code == tolerated => Ok(()),
         Err(error) => Err(error),
     }
 }

@@ -1,9 +1,9 @@
 //! Classifies answers: continue, retry or give up.
 
 use super::job::TpmError;
-use super::procedure::Pending;
+use super::procedure::EncodedCommand;
 use crate::codec::codes::CommandCode;
-use crate::codec::packet::{Response, ResponseParts};
+use crate::codec::packet::{ResponsePacket, ResponseParts};
 use crate::codec::response_code::ResponseCode;
 use rayos_base::time::Duration;
 
@@ -13,30 +13,33 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(1000);
 
 /// Parses an answer.
-pub fn judge(pending: Pending, bytes: &[u8]) -> Result<ResponseParts<'_>, TpmError> {
-    let response = Response::new_checked(bytes)?;
+pub fn parse_response(
+    pending: EncodedCommand,
+    bytes: &[u8],
+) -> Result<ResponseParts<'_>, TpmError> {
+    let response = ResponsePacket::new_checked(bytes)?;
     if !response.code.is_success() {
         return Err(TpmError::Refused {
             command: pending.code,
             code: response.code,
         });
     }
-    Ok(response.parts(pending.answer_handles)?)
+    Ok(response.parts(pending.response_handles)?)
 }
 
 /// A self-test that continues in the background is not sent again, which would restart it.
-pub fn may_repeat(pending: Pending, code: ResponseCode, retries: u32) -> bool {
+pub fn may_retry(pending: EncodedCommand, code: ResponseCode, retries: u32) -> bool {
     let is_testing = code == ResponseCode::TESTING && pending.code == CommandCode::SelfTest;
-    code.is_passing() && !is_testing && retries < RETRIES_MAX
+    code.is_transient() && !is_testing && retries < RETRIES_MAX
 }
 
-pub fn pause(retries: u32) -> Duration {
+pub fn retry_delay(retries: u32) -> Duration {
     let nanos = RETRY_PAUSE_MIN.as_nanos() << retries.min(10);
     Duration::from_nanos(nanos).min(RETRY_PAUSE_MAX)
 }
 
 /// Is the TPM unusable after this error?
-pub fn is_end(error: &TpmError) -> bool {
+pub fn is_fatal(error: &TpmError) -> bool {
     match error {
         TpmError::Refused { code, .. } => [
             ResponseCode::FAILURE,

@@ -1,12 +1,12 @@
 //! A snapshot of the TPM client, for reports.
 
 use super::job::TpmError;
-use crate::codec::capability::{Banks, Identity};
+use crate::codec::capability::{ActiveBanks, TpmIdentity};
 use rayos_base::histogram::Histogram;
-use rayos_base::tpm::TpmFacts;
+use rayos_base::tpm::TpmInfo;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ClientState {
+pub enum TpmClientState {
     Absent,
     Starting,
     Ready,
@@ -14,7 +14,7 @@ pub enum ClientState {
     Failed(TpmError),
 }
 
-impl ClientState {
+impl TpmClientState {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Absent => "absent",
@@ -48,11 +48,11 @@ counters! {
 }
 
 #[derive(Clone, Debug)]
-pub struct ClientView {
-    pub state: ClientState,
-    pub facts: Option<TpmFacts>,
-    pub identity: Identity,
-    pub banks: Banks,
+pub struct TpmClientView {
+    pub state: TpmClientState,
+    pub facts: Option<TpmInfo>,
+    pub identity: TpmIdentity,
+    pub banks: ActiveBanks,
     pub counters: Counters,
     pub waiting: usize,
     pub is_busy: bool,

@@ -2,7 +2,7 @@
 
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::{CommandCode, algorithm, tag};
-use super::packet::{HANDLES_MAX, Request};
+use super::packet::{HANDLES_MAX, TpmCommand};
 use super::pcr::PcrSelection;
 use rayos_base::digest::DIGEST_BYTES;
 
@@ -23,7 +23,7 @@ pub struct Quote<'a> {
     pub selection: PcrSelection,
 }
 
-impl<'a> Request<'a> for Quote<'a> {
+impl<'a> TpmCommand<'a> for Quote<'a> {
     const CODE: CommandCode = CommandCode::Quote;
     const HANDLES: usize = 1;
 

@@ -4,7 +4,7 @@ use super::bytes::{Malformed, Reader, Writer};
 use rayos_base::digest::Digest;
 
 /// A bank that this kernel supports.
-pub use rayos_base::hash::Algorithm as Bank;
+pub use rayos_base::hash::HashAlgorithm as Bank;
 
 pub const BANKS: [Bank; 4] = Bank::ALL;
 
@@ -101,7 +101,7 @@ impl BankDigests {
             return Err(Malformed("digest count"));
         }
         for _ in 0..count {
-            let bank = Bank::of_id(reader.u16("hash")?).ok_or(Malformed("hash"))?;
+            let bank = Bank::from_id(reader.u16("hash")?).ok_or(Malformed("hash"))?;
             match bank {
                 Bank::Sha1 => digests.sha1 = Some(reader.array("digest")?),
                 Bank::Sha256 => digests.sha256 = Some(reader.array("digest")?),

@@ -74,7 +74,7 @@ impl<'a> Reader<'a> {
 pub struct Writer<'a> {
     buffer: &'a mut [u8],
     length: usize,
-    is_over: bool,
+    has_overflowed: bool,
 }
 
 /// A length that is filled in later.
@@ -86,18 +86,18 @@ impl<'a> Writer<'a> {
         Self {
             buffer,
             length: 0,
-            is_over: false,
+            has_overflowed: false,
         }
     }
 
     pub fn bytes(&mut self, bytes: &[u8]) {
         let end = self.length + bytes.len();
         match self.buffer.get_mut(self.length..end) {
-            Some(place) => {
-                place.copy_from_slice(bytes);
+            Some(field) => {
+                field.copy_from_slice(bytes);
                 self.length = end;
             }
-            None => self.is_over = true,
+            None => self.has_overflowed = true,
         }
     }
 
@@ -124,36 +124,36 @@ impl<'a> Writer<'a> {
                 self.u16(length);
                 self.bytes(bytes);
             }
-            Err(_) => self.is_over = true,
+            Err(_) => self.has_overflowed = true,
         }
     }
 
     /// Reserves a 16-bit length.
     pub fn begin_sized(&mut self) -> LengthField {
-        let place = LengthField(self.length);
+        let field = LengthField(self.length);
         self.u16(0);
-        place
+        field
     }
 
     /// Sets the length to what was written since `begin_sized`.
-    pub fn end_sized(&mut self, place: LengthField) {
-        let length = self.length.saturating_sub(place.0 + 2);
+    pub fn end_sized(&mut self, field: LengthField) {
+        let length = self.length.saturating_sub(field.0 + 2);
         match u16::try_from(length) {
-            Ok(length) => self.put(place.0, &length.to_be_bytes()),
-            Err(_) => self.is_over = true,
+            Ok(length) => self.put(field.0, &length.to_be_bytes()),
+            Err(_) => self.has_overflowed = true,
         }
     }
 
     /// Reserves a 32-bit length.
     pub fn begin_sized_u32(&mut self) -> LengthField {
-        let place = LengthField(self.length);
+        let field = LengthField(self.length);
         self.u32(0);
-        place
+        field
     }
 
-    pub fn end_sized_u32(&mut self, place: LengthField) {
-        let length = self.length.saturating_sub(place.0 + 4) as u32;
-        self.put(place.0, &length.to_be_bytes());
+    pub fn end_sized_u32(&mut self, field: LengthField) {
+        let length = self.length.saturating_sub(field.0 + 4) as u32;
+        self.put(field.0, &length.to_be_bytes());
     }
 
     /// The bytes written since `start`.
@@ -169,13 +169,13 @@ impl<'a> Writer<'a> {
     pub fn put(&mut self, at: usize, bytes: &[u8]) {
         let written = &mut self.buffer[..self.length];
         match written.get_mut(at..at + bytes.len()) {
-            Some(place) => place.copy_from_slice(bytes),
-            None => self.is_over = true,
+            Some(field) => field.copy_from_slice(bytes),
+            None => self.has_overflowed = true,
         }
     }
 
     /// The number of bytes; `None` if they did not fit.
     pub fn finish(self) -> Option<usize> {
-        (!self.is_over).then_some(self.length)
+        (!self.has_overflowed).then_some(self.length)
     }
 }

@@ -3,7 +3,7 @@
 use super::bank::{Bank, BankSet};
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::CommandCode;
-use super::packet::{HANDLES_MAX, Request};
+use super::packet::{HANDLES_MAX, TpmCommand};
 use super::pcr::PcrSelection;
 use rayos_base::fixed::Text;
 
@@ -22,7 +22,7 @@ const FIRMWARE_LOW: u32 = 0x10c;
 const ENTRIES_MAX: u32 = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Asked {
+pub enum CapabilityQuery {
     /// The allocated PCRs of each bank.
     Pcrs,
     /// Properties, starting with this one.
@@ -30,16 +30,16 @@ pub enum Asked {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct GetCapability(pub Asked);
+pub struct GetCapability(pub CapabilityQuery);
 
-impl Request<'_> for GetCapability {
+impl TpmCommand<'_> for GetCapability {
     const CODE: CommandCode = CommandCode::GetCapability;
     const HANDLES: usize = 0;
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         let words = match self.0 {
-            Asked::Pcrs => [CAPABILITY_PCRS, 0, 1],
-            Asked::Properties { first, count } => [CAPABILITY_PROPERTIES, first, count],
+            CapabilityQuery::Pcrs => [CAPABILITY_PCRS, 0, 1],
+            CapabilityQuery::Properties { first, count } => [CAPABILITY_PROPERTIES, first, count],
         };
         words.into_iter().for_each(|word| out.u32(word));
     }
@@ -50,8 +50,8 @@ impl Request<'_> for GetCapability {
         let count = reader.u32("property count")?;
         reader.finish("property count")?;
         match capability {
-            CAPABILITY_PCRS => Ok(Self(Asked::Pcrs)),
-            CAPABILITY_PROPERTIES => Ok(Self(Asked::Properties { first, count })),
+            CAPABILITY_PCRS => Ok(Self(CapabilityQuery::Pcrs)),
+            CAPABILITY_PROPERTIES => Ok(Self(CapabilityQuery::Properties { first, count })),
             _ => Err(Malformed("capability")),
         }
     }
@@ -59,17 +59,17 @@ impl Request<'_> for GetCapability {
 
 /// The identity of a TPM.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Identity {
+pub struct TpmIdentity {
     /// The TCG vendor ID, such as `IBM ` or `IFX `.
     pub manufacturer: Text<4>,
     pub vendor: Text<16>,
     pub firmware_version: Option<u64>,
 }
 
-impl Identity {
+impl TpmIdentity {
     /// Parses the answer to `Asked::Properties`.
     pub fn parse(parameters: &[u8]) -> Result<Self, Malformed> {
-        let (mut reader, count) = begin(parameters, CAPABILITY_PROPERTIES)?;
+        let (mut reader, count) = parse_header(parameters, CAPABILITY_PROPERTIES)?;
         let mut identity = Self::default();
         let (mut high, mut low) = (None, None);
         for _ in 0..count {
@@ -93,7 +93,7 @@ impl Identity {
 
 /// Encodes the answer to `Asked::Properties`.
 pub fn emit_properties(rows: &[(u32, u32)], out: &mut Writer<'_>) {
-    begin_answer(CAPABILITY_PROPERTIES, rows.len(), out);
+    emit_header(CAPABILITY_PROPERTIES, rows.len(), out);
     for (property, value) in rows {
         out.u32(*property);
         out.u32(*value);
@@ -102,11 +102,11 @@ pub fn emit_properties(rows: &[(u32, u32)], out: &mut Writer<'_>) {
 
 /// Encodes the answer to `Asked::Pcrs`.
 pub fn emit_banks(selections: &[PcrSelection], out: &mut Writer<'_>) {
-    begin_answer(CAPABILITY_PCRS, selections.len(), out);
+    emit_header(CAPABILITY_PCRS, selections.len(), out);
     selections.iter().for_each(|one| one.emit_one(out));
 }
 
-fn begin_answer(capability: u32, entries: usize, out: &mut Writer<'_>) {
+fn emit_header(capability: u32, entries: usize, out: &mut Writer<'_>) {
     out.u8(0);
     out.u32(capability);
     out.u32(entries as u32);
@@ -116,30 +116,30 @@ fn begin_answer(capability: u32, entries: usize, out: &mut Writer<'_>) {
 fn push_letters<const N: usize>(text: &mut Text<N>, word: u32) {
     for byte in word.to_be_bytes() {
         if byte.is_ascii_graphic() || byte == b' ' {
-            text.push_cut(char::from(byte).encode_utf8(&mut [0; 4]));
+            text.push_truncated(char::from(byte).encode_utf8(&mut [0; 4]));
         }
     }
 }
 
 /// The active banks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Banks {
+pub struct ActiveBanks {
     pub active: BankSet,
     /// Active banks that this kernel does not support.
     pub unknown: usize,
 }
 
-impl Banks {
+impl ActiveBanks {
     /// Parses the answer to `Asked::Pcrs`.
     pub fn parse(parameters: &[u8]) -> Result<Self, Malformed> {
-        let (mut reader, count) = begin(parameters, CAPABILITY_PCRS)?;
+        let (mut reader, count) = parse_header(parameters, CAPABILITY_PCRS)?;
         let mut banks = Self::default();
         for _ in 0..count {
             let selection = PcrSelection::parse_one(&mut reader)?;
             if selection.pcrs == 0 {
                 continue;
             }
-            match Bank::of_id(selection.algorithm) {
+            match Bank::from_id(selection.algorithm) {
                 Some(bank) => banks.active = banks.active.with(bank),
                 None => banks.unknown += 1,
             }
@@ -150,7 +150,7 @@ impl Banks {
 }
 
 /// Parses the header of a capability list; returns the rest and the number of entries.
-fn begin(parameters: &[u8], capability: u32) -> Result<(Reader<'_>, u32), Malformed> {
+fn parse_header(parameters: &[u8], capability: u32) -> Result<(Reader<'_>, u32), Malformed> {
     let mut reader = Reader::new(parameters);
     let has_more = reader.u8("more data")?;
     let kind = reader.u32("capability")?;

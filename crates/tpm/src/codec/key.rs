@@ -5,7 +5,7 @@
 
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::{CommandCode, algorithm, curve, handle};
-use super::packet::{HANDLES_MAX, Request};
+use super::packet::{HANDLES_MAX, TpmCommand};
 use rayos_base::fixed::Vec;
 
 /// Bits of `TPMA_OBJECT` (part 2, 8.3).
@@ -37,10 +37,10 @@ const COORDINATE_BYTES_MAX: usize = 32;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CreatePrimary;
 
-impl Request<'_> for CreatePrimary {
+impl TpmCommand<'_> for CreatePrimary {
     const CODE: CommandCode = CommandCode::CreatePrimary;
     const HANDLES: usize = 1;
-    const ANSWER_HANDLES: usize = 1;
+    const RESPONSE_HANDLES: usize = 1;
 
     fn handles(&self) -> [u32; HANDLES_MAX] {
         [handle::ENDORSEMENT, 0]
@@ -48,13 +48,13 @@ impl Request<'_> for CreatePrimary {
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
         // TPM2B_SENSITIVE_CREATE without authorisation value and data.
-        let place = out.begin_sized();
+        let field = out.begin_sized();
         out.sized(&[]);
         out.sized(&[]);
-        out.end_sized(place);
-        let place = out.begin_sized();
+        out.end_sized(field);
+        let field = out.begin_sized();
         emit_template(&[], &[], out);
-        out.end_sized(place);
+        out.end_sized(field);
         // No outside information.
         out.sized(&[]);
         out.u32(0);

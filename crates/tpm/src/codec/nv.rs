@@ -2,7 +2,7 @@
 
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::{CommandCode, algorithm, handle};
-use super::packet::{HANDLES_MAX, Request};
+use super::packet::{HANDLES_MAX, TpmCommand};
 use rayos_base::digest::{DIGEST_BYTES, sha256};
 
 /// Bits of `TPMA_NV` (part 2, 13.4).
@@ -70,9 +70,9 @@ impl NvPublic {
     }
 
     pub fn emit_sized(&self, out: &mut Writer<'_>) {
-        let place = out.begin_sized();
+        let field = out.begin_sized();
         self.emit(out);
-        out.end_sized(place);
+        out.end_sized(field);
     }
 
     /// Parses the contents of a `TPM2B_NV_PUBLIC`.
@@ -115,7 +115,7 @@ pub struct NvReadPublic {
     pub index: u32,
 }
 
-impl Request<'_> for NvReadPublic {
+impl TpmCommand<'_> for NvReadPublic {
     const CODE: CommandCode = CommandCode::NvReadPublic;
     const HANDLES: usize = 1;
 
@@ -148,16 +148,16 @@ pub fn parse_public(parameters: &[u8]) -> Result<NvPublic, Malformed> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvDefineSpace {
     /// The authorising hierarchy: the owner.
-    pub by: u32,
+    pub auth_handle: u32,
     pub public: NvPublic,
 }
 
-impl Request<'_> for NvDefineSpace {
+impl TpmCommand<'_> for NvDefineSpace {
     const CODE: CommandCode = CommandCode::NvDefineSpace;
     const HANDLES: usize = 1;
 
     fn handles(&self) -> [u32; HANDLES_MAX] {
-        [self.by, 0]
+        [self.auth_handle, 0]
     }
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
@@ -173,7 +173,7 @@ impl Request<'_> for NvDefineSpace {
         let public = NvPublic::parse(reader.sized("NV description")?)?;
         reader.finish("NV description")?;
         Ok(Self {
-            by: handles[0],
+            auth_handle: handles[0],
             public,
         })
     }
@@ -182,16 +182,16 @@ impl Request<'_> for NvDefineSpace {
 /// Part 3, 31.4.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvUndefineSpace {
-    pub by: u32,
+    pub auth_handle: u32,
     pub index: u32,
 }
 
-impl Request<'_> for NvUndefineSpace {
+impl TpmCommand<'_> for NvUndefineSpace {
     const CODE: CommandCode = CommandCode::NvUndefineSpace;
     const HANDLES: usize = 2;
 
     fn handles(&self) -> [u32; HANDLES_MAX] {
-        [self.by, self.index]
+        [self.auth_handle, self.index]
     }
 
     fn emit_parameters(&self, _: &mut Writer<'_>) {}
@@ -199,7 +199,7 @@ impl Request<'_> for NvUndefineSpace {
     fn parse(handles: [u32; HANDLES_MAX], reader: Reader<'_>) -> Result<Self, Malformed> {
         reader.finish("parameters")?;
         Ok(Self {
-            by: handles[0],
+            auth_handle: handles[0],
             index: handles[1],
         })
     }
@@ -208,18 +208,18 @@ impl Request<'_> for NvUndefineSpace {
 /// Part 3, 31.7.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvWrite<'a> {
-    pub by: u32,
+    pub auth_handle: u32,
     pub index: u32,
     pub data: &'a [u8],
     pub offset: u16,
 }
 
-impl<'a> Request<'a> for NvWrite<'a> {
+impl<'a> TpmCommand<'a> for NvWrite<'a> {
     const CODE: CommandCode = CommandCode::NvWrite;
     const HANDLES: usize = 2;
 
     fn handles(&self) -> [u32; HANDLES_MAX] {
-        [self.by, self.index]
+        [self.auth_handle, self.index]
     }
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
@@ -232,7 +232,7 @@ impl<'a> Request<'a> for NvWrite<'a> {
         let offset = reader.u16("NV offset")?;
         reader.finish("NV offset")?;
         Ok(Self {
-            by: handles[0],
+            auth_handle: handles[0],
             index: handles[1],
             data,
             offset,
@@ -244,18 +244,18 @@ impl<'a> Request<'a> for NvWrite<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NvRead {
     /// The authorising handle: the index itself.
-    pub by: u32,
+    pub auth_handle: u32,
     pub index: u32,
     pub bytes: u16,
     pub offset: u16,
 }
 
-impl Request<'_> for NvRead {
+impl TpmCommand<'_> for NvRead {
     const CODE: CommandCode = CommandCode::NvRead;
     const HANDLES: usize = 2;
 
     fn handles(&self) -> [u32; HANDLES_MAX] {
-        [self.by, self.index]
+        [self.auth_handle, self.index]
     }
 
     fn emit_parameters(&self, out: &mut Writer<'_>) {
@@ -268,7 +268,7 @@ impl Request<'_> for NvRead {
         let offset = reader.u16("NV offset")?;
         reader.finish("NV offset")?;
         Ok(Self {
-            by: handles[0],
+            auth_handle: handles[0],
             index: handles[1],
             bytes,
             offset,

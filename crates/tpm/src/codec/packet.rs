@@ -10,11 +10,11 @@ pub const HEADER_BYTES: usize = 10;
 pub const HANDLES_MAX: usize = 2;
 
 /// The handles and parameters of a command, for encoding and parsing.
-pub trait Request<'a>: Sized {
+pub trait TpmCommand<'a>: Sized {
     const CODE: CommandCode;
     /// The number of handles in the command and in its answer.
     const HANDLES: usize;
-    const ANSWER_HANDLES: usize = 0;
+    const RESPONSE_HANDLES: usize = 0;
 
     /// As many as `HANDLES`; the rest is ignored.
     fn handles(&self) -> [u32; HANDLES_MAX] {
@@ -27,7 +27,7 @@ pub trait Request<'a>: Sized {
 }
 
 /// Encodes a command; `None` if it does not fit into the buffer.
-pub fn emit<'a, R: Request<'a>>(
+pub fn emit<'a, R: TpmCommand<'a>>(
     request: &R,
     authorisation: &mut Authorisation<'_>,
     buffer: &mut [u8],
@@ -54,7 +54,7 @@ pub fn emit<'a, R: Request<'a>>(
 
 /// A received command with a valid frame.
 #[derive(Clone, Debug)]
-pub struct Command<'a> {
+pub struct CommandPacket<'a> {
     pub code: u32,
     has_sessions: bool,
     body: Reader<'a>,
@@ -68,7 +68,7 @@ pub struct CommandParts<'a> {
     pub parameters: &'a [u8],
 }
 
-impl<'a> Command<'a> {
+impl<'a> CommandPacket<'a> {
     pub fn new_checked(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let (tag, code) = frame(bytes, &mut reader)?;
@@ -102,7 +102,7 @@ impl<'a> Command<'a> {
         })
     }
 
-    pub fn parse<R: Request<'a>>(&self) -> Result<(R, Option<AuthArea<'a>>), Malformed> {
+    pub fn parse<R: TpmCommand<'a>>(&self) -> Result<(R, Option<AuthArea<'a>>), Malformed> {
         if self.code != R::CODE.number() {
             return Err(Malformed("command code"));
         }
@@ -114,7 +114,7 @@ impl<'a> Command<'a> {
 
 /// A received answer with a valid frame.
 #[derive(Clone, Debug)]
-pub struct Response<'a> {
+pub struct ResponsePacket<'a> {
     pub code: ResponseCode,
     has_sessions: bool,
     body: Reader<'a>,
@@ -129,14 +129,14 @@ pub struct ResponseParts<'a> {
     pub authorisation: Option<AuthArea<'a>>,
 }
 
-impl<'a> Response<'a> {
+impl<'a> ResponsePacket<'a> {
     pub fn new_checked(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let (tag, code) = frame(bytes, &mut reader)?;
         let code = ResponseCode(code);
         // An error answer consists of its header only (part 1, 18.5).
-        let is_whole = code.is_success() || reader.rest().is_empty();
-        if !is_whole || (!code.is_success() && tag == tag::SESSIONS) {
+        let is_valid = code.is_success() || reader.rest().is_empty();
+        if !is_valid || (!code.is_success() && tag == tag::SESSIONS) {
             return Err(Malformed("more than a response code in a refusal"));
         }
         Ok(Self {
@@ -172,7 +172,7 @@ impl<'a> Response<'a> {
 }
 
 /// Encodes an error answer.
-pub fn emit_refusal(code: ResponseCode, buffer: &mut [u8]) -> Option<usize> {
+pub fn emit_error(code: ResponseCode, buffer: &mut [u8]) -> Option<usize> {
     let mut out = Writer::new(buffer);
     out.u16(match code {
         // A TPM answers commands that are not TPM 2.0 in the format of TPM 1.2.
@@ -189,8 +189,8 @@ fn frame(bytes: &[u8], reader: &mut Reader<'_>) -> Result<(u16, u32), Malformed>
     let tag = reader.u16("tag")?;
     let length = reader.u32("length")?;
     let code = reader.u32("code")?;
-    let is_old_refusal = tag == 0x00c4 && bytes.len() == HEADER_BYTES;
-    if !matches!(tag, tag::NO_SESSIONS | tag::SESSIONS) && !is_old_refusal {
+    let is_legacy_error = tag == 0x00c4 && bytes.len() == HEADER_BYTES;
+    if !matches!(tag, tag::NO_SESSIONS | tag::SESSIONS) && !is_legacy_error {
         return Err(Malformed("tag"));
     }
     match usize::try_from(length) == Ok(bytes.len()) {

@@ -3,14 +3,14 @@
 use super::bank::{Bank, BankDigests};
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::CommandCode;
-use super::packet::{HANDLES_MAX, Request};
+use super::packet::{HANDLES_MAX, TpmCommand};
 use rayos_base::digest::{DIGEST_BYTES, Digest};
 use rayos_base::fixed::Vec;
 
 /// Bytes of a bit map: the 24 PCRs of a PC.
 const SELECT_BYTES: u8 = 3;
 /// What an answer carries at most (`TPML_DIGEST`).
-pub const DIGESTS_A_READ: usize = 8;
+pub const DIGESTS_PER_READ: usize = 8;
 
 /// A set of PCRs of one bank, one bit each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,7 +66,7 @@ pub struct PcrRead {
     pub selection: PcrSelection,
 }
 
-impl Request<'_> for PcrRead {
+impl TpmCommand<'_> for PcrRead {
     const CODE: CommandCode = CommandCode::PcrRead;
     const HANDLES: usize = 0;
 
@@ -89,7 +89,7 @@ pub struct PcrValues {
     /// The PCRs that the values belong to, in ascending order; fewer than requested if they did
     /// not fit into one answer.
     pub selection: PcrSelection,
-    pub values: Vec<Digest, DIGESTS_A_READ>,
+    pub values: Vec<Digest, DIGESTS_PER_READ>,
 }
 
 impl PcrValues {
@@ -105,7 +105,7 @@ impl PcrValues {
         let update_counter = reader.u32("PCR update counter")?;
         let selection = PcrSelection::parse(&mut reader)?;
         let count = reader.u32("digest count")?;
-        if count as usize > DIGESTS_A_READ || count != selection.pcrs.count_ones() {
+        if count as usize > DIGESTS_PER_READ || count != selection.pcrs.count_ones() {
             return Err(Malformed("digest count"));
         }
         let mut values = Vec::new();
@@ -129,7 +129,7 @@ pub struct PcrExtend {
     pub digests: BankDigests,
 }
 
-impl Request<'_> for PcrExtend {
+impl TpmCommand<'_> for PcrExtend {
     const CODE: CommandCode = CommandCode::PcrExtend;
     const HANDLES: usize = 1;
 

@@ -14,7 +14,7 @@ const IS_SESSION: u32 = 1 << 11;
 
 /// What an error refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Subject {
+pub enum ErrorLocation {
     Parameter(u32),
     Handle(u32),
     Session(u32),
@@ -67,35 +67,35 @@ impl ResponseCode {
         }
     }
 
-    pub const fn subject(self) -> Option<Subject> {
+    pub const fn location(self) -> Option<ErrorLocation> {
         if self.0 & FORMAT_ONE == 0 {
             return None;
         }
         let number = self.0 >> 8;
         Some(
             match (self.0 & IS_PARAMETER != 0, self.0 & IS_SESSION != 0) {
-                (true, _) => Subject::Parameter(number & 0xf),
-                (false, true) => Subject::Session(number & 7),
-                (false, false) => Subject::Handle(number & 7),
+                (true, _) => ErrorLocation::Parameter(number & 0xf),
+                (false, true) => ErrorLocation::Session(number & 7),
+                (false, false) => ErrorLocation::Handle(number & 7),
             },
         )
     }
 
     /// An error that refers to handle `number`, counted from 1.
-    pub const fn about_handle(self, number: u32) -> Self {
+    pub const fn for_handle(self, number: u32) -> Self {
         Self(self.0 | number << 8)
     }
 
-    pub const fn about_session(self, number: u32) -> Self {
+    pub const fn for_session(self, number: u32) -> Self {
         Self(self.0 | IS_SESSION | number << 8)
     }
 
-    pub const fn about_parameter(self, number: u32) -> Self {
+    pub const fn for_parameter(self, number: u32) -> Self {
         Self(self.0 | IS_PARAMETER | number << 8)
     }
 
     /// Can the command succeed if it is sent again a little later?
-    pub fn is_passing(self) -> bool {
+    pub fn is_transient(self) -> bool {
         [Self::RETRY, Self::YIELDED, Self::TESTING, Self::NV_RATE].contains(&self)
     }
 
@@ -104,7 +104,7 @@ impl ResponseCode {
     }
 
     /// What it means, and what the user can do.
-    fn sentence(self) -> Option<&'static str> {
+    fn message(self) -> Option<&'static str> {
         Some(match self.kind() {
             Self::BAD_TAG => "the TPM is version 1.2; switch it to 2.0 in the firmware setup",
             Self::INITIALIZE => "the TPM was reset and lost its PCRs; reboot",
@@ -149,15 +149,15 @@ impl ResponseCode {
 
 impl fmt::Display for ResponseCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.sentence() {
-            Some(sentence) => f.write_str(sentence)?,
+        match self.message() {
+            Some(message) => f.write_str(message)?,
             None => f.write_str("the TPM refused the command")?,
         }
         write!(f, " (code {:#05x}", self.0)?;
-        match self.subject() {
-            Some(Subject::Parameter(number)) => write!(f, ", parameter {number}")?,
-            Some(Subject::Handle(number)) => write!(f, ", handle {number}")?,
-            Some(Subject::Session(number)) => write!(f, ", session {number}")?,
+        match self.location() {
+            Some(ErrorLocation::Parameter(number)) => write!(f, ", parameter {number}")?,
+            Some(ErrorLocation::Handle(number)) => write!(f, ", handle {number}")?,
+            Some(ErrorLocation::Session(number)) => write!(f, ", session {number}")?,
             None => {}
         }
         f.write_str(")")

@@ -6,7 +6,7 @@
 
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::{CommandCode, algorithm, handle};
-use super::packet::{HANDLES_MAX, Request, ResponseParts};
+use super::packet::{HANDLES_MAX, ResponseParts, TpmCommand};
 use hmac::{Hmac, KeyInit, Mac};
 use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
 use sha2::Sha256;
@@ -25,10 +25,10 @@ pub struct StartAuthSession {
     pub nonce: Digest,
 }
 
-impl Request<'_> for StartAuthSession {
+impl TpmCommand<'_> for StartAuthSession {
     const CODE: CommandCode = CommandCode::StartAuthSession;
     const HANDLES: usize = 2;
-    const ANSWER_HANDLES: usize = 1;
+    const RESPONSE_HANDLES: usize = 1;
 
     fn handles(&self) -> [u32; HANDLES_MAX] {
         [handle::NULL, handle::NULL]
@@ -120,12 +120,12 @@ impl Authorisation<'_> {
         match self {
             Self::None => {}
             Self::EmptyPassword => {
-                let place = out.begin_sized_u32();
+                let field = out.begin_sized_u32();
                 out.u32(handle::PASSWORD);
                 out.sized(&[]);
                 out.u8(0);
                 out.sized(&[]);
-                out.end_sized_u32(place);
+                out.end_sized_u32(field);
             }
             Self::Session {
                 session,
@@ -133,12 +133,12 @@ impl Authorisation<'_> {
                 is_continued,
                 ..
             } => {
-                let place = out.begin_sized_u32();
+                let field = out.begin_sized_u32();
                 out.u32(session.handle);
                 out.sized(nonce);
                 out.u8(attributes(*is_continued));
                 out.sized(&[0; DIGEST_BYTES]);
-                out.end_sized_u32(place);
+                out.end_sized_u32(field);
             }
         }
         start
@@ -252,20 +252,20 @@ impl Session {
     /// The HMAC of a command.
     pub fn command_hmac(&self, secret: &[u8], hash: &Digest, attributes: u8) -> Digest {
         let nonces = [&self.nonce_caller, self.nonce_tpm()];
-        keyed(secret, hash, nonces, attributes)
+        session_hmac(secret, hash, nonces, attributes)
             .finalize()
             .into_bytes()
             .into()
     }
 
     /// Is the HMAC of a command valid? For simulated TPMs.
-    pub fn is_command_right(&mut self, secret: &[u8], hash: &Digest, area: &AuthArea<'_>) -> bool {
+    pub fn verify_command(&mut self, secret: &[u8], hash: &Digest, area: &AuthArea<'_>) -> bool {
         let Ok(nonce) = area.nonce.try_into() else {
             return false;
         };
         self.nonce_caller = nonce;
         let nonces = [&self.nonce_caller, self.nonce_tpm()];
-        let expected = keyed(secret, hash, nonces, area.attributes);
+        let expected = session_hmac(secret, hash, nonces, area.attributes);
         expected.verify_slice(area.hmac).is_ok()
     }
 
@@ -279,14 +279,14 @@ impl Session {
     ) -> Digest {
         self.set_nonce(nonce);
         let nonces = [self.nonce_tpm(), &self.nonce_caller];
-        keyed(secret, hash, nonces, attributes)
+        session_hmac(secret, hash, nonces, attributes)
             .finalize()
             .into_bytes()
             .into()
     }
 
     /// Is the HMAC of an answer valid? Compares in constant time.
-    pub fn is_answer_right(
+    pub fn verify_response(
         &mut self,
         code: CommandCode,
         secret: &[u8],
@@ -300,14 +300,14 @@ impl Session {
         }
         let hash = response_hash(code, parts.parameters);
         let nonces = [self.nonce_tpm(), &self.nonce_caller];
-        let expected = keyed(secret, &hash, nonces, area.attributes);
+        let expected = session_hmac(secret, &hash, nonces, area.attributes);
         expected.verify_slice(area.hmac).is_ok()
     }
 }
 
 /// The newer nonce comes first (part 1, 19.6.8). Without a session key, the secret is the
 /// whole key.
-fn keyed(secret: &[u8], hash: &Digest, nonces: [&[u8]; 2], attributes: u8) -> Hmac<Sha256> {
+fn session_hmac(secret: &[u8], hash: &Digest, nonces: [&[u8]; 2], attributes: u8) -> Hmac<Sha256> {
     // HMAC pads short keys with zeroes, and no TPM accepts a longer secret. So trailing zeroes
     // of a secret do not matter, as the specification demands.
     let mut key = [0; HMAC_KEY_BYTES];

@@ -2,7 +2,7 @@
 
 use super::bytes::{Malformed, Reader, Writer};
 use super::codes::CommandCode;
-use super::packet::{HANDLES_MAX, Request};
+use super::packet::{HANDLES_MAX, TpmCommand};
 
 /// Part 3, 9.3: the first command after power-on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -11,7 +11,7 @@ pub struct Startup {
     pub is_clear: bool,
 }
 
-impl Request<'_> for Startup {
+impl TpmCommand<'_> for Startup {
     const CODE: CommandCode = CommandCode::Startup;
     const HANDLES: usize = 0;
 
@@ -32,7 +32,7 @@ pub struct Shutdown {
     pub is_clear: bool,
 }
 
-impl Request<'_> for Shutdown {
+impl TpmCommand<'_> for Shutdown {
     const CODE: CommandCode = CommandCode::Shutdown;
     const HANDLES: usize = 0;
 
@@ -63,7 +63,7 @@ pub struct SelfTest {
     pub is_full: bool,
 }
 
-impl Request<'_> for SelfTest {
+impl TpmCommand<'_> for SelfTest {
     const CODE: CommandCode = CommandCode::SelfTest;
     const HANDLES: usize = 0;
 
@@ -89,7 +89,7 @@ pub struct GetRandom {
     pub bytes: u16,
 }
 
-impl Request<'_> for GetRandom {
+impl TpmCommand<'_> for GetRandom {
     const CODE: CommandCode = CommandCode::GetRandom;
     const HANDLES: usize = 0;
 
@@ -121,7 +121,7 @@ pub struct FlushContext {
     pub handle: u32,
 }
 
-impl Request<'_> for FlushContext {
+impl TpmCommand<'_> for FlushContext {
     const CODE: CommandCode = CommandCode::FlushContext;
     // The flushed handle is a parameter, not a handle of the command.
     const HANDLES: usize = 0;

@@ -19,9 +19,9 @@ pub enum Defect {
     NeverReady,
     /// Says that it is broken.
     Broken,
-    NeverAnswers,
+    NeverResponds,
     /// Does not answer, but gives up when told to.
-    GivesUp,
+    HangsUntilCancelled,
     /// Where the buffers are, and how long.
     Buffers(u64, u32),
     Declares(u32),
@@ -41,7 +41,7 @@ struct State {
     runs_until: Option<Instant>,
     buffer: Vec<u8>,
     accesses: usize,
-    accesses_ever: usize,
+    accesses_total: usize,
     prng: Prng,
 }
 
@@ -59,7 +59,7 @@ impl CrbModel {
             runs_until: None,
             buffer: std::vec![0; BUFFER_BYTES],
             accesses: 0,
-            accesses_ever: 0,
+            accesses_total: 0,
             prng: Prng::new(seed),
         })))
     }
@@ -87,9 +87,9 @@ impl Model for CrbModel {
 impl State {
     fn count(&mut self) -> Option<u32> {
         self.accesses += 1;
-        self.accesses_ever += 1;
+        self.accesses_total += 1;
         match self.defect {
-            Defect::Vanishes(after) if self.accesses_ever > after => Some(u32::MAX),
+            Defect::Vanishes(after) if self.accesses_total > after => Some(u32::MAX),
             Defect::Random(of) if self.prng.one_in(of) => Some(self.prng.next_u64() as u32),
             _ => None,
         }
@@ -97,15 +97,18 @@ impl State {
 
     fn start(&mut self) -> u32 {
         if self.runs_until.is_some_and(|until| self.now >= until)
-            && !matches!(self.defect, Defect::NeverAnswers | Defect::GivesUp)
+            && !matches!(
+                self.defect,
+                Defect::NeverResponds | Defect::HangsUntilCancelled
+            )
         {
             self.runs_until = None;
             let length = u32::from_be_bytes(self.buffer[2..6].try_into().unwrap()) as usize;
-            let mut answer = echo(&self.buffer[..length.min(BUFFER_BYTES / 2)]);
+            let mut response = echo(&self.buffer[..length.min(BUFFER_BYTES / 2)]);
             if let Defect::Declares(length) = self.defect {
-                answer[2..6].copy_from_slice(&length.to_be_bytes());
+                response[2..6].copy_from_slice(&length.to_be_bytes());
             }
-            self.buffer[..answer.len()].copy_from_slice(&answer);
+            self.buffer[..response.len()].copy_from_slice(&response);
         }
         u32::from(self.runs_until.is_some())
     }
@@ -128,7 +131,7 @@ impl State {
                 _ => 0,
             },
             register::STATUS => match (self.defect, self.is_idle) {
-                (Defect::Broken, _) => status::IS_BROKEN,
+                (Defect::Broken, _) => status::FATAL_ERROR,
                 (_, true) => status::IS_IDLE,
                 (_, false) => 0,
             },
@@ -149,7 +152,9 @@ impl State {
             (register::START, 1) if self.is_assigned && !self.is_idle => {
                 self.runs_until = Some(self.now + self.latency);
             }
-            (register::CANCEL, 1) if self.defect == Defect::GivesUp => self.runs_until = None,
+            (register::CANCEL, 1) if self.defect == Defect::HangsUntilCancelled => {
+                self.runs_until = None
+            }
             _ => {}
         }
     }
@@ -165,8 +170,8 @@ impl Registers for CrbModel {
         if let Some(defect) = state.count() {
             return defect as u8;
         }
-        let place = offset.checked_sub(BUFFER);
-        let byte = place.and_then(|place| state.buffer.get(place));
+        let index = offset.checked_sub(BUFFER);
+        let byte = index.and_then(|index| state.buffer.get(index));
         byte.copied().unwrap_or(0)
     }
 
@@ -185,11 +190,11 @@ impl Registers for CrbModel {
     fn write_u8(&self, offset: usize, value: u8) {
         let mut state = self.0.borrow_mut();
         state.count();
-        let place = offset
+        let index = offset
             .checked_sub(BUFFER)
             .expect("a write before the buffer");
         // A faulty device may name pages after the buffer, which are empty.
-        if let Some(byte) = state.buffer.get_mut(place) {
+        if let Some(byte) = state.buffer.get_mut(index) {
             *byte = value;
         }
     }

@@ -11,7 +11,7 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 
 const SEEDS: u64 = 10_000;
-const PATIENCE: Duration = Duration::from_millis(10_000);
+const TIMEOUT: Duration = Duration::from_millis(10_000);
 /// From a wrong value in every second read to one in several hundred.
 const RATES: [u64; 6] = [2, 3, 8, 30, 100, 400];
 
@@ -22,7 +22,7 @@ fn fuzz(mut one: impl FnMut(u64, u64, Instant, &[u8]) -> (Duration, bool)) {
         let rate = RATES[prng.below(RATES.len() as u64) as usize];
         let command = command(10 + prng.below(300) as usize);
         let (took, is_good) = one(seed, rate, Instant::from_nanos(seed), &command);
-        assert!(took <= PATIENCE, "seed {seed}");
+        assert!(took <= TIMEOUT, "seed {seed}");
         good += u64::from(is_good);
     }
     // Some commands must succeed, or only the first register was tested.
@@ -30,7 +30,7 @@ fn fuzz(mut one: impl FnMut(u64, u64, Instant, &[u8]) -> (Duration, bool)) {
 }
 
 #[test]
-fn a_fifo_that_gives_anything_ends_every_command() {
+fn every_tis_command_ends_despite_random_registers() {
     fuzz(|seed, rate, now, command| {
         let model = TisModel::new(tis_model::Defect::None, seed);
         let mut port = Tis::new(model.clone()).map(TransportPort).unwrap();
@@ -41,7 +41,7 @@ fn a_fifo_that_gives_anything_ends_every_command() {
 }
 
 #[test]
-fn a_buffer_that_gives_anything_ends_every_command() {
+fn every_crb_command_ends_despite_random_registers() {
     fuzz(|seed, rate, now, command| {
         let model = CrbModel::new(crb_model::Defect::None, seed);
         let mut port = Crb::new(model.clone(), REGISTERS_ADDRESS)
@@ -64,7 +64,7 @@ fn after_random_registers_a_correct_device_is_used_again() {
             run(&mut port, &model, Instant::ZERO, &command);
         }
         model.set_defect(tis_model::Defect::None);
-        let honest = run(&mut port, &model, Instant::ZERO + PATIENCE, &command);
+        let honest = run(&mut port, &model, Instant::ZERO + TIMEOUT, &command);
         assert!(honest.result.is_ok(), "seed {seed}: {:?}", honest.result);
     }
 }

@@ -1,13 +1,13 @@
 //! Tests the transports on simulated registers, correct and faulty.
 
 mod crb_model;
-mod end;
 mod fuzz;
+mod shutdown;
 mod table;
 mod tis_model;
 mod transports;
 
-use crate::exchange::ACCESSES_A_POLL_MAX;
+use crate::exchange::ACCESSES_PER_POLL_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::{TpmFault, TpmPort};
 use std::vec::Vec;
@@ -37,13 +37,13 @@ pub fn run(port: &mut dyn TpmPort, model: &dyn Model, from: Instant, command: &[
     if let Err(fault) = port.send(now, command) {
         return end(now, Err(fault));
     }
-    let mut answer = [0xa5; 4096];
+    let mut response = [0xa5; 4096];
     for _ in 0..POLLS_MAX {
-        let result = port.poll(now, &mut answer);
-        assert!(model.take_accesses() <= ACCESSES_A_POLL_MAX);
+        let result = port.poll(now, &mut response);
+        assert!(model.take_accesses() <= ACCESSES_PER_POLL_MAX);
         if let Some(result) = result {
             assert_eq!(port.next_deadline(now), None);
-            return end(now, result.map(|bytes| answer[..bytes].to_vec()));
+            return end(now, result.map(|bytes| response[..bytes].to_vec()));
         }
         let next = port.next_deadline(now).expect("a deadline");
         now = next.max(now + Duration::from_nanos(1));
@@ -65,9 +65,9 @@ pub fn command(bytes: usize) -> Vec<u8> {
 
 /// A valid answer that echoes the command, so that every byte is checked.
 pub fn echo(command: &[u8]) -> Vec<u8> {
-    let mut answer = std::vec![0x80, 0x01];
-    answer.extend((10 + command.len() as u32).to_be_bytes());
-    answer.extend([0; 4]);
-    answer.extend(command);
-    answer
+    let mut response = std::vec![0x80, 0x01];
+    response.extend((10 + command.len() as u32).to_be_bytes());
+    response.extend([0; 4]);
+    response.extend(command);
+    response
 }

@@ -2,7 +2,7 @@
 
 use crate::{REGISTERS_ADDRESS, open};
 use rayos_base::registers::Registers;
-use rayos_base::tpm::{OtherStart, TpmInterface, TpmTable};
+use rayos_base::tpm::{TpmInterface, TpmTable, UnsupportedStartMethod};
 
 /// All registers are one, which each interface takes for a TPM of its own kind.
 struct Ones;
@@ -31,17 +31,20 @@ impl Registers for Ones {
     fn write_u32(&self, _: usize, _: u32) {}
 }
 
-fn opened(interface: Result<TpmInterface, OtherStart>, control_address: u64) -> &'static str {
+fn opened(
+    interface: Result<TpmInterface, UnsupportedStartMethod>,
+    control_address: u64,
+) -> &'static str {
     let table = TpmTable {
         interface,
         control_address,
         log: None,
     };
-    open(Ones, &table).map_or_else(|reason| reason, |port| port.facts().interface)
+    open(Ones, &table).map_or_else(|reason| reason, |port| port.info().interface)
 }
 
 #[test]
-fn a_buffer_whose_registers_are_elsewhere_is_left_alone() {
+fn a_crb_at_a_non_standard_address_is_rejected() {
     let usual = REGISTERS_ADDRESS + 0x40;
     assert_eq!(opened(Ok(TpmInterface::Crb), usual), "crb");
     for elsewhere in [0, REGISTERS_ADDRESS, usual + 0x1000, 0xbd00_0000, u64::MAX] {
@@ -51,8 +54,8 @@ fn a_buffer_whose_registers_are_elsewhere_is_left_alone() {
 }
 
 #[test]
-fn a_fifo_has_one_place_and_other_ways_are_refused() {
+fn tis_has_a_fixed_address_and_other_start_methods_are_rejected() {
     assert_eq!(opened(Ok(TpmInterface::Tis), 0), "tis");
-    let reason = opened(Err(OtherStart(2)), REGISTERS_ADDRESS + 0x40);
+    let reason = opened(Err(UnsupportedStartMethod(2)), REGISTERS_ADDRESS + 0x40);
     assert!(reason.contains("ACPI start method"), "{reason}");
 }

@@ -17,10 +17,10 @@ pub enum Defect {
     Vanishes(usize),
     NoLocality,
     NeverReady,
-    NoRoom,
+    ZeroBurst,
     NeverExpects,
     AlwaysExpects,
-    NeverAnswers,
+    NeverResponds,
     /// Forgets the command while it runs.
     Aborts,
     /// Truncates this many answers.
@@ -52,7 +52,7 @@ struct State {
     message: Vec<u8>,
     at: usize,
     accesses: usize,
-    accesses_ever: usize,
+    accesses_total: usize,
     shorts: u32,
     prng: Prng,
 }
@@ -72,7 +72,7 @@ impl TisModel {
             message: Vec::new(),
             at: 0,
             accesses: 0,
-            accesses_ever: 0,
+            accesses_total: 0,
             shorts: 0,
             prng: Prng::new(seed),
         })))
@@ -102,9 +102,9 @@ impl State {
     /// Counts an access; what it reads in place of the truth, if anything.
     fn count(&mut self) -> Option<u32> {
         self.accesses += 1;
-        self.accesses_ever += 1;
+        self.accesses_total += 1;
         match self.defect {
-            Defect::Vanishes(after) if self.accesses_ever > after => Some(u32::MAX),
+            Defect::Vanishes(after) if self.accesses_total > after => Some(u32::MAX),
             Defect::Random(of) if self.prng.one_in(of) => Some(self.prng.next_u64() as u32),
             _ => None,
         }
@@ -128,7 +128,7 @@ impl State {
         }
         if let Stage::Running(until) = self.stage
             && self.now >= until
-            && self.defect != Defect::NeverAnswers
+            && self.defect != Defect::NeverResponds
         {
             self.finish();
         }
@@ -155,7 +155,7 @@ impl State {
             }
         }
         match self.defect {
-            Defect::NoRoom => burst = 0,
+            Defect::ZeroBurst => burst = 0,
             Defect::NeverValid => flags &= !status::IS_VALID,
             _ => {}
         }

@@ -13,7 +13,7 @@ use rayos_base::tpm::{TpmFault, TpmPort};
 
 const START: Instant = Instant::from_nanos(1_000_000_000);
 /// Longer than any timeout of a short command with all its phases.
-const PATIENCE: Duration = Duration::from_millis(8_000);
+const TIMEOUT: Duration = Duration::from_millis(8_000);
 
 fn tis() -> (TisModel, TransportPort<Tis<TisModel>>) {
     let model = TisModel::new(tis_model::Defect::None, 1);
@@ -30,27 +30,24 @@ fn crb() -> (CrbModel, TransportPort<Crb<CrbModel>>) {
 }
 
 #[test]
-fn commands_of_every_length_arrive_whole_and_so_do_answers() {
+fn commands_and_responses_of_every_length_arrive_intact() {
     let ((tis_model, mut tis), (crb_model, mut crb)) = (tis(), crb());
     for bytes in (10..140).chain([1000, 1900]) {
         let command = command(bytes);
-        let answer = run(&mut tis, &tis_model, START, &command).result;
-        assert_eq!(answer, Ok(echo(&command)), "{bytes}");
+        let response = run(&mut tis, &tis_model, START, &command).result;
+        assert_eq!(response, Ok(echo(&command)), "{bytes}");
         assert!(tis_model.is_released());
-        let answer = run(&mut crb, &crb_model, START, &command).result;
-        assert_eq!(answer, Ok(echo(&command)), "{bytes}");
+        let response = run(&mut crb, &crb_model, START, &command).result;
+        assert_eq!(response, Ok(echo(&command)), "{bytes}");
         assert!(crb_model.is_released());
     }
-    assert_eq!((tis.facts().vendor_id, tis.facts().device_id), (0x1014, 1));
-    assert_eq!(
-        (crb.facts().vendor_id, crb.facts().revision),
-        (0x1014, 0x11)
-    );
+    assert_eq!((tis.info().vendor_id, tis.info().device_id), (0x1014, 1));
+    assert_eq!((crb.info().vendor_id, crb.info().revision), (0x1014, 0x11));
 }
 
 #[test]
 fn a_command_times_out_later_by_the_length_of_a_pause() {
-    let model = TisModel::new(tis_model::Defect::NeverAnswers, 1);
+    let model = TisModel::new(tis_model::Defect::NeverResponds, 1);
     let mut port = Tis::new(model.clone()).map(TransportPort).unwrap();
     let usual = run(&mut port, &model, START, &command(20)).took;
     let (mut now, length) = (START + usual, Duration::from_secs(60));
@@ -69,16 +66,16 @@ fn a_command_times_out_later_by_the_length_of_a_pause() {
 }
 
 #[test]
-fn a_fifo_that_misbehaves_is_named_and_the_next_command_goes_through() {
+fn a_tis_fault_is_reported_and_the_next_command_succeeds() {
     use tis_model::Defect;
     let waiting = |waited_for| TpmFault::TimedOut { waited_for };
     let not_ready = |waited_for| TpmFault::NotReady { waited_for };
-    let nonsense = |name, value| TpmFault::Nonsense { name, value };
+    let nonsense = |name, value| TpmFault::InvalidValue { name, value };
     let length = "the answer's length";
     let cases = [
         (Defect::NoLocality, not_ready("locality")),
         (Defect::NeverReady, not_ready("readiness")),
-        (Defect::NoRoom, waiting("room for a command")),
+        (Defect::ZeroBurst, waiting("room for a command")),
         (
             Defect::NeverExpects,
             nonsense("expect before the last byte", 0x80),
@@ -87,7 +84,7 @@ fn a_fifo_that_misbehaves_is_named_and_the_next_command_goes_through() {
             Defect::AlwaysExpects,
             nonsense("expect behind the last byte", 0x88),
         ),
-        (Defect::NeverAnswers, waiting("answer")),
+        (Defect::NeverResponds, waiting("answer")),
         (Defect::Aborts, TpmFault::Aborted),
         (Defect::Short(9), TpmFault::TooShort { bytes: 25 }),
         (
@@ -107,29 +104,29 @@ fn a_fifo_that_misbehaves_is_named_and_the_next_command_goes_through() {
         model.set_defect(defect);
         let faulty = run(&mut port, &model, START, &command(40));
         assert_eq!(faulty.result, Err(fault), "{defect:?}");
-        assert!(faulty.took <= PATIENCE && model.is_released(), "{defect:?}");
+        assert!(faulty.took <= TIMEOUT && model.is_released(), "{defect:?}");
         model.set_defect(Defect::None);
-        let honest = run(&mut port, &model, START + PATIENCE, &command(40));
-        assert_eq!(honest.result, Ok(echo(&command(40))), "{defect:?}");
-        assert_eq!(port.facts().faults, 1);
+        let healthy = run(&mut port, &model, START + TIMEOUT, &command(40));
+        assert_eq!(healthy.result, Ok(echo(&command(40))), "{defect:?}");
+        assert_eq!(port.info().faults, 1);
     }
 }
 
 #[test]
-fn an_answer_that_is_short_once_is_asked_for_again() {
+fn a_truncated_response_is_requested_again() {
     let (model, mut port) = tis();
     model.set_defect(tis_model::Defect::Short(1));
-    let answer = run(&mut port, &model, START, &command(40)).result;
-    assert_eq!(answer, Ok(echo(&command(40))));
+    let response = run(&mut port, &model, START, &command(40)).result;
+    assert_eq!(response, Ok(echo(&command(40))));
 }
 
 #[test]
-fn a_buffer_that_misbehaves_is_named_and_the_next_command_goes_through() {
+fn a_crb_fault_is_reported_and_the_next_command_succeeds() {
     use crb_model::Defect;
     let end = REGISTERS_ADDRESS + REGISTERS_BYTES as u64;
-    let nonsense = |name, value| TpmFault::Nonsense { name, value };
+    let nonsense = |name, value| TpmFault::InvalidValue { name, value };
     let buffer = |address| nonsense("the address of a buffer", address);
-    let answer = TpmFault::TimedOut {
+    let response = TpmFault::TimedOut {
         waited_for: "answer",
     };
     let not_ready = |waited_for| TpmFault::NotReady { waited_for };
@@ -138,8 +135,8 @@ fn a_buffer_that_misbehaves_is_named_and_the_next_command_goes_through() {
         (Defect::NoLocality, not_ready("locality")),
         (Defect::NeverReady, not_ready("readiness")),
         (Defect::Broken, nonsense("the device's status", 1)),
-        (Defect::NeverAnswers, answer),
-        (Defect::GivesUp, answer),
+        (Defect::NeverResponds, response),
+        (Defect::HangsUntilCancelled, response),
         (Defect::Buffers(0, 4096), buffer(0)),
         (Defect::Buffers(u64::MAX, 16), TpmFault::Gone),
         (Defect::Buffers(u64::MAX - 1, 16), buffer(u64::MAX - 1)),
@@ -166,25 +163,25 @@ fn a_buffer_that_misbehaves_is_named_and_the_next_command_goes_through() {
         model.set_defect(defect);
         let faulty = run(&mut port, &model, START, &command(40));
         assert_eq!(faulty.result, Err(fault), "{defect:?}");
-        assert!(faulty.took <= PATIENCE && model.is_released(), "{defect:?}");
+        assert!(faulty.took <= TIMEOUT && model.is_released(), "{defect:?}");
         model.set_defect(Defect::None);
-        let honest = run(&mut port, &model, START + PATIENCE, &command(40));
-        assert_eq!(honest.result, Ok(echo(&command(40))), "{defect:?}");
+        let healthy = run(&mut port, &model, START + TIMEOUT, &command(40));
+        assert_eq!(healthy.result, Ok(echo(&command(40))), "{defect:?}");
     }
 }
 
 #[test]
-fn a_buffer_that_does_not_become_idle_has_answered_all_the_same() {
+fn a_crb_that_never_goes_idle_still_delivers_its_response() {
     let (model, mut port) = crb();
     model.set_defect(crb_model::Defect::NeverIdle);
-    let answer = run(&mut port, &model, START, &command(40)).result;
-    assert_eq!(answer, Ok(echo(&command(40))));
+    let response = run(&mut port, &model, START, &command(40)).result;
+    assert_eq!(response, Ok(echo(&command(40))));
 }
 
 #[test]
-fn a_device_that_vanishes_is_gone_at_every_moment() {
+fn device_removal_is_detected_in_every_phase() {
     let is_possible = |result: &Result<_, TpmFault>| match result {
-        Ok(answer) => *answer == echo(&command(40)),
+        Ok(response) => *response == echo(&command(40)),
         Err(fault) => *fault != TpmFault::Busy,
     };
     for after in 2..200 {
@@ -193,14 +190,14 @@ fn a_device_that_vanishes_is_gone_at_every_moment() {
         crb_model.set_defect(crb_model::Defect::Vanishes(after));
         // Two commands are more than 200 accesses.
         for is_last in [false, false, true] {
-            for answer in [
+            for response in [
                 run(&mut tis, &tis_model, START, &command(40)).result,
                 run(&mut crb, &crb_model, START, &command(40)).result,
             ] {
-                assert!(is_possible(&answer), "{after}: {answer:?}");
+                assert!(is_possible(&response), "{after}: {response:?}");
                 assert!(
-                    !is_last || answer == Err(TpmFault::Gone),
-                    "{after}: {answer:?}"
+                    !is_last || response == Err(TpmFault::Gone),
+                    "{after}: {response:?}"
                 );
             }
         }
@@ -210,7 +207,7 @@ fn a_device_that_vanishes_is_gone_at_every_moment() {
 #[test]
 fn a_device_is_usable_again_after_many_faults() {
     let (model, mut port) = tis();
-    model.set_defect(tis_model::Defect::NoRoom);
+    model.set_defect(tis_model::Defect::ZeroBurst);
     for _ in 0..20 {
         assert!(run(&mut port, &model, START, &command(12)).result.is_err());
     }
@@ -219,7 +216,7 @@ fn a_device_is_usable_again_after_many_faults() {
 }
 
 #[test]
-fn what_is_no_command_is_refused_and_a_second_one_waits() {
+fn invalid_and_concurrent_commands_are_rejected() {
     let (_, mut port) = tis();
     for bytes in [0, 9, 3969] {
         let refused = port.send(START, &std::vec![0; bytes]);
@@ -237,7 +234,7 @@ fn what_is_no_command_is_refused_and_a_second_one_waits() {
 }
 
 #[test]
-fn nothing_to_do_touches_no_register() {
+fn an_idle_poll_accesses_no_register() {
     use super::Model;
     let (model, mut port) = tis();
     model.take_accesses();
@@ -246,7 +243,7 @@ fn nothing_to_do_touches_no_register() {
         (model.take_accesses(), port.next_deadline(START)),
         (0, None)
     );
-    model.set_defect(tis_model::Defect::NeverAnswers);
+    model.set_defect(tis_model::Defect::NeverResponds);
     port.send(START, &command(12)).unwrap();
     let mut now = START;
     while port.poll(now, &mut [0; 64]).is_none() && now < START + Duration::from_millis(100) {

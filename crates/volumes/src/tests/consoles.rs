@@ -1,123 +1,123 @@
 //! Commands from several consoles at the same time.
 
 use super::super::*;
-use super::world::World;
-use rayos_base::oneshot::{Answer, question};
+use super::rig::Rig;
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::{Report, Value};
 use std::format;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-fn name(text: &str) -> Name {
-    Name::cut_from(text)
+fn name(text: &str) -> VolumeName {
+    VolumeName::truncated(text)
 }
 
-type Asked = Answer<errands::Served>;
+type PendingCommand = Receiver<commands::CompletedVolumeCommand>;
 
-struct Desk {
-    world: World,
+struct Consoles {
+    rig: Rig,
 }
 
-impl Desk {
-    fn new(kind: Kind) -> Self {
-        let mut world = World::new(1, 512, 1);
+impl Consoles {
+    fn new(kind: VolumeKind) -> Self {
+        let mut rig = Rig::new(1, 512, 1);
         let bytes = 1 << 20;
-        let change = Change::Create {
+        let change = VolumeChange::Create {
             name: name("db"),
             kind,
             bytes,
         };
-        assert_eq!(world.change(change), Ok(()));
-        Self { world }
+        assert_eq!(rig.change(change), Ok(()));
+        Self { rig }
     }
 
-    fn start(&mut self, wish: Wish) -> Asked {
-        let (reply, answer) = question();
-        assert_eq!(self.world.volumes.start(reply, Box::new(wish)), Ok(()));
+    fn start(&mut self, command: VolumeCommand) -> PendingCommand {
+        let (reply, answer) = channel();
+        assert_eq!(self.rig.volumes.start(reply, Box::new(command)), Ok(()));
         answer
     }
 
     /// The words of an answer, if there is one.
-    fn look(&mut self, asked: &Asked) -> Option<String> {
-        let served = asked.take()?.expect("it was not cancelled");
+    fn poll(&mut self, pending: &PendingCommand) -> Option<String> {
+        let served = pending.try_recv()?.expect("it was not cancelled");
         let mut report = Report::new();
-        self.world.volumes.report(&served, &mut report);
+        self.rig.volumes.report(&served, &mut report);
         if let Some(error) = report.error() {
             return Some(error.to_string());
         }
-        let mut words: Vec<String> = Vec::new();
+        let mut cells: Vec<String> = Vec::new();
         for block in report.blocks() {
             for row in 0..block.row_count() {
                 for column in 0..block.columns().len().max(1) {
-                    words.push(match block.value(row, column) {
+                    cells.push(match block.value(row, column) {
                         Value::Text(text) => text.to_string(),
                         _ => String::new(),
                     });
                 }
             }
         }
-        Some(words.join(" "))
+        Some(cells.join(" "))
     }
 
-    fn answer(&mut self, asked: Asked) -> String {
-        self.world.step();
+    fn answer(&mut self, pending: PendingCommand) -> String {
+        self.rig.step();
         for _ in 0..100_000 {
-            if let Some(answer) = self.look(&asked) {
+            if let Some(answer) = self.poll(&pending) {
                 return answer;
             }
             assert!(
-                self.world.happen(),
+                self.rig.run_event(),
                 "nothing happens and there is no answer"
             );
         }
         panic!("there is no answer");
     }
 
-    fn write(&mut self, offset: u64, text: &str) -> Asked {
-        self.start(Wish::Write {
+    fn write(&mut self, offset: u64, text: &str) -> PendingCommand {
+        self.start(VolumeCommand::Write {
             volume: name("db"),
             offset,
             text: text.into(),
         })
     }
 
-    fn put(&mut self, key: &str) -> Asked {
-        self.start(Wish::Put {
+    fn put(&mut self, key: &str) -> PendingCommand {
+        self.start(VolumeCommand::Put {
             volume: name("db"),
-            key: Key::cut_from(key),
+            key: VolumeKey::truncated(key),
             text: "value".into(),
         })
     }
 }
 
 #[test]
-fn texts_that_go_to_one_block_at_the_same_time_are_both_there() {
-    let mut desk = Desk::new(Kind::Block);
-    let first = desk.write(0, "first");
-    let second = desk.write(5, "second");
-    let (first, second) = (desk.answer(first), desk.answer(second));
+fn concurrent_writes_to_one_block_both_take_effect() {
+    let mut consoles = Consoles::new(VolumeKind::Block);
+    let first = consoles.write(0, "first");
+    let second = consoles.write(5, "second");
+    let (first, second) = (consoles.answer(first), consoles.answer(second));
     assert!(first.contains("wrote") && second.contains("wrote"));
-    let id = desk.start(Wish::Read {
+    let id = consoles.start(VolumeCommand::Read {
         volume: name("db"),
         offset: 0,
         bytes: 11,
     });
-    let shown = desk.answer(id);
+    let shown = consoles.answer(id);
     assert!(shown.contains("firstsecond"), "{shown}");
 }
 
 #[test]
-fn a_list_is_that_of_who_asked_whatever_others_do_meanwhile() {
-    let mut desk = Desk::new(Kind::Object);
-    let id = desk.put("alpha");
-    desk.answer(id);
-    let listed = desk.start(Wish::List {
+fn a_listing_is_unaffected_by_later_commands() {
+    let mut consoles = Consoles::new(VolumeKind::Object);
+    let id = consoles.put("alpha");
+    consoles.answer(id);
+    let listed = consoles.start(VolumeCommand::List {
         volume: name("db"),
-        prefix: Key::cut_from(""),
+        prefix: VolumeKey::truncated(""),
     });
-    let other = desk.put("beta");
-    desk.answer(other);
-    let shown = desk.answer(listed);
+    let other = consoles.put("beta");
+    consoles.answer(other);
+    let shown = consoles.answer(listed);
     assert!(
         shown.contains("alpha") && !shown.contains("beta"),
         "{shown}"
@@ -125,34 +125,37 @@ fn a_list_is_that_of_who_asked_whatever_others_do_meanwhile() {
 }
 
 #[test]
-fn who_wants_everything_read_is_told_what_was_found() {
-    let mut desk = Desk::new(Kind::Block);
-    let id = desk.write(0, "x");
-    desk.answer(id);
-    let (first, second) = (desk.start(Wish::Scrub), desk.start(Wish::Scrub));
+fn a_scrub_command_reports_its_result() {
+    let mut consoles = Consoles::new(VolumeKind::Block);
+    let id = consoles.write(0, "x");
+    consoles.answer(id);
+    let (first, second) = (
+        consoles.start(VolumeCommand::Scrub),
+        consoles.start(VolumeCommand::Scrub),
+    );
     // Who has gone leaves it running.
     drop(first);
-    let shown = desk.answer(second);
+    let shown = consoles.answer(second);
     assert!(shown.contains("state ended"), "{shown}");
-    assert!(desk.world.volumes.view().scrubbed.is_some());
+    assert!(consoles.rig.volumes.view().scrubbed.is_some());
 }
 
 #[test]
-fn of_many_who_store_keys_everybody_has_a_turn() {
-    let mut desk = Desk::new(Kind::Object);
-    let mut waiting = [0, 1, 2, 3].map(|client| (desk.put(&format!("{client}")), 0));
+fn concurrent_puts_are_served_fairly() {
+    let mut consoles = Consoles::new(VolumeKind::Object);
+    let mut waiting = [0, 1, 2, 3].map(|client| (consoles.put(&format!("{client}")), 0));
     for _ in 0..100_000 {
         for (client, (id, answered)) in waiting.iter_mut().enumerate() {
-            if desk.look(id).is_some() {
+            if consoles.poll(id).is_some() {
                 *answered += 1;
-                *id = desk.put(&format!("{client}"));
+                *id = consoles.put(&format!("{client}"));
             }
         }
         if waiting.iter().any(|(_, answered)| *answered == 20) {
             break;
         }
-        desk.world.step();
-        desk.world.happen();
+        consoles.rig.step();
+        consoles.rig.run_event();
     }
     let answers = waiting.map(|(_, answered)| answered);
     assert!(answers.iter().all(|count| *count >= 19), "{answers:?}");

@@ -1,10 +1,10 @@
 //! Disks with power cuts: unflushed sectors are lost or torn.
 
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskError, DiskFacts, DiskOperation, SECTOR_BYTES};
+use rayos_base::disk::{DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
-use rayos_block::{IoDone, IoError, IoRequest, Memory, Submit};
+use rayos_block::{IoDone, IoError, IoMemory, IoRequest, SubmitIo};
 use std::collections::{BTreeMap, VecDeque};
 use std::vec::Vec;
 
@@ -15,7 +15,7 @@ pub struct Image {
     /// What is read.
     pub bytes: Vec<u8>,
     /// What stands on the medium where that is not sure yet: all versions since the flush.
-    unsure: BTreeMap<u64, Vec<[u8; SECTOR_BYTES]>>,
+    unflushed: BTreeMap<u64, Vec<[u8; SECTOR_BYTES]>>,
     pub bad_sectors: Vec<u64>,
     pub is_gone: bool,
 }
@@ -48,7 +48,10 @@ impl Image {
     fn write(&mut self, first: u64, data: &[u8]) {
         for (sector, bytes) in (first..).zip(data.chunks(SECTOR_BYTES)) {
             let before = self.sector(sector);
-            let versions = self.unsure.entry(sector).or_insert_with(|| [before].into());
+            let versions = self
+                .unflushed
+                .entry(sector)
+                .or_insert_with(|| [before].into());
             let mut now = [0; SECTOR_BYTES];
             now.copy_from_slice(bytes);
             versions.push(now);
@@ -60,7 +63,7 @@ impl Image {
     /// What a disk has after the power came back: of every sector that was not flushed one
     /// of its versions, each sector by itself.
     pub fn cut(&mut self, prng: &mut Prng) {
-        for (sector, versions) in core::mem::take(&mut self.unsure) {
+        for (sector, versions) in core::mem::take(&mut self.unflushed) {
             let version = &versions[prng.below(versions.len() as u64) as usize];
             let at = sector as usize * SECTOR_BYTES;
             self.bytes[at..at + SECTOR_BYTES].copy_from_slice(version);
@@ -91,7 +94,7 @@ impl Disks {
     }
 
     /// Carries out one of those that wait.
-    pub fn carry_out(&mut self, index: usize) -> Option<IoDone> {
+    pub fn execute(&mut self, index: usize) -> Option<IoDone> {
         let mut request = self.waiting.remove(index)?;
         let image = &mut self.images[request.disk];
         let (first, end) = (request.sector, request.sector + request.sectors);
@@ -113,7 +116,7 @@ impl Disks {
                 self.writes += 1;
                 image.write(first, &data.bytes()[..range.len()]);
             }
-            (DiskOperation::Flush, _) => image.unsure.clear(),
+            (DiskOperation::Flush, _) => image.unflushed.clear(),
             _ => panic!("the volumes ask for reads, writes and flushes only"),
         }
         Some(IoDone {
@@ -123,10 +126,10 @@ impl Disks {
     }
 }
 
-impl Submit for Disks {
-    fn facts(&self, disk: usize) -> Option<DiskFacts> {
+impl SubmitIo for Disks {
+    fn facts(&self, disk: usize) -> Option<DiskInfo> {
         let sectors = (self.images.get(disk)?.bytes.len() / SECTOR_BYTES) as u64;
-        Some(DiskFacts {
+        Some(DiskInfo {
             name: "disk0",
             sectors,
             is_read_only: false,
@@ -134,7 +137,7 @@ impl Submit for Disks {
             can_discard: false,
             can_write_zeroes: false,
             requests_max: REQUESTS_MAX,
-            pieces_max: 1,
+            segments_max: 1,
             transfer_bytes_max: self.transfer_bytes_max,
             starts: 1,
         })
@@ -154,7 +157,7 @@ impl Submit for Disks {
     }
 }
 
-impl Memory for Disks {
+impl IoMemory for Disks {
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
         let fits = |buffer: &Buffer| buffer.capacity() == bytes;
         match self.spare.iter().position(fits) {

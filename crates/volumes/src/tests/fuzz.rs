@@ -1,37 +1,37 @@
 //! Damaged and forged metadata: typed errors, no panic, no endless loop.
 
 use super::super::*;
-use super::world::{FIRST, MemoryJournal, World};
-use crate::row::{Record, Row};
-use crate::table::{RootOf, Table};
+use super::rig::{FIRST, MemoryJournal, Rig};
+use crate::row::{JournalRecord, JournalRow};
+use crate::table::{TreeRoot, VolumeTable};
 use rayos_base::crc32c::crc32c;
 use rayos_base::prng::Prng;
 use std::vec::Vec;
 
-fn name(text: &str) -> Name {
-    Name::cut_from(text)
+fn name(text: &str) -> VolumeName {
+    VolumeName::truncated(text)
 }
 
 /// A world with volumes, snapshots and a clone, at rest.
-fn furnished() -> World {
-    let mut world = World::new(1, 256, 1);
-    world.journal.checkpoint_every = 0;
-    assert_eq!(world.create("db", 70_000), Ok(()));
-    assert_eq!(world.write("db", 250, &[1, 2, 3, 4], true), Ok(()));
-    let change = Change::Snapshot {
+fn populated() -> Rig {
+    let mut rig = Rig::new(1, 256, 1);
+    rig.journal.checkpoint_every = 0;
+    assert_eq!(rig.create("db", 70_000), Ok(()));
+    assert_eq!(rig.write("db", 250, &[1, 2, 3, 4], true), Ok(()));
+    let change = VolumeChange::Snapshot {
         volume: name("db"),
         name: name("monday"),
     };
-    assert_eq!(world.change(change), Ok(()));
-    assert_eq!(world.write("db", 64_000, &[5, 6], true), Ok(()));
-    let change = Change::Clone {
+    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.write("db", 64_000, &[5, 6], true), Ok(()));
+    let change = VolumeChange::Clone {
         snapshot: name("monday"),
         name: name("copy"),
     };
-    assert_eq!(world.change(change), Ok(()));
-    assert_eq!(world.write("copy", 250, &[7], true), Ok(()));
-    world.settle();
-    world
+    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.write("copy", 250, &[7], true), Ok(()));
+    rig.run_until_idle();
+    rig
 }
 
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
@@ -52,7 +52,7 @@ fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
 
 #[test]
 fn ten_thousand_damaged_journals_give_errors_and_no_panic() {
-    let records: Vec<Vec<u8>> = furnished()
+    let records: Vec<Vec<u8>> = populated()
         .journal
         .records
         .into_iter()
@@ -61,7 +61,7 @@ fn ten_thousand_damaged_journals_give_errors_and_no_panic() {
     let mut refused = 0;
     for seed in 0..10_000 {
         let mut prng = Prng::new(seed);
-        let mut table = Table::new();
+        let mut table = VolumeTable::new();
         let victim = prng.below(records.len() as u64) as usize;
         for (index, record) in records.iter().enumerate() {
             let mut record = record.clone();
@@ -90,7 +90,12 @@ impl Forger<'_> {
     }
 
     /// Forges one page on a random path; gives the pointer with its new checksum.
-    fn forge(&mut self, pointer: pointer::Pointer, level: u8, root: u32) -> pointer::Pointer {
+    fn forge(
+        &mut self,
+        pointer: pointer::BlockPointer,
+        level: u8,
+        root: u32,
+    ) -> pointer::BlockPointer {
         let page = self.page(pointer.block).to_vec();
         let used: Vec<usize> = (0..page::ENTRIES)
             .filter(|index| !page::entry(&page, *index).is_none())
@@ -107,10 +112,10 @@ impl Forger<'_> {
         }
         let crc = crc32c(&page);
         self.page(pointer.block).copy_from_slice(&page);
-        pointer::Pointer { crc, ..pointer }
+        pointer::BlockPointer { crc, ..pointer }
     }
 
-    fn scribble(&mut self, page: &mut [u8], used: &[usize], own: pointer::Pointer, root: u32) {
+    fn scribble(&mut self, page: &mut [u8], used: &[usize], own: pointer::BlockPointer, root: u32) {
         let at = self.prng.below(page::ENTRIES as u64) as usize;
         let from = used.first().copied().unwrap_or(0);
         let entry = page::entry(page, from);
@@ -120,7 +125,7 @@ impl Forger<'_> {
             1 => page::set_entry(
                 page,
                 at,
-                &pointer::Pointer {
+                &pointer::BlockPointer {
                     block: root,
                     ..entry
                 },
@@ -131,7 +136,7 @@ impl Forger<'_> {
             // Somewhere else.
             4 => {
                 let block = self.prng.below(300) as u32;
-                page::set_entry(page, at, &pointer::Pointer { block, ..entry });
+                page::set_entry(page, at, &pointer::BlockPointer { block, ..entry });
             }
             5 => {
                 let byte = self.prng.below(page.len() as u64) as usize;
@@ -143,28 +148,28 @@ impl Forger<'_> {
 }
 
 /// Everything that a person could try with what is there.
-fn try_everything(world: &mut World) {
+fn try_everything(rig: &mut Rig) {
     for volume in ["db", "copy"] {
         for block in [0, 250, 252, 63_999] {
             // Whether it works does not matter here, only that it ends.
-            let _ = world.plain(volume, VolumeOperation::Read, block, 3);
+            let _ = rig.execute(volume, VolumeOperation::Read, block, 3);
         }
-        let _ = world.write(volume, 251, &[9, 9], true);
-        let _ = world.plain(volume, VolumeOperation::Discard, 0, 70_000);
-        let _ = world.flush(volume);
+        let _ = rig.write(volume, 251, &[9, 9], true);
+        let _ = rig.execute(volume, VolumeOperation::Discard, 0, 70_000);
+        let _ = rig.flush(volume);
     }
-    for what in ["monday", "db", "copy"] {
-        let _ = world.change(Change::Delete { name: name(what) });
+    for target in ["monday", "db", "copy"] {
+        let _ = rig.change(VolumeChange::Delete { name: name(target) });
     }
-    world.settle();
+    rig.run_until_idle();
 }
 
 #[test]
 fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
-    let world = furnished();
-    let table = &world.volumes.table;
-    let (images, generation) = (world.disks.images.clone(), table.generation());
-    let rows: Vec<Row> = table.rows().collect();
+    let rig = populated();
+    let table = &rig.volumes.table;
+    let (images, generation) = (rig.disks.images.clone(), table.generation());
+    let rows: Vec<JournalRow> = table.rows().collect();
     let mut spare = Vec::new();
     for seed in 0..1_500 {
         let mut prng = Prng::new(seed);
@@ -172,8 +177,8 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
         let mut rows = rows.clone();
         let victim = 1 + prng.below(rows.len() as u64 - 1) as usize;
         let (tree, levels) = match &mut rows[victim] {
-            Row::Volume(_, row) => (&mut row.tree, page::levels_for(row.blocks)),
-            Row::Snapshot(_, row) => (&mut row.tree, page::levels_for(row.blocks)),
+            JournalRow::Volume(_, row) => (&mut row.tree, page::levels_for(row.blocks)),
+            JournalRow::Snapshot(_, row) => (&mut row.tree, page::levels_for(row.blocks)),
             row => panic!("{row:?} has no tree"),
         };
         let mut forger = Forger {
@@ -182,7 +187,7 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
         };
         let level = levels.expect("it has levels") - 1;
         tree.root = forger.forge(tree.root, level, tree.root.block);
-        let mut record = Record::new(generation);
+        let mut record = JournalRecord::new(generation);
         rows.iter()
             .for_each(|row| assert_eq!(record.push(row), Ok(())));
         let journal = MemoryJournal {
@@ -191,9 +196,9 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
             next: 1,
             checkpoint_every: 0,
         };
-        let mut forged = World::with(images, journal, prng, spare);
+        let mut forged = Rig::with(images, journal, prng, spare);
         forged.mount();
-        forged.settle();
+        forged.run_until_idle();
         try_everything(&mut forged);
         spare = forged.into_memory();
     }
@@ -201,30 +206,30 @@ fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
 
 #[test]
 fn ten_thousand_damaged_pages_are_refused_or_walked_to_an_end() {
-    let world = furnished();
-    let (tree, levels) = world
+    let rig = populated();
+    let (tree, levels) = rig
         .volumes
         .table
-        .tree(RootOf::Volume(0))
+        .tree(TreeRoot::Volume(0))
         .expect("it is there");
     let at = (FIRST + u64::from(tree.root.block) * BLOCK_SECTORS) as usize * 512;
-    let good = &world.disks.images[0].bytes[at..at + BLOCK_BYTES];
+    let good = &rig.disks.images[0].bytes[at..at + BLOCK_BYTES];
     for seed in 0..10_000 {
         let mut prng = Prng::new(seed);
         let mut page = good.to_vec();
         for _ in 0..1 + prng.below(8) {
-            let most = if prng.one_in(2) { 80 } else { 4096 };
-            let at = prng.below(most) as usize;
+            let limit = if prng.one_in(2) { 80 } else { 4096 };
+            let at = prng.below(limit) as usize;
             page[at] ^= 1 << prng.below(8);
         }
-        let place = page::Place::root(levels);
-        let refused = page::check(&page, place, &tree.root, 256);
+        let position = page::PagePosition::root(levels);
+        let refused = page::check(&page, position, &tree.root, 256);
         assert!(refused.is_err(), "{seed} has the checksum of another page");
-        let pointer = pointer::Pointer {
+        let pointer = pointer::BlockPointer {
             crc: crc32c(&page),
             ..tree.root
         };
-        if page::check(&page, place, &pointer, 256).is_ok() {
+        if page::check(&page, position, &pointer, 256).is_ok() {
             for index in 0..page::ENTRIES {
                 let entry = page::entry(&page, index);
                 assert!(entry.block < 256 && entry.birth <= pointer.birth);

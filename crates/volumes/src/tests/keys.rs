@@ -1,26 +1,29 @@
 //! Values by key, and power cuts while they change.
 
 use super::super::*;
-use super::world::World;
-use crate::objects::{ObjectAct, Value};
+use super::rig::Rig;
+use crate::objects::{KeyOperation, KeyOutcome};
 use rayos_base::prng::Prng;
 use std::collections::BTreeMap;
 use std::format;
 use std::string::String;
 use std::vec::Vec;
 
-impl World {
+impl Rig {
     fn object(
         &mut self,
         key: &str,
-        act: ObjectAct,
+        operation: KeyOperation,
         bytes: &[u8],
-    ) -> Result<(Value, Vec<u8>), VolumeError> {
+    ) -> Result<(KeyOutcome, Vec<u8>), VolumeError> {
         let volume = self.volumes.volume_named("bag")?;
         let mut data = self.buffer();
         data.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
-        let key = Key::cut_from(key);
-        if let Err((error, data)) = self.volumes.start_object(7, volume, key, act, Some(data)) {
+        let key = VolumeKey::truncated(key);
+        if let Err((error, data)) = self
+            .volumes
+            .start_object(7, volume, key, operation, Some(data))
+        {
             self.data.extend(data);
             return Err(error);
         }
@@ -28,32 +31,32 @@ impl World {
         for _ in 0..100_000 {
             if let Some((running, result)) = self.volumes.next_object() {
                 let data = running.data.expect("it comes back");
-                let value = result.map(|value| (value, data.bytes()[..value.moved].to_vec()));
+                let value = result.map(|value| (value, data.bytes()[..value.transferred].to_vec()));
                 self.data.push(data);
                 return value;
             }
-            assert!(self.happen(), "nothing happens and there is no answer");
+            assert!(self.run_event(), "nothing happens and there is no answer");
         }
         panic!("there is no answer");
     }
 
     fn put(&mut self, key: &str, bytes: &[u8]) -> Result<(), VolumeError> {
-        let act = ObjectAct::Put {
+        let operation = KeyOperation::Put {
             offset: 0,
             bytes: bytes.len(),
             is_last: true,
         };
-        self.object(key, act, bytes).map(drop)
+        self.object(key, operation, bytes).map(drop)
     }
 
     fn get(&mut self, key: &str) -> Result<Vec<u8>, VolumeError> {
-        let (value, bytes) = self.object(key, ObjectAct::Get { offset: 0 }, &[])?;
+        let (value, bytes) = self.object(key, KeyOperation::Get { offset: 0 }, &[])?;
         assert_eq!(value.bytes, bytes.len() as u64);
         Ok(bytes)
     }
 
     fn keys(&mut self) -> Vec<String> {
-        self.object("", ObjectAct::List, &[])
+        self.object("", KeyOperation::List, &[])
             .expect("it can be listed");
         let listing = self.volumes.listing();
         listing
@@ -64,127 +67,127 @@ impl World {
     }
 }
 
-fn world(blocks: u64) -> World {
-    let mut world = World::new(1, 1024, 1);
-    let change = Change::Create {
-        name: Name::cut_from("bag"),
-        kind: Kind::Object,
+fn rig(blocks: u64) -> Rig {
+    let mut rig = Rig::new(1, 1024, 1);
+    let change = VolumeChange::Create {
+        name: VolumeName::truncated("bag"),
+        kind: VolumeKind::Object,
         bytes: blocks * BLOCK_BYTES as u64,
     };
-    assert_eq!(world.change(change), Ok(()));
-    world
+    assert_eq!(rig.change(change), Ok(()));
+    rig
 }
 
 #[test]
-fn what_was_put_is_there_until_it_is_removed_and_its_blocks_come_back() {
-    let mut world = world(600);
-    world.settle();
-    let before = world.volumes.counts.used();
-    assert_eq!(world.get("a"), Err(VolumeError::NoObject));
-    assert_eq!(world.put("a/b", b"hello"), Ok(()));
-    assert_eq!(world.put("empty", b""), Ok(()));
-    assert_eq!(world.put("large", &[9; 100_000]), Ok(()));
-    let mut world = world.cut();
-    assert_eq!(world.get("a/b"), Ok(b"hello".to_vec()));
-    assert_eq!(world.get("empty"), Ok(Vec::new()));
-    assert_eq!(world.get("large"), Ok([9; 100_000].to_vec()));
-    assert_eq!(world.keys(), ["a/b", "empty", "large"]);
-    assert_eq!(world.put("a/b", b"world"), Ok(()));
-    assert_eq!(world.get("a/b"), Ok(b"world".to_vec()));
+fn a_value_persists_until_removed_and_its_blocks_are_freed() {
+    let mut rig = rig(600);
+    rig.run_until_idle();
+    let before = rig.volumes.counts.used();
+    assert_eq!(rig.get("a"), Err(VolumeError::NoObject));
+    assert_eq!(rig.put("a/b", b"hello"), Ok(()));
+    assert_eq!(rig.put("empty", b""), Ok(()));
+    assert_eq!(rig.put("large", &[9; 100_000]), Ok(()));
+    let mut rig = rig.cut();
+    assert_eq!(rig.get("a/b"), Ok(b"hello".to_vec()));
+    assert_eq!(rig.get("empty"), Ok(Vec::new()));
+    assert_eq!(rig.get("large"), Ok([9; 100_000].to_vec()));
+    assert_eq!(rig.keys(), ["a/b", "empty", "large"]);
+    assert_eq!(rig.put("a/b", b"world"), Ok(()));
+    assert_eq!(rig.get("a/b"), Ok(b"world".to_vec()));
     for key in ["a/b", "empty", "large"] {
-        assert_eq!(world.object(key, ObjectAct::Remove, &[]).map(drop), Ok(()));
+        assert_eq!(rig.object(key, KeyOperation::Remove, &[]).map(drop), Ok(()));
     }
     assert_eq!(
-        world.object("a/b", ObjectAct::Remove, &[]).map(drop),
+        rig.object("a/b", KeyOperation::Remove, &[]).map(drop),
         Err(VolumeError::NoObject)
     );
-    assert!(world.keys().is_empty());
-    world.settle();
+    assert!(rig.keys().is_empty());
+    rig.run_until_idle();
     // Blocks of the directory stay, with their map: at most one a key, of 960.
-    assert!(world.volumes.counts.used() - before < 12);
+    assert!(rig.volumes.counts.used() - before < 12);
 }
 
 #[test]
-fn a_value_in_parts_is_there_when_its_last_part_is() {
-    let mut world = world(600);
-    assert_eq!(world.put("film", b"old"), Ok(()));
+fn a_multipart_value_becomes_visible_with_its_last_part() {
+    let mut rig = rig(600);
+    assert_eq!(rig.put("film", b"old"), Ok(()));
     let part = [3; 64 << 10];
     for index in 0..5 {
-        let act = ObjectAct::Put {
+        let operation = KeyOperation::Put {
             offset: index * part.len() as u64,
             bytes: part.len(),
             is_last: index == 4,
         };
-        assert_eq!(world.get("film"), Ok(b"old".to_vec()));
-        assert_eq!(world.object("film", act, &part).map(drop), Ok(()));
+        assert_eq!(rig.get("film"), Ok(b"old".to_vec()));
+        assert_eq!(rig.object("film", operation, &part).map(drop), Ok(()));
     }
-    let last = ObjectAct::Get {
+    let last = KeyOperation::Get {
         offset: 4 * part.len() as u64,
     };
-    let (value, bytes) = world.object("film", last, &[]).expect("it is there");
+    let (value, bytes) = rig.object("film", last, &[]).expect("it is there");
     assert_eq!((value.bytes, bytes), (5 * part.len() as u64, part.to_vec()));
 }
 
 #[test]
 fn a_volume_with_keys_holds_no_more_than_its_size() {
-    let mut world = world(40);
-    assert_eq!(world.put("a", &[1; 100_000]), Ok(()));
-    assert_eq!(world.put("b", &[1; 100_000]), Err(VolumeError::VolumeFull));
-    assert_eq!(world.keys(), ["a"]);
-    assert_eq!(world.object("a", ObjectAct::Remove, &[]).map(drop), Ok(()));
-    assert_eq!(world.put("b", &[1; 100_000]), Ok(()));
-    let out = world.read("bag", 0, 1);
-    assert!(matches!(out, Err(VolumeError::NotOfKind { .. })));
+    let mut rig = rig(40);
+    assert_eq!(rig.put("a", &[1; 100_000]), Ok(()));
+    assert_eq!(rig.put("b", &[1; 100_000]), Err(VolumeError::VolumeFull));
+    assert_eq!(rig.keys(), ["a"]);
+    assert_eq!(rig.object("a", KeyOperation::Remove, &[]).map(drop), Ok(()));
+    assert_eq!(rig.put("b", &[1; 100_000]), Ok(()));
+    let out = rig.read("bag", 0, 1);
+    assert!(matches!(out, Err(VolumeError::WrongKind { .. })));
 }
 
 #[test]
-fn wherever_the_power_goes_a_key_has_its_old_value_or_its_new_one() {
-    let mut world = world(400);
-    world.settle();
+fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
+    let mut rig = rig(400);
+    rig.run_until_idle();
     let mut prng = Prng::new(5);
     let mut known: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for round in 0..60 {
         let key = format!("key{}", prng.below(6));
         let value = std::vec![round as u8 + 1; 1 + prng.below(9_000) as usize];
         let is_removal = prng.one_in(4) && known.contains_key(&key);
-        let volume = world.volumes.volume_named("bag").expect("it is there");
-        let mut data = world.buffer();
+        let volume = rig.volumes.volume_named("bag").expect("it is there");
+        let mut data = rig.buffer();
         data.bytes_mut()[..value.len()].copy_from_slice(&value);
-        let act = match is_removal {
-            true => ObjectAct::Remove,
-            false => ObjectAct::Put {
+        let operation = match is_removal {
+            true => KeyOperation::Remove,
+            false => KeyOperation::Put {
                 offset: 0,
                 bytes: value.len(),
                 is_last: true,
             },
         };
-        let started = world
-            .volumes
-            .start_object(0, volume, Key::cut_from(&key), act, Some(data));
+        let started =
+            rig.volumes
+                .start_object(0, volume, VolumeKey::truncated(&key), operation, Some(data));
         assert!(started.is_ok());
-        world.step();
+        rig.step();
         // Cut in the middle of it, or let it end.
-        let moments = prng.below(60);
+        let events = prng.below(60);
         let mut has_ended = false;
-        for _ in 0..moments {
-            if let Some((running, result)) = world.volumes.next_object() {
+        for _ in 0..events {
+            if let Some((running, result)) = rig.volumes.next_object() {
                 assert!(result.is_ok());
-                world.data.extend(running.data);
+                rig.data.extend(running.data);
                 has_ended = true;
                 break;
             }
-            world.happen();
+            rig.run_event();
         }
         let mut now = known.clone();
         match is_removal {
             true => drop(now.remove(&key)),
             false => drop(now.insert(key.clone(), value)),
         }
-        world = world.cut();
-        let keys = world.keys();
+        rig = rig.cut();
+        let keys = rig.keys();
         let mut found = BTreeMap::new();
         for key in keys {
-            let value = world.get(&key).expect("it is whole");
+            let value = rig.get(&key).expect("it is whole");
             found.insert(key, value);
         }
         assert!(
@@ -193,14 +196,14 @@ fn wherever_the_power_goes_a_key_has_its_old_value_or_its_new_one() {
         );
         known = found;
     }
-    world.settle();
-    assert!(world.volumes.counts.contradictions() == 0);
+    rig.run_until_idle();
+    assert!(rig.volumes.counts.underflows() == 0);
 }
 
 /// One whole block a key, until there is no room.
-fn fill_up(world: &mut World) -> (u64, VolumeError) {
+fn fill_up(rig: &mut Rig) -> (u64, VolumeError) {
     for number in 0.. {
-        if let Err(error) = world.put(&format!("key{number}"), &[1; BLOCK_BYTES]) {
+        if let Err(error) = rig.put(&format!("key{number}"), &[1; BLOCK_BYTES]) {
             return (number, error);
         }
     }
@@ -208,86 +211,91 @@ fn fill_up(world: &mut World) -> (u64, VolumeError) {
 }
 
 #[test]
-fn a_full_volume_takes_again_what_was_removed_from_it() {
-    let mut world = world(20);
-    let (first, error) = fill_up(&mut world);
+fn a_full_volume_reuses_the_space_of_removed_keys() {
+    let mut rig = rig(20);
+    let (first, error) = fill_up(&mut rig);
     assert_eq!(error, VolumeError::VolumeFull);
     for _ in 0..3 {
         // What was refused has left nothing.
-        let refused = world.put("large", &[1; 30_000]);
+        let refused = rig.put("large", &[1; 30_000]);
         assert_eq!(refused, Err(VolumeError::VolumeFull));
     }
     for number in 0..first {
         let key = format!("key{number}");
-        assert_eq!(world.object(&key, ObjectAct::Remove, &[]).map(drop), Ok(()));
+        assert_eq!(
+            rig.object(&key, KeyOperation::Remove, &[]).map(drop),
+            Ok(())
+        );
     }
-    assert!(world.keys().is_empty());
-    let (second, _) = fill_up(&mut world);
+    assert!(rig.keys().is_empty());
+    let (second, _) = fill_up(&mut rig);
     assert!(second + 2 >= first && second > 0, "{first} and {second}");
 }
 
 #[test]
 fn a_key_can_be_removed_from_a_full_pool() {
-    let mut world = World::new(1, 256, 1);
-    let change = Change::Create {
-        name: Name::cut_from("bag"),
-        kind: Kind::Object,
+    let mut rig = Rig::new(1, 256, 1);
+    let change = VolumeChange::Create {
+        name: VolumeName::truncated("bag"),
+        kind: VolumeKind::Object,
         bytes: 4 << 20,
     };
-    assert_eq!(world.change(change), Ok(()));
-    let (first, error) = fill_up(&mut world);
+    assert_eq!(rig.change(change), Ok(()));
+    let (first, error) = fill_up(&mut rig);
     assert_eq!(error, VolumeError::NoSpace);
     assert!(first > 20);
     // And somebody else takes what room is left, to the last block.
-    assert_eq!(world.create("db", 1000), Ok(()));
+    assert_eq!(rig.create("db", 1000), Ok(()));
     let mut taken = 0;
-    while world.write("db", taken, &[taken + 1], false).is_ok() {
+    while rig.write("db", taken, &[taken + 1], false).is_ok() {
         taken += 1;
     }
     for number in 0..first {
         let key = format!("key{number}");
-        let result = world.object(&key, ObjectAct::Remove, &[]);
+        let result = rig.object(&key, KeyOperation::Remove, &[]);
         assert_eq!(result.map(drop), Ok(()), "{key}");
     }
-    let (second, _) = fill_up(&mut world);
+    let (second, _) = fill_up(&mut rig);
     assert!(second + taken + 10 > first, "{first} and {second}");
 }
 
 #[test]
-fn what_is_put_while_a_snapshot_is_restored_does_not_bring_back_other_keys() {
-    for moments in 0..40 {
-        let mut world = world(400);
-        let change = Change::Snapshot {
-            volume: Name::cut_from("bag"),
-            name: Name::cut_from("empty"),
+fn a_put_during_a_restore_does_not_resurrect_other_keys() {
+    for events in 0..40 {
+        let mut rig = rig(400);
+        let change = VolumeChange::Snapshot {
+            volume: VolumeName::truncated("bag"),
+            name: VolumeName::truncated("empty"),
         };
-        assert_eq!(world.change(change), Ok(()));
+        assert_eq!(rig.change(change), Ok(()));
         let bucket = crate::directory::bucket_of("a");
         let near = (0..).map(|number| format!("b{number}"));
         let mut near = near.filter(|key| crate::directory::bucket_of(key) == bucket);
         let other = near.next().expect("there are many keys");
-        assert_eq!(world.put(&other, b"old"), Ok(()));
-        let volume = world.volumes.volume_named("bag").expect("it is there");
-        let mut data = world.buffer();
+        assert_eq!(rig.put(&other, b"old"), Ok(()));
+        let volume = rig.volumes.volume_named("bag").expect("it is there");
+        let mut data = rig.buffer();
         data.bytes_mut()[..3].copy_from_slice(b"new");
-        let act = ObjectAct::Put {
+        let operation = KeyOperation::Put {
             offset: 0,
             bytes: 3,
             is_last: true,
         };
-        let key = Key::cut_from("a");
-        let started = world.volumes.start_object(0, volume, key, act, Some(data));
+        let key = VolumeKey::truncated("a");
+        let started = rig
+            .volumes
+            .start_object(0, volume, key, operation, Some(data));
         assert!(started.is_ok());
-        for _ in 0..moments {
-            world.happen();
+        for _ in 0..events {
+            rig.run_event();
         }
-        let change = Change::Restore {
-            volume: Name::cut_from("bag"),
-            snapshot: Name::cut_from("empty"),
+        let change = VolumeChange::Restore {
+            volume: VolumeName::truncated("bag"),
+            snapshot: VolumeName::truncated("empty"),
         };
-        assert_eq!(world.change(change), Ok(()));
-        world.settle();
-        assert!(world.volumes.next_object().is_some());
-        assert!(world.keys().is_empty(), "after {moments}");
+        assert_eq!(rig.change(change), Ok(()));
+        rig.run_until_idle();
+        assert!(rig.volumes.next_object().is_some());
+        assert!(rig.keys().is_empty(), "after {events}");
     }
 }

@@ -1,15 +1,15 @@
 //! Tests of the volumes as a whole.
 
 mod audit;
+mod concurrency;
 mod consoles;
-mod crowds;
-mod cuts;
 mod disk;
 mod fuzz;
+mod guarantees;
 mod keys;
 mod limits;
 mod model;
-mod promises;
+mod power_cuts;
+mod rig;
 mod rows;
 mod scrubbing;
-mod world;

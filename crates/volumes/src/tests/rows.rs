@@ -1,16 +1,17 @@
 //! Table rows survive a round trip.
 
-use crate::pointer::Pointer;
+use crate::pointer::BlockPointer;
 use crate::row::{
-    Kind, Limits, Name, PoolRow, Record, Row, RowError, SnapshotRow, Tree, VolumeRow,
+    JournalRecord, JournalRow, MapTree, PoolRow, RowError, SnapshotRow, VolumeKind, VolumeLimits,
+    VolumeName, VolumeRow,
 };
 use rayos_base::limits::VOLUMES_MAX;
 use rayos_base::tenant::Tenant;
 use std::vec;
 
-fn tree() -> Tree {
-    Tree {
-        root: Pointer {
+fn tree() -> MapTree {
+    MapTree {
+        root: BlockPointer {
             block: 5,
             crc: 6,
             birth: 7,
@@ -20,7 +21,7 @@ fn tree() -> Tree {
     }
 }
 
-fn rows() -> vec::Vec<Row> {
+fn rows() -> vec::Vec<JournalRow> {
     let pool = PoolRow {
         id: 1,
         blocks: 100,
@@ -31,43 +32,43 @@ fn rows() -> vec::Vec<Row> {
     };
     let volume = VolumeRow {
         id: 10,
-        name: Name::cut_from("db"),
-        kind: Kind::Object,
+        name: VolumeName::truncated("db"),
+        kind: VolumeKind::Object,
         tenant: Tenant::new(3),
         is_damaged: true,
         blocks: 1 << 20,
         tree: tree(),
-        newest: 11,
-        limits: Limits {
+        latest_snapshot: 11,
+        limits: VolumeLimits {
             requests_per_s: Some(100),
             bytes_per_s: None,
         },
     };
     let snapshot = SnapshotRow {
         id: 11,
-        name: Name::cut_from("db-monday"),
-        kind: Kind::Object,
+        name: VolumeName::truncated("db-monday"),
+        kind: VolumeKind::Object,
         volume: 10,
         parent: 0,
         blocks: 1 << 20,
         tree: tree(),
     };
     vec![
-        Row::Pool(pool),
-        Row::Volume(31, volume),
-        Row::Tree(31, 10, Tree::default()),
-        Row::Snapshot(127, snapshot),
-        Row::SnapshotGone(127),
-        Row::VolumeGone(31),
-        Row::Anew,
-        Row::More,
-        Row::Whole,
+        JournalRow::Pool(pool),
+        JournalRow::Volume(31, volume),
+        JournalRow::Tree(31, 10, MapTree::default()),
+        JournalRow::Snapshot(127, snapshot),
+        JournalRow::SnapshotDeleted(127),
+        JournalRow::VolumeDeleted(31),
+        JournalRow::TableBegin,
+        JournalRow::TableContinue,
+        JournalRow::TableEnd,
     ]
 }
 
-fn parse(bytes: &[u8]) -> Result<(u64, vec::Vec<Row>), RowError> {
+fn parse(bytes: &[u8]) -> Result<(u64, vec::Vec<JournalRow>), RowError> {
     let mut rows = vec::Vec::new();
-    let generation = Record::parse(bytes, &mut |_, row| {
+    let generation = JournalRecord::parse(bytes, &mut |_, row| {
         rows.push(row);
         Ok(())
     })?;
@@ -75,8 +76,8 @@ fn parse(bytes: &[u8]) -> Result<(u64, vec::Vec<Row>), RowError> {
 }
 
 #[test]
-fn rows_come_back_as_they_went() {
-    let mut record = Record::new(77);
+fn rows_round_trip() {
+    let mut record = JournalRecord::new(77);
     for row in rows() {
         assert_eq!(record.push(&row), Ok(()));
     }
@@ -84,8 +85,8 @@ fn rows_come_back_as_they_went() {
 }
 
 #[test]
-fn what_is_cut_or_has_a_tail_is_refused() {
-    let mut record = Record::new(77);
+fn truncated_records_and_trailing_bytes_are_rejected() {
+    let mut record = JournalRecord::new(77);
     for row in rows() {
         assert_eq!(record.push(&row), Ok(()));
     }
@@ -99,7 +100,7 @@ fn what_is_cut_or_has_a_tail_is_refused() {
 
 #[test]
 fn a_full_record_takes_no_part_of_a_row() {
-    let mut record = Record::new(1);
+    let mut record = JournalRecord::new(1);
     let row = &rows()[1];
     while record.push(row).is_ok() {}
     let (_, rows) = parse(record.bytes()).expect("it is whole");
@@ -109,9 +110,9 @@ fn a_full_record_takes_no_part_of_a_row() {
 
 #[test]
 fn the_roots_of_all_volumes_fit_into_one_record() {
-    let mut record = Record::new(1);
+    let mut record = JournalRecord::new(1);
     for slot in 0..VOLUMES_MAX {
-        assert_eq!(record.push(&Row::Tree(slot, 1, tree())), Ok(()));
+        assert_eq!(record.push(&JournalRow::Tree(slot, 1, tree())), Ok(()));
     }
     for row in &rows() {
         assert_eq!(record.push(row), Ok(()));

@@ -3,270 +3,268 @@
 use super::super::*;
 use super::audit::audit;
 use super::model::Model;
-use super::world::{FIRST, World};
+use super::rig::{FIRST, Rig};
 use crate::members::MemberState;
 use rayos_base::tenant::Tenant;
 use std::vec::Vec;
 
-fn name(text: &str) -> Name {
-    Name::cut_from(text)
+fn name(text: &str) -> VolumeName {
+    VolumeName::truncated(text)
 }
 
-fn furnished(members: usize) -> World {
-    let mut world = World::new(1, 512, members);
-    assert_eq!(world.create("db", 70_000), Ok(()));
+fn populated(members: usize) -> Rig {
+    let mut rig = Rig::new(1, 512, members);
+    assert_eq!(rig.create("db", 70_000), Ok(()));
     let tags: Vec<u64> = (1..31).collect();
-    assert_eq!(world.write("db", 240, &tags, true), Ok(()));
-    let change = Change::Snapshot {
+    assert_eq!(rig.write("db", 240, &tags, true), Ok(()));
+    let change = VolumeChange::Snapshot {
         volume: name("db"),
         name: name("monday"),
     };
-    assert_eq!(world.change(change), Ok(()));
-    assert_eq!(world.write("db", 240, &[100, 101, 102], true), Ok(()));
-    world.settle();
-    world
+    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.write("db", 240, &[100, 101, 102], true), Ok(()));
+    rig.run_until_idle();
+    rig
 }
 
 /// Where a block of a volume lies.
-fn place_of(world: &mut World, block: u64) -> u32 {
-    let live = world.volumes.live[0].as_ref().expect("it is there");
+fn pool_block_of(rig: &mut Rig, block: u64) -> u32 {
+    let live = rig.volumes.live[0].as_ref().expect("it is there");
     let (root, levels) = (live.tree.root, live.levels);
-    world.read("db", block, 1).expect("it is whole");
-    let found = tree::look_up(&mut world.volumes.cache, root, levels, block);
+    rig.read("db", block, 1).expect("it is whole");
+    let found = tree::look_up(&mut rig.volumes.cache, root, levels, block);
     found.expect("its page is in memory").block
 }
 
-fn rot(world: &mut World, disk: usize, block: u32) {
+fn corrupt(rig: &mut Rig, disk: usize, block: u32) {
     let at = (FIRST + u64::from(block) * BLOCK_SECTORS) as usize * 512;
-    world.disks.images[disk].bytes[at + 77] ^= 4;
+    rig.disks.images[disk].bytes[at + 77] ^= 4;
 }
 
-fn scrub(world: &mut World) -> Progress {
-    assert_eq!(world.volumes.start_scrub(), Ok(()));
-    world.settle();
-    world.volumes.view().scrubbed.expect("it has ended")
+fn scrub(rig: &mut Rig) -> ScrubProgress {
+    assert_eq!(rig.volumes.start_scrub(), Ok(()));
+    rig.run_until_idle();
+    rig.volumes.view().scrubbed.expect("it has ended")
 }
 
-fn state(world: &World) -> State {
-    world.volumes.live[0].as_ref().expect("it is there").state
+fn state(rig: &Rig) -> VolumeState {
+    rig.volumes.live[0].as_ref().expect("it is there").state
 }
 
 #[test]
-fn what_is_whole_is_found_whole_and_every_block_is_looked_at() {
-    let mut world = furnished(1);
-    let progress = scrub(&mut world);
+fn a_scrub_of_an_intact_pool_checks_every_block() {
+    let mut rig = populated(1);
+    let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (0, 0));
     // All but the header.
-    assert_eq!(progress.checked, u64::from(world.volumes.counts.used()) - 1);
-    audit(&world, 0);
+    assert_eq!(progress.checked, u64::from(rig.volumes.counts.used()) - 1);
+    audit(&rig, 0);
 }
 
 #[test]
-fn a_rotten_block_is_an_error_with_its_place_and_the_volume_is_degraded() {
-    let mut world = furnished(1);
-    let block = place_of(&mut world, 242);
-    rot(&mut world, 0, block);
+fn a_corrupt_block_is_reported_with_its_location_and_degrades_the_volume() {
+    let mut rig = populated(1);
+    let block = pool_block_of(&mut rig, 242);
+    corrupt(&mut rig, 0, block);
     let sector = FIRST + u64::from(block) * BLOCK_SECTORS;
-    let error = world.read("db", 240, 10).expect_err("it is rotten");
-    let VolumeError::Damaged { place } = error else {
+    let error = rig.read("db", 240, 10).expect_err("it is rotten");
+    let VolumeError::Damaged { damage } = error else {
         panic!("{error}");
     };
     assert_eq!(
-        (place.block, place.sector, place.what),
-        (242, sector, What::Data)
+        (damage.block, damage.sector, damage.kind),
+        (242, sector, DamageKind::Data)
     );
-    assert_eq!(state(&world), State::Degraded);
+    assert_eq!(state(&rig), VolumeState::Degraded);
     // The log says so once, and `status` as long as it is so.
     for expected in [1, 0] {
-        let mut told = 0;
-        world.volumes.tell_news(&mut |_, _| told += 1);
-        assert_eq!(told, expected);
+        let mut logged = 0;
+        rig.volumes.log_events(&mut |_, _| logged += 1);
+        assert_eq!(logged, expected);
     }
     // What is whole is still served.
-    assert_eq!(world.read("db", 243, 2), Ok([4, 5].into()));
-    world.settle();
-    let mut world = world.cut();
-    assert_eq!(state(&world), State::Degraded);
-    let progress = scrub(&mut world);
+    assert_eq!(rig.read("db", 243, 2), Ok([4, 5].into()));
+    rig.run_until_idle();
+    let mut rig = rig.cut();
+    assert_eq!(state(&rig), VolumeState::Degraded);
+    let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (1, 0));
     let mut found = Vec::new();
-    world
-        .volumes
-        .visit_damages(&mut |damage| found.push((damage.name.clone(), damage.place.sector)));
+    rig.volumes
+        .visit_damages(&mut |damage| found.push((damage.name.clone(), damage.damage.sector)));
     assert_eq!(found, [(name("db"), sector)]);
     // Written anew, it is whole again.
-    assert_eq!(world.write("db", 242, &[7], true), Ok(()));
-    assert_eq!(scrub(&mut world).lost, 0);
-    assert_eq!(state(&world), State::Available);
-    world
-        .volumes
-        .visit_problems(&mut |what, reason| panic!("{what}: {reason}"));
+    assert_eq!(rig.write("db", 242, &[7], true), Ok(()));
+    assert_eq!(scrub(&mut rig).lost, 0);
+    assert_eq!(state(&rig), VolumeState::Available);
+    rig.volumes
+        .visit_problems(&mut |target, reason| panic!("{target}: {reason}"));
 }
 
 #[test]
-fn a_lost_page_of_a_map_stops_writing_until_what_had_it_is_deleted() {
-    let mut world = furnished(1);
-    let root = world
+fn a_lost_map_page_blocks_writes_until_its_owner_is_deleted() {
+    let mut rig = populated(1);
+    let root = rig
         .volumes
         .table
         .snapshot(0)
         .expect("it is there")
         .tree
         .root;
-    rot(&mut world, 0, root.block);
-    let mut world = world.cut();
-    assert_eq!(world.read("db", 240, 2), Ok([100, 101].into()));
+    corrupt(&mut rig, 0, root.block);
+    let mut rig = rig.cut();
+    assert_eq!(rig.read("db", 240, 2), Ok([100, 101].into()));
+    assert_eq!(rig.write("db", 240, &[1], true), Err(VolumeError::ReadOnly));
     assert_eq!(
-        world.write("db", 240, &[1], true),
-        Err(VolumeError::ReadOnly)
-    );
-    assert_eq!(
-        world.change(Change::Delete {
+        rig.change(VolumeChange::Delete {
             name: name("monday")
         }),
         Ok(())
     );
-    world.settle();
-    assert_eq!(world.write("db", 240, &[1], true), Ok(()));
-    world.settle();
-    audit(&world, 0);
+    rig.run_until_idle();
+    assert_eq!(rig.write("db", 240, &[1], true), Ok(()));
+    rig.run_until_idle();
+    audit(&rig, 0);
 }
 
 #[test]
 fn a_disk_that_cannot_read_a_sector_loses_one_block_and_no_more() {
-    let mut world = furnished(1);
-    let block = place_of(&mut world, 250);
+    let mut rig = populated(1);
+    let block = pool_block_of(&mut rig, 250);
     let sector = FIRST + u64::from(block) * BLOCK_SECTORS + 3;
-    world.disks.images[0].bad_sectors.push(sector);
-    let error = world.read("db", 245, 10).expect_err("it cannot be read");
+    rig.disks.images[0].bad_sectors.push(sector);
+    let error = rig.read("db", 245, 10).expect_err("it cannot be read");
     assert!(
-        matches!(error, VolumeError::Damaged { place } if place.block == 250),
+        matches!(error, VolumeError::Damaged { damage } if damage.block == 250),
         "{error}"
     );
-    assert_eq!(world.read("db", 251, 3), Ok([12, 13, 14].into()));
-    assert_eq!(state(&world), State::Degraded);
+    assert_eq!(rig.read("db", 251, 3), Ok([12, 13, 14].into()));
+    assert_eq!(state(&rig), VolumeState::Degraded);
 }
 
 #[test]
-fn another_member_has_what_one_has_wrong_and_it_is_mended() {
-    let mut world = furnished(2);
-    let block = place_of(&mut world, 242);
-    rot(&mut world, 1, block);
+fn a_corrupt_block_is_repaired_from_another_member() {
+    let mut rig = populated(2);
+    let block = pool_block_of(&mut rig, 242);
+    corrupt(&mut rig, 1, block);
     for _ in 0..3 {
-        assert_eq!(world.read("db", 242, 3), Ok([102, 4, 5].into()));
-        world.settle();
+        assert_eq!(rig.read("db", 242, 3), Ok([102, 4, 5].into()));
+        rig.run_until_idle();
     }
-    audit(&world, 1);
-    rot(&mut world, 0, block);
-    let progress = scrub(&mut world);
+    audit(&rig, 1);
+    corrupt(&mut rig, 0, block);
+    let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (0, 1));
-    audit(&world, 0);
-    assert_eq!(state(&world), State::Available);
+    audit(&rig, 0);
+    assert_eq!(state(&rig), VolumeState::Available);
 }
 
 #[test]
-fn a_member_that_fails_is_left_out_and_filled_when_it_is_back() {
-    let mut world = furnished(3);
-    world.disks.images[1].is_gone = true;
-    assert_eq!(world.write("db", 500, &[1, 2, 3], true), Ok(()));
-    world.settle();
-    let member = |world: &World| world.volumes.members.get(1).map(|it| it.state);
-    assert_eq!(member(&world), Some(MemberState::Stale));
-    assert_eq!(world.volumes.view().state, "degraded");
-    assert_eq!(world.write("db", 600, &[4], true), Ok(()));
+fn a_failed_member_is_excluded_and_resynced_when_it_returns() {
+    let mut rig = populated(3);
+    rig.disks.images[1].is_gone = true;
+    assert_eq!(rig.write("db", 500, &[1, 2, 3], true), Ok(()));
+    rig.run_until_idle();
+    let member = |rig: &Rig| rig.volumes.members.get(1).map(|it| it.state);
+    assert_eq!(member(&rig), Some(MemberState::Stale));
+    assert_eq!(rig.volumes.view().state, "degraded");
+    assert_eq!(rig.write("db", 600, &[4], true), Ok(()));
     // It comes back at the next mount, is known to be behind, and is filled.
-    world.disks.images[1].is_gone = false;
-    let mut world = world.cut();
-    world.settle();
-    assert_eq!(member(&world), Some(MemberState::Healthy));
-    assert_eq!(world.volumes.view().state, "ready");
-    audit(&world, 1);
-    let progress = scrub(&mut world);
+    rig.disks.images[1].is_gone = false;
+    let mut rig = rig.cut();
+    rig.run_until_idle();
+    assert_eq!(member(&rig), Some(MemberState::Healthy));
+    assert_eq!(rig.volumes.view().state, "ready");
+    audit(&rig, 1);
+    let progress = scrub(&mut rig);
     assert_eq!((progress.lost, progress.repaired), (0, 0));
 }
 
 #[test]
-fn a_member_is_filled_while_everything_goes_on() {
+fn a_member_is_resynced_under_load() {
     for seed in 0..6 {
-        let mut world = World::new(seed, 700, 2);
+        let mut rig = Rig::new(seed, 700, 2);
         let mut model = Model::new(seed);
         for _ in 0..40 {
-            model.act(&mut world);
+            model.run_operation(&mut rig);
         }
-        world.volumes.members.become_state(0, MemberState::Stale);
+        rig.volumes.members.set_state(0, MemberState::Stale);
         let at = (FIRST + BLOCK_SECTORS) as usize * 512;
-        world.disks.images[0].bytes[at..].fill(0xbb);
-        assert_eq!(world.volumes.start_scrub(), Ok(()));
+        rig.disks.images[0].bytes[at..].fill(0xbb);
+        assert_eq!(rig.volumes.start_scrub(), Ok(()));
         for _ in 0..60 {
-            model.act(&mut world);
+            model.run_operation(&mut rig);
         }
-        world.settle();
-        let found = audit(&world, 0);
-        world.check(&found);
-        assert_eq!(found, audit(&world, 1));
+        rig.run_until_idle();
+        let found = audit(&rig, 0);
+        rig.check(&found);
+        assert_eq!(found, audit(&rig, 1));
     }
 }
 
 #[test]
-fn what_is_counted_as_own_is_what_deleting_sets_free() {
-    for what in ["db", "monday"] {
-        let mut world = furnished(1);
-        world.settle();
-        let slot = if what == "db" { 0 } else { 32 };
-        let generation = world.volumes.table.generation();
-        let own = world
+fn deletion_frees_exactly_the_exclusive_blocks() {
+    for target in ["db", "monday"] {
+        let mut rig = populated(1);
+        rig.run_until_idle();
+        let slot = if target == "db" { 0 } else { 32 };
+        let generation = rig.volumes.table.generation();
+        let own = rig
             .volumes
             .scrub
-            .own(slot, generation)
+            .exclusive_blocks(slot, generation)
             .expect("it was counted");
-        let before = world.volumes.counts.used();
-        assert_eq!(world.change(Change::Delete { name: name(what) }), Ok(()));
-        world.settle();
+        let before = rig.volumes.counts.used();
         assert_eq!(
-            u64::from(before - world.volumes.counts.used()),
+            rig.change(VolumeChange::Delete { name: name(target) }),
+            Ok(())
+        );
+        rig.run_until_idle();
+        assert_eq!(
+            u64::from(before - rig.volumes.counts.used()),
             own,
-            "{what}"
+            "{target}"
         );
     }
 }
 
 #[test]
-fn a_rotten_block_in_the_middle_of_what_lies_together_is_found() {
-    let mut world = furnished(1);
-    let block = place_of(&mut world, 247);
-    rot(&mut world, 0, block);
-    let error = world.read("db", 244, 8).expect_err("it is rotten");
+fn a_corrupt_block_inside_a_contiguous_run_is_found() {
+    let mut rig = populated(1);
+    let block = pool_block_of(&mut rig, 247);
+    corrupt(&mut rig, 0, block);
+    let error = rig.read("db", 244, 8).expect_err("it is rotten");
     assert!(
-        matches!(error, VolumeError::Damaged { place } if place.block == 247),
+        matches!(error, VolumeError::Damaged { damage } if damage.block == 247),
         "{error}"
     );
-    assert_eq!(world.read("db", 248, 2), Ok([9, 10].into()));
+    assert_eq!(rig.read("db", 248, 2), Ok([9, 10].into()));
 }
 
 #[test]
-fn a_volume_that_lost_something_is_degraded_also_when_its_tenant_leaves() {
-    let mut world = furnished(1);
+fn a_damaged_volume_stays_degraded_after_detach() {
+    let mut rig = populated(1);
     let tenant = Tenant::new(1).expect("one");
     let volume = name("db");
-    assert_eq!(world.change(Change::Attach { volume, tenant }), Ok(()));
-    let live = world.volumes.live[0].as_ref().expect("it is there");
+    assert_eq!(rig.change(VolumeChange::Attach { volume, tenant }), Ok(()));
+    let live = rig.volumes.live[0].as_ref().expect("it is there");
     let (root, levels) = (live.tree.root, live.levels);
-    let found = tree::look_up(&mut world.volumes.cache, root, levels, 242);
+    let found = tree::look_up(&mut rig.volumes.cache, root, levels, 242);
     let block = found.expect("its page is in memory").block;
-    rot(&mut world, 0, block);
-    assert_eq!(scrub(&mut world).lost, 1);
-    assert_eq!(state(&world), State::Degraded);
+    corrupt(&mut rig, 0, block);
+    assert_eq!(scrub(&mut rig).lost, 1);
+    assert_eq!(state(&rig), VolumeState::Degraded);
     let volume = name("db");
-    assert_eq!(world.change(Change::Detach { volume }), Ok(()));
-    assert_eq!(state(&world), State::Degraded);
+    assert_eq!(rig.change(VolumeChange::Detach { volume }), Ok(()));
+    assert_eq!(state(&rig), VolumeState::Degraded);
 }
 
 #[test]
-fn a_scrub_is_taken_on_while_blocks_are_counted() {
-    let mut world = furnished(1);
-    assert_eq!(world.write("db", 900, &[1], true), Ok(()));
-    while world.volumes.view().running.is_none() {
-        assert!(world.happen(), "it is counted again after a while");
+fn a_scrub_is_accepted_during_a_counting_walk() {
+    let mut rig = populated(1);
+    assert_eq!(rig.write("db", 900, &[1], true), Ok(()));
+    while rig.volumes.view().running.is_none() {
+        assert!(rig.run_event(), "it is counted again after a while");
     }
-    assert_eq!(scrub(&mut world).mode, Mode::Check);
+    assert_eq!(scrub(&mut rig).mode, ScrubMode::Check);
 }

@@ -3,7 +3,7 @@
 use crate::{Log, LogError, LogId, LogSetup, LogStateView, Lsn, ReadEnd};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::region::Region;
+use rayos_block::region::DiskRegion;
 use rayos_block::rig::Rig;
 use std::vec::Vec;
 
@@ -25,13 +25,13 @@ pub struct Bench {
 pub fn setup(sectors: u64) -> LogSetup {
     LogSetup {
         id: LogId(1),
-        region: Region {
+        region: DiskRegion {
             disk: 0,
             first: FIRST,
             sectors: region_sectors(sectors),
         },
         batch_bytes: BATCH as usize * SECTOR_BYTES,
-        fresh: None,
+        new_identity: None,
     }
 }
 
@@ -49,7 +49,7 @@ impl Bench {
         })
         .expect("the region is large enough");
         let mut bench = Self::on(rig, sectors);
-        bench.settle();
+        bench.run_until_idle();
         bench
     }
 
@@ -78,7 +78,7 @@ impl Bench {
             },
             sectors,
         );
-        bench.settle();
+        bench.run_until_idle();
         bench
     }
 
@@ -94,10 +94,10 @@ impl Bench {
     }
 
     /// Lets the disk do everything, and the log what follows; time stands nearly still.
-    pub fn settle(&mut self) {
+    pub fn run_until_idle(&mut self) {
         for _ in 0..1_000_000 {
             self.step();
-            if let Some(done) = self.rig.answer() {
+            if let Some(done) = self.rig.complete_next() {
                 self.log.on_done(self.now, done);
             } else if self.log.next_deadline().is_none_or(|at| at > self.now) {
                 return;
@@ -107,17 +107,17 @@ impl Bench {
     }
 
     /// Lets so much time pass that a seal is written.
-    pub fn rest(&mut self) {
-        self.settle();
+    pub fn wait_for_seal(&mut self) {
+        self.run_until_idle();
         self.now = self.now + Duration::from_millis(200);
-        self.settle();
+        self.run_until_idle();
     }
 
     pub fn append(&mut self, record: &[u8]) -> u64 {
         for _ in 0..1000 {
             match self.log.append(record) {
                 Ok(lsn) => return lsn.0,
-                Err(LogError::Busy) => self.settle(),
+                Err(LogError::Busy) => self.run_until_idle(),
                 Err(error) => panic!("{error}"),
             }
         }
@@ -129,7 +129,7 @@ impl Bench {
         for _ in 0..count {
             let next = self.log.next_lsn().0;
             self.append(&record(next));
-            self.settle();
+            self.run_until_idle();
         }
     }
 
@@ -141,7 +141,7 @@ impl Bench {
             if let Some(end) = self.log.take_read(visit) {
                 return (read, end);
             }
-            self.settle();
+            self.run_until_idle();
         }
         panic!("a read has no end");
     }

@@ -4,7 +4,7 @@ use super::bench::{Bench, FIRST, record, records};
 use crate::{DamagedPart, LogError, LogStateView, Lsn};
 use rayos_base::disk::SECTOR_BYTES;
 
-fn damage(bench: &Bench) -> crate::Damage {
+fn damage(bench: &Bench) -> crate::LogDamage {
     match bench.state() {
         LogStateView::Damaged(damage) => damage,
         state => panic!("it is {state:?}"),
@@ -15,7 +15,7 @@ fn damage(bench: &Bench) -> crate::Damage {
 fn the_rest_of_a_torn_batch_is_dropped() {
     let mut bench = Bench::new(200);
     bench.append_each(3);
-    bench.rest();
+    bench.wait_for_seal();
     let long = std::vec![9; 1500];
     bench.append(&long);
     bench.step();
@@ -36,7 +36,7 @@ fn the_rest_of_a_torn_batch_is_dropped() {
 }
 
 #[test]
-fn a_batch_that_arrived_behind_a_lost_one_is_dropped() {
+fn batches_after_a_missing_one_are_dropped() {
     let mut bench = Bench::new(200);
     bench.append_each(3);
     for number in 4..=6 {
@@ -47,7 +47,7 @@ fn a_batch_that_arrived_behind_a_lost_one_is_dropped() {
     bench.rig.waiting.pop_front();
     for _ in 0..2 {
         let request = bench.rig.waiting.pop_front().expect("a write");
-        bench.rig.carry_out(request);
+        bench.rig.execute(request);
     }
     let mut bench = bench.reopened();
     assert_eq!(bench.recovered, records(1..=3));
@@ -62,7 +62,7 @@ fn a_batch_that_arrived_behind_a_lost_one_is_dropped() {
 }
 
 #[test]
-fn damage_of_what_was_acknowledged_is_found_and_named() {
+fn damage_to_acknowledged_records_is_reported() {
     let mut bench = Bench::new(200);
     bench.append_each(9);
     bench.damage(4, |bytes| bytes[90] ^= 1);
@@ -83,16 +83,16 @@ fn damage_of_what_was_acknowledged_is_found_and_named() {
     bench = bench.reopened();
     assert_eq!(damage(&bench), found);
     bench.log.accept_loss().expect("there is a loss");
-    bench.settle();
+    bench.run_until_idle();
     assert_eq!(bench.append(b"another 5"), 5);
-    bench.settle();
+    bench.run_until_idle();
     let mut bench = bench.reopened();
     assert_eq!(bench.recovered.len(), 5);
     assert_eq!(bench.log.accept_loss(), Err(LogError::NotDamaged));
 }
 
 #[test]
-fn a_header_that_is_gone_is_a_loss_when_a_later_batch_says_so() {
+fn a_missing_header_is_a_loss_if_a_later_batch_proves_it_durable() {
     let mut bench = Bench::new(200);
     bench.append_each(9);
     bench.damage(2, |bytes| bytes.fill(0));
@@ -106,7 +106,7 @@ fn a_header_that_is_gone_is_a_loss_when_a_later_batch_says_so() {
 fn damage_of_the_last_batch_is_found_once_it_was_sealed() {
     let mut bench = Bench::new(200);
     bench.append_each(3);
-    bench.rest();
+    bench.wait_for_seal();
     bench.damage(2, |bytes| bytes.fill(0));
     let bench = bench.reopened();
     assert_eq!(damage(&bench).lsn, Lsn(3));
@@ -124,7 +124,7 @@ fn damage_of_the_last_batch_before_its_seal_looks_like_a_power_cut() {
 }
 
 #[test]
-fn a_write_that_went_elsewhere_is_found_by_its_place() {
+fn a_misdirected_write_is_detected() {
     let mut bench = Bench::new(200);
     bench.append_each(6);
     let misdirected = bench.sector_mut(5).to_vec();
@@ -137,14 +137,14 @@ fn a_write_that_went_elsewhere_is_found_by_its_place() {
 }
 
 #[test]
-fn a_lost_write_over_an_older_round_is_found() {
+fn a_lost_write_after_wrap_around_is_detected() {
     let mut bench = Bench::new(16 + 20);
     for number in 1..=30 {
         let before = bench.sector_mut((number - 1) % 17).to_vec();
         bench.append_each(1);
         let keep = Lsn(number.saturating_sub(3).max(1));
         bench.log.checkpoint(keep).expect("it is in the log");
-        bench.rest();
+        bench.wait_for_seal();
         if number == 29 {
             bench.damage((number - 1) % 17, |bytes| bytes.copy_from_slice(&before));
         }
@@ -155,16 +155,16 @@ fn a_lost_write_over_an_older_round_is_found() {
 }
 
 #[test]
-fn a_batch_of_a_given_up_epoch_under_a_lost_write_is_found() {
+fn a_lost_write_over_a_truncated_batch_is_detected() {
     let mut bench = Bench::new(200);
     bench.append_each(6);
     let old = bench.sector_mut(3).to_vec();
     bench.log.truncate(Lsn(3)).expect("it is in the log");
     for _ in 0..5 {
         bench.append(b"another");
-        bench.settle();
+        bench.run_until_idle();
     }
-    bench.rest();
+    bench.wait_for_seal();
     // The disk said that it wrote the first of these, and did not.
     bench.damage(3, |bytes| bytes.copy_from_slice(&old));
     let bench = bench.reopened();
@@ -182,7 +182,7 @@ fn either_superblock_is_enough() {
         let mut bench = Bench::new(200);
         bench.append_each(6);
         bench.log.checkpoint(Lsn(3)).expect("it is in the log");
-        bench.rest();
+        bench.wait_for_seal();
         let at = (FIRST + slot * 8) as usize * SECTOR_BYTES;
         bench.rig.disks[0][at + 40] ^= 4;
         let bench = bench.reopened();
@@ -201,7 +201,7 @@ fn either_superblock_is_enough() {
 fn superblocks_that_are_older_than_the_batches_are_a_loss() {
     let mut bench = Bench::new(200);
     bench.append_each(6);
-    bench.settle();
+    bench.run_until_idle();
     let at = FIRST as usize * SECTOR_BYTES;
     let old = bench.rig.disks[0][at..at + 16 * SECTOR_BYTES].to_vec();
     bench.log.truncate(Lsn(3)).expect("it is in the log");
@@ -212,7 +212,7 @@ fn superblocks_that_are_older_than_the_batches_are_a_loss() {
 }
 
 #[test]
-fn a_sector_that_cannot_be_read_is_damage_only_where_something_was() {
+fn an_unreadable_sector_is_damage_only_if_it_held_records() {
     let mut bench = Bench::new(200);
     bench.append_each(6);
     let second = bench.log.area.sectors;
@@ -230,7 +230,7 @@ fn a_sector_that_cannot_be_read_is_damage_only_where_something_was() {
 }
 
 #[test]
-fn the_remains_of_another_log_are_not_its_own() {
+fn the_remains_of_another_log_are_ignored() {
     let mut bench = Bench::new(200);
     bench.append_each(8);
     let rig = core::mem::take(&mut bench.rig);
@@ -247,7 +247,7 @@ fn the_remains_of_another_log_are_not_its_own() {
 }
 
 #[test]
-fn a_cut_that_finds_damage_comes_to_rest_though_its_disk_goes() {
+fn a_truncation_that_finds_damage_terminates_even_if_the_disk_is_removed() {
     let mut bench = Bench::new(200);
     bench.append_each(10);
     bench.damage(3, |bytes| bytes.fill(0));
@@ -255,7 +255,7 @@ fn a_cut_that_finds_damage_comes_to_rest_though_its_disk_goes() {
     for _ in 0..100 {
         if bench.state() == LogStateView::Open {
             bench.step();
-            let done = bench.rig.answer();
+            let done = bench.rig.complete_next();
             done.into_iter()
                 .for_each(|done| bench.log.on_done(bench.now, done));
         }
@@ -263,19 +263,19 @@ fn a_cut_that_finds_damage_comes_to_rest_though_its_disk_goes() {
     assert_eq!(bench.state(), LogStateView::Failed(LogError::Damaged));
     bench.rig.disks.clear();
     bench.rig.waiting.clear();
-    bench.settle();
+    bench.run_until_idle();
 }
 
 #[test]
-fn a_cut_that_finds_damage_has_the_log_read_anew_and_the_loss_named() {
+fn damage_found_by_a_truncation_is_reported_after_reopening() {
     let mut bench = Bench::new(200);
     bench.append_each(10);
     bench.damage(3, |bytes| bytes.fill(0));
     bench.log.truncate(Lsn(4)).expect("it is in the log");
-    bench.settle();
+    bench.run_until_idle();
     assert!(bench.log.may_reopen(), "{:?}", bench.state());
     bench.log.reopen(true);
-    bench.settle();
+    bench.run_until_idle();
     assert_eq!(
         (damage(&bench).lsn, damage(&bench).through),
         (Lsn(4), Lsn(10))

@@ -8,13 +8,13 @@ use std::vec::Vec;
 
 const SECTORS: u64 = 16 + 8 * BATCH;
 /// Records that are needed. Some before them may still be there.
-const KEPT: core::ops::RangeInclusive<u64> = 36..=60;
+const RETAINED: core::ops::RangeInclusive<u64> = 36..=60;
 /// Bytes from one flipped bit to the next: no field of a header is left out.
 const STRIDE: usize = 4;
 
 /// The sectors of a log that went round, was truncated and opened again. The last records
 /// were acknowledged just now, and no superblock says so.
-fn lived() -> Vec<u8> {
+fn aged_log() -> Vec<u8> {
     let mut bench = Bench::new(SECTORS);
     for number in 1..=55u64 {
         bench.append_each(1);
@@ -25,7 +25,7 @@ fn lived() -> Vec<u8> {
             bench.append_each(5);
         }
         if number == 50 {
-            bench.rest();
+            bench.wait_for_seal();
             bench = bench.reopened();
         }
     }
@@ -40,21 +40,21 @@ fn opened(disk: Vec<u8>, bad_sectors: Vec<u64>) -> Bench {
         ..Rig::default()
     };
     let mut bench = Bench::on(rig, SECTORS);
-    bench.settle();
+    bench.run_until_idle();
     bench
 }
 
-fn assert_whole(bench: &Bench, what: core::fmt::Arguments<'_>) {
-    assert_eq!(bench.state(), LogStateView::Open, "{what}");
-    assert!(bench.recovered.ends_with(&records(KEPT)), "{what}");
+fn assert_intact(bench: &Bench, case: core::fmt::Arguments<'_>) {
+    assert_eq!(bench.state(), LogStateView::Open, "{case}");
+    assert!(bench.recovered.ends_with(&records(RETAINED)), "{case}");
 }
 
 #[test]
 fn no_single_flipped_bit_loses_anything() {
-    let disk = lived();
+    let disk = aged_log();
     let first = FIRST as usize * SECTOR_BYTES;
     let end = first + region_sectors(SECTORS) as usize * SECTOR_BYTES;
-    let mut mended = 0;
+    let mut repaired = 0;
     for at in (first..end)
         .step_by(STRIDE)
         .filter(|at| disk[*at..at + STRIDE] != [0; STRIDE])
@@ -62,20 +62,20 @@ fn no_single_flipped_bit_loses_anything() {
         let mut flipped = disk.clone();
         flipped[at + at / STRIDE % STRIDE] ^= 1 << (at / 16 % 8);
         let bench = opened(flipped, Vec::new());
-        assert_whole(&bench, format_args!("byte {at}"));
-        mended += bench.log.view().counters.batches_mended;
+        assert_intact(&bench, format_args!("byte {at}"));
+        repaired += bench.log.view().counters.batches_mended;
     }
-    assert!(mended > 100, "only {mended} batches were mended");
+    assert!(repaired > 100, "only {repaired} batches were mended");
 }
 
 #[test]
 fn no_single_bad_sector_loses_anything_or_stops_the_log() {
-    let disk = lived();
+    let disk = aged_log();
     for sector in FIRST..FIRST + region_sectors(SECTORS) {
         let mut bench = opened(disk.clone(), std::vec![sector]);
-        assert_whole(&bench, format_args!("sector {sector}"));
-        let (read, _) = bench.read_all(*KEPT.start(), *KEPT.end());
-        assert_eq!(read, records(KEPT), "sector {sector}");
+        assert_intact(&bench, format_args!("sector {sector}"));
+        let (read, _) = bench.read_all(*RETAINED.start(), *RETAINED.end());
+        assert_eq!(read, records(RETAINED), "sector {sector}");
         // Once round, over the bad sector, too.
         for number in 61..=100 {
             bench.append_each(1);
@@ -90,15 +90,15 @@ fn no_single_bad_sector_loses_anything_or_stops_the_log() {
 }
 
 #[test]
-fn a_lost_copy_is_there_again_after_two_openings() {
-    let mut bench = opened(lived(), Vec::new());
+fn a_lost_copy_is_rebuilt_within_two_recoveries() {
+    let mut bench = opened(aged_log(), Vec::new());
     let copy = bench.log.area.sectors;
     for round in 0..6 {
         let lost = round % 2 * copy;
         (0..copy).for_each(|sector| bench.sector_mut(lost + sector).fill(0));
         for _ in 0..2 {
             bench = bench.reopened();
-            assert_whole(&bench, format_args!("round {round}"));
+            assert_intact(&bench, format_args!("round {round}"));
         }
     }
 }
@@ -110,7 +110,7 @@ fn a_log_of_the_first_version_is_still_read_and_written() {
     bench.log.superblock.copies = 1;
     bench.log.superblock.sectors = bench.log.area.sectors;
     bench.log.seal();
-    bench.rest();
+    bench.wait_for_seal();
     bench.append_each(30);
     let mut bench = bench.reopened();
     assert_eq!(bench.log.view().copies, 1);

@@ -12,7 +12,7 @@ use std::vec::Vec;
 const SECTORS: u64 = 16 + 8 * BATCH + 1;
 
 /// A log with a life, and everything that was ever appended to it.
-fn lived(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
+fn aged_log(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::new(SECTORS);
     let mut known = BTreeSet::new();
@@ -27,7 +27,7 @@ fn lived(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
             }
         }
         if prng.one_in(2) {
-            bench.settle();
+            bench.run_until_idle();
         }
         if prng.one_in(12) {
             let keep = bench.log.next_lsn().0 - 1;
@@ -36,11 +36,11 @@ fn lived(seed: u64) -> (Vec<u8>, BTreeSet<(u64, Vec<u8>)>) {
             let _ = bench.log.truncate(Lsn(keep));
         }
         if prng.one_in(15) {
-            bench.rest();
+            bench.wait_for_seal();
             bench = bench.reopened();
         }
     }
-    bench.settle();
+    bench.run_until_idle();
     (core::mem::take(&mut bench.rig.disks[0]), known)
 }
 
@@ -102,11 +102,11 @@ fn reseal(prng: &mut Prng, sector: &mut [u8]) {
 
 #[test]
 fn a_changed_area_gives_no_record_that_was_never_appended() {
-    let lives: Vec<_> = (0..20).map(lived).collect();
+    let logs: Vec<_> = (0..20).map(aged_log).collect();
     let mut states = [0; 4];
     for seed in 0..12_000 {
         let mut prng = Prng::new(seed);
-        let (disk, known) = &lives[prng.below(20) as usize];
+        let (disk, known) = &logs[prng.below(20) as usize];
         let mut disk = disk.clone();
         let is_alike = mutate(&mut prng, &mut disk);
         let rig = Rig {
@@ -114,7 +114,7 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
             ..Rig::default()
         };
         let mut bench = Bench::on(rig, SECTORS);
-        bench.settle();
+        bench.run_until_idle();
         for record in &bench.recovered {
             assert!(
                 known.contains(record),
@@ -132,16 +132,16 @@ fn a_changed_area_gives_no_record_that_was_never_appended() {
             LogStateView::Damaged(_) => 1,
             LogStateView::Failed(_) => 2,
         }] += 1;
-        live_on(seed, bench, is_alike);
+        check_usable(seed, bench, is_alike);
     }
     // All three are reached, or the mutations are too weak.
     assert!(states[..3].iter().all(|count| *count > 50), "{states:?}");
 }
 
 /// Whatever it was, it can be used afterwards without a panic.
-fn live_on(seed: u64, mut bench: Bench, is_alike: bool) {
+fn check_usable(seed: u64, mut bench: Bench, is_alike: bool) {
     let _ = bench.log.accept_loss();
-    bench.settle();
+    bench.run_until_idle();
     if bench.state() != LogStateView::Open {
         return;
     }
@@ -151,7 +151,7 @@ fn live_on(seed: u64, mut bench: Bench, is_alike: bool) {
         if let Ok(lsn) = bench.log.append(&[number; 100]) {
             appended.push((lsn.0, std::vec![number; 100]));
         }
-        bench.settle();
+        bench.run_until_idle();
     }
     if !appended.is_empty() && bench.state() == LogStateView::Open {
         let bench = bench.reopened();

@@ -3,6 +3,6 @@
 mod bench;
 mod damage;
 mod flips;
+mod healthy;
 mod hostile;
-mod life;
 mod reopening;

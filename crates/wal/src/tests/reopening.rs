@@ -5,7 +5,7 @@ use crate::{DamagedPart, Log, LogError, LogStateView, Lsn};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation};
 use rayos_block::rig::Rig;
-use rayos_block::{IoDone, IoError, Memory};
+use rayos_block::{IoDone, IoError, IoMemory};
 use std::vec::Vec;
 
 const SECTORS: u64 = 200;
@@ -16,19 +16,19 @@ fn failed() -> Bench {
     bench.append_each(5);
     bench.rig.bad_sectors = (0..2 * SECTORS).collect();
     bench.append(&record(6));
-    bench.settle();
+    bench.run_until_idle();
     assert_eq!(bench.state().name(), "failed");
     bench.recovered.clear();
     bench
 }
 
-fn reopen(bench: &mut Bench, is_patient: bool) {
-    bench.log.reopen(is_patient);
-    bench.settle();
+fn reopen(bench: &mut Bench, is_strict: bool) {
+    bench.log.reopen(is_strict);
+    bench.run_until_idle();
 }
 
 #[test]
-fn what_was_safe_is_found_again_and_the_log_goes_on() {
+fn reopening_recovers_durable_records_and_resumes() {
     let mut bench = failed();
     assert_eq!(bench.log.durable().through(), Lsn(5));
     for round in 1..=20 {
@@ -48,7 +48,7 @@ fn what_was_safe_is_found_again_and_the_log_goes_on() {
 }
 
 #[test]
-fn what_was_safe_and_is_gone_is_a_loss_though_no_seal_says_so() {
+fn a_missing_durable_record_is_a_loss_even_without_a_seal() {
     let mut bench = failed();
     bench.rig.bad_sectors.clear();
     bench.damage(4, |bytes| bytes.fill(0));
@@ -59,12 +59,12 @@ fn what_was_safe_and_is_gone_is_a_loss_though_no_seal_says_so() {
     assert_eq!((damage.part, damage.lsn), (DamagedPart::Header, Lsn(5)));
     // Nobody asks for it any more once it was accepted.
     bench.log.accept_loss().expect("it is damaged");
-    bench.settle();
+    bench.run_until_idle();
     assert_eq!(bench.append(&record(5)), 5);
 }
 
 #[test]
-fn a_sector_that_cannot_be_read_is_not_an_empty_one_as_long_as_there_is_patience() {
+fn a_strict_reopen_fails_on_an_unreadable_sector() {
     let mut bench = failed();
     let fifth = super::bench::FIRST + 16 + 4;
     let second = bench.log.area.sectors;
@@ -76,7 +76,7 @@ fn a_sector_that_cannot_be_read_is_not_an_empty_one_as_long_as_there_is_patience
 }
 
 #[test]
-fn superblocks_that_cannot_be_read_are_a_failure_of_the_disk_and_not_no_log() {
+fn unreadable_superblocks_are_a_disk_error_not_a_missing_log() {
     let mut bench = Bench::new(SECTORS);
     bench.append_each(3);
     bench.rig.bad_sectors = (0..2 * SECTORS).collect();
@@ -88,7 +88,7 @@ fn superblocks_that_cannot_be_read_are_a_failure_of_the_disk_and_not_no_log() {
 }
 
 #[test]
-fn a_recovery_whose_flush_failed_calls_nothing_safe() {
+fn nothing_is_durable_if_the_recovery_flush_fails() {
     let mut bench = Bench::new(SECTORS);
     bench.append_each(3);
     let rig = Rig {
@@ -102,7 +102,7 @@ fn a_recovery_whose_flush_failed_calls_nothing_safe() {
         match request.operation {
             DiskOperation::Flush => break request,
             _ => {
-                let done = bench.rig.carry_out(request);
+                let done = bench.rig.execute(request);
                 bench.log.on_done(bench.now, done);
             }
         }
@@ -116,36 +116,36 @@ fn a_recovery_whose_flush_failed_calls_nothing_safe() {
 }
 
 /// Memory that runs out.
-struct Scarce {
+struct LimitedMemory {
     left: usize,
-    back: Vec<Buffer>,
+    released: Vec<Buffer>,
 }
 
-impl Memory for Scarce {
+impl IoMemory for LimitedMemory {
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
         self.left = self.left.checked_sub(1)?;
         Rig::default().take_buffer(bytes)
     }
 
-    fn give_back(&mut self, buffer: Buffer) {
-        self.back.push(buffer);
+    fn release_buffer(&mut self, buffer: Buffer) {
+        self.released.push(buffer);
     }
 }
 
 #[test]
-fn a_log_that_finds_too_little_memory_gives_back_what_it_took() {
+fn open_releases_its_buffers_if_memory_runs_out() {
     let area = setup(SECTORS);
     for left in 0..=rayos_base::limits::LOG_BUFFERS_MAX {
-        let back = Vec::new();
-        let mut memory = Scarce { left, back };
+        let released = Vec::new();
+        let mut memory = LimitedMemory { left, released };
         let opened = Log::open(&area, &mut memory);
         assert_eq!(opened.err(), Some(LogError::NoMemory));
-        assert_eq!(memory.back.len(), left);
+        assert_eq!(memory.released.len(), left);
     }
 }
 
 #[test]
-fn a_log_never_begins_behind_a_cut() {
+fn the_head_never_moves_past_a_truncation() {
     for is_begun in [false, true] {
         let mut bench = Bench::new(16 + 30 * BATCH);
         bench.append_each(30);
@@ -158,21 +158,21 @@ fn a_log_never_begins_behind_a_cut() {
         }
         // Record 20 is in no batch yet; what has its number on the disk is void.
         bench.log.checkpoint(Lsn(20)).expect("it was appended");
-        bench.rest();
+        bench.wait_for_seal();
         bench.append_each(5);
-        bench.rest();
+        bench.wait_for_seal();
         let bench = bench.reopened();
         assert_eq!(bench.recovered, records(20..=25), "begun: {is_begun}");
     }
 }
 
 #[test]
-fn a_cut_that_cannot_read_what_it_cuts_fails_the_log_and_is_not_asked_for_ever() {
+fn a_read_error_during_truncation_fails_the_log() {
     let mut bench = Bench::new(SECTORS);
     bench.append_each(10);
     bench.rig.bad_sectors = (0..2 * SECTORS).collect();
     bench.log.truncate(Lsn(4)).expect("it is in the log");
-    bench.settle();
+    bench.run_until_idle();
     assert_eq!(bench.state().name(), "failed");
     assert_eq!(bench.log.durable().through(), Lsn(4));
     bench.rig.bad_sectors.clear();

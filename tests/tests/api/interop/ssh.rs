@@ -44,7 +44,7 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         .setting(&format!("ssh-key={}", key.trim()));
     let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     let status = guest.ask("ssh")?;
     let host_key = status.fields("server")?["host_key"]
         .as_str()
@@ -58,11 +58,11 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
     fs::write(files.join("config"), config)?;
 
     let run = |part: &str| {
-        let said = shell(
+        let output = shell(
             &lab,
             &format!("python3 $tests/ssh/client.py {part} {GUEST}"),
         )?;
-        println!("{part}: {said}");
+        println!("{part}: {output}");
         anyhow::Ok(())
     };
     let failures: Vec<_> = PARTS.into_iter().filter_map(|it| run(it).err()).collect();
@@ -72,18 +72,18 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         pip.args(
             "-m pip install --quiet --no-compile ansible-core ssh-audit==3.9.0 --target".split(' '),
         );
-        let said = process::ask(
+        let output = process::output(
             pip.arg(files.join("tools")),
             Deadline::after(INSTALLED_WITHIN),
         )?;
         ensure!(
-            said.success,
+            output.success,
             "cannot install Ansible and ssh-audit: {}",
-            said.stderr
+            output.stderr
         );
         ["outside", "speed"].into_iter().try_for_each(run)?;
     } else {
-        form::say_skipped(
+        form::record_skipped(
             "Ansible and ssh-audit, which pip must install; `cargo xtask test --interop --long` runs them",
         );
     }
@@ -94,6 +94,6 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
         };
         Ok((!usage.any(is_left)).then_some(()))
     })?;
-    guest.is_well()?;
+    guest.check_health()?;
     run("poweroff")
 }

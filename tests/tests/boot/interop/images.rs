@@ -11,7 +11,7 @@ use rayos_tests::boot_partition::{self, Firmware};
 use rayos_tests::screen;
 use xtask::deadline::Deadline;
 use xtask::kernel::{self, Build};
-use xtask::qemu::{Boot, Exit, Machine, Medium, Payload, Shape, UEFI_LEAST_MIB};
+use xtask::qemu::{Boot, Exit, Machine, Medium, Payload, Shape, UEFI_MIN_MIB};
 use xtask::session::{Line, PROMPT, Session, Terminal};
 use xtask::workspace::Scratch;
 use xtask::{image, suite};
@@ -122,7 +122,7 @@ fn all_serve_both_shells(shapes: &[Shape]) {
 
 fn every_combination(boot: Boot, medium: Medium) {
     if std::env::var_os(suite::LONG_VARIABLE).is_none() {
-        rayos_tests::form::say_skipped(
+        rayos_tests::form::record_skipped(
             "every combination takes minutes; `cargo xtask test --interop --long` runs them",
         );
         return;
@@ -132,7 +132,7 @@ fn every_combination(boot: Boot, medium: Medium) {
         for cores in CORES {
             for processor in PROCESSORS {
                 let memory_mib = match boot {
-                    Boot::Uefi => memory_mib.max(UEFI_LEAST_MIB),
+                    Boot::Uefi => memory_mib.max(UEFI_MIN_MIB),
                     _ => memory_mib,
                 };
                 shapes.push(stick(boot, memory_mib, cores, processor).medium(medium));
@@ -153,7 +153,7 @@ fn the_bios_image_boots_from_a_stick_in_little_and_in_much_memory() {
 #[test]
 fn the_uefi_image_boots_from_a_stick_in_little_and_in_much_memory() {
     all_serve_both_shells(&[
-        stick(Boot::Uefi, UEFI_LEAST_MIB, 8, "max"),
+        stick(Boot::Uefi, UEFI_MIN_MIB, 8, "max"),
         stick(Boot::Uefi, 6 * 1024, 1, "Nehalem"),
     ]);
 }
@@ -179,25 +179,25 @@ fn the_uefi_image_boots_from_a_disk_in_every_combination() {
 }
 
 /// An image of one's own to change, and the machine that boots it.
-struct Edited {
+struct EditedImage {
     firmware: Firmware,
     image: PathBuf,
     _scratch: Scratch,
 }
 
-impl Edited {
+impl EditedImage {
     /// A fresh image with these settings, and then the change.
     fn new(
         firmware: Firmware,
         settings: &str,
         change: impl FnOnce(&Path, Firmware) -> anyhow::Result<()>,
-    ) -> anyhow::Result<Edited> {
+    ) -> anyhow::Result<EditedImage> {
         let scratch = Scratch::new()?;
         let images = image::for_boot(&kernel::ensure(Build::Release)?, settings)?;
         let image = scratch.path().join("stick.img");
         fs::copy(firmware.image(&images), &image)?;
         change(&image, firmware)?;
-        Ok(Edited {
+        Ok(EditedImage {
             firmware,
             image,
             _scratch: scratch,
@@ -224,7 +224,7 @@ impl Edited {
     }
 
     /// Whether the kernel runs with its defaults and says that it found no configuration.
-    fn says_that_it_has_no_config(&self) -> anyhow::Result<()> {
+    fn reports_missing_config(&self) -> anyhow::Result<()> {
         let mut terminal = Terminal::over(self.boot()?);
         terminal.expect(PROMPT, BOOT_WITHIN)?;
         terminal.send(b"status | match rayos.cfg\r", END_WITHIN)?;
@@ -241,7 +241,7 @@ fn a_config_that_an_editor_has_replaced_is_in_force() {
         let replace = |image: &Path, firmware| {
             boot_partition::replace_config(image, firmware, "# mine\r\n\r\nshell=framed\r\n")
         };
-        Edited::new(firmware, "", replace)
+        EditedImage::new(firmware, "", replace)
             .and_then(|edited| edited.has_framed_shell())
             .unwrap();
     }
@@ -250,7 +250,7 @@ fn a_config_that_an_editor_has_replaced_is_in_force() {
 #[test]
 fn a_config_with_nothing_but_a_short_name_is_in_force() {
     for firmware in BOTH {
-        let edited = Edited::new(
+        let edited = EditedImage::new(
             firmware,
             "shell=framed",
             boot_partition::leave_short_name_only,
@@ -260,22 +260,22 @@ fn a_config_with_nothing_but_a_short_name_is_in_force() {
 }
 
 #[test]
-fn a_missing_config_is_said_and_stops_nothing() {
+fn a_missing_config_is_reported_and_boot_continues() {
     for firmware in BOTH {
-        let edited = Edited::new(firmware, "shell=framed", boot_partition::delete_config);
+        let edited = EditedImage::new(firmware, "shell=framed", boot_partition::delete_config);
         edited
-            .and_then(|edited| edited.says_that_it_has_no_config())
+            .and_then(|edited| edited.reports_missing_config())
             .unwrap();
     }
 }
 
 #[test]
-fn an_empty_config_is_a_missing_one() {
+fn an_empty_config_counts_as_missing() {
     for firmware in BOTH {
         let empty = |image: &Path, firmware| boot_partition::replace_config(image, firmware, "");
-        let edited = Edited::new(firmware, "shell=framed", empty);
+        let edited = EditedImage::new(firmware, "shell=framed", empty);
         edited
-            .and_then(|edited| edited.says_that_it_has_no_config())
+            .and_then(|edited| edited.reports_missing_config())
             .unwrap();
     }
 }

@@ -40,7 +40,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
     let _servers = start_servers(&lab)?;
     let mut guest = start_node(&lab)?;
     for version in ["--http1.1", HTTP2] {
-        check_answers(&lab, version)?;
+        check_responses(&lab, version)?;
     }
     lab.run(
         PYTHON,
@@ -68,7 +68,7 @@ fn stock_clients_reach_stock_servers_in_every_protocol() -> anyhow::Result<()> {
         let unused = ("HTTP2_MEMORY_BYTES_MAX".to_string(), 0);
         Ok(guest.usage()?.contains(&unused).then_some(()))
     })?;
-    guest.is_well()
+    guest.check_health()
 }
 
 fn start_servers(lab: &Lab) -> anyhow::Result<[Server; 3]> {
@@ -102,7 +102,7 @@ fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
     let shape = lab.shape().setting(&format!("token={TOKEN}"));
     let mut guest = Guest::boot(&shape.memory_mib(256).virtio(disk))?;
     guest.expect_reachable(lab, IpAddr::V4(GUEST))?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     for (name, port, options) in SERVICES {
         poll::until(&format!("the server of {name}"), WITHIN, || {
             lab.within(|| Ok(TcpStream::connect((HOST, port)).ok()))
@@ -118,14 +118,14 @@ fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
     Ok(guest)
 }
 
-fn check_answers(lab: &Lab, version: &str) -> anyhow::Result<()> {
+fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
     let curl = |service: &str, path: &str, options: &[&str]| {
         let (host, url) = (
             format!("Host: {service}"),
             format!("http://{GUEST}:8000{path}"),
         );
-        let usual = ["-sS", "--noproxy", "*", version, "-H", &host, &url];
-        lab.run("curl", &[&usual, options].concat())
+        let common = ["-sS", "--noproxy", "*", version, "-H", &host, &url];
+        lab.run("curl", &[&common, options].concat())
     };
     for (service, expected) in [
         ("nginx", "nginx HTTP/1.1"),
@@ -173,7 +173,7 @@ fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
     let scale = if form::is_long() { 20 } else { 1 };
     let (host, url) = (format!("Host: {service}"), format!("http://{GUEST}:8000/"));
     let seconds = format!("-d{scale}");
-    let said = lab.run(
+    let output = lab.run(
         "wrk",
         &[
             "-t1",
@@ -186,19 +186,19 @@ fn check_load(lab: &Lab, service: &str) -> anyhow::Result<()> {
             &url,
         ],
     )?;
-    println!("wrk to {service}: {said}");
-    ensure!(!said.contains("Non-2xx") && !said.contains("Socket errors"));
+    println!("wrk to {service}: {output}");
+    ensure!(!output.contains("Non-2xx") && !output.contains("Socket errors"));
     let authority = format!("-H:authority: {service}");
     // The large files compete for a connection window of 64 KiB.
     for (path, count, shape) in [("", 2000, ["-c4", "-m16"]), ("large", 16, ["-W16", "-m16"])] {
         let count = (count * scale).to_string();
         let url = format!("{url}{path}");
-        let said = lab.run(
+        let output = lab.run(
             "h2load",
             &["-n", &count, shape[0], shape[1], &authority, &url],
         )?;
-        println!("h2load to {service}: {said}");
-        ensure!(said.contains(&format!(" {count} succeeded, 0 failed")));
+        println!("h2load to {service}: {output}");
+        ensure!(output.contains(&format!(" {count} succeeded, 0 failed")));
     }
     Ok(())
 }
@@ -210,32 +210,32 @@ fn check_browser(lab: &Lab) -> anyhow::Result<()> {
     lab.within(|| {
         let mut browser = Browser::open_at(&format!("http://{GUEST}"))?;
         assert_eq!(
-            browser.ask(&format!("echo http://{GUEST}:8000/"))?,
+            browser.run(&format!("echo http://{GUEST}:8000/"))?,
             "node HTTP/1.1"
         );
-        assert_eq!(browser.ask(&format!("terminal {TOKEN}"))?, "2");
+        assert_eq!(browser.run(&format!("terminal {TOKEN}"))?, "2");
         Ok(())
     })
 }
 
 fn check_conformance(lab: &Lab) -> anyhow::Result<()> {
     let Ok(h2spec) = std::env::var("RAYOS_H2SPEC") else {
-        form::say_skipped("h2spec; set RAYOS_H2SPEC to the path of that program");
+        form::record_skipped("h2spec; set RAYOS_H2SPEC to the path of that program");
         return Ok(());
     };
-    let said = lab.tool(
+    let output = lab.tool(
         &h2spec,
         &["-h", &GUEST.to_string(), "-p", "8000", "--strict"],
     )?;
-    println!("{}", said.stdout);
+    println!("{}", output.stdout);
     // The port also serves HTTP/1.1, so what does not start like the preface gets 400 before the connection closes.
-    let is_known = said
+    let is_known = output
         .stdout
         .contains("× 2: Sends invalid connection preface");
     ensure!(
-        is_known && said.stdout.contains(" 0 skipped, 1 failed"),
+        is_known && output.stdout.contains(" 0 skipped, 1 failed"),
         "h2spec fails: {}",
-        said.stderr
+        output.stderr
     );
     Ok(())
 }

@@ -35,12 +35,12 @@ pub fn check(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         &format!("/usr/bin/python3 $tests/mesh/client.py {GUEST}:8443 ca.pem"),
     )?;
     for (path, count) in [("", 2000), ("large", 16)] {
-        let said = shell(
+        let output = shell(
             lab,
             &format!("h2load -n{count} -c8 -m8 '-H:authority: nginx' https://{GUEST}:8443/{path}"),
         )?;
-        println!("h2load over TLS: {said}");
-        ensure!(said.contains("protocol: h2") && said.contains(&format!(" {count} succeeded")));
+        println!("h2load over TLS: {output}");
+        ensure!(output.contains("protocol: h2") && output.contains(&format!(" {count} succeeded")));
     }
     check_instance(lab, guest)?;
     check_browser(lab)

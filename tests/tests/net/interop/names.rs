@@ -30,7 +30,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         format!("keyfile {files}/keys"),
         format!("pidfile {files}/chronyd.pid"),
     ];
-    let usual = [
+    let common = [
         "-d",
         "-x",
         "-u",
@@ -43,7 +43,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         &lab,
         "chronyd",
         "chronyd",
-        usual.map(String::from).into_iter().chain(settings),
+        common.map(String::from).into_iter().chain(settings),
     )?;
     let mut unbound = unbound(&lab, &files)?;
     let mut pages = Server::start(&lab, "pages", "python3", ["quic/instance.py", &files])?;
@@ -55,7 +55,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
     }
     let mut guest = Guest::boot(&shape)?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.lay_out()?;
+    guest.format_disk()?;
 
     let mut zeroconf = Server::start(
         &lab,
@@ -89,8 +89,8 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
         "net fetch http://{HOST}:9000/roots.pem -o tls/roots.pem"
     ))?;
     guest.ask("tls reload")?;
-    let (is_ok, said) = guest.attempt("net dns host.lab.example")?;
-    ensure!(is_ok && said.contains("192.0.2.7"), "{said}");
+    let (is_ok, output) = guest.attempt("net dns host.lab.example")?;
+    ensure!(is_ok && output.contains("192.0.2.7"), "{output}");
 
     poll::until("the time of chrony", WITHIN, || {
         Ok(guest
@@ -100,7 +100,7 @@ fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Resu
             .then_some(()))
     })?;
     ensure!(!guest.attempt("status")?.1.contains(KEY));
-    guest.is_well()
+    guest.check_health()
 }
 
 /// It listens only for TLS.

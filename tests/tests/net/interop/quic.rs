@@ -72,7 +72,7 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
         .setting("token=correct-horse-battery");
     let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     instance.expect("listening", WITHIN)?;
     guest.ask(&format!("mesh register web {HOST}:9000"))?;
     let root = guest.ask("tls authority")?.lines("")?.join("\n");
@@ -96,17 +96,17 @@ fn other_implementations_get_every_byte_over_http3() -> anyhow::Result<()> {
     ensure!(results.is_empty(), "{results:#?}");
     ensure!(report.number("quic", "errors")? + report.number("http3", "protocol_errors")? == 0);
     check_block(&lab, &mut guest)?;
-    guest.is_well()
+    guest.check_health()
 }
 
 /// A host that is blocked as a threat cannot go on over UDP.
 fn check_block(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
-    const STRANGER: &str = "10.77.0.66";
+    const ATTACKER: &str = "10.77.0.66";
     let namespace = lab.namespace();
-    namespace.ip(&format!("addr add {STRANGER}/{PREFIX} dev {BRIDGE}"))?;
-    namespace.ip(&format!("route add {GUEST} dev {BRIDGE} src {STRANGER}"))?;
+    namespace.ip(&format!("addr add {ATTACKER}/{PREFIX} dev {BRIDGE}"))?;
+    namespace.ip(&format!("route add {GUEST} dev {BRIDGE} src {ATTACKER}"))?;
     download(lab, guest, "", "handshakes")?;
-    guest.ask(&format!("threat respond block {STRANGER}"))?;
+    guest.ask(&format!("threat respond block {ATTACKER}"))?;
     let blocked = download(lab, guest, "--handshake-timeout=2s", "handshakes");
     ensure!(blocked.is_err(), "a blocked host got the file");
     Ok(())
@@ -189,14 +189,14 @@ fn check_fetches(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         Ok(lab.run("ss", &["-uln"])?.contains(":4433").then_some(()))
     })?;
     let fetch = format!("net fetch h3://{HOST}:4433/large -o large");
-    let (is_ok, said) = guest.attempt(&fetch)?;
-    ensure!(!is_ok && said.contains("unknown authority"), "{said}");
+    let (is_ok, output) = guest.attempt(&fetch)?;
+    ensure!(!is_ok && output.contains("unknown authority"), "{output}");
     guest.ask(&format!(
         "net fetch http://{HOST}:9000/roots.pem -o tls/roots.pem"
     ))?;
     guest.ask("tls reload")?;
     let length = fs::metadata(lab.scratch().path().join("large"))?.len();
-    let (is_ok, said) = guest.attempt(&fetch)?;
-    ensure!(is_ok && said.contains(&length.to_string()), "{said}");
+    let (is_ok, output) = guest.attempt(&fetch)?;
+    ensure!(is_ok && output.contains(&length.to_string()), "{output}");
     Ok(())
 }

@@ -38,7 +38,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         .setting(&format!("token={TOKEN}"));
     let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(image))))?;
     guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     server.expect("listening", WITHIN)?;
     let root = guest.ask("tls authority")?.lines("")?.join("\n");
     fs::write(lab.scratch().path().join("ca.pem"), root)?;
@@ -48,7 +48,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         "gtlsclient --handshake-timeout=60s --exit-on-all-streams-close {GUEST} 443 https://rayos/"
     );
     shell(&lab, &format!("{client} 2>&1 | grep -F '[:status: 200]'"))?;
-    refused(
+    expect_error(
         &mut guest,
         &format!("net fetch https://{HOST}:9010/"),
         "unknown authority",
@@ -69,12 +69,12 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
         let unused = ("TLS_BYTES_MAX".to_string(), 0);
         Ok(guest.usage()?.contains(&unused).then_some(()))
     })?;
-    guest.is_well()
+    guest.check_health()
 }
 
-fn refused(guest: &mut Guest, line: &str, reason: &str) -> anyhow::Result<()> {
-    let (is_ok, said) = guest.attempt(line)?;
-    ensure!(!is_ok && said.contains(reason), "{line}: {said}");
+fn expect_error(guest: &mut Guest, line: &str, reason: &str) -> anyhow::Result<()> {
+    let (is_ok, output) = guest.attempt(line)?;
+    ensure!(!is_ok && output.contains(reason), "{line}: {output}");
     Ok(())
 }
 
@@ -98,12 +98,12 @@ fn make_files(lab: &Lab) -> anyhow::Result<()> {
 fn handshake(lab: &Lab, options: &str) -> anyhow::Result<String> {
     let client =
         format!("openssl s_client -brief -ign_eof -verify_return_error -connect {GUEST}:443");
-    let said = shell(
+    let output = shell(
         lab,
         &format!("printf 'HEAD / HTTP/1.0\\r\\n\\r\\n' | {client} {options}"),
     )?;
-    ensure!(said.contains(" 200 OK"), "{options}: {said}");
-    Ok(said)
+    ensure!(output.contains(" 200 OK"), "{options}: {output}");
+    Ok(output)
 }
 
 fn check_algorithms(lab: &Lab) -> anyhow::Result<()> {
@@ -121,8 +121,8 @@ fn check_algorithms(lab: &Lab) -> anyhow::Result<()> {
         ("-groups P-521", "alert handshake failure"),
         ("-alpn imap", "alert number 120"),
     ] {
-        let said = format!("{:?}", handshake(lab, options));
-        ensure!(said.contains(alert), "{options}: {said}");
+        let output = format!("{:?}", handshake(lab, options));
+        ensure!(output.contains(alert), "{options}: {output}");
     }
     Ok(())
 }
@@ -139,7 +139,7 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     guest.ask("tls reload")?;
     // The certificate that was loaded stays in use.
     guest.ask("cp tls/p256.key tls/rsa.key")?;
-    refused(guest, "tls reload", "tls/rsa.crt: the key does not match")?;
+    expect_error(guest, "tls reload", "tls/rsa.crt: the key does not match")?;
     for (name, _, port) in KEYS {
         for host in [format!("{name}.test"), format!("WWW.{name}.test")] {
             handshake(
@@ -154,12 +154,12 @@ fn check_certificates(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
     guest.ask(&format!("net fetch https://{HOST}:9010/large -o large"))?;
     let sum = shell(lab, "sha256sum large")?;
     ensure!(guest.attempt("sum large")?.1.contains(&sum[..64]));
-    refused(
+    expect_error(
         guest,
         &format!("net fetch https://{HOST}:9002/"),
         "does not support TLS 1.3",
     )?;
-    refused(
+    expect_error(
         guest,
         &format!("net fetch https://{HOST}:9010/downgrade"),
         "from https to http",
@@ -195,16 +195,16 @@ fn check_proxies(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
 
 fn scan(lab: &Lab) -> anyhow::Result<()> {
     let Ok(testssl) = std::env::var("RAYOS_TESTSSL") else {
-        form::say_skipped("testssl.sh; set RAYOS_TESTSSL to the path of that program");
+        form::record_skipped("testssl.sh; set RAYOS_TESTSSL to the path of that program");
         return Ok(());
     };
     let mut command = lab.namespace().command(&testssl)?;
     let options =
         "-p -s -f -U --quiet --color 0 --warnings off --nodns none --openssl /usr/bin/openssl";
     command.args(options.split(' ')).arg(GUEST.to_string());
-    let said = process::ask(&mut command, Deadline::after(SCAN_WITHIN))?.stdout;
-    println!("{said}");
-    ensure!(said.contains("offered (OK): final") && said.contains(" Done "));
-    ensure!(!said.contains("NOT ok") && !said.contains("VULNERABLE"));
+    let output = process::output(&mut command, Deadline::after(SCAN_WITHIN))?.stdout;
+    println!("{output}");
+    ensure!(output.contains("offered (OK): final") && output.contains(" Done "));
+    ensure!(!output.contains("NOT ok") && !output.contains("VULNERABLE"));
     Ok(())
 }

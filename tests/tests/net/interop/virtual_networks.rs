@@ -168,19 +168,19 @@ fn nat(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
     for side in [&mut *a, &mut *b] {
         side.join("--nat", "10.88.0.2", 1500)?;
         side.node.ask("network mirror n on")?;
-        let said = run(
+        let output = run(
             &side.host,
             &format!(
                 "busybox udhcpc -i {} -nqf -t30 -s /bin/true -x hostname:box 2>&1",
                 side.tap
             ),
         )?;
-        ensure!(said.contains("lease of 10.88.0.2"), "{said}");
-        let said = run(
+        ensure!(output.contains("lease of 10.88.0.2"), "{output}");
+        let output = run(
             &side.host,
             "ip route add default via 10.88.0.1; busybox nslookup -timeout=60 box.n.internal 10.88.0.1",
         )?;
-        ensure!(said.contains("10.88.0.2"), "{said}");
+        ensure!(output.contains("10.88.0.2"), "{output}");
         side.ping("10.88.0.1")?;
         side.node.ask("network nat add tcp 8080 10.88.0.2:8080")?;
         side.node.ask("network nat add tcp 5201 10.88.0.2:5201")?;
@@ -211,7 +211,7 @@ fn trunk(lab: &Lab, [a, b]: &mut [Side; 2]) -> anyhow::Result<()> {
         linux::load_modules(linux::SWITCH_MODULES)
     );
     let guest = with_servers("trunk", &["/usr/bin/iperf3"], &commands, |root| {
-        linux::take_modules(
+        linux::copy_modules(
             root,
             &linux::kernel_version().unwrap_or_default(),
             linux::SWITCH_MODULES,
@@ -283,7 +283,7 @@ fn dissect(lab: &Lab, file: &str, protocols: &[&str]) -> anyhow::Result<()> {
     let options = "-n -d tcp.port==5201,echo -d tcp.port==8080,echo -o ip.check_checksum:TRUE";
     let fields = "-T fields -e frame.protocols -e _ws.malformed -e ip.checksum_bad.expert";
     // The last frame of a running capture may be cut off.
-    let said = lab.tool(
+    let output = lab.tool(
         "sh",
         &[
             "-c",
@@ -292,19 +292,19 @@ fn dissect(lab: &Lab, file: &str, protocols: &[&str]) -> anyhow::Result<()> {
     )?;
     for protocol in protocols {
         ensure!(
-            said.stdout.contains(&format!(":{protocol}")),
+            output.stdout.contains(&format!(":{protocol}")),
             "no {protocol} in {file}: {}",
-            said.stderr
+            output.stderr
         );
     }
-    let wrong = said
+    let wrong = output
         .stdout
         .lines()
         .find(|line| line.trim_end().contains('\t'));
     ensure!(wrong.is_none(), "{wrong:?}");
     println!(
         "{file}: {} frames, none malformed",
-        said.stdout.lines().count()
+        output.stdout.lines().count()
     );
     Ok(())
 }
@@ -325,14 +325,16 @@ fn hosts_behind_two_nodes_reach_each_other_and_linux_in_every_kind_of_network() 
     capture.expect("File:", WITHIN)?;
     for part in [bridge, vxlan, nat, trunk, spanning_tree] {
         part(&lab, &mut sides).with_context(|| {
-            let tell = |side: &mut Side| {
+            let describe = |side: &mut Side| {
                 ["network ports", "network stp", "netio"]
                     .map(|it| side.node.attempt(it).unwrap_or_default().1)
             };
-            sides.each_mut().map(tell).as_flattened().join("\n")
+            sides.each_mut().map(describe).as_flattened().join("\n")
         })?;
     }
     capture.stop();
     dissect(&lab, "wires", &["vxlan", "vlan", "stp", "tcp"])?;
-    sides.iter_mut().try_for_each(|side| side.node.is_well())
+    sides
+        .iter_mut()
+        .try_for_each(|side| side.node.check_health())
 }

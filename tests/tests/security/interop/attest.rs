@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use clap::{Args, FromArgMatches};
 use rayos_tests::form;
-use rayos_tests::spoiled_kernel::{self, Place};
+use rayos_tests::spoiled_kernel::{self, KernelSection};
 use rayos_tests::tpm::{diary, tampering};
 use rayos_tests::xtask_binary;
 use serde_json::Value;
@@ -23,13 +23,13 @@ use xtask::workspace::Scratch;
 const CALL_WITHIN: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// Options as they are typed, with a TPM and a directory of their own.
-fn options(words: &str, scratch: &Scratch) -> Options {
+fn options(arguments: &str, scratch: &Scratch) -> Options {
     let command = Options::augment_args(clap::Command::new("attest"));
     let (state, out) = (scratch.path().join("state"), scratch.path().join("out"));
-    let places = format!("--tpm-state {} --out {}", state.display(), out.display());
-    let words = ["attest"].into_iter().chain(words.split_whitespace());
-    let words = words.chain(places.split_whitespace());
-    let matches = command.try_get_matches_from(words).unwrap();
+    let paths = format!("--tpm-state {} --out {}", state.display(), out.display());
+    let arguments = ["attest"].into_iter().chain(arguments.split_whitespace());
+    let arguments = arguments.chain(paths.split_whitespace());
+    let matches = command.try_get_matches_from(arguments).unwrap();
     Options::from_arg_matches(&matches).unwrap()
 }
 
@@ -53,19 +53,19 @@ fn cases() -> Vec<String> {
 }
 
 /// Everything that independent readers can say about one machine.
-fn holds_before_everybody(words: &str) -> anyhow::Result<Attestation> {
+fn attest_and_cross_check(arguments: &str) -> anyhow::Result<Attestation> {
     let scratch = Scratch::new()?;
-    let diary = scratch.path().join("diary");
-    let attestation = attest::attest_shaped(&options(words, &scratch), |mut shape| {
+    let command_log = scratch.path().join("diary");
+    let attestation = attest::attest_shaped(&options(arguments, &scratch), |mut shape| {
         if let Some(tpm) = &mut shape.tpm {
-            tpm.diary = Some(diary.clone());
+            tpm.log_file = Some(command_log.clone());
         }
         shape
     })?;
     let judgement = &attestation.judgement;
     ensure!(judgement.holds(), "{:#}", judgement.to_json());
     let computed = tools::replay(&attestation.files)?;
-    let told = diary::read(&diary)?;
+    let logged = diary::read(&command_log)?;
     let log = EventLog::parse(&attestation.evidence.log)?;
     ensure!(
         log.banks == Bank::ALL,
@@ -75,7 +75,7 @@ fn holds_before_everybody(words: &str) -> anyhow::Result<Attestation> {
     for bank in Bank::ALL {
         let registers = &computed[&bank];
         for number in 0..16 {
-            let extended = &told.of_bank(bank)[number];
+            let extended = &logged.of_bank(bank)[number];
             let zeros = vec![0; bank.digest_bytes()];
             let read = registers.get(&number).unwrap_or(&zeros);
             ensure!(
@@ -89,10 +89,10 @@ fn holds_before_everybody(words: &str) -> anyhow::Result<Attestation> {
 }
 
 #[test]
-fn tools_of_others_accept_quote_and_log_and_all_is_as_built() {
+fn third_party_tools_accept_quote_and_log_and_all_is_as_built() {
     let mut failures = Vec::new();
     for case in cases() {
-        if let Err(error) = holds_before_everybody(&case) {
+        if let Err(error) = attest_and_cross_check(&case) {
             failures.push(format!("{case}: {error:#}"));
         }
     }
@@ -108,12 +108,12 @@ fn no_changed_byte_of_a_machines_quote_is_accepted() {
 }
 
 #[test]
-fn the_answer_to_one_nonce_is_none_to_another() {
+fn a_quote_is_rejected_for_another_nonce() {
     let scratch = Scratch::new().unwrap();
     let attestation = attest::attest(&options("--nonce 00112233445566778899", &scratch)).unwrap();
     assert_eq!(attestation.evidence.nonce.len(), 10);
-    let said = tools::check_quote(&attestation.files, b"another one").unwrap();
-    assert!(!said.success, "{said:?}");
+    let output = tools::check_quote(&attestation.files, b"another one").unwrap();
+    assert!(!output.success, "{output:?}");
 }
 
 /// Attests a machine that was booted with something else, and returns the one thing that is named.
@@ -137,16 +137,16 @@ fn difference(options: &Options) -> anyhow::Result<(String, String)> {
 #[test]
 fn a_changed_byte_of_the_kernel_is_found_and_named() {
     let built = kernel::ensure(Build::Release).unwrap();
-    for (place, name) in [
-        (Place::Text, "kernel-code"),
-        (Place::ReadOnlyData, "kernel-code"),
-        (Place::Data, "kernel-data"),
+    for (section, name) in [
+        (KernelSection::Text, "kernel-code"),
+        (KernelSection::ReadOnlyData, "kernel-code"),
+        (KernelSection::Data, "kernel-data"),
     ] {
         let scratch = Scratch::new().unwrap();
         let mut options = options("", &scratch);
-        options.kernel = Some(spoiled_kernel::write(&built, place, scratch.path()).unwrap());
+        options.kernel = Some(spoiled_kernel::write(&built, section, scratch.path()).unwrap());
         let (named, verdict) = difference(&options).unwrap();
-        assert_eq!(named, name, "{place:?}");
+        assert_eq!(named, name, "{section:?}");
         assert!(
             verdict.starts_with("changed: expected sha256="),
             "{verdict}"
@@ -159,8 +159,8 @@ fn a_changed_byte_of_the_kernel_in_an_image_is_found_by_the_firmware_too() {
     let built = kernel::ensure(Build::Release).unwrap();
     let scratch = Scratch::new().unwrap();
     let mut options = options("--boot uefi", &scratch);
-    let spoiled = spoiled_kernel::write(&built, Place::ReadOnlyData, scratch.path());
-    options.kernel = Some(spoiled.unwrap());
+    let corrupted = spoiled_kernel::write(&built, KernelSection::ReadOnlyData, scratch.path());
+    options.kernel = Some(corrupted.unwrap());
     let attestation = attest::attest(&options).unwrap();
     let items = attestation.judgement.items.iter();
     let different: Vec<&str> = items
@@ -201,7 +201,7 @@ fn a_changed_letter_of_the_command_line_is_found_and_named() {
 }
 
 #[test]
-fn a_changed_token_is_found_and_neither_is_told() {
+fn a_changed_token_is_found_and_neither_token_leaks() {
     let scratch = Scratch::new().unwrap();
     let mut options = options("", &scratch);
     options.cmdline = "token=correct-horse".to_string();
@@ -219,24 +219,24 @@ fn a_changed_token_is_found_and_neither_is_told() {
     }
 }
 
-fn call(words: &[&str], out: &Path) -> anyhow::Result<(Option<i32>, Value)> {
+fn call(arguments: &[&str], out: &Path) -> anyhow::Result<(Option<i32>, Value)> {
     let state = out.join("state");
-    let places = [
+    let paths = [
         "--json",
         "--out",
         out.to_str().context("no path")?,
         "--tpm-state",
         state.to_str().context("no path")?,
     ];
-    let words = [&["attest"], words, &places].concat();
-    let said = xtask_binary::call(&words, "", CALL_WITHIN)?;
-    let document = serde_json::from_str(&said.stdout)
-        .with_context(|| format!("{words:?}: {} {}", said.stdout, said.stderr))?;
-    Ok((said.exit_code, document))
+    let arguments = [&["attest"], arguments, &paths].concat();
+    let output = xtask_binary::call(&arguments, "", CALL_WITHIN)?;
+    let document = serde_json::from_str(&output.stdout)
+        .with_context(|| format!("{arguments:?}: {} {}", output.stdout, output.stderr))?;
+    Ok((output.exit_code, document))
 }
 
 #[test]
-fn the_command_ends_with_0_only_when_everything_holds() {
+fn the_command_exits_with_0_only_if_all_checks_pass() {
     let scratch = Scratch::new().unwrap();
     let (status, document) = call(&["--nonce", "c0ffee"], scratch.path()).unwrap();
     assert_eq!(
@@ -257,8 +257,8 @@ fn the_command_ends_with_0_only_when_everything_holds() {
     ] {
         assert!(scratch.path().join(name).is_file(), "{name}");
     }
-    let words = ["--cmdline", "log=info", "--boot-cmdline", "log=warn"];
-    let (status, document) = call(&words, scratch.path()).unwrap();
+    let arguments = ["--cmdline", "log=info", "--boot-cmdline", "log=warn"];
+    let (status, document) = call(&arguments, scratch.path()).unwrap();
     assert_eq!(status, Some(1), "{document:#}");
     let items = document["items"].as_array().unwrap();
     let item = items.iter().find(|item| item["ok"] == false).unwrap();
@@ -266,15 +266,15 @@ fn the_command_ends_with_0_only_when_everything_holds() {
 }
 
 #[test]
-fn the_command_ends_with_2_when_it_cannot_work() {
-    for words in [
+fn the_command_exits_with_2_on_unusable_arguments() {
+    for arguments in [
         &["attest", "--nonce", "odd"][..],
         &["attest", "--machine", "microvm"],
         &["attest", "--kernel", "/nowhere"],
         &["attest", "--boot", "uefi", "--initrd", "/etc/hostname"],
     ] {
-        let said = xtask_binary::call(words, "", CALL_WITHIN).unwrap();
-        assert_eq!(said.exit_code, Some(2), "{words:?}: {said:?}");
-        assert!(!said.stderr.is_empty(), "{words:?}: no reason");
+        let output = xtask_binary::call(arguments, "", CALL_WITHIN).unwrap();
+        assert_eq!(output.exit_code, Some(2), "{arguments:?}: {output:?}");
+        assert!(!output.stderr.is_empty(), "{arguments:?}: no reason");
     }
 }

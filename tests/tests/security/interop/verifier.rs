@@ -12,17 +12,17 @@ use xtask::workspace::Scratch;
 
 const NONCE: [u8; 32] = [0x5a; 32];
 
-fn judge(evidence: &Evidence) -> Judgement {
+fn verify(evidence: &Evidence) -> Judgement {
     let scratch = Scratch::new().unwrap();
     let files = evidence.write(scratch.path()).unwrap();
     Judgement::of(evidence, &files, &stand_in::golden()).unwrap()
 }
 
 #[test]
-fn the_evidence_of_independent_tools_holds() {
+fn evidence_from_independent_tools_is_accepted() {
     let state = Scratch::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
-    let judgement = judge(&evidence);
+    let judgement = verify(&evidence);
     assert!(judgement.holds(), "{judgement:?}");
 }
 
@@ -43,11 +43,11 @@ fn four_readers_agree_on_the_registers_of_every_bank() {
     let files = evidence.write(scratch.path()).unwrap();
     let computed = tools::replay(&files).unwrap();
     let log = EventLog::parse(&evidence.log).unwrap();
-    let told = diary::read(&diary).unwrap();
+    let logged = diary::read(&diary).unwrap();
     for bank in Bank::ALL {
         let registers = stand_in::registers(&tools, bank).unwrap();
         assert_eq!(log.replay(bank), registers, "{bank:?}");
-        assert_eq!(told.of_bank(bank), registers, "{bank:?}");
+        assert_eq!(logged.of_bank(bank), registers, "{bank:?}");
         for (number, value) in &computed[&bank] {
             assert_eq!(registers[*number], *value, "{bank:?} {number}");
         }
@@ -69,7 +69,7 @@ fn matters(at: usize) -> bool {
 }
 
 #[test]
-fn a_log_with_a_changed_bit_does_not_hold() {
+fn a_log_with_a_changed_bit_is_rejected() {
     let state = Scratch::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
     let bytes: Vec<usize> = (0..evidence.log.len()).filter(|at| matters(*at)).collect();
@@ -77,13 +77,13 @@ fn a_log_with_a_changed_bit_does_not_hold() {
     for at in bytes.into_iter().step_by(step) {
         let mut changed = evidence.clone();
         changed.log[at] ^= 1 << (at % 8);
-        let judgement = judge(&changed);
+        let judgement = verify(&changed);
         assert!(!judgement.holds(), "byte {at} does not matter");
     }
 }
 
 #[test]
-fn what_is_not_as_built_is_named_and_the_evidence_still_holds() {
+fn a_mismatch_with_the_build_is_named_and_the_evidence_stays_valid() {
     let state = Scratch::new().unwrap();
     let (evidence, _tools) = stand_in::evidence(state.path(), None, &NONCE).unwrap();
     let scratch = Scratch::new().unwrap();

@@ -16,18 +16,18 @@ const SCREEN_WITHIN: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// A machine with a person at each of its consoles.
-struct Desk {
+struct Rig {
     terminal: Terminal,
     name: String,
 }
 
-impl Desk {
-    fn new(boot: Boot, settings: &str) -> anyhow::Result<Desk> {
+impl Rig {
+    fn new(boot: Boot, settings: &str) -> anyhow::Result<Rig> {
         let shape = Shape::new(boot).setting(settings);
         let mut terminal = Terminal::boot(&shape, BOOT_WITHIN)?;
         terminal.expect(PROMPT, BOOT_WITHIN)?;
         let name = format!("{boot:?}").to_lowercase();
-        Ok(Desk { terminal, name })
+        Ok(Rig { terminal, name })
     }
 
     fn machine(&mut self) -> anyhow::Result<&mut Machine> {
@@ -37,7 +37,7 @@ impl Desk {
     }
 
     /// Waits until the screen shows these texts, and returns all that it shows.
-    fn see(&mut self, wanted: &[&str], moment: &str) -> anyhow::Result<String> {
+    fn expect_on_screen(&mut self, wanted: &[&str], moment: &str) -> anyhow::Result<String> {
         let name = format!("{}-{moment}", self.name);
         screen::wait_for_text(self.machine()?, wanted, &name, SCREEN_WITHIN)
     }
@@ -57,73 +57,73 @@ impl Desk {
     }
 
     /// What the serial line says up to its next prompt.
-    fn hear(&mut self) -> anyhow::Result<String> {
+    fn read_serial(&mut self) -> anyhow::Result<String> {
         let prompt = format!("\n{PROMPT}");
         Ok(self.terminal.expect(&prompt, ANSWER_WITHIN)?)
     }
 }
 
 fn consoles_are_independent(boot: Boot) -> anyhow::Result<()> {
-    let mut desk = Desk::new(boot, "log=warn")?;
-    desk.type_on_serial_line("echo half a line")?;
-    desk.terminal.expect("half a line", ANSWER_WITHIN)?;
+    let mut rig = Rig::new(boot, "log=warn")?;
+    rig.type_on_serial_line("echo half a line")?;
+    rig.terminal.expect("half a line", ANSWER_WITHIN)?;
 
-    desk.type_on_keyboard("echo seen on the screen")?;
-    let shown = desk.see(&["\nseen on the screen\n"], "screen-answers")?;
+    rig.type_on_keyboard("echo seen on the screen")?;
+    let shown = rig.expect_on_screen(&["\nseen on the screen\n"], "screen-answers")?;
     ensure!(
         !shown.contains("half"),
         "the serial line's typing is on the screen:\n{shown}"
     );
     ensure!(
-        desk.terminal.unread().is_empty(),
+        rig.terminal.unread().is_empty(),
         "the screen's typing is on the serial line: {:?}",
-        desk.terminal.unread()
+        rig.terminal.unread()
     );
 
-    desk.type_on_serial_line("\r")?;
-    let heard = desk.hear()?;
+    rig.type_on_serial_line("\r")?;
+    let received = rig.read_serial()?;
     ensure!(
-        heard.trim() == "half a line",
-        "the half line became {heard:?}"
+        received.trim() == "half a line",
+        "the half line became {received:?}"
     );
 
     // Each remembers its own lines only.
-    desk.type_on_serial_line("history\r")?;
-    let heard = desk.hear()?;
-    ensure!(heard.contains("echo half a line"), "{heard:?}");
-    ensure!(!heard.contains("seen on the screen"), "{heard:?}");
-    desk.type_on_keyboard("history")?;
-    let shown = desk.see(
+    rig.type_on_serial_line("history\r")?;
+    let received = rig.read_serial()?;
+    ensure!(received.contains("echo half a line"), "{received:?}");
+    ensure!(!received.contains("seen on the screen"), "{received:?}");
+    rig.type_on_keyboard("history")?;
+    let shown = rig.expect_on_screen(
         &["  echo seen on the screen\n", "  history\n"],
         "screen-history",
     )?;
     ensure!(!shown.contains("half a line"), "{shown}");
-    desk.press("up")?;
-    desk.press("up")?;
-    desk.press("ret")?;
+    rig.press("up")?;
+    rig.press("up")?;
+    rig.press("ret")?;
     let again = format!("  history\n{PROMPT}echo seen on the screen\nseen on the screen\n");
-    desk.see(&[&again], "screen-recall")?;
+    rig.expect_on_screen(&[&again], "screen-recall")?;
 
     // The pager takes the key that ends it, and leaves the next line alone.
-    desk.type_on_keyboard("limits")?;
-    desk.see(&["THREADS_MAX"], "screen-pager")?;
-    desk.press("q")?;
-    desk.type_on_keyboard("echo behind the pager")?;
-    desk.see(&["\nbehind the pager\n"], "screen-behind-pager")?;
+    rig.type_on_keyboard("limits")?;
+    rig.expect_on_screen(&["THREADS_MAX"], "screen-pager")?;
+    rig.press("q")?;
+    rig.type_on_keyboard("echo behind the pager")?;
+    rig.expect_on_screen(&["\nbehind the pager\n"], "screen-behind-pager")?;
     Ok(())
 }
 
 fn a_panic_shows_on_both(boot: Boot) -> anyhow::Result<()> {
-    let mut desk = Desk::new(boot, "debug=1 panic=halt")?;
-    desk.type_on_keyboard("debug panic")?;
-    desk.terminal.expect("\x18", ANSWER_WITHIN)?;
-    let report = PanicReport::of(&desk.terminal.expect("\x04", ANSWER_WITHIN)?);
+    let mut rig = Rig::new(boot, "debug=1 panic=halt")?;
+    rig.type_on_keyboard("debug panic")?;
+    rig.terminal.expect("\x18", ANSWER_WITHIN)?;
+    let report = PanicReport::of(&rig.terminal.expect("\x04", ANSWER_WITHIN)?);
     ensure!(
         report.reason()?.contains("debug panic requested"),
         "{}",
         report.text()
     );
-    let shown = desk.see(
+    let shown = rig.expect_on_screen(
         &[
             "panic: debug panic requested (crates/kernel/src/failure.rs:",
             "core 0, thread \"control\", ",
@@ -152,7 +152,7 @@ fn screen_and_serial_line_are_two_shells_that_share_nothing() {
 }
 
 #[test]
-fn a_panic_is_shown_on_the_screen_and_told_on_the_serial_line() {
+fn a_panic_is_shown_on_the_screen_and_the_serial_line() {
     for boot in firmwares() {
         a_panic_shows_on_both(boot).unwrap();
     }

@@ -10,7 +10,7 @@ use rayos_tests::{shown, xtask_binary};
 use xtask::session::{Failure, Session};
 use xtask::shape_options::ShapeOptions;
 
-use super::{COMMAND_WITHIN, assert_all_true, blocks};
+use super::{COMMAND_WITHIN, assert_no_problems, blocks};
 
 const PANIC_WITHIN: Duration = Duration::from_secs(60);
 const PROMPT: &str = "rayos> ";
@@ -27,10 +27,10 @@ fn sessions_of_the_book_can_be_repeated() {
     let mut problems = Vec::new();
     for block in blocks("console") {
         if let Err(error) = repeat(&block) {
-            problems.push(format!("{}: {error:#}", block.place));
+            problems.push(format!("{}: {error:#}", block.location));
         }
     }
-    assert_all_true(problems);
+    assert_no_problems(problems);
 }
 
 fn repeat(block: &Block) -> anyhow::Result<()> {
@@ -101,8 +101,8 @@ fn check_greeting(options: &str, greeting: &[String]) -> anyhow::Result<()> {
         .into_iter()
         .chain(words.iter().map(String::as_str))
         .collect();
-    let said = xtask_binary::call(&arguments, "", COMMAND_WITHIN)?;
-    let before_prompt = said.stdout.split(PROMPT).next().unwrap_or_default();
+    let output = xtask_binary::call(&arguments, "", COMMAND_WITHIN)?;
+    let before_prompt = output.stdout.split(PROMPT).next().unwrap_or_default();
     let real: Vec<&str> = before_prompt
         .lines()
         .map(|line| line.trim_end_matches('\r'))

@@ -36,7 +36,7 @@ impl Client {
     }
 
     /// Asks without a pause while the machine moves; no request is lost or counted twice.
-    pub fn follow(&mut self, from: &mut Node, command: &str) -> Result<()> {
+    pub fn request_during(&mut self, from: &mut Node, command: &str) -> Result<()> {
         let (mut count, mut longest) = (self.get()?, Duration::ZERO);
         std::thread::scope(|scope| {
             let moving = scope.spawn(|| from.attempt(command));
@@ -46,8 +46,8 @@ impl Client {
                 assert_eq!(self.get()?, count);
                 longest = longest.max(begun.elapsed());
             }
-            let (is_ok, said) = moving.join().expect("it does not panic")?;
-            println!("{said}the slowest of {count} requests took {longest:?}");
+            let (is_ok, output) = moving.join().expect("it does not panic")?;
+            println!("{output}the slowest of {count} requests took {longest:?}");
             ensure!(is_ok && self.get()? == count + 1);
             Ok(())
         })
@@ -95,7 +95,7 @@ pub fn cluster<const N: usize>(system: System, settings: &str) -> Result<(Lab, [
 #[test]
 fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Result<()> {
     let (lab, [mut first, mut second]) = cluster(System::Small, "")?;
-    first.all(&[
+    first.run_all(&[
         "storage create web block 8M",
         "scalability zone create shop",
     ])?;
@@ -103,62 +103,62 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
         "web",
         &format!("{SMALL} disk=web zone=shop mac=020000000009 cmdline=subnet=10.78.0.0"),
     )?;
-    first.tell("web", "write 1")?;
+    first.run_in_guest("web", "write 1")?;
     let mut client = Client::connect(&lab, 9)?;
     assert_eq!(client.get()?, 1);
-    first.refuses("storage delete web", "stop it first")?;
+    first.expect_error("storage delete web", "stop it first")?;
     // It leaves neither its name nor its volume in the way of the next.
-    first.refuses("vm clone web copy net=absent", "has that name")?;
-    first.all(&["compress level fast", "compress run"])?;
+    first.expect_error("vm clone web copy net=absent", "has that name")?;
+    first.run_all(&["compress level fast", "compress run"])?;
     for host in 10..13 {
         let begun = Instant::now();
         first.ask(&format!("vm clone web copy mac=0200000000{host:02x}"))?;
-        first.printed("copy", "address")?;
+        first.expect_log("copy", "address")?;
         assert_eq!(Client::connect(&lab, host)?.get()?, 2);
         println!("a clone answers after {:?}", begun.elapsed());
-        assert_eq!(first.tell("copy", "read")?, "1");
-        first.tell("copy", "write 2")?;
-        first.all(&["vm kill copy", "vm delete copy", "storage delete copy"])?;
+        assert_eq!(first.run_in_guest("copy", "read")?, "1");
+        first.run_in_guest("copy", "write 2")?;
+        first.run_all(&["vm kill copy", "vm delete copy", "storage delete copy"])?;
     }
 
-    first.all(&[
+    first.run_all(&[
         "vm snapshot web saved",
         "vm snapshot web spoilt",
         "storage write spoilt 9000 changed",
     ])?;
     assert_eq!(Client::connect(&lab, 9)?.get()?, 2);
-    first.tell("web", "write 3")?;
+    first.run_in_guest("web", "write 3")?;
     first.ask("vm kill web")?;
-    first.refuses("vm restore web web", "no complete snapshot")?;
-    first.refuses("vm restore web spoilt", "damaged")?;
-    first.all(&["vm restore web saved", "scalability rule add web deny GPU"])?;
+    first.expect_error("vm restore web web", "no complete snapshot")?;
+    first.expect_error("vm restore web spoilt", "damaged")?;
+    first.run_all(&["vm restore web saved", "scalability rule add web deny GPU"])?;
     assert_eq!(client.get()?, 2);
 
-    first.refuses("vm migrate web 2", "node 2: there is no zone")?;
-    second.all(&[
+    first.expect_error("vm migrate web 2", "node 2: there is no zone")?;
+    second.run_all(&[
         "scalability zone create shop",
         "storage create web block 1M",
     ])?;
-    first.refuses("vm migrate web 2", "already")?;
+    first.expect_error("vm migrate web 2", "already")?;
     second.ask("storage delete web")?;
     first.ask("compress run")?;
-    client.follow(&mut first, "vm migrate web 2")?;
+    client.request_during(&mut first, "vm migrate web 2")?;
     first.expect_nothing_left()?;
     second.expect("scalability policies web", "deny GPU")?;
-    client.follow(&mut second, "vm migrate web 1")?;
-    assert_eq!(first.tell("web", "read")?, "1");
+    client.request_during(&mut second, "vm migrate web 1")?;
+    assert_eq!(first.run_in_guest("web", "read")?, "1");
 
     // It fills its disk while it moves.
-    first.all(&[
+    first.run_all(&[
         "scalability rule add web limit block-writes 100",
         "vm type web fill",
         "vm migrate web 2",
     ])?;
     for chunk in (0..128).step_by(3) {
-        assert_eq!(second.tell("web", &format!("read {chunk}"))?, "1");
+        assert_eq!(second.run_in_guest("web", &format!("read {chunk}"))?, "1");
     }
     drop(first);
-    second.refuses("vm migrate web 1", "does not answer")?;
+    second.expect_error("vm migrate web 1", "does not answer")?;
     client.get().map(drop)
 }
 
@@ -173,7 +173,7 @@ fn an_idle_machine_still_answers_after_its_memory_was_compressed() -> Result<()>
         "web",
         &format!("{SMALL} mac=020000000009 cmdline=subnet=10.78.0.0"),
     )?;
-    node.printed("web", "address")?;
+    node.expect_log("web", "address")?;
     node.ask("compress level best")?;
     let mut clients = Vec::new();
     // On fast and slow hosts, some of these delays end within the compression.

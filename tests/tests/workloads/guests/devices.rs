@@ -10,16 +10,16 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
     for name in ["good", "evil"] {
         node.ask(&format!("storage create {name} block 8M"))?;
         node.start(name, &format!("{SMALL} disk={name} display=320x200"))?;
-        node.printed(name, "/24")?;
+        node.expect_log(name, "/24")?;
     }
     use_devices(&mut node)?;
     deny_devices(&mut node)?;
     attack(&mut node)?;
-    assert_eq!(node.tell("good", "read")?, "7");
-    assert_eq!(node.tell("good", "write 8")?, "written");
+    assert_eq!(node.run_in_guest("good", "read")?, "7");
+    assert_eq!(node.run_in_guest("good", "write 8")?, "written");
     node.ask("threat respond quarantine vm:evil")?;
     node.expect("vm list | match evil", "paused")?;
-    node.all(&["threat respond kill vm:evil", "vm type good exit"])?;
+    node.run_all(&["threat respond kill vm:evil", "vm type good exit"])?;
     node.expect_nothing_left()?;
     import_an_image(&mut node)
 }
@@ -28,7 +28,7 @@ fn devices_serve_honest_drivers_and_outlast_hostile_ones() -> Result<()> {
 fn import_an_image(node: &mut Node) -> Result<()> {
     let words = (0..17_000u64).map(|word| 100 + word / (8 << 10));
     let (port, _) = xtask::serve_once::serve_once(words.flat_map(u64::to_le_bytes).collect())?;
-    node.all(&[
+    node.run_all(&[
         &format!("net fetch http://10.0.2.2:{port}/ -o image"),
         "storage create tiny block 64K",
         "vm import image good",
@@ -37,7 +37,7 @@ fn import_an_image(node: &mut Node) -> Result<()> {
     node.expect("vm logs good 1", "/24")?;
     for chunk in 0..3 {
         assert_eq!(
-            node.tell("good", &format!("read {chunk}"))?,
+            node.run_in_guest("good", &format!("read {chunk}"))?,
             (100 + chunk).to_string()
         );
     }
@@ -54,18 +54,21 @@ fn use_devices(node: &mut Node) -> Result<()> {
         ("step", "3 traps"),
         ("draw 1193046", "drawn"),
     ] {
-        assert_eq!(node.tell("good", line)?, answer);
+        assert_eq!(node.run_in_guest("good", line)?, answer);
     }
-    assert_ne!(node.tell("good", "random")?, node.tell("good", "random")?);
+    assert_ne!(
+        node.run_in_guest("good", "random")?,
+        node.run_in_guest("good", "random")?
+    );
     node.ask("vm type good ask")?;
-    node.printed("good", "type a line")?;
+    node.expect_log("good", "type a line")?;
     node.ask("vm type good by virtio")?;
-    node.printed("good", "ask: by virtio.")?;
+    node.expect_log("good", "ask: by virtio.")?;
     node.expect("device audit", "by virtio")?;
     node.press("f12")?;
     node.expect_pixels([0x12, 0x34, 0x56], |count| count == 320 * 200)?;
     node.press("a")?;
-    node.printed("good", "key 30")?;
+    node.expect_log("good", "key 30")?;
     node.ask("vm display")?;
     screen::wait_for_text(
         node.session.machine().context("no machine")?,
@@ -80,15 +83,15 @@ fn use_devices(node: &mut Node) -> Result<()> {
             &format!("\"reserved_bytes\":{}", mib << 20),
         )?;
     }
-    node.refuses(
+    node.expect_error(
         "vm create big kernel=vmlinuz mem=1G; vm start big",
         "not enough free memory",
     )?;
-    node.refuses(
+    node.expect_error(
         "vm create twin kernel=vmlinuz mem=8 disk=good; vm start twin",
         "uses that volume",
     )?;
-    node.refuses(
+    node.expect_error(
         "vm create none kernel=initrd mem=8; vm start none",
         "no Linux kernel",
     )
@@ -105,29 +108,29 @@ fn deny_devices(node: &mut Node) -> Result<()> {
     ];
     for (rule, line) in denials {
         node.ask(&format!("scalability rule add good {rule}"))?;
-        assert_eq!(node.tell("good", line)?, "IoError", "{rule}");
+        assert_eq!(node.run_in_guest("good", line)?, "IoError", "{rule}");
         node.ask("scalability rule remove good 1")?;
     }
-    node.all(&[
+    node.run_all(&[
         "scalability rule add good deny INPUT",
         "scalability rule add good deny CONSOLE_R",
         "vm display good",
     ])?;
     node.press("b")?;
     node.expect("device audit", "INPUT")?;
-    node.refuses("vm type good exit", "CONSOLE_R")?;
-    node.all(&["scalability rule remove good 2", "vm display evil"])
+    node.expect_error("vm type good exit", "CONSOLE_R")?;
+    node.run_all(&["scalability rule remove good 2", "vm display evil"])
 }
 
 fn attack(node: &mut Node) -> Result<()> {
     let count = if form::is_long() { 100_000 } else { 1000 };
-    let address = node.printed("good", "address ")?;
+    let address = node.expect_log("good", "address ")?;
     let address = address.split('/').next().unwrap_or_default();
     node.ask(&format!("vm type evil hostile {count}"))?;
     poll::until("the end of the attack", 8 * WITHIN, || {
         node.press("c")?;
         node.ping(address)?;
-        assert_eq!(node.tell("good", "read")?, "7");
+        assert_eq!(node.run_in_guest("good", "read")?, "7");
         ensure!(
             node.attempt("vm stats evil")?.1.contains("running"),
             "{}",
@@ -155,8 +158,8 @@ fn attack(node: &mut Node) -> Result<()> {
     node.ask("vm type evil fault")?;
     node.expect("vm list", "triple fault")?;
     node.expect("vm start evil", "started")?;
-    node.printed("evil", "/24")?;
-    assert_eq!(node.tell("evil", "fill")?, "128 chunks");
+    node.expect_log("evil", "/24")?;
+    assert_eq!(node.run_in_guest("evil", "fill")?, "128 chunks");
     node.ask("vm type evil spin")?;
     node.ping(address)
 }

@@ -21,30 +21,30 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
     )?;
     node.ask("storage create files block 16M")?;
     node.start("one", &format!("{LINUX} {QUIET} cpus=2 disk=files"))?;
-    node.printed("one", MARKER)?;
+    node.expect_log("one", MARKER)?;
     node.ask("vm type one 'echo $(nproc) of $(uname -s), $(head -c 99 /dev/hwrng | wc -c) >/dev/hvc0; sleep 1'")?;
-    node.printed("one", "2 of Linux, 99\",\"/ #")?;
+    node.expect_log("one", "2 of Linux, 99\",\"/ #")?;
     fetch_and_ping(&mut node, "one")?;
     node.ask("vm type one 'mke2fs -b 4096 -F /dev/vda; mount -t ext4 /dev/vda /mnt; echo kept $((6 * 7)) > /mnt/a; umount /mnt; echo status $?'")?;
-    node.printed("one", "status 0")?;
+    node.expect_log("one", "status 0")?;
 
     println!("{}", node.attempt("vm clone one two")?.1);
     node.ask("vm type two '/connect again; mount -t ext4 /dev/vda /mnt; cat /mnt/a'")?;
-    node.printed("two", "kept 42")?;
+    node.expect_log("two", "kept 42")?;
     fetch_and_ping(&mut node, "two")?;
-    node.all(&["vm kill two", "vm balloon one 112M"])?;
+    node.run_all(&["vm kill two", "vm balloon one 112M"])?;
     node.expect("vm stats one", &format!("\"reserved_bytes\":{}", 112 << 20))?;
     compress(&mut node)?;
     if form::is_long() {
-        node.all(&[
+        node.run_all(&[
             "vm snapshot one saved",
             "vm kill one",
             "vm restore one saved",
         ])?;
         node.ask("vm type one 'sleep 10; echo woke $?'")?;
-        node.printed("one", "woke 0")?;
+        node.expect_log("one", "woke 0")?;
         node.ask("vm type one reboot -f")?;
-        node.printed("one", MARKER)?;
+        node.expect_log("one", MARKER)?;
     }
     node.ask("vm stop one")?;
     node.expect("vm list", "powered off")?;
@@ -54,7 +54,9 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
 #[test]
 fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
     if !form::is_long() {
-        form::say_skipped("it boots one more Linux; `cargo xtask test --interop --long` runs it");
+        form::record_skipped(
+            "it boots one more Linux; `cargo xtask test --interop --long` runs it",
+        );
         return Ok(());
     }
     let (lab, [mut node, _]) = cluster(System::Debian, "")?;
@@ -62,7 +64,7 @@ fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
         "one",
         &format!("{LINUX} 'cmdline=console=ttyS0 quiet telnet=1 address=10.78.0.9/24'"),
     )?;
-    node.printed("one", MARKER)?;
+    node.expect_log("one", MARKER)?;
     let mut stream = lab.within(|| {
         Ok(TcpStream::connect_timeout(
             &([10, 78, 0, 9], 23).into(),
@@ -70,15 +72,15 @@ fn a_person_reaches_the_shell_of_linux_by_telnet() -> Result<()> {
         )?)
     })?;
     stream.write_all(b"echo by telnet $((6 * 7)) >/dev/console\r\n")?;
-    node.printed("one", "by telnet 42").map(drop)
+    node.expect_log("one", "by telnet 42").map(drop)
 }
 
 /// All that follows in the test runs on pages that were moved or compressed.
 fn compress(node: &mut Node) -> Result<()> {
     let level = std::env::var("RAYOS_LEVEL").unwrap_or("fast".into());
     node.ask("vm type one 'md5sum /bin/busybox >/sum; echo summed $?'")?;
-    node.printed("one", "summed 0")?;
-    node.all(&["vm pause one", &format!("compress level {level}")])?;
+    node.expect_log("one", "summed 0")?;
+    node.run_all(&["vm pause one", &format!("compress level {level}")])?;
     let (run, status) = (node.ask("compress run")?, node.ask("compress")?);
     let saved = status.number("compression", "original_bytes")?
         - status.number("compression", "pool_bytes")?;
@@ -92,7 +94,7 @@ fn compress(node: &mut Node) -> Result<()> {
     node.ask("vm resume one")?;
     ensure!(node.ask("mem defrag")?.number("pages", "moved")? > 0);
     node.ask("vm type one 'md5sum -c /sum; echo intact $?'")?;
-    node.printed("one", "intact 0").map(drop)
+    node.expect_log("one", "intact 0").map(drop)
 }
 
 /// The guest has an address of its own in the network that the node is in.
@@ -101,35 +103,35 @@ fn fetch_and_ping(node: &mut Node, name: &str) -> Result<()> {
     node.ask(&format!(
         "vm type {name} 'wget -q -O - http://10.0.2.2:{port}/'"
     ))?;
-    node.printed(name, "a page for a guest")?;
-    let lease = node.printed(name, "lease of ")?;
+    node.expect_log(name, "a page for a guest")?;
+    let lease = node.expect_log(name, "lease of ")?;
     node.ping(lease.split(' ').next().unwrap_or_default())
 }
 
 #[test]
 fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
     if !form::is_long() {
-        form::say_skipped(
+        form::record_skipped(
             "it fetches Debian's generic kernel; `cargo xtask test --interop --long` runs it",
         );
         return Ok(());
     }
     let mut node = Node::boot(with_screen(shape()), System::Graphical)?;
     node.start("one", &format!("{LINUX} mem=192 display=1024x768 'cmdline=console=ttyS0 quiet cryptomgr.notests pci=off'"))?;
-    node.printed("one", MARKER)?;
+    node.expect_log("one", MARKER)?;
     node.press("f12")?;
     screen::type_line(node.session.machine().context("no machine")?, "paint")?;
     let drawn = node.expect_pixels([255, 64, 1], |count| count >= 128);
     let pictures = xtask::workspace::target().join("pictures");
     std::fs::create_dir_all(&pictures)?;
-    node.photograph(&pictures.join("guest.png")).and(drawn)
+    node.screenshot(&pictures.join("guest.png")).and(drawn)
 }
 
 #[test]
 fn linux_moves_while_it_serves() -> Result<()> {
     const SERVER: &str = r#"while read a && read b; do printf "HTTP/1.1 200 OK\nContent-Length: 11\n\n%10d\n" $((n += 1)); done"#;
     if !form::is_long() {
-        form::say_skipped("it takes a minute; `cargo xtask test --interop --long` runs it");
+        form::record_skipped("it takes a minute; `cargo xtask test --interop --long` runs it");
         return Ok(());
     }
     let (lab, [mut first, mut second]) = cluster(System::Debian, "")?;
@@ -139,13 +141,13 @@ fn linux_moves_while_it_serves() -> Result<()> {
             "{LINUX} mem=96 'cmdline=console=ttyS0 quiet cryptomgr.notests address=10.78.0.9/24'"
         ),
     )?;
-    first.printed("web", "/ #")?;
-    first.all(&[
+    first.expect_log("web", "/ #")?;
+    first.run_all(&[
         "vm type web 'head -n 1 >/serve; nc -l -p 80 -e sh /serve'",
         &format!("vm type web '{SERVER}'"),
     ])?;
     let mut client = poll::until("the server", WITHIN, || Ok(Client::connect(&lab, 9).ok()))?;
-    client.follow(&mut first, "vm migrate web 2")?;
+    client.request_during(&mut first, "vm migrate web 2")?;
     second.ask("vm stop web")?;
     first.expect_nothing_left()
 }
@@ -153,25 +155,27 @@ fn linux_moves_while_it_serves() -> Result<()> {
 #[test]
 fn a_network_with_nat_gives_linux_an_address_a_name_and_a_way_out() -> Result<()> {
     if !form::is_long() {
-        form::say_skipped("it boots one more Linux; `cargo xtask test --interop --long` runs it");
+        form::record_skipped(
+            "it boots one more Linux; `cargo xtask test --interop --long` runs it",
+        );
         return Ok(());
     }
     let mut node = Node::boot(shape(), System::Debian)?;
-    node.all(&["network create web --nat", "network mirror web on"])?;
+    node.run_all(&["network create web --nat", "network mirror web on"])?;
     node.start(
         "one",
         "kernel=vmlinuz initrd=initrd net=web 'cmdline=console=ttyS0 quiet'",
     )?;
-    node.printed("one", MARKER)?;
+    node.expect_log("one", MARKER)?;
     node.ping("10.88.0.2")?;
     node.ask("vm type one 'nslookup one.web.internal'")?;
-    node.printed("one", "Address: 10.88.0.2")?;
+    node.expect_log("one", "Address: 10.88.0.2")?;
     let (port, _serving) = serve_once(vec![b'x'; 345_678])?;
     node.ask(&format!(
         "vm type one 'wget -q -O - http://10.0.2.2:{port}/ | wc -c'"
     ))?;
-    node.printed("one", "345678")?;
-    node.all(&[
+    node.expect_log("one", "345678")?;
+    node.run_all(&[
         "network capture web -o web.pcap",
         "sum web.pcap",
         "network delete web",

@@ -77,14 +77,14 @@ impl Node {
         })
     }
 
-    fn all(&mut self, commands: &[&str]) -> Result<()> {
+    fn run_all(&mut self, commands: &[&str]) -> Result<()> {
         commands
             .iter()
             .try_for_each(|command| self.ask(command).map(drop))
     }
 
     fn start(&mut self, name: &str, options: &str) -> Result<()> {
-        self.all(&[
+        self.run_all(&[
             &format!("vm create {name} {options}"),
             &format!("vm start {name}"),
         ])
@@ -92,20 +92,20 @@ impl Node {
 
     /// Repeats a command until its answer has the text; returns what follows that.
     fn expect(&mut self, command: &str, text: &str) -> Result<String> {
-        let mut said = String::new();
+        let mut output = String::new();
         let found = poll::until(&format!("{text:?} in {command}"), WITHIN, || {
-            said = self.attempt(command)?.1;
-            Ok(said.rsplit_once(text).map(|(_, rest)| rest.to_string()))
+            output = self.attempt(command)?.1;
+            Ok(output.rsplit_once(text).map(|(_, rest)| rest.to_string()))
         });
-        found.with_context(|| format!("{said}{:?}", self.attempt("vm list")))
+        found.with_context(|| format!("{output}{:?}", self.attempt("vm list")))
     }
 
-    fn printed(&mut self, name: &str, text: &str) -> Result<String> {
+    fn expect_log(&mut self, name: &str, text: &str) -> Result<String> {
         self.expect(&format!("vm logs {name} 100"), text)
     }
 
     /// What the guest program answers to a command.
-    fn tell(&mut self, name: &str, line: &str) -> Result<String> {
+    fn run_in_guest(&mut self, name: &str, line: &str) -> Result<String> {
         // So that an earlier answer is not taken for this one.
         self.ask(&format!("vm type {name} mark"))?;
         self.expect(&format!("vm logs {name} 1"), "unknown command.")?;
@@ -116,9 +116,9 @@ impl Node {
         })
     }
 
-    fn refuses(&mut self, command: &str, why: &str) -> Result<()> {
-        let (is_ok, said) = self.attempt(command)?;
-        ensure!(!is_ok && said.contains(why), "{command}: {said}");
+    fn expect_error(&mut self, command: &str, why: &str) -> Result<()> {
+        let (is_ok, output) = self.attempt(command)?;
+        ensure!(!is_ok && output.contains(why), "{command}: {output}");
         Ok(())
     }
 
@@ -151,7 +151,7 @@ impl Node {
                 "{used} of {name} are left"
             );
         }
-        self.is_well()
+        self.check_health()
     }
 
     fn monitor(&mut self) -> Result<&mut Qmp> {
@@ -162,7 +162,7 @@ impl Node {
         self.monitor()?.send_keys(&[key], Deadline::after(WITHIN))
     }
 
-    fn photograph(&mut self, path: &Path) -> Result<()> {
+    fn screenshot(&mut self, path: &Path) -> Result<()> {
         self.monitor()?.screendump(path, Deadline::after(WITHIN))
     }
 
@@ -170,7 +170,7 @@ impl Node {
     fn expect_pixels(&mut self, colour: [u8; 3], is_right: fn(usize) -> bool) -> Result<()> {
         let path = self.scratch.path().join("screen.ppm");
         poll::until("the picture", WITHIN, || {
-            self.photograph(&path)?;
+            self.screenshot(&path)?;
             Ok(is_right(
                 std::fs::read(&path)?
                     .rchunks(3)

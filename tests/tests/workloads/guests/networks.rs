@@ -8,22 +8,22 @@ use super::{Guest, Node, WITHIN, shape};
 #[test]
 fn machines_come_back_with_their_network_and_their_addresses() -> Result<()> {
     let mut node = Node::boot(shape(), System::Small)?;
-    node.all(&[
+    node.run_all(&[
         "network create web --nat",
         "network create lan --uplink eth0",
         "vm create late kernel=vmlinuz mem=16 net=web",
     ])?;
     node.start("early", "kernel=vmlinuz mem=16 net=web")?;
-    node.printed("early", "10.88.0.2/24")?;
+    node.expect_log("early", "10.88.0.2/24")?;
     node.ask("vm start late")?;
-    node.printed("late", "10.88.0.3/24")?;
+    node.expect_log("late", "10.88.0.3/24")?;
     node.expect("schedule vm svc kernel=vmlinuz mem=16 net=web", "created")?;
-    node.printed("svc-1", "10.88.0.4/24")?;
+    node.expect_log("svc-1", "10.88.0.4/24")?;
     node.ask("poweroff")?;
     node.session.wait_for_end(WITHIN)?;
     node.shell = Guest::boot_plain(&node.shape)?;
-    node.printed("late", "10.88.0.3/24")?;
-    node.printed("svc-1", "10.88.0.4/24")?;
+    node.expect_log("late", "10.88.0.3/24")?;
+    node.expect_log("svc-1", "10.88.0.4/24")?;
     node.expect("network", "bridged")?;
     node.ping("10.88.0.2")
 }

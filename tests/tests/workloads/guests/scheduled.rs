@@ -10,7 +10,7 @@ use super::*;
 const READY: &str = "\"ready\"";
 
 /// The index of the node that runs the service `web`, once it is ready.
-fn home(node: &mut Node) -> Result<usize> {
+fn hosting_node(node: &mut Node) -> Result<usize> {
     const WHERE: &str = "schedule containers | match web-";
     node.expect(WHERE, READY)?;
     Ok(node.numbers(WHERE, "containers", "node")?[0] as usize - 1)
@@ -21,7 +21,7 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     let (lab, mut nodes) = cluster::<3>(System::Small, "founders=3")?;
     let web = format!("schedule vm web {SMALL} mac=020000000009 cmdline=subnet=10.78.0.0");
     nodes[0].expect(&web, "\"ok\":true")?;
-    nodes[0].all(&[
+    nodes[0].run_all(&[
         "schedule vm big kernel=vmlinuz mem=1G",
         "schedule vm odd kernel=absent mem=8",
     ])?;
@@ -30,10 +30,10 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     }
     nodes[0].expect("schedule why big", "not enough memory")?;
     nodes[0].expect("schedule why odd", "absent: ")?;
-    nodes[0].all(&["schedule remove big", "schedule remove odd"])?;
-    let second = (home(&mut nodes[0])? + 1) % 3;
+    nodes[0].run_all(&["schedule remove big", "schedule remove odd"])?;
+    let second = (hosting_node(&mut nodes[0])? + 1) % 3;
     let mut client = Client::connect(&lab, 9)?;
-    client.follow(
+    client.request_during(
         &mut nodes[0],
         &format!("schedule migrate web {}", second + 1),
     )?;
@@ -41,13 +41,13 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
         let counts = nodes[0].numbers("schedule migration", "migrations", column)?;
         ensure!(counts.is_empty(), "nobody has counted {column}");
     }
-    nodes[second].refuses("vm migrate web-1 1", "belongs to the scheduler")?;
+    nodes[second].expect_error("vm migrate web-1 1", "belongs to the scheduler")?;
 
     let count = client.get()?;
-    let (_, said) = nodes[0].attempt(&format!("schedule drain {}", second + 1))?;
+    let (_, output) = nodes[0].attempt(&format!("schedule drain {}", second + 1))?;
     ensure!(
-        said.contains("draining") && !said.contains("replaced"),
-        "{said}"
+        output.contains("draining") && !output.contains("replaced"),
+        "{output}"
     );
     nodes[0].expect("schedule nodes", "drained")?;
     assert_eq!(client.get()?, count + 1);
@@ -58,7 +58,7 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
         "neigh replace 10.78.0.9 lladdr 02:00:00:00:00:09 nud permanent dev {BRIDGE}"
     ))?;
     // A node that stands still is dead to the others, and must not run the machine when it goes on.
-    let third = home(&mut nodes[0])?;
+    let third = hosting_node(&mut nodes[0])?;
     nodes[third].monitor()?.pause(Deadline::after(WITHIN))?;
     let (begun, last) = (Instant::now(), 3 - second - third);
     nodes[last].expect("vm list", "running")?;

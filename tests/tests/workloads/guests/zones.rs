@@ -32,8 +32,8 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
     };
     ping_all(&mut node)?;
     println!("64 machines run after {:?}", begun.elapsed());
-    node.refuses("vm create more kernel=k", "too many")?;
-    node.refuses("scalability zone create more", "too many")?;
+    node.expect_error("vm create more kernel=k", "too many")?;
+    node.expect_error("scalability zone create more", "too many")?;
 
     node.ask("vm pause m100")?;
     let filters = if form::is_long() { 2047 } else { 513 };
@@ -48,7 +48,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
         "log warn",
         &format!("m100 missed changes 1 to {};", filters - 512),
     )?;
-    node.all(&[
+    node.run_all(&[
         "scalability rule add z16 allow NET",
         "scalability rule add z1 deny NET",
     ])?;
@@ -58,8 +58,8 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
         4
     );
     node.ping("10.0.2.111")?;
-    node.refuses("net ping 10.0.2.112 1", "0 received")?;
-    node.all(&[
+    node.expect_error("net ping 10.0.2.112 1", "0 received")?;
+    node.run_all(&[
         "scalability rule add z1 allow NET",
         "scalability rule add m111 filter deny icmp",
         "poweroff",
@@ -74,7 +74,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
             filters + 1
         ),
     )?;
-    node.refuses("net ping 10.0.2.111 1", "0 received")?;
+    node.expect_error("net ping 10.0.2.111 1", "0 received")?;
     node.ask("scalability rule remove m111 1")?;
     ping_all(&mut node)
 }
@@ -83,7 +83,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
 #[test]
 fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<()> {
     if !form::is_long() {
-        form::say_skipped("it counts instructions; `cargo xtask test --long` runs it");
+        form::record_skipped("it counts instructions; `cargo xtask test --long` runs it");
         return Ok(());
     }
     let mut node = Node::boot(
@@ -110,14 +110,14 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
     }
     let work = |node: &mut Node| -> Result<Vec<f64>> {
         Ok(node
-            .tell("good", "work 300")?
+            .run_in_guest("good", "work 300")?
             .split(' ')
             .map(str::parse)
             .collect::<Result<_, _>>()?)
     };
     node.ask("vm pause greedy")?;
     let alone = work(&mut node)?;
-    node.all(&["vm resume greedy", "vm type greedy greedy"])?;
+    node.run_all(&["vm resume greedy", "vm type greedy greedy"])?;
     let tenant = node.ask("vm stats greedy")?.number("machine", "tenant")?;
     poll::until("a denial of each quota", WITHIN, || {
         let denied = node.numbers(&format!("device quota {tenant}"), "quotas", "denied")?;
@@ -140,16 +140,16 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
 #[test]
 fn a_virtual_processor_runs_in_its_real_time_task() -> Result<()> {
     let mut node = Node::boot(shape(), System::Small)?;
-    node.all(&[
+    node.run_all(&[
         "rt isolate 1",
         "rt create task --vm small --policy sporadic --budget 5ms",
     ])?;
     node.ask("storage create small block 8M")?;
     node.start("small", &format!("{SMALL} disk=small"))?;
-    node.printed("small", "address")?;
-    node.tell("small", "write 1")?;
+    node.expect_log("small", "address")?;
+    node.run_in_guest("small", "write 1")?;
     node.expect("io stats", "real-time")?;
     node.ask("vm type small spin")?;
-    crate::sched::real_time::reach(&mut node, "task", "throttled", 100)?;
-    node.all(&["rt delete task", "vm pause small"])
+    crate::sched::real_time::wait_for_counter(&mut node, "task", "throttled", 100)?;
+    node.run_all(&["rt delete task", "vm pause small"])
 }

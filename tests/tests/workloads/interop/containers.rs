@@ -56,7 +56,7 @@ fn run() -> anyhow::Result<()> {
         .virtio(Device::new("disk0", Role::Disk(image)))
         .virtio(Device::network("net0", Backend::User, HARDWARE_ADDRESS));
     let mut guest = Guest::boot_plain(&shape)?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     for (name, code) in &codes {
         fetch(&mut guest, &format!("{name}.native"), code)?;
     }
@@ -79,9 +79,9 @@ fn run() -> anyhow::Result<()> {
         "other.native",
         &[&codes[0].1[..], &[0]].concat(),
     )?;
-    let (is_ok, said) = guest.attempt("containers run other.native")?;
-    ensure!(!is_ok && said.contains("booted with native="), "{said}");
-    guest.is_well()
+    let (is_ok, output) = guest.attempt("containers run other.native")?;
+    ensure!(!is_ok && output.contains("booted with native="), "{output}");
+    guest.check_health()
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn preempted_programs_keep_their_registers_and_can_be_stopped() -> anyhow::Resul
         areas[0] == areas[1],
         "stopped programs leave memory behind: {areas:?}"
     );
-    node.guest.is_well()
+    node.guest.check_health()
 }
 
 /// The real compiler takes minutes to build. This one writes the same code for every module.
@@ -163,7 +163,7 @@ fn stand_in_compiler(code: &[u8]) -> anyhow::Result<Vec<u8>> {
 }
 
 #[test]
-fn kept_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Result<()> {
+fn cached_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Result<()> {
     let (scratch, module) = (Scratch::new()?, hostile::module(""));
     let own = compiled(&scratch, "hello", &module)?.path;
     let compiler = compiled(&scratch, "compiler", &stand_in_compiler(&fs::read(&own)?)?)?;
@@ -175,18 +175,18 @@ fn kept_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Result<
     let foreign = fs::read(compiled(&scratch, "evil", &hostile::module("unreachable"))?.path)?;
     let path = format!("images/{}.code", Hex(&sha256(&[&module])));
     node.put_file(&path, &[foreign, vec![0; 16]].concat())?;
-    for (name, is_kept) in [("first", false), ("second", true)] {
+    for (name, is_cached) in [("first", false), ("second", true)] {
         node.cut_power()?;
         node.run("hello", name, "")?;
         ensure!(node.ending(name)? == "exited");
         let (_, log) = node.guest.attempt("log | match compiler")?;
-        let said = ["not from this node", " bytes"].map(|it| log.contains(it));
-        ensure!(said == [!is_kept; 2], "{log}");
+        let is_logged = ["not from this node", " bytes"].map(|it| log.contains(it));
+        ensure!(is_logged == [!is_cached; 2], "{log}");
         let (_, events) = node.guest.attempt("tpm log")?;
         ensure!(
             events.contains(&compile::setting("code sha256", &fs::read(&own)?)),
             "{events}"
         );
     }
-    node.guest.is_well()
+    node.guest.check_health()
 }

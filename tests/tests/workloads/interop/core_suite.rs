@@ -361,7 +361,7 @@ fn run_all(tests: Vec<TestFile<'_>>, short: &str) -> anyhow::Result<()> {
             }
             node.guest.attempt("containers rm -f test")?;
         }
-        node.guest.is_well()?;
+        node.guest.check_health()?;
         println!(
             "{tally:?}, {} of {} modules failed",
             failures.len(),

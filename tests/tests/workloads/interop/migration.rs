@@ -29,7 +29,7 @@ fn boot_with(program: &Path) -> anyhow::Result<Demo> {
 }
 
 /// Waits until exactly so many containers are there and ready, none on the node `but`. Gives the first one's node.
-fn settle(demo: &mut Demo, count: usize, but: u8) -> anyhow::Result<u8> {
+fn wait_until_ready(demo: &mut Demo, count: usize, excluded: u8) -> anyhow::Result<u8> {
     let mut node = None;
     demo.until("the containers are ready", |demo| {
         let rows = demo.rows("schedule containers")?;
@@ -37,7 +37,7 @@ fn settle(demo: &mut Demo, count: usize, but: u8) -> anyhow::Result<u8> {
         Ok(rows.len() == count
             && rows
                 .iter()
-                .all(|it| it["state"] == "ready" && it["node"] != but))
+                .all(|it| it["state"] == "ready" && it["node"] != excluded))
     })?;
     Ok(node.unwrap_or(0) as u8)
 }
@@ -64,7 +64,7 @@ impl History {
     }
 
     /// Waits for the next ten beats.
-    fn follow(&self, demo: &mut Demo) -> anyhow::Result<()> {
+    fn wait_for_heartbeats(&self, demo: &mut Demo) -> anyhow::Result<()> {
         let length = || self.0.lock().unwrap().len();
         let wanted = length() + 10;
         demo.until("the witness beats", |_| Ok(length() >= wanted))
@@ -103,25 +103,25 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
     for engine in ENGINES {
         // Without a lease to lose, a busy host cannot be the cause of a new start.
         demo.ask(&run(engine))?;
-        let node = settle(demo, 1, 0)?;
-        history.follow(demo)?;
+        let node = wait_until_ready(demo, 1, 0)?;
+        history.wait_for_heartbeats(demo)?;
         let starts = history.starts();
         print!(
             "{engine}: {}",
             demo.ask(&format!("schedule migrate one {}", node % 3 + 1))?
         );
-        history.follow(demo)?;
+        history.wait_for_heartbeats(demo)?;
         ensure!(
             history.starts() == starts,
             "{engine}: it has lost its count"
         );
         demo.ask("schedule remove one")?;
-        settle(demo, 0, 0)?;
+        wait_until_ready(demo, 0, 0)?;
     }
     demo.ask(&format!("{} --exclusive", run("compiled")))?;
     for is_crash in form::cases(vec![false, true], || [false, true].repeat(3)) {
         fail_its_node(demo, is_crash)?;
-        history.follow(demo)?;
+        history.wait_for_heartbeats(demo)?;
     }
     ensure!(!history.shows_two_at_once(), "{:?}", history.0);
     demo.ask("schedule scale one 2")?;
@@ -133,7 +133,7 @@ fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() 
 
 /// Kills the container's node or cuts it off, waits for the replacement, and brings the node back.
 fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
-    let node = settle(demo, 1, 0)?;
+    let node = wait_until_ready(demo, 1, 0)?;
     demo.until("all nodes have the image", |demo| {
         Ok(!demo.ask("schedule why one | json")?.contains("false"))
     })?;
@@ -146,7 +146,7 @@ fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
         demo.cluster.cut(node, other)?;
         demo.cluster.cut(other, node)?;
     }
-    settle(demo, 1, node)?;
+    wait_until_ready(demo, 1, node)?;
     let how = if is_crash { "killed" } else { "cut off" };
     println!(
         "node {node} was {how}; the replacement was ready after {:.1?}",
@@ -167,7 +167,11 @@ fn fail_its_node(demo: &mut Demo, is_crash: bool) -> anyhow::Result<()> {
 
 /// Asks `examples/counter.c` until told to stop, and gives the longest wait. Its two counts stay the same only while
 /// the connection between the mesh and the container does.
-fn visit(stream: &TcpStream, count: &mut u32, is_over: &AtomicBool) -> anyhow::Result<Duration> {
+fn run_client(
+    stream: &TcpStream,
+    count: &mut u32,
+    is_over: &AtomicBool,
+) -> anyhow::Result<Duration> {
     let (mut lines, mut longest) = (BufReader::new(stream).lines(), Duration::ZERO);
     loop {
         let began = Instant::now();
@@ -192,7 +196,7 @@ fn visit(stream: &TcpStream, count: &mut u32, is_over: &AtomicBool) -> anyhow::R
 #[test]
 fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::Result<()> {
     if !form::is_long() {
-        form::say_skipped("the pause of migrations is measured on a quiet host");
+        form::record_skipped("the pause of migrations is measured on a quiet host");
         return Ok(());
     }
     let scratch = Scratch::new()?;
@@ -202,18 +206,18 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
         demo.ask(&format!(
             "schedule run {engine} --name one --expose 80 --memory 5M -- {mebibytes}"
         ))?;
-        let first = settle(demo, 1, 0)?;
+        let first = wait_until_ready(demo, 1, 0)?;
         let stream = TcpStream::connect((
             "127.0.0.1",
             demo.cluster.port(1, 8000).context("the mesh's port")?,
         ))?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
         let (mut count, mut pauses, mut waits) = (0, Vec::new(), Vec::new());
-        visit(&stream, &mut count, &true.into())?;
+        run_client(&stream, &mut count, &true.into())?;
         for node in (first..first + 6).map(|it| it % 3 + 1) {
             let is_over = AtomicBool::new(false);
             waits.push(thread::scope(|scope| {
-                let client = scope.spawn(|| visit(&stream, &mut count, &is_over));
+                let client = scope.spawn(|| run_client(&stream, &mut count, &is_over));
                 let answer = demo.ask(&format!("schedule migrate one {node}"));
                 is_over.store(true, Relaxed);
                 answer.and(client.join().unwrap())
@@ -231,7 +235,7 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
         );
         slowest = pauses.into_iter().fold(slowest, Duration::max);
         demo.ask("schedule remove one")?;
-        settle(demo, 0, 0)?;
+        wait_until_ready(demo, 0, 0)?;
     }
     ensure!(
         slowest <= Duration::from_millis(100),
@@ -243,7 +247,7 @@ fn a_web_server_pauses_for_at_most_100_ms_and_keeps_its_connection() -> anyhow::
 #[test]
 fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
     if !form::is_long() {
-        form::say_skipped("the rate of placements is measured on a quiet host");
+        form::record_skipped("the rate of placements is measured on a quiet host");
         return Ok(());
     }
     let demo = &mut Demo::boot("")?;
@@ -256,7 +260,7 @@ fn hundreds_of_containers_are_placed_at_once() -> anyhow::Result<()> {
             "schedule run one --name s{service} --expose 80 --memory 64K"
         ))?;
     }
-    settle(demo, 12, 0)?;
+    wait_until_ready(demo, 12, 0)?;
     let began = Instant::now();
     for service in 0..12 {
         demo.ask(&format!("schedule scale s{service} 30"))?;

@@ -92,8 +92,8 @@ fn tamper(lab: &Lab, digest: &str, change: fn(&mut Vec<u8>)) -> anyhow::Result<(
 }
 
 fn expect(guest: &mut Guest, line: &str, text: &str) -> anyhow::Result<()> {
-    let (_, said) = guest.attempt(&format!("containers {line}"))?;
-    ensure!(said.contains(text), "{line}: {said}");
+    let (_, output) = guest.attempt(&format!("containers {line}"))?;
+    ensure!(output.contains(text), "{line}: {output}");
     Ok(())
 }
 
@@ -267,9 +267,9 @@ fn an_image_is_pulled_only_if_it_matches_its_digest() -> anyhow::Result<()> {
     File::create(&disk)?.set_len(64 << 20)?;
     let shape = lab.shape().setting("token=correct-horse");
     let mut guest = Guest::boot(&shape.virtio(Device::new("disk0", Role::Disk(disk.into()))))?;
-    guest.lay_out()?;
+    guest.format_disk()?;
     log_in(&lab, &mut guest, &module)?;
     pull(&lab, &mut guest, &module)?;
     serve(&lab, &mut guest, &module)?;
-    guest.is_well()
+    guest.check_health()
 }

@@ -28,7 +28,7 @@ fn walk(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 /// Leaves out custom sections: debug information is 95 % of the suite.
 fn stripped(module: &[u8]) -> Vec<u8> {
-    let (mut kept, mut rest) = (module[..8].to_vec(), &module[8..]);
+    let (mut output, mut rest) = (module[..8].to_vec(), &module[8..]);
     while let [id, after @ ..] = rest {
         let digits = 1 + after.iter().take_while(|byte| **byte >= 0x80).count();
         let size = after[..digits]
@@ -36,11 +36,11 @@ fn stripped(module: &[u8]) -> Vec<u8> {
             .rfold(0, |size, byte| size << 7 | usize::from(byte & 0x7f));
         let (section, after) = rest.split_at(1 + digits + size);
         if *id != 0 {
-            kept.extend(section);
+            output.extend(section);
         }
         rest = after;
     }
-    kept
+    output
 }
 
 /// Copies a test's files to a volume, and returns the option that mounts it.
@@ -80,20 +80,20 @@ fn run_test(node: &mut Node, test: &Path, name: &str) -> anyhow::Result<()> {
         options += &format!(" '{}'", argument.as_str().context("no text")?);
     }
     node.run(name, name, &options)?;
-    let (ending, printed) = (node.ending(name)?, node.printed(name)?);
+    let (ending, stdout) = (node.ending(name)?, node.logs(name)?);
     node.guest.ask(&format!("containers remove {name}"))?;
     let expected = match wanted["exit_code"].as_u64() {
         None | Some(0) => "exited".to_string(),
         Some(code) => format!("exit code {code}"),
     };
-    let is_printed = wanted["stdout"].as_str().is_none_or(|it| it == printed);
-    ensure!(ending == expected && is_printed, "{ending}: {printed}");
+    let stdout_matches = wanted["stdout"].as_str().is_none_or(|it| it == stdout);
+    ensure!(ending == expected && stdout_matches, "{ending}: {stdout}");
     Ok(())
 }
 
 fn run(engine: &'static str) -> anyhow::Result<()> {
     let Some(folder) = std::env::var_os("RAYOS_WASI_SUITE") else {
-        form::say_skipped("RAYOS_WASI_SUITE names no folder with the tests");
+        form::record_skipped("RAYOS_WASI_SUITE names no folder with the tests");
         return Ok(());
     };
     let mut tests = walk(Path::new(&folder))?;
@@ -116,7 +116,7 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
                 Err(error) => failures.push(format!("{title}: {error:#}")),
             }
         }
-        node.guest.is_well()?;
+        node.guest.check_health()?;
     }
     println!("{engine}: {passed} of {} passed", tests.len());
     ensure!(failures.is_empty(), "{failures:#?}");

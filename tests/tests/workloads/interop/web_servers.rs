@@ -38,9 +38,9 @@ fn servers() -> impl Iterator<Item = Server> {
         .into_iter()
         .flat_map(|policy| LANGUAGES.map(|it| (policy, it)));
     all.zip(8100..)
-        .map(|((policy, (ending, language)), port)| Server {
-            image: format!("web-{ending}"),
-            name: format!("{ending}-{policy}"),
+        .map(|((policy, (extension, language)), port)| Server {
+            image: format!("web-{extension}"),
+            name: format!("{extension}-{policy}"),
             policy,
             port,
             page: format!("<h1>hello from {language}</h1>"),
@@ -76,7 +76,7 @@ fn rate(lab: &Lab) -> anyhow::Result<f64> {
 }
 
 /// The part of their rate that the servers keep, and for how many seconds the offender ran.
-fn kept_beside(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)> {
+fn relative_throughput(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)> {
     let (mut pairs, mut ran) = ([(0.0, 0.0); WINDOWS], 0.0);
     for (with, without) in &mut pairs {
         *without = rate(&node.lab)?;
@@ -96,25 +96,29 @@ fn kept_beside(node: &mut Node, name: &str) -> anyhow::Result<(f64, f64)> {
 }
 
 /// Checks that a program that wants all of `what` is held; returns the part of their rate that the servers keep.
-fn offend(node: &mut Node, what: &str) -> anyhow::Result<f64> {
+fn run_offender(node: &mut Node, resource: &str) -> anyhow::Result<f64> {
     let begun = Instant::now();
     node.run(
         "greedy-c",
-        what,
-        &format!("{LIMITS} --port {GREEDY_PORT} -- {what}"),
+        resource,
+        &format!("{LIMITS} --port {GREEDY_PORT} -- {resource}"),
     )?;
-    node.guest.ask(&format!("containers pause {what}"))?;
+    node.guest.ask(&format!("containers pause {resource}"))?;
     let before = begun.elapsed().as_secs_f64();
     let stream = node.lab.within(|| request(GREEDY_PORT))?;
     let reader = std::io::BufReader::new(stream.try_clone()?);
     let download = thread::spawn(move || reader.bytes().map_while(Result::ok).count());
-    let (kept, ran) = kept_beside(node, what)?;
+    let (ratio, ran) = relative_throughput(node, resource)?;
     stream.shutdown(Shutdown::Both)?;
     let bytes = download.join().ok().context("the client broke")? as f64;
-    let busy = node.cell(what, "busy_ns")?.as_f64().context("no time")? / 1e9;
+    let busy = node
+        .cell(resource, "busy_ns")?
+        .as_f64()
+        .context("no time")?
+        / 1e9;
     // Waiting for the next slice goes on during a pause, so the share is a little more than the limit.
-    let (got, allowed, unit) = match what {
-        "memory" | "disk" => (node.printed(what)?.parse()?, 512.0..=1024.0, "KiB"),
+    let (got, allowed, unit) = match resource {
+        "memory" | "disk" => (node.logs(resource)?.parse()?, 512.0..=1024.0, "KiB"),
         "network" => (
             bytes / 1024.0 / begun.elapsed().as_secs_f64(),
             8.0..=72.0,
@@ -122,16 +126,16 @@ fn offend(node: &mut Node, what: &str) -> anyhow::Result<f64> {
         ),
         _ => (100.0 * busy / (before + ran), 0.1..=10.0, "% of a core"),
     };
-    println!("{what}: the offender got {got:.1} {unit}");
-    ensure!(allowed.contains(&got), "{what} is not held");
-    node.guest.ask(&format!("containers stop {what}"))?;
-    Ok(kept)
+    println!("{resource}: the offender got {got:.1} {unit}");
+    ensure!(allowed.contains(&got), "{resource} is not held");
+    node.guest.ask(&format!("containers stop {resource}"))?;
+    Ok(ratio)
 }
 
 fn expect_in_browser(lab: &Lab, server: &Server) -> anyhow::Result<()> {
     let url = format!("http://{GUEST}:{}/", server.port);
     let profile = format!("--user-data-dir={}/browser", lab.scratch().path().display());
-    let words = [
+    let arguments = [
         "--headless",
         "--no-sandbox",
         "--no-proxy-server",
@@ -139,7 +143,7 @@ fn expect_in_browser(lab: &Lab, server: &Server) -> anyhow::Result<()> {
         "--dump-dom",
         &url,
     ];
-    let page = lab.run("chromium", &words)?;
+    let page = lab.run("chromium", &arguments)?;
     ensure!(page.contains(&server.page), "{}: {page}", server.name);
     Ok(())
 }
@@ -172,16 +176,16 @@ fn expect_policies(node: &mut Node) -> anyhow::Result<()> {
 #[test]
 fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
     if !form::is_long() {
-        form::say_skipped(
+        form::record_skipped(
             "it fetches compilers and measures for minutes; `cargo xtask test --interop --long` runs it",
         );
         return Ok(());
     }
     let scratch = Scratch::new()?;
     let mut modules = vec![examples::build("tests/programs/greedy.c", scratch.path())?];
-    for (ending, _) in LANGUAGES {
+    for (extension, _) in LANGUAGES {
         modules.push(examples::build(
-            &format!("examples/web.{ending}"),
+            &format!("examples/web.{extension}"),
             scratch.path(),
         )?);
     }
@@ -206,19 +210,19 @@ fn twelve_servers_outlast_offenders_and_a_power_cut() -> anyhow::Result<()> {
         )?;
         ensure!(node.curl(port, "/", &[])?.contains(&page), "{name}");
     }
-    let mut least = f64::MAX;
-    for what in ["cpu", "memory", "disk", "network", "output"] {
-        least = least.min(offend(&mut node, what)?);
+    let mut min_ratio = f64::MAX;
+    for resource in ["cpu", "memory", "disk", "network", "output"] {
+        min_ratio = min_ratio.min(run_offender(&mut node, resource)?);
     }
     node.cut_power()?;
     expect_policies(&mut node)?;
     servers()
         .take(LANGUAGES.len())
         .try_for_each(|it| expect_in_browser(&node.lab, &it))?;
-    node.guest.is_well()?;
+    node.guest.check_health()?;
     ensure!(
-        least >= 0.9,
-        "the servers kept only {least:.2} of their rate"
+        min_ratio >= 0.9,
+        "the servers kept only {min_ratio:.2} of their rate"
     );
     Ok(())
 }

@@ -54,7 +54,7 @@ fn a_register_is_the_hash_of_what_it_was_and_the_digest() {
 }
 
 #[test]
-fn an_event_that_is_only_told_changes_no_register_but_a_locality_starts_the_first() {
+fn no_action_events_extend_nothing_but_a_locality_initialises_pcr_0() {
     let mut log = sample();
     add(&mut log, 3, EV_NO_ACTION, b"only told");
     let before = EventLog::parse(&log).unwrap().replay(Bank::Sha1);
@@ -71,12 +71,12 @@ fn text_with_the_digest_of_another_text_is_found() {
     let text = log.len() - 1;
     log[text] ^= 1;
     let log = EventLog::parse(&log).unwrap();
-    assert_eq!(log.events[0].bank_that_differs(), None);
-    assert_eq!(log.events[1].bank_that_differs(), Some(Bank::Sha1));
+    assert_eq!(log.events[0].mismatched_bank(), None);
+    assert_eq!(log.events[1].mismatched_bank(), Some(Bank::Sha1));
 }
 
 #[test]
-fn an_algorithm_that_nobody_here_knows_is_passed_over() {
+fn an_unknown_algorithm_is_skipped() {
     let mut log = header_of(&[(0x12, 32), (11, 32)]);
     log.extend([8_u32, EV_IPL, 2].map(u32::to_le_bytes).concat());
     for number in [0x12_u16, 11] {
@@ -90,7 +90,7 @@ fn an_algorithm_that_nobody_here_knows_is_passed_over() {
 }
 
 #[test]
-fn what_no_firmware_writes_is_refused_with_its_place() {
+fn malformed_logs_are_rejected_with_the_offset() {
     let with = |change: fn(&mut Vec<u8>)| {
         let mut log = sample();
         change(&mut log);
@@ -108,15 +108,15 @@ fn what_no_firmware_writes_is_refused_with_its_place() {
         (|log| log[69 + 12] = 0x12, "does not name algorithm 0x0012"),
         (|log| log.truncate(100), "event 0 of the log, at byte 69"),
     ] {
-        let said = with(change);
-        assert!(said.contains(reason), "{reason}: {said}");
+        let output = with(change);
+        assert!(output.contains(reason), "{reason}: {output}");
     }
     let twice = header_of(&[(11, 32), (11, 32)]);
     assert!(EventLog::parse(&twice).is_err());
 }
 
 #[test]
-fn no_bytes_at_all_make_the_reader_fail_in_another_way_than_with_an_error() {
+fn corrupt_logs_never_cause_a_panic() {
     let log = sample();
     for length in 0..log.len() {
         // Whole events may end anywhere; half ones may not.

@@ -67,7 +67,7 @@ fn golden() -> Golden {
 }
 
 #[test]
-fn what_was_built_is_said_to_be_so() {
+fn an_unchanged_build_passes() {
     let items = Log::as_built().items();
     assert_eq!(items.len(), 2);
     assert!(
@@ -99,7 +99,7 @@ fn what_is_not_measured_or_measured_twice_is_named() {
 }
 
 #[test]
-fn what_has_no_place_in_the_kernels_registers_is_named() {
+fn unexpected_events_are_reported() {
     for (pcr, data, said) in [
         (
             9,

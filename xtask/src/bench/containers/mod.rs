@@ -13,8 +13,8 @@ use anyhow::{Context, ensure};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::net::guest::GUEST;
-use super::net::load::{HTTP_CONNECTIONS, ask_pages};
-use super::quantity::{Promise, Unit};
+use super::net::load::{HTTP_CONNECTIONS, measure_http};
+use super::quantity::{RatioTarget, Unit};
 use crate::namespace::Namespace;
 use crate::workspace::Scratch;
 use node::{Node, Runtime};
@@ -23,14 +23,14 @@ const FIRST_PORT: u16 = 20_000;
 const MANY: u16 = 128;
 /// A run's cold start is the median of so many.
 const STARTS: usize = 5;
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 const PAGE: &[u8] = b"\r\n\r\nhello from /first\n";
 
 /// A runtime in its guest.
 struct System {
     name: &'static str,
     runtime: Runtime,
-    place: Rc<RefCell<(Node, Namespace)>>,
+    instance: Rc<RefCell<(Node, Namespace)>>,
     /// What each of the many servers took when they were started last.
     bytes_each: Cell<Option<f64>>,
 }
@@ -51,11 +51,11 @@ pub fn bench() -> anyhow::Result<Bench> {
         ("Wasmtime", Runtime::Wasmtime, linux.clone()),
         ("native", Runtime::Native, linux),
     ]
-    .map(|(name, runtime, place)| {
+    .map(|(name, runtime, instance)| {
         Rc::new(System {
             name,
             runtime,
-            place,
+            instance,
             bytes_each: Cell::default(),
         })
     });
@@ -63,7 +63,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     let mut add = |conditions: &str, measure: Measure, unit, promise, others: &[&Rc<System>]| {
         // RayOS is measured once in a run, and shown beside each peer.
         let latest = Rc::new(Cell::new(None));
-        let others = others.iter().map(|peer| (*peer, Promise::Nothing));
+        let others = others.iter().map(|peer| (*peer, RatioTarget::Nothing));
         for (peer, promise) in [(&wasmtime, promise)].into_iter().chain(others) {
             comparisons.push(Comparison {
                 conditions: conditions.to_string(),
@@ -83,28 +83,28 @@ pub fn bench() -> anyhow::Result<Bench> {
         "cold start",
         cold_start,
         Unit::Time,
-        Promise::AtMost(0.2),
+        RatioTarget::AtMost(0.2),
         others,
     );
     add(
         "HTTP handler",
         requests,
         rate,
-        Promise::AtLeast(2.0),
+        RatioTarget::AtLeast(2.0),
         others,
     );
     add(
         "start of 128",
         start_many,
         Unit::Time,
-        Promise::Nothing,
+        RatioTarget::Nothing,
         others,
     );
     add(
         "memory of each",
         bytes_each,
         Unit::Bytes,
-        Promise::Nothing,
+        RatioTarget::Nothing,
         others,
     );
     let mut notes = vec![format!(
@@ -117,7 +117,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             "CoreMark",
             measure,
             Unit::PerSecond("iterations"),
-            Promise::AtLeast(0.95),
+            RatioTarget::AtLeast(0.95),
             others,
         );
     } else {
@@ -139,7 +139,7 @@ fn contender(
     Contender {
         name: system.name.to_string(),
         measure: Box::new(move || {
-            let (node, namespace) = &mut *system.place.borrow_mut();
+            let (node, namespace) = &mut *system.instance.borrow_mut();
             if let Some(measure) = measure {
                 latest.set(None);
                 node.guest.resume()?;
@@ -168,7 +168,7 @@ fn cold_start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow
 
 fn requests(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
     start(system, node, namespace)?;
-    Ok(ask_pages(namespace, GUEST, FIRST_PORT)?.per_second)
+    Ok(measure_http(namespace, GUEST, FIRST_PORT)?.per_second)
 }
 
 fn start_many(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
@@ -200,18 +200,18 @@ fn start(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Res
 
 /// Says when the page had come.
 fn first_answer(port: u16) -> anyhow::Result<Instant> {
-    let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), ANSWER_WITHIN)?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
+    let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), RESPONSE_TIMEOUT)?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(b"GET /first HTTP/1.1\r\nHost: guest\r\n\r\n")?;
-    let (mut answer, mut piece) = (Vec::new(), [0; 1024]);
+    let (mut answer, mut chunk) = (Vec::new(), [0; 1024]);
     while !answer.ends_with(PAGE) {
-        let count = stream.read(&mut piece)?;
+        let count = stream.read(&mut chunk)?;
         ensure!(
             count > 0,
             "wrong answer: {}",
             String::from_utf8_lossy(&answer)
         );
-        answer.extend_from_slice(&piece[..count]);
+        answer.extend_from_slice(&chunk[..count]);
     }
     Ok(Instant::now())
 }

@@ -11,12 +11,12 @@ use crate::bench::disk::image::Image;
 use crate::bench::guest::{Guest, table};
 use crate::bench::net::guest::{GUEST, PREFIX, network, shape};
 use crate::bench::net::linux_guest::{self, MARKER};
-use crate::examples::succeed;
+use crate::examples::run_checked;
 use crate::namespace::Namespace;
 use crate::qemu::devices::{Device, Role};
 use crate::{compile, workspace};
 
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 pub const MEMORY_MIB: u32 = 1024;
 pub const DISK_MIB: usize = 128;
 const TOKEN: &str = "benchmark-of-containers";
@@ -83,7 +83,7 @@ impl Node {
                 "--retry-all-errors",
             ]);
             curl.args(["--oauth2-bearer", TOKEN, "-T"]).arg(&code.path);
-            succeed(curl.arg(format!("http://{GUEST}/images/{name}")))?;
+            run_checked(curl.arg(format!("http://{GUEST}/images/{name}")))?;
         }
         Ok((Node::paused(guest, Some(image))?, namespace))
     }
@@ -112,16 +112,16 @@ impl Node {
         })
     }
 
-    fn tell(&mut self, line: &str) -> anyhow::Result<String> {
+    fn execute(&mut self, line: &str) -> anyhow::Result<String> {
         match self.guest.is_rayos() {
-            true => Ok(self.guest.ask_rayos(line, WITHIN)?.to_string()),
-            false => self.guest.tell_linux(line, "<done>", WITHIN),
+            true => Ok(self.guest.run_rayos(line, TIMEOUT)?.to_string()),
+            false => self.guest.run_linux(line, "<done>", TIMEOUT),
         }
     }
 
     /// Returns when the port is open.
     pub fn start_server(&mut self, runtime: Runtime, port: u16) -> anyhow::Result<()> {
-        self.tell(&match runtime {
+        self.execute(&match runtime {
             Runtime::RayOs => format!(
                 "containers run handler --name s{port} --port {port} --handler cgi --memory 1M"
             ),
@@ -137,11 +137,11 @@ impl Node {
         if !self.guest.is_rayos() {
             let line =
                 "while pidof wasmtime native >/dev/null; do killall -q -9 wasmtime native; done";
-            return self.tell(line).map(drop);
+            return self.execute(line).map(drop);
         }
         for port in ports {
-            self.tell(&format!("containers stop s{port}"))?;
-            self.tell(&format!("containers remove s{port}"))?;
+            self.execute(&format!("containers stop s{port}"))?;
+            self.execute(&format!("containers remove s{port}"))?;
         }
         Ok(())
     }
@@ -152,9 +152,9 @@ impl Node {
             // Pages that wait in the lists of a core are free, but not a part of `MemFree`.
             let sum =
                 "awk '/pages free|count:/ { n += $NF } END { print \"free\", n }' /proc/zoneinfo";
-            return Ok(number_after(&self.tell(sum)?, "free")? * 4096.0);
+            return Ok(number_after(&self.execute(sum)?, "free")? * 4096.0);
         }
-        let document = self.guest.ask_rayos("mem", WITHIN)?;
+        let document = self.guest.run_rayos("mem", TIMEOUT)?;
         let field = |title: &str, key: &str| {
             let value = table(&document, title).and_then(|it| it["fields"][key].as_f64());
             value.with_context(|| format!("no {key} in {document}"))
@@ -170,22 +170,22 @@ impl Node {
         let command = match runtime {
             Runtime::RayOs => {
                 // `exec` waits for the output, but needs a container to run beside.
-                self.tell("containers run coremark -- 0 0 0x66 1")?;
+                self.execute("containers run coremark -- 0 0 0x66 1")?;
                 "containers exec coremark --"
             }
             Runtime::Wasmtime => "wasmtime run /coremark.wasm.code",
             Runtime::Native => "coremark",
         };
-        let said = self.tell(&format!("{command} {COREMARK_ARGUMENTS}"))?;
+        let output = self.execute(&format!("{command} {COREMARK_ARGUMENTS}"))?;
         if runtime == Runtime::RayOs {
-            self.tell("containers remove coremark")?;
+            self.execute("containers remove coremark")?;
         }
-        let is_right = COREMARK_SUMS.map(|sum| said.contains(&format!(": {sum}")));
+        let is_right = COREMARK_SUMS.map(|sum| output.contains(&format!(": {sum}")));
         ensure!(
             !is_right.contains(&false),
-            "CoreMark's results are wrong: {said}"
+            "CoreMark's results are wrong: {output}"
         );
-        number_after(&said, "Iterations/Sec")
+        number_after(&output, "Iterations/Sec")
     }
 }
 

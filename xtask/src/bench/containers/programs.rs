@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::examples::{self, succeed};
+use crate::examples::{self, run_checked};
 use crate::{linux, workspace};
 
 /// Of the same major version as the kernel's engine.
@@ -30,7 +30,7 @@ pub fn modules(directory: &Path) -> anyhow::Result<Vec<(&'static str, PathBuf)>>
 pub fn fill_linux(root: &Path) -> anyhow::Result<()> {
     let sources = workspace::root().join("xtask/src/bench/containers");
     let library = examples::python_package(WASMTIME)?.join("wasmtime/linux-x86_64/_libwasmtime.so");
-    linux::take_with_libraries(root, &library)?;
+    linux::copy_with_libraries(root, &library)?;
     let mut linked = Command::new("cc");
     linked.arg("-Wl,--no-as-needed").arg(&library);
     compile(
@@ -51,7 +51,7 @@ pub fn fill_linux(root: &Path) -> anyhow::Result<()> {
     })
 }
 
-fn compile(mut cc: Command, folder: &Path, words: &str, output: &Path) -> anyhow::Result<()> {
-    cc.current_dir(folder).args(words.split(' '));
-    succeed(cc.args(["-O2", "-o"]).arg(output))
+fn compile(mut cc: Command, folder: &Path, arguments: &str, output: &Path) -> anyhow::Result<()> {
+    cc.current_dir(folder).args(arguments.split(' '));
+    run_checked(cc.args(["-O2", "-o"]).arg(output))
 }

@@ -29,9 +29,9 @@ fn write(directory: &Path, path: &Path, mebibytes: usize) -> std::io::Result<()>
     let mut file = File::create(path)?;
     file.set_len((mebibytes * MEBIBYTE) as u64)?;
     file.seek(SeekFrom::Start(MEBIBYTE as u64))?;
-    let piece = vec![0x5a; MEBIBYTE];
+    let chunk = vec![0x5a; MEBIBYTE];
     for _ in 2..mebibytes {
-        file.write_all(&piece)?;
+        file.write_all(&chunk)?;
     }
     file.sync_all()
 }

@@ -36,10 +36,10 @@ pub fn prepare() -> anyhow::Result<linux::Guest> {
 fn make_initramfs(version: &str) -> anyhow::Result<PathBuf> {
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
     let root = scratch.path();
-    linux::take(root, Path::new(linux::BUSYBOX))?;
-    linux::take_with_libraries(root, Path::new(FIO))?;
+    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
+    linux::copy_with_libraries(root, Path::new(FIO))?;
     let modules = linux::with_hardware(linux::DISK_MODULES);
-    linux::take_modules(root, version, &modules)?;
+    linux::copy_modules(root, version, &modules)?;
     let init = INIT.replace("MODULES", &modules.join(" "));
     linux::write_program(&root.join("init"), &init)?;
     linux::pack(root, "initramfs-disk")

@@ -11,7 +11,7 @@ use crate::bench::guest::{Guest, table};
 /// How long each load runs, each time.
 pub const SECONDS: u64 = 2;
 /// Until it is over; a loaded host takes its time.
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const DEPTHS: [u64; 2] = [1, 32];
 
 pub struct Load {
@@ -75,15 +75,15 @@ impl Load {
             "--rw={} --bs={} --iodepth={} --runtime={SECONDS}{sync}",
             self.kind, self.block, self.depth
         );
-        let said = guest.tell_linux(&line, linux_guest::END, WITHIN)?;
-        rate_in_terse(&said).with_context(|| format!("fio says no rate: {}", said.trim()))
+        let output = guest.run_linux(&line, linux_guest::END, TIMEOUT)?;
+        rate_in_terse(&output).with_context(|| format!("fio says no rate: {}", output.trim()))
     }
 }
 
 /// Requests a second, as RayOS measures them itself.
 pub fn measure_rayos(guest: &mut Guest, name: &str, depth: u64) -> anyhow::Result<f64> {
     let line = format!("disk bench write disk0 force {SECONDS} {name} {depth}");
-    let document = guest.ask_rayos(&line, WITHIN)?;
+    let document = guest.run_rayos(&line, TIMEOUT)?;
     rate_of(&document, name, depth).with_context(|| format!("no figure of {name} in {document}"))
 }
 
@@ -91,18 +91,22 @@ pub fn measure_rayos(guest: &mut Guest, name: &str, depth: u64) -> anyhow::Resul
 fn rate_of(document: &Value, name: &str, depth: u64) -> Option<f64> {
     let table = table(document, "loads")?;
     let columns = table["columns"].as_array()?;
-    let place = |name: &str| columns.iter().position(|column| column == name);
-    let (load, deep, rate) = (place("load")?, place("depth")?, place("requests_per_s")?);
+    let index_of = |name: &str| columns.iter().position(|column| column == name);
+    let (load, deep, rate) = (
+        index_of("load")?,
+        index_of("depth")?,
+        index_of("requests_per_s")?,
+    );
     let mut rows = table["rows"].as_array()?.iter();
     let row = rows.find(|row| row[load] == name && row[deep] == depth)?;
     row[rate].as_f64()
 }
 
 /// In fio's terse format, version 3: the rates of reads and of writes, one of which is zero.
-fn rate_in_terse(said: &str) -> Option<f64> {
+fn rate_in_terse(output: &str) -> Option<f64> {
     const READS: usize = 7;
     const WRITES: usize = 48;
-    let line = said.lines().find(|line| line.starts_with("3;fio-"))?;
+    let line = output.lines().find(|line| line.starts_with("3;fio-"))?;
     let fields: Vec<&str> = line.split(';').collect();
     let rate = |at: usize| fields.get(at)?.parse::<f64>().ok();
     Some(rate(READS)? + rate(WRITES)?).filter(|rate| *rate > 0.0)
@@ -111,8 +115,8 @@ fn rate_in_terse(said: &str) -> Option<f64> {
 /// Its image is fresh, so another content means that something is wrong.
 pub fn check_rayos(guest: &mut Guest) -> anyhow::Result<()> {
     // Without a code it only shows what is on the disk, as soon as that is known.
-    guest.ask_rayos("storage format disk0", WITHIN)?;
-    let document = guest.ask_rayos("storage status", WITHIN)?;
+    guest.run_rayos("storage format disk0", TIMEOUT)?;
+    let document = guest.run_rayos("storage status", TIMEOUT)?;
     let is_blank = document.to_string().contains("\"blank\"");
     if !is_blank {
         bail!("RayOS does not see a blank disk: {document}");
@@ -131,8 +135,8 @@ mod tests {
         fields[0] = "3";
         fields[1] = "fio-3.33";
         fields[48] = "1234";
-        let said = format!("some warning\r\n{}\r\n", fields.join(";"));
-        assert_eq!(rate_in_terse(&said), Some(1234.0));
+        let output = format!("some warning\r\n{}\r\n", fields.join(";"));
+        assert_eq!(rate_in_terse(&output), Some(1234.0));
         assert_eq!(rate_in_terse("nothing"), None);
         let document = json!({"report": [{"title": "loads",
             "columns": ["load", "depth", "requests_per_s"],

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::guest::Guest;
-use super::quantity::{Promise, Unit};
+use super::quantity::{RatioTarget, Unit};
 use crate::qemu::devices::{Device, Role};
 use crate::qemu::model::Model;
 use crate::qemu::{Boot, Shape};
@@ -22,7 +22,7 @@ use load::{LOADS, Load, SECONDS};
 const MEMORY_MIB: u32 = 512;
 /// 256 MiB that are used, and both ends.
 const DISK_MIB: usize = 258;
-const FASTER: Promise = Promise::AtLeast(1.0);
+const FASTER: RatioTarget = RatioTarget::AtLeast(1.0);
 
 pub fn bench() -> anyhow::Result<Bench> {
     let scratch = workspace::cache().join("bench-disks");
@@ -39,8 +39,8 @@ pub fn bench() -> anyhow::Result<Bench> {
         linux_guest::MARKER,
     )?;
     linux.pause()?;
-    let rayos = Party::new("RayOS".to_string(), rayos, ours);
-    let linux = Party::new(format!("Linux {}, fio", guest.version), linux, theirs);
+    let rayos = DiskGuest::new("RayOS".to_string(), rayos, ours);
+    let linux = DiskGuest::new(format!("Linux {}, fio", guest.version), linux, theirs);
     let comparisons = LOADS.iter().map(|load| Comparison {
         conditions: load.conditions(),
         ours: rayos.contender(load),
@@ -61,16 +61,16 @@ pub fn bench() -> anyhow::Result<Bench> {
 
 /// A guest with its disk.
 #[derive(Clone)]
-struct Party {
+struct DiskGuest {
     name: String,
     guest: Rc<RefCell<Guest>>,
     /// Removed when the last contender is gone.
     image: Rc<Image>,
 }
 
-impl Party {
+impl DiskGuest {
     fn new(name: String, guest: Guest, image: Image) -> Self {
-        Party {
+        DiskGuest {
             name,
             guest: Rc::new(RefCell::new(guest)),
             image: Rc::new(image),

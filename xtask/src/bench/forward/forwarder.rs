@@ -15,10 +15,10 @@ use crate::qemu::devices::{Backend, Device};
 use crate::qemu::{Boot, Shape};
 use crate::{linux, process};
 
-pub const WITHIN: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 const RULES: u32 = 2048;
 /// Frames arrive complete, as from a wire: XDP would forward an open checksum as a wrong one.
-const WITHHELD: [&str; 5] = [
+const DISABLED_OFFLOADS: [&str; 5] = [
     "guest_csum",
     "guest_tso4",
     "guest_tso6",
@@ -54,7 +54,7 @@ Xdp)
 esac";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Way {
+pub enum ForwardingMode {
     Switch,
     SwitchWithRules,
     OwnCore,
@@ -64,17 +64,21 @@ pub enum Way {
     Xdp,
 }
 
-impl Way {
-    pub const ALL: [Way; 7] = [
-        Way::Switch,
-        Way::SwitchWithRules,
-        Way::OwnCore,
-        Way::Limit,
-        Way::Bridge,
-        Way::Flowtable,
-        Way::Xdp,
+impl ForwardingMode {
+    pub const ALL: [ForwardingMode; 7] = [
+        ForwardingMode::Switch,
+        ForwardingMode::SwitchWithRules,
+        ForwardingMode::OwnCore,
+        ForwardingMode::Limit,
+        ForwardingMode::Bridge,
+        ForwardingMode::Flowtable,
+        ForwardingMode::Xdp,
     ];
-    pub const LINUX: [Way; 3] = [Way::Bridge, Way::Flowtable, Way::Xdp];
+    pub const LINUX: [ForwardingMode; 3] = [
+        ForwardingMode::Bridge,
+        ForwardingMode::Flowtable,
+        ForwardingMode::Xdp,
+    ];
 
     pub fn name(self) -> &'static str {
         [
@@ -116,7 +120,7 @@ pub fn prepare_linux() -> anyhow::Result<linux::Guest> {
             );
             fs::write(root.join("rules"), table)?;
             assemble(&root.join("cross.o"))?;
-            linux::take_modules(root, &linux::kernel_version().unwrap_or_default(), &modules)
+            linux::copy_modules(root, &linux::kernel_version().unwrap_or_default(), &modules)
         },
     )
 }
@@ -126,15 +130,15 @@ fn assemble(object: &Path) -> anyhow::Result<()> {
     assembler
         .args(["-triple=bpfel", "-filetype=obj", "-o"])
         .arg(object);
-    let said = process::ask_with_input(
+    let output = process::output_with_input(
         &mut assembler,
         XDP_PROGRAM.as_bytes(),
-        Deadline::after(WITHIN),
+        Deadline::after(TIMEOUT),
     )?;
     ensure!(
-        said.success,
+        output.success,
         "the XDP program does not assemble: {}",
-        said.stderr
+        output.stderr
     );
     Ok(())
 }
@@ -147,16 +151,16 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    pub fn boot(way: Way, linux: &linux::Guest) -> anyhow::Result<Forwarder> {
+    pub fn boot(way: ForwardingMode, linux: &linux::Guest) -> anyhow::Result<Forwarder> {
         let sides = [Namespace::new()?, Namespace::new()?];
         let mut shape = Shape::new(Boot::Pvh)
-            .cores(if way == Way::OwnCore { 2 } else { 1 })
+            .cores(if way == ForwardingMode::OwnCore { 2 } else { 1 })
             .memory_mib(256)
             .in_namespace(sides[0].file());
         for card in 0..2 {
             let tap = format!("tap{card}");
             let (name, address) = (format!("net{card}"), format!("52:54:00:00:00:0{card}"));
-            let device = if way == Way::OwnCore {
+            let device = if way == ForwardingMode::OwnCore {
                 sides[0].add_tap_with(&tap, "multi_queue")?;
                 Device::network(&name, Backend::QueuedTap(tap, 2), &address)
                     .with("mq")
@@ -166,28 +170,32 @@ impl Forwarder {
                 Device::network(&name, Backend::Tap(tap), &address)
             };
             shape = shape.virtio(
-                WITHHELD
+                DISABLED_OFFLOADS
                     .iter()
                     .fold(device, |it, name| it.feature(name, false)),
             );
         }
-        let mut guest = if Way::LINUX.contains(&way) {
+        let mut guest = if ForwardingMode::LINUX.contains(&way) {
             let shape = shape.setting(&format!("net.ifnames=0 address=10.0.0.1/24 way={way:?}"));
             Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, MARKER)?
         } else {
             let mut guest = Guest::boot_rayos(shape.setting("ip=off"))?;
-            let direct = if way == Way::Limit { "--direct" } else { "" };
-            guest.ask_rayos(
+            let direct = if way == ForwardingMode::Limit {
+                "--direct"
+            } else {
+                ""
+            };
+            guest.run_rayos(
                 &format!("network create n --uplink eth0 --uplink eth1 {direct}"),
-                WITHIN,
+                TIMEOUT,
             )?;
-            if way == Way::OwnCore {
-                guest.ask_rayos("netio dedicate 1", WITHIN)?;
+            if way == ForwardingMode::OwnCore {
+                guest.run_rayos("netio dedicate 1", TIMEOUT)?;
             }
-            for (from, port) in rules().filter(|_| way == Way::SwitchWithRules) {
-                guest.ask_rayos(
+            for (from, port) in rules().filter(|_| way == ForwardingMode::SwitchWithRules) {
+                guest.run_rayos(
                     &format!("firewall add deny udp from {from} port {port}"),
-                    WITHIN,
+                    TIMEOUT,
                 )?;
             }
             guest
@@ -197,7 +205,7 @@ impl Forwarder {
         sides[1].ip("route add local 10.9.0.0/16 dev lo")?;
         for (own, side) in sides.iter().enumerate() {
             let next = match way {
-                Way::Flowtable => format!("52:54:00:00:00:0{own}"),
+                ForwardingMode::Flowtable => format!("52:54:00:00:00:0{own}"),
                 _ => format!("02:00:00:00:00:0{}", 1 - own),
             };
             side.ip(&format!("link set tap{own} address 02:00:00:00:00:0{own}"))?;

@@ -9,8 +9,8 @@ use std::rc::Rc;
 use anyhow::Context;
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
-use super::quantity::{Promise, Unit};
-use forwarder::{Forwarder, WITHIN, Way};
+use super::quantity::{RatioTarget, Unit};
+use forwarder::{Forwarder, ForwardingMode, TIMEOUT};
 use traffic::{Load, Traffic};
 
 /// Bytes of a frame, and flows.
@@ -31,15 +31,15 @@ const FLOOD_PER_SECOND: f64 = 3300.0;
 const PROBES_PER_SECOND: f64 = 2000.0;
 
 /// All guests, and what they did with the latest load.
-struct Field {
+struct Testbed {
     forwarders: Vec<Forwarder>,
-    rates: Option<[f64; Way::ALL.len()]>,
+    rates: Option<[f64; ForwardingMode::ALL.len()]>,
 }
 
-impl Field {
+impl Testbed {
     fn run(
         &mut self,
-        way: Way,
+        way: ForwardingMode,
         load: Load,
         work: impl FnOnce(&Traffic) -> anyhow::Result<f64>,
     ) -> anyhow::Result<f64> {
@@ -52,18 +52,18 @@ impl Field {
 
     fn measure_all(&mut self, load: Load) -> anyhow::Result<f64> {
         let mut rates = self.rates.take().unwrap_or_default();
-        for way in Way::ALL {
+        for way in ForwardingMode::ALL {
             rates[way as usize] = self.run(way, load, |traffic| traffic.packets_per_second())?;
         }
         self.rates = Some(rates);
-        self.rate(Way::Switch)
+        self.rate(ForwardingMode::Switch)
     }
 
-    fn rate(&self, way: Way) -> anyhow::Result<f64> {
+    fn rate(&self, way: ForwardingMode) -> anyhow::Result<f64> {
         Ok(self.rates.context("the load failed")?[way as usize])
     }
 
-    fn best_linux(&self) -> anyhow::Result<Way> {
+    fn best_linux(&self) -> anyhow::Result<ForwardingMode> {
         let better = |best, way| {
             Ok(if self.rate(way)? > self.rate(best)? {
                 way
@@ -71,7 +71,9 @@ impl Field {
                 best
             })
         };
-        Way::LINUX.into_iter().try_fold(Way::Bridge, better)
+        ForwardingMode::LINUX
+            .into_iter()
+            .try_fold(ForwardingMode::Bridge, better)
     }
 
     fn target(&self) -> anyhow::Result<f64> {
@@ -79,19 +81,19 @@ impl Field {
         // What Linux has reached is not beyond the limit.
         Ok(f64::min(
             2.0 * linux,
-            0.8 * self.rate(Way::Limit)?.max(linux),
+            0.8 * self.rate(ForwardingMode::Limit)?.max(linux),
         ))
     }
 
-    fn latency(&mut self, way: Way) -> anyhow::Result<f64> {
+    fn latency(&mut self, way: ForwardingMode) -> anyhow::Result<f64> {
         let half = self.rate(self.best_linux()?)? / 2.0;
         self.run(way, LATENCY_LOAD, |traffic| traffic.latency(half, 0.0))
     }
 
     fn shape(&mut self, rate: &str) -> anyhow::Result<()> {
-        let guest = &mut self.forwarders[Way::Switch as usize].guest;
+        let guest = &mut self.forwarders[ForwardingMode::Switch as usize].guest;
         guest.resume()?;
-        guest.ask_rayos(&format!("netio shape eth1 --rate {rate}"), WITHIN)?;
+        guest.run_rayos(&format!("netio shape eth1 --rate {rate}"), TIMEOUT)?;
         guest.pause()
     }
 
@@ -101,7 +103,7 @@ impl Field {
             flows: 1,
             ..LATENCY_LOAD
         };
-        let result = self.run(Way::Switch, load, |traffic| {
+        let result = self.run(ForwardingMode::Switch, load, |traffic| {
             traffic.latency(PROBES_PER_SECOND, flood_per_second)
         });
         self.shape("none").and(result)
@@ -109,19 +111,19 @@ impl Field {
 }
 
 fn contender(
-    field: &Rc<RefCell<Field>>,
-    (name, way): (&str, Way),
-    value: impl Fn(&mut Field) -> anyhow::Result<f64> + 'static,
+    testbed: &Rc<RefCell<Testbed>>,
+    (name, way): (&str, ForwardingMode),
+    value: impl Fn(&mut Testbed) -> anyhow::Result<f64> + 'static,
 ) -> Contender {
-    let field = field.clone();
+    let testbed = testbed.clone();
     let measure = move || {
-        let mut field = field.borrow_mut();
-        let command_line = field.forwarders[way as usize]
+        let mut testbed = testbed.borrow_mut();
+        let command_line = testbed.forwarders[way as usize]
             .guest
             .command_line()
             .to_string();
         Ok(Sample {
-            value: value(&mut field)?,
+            value: value(&mut testbed)?,
             command_line,
         })
     };
@@ -132,24 +134,44 @@ fn contender(
 }
 
 /// The first comparison of a load measures all guests; the others look at that.
-fn compare(field: &Rc<RefCell<Field>>, load: Load) -> Vec<Comparison> {
+fn compare(testbed: &Rc<RefCell<Testbed>>, load: Load) -> Vec<Comparison> {
     let conditions = format!("{} bytes, {} flows", load.frame_bytes, load.flows);
-    let rate = |way: Way| contender(field, (way.name(), way), move |it| it.rate(way));
-    let first = contender(field, ("RayOS", Way::Switch), move |it| {
+    let rate = |way: ForwardingMode| contender(testbed, (way.name(), way), move |it| it.rate(way));
+    let first = contender(testbed, ("RayOS", ForwardingMode::Switch), move |it| {
         it.measure_all(load)
     });
-    let target = || contender(field, ("the target", Way::Limit), |it| it.target());
+    let target = || {
+        contender(testbed, ("the target", ForwardingMode::Limit), |it| {
+            it.target()
+        })
+    };
     let pairs = [
-        (first, rate(Way::Bridge), Promise::Nothing),
+        (first, rate(ForwardingMode::Bridge), RatioTarget::Nothing),
         (
-            rate(Way::SwitchWithRules),
-            rate(Way::Flowtable),
-            Promise::Nothing,
+            rate(ForwardingMode::SwitchWithRules),
+            rate(ForwardingMode::Flowtable),
+            RatioTarget::Nothing,
         ),
-        (rate(Way::Switch), rate(Way::Xdp), Promise::Nothing),
-        (rate(Way::OwnCore), rate(Way::Switch), Promise::Nothing),
-        (rate(Way::Switch), rate(Way::Limit), Promise::AtLeast(0.8)),
-        (rate(Way::SwitchWithRules), target(), Promise::AtLeast(1.0)),
+        (
+            rate(ForwardingMode::Switch),
+            rate(ForwardingMode::Xdp),
+            RatioTarget::Nothing,
+        ),
+        (
+            rate(ForwardingMode::OwnCore),
+            rate(ForwardingMode::Switch),
+            RatioTarget::Nothing,
+        ),
+        (
+            rate(ForwardingMode::Switch),
+            rate(ForwardingMode::Limit),
+            RatioTarget::AtLeast(0.8),
+        ),
+        (
+            rate(ForwardingMode::SwitchWithRules),
+            target(),
+            RatioTarget::AtLeast(1.0),
+        ),
     ];
     let unit = Unit::PerSecond("packets");
     let mut all = Vec::from(pairs.map(|(ours, peer, promise)| Comparison {
@@ -160,15 +182,15 @@ fn compare(field: &Rc<RefCell<Field>>, load: Load) -> Vec<Comparison> {
         promise,
     }));
     if (load.frame_bytes, load.flows) == (LATENCY_LOAD.frame_bytes, LATENCY_LOAD.flows) {
-        let ours = Way::SwitchWithRules;
+        let ours = ForwardingMode::SwitchWithRules;
         all.push(Comparison {
             conditions: format!("{conditions}, P99 at half the rate of the best Linux"),
-            ours: contender(field, (ours.name(), ours), move |it| it.latency(ours)),
-            peer: contender(field, ("the best Linux", Way::Xdp), |it| {
+            ours: contender(testbed, (ours.name(), ours), move |it| it.latency(ours)),
+            peer: contender(testbed, ("the best Linux", ForwardingMode::Xdp), |it| {
                 it.latency(it.best_linux()?)
             }),
             unit: Unit::Time,
-            promise: Promise::AtMost(1.0),
+            promise: RatioTarget::AtMost(1.0),
         });
     }
     all
@@ -176,26 +198,28 @@ fn compare(field: &Rc<RefCell<Field>>, load: Load) -> Vec<Comparison> {
 
 pub fn bench() -> anyhow::Result<Bench> {
     let linux = forwarder::prepare_linux()?;
-    let forwarders = Way::ALL
+    let forwarders = ForwardingMode::ALL
         .iter()
         .map(|way| Forwarder::boot(*way, &linux).context(way.name()));
-    let field = Rc::new(RefCell::new(Field {
+    let testbed = Rc::new(RefCell::new(Testbed {
         forwarders: forwarders.collect::<Result<_, _>>()?,
         rates: None,
     }));
     let loads = LOADS
         .into_iter()
-        .flat_map(|(frame_bytes, flows)| compare(&field, Load { frame_bytes, flows }));
+        .flat_map(|(frame_bytes, flows)| compare(&testbed, Load { frame_bytes, flows }));
     let classes = Comparison {
         conditions: "P99 of the highest class at a port of 20 Mbit/s".to_string(),
         ours: contender(
-            &field,
-            ("beside 40 Mbit/s of the lowest", Way::Switch),
+            &testbed,
+            ("beside 40 Mbit/s of the lowest", ForwardingMode::Switch),
             |it| it.latency_beside(FLOOD_PER_SECOND),
         ),
-        peer: contender(&field, ("alone", Way::Switch), |it| it.latency_beside(0.0)),
+        peer: contender(&testbed, ("alone", ForwardingMode::Switch), |it| {
+            it.latency_beside(0.0)
+        }),
         unit: Unit::Time,
-        promise: Promise::AtMost(1.2),
+        promise: RatioTarget::AtMost(1.2),
     };
     Ok(Bench {
         name: "forward",

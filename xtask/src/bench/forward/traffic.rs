@@ -11,7 +11,7 @@ use rustix::net::sockopt;
 use super::forwarder::Forwarder;
 use crate::bench::statistics::Samples;
 
-const LASTS: Duration = Duration::from_millis(400);
+const DURATION: Duration = Duration::from_millis(400);
 const HEADERS_BYTES: usize = 42;
 /// Frames that the guest has taken, and that it has sent: the side, and the column of its `net/dev`.
 const TAKEN: (usize, usize) = (0, 9);
@@ -20,7 +20,7 @@ const ARRIVED: (usize, usize) = (1, 1);
 const WINDOW: u64 = 512;
 const PAUSE: Duration = Duration::from_micros(200);
 const LOST_AFTER: Duration = Duration::from_millis(100);
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const PORT: u16 = 9;
 /// DSCP CS6 and CS1.
 const HIGHEST: u8 = 48 << 2;
@@ -45,7 +45,7 @@ fn target(flow: u64) -> SocketAddrV4 {
 
 fn bind(address: Ipv4Addr, port: u16) -> anyhow::Result<UdpSocket> {
     let socket = UdpSocket::bind((address, port))?;
-    socket.set_read_timeout(Some(ANSWER_WITHIN))?;
+    socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     Ok(socket)
 }
 
@@ -93,7 +93,7 @@ impl<'a> Traffic<'a> {
         let payload = vec![0; self.load.frame_bytes - HEADERS_BYTES];
         let (mut sent, before, started) =
             (self.counted(TAKEN)?, self.counted(ARRIVED)?, Instant::now());
-        while started.elapsed() < LASTS {
+        while started.elapsed() < DURATION {
             let allowed = self.counted(TAKEN)? + WINDOW;
             if allowed < sent + WINDOW / 8 {
                 thread::sleep(PAUSE);
@@ -134,7 +134,7 @@ impl<'a> Traffic<'a> {
             });
             let mut payload = vec![0; self.load.frame_bytes - HEADERS_BYTES];
             let (mut sent, mut flooded) = (0, 0.0);
-            while started.elapsed() < 2 * LASTS {
+            while started.elapsed() < 2 * DURATION {
                 if (sent as f64) < now() * per_second {
                     payload[..8].copy_from_slice(&now().to_le_bytes());
                     self.sender

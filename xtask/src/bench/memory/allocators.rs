@@ -10,14 +10,14 @@ use serde_json::json;
 use crate::bench::containers::node::{DISK_MIB, Node, Runtime};
 use crate::bench::guest::{Guest, table};
 use crate::bench::net::guest::GUEST;
-use crate::bench::net::load::ask_pages;
-use crate::bench::raft::single::ask;
+use crate::bench::net::load::measure_http;
+use crate::bench::raft::single::redis_benchmark;
 use crate::deadline::Deadline;
 use crate::outcome::Outcome;
 use crate::workspace::{self, Scratch};
 use crate::{examples, process};
 
-const WITHIN: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// The store's quota depends on it.
 const STORE_DISK_MIB: usize = 1024;
 const PORT: u16 = 20_000;
@@ -41,15 +41,15 @@ pub fn command() -> anyhow::Result<ExitCode> {
         node.guest.resume()?;
         if modules.is_empty() {
             let deadline = Deadline::after(Duration::from_secs(20));
-            while let Err(error) = ask(&network, "SET", 1, 1) {
+            while let Err(error) = redis_benchmark(&network, "SET", 1, 1) {
                 ensure!(!deadline.is_over(), error);
             }
             for command in ["SET", "GET", "SET"] {
-                ask(&network, command, 8, 10_000)?;
+                redis_benchmark(&network, command, 8, 10_000)?;
             }
         } else {
             node.start_server(Runtime::RayOs, PORT)?;
-            ask_pages(&network, GUEST, PORT)?;
+            measure_http(&network, GUEST, PORT)?;
         }
         save(&mut node.guest, trace)?;
     }
@@ -61,20 +61,20 @@ pub fn command() -> anyhow::Result<ExitCode> {
         .args(["run", "--quiet", "--release", "--locked"])
         .args(traces);
     ensure!(
-        process::run(&mut cargo, Deadline::after(WITHIN))?.success(),
+        process::run(&mut cargo, Deadline::after(TIMEOUT))?.success(),
         "the replay has failed"
     );
     Ok(Outcome::Success.into())
 }
 
 fn save(guest: &mut Guest, file: &Path) -> anyhow::Result<()> {
-    let document = guest.ask_rayos("mem trace", WITHIN)?;
+    let document = guest.run_rayos("mem trace", TIMEOUT)?;
     let trace = &table(&document, "trace").context("no trace")?["fields"];
     let range =
         json!({ "val": trace["physical_address"], "size": trace["size_bytes"], "filename": file });
     guest
         .machine()?
         .qmp()
-        .execute("pmemsave", range, Deadline::after(WITHIN))
+        .execute("pmemsave", range, Deadline::after(TIMEOUT))
         .map(drop)
 }

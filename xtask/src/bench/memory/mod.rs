@@ -13,14 +13,14 @@ use anyhow::{Context, ensure};
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::containers::node::{DISK_MIB, Node};
 use super::guest::{Guest, table};
-use super::quantity::{Promise, Unit};
-use crate::examples::{self, succeed};
+use super::quantity::{RatioTarget, Unit};
+use crate::examples::{self, run_checked};
 use crate::linux::{self, MARKER, ZRAM_MODULES};
 use crate::qemu::{Boot, Shape};
 use crate::workspace::{self, Scratch};
 
 pub const PAGES_SOURCE: &str = "xtask/src/bench/memory/pages.c";
-const WITHIN: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const RUN: Duration = Duration::from_secs(5);
 const MEMORY_MIB: u32 = 256;
 const PROGRAMS: usize = 4;
@@ -70,7 +70,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             ours,
             peer,
             unit,
-            promise: Promise::Nothing,
+            promise: RatioTarget::Nothing,
         }
     };
     Ok(Bench {
@@ -88,14 +88,14 @@ pub fn bench() -> anyhow::Result<Bench> {
 fn boot_linux() -> anyhow::Result<Guest> {
     let (scratch, (kernel, version)) = (Scratch::new()?, linux::zram_kernel()?);
     let root = scratch.path();
-    linux::take(root, Path::new(linux::BUSYBOX))?;
-    linux::take_modules(root, &version, ZRAM_MODULES)?;
+    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
+    linux::copy_modules(root, &version, ZRAM_MODULES)?;
     linux::write_program(
         &root.join("init"),
         &INIT.replace("MODULES", &linux::load_modules(ZRAM_MODULES)),
     )?;
     let mut cc = Command::new("cc");
-    succeed(
+    run_checked(
         cc.current_dir(workspace::root())
             .args(["-O2", "-static", PAGES_SOURCE, "-o"])
             .arg(root.join("bin/pages")),
@@ -110,19 +110,22 @@ fn boot_linux() -> anyhow::Result<Guest> {
 }
 
 /// Runs the line for its system once for each program, whose number replaces `#`.
-fn tell_each(guest: &mut Guest, rayos: &str, linux: &str) -> anyhow::Result<Vec<String>> {
-    let tell = |number: String| match guest.is_rayos() {
+fn run_each(guest: &mut Guest, rayos: &str, linux: &str) -> anyhow::Result<Vec<String>> {
+    let execute = |number: String| match guest.is_rayos() {
         true => Ok(guest
-            .ask_rayos(&rayos.replace('#', &number), WITHIN)?
+            .run_rayos(&rayos.replace('#', &number), TIMEOUT)?
             .to_string()),
-        false => guest.tell_linux(&linux.replace('#', &number), "<done>", WITHIN),
+        false => guest.run_linux(&linux.replace('#', &number), "<done>", TIMEOUT),
     };
-    (0..PROGRAMS).map(|it| it.to_string()).map(tell).collect()
+    (0..PROGRAMS)
+        .map(|it| it.to_string())
+        .map(execute)
+        .collect()
 }
 
 fn start(guest: &mut Guest) -> anyhow::Result<()> {
     guest.resume()?;
-    tell_each(
+    run_each(
         guest,
         "containers run pages --name p# --memory 104M -- 100 # 0",
         "pages 100 # 0 >/p# &",
@@ -130,7 +133,7 @@ fn start(guest: &mut Guest) -> anyhow::Result<()> {
     let begun = Instant::now();
     while checked(guest)?.contains(&0) {
         ensure!(
-            begun.elapsed() < WITHIN,
+            begun.elapsed() < TIMEOUT,
             "the programs have not filled their memory"
         );
         std::thread::sleep(Duration::from_secs(1));
@@ -139,9 +142,9 @@ fn start(guest: &mut Guest) -> anyhow::Result<()> {
 }
 
 /// The last count in the output of such a program.
-pub fn pages_checked(said: &str) -> anyhow::Result<u64> {
-    ensure!(!said.contains(" page "), "a program has failed: {said}");
-    let rest = said.rsplit_once("checked ").map_or("0", |(_, rest)| rest);
+pub fn pages_checked(output: &str) -> anyhow::Result<u64> {
+    ensure!(!output.contains(" page "), "a program has failed: {output}");
+    let rest = output.rsplit_once("checked ").map_or("0", |(_, rest)| rest);
     Ok(rest
         .split(|it: char| !it.is_ascii_digit())
         .next()
@@ -150,8 +153,8 @@ pub fn pages_checked(said: &str) -> anyhow::Result<u64> {
 }
 
 fn checked(guest: &mut Guest) -> anyhow::Result<Vec<u64>> {
-    let said = tell_each(guest, "containers logs p# --tail 1", "tail -n 1 /p#")?;
-    said.iter().map(|it| pages_checked(it)).collect()
+    let output = run_each(guest, "containers logs p# --tail 1", "tail -n 1 /p#")?;
+    output.iter().map(|it| pages_checked(it)).collect()
 }
 
 fn rate(guest: &mut Guest) -> anyhow::Result<f64> {
@@ -170,13 +173,13 @@ fn rate(guest: &mut Guest) -> anyhow::Result<f64> {
 fn cost(guest: &mut Guest) -> anyhow::Result<f64> {
     if !guest.is_rayos() {
         let line = "awk '{ print ($3 - 4096 * $8) / ($1 - 4096 * $8) * 1048576 }' /sys/block/zram0/mm_stat";
-        let said = guest.tell_linux(line, "<done>", WITHIN)?;
-        return said
+        let output = guest.run_linux(line, "<done>", TIMEOUT)?;
+        return output
             .split_whitespace()
             .find_map(|it| it.parse().ok())
-            .context(said);
+            .context(output);
     }
-    let document = guest.ask_rayos("compress", WITHIN)?;
+    let document = guest.run_rayos("compress", TIMEOUT)?;
     let field = |key| {
         table(&document, "compression")
             .and_then(|it| it["fields"][key].as_f64())

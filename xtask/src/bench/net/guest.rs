@@ -14,7 +14,7 @@ use crate::namespace::Namespace;
 use crate::qemu::devices::{Backend, Device, HARDWARE_ADDRESS};
 use crate::qemu::{Boot, Shape};
 
-const ASK_WITHIN: Duration = Duration::from_secs(10);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub const HOST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 pub const GUEST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 2);
@@ -45,7 +45,10 @@ impl Guest {
     pub fn boot_limit() -> anyhow::Result<Guest> {
         let namespace = network()?;
         let mut inner = guest::Guest::boot_rayos(shape(&namespace).setting("ip=off"))?;
-        inner.ask_rayos("network create ring --direct --uplink eth0", ASK_WITHIN)?;
+        inner.run_rayos(
+            "network create ring --direct --uplink eth0",
+            COMMAND_TIMEOUT,
+        )?;
         inner.pause()?;
         namespace.ip(&format!(
             "neigh add {GUEST} lladdr {HARDWARE_ADDRESS} dev {TAP}"
@@ -101,15 +104,15 @@ impl Guest {
     /// How many datagrams its discard service has taken.
     pub fn discarded_datagrams(&mut self) -> anyhow::Result<u64> {
         if !self.inner.is_rayos() {
-            return self.namespace.within(|| load::told_count(GUEST))?;
+            return self.namespace.within(|| load::query_discard_count(GUEST))?;
         }
         if self.is_limit {
-            let document = self.inner.ask_rayos("netio", ASK_WITHIN)?;
+            let document = self.inner.run_rayos("netio", COMMAND_TIMEOUT)?;
             let count =
                 table(&document, "data path").and_then(|it| it["fields"]["frames"].as_u64());
             return count.with_context(|| format!("`netio` counts no frames: {document}"));
         }
-        let document = self.inner.ask_rayos("net services", ASK_WITHIN)?;
+        let document = self.inner.run_rayos("net services", COMMAND_TIMEOUT)?;
         let count = table(&document, "services")
             .and_then(|table| cell(table, ("service", "discard"), "datagrams")?.as_u64());
         count.with_context(|| format!("`net services` counts no datagrams: {document}"))

@@ -13,7 +13,7 @@ use crate::process;
 use crate::workspace::{self, Scratch};
 
 pub const NGINX: &str = "/usr/sbin/nginx";
-const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What the guest says when everything runs.
 pub const MARKER: &str = "services run";
@@ -71,9 +71,9 @@ pub fn with_servers(
     linux::Guest::with(|version| {
         let scratch = Scratch::new().context("cannot create a temporary directory")?;
         let root = scratch.path();
-        linux::take(root, Path::new(linux::BUSYBOX))?;
+        linux::copy_file(root, Path::new(linux::BUSYBOX))?;
         for program in programs {
-            linux::take_with_libraries(root, Path::new(program))?;
+            linux::copy_with_libraries(root, Path::new(program))?;
         }
         // Names of users are looked up before the configuration's own is used.
         fs::create_dir_all(root.join("etc"))?;
@@ -81,7 +81,7 @@ pub fn with_servers(
         fs::write(root.join("etc/group"), "root:x:0:\n")?;
         fill(root)?;
         let modules = linux::with_hardware(linux::NETWORK_MODULES);
-        linux::take_modules(root, version, &modules)?;
+        linux::copy_modules(root, version, &modules)?;
         let init = INIT
             .replace("MODULES", &modules.join(" "))
             .replace("SERVERS", commands);
@@ -106,11 +106,11 @@ fn compile_services(program: &Path) -> anyhow::Result<()> {
         ])
         .arg(program)
         .arg(source);
-    let said = process::ask(&mut rustc, Deadline::after(ANSWER_WITHIN))?;
-    if !said.success {
+    let output = process::output(&mut rustc, Deadline::after(RESPONSE_TIMEOUT))?;
+    if !output.success {
         bail!(
             "the guest's services do not compile: {}",
-            said.stderr.trim()
+            output.stderr.trim()
         );
     }
     Ok(())

@@ -14,8 +14,8 @@ use crate::deadline::Deadline;
 use crate::namespace::Namespace;
 use crate::process;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BUFFER_BYTES: usize = 256 * 1024;
 
 pub const TRANSFER_BYTES: usize = 48 << 20;
@@ -35,10 +35,10 @@ pub const HTTP_SECONDS: u64 = 3;
 const HANDSHAKES_AT_ONCE: u32 = 64;
 
 fn connect(address: Ipv4Addr, port: u16) -> anyhow::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&(address, port).into(), CONNECT_WITHIN)
+    let stream = TcpStream::connect_timeout(&(address, port).into(), CONNECT_TIMEOUT)
         .with_context(|| format!("{address} port {port}"))?;
-    stream.set_read_timeout(Some(SILENCE_MAX))?;
-    stream.set_write_timeout(Some(SILENCE_MAX))?;
+    stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
+    stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -98,7 +98,7 @@ pub fn latency(address: Ipv4Addr, percent: u32) -> anyhow::Result<f64> {
 /// Datagrams a second that reach a program in the guest while more come than it can take.
 pub fn flood(guest: &mut Guest) -> anyhow::Result<f64> {
     let before = guest.discarded_datagrams()?;
-    let (sent, elapsed) = guest.within(|| pour(GUEST))?;
+    let (sent, elapsed) = guest.within(|| send_flood(GUEST))?;
     let arrived = guest.discarded_datagrams()?.saturating_sub(before);
     // The limit counts all frames, and the host sends a few of its own.
     ensure!(
@@ -109,7 +109,7 @@ pub fn flood(guest: &mut Guest) -> anyhow::Result<f64> {
 }
 
 /// Sends as many datagrams as this host can; returns how many, and in what time.
-fn pour(address: Ipv4Addr) -> anyhow::Result<(u64, Duration)> {
+fn send_flood(address: Ipv4Addr) -> anyhow::Result<(u64, Duration)> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((address, services::DISCARD))?;
     let started = Instant::now();
@@ -122,14 +122,14 @@ fn pour(address: Ipv4Addr) -> anyhow::Result<(u64, Duration)> {
 }
 
 /// What the Linux guest's program says that it has discarded.
-pub fn told_count(address: Ipv4Addr) -> anyhow::Result<u64> {
+pub fn query_discard_count(address: Ipv4Addr) -> anyhow::Result<u64> {
     let mut text = String::new();
     connect(address, services::COUNT)?.read_to_string(&mut text)?;
     Ok(text.parse()?)
 }
 
 /// Answers a second, each a datagram of the guest to a datagram of ours, with several on their way.
-pub fn ask_datagrams(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
+pub fn udp_request_rate(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((address, port))?;
     socket.set_read_timeout(Some(LOST_AFTER))?;
@@ -166,45 +166,48 @@ pub fn ask_datagrams(address: Ipv4Addr, port: u16) -> anyhow::Result<f64> {
 
 /// Requests a second over connections that stay.
 pub fn http(namespace: &Namespace, address: Ipv4Addr) -> anyhow::Result<f64> {
-    Ok(ask_pages(namespace, address, 80)?.per_second)
+    Ok(measure_http(namespace, address, 80)?.per_second)
 }
 
 /// What `wrk` says of requests over connections that stay.
-pub fn ask_pages(namespace: &Namespace, address: Ipv4Addr, port: u16) -> anyhow::Result<Report> {
-    ask_url(namespace, &format!("http://{address}:{port}/"))
+pub fn measure_http(namespace: &Namespace, address: Ipv4Addr, port: u16) -> anyhow::Result<Report> {
+    measure_url(namespace, &format!("http://{address}:{port}/"))
 }
 
-pub fn ask_url(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
+pub fn measure_url(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
     let mut wrk = namespace.command("wrk")?;
     wrk.args(["--latency", "-t1", &format!("-c{HTTP_CONNECTIONS}")])
         .arg(format!("-d{HTTP_SECONDS}s"))
         .arg(url);
-    let said = process::ask(
+    let output = process::output(
         &mut wrk,
-        Deadline::after(Duration::from_secs(HTTP_SECONDS) + SILENCE_MAX),
+        Deadline::after(Duration::from_secs(HTTP_SECONDS) + IDLE_TIMEOUT),
     )?;
-    if let Some(wrong) = told(&said.stdout, "Non-2xx or 3xx responses:") {
+    if let Some(wrong) = value_after(&output.stdout, "Non-2xx or 3xx responses:") {
         bail!("{wrong} of the guest's answers are errors");
     }
-    report(&said.stdout).with_context(|| {
+    report(&output.stdout).with_context(|| {
         format!(
             "wrk measured nothing: {}{}",
-            said.stdout.trim(),
-            said.stderr.trim()
+            output.stdout.trim(),
+            output.stderr.trim()
         )
     })
 }
 
 /// Each request has a new connection with a full handshake. Only the rate is measured.
-pub fn shake_hands(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
+pub fn measure_handshakes(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
     let (began, mut done) = (Instant::now(), 0);
     let count = HANDSHAKES_AT_ONCE.to_string();
     // Clients that connect a second time resume their session, so each round has new ones.
     while began.elapsed().as_secs() < HTTP_SECONDS {
         let mut h2load = namespace.command("h2load")?;
         h2load.args(["--h1", "-c", &count, "-n", &count, url]);
-        let said = process::ask(&mut h2load, Deadline::after(SILENCE_MAX))?.stdout;
-        ensure!(said.contains(&format!(" {count} 2xx")), "h2load: {said}");
+        let output = process::output(&mut h2load, Deadline::after(IDLE_TIMEOUT))?.stdout;
+        ensure!(
+            output.contains(&format!(" {count} 2xx")),
+            "h2load: {output}"
+        );
         done += HANDSHAKES_AT_ONCE;
     }
     Ok(Report {
@@ -216,15 +219,15 @@ pub fn shake_hands(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
 
 fn report(text: &str) -> Option<Report> {
     let time = |key: &str| {
-        let told = told(text, key)?;
+        let value = value_after(text, key)?;
         // `ms` and `us` end in `s`, too.
         let units = [("ms", 1e-3), ("us", 1e-6), ("s", 1.0)];
         units.iter().find_map(|(unit, seconds)| {
-            let number: f64 = told.strip_suffix(unit)?.parse().ok()?;
+            let number: f64 = value.strip_suffix(unit)?.parse().ok()?;
             Some(number * seconds)
         })
     };
-    let per_second: f64 = told(text, "Requests/sec:")?.parse().ok()?;
+    let per_second: f64 = value_after(text, "Requests/sec:")?.parse().ok()?;
     Some(Report {
         per_second: Some(per_second).filter(|rate| *rate > 0.0)?,
         p50: time("50%")?,
@@ -233,7 +236,7 @@ fn report(text: &str) -> Option<Report> {
 }
 
 /// What stands behind these words.
-fn told<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+fn value_after<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     let mut lines = text.lines();
     let line = lines.find_map(|line| line.trim().strip_prefix(key))?;
     Some(line.trim())

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
-use super::quantity::{Promise, Unit};
+use super::quantity::{RatioTarget, Unit};
 use crate::qemu::model::Model;
 use guest::{GUEST, Guest};
 
@@ -17,12 +17,12 @@ use guest::{GUEST, Guest};
 struct Task {
     conditions: &'static str,
     unit: Unit,
-    promise: Promise,
+    promise: RatioTarget,
     measure: fn(&mut Guest) -> anyhow::Result<f64>,
 }
 
-const FASTER: Promise = Promise::AtLeast(2.0);
-const SOONER: Promise = Promise::AtMost(1.0);
+const FASTER: RatioTarget = RatioTarget::AtLeast(2.0);
+const SOONER: RatioTarget = RatioTarget::AtMost(1.0);
 
 /// The one load that needs no answers, and so the one that the limit can take.
 const FLOOD: Task = Task {
@@ -50,13 +50,13 @@ const TASKS: &[Task] = &[
         conditions: "UDP echo, 64 on their way",
         unit: Unit::PerSecond("packets"),
         promise: FASTER,
-        measure: |guest| guest.within(|| load::ask_datagrams(GUEST, services::ECHO)),
+        measure: |guest| guest.within(|| load::udp_request_rate(GUEST, services::ECHO)),
     },
     Task {
         conditions: "UDP out of the guest, 512 bytes for 64",
         unit: Unit::PerSecond("packets"),
         promise: FASTER,
-        measure: |guest| guest.within(|| load::ask_datagrams(GUEST, services::CHARGEN)),
+        measure: |guest| guest.within(|| load::udp_request_rate(GUEST, services::CHARGEN)),
     },
     Task {
         conditions: "TCP round trip of a byte, P50",
@@ -67,7 +67,7 @@ const TASKS: &[Task] = &[
     Task {
         conditions: "TCP round trip of a byte, P99",
         unit: Unit::Time,
-        promise: Promise::AtMost(0.8),
+        promise: RatioTarget::AtMost(0.8),
         measure: |guest| guest.within(|| load::latency(GUEST, 99)),
     },
     Task {
@@ -104,7 +104,7 @@ fn compare(ours: (&str, Guest), peer: (&str, Guest), limit: Guest, page_bytes: u
         // Emulating a real card takes most of the time, and the same for both.
         promise: match (card, task.promise) {
             (None, promise) => promise,
-            (_, Promise::AtLeast(_)) => Promise::AtLeast(1.0),
+            (_, RatioTarget::AtLeast(_)) => RatioTarget::AtLeast(1.0),
             _ => SOONER,
         },
     });
@@ -113,7 +113,7 @@ fn compare(ours: (&str, Guest), peer: (&str, Guest), limit: Guest, page_bytes: u
         ours: contender(&ours, &FLOOD),
         peer: contender(&share(("the limit", limit)), &FLOOD),
         unit: FLOOD.unit,
-        promise: Promise::AtLeast(0.8),
+        promise: RatioTarget::AtLeast(0.8),
     };
     let device = card.map_or("virtio-net-pci", |it| it.device);
     Bench {

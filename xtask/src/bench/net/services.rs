@@ -31,7 +31,7 @@ pub fn serve() -> io::Result<()> {
         (ECHO, echo),
         (DISCARD, discard),
         (CHARGEN, generate),
-        (COUNT, tell_count),
+        (COUNT, send_count),
     ];
     for (port, service) in tcp {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
@@ -84,7 +84,7 @@ fn generate(mut stream: TcpStream) -> io::Result<()> {
     }
 }
 
-fn tell_count(mut stream: TcpStream) -> io::Result<()> {
+fn send_count(mut stream: TcpStream) -> io::Result<()> {
     let count = DISCARDED_DATAGRAMS.load(Ordering::Relaxed);
     stream.write_all(count.to_string().as_bytes())
 }

@@ -80,13 +80,15 @@ impl Client {
         }
     }
 
-    fn acknowledge(&mut self, asked: &Frame) -> anyhow::Result<()> {
-        let payload = if asked.kind == PING {
-            &asked.payload[..]
+    fn acknowledge(&mut self, received: &Frame) -> anyhow::Result<()> {
+        let payload = if received.kind == PING {
+            &received.payload[..]
         } else {
             &[]
         };
-        Ok(self.stream.write_all(&frame(asked.kind, ACK, 0, payload))?)
+        Ok(self
+            .stream
+            .write_all(&frame(received.kind, ACK, 0, payload))?)
     }
 
     fn read(&mut self) -> anyhow::Result<Frame> {

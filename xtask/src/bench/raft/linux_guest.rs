@@ -11,7 +11,7 @@ use crate::linux;
 use crate::process;
 use crate::workspace::Scratch;
 
-const FORMAT_WITHIN: Duration = Duration::from_secs(60);
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the guest says just before its server starts.
 pub const MARKER: &str = "server starts";
@@ -65,12 +65,12 @@ fn make_initramfs(
 ) -> anyhow::Result<PathBuf> {
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
     let root = scratch.path();
-    linux::take(root, Path::new(linux::BUSYBOX))?;
-    linux::take_with_libraries(root, program)?;
+    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
+    linux::copy_with_libraries(root, program)?;
     add(root)?;
     // The kernel itself has ext4.
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
-    linux::take_modules(root, version, &modules)?;
+    linux::copy_modules(root, version, &modules)?;
     let init = INIT
         .replace("MODULES", &modules.join(" "))
         .replace("COMMAND", command);
@@ -84,9 +84,13 @@ pub fn format(image: &Path) -> anyhow::Result<()> {
     let mut command = Command::new(program);
     // Discarding would leave holes in the image, which the guest would have to fill.
     command.args(["-q", "-F", "-E", "nodiscard"]).arg(image);
-    let said = process::ask(&mut command, Deadline::after(FORMAT_WITHIN))?;
-    if !said.success {
-        bail!("cannot format {}: {}", image.display(), said.stderr.trim());
+    let output = process::output(&mut command, Deadline::after(FORMAT_TIMEOUT))?;
+    if !output.success {
+        bail!(
+            "cannot format {}: {}",
+            image.display(),
+            output.stderr.trim()
+        );
     }
     Ok(())
 }

@@ -10,12 +10,12 @@ use anyhow::Context;
 
 use super::linux_guest::{self, Step};
 use super::writers::{self, Dialect};
-use super::{DISK_MIB, MEMORY_MIB, Measured, Party, Report, Value, compare};
+use super::{DISK_MIB, MEMORY_MIB, Metric, NamedSystem, Report, SystemUnderTest, compare};
 use crate::bench::comparison::Comparison;
 use crate::bench::disk::image::Image;
 use crate::bench::guest::Guest;
-use crate::bench::quantity::{Promise, Unit};
-use crate::cluster::{Cluster, Plan, Switch, Weather};
+use crate::bench::quantity::{RatioTarget, Unit};
+use crate::cluster::{Cluster, NetworkFaults, Plan, Switch};
 use crate::deadline::Deadline;
 use crate::qemu::{Machine, forward};
 use crate::workspace::Scratch;
@@ -31,23 +31,23 @@ const WRITES_FOR: Duration = Duration::from_secs(4);
 /// Emulated code is slow when it runs for the first time, and etcd has a lot of it.
 const WARM_UP_FOR: Duration = Duration::from_secs(15);
 const WARM_UP_CLIENTS: Clients = 8;
-const ORDER_WITHIN: Duration = Duration::from_secs(10);
+const QMP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// So many clients write at the same time.
 type Clients = usize;
 const LOADS: &[Clients] = &[1, 64];
 
-const VALUES: &[Value] = &[
-    Value {
+const VALUES: &[Metric] = &[
+    Metric {
         name: "rate",
         unit: Unit::PerSecond("writes"),
-        promise: Promise::AtLeast(3.0),
+        promise: RatioTarget::AtLeast(3.0),
         of: |report| report.per_second,
     },
-    Value {
+    Metric {
         name: "P99",
         unit: Unit::Time,
-        promise: Promise::AtMost(0.333),
+        promise: RatioTarget::AtMost(0.333),
         of: |report| report.p99,
     },
 ];
@@ -55,9 +55,9 @@ const VALUES: &[Value] = &[
 pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
     let rayos = boot_rayos(MEMBERS, plan)?;
     let (linux, etcd) = boot_etcd(Dialect::Etcd, plan)?;
-    let ours: Party<Clients> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
+    let ours: NamedSystem<Clients> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
     let name = format!("etcd on Linux {}", linux.version);
-    let peer: Party<Clients> = (name, Rc::new(RefCell::new(etcd)));
+    let peer: NamedSystem<Clients> = (name, Rc::new(RefCell::new(etcd)));
     let comparisons = LOADS.iter().flat_map(|clients| {
         let conditions = format!("three nodes, {clients} at a time");
         compare(&conditions, *clients, &ours, &peer, VALUES)
@@ -112,14 +112,19 @@ pub fn boot_linux(
     let settings = "net.ifnames=0 eth0=10.0.2.15/24";
     let (plan, disks) = plan(nodes, settings, &linux_guest::format)?;
     let count = usize::from(nodes);
-    let switch = Switch::new(disks.directory.path(), count, Weather::default(), plan.seed)?;
+    let switch = Switch::new(
+        disks.directory.path(),
+        count,
+        NetworkFaults::default(),
+        plan.seed,
+    )?;
     let (mut guests, mut ports) = (Vec::new(), Vec::new());
     for node in 1..=nodes {
         let shape = plan.node(node, &switch, disks.directory.path())?.shape;
         let shape = shape.setting(&format!("eth1=10.77.0.{node}/24"));
         let marker = linux_guest::MARKER;
         let mut guest = Guest::boot_linux(shape.clone(), &linux.kernel, &linux.initramfs, marker)?;
-        let deadline = Deadline::after(ORDER_WITHIN);
+        let deadline = Deadline::after(QMP_TIMEOUT);
         let forward = forward::open_free(guest.machine()?, &shape, port, deadline)?;
         ports.push(forward.host_port);
         guests.push(guest);
@@ -138,8 +143,8 @@ pub fn plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Pla
     let directory = Scratch::new().context("cannot create a temporary directory")?;
     let mut images = Vec::new();
     for node in 1..=nodes {
-        let place = directory.path().join(format!("node{node}"));
-        let image = Image::make(&place, "disk0.img", DISK_MIB)?;
+        let node_directory = directory.path().join(format!("node{node}"));
+        let image = Image::make(&node_directory, "disk0.img", DISK_MIB)?;
         prepare(image.path())?;
         images.push(image);
     }
@@ -150,10 +155,11 @@ pub fn plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Pla
 pub fn sparse_plan(nodes: u8, settings: &str, prepare: Step<'_>) -> anyhow::Result<(Plan, Disks)> {
     let directory = Scratch::new().context("cannot create a temporary directory")?;
     for node in 1..=nodes {
-        let place = directory.path().join(format!("node{node}"));
-        std::fs::create_dir(&place)?;
-        std::fs::File::create(place.join("disk0.img"))?.set_len((DISK_MIB as u64) << 20)?;
-        prepare(&place.join("disk0.img"))?;
+        let node_directory = directory.path().join(format!("node{node}"));
+        std::fs::create_dir(&node_directory)?;
+        std::fs::File::create(node_directory.join("disk0.img"))?
+            .set_len((DISK_MIB as u64) << 20)?;
+        prepare(&node_directory.join("disk0.img"))?;
     }
     Ok(plan_with(nodes, settings, directory, Vec::new()))
 }
@@ -198,7 +204,7 @@ impl Members {
         let mut command_lines = Vec::new();
         members.each(|machine| {
             command_lines.push(machine.command_line().to_string());
-            machine.qmp().pause(Deadline::after(ORDER_WITHIN))
+            machine.qmp().pause(Deadline::after(QMP_TIMEOUT))
         })?;
         members.command_line = command_lines.swap_remove(0);
         Ok(members)
@@ -211,15 +217,15 @@ impl Members {
 
     fn each(
         &mut self,
-        mut order: impl FnMut(&mut Machine) -> anyhow::Result<()>,
+        mut action: impl FnMut(&mut Machine) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         match &mut self.guests {
             Guests::Linux(guests) => guests
                 .iter_mut()
-                .try_for_each(|guest| order(guest.machine()?)),
+                .try_for_each(|guest| action(guest.machine()?)),
             Guests::RayOs(cluster) => cluster.numbers().try_for_each(|node| {
                 let machine = cluster.session(node)?.machine();
-                order(machine.context("the node has no machine")?)
+                action(machine.context("the node has no machine")?)
             }),
         }
     }
@@ -241,16 +247,16 @@ impl Members {
         (clients, span): (Clients, Duration),
         shards: usize,
     ) -> anyhow::Result<Report> {
-        self.each(|machine| machine.qmp().resume(Deadline::after(ORDER_WITHIN)))?;
+        self.each(|machine| machine.qmp().resume(Deadline::after(QMP_TIMEOUT)))?;
         // They may have to elect a leader first, since they stood still one after the other.
         let ready = self.wait().and_then(|()| self.resize(shards));
         let report = ready.and_then(|()| writers::write(dialect, &self.ports, clients, span));
-        self.each(|machine| machine.qmp().pause(Deadline::after(ORDER_WITHIN)))?;
+        self.each(|machine| machine.qmp().pause(Deadline::after(QMP_TIMEOUT)))?;
         report
     }
 }
 
-impl Measured<Clients> for Members {
+impl SystemUnderTest<Clients> for Members {
     fn measure(&mut self, clients: &Clients) -> anyhow::Result<Report> {
         self.load(self.dialect, (*clients, WRITES_FOR), 1)
     }

@@ -11,7 +11,7 @@ pub mod writers;
 
 use super::comparison::Bench;
 
-use super::runs::{Measured, Party, Report, Value, compare};
+use super::runs::{Metric, NamedSystem, Report, SystemUnderTest, compare};
 
 /// The store's quota follows from the size of the disk, and etcd keeps several files of 64 MiB.
 const DISK_MIB: usize = 1024;

@@ -9,9 +9,9 @@ use anyhow::Context;
 
 use super::members::{Disks, plan};
 use super::writers::{self, Dialect};
-use super::{Measured, Party, Report, Value, compare};
+use super::{Metric, NamedSystem, Report, SystemUnderTest, compare};
 use crate::bench::comparison::Bench;
-use crate::bench::quantity::{Promise, Unit};
+use crate::bench::quantity::{RatioTarget, Unit};
 use crate::cluster::Cluster;
 
 const NOTE: &str = "Four guests on a switch in this program run both at the same time, and only one of them is asked. Clients are spread over the nodes; each has a connection and sends commands by HTTP, one after the other: `bft append` and `kv set`, both with 256 bytes.";
@@ -26,23 +26,23 @@ const HTTP_PORT: u16 = 80;
 type Clients = usize;
 const LOADS: &[Clients] = &[1, 16];
 
-const VALUES: &[Value] = &[
-    Value {
+const VALUES: &[Metric] = &[
+    Metric {
         name: "rate",
         unit: Unit::PerSecond("writes"),
-        promise: Promise::AtLeast(0.1),
+        promise: RatioTarget::AtLeast(0.1),
         of: |report| report.per_second,
     },
-    Value {
+    Metric {
         name: "P50",
         unit: Unit::Time,
-        promise: Promise::AtMost(10.0),
+        promise: RatioTarget::AtMost(10.0),
         of: |report| report.p50,
     },
-    Value {
+    Metric {
         name: "P99",
         unit: Unit::Time,
-        promise: Promise::AtMost(10.0),
+        promise: RatioTarget::AtMost(10.0),
         of: |report| report.p99,
     },
 ];
@@ -55,7 +55,7 @@ struct Nodes {
 }
 
 /// One of the things that the nodes agree on.
-struct Agreement {
+struct ReplicatedService {
     nodes: Rc<RefCell<Nodes>>,
     dialect: Dialect,
 }
@@ -74,14 +74,14 @@ pub fn bench() -> anyhow::Result<Bench> {
         cluster,
         _disks: disks,
     }));
-    let party = |name: &str, command| -> anyhow::Result<Party<Clients>> {
+    let party = |name: &str, command| -> anyhow::Result<NamedSystem<Clients>> {
         let dialect = Dialect::Command(command);
         let nodes = nodes.clone();
         for port in &nodes.borrow().ports {
             writers::wait_until_served(dialect, *port)?;
         }
-        let agreement = Agreement { nodes, dialect };
-        Ok((name.to_string(), Rc::new(RefCell::new(agreement))))
+        let service = ReplicatedService { nodes, dialect };
+        Ok((name.to_string(), Rc::new(RefCell::new(service))))
     };
     let ours = party("notary", "bft/append/KEYVALUE")?;
     let peer = party("replicated store", "kv/set/KEY/VALUE")?;
@@ -96,7 +96,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-impl Measured<Clients> for Agreement {
+impl SystemUnderTest<Clients> for ReplicatedService {
     fn measure(&mut self, clients: &Clients) -> anyhow::Result<Report> {
         let nodes = self.nodes.borrow();
         writers::write(self.dialect, &nodes.ports, *clients, WRITES_FOR)

@@ -44,8 +44,8 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
         std::os::unix::fs::chown(scratch.path(), Some(NOBODY), None)?;
         command.uid(NOBODY);
     }
-    let said = process::ask(&mut command, Deadline::after(Duration::from_secs(60)))?;
-    ensure!(said.success, "initdb fails: {}", said.stderr);
+    let output = process::output(&mut command, Deadline::after(Duration::from_secs(60)))?;
+    ensure!(output.success, "initdb fails: {}", output.stderr);
     std::fs::write(data.join("pg_hba.conf"), "host all all all trust\n")?;
     // It names the time zone of this host, which the guest does not have.
     std::fs::write(data.join("postgresql.conf"), "")?;
@@ -55,8 +55,8 @@ pub fn guest() -> anyhow::Result<linux::Guest> {
         &server,
         &START.replace("SERVER", &server.to_string_lossy()),
         &|root| {
-            linux::take(root, &shared.join("timezonesets/Default"))?;
-            linux::take(root, &home.join("lib/plpgsql.so"))?;
+            linux::copy_file(root, &shared.join("timezonesets/Default"))?;
+            linux::copy_file(root, &home.join("lib/plpgsql.so"))?;
             Ok(std::fs::rename(&data, root.join("database"))?)
         },
     )
@@ -67,17 +67,17 @@ pub struct Client(BufReader<TcpStream>);
 impl Client {
     pub fn over(stream: TcpStream) -> anyhow::Result<Client> {
         let mut client = Client(BufReader::new(stream));
-        client.ask(b"", "\0\x03\0\0user\0postgres\0")?;
-        client.ask(b"Q", SETUP)?;
+        client.request(b"", "\0\x03\0\0user\0postgres\0")?;
+        client.request(b"Q", SETUP)?;
         Ok(client)
     }
 
     pub fn put_pair(&mut self, [one, other]: &[String; 2], value: &str) -> anyhow::Result<()> {
-        self.ask(b"Q", &format!("EXECUTE put('{one}', '{other}', '{value}')"))
+        self.request(b"Q", &format!("EXECUTE put('{one}', '{other}', '{value}')"))
     }
 
     /// Sends a message and reads until the server is ready again.
-    fn ask(&mut self, kind: &[u8], text: &str) -> anyhow::Result<()> {
+    fn request(&mut self, kind: &[u8], text: &str) -> anyhow::Result<()> {
         let length = (text.len() as u32 + 5).to_be_bytes();
         self.0
             .get_mut()

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use super::members::{Members, boot_etcd, boot_linux, boot_rayos, sparse_plan};
 use super::writers::Dialect;
-use super::{Measured, Party, Report, Value, compare, postgres};
+use super::{Metric, NamedSystem, Report, SystemUnderTest, compare, postgres};
 use crate::bench::comparison::Bench;
-use crate::bench::quantity::{Promise, Unit};
+use crate::bench::quantity::{RatioTarget, Unit};
 
 const NOTE: &str = "16 clients are spread over the nodes. A write stores 256 bytes; a transaction stores two such values atomically, under keys that no other client uses. All disks are sparse files. The guests that are not measured stand still. More nodes can only be faster on a host with a core for each.";
 const CLIENTS: usize = 16;
 const WRITES_FOR: Duration = Duration::from_millis(2500);
 
-const fn rate(promise: Promise) -> Value {
-    Value {
+const fn rate(promise: RatioTarget) -> Metric {
+    Metric {
         name: "rate",
         unit: Unit::PerSecond("commits"),
         promise,
@@ -23,16 +23,16 @@ const fn rate(promise: Promise) -> Value {
     }
 }
 
-const SHOWN: &[Value] = &[rate(Promise::Nothing)];
-const AHEAD: &[Value] = &[rate(Promise::AtLeast(1.0))];
+const SHOWN: &[Metric] = &[rate(RatioTarget::Nothing)];
+const AHEAD: &[Metric] = &[rate(RatioTarget::AtLeast(1.0))];
 
 /// Machines, and what their clients do. The load is the number of shards.
-struct Asked(Rc<RefCell<Members>>, Dialect);
+struct Workload(Rc<RefCell<Members>>, Dialect);
 
-fn party(name: &str, members: &Rc<RefCell<Members>>, dialect: Dialect) -> Party<usize> {
+fn party(name: &str, members: &Rc<RefCell<Members>>, dialect: Dialect) -> NamedSystem<usize> {
     (
         name.into(),
-        Rc::new(RefCell::new(Asked(members.clone(), dialect))),
+        Rc::new(RefCell::new(Workload(members.clone(), dialect))),
     )
 }
 
@@ -70,7 +70,7 @@ pub fn bench() -> anyhow::Result<Bench> {
     })
 }
 
-impl Measured<usize> for Asked {
+impl SystemUnderTest<usize> for Workload {
     fn measure(&mut self, shards: &usize) -> anyhow::Result<Report> {
         self.0
             .borrow_mut()

@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 
 use super::linux_guest;
 use super::writers::{self, Dialect};
-use super::{DISK_MIB, MEMORY_MIB, Measured, Party, Report, compare};
+use super::{DISK_MIB, MEMORY_MIB, NamedSystem, Report, SystemUnderTest, compare};
 use crate::bench::comparison::Comparison;
 use crate::bench::disk::image::Image;
 use crate::bench::guest::Guest;
@@ -27,7 +27,7 @@ pub const NOTE: &str = "One node: each guest has a network namespace of its own 
 pub const PORT: u16 = 6379;
 const SERVER: &str = "/usr/bin/redis-server";
 const SERVE: &str = "/usr/bin/redis-server --bind 0.0.0.0 --protected-mode no --dir /data --save '' --appendonly yes --appendfsync always";
-const LOAD_WITHIN: Duration = Duration::from_secs(120);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Copy)]
 struct Load {
@@ -74,9 +74,9 @@ pub fn comparisons() -> anyhow::Result<Vec<Comparison>> {
         let shape = shape.setting(&format!("net.ifnames=0 eth0={GUEST}/{PREFIX}"));
         Guest::boot_linux(shape, &linux.kernel, &linux.initramfs, linux_guest::MARKER)
     })?;
-    let ours: Party<Load> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
+    let ours: NamedSystem<Load> = ("RayOS".to_string(), Rc::new(RefCell::new(rayos)));
     let name = format!("Redis on Linux {}", linux.version);
-    let peer: Party<Load> = (name, Rc::new(RefCell::new(redis)));
+    let peer: NamedSystem<Load> = (name, Rc::new(RefCell::new(redis)));
     let comparisons = LOADS.iter().flat_map(|load| {
         let conditions = format!("one node, {}, pipeline {}", load.command, load.pipeline);
         compare(&conditions, *load, &ours, &peer, NO_WORSE)
@@ -103,10 +103,10 @@ fn boot(
     })
 }
 
-impl Measured<Load> for Server {
+impl SystemUnderTest<Load> for Server {
     fn measure(&mut self, load: &Load) -> anyhow::Result<Report> {
         self.guest.resume()?;
-        let report = ask(&self.namespace, load.command, load.pipeline, load.requests);
+        let report = redis_benchmark(&self.namespace, load.command, load.pipeline, load.requests);
         self.guest.pause()?;
         report
     }
@@ -117,7 +117,7 @@ impl Measured<Load> for Server {
 }
 
 /// What `redis-benchmark` says of so many requests.
-pub fn ask(
+pub fn redis_benchmark(
     namespace: &Namespace,
     name: &str,
     pipeline: u32,
@@ -129,12 +129,12 @@ pub fn ask(
         .args(["-t", &name.to_lowercase(), "-r", "5000", "--csv"])
         .args(["-P", &pipeline.to_string()])
         .args(["-n", &requests.to_string()]);
-    let said = process::ask(&mut command, Deadline::after(LOAD_WITHIN))?;
-    if !said.success {
-        bail!("redis-benchmark fails: {}", said.stderr.trim());
+    let output = process::output(&mut command, Deadline::after(LOAD_TIMEOUT))?;
+    if !output.success {
+        bail!("redis-benchmark fails: {}", output.stderr.trim());
     }
-    parse(&said.stdout, name)
-        .with_context(|| format!("redis-benchmark measured nothing: {}", said.stdout.trim()))
+    parse(&output.stdout, name)
+        .with_context(|| format!("redis-benchmark measured nothing: {}", output.stdout.trim()))
 }
 
 /// A line is `"SET","12345.67"`, then milliseconds: mean, least, P50, P95, P99 and most.

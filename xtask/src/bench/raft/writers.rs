@@ -12,13 +12,13 @@ use super::{grpc, postgres};
 use crate::bench::statistics::Samples;
 use crate::deadline::Deadline;
 
-const SERVED_WITHIN: Duration = Duration::from_secs(120);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// As in the benchmarks that etcd publishes.
 pub const VALUE: [u8; 256] = [b'v'; 256];
-const KEYS_A_CLIENT: u32 = 100;
+const KEYS_PER_CLIENT: u32 = 100;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Dialect {
@@ -43,8 +43,8 @@ enum Client {
 
 impl Client {
     fn connect(dialect: Dialect, address: SocketAddr) -> anyhow::Result<Client> {
-        let stream = TcpStream::connect_timeout(&address, SILENCE_MAX)?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
+        let stream = TcpStream::connect_timeout(&address, IDLE_TIMEOUT)?;
+        stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         stream.set_nodelay(true)?;
         let mut client = match dialect {
             Dialect::Redis => Client::Redis(stream),
@@ -92,7 +92,7 @@ impl Client {
 
 fn set_pair(stream: &mut BufReader<TcpStream>, keys: &[String; 2]) -> anyhow::Result<()> {
     let bulk = |word: &str| format!("${}\r\n{word}\r\n", word.len());
-    let words = [
+    let arguments = [
         "MSET",
         &keys[0],
         str::from_utf8(&VALUE)?,
@@ -101,7 +101,7 @@ fn set_pair(stream: &mut BufReader<TcpStream>, keys: &[String; 2]) -> anyhow::Re
     ];
     stream
         .get_mut()
-        .write_all(format!("*5\r\n{}", words.map(bulk).concat()).as_bytes())?;
+        .write_all(format!("*5\r\n{}", arguments.map(bulk).concat()).as_bytes())?;
     let mut answer = String::new();
     stream.read_line(&mut answer)?;
     ensure!(answer == "+OK\r\n", "MSET is answered with {answer}");
@@ -136,7 +136,7 @@ fn run(stream: &mut BufReader<TcpStream>, command: &str, key: &str) -> anyhow::R
 
 /// Until a write is acknowledged there.
 pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Result<()> {
-    let deadline = Deadline::after(SERVED_WITHIN);
+    let deadline = Deadline::after(READY_TIMEOUT);
     loop {
         match Client::connect(dialect, address) {
             Ok(_) => return Ok(()),
@@ -144,7 +144,7 @@ pub fn wait_until_served(dialect: Dialect, address: SocketAddr) -> anyhow::Resul
                 return Err(error.context(format!("{address} stores nothing")));
             }
             // Nothing announces that a server is ready.
-            Err(_) => std::thread::sleep(ASK_AGAIN_AFTER),
+            Err(_) => std::thread::sleep(RETRY_INTERVAL),
         }
     }
 }
@@ -165,7 +165,9 @@ pub fn write(
         let writers: Vec<_> = connected?
             .into_iter()
             .enumerate()
-            .map(|(number, client)| scope.spawn(move || write_on(client, number, started + span)))
+            .map(|(number, client)| {
+                scope.spawn(move || write_until(client, number, started + span))
+            })
             .collect();
         let mut times = Vec::new();
         for writer in writers {
@@ -187,9 +189,9 @@ pub fn write(
 }
 
 /// How long each write took, until the end.
-fn write_on(mut client: Client, number: usize, end: Instant) -> anyhow::Result<Vec<f64>> {
+fn write_until(mut client: Client, number: usize, end: Instant) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
-    for key in (0..KEYS_A_CLIENT).cycle() {
+    for key in (0..KEYS_PER_CLIENT).cycle() {
         let started = Instant::now();
         if started >= end {
             break;

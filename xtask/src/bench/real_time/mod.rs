@@ -15,15 +15,15 @@ use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::disk::image::Image;
 use super::guest::{Guest, cell, table};
 use super::net::guest::{GUEST, PREFIX, network, shape};
-use super::quantity::{Promise, Unit};
-use crate::examples::succeed;
+use super::quantity::{RatioTarget, Unit};
+use crate::examples::run_checked;
 use crate::linux;
 use crate::namespace::Namespace;
 use crate::qemu::Shape;
 use crate::qemu::devices::{Device, Role};
 use crate::workspace::{self, Scratch};
 
-const WITHIN: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const READS_PER_S: u64 = 1000;
 const TEST_MS: u32 = 50;
 /// As `rt bench` names them, in the order of `guest.c`.
@@ -66,7 +66,7 @@ while echo 'ready for a line' && read line; do $line; done
 "#;
 
 /// A guest with its network and its disk, which outlive it.
-struct Party {
+struct RealTimeGuest {
     guest: Guest,
     namespace: Namespace,
     _image: Image,
@@ -80,11 +80,11 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
     let modules = [linux::NETWORK_MODULES, &["virtio_blk"]].concat();
     let (kernel, version) = linux::real_time_kernel(&modules)?;
     let initramfs = make_initramfs(&version, &modules)?;
-    let ours = Party::boot("rt-rayos.img", |shape| {
+    let ours = RealTimeGuest::boot("rt-rayos.img", |shape| {
         let settings = format!("ip={GUEST}/{PREFIX} services=echo");
         Guest::boot_rayos(shape.device(&clock).setting(&settings))
     })?;
-    let peer = Party::boot("rt-linux.img", |shape| {
+    let peer = RealTimeGuest::boot("rt-linux.img", |shape| {
         let settings =
             format!("net.ifnames=0 mitigations=off cryptomgr.notests address={GUEST}/{PREFIX}");
         let shape = shape.device(&clock).setting(&settings);
@@ -97,7 +97,7 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
         unit,
         promise,
     };
-    let half = Promise::AtMost(0.5);
+    let half = RatioTarget::AtMost(0.5);
     let mut comparisons = vec![
         compare(
             "latency, maximum",
@@ -116,7 +116,7 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
         compare(
             name,
             Unit::PerSecond("operations"),
-            Promise::Nothing,
+            RatioTarget::Nothing,
             Rc::new(move |it| it.thread_metric(test)),
         )
     }));
@@ -137,9 +137,9 @@ pub fn bench(seconds: u32, shift: u8) -> Result<Bench> {
     })
 }
 
-type Measure = Rc<dyn Fn(&mut Party) -> Result<f64>>;
+type Measure = Rc<dyn Fn(&mut RealTimeGuest) -> Result<f64>>;
 
-fn contender(name: String, party: Rc<RefCell<Party>>, measure: Measure) -> Contender {
+fn contender(name: String, party: Rc<RefCell<RealTimeGuest>>, measure: Measure) -> Contender {
     let measure = Box::new(move || {
         let mut party = party.borrow_mut();
         party.guest.resume()?;
@@ -153,7 +153,7 @@ fn contender(name: String, party: Rc<RefCell<Party>>, measure: Measure) -> Conte
     Contender { name, measure }
 }
 
-impl Party {
+impl RealTimeGuest {
     fn boot(disk: &str, boot: impl FnOnce(Shape) -> Result<Guest>) -> Result<Rc<RefCell<Self>>> {
         let namespace = network()?;
         let image = Image::make(&workspace::cache().join("bench-disks"), disk, 18)?;
@@ -172,11 +172,11 @@ impl Party {
     fn latency(&mut self, seconds: u32) -> Result<f64> {
         let stream = self
             .namespace
-            .within(|| TcpStream::connect_timeout(&(GUEST, 7).into(), WITHIN))??;
+            .within(|| TcpStream::connect_timeout(&(GUEST, 7).into(), TIMEOUT))??;
         let is_over = AtomicBool::new(false);
         let (figures, echoed) = std::thread::scope(|scope| {
             let traffic = scope.spawn(|| keep_busy(stream, &is_over));
-            let figures = self.wake_often(seconds);
+            let figures = self.measure_wakeups(seconds);
             is_over.store(true, Relaxed);
             (figures, traffic.join())
         });
@@ -193,21 +193,21 @@ impl Party {
     }
 
     /// The maximum and the average in nanoseconds, and the number of disk reads.
-    fn wake_often(&mut self, seconds: u32) -> Result<[f64; 3]> {
-        let within = WITHIN + Duration::from_secs(20) * seconds;
+    fn measure_wakeups(&mut self, seconds: u32) -> Result<[f64; 3]> {
+        let timeout = TIMEOUT + Duration::from_secs(20) * seconds;
         if !self.guest.is_rayos() {
-            let said = self.guest.tell_linux(
+            let output = self.guest.run_linux(
                 &format!("latency {seconds} {READS_PER_S}"),
                 READY,
-                within,
+                timeout,
             )?;
             return Ok([
-                after(&said, "Max:")?,
-                after(&said, "Avg:")?,
-                after(&said, "Reads:")?,
+                after(&output, "Max:")?,
+                after(&output, "Avg:")?,
+                after(&output, "Reads:")?,
             ]);
         }
-        let mut ask = |line: &str| self.guest.ask_rayos(line, within);
+        let mut ask = |line: &str| self.guest.run_rayos(line, timeout);
         ask(&format!(
             "device load start 0 block {} 3600",
             READS_PER_S * 4096
@@ -226,14 +226,14 @@ impl Party {
             return after(
                 &self
                     .guest
-                    .tell_linux(&format!("/guest test {test} {TEST_MS}"), READY, WITHIN)?,
+                    .run_linux(&format!("/guest test {test} {TEST_MS}"), READY, TIMEOUT)?,
                 "Rate:",
             );
         }
         let name = TESTS[test];
         let document = self
             .guest
-            .ask_rayos(&format!("rt bench {TEST_MS} {name}"), WITHIN)?;
+            .run_rayos(&format!("rt bench {TEST_MS} {name}"), TIMEOUT)?;
         let rate = table(&document, "thread-metric")
             .and_then(|it| cell(it, ("test", name), "operations_per_s")?.as_f64());
         rate.with_context(|| format!("unexpected answer: {document}"))
@@ -242,7 +242,7 @@ impl Party {
 
 /// Returns how many bytes came back.
 fn keep_busy(mut stream: TcpStream, is_over: &AtomicBool) -> Result<usize> {
-    stream.set_read_timeout(Some(WITHIN))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;
     let (mut block, mut echoed) = ([0; 8192], 0);
     while !is_over.load(Relaxed) {
@@ -263,11 +263,11 @@ fn after(text: &str, label: &str) -> Result<f64> {
 fn make_initramfs(version: &str, modules: &[&str]) -> Result<PathBuf> {
     let scratch = Scratch::new().context("cannot create a temporary directory")?;
     let root = scratch.path();
-    linux::take(root, Path::new(linux::BUSYBOX))?;
-    linux::take_with_libraries(root, Path::new("/usr/bin/cyclictest"))?;
-    linux::take_modules(root, version, modules)?;
+    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
+    linux::copy_with_libraries(root, Path::new("/usr/bin/cyclictest"))?;
+    linux::copy_modules(root, version, modules)?;
     let source = workspace::root().join("xtask/src/bench/real_time/guest.c");
-    succeed(
+    run_checked(
         Command::new("cc")
             .args(["-O2", "-funroll-loops", "-static", "-pthread", "-o"])
             .args([root.join("guest"), source]),

@@ -6,75 +6,81 @@ use rayos_base::digest::{DIGEST_BYTES, Digest, parse_hex};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_kernel::security::audit::{
-    BaseLine, Entry, EntryLine, Finding, HeadLine, Kept, Kind, Level, Link, Linked, Object,
-    Outcome, Sealed, Sentence, Verb,
+    AuditEntry, AuditObject, AuditText, BaseLine, ChainFinding, ChainLink, ChainSource, EntryLine,
+    HeadLine, Kind, Level, LinkedEntry, Outcome, SealedEntry, Verb,
 };
 use serde_json::Value;
 
 /// One page or more of a trail.
 #[derive(Clone, Debug)]
 pub struct Export {
-    pub base: Link,
-    pub head: Link,
+    pub base: ChainLink,
+    pub head: ChainLink,
     /// Where the trail goes on, as its last line says.
     pub next: Option<u64>,
-    entries: Vec<Sealed>,
+    entries: Vec<SealedEntry>,
     /// The hash before each entry, as its line says.
     previous: Vec<Digest>,
     /// Between two pages: so many entries lie before it.
-    seams: Vec<(usize, Seam)>,
+    boundaries: Vec<(usize, PageBoundary)>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Seam {
-    end: Link,
-    begin: Link,
+struct PageBoundary {
+    end: ChainLink,
+    begin: ChainLink,
 }
 
 /// Why it is no export.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Unreadable {
+pub struct ParseExportError {
     /// From 1.
     pub line: usize,
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
-impl fmt::Display for Unreadable {
+impl fmt::Display for ParseExportError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "line {}: {}", self.line, self.why)
+        write!(formatter, "line {}: {}", self.line, self.reason)
     }
 }
 
 enum Line {
-    Base(Link),
-    Entry(Box<Sealed>, Digest),
-    Head(Link, Option<u64>),
+    Base(ChainLink),
+    Entry(Box<SealedEntry>, Digest),
+    Head(ChainLink, Option<u64>),
 }
 
 impl Export {
-    pub fn parse(text: &str) -> Result<Self, Unreadable> {
+    pub fn parse(text: &str) -> Result<Self, ParseExportError> {
         let mut reader = Reader::default();
         let mut count = 0;
         for (index, text) in text.lines().enumerate() {
             count = index + 1;
             let result = reader.read(text.trim());
-            result.map_err(|why| Unreadable { line: count, why })?;
+            result.map_err(|reason| ParseExportError {
+                line: count,
+                reason,
+            })?;
         }
-        let why = "no head at the end; the export is incomplete";
-        reader.end().ok_or(Unreadable { line: count, why })
+        let reason = "no head at the end; the export is incomplete";
+        reader.end().ok_or(ParseExportError {
+            line: count,
+            reason,
+        })
     }
 
     /// Do the pages follow each other?
-    pub fn verify_seams(&self) -> Result<(), String> {
-        for (index, seam) in &self.seams {
+    pub fn verify_boundaries(&self) -> Result<(), String> {
+        for (index, boundary) in &self.boundaries {
             let point = self.point(*index);
-            if seam.end != point {
+            if boundary.end != point {
                 let entries = point.entries;
-                return Err(Finding::Head { entries }.to_string());
+                return Err(ChainFinding::Head { entries }.to_string());
             }
-            if seam.begin != seam.end {
-                let entries = seam.begin.entries;
-                return Err(Finding::Base { entries }.to_string());
+            if boundary.begin != boundary.end {
+                let entries = boundary.begin.entries;
+                return Err(ChainFinding::Base { entries }.to_string());
             }
         }
         Ok(())
@@ -87,12 +93,12 @@ impl Export {
         fitting.next().map(|point| point.entries)
     }
 
-    fn point(&self, index: usize) -> Link {
+    fn point(&self, index: usize) -> ChainLink {
         match index.checked_sub(1) {
             None => self.base,
             Some(index) => {
                 let sealed = &self.entries[index];
-                Link {
+                ChainLink {
                     entries: sealed.entry.number.saturating_add(1),
                     hash: sealed.hash,
                 }
@@ -101,18 +107,18 @@ impl Export {
     }
 }
 
-impl Kept for Export {
-    fn base(&self) -> Link {
+impl ChainSource for Export {
+    fn base(&self) -> ChainLink {
         self.base
     }
 
-    fn head(&self) -> Link {
+    fn head(&self) -> ChainLink {
         self.head
     }
 
-    fn entry(&self, index: usize) -> Option<Linked<'_>> {
+    fn entry(&self, index: usize) -> Option<LinkedEntry<'_>> {
         let sealed = self.entries.get(index)?;
-        Some(Linked {
+        Some(LinkedEntry {
             entry: &sealed.entry,
             hash: &sealed.hash,
             previous: self.previous.get(index),
@@ -122,12 +128,12 @@ impl Kept for Export {
 
 #[derive(Default)]
 struct Reader {
-    base: Option<Link>,
+    base: Option<ChainLink>,
     /// Of the page that ended last, as long as no other has begun.
-    head: Option<(Link, Option<u64>)>,
-    entries: Vec<Sealed>,
+    head: Option<(ChainLink, Option<u64>)>,
+    entries: Vec<SealedEntry>,
     previous: Vec<Digest>,
-    seams: Vec<(usize, Seam)>,
+    boundaries: Vec<(usize, PageBoundary)>,
 }
 
 impl Reader {
@@ -151,7 +157,8 @@ impl Reader {
         match (line, self.base, self.head) {
             (Line::Base(base), None, _) => self.base = Some(base),
             (Line::Base(begin), Some(_), Some((end, _))) => {
-                self.seams.push((self.entries.len(), Seam { end, begin }));
+                self.boundaries
+                    .push((self.entries.len(), PageBoundary { end, begin }));
                 self.head = None;
             }
             (Line::Entry(sealed, previous), Some(_), None) => {
@@ -176,7 +183,7 @@ impl Reader {
             next,
             entries: self.entries,
             previous: self.previous,
-            seams: self.seams,
+            boundaries: self.boundaries,
         })
     }
 }
@@ -195,7 +202,7 @@ fn parse_line(text: &str) -> Result<Line, &'static str> {
 /// Nothing but the kernel's own way to write it is taken: what no hash covers cannot differ.
 fn parse_value(text: &str, value: &Value) -> Result<Line, &'static str> {
     const ODD: &str = "not written the way the kernel writes it";
-    let line = understand(value).ok_or("neither a base, an entry, nor a head")?;
+    let line = decode(value).ok_or("neither a base, an entry, nor a head")?;
     let written = match &line {
         Line::Base(link) => BaseLine(*link).to_string(),
         Line::Entry(sealed, previous) => EntryLine { sealed, previous }.to_string(),
@@ -207,7 +214,7 @@ fn parse_value(text: &str, value: &Value) -> Result<Line, &'static str> {
     if written == text { Ok(line) } else { Err(ODD) }
 }
 
-fn understand(value: &Value) -> Option<Line> {
+fn decode(value: &Value) -> Option<Line> {
     if let Some(base) = value.get("base") {
         return Some(Line::Base(link(base)?));
     }
@@ -221,7 +228,7 @@ fn understand(value: &Value) -> Option<Line> {
     }
     let number = |key| value.get(key)?.as_u64();
     let text = |key| value.get(key)?.as_str();
-    let entry = Entry {
+    let entry = AuditEntry {
         // The point behind it must be a number, too.
         number: number("number").filter(|number| *number < u64::MAX)?,
         at: Instant::from_nanos(number("at_ns")?),
@@ -231,16 +238,16 @@ fn understand(value: &Value) -> Option<Line> {
         subject: Subject::parse(text("subject")?)?,
         verb: Verb::parse(text("verb")?)?,
         outcome: Outcome::parse(text("outcome")?)?,
-        object: Object::new(text("object")?),
-        text: Sentence::new(text("text")?),
+        object: AuditObject::new(text("object")?),
+        text: AuditText::new(text("text")?),
     };
     let hash = digest(text("hash")?)?;
-    let sealed = Box::new(Sealed { entry, hash });
+    let sealed = Box::new(SealedEntry { entry, hash });
     Some(Line::Entry(sealed, digest(text("prev")?)?))
 }
 
-fn link(value: &Value) -> Option<Link> {
-    Some(Link {
+fn link(value: &Value) -> Option<ChainLink> {
+    Some(ChainLink {
         entries: value.get("entries")?.as_u64()?,
         hash: digest(value.get("hash")?.as_str()?)?,
     })

@@ -35,9 +35,9 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let text = read(&options.file)?;
     let export = Export::parse(&text)
         .map_err(|error| Unusable(format!("{}: {error}", options.file.display())))?;
-    match judge(&export, head.as_ref()) {
-        Ok(praise) => {
-            println!("{praise}");
+    match verify_export(&export, head.as_ref()) {
+        Ok(summary) => {
+            println!("{summary}");
             Ok(Outcome::Success.into())
         }
         Err(finding) => {
@@ -48,23 +48,23 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 }
 
 /// What is to be said about an export that holds, or what is wrong with it.
-pub fn judge(export: &Export, head: Option<&Digest>) -> Result<String, String> {
+pub fn verify_export(export: &Export, head: Option<&Digest>) -> Result<String, String> {
     let count = verify(export).map_err(|finding| finding.to_string())?;
-    export.verify_seams()?;
+    export.verify_boundaries()?;
     let (first, next) = (export.base.entries, export.head.entries);
     let hash = Hex(&export.head.hash);
-    let mut praise =
+    let mut summary =
         format!("the chain is intact: {count} entries, from {first} up to {next}; head {hash}");
     if let Some(head) = head {
         let entries = export
             .entries_at(head)
             .ok_or("--head is not part of this chain")?;
-        praise += &format!("\n--head belongs to the first {entries} entries");
+        summary += &format!("\n--head belongs to the first {entries} entries");
     }
     if let Some(next) = export.next {
-        praise += &format!("\nthe trail continues: get the next page with audit export {next}");
+        summary += &format!("\nthe trail continues: get the next page with audit export {next}");
     }
-    Ok(praise)
+    Ok(summary)
 }
 
 fn parse_head(digits: &str) -> anyhow::Result<Digest> {

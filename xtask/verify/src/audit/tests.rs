@@ -5,12 +5,12 @@ use std::fmt::Write;
 use rayos_base::prng::Prng;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::security::audit::{AuditTrail, Event, Kind, Level, Outcome, Verb};
+use rayos_kernel::security::audit::{AuditTrail, Kind, Level, Outcome, TrailEvent, Verb};
 
-use super::{Export, judge};
+use super::{Export, verify_export};
 
 /// Exports that were spoiled at random.
-const SPOILED: u64 = 10_000;
+const ROUNDS: u64 = 10_000;
 
 const ODD: [&str; 14] = [
     "a",
@@ -42,7 +42,7 @@ fn trail(random: &mut Prng, entries: u64) -> AuditTrail {
     let subjects: Vec<Subject> = Subject::all().filter(|it| it.is_standard()).collect();
     for number in 0..entries {
         let (kind, verb) = (pick(random, Kind::ALL), pick(random, Verb::ALL));
-        let event = Event::new(kind, verb, &odd_text(random))
+        let event = TrailEvent::new(kind, verb, &odd_text(random))
             .level(pick(random, Level::ALL))
             .by(pick(random, &subjects))
             .outcome(pick(random, Outcome::ALL))
@@ -74,11 +74,11 @@ fn pages(trail: &AuditTrail, from: u64, bytes_max: usize) -> Vec<String> {
 
 fn verdict(text: &str) -> Result<String, String> {
     let export = Export::parse(text).map_err(|error| error.to_string())?;
-    judge(&export, None)
+    verify_export(&export, None)
 }
 
 #[test]
-fn every_page_holds_by_itself_and_all_in_a_row() {
+fn pages_verify_alone_and_concatenated() {
     let mut random = Prng::new(1);
     let trail = trail(&mut random, 300);
     for bytes_max in [1, 4096, 1 << 30] {
@@ -86,18 +86,21 @@ fn every_page_holds_by_itself_and_all_in_a_row() {
         assert!(pages.iter().all(|page| verdict(page).is_ok()));
         let sizes = pages.iter().map(String::len);
         assert!(bytes_max == 1 || sizes.max() <= Some(bytes_max));
-        let praise = verdict(&pages.concat()).expect("all pages hold");
-        assert!(praise.contains("300 entries, from 0 up to 300"), "{praise}");
+        let summary = verdict(&pages.concat()).expect("all pages hold");
+        assert!(
+            summary.contains("300 entries, from 0 up to 300"),
+            "{summary}"
+        );
     }
     let whole = page(&trail, 0, usize::MAX);
     assert!(whole.is_ascii() && whole.lines().count() == 302);
     let export = Export::parse(&whole).expect("it was just made");
     for sealed in trail.chain().iter() {
-        let praise = judge(&export, Some(&sealed.hash)).expect("each hash is a point");
-        let words = format!("belongs to the first {} entries", sealed.entry.number + 1);
-        assert!(praise.contains(&words), "{praise}");
+        let summary = verify_export(&export, Some(&sealed.hash)).expect("each hash is a point");
+        let expected = format!("belongs to the first {} entries", sealed.entry.number + 1);
+        assert!(summary.contains(&expected), "{summary}");
     }
-    assert!(judge(&export, Some(&[7; 32])).is_err());
+    assert!(verify_export(&export, Some(&[7; 32])).is_err());
 }
 
 #[test]
@@ -109,9 +112,9 @@ fn an_answer_in_json_is_an_export_too() {
         "command": "audit export 5", "ok": true,
         "report": [{"kind": "text", "title": "", "lines": lines}],
     });
-    let praise = verdict(&answer.to_string()).expect("the same in other clothes");
-    assert!(praise.contains("15 entries, from 5 up to 20"), "{praise}");
-    for stranger in [
+    let summary = verdict(&answer.to_string()).expect("the same in other clothes");
+    assert!(summary.contains("15 entries, from 5 up to 20"), "{summary}");
+    for invalid in [
         "",
         "{}",
         "[]",
@@ -119,7 +122,7 @@ fn an_answer_in_json_is_an_export_too() {
         r#"{"report":[]}"#,
         "{\"report\":3}",
     ] {
-        assert!(verdict(stranger).is_err(), "{stranger}");
+        assert!(verdict(invalid).is_err(), "{invalid}");
     }
 }
 
@@ -191,20 +194,20 @@ fn no_byte_of_an_export_can_be_changed() {
 }
 
 #[test]
-fn spoiled_exports_are_refused_and_none_makes_a_panic() {
+fn corrupt_exports_are_rejected_without_a_panic() {
     let mut random = Prng::new(6);
     let trail = trail(&mut random, 30);
     let text = pages(&trail, 0, 4096).concat();
     let good: Vec<&str> = text.lines().collect();
     let mut passed = 0;
-    for _ in 0..SPOILED {
+    for _ in 0..ROUNDS {
         let mut bytes = text.clone().into_bytes();
         for _ in 0..=random.below(4) {
-            spoil(&mut random, &mut bytes);
+            corrupt(&mut random, &mut bytes);
         }
-        let spoiled = String::from_utf8_lossy(&bytes);
-        if verdict(&spoiled).is_ok() {
-            let lines = spoiled.lines().map(str::trim);
+        let corrupted = String::from_utf8_lossy(&bytes);
+        if verdict(&corrupted).is_ok() {
+            let lines = corrupted.lines().map(str::trim);
             let lines: Vec<&str> = lines.filter(|line| !line.is_empty()).collect();
             // What still holds says nothing that the trail did not say.
             let odd = lines.iter().find(|line| !good.contains(line));
@@ -212,11 +215,11 @@ fn spoiled_exports_are_refused_and_none_makes_a_panic() {
             passed += 1;
         }
     }
-    assert!(passed < SPOILED / 10, "{passed}");
+    assert!(passed < ROUNDS / 10, "{passed}");
 }
 
 /// Changes a bit, a byte or a run of bytes, or puts in numbers that overflow.
-fn spoil(random: &mut Prng, bytes: &mut Vec<u8>) {
+fn corrupt(random: &mut Prng, bytes: &mut Vec<u8>) {
     let length = bytes.len() as u64;
     let at = random.below(length.max(1)) as usize;
     let end = (at + random.below(400) as usize).min(bytes.len());

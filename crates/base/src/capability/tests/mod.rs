@@ -1,6 +1,6 @@
 //! What capabilities promise.
 
+mod guarantees;
 mod model;
-mod promises;
 mod random;
 mod set;

@@ -1,7 +1,10 @@
 //! A naive model of grants: one list that is searched at every check.
 
 use super::super::constraint::{Constraints, PortRange};
-use super::super::{Asked, Basis, Capability, CapabilitySet, GrantError, Order, Refusal};
+use super::super::{
+    AccessBasis, Capability, CapabilityDenial, CapabilityRequest, CapabilitySet, GrantError,
+    GrantRequest,
+};
 use crate::fixed::Vec as FixedVec;
 use crate::limits::{CONSTRAINTS_MAX, DELEGATIONS_MAX, GRANTS_MAX, SUBJECTS_MAX};
 use crate::subject::Subject;
@@ -10,7 +13,7 @@ use std::vec::Vec;
 
 const NANOS: u128 = 1_000_000_000;
 /// Takes that are kept one by one.
-const TAKES_KEPT: usize = 32;
+const CHARGES_MAX: usize = 32;
 
 pub struct ModelRight {
     pub number: u64,
@@ -20,8 +23,8 @@ pub struct ModelRight {
     source: Option<u64>,
     expires_at: Instant,
     constraints: Constraints,
-    taken: Taken,
-    running: u32,
+    bandwidth: BandwidthHistory,
+    in_flight: u32,
 }
 
 /// A right and what it hangs on: a grant and three delegations at most.
@@ -29,16 +32,16 @@ type Chain<'a> = FixedVec<&'a ModelRight, 4>;
 
 /// What was taken of a bandwidth, when; and how much there was before.
 #[derive(Default)]
-struct Taken {
+struct BandwidthHistory {
     before: Option<(Instant, u128)>,
-    takes: Vec<(Instant, u64)>,
+    charges: Vec<(Instant, u64)>,
 }
 
-impl Taken {
+impl BandwidthHistory {
     fn level(&self, rate: u64, now: Instant) -> u128 {
         let burst = u128::from(rate.max(128 * 1024)) * NANOS;
         let (mut at, mut level) = self.before.unwrap_or((Instant::ZERO, burst));
-        for (then, amount) in self.takes.iter().copied().chain([(now, 0)]) {
+        for (then, amount) in self.charges.iter().copied().chain([(now, 0)]) {
             let earned = u128::from(rate) * u128::from(then.since(at).as_nanos());
             level = (level + earned).min(burst) - u128::from(amount) * NANOS;
             at = then;
@@ -46,33 +49,33 @@ impl Taken {
         level
     }
 
-    fn take(&mut self, rate: u64, now: Instant, amount: u64) {
-        self.takes.push((now, amount));
-        if self.takes.len() == TAKES_KEPT {
+    fn charge(&mut self, rate: u64, now: Instant, amount: u64) {
+        self.charges.push((now, amount));
+        if self.charges.len() == CHARGES_MAX {
             // The last one can still be taken back.
-            self.takes.pop();
-            let last = self.takes.last().map_or(now, |(at, _)| *at);
+            self.charges.pop();
+            let last = self.charges.last().map_or(now, |(at, _)| *at);
             self.before = Some((last, self.level(rate, last)));
-            self.takes = std::vec![(now, amount)];
+            self.charges = std::vec![(now, amount)];
         }
     }
 
-    fn check(&self, rate: u64, now: Instant, amount: u64) -> Result<(), Refusal> {
+    fn check(&self, rate: u64, now: Instant, amount: u64) -> Result<(), CapabilityDenial> {
         let (level, wanted) = (self.level(rate, now), u128::from(amount) * NANOS);
         if wanted <= level {
             return Ok(());
         }
         let wait = (wanted - level).div_ceil(rate.into());
         let ready_at = now + Duration::from_nanos(u64::try_from(wait).unwrap());
-        let can_be = amount <= rate.max(128 * 1024);
-        Err(Refusal::Bandwidth {
-            ready_at: can_be.then_some(ready_at),
+        let fits_burst = amount <= rate.max(128 * 1024);
+        Err(CapabilityDenial::Bandwidth {
+            ready_at: fits_burst.then_some(ready_at),
         })
     }
 }
 
 /// The rights whose concurrency slots an operation occupies.
-pub type Places = Vec<u64>;
+pub type Slots = Vec<u64>;
 
 pub struct Model {
     pub rights: Vec<ModelRight>,
@@ -98,17 +101,17 @@ impl Model {
     }
 
     pub fn find(&self, number: u64) -> Option<&ModelRight> {
-        let place = self
+        let index = self
             .rights
             .binary_search_by_key(&number, |right| right.number);
-        Some(&self.rights[place.ok()?])
+        Some(&self.rights[index.ok()?])
     }
 
     fn find_mut(&mut self, number: u64) -> Option<&mut ModelRight> {
-        let place = self
+        let index = self
             .rights
             .binary_search_by_key(&number, |right| right.number);
-        Some(&mut self.rights[place.ok()?])
+        Some(&mut self.rights[index.ok()?])
     }
 
     /// The right and its sources; `None` when one of them is gone or over.
@@ -128,7 +131,7 @@ impl Model {
         chain.iter().map(|right| right.number).collect()
     }
 
-    pub fn lives(&self, number: u64, now: Instant) -> bool {
+    pub fn is_live(&self, number: u64, now: Instant) -> bool {
         self.chain(number, now).is_some()
     }
 
@@ -137,20 +140,20 @@ impl Model {
         if self.rights.iter().all(|right| now < right.expires_at) {
             return;
         }
-        let hangs = |right: &ModelRight| self.lives(right.number, Instant::ZERO);
-        let hangs: Vec<bool> = self.rights.iter().map(hangs).collect();
-        let mut hangs = hangs.into_iter();
-        self.rights.retain(|_| hangs.next() == Some(true));
+        let has_source = |right: &ModelRight| self.is_live(right.number, Instant::ZERO);
+        let has_source: Vec<bool> = self.rights.iter().map(has_source).collect();
+        let mut has_source = has_source.into_iter();
+        self.rights.retain(|_| has_source.next() == Some(true));
         let before = self.rights.len();
         self.rights.retain(|right| now < right.expires_at);
-        let over = (before - self.rights.len()) as u64;
-        self.expired += over;
-        self.version += u64::from(over > 0);
+        let expired = (before - self.rights.len()) as u64;
+        self.expired += expired;
+        self.version += u64::from(expired > 0);
     }
 
     pub fn held(&self, subject: Subject, now: Instant) -> CapabilitySet {
         let own = self.rights.iter().filter(|right| right.to == subject);
-        let own = own.filter(|right| self.lives(right.number, now));
+        let own = own.filter(|right| self.is_live(right.number, now));
         let held = own.fold(self.standing[subject.index()], |held, right| {
             held | right.capabilities
         });
@@ -161,30 +164,30 @@ impl Model {
         self.held(subject, now).contains(Capability::Administer)
     }
 
-    pub fn make(
+    pub fn create(
         &mut self,
         now: Instant,
         by: Subject,
         source: Option<u64>,
-        order: &Order,
+        request: &GrantRequest,
     ) -> Result<u64, GrantError> {
-        if order.capabilities.is_empty() {
-            return Err(GrantError::NothingNamed);
+        if request.capabilities.is_empty() {
+            return Err(GrantError::NoCapabilities);
         }
-        let seconds = order.time_to_live.as_nanos() as f64 / 1e9;
+        let seconds = request.time_to_live.as_nanos() as f64 / 1e9;
         if !(1.0..=2_592_000.0).contains(&seconds) {
-            return Err(GrantError::NoTimeToLive);
+            return Err(GrantError::InvalidTimeToLive);
         }
-        if order.constraints.ports.is_some() && !order.capabilities.contains(Capability::Net) {
+        if request.constraints.ports.is_some() && !request.capabilities.contains(Capability::Net) {
             return Err(GrantError::PortsWithoutNet);
         }
         if let Some(source) = source {
-            self.check_source(now, by, source, order)?;
+            self.check_source(now, by, source, request)?;
         }
         let living = || {
             self.rights
                 .iter()
-                .filter(|right| self.lives(right.number, now))
+                .filter(|right| self.is_live(right.number, now))
         };
         let alike = living().filter(|right| right.source.is_some() == source.is_some());
         match (source, alike.count()) {
@@ -193,7 +196,7 @@ impl Model {
             _ => {}
         }
         let constraints: usize = living().map(|right| right.constraints.count()).sum();
-        if constraints + order.constraints.count() > CONSTRAINTS_MAX {
+        if constraints + request.constraints.count() > CONSTRAINTS_MAX {
             return Err(GrantError::ConstraintsFull);
         }
         let number = self.next_number;
@@ -201,14 +204,14 @@ impl Model {
         self.version += 1;
         self.rights.push(ModelRight {
             number,
-            to: order.to,
-            capabilities: order.capabilities,
+            to: request.to,
+            capabilities: request.capabilities,
             by,
             source,
-            expires_at: now + order.time_to_live,
-            constraints: order.constraints,
-            taken: Taken::default(),
-            running: 0,
+            expires_at: now + request.time_to_live,
+            constraints: request.constraints,
+            bandwidth: BandwidthHistory::default(),
+            in_flight: 0,
         });
         Ok(number)
     }
@@ -218,28 +221,28 @@ impl Model {
         now: Instant,
         by: Subject,
         source: u64,
-        order: &Order,
+        request: &GrantRequest,
     ) -> Result<(), GrantError> {
         let chain = self.chain(source, now).ok_or(GrantError::NoSuchRight)?;
         if chain[0].to != by && !self.is_administrator(by, now) {
             return Err(GrantError::NotTheHolder);
         }
-        for capability in order.capabilities.iter() {
+        for capability in request.capabilities.iter() {
             if !chain[0].capabilities.contains(capability) {
-                return Err(GrantError::DoesNotHold);
+                return Err(GrantError::NotInSource);
             }
         }
         // A grant and three delegations.
         if chain.len() == 4 {
             return Err(GrantError::TooManyHops);
         }
-        if chain.iter().any(|right| right.to == order.to) {
-            return Err(GrantError::Circle);
+        if chain.iter().any(|right| right.to == request.to) {
+            return Err(GrantError::Cycle);
         }
-        if now + order.time_to_live > chain[0].expires_at {
-            return Err(GrantError::LongerThanSource);
+        if now + request.time_to_live > chain[0].expires_at {
+            return Err(GrantError::OutlivesSource);
         }
-        let wanted = order.constraints;
+        let wanted = request.constraints;
         for Constraints {
             ports,
             bandwidth_bytes_per_s,
@@ -272,18 +275,18 @@ impl Model {
         number: u64,
     ) -> Result<Vec<(Subject, CapabilitySet, u64)>, GrantError> {
         let chain = self.chain(number, now).ok_or(GrantError::NoSuchRight)?;
-        let is_of_it = chain[0].to == by
+        let is_entitled = chain[0].to == by
             || chain[0].by == by
             || chain.get(1).is_some_and(|source| source.to == by);
         drop(chain);
-        if !is_of_it && !self.is_administrator(by, now) {
+        if !is_entitled && !self.is_administrator(by, now) {
             return Err(GrantError::NotTheHolder);
         }
-        let hangs = |right: &&ModelRight| {
+        let is_descendant = |right: &&ModelRight| {
             let chain = self.chain(right.number, now);
             chain.is_some_and(|chain| chain.iter().any(|right| right.number == number))
         };
-        let ended = self.rights.iter().filter(hangs);
+        let ended = self.rights.iter().filter(is_descendant);
         let ended = ended.map(|right| (right.to, right.capabilities, right.number));
         let ended: Vec<_> = ended.collect();
         self.rights.retain(|right| right.number != number);
@@ -300,10 +303,11 @@ impl Model {
         let admin = Capability::Administer;
         let mut after = self.standing;
         after[subject.index()] = wanted;
-        let types = |subject: &Subject| matches!(subject, Subject::Console(_) | Subject::Api);
+        let is_admin_interface =
+            |subject: &Subject| matches!(subject, Subject::Console(_) | Subject::Api);
         let count = |standing: &[CapabilitySet; SUBJECTS_MAX]| {
-            let people = Subject::all().filter(types);
-            people
+            let interfaces = Subject::all().filter(is_admin_interface);
+            interfaces
                 .filter(|subject| standing[subject.index()].contains(admin))
                 .count()
         };
@@ -330,13 +334,17 @@ impl Model {
         })
     }
 
-    pub fn explain(&self, now: Instant, asked: &Asked) -> Result<Basis, Refusal> {
-        let (subject, capability) = (asked.subject, asked.capability);
+    pub fn explain(
+        &self,
+        now: Instant,
+        request: &CapabilityRequest,
+    ) -> Result<AccessBasis, CapabilityDenial> {
+        let (subject, capability) = (request.subject, request.capability);
         if !self.mandatory[subject.index()].contains(capability) {
-            return Err(Refusal::Policy);
+            return Err(CapabilityDenial::Policy);
         }
         if self.standing[subject.index()].contains(capability) {
-            return Ok(Basis::Standing);
+            return Ok(AccessBasis::Standing);
         }
         let own = self.rights.iter().filter(|right| right.to == subject);
         let own = own.filter(|right| right.capabilities.contains(capability));
@@ -344,33 +352,37 @@ impl Model {
         let (grants, delegations): (Vec<_>, Vec<_>) = own.partition(|chain| chain.len() == 1);
         let chains = || grants.iter().chain(&delegations);
         if let Some(free) = chains().find(|chain| !Self::is_limited(chain, capability)) {
-            return Ok(Basis::Right(free[0].number));
+            return Ok(AccessBasis::Right(free[0].number));
         }
-        let mut refusals = Vec::new();
+        let mut denials = Vec::new();
         for chain in chains() {
-            match Self::check_chain(now, chain, asked) {
-                Ok(()) => return Ok(Basis::Right(chain[0].number)),
-                Err(refusal) => refusals.push(refusal),
+            match Self::check_chain(now, chain, request) {
+                Ok(()) => return Ok(AccessBasis::Right(chain[0].number)),
+                Err(denial) => denials.push(denial),
             }
         }
-        Err(nearest(&refusals))
+        Err(nearest(&denials))
     }
 
-    fn check_chain(now: Instant, chain: &[&ModelRight], asked: &Asked) -> Result<(), Refusal> {
+    fn check_chain(
+        now: Instant,
+        chain: &[&ModelRight],
+        request: &CapabilityRequest,
+    ) -> Result<(), CapabilityDenial> {
         for right in chain {
-            if let (Some(ports), Some(port)) = (right.constraints.ports, asked.port)
-                && asked.capability == Capability::Net
+            if let (Some(ports), Some(port)) = (right.constraints.ports, request.port)
+                && request.capability == Capability::Net
                 && !ports.contains(port)
             {
-                return Err(Refusal::Port);
+                return Err(CapabilityDenial::Port);
             }
             if let Some(rate) = right.constraints.bandwidth_bytes_per_s {
-                right.taken.check(rate.get(), now, asked.bytes)?;
+                right.bandwidth.check(rate.get(), now, request.bytes)?;
             }
-            if let Some(most) = right.constraints.concurrency
-                && right.running >= most.get()
+            if let Some(max) = right.constraints.concurrency
+                && right.in_flight >= max.get()
             {
-                return Err(Refusal::Concurrency);
+                return Err(CapabilityDenial::Concurrency);
             }
         }
         Ok(())
@@ -406,62 +418,62 @@ impl Model {
     }
 
     /// Uses what `explain` has found; the rights whose places are taken.
-    pub fn take(&mut self, now: Instant, number: u64, asked: &Asked) -> Places {
+    pub fn charge(&mut self, now: Instant, number: u64, request: &CapabilityRequest) -> Slots {
         let numbers = self.chain_numbers(number, now);
-        let mut places = Vec::new();
+        let mut slots = Vec::new();
         for number in numbers {
             let right = self.find_mut(number).unwrap();
             if let Some(rate) = right.constraints.bandwidth_bytes_per_s {
-                right.taken.take(rate.get(), now, asked.bytes);
+                right.bandwidth.charge(rate.get(), now, request.bytes);
             }
             if right.constraints.concurrency.is_some() {
-                right.running += 1;
-                places.push(number);
+                right.in_flight += 1;
+                slots.push(number);
             }
         }
-        places
+        slots
     }
 
     /// As if the last `take` had not been.
-    pub fn untake(&mut self, now: Instant, number: u64, places: &Places) {
+    pub fn refund(&mut self, now: Instant, number: u64, slots: &Slots) {
         let numbers = self.chain_numbers(number, now);
         for number in numbers {
             let right = self.find_mut(number).unwrap();
             if right.constraints.bandwidth_bytes_per_s.is_some() {
-                right.taken.takes.pop();
+                right.bandwidth.charges.pop();
             }
         }
-        self.release(places);
+        self.release(slots);
     }
 
-    pub fn release(&mut self, places: &Places) {
-        for number in places {
+    pub fn release(&mut self, slots: &Slots) {
+        for number in slots {
             if let Some(right) = self.find_mut(*number) {
-                right.running -= 1;
+                right.in_flight -= 1;
             }
         }
     }
 
-    pub fn running(&self, number: u64) -> Option<u32> {
+    pub fn in_flight(&self, number: u64) -> Option<u32> {
         let right = self.find(number)?;
-        right.constraints.concurrency.map(|_| right.running)
+        right.constraints.concurrency.map(|_| right.in_flight)
     }
 }
 
 /// Bandwidth before numbers before ports before nothing; of bandwidths the earliest.
-fn nearest(refusals: &[Refusal]) -> Refusal {
-    let bandwidths = refusals.iter().filter_map(|refusal| match refusal {
-        Refusal::Bandwidth { ready_at } => Some(*ready_at),
+fn nearest(denials: &[CapabilityDenial]) -> CapabilityDenial {
+    let bandwidths = denials.iter().filter_map(|denial| match denial {
+        CapabilityDenial::Bandwidth { ready_at } => Some(*ready_at),
         _ => None,
     });
     let bandwidths: Vec<_> = bandwidths.collect();
     if !bandwidths.is_empty() {
         let ready_at = bandwidths.iter().flatten().min().copied();
-        return Refusal::Bandwidth { ready_at };
+        return CapabilityDenial::Bandwidth { ready_at };
     }
-    let known = [Refusal::Concurrency, Refusal::Port];
-    let found = known.into_iter().find(|known| refusals.contains(known));
-    found.unwrap_or(Refusal::NotHeld)
+    let known = [CapabilityDenial::Concurrency, CapabilityDenial::Port];
+    let found = known.into_iter().find(|known| denials.contains(known));
+    found.unwrap_or(CapabilityDenial::NotHeld)
 }
 
 /// Few, so that they meet: the kernel, the last tenants, and all that are not tenants.

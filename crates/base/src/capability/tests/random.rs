@@ -2,9 +2,10 @@
 
 use super::super::constraint::{Constraints, PortRange};
 use super::super::{
-    Asked, Basis, Capability, CapabilitySet, EventKind, GrantError, Grants, Order, Refusal, Ticket,
+    AccessBasis, Capability, CapabilityDenial, CapabilityEventKind, CapabilityRequest,
+    CapabilitySet, ConcurrencyTicket, GrantError, GrantRequest, Grants,
 };
-use super::model::{Model, Places};
+use super::model::{Model, Slots};
 use crate::prng::Prng;
 use crate::seeds::short_or_long;
 use crate::subject::Subject;
@@ -18,25 +19,25 @@ use std::vec::Vec;
 const OPERATIONS: u64 = 1_050_000;
 /// The number of operations after which the pattern changes: many long-lived rights, or few
 /// short-lived ones.
-const MOOD: u64 = 10_000;
+const PHASE_OPERATIONS: u64 = 10_000;
 /// Operations that run at the same time at most.
 const TICKETS_MAX: usize = 200;
 
-struct Lab {
+struct Rig {
     prng: Prng,
     now: Instant,
     grants: Grants,
     model: Model,
-    tickets: Vec<(Ticket, Places)>,
+    tickets: Vec<(ConcurrencyTicket, Slots)>,
     /// Many rights that last, or few that end soon.
-    is_crowded: bool,
+    is_long_lived: bool,
     /// One in this many rights has a constraint of each kind.
-    constraint_in: u64,
+    constraint_odds: u64,
     revoked: BTreeSet<u64>,
     seen: BTreeMap<String, u64>,
 }
 
-impl Lab {
+impl Rig {
     fn new() -> Self {
         let grants = Grants::new();
         let mut standing = [CapabilitySet::NONE; _];
@@ -49,14 +50,14 @@ impl Lab {
             grants,
             model: Model::new(standing),
             tickets: Vec::new(),
-            is_crowded: false,
-            constraint_in: 1,
+            is_long_lived: false,
+            constraint_odds: 1,
             revoked: BTreeSet::new(),
             seen: BTreeMap::new(),
         }
     }
 
-    fn saw(&mut self, what: &str) {
+    fn record(&mut self, what: &str) {
         match self.seen.get_mut(what) {
             Some(times) => *times += 1,
             None => drop(self.seen.insert(what.to_string(), 1)),
@@ -68,8 +69,8 @@ impl Lab {
     }
 
     fn subject(&mut self) -> Subject {
-        let place = self.prng.below(super::model::subjects().count() as u64) as usize;
-        super::model::subjects().nth(place).unwrap()
+        let index = self.prng.below(super::model::subjects().count() as u64) as usize;
+        super::model::subjects().nth(index).unwrap()
     }
 
     fn capability(&mut self) -> Capability {
@@ -91,30 +92,30 @@ impl Lab {
 
     fn constraints(&mut self) -> Constraints {
         let mut constraints = Constraints::NONE;
-        if self.one_in(self.constraint_in) {
+        if self.one_in(self.constraint_odds) {
             constraints.ports = self.ports();
         }
-        if self.one_in(self.constraint_in) {
+        if self.one_in(self.constraint_odds) {
             constraints.bandwidth_bytes_per_s = NonZeroU64::new(self.prng.below(300_000));
         }
-        if self.one_in(self.constraint_in) {
+        if self.one_in(self.constraint_odds) {
             constraints.concurrency = NonZeroU32::new(self.prng.below(4) as u32);
         }
         constraints
     }
 
-    fn order(&mut self) -> Order {
+    fn grant_request(&mut self) -> GrantRequest {
         let nanos = match self.prng.below(40) {
             0 => self.prng.below(1_000_000_000),
             1 => 30 * 86_400_000_000_000 + self.prng.below(2),
-            _ if self.is_crowded => self.prng.below(3_600_000_000_000),
+            _ if self.is_long_lived => self.prng.below(3_600_000_000_000),
             _ => 1_000_000_000 + self.prng.below(20_000_000_000),
         };
         let (mut capabilities, constraints) = (self.capabilities(), self.constraints());
         if constraints.ports.is_some() && !self.one_in(8) {
             capabilities = capabilities.with(Capability::Net);
         }
-        Order {
+        GrantRequest {
             to: self.subject(),
             capabilities,
             time_to_live: Duration::from_nanos(nanos),
@@ -140,167 +141,170 @@ impl Lab {
         }
     }
 
-    fn same<T: PartialEq + core::fmt::Debug>(
+    fn assert_same<T: PartialEq + core::fmt::Debug>(
         &mut self,
         what: &str,
-        own: &Result<T, GrantError>,
+        actual: &Result<T, GrantError>,
         model: &Result<T, GrantError>,
     ) {
-        assert_eq!(own, model, "{what} at {:?}", self.now);
-        self.saw(what);
-        if let Err(error) = own {
-            self.saw(&std::format!("{error:?}"));
+        assert_eq!(actual, model, "{what} at {:?}", self.now);
+        self.record(what);
+        if let Err(error) = actual {
+            self.record(&std::format!("{error:?}"));
         }
     }
 
     fn grant(&mut self) {
-        let (by, order) = (self.subject(), self.order());
-        let own = self.grants.grant(self.now, by, &order);
+        let (by, grant_request) = (self.subject(), self.grant_request());
+        let actual = self.grants.grant(self.now, by, &grant_request);
         self.model.on_time(self.now);
-        let model = self.model.make(self.now, by, None, &order);
-        self.same("grant", &own, &model);
+        let model = self.model.create(self.now, by, None, &grant_request);
+        self.assert_same("grant", &actual, &model);
     }
 
     /// Mostly something that the source could give.
     fn delegate(&mut self) {
-        let (source, mut order) = (self.number(), self.order());
+        let (source, mut grant_request) = (self.number(), self.grant_request());
         let by = self.holder(source);
         let held = self.grants.find(source).cloned();
         if let Some(right) = held
             && !self.one_in(3)
         {
-            order.capabilities = order.capabilities.intersection(right.capabilities);
-            if order.capabilities.is_empty() {
-                order.capabilities = right.capabilities;
+            grant_request.capabilities =
+                grant_request.capabilities.intersection(right.capabilities);
+            if grant_request.capabilities.is_empty() {
+                grant_request.capabilities = right.capabilities;
             }
             let left = right.expires_at.since(self.now).as_nanos();
-            let nanos = order.time_to_live.as_nanos().min(left);
-            order.time_to_live = Duration::from_nanos(nanos);
+            let nanos = grant_request.time_to_live.as_nanos().min(left);
+            grant_request.time_to_live = Duration::from_nanos(nanos);
             if self.one_in(2) {
-                order.constraints = right.effective;
+                grant_request.constraints = right.effective;
             }
         }
-        let own = self.grants.delegate(self.now, by, source, &order);
+        let actual = self.grants.delegate(self.now, by, source, &grant_request);
         self.model.on_time(self.now);
-        let model = self.model.make(self.now, by, Some(source), &order);
-        self.same("delegate", &own, &model);
+        let model = self
+            .model
+            .create(self.now, by, Some(source), &grant_request);
+        self.assert_same("delegate", &actual, &model);
     }
 
     fn revoke(&mut self) {
         let number = self.number();
         let by = self.holder(number);
-        let own = self.grants.revoke(self.now, by, number);
+        let actual = self.grants.revoke(self.now, by, number);
         self.model.on_time(self.now);
         let model = self.model.revoke(self.now, by, number);
         let ended = model.clone().unwrap_or_default();
-        self.same("revoke", &own, &model.map(|_| ()));
+        self.assert_same("revoke", &actual, &model.map(|_| ()));
         if ended.len() > 1 {
-            self.saw("revoke with heirs");
+            self.record("revoke with heirs");
         }
         for (subject, capabilities, number) in ended {
             self.revoked.insert(number);
             assert!(self.grants.find(number).is_none());
             // Whom nothing else lets in is not let in, by whichever way he asks.
             for capability in capabilities.iter() {
-                let asked = Asked::of(subject, capability);
+                let request = CapabilityRequest::of(subject, capability);
                 let held = self.model.held(subject, self.now);
                 if held.contains(capability) {
                     continue;
                 }
                 assert!(!self.grants.allows(subject, capability.into()));
-                assert!(self.grants.explain(self.now, &asked).is_err());
-                assert!(self.grants.ask(self.now, &asked).is_err());
-                self.saw("kept out after a revoke");
+                assert!(self.grants.explain(self.now, &request).is_err());
+                assert!(self.grants.check(self.now, &request).is_err());
+                self.record("kept out after a revoke");
             }
         }
         self.compare_words();
     }
 
-    fn asked(&mut self) -> Asked {
-        let mut asked = Asked::of(self.subject(), self.capability());
+    fn request(&mut self) -> CapabilityRequest {
+        let mut request = CapabilityRequest::of(self.subject(), self.capability());
         // Mostly something that a subject holds.
         let count = self.model.rights.len() as u64;
         if count > 0 && !self.one_in(4) {
             let right = &self.model.rights[self.prng.below(count) as usize];
             let nth = self.prng.below(9) as usize % right.capabilities.iter().count();
-            asked.subject = right.to;
-            asked.capability = right.capabilities.iter().nth(nth).unwrap();
+            request.subject = right.to;
+            request.capability = right.capabilities.iter().nth(nth).unwrap();
         }
-        asked.port = (!self.one_in(4)).then(|| self.prng.below(13) as u16);
-        asked.bytes = match self.prng.below(4) {
+        request.port = (!self.one_in(4)).then(|| self.prng.below(13) as u16);
+        request.bytes = match self.prng.below(4) {
             0 => 0,
             1 => self.prng.below(400_000),
             _ => self.prng.below(130_000),
         };
-        asked
+        request
     }
 
-    fn count_found(&mut self, found: &Result<Basis, Refusal>) {
+    fn count_found(&mut self, found: &Result<AccessBasis, CapabilityDenial>) {
         match found {
-            Ok(Basis::Standing) => self.saw("by standing"),
-            Ok(Basis::Right(number)) => {
+            Ok(AccessBasis::Standing) => self.record("by standing"),
+            Ok(AccessBasis::Right(number)) => {
                 assert!(!self.revoked.contains(number), "let in by what was revoked");
-                self.saw("by a right");
+                self.record("by a right");
             }
-            Err(Refusal::Bandwidth { ready_at: None }) => self.saw("Bandwidth never"),
-            Err(Refusal::Bandwidth { .. }) => self.saw("Bandwidth later"),
-            Err(refusal) => self.saw(&std::format!("{refusal:?}")),
+            Err(CapabilityDenial::Bandwidth { ready_at: None }) => self.record("Bandwidth never"),
+            Err(CapabilityDenial::Bandwidth { .. }) => self.record("Bandwidth later"),
+            Err(denial) => self.record(&std::format!("{denial:?}")),
         }
     }
 
-    fn check(&mut self, is_taken_back: bool) {
-        let asked = self.asked();
+    fn check(&mut self, is_refunded: bool) {
+        let request = self.request();
         self.model.on_time(self.now);
-        let word = self.model.words_of(asked.subject, self.now);
-        let is_fast = word.0.contains(asked.capability);
-        let found = self.model.explain(self.now, &asked);
+        let word = self.model.words_of(request.subject, self.now);
+        let is_fast = word.0.contains(request.capability);
+        let found = self.model.explain(self.now, &request);
         self.count_found(&found);
-        let own = self.grants.ask(self.now, &asked);
-        let passed = match (own, found) {
-            (Err(own), Err(model)) => return assert_eq!(own, model, "{asked:?}"),
-            (Ok(passed), Ok(basis)) => {
-                assert_eq!(passed.basis, (!is_fast).then_some(basis), "{asked:?}");
-                passed
+        let actual = self.grants.check(self.now, &request);
+        let permit = match (actual, found) {
+            (Err(actual), Err(model)) => return assert_eq!(actual, model, "{request:?}"),
+            (Ok(permit), Ok(basis)) => {
+                assert_eq!(permit.basis, (!is_fast).then_some(basis), "{request:?}");
+                permit
             }
-            (own, model) => panic!("{asked:?}: {own:?}, and not {model:?}"),
+            (actual, model) => panic!("{request:?}: {actual:?}, and not {model:?}"),
         };
-        self.saw(if is_fast {
+        self.record(if is_fast {
             "by the cache"
         } else {
             "by a search"
         });
-        let number = match passed.basis {
-            Some(Basis::Right(number)) => number,
-            _ => return assert_eq!(passed.ticket, None),
+        let number = match permit.basis {
+            Some(AccessBasis::Right(number)) => number,
+            _ => return assert_eq!(permit.ticket, None),
         };
-        let places = self.model.take(self.now, number, &asked);
-        assert_eq!(passed.ticket.is_some(), !places.is_empty());
-        if is_taken_back || (self.tickets.len() == TICKETS_MAX && !places.is_empty()) {
-            self.grants.take_back(&asked, passed);
-            self.model.untake(self.now, number, &places);
-            self.saw("take back");
-        } else if let Some(ticket) = passed.ticket {
-            self.tickets.push((ticket, places));
+        let slots = self.model.charge(self.now, number, &request);
+        assert_eq!(permit.ticket.is_some(), !slots.is_empty());
+        if is_refunded || (self.tickets.len() == TICKETS_MAX && !slots.is_empty()) {
+            self.grants.refund(&request, permit);
+            self.model.refund(self.now, number, &slots);
+            self.record("take back");
+        } else if let Some(ticket) = permit.ticket {
+            self.tickets.push((ticket, slots));
         }
     }
 
     fn explain(&mut self) {
-        let asked = self.asked();
-        let (own, model) = (
-            self.grants.explain(self.now, &asked),
-            self.model.explain(self.now, &asked),
+        let request = self.request();
+        let (actual, model) = (
+            self.grants.explain(self.now, &request),
+            self.model.explain(self.now, &request),
         );
-        assert_eq!(own, model, "{asked:?}");
-        self.saw("explain");
+        assert_eq!(actual, model, "{request:?}");
+        self.record("explain");
     }
 
     fn release(&mut self) {
         if !self.tickets.is_empty() {
-            let place = self.prng.below(self.tickets.len() as u64) as usize;
-            let (ticket, places) = self.tickets.swap_remove(place);
+            let index = self.prng.below(self.tickets.len() as u64) as usize;
+            let (ticket, slots) = self.tickets.swap_remove(index);
             self.grants.release(ticket);
-            self.model.release(&places);
-            self.saw("release");
+            self.model.release(&slots);
+            self.record("release");
         }
     }
 
@@ -311,12 +315,12 @@ impl Lab {
             1 => self.capabilities(),
             _ => CapabilitySet::from_bits(self.prng.below(1 << 9) as u16),
         };
-        let own = self
+        let actual = self
             .grants
             .set_standing(self.now, by, subject, capabilities);
         self.model.on_time(self.now);
         let model = self.model.set_standing(subject, capabilities);
-        self.same("set standing", &own, &model);
+        self.assert_same("set standing", &actual, &model);
     }
 
     fn set_mandatory(&mut self) {
@@ -327,11 +331,11 @@ impl Lab {
         };
         self.grants.set_mandatory(subject, allowed);
         self.model.set_mandatory(subject, allowed);
-        self.saw("set mandatory");
+        self.record("set mandatory");
     }
 
     fn pass_time(&mut self) {
-        let nanos = match (self.is_crowded, self.prng.below(200)) {
+        let nanos = match (self.is_long_lived, self.prng.below(200)) {
             (true, 0) => self.prng.below(20_000_000_000),
             (true, _) => self.prng.below(2_000_000),
             (false, _) => self.prng.below(2_000_000_000),
@@ -343,13 +347,13 @@ impl Lab {
         {
             self.now = self.now.max(due);
         }
-        self.saw("time");
+        self.record("time");
         if self.one_in(2) {
             let expired = self.model.expired;
             self.grants.on_time(self.now);
             self.model.on_time(self.now);
             if self.model.expired > expired {
-                self.saw("expire");
+                self.record("expire");
             }
             self.compare_words();
         }
@@ -357,9 +361,9 @@ impl Lab {
 
     /// Every word of the cache is what the rights say.
     fn compare_words(&self) {
-        for (place, (free, limited)) in self.model.words(self.now).iter().enumerate() {
+        for (index, (free, limited)) in self.model.words(self.now).iter().enumerate() {
             let word = u64::from(free.bits()) | u64::from(limited.bits()) << 16;
-            assert_eq!(self.grants.cache.read(place), word, "subject {place}");
+            assert_eq!(self.grants.cache.read(index), word, "subject {index}");
         }
     }
 
@@ -368,15 +372,18 @@ impl Lab {
         self.model.on_time(self.now);
         self.compare_words();
         assert_eq!(self.grants.version(), self.model.version);
-        assert_eq!(self.grants.count(EventKind::Expire), self.model.expired);
+        assert_eq!(
+            self.grants.count(CapabilityEventKind::Expire),
+            self.model.expired
+        );
         let mut numbers: Vec<u64> = self.grants.rights().map(|right| right.number).collect();
         numbers.sort_unstable();
         let model = self.model.rights.iter().map(|right| right.number);
-        let living = model.filter(|number| self.model.lives(*number, self.now));
+        let living = model.filter(|number| self.model.is_live(*number, self.now));
         assert!(living.eq(numbers));
         for right in self.grants.rights() {
-            let running = self.model.running(right.number);
-            assert_eq!(self.grants.running(right), running);
+            let running = self.model.in_flight(right.number);
+            assert_eq!(self.grants.in_flight(right), running);
         }
     }
 
@@ -385,7 +392,7 @@ impl Lab {
             0..14 => self.grant(),
             14..34 => self.delegate(),
             34..38 => self.revoke(),
-            38..42 if !self.is_crowded => self.revoke(),
+            38..42 if !self.is_long_lived => self.revoke(),
             38..72 => self.check(false),
             72..76 => self.check(true),
             76..80 => self.explain(),
@@ -398,30 +405,30 @@ impl Lab {
 }
 
 #[test]
-fn random_operations_end_as_in_a_naive_model_and_nobody_gets_in_after_a_revoke() {
-    let mut lab = Lab::new();
+fn random_operations_match_the_model_and_revoked_rights_never_pass() {
+    let mut rig = Rig::new();
     let divisor: u64 = short_or_long(8, 1);
     for operation in 0..OPERATIONS / divisor {
-        if operation % MOOD == 0 {
-            lab.is_crowded = operation / MOOD % 2 == 1;
-            lab.constraint_in = 1 + operation / MOOD % 3;
+        if operation % PHASE_OPERATIONS == 0 {
+            rig.is_long_lived = operation / PHASE_OPERATIONS % 2 == 1;
+            rig.constraint_odds = 1 + operation / PHASE_OPERATIONS % 3;
         }
-        lab.operate();
+        rig.operate();
         if operation % 64 == 0 {
-            lab.compare_all();
+            rig.compare_all();
         }
     }
-    for (ticket, places) in core::mem::take(&mut lab.tickets) {
-        lab.grants.release(ticket);
-        lab.model.release(&places);
+    for (ticket, slots) in core::mem::take(&mut rig.tickets) {
+        rig.grants.release(ticket);
+        rig.model.release(&slots);
     }
-    lab.compare_all();
+    rig.compare_all();
     assert!(
-        lab.grants
+        rig.grants
             .rights()
-            .all(|right| lab.grants.running(right).unwrap_or(0) == 0)
+            .all(|right| rig.grants.in_flight(right).unwrap_or(0) == 0)
     );
-    std::println!("{:#?}", lab.seen);
+    std::println!("{:#?}", rig.seen);
     let each = [
         ("grant", 100_000),
         ("delegate", 100_000),
@@ -441,7 +448,7 @@ fn random_operations_end_as_in_a_naive_model_and_nobody_gets_in_after_a_revoke()
         ("expire", 1_000),
     ];
     let errors = GrantError::ALL.map(|error| (std::format!("{error:?}"), 200));
-    let refusals = [
+    let denials = [
         "NotHeld",
         "Policy",
         "Port",
@@ -449,10 +456,10 @@ fn random_operations_end_as_in_a_naive_model_and_nobody_gets_in_after_a_revoke()
         "Bandwidth later",
         "Bandwidth never",
     ];
-    let refusals = refusals.map(|name| (name.to_string(), 500));
-    let each = each.map(|(name, least)| (name.to_string(), least));
-    for (name, least) in each.into_iter().chain(errors).chain(refusals) {
-        let times = lab.seen.get(&name).copied().unwrap_or_default();
-        assert!(times * divisor >= least, "{name}: only {times} times");
+    let denials = denials.map(|name| (name.to_string(), 500));
+    let each = each.map(|(name, min)| (name.to_string(), min));
+    for (name, min) in each.into_iter().chain(errors).chain(denials) {
+        let times = rig.seen.get(&name).copied().unwrap_or_default();
+        assert!(times * divisor >= min, "{name}: only {times} times");
     }
 }

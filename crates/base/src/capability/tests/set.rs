@@ -4,7 +4,7 @@ use super::super::*;
 use std::format;
 
 #[test]
-fn a_set_holds_what_was_put_in_and_says_its_names() {
+fn a_set_contains_and_displays_its_members() {
     let set = CapabilitySet::of(Capability::Net).with(Capability::Administer);
     assert!(set.contains(Capability::Net) && !set.contains(Capability::Gpu));
     assert_eq!(format!("{set}"), "NET|ADMIN");

@@ -4,8 +4,8 @@ mod flushes;
 mod wakes;
 
 use super::*;
-use crate::schedulers::{FirstCome, Policy};
-use crate::{IoTag, Owner, Priority};
+use crate::schedulers::{FirstCome, IoPolicy};
+use crate::{IoOwner, IoPriority, IoTag};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskRequest, DiskView, SECTOR_BYTES};
 use rayos_base::prng::Prng;
@@ -16,10 +16,10 @@ use std::vec::Vec;
 const SECTORS: u64 = 4096;
 
 /// A disk that answers when it is told to, and fails where it is told to.
-struct Slow {
+struct FakeDisk {
     sectors: Vec<u8>,
     waiting: VecDeque<DiskRequest>,
-    done: VecDeque<DiskDone>,
+    done: VecDeque<DiskCompletion>,
     requests_max: usize,
     /// Every request that touches one of these fails.
     bad: Vec<u64>,
@@ -33,7 +33,7 @@ struct Slow {
     seen: Vec<(DiskOperation, u64, u64)>,
 }
 
-impl Slow {
+impl FakeDisk {
     fn new() -> Self {
         Self {
             sectors: vec![0; SECTORS as usize * SECTOR_BYTES],
@@ -49,18 +49,18 @@ impl Slow {
         }
     }
 
-    fn answer(&mut self, index: usize) {
+    fn complete(&mut self, index: usize) {
         let Some(mut request) = self.waiting.remove(index) else {
             return;
         };
         let result = match self.is_reset {
             true => Err(DiskError::Gone),
-            false => self.carry_out(&mut request),
+            false => self.execute(&mut request),
         };
-        self.done.push_back(DiskDone { request, result });
+        self.done.push_back(DiskCompletion { request, result });
     }
 
-    fn carry_out(&mut self, request: &mut DiskRequest) -> Result<(), DiskError> {
+    fn execute(&mut self, request: &mut DiskRequest) -> Result<(), DiskError> {
         let span = request.sector..request.sector + request.sectors;
         if self.bad.iter().any(|bad| span.contains(bad)) {
             let sector = request.sector;
@@ -83,9 +83,9 @@ impl Slow {
     }
 }
 
-impl Disk for Slow {
-    fn facts(&self) -> DiskFacts {
-        DiskFacts {
+impl Disk for FakeDisk {
+    fn info(&self) -> DiskInfo {
+        DiskInfo {
             name: "disk0",
             sectors: SECTORS,
             is_read_only: false,
@@ -93,7 +93,7 @@ impl Disk for Slow {
             can_discard: true,
             can_write_zeroes: true,
             requests_max: self.requests_max,
-            pieces_max: 64,
+            segments_max: 64,
             transfer_bytes_max: 1 << 20,
             starts: self.starts,
         }
@@ -118,7 +118,7 @@ impl Disk for Slow {
 
     fn kick(&mut self) {}
 
-    fn completed(&mut self) -> Option<DiskDone> {
+    fn completed(&mut self) -> Option<DiskCompletion> {
         self.done.pop_front()
     }
 
@@ -128,7 +128,7 @@ impl Disk for Slow {
 }
 
 fn queue() -> BlockQueue {
-    BlockQueue::new(Policy::Noop.scheduler())
+    BlockQueue::new(IoPolicy::Noop.scheduler())
 }
 
 fn at(millis: u64) -> Instant {
@@ -142,31 +142,31 @@ fn request(operation: DiskOperation, number: u64, sector: u64, sectors: u64) -> 
     IoRequest {
         disk: 0,
         tag: IoTag {
-            owner: Owner::Bench(None),
+            owner: IoOwner::Bench(None),
             number,
         },
         operation,
         sector,
         sectors,
         data,
-        priority: Priority::USUAL,
+        priority: IoPriority::DEFAULT,
         deadline: None,
         tenant: Tenant::KERNEL,
     }
 }
 
-fn flush(owner: Owner) -> IoRequest {
+fn flush(owner: IoOwner) -> IoRequest {
     let mut flush = request(DiskOperation::Flush, 99, 0, 0);
     flush.tag.owner = owner;
     flush
 }
 
 /// Lets the disk answer everything, in order, and takes the answers.
-fn settle(queue: &mut BlockQueue, disk: &mut Slow, now: Instant) -> Vec<IoDone> {
+fn complete_all(queue: &mut BlockQueue, disk: &mut FakeDisk, now: Instant) -> Vec<IoDone> {
     let mut ended = Vec::new();
     for _ in 0..10_000 {
         queue.step(now, Some(disk));
-        disk.answer(0);
+        disk.complete(0);
         while let Some(done) = disk.completed() {
             queue.on_done(now, done);
         }
@@ -179,13 +179,13 @@ fn settle(queue: &mut BlockQueue, disk: &mut Slow, now: Instant) -> Vec<IoDone> 
 }
 
 #[test]
-fn neighbours_go_as_one_and_each_gets_its_own_back() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+fn adjacent_requests_merge_and_each_gets_its_buffer_back() {
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     for (number, sector) in [(1, 16), (2, 8), (3, 24), (4, 100)] {
         let write = request(DiskOperation::Write, number, sector, 8);
         queue.submit(at(0), write).unwrap();
     }
-    let ended = settle(&mut queue, &mut disk, at(1));
+    let ended = complete_all(&mut queue, &mut disk, at(1));
     let writes = [
         (DiskOperation::Write, 8, 24),
         (DiskOperation::Write, 100, 8),
@@ -197,9 +197,9 @@ fn neighbours_go_as_one_and_each_gets_its_own_back() {
             (u64::from(first), done.result),
             (done.request.tag.number, Ok(()))
         );
-        let place = done.request.sector as usize * SECTOR_BYTES;
+        let offset = done.request.sector as usize * SECTOR_BYTES;
         assert!(
-            disk.sectors[place..place + 8 * SECTOR_BYTES]
+            disk.sectors[offset..offset + 8 * SECTOR_BYTES]
                 .iter()
                 .all(|byte| *byte == first)
         );
@@ -209,25 +209,25 @@ fn neighbours_go_as_one_and_each_gets_its_own_back() {
 
 #[test]
 fn a_transfer_grows_to_a_mebibyte_and_no_further() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     for number in 0..24 {
         let read = request(DiskOperation::Read, number, number * 128, 128);
         queue.submit(at(0), read).unwrap();
     }
-    settle(&mut queue, &mut disk, at(1));
+    complete_all(&mut queue, &mut disk, at(1));
     let sectors: Vec<u64> = disk.seen.iter().map(|(_, _, sectors)| *sectors).collect();
     assert_eq!(sectors, [2048, 1024]);
 }
 
 #[test]
 fn a_failed_transfer_is_tried_in_parts_until_the_bad_sector_is_known() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     disk.bad.push(17);
     for number in 0..4 {
         let read = request(DiskOperation::Read, number, number * 8, 8);
         queue.submit(at(0), read).unwrap();
     }
-    let mut ended = settle(&mut queue, &mut disk, at(1));
+    let mut ended = complete_all(&mut queue, &mut disk, at(1));
     ended.sort_by_key(|done| done.request.tag.number);
     let results: Vec<_> = ended.iter().map(|done| done.result).collect();
     let error = Err(IoError::Disk(DiskError::Device { sector: 16 }));
@@ -248,7 +248,7 @@ fn without_its_disk_everything_ends_and_a_full_queue_refuses() {
             .submit(at(0), request(DiskOperation::Write, number, number, 1))
             .unwrap();
     }
-    let (error, _) = queue.submit(at(0), flush(Owner::Log)).unwrap_err();
+    let (error, _) = queue.submit(at(0), flush(IoOwner::Log)).unwrap_err();
     assert_eq!((error, queue.usage().refused), (IoError::Full, Some(1)));
     queue.step(at(0), None);
     let ended: Vec<_> = core::iter::from_fn(|| queue.take_done()).collect();
@@ -262,7 +262,7 @@ fn without_its_disk_everything_ends_and_a_full_queue_refuses() {
 
 #[test]
 fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(2).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1 << 20));
     let read = |number: u64, tenant| {
@@ -277,41 +277,41 @@ fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
     queue.submit(at(0), read(0, Tenant::KERNEL)).unwrap();
     queue.step(at(0), Some(&mut disk));
     assert_eq!(
-        (queue.view().held_back, disk.seen.len()),
+        (queue.view().throttled, disk.seen.len()),
         (2, 2),
         "{:?}",
         disk.seen
     );
     let due = queue.limits.next_deadline().unwrap();
     queue.step(at(499), Some(&mut disk));
-    assert_eq!(queue.view().held_back, 2);
+    assert_eq!(queue.view().throttled, 2);
     queue.step(due.max(at(500)), Some(&mut disk));
-    assert_eq!(queue.view().held_back, 1);
+    assert_eq!(queue.view().throttled, 1);
     queue.limits_mut().set(at(501), tenant, None);
-    assert_eq!(settle(&mut queue, &mut disk, at(502)).len(), 5);
+    assert_eq!(complete_all(&mut queue, &mut disk, at(502)).len(), 5);
 }
 
 /// Picks the youngest as long as there is one: the worst for whoever waits.
 #[derive(Default)]
 struct LastCome(FirstCome);
 
-impl Scheduler for LastCome {
-    fn add(&mut self, now: Instant, waiting: crate::schedulers::Waiting) {
+impl IoScheduler for LastCome {
+    fn add(&mut self, now: Instant, waiting: crate::schedulers::WaitingIo) {
         self.0.add(now, waiting);
     }
 
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<crate::schedulers::Waiting> {
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<crate::schedulers::WaitingIo> {
         let mut all: Vec<_> = core::iter::from_fn(|| self.0.next(now, disk)).collect();
         let last = all.pop();
         all.into_iter().for_each(|each| self.0.add(now, each));
         last
     }
 
-    fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<crate::schedulers::Waiting> {
+    fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<crate::schedulers::WaitingIo> {
         self.0.take(now, slot)
     }
 
-    fn drain(&mut self) -> Option<crate::schedulers::Waiting> {
+    fn drain(&mut self) -> Option<crate::schedulers::WaitingIo> {
         self.0.drain()
     }
 
@@ -325,9 +325,9 @@ impl Scheduler for LastCome {
 }
 
 #[test]
-fn nobody_waits_longer_than_the_bound_whatever_the_scheduler_likes() {
+fn no_scheduler_can_starve_a_request_beyond_the_bound() {
     let mut queue = BlockQueue::new(Box::new(LastCome::default()));
-    let mut disk = Slow::new();
+    let mut disk = FakeDisk::new();
     queue.set_depth(1);
     queue
         .submit(at(0), request(DiskOperation::Read, 0, 0, 1))
@@ -342,7 +342,7 @@ fn nobody_waits_longer_than_the_bound_whatever_the_scheduler_likes() {
             .submit(now, request(DiskOperation::Read, step + 1, step, 1))
             .unwrap();
         queue.step(now, Some(&mut disk));
-        disk.answer(0);
+        disk.complete(0);
         while let Some(done) = disk.completed() {
             queue.on_done(now, done);
         }
@@ -358,12 +358,12 @@ fn nobody_waits_longer_than_the_bound_whatever_the_scheduler_likes() {
 }
 
 #[test]
-fn what_was_taken_comes_back_once_through_errors_resets_and_switches() {
+fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
-        let policy = Policy::ALL[seed as usize % 12];
+        let policy = IoPolicy::ALL[seed as usize % 12];
         let mut queue = BlockQueue::new(policy.scheduler());
-        let mut disk = Slow::new();
+        let mut disk = FakeDisk::new();
         disk.requests_max = 1 + prng.below(8) as usize;
         disk.bad = (0..4).map(|_| prng.below(256)).collect();
         let mut out = std::collections::BTreeSet::new();
@@ -393,7 +393,7 @@ fn what_was_taken_comes_back_once_through_errors_resets_and_switches() {
                 false => queue.step(now, Some(&mut disk)),
             }
             if prng.one_in(50) {
-                let policy = Policy::ALL[prng.below(12) as usize];
+                let policy = IoPolicy::ALL[prng.below(12) as usize];
                 queue.set_scheduler(now, policy.scheduler());
             }
             if prng.one_in(50) {
@@ -404,7 +404,7 @@ fn what_was_taken_comes_back_once_through_errors_resets_and_switches() {
             for _ in 0..prng.below(6) {
                 let count = disk.waiting.len() as u64;
                 if count > 0 {
-                    disk.answer(prng.below(count) as usize);
+                    disk.complete(prng.below(count) as usize);
                 }
             }
             while let Some(done) = disk.completed() {
@@ -421,7 +421,7 @@ fn what_was_taken_comes_back_once_through_errors_resets_and_switches() {
         }
         disk.is_reset = false;
         disk.refuses = None;
-        for done in settle(&mut queue, &mut disk, at(700)) {
+        for done in complete_all(&mut queue, &mut disk, at(700)) {
             assert!(out.remove(&done.request.tag.number), "seed {seed}");
         }
         assert!(out.is_empty(), "seed {seed}: {out:?}");

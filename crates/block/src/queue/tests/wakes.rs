@@ -1,11 +1,11 @@
 //! No request is forgotten while a disk is idle, no wake-up is for nothing.
 
 use super::*;
-use crate::schedulers::{Finished, Waiting};
+use crate::schedulers::{FinishedIo, WaitingIo};
 
 #[test]
-fn what_a_disk_refuses_is_told_at_once() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+fn a_rejected_request_completes_at_once() {
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let beyond = request(DiskOperation::Read, 1, SECTORS, 1);
     queue.submit(at(0), beyond).unwrap();
     queue.step(at(0), Some(&mut disk));
@@ -19,7 +19,7 @@ fn what_a_disk_refuses_is_told_at_once() {
 
 #[test]
 fn without_a_disk_nothing_is_due() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1));
     for number in 0..3 {
@@ -39,7 +39,7 @@ fn without_a_disk_nothing_is_due() {
 
 #[test]
 fn a_disk_that_is_being_reset_is_asked_again_when_it_is_up() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     disk.refuses = Some(DiskError::Gone);
     queue
         .submit(at(0), request(DiskOperation::Read, 1, 8, 8))
@@ -50,17 +50,20 @@ fn a_disk_that_is_being_reset_is_asked_again_when_it_is_up() {
         assert!(next > at(millis) && next <= at(millis + 1));
     }
     disk.refuses = None;
-    assert_eq!(settle(&mut queue, &mut disk, at(500))[0].result, Ok(()));
+    assert_eq!(
+        complete_all(&mut queue, &mut disk, at(500))[0].result,
+        Ok(())
+    );
 }
 
 #[test]
-fn a_neighbour_beyond_the_end_does_not_take_others_along() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+fn an_out_of_range_request_does_not_fail_its_neighbour() {
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     for (number, sector) in [(1, SECTORS - 8), (2, SECTORS)] {
         let read = request(DiskOperation::Read, number, sector, 8);
         queue.submit(at(0), read).unwrap();
     }
-    let mut ended = settle(&mut queue, &mut disk, at(1));
+    let mut ended = complete_all(&mut queue, &mut disk, at(1));
     ended.sort_by_key(|done| done.request.tag.number);
     let error = DiskError::OutOfRange { sector: SECTORS };
     assert_eq!(ended[0].result, Ok(()));
@@ -68,7 +71,7 @@ fn a_neighbour_beyond_the_end_does_not_take_others_along() {
 }
 
 #[test]
-fn what_cannot_be_counted_is_refused_at_the_door() {
+fn an_overflowing_sector_range_is_rejected_on_submit() {
     let mut queue = queue();
     let mut read = request(DiskOperation::Read, 1, 0, 8);
     read.sector = u64::MAX;
@@ -78,23 +81,23 @@ fn what_cannot_be_counted_is_refused_at_the_door() {
 }
 
 #[test]
-fn reads_and_writes_side_by_side_do_not_become_one() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+fn adjacent_reads_and_writes_are_not_merged() {
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let (read, write) = (DiskOperation::Read, DiskOperation::Write);
     for (number, operation) in [(0, read), (1, write), (2, read), (3, write)] {
         let one = request(operation, number, number * 8, 8);
         queue.submit(at(0), one).unwrap();
     }
-    assert_eq!(settle(&mut queue, &mut disk, at(1)).len(), 4);
+    assert_eq!(complete_all(&mut queue, &mut disk, at(1)).len(), 4);
     let expected = [(read, 0, 8), (write, 8, 8), (read, 16, 8), (write, 24, 8)];
     assert_eq!(disk.seen, expected);
 }
 
 /// Its bandwidth is what it waits for, not the disk: it has no claim to go first then.
 #[test]
-fn who_was_held_back_for_long_is_not_overdue_for_that() {
-    let mut queue = BlockQueue::new(Policy::MqDeadline.scheduler());
-    let mut disk = Slow::new();
+fn throttling_does_not_make_a_request_overdue() {
+    let mut queue = BlockQueue::new(IoPolicy::MqDeadline.scheduler());
+    let mut disk = FakeDisk::new();
     queue.set_depth(1);
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(128 << 10));
@@ -104,16 +107,16 @@ fn who_was_held_back_for_long_is_not_overdue_for_that() {
         queue.submit(at(0), read).unwrap();
     }
     // The first two are in the burst; half a mebibyte more is there after four seconds.
-    assert_eq!(queue.view().held_back, 1);
+    assert_eq!(queue.view().throttled, 1);
     queue.step(at(0), Some(&mut disk));
-    disk.answer(0);
+    disk.complete(0);
     queue.on_done(at(1), disk.done.pop_front().unwrap());
     queue.step(at(1), Some(&mut disk));
-    disk.answer(0);
+    disk.complete(0);
     queue.on_done(at(2), disk.done.pop_front().unwrap());
     let late = at(6_000);
     let mut urgent = request(DiskOperation::Read, 9, 8, 8);
-    urgent.priority = Priority::URGENT;
+    urgent.priority = IoPriority::URGENT;
     queue.submit(late, urgent).unwrap();
     queue.step(late, Some(&mut disk));
     assert_eq!(disk.seen.last(), Some(&(DiskOperation::Read, 8, 8)));
@@ -121,8 +124,8 @@ fn who_was_held_back_for_long_is_not_overdue_for_that() {
 }
 
 #[test]
-fn a_tenant_that_finds_the_queue_full_pays_nothing_and_owes_nothing() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+fn a_tenant_is_not_charged_when_the_queue_is_full() {
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1 << 20));
     for number in 0..IO_REQUESTS_MAX as u64 {
@@ -137,34 +140,34 @@ fn a_tenant_that_finds_the_queue_full_pays_nothing_and_owes_nothing() {
     for _ in 0..3 {
         assert!(queue.submit(at(0), read()).is_err());
     }
-    settle(&mut queue, &mut disk, at(0));
+    complete_all(&mut queue, &mut disk, at(0));
     queue.submit(at(0), read()).unwrap();
-    assert_eq!(queue.view().held_back, 0);
+    assert_eq!(queue.view().throttled, 0);
 }
 
 /// Notes what it was told of the requests that a disk answered.
 #[derive(Default)]
-struct Notes(FirstCome, Vec<Finished>);
+struct Recorder(FirstCome, Vec<FinishedIo>);
 
-impl Scheduler for Notes {
-    fn add(&mut self, now: Instant, waiting: Waiting) {
+impl IoScheduler for Recorder {
+    fn add(&mut self, now: Instant, waiting: WaitingIo) {
         self.0.add(now, waiting);
     }
 
-    fn next(&mut self, now: Instant, disk: DiskNow) -> Option<Waiting> {
-        assert_eq!(disk.at_disk.iter().sum::<usize>(), disk.in_flight);
+    fn next(&mut self, now: Instant, disk: DispatchState) -> Option<WaitingIo> {
+        assert_eq!(disk.in_flight_by_kind.iter().sum::<usize>(), disk.in_flight);
         self.0.next(now, disk)
     }
 
-    fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<Waiting> {
+    fn take(&mut self, now: Instant, slot: SlotIndex) -> Option<WaitingIo> {
         self.0.take(now, slot)
     }
 
-    fn drain(&mut self) -> Option<Waiting> {
+    fn drain(&mut self) -> Option<WaitingIo> {
         self.0.drain()
     }
 
-    fn on_done(&mut self, _: Instant, finished: &Finished) {
+    fn on_done(&mut self, _: Instant, finished: &FinishedIo) {
         assert!(finished.served < Duration::from_secs(1), "{finished:?}");
         self.1.push(*finished);
     }
@@ -180,9 +183,9 @@ impl Scheduler for Notes {
 }
 
 #[test]
-fn a_scheduler_learns_the_truth_of_times_and_of_what_is_at_the_disk() {
-    let mut queue = BlockQueue::new(Box::new(Notes::default()));
-    let mut disk = Slow::new();
+fn the_scheduler_sees_correct_latencies_and_in_flight_counts() {
+    let mut queue = BlockQueue::new(Box::new(Recorder::default()));
+    let mut disk = FakeDisk::new();
     let hours = 3_600_000;
     for number in 0..40 {
         let operation = match number % 3 {
@@ -194,15 +197,15 @@ fn a_scheduler_learns_the_truth_of_times_and_of_what_is_at_the_disk() {
         let one = request(operation, number, SECTORS - 30 + number, 1);
         queue.submit(at(hours), one).unwrap();
     }
-    assert_eq!(settle(&mut queue, &mut disk, at(hours)).len(), 40);
-    assert_eq!(queue.at_disk, [0; IoKind::COUNT]);
+    assert_eq!(complete_all(&mut queue, &mut disk, at(hours)).len(), 40);
+    assert_eq!(queue.in_flight_by_kind, [0; IoKind::COUNT]);
 }
 
 /// Neighbours that go as one are one to the disk, so they use up one place.
 #[test]
-fn merged_writes_leave_room_for_more_writes() {
-    for policy in [Policy::MqDeadline, Policy::Kyber] {
-        let (mut queue, mut disk) = (BlockQueue::new(policy.scheduler()), Slow::new());
+fn merged_writes_count_once_against_the_depth() {
+    for policy in [IoPolicy::MqDeadline, IoPolicy::Kyber] {
+        let (mut queue, mut disk) = (BlockQueue::new(policy.scheduler()), FakeDisk::new());
         queue.set_depth(8);
         for number in 0..64 {
             // Four runs of sixteen each.
@@ -218,7 +221,7 @@ fn merged_writes_leave_room_for_more_writes() {
 #[test]
 fn classes_that_wait_are_counted() {
     let mut queue = queue();
-    for (number, priority) in [Priority::URGENT, Priority::IDLE, Priority::IDLE]
+    for (number, priority) in [IoPriority::URGENT, IoPriority::IDLE, IoPriority::IDLE]
         .into_iter()
         .enumerate()
     {
@@ -226,7 +229,7 @@ fn classes_that_wait_are_counted() {
         read.priority = priority;
         queue.submit(at(0), read).unwrap();
     }
-    queue.submit(at(0), flush(Owner::Log)).unwrap();
+    queue.submit(at(0), flush(IoOwner::Log)).unwrap();
     let view = queue.view();
     assert_eq!(
         (view.waiting_by_class, view.waiting_to_flush),
@@ -236,24 +239,24 @@ fn classes_that_wait_are_counted() {
 
 /// What fails next is its own sector, so a neighbour that comes later does not join it.
 #[test]
-fn nobody_joins_a_request_that_has_failed() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+fn a_failed_request_is_not_merged() {
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     disk.bad.push(9);
     let read = |number, sector| request(DiskOperation::Read, number, sector, 8);
     queue.submit(at(0), read(1, 8)).unwrap();
     queue.step(at(0), Some(&mut disk));
     queue.submit(at(0), read(2, 0)).unwrap();
-    disk.answer(0);
+    disk.complete(0);
     let failed = disk.completed().unwrap();
     queue.on_done(at(0), failed);
-    assert_eq!(settle(&mut queue, &mut disk, at(1)).len(), 2);
+    assert_eq!(complete_all(&mut queue, &mut disk, at(1)).len(), 2);
     assert!(disk.seen.iter().all(|(_, _, sectors)| *sectors == 8));
 }
 
 #[test]
-fn a_full_disk_wakes_nobody_whatever_the_scheduler_would_like() {
-    let mut queue = BlockQueue::new(Box::new(Notes::default()));
-    let mut disk = Slow::new();
+fn the_scheduler_deadline_is_ignored_while_the_disk_is_saturated() {
+    let mut queue = BlockQueue::new(Box::new(Recorder::default()));
+    let mut disk = FakeDisk::new();
     queue.set_depth(1);
     for number in 0..2 {
         let read = request(DiskOperation::Read, number, number * 100, 1);
@@ -266,7 +269,7 @@ fn a_full_disk_wakes_nobody_whatever_the_scheduler_would_like() {
 
 #[test]
 fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
-    let (mut queue, mut disk) = (queue(), Slow::new());
+    let (mut queue, mut disk) = (queue(), FakeDisk::new());
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set(at(0), tenant, Some(1 << 20));
     for (number, sectors) in [(0, 1024), (1, 2048), (2, 8), (3, 8)] {
@@ -275,12 +278,12 @@ fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
         queue.submit(at(0), read).unwrap();
     }
     queue.step(at(0), Some(&mut disk));
-    assert_eq!(queue.view().held_back, 3, "the small ones would fit");
+    assert_eq!(queue.view().throttled, 3, "the small ones would fit");
     let mut ended: Vec<u64> = Vec::new();
     let mut now = at(0);
     while ended.len() < 4 {
         queue.step(now, Some(&mut disk));
-        disk.answer(0);
+        disk.complete(0);
         while let Some(done) = disk.completed() {
             queue.on_done(now, done);
         }

@@ -1,22 +1,22 @@
 //! Tests that all twelve schedulers pass.
 
 use super::*;
-use crate::schedulers::Policy;
+use crate::schedulers::IoPolicy;
 use rayos_base::limits::{IO_REQUESTS_MAX, TENANTS_MAX};
 use std::collections::BTreeMap;
 
 /// Requests of all kinds at random, and a disk that answers them at random.
-struct World {
+struct Simulation {
     prng: Prng,
     now: Instant,
-    waiting: BTreeMap<u16, Waiting>,
-    in_flight: Vec<Waiting>,
+    waiting: BTreeMap<u16, WaitingIo>,
+    in_flight: Vec<WaitingIo>,
     head: u64,
 }
 
 const DEPTH: usize = 8;
 
-impl World {
+impl Simulation {
     fn new(seed: u64) -> Self {
         Self {
             prng: Prng::new(seed),
@@ -27,7 +27,7 @@ impl World {
         }
     }
 
-    fn request(&mut self, slot: u16) -> Waiting {
+    fn request(&mut self, slot: u16) -> WaitingIo {
         let prng = &mut self.prng;
         let operations = [
             DiskOperation::Read,
@@ -36,23 +36,24 @@ impl World {
             DiskOperation::Discard,
             DiskOperation::WriteZeroes,
         ];
-        let wish = Duration::from_millis(prng.below(1_000));
+        let slack = Duration::from_millis(prng.below(1_000));
         // Some lie beyond the end, where a disk that shrank might leave them.
         let sector = prng.below(DISK.sectors + 64);
-        Waiting {
+        WaitingIo {
             slot: SlotIndex(slot),
             operation: operations[prng.below(operations.len() as u64) as usize],
             sector: if prng.one_in(4) { self.head } else { sector },
             sectors: 1 + prng.below(256),
-            priority: Priority::new(prng.below(Priority::COUNT as u64) as usize).expect("below"),
+            priority: IoPriority::new(prng.below(IoPriority::COUNT as u64) as usize)
+                .expect("below"),
             tenant: Tenant::new(prng.below(TENANTS_MAX as u64) as usize).expect("below"),
             arrived: self.now,
-            deadline: prng.one_in(4).then(|| self.now + wish),
+            deadline: prng.one_in(4).then(|| self.now + slack),
         }
     }
 
-    fn disk(&self) -> DiskNow {
-        let mut disk = DiskNow {
+    fn disk(&self) -> DispatchState {
+        let mut disk = DispatchState {
             head: self.head,
             depth: DEPTH,
             ..DISK
@@ -61,7 +62,7 @@ impl World {
         disk
     }
 
-    fn add(&mut self, scheduler: &mut dyn Scheduler) {
+    fn add(&mut self, scheduler: &mut dyn IoScheduler) {
         let slot = self.prng.below(IO_REQUESTS_MAX as u64) as u16;
         let is_sent = self.in_flight.iter().any(|sent| sent.slot.0 == slot);
         if !is_sent && !self.waiting.contains_key(&slot) {
@@ -72,15 +73,15 @@ impl World {
     }
 
     /// Was it one that waits? From now on it does not.
-    fn leaves(&mut self, left: Waiting) {
+    fn remove(&mut self, left: WaitingIo) {
         let known = self.waiting.remove(&left.slot.0);
         assert_eq!(known, Some(left), "lost, doubled or changed");
     }
 
-    fn pick(&mut self, scheduler: &mut dyn Scheduler) {
+    fn pick(&mut self, scheduler: &mut dyn IoScheduler) {
         match scheduler.next(self.now, self.disk()) {
             Some(picked) => {
-                self.leaves(picked);
+                self.remove(picked);
                 self.head = picked.sector + picked.sectors;
                 self.in_flight.push(picked);
             }
@@ -88,18 +89,18 @@ impl World {
                 let deadline = scheduler.next_deadline();
                 let is_later = deadline.is_none_or(|at| at > self.now);
                 assert!(is_later, "it would be asked again at once");
-                let goes_on = deadline.is_some() || !self.in_flight.is_empty();
-                assert!(goes_on || self.waiting.is_empty(), "nothing goes on");
+                let can_progress = deadline.is_some() || !self.in_flight.is_empty();
+                assert!(can_progress || self.waiting.is_empty(), "nothing goes on");
             }
         }
     }
 
-    fn answer(&mut self, scheduler: &mut dyn Scheduler) {
+    fn complete(&mut self, scheduler: &mut dyn IoScheduler) {
         if !self.in_flight.is_empty() {
             let index = self.prng.below(self.in_flight.len() as u64) as usize;
             let sent = self.in_flight.swap_remove(index);
             let served = Duration::from_micros(self.prng.below(20_000));
-            let finished = Finished {
+            let finished = FinishedIo {
                 served,
                 ..done(&sent)
             };
@@ -110,44 +111,52 @@ impl World {
 
 #[test]
 fn no_request_is_lost_or_doubled_whatever_happens() {
-    for policy in Policy::ALL {
+    for policy in IoPolicy::ALL {
         for seed in 0..20 {
-            let mut world = World::new(seed);
+            let mut simulation = Simulation::new(seed);
             let mut scheduler = policy.scheduler();
             for _ in 0..3_000 {
-                world.now = world.now + Duration::from_micros(world.prng.below(3_000));
-                match world.prng.below(12) {
-                    0..=4 => world.add(scheduler.as_mut()),
-                    5..=7 if world.in_flight.len() < DEPTH => world.pick(scheduler.as_mut()),
-                    8..=9 => world.answer(scheduler.as_mut()),
+                simulation.now =
+                    simulation.now + Duration::from_micros(simulation.prng.below(3_000));
+                match simulation.prng.below(12) {
+                    0..=4 => simulation.add(scheduler.as_mut()),
+                    5..=7 if simulation.in_flight.len() < DEPTH => {
+                        simulation.pick(scheduler.as_mut())
+                    }
+                    8..=9 => simulation.complete(scheduler.as_mut()),
                     10 => {
-                        let slot = SlotIndex(world.prng.below(IO_REQUESTS_MAX as u64) as u16);
-                        let taken = scheduler.take(world.now, slot);
-                        assert_eq!(taken.is_some(), world.waiting.contains_key(&slot.0));
+                        let slot = SlotIndex(simulation.prng.below(IO_REQUESTS_MAX as u64) as u16);
+                        let taken = scheduler.take(simulation.now, slot);
+                        assert_eq!(taken.is_some(), simulation.waiting.contains_key(&slot.0));
                         if let Some(taken) = taken {
-                            world.leaves(taken);
-                            world.in_flight.push(taken);
+                            simulation.remove(taken);
+                            simulation.in_flight.push(taken);
                         }
                     }
-                    11 if world.prng.one_in(50) => {
-                        let other = Policy::ALL[world.prng.below(12) as usize];
+                    11 if simulation.prng.one_in(50) => {
+                        let other = IoPolicy::ALL[simulation.prng.below(12) as usize];
                         let mut fresh = other.scheduler();
                         while let Some(waiting) = scheduler.drain() {
-                            fresh.add(world.now, waiting);
+                            fresh.add(simulation.now, waiting);
                         }
                         scheduler = fresh;
                     }
                     _ => {}
                 }
-                assert_eq!(scheduler.len(), world.waiting.len(), "{}", policy.name());
+                assert_eq!(
+                    scheduler.len(),
+                    simulation.waiting.len(),
+                    "{}",
+                    policy.name()
+                );
             }
         }
     }
 }
 
 #[test]
-fn what_is_drained_comes_in_the_order_of_arrival() {
-    for policy in Policy::ALL {
+fn requests_are_drained_in_arrival_order() {
+    for policy in IoPolicy::ALL {
         let mut scheduler = policy.scheduler();
         let mut prng = Prng::new(8);
         let slots = [40, 3, 200, 7, 90, 1];
@@ -162,28 +171,28 @@ fn what_is_drained_comes_in_the_order_of_arrival() {
 /// The disk takes a request each millisecond and is always full; who comes is served
 /// within a bound that is far below the run's length.
 #[test]
-fn nobody_starves_but_with_sstf() {
-    for policy in Policy::ALL {
-        if policy == Policy::Sstf {
+fn only_sstf_can_starve_a_request() {
+    for policy in IoPolicy::ALL {
+        if policy == IoPolicy::Sstf {
             continue;
         }
-        let mut world = World::new(99);
+        let mut simulation = Simulation::new(99);
         let mut scheduler = policy.scheduler();
         let mut longest = Duration::ZERO;
         for millis in 0..60_000 {
-            world.now = at(millis);
-            while world.waiting.len() < 100 {
-                world.add(scheduler.as_mut());
+            simulation.now = at(millis);
+            while simulation.waiting.len() < 100 {
+                simulation.add(scheduler.as_mut());
             }
-            if let Some(picked) = scheduler.next(world.now, world.disk()) {
-                world.leaves(picked);
-                longest = longest.max(world.now.since(picked.arrived));
-                world.head = picked.sector + picked.sectors;
-                scheduler.on_done(world.now, &done(&picked));
+            if let Some(picked) = scheduler.next(simulation.now, simulation.disk()) {
+                simulation.remove(picked);
+                longest = longest.max(simulation.now.since(picked.arrived));
+                simulation.head = picked.sector + picked.sectors;
+                scheduler.on_done(simulation.now, &done(&picked));
             }
         }
-        let waiting = world.waiting.values();
-        let oldest = waiting.map(|it| world.now.since(it.arrived)).max();
+        let waiting = simulation.waiting.values();
+        let oldest = waiting.map(|it| simulation.now.since(it.arrived)).max();
         let longest = longest.max(oldest.unwrap_or_default());
         assert!(
             longest < Duration::from_secs(20),
@@ -194,26 +203,26 @@ fn nobody_starves_but_with_sstf() {
 }
 
 #[test]
-fn all_that_waits_is_served_once_nothing_more_comes() {
-    for policy in Policy::ALL {
-        let mut world = World::new(5);
+fn all_requests_are_served_once_arrivals_stop() {
+    for policy in IoPolicy::ALL {
+        let mut simulation = Simulation::new(5);
         let mut scheduler = policy.scheduler();
         for _ in 0..IO_REQUESTS_MAX {
-            world.add(scheduler.as_mut());
+            simulation.add(scheduler.as_mut());
         }
         for _ in 0..100_000 {
-            if world.waiting.is_empty() {
+            if simulation.waiting.is_empty() {
                 break;
             }
-            while world.in_flight.len() < DEPTH && !world.waiting.is_empty() {
-                let before = world.in_flight.len();
-                world.pick(scheduler.as_mut());
-                if world.in_flight.len() == before {
+            while simulation.in_flight.len() < DEPTH && !simulation.waiting.is_empty() {
+                let before = simulation.in_flight.len();
+                simulation.pick(scheduler.as_mut());
+                if simulation.in_flight.len() == before {
                     break;
                 }
             }
-            world.now = world.now + Duration::from_micros(100);
-            world.answer(scheduler.as_mut());
+            simulation.now = simulation.now + Duration::from_micros(100);
+            simulation.complete(scheduler.as_mut());
         }
         assert_eq!(scheduler.len(), 0, "{}", policy.name());
     }
@@ -221,11 +230,11 @@ fn all_that_waits_is_served_once_nothing_more_comes() {
 
 #[test]
 fn each_has_a_name_of_its_own_and_is_found_by_it() {
-    for policy in Policy::ALL {
-        assert_eq!(Policy::parse(policy.name()), Some(policy));
-        assert!(!policy.about().is_empty());
-        assert_eq!(policy.scheduler().merges(), policy != Policy::Fcfs);
+    for policy in IoPolicy::ALL {
+        assert_eq!(IoPolicy::parse(policy.name()), Some(policy));
+        assert!(!policy.description().is_empty());
+        assert_eq!(policy.scheduler().merges(), policy != IoPolicy::Fcfs);
     }
-    assert_eq!(Policy::parse("cfqq"), None);
-    assert_eq!(Policy::NAMES[3], "c-scan");
+    assert_eq!(IoPolicy::parse("cfqq"), None);
+    assert_eq!(IoPolicy::NAMES[3], "c-scan");
 }

@@ -3,50 +3,50 @@
 mod all;
 mod shares;
 
-use super::{DiskNow, Finished, IoKind, Scheduler, SlotIndex, Waiting};
-use crate::Priority;
+use super::{DispatchState, FinishedIo, IoKind, IoScheduler, SlotIndex, WaitingIo};
+use crate::IoPriority;
 use rayos_base::disk::DiskOperation;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
 /// An idle disk of 512 MiB.
-pub const DISK: DiskNow = DiskNow {
+pub const DISK: DispatchState = DispatchState {
     head: 0,
     sectors: 1 << 20,
     in_flight: 0,
     depth: 1,
-    at_disk: [0; 3],
+    in_flight_by_kind: [0; 3],
 };
 
 pub fn at(millis: u64) -> Instant {
     Instant::ZERO + Duration::from_millis(millis)
 }
 
-pub fn read(slot: u16, sector: u64) -> Waiting {
-    Waiting {
+pub fn read(slot: u16, sector: u64) -> WaitingIo {
+    WaitingIo {
         slot: SlotIndex(slot),
         operation: DiskOperation::Read,
         sector,
         sectors: 8,
-        priority: Priority::USUAL,
+        priority: IoPriority::DEFAULT,
         tenant: Tenant::KERNEL,
         arrived: Instant::ZERO,
         deadline: None,
     }
 }
 
-pub fn write(slot: u16, sector: u64) -> Waiting {
-    Waiting {
+pub fn write(slot: u16, sector: u64) -> WaitingIo {
+    WaitingIo {
         operation: DiskOperation::Write,
         ..read(slot, sector)
     }
 }
 
 /// What a tenant asks for again and again.
-pub fn reader(tenant: u16, priority: Priority, sectors: u64) -> Waiting {
+pub fn reader(tenant: u16, priority: IoPriority, sectors: u64) -> WaitingIo {
     let tenant = Tenant::new(usize::from(tenant)).expect("there is such a tenant");
-    Waiting {
+    WaitingIo {
         tenant,
         priority,
         sectors,
@@ -54,8 +54,8 @@ pub fn reader(tenant: u16, priority: Priority, sectors: u64) -> Waiting {
     }
 }
 
-pub fn done(of: &Waiting) -> Finished {
-    Finished {
+pub fn done(of: &WaitingIo) -> FinishedIo {
+    FinishedIo {
         operation: of.operation,
         sectors: of.sectors,
         priority: of.priority,
@@ -66,21 +66,21 @@ pub fn done(of: &Waiting) -> Finished {
 }
 
 /// The disk has one more of these.
-pub fn sent(disk: &mut DiskNow, picked: &Waiting) {
+pub fn sent(disk: &mut DispatchState, picked: &WaitingIo) {
     disk.in_flight += 1;
-    disk.at_disk[IoKind::of(picked.operation) as usize] += 1;
+    disk.in_flight_by_kind[IoKind::of(picked.operation) as usize] += 1;
 }
 
 /// The sectors of all that wait, in the order in which they go.
-pub fn order(scheduler: &mut dyn Scheduler, disk: DiskNow) -> Vec<u64> {
+pub fn order(scheduler: &mut dyn IoScheduler, disk: DispatchState) -> Vec<u64> {
     core::iter::from_fn(|| Some(scheduler.next(at(20), disk)?.sector)).collect()
 }
 
 /// Askers each of whom has 16 requests at random places, always; how many sectors each
 /// got, and how much of the disk's time.
 pub fn served(
-    scheduler: &mut dyn Scheduler,
-    readers: &[Waiting],
+    scheduler: &mut dyn IoScheduler,
+    readers: &[WaitingIo],
     takes: impl Fn(usize) -> Duration,
     requests: usize,
 ) -> (Vec<u64>, Vec<Duration>) {
@@ -94,20 +94,20 @@ pub fn served(
     }
     for _ in 0..requests {
         let picked = scheduler.next(now, DISK).expect("all of them wait");
-        let asker = usize::from(picked.slot.0) / 16;
-        let took = takes(asker);
+        let flow = usize::from(picked.slot.0) / 16;
+        let took = takes(flow);
         now = now + took;
-        sectors[asker] += picked.sectors;
-        times[asker] = Duration::from_nanos(times[asker].as_nanos() + took.as_nanos());
+        sectors[flow] += picked.sectors;
+        times[flow] = Duration::from_nanos(times[flow].as_nanos() + took.as_nanos());
         scheduler.on_done(now, &done(&picked));
-        let waiting = again(&readers[asker], picked.slot.0, now, &mut prng);
+        let waiting = again(&readers[flow], picked.slot.0, now, &mut prng);
         scheduler.add(now, waiting);
     }
     (sectors, times)
 }
 
-fn again(reader: &Waiting, slot: u16, arrived: Instant, prng: &mut Prng) -> Waiting {
-    Waiting {
+fn again(reader: &WaitingIo, slot: u16, arrived: Instant, prng: &mut Prng) -> WaitingIo {
+    WaitingIo {
         slot: SlotIndex(slot),
         sector: prng.below(DISK.sectors),
         arrived,

@@ -1,19 +1,23 @@
 //! Tests of CFQ and BFQ: who gets which share.
 
 use super::*;
-use crate::schedulers::Policy;
+use crate::schedulers::IoPolicy;
 
-const SHARING: [Policy; 2] = [Policy::Bfq, Policy::Cfq];
+const SHARING: [IoPolicy; 2] = [IoPolicy::Bfq, IoPolicy::Cfq];
 
 /// Goes through the disk in steps of 4 KiB, thinks so long after each answer, and has
 /// nothing under way at the end, while somebody else waits far away.
-fn after_a_run(policy: Policy, step: Waiting, thinks: u64) -> (Box<dyn Scheduler>, u64) {
+fn after_a_run(
+    policy: IoPolicy,
+    step: WaitingIo,
+    think_millis: u64,
+) -> (Box<dyn IoScheduler>, u64) {
     let mut scheduler = policy.scheduler();
     let mut now = 0;
-    for place in 0..12 {
-        now += thinks;
-        let sector = place * 8;
-        scheduler.add(at(now), Waiting { sector, ..step });
+    for index in 0..12 {
+        now += think_millis;
+        let sector = index * 8;
+        scheduler.add(at(now), WaitingIo { sector, ..step });
         let picked = scheduler.next(at(now), DISK).expect("it waits");
         scheduler.on_done(at(now), &done(&picked));
     }
@@ -22,8 +26,8 @@ fn after_a_run(policy: Policy, step: Waiting, thinks: u64) -> (Box<dyn Scheduler
 }
 
 #[test]
-fn the_disk_is_kept_for_a_sequential_reader_for_a_moment_and_no_longer() {
-    let step = reader(1, Priority::USUAL, 8);
+fn the_disk_idles_only_briefly_for_a_sequential_reader() {
+    let step = reader(1, IoPriority::DEFAULT, 8);
     for policy in SHARING {
         let (mut scheduler, now) = after_a_run(policy, step, 1);
         assert_eq!(scheduler.next(at(now), DISK), None, "{}", policy.name());
@@ -35,15 +39,15 @@ fn the_disk_is_kept_for_a_sequential_reader_for_a_moment_and_no_longer() {
 }
 
 #[test]
-fn it_is_kept_neither_for_a_writer_nor_for_who_thinks_for_long() {
-    let step = reader(1, Priority::USUAL, 8);
-    let writer = Waiting {
+fn the_disk_does_not_idle_for_a_writer_or_a_slow_reader() {
+    let step = reader(1, IoPriority::DEFAULT, 8);
+    let writer = WaitingIo {
         operation: DiskOperation::Write,
         ..step
     };
     for policy in SHARING {
-        for (step, thinks) in [(writer, 1), (step, 30)] {
-            let (mut scheduler, now) = after_a_run(policy, step, thinks);
+        for (step, think_millis) in [(writer, 1), (step, 30)] {
+            let (mut scheduler, now) = after_a_run(policy, step, think_millis);
             let other = scheduler.next(at(now), DISK).map(|it| it.sector);
             assert_eq!(other, Some(50_000), "{}", policy.name());
         }
@@ -51,42 +55,42 @@ fn it_is_kept_neither_for_a_writer_nor_for_who_thinks_for_long() {
 }
 
 #[test]
-fn of_what_starves_one_pick_of_eight_goes_and_not_more() {
+fn starved_requests_get_one_pick_in_eight() {
     for policy in SHARING {
         let mut scheduler = policy.scheduler();
         for slot in 0..100 {
-            let low = Waiting {
+            let low = WaitingIo {
                 slot: SlotIndex(slot),
-                ..reader(1, Priority::IDLE, 8)
+                ..reader(1, IoPriority::IDLE, 8)
             };
             scheduler.add(at(0), low);
-            let high = Waiting {
+            let high = WaitingIo {
                 slot: SlotIndex(100 + slot),
-                ..reader(2, Priority::URGENT, 8)
+                ..reader(2, IoPriority::URGENT, 8)
             };
             scheduler.add(at(0), high);
         }
         let picks = (0..80).filter_map(|_| scheduler.next(at(3_000), DISK));
-        let low = picks.filter(|it| it.priority == Priority::IDLE).count();
+        let low = picks.filter(|it| it.priority == IoPriority::IDLE).count();
         assert_eq!(low, 10, "{}", policy.name());
     }
 }
 
 /// How many of each asker's requests went in a row at most.
-fn longest_runs(policy: Policy, readers: &[Waiting], takes: Duration, places: u64) -> Vec<u64> {
+fn longest_runs(policy: IoPolicy, readers: &[WaitingIo], takes: Duration, stride: u64) -> Vec<u64> {
     let mut scheduler = policy.scheduler();
     let mut now = Instant::ZERO;
     let mut longest = vec![0; readers.len()];
     let mut next = vec![0; readers.len()];
     let (mut run, mut before) = (0, usize::MAX);
-    let mut add = |scheduler: &mut dyn Scheduler, slot: u16, now: Instant| {
-        let asker = usize::from(slot) / 16;
-        next[asker] += 1;
-        let again = Waiting {
+    let mut add = |scheduler: &mut dyn IoScheduler, slot: u16, now: Instant| {
+        let flow = usize::from(slot) / 16;
+        next[flow] += 1;
+        let again = WaitingIo {
             slot: SlotIndex(slot),
-            sector: asker as u64 * 100_000 + next[asker] * places % 90_000,
+            sector: flow as u64 * 100_000 + next[flow] * stride % 90_000,
             arrived: now,
-            ..readers[asker]
+            ..readers[flow]
         };
         scheduler.add(now, again);
     };
@@ -95,10 +99,10 @@ fn longest_runs(policy: Policy, readers: &[Waiting], takes: Duration, places: u6
     }
     for _ in 0..20_000 {
         let picked = scheduler.next(now, DISK).expect("all of them wait");
-        let asker = usize::from(picked.slot.0) / 16;
-        run = if asker == before { run + 1 } else { 1 };
-        before = asker;
-        longest[asker] = longest[asker].max(run);
+        let flow = usize::from(picked.slot.0) / 16;
+        run = if flow == before { run + 1 } else { 1 };
+        before = flow;
+        longest[flow] = longest[flow].max(run);
         now = now + takes;
         scheduler.on_done(now, &done(&picked));
         add(scheduler.as_mut(), picked.slot.0, now);
@@ -107,60 +111,67 @@ fn longest_runs(policy: Policy, readers: &[Waiting], takes: Duration, places: u6
 }
 
 #[test]
-fn bfq_lets_a_heavy_asker_not_run_ahead_of_its_share() {
-    let mut readers = vec![reader(1, Priority::best_effort(0), 8)];
-    readers.extend((2..6).map(|tenant| reader(tenant, Priority::best_effort(7), 8)));
+fn bfq_keeps_a_heavy_flow_within_its_share() {
+    let mut readers = vec![reader(1, IoPriority::best_effort(0), 8)];
+    readers.extend((2..6).map(|tenant| reader(tenant, IoPriority::best_effort(7), 8)));
     let takes = Duration::from_micros(200);
     // A budget is 64 of these; eight to one among four is two turns to one at most.
-    let longest = longest_runs(Policy::Bfq, &readers, takes, 7_919);
+    let longest = longest_runs(IoPolicy::Bfq, &readers, takes, 7_919);
     assert!(longest[0] <= 3 * 64, "{longest:?}");
 }
 
 #[test]
-fn bfq_gives_longer_turns_to_who_goes_through_the_disk() {
-    let readers = [1, 2].map(|tenant| reader(tenant, Priority::USUAL, 8));
+fn bfq_gives_sequential_flows_longer_turns() {
+    let readers = [1, 2].map(|tenant| reader(tenant, IoPriority::DEFAULT, 8));
     let takes = Duration::from_micros(50);
-    let random = longest_runs(Policy::Bfq, &readers, takes, 7_919);
-    let sequential = longest_runs(Policy::Bfq, &readers, takes, 8);
+    let random = longest_runs(IoPolicy::Bfq, &readers, takes, 7_919);
+    let sequential = longest_runs(IoPolicy::Bfq, &readers, takes, 8);
     assert!(random[1] <= 2 * 64, "{random:?}");
     assert!(sequential[1] >= 4 * 64, "{sequential:?}");
 }
 
 #[test]
-fn bfq_ends_the_turn_of_a_slow_asker() {
-    let readers = [1, 2].map(|tenant| reader(tenant, Priority::USUAL, 8));
+fn bfq_ends_the_turn_of_a_slow_flow() {
+    let readers = [1, 2].map(|tenant| reader(tenant, IoPriority::DEFAULT, 8));
     let takes = Duration::from_millis(10);
-    let longest = longest_runs(Policy::Bfq, &readers, takes, 7_919);
+    let longest = longest_runs(IoPolicy::Bfq, &readers, takes, 7_919);
     // 125 ms, though its budget is 64.
     assert!(longest.iter().all(|run| *run <= 26), "{longest:?}");
 }
 
 #[test]
 fn cfq_takes_from_the_next_slice_what_the_last_one_overran() {
-    let mut cfq = Policy::Cfq.scheduler();
+    let mut cfq = IoPolicy::Cfq.scheduler();
     for slot in 0..40 {
-        let one = Waiting {
+        let one = WaitingIo {
             slot: SlotIndex(slot),
-            ..reader(1 + slot % 2, Priority::USUAL, 8)
+            ..reader(1 + slot % 2, IoPriority::DEFAULT, 8)
         };
         cfq.add(at(0), one);
     }
     // The first takes 160 ms of its 100; the second keeps to its own.
-    let mut went = Vec::new();
+    let mut dispatched = Vec::new();
     let mut millis = 0;
     while millis < 400 {
         let picked = cfq.next(at(millis), DISK).expect("all of them wait");
         let tenant = picked.tenant.index();
-        millis += if went.is_empty() { 160 } else { 10 };
+        millis += if dispatched.is_empty() { 160 } else { 10 };
         cfq.on_done(at(millis), &done(&picked));
-        went.push(tenant);
+        dispatched.push(tenant);
     }
-    let first = went.iter().skip(1).filter(|tenant| **tenant == 1).count();
-    assert_eq!(first, 4, "40 ms are left of its second slice: {went:?}");
+    let first = dispatched
+        .iter()
+        .skip(1)
+        .filter(|tenant| **tenant == 1)
+        .count();
+    assert_eq!(
+        first, 4,
+        "40 ms are left of its second slice: {dispatched:?}"
+    );
 }
 
 #[test]
-fn an_askers_own_requests_go_once_over_the_disk_before_it_begins_again() {
+fn a_flow_completes_its_sweep_before_starting_again() {
     for policy in SHARING {
         let mut scheduler = policy.scheduler();
         for (slot, sector) in [(0, 100), (1, 500), (2, 900)] {

@@ -1,6 +1,6 @@
 //! A simulated i8042 with its keyboard, whole and broken in every way.
 
-use crate::ps2::{Controller, Ports, Ps2Error, ScancodeSet, Started};
+use crate::ps2::{Ps2Controller, Ps2Error, Ps2Info, Ps2Ports, ScancodeSet};
 use rayos_base::limits::PS2_STATUS_READS_MAX;
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ enum Fault {
     /// The keyboard answers nothing but its reset at first.
     KeyboardAsleep,
     /// Each byte is asked for again, always.
-    KeyboardDoubts,
+    AlwaysResend,
     /// A key is pressed while the controller starts.
     KeyPressed,
 }
@@ -55,12 +55,12 @@ impl Simulated {
         })))
     }
 
-    fn start(&self) -> Result<Started, Ps2Error> {
-        Controller::new(self.clone()).start()
+    fn start(&self) -> Result<Ps2Info, Ps2Error> {
+        Ps2Controller::new(self.clone()).start()
     }
 }
 
-impl Ports for Simulated {
+impl Ps2Ports for Simulated {
     fn read_data(&mut self) -> u8 {
         let mut machine = self.0.borrow_mut();
         machine.output.pop_front().unwrap_or(0x5a)
@@ -90,7 +90,7 @@ impl Ports for Simulated {
         machine.keyboard_received.push(byte);
         let answers: &[u8] = match (machine.fault, byte) {
             (Fault::NoKeyboard, _) => &[],
-            (Fault::KeyboardDoubts, _) => &[0xfe],
+            (Fault::AlwaysResend, _) => &[0xfe],
             (_, 0xff) => &[0xfa, 0xaa],
             _ if !machine.is_keyboard_awake => &[],
             (Fault::KeyPressed, 0xf4) => &[0x1e, 0xfa],
@@ -120,9 +120,9 @@ impl Ports for Simulated {
 }
 
 #[test]
-fn a_whole_controller_ends_up_translating_with_its_interrupt_on() {
+fn a_healthy_controller_ends_up_translating_with_its_interrupt_on() {
     let machine = Simulated::new(Fault::None);
-    let expected = Started {
+    let expected = Ps2Info {
         scancodes: ScancodeSet::One,
         has_keyboard: true,
     };
@@ -158,7 +158,7 @@ fn a_controller_that_cannot_translate_gives_set_2() {
 
 #[test]
 fn without_a_keyboard_the_controller_waits_for_one() {
-    for fault in [Fault::NoKeyboard, Fault::KeyboardDoubts] {
+    for fault in [Fault::NoKeyboard, Fault::AlwaysResend] {
         let machine = Simulated::new(fault);
         let started = machine.start();
         assert_eq!(started.map(|it| it.has_keyboard), Ok(false), "{fault:?}");
@@ -183,9 +183,9 @@ fn a_key_pressed_meanwhile_is_not_taken_for_an_answer() {
 #[test]
 fn a_byte_for_the_keyboard_never_waits() {
     let deaf = Simulated::new(Fault::Deaf);
-    assert!(!Controller::new(deaf.clone()).try_send(0xed));
+    assert!(!Ps2Controller::new(deaf.clone()).try_send(0xed));
     assert_eq!(deaf.0.borrow().status_reads, 1);
     let whole = Simulated::new(Fault::None);
-    assert!(Controller::new(whole.clone()).try_send(0xed));
+    assert!(Ps2Controller::new(whole.clone()).try_send(0xed));
     assert_eq!(whole.0.borrow().keyboard_received, [0xed]);
 }

@@ -225,7 +225,7 @@ fn set_2_types_the_same() {
 }
 
 #[test]
-fn an_overrun_lets_go_of_every_modifier() {
+fn an_overrun_releases_every_modifier() {
     assert_eq!(typed_1(Keymap::Us, &[LEFT_SHIFT, CONTROL, 0xff, 0x1e]), "a");
     assert_eq!(
         typed(ScancodeSet::Two, Keymap::Us, &[0x12, 0x00, 0x1c]),
@@ -234,7 +234,7 @@ fn an_overrun_lets_go_of_every_modifier() {
 }
 
 #[test]
-fn the_lights_are_told_with_each_byte_acknowledged() {
+fn leds_are_set_with_each_byte_acknowledged() {
     let mut keyboard = Keyboard::new(ScancodeSet::One, Keymap::Us);
     let mut commands = Vec::new();
     for code in [CAPS_LOCK, CAPS_LOCK | UP, 0xfa, 0xfa, 0x1e] {

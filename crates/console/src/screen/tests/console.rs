@@ -74,7 +74,7 @@ fn a_page_back_shows_old_lines_and_typing_returns() {
 }
 
 #[test]
-fn a_budget_is_kept_and_in_the_end_all_is_shown() {
+fn painting_respects_the_budget_and_finishes() {
     let mut console = small_console();
     let mut calls = 0;
     loop {
@@ -117,7 +117,7 @@ fn painting_bit_by_bit_gives_the_same_picture_as_at_once() {
 }
 
 #[test]
-fn a_panic_is_on_the_display_at_once_whatever_was_going_on() {
+fn a_panic_is_shown_at_once_in_any_terminal_state() {
     let mut console = small_console();
     write_all(&mut console, numbered_lines(50).as_bytes());
     write_all(&mut console, b"prompt> \x1b]2;an endless title");

@@ -52,7 +52,7 @@ fn hash(console: &TestConsole) -> u64 {
 }
 
 /// Writes the picture where a person can look at it, as a portable pixmap.
-fn keep_picture(name: &str, console: &TestConsole) {
+fn save_picture(name: &str, console: &TestConsole) {
     let display = *console.painter.framebuffer().geometry();
     let folder = Path::new("../../target/screen");
     fs::create_dir_all(folder).unwrap();
@@ -66,7 +66,7 @@ fn keep_picture(name: &str, console: &TestConsole) {
 
 /// The pictures were looked at when these were written down; `target/screen` has them.
 #[test]
-fn a_session_looks_as_it_did_when_a_person_approved_it() {
+fn a_session_matches_the_approved_pictures() {
     let approved: [u64; 3] = [
         0x3695_e334_a214_2b42,
         0xe1ad_492a_e1fa_7ef2,
@@ -74,7 +74,7 @@ fn a_session_looks_as_it_did_when_a_person_approved_it() {
     ];
     let hashes = DISPLAYS.map(|(name, display)| {
         let console = session_on(display);
-        keep_picture(name, &console);
+        save_picture(name, &console);
         hash(&console)
     });
     assert_eq!(hashes, approved, "look at the pictures in target/screen");

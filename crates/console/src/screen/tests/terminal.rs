@@ -52,7 +52,7 @@ fn the_cursor_moves_and_stays_inside() {
 }
 
 #[test]
-fn erasing_takes_what_it_says() {
+fn erase_sequences_clear_the_specified_range() {
     let full = b"aaaaaaaaaa\nbbbbbbbbbb\ncccccccccc\x1b[2;5H";
     let erased = |sequence: &[u8]| screen(&[&full[..], sequence].concat());
     assert_eq!(erased(b"\x1b[K"), "aaaaaaaaaa|bbbb_|cccccccccc");
@@ -73,7 +73,7 @@ fn a_wide_character_keeps_its_two_columns() {
 }
 
 #[test]
-fn what_is_unknown_leaves_no_trace() {
+fn unknown_sequences_leave_no_trace() {
     let strange = b"a\x1b[5n\x1b[?1049h\x1b]2;title\x07\x1bPq\x1b\\\x1b(0\x1b[>c\x05\x02\x03\x7fb";
     assert_eq!(screen(strange), "ab_");
     let mut terminal = Terminal::new(10, 4);

@@ -2,7 +2,7 @@
 
 use crate::devices::platform::{Platform, Signal, Signals};
 use crate::pci::config::SharedRegisters;
-use crate::pci::messages::Message;
+use crate::pci::msi::MsiMessage;
 use rayos_base::log::Level;
 use rayos_base::prng::Prng;
 use rayos_base::registers::Registers;
@@ -29,12 +29,12 @@ pub struct Bus {
     pub registers: BTreeMap<usize, u32>,
     pub prng: Prng,
     /// One in so many register reads and memory writes is false.
-    pub lie_rate: Option<u64>,
-    pub lies: u64,
+    pub fault_rate: Option<u64>,
+    pub faults: u64,
     /// Memory that the device may write to.
     pub writable: Vec<Range<u64>>,
     /// Accesses to other memory.
-    pub strays: u64,
+    pub stray_accesses: u64,
     pub is_interrupting: bool,
     pub is_unplugged: bool,
     pub disk: Vec<u8>,
@@ -55,11 +55,11 @@ impl Bus {
         self.registers.insert(offset, value);
     }
 
-    fn falsify(&mut self, bytes: &mut [u8]) {
-        if bytes.is_empty() || !self.lie_rate.is_some_and(|rate| self.prng.one_in(rate)) {
+    fn corrupt(&mut self, bytes: &mut [u8]) {
+        if bytes.is_empty() || !self.fault_rate.is_some_and(|rate| self.prng.one_in(rate)) {
             return;
         }
-        let (truth, at) = (bytes.to_vec(), self.prng.below(bytes.len() as u64) as usize);
+        let (original, at) = (bytes.to_vec(), self.prng.below(bytes.len() as u64) as usize);
         match self.prng.below(8) {
             0 => self.prng.fill(bytes),
             1 => bytes[at..].fill(0xff),
@@ -67,12 +67,12 @@ impl Bus {
             3 | 4 => bytes[at] = self.prng.next_u64() as u8,
             _ => bytes[at] ^= 1 << self.prng.below(8),
         }
-        self.lies += u64::from(*bytes != *truth);
+        self.faults += u64::from(*bytes != *original);
     }
 
     pub fn read(&mut self, address: u64, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
-        self.strays += u64::from(!read_as_device(address, &mut bytes));
+        self.stray_accesses += u64::from(!read_as_device(address, &mut bytes));
         bytes
     }
 
@@ -85,8 +85,8 @@ impl Bus {
 
     pub fn write(&mut self, address: u64, bytes: &[u8]) {
         let mut bytes = bytes.to_vec();
-        self.falsify(&mut bytes);
-        self.write_truly(address, &bytes);
+        self.corrupt(&mut bytes);
+        self.write_intact(address, &bytes);
     }
 
     pub fn write_words(&mut self, address: u64, words: &[u32]) {
@@ -99,17 +99,17 @@ impl Bus {
         );
     }
 
-    fn write_truly(&mut self, address: u64, bytes: &[u8]) {
+    fn write_intact(&mut self, address: u64, bytes: &[u8]) {
         let covers =
             |it: &Range<u64>| it.contains(&address) && address + bytes.len() as u64 <= it.end;
-        self.strays +=
+        self.stray_accesses +=
             u64::from(!(self.writable.iter().any(covers) && write_as_device(address, bytes)));
         self.is_interrupting = true;
     }
 
     /// Moves sectors, which are never false: no driver could tell. Says whether they are good.
-    pub fn transfer(&mut self, mut sector: u64, pieces: &[(u64, u64)], is_write: bool) -> bool {
-        pieces.iter().all(|&(address, bytes)| {
+    pub fn transfer(&mut self, mut sector: u64, segments: &[(u64, u64)], is_write: bool) -> bool {
+        segments.iter().all(|&(address, bytes)| {
             let sectors = sector..sector.saturating_add(bytes / 512);
             sector = sectors.end;
             if sector > SECTORS || self.bad_sector.is_some_and(|it| sectors.contains(&it)) {
@@ -123,7 +123,7 @@ impl Bus {
             };
             match is_write {
                 true => self.disk[range].copy_from_slice(&data),
-                false => self.write_truly(address, &data),
+                false => self.write_intact(address, &data),
             }
             true
         })
@@ -139,10 +139,10 @@ impl Board {
         let mut bus = Bus {
             registers: BTreeMap::new(),
             prng: Prng::new(1),
-            lie_rate: None,
-            lies: 0,
+            fault_rate: None,
+            faults: 0,
             writable: Vec::new(),
-            strays: 0,
+            stray_accesses: 0,
             is_interrupting: false,
             is_unplugged: false,
             disk: vec![0; SECTORS as usize * 512],
@@ -162,7 +162,7 @@ impl Board {
         let mut bytes = [0xff; BYTES];
         if !bus.is_unplugged && offset < self.bytes() {
             bytes.copy_from_slice(&bus.get(self.1.start + offset).to_le_bytes()[..BYTES]);
-            bus.falsify(&mut bytes);
+            bus.corrupt(&mut bytes);
         }
         bytes
     }
@@ -199,21 +199,21 @@ impl Platform for Board {
         let start = (physical - BASE) as usize;
         Ok(Arc::new(Self(self.0.clone(), start..start + bytes)))
     }
-    fn allocate_message(&mut self, _: &'static str, _: Signal) -> Option<Message> {
-        Some(Message {
+    fn allocate_message(&mut self, _: &'static str, _: Signal) -> Option<MsiMessage> {
+        Some(MsiMessage {
             address: 0,
             data: 0,
             vector: 0,
         })
     }
-    fn release_message(&mut self, _: Message) {}
-    fn count(&self, _: &Message) -> u64 {
+    fn release_message(&mut self, _: MsiMessage) {}
+    fn count(&self, _: &MsiMessage) -> u64 {
         0
     }
     fn connect_line(&mut self, _: u8) -> Option<u8> {
         None
     }
-    fn open_line(&mut self, _: u8) {}
+    fn unmask_line(&mut self, _: u8) {}
     fn take_signals(&mut self) -> Signals {
         Signals {
             queues: std::mem::take(&mut self.lock().0.is_interrupting).into(),

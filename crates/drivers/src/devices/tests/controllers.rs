@@ -4,16 +4,16 @@ use super::bus::{BASE, Board, Model};
 use super::models::{Ahci, E1000, Nvme, Realtek, VirtioScsi, Vmxnet3};
 use super::usb_model::{DISK, HUB, KEYBOARD, TYPED, Usb};
 use super::*;
-use crate::pci::function::{COMMAND_MASTER, Function};
+use crate::pci::function::{COMMAND_MASTER, PciFunction};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation::{self, Flush, Read, Write};
-use rayos_base::disk::{DiskError, DiskRequest, Payload, Pieces};
+use rayos_base::disk::{DiskError, DiskPayload, DiskRequest, DiskSegments};
 use rayos_base::input::Keymap;
 use rayos_base::limits::DISKS_MAX;
 use rayos_platform::memory::allocate_buffer;
 use std::ops::Range;
 
-const LIES: u64 = 10_000;
+const FAULTS: u64 = 10_000;
 const BUFFERS: usize = 4;
 const BUFFER_BYTES: usize = 5 * 4096;
 
@@ -31,7 +31,7 @@ struct Pc {
 }
 
 fn function(vendor: u16, device: u16, class: u32, bar: usize) -> FakeFunction {
-    let mut function = FakeFunction::new(vendor, device, 0).range(bar, BASE, 0x4000, false);
+    let mut function = FakeFunction::new(vendor, device, 0).bar(bar, BASE, 0x4000, false);
     function.set(8, class << 8);
     function.capability(0xa0, &[5])
 }
@@ -48,12 +48,12 @@ fn usb(devices: Vec<Vec<u8>>) -> Pc {
     Pc::new(function(1, 1, 0x0c_0330, 0), Usb::with(devices))
 }
 
-fn desk() -> Pc {
+fn usb_disk_and_keyboard() -> Pc {
     usb(vec![DISK.into(), KEYBOARD.into()])
 }
 
 fn scsi() -> Pc {
-    let mut function = card().range(4, BASE, 0x4000, true);
+    let mut function = card().bar(4, BASE, 0x4000, true);
     function.set(0, 0x1048_1af4);
     function.set(0x94, 0x1804);
     Pc::new(function, VirtioScsi::default())
@@ -65,11 +65,11 @@ impl Pc {
             Board::new(Box::new(model)),
             FakeConfig::with([(at(0, 0, 0), function)]),
         );
-        let setup = Setup {
+        let setup = DevicesSetup {
             config: Box::new(config.clone()),
             access: "test",
             platform: Box::new(board.clone()),
-            windows: Windows::new(),
+            windows: BridgeWindows::new(),
             kinds: KINDS,
             mapped: Default::default(),
         };
@@ -92,7 +92,7 @@ impl Pc {
             frames: Vec::new(),
             keys: Vec::new(),
         };
-        pc.settle();
+        pc.run_until_idle();
         pc
     }
 
@@ -104,7 +104,7 @@ impl Pc {
 
     /// Ends a tick, lets the device work, sleeps, and begins the next tick.
     fn tick(&mut self) {
-        let has_more = self.devices.rest(self.now);
+        let has_more = self.devices.prepare_sleep(self.now);
         if self
             .config
             .space()
@@ -135,7 +135,7 @@ impl Pc {
         for index in 0..DISKS_MAX {
             while let Some(done) = self.devices.disk(index).and_then(|it| it.completed()) {
                 self.results.push(done.result);
-                self.take_back(done.request.data);
+                self.reclaim(done.request.data);
             }
         }
         while let Some(port) = self.devices.port(0)
@@ -146,10 +146,10 @@ impl Pc {
         }
     }
 
-    fn take_back(&mut self, data: Payload) {
-        if let Payload::Many(mut pieces) = data {
+    fn reclaim(&mut self, data: DiskPayload) {
+        if let DiskPayload::Many(mut segments) = data {
             self.buffers
-                .extend(std::iter::from_fn(|| Some(pieces.0.pop()?.0)));
+                .extend(std::iter::from_fn(|| Some(segments.0.pop()?.0)));
         }
     }
 
@@ -163,13 +163,16 @@ impl Pc {
         panic!("it never ends: {:?}", self.view());
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         self.until(
             |Self {
                  devices, buffers, ..
              }| {
-                let is_settled = devices.controllers.iter().all(|it| it.host.is_settled());
-                is_settled && devices.are_started() && !devices.has_news && buffers.len() == BUFFERS
+                let is_probed = devices.controllers.iter().all(|it| it.host.is_probed());
+                is_probed
+                    && devices.are_started()
+                    && !devices.has_changes
+                    && buffers.len() == BUFFERS
             },
         );
     }
@@ -180,11 +183,16 @@ impl Pc {
         let Some(index) = index.filter(|_| self.buffers.len() >= sizes.len()) else {
             return;
         };
-        let mut pieces = Box::<Pieces>::default();
-        sizes
-            .iter()
-            .for_each(|it| pieces.push(self.buffers.pop().unwrap(), it * 512).unwrap());
-        let (sectors, data) = (sizes.iter().sum::<usize>() as u64, Payload::Many(pieces));
+        let mut segments = Box::<DiskSegments>::default();
+        sizes.iter().for_each(|it| {
+            segments
+                .push(self.buffers.pop().unwrap(), it * 512)
+                .unwrap()
+        });
+        let (sectors, data) = (
+            sizes.iter().sum::<usize>() as u64,
+            DiskPayload::Many(segments),
+        );
         if let Err((error, request)) = self.devices.disk(index).unwrap().submit(DiskRequest {
             tag: 0,
             operation,
@@ -193,7 +201,7 @@ impl Pc {
             data,
         }) {
             self.results.push(Err(error));
-            self.take_back(request.data);
+            self.reclaim(request.data);
         }
     }
 
@@ -203,26 +211,26 @@ impl Pc {
         if let Some(port) = self.devices.port(0)
             && let Some(frame) = port.take_frame(99)
         {
-            port.transmit(frame, Offload::Nothing);
+            port.transmit(frame, Offload::None);
             port.flush();
         }
     }
 
     fn assert_works(&mut self) {
-        self.settle();
+        self.run_until_idle();
         (self.results, self.frames) = Default::default();
         self.load();
-        self.settle();
+        self.run_until_idle();
         assert!(
             self.results == [Ok(()); 2] || self.frames == [99],
             "{:?} {:?}",
             self.results,
             self.view()
         );
-        assert_eq!(self.board.lock().0.strays, 0);
+        assert_eq!(self.board.lock().0.stray_accesses, 0);
     }
 
-    fn unplug_and_return(&mut self) {
+    fn replug(&mut self) {
         let mut functions = std::mem::take(&mut self.config.space().functions);
         self.board.lock().0.is_unplugged = true;
         self.until(|pc| pc.devices.controllers.is_empty() && pc.buffers.len() == BUFFERS);
@@ -233,16 +241,18 @@ impl Pc {
             bus.is_unplugged = false;
             model.reset(bus);
         }
-        self.devices
-            .add(Function::read(&self.config, at(0, 0, 0)).unwrap(), self.now);
+        self.devices.add(
+            PciFunction::read(&self.config, at(0, 0, 0)).unwrap(),
+            self.now,
+        );
     }
 
     /// After each series of lies, all requests come back and a reset or a new card mends it.
-    fn survives_lies(mut self, names: &[&str]) {
+    fn survives_faults(mut self, names: &[&str]) {
         let (mut round, mut counted) = (0, 0);
-        while self.board.lock().0.lies < LIES {
+        while self.board.lock().0.faults < FAULTS {
             round += 1;
-            self.board.lock().0.lie_rate = Some([2, 4, 8, 16, 64][round % 5]);
+            self.board.lock().0.fault_rate = Some([2, 4, 8, 16, 64][round % 5]);
             for _ in 0..300 {
                 if self.devices.controllers.is_empty() {
                     counted += self.view().devices[0].errors;
@@ -251,18 +261,18 @@ impl Pc {
                 self.load();
                 self.tick();
             }
-            self.board.lock().0.lie_rate = None;
-            self.board.lock().0.strays = 0;
+            self.board.lock().0.fault_rate = None;
+            self.board.lock().0.stray_accesses = 0;
             self.devices.reset(at(0, 0, 0), self.now).unwrap();
             self.assert_works();
             counted += self.view().devices[0].errors;
             self.load();
-            self.unplug_and_return();
+            self.replug();
             self.assert_works();
         }
         let log = self.board.lock().0.log.join("\n");
-        println!("{LIES} lies in {round} rounds, {counted} protocol errors");
-        assert!(counted > LIES / 100);
+        println!("{FAULTS} lies in {round} rounds, {counted} protocol errors");
+        assert!(counted > FAULTS / 100);
         names
             .iter()
             .for_each(|name| assert!(log.contains(name), "nobody has named {name}"));
@@ -270,8 +280,8 @@ impl Pc {
 }
 
 #[test]
-fn nvme_survives_lies() {
-    nvme().survives_lies(&[
+fn nvme_survives_faults() {
+    nvme().survives_faults(&[
         "completed command",
         "doorbell stride",
         "capacity",
@@ -280,18 +290,18 @@ fn nvme_survives_lies() {
 }
 
 #[test]
-fn ahci_survives_lies() {
-    ahci().survives_lies(&["running commands", "port interrupt status", "disk status"]);
+fn ahci_survives_faults() {
+    ahci().survives_faults(&["running commands", "port interrupt status", "disk status"]);
 }
 
 #[test]
-fn virtio_scsi_survives_lies() {
-    scsi().survives_lies(&["used id", "response code"]);
+fn virtio_scsi_survives_faults() {
+    scsi().survives_faults(&["used id", "response code"]);
 }
 
 #[test]
-fn usb_survives_lies() {
-    desk().survives_lies(&[
+fn usb_survives_faults() {
+    usb_disk_and_keyboard().survives_faults(&[
         "transfer status",
         "event type",
         "status tag",
@@ -301,10 +311,10 @@ fn usb_survives_lies() {
 }
 
 #[test]
-fn e1000_and_igb_survive_lies() {
+fn e1000_and_igb_survive_faults() {
     for (device, is_igb) in [(0x10d3, false), (0x10c9, true)] {
-        let function = function(0x8086, device, 0x02_0000, 0).range(0, BASE, 0x2_0000, false);
-        Pc::new(function, E1000(is_igb)).survives_lies(&[
+        let function = function(0x8086, device, 0x02_0000, 0).bar(0, BASE, 0x2_0000, false);
+        Pc::new(function, E1000(is_igb)).survives_faults(&[
             "frame length",
             "hardware address",
             "skipped descriptor",
@@ -313,9 +323,9 @@ fn e1000_and_igb_survive_lies() {
 }
 
 #[test]
-fn r8169_survives_lies() {
-    let function = function(0x10ec, 0x8168, 0x02_0000, 0).range(2, BASE, 0x1000, false);
-    Pc::new(function, Realtek::default()).survives_lies(&[
+fn r8169_survives_faults() {
+    let function = function(0x10ec, 0x8168, 0x02_0000, 0).bar(2, BASE, 0x1000, false);
+    Pc::new(function, Realtek::default()).survives_faults(&[
         "frame length",
         "hardware address",
         "skipped descriptor",
@@ -323,9 +333,9 @@ fn r8169_survives_lies() {
 }
 
 #[test]
-fn vmxnet3_survives_lies() {
-    let function = function(0x15ad, 0x07b0, 0x02_0000, 0).range(1, BASE + 0x4000, 0x4000, false);
-    Pc::new(function, Vmxnet3::default()).survives_lies(&[
+fn vmxnet3_survives_faults() {
+    let function = function(0x15ad, 0x07b0, 0x02_0000, 0).bar(1, BASE + 0x4000, 0x4000, false);
+    Pc::new(function, Vmxnet3::default()).survives_faults(&[
         "received descriptor",
         "sent descriptor",
         "queue error",
@@ -333,8 +343,8 @@ fn vmxnet3_survives_lies() {
 }
 
 #[test]
-fn pieces_of_any_size_reach_their_sectors_and_a_bad_sector_fails_alone() {
-    for mut pc in [nvme(), ahci(), scsi(), desk()] {
+fn transfers_segments_of_any_size_and_a_bad_sector_fails_only_its_request() {
+    for mut pc in [nvme(), ahci(), scsi(), usb_disk_and_keyboard()] {
         let sizes = [3, 40, 8, 9];
         let contents = |pc: &Pc| {
             pc.buffers
@@ -350,7 +360,7 @@ fn pieces_of_any_size_reach_their_sectors_and_a_bad_sector_fails_alone() {
                 .for_each(|it| pc.board.lock().0.prng.fill(it.bytes_mut()));
             pc.submit(operation, 1, &sizes);
             pc.submit(Flush, 0, &[]);
-            pc.settle();
+            pc.run_until_idle();
             pc.until(|pc| pc.results.len() == 2);
             assert_eq!(std::mem::take(&mut pc.results), [Ok(()); 2]);
             assert!(pc.board.lock().0.disk[512..].starts_with(&contents(&pc)));
@@ -358,7 +368,7 @@ fn pieces_of_any_size_reach_their_sectors_and_a_bad_sector_fails_alone() {
         pc.board.lock().0.bad_sector = Some(3);
         pc.submit(Read, 64, &[1]);
         pc.load();
-        pc.settle();
+        pc.run_until_idle();
         assert_eq!((pc.results.len(), pc.view().devices[0].errors), (3, 0));
         for result in [
             Err(DiskError::OutOfRange { sector: 64 }),
@@ -371,14 +381,14 @@ fn pieces_of_any_size_reach_their_sectors_and_a_bad_sector_fails_alone() {
 }
 
 #[test]
-fn a_disk_stays_during_a_reset_and_says_that_its_cache_may_be_lost() {
-    for mut pc in [nvme(), ahci(), scsi(), desk()] {
+fn a_disk_survives_a_reset_and_reports_the_restart() {
+    for mut pc in [nvme(), ahci(), scsi(), usb_disk_and_keyboard()] {
         pc.submit(Write, 0, &[1]);
         pc.devices.reset(at(0, 0, 0), pc.now).unwrap();
         pc.submit(Read, 0, &[1]);
-        pc.settle();
+        pc.run_until_idle();
         assert_eq!(pc.results, [Err(DiskError::Gone), Ok(())]);
-        assert_eq!(pc.devices.disk(0).unwrap().facts().starts, 2);
+        assert_eq!(pc.devices.disk(0).unwrap().info().starts, 2);
     }
 }
 
@@ -400,13 +410,13 @@ fn a_sata_disk_can_be_pulled_under_load_and_pushed_back() {
 
 #[test]
 fn a_key_repeats_while_it_is_down_and_is_released_with_its_keyboard() {
-    let mut pc = desk();
+    let mut pc = usb_disk_and_keyboard();
     pc.board.lock().0.set(TYPED, 4 << 16 | 2);
     let start = pc.now;
     pc.until(|pc| pc.keys.len() == 4);
     assert_eq!(pc.now.since(start).as_millis() / 10, 53);
     pc.devices.reset(at(0, 0, 0), pc.now).unwrap();
-    pc.settle();
+    pc.run_until_idle();
     assert_eq!(
         pc.keys,
         [(42, 1), (30, 1), (30, 2), (30, 2), (42, 0), (30, 0)]
@@ -414,7 +424,7 @@ fn a_key_repeats_while_it_is_down_and_is_released_with_its_keyboard() {
 }
 
 #[test]
-fn a_hub_full_of_odd_descriptors_harms_none_of_its_other_devices() {
+fn malformed_descriptors_do_not_affect_other_devices_on_the_hub() {
     let changed = |at: usize, value| {
         let mut bytes = KEYBOARD.to_vec();
         bytes[at] = value;
@@ -452,7 +462,7 @@ fn a_hub_full_of_odd_descriptors_harms_none_of_its_other_devices() {
 }
 
 #[test]
-fn devices_beyond_the_limit_are_named() {
+fn devices_beyond_the_limit_are_reported() {
     let view = usb(vec![HUB.into(); 15]).view();
     assert!(
         view.units

@@ -56,10 +56,11 @@ impl Model for Nvme {
                             _ => bus.number(more + 8 * (index - 1), 8),
                         };
                         let pages = 0..bytes.div_ceil(4096);
-                        let pieces: Vec<_> = pages
+                        let segments: Vec<_> = pages
                             .map(|it| (page(it), (bytes - 4096 * it).min(4096)))
                             .collect();
-                        is_good = pieces.len() <= 4 && bus.transfer(argument, &pieces, opcode == 1);
+                        is_good =
+                            segments.len() <= 4 && bus.transfer(argument, &segments, opcode == 1);
                     }
                     _ => {}
                 }
@@ -112,7 +113,7 @@ impl Model for Ahci {
             let header = bus.address(0x100) + 32 * slot;
             let (count, table) = (bus.number(header + 2, 2), bus.number(header + 8, 8));
             let entries = (0..count).map(|it| table + 128 + 16 * it);
-            let pieces: Vec<_> = entries
+            let segments: Vec<_> = entries
                 .map(|at| (bus.number(at, 8), bus.number(at + 12, 4) + 1))
                 .collect();
             let (code, sector) = (bus.number(table + 2, 1), bus.number(table + 4, 3));
@@ -126,12 +127,12 @@ impl Model for Ahci {
                         (102, 0),
                         (106, 0),
                     ] {
-                        bus.write_words(pieces[0].0 + 2 * word, &[value]);
+                        bus.write_words(segments[0].0 + 2 * word, &[value]);
                     }
                     true
                 }
-                0x60 | 0x61 => bus.transfer(sector, &pieces, code == 0x61),
-                _ => is_alone && bus.transfer(sector, &pieces, code == 0x35),
+                0x60 | 0x61 => bus.transfer(sector, &segments, code == 0x61),
+                _ => is_alone && bus.transfer(sector, &segments, code == 0x35),
             };
             match is_good {
                 true => [0x134, 0x138]
@@ -147,18 +148,18 @@ impl Model for Ahci {
 }
 
 /// Carries out a SCSI command from that sector of its data on; says whether it was good.
-pub fn scsi(bus: &mut Bus, cdb: &[u8], done: u64, pieces: &[(u64, u64)]) -> bool {
-    let answer: &[u8] = match cdb[0] {
-        0x28 | 0x2a => return bus.transfer(u64::from(cdb[5]) + done, pieces, cdb[0] == 0x2a),
+pub fn scsi(bus: &mut Bus, cdb: &[u8], done: u64, segments: &[(u64, u64)]) -> bool {
+    let response: &[u8] = match cdb[0] {
+        0x28 | 0x2a => return bus.transfer(u64::from(cdb[5]) + done, segments, cdb[0] == 0x2a),
         0x03 => &[0x70, 0, 3],
         0x12 => b"\0\0\0\0\0\0\0\0\x1b[2JDisk",
         0x25 => &[0, 0, 0, SECTORS as u8 - 1, 0, 0, 2, 0],
         0xa0 => &[0, 0, 0, 8, 0, 0, 0, 0, 0, 0],
         _ => &[0; 4],
     };
-    pieces
+    segments
         .iter()
-        .for_each(|(address, _)| bus.write(*address, answer));
+        .for_each(|(address, _)| bus.write(*address, response));
     true
 }
 
@@ -184,19 +185,19 @@ impl Model for VirtioScsi {
         while bus.get(0x3000) == 2 && bus.number(available + 2, 2) != u64::from(self.0) {
             let index = u64::from(self.0 % 256);
             let head = bus.number(available + 4 + 2 * index, 2);
-            let (mut next, mut pieces) = (Some(head), Vec::new());
+            let (mut next, mut segments) = (Some(head), Vec::new());
             while let Some(at) = next
                 .map(|it| table + 16 * it)
-                .filter(|_| pieces.len() < 256)
+                .filter(|_| segments.len() < 256)
             {
-                pieces.push((bus.number(at, 8), bus.number(at + 8, 4)));
+                segments.push((bus.number(at, 8), bus.number(at + 8, 4)));
                 next = (bus.number(at + 12, 2) & 1 != 0).then(|| bus.number(at + 14, 2));
             }
-            let request = bus.read(pieces.remove(0).0, 35);
-            if let Some(response) = pieces.iter().position(|it| it.1 == 108) {
-                let (response, _) = pieces.remove(response);
+            let request = bus.read(segments.remove(0).0, 35);
+            if let Some(response) = segments.iter().position(|it| it.1 == 108) {
+                let (response, _) = segments.remove(response);
                 let status = match request[1] {
-                    0 => u32::from(!scsi(bus, &request[19..], 0, &pieces)) << 17,
+                    0 => u32::from(!scsi(bus, &request[19..], 0, &segments)) << 17,
                     _ => 3 << 24,
                 };
                 bus.write_words(response + 4, &[0, status, 0x03_0070]);

@@ -40,7 +40,7 @@ impl Usb {
         }
     }
 
-    fn report(&mut self, bus: &mut Bus, pointer: u64, code: u32, control: u64) {
+    fn post_event(&mut self, bus: &mut Bus, pointer: u64, code: u32, control: u64) {
         let at = bus.number(bus.address(0x1030), 7) + 16 * (self.events % 256);
         let control = control | !(self.events / 256) & 1;
         bus.write_words(
@@ -90,13 +90,13 @@ impl Usb {
     }
 
     /// `None` while the device has nothing to send.
-    fn transfer(&mut self, bus: &mut Bus, slot: u64, kind: u64, piece: (u64, u64)) -> Option<u32> {
+    fn transfer(&mut self, bus: &mut Bus, slot: u64, kind: u64, buffer: (u64, u64)) -> Option<u32> {
         let route = *self.slots.get(&slot)? as usize;
         let descriptors = self.devices.get(route.wrapping_sub(1)).map_or(HUB, |it| it);
         match kind {
-            2 => drop(self.setups.insert(slot, piece.0.to_le_bytes())),
+            2 => drop(self.setups.insert(slot, buffer.0.to_le_bytes())),
             3 => {
-                let answer = match self.setups.get(&slot)? {
+                let response = match self.setups.get(&slot)? {
                     [0x80, 6, _, 1, ..] => {
                         vec![18, 1, 0, 2, 0, 0, 0, 8, 1, 0, 2, 0, 0, 0, 0, 1, 2, 1]
                     }
@@ -123,20 +123,20 @@ impl Usb {
                     [0xa3, 0, ..] => vec![3, 1, 0, 0],
                     _ => return Some(STALL),
                 };
-                bus.write(piece.0, &answer[..answer.len().min(piece.1 as usize)]);
+                bus.write(buffer.0, &response[..response.len().min(buffer.1 as usize)]);
             }
             4 => {}
             _ if descriptors == KEYBOARD => {
-                let keys = bus.registers.remove(&TYPED).or(bus.lie_rate.map(|_| 0))?;
-                bus.write_words(piece.0, &[keys, 0]);
+                let keys = bus.registers.remove(&TYPED).or(bus.fault_rate.map(|_| 0))?;
+                bus.write_words(buffer.0, &[keys, 0]);
             }
             _ if descriptors != DISK => {
-                bus.lie_rate.filter(|_| bus.prng.one_in(8))?;
-                bus.write(piece.0, &[0, 0]);
+                bus.fault_rate.filter(|_| bus.prng.one_in(8))?;
+                bus.write(buffer.0, &[0, 0]);
             }
-            _ if piece.1 == 31 => self.command = (bus.read(piece.0, 31), 0, false),
-            _ if piece.1 == 13 => bus.write(
-                piece.0,
+            _ if buffer.1 == 31 => self.command = (bus.read(buffer.0, 31), 0, false),
+            _ if buffer.1 == 13 => bus.write(
+                buffer.0,
                 &[
                     b"USBS",
                     self.command.0.get(4..8)?,
@@ -149,10 +149,10 @@ impl Usb {
                 bus,
                 self.command.0.get(15..)?,
                 self.command.1 / 512,
-                &[piece],
+                &[buffer],
             ) =>
             {
-                self.command.1 += piece.1
+                self.command.1 += buffer.1
             }
             _ => {
                 self.command.2 = true;
@@ -176,7 +176,7 @@ impl Usb {
             (slot, _) => (self.transfer(bus, slot, kind, (parameter, bytes))?, slot),
         };
         if key.0 == 0 || code != SUCCESS || control & 1 << 5 != 0 {
-            self.report(
+            self.post_event(
                 bus,
                 at,
                 code,

@@ -3,7 +3,9 @@
 use crate::virtio::protocol_error::ProtocolError;
 use crate::virtio::transport::{Transport, read_config};
 use rayos_base::buffer::Buffer;
-use rayos_base::disk::{DiskError, DiskFacts, DiskOperation, DiskRequest, Payload, SECTOR_BYTES};
+use rayos_base::disk::{
+    DiskError, DiskInfo, DiskOperation, DiskPayload, DiskRequest, SECTOR_BYTES,
+};
 use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_PIECES_MAX};
 
 const SIZE_MAX: u64 = 1 << 1;
@@ -36,8 +38,8 @@ pub struct Config {
     block_sectors: u64,
     transfer_sectors_max: u64,
     /// Bytes per segment, and segments per request.
-    piece_bytes_max: u64,
-    pieces_max: usize,
+    segment_bytes_max: u64,
+    segments_max: usize,
     discard_sectors_max: u64,
     discard_alignment: u64,
     zero_sectors_max: u64,
@@ -51,9 +53,9 @@ impl Config {
             sectors,
             block_sectors: 1,
             transfer_sectors_max: (BLOCK_REQUEST_BYTES_MAX / SECTOR_BYTES) as u64,
-            piece_bytes_max: BLOCK_REQUEST_BYTES_MAX as u64,
+            segment_bytes_max: BLOCK_REQUEST_BYTES_MAX as u64,
             // The default is one segment (5.2.5).
-            pieces_max: 1,
+            segments_max: 1,
             ..Self::default()
         };
         let field = |transport: &mut dyn Transport, feature, name, at| match features & feature {
@@ -63,9 +65,9 @@ impl Config {
         };
         if features & BLOCK_SIZE != 0 {
             let bytes = field(transport, BLOCK_SIZE, "block size", BLOCK_SIZE_AT)?;
-            let is_usual =
+            let is_valid =
                 bytes.is_power_of_two() && (SECTOR_BYTES as u32..=BLOCK_BYTES_MAX).contains(&bytes);
-            if !is_usual {
+            if !is_valid {
                 return Err(error("block size", u64::from(bytes)));
             }
             config.block_sectors = u64::from(bytes) / SECTOR_BYTES as u64;
@@ -75,12 +77,12 @@ impl Config {
             if (bytes as usize) < SECTOR_BYTES {
                 return Err(error("largest segment", u64::from(bytes)));
             }
-            config.piece_bytes_max = config.piece_bytes_max.min(u64::from(bytes));
+            config.segment_bytes_max = config.segment_bytes_max.min(u64::from(bytes));
         }
-        let pieces = field(transport, SEGMENTS_MAX, "segments", SEGMENTS_MAX_AT)?;
-        config.pieces_max = (pieces as usize).clamp(1, IO_PIECES_MAX);
+        let segments = field(transport, SEGMENTS_MAX, "segments", SEGMENTS_MAX_AT)?;
+        config.segments_max = (segments as usize).clamp(1, IO_PIECES_MAX);
         // A request may consist of a single segment.
-        let sectors = config.piece_bytes_max / SECTOR_BYTES as u64;
+        let sectors = config.segment_bytes_max / SECTOR_BYTES as u64;
         config.transfer_sectors_max = config.transfer_sectors_max.min(sectors);
         let discard = field(transport, DISCARD, "discard length", DISCARD_SECTORS_AT)?;
         let alignment = field(
@@ -98,7 +100,10 @@ impl Config {
 
     /// Limits the segments to what fits into the queue together with header and status.
     pub fn fit(&mut self, queue_entries: usize) {
-        self.pieces_max = self.pieces_max.min(queue_entries.saturating_sub(2)).max(1);
+        self.segments_max = self
+            .segments_max
+            .min(queue_entries.saturating_sub(2))
+            .max(1);
     }
 
     /// Reads the capacity again: a disk can be resized while it is in use.
@@ -116,8 +121,8 @@ impl Config {
         self.has(FLUSH)
     }
 
-    pub fn facts(&self, name: &'static str, requests_max: usize, starts: u32) -> DiskFacts {
-        DiskFacts {
+    pub fn facts(&self, name: &'static str, requests_max: usize, starts: u32) -> DiskInfo {
+        DiskInfo {
             name,
             sectors: self.sectors,
             is_read_only: self.has(READ_ONLY),
@@ -125,7 +130,7 @@ impl Config {
             can_discard: self.has(DISCARD) && self.discard_sectors_max > 0,
             can_write_zeroes: self.has(WRITE_ZEROES) && self.zero_sectors_max > 0,
             requests_max,
-            pieces_max: self.pieces_max,
+            segments_max: self.segments_max,
             transfer_bytes_max: self.transfer_sectors_max as usize * SECTOR_BYTES,
             starts,
         }
@@ -134,7 +139,7 @@ impl Config {
     /// Does the disk support the request, and is the range valid?
     pub fn check(&self, request: &DiskRequest) -> Result<(), DiskError> {
         let is_write = request.operation != DiskOperation::Read;
-        let most = match request.operation {
+        let max_sectors = match request.operation {
             DiskOperation::Flush => return Ok(()),
             DiskOperation::Read | DiskOperation::Write => self.transfer_sectors_max,
             DiskOperation::Discard => self.discard_sectors_max,
@@ -143,7 +148,7 @@ impl Config {
         if is_write && self.has(READ_ONLY) {
             return Err(DiskError::ReadOnly);
         }
-        if most == 0 {
+        if max_sectors == 0 {
             return Err(DiskError::Unsupported);
         }
         let unit = match request.operation {
@@ -152,9 +157,10 @@ impl Config {
         };
         let end = request.sector.checked_add(request.sectors);
         let is_on_disk = end.is_some_and(|end| end <= self.sectors);
-        let is_whole = request.sector.is_multiple_of(unit) && request.sectors.is_multiple_of(unit);
-        let has_length = (1..=most).contains(&request.sectors);
-        if !is_on_disk || !is_whole || !has_length {
+        let is_aligned =
+            request.sector.is_multiple_of(unit) && request.sectors.is_multiple_of(unit);
+        let has_length = (1..=max_sectors).contains(&request.sectors);
+        if !is_on_disk || !is_aligned || !has_length {
             return Err(DiskError::OutOfRange {
                 sector: request.sector,
             });
@@ -165,7 +171,7 @@ impl Config {
         );
         // The length is at most `transfer_sectors_max`, so the product fits.
         let bytes = request.sectors * SECTOR_BYTES as u64;
-        match is_transfer && !self.has_room(&request.data, bytes) {
+        match is_transfer && !self.is_payload_valid(&request.data, bytes) {
             true => Err(DiskError::OutOfRange {
                 sector: request.sector,
             }),
@@ -176,18 +182,20 @@ impl Config {
 
 impl Config {
     /// Do the segments have exactly this length, and does the device accept their number?
-    fn has_room(&self, data: &Payload, bytes: u64) -> bool {
-        let room = data.bytes() as u64;
+    fn is_payload_valid(&self, data: &DiskPayload, bytes: u64) -> bool {
+        let capacity = data.bytes() as u64;
         match data {
-            Payload::None => false,
-            Payload::One(_) => room >= bytes,
-            Payload::Many(pieces) => {
-                let is_whole = |(buffer, bytes): &(Buffer, usize)| {
+            DiskPayload::None => false,
+            DiskPayload::One(_) => capacity >= bytes,
+            DiskPayload::Many(segments) => {
+                let is_valid = |(buffer, bytes): &(Buffer, usize)| {
                     *bytes > 0
                         && *bytes <= buffer.capacity()
-                        && *bytes as u64 <= self.piece_bytes_max
+                        && *bytes as u64 <= self.segment_bytes_max
                 };
-                room == bytes && pieces.0.len() <= self.pieces_max && pieces.0.iter().all(is_whole)
+                capacity == bytes
+                    && segments.0.len() <= self.segments_max
+                    && segments.0.iter().all(is_valid)
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::virtio::fake::{FakeDevice, FakeRequest};
-use rayos_base::disk::{Payload, Pieces};
+use rayos_base::disk::{DiskPayload, DiskSegments};
 use rayos_platform::memory::allocate_buffer;
 use std::vec::Vec;
 
@@ -26,7 +26,7 @@ struct Fields {
     zeroes_max: u32,
 }
 
-const USUAL: Fields = Fields {
+const DEFAULT_FIELDS: Fields = Fields {
     capacity: SECTORS,
     size_max: 4096,
     segments_max: 4,
@@ -63,7 +63,7 @@ fn attached(features: u64, fields: &Fields) -> Result<(FakeDevice, BlockDriver),
 }
 
 fn rig(features: u64) -> (FakeDevice, BlockDriver) {
-    attached(features, &USUAL).unwrap()
+    attached(features, &DEFAULT_FIELDS).unwrap()
 }
 
 fn request(operation: DiskOperation, sector: u64, sectors: u64) -> DiskRequest {
@@ -78,7 +78,7 @@ fn request(operation: DiskOperation, sector: u64, sectors: u64) -> DiskRequest {
 }
 
 fn poll(driver: &mut BlockDriver) -> Result<(), ProtocolError> {
-    driver.poll(Instant::ZERO, Event::default())
+    driver.poll(Instant::ZERO, DeviceEvent::default())
 }
 
 fn submit(driver: &mut BlockDriver, request: DiskRequest) {
@@ -91,21 +91,21 @@ fn submit_error(driver: &mut BlockDriver, request: DiskRequest) -> Option<DiskEr
 }
 
 /// What the device answers: the data of a read, then the status.
-fn answer(device: &FakeDevice, request: &FakeRequest, data: &[u8], status: u8) {
+fn complete(device: &FakeDevice, request: &FakeRequest, data: &[u8], status: u8) {
     let mut bytes = data.to_vec();
     bytes.push(status);
-    device.answer(0, request, &bytes);
+    device.complete(0, request, &bytes);
 }
 
 #[test]
-fn a_read_brings_the_sectors_and_says_where_they_are() {
+fn a_read_requests_the_right_sector_and_returns_its_data() {
     let (device, mut driver) = rig(0);
     submit(&mut driver, request(DiskOperation::Read, 5, 2));
-    let asked = device.take(0).unwrap();
-    assert_eq!(asked.readable[..4], [0; 4]);
-    assert_eq!(asked.readable[8..], 5u64.to_le_bytes());
+    let taken = device.take(0).unwrap();
+    assert_eq!(taken.readable[..4], [0; 4]);
+    assert_eq!(taken.readable[8..], 5u64.to_le_bytes());
     let data: Vec<u8> = (0..1024).map(|index| index as u8).collect();
-    answer(&device, &asked, &data, STATUS_OK);
+    complete(&device, &taken, &data, STATUS_OK);
     poll(&mut driver).unwrap();
     let done = driver.completed().unwrap();
     assert_eq!((done.request.tag, &done.result), (7, &Ok(())));
@@ -120,10 +120,10 @@ fn a_write_hands_over_exactly_its_sectors() {
     let mut write = request(DiskOperation::Write, 9, 1);
     write.data.visit_mut(4096, &mut |bytes| bytes.fill(0x5a));
     submit(&mut driver, write);
-    let asked = device.take(0).unwrap();
-    assert_eq!(asked.readable[..4], 1u32.to_le_bytes());
-    assert_eq!(asked.readable[16..], [0x5a; 512]);
-    answer(&device, &asked, &[], STATUS_OK);
+    let taken = device.take(0).unwrap();
+    assert_eq!(taken.readable[..4], 1u32.to_le_bytes());
+    assert_eq!(taken.readable[16..], [0x5a; 512]);
+    complete(&device, &taken, &[], STATUS_OK);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().result, Ok(()));
 }
@@ -134,9 +134,9 @@ fn a_flush_waits_for_the_device_where_there_is_a_cache() {
     submit(&mut driver, request(DiskOperation::Flush, 0, 0));
     poll(&mut driver).unwrap();
     assert!(driver.completed().is_none());
-    let asked = device.take(0).unwrap();
-    assert_eq!(asked.readable[..4], 4u32.to_le_bytes());
-    answer(&device, &asked, &[], STATUS_OK);
+    let taken = device.take(0).unwrap();
+    assert_eq!(taken.readable[..4], 4u32.to_le_bytes());
+    complete(&device, &taken, &[], STATUS_OK);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().result, Ok(()));
     let (device, mut driver) = rig(0);
@@ -148,15 +148,15 @@ fn a_flush_waits_for_the_device_where_there_is_a_cache() {
 }
 
 #[test]
-fn no_request_has_more_pieces_than_the_queue_has_room_for() {
+fn segments_per_request_are_limited_by_the_queue_size() {
     let fields = Fields {
         segments_max: 126,
-        ..USUAL
+        ..DEFAULT_FIELDS
     };
     let device = FakeDevice::new(2, SEGMENTS_MAX, &fields.bytes(), &[16]);
     let mut driver = BlockDriver::new(0).unwrap();
     driver.attach(device.transport(), Instant::ZERO).unwrap();
-    assert_eq!(driver.facts().pieces_max, 14);
+    assert_eq!(driver.info().segments_max, 14);
 }
 
 #[test]
@@ -167,21 +167,21 @@ fn discards_and_zeroes_name_their_sectors() {
         (DiskOperation::WriteZeroes, 13),
     ] {
         submit(&mut driver, request(operation, 16, 8));
-        let asked = device.take(0).unwrap();
-        assert_eq!(asked.readable[..4], number.to_le_bytes());
-        assert_eq!(asked.readable[16..24], 16u64.to_le_bytes());
-        assert_eq!(asked.readable[24..32], 8u64.to_le_bytes());
-        answer(&device, &asked, &[], STATUS_OK);
+        let taken = device.take(0).unwrap();
+        assert_eq!(taken.readable[..4], number.to_le_bytes());
+        assert_eq!(taken.readable[16..24], 16u64.to_le_bytes());
+        assert_eq!(taken.readable[24..32], 8u64.to_le_bytes());
+        complete(&device, &taken, &[], STATUS_OK);
     }
     poll(&mut driver).unwrap();
     assert_eq!(driver.view().others, 2);
-    let crooked = request(DiskOperation::Discard, 17, 8);
+    let misaligned = request(DiskOperation::Discard, 17, 8);
     let error = DiskError::OutOfRange { sector: 17 };
-    assert_eq!(submit_error(&mut driver, crooked), Some(error));
+    assert_eq!(submit_error(&mut driver, misaligned), Some(error));
 }
 
 #[test]
-fn what_the_disk_cannot_do_never_reaches_it() {
+fn invalid_requests_never_reach_the_device() {
     let (device, mut driver) = rig(READ_ONLY);
     let range = |sector| Some(DiskError::OutOfRange { sector });
     let cases = [
@@ -206,7 +206,7 @@ fn what_the_disk_cannot_do_never_reaches_it() {
         Some(DiskError::Unsupported)
     );
     let mut bare = request(DiskOperation::Read, 0, 1);
-    bare.data = Payload::None;
+    bare.data = DiskPayload::None;
     assert_eq!(submit_error(&mut driver, bare), range(0));
 }
 
@@ -220,11 +220,11 @@ fn many_requests_are_in_flight_and_end_in_any_order() {
     }
     let more = request(DiskOperation::Read, 0, 1);
     assert_eq!(submit_error(&mut driver, more), Some(DiskError::Busy));
-    let mut asked: Vec<_> = core::iter::from_fn(|| device.take(0)).collect();
-    asked.reverse();
-    for request in &asked {
+    let mut taken: Vec<_> = core::iter::from_fn(|| device.take(0)).collect();
+    taken.reverse();
+    for request in &taken {
         let sector = request.readable[8];
-        answer(&device, request, &[sector; 512], STATUS_OK);
+        complete(&device, request, &[sector; 512], STATUS_OK);
     }
     poll(&mut driver).unwrap();
     let mut tags = Vec::new();
@@ -241,44 +241,44 @@ fn many_requests_are_in_flight_and_end_in_any_order() {
 }
 
 #[test]
-fn a_request_in_pieces_is_one_to_the_device_and_ends_with_all_of_them() {
-    let (device, mut driver) = attached(SEGMENTS_MAX, &USUAL).unwrap();
-    assert_eq!(driver.facts().pieces_max, 4);
-    let in_pieces = |count: usize| {
-        let mut pieces = Box::<Pieces>::default();
+fn a_scattered_request_is_one_command_and_returns_all_buffers() {
+    let (device, mut driver) = attached(SEGMENTS_MAX, &DEFAULT_FIELDS).unwrap();
+    assert_eq!(driver.info().segments_max, 4);
+    let scattered = |count: usize| {
+        let mut segments = Box::<DiskSegments>::default();
         for number in 0..count {
             let mut buffer = allocate_buffer(4096).unwrap();
             buffer.bytes_mut().fill(number as u8);
-            pieces.push(buffer, 512 * (number + 1)).unwrap();
+            segments.push(buffer, 512 * (number + 1)).unwrap();
         }
         let sectors = (1..=count as u64).sum();
         DiskRequest {
-            data: Payload::Many(pieces),
+            data: DiskPayload::Many(segments),
             ..request(DiskOperation::Write, 8, sectors)
         }
     };
-    submit(&mut driver, in_pieces(3));
-    let asked = device.take(0).unwrap();
+    submit(&mut driver, scattered(3));
+    let taken = device.take(0).unwrap();
     let wanted = [vec![0; 512], vec![1; 1024], vec![2; 1536]].concat();
-    assert_eq!(asked.readable[16..], wanted);
-    answer(&device, &asked, &[], STATUS_OK);
+    assert_eq!(taken.readable[16..], wanted);
+    complete(&device, &taken, &[], STATUS_OK);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().request.data.len(), 3);
     // More than the device takes, and pieces that are not as long as the sectors.
     let error = DiskError::OutOfRange { sector: 8 };
-    assert_eq!(submit_error(&mut driver, in_pieces(5)), Some(error));
-    let mut short = in_pieces(2);
+    assert_eq!(submit_error(&mut driver, scattered(5)), Some(error));
+    let mut short = scattered(2);
     short.sectors = 4;
     assert_eq!(submit_error(&mut driver, short), Some(error));
 }
 
 #[test]
-fn a_failure_of_the_device_is_an_answer_and_no_lie() {
+fn an_error_status_is_not_a_protocol_error() {
     let (device, mut driver) = rig(0);
     for status in [STATUS_ERROR, STATUS_UNSUPPORTED] {
         submit(&mut driver, request(DiskOperation::Write, 3, 1));
-        let asked = device.take(0).unwrap();
-        answer(&device, &asked, &[], status);
+        let taken = device.take(0).unwrap();
+        complete(&device, &taken, &[], status);
     }
     poll(&mut driver).unwrap();
     let error = DiskError::Device { sector: 3 };
@@ -291,12 +291,12 @@ fn a_failure_of_the_device_is_an_answer_and_no_lie() {
 }
 
 #[test]
-fn every_lie_of_an_answer_is_named_and_nothing_is_lost() {
+fn invalid_completions_are_reported_and_buffers_are_returned() {
     let error = |bytes: &[u8]| {
         let (device, mut driver) = rig(0);
         submit(&mut driver, request(DiskOperation::Read, 3, 1));
-        let asked = device.take(0).unwrap();
-        device.answer(0, &asked, bytes);
+        let taken = device.take(0).unwrap();
+        device.complete(0, &taken, bytes);
         let error = poll(&mut driver).unwrap_err();
         driver.stop();
         assert_eq!(poll(&mut driver), Ok(()));
@@ -317,35 +317,41 @@ fn every_lie_of_an_answer_is_named_and_nothing_is_lost() {
 }
 
 #[test]
-fn an_impossible_configuration_is_named() {
+fn rejects_an_invalid_configuration() {
     let all = SIZE_MAX | BLOCK_SIZE | DISCARD | WRITE_ZEROES;
     let refused = |fields: Fields| match attached(all, &fields) {
         Err(StartError::Protocol(error)) => error.field(),
         Err(error) => panic!("{error}"),
         Ok(_) => "nothing",
     };
-    assert_eq!(refused(USUAL), "nothing");
+    assert_eq!(refused(DEFAULT_FIELDS), "nothing");
     for capacity in [0, u64::MAX, 1 << 55] {
-        let field = refused(Fields { capacity, ..USUAL });
+        let field = refused(Fields {
+            capacity,
+            ..DEFAULT_FIELDS
+        });
         assert_eq!(field, "capacity in sectors");
     }
     for block_size in [0, 1, 511, 513, 1 << 17, u32::MAX] {
         let field = refused(Fields {
             block_size,
-            ..USUAL
+            ..DEFAULT_FIELDS
         });
         assert_eq!(field, "block size");
     }
     for size_max in [0, 511] {
-        let field = refused(Fields { size_max, ..USUAL });
+        let field = refused(Fields {
+            size_max,
+            ..DEFAULT_FIELDS
+        });
         assert_eq!(field, "largest segment");
     }
-    for most in [0, u32::MAX] {
+    for max in [0, u32::MAX] {
         let fields = Fields {
-            discard_max: most,
-            discard_alignment: most,
-            zeroes_max: most,
-            ..USUAL
+            discard_max: max,
+            discard_alignment: max,
+            zeroes_max: max,
+            ..DEFAULT_FIELDS
         };
         assert_eq!(refused(fields), "nothing");
     }
@@ -354,7 +360,7 @@ fn an_impossible_configuration_is_named() {
         .unwrap()
         .attach(device.transport(), Instant::ZERO);
     assert!(matches!(result, Err(StartError::Protocol(_))));
-    let device = FakeDevice::new(2, 0, &USUAL.bytes(), &[2]);
+    let device = FakeDevice::new(2, 0, &DEFAULT_FIELDS.bytes(), &[2]);
     let result = BlockDriver::new(0)
         .unwrap()
         .attach(device.transport(), Instant::ZERO);
@@ -362,32 +368,32 @@ fn an_impossible_configuration_is_named() {
 }
 
 #[test]
-fn a_disk_that_grows_or_loses_its_mind_is_looked_at_again() {
+fn a_config_change_rereads_and_validates_the_capacity() {
     let (device, mut driver) = rig(0);
-    let changed = Event {
+    let changed = DeviceEvent {
         has_config_changed: true,
-        ..Event::default()
+        ..DeviceEvent::default()
     };
     device.state().config[..8].copy_from_slice(&2000u64.to_le_bytes());
     driver.poll(Instant::ZERO, changed).unwrap();
-    assert_eq!(driver.facts().sectors, 2000);
+    assert_eq!(driver.info().sectors, 2000);
     device.state().config[..8].fill(0);
     assert!(driver.poll(Instant::ZERO, changed).is_err());
 }
 
 #[test]
-fn a_request_that_is_never_answered_ends_its_device() {
+fn a_request_timeout_is_a_protocol_error() {
     let (_, mut driver) = rig(0);
     assert_eq!(driver.next_deadline(), None);
     submit(&mut driver, request(DiskOperation::Read, 0, 1));
     let deadline = driver.next_deadline().unwrap();
-    assert_eq!(deadline, Instant::ZERO + ANSWER_LIMIT);
-    let error = driver.poll(deadline, Event::default()).unwrap_err();
+    assert_eq!(deadline, Instant::ZERO + REQUEST_TIMEOUT);
+    let error = driver.poll(deadline, DeviceEvent::default()).unwrap_err();
     assert_eq!(error.field(), "request age in seconds");
 }
 
 #[test]
-fn a_disk_is_there_again_after_it_was_gone() {
+fn a_removed_disk_can_be_reattached() {
     let (device, mut driver) = rig(0);
     submit(&mut driver, request(DiskOperation::Read, 0, 1));
     device.state().is_gone = true;
@@ -398,36 +404,36 @@ fn a_disk_is_there_again_after_it_was_gone() {
     assert!(Driver::disk(&mut driver).is_some());
     assert_eq!(driver.completed().unwrap().result, Err(DiskError::Gone));
     assert!(Driver::disk(&mut driver).is_none());
-    let fresh = FakeDevice::new(2, 0, &USUAL.bytes(), &[256]);
+    let fresh = FakeDevice::new(2, 0, &DEFAULT_FIELDS.bytes(), &[256]);
     driver.attach(fresh.transport(), Instant::ZERO).unwrap();
     submit(&mut driver, request(DiskOperation::Read, 0, 1));
     assert!(fresh.take(0).is_some());
-    assert_eq!(driver.facts().starts, 2);
+    assert_eq!(driver.info().starts, 2);
 }
 
 /// Otherwise requests for the old disk would go to the new one, and the new one's contents
 /// would not be checked.
 #[test]
-fn another_disk_in_its_place_is_seen_to_be_another_one() {
+fn a_replaced_disk_is_distinguished_from_a_reset_one() {
     let (_, mut driver) = rig(0);
     let again = |driver: &mut BlockDriver| {
-        let fresh = FakeDevice::new(2, 0, &USUAL.bytes(), &[256]);
+        let fresh = FakeDevice::new(2, 0, &DEFAULT_FIELDS.bytes(), &[256]);
         driver.reclaim();
         driver.attach(fresh.transport(), Instant::ZERO).unwrap();
     };
     driver.stop();
     again(&mut driver);
-    assert!(driver.facts().requests_max > 0, "it was only reset");
+    assert!(driver.info().requests_max > 0, "it was only reset");
     submit(&mut driver, request(DiskOperation::Read, 0, 1));
     driver.stop();
     driver.reclaim();
     again(&mut driver);
     poll(&mut driver).unwrap();
     assert_eq!(driver.completed().unwrap().result, Err(DiskError::Gone));
-    assert_eq!(driver.facts().requests_max, 0);
+    assert_eq!(driver.info().requests_max, 0);
     let due = driver.next_deadline().expect("nothing else wakes it");
     let later = due + Duration::from_nanos(1);
-    driver.poll(later, Event::default()).unwrap();
-    assert!(driver.facts().requests_max > 0);
+    driver.poll(later, DeviceEvent::default()).unwrap();
+    assert!(driver.info().requests_max > 0);
     assert_eq!(driver.next_deadline(), None);
 }

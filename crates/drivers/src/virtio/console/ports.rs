@@ -3,7 +3,7 @@
 //! Limits: ports 1 to `PORTS_MAX`, because all queues must be set up before the device names its ports.
 
 use crate::virtio::protocol_error::ProtocolError;
-use crate::virtio::queue::{Piece, Queue};
+use crate::virtio::queue::{DmaRegion, Virtqueue};
 use crate::virtio::transport::{StartError, Transport};
 use alloc::vec::Vec;
 use rayos_base::limits::VIRTIO_CONSOLE_BUFFERS;
@@ -25,23 +25,24 @@ const PORT_OPEN: u16 = 6;
 const PORT_NAME: u16 = 7;
 
 /// The receive queue and the transmit queue of a port.
-pub type Pair = [Queue; 2];
+pub type ConsoleQueues = [Virtqueue; 2];
 
-pub struct Ports {
-    control: Pair,
+pub struct ConsolePorts {
+    control: ConsoleQueues,
     /// Of port 1 and those behind it.
-    pairs: Vec<Pair>,
+    pairs: Vec<ConsoleQueues>,
     memory: SharedMemory,
     /// Transmit buffers in flight, one bit each.
     busy: u32,
     agent: Option<u32>,
 }
 
-impl Ports {
+impl ConsolePorts {
     pub fn new(transport: &mut dyn Transport, has_event_index: bool) -> Result<Self, StartError> {
         let ports = (transport.queues() / 2).saturating_sub(2).min(PORTS_MAX);
         let mut pair = |[receive, transmit]: [u16; 2], size: usize| {
-            let mut start = |index| Queue::start(transport, index, size as u16, has_event_index);
+            let mut start =
+                |index| Virtqueue::start(transport, index, size as u16, has_event_index);
             Ok::<_, StartError>([start(receive)?, start(transmit)?])
         };
         let control = pair([CONTROL_RECEIVE, CONTROL_TRANSMIT], BUFFERS)?;
@@ -58,7 +59,7 @@ impl Ports {
 
     /// Asks the device for its ports.
     pub fn begin(&mut self, transport: &mut dyn Transport) {
-        (0..usize::from(self.control[0].size())).for_each(|index| self.offer(index));
+        (0..usize::from(self.control[0].size())).for_each(|index| self.post_buffer(index));
         self.send(0, DEVICE_READY);
         self.flush(transport);
     }
@@ -67,7 +68,7 @@ impl Ports {
     pub fn poll(
         &mut self,
         transport: &mut dyn Transport,
-    ) -> Result<Option<&mut Pair>, ProtocolError> {
+    ) -> Result<Option<&mut ConsoleQueues>, ProtocolError> {
         while let Some(used) = self.control[1].pop()? {
             self.busy &= !(1 << (used.token % u32::BITS));
         }
@@ -75,14 +76,14 @@ impl Ports {
         loop {
             let used = match self.control[0].pop()? {
                 Some(used) => used,
-                None if self.control[0].want_interrupt()? => continue,
+                None if self.control[0].enable_interrupt()? => continue,
                 None => break,
             };
             let (mut bytes, index) = ([0; BUFFER_BYTES], used.token as usize);
             let message = &mut bytes[..(used.bytes as usize).min(BUFFER_BYTES)];
             self.memory.read_bytes(index * BUFFER_BYTES, message);
             self.on_message(message);
-            self.offer(index);
+            self.post_buffer(index);
         }
         self.flush(transport);
         let found = self.agent.filter(|_| !was_found);
@@ -105,17 +106,17 @@ impl Ports {
         }
     }
 
-    fn piece(&self, at: usize, bytes: usize) -> Piece {
-        Piece {
+    fn region(&self, at: usize, bytes: usize) -> DmaRegion {
+        DmaRegion {
             device_address: self.memory.device_address() + at as u64,
             bytes: bytes as u32,
         }
     }
 
-    fn offer(&mut self, index: usize) {
-        let piece = self.piece(index * BUFFER_BYTES, BUFFER_BYTES);
+    fn post_buffer(&mut self, index: usize) {
+        let region = self.region(index * BUFFER_BYTES, BUFFER_BYTES);
         // There is an entry for each buffer.
-        let _ = self.control[0].add(&[], &[piece], index as u32);
+        let _ = self.control[0].add(&[], &[region], index as u32);
     }
 
     /// Sends an event with the value 1. A device that takes no messages gets no more.
@@ -125,8 +126,8 @@ impl Ports {
             let message = u64::from(port) | u64::from(event) << 32 | 1 << 48;
             let at = TRANSMIT_AT + index * HEADER_BYTES;
             self.memory.write_bytes(at, &message.to_le_bytes());
-            let piece = self.piece(at, HEADER_BYTES);
-            let is_sent = self.control[1].add(&[piece], &[], index as u32).is_ok();
+            let region = self.region(at, HEADER_BYTES);
+            let is_sent = self.control[1].add(&[region], &[], index as u32).is_ok();
             self.busy |= u32::from(is_sent) << index;
         }
     }

@@ -11,13 +11,13 @@ fn rig() -> (FakeDevice, ConsoleDriver) {
 }
 
 fn poll(driver: &mut ConsoleDriver) {
-    driver.poll(Instant::ZERO, Event::default()).unwrap();
+    driver.poll(Instant::ZERO, DeviceEvent::default()).unwrap();
 }
 
 fn type_in(device: &FakeDevice, bytes: &[u8]) -> bool {
     match device.take(0) {
         Some(request) => {
-            device.answer(0, &request, bytes);
+            device.complete(0, &request, bytes);
             true
         }
         None => false,
@@ -25,7 +25,7 @@ fn type_in(device: &FakeDevice, bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn what_is_typed_is_read_and_what_is_written_is_sent() {
+fn receives_input_and_sends_output() {
     let (device, mut driver) = rig();
     assert_eq!(Console::columns(&driver), Some(80));
     type_in(&device, b"hel");
@@ -40,7 +40,7 @@ fn what_is_typed_is_read_and_what_is_written_is_sent() {
     assert!(!driver.is_drained());
     let request = device.take(1).unwrap();
     assert_eq!(request.readable, b"world");
-    device.answer(1, &request, &[]);
+    device.complete(1, &request, &[]);
     poll(&mut driver);
     assert!(driver.is_drained());
     let view = Console::view(&driver);
@@ -48,7 +48,7 @@ fn what_is_typed_is_read_and_what_is_written_is_sent() {
 }
 
 #[test]
-fn nothing_that_is_typed_is_lost_when_nobody_reads() {
+fn unread_input_is_not_lost() {
     let (device, mut driver) = rig();
     let (mut typed, mut seen) = (0usize, 0usize);
     let line = |number: usize| std::vec![number as u8; BUFFER_BYTES];
@@ -75,7 +75,7 @@ fn nothing_that_is_typed_is_lost_when_nobody_reads() {
 }
 
 #[test]
-fn a_device_that_takes_nothing_fills_the_buffer_and_no_more() {
+fn a_stalled_device_applies_backpressure() {
     let (device, mut driver) = rig();
     let bytes = [b'x'; 1000];
     let mut taken = 0;
@@ -93,14 +93,14 @@ fn a_device_that_takes_nothing_fills_the_buffer_and_no_more() {
     let mut sent = 0;
     while let Some(request) = device.take(1) {
         sent += request.readable.len();
-        device.answer(1, &request, &[]);
+        device.complete(1, &request, &[]);
         poll(&mut driver);
     }
     assert_eq!(sent, taken);
 }
 
 #[test]
-fn absurd_widths_are_unknown() {
+fn implausible_widths_are_ignored() {
     for columns in [0u32, 1, 19, 1001, 0xffff] {
         let device = FakeDevice::new(3, SIZE, &columns.to_le_bytes(), &[8, 8]);
         let mut driver = ConsoleDriver::new(false);
@@ -114,7 +114,7 @@ fn absurd_widths_are_unknown() {
 }
 
 #[test]
-fn a_console_without_its_queues_is_refused_and_lies_are_named() {
+fn rejects_missing_queues_and_invalid_completions() {
     for sizes in [&[][..], &[8], &[8, 0], &[3, 8]] {
         let device = FakeDevice::new(3, 0, &[], sizes);
         let result = ConsoleDriver::new(false).attach(device.transport(), Instant::ZERO);
@@ -123,7 +123,7 @@ fn a_console_without_its_queues_is_refused_and_lies_are_named() {
     for (queue, id) in [(0, 99), (1, 0)] {
         let (device, mut driver) = rig();
         device.push_used(queue, id, 0);
-        assert!(driver.poll(Instant::ZERO, Event::default()).is_err());
+        assert!(driver.poll(Instant::ZERO, DeviceEvent::default()).is_err());
         driver.stop();
         driver.reclaim();
         assert!(Driver::console(&mut driver).is_none());
@@ -138,19 +138,19 @@ fn agent_rig() -> (FakeDevice, ConsoleDriver) {
     (device, driver)
 }
 
-fn tell(device: &FakeDevice, (port, event): (u32, u16), name: &[u8]) {
+fn send_control(device: &FakeDevice, (port, event): (u32, u16), name: &[u8]) {
     let message = [&port.to_le_bytes()[..], &event.to_le_bytes(), &[1, 0], name];
-    device.answer(2, &device.take(2).unwrap(), &message.concat());
+    device.complete(2, &device.take(2).unwrap(), &message.concat());
 }
 
 #[test]
-fn the_agent_gets_the_port_with_its_name_and_no_shell_sits_there() {
+fn the_agent_gets_its_named_port_and_there_is_no_shell() {
     let (device, mut driver) = agent_rig();
-    tell(&device, (1, 7), b"com.redhat.spice.0\0");
-    tell(&device, (2, 7), b"org.qemu.guest_agent.0\0");
+    send_control(&device, (1, 7), b"com.redhat.spice.0\0");
+    send_control(&device, (2, 7), b"org.qemu.guest_agent.0\0");
     poll(&mut driver);
     assert!(driver.console().is_none() && device.take(0).is_none() && device.take(4).is_none());
-    device.answer(6, &device.take(6).unwrap(), b"{}");
+    device.complete(6, &device.take(6).unwrap(), b"{}");
     poll(&mut driver);
     assert_eq!(driver.agent_port().unwrap().read(&mut [0; 9]), 2);
     driver.write(b"answer");
@@ -162,7 +162,7 @@ fn control_messages_about_any_port_do_no_harm() {
     let (device, mut driver) = agent_rig();
     for round in 0..1000_u32 {
         let port = [0, 4, u32::MAX, 3, 1][round as usize % 5];
-        tell(&device, (port, round as u16 % 9), b"org.qemu.guest_agent.0");
+        send_control(&device, (port, round as u16 % 9), b"org.qemu.guest_agent.0");
         poll(&mut driver);
     }
     let open = [4, 6, 8].map(|queue| device.take(queue).is_some());

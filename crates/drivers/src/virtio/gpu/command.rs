@@ -9,7 +9,7 @@ const HEADER_BYTES: usize = 24;
 const SCANOUTS: usize = 16;
 const MODE_BYTES: usize = 24;
 /// The size of the longest response: the display info.
-pub const ANSWER_BYTES_MAX: usize = HEADER_BYTES + SCANOUTS * MODE_BYTES;
+pub const RESPONSE_BYTES_MAX: usize = HEADER_BYTES + SCANOUTS * MODE_BYTES;
 
 const OK: u32 = 0x1100;
 const OK_DISPLAY_INFO: u32 = 0x1101;
@@ -21,7 +21,7 @@ const SIDE_MAX: u32 = 16_384;
 
 /// A command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Command {
+pub enum GpuCommand {
     DisplayInfo,
     Create {
         resource: u32,
@@ -45,7 +45,7 @@ pub enum Command {
         resource: u32,
         part: Rectangle,
     },
-    Forget {
+    Unref {
         resource: u32,
     },
 }
@@ -58,7 +58,7 @@ pub struct Size {
 
 /// A response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum GpuResponse {
     Done,
     /// The size of the first display; `None` if it is off.
     Display(Option<Size>),
@@ -80,12 +80,12 @@ impl Size {
     }
 }
 
-impl Command {
+impl GpuCommand {
     const fn number(&self) -> u32 {
         match self {
             Self::DisplayInfo => 0x0100,
             Self::Create { .. } => 0x0101,
-            Self::Forget { .. } => 0x0102,
+            Self::Unref { .. } => 0x0102,
             Self::Scanout { .. } => 0x0103,
             Self::Flush { .. } => 0x0104,
             Self::Transfer { .. } => 0x0105,
@@ -95,58 +95,58 @@ impl Command {
 
     /// Encodes the command; returns its length.
     pub fn emit(&self, bytes: &mut [u8; COMMAND_BYTES_MAX]) -> usize {
-        let mut words = Words { bytes, length: 0 };
-        words.push(self.number());
+        let mut writer = WordWriter { bytes, length: 0 };
+        writer.push(self.number());
         // No flags, no fence, no context.
-        (1..HEADER_BYTES / 4).for_each(|_| words.push(0));
+        (1..HEADER_BYTES / 4).for_each(|_| writer.push(0));
         match *self {
             Self::DisplayInfo => {}
             Self::Create { resource, size } => {
-                words.push_all(&[resource, FORMAT, size.width, size.height]);
+                writer.push_all(&[resource, FORMAT, size.width, size.height]);
             }
             Self::Attach {
                 resource,
                 address,
                 bytes,
             } => {
-                words.push_all(&[resource, 1]);
-                words.push_long(address);
-                words.push_all(&[bytes, 0]);
+                writer.push_all(&[resource, 1]);
+                writer.push_long(address);
+                writer.push_all(&[bytes, 0]);
             }
             Self::Scanout { resource, size } => {
-                words.push_rectangle(&size.rectangle());
-                words.push_all(&[0, resource]);
+                writer.push_rectangle(&size.rectangle());
+                writer.push_all(&[0, resource]);
             }
             Self::Transfer {
                 resource,
                 part,
                 offset,
             } => {
-                words.push_rectangle(&part);
-                words.push_long(offset);
-                words.push_all(&[resource, 0]);
+                writer.push_rectangle(&part);
+                writer.push_long(offset);
+                writer.push_all(&[resource, 0]);
             }
             Self::Flush { resource, part } => {
-                words.push_rectangle(&part);
-                words.push_all(&[resource, 0]);
+                writer.push_rectangle(&part);
+                writer.push_all(&[resource, 0]);
             }
-            Self::Forget { resource } => {
-                words.push_all(&[resource, 0]);
+            Self::Unref { resource } => {
+                writer.push_all(&[resource, 0]);
             }
         }
-        words.length
+        writer.length
     }
 
     /// The size of the response buffer.
-    pub const fn answer_bytes(&self) -> usize {
+    pub const fn response_bytes(&self) -> usize {
         match self {
-            Self::DisplayInfo => ANSWER_BYTES_MAX,
+            Self::DisplayInfo => RESPONSE_BYTES_MAX,
             _ => HEADER_BYTES,
         }
     }
 
     /// Parses the response; `bytes` is the part that the device says it has written.
-    pub fn parse(&self, bytes: &[u8]) -> Result<Answer, ProtocolError> {
+    pub fn parse(&self, bytes: &[u8]) -> Result<GpuResponse, ProtocolError> {
         let error = |name, value: u32| ProtocolError::Field {
             name,
             value: u64::from(value),
@@ -160,15 +160,15 @@ impl Command {
         word(HEADER_BYTES - 4)?;
         match (word(0)?, self) {
             (OK, Self::DisplayInfo) => Err(error("GPU answer", OK)),
-            (OK, _) => Ok(Answer::Done),
-            (OUT_OF_MEMORY, Self::Create { .. }) => Ok(Answer::NoMemory),
+            (OK, _) => Ok(GpuResponse::Done),
+            (OUT_OF_MEMORY, Self::Create { .. }) => Ok(GpuResponse::NoMemory),
             (OK_DISPLAY_INFO, Self::DisplayInfo) => {
                 let size = Size {
                     width: word(HEADER_BYTES + 8)?,
                     height: word(HEADER_BYTES + 12)?,
                 };
                 if word(HEADER_BYTES + 16)? == 0 {
-                    return Ok(Answer::Display(None));
+                    return Ok(GpuResponse::Display(None));
                 }
                 if !(1..=SIDE_MAX).contains(&size.width) {
                     return Err(error("display width", size.width));
@@ -176,26 +176,26 @@ impl Command {
                 if !(1..=SIDE_MAX).contains(&size.height) {
                     return Err(error("display height", size.height));
                 }
-                Ok(Answer::Display(Some(size)))
+                Ok(GpuResponse::Display(Some(size)))
             }
-            (answer, _) => Err(error("GPU answer", answer)),
+            (response, _) => Err(error("GPU answer", response)),
         }
     }
 }
 
-struct Words<'a> {
+struct WordWriter<'a> {
     bytes: &'a mut [u8; COMMAND_BYTES_MAX],
     length: usize,
 }
 
-impl Words<'_> {
+impl WordWriter<'_> {
     fn push(&mut self, word: u32) {
         self.bytes[self.length..self.length + 4].copy_from_slice(&word.to_le_bytes());
         self.length += 4;
     }
 
-    fn push_all(&mut self, words: &[u32]) {
-        words.iter().for_each(|word| self.push(*word));
+    fn push_all(&mut self, values: &[u32]) {
+        values.iter().for_each(|word| self.push(*word));
     }
 
     fn push_long(&mut self, word: u64) {
@@ -218,20 +218,20 @@ mod tests {
         height: 0x320,
     };
 
-    fn emitted(command: Command) -> std::vec::Vec<u8> {
+    fn emitted(command: GpuCommand) -> std::vec::Vec<u8> {
         let mut bytes = [0xa5; COMMAND_BYTES_MAX];
         let length = command.emit(&mut bytes);
         bytes[..length].to_vec()
     }
 
     #[test]
-    fn commands_are_what_the_specification_says() {
+    fn commands_are_encoded_as_specified() {
         let mut expected = std::vec![0; 40];
         expected[..2].copy_from_slice(&[0x01, 0x01]);
         expected[24..].copy_from_slice(&[7, 0, 0, 0, 2, 0, 0, 0, 0, 5, 0, 0, 0x20, 3, 0, 0]);
         let resource = 7;
         assert_eq!(
-            emitted(Command::Create {
+            emitted(GpuCommand::Create {
                 resource,
                 size: SIZE
             }),
@@ -243,7 +243,7 @@ mod tests {
             width: 3,
             height: 4,
         };
-        let transfer = emitted(Command::Transfer {
+        let transfer = emitted(GpuCommand::Transfer {
             resource,
             part,
             offset: 0x1_0000_0005,
@@ -255,18 +255,18 @@ mod tests {
         ];
         assert_eq!(transfer[24..], tail);
         let lengths = [
-            (Command::DisplayInfo, 24),
-            (Command::Forget { resource }, 32),
-            (Command::Flush { resource, part }, 48),
+            (GpuCommand::DisplayInfo, 24),
+            (GpuCommand::Unref { resource }, 32),
+            (GpuCommand::Flush { resource, part }, 48),
             (
-                Command::Scanout {
+                GpuCommand::Scanout {
                     resource,
                     size: SIZE,
                 },
                 48,
             ),
             (
-                Command::Attach {
+                GpuCommand::Attach {
                     resource,
                     address: 1,
                     bytes: 2,
@@ -280,7 +280,7 @@ mod tests {
     }
 
     fn display(width: u32, height: u32, enabled: u32) -> std::vec::Vec<u8> {
-        let mut bytes = std::vec![0; ANSWER_BYTES_MAX];
+        let mut bytes = std::vec![0; RESPONSE_BYTES_MAX];
         bytes[..4].copy_from_slice(&OK_DISPLAY_INFO.to_le_bytes());
         bytes[32..36].copy_from_slice(&width.to_le_bytes());
         bytes[36..40].copy_from_slice(&height.to_le_bytes());
@@ -289,11 +289,11 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_cannot_be_are_named() {
-        let parse = |bytes: &[u8]| Command::DisplayInfo.parse(bytes);
-        let size = Answer::Display(Some(SIZE));
+    fn rejects_invalid_responses() {
+        let parse = |bytes: &[u8]| GpuCommand::DisplayInfo.parse(bytes);
+        let size = GpuResponse::Display(Some(SIZE));
         assert_eq!(parse(&display(0x500, 0x320, 1)), Ok(size));
-        assert_eq!(parse(&display(0, 0, 0)), Ok(Answer::Display(None)));
+        assert_eq!(parse(&display(0, 0, 0)), Ok(GpuResponse::Display(None)));
         let field = |bytes: &[u8]| parse(bytes).unwrap_err().field();
         assert_eq!(field(&display(0, 5, 1)), "display width");
         assert_eq!(field(&display(5, 0, 1)), "display height");
@@ -301,15 +301,15 @@ mod tests {
         assert_eq!(field(&display(5, 5, 1)[..40]), "GPU answer length");
         assert_eq!(field(&[]), "GPU answer length");
         assert_eq!(field(&[0; 24]), "GPU answer");
-        let flush = Command::Forget { resource: 1 };
+        let flush = GpuCommand::Unref { resource: 1 };
         assert!(flush.parse(&display(5, 5, 1)).is_err());
         let mut full = [0; 24];
         full[..4].copy_from_slice(&OUT_OF_MEMORY.to_le_bytes());
-        let create = Command::Create {
+        let create = GpuCommand::Create {
             resource: 1,
             size: SIZE,
         };
-        assert_eq!(create.parse(&full), Ok(Answer::NoMemory));
+        assert_eq!(create.parse(&full), Ok(GpuResponse::NoMemory));
         assert!(flush.parse(&full).is_err());
     }
 }

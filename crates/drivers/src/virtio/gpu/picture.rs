@@ -1,10 +1,10 @@
 //! The picture of a scanout, in memory that the device reads.
 
-use super::command::{Command, Size};
+use super::command::{GpuCommand, Size};
 use rayos_base::buffer::Buffer;
 use rayos_base::limits::GPU_DISPLAY_BYTES_MAX;
 use rayos_base::panel::PanelItems;
-use rayos_console::screen::dirty::{Dirty, Rectangle};
+use rayos_console::screen::dirty::{DirtyRectangles, Rectangle};
 use rayos_console::screen::{
     Framebuffer, Geometry, PANEL_ROWS, Painter, Panel, PixelFormat, TextConsole,
 };
@@ -49,7 +49,7 @@ impl Picture {
         let framebuffer = match Framebuffer::checked(geometry, PictureMemory(memory)) {
             Ok(framebuffer) => framebuffer,
             Err((_, memory)) => {
-                give_back(memory);
+                free_memory(memory);
                 return None;
             }
         };
@@ -67,7 +67,7 @@ impl Picture {
 
     /// Frees the memory; the device must not read it any more.
     pub fn release(self) {
-        give_back(self.painter.into_memory());
+        free_memory(self.painter.into_memory());
     }
 
     pub const fn wanted(&self) -> Size {
@@ -86,46 +86,46 @@ impl Picture {
         self.painter.rows()
     }
 
-    pub const fn create(&self) -> Command {
-        Command::Create {
+    pub const fn create(&self) -> GpuCommand {
+        GpuCommand::Create {
             resource: self.resource,
             size: self.size,
         }
     }
 
-    pub const fn attach(&self) -> Command {
-        Command::Attach {
+    pub const fn attach(&self) -> GpuCommand {
+        GpuCommand::Attach {
             resource: self.resource,
             address: self.address,
             bytes: self.size.bytes() as u32,
         }
     }
 
-    pub const fn scanout(&self) -> Command {
-        Command::Scanout {
+    pub const fn scanout(&self) -> GpuCommand {
+        GpuCommand::Scanout {
             resource: self.resource,
             size: self.size,
         }
     }
 
-    pub const fn forget(&self) -> Command {
-        Command::Forget {
+    pub const fn unref(&self) -> GpuCommand {
+        GpuCommand::Unref {
             resource: self.resource,
         }
     }
 
     /// The commands that show a part of the picture.
-    pub const fn show(&self, part: Rectangle) -> [Command; 2] {
+    pub const fn show(&self, part: Rectangle) -> [GpuCommand; 2] {
         let resource = self.resource;
         let first = part.y * self.size.width as usize + part.x;
         let offset = (first * PIXEL_BYTES) as u64;
         [
-            Command::Transfer {
+            GpuCommand::Transfer {
                 resource,
                 part,
                 offset,
             },
-            Command::Flush { resource, part },
+            GpuCommand::Flush { resource, part },
         ]
     }
 
@@ -133,13 +133,13 @@ impl Picture {
         self.painter.is_dirty()
     }
 
-    pub fn take_dirty(&mut self) -> Dirty {
+    pub fn take_dirty(&mut self) -> DirtyRectangles {
         self.painter.take_dirty()
     }
 
     /// Has panel and text painted anew.
-    pub fn start_over(&mut self, text: &mut TextConsole) {
-        self.painter.start_over(text.terminal_mut());
+    pub fn invalidate(&mut self, text: &mut TextConsole) {
+        self.painter.invalidate(text.terminal_mut());
         self.panel = Panel::new(&mut self.painter);
     }
 
@@ -153,7 +153,7 @@ impl Picture {
     }
 }
 
-fn give_back(memory: PictureMemory) {
+fn free_memory(memory: PictureMemory) {
     let result = release_buffer(memory.0);
     invariant!(
         result.is_ok(),

@@ -1,9 +1,9 @@
 //! The command queue of a GPU: what is pending, and which step comes next.
 
-use super::command::{ANSWER_BYTES_MAX, Answer, COMMAND_BYTES_MAX, Command, Size};
+use super::command::{COMMAND_BYTES_MAX, GpuCommand, GpuResponse, RESPONSE_BYTES_MAX, Size};
 use crate::virtio::negotiation;
 use crate::virtio::protocol_error::ProtocolError;
-use crate::virtio::queue::{Piece, Queue, QueueView};
+use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
 use crate::virtio::transport::{StartError, Transport};
 use alloc::boxed::Box;
 use rayos_base::limits::GPU_COMMANDS_MAX;
@@ -11,9 +11,9 @@ use rayos_platform::memory::SharedMemory;
 
 /// A command, followed by room for its response.
 const SLOT_BYTES: usize = 512;
-const ANSWER_AT: usize = 64;
-const _: () = assert!(COMMAND_BYTES_MAX <= ANSWER_AT);
-const _: () = assert!(ANSWER_AT + ANSWER_BYTES_MAX <= SLOT_BYTES);
+const RESPONSE_AT: usize = 64;
+const _: () = assert!(COMMAND_BYTES_MAX <= RESPONSE_AT);
+const _: () = assert!(RESPONSE_AT + RESPONSE_BYTES_MAX <= SLOT_BYTES);
 
 const EVENTS_AT: usize = 0;
 const CLEAR_AT: usize = 4;
@@ -24,9 +24,9 @@ const SCANOUTS_MAX: u32 = 16;
 
 /// The next step once no command is pending.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum ScanoutStep {
     /// Ask for the size of the display.
-    Ask,
+    QuerySize,
     /// The display has this size.
     Fit(Size),
     /// The old picture is detached; create one of this size.
@@ -40,16 +40,16 @@ pub enum Step {
     /// The display is off; an existing picture is kept.
     Off,
     /// No picture; wait for a change of the display.
-    Dark,
+    Blank,
 }
 
 pub struct Scanout {
     transport: Box<dyn Transport>,
-    queue: Queue,
+    queue: Virtqueue,
     memory: SharedMemory,
     /// Pending commands by queue token.
-    asked: [Option<Command>; GPU_COMMANDS_MAX],
-    step: Step,
+    pending: [Option<GpuCommand>; GPU_COMMANDS_MAX],
+    step: ScanoutStep,
     /// The size of the display may have changed.
     is_size_stale: bool,
     resources: u32,
@@ -70,15 +70,15 @@ pub fn check_config(transport: &mut dyn Transport) -> Result<(), ProtocolError> 
 
 impl Scanout {
     /// Starts the device, whose queue is set up.
-    pub fn new(mut transport: Box<dyn Transport>, queue: Queue) -> Result<Self, StartError> {
+    pub fn new(mut transport: Box<dyn Transport>, queue: Virtqueue) -> Result<Self, StartError> {
         let memory = SharedMemory::allocate(GPU_COMMANDS_MAX * SLOT_BYTES)?;
         negotiation::finish(transport.as_mut());
         Ok(Self {
             transport,
             queue,
             memory,
-            asked: [None; GPU_COMMANDS_MAX],
-            step: Step::Ask,
+            pending: [None; GPU_COMMANDS_MAX],
+            step: ScanoutStep::QuerySize,
             is_size_stale: false,
             resources: 0,
             is_stopped: false,
@@ -87,11 +87,11 @@ impl Scanout {
 
     /// Can commands be sent now?
     pub fn is_idle(&self) -> bool {
-        !self.is_stopped && self.asked.iter().all(Option::is_none)
+        !self.is_stopped && self.pending.iter().all(Option::is_none)
     }
 
     pub const fn is_shown(&self) -> bool {
-        matches!(self.step, Step::Shown)
+        matches!(self.step, ScanoutStep::Shown)
     }
 
     pub const fn is_stopped(&self) -> bool {
@@ -112,26 +112,26 @@ impl Scanout {
         self.resources
     }
 
-    pub fn take_step(&mut self) -> Step {
-        if self.is_size_stale && matches!(self.step, Step::Shown | Step::Dark) {
+    pub fn take_step(&mut self) -> ScanoutStep {
+        if self.is_size_stale && matches!(self.step, ScanoutStep::Shown | ScanoutStep::Blank) {
             self.is_size_stale = false;
-            self.step = Step::Ask;
+            self.step = ScanoutStep::QuerySize;
         }
         self.step
     }
 
-    pub const fn become_shown(&mut self) {
-        self.step = Step::Shown;
+    pub const fn set_shown(&mut self) {
+        self.step = ScanoutStep::Shown;
     }
 
-    pub const fn become_dark(&mut self) {
-        self.step = Step::Dark;
+    pub const fn set_blank(&mut self) {
+        self.step = ScanoutStep::Blank;
     }
 
     /// Sends commands; the response to the last one decides on the next step.
-    pub fn send(&mut self, commands: &[Command]) {
+    pub fn send(&mut self, commands: &[GpuCommand]) {
         for command in commands {
-            let Some(index) = self.asked.iter().position(Option::is_none) else {
+            let Some(index) = self.pending.iter().position(Option::is_none) else {
                 return;
             };
             let mut bytes = [0; COMMAND_BYTES_MAX];
@@ -140,55 +140,59 @@ impl Scanout {
             self.memory.write_bytes(at, &bytes[..length]);
             // An old response must not be read as a new one.
             self.memory
-                .write_bytes(at + ANSWER_AT, &[0; ANSWER_BYTES_MAX]);
-            let piece = |offset: usize, bytes: usize| Piece {
+                .write_bytes(at + RESPONSE_AT, &[0; RESPONSE_BYTES_MAX]);
+            let region = |offset: usize, bytes: usize| DmaRegion {
                 device_address: self.memory.device_address() + (at + offset) as u64,
                 bytes: bytes as u32,
             };
-            let answer = piece(ANSWER_AT, command.answer_bytes());
-            let readable = piece(0, length);
+            let response = region(RESPONSE_AT, command.response_bytes());
+            let readable = region(0, length);
             // There are two entries for each slot.
-            if self.queue.add(&[readable], &[answer], index as u32).is_ok() {
-                self.asked[index] = Some(*command);
+            if self
+                .queue
+                .add(&[readable], &[response], index as u32)
+                .is_ok()
+            {
+                self.pending[index] = Some(*command);
             }
         }
         self.queue.flush(self.transport.as_mut());
     }
 
-    pub fn send_and_then(&mut self, commands: &[Command], step: Step) {
+    pub fn send_and_then(&mut self, commands: &[GpuCommand], step: ScanoutStep) {
         self.step = step;
         self.send(commands);
     }
 
-    pub fn next_answer(&mut self) -> Result<Option<(Command, Answer)>, ProtocolError> {
+    pub fn next_response(&mut self) -> Result<Option<(GpuCommand, GpuResponse)>, ProtocolError> {
         loop {
             let Some(used) = self.queue.pop()? else {
-                if self.queue.want_interrupt()? {
+                if self.queue.enable_interrupt()? {
                     continue;
                 }
                 return Ok(None);
             };
             let index = used.token as usize;
             // The queue only returns tokens that it was given.
-            let Some(command) = self.asked.get_mut(index).and_then(Option::take) else {
+            let Some(command) = self.pending.get_mut(index).and_then(Option::take) else {
                 continue;
             };
-            let mut bytes = [0; ANSWER_BYTES_MAX];
-            let length = (used.bytes as usize).min(ANSWER_BYTES_MAX);
+            let mut bytes = [0; RESPONSE_BYTES_MAX];
+            let length = (used.bytes as usize).min(RESPONSE_BYTES_MAX);
             let bytes = &mut bytes[..length];
             self.memory
-                .read_bytes(index * SLOT_BYTES + ANSWER_AT, bytes);
+                .read_bytes(index * SLOT_BYTES + RESPONSE_AT, bytes);
             return Ok(Some((command, command.parse(bytes)?)));
         }
     }
 
-    pub fn on_answer(&mut self, command: Command, answer: Answer) {
-        self.step = match (command, answer) {
-            (_, Answer::Display(Some(size))) => Step::Fit(size),
-            (_, Answer::Display(None)) => Step::Off,
-            (_, Answer::NoMemory) => Step::Shrink,
-            (Command::Attach { .. }, Answer::Done) => Step::Show,
-            (Command::Scanout { .. }, Answer::Done) => Step::Shown,
+    pub fn on_response(&mut self, command: GpuCommand, response: GpuResponse) {
+        self.step = match (command, response) {
+            (_, GpuResponse::Display(Some(size))) => ScanoutStep::Fit(size),
+            (_, GpuResponse::Display(None)) => ScanoutStep::Off,
+            (_, GpuResponse::NoMemory) => ScanoutStep::Shrink,
+            (GpuCommand::Attach { .. }, GpuResponse::Done) => ScanoutStep::Show,
+            (GpuCommand::Scanout { .. }, GpuResponse::Done) => ScanoutStep::Shown,
             _ => self.step,
         };
     }

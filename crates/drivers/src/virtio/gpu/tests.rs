@@ -52,21 +52,21 @@ impl Host {
             .map(|word| u32::from_le_bytes(word.try_into().unwrap()))
             .collect();
         self.commands.push(words[0]);
-        let answer = self.obey(&words);
-        self.device.answer(0, &request, &answer);
+        let response = self.execute(&words);
+        self.device.complete(0, &request, &response);
         true
     }
 
-    fn obey(&mut self, words: &[u32]) -> Vec<u8> {
-        let mut answer = std::vec![0; 24];
+    fn execute(&mut self, words: &[u32]) -> Vec<u8> {
+        let mut response = std::vec![0; 24];
         let mut status = DONE;
         match words[0] {
             0x0100 => {
                 status = 0x1101;
-                answer.resize(408, 0);
-                answer[32..36].copy_from_slice(&self.width.to_le_bytes());
-                answer[36..40].copy_from_slice(&self.height.to_le_bytes());
-                answer[40] = u8::from(self.is_on);
+                response.resize(408, 0);
+                response[32..36].copy_from_slice(&self.width.to_le_bytes());
+                response[36..40].copy_from_slice(&self.height.to_le_bytes());
+                response[40] = u8::from(self.is_on);
             }
             0x0101 => {
                 let bytes = u64::from(words[8]) * u64::from(words[9]) * 4;
@@ -92,8 +92,8 @@ impl Host {
             }
             command => panic!("no command {command:x}"),
         }
-        answer[..4].copy_from_slice(&status.to_le_bytes());
-        answer
+        response[..4].copy_from_slice(&status.to_le_bytes());
+        response
     }
 
     fn transfer(&mut self, words: &[u32]) {
@@ -114,7 +114,7 @@ impl Host {
         &self.resource.as_ref().unwrap().3
     }
 
-    fn tell_of_change(&self) {
+    fn raise_display_event(&self) {
         self.device.state().config[0] = 1;
     }
 }
@@ -138,16 +138,16 @@ impl Rig {
     }
 
     /// Lets both sides work until neither has anything to say.
-    fn settle(&mut self, has_config_changed: bool) -> Result<(), ProtocolError> {
-        let mut event = Event {
+    fn run_until_idle(&mut self, has_config_changed: bool) -> Result<(), ProtocolError> {
+        let mut event = DeviceEvent {
             has_config_changed,
-            ..Event::default()
+            ..DeviceEvent::default()
         };
         let mut quiet = 0;
         while quiet < 3 {
-            self.now = self.now + SHOW_EVERY;
+            self.now = self.now + REFRESH_INTERVAL;
             self.driver.poll(self.now, event)?;
-            event = Event::default();
+            event = DeviceEvent::default();
             self.driver.draw(self.now, CELLS);
             quiet = if self.host.serve() { 0 } else { quiet + 1 };
         }
@@ -157,14 +157,14 @@ impl Rig {
     fn write(&mut self, text: &str) {
         let console = self.driver.text();
         assert_eq!(console.write(text.as_bytes()), text.len());
-        self.settle(false).unwrap();
+        self.run_until_idle(false).unwrap();
     }
 
     /// The picture's own memory is what the display must show.
     fn assert_all_is_shown(&mut self) {
         let picture = self.driver.picture.as_ref().unwrap();
         let mut memory = std::vec![0; picture.size().bytes() as usize];
-        let Command::Attach { address, .. } = picture.attach() else {
+        let GpuCommand::Attach { address, .. } = picture.attach() else {
             panic!("no address");
         };
         assert!(read_as_device(address, &mut memory));
@@ -175,15 +175,15 @@ impl Rig {
 fn items(uptime: &str) -> PanelItems {
     core::array::from_fn(|index| PanelItem {
         label: ["machine", "uptime", "address", "load", "memory", "link"][index],
-        value: (index < 2).then(|| Text::cut_from(uptime)),
+        value: (index < 2).then(|| Text::truncated(uptime)),
     })
 }
 
 #[test]
-fn what_is_written_comes_before_peoples_eyes_and_only_that() {
+fn shows_written_text_and_transfers_only_changes() {
     let mut rig = Rig::new(Host::new(1280, 800));
     assert!(Driver::display(&mut rig.driver).is_none());
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     assert_eq!(rig.host.commands[..4], [0x100, 0x101, 0x106, 0x103]);
     rig.driver.show_panel(&items("0:00:01"));
     rig.write("hello\n");
@@ -195,24 +195,24 @@ fn what_is_written_comes_before_peoples_eyes_and_only_that() {
     let letter = rig.host.transferred - before;
     assert!((200..2_000).contains(&letter), "{letter} pixels");
     rig.driver.show_panel(&items("0:00:02"));
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     rig.assert_all_is_shown();
     assert_eq!(rig.driver.next_deadline(), None);
     let commands = rig.host.commands.len();
     rig.driver.show_panel(&items("0:00:02"));
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     assert_eq!(rig.host.commands.len(), commands);
 }
 
 #[test]
 fn the_picture_follows_the_size_of_the_display() {
     let mut rig = Rig::new(Host::new(1280, 800));
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     rig.write("a long line that stays when the display becomes smaller\n");
     let columns = rig.driver.text().columns();
     (rig.host.width, rig.host.height) = (640, 480);
-    rig.host.tell_of_change();
-    rig.settle(true).unwrap();
+    rig.host.raise_display_event();
+    rig.run_until_idle(true).unwrap();
     assert_eq!(rig.host.device.state().config[4], 1);
     assert!(rig.driver.text().columns() < columns);
     assert_eq!(rig.host.pixels().len(), 640 * 480 * 4);
@@ -221,8 +221,8 @@ fn the_picture_follows_the_size_of_the_display() {
     assert_eq!((view.width, view.height, view.resizes), (640, 480, 1));
     // A change that changes nothing costs one question.
     let commands = rig.host.commands.len();
-    rig.host.tell_of_change();
-    rig.settle(true).unwrap();
+    rig.host.raise_display_event();
+    rig.run_until_idle(true).unwrap();
     assert_eq!(rig.host.commands[commands..], [0x100]);
 }
 
@@ -230,59 +230,59 @@ fn the_picture_follows_the_size_of_the_display() {
 fn a_display_that_is_off_keeps_its_picture_and_one_that_never_was_on_waits() {
     let mut rig = Rig::new(Host::new(800, 600));
     rig.host.is_on = false;
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     assert!(Driver::display(&mut rig.driver).is_none());
     rig.host.is_on = true;
-    rig.host.tell_of_change();
-    rig.settle(true).unwrap();
+    rig.host.raise_display_event();
+    rig.run_until_idle(true).unwrap();
     rig.assert_all_is_shown();
     rig.host.is_on = false;
-    rig.host.tell_of_change();
-    rig.settle(true).unwrap();
+    rig.host.raise_display_event();
+    rig.run_until_idle(true).unwrap();
     rig.write("still here");
     rig.assert_all_is_shown();
 }
 
 #[test]
-fn a_picture_that_is_too_large_or_too_small_gives_way_to_another() {
+fn falls_back_if_the_display_is_too_large_or_too_small() {
     for (width, height) in [(16_384, 16_384), (1, 1), (100, 3_000)] {
         let mut rig = Rig::new(Host::new(width, height));
-        rig.settle(false).unwrap();
+        rig.run_until_idle(false).unwrap();
         assert_eq!(rig.host.pixels().len(), 1024 * 768 * 4);
         rig.assert_all_is_shown();
     }
     let mut host = Host::new(1280, 800);
     host.bytes_max = 2_000_000;
     let mut rig = Rig::new(host);
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     assert_eq!(rig.host.pixels().len(), 640 * 480 * 4);
     rig.assert_all_is_shown();
     let mut host = Host::new(1280, 800);
     host.bytes_max = 1000;
     let mut rig = Rig::new(host);
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     assert!(Driver::display(&mut rig.driver).is_none());
 }
 
 #[test]
 fn a_device_that_is_reset_shows_the_same_text_again() {
     let mut rig = Rig::new(Host::new(800, 600));
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     rig.write("before");
     rig.driver.stop();
-    rig.driver.poll(rig.now, Event::default()).unwrap();
+    rig.driver.poll(rig.now, DeviceEvent::default()).unwrap();
     rig.driver.reclaim();
     assert!(Driver::display(&mut rig.driver).is_none());
     rig.host = Host::new(800, 600);
     let transport = rig.host.device.transport();
     rig.driver.attach(transport, rig.now).unwrap();
-    rig.settle(false).unwrap();
+    rig.run_until_idle(false).unwrap();
     rig.assert_all_is_shown();
     assert!(rig.host.pixels().chunks(4).any(|pixel| pixel[0] > 0x80));
 }
 
 #[test]
-fn keys_type_and_lights_follow() {
+fn keys_produce_input_and_update_the_leds() {
     let mut driver = GpuDriver::new();
     let key = |code, value| InputEvent {
         kind: 1,
@@ -297,32 +297,24 @@ fn keys_type_and_lights_follow() {
     let mut bytes = [0; 8];
     assert_eq!(driver.text().read(&mut bytes), 2);
     assert_eq!(&bytes[..2], b"zz");
-    assert!(
-        driver
-            .take_lights()
-            .is_some_and(|lights| lights.is_num_lock)
-    );
+    assert!(driver.take_leds().is_some_and(|lights| lights.is_num_lock));
     driver.on_key(&key(58, 1));
-    assert!(
-        driver
-            .take_lights()
-            .is_some_and(|lights| lights.is_caps_lock)
-    );
-    assert_eq!(driver.take_lights(), None);
+    assert!(driver.take_leds().is_some_and(|lights| lights.is_caps_lock));
+    assert_eq!(driver.take_leds(), None);
 }
 
 #[test]
-fn every_lie_is_named() {
-    let field = |width, height, answer: Option<(u32, usize)>| {
+fn protocol_errors_name_their_field() {
+    let field = |width, height, response: Option<(u32, usize)>| {
         let mut rig = Rig::new(Host::new(width, height));
-        let Some((status, length)) = answer else {
-            return rig.settle(false).unwrap_err().field();
+        let Some((status, length)) = response else {
+            return rig.run_until_idle(false).unwrap_err().field();
         };
         let request = rig.host.device.take(0).unwrap();
         let mut bytes = std::vec![0; 408];
         bytes[..4].copy_from_slice(&status.to_le_bytes());
-        rig.host.device.answer(0, &request, &bytes[..length]);
-        rig.settle(false).unwrap_err().field()
+        rig.host.device.complete(0, &request, &bytes[..length]);
+        rig.run_until_idle(false).unwrap_err().field()
     };
     assert_eq!(field(0, 600, None), "display width");
     assert_eq!(field(800, 0, None), "display height");

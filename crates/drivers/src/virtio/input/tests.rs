@@ -7,7 +7,7 @@ use rayos_base::input::InputClass;
 fn device() -> FakeDevice {
     let mut config = std::vec![0; 136];
     config[SIZE_AT] = 9;
-    config[ANSWER_AT..ANSWER_AT + 9].copy_from_slice(b"A\x07 Board\xff");
+    config[DATA_AT..DATA_AT + 9].copy_from_slice(b"A\x07 Board\xff");
     FakeDevice::new(18, 0, &config, &[64, 64])
 }
 
@@ -19,7 +19,7 @@ fn rig() -> (FakeDevice, InputDriver) {
 }
 
 fn poll(driver: &mut InputDriver) {
-    driver.poll(Instant::ZERO, Event::default()).unwrap();
+    driver.poll(Instant::ZERO, DeviceEvent::default()).unwrap();
 }
 
 fn send(device: &FakeDevice, kind: u16, code: u16, value: i32) -> bool {
@@ -30,7 +30,7 @@ fn send(device: &FakeDevice, kind: u16, code: u16, value: i32) -> bool {
     bytes.extend(kind.to_le_bytes());
     bytes.extend(code.to_le_bytes());
     bytes.extend(value.to_le_bytes());
-    device.answer(0, &request, &bytes);
+    device.complete(0, &request, &bytes);
     true
 }
 
@@ -56,7 +56,7 @@ fn events_come_in_order_and_are_counted_by_kind() {
 }
 
 #[test]
-fn what_nobody_takes_stays_with_the_device() {
+fn unread_events_stay_with_the_device() {
     let (device, mut driver) = rig();
     let mut sent = 0;
     for _ in 0..300 {
@@ -71,13 +71,13 @@ fn what_nobody_takes_stays_with_the_device() {
 }
 
 #[test]
-fn lights_go_out_one_group_at_a_time() {
+fn led_updates_are_sent_one_at_a_time() {
     let (device, mut driver) = rig();
-    let lights = |is_caps_lock| KeyboardLights {
+    let lights = |is_caps_lock| KeyboardLeds {
         is_num_lock: true,
         is_caps_lock,
     };
-    driver.set_lights(lights(true));
+    driver.set_leds(lights(true));
     poll(&mut driver);
     let group: std::vec::Vec<_> = core::iter::from_fn(|| device.take(1)).collect();
     let bytes: std::vec::Vec<u8> = group
@@ -86,7 +86,7 @@ fn lights_go_out_one_group_at_a_time() {
         .collect();
     assert_eq!(bytes[..8], [0x11, 0, 0, 0, 1, 0, 0, 0]);
     assert_eq!(bytes[8..16], [0x11, 0, 1, 0, 1, 0, 0, 0]);
-    driver.set_lights(lights(false));
+    driver.set_leds(lights(false));
     poll(&mut driver);
     assert!(device.take(1).is_none());
     // As QEMU does it: what was read is counted as written.
@@ -98,12 +98,14 @@ fn lights_go_out_one_group_at_a_time() {
 }
 
 #[test]
-fn an_event_of_another_length_is_a_lie() {
+fn a_wrong_event_length_is_a_protocol_error() {
     for bytes in [&[][..], &[1; 7]] {
         let (device, mut driver) = rig();
         let request = device.take(0).unwrap();
-        device.answer(0, &request, bytes);
-        let error = driver.poll(Instant::ZERO, Event::default()).unwrap_err();
+        device.complete(0, &request, bytes);
+        let error = driver
+            .poll(Instant::ZERO, DeviceEvent::default())
+            .unwrap_err();
         assert_eq!(error.field(), "input event length");
         driver.stop();
         driver.reclaim();
@@ -112,11 +114,11 @@ fn an_event_of_another_length_is_a_lie() {
 }
 
 #[test]
-fn a_device_without_lights_is_driven_and_one_without_events_is_not() {
+fn the_status_queue_is_optional_and_the_event_queue_is_required() {
     let device = FakeDevice::new(18, 0, &[], &[64]);
     let mut driver = InputDriver::new(0).unwrap();
     driver.attach(device.transport(), Instant::ZERO).unwrap();
-    driver.set_lights(KeyboardLights::default());
+    driver.set_leds(KeyboardLeds::default());
     poll(&mut driver);
     let device = FakeDevice::new(18, 0, &[], &[]);
     assert!(driver.attach(device.transport(), Instant::ZERO).is_err());

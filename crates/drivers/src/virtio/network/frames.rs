@@ -27,7 +27,7 @@ pub const LARGE_BYTES: usize = buffer_bytes(SEGMENT_BYTES_MAX);
 
 /// A pool of buffers of one size.
 #[derive(Default)]
-pub struct Shelf {
+pub struct FramePool {
     free: Vec<Buffer>,
     /// The size of each buffer; 0 while there are none.
     bytes: usize,
@@ -35,7 +35,7 @@ pub struct Shelf {
     total: usize,
 }
 
-impl Shelf {
+impl FramePool {
     /// Grows the pool to `count` buffers of at least `bytes`, or as many as memory allows.
     fn grow(&mut self, count: usize, bytes: usize) -> Result<(), MemoryError> {
         if self.bytes < bytes {
@@ -67,14 +67,14 @@ impl Shelf {
     }
 
     /// Does this buffer belong to the pool?
-    fn misses(&self, buffer: &Buffer) -> bool {
+    fn owns(&self, buffer: &Buffer) -> bool {
         buffer.capacity() == self.bytes && self.free.len() < self.total
     }
 }
 
 /// The number and size of buffers that a port wants.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Plan {
+pub struct BufferPlan {
     pub packet_bytes: usize,
     pub receives_large: bool,
     pub sends_large: bool,
@@ -83,15 +83,15 @@ pub struct Plan {
     pub send_large: usize,
 }
 
-impl Plan {
+impl BufferPlan {
     /// Halves the numbers until everything fits a part of the free memory; drops the large
     /// buffers when only a few are left.
     pub fn fit(mut self, free_bytes: u64) -> Self {
-        const LEAST: usize = 16;
+        const COUNT_MIN: usize = 16;
         let budget = free_bytes / 5;
-        while self.bytes() > budget && self.receive > LEAST {
+        while self.bytes() > budget && self.receive > COUNT_MIN {
             self.receive /= 2;
-            self.send_small = (self.send_small / 2).max(LEAST);
+            self.send_small = (self.send_small / 2).max(COUNT_MIN);
             self.send_large /= 2;
         }
         if self.bytes() > budget {
@@ -122,9 +122,9 @@ impl Plan {
 
 /// The buffer pools of a port.
 #[derive(Default)]
-pub struct Frames {
-    small: Shelf,
-    large: Shelf,
+pub struct FramePools {
+    small: FramePool,
+    large: FramePool,
     receives_large: bool,
     /// Buffers that the receive queue still needs.
     wanted: usize,
@@ -134,9 +134,9 @@ pub struct Frames {
     pub gathered: Vec<usize>,
 }
 
-impl Frames {
+impl FramePools {
     /// Allocates buffers as planned; suitable existing ones are reused.
-    pub fn prepare(&mut self, plan: &Plan) -> Result<(), MemoryError> {
+    pub fn prepare(&mut self, plan: &BufferPlan) -> Result<(), MemoryError> {
         let (small, large) = plan.counts();
         self.small.grow(small, buffer_bytes(plan.packet_bytes))?;
         if large > 0 {
@@ -160,35 +160,35 @@ impl Frames {
     /// A buffer for the receive queue.
     #[inline]
     pub fn take_to_receive(&mut self) -> Option<Buffer> {
-        let shelf = match self.receives_large {
+        let pool = match self.receives_large {
             true => &mut self.large,
             false => &mut self.small,
         };
-        shelf.take()
+        pool.take()
     }
 
     /// A frame of `bytes` to fill; never takes a buffer that the receive queue needs.
     pub fn take_to_send(&mut self, bytes: usize) -> Option<Frame> {
         let needed = FRAME_START + bytes;
         let is_small = needed <= self.small.bytes;
-        let (shelf, is_shared) = match is_small {
+        let (pool, is_shared) = match is_small {
             true => (&mut self.small, !self.receives_large),
             false => (&mut self.large, self.receives_large),
         };
-        let kept = if is_shared { self.wanted } else { 0 };
-        if needed > shelf.bytes || shelf.free() <= kept {
+        let reserved = if is_shared { self.wanted } else { 0 };
+        if needed > pool.bytes || pool.free() <= reserved {
             return None;
         }
-        let buffer = shelf.take()?;
+        let buffer = pool.take()?;
         Some(Frame::new(buffer, FRAME_START..needed))
     }
 
     /// Returns a buffer to its pool; frees it if its size is no longer used.
     #[inline]
     pub fn put(&mut self, buffer: Buffer) {
-        if self.small.misses(&buffer) {
+        if self.small.owns(&buffer) {
             self.small.free.push(buffer);
-        } else if self.large.misses(&buffer) {
+        } else if self.large.owns(&buffer) {
             self.large.free.push(buffer);
         } else {
             // `release_buffer` only refuses what is not a whole buffer.
@@ -198,25 +198,25 @@ impl Frames {
 }
 
 /// Buffers in flight, by queue token.
-pub struct Held {
-    places: Vec<Option<Buffer>>,
+pub struct InFlightBuffers {
+    slots: Vec<Option<Buffer>>,
     free: Vec<u32>,
 }
 
-impl Held {
+impl InFlightBuffers {
     pub fn new(count: usize) -> Self {
         Self {
-            places: (0..count).map(|_| None).collect(),
+            slots: (0..count).map(|_| None).collect(),
             free: (0..count as u32).rev().collect(),
         }
     }
 
     /// Stores a buffer; there is a place for each queue entry.
     #[inline]
-    pub fn keep(&mut self, buffer: Buffer) -> Result<u32, Buffer> {
+    pub fn insert(&mut self, buffer: Buffer) -> Result<u32, Buffer> {
         match self.free.pop() {
             Some(token) => {
-                self.places[token as usize] = Some(buffer);
+                self.slots[token as usize] = Some(buffer);
                 Ok(token)
             }
             None => Err(buffer),
@@ -224,8 +224,8 @@ impl Held {
     }
 
     #[inline]
-    pub fn give_up(&mut self, token: u32) -> Option<Buffer> {
-        let buffer = self.places.get_mut(token as usize)?.take()?;
+    pub fn remove(&mut self, token: u32) -> Option<Buffer> {
+        let buffer = self.slots.get_mut(token as usize)?.take()?;
         self.free.push(token);
         Some(buffer)
     }

@@ -1,6 +1,6 @@
 //! The virtio network header before each frame (virtio 1.2, 5.1.6).
 
-use rayos_base::network_port::{Checksums, Offload};
+use rayos_base::network_port::{ChecksumStatus, Offload};
 
 pub const BYTES: usize = 12;
 
@@ -16,7 +16,7 @@ const SEGMENTS_TCP6: u8 = 4;
 /// Encodes the offloads of a frame to send.
 pub fn emit(header: &mut [u8; BYTES], offload: Offload) {
     let words = match offload {
-        Offload::Nothing => [0; 4],
+        Offload::None => [0; 4],
         Offload::Checksum { start, offset } => [0, 0, start, offset],
         Offload::Segments {
             start,
@@ -27,7 +27,7 @@ pub fn emit(header: &mut [u8; BYTES], offload: Offload) {
         } => [headers_bytes, segment_bytes, start, offset],
     };
     let (flags, segments) = match offload {
-        Offload::Nothing => (0, SEGMENTS_NONE),
+        Offload::None => (0, SEGMENTS_NONE),
         Offload::Checksum { .. } => (NEEDS_CHECKSUM, SEGMENTS_NONE),
         Offload::Segments { is_ipv6: false, .. } => (NEEDS_CHECKSUM, SEGMENTS_TCP4),
         Offload::Segments { is_ipv6: true, .. } => (NEEDS_CHECKSUM, SEGMENTS_TCP6),
@@ -39,10 +39,10 @@ pub fn emit(header: &mut [u8; BYTES], offload: Offload) {
 }
 
 /// The checksum state of a received frame.
-pub const fn checksums(header: &[u8; BYTES]) -> Checksums {
+pub const fn checksums(header: &[u8; BYTES]) -> ChecksumStatus {
     match header[0] & (NEEDS_CHECKSUM | DATA_VALID) {
-        0 => Checksums::Unchecked,
-        _ => Checksums::Trusted,
+        0 => ChecksumStatus::Unchecked,
+        _ => ChecksumStatus::Trusted,
     }
 }
 
@@ -50,7 +50,7 @@ pub const fn checksums(header: &[u8; BYTES]) -> Checksums {
 #[inline]
 pub fn pending(header: &[u8; BYTES]) -> Offload {
     if header[0] & NEEDS_CHECKSUM == 0 {
-        return Offload::Nothing;
+        return Offload::None;
     }
     let word = |at: usize| u16::from_le_bytes([header[at], header[at + 1]]);
     let (start, offset) = (word(6), word(8));
@@ -77,8 +77,8 @@ mod tests {
     }
 
     #[test]
-    fn a_header_has_the_bytes_of_the_standard() {
-        assert_eq!(emitted(Offload::Nothing), [0; BYTES]);
+    fn headers_are_encoded_as_specified() {
+        assert_eq!(emitted(Offload::None), [0; BYTES]);
         let checksum = Offload::Checksum {
             start: 34,
             offset: 16,
@@ -99,12 +99,12 @@ mod tests {
     #[test]
     fn only_a_flag_makes_a_checksum_trusted() {
         let mut header = [0; BYTES];
-        assert_eq!(checksums(&header), Checksums::Unchecked);
+        assert_eq!(checksums(&header), ChecksumStatus::Unchecked);
         header[0] = 4;
-        assert_eq!(checksums(&header), Checksums::Unchecked);
+        assert_eq!(checksums(&header), ChecksumStatus::Unchecked);
         for flags in [1, 2, 3] {
             header[0] = flags;
-            assert_eq!(checksums(&header), Checksums::Trusted);
+            assert_eq!(checksums(&header), ChecksumStatus::Trusted);
         }
     }
 }

@@ -14,27 +14,27 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-use crate::devices::driver::{Driver, Event};
+use crate::devices::driver::{DeviceEvent, Driver};
 use crate::virtio::negotiation::finish;
 use crate::virtio::protocol_error::ProtocolError;
 use crate::virtio::queue::QueueView;
 use crate::virtio::transport::{StartError, Transport};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use frames::{Frames, LARGE_BYTES, Plan};
-use pairs::Pairs;
+use frames::{BufferPlan, FramePools, LARGE_BYTES};
+use pairs::ExtraQueuePairs;
 use rayos_base::limits::{
     NETWORK_PORTS_MAX, NETWORK_RECEIVE_FRAMES_MAX, NETWORK_SEND_FRAMES_MAX,
     NETWORK_SEND_SEGMENTS_MAX,
 };
 use rayos_base::network_port::{
-    Frame, NetworkPort, Offload, OffloadView, PortCounters, PortFacts, QueuePair,
+    Frame, NetworkPort, NicCounters, NicInfo, Offload, OffloadView, QueuePair,
 };
 use rayos_base::time::Instant;
 use rayos_platform::memory;
-use receive::Receiver;
-use send::Sender;
-use settings::Settings;
+use receive::VirtioRxQueue;
+use send::VirtioTxQueue;
+use settings::VirtioNetConfig;
 
 /// The virtio device ID.
 pub const KIND: u16 = 1;
@@ -46,9 +46,9 @@ const SEGMENT_FRAME_BYTES_MAX: usize = 65_535;
 /// The state that exists only while there is a device.
 struct Session {
     transport: Box<dyn Transport>,
-    settings: Settings,
-    receiver: Receiver,
-    sender: Sender,
+    settings: VirtioNetConfig,
+    receiver: VirtioRxQueue,
+    sender: VirtioTxQueue,
     /// The protocol error that ended the session; the device table then resets the device.
     error: Option<ProtocolError>,
     /// Must the device not be accessed any more?
@@ -58,8 +58,8 @@ struct Session {
 impl Session {
     fn new(
         transport: Box<dyn Transport>,
-        settings: Settings,
-        (receiver, sender): (Receiver, Sender),
+        settings: VirtioNetConfig,
+        (receiver, sender): (VirtioRxQueue, VirtioTxQueue),
     ) -> Self {
         Self {
             transport,
@@ -74,43 +74,43 @@ impl Session {
 
 /// The first pair of queues of a card with the further ones; or one of those.
 pub struct NetworkCard {
-    facts: PortFacts,
-    frames: Frames,
-    counters: PortCounters,
+    facts: NicInfo,
+    frames: FramePools,
+    counters: NicCounters,
     session: Option<Session>,
-    pairs: Pairs,
+    pairs: ExtraQueuePairs,
 }
 
 impl NetworkCard {
     /// Port `place` without a card; `None` if there are too many.
-    pub fn new(place: usize) -> Option<Self> {
-        let facts = PortFacts {
-            name: NAMES.get(place)?,
+    pub fn new(instance: usize) -> Option<Self> {
+        let facts = NicInfo {
+            name: NAMES.get(instance)?,
             hardware_address: [0; 6],
             is_link_up: false,
             mtu: 0,
-            completes_checksums: false,
-            segments_bytes_max: 0,
+            has_checksum_offload: false,
+            tso_bytes_max: 0,
         };
         Some(Self::with_facts(facts))
     }
 
-    fn with_facts(facts: PortFacts) -> Self {
+    fn with_facts(facts: NicInfo) -> Self {
         Self {
             facts,
-            frames: Frames::default(),
-            counters: PortCounters::default(),
+            frames: FramePools::default(),
+            counters: NicCounters::default(),
             session: None,
-            pairs: Pairs::default(),
+            pairs: ExtraQueuePairs::default(),
         }
     }
 
     /// The buffers that suit the offered features.
-    const fn plan(offered: u64) -> Plan {
-        Plan {
-            packet_bytes: settings::USUAL_MTU,
-            receives_large: Settings::offers_joined_segments(offered),
-            sends_large: Settings::offers_to_cut_segments(offered),
+    const fn plan(offered: u64) -> BufferPlan {
+        BufferPlan {
+            packet_bytes: settings::DEFAULT_MTU,
+            receives_large: VirtioNetConfig::offers_lro(offered),
+            sends_large: VirtioNetConfig::offers_tso(offered),
             receive: NETWORK_RECEIVE_FRAMES_MAX,
             send_small: NETWORK_SEND_FRAMES_MAX,
             send_large: NETWORK_SEND_SEGMENTS_MAX,
@@ -122,21 +122,21 @@ impl NetworkCard {
         let free_bytes = memory::free_bytes().saturating_add(self.frames.bytes());
         let offered = device.offered_features();
         let mut plan = Self::plan(offered).fit(free_bytes);
-        let settings = Settings::agree(device, offered, plan.receives_large)?;
+        let settings = VirtioNetConfig::negotiate(device, offered, plan.receives_large)?;
         plan.packet_bytes = settings.mtu;
         plan = plan.fit(free_bytes);
-        plan.receives_large &= settings.joins_segments();
-        plan.sends_large &= settings.cuts_segments();
+        plan.receives_large &= settings.has_lro();
+        plan.sends_large &= settings.has_tso();
         self.frames.prepare(&plan)?;
-        let receiver = Receiver::start(device, &settings, 0, plan.receive)?;
-        let sender = Sender::start(device, &settings, 0)?;
+        let receiver = VirtioRxQueue::start(device, &settings, 0, plan.receive)?;
+        let sender = VirtioTxQueue::start(device, &settings, 0)?;
         self.pairs.start(device, &settings, self.facts)?;
         finish(device);
         self.facts.hardware_address = settings.hardware_address;
         self.facts.mtu = settings.mtu;
         self.facts.is_link_up = settings.is_link_up;
-        self.facts.completes_checksums = settings.completes_checksums();
-        self.facts.segments_bytes_max = match plan.sends_large {
+        self.facts.has_checksum_offload = settings.completes_checksums();
+        self.facts.tso_bytes_max = match plan.sends_large {
             true => SEGMENT_FRAME_BYTES_MAX.min(LARGE_BYTES),
             false => 0,
         };
@@ -195,7 +195,7 @@ impl Driver for NetworkCard {
         Ok(())
     }
 
-    fn poll(&mut self, _: Instant, event: Event) -> Result<(), ProtocolError> {
+    fn poll(&mut self, _: Instant, event: DeviceEvent) -> Result<(), ProtocolError> {
         let Some(session) = &mut self.session else {
             return Ok(());
         };
@@ -214,7 +214,7 @@ impl Driver for NetworkCard {
         }
     }
 
-    fn rest(&mut self) -> Result<bool, ProtocolError> {
+    fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         let Some(session) = Self::running(&mut self.session) else {
             return Ok(false);
         };
@@ -224,8 +224,8 @@ impl Driver for NetworkCard {
         }
         session.receiver.refill(&mut self.frames);
         session.receiver.publish(session.transport.as_mut());
-        let has_received = session.receiver.rest()?;
-        let has_sent = session.sender.rest()?;
+        let has_received = session.receiver.prepare_sleep()?;
+        let has_sent = session.sender.prepare_sleep()?;
         Ok(has_received || has_sent || self.pairs.is_due())
     }
 
@@ -234,7 +234,7 @@ impl Driver for NetworkCard {
         if let Some(session) = &mut self.session {
             session.is_stopped = true;
         }
-        self.pairs.each(Self::stop);
+        self.pairs.for_each(Self::stop);
     }
 
     fn reclaim(&mut self) {
@@ -259,7 +259,7 @@ impl Driver for NetworkCard {
 }
 
 impl NetworkPort for NetworkCard {
-    fn facts(&self) -> PortFacts {
+    fn info(&self) -> NicInfo {
         self.facts
     }
 
@@ -356,18 +356,17 @@ impl NetworkPort for NetworkCard {
 
     fn visit_offloads(&self, visit: &mut dyn FnMut(&OffloadView)) {
         if let Some(session) = &self.session {
-            session.settings.visit_offloads(
-                (self.facts.segments_bytes_max > 0, self.pairs.are_used()),
-                visit,
-            );
+            session
+                .settings
+                .visit_offloads((self.facts.tso_bytes_max > 0, self.pairs.are_used()), visit);
         }
     }
 
-    fn further_pairs(&self) -> usize {
+    fn extra_queue_pairs(&self) -> usize {
         self.pairs.count()
     }
 
-    fn spread(&mut self, pairs: usize) -> Vec<QueuePair> {
+    fn spread_flows(&mut self, pairs: usize) -> Vec<QueuePair> {
         self.pairs.spread(pairs)
     }
 
@@ -378,9 +377,9 @@ impl NetworkPort for NetworkCard {
         }
     }
 
-    fn counters(&self) -> PortCounters {
+    fn counters(&self) -> NicCounters {
         let mut sum = self.counters;
-        self.pairs.each(|pair| {
+        self.pairs.for_each(|pair| {
             sum.received_frames += pair.counters.received_frames;
             sum.received_bytes += pair.counters.received_bytes;
             sum.sent_frames += pair.counters.sent_frames;

@@ -3,20 +3,20 @@
 //! Virtio 1.2, 5.1.6.5.6 and 5.1.6.5.7. Pairs outlive resets; they get buffers when they are first used.
 //! Invariant: no flow is steered to a pair before it has buffers.
 
-use super::frames::Plan;
-use super::receive::Receiver;
-use super::send::Sender;
-use super::settings::Settings;
+use super::frames::BufferPlan;
+use super::receive::VirtioRxQueue;
+use super::send::VirtioTxQueue;
+use super::settings::VirtioNetConfig;
 use super::{NetworkCard, Session};
 use crate::devices::driver::Driver;
 use crate::virtio::protocol_error::ProtocolError;
-use crate::virtio::queue::{Piece, Queue};
+use crate::virtio::queue::{DmaRegion, Virtqueue};
 use crate::virtio::transport::{StartError, Transport};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::mem::take;
 use rayos_base::limits::FORWARDING_CORES_MAX;
-use rayos_base::network_port::{NetworkPort, PortFacts, QueuePair};
+use rayos_base::network_port::{NetworkPort, NicInfo, QueuePair};
 use rayos_base::sync::IrqLock;
 use rayos_platform::memory::{self, SharedMemory};
 
@@ -30,12 +30,12 @@ const HASH_TYPES: u32 = 0x3f;
 /// Gives both directions of a connection the same hash (Woo and Park, 2012), and so the same core.
 const KEY: [[u8; 2]; 20] = [[0x6d, 0x5a]; 20];
 /// Where the device's answer is, behind the longest command.
-const ANSWER_AT: usize = 512;
+const ACK_AT: usize = 512;
 
 #[derive(Default)]
-pub struct Pairs {
+pub struct ExtraQueuePairs {
     all: Vec<Arc<IrqLock<NetworkCard>>>,
-    control: Option<(Queue, SharedMemory)>,
+    control: Option<(Virtqueue, SharedMemory)>,
     /// How many are asked for, and how many the device was last told to use.
     wanted: usize,
     steered: usize,
@@ -43,27 +43,27 @@ pub struct Pairs {
     is_changed: bool,
 }
 
-impl Pairs {
+impl ExtraQueuePairs {
     /// Sets up the queues in a device that is starting.
     pub fn start(
         &mut self,
         device: &mut dyn Transport,
-        settings: &Settings,
-        facts: PortFacts,
+        settings: &VirtioNetConfig,
+        facts: NicInfo,
     ) -> Result<(), StartError> {
         let count = usize::from(settings.pairs - 1).min(FORWARDING_CORES_MAX);
         let mut started = Vec::new();
         for pair in 1..=count as u16 {
-            let mut receiver = Receiver::start(device, settings, pair, RECEIVE_FRAMES)?;
+            let mut receiver = VirtioRxQueue::start(device, settings, pair, RECEIVE_FRAMES)?;
             receiver.is_polled = true;
-            receiver.rest()?;
-            started.push((receiver, Sender::start(device, settings, pair)?));
+            receiver.prepare_sleep()?;
+            started.push((receiver, VirtioTxQueue::start(device, settings, pair)?));
         }
         for (index, queues) in started.into_iter().enumerate() {
             let session = Session::new(device.duplicate(), *settings, queues);
             if index == self.all.len() {
                 // The first pair knows the state of the link.
-                let facts = PortFacts {
+                let facts = NicInfo {
                     is_link_up: true,
                     ..facts
                 };
@@ -73,8 +73,9 @@ impl Pairs {
             self.all[index].with(|it| (it.session, it.facts.is_link_up) = (Some(session), true));
         }
         if count > 0 {
-            let queue = Queue::start(device, 2 * settings.pairs, 4, settings.has_event_index())?;
-            self.control = Some((queue, SharedMemory::allocate(ANSWER_AT + 1)?));
+            let queue =
+                Virtqueue::start(device, 2 * settings.pairs, 4, settings.has_event_index())?;
+            self.control = Some((queue, SharedMemory::allocate(ACK_AT + 1)?));
             self.is_changed = true;
         }
         Ok(())
@@ -103,12 +104,12 @@ impl Pairs {
                 .is_some_and(|it| it.0.in_flight() == 0)
     }
 
-    pub fn each(&self, mut work: impl FnMut(&mut NetworkCard)) {
+    pub fn for_each(&self, mut work: impl FnMut(&mut NetworkCard)) {
         self.all.iter().for_each(|it| it.with(&mut work));
     }
 
     pub fn reclaim(&mut self) {
-        self.each(NetworkCard::reclaim);
+        self.for_each(NetworkCard::reclaim);
         (self.control, self.steered) = (None, 0);
     }
 
@@ -116,12 +117,12 @@ impl Pairs {
     pub fn poll(
         &mut self,
         device: &mut dyn Transport,
-        settings: &Settings,
+        settings: &VirtioNetConfig,
     ) -> Result<(), ProtocolError> {
         let Some((queue, memory)) = &mut self.control else {
             return Ok(());
         };
-        if queue.pop()?.is_some() && memory.read_u8(ANSWER_AT) != 0 {
+        if queue.pop()?.is_some() && memory.read_u8(ACK_AT) != 0 {
             // It has refused, and all frames still come to the first pair.
             self.steered = 0;
         }
@@ -130,7 +131,7 @@ impl Pairs {
             let ready = wanted.take_while(|it| it.with(NetworkCard::fill)).count();
             if ready != core::mem::replace(&mut self.steered, ready) {
                 send(queue, memory, &command(settings, ready as u16));
-                queue.want_interrupt()?;
+                queue.enable_interrupt()?;
                 queue.flush(device);
             }
         }
@@ -147,16 +148,16 @@ impl NetworkCard {
         let Some(session) = Self::running(&mut self.session) else {
             return false;
         };
-        let plan = Plan {
+        let plan = BufferPlan {
             packet_bytes: session.settings.mtu,
-            receives_large: session.settings.joins_segments(),
+            receives_large: session.settings.has_lro(),
             sends_large: false,
             receive: RECEIVE_FRAMES,
             send_small: 0,
             send_large: 0,
         };
         let fitted = plan.fit(memory::free_bytes().saturating_add(self.frames.bytes()));
-        let plan = Plan {
+        let plan = BufferPlan {
             receive: fitted.receive,
             ..plan
         };
@@ -170,16 +171,16 @@ impl NetworkCard {
 }
 
 /// With RSS, IP goes to the further pairs and the rest to the first; else the device chooses among all.
-fn command(settings: &Settings, further: u16) -> Vec<u8> {
+fn command(settings: &VirtioNetConfig, extra_pairs: u16) -> Vec<u8> {
     let Some(rss) = settings.rss else {
-        return [[CLASS_PAIRS, SET_PAIRS], (further + 1).to_le_bytes()].concat();
+        return [[CLASS_PAIRS, SET_PAIRS], (extra_pairs + 1).to_le_bytes()].concat();
     };
     let entries: u16 = 1 << rss.table_entries.clamp(1, TABLE_ENTRIES_MAX).ilog2();
-    let table = (0..entries).map(|it| it.checked_rem(further).map_or(0, |it| it + 1));
+    let table = (0..entries).map(|it| it.checked_rem(extra_pairs).map_or(0, |it| it + 1));
     let words = [entries - 1, 0]
         .into_iter()
         .chain(table)
-        .chain([further + 1]);
+        .chain([extra_pairs + 1]);
     let mut bytes = alloc::vec![CLASS_PAIRS, SET_RSS];
     bytes.extend((rss.hash_types & HASH_TYPES).to_le_bytes());
     bytes.extend(words.flat_map(u16::to_le_bytes));
@@ -188,12 +189,12 @@ fn command(settings: &Settings, further: u16) -> Vec<u8> {
     bytes
 }
 
-fn send(queue: &mut Queue, memory: &SharedMemory, command: &[u8]) {
+fn send(queue: &mut Virtqueue, memory: &SharedMemory, command: &[u8]) {
     memory.write_bytes(0, command);
-    let piece = |at: usize, bytes: usize| Piece {
+    let region = |at: usize, bytes: usize| DmaRegion {
         device_address: memory.device_address() + at as u64,
         bytes: bytes as u32,
     };
     // A queue that is too small for one command steers nothing.
-    let _ = queue.add(&[piece(0, command.len())], &[piece(ANSWER_AT, 1)], 0);
+    let _ = queue.add(&[region(0, command.len())], &[region(ACK_AT, 1)], 0);
 }

@@ -1,21 +1,21 @@
 //! The receive queue of a card.
 
-use super::frames::{ETHERNET_BYTES, FRAME_START, Frames, HEADER_START, Held};
+use super::frames::{ETHERNET_BYTES, FRAME_START, FramePools, HEADER_START, InFlightBuffers};
 use super::header;
-use super::settings::Settings;
+use super::settings::VirtioNetConfig;
 use crate::virtio::protocol_error::ProtocolError;
-use crate::virtio::queue::{Piece, Queue, QueueView};
+use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
 use crate::virtio::transport::{StartError, Transport};
 use core::ops::Range;
 use rayos_base::limits::{FORWARDING_CORES_MAX, VIRTIO_QUEUE_ENTRIES_MAX};
-use rayos_base::network_port::{Frame, PortCounters};
+use rayos_base::network_port::{Frame, NicCounters};
 
 /// Buffers that are published together.
 const BATCH: u16 = 16;
 
-pub struct Receiver {
-    queue: Queue,
-    held: Held,
+pub struct VirtioRxQueue {
+    queue: Virtqueue,
+    buffers: InFlightBuffers,
     /// The number of buffers that the queue should have.
     target: usize,
     /// Those of them that wait elsewhere.
@@ -25,24 +25,24 @@ pub struct Receiver {
     /// The pairs that are notified when this ring has run dry. With RSS these are all: QEMU parks a frame at
     /// the pair by which it came, whichever ring is full, and reads that pair again only when it is notified.
     notified: Range<u16>,
-    tells_checksums: bool,
+    reports_checksums: bool,
     /// Has an interrupt been asked for since the last frame?
     is_armed: bool,
 }
 
-impl Receiver {
+impl VirtioRxQueue {
     pub fn start(
         transport: &mut dyn Transport,
-        settings: &Settings,
+        settings: &VirtioNetConfig,
         pair: u16,
         target: usize,
     ) -> Result<Self, StartError> {
         let size_max = VIRTIO_QUEUE_ENTRIES_MAX as u16;
-        let queue = Queue::start(transport, 2 * pair, size_max, settings.has_event_index())?;
+        let queue = Virtqueue::start(transport, 2 * pair, size_max, settings.has_event_index())?;
         let size = usize::from(queue.size());
         Ok(Self {
             queue,
-            held: Held::new(size),
+            buffers: InFlightBuffers::new(size),
             target: target.min(size),
             lent: 0,
             is_polled: false,
@@ -51,7 +51,7 @@ impl Receiver {
                 Some(_) => 0..settings.pairs.min(FORWARDING_CORES_MAX as u16 + 1),
                 None => pair..pair + 1,
             },
-            tells_checksums: settings.tells_checksums(),
+            reports_checksums: settings.reports_checksums(),
             is_armed: false,
         })
     }
@@ -66,22 +66,22 @@ impl Receiver {
     }
 
     /// Adds free buffers until the queue has enough.
-    pub fn refill(&mut self, frames: &mut Frames) {
+    pub fn refill(&mut self, frames: &mut FramePools) {
         while !self.is_full() {
             let Some(buffer) = frames.take_to_receive() else {
                 break;
             };
-            let piece = Piece {
+            let region = DmaRegion {
                 device_address: buffer.device_address() + HEADER_START as u64,
                 bytes: (buffer.capacity() - HEADER_START) as u32,
             };
             // There are as many places as descriptors; a buffer without a place is a spare one.
-            let token = match self.held.keep(buffer) {
+            let token = match self.buffers.insert(buffer) {
                 Ok(token) => token,
                 Err(buffer) => return frames.put(buffer),
             };
-            if self.queue.add(&[], &[piece], token).is_err() {
-                if let Some(buffer) = self.held.give_up(token) {
+            if self.queue.add(&[], &[region], token).is_err() {
+                if let Some(buffer) = self.buffers.remove(token) {
                     frames.put(buffer);
                 }
                 break;
@@ -112,12 +112,12 @@ impl Receiver {
     /// The next frame; invalid ones are counted and skipped.
     pub fn receive(
         &mut self,
-        frames: &mut Frames,
-        counters: &mut PortCounters,
+        frames: &mut FramePools,
+        counters: &mut NicCounters,
     ) -> Result<Option<Frame>, ProtocolError> {
         while let Some(used) = self.queue.pop()? {
             self.is_armed = false;
-            let Some(buffer) = self.held.give_up(used.token) else {
+            let Some(buffer) = self.buffers.remove(used.token) else {
                 continue;
             };
             let end = HEADER_START + used.bytes as usize;
@@ -127,9 +127,10 @@ impl Receiver {
                 self.refill(frames);
                 continue;
             }
-            let said = buffer.bytes()[HEADER_START..].first_chunk();
-            let said = said.filter(|_| self.tells_checksums);
-            let state = said.map(|said| (header::checksums(said), header::pending(said)));
+            let raw_header = buffer.bytes()[HEADER_START..].first_chunk();
+            let raw_header = raw_header.filter(|_| self.reports_checksums);
+            let state = raw_header
+                .map(|raw_header| (header::checksums(raw_header), header::pending(raw_header)));
             let mut frame = Frame::new(buffer, FRAME_START..end);
             (frame.checksums, frame.pending) = state.unwrap_or_default();
             counters.received_frames += 1;
@@ -140,24 +141,24 @@ impl Receiver {
     }
 
     /// Enables the interrupt for the next frame; true if there is one already.
-    pub fn rest(&mut self) -> Result<bool, ProtocolError> {
+    pub fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         if self.is_polled {
             self.is_armed = false;
-            self.queue.refuse_interrupts();
+            self.queue.disable_interrupts();
             return Ok(true);
         }
         if self.is_armed {
             return Ok(false);
         }
-        let has_more = self.queue.want_interrupt()?;
+        let has_more = self.queue.enable_interrupt()?;
         self.is_armed = !has_more;
         Ok(has_more)
     }
 
     /// Takes back all buffers; the device cannot access them any more.
-    pub fn drain(&mut self, frames: &mut Frames) {
+    pub fn drain(&mut self, frames: &mut FramePools) {
         while let Some(token) = self.queue.drain() {
-            if let Some(buffer) = self.held.give_up(token) {
+            if let Some(buffer) = self.buffers.remove(token) {
                 frames.put(buffer);
             }
         }

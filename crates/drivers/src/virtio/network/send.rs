@@ -1,10 +1,10 @@
 //! The transmit queue of a card.
 
-use super::frames::{Frames, Held};
+use super::frames::{FramePools, InFlightBuffers};
 use super::header;
-use super::settings::Settings;
+use super::settings::VirtioNetConfig;
 use crate::virtio::protocol_error::ProtocolError;
-use crate::virtio::queue::{Piece, Queue, QueueView};
+use crate::virtio::queue::{DmaRegion, QueueView, Virtqueue};
 use crate::virtio::transport::{StartError, Transport};
 use alloc::collections::VecDeque;
 use rayos_base::limits::VIRTIO_QUEUE_ENTRIES_MAX;
@@ -12,39 +12,39 @@ use rayos_base::network_port::Frame;
 use rayos_platform::memory::device_address_of;
 
 /// Pieces of one frame, its headers included.
-const PIECES_MAX: usize = 16;
+const FRAGMENTS_MAX: usize = 16;
 
 /// Marks in a token, above the buffer's place. The owner of a borrowed buffer is the highest byte.
 const BORROWED: u32 = 1 << 16;
 const GATHERED: u32 = 1 << 17;
 const OWNER_SHIFT: u32 = 24;
 
-pub struct Sender {
-    queue: Queue,
-    held: Held,
+pub struct VirtioTxQueue {
+    queue: Virtqueue,
+    buffers: InFlightBuffers,
     /// Pieces that the device reads in place: the token of their frame, and their address.
     tails: VecDeque<(u32, usize)>,
     /// Is the stack waiting for a free buffer?
     is_awaited: bool,
 }
 
-impl Sender {
+impl VirtioTxQueue {
     pub fn start(
         transport: &mut dyn Transport,
-        settings: &Settings,
+        settings: &VirtioNetConfig,
         pair: u16,
     ) -> Result<Self, StartError> {
         let size_max = VIRTIO_QUEUE_ENTRIES_MAX as u16;
-        let mut queue = Queue::start(
+        let mut queue = Virtqueue::start(
             transport,
             2 * pair + 1,
             size_max,
             settings.has_event_index(),
         )?;
         // Buffers are reclaimed when they are needed, so no interrupts.
-        queue.refuse_interrupts();
+        queue.disable_interrupts();
         Ok(Self {
-            held: Held::new(usize::from(queue.size())),
+            buffers: InFlightBuffers::new(usize::from(queue.size())),
             queue,
             tails: VecDeque::new(),
             is_awaited: false,
@@ -58,7 +58,7 @@ impl Sender {
     /// Would half of the queue stay free for other frames?
     pub fn can_gather(&self, tail: &[&[u8]]) -> bool {
         let spare = self.queue.space().saturating_sub(self.queue.size() / 2);
-        tail.len() < PIECES_MAX.min(spare.into())
+        tail.len() < FRAGMENTS_MAX.min(spare.into())
             && tail
                 .iter()
                 .all(|it| !it.is_empty() && device_address_of(it).is_some())
@@ -67,20 +67,22 @@ impl Sender {
     /// Adds a frame, of the port or of another owner, unless there is no room.
     #[inline]
     pub fn send(&mut self, frame: Frame, owner: Option<u8>) -> Result<(), Frame> {
-        let marks = owner.map_or(0, |owner| u32::from(owner) << OWNER_SHIFT | BORROWED);
-        self.add(frame, &mut [Piece::default()], marks).map(|_| ())
+        let flags = owner.map_or(0, |owner| u32::from(owner) << OWNER_SHIFT | BORROWED);
+        self.add(frame, &mut [DmaRegion::default()], flags)
+            .map(|_| ())
     }
 
     pub fn send_gathered(&mut self, headers: Frame, tail: &[&[u8]]) -> Result<(), Frame> {
-        let mut pieces = [Piece::default(); PIECES_MAX];
+        let mut fragments = [DmaRegion::default(); FRAGMENTS_MAX];
         for (index, bytes) in tail.iter().enumerate() {
-            let Some((piece, address)) = pieces.get_mut(index + 1).zip(device_address_of(bytes))
+            let Some((fragment, address)) =
+                fragments.get_mut(index + 1).zip(device_address_of(bytes))
             else {
                 return Err(headers);
             };
-            (piece.device_address, piece.bytes) = (address, bytes.len() as u32);
+            (fragment.device_address, fragment.bytes) = (address, bytes.len() as u32);
         }
-        let token = self.add(headers, &mut pieces[..=tail.len()], GATHERED)?;
+        let token = self.add(headers, &mut fragments[..=tail.len()], GATHERED)?;
         self.tails
             .extend(tail.iter().map(|it| (token, it.as_ptr().addr())));
         Ok(())
@@ -88,32 +90,38 @@ impl Sender {
 
     /// The frame becomes the first of the pieces.
     #[inline]
-    fn add(&mut self, mut frame: Frame, pieces: &mut [Piece], marks: u32) -> Result<u32, Frame> {
+    fn add(
+        &mut self,
+        mut frame: Frame,
+        fragments: &mut [DmaRegion],
+        flags: u32,
+    ) -> Result<u32, Frame> {
         let (window, offload) = (frame.window(), frame.pending);
         let front = frame.buffer_mut().bytes_mut()[..window.start].last_chunk_mut();
-        let Some(front) = front.filter(|_| usize::from(self.queue.space()) >= pieces.len()) else {
+        let Some(front) = front.filter(|_| usize::from(self.queue.space()) >= fragments.len())
+        else {
             return Err(frame);
         };
         header::emit(front, offload);
         let (buffer, start) = (frame.into_buffer(), window.start - header::BYTES);
-        pieces[0] = Piece {
+        fragments[0] = DmaRegion {
             device_address: buffer.device_address() + start as u64,
             bytes: (window.end - start) as u32,
         };
-        let token = marks
+        let token = flags
             | self
-                .held
-                .keep(buffer)
+                .buffers
+                .insert(buffer)
                 .map_err(|it| Frame::new(it, window))?;
-        let added = self.queue.add(pieces, &[], token);
+        let added = self.queue.add(fragments, &[], token);
         invariant!(added.is_ok(), "a queue with space refuses a frame");
         Ok(token)
     }
 
     /// The device does not need the memory of a frame any more.
     #[inline]
-    fn release(&mut self, token: u32, frames: &mut Frames) {
-        let Some(buffer) = self.held.give_up(token % BORROWED) else {
+    fn release(&mut self, token: u32, frames: &mut FramePools) {
+        let Some(buffer) = self.buffers.remove(token % BORROWED) else {
             return;
         };
         if token & BORROWED != 0 {
@@ -139,7 +147,7 @@ impl Sender {
     }
 
     /// Reclaims the buffers of sent frames.
-    pub fn reclaim(&mut self, frames: &mut Frames) -> Result<(), ProtocolError> {
+    pub fn reclaim(&mut self, frames: &mut FramePools) -> Result<(), ProtocolError> {
         while let Some(used) = self.queue.pop()? {
             self.release(used.token, frames);
         }
@@ -153,18 +161,18 @@ impl Sender {
 
     /// If the stack waits, enables an interrupt for when half of the pending frames are sent;
     /// true if they are already.
-    pub fn rest(&mut self) -> Result<bool, ProtocolError> {
+    pub fn prepare_sleep(&mut self) -> Result<bool, ProtocolError> {
         if !self.is_awaited || self.queue.in_flight() == 0 {
             return Ok(false);
         }
         let half = self.queue.in_flight().div_ceil(2);
-        let has_more = self.queue.want_interrupt_after(half)?;
+        let has_more = self.queue.enable_interrupt_after(half)?;
         self.is_awaited = !has_more;
         Ok(has_more)
     }
 
     /// Takes all buffers back from a device that cannot reach them any more.
-    pub fn drain(&mut self, frames: &mut Frames) {
+    pub fn drain(&mut self, frames: &mut FramePools) {
         while let Some(token) = self.queue.drain() {
             self.release(token, frames);
         }

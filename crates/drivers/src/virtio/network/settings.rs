@@ -20,14 +20,14 @@ const QUEUE_PAIRS: u64 = 1 << 22;
 const HOST_USO: u64 = 1 << 56;
 const RSS: u64 = 1 << 60;
 
-const NO_ROOM: &str = "needs checksum offload and memory for buffers of 64 KiB";
+const NEEDS_LARGE_BUFFERS: &str = "needs checksum offload and memory for buffers of 64 KiB";
 const ONE_CORE: &str = "one core serves this card; see netio dedicate";
 /// Each offload with its features, and why it may be unused though it is offered.
 const OFFLOADS: [(&str, u64, &str); 7] = [
     ("send checksum", CHECKSUM, ""),
     ("receive checksum", GUEST_CHECKSUM, ""),
-    ("TSO", HOST_TSO4 | HOST_TSO6, NO_ROOM),
-    ("LRO", GUEST_TSO4 | GUEST_TSO6, NO_ROOM),
+    ("TSO", HOST_TSO4 | HOST_TSO6, NEEDS_LARGE_BUFFERS),
+    ("LRO", GUEST_TSO4 | GUEST_TSO6, NEEDS_LARGE_BUFFERS),
     ("UDP segmentation", HOST_USO, "no test covers it"),
     ("queue pairs", QUEUE_PAIRS, ONE_CORE),
     ("RSS", RSS, ONE_CORE),
@@ -41,14 +41,14 @@ const RSS_TABLE_AT: usize = 18;
 const RSS_HASHES_AT: usize = 20;
 const LINK_UP: u16 = 1;
 
-pub const USUAL_MTU: usize = 1500;
+pub const DEFAULT_MTU: usize = 1500;
 /// The smallest MTU of IPv4 (RFC 791); anything lower is invalid.
-const LEAST_MTU: usize = 68;
+const MTU_MIN: usize = 68;
 /// The largest MTU that the length fields allow.
-const LARGEST_MTU: usize = 65_535;
+const MTU_MAX: usize = 65_535;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Settings {
+pub struct VirtioNetConfig {
     offered: u64,
     features: u64,
     pub hardware_address: [u8; 6],
@@ -56,18 +56,18 @@ pub struct Settings {
     pub is_link_up: bool,
     /// Pairs of queues that the device has.
     pub pairs: u16,
-    pub rss: Option<RssAbilities>,
+    pub rss: Option<RssCapabilities>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct RssAbilities {
+pub struct RssCapabilities {
     pub table_entries: u16,
     pub hash_types: u32,
 }
 
-impl Settings {
+impl VirtioNetConfig {
     /// Negotiates the features and reads the configuration.
-    pub fn agree(
+    pub fn negotiate(
         transport: &mut dyn Transport,
         offered: u64,
         has_large_buffers: bool,
@@ -92,18 +92,18 @@ impl Settings {
             (address, mtu, transport.config_u16(STATUS_AT))
         });
         let (hardware_address, mtu, status) = fields?;
-        let is_group = hardware_address[0] & 1 != 0;
-        if is_group || hardware_address == [0; 6] {
+        let is_multicast = hardware_address[0] & 1 != 0;
+        if is_multicast || hardware_address == [0; 6] {
             return Err(StartError::Protocol(ProtocolError::Field {
                 name: "MAC address",
                 value: u64::from(hardware_address[0]),
             }));
         }
         let mtu = match features & MTU {
-            0 => USUAL_MTU,
+            0 => DEFAULT_MTU,
             _ => usize::from(mtu),
         };
-        if !(LEAST_MTU..=LARGEST_MTU).contains(&mtu) {
+        if !(MTU_MIN..=MTU_MAX).contains(&mtu) {
             return Err(StartError::Protocol(ProtocolError::Field {
                 name: "mtu",
                 value: mtu as u64,
@@ -113,7 +113,7 @@ impl Settings {
             0 => 1,
             _ => transport.config_u16(PAIRS_AT).clamp(1, u16::MAX / 2),
         };
-        let rss = (features & RSS != 0).then(|| RssAbilities {
+        let rss = (features & RSS != 0).then(|| RssCapabilities {
             table_entries: transport.config_u16(RSS_TABLE_AT),
             hash_types: transport.config_u32(RSS_HASHES_AT),
         });
@@ -142,7 +142,7 @@ impl Settings {
             visit(&OffloadView {
                 name,
                 is_offered,
-                unused_because: (!is_used).then_some(reason),
+                unused_reason: (!is_used).then_some(reason),
             });
         }
     }
@@ -160,17 +160,17 @@ impl Settings {
     }
 
     /// Does the card support segmentation offload for IPv4 and IPv6?
-    pub const fn cuts_segments(&self) -> bool {
+    pub const fn has_tso(&self) -> bool {
         self.has(CHECKSUM | HOST_TSO4 | HOST_TSO6)
     }
 
     /// Can received frames be several segments merged into one?
-    pub const fn joins_segments(&self) -> bool {
+    pub const fn has_lro(&self) -> bool {
         self.features & (GUEST_TSO4 | GUEST_TSO6) != 0
     }
 
     /// Does it report the checksum state of received frames?
-    pub const fn tells_checksums(&self) -> bool {
+    pub const fn reports_checksums(&self) -> bool {
         self.has(GUEST_CHECKSUM)
     }
 
@@ -180,11 +180,11 @@ impl Settings {
     }
 
     /// Would the card merge received segments, if there were large buffers for them?
-    pub const fn offers_joined_segments(offered: u64) -> bool {
+    pub const fn offers_lro(offered: u64) -> bool {
         offered & GUEST_CHECKSUM != 0 && offered & (GUEST_TSO4 | GUEST_TSO6) != 0
     }
 
-    pub const fn offers_to_cut_segments(offered: u64) -> bool {
+    pub const fn offers_tso(offered: u64) -> bool {
         let both = CHECKSUM | HOST_TSO4 | HOST_TSO6;
         offered & both == both
     }

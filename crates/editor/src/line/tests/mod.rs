@@ -1,6 +1,6 @@
 //! Keys in, screen out; and storms of bytes that leave a prompt.
 
-mod promises;
+mod guarantees;
 mod rig;
 mod sessions;
 mod storm;

@@ -1,8 +1,10 @@
 //! A user at a terminal, an editor, and a session between them.
 
 use super::terminal::Terminal;
-use crate::line::{Candidates, Complete, Event, LineEditor, Output, STEP_OUTPUT_MAX, Size};
-use crate::parse::{Line, Scratch};
+use crate::line::{
+    Candidates, Complete, EditorEvent, LineEditor, Output, STEP_OUTPUT_MAX, TerminalSize,
+};
+use crate::parse::{ParsedLine, TokenBuffer};
 use rayos_base::time::{Duration, Instant};
 use rayos_base::width::text_cells;
 use std::boxed::Box;
@@ -11,9 +13,9 @@ use std::string::{String, ToString};
 pub const PROMPT: &str = "rayos> ";
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[J";
 
-pub struct Known;
+pub struct TestCompleter;
 
-impl Complete for Known {
+impl Complete for TestCompleter {
     fn candidates(&self, words_before: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
         let known: &[&str] = match words_before {
             [] => &["help", "status", "mem", "threads", "trace-ring", "echo"],
@@ -31,10 +33,10 @@ pub struct Rig {
     pub now: Instant,
     pub lines_run: u64,
     pub last_line: String,
-    pub most_output: usize,
+    pub max_output: usize,
     columns: usize,
     out: Box<Output>,
-    scratch: Box<Scratch>,
+    scratch: Box<TokenBuffer>,
 }
 
 impl Rig {
@@ -47,13 +49,13 @@ impl Rig {
             now: Instant::ZERO,
             lines_run: 0,
             last_line: String::new(),
-            most_output: 0,
+            max_output: 0,
             columns: cells,
             out: Box::default(),
             scratch: Box::default(),
         };
         if let Some(columns) = columns {
-            rig.editor.set_size(Size { columns, rows: 24 });
+            rig.editor.set_size(TerminalSize { columns, rows: 24 });
         }
         rig.start();
         rig
@@ -69,8 +71,8 @@ impl Rig {
     }
 
     /// Brings the editor what the terminal has answered.
-    pub fn answer_questions(&mut self) {
-        let answers = core::mem::take(&mut self.terminal.answers);
+    pub fn answer_queries(&mut self) {
+        let answers = core::mem::take(&mut self.terminal.responses);
         self.type_bytes(&answers);
     }
 
@@ -80,8 +82,10 @@ impl Rig {
         }
     }
 
-    pub fn type_byte(&mut self, byte: u8) -> Option<Event> {
-        let event = self.editor.step(self.now, byte, &Known, &mut self.out);
+    pub fn type_byte(&mut self, byte: u8) -> Option<EditorEvent> {
+        let event = self
+            .editor
+            .step(self.now, byte, &TestCompleter, &mut self.out);
         self.drain();
         self.on_event(event);
         while self.editor.has_pasted() {
@@ -92,27 +96,29 @@ impl Rig {
         event
     }
 
-    fn on_event(&mut self, event: Option<Event>) {
+    fn on_event(&mut self, event: Option<EditorEvent>) {
         match event {
             None => {}
-            Some(Event::ClearScreen) => {
+            Some(EditorEvent::ClearScreen) => {
                 self.terminal.write(CLEAR_SCREEN);
                 self.editor.redraw(&mut self.out);
                 self.drain();
             }
-            Some(Event::Line) => {
+            Some(EditorEvent::Line) => {
                 self.last_line.clear();
                 self.last_line.push_str(self.editor.line());
                 self.lines_run += 1;
-                self.answer();
+                self.respond();
                 self.start();
             }
-            Some(Event::Refused(refusal)) => {
-                let refusal = std::format!("refused: {refusal:?}\r\n");
-                self.terminal.write(refusal.as_bytes());
+            Some(EditorEvent::Rejected(error)) => {
+                let error = std::format!("refused: {error:?}\r\n");
+                self.terminal.write(error.as_bytes());
                 self.start();
             }
-            Some(Event::Interrupt | Event::EndOfInput | Event::Pasted) => self.start(),
+            Some(EditorEvent::Interrupt | EditorEvent::EndOfInput | EditorEvent::Pasted) => {
+                self.start()
+            }
         }
     }
 
@@ -126,11 +132,13 @@ impl Rig {
     }
 
     /// A key for which the session has less room than it promised.
-    pub fn type_without_room(&mut self, byte: u8, room: usize) {
-        while self.out.space() > room {
+    pub fn type_with_output_space(&mut self, byte: u8, space: usize) {
+        while self.out.space() > space {
             let _ = self.out.push(b' ');
         }
-        let event = self.editor.step(self.now, byte, &Known, &mut self.out);
+        let event = self
+            .editor
+            .step(self.now, byte, &TestCompleter, &mut self.out);
         assert_eq!(event, None);
         self.out.clear();
     }
@@ -146,8 +154,8 @@ impl Rig {
     }
 
     /// What the session does with a line: here it only says how it was understood.
-    fn answer(&mut self) {
-        let answer = match Line::parse(&self.last_line, &mut self.scratch) {
+    fn respond(&mut self) {
+        let response = match ParsedLine::parse(&self.last_line, &mut self.scratch) {
             Err(error) => error.to_string(),
             Ok(line) => {
                 for command in line.commands() {
@@ -156,7 +164,7 @@ impl Rig {
                 std::format!("{} run", line.commands().len())
             }
         };
-        self.terminal.write(answer.as_bytes());
+        self.terminal.write(response.as_bytes());
         self.terminal.write(b"\r\n");
     }
 
@@ -166,7 +174,7 @@ impl Rig {
     }
 
     fn drain(&mut self) {
-        self.most_output = self.most_output.max(self.out.len());
+        self.max_output = self.max_output.max(self.out.len());
         assert!(self.out.len() <= STEP_OUTPUT_MAX);
         while !self.out.is_empty() {
             let bytes = self.out.oldest();
@@ -186,14 +194,14 @@ impl Rig {
         let complain =
             || panic!("{prompt:?} {line_before:?} {line_after:?} is shown as {before:?} {after:?}");
         // What is left of the row when its last column stays empty.
-        let room = self.columns - 1;
-        let is_prompt_shown = text_cells(&prompt) + 8 <= room;
+        let space = self.columns - 1;
+        let is_prompt_shown = text_cells(&prompt) + 8 <= space;
         let prompt = if is_prompt_shown { &*prompt } else { "" };
         let Some(shown_before) = before.strip_prefix(prompt) else {
             return complain();
         };
         let after = after.trim_end();
-        let is_whole = text_cells(editor.line()) + text_cells(prompt) <= room;
+        let is_whole = text_cells(editor.line()) + text_cells(prompt) <= space;
         let is_start_shown = shown_before == line_before;
         let is_end_shown = after == line_after.trim_end();
         if is_whole {
@@ -213,6 +221,6 @@ impl Rig {
         }
         assert!(before.len() + after.len() > 0 && !(is_start_shown && is_end_shown));
         let cells = text_cells(&before) + text_cells(after);
-        assert!(cells <= room, "{before:?} {after:?} fill {cells} cells");
+        assert!(cells <= space, "{before:?} {after:?} fill {cells} cells");
     }
 }

@@ -30,12 +30,12 @@ fn type_keys(rig: &mut Rig, keys: &str) {
     let mut rest = keys;
     while let Some(first) = rest.chars().next() {
         let name = rest.strip_prefix('<').and_then(|rest| rest.split_once('>'));
-        let Some((name, behind)) = name else {
+        let Some((name, after)) = name else {
             rig.type_bytes(first.encode_utf8(&mut [0; 4]).as_bytes());
             rest = &rest[first.len_utf8()..];
             continue;
         };
-        rest = behind;
+        rest = after;
         let (count, name) = name.split_once(" of ").unwrap_or(("1", name));
         for _ in 0..count.parse().unwrap() {
             type_key(rig, name);
@@ -83,7 +83,7 @@ fn every_session_looks_as_written() {
                 expected.push(line);
             }
         }
-        let shown = rig.terminal.picture();
+        let shown = rig.terminal.screen();
         if shown != expected {
             different += &std::format!("{title}\n{}\n\n", shown.join("\n"));
         }

@@ -1,8 +1,8 @@
 //! Megabytes that no user would type, and a good line after them.
 
 use super::rig::{PROMPT, Rig};
-use crate::line::Event;
-use crate::parse::{Line, Scratch};
+use crate::line::EditorEvent;
+use crate::parse::{ParsedLine, TokenBuffer};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
@@ -13,7 +13,7 @@ use std::vec::Vec;
 /// Bytes that each kind of weather brings; all six together are ten million. The short form types a fifth.
 const STORM_BYTES: usize = 1_750_000;
 /// How often, in bytes, the terminal is compared with the editor.
-const CHECKED_EACH: u64 = 5;
+const CHECK_INTERVAL: u64 = 5;
 
 const LINES: &[&str] = &[
     "help",
@@ -31,7 +31,7 @@ const WIDE: &[char] = &[
 ];
 
 /// Adds the next few bytes of a kind of weather.
-type Weather = fn(&mut Prng, &mut Vec<u8>);
+type Generator = fn(&mut Prng, &mut Vec<u8>);
 
 fn pick<'a, T>(prng: &mut Prng, from: &'a [T]) -> &'a T {
     &from[prng.below(from.len() as u64) as usize]
@@ -61,7 +61,7 @@ fn mutated_lines(prng: &mut Prng, out: &mut Vec<u8>) {
     out.extend_from_slice(pick(prng, &["\r", "\n", "\r\n", "", "\t\t"]).as_bytes());
 }
 
-fn escape_soup(prng: &mut Prng, out: &mut Vec<u8>) {
+fn random_escapes(prng: &mut Prng, out: &mut Vec<u8>) {
     let length = if prng.one_in(500) {
         3000
     } else {
@@ -110,7 +110,7 @@ fn pastes(prng: &mut Prng, out: &mut Vec<u8>) {
     }
 }
 
-fn busy_fingers(prng: &mut Prng, out: &mut Vec<u8>) {
+fn editing_keys(prng: &mut Prng, out: &mut Vec<u8>) {
     const KEYS: &[&str] = &[
         "\x01",
         "\x02",
@@ -156,7 +156,7 @@ fn busy_fingers(prng: &mut Prng, out: &mut Vec<u8>) {
 }
 
 /// Types one kind of weather in parts; between them the user asks for a good line.
-fn weather_the_storm(seed: u64, weather: Weather) {
+fn run_storm(seed: u64, generate: Generator) {
     let mut prng = Prng::new(seed);
     let mut bytes = Vec::new();
     let round_bytes = short_or_long(STORM_BYTES / 5, STORM_BYTES) / COLUMNS.len();
@@ -165,25 +165,25 @@ fn weather_the_storm(seed: u64, weather: Weather) {
         let mut typed = 0;
         while typed < round_bytes {
             bytes.clear();
-            weather(&mut prng, &mut bytes);
+            generate(&mut prng, &mut bytes);
             bytes.truncate(round_bytes);
             typed += bytes.len();
-            blow(&mut prng, &mut rig, &bytes);
+            feed(&mut prng, &mut rig, &bytes);
             if prng.one_in(200) {
-                ask_for_a_good_line(&mut rig);
+                check_valid_line(&mut rig);
             }
         }
-        ask_for_a_good_line(&mut rig);
+        check_valid_line(&mut rig);
         let view = rig.editor.view();
         assert_eq!(view.lost_output_bytes, 0, "round {round}");
-        assert!(rig.most_output > PROMPT.len());
+        assert!(rig.max_output > PROMPT.len());
     }
 }
 
-fn blow(prng: &mut Prng, rig: &mut Rig, bytes: &[u8]) {
+fn feed(prng: &mut Prng, rig: &mut Rig, bytes: &[u8]) {
     for byte in bytes {
         rig.type_byte(*byte);
-        if prng.one_in(CHECKED_EACH) {
+        if prng.one_in(CHECK_INTERVAL) {
             rig.check();
         }
         if prng.one_in(100) {
@@ -197,11 +197,11 @@ fn blow(prng: &mut Prng, rig: &mut Rig, bytes: &[u8]) {
     }
 }
 
-fn ask_for_a_good_line(rig: &mut Rig) {
-    assert_eq!(rig.type_byte(3), Some(Event::Interrupt));
+fn check_valid_line(rig: &mut Rig) {
+    assert_eq!(rig.type_byte(3), Some(EditorEvent::Interrupt));
     rig.type_bytes(b"echo still here");
     rig.check();
-    assert_eq!(rig.type_byte(b'\r'), Some(Event::Line));
+    assert_eq!(rig.type_byte(b'\r'), Some(EditorEvent::Line));
     assert_eq!(rig.last_line, "echo still here");
     rig.check();
     let (before, after) = rig.terminal.around_cursor();
@@ -214,32 +214,32 @@ fn ask_for_a_good_line(rig: &mut Rig) {
 
 #[test]
 fn random_bytes_leave_a_prompt() {
-    weather_the_storm(1, random_bytes);
+    run_storm(1, random_bytes);
 }
 
 #[test]
 fn mutated_command_lines_leave_a_prompt() {
-    weather_the_storm(2, mutated_lines);
+    run_storm(2, mutated_lines);
 }
 
 #[test]
-fn soups_of_escape_sequences_leave_a_prompt() {
-    weather_the_storm(3, escape_soup);
+fn random_escape_sequences_leave_a_prompt() {
+    run_storm(3, random_escapes);
 }
 
 #[test]
 fn torn_characters_leave_a_prompt() {
-    weather_the_storm(4, torn_utf8);
+    run_storm(4, torn_utf8);
 }
 
 #[test]
 fn pasted_megabytes_leave_a_prompt() {
-    weather_the_storm(5, pastes);
+    run_storm(5, pastes);
 }
 
 #[test]
-fn busy_fingers_leave_a_prompt() {
-    weather_the_storm(6, busy_fingers);
+fn random_editing_keys_leave_a_prompt() {
+    run_storm(6, editing_keys);
 }
 
 /// Words quoted the one way that keeps everything.
@@ -252,9 +252,9 @@ fn quoted(words: &[&str]) -> String {
 }
 
 #[test]
-fn the_parser_takes_anything_and_what_it_took_can_be_typed_again() {
+fn the_parser_survives_any_input_and_parsed_words_round_trip() {
     let mut prng = Prng::new(7);
-    let mut scratch = [Box::new(Scratch::new()), Box::new(Scratch::new())];
+    let mut scratch = [Box::new(TokenBuffer::new()), Box::new(TokenBuffer::new())];
     let [first, second] = &mut scratch;
     let (mut typed, mut understood) = (0, 0);
     while typed < STORM_BYTES {
@@ -273,7 +273,7 @@ fn the_parser_takes_anything_and_what_it_took_can_be_typed_again() {
         } else {
             text.replace(char::is_control, " ")
         };
-        let line = match Line::parse(&text, first) {
+        let line = match ParsedLine::parse(&text, first) {
             Ok(line) => line,
             Err(error) => {
                 assert!(!std::format!("{error}").is_empty());
@@ -284,7 +284,7 @@ fn the_parser_takes_anything_and_what_it_took_can_be_typed_again() {
             understood += 1;
             assert!(text.contains(command.source));
             let again = quoted(command.words);
-            let Ok(again) = Line::parse(&again, second) else {
+            let Ok(again) = ParsedLine::parse(&again, second) else {
                 assert!(again.len() > rayos_base::limits::LINE_MAX, "{again}");
                 continue;
             };

@@ -34,8 +34,8 @@ pub struct Terminal {
     is_in_corner: bool,
     pub bells: u64,
     /// What it answers to questions.
-    pub answers: Vec<u8>,
-    pub is_marking_pastes: bool,
+    pub responses: Vec<u8>,
+    pub has_bracketed_paste: bool,
 }
 
 impl Terminal {
@@ -49,8 +49,8 @@ impl Terminal {
             pending: Vec::new(),
             is_in_corner: false,
             bells: 0,
-            answers: Vec::new(),
-            is_marking_pastes: false,
+            responses: Vec::new(),
+            has_bracketed_paste: false,
         }
     }
 
@@ -73,7 +73,7 @@ impl Terminal {
     }
 
     /// All rows, with a bar where the cursor stands.
-    pub fn picture(&self) -> Vec<String> {
+    pub fn screen(&self) -> Vec<String> {
         let rows = self.rows.iter().enumerate().map(|(index, row)| {
             if index != self.row {
                 return text(row).trim_end().into();
@@ -86,9 +86,9 @@ impl Terminal {
 
     fn take_pending(&mut self) {
         match self.pending[..] {
-            [b'\r'] => self.go(0),
+            [b'\r'] => self.move_to(0),
             [b'\n'] => self.line_feed(),
-            [0x08] => self.go(self.column.saturating_sub(1)),
+            [0x08] => self.move_to(self.column.saturating_sub(1)),
             [0x07] => self.bells += 1,
             [0x1b] | [0x1b, b'['] => return,
             [0x1b, b'7'] => {}
@@ -117,18 +117,18 @@ impl Terminal {
                 let column = self.column;
                 self.rows[self.row][column..].fill(Cell::Blank);
             }
-            (column, b'G') => self.go(column.parse::<usize>().unwrap() - 1),
+            (column, b'G') => self.move_to(column.parse::<usize>().unwrap() - 1),
             ("999;999", b'H') => self.is_in_corner = true,
             ("6", b'n') => {
                 assert!(self.is_in_corner);
-                let answer = std::format!("\x1b[{ROWS};{}R", self.columns);
-                self.answers.extend(answer.into_bytes());
+                let response = std::format!("\x1b[{ROWS};{}R", self.columns);
+                self.responses.extend(response.into_bytes());
             }
-            ("?2004", b'h') => self.is_marking_pastes = true,
-            ("?2004", b'l') => self.is_marking_pastes = false,
+            ("?2004", b'h') => self.has_bracketed_paste = true,
+            ("?2004", b'l') => self.has_bracketed_paste = false,
             ("", b'H') => {
                 self.row = 0;
-                self.go(0);
+                self.move_to(0);
             }
             ("", b'J') => {
                 self.rows.truncate(self.row + 1);
@@ -141,7 +141,7 @@ impl Terminal {
         }
     }
 
-    fn go(&mut self, column: usize) {
+    fn move_to(&mut self, column: usize) {
         assert!(column < self.columns, "column {column}");
         self.column = column;
         self.is_past_end = false;
@@ -167,7 +167,7 @@ impl Terminal {
         }
         if self.is_past_end || self.column + width > self.columns {
             self.line_feed();
-            self.go(0);
+            self.move_to(0);
         }
         self.break_wide(self.column);
         self.break_wide(self.column + width);

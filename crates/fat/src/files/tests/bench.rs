@@ -1,16 +1,16 @@
 //! A disk with a new volume, and commands that run until they are answered.
 
-use super::super::{Act, Files, Wish};
+use super::super::{FileAction, FileRequest, Files};
 use super::checker::check;
-use crate::{Format, Kind};
+use crate::{FatFormat, FatType};
 use rayos_base::disk::DiskOperation;
 use rayos_base::file_sink::{FileId, FileSink};
 use rayos_base::limits::FILE_WORKS_MAX;
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
-use rayos_block::Submit;
-use rayos_block::region::Region;
+use rayos_block::SubmitIo;
+use rayos_block::region::DiskRegion;
 use rayos_block::rig::Rig;
 use std::string::String;
 use std::vec;
@@ -23,39 +23,39 @@ const STEPS_MAX: usize = 200_000;
 
 /// What the disk has carried out.
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum DiskEvent {
     /// Sectors from there on.
     Write(u64, Vec<u8>),
     Flush,
 }
 
 pub struct Bench {
-    pub events: Vec<Event>,
+    pub events: Vec<DiskEvent>,
     pub files: Files,
     pub rig: Rig,
-    pub region: Region,
+    pub region: DiskRegion,
 }
 
 /// A volume of that kind, as small as it may be.
-pub fn format(kind: Kind) -> Format {
-    let (sectors, a_cluster) = match kind {
-        Kind::Fat12 => (2000, 2),
-        Kind::Fat16 => (6000, 1),
-        Kind::Fat32 => (3000, 1),
+pub fn format(kind: FatType) -> FatFormat {
+    let (sectors, per_cluster) = match kind {
+        FatType::Fat12 => (2000, 2),
+        FatType::Fat16 => (6000, 1),
+        FatType::Fat32 => (3000, 1),
     };
-    Format::of(
+    FatFormat::of(
         kind,
-        a_cluster,
+        per_cluster,
         (sectors, FIRST, 0x1234_5678, b"RAYOS      "),
     )
 }
 
 impl Bench {
-    pub fn new(kind: Kind) -> Self {
+    pub fn new(kind: FatType) -> Self {
         let format = format(kind);
         let sectors = format.sectors();
         let mut rig = Rig::new(&[FIRST + sectors + 3]);
-        for sector in 0..format.written() {
+        for sector in 0..format.metadata_sectors() {
             let mut bytes = [0; 512];
             format.fill(sector, &mut bytes);
             let at = (FIRST + sector) as usize * 512;
@@ -66,7 +66,7 @@ impl Bench {
 
     /// On a disk with something on it.
     pub fn on(mut rig: Rig, sectors: u64) -> Self {
-        let region = Region {
+        let region = DiskRegion {
             disk: 0,
             first: FIRST,
             sectors,
@@ -87,10 +87,10 @@ impl Bench {
     }
 
     /// Lets the machine and its disk go on once.
-    pub fn turn(&mut self) {
+    pub fn step(&mut self) {
         self.files.step(Instant::ZERO, &mut self.rig);
         self.record();
-        if let Some(done) = self.rig.answer() {
+        if let Some(done) = self.rig.complete_next() {
             self.files.on_done(Instant::ZERO, done);
         }
     }
@@ -102,24 +102,25 @@ impl Bench {
         match (request.operation, &request.data) {
             (DiskOperation::Write, Some(data)) => {
                 let bytes = &data.bytes()[..request.sectors as usize * 512];
-                self.events.push(Event::Write(request.sector, bytes.into()));
+                self.events
+                    .push(DiskEvent::Write(request.sector, bytes.into()));
             }
-            (DiskOperation::Flush, _) => self.events.push(Event::Flush),
+            (DiskOperation::Flush, _) => self.events.push(DiskEvent::Flush),
             _ => {}
         }
     }
 
     /// Runs it to its end; what it answers, line by line.
-    pub fn run(&mut self, path: &str, act: Act) -> Result<String, String> {
-        let wish = Wish::new(path, act).map_err(|error| error.to_string())?;
-        let id = self.files.start(wish, None)?;
-        self.answer(id)
+    pub fn run(&mut self, path: &str, action: FileAction) -> Result<String, String> {
+        let request = FileRequest::new(path, action).map_err(|error| error.to_string())?;
+        let id = self.files.start(request, None)?;
+        self.wait_for(id)
     }
 
-    pub fn answer(&mut self, id: FileId) -> Result<String, String> {
+    pub fn wait_for(&mut self, id: FileId) -> Result<String, String> {
         let mut report = Report::new();
         for _ in 0..STEPS_MAX {
-            self.turn();
+            self.step();
             if self.files.show(id, &mut report) {
                 return match report.error() {
                     Some(error) => Err(error.into()),
@@ -134,9 +135,9 @@ impl Bench {
     }
 
     /// Brings what it still does to an end.
-    pub fn settle(&mut self) {
+    pub fn run_until_idle(&mut self) {
         for _ in 0..STEPS_MAX {
-            self.turn();
+            self.step();
             let is_still = self.files.next_deadline(Instant::ZERO).is_none();
             if is_still && self.rig.waiting.is_empty() {
                 return;
@@ -147,28 +148,29 @@ impl Bench {
 
     pub fn put(&mut self, path: &str, text: &str) -> Result<String, String> {
         let text = text.into();
-        self.run(path, Act::Put { text })
+        self.run(path, FileAction::Put { text })
     }
 
     pub fn append(&mut self, path: &str, text: &str) -> Result<String, String> {
         let text = text.into();
-        self.run(path, Act::Append { text })
+        self.run(path, FileAction::Append { text })
     }
 
     /// Writes a file as `net fetch` does.
     pub fn receive(&mut self, path: &str, contents: &[u8]) -> Result<u64, String> {
-        let wish = Wish::new(path, Act::Receive).map_err(|error| error.to_string())?;
-        let id = self.files.start(wish, None)?;
+        let request =
+            FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
+        let id = self.files.start(request, None)?;
         let mut left = contents;
         for _ in 0..STEPS_MAX {
-            let taken = self.files.take(id, left);
+            let taken = self.files.write(id, left);
             left = &left[taken..];
             if left.is_empty() {
                 self.files.end(id);
             }
-            self.turn();
+            self.step();
             if let Some(outcome) = self.files.outcome(id) {
-                self.settle();
+                self.run_until_idle();
                 return outcome.map_err(|error| error.as_str().into());
             }
         }
@@ -177,17 +179,18 @@ impl Bench {
 
     /// Free clusters as `df` counts them.
     pub fn free(&mut self) -> u64 {
-        self.run("", Act::Measure).expect("the volume is well");
+        self.run("", FileAction::CountFree)
+            .expect("the volume is well");
         match self.files.view().state {
-            super::super::FilesState::Mounted(measured) => {
-                u64::from(measured.free.expect("they were counted"))
+            super::super::FilesState::Mounted(stats) => {
+                u64::from(stats.free.expect("they were counted"))
             }
             state => panic!("{state:?}"),
         }
     }
 
     pub fn is_idle(&self) -> bool {
-        self.files.view().works == 0 && self.rig.space(0) > 0 && FILE_WORKS_MAX > 0
+        self.files.view().operations == 0 && self.rig.space(0) > 0 && FILE_WORKS_MAX > 0
     }
 }
 
@@ -216,7 +219,7 @@ pub fn expect(bench: &Bench, files: &[(&str, &[u8])]) {
         .collect();
     assert_eq!(found, files);
     assert_eq!((contents.lost, contents.trailing), (0, 0));
-    assert!(contents.are_tables_alike);
+    assert!(contents.tables_match);
 }
 
 pub fn noise(bytes: usize) -> Vec<u8> {

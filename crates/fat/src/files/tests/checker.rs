@@ -16,7 +16,7 @@ pub struct Contents {
     /// Clusters at the ends of files that their sizes do not reach.
     pub trailing: usize,
     pub free: usize,
-    pub are_tables_alike: bool,
+    pub tables_match: bool,
 }
 
 struct Volume<'a> {
@@ -40,8 +40,8 @@ fn number(bytes: &[u8], at: usize, length: usize) -> usize {
 pub fn check(bytes: &[u8]) -> Result<Contents, String> {
     let (reserved, tables) = (number(bytes, 14, 2), number(bytes, 16, 1));
     let root_entries = number(bytes, 17, 2);
-    let is_wide = number(bytes, 22, 2) == 0;
-    let table_sectors = match is_wide {
+    let is_fat32 = number(bytes, 22, 2) == 0;
+    let table_sectors = match is_fat32 {
         true => number(bytes, 36, 4),
         false => number(bytes, 22, 2),
     };
@@ -50,11 +50,11 @@ pub fn check(bytes: &[u8]) -> Result<Contents, String> {
         total => total,
     };
     let data = reserved + tables * table_sectors + root_entries / 16;
-    let a_cluster = number(bytes, 13, 1);
-    let clusters = (total - data) / a_cluster;
+    let per_cluster = number(bytes, 13, 1);
+    let clusters = (total - data) / per_cluster;
     let mut volume = Volume {
         bytes,
-        bits: match (is_wide, clusters) {
+        bits: match (is_fat32, clusters) {
             (true, _) => 32,
             (false, ..4085) => 12,
             (false, _) => 16,
@@ -62,15 +62,15 @@ pub fn check(bytes: &[u8]) -> Result<Contents, String> {
         tables_at: reserved * 512,
         table_bytes: table_sectors * 512,
         data_at: data * 512,
-        cluster_bytes: a_cluster * 512,
+        cluster_bytes: per_cluster * 512,
         clusters,
         seen: BTreeSet::new(),
         contents: Contents::default(),
     };
     let first = volume.tables_at;
     let table = |index: usize| &bytes[first + index * table_sectors * 512..][..table_sectors * 512];
-    volume.contents.are_tables_alike = (1..tables).all(|index| table(index) == table(0));
-    let root = match is_wide {
+    volume.contents.tables_match = (1..tables).all(|index| table(index) == table(0));
+    let root = match is_fat32 {
         true => volume.follow(number(bytes, 44, 4), usize::MAX)?,
         false => {
             let at = (data - root_entries / 16) * 512;
@@ -143,8 +143,8 @@ impl Volume<'_> {
                 (0, _) => return Ok(()),
                 (0xe5, _) => parts.clear(),
                 (_, 0x0f) => {
-                    let places = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30];
-                    let units = places.map(|at| number(slot, at, 2) as u16);
+                    let offsets = [1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30];
+                    let units = offsets.map(|at| number(slot, at, 2) as u16);
                     parts.push((slot[13], units.to_vec()));
                 }
                 (b'.', _) => parts.clear(),

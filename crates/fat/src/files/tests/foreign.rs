@@ -1,7 +1,7 @@
 //! Entries as other systems write them, in several sectors and with any name.
 
 use super::bench::{Bench, FIRST};
-use super::refusals::mount_again;
+use super::errors::remount;
 use std::vec::Vec;
 
 const SLOT: usize = 32;
@@ -49,15 +49,15 @@ fn slots(name: &str, short: &[u8; 11], first: u32, size: usize) -> Vec<[u8; SLOT
 /// Puts a file into the root directory of FAT16, with a short name of its own.
 pub fn add_file(bench: &mut Bench, name: &str, short: &[u8; 11], contents: &[u8]) {
     bench.receive("TAKEN", contents).unwrap();
-    let taken = super::refusals::slot(bench, b"TAKEN      ");
+    let taken = super::errors::slot(bench, b"TAKEN      ");
     let first = u32::from(u16::from_le_bytes([taken[26], taken[27]]));
     // Its clusters get another name.
     taken[0] = 0xe5;
     let tables = 2 * usize::from(bench.volume()[22]);
     let root = (FIRST as usize + 1 + tables) * 512;
-    let (places, _) = bench.rig.disks[0][root..].as_chunks_mut::<SLOT>();
-    let end = places.iter().position(|slot| slot[0] == 0).unwrap();
+    let (directory, _) = bench.rig.disks[0][root..].as_chunks_mut::<SLOT>();
+    let end = directory.iter().position(|slot| slot[0] == 0).unwrap();
     let slots = slots(name, short, first, contents.len());
-    places[end..end + slots.len()].copy_from_slice(&slots);
-    mount_again(bench);
+    directory[end..end + slots.len()].copy_from_slice(&slots);
+    remount(bench);
 }

@@ -1,8 +1,8 @@
 //! Randomly damaged volumes: every command ends with an answer.
 
-use super::super::Act;
+use super::super::FileAction;
 use super::bench::{Bench, FIRST};
-use crate::Kind;
+use crate::FatType;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::short_or_long;
 use rayos_block::rig::Rig;
@@ -21,9 +21,9 @@ struct Original {
 }
 
 impl Original {
-    fn new(kind: Kind) -> Self {
+    fn new(kind: FatType) -> Self {
         let mut bench = Bench::new(kind);
-        bench.run("sub", Act::MakeDirectory).unwrap();
+        bench.run("sub", FileAction::MakeDirectory).unwrap();
         for count in 0..20 {
             bench
                 .put(&format!("sub/a long name {count}"), "text")
@@ -78,56 +78,59 @@ impl Original {
     }
 }
 
-fn use_it(bench: &mut Bench, prng: &mut Prng) {
+fn exercise(bench: &mut Bench, prng: &mut Prng) {
     let text = || "more text\n".repeat(30).into();
-    let acts = [
-        ("", Act::List),
-        ("sub", Act::List),
-        ("file", Act::Show),
-        ("sub/a long name 7", Act::Show),
-        ("file", Act::Append { text: text() }),
-        ("sub/a new name that is long", Act::Put { text: text() }),
-        ("large", Act::Put { text: text() }),
-        ("sub/another", Act::MakeDirectory),
-        ("sub/a long name 3", Act::Remove),
-        ("sub", Act::Remove),
-        ("", Act::Measure),
+    let actions = [
+        ("", FileAction::List),
+        ("sub", FileAction::List),
+        ("file", FileAction::Show),
+        ("sub/a long name 7", FileAction::Show),
+        ("file", FileAction::Append { text: text() }),
+        (
+            "sub/a new name that is long",
+            FileAction::Put { text: text() },
+        ),
+        ("large", FileAction::Put { text: text() }),
+        ("sub/another", FileAction::MakeDirectory),
+        ("sub/a long name 3", FileAction::Remove),
+        ("sub", FileAction::Remove),
+        ("", FileAction::CountFree),
     ];
-    for (path, act) in acts {
+    for (path, action) in actions {
         if !prng.one_in(4) {
             // Well or not: it ends, and says what there was.
-            let _ = bench.run(path, act);
+            let _ = bench.run(path, action);
         }
     }
     if prng.one_in(2) {
         let _ = bench.receive("sub/received", &[9; 40_000]);
     }
-    bench.settle();
+    bench.run_until_idle();
     assert!(bench.is_idle());
 }
 
-fn fuzz(kind: Kind, seeds: core::ops::Range<u64>) {
+fn fuzz(kind: FatType, seeds: core::ops::Range<u64>) {
     let original = Original::new(kind);
     for seed in seeds.step_by(short_or_long(5, 1)) {
         let mut prng = Prng::new(seed);
         let mut rig = Rig::new(&[1]);
         rig.disks = [original.damaged(&mut prng)].into();
         let mut bench = Bench::on(rig, original.sectors);
-        use_it(&mut bench, &mut prng);
+        exercise(&mut bench, &mut prng);
     }
 }
 
 #[test]
-fn damaged_fat12_ends_in_answers() {
-    fuzz(Kind::Fat12, 0..SEEDS / 3);
+fn commands_terminate_on_damaged_fat12() {
+    fuzz(FatType::Fat12, 0..SEEDS / 3);
 }
 
 #[test]
-fn damaged_fat16_ends_in_answers() {
-    fuzz(Kind::Fat16, SEEDS / 3..2 * SEEDS / 3);
+fn commands_terminate_on_damaged_fat16() {
+    fuzz(FatType::Fat16, SEEDS / 3..2 * SEEDS / 3);
 }
 
 #[test]
-fn damaged_fat32_ends_in_answers() {
-    fuzz(Kind::Fat32, 2 * SEEDS / 3..SEEDS + 1);
+fn commands_terminate_on_damaged_fat32() {
+    fuzz(FatType::Fat32, 2 * SEEDS / 3..SEEDS + 1);
 }

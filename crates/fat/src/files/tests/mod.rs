@@ -1,14 +1,14 @@
 //! Tests of files, on disks in memory.
 
+mod basics;
 mod bench;
 mod checker;
-mod crowd;
+mod concurrency;
 mod damage;
+mod errors;
 mod foreign;
 mod fuzz;
 mod model;
 mod power;
-mod promises;
-mod refusals;
-mod side_by_side;
+mod stress;
 mod transfers;

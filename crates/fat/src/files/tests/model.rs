@@ -1,9 +1,9 @@
 //! Random commands, compared with a model without clusters.
 
-use super::super::Act;
+use super::super::FileAction;
 use super::bench::{Bench, noise};
 use super::checker::check;
-use crate::Kind;
+use crate::FatType;
 use rayos_base::prng::Prng;
 use std::collections::BTreeMap;
 use std::format;
@@ -23,7 +23,7 @@ fn name(prng: &mut Prng) -> String {
     }
 }
 
-struct Side {
+struct Simulation {
     bench: Bench,
     model: BTreeMap<String, Vec<u8>>,
     prng: Prng,
@@ -31,7 +31,7 @@ struct Side {
     refused: usize,
 }
 
-impl Side {
+impl Simulation {
     fn path(&mut self) -> String {
         let name = name(&mut self.prng);
         match self.prng.below(3) {
@@ -41,7 +41,7 @@ impl Side {
         }
     }
 
-    fn turn(&mut self) {
+    fn step(&mut self) {
         let path = self.path();
         match self.prng.below(12) {
             0..=3 => {
@@ -70,7 +70,7 @@ impl Side {
                 }
             }
             _ => {
-                let removed = self.bench.run(&path, Act::Remove);
+                let removed = self.bench.run(&path, FileAction::Remove);
                 assert_eq!(
                     removed.is_ok(),
                     self.model.remove(&path).is_some(),
@@ -89,7 +89,7 @@ impl Side {
         let free = self.bench.free();
         let contents = check(self.bench.volume()).expect("the volume keeps the rules");
         assert_eq!((contents.lost, contents.trailing), (0, 0));
-        assert!(contents.are_tables_alike);
+        assert!(contents.tables_match);
         let files = contents.files.into_iter();
         let files: BTreeMap<_, _> = files.filter(|(path, _)| !path.ends_with('/')).collect();
         assert!(
@@ -111,37 +111,40 @@ impl Side {
     fn hint(&self) -> Option<u64> {
         let volume = self.bench.volume();
         let hint = u32::from_le_bytes(volume[512 + 488..512 + 492].try_into().unwrap());
-        let is_wide = volume[22] == 0 && volume[23] == 0;
-        is_wide.then_some(hint.into())
+        let is_fat32 = volume[22] == 0 && volume[23] == 0;
+        is_fat32.then_some(hint.into())
     }
 }
 
 /// Says how often there was no room.
-fn run(kind: Kind, seed: u64) -> usize {
-    let mut side = Side {
+fn run(kind: FatType, seed: u64) -> usize {
+    let mut simulation = Simulation {
         bench: Bench::new(kind),
         model: BTreeMap::new(),
         prng: Prng::new(seed),
         refused: 0,
     };
     for path in ["dir", "dir/a directory in it"] {
-        side.bench.run(path, Act::MakeDirectory).unwrap();
+        simulation
+            .bench
+            .run(path, FileAction::MakeDirectory)
+            .unwrap();
     }
-    for turn in 0..400 {
-        side.turn();
-        if turn % 5 == 0 {
-            side.compare();
+    for step in 0..400 {
+        simulation.step();
+        if step % 5 == 0 {
+            simulation.compare();
         }
     }
-    side.compare();
-    side.refused
+    simulation.compare();
+    simulation.refused
 }
 
 #[test]
-fn any_commands_in_any_order_leave_what_they_say() {
-    for kind in [Kind::Fat12, Kind::Fat16, Kind::Fat32] {
+fn random_commands_match_the_model() {
+    for kind in [FatType::Fat12, FatType::Fat16, FatType::Fat32] {
         let refused: usize = (0..10).map(|seed| run(kind, seed)).sum();
         // FAT16 has more room than all of them want.
-        assert_eq!(refused > 0, kind != Kind::Fat16, "{refused}");
+        assert_eq!(refused > 0, kind != FatType::Fat16, "{refused}");
     }
 }

@@ -1,9 +1,9 @@
 //! Power cuts at every write leave whole files, and a mount repairs the rest.
 
-use super::super::Act;
-use super::bench::{Bench, Event, FIRST};
+use super::super::FileAction;
+use super::bench::{Bench, DiskEvent, FIRST};
 use super::checker::{Contents, check};
-use crate::Kind;
+use crate::FatType;
 use rayos_base::prng::Prng;
 use rayos_block::rig::Rig;
 use std::boxed::Box;
@@ -16,7 +16,7 @@ use std::vec::Vec;
 type State = BTreeMap<String, Vec<u8>>;
 
 /// Ways in which a cut lets some of the writes since the last flush get lost.
-const WAYS: usize = 5;
+const LOSS_PATTERNS: usize = 5;
 
 /// What was on the disk when a command was answered, and how many events that took.
 struct Recording {
@@ -27,7 +27,7 @@ struct Recording {
 }
 
 impl Recording {
-    fn new(kind: Kind) -> Self {
+    fn new(kind: FatType) -> Self {
         let bench = Bench::new(kind);
         Self {
             before: bench.rig.disks[0].clone(),
@@ -37,50 +37,50 @@ impl Recording {
         }
     }
 
-    fn note(&mut self) {
+    fn snapshot(&mut self) {
         let contents = check(self.bench.volume()).expect("the volume keeps the rules");
         assert_eq!((contents.lost, contents.trailing), (0, 0));
         self.states.push(contents.files);
         self.ends.push(self.bench.events.len());
     }
 
-    fn run(&mut self, path: &str, act: Act) {
+    fn run(&mut self, path: &str, action: FileAction) {
         self.bench
-            .run(path, act)
+            .run(path, action)
             .expect("nothing stands in the way");
-        self.note();
+        self.snapshot();
     }
 
     fn put(&mut self, path: &str, text: &str) {
         let text = text.into();
-        self.run(path, Act::Put { text });
+        self.run(path, FileAction::Put { text });
     }
 
     fn append(&mut self, path: &str, text: &str) {
         let text = text.into();
-        self.run(path, Act::Append { text });
+        self.run(path, FileAction::Append { text });
     }
 
     fn receive(&mut self, path: &str, bytes: usize) {
         let mut contents = vec![0; bytes];
         Prng::new(bytes as u64).fill(&mut contents);
         self.bench.receive(path, &contents).expect("it fits");
-        self.note();
+        self.snapshot();
     }
 
-    fn transfer(&mut self, from: &str, to: &str, act: fn(Box<str>) -> Act) {
-        self.run(from, act(to.into()));
+    fn transfer(&mut self, from: &str, to: &str, action: fn(Box<str>) -> FileAction) {
+        self.run(from, action(to.into()));
     }
 
     /// Copies and moves: within a sector, to another one, over a file, and directories.
     fn transfers(&mut self) {
-        let (copy, rename) = (|to| Act::Copy { to }, |to| Act::Move { to });
+        let (copy, rename) = (|to| FileAction::Copy { to }, |to| FileAction::Move { to });
         self.receive("big", 70_000);
         self.transfer("big", "sub/a copy of the big one", copy);
         self.transfer("sub/a copy of the big one", "sub/renamed", rename);
         self.transfer("sub/renamed", "/", rename);
         self.transfer("renamed", "big", rename);
-        self.run("below", Act::MakeDirectory);
+        self.run("below", FileAction::MakeDirectory);
         self.put("below/inner", "inner");
         self.transfer("below", "sub/below it", rename);
         self.transfer(
@@ -89,7 +89,7 @@ impl Recording {
             rename,
         );
         // Until the directory has to grow into clusters that held something else.
-        self.run("tight", Act::MakeDirectory);
+        self.run("tight", FileAction::MakeDirectory);
         for count in 0..6 {
             let name = format!("{count} with a name that takes up several slots");
             self.put(&name, "moved");
@@ -97,11 +97,11 @@ impl Recording {
         }
         self.transfer("SHORT.TXT", "sub", copy);
         self.transfer("SHORT.TXT", "sub/", rename);
-        self.run("big", Act::Remove);
+        self.run("big", FileAction::Remove);
     }
 
     /// A bit of everything, and everything that takes more than one sector.
-    fn work(&mut self) {
+    fn run_workload(&mut self) {
         self.put("SHORT.TXT", "one");
         self.put("a name that takes several slots of a directory.txt", "two");
         self.receive("large", 40_000);
@@ -109,7 +109,7 @@ impl Recording {
         for count in 0..6 {
             self.append("SHORT.TXT", &format!("appended {count} ").repeat(20));
         }
-        self.run("sub", Act::MakeDirectory);
+        self.run("sub", FileAction::MakeDirectory);
         for count in 0..24 {
             self.put(&format!("sub/the file with the number {count}"), "x");
         }
@@ -117,11 +117,11 @@ impl Recording {
         for count in (0..24).step_by(3) {
             self.run(
                 &format!("sub/the file with the number {count}"),
-                Act::Remove,
+                FileAction::Remove,
             );
         }
         self.append("sub/new by appending", "y");
-        self.run("large", Act::Remove);
+        self.run("large", FileAction::Remove);
         self.transfers();
     }
 
@@ -134,23 +134,23 @@ impl Recording {
 }
 
 /// A disk as a power cut may leave it, for a moment.
-struct Cut {
+struct PowerCut {
     /// What is safe.
     disk: Vec<u8>,
     /// Written since the last flush, sector by sector.
     pending: Vec<(usize, Vec<u8>)>,
 }
 
-impl Cut {
-    fn happen(&mut self, event: &Event) {
+impl PowerCut {
+    fn apply(&mut self, event: &DiskEvent) {
         match event {
-            Event::Write(sector, bytes) => {
+            DiskEvent::Write(sector, bytes) => {
                 for (index, sector_bytes) in bytes.chunks(512).enumerate() {
                     let at = (*sector as usize + index) * 512;
                     self.pending.push((at, sector_bytes.into()));
                 }
             }
-            Event::Flush => {
+            DiskEvent::Flush => {
                 for (at, bytes) in self.pending.drain(..) {
                     self.disk[at..at + 512].copy_from_slice(&bytes);
                 }
@@ -159,15 +159,19 @@ impl Cut {
     }
 
     /// Looks at the disk with some of what is pending on it.
-    fn with<T>(&mut self, mut keeps: impl FnMut() -> bool, look: impl FnOnce(&[u8]) -> T) -> T {
+    fn with<T>(
+        &mut self,
+        mut survives: impl FnMut() -> bool,
+        inspect: impl FnOnce(&[u8]) -> T,
+    ) -> T {
         let mut undo = vec![];
         for (at, bytes) in &self.pending {
-            if keeps() {
+            if survives() {
                 undo.push((*at, self.disk[*at..*at + 512].to_vec()));
                 self.disk[*at..*at + 512].copy_from_slice(bytes);
             }
         }
-        let seen = look(&self.disk);
+        let seen = inspect(&self.disk);
         for (at, bytes) in undo.into_iter().rev() {
             self.disk[at..at + 512].copy_from_slice(&bytes);
         }
@@ -199,17 +203,17 @@ fn expect_allowed(contents: &Contents, recording: &Recording, events: usize) {
 }
 
 /// The kernel goes on with what the cut has left: it gives back what belongs to no file.
-fn go_on(disk: &[u8], recording: &Recording, events: usize) {
+fn check_recovery(disk: &[u8], recording: &Recording, events: usize) {
     let mut rig = Rig::new(&[1]);
     rig.disks = vec![disk.to_vec()];
     let mut bench = Bench::on(rig, recording.bench.region.sectors);
-    bench.settle();
+    bench.run_until_idle();
     let contents = check(bench.volume());
     let contents = contents.unwrap_or_else(|error| panic!("after a cut at {events}: {error}"));
     expect_allowed(&contents, recording, events);
     assert_eq!((contents.lost, contents.trailing), (0, 0), "{events}");
-    assert!(contents.are_tables_alike, "{events}");
-    bench.run("", Act::List).expect("it can be read");
+    assert!(contents.tables_match, "{events}");
+    bench.run("", FileAction::List).expect("it can be read");
     bench
         .put("after the cut.txt", "well")
         .expect("it can be written");
@@ -217,30 +221,30 @@ fn go_on(disk: &[u8], recording: &Recording, events: usize) {
     assert_eq!(contents.files["after the cut.txt"], b"well");
 }
 
-fn cut_everywhere(kind: Kind) {
+fn cut_everywhere(kind: FatType) {
     let mut recording = Recording::new(kind);
-    recording.work();
+    recording.run_workload();
     let mut prng = Prng::new(7);
-    let mut cut = Cut {
+    let mut cut = PowerCut {
         disk: recording.before.clone(),
         pending: vec![],
     };
     let (mut lost, mut trailing, mut twice) = (0, 0, 0);
     let events = recording.bench.events.clone();
     for count in 0..=events.len() {
-        for way in 0..WAYS {
-            let keeps = |prng: &mut Prng| match way {
+        for pattern in 0..LOSS_PATTERNS {
+            let survives = |prng: &mut Prng| match pattern {
                 0 => true,
                 1 => false,
                 _ => prng.one_in(2),
             };
             let is_tried = prng.one_in(10);
             let contents = cut.with(
-                || keeps(&mut prng),
+                || survives(&mut prng),
                 |disk| {
                     let contents = check_cut(disk, &recording, count);
                     if is_tried || contents.is_none() {
-                        go_on(disk, &recording, count);
+                        check_recovery(disk, &recording, count);
                     }
                     contents
                 },
@@ -253,7 +257,7 @@ fn cut_everywhere(kind: Kind) {
             trailing = trailing.max(contents.trailing);
         }
         if let Some(event) = events.get(count) {
-            cut.happen(event);
+            cut.apply(event);
         }
     }
     // Otherwise nothing of this was put to the test.
@@ -266,15 +270,15 @@ fn cut_everywhere(kind: Kind) {
 
 #[test]
 fn a_power_cut_at_any_write_leaves_fat12_whole() {
-    cut_everywhere(Kind::Fat12);
+    cut_everywhere(FatType::Fat12);
 }
 
 #[test]
 fn a_power_cut_at_any_write_leaves_fat16_whole() {
-    cut_everywhere(Kind::Fat16);
+    cut_everywhere(FatType::Fat16);
 }
 
 #[test]
 fn a_power_cut_at_any_write_leaves_fat32_whole() {
-    cut_everywhere(Kind::Fat32);
+    cut_everywhere(FatType::Fat32);
 }

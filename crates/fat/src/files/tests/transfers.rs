@@ -1,20 +1,20 @@
 //! `cp` and `mv`: what people expect of them.
 
-use super::super::{Act, FilesState};
+use super::super::{FileAction, FilesState};
 use super::bench::{Bench, expect, noise};
 use super::checker::check;
-use crate::Kind;
+use crate::FatType;
 use std::format;
 use std::string::String;
 
-const KINDS: [Kind; 3] = [Kind::Fat12, Kind::Fat16, Kind::Fat32];
+const KINDS: [FatType; 3] = [FatType::Fat12, FatType::Fat16, FatType::Fat32];
 
 fn copy(bench: &mut Bench, from: &str, to: &str) -> Result<String, String> {
-    bench.run(from, Act::Copy { to: to.into() })
+    bench.run(from, FileAction::Copy { to: to.into() })
 }
 
 fn rename(bench: &mut Bench, from: &str, to: &str) -> Result<String, String> {
-    bench.run(from, Act::Move { to: to.into() })
+    bench.run(from, FileAction::Move { to: to.into() })
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn a_copy_has_the_same_contents_and_clusters_of_its_own() {
         let large = noise(100_001);
         bench.receive("large", &large).unwrap();
         bench.put("empty", "").unwrap();
-        bench.run("dir", Act::MakeDirectory).unwrap();
+        bench.run("dir", FileAction::MakeDirectory).unwrap();
         assert_eq!(
             copy(&mut bench, "large", "dir").unwrap(),
             "copied large to dir/large"
@@ -32,7 +32,7 @@ fn a_copy_has_the_same_contents_and_clusters_of_its_own() {
         copy(&mut bench, "large", "/dir/a second copy").unwrap();
         copy(&mut bench, "empty", "dir/").unwrap();
         copy(&mut bench, "dir/large", "/").unwrap();
-        bench.run("large", Act::Remove).unwrap();
+        bench.run("large", FileAction::Remove).unwrap();
         copy(&mut bench, "dir/large", "empty").unwrap();
         expect(
             &bench,
@@ -48,13 +48,13 @@ fn a_copy_has_the_same_contents_and_clusters_of_its_own() {
 }
 
 #[test]
-fn a_move_takes_a_file_or_a_directory_and_no_room() {
+fn moving_a_file_or_directory_uses_no_space() {
     for kind in KINDS {
         let mut bench = Bench::new(kind);
         let large = noise(60_000);
         bench.receive("large", &large).unwrap();
         for path in ["one", "one/two", "three"] {
-            bench.run(path, Act::MakeDirectory).unwrap();
+            bench.run(path, FileAction::MakeDirectory).unwrap();
         }
         bench.put("one/two/inner", "x").unwrap();
         let free = bench.free();
@@ -88,12 +88,12 @@ fn a_move_takes_a_file_or_a_directory_and_no_room() {
 }
 
 #[test]
-fn what_cannot_be_copied_or_moved_says_why_and_stays() {
-    let mut bench = Bench::new(Kind::Fat16);
+fn an_invalid_copy_or_move_fails_and_changes_nothing() {
+    let mut bench = Bench::new(FatType::Fat16);
     bench.put("file", "x").unwrap();
     bench.put("other", "y").unwrap();
     for path in ["dir", "dir/file", "dir/sub", "full", "full/dir"] {
-        bench.run(path, Act::MakeDirectory).unwrap();
+        bench.run(path, FileAction::MakeDirectory).unwrap();
     }
     let before = check(bench.volume()).unwrap();
     let both: [(&str, &str, &str); 9] = [
@@ -112,15 +112,15 @@ fn what_cannot_be_copied_or_moved_says_why_and_stays() {
         // There is a directory of that name, and it is not replaced.
         ("file", "dir", "dir/file: already exists"),
     ];
-    for (from, to, refusal) in both {
-        assert_eq!(copy(&mut bench, from, to), Err(refusal.into()));
-        assert_eq!(rename(&mut bench, from, to), Err(refusal.into()));
+    for (from, to, error) in both {
+        assert_eq!(copy(&mut bench, from, to), Err(error.into()));
+        assert_eq!(rename(&mut bench, from, to), Err(error.into()));
     }
     assert_eq!(
         copy(&mut bench, "dir", "x"),
         Err("dir: is a directory".into())
     );
-    for (from, to, refusal) in [
+    for (from, to, error) in [
         ("dir", "file", "file: already exists"),
         ("dir", "full", "full/dir: already exists"),
         ("dir", "dir", "dir/dir: cannot move a directory into itself"),
@@ -130,17 +130,17 @@ fn what_cannot_be_copied_or_moved_says_why_and_stays() {
             "dir/sub/x: cannot move a directory into itself",
         ),
     ] {
-        assert_eq!(rename(&mut bench, from, to), Err(refusal.into()));
+        assert_eq!(rename(&mut bench, from, to), Err(error.into()));
     }
     assert_eq!(check(bench.volume()).unwrap(), before);
 }
 
 #[test]
-fn a_copy_without_room_leaves_nothing_behind() {
-    let mut bench = Bench::new(Kind::Fat12);
+fn a_copy_that_does_not_fit_leaks_no_clusters() {
+    let mut bench = Bench::new(FatType::Fat12);
     let free = bench.free();
     let cluster = match bench.files.view().state {
-        FilesState::Mounted(measured) => u64::from(measured.cluster_bytes),
+        FilesState::Mounted(stats) => u64::from(stats.cluster_bytes),
         state => panic!("{state:?}"),
     };
     let large = noise((free * cluster) as usize * 2 / 3);
@@ -150,7 +150,7 @@ fn a_copy_without_room_leaves_nothing_behind() {
         copy(&mut bench, "large", "copy"),
         Err("copy: no space left; see df".into())
     );
-    bench.settle();
+    bench.run_until_idle();
     assert_eq!(bench.free(), free);
     rename(
         &mut bench,
@@ -166,11 +166,13 @@ fn a_copy_without_room_leaves_nothing_behind() {
 
 /// Entries that another system has made: the longest name, directories in directories.
 #[test]
-fn what_other_systems_make_can_be_read_and_removed() {
-    let mut bench = Bench::new(Kind::Fat16);
+fn files_from_other_systems_can_be_read_and_removed() {
+    let mut bench = Bench::new(FatType::Fat16);
     let deep = "d/".repeat(60);
     for depth in 1..=60 {
-        bench.run(&deep[..2 * depth], Act::MakeDirectory).unwrap();
+        bench
+            .run(&deep[..2 * depth], FileAction::MakeDirectory)
+            .unwrap();
     }
     let path = format!("{deep}file");
     bench.put(&path, "deep").unwrap();
@@ -181,9 +183,9 @@ fn what_other_systems_make_can_be_read_and_removed() {
         (&"N".repeat(255), "long"),
         (" blank first", "blank"),
     ] {
-        assert_eq!(bench.run(name, Act::Show).unwrap(), text);
-        assert!(bench.run("", Act::List).unwrap().lines().count() > 1);
-        bench.run(name, Act::Remove).unwrap();
+        assert_eq!(bench.run(name, FileAction::Show).unwrap(), text);
+        assert!(bench.run("", FileAction::List).unwrap().lines().count() > 1);
+        bench.run(name, FileAction::Remove).unwrap();
     }
     let contents = check(bench.volume()).unwrap();
     assert_eq!((contents.files.len(), contents.lost), (60, 0));

@@ -3,11 +3,11 @@
 use super::controllers::Script;
 use crate::{accepted, messages, padded};
 use rayos_base::time::Instant;
-use rayos_drivers::pci::address::Address;
+use rayos_drivers::pci::address::PciAddress;
 use rayos_drivers::pci::capabilities::Capabilities;
 use rayos_drivers::pci::config::ConfigSpace;
-use rayos_drivers::pci::hot_plug::Slot;
-use rayos_drivers::pci::messages::{Message, MessageTable, set_single};
+use rayos_drivers::pci::hot_plug::HotPlugSlot;
+use rayos_drivers::pci::msi::{MsiMessage, MsixTable, enable_msi};
 use rayos_drivers::pci::{assign, bars, enumerate};
 use rayos_drivers::virtio::pci::PciTransport;
 use std::cell::Cell;
@@ -21,21 +21,21 @@ impl ConfigSpace for Bus {
         u8::MAX
     }
 
-    fn read_u32(&self, address: Address, offset: u8) -> u32 {
+    fn read_u32(&self, address: PciAddress, offset: u8) -> u32 {
         let words = self.0.get(&address.index());
         words.map_or(u32::MAX, |it| {
             it[bars::BARS + usize::from(offset / 4)].get()
         })
     }
 
-    fn write_u32(&self, address: Address, offset: u8, value: u32) {
+    fn write_u32(&self, address: PciAddress, offset: u8, value: u32) {
         if let index @ 4..10 = usize::from(offset / 4) {
             let words = &self.0[&address.index()];
             words[bars::BARS + index].update(|old| old & 15 | value & words[index - 4].get());
         }
     }
 
-    fn write_u16(&self, _: Address, _: u8, _: u16) {}
+    fn write_u16(&self, _: PciAddress, _: u8, _: u16) {}
 }
 
 /// A message is the address of a function, in two bytes, and its words. Accepted if registers were mapped.
@@ -50,28 +50,28 @@ pub fn bus(input: &[u8]) -> Option<()> {
         )
     });
     let bus = &Bus(functions.collect());
-    let message = Message {
+    let message = MsiMessage {
         address: 0,
         data: 0,
         vector: 0,
     };
-    let (mut windows, mut mapped) = (assign::Windows::new(), None);
+    let (mut windows, mut mapped) = (assign::BridgeWindows::new(), None);
     let map = &mut |_, bytes| Ok(Script::registers(bytes, &[]));
     enumerate::visit_all(bus, &mut |function| {
         let capabilities = Capabilities::read(bus, &function);
-        set_single(bus, &function, &capabilities, &message);
-        let (placed, mut sized) = (bars::placed(bus, &function), bars::size(bus, &function));
+        enable_msi(bus, &function, &capabilities, &message);
+        let (placed, mut sized) = (bars::assigned(bus, &function), bars::size(bus, &function));
         assign::assign(bus, &function, &mut sized, &windows, &|_, _| None);
         for bars in [placed, sized] {
-            let table = MessageTable::find(&function, &capabilities, &bars, map);
+            let table = MsixTable::find(&function, &capabilities, &bars, map);
             let virtio = PciTransport::find(&function, &capabilities, &bars, map);
             mapped = mapped
-                .or(table.map(|it| it.switch(bus, true)))
+                .or(table.map(|it| it.set_enabled(bus, true)))
                 .or(accepted(virtio));
         }
-        if let Some(mut slot) = Slot::find(bus, &function, &capabilities) {
+        if let Some(mut slot) = HotPlugSlot::find(bus, &function, &capabilities) {
             slot.enable_events(bus);
-            accepted(slot.look(bus, Instant::ZERO));
+            accepted(slot.poll(bus, Instant::ZERO));
             windows = assign::windows_of(bus, &function);
         }
     });

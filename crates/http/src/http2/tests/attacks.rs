@@ -1,7 +1,7 @@
 //! Peers that want to waste time or memory, or to smuggle a request.
 
 use super::{GET, MEMORY_BYTES, PORT, POST, Rig, block};
-use crate::http2::connection::WINDOW_FIRST;
+use crate::http2::connection::WINDOW_INITIAL;
 use crate::http2::frame::*;
 use crate::http2::{Counters, HTTP2_STREAMS_MAX};
 use rayos_base::prng::Prng;
@@ -12,7 +12,7 @@ use std::vec::Vec;
 /// Repeats an attack with new stream numbers. The connection must end with ENHANCE_YOUR_CALM and leave nothing behind.
 fn flood(times: u32, attack: impl Fn(&mut Rig, u32)) -> Counters {
     let mut rig = Rig::server();
-    (0..times).for_each(|turn| attack(&mut rig, 2 * turn + 1));
+    (0..times).for_each(|index| attack(&mut rig, 2 * index + 1));
     assert_eq!(rig.frames().pop().as_deref(), Some("0 goaway 11"));
     assert_eq!(rig.above().accept(PORT), None);
     assert_eq!(rig.memory(), 0);
@@ -131,7 +131,7 @@ fn a_body_of_the_wrong_length_never_looks_complete() {
         rig.send(DATA, 0, 1, first.as_bytes());
         rig.send(DATA, END_STREAM, 1, last.as_bytes());
         assert!(rig.read(id).ends_with("\r\n\r\n123"));
-        assert_eq!(rig.above().state(id), StreamState::Gone);
+        assert_eq!(rig.above().state(id), StreamState::Closed);
     }
 }
 
@@ -139,10 +139,10 @@ fn a_body_of_the_wrong_length_never_looks_complete() {
 fn streams_and_data_beyond_our_settings_are_refused() {
     let mut rig = Rig::server();
     rig.headers(1, 0, POST);
-    for turn in 1..=HTTP2_STREAMS_MAX as u32 {
-        rig.headers(2 * turn + 1, END_STREAM, GET);
+    for index in 1..=HTTP2_STREAMS_MAX as u32 {
+        rig.headers(2 * index + 1, END_STREAM, GET);
     }
-    rig.send(DATA, 0, 1, &[0; WINDOW_FIRST]);
+    rig.send(DATA, 0, 1, &[0; WINDOW_INITIAL]);
     assert_eq!(rig.frames(), ["201 reset 7"]);
     rig.send(DATA, 0, 1, &[0]);
     assert_eq!(rig.frames(), ["1 reset 3"]);

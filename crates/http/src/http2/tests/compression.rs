@@ -1,12 +1,12 @@
 //! HPACK against the examples of RFC 7541.
 
 use super::text_of;
-use crate::http2::frame::Reason;
-use crate::http2::hpack::{Decoder, encode};
+use crate::http2::frame::Http2Reason;
+use crate::http2::hpack::{HpackDecoder, encode};
 use std::string::String;
 use std::vec::Vec;
 
-fn decode(decoder: &mut Decoder, hex: &str) -> Result<String, Reason> {
+fn decode(decoder: &mut HpackDecoder, hex: &str) -> Result<String, Http2Reason> {
     let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("it is hexadecimal");
     let bytes: Vec<_> = (0..hex.len()).step_by(2).map(byte).collect();
     decoder.decode(&bytes).map(|fields| text_of(&fields))
@@ -14,7 +14,7 @@ fn decode(decoder: &mut Decoder, hex: &str) -> Result<String, Reason> {
 
 #[test]
 fn the_requests_of_appendix_c4_are_decoded() {
-    let mut decoder = Decoder::new();
+    let mut decoder = HpackDecoder::new();
     for (hex, fields, size) in [
         (
             "828684418cf1e3c2e5f23a6ba0ab90f4ff",
@@ -53,8 +53,8 @@ fn invalid_blocks_are_refused() {
         ("0484ffffffff", "the end-of-string code"),
     ] {
         assert_eq!(
-            decode(&mut Decoder::new(), hex),
-            Err(Reason::Compression),
+            decode(&mut HpackDecoder::new(), hex),
+            Err(Http2Reason::Compression),
             "{what}"
         );
     }
@@ -66,7 +66,7 @@ fn values_of_any_length_are_encoded() {
         let (value, mut block) = ("v".repeat(length), Vec::new());
         encode("X-Own", value.as_bytes(), &mut block);
         encode("Via", value.as_bytes(), &mut block);
-        let fields = Decoder::new().decode(&block).expect("it is valid");
+        let fields = HpackDecoder::new().decode(&block).expect("it is valid");
         assert_eq!(text_of(&fields), std::format!("x-own {value}|via {value}"));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{GET, PORT, POST, Rig};
 use crate::http2::UNPROCESSED;
-use crate::http2::connection::WINDOW_FIRST;
+use crate::http2::connection::WINDOW_INITIAL;
 use crate::http2::frame::{DATA, END_STREAM, GOAWAY, RST_STREAM, SETTINGS, WINDOW_UPDATE};
 use rayos_base::time::Duration;
 use rayos_socket::stream::{StreamState, Streams};
@@ -13,7 +13,7 @@ const ENDLESS: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 #[test]
 fn both_messages_are_translated_with_their_trailers_even_byte_by_byte() {
     let mut rig = Rig::server();
-    rig.below.run = 1;
+    rig.below.read_max = 1;
     let id = rig
         .headers(1, 0, &std::format!("{POST}|cookie a=1|cookie b=2"))
         .expect("a request");
@@ -44,12 +44,12 @@ fn both_messages_are_translated_with_their_trailers_even_byte_by_byte() {
 }
 
 #[test]
-fn a_short_body_gives_its_window_back() {
+fn short_body_releases_its_unused_window() {
     let mut rig = Rig::server();
     rig.headers(1, 0, POST);
     let before = rig.memory();
     rig.send(DATA, END_STREAM, 1, b"call");
-    assert_eq!(before - rig.memory(), WINDOW_FIRST - 4);
+    assert_eq!(before - rig.memory(), WINDOW_INITIAL - 4);
 }
 
 #[test]
@@ -59,9 +59,9 @@ fn a_window_that_has_shrunk_below_zero_must_be_filled_first() {
     rig.above().write(id, &[ENDLESS, b"12345"].concat());
     rig.send(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 2]);
     assert_eq!(rig.above().write(id, b"6789"), 0);
-    assert_eq!(rig.above().next_news(), None);
+    assert_eq!(rig.above().next_event(), None);
     rig.send(WINDOW_UPDATE, 0, 1, &4u32.to_be_bytes());
-    assert_eq!(rig.above().next_news(), Some(id));
+    assert_eq!(rig.above().next_event(), Some(id));
     assert_eq!(rig.above().write(id, b"6789"), 1);
 }
 
@@ -92,7 +92,7 @@ fn a_response_that_nobody_reads_stalls_only_its_own_stream() {
     );
     for number in [1, 3] {
         rig.headers(number, 0, ":status 200");
-        rig.send(DATA, 0, number, &[b'x'; WINDOW_FIRST]);
+        rig.send(DATA, 0, number, &[b'x'; WINDOW_INITIAL]);
     }
     rig.read(fast);
     assert_eq!(rig.frames(), ["3 window 32768"]);

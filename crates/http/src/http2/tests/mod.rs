@@ -4,7 +4,7 @@ mod attacks;
 mod compression;
 mod messages;
 
-use super::frame::{self, END_HEADERS, Frame, HEADERS, PREFACE, SETTINGS, read_u31};
+use super::frame::{self, END_HEADERS, HEADERS, Http2Frame, PREFACE, SETTINGS, read_u31};
 use super::{Http2, hpack};
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
@@ -42,7 +42,7 @@ fn block(fields: &str) -> Vec<u8> {
     block
 }
 
-fn text_of(fields: &hpack::Fields) -> String {
+fn text_of(fields: &hpack::HeaderFields) -> String {
     let fields: Vec<_> = fields
         .iter()
         .map(|(name, value)| [name, value].join(&b' '))
@@ -58,7 +58,7 @@ impl Rig {
             http2: Http2::new(4 * MEMORY_BYTES),
             below,
             now: Instant::ZERO,
-            peer: StreamId::NOTHING,
+            peer: StreamId::INVALID,
         }
     }
 
@@ -73,7 +73,7 @@ impl Rig {
         self.peer = self.below.dial_from([10, 0, 0, host].into(), PORT);
         self.below.write(self.peer, PREFACE);
         self.above().accept(PORT);
-        self.shake_hands();
+        self.handshake();
     }
 
     /// The peer is a server, and has got these requests.
@@ -81,7 +81,7 @@ impl Rig {
         let mut rig = Self::new();
         let ids = requests.map(|_| rig.connect());
         rig.peer = rig.below.accept(PORT).expect("it has connected");
-        rig.shake_hands();
+        rig.handshake();
         for (id, request) in ids.iter().zip(requests) {
             assert_eq!(rig.above().write(*id, request.as_bytes()), request.len());
         }
@@ -103,7 +103,7 @@ impl Rig {
             .ok()
     }
 
-    fn shake_hands(&mut self) {
+    fn handshake(&mut self) {
         self.send(SETTINGS, 0, 0, &[]);
         self.send(SETTINGS, frame::ACK, 0, &[]);
         self.below.take(self.peer);
@@ -139,11 +139,11 @@ impl Rig {
     /// What the peer has got, a line for each frame.
     fn frames(&mut self) -> Vec<String> {
         let (bytes, mut used, mut lines) = (self.below.take(self.peer), 0, Vec::new());
-        while let Some(it) = Frame::parse(&bytes[used..]).expect("it is valid") {
+        while let Some(it) = Http2Frame::parse(&bytes[used..]).expect("it is valid") {
             used += frame::HEADER_BYTES + it.payload.len();
             let content = match it.kind {
                 HEADERS => text_of(
-                    &hpack::Decoder::new()
+                    &hpack::HpackDecoder::new()
                         .decode(it.payload)
                         .expect("it is valid"),
                 ),

@@ -2,17 +2,17 @@
 
 use super::*;
 use crate::quic::QUIC_UNVALIDATED_MAX;
-use crate::quic::wire::put;
+use crate::quic::wire::put_varints;
 use rayos_base::seeds::short_or_long;
 
 /// The first datagrams of new clients.
 fn hellos(count: usize) -> Vec<Vec<u8>> {
-    let mut world = World::new(1);
-    world.sides[CLIENT] = Http3::new(Quic::new([9; 32], 1 << 30));
-    (0..count).for_each(|_| _ = world.connect("node0.example"));
-    let (quic, mut all) = (&mut world.sides[CLIENT].quic, Vec::new());
+    let mut rig = Rig::new(1);
+    rig.sides[CLIENT] = Http3::new(Quic::new([9; 32], 1 << 30));
+    (0..count).for_each(|_| _ = rig.connect("node0.example"));
+    let (quic, mut all) = (&mut rig.sides[CLIENT].quic, Vec::new());
     while let Some((serial, job)) = quic.next_job() {
-        quic.on_computed(serial, Ok(job.run(&world.config)));
+        quic.on_job_done(serial, Ok(job.run(&rig.config)));
     }
     quic.transmit(&mut |_, bytes| all.push(bytes.to_vec()));
     all
@@ -20,7 +20,7 @@ fn hellos(count: usize) -> Vec<Vec<u8>> {
 
 fn stream_frame(id: u64, bytes: &[u8], is_last: bool) -> Vec<u8> {
     let mut frame = Vec::new();
-    put(
+    put_varints(
         &mut frame,
         &[0x0a | u64::from(is_last), id, bytes.len() as u64],
     );
@@ -38,15 +38,15 @@ fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
     for (name, value) in usual.iter().chain(fields) {
         qpack::encode(name, value.as_bytes(), &mut block);
     }
-    put(&mut frame, &[frame::HEADERS, block.len() as u64]);
+    put_varints(&mut frame, &[frame::HEADERS, block.len() as u64]);
     [frame, block].concat()
 }
 
-impl World {
+impl Rig {
     /// The server gets these frames from the client.
     fn inject(&mut self, payload: &[u8]) -> Option<&'static str> {
         let mut packet = self.sides[CLIENT].quic.forge(payload).unwrap();
-        self.deliver(SERVER, self.client_at, &mut packet);
+        self.deliver(SERVER, self.client_address, &mut packet);
         self.sides[SERVER].step();
         self.sides[SERVER].quic.connections().next()?.failure()
     }
@@ -54,51 +54,51 @@ impl World {
 
 #[test]
 fn forged_addresses_get_little_and_do_not_keep_others_out() {
-    let (mut world, hellos) = (World::new(0), hellos(40));
+    let (mut rig, hellos) = (Rig::new(0), hellos(40));
     for (index, mut hello) in hellos.into_iter().enumerate() {
-        world.deliver(SERVER, at(100 + index as u8, 9), &mut hello);
+        rig.deliver(SERVER, at(100 + index as u8, 9), &mut hello);
     }
     assert_eq!(
-        world.sides[SERVER].quic.connections().count(),
+        rig.sides[SERVER].quic.connections().count(),
         QUIC_UNVALIDATED_MAX
     );
-    let before = world.counters(SERVER).retries;
-    let id = world.open();
-    assert_eq!(world.counters(SERVER).retries, before + 1);
-    world.streams(CLIENT).release(id);
-    world.expect_empty();
+    let before = rig.counters(SERVER).retries;
+    let id = rig.open();
+    assert_eq!(rig.counters(SERVER).retries, before + 1);
+    rig.streams(CLIENT).release(id);
+    rig.expect_empty();
 
-    let mut world = World::new(0);
-    world.deliver(SERVER, at(100, 9), &mut self::hellos(1)[0]);
-    world.expect_empty();
-    assert!((3000..=3 * 1200).contains(&world.sent_bytes[SERVER]));
+    let mut rig = Rig::new(0);
+    rig.deliver(SERVER, at(100, 9), &mut self::hellos(1)[0]);
+    rig.expect_empty();
+    assert!((3000..=3 * 1200).contains(&rig.sent_bytes[SERVER]));
 }
 
 #[test]
 fn a_token_is_good_only_for_its_address() {
-    let mut world = World::new(0);
+    let mut rig = Rig::new(0);
     for (index, mut hello) in hellos(QUIC_UNVALIDATED_MAX).into_iter().enumerate() {
-        world.deliver(SERVER, at(100 + index as u8, 9), &mut hello);
+        rig.deliver(SERVER, at(100 + index as u8, 9), &mut hello);
     }
-    world.connect("node0.example");
-    world.until(|world| world.counters(CLIENT).datagrams_received == 1);
-    world.client_at = at(7, 50_000);
-    world.until(|world| world.counters(SERVER).retries == 2);
+    rig.connect("node0.example");
+    rig.until(|rig| rig.counters(CLIENT).datagrams_received == 1);
+    rig.client_address = at(7, 50_000);
+    rig.until(|rig| rig.counters(SERVER).retries == 2);
     assert_eq!(
-        world.sides[SERVER].quic.connections().count(),
+        rig.sides[SERVER].quic.connections().count(),
         QUIC_UNVALIDATED_MAX
     );
 }
 
 #[test]
-fn another_version_is_told_ours_and_noise_leaves_nothing_behind() {
-    let (mut world, hello) = (World::new(0), hellos(1).remove(0));
+fn unknown_version_is_negotiated_and_noise_leaves_no_state() {
+    let (mut rig, hello) = (Rig::new(0), hellos(1).remove(0));
     let mut other = hello.clone();
     other[1..5].copy_from_slice(b"\x1a\x2a\x3a\x4a");
-    world.deliver(SERVER, world.client_at, &mut other[..1199]);
-    world.deliver(SERVER, world.client_at, &mut other);
+    rig.deliver(SERVER, rig.client_address, &mut other[..1199]);
+    rig.deliver(SERVER, rig.client_address, &mut other);
     let mut replies = Vec::new();
-    world.sides[SERVER]
+    rig.sides[SERVER]
         .quic
         .transmit(&mut |_, bytes| replies.push(bytes.to_vec()));
     assert_eq!(
@@ -113,13 +113,13 @@ fn another_version_is_told_ours_and_noise_leaves_nothing_behind() {
     );
     for _ in 0..3000 {
         let mut noise = hello.clone();
-        noise[world.prng.below(40) as usize] ^= 1 + world.prng.below(255) as u8;
-        noise.truncate(1 + world.prng.below(2400) as usize);
-        world.deliver(SERVER, world.client_at, &mut noise);
-        world.sides[SERVER]
+        noise[rig.prng.below(40) as usize] ^= 1 + rig.prng.below(255) as u8;
+        noise.truncate(1 + rig.prng.below(2400) as usize);
+        rig.deliver(SERVER, rig.client_address, &mut noise);
+        rig.sides[SERVER]
             .quic
             .transmit(&mut |_, reply| assert!(reply.len() < noise.len()));
-        assert_eq!(world.sides[SERVER].quic.connections().count(), 0);
+        assert_eq!(rig.sides[SERVER].quic.connections().count(), 0);
     }
 }
 
@@ -166,38 +166,38 @@ fn each_violation_ends_the_connection_with_its_reason() {
         (b"\x04\x02\0\x20", "an HTTP/3 control stream was closed"),
     ];
     for (payload, reason) in cases {
-        let mut world = World::new(0);
-        let id = world.open();
-        assert_eq!(world.inject(payload), Some(reason));
-        world.until(|world| world.streams(CLIENT).state(id) == StreamState::Gone);
-        world.streams(CLIENT).release(id);
-        world.expect_empty();
+        let mut rig = Rig::new(0);
+        let id = rig.open();
+        assert_eq!(rig.inject(payload), Some(reason));
+        rig.until(|rig| rig.streams(CLIENT).state(id) == StreamState::Closed);
+        rig.streams(CLIENT).release(id);
+        rig.expect_empty();
     }
 }
 
 #[test]
 fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
-    let mut world = World::new(0);
-    world.open();
+    let mut rig = Rig::new(0);
+    rig.open();
     assert_eq!(
-        world.inject(&stream_frame(0, &headers(&[("x", "a\r\nb: c")]), true)),
+        rig.inject(&stream_frame(0, &headers(&[("x", "a\r\nb: c")]), true)),
         None
     );
-    assert_eq!(world.sides[SERVER].counters.malformed_messages, 1);
-    world.sides[SERVER].quic.shared.memory.set_spare(0);
-    assert_eq!(world.inject(&stream_frame(4, &headers(&[]), true)), None);
-    assert_eq!(world.counters(SERVER).out_of_memory, 1);
-    world.sides[SERVER].quic.shared.memory.set_spare(usize::MAX);
+    assert_eq!(rig.sides[SERVER].counters.malformed_messages, 1);
+    rig.sides[SERVER].quic.shared.memory.set_spare(0);
+    assert_eq!(rig.inject(&stream_frame(4, &headers(&[]), true)), None);
+    assert_eq!(rig.counters(SERVER).out_of_memory, 1);
+    rig.sides[SERVER].quic.shared.memory.set_spare(usize::MAX);
     let request = headers(&[("x-new", "1")]);
-    assert_eq!(world.inject(&stream_frame(8, &request, false)), None);
-    let (id, mut text) = (world.streams(SERVER).accept(SERVICE).unwrap(), Vec::new());
+    assert_eq!(rig.inject(&stream_frame(8, &request, false)), None);
+    let (id, mut text) = (rig.streams(SERVER).accept(SERVICE).unwrap(), Vec::new());
     assert_eq!(
-        (id.generation(), world.streams(SERVER).accept(SERVICE)),
+        (id.generation(), rig.streams(SERVER).accept(SERVICE)),
         (2, None)
     );
-    world.read(SERVER, id, &mut text);
-    assert_eq!(world.inject(&[0x0d, 8, request.len() as u8]), None);
-    world.read(SERVER, id, &mut text);
+    rig.read(SERVER, id, &mut text);
+    assert_eq!(rig.inject(&[0x0d, 8, request.len() as u8]), None);
+    rig.read(SERVER, id, &mut text);
     assert_eq!(
         String::from_utf8_lossy(&text),
         "GET / HTTP/1.1\r\nhost: node\r\nx-new: 1\r\n\r\n"
@@ -206,19 +206,19 @@ fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
 
 #[test]
 fn random_frames_break_nothing_and_leak_nothing() {
-    let mut world = World::new(0);
+    let mut rig = Rig::new(0);
     for _ in 0..short_or_long(150, 4_500) {
-        let id = world.open();
+        let id = rig.open();
         let mut accepted = Vec::new();
-        while world.sides[SERVER]
+        while rig.sides[SERVER]
             .quic
             .connections()
             .all(|it| it.failure().is_none())
         {
-            let (prng, mut frame) = (&mut world.prng, Vec::new());
+            let (prng, mut frame) = (&mut rig.prng, Vec::new());
             let stream = [0, 4, 8, 12, 6, 10][prng.below(6) as usize];
             match prng.below(6) {
-                0 => put(
+                0 => put_varints(
                     &mut frame,
                     &[
                         prng.below(0x1f),
@@ -229,7 +229,7 @@ fn random_frames_break_nothing_and_leak_nothing() {
                         0,
                     ],
                 ),
-                1 => put(
+                1 => put_varints(
                     &mut frame,
                     &[
                         [4, 5, 0x11][prng.below(3) as usize],
@@ -238,32 +238,31 @@ fn random_frames_break_nothing_and_leak_nothing() {
                         0,
                     ],
                 ),
-                2 => put(
+                2 => put_varints(
                     &mut frame,
                     &[0x0c, stream, prng.below(40), 0, 1, prng.below(64)],
                 ),
                 _ => frame = stream_frame(stream, &headers(&[("cookie", "a")]), prng.one_in(4)),
             }
             if prng.one_in(3) {
-                let place = prng.below(frame.len() as u64) as usize;
-                frame[place] = prng.below(256) as u8;
+                let index = prng.below(frame.len() as u64) as usize;
+                frame[index] = prng.below(256) as u8;
             }
-            world.inject(&frame);
-            world.sides[SERVER].quic.transmit(&mut |_, _| {});
-            accepted.extend(world.streams(SERVER).accept(SERVICE));
-            if let Some(id) = accepted.pop_if(|_| world.prng.one_in(3)) {
-                world.read(SERVER, id, &mut Vec::new());
-                world
-                    .streams(SERVER)
+            rig.inject(&frame);
+            rig.sides[SERVER].quic.transmit(&mut |_, _| {});
+            accepted.extend(rig.streams(SERVER).accept(SERVICE));
+            if let Some(id) = accepted.pop_if(|_| rig.prng.one_in(3)) {
+                rig.read(SERVER, id, &mut Vec::new());
+                rig.streams(SERVER)
                     .write(id, b"HTTP/1.1 200 OK\r\n\r\nbody");
-                world.streams(SERVER).release(id);
+                rig.streams(SERVER).release(id);
             }
         }
         accepted
             .into_iter()
-            .for_each(|id| world.streams(SERVER).release(id));
-        world.streams(CLIENT).release(id);
-        assert_eq!(world.streams(SERVER).accept(SERVICE), None);
-        world.expect_empty();
+            .for_each(|id| rig.streams(SERVER).release(id));
+        rig.streams(CLIENT).release(id);
+        assert_eq!(rig.streams(SERVER).accept(SERVICE), None);
+        rig.expect_empty();
     }
 }

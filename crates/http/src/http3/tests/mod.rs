@@ -4,7 +4,7 @@ mod attacks;
 mod transfers;
 
 use super::*;
-use crate::quic::Path;
+use crate::quic::QuicPath;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
@@ -27,23 +27,23 @@ const fn at(host: u8, port: u16) -> Endpoint {
     }
 }
 
-struct World {
+struct Rig {
     now: Instant,
     sides: [Http3; 2],
     config: Config,
     prng: Prng,
     /// Where the server sees the client.
-    client_at: Endpoint,
+    client_address: Endpoint,
     /// One datagram in so many is lost, and as many are repeated, delayed and damaged.
     faults_one_in: u64,
-    is_cut: bool,
+    is_partitioned: bool,
     /// By their arrival; with the side that gets them.
     link: BTreeMap<(Instant, u64), (usize, Endpoint, Vec<u8>)>,
     sent_bytes: [usize; 2],
     count: u64,
 }
 
-impl World {
+impl Rig {
     fn new(seed: u64) -> Self {
         let provider = Provider::new([seed as u8; 32]);
         provider.set_time(1_800_000_000);
@@ -57,9 +57,9 @@ impl World {
             sides,
             config: Config::new(&provider, own, (Vec::new(), None), Roots::public()).unwrap(),
             prng: Prng::new(seed),
-            client_at: at(1, 50_000),
+            client_address: at(1, 50_000),
             faults_one_in: u64::MAX,
-            is_cut: false,
+            is_partitioned: false,
             link: BTreeMap::new(),
             sent_bytes: [0; 2],
             count: 0,
@@ -75,27 +75,25 @@ impl World {
     }
 
     fn connect(&mut self, name: &str) -> StreamId {
-        let protection = Protection::Tls(name.into());
+        let tls_mode = Protection::Tls(name.into());
         self.streams(CLIENT)
-            .connect_with(at(2, 443), &protection, Alpn::Http3)
+            .connect_with(at(2, 443), &tls_mode, Alpn::Http3)
             .unwrap()
     }
 
     /// A request whose connection is established on both sides.
     fn open(&mut self) -> StreamId {
         let id = self.connect("node0.example");
-        self.until(|world| {
-            world.streams(CLIENT).state(id) == StreamState::Open && world.link.is_empty()
-        });
+        self.until(|rig| rig.streams(CLIENT).state(id) == StreamState::Open && rig.link.is_empty());
         id
     }
 
     /// Sends a request, and returns it as the server has it.
-    fn ask(&mut self, id: StreamId, request: &[u8]) -> StreamId {
+    fn send_request(&mut self, id: StreamId, request: &[u8]) -> StreamId {
         assert_eq!(self.streams(CLIENT).write(id, request), request.len());
         let mut accepted = None;
-        self.until(|world| {
-            accepted = world.streams(SERVER).accept(SERVICE);
+        self.until(|rig| {
+            accepted = rig.streams(SERVER).accept(SERVICE);
             accepted.is_some()
         });
         accepted.unwrap()
@@ -117,7 +115,7 @@ impl World {
         };
         self.sides[side]
             .quic
-            .receive(Path { local, remote }, datagram);
+            .receive(QuicPath { local, remote }, datagram);
     }
 
     fn carry(&mut self, to: usize, client: Endpoint, mut datagram: Vec<u8>) {
@@ -126,10 +124,10 @@ impl World {
         let [is_lost, is_repeated, is_late, is_damaged] =
             [(); 4].map(|()| self.prng.one_in(self.faults_one_in));
         if is_damaged {
-            let place = self.prng.below(datagram.len() as u64) as usize;
-            datagram[place] ^= 1 << self.prng.below(8);
+            let index = self.prng.below(datagram.len() as u64) as usize;
+            datagram[index] ^= 1 << self.prng.below(8);
         }
-        let is_gone = is_lost || self.is_cut || client != self.client_at;
+        let is_gone = is_lost || self.is_partitioned || client != self.client_address;
         for _ in 0..usize::from(!is_gone) + usize::from(is_repeated && !is_gone) {
             let delay = Duration::from_millis(10 + u64::from(is_late) * self.prng.below(30));
             self.count += 1;
@@ -145,14 +143,14 @@ impl World {
         for side in [CLIENT, SERVER] {
             let (quic, mut sent) = (&mut self.sides[side].quic, Vec::new());
             while let Some((serial, job)) = quic.next_job() {
-                quic.on_computed(serial, Ok(job.run(&self.config)));
+                quic.on_job_done(serial, Ok(job.run(&self.config)));
             }
             quic.transmit(&mut |path, bytes| sent.push((path.remote, bytes.to_vec())));
             for (remote, bytes) in sent {
                 self.carry(
                     1 - side,
                     if side == CLIENT {
-                        self.client_at
+                        self.client_address
                     } else {
                         remote
                     },
@@ -195,7 +193,7 @@ impl World {
         for side in &self.sides {
             assert!(
                 side.sessions.is_empty()
-                    && side.news.is_empty()
+                    && side.events.is_empty()
                     && side.quic.connections().count() == 0
             );
             side.quic

@@ -1,12 +1,12 @@
 //! The frames of streams: received, sent, delivered and lost.
 
-use super::{BUFFER_LARGEST, ONE_WAY, Stream, StreamTable, Writing};
-use crate::http2::memory::Purpose;
-use crate::quic::Shared;
-use crate::quic::frame::{self, Fault};
-use crate::quic::parameters::Parameters;
-use crate::quic::space::{Carried, Control};
-use crate::quic::wire::put;
+use super::{BUFFER_LARGEST, QuicStream, SendState, StreamTable, UNIDIRECTIONAL};
+use crate::http2::memory::ReservePurpose;
+use crate::quic::QuicShared;
+use crate::quic::frame::{self, QuicError};
+use crate::quic::parameters::TransportParameters;
+use crate::quic::space::{ControlFrame, SentFrame};
+use crate::quic::wire::put_varints;
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -14,7 +14,7 @@ use core::ops::Range;
 const FRAME_BYTES_MAX: usize = 1 + 8 + 8 + 2;
 
 impl StreamTable {
-    pub fn on_parameters(&mut self, peer: &Parameters) {
+    pub fn on_parameters(&mut self, peer: &TransportParameters) {
         (self.peer_windows, self.peer_limit) = (peer.windows, peer.max_data);
         self.on_max_streams(0, peer.streams[0]);
         self.on_max_streams(1, peer.streams[1]);
@@ -31,17 +31,17 @@ impl StreamTable {
     }
 
     /// The stream that a frame names, unless it is over. A new one opens all before it, too (3.2).
-    fn named(
+    fn get_or_open(
         &mut self,
         id: u64,
         is_from_sender: bool,
-        shared: &mut Shared,
-    ) -> Result<Option<&mut Stream>, Fault> {
+        shared: &mut QuicShared,
+    ) -> Result<Option<&mut QuicStream>, QuicError> {
         let (kind, index, is_own) = (id as usize & 3, id >> 2, id & 1 == self.side);
-        Fault::STREAM_STATE.unless(id & ONE_WAY == 0 || is_own != is_from_sender)?;
+        QuicError::STREAM_STATE.unless(id & UNIDIRECTIONAL == 0 || is_own != is_from_sender)?;
         match is_own {
-            true => Fault::STREAM_STATE.unless(index < self.opened[kind])?,
-            false => Fault::STREAM_LIMIT.unless(index < self.allowed[kind])?,
+            true => QuicError::STREAM_STATE.unless(index < self.opened[kind])?,
+            false => QuicError::STREAM_LIMIT.unless(index < self.allowed[kind])?,
         }
         while self.opened[kind] <= index {
             self.add(kind, shared);
@@ -55,79 +55,102 @@ impl StreamTable {
         id: u64,
         (offset, data): (u64, &[u8]),
         is_last: bool,
-        shared: &mut Shared,
-    ) -> Result<bool, Fault> {
-        let Some(stream) = self.named(id, true, shared)? else {
+        shared: &mut QuicShared,
+    ) -> Result<bool, QuicError> {
+        let Some(stream) = self.get_or_open(id, true, shared)? else {
             return Ok(true);
         };
-        stream.reach(offset + data.len() as u64, is_last)?;
+        stream.record_offset(offset + data.len() as u64, is_last)?;
         let is_wanted = stream.stopped.is_none() && !stream.is_reset && !stream.is_refused;
-        let is_taken = !is_wanted || stream.inbox.maybe_add(offset, data);
-        self.settle(id, shared);
+        let is_taken = !is_wanted || stream.receive_buffer.try_insert(offset, data);
+        self.on_change(id, shared);
         Ok(is_taken)
     }
 
-    pub fn on_reset(&mut self, id: u64, size: u64, shared: &mut Shared) -> Result<(), Fault> {
-        if let Some(stream) = self.named(id, true, shared)? {
-            let was_read_out = stream.is_read_out();
-            stream.reach(size, true)?;
-            stream.is_reset = !was_read_out;
-            self.settle(id, shared);
+    pub fn on_reset(
+        &mut self,
+        id: u64,
+        size: u64,
+        shared: &mut QuicShared,
+    ) -> Result<(), QuicError> {
+        if let Some(stream) = self.get_or_open(id, true, shared)? {
+            let was_fully_read = stream.is_fully_read();
+            stream.record_offset(size, true)?;
+            stream.is_reset = !was_fully_read;
+            self.on_change(id, shared);
         }
         Ok(())
     }
 
-    pub fn on_stop(&mut self, id: u64, code: u64, shared: &mut Shared) -> Result<(), Fault> {
-        self.named(id, false, shared)?;
+    pub fn on_stop(
+        &mut self,
+        id: u64,
+        code: u64,
+        shared: &mut QuicShared,
+    ) -> Result<(), QuicError> {
+        self.get_or_open(id, false, shared)?;
         self.reset(id, code);
-        self.settle(id, shared);
+        self.on_change(id, shared);
         Ok(())
     }
 
-    pub fn on_window(&mut self, id: u64, limit: u64, shared: &mut Shared) -> Result<(), Fault> {
-        if let Some(stream) = self.named(id, false, shared)? {
+    pub fn on_max_stream_data(
+        &mut self,
+        id: u64,
+        limit: u64,
+        shared: &mut QuicShared,
+    ) -> Result<(), QuicError> {
+        if let Some(stream) = self.get_or_open(id, false, shared)? {
             stream.peer_limit = stream.peer_limit.max(limit);
             self.sendable.insert(id);
         }
         Ok(())
     }
 
-    pub fn on_delivered(&mut self, id: u64, range: Range<u64>, is_last: bool, shared: &mut Shared) {
+    pub fn on_delivered(
+        &mut self,
+        id: u64,
+        range: Range<u64>,
+        is_last: bool,
+        shared: &mut QuicShared,
+    ) {
         let Some(stream) = self.all.get_mut(&id) else {
             return;
         };
         // Most of the buffer was on its way at once.
         let more = stream.capacity;
-        let is_tight = stream.outbox.sent.saturating_sub(range.start) > more as u64 * 3 / 4;
+        let is_tight = stream.send_buffer.sent.saturating_sub(range.start) > more as u64 * 3 / 4;
         if is_tight
-            && stream.writing == Writing::Open
+            && stream.send_state == SendState::Open
             && more < BUFFER_LARGEST
-            && shared.memory.maybe_take(self.account, more, Purpose::Speed)
+            && shared
+                .memory
+                .try_reserve(self.account, more, ReservePurpose::GrowWindow)
         {
             stream.capacity += more;
             stream.charged += more;
             self.charged += more;
         }
-        stream.outbox.on_acknowledged(range);
+        stream.send_buffer.on_acknowledged(range);
         if is_last && !stream.is_cancelled() {
-            stream.writing = Writing::Delivered;
+            stream.send_state = SendState::Delivered;
         }
         self.sendable.insert(id);
-        self.settle(id, shared);
+        self.on_change(id, shared);
     }
 
-    pub fn on_reset_delivered(&mut self, id: u64, shared: &mut Shared) {
+    pub fn on_reset_delivered(&mut self, id: u64, shared: &mut QuicShared) {
         if let Some(stream) = self.all.get_mut(&id) {
-            stream.writing = Writing::Reset;
-            self.settle(id, shared);
+            stream.send_state = SendState::Reset;
+            self.on_change(id, shared);
         }
     }
 
     pub fn on_lost(&mut self, id: u64, range: Range<u64>, is_last: bool) {
         if let Some(stream) = self.all.get_mut(&id) {
-            stream.outbox.on_lost(range);
-            if is_last && stream.writing == Writing::Finished {
-                stream.writing = Writing::Finishing;
+            stream.send_buffer.on_lost(range);
+            if is_last && stream.send_state == SendState::Finished {
+                stream.send_state = SendState::Finishing;
             }
             self.sendable.insert(id);
         }
@@ -138,36 +161,41 @@ impl StreamTable {
     }
 
     /// Appends the frame, unless it is no longer needed.
-    pub fn put_control(&self, control: Control, out: &mut Vec<u8>) {
+    pub fn put_control(&self, control: ControlFrame, out: &mut Vec<u8>) {
         let find = |id| self.all.get(&id);
         match control {
-            Control::MaxStreams(kind) => put(
+            ControlFrame::MaxStreams(kind) => put_varints(
                 out,
                 &[frame::MAX_STREAMS + kind as u64 / 2, self.allowed[kind]],
             ),
-            Control::Window(id) if let Some(stream) = find(id).filter(|it| it.size.is_none()) => {
-                put(out, &[frame::MAX_STREAM_DATA, id, stream.limit]);
+            ControlFrame::MaxStreamData(id)
+                if let Some(stream) = find(id).filter(|it| it.final_size.is_none()) =>
+            {
+                put_varints(out, &[frame::MAX_STREAM_DATA, id, stream.limit]);
             }
-            Control::Stop(id)
+            ControlFrame::StopSending(id)
                 if let Some(code) = find(id)
-                    .filter(|it| it.size.is_none())
+                    .filter(|it| it.final_size.is_none())
                     .and_then(|it| it.stopped) =>
             {
-                put(out, &[frame::STOP_SENDING, id, code]);
+                put_varints(out, &[frame::STOP_SENDING, id, code]);
             }
-            Control::Reset(id)
+            ControlFrame::ResetStream(id)
                 if let Some(stream) = find(id)
-                    && let Writing::Resetting(code) = stream.writing =>
+                    && let SendState::Resetting(code) = stream.send_state =>
             {
-                put(out, &[frame::RESET_STREAM, id, code, stream.outbox.sent]);
+                put_varints(
+                    out,
+                    &[frame::RESET_STREAM, id, code, stream.send_buffer.sent],
+                );
             }
             _ => {}
         }
     }
 
     /// Appends data until `out` has `room` bytes.
-    pub fn put_data(&mut self, room: usize, out: &mut Vec<u8>, carried: &mut Vec<Carried>) {
-        while let Some(most @ 1..) = room.checked_sub(out.len() + FRAME_BYTES_MAX)
+    pub fn put_data(&mut self, capacity: usize, out: &mut Vec<u8>, frames: &mut Vec<SentFrame>) {
+        while let Some(length_max @ 1..) = capacity.checked_sub(out.len() + FRAME_BYTES_MAX)
             && let Some(&id) = self
                 .sendable
                 .range(self.last_sent + 1..)
@@ -179,21 +207,21 @@ impl StreamTable {
                 self.sendable.remove(&id);
                 continue;
             };
-            let before = stream.outbox.sent;
+            let before = stream.send_buffer.sent;
             let limit = stream
                 .peer_limit
                 .min(before + self.peer_limit - self.sent_bytes);
-            let range = stream.outbox.take(most, limit);
-            self.sent_bytes += stream.outbox.sent - before;
-            let is_last =
-                stream.writing == Writing::Finishing && range.end == stream.outbox.written();
+            let range = stream.send_buffer.take(length_max, limit);
+            self.sent_bytes += stream.send_buffer.sent - before;
+            let is_last = stream.send_state == SendState::Finishing
+                && range.end == stream.send_buffer.written();
             if is_last {
-                stream.writing = Writing::Finished;
+                stream.send_state = SendState::Finished;
             } else if range.is_empty() {
                 self.sendable.remove(&id);
                 continue;
             }
-            put(
+            put_varints(
                 out,
                 &[
                     frame::STREAM | u64::from(is_last),
@@ -202,21 +230,21 @@ impl StreamTable {
                     range.end - range.start,
                 ],
             );
-            stream.outbox.copy(&range, out);
-            carried.push(Carried::Stream(id, range, is_last));
+            stream.send_buffer.copy(&range, out);
+            frames.push(SentFrame::Stream(id, range, is_last));
         }
     }
 }
 
-impl Stream {
+impl QuicStream {
     /// The peer has sent up to there (4.5).
-    fn reach(&mut self, end: u64, is_last: bool) -> Result<(), Fault> {
-        self.highest = self.highest.max(end);
-        let size = self.size.or(is_last.then_some(end));
-        Fault::FINAL_SIZE
-            .unless(size.is_none_or(|it| self.highest <= it && (!is_last || end == it)))?;
-        Fault::FLOW_CONTROL.unless(end <= self.limit)?;
-        self.size = size;
+    fn record_offset(&mut self, end: u64, is_last: bool) -> Result<(), QuicError> {
+        self.highest_received = self.highest_received.max(end);
+        let size = self.final_size.or(is_last.then_some(end));
+        QuicError::FINAL_SIZE
+            .unless(size.is_none_or(|it| self.highest_received <= it && (!is_last || end == it)))?;
+        QuicError::FLOW_CONTROL.unless(end <= self.limit)?;
+        self.final_size = size;
         Ok(())
     }
 }

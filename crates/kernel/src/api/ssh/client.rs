@@ -13,31 +13,31 @@ use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_ssh::{Connection, Event, Fingerprint, Outcome, Program, Size, SshError, Stream};
 
 /// Time enough to type the passphrase of a key.
-const LOGIN_WITHIN: Duration = Duration::from_secs(60);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// A silent client is asked for a sign of life after the first, and given up after the second.
 const PING_AFTER: Duration = Duration::from_secs(60);
-const ANSWER_WITHIN: Duration = Duration::from_secs(180);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(180);
 /// For a transfer that has a file open, and does nothing with it.
-const STALL_LIMIT: Duration = Duration::from_secs(60);
-const READS_A_STEP: usize = 16;
-const READ_BYTES_A_STEP: usize = 32 * 1024;
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const READS_PER_STEP: usize = 16;
+const READ_BYTES_PER_STEP: usize = 32 * 1024;
 
 /// What a step is handed.
-pub struct Turn<'a> {
+pub struct SshStepContext<'a> {
     pub now: Instant,
     pub is_authorized: &'a dyn Fn(&Fingerprint) -> bool,
     pub has_keys: bool,
     pub has_spare_memory: bool,
     pub is_powering_off: bool,
     pub counters: &'a mut SshCounters,
-    pub notices: &'a mut Vec<Notice>,
+    pub notices: &'a mut Vec<SshNotice>,
 }
 
-pub enum Notice {
+pub enum SshNotice {
     LoggedIn(IpAddr, Fingerprint),
     Refused(IpAddr),
     /// It has left without logging in; with the first key that was refused.
-    GaveUp(IpAddr, Fingerprint),
+    LoginAbandoned(IpAddr, Fingerprint),
     Failed(IpAddr, SshError),
     /// With whether it has a terminal.
     Started(SharedPipe, Program, bool),
@@ -46,8 +46,8 @@ pub enum Notice {
 
 /// Why a connection ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum End {
-    Left,
+pub enum SshCloseReason {
+    PeerClosed,
     Failed(SshError),
     TimedOut,
     Displaced,
@@ -58,24 +58,24 @@ pub enum End {
     PowerOff,
 }
 
-pub struct Client {
+pub struct SshClient {
     pub number: u64,
     pub peer: IpAddr,
     pub connection: Box<Connection>,
     /// Once it has logged in.
     pub key: Option<Fingerprint>,
     first_refused: Option<Fingerprint>,
-    pub seats: Vec<Seat>,
-    pub since: Instant,
+    pub channels: Vec<SessionChannel>,
+    pub connected_at: Instant,
     stream: StreamId,
-    pub heard: Instant,
+    pub last_received: Instant,
     is_pinged: bool,
     /// It is closed in its next step.
-    pub end: Option<End>,
+    pub close_reason: Option<SshCloseReason>,
 }
 
 /// A channel whose program was started.
-pub struct Seat {
+pub struct SessionChannel {
     pub pipe: SharedPipe,
     pub kind: &'static str,
     pub is_admitted: bool,
@@ -83,10 +83,10 @@ pub struct Seat {
     /// Bytes of input that the window still counts.
     unconsumed: usize,
     /// When a byte last moved, or it last held nothing.
-    moved: Instant,
+    last_progress: Instant,
 }
 
-impl Client {
+impl SshClient {
     pub fn new(
         number: u64,
         stream: StreamId,
@@ -100,67 +100,75 @@ impl Client {
             connection: Box::new(connection),
             key: None,
             first_refused: None,
-            seats: Vec::new(),
-            since: now,
+            channels: Vec::new(),
+            connected_at: now,
             stream,
-            heard: now,
+            last_received: now,
             is_pinged: false,
-            end: None,
+            close_reason: None,
         }
     }
 
     pub fn deadline(&self) -> Instant {
-        let stalls = self.seats.iter().filter_map(Seat::deadline);
+        let stalls = self.channels.iter().filter_map(SessionChannel::deadline);
         stalls.fold(self.own_deadline(), Instant::min)
     }
 
     fn own_deadline(&self) -> Instant {
         match (self.key, self.is_pinged) {
-            (None, _) => self.since + LOGIN_WITHIN,
-            (Some(_), false) => self.heard + PING_AFTER,
-            (Some(_), true) => self.heard + ANSWER_WITHIN,
+            (None, _) => self.connected_at + LOGIN_TIMEOUT,
+            (Some(_), false) => self.last_received + PING_AFTER,
+            (Some(_), true) => self.last_received + KEEPALIVE_TIMEOUT,
         }
     }
 
     /// Says whether something has moved.
-    pub fn step(&mut self, streams: &mut dyn Streams, turn: &mut Turn<'_>) -> Result<bool, End> {
+    pub fn step(
+        &mut self,
+        streams: &mut dyn Streams,
+        cx: &mut SshStepContext<'_>,
+    ) -> Result<bool, SshCloseReason> {
         if let Some(key) = self.key {
             let lines = self
-                .seats
+                .channels
                 .iter()
-                .filter_map(|it| it.pipe.borrow_mut().begun.take());
-            turn.notices
-                .extend(lines.map(|line| Notice::Line(key, line)));
+                .filter_map(|it| it.pipe.borrow_mut().started_line.take());
+            cx.notices
+                .extend(lines.map(|line| SshNotice::Line(key, line)));
         }
-        self.check(streams, turn)?;
-        let mut has_moved = self.read(streams, turn)?;
-        self.seats.retain_mut(|seat| {
-            let stepped = seat.step(&mut self.connection, turn);
-            has_moved |= stepped != Some(false);
+        self.check(streams, cx)?;
+        let mut has_progressed = self.read(streams, cx)?;
+        self.channels.retain_mut(|session| {
+            let stepped = session.step(&mut self.connection, cx);
+            has_progressed |= stepped != Some(false);
             stepped.is_some()
         });
-        has_moved |= self.write(streams);
-        if turn.is_powering_off && !self.connection.has_channels() {
-            return Err(End::PowerOff);
+        has_progressed |= self.write(streams);
+        if cx.is_powering_off && !self.connection.has_channels() {
+            return Err(SshCloseReason::PowerOff);
         }
-        Ok(has_moved)
+        Ok(has_progressed)
     }
 
-    fn check(&mut self, streams: &dyn Streams, turn: &Turn<'_>) -> Result<(), End> {
-        self.end.map_or(Ok(()), Err)?;
+    fn check(
+        &mut self,
+        streams: &dyn Streams,
+        cx: &SshStepContext<'_>,
+    ) -> Result<(), SshCloseReason> {
+        self.close_reason.map_or(Ok(()), Err)?;
         match streams.state(self.stream) {
-            StreamState::Gone => return Err(End::Left),
+            StreamState::Closed => return Err(SshCloseReason::PeerClosed),
             StreamState::Ended if streams.readable(self.stream).is_empty() => {
-                return Err(End::Left);
+                return Err(SshCloseReason::PeerClosed);
             }
             _ => {}
         }
-        if !turn.has_keys || self.key.is_some_and(|key| !(turn.is_authorized)(&key)) {
-            return Err(End::KeyRemoved);
+        if !cx.has_keys || self.key.is_some_and(|key| !(cx.is_authorized)(&key)) {
+            return Err(SshCloseReason::KeyRemoved);
         }
-        if turn.now >= self.own_deadline() {
+        if cx.now >= self.own_deadline() {
             if self.key.is_none() || self.is_pinged {
-                return Err(End::TimedOut);
+                return Err(SshCloseReason::TimedOut);
             }
             self.is_pinged = true;
             self.connection.ping();
@@ -168,26 +176,28 @@ impl Client {
         Ok(())
     }
 
-    fn read(&mut self, streams: &mut dyn Streams, turn: &mut Turn<'_>) -> Result<bool, End> {
+    fn read(
+        &mut self,
+        streams: &mut dyn Streams,
+        cx: &mut SshStepContext<'_>,
+    ) -> Result<bool, SshCloseReason> {
         let mut total = 0;
-        for _ in 0..READS_A_STEP {
+        for _ in 0..READS_PER_STEP {
             let bytes = streams.readable(self.stream);
-            if bytes.is_empty() || total >= READ_BYTES_A_STEP {
+            if bytes.is_empty() || total >= READ_BYTES_PER_STEP {
                 break;
             }
             let (taken, event) = self
                 .connection
-                .receive(bytes, turn.is_authorized)
-                .map_err(End::Failed)?;
+                .receive(bytes, cx.is_authorized)
+                .map_err(SshCloseReason::Failed)?;
             if taken == 0 {
                 break;
             }
             streams.consume(self.stream, taken);
             total += taken;
-            (self.heard, self.is_pinged) = (turn.now, false);
-            event
-                .into_iter()
-                .for_each(|event| self.on_event(event, turn));
+            (self.last_received, self.is_pinged) = (cx.now, false);
+            event.into_iter().for_each(|event| self.on_event(event, cx));
         }
         Ok(total > 0)
     }
@@ -203,96 +213,107 @@ impl Client {
 
     pub fn on_outcome(&mut self, outcome: Option<Outcome>) -> Option<Event> {
         match outcome.map(|it| self.connection.on_outcome(it)) {
-            None => self.end = Some(End::Full),
+            None => self.close_reason = Some(SshCloseReason::Full),
             Some(Ok(event)) => return event,
-            Some(Err(error)) => self.end = Some(End::Failed(error)),
+            Some(Err(error)) => self.close_reason = Some(SshCloseReason::Failed(error)),
         }
         None
     }
 
     /// One if it is logged in and not about to be closed.
     pub fn logins(&self) -> usize {
-        usize::from(self.key.is_some() && self.end.is_none())
+        usize::from(self.key.is_some() && self.close_reason.is_none())
     }
 
     /// Sessions that were admitted and have not ended.
     pub fn sessions(&self) -> usize {
-        let is_running = |it: &&Seat| it.is_admitted && it.pipe.borrow().verdict.is_none();
-        self.seats.iter().filter(is_running).count()
+        let is_running =
+            |it: &&SessionChannel| it.is_admitted && it.pipe.borrow().verdict.is_none();
+        self.channels.iter().filter(is_running).count()
     }
 
-    pub fn on_event(&mut self, event: Event, turn: &mut Turn<'_>) {
+    pub fn on_event(&mut self, event: Event, cx: &mut SshStepContext<'_>) {
         match event {
             Event::LoggedIn(key) => {
                 self.key = Some(key);
-                turn.counters.logins += 1;
-                turn.notices.push(Notice::LoggedIn(self.peer, key));
+                cx.counters.logins += 1;
+                cx.notices.push(SshNotice::LoggedIn(self.peer, key));
             }
             Event::Refused(key) => {
                 self.first_refused.get_or_insert(key);
-                turn.counters.keys_refused += 1;
-                turn.notices.push(Notice::Refused(self.peer));
+                cx.counters.keys_refused += 1;
+                cx.notices.push(SshNotice::Refused(self.peer));
             }
-            Event::Rekeyed => turn.counters.rekeys += 1,
+            Event::Rekeyed => cx.counters.rekeys += 1,
             Event::Started(channel, program, size) => {
-                let seat = Seat::new(channel, &program, turn.now);
-                seat.pipe.borrow_mut().size = size.and_then(usable);
-                turn.notices
-                    .push(Notice::Started(seat.pipe.clone(), program, size.is_some()));
-                self.seats.push(seat);
+                let session = SessionChannel::new(channel, &program, cx.now);
+                session.pipe.borrow_mut().size = size.and_then(usable);
+                cx.notices.push(SshNotice::Started(
+                    session.pipe.clone(),
+                    program,
+                    size.is_some(),
+                ));
+                self.channels.push(session);
             }
-            Event::Resized(channel, size) => {
-                self.at(channel, |seat| seat.pipe.borrow_mut().size = usable(size))
-            }
-            Event::Data(channel, bytes) => self.at(channel, |seat| seat.on_data(&bytes)),
-            Event::InputEnded(channel) => self.at(channel, |seat| {
-                seat.pipe.borrow_mut().has_input_ended = true
+            Event::Resized(channel, size) => self.with_channel(channel, |session| {
+                session.pipe.borrow_mut().size = usable(size)
             }),
-            Event::Closed(channel) => self.seats.retain(|it| it.channel != channel),
+            Event::Data(channel, bytes) => {
+                self.with_channel(channel, |session| session.on_data(&bytes))
+            }
+            Event::InputEnded(channel) => self.with_channel(channel, |session| {
+                session.pipe.borrow_mut().has_input_ended = true
+            }),
+            Event::Closed(channel) => self.channels.retain(|it| it.channel != channel),
         }
     }
 
-    fn at(&mut self, channel: u32, change: impl FnOnce(&mut Seat)) {
-        if let Some(seat) = self.seats.iter_mut().find(|it| it.channel == channel) {
-            change(seat);
-            seat.pipe.borrow().ring();
+    fn with_channel(&mut self, channel: u32, change: impl FnOnce(&mut SessionChannel)) {
+        if let Some(session) = self.channels.iter_mut().find(|it| it.channel == channel) {
+            change(session);
+            session.pipe.borrow().notify();
         }
     }
 
-    pub fn close(&mut self, end: End, streams: &mut dyn Streams, turn: &mut Turn<'_>) {
+    pub fn close(
+        &mut self,
+        reason: SshCloseReason,
+        streams: &mut dyn Streams,
+        cx: &mut SshStepContext<'_>,
+    ) {
         if let (None, Some(key)) = (self.key, self.first_refused) {
-            turn.notices.push(Notice::GaveUp(self.peer, key));
+            cx.notices.push(SshNotice::LoginAbandoned(self.peer, key));
         }
-        let counters = &mut *turn.counters;
-        match end {
-            End::Left | End::Failed(SshError::Disconnected) => {}
-            End::Failed(error) => {
+        let counters = &mut *cx.counters;
+        match reason {
+            SshCloseReason::PeerClosed | SshCloseReason::Failed(SshError::Disconnected) => {}
+            SshCloseReason::Failed(error) => {
                 counters.protocol_errors += 1;
-                turn.notices.push(Notice::Failed(self.peer, error));
+                cx.notices.push(SshNotice::Failed(self.peer, error));
                 self.connection.fail(error);
             }
-            End::TimedOut => {
+            SshCloseReason::TimedOut => {
                 counters.timed_out += 1;
                 self.connection.disconnect("timed out");
             }
-            End::Displaced => {
+            SshCloseReason::Displaced => {
                 counters.displaced += 1;
                 self.connection
                     .disconnect("too many clients are logging in");
             }
-            End::Full => {
+            SshCloseReason::Full => {
                 counters.refused += 1;
                 self.connection
                     .disconnect("too many connections; try again later");
             }
-            End::Evicted => {
+            SshCloseReason::Evicted => {
                 counters.displaced += 1;
                 self.connection
                     .disconnect("another key needs a session, and yours has the most");
             }
-            End::KeyRemoved => self.connection.disconnect("the key was removed"),
+            SshCloseReason::KeyRemoved => self.connection.disconnect("the key was removed"),
             // A client whose sessions have ended leaves by itself; a message would replace their exit status.
-            End::PowerOff => {}
+            SshCloseReason::PowerOff => {}
         }
         self.write(streams);
         streams.finish(self.stream);
@@ -300,7 +321,7 @@ impl Client {
     }
 }
 
-impl Seat {
+impl SessionChannel {
     fn new(channel: u32, program: &Program, now: Instant) -> Self {
         Self {
             pipe: SharedPipe::default(),
@@ -312,7 +333,7 @@ impl Seat {
             channel,
             is_admitted: false,
             unconsumed: 0,
-            moved: now,
+            last_progress: now,
         }
     }
 
@@ -330,12 +351,12 @@ impl Seat {
         self.pipe
             .borrow()
             .is_holding
-            .then_some(self.moved + STALL_LIMIT)
+            .then_some(self.last_progress + STALL_TIMEOUT)
     }
 
     /// Says whether something has moved; `None` once it has ended.
-    fn step(&mut self, connection: &mut Connection, turn: &mut Turn<'_>) -> Option<bool> {
-        let is_stalled = self.deadline().is_some_and(|at| turn.now >= at);
+    fn step(&mut self, connection: &mut Connection, cx: &mut SshStepContext<'_>) -> Option<bool> {
+        let is_stalled = self.deadline().is_some_and(|at| cx.now >= at);
         let pipe = &mut *self.pipe.borrow_mut();
         if pipe.verdict.is_some() {
             pipe.input = Default::default();
@@ -353,32 +374,32 @@ impl Seat {
             sent += count;
         }
         pipe.counts.sent_bytes += sent as u64;
-        let has_moved = consumed + sent > 0;
-        if has_moved || !pipe.is_holding {
-            self.moved = turn.now;
+        let has_progressed = consumed + sent > 0;
+        if has_progressed || !pipe.is_holding {
+            self.last_progress = cx.now;
         }
         if sent > 0 {
-            pipe.ring();
+            pipe.notify();
         }
         let verdict = match pipe.verdict {
             Some(verdict) if pipe.output.is_empty() && pipe.errors.is_empty() => verdict,
-            None if turn.is_powering_off => Verdict::Failed,
-            _ if is_stalled && !has_moved => {
-                turn.counters.timed_out += 1;
+            None if cx.is_powering_off => Verdict::Failed,
+            _ if is_stalled && !has_progressed => {
+                cx.counters.timed_out += 1;
                 Verdict::Failed
             }
-            _ => return Some(has_moved),
+            _ => return Some(has_progressed),
         };
         connection.exit(self.channel, exit_status(verdict));
         None
     }
 }
 
-impl Drop for Seat {
+impl Drop for SessionChannel {
     fn drop(&mut self) {
         let mut pipe = self.pipe.borrow_mut();
-        pipe.is_gone = true;
-        pipe.ring();
+        pipe.is_disconnected = true;
+        pipe.notify();
     }
 }
 
@@ -396,7 +417,7 @@ const fn exit_status(verdict: Verdict) -> u32 {
         Verdict::Succeeded => 0,
         Verdict::Failed => 1,
         Verdict::Malformed => 2,
-        Verdict::Forbidden | Verdict::NotALook => 126,
+        Verdict::Forbidden | Verdict::NotReadOnly => 126,
         Verdict::Unknown => 127,
     }
 }

@@ -11,30 +11,32 @@ mod sftp;
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::security::audit::{self, Event, Kind, Outcome, Verb};
+use crate::security::audit::{self, Kind, Outcome, TrailEvent, Verb};
 use crate::storage::Storage;
-use crate::subsystem::{Around, Entry, Login, Saved, SharedPipe, Subsystem};
+use crate::subsystem::{
+    KernelContext, Login, SavedSettings, SharedPipe, Subsystem, SubsystemEntry,
+};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use client::Notice;
+use client::SshNotice;
 use core::net::IpAddr;
 use rayos_base::digest::{Digest, sha256};
-use rayos_base::evidence::{self, Deed, Suspect};
+use rayos_base::evidence::{self, Suspect, SuspectAction};
 use rayos_base::fixed::Text;
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::measurement::Visit;
 use rayos_base::metric::Usage;
-use rayos_base::offenders::household;
-use rayos_base::oneshot::Answer;
+use rayos_base::offenders::client_prefix;
+use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_ssh::{Fingerprint, HostKey, Program};
 use rayos_tcp::ServicePorts;
-use server::Server;
-use sftp::Transfers;
+use server::SshServer;
+use sftp::SftpTransfers;
 
 limits! {
     /// Keys that may log in by SSH.
@@ -50,18 +52,18 @@ limits! {
 }
 const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_base::limits::FILE_WORKS_MAX);
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
     limits: &[OWN],
     service: Some(("ssh", PORT)),
-    ..Entry::of(|around| Box::new(Ssh::new(around)))
+    ..SubsystemEntry::of(|cx| Box::new(Ssh::new(cx)))
 };
 
 const PORT: u16 = 22;
 /// About what a key exchange takes.
-const COST: Duration = Duration::from_millis(1);
+const KEY_EXCHANGE_COST: Duration = Duration::from_millis(1);
 /// How long the port stays closed while the disk with the host key is being read.
-const DISK_PATIENCE: Duration = Duration::from_secs(10);
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 /// More than a session takes with its window full.
 const SESSION_BYTES: usize = 768 * 1024;
 
@@ -103,7 +105,7 @@ enum State {
     /// For the disk with the host key, until then at most.
     Waiting(Instant),
     Failed(&'static str),
-    Listening(Box<Server>),
+    Listening(Box<SshServer>),
 }
 
 #[derive(Default)]
@@ -116,24 +118,19 @@ pub struct Ssh {
     state: State,
     ports: ServicePorts,
     /// With the number of the client that waits for each.
-    jobs: Vec<(u64, Answer<rayos_ssh::Outcome>)>,
-    transfers: Transfers,
+    jobs: Vec<(u64, Receiver<rayos_ssh::Outcome>)>,
+    transfers: SftpTransfers,
     is_powering_off: bool,
     counters: SshCounters,
 }
 
 impl Ssh {
-    fn new(around: &Around) -> Self {
-        let keys = around
-            .boot()
-            .config
-            .ssh_keys
-            .iter()
-            .map(|key| AuthorizedKey {
-                fingerprint: *key,
-                comment: String::new(),
-                is_setting: true,
-            });
+    fn new(cx: &KernelContext) -> Self {
+        let keys = cx.boot().config.ssh_keys.iter().map(|key| AuthorizedKey {
+            fingerprint: *key,
+            comment: String::new(),
+            is_setting: true,
+        });
         Self {
             keys: keys.collect(),
             ..Self::default()
@@ -160,7 +157,7 @@ impl Ssh {
         self.keys.iter().any(|it| it.fingerprint == *key)
     }
 
-    fn server(&self) -> Option<&Server> {
+    fn server(&self) -> Option<&SshServer> {
         match &self.state {
             State::Listening(server) => Some(server),
             _ => None,
@@ -168,27 +165,25 @@ impl Ssh {
     }
 
     /// Opens the port with the first key, and closes it once the clients of the last one have left.
-    fn follow_keys(&mut self, around: &mut Around) {
+    fn update_listener(&mut self, cx: &mut KernelContext) {
         match (&self.state, self.keys.is_empty()) {
             (State::Listening(server), true) if server.clients.is_empty() => {
-                around
-                    .get_mut::<Network>()
-                    .close_service(&mut self.ports, PORT);
+                cx.get_mut::<Network>().close_service(&mut self.ports, PORT);
                 self.state = State::Off;
             }
             (State::Listening(_), _) | (State::Failed(_), false) => {}
             (_, true) => self.state = State::Off,
-            (_, false) if !around.is_listening() => {}
+            (_, false) if !cx.accepts_commands() => {}
             (State::Off, false) => {
-                self.state = State::Waiting(around.now() + DISK_PATIENCE);
-                self.follow_keys(around);
+                self.state = State::Waiting(cx.now() + DISK_TIMEOUT);
+                self.update_listener(cx);
             }
             (State::Waiting(until), false) => {
-                let storage = around.get::<Storage>();
-                let has_disk = storage.is_preparing() || storage.home.logs().is_some();
-                if self.is_restored || !has_disk || around.now() >= *until {
-                    self.state = self.open(around).unwrap_or_else(|reason| {
-                        around.note(Level::Error, "ssh", format_args!("{reason}"));
+                let storage = cx.get::<Storage>();
+                let has_disk = storage.is_preparing() || storage.system_disk.logs().is_some();
+                if self.is_restored || !has_disk || cx.now() >= *until {
+                    self.state = self.open(cx).unwrap_or_else(|reason| {
+                        cx.write_log(Level::Error, "ssh", format_args!("{reason}"));
                         State::Failed(reason)
                     });
                 }
@@ -196,66 +191,65 @@ impl Ssh {
         }
     }
 
-    fn open(&mut self, around: &mut Around) -> Result<State, &'static str> {
-        let random = around.seed();
-        let derived = cluster_seed(around).filter(|_| !self.is_restored);
+    fn open(&mut self, cx: &mut KernelContext) -> Result<State, &'static str> {
+        let random = cx.seed();
+        let derived = cluster_seed(cx).filter(|_| !self.is_restored);
         let host = HostKey::new(self.seed.get_or_insert(derived.unwrap_or(random)));
-        around.is_unsaved = true;
-        around
-            .get_mut::<Network>()
+        cx.is_unsaved = true;
+        cx.get_mut::<Network>()
             .open_port(&mut self.ports, PORT, 2 * SSH_STRANGERS_MAX)?;
         let text = format_args!("listening on port {PORT}, host key {}", host.fingerprint());
-        around.note(Level::Info, "ssh", text);
-        Ok(State::Listening(Box::new(Server::new(Arc::new(host)))))
+        cx.write_log(Level::Info, "ssh", text);
+        Ok(State::Listening(Box::new(SshServer::new(Arc::new(host)))))
     }
 
-    fn serve(&mut self, around: &mut Around) {
+    fn serve(&mut self, cx: &mut KernelContext) {
         let State::Listening(server) = &mut self.state else {
             return;
         };
         let mut notices = Vec::new();
         let keys = &self.keys;
-        let mut turn = client::Turn {
-            now: around.now(),
+        let mut step = client::SshStepContext {
+            now: cx.now(),
             is_authorized: &|key| keys.iter().any(|it| it.fingerprint == *key),
             has_keys: !keys.is_empty(),
-            has_spare_memory: around.spare_bytes() > SESSION_BYTES,
+            has_spare_memory: cx.spare_bytes() > SESSION_BYTES,
             is_powering_off: self.is_powering_off,
             counters: &mut self.counters,
             notices: &mut notices,
         };
-        self.jobs.retain(|(number, answer)| {
-            let outcome = answer
-                .take()
-                .map(|it| server.on_outcome(*number, it.ok(), &mut turn));
+        self.jobs.retain(|(number, receiver)| {
+            let outcome = receiver
+                .try_recv()
+                .map(|it| server.on_outcome(*number, it.ok(), &mut step));
             outcome.is_none()
         });
-        around.with(|network: &mut Network, around| {
-            network.with_open_streams(turn.now, &self.ports, |streams| {
-                let mut random = || fits_heap(around, SESSION_BYTES).then(|| around.seed());
-                server.step(streams, &mut random, &mut turn);
+        cx.with(|network: &mut Network, cx| {
+            network.with_open_streams(step.now, &self.ports, |streams| {
+                let mut random = || fits_heap(cx, SESSION_BYTES).then(|| cx.seed());
+                server.step(streams, &mut random, &mut step);
             });
         });
         while self.jobs.len() < SSH_JOBS_MAX
-            && around.jobs.has_room()
+            && cx.jobs.has_capacity()
             && let Some((number, work)) = server.take_work()
         {
-            match around.start_job(Order::usual(COST), move || work.run()) {
-                Ok(answer) => self.jobs.push((number, answer)),
-                Err(_) => server.on_outcome(number, None, &mut turn),
+            match cx.start_job(JobOptions::normal(KEY_EXCHANGE_COST), move || work.run()) {
+                Ok(receiver) => self.jobs.push((number, receiver)),
+                Err(_) => server.on_outcome(number, None, &mut step),
             }
         }
         notices
             .into_iter()
-            .for_each(|notice| self.on_notice(notice, around));
+            .for_each(|notice| self.on_notice(notice, cx));
     }
 
-    fn on_notice(&mut self, notice: Notice, around: &mut Around) {
-        let now = around.now();
-        let login = |from: &str| Event::new(Kind::Security, Verb::LogIn, from);
+    fn on_notice(&mut self, notice: SshNotice, cx: &mut KernelContext) {
+        let now = cx.now();
+        let login = |from: &str| TrailEvent::new(Kind::Security, Verb::LogIn, from);
         let event = match notice {
-            Notice::LoggedIn(from, key) => {
-                report(around, from, Deed::RightKey(tag(key)));
+            SshNotice::LoggedIn(from, key) => {
+                report(cx, from, SuspectAction::ValidKey(tag(key)));
                 login(&from.to_string())
                     .by(Subject::Ssh)
                     .level(audit::Level::Notice)
@@ -263,25 +257,27 @@ impl Ssh {
                     .text(format_args!("key {key}"))
             }
             // One guess for the connection: agents offer all the keys that they have.
-            Notice::GaveUp(from, key) => return report(around, from, Deed::WrongSecret(tag(key))),
+            SshNotice::LoginAbandoned(from, key) => {
+                return report(cx, from, SuspectAction::WrongSecret(tag(key)));
+            }
             // Without the key, so that a flood of them shares one entry a second.
-            Notice::Refused(from) => login(&household(from).to_string())
-                .by(Subject::Visitor)
+            SshNotice::Refused(from) => login(&client_prefix(from).to_string())
+                .by(Subject::Anonymous)
                 .level(audit::Level::Warning)
                 .outcome(Outcome::Denied)
                 .text(format_args!("ssh key not accepted")),
-            Notice::Line(key, line) => {
+            SshNotice::Line(key, line) => {
                 let key = Text::<20>::format(format_args!("{key}"));
-                Event::line_at(Subject::Ssh, &key, &line)
+                TrailEvent::line_at(Subject::Ssh, &key, &line)
             }
-            Notice::Failed(from, error) => {
-                return around.note(Level::Debug, "ssh", format_args!("{from}: {error}"));
+            SshNotice::Failed(from, error) => {
+                return cx.write_log(Level::Debug, "ssh", format_args!("{from}: {error}"));
             }
-            Notice::Started(pipe, program, has_terminal) => {
-                return self.start(pipe, program, has_terminal, around);
+            SshNotice::Started(pipe, program, has_terminal) => {
+                return self.start(pipe, program, has_terminal, cx);
             }
         };
-        around.get_mut::<Security>().audit.append(now, event);
+        cx.get_mut::<Security>().audit.append(now, event);
     }
 
     fn start(
@@ -289,19 +285,19 @@ impl Ssh {
         pipe: SharedPipe,
         program: Program,
         has_terminal: bool,
-        around: &mut Around,
+        cx: &mut KernelContext,
     ) {
         let State::Listening(server) = &mut self.state else {
             return;
         };
         // Sessions of this tick have not taken their memory yet.
-        let bytes = SESSION_BYTES * (1 + around.logins.len());
+        let bytes = SESSION_BYTES * (1 + cx.logins.len());
         // Transfers outlive their sessions while they clean up.
-        let has_room =
+        let has_capacity =
             !matches!(program, Program::Sftp) || self.transfers.count() <= SSH_SESSIONS_MAX;
-        if !has_room
-            || !fits_heap(around, bytes)
-            || server.admit(&pipe, around.spare_bytes() >= bytes).is_none()
+        if !has_capacity
+            || !fits_heap(cx, bytes)
+            || server.admit(&pipe, cx.spare_bytes() >= bytes).is_none()
         {
             self.counters.refused += 1;
             return client::refuse(
@@ -317,11 +313,11 @@ impl Ssh {
         }
         self.counters.sessions += 1;
         let script = match program {
-            Program::Sftp => return self.transfers.start(pipe, around),
+            Program::Sftp => return self.transfers.start(pipe, cx),
             Program::Shell => None,
             Program::Command(script) => Some(script),
         };
-        around.logins.push(Login {
+        cx.logins.push(Login {
             pipe,
             subject: Subject::Ssh,
             has_terminal,
@@ -331,16 +327,15 @@ impl Ssh {
 }
 
 /// Unlike other services, SSH may use the heap's reserve: an operator must get in to free memory.
-fn fits_heap(around: &Around, bytes: usize) -> bool {
-    around.machine.heap_free_bytes() >= bytes as u64
+fn fits_heap(cx: &KernelContext, bytes: usize) -> bool {
+    cx.machine.heap_free_bytes() >= bytes as u64
 }
 
 /// Tells the threat monitor what a client did.
-fn report(around: &mut Around, from: IpAddr, deed: Deed) {
-    let now = around.now();
-    around
-        .evidence
-        .push(now, Suspect::Address(household(from)), deed);
+fn report(cx: &mut KernelContext, from: IpAddr, activity: SuspectAction) {
+    let now = cx.now();
+    cx.evidence
+        .push(now, Suspect::Address(client_prefix(from)), activity);
 }
 
 /// How the threat monitor tells keys apart.
@@ -349,8 +344,8 @@ fn tag(key: Fingerprint) -> u32 {
 }
 
 /// A node without a disk has the same host key at every boot, like its certificate authority.
-fn cluster_seed(around: &Around) -> Option<Digest> {
-    let cluster = around.get::<Cluster>();
+fn cluster_seed(cx: &KernelContext) -> Option<Digest> {
+    let cluster = cx.get::<Cluster>();
     Some(sha256(&[
         b"rayos ssh host key",
         &cluster.authority_secret()?,
@@ -359,55 +354,55 @@ fn cluster_seed(around: &Around) -> Option<Digest> {
 }
 
 impl Subsystem for Ssh {
-    fn step(&mut self, around: &mut Around) {
-        self.serve(around);
-        self.follow_keys(around);
-        self.transfers.drop_ended(around.now());
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.serve(cx);
+        self.update_listener(cx);
+        self.transfers.drop_ended(cx.now());
     }
 
-    fn send(&mut self, around: &mut Around) {
-        self.step(around);
+    fn send(&mut self, cx: &mut KernelContext) {
+        self.step(cx);
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         match &self.state {
             State::Off | State::Failed(_) => None,
             State::Waiting(until) => Some(*until),
-            State::Listening(server) => server.next_deadline(around.now()),
+            State::Listening(server) => server.next_deadline(cx.now()),
         }
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         !matches!(&self.state, State::Listening(server) if !server.clients.is_empty())
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
-        let (sessions, strangers) = self
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        let (sessions, unauthenticated) = self
             .server()
-            .map_or((0, 0), |it| (it.sessions_running(), it.strangers()));
+            .map_or((0, 0), |it| (it.sessions_running(), it.unauthenticated()));
         visit(&usage!(SSH_KEYS_MAX, used: self.keys.len()));
         visit(&usage!(SSH_SESSIONS_MAX, used: sessions, refused: self.counters.refused));
-        visit(&usage!(SSH_STRANGERS_MAX, used: strangers).ring());
+        visit(&usage!(SSH_STRANGERS_MAX, used: unauthenticated).ring());
         visit(&usage!(SSH_JOBS_MAX, used: self.jobs.len()).ring());
         visit(&usage!(SSH_OPEN_FILES_MAX, used: self.transfers.open_files()).ring());
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         self.counters.visit(&[], visit);
     }
 
-    fn save(&self, saved: &mut Saved) {
+    fn save(&self, saved: &mut SavedSettings) {
         let added = self.keys.iter().filter(|it| !it.is_setting);
         saved.put("ssh keys", added.map(|it| (it.fingerprint.0, &it.comment)));
         saved.put("ssh host key", self.seed.iter());
     }
 
-    fn restore(&mut self, around: &mut Around, saved: &Saved) {
+    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         self.is_restored = true;
-        saved.restore("ssh keys", around, |_, (key, comment)| {
+        saved.restore("ssh keys", cx, |_, (key, comment)| {
             self.add(Fingerprint(key), comment).map(drop)
         });
-        saved.restore("ssh host key", around, |_, seed: Digest| {
+        saved.restore("ssh host key", cx, |_, seed: Digest| {
             self.seed = Some(seed);
             if let State::Listening(server) = &mut self.state {
                 server.host = Arc::new(HostKey::new(&seed));
@@ -416,18 +411,16 @@ impl Subsystem for Ssh {
         });
     }
 
-    fn retire(&mut self, around: &mut Around) {
-        around
-            .get_mut::<Network>()
-            .abort_service(&mut self.ports, PORT);
+    fn retire(&mut self, cx: &mut KernelContext) {
+        cx.get_mut::<Network>().abort_service(&mut self.ports, PORT);
     }
 
-    fn settle(&mut self) {
+    fn quiesce(&mut self) {
         self.is_powering_off = true;
     }
 
     /// Clients learn how their command ended before the power goes.
-    fn is_settled(&self, _: &Around) -> bool {
+    fn is_quiesced(&self, _: &KernelContext) -> bool {
         self.server().is_none_or(|it| it.clients.is_empty())
     }
 }

@@ -3,7 +3,7 @@
 //! Invariants: a newcomer always gets a place, at the cost of a stranger from the address with the most; who has logged
 //! in is displaced only by a key that has fewer connections or sessions.
 
-use super::client::{Client, End, Turn};
+use super::client::{SshClient, SshCloseReason, SshStepContext};
 use super::{PORT, SSH_SESSIONS_MAX, SSH_STRANGERS_MAX};
 use crate::subsystem::SharedPipe;
 use alloc::sync::Arc;
@@ -16,23 +16,23 @@ use rayos_socket::stream::Streams;
 use rayos_ssh::{Connection, Event, Fingerprint, HostKey, Outcome, Work};
 
 /// Few enough that a newcomer is heard before a flood can displace it.
-const ACCEPTS_A_STEP: usize = 4;
+const ACCEPTS_PER_STEP: usize = 4;
 /// Clients that may be logging in while the node has no spare memory.
-const RESERVED_STRANGERS: usize = 8;
+const RESERVED_UNAUTHENTICATED: usize = 8;
 
-pub struct Server {
+pub struct SshServer {
     pub host: Arc<HostKey>,
-    pub clients: Vec<Client>,
+    pub clients: Vec<SshClient>,
     /// Something has moved, so more may.
-    has_moved: [bool; 2],
+    has_progressed: [bool; 2],
 }
 
-impl Server {
+impl SshServer {
     pub const fn new(host: Arc<HostKey>) -> Self {
         Self {
             host,
             clients: Vec::new(),
-            has_moved: [false; 2],
+            has_progressed: [false; 2],
         }
     }
 
@@ -41,27 +41,27 @@ impl Server {
         &mut self,
         streams: &mut dyn Streams,
         random: &mut dyn FnMut() -> Option<Digest>,
-        turn: &mut Turn<'_>,
+        cx: &mut SshStepContext<'_>,
     ) {
-        let mut has_moved = self.accept(streams, random, turn);
+        let mut has_progressed = self.accept(streams, random, cx);
         self.clients.retain_mut(|client| {
-            let stepped = client.step(streams, turn);
-            has_moved |= stepped != Ok(false);
+            let stepped = client.step(streams, cx);
+            has_progressed |= stepped != Ok(false);
             stepped
-                .map_err(|end| client.close(end, streams, turn))
+                .map_err(|reason| client.close(reason, streams, cx))
                 .is_ok()
         });
         if self.clients.is_empty() {
             self.clients = Vec::new();
         }
         // There are two steps in a tick.
-        self.has_moved = [has_moved, self.has_moved[0]];
+        self.has_progressed = [has_progressed, self.has_progressed[0]];
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        match self.has_moved.contains(&true) {
+        match self.has_progressed.contains(&true) {
             true => Some(now),
-            false => self.clients.iter().map(Client::deadline).min(),
+            false => self.clients.iter().map(SshClient::deadline).min(),
         }
     }
 
@@ -69,50 +69,50 @@ impl Server {
         &mut self,
         streams: &mut dyn Streams,
         random: &mut dyn FnMut() -> Option<Digest>,
-        turn: &mut Turn<'_>,
+        cx: &mut SshStepContext<'_>,
     ) -> bool {
-        for count in 0..ACCEPTS_A_STEP {
+        for count in 0..ACCEPTS_PER_STEP {
             let Some(stream) = streams.accept(PORT) else {
                 return count > 0;
             };
-            turn.counters.connections += 1;
+            cx.counters.connections += 1;
             let (Some(peer), Some(random)) = (streams.remote(stream), random()) else {
-                turn.counters.refused += 1;
+                cx.counters.refused += 1;
                 streams.abort(stream);
                 streams.release(stream);
                 continue;
             };
-            let strangers_max = match turn.has_spare_memory {
+            let unauthenticated_max = match cx.has_spare_memory {
                 true => SSH_STRANGERS_MAX,
-                false => RESERVED_STRANGERS,
+                false => RESERVED_UNAUTHENTICATED,
             };
-            while self.strangers() >= strangers_max {
-                self.displace(streams, turn);
+            while self.unauthenticated() >= unauthenticated_max {
+                self.displace(streams, cx);
             }
             streams.set_no_delay(stream);
             let connection = Connection::new(self.host.clone(), random);
-            let number = turn.counters.connections;
-            self.clients.push(Client::new(
+            let number = cx.counters.connections;
+            self.clients.push(SshClient::new(
                 number,
                 stream,
                 peer.address,
                 connection,
-                turn.now,
+                cx.now,
             ));
         }
         true
     }
 
     /// Of the address with the most strangers, the oldest of those that have come least far.
-    fn displace(&mut self, streams: &mut dyn Streams, turn: &mut Turn<'_>) {
-        let strangers = self
+    fn displace(&mut self, streams: &mut dyn Streams, cx: &mut SshStepContext<'_>) {
+        let unauthenticated = self
             .clients
             .iter()
             .enumerate()
             .filter(|(_, it)| it.key.is_none());
-        let victim = strangers.min_by_key(|(_, it)| {
+        let victim = unauthenticated.min_by_key(|(_, it)| {
             (
-                Reverse(self.crowd_of(it)),
+                Reverse(self.unauthenticated_from(it)),
                 it.connection.progress(),
                 it.number,
             )
@@ -120,13 +120,13 @@ impl Server {
         if let Some((index, _)) = victim {
             self.clients
                 .remove(index)
-                .close(End::Displaced, streams, turn);
+                .close(SshCloseReason::Displaced, streams, cx);
         }
     }
 
     /// How many strangers are from its address; 0 for who has logged in.
-    fn crowd_of(&self, client: &Client) -> usize {
-        let origin = |it: &Client| it.key.is_none().then(|| fairness::Client::of(it.peer));
+    fn unauthenticated_from(&self, client: &SshClient) -> usize {
+        let origin = |it: &SshClient| it.key.is_none().then(|| fairness::ClientKey::of(it.peer));
         let own = origin(client);
         self.clients
             .iter()
@@ -141,48 +141,54 @@ impl Server {
             .iter()
             .enumerate()
             .filter(|(_, it)| it.connection.has_work());
-        let (index, _) = waiting.min_by_key(|(_, it)| (self.crowd_of(it), it.number))?;
+        let (index, _) =
+            waiting.min_by_key(|(_, it)| (self.unauthenticated_from(it), it.number))?;
         let client = &mut self.clients[index];
         Some((client.number, client.connection.take_work()?))
     }
 
     /// `None` if the work was not done.
-    pub fn on_outcome(&mut self, number: u64, outcome: Option<Outcome>, turn: &mut Turn<'_>) {
+    pub fn on_outcome(
+        &mut self,
+        number: u64,
+        outcome: Option<Outcome>,
+        cx: &mut SshStepContext<'_>,
+    ) {
         let Some(index) = self.clients.iter().position(|it| it.number == number) else {
             return;
         };
-        self.has_moved[0] = true;
+        self.has_progressed[0] = true;
         match self.clients[index].on_outcome(outcome) {
-            Some(Event::LoggedIn(key)) if !self.make_room(key, Client::logins) => {
-                self.clients[index].end = Some(End::Full)
+            Some(Event::LoggedIn(key)) if !self.ensure_slot(key, SshClient::logins) => {
+                self.clients[index].close_reason = Some(SshCloseReason::Full)
             }
-            Some(event) => self.clients[index].on_event(event, turn),
+            Some(event) => self.clients[index].on_event(event, cx),
             None => {}
         }
     }
 
     /// Counts a new session, or returns `None` if it must be refused. Without spare memory, each key gets one.
     pub fn admit(&mut self, pipe: &SharedPipe, has_spare_memory: bool) -> Option<()> {
-        let (client, seat) = self
+        let (client, channel) = self
             .clients
             .iter()
             .enumerate()
             .find_map(|(index, client)| {
-                let seat = client
-                    .seats
+                let channel = client
+                    .channels
                     .iter()
                     .position(|it| SharedPipe::ptr_eq(&it.pipe, pipe))?;
-                Some((index, seat))
+                Some((index, channel))
             })?;
         let key = self.clients[client].key?;
-        let has_memory = has_spare_memory || self.held_by(Some(key), Client::sessions) == 0;
-        (has_memory && self.make_room(key, Client::sessions))
-            .then(|| self.clients[client].seats[seat].is_admitted = true)
+        let has_memory = has_spare_memory || self.held_by(Some(key), SshClient::sessions) == 0;
+        (has_memory && self.ensure_slot(key, SshClient::sessions))
+            .then(|| self.clients[client].channels[channel].is_admitted = true)
     }
 
     /// Returns whether `key` may have one more of what `count` counts. At the limit, the key with the most loses its
     /// longest idle connection, if it has at least two more.
-    fn make_room(&mut self, key: Fingerprint, count: fn(&Client) -> usize) -> bool {
+    fn ensure_slot(&mut self, key: Fingerprint, count: fn(&SshClient) -> usize) -> bool {
         if self.clients.iter().map(count).sum::<usize>() < SSH_SESSIONS_MAX {
             return true;
         }
@@ -191,8 +197,13 @@ impl Server {
             .iter()
             .enumerate()
             .filter(|(_, it)| count(it) > 0);
-        let ranks =
-            holders.map(|(index, it)| (self.held_by(it.key, count), Reverse(it.heard), index));
+        let ranks = holders.map(|(index, it)| {
+            (
+                self.held_by(it.key, count),
+                Reverse(it.last_received),
+                index,
+            )
+        });
         let own = self.held_by(Some(key), count);
         let Some((.., index)) = ranks
             .max()
@@ -200,12 +211,12 @@ impl Server {
         else {
             return false;
         };
-        self.clients[index].seats.clear();
-        self.clients[index].end = Some(End::Evicted);
+        self.clients[index].channels.clear();
+        self.clients[index].close_reason = Some(SshCloseReason::Evicted);
         true
     }
 
-    fn held_by(&self, key: Option<Fingerprint>, count: fn(&Client) -> usize) -> usize {
+    fn held_by(&self, key: Option<Fingerprint>, count: fn(&SshClient) -> usize) -> usize {
         self.clients
             .iter()
             .filter(|it| it.key == key)
@@ -213,11 +224,11 @@ impl Server {
             .sum()
     }
 
-    pub fn strangers(&self) -> usize {
+    pub fn unauthenticated(&self) -> usize {
         self.clients.iter().filter(|it| it.key.is_none()).count()
     }
 
     pub fn sessions_running(&self) -> usize {
-        self.clients.iter().map(Client::sessions).sum()
+        self.clients.iter().map(SshClient::sessions).sum()
     }
 }

@@ -18,21 +18,21 @@ fn rig() -> Rig {
 /// Opens a live view, and lets the security gate say yes.
 fn watch(rig: &mut Rig) -> StreamId {
     let client = rig.dial(HOST, WATCH);
-    while let Some((place, _)) = rig.api.live.next_newcomer() {
-        rig.api.live.admit(place, true);
+    while let Some((slot, _)) = rig.api.live.next_pending() {
+        rig.api.live.admit(slot, true);
     }
     rig.step();
     client
 }
 
-fn pass(rig: &mut Rig, seconds: u64) {
+fn advance_secs(rig: &mut Rig, seconds: u64) {
     for _ in 0..seconds {
         rig.wait(1);
         rig.history.sample(rig.now, |visit| {
             visit(&Measurement {
                 name: "raft_leader",
                 help: "",
-                value: Value::Level(2),
+                value: Value::Gauge(2),
                 labels: &[],
             });
         });
@@ -41,9 +41,9 @@ fn pass(rig: &mut Rig, seconds: u64) {
 }
 
 #[test]
-fn a_view_begins_with_the_past_and_goes_on_with_each_second() {
+fn a_view_replays_history_then_streams_each_second() {
     let mut rig = rig();
-    pass(&mut rig, 3);
+    advance_secs(&mut rig, 3);
     let client = watch(&mut rig);
     let first = rig.read(client);
     assert_eq!(status(&first), 200);
@@ -52,35 +52,35 @@ fn a_view_begins_with_the_past_and_goes_on_with_each_second() {
         "event: series\ndata: [\"raft_leader\",\"\",\"level\"]\n\n\
          data: [2000,1000,2]\n\ndata: [3000,1000,2]\n\n"
     );
-    pass(&mut rig, 1);
+    advance_secs(&mut rig, 1);
     assert_eq!(rig.read(client), "data: [4000,1000,2]\n\n");
 }
 
 #[test]
 fn an_hour_arrives_whole() {
     let mut rig = rig();
-    pass(&mut rig, 2_000);
+    advance_secs(&mut rig, 2_000);
     let client = watch(&mut rig);
-    let mut told = String::new();
+    let mut received = String::new();
     for _ in 0..20 {
-        told += &rig.read(client);
+        received += &rig.read(client);
     }
     assert_eq!(
-        told.matches("data: [").count(),
+        received.matches("data: [").count(),
         1 + rig.history.rows().count()
     );
 }
 
 #[test]
-fn too_many_are_told_to_come_back_and_commands_run_all_the_while() {
+fn excess_watchers_get_retry_after_while_commands_still_run() {
     let mut rig = rig();
-    pass(&mut rig, 2);
+    advance_secs(&mut rig, 2);
     let clients: Vec<_> = (0..LIVE_WATCHERS_MAX).map(|_| watch(&mut rig)).collect();
-    let refused = rig.ask("GET /live");
+    let refused = rig.send("GET /live");
     assert_eq!(status(&refused), 503);
     assert!(refused.contains("Retry-After: 10\r\n"), "{refused}");
     for _ in 0..2 * API_WORKERS_MAX {
-        assert_eq!(status(&rig.ask("GET /api/v1/uptime")), 200);
+        assert_eq!(status(&rig.send("GET /api/v1/uptime")), 200);
     }
     // One leaves, and the next one finds its place.
     rig.streams.finish(clients[0]);
@@ -90,13 +90,13 @@ fn too_many_are_told_to_come_back_and_commands_run_all_the_while() {
 }
 
 #[test]
-fn who_does_not_read_is_let_go_and_the_others_miss_nothing() {
+fn a_stalled_watcher_is_dropped_without_affecting_others() {
     let mut rig = rig();
-    pass(&mut rig, 400);
+    advance_secs(&mut rig, 400);
     let (slow, quick) = (watch(&mut rig), watch(&mut rig));
     let mut rows = 0;
     for _ in 0..20 {
-        pass(&mut rig, 1);
+        advance_secs(&mut rig, 1);
         rows += rig.read(quick).matches("data: [").count();
     }
     assert_eq!(rig.api.counters().slow_watchers, 1);
@@ -106,14 +106,14 @@ fn who_does_not_read_is_let_go_and_the_others_miss_nothing() {
 }
 
 #[test]
-fn who_may_not_look_may_not_watch() {
+fn watching_requires_read_permission() {
     let mut rig = rig();
-    assert_eq!(status(&rig.ask("POST /live")), 405);
-    assert_eq!(status(&rig.ask("HEAD /live")), 200);
+    assert_eq!(status(&rig.send("POST /live")), 405);
+    assert_eq!(status(&rig.send("HEAD /live")), 200);
     let client = rig.dial(HOST, WATCH);
-    let (place, subject) = rig.api.live.next_newcomer().unwrap();
-    assert_eq!(subject, Subject::Visitor);
-    rig.api.live.admit(place, false);
+    let (slot, subject) = rig.api.live.next_pending().unwrap();
+    assert_eq!(subject, Subject::Anonymous);
+    rig.api.live.admit(slot, false);
     rig.step();
     assert!(body(&rig.read(client)).starts_with("event: refused\n"));
     assert_eq!(rig.api.live.usage().used, Some(0));
@@ -124,9 +124,9 @@ fn one_client_cannot_keep_the_others_from_watching() {
     const WITH_TOKEN: &str =
         "GET /live HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer correct-horse\r\n\r\n";
     let mut rig = rig();
-    pass(&mut rig, 2);
+    advance_secs(&mut rig, 2);
     let clients: Vec<_> = (0..LIVE_WATCHERS_MAX).map(|_| watch(&mut rig)).collect();
-    assert_eq!(status(&rig.ask("GET /live")), 503);
+    assert_eq!(status(&rig.send("GET /live")), 503);
     // The other one's share is half of the places, and no more.
     for _ in 0..LIVE_WATCHERS_MAX / 2 {
         let other = rig.dial(OTHER, WITH_TOKEN);
@@ -134,7 +134,7 @@ fn one_client_cannot_keep_the_others_from_watching() {
     }
     let other = rig.dial(OTHER, WITH_TOKEN);
     assert_eq!(status(&rig.read(other)), 503);
-    let is_gone = |client: &&StreamId| rig.streams.state(**client) == StreamState::Gone;
+    let is_gone = |client: &&StreamId| rig.streams.state(**client) == StreamState::Closed;
     assert_eq!(
         clients.iter().filter(is_gone).count(),
         LIVE_WATCHERS_MAX / 2

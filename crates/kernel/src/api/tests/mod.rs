@@ -1,6 +1,6 @@
 //! The service with its server, over streams in memory.
 
+mod guarantees;
 mod live;
-mod promises;
 mod rig;
 mod terminal;

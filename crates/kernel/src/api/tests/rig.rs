@@ -4,15 +4,15 @@ use crate::api::Api;
 use crate::api::web::{HTTP_PORT, PORTS};
 use crate::config::HostNames;
 use crate::observe::history::History;
-use crate::subsystem::Route;
+use crate::subsystem::CommandRoute;
 use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::asker::Asker;
+use rayos_base::caller::Caller;
 use rayos_base::fixed::Text;
 use rayos_base::limits::API_WORKERS_MAX;
-use rayos_base::span::Spans;
+use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token::Token;
-use rayos_http::Server;
+use rayos_http::HttpServer;
 use rayos_socket::stream::memory::MemoryStreams;
 use rayos_socket::stream::{StreamId, Streams};
 use std::string::String;
@@ -22,52 +22,52 @@ pub const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 2));
 pub const OTHER: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));
 
 /// A path of a subsystem.
-const PAGE: Route = Route {
+const PAGE: CommandRoute = CommandRoute {
     path: "/numbers",
     line: "mem | text",
     content_type: "text/plain",
 };
 
-const METRICS: Route = Route {
+const METRICS: CommandRoute = CommandRoute {
     path: "/metrics",
     ..PAGE
 };
 
 /// What the played shell answers: a body and the digit of its verdict.
-pub type Play = fn(&str, Asker) -> Option<(String, u8)>;
+pub type Responder = fn(&str, Caller) -> Option<(String, u8)>;
 
 #[derive(Default)]
-struct Played {
-    has_asked: bool,
+struct FakeShell {
+    has_prompted: bool,
     line: Vec<u8>,
     output: Vec<u8>,
 }
 
 pub struct Rig {
     pub now: Instant,
-    pub server: Server,
+    pub server: HttpServer,
     pub api: Api,
     pub streams: MemoryStreams,
     /// What live views show.
     pub history: History,
-    pub spans: Spans,
-    pub play: Play,
+    pub spans: SpanRecorder,
+    pub respond: Responder,
     /// Lines that the shell was given, with what they might do.
-    pub lines: Vec<(String, Asker)>,
+    pub lines: Vec<(String, Caller)>,
     /// Lengths of files that have come.
     pub files: Vec<usize>,
-    shells: Vec<Played>,
+    shells: Vec<FakeShell>,
 }
 
 impl Rig {
     /// With `api=open`.
-    pub fn new(token: &str, play: Play) -> Self {
-        Self::with_access(token, true, play)
+    pub fn new(token: &str, respond: Responder) -> Self {
+        Self::with_access(token, true, respond)
     }
 
-    pub fn with_access(token: &str, is_open: bool, play: Play) -> Self {
+    pub fn with_access(token: &str, is_open: bool, respond: Responder) -> Self {
         let mut hosts = HostNames::new();
-        hosts.push(Text::cut_from("rayos.example.com")).unwrap();
+        hosts.push(Text::truncated("rayos.example.com")).unwrap();
         let api = Api::new(
             Token::parse(token).ok(),
             is_open,
@@ -76,15 +76,15 @@ impl Rig {
         );
         Self {
             now: Instant::ZERO,
-            server: Server::new(&PORTS),
+            server: HttpServer::new(&PORTS),
             api,
             streams: MemoryStreams::default(),
             history: History::default(),
-            spans: Spans::new(1),
-            play,
+            spans: SpanRecorder::new(1),
+            respond,
             lines: Vec::new(),
             files: Vec::new(),
-            shells: (0..API_WORKERS_MAX).map(|_| Played::default()).collect(),
+            shells: (0..API_WORKERS_MAX).map(|_| FakeShell::default()).collect(),
         }
     }
 
@@ -100,20 +100,20 @@ impl Rig {
                 .live
                 .step(self.now, &mut self.streams, &self.history);
             for index in 0..API_WORKERS_MAX {
-                self.play_shell(index);
+                self.step_shell(index);
             }
         }
     }
 
-    fn play_shell(&mut self, index: usize) {
-        let asker = self.api.asker(index).because_of(None);
+    fn step_shell(&mut self, index: usize) {
+        let caller = self.api.caller(index).with_cause(None);
         let shell = &mut self.shells[index];
         let Some(console) = self.api.console(index) else {
-            *shell = Played::default();
+            *shell = FakeShell::default();
             return self.api.on_session_left(index);
         };
-        if !shell.has_asked {
-            shell.has_asked = true;
+        if !shell.has_prompted {
+            shell.has_prompted = true;
             shell.output.push(5);
         }
         let mut bytes = [0; 100];
@@ -122,9 +122,9 @@ impl Rig {
         if shell.line.last() == Some(&b'\n') {
             shell.line.pop();
             let line = String::from_utf8(core::mem::take(&mut shell.line)).unwrap();
-            self.lines.push((line.clone(), asker));
+            self.lines.push((line.clone(), caller));
             // None: the command never ends.
-            if let Some((body, digit)) = (self.play)(&line, asker) {
+            if let Some((body, digit)) = (self.respond)(&line, caller) {
                 shell.output.push(2);
                 shell.output.extend_from_slice(body.as_bytes());
                 shell.output.extend_from_slice(&[3, digit, 5]);
@@ -159,32 +159,38 @@ impl Rig {
     }
 
     /// Sends a request line and headers, and gives the whole answer.
-    pub fn ask_from(&mut self, from: IpAddr, first: &str, headers: &str, body: &str) -> String {
+    pub fn send_from(
+        &mut self,
+        from: IpAddr,
+        request_line: &str,
+        headers: &str,
+        body: &str,
+    ) -> String {
         let length = body.len();
         let request = std::format!(
-            "{first} HTTP/1.1\r\nHost: localhost:8080\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
+            "{request_line} HTTP/1.1\r\nHost: localhost:8080\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
         );
         let client = self.dial(from, &request);
-        let answer = self.read(client);
+        let response = self.read(client);
         self.streams.release(client);
         self.step();
-        answer
+        response
     }
 
-    pub fn ask(&mut self, first: &str) -> String {
-        self.ask_from(HOST, first, "", "")
+    pub fn send(&mut self, request_line: &str) -> String {
+        self.send_from(HOST, request_line, "", "")
     }
 }
 
-pub fn status(answer: &str) -> u16 {
-    let code = answer
+pub fn status(response: &str) -> u16 {
+    let code = response
         .strip_prefix("HTTP/1.1 ")
         .and_then(|rest| rest.get(..3));
-    code.unwrap_or_else(|| panic!("no answer: {answer:?}"))
+    code.unwrap_or_else(|| panic!("no answer: {response:?}"))
         .parse()
         .unwrap()
 }
 
-pub fn body(answer: &str) -> &str {
-    answer.split_once("\r\n\r\n").unwrap().1
+pub fn body(response: &str) -> &str {
+    response.split_once("\r\n\r\n").unwrap().1
 }

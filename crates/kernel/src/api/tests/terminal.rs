@@ -32,14 +32,14 @@ fn frame(first: u8, text: &str) -> Vec<u8> {
         .collect()
 }
 
-fn say(rig: &mut Rig, client: StreamId, bytes: &[u8]) -> Vec<u8> {
+fn exchange(rig: &mut Rig, client: StreamId, bytes: &[u8]) -> Vec<u8> {
     rig.streams.write(client, bytes);
     rig.step();
     rig.streams.take(client)
 }
 
 #[test]
-fn a_terminal_needs_the_token_and_a_page_of_our_own() {
+fn a_terminal_needs_the_token_and_the_same_origin() {
     let mut rig = rig();
     for (headers, expected) in [
         ("", 401),
@@ -52,7 +52,7 @@ fn a_terminal_needs_the_token_and_a_page_of_our_own() {
     ] {
         assert_eq!(status(&open(&mut rig, headers).1), expected, "{headers}");
     }
-    assert_eq!(status(&rig.ask("GET /terminal")), 400);
+    assert_eq!(status(&rig.send("GET /terminal")), 400);
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn commands_are_answered_in_order_and_closing_interrupts_one() {
     let mut rig = rig();
     let (client, response) = open(&mut rig, TOKEN);
     assert!(response.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
-    rig.streams.run = 1;
+    rig.streams.read_max = 1;
     let frames = [
         (0x01, "mem/"),
         (0x89, "hi"),
@@ -70,11 +70,14 @@ fn commands_are_answered_in_order_and_closing_interrupts_one() {
     ];
     let bytes = frames.map(|(first, text)| frame(first, text)).concat();
     assert_eq!(
-        say(&mut rig, client, &bytes),
+        exchange(&mut rig, client, &bytes),
         b"\x8a\x02hi\x81\x08mem map \x81\x06'a;b' "
     );
     assert_eq!(rig.api.workers_busy(), 1);
-    assert_eq!(say(&mut rig, client, &frame(0x88, "")), b"\x88\x02\x03\xe8");
+    assert_eq!(
+        exchange(&mut rig, client, &frame(0x88, "")),
+        b"\x88\x02\x03\xe8"
+    );
     assert_eq!(rig.api.workers_busy(), 0);
 }
 
@@ -92,7 +95,7 @@ fn invalid_frames_close_the_terminal() {
     ] {
         let (client, _) = open(&mut rig, TOKEN);
         assert_eq!(
-            say(&mut rig, client, &bytes),
+            exchange(&mut rig, client, &bytes),
             [[0x88, 2], code.to_be_bytes()].concat()
         );
     }
@@ -100,7 +103,7 @@ fn invalid_frames_close_the_terminal() {
 }
 
 #[test]
-fn idle_terminals_give_their_places_back() {
+fn idle_terminals_release_their_slots() {
     let mut rig = rig();
     for _ in 0..TERMINALS_MAX {
         assert_eq!(status(&open(&mut rig, TOKEN).1), 101);

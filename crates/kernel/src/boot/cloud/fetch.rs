@@ -12,9 +12,9 @@ use rayos_base::disk::{DiskOperation, DiskRequest, SECTOR_BYTES};
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// If an interrupt does not come sooner.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The `key=value` words of the first disk with the label `cidata`.
 pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
@@ -22,10 +22,10 @@ pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
     while !machine.are_devices_started() {
         poll(machine);
     }
-    let until = machine.now() + PATIENCE;
+    let until = machine.now() + TIMEOUT;
     let mut buffer = machine.take_buffer(SECTOR_BYTES);
     for index in 0..DISKS_MAX {
-        let Some(sectors) = machine.disk(index).map(|disk| disk.facts().sectors) else {
+        let Some(sectors) = machine.disk(index).map(|disk| disk.info().sectors) else {
             continue;
         };
         let found = volume::read(sectors, &mut |sector| {
@@ -64,8 +64,8 @@ pub fn fetch(machine: &mut dyn Machine) -> Result<Vec<String>, &'static str> {
 }
 
 fn poll(machine: &mut dyn Machine) {
-    if !machine.rest_devices(machine.now()) {
-        sched::park_until(machine.now() + LOOK_AGAIN);
+    if !machine.prepare_sleep(machine.now()) {
+        sched::park_until(machine.now() + POLL_INTERVAL);
     }
     machine.poll_devices(machine.now());
 }

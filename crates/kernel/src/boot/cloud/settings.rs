@@ -1,6 +1,6 @@
 //! Turns the files of a NoCloud disk into the kernel's `key=value` words.
 
-use super::volume::Files;
+use super::volume::NoCloudFiles;
 use super::yaml::{Scalars, scalars};
 use alloc::format;
 use alloc::string::String;
@@ -12,32 +12,32 @@ const DEFAULT_ROUTES: [&str; 2] = ["default", "0.0.0.0/0"];
 const REPEATED: [&str; 2] = ["alert", "ssh-key"];
 
 /// Later words override earlier ones.
-pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static str> {
+pub fn translate([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, &'static str> {
     let user = user.trim_start_matches('\u{feff}');
     if !user.trim().is_empty() && !user.starts_with("#cloud-config") {
         return Err("user-data does not begin with #cloud-config; the disk is ignored");
     }
     let (meta, user) = (scalars(meta), scalars(user));
     let name = find(&user, "hostname").or(find(&meta, "local-hostname"));
-    let mut words: Vec<_> = name.map(|it| ("name", it.into())).into_iter().collect();
-    words.extend(network_words(&scalars(network)));
-    words.extend(ssh_keys(&user).map(|key| ("ssh-key", key.into())));
+    let mut settings: Vec<_> = name.map(|it| ("name", it.into())).into_iter().collect();
+    settings.extend(network_settings(&scalars(network)));
+    settings.extend(ssh_keys(&user).map(|key| ("ssh-key", key.into())));
     for (path, value) in &user {
         let Some(key) = path.strip_prefix("rayos/") else {
             continue;
         };
-        match (key.split_once('/'), words.last_mut()) {
+        match (key.split_once('/'), settings.last_mut()) {
             (Some((key, item)), Some((last, list)))
                 if key == *last && item != "0" && !REPEATED.contains(&key) =>
             {
                 list.extend([",", value]);
             }
-            (Some((key, _)), _) => words.push((key, (*value).into())),
-            (None, _) => words.push((key, (*value).into())),
+            (Some((key, _)), _) => settings.push((key, (*value).into())),
+            (None, _) => settings.push((key, (*value).into())),
         }
     }
     // With a blank in it, a secret would be shown in part; an empty value is reported.
-    let word = |(key, value): (&str, String)| {
+    let format_setting = |(key, value): (&str, String)| {
         // cloud-init's own keys have underscores.
         let key = key.replace('_', "-");
         match value.contains(char::is_whitespace) {
@@ -45,12 +45,12 @@ pub fn translate([meta, network, user]: &Files) -> Result<Vec<String>, &'static 
             false => format!("{key}={value}"),
         }
     };
-    Ok(words.into_iter().map(word).collect())
+    Ok(settings.into_iter().map(format_setting).collect())
 }
 
 /// Of the lines in `ssh_authorized_keys`, the second words. A line with options before the key is reported as invalid.
 fn ssh_keys<'a>(user: &Scalars<'a>) -> impl Iterator<Item = &'a str> {
-    let lines = below(user, "ssh_authorized_keys").into_iter();
+    let lines = subtree(user, "ssh_authorized_keys").into_iter();
     lines.map(|(_, line)| line.split_whitespace().nth(1).unwrap_or_default())
 }
 
@@ -59,7 +59,7 @@ fn find<'a>(all: &Scalars<'a>, path: &str) -> Option<&'a str> {
 }
 
 /// What is below a path, without that part of its paths.
-fn below<'a>(all: &Scalars<'a>, start: &str) -> Scalars<'a> {
+fn subtree<'a>(all: &Scalars<'a>, start: &str) -> Scalars<'a> {
     let inner = |(path, value): &(String, &'a str)| {
         Some((path.strip_prefix(start)?.strip_prefix('/')?.into(), *value))
     };
@@ -69,7 +69,7 @@ fn below<'a>(all: &Scalars<'a>, start: &str) -> Scalars<'a> {
 /// The members of a list or a map, in their order.
 fn members<'a>(all: &Scalars<'a>, path: &str) -> Vec<Scalars<'a>> {
     let (mut members, mut last) = (Vec::<Scalars<'a>>::new(), String::new());
-    for (path, value) in below(all, path) {
+    for (path, value) in subtree(all, path) {
         let (name, inner) = path.split_once('/').unwrap_or((&path, ""));
         match members.last_mut().filter(|_| name == last) {
             Some(member) => member.push((inner.into(), value)),
@@ -81,8 +81,8 @@ fn members<'a>(all: &Scalars<'a>, path: &str) -> Vec<Scalars<'a>> {
 }
 
 /// Of the first interface, in version 1 or 2 of cloud-init's format.
-fn network_words(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
-    let wrapped = below(all, "network");
+fn network_settings(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
+    let wrapped = subtree(all, "network");
     let all = if wrapped.is_empty() { all } else { &wrapped };
     let config = members(all, "config");
     let of_type = |wanted| config.iter().find(|it| find(it, "type") == Some(wanted));
@@ -94,7 +94,7 @@ fn network_words(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
     let Some((address, interface)) = interfaces.find_map(|it| Some((address_of(&it)?, it))) else {
         return Vec::new();
     };
-    let mut words = Vec::from([("ip", address)]);
+    let mut settings = Vec::from([("ip", address)]);
     let routes = members(&interface, "routes");
     let defaults = routes
         .iter()
@@ -105,26 +105,26 @@ fn network_words(all: &Scalars<'_>) -> Vec<(&'static str, String)> {
     let gateway = named
         .chain(defaults.filter_map(|it| find(it, "via")))
         .find(|it| !it.contains(':'));
-    words.extend(gateway.map(|it| ("gateway", it.into())));
-    let mut servers = below(&interface, "nameservers/addresses");
-    servers.extend(below(&interface, "dns_nameservers"));
+    settings.extend(gateway.map(|it| ("gateway", it.into())));
+    let mut servers = subtree(&interface, "nameservers/addresses");
+    servers.extend(subtree(&interface, "dns_nameservers"));
     servers.extend(
         of_type("nameserver")
             .into_iter()
-            .flat_map(|it| below(it, "address")),
+            .flat_map(|it| subtree(it, "address")),
     );
     if !servers.is_empty() {
-        words.push((
+        settings.push((
             "dns",
             servers.iter().map(|it| it.1).collect::<Vec<_>>().join(","),
         ));
     }
-    words
+    settings
 }
 
 /// The value of `ip`, if an interface or a subnet has IPv4.
 fn address_of(interface: &Scalars<'_>) -> Option<String> {
-    let listed = below(interface, "addresses").into_iter().map(|it| it.1);
+    let listed = subtree(interface, "addresses").into_iter().map(|it| it.1);
     let fixed = listed
         .chain(find(interface, "address"))
         .find(|it| !it.contains(':'));

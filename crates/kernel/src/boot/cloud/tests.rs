@@ -56,43 +56,46 @@ config:\r
 const JSON: &str = r#"{"version":2,"ethernets":{"a":{"addresses":["10.0.0.7/24"],
   "gateway4":"10.0.0.1","nameservers":{"addresses":["10.0.0.9","10.0.0.8"]}}}}"#;
 
-fn words(files: [&str; 3]) -> Result<String, &'static str> {
+fn settings_of(files: [&str; 3]) -> Result<String, &'static str> {
     Ok(translate(&files.map(String::from))?.join(" "))
 }
 
 #[test]
-fn a_byte_order_mark_and_underscores_are_forgiven() {
+fn a_byte_order_mark_and_underscores_are_accepted() {
     let user = "\u{feff}#cloud-config\nrayos:\n  cluster_key: secret\n";
-    assert_eq!(words(["", "", user]).unwrap(), "cluster-key=secret");
+    assert_eq!(settings_of(["", "", user]).unwrap(), "cluster-key=secret");
 }
 
 #[test]
 fn authorized_keys_become_settings() {
     let user =
         "#cloud-config\nssh_authorized_keys:\n- ssh-ed25519 AAAA me@home\n- 'ssh-rsa BBBB'\n";
-    assert_eq!(words(["", "", user]).unwrap(), "ssh-key=AAAA ssh-key=BBBB");
+    assert_eq!(
+        settings_of(["", "", user]).unwrap(),
+        "ssh-key=AAAA ssh-key=BBBB"
+    );
 }
 
 #[test]
 fn user_data_names_the_node_and_gives_settings() {
     let meta = "{\n\"instance-id\": \"i\",\n\"local-hostname\": \"other\"\n}";
-    assert_eq!(words([meta, "", ""]).unwrap(), "name=other");
+    assert_eq!(settings_of([meta, "", ""]).unwrap(), "name=other");
     assert_eq!(
-        words([meta, "", USER]).unwrap(),
+        settings_of([meta, "", USER]).unwrap(),
         "name=node7 token=correct#horse peers=10.0.0.3,fd00::3 dns=10.0.0.9,10.0.0.8 \
          alert=a,uptime>1s alert=b,uptime>2s cluster-key="
     );
-    assert!(words([meta, "", "#!/bin/sh\n"]).is_err());
+    assert!(settings_of([meta, "", "#!/bin/sh\n"]).is_err());
 }
 
 #[test]
 fn every_form_of_a_network_config_gives_the_same_address() {
     for text in [VERSION_1, VERSION_2, JSON] {
         let expected = "ip=10.0.0.7/24 gateway=10.0.0.1 dns=10.0.0.9,10.0.0.8";
-        assert_eq!(words(["", text, ""]).unwrap(), expected, "{text}");
+        assert_eq!(settings_of(["", text, ""]).unwrap(), expected, "{text}");
     }
     let dhcp = "version: 2\nethernets:\n  eth0: {dhcp4: true}\n";
-    assert_eq!(words(["", dhcp, ""]).unwrap(), "ip=dhcp");
+    assert_eq!(settings_of(["", dhcp, ""]).unwrap(), "ip=dhcp");
 }
 
 #[test]
@@ -106,10 +109,10 @@ fn no_text_panics_or_hangs() {
             letters[at] = signs[prng.below(signs.len() as u64) as usize];
         }
         let text: String = letters.into_iter().collect();
-        assert!(words([&text, &text, ""]).is_ok());
+        assert!(settings_of([&text, &text, ""]).is_ok());
     }
-    for piece in ["[", "- ", "{a: "] {
-        assert_eq!(words([&piece.repeat(16_000), "", ""]).unwrap(), "");
+    for fragment in ["[", "- ", "{a: "] {
+        assert_eq!(settings_of([&fragment.repeat(16_000), "", ""]).unwrap(), "");
     }
 }
 

@@ -5,7 +5,10 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_fat::{FatError, Geometry, Reading, Sector, Sectors, Stage, Stamp, Stop, Walk};
+use rayos_fat::{
+    CommitStage, DirectoryWalk, FatAbort, FatError, FatGeometry, FatReader, FatTimestamp, Sector,
+    Sectors,
+};
 
 const NAMES: [&str; 3] = ["meta-data", "network-config", "user-data"];
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -23,13 +26,13 @@ const DAMAGED: &str = "the disk with the label cidata is damaged or cannot be re
 const TOO_LONG: &str = "a file of the disk with the label cidata is longer than 64 KiB";
 
 /// The texts of `NAMES`; a file that is missing is empty.
-pub type Files = [String; 3];
+pub type NoCloudFiles = [String; 3];
 pub type ReadSector<'a> = &'a mut dyn FnMut(u64) -> Option<Sector>;
 
 /// `None` if the disk is another one.
-pub fn read(sectors: u64, read: ReadSector<'_>) -> Option<Result<Files, &'static str>> {
+pub fn read(sectors: u64, read: ReadSector<'_>) -> Option<Result<NoCloudFiles, &'static str>> {
     let is_label = |label: &[u8]| label.trim_ascii_end().eq_ignore_ascii_case(b"cidata");
-    if let Ok(geometry) = Geometry::parse(&read(0)?, sectors) {
+    if let Ok(geometry) = FatGeometry::parse(&read(0)?, sectors) {
         return is_label(&geometry.label).then(|| read_fat(&geometry, read));
     }
     let first = extent(read, DESCRIPTORS.start, SECTOR_BYTES).ok()?;
@@ -57,8 +60,8 @@ fn contents(read: ReadSector<'_>, record: &[u8]) -> Result<Vec<u8>, &'static str
 }
 
 /// The names are too long for plain ISO 9660, so they are those of Rock Ridge or Joliet.
-fn read_iso(read: ReadSector<'_>) -> Result<Files, &'static str> {
-    let mut files = Files::default();
+fn read_iso(read: ReadSector<'_>) -> Result<NoCloudFiles, &'static str> {
+    let mut files = NoCloudFiles::default();
     for block in DESCRIPTORS {
         let descriptor = extent(read, block, SECTOR_BYTES)?;
         match descriptor[0] {
@@ -82,9 +85,9 @@ fn read_iso(read: ReadSector<'_>) -> Result<Files, &'static str> {
 }
 
 /// Items that follow each other, each with its length at the same place.
-fn items(mut rest: &[u8], length_at: usize, least: usize) -> impl Iterator<Item = &[u8]> {
+fn items(mut rest: &[u8], length_at: usize, length_min: usize) -> impl Iterator<Item = &[u8]> {
     core::iter::from_fn(move || {
-        let length = Some(usize::from(*rest.get(length_at)?)).filter(|it| *it >= least)?;
+        let length = Some(usize::from(*rest.get(length_at)?)).filter(|it| *it >= length_min)?;
         rest.split_off(..length)
     })
 }
@@ -108,35 +111,39 @@ struct ReadOnly<'a> {
 }
 
 impl Sectors for ReadOnly<'_> {
-    fn stamp(&self) -> Stamp {
-        Stamp::FIRST
+    fn timestamp(&self) -> FatTimestamp {
+        FatTimestamp::EPOCH
     }
 
-    fn read(&mut self, sector: u64) -> Result<&Sector, Stop> {
+    fn read(&mut self, sector: u64) -> Result<&Sector, FatAbort> {
         self.reads += 1;
         if self.last.as_ref().is_none_or(|(last, _)| *last != sector) {
             self.last = (self.read)(sector).map(|bytes| (sector, bytes));
         }
         let last = self.last.as_ref().filter(|_| self.reads <= READS_MAX);
-        last.map(|(_, bytes)| bytes).ok_or(Stop::Miss(sector))
+        last.map(|(_, bytes)| bytes)
+            .ok_or(FatAbort::CacheMiss(sector))
     }
 
-    fn change(&mut self, _: u64, _: Stage) -> Result<&mut Sector, Stop> {
+    fn modify(&mut self, _: u64, _: CommitStage) -> Result<&mut Sector, FatAbort> {
         Err(FatError::ReadOnly.into())
     }
 
-    fn replace(&mut self, sector: u64, stage: Stage) -> Result<&mut Sector, Stop> {
-        self.change(sector, stage)
+    fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort> {
+        self.modify(sector, stage)
     }
 }
 
-fn read_fat(geometry: &Geometry, read: ReadSector<'_>) -> Result<Files, &'static str> {
+fn read_fat(geometry: &FatGeometry, read: ReadSector<'_>) -> Result<NoCloudFiles, &'static str> {
     let sectors = &mut ReadOnly {
         read,
         reads: 0,
         last: None,
     };
-    let (mut files, mut walk) = (Files::default(), Walk::new(geometry.root_cluster()));
+    let (mut files, mut walk) = (
+        NoCloudFiles::default(),
+        DirectoryWalk::new(geometry.root_cluster()),
+    );
     while let Some(item) = walk.next(sectors, geometry).map_err(|_| DAMAGED)? {
         let name = item.name.to_string();
         let Some(index) = NAMES.iter().position(|it| it.eq_ignore_ascii_case(&name)) else {
@@ -145,9 +152,9 @@ fn read_fat(geometry: &Geometry, read: ReadSector<'_>) -> Result<Files, &'static
         if item.size as usize > FILE_BYTES_MAX {
             return Err(TOO_LONG);
         }
-        let (mut reading, mut bytes) = (Reading::new(item.first, item.size), Vec::new());
+        let (mut reading, mut bytes) = (FatReader::new(item.first, item.size), Vec::new());
         while !reading.is_done() {
-            let read = reading.next(sectors, geometry, &mut |piece| bytes.extend(piece));
+            let read = reading.next(sectors, geometry, &mut |chunk| bytes.extend(chunk));
             read.map_err(|_| DAMAGED)?;
         }
         files[index] = String::from_utf8_lossy(&bytes).into();

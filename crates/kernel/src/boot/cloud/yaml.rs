@@ -25,7 +25,7 @@ struct Level {
 pub fn scalars(text: &str) -> Scalars<'_> {
     let (mut found, mut open, mut rest) = (Scalars::new(), Vec::<Level>::new(), text);
     while !rest.is_empty() {
-        let (line, behind) = rest.split_once('\n').unwrap_or((rest, ""));
+        let (line, tail) = rest.split_once('\n').unwrap_or((rest, ""));
         let mut value = line.trim_start_matches(' ');
         if !value.starts_with('#') && !value.trim_end().is_empty() {
             while let Some(item) = value.strip_prefix('-').filter(|it| is_break(it)) {
@@ -49,7 +49,7 @@ pub fn scalars(text: &str) -> Scalars<'_> {
             }
             add(&mut found, path, scalar(&mut value, &[]));
         }
-        rest = behind;
+        rest = tail;
     }
     found
 }
@@ -110,12 +110,12 @@ fn scalar<'a>(rest: &mut &'a str, ends: &[char]) -> &'a str {
         '#' => *at == 0 || text[..*at].ends_with([' ', '\t']),
         _ => ends.contains(letter),
     };
-    let (value, behind) = text.split_at(
+    let (value, tail) = text.split_at(
         text.char_indices()
             .find(is_end)
             .map_or(text.len(), |it| it.0),
     );
-    *rest = behind;
+    *rest = tail;
     value.trim_end()
 }
 
@@ -125,19 +125,19 @@ fn flow<'a>(rest: &mut &'a str, path: &str, depth: usize, found: &mut Scalars<'a
     let (mut index, mut key) = (0, None::<&str>);
     loop {
         *rest = rest.trim_start();
-        let own = || join(path, &key.map_or(index.to_string(), str::to_string));
+        let item_path = || join(path, &key.map_or(index.to_string(), str::to_string));
         match rest.chars().next() {
             None => return,
             Some(']' | '}') => return *rest = &rest[1..],
             Some('#') => *rest = rest.split_once('\n').map_or("", |(_, next)| next),
             Some(',') => (*rest, index, key) = (&rest[1..], index + 1, None),
-            Some('[' | '{') if depth < DEPTH_MAX => flow(rest, &own(), depth + 1, found),
+            Some('[' | '{') if depth < DEPTH_MAX => flow(rest, &item_path(), depth + 1, found),
             Some('[' | '{') => *rest = "",
             Some(_) => {
                 let value = scalar(rest, &[',', ']', '}', '\n']);
                 match rest.trim_start().strip_prefix(':') {
-                    Some(behind) => (*rest, key) = (behind, Some(value)),
-                    None => add(found, &own(), value),
+                    Some(tail) => (*rest, key) = (tail, Some(value)),
+                    None => add(found, &item_path(), value),
                 }
             }
         }

@@ -53,7 +53,7 @@ fn padded(mut log: Bytes<u8>) -> Bytes<u8> {
 fn a_log_ends_where_its_area_is_filled_or_ends() {
     let expected = FirmwareLog {
         bytes: log().into(),
-        doubt: None,
+        warning: None,
     };
     assert_eq!(of_area(&padded(log())), expected);
     assert_eq!(of_area(&log()), expected);
@@ -62,13 +62,16 @@ fn a_log_ends_where_its_area_is_filled_or_ends() {
         assert_eq!(of_area(&filled), expected, "{bytes} times {filling:#x}");
     }
     let scribbled = [log(), std::vec![7; 5]].concat();
-    assert_eq!(of_area(&scribbled).doubt, Some(DAMAGED));
+    assert_eq!(of_area(&scribbled).warning, Some(DAMAGED));
     let bare = of_area(&padded(first(&[SHA256])));
-    assert_eq!((&bare.bytes[..], bare.doubt), (&first(&[SHA256])[..], None));
+    assert_eq!(
+        (&bare.bytes[..], bare.warning),
+        (&first(&[SHA256])[..], None)
+    );
 }
 
 #[test]
-fn what_is_no_crypto_agile_log_is_none() {
+fn a_log_that_is_not_crypto_agile_is_ignored() {
     let no_event = [0; 200];
     let many: Bytes<_> = (0..9).map(|index| (index, 20)).collect();
     let older = event(0, &[SHA1], b"an older log");
@@ -78,7 +81,7 @@ fn what_is_no_crypto_agile_log_is_none() {
 }
 
 #[test]
-fn an_event_that_is_cut_or_of_other_digests_ends_the_log_and_is_said() {
+fn a_truncated_event_or_wrong_digests_end_the_log_with_a_warning() {
     let (whole, both) = (log().len(), [SHA1, SHA256]);
     let cut = [log(), event(9, &both, b"cut")[..40].to_vec()].concat();
     let strange = padded([log(), event(9, &[SHA1, (0xc, 48)], b"strange")].concat());
@@ -89,7 +92,7 @@ fn an_event_that_is_cut_or_of_other_digests_ends_the_log_and_is_said() {
     huge[at..at + 4].copy_from_slice(&u32::MAX.to_le_bytes());
     for bytes in [cut, strange, few, huge] {
         let found = of_area(&bytes);
-        assert_eq!((found.bytes.len(), found.doubt), (whole, Some(DAMAGED)));
+        assert_eq!((found.bytes.len(), found.warning), (whole, Some(DAMAGED)));
     }
 }
 
@@ -98,7 +101,7 @@ fn a_log_that_is_too_long_is_cut_between_events() {
     let one = event(8, &[SHA256], &[b'x'; 1000]);
     let long = [first(&[SHA256]), one.repeat(200)].concat();
     let found = of_area(&long);
-    assert_eq!(found.doubt, Some(TOO_LONG));
+    assert_eq!(found.warning, Some(TOO_LONG));
     assert!(found.bytes.len() <= FIRMWARE_LOG_BYTES_MAX);
     assert_eq!((found.bytes.len() - first(&[SHA256]).len()) % one.len(), 0);
 }
@@ -113,7 +116,7 @@ fn final_table(count: u64, events: &[Bytes<u8>]) -> &'static [u8] {
 }
 
 fn joined(table: &'static [u8], known: u64) -> FirmwareLog {
-    let place = FinalEvents {
+    let location = FinalEvents {
         address: TABLE_AT,
         known,
     };
@@ -121,7 +124,7 @@ fn joined(table: &'static [u8], known: u64) -> FirmwareLog {
         let rest = table.get(start.checked_sub(TABLE_AT)? as usize..)?;
         Some(&rest[..length.min(rest.len())])
     };
-    with_final_events(&log(), Some(place), &read)
+    with_final_events(&log(), Some(location), &read)
 }
 
 #[test]
@@ -137,39 +140,39 @@ fn events_that_came_after_the_log_follow_it_once() {
     assert_eq!(&new.bytes[..], [log(), events[1].clone()].concat());
     for known in [2, 3, u64::MAX] {
         assert_eq!(&joined(table, known).bytes[..], log());
-        assert_eq!(joined(table, known).doubt, None);
+        assert_eq!(joined(table, known).warning, None);
     }
 }
 
 #[test]
-fn a_table_that_the_firmware_keeps_little_memory_for_is_read_to_its_end() {
+fn a_small_final_events_table_is_read_to_its_end() {
     let new = event(5, &[SHA1, SHA256], b"new");
     let table =
         &final_table(1, std::slice::from_ref(&new))[..FINAL_EVENTS_HEADER_BYTES + new.len()];
     let all = joined(table, 0);
     assert_eq!(&all.bytes[..], [log(), new].concat());
-    assert_eq!(all.doubt, None);
+    assert_eq!(all.warning, None);
     let cut = joined(&table[..table.len() - 1], 0);
-    assert_eq!((&cut.bytes[..], cut.doubt), (&log()[..], Some(DAMAGED)));
+    assert_eq!((&cut.bytes[..], cut.warning), (&log()[..], Some(DAMAGED)));
 }
 
 #[test]
-fn a_table_of_final_events_that_cannot_be_read_is_said() {
+fn an_unreadable_final_events_table_is_reported() {
     let event = event(5, &[SHA1, (0xc, 48)], b"strange");
-    assert_eq!(joined(&[], 0).doubt, Some(NO_FINAL_EVENTS));
+    assert_eq!(joined(&[], 0).warning, Some(NO_FINAL_EVENTS));
     assert_eq!(
-        joined(final_table(1, std::slice::from_ref(&event)), 0).doubt,
+        joined(final_table(1, std::slice::from_ref(&event)), 0).warning,
         Some(DAMAGED)
     );
     assert_eq!(
-        joined(final_table(2, &[event]), 1).doubt,
+        joined(final_table(2, &[event]), 1).warning,
         Some(NO_FINAL_EVENTS)
     );
     assert_eq!(&joined(&[], 0).bytes[..], log());
 }
 
 #[test]
-fn whatever_the_firmware_left_gives_whole_events_in_bounds() {
+fn corrupted_logs_yield_only_complete_events_within_bounds() {
     let mut prng = Prng::new(11);
     let events = [
         event(5, &[SHA1, SHA256], b"known"),
@@ -189,11 +192,11 @@ fn whatever_the_firmware_left_gives_whole_events_in_bounds() {
         assert!(log.starts_with(&alone.bytes));
         table.resize(FINAL_EVENTS_BYTES, 0);
         let read = |_: u64, length: usize| table.get(..length);
-        let place = FinalEvents {
+        let location = FinalEvents {
             address: TABLE_AT,
             known: prng.next_u64() % 4,
         };
-        let both = with_final_events(&log, Some(place), &read);
+        let both = with_final_events(&log, Some(location), &read);
         assert!(both.bytes.starts_with(&alone.bytes) && both.bytes.len() <= FIRMWARE_LOG_BYTES_MAX);
     }
 }

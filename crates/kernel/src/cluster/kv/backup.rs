@@ -4,8 +4,8 @@
 //! entry replaces the data on all nodes.
 
 use super::Database;
-use super::kv;
-use super::replica::{Replica, take_origins};
+use super::kv_commands;
+use super::replica::{Replica, read_dedup_table};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -13,23 +13,23 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use core::fmt;
 use rayos_base::file_sink::{FileId, FileSink};
-use rayos_base::oneshot::{Answer, Reply, question};
-use rayos_base::report::Bytes;
+use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::report::ByteCount;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_block::overwrite;
-use rayos_fat::files::{Act, Files, Wish};
+use rayos_fat::files::{FileAction, FileRequest, Files};
 use rayos_objects::CATALOG;
 use rayos_raft::{Index, Raft, SnapshotReader};
 use rayos_redis::state::system::SystemRequest;
 
 /// For as much data as there can be, on slow disks.
-const LIMIT: Duration = Duration::from_secs(600);
-const FILE: Argument = required("FILE", Word::File);
-const FORCE: Argument = optional("FORCE", Word::Keyword(&[overwrite::FORCE]));
+const TIMEOUT: Duration = Duration::from_secs(600);
+const FILE: Argument = required("FILE", ArgumentKind::File);
+const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
 
-pub const ROWS: Rows = &[
-    more(
+pub const ROWS: CommandTable = &[
+    extend_command(
         "kv",
         &[
             action(
@@ -48,7 +48,7 @@ pub const ROWS: Rows = &[
             ),
         ],
     ),
-    more(
+    extend_command(
         "raft",
         &[action(
             "restore",
@@ -65,7 +65,7 @@ pub struct Backup {
     /// The last entry that has to be in it.
     through: Index,
     /// Rings when it can be read.
-    bell: Reply<()>,
+    notify: Sender<()>,
     reader: Option<SnapshotReader>,
 }
 
@@ -76,9 +76,9 @@ impl Backup {
     }
 
     /// Is there memory for one more snapshot, which the log needs?
-    pub fn leaves_room(&self, raft: &Raft, bytes: u64) -> bool {
+    pub fn allows_snapshot(&self, raft: &Raft, bytes: u64) -> bool {
         let reader = self.reader.as_ref();
-        reader.is_none_or(|reader| raft.has_room_beside(reader.snapshot(), bytes))
+        reader.is_none_or(|reader| raft.snapshot_fits_beside(reader.snapshot(), bytes))
     }
 }
 
@@ -87,7 +87,7 @@ impl Replica {
     pub fn wants_backup(&mut self) -> bool {
         // A split that begins before the snapshot would take keys out of it.
         self.backup
-            .take_if(|it| it.bell.is_abandoned() || it.is_waiting() && self.state.is_split());
+            .take_if(|it| it.notify.is_closed() || it.is_waiting() && self.state.is_split());
         let Some(backup) = self.backup.as_mut().filter(|it| it.is_waiting()) else {
             return false;
         };
@@ -97,28 +97,28 @@ impl Replica {
         };
         let mut reader = SnapshotReader::new(newest.clone());
         // It was written here, so it has them.
-        let _ = take_origins(&mut reader);
+        let _ = read_dedup_table(&mut reader);
         backup.reader = Some(reader);
-        backup.bell.offer(());
+        backup.notify.send_replace(());
         false
     }
 }
 
 impl Database {
     /// Keeps the data as it is now, for one reader at a time.
-    fn begin_backup(&mut self, bell: Reply<()>) -> Result<(), Failure> {
+    fn begin_backup(&mut self, notify: Sender<()>) -> Result<(), Failure> {
         self.check_unsplit()?;
         let replica = &mut self.running_mut()?.replica;
         if let Some(error) = &replica.error {
             return Err(Failure::new(format_args!("{error}")));
         }
         let other = replica.backup.as_ref();
-        if other.is_some_and(|other| !other.bell.is_abandoned()) {
+        if other.is_some_and(|other| !other.notify.is_closed()) {
             return Err("another backup is being written; try again later".into());
         }
         replica.backup = Some(Backup {
             through: replica.raft.applied(),
-            bell,
+            notify,
             reader: None,
         });
         Ok(())
@@ -129,8 +129,8 @@ impl Database {
         let backup = self.running_mut()?.replica.backup.as_mut();
         let reader = backup.and_then(|backup| backup.reader.as_mut());
         let reader = reader.ok_or("too much was written meanwhile; try again")?;
-        while files.room(file) > 0 {
-            let taken = files.take(file, reader.next());
+        while files.write_space(file) > 0 {
+            let taken = files.write(file, reader.peek());
             if taken == 0 {
                 files.end(file);
             }
@@ -146,31 +146,38 @@ impl Database {
     }
 }
 
-fn back_up(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn back_up(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let wish = files::wish(&path, Act::Receive)?;
+    let request = files::request(&path, FileAction::Receive)?;
     let is_forced = call.text(1).is_some();
-    Ok(Then::wait(LIMIT, async move |mut cx| {
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         // Behind it, this node has all that was acknowledged.
-        ask(&mut cx, &[b"DBSIZE"]).await?;
+        execute(&mut cx, &[b"DBSIZE"]).await?;
         if !is_forced && exists(&mut cx, &path).await? {
             let force = overwrite::FORCE;
-            return Err(about(
+            return Err(path_error(
                 &path,
                 &format_args!("already exists; add {force} to replace it"),
             ));
         }
-        let snapshot = cx.begin(|around, bell| around.get_mut::<Database>().begin_backup(bell));
+        let snapshot =
+            cx.start_request(|kernel, notify| kernel.get_mut::<Database>().begin_backup(notify));
         let mut snapshot = snapshot?;
-        snapshot.next().await?;
-        let (file, mut ready) = open(&mut cx, wish)?;
+        snapshot.recv().await?;
+        let (file, mut ready) = open(&mut cx, request)?;
         loop {
-            ready.next().await?;
-            let size = cx.with(|around, _| {
-                around.with(
-                    |storage: &mut Storage, around| match storage.files.outcome(file) {
-                        Some(outcome) => outcome.map(Some).map_err(|error| about(&path, &error)),
-                        None => around
+            ready.recv().await?;
+            let size = cx.with(|kernel, _| {
+                kernel.with(
+                    |storage: &mut Storage, kernel| match storage.files.outcome(file) {
+                        Some(outcome) => {
+                            outcome.map(Some).map_err(|error| path_error(&path, &error))
+                        }
+                        None => kernel
                             .get_mut::<Database>()
                             .copy_to(&mut storage.files, file)
                             .map(|()| None),
@@ -178,60 +185,72 @@ fn back_up(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Fail
                 )
             });
             if let Some(size) = size? {
-                cx.say(format_args!("wrote {} to {path}", Bytes(size)));
+                cx.print_line(format_args!("wrote {} to {path}", ByteCount(size)));
                 return Ok(());
             }
         }
     }))
 }
 
-fn restore_keys(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    restore(call, around, false)
+fn restore_keys(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    restore(call, cx, false)
 }
 
 /// A command of its own, so that the policy and the audit trail can tell it from `kv restore`.
-fn restore_all(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn restore_all(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     if call.text(1).is_none() {
         return Err("this replaces the data and the services on all nodes; add force".into());
     }
-    restore(call, around, true)
+    restore(call, cx, true)
 }
 
-fn restore(call: &Call<'_>, around: &mut Around, includes_system: bool) -> Result<Then, Failure> {
+fn restore(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    includes_system: bool,
+) -> Result<CommandOutcome, Failure> {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let wish = files::wish(&path, Act::Send)?;
+    let file_request = files::request(&path, FileAction::Send)?;
     let is_forced = call.text(1).is_some();
-    let name = (u64::from_le_bytes(around.seed()) >> 1).to_string();
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        ask(&mut cx, &[b"DBSIZE"]).await?;
-        let keys = cx.with(|around, _| around.get::<Database>().keys())?;
+    let name = (u64::from_le_bytes(kernel.seed()) >> 1).to_string();
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        execute(&mut cx, &[b"DBSIZE"]).await?;
+        let keys = cx.with(|kernel, _| kernel.get::<Database>().keys())?;
         if keys > 0 && !is_forced {
-            let (keys, force) = (Keys(keys), overwrite::FORCE);
+            let (keys, force) = (KeyCount(keys), overwrite::FORCE);
             return Err(Failure::new(format_args!(
                 "the store holds {keys}; add {force} to replace them on all nodes"
             )));
         }
-        let (file, mut ready) = open(&mut cx, wish)?;
+        let (file, mut ready) = open(&mut cx, file_request)?;
         let mut size = 0_usize;
         loop {
-            ready.next().await?;
-            let Some(piece) = cx.with(|around, _| around.get_mut::<Storage>().files.read(file))
+            ready.recv().await?;
+            let Some(chunk) = cx.with(|kernel, _| kernel.get_mut::<Storage>().files.read(file))
             else {
                 break;
             };
-            let piece = piece.map_err(|error| about(&path, &error))?;
-            if !piece.is_empty() {
+            let chunk = chunk.map_err(|error| path_error(&path, &error))?;
+            if !chunk.is_empty() {
                 let at = size.to_string();
-                ask(
+                execute(
                     &mut cx,
-                    &[b"RAYOS.RESTORE", name.as_bytes(), at.as_bytes(), &piece],
+                    &[b"RAYOS.RESTORE", name.as_bytes(), at.as_bytes(), &chunk],
                 )
                 .await?;
-                size += piece.len();
+                size += chunk.len();
             }
         }
         if size == 0 {
-            return Err(about(&path, &"the file is empty"));
+            return Err(path_error(&path, &"the file is empty"));
         }
         if includes_system {
             let request = SystemRequest::Restore {
@@ -240,46 +259,51 @@ fn restore(call: &Call<'_>, around: &mut Around, includes_system: bool) -> Resul
                 // The catalog describes the disks, which do not go back in time.
                 except: CATALOG.into(),
             };
-            let restored = cx.ask(|around, reply| {
-                let running = around.get_mut::<Database>().running_mut();
+            let restored = cx.request(|kernel, reply| {
+                let running = kernel.get_mut::<Database>().running_mut();
                 running.map(|it| it.system.submit(Some(&request), reply))
             });
             restored.await??;
-            cx.say(format_args!("restored the data, the schedule and the mesh"));
+            cx.print_line(format_args!("restored the data, the schedule and the mesh"));
             return Ok(());
         }
         let size = size.to_string();
-        let keys = ask(
+        let keys = execute(
             &mut cx,
             &[b"RAYOS.RESTORE", name.as_bytes(), size.as_bytes()],
         )
         .await?;
-        cx.say(format_args!("restored {}", Keys(keys.parse()?)));
+        cx.print_line(format_args!("restored {}", KeyCount(keys.parse()?)));
         Ok(())
     }))
 }
 
-fn open(cx: &mut Cx, wish: Wish) -> Result<(FileId, Answer<()>), Failure> {
-    let (bell, ready) = question();
-    let file = cx.with(|around, _| around.get_mut::<Storage>().files.start(wish, Some(bell)))?;
+fn open(cx: &mut TaskContext, request: FileRequest) -> Result<(FileId, Receiver<()>), Failure> {
+    let (notify, ready) = channel();
+    let file = cx.with(|kernel, _| {
+        kernel
+            .get_mut::<Storage>()
+            .files
+            .start(request, Some(notify))
+    })?;
     Ok((file, ready))
 }
 
 /// Can a file of that name be read?
-async fn exists(cx: &mut Cx, path: &str) -> Result<bool, Failure> {
-    let (file, mut ready) = open(cx, files::wish(path, Act::Send)?)?;
-    ready.next().await?;
-    Ok(cx.with(|around, _| {
-        let files = &mut around.get_mut::<Storage>().files;
-        let is_there = !matches!(files.read(file), Some(Err(_)));
-        files.give_up(file);
-        is_there
+async fn exists(cx: &mut TaskContext, path: &str) -> Result<bool, Failure> {
+    let (file, mut ready) = open(cx, files::request(path, FileAction::Send)?)?;
+    ready.recv().await?;
+    Ok(cx.with(|kernel, _| {
+        let files = &mut kernel.get_mut::<Storage>().files;
+        let is_readable = !matches!(files.read(file), Some(Err(_)));
+        files.abort(file);
+        is_readable
     }))
 }
 
 /// Has a command executed; its reply is a status or a number.
-async fn ask(cx: &mut Cx, words: &[&[u8]]) -> Result<String, Failure> {
-    let reply = kv::ask(cx, kv::request(words)).await?;
+async fn execute(cx: &mut TaskContext, args: &[&[u8]]) -> Result<String, Failure> {
+    let reply = kv_commands::execute(cx, kv_commands::request(args)).await?;
     let text = String::from_utf8_lossy(&reply);
     let text = text.trim_end();
     match text.strip_prefix('-') {
@@ -288,15 +312,15 @@ async fn ask(cx: &mut Cx, words: &[&[u8]]) -> Result<String, Failure> {
     }
 }
 
-struct Keys(usize);
+struct KeyCount(usize);
 
-impl fmt::Display for Keys {
+impl fmt::Display for KeyCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let plural = if self.0 == 1 { "" } else { "s" };
         write!(f, "{} key{plural}", self.0)
     }
 }
 
-fn about(path: &str, error: &dyn fmt::Display) -> Failure {
+fn path_error(path: &str, error: &dyn fmt::Display) -> Failure {
     Failure::new(format_args!("{path}: {error}"))
 }

@@ -8,7 +8,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Membership, NodeId};
 
@@ -35,7 +35,7 @@ pub struct ClockReading {
     /// The latest time of a committed entry.
     committed_ms: i64,
     /// The cluster's startup is over.
-    is_settled: bool,
+    is_past_startup: bool,
 }
 
 /// A reading that was taken at some point between two local instants.
@@ -64,7 +64,7 @@ pub struct StoreClock {
 }
 
 /// What this node knows without asking others.
-pub struct LocalView<'a> {
+pub struct ClockInputs<'a> {
     pub node: NodeId,
     pub members: &'a Membership,
     pub has_leader: bool,
@@ -127,7 +127,7 @@ impl StoreClock {
         self.samples.insert(node, sample);
     }
 
-    pub fn update(&mut self, now: Instant, local: &LocalView<'_>) {
+    pub fn update(&mut self, now: Instant, local: &ClockInputs<'_>) {
         self.own.wall_ms = local.wall_ms.map(|it| it as i64);
         self.own.committed_ms = self.own.committed_ms.max(local.committed_ms as i64);
         if !self.has_quorum || self.adjusted.is_none_or(|at| now >= at + ADJUST_PERIOD) {
@@ -140,10 +140,10 @@ impl StoreClock {
         self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
     }
 
-    fn adjust(&mut self, now: Instant, local: &LocalView<'_>) {
+    fn adjust(&mut self, now: Instant, local: &ClockInputs<'_>) {
         let elapsed_ms = millis(now) - millis(self.adjusted.replace(now).unwrap_or(now));
         self.own.store_ms = self.own.store_ms.map(|_| millis(now) + self.offset_ms);
-        if local.members.seats().is_empty() {
+        if local.members.configs().is_empty() {
             return;
         }
         self.on_reply(now, local.node, now, self.own);
@@ -154,7 +154,7 @@ impl StoreClock {
         });
         for Sample { reading, .. } in self.samples.values() {
             self.own.committed_ms = self.own.committed_ms.max(reading.committed_ms);
-            self.own.is_settled |= reading.is_settled;
+            self.own.is_past_startup |= reading.is_past_startup;
         }
         let quorum = local.members.voters().count() / 2 + 1;
         self.has_quorum = self.samples.len() >= quorum;
@@ -179,10 +179,10 @@ impl StoreClock {
         let walls = self.offsets(|it| (it.reading.wall_ms, it.received));
         let bounds = walls.iter().nth_back(quorum - 1).zip(walls.get(quorum - 1));
         if let Some((&lower, &upper)) = bounds {
-            self.own.is_settled |= now >= *self.startup_ends.get_or_insert(now + STARTUP);
+            self.own.is_past_startup |= now >= *self.startup_ends.get_or_insert(now + STARTUP);
             let error = self.offset_ms.min(upper).max(lower) - self.offset_ms;
             let slew = (elapsed_ms / SLEW_DIVISOR).min(SLEW_MS_MAX);
-            self.offset_ms += match self.own.is_settled {
+            self.offset_ms += match self.own.is_past_startup {
                 true => error.clamp(-slew, slew),
                 false => error.max(-slew),
             };
@@ -209,24 +209,24 @@ impl ClockReading {
     /// Beyond any wall clock, and small enough that sums cannot overflow.
     const TIME_MAX: u64 = 1 << 48;
 
-    pub fn emit<'a, 'b>(&self, out: &'a mut Writer<'b>) -> &'a mut Writer<'b> {
+    pub fn emit<'a, 'b>(&self, out: &'a mut WireWriter<'b>) -> &'a mut WireWriter<'b> {
         for time in [self.wall_ms, self.store_ms, Some(self.committed_ms)] {
             out.u64(time.map_or(Self::UNKNOWN, |time| time as u64));
         }
-        out.u8(self.is_settled.into())
+        out.u8(self.is_past_startup.into())
     }
 
-    pub fn parse(reader: &mut Reader<'_>) -> Result<Self, Unreadable> {
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
         let mut time = || match reader.u64()? {
             Self::UNKNOWN => Ok(None),
             time @ ..Self::TIME_MAX => Ok(Some(time as i64)),
-            _ => Err(Unreadable::Malformed),
+            _ => Err(DecodeError::Malformed),
         };
         Ok(Self {
             wall_ms: time()?,
             store_ms: time()?,
-            committed_ms: time()?.ok_or(Unreadable::Malformed)?,
-            is_settled: reader.flag()?,
+            committed_ms: time()?.ok_or(DecodeError::Malformed)?,
+            is_past_startup: reader.flag()?,
         })
     }
 }

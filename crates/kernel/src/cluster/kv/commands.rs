@@ -1,68 +1,71 @@
 //! `raft`: who leads, who has what, and who belongs to it.
 
 use super::Database;
-use super::orders::{Order, PATIENCE};
-use super::overview::answers;
+use super::admin::{ADMIN_TIMEOUT, RaftAdminRequest};
+use super::progress::is_responsive;
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_raft::{FlowView, NodeId, Part, Reason, RoleView};
-use rayos_redis::sharding::{FIRST, ShardId};
+use rayos_raft::{ElectionReason, MemberRole, NodeId, RaftRole, ReplicationState};
+use rayos_redis::sharding::{FIRST_SHARD, ShardId};
 
-const NODE: Word = Word::Number {
-    least: 1,
-    most: 254,
+const NODE: ArgumentKind = ArgumentKind::Number { min: 1, max: 254 };
+const ENTRY: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: u64::MAX,
 };
-const ENTRY: Word = Word::Number {
-    least: 1,
-    most: u64::MAX,
-};
-const SHARD: Word = Word::Number {
-    least: 0,
-    most: ShardId::MAX as u64,
+const SHARD: ArgumentKind = ArgumentKind::Number {
+    min: 0,
+    max: ShardId::MAX as u64,
 };
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Cluster,
     "raft",
     "show and change how the nodes agree on the replicated data",
     "",
     &[
-        action("status", "show this node's part", &[], LOOK, look(status)),
+        action(
+            "status",
+            "show this node's part",
+            &[],
+            READ_ONLY,
+            read_only(status),
+        ),
         action(
             "nodes",
             "show the members, and what each of them has",
             &[],
-            LOOK,
-            look(nodes),
+            READ_ONLY,
+            read_only(nodes),
         ),
         action(
             "elections",
             "show the latest elections, why they began and how long they took",
             &[],
-            LOOK,
-            look(elections),
+            READ_ONLY,
+            read_only(elections),
         ),
         action(
             "snapshots",
             "show the latest snapshot of the data, and the nodes that are being sent one",
             &[],
-            LOOK,
-            look(snapshots),
+            READ_ONLY,
+            read_only(snapshots),
         ),
         action(
             "clocks",
             "show how far each voter's wall clock is from the store's clock",
             &[],
-            LOOK,
-            look(clocks),
+            READ_ONLY,
+            read_only(clocks),
         ),
         action(
             "found",
             "start a new cluster on this node, whose disk must be empty",
             &[],
             ADMINISTER,
-            change(found),
+            change(bootstrap),
         ),
         action(
             "transfer",
@@ -88,8 +91,8 @@ pub const ROWS: Rows = &[command(
     ],
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let running = match around.get::<Database>().running() {
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let running = match cx.get::<Database>().running() {
         Ok(running) => running,
         Err(reason) => {
             report.text("").line(format_args!("{}", reason.text));
@@ -97,7 +100,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         }
     };
     let replica = &running.replica;
-    let view = replica.raft.view();
+    let view = replica.raft.status();
     let mut fields = report.fields("raft");
     fields.value("node", view.me.node.0);
     match view.leader {
@@ -106,7 +109,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             "leader",
             "none; this node has no cluster yet, see raft found",
         ),
-        None if view.role == RoleView::Removed => fields.text(
+        None if view.role == RaftRole::Removed => fields.text(
             "leader",
             "none; this node was removed from the cluster; to join again, it needs a newly formatted disk",
         ),
@@ -128,15 +131,15 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         fields.value("through", snapshot.at.index);
         fields.value("size_bytes", snapshot.bytes);
     }
-    if let Some((done, all)) = view.snapshot_under_way {
+    if let Some((done, all)) = view.snapshot_progress {
         fields.value("parts_done", done).value("parts", all);
     }
     fields.value("data_bytes", replica.state.bytes());
-    fields.value("data_limit_bytes", running.founding.quota());
+    fields.value("data_limit_bytes", running.bootstrap.quota());
     let counters = view.counters;
     report
         .fields("refused messages")
-        .count("unreadable", counters.unreadable + running.unreadable)
+        .count("unreadable", counters.unreadable + running.decode_errors)
         .count("misdirected", counters.misdirected)
         .count("violations", counters.violations)
         .count("full", counters.full)
@@ -144,13 +147,13 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-const fn role(role: RoleView) -> &'static str {
+const fn role(role: RaftRole) -> &'static str {
     match role {
-        RoleView::Removed => "removed",
-        RoleView::Learner => "learner",
-        RoleView::Follower => "follower",
-        RoleView::Candidate => "candidate",
-        RoleView::Leader => "leader",
+        RaftRole::Removed => "removed",
+        RaftRole::Learner => "learner",
+        RaftRole::Follower => "follower",
+        RaftRole::Candidate => "candidate",
+        RaftRole::Leader => "leader",
     }
 }
 
@@ -165,96 +168,98 @@ const COLUMNS: &[&str] = &[
     "heard_ns",
 ];
 
-fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("members", COLUMNS);
-    let Ok(running) = around.get::<Database>().running() else {
+    let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
     let raft = &running.replica.raft;
-    let (leader, (at, peers)) = (raft.leader_node(), running.peers(around.now()));
-    for seat in raft.members().seats() {
-        let node = seat.member.node;
-        let peer = peers.iter().find(|peer| peer.member == seat.member);
+    let (leader, (at, peers)) = (raft.leader_node(), running.peers(cx.now()));
+    for entry in raft.members().configs() {
+        let node = entry.member.node;
+        let peer = peers.iter().find(|peer| peer.member == entry.member);
         let number = |number: Option<u64>| number.map_or(Value::Unknown, Value::from);
         let mut row = |state: Value<'_>| {
             table.row(&[
                 node.0.into(),
-                part(seat.now).into(),
+                part(entry.role).into(),
                 state,
                 number(peer.map(|peer| peer.matched)),
                 number(peer.map(|peer| peer.next)),
                 number(peer.map(|peer| peer.bytes_in_flight)),
                 peer.and_then(|peer| peer.round_trip)
                     .map_or(Value::Unknown, Value::from),
-                peer.and_then(|peer| peer.heard)
-                    .map_or(Value::Unknown, |heard| at.since(heard).into()),
+                peer.and_then(|peer| peer.last_ack)
+                    .map_or(Value::Unknown, |last_seen| at.since(last_seen).into()),
             ]);
         };
-        match peer.map(|peer| peer.flow) {
+        match peer.map(|peer| peer.state) {
             _ if leader == Some(node) => row("leads".into()),
-            Some(_) if peer.is_some_and(|peer| !answers(peer, at)) => row("not answering".into()),
+            Some(_) if peer.is_some_and(|peer| !is_responsive(peer, at)) => {
+                row("not answering".into())
+            }
             None => row(Value::Unknown),
-            Some(FlowView::Probe) => row("not answering".into()),
-            Some(FlowView::Stream) => row("follows".into()),
-            Some(FlowView::Snapshot(done, all)) => {
+            Some(ReplicationState::Probe) => row("not answering".into()),
+            Some(ReplicationState::Replicate) => row("follows".into()),
+            Some(ReplicationState::Snapshot(done, all)) => {
                 row(Value::Format(format_args!(
                     "gets a snapshot: {done} of {all}"
                 )));
             }
         }
     }
-    if peers.is_empty() && raft.members().seats().len() > 1 {
+    if peers.is_empty() && raft.members().configs().len() > 1 {
         let reason = "no leader has told yet what the members have";
         report.text("").line(reason);
     }
     Ok(())
 }
 
-const fn part(part: Part) -> &'static str {
+const fn part(part: MemberRole) -> &'static str {
     match part {
-        Part::Absent => "leaves",
-        Part::Learner => "learner",
-        Part::Voter => "voter",
+        MemberRole::Absent => "leaves",
+        MemberRole::Learner => "learner",
+        MemberRole::Voter => "voter",
     }
 }
 
-fn elections(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn elections(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "elections",
         &["term", "leader", "ago_ns", "took_ns", "reason"],
     );
-    let Ok(running) = around.get::<Database>().running() else {
+    let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
     for election in running.replica.raft.elections().iter() {
         table.row(&[
             election.term.into(),
             election.leader.0.into(),
-            around.now().since(election.began).into(),
-            election.took.into(),
+            cx.now().since(election.started_at).into(),
+            election.duration.into(),
             reason(election.reason).into(),
         ]);
     }
     Ok(())
 }
 
-const fn reason(reason: Reason) -> &'static str {
+const fn reason(reason: ElectionReason) -> &'static str {
     match reason {
-        Reason::Silence => "no leader was heard",
-        Reason::Asked => "another node asked for a vote",
-        Reason::Handover => "the leader gave the lead away",
-        Reason::NoMajority => "no majority answered the leader",
-        Reason::Removed => "the leader was removed",
-        Reason::Surprise => "a later leader was heard",
+        ElectionReason::Timeout => "no leader was heard",
+        ElectionReason::VoteRequested => "another node asked for a vote",
+        ElectionReason::Transfer => "the leader gave the lead away",
+        ElectionReason::NoMajority => "no majority answered the leader",
+        ElectionReason::Removed => "the leader was removed",
+        ElectionReason::Unnoticed => "a later leader was heard",
     }
 }
 
-fn snapshots(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn snapshots(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut fields = report.fields("latest");
-    let Ok(running) = around.get::<Database>().running() else {
+    let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
-    let (now, view) = (around.now(), running.replica.raft.view());
+    let (now, view) = (cx.now(), running.replica.raft.status());
     if let Some(snapshot) = view.snapshot {
         let (at, took) = snapshot.finished.unzip();
         let ago = at.map(|at| now.since(at));
@@ -264,7 +269,7 @@ fn snapshots(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
             .value("ago_ns", ago.map_or(Value::Unknown, Value::from))
             .value("took_ns", took.map_or(Value::Unknown, Value::from));
     }
-    if let Some((done, all)) = view.snapshot_under_way {
+    if let Some((done, all)) = view.snapshot_progress {
         fields
             .value("next_parts_done", done)
             .value("next_parts", all);
@@ -272,16 +277,16 @@ fn snapshots(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     let mut table = report.table("sending", &["node", "parts_sent", "parts"]);
     let (_, peers) = running.peers(now);
     for peer in peers {
-        if let FlowView::Snapshot(done, all) = peer.flow {
+        if let ReplicationState::Snapshot(done, all) = peer.state {
             table.row(&[peer.member.node.0.into(), done.into(), all.into()]);
         }
     }
     Ok(())
 }
 
-fn clocks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn clocks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("clocks", &["node", "skew_ns", "direction"]);
-    let Ok(running) = around.get::<Database>().running() else {
+    let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
     for voter in running.replica.raft.members().voters() {
@@ -297,52 +302,74 @@ fn clocks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn found(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let raft = &mut around.get_mut::<Database>().running_mut()?.replica.raft;
-    raft.found(&[raft.me()])?;
+fn bootstrap(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let raft = &mut cx.get_mut::<Database>().running_mut()?.replica.raft;
+    raft.bootstrap(&[raft.me()])?;
     report
         .text("")
         .line("started a cluster; nodes with empty disks join automatically");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// On a slow network, a leader gives up after that.
-const HANDOVER_MAX: Duration = Duration::from_secs(7);
-const ORDER_MAX: Duration = PATIENCE.plus(Duration::from_secs(1));
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(7);
+const COMMAND_TIMEOUT: Duration = ADMIN_TIMEOUT.plus(Duration::from_secs(1));
 
-fn transfer(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn transfer(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let to = call.number(0).map(|node| NodeId(node as u8));
-    let term = around.get::<Database>().running()?.replica.raft.term();
-    let successor = move |around: &Around| {
-        let raft = &around.get::<Database>().running().ok()?.replica.raft;
+    let term = kernel.get::<Database>().running()?.replica.raft.term();
+    let successor = move |kernel: &KernelContext| {
+        let raft = &kernel.get::<Database>().running().ok()?.replica.raft;
         raft.leader_node().filter(|_| raft.term() > term)
     };
-    Ok(Then::wait(ORDER_MAX, async move |mut cx| {
-        carry_out(&mut cx, Order::Transfer(to)).await?;
-        let until = cx.with(|around, _| around.now() + HANDOVER_MAX);
-        cx.until(|around| around.now() >= until || successor(around).is_some())
-            .await;
-        let leader = cx.with(|around, _| successor(around));
-        let leader = leader.ok_or("no other node has taken over; see raft nodes")?;
-        cx.say(format_args!("node {leader} leads now"));
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            submit_admin(&mut cx, RaftAdminRequest::Transfer(to)).await?;
+            let until = cx.with(|kernel, _| kernel.now() + TRANSFER_TIMEOUT);
+            cx.until(|kernel| kernel.now() >= until || successor(kernel).is_some())
+                .await;
+            let leader = cx.with(|kernel, _| successor(kernel));
+            let leader = leader.ok_or("no other node has taken over; see raft nodes")?;
+            cx.print_line(format_args!("node {leader} leads now"));
+            Ok(())
+        },
+    ))
 }
 
-fn remove(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn remove(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let node = NodeId(call.number(0).unwrap_or_default() as u8);
-    Ok(Then::wait(ORDER_MAX, async move |mut cx| {
-        carry_out(&mut cx, Order::Remove(node)).await?;
-        cx.say(format_args!("the node is being removed; see raft nodes"));
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            submit_admin(&mut cx, RaftAdminRequest::Remove(node)).await?;
+            cx.print_line(format_args!("the node is being removed; see raft nodes"));
+            Ok(())
+        },
+    ))
 }
 
-fn skip(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn skip(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let index = call.number(0).unwrap_or_default();
-    let running = around.get_mut::<Database>().running_mut()?;
-    let replica = match call.number(1).map_or(FIRST, |shard| shard as ShardId) {
-        FIRST => Some(&mut running.replica),
+    let running = cx.get_mut::<Database>().running_mut()?;
+    let replica = match call.number(1).map_or(FIRST_SHARD, |shard| shard as ShardId) {
+        FIRST_SHARD => Some(&mut running.replica),
         shard => running
             .sharding
             .shards
@@ -354,14 +381,16 @@ fn skip(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<The
     report
         .text("")
         .line(format_args!("proposed to skip entry {index}; see status"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// Has the leader begin with it.
-async fn carry_out(cx: &mut Cx, order: Order) -> Result<(), Failure> {
-    let outcome = cx.ask(|around, reply| {
-        let now = around.now();
-        around.get_mut::<Database>().order(now, order, reply)
+async fn submit_admin(cx: &mut TaskContext, request: RaftAdminRequest) -> Result<(), Failure> {
+    let outcome = cx.request(|kernel, reply| {
+        let now = kernel.now();
+        kernel
+            .get_mut::<Database>()
+            .submit_admin(now, request, reply)
     });
     Ok(outcome.await??)
 }

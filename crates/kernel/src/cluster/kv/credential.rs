@@ -4,47 +4,47 @@
 
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_peer::Key;
 use rayos_wal::{Log, Lsn};
 
 /// Records of the agreement have version 1.
 const VERSION: u8 = 2;
 
-pub struct Credential {
+pub struct ClusterCredential {
     pub key: Key,
     /// Another node, which may be where broadcasts do not reach.
     pub contact: IpAddr,
     /// The latest record of it, and the latest that no power cut takes.
     written: Option<Lsn>,
-    safe: Option<Lsn>,
+    durable: Option<Lsn>,
 }
 
-impl Credential {
+impl ClusterCredential {
     pub const fn new(key: Key, contact: IpAddr) -> Self {
         Self {
             key,
             contact,
             written: None,
-            safe: None,
+            durable: None,
         }
     }
 
     /// `None` for any other record.
     pub fn parse(lsn: Lsn, record: &[u8]) -> Option<Self> {
         let (key, contact) = read(record).ok()?;
-        let (written, safe) = (Some(lsn), Some(lsn));
+        let (written, durable) = (Some(lsn), Some(lsn));
         Some(Self {
             key,
             contact,
             written,
-            safe,
+            durable,
         })
     }
 
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let mut out = Writer::new(&mut bytes, VERSION);
+        let mut out = WireWriter::new(&mut bytes, VERSION);
         out.u8(1).bytes(&self.key);
         match self.contact {
             IpAddr::V4(address) => out.bytes(&address.octets()),
@@ -55,38 +55,38 @@ impl Credential {
 
     /// The log has nothing of it any more.
     pub const fn on_lost(&mut self) {
-        (self.written, self.safe) = (None, None);
+        (self.written, self.durable) = (None, None);
     }
 
     /// Writes it to the log, and again before its record goes with the old ones. Others need the log from `needed`
     /// on; says from where it is needed then.
-    pub fn keep(&mut self, log: &mut Log, needed: Option<Lsn>) -> Option<Lsn> {
-        let is_kept = |record| needed.is_none_or(|needed| record >= needed);
-        if !self.written.is_some_and(is_kept) {
+    pub fn persist(&mut self, log: &mut Log, needed: Option<Lsn>) -> Option<Lsn> {
+        let is_retained = |record| needed.is_none_or(|needed| record >= needed);
+        if !self.written.is_some_and(is_retained) {
             // What a busy log does not take is tried again in the next tick.
             self.written = log.append(&self.bytes()).ok().or(self.written);
         }
-        self.safe = self
+        self.durable = self
             .written
             .filter(|written| log.durable().covers(*written))
-            .or(self.safe);
-        needed.map(|needed| self.safe.map_or(needed, |safe| safe.min(needed)))
+            .or(self.durable);
+        needed.map(|needed| self.durable.map_or(needed, |durable| durable.min(needed)))
     }
 
-    pub const fn is_safe(&self) -> bool {
-        self.safe.is_some()
+    pub const fn is_durable(&self) -> bool {
+        self.durable.is_some()
     }
 }
 
-fn read(record: &[u8]) -> Result<(Key, IpAddr), Unreadable> {
-    let mut reader = Reader::new(record, VERSION)?;
+fn read(record: &[u8]) -> Result<(Key, IpAddr), DecodeError> {
+    let mut reader = WireReader::new(record, VERSION)?;
     if reader.u8()? != 1 {
-        return Err(Unreadable::Malformed);
+        return Err(DecodeError::Malformed);
     }
     let (key, address) = (reader.array()?, reader.rest());
     let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
     let v6 = <[u8; 16]>::try_from(address).map(IpAddr::from);
-    let address = v4.or(v6).map_err(|_| Unreadable::Malformed)?;
+    let address = v4.or(v6).map_err(|_| DecodeError::Malformed)?;
     Ok((key, address))
 }
 
@@ -95,14 +95,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_credential_is_read_as_it_was_written() {
+    fn a_credential_round_trips() {
         for contact in ["10.77.0.1", "fd77::1"] {
             let contact = contact.parse().unwrap();
-            let written = Credential::new([7; 32], contact);
-            let read = Credential::parse(Lsn(3), &written.bytes()).unwrap();
+            let written = ClusterCredential::new([7; 32], contact);
+            let read = ClusterCredential::parse(Lsn(3), &written.bytes()).unwrap();
             assert_eq!((read.key, read.contact), ([7; 32], contact));
-            assert!(read.is_safe() && !written.is_safe());
+            assert!(read.is_durable() && !written.is_durable());
         }
-        assert!(Credential::parse(Lsn(1), &[1, 1, 0]).is_none());
+        assert!(ClusterCredential::parse(Lsn(1), &[1, 1, 0]).is_none());
     }
 }

@@ -1,25 +1,25 @@
 //! `dtxn`: transactions in the shell, as Redis clients have them with `DTXN`.
 
 use super::Database;
-use super::kv;
+use super::kv_commands;
 use super::shard_commands::shards;
-use super::shards::{Isolation, Shards, Summary};
+use super::shards::{Isolation, Shards, TransactionSummary};
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::Report;
-use rayos_redis::sharding::Replies;
+use rayos_redis::sharding::RespReplies;
 
 const ID: Argument = required(
     "ID",
-    Word::Number {
-        least: 1,
-        most: i64::MAX as u64,
+    ArgumentKind::Number {
+        min: 1,
+        max: i64::MAX as u64,
     },
 );
-const KEY: Argument = required("KEY", Word::Text);
+const KEY: Argument = required("KEY", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Cluster,
     "dtxn",
     "change several keys of the store, all or nothing",
@@ -29,29 +29,29 @@ pub const ROWS: Rows = &[command(
             "status",
             "count this node's transactions",
             &[],
-            LOOK,
-            look(status),
+            READ_ONLY,
+            read_only(status),
         ),
         action(
             "list",
             "list this node's open transactions",
             &[],
-            LOOK,
-            look(|_, around, report| list(around, report, true)),
+            READ_ONLY,
+            read_only(|_, cx, report| list(cx, report, true)),
         ),
         action(
             "log",
             "list this node's ended transactions",
             &[],
-            LOOK,
-            look(|_, around, report| list(around, report, false)),
+            READ_ONLY,
+            read_only(|_, cx, report| list(cx, report, false)),
         ),
         action(
             "begin",
             "begin a transaction, serializable by default, and show its ID",
-            &[optional("LEVEL", Word::Keyword(Isolation::NAMES))],
+            &[optional("LEVEL", ArgumentKind::Keyword(Isolation::NAMES))],
             ADMINISTER,
-            change(|call, _, _| ask(&["begin", call.text(0).unwrap_or("serializable")], "")),
+            change(|call, _, _| execute(&["begin", call.text(0).unwrap_or("serializable")], "")),
         ),
         action(
             "get",
@@ -63,7 +63,7 @@ pub const ROWS: Rows = &[command(
         action(
             "put",
             "set a value at the commit",
-            &[ID, KEY, required("VALUE", Word::Text)],
+            &[ID, KEY, required("VALUE", ArgumentKind::Text)],
             ADMINISTER,
             change(|call, _, _| step(call, "put", "OK")),
         ),
@@ -91,18 +91,14 @@ pub const ROWS: Rows = &[command(
     ],
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let hub = shards(around).map(Shards::view);
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let hub = shards(cx).map(Shards::view);
     let counters = hub
         .as_ref()
         .map(|it| it.counters.clone())
         .unwrap_or_default();
-    let first = around
-        .get::<Database>()
-        .running()
-        .ok()
-        .map(|it| &it.replica);
-    let replicas = shards(around)
+    let first = cx.get::<Database>().running().ok().map(|it| &it.replica);
+    let replicas = shards(cx)
         .into_iter()
         .flat_map(Shards::replicas)
         .map(|it| it.1)
@@ -123,22 +119,22 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn list(around: &Around, report: &mut Report, are_open: bool) -> Result<(), Failure> {
+fn list(cx: &KernelContext, report: &mut Report, are_open: bool) -> Result<(), Failure> {
     let mut table = report.table(
         "transactions",
         &["id", "level", "state", "shards", "age_ns", "reason"],
     );
-    let row = |it: &Summary| {
+    let row = |it: &TransactionSummary| {
         table.row(&[
             it.number.into(),
             it.isolation.name().into(),
             it.stage.name().into(),
             (it.participants as u64).into(),
-            around.now().since(it.began).into(),
+            cx.now().since(it.began).into(),
             it.reason.into(),
         ]);
     };
-    match shards(around).map(Shards::view) {
+    match shards(cx).map(Shards::view) {
         Some(hub) if are_open => hub.open_transactions().for_each(row),
         Some(hub) => hub.ended_transactions().for_each(row),
         None => {}
@@ -146,34 +142,42 @@ fn list(around: &Around, report: &mut Report, are_open: bool) -> Result<(), Fail
     Ok(())
 }
 
-fn step(call: &Call<'_>, action: &str, done: &'static str) -> Result<Then, Failure> {
+fn step(call: &Call<'_>, action: &str, done: &'static str) -> Result<CommandOutcome, Failure> {
     let id = call.number(0).unwrap_or_default().to_string();
-    let words = [action, &id]
+    let args = [action, &id]
         .into_iter()
         .chain(call.text(1))
         .chain(call.text(2));
-    ask(&words.collect::<Vec<_>>(), done)
+    execute(&args.collect::<Vec<_>>(), done)
 }
 
-fn ask(words: &[&str], done: &'static str) -> Result<Then, Failure> {
-    let words: Vec<_> = ["dtxn"]
+fn execute(args: &[&str], done: &'static str) -> Result<CommandOutcome, Failure> {
+    let args: Vec<_> = ["dtxn"]
         .iter()
-        .chain(words)
+        .chain(args)
         .map(|it| it.as_bytes())
         .collect();
-    let request = kv::request(&words);
-    Ok(Then::wait(kv::PATIENCE, async move |mut cx| {
-        let reply = kv::ask(&mut cx, request).await?;
-        let text = String::from_utf8_lossy(&reply);
-        match (Replies::text(&reply), text.trim_end().split_at_checked(1)) {
-            (Some(value), _) => cx.say(format_args!("{}", String::from_utf8_lossy(value))),
-            (_, Some((":", id))) => cx.say(format_args!("{id}")),
-            (_, Some(("+", _))) => cx.say(format_args!("{done}")),
-            (_, Some(("-", error))) => {
-                return Err(error.split_once(' ').map_or(error, |it| it.1).into());
+    let request = kv_commands::request(&args);
+    Ok(CommandOutcome::wait(
+        kv_commands::TIMEOUT,
+        async move |mut cx| {
+            let reply = kv_commands::execute(&mut cx, request).await?;
+            let text = String::from_utf8_lossy(&reply);
+            match (
+                RespReplies::text(&reply),
+                text.trim_end().split_at_checked(1),
+            ) {
+                (Some(value), _) => {
+                    cx.print_line(format_args!("{}", String::from_utf8_lossy(value)))
+                }
+                (_, Some((":", id))) => cx.print_line(format_args!("{id}")),
+                (_, Some(("+", _))) => cx.print_line(format_args!("{done}")),
+                (_, Some(("-", error))) => {
+                    return Err(error.split_once(' ').map_or(error, |it| it.1).into());
+                }
+                _ => return Err(kv_commands::NO_KEY.into()),
             }
-            _ => return Err(kv::NO_KEY.into()),
-        }
-        Ok(())
-    }))
+            Ok(())
+        },
+    ))
 }

@@ -7,19 +7,19 @@
 //! Invariants: nothing is answered before it is on the disks of a majority; an entry that was sent twice is executed
 //! once (`origins`).
 
-mod absence;
+mod admin;
 mod backup;
+mod bootstrap;
 mod clock;
 mod commands;
 mod credential;
+mod dedup;
 mod dtxn;
-mod founding;
-mod joining;
-mod kv;
+mod join;
+mod kv_commands;
 pub mod message;
-mod orders;
-mod origins;
-mod overview;
+mod progress;
+mod quorum_check;
 mod reads;
 mod replica;
 mod running;
@@ -27,47 +27,47 @@ mod server;
 mod shard_commands;
 mod sharding;
 pub mod shards;
+mod subsystem;
 mod system;
-mod tracks;
-mod turn;
 mod watch;
+mod write_spans;
 mod writes;
 
-pub use kv::request;
-pub use message::Label;
-pub use rayos_redis::state::system::{Condition, SystemError, SystemResult, Update};
+pub use kv_commands::request;
+pub use message::ProposalId;
+pub use rayos_redis::state::system::{FieldCondition, SystemError, SystemResult, TableUpdate};
 pub use replica::{ApplyError, Replica};
+pub use subsystem::ENTRY;
 pub use system::update;
-pub use turn::ENTRY;
 
+use admin::{AdminResult, RaftAdminRequest};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
-use credential::Credential;
-use joining::Check;
-use orders::{Order, Outcome};
-use rayos_base::codec::Unreadable;
+use credential::ClusterCredential;
+use join::JoinTokenCheck;
+use rayos_base::codec::DecodeError;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::failure::Failure;
 use rayos_base::fixed;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::pause::PauseCursor;
 use rayos_base::prng::Prng;
-use rayos_base::span::Context;
+use rayos_base::span::TraceContext;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
 use rayos_peer::CLUSTER_GUESTS_MAX;
-use rayos_raft::RoleView;
-use rayos_redis::clients::Clients;
-use rayos_redis::session::Node;
+use rayos_raft::RaftRole;
+use rayos_redis::clients::RedisClients;
+use rayos_redis::session::SessionContext;
 use rayos_redis::sharding::ShardId;
-use rayos_redis::state::State;
+use rayos_redis::state::StoreState;
 use rayos_tcp::ServicePorts;
 use rayos_wal::Lsn;
-use running::Running;
-use server::Server;
-use shards::Recovered;
+use running::RunningStore;
+use server::RedisServer;
+use shards::RecoveredReplicas;
 
 limits! {
     /// Boots of nodes whose entries are known by their labels. The one that was silent longest makes room.
@@ -83,15 +83,15 @@ limits! {
 }
 
 pub struct Database {
-    facts: Facts,
+    info: NodeInfo,
     stage: Stage,
     /// With which this node joined the cluster, if not with its settings.
-    credential: Option<Credential>,
-    checks: fixed::Vec<Check, CLUSTER_GUESTS_MAX>,
+    credential: Option<ClusterCredential>,
+    token_checks: fixed::Vec<JoinTokenCheck, CLUSTER_GUESTS_MAX>,
     /// The last record that was read from the log.
     read_through: Lsn,
-    clients: Clients,
-    server: Server,
+    clients: RedisClients,
+    server: RedisServer,
     ports: ServicePorts,
     is_listening: bool,
     /// When this node's address is looked up again.
@@ -106,19 +106,20 @@ pub struct Database {
 impl Database {
     /// Executes a command as if a Redis client had sent it, and answers as it would be answered. It belongs to the
     /// trace of its cause.
-    pub fn ask(
+    pub fn execute(
         &mut self,
         request: Vec<u8>,
-        cause: Option<Context>,
-        reply: Reply<Vec<u8>>,
+        cause: Option<TraceContext>,
+        reply: Sender<Vec<u8>>,
     ) -> Result<(), Failure> {
         self.running_mut()?;
-        self.server.ask(request, cause, reply, &mut self.clients);
+        self.server
+            .execute(request, cause, reply, &mut self.clients);
         Ok(())
     }
 
     /// Says why there is no data, such as a missing disk.
-    pub fn check_data(&self) -> Result<(), Failure> {
+    pub fn check_running(&self) -> Result<(), Failure> {
         self.running().map(drop)
     }
 
@@ -127,20 +128,25 @@ impl Database {
     }
 
     pub fn is_leader(&self) -> bool {
-        self.running().is_ok_and(Running::is_leader)
+        self.running().is_ok_and(RunningStore::is_leader)
     }
 
     /// Has the leader do something, whoever that is.
-    fn order(&mut self, now: Instant, order: Order, reply: Reply<Outcome>) -> Result<(), Failure> {
-        Ok(self.running_mut()?.orders.add(now, order, reply)?)
+    fn submit_admin(
+        &mut self,
+        now: Instant,
+        request: RaftAdminRequest,
+        reply: Sender<AdminResult>,
+    ) -> Result<(), Failure> {
+        Ok(self.running_mut()?.admin.add(now, request, reply)?)
     }
 
     /// Why it cannot be used, though there should be some.
     pub fn problem(&self) -> Option<&'static str> {
-        let Running {
+        let RunningStore {
             replica, sharding, ..
         } = self.running().ok()?;
-        if replica.raft.view().role == RoleView::Removed {
+        if replica.raft.status().role == RaftRole::Removed {
             return Some("this node was removed from the cluster; see raft status");
         }
         let is_stuck = !replica.raft.is_empty() && replica.raft.leader_node().is_none();
@@ -167,14 +173,14 @@ impl Database {
         }
     }
 
-    fn running(&self) -> Result<&Running, Failure> {
+    fn running(&self) -> Result<&RunningStore, Failure> {
         match &self.stage {
             Stage::Running(running) => Ok(running),
             stage => Err(stage.reason()),
         }
     }
 
-    fn running_mut(&mut self) -> Result<&mut Running, Failure> {
+    fn running_mut(&mut self) -> Result<&mut RunningStore, Failure> {
         match &mut self.stage {
             Stage::Running(running) => Ok(running),
             stage => Err(stage.reason()),
@@ -185,7 +191,7 @@ impl Database {
 impl Stage {
     fn reason(&self) -> Failure {
         match self {
-            Self::Unreadable(error) => {
+            Self::Undecodable(error) => {
                 Failure::new(format_args!("the log cannot be read: {error}"))
             }
             _ => "there is no replicated data: no disk is formatted for RayOS, or its log is damaged; see storage format".into(),
@@ -195,14 +201,14 @@ impl Stage {
 
 enum Stage {
     /// No disk is in use, or its log is being read.
-    Reading(Recovered),
-    Running(Box<Running>),
+    Recovering(RecoveredReplicas),
+    Running(Box<RunningStore>),
     /// Its log means nothing to this kernel, which therefore leaves it as it is.
-    Unreadable(Unreadable),
+    Undecodable(DecodeError),
 }
 
 /// What the sessions learn of this node.
-struct Facts {
+struct NodeInfo {
     now: Instant,
     /// The store's clock, and this node's wall clock.
     now_ms: u64,
@@ -212,8 +218,8 @@ struct Facts {
     /// Of the store in the cluster's network.
     address: Option<SocketAddr>,
     /// It belongs to no cluster, and is the only one that has the data.
-    is_alone: bool,
-    founders: Option<u8>,
+    is_standalone: bool,
+    bootstrap_nodes: Option<u8>,
     password: Option<Token>,
     /// The reply to every connection, if the settings admit no client.
     denial: Option<String>,
@@ -223,9 +229,9 @@ struct Facts {
     quota: u64,
 }
 
-impl Facts {
-    fn node<'a>(&'a self, state: &'a State) -> Node<'a> {
-        Node {
+impl NodeInfo {
+    fn node<'a>(&'a self, state: &'a StoreState) -> SessionContext<'a> {
+        SessionContext {
             state,
             now: self.now,
             now_ms: self.now_ms,

@@ -3,7 +3,7 @@
 //! All that come together ask the leader once, and are answered from this node's own data as soon as that is as new
 //! as the leader says. Others wait for the next round.
 
-use super::writes::{Lead, PATIENCE, RESEND};
+use super::writes::{LeaderTerm, RESEND_PERIOD, TIMEOUT};
 use alloc::vec::Vec;
 use rayos_base::pause::Pause;
 use rayos_base::time::Instant;
@@ -11,7 +11,7 @@ use rayos_raft::{Index, ReadState, ReadTicket};
 use rayos_redis::clients::ClientId;
 
 #[derive(Default)]
-pub struct Reads {
+pub struct ReadQueue {
     waiting: Vec<ClientId>,
     round: Option<Round>,
     rounds: u64,
@@ -20,20 +20,20 @@ pub struct Reads {
 struct Round {
     clients: Vec<ClientId>,
     since: Instant,
-    way: Way,
+    state: RoundState,
 }
 
 /// How far a round is.
 #[derive(Clone, Copy)]
-enum Way {
-    Unasked,
+enum RoundState {
+    Unsent,
     /// This node leads.
     Ticket(ReadTicket),
-    Asked(Lead, Instant),
-    From(Index),
+    Sent(LeaderTerm, Instant),
+    Applying(Index),
 }
 
-impl Reads {
+impl ReadQueue {
     pub fn add(&mut self, client: ClientId) {
         self.waiting.push(client);
     }
@@ -45,45 +45,45 @@ impl Reads {
             self.round = Some(Round {
                 clients: core::mem::take(&mut self.waiting),
                 since: now,
-                way: Way::Unasked,
+                state: RoundState::Unsent,
             });
         }
     }
 
     /// Is the leader to be asked? Then by that number.
-    pub fn next(&mut self, now: Instant, lead: Lead) -> Option<u64> {
+    pub fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<u64> {
         self.begin(now);
-        let is_due = match self.round.as_ref()?.way {
-            Way::Unasked => true,
-            Way::Asked(asked, at) => asked != lead || now >= at + RESEND,
-            Way::Ticket(_) | Way::From(_) => false,
+        let is_due = match self.round.as_ref()?.state {
+            RoundState::Unsent => true,
+            RoundState::Sent(sent_to, at) => sent_to != leader || now >= at + RESEND_PERIOD,
+            RoundState::Ticket(_) | RoundState::Applying(_) => false,
         };
         is_due.then_some(self.rounds)
     }
 
-    pub fn on_asked(&mut self, now: Instant, lead: Lead) {
-        self.set(Way::Asked(lead, now));
+    pub fn on_sent(&mut self, now: Instant, leader: LeaderTerm) {
+        self.set(RoundState::Sent(leader, now));
     }
 
     pub fn on_ticket(&mut self, ticket: ReadTicket) {
-        self.set(Way::Ticket(ticket));
+        self.set(RoundState::Ticket(ticket));
     }
 
     /// The leader's answer.
-    pub fn on_answer(&mut self, number: u64, index: Index) {
+    pub fn on_read_index(&mut self, number: u64, index: Index) {
         if number == self.rounds
             && let Some(Round {
-                way: way @ Way::Asked(..),
+                state: state @ RoundState::Sent(..),
                 ..
             }) = &mut self.round
         {
-            *way = Way::From(index);
+            *state = RoundState::Applying(index);
         }
     }
 
-    fn set(&mut self, way: Way) {
+    fn set(&mut self, state: RoundState) {
         if let Some(round) = &mut self.round {
-            round.way = way;
+            round.state = state;
         }
     }
 
@@ -93,13 +93,13 @@ impl Reads {
         applied: Index,
         state_of: impl FnOnce(ReadTicket) -> ReadState,
     ) -> Vec<ClientId> {
-        let is_ready = match self.round.as_ref().map(|round| round.way) {
-            Some(Way::From(index)) => applied >= index,
-            Some(Way::Ticket(ticket)) => match state_of(ticket) {
+        let is_ready = match self.round.as_ref().map(|round| round.state) {
+            Some(RoundState::Applying(index)) => applied >= index,
+            Some(RoundState::Ticket(ticket)) => match state_of(ticket) {
                 ReadState::Ready => true,
                 ReadState::Waiting => false,
-                ReadState::Void => {
-                    self.set(Way::Unasked);
+                ReadState::Aborted => {
+                    self.set(RoundState::Unsent);
                     false
                 }
             },
@@ -116,9 +116,9 @@ impl Reads {
     }
 
     /// Those who have waited too long.
-    pub fn give_up(&mut self, now: Instant) -> Vec<ClientId> {
+    pub fn expire(&mut self, now: Instant) -> Vec<ClientId> {
         self.begin(now);
-        let is_late = |round: &mut Round| now >= round.since + PATIENCE;
+        let is_late = |round: &mut Round| now >= round.since + TIMEOUT;
         let round = self.round.take_if(is_late);
         round.map_or_else(Vec::new, |round| round.clients)
     }
@@ -126,9 +126,9 @@ impl Reads {
     /// Without a leader there is nobody to ask again.
     pub fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let round = self.round.as_ref()?;
-        let end = round.since + PATIENCE;
-        Some(match round.way {
-            Way::Asked(_, at) if has_leader => end.min(at + RESEND),
+        let end = round.since + TIMEOUT;
+        Some(match round.state {
+            RoundState::Sent(_, at) if has_leader => end.min(at + RESEND_PERIOD),
             _ => end,
         })
     }
@@ -141,29 +141,29 @@ mod tests {
     use rayos_raft::NodeId;
 
     #[test]
-    fn those_who_come_later_ask_again() {
+    fn later_reads_wait_for_the_next_round() {
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
-        let lead = Lead {
+        let leader = LeaderTerm {
             node: NodeId(2),
             term: 1,
         };
-        let mut reads = Reads::default();
+        let mut reads = ReadQueue::default();
         let never = |_: ReadTicket| -> ReadState { unreachable!("another node leads") };
         reads.add(1);
-        assert_eq!(reads.next(at(0), lead), Some(1));
-        reads.on_asked(at(0), lead);
+        assert_eq!(reads.next(at(0), leader), Some(1));
+        reads.on_sent(at(0), leader);
         reads.add(2);
-        assert_eq!(reads.next(at(1), lead), None);
-        assert_eq!(reads.next(at(1000), lead), Some(1));
-        reads.on_answer(1, 7);
+        assert_eq!(reads.next(at(1), leader), None);
+        assert_eq!(reads.next(at(1000), leader), Some(1));
+        reads.on_read_index(1, 7);
         assert!(reads.take_ready(6, never).is_empty());
         assert_eq!(reads.take_ready(7, never), [1]);
-        assert_eq!(reads.next(at(1001), lead), Some(2));
-        assert!(reads.give_up(at(1002)).is_empty());
-        assert_eq!(reads.give_up(at(6001)), [2]);
+        assert_eq!(reads.next(at(1001), leader), Some(2));
+        assert!(reads.expire(at(1002)).is_empty());
+        assert_eq!(reads.expire(at(6001)), [2]);
         // Nobody leads.
         reads.add(3);
-        assert!(reads.give_up(at(7000)).is_empty());
-        assert_eq!(reads.give_up(at(10000)), [3]);
+        assert!(reads.expire(at(7000)).is_empty());
+        assert_eq!(reads.expire(at(10000)), [3]);
     }
 }

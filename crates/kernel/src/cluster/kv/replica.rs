@@ -5,21 +5,23 @@
 
 use super::backup::Backup;
 
-use super::message::Label;
-use super::origins::Origins;
+use super::dedup::DedupTable;
+use super::message::ProposalId;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
-use rayos_base::codec::Unreadable;
+use rayos_base::codec::DecodeError;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::failure::Failure;
 use rayos_base::time::{Duration, Instant};
-use rayos_raft::{Committed, Content, Index, Raft, Snapshot, SnapshotDraft, SnapshotReader};
-use rayos_redis::clients::Clients;
-use rayos_redis::entry::{self, BadEntry};
-use rayos_redis::sharding::Answer;
-use rayos_redis::state::{Executed, Restore, RestoreError, State};
+use rayos_raft::{
+    Committed, EntryPayload, Index, Raft, RaftSnapshot, SnapshotBuilder, SnapshotReader,
+};
+use rayos_redis::clients::RedisClients;
+use rayos_redis::entry::{self, EntryError};
+use rayos_redis::sharding::ShardResponse;
+use rayos_redis::state::{EntryOutcome, RestoreError, SnapshotLoader, StoreState};
 
 /// A step writes so much of a snapshot, so that clients hardly notice.
 const SNAPSHOT_STEP_BYTES: usize = 64 * 1024;
@@ -30,12 +32,12 @@ const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
 
 pub struct Replica {
     pub raft: Raft,
-    pub state: State,
-    origins: Origins,
+    pub state: StoreState,
+    dedup: DedupTable,
     /// To operations that this node has executed as the leader.
-    pub answers: Vec<(Label, Answer)>,
+    pub responses: Vec<(ProposalId, ShardResponse)>,
     /// A snapshot that is being written.
-    draft: Option<SnapshotDraft>,
+    snapshot_builder: Option<SnapshotBuilder>,
     /// A snapshot that goes into a file, too.
     pub backup: Option<Backup>,
     /// Why the replica has stopped applying committed entries.
@@ -50,8 +52,8 @@ pub struct Replica {
 /// An entry of the log that this node cannot execute: it would differ from the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApplyError {
-    Label(Unreadable),
-    Entry(BadEntry),
+    Decode(DecodeError),
+    Entry(EntryError),
     Snapshot(RestoreError),
     EntryCrashed(Index),
     SnapshotCrashed(Index),
@@ -60,8 +62,8 @@ pub enum ApplyError {
 }
 
 /// What was agreed on, as the clients of this node see it.
-pub enum Step {
-    Executed(Executed),
+pub enum ApplyOutcome {
+    Executed(EntryOutcome),
     Nothing,
 }
 
@@ -69,10 +71,10 @@ impl Replica {
     pub fn new(raft: Raft, crash_guard: &'static CrashGuard) -> Self {
         Self {
             raft,
-            state: State::default(),
-            origins: Origins::default(),
-            draft: None,
-            answers: Vec::new(),
+            state: StoreState::default(),
+            dedup: DedupTable::default(),
+            snapshot_builder: None,
+            responses: Vec::new(),
             backup: None,
             error: None,
             crash_guard,
@@ -89,9 +91,9 @@ impl Replica {
     /// Executes the next thing that was agreed on. `replies` finds the buffer of the client that waits for it.
     pub fn apply<'a>(
         &mut self,
-        clients: &mut Clients,
-        replies: impl FnOnce(&Label) -> Option<&'a mut Vec<u8>>,
-    ) -> Option<Step> {
+        clients: &mut RedisClients,
+        replies: impl FnOnce(&ProposalId) -> Option<&'a mut Vec<u8>>,
+    ) -> Option<ApplyOutcome> {
         self.scan_for_skips();
         if self.error.is_some() {
             return None;
@@ -100,9 +102,9 @@ impl Replica {
         let (guard, index) = (self.crash_guard, self.raft.applied());
         // Indexes repeat in other shards and after a disk is replaced; the member identity does not.
         let id = self.raft.me().identity.reverse_bits() ^ index;
-        let step = match committed {
-            Committed::Entry(_, Content::Data(data)) => match skip_target(&data) {
-                Some(target) if self.skips.remove(&target) => Ok(Step::Nothing),
+        let outcome = match committed {
+            Committed::Entry(_, EntryPayload::Data(data)) => match skip_target(&data) {
+                Some(target) if self.skips.remove(&target) => Ok(ApplyOutcome::Nothing),
                 Some(target) => Err(ApplyError::Diverged(target)),
                 None if self.skips.contains(&index) => self.discard(&data),
                 None => guard
@@ -112,12 +114,12 @@ impl Replica {
                             .and(Err(ApplyError::EntryCrashed(index)))
                     }),
             },
-            Committed::Entry(..) => Ok(Step::Nothing),
+            Committed::Entry(..) => Ok(ApplyOutcome::Nothing),
             Committed::Snapshot(snapshot) => guard
                 .run(!id, &[], || self.restore(&snapshot))
                 .unwrap_or(Err(ApplyError::SnapshotCrashed(index))),
         };
-        step.map_err(|error| self.error = Some(error)).ok()
+        outcome.map_err(|error| self.error = Some(error)).ok()
     }
 
     /// Looks ahead for skip entries, and resumes if one names the entry at which this replica has stopped.
@@ -126,7 +128,7 @@ impl Replica {
         self.scanned = self.scanned.max(applied);
         while let Some(content) = self.raft.peek_committed(self.scanned + 1) {
             self.scanned += 1;
-            if let Content::Data(data) = content
+            if let EntryPayload::Data(data) = content
                 && let Some(target) = skip_target(data)
             {
                 let resumed = self
@@ -140,12 +142,12 @@ impl Replica {
     }
 
     /// Skips an entry and records its label, so that retransmitted copies are not executed either.
-    fn discard(&mut self, data: &[u8]) -> Result<Step, ApplyError> {
-        let (label, entry) = Label::split(data).map_err(ApplyError::Label)?;
-        if self.origins.enter(&label) {
+    fn discard(&mut self, data: &[u8]) -> Result<ApplyOutcome, ApplyError> {
+        let (proposal, entry) = ProposalId::split(data).map_err(ApplyError::Decode)?;
+        if self.dedup.insert(&proposal) {
             self.state.skip(entry);
         }
-        Ok(Step::Nothing)
+        Ok(ApplyOutcome::Nothing)
     }
 
     /// Proposes that all replicas skip the entry at which this one has stopped.
@@ -155,7 +157,7 @@ impl Replica {
             return Err("this node has not stopped at that entry; see status".into());
         }
         // An uncommitted entry might be the same proposal.
-        let view = self.raft.view();
+        let view = self.raft.status();
         if view.commit < view.last.index {
             return Err("earlier entries are not committed yet; try again".into());
         }
@@ -174,7 +176,7 @@ impl Replica {
         voters.sort_unstable_by_key(|node| node.0.wrapping_sub(raft.me().node.0));
         if voters
             .iter()
-            .any(|to| raft.hand_over(now, Some(*to)).is_ok())
+            .any(|to| raft.transfer_leadership(now, Some(*to)).is_ok())
         {
             self.step_down_at = now + STEP_DOWN_PERIOD;
         }
@@ -183,59 +185,60 @@ impl Replica {
     fn execute<'a>(
         &mut self,
         data: &[u8],
-        clients: &mut Clients,
-        replies: impl FnOnce(&Label) -> Option<&'a mut Vec<u8>>,
-    ) -> Result<Step, ApplyError> {
-        let (label, entry) = Label::split(data).map_err(ApplyError::Label)?;
-        let is_new = self.origins.enter(&label);
+        clients: &mut RedisClients,
+        replies: impl FnOnce(&ProposalId) -> Option<&'a mut Vec<u8>>,
+    ) -> Result<ApplyOutcome, ApplyError> {
+        let (proposal, entry) = ProposalId::split(data).map_err(ApplyError::Decode)?;
+        let is_new = self.dedup.insert(&proposal);
         if entry::is_operation(entry) {
             let is_leader = self.is_leader();
-            let answer = match is_new {
+            let response = match is_new {
                 true => self
                     .state
-                    .operate(entry, clients, is_leader)
+                    .apply_operation(entry, clients, is_leader)
                     .map_err(ApplyError::Entry)?,
-                false => Answer::Repeated,
+                false => ShardResponse::Duplicate,
             };
-            self.answers.extend(is_leader.then_some((label, answer)));
-            return Ok(Step::Nothing);
+            self.responses
+                .extend(is_leader.then_some((proposal, response)));
+            return Ok(ApplyOutcome::Nothing);
         }
         if !is_new {
-            return Ok(Step::Nothing);
+            return Ok(ApplyOutcome::Nothing);
         }
-        let executed = self.state.apply(entry, clients, replies(&label));
+        let executed = self.state.apply(entry, clients, replies(&proposal));
         let executed = executed.map_err(ApplyError::Entry)?;
-        Ok(Step::Executed(executed))
+        Ok(ApplyOutcome::Executed(executed))
     }
 
-    fn restore(&mut self, snapshot: &Arc<Snapshot>) -> Result<Step, ApplyError> {
+    fn restore(&mut self, snapshot: &Arc<RaftSnapshot>) -> Result<ApplyOutcome, ApplyError> {
         let mut reader = SnapshotReader::new(snapshot.clone());
-        let origins = take_origins(&mut reader);
-        let origins = origins.ok_or(ApplyError::Snapshot(RestoreError::Incomplete))?;
-        self.origins = Origins::parse(&origins).map_err(ApplyError::Label)?;
-        let mut restore = Restore::default();
-        while let data @ [_, ..] = reader.next() {
+        let dedup = read_dedup_table(&mut reader);
+        let dedup = dedup.ok_or(ApplyError::Snapshot(RestoreError::Incomplete))?;
+        self.dedup = DedupTable::parse(&dedup).map_err(ApplyError::Decode)?;
+        let mut restore = SnapshotLoader::default();
+        while let data @ [_, ..] = reader.peek() {
             restore.push(data).map_err(ApplyError::Snapshot)?;
             reader.advance(data.len());
         }
         self.state = restore.finish().map_err(ApplyError::Snapshot)?;
-        self.draft = None;
+        self.snapshot_builder = None;
         self.skips.clear();
         self.scanned = snapshot.at.index;
-        Ok(Step::Nothing)
+        Ok(ApplyOutcome::Nothing)
     }
 
     /// Writes a snapshot when one is due, or when the log on the disk needs room.
-    pub fn mind_snapshot(&mut self, now: Instant, needs_room: bool) {
-        let is_due = self.wants_backup() || self.raft.wants_snapshot() || needs_room;
-        if self.draft.is_none() && is_due {
+    pub fn advance_snapshot(&mut self, now: Instant, needs_space: bool) {
+        let is_due = self.wants_backup() || self.raft.is_snapshot_due() || needs_space;
+        if self.snapshot_builder.is_none() && is_due {
             self.begin_snapshot(now);
         }
         self.write_snapshot();
     }
 
     fn begin_snapshot(&mut self, now: Instant) {
-        let latest = self.raft.view().snapshot.map_or(0, |it| it.at.index);
+        let latest = self.raft.status().snapshot.map_or(0, |it| it.at.index);
         // A snapshot must not cover an entry that failed, or a skipped one whose skip entry is not applied yet.
         let is_incomplete = self.error.is_some() || !self.skips.is_empty();
         if is_incomplete || self.raft.applied() == latest || self.raft.is_saving() {
@@ -244,41 +247,41 @@ impl Replica {
         // The log cannot wait for a slow file.
         let bytes = self.state.bytes();
         self.backup
-            .take_if(|backup| !backup.leaves_room(&self.raft, bytes));
-        let mut origins = Vec::new();
-        self.origins.emit(&mut origins);
-        let length = (origins.len() as u32).to_le_bytes();
-        let draft = self.raft.draft_snapshot(now);
-        self.draft = draft.and_then(|mut draft| {
-            let written = draft.write(&length).and_then(|()| draft.write(&origins));
-            written.is_ok().then_some(draft)
+            .take_if(|backup| !backup.allows_snapshot(&self.raft, bytes));
+        let mut dedup = Vec::new();
+        self.dedup.emit(&mut dedup);
+        let length = (dedup.len() as u32).to_le_bytes();
+        let builder = self.raft.begin_snapshot(now);
+        self.snapshot_builder = builder.and_then(|mut builder| {
+            let written = builder.write(&length).and_then(|()| builder.write(&dedup));
+            written.is_ok().then_some(builder)
         });
-        if self.draft.is_some() {
+        if self.snapshot_builder.is_some() {
             self.state.begin_snapshot();
         }
     }
 
     fn write_snapshot(&mut self) {
-        let Some(mut draft) = self.draft.take() else {
+        let Some(mut builder) = self.snapshot_builder.take() else {
             return;
         };
-        match self.state.next_snapshot_piece(SNAPSHOT_STEP_BYTES) {
-            None => self.raft.save_snapshot(draft),
+        match self.state.next_snapshot_chunk(SNAPSHOT_STEP_BYTES) {
+            None => self.raft.save_snapshot(builder),
             // One that becomes too long is given up; the quota keeps that from happening.
-            Some(piece) => self.draft = draft.write(&piece).is_ok().then_some(draft),
+            Some(chunk) => self.snapshot_builder = builder.write(&chunk).is_ok().then_some(builder),
         }
     }
 
     /// Does a snapshot wait for more steps?
-    pub const fn is_writing(&self) -> bool {
-        self.draft.is_some()
+    pub const fn is_writing_snapshot(&self) -> bool {
+        self.snapshot_builder.is_some()
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_alone = self.is_leader() && self.raft.peers().next().is_none();
         let is_wanted = self.backup.as_ref().is_some_and(Backup::is_waiting);
         let has_backlog = self.error.is_none() && self.raft.has_unapplied();
-        match self.is_writing() || is_wanted || has_backlog {
+        match self.is_writing_snapshot() || is_wanted || has_backlog {
             true => Some(now),
             // Nobody waits for a sign of life.
             false if is_alone => None,
@@ -293,7 +296,7 @@ fn skip_target(data: &[u8]) -> Option<Index> {
 }
 
 /// Reads what stands in front of the data.
-pub fn take_origins(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
+pub fn read_dedup_table(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
     let length = reader.take(4)?;
     let length = length
         .iter()
@@ -305,7 +308,7 @@ pub fn take_origins(reader: &mut SnapshotReader) -> Option<Vec<u8>> {
 impl fmt::Display for ApplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Label(error) => write!(f, "an entry cannot be read: {error}"),
+            Self::Decode(error) => write!(f, "an entry cannot be read: {error}"),
             Self::Entry(error) => write!(f, "an entry cannot be executed: {error}"),
             Self::Snapshot(error) => write!(f, "a snapshot cannot be read: {error}"),
             Self::EntryCrashed(index) => write!(
@@ -328,23 +331,23 @@ impl fmt::Display for ApplyError {
 mod tests {
     use super::*;
     use rayos_base::time::Duration;
-    use rayos_raft::{NodeId, Recovery, Settings, Start};
-    use rayos_redis::resp::Protocol;
-    use rayos_redis::sharding::{Blob, Operation, TransactionId, Work};
+    use rayos_raft::{NodeId, RaftConfig, RaftRecovery, RaftStartup};
+    use rayos_redis::resp::RespVersion;
+    use rayos_redis::sharding::{Blob, ShardOperation, ShardWork, TransactionId};
     use rayos_wal::LogModel;
 
     /// A lone node whose log has this entry.
     fn with_entry(entry: &[u8]) -> Replica {
         let mut log = LogModel::default();
-        let start = Start {
+        let start = RaftStartup {
             node: NodeId(1),
             new_identity: 1,
             seed: 1,
-            settings: Settings::default(),
+            settings: RaftConfig::default(),
         };
-        let raft = Raft::new(Recovery::default(), start, Instant::ZERO, log.durable());
+        let raft = Raft::new(RaftRecovery::default(), start, Instant::ZERO, log.durable());
         let mut raft = raft.expect("the log is empty");
-        raft.found(&[raft.me()]).expect("the log is empty");
+        raft.bootstrap(&[raft.me()]).expect("the log is empty");
         for millis in 0..20 {
             raft.step(Instant::ZERO + Duration::from_millis(millis), log.durable());
             if millis == 10 {
@@ -360,20 +363,20 @@ mod tests {
     #[test]
     fn skipping_the_commit_of_a_transaction_releases_its_locks() {
         let mut replica = with_entry(&[9]);
-        let mut delete = entry::Draft::new(Protocol::Resp2, 0);
-        delete.push_words(&[b"DEL", b"k"]);
+        let mut delete = entry::EntryBuilder::new(RespVersion::Resp2, 0);
+        delete.push_args(&[b"DEL", b"k"]);
         let is_locked =
-            |state: &State| !state.admits(&entry::Entry::parse(delete.bytes()).unwrap());
+            |state: &StoreState| !state.admits(&entry::StoreEntry::parse(delete.bytes()).unwrap());
         let id = TransactionId {
             node: 1,
             boot: 1,
             number: 1,
         };
-        let work = Work {
+        let work = ShardWork {
             entry: Blob(delete.bytes().into()),
-            ..Work::default()
+            ..ShardWork::default()
         };
-        let prepare = Operation::Prepare {
+        let prepare = ShardOperation::Prepare {
             id,
             primary: 1,
             work,
@@ -381,33 +384,36 @@ mod tests {
         };
         replica
             .state
-            .operate(&prepare.to_entry(), &mut Clients::default(), false)
+            .apply_operation(&prepare.to_entry(), &mut RedisClients::default(), false)
             .unwrap();
         assert!(is_locked(&replica.state));
 
-        let label = Label {
+        let proposal = ProposalId {
             origin: replica.raft.me(),
             number: 1,
-            floor: 0,
+            low_water: 0,
         };
-        let finish = Operation::Finish {
+        let finish = ShardOperation::Finish {
             id,
             is_committed: true,
         };
         let mut data = Vec::new();
-        label.emit(&mut data);
+        proposal.emit(&mut data);
         data.extend(finish.to_entry());
         assert!(replica.discard(&data).is_ok());
         assert!(!is_locked(&replica.state));
     }
 
     #[test]
-    fn an_entry_of_a_newer_version_ends_up_in_no_snapshot() {
+    fn an_entry_of_a_newer_version_prevents_snapshots() {
         let mut replica = with_entry(&[9]);
-        while replica.apply(&mut Clients::default(), |_| None).is_some() {}
-        let newer = ApplyError::Label(Unreadable::Newer(9));
+        while replica
+            .apply(&mut RedisClients::default(), |_| None)
+            .is_some()
+        {}
+        let newer = ApplyError::Decode(DecodeError::NewerVersion(9));
         assert_eq!(replica.error, Some(newer));
         replica.begin_snapshot(Instant::ZERO);
-        assert!(!replica.is_writing());
+        assert!(!replica.is_writing_snapshot());
     }
 }

@@ -3,69 +3,71 @@
 //! A client is looked at only when something has happened to it, so idle ones cost nothing but their memory.
 //! Limits: TCP's connections; `UNAUTHENTICATED_MAX` of them that have not authenticated.
 
-use super::reads::Reads;
+use super::reads::ReadQueue;
 use super::sharding::Sharding;
-use super::writes::Writes;
+use super::writes::WriteQueue;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::net::{IpAddr, SocketAddr};
 use rayos_base::histogram::Histogram;
-use rayos_base::offenders::household;
-use rayos_base::oneshot::Reply;
-use rayos_base::span::{Context, Open, Spans};
+use rayos_base::offenders::client_prefix;
+use rayos_base::oneshot::Sender;
+use rayos_base::span::{OpenSpan, SpanRecorder, TraceContext};
 use rayos_base::time::Instant;
-use rayos_redis::clients::{ClientId, Clients};
-use rayos_redis::session::{Failure, Need, Node, Session, UNAUTHENTICATED_BYTES};
+use rayos_redis::clients::{ClientId, RedisClients};
+use rayos_redis::session::{
+    Failure, RedisSession, SessionAction, SessionContext, UNAUTHENTICATED_BYTES,
+};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 pub const REDIS_PORT: u16 = 6379;
 /// New connections of one step, so that the old ones are heard as well.
-const ACCEPTS_A_STEP: usize = 256;
+const ACCEPTS_PER_STEP: usize = 256;
 /// Fewer on a small machine. A client that sends the password first never counts.
 const UNAUTHENTICATED_MAX: usize = 256;
 
 /// What a step of the clients needs around it.
-pub struct Serving<'a> {
-    pub node: &'a Node<'a>,
-    pub clients: &'a mut Clients,
-    pub reads: &'a mut Reads,
-    pub writes: &'a mut Writes,
+pub struct ServeContext<'a> {
+    pub node: &'a SessionContext<'a>,
+    pub clients: &'a mut RedisClients,
+    pub reads: &'a mut ReadQueue,
+    pub writes: &'a mut WriteQueue,
     pub sharding: &'a mut Sharding,
-    pub spans: &'a mut Spans,
+    pub spans: &'a mut SpanRecorder,
 }
 
 #[derive(Default)]
-pub struct Server {
-    visitors: BTreeMap<ClientId, Box<Visitor>>,
+pub struct RedisServer {
+    connections: BTreeMap<ClientId, Box<Connection>>,
     /// Who can go on, each once, in their turn.
     ready: VecDeque<ClientId>,
     /// More newcomers wait than one step takes.
-    is_crowded: bool,
+    has_accept_backlog: bool,
     timers: BTreeSet<(Instant, ClientId)>,
     /// Source and deadline of the connections that have not authenticated.
     unauthenticated: BTreeMap<ClientId, (IpAddr, Instant)>,
-    lines: u64,
+    local_commands: u64,
     /// From when commands were understood until they were executed.
     pub latency: Histogram,
 }
 
-struct Visitor {
+struct Connection {
     link: Link,
-    session: Session,
+    session: RedisSession,
     is_ready: bool,
     /// Since when it waits for the log, or for the leader, and what for.
-    busy: Option<Open>,
+    pending: Option<OpenSpan>,
     /// The trace of whoever has the line executed.
-    cause: Option<Context>,
+    cause: Option<TraceContext>,
     deadline: Option<Instant>,
 }
 
 enum Link {
     Stream(StreamId),
     /// A line of the shell, what is not read of it, and who wants the answer.
-    Line(Vec<u8>, Reply<Vec<u8>>),
+    Local(Vec<u8>, Sender<Vec<u8>>),
 }
 
 /// No other connection has the same number before the node was restarted.
@@ -74,25 +76,25 @@ const fn id_of(stream: StreamId) -> ClientId {
 }
 
 /// Lines have numbers that no connection has.
-const FIRST_LINE: ClientId = 1 << 60;
+const FIRST_LOCAL_ID: ClientId = 1 << 60;
 
-impl Server {
-    pub fn has_visitors(&self) -> bool {
-        !self.visitors.is_empty()
+impl RedisServer {
+    pub fn has_connections(&self) -> bool {
+        !self.connections.is_empty()
     }
 
     /// Takes newcomers, or says why they may not come in, and finds out who can go on.
-    pub fn hear(
+    pub fn poll_events(
         &mut self,
         now: Instant,
         denied: Option<&str>,
         streams: &mut dyn Streams,
-        clients: &mut Clients,
+        clients: &mut RedisClients,
     ) {
-        self.is_crowded = true;
-        for _ in 0..ACCEPTS_A_STEP {
+        self.has_accept_backlog = true;
+        for _ in 0..ACCEPTS_PER_STEP {
             let Some(stream) = streams.accept(REDIS_PORT) else {
-                self.is_crowded = false;
+                self.has_accept_backlog = false;
                 break;
             };
             if let Some(reason) = denied {
@@ -102,10 +104,10 @@ impl Server {
             } else {
                 let peer = streams.remote(stream);
                 let peer = peer.map(|peer| SocketAddr::new(peer.address, peer.port));
-                self.enter(id_of(stream), peer, Link::Stream(stream), clients);
+                self.add_connection(id_of(stream), peer, Link::Stream(stream), clients);
             }
         }
-        while let Some(stream) = streams.next_news() {
+        while let Some(stream) = streams.next_event() {
             self.wake(id_of(stream));
         }
         while let Some((_, id)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
@@ -115,48 +117,54 @@ impl Server {
     }
 
     /// Executes one line; the answer is what a Redis client would get.
-    pub fn ask(
+    pub fn execute(
         &mut self,
-        line: Vec<u8>,
-        cause: Option<Context>,
-        reply: Reply<Vec<u8>>,
-        clients: &mut Clients,
+        request: Vec<u8>,
+        cause: Option<TraceContext>,
+        reply: Sender<Vec<u8>>,
+        clients: &mut RedisClients,
     ) {
-        self.lines += 1;
-        let id = FIRST_LINE + self.lines;
-        self.enter(id, None, Link::Line(line, reply), clients);
-        if let Some(visitor) = self.visitors.get_mut(&id) {
-            visitor.cause = cause;
+        self.local_commands += 1;
+        let id = FIRST_LOCAL_ID + self.local_commands;
+        self.add_connection(id, None, Link::Local(request, reply), clients);
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.cause = cause;
         }
     }
 
-    fn enter(&mut self, id: ClientId, peer: Option<SocketAddr>, link: Link, clients: &mut Clients) {
-        let mut session = Session::new(id, clients);
+    fn add_connection(
+        &mut self,
+        id: ClientId,
+        peer: Option<SocketAddr>,
+        link: Link,
+        clients: &mut RedisClients,
+    ) {
+        let mut session = RedisSession::new(id, clients);
         session.peer = peer;
         // Who may use the shell has shown that elsewhere.
-        session.is_authenticated = matches!(link, Link::Line(..));
-        let visitor = Visitor {
+        session.is_authenticated = matches!(link, Link::Local(..));
+        let connection = Connection {
             link,
             session,
             is_ready: false,
-            busy: None,
+            pending: None,
             cause: None,
             deadline: None,
         };
-        self.visitors.insert(id, Box::new(visitor));
+        self.connections.insert(id, Box::new(connection));
         self.wake(id);
     }
 
     pub fn wake(&mut self, id: ClientId) {
-        if let Some(visitor) = self.visitors.get_mut(&id)
-            && !core::mem::replace(&mut visitor.is_ready, true)
+        if let Some(connection) = self.connections.get_mut(&id)
+            && !core::mem::replace(&mut connection.is_ready, true)
         {
             self.ready.push_back(id);
         }
     }
 
     pub fn has_more(&self) -> bool {
-        self.is_crowded || !self.ready.is_empty()
+        self.has_accept_backlog || !self.ready.is_empty()
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -164,29 +172,29 @@ impl Server {
     }
 
     /// Lets everybody go on who can.
-    pub fn step(&mut self, streams: &mut dyn Streams, serving: &mut Serving<'_>) {
+    pub fn step(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) {
         let slice_end = serving.clients.slice_end();
         for _ in 0..self.ready.len() {
             let Some(id) = self.ready.pop_front() else {
                 return;
             };
-            let Some(visitor) = self.visitors.get_mut(&id) else {
+            let Some(connection) = self.connections.get_mut(&id) else {
                 continue;
             };
-            visitor.is_ready = false;
-            let is_over = visitor.go_on(id, streams, serving, slice_end);
-            let deadline = visitor.session.next_deadline();
-            if visitor.deadline != deadline {
-                let before = core::mem::replace(&mut visitor.deadline, deadline);
+            connection.is_ready = false;
+            let is_finished = connection.advance(id, streams, serving, slice_end);
+            let deadline = connection.session.next_deadline();
+            if connection.deadline != deadline {
+                let before = core::mem::replace(&mut connection.deadline, deadline);
                 before.map(|at| self.timers.remove(&(at, id)));
                 deadline.map(|at| self.timers.insert((at, id)));
             }
-            let source = visitor.session.peer.map(|peer| household(peer.ip()));
-            match source.zip(visitor.session.auth_deadline()) {
+            let source = connection.session.peer.map(|peer| client_prefix(peer.ip()));
+            match source.zip(connection.session.auth_deadline()) {
                 Some(entry) => self.unauthenticated.insert(id, entry),
                 None => self.unauthenticated.remove(&id),
             };
-            if let Some(id) = is_over
+            if let Some(id) = is_finished
                 .then_some(id)
                 .or_else(|| self.evict(serving.clients))
             {
@@ -194,7 +202,7 @@ impl Server {
                     shards.on_client_gone(id);
                 }
                 let now = serving.node.now;
-                self.leave(now, id, streams, (serving.clients, serving.spans));
+                self.close(now, id, streams, (serving.clients, serving.spans));
             }
             if serving.clients.work >= slice_end {
                 return self.wake(id);
@@ -203,7 +211,7 @@ impl Server {
     }
 
     /// If too many connections have not authenticated, picks the oldest one of the source that has the most.
-    fn evict(&self, clients: &mut Clients) -> Option<ClientId> {
+    fn evict(&self, clients: &mut RedisClients) -> Option<ClientId> {
         let slots = clients.memory_max / 4 / UNAUTHENTICATED_BYTES;
         if self.unauthenticated.len() <= slots.clamp(16, UNAUTHENTICATED_MAX) {
             return None;
@@ -218,44 +226,44 @@ impl Server {
             .map(|(id, _)| *id)
     }
 
-    fn leave(
+    fn close(
         &mut self,
         now: Instant,
         id: ClientId,
         streams: &mut dyn Streams,
-        (clients, spans): (&mut Clients, &mut Spans),
+        (clients, spans): (&mut RedisClients, &mut SpanRecorder),
     ) {
-        let Some(visitor) = self.visitors.remove(&id) else {
+        let Some(connection) = self.connections.remove(&id) else {
             return;
         };
         self.unauthenticated.remove(&id);
-        if let Some(at) = visitor.deadline {
+        if let Some(at) = connection.deadline {
             self.timers.remove(&(at, id));
         }
-        if let Some(open) = visitor.busy {
+        if let Some(open) = connection.pending {
             spans.fail(now, open, format_args!("the client has gone"));
         }
-        if let Link::Stream(stream) = visitor.link {
+        if let Link::Stream(stream) = connection.link {
             streams.finish(stream);
             streams.release(stream);
         }
-        visitor.session.close(clients);
+        connection.session.close(clients);
     }
 
     /// Nothing can be answered any more.
-    pub fn leave_all(
+    pub fn close_all(
         &mut self,
         now: Instant,
         streams: &mut dyn Streams,
-        (clients, spans): (&mut Clients, &mut Spans),
+        (clients, spans): (&mut RedisClients, &mut SpanRecorder),
     ) {
-        while let Some((id, _)) = self.visitors.first_key_value() {
-            self.leave(now, *id, streams, (clients, spans));
+        while let Some((id, _)) = self.connections.first_key_value() {
+            self.close(now, *id, streams, (clients, spans));
         }
     }
 
     /// Hands out published messages, and wakes clients that wait for elements.
-    pub fn deliver(&mut self, clients: &mut Clients) {
+    pub fn deliver(&mut self, clients: &mut RedisClients) {
         clients.deliver(&mut |client, event| {
             if let Some(session) = self.session(client) {
                 session.on_event(event);
@@ -265,72 +273,72 @@ impl Server {
     }
 
     /// The session whose entry is executed now.
-    pub fn session(&mut self, id: ClientId) -> Option<&mut Session> {
-        Some(&mut self.visitors.get_mut(&id)?.session)
+    pub fn session(&mut self, id: ClientId) -> Option<&mut RedisSession> {
+        Some(&mut self.connections.get_mut(&id)?.session)
     }
 
     /// What a client has waited for has come: it goes on.
-    pub fn answer(
+    pub fn complete(
         &mut self,
         now: Instant,
         id: ClientId,
-        spans: &mut Spans,
-        answer: impl FnOnce(&mut Session),
+        spans: &mut SpanRecorder,
+        respond: impl FnOnce(&mut RedisSession),
     ) {
-        if let Some(visitor) = self.visitors.get_mut(&id) {
-            if let Some(open) = visitor.busy.take() {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            if let Some(open) = connection.pending.take() {
                 self.latency.add(now.since(open.start()));
                 spans.end(now, open);
             }
-            answer(&mut visitor.session);
+            respond(&mut connection.session);
             self.wake(id);
         }
     }
 
     /// It will not come.
-    pub fn fail(&mut self, now: Instant, id: ClientId, spans: &mut Spans, failure: Failure) {
-        if let Some(visitor) = self.visitors.get_mut(&id) {
-            if let Some(open) = visitor.busy.take() {
+    pub fn fail(&mut self, now: Instant, id: ClientId, spans: &mut SpanRecorder, failure: Failure) {
+        if let Some(connection) = self.connections.get_mut(&id) {
+            if let Some(open) = connection.pending.take() {
                 self.latency.add(now.since(open.start()));
                 spans.fail(now, open, format_args!("{}", failure.text()));
             }
-            visitor.session.fail(failure);
+            connection.session.fail(failure);
             self.wake(id);
         }
     }
 }
 
-impl Visitor {
+impl Connection {
     /// Goes on as far as it goes without waiting. Is the visit over?
-    fn go_on(
+    fn advance(
         &mut self,
         id: ClientId,
         streams: &mut dyn Streams,
-        serving: &mut Serving<'_>,
+        serving: &mut ServeContext<'_>,
         slice_end: usize,
     ) -> bool {
         loop {
-            let taken = self.hear(streams, serving);
+            let taken = self.read(streams, serving);
             let mut is_refused = false;
-            let (now, (command, count)) = (serving.node.now, self.session.under_way());
+            let (now, (command, count)) = (serving.node.now, self.session.in_flight());
             if let Some(request) = self.session.route(serving.node, serving.clients) {
-                self.busy = Some(serving.spans.begin_for(now, command, self.cause));
-                serving.sharding.started().submit(id, request);
-            } else if let Some(need) = self.session.need() {
+                self.pending = Some(serving.spans.begin_for(now, command, self.cause));
+                serving.sharding.get_or_start().submit(id, request);
+            } else if let Some(action) = self.session.take_action() {
                 let open = serving.spans.begin_for(now, command, self.cause);
-                serving.spans.set(&open, "commands", count as u64);
-                let refusal = match need {
-                    Need::Read => {
+                serving.spans.set_attribute(&open, "commands", count as u64);
+                let error = match action {
+                    SessionAction::Read => {
                         serving.reads.add(id);
                         None
                     }
-                    Need::Write(entry) => {
+                    SessionAction::Write(entry) => {
                         let cause = Some(open.context());
                         serving.writes.add(now, id, entry, cause).err()
                     }
                 };
-                match refusal {
-                    None => self.busy = Some(open),
+                match error {
+                    None => self.pending = Some(open),
                     Some(failure) => {
                         let reason = format_args!("{}", failure.text());
                         serving.spans.fail(now, open, reason);
@@ -339,9 +347,9 @@ impl Visitor {
                     }
                 }
             }
-            let sent = self.talk(streams);
+            let sent = self.write(streams);
             if taken == 0 && sent == 0 && !is_refused {
-                return self.is_over(streams);
+                return self.is_finished(streams);
             }
             if serving.clients.work >= slice_end {
                 return false;
@@ -349,7 +357,7 @@ impl Visitor {
         }
     }
 
-    fn hear(&mut self, streams: &mut dyn Streams, serving: &mut Serving<'_>) -> usize {
+    fn read(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) -> usize {
         let session = &mut self.session;
         match &mut self.link {
             Link::Stream(stream) => {
@@ -358,15 +366,15 @@ impl Visitor {
                 streams.consume(*stream, taken);
                 taken
             }
-            Link::Line(line, _) => {
-                let taken = session.step(line, serving.node, serving.clients);
-                line.drain(..taken);
+            Link::Local(request, _) => {
+                let taken = session.step(request, serving.node, serving.clients);
+                request.drain(..taken);
                 taken
             }
         }
     }
 
-    fn talk(&mut self, streams: &mut dyn Streams) -> usize {
+    fn write(&mut self, streams: &mut dyn Streams) -> usize {
         let output = self.session.output();
         let sent = match &self.link {
             Link::Stream(stream) if !output.is_empty() => streams.write(*stream, output),
@@ -376,24 +384,26 @@ impl Visitor {
         sent
     }
 
-    fn is_over(&mut self, streams: &dyn Streams) -> bool {
+    fn is_finished(&mut self, streams: &dyn Streams) -> bool {
         let output = self.session.output();
         match &self.link {
             Link::Stream(stream) => match streams.state(*stream) {
-                StreamState::Gone => true,
+                StreamState::Closed => true,
                 _ if self.session.is_closing() => output.is_empty(),
                 // Whoever has hung up gets the answers to what it had asked.
                 StreamState::Ended => {
-                    self.busy.is_none() && output.is_empty() && streams.readable(*stream).is_empty()
+                    self.pending.is_none()
+                        && output.is_empty()
+                        && streams.readable(*stream).is_empty()
                 }
                 StreamState::Connecting | StreamState::Open => false,
             },
-            Link::Line(_, reply) => {
-                if self.busy.is_none() && !output.is_empty() {
-                    reply.offer(output.to_vec());
+            Link::Local(_, reply) => {
+                if self.pending.is_none() && !output.is_empty() {
+                    reply.send_replace(output.to_vec());
                     return true;
                 }
-                reply.is_abandoned()
+                reply.is_closed()
             }
         }
     }

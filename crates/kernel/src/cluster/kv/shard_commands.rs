@@ -1,24 +1,24 @@
 //! `shard`: split the store, and see where its keys are.
 
 use super::Database;
-use super::shards::{SHARDS_MAX, ShardOrder, Shards};
+use super::shards::{SHARDS_MAX, ShardAdminRequest, Shards};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_redis::sharding::{BLOCK_SLOTS, FIRST, ShardId, slot_of};
+use rayos_redis::sharding::{BLOCK_SLOTS, FIRST_SHARD, ShardId, slot_of};
 
-const fn number(name: &'static str, least: u64, most: u64) -> Argument {
-    required(name, Word::Number { least, most })
+const fn number(name: &'static str, min: u64, max: u64) -> Argument {
+    required(name, ArgumentKind::Number { min, max })
 }
 
 const SHARD: Argument = number("SHARD", 0, ShardId::MAX as u64);
 /// A change goes on without the command that waits for it.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Cluster,
     "shard",
     "spread the store over several Raft groups",
@@ -28,43 +28,43 @@ pub const ROWS: Rows = &[command(
             "list",
             "list the shards with their nodes, size and load",
             &[],
-            LOOK,
-            look(list),
+            READ_ONLY,
+            read_only(list),
         ),
         action(
             "nodes",
             "show each node's replicas and free room",
             &[],
-            LOOK,
-            look(nodes),
+            READ_ONLY,
+            read_only(nodes),
         ),
         action(
             "status",
             "show settings, the running transfer and counters",
             &[],
-            LOOK,
-            look(status),
+            READ_ONLY,
+            read_only(status),
         ),
         action(
             "find",
             "show the slot and the shard of a key",
-            &[required("KEY", Word::Text)],
-            LOOK,
-            look(find),
+            &[required("KEY", ArgumentKind::Text)],
+            READ_ONLY,
+            read_only(find),
         ),
         action(
             "resize",
             "spread the keys evenly over this many shards",
             &[number("COUNT", 1, SHARDS_MAX as u64)],
             ADMINISTER,
-            change(|call, _, _| order(ShardOrder::Resize(at(call, 0) as usize))),
+            change(|call, _, _| submit_admin(ShardAdminRequest::Resize(at(call, 0) as usize))),
         ),
         action(
             "split",
             "move half of a shard's slots to a new shard",
             &[SHARD],
             ADMINISTER,
-            change(|call, _, _| order(ShardOrder::Split(at(call, 0)))),
+            change(|call, _, _| submit_admin(ShardAdminRequest::Split(at(call, 0)))),
         ),
         action(
             "merge",
@@ -72,7 +72,7 @@ pub const ROWS: Rows = &[command(
             &[SHARD, number("INTO", 0, ShardId::MAX as u64)],
             ADMINISTER,
             change(|call, _, _| {
-                order(ShardOrder::Merge {
+                submit_admin(ShardAdminRequest::Merge {
                     shard: at(call, 0),
                     into: at(call, 1),
                 })
@@ -84,7 +84,7 @@ pub const ROWS: Rows = &[command(
             &[SHARD, number("FROM", 1, 254), number("TO", 1, 254)],
             ADMINISTER,
             change(|call, _, _| {
-                order(ShardOrder::Move {
+                submit_admin(ShardAdminRequest::Move {
                     shard: at(call, 0),
                     from: at(call, 1) as u8,
                     to: at(call, 2) as u8,
@@ -97,15 +97,19 @@ pub const ROWS: Rows = &[command(
             &[number("RATE", 0, 100_000_000)],
             ADMINISTER,
             change(|call, _, _| {
-                order(ShardOrder::Balance(call.number(0).filter(|rate| *rate > 0)))
+                submit_admin(ShardAdminRequest::Balance(
+                    call.number(0).filter(|rate| *rate > 0),
+                ))
             }),
         ),
         action(
             "redirect",
             "answer clients with MOVED instead of forwarding their commands",
-            &[required("STATE", Word::Keyword(&["on", "off"]))],
+            &[required("STATE", ArgumentKind::Keyword(&["on", "off"]))],
             ADMINISTER,
-            change(|call, _, _| order(ShardOrder::Redirect(call.text(0) == Some("on")))),
+            change(|call, _, _| {
+                submit_admin(ShardAdminRequest::Redirect(call.text(0) == Some("on")))
+            }),
         ),
     ],
 )];
@@ -114,9 +118,8 @@ fn at(call: &Call<'_>, index: usize) -> u32 {
     call.number(index).unwrap_or_default() as u32
 }
 
-pub fn shards(around: &Around) -> Option<&Shards> {
-    around
-        .get::<Database>()
+pub fn shards(cx: &KernelContext) -> Option<&Shards> {
+    cx.get::<Database>()
         .running()
         .ok()?
         .sharding
@@ -124,20 +127,20 @@ pub fn shards(around: &Around) -> Option<&Shards> {
         .as_deref()
 }
 
-fn known(number: Option<u64>) -> Value<'static> {
+fn or_unknown(number: Option<u64>) -> Value<'static> {
     number.map_or(Value::Unknown, Value::from)
 }
 
-fn unsplit(report: &mut Report) -> Result<(), Failure> {
+fn report_unsplit(report: &mut Report) -> Result<(), Failure> {
     report
         .text("")
         .line("the store is not split; see shard resize");
     Ok(())
 }
 
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let Some(hub) = shards(around).map(Shards::view) else {
-        return unsplit(report);
+fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let Some(hub) = shards(cx).map(Shards::view) else {
+        return report_unsplit(report);
     };
     let mut table = report.table(
         "shards",
@@ -158,54 +161,54 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
             .iter()
             .filter(|it| **it == shard)
             .count();
-        let nodes = placement.seats.iter().map(|seat| {
+        let nodes = placement.replicas.iter().map(|replica| {
             format!(
                 "{}{}",
-                seat.node,
-                if seat.is_leaving { " (leaving)" } else { "" }
+                replica.node,
+                if replica.is_leaving { " (leaving)" } else { "" }
             )
         });
         let (nodes, status) = (nodes.collect::<Vec<_>>().join(", "), hub.status(shard));
         table.row(&[
             shard.into(),
             ((blocks * BLOCK_SLOTS) as u64).into(),
-            if shard == FIRST { "all" } else { &nodes }.into(),
-            known(hub.leader(shard).map(u64::from)),
-            known(status.map(|it| it.keys)),
-            known(status.map(|it| it.bytes)),
-            known(status.map(|it| it.rate)),
+            if shard == FIRST_SHARD { "all" } else { &nodes }.into(),
+            or_unknown(hub.leader(shard).map(u64::from)),
+            or_unknown(status.map(|it| it.keys)),
+            or_unknown(status.map(|it| it.bytes)),
+            or_unknown(status.map(|it| it.rate)),
         ]);
     }
     Ok(())
 }
 
-fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let Some(hub) = shards(around).map(Shards::view) else {
-        return unsplit(report);
+fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let Some(hub) = shards(cx).map(Shards::view) else {
+        return report_unsplit(report);
     };
     let mut table = report.table(
         "nodes",
         &["node", "replicas", "limit", "leads", "free_bytes"],
     );
     for node in hub.nodes() {
-        let (replicas, said) = (
+        let (replicas, reported) = (
             hub.directory.shards.values().filter(|it| it.is_on(node)),
             hub.report(node),
         );
         table.row(&[
             node.into(),
             (replicas.count() as u64).into(),
-            known(said.map(|it| it.replicas_max.min(SHARDS_MAX) as u64)),
-            known(said.map(|it| it.led.len() as u64)),
-            known(said.map(|it| it.room)),
+            or_unknown(reported.map(|it| it.replicas_max.min(SHARDS_MAX) as u64)),
+            or_unknown(reported.map(|it| it.led.len() as u64)),
+            or_unknown(reported.map(|it| it.free_bytes)),
         ]);
     }
     Ok(())
 }
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let Some(hub) = shards(around).map(Shards::view) else {
-        return unsplit(report);
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let Some(hub) = shards(cx).map(Shards::view) else {
+        return report_unsplit(report);
     };
     let directory = &hub.directory;
     let moving = directory
@@ -230,9 +233,9 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn find(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn find(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let key = call.text(0).unwrap_or_default().as_bytes();
-    let shard = shards(around).map_or(FIRST, |it| it.view().directory.owner(key));
+    let shard = shards(cx).map_or(FIRST_SHARD, |it| it.view().directory.owner(key));
     report
         .fields("key")
         .value("slot", slot_of(key) as u64)
@@ -240,34 +243,37 @@ fn find(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn order(order: ShardOrder) -> Result<Then, Failure> {
-    Ok(Then::wait(
-        LIMIT.plus(Duration::from_secs(1)),
+fn submit_admin(request: ShardAdminRequest) -> Result<CommandOutcome, Failure> {
+    Ok(CommandOutcome::wait(
+        TIMEOUT.plus(Duration::from_secs(1)),
         async move |mut cx| {
-            let until = cx.with(|around, _| around.now() + LIMIT);
-            cx.until(|around| !around.get::<Storage>().is_preparing())
+            let until = cx.with(|kernel, _| kernel.now() + TIMEOUT);
+            cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
                 .await;
-            let outcome = cx.ask(|around, reply| {
-                around
+            let outcome = cx.request(|kernel, reply| {
+                kernel
                     .get_mut::<Database>()
                     .running_mut()
-                    .map(|it| it.sharding.order(order, reply))
+                    .map(|it| it.sharding.submit_admin(request, reply))
             });
             outcome.await??;
-            let is_setting = matches!(order, ShardOrder::Balance(_) | ShardOrder::Redirect(_));
-            let is_done = |around: &Around| {
-                is_setting || shards(around).is_some_and(|it| it.view().directory.is_settled())
+            let is_setting = matches!(
+                request,
+                ShardAdminRequest::Balance(_) | ShardAdminRequest::Redirect(_)
+            );
+            let is_done = |kernel: &KernelContext| {
+                is_setting || shards(kernel).is_some_and(|it| it.view().directory.is_converged())
             };
             // Each of these waits ends after some seconds.
-            while cx.with(|around, _| !is_done(around) && around.now() < until) {
+            while cx.with(|kernel, _| !is_done(kernel) && kernel.now() < until) {
                 cx.until(is_done).await;
             }
-            if !cx.with(|around, _| is_done(around)) {
+            if !cx.with(|kernel, _| is_done(kernel)) {
                 return Err(
                     "not finished yet, the change goes on; see shard status and shard nodes".into(),
                 );
             }
-            cx.say(format_args!("done"));
+            cx.print_line(format_args!("done"));
             Ok(())
         },
     ))

@@ -1,60 +1,67 @@
 //! Connects the shards to clients and to the network, once they are needed.
 
-use super::message::Message;
-use super::server::Server;
-use super::shards::{Moment, Outcome, Recovered, Setup, ShardError, ShardOrder, Shards};
-use super::{Facts, Replica};
+use super::message::KvMessage;
+use super::server::RedisServer;
+use super::shards::{
+    RecoveredReplicas, ShardAdminRequest, ShardError, ShardOutcome, ShardTick, Shards, ShardsConfig,
+};
+use super::{NodeInfo, Replica};
 use crate::cluster::Cluster;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use rayos_base::oneshot::Reply;
-use rayos_base::span::Spans;
-use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, Channel, PIECE_BYTES, Refused};
-use rayos_redis::clients::Clients;
+use rayos_base::oneshot::Sender;
+use rayos_base::span::SpanRecorder;
+use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, ClusterChannel, ClusterSendError, FRAGMENT_BYTES};
+use rayos_redis::clients::RedisClients;
 use rayos_wal::Durable;
 
 pub struct Sharding {
-    setup: Setup,
+    setup: ShardsConfig,
     pub shards: Option<Box<Shards>>,
     /// At most one for each session of the shell.
-    orders: BTreeMap<u64, Reply<Result<(), ShardError>>>,
+    admin_replies: BTreeMap<u64, Sender<Result<(), ShardError>>>,
 }
 
 impl Sharding {
-    pub fn new(setup: Setup, recovered: Recovered) -> Self {
+    pub fn new(setup: ShardsConfig, recovered: RecoveredReplicas) -> Self {
         let shards = (!recovered.is_empty()).then(|| Box::new(Shards::new(setup, recovered)));
         Self {
             setup,
             shards,
-            orders: BTreeMap::new(),
+            admin_replies: BTreeMap::new(),
         }
     }
 
-    pub fn started(&mut self) -> &mut Shards {
+    pub fn get_or_start(&mut self) -> &mut Shards {
         self.shards
-            .get_or_insert_with(|| Box::new(Shards::new(self.setup, Recovered::default())))
+            .get_or_insert_with(|| Box::new(Shards::new(self.setup, RecoveredReplicas::default())))
     }
 
-    pub fn order(&mut self, order: ShardOrder, reply: Reply<Result<(), ShardError>>) {
-        let number = self.started().order(order);
-        self.orders.insert(number, reply);
+    pub fn submit_admin(
+        &mut self,
+        request: ShardAdminRequest,
+        reply: Sender<Result<(), ShardError>>,
+    ) {
+        let number = self.get_or_start().submit_admin(request);
+        self.admin_replies.insert(number, reply);
     }
 
     pub fn step(
         &mut self,
-        (facts, durable, is_clock_usable): (&Facts, Durable, bool),
+        (info, durable, is_clock_usable): (&NodeInfo, Durable, bool),
         first: &mut Replica,
-        (server, clients): (&mut Server, &mut Clients),
-        spans: &mut Spans,
+        (server, clients): (&mut RedisServer, &mut RedisClients),
+        spans: &mut SpanRecorder,
     ) {
-        if self.shards.is_none() && first.answers.is_empty() && first.state.directory().is_none() {
+        if self.shards.is_none() && first.responses.is_empty() && first.state.directory().is_none()
+        {
             return;
         }
-        let (now, now_ms) = (facts.now, facts.now_ms);
-        self.started().address = facts.address;
-        self.started().step(
-            Moment {
+        let (now, now_ms) = (info.now, info.now_ms);
+        self.get_or_start().address = info.address;
+        self.get_or_start().step(
+            ShardTick {
                 now,
                 now_ms,
                 is_clock_usable,
@@ -63,17 +70,19 @@ impl Sharding {
             first,
             clients,
         );
-        let node = facts.node(&first.state);
-        while let Some(outcome) = self.started().next_outcome() {
+        let node = info.node(&first.state);
+        while let Some(outcome) = self.get_or_start().next_outcome() {
             match outcome {
-                Outcome::Request(client, Ok(served)) => {
-                    server.answer(now, client, spans, |session| {
+                ShardOutcome::Request(client, Ok(served)) => {
+                    server.complete(now, client, spans, |session| {
                         session.on_served(served, &node, clients)
                     })
                 }
-                Outcome::Request(client, Err(failure)) => server.fail(now, client, spans, failure),
-                Outcome::Order(number, result) => {
-                    if let Some(reply) = self.orders.remove(&number) {
+                ShardOutcome::Request(client, Err(failure)) => {
+                    server.fail(now, client, spans, failure)
+                }
+                ShardOutcome::Admin(number, result) => {
+                    if let Some(reply) = self.admin_replies.remove(&number) {
                         reply.send(result);
                     }
                 }
@@ -89,10 +98,10 @@ impl Sharding {
         let mut bytes = Vec::new();
         shards.send(&mut |node, bundle| {
             // The transport has few buffers for long messages, and a dead node must not hold all of them.
-            let has_buffer = bundle.len() + 2 <= PIECE_BYTES || transport.long_backlog(node) < 3;
+            let has_buffer = bundle.len() + 2 <= FRAGMENT_BYTES || transport.long_backlog(node) < 3;
             has_buffer && transport.backlog(node) < CLUSTER_PEER_MESSAGES_MAX / 2 && {
-                Message::Shards(bundle).emit(&mut bytes);
-                transport.send(node, Channel::Store, &bytes) != Err(Refused::Full)
+                KvMessage::Shards(bundle).emit(&mut bytes);
+                transport.send(node, ClusterChannel::Store, &bytes) != Err(ClusterSendError::Full)
             }
         });
     }

@@ -2,29 +2,29 @@
 //!
 //! Their requests share neither sessions nor the write buffer with clients, and are offered to the log first.
 
-use super::message::{LABEL_BYTES, Message};
-use super::reads::Reads;
-use super::writes::{Lead, Writes};
+use super::message::{KvMessage, PROPOSAL_ID_BYTES};
+use super::reads::ReadQueue;
+use super::writes::{LeaderTerm, WriteQueue};
 use super::{DATABASE_FORWARDED_BYTES_MAX, Database};
 use crate::cluster::Cluster;
 use crate::storage::Storage;
-use crate::subsystem::Cx;
+use crate::subsystem::TaskContext;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::{Answer, Reply, question};
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::Instant;
-use rayos_peer::Channel;
+use rayos_peer::ClusterChannel;
 use rayos_raft::{Member, Raft};
 use rayos_redis::STORE_COMMAND_BYTES_MAX;
 use rayos_redis::clients::ClientId;
-use rayos_redis::entry::{self, Draft, FIRST_SYSTEM_CLIENT};
+use rayos_redis::entry::{self, EntryBuilder, FIRST_SYSTEM_CLIENT};
 use rayos_redis::session;
-use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, Update};
+use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, TableUpdate};
 use rayos_redis::state::value::Hash;
 
 /// The reserve is a quarter of the quota. A snapshot may exceed the quota by half; incomplete entries take the rest.
-const QUOTA_OVER_RESERVE: u64 = 4;
+const RESERVE_DIVISOR: u64 = 4;
 
 impl Database {
     /// This node's copy of a table, and the number of its last change. `None` while there is no data at all.
@@ -35,30 +35,31 @@ impl Database {
 
     /// Changes a table on all nodes; the answer comes when this node has applied the change. An empty update writes
     /// nothing, but waits until this node's tables are up to date. A node without data cancels the answer.
-    pub fn update(&mut self, update: Update) -> Answer<SystemResult> {
-        let (reply, answer) = question();
+    pub fn update(&mut self, update: TableUpdate) -> Receiver<SystemResult> {
+        let (reply, receiver) = channel();
         if let Ok(running) = self.running_mut() {
-            let reserve = running.founding.quota() / QUOTA_OVER_RESERVE;
-            let request = (!update.is_empty()).then_some(SystemRequest::Update { update, reserve });
+            let reserve = running.bootstrap.quota() / RESERVE_DIVISOR;
+            let request =
+                (!update.is_empty()).then_some(SystemRequest::TableUpdate { update, reserve });
             running.system.submit(request.as_ref(), reply);
         }
-        answer
+        receiver
     }
 }
 
 /// [`Database::update`] for a shell command. Returns whether the conditions held.
-pub async fn update(cx: &mut Cx, update: Update) -> Result<bool, Failure> {
-    cx.until(|around| !around.get::<Storage>().is_preparing())
+pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, Failure> {
+    cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
         .await;
-    cx.with(|around, _| around.get::<Database>().check_data())?;
-    let answer = cx.with(|around, _| around.get_mut::<Database>().update(update));
-    Ok(answer.await??)
+    cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
+    let receiver = cx.with(|kernel, _| kernel.get_mut::<Database>().update(update));
+    Ok(receiver.await??)
 }
 
 pub struct SystemQueue {
-    pub writes: Writes,
+    pub writes: WriteQueue,
     /// A request without a draft is a read barrier.
-    pending: BTreeMap<ClientId, (Option<Draft>, Reply<SystemResult>)>,
+    pending: BTreeMap<ClientId, (Option<EntryBuilder>, Sender<SystemResult>)>,
     /// Requests that are new, or whose next part is due.
     ready: Vec<ClientId>,
     next_id: ClientId,
@@ -72,7 +73,7 @@ impl SystemQueue {
     /// `origin` must differ from that of the clients' writes.
     pub const fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
-            writes: Writes::new(origin, entry_bytes_max),
+            writes: WriteQueue::new(origin, entry_bytes_max),
             pending: BTreeMap::new(),
             ready: Vec::new(),
             next_id: FIRST_SYSTEM_CLIENT,
@@ -85,26 +86,26 @@ impl SystemQueue {
         self.pending.is_empty()
     }
 
-    pub fn submit(&mut self, request: Option<&SystemRequest>, reply: Reply<SystemResult>) {
-        let draft = request.map(Draft::system);
-        if draft
+    pub fn submit(&mut self, request: Option<&SystemRequest>, reply: Sender<SystemResult>) {
+        let builder = request.map(EntryBuilder::system);
+        if builder
             .as_ref()
             .is_some_and(|it| it.bytes().len() > STORE_COMMAND_BYTES_MAX)
         {
             return reply.send(Err(SystemError::TooLong));
         }
-        self.pending.insert(self.next_id, (draft, reply));
+        self.pending.insert(self.next_id, (builder, reply));
         self.ready.push(self.next_id);
         self.next_id += 1;
         self.is_due = true;
     }
 
     /// Starts the requests that are ready, and fails those that have timed out.
-    pub fn poll(&mut self, now: Instant, node: u8, reads: &mut Reads) {
+    pub fn poll(&mut self, now: Instant, node: u8, reads: &mut ReadQueue) {
         self.is_due = false;
         for id in core::mem::take(&mut self.ready) {
-            if let Some((Some(draft), _)) = self.pending.get_mut(&id) {
-                let part = draft.next_part((node.into(), id));
+            if let Some((Some(builder), _)) = self.pending.get_mut(&id) {
+                let part = builder.next_part((node.into(), id));
                 if let Err(failure) = self.writes.add(now, id, part, None) {
                     self.fail(id, failure);
                 }
@@ -112,21 +113,23 @@ impl SystemQueue {
                 reads.add(id);
             }
         }
-        while let Some((id, failure)) = self.writes.give_up(now) {
+        while let Some((id, failure)) = self.writes.expire(now) {
             self.fail(id, failure);
         }
     }
 
     /// Takes a follower's write if it is a system entry, or has to wait for the clock.
-    pub fn maybe_accept(&mut self, labelled: &[u8], is_clock_usable: bool) -> bool {
-        let is_taken =
-            !is_clock_usable || labelled.get(LABEL_BYTES..).is_some_and(entry::is_system);
+    pub fn maybe_accept(&mut self, proposal: &[u8], is_clock_usable: bool) -> bool {
+        let is_taken = !is_clock_usable
+            || proposal
+                .get(PROPOSAL_ID_BYTES..)
+                .is_some_and(entry::is_system);
         // The follower resends an entry that is dropped.
         if is_taken
-            && self.forwarded.iter().map(Vec::len).sum::<usize>() + labelled.len()
+            && self.forwarded.iter().map(Vec::len).sum::<usize>() + proposal.len()
                 <= DATABASE_FORWARDED_BYTES_MAX
         {
-            self.forwarded.push(labelled.into());
+            self.forwarded.push(proposal.into());
         }
         is_taken
     }
@@ -145,20 +148,22 @@ impl SystemQueue {
         let Some(node) = raft.leader_node() else {
             return;
         };
-        let lead = Lead {
+        let leader = LeaderTerm {
             node,
             term: raft.term(),
         };
-        while let Some((number, entry)) = self.writes.next(now, lead) {
+        while let Some((number, entry)) = self.writes.next(now, leader) {
             let is_sent = if is_leader {
                 propose(raft, entry)
             } else {
                 let mut message = Vec::new();
-                Message::Write(&entry).emit(&mut message);
-                cluster.send(node.0, Channel::Store, &message).is_ok()
+                KvMessage::Write(&entry).emit(&mut message);
+                cluster
+                    .send(node.0, ClusterChannel::Store, &message)
+                    .is_ok()
             };
             if !is_sent {
-                return self.writes.put_back(number);
+                return self.writes.requeue(number);
             }
         }
     }
@@ -167,8 +172,8 @@ impl SystemQueue {
     pub fn on_applied(&mut self, id: ClientId, result: Option<SystemResult>) {
         if let Some(result) = result {
             self.complete(id, result);
-        } else if let Some((Some(draft), _)) = self.pending.get_mut(&id)
-            && draft.advance()
+        } else if let Some((Some(builder), _)) = self.pending.get_mut(&id)
+            && builder.advance()
         {
             self.ready.push(id);
             self.is_due = true;

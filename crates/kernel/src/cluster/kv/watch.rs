@@ -7,30 +7,24 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_redis::budget::Budget;
 use rayos_redis::glob;
-use rayos_redis::state::State;
+use rayos_redis::state::StoreState;
 
 /// A working day; Ctrl-C ends it earlier.
-const LIMIT: Duration = Duration::from_secs(8 * 3600);
+const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "kv",
     &[action(
         "watch",
         "wait until keys change, and show which",
         &[
-            required("PATTERN", Word::Text),
-            optional(
-                "COUNT",
-                Word::Number {
-                    least: 1,
-                    most: 1000,
-                },
-            ),
+            required("PATTERN", ArgumentKind::Text),
+            optional("COUNT", ArgumentKind::Number { min: 1, max: 1000 }),
         ],
         ADMINISTER,
         change(watch),
@@ -45,29 +39,29 @@ type Change = (Text<NAME_BYTES>, &'static str);
 
 /// Those who wait for changes: at most one for each session of the shell.
 #[derive(Default)]
-pub struct Watches(Vec<Watch>);
+pub struct KeyWatches(Vec<Watch>);
 
 struct Watch {
     pattern: Box<str>,
     count: usize,
     seen: Vec<Change>,
-    reply: Reply<Vec<Change>>,
+    reply: Sender<Vec<Change>>,
 }
 
-impl Watches {
-    fn add(&mut self, watch: Watch, state: &mut State) {
+impl KeyWatches {
+    fn add(&mut self, watch: Watch, state: &mut StoreState) {
         self.0.push(watch);
-        state.note_changes(true);
+        state.track_changes(true);
     }
 
     /// An entry was executed.
-    pub fn on_executed(&mut self, state: &mut State) {
+    pub fn on_executed(&mut self, state: &mut StoreState) {
         if self.0.is_empty() {
             return;
         }
         // A key that is too expensive to match is shown rather than missed.
         let budget = Budget::default();
-        state.tell_changes(&mut |key, item| {
+        state.drain_changes(&mut |key, item| {
             let (name, kind) = match key {
                 Some(key) => (
                     String::from_utf8_lossy(&key[..key.len().min(NAME_BYTES)]),
@@ -80,30 +74,34 @@ impl Watches {
                     glob::is_match(watch.pattern.as_bytes(), key, &budget) != Ok(false)
                 });
                 if is_wanted && watch.seen.len() < watch.count {
-                    watch.seen.push((Text::cut_from(&name), kind));
+                    watch.seen.push((Text::truncated(&name), kind));
                 }
             }
         });
         self.0.retain_mut(|watch| {
             let is_done = watch.seen.len() >= watch.count;
             if is_done {
-                watch.reply.offer(core::mem::take(&mut watch.seen));
+                watch.reply.send_replace(core::mem::take(&mut watch.seen));
             }
-            !is_done && !watch.reply.is_abandoned()
+            !is_done && !watch.reply.is_closed()
         });
-        state.note_changes(!self.0.is_empty());
+        state.track_changes(!self.0.is_empty());
     }
 }
 
-fn watch(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn watch(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let pattern = call.text(0).unwrap_or_default().into();
     let count = call.number(1).unwrap_or(1) as usize;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        cx.until(|around| !around.get::<Storage>().is_preparing())
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
             .await;
-        let changes = cx.ask(|around, reply| {
-            around.get::<Database>().check_unsplit()?;
-            let running = around.get_mut::<Database>().running_mut()?;
+        let changes = cx.request(|kernel, reply| {
+            kernel.get::<Database>().check_unsplit()?;
+            let running = kernel.get_mut::<Database>().running_mut()?;
             let watch = Watch {
                 pattern,
                 count,

@@ -4,57 +4,57 @@
 //! Invariant: a write is executed at most once, because its label stays the same.
 
 use super::DATABASE_WRITE_BYTES_MAX;
-use super::message::Label;
+use super::message::ProposalId;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
-use rayos_base::span::Context;
+use rayos_base::span::TraceContext;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Member, NodeId, Term};
 use rayos_redis::clients::ClientId;
 use rayos_redis::session::Failure;
 
 /// So long nobody may lead before clients hear of it: less than they usually wait themselves, and several elections.
-pub const PATIENCE: Duration = Duration::from_secs(3);
+pub const TIMEOUT: Duration = Duration::from_secs(3);
 /// The transport gives a message up after that.
-pub const RESEND: Duration = Duration::from_secs(1);
+pub const RESEND_PERIOD: Duration = Duration::from_secs(1);
 
 /// Waits for the entries that this node adds of its own accord.
-pub const NOBODY: ClientId = ClientId::MAX;
+pub const NO_CLIENT: ClientId = ClientId::MAX;
 
 /// One node leads in a term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Lead {
+pub struct LeaderTerm {
     pub node: NodeId,
     pub term: Term,
 }
 
-struct Write {
+struct PendingWrite {
     client: ClientId,
     entry: Vec<u8>,
     since: Instant,
-    sent: Option<(Lead, Instant)>,
+    sent: Option<(LeaderTerm, Instant)>,
     /// To how many leaders it went: any of them may have added it to the log.
     times_sent: u32,
     /// If it belongs to a trace that is recorded.
-    cause: Option<Context>,
+    cause: Option<TraceContext>,
 }
 
-pub struct Writes {
+pub struct WriteQueue {
     origin: Member,
     entry_bytes_max: usize,
-    waiting: BTreeMap<u64, Write>,
+    waiting: BTreeMap<u64, PendingWrite>,
     bytes: usize,
     high_water: usize,
     refused: u64,
     /// The newest one, and the newest that was looked at since somebody else led.
-    newest: u64,
+    last_number: u64,
     sent_through: u64,
-    lead: Option<Lead>,
+    leader: Option<LeaderTerm>,
 }
 
-impl Writes {
+impl WriteQueue {
     /// `origin` has a random number of this boot.
     pub const fn new(origin: Member, entry_bytes_max: usize) -> Self {
         Self {
@@ -64,9 +64,9 @@ impl Writes {
             bytes: 0,
             high_water: 0,
             refused: 0,
-            newest: 0,
+            last_number: 0,
             sent_through: 0,
-            lead: None,
+            leader: None,
         }
     }
 
@@ -75,7 +75,7 @@ impl Writes {
         now: Instant,
         client: ClientId,
         entry: &[u8],
-        cause: Option<Context>,
+        cause: Option<TraceContext>,
     ) -> Result<(), Failure> {
         if entry.len() > self.entry_bytes_max {
             return Err(Failure::TooLarge);
@@ -84,12 +84,12 @@ impl Writes {
             self.refused += 1;
             return Err(Failure::Overloaded);
         }
-        self.newest += 1;
+        self.last_number += 1;
         self.bytes += entry.len();
         self.high_water = self.high_water.max(self.bytes);
         self.waiting.insert(
-            self.newest,
-            Write {
+            self.last_number,
+            PendingWrite {
                 client,
                 entry: entry.to_vec(),
                 since: now,
@@ -102,32 +102,32 @@ impl Writes {
     }
 
     /// The next one for the leader: its number, and its bytes behind its label.
-    pub fn next(&mut self, now: Instant, lead: Lead) -> Option<(u64, Vec<u8>)> {
-        if self.lead.replace(lead) != Some(lead) {
+    pub fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<(u64, Vec<u8>)> {
+        if self.leader.replace(leader) != Some(leader) {
             self.sent_through = 0;
         }
-        let floor = *self.waiting.first_key_value()?.0;
-        let is_due = |sent: Option<(Lead, Instant)>| {
-            sent.is_none_or(|it| it.0 != lead || now >= it.1 + RESEND)
+        let low_water = *self.waiting.first_key_value()?.0;
+        let is_due = |sent: Option<(LeaderTerm, Instant)>| {
+            sent.is_none_or(|it| it.0 != leader || now >= it.1 + RESEND_PERIOD)
         };
         let mut waiting = self.waiting.range_mut(self.sent_through + 1..);
         let (number, write) = waiting.find(|(_, write)| is_due(write.sent))?;
-        write.sent = Some((lead, now));
+        write.sent = Some((leader, now));
         write.times_sent += 1;
         self.sent_through = *number;
-        let label = Label {
+        let proposal = ProposalId {
             origin: self.origin,
             number: *number,
-            floor,
+            low_water,
         };
-        let mut bytes = Vec::with_capacity(super::message::LABEL_BYTES + write.entry.len());
-        label.emit(&mut bytes);
+        let mut bytes = Vec::with_capacity(super::message::PROPOSAL_ID_BYTES + write.entry.len());
+        proposal.emit(&mut bytes);
         bytes.extend_from_slice(&write.entry);
         Some((*number, bytes))
     }
 
     /// It could not be sent, so it is again the next one.
-    pub fn put_back(&mut self, number: u64) {
+    pub fn requeue(&mut self, number: u64) {
         self.sent_through = number - 1;
         if let Some(write) = self.waiting.get_mut(&number) {
             write.sent = None;
@@ -136,7 +136,7 @@ impl Writes {
     }
 
     /// To which trace it belongs.
-    pub fn cause(&self, number: u64) -> Option<Context> {
+    pub fn cause(&self, number: u64) -> Option<TraceContext> {
         self.waiting.get(&number)?.cause
     }
 
@@ -145,14 +145,14 @@ impl Writes {
     }
 
     /// An entry stands in the log: who waits for it?
-    pub fn end(&mut self, label: &Label) -> Option<ClientId> {
-        if label.origin != self.origin {
+    pub fn complete(&mut self, proposal: &ProposalId) -> Option<ClientId> {
+        if proposal.origin != self.origin {
             return None;
         }
-        self.remove(label.number).map(|write| write.client)
+        self.remove(proposal.number).map(|write| write.client)
     }
 
-    fn remove(&mut self, number: u64) -> Option<Write> {
+    fn remove(&mut self, number: u64) -> Option<PendingWrite> {
         let write = self.waiting.remove(&number)?;
         self.bytes -= write.entry.len();
         Some(write)
@@ -165,10 +165,10 @@ impl Writes {
     }
 
     /// Somebody who has waited too long, and what can be said to it.
-    pub fn give_up(&mut self, now: Instant) -> Option<(ClientId, Failure)> {
+    pub fn expire(&mut self, now: Instant) -> Option<(ClientId, Failure)> {
         let (number, oldest) = self.waiting.first_key_value()?;
-        if now < oldest.since + PATIENCE {
-            if oldest.sent.is_some_and(|(_, at)| now >= at + RESEND) {
+        if now < oldest.since + TIMEOUT {
+            if oldest.sent.is_some_and(|(_, at)| now >= at + RESEND_PERIOD) {
                 self.sent_through = 0;
             }
             return None;
@@ -187,9 +187,9 @@ impl Writes {
         let again = oldest
             .sent
             .filter(|_| has_leader)
-            .map(|(_, at)| at + RESEND);
-        Some(again.map_or(oldest.since + PATIENCE, |again| {
-            again.min(oldest.since + PATIENCE)
+            .map(|(_, at)| at + RESEND_PERIOD);
+        Some(again.map_or(oldest.since + TIMEOUT, |again| {
+            again.min(oldest.since + TIMEOUT)
         }))
     }
 
@@ -214,52 +214,52 @@ mod tests {
         identity: 9,
     };
 
-    fn lead(node: u8, term: Term) -> Lead {
+    fn leader(node: u8, term: Term) -> LeaderTerm {
         let node = NodeId(node);
-        Lead { node, term }
+        LeaderTerm { node, term }
     }
 
     #[test]
     fn a_full_buffer_is_not_reported_as_a_cluster_failure() {
-        let mut writes = Writes::new(ORIGIN, usize::MAX);
+        let mut writes = WriteQueue::new(ORIGIN, usize::MAX);
         let entry = alloc::vec![0; DATABASE_WRITE_BYTES_MAX / 8];
-        let refusal = (0..9).find_map(|it| writes.add(Instant::ZERO, it, &entry, None).err());
-        assert_eq!(refusal, Some(Failure::Overloaded));
+        let error = (0..9).find_map(|it| writes.add(Instant::ZERO, it, &entry, None).err());
+        assert_eq!(error, Some(Failure::Overloaded));
     }
 
     #[test]
     fn a_write_goes_to_each_leader_once_and_again_after_silence() {
-        let mut writes = Writes::new(ORIGIN, 1);
+        let mut writes = WriteQueue::new(ORIGIN, 1);
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
         writes.add(at(0), 1, b"a", None).unwrap();
         writes.add(at(0), 2, b"b", None).unwrap();
-        let sent = |writes: &mut Writes, now, lead| {
-            let numbers = core::iter::from_fn(|| Some(writes.next(now, lead)?.0));
+        let sent = |writes: &mut WriteQueue, now, leader| {
+            let numbers = core::iter::from_fn(|| Some(writes.next(now, leader)?.0));
             numbers.collect::<std::vec::Vec<_>>()
         };
-        assert_eq!(sent(&mut writes, at(1), lead(2, 1)), [1, 2]);
-        assert!(sent(&mut writes, at(2), lead(2, 1)).is_empty());
-        assert_eq!(sent(&mut writes, at(3), lead(3, 2)), [1, 2]);
-        writes.put_back(2);
-        assert_eq!(sent(&mut writes, at(4), lead(3, 2)), [2]);
-        let label = Label {
+        assert_eq!(sent(&mut writes, at(1), leader(2, 1)), [1, 2]);
+        assert!(sent(&mut writes, at(2), leader(2, 1)).is_empty());
+        assert_eq!(sent(&mut writes, at(3), leader(3, 2)), [1, 2]);
+        writes.requeue(2);
+        assert_eq!(sent(&mut writes, at(4), leader(3, 2)), [2]);
+        let proposal = ProposalId {
             origin: ORIGIN,
             number: 1,
-            floor: 1,
+            low_water: 1,
         };
-        assert_eq!(writes.end(&label), Some(1));
-        assert_eq!(writes.end(&label), None);
-        assert_eq!(writes.give_up(at(1100)), None);
-        assert_eq!(sent(&mut writes, at(1100), lead(3, 2)), [2]);
-        assert_eq!(writes.give_up(at(3000)), Some((2, Failure::Unknown)));
+        assert_eq!(writes.complete(&proposal), Some(1));
+        assert_eq!(writes.complete(&proposal), None);
+        assert_eq!(writes.expire(at(1100)), None);
+        assert_eq!(sent(&mut writes, at(1100), leader(3, 2)), [2]);
+        assert_eq!(writes.expire(at(3000)), Some((2, Failure::Unknown)));
         assert!(writes.is_empty());
         // An earlier leader has it, whatever the next one says.
         writes.add(at(3000), 4, b"d", None).unwrap();
-        assert_eq!(sent(&mut writes, at(3001), lead(3, 2)), [3]);
-        assert_eq!(sent(&mut writes, at(3002), lead(1, 3)), [3]);
-        writes.put_back(3);
-        assert_eq!(writes.give_up(at(6000)), Some((4, Failure::Unknown)));
+        assert_eq!(sent(&mut writes, at(3001), leader(3, 2)), [3]);
+        assert_eq!(sent(&mut writes, at(3002), leader(1, 3)), [3]);
+        writes.requeue(3);
+        assert_eq!(writes.expire(at(6000)), Some((4, Failure::Unknown)));
         writes.add(at(6000), 3, b"c", None).unwrap();
-        assert_eq!(writes.give_up(at(9000)), Some((3, Failure::NoLeader)));
+        assert_eq!(writes.expire(at(9000)), Some((3, Failure::NoLeader)));
     }
 }

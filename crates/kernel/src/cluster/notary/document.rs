@@ -1,78 +1,80 @@
 //! A certificate as people keep it: with the members' keys.
 
-use super::keys::Ed25519;
+use super::keys::Ed25519Keyring;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::report::Report;
-use rayos_pbft::{Certificate, Checkpoint, Forged, Keyring, Lineage, Members};
+use rayos_pbft::{
+    EntryCertificate, EpochChain, Keyring, LedgerCheckpoint, LedgerMembers, ProofError,
+};
 
 const VERSION: u8 = 1;
 /// Of a line of digits.
 const LINE_BYTES: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Document {
+pub struct NotaryDocument {
     /// Up to the era of the certificate.
-    lineage: Lineage,
-    pub certificate: Certificate,
+    epochs: EpochChain,
+    pub certificate: EntryCertificate,
 }
 
-impl Document {
-    pub fn new(lineage: &Lineage, certificate: Certificate) -> Self {
+impl NotaryDocument {
+    pub fn new(epochs: &EpochChain, certificate: EntryCertificate) -> Self {
         Self {
-            lineage: lineage.until(certificate.checkpoint.state.era),
+            epochs: epochs.until(certificate.checkpoint.state.epoch),
             certificate,
         }
     }
 
     /// The ledger's name.
     pub fn ledger(&self) -> Hex<'_> {
-        self.lineage.founders().name()
+        self.epochs.founders().name()
     }
 
     /// The members after this entry's batch, which may have changed them.
-    pub fn next_members(&self) -> Members {
-        let mut lineage = self.lineage.clone();
-        lineage.push(self.certificate.checkpoint.clone());
-        lineage.present().members.clone()
+    pub fn next_members(&self) -> LedgerMembers {
+        let mut epochs = self.epochs.clone();
+        epochs.push(self.certificate.checkpoint.clone());
+        epochs.current().members.clone()
     }
 
     pub fn author(&self) -> u8 {
-        let members = &self.lineage.present().members;
+        let members = &self.epochs.current().members;
         members.node(self.certificate.author).unwrap_or_default()
     }
 
     pub fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let mut out = Writer::new(&mut bytes, VERSION);
-        self.lineage.founders().emit(&mut out);
+        let mut out = WireWriter::new(&mut bytes, VERSION);
+        self.epochs.founders().emit(&mut out);
         self.certificate.emit(&mut out);
-        for last in self.lineage.handovers() {
+        for last in self.epochs.handovers() {
             last.emit(&mut out);
         }
         bytes
     }
 
-    pub fn parse(bytes: &[u8]) -> Result<Self, Unreadable> {
-        let mut reader = Reader::new(bytes, VERSION)?;
+    pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = WireReader::new(bytes, VERSION)?;
         let mut document = Self {
-            lineage: Lineage::new(Members::parse(&mut reader)?),
-            certificate: Certificate::parse(&mut reader)?,
+            epochs: EpochChain::new(LedgerMembers::parse(&mut reader)?),
+            certificate: EntryCertificate::parse(&mut reader)?,
         };
-        for _ in 0..document.certificate.checkpoint.state.era {
+        for _ in 0..document.certificate.checkpoint.state.epoch {
             document
-                .lineage
-                .push(Arc::new(Checkpoint::parse(&mut reader)?));
+                .epochs
+                .push(Arc::new(LedgerCheckpoint::parse(&mut reader)?));
         }
         reader.end()?;
         Ok(document)
     }
 
     /// Finds the lines of digits in what a node has answered, as text or as JSON.
-    pub fn find(text: &str) -> Result<Self, Unreadable> {
+    pub fn find(text: &str) -> Result<Self, DecodeError> {
         let words = text.split(|it: char| !it.is_ascii_alphanumeric());
         let is_digits = |word: &&str| word.bytes().all(|it| it.is_ascii_hexdigit());
         let is_whole = |word: &str| word.len() == 2 * LINE_BYTES;
@@ -80,11 +82,11 @@ impl Document {
         let mut lines = words.skip_while(|word| !is_digits(word) || !is_whole(word));
         let mut digits = String::new();
         let last = lines.find(|line| {
-            let goes_on = is_digits(line) && is_whole(line);
-            if goes_on {
+            let is_full_line = is_digits(line) && is_whole(line);
+            if is_full_line {
                 digits.push_str(line);
             }
-            !goes_on
+            !is_full_line
         });
         // What comes behind may belong to it, or to the rest of the answer.
         let whole = read(&digits);
@@ -92,18 +94,18 @@ impl Document {
         whole.or_else(|_| read(&digits))
     }
 
-    pub fn verify(&self) -> Result<(), Forged> {
-        if !self.lineage.is_valid(&Ed25519(None)) {
-            return Err(Forged::Members);
+    pub fn verify(&self) -> Result<(), ProofError> {
+        if !self.epochs.is_valid(&Ed25519Keyring(None)) {
+            return Err(ProofError::Members);
         }
-        let era = self.lineage.present();
-        let keys = Ed25519(None).keys(era);
-        self.certificate.verify(&*keys, &era.members.sizes())
+        let epoch = self.epochs.current();
+        let keys = Ed25519Keyring(None).keys(epoch);
+        self.certificate.verify(&*keys, &epoch.members.sizes())
     }
 
     pub fn signers(&self) -> impl Iterator<Item = u8> {
         let signatures = self.certificate.checkpoint.proof.0.iter();
-        signatures.filter_map(|(signer, _)| self.lineage.present().members.node(*signer))
+        signatures.filter_map(|(signer, _)| self.epochs.current().members.node(*signer))
     }
 
     pub fn report(&self, report: &mut Report) {
@@ -119,9 +121,9 @@ impl Document {
     }
 }
 
-fn read(digits: &str) -> Result<Document, Unreadable> {
+fn read(digits: &str) -> Result<NotaryDocument, DecodeError> {
     let mut bytes = alloc::vec![0; digits.len() / 2];
-    Document::parse(parse_hex(digits, &mut bytes).ok_or(Unreadable::Malformed)?)
+    NotaryDocument::parse(parse_hex(digits, &mut bytes).ok_or(DecodeError::Malformed)?)
 }
 
 #[cfg(test)]
@@ -130,58 +132,62 @@ mod tests {
     use alloc::rc::Rc;
     use ed25519_dalek::SigningKey;
     use rayos_base::time::Instant;
-    use rayos_pbft::{Change, Member, Party, Recovery, Settings, Start};
+    use rayos_pbft::{
+        BftConfig, BftNode, BftRecovery, BftStartup, LedgerMember, LedgerMemberChange,
+    };
     use rayos_wal::LogModel;
 
     /// An entry of a ledger whose founder has admitted another node.
-    fn document() -> Document {
+    fn document() -> NotaryDocument {
         let secret = |node| SigningKey::from_bytes(&[node; 32]);
-        let member = |node| Member {
+        let member = |node| LedgerMember {
             node,
             key: secret(node).verifying_key().to_bytes(),
         };
         let now = Instant::ZERO;
         let mut nodes = [0, 1].map(|node| {
-            let start = Start {
+            let start = BftStartup {
                 own: member(node),
-                founders: Members::new(alloc::vec![member(0)]).expect("one member"),
-                settings: Settings::default(),
-                keyring: Rc::new(Ed25519(Some(secret(node)))),
+                founders: LedgerMembers::new(alloc::vec![member(0)]).expect("one member"),
+                settings: BftConfig::default(),
+                keyring: Rc::new(Ed25519Keyring(Some(secret(node)))),
             };
-            let party = Party::new(Recovery::default(), start, now);
-            (party.expect("the log is empty"), LogModel::default())
+            let consensus = BftNode::new(BftRecovery::default(), start, now);
+            (consensus.expect("the log is empty"), LogModel::default())
         });
         let founder = &mut nodes[0].0.bft;
-        let admitted = founder.consent(now, Some(Change::Admit(member(1))));
+        let admitted = founder.consent(now, Some(LedgerMemberChange::Admit(member(1))));
         admitted.expect("it is new");
         for text in ["two", "three"] {
             founder.append(now, text.as_bytes()).expect("there is room");
         }
-        for turn in 0..1000 {
-            let (now, from) = (Instant::from_nanos(turn * 10_000_000), turn as usize % 2);
-            let (party, log) = &mut nodes[from];
-            party.bft.check_here();
-            party.step(now, log.durable());
-            party.bft.persist(&mut |record| Some(log.append(record)));
+        for tick in 0..1000 {
+            let (now, from) = (Instant::from_nanos(tick * 10_000_000), tick as usize % 2);
+            let (consensus, log) = &mut nodes[from];
+            consensus.bft.verify_inline();
+            consensus.step(now, log.durable());
+            consensus
+                .bft
+                .persist(&mut |record| Some(log.append(record)));
             log.flush(log.last_lsn());
             while let Some((_, bytes)) = nodes[from].0.next_message() {
-                let heard = nodes[1 - from].0.receive(now, from as u8, &bytes);
-                heard.expect("they understand each other");
+                let received = nodes[1 - from].0.receive(now, from as u8, &bytes);
+                received.expect("they understand each other");
             }
         }
         let bft = &nodes[1].0.bft;
         let certificate = bft.entries(2)[0].certificate();
-        Document::new(bft.lineage(), certificate.expect("it was agreed on"))
+        NotaryDocument::new(bft.epochs(), certificate.expect("it was agreed on"))
     }
 
     #[test]
-    fn a_certificate_proves_its_entry_to_who_has_only_the_text() {
+    fn a_certificate_can_be_verified_from_its_text_alone() {
         let document = document();
         let mut text = String::new();
         for line in document.bytes().chunks(LINE_BYTES) {
             text += &alloc::format!("  \"{}\",\n", Hex(line));
         }
-        assert_eq!(Document::find(&text), Ok(document.clone()));
+        assert_eq!(NotaryDocument::find(&text), Ok(document.clone()));
         assert_eq!(document.verify(), Ok(()));
         assert_eq!(document.certificate.entry(), 2);
         assert_eq!(&*document.certificate.text, b"two");
@@ -189,21 +195,21 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_from_before_there_were_eras_is_still_valid() {
-        let document = Document::find(include_str!("before_eras.txt"));
+    fn a_certificate_that_predates_epochs_is_still_valid() {
+        let document = NotaryDocument::find(include_str!("before_eras.txt"));
         assert_eq!(document.map(|it| it.verify()), Ok(Ok(())));
     }
 
     #[test]
     fn every_changed_bit_of_a_certificate_is_noticed() {
         let bytes = document().bytes();
-        for place in 0..bytes.len() {
+        for index in 0..bytes.len() {
             let mut changed = bytes.clone();
-            changed[place] ^= 1 << (place % 8);
-            let document = Document::parse(&changed);
+            changed[index] ^= 1 << (index % 8);
+            let document = NotaryDocument::parse(&changed);
             assert!(
                 document.is_err() || document.is_ok_and(|it| it.verify().is_err()),
-                "{place}"
+                "{index}"
             );
         }
     }

@@ -5,11 +5,13 @@ use alloc::vec::Vec;
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 use hmac::{Hmac, KeyInit, Mac};
 use rayos_base::digest::{Digest, sha256};
-use rayos_pbft::{Era, Keyring, Signature, Signatures, Signer, Statement, Tag, Verifier};
+use rayos_pbft::{
+    Keyring, LedgerEpoch, MacTag, MemberKeys, Signature, Signer, Statement, StatementVerifier,
+};
 use sha2::Sha256;
 
 /// With this node's secret key, or without one to check signatures.
-pub struct Ed25519(pub Option<SigningKey>);
+pub struct Ed25519Keyring(pub Option<SigningKey>);
 
 struct Keys {
     own: Option<SigningKey>,
@@ -20,9 +22,9 @@ struct Keys {
     macs: Vec<Option<Hmac<Sha256>>>,
 }
 
-impl Keyring for Ed25519 {
-    fn keys(&self, era: &Era) -> Arc<dyn Signatures> {
-        let members = era.members.list().iter();
+impl Keyring for Ed25519Keyring {
+    fn keys(&self, epoch: &LedgerEpoch) -> Arc<dyn MemberKeys> {
+        let members = epoch.members.list().iter();
         let members = members.map(|member| VerifyingKey::from_bytes(&member.key).ok());
         let members: Vec<_> = members.collect();
         // X25519 with the same keys, so that members need to know nothing else of each other.
@@ -30,19 +32,19 @@ impl Keyring for Ed25519 {
             let own = self.0.as_ref()?;
             let other = other.filter(|other| *other != own.verifying_key())?;
             let shared = other.to_montgomery().mul_clamped(own.to_scalar_bytes());
-            let key = sha256(&[b"rayos ledger MAC", &era.domain, shared.as_bytes()]);
+            let key = sha256(&[b"rayos ledger MAC", &epoch.domain, shared.as_bytes()]);
             Hmac::new_from_slice(&key).ok()
         };
         Arc::new(Keys {
             own: self.0.clone(),
-            domain: era.domain,
+            domain: epoch.domain,
             macs: members.iter().map(mac).collect(),
             members,
         })
     }
 }
 
-impl Verifier for Keys {
+impl StatementVerifier for Keys {
     /// One by one: the equation for whole batches accepts signatures that this does not, and a liar could get one of
     /// them into a certificate.
     fn is_valid(&self, signer: Signer, statement: &Statement, signature: &Signature) -> bool {
@@ -53,7 +55,7 @@ impl Verifier for Keys {
     }
 }
 
-impl Signatures for Keys {
+impl MemberKeys for Keys {
     /// Whoever has no key signs with zeros, which are valid for nobody.
     fn sign(&self, statement: &Statement) -> Signature {
         let bytes = statement.bytes(&self.domain);
@@ -61,7 +63,7 @@ impl Signatures for Keys {
         own.map_or([0; 64], |own| own.sign(&bytes).to_bytes())
     }
 
-    fn tag(&self, from: Signer, to: Signer, message: &[u8]) -> Tag {
+    fn tag(&self, from: Signer, to: Signer, message: &[u8]) -> MacTag {
         let of = |signer: Signer| self.macs.get(signer.index())?.clone();
         let tag = of(from).or_else(|| of(to)).and_then(|mac| {
             let mac = mac.chain_update([from.0, to.0]).chain_update(message);
@@ -74,19 +76,19 @@ impl Signatures for Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_pbft::{Lineage, Member, Members};
+    use rayos_pbft::{EpochChain, LedgerMember, LedgerMembers};
 
     #[test]
     fn only_its_two_members_can_make_a_tag() {
         let secret = |node| SigningKey::from_bytes(&[node; 32]);
-        let member = |node| Member {
+        let member = |node| LedgerMember {
             node,
             key: secret(node).verifying_key().to_bytes(),
         };
-        let members = Members::new([1, 2, 3].map(member).to_vec()).expect("three members");
-        let lineage = Lineage::new(members);
+        let members = LedgerMembers::new([1, 2, 3].map(member).to_vec()).expect("three members");
+        let epochs = EpochChain::new(members);
         let tag = |node, from, to, message| {
-            let keys = Ed25519(Some(secret(node))).keys(lineage.present());
+            let keys = Ed25519Keyring(Some(secret(node))).keys(epochs.current());
             keys.tag(Signer(from), Signer(to), message)
         };
         assert_eq!(tag(1, 0, 1, b"a"), tag(2, 0, 1, b"a"));

@@ -5,41 +5,41 @@
 //!
 //! Invariants: a node's key is on the disk before others see it; who has lost its log is a stranger.
 
+mod audit_heads;
+pub mod bootstrap;
 mod commands;
 mod document;
-pub mod founding;
-mod heads;
 mod keys;
 mod membership;
 mod record;
 mod running;
 mod sealing;
-mod turn;
+mod subsystem;
 
-pub use document::Document;
-pub use turn::ENTRY;
+pub use document::NotaryDocument;
+pub use subsystem::ENTRY;
 
-use crate::security::measured::request::Request;
+use crate::security::measured::request::TpmExchange;
 use alloc::boxed::Box;
+use audit_heads::AuditHeads;
+use bootstrap::LedgerBootstrap;
 use ed25519_dalek::SigningKey;
-use founding::Founding;
-use heads::Heads;
-use rayos_base::codec::Unreadable;
+use rayos_base::codec::DecodeError;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::pause::PauseCursor;
 use rayos_wal::Lsn;
-use running::Running;
-use sealing::Secret;
-use turn::Read;
+use running::RunningLedger;
+use sealing::NotaryKey;
+use subsystem::NotaryReplay;
 
 pub struct Notary {
     /// The number of this node; 1 where it stands alone.
     node: u8,
     founders: Option<u8>,
     stage: Stage,
-    read_through: Lsn,
-    heads: Heads,
+    replayed_through: Lsn,
+    heads: AuditHeads,
     /// A command wants its turn.
     is_woken: bool,
     pause_cursor: PauseCursor,
@@ -47,21 +47,21 @@ pub struct Notary {
 
 enum Stage {
     /// No disk is in use, or its log is being read.
-    Reading(Box<Read>),
+    Replaying(Box<NotaryReplay>),
     /// The TPM stores the new key.
-    Sealing(SigningKey, Answer<Request>),
+    Sealing(SigningKey, Receiver<TpmExchange>),
     /// The new key is being written.
-    Keying(Secret),
+    WritingKey(NotaryKey),
     /// The TPM is asked for the key.
-    Unsealing(Box<Read>, Answer<Request>),
+    Unsealing(Box<NotaryReplay>, Receiver<TpmExchange>),
     /// It does not have it.
     Locked(Failure),
     /// The TPM is needed for the key, and has not recovered from a failure yet.
-    AwaitingTpm(Box<Read>),
-    Founding(Secret, Founding),
-    Running(Box<Running>),
+    AwaitingTpm(Box<NotaryReplay>),
+    Bootstrapping(NotaryKey, LedgerBootstrap),
+    Running(Box<RunningLedger>),
     /// Its log means nothing to this kernel, which therefore leaves it as it is.
-    Unreadable(Unreadable),
+    Undecodable(DecodeError),
     /// It has crashed the kernel twice, and stays off in this boot.
     Crashed,
 }
@@ -78,25 +78,25 @@ impl Notary {
     fn is_starting(&self) -> bool {
         let has_key = !matches!(
             self.stage,
-            Stage::Sealing(..) | Stage::Keying(_) | Stage::Unsealing(..)
+            Stage::Sealing(..) | Stage::WritingKey(_) | Stage::Unsealing(..)
         );
-        !has_key || self.founders == Some(1) && self.is_founding()
+        !has_key || self.founders == Some(1) && self.is_bootstrapping()
     }
 
     /// Does it wait for other founders?
-    fn is_founding(&self) -> bool {
+    fn is_bootstrapping(&self) -> bool {
         self.founders.is_some()
-            && matches!(&self.stage, Stage::Founding(_, it) if it.foreign().is_none())
+            && matches!(&self.stage, Stage::Bootstrapping(_, it) if it.foreign_ledger().is_none())
     }
 
-    fn running(&self) -> Result<&Running, Failure> {
+    fn running(&self) -> Result<&RunningLedger, Failure> {
         match &self.stage {
             Stage::Running(running) => Ok(running),
             stage => Err(stage.reason(self.founders)),
         }
     }
 
-    fn running_mut(&mut self) -> Result<&mut Running, Failure> {
+    fn running_mut(&mut self) -> Result<&mut RunningLedger, Failure> {
         self.is_woken = true;
         match &mut self.stage {
             Stage::Running(running) => Ok(running),
@@ -108,7 +108,7 @@ impl Notary {
 impl Stage {
     fn reason(&self, founders: Option<u8>) -> Failure {
         match (self, founders) {
-            (Self::Unreadable(error), _) => {
+            (Self::Undecodable(error), _) => {
                 Failure::new(format_args!("the log cannot be read: {error}"))
             }
             (Self::AwaitingTpm(_), _) => {
@@ -118,19 +118,21 @@ impl Stage {
             (Self::Locked(reason), _) => {
                 Failure::new(format_args!("this node cannot sign: {}", reason.text))
             }
-            (Self::Founding(_, founding), _) if let Some(founders) = founding.foreign() => {
+            (Self::Bootstrapping(_, bootstrap), _)
+                if let Some(founders) = bootstrap.foreign_ledger() =>
+            {
                 let name = founders.name();
                 Failure::new(format_args!(
                     "other nodes have a ledger; to take part: bft join {name}"
                 ))
             }
-            (Self::Founding(..), None) => {
+            (Self::Bootstrapping(..), None) => {
                 "there is no ledger: boot all its members with founders=NUMBER, or see bft join"
                     .into()
             }
-            (Self::Founding(_, founding), Some(founders)) => Failure::new(format_args!(
+            (Self::Bootstrapping(_, bootstrap), Some(founders)) => Failure::new(format_args!(
                 "no ledger yet: {} of {founders} founders have joined",
-                founding.known()
+                bootstrap.known()
             )),
             _ => "there is no ledger: no disk is in use, or its log is damaged; see storage logs"
                 .into(),

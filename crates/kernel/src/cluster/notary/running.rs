@@ -1,76 +1,76 @@
 //! A node with a ledger, and who waits there for certificates.
 
-use super::document::Document;
-use super::founding::Introduction;
-use super::keys::Ed25519;
-use super::record::Own;
-use super::sealing::Secret;
+use super::bootstrap::Introduction;
+use super::document::NotaryDocument;
+use super::keys::Ed25519Keyring;
+use super::record::NotaryRecord;
+use super::sealing::NotaryKey;
 use crate::cluster::Cluster;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use rayos_base::codec::Unreadable;
+use rayos_base::codec::DecodeError;
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::job::Order;
-use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::job::JobOptions;
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_pbft::{
-    Certificate, Checked, Keyring, Member, Members, Party, Recovery, Sequence, Settings, Signer,
-    Start,
+    BftConfig, BftNode, BftRecovery, BftStartup, EntryCertificate, Keyring, LedgerMember,
+    LedgerMembers, Sequence, Signer, VerifiedMessages,
 };
-use rayos_peer::Channel;
+use rayos_peer::ClusterChannel;
 use rayos_wal::Log;
 
 /// The ledger's newest entries may take so much of the log: they are in it twice, beside what is being agreed on.
-const AREA_PART: u64 = 6;
+const AREA_DIVISOR: u64 = 6;
 /// What a simulated core takes to check a signature.
 const SIGNATURE_NANOS: u64 = 50_000;
 
-pub type Certified = Result<Document, &'static str>;
+pub type CertifyResult = Result<NotaryDocument, &'static str>;
 
-pub struct Running {
-    pub party: Party,
-    pub own: Member,
-    pub(super) secret: Secret,
+pub struct RunningLedger {
+    pub consensus: BftNode,
+    pub own: LedgerMember,
+    pub(super) secret: NotaryKey,
     /// Who waits for own entries and for reads, by their numbers.
-    pub writers: Vec<(u64, Reply<Certified>)>,
-    pub readers: Vec<(u64, Reply<()>)>,
+    pub writers: Vec<(u64, Sender<CertifyResult>)>,
+    pub readers: Vec<(u64, Sender<()>)>,
     /// Cores beside the first, and the signatures that they are checking.
     workers: usize,
-    checks: Vec<Answer<Checked>>,
+    verify_jobs: Vec<Receiver<VerifiedMessages>>,
 }
 
-impl Running {
+impl RunningLedger {
     pub fn new(
-        around: &Around,
-        (node, secret): (u8, Secret),
-        founders: Members,
-        recovery: Recovery,
+        cx: &KernelContext,
+        (node, secret): (u8, NotaryKey),
+        founders: LedgerMembers,
+        recovery: BftRecovery,
         log: &Log,
-    ) -> Result<Self, Unreadable> {
-        let area = (log.view().area_sectors * SECTOR_BYTES as u64 / AREA_PART) as usize;
-        let (settings, key) = (Settings::default(), secret.public());
-        let own = Member { node, key };
-        let start = Start {
+    ) -> Result<Self, DecodeError> {
+        let area = (log.view().area_sectors * SECTOR_BYTES as u64 / AREA_DIVISOR) as usize;
+        let (settings, key) = (BftConfig::default(), secret.public());
+        let own = LedgerMember { node, key };
+        let start = BftStartup {
             own,
             founders,
-            settings: Settings {
+            settings: BftConfig {
                 ledger_bytes_max: settings.ledger_bytes_max.min(area),
                 ..settings
             },
-            keyring: Rc::new(Ed25519(Some(secret.key.clone()))),
+            keyring: Rc::new(Ed25519Keyring(Some(secret.key.clone()))),
         };
-        let mut party = Party::new(recovery, start, around.now())?;
+        let mut consensus = BftNode::new(recovery, start, cx.now())?;
         // Whoever waited for older entries has gone.
-        while party.bft.next_decided().is_some() {}
+        while consensus.bft.next_decided().is_some() {}
         Ok(Self {
-            party,
+            consensus,
             own,
             secret,
             writers: Vec::new(),
             readers: Vec::new(),
-            workers: around.cpu().cores.len().saturating_sub(1),
-            checks: Vec::new(),
+            workers: cx.cpu().cores.len().saturating_sub(1),
+            verify_jobs: Vec::new(),
         })
     }
 
@@ -78,12 +78,12 @@ impl Running {
         self.own.node
     }
 
-    pub fn members(&self) -> &Members {
-        &self.party.bft.lineage().present().members
+    pub fn members(&self) -> &LedgerMembers {
+        &self.consensus.bft.epochs().current().members
     }
 
-    pub fn founders(&self) -> &Members {
-        self.party.bft.lineage().founders()
+    pub fn founders(&self) -> &LedgerMembers {
+        self.consensus.bft.epochs().founders()
     }
 
     pub fn is_member(&self) -> bool {
@@ -91,30 +91,30 @@ impl Running {
     }
 
     /// The certificate of an entry that is still here.
-    pub fn document(&self, entry: u64) -> Option<Document> {
-        let entries = self.party.bft.entries(entry);
+    pub fn document(&self, entry: u64) -> Option<NotaryDocument> {
+        let entries = self.consensus.bft.entries(entry);
         let found = entries.first().filter(|found| found.entry == entry)?;
-        Some(Document::new(
-            self.party.bft.lineage(),
+        Some(NotaryDocument::new(
+            self.consensus.bft.epochs(),
             found.certificate()?,
         ))
     }
 
     /// Checks all that is here, on another core: how many batches, or the first one that is wrong.
-    pub fn verification(
+    pub fn verification_job(
         &self,
     ) -> (
-        Order,
+        JobOptions,
         impl FnOnce() -> Result<usize, Sequence> + Send + 'static,
     ) {
-        let decided: Vec<_> = self.party.bft.decided().cloned().collect();
-        let lineage = self.party.bft.lineage().clone();
-        let order = Order::long(cost(decided.len() * self.members().sizes().quorum));
+        let decided: Vec<_> = self.consensus.bft.decided().cloned().collect();
+        let epochs = self.consensus.bft.epochs().clone();
+        let order = JobOptions::long(cost(decided.len() * self.members().sizes().quorum));
         let work = move || {
-            for of_era in decided.chunk_by(|a, b| a.before.era == b.before.era) {
-                let era = lineage.era(of_era[0].before.era);
-                let (keys, sizes) = (Ed25519(None).keys(era), era.members.sizes());
-                for it in of_era {
+            for batches in decided.chunk_by(|a, b| a.before.epoch == b.before.epoch) {
+                let epoch = epochs.epoch(batches[0].before.epoch);
+                let (keys, sizes) = (Ed25519Keyring(None).keys(epoch), epoch.members.sizes());
+                for it in batches {
                     let mut state = it.before.clone();
                     state.apply(&it.batch);
                     if state != it.checkpoint.state || !it.checkpoint.is_valid(&*keys, &sizes) {
@@ -132,99 +132,102 @@ impl Running {
     }
 
     pub fn receive(&mut self, now: Instant, cluster: &mut Cluster) {
-        while let Some((from, message)) = cluster.take(Channel::Notary) {
-            if !Introduction::is_one(message) {
+        while let Some((from, message)) = cluster.take(ClusterChannel::Notary) {
+            if !Introduction::matches(message) {
                 // What is not understood is counted.
-                let _ = self.party.receive(now, from, message);
+                let _ = self.consensus.receive(now, from, message);
                 if self.workers == 0 {
-                    self.party.bft.check_here();
+                    self.consensus.bft.verify_inline();
                 }
             } else if Introduction::parse(message).is_ok_and(|it| it.founders.is_none()) {
-                let answer = Introduction {
+                let response = Introduction {
                     key: self.own.key,
                     ledger: Some(*self.founders().digest()),
                     founders: Some(self.founders().clone()),
                 };
                 // If it is lost, the question comes again.
-                let _ = cluster.send(from, Channel::Notary, &answer.bytes());
+                let _ = cluster.send(from, ClusterChannel::Notary, &response.bytes());
             }
         }
     }
 
     /// Has the other cores check signatures.
-    pub fn check(&mut self, around: &mut Around) {
-        let bft = &mut self.party.bft;
-        for answer in self.checks.extract_if(.., |answer| answer.has_come()) {
-            if let Some(Ok(checked)) = answer.take() {
-                bft.on_checked(around.now(), checked);
+    pub fn poll_verification(&mut self, cx: &mut KernelContext) {
+        let bft = &mut self.consensus.bft;
+        for receiver in self
+            .verify_jobs
+            .extract_if(.., |receiver| receiver.is_ready())
+        {
+            if let Some(Ok(verified)) = receiver.try_recv() {
+                bft.on_verified(cx.now(), verified);
             }
         }
-        while self.checks.len() < self.workers
-            && let Some(check) = bft.next_check()
+        while self.verify_jobs.len() < self.workers
+            && let Some(job) = bft.next_verification()
         {
             // Before the slices of workloads: other nodes wait for it.
-            let order = Order {
+            let order = JobOptions {
                 priority: u8::MAX,
-                ..Order::usual(cost(check.signatures()))
+                ..JobOptions::normal(cost(job.signatures()))
             };
             let keys = bft.keys();
-            match around.start_job(order, move || check.run(&*keys)) {
-                Ok(answer) => self.checks.push(answer),
-                Err(_) => bft.check_here(),
+            match cx.start_job(order, move || job.run(&*keys)) {
+                Ok(receiver) => self.verify_jobs.push(receiver),
+                Err(_) => bft.verify_inline(),
             }
         }
     }
 
     pub fn step(&mut self, now: Instant, log: &mut Log, cluster: &mut Cluster) {
-        self.party.step(now, log.durable());
-        self.party
+        self.consensus.step(now, log.durable());
+        self.consensus
             .bft
             .persist(&mut |record| log.append(record).ok());
-        self.answer_writers();
-        self.answer_readers();
-        while let Some((node, bytes)) = self.party.next_message() {
+        self.complete_writes();
+        self.complete_reads();
+        while let Some((node, bytes)) = self.consensus.next_message() {
             // What is lost is asked for.
-            let _ = cluster.send(node, Channel::Notary, &bytes);
+            let _ = cluster.send(node, ClusterChannel::Notary, &bytes);
         }
-        self.mind_log(log);
+        self.truncate_log(log);
     }
 
-    fn answer_writers(&mut self) {
-        let bft = &mut self.party.bft;
+    fn complete_writes(&mut self) {
+        let bft = &mut self.consensus.bft;
         while let Some(decided) = bft.next_decided() {
-            let me = bft.lineage().era(decided.before.era).signer(&self.own);
+            let me = bft.epochs().epoch(decided.before.epoch).signer(&self.own);
             self.writers.retain(|(number, reply)| {
-                let certificate = Certificate::of(&decided, me, *number);
-                let document = certificate.map(|it| Document::new(bft.lineage(), it));
-                document.map(|it| reply.offer(Ok(it))).is_none()
+                let certificate = EntryCertificate::of(&decided, me, *number);
+                let document = certificate.map(|it| NotaryDocument::new(bft.epochs(), it));
+                document.map(|it| reply.send_replace(Ok(it))).is_none()
             });
         }
         self.writers.retain(|(number, reply)| {
-            let reason = match bft.view().me {
-                Signer::OUTSIDER => "this node was removed from the members meanwhile",
-                me if *number > bft.entries_of(me) => return !reply.is_abandoned(),
+            let reason = match bft.status().me {
+                Signer::NON_MEMBER => "this node was removed from the members meanwhile",
+                me if *number > bft.entries_of(me) => return !reply.is_closed(),
                 _ => "the entry is in the ledger, but this node was away and has no proof of it",
             };
-            reply.offer(Err(reason));
+            reply.send_replace(Err(reason));
             false
         });
     }
 
-    fn answer_readers(&mut self) {
-        let bft = &mut self.party.bft;
+    fn complete_reads(&mut self) {
+        let bft = &mut self.consensus.bft;
         self.readers.retain(|(number, reply)| {
-            let is_over = bft.is_read(*number) || reply.is_abandoned();
-            if is_over {
+            let is_done = bft.is_read_ready(*number) || reply.is_closed();
+            if is_done {
                 bft.end_read(*number);
-                reply.offer(());
+                reply.send_replace(());
             }
-            !is_over
+            !is_done
         });
     }
 
     /// Gives up what is not needed any more. The founders and the key move to the end first.
-    fn mind_log(&mut self, log: &mut Log) {
-        let needed = self.party.bft.needed_from(log.durable());
+    fn truncate_log(&mut self, log: &mut Log) {
+        let needed = self.consensus.bft.needed_from(log.durable());
         let Some(needed) = needed.filter(|_| log.durable().covers(self.secret.record)) else {
             return;
         };
@@ -232,9 +235,9 @@ impl Running {
             // An error shows in the log's own state.
             let _ = log.checkpoint(needed);
         } else if log
-            .append(&Own::Founded(self.founders().clone()).bytes())
+            .append(&NotaryRecord::Bootstrapped(self.founders().clone()).bytes())
             .is_ok()
-            && let Ok(record) = log.append(&self.secret.own().bytes())
+            && let Ok(record) = log.append(&self.secret.to_record().bytes())
         {
             self.secret.record = record;
         }

@@ -1,6 +1,6 @@
 //! `diststore`: the state of distributed storage, its objects and its nodes.
 
-use super::Diststore;
+use super::ObjectStore;
 use crate::cluster::Cluster;
 use crate::cluster::kv::{self, Database};
 use crate::subsystem::*;
@@ -8,53 +8,47 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
-use rayos_objects::catalog::{self, MAP, Swap, decode, encode};
+use rayos_objects::catalog::{self, CatalogSwap, MAP, decode, encode};
 use rayos_objects::chunk::CHUNKS;
-use rayos_objects::error::{Outcome, StoreError};
+use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::health::ReplicaState;
-use rayos_objects::map::{Consistency, Map};
-use rayos_objects::node::Node;
-use rayos_objects::objects::{Object, ObjectName, Page, check_name};
-use rayos_objects::peer::Operation;
+use rayos_objects::map::{Consistency, PlacementMap};
+use rayos_objects::node::ObjectNode;
+use rayos_objects::objects::{ListingPage, ObjectName, ObjectRecord, check_name};
+use rayos_objects::peer::ChunkOperation;
 use rayos_objects::{DISTSTORE_SHARDS, s3};
 use rayos_peer::PeerState;
 
-const OBJECT: Argument = required("BUCKET/KEY", Word::Text);
-const NAME: Argument = required("NAME", Word::Text);
-const VOLUME: Argument = required("VOLUME", Word::Text);
-const NODE: Argument = required(
-    "NODE",
-    Word::Number {
-        least: 1,
-        most: 254,
-    },
-);
-const LEVEL: Word = Word::Keyword(Consistency::NAMES);
-const LIMIT: Duration = Duration::from_secs(60);
+const OBJECT: Argument = required("BUCKET/KEY", ArgumentKind::Text);
+const NAME: Argument = required("NAME", ArgumentKind::Text);
+const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
+const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
+const LEVEL: ArgumentKind = ArgumentKind::Keyword(Consistency::NAMES);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SHOWN_BYTES_MAX: u64 = 4096;
 const OFF: &str = "distributed storage is not running; see diststore start";
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Cluster,
     "diststore",
     "replicate volumes and objects over the nodes",
     "storage create NAME distributed SIZE creates a volume. S3 clients use port 9000 of any node, with a key from diststore grant.",
     actions! {
-        "status" [] "show the health of the replicas, and this node's counters", LOOK, look(status);
-        "start" [optional("REPLICAS", Word::Number { least: 1, most: 3 })]
+        "status" [] "show the health of the replicas, and this node's counters", READ_ONLY, read_only(status);
+        "start" [optional("REPLICAS", ArgumentKind::Number { min: 1, max: 3 })]
             "start distributed storage on all nodes, usually with 3 replicas", ADMINISTER, change(start);
-        "nodes" [] "list the nodes and what they hold", LOOK, look(nodes);
-        "shards" [] "list the replicas of all shards", LOOK, look(shards);
-        "volumes" [] "list distributed volumes", LOOK, look(volumes);
+        "nodes" [] "list the nodes and what they hold", READ_ONLY, read_only(nodes);
+        "shards" [] "list the replicas of all shards", READ_ONLY, read_only(shards);
+        "volumes" [] "list distributed volumes", READ_ONLY, read_only(volumes);
         "attach" [VOLUME] "make this node the only one that can write to a volume", ADMINISTER, change(attach);
         "consistency" [VOLUME, required("LEVEL", LEVEL)] "set the consistency of a volume",
             ADMINISTER, change(consistency);
-        "put" [OBJECT, required("TEXT", Word::Text)] "store an object", ADMINISTER, change(put);
+        "put" [OBJECT, required("TEXT", ArgumentKind::Text)] "store an object", ADMINISTER, change(put);
         "get" [OBJECT, optional("LEVEL", LEVEL)] "show the start of an object", ADMINISTER, change(get);
-        "list" [optional("PREFIX", Word::Text)] "list objects, at most 500 of them", ADMINISTER, change(list);
+        "list" [optional("PREFIX", ArgumentKind::Text)] "list objects, at most 500 of them", ADMINISTER, change(list);
         "delete" [OBJECT] "delete an object", ADMINISTER, change(delete);
         "keys" [] "list the access keys of S3 clients", ADMINISTER, change(keys);
         "grant" [NAME] "create an access key and show its secret", ADMINISTER, change(grant);
@@ -66,34 +60,34 @@ pub const ROWS: Rows = &[command(
     },
 )];
 
-fn node(around: &Around) -> Result<&Node, &'static str> {
-    around.get::<Diststore>().node().ok_or(OFF)
+fn node(cx: &KernelContext) -> Result<&ObjectNode, &'static str> {
+    cx.get::<ObjectStore>().node().ok_or(OFF)
 }
 
-fn word(call: &Call<'_>, index: usize) -> String {
+fn argument(call: &Call<'_>, index: usize) -> String {
     call.text(index).unwrap_or_default().into()
 }
 
 /// Has the engine do something, and shows the text that comes of it.
 fn run(
-    around: &Around,
-    work: impl AsyncFnOnce(Node) -> Outcome<String> + 'static,
-) -> Result<Then, Failure> {
-    Ok(show(node(around)?.spawn(work)))
+    cx: &KernelContext,
+    work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<String> + 'static,
+) -> Result<CommandOutcome, Failure> {
+    Ok(show(node(cx)?.spawn(work)))
 }
 
-fn show(answer: Answer<Outcome<String>>) -> Then {
-    Then::wait(LIMIT, async move |mut cx| {
-        answer
+fn show(receiver: Receiver<ObjectStoreResult<String>>) -> CommandOutcome {
+    CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        receiver
             .await??
             .lines()
-            .for_each(|line| cx.say(format_args!("{line}")));
+            .for_each(|line| cx.print_line(format_args!("{line}")));
         Ok(())
     })
 }
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (node, map) = node(around).map(|it| (it, it.map()))?;
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (node, map) = node(cx).map(|it| (it, it.map()))?;
     report
         .fields("diststore")
         .text("state", node.health())
@@ -114,8 +108,8 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (node, map) = node(around).map(|it| (it, it.map()))?;
+fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (node, map) = node(cx).map(|it| (it, it.map()))?;
     let mut table = report.table(
         "nodes",
         columns![node state shards used_bytes free_bytes to_scrub damaged],
@@ -142,9 +136,9 @@ fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-fn shards(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn shards(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (node, mut table) = (
-        node(around)?,
+        node(cx)?,
         report.table("replicas", columns![shard node state]),
     );
     for shard in 0..DISTSTORE_SHARDS {
@@ -155,9 +149,9 @@ fn shards(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn volumes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn volumes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (map, mut table) = (
-        node(around)?.map(),
+        node(cx)?.map(),
         report.table("volumes", columns![name size_bytes consistency attached_to]),
     );
     for (name, volume) in &map.volumes {
@@ -168,32 +162,36 @@ fn volumes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn start(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let map = Map::new(
-        u32::from_le_bytes(around.seed()),
+fn start(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let map = PlacementMap::new(
+        u32::from_le_bytes(kernel.seed()),
         call.number(0).unwrap_or(3) as usize,
         CHUNKS,
     );
-    let swap = Swap {
+    let swap = CatalogSwap {
         expected: [(MAP.into(), Vec::new())].into(),
         writes: [(MAP.into(), encode(&map))].into(),
     };
-    Ok(Then::wait(LIMIT, async move |mut cx| {
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         if !kv::update(&mut cx, super::update_for(swap)).await? {
             return Err("distributed storage was started already".into());
         }
         // Else the first writes would have fewer copies.
-        cx.until(|around| {
-            let others = around
+        cx.until(|kernel| {
+            let others = kernel
                 .get::<Cluster>()
                 .peers()
                 .filter(|it| it.state == PeerState::Joined)
                 .count();
-            node(around).is_ok_and(|it| it.map().nodes.len() > others && it.map().is_placed())
+            node(kernel).is_ok_and(|it| it.map().nodes.len() > others && it.map().is_placed())
         })
         .await;
-        let nodes = cx.with(|around, _| node(around).map(|it| it.map().nodes.len()))?;
-        cx.say(format_args!(
+        let nodes = cx.with(|kernel, _| node(kernel).map(|it| it.map().nodes.len()))?;
+        cx.print_line(format_args!(
             "started distributed storage; {} of {} replicas have a node",
             nodes.min(map.replicas),
             map.replicas
@@ -202,9 +200,13 @@ fn start(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
     }))
 }
 
-fn attach(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (name, number) = (word(call, 0), node(around)?.number);
-    run(around, async move |node| {
+fn attach(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (name, number) = (argument(call, 0), node(cx)?.number);
+    run(cx, async move |node| {
         node.attach_volume(name.clone()).await?;
         Ok(format!("attached {name} to node {number}"))
     })
@@ -216,23 +218,27 @@ fn level(call: &Call<'_>) -> Consistency {
         .unwrap_or(Consistency::Strong)
 }
 
-fn consistency(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (name, level) = (word(call, 0), level(call));
-    run(around, async move |node| {
+fn consistency(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (name, level) = (argument(call, 0), level(call));
+    run(cx, async move |node| {
         node.set_consistency(name.clone(), level).await?;
         Ok(format!("{name} has {} consistency", level.name()))
     })
 }
 
 fn object(call: &Call<'_>) -> Result<ObjectName, &'static str> {
-    Some(ObjectName::parse(&word(call, 0)))
+    Some(ObjectName::parse(&argument(call, 0)))
         .filter(|it| !it.key.is_empty())
         .ok_or("invalid name; expected BUCKET/KEY")
 }
 
-fn put(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (name, text) = (object(call)?, word(call, 1));
-    run(around, async move |node| {
+fn put(call: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    let (name, text) = (object(call)?, argument(call, 1));
+    run(cx, async move |node| {
         Ok(format!(
             "stored {} bytes",
             node.put(name, text.as_bytes()).await?.bytes()
@@ -240,9 +246,9 @@ fn put(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fai
     })
 }
 
-fn get(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn get(call: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let (name, level) = (object(call)?, level(call));
-    run(around, async move |node| {
+    run(cx, async move |node| {
         if level == Consistency::Strong {
             node.refresh().await?;
         }
@@ -262,48 +268,59 @@ fn printable(text: &str) -> String {
     text.replace(|it: char| it.is_control() && it != '\n', ".")
 }
 
-fn catalog_of(around: &Around) -> Result<&catalog::Catalog, &'static str> {
-    around
-        .get::<Database>()
+fn catalog_of(cx: &KernelContext) -> Result<&catalog::Catalog, &'static str> {
+    cx.get::<Database>()
         .table(rayos_objects::CATALOG)
         .and_then(|it| it.1)
         .ok_or(OFF)
 }
 
-fn list(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let page = Page {
+fn list(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let page = ListingPage {
         prefix: call.text(0).unwrap_or_default(),
-        most: 500,
-        ..Page::default()
+        limit: 500,
+        ..ListingPage::default()
     };
     let (objects, mut table) = (
-        page.of(catalog_of(around)?, "o/").0,
+        page.list(catalog_of(cx)?, "o/").0,
         report.table("objects", columns![name size_bytes etag]),
     );
     for (name, record) in objects {
-        let object: Object = decode(record.unwrap_or_default())?.0;
+        let object: ObjectRecord = decode(record.unwrap_or_default())?.0;
         table.row(cells! { printable(name).as_str(), object.bytes(), object.etag.as_str() });
     }
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn keys(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let page = Page {
-        most: 500,
-        ..Page::default()
+fn keys(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let page = ListingPage {
+        limit: 500,
+        ..ListingPage::default()
     };
     let (keys, mut table) = (
-        page.of(catalog_of(around)?, "k/").0,
+        page.list(catalog_of(cx)?, "k/").0,
         report.table("keys", columns![access_key]),
     );
     for name in keys.into_keys() {
         table.row(cells! { name });
     }
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn remove(around: &Around, field: String, missing: StoreError) -> Result<Then, Failure> {
-    run(around, async move |node| {
+fn remove(
+    cx: &KernelContext,
+    field: String,
+    missing: ObjectStoreError,
+) -> Result<CommandOutcome, Failure> {
+    run(cx, async move |node| {
         node.refresh().await?;
         node.edit(move |edit| edit.require(&field, missing).map(|()| edit.remove(&field)))
             .await?;
@@ -311,30 +328,42 @@ fn remove(around: &Around, field: String, missing: StoreError) -> Result<Then, F
     })
 }
 
-fn delete(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    remove(around, object(call)?.field(), StoreError::NoObject)
+fn delete(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    remove(cx, object(call)?.field(), ObjectStoreError::NoObject)
 }
 
-fn revoke(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn revoke(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     remove(
-        around,
-        format!("k/{}", word(call, 0)),
-        StoreError::NoAccessKey,
+        cx,
+        format!("k/{}", argument(call, 0)),
+        ObjectStoreError::NoAccessKey,
     )
 }
 
-fn grant(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (name, secret) = (word(call, 0), Hex(&around.seed::<20>()).to_string());
+fn grant(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (name, secret) = (argument(call, 0), Hex(&cx.seed::<20>()).to_string());
     check_name(&name)?;
     let (field, text) = (
         format!("k/{name}"),
         format!("access_key = {name}\nsecret_key = {secret}"),
     );
-    run(around, async move |node| {
+    run(cx, async move |node| {
         node.edit(move |edit| {
             (!edit.depend_on(&field))
                 .then(|| edit.set(&field, &secret))
-                .ok_or(StoreError::Exists)
+                .ok_or(ObjectStoreError::Exists)
         })
         .await?;
         Ok(text)
@@ -342,21 +371,21 @@ fn grant(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
 }
 
 /// The access keys that an earlier version created without entropy.
-pub fn zero_access_keys(around: &Around) -> impl Iterator<Item = &str> {
+pub fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
     let zeros = encode(&Hex(&[0; 20]).to_string());
-    let keys = catalog_of(around)
+    let keys = catalog_of(cx)
         .into_iter()
-        .flat_map(|it| catalog::under(it, "k/"));
+        .flat_map(|it| catalog::with_prefix(it, "k/"));
     keys.filter_map(move |(name, secret)| (secret == zeros).then_some(name))
 }
 
-async fn replan(node: Node) -> Outcome<String> {
+async fn replan(node: ObjectNode) -> ObjectStoreResult<String> {
     node.refresh().await?;
     node.plan(Duration::ZERO).await?;
-    Ok(moving(&node))
+    Ok(describe_moves(&node))
 }
 
-fn moving(node: &Node) -> String {
+fn describe_moves(node: &ObjectNode) -> String {
     format!(
         "moving {} replicas; see diststore status",
         node.map()
@@ -367,25 +396,35 @@ fn moving(node: &Node) -> String {
     )
 }
 
-fn rebalance(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    run(around, replan)
+fn rebalance(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    run(cx, replan)
 }
 
-fn drain(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn drain(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let (number, is_drained) = (
         call.number(0).unwrap_or_default() as u8,
         call.action.name == "drain",
     );
-    run(around, async move |node| {
-        node.drain(number, is_drained).await.map(|()| moving(&node))
+    run(cx, async move |node| {
+        node.drain(number, is_drained)
+            .await
+            .map(|()| describe_moves(&node))
     })
 }
 
-fn scrub(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    run(around, async move |node| {
+fn scrub(_: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    run(cx, async move |node| {
         let (map, mut count) = (node.map(), 0);
         for number in map.nodes.keys() {
-            count += usize::from(node.tell(*number, Operation::Scrub).await);
+            count += usize::from(node.notify(*number, ChunkOperation::Scrub).await);
         }
         Ok(format!(
             "scrubbing on {count} of {} nodes; see diststore nodes",

@@ -5,48 +5,49 @@
 use crate::subsystem::Machine;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
-use rayos_block::Priority;
+use rayos_block::IoPriority;
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNKS, STORED_BLOCKS};
-use rayos_objects::map::Map;
-use rayos_objects::node::{DiskOperation, DiskReply, DiskRequest, Node};
-use rayos_objects::peer::{DiskFacts, Refusal};
+use rayos_objects::map::PlacementMap;
+use rayos_objects::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
+use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
 use rayos_objects::replica::LOCKS_MAX;
 use rayos_volumes::{
-    Asker, Change, Damage, Kind, Name, State, VolumeDone, VolumeError, VolumeId, VolumeOperation,
-    VolumeRequest, Volumes, What,
+    DamageKind, VolumeCaller, VolumeChange, VolumeDamage, VolumeDone, VolumeError, VolumeId,
+    VolumeKind, VolumeName, VolumeOperation, VolumeRequest, VolumeState, Volumes,
 };
 
 const STORED_BYTES: usize = STORED_BLOCKS as usize * BLOCK_BYTES;
 
 #[derive(Default)]
-pub struct Local {
+pub struct ReplicaVolume {
     /// With the number of the disk in the map.
     volume: Option<(VolumeId, u32)>,
     /// The disk of which a page of the block map is damaged; nothing can be written there.
     broken: Option<u32>,
     /// Taken at their first use, and kept.
     buffers: Vec<Buffer>,
-    replies: [Option<DiskReply>; LOCKS_MAX],
+    replies: [Option<ReplicaIoSender>; LOCKS_MAX],
 }
 
-pub fn volume_name(map: &Map) -> Name {
-    Name::format(format_args!("diststore-{:08x}", map.id))
+pub fn volume_name(map: &PlacementMap) -> VolumeName {
+    VolumeName::format(format_args!("diststore-{:08x}", map.id))
 }
 
-impl Local {
+impl ReplicaVolume {
     /// Finds the volume, or has it created.
-    pub fn look(&mut self, node: &Node, volumes: &mut Volumes) {
+    pub fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes) {
         let (name, pool, mut used_bytes) = (volume_name(&node.map()), volumes.view(), None);
         volumes.visit_volumes(&mut |it| {
-            if *it.name == name && !matches!(it.state, State::Created | State::Deleted) {
+            if *it.name == name && !matches!(it.state, VolumeState::Created | VolumeState::Deleted)
+            {
                 used_bytes = Some(it.referenced_bytes);
             }
         });
         let found = volumes.volume_named(&name).ok().zip(volumes.pool_id());
         if found.is_none()
-            && let Ok(change) = volumes.change(Change::Create {
+            && let Ok(change) = volumes.change(VolumeChange::Create {
                 name,
-                kind: Kind::Block,
+                kind: VolumeKind::Block,
                 bytes: CHUNKS * STORED_BYTES as u64,
             })
         {
@@ -56,28 +57,29 @@ impl Local {
         if core::mem::replace(&mut self.volume, found) != found {
             node.state().damaged.clear();
         }
-        node.state().own.disk = found
-            .zip(used_bytes)
-            .map(|((_, id), used_bytes)| DiskFacts {
-                id,
-                is_writable: pool.lost_pages == 0 && self.broken != Some(id),
-                used_bytes,
-                free_bytes: pool.free_bytes,
-            });
+        node.state().own.disk =
+            found
+                .zip(used_bytes)
+                .map(|((_, id), used_bytes)| ReplicaDiskStatus {
+                    id,
+                    is_writable: pool.lost_pages == 0 && self.broken != Some(id),
+                    used_bytes,
+                    free_bytes: pool.free_bytes,
+                });
     }
 
     /// Says whether it has passed anything on.
     pub fn submit(
         &mut self,
-        node: &Node,
+        node: &ObjectNode,
         volumes: &mut Volumes,
         machine: &mut dyn Machine,
     ) -> bool {
-        let (mut state, mut has_moved) = (node.state(), false);
+        let (mut state, mut has_progress) = (node.state(), false);
         while volumes.space() > 0
             && let Some(number) = self.replies.iter().position(Option::is_none)
             && let Some((
-                DiskRequest {
+                ReplicaIo {
                     disk,
                     blocks,
                     operation,
@@ -85,7 +87,7 @@ impl Local {
                 reply,
             )) = state.disk_requests.pop_front()
         {
-            has_moved = true;
+            has_progress = true;
             let volume = self.volume.filter(|it| it.1 == disk);
             let mut take_buffer = || {
                 self.buffers
@@ -94,13 +96,13 @@ impl Local {
             };
             let Some((volume, mut buffer)) = volume.and_then(|it| Some((it.0, take_buffer()?)))
             else {
-                state.has_news = true;
+                state.needs_poll = true;
                 continue;
             };
             let operation = match operation {
-                DiskOperation::Read => VolumeOperation::Read,
-                DiskOperation::Discard => VolumeOperation::Discard,
-                DiskOperation::Write(bytes) => {
+                ReplicaIoKind::Read => VolumeOperation::Read,
+                ReplicaIoKind::Discard => VolumeOperation::Discard,
+                ReplicaIoKind::Write(bytes) => {
                     buffer.bytes_mut()[..bytes.len()].copy_from_slice(&bytes);
                     VolumeOperation::Write { is_synced: true }
                 }
@@ -108,13 +110,13 @@ impl Local {
             self.replies[number] = Some(reply);
             let request = VolumeRequest {
                 volume,
-                asker: Asker::Replica,
-                number: number as u64,
+                caller: VolumeCaller::Replica,
+                tag: number as u64,
                 operation,
                 block: blocks.start,
                 blocks: blocks.end - blocks.start,
                 data: Some(buffer),
-                priority: Priority::USUAL,
+                priority: IoPriority::DEFAULT,
             };
             if let Err((error, request)) = volumes.submit(request) {
                 volumes.distributed.replica_done.push(VolumeDone {
@@ -123,7 +125,7 @@ impl Local {
                 });
             }
         }
-        has_moved
+        has_progress
     }
 
     pub fn on_done(&mut self, VolumeDone { request, result }: VolumeDone) {
@@ -134,24 +136,24 @@ impl Local {
             (Ok(()), ..) => Ok(Vec::new()),
             (
                 Err(VolumeError::Damaged {
-                    place: Damage { what, .. },
+                    damage: VolumeDamage { kind, .. },
                 }),
                 _,
                 operation,
             ) => {
-                if matches!(what, What::Map(_)) || operation != VolumeOperation::Read {
+                if matches!(kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
                     self.broken = self
                         .volume
                         .filter(|it| it.0 == request.volume)
                         .map(|it| it.1);
                 }
-                Err(Refusal::Damaged)
+                Err(ChunkError::Damaged)
             }
-            (Err(VolumeError::NoSpace), ..) => Err(Refusal::Full),
-            (Err(_), ..) => Err(Refusal::Unavailable),
+            (Err(VolumeError::NoSpace), ..) => Err(ChunkError::Full),
+            (Err(_), ..) => Err(ChunkError::Unavailable),
         };
         self.buffers.extend(request.data);
-        if let Some(reply) = self.replies[request.number as usize].take() {
+        if let Some(reply) = self.replies[request.tag as usize].take() {
             reply.send(result);
         }
     }

@@ -6,70 +6,70 @@ mod local;
 pub use commands::zero_access_keys;
 
 use crate::cluster::Cluster;
-use crate::cluster::kv::{Condition, Database, SystemError, SystemResult, Update};
+use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};
 use crate::net::network::Network;
 use crate::storage::Storage;
-use crate::subsystem::{Around, Entry, Subsystem, Wanted};
+use crate::subsystem::{CommandRequest, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
-use local::{Local, volume_name};
+use local::{ReplicaVolume, volume_name};
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
-use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
-use rayos_objects::catalog::Swap;
+use rayos_objects::catalog::CatalogSwap;
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_BYTES};
-use rayos_objects::error::{Outcome, StoreError};
-use rayos_objects::node::{Engine, Node};
+use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
+use rayos_objects::node::{ObjectNode, ObjectStoreEngine};
 use rayos_objects::*;
-use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, Channel};
+use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
 use rayos_tcp::ServicePorts;
 use rayos_volumes::{
-    DistributedChange, DistributedVolume, Name, VolumeDone, VolumeError, VolumeOperation,
+    DistributedChange, DistributedVolume, VolumeDone, VolumeError, VolumeName, VolumeOperation,
     VolumeRequest, Volumes,
 };
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
     limits: &[OWN],
-    ..Entry::of(|_| Box::<Diststore>::default())
+    ..SubsystemEntry::of(|_| Box::<ObjectStore>::default())
 };
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 /// Of S3 connections.
-const IDLE_TIME: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-type Swapping = (Answer<SystemResult>, Reply<Outcome<bool>>);
+type PendingSwap = (Receiver<SystemResult>, Sender<ObjectStoreResult<bool>>);
 
 #[derive(Default)]
-pub struct Diststore {
+pub struct ObjectStore {
     /// `None` until the catalog has a map.
     running: Option<Box<Running>>,
-    local: Local,
-    look_at: Instant,
+    local: ReplicaVolume,
+    refresh_at: Instant,
 }
 
 struct Running {
-    engine: Engine,
-    swaps: Vec<Swapping>,
+    engine: ObjectStoreEngine,
+    swaps: Vec<PendingSwap>,
     /// Of the users of distributed volumes.
-    requests: Vec<(VolumeRequest, Answer<Outcome<Vec<u8>>>)>,
+    requests: Vec<(VolumeRequest, Receiver<ObjectStoreResult<Vec<u8>>>)>,
     ports: ServicePorts,
-    server: s3::Server,
+    server: s3::S3Server,
     /// The epoch whose volumes the storage knows.
-    listed: u64,
+    listed_epoch: u64,
     /// What the log has said last: damaged chunks, and whether the disk is unusable.
-    told: (u64, bool),
+    logged: (u64, bool),
     /// An earlier subsystem has got something to do.
     wants_tick: bool,
 }
 
-fn update_for(swap: Swap) -> Update {
-    let mut update = Update::new(CATALOG);
+fn update_for(swap: CatalogSwap) -> TableUpdate {
+    let mut update = TableUpdate::new(CATALOG);
     if swap.writes.is_empty() {
         return update;
     }
@@ -79,8 +79,8 @@ fn update_for(swap: Swap) -> Update {
     }
     for (field, value) in swap.expected {
         update = match value.is_empty() {
-            true => update.require(&field, Condition::Absent),
-            false => update.require(&field, Condition::Equals(value)),
+            true => update.require(&field, FieldCondition::Absent),
+            false => update.require(&field, FieldCondition::Equals(value)),
         };
     }
     for (field, value) in swap.writes {
@@ -92,58 +92,52 @@ fn update_for(swap: Swap) -> Update {
     update
 }
 
-impl Diststore {
-    pub fn node(&self) -> Option<&Node> {
+impl ObjectStore {
+    pub fn node(&self) -> Option<&ObjectNode> {
         self.running.as_ref().map(|it| &it.engine.node)
     }
 
     /// Starts when the catalog has a map, and stops when the node's disk is gone.
-    fn look(&mut self, around: &mut Around) {
-        if let Some(running) = self
-            .running
-            .take_if(|_| !around.get::<Database>().has_data())
-        {
-            running.stop(around);
+    fn refresh(&mut self, cx: &mut KernelContext) {
+        if let Some(running) = self.running.take_if(|_| !cx.get::<Database>().has_data()) {
+            running.stop(cx);
         }
         if self.running.is_none() {
-            while around
+            while cx
                 .get_mut::<Cluster>()
-                .take(Channel::Diststore)
+                .take(ClusterChannel::Diststore)
                 .is_some()
             {}
-            self.running = Running::new(around);
+            self.running = Running::new(cx);
         }
         if let Some(running) = &mut self.running {
-            self.local.look(
-                &running.engine.node,
-                &mut around.get_mut::<Storage>().volumes,
-            );
-            running.engine.node.state().is_leader = around.get::<Database>().is_leader();
-            running.tell(around);
+            self.local
+                .refresh(&running.engine.node, &mut cx.get_mut::<Storage>().volumes);
+            running.engine.node.state().is_leader = cx.get::<Database>().is_leader();
+            running.log_damage(cx);
         }
     }
 }
 
 impl Running {
-    fn new(around: &mut Around) -> Option<Box<Self>> {
-        around.get::<Database>().table(CATALOG)?.1?;
+    fn new(cx: &mut KernelContext) -> Option<Box<Self>> {
+        cx.get::<Database>().table(CATALOG)?.1?;
         let (boot, number) = (
-            u64::from_le_bytes(around.seed()),
-            around.boot().config.cluster.node.unwrap_or(1),
+            u64::from_le_bytes(cx.seed()),
+            cx.boot().config.cluster.node.unwrap_or(1),
         );
-        let engine = Engine::new(
-            around.now(),
+        let engine = ObjectStoreEngine::new(
+            cx.now(),
             number,
             boot,
-            around.get::<Database>().table(CATALOG)?.1?,
+            cx.get::<Database>().table(CATALOG)?.1?,
         )?;
         let mut ports = ServicePorts::default();
         if let Err(reason) =
-            around
-                .get_mut::<Network>()
-                .open_service(&mut ports, s3::PORT, IDLE_TIME)
+            cx.get_mut::<Network>()
+                .open_service(&mut ports, s3::PORT, IDLE_TIMEOUT)
         {
-            around.note(
+            cx.write_log(
                 Level::Error,
                 "diststore",
                 format_args!("no S3 on port {}: {reason}", s3::PORT),
@@ -154,22 +148,22 @@ impl Running {
             swaps: Vec::new(),
             requests: Vec::new(),
             ports,
-            server: s3::Server::default(),
-            listed: 0,
-            told: (0, false),
+            server: s3::S3Server::default(),
+            listed_epoch: 0,
+            logged: (0, false),
             wants_tick: false,
         }))
     }
 
-    fn stop(mut self, around: &mut Around) {
-        let (now, node) = (around.now(), self.engine.node.clone());
+    fn stop(mut self, cx: &mut KernelContext) {
+        let (now, node) = (cx.now(), self.engine.node.clone());
         drop(self.engine);
-        let network = around.get_mut::<Network>();
+        let network = cx.get_mut::<Network>();
         network.with_open_streams(now, &self.ports, |streams| {
             self.server.step(now, &node, streams, 0)
         });
         network.close_service(&mut self.ports, s3::PORT);
-        let volumes = &mut around.get_mut::<Storage>().volumes;
+        let volumes = &mut cx.get_mut::<Storage>().volumes;
         (volumes.distributed.volumes, volumes.distributed.changes) = Default::default();
         for request in self
             .requests
@@ -184,22 +178,22 @@ impl Running {
         }
     }
 
-    fn tell(&mut self, around: &Around) {
+    fn log_damage(&mut self, cx: &KernelContext) {
         let state = self.engine.node.state();
         let (damaged, is_broken) = (
             state.counters.damaged,
             state.own.disk.is_some_and(|it| !it.is_writable),
         );
-        let before = replace(&mut self.told, (damaged, is_broken));
+        let before = replace(&mut self.logged, (damaged, is_broken));
         if is_broken && !before.1 {
             let name = volume_name(&self.engine.node.map());
-            around.note(
+            cx.write_log(
                 Level::Error,
                 "diststore",
                 format_args!("a block map is damaged; storage delete {name} refills this node"),
             );
         } else if damaged > before.0 && !is_broken {
-            around.note(
+            cx.write_log(
                 Level::Warn,
                 "diststore",
                 format_args!(
@@ -210,44 +204,43 @@ impl Running {
         }
     }
 
-    fn step(&mut self, around: &mut Around, local: &mut Local) {
-        let (now, node) = (around.now(), self.engine.node.clone());
-        node.state().wall_secs = around.clock.at(now).map_or(0, |it| it.as_secs());
-        node.state().has_memory = around.spare_bytes() > 2 * CHUNK_BYTES;
-        let cluster = around.get_mut::<Cluster>();
-        while let Some((from, piece)) = cluster.take(Channel::Diststore) {
-            node.receive(now, from, piece);
+    fn step(&mut self, cx: &mut KernelContext, local: &mut ReplicaVolume) {
+        let (now, node) = (cx.now(), self.engine.node.clone());
+        node.state().wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
+        node.state().has_memory = cx.spare_bytes() > 2 * CHUNK_BYTES;
+        let cluster = cx.get_mut::<Cluster>();
+        while let Some((from, fragment)) = cluster.take(ClusterChannel::Diststore) {
+            node.receive(now, from, fragment);
         }
-        for (answer, reply) in self.swaps.extract_if(.., |it| it.0.has_come()) {
-            reply.send(match answer.take().and_then(Result::ok) {
+        for (receiver, reply) in self.swaps.extract_if(.., |it| it.0.is_ready()) {
+            reply.send(match receiver.try_recv().and_then(Result::ok) {
                 Some(Ok(is_applied)) => Ok(is_applied),
-                Some(Err(SystemError::Full)) => Err(StoreError::CatalogFull),
-                _ => Err(StoreError::NoCatalog),
+                Some(Err(SystemError::Full)) => Err(ObjectStoreError::CatalogFull),
+                _ => Err(ObjectStoreError::NoCatalog),
             });
-            node.state().has_news = true;
+            node.state().needs_poll = true;
         }
-        self.take_work(&mut around.get_mut::<Storage>().volumes, local);
-        self.serve_s3(around);
+        self.take_work(&mut cx.get_mut::<Storage>().volumes, local);
+        self.serve_s3(cx);
         if self.engine.next_deadline() <= now {
-            let (version, catalog) = around.get::<Database>().table(CATALOG).unwrap_or_default();
+            let (version, catalog) = cx.get::<Database>().table(CATALOG).unwrap_or_default();
             self.engine.step(now, version, catalog);
-            self.serve_s3(around);
+            self.serve_s3(cx);
         }
         for (swap, reply) in node.state().swaps.drain(..) {
-            let answer = around.get_mut::<Database>().update(update_for(swap));
-            self.swaps.push((answer, reply));
+            let receiver = cx.get_mut::<Database>().update(update_for(swap));
+            self.swaps.push((receiver, reply));
         }
-        self.wants_tick = around.with(|storage: &mut Storage, around| {
-            local.submit(&node, &mut storage.volumes, &mut *around.machine)
-                | self.answer_users(&mut storage.volumes)
+        self.wants_tick = cx.with(|storage: &mut Storage, cx| {
+            local.submit(&node, &mut storage.volumes, &mut *cx.machine)
+                | self.complete_requests(&mut storage.volumes)
         });
-        self.transmit(around.get_mut());
+        self.transmit(cx.get_mut());
     }
 
-    fn serve_s3(&mut self, around: &mut Around) {
-        let (now, spare_bytes) = (around.now(), around.spare_bytes());
-        around
-            .get_mut::<Network>()
+    fn serve_s3(&mut self, cx: &mut KernelContext) {
+        let (now, spare_bytes) = (cx.now(), cx.spare_bytes());
+        cx.get_mut::<Network>()
             .with_open_streams(now, &self.ports, |streams| {
                 self.server
                     .step(now, &self.engine.node, streams, spare_bytes)
@@ -263,22 +256,24 @@ impl Running {
         };
         let share = CLUSTER_PEER_MESSAGES_MAX.min(CLUSTER_SHORT_MESSAGES / peers.len().max(1)) / 2;
         for (node, peer) in peers {
-            peer.transmit(&mut |piece| {
+            peer.transmit(&mut |fragment| {
                 transport.backlog(*node) < share
-                    && transport.send(*node, Channel::Diststore, piece).is_ok()
+                    && transport
+                        .send(*node, ClusterChannel::Diststore, fragment)
+                        .is_ok()
             });
         }
     }
 
-    fn take_work(&mut self, volumes: &mut Volumes, local: &mut Local) {
+    fn take_work(&mut self, volumes: &mut Volumes, local: &mut ReplicaVolume) {
         let (node, distributed) = (&self.engine.node, &mut volumes.distributed);
         for done in distributed.replica_done.drain(..) {
             local.on_done(done);
-            node.state().has_news = true;
+            node.state().needs_poll = true;
         }
         for request in distributed.requests.drain(..) {
-            let answer = begin(node, &request);
-            self.requests.push((request, answer));
+            let receiver = start_request(node, &request);
+            self.requests.push((request, receiver));
         }
         for DistributedChange { name, bytes, reply } in distributed.changes.drain(..) {
             node.spawn(async move |node| {
@@ -292,22 +287,22 @@ impl Running {
     }
 
     /// Says whether there was an answer.
-    fn answer_users(&mut self, volumes: &mut Volumes) -> bool {
+    fn complete_requests(&mut self, volumes: &mut Volumes) -> bool {
         let (map, before) = (self.engine.node.map(), self.requests.len());
-        if replace(&mut self.listed, map.epoch) != map.epoch {
-            let listed = map.volumes.iter().map(|(name, it)| DistributedVolume {
-                name: Name::cut_from(name),
+        if replace(&mut self.listed_epoch, map.epoch) != map.epoch {
+            let listed_epoch = map.volumes.iter().map(|(name, it)| DistributedVolume {
+                name: VolumeName::truncated(name),
                 id: it.id as u32,
                 blocks: it.extent.bytes / BLOCK_BYTES as u64,
                 is_attached: it.writer == self.engine.node.number,
             });
-            volumes.distributed.volumes = Some(listed.collect());
+            volumes.distributed.volumes = Some(listed_epoch.collect());
         }
-        for (mut request, answer) in self.requests.extract_if(.., |it| it.1.has_come()) {
-            let result = answer
-                .take()
+        for (mut request, receiver) in self.requests.extract_if(.., |it| it.1.is_ready()) {
+            let result = receiver
+                .try_recv()
                 .and_then(Result::ok)
-                .unwrap_or(Err(StoreError::NoCatalog));
+                .unwrap_or(Err(ObjectStoreError::NoCatalog));
             if let (Ok(read), Some(buffer)) = (&result, &mut request.data) {
                 buffer.bytes_mut()[..read.len()].copy_from_slice(read);
             }
@@ -321,7 +316,10 @@ impl Running {
 }
 
 /// The answer has what was read. The request's buffer stays outside of the engine, which may be dropped.
-fn begin(node: &Node, request: &VolumeRequest) -> Answer<Outcome<Vec<u8>>> {
+fn start_request(
+    node: &ObjectNode,
+    request: &VolumeRequest,
+) -> Receiver<ObjectStoreResult<Vec<u8>>> {
     let (id, operation) = (request.volume.id.into(), request.operation);
     let (blocks, length) = (
         request.block..request.block + request.blocks,
@@ -346,20 +344,20 @@ fn begin(node: &Node, request: &VolumeRequest) -> Answer<Outcome<Vec<u8>>> {
     })
 }
 
-impl Subsystem for Diststore {
-    fn step(&mut self, around: &mut Around) {
-        if around.now() >= self.look_at {
-            self.look_at = around.now() + LOOK_EVERY;
-            self.look(around);
+impl Subsystem for ObjectStore {
+    fn step(&mut self, cx: &mut KernelContext) {
+        if cx.now() >= self.refresh_at {
+            self.refresh_at = cx.now() + REFRESH_INTERVAL;
+            self.refresh(cx);
         }
         if let Some(running) = &mut self.running {
-            running.step(around, &mut self.local);
+            running.step(cx, &mut self.local);
         }
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let running = self.running.as_ref()?;
-        let distributed = &around.get::<Storage>().volumes.distributed;
+        let distributed = &cx.get::<Storage>().volumes.distributed;
         let has_work =
             distributed.requests.len() + distributed.changes.len() + distributed.replica_done.len()
                 > 0;
@@ -370,12 +368,16 @@ impl Subsystem for Diststore {
         })
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         self.running.is_none()
     }
 
     /// A replica that is changed or rolled back behind the cluster's back would outvote the truth.
-    fn judge(&mut self, _: &mut Around, wanted: &Wanted<'_>) -> Result<(), Failure> {
+    fn authorize(
+        &mut self,
+        _: &mut KernelContext,
+        wanted: &CommandRequest<'_>,
+    ) -> Result<(), Failure> {
         let (Some(node), "storage", [volume, ..]) =
             (self.node(), wanted.command.name, wanted.arguments)
         else {
@@ -391,11 +393,12 @@ impl Subsystem for Diststore {
         }
     }
 
-    fn is_settled(&self, _: &Around) -> bool {
-        self.node().is_none_or(|it| it.state().unsettled.is_empty())
+    fn is_quiesced(&self, _: &KernelContext) -> bool {
+        self.node()
+            .is_none_or(|it| it.state().unreplicated.is_empty())
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         let Some(running) = &self.running else { return };
         let (map, state) = (running.engine.node.map(), running.engine.node.state());
         visit(&usage!(DISTSTORE_NODES_MAX, used: map.nodes.len()));
@@ -407,22 +410,22 @@ impl Subsystem for Diststore {
         visit(&usage!(S3_REQUESTS_MAX, used: running.server.requests()));
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         let Some(node) = self.node() else { return };
         node.state().counters.visit(&[], visit);
         let at_risk = node
             .map()
             .shards
             .iter()
-            .filter(|shard| !shard.members.iter().all(|it| node.is_fit(*it)))
+            .filter(|shard| !shard.members.iter().all(|it| node.is_writable(*it)))
             .count();
-        hand_out(
+        emit(
             &[],
             visit,
             &[(
                 "diststore_shards_degraded",
                 "Shards with a failed replica.",
-                Value::Level(at_risk as u64),
+                Value::Gauge(at_risk as u64),
             )],
         );
     }

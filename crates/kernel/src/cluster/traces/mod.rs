@@ -2,20 +2,20 @@
 //!
 //! What is said about a write goes beside it, so that nodes without traces understand all the rest.
 
-mod known;
 pub mod message;
+mod span;
 
-pub use known::Known;
-pub use message::Entry;
+pub use message::TracedEntry;
+pub use span::NodeSpan;
 
 use alloc::vec::Vec;
-use message::Message;
+use message::TraceMessage;
 use rayos_base::fixed::{Queue, Ring, Vec as FixedVec};
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Reply;
-use rayos_base::span::{Context, Spans, TraceId};
+use rayos_base::oneshot::Sender;
+use rayos_base::span::{SpanRecorder, TraceContext, TraceId};
 use rayos_base::time::{Duration, Instant};
-use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, Channel, PeerState, Transport};
+use rayos_peer::{CLUSTER_MESSAGE_BYTES_MAX, ClusterChannel, ClusterTransport, PeerState};
 
 limits! {
     /// Traced writes of other nodes, and as many entries, that are on their way here.
@@ -25,58 +25,63 @@ limits! {
 }
 
 /// Spans that one node tells; the rest of a longer trace stays with it.
-const SPANS_TOLD: usize = 96;
+const REPLY_SPANS_MAX: usize = 96;
 /// A span has four attributes and four events, with short names.
 const SPAN_BYTES_MAX: usize = 640;
-const _: () = assert!(SPANS_TOLD * SPAN_BYTES_MAX < CLUSTER_MESSAGE_BYTES_MAX);
+const _: () = assert!(REPLY_SPANS_MAX * SPAN_BYTES_MAX < CLUSTER_MESSAGE_BYTES_MAX);
 /// A node that has not answered by then is left out.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What the nodes know of a trace.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Gathered {
-    pub spans: Vec<Known>,
+pub struct CollectedTrace {
+    pub spans: Vec<NodeSpan>,
     /// Nodes that have not answered.
     pub silent: Vec<u8>,
 }
 
-struct Question {
+struct Query {
     number: u64,
     since: Instant,
-    gathered: Gathered,
-    reply: Reply<Gathered>,
+    collected: CollectedTrace,
+    reply: Sender<CollectedTrace>,
 }
 
 #[derive(Default)]
-pub struct Traces {
+pub struct ClusterTraces {
     /// By sender and number of the write.
-    writes: Ring<(u8, u64, Context), TRACE_CONTEXTS_MAX>,
-    entries: Queue<Entry, TRACE_CONTEXTS_MAX>,
-    questions: FixedVec<Question, TRACE_QUESTIONS_MAX>,
-    asked: u64,
+    writes: Ring<(u8, u64, TraceContext), TRACE_CONTEXTS_MAX>,
+    entries: Queue<TracedEntry, TRACE_CONTEXTS_MAX>,
+    queries: FixedVec<Query, TRACE_QUESTIONS_MAX>,
+    last_query: u64,
     refused: u64,
-    pub unreadable: u64,
+    pub decode_errors: u64,
 }
 
-impl Traces {
+impl ClusterTraces {
     /// Tells the node to which a write goes next.
-    pub fn tell_write(transport: &mut Transport, node: u8, number: u64, context: Context) {
-        send(transport, node, &Message::Write { number, context });
+    pub fn send_write_context(
+        transport: &mut ClusterTransport,
+        node: u8,
+        number: u64,
+        context: TraceContext,
+    ) {
+        send(transport, node, &TraceMessage::Write { number, context });
     }
 
-    pub fn tell_entry(transport: &mut Transport, node: u8, entry: Entry) {
-        send(transport, node, &Message::Entry(entry));
+    pub fn send_entry_context(transport: &mut ClusterTransport, node: u8, entry: TracedEntry) {
+        send(transport, node, &TraceMessage::Entry(entry));
     }
 
     /// What the sender has said about its write.
-    pub fn context_of(&self, from: u8, number: u64) -> Option<Context> {
+    pub fn context_of(&self, from: u8, number: u64) -> Option<TraceContext> {
         let mut writes = self.writes.iter();
         let found = writes.find(|write| (write.0, write.1) == (from, number));
         found.map(|(.., context)| *context)
     }
 
     /// An entry that is on its way to this node.
-    pub fn next_entry(&mut self) -> Option<Entry> {
+    pub fn next_entry(&mut self) -> Option<TracedEntry> {
         self.entries.pop()
     }
 
@@ -85,100 +90,102 @@ impl Traces {
     }
 
     /// Asks all nodes that are there.
-    pub fn ask(
+    pub fn collect(
         &mut self,
         now: Instant,
-        transport: &mut Transport,
+        transport: &mut ClusterTransport,
         trace: TraceId,
-        reply: Reply<Gathered>,
+        reply: Sender<CollectedTrace>,
     ) -> Result<(), &'static str> {
-        if self.questions.is_full() {
+        if self.queries.is_full() {
             self.refused += 1;
             return Err("too many traces are being looked for; try again");
         }
-        self.asked += 1;
-        let number = self.asked;
+        self.last_query += 1;
+        let number = self.last_query;
         let peers = transport.peers();
         let joined = peers.filter(|peer| peer.state == PeerState::Joined);
         let silent: Vec<u8> = joined.map(|peer| peer.node).collect();
         for node in &silent {
-            send(transport, *node, &Message::Question { number, trace });
+            send(transport, *node, &TraceMessage::Query { number, trace });
         }
-        let question = Question {
+        let query = Query {
             number,
             since: now,
-            gathered: Gathered {
+            collected: CollectedTrace {
                 silent,
-                ..Gathered::default()
+                ..CollectedTrace::default()
             },
             reply,
         };
-        let kept = self.questions.push(question);
-        invariant!(kept.is_ok(), "there was room for a question");
+        let pushed = self.queries.push(query);
+        invariant!(pushed.is_ok(), "there was room for a question");
         Ok(())
     }
 
     /// Takes what has come, and answers questions.
-    pub fn receive(&mut self, transport: &mut Transport, spans: &Spans) {
-        while let Some((from, message)) = transport.take(Channel::Traces) {
-            match Message::parse(from, message) {
-                Ok(Message::Write { number, context }) => self.writes.push((from, number, context)),
-                // One that finds no room is not traced here.
-                Ok(Message::Entry(entry)) => drop(self.entries.push(entry)),
-                Ok(Message::Question { number, trace }) => {
-                    let mut spans = known(spans, transport.node(), trace);
-                    spans.truncate(SPANS_TOLD);
-                    send(transport, from, &Message::Answer { number, spans });
+    pub fn receive(&mut self, transport: &mut ClusterTransport, spans: &SpanRecorder) {
+        while let Some((from, message)) = transport.take(ClusterChannel::Traces) {
+            match TraceMessage::parse(from, message) {
+                Ok(TraceMessage::Write { number, context }) => {
+                    self.writes.push((from, number, context))
                 }
-                Ok(Message::Answer { number, spans }) => {
-                    let mut questions = self.questions.iter_mut();
-                    if let Some(question) = questions.find(|it| it.number == number)
-                        && let Some(at) = question.gathered.silent.iter().position(|it| *it == from)
+                // One that finds no room is not traced here.
+                Ok(TraceMessage::Entry(entry)) => drop(self.entries.push(entry)),
+                Ok(TraceMessage::Query { number, trace }) => {
+                    let mut spans = local_spans(spans, transport.node(), trace);
+                    spans.truncate(REPLY_SPANS_MAX);
+                    send(transport, from, &TraceMessage::Spans { number, spans });
+                }
+                Ok(TraceMessage::Spans { number, spans }) => {
+                    let mut queries = self.queries.iter_mut();
+                    if let Some(query) = queries.find(|it| it.number == number)
+                        && let Some(at) = query.collected.silent.iter().position(|it| *it == from)
                     {
-                        question.gathered.silent.remove(at);
-                        question.gathered.spans.extend(spans);
+                        query.collected.silent.remove(at);
+                        query.collected.spans.extend(spans);
                     }
                 }
-                Err(_) => self.unreadable += 1,
+                Err(_) => self.decode_errors += 1,
             }
         }
     }
 
     /// Ends the questions that all have answered, or for long enough somebody has not.
     pub fn step(&mut self, now: Instant) {
-        self.questions.retain(|question| {
-            let is_over = question.gathered.silent.is_empty() || question.since + PATIENCE <= now;
-            if is_over {
-                question.reply.offer(question.gathered.clone());
+        self.queries.retain(|query| {
+            let is_done = query.collected.silent.is_empty() || query.since + TIMEOUT <= now;
+            if is_done {
+                query.reply.send_replace(query.collected.clone());
             }
-            !is_over
+            !is_done
         });
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        Some(self.questions.first()?.since + PATIENCE)
+        Some(self.queries.first()?.since + TIMEOUT)
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(TRACE_CONTEXTS_MAX, used: self.writes.len()).ring());
-        visit(&usage!(TRACE_QUESTIONS_MAX, used: self.questions.len(), refused: self.refused));
+        visit(&usage!(TRACE_QUESTIONS_MAX, used: self.queries.len(), refused: self.refused));
     }
 }
 
 /// What this node knows of a trace.
-pub fn known(spans: &Spans, node: u8, trace: TraceId) -> Vec<Known> {
+pub fn local_spans(spans: &SpanRecorder, node: u8, trace: TraceId) -> Vec<NodeSpan> {
     let is_of = |span: &&rayos_base::span::Span| span.context.trace == trace;
     let ended = spans.ended().1.filter(is_of);
-    let ended = ended.map(|span| Known::of(node, span, true));
+    let ended = ended.map(|span| NodeSpan::of(node, span, true));
     let live = spans.live().filter(is_of);
     ended
-        .chain(live.map(|span| Known::of(node, span, false)))
+        .chain(live.map(|span| NodeSpan::of(node, span, false)))
         .collect()
 }
 
-fn send(transport: &mut Transport, node: u8, message: &Message) {
+fn send(transport: &mut ClusterTransport, node: u8, message: &TraceMessage) {
     let mut bytes = Vec::new();
     message.emit(&mut bytes);
     // Without it, a part of the trace is missing, and nothing else.
-    let _ = transport.send(node, Channel::Traces, &bytes);
+    let _ = transport.send(node, ClusterChannel::Traces, &bytes);
 }

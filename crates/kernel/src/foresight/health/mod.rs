@@ -5,7 +5,7 @@
 
 pub mod commands;
 pub mod inject;
-pub mod sense;
+pub mod sampler;
 pub mod signals;
 #[cfg(test)]
 mod tests;
@@ -13,8 +13,8 @@ pub mod trend;
 pub mod watch;
 mod weights;
 
-use self::watch::{Key, Measure, Severity, Watch};
-use super::remember;
+use self::watch::{Severity, SignalReading, Watch, WatchKey};
+use super::push_bounded;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
@@ -38,7 +38,7 @@ counters! {
 }
 
 pub struct Warning {
-    pub key: Key,
+    pub key: WatchKey,
     pub began: Instant,
     pub ended: Option<Instant>,
     pub worst: Severity,
@@ -57,8 +57,8 @@ impl Health {
     pub fn sample(
         &mut self,
         now: Instant,
-        readings: Vec<(Key, Measure)>,
-        tell: &mut dyn FnMut(&Watch),
+        readings: Vec<(WatchKey, SignalReading)>,
+        notify: &mut dyn FnMut(&Watch),
     ) {
         for (key, measure) in readings {
             let known = self.watches.iter().position(|it| it.key == key);
@@ -74,7 +74,7 @@ impl Health {
             let was_warning = watch.is_warning();
             watch.push(now, measure);
             if watch.is_warning() != was_warning {
-                tell(watch);
+                notify(watch);
             }
             if watch.is_warning() && !was_warning {
                 self.counters.warnings += 1;
@@ -84,7 +84,7 @@ impl Health {
                     ended: None,
                     worst: Severity::High,
                 };
-                remember(&mut self.history, WARNINGS_MAX, warning);
+                push_bounded(&mut self.history, WARNINGS_MAX, warning);
             }
         }
         self.watches.retain(|it| it.read_at == now);
@@ -105,7 +105,7 @@ impl Health {
         self.watches.iter().filter(|it| it.is_warning())
     }
 
-    pub fn watch(&self, key: &Key) -> Option<&Watch> {
+    pub fn watch(&self, key: &WatchKey) -> Option<&Watch> {
         self.watches.iter().find(|it| it.key == *key)
     }
 

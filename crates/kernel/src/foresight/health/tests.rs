@@ -1,7 +1,7 @@
 //! Watches over readings whose outcome is known.
 
 use super::signals::{CATEGORIES, Signal};
-use super::watch::{Key, Measure, Severity, Watch};
+use super::watch::{Severity, SignalReading, Watch, WatchKey};
 use super::{Health, WATCHES_MAX};
 use crate::foresight::PERIOD;
 use rayos_base::fixed::Text;
@@ -11,15 +11,19 @@ fn at(sample: u64) -> Instant {
     Instant::from_nanos(sample * PERIOD.as_nanos())
 }
 
-fn key(signal: Signal) -> Key {
-    Key {
+fn key(signal: Signal) -> WatchKey {
+    WatchKey {
         signal,
         subject: Text::new(),
     }
 }
 
 /// The severity after each sample.
-fn watched(signal: Signal, count: u64, measure: impl Fn(u64) -> Measure) -> Vec<Option<Severity>> {
+fn watched(
+    signal: Signal,
+    count: u64,
+    measure: impl Fn(u64) -> SignalReading,
+) -> Vec<Option<Severity>> {
     let mut watch = Watch::new(key(signal));
     let push = |sample| {
         watch.push(at(sample), measure(sample));
@@ -28,8 +32,8 @@ fn watched(signal: Signal, count: u64, measure: impl Fn(u64) -> Measure) -> Vec<
     (0..count).map(push).collect()
 }
 
-fn percent(used: u64) -> Measure {
-    Measure::Level { used, limit: 100 }
+fn percent(used: u64) -> SignalReading {
+    SignalReading::Level { used, limit: 100 }
 }
 
 #[test]
@@ -58,11 +62,11 @@ fn a_high_level_or_a_single_spike_is_no_reason_to_warn() {
 
 #[test]
 fn a_link_warns_when_it_goes_down_or_flaps_but_not_without_a_cable() {
-    let link = |is_up, changed| Measure::Link {
+    let link = |is_up, changed| SignalReading::Link {
         is_up,
         changed: at(changed),
     };
-    let last = |measure: &dyn Fn(u64) -> Measure| watched(Signal::Link, 8, measure)[7];
+    let last = |measure: &dyn Fn(u64) -> SignalReading| watched(Signal::Link, 8, measure)[7];
     assert_eq!(last(&|_| link(false, 0)), None);
     assert_eq!(last(&|it| link(true, it.min(1))), None);
     assert_eq!(
@@ -73,21 +77,21 @@ fn a_link_warns_when_it_goes_down_or_flaps_but_not_without_a_cable() {
 }
 
 #[test]
-fn a_busy_disk_is_stalled_only_without_answers() {
-    let seen = watched(Signal::DiskStall, 10, |it| Measure::Progress {
+fn a_busy_disk_is_stalled_only_without_completions() {
+    let seen = watched(Signal::DiskStall, 10, |it| SignalReading::Progress {
         is_waiting: true,
-        answers: it.min(5),
+        completions: it.min(5),
     });
     assert_eq!(seen.iter().position(Option::is_some), Some(8));
 }
 
 #[test]
-fn a_full_table_refuses_and_what_has_gone_ends_its_warning() {
+fn a_full_table_rejects_watches_and_a_removed_signal_ends_its_warning() {
     let mut health = Health::default();
     let reading = |index| {
         let subject = Text::format(format_args!("{index}"));
         (
-            Key {
+            WatchKey {
                 subject,
                 ..key(Signal::Display)
             },

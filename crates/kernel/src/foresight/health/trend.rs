@@ -31,7 +31,7 @@ pub const MEANINGS: [(&str, &str); FEATURES] = [
 pub struct Trend {
     levels: VecDeque<i32>,
     /// The highest level from which it has come down by itself.
-    survived: i64,
+    recovered_peak: i64,
     peak: i64,
 }
 
@@ -44,7 +44,7 @@ impl Trend {
         let level = self.level();
         self.peak = self.peak.max(level);
         if level < self.peak * 2 / 3 {
-            (self.survived, self.peak) = (self.survived.max(self.peak), level);
+            (self.recovered_peak, self.peak) = (self.recovered_peak.max(self.peak), level);
         }
     }
 
@@ -69,8 +69,8 @@ impl Trend {
 
     /// Samples until the limit at the pace of the window; `None` if it does not rise.
     pub fn samples_left(&self) -> Option<u64> {
-        let pace = self.pace(WINDOW);
-        (pace > 0).then(|| ((ONE - self.newest()) * WINDOW as i64 / pace) as u64)
+        let slope = self.slope(WINDOW);
+        (slope > 0).then(|| ((ONE - self.newest()) * WINDOW as i64 / slope) as u64)
     }
 
     /// `None` while it has too few samples, or does not rise.
@@ -79,29 +79,29 @@ impl Trend {
         if count < SAMPLES_MIN || self.rise() <= 0 {
             return None;
         }
-        let (pace, recent) = (self.pace(WINDOW), self.pace(WINDOW / 3).max(0));
-        if pace <= 0 {
+        let (slope, recent) = (self.slope(WINDOW), self.slope(WINDOW / 3).max(0));
+        if slope <= 0 {
             return None;
         }
         let level = self.level();
-        let room = (ONE - level).max(ONE / 200);
+        let headroom = (ONE - level).max(ONE / 200);
         let steps = self.levels.iter().zip(self.levels.iter().skip(1));
         let steps = steps.map(|(one, next)| i64::from(next - one));
-        let travelled: i64 = steps.clone().map(i64::abs).sum();
+        let total_variation: i64 = steps.clone().map(i64::abs).sum();
         let largest = steps.max().unwrap_or(0);
         Some([
             level,
-            ONE * pace / (pace + room),
-            ONE * recent / (recent + room),
-            ONE * self.rise() / travelled,
+            ONE * slope / (slope + headroom),
+            ONE * recent / (recent + headroom),
+            ONE * self.rise() / total_variation,
             ONE - ONE * largest / (largest + ONE / 10),
-            (ONE * recent / pace).min(ONE),
-            ONE * i64::from(level > self.survived + self.survived / 16),
+            (ONE * recent / slope).min(ONE),
+            ONE * i64::from(level > self.recovered_peak + self.recovered_peak / 16),
         ])
     }
 
     /// The rise in a whole window, by the least-squares line through the last samples.
-    fn pace(&self, samples: usize) -> i64 {
+    fn slope(&self, samples: usize) -> i64 {
         let count = self.levels.len().min(samples) as i64;
         let aged = (0..count).zip(self.levels.iter().rev());
         let moment: i64 = aged

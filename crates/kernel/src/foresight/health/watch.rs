@@ -20,7 +20,7 @@ const LINK_CHANGES: (u64, u64) = (4, 60);
 const STALL_SAMPLES: u64 = 3;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Key {
+pub struct WatchKey {
     pub signal: Signal,
     /// Such as `disk0`; empty for the node.
     pub subject: Name,
@@ -28,7 +28,7 @@ pub struct Key {
 
 /// Sums and counts are those since boot.
 #[derive(Clone, Copy, Debug)]
-pub enum Measure {
+pub enum SignalReading {
     Level {
         used: u64,
         limit: u64,
@@ -58,7 +58,7 @@ pub enum Measure {
     },
     Progress {
         is_waiting: bool,
-        answers: u64,
+        completions: u64,
     },
 }
 
@@ -78,7 +78,7 @@ impl Severity {
 }
 
 pub struct Watch {
-    pub key: Key,
+    pub key: WatchKey,
     pub trend: Trend,
     /// In the signal's own unit.
     pub limit: u64,
@@ -87,13 +87,13 @@ pub struct Watch {
     pub warned_at: Option<Instant>,
     pub(super) read_at: Instant,
     /// What the last measure has counted.
-    before: Option<(u64, u64)>,
+    previous: Option<(u64, u64)>,
     /// Events in the bucket, or samples without progress.
-    held: u64,
+    accumulated: u64,
 }
 
 impl Watch {
-    pub fn new(key: Key) -> Self {
+    pub fn new(key: WatchKey) -> Self {
         Self {
             key,
             trend: Trend::default(),
@@ -101,13 +101,13 @@ impl Watch {
             confidence: 0,
             warned_at: None,
             read_at: Instant::ZERO,
-            before: None,
-            held: 0,
+            previous: None,
+            accumulated: 0,
         }
     }
 
-    pub fn push(&mut self, now: Instant, measure: Measure) {
-        let (used, limit) = self.used(measure);
+    pub fn push(&mut self, now: Instant, reading: SignalReading) {
+        let (used, limit) = self.used(reading);
         let level = u128::from(used.min(limit)) * ONE as u128 / u128::from(limit.max(1));
         self.trend.push(level as i64);
         (self.limit, self.read_at) = (limit, now);
@@ -118,34 +118,34 @@ impl Watch {
             (None, _) if self.is_warning() && self.trend.newest() > ONE / 2 => ONE,
             _ => 0,
         };
-        let least = if self.is_warning() {
+        let threshold = if self.is_warning() {
             WARN_UNTIL
         } else {
             WARN_FROM
         };
-        self.warned_at = (self.confidence >= least).then(|| self.warned_at.unwrap_or(now));
+        self.warned_at = (self.confidence >= threshold).then(|| self.warned_at.unwrap_or(now));
     }
 
-    fn used(&mut self, measure: Measure) -> (u64, u64) {
-        match measure {
-            Measure::Level { used, limit } => (used, limit),
-            Measure::Run {
+    fn used(&mut self, reading: SignalReading) -> (u64, u64) {
+        match reading {
+            SignalReading::Level { used, limit } => (used, limit),
+            SignalReading::Run {
                 used,
                 limit,
                 started,
             } => {
-                if self.grown(started.as_nanos(), 0).0 > 0 {
+                if self.deltas(started.as_nanos(), 0).0 > 0 {
                     self.trend = Trend::default();
                 }
                 (used, limit)
             }
-            Measure::Mean {
+            SignalReading::Mean {
                 sum,
                 count,
                 count_min,
                 limit,
             } => {
-                let (sum, count) = self.grown(sum, count);
+                let (sum, count) = self.deltas(sum, count);
                 (
                     if count < count_min {
                         0
@@ -155,41 +155,44 @@ impl Watch {
                     limit,
                 )
             }
-            Measure::Events {
+            SignalReading::Events {
                 count,
                 limit,
                 samples,
             } => {
-                let (events, _) = self.grown(count, 0);
+                let (events, _) = self.deltas(count, 0);
                 self.bucket(events, (limit, samples))
             }
             // One that was never up has no cable.
-            Measure::Link { is_up: false, .. } if self.before.is_none() => (0, 1),
-            Measure::Link { is_up, changed } => {
-                let changes = self.grown(changed.as_nanos(), 0).0.min(1);
+            SignalReading::Link { is_up: false, .. } if self.previous.is_none() => (0, 1),
+            SignalReading::Link { is_up, changed } => {
+                let changes = self.deltas(changed.as_nanos(), 0).0.min(1);
                 let (used, limit) = self.bucket(changes, LINK_CHANGES);
                 (if is_up { used } else { limit }, limit)
             }
-            Measure::Progress {
+            SignalReading::Progress {
                 is_waiting,
-                answers,
+                completions,
             } => {
-                let is_stuck = self.grown(answers, 0).0 == 0 && is_waiting;
-                self.held = if is_stuck { self.held + 1 } else { 0 };
-                (self.held, STALL_SAMPLES)
+                let is_stuck = self.deltas(completions, 0).0 == 0 && is_waiting;
+                self.accumulated = if is_stuck { self.accumulated + 1 } else { 0 };
+                (self.accumulated, STALL_SAMPLES)
             }
         }
     }
 
-    fn grown(&mut self, one: u64, other: u64) -> (u64, u64) {
-        let before = self.before.replace((one, other)).unwrap_or((one, other));
-        (one.saturating_sub(before.0), other.saturating_sub(before.1))
+    fn deltas(&mut self, one: u64, other: u64) -> (u64, u64) {
+        let previous = self.previous.replace((one, other)).unwrap_or((one, other));
+        (
+            one.saturating_sub(previous.0),
+            other.saturating_sub(previous.1),
+        )
     }
 
     fn bucket(&mut self, events: u64, (limit, samples): (u64, u64)) -> (u64, u64) {
-        let kept = self.held - self.held.div_ceil(samples);
-        self.held = (kept + events.min(limit) * EVENT).min(2 * limit * EVENT);
-        (self.held, limit * EVENT)
+        let remaining = self.accumulated - self.accumulated.div_ceil(samples);
+        self.accumulated = (remaining + events.min(limit) * EVENT).min(2 * limit * EVENT);
+        (self.accumulated, limit * EVENT)
     }
 
     fn weights(&self) -> Option<&'static Weights> {
@@ -232,7 +235,7 @@ impl Watch {
     }
 
     /// The features that weigh most in its confidence.
-    pub fn because(&self) -> impl fmt::Display {
+    pub fn explanation(&self) -> impl fmt::Display {
         fmt::from_fn(|f| match (self.weights(), self.trend.features()) {
             _ if self.has_failed() => f.write_str("at its limit"),
             (Some(weights), Some(features)) => {
@@ -247,7 +250,7 @@ impl Watch {
     }
 }
 
-impl fmt::Display for Key {
+impl fmt::Display for WatchKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.subject.as_str() {
             "" => f.write_str(self.signal.name()),
@@ -262,6 +265,6 @@ impl fmt::Display for Watch {
         if let Some(left) = self.time_left().filter(|_| !self.has_failed()) {
             write!(f, " in about {left} ({}%)", self.confidence / 100)?;
         }
-        write!(f, ": {}", self.because())
+        write!(f, ": {}", self.explanation())
     }
 }

@@ -3,37 +3,37 @@
 use super::forecaster::{Forecaster, Model};
 use super::resources::{NAMES, RESOURCES};
 use super::{Predictor, SCALES};
-use crate::config::foresight::Reserve;
+use crate::config::foresight::ReservePolicy;
 use crate::foresight::Foresight;
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 
-const RESOURCE: Argument = optional("RESOURCE", Word::Keyword(&NAMES));
-const POLICY: Argument = required("POLICY", Word::Keyword(&Reserve::NAMES));
+const RESOURCE: Argument = optional("RESOURCE", ArgumentKind::Keyword(&NAMES));
+const POLICY: Argument = required("POLICY", ArgumentKind::Keyword(&ReservePolicy::NAMES));
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Observe,
     "predict",
     "forecast the use of resources",
     "Errors are mean absolute errors of recent forecasts, in the unit that the resource's name ends with. An interval \
      is meant to hold 9 of 10 outcomes; covered says how many it did. With too few samples, the model is \"now\". To see what will run out next, use health predict.",
     actions! {
-        "status" [] "show the reserves and counters", LOOK, look(status);
-        "resources" [] "list the resources with their trend per minute and their volatility", LOOK, look(resources);
-        "forecast" [RESOURCE] "show forecasts for one minute and two hours ahead", LOOK, look(forecast);
-        "accuracy" [RESOURCE] "show the error of every model", LOOK, look(accuracy);
-        "anomalies" [] "list samples that were far from their forecast", LOOK, look(anomalies);
+        "status" [] "show the reserves and counters", READ_ONLY, read_only(status);
+        "resources" [] "list the resources with their trend per minute and their volatility", READ_ONLY, read_only(resources);
+        "forecast" [RESOURCE] "show forecasts for one minute and two hours ahead", READ_ONLY, read_only(forecast);
+        "accuracy" [RESOURCE] "show the error of every model", READ_ONLY, read_only(accuracy);
+        "anomalies" [] "list samples that were far from their forecast", READ_ONLY, read_only(anomalies);
         "reserve" [POLICY] "keep memory, connections and CPU free for forecast growth", ADMINISTER, change(reserve);
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let foresight = Foresight::of(around)?;
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let foresight = Foresight::of(cx)?;
     let [bytes, connections, cpu_percent] = foresight.reserves();
     report
         .fields("forecasts")
         .counters(&foresight.predictor.counters)
-        .text("reserve", Reserve::NAMES[foresight.reserve as usize])
+        .text("reserve", ReservePolicy::NAMES[foresight.reserve as usize])
         .count("reserved_memory_bytes", bytes)
         .count("reserved_connections", connections)
         .value(
@@ -46,67 +46,67 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn resources(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let predictor = &Foresight::of(around)?.predictor;
+fn resources(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let predictor = &Foresight::of(cx)?.predictor;
     let mut table = report.table("resources", columns![resource samples now trend volatility]);
     for (index, name) in NAMES.into_iter().enumerate() {
-        let own = predictor.forecaster(index, 0);
+        let forecaster = predictor.forecaster(index, 0);
         table.row(cells! {
-            name, own.map_or(0, Forecaster::samples), own.and_then(Forecaster::newest),
-            own.and_then(Forecaster::trend).map(Value::Signed), own.and_then(Forecaster::volatility)
+            name, forecaster.map_or(0, Forecaster::samples), forecaster.and_then(Forecaster::newest),
+            forecaster.and_then(Forecaster::trend).map(Value::Signed), forecaster.and_then(Forecaster::volatility)
         });
     }
     Ok(())
 }
 
 /// The series with samples that a call asks for, each with its resource and scale.
-fn chosen<'a>(
+fn selected_series<'a>(
     call: &'a Call<'_>,
     predictor: &'a Predictor,
 ) -> impl Iterator<Item = (&'static str, &'static str, &'a Forecaster)> {
     let all = (0..NAMES.len()).filter(|index| call.text(0).is_none_or(|it| it == NAMES[*index]));
     let all = all.flat_map(|index| (0..SCALES.len()).map(move |scale| (index, scale)));
     all.filter_map(|(index, scale)| {
-        let own = predictor.forecaster(index, scale)?;
-        (own.samples() > 0).then_some((NAMES[index], SCALES[scale].name, own))
+        let forecaster = predictor.forecaster(index, scale)?;
+        (forecaster.samples() > 0).then_some((NAMES[index], SCALES[scale].name, forecaster))
     })
 }
 
-fn forecast(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let predictor = &Foresight::of(around)?.predictor;
+fn forecast(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let predictor = &Foresight::of(cx)?.predictor;
     let columns =
         columns![resource ahead now forecast low high model error error_as_now covered_ratio];
     let mut table = report.table("forecasts", columns);
-    for (name, scale, own) in chosen(call, predictor) {
-        let (Some(forecast), (of, to)) = (own.forecast(), own.covered) else {
+    for (name, scale, forecaster) in selected_series(call, predictor) {
+        let (Some(forecast), (of, to)) = (forecaster.forecast(), forecaster.covered) else {
             continue;
         };
         let (low, high) = forecast.interval.unzip();
         table.row(cells! {
-            name, scale, own.newest(), forecast.value, low, high, forecast.model.name(),
-            own.error(None), own.error(Some(Model::Now)), Value::Ratio { of, to }
+            name, scale, forecaster.newest(), forecast.value, low, high, forecast.model.name(),
+            forecaster.error(None), forecaster.error(Some(Model::Now)), Value::Ratio { of, to }
         });
     }
     Ok(())
 }
 
-fn accuracy(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let predictor = &Foresight::of(around)?.predictor;
+fn accuracy(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let predictor = &Foresight::of(cx)?.predictor;
     let columns =
         columns![resource ahead used now smoothed linear holt_winters seasonal seasonal_change];
     let mut table = report.table("errors", columns);
-    for (name, scale, own) in chosen(call, predictor) {
+    for (name, scale, forecaster) in selected_series(call, predictor) {
         let [now, smoothed, linear, holt_winters, seasonal, change] =
-            Model::ALL.map(|model| own.error(Some(model)));
+            Model::ALL.map(|model| forecaster.error(Some(model)));
         table.row(cells! {
-            name, scale, own.error(None), now, smoothed, linear, holt_winters, seasonal, change
+            name, scale, forecaster.error(None), now, smoothed, linear, holt_winters, seasonal, change
         });
     }
     Ok(())
 }
 
-fn anomalies(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let predictor = &Foresight::of(around)?.predictor;
+fn anomalies(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let predictor = &Foresight::of(cx)?.predictor;
     let mut table = report.table(
         "anomalies",
         columns![at_ns resource ahead value forecast score],
@@ -120,14 +120,18 @@ fn anomalies(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn reserve(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    Foresight::of(around)?;
+fn reserve(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    Foresight::of(cx)?;
     let name = call.text(0).unwrap_or_default();
-    let reserve = Reserve::parse(name)?;
-    around.with(|foresight: &mut Foresight, around| {
+    let reserve = ReservePolicy::parse(name)?;
+    cx.with(|foresight: &mut Foresight, cx| {
         foresight.reserve = reserve;
-        foresight.keep_reserves(around);
+        foresight.apply_reserves(cx);
     });
     report.text("").line(format_args!("reserve set to {name}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }

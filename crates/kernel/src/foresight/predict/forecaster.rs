@@ -9,13 +9,13 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// Bits behind the point.
-const FRACTION: u32 = 8;
+const FRACTION_BITS: u32 = 8;
 /// Larger samples are cut, so that no sum overflows.
 const VALUE_MAX: u64 = 1 << 42;
 /// Samples through which the linear model draws its line.
 const LINE_SAMPLES: usize = 24;
 /// Errors are means over about so many forecasts.
-const ERROR_MEMORY: i64 = 128;
+const ERROR_WINDOW: i64 = 128;
 /// Forecasts that must have been scored before an error is shown, or another model than "as now" is used.
 const SCORED_MIN: u64 = 12;
 /// The same before a sample can be an anomaly.
@@ -23,7 +23,7 @@ const ANOMALY_SCORED_MIN: u64 = 48;
 /// An anomaly misses its forecast by so many times the median miss.
 const ANOMALY_SCORE: u64 = 10;
 /// The interval's half width in 1/256 of the mean error, at first and at most.
-const WIDTH_FIRST: i64 = 640;
+const WIDTH_INITIAL: i64 = 640;
 const WIDTH_MAX: i64 = 16 * 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,10 +66,10 @@ impl Model {
 
 /// All in samples; `0 < horizon < season < kept`.
 #[derive(Clone, Copy, Debug)]
-pub struct Lengths {
+pub struct SeriesLengths {
     pub horizon: usize,
     pub season: usize,
-    pub kept: usize,
+    pub retained: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,7 +95,7 @@ struct Pending {
 }
 
 pub struct Forecaster {
-    lengths: Lengths,
+    lengths: SeriesLengths,
     samples: VecDeque<i64>,
     count: usize,
     smoothed: i64,
@@ -105,7 +105,7 @@ pub struct Forecaster {
     errors: [i64; Model::ALL.len()],
     /// Of the forecasts that were used, whichever model made them.
     error: i64,
-    median_miss: i64,
+    median_residual: i64,
     width: i64,
     /// A bit for each recent sample that was far from its forecast, the newest one lowest.
     outliers: u128,
@@ -114,7 +114,7 @@ pub struct Forecaster {
 }
 
 impl Forecaster {
-    pub fn new(lengths: Lengths) -> Self {
+    pub fn new(lengths: SeriesLengths) -> Self {
         Self {
             lengths,
             samples: VecDeque::new(),
@@ -125,8 +125,8 @@ impl Forecaster {
             scored: 0,
             errors: [0; Model::ALL.len()],
             error: 0,
-            median_miss: 0,
-            width: WIDTH_FIRST,
+            median_residual: 0,
+            width: WIDTH_INITIAL,
             outliers: 0,
             covered: (0, 0),
         }
@@ -134,25 +134,25 @@ impl Forecaster {
 
     /// Takes the next sample. A miss of `noise` is ordinary even in a series that has never moved.
     pub fn push(&mut self, value: u64, noise: u64) -> Option<Anomaly> {
-        let value = fixed(value);
+        let value = to_fixed(value);
         let mut anomaly = None;
         if self.pending.len() == self.lengths.horizon
             && let Some(due) = self.pending.pop_front()
         {
-            anomaly = self.judge(value, due.values[due.model as usize], fixed(noise));
+            anomaly = self.detect_anomaly(value, due.values[due.model as usize], to_fixed(noise));
             self.score(value, &due);
         }
-        if self.samples.len() == self.lengths.kept {
+        if self.samples.len() == self.lengths.retained {
             self.samples.pop_front();
         }
         self.samples.push_back(value);
         self.count += 1;
         self.smoothed += (value - self.smoothed) / self.count.min(8) as i64;
         self.holt_winters
-            .learn(&self.samples, self.count, self.lengths.season);
+            .update(&self.samples, self.count, self.lengths.season);
         let model = self.best();
         self.pending.push_back(Pending {
-            values: Model::ALL.map(|model| self.ahead(model).unwrap_or(value).max(0)),
+            values: Model::ALL.map(|model| self.predict(model).unwrap_or(value).max(0)),
             model,
             radius: (self.scored >= SCORED_MIN).then(|| self.error / 16 * self.width / 16),
         });
@@ -163,16 +163,16 @@ impl Forecaster {
     pub fn forecast(&self) -> Option<Forecast> {
         let newest = self.pending.back()?;
         let value = newest.values[newest.model as usize];
-        let around = |radius: i64| (whole(value - radius), whole(value + radius));
+        let bounds = |radius: i64| (from_fixed(value - radius), from_fixed(value + radius));
         Some(Forecast {
             model: newest.model,
-            value: whole(value),
-            interval: newest.radius.map(around),
+            value: from_fixed(value),
+            interval: newest.radius.map(bounds),
         })
     }
 
     pub fn newest(&self) -> Option<u64> {
-        self.back(0).map(whole)
+        self.back(0).map(from_fixed)
     }
 
     pub fn samples(&self) -> usize {
@@ -182,32 +182,32 @@ impl Forecaster {
     /// The recent mean absolute error of a model, or of the forecasts that were used.
     pub fn error(&self, model: Option<Model>) -> Option<u64> {
         let error = model.map_or(self.error, |model| self.errors[model as usize]);
-        (self.scored >= SCORED_MIN).then(|| whole(error))
+        (self.scored >= SCORED_MIN).then(|| from_fixed(error))
     }
 
     /// The slope of the linear model over one horizon.
     pub fn trend(&self) -> Option<i64> {
         let (_, slope) = self.line()?;
-        Some(slope * self.lengths.horizon as i64 / (1 << FRACTION))
+        Some(slope * self.lengths.horizon as i64 / (1 << FRACTION_BITS))
     }
 
     /// The mean absolute change from one sample to the next.
     pub fn volatility(&self) -> Option<u64> {
         let pairs = self.samples.iter().zip(self.samples.iter().skip(1));
         let sum: i64 = pairs.map(|(one, next)| (next - one).abs()).sum();
-        (self.count > 1).then(|| whole(sum / (self.samples.len() as i64 - 1)))
+        (self.count > 1).then(|| from_fixed(sum / (self.samples.len() as i64 - 1)))
     }
 
-    fn judge(&mut self, value: i64, expected: i64, noise: i64) -> Option<Anomaly> {
-        let miss = (value - expected).abs();
-        let usual = self.median_miss.max(noise).max(expected / 100).max(1);
-        let score = (miss / usual) as u64;
+    fn detect_anomaly(&mut self, value: i64, expected: i64, noise: i64) -> Option<Anomaly> {
+        let residual = (value - expected).abs();
+        let usual = self.median_residual.max(noise).max(expected / 100).max(1);
+        let score = (residual / usual) as u64;
         // A step of fixed relative size towards each miss settles at their median.
-        self.median_miss = match self.scored < SCORED_MIN {
+        self.median_residual = match self.scored < SCORED_MIN {
             true => self.error,
             false => {
-                let step = (self.median_miss / 32).max(noise / 32).max(1);
-                self.median_miss + step * (miss - self.median_miss).signum()
+                let step = (self.median_residual / 32).max(noise / 32).max(1);
+                self.median_residual + step * (residual - self.median_residual).signum()
             }
         };
         let is_outlier = score >= ANOMALY_SCORE && self.scored >= ANOMALY_SCORED_MIN;
@@ -219,21 +219,21 @@ impl Forecaster {
         let is_new = is_outlier && self.outliers & spoilers == 0;
         self.outliers = self.outliers << 1 | u128::from(is_outlier);
         is_new.then(|| Anomaly {
-            expected: whole(expected),
+            expected: from_fixed(expected),
             score,
         })
     }
 
     fn score(&mut self, value: i64, due: &Pending) {
         self.scored += 1;
-        let memory = ERROR_MEMORY.min(self.scored as i64);
+        let window = ERROR_WINDOW.min(self.scored as i64);
         for (error, forecast) in self.errors.iter_mut().zip(due.values) {
-            *error += ((value - forecast).abs() - *error).div_euclid(memory);
+            *error += ((value - forecast).abs() - *error).div_euclid(window);
         }
-        let miss = (value - due.values[due.model as usize]).abs();
-        self.error += (miss - self.error).div_euclid(memory);
+        let residual = (value - due.values[due.model as usize]).abs();
+        self.error += (residual - self.error).div_euclid(window);
         if let Some(radius) = due.radius {
-            let is_covered = miss <= radius + fixed(1) / 2;
+            let is_covered = residual <= radius + to_fixed(1) / 2;
             self.covered = (self.covered.0 + u64::from(is_covered), self.covered.1 + 1);
             // The steps cancel out when nine of ten are covered (adaptive conformal inference).
             self.width = (self.width + if is_covered { -2 } else { 18 }).clamp(64, WIDTH_MAX);
@@ -242,23 +242,23 @@ impl Forecaster {
 
     fn best(&self) -> Model {
         let error = |model: Model| self.errors[model as usize];
-        let least = Model::ALL.into_iter().min_by_key(|model| error(*model));
+        let lowest = Model::ALL.into_iter().min_by_key(|model| error(*model));
         let is_clear = |model: &Model| error(*model) * 10 < error(Model::Now) * 9;
-        least
+        lowest
             .filter(|model| self.scored >= SCORED_MIN && is_clear(model))
             .unwrap_or(Model::Now)
     }
 
     /// `None` while the model lacks samples; it then forecasts "as now".
-    fn ahead(&self, model: Model) -> Option<i64> {
-        let Lengths {
+    fn predict(&self, model: Model) -> Option<i64> {
+        let SeriesLengths {
             horizon, season, ..
         } = self.lengths;
         match model {
             Model::Now => self.back(0),
             Model::Smoothed => Some(self.smoothed),
             Model::Linear => self.line().map(|(end, slope)| end + slope * horizon as i64),
-            Model::HoltWinters => self.holt_winters.ahead(self.count, horizon),
+            Model::HoltWinters => self.holt_winters.predict(self.count, horizon),
             Model::Seasonal => self.back(season - horizon),
             Model::SeasonalChange => {
                 Some(self.back(0)? + self.back(season - horizon)? - self.back(season)?)
@@ -293,30 +293,30 @@ struct HoltWinters {
 }
 
 impl HoltWinters {
-    fn learn(&mut self, samples: &VecDeque<i64>, count: usize, season: usize) {
+    fn update(&mut self, samples: &VecDeque<i64>, count: usize, season: usize) {
         if count == season {
             self.level = samples.iter().sum::<i64>() / season as i64;
             self.seasons = samples.iter().map(|value| value - self.level).collect();
-        } else if let (Some(value), Some(own)) =
+        } else if let (Some(value), Some(seasonal)) =
             (samples.back(), self.seasons.get_mut((count - 1) % season))
         {
-            let miss = value - (self.level + self.trend + *own);
-            self.level += self.trend + miss / 2;
-            self.trend += miss / 128;
-            *own += miss / 8;
+            let residual = value - (self.level + self.trend + *seasonal);
+            self.level += self.trend + residual / 2;
+            self.trend += residual / 128;
+            *seasonal += residual / 8;
         }
     }
 
-    fn ahead(&self, count: usize, horizon: usize) -> Option<i64> {
-        let own = self.seasons[(count - 1 + horizon).checked_rem(self.seasons.len())?];
-        Some(self.level + self.trend * horizon as i64 + own)
+    fn predict(&self, count: usize, horizon: usize) -> Option<i64> {
+        let seasonal = self.seasons[(count - 1 + horizon).checked_rem(self.seasons.len())?];
+        Some(self.level + self.trend * horizon as i64 + seasonal)
     }
 }
 
-fn fixed(value: u64) -> i64 {
-    (value.min(VALUE_MAX) << FRACTION) as i64
+fn to_fixed(value: u64) -> i64 {
+    (value.min(VALUE_MAX) << FRACTION_BITS) as i64
 }
 
-fn whole(value: i64) -> u64 {
-    (value.max(0) as u64 + (1 << FRACTION >> 1)) >> FRACTION
+fn from_fixed(value: i64) -> u64 {
+    (value.max(0) as u64 + (1 << FRACTION_BITS >> 1)) >> FRACTION_BITS
 }

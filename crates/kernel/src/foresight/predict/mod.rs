@@ -9,9 +9,9 @@ pub mod resources;
 #[cfg(test)]
 mod tests;
 
-use self::forecaster::{Anomaly, Forecaster, Lengths};
+use self::forecaster::{Anomaly, Forecaster, SeriesLengths};
 use self::resources::{RESOURCES, Totals};
-use super::{PERIOD, remember};
+use super::{PERIOD, push_bounded};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use rayos_base::metric::Usage;
@@ -30,7 +30,7 @@ pub struct Scale {
     pub name: &'static str,
     /// A sample is the mean of so many periods.
     periods: u64,
-    pub lengths: Lengths,
+    pub lengths: SeriesLengths,
 }
 
 /// The short season fits whatever repeats every 1 or 5 minutes; the long one is a day.
@@ -38,14 +38,14 @@ pub const SCALES: [Scale; 2] = [Scale::new("1m", 1, 12, 60), Scale::new("2h", 36
 
 impl Scale {
     const fn new(name: &'static str, periods: u64, horizon: usize, season: usize) -> Self {
-        let kept = FORECAST_SAMPLES;
+        let retained = FORECAST_SAMPLES;
         Self {
             name,
             periods,
-            lengths: Lengths {
+            lengths: SeriesLengths {
                 horizon,
                 season,
-                kept,
+                retained,
             },
         }
     }
@@ -73,7 +73,7 @@ struct Series {
     periods: u64,
 }
 
-pub struct NotedAnomaly {
+pub struct AnomalyRecord {
     pub at: Instant,
     pub resource: usize,
     pub scale: usize,
@@ -86,7 +86,7 @@ pub struct Predictor {
     /// From the first sample of a resource on.
     series: [Option<Box<[Series; SCALES.len()]>>; RESOURCES_MAX],
     before: Option<(Instant, Totals)>,
-    pub anomalies: VecDeque<NotedAnomaly>,
+    pub anomalies: VecDeque<AnomalyRecord>,
     pub counters: Counters,
 }
 
@@ -121,14 +121,14 @@ impl Predictor {
             let value = core::mem::take(&mut series.sum) / core::mem::take(&mut series.periods);
             if let Some(anomaly) = series.forecaster.push(value, RESOURCES[resource].noise) {
                 self.counters.anomalies += 1;
-                let noted = NotedAnomaly {
+                let record = AnomalyRecord {
                     at,
                     resource,
                     scale,
                     value,
                     anomaly,
                 };
-                remember(&mut self.anomalies, ANOMALIES_MAX, noted);
+                push_bounded(&mut self.anomalies, ANOMALIES_MAX, record);
             }
         }
     }

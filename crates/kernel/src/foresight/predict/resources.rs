@@ -2,7 +2,7 @@
 
 use super::RESOURCES_MAX;
 use crate::net::network::Network;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::Duration;
 
@@ -86,13 +86,13 @@ impl Resource {
 pub struct Totals(pub(super) [Option<(u64, u64)>; RESOURCES_MAX]);
 
 impl Totals {
-    pub fn of_machine(around: &Around) -> Self {
+    pub fn of_machine(cx: &KernelContext) -> Self {
         let mut totals = Self::default();
-        let free = around.machine.heap_free_bytes();
-        totals.0[MEMORY] = Some((around.memory().total_bytes.saturating_sub(free), 0));
-        let connections = around.get::<Network>().tcp().view().connections;
+        let free = cx.machine.heap_free_bytes();
+        totals.0[MEMORY] = Some((cx.memory().total_bytes.saturating_sub(free), 0));
+        let connections = cx.get::<Network>().tcp().view().connections;
         totals.0[CONNECTIONS] = connections.used.map(|used| (used, 0));
-        totals.0[JOBS] = Some((around.jobs.pending() as u64, 0));
+        totals.0[JOBS] = Some((cx.jobs.pending() as u64, 0));
         totals
     }
 
@@ -102,9 +102,9 @@ impl Totals {
             return;
         };
         let (amount, count) = match measurement.value {
-            Value::Count(amount) | Value::Level(amount) => (amount, 0),
-            Value::Spent(span) | Value::Lasts(span) => (span.as_micros(), 0),
-            Value::Times(times) => (times.sum().as_micros(), times.count()),
+            Value::Counter(amount) | Value::Gauge(amount) => (amount, 0),
+            Value::TimeCounter(span) | Value::TimeGauge(span) => (span.as_micros(), 0),
+            Value::Distribution(times) => (times.sum().as_micros(), times.count()),
         };
         let total = self.0[index].get_or_insert_default();
         *total = (total.0.saturating_add(amount), total.1 + count);
@@ -113,12 +113,12 @@ impl Totals {
     /// The sample of a resource; `None` if it has not been there all the time, or nothing was timed.
     pub fn since(&self, before: &Self, index: usize, span: Duration) -> Option<u64> {
         let (now, before) = (self.0[index]?, before.0[index]?);
-        let grown = now.0.saturating_sub(before.0);
+        let delta = now.0.saturating_sub(before.0);
         match RESOURCES[index].form {
             Form::Level => Some(now.0),
-            Form::PerSecond => grown.saturating_mul(1000).checked_div(span.as_millis()),
-            Form::Percent => grown.saturating_mul(100).checked_div(span.as_micros()),
-            Form::Latency => grown.checked_div(now.1.saturating_sub(before.1)),
+            Form::PerSecond => delta.saturating_mul(1000).checked_div(span.as_millis()),
+            Form::Percent => delta.saturating_mul(100).checked_div(span.as_micros()),
+            Form::Latency => delta.checked_div(now.1.saturating_sub(before.1)),
         }
     }
 

@@ -6,10 +6,10 @@ use rayos_base::prng::Prng;
 
 /// Feeds 2000 samples; gives the places of anomalies.
 fn fed(mut value: impl FnMut(u64, &mut Prng) -> u64) -> (Forecaster, Vec<u64>) {
-    let (mut own, mut prng) = (Forecaster::new(SCALES[1].lengths), Prng::new(1));
-    let places = (0..2000).filter(|at| own.push(value(*at, &mut prng), 1).is_some());
-    let places = places.collect();
-    (own, places)
+    let (mut forecaster, mut prng) = (Forecaster::new(SCALES[1].lengths), Prng::new(1));
+    let anomalies = (0..2000).filter(|at| forecaster.push(value(*at, &mut prng), 1).is_some());
+    let anomalies = anomalies.collect();
+    (forecaster, anomalies)
 }
 
 #[test]
@@ -23,21 +23,21 @@ fn a_ramp_is_continued() {
 
 #[test]
 fn a_daily_peak_is_forecast_before_it_begins() {
-    let (own, _) = fed(|at, prng| 5000 * u64::from(at % 48 == 35) + prng.below(100));
-    assert!(own.forecast().unwrap().value.abs_diff(5050) < 150);
-    assert!(own.error(None).unwrap() * 4 < own.error(Some(Model::Now)).unwrap());
+    let (forecaster, _) = fed(|at, prng| 5000 * u64::from(at % 48 == 35) + prng.below(100));
+    assert!(forecaster.forecast().unwrap().value.abs_diff(5050) < 150);
+    assert!(forecaster.error(None).unwrap() * 4 < forecaster.error(Some(Model::Now)).unwrap());
 }
 
 #[test]
 fn a_random_walk_is_forecast_as_now_and_nine_of_ten_intervals_hold() {
     let mut level = 1_000_000;
-    let (own, anomalies) = fed(|_, prng| {
+    let (forecaster, anomalies) = fed(|_, prng| {
         level = level + prng.below(2001) - 1000;
         level
     });
-    let forecast = own.forecast().unwrap();
+    let forecast = forecaster.forecast().unwrap();
     assert_eq!((forecast.model, forecast.value), (Model::Now, level));
-    assert!((87..=93).contains(&(100 * own.covered.0 / own.covered.1)));
+    assert!((87..=93).contains(&(100 * forecaster.covered.0 / forecaster.covered.1)));
     assert!(anomalies.is_empty(), "{anomalies:?}");
 }
 
@@ -49,12 +49,12 @@ fn an_outlier_is_one_anomaly() {
 
 #[test]
 fn extreme_values_overflow_nothing() {
-    let (own, _) = fed(|at, prng| {
+    let (forecaster, _) = fed(|at, prng| {
         if prng.one_in(2 + at / 500) {
             u64::MAX
         } else {
             0
         }
     });
-    assert!(own.volatility().is_some() && own.trend().is_some());
+    assert!(forecaster.volatility().is_some() && forecaster.trend().is_some());
 }

@@ -5,17 +5,17 @@
 
 mod actions;
 pub mod commands;
+mod execute;
 mod table;
 #[cfg(test)]
 mod tests;
-mod turn;
 
 use self::table::{cool_down, remedies};
 use super::health::Health;
 use super::health::trend::ONE;
-use super::health::watch::{Key, Severity, Watch};
-use super::remember;
-use crate::config::foresight::{Strategy, StrategySet};
+use super::health::watch::{Severity, Watch, WatchKey};
+use super::push_bounded;
+use crate::config::foresight::{RecoveryStrategy, StrategySet};
 use crate::workloads::name::Name;
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -31,9 +31,9 @@ limits! {
 }
 
 /// An action has not helped if its signal is no better after the first of these, or still warns after the second.
-const PATIENCE: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(150)];
+const EFFECT_TIMEOUTS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(150)];
 /// A warning that comes back sooner is the same trouble; restraints stay for so long after it.
-const CALM: Duration = Duration::from_secs(300);
+const QUIET_PERIOD: Duration = Duration::from_secs(300);
 
 counters! {
     /// What became of attempts to recover.
@@ -57,50 +57,50 @@ pub enum Outcome {
     Failed(String),
     /// The warning has ended afterwards.
     Cleared,
-    NoHelp,
+    Ineffective,
 }
 
 pub struct Attempt {
     pub at: Instant,
-    pub strategy: Strategy,
+    pub strategy: RecoveryStrategy,
     pub target: Name,
     /// `None` for a command.
-    pub cause: Option<Key>,
+    pub cause: Option<WatchKey>,
     /// From the decision until the effect was verified.
     pub took: Option<Duration>,
     pub outcome: Outcome,
 }
 
-pub struct Trouble {
-    pub key: Key,
+pub struct RecoveryIncident {
+    pub key: WatchKey,
     pub attempts: usize,
-    pub is_given_up: bool,
+    pub is_escalated: bool,
     /// The place in its remedies that is tried next.
     next: usize,
     /// When the last action began, and the level then, until it is judged.
-    trial: Option<(Instant, i64)>,
+    evaluation: Option<(Instant, i64)>,
     /// When it last warned, or was near its limit.
     seen_at: Instant,
-    has_restrained: bool,
+    has_restricted: bool,
 }
 
 #[derive(PartialEq, Eq, Debug)]
 pub enum Decision {
-    Act(Strategy, Name),
-    GiveUp(Key),
-    LiftRestraints,
+    Act(RecoveryStrategy, Name),
+    Escalate(WatchKey),
+    LiftRestrictions,
 }
 
 /// The target of a strategy for a warning, if its precondition holds.
-pub type Aim<'a> = dyn FnMut(Strategy, &Watch) -> Option<Name> + 'a;
+pub type TargetSelector<'a> = dyn FnMut(RecoveryStrategy, &Watch) -> Option<Name> + 'a;
 
 pub struct Recovery {
     pub automatic: StrategySet,
-    pub troubles: Vec<Trouble>,
+    pub incidents: Vec<RecoveryIncident>,
     pub history: VecDeque<Attempt>,
     pub counters: Counters,
     /// It has throttled, shed or degraded by itself.
-    has_restrained: bool,
+    has_restricted: bool,
     /// Its first step.
     started: Option<Instant>,
 }
@@ -109,75 +109,80 @@ impl Recovery {
     pub fn new(automatic: StrategySet) -> Self {
         Self {
             automatic,
-            troubles: Vec::new(),
+            incidents: Vec::new(),
             history: VecDeque::new(),
             counters: Counters::default(),
-            has_restrained: false,
+            has_restricted: false,
             started: None,
         }
     }
 
     /// After each sample of `health`. `finish` must follow an `Act`.
-    pub fn step(&mut self, now: Instant, health: &Health, aim: &mut Aim<'_>) -> Option<Decision> {
+    pub fn step(
+        &mut self,
+        now: Instant,
+        health: &Health,
+        select_target: &mut TargetSelector<'_>,
+    ) -> Option<Decision> {
         self.started.get_or_insert(now);
         if self.is_busy() {
             return None;
         }
-        self.follow(now, health);
-        if self.has_restrained && !self.troubles.iter().any(|it| it.has_restrained) {
-            self.has_restrained = false;
-            return Some(Decision::LiftRestraints);
+        self.update_incidents(now, health);
+        if self.has_restricted && !self.incidents.iter().any(|it| it.has_restricted) {
+            self.has_restricted = false;
+            return Some(Decision::LiftRestrictions);
         }
-        (0..self.troubles.len()).find_map(|index| {
-            let trouble = &self.troubles[index];
-            let watch = health.watch(&trouble.key)?;
-            let is_due = watch.is_warning() && trouble.trial.is_none();
-            is_due.then(|| self.decide(now, index, watch, aim))?
+        (0..self.incidents.len()).find_map(|index| {
+            let incident = &self.incidents[index];
+            let watch = health.watch(&incident.key)?;
+            let is_due = watch.is_warning() && incident.evaluation.is_none();
+            is_due.then(|| self.decide(now, index, watch, select_target))?
         })
     }
 
     /// Notes new troubles, judges trials, and forgets what is over.
-    fn follow(&mut self, now: Instant, health: &Health) {
+    fn update_incidents(&mut self, now: Instant, health: &Health) {
         for watch in health.warnings() {
-            if !self.troubles.iter().any(|it| it.key == watch.key) {
-                self.troubles.push(Trouble {
+            if !self.incidents.iter().any(|it| it.key == watch.key) {
+                self.incidents.push(RecoveryIncident {
                     key: watch.key.clone(),
                     attempts: 0,
-                    is_given_up: false,
+                    is_escalated: false,
                     next: 0,
-                    trial: None,
+                    evaluation: None,
                     seen_at: now,
-                    has_restrained: false,
+                    has_restricted: false,
                 });
             }
         }
-        for trouble in &mut self.troubles {
-            let watch = health.watch(&trouble.key);
+        for incident in &mut self.incidents {
+            let watch = health.watch(&incident.key);
             let level = watch.map_or(0, |it| it.trend.newest());
             let is_warning = watch.is_some_and(Watch::is_warning);
             // A restraint that only keeps the level from rising has to stay.
-            if is_warning || trouble.has_restrained && level > ONE / 2 {
-                trouble.seen_at = now;
+            if is_warning || incident.has_restricted && level > ONE / 2 {
+                incident.seen_at = now;
             }
-            let Some((at, before)) = trouble.trial else {
+            let Some((at, before)) = incident.evaluation else {
                 continue;
             };
-            let patience = PATIENCE[usize::from(level <= before && level < ONE)];
-            if is_warning && now < at + patience {
+            let timeout = EFFECT_TIMEOUTS[usize::from(level <= before && level < ONE)];
+            if is_warning && now < at + timeout {
                 continue;
             }
-            trouble.trial = None;
-            let is_its = |it: &&mut Attempt| it.at == at && it.outcome == Outcome::Done;
-            if let Some(attempt) = self.history.iter_mut().find(is_its) {
+            incident.evaluation = None;
+            let is_match = |it: &&mut Attempt| it.at == at && it.outcome == Outcome::Done;
+            if let Some(attempt) = self.history.iter_mut().find(is_match) {
                 attempt.outcome = if is_warning {
-                    Outcome::NoHelp
+                    Outcome::Ineffective
                 } else {
                     Outcome::Cleared
                 };
                 self.counters.cleared += u64::from(!is_warning);
             }
         }
-        self.troubles.retain(|it| now < it.seen_at + CALM);
+        self.incidents.retain(|it| now < it.seen_at + QUIET_PERIOD);
     }
 
     fn decide(
@@ -185,48 +190,50 @@ impl Recovery {
         now: Instant,
         index: usize,
         watch: &Watch,
-        aim: &mut Aim<'_>,
+        select_target: &mut TargetSelector<'_>,
     ) -> Option<Decision> {
-        let (trouble, all) = (&self.troubles[index], remedies(watch.key.signal));
+        let (incident, all) = (&self.incidents[index], remedies(watch.key.signal));
         let is_emergency = watch.severity() == Some(Severity::Emergency);
-        let places = (trouble.next..all.len()).chain(0..trouble.next);
-        let possible = places.filter(|place| self.automatic.has(all[*place]));
-        let possible = possible.filter_map(|place| Some((place, aim(all[place], watch)?)));
-        let (last, usual): (Vec<_>, Vec<_>) =
-            possible.partition(|(place, _)| all[*place].ends_the_node());
+        let positions = (incident.next..all.len()).chain(0..incident.next);
+        let possible = positions.filter(|position| self.automatic.contains(all[*position]));
+        let possible =
+            possible.filter_map(|position| Some((position, select_target(all[position], watch)?)));
+        let (last_resorts, usual): (Vec<_>, Vec<_>) =
+            possible.partition(|(position, _)| all[*position].stops_node());
         // An emergency does not wait for the cool-down of another strategy.
         let usual = usual
             .into_iter()
-            .filter(|_| trouble.attempts < ATTEMPTS_MAX);
-        let mut choices = usual.chain(last.into_iter().filter(|_| is_emergency));
-        let is_ready = |(place, target): &(usize, Name)| self.is_cool(now, all[*place], target);
+            .filter(|_| incident.attempts < ATTEMPTS_MAX);
+        let mut choices = usual.chain(last_resorts.into_iter().filter(|_| is_emergency));
+        let is_ready =
+            |(position, target): &(usize, Name)| self.has_cooled_down(now, all[*position], target);
         let choice = choices.find(is_ready);
-        let trouble = &mut self.troubles[index];
-        let Some((place, target)) = choice else {
-            let is_over = trouble.attempts >= ATTEMPTS_MAX && !trouble.is_given_up;
-            trouble.is_given_up |= is_over;
-            self.counters.given_up += u64::from(is_over);
-            return is_over.then(|| Decision::GiveUp(watch.key.clone()));
+        let incident = &mut self.incidents[index];
+        let Some((position, target)) = choice else {
+            let should_escalate = incident.attempts >= ATTEMPTS_MAX && !incident.is_escalated;
+            incident.is_escalated |= should_escalate;
+            self.counters.given_up += u64::from(should_escalate);
+            return should_escalate.then(|| Decision::Escalate(watch.key.clone()));
         };
-        let strategy = all[place];
-        (trouble.attempts, trouble.next) = (trouble.attempts + 1, place + 1);
-        trouble.trial = Some((now, watch.trend.newest()));
+        let strategy = all[position];
+        (incident.attempts, incident.next) = (incident.attempts + 1, position + 1);
+        incident.evaluation = Some((now, watch.trend.newest()));
         if matches!(
             strategy,
-            Strategy::Throttle | Strategy::ShedLoad | Strategy::Degrade
+            RecoveryStrategy::Throttle | RecoveryStrategy::ShedLoad | RecoveryStrategy::Degrade
         ) {
-            (trouble.has_restrained, self.has_restrained) = (true, true);
+            (incident.has_restricted, self.has_restricted) = (true, true);
         }
         self.begin(now, strategy, target.clone(), Some(watch.key.clone()));
         Some(Decision::Act(strategy, target))
     }
 
-    fn is_cool(&self, now: Instant, strategy: Strategy, target: &Name) -> bool {
+    fn has_cooled_down(&self, now: Instant, strategy: RecoveryStrategy, target: &Name) -> bool {
         let mut newest_first = self.history.iter().rev();
         let last = newest_first.find(|it| it.strategy == strategy && it.target == *target);
         let since = last
             .map(|it| it.at)
-            .or(self.started.filter(|_| strategy.ends_the_node()));
+            .or(self.started.filter(|_| strategy.stops_node()));
         since.is_none_or(|since| now >= since + cool_down(strategy))
     }
 
@@ -236,7 +243,13 @@ impl Recovery {
             .is_some_and(|it| it.outcome == Outcome::Running)
     }
 
-    fn begin(&mut self, at: Instant, strategy: Strategy, target: Name, cause: Option<Key>) {
+    fn begin(
+        &mut self,
+        at: Instant,
+        strategy: RecoveryStrategy,
+        target: Name,
+        cause: Option<WatchKey>,
+    ) {
         self.counters.attempts += 1;
         let attempt = Attempt {
             at,
@@ -246,7 +259,7 @@ impl Recovery {
             took: None,
             outcome: Outcome::Running,
         };
-        remember(&mut self.history, RECOVERIES_MAX, attempt);
+        push_bounded(&mut self.history, RECOVERIES_MAX, attempt);
     }
 
     /// The running action has had its effect, or has not.

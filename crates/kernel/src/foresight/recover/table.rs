@@ -1,11 +1,11 @@
 //! The decision table: the strategies for each warning, in their order.
 
-use crate::config::foresight::Strategy::{self, *};
+use crate::config::foresight::RecoveryStrategy::{self, *};
 use crate::foresight::health::signals::Signal;
 use rayos_base::time::Duration;
 
 /// One that ends the node stands last, and is used only in an emergency that the others have not ended.
-pub const fn remedies(signal: Signal) -> &'static [Strategy] {
+pub const fn remedies(signal: Signal) -> &'static [RecoveryStrategy] {
     match signal {
         Signal::ContainerMemory => &[RestartContainer],
         Signal::Memory => &[
@@ -29,7 +29,7 @@ pub const fn remedies(signal: Signal) -> &'static [Strategy] {
 }
 
 /// Between two uses on the same target; for those that end the node, since it has started.
-pub const fn cool_down(strategy: Strategy) -> Duration {
+pub const fn cool_down(strategy: RecoveryStrategy) -> Duration {
     Duration::from_secs(match strategy {
         Throttle | Degrade | ShedLoad | Shutdown => 30,
         FlushCaches | ResetDisplay | RestartContainer | CleanStorage => 60,
@@ -38,7 +38,7 @@ pub const fn cool_down(strategy: Strategy) -> Duration {
     })
 }
 
-pub const fn effect(strategy: Strategy) -> &'static str {
+pub const fn effect(strategy: RecoveryStrategy) -> &'static str {
     match strategy {
         Defragment => "shrinks the heap and moves pages together",
         FlushCaches => "clears the DNS cache and closes the mesh's idle connections",

@@ -4,7 +4,7 @@ use super::{Decision, Outcome, Recovery};
 use crate::config::foresight::StrategySet;
 use crate::foresight::health::Health;
 use crate::foresight::health::signals::Signal::{self, *};
-use crate::foresight::health::watch::{Key, Measure};
+use crate::foresight::health::watch::{SignalReading, WatchKey};
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 
@@ -19,14 +19,14 @@ fn decided(
     let (mut health, mut seen) = (Health::default(), Vec::new());
     for second in (0..seconds).step_by(5) {
         let now = Instant::ZERO + Duration::from_secs(second);
-        let measure = Measure::Level {
+        let measure = SignalReading::Level {
             used: level(second),
             limit: 100,
         };
         health.sample(
             now,
             vec![(
-                Key {
+                WatchKey {
                     signal,
                     subject: Text::new(),
                 },
@@ -39,8 +39,8 @@ fn decided(
                 recovery.finish(now, Ok(()));
                 strategy.name()
             }
-            Some(Decision::GiveUp(_)) => "person",
-            Some(Decision::LiftRestraints) => "lift",
+            Some(Decision::Escalate(_)) => "person",
+            Some(Decision::LiftRestrictions) => "lift",
             None => continue,
         };
         seen.push((second, name.to_string()));
@@ -119,7 +119,7 @@ fn an_emergency_does_not_wait_for_the_cool_down_of_another_strategy() {
 }
 
 #[test]
-fn a_restraint_that_has_helped_is_lifted_after_five_calm_minutes() {
+fn an_effective_restriction_is_lifted_after_five_quiet_minutes() {
     let (seen, recovery) = decided(
         SlowTicks,
         "safe",

@@ -2,20 +2,22 @@
 
 use super::*;
 use core::num::{NonZeroU32, NonZeroU64};
-use rayos_base::capability::{Capability, CapabilitySet, Constraints, Order, PortRange, Refusal};
+use rayos_base::capability::{
+    Capability, CapabilityDenial, CapabilitySet, Constraints, GrantRequest, PortRange,
+};
 
 const READ: Operation = Operation::BlockRead {
     sector: 0,
     sectors: 8,
 };
 
-fn grant(handlers: &mut DeviceHandlers, now: Instant, order: Order) -> u64 {
-    let granted = handlers.grants_mut().grant(now, Subject::KERNEL, &order);
+fn grant(handlers: &mut DeviceHandlers, now: Instant, request: GrantRequest) -> u64 {
+    let granted = handlers.grants_mut().grant(now, Subject::KERNEL, &request);
     granted.unwrap()
 }
 
-fn order(capability: Capability, constraints: Constraints) -> Order {
-    Order {
+fn request(capability: Capability, constraints: Constraints) -> GrantRequest {
+    GrantRequest {
         to: Subject::Tenant(FIRST),
         capabilities: capability.into(),
         time_to_live: Duration::from_secs(60),
@@ -23,15 +25,15 @@ fn order(capability: Capability, constraints: Constraints) -> Order {
     }
 }
 
-fn forbidden(error: Option<AdmitError>) -> Option<Refusal> {
+fn forbidden(error: Option<AdmitError>) -> Option<CapabilityDenial> {
     match error? {
-        AdmitError::Capability(error) => Some(error.refusal),
+        AdmitError::Capability(error) => Some(error.reason),
         AdmitError::Quota(error) => panic!("{error}"),
     }
 }
 
 #[test]
-fn a_tenant_does_nothing_until_it_is_granted_and_nothing_after_it_ends() {
+fn operations_are_allowed_only_while_granted() {
     let operations = [
         (Operation::GpuAllocate { bytes: 1 }, Capability::Gpu),
         (Operation::GpuRender, Capability::Gpu),
@@ -57,31 +59,34 @@ fn a_tenant_does_nothing_until_it_is_granted_and_nothing_after_it_ends() {
         let admit = |handlers: &mut DeviceHandlers, millis| {
             forbidden(handlers.admit(at_ms(millis), FIRST, operation).err())
         };
-        assert_eq!(admit(&mut handlers, 0), Some(Refusal::NotHeld));
+        assert_eq!(admit(&mut handlers, 0), Some(CapabilityDenial::NotHeld));
         let others = CapabilitySet::ALL.without(capability.into());
-        let all_but = Order {
+        let all_but = GrantRequest {
             capabilities: others,
-            ..order(capability, Constraints::NONE)
+            ..request(capability, Constraints::NONE)
         };
         grant(&mut handlers, at_ms(0), all_but);
-        assert_eq!(admit(&mut handlers, 1), Some(Refusal::NotHeld));
+        assert_eq!(admit(&mut handlers, 1), Some(CapabilityDenial::NotHeld));
         let number = grant(
             &mut handlers,
             at_ms(1),
-            order(capability, Constraints::NONE),
+            request(capability, Constraints::NONE),
         );
         assert_eq!(admit(&mut handlers, 2), None);
         let grants = handlers.grants_mut();
         assert_eq!(grants.revoke(at_ms(3), Subject::KERNEL, number), Ok(()));
-        assert_eq!(admit(&mut handlers, 3), Some(Refusal::NotHeld));
+        assert_eq!(admit(&mut handlers, 3), Some(CapabilityDenial::NotHeld));
         grant(
             &mut handlers,
             at_ms(1_000),
-            order(capability, Constraints::NONE),
+            request(capability, Constraints::NONE),
         );
         assert_eq!(admit(&mut handlers, 60_999), None);
         // The time is only known from the request itself.
-        assert_eq!(admit(&mut handlers, 61_000), Some(Refusal::NotHeld));
+        assert_eq!(
+            admit(&mut handlers, 61_000),
+            Some(CapabilityDenial::NotHeld)
+        );
         let counts = handlers.counts(FIRST, operation.device());
         assert_eq!((counts.allowed, counts.denied), (2, 4));
         assert_eq!(
@@ -92,7 +97,7 @@ fn a_tenant_does_nothing_until_it_is_granted_and_nothing_after_it_ends() {
 }
 
 #[test]
-fn a_refusal_says_what_to_do_and_stands_in_the_audit() {
+fn a_denial_suggests_a_remedy_and_is_audited() {
     let mut handlers = DeviceHandlers::new();
     let error = handlers.admit(at_ms(5), FIRST, READ).unwrap_err();
     assert_eq!(
@@ -105,7 +110,7 @@ fn a_refusal_says_what_to_do_and_stands_in_the_audit() {
     let times = handlers.audit().map(|record| match record.event {
         AuditEvent::Forbidden {
             capability: Capability::DiskRead,
-            refusal: Refusal::NotHeld,
+            reason: CapabilityDenial::NotHeld,
             times,
         } => times,
         _ => panic!("{record:?}"),
@@ -114,25 +119,25 @@ fn a_refusal_says_what_to_do_and_stands_in_the_audit() {
 }
 
 #[test]
-fn a_constraint_on_a_number_counts_what_has_not_been_released() {
+fn the_concurrency_constraint_counts_unreleased_operations() {
     let mut handlers = DeviceHandlers::new();
     let two = Constraints {
         concurrency: NonZeroU32::new(2),
         ..Constraints::NONE
     };
-    grant(&mut handlers, at_ms(0), order(Capability::DiskRead, two));
+    grant(&mut handlers, at_ms(0), request(Capability::DiskRead, two));
     let first = handlers.admit(at_ms(1), FIRST, READ).unwrap();
     let second = handlers.admit(at_ms(1), FIRST, READ).unwrap();
     assert!(first.is_some() && second.is_some());
     let third = handlers.admit(at_ms(1), FIRST, READ).err();
-    assert_eq!(forbidden(third), Some(Refusal::Concurrency));
+    assert_eq!(forbidden(third), Some(CapabilityDenial::Concurrency));
     handlers.release(FIRST, READ, first);
     let third = handlers.admit(at_ms(1), FIRST, READ).unwrap();
     for ticket in [second, third] {
         handlers.release(FIRST, READ, ticket);
     }
     // Instant operations never wait for a release.
-    let net = order(Capability::Net, two);
+    let net = request(Capability::Net, two);
     grant(&mut handlers, at_ms(1), net);
     for _ in 0..9 {
         let sent = handlers.admit(at_ms(1), FIRST, Operation::NetworkSend { bytes: 60 });
@@ -141,14 +146,18 @@ fn a_constraint_on_a_number_counts_what_has_not_been_released() {
 }
 
 #[test]
-fn what_a_quota_refuses_takes_nothing_of_a_constraint() {
+fn a_quota_denial_is_not_charged_to_constraints() {
     let mut handlers = DeviceHandlers::new();
     let tight = Constraints {
         bandwidth_bytes_per_s: NonZeroU64::new(1),
         concurrency: NonZeroU32::new(1),
         ..Constraints::NONE
     };
-    grant(&mut handlers, at_ms(0), order(Capability::DiskRead, tight));
+    grant(
+        &mut handlers,
+        at_ms(0),
+        request(Capability::DiskRead, tight),
+    );
     handlers.set_quota(at_ms(0), FIRST, Resource::BlockSpace, Some(0));
     for _ in 0..100 {
         over_quota(&mut handlers, at_ms(1), FIRST, READ);
@@ -164,26 +173,26 @@ fn what_a_quota_refuses_takes_nothing_of_a_constraint() {
 }
 
 #[test]
-fn a_frame_is_looked_into_only_where_a_range_of_ports_asks() {
+fn a_frame_is_parsed_only_for_a_port_constraint() {
     let mut handlers = DeviceHandlers::new();
     let send = Operation::NetworkSend { bytes: 60 };
     let web = Constraints {
         ports: PortRange::new(80, 443),
         ..Constraints::NONE
     };
-    let number = grant(&mut handlers, at_ms(0), order(Capability::Net, web));
+    let number = grant(&mut handlers, at_ms(0), request(Capability::Net, web));
     let to = |handlers: &mut DeviceHandlers, port| {
         forbidden(handlers.admit_frame(at_ms(1), FIRST, send, || port).err())
     };
     assert_eq!(to(&mut handlers, Some(80)), None);
     assert_eq!(to(&mut handlers, None), None);
     for port in [0, 79, 444, u16::MAX] {
-        assert_eq!(to(&mut handlers, Some(port)), Some(Refusal::Port));
+        assert_eq!(to(&mut handlers, Some(port)), Some(CapabilityDenial::Port));
     }
     grant(
         &mut handlers,
         at_ms(1),
-        order(Capability::Net, Constraints::NONE),
+        request(Capability::Net, Constraints::NONE),
     );
     let sent = handlers.admit_frame(at_ms(1), FIRST, send, || panic!("nobody asked"));
     assert_eq!(sent, Ok(None));

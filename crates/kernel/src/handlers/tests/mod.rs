@@ -45,7 +45,7 @@ fn quota(handlers: &DeviceHandlers, tenant: Tenant, resource: Resource) -> Quota
 }
 
 #[test]
-fn what_is_held_ends_at_the_limit_and_comes_back() {
+fn held_resources_are_limited_and_released() {
     let cases = [
         (
             Operation::GpuAllocate { bytes: 32 << 20 },
@@ -56,10 +56,10 @@ fn what_is_held_ends_at_the_limit_and_comes_back() {
         (Operation::Input(InputKind::Key), 64, Resource::InputQueue),
         (Operation::BlockFlush, 16, Resource::BlockRequests),
     ];
-    for (operation, most, resource) in cases {
+    for (operation, limit, resource) in cases {
         let mut handlers = handlers();
         let now = at_ms(5);
-        for _ in 0..most {
+        for _ in 0..limit {
             assert_eq!(handlers.admit(now, FIRST, operation), Ok(None));
         }
         let error = over_quota(&mut handlers, now, FIRST, operation);
@@ -69,9 +69,9 @@ fn what_is_held_ends_at_the_limit_and_comes_back() {
         handlers.release(FIRST, operation, None);
         assert_eq!(handlers.admit(now, FIRST, operation), Ok(None));
         let counts = handlers.counts(FIRST, operation.device());
-        assert_eq!((counts.allowed, counts.denied), (most + 1, 1));
+        assert_eq!((counts.allowed, counts.denied), (limit + 1, 1));
         assert_eq!(quota(&handlers, FIRST, resource).denied, 1);
-        for _ in 0..most {
+        for _ in 0..limit {
             handlers.release(FIRST, operation, None);
         }
         let view = quota(&handlers, FIRST, resource);
@@ -88,8 +88,8 @@ fn a_tenant_sends_and_receives_100_mbit_a_second_each_way_and_the_kernel_more() 
         let now = Instant::ZERO + Duration::from_micros(micro);
         let send = Operation::NetworkSend { bytes: frame };
         let receive = Operation::NetworkReceive { bytes: frame };
-        let asked = [(FIRST, send), (FIRST, receive), (Tenant::KERNEL, send)];
-        for (sum, (tenant, operation)) in sent.iter_mut().zip(asked) {
+        let requests = [(FIRST, send), (FIRST, receive), (Tenant::KERNEL, send)];
+        for (sum, (tenant, operation)) in sent.iter_mut().zip(requests) {
             *sum += frame * usize::from(handlers.admit(now, tenant, operation).is_ok());
         }
     }
@@ -99,13 +99,13 @@ fn a_tenant_sends_and_receives_100_mbit_a_second_each_way_and_the_kernel_more() 
     }
     assert_eq!(sent[2], 2_000_000 * frame);
     assert_eq!(
-        handlers.counts(FIRST, Device::Network).bytes,
+        handlers.counts(FIRST, DeviceClass::Network).bytes,
         (sent[0] + sent[1]) as u64
     );
 }
 
 #[test]
-fn a_disk_ends_for_a_tenant_where_its_quota_ends() {
+fn denies_disk_access_beyond_the_space_quota() {
     let mut handlers = handlers();
     let last = (10 << 30) / SECTOR_BYTES as u64 - 1;
     let read = |sector, sectors| Operation::BlockRead { sector, sectors };
@@ -129,7 +129,7 @@ fn a_disk_ends_for_a_tenant_where_its_quota_ends() {
 }
 
 #[test]
-fn a_rate_that_is_used_up_says_when_to_come_back() {
+fn an_exhausted_rate_reports_when_to_retry() {
     let mut handlers = handlers();
     handlers.set_quota(at_ms(0), FIRST, Resource::BlockWrites, Some(10));
     let write = Operation::BlockWrite {
@@ -171,7 +171,7 @@ fn the_kernel_can_be_limited_too() {
 }
 
 #[test]
-fn a_lower_limit_takes_nothing_away_but_gives_nothing_new() {
+fn a_lower_limit_keeps_existing_usage_but_denies_more() {
     let mut handlers = handlers();
     let (now, half) = (at_ms(0), Operation::GpuAllocate { bytes: 64 << 20 });
     assert_eq!(handlers.admit(now, FIRST, half), Ok(None));
@@ -186,7 +186,7 @@ fn a_lower_limit_takes_nothing_away_but_gives_nothing_new() {
 }
 
 #[test]
-fn a_flood_of_denials_does_not_push_what_others_did_out_of_the_audit() {
+fn a_flood_of_denials_does_not_evict_other_audit_records() {
     let mut handlers = handlers();
     handlers.on_console_line(at_ms(0), SECOND, "status");
     let frame = Operation::NetworkSend { bytes: 1_514 };
@@ -203,12 +203,12 @@ fn a_flood_of_denials_does_not_push_what_others_did_out_of_the_audit() {
     assert!(records.len() <= 4, "{}", records.len());
     assert_eq!(
         denials.sum::<u64>(),
-        handlers.counts(FIRST, Device::Network).denied
+        handlers.counts(FIRST, DeviceClass::Network).denied
     );
 }
 
 #[test]
-fn a_secret_that_is_typed_on_a_console_is_not_remembered() {
+fn secrets_in_console_lines_are_redacted() {
     let mut handlers = handlers();
     let line = "echo token=correct-horse-battery tpm-owner=somebody and more";
     handlers.on_console_line(at_ms(0), FIRST, line);
@@ -221,7 +221,7 @@ fn a_secret_that_is_typed_on_a_console_is_not_remembered() {
 }
 
 #[test]
-fn the_audit_keeps_the_newest_and_counts_what_it_forgot() {
+fn the_audit_keeps_the_newest_records_and_counts_overwritten_ones() {
     let mut handlers = handlers();
     let long = "x".repeat(DEVICE_AUDIT_TEXT_MAX + 1);
     for _ in 0..DEVICE_AUDIT_MAX + 3 {
@@ -229,13 +229,13 @@ fn the_audit_keeps_the_newest_and_counts_what_it_forgot() {
     }
     let numbers = handlers.audit().map(|record| record.number);
     assert!(numbers.eq(3..DEVICE_AUDIT_MAX as u64 + 3));
-    assert_eq!(handlers.audit_forgotten(), 3);
+    assert_eq!(handlers.audit_overwritten(), 3);
     let newest = handlers.audit().last().unwrap();
-    assert!(matches!(&newest.event, AuditEvent::ConsoleLine { text } if text.is_cut()));
+    assert!(matches!(&newest.event, AuditEvent::ConsoleLine { text } if text.is_truncated()));
 }
 
 #[test]
-fn random_operations_never_hold_more_than_the_limit_and_all_comes_back() {
+fn random_operations_stay_within_limits_and_leak_nothing() {
     for seed in 0..20 {
         let mut prng = Prng::new(seed);
         let mut handlers = handlers();

@@ -4,41 +4,41 @@ use super::{Balancer, Balancers, UNKNOWN};
 use crate::mesh::overview;
 use crate::net::network::Network;
 use crate::subsystem::*;
-use rayos_base::options::{offer, read};
+use rayos_base::options::{complete_options, read};
 use rayos_base::report::Report;
-use rayos_proxy::backend::Duty;
+use rayos_proxy::backend::AdminState;
 use rayos_proxy::gateway::registry::endpoint;
 use rayos_proxy::settings::{
-    BACKEND_OPTIONS, BALANCER_OPTIONS, SHARED_OPTIONS, Settings, invalid_address, invalid_name,
-    name,
+    BACKEND_OPTIONS, BALANCER_OPTIONS, ProxySettings, SHARED_OPTIONS, invalid_address,
+    invalid_name, name,
 };
 use rayos_socket::packet::Endpoint;
 
-const NAME: Argument = required("NAME", Word::Text);
-const BACKEND: Argument = required("ADDRESS:PORT", Word::Text);
+const NAME: Argument = required("NAME", ArgumentKind::Text);
+const BACKEND: Argument = required("ADDRESS:PORT", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Network,
     "lb",
     "balance TCP and UDP traffic over several servers",
     "PORT is a number such as 8080, or 53/udp. Options of create: --algorithm roundrobin|leastconn|source|random, --check tcp|none|/PATH, --expect TEXT in the answer to that path, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --send-proxy v2, --listen tcp|tls, --tls NAME|cluster to the servers, --alpn h2|http/1.1|h2,http/1.1. Option of add: --weight 1..100.",
     actions! {
-        "status" [] "list load balancers", LOOK, look(status);
-        "show" [NAME] "show a load balancer's servers", LOOK, look(show);
-        "backends" [] "list the servers of all load balancers", LOOK, look(overview::backends::<Balancers>);
-        "health" [] "show the results of health checks", LOOK, look(overview::health::<Balancers>);
-        "metrics" [] "show requests, latency and errors per server", LOOK, look(overview::metrics::<Balancers>);
-        "policy" [NAME, required("ALGORITHM", Word::Text)] "change a load balancer's algorithm", ADMINISTER, change(policy);
+        "status" [] "list load balancers", READ_ONLY, read_only(status);
+        "show" [NAME] "show a load balancer's servers", READ_ONLY, read_only(show);
+        "backends" [] "list the servers of all load balancers", READ_ONLY, read_only(overview::backends::<Balancers>);
+        "health" [] "show the results of health checks", READ_ONLY, read_only(overview::health::<Balancers>);
+        "metrics" [] "show requests, latency and errors per server", READ_ONLY, read_only(overview::metrics::<Balancers>);
+        "policy" [NAME, required("ALGORITHM", ArgumentKind::Text)] "change a load balancer's algorithm", ADMINISTER, change(policy);
         "create" [
             NAME,
-            required("PORT", Word::Text),
-            any_number_of("OPTION", Word::Phrase(|words, say| offer(words, &[SHARED_OPTIONS, BALANCER_OPTIONS], say))),
+            required("PORT", ArgumentKind::Text),
+            any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[SHARED_OPTIONS, BALANCER_OPTIONS], say))),
         ] "open a port whose connections are balanced", ADMINISTER, change(create);
         "delete" [NAME] "close a load balancer's port and connections", ADMINISTER, change(delete);
         "add" [
             NAME,
             BACKEND,
-            any_number_of("OPTION", Word::Phrase(|words, say| offer(words, &[BACKEND_OPTIONS], say))),
+            any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[BACKEND_OPTIONS], say))),
         ] "add a server", ADMINISTER, change(add);
         "remove" [NAME, BACKEND] "remove a server without connections", ADMINISTER, change(remove);
         "drain" [NAME, BACKEND]
@@ -49,18 +49,18 @@ pub const ROWS: Rows = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let now = around.now();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let now = cx.now();
     let columns = columns![name port protocol algorithm servers healthy open connections refused];
     let mut table = report.table("load balancers", columns);
-    for balancer in around.get::<Balancers>().list() {
+    for balancer in cx.get::<Balancers>().list() {
         let group = &balancer.group;
         let open: usize = group.backends().iter().map(|it| it.open).sum();
         table.row(cells! {
             balancer.name.as_str(),
             u64::from(balancer.port),
             if balancer.settings.is_udp { "udp" } else { "tcp" },
-            group.rules.algorithm.name(),
+            group.policy.algorithm.name(),
             group.backends().len(),
             group.healthy(now),
             open,
@@ -71,9 +71,9 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let name = call.text(0).unwrap_or_default();
-    let mut all = around.get::<Balancers>().list();
+    let mut all = cx.get::<Balancers>().list();
     let Balancer {
         port,
         group,
@@ -83,39 +83,43 @@ fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     report
         .fields("load balancer")
         .value("port", u64::from(*port))
-        .text("algorithm", group.rules.algorithm.name())
+        .text("algorithm", group.policy.algorithm.name())
         .counters(counters);
-    group.report("servers", around.now(), report);
+    group.report("servers", cx.now(), report);
     Ok(())
 }
 
-fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn create(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
     let name = name(word).ok_or_else(|| invalid_name(word))?;
     let (port, mut settings) = port(call.text(1).unwrap_or_default())?;
     let options = call.arguments.get(2..).unwrap_or_default();
-    let of_tcp = if settings.is_udp {
+    let tcp_options = if settings.is_udp {
         &[]
     } else {
         BALANCER_OPTIONS
     };
-    read(options, &[SHARED_OPTIONS, of_tcp], &mut settings)?;
-    let seed = u64::from_le_bytes(around.seed());
-    around.with(|balancers: &mut Balancers, around| {
-        let network = around.get_mut::<Network>();
+    read(options, &[SHARED_OPTIONS, tcp_options], &mut settings)?;
+    let seed = u64::from_le_bytes(cx.seed());
+    cx.with(|balancers: &mut Balancers, cx| {
+        let network = cx.get_mut::<Network>();
         balancers.create(name, port, (settings, seed), network)
     })?;
     report.text("").line(format_args!("created {word}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// The number, and the defaults of its protocol.
-fn port(word: &str) -> Result<(u16, Settings), Failure> {
+fn port(word: &str) -> Result<(u16, ProxySettings), Failure> {
     let (number, settings) = match word.strip_suffix("/udp") {
-        Some(number) => (number, Settings::of_udp()),
+        Some(number) => (number, ProxySettings::of_udp()),
         None => (
             word.strip_suffix("/tcp").unwrap_or(word),
-            Settings::default(),
+            ProxySettings::default(),
         ),
     };
     match number.parse() {
@@ -127,77 +131,105 @@ fn port(word: &str) -> Result<(u16, Settings), Failure> {
     }
 }
 
-fn policy(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn policy(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let [name, algorithm] = [0, 1].map(|index| call.text(index).unwrap_or_default());
-    let balancer = around.get_mut::<Balancers>().find(name)?;
+    let balancer = cx.get_mut::<Balancers>().find(name)?;
     read(
         &["--algorithm", algorithm],
         &[SHARED_OPTIONS],
         &mut balancer.settings,
     )?;
-    balancer.group.rules.algorithm = balancer.settings.rules.algorithm;
+    balancer.group.policy.algorithm = balancer.settings.policy.algorithm;
     report
         .text("")
         .line(format_args!("{name} now uses {algorithm}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn delete(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn delete(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = call.text(0).unwrap_or_default();
-    around.with(|balancers: &mut Balancers, around| balancers.delete(name, around))?;
+    cx.with(|balancers: &mut Balancers, cx| balancers.delete(name, cx))?;
     report.text("").line(format_args!("deleted {name}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn add(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn add(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let (name, address) = server(call)?;
     let mut weight = 1;
     let options = call.arguments.get(2..).unwrap_or_default();
     read(options, &[BACKEND_OPTIONS], &mut weight)?;
-    let is_own = around.get::<Network>().is_own(address.address);
-    let balancer = around.get_mut::<Balancers>().find(name)?;
+    let is_own = cx.get::<Network>().is_local_address(address.address);
+    let balancer = cx.get_mut::<Balancers>().find(name)?;
     if is_own && address.port == balancer.port {
         return Err("that is the port of the load balancer itself".into());
     }
     balancer.group.add(address, weight)?;
     report.text("").line(format_args!("added {address}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn remove(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn remove(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let (name, address) = server(call)?;
-    let balancer = around.get_mut::<Balancers>().find(name)?;
+    let balancer = cx.get_mut::<Balancers>().find(name)?;
     balancer.group.remove(address)?;
     report.text("").line(format_args!("removed {address}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn drain(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    assign(call, around, report, Duty::Draining)
-}
-
-fn disable(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    assign(call, around, report, Duty::Offline)
-}
-
-fn enable(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    assign(call, around, report, Duty::Active)
-}
-
-fn assign(
+fn drain(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-    duty: Duty,
-) -> Result<Then, Failure> {
+) -> Result<CommandOutcome, Failure> {
+    set_admin_state(call, cx, report, AdminState::Draining)
+}
+
+fn disable(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    set_admin_state(call, cx, report, AdminState::Offline)
+}
+
+fn enable(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    set_admin_state(call, cx, report, AdminState::Active)
+}
+
+fn set_admin_state(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+    admin_state: AdminState,
+) -> Result<CommandOutcome, Failure> {
     let (name, address) = server(call)?;
-    let now = around.now();
-    let balancers = around.get_mut::<Balancers>();
-    let backend = balancers.assign(name, address, duty)?;
+    let now = cx.now();
+    let balancers = cx.get_mut::<Balancers>();
+    let backend = balancers.set_admin_state(name, address, admin_state)?;
     let (state, open) = (backend.state(now).name(), backend.open);
     let line = format_args!("{address} is {state}; open connections: {open}");
     report.text("").line(line);
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// The names of a balancer and of a server.

@@ -8,15 +8,15 @@ use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_proxy::algorithm::digest_of_address;
-use rayos_proxy::backend::Number;
-use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_proxy::backend::BackendId;
+use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 
 /// A server has failed if it does not answer a new client by then.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub struct Flows {
+pub struct UdpFlows {
     all: Vec<Flow>,
     payload: Vec<u8>,
     high_water: usize,
@@ -27,38 +27,38 @@ struct Flow {
     balancer: u32,
     client: Endpoint,
     socket: SocketId,
-    backend: Number,
-    moved: Instant,
-    ends: Instant,
+    backend: BackendId,
+    active_at: Instant,
+    expires_at: Instant,
     /// Since when an answer is due.
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
     /// When its first answer is overdue; `None` once it has come, and for protocols without answers.
-    fails: Option<Instant>,
+    response_deadline: Option<Instant>,
 }
 
-impl Flows {
+impl UdpFlows {
     pub fn step(
         &mut self,
         now: Instant,
         balancers: &mut [Balancer],
-        datagrams: &mut dyn Datagrams,
+        datagrams: &mut dyn DatagramSockets,
     ) {
         let mut payload = core::mem::take(&mut self.payload);
         self.all.retain_mut(|flow| {
             let balancer = flow.balancer(balancers);
-            let goes_on = balancer.is_some_and(|it| flow.step(now, it, &mut payload, datagrams));
-            if !goes_on {
+            let is_alive = balancer.is_some_and(|it| flow.step(now, it, &mut payload, datagrams));
+            if !is_alive {
                 flow.end(balancers, datagrams);
             }
-            goes_on
+            is_alive
         });
-        for place in 0..balancers.len() {
-            while let Some(socket) = balancers[place].socket
+        for index in 0..balancers.len() {
+            while let Some(socket) = balancers[index].socket
                 && let Some(client) = receive(socket, &mut payload, datagrams)
             {
-                match self.flow_of(now, client, (balancers, place), datagrams) {
-                    Some(flow) => flow.send(now, &mut balancers[place], &payload, datagrams),
-                    None => balancers[place].counters.refused += 1,
+                match self.flow_of(now, client, (balancers, index), datagrams) {
+                    Some(flow) => flow.send(now, &mut balancers[index], &payload, datagrams),
+                    None => balancers[index].counters.refused += 1,
                 }
             }
         }
@@ -69,10 +69,10 @@ impl Flows {
         &mut self,
         now: Instant,
         client: Endpoint,
-        (balancers, place): (&mut [Balancer], usize),
-        datagrams: &mut dyn Datagrams,
+        (balancers, index): (&mut [Balancer], usize),
+        datagrams: &mut dyn DatagramSockets,
     ) -> Option<&mut Flow> {
-        let key = (balancers[place].number, client);
+        let key = (balancers[index].id, client);
         if let Some(known) = self
             .all
             .iter()
@@ -81,12 +81,12 @@ impl Flows {
             return self.all.get_mut(known);
         }
         if self.all.len() >= UDP_FLOWS_MAX {
-            let quietest = (0..self.all.len()).min_by_key(|index| self.all[*index].moved)?;
+            let quietest = (0..self.all.len()).min_by_key(|index| self.all[*index].active_at)?;
             self.all.swap_remove(quietest).end(balancers, datagrams);
             self.evicted += 1;
         }
         self.all
-            .push(Flow::open(now, client, &mut balancers[place], datagrams)?);
+            .push(Flow::open(now, client, &mut balancers[index], datagrams)?);
         self.high_water = self.high_water.max(self.all.len());
         self.all.last_mut()
     }
@@ -94,7 +94,7 @@ impl Flows {
     pub fn next_deadline(&self) -> Option<Instant> {
         self.all
             .iter()
-            .flat_map(|it| [Some(it.ends), it.fails])
+            .flat_map(|it| [Some(it.expires_at), it.response_deadline])
             .flatten()
             .min()
     }
@@ -109,7 +109,7 @@ impl Flow {
         now: Instant,
         client: Endpoint,
         balancer: &mut Balancer,
-        datagrams: &mut dyn Datagrams,
+        datagrams: &mut dyn DatagramSockets,
     ) -> Option<Self> {
         balancer.counters.connections += 1;
         let (socket, group) = (datagrams.open()?, &mut balancer.group);
@@ -119,19 +119,19 @@ impl Flow {
         };
         group.get(backend)?.counters.connections += 1;
         // Silence is no failure where no server ever answers, as with syslog.
-        let is_answered = group
+        let expects_response = group
             .backends()
             .iter()
             .any(|it| it.counters.received_bytes > 0);
         Some(Self {
-            balancer: balancer.number,
+            balancer: balancer.id,
             client,
             socket,
             backend,
-            moved: now,
-            ends: now,
-            asked: None,
-            fails: is_answered.then_some(now + ANSWER_WITHIN),
+            active_at: now,
+            expires_at: now,
+            requested_at: None,
+            response_deadline: expects_response.then_some(now + RESPONSE_TIMEOUT),
         })
     }
 
@@ -140,9 +140,9 @@ impl Flow {
         now: Instant,
         balancer: &mut Balancer,
         payload: &[u8],
-        datagrams: &mut dyn Datagrams,
+        datagrams: &mut dyn DatagramSockets,
     ) {
-        (self.moved, self.ends) = (now, now + balancer.settings.timeout);
+        (self.active_at, self.expires_at) = (now, now + balancer.settings.timeout);
         let Some(backend) = balancer.group.get(self.backend) else {
             return;
         };
@@ -150,7 +150,7 @@ impl Flow {
             backend.counters.refused += 1;
             return;
         }
-        self.asked.get_or_insert(now);
+        self.requested_at.get_or_insert(now);
         backend.counters.requests += 1;
         backend.counters.sent_bytes += payload.len() as u64;
         backend.rate.add(now);
@@ -162,7 +162,7 @@ impl Flow {
         now: Instant,
         balancer: &mut Balancer,
         payload: &mut Vec<u8>,
-        datagrams: &mut dyn Datagrams,
+        datagrams: &mut dyn DatagramSockets,
     ) -> bool {
         let group = &mut balancer.group;
         let (Some(socket), Some(backend)) = (balancer.socket, group.get(self.backend)) else {
@@ -176,26 +176,27 @@ impl Flow {
                 backend.counters.broken += u64::from(!datagrams.send(socket, self.client, payload));
             }
         }
-        let is_in_service = !backend.is_cut() && backend.health.is_well;
+        let is_in_service = !backend.is_offline() && backend.health.is_healthy;
         if has_answered {
-            if let Some(asked) = self.asked.take() {
-                backend.counters.latency.add(now.since(asked));
+            if let Some(requested_at) = self.requested_at.take() {
+                backend.counters.latency.add(now.since(requested_at));
             }
-            (self.moved, self.ends, self.fails) = (now, now + balancer.settings.timeout, None);
+            (self.active_at, self.expires_at, self.response_deadline) =
+                (now, now + balancer.settings.timeout, None);
             group.on_success(now, self.backend);
-        } else if self.fails.is_some_and(|at| at <= now) {
+        } else if self.response_deadline.is_some_and(|at| at <= now) {
             backend.counters.refused += 1;
             group.on_failure(now, self.backend, "no answer within 2 s");
             return false;
         }
-        is_in_service && now < self.ends
+        is_in_service && now < self.expires_at
     }
 
     fn balancer<'a>(&self, balancers: &'a mut [Balancer]) -> Option<&'a mut Balancer> {
-        balancers.iter_mut().find(|it| it.number == self.balancer)
+        balancers.iter_mut().find(|it| it.id == self.balancer)
     }
 
-    fn end(&self, balancers: &mut [Balancer], datagrams: &mut dyn Datagrams) {
+    fn end(&self, balancers: &mut [Balancer], datagrams: &mut dyn DatagramSockets) {
         datagrams.close(self.socket);
         if let Some(backend) = self
             .balancer(balancers)
@@ -210,7 +211,7 @@ impl Flow {
 fn receive(
     socket: SocketId,
     payload: &mut Vec<u8>,
-    datagrams: &mut dyn Datagrams,
+    datagrams: &mut dyn DatagramSockets,
 ) -> Option<Endpoint> {
     let mut sender = None;
     datagrams.receive(socket, &mut |from, bytes| {

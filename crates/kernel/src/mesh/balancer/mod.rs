@@ -7,25 +7,25 @@
 mod commands;
 mod flows;
 mod session;
-mod turn;
+mod subsystem;
 
-pub use turn::ENTRY;
+pub use subsystem::ENTRY;
 
-use self::flows::Flows;
+use self::flows::UdpFlows;
 use self::session::Session;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::time::Instant;
-use rayos_proxy::backend::{Backend, Duty};
-use rayos_proxy::group::Group;
-use rayos_proxy::sessions::Sessions;
-use rayos_proxy::settings::{Name, Settings};
+use rayos_proxy::backend::{AdminState, Backend};
+use rayos_proxy::group::BackendGroup;
+use rayos_proxy::sessions::ProxySessions;
+use rayos_proxy::settings::{Name, ProxySettings};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::Audience;
+use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::Streams;
 use rayos_tcp::ServicePorts;
 
@@ -37,11 +37,11 @@ limits! {
 }
 
 /// The list of events that TCP keeps for load balancers.
-const AUDIENCE: Audience = 1;
+const SOCKET_OWNER: SocketOwner = 1;
 /// Connections that may wait until the next tick.
 const BACKLOG: usize = 1024;
 /// New connections of one balancer in a tick, so that the old ones are served as well.
-const ACCEPTS_A_STEP: usize = 256;
+const ACCEPTS_PER_STEP: usize = 256;
 
 counters! {
     /// What became of the connections to a load balancer.
@@ -57,13 +57,13 @@ counters! {
 
 pub struct Balancer {
     /// No other one has the same, even after it was deleted.
-    number: u32,
+    id: u32,
     pub name: Name,
     pub port: u16,
     /// Where a balancer for UDP listens.
     socket: Option<UdpSocket>,
-    pub settings: Settings,
-    pub group: Group,
+    pub settings: ProxySettings,
+    pub group: BackendGroup,
     pub counters: Counters,
     /// Its connections are closed, and then it is gone.
     is_deleted: bool,
@@ -71,10 +71,10 @@ pub struct Balancer {
 
 pub struct Balancers {
     all: Vec<Balancer>,
-    sessions: Sessions<Session>,
-    flows: Flows,
+    sessions: ProxySessions<Session>,
+    flows: UdpFlows,
     ports: ServicePorts,
-    numbers: u32,
+    last_id: u32,
     high_water: usize,
     refused: u64,
 }
@@ -85,10 +85,10 @@ impl Balancers {
     fn new() -> Self {
         Self {
             all: Vec::new(),
-            sessions: Sessions::default(),
-            flows: Flows::default(),
-            ports: ServicePorts::heard_by(AUDIENCE),
-            numbers: 0,
+            sessions: ProxySessions::default(),
+            flows: UdpFlows::default(),
+            ports: ServicePorts::owned_by(SOCKET_OWNER),
+            last_id: 0,
             high_water: 0,
             refused: 0,
         }
@@ -98,7 +98,7 @@ impl Balancers {
         &mut self,
         name: Name,
         port: u16,
-        (settings, seed): (Settings, u64),
+        (settings, seed): (ProxySettings, u64),
         network: &mut Network,
     ) -> Result<(), Failure> {
         if self.find(&name).is_ok() {
@@ -118,18 +118,18 @@ impl Balancers {
         let socket = socket.map_err(|why| Failure::new(format_args!("{why}")))?;
         if socket.is_none() {
             let opened = match settings.terminates_tls {
-                true => network.open_tls(port, TlsPort::Alone(settings.alpn)),
+                true => network.open_tls(port, TlsPort::Standalone(settings.alpn)),
                 false => network.open_port(&mut self.ports, port, BACKLOG),
             };
             opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
         }
-        self.numbers += 1;
+        self.last_id += 1;
         self.all.push(Balancer {
-            number: self.numbers,
+            id: self.last_id,
             name,
             port,
             socket,
-            group: Group::new(settings.rules.clone(), seed),
+            group: BackendGroup::new(settings.policy.clone(), seed),
             settings,
             counters: Counters::default(),
             is_deleted: false,
@@ -139,13 +139,13 @@ impl Balancers {
     }
 
     /// Its connections are closed in the next step.
-    fn delete(&mut self, name: &str, around: &mut Around) -> Result<(), &'static str> {
+    fn delete(&mut self, name: &str, cx: &mut KernelContext) -> Result<(), &'static str> {
         let balancer = self.find(name)?;
         balancer.is_deleted = true;
-        let (now, port, socket) = (around.now(), balancer.port, balancer.socket.take());
-        around.with(|network: &mut Network, around| match socket {
+        let (now, port, socket) = (cx.now(), balancer.port, balancer.socket.take());
+        cx.with(|network: &mut Network, cx| match socket {
             Some(socket) => {
-                network.close_datagrams(now, (&mut around.machine, &mut around.handlers), socket)
+                network.close_datagrams(now, (&mut cx.machine, &mut cx.handlers), socket)
             }
             None => network.close_service(&mut self.ports, port),
         });
@@ -164,16 +164,16 @@ impl Balancers {
     }
 
     /// Takes a back end out of service, or brings it back.
-    fn assign(
+    fn set_admin_state(
         &mut self,
         name: &str,
         address: Endpoint,
-        duty: Duty,
+        admin_state: AdminState,
     ) -> Result<&Backend, &'static str> {
-        if duty == Duty::Offline {
+        if admin_state == AdminState::Offline {
             self.sessions.wake_all();
         }
-        self.find(name)?.group.assign(address, duty)
+        self.find(name)?.group.set_admin_state(address, admin_state)
     }
 
     fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
@@ -186,23 +186,23 @@ impl Balancers {
             if balancer.settings.is_udp {
                 continue;
             }
-            for _ in 0..ACCEPTS_A_STEP {
+            for _ in 0..ACCEPTS_PER_STEP {
                 let Some(client) = streams.accept(balancer.port) else {
                     break;
                 };
                 balancer.counters.connections += 1;
                 let peer = streams.remote(client);
-                let session = Session::new(now, balancer.number, client, peer);
-                self.sessions.enter(client, session);
+                let session = Session::new(now, balancer.id, client, peer);
+                self.sessions.insert(client, session);
             }
         }
         self.all.retain(|balancer| !balancer.is_deleted);
         let all = &mut self.all;
         self.sessions.step(now, streams, &mut |session, streams| {
             let mut all = all.iter_mut();
-            match all.find(|it| it.number == session.balancer) {
+            match all.find(|it| it.id == session.balancer) {
                 Some(balancer) => session.step(now, balancer, streams),
-                None => session.cut(streams),
+                None => session.abort(streams),
             }
         });
     }

@@ -4,17 +4,17 @@ use super::Balancer;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_proxy::algorithm::digest_of_address;
-use rayos_proxy::backend::Number;
-use rayos_proxy::pipe::{Fate, Pipe};
-use rayos_proxy::proxy_protocol::{self, Header};
-use rayos_proxy::sessions::{self, Next};
+use rayos_proxy::backend::BackendId;
+use rayos_proxy::pipe::{Pipe, PipeState};
+use rayos_proxy::proxy_protocol::{self, ProxyHeader};
+use rayos_proxy::sessions::{self, SessionPoll};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams};
 
 /// A SYN that was lost is sent once more by then.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client is waited for that has its whole answer and does not close.
-const CLOSE_WITHIN: Duration = Duration::from_secs(30);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct Session {
     /// The balancer's.
@@ -23,37 +23,37 @@ pub struct Session {
     /// Stands for the client's address.
     key: u64,
     stage: Stage,
-    moved: Instant,
+    active_at: Instant,
     /// Who did not take the connection.
-    tried: Vec<Number>,
+    tried: Vec<BackendId>,
 }
 
 enum Stage {
     Choosing,
-    Connecting(Link, Instant),
-    Joined(Link, Exchange),
+    Connecting(Upstream, Instant),
+    Proxying(Upstream, Exchange),
 }
 
 #[derive(Clone, Copy)]
-struct Link {
+struct Upstream {
     server: StreamId,
-    backend: Number,
+    backend: BackendId,
 }
 
 struct Exchange {
     pipe: Pipe,
     /// What goes in front of the client's bytes.
-    header: Header,
-    told: usize,
+    header: ProxyHeader,
+    header_sent: usize,
     /// Since when an answer is due.
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
 }
 
 impl sessions::Session for Session {
     fn server(&self) -> Option<StreamId> {
         match &self.stage {
             Stage::Choosing => None,
-            Stage::Connecting(link, _) | Stage::Joined(link, _) => Some(link.server),
+            Stage::Connecting(upstream, _) | Stage::Proxying(upstream, _) => Some(upstream.server),
         }
     }
 }
@@ -66,7 +66,7 @@ impl Session {
             client,
             key,
             stage: Stage::Choosing,
-            moved: now,
+            active_at: now,
             tried: Vec::new(),
         }
     }
@@ -76,14 +76,14 @@ impl Session {
         now: Instant,
         balancer: &mut Balancer,
         streams: &mut dyn Streams,
-    ) -> Next {
+    ) -> SessionPoll {
         loop {
             let next = match self.stage {
                 Stage::Choosing => self.choose(now, balancer, streams),
-                Stage::Connecting(link, since) => {
-                    self.await_server(now, (link, since), balancer, streams)
+                Stage::Connecting(upstream, since) => {
+                    self.await_server(now, (upstream, since), balancer, streams)
                 }
-                Stage::Joined(..) => Some(self.carry(now, balancer, streams)),
+                Stage::Proxying(..) => Some(self.relay(now, balancer, streams)),
             };
             if let Some(next) = next {
                 return next;
@@ -96,19 +96,19 @@ impl Session {
         now: Instant,
         balancer: &mut Balancer,
         streams: &mut dyn Streams,
-    ) -> Option<Next> {
+    ) -> Option<SessionPoll> {
         let group = &mut balancer.group;
         let Some(backend) = group.choose(now, self.key, &self.tried) else {
             balancer.counters.refused += 1;
             return Some(self.end(streams));
         };
         let address = group.get(backend)?.address;
-        match streams.connect_with(address, &group.rules.protection, balancer.settings.alpn) {
+        match streams.connect_with(address, &group.policy.tls_mode, balancer.settings.alpn) {
             Ok(server) => {
                 if let Some(client) = streams.remote(self.client) {
                     streams.charge_to(server, client.address);
                 }
-                self.stage = Stage::Connecting(Link { server, backend }, now);
+                self.stage = Stage::Connecting(Upstream { server, backend }, now);
             }
             Err(ConnectError::Unreachable) => {
                 self.try_another(now, backend, "network is unreachable", balancer);
@@ -126,27 +126,27 @@ impl Session {
     fn await_server(
         &mut self,
         now: Instant,
-        (link, since): (Link, Instant),
+        (upstream, since): (Upstream, Instant),
         balancer: &mut Balancer,
         streams: &mut dyn Streams,
-    ) -> Option<Next> {
-        let Link { server, backend } = link;
-        if streams.state(self.client) == StreamState::Gone {
+    ) -> Option<SessionPoll> {
+        let Upstream { server, backend } = upstream;
+        if streams.state(self.client) == StreamState::Closed {
             streams.abort(server);
             streams.release(server);
             balancer.group.get(backend)?.on_end();
             return Some(self.end(streams));
         }
-        let deadline = since + CONNECT_WITHIN;
+        let deadline = since + CONNECT_TIMEOUT;
         let problem = match streams.state(server) {
-            StreamState::Connecting if now < deadline => return Some(Next::Wait(deadline)),
+            StreamState::Connecting if now < deadline => return Some(SessionPoll::Wait(deadline)),
             StreamState::Connecting => "connection timed out",
-            StreamState::Gone => streams.failure(server).unwrap_or("connection closed"),
+            StreamState::Closed => streams.failure(server).unwrap_or("connection closed"),
             StreamState::Open | StreamState::Ended => {
                 balancer.group.on_success(now, backend);
                 balancer.group.get(backend)?.counters.connections += 1;
                 balancer.counters.redispatched += u64::from(!self.tried.is_empty());
-                self.stage = Stage::Joined(link, self.exchange(balancer, streams));
+                self.stage = Stage::Proxying(upstream, self.exchange(balancer, streams));
                 self.tried = Vec::new();
                 return None;
             }
@@ -159,85 +159,96 @@ impl Session {
 
     fn exchange(&self, balancer: &Balancer, streams: &dyn Streams) -> Exchange {
         let ends = streams.remote(self.client).zip(streams.local(self.client));
-        let ends = ends.filter(|_| balancer.settings.tells_client);
+        let ends = ends.filter(|_| balancer.settings.sends_proxy_header);
         Exchange {
             pipe: Pipe::default(),
-            header: ends.map_or(Header::new(), |(client, here)| {
+            header: ends.map_or(ProxyHeader::new(), |(client, here)| {
                 proxy_protocol::header(client, here)
             }),
-            told: 0,
-            asked: None,
+            header_sent: 0,
+            requested_at: None,
         }
     }
 
-    fn try_another(&mut self, now: Instant, number: Number, why: &str, balancer: &mut Balancer) {
-        if let Some(backend) = balancer.group.get(number) {
+    fn try_another(&mut self, now: Instant, id: BackendId, why: &str, balancer: &mut Balancer) {
+        if let Some(backend) = balancer.group.get(id) {
             backend.counters.refused += 1;
             backend.on_end();
         }
-        balancer.group.on_failure(now, number, why);
-        self.tried.push(number);
+        balancer.group.on_failure(now, id, why);
+        self.tried.push(id);
         self.stage = Stage::Choosing;
     }
 
-    fn carry(&mut self, now: Instant, balancer: &mut Balancer, streams: &mut dyn Streams) -> Next {
-        let Stage::Joined(link, exchange) = &mut self.stage else {
-            return Next::Again;
+    fn relay(
+        &mut self,
+        now: Instant,
+        balancer: &mut Balancer,
+        streams: &mut dyn Streams,
+    ) -> SessionPoll {
+        let Stage::Proxying(upstream, exchange) = &mut self.stage else {
+            return SessionPoll::Again;
         };
-        let Link { server, backend } = *link;
+        let Upstream { server, backend } = *upstream;
         let Some(backend) = balancer.group.get(backend) else {
-            return self.cut(streams);
+            return self.abort(streams);
         };
-        let header = exchange.header.get(exchange.told..).unwrap_or_default();
+        let header = exchange
+            .header
+            .get(exchange.header_sent..)
+            .unwrap_or_default();
         if !header.is_empty() {
             let count = streams.write(server, header);
-            exchange.told += count;
-            if count < header.len() && streams.state(server) != StreamState::Gone {
-                return Next::Wait(now + CONNECT_WITHIN);
+            exchange.header_sent += count;
+            if count < header.len() && streams.state(server) != StreamState::Closed {
+                return SessionPoll::Wait(now + CONNECT_TIMEOUT);
             }
         }
-        let turn = exchange.pipe.step(now, (self.client, server), streams);
-        backend.counters.sent_bytes += turn.up as u64;
-        backend.counters.received_bytes += turn.down as u64;
-        if turn.up > 0 && exchange.asked.is_none() {
-            exchange.asked = Some(now);
+        let progress = exchange.pipe.step(now, (self.client, server), streams);
+        backend.counters.sent_bytes += progress.up as u64;
+        backend.counters.received_bytes += progress.down as u64;
+        if progress.up > 0 && exchange.requested_at.is_none() {
+            exchange.requested_at = Some(now);
             backend.counters.requests += 1;
             backend.rate.add(now);
         }
-        if turn.down > 0
-            && let Some(asked) = exchange.asked.take()
+        if progress.down > 0
+            && let Some(requested_at) = exchange.requested_at.take()
         {
-            backend.counters.latency.add(now.since(asked));
+            backend.counters.latency.add(now.since(requested_at));
         }
-        if turn.up + turn.down > 0 {
-            self.moved = now;
+        if progress.up + progress.down > 0 {
+            self.active_at = now;
         }
-        let patience = match exchange.pipe.is_answered() {
-            true => balancer.settings.timeout.min(CLOSE_WITHIN),
+        let timeout = match exchange.pipe.has_server_finished() {
+            true => balancer.settings.timeout.min(CLOSE_TIMEOUT),
             false => balancer.settings.timeout,
         };
-        let idle_until = self.moved + patience;
-        match turn.fate {
-            Fate::HasMore => Next::Again,
-            Fate::Lingers(until) => Next::Wait(until),
-            Fate::Flows if now < idle_until && !backend.is_cut() => Next::Wait(idle_until),
-            Fate::Flows => {
-                backend.on_end();
-                self.cut(streams)
+        let idle_until = self.active_at + timeout;
+        match progress.state {
+            PipeState::HasMore => SessionPoll::Again,
+            PipeState::Lingering(until) => SessionPoll::Wait(until),
+            PipeState::Open if now < idle_until && !backend.is_offline() => {
+                SessionPoll::Wait(idle_until)
             }
-            Fate::Ended | Fate::Broken => {
-                let has_failed = turn.fate == Fate::Broken && streams.failure(server).is_some();
+            PipeState::Open => {
+                backend.on_end();
+                self.abort(streams)
+            }
+            PipeState::Ended | PipeState::Broken => {
+                let has_failed =
+                    progress.state == PipeState::Broken && streams.failure(server).is_some();
                 backend.counters.broken += u64::from(has_failed);
                 backend.on_end();
                 streams.release(server);
                 streams.release(self.client);
-                Next::Over
+                SessionPoll::Done
             }
         }
     }
 
     /// Closes both connections, whatever is on its way.
-    pub fn cut(&mut self, streams: &mut dyn Streams) -> Next {
+    pub fn abort(&mut self, streams: &mut dyn Streams) -> SessionPoll {
         if let Some(server) = sessions::Session::server(self) {
             streams.abort(server);
             streams.release(server);
@@ -245,9 +256,9 @@ impl Session {
         self.end(streams)
     }
 
-    fn end(&self, streams: &mut dyn Streams) -> Next {
+    fn end(&self, streams: &mut dyn Streams) -> SessionPoll {
         streams.abort(self.client);
         streams.release(self.client);
-        Next::Over
+        SessionPoll::Done
     }
 }

@@ -1,71 +1,65 @@
 //! `mesh`: services, their instances, and the routes to them.
 
 use super::Mesh;
-use crate::cluster::kv::{self, Condition, Update};
+use crate::cluster::kv::{self, FieldCondition, TableUpdate};
 use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
-use rayos_base::options::{offer, read};
+use rayos_base::options::{complete_options, read};
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_http::Url;
 use rayos_proxy::BACKENDS_MAX;
 use rayos_proxy::gateway::explain::explain;
-use rayos_proxy::gateway::instance::{INSTANCE_OPTIONS, Instance};
+use rayos_proxy::gateway::instance::{INSTANCE_OPTIONS, InstanceOptions};
 use rayos_proxy::gateway::registry::{ROUTE_OPTIONS, endpoint};
-use rayos_proxy::gateway::routes::Route;
+use rayos_proxy::gateway::routes::MeshRoute;
 use rayos_proxy::gateway::service::Diversion;
 use rayos_proxy::gateway::{INSTANCES_MAX, MESH_PORT, ROUTES_MAX, SERVICES_MAX};
-use rayos_proxy::settings::{self, SERVICE_OPTIONS, SHARED_OPTIONS, Settings};
+use rayos_proxy::settings::{self, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS};
 
 /// Longer than the store waits for a leader.
-const PATIENCE: Duration = Duration::from_secs(16);
+const TIMEOUT: Duration = Duration::from_secs(16);
 
-const SERVICE: Argument = required("SERVICE", Word::Text);
-const INSTANCE: Argument = required("ADDRESS:PORT", Word::Text);
-const ROUTE: Argument = required("ROUTE", Word::Text);
-const TARGET: Argument = required("TARGET", Word::Text);
-const PERCENT: Argument = required(
-    "PERCENT",
-    Word::Number {
-        least: 0,
-        most: 100,
-    },
-);
+const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
+const INSTANCE: Argument = required("ADDRESS:PORT", ArgumentKind::Text);
+const ROUTE: Argument = required("ROUTE", ArgumentKind::Text);
+const TARGET: Argument = required("TARGET", ArgumentKind::Text);
+const PERCENT: Argument = required("PERCENT", ArgumentKind::Number { min: 0, max: 100 });
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
     "Every node accepts requests on port 8000, and with TLS on 8443. Options of set: --algorithm roundrobin|leastconn|source|random, --hash HEADER|cookie:NAME, --check tcp|none|/PATH, --expect TEXT, --interval TIME, --rise COUNT, --fall COUNT, --slow-start TIME, --stick TIME, --timeout TIME, --tls NAME|cluster, --rate REQUESTS a second, --protocol http1|http2. Options of route: --host HOST, --path PATH, --header NAME=VALUE, --to SERVICE=SHARE, the last two repeatedly. Options of register: --weight 1..100, --region REGION. A PERCENT of 0 ends a canary or a mirror.",
     actions! {
-        "status" [] "list services", LOOK, look(status);
-        "services" [] "list services with their canaries and mirrors", LOOK, look(services);
-        "instances" [] "list the instances of all services", LOOK, look(instances);
-        "health" [] "show the results of health checks", LOOK, look(overview::health::<Mesh>);
-        "breakers" [] "show the circuit breakers", LOOK, look(overview::breakers::<Mesh>);
-        "metrics" [] "show requests, latency and errors per instance", LOOK, look(overview::metrics::<Mesh>);
-        "show" [SERVICE] "show the instances of a service", LOOK, look(show);
-        "routes" [] "list routes, the most exact one first", LOOK, look(routes);
-        "http2" [] "show HTTP/2 connections, requests and refused attacks", LOOK, look(http2);
-        "explain" [required("URL", Word::Text), any_number_of("HEADER", Word::Text)]
-            "show which way a request would take, and why", LOOK, look(explain_url);
+        "status" [] "list services", READ_ONLY, read_only(status);
+        "services" [] "list services with their canaries and mirrors", READ_ONLY, read_only(services);
+        "instances" [] "list the instances of all services", READ_ONLY, read_only(instances);
+        "health" [] "show the results of health checks", READ_ONLY, read_only(overview::health::<Mesh>);
+        "breakers" [] "show the circuit breakers", READ_ONLY, read_only(overview::breakers::<Mesh>);
+        "metrics" [] "show requests, latency and errors per instance", READ_ONLY, read_only(overview::metrics::<Mesh>);
+        "show" [SERVICE] "show the instances of a service", READ_ONLY, read_only(show);
+        "routes" [] "list routes, the most exact one first", READ_ONLY, read_only(routes);
+        "http2" [] "show HTTP/2 connections, requests and refused attacks", READ_ONLY, read_only(http2);
+        "explain" [required("URL", ArgumentKind::Text), any_number_of("HEADER", ArgumentKind::Text)]
+            "show which way a request would take, and why", READ_ONLY, read_only(explain_url);
         "register" [
             SERVICE,
             INSTANCE,
-            any_number_of("OPTION", Word::Phrase(|words, say| offer(words, &[INSTANCE_OPTIONS], say))),
+            any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[INSTANCE_OPTIONS], say))),
         ] "add an instance to a service", ADMINISTER, change(register);
         "deregister" [SERVICE, INSTANCE] "remove an instance; requests in progress may finish", ADMINISTER, change(deregister);
         "set" [
             SERVICE,
             any_number_of(
                 "OPTION",
-                Word::Phrase(|words, say| offer(words, &[SHARED_OPTIONS, SERVICE_OPTIONS], say)),
+                ArgumentKind::Phrase(|words, say| complete_options(words, &[SHARED_OPTIONS, SERVICE_OPTIONS], say)),
             ),
         ] "replace the options of a service", ADMINISTER, change(set);
         "route" [
             ROUTE,
-            any_number_of("OPTION", Word::Phrase(|words, say| offer(words, &[ROUTE_OPTIONS], say))),
+            any_number_of("OPTION", ArgumentKind::Phrase(|words, say| complete_options(words, &[ROUTE_OPTIONS], say))),
         ] "add a route, or replace it", ADMINISTER, change(route);
         "unroute" [ROUTE] "remove a route", ADMINISTER, change(unroute);
         "canary" [SERVICE, TARGET, PERCENT] "send a part of a service's requests to another one", ADMINISTER, change(canary);
@@ -73,15 +67,15 @@ pub const ROWS: Rows = &[command(
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let now = around.now();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let now = cx.now();
     let columns = columns![service algorithm instances healthy requests retries errors limited];
     let mut table = report.table("services", columns);
-    for service in &around.get::<Mesh>().gateway.registry.services {
+    for service in &cx.get::<Mesh>().gateway.registry.services {
         let (group, counters) = (&service.group, &service.counters);
         table.row(cells! {
             service.name.as_str(),
-            group.rules.algorithm.name(),
+            group.policy.algorithm.name(),
             group.backends().len(),
             group.healthy(now),
             counters.requests,
@@ -93,12 +87,12 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn services(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn services(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "services",
         columns![service canary mirror copies_answered copies_dropped],
     );
-    for service in &around.get::<Mesh>().gateway.registry.services {
+    for service in &cx.get::<Mesh>().gateway.registry.services {
         let [canary, mirror] = [&service.canary, &service.mirror].map(|it| match it {
             Some(Diversion { to, percent }) => alloc::format!("{percent} % to {to}"),
             None => "none".into(),
@@ -114,17 +108,17 @@ fn services(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn instances(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn instances(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "instances",
         columns![service instance state weight region open],
     );
-    for service in &around.get::<Mesh>().gateway.registry.services {
+    for service in &cx.get::<Mesh>().gateway.registry.services {
         for it in service.group.backends() {
             table.row(cells! {
                 service.name.as_str(),
                 it.address.to_string().as_str(),
-                it.state(around.now()).name(),
+                it.state(cx.now()).name(),
                 u64::from(it.weight),
                 it.region.as_deref().unwrap_or("any"),
                 it.open
@@ -134,17 +128,17 @@ fn instances(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let name = call.text(0).unwrap_or_default();
-    let service = around.get::<Mesh>().gateway.registry.named(name);
+    let service = cx.get::<Mesh>().gateway.registry.named(name);
     let service = service.ok_or("there is no such service; see mesh status")?;
-    service.group.report("instances", around.now(), report);
+    service.group.report("instances", cx.now(), report);
     Ok(())
 }
 
-fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("routes", columns![route host path headers to]);
-    for route in &around.get::<Mesh>().gateway.registry.routes {
+    for route in &cx.get::<Mesh>().gateway.registry.routes {
         let join = |pairs: &mut dyn Iterator<Item = String>| {
             let pairs: alloc::vec::Vec<_> = pairs.collect();
             pairs.join(" ")
@@ -160,8 +154,8 @@ fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn http2(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let http2 = &around.get::<Mesh>().gateway.http2;
+fn http2(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let http2 = &cx.get::<Mesh>().gateway.http2;
     report
         .fields("http2")
         .count("connections", http2.connections() as u64)
@@ -169,27 +163,25 @@ fn http2(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-fn explain_url(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn explain_url(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let word = call.text(0).unwrap_or_default();
     let url = Url::parse(word).map_err(|why| Failure::malformed(format_args!("{why}")))?;
     let headers = call.arguments.get(1..).unwrap_or_default();
-    explain(
-        &around.get::<Mesh>().gateway,
-        around.now(),
-        &url,
-        headers,
-        report,
-    )
+    explain(&cx.get::<Mesh>().gateway, cx.now(), &url, headers, report)
 }
 
-fn register(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn register(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let field = instance(call)?;
     read(
         options(call, 2),
         &[INSTANCE_OPTIONS],
-        &mut Instance::default(),
+        &mut InstanceOptions::default(),
     )?;
-    let registry = &around.get::<Mesh>().gateway.registry;
+    let registry = &cx.get::<Mesh>().gateway.registry;
     let instances = registry.services.iter().map(|it| it.group.backends().len());
     let own = registry.named(call.text(0).unwrap_or_default());
     if instances.sum::<usize>() >= INSTANCES_MAX
@@ -200,19 +192,23 @@ fn register(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then
     }
     let done = alloc::format!(
         "requests for {} come to port {MESH_PORT} of every node",
-        call.shown(0)
+        call.excerpt(0)
     );
     Ok(write(&field, Some(&options(call, 2).join(" ")), done))
 }
 
-fn deregister(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn deregister(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     Ok(write(&instance(call)?, None, "deregistered".into()))
 }
 
-fn set(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn set(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let (name, options) = (name(call)?, options(call, 1));
     let choices = &[SHARED_OPTIONS, SERVICE_OPTIONS];
-    read(options, choices, &mut Settings::of_service())?;
+    read(options, choices, &mut ProxySettings::of_service())?;
     let field = alloc::format!("service {name}");
     Ok(write(
         &field,
@@ -221,16 +217,20 @@ fn set(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure>
     ))
 }
 
-fn route(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn route(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let (name, options) = (name(call)?, options(call, 1));
-    let mut route = Route::default();
+    let mut route = MeshRoute::default();
     read(options, &[ROUTE_OPTIONS], &mut route)?;
     if route.to.is_empty() {
         return Err(Failure::malformed(format_args!(
             "missing --to SERVICE=SHARE"
         )));
     }
-    let routes = &around.get::<Mesh>().gateway.registry.routes;
+    let routes = &cx.get::<Mesh>().gateway.registry.routes;
     if routes.len() >= ROUTES_MAX && !routes.iter().any(|it| *it.name == *name) {
         return Err("too many routes; remove one with mesh unroute".into());
     }
@@ -242,7 +242,11 @@ fn route(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
     ))
 }
 
-fn unroute(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn unroute(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = name(call)?;
     Ok(write(
         &alloc::format!("route {name}"),
@@ -251,15 +255,28 @@ fn unroute(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Fail
     ))
 }
 
-fn canary(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    divert(call, around, "canary", "go to")
+fn canary(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    divert(call, cx, "canary", "go to")
 }
 
-fn mirror(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    divert(call, around, "mirror", "are copied to")
+fn mirror(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    divert(call, cx, "mirror", "are copied to")
 }
 
-fn divert(call: &Call<'_>, around: &Around, kind: &str, verb: &str) -> Result<Then, Failure> {
+fn divert(
+    call: &Call<'_>,
+    cx: &KernelContext,
+    kind: &str,
+    verb: &str,
+) -> Result<CommandOutcome, Failure> {
     let (name, target) = (name(call)?, call.text(1).unwrap_or_default());
     let field = alloc::format!("{kind} {name}");
     let Some(percent @ 1..) = call.number(2) else {
@@ -269,7 +286,7 @@ fn divert(call: &Call<'_>, around: &Around, kind: &str, verb: &str) -> Result<Th
             alloc::format!("removed the {kind} of {name}"),
         ));
     };
-    let registry = &around.get::<Mesh>().gateway.registry;
+    let registry = &cx.get::<Mesh>().gateway.registry;
     if let Some(unknown) = [&name, target]
         .into_iter()
         .find(|it| registry.named(it).is_none())
@@ -309,17 +326,17 @@ fn instance(call: &Call<'_>) -> Result<String, Failure> {
 }
 
 /// Sets a field of the mesh in the store, or removes it, on all nodes.
-fn write(field: &str, value: Option<&str>, done: String) -> Then {
-    let update = Update::new(super::TABLE);
+fn write(field: &str, value: Option<&str>, done: String) -> CommandOutcome {
+    let update = TableUpdate::new(super::TABLE);
     let update = match value {
         Some(value) => update.put(field, value),
-        None => update.require(field, Condition::Present).delete(field),
+        None => update.require(field, FieldCondition::Present).delete(field),
     };
-    Then::wait(PATIENCE, async move |mut cx| {
+    CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         if !kv::update(&mut cx, update).await? {
             return Err("not found; see mesh services, mesh instances and mesh routes".into());
         }
-        cx.say(format_args!("{done}"));
+        cx.print_line(format_args!("{done}"));
         Ok(())
     })
 }

@@ -4,11 +4,11 @@ mod commands;
 mod names;
 
 use crate::cluster::kv::Database;
-use crate::mesh::overview::Groups;
-use crate::net::directory::Listings;
+use crate::mesh::overview::BackendGroups;
+use crate::net::directory::ServiceListings;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
@@ -21,15 +21,15 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::http2::HTTP2_STREAMS_MAX;
 use rayos_proxy::gateway::{Gateway, MESH_PORT, MESH_TLS_PORT};
-use rayos_proxy::group::Group;
+use rayos_proxy::group::BackendGroup;
 use rayos_socket::stream::Alpn;
-use rayos_socket::stream::Audience;
+use rayos_socket::stream::SocketOwner;
 use rayos_tcp::ServicePorts;
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
     limits: &[rayos_proxy::gateway::OWN, rayos_http::http2::OWN],
-    ..Entry::of(|around| Box::new(Mesh::new(around.memory().heap_bytes as usize)))
+    ..SubsystemEntry::of(|cx| Box::new(Mesh::new(cx.memory().heap_bytes as usize)))
 };
 
 /// Connections that say nothing are kept for so long.
@@ -37,7 +37,7 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The table of the system keyspace that holds services, instances and routes.
 const TABLE: &str = "mesh";
 /// The list of events that TCP keeps for the mesh.
-const AUDIENCE: Audience = 2;
+const SOCKET_OWNER: SocketOwner = 2;
 
 /// Connects the gateway to this node's ports and to the services in the store.
 pub struct Mesh {
@@ -54,7 +54,7 @@ impl Mesh {
         Self {
             gateway: Gateway::new(heap_bytes),
             names: NameServer::default(),
-            ports: ServicePorts::heard_by(AUDIENCE),
+            ports: ServicePorts::owned_by(SOCKET_OWNER),
             is_open: false,
             version: (0, 0),
         }
@@ -65,11 +65,11 @@ impl Mesh {
     }
 
     /// Learns what has changed in the store. While that cannot be read, all stays as it was.
-    fn learn(&mut self, around: &Around) {
-        let Some((version, hash)) = around.get::<Database>().table(TABLE) else {
+    fn reload(&mut self, cx: &KernelContext) {
+        let Some((version, hash)) = cx.get::<Database>().table(TABLE) else {
             return;
         };
-        let directory = &around.get::<Network>().directory;
+        let directory = &cx.get::<Network>().directory;
         let version = (version, directory.version());
         if version == self.version {
             return;
@@ -80,44 +80,44 @@ impl Mesh {
             let name = core::str::from_utf8(name).ok()?;
             Some((name, core::str::from_utf8(value).ok()?))
         });
-        self.gateway.registry.region = around.boot().config.cluster.region.clone();
+        self.gateway.registry.region = cx.boot().config.cluster.region.clone();
         let listed = fields_of(directory.listings());
         let listed = listed
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()));
-        self.gateway.registry.learn(texts.chain(listed));
+        self.gateway.registry.reload(texts.chain(listed));
     }
 
     /// Takes requests as soon as there is a service for them.
-    fn maybe_open(&mut self, around: &mut Around) {
+    fn maybe_open(&mut self, cx: &mut KernelContext) {
         let is_wanted = !self.gateway.registry.services.is_empty();
         if is_wanted == self.is_open {
             return;
         }
         self.is_open = is_wanted;
         match is_wanted {
-            true => self.names.open(around),
-            false => self.names.close(around),
+            true => self.names.open(cx),
+            false => self.names.close(cx),
         }
-        let network = around.get_mut::<Network>();
+        let network = cx.get_mut::<Network>();
         if !is_wanted {
             return network.close_service(&mut self.ports, MESH_PORT);
         }
         let plain = network.open_service(&mut self.ports, MESH_PORT, IDLE_TIME);
         let opened = plain.map_err(|why| (MESH_PORT, why)).and_then(|()| {
-            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::Beside(MESH_PORT, Alpn::Http));
+            let tls = network.open_tls(MESH_TLS_PORT, TlsPort::SharedWith(MESH_PORT, Alpn::Http));
             let tls =
                 tls.and_then(|()| network.open_http3(MESH_TLS_PORT, MESH_PORT, HTTP2_STREAMS_MAX));
             tls.map_err(|why| (MESH_TLS_PORT, why))
         });
         if let Err((port, why)) = opened {
-            around.note(Level::Error, "mesh", format_args!("port {port}: {why}"));
+            cx.write_log(Level::Error, "mesh", format_args!("port {port}: {why}"));
         }
     }
 }
 
 /// Servers that have registered themselves, as the store would have them.
-fn fields_of(listings: &Listings) -> Vec<(String, String)> {
+fn fields_of(listings: &ServiceListings) -> Vec<(String, String)> {
     let mut fields = Vec::new();
     for (name, servers) in listings {
         fields.push((format!("service {name}"), String::new()));
@@ -132,8 +132,8 @@ fn fields_of(listings: &Listings) -> Vec<(String, String)> {
     fields
 }
 
-impl Groups for Mesh {
-    fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
+impl BackendGroups for Mesh {
+    fn groups(&self) -> impl Iterator<Item = (&str, &BackendGroup)> {
         self.gateway
             .registry
             .services
@@ -143,40 +143,40 @@ impl Groups for Mesh {
 }
 
 impl Subsystem for Mesh {
-    fn step(&mut self, around: &mut Around) {
-        self.learn(around);
-        self.maybe_open(around);
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.reload(cx);
+        self.maybe_open(cx);
         if self.is_unused() {
             return;
         }
-        let now = around.now();
-        self.gateway.http2.set_spare_bytes(around.spare_bytes());
-        around.with(|network: &mut Network, around| {
-            self.names.step(&self.gateway.registry, network, around);
-            let outside = (&mut around.machine as _, &mut *around.handlers);
+        let now = cx.now();
+        self.gateway.http2.set_spare_bytes(cx.spare_bytes());
+        cx.with(|network: &mut Network, cx| {
+            self.names.step(&self.gateway.registry, network, cx);
+            let outside = (&mut cx.machine as _, &mut *cx.handlers);
             let ports = self.ports.clone();
             network.with_sockets(now, outside, &ports, |streams, _| {
                 self.gateway.step(now, streams);
             });
         });
-        self.gateway.tell(around.now(), &mut |level, text| {
-            around.note(level, "mesh", text)
+        self.gateway.log_changes(cx.now(), &mut |level, text| {
+            cx.write_log(level, "mesh", text)
         });
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
         self.gateway.next_deadline()
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         self.is_unused()
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         self.gateway.visit_usages(visit);
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         if self.is_open {
             self.names.counters.visit(&[], visit);
         }

@@ -5,12 +5,12 @@
 
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::log::Level;
-use rayos_dns::{Question, Verdict};
-use rayos_proxy::gateway::registry::Registry;
+use rayos_dns::{DnsQuestion, DnsVerdict};
+use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::routes::DOMAIN;
 
 const DNS_PORT: u16 = 53;
@@ -36,57 +36,53 @@ pub struct NameServer {
 }
 
 impl NameServer {
-    pub fn open(&mut self, around: &mut Around) {
-        match around.get_mut::<Network>().open_datagrams(DNS_PORT) {
+    pub fn open(&mut self, cx: &mut KernelContext) {
+        match cx.get_mut::<Network>().open_datagrams(DNS_PORT) {
             Ok(socket) => self.socket = Some(socket),
-            Err(why) => around.note(Level::Warn, "mesh", format_args!("cannot serve DNS: {why}")),
+            Err(why) => cx.write_log(Level::Warn, "mesh", format_args!("cannot serve DNS: {why}")),
         }
     }
 
-    pub fn step(&mut self, registry: &Registry, network: &mut Network, around: &mut Around) {
+    pub fn step(&mut self, registry: &MeshRegistry, network: &mut Network, cx: &mut KernelContext) {
         let Some(socket) = self.socket else { return };
-        let now = around.now();
-        let outside = (&mut around.machine as _, &mut *around.handlers);
+        let now = cx.now();
+        let outside = (&mut cx.machine as _, &mut *cx.handlers);
         network.answer_datagrams(now, outside, socket, &mut |query| {
             self.reply(registry, query.local.address, query.payload())
         });
     }
 
-    pub fn close(&mut self, around: &mut Around) {
+    pub fn close(&mut self, cx: &mut KernelContext) {
         let Some(socket) = self.socket.take() else {
             return;
         };
-        around.with(|network: &mut Network, around| {
-            network.close_datagrams(
-                around.now(),
-                (&mut around.machine, &mut around.handlers),
-                socket,
-            );
+        cx.with(|network: &mut Network, cx| {
+            network.close_datagrams(cx.now(), (&mut cx.machine, &mut cx.handlers), socket);
         });
     }
 
-    fn reply(&mut self, registry: &Registry, address: IpAddr, query: &[u8]) -> Option<Vec<u8>> {
-        let Some(question) = Question::parse(query) else {
+    fn reply(&mut self, registry: &MeshRegistry, address: IpAddr, query: &[u8]) -> Option<Vec<u8>> {
+        let Some(question) = DnsQuestion::parse(query) else {
             self.counters.malformed += 1;
             return None;
         };
         let name = question.name.as_str();
         let Some(service) = name.strip_suffix(DOMAIN) else {
             self.counters.refused += 1;
-            return Some(question.reply(Verdict::Refused));
+            return Some(question.reply(DnsVerdict::Refused));
         };
         self.counters.answered += 1;
-        let is_known = registry.place_of_host(service).is_some()
+        let is_known = registry.index_of_host(service).is_some()
             || registry
                 .routes
                 .iter()
                 .any(|route| route.host.eq_ignore_ascii_case(name));
         Some(question.reply(match is_known {
-            true => Verdict::Address {
+            true => DnsVerdict::Address {
                 address,
                 ttl_secs: TTL_SECS,
             },
-            false => Verdict::NoSuchName,
+            false => DnsVerdict::NoSuchName,
         }))
     }
 }
@@ -100,8 +96,8 @@ mod tests {
 
     #[test]
     fn replies_are_never_answered_and_barely_longer_than_their_queries() {
-        let (mut server, mut registry) = (NameServer::default(), Registry::new(1));
-        registry.learn([("instance web 10.0.0.9:80", "")].into_iter());
+        let (mut server, mut registry) = (NameServer::default(), MeshRegistry::new(1));
+        registry.reload([("instance web 10.0.0.9:80", "")].into_iter());
         let mut ask = |query: &[u8]| server.reply(&registry, [10, 0, 0, 1].into(), query);
         assert!(ask(QUERY).is_some_and(|reply| reply.ends_with(&[0, 4, 10, 0, 0, 1])));
         let mut prng = Prng::new(1);

@@ -6,67 +6,67 @@ use core::fmt::{self, Display};
 use rayos_base::report::Report;
 use rayos_base::report::{Fields, Value};
 use rayos_base::time::{Duration, Instant};
-use rayos_dhcp::{ClientView, Command, Lease, MessageType};
+use rayos_dhcp::{DhcpCommand, DhcpInterfaceView, DhcpMessageType, Lease};
 
-const INTERFACE: [Argument; 1] = [optional("INTERFACE", Word::Text)];
+const INTERFACE: [Argument; 1] = [optional("INTERFACE", ArgumentKind::Text)];
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Network,
     "dhcp",
     "show and change DHCP leases",
     "INTERFACE is a name such as eth0. Without it, the command applies to all DHCP clients.",
     actions! {
-        "status" INTERFACE "show the state, lease and counters of each client", LOOK, look(status);
-        "leases" INTERFACE "list leases and when they expire", LOOK, look(leases);
+        "status" INTERFACE "show the state, lease and counters of each client", READ_ONLY, read_only(status);
+        "leases" INTERFACE "list leases and when they expire", READ_ONLY, read_only(leases);
         "renew" INTERFACE "renew the lease, or request one", NET, change(renew);
         "release" INTERFACE "release the lease", NET, change(release);
         "inform" INTERFACE "request options without a new lease", NET, change(inform);
-        "history" INTERFACE "show the last transactions", LOOK, look(history);
+        "history" INTERFACE "show the last transactions", READ_ONLY, read_only(history);
     },
 )];
 
 /// How long a request may take to be sent.
-const LIMIT: Duration = Duration::from_secs(20);
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
 const SENT: &str = "request sent; see dhcp history";
 
-fn status(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let now = around.now();
-    visit(call, around, &mut |view| show(view, now, report))?;
+fn status(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let now = cx.now();
+    visit(call, cx, &mut |view| show(view, now, report))?;
     let columns = columns![
         interface discover offer request decline ack nak release inform inputs_ignored
     ];
     let mut table = report.table("messages", columns);
-    visit(call, around, &mut |view| {
+    visit(call, cx, &mut |view| {
         let client = &view.client;
         let of = |kind| Value::Count(client.messages.of(kind));
-        let [a, b, c, d, e, f, g, h] = MessageType::ALL.map(of);
+        let [a, b, c, d, e, f, g, h] = DhcpMessageType::ALL.map(of);
         let ignored = client.ignored.into();
         table.row(&[view.name.into(), a, b, c, d, e, f, g, h, ignored]);
     })?;
     let mut table = report.table("flaws", &["interface", "flaw", "times"]);
-    visit(call, around, &mut |view| {
-        for (flaw, times) in view.client.flaws.met() {
+    visit(call, cx, &mut |view| {
+        for (flaw, times) in view.client.errors.nonzero() {
             table.row(&[view.name.into(), flaw.name().into(), times.into()]);
         }
     })?;
     Ok(())
 }
 
-fn leases(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let now = around.now();
+fn leases(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let now = cx.now();
     let columns = columns![
         interface tenant address server gateway name_servers renews_in_ns rebinds_in_ns
         expires_in_ns
     ];
     let mut table = report.table("leases", columns);
-    visit(call, around, &mut |view| {
+    visit(call, cx, &mut |view| {
         let Some(lease) = view.client.lease else {
             return;
         };
         let times = &lease.times;
         table.row(cells! {
             view.name, view.tenant.index(), format_args!("{}/{}", lease.address, lease.prefix),
-            format_args!("{}", lease.server), format_args!("{}", Known(lease.gateway())),
+            format_args!("{}", lease.server), format_args!("{}", OrNone(lease.gateway())),
             format_args!("{}", List(&lease.parameters.name_servers)), until(times.renew, now),
             until(times.rebind, now), until(times.expire, now)
         });
@@ -74,83 +74,95 @@ fn leases(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn history(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![at_ns interface event times transaction address server];
     let mut table = report.table("transactions", columns);
-    visit(call, around, &mut |view| {
+    visit(call, cx, &mut |view| {
         for event in view.client.history.iter() {
             table.row(cells! {
                 event.at, view.name, event.kind.name(), event.times,
                 format_args!("{}", Hex(event.transaction)),
-                format_args!("{}", Known(event.address)), format_args!("{}", Known(event.server))
+                format_args!("{}", OrNone(event.address)), format_args!("{}", OrNone(event.server))
             });
         }
     })?;
     Ok(())
 }
 
-fn renew(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    ask(Command::Renew, call, around, report)
+fn renew(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    run_command(DhcpCommand::Renew, call, cx, report)
 }
 
-fn release(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    ask(Command::Release, call, around, report)
+fn release(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    run_command(DhcpCommand::Release, call, cx, report)
 }
 
-fn inform(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let interface = chosen(call, around)?;
+fn inform(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let interface = selected_interface(call, kernel)?;
     report.text("").line(SENT);
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        cx.until(|around| around.get::<Network>().is_ready_for(None))
+    Ok(CommandOutcome::wait(SEND_TIMEOUT, async move |mut cx| {
+        cx.until(|kernel| kernel.get::<Network>().is_ready_for(None))
             .await;
-        cx.with(|around, _| tell(around, interface, Command::Inform))?;
+        cx.with(|kernel, _| send_command(kernel, interface, DhcpCommand::Inform))?;
         Ok(())
     }))
 }
 
-fn tell(
-    around: &mut Around,
+fn send_command(
+    cx: &mut KernelContext,
     interface: Option<usize>,
-    command: Command,
+    command: DhcpCommand,
 ) -> Result<(), &'static str> {
-    let now = around.now();
-    around.with(|network: &mut Network, around| {
-        let (ports, handlers) = (&mut around.machine, &mut around.handlers);
-        network.command_dhcp(now, ports, handlers, interface, command)
+    let now = cx.now();
+    cx.with(|network: &mut Network, cx| {
+        let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
+        network.command_dhcp(now, nics, handlers, interface, command)
     })
 }
 
-fn ask(
-    wanted: Command,
+fn run_command(
+    wanted: DhcpCommand,
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
-    let interface = chosen(call, around)?;
-    tell(around, interface, wanted)?;
+) -> Result<CommandOutcome, Failure> {
+    let interface = selected_interface(call, cx)?;
+    send_command(cx, interface, wanted)?;
     report.text("").line(match wanted {
-        Command::Release => "released",
+        DhcpCommand::Release => "released",
         _ => SENT,
     });
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// The interface that was named; `None` for all that have a client.
-fn chosen(call: &Call<'_>, around: &Around) -> Result<Option<usize>, Failure> {
+fn selected_interface(call: &Call<'_>, cx: &KernelContext) -> Result<Option<usize>, Failure> {
     let mut interface = None;
-    visit(call, around, &mut |view| interface = Some(view.interface))?;
+    visit(call, cx, &mut |view| interface = Some(view.interface))?;
     Ok(interface.filter(|_| call.text(0).is_some()))
 }
 
 /// Every client that is meant; an error when there is none.
 fn visit(
     call: &Call<'_>,
-    around: &Around,
-    each: &mut dyn FnMut(&ClientView<'_>),
+    cx: &KernelContext,
+    each: &mut dyn FnMut(&DhcpInterfaceView<'_>),
 ) -> Result<(), Failure> {
     let name = call.text(0);
     let mut found = false;
-    for view in around.get::<Network>().dhcp().views() {
+    for view in cx.get::<Network>().dhcp().views() {
         if name.is_none_or(|name| name == view.name) {
             found = true;
             each(&view);
@@ -161,12 +173,12 @@ fn visit(
         None => Err("no DHCP client runs; it needs a network port and ip=dhcp".into()),
         Some(_) => Err(Failure::new(format_args!(
             "\"{}\" has no DHCP client; see dhcp status",
-            call.shown(0)
+            call.excerpt(0)
         ))),
     }
 }
 
-fn show(view: &ClientView<'_>, now: Instant, report: &mut Report) {
+fn show(view: &DhcpInterfaceView<'_>, now: Instant, report: &mut Report) {
     let client = &view.client;
     let mut fields = report.fields("client");
     fields
@@ -210,7 +222,7 @@ fn show_lease(lease: &Lease, now: Instant, fields: &mut Fields<'_>) {
         .value("renews_in_ns", until(times.renew, now))
         .value("rebinds_in_ns", until(times.rebind, now))
         .value("expires_in_ns", until(times.expire, now))
-        .value("gateway", format_args!("{}", Known(lease.gateway())))
+        .value("gateway", format_args!("{}", OrNone(lease.gateway())))
         .value("routers", format_args!("{}", List(&options.routers)))
         .value("routes", format_args!("{}", List(&options.routes)))
         .value(
@@ -223,9 +235,9 @@ fn show_lease(lease: &Lease, now: Instant, fields: &mut Fields<'_>) {
         )
         .value(
             "broadcast_address",
-            format_args!("{}", Known(options.broadcast_address)),
+            format_args!("{}", OrNone(options.broadcast_address)),
         )
-        .value("mtu", format_args!("{}", Known(options.mtu)))
+        .value("mtu", format_args!("{}", OrNone(options.mtu)))
         .text("host_name", or_none(&options.host_name))
         .text("domain_name", or_none(&options.domain_name))
         .value(
@@ -243,9 +255,9 @@ fn or_none(text: &str) -> &str {
     if text.is_empty() { "none" } else { text }
 }
 
-struct Known<T>(Option<T>);
+struct OrNone<T>(Option<T>);
 
-impl<T: Display> Display for Known<T> {
+impl<T: Display> Display for OrNone<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Some(value) => value.fmt(f),

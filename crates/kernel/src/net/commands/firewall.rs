@@ -6,43 +6,47 @@ use rayos_base::closest::closest;
 use rayos_base::limits::FIREWALL_RULES_MAX;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
-use rayos_firewall::words::{Form, Remote, offer_next, parse_packet, parse_rule};
-use rayos_firewall::{Change, Firewall, Flow, Reason, Stage, WordError, protocol_name};
-
-const PACKET: Word = Word::Phrase(|words, offer| offer_next(Form::Packet, words, offer));
-const RULE: Word = Word::Phrase(|words, offer| offer_next(Form::Rule, words, offer));
-const NUMBER: Word = Word::Number {
-    least: 1,
-    most: FIREWALL_RULES_MAX as u64,
+use rayos_firewall::parser::{RemoteFilter, RuleSyntax, complete, parse_packet, parse_rule};
+use rayos_firewall::{
+    Firewall, FirewallChange, Flow, FlowState, RuleParseError, VerdictReason, protocol_name,
 };
 
-pub const ROWS: Rows = &[command(
+const PACKET: ArgumentKind =
+    ArgumentKind::Phrase(|arguments, offer| complete(RuleSyntax::Packet, arguments, offer));
+const RULE: ArgumentKind =
+    ArgumentKind::Phrase(|arguments, offer| complete(RuleSyntax::Rule, arguments, offer));
+const NUMBER: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: FIREWALL_RULES_MAX as u64,
+};
+
+pub const ROWS: CommandTable = &[command(
     Group::Network,
     "firewall",
     "show and change which packets come in and go out",
     "A rule is an action (allow, deny or reject) and conditions in any order: in or out, a protocol, from and to with an address, a network or any, port FIRST-LAST for the destination's port, source-port for the sender's, tenant NUMBER, interface NUMBER. The first rule that matches a packet decides. at NUMBER inserts the rule at that place of the list.",
     actions! {
         "status" [] "show how many packets were allowed and denied, the flows and the open ports",
-            LOOK, look(status);
-        "list" [] "list the rules in order", LOOK, look(list);
+            READ_ONLY, read_only(status);
+        "list" [] "list the rules in order", READ_ONLY, read_only(list);
         "add" [any_number_of("RULE", RULE)] "add a rule, such as: deny in tcp port 23",
             ADMINISTER, change(add);
         "remove" [required("NUMBER", NUMBER)] "remove a rule", ADMINISTER, change(remove);
-        "hits" [] "show how many packets each rule and each default decided", LOOK, look(hits);
+        "hits" [] "show how many packets each rule and each default decided", READ_ONLY, read_only(hits);
         "test" [any_number_of("PACKET", PACKET)]
             "show what would happen to a packet, such as: in tcp from 1.2.3.4 to 10.0.2.15 port 23",
-            LOOK, look(test);
-        "flows" [optional("ADDRESS", Word::Text)]
+            READ_ONLY, read_only(test);
+        "flows" [optional("ADDRESS", ArgumentKind::Text)]
             "list the flows that are followed, or those with one address or network",
-            LOOK, look(flows);
-        "forget" [required("ADDRESS", Word::Text)]
+            READ_ONLY, read_only(flows);
+        "forget" [required("ADDRESS", ArgumentKind::Text)]
             "end the flows with ADDRESS, a network or ADDRESS:PORT; net close ends TCP connections",
             ADMINISTER, change(forget);
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let firewall = around.get::<Network>().firewall();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let firewall = cx.get::<Network>().firewall();
     let (counts, paths) = (firewall.counts(), firewall.paths());
     let (of, to) = firewall.fast_path();
     let (denied_hosts, verdicts) = firewall.fast_path_used();
@@ -54,7 +58,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         .count("allowed", counts.allowed)
         .count("denied", counts.denied)
         .count("rejected", counts.rejected)
-        .count("rejected_without_a_word", counts.rejects_silenced);
+        .count("rejected_without_a_word", counts.rejects_suppressed);
     report
         .fields("fast path")
         .value("fast_path_hit_ratio", Value::Ratio { of, to })
@@ -65,7 +69,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         .count("deny_list_hosts", denied_hosts as u64);
     report_flows(firewall, report);
     let mut offers = report.table("open ports", &["tenant", "protocol", "port"]);
-    for offer in firewall.offers() {
+    for offer in firewall.open_ports() {
         let protocol = protocol_value(offer.protocol);
         offers.row(cells! { offer.tenant.index(), protocol, u64::from(offer.port) });
     }
@@ -83,8 +87,8 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
         .count("refused_for_room", 0)
         .count("refused_for_tenant", 0);
     let mut stages = report.table("flows by stage", &["stage", "flows", "time_out_ns"]);
-    for stage in Stage::ALL {
-        stages.row(cells! { stage.name(), flows.in_stage(stage), stage.time_out() });
+    for stage in FlowState::ALL {
+        stages.row(cells! { stage.name(), flows.count_in_state(stage), stage.timeout() });
     }
 }
 
@@ -93,10 +97,10 @@ const FLOWS_SHOWN: usize = 100;
 /// Remote addresses that are listed with the number of their flows.
 const REMOTES_SHOWN: usize = 10;
 
-fn flows(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let wanted = call.text(0).map(read_remote).transpose()?;
-    let now = around.now();
-    let firewall = around.get::<Network>().firewall();
+fn flows(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let wanted = call.text(0).map(parse_remote).transpose()?;
+    let now = cx.now();
+    let firewall = cx.get::<Network>().firewall();
     let is_wanted = |flow: &Flow| wanted.is_none_or(|own| own.contains(&flow.key.remote));
     if wanted.is_none() {
         report_flows(firewall, report);
@@ -110,43 +114,41 @@ fn flows(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
     let flows = firewall.flows().iter().map(|(_, flow)| flow);
     for flow in flows.filter(|flow| is_wanted(flow)).take(FLOWS_SHOWN) {
         table.row(cells! {
-            protocol_value(flow.key.protocol), flow.began.name(),
+            protocol_value(flow.key.protocol), flow.origin.name(),
             format_args!("{}", flow.key.local), format_args!("{}", flow.key.remote),
-            flow.stage().name(), now.since(flow.last_at), flow.packets, flow.bytes,
+            flow.state().name(), now.since(flow.last_at), flow.packets, flow.bytes,
             flow.key.tenant.index()
         });
     }
     Ok(())
 }
 
-fn forget(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let remote = read_remote(call.text(0).unwrap_or_default())?;
-    let flows = around.get::<Network>().firewall().flows().iter();
+fn forget(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let remote = parse_remote(call.text(0).unwrap_or_default())?;
+    let flows = cx.get::<Network>().firewall().flows().iter();
     let count = flows.filter(|(_, flow)| remote.contains(&flow.key.remote));
     report.fields("").value("forgotten_flows", count.count());
-    apply(around, Change::Forget(remote))
+    apply(cx, FirewallChange::RemoveFlows(remote))
 }
 
-fn read_remote(word: &str) -> Result<Remote, Failure> {
-    Remote::parse(word).map_err(|error| Failure::malformed(format_args!("{error}")))
+fn parse_remote(word: &str) -> Result<RemoteFilter, Failure> {
+    RemoteFilter::parse(word).map_err(|error| Failure::malformed(format_args!("{error}")))
 }
 
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![number action direction protocol from to tenant interface packets];
     let mut table = report.table("rules", columns);
-    for (place, entry) in around
-        .get::<Network>()
-        .firewall()
-        .rules()
-        .iter()
-        .enumerate()
-    {
+    for (index, entry) in cx.get::<Network>().firewall().rules().iter().enumerate() {
         let rule = entry.rule;
         table.row(cells! {
-            place + 1, rule.verdict.name(),
+            index + 1, rule.verdict.name(),
             any_or(rule.direction.map(|direction| direction.name().into())),
-            any_or(rule.protocol.map(protocol_value)), format_args!("{}", rule.shown_source()),
-            format_args!("{}", rule.shown_destination()),
+            any_or(rule.protocol.map(protocol_value)), format_args!("{}", rule.display_source()),
+            format_args!("{}", rule.display_destination()),
             any_or(rule.tenant.map(|tenant| tenant.index().into())),
             any_or(rule.interface.map(Value::from)), entry.hits.packets
         });
@@ -154,19 +156,22 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-fn hits(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let firewall = around.get::<Network>().firewall();
+fn hits(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let firewall = cx.get::<Network>().firewall();
     let columns = &["number", "rule", "packets", "bytes", "last_at_ns"];
     let mut table = report.table("rules", columns);
-    for (place, entry) in firewall.rules().iter().enumerate() {
+    for (index, entry) in firewall.rules().iter().enumerate() {
         table.row(cells! {
-            place + 1, format_args!("{}", entry.rule), entry.hits.packets, entry.hits.bytes,
+            index + 1, format_args!("{}", entry.rule), entry.hits.packets, entry.hits.bytes,
             never_or(entry.hits.last.map(Value::from))
         });
     }
     let columns = &["decided_by", "packets", "bytes", "last_at_ns"];
     let mut table = report.table("all checks", columns);
-    for (name, hits) in Reason::NAMES.iter().zip(&firewall.counts().by_reason) {
+    for (name, hits) in VerdictReason::NAMES
+        .iter()
+        .zip(&firewall.counts().by_reason)
+    {
         table.row(cells! {
             *name, hits.packets, hits.bytes, never_or(hits.last.map(Value::from))
         });
@@ -174,36 +179,44 @@ fn hits(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-fn add(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let words = call.arguments;
-    let new = parse_rule(words).map_err(|error| explain(error, Form::Rule, words))?;
-    let end = around.get::<Network>().firewall().rules().len() + 1;
+fn add(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let arguments = call.arguments;
+    let new = parse_rule(arguments).map_err(|error| explain(error, RuleSyntax::Rule, arguments))?;
+    let end = cx.get::<Network>().firewall().rules().len() + 1;
     let number = new.number.map_or(end, |number| number.min(end));
     report
         .fields("")
         .value("added_as", number)
         .value("rule", format_args!("{}", new.rule));
-    apply(around, Change::Add(new))
+    apply(cx, FirewallChange::Add(new))
 }
 
-fn remove(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn remove(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let number = call.number(0).unwrap_or_default() as usize;
-    let rules = around.get::<Network>().firewall().rules();
-    let place = number.checked_sub(1);
-    let Some(entry) = place.and_then(|place| rules.get(place)) else {
+    let rules = cx.get::<Network>().firewall().rules();
+    let index = number.checked_sub(1);
+    let Some(entry) = index.and_then(|index| rules.get(index)) else {
         return Err(no_such_rule(number, rules.len()));
     };
     report
         .fields("")
         .value("removed", number)
         .value("rule", format_args!("{}", entry.rule));
-    apply(around, Change::Remove { number })
+    apply(cx, FirewallChange::Remove { number })
 }
 
-fn apply(around: &mut Around, change: Change) -> Result<Then, Failure> {
-    around.get_mut::<Network>().firewall_mut().apply(change)?;
-    around.is_unsaved = true;
-    Ok(Then::Done)
+fn apply(cx: &mut KernelContext, change: FirewallChange) -> Result<CommandOutcome, Failure> {
+    cx.get_mut::<Network>().firewall_mut().apply(change)?;
+    cx.is_unsaved = true;
+    Ok(CommandOutcome::Done)
 }
 
 fn no_such_rule(number: usize, count: usize) -> Failure {
@@ -215,23 +228,24 @@ fn no_such_rule(number: usize, count: usize) -> Failure {
     }
 }
 
-fn test(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let words = call.arguments;
-    let mut facts = parse_packet(words).map_err(|error| explain(error, Form::Packet, words))?;
-    let (now, firewall) = (around.now(), around.get::<Network>().firewall());
-    if !words.contains(&"interface") {
+fn test(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let arguments = call.arguments;
+    let mut facts =
+        parse_packet(arguments).map_err(|error| explain(error, RuleSyntax::Packet, arguments))?;
+    let (now, firewall) = (cx.now(), cx.get::<Network>().firewall());
+    if !arguments.contains(&"interface") {
         // Most questions are about packets from outside.
-        let mut interfaces = 0..INTERFACES_LOOKED_AT;
-        let outside = interfaces.find(|interface| !firewall.is_inside(*interface));
+        let mut interfaces = 0..INTERFACES_SEARCHED;
+        let outside = interfaces.find(|interface| !firewall.is_loopback(*interface));
         facts.interface = outside.unwrap_or_default();
     }
     let decision = firewall.explain(now, &facts);
     let mut fields = report.fields("");
     fields.text("verdict", decision.verdict.name());
     match decision.reason {
-        Reason::Rule(place) => {
-            fields.value("decided_by", format_args!("rule {}", place + 1));
-            if let Some(entry) = firewall.rules().get(place) {
+        VerdictReason::Rule(index) => {
+            fields.value("decided_by", format_args!("rule {}", index + 1));
+            if let Some(entry) = firewall.rules().get(index) {
                 fields.value("rule", format_args!("{}", entry.rule));
             }
         }
@@ -244,23 +258,23 @@ fn test(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
 }
 
 /// More than a machine has.
-const INTERFACES_LOOKED_AT: usize = 64;
+const INTERFACES_SEARCHED: usize = 64;
 
 /// Says what is wrong, and what may have been meant.
-fn explain(error: WordError, form: Form, words: &[&str]) -> Failure {
+fn explain(error: RuleParseError, form: RuleSyntax, arguments: &[&str]) -> Failure {
     let wrong = error.unknown_word();
-    let meant = wrong.and_then(|wrong| {
-        let place = words.iter().position(|word| *word == wrong)?;
-        let mut known = rayos_base::fixed::Vec::<&'static str, 16>::new();
-        offer_next(form, &words[..place], &mut |word| {
+    let suggestion = wrong.and_then(|wrong| {
+        let index = arguments.iter().position(|word| *word == wrong)?;
+        let mut keywords = rayos_base::fixed::Vec::<&'static str, 16>::new();
+        complete(form, &arguments[..index], &mut |word| {
             // There are fewer words than places.
-            let _ = known.push(word);
+            let _ = keywords.push(word);
         });
-        closest(wrong, known.iter().copied())
+        closest(wrong, keywords.iter().copied())
     });
-    match (wrong, meant) {
-        (Some(word), Some(meant)) => Failure::malformed(format_args!(
-            "unexpected \"{word}\"; did you mean \"{meant}\"?"
+    match (wrong, suggestion) {
+        (Some(word), Some(suggestion)) => Failure::malformed(format_args!(
+            "unexpected \"{word}\"; did you mean \"{suggestion}\"?"
         )),
         _ => Failure::malformed(format_args!("{error}")),
     }

@@ -9,25 +9,25 @@ use core::fmt;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Network,
     "net",
     "show interfaces, routes, neighbours and sockets; ping, look names up, fetch",
     "TARGET is a host name or an address.",
     actions! {
-        "status" [] "show frames, packets by protocol, and drops by reason", LOOK, look(status);
-        "interfaces" [] "show interfaces with their addresses and counters", LOOK, look(interfaces);
-        "routes" [] "show the routing table", LOOK, look(routes);
+        "status" [] "show frames, packets by protocol, and drops by reason", READ_ONLY, read_only(status);
+        "interfaces" [] "show interfaces with their addresses and counters", READ_ONLY, read_only(interfaces);
+        "routes" [] "show the routing table", READ_ONLY, read_only(routes);
         "neighbours" [] "show the hosts on the local links with their hardware addresses",
-            LOOK, look(neighbours);
+            READ_ONLY, read_only(neighbours);
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let network = around.get::<Network>().view();
-    let outside = network.outside();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let network = cx.get::<Network>().view();
+    let outside = network.external_totals();
     let is_up = |interface: &Interface| interface.is_up && interface.port().is_some();
-    let up = network.interfaces().filter(|(_, known)| is_up(known));
+    let up = network.interfaces().filter(|(_, iface)| is_up(iface));
     report
         .fields("network")
         .value("interfaces_up", up.count())
@@ -41,31 +41,31 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         table.row(cells! { name, counters.received, counters.sent, counters.errors });
     }
     let mut table = report.table("drops", &["interface", "reason", "received", "sent"]);
-    for (_, known) in network.interfaces() {
+    for (_, iface) in network.interfaces() {
         for reason in DropReason::ALL {
-            let received = known.counters.received_drops[*reason];
-            let sent = known.counters.sent_drops[*reason];
+            let received = iface.counters.received_drops[*reason];
+            let sent = iface.counters.sent_drops[*reason];
             if received + sent > 0 {
-                table.row(cells! { known.name.as_str(), reason.name(), received, sent });
+                table.row(cells! { iface.name.as_str(), reason.name(), received, sent });
             }
         }
     }
     Ok(())
 }
 
-fn interfaces(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let network = around.get::<Network>().view();
+fn interfaces(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let network = cx.get::<Network>().view();
     let columns = columns![
         name state tenant hardware mtu_bytes received_frames received_bytes sent_frames
         sent_bytes received_drops sent_drops
     ];
     let mut table = report.table("interfaces", columns);
-    for (_, known) in network.interfaces() {
-        let counters = &known.counters;
+    for (_, iface) in network.interfaces() {
+        let counters = &iface.counters;
         table.row(cells! {
-            known.name.as_str(), if known.is_up { "up" } else { "down" },
-            Value::Count(known.tenant.index() as u64),
-            Value::Format(format_args!("{}", known.hardware)), known.mtu(),
+            iface.name.as_str(), if iface.is_up { "up" } else { "down" },
+            Value::Count(iface.tenant.index() as u64),
+            Value::Format(format_args!("{}", iface.mac)), iface.mtu(),
             counters.received_frames, counters.received_bytes, counters.sent_frames,
             counters.sent_bytes, counters.received_drops.total(), counters.sent_drops.total()
         });
@@ -76,21 +76,21 @@ fn interfaces(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
 
 fn addresses(network: NetworkView<'_>, report: &mut Report) {
     let mut table = report.table("addresses", &["interface", "address", "state"]);
-    for (_, known) in network.interfaces() {
-        for own in &known.ipv4 {
+    for (_, iface) in network.interfaces() {
+        for own in &iface.ipv4 {
             let address = Value::Format(format_args!("{own}"));
-            table.row(&[known.name.as_str().into(), address, "preferred".into()]);
+            table.row(&[iface.name.as_str().into(), address, "preferred".into()]);
         }
-        for own in known.slaac.addresses() {
+        for own in iface.slaac.addresses() {
             let address = format_args!("{}/{}", own.address, own.prefix_length);
-            table.row(cells! { known.name.as_str(), Value::Format(address), own.state_name() });
+            table.row(cells! { iface.name.as_str(), Value::Format(address), own.state_name() });
         }
     }
     let mut table = report.table("name servers from routers", &["interface", "server"]);
-    for (_, known) in network.interfaces() {
-        for server in known.slaac.routers().name_servers() {
+    for (_, iface) in network.interfaces() {
+        for server in iface.slaac.routers().name_servers() {
             let address = Value::Format(format_args!("{server}"));
-            table.row(&[known.name.as_str().into(), address]);
+            table.row(&[iface.name.as_str().into(), address]);
         }
     }
 }
@@ -107,8 +107,8 @@ impl<T: fmt::Display> fmt::Display for Or<T> {
     }
 }
 
-fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let network = around.get::<Network>().view();
+fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let network = cx.get::<Network>().view();
     let mut table = report.table("routes", &["prefix", "gateway", "interface", "source"]);
     for route in network.routes() {
         let prefix = Value::Format(format_args!("{}", route.prefix));
@@ -120,23 +120,23 @@ fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn neighbours(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let now = around.now();
-    let network = around.get::<Network>().view();
+fn neighbours(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let now = cx.now();
+    let network = cx.get::<Network>().view();
     let columns = &["address", "hardware", "interface", "state", "heard_ns"];
     let mut table = report.table("neighbours", columns);
-    network.visit_neighbours(&mut |known| {
-        let address = Value::Format(format_args!("{}", known.address));
-        let interface = network.name_of(known.interface).into();
-        let heard = Value::from(now.since(known.updated_at));
-        match known.hardware {
+    network.visit_neighbours(&mut |neighbour| {
+        let address = Value::Format(format_args!("{}", neighbour.address));
+        let interface = network.name_of(neighbour.interface).into();
+        let age = Value::from(now.since(neighbour.updated_at));
+        match neighbour.mac {
             Some(hardware) => {
                 let hardware = Value::Format(format_args!("{hardware}"));
-                table.row(&[address, hardware, interface, known.state.into(), heard]);
+                table.row(&[address, hardware, interface, neighbour.state.into(), age]);
             }
             None => {
                 let unknown = Value::Unknown;
-                table.row(&[address, unknown, interface, known.state.into(), unknown]);
+                table.row(&[address, unknown, interface, neighbour.state.into(), unknown]);
             }
         }
     });

@@ -1,27 +1,27 @@
 //! `net mdns`: the node's name on its links.
 
-use crate::net::mdns::State;
+use crate::net::mdns::MdnsState;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "net",
     actions! {
-        "mdns" [] "show the node's name in multicast DNS", LOOK, look(show);
+        "mdns" [] "show the node's name in multicast DNS", READ_ONLY, read_only(show);
     },
 )];
 
-fn show(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut fields = report.fields("mdns");
-    let Some(responder) = around.get::<Network>().mdns.responder() else {
+    let Some(responder) = cx.get::<Network>().mdns.responder() else {
         fields.text("state", "off");
         return Ok(());
     };
     let state = match responder.state {
-        State::Silent => "waiting for a query",
-        State::Probing(..) => "probing",
-        State::Claimed(..) => "claimed",
+        MdnsState::Silent => "waiting for a query",
+        MdnsState::Probing(..) => "probing",
+        MdnsState::Claimed(..) => "claimed",
     };
     fields
         .text("state", state)

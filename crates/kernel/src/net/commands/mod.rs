@@ -8,9 +8,9 @@ pub mod quic;
 pub mod services;
 pub mod sockets;
 
-use crate::subsystem::Rows;
+use crate::subsystem::CommandTable;
 
-pub const ROWS: &[Rows] = &[
+pub const ROWS: &[CommandTable] = &[
     interfaces::ROWS,
     dhcp::ROWS,
     firewall::ROWS,

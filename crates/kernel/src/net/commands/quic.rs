@@ -7,15 +7,15 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "net",
     actions! {
-        "quic" [] "show the ports and counters of QUIC and HTTP/3", LOOK, look(show);
+        "quic" [] "show the ports and counters of QUIC and HTTP/3", READ_ONLY, read_only(show);
     },
 )];
 
-fn show(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let http3 = &around.get::<Network>().quic.http3;
+fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let http3 = &cx.get::<Network>().quic.http3;
     let (quic, shared) = (&http3.quic, &http3.quic.shared);
     let ports: Vec<_> = quic.listeners.keys().map(|port| port.to_string()).collect();
     let failure = shared

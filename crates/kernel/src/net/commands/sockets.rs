@@ -7,14 +7,14 @@ use core::fmt;
 use core::net::IpAddr;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
-use rayos_tcp::{ConnectionFilter, ConnectionView, StateName, Tcp};
+use rayos_tcp::{ConnectionFilter, ConnectionView, Tcp, TcpState};
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "net",
     actions! {
-        "sockets" [optional("ADDRESS[:PORT]", Word::Text)] "show listening ports and connections",
-            LOOK, look(show);
-        "close" [required("ADDRESS[:PORT]", Word::Text)]
+        "sockets" [optional("ADDRESS[:PORT]", ArgumentKind::Text)] "show listening ports and connections",
+            READ_ONLY, read_only(show);
+        "close" [required("ADDRESS[:PORT]", ArgumentKind::Text)]
             "close TCP connections from or to an address", ADMINISTER, change(close);
     },
 )];
@@ -23,11 +23,11 @@ pub const ROWS: Rows = &[more(
 const CONNECTIONS_SHOWN: usize = 100;
 const PEERS_SHOWN: usize = 10;
 
-fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let filter = call.text(0).map(parse_filter).transpose()?;
-    let network = around.get::<Network>().view();
+    let network = cx.get::<Network>().view();
     let tcp = network.tcp();
-    let is_meant = |view: &ConnectionView| filter.is_none_or(|filter| filter.matches(view));
+    let is_selected = |view: &ConnectionView| filter.is_none_or(|filter| filter.matches(view));
     if filter.is_none() {
         let columns = &[
             "tenant", "address", "port", "queued", "received", "sent", "dropped",
@@ -44,10 +44,10 @@ fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
         listeners(tcp, report);
         totals(tcp, report);
     }
-    states(tcp, is_meant, report);
-    peers(tcp, is_meant, report);
+    states(tcp, is_selected, report);
+    peers(tcp, is_selected, report);
     let mut table = report.table("tcp connections", &["tenant", "local", "remote", "state"]);
-    let views = tcp.connections().map(|(_, view)| view).filter(is_meant);
+    let views = tcp.connections().map(|(_, view)| view).filter(is_selected);
     for connection in views.take(CONNECTIONS_SHOWN) {
         table.row(cells! {
             Value::Count(connection.tenant.index() as u64),
@@ -55,7 +55,10 @@ fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
             Value::Format(format_args!("{}", connection.remote)), connection.state.name()
         });
     }
-    let all = tcp.connections().filter(|(_, view)| is_meant(view)).count();
+    let all = tcp
+        .connections()
+        .filter(|(_, view)| is_selected(view))
+        .count();
     if all > CONNECTIONS_SHOWN {
         report.text("").line(format_args!(
             "{CONNECTIONS_SHOWN} of {all} connections shown; net sockets ADDRESS[:PORT] filters"
@@ -97,12 +100,12 @@ fn totals(tcp: &Tcp, report: &mut Report) {
         .count("syn_cookies_accepted", counters.cookies_accepted);
 }
 
-fn states(tcp: &Tcp, is_meant: impl Fn(&ConnectionView) -> bool, report: &mut Report) {
+fn states(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut Report) {
     let mut table = report.table("tcp states", &["state", "connections"]);
-    for state in StateName::ALL {
+    for state in TcpState::ALL {
         let all = tcp.connections().map(|(_, view)| view);
         let count = all
-            .filter(|view| view.state == state && is_meant(view))
+            .filter(|view| view.state == state && is_selected(view))
             .count();
         if count > 0 {
             table.row(&[state.name().into(), count.into()]);
@@ -111,22 +114,22 @@ fn states(tcp: &Tcp, is_meant: impl Fn(&ConnectionView) -> bool, report: &mut Re
 }
 
 /// Who has most connections, the greediest first.
-fn peers(tcp: &Tcp, is_meant: impl Fn(&ConnectionView) -> bool, report: &mut Report) {
+fn peers(tcp: &Tcp, is_selected: impl Fn(&ConnectionView) -> bool, report: &mut Report) {
     let mut table = report.table("tcp peers", &["address", "connections"]);
     let mut addresses: Vec<IpAddr> = Vec::new();
-    let most = tcp.connections().count();
-    if addresses.try_reserve_exact(most).is_err() {
+    let total = tcp.connections().count();
+    if addresses.try_reserve_exact(total).is_err() {
         return;
     }
-    let all = tcp.connections().map(|(_, view)| view).filter(is_meant);
+    let all = tcp.connections().map(|(_, view)| view).filter(is_selected);
     addresses.extend(all.map(|view| view.remote.address));
     addresses.sort_unstable();
     let mut shown = [None; PEERS_SHOWN];
     for run in addresses.chunk_by(|one, other| one == other) {
         let mut peer = Some((run.len(), run[0]));
-        for place in &mut shown {
-            if peer > *place {
-                core::mem::swap(place, &mut peer);
+        for slot in &mut shown {
+            if peer > *slot {
+                core::mem::swap(slot, &mut peer);
             }
         }
     }
@@ -135,20 +138,24 @@ fn peers(tcp: &Tcp, is_meant: impl Fn(&ConnectionView) -> bool, report: &mut Rep
     }
 }
 
-fn close(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn close(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
     let filter = parse_filter(word)?;
-    let all = around.get::<Network>().view().tcp().connections();
+    let all = cx.get::<Network>().view().tcp().connections();
     let count = all.filter(|(_, view)| filter.matches(view)).count();
     if count == 0 {
-        let word = call.shown(0);
+        let word = call.excerpt(0);
         return Err(Failure::new(format_args!(
             "no TCP connection from or to {word}"
         )));
     }
     report.fields("").value("closed", count);
-    around.get_mut::<Network>().tcp_mut().kill(filter);
-    Ok(Then::Done)
+    cx.get_mut::<Network>().tcp_mut().kill(filter);
+    Ok(CommandOutcome::Done)
 }
 
 fn parse_filter(word: &str) -> Result<ConnectionFilter, Failure> {

@@ -5,30 +5,30 @@
 
 use super::PORT_ADDRESSES_MAX;
 use super::headers::Mac;
-use super::port::Attachment;
+use super::port::PortPeer;
 use super::switch::{UPLINKS, uplink_of};
 use alloc::collections::BTreeMap;
 use rayos_base::time::Instant;
 
 #[derive(Default)]
-pub struct AddressTable {
+pub struct MacTable {
     /// By VLAN and address: where and when it was last seen.
-    pub all: BTreeMap<(u16, Mac), (Attachment, Instant)>,
+    pub entries: BTreeMap<(u16, Mac), (PortPeer, Instant)>,
     pub counts: [usize; UPLINKS],
     pub refused: u64,
 }
 
-impl AddressTable {
+impl MacTable {
     /// Says whether the address was somewhere else before.
-    pub fn learn(&mut self, now: Instant, key: (u16, Mac), at: Attachment) -> bool {
-        let has_moved = match self.all.get_mut(&key) {
+    pub fn learn(&mut self, now: Instant, key: (u16, Mac), at: PortPeer) -> bool {
+        let has_moved = match self.entries.get_mut(&key) {
             Some((known, seen)) if *known == at => {
                 *seen = now;
                 return false;
             }
             Some((known, _)) => {
                 self.counts[uplink_of(known.index())] -= 1;
-                self.all.remove(&key);
+                self.entries.remove(&key);
                 true
             }
             None => false,
@@ -36,15 +36,15 @@ impl AddressTable {
         let count = &mut self.counts[uplink_of(at.index())];
         if *count < PORT_ADDRESSES_MAX {
             *count += 1;
-            self.all.insert(key, (at, now));
+            self.entries.insert(key, (at, now));
         } else {
             self.refused += 1;
         }
         has_moved
     }
 
-    pub fn forget(&mut self, is_stale: impl Fn(Attachment, Instant) -> bool) {
-        self.all.retain(|_, (at, seen)| {
+    pub fn remove_if(&mut self, is_stale: impl Fn(PortPeer, Instant) -> bool) {
+        self.entries.retain(|_, (at, seen)| {
             let is_stale = is_stale(*at, *seen);
             self.counts[uplink_of(at.index())] -= usize::from(is_stale);
             !is_stale

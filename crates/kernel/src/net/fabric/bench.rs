@@ -1,22 +1,22 @@
 //! `netio bench`: times the data path between two cards that are only memory.
 
-use super::headers::{Headers, Mac};
-use super::junction::BufferPool;
-use super::packet::Packet;
-use super::path::{BATCH, Path};
-use super::port::{Attachment, PortKind};
+use super::handoff::FabricPool;
+use super::headers::{FrameHeaders, Mac};
+use super::packet::FabricPacket;
+use super::path::{BATCH, DataPath};
+use super::port::{PortKind, PortPeer};
 use super::queues::Dequeued;
-use super::rewrite::{set_hardware, write_datagram_head};
+use super::rewrite::{set_macs, write_datagram_head};
 use super::switch::{NetworkState, Switch};
 use super::{Fabric, port::SwitchPort};
 use crate::net::network::Network;
-use crate::net::ports::Ports;
-use crate::subsystem::Around;
+use crate::net::nics::Nics;
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::hint::black_box;
 use core::net::{Ipv4Addr, SocketAddrV4};
-use rayos_base::network_port::{Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::network_port::{Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::report::Report;
 use rayos_base::time::{Clock, Duration};
 
@@ -27,21 +27,21 @@ const RECEIVER: Mac = Mac(0x0200_0000_0002);
 
 /// Both cards: what is sent comes home and is received again.
 #[derive(Default)]
-struct Loop {
+struct LoopbackNic {
     ready: Vec<Frame>,
     sent: Vec<(u8, Frame)>,
-    counters: PortCounters,
+    counters: NicCounters,
 }
 
-impl NetworkPort for Loop {
-    fn facts(&self) -> PortFacts {
-        PortFacts {
+impl NetworkPort for LoopbackNic {
+    fn info(&self) -> NicInfo {
+        NicInfo {
             name: "loop",
             hardware_address: [0; 6],
             is_link_up: true,
             mtu: 1500,
-            completes_checksums: false,
-            segments_bytes_max: 0,
+            has_checksum_offload: false,
+            tso_bytes_max: 0,
         }
     }
 
@@ -73,12 +73,12 @@ impl NetworkPort for Loop {
 
     fn flush(&mut self) {}
 
-    fn counters(&self) -> PortCounters {
+    fn counters(&self) -> NicCounters {
         self.counters
     }
 }
 
-impl Ports for Loop {
+impl Nics for LoopbackNic {
     fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
         (index < 2).then_some(self as &mut dyn NetworkPort)
     }
@@ -97,17 +97,17 @@ fn time(clock: &Clock, mut batch: impl FnMut()) -> Option<Duration> {
         .map(Duration::from_nanos)
 }
 
-fn bridge(around: &Around) -> Box<Fabric> {
-    let mut fabric = Box::new(Fabric::new(0, around.machine.watch(), 0));
+fn bridge(cx: &KernelContext) -> Box<Fabric> {
+    let mut fabric = Box::new(Fabric::new(0, cx.machine.clock_handle(), 0));
     let mut switch = Switch::new("bench", NetworkState::Active);
     switch
         .addresses
-        .learn(around.now(), (1, RECEIVER), Attachment::at(1));
+        .learn(cx.now(), (1, RECEIVER), PortPeer::at(1));
     fabric.switches.push(switch);
     fabric.ports[..2].fill_with(|| SwitchPort {
         network: Some(0),
         is_up: true,
-        ..SwitchPort::new(PortKind::Card, "loop")
+        ..SwitchPort::new(PortKind::Nic, "loop")
     });
     fabric
 }
@@ -122,9 +122,9 @@ fn time_steps(
     let parse = time(clock, || {
         keys.clear();
         keys.extend(black_box(&*frames).iter().filter_map(|frame| {
-            let mut headers = Headers::default();
+            let mut headers = FrameHeaders::default();
             headers
-                .read(Attachment::at(0), frame)
+                .read(PortPeer::at(0), frame)
                 .ok()
                 .map(|()| headers.key)
         }));
@@ -138,7 +138,7 @@ fn time_steps(
     let (queues, store) = (&mut fabric.ports[1].queues, &mut fabric.store);
     let queue = time(clock, || {
         for frame in frames.drain(..) {
-            let pushed = queues.push(store, Packet::new(0, frame));
+            let pushed = queues.push(store, FabricPacket::new(0, frame));
             invariant!(pushed.is_ok(), "an empty store has no room for a batch");
         }
         while let Some(Dequeued::Send(packet)) = queues.pop(now, store) {
@@ -149,29 +149,29 @@ fn time_steps(
 }
 
 /// `None` without memory for the frames.
-pub fn run(network: &mut Network, around: &mut Around, report: &mut Report) -> Option<()> {
-    let (mut pool, mut cards) = (BufferPool::default(), Loop::default());
+pub fn run(network: &mut Network, cx: &mut KernelContext, report: &mut Report) -> Option<()> {
+    let (mut pool, mut nics) = (FabricPool::default(), LoopbackNic::default());
     // RFC 2544 reserves these addresses.
     let end = |host, port| SocketAddrV4::new(Ipv4Addr::new(198, 18, 0, host), port);
-    cards.ready.extend((0..BATCH as u16).map_while(|flow| {
+    nics.ready.extend((0..BATCH as u16).map_while(|flow| {
         let mut frame = pool.take(FRAME_BYTES)?;
-        set_hardware(frame.bytes_mut(), SENDER, RECEIVER);
+        set_macs(frame.bytes_mut(), SENDER, RECEIVER);
         write_datagram_head(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
         Some(frame)
     }));
-    let measured = (cards.ready.len() == BATCH).then(|| {
-        let (clock, now, mut fabric) = (around.machine.watch(), around.now(), bridge(around));
+    let measured = (nics.ready.len() == BATCH).then(|| {
+        let (clock, now, mut fabric) = (cx.machine.clock_handle(), cx.now(), bridge(cx));
         // The node's own frames must not take this path.
-        let own = core::mem::take(&mut network.stack.junction.waiting);
-        let mut path = Path {
+        let own = core::mem::take(&mut network.stack.handoff.waiting);
+        let mut path = DataPath {
             fabric: &mut fabric,
-            inlet: network.inlet(now, &mut cards, &mut around.handlers),
+            rx: network.rx(now, &mut nics, &mut cx.handlers),
             now,
         };
         let whole = time(&clock, || _ = path.receive_batch(0));
-        network.stack.junction.waiting = own;
-        let [parse, look_up, queue] = time_steps(&clock, &mut fabric, &mut cards.ready);
-        let forwarded = cards.counters.sent_frames;
+        network.stack.handoff.waiting = own;
+        let [parse, look_up, queue] = time_steps(&clock, &mut fabric, &mut nics.ready);
+        let forwarded = nics.counters.sent_frames;
         report
             .fields("per packet")
             .value("parse_ns", parse)
@@ -184,6 +184,6 @@ pub fn run(network: &mut Network, around: &mut Around, report: &mut Report) -> O
             )
             .count("forwarded", forwarded);
     });
-    cards.ready.into_iter().for_each(|it| pool.put(it));
+    nics.ready.into_iter().for_each(|it| pool.put(it));
     measured
 }

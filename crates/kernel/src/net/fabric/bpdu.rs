@@ -1,23 +1,23 @@
 //! The messages of the spanning tree (IEEE 802.1D-2004, clause 9).
 
 use super::headers::{Mac, array_at, word_at};
-use super::rewrite::{put, set_hardware};
+use super::rewrite::{put, set_macs};
 
-pub const BRIDGES: Mac = Mac(0x0180_c200_0000);
+pub const BRIDGE_GROUP: Mac = Mac(0x0180_c200_0000);
 /// The LLC header, and protocol 0.
 const PREAMBLE: [u8; 5] = [0x42, 0x42, 3, 0, 0];
 
-pub const CHANGE: u8 = 1;
+pub const TOPOLOGY_CHANGE: u8 = 1;
 pub const PROPOSAL: u8 = 2;
 pub const ROLE_SHIFT: u8 = 2;
 pub const LEARNING: u8 = 0x10;
 pub const FORWARDING: u8 = 0x20;
 pub const AGREEMENT: u8 = 0x40;
-pub const CHANGE_HEARD: u8 = 0x80;
+pub const TOPOLOGY_CHANGE_ACK: u8 = 0x80;
 
 /// A way to the root; the lower one is the better one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct RootPath {
+pub struct PriorityVector {
     pub root: u64,
     pub cost: u32,
     pub bridge: u64,
@@ -26,7 +26,7 @@ pub struct RootPath {
 
 /// In seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct TreeTimes {
+pub struct StpTimes {
     pub age: u8,
     pub max_age: u8,
     pub hello: u8,
@@ -39,15 +39,15 @@ pub enum BpduKind {
     Rapid,
     /// A classic bridge says that the topology has changed, and nothing else.
     #[default]
-    Notice,
+    Tcn,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Bpdu {
     pub kind: BpduKind,
     pub flags: u8,
-    pub path: RootPath,
-    pub times: TreeTimes,
+    pub path: PriorityVector,
+    pub times: StpTimes,
 }
 
 impl Bpdu {
@@ -57,18 +57,18 @@ impl Bpdu {
             .strip_prefix(&PREAMBLE)?;
         let (kind, mask) = match array_at(body, 0)? {
             [_, 0x80] => return Some(Self::default()),
-            [_, 0] => (BpduKind::Classic, CHANGE | CHANGE_HEARD),
+            [_, 0] => (BpduKind::Classic, TOPOLOGY_CHANGE | TOPOLOGY_CHANGE_ACK),
             [2..=u8::MAX, 2] => (BpduKind::Rapid, u8::MAX),
             _ => return None,
         };
         let [age, _, max_age, _, hello, _, forward_delay, _] = array_at(body, 25)?;
-        let path = RootPath {
+        let path = PriorityVector {
             root: u64::from_be_bytes(array_at(body, 3)?),
             cost: u32::from_be_bytes(array_at(body, 11)?),
             bridge: u64::from_be_bytes(array_at(body, 15)?),
             port: word_at(body, 23)?,
         };
-        let times = TreeTimes {
+        let times = StpTimes {
             age,
             max_age: max_age.clamp(6, 40),
             hello: hello.clamp(1, 10),
@@ -86,7 +86,7 @@ impl Bpdu {
         let (version, kind, length) = match self.kind {
             BpduKind::Classic => (0, 0, 38),
             BpduKind::Rapid => (2, 2, 39),
-            BpduKind::Notice => (0, 0x80, 7),
+            BpduKind::Tcn => (0, 0x80, 7),
         };
         let Self { path, times, .. } = self;
         let parts: [&[u8]; 7] = [
@@ -107,13 +107,13 @@ impl Bpdu {
             ],
         ];
         let mut frame = [0; 60];
-        set_hardware(&mut frame, from, BRIDGES);
+        set_macs(&mut frame, from, BRIDGE_GROUP);
         put(&mut frame, 12, length as u16);
-        for (place, byte) in frame[14..14 + length]
+        for (slot, byte) in frame[14..14 + length]
             .iter_mut()
             .zip(parts.into_iter().flatten())
         {
-            *place = *byte;
+            *slot = *byte;
         }
         frame
     }

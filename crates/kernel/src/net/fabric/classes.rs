@@ -4,14 +4,14 @@ use rayos_base::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 /// Queues of a port; higher ones go first. The classes have 1 to 6.
-pub const LANES: usize = 8;
+pub const PORT_QUEUES: usize = 8;
 /// Frames for an address that the switch does not know.
-pub const UNKNOWN_LANE: u8 = 0;
+pub const UNKNOWN_UNICAST_QUEUE: u8 = 0;
 /// The spanning tree's messages, which no sender can crowd out.
-pub const SWITCH_LANE: u8 = 7;
+pub const BPDU_QUEUE: u8 = 7;
 
 /// What each queue carries: its name, its DSCP (RFC 4594), and its priority in a VLAN tag.
-pub const LANE_MARKS: [(&str, u8, u8); LANES] = [
+pub const QUEUE_MARKS: [(&str, u8, u8); PORT_QUEUES] = [
     ("unknown address", 0, 0),
     ("background", 8, 1),
     ("standard", 0, 0),
@@ -23,7 +23,7 @@ pub const LANE_MARKS: [(&str, u8, u8); LANES] = [
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Class {
+pub enum TrafficClass {
     Background = 1,
     Standard,
     Interactive,
@@ -32,7 +32,7 @@ pub enum Class {
     Control,
 }
 
-impl Class {
+impl TrafficClass {
     pub const ALL: [Self; 6] = [
         Self::Control,
         Self::Voice,
@@ -42,7 +42,7 @@ impl Class {
         Self::Background,
     ];
 
-    pub const fn of_dscp(dscp: u8) -> Self {
+    pub const fn from_dscp(dscp: u8) -> Self {
         match dscp {
             1 | 8..16 => Self::Background,
             0..8 => Self::Standard,
@@ -58,16 +58,16 @@ impl Class {
     }
 
     #[inline]
-    pub const fn lane(self) -> u8 {
+    pub const fn queue(self) -> u8 {
         self as u8
     }
 
     pub const fn name(self) -> &'static str {
-        LANE_MARKS[self as usize].0
+        QUEUE_MARKS[self as usize].0
     }
 
     pub const fn dscp(self) -> u8 {
-        LANE_MARKS[self as usize].1
+        QUEUE_MARKS[self as usize].1
     }
 }
 
@@ -78,14 +78,14 @@ const BURST: Duration = Duration::from_millis(100);
 
 /// A rate. Unlike a token bucket it lets a frame of any size pass, and pays for it afterwards.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Pace {
+pub struct RateShaper {
     /// `None` is unlimited; never 0.
     pub bytes_per_s: Option<u64>,
     #[serde(skip)]
     paid_at_ns: u64,
 }
 
-impl Pace {
+impl RateShaper {
     pub const fn new(bytes_per_s: Option<u64>) -> Self {
         Self {
             bytes_per_s,
@@ -94,7 +94,7 @@ impl Pace {
     }
 
     #[inline]
-    pub fn time_of(&self, bytes: usize) -> Duration {
+    pub fn transmit_time(&self, bytes: usize) -> Duration {
         Duration::from_nanos(
             self.bytes_per_s
                 .map_or(0, |rate| bytes as u64 * 1_000_000_000 / rate.max(1)),
@@ -106,18 +106,18 @@ impl Pace {
     pub fn ready_at(&self, debt_bytes: usize) -> Instant {
         Instant::from_nanos(
             self.paid_at_ns
-                .saturating_sub(self.time_of(debt_bytes).as_nanos()),
+                .saturating_sub(self.transmit_time(debt_bytes).as_nanos()),
         )
     }
 
     #[inline]
     pub fn charge(&mut self, now: Instant, bytes: usize) {
         let earliest = now.as_nanos().saturating_sub(CATCH_UP.as_nanos());
-        self.paid_at_ns = self.paid_at_ns.max(earliest) + self.time_of(bytes).as_nanos();
+        self.paid_at_ns = self.paid_at_ns.max(earliest) + self.transmit_time(bytes).as_nanos();
     }
 
     /// Charges for a frame that cannot wait, unless it is over the limit.
-    pub fn maybe_admit(&mut self, now: Instant, bytes: usize) -> bool {
+    pub fn try_admit(&mut self, now: Instant, bytes: usize) -> bool {
         let is_within = self.ready_at(0) <= now + BURST;
         if is_within {
             self.charge(now, bytes);

@@ -5,7 +5,7 @@ use rayos_base::time::{Duration, Instant};
 const TARGET: Duration = Duration::from_millis(5);
 const INTERVAL: Duration = Duration::from_millis(100);
 /// A queue that fills again so soon is dropped from at the rate that worked last time.
-const REMEMBERED: Duration = Duration::from_millis(1600);
+const RESUME_WINDOW: Duration = Duration::from_millis(1600);
 
 #[derive(Clone, Copy, Default)]
 pub struct Codel {
@@ -18,8 +18,8 @@ pub struct Codel {
 
 impl Codel {
     /// Is the packet that has just left the queue to be dropped?
-    pub fn drops(&mut self, now: Instant, waited: Duration, is_last: bool) -> bool {
-        if waited < TARGET || is_last {
+    pub fn should_drop(&mut self, now: Instant, sojourn: Duration, is_last: bool) -> bool {
+        if sojourn < TARGET || is_last {
             (self.above_since, self.is_dropping) = (None, false);
             return false;
         }
@@ -33,7 +33,7 @@ impl Codel {
                 at
             }
             None => {
-                let is_recent = self.drop_at.is_some_and(|at| now < at + REMEMBERED);
+                let is_recent = self.drop_at.is_some_and(|at| now < at + RESUME_WINDOW);
                 self.count = if is_recent {
                     (self.count - self.count_at_start).max(1)
                 } else {

@@ -18,7 +18,7 @@ use rayos_tcp::ServicePorts;
 const LINGER: Duration = Duration::from_secs(10);
 
 /// A container's place in a network, which cannot be deleted meanwhile.
-pub struct NetworkSeat {
+pub struct NetworkAttachment {
     network: usize,
     pub address: Ipv4Addr,
     pub listeners: ServicePorts,
@@ -31,14 +31,14 @@ impl Network {
         now: Instant,
         (network, name): (&str, &str),
         ports: &[u16],
-        patience: Duration,
-    ) -> Result<NetworkSeat, &'static str> {
+        timeout: Duration,
+    ) -> Result<NetworkAttachment, &'static str> {
         const NO_POOL: &str = "it gives out no addresses; create one with --nat or --subnet";
         let fabric = self.fabric.as_deref_mut().ok_or(NO_NETWORK)?;
         let network = fabric.find(network)?;
         let switch = &mut fabric.switches[network];
         refuse_if([(
-            switch.wanted == NetworkState::Deactivating,
+            switch.admin_state == NetworkState::Deactivating,
             "it is being deleted",
         )])?;
         let gateway = switch.gateway.as_mut().ok_or(NO_POOL)?;
@@ -52,45 +52,47 @@ impl Network {
         interface.floating.retain(|it| *it != address);
         interface.floating.push(address.into());
         fabric.is_changed = true;
-        let mut seat = NetworkSeat {
+        let mut attachment = NetworkAttachment {
             network,
             address,
             listeners: ServicePorts::at(address.into()),
             ports: Vec::new(),
         };
         for port in ports {
-            if let Err(why) = self.open_service(&mut seat.listeners, *port, patience) {
-                seat.listeners.unlisten(&mut self.tcp, *port);
-                self.leave(now, seat);
-                return Err(why);
+            if let Err(error) = self.open_service(&mut attachment.listeners, *port, timeout) {
+                attachment.listeners.unlisten(&mut self.tcp, *port);
+                self.leave(now, attachment);
+                return Err(error);
             }
-            seat.ports.push(*port);
+            attachment.ports.push(*port);
         }
-        Ok(seat)
+        Ok(attachment)
     }
 
-    pub fn leave(&mut self, now: Instant, mut seat: NetworkSeat) {
-        for port in seat.ports {
-            seat.listeners.unlisten(&mut self.tcp, port);
-            self.stack.firewall.withdraw(Tenant::KERNEL, TCP, port);
+    pub fn leave(&mut self, now: Instant, mut attachment: NetworkAttachment) {
+        for port in attachment.ports {
+            attachment.listeners.unlisten(&mut self.tcp, port);
+            self.stack.firewall.close_port(Tenant::KERNEL, TCP, port);
         }
         let gateway = self
             .fabric_mut()
-            .and_then(|it| it.switches[seat.network].gateway.as_mut());
-        if let Some(lease) = gateway.and_then(|it| it.leases.as_mut()?.all.get_mut(&seat.address)) {
+            .and_then(|it| it.switches[attachment.network].gateway.as_mut());
+        if let Some(lease) =
+            gateway.and_then(|it| it.leases.as_mut()?.entries.get_mut(&attachment.address))
+        {
             lease.name.clear();
             lease.expires = now + LINGER;
         }
     }
 
-    fn switch_of(&self, seat: &NetworkSeat) -> Option<(&Switch, &Gateway)> {
-        let switch = &self.fabric()?.switches[seat.network];
+    fn switch_of(&self, attachment: &NetworkAttachment) -> Option<(&Switch, &Gateway)> {
+        let switch = &self.fabric()?.switches[attachment.network];
         Some((switch, switch.gateway.as_ref()?))
     }
 
     /// The address of `HOST` or `HOST.NETWORK.internal` in that network.
-    pub fn find_neighbour(&self, seat: &NetworkSeat, name: &str) -> Option<IpAddr> {
-        let (switch, gateway) = self.switch_of(seat)?;
+    pub fn find_neighbour(&self, attachment: &NetworkAttachment, name: &str) -> Option<IpAddr> {
+        let (switch, gateway) = self.switch_of(attachment)?;
         let host = name.strip_suffix(&alloc::format!(".{}.{DOMAIN}", switch.name));
         let host = Some(host.unwrap_or(name)).filter(|it| !it.is_empty())?;
         gateway.leases.as_ref()?.find(host).map(IpAddr::from)
@@ -98,13 +100,13 @@ impl Network {
 
     /// Is it a host of that network, or a port of a container there? The node's services, which listen at all of its
     /// addresses, are neither.
-    pub fn is_neighbour(&self, seat: &NetworkSeat, to: Endpoint) -> bool {
+    pub fn is_neighbour(&self, attachment: &NetworkAttachment, to: Endpoint) -> bool {
         let is_inside = self
-            .switch_of(seat)
+            .switch_of(attachment)
             .is_some_and(|(switch, it)| switch.is_running() && it.subnet.contains(to.address));
         let mut listeners = self.tcp.listeners();
         is_inside
-            && (!self.is_own(to.address)
+            && (!self.is_local_address(to.address)
                 || listeners.any(|it| (it.address, it.port) == (Some(to.address), to.port)))
     }
 }

@@ -3,19 +3,19 @@
 //! Invariant: a card lends only a part of its buffers, so that a slow port never stops it from
 //! receiving. Beyond that, the longest queue loses its oldest packet.
 
-use super::classes::LANE_MARKS;
+use super::classes::QUEUE_MARKS;
+use super::drop_reason::FabricDrop;
 use super::headers::{
-    ETHERNET_BYTES, Headers, IPV4, IPV6, Mac, TAG_BYTES, VLAN_TAG, array_at, word_at,
+    ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, VLAN_TAG, array_at, word_at,
 };
-use super::loss::Loss;
-use super::packet::{Packet, tcp_payload_start};
-use super::path::Path;
-use super::port::{Attachment, PortKind};
+use super::packet::{FabricPacket, tcp_payload_start};
+use super::path::DataPath;
+use super::port::{PortKind, PortPeer};
 use super::queues::Dequeued;
 use super::tunnel::ALL_PEERS;
-use super::{CARDS, PACKET_BUFFERS_MAX, POOL, rewrite};
+use super::{NICS, PACKET_BUFFERS_MAX, POOL, rewrite};
 use crate::net::ip::IPV6_HEADER_BYTES;
-use crate::net::{segments, transport};
+use crate::net::{segmentation, transport};
 use rayos_base::network_port::Offload;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::protocol::TCP;
@@ -23,44 +23,44 @@ use rayos_socket::packet::protocol::TCP;
 /// Frames that a device has at a time; the rest waits where a scheduler can choose.
 const IN_FLIGHT_MAX: usize = 128;
 /// A busy device is looked at again after as long as it has been silent, within these bounds.
-const LOOK_AGAIN: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(10));
+const BUSY_BACKOFF: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(10));
 /// A row of segments that takes a shaped port longer is cut, so that others get in between.
-const ROW_LASTS_MAX: Duration = Duration::from_micros(250);
+const TSO_DURATION_MAX: Duration = Duration::from_micros(250);
 /// As in Linux; smaller segments only serve to multiply frames.
-const SEGMENT_BYTES_LEAST: u16 = 48;
+const SEGMENT_BYTES_MIN: u16 = 48;
 
-impl Path<'_> {
+impl DataPath<'_> {
     /// Sends a frame without a tag out of a port of its switch.
     #[inline]
-    pub(super) fn emit(&mut self, to: Attachment, vlan: u16, mut packet: Packet) {
-        packet.label.peer = to.peer;
+    pub(super) fn emit(&mut self, to: PortPeer, vlan: u16, mut packet: FabricPacket) {
+        packet.metadata.peer = to.peer;
         if self.fabric.ports[to.index()].settings.untagged != Some(vlan) {
-            let (_, _, priority) = LANE_MARKS[usize::from(packet.label.lane)];
+            let (_, _, priority) = QUEUE_MARKS[usize::from(packet.metadata.queue)];
             if rewrite::add_tag(&mut packet.frame, vlan, priority).is_none() {
-                return self.lose(to.index(), packet, Loss::TooLarge);
+                return self.drop_packet(to.index(), packet, FabricDrop::TooLarge);
             }
         }
         self.send(to.index(), packet);
     }
 
     /// The last port gets the frame itself.
-    pub(super) fn flood(&mut self, from: usize, vlan: u16, packet: Packet) {
+    pub(super) fn flood(&mut self, from: usize, vlan: u16, packet: FabricPacket) {
         self.fabric.counters.flooded += 1;
         let to = Mac::of(array_at(packet.frame.bytes(), 0).unwrap_or_default());
         let mut last = None;
         for index in 0..self.fabric.ports.len() {
             // The switch knows the addresses of its workloads, so they never see frames for others.
-            if !(self.fabric.leads(from, index, vlan)
-                && (to.is_group() || self.fabric.ports[index].is_uplink()))
+            if !(self.fabric.can_forward(from, index, vlan)
+                && (to.is_multicast() || self.fabric.ports[index].is_uplink()))
             {
                 continue;
             }
             if self.is_for_node(index, vlan, to)
                 && let Some(copy) = self.copy(&packet)
             {
-                self.give_to_stack(index, copy);
+                self.deliver_to_stack(index, copy);
             }
-            if let Some(earlier) = last.replace(Attachment::behind(index, ALL_PEERS))
+            if let Some(earlier) = last.replace(PortPeer::with_peer(index, ALL_PEERS))
                 && let Some(copy) = self.copy(&packet)
             {
                 self.emit(earlier, vlan, copy);
@@ -73,39 +73,39 @@ impl Path<'_> {
     }
 
     /// Sends a frame as it is.
-    pub(super) fn send(&mut self, index: usize, mut packet: Packet) {
+    pub(super) fn send(&mut self, index: usize, mut packet: FabricPacket) {
         let (port, bytes) = (&self.fabric.ports[index], packet.frame.len());
         let excess = packet
             .wire_bytes()
-            .saturating_sub(ETHERNET_BYTES + port.abilities.mtu);
+            .saturating_sub(ETHERNET_BYTES + port.capabilities.mtu);
         if !port.is_up {
-            return self.lose(index, packet, Loss::Blocked);
+            return self.drop_packet(index, packet, FabricDrop::Blocked);
         }
         if excess > 0
             && (excess > usize::from(TAG_BYTES)
                 || word_at(packet.frame.bytes(), 12) != Some(VLAN_TAG))
         {
-            return self.lose(index, packet, Loss::TooLarge);
+            return self.drop_packet(index, packet, FabricDrop::TooLarge);
         }
         match packet.frame.pending {
             Offload::Segments { segment_bytes, .. }
-                if bytes > port.abilities.segments_bytes_max
-                    || port.queues.pace.time_of(bytes) > ROW_LASTS_MAX
+                if bytes > port.capabilities.segments_bytes_max
+                    || port.queues.shaper.transmit_time(bytes) > TSO_DURATION_MAX
 // The pool has too few large buffers to let them wait.
-|| port.is_shaped && usize::from(packet.home) == POOL =>
+|| port.is_shaped && usize::from(packet.owner) == POOL =>
             {
                 return match self.send_segments(index, &packet, segment_bytes) {
                     Some(()) => self.recycle(packet),
-                    None => self.lose(index, packet, Loss::Malformed),
+                    None => self.drop_packet(index, packet, FabricDrop::Malformed),
                 };
             }
-            Offload::Checksum { .. } if !port.abilities.completes_checksums => {
+            Offload::Checksum { .. } if !port.capabilities.completes_checksums => {
                 rewrite::complete_checksum(&mut packet.frame)
             }
             _ => {}
         }
         let must_wait = port.is_shaped || port.queues.count > 0;
-        match must_wait || index < CARDS && (self.is_busy(index) || !self.may_lend(packet.home)) {
+        match must_wait || index < NICS && (self.is_busy(index) || !self.may_lend(packet.owner)) {
             true => self.enqueue(index, packet),
             false => self.deliver(index, packet),
         }
@@ -113,10 +113,15 @@ impl Path<'_> {
 
     /// Does what a card with TSO would.
     #[inline(never)]
-    fn send_segments(&mut self, index: usize, row: &Packet, segment_bytes: u16) -> Option<()> {
-        let mut headers = Headers::default();
-        headers.read(Attachment::default(), &row.frame).ok()?;
-        let Headers {
+    fn send_segments(
+        &mut self,
+        index: usize,
+        original: &FabricPacket,
+        segment_bytes: u16,
+    ) -> Option<()> {
+        let mut headers = FrameHeaders::default();
+        headers.read(PortPeer::default(), &original.frame).ok()?;
+        let FrameHeaders {
             key,
             ip,
             transport: tcp,
@@ -124,11 +129,11 @@ impl Path<'_> {
             ..
         } = headers;
         let [source, destination] = key.addresses().filter(|_| key.protocol == TCP)?;
-        let bytes = &row.frame.bytes()[..end];
+        let bytes = &original.frame.bytes()[..end];
         let (head, payload) = bytes.split_at_checked(tcp_payload_start(bytes, tcp))?;
-        let size = usize::from(segment_bytes.max(SEGMENT_BYTES_LEAST));
-        for (number, piece) in payload.chunks(size).enumerate() {
-            let Some(mut segment) = self.packet_of(head, piece) else {
+        let size = usize::from(segment_bytes.max(SEGMENT_BYTES_MIN));
+        for (number, chunk) in payload.chunks(size).enumerate() {
+            let Some(mut segment) = self.packet_of(head, chunk) else {
                 break;
             };
             let bytes = segment.frame.bytes_mut();
@@ -141,14 +146,14 @@ impl Path<'_> {
             } else {
                 rewrite::put(bytes, ip + 4, (length - IPV6_HEADER_BYTES) as u16);
             }
-            segments::adapt(
+            segmentation::adjust_header(
                 &mut bytes[tcp..],
                 number * size,
                 (number + 1) * size >= payload.len(),
             );
             segment.frame.pending =
-                transport::seal((source, destination), TCP, &mut bytes[tcp..], tcp, true);
-            segment.label = row.label;
+                transport::fill_checksum((source, destination), TCP, &mut bytes[tcp..], tcp, true);
+            segment.metadata = original.metadata;
             self.send(index, segment);
         }
         Some(())
@@ -157,23 +162,23 @@ impl Path<'_> {
     #[inline]
     fn is_busy(&self, index: usize) -> bool {
         self.fabric
-            .cards
+            .nics
             .get(index)
             .is_some_and(|it| it.in_flight >= IN_FLIGHT_MAX)
     }
 
     #[inline]
-    fn may_lend(&self, home: u8) -> bool {
-        self.fabric.lent[usize::from(home)] < self.fabric.lendable[usize::from(home)]
+    fn may_lend(&self, owner: u8) -> bool {
+        self.fabric.lent[usize::from(owner)] < self.fabric.lendable[usize::from(owner)]
     }
 
     #[inline(never)]
-    fn enqueue(&mut self, index: usize, packet: Packet) {
-        let home = packet.home;
-        if !self.may_lend(home) {
-            self.take_back();
+    fn enqueue(&mut self, index: usize, packet: FabricPacket) {
+        let owner = packet.owner;
+        if !self.may_lend(owner) {
+            self.reclaim_buffers();
         }
-        let may_lend = self.may_lend(home);
+        let may_lend = self.may_lend(owner);
         if !may_lend || self.fabric.store.used() == PACKET_BUFFERS_MAX {
             let ports = self
                 .fabric
@@ -181,79 +186,80 @@ impl Path<'_> {
                 .iter()
                 .enumerate()
                 .filter(|(_, it)| it.queues.count > 0);
-            let helps = |it: &Packet| may_lend || it.home == home;
+            let is_evictable = |it: &FabricPacket| may_lend || it.owner == owner;
             match ports
                 .filter_map(|(port, it)| {
-                    Some((it.queues.longest(&self.fabric.store, helps)?, port))
+                    Some((it.queues.longest(&self.fabric.store, is_evictable)?, port))
                 })
                 .max()
             {
-                Some(((_, lane), port)) => self.evict(port, lane, Loss::QueueFull),
-                None => return self.lose(index, packet, Loss::QueueFull),
+                Some(((_, queue), port)) => self.evict(port, queue, FabricDrop::QueueFull),
+                None => return self.drop_packet(index, packet, FabricDrop::QueueFull),
             }
         }
         match self.fabric.ports[index]
             .queues
             .push(&mut self.fabric.store, packet)
         {
-            Ok(()) => self.fabric.lent[usize::from(home)] += 1,
-            Err(packet) => self.lose(index, packet, Loss::QueueFull),
+            Ok(()) => self.fabric.lent[usize::from(owner)] += 1,
+            Err(packet) => self.drop_packet(index, packet, FabricDrop::QueueFull),
         }
     }
 
-    fn evict(&mut self, index: usize, lane: usize, loss: Loss) {
+    fn evict(&mut self, index: usize, queue: usize, reason: FabricDrop) {
         if let Some(packet) = self.fabric.ports[index]
             .queues
-            .take(&mut self.fabric.store, lane)
+            .take(&mut self.fabric.store, queue)
         {
-            self.fabric.lent[usize::from(packet.home)] -= 1;
-            self.lose(index, packet, loss);
+            self.fabric.lent[usize::from(packet.owner)] -= 1;
+            self.drop_packet(index, packet, reason);
         }
     }
 
     pub(super) fn drop_queued(&mut self, index: usize) {
-        while let Some((_, lane)) = self.fabric.ports[index]
+        while let Some((_, queue)) = self.fabric.ports[index]
             .queues
             .longest(&self.fabric.store, |_| true)
         {
-            self.evict(index, lane, Loss::Blocked);
+            self.evict(index, queue, FabricDrop::Blocked);
         }
     }
 
     #[inline]
-    fn deliver(&mut self, index: usize, packet: Packet) {
+    fn deliver(&mut self, index: usize, packet: FabricPacket) {
         let port = &mut self.fabric.ports[index];
         port.sent += 1;
-        port.queues.shares[usize::from(packet.label.lane)].sent_bytes += packet.frame.len() as u64;
-        let Some(card) = self.fabric.cards.get_mut(index) else {
-            return self.deliver_here(index, packet);
+        port.queues.shares[usize::from(packet.metadata.queue)].sent_bytes +=
+            packet.frame.len() as u64;
+        let Some(nic) = self.fabric.nics.get_mut(index) else {
+            return self.deliver_virtual(index, packet);
         };
-        self.fabric.lent[usize::from(packet.home)] += 1;
-        card.in_flight += 1;
-        card.outbox.push(packet);
+        self.fabric.lent[usize::from(packet.owner)] += 1;
+        nic.in_flight += 1;
+        nic.outbox.push(packet);
     }
 
     #[inline(never)]
-    fn deliver_here(&mut self, index: usize, packet: Packet) {
+    fn deliver_virtual(&mut self, index: usize, packet: FabricPacket) {
         let fabric = &mut *self.fabric;
         fabric.flows.on_sent(
-            packet.label.flow,
-            (fabric.clock)().since(packet.label.since),
+            packet.metadata.flow,
+            (fabric.clock)().since(packet.metadata.arrived_at),
         );
         let port = &fabric.ports[index];
-        match (port.kind, port.network, port.hardware) {
+        match (port.kind, port.network, port.mac) {
             // A workload must not become the node's IPv6 router.
             (PortKind::Gateway, ..) if word_at(packet.frame.bytes(), 12) == Some(IPV6) => {
                 self.recycle(packet)
             }
-            (PortKind::Gateway, Some(network), _) => self.give_to_stack(CARDS + network, packet),
+            (PortKind::Gateway, Some(network), _) => self.deliver_to_stack(NICS + network, packet),
             (PortKind::Tunnel, Some(network), _) => self.enter_tunnel(network, index, packet),
             (_, _, Some(to))
                 if self
-                    .inlet
-                    .out
+                    .rx
+                    .tx
                     .stack
-                    .stations
+                    .vm_nics
                     .deliver_to(to.bytes(), &packet.frame)
                     .is_some() =>
             {
@@ -261,7 +267,7 @@ impl Path<'_> {
                 fabric.has_more = true;
                 self.recycle(packet);
             }
-            _ => self.lose(index, packet, Loss::QueueFull),
+            _ => self.drop_packet(index, packet, FabricDrop::QueueFull),
         }
     }
 
@@ -269,10 +275,10 @@ impl Path<'_> {
     fn serve_queues(&mut self, index: usize) -> Option<Instant> {
         while self.fabric.ports[index].queues.count > 0 {
             if self.is_busy(index) {
-                let silent = self
+                let stalled = self
                     .now
-                    .since(*self.fabric.cards[index].busy_since.get_or_insert(self.now));
-                return Some(self.now + silent.clamp(LOOK_AGAIN.0, LOOK_AGAIN.1));
+                    .since(*self.fabric.nics[index].busy_since.get_or_insert(self.now));
+                return Some(self.now + stalled.clamp(BUSY_BACKOFF.0, BUSY_BACKOFF.1));
             }
             let (packet, is_late) = match self.fabric.ports[index]
                 .queues
@@ -282,9 +288,9 @@ impl Path<'_> {
                 Dequeued::Send(packet) => (packet, false),
                 Dequeued::Drop(packet) => (packet, true),
             };
-            self.fabric.lent[usize::from(packet.home)] -= 1;
+            self.fabric.lent[usize::from(packet.owner)] -= 1;
             match is_late {
-                true => self.lose(index, packet, Loss::Delay),
+                true => self.drop_packet(index, packet, FabricDrop::Delay),
                 false => self.deliver(index, packet),
             }
         }
@@ -293,24 +299,24 @@ impl Path<'_> {
 
     /// Ends a batch: serves the queues, and tells the devices.
     pub(super) fn flush(&mut self) {
-        self.take_own();
+        self.drain_stack_frames();
         self.fabric.serve_at = None;
         if self.fabric.store.used() > 0 {
-            self.take_back();
+            self.reclaim_buffers();
             self.fabric.serve_at = (0..self.fabric.ports.len())
                 .filter_map(|it| self.serve_queues(it))
                 .min();
         }
-        for card in 0..CARDS {
-            if !self.fabric.cards[card].outbox.is_empty() {
-                self.hand_to_card(card);
+        for nic in 0..NICS {
+            if !self.fabric.nics[nic].outbox.is_empty() {
+                self.transmit_outbox(nic);
             }
         }
-        self.take_back();
-        for (index, card) in self.fabric.cards.iter_mut().enumerate() {
+        self.reclaim_buffers();
+        for (index, nic) in self.fabric.nics.iter_mut().enumerate() {
             let lent = self.fabric.lent[index];
-            if core::mem::replace(&mut card.known_lent, lent) + lent > 0
-                && let Some(port) = self.inlet.out.ports.port(index)
+            if core::mem::replace(&mut nic.reported_lent, lent) + lent > 0
+                && let Some(port) = self.rx.tx.nics.port(index)
             {
                 port.set_lent(lent);
                 port.flush();
@@ -318,32 +324,39 @@ impl Path<'_> {
         }
     }
 
-    fn hand_to_card(&mut self, index: usize) {
+    fn transmit_outbox(&mut self, index: usize) {
         let fabric = &mut *self.fabric;
-        let (card, now) = (&mut fabric.cards[index], (fabric.clock)());
-        let mut port = self.inlet.out.ports.port(index);
-        for Packet { frame, home, label } in card.outbox.drain(..) {
-            fabric.flows.on_sent(label.flow, now.since(label.since));
+        let (nic, now) = (&mut fabric.nics[index], (fabric.clock)());
+        let mut port = self.rx.tx.nics.port(index);
+        for FabricPacket {
+            frame,
+            owner,
+            metadata,
+        } in nic.outbox.drain(..)
+        {
+            fabric
+                .flows
+                .on_sent(metadata.flow, now.since(metadata.arrived_at));
             let sent = match &mut port {
                 // The card wakes the stack when one of its own send buffers is free again.
-                Some(port) if label.is_own && usize::from(home) == index => {
+                Some(port) if metadata.is_own && usize::from(owner) == index => {
                     let offload = frame.pending;
                     port.transmit(frame, offload);
                     fabric.lent[index] -= 1;
-                    card.in_flight -= 1;
+                    nic.in_flight -= 1;
                     Ok(())
                 }
-                Some(port) => port.transmit_borrowed(frame, home),
+                Some(port) => port.transmit_borrowed(frame, owner),
                 None => Err(frame),
             };
             if let Err(frame) = sent {
-                card.in_flight -= 1;
-                fabric.losses[Loss::QueueFull as usize] += 1;
-                fabric.returned.push((home, frame));
+                nic.in_flight -= 1;
+                fabric.drops[FabricDrop::QueueFull as usize] += 1;
+                fabric.returned.push((owner, frame));
             }
         }
-        if card.in_flight == 0 {
-            card.busy_since = None;
+        if nic.in_flight == 0 {
+            nic.busy_since = None;
         }
         if let Some(port) = port {
             port.flush();
@@ -351,25 +364,25 @@ impl Path<'_> {
     }
 
     /// Brings the memory of sent frames home.
-    fn take_back(&mut self) {
-        let (fabric, out) = (&mut *self.fabric, &mut self.inlet.out);
-        for (index, card) in fabric.cards.iter_mut().enumerate() {
-            if card.in_flight > card.outbox.len()
-                && let Some(port) = out.ports.port(index)
+    fn reclaim_buffers(&mut self) {
+        let (fabric, tx) = (&mut *self.fabric, &mut self.rx.tx);
+        for (index, nic) in fabric.nics.iter_mut().enumerate() {
+            if nic.in_flight > nic.outbox.len()
+                && let Some(port) = tx.nics.port(index)
             {
                 let before = fabric.returned.len();
                 port.return_borrowed(&mut fabric.returned);
-                card.in_flight -= fabric.returned.len() - before;
-                card.busy_since.take_if(|_| fabric.returned.len() > before);
+                nic.in_flight -= fabric.returned.len() - before;
+                nic.busy_since.take_if(|_| fabric.returned.len() > before);
             }
         }
-        while let Some((home, frame)) = fabric.returned.pop() {
-            let lent = &mut fabric.lent[usize::from(home)];
+        while let Some((owner, frame)) = fabric.returned.pop() {
+            let lent = &mut fabric.lent[usize::from(owner)];
             *lent -= 1;
-            out.recycle_frame(home.into(), frame);
+            tx.recycle_frame(owner.into(), frame);
             // Its neighbours are mostly of the same card, which is then looked up once.
-            if let Some(port) = out.ports.port(home.into()) {
-                while let Some((_, frame)) = fabric.returned.pop_if(|it| it.0 == home) {
+            if let Some(port) = tx.nics.port(owner.into()) {
+                while let Some((_, frame)) = fabric.returned.pop_if(|it| it.0 == owner) {
                     *lent -= 1;
                     port.recycle(frame);
                 }

@@ -9,9 +9,9 @@ use super::decide::FlowVerdict;
 use super::headers::FrameKey;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_firewall::Hash;
+use rayos_firewall::SeededHash;
 
-const VERDICT_LASTS: Duration = Duration::from_secs(1);
+const VERDICT_TTL: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_millis(250);
 const BUCKETS: usize = 4 * CACHED_FLOWS_MAX;
 const NO_SLOT: u16 = u16::MAX;
@@ -41,31 +41,31 @@ pub struct CachedFlow {
     next: u16,
     pub verdict: FlowVerdict,
     epoch: u64,
-    until: Instant,
+    expires_at: Instant,
     pub seen_at: Instant,
     pub packets: u64,
     pub bytes: u64,
     /// Frames that have left, their time on the data path, and the longest.
     pub sent: u64,
-    pub took: Duration,
-    pub longest: Duration,
+    pub total_latency: Duration,
+    pub max_latency: Duration,
 }
 
 pub struct FlowCache {
-    pub seed: Hash,
+    pub seed: SeededHash,
     buckets: Vec<u16>,
-    pub all: Vec<CachedFlow>,
+    pub entries: Vec<CachedFlow>,
     epoch: u64,
     /// The next candidate for making room.
     hand: usize,
 }
 
 impl FlowCache {
-    pub fn new(seed: Hash) -> Self {
+    pub fn new(seed: SeededHash) -> Self {
         Self {
             seed,
             buckets: alloc::vec![NO_SLOT; BUCKETS],
-            all: Vec::with_capacity(CACHED_FLOWS_MAX),
+            entries: Vec::with_capacity(CACHED_FLOWS_MAX),
             epoch: 0,
             hand: 0,
         }
@@ -82,15 +82,15 @@ impl FlowCache {
     /// The verdict if it still holds, without counting a packet.
     #[inline]
     pub fn verdict(&self, now: Instant, tag: FlowTag) -> Option<&FlowVerdict> {
-        let flow = self.all.get(usize::from(tag.slot))?;
-        (flow.epoch == self.epoch && now < flow.until).then_some(&flow.verdict)
+        let flow = self.entries.get(usize::from(tag.slot))?;
+        (flow.epoch == self.epoch && now < flow.expires_at).then_some(&flow.verdict)
     }
 
     #[inline]
     pub fn find(&self, key: &FrameKey) -> FlowTag {
         let hash = key.hash(self.seed);
         let mut slot = self.buckets[hash as usize % BUCKETS];
-        while let Some(flow) = self.all.get(usize::from(slot))
+        while let Some(flow) = self.entries.get(usize::from(slot))
             && (flow.hash != hash || flow.key != *key)
         {
             slot = flow.next;
@@ -101,7 +101,7 @@ impl FlowCache {
     /// Counts a packet; returns the verdict if it still holds.
     #[inline]
     pub fn on_packet(&mut self, now: Instant, tag: FlowTag, bytes: usize) -> Option<&FlowVerdict> {
-        let flow = self.all.get_mut(usize::from(tag.slot))?;
+        let flow = self.entries.get_mut(usize::from(tag.slot))?;
         flow.packets += 1;
         flow.bytes += bytes as u64;
         flow.seen_at = now;
@@ -109,36 +109,36 @@ impl FlowCache {
     }
 
     #[inline]
-    pub fn on_sent(&mut self, tag: FlowTag, took: Duration) {
+    pub fn on_sent(&mut self, tag: FlowTag, latency: Duration) {
         if let Some(flow) = self
-            .all
+            .entries
             .get_mut(usize::from(tag.slot))
             .filter(|it| it.hash == tag.hash)
         {
             flow.sent += 1;
-            flow.took = flow.took.plus(took);
-            flow.longest = flow.longest.max(took);
+            flow.total_latency = flow.total_latency.plus(latency);
+            flow.max_latency = flow.max_latency.max(latency);
         }
     }
 
     /// Keeps the verdict about a packet of so many bytes, if there is room; 0 counts no packet.
-    pub fn remember(
+    pub fn insert(
         &mut self,
         now: Instant,
         tag: &mut FlowTag,
         (key, bytes): (&FrameKey, usize),
         verdict: FlowVerdict,
     ) {
-        let until = if verdict.is_once {
+        let expires_at = if verdict.is_uncacheable {
             now
         } else {
-            now + VERDICT_LASTS
+            now + VERDICT_TTL
         };
-        if let Some(flow) = self.all.get_mut(usize::from(tag.slot)) {
-            (flow.verdict, flow.epoch, flow.until) = (verdict, self.epoch, until);
+        if let Some(flow) = self.entries.get_mut(usize::from(tag.slot)) {
+            (flow.verdict, flow.epoch, flow.expires_at) = (verdict, self.epoch, expires_at);
             return;
         }
-        let Some(slot) = self.make_room(now) else {
+        let Some(slot) = self.allocate_slot(now) else {
             return;
         };
         tag.slot = slot as u16;
@@ -148,23 +148,23 @@ impl FlowCache {
             next: core::mem::replace(&mut self.buckets[tag.hash as usize % BUCKETS], tag.slot),
             verdict,
             epoch: self.epoch,
-            until,
+            expires_at,
             seen_at: now,
             packets: u64::from(bytes > 0),
             bytes: bytes as u64,
             sent: 0,
-            took: Duration::ZERO,
-            longest: Duration::ZERO,
+            total_latency: Duration::ZERO,
+            max_latency: Duration::ZERO,
         };
-        match self.all.get_mut(slot) {
+        match self.entries.get_mut(slot) {
             Some(old) => *old = flow,
-            None => self.all.push(flow),
+            None => self.entries.push(flow),
         }
     }
 
-    fn make_room(&mut self, now: Instant) -> Option<usize> {
-        if self.all.len() < CACHED_FLOWS_MAX {
-            return Some(self.all.len());
+    fn allocate_slot(&mut self, now: Instant) -> Option<usize> {
+        if self.entries.len() < CACHED_FLOWS_MAX {
+            return Some(self.entries.len());
         }
         self.hand = (self.hand + 1) % CACHED_FLOWS_MAX;
         let CachedFlow {
@@ -172,14 +172,14 @@ impl FlowCache {
             next,
             seen_at,
             ..
-        } = self.all[self.hand];
+        } = self.entries[self.hand];
         if now < seen_at + IDLE_AFTER {
             return None;
         }
         let mut link = &mut self.buckets[hash as usize % BUCKETS];
         while usize::from(*link) != self.hand {
             let slot = usize::from(*link);
-            link = &mut self.all[slot].next;
+            link = &mut self.entries[slot].next;
         }
         *link = next;
         Some(self.hand)

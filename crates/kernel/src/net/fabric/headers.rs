@@ -1,13 +1,13 @@
 //! The headers of a frame, read once: all that a verdict may depend on.
 
-use super::connections::Ends;
-use super::loss::Loss;
-use super::port::Attachment;
+use super::conntrack::NatTuple;
+use super::drop_reason::FabricDrop;
+use super::port::PortPeer;
 use crate::net::ip::IpHeader;
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use rayos_base::network_port::Frame;
-use rayos_firewall::Hash;
+use rayos_firewall::SeededHash;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
 pub const IPV4: u16 = 0x0800;
@@ -40,7 +40,7 @@ impl Mac {
         bytes
     }
 
-    pub const fn is_group(self) -> bool {
+    pub const fn is_multicast(self) -> bool {
         self.0 >> 40 & 1 == 1
     }
 }
@@ -58,7 +58,7 @@ impl fmt::Display for Mac {
 pub struct FrameKey {
     /// An echo request has its identifier as the source's port, a reply as the destination's.
     pub ports: [u16; 2],
-    pub origin: Attachment,
+    pub origin: PortPeer,
     pub to: Mac,
     pub from: Mac,
     /// 0 without a tag.
@@ -73,7 +73,7 @@ pub struct FrameKey {
 
 impl FrameKey {
     #[inline]
-    pub fn hash(&self, seed: Hash) -> u32 {
+    pub fn hash(&self, seed: SeededHash) -> u32 {
         let fold = |address: u128| address as u64 ^ (address >> 64) as u64;
         let rest = u64::from(self.vlan) << 24
             | u64::from(self.origin.port) << 16
@@ -84,7 +84,7 @@ impl FrameKey {
             .word(self.from.0 | u64::from(self.ports[1]) << 48)
             .word(fold(self.source) ^ rest << 28)
             .word(fold(self.destination));
-        hash.place(1 << 32) as u32
+        hash.bucket(1 << 32) as u32
     }
 
     /// Source and destination of an IP packet.
@@ -98,9 +98,9 @@ impl FrameKey {
     }
 
     /// Meaningful for IPv4 only.
-    pub fn ends(&self) -> Ends {
+    pub fn tuple(&self) -> NatTuple {
         let end = |address: u128, port| SocketAddrV4::new((address as u32).into(), port);
-        Ends {
+        NatTuple {
             protocol: self.protocol,
             from: end(self.source, self.ports[0]),
             to: end(self.destination, self.ports[1]),
@@ -116,7 +116,7 @@ impl FrameKey {
 
 /// Invariant: the IP header, and the fixed part of a TCP, UDP or ICMP header, are in the frame.
 #[derive(Default)]
-pub struct Headers {
+pub struct FrameHeaders {
     pub key: FrameKey,
     /// Where the IP header begins, the next one, and where the packet ends.
     pub ip: usize,
@@ -125,7 +125,7 @@ pub struct Headers {
     /// The flags of TCP, or the type of ICMP.
     pub flags: u8,
     /// It opens or closes a connection, or is an ICMP error, so the router must see it.
-    pub is_notable: bool,
+    pub bypasses_cache: bool,
 }
 
 #[inline]
@@ -138,25 +138,26 @@ pub fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
-impl Headers {
+impl FrameHeaders {
     /// Fills headers that were empty.
     #[inline]
-    pub fn read(&mut self, origin: Attachment, frame: &Frame) -> Result<(), Loss> {
+    pub fn read(&mut self, origin: PortPeer, frame: &Frame) -> Result<(), FabricDrop> {
         self.key.origin = origin;
-        self.read_ethernet(frame.bytes()).ok_or(Loss::Malformed)?;
+        self.read_ethernet(frame.bytes())
+            .ok_or(FabricDrop::Malformed)?;
         // The next switch would take an inner tag for the frame's VLAN.
         if matches!(self.key.ether_type, VLAN_TAG | SERVICE_TAG) {
-            return Err(Loss::StackedTags);
+            return Err(FabricDrop::StackedTags);
         }
         // A checksum stored over addresses or ports would change them behind the firewall.
         let is_harmless =
             |(start, at)| start >= self.transport && at >= self.transport + 4 && at + 2 <= self.end;
         frame
             .pending
-            .open_checksum()
+            .partial_checksum()
             .is_none_or(is_harmless)
             .then_some(())
-            .ok_or(Loss::Malformed)
+            .ok_or(FabricDrop::Malformed)
     }
 
     #[inline]
@@ -219,14 +220,14 @@ impl Headers {
             match self.flags {
                 ECHO_REQUEST => self.key.ports[0] = word_at(head, 4)?,
                 ECHO_REPLY => self.key.ports[1] = word_at(head, 4)?,
-                _ => self.is_notable = true,
+                _ => self.bypasses_cache = true,
             }
             return Some(());
         }
         self.key.ports = [word_at(head, 0)?, word_at(head, 2)?];
         if self.key.protocol == TCP {
             self.flags = payload.first_chunk::<20>()?[13];
-            self.is_notable = self.flags & (FIN | SYN | RST) != 0;
+            self.bypasses_cache = self.flags & (FIN | SYN | RST) != 0;
         }
         Some(())
     }

@@ -4,8 +4,8 @@
 //! taken lasts ten seconds.
 
 use super::SWITCH_PORTS_MAX;
+use super::drop_reason::FabricDrop;
 use super::headers::{Mac, array_at};
-use super::loss::Loss;
 use super::names::{DOMAIN, is_label};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -18,7 +18,7 @@ use smoltcp::wire::DhcpPacket;
 
 pub const SERVER_PORT: u16 = 67;
 const LEASE_SECONDS: u32 = 3600;
-const OFFER_LASTS: Duration = Duration::from_secs(10);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 const COOKIE: [u8; 4] = [99, 130, 83, 99];
 
 const DISCOVER: u8 = 1;
@@ -36,15 +36,15 @@ const NAME_SERVER: u8 = 6;
 const HOST_NAME: u8 = 12;
 const DOMAIN_NAME: u8 = 15;
 const MTU: u8 = 26;
-const WANTED: u8 = 50;
+const REQUESTED_ADDRESS: u8 = 50;
 const LEASE_TIME: u8 = 51;
-const KIND: u8 = 53;
-const SERVER: u8 = 54;
+const MESSAGE_TYPE: u8 = 53;
+const SERVER_ID: u8 = 54;
 const END: u8 = 255;
 
-pub struct GivenLease {
+pub struct ServerLease {
     /// Nobody's if a client has found the address in use.
-    pub hardware: Mac,
+    pub mac: Mac,
     /// Empty if it has none.
     pub name: String,
     pub is_bound: bool,
@@ -56,7 +56,7 @@ pub struct LeasePool {
     range: Range<u32>,
     /// What every client is told.
     options: Vec<u8>,
-    pub all: BTreeMap<Ipv4Addr, GivenLease>,
+    pub entries: BTreeMap<Ipv4Addr, ServerLease>,
 }
 
 fn add_option(message: &mut Vec<u8>, kind: u8, data: &[u8]) {
@@ -84,27 +84,27 @@ impl LeasePool {
             server,
             range: first + 2..first + hosts.min(255),
             options,
-            all: BTreeMap::new(),
+            entries: BTreeMap::new(),
         }
     }
 
     pub fn has_containers(&self) -> bool {
-        self.all
+        self.entries
             .values()
             .any(|it| it.expires == Instant::FAR_FUTURE)
     }
 
-    pub fn of(&self, hardware: Mac) -> Option<(Ipv4Addr, &GivenLease)> {
-        self.all
+    pub fn of(&self, mac: Mac) -> Option<(Ipv4Addr, &ServerLease)> {
+        self.entries
             .iter()
-            .find(|(_, it)| it.hardware == hardware)
+            .find(|(_, it)| it.mac == mac)
             .map(|(address, it)| (*address, it))
     }
 
     pub fn find(&self, name: &str) -> Option<Ipv4Addr> {
         Some(
             *self
-                .all
+                .entries
                 .iter()
                 .find(|(_, it)| it.name.eq_ignore_ascii_case(name))?
                 .0,
@@ -112,18 +112,18 @@ impl LeasePool {
     }
 
     /// The answer to a message, and its destination. A workload's name is not the client's choice.
-    pub fn answer(
+    pub fn respond(
         &mut self,
         now: Instant,
         (from, workload): (Mac, Option<&str>),
         message: &[u8],
-    ) -> Result<Option<(Ipv4Addr, Vec<u8>)>, Loss> {
-        let packet = DhcpPacket::new_checked(message).map_err(|_| Loss::Malformed)?;
+    ) -> Result<Option<(Ipv4Addr, Vec<u8>)>, FabricDrop> {
+        let packet = DhcpPacket::new_checked(message).map_err(|_| FabricDrop::Malformed)?;
         if !message.starts_with(&[1, 1, 6])
             || array_at(message, 236) != Some(COOKIE)
             || array_at(message, 28) != Some(from.bytes())
         {
-            return Err(Loss::Malformed);
+            return Err(FabricDrop::Malformed);
         }
         let option = |kind| {
             packet
@@ -133,36 +133,36 @@ impl LeasePool {
         };
         let address_in = |kind| array_at::<4>(option(kind)?, 0).map(Ipv4Addr::from);
         let current = Some(packet.client_ip()).filter(|it| !it.is_unspecified());
-        let wanted = address_in(WANTED).or(current);
+        let requested = address_in(REQUESTED_ADDRESS).or(current);
         let known = self.of(from).map(|(address, _)| address);
         let address = known
-            .or_else(|| self.free_address(wanted, workload.is_some()))
-            .ok_or(Loss::LeasesFull)?;
-        let offer = GivenLease {
-            hardware: from,
+            .or_else(|| self.free_address(requested, workload.is_some()))
+            .ok_or(FabricDrop::LeasesFull)?;
+        let offer = ServerLease {
+            mac: from,
             name: String::new(),
             is_bound: false,
-            expires: now + OFFER_LASTS,
+            expires: now + OFFER_TIMEOUT,
         };
-        let kind = match option(KIND) {
-            _ if address_in(SERVER).is_some_and(|it| it != self.server) => return Ok(None),
+        let kind = match option(MESSAGE_TYPE) {
+            _ if address_in(SERVER_ID).is_some_and(|it| it != self.server) => return Ok(None),
             Some([DISCOVER]) => {
-                self.all.entry(address).or_insert(offer);
+                self.entries.entry(address).or_insert(offer);
                 OFFER
             }
-            Some([REQUEST]) if wanted == Some(address) => {
+            Some([REQUEST]) if requested == Some(address) => {
                 let claimed = option(HOST_NAME).and_then(|it| str::from_utf8(it).ok());
                 self.bind(now, (address, from), workload, claimed);
                 ACK
             }
             Some([REQUEST]) => NAK,
             Some([kind @ (DECLINE | RELEASE)]) => {
-                if self.all.remove(&address).is_some() && *kind == DECLINE && self.has_spare() {
+                if self.entries.remove(&address).is_some() && *kind == DECLINE && self.has_spare() {
                     let expires = now + Duration::from_secs(600);
-                    self.all.insert(
+                    self.entries.insert(
                         address,
-                        GivenLease {
-                            hardware: Mac(0),
+                        ServerLease {
+                            mac: Mac(0),
                             expires,
                             ..offer
                         },
@@ -179,9 +179,9 @@ impl LeasePool {
     }
 
     /// A lease from before a reboot; its host may use it for up to a whole term.
-    pub fn restore(&mut self, now: Instant, address: Ipv4Addr, hardware: Mac) {
+    pub fn restore(&mut self, now: Instant, address: Ipv4Addr, mac: Mac) {
         if self.range.contains(&address.to_bits()) {
-            self.bind(now, (address, hardware), None, None);
+            self.bind(now, (address, mac), None, None);
         }
     }
 
@@ -189,50 +189,51 @@ impl LeasePool {
     pub fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
         // The same at each start; a group's address, so that no client can have it.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
-        let hardware = Mac::of([3, a, b, c, d, e]);
+        let mac = Mac::of([3, a, b, c, d, e]);
         let address = self
-            .of(hardware)
+            .of(mac)
             .map(|it| it.0)
             .or_else(|| self.free_address(None, true))?;
-        self.bind(now, (address, hardware), Some(name), None);
-        self.all.get_mut(&address)?.expires = Instant::FAR_FUTURE;
+        self.bind(now, (address, mac), Some(name), None);
+        self.entries.get_mut(&address)?.expires = Instant::FAR_FUTURE;
         Some(address)
     }
 
     fn has_spare(&self) -> bool {
-        self.all.len() + SWITCH_PORTS_MAX.min(self.range.len() / 4) < self.range.len()
+        self.entries.len() + SWITCH_PORTS_MAX.min(self.range.len() / 4) < self.range.len()
     }
 
-    fn free_address(&self, wanted: Option<Ipv4Addr>, is_workload: bool) -> Option<Ipv4Addr> {
-        let wanted = wanted.filter(|it| self.range.contains(&it.to_bits()));
-        let mut all = wanted
+    fn free_address(&self, requested: Option<Ipv4Addr>, is_workload: bool) -> Option<Ipv4Addr> {
+        let requested = requested.filter(|it| self.range.contains(&it.to_bits()));
+        let mut candidates = requested
             .into_iter()
             .chain(self.range.clone().map(Ipv4Addr::from_bits));
-        (is_workload || self.has_spare()).then(|| all.find(|it| !self.all.contains_key(it)))?
+        (is_workload || self.has_spare())
+            .then(|| candidates.find(|it| !self.entries.contains_key(it)))?
     }
 
     fn bind(
         &mut self,
         now: Instant,
-        (address, hardware): (Ipv4Addr, Mac),
+        (address, mac): (Ipv4Addr, Mac),
         workload: Option<&str>,
         claimed: Option<&str>,
     ) {
-        self.all.remove(&address);
+        self.entries.remove(&address);
         if let Some(other) = workload
             .and_then(|it| self.find(it))
-            .and_then(|it| self.all.get_mut(&it))
+            .and_then(|it| self.entries.get_mut(&it))
         {
             other.name.clear();
         }
         let claimed = claimed.filter(|it| is_label(it) && self.find(it).is_none());
-        let lease = GivenLease {
-            hardware,
+        let lease = ServerLease {
+            mac,
             name: workload.or(claimed).unwrap_or_default().into(),
             is_bound: true,
             expires: now + Duration::from_secs(LEASE_SECONDS.into()),
         };
-        self.all.insert(address, lease);
+        self.entries.insert(address, lease);
     }
 
     fn reply(&self, request: &[u8], kind: u8, address: Ipv4Addr) -> Vec<u8> {
@@ -242,8 +243,8 @@ impl LeasePool {
         reply[16..28].fill(0);
         reply.resize(236, 0);
         reply.extend(COOKIE);
-        add_option(&mut reply, KIND, &[kind]);
-        add_option(&mut reply, SERVER, &self.server.octets());
+        add_option(&mut reply, MESSAGE_TYPE, &[kind]);
+        add_option(&mut reply, SERVER_ID, &self.server.octets());
         if kind != NAK {
             reply[16..20].copy_from_slice(&address.octets());
             reply.extend(&self.options);

@@ -8,9 +8,9 @@ use rayos_base::wall_clock::WallClock;
 pub const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;
 /// What is kept of one frame: all of it, but for jumbo frames and rows of segments.
-const KEPT_BYTES: usize = 1600;
+const SNAP_BYTES: usize = 1600;
 /// Times in nanoseconds, version 2.4, no time zone, Ethernet.
-const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, KEPT_BYTES as u32, 1];
+const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, SNAP_BYTES as u32, 1];
 
 pub struct MirrorRing {
     /// The time and the whole length of each.
@@ -28,15 +28,15 @@ impl MirrorRing {
 
     /// Says how many bytes it has kept.
     pub fn record(&mut self, now: Instant, frame: &[u8]) -> usize {
-        let kept = &frame[..frame.len().min(KEPT_BYTES)];
-        while (self.frames.len() == FRAMES_MAX || self.bytes.len() + kept.len() > MIRROR_BYTES)
+        let captured = &frame[..frame.len().min(SNAP_BYTES)];
+        while (self.frames.len() == FRAMES_MAX || self.bytes.len() + captured.len() > MIRROR_BYTES)
             && let Some((_, length)) = self.frames.pop_front()
         {
-            self.bytes.drain(..length.min(KEPT_BYTES));
+            self.bytes.drain(..length.min(SNAP_BYTES));
         }
         self.frames.push_back((now, frame.len()));
-        self.bytes.extend(kept);
-        kept.len()
+        self.bytes.extend(captured);
+        captured.len()
     }
 
     /// Without a date, times count from the boot.
@@ -45,15 +45,15 @@ impl MirrorRing {
         let mut bytes = self.bytes.iter();
         for &(at, length) in &self.frames {
             let nanos = clock.at(at).map_or(at.as_nanos(), |it| it.as_nanos());
-            let kept = length.min(KEPT_BYTES);
+            let captured = length.min(SNAP_BYTES);
             let head = [
                 nanos / 1_000_000_000,
                 nanos % 1_000_000_000,
-                kept as u64,
+                captured as u64,
                 length as u64,
             ];
             file.extend(head.map(|it| (it as u32).to_le_bytes()).as_flattened());
-            file.extend(bytes.by_ref().take(kept));
+            file.extend(bytes.by_ref().take(captured));
         }
         file
     }

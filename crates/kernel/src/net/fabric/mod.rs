@@ -11,49 +11,49 @@ pub mod bpdu;
 mod classes;
 mod codel;
 pub(super) mod commands;
-mod connections;
+mod conntrack;
 mod containers;
 mod cores;
 mod decide;
+mod drop_reason;
 mod egress;
+mod fast_path;
 mod flows;
+mod handoff;
 mod headers;
-mod junction;
-mod kept;
 mod leases;
-mod loss;
+mod maintenance;
 mod mirror;
 pub mod names;
 mod packet;
 mod path;
+mod persist;
 mod port;
 mod queues;
 mod rewrite;
 mod router;
 mod services;
 mod setup;
-mod shortcut;
 mod spanning_tree;
+mod subsystem;
 mod switch;
 pub mod tunnel;
-mod turn;
-mod upkeep;
 
-pub use classes::LANES;
-pub use containers::NetworkSeat;
-pub use junction::Junction;
+pub use classes::PORT_QUEUES;
+pub use containers::NetworkAttachment;
+pub use handoff::FabricHandoff;
 
 use alloc::vec::Vec;
-use connections::Connections;
+use conntrack::Conntrack;
 use core::net::Ipv4Addr;
+use drop_reason::FabricDrop;
 use flows::FlowCache;
-use loss::Loss;
-use packet::{Packet, PacketStore};
+use packet::{FabricPacket, PacketStore};
 use port::{PortKind, SwitchPort};
-use rayos_base::measurement::{Visit, count_each};
+use rayos_base::measurement::{Visit, emit_counters};
 use rayos_base::network_port::Frame;
 use rayos_base::time::{Clock, Instant};
-use rayos_firewall::Hash;
+use rayos_firewall::SeededHash;
 use router::PortForward;
 use switch::Switch;
 
@@ -79,11 +79,11 @@ limits! {
 }
 
 /// The first ports are the node's cards. For the stack, the gateway of network `n` is port `CARDS + n`.
-pub const CARDS: usize = rayos_base::limits::NETWORK_PORTS_MAX;
+pub const NICS: usize = rayos_base::limits::NETWORK_PORTS_MAX;
 /// The home of memory that belongs to no card.
-pub const POOL: usize = CARDS;
+pub const POOL: usize = NICS;
 
-const _: () = assert!(CARDS + VIRTUAL_NETWORKS_MAX * (SWITCH_PORTS_MAX + 1) < u8::MAX as usize);
+const _: () = assert!(NICS + VIRTUAL_NETWORKS_MAX * (SWITCH_PORTS_MAX + 1) < u8::MAX as usize);
 
 counters! {
     /// What the data path has done.
@@ -103,13 +103,13 @@ counters! {
 
 /// What the data path knows of a card besides its port.
 #[derive(Default)]
-struct Card {
+struct NicState {
     /// For the device, at the end of the batch.
-    outbox: Vec<Packet>,
+    outbox: Vec<FabricPacket>,
     /// Frames in the outbox, and borrowed ones in the device.
     in_flight: usize,
     /// How many lent frames the driver knows of.
-    known_lent: usize,
+    reported_lent: usize,
     /// Since when the device has been full without sending anything.
     busy_since: Option<Instant>,
     is_polled: bool,
@@ -118,13 +118,13 @@ struct Card {
 pub struct Fabric {
     ports: Vec<SwitchPort>,
     switches: Vec<Switch>,
-    cards: [Card; CARDS],
+    nics: [NicState; NICS],
     store: PacketStore,
     cores: Vec<cores::ForwardingCore>,
     /// The epoch of the flow cache that the cores know.
     cores_epoch: u64,
     flows: FlowCache,
-    connections: Connections,
+    connections: Conntrack,
     forwards: Vec<PortForward>,
     /// Pairs of interfaces between which packets are routed, the lower one first.
     routes: Vec<(usize, usize)>,
@@ -144,28 +144,28 @@ pub struct Fabric {
     /// Settings or links have changed, and `Path::settle` has not run yet.
     is_changed: bool,
     /// Leases may have changed since the last tick.
-    has_leased: bool,
+    leases_changed: bool,
     /// The next tick has work.
     has_more: bool,
     serve_at: Option<Instant>,
     sweep_at: Instant,
     counters: PathCounters,
-    losses: [u64; Loss::ALL.len()],
+    drops: [u64; FabricDrop::ALL.len()],
 }
 
 impl Fabric {
     fn new(seed: u64, clock: Clock, connections_max: usize) -> Self {
         Self {
-            ports: (0..CARDS)
-                .map(|_| SwitchPort::new(PortKind::Card, ""))
+            ports: (0..NICS)
+                .map(|_| SwitchPort::new(PortKind::Nic, ""))
                 .collect(),
             switches: Vec::new(),
-            cards: Default::default(),
+            nics: Default::default(),
             store: PacketStore::new(),
             cores: Vec::new(),
             cores_epoch: 0,
-            flows: FlowCache::new(Hash::new(seed)),
-            connections: Connections::new(connections_max),
+            flows: FlowCache::new(SeededHash::new(seed)),
+            connections: Conntrack::new(connections_max),
             forwards: Vec::new(),
             routes: Vec::new(),
             name_server: None,
@@ -178,12 +178,12 @@ impl Fabric {
             firewall_version: 0,
             is_configured: false,
             is_changed: true,
-            has_leased: false,
+            leases_changed: false,
             has_more: false,
             serve_at: None,
             sweep_at: Instant::ZERO,
             counters: PathCounters::default(),
-            losses: [0; Loss::ALL.len()],
+            drops: [0; FabricDrop::ALL.len()],
         }
     }
 
@@ -207,13 +207,16 @@ impl Fabric {
             .filter(|(_, it)| it.exists())
     }
 
-    fn losses(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        Loss::ALL.into_iter().map(Loss::name).zip(self.losses)
+    fn drops(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        FabricDrop::ALL
+            .into_iter()
+            .map(FabricDrop::name)
+            .zip(self.drops)
     }
 
     pub(super) fn visit_measurements(&self, visit: &mut Visit<'_>) {
         self.counters.visit(&[], visit);
         let dropped = ("netio_dropped", "Frames that the data path has dropped.");
-        count_each(dropped, "reason", self.losses(), visit);
+        emit_counters(dropped, "reason", self.drops(), visit);
     }
 }

@@ -11,7 +11,7 @@ pub const DOMAIN: &str = "internal";
 const HEADER_BYTES: usize = 12;
 const NAME_BYTES_MAX: usize = 255;
 /// Type A, class IN.
-const ADDRESS: [u8; 4] = [0, 1, 0, 1];
+const TYPE_A_IN: [u8; 4] = [0, 1, 0, 1];
 const TTL_SECONDS: u8 = 10;
 const NO_SUCH_NAME: u8 = 3;
 const REFUSED: u8 = 5;
@@ -24,13 +24,13 @@ pub fn is_label(word: &str) -> bool {
             .all(|it| it.is_ascii_alphanumeric() || it == b'-')
 }
 
-pub struct Query<'a> {
+pub struct NameQuery<'a> {
     /// The header and the question.
     bytes: &'a [u8],
     pub labels: Vec<&'a str>,
 }
 
-impl<'a> Query<'a> {
+impl<'a> NameQuery<'a> {
     pub fn parse(message: &'a [u8]) -> Option<Self> {
         if word_at(message, 2)? & 0xf800 != 0 || word_at(message, 4)? != 1 {
             return None;
@@ -44,7 +44,7 @@ impl<'a> Query<'a> {
             at += 1 + length;
         }
         Some(Self {
-            bytes: message.get(..at + 1 + ADDRESS.len())?,
+            bytes: message.get(..at + 1 + TYPE_A_IN.len())?,
             labels,
         })
     }
@@ -68,10 +68,10 @@ impl<'a> Query<'a> {
         // An authoritative answer of a server that recurses.
         (answer[2], answer[3]) = (answer[2] & 1 | 0x84, 0x80 | code);
         answer[6..HEADER_BYTES].fill(0);
-        if let Some(address) = found.filter(|_| self.bytes.ends_with(&ADDRESS)) {
+        if let Some(address) = found.filter(|_| self.bytes.ends_with(&TYPE_A_IN)) {
             answer[7] = 1;
             answer.extend([0xc0, HEADER_BYTES as u8]);
-            answer.extend(ADDRESS);
+            answer.extend(TYPE_A_IN);
             answer.extend([0, 0, 0, TTL_SECONDS, 0, 4]);
             answer.extend(address.octets());
         }

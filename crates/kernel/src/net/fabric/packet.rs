@@ -1,48 +1,48 @@
 //! A frame on the data path, and the store in which it waits under an id.
 
 use super::PACKET_BUFFERS_MAX;
-use super::classes::Class;
+use super::classes::TrafficClass;
 use super::flows::FlowTag;
 use alloc::vec::Vec;
-use rayos_base::network_port::{Checksums, Frame, Offload};
+use rayos_base::network_port::{ChecksumStatus, Frame, Offload};
 use rayos_base::time::Instant;
-use rayos_socket::carrier::Carrier;
+use rayos_socket::packet_buffer::PacketBuffer;
 
-pub struct Packet {
+pub struct FabricPacket {
     pub frame: Frame,
     /// The card or the pool that its memory belongs to.
-    pub home: u8,
-    pub label: Label,
+    pub owner: u8,
+    pub metadata: PacketMetadata,
 }
 
 /// What copies and segments of a packet inherit.
 #[derive(Clone, Copy)]
-pub struct Label {
+pub struct PacketMetadata {
     /// The queue that it waits in.
-    pub lane: u8,
+    pub queue: u8,
     /// Whom it is for, if it leaves through a tunnel.
     pub peer: u8,
     /// Has the node's stack built it?
     pub is_own: bool,
     pub flow: FlowTag,
     /// When it entered the data path.
-    pub since: Instant,
+    pub arrived_at: Instant,
 }
 
-impl Packet {
+impl FabricPacket {
     #[inline]
-    pub const fn new(home: usize, frame: Frame) -> Self {
-        let label = Label {
-            lane: Class::Standard.lane(),
+    pub const fn new(owner: usize, frame: Frame) -> Self {
+        let metadata = PacketMetadata {
+            queue: TrafficClass::Standard.queue(),
             peer: 0,
             is_own: false,
             flow: FlowTag::NONE,
-            since: Instant::ZERO,
+            arrived_at: Instant::ZERO,
         };
         Self {
             frame,
-            home: home as u8,
-            label,
+            owner: owner as u8,
+            metadata,
         }
     }
 
@@ -62,11 +62,11 @@ impl Packet {
     }
 
     /// For the stack, which need not check a checksum that was never computed.
-    pub fn into_carrier(mut self) -> Carrier {
-        if self.frame.pending != Offload::Nothing {
-            self.frame.checksums = Checksums::Trusted;
+    pub fn into_buffer(mut self) -> PacketBuffer {
+        if self.frame.pending != Offload::None {
+            self.frame.checksums = ChecksumStatus::Trusted;
         }
-        Carrier::of_port(self.home.into(), self.frame)
+        PacketBuffer::from_nic(self.owner.into(), self.frame)
     }
 }
 
@@ -90,7 +90,7 @@ pub struct PacketList {
 
 pub struct PacketStore {
     /// Each with the id of the next one in its list.
-    slots: Vec<(Option<Packet>, PacketId)>,
+    slots: Vec<(Option<FabricPacket>, PacketId)>,
     free: Vec<PacketId>,
 }
 
@@ -107,7 +107,11 @@ impl PacketStore {
     }
 
     #[inline]
-    pub fn push(&mut self, list: &mut PacketList, packet: Packet) -> Result<(), Packet> {
+    pub fn push(
+        &mut self,
+        list: &mut PacketList,
+        packet: FabricPacket,
+    ) -> Result<(), FabricPacket> {
         let Some(id) = self.free.pop() else {
             return Err(packet);
         };
@@ -121,7 +125,7 @@ impl PacketStore {
         Ok(())
     }
 
-    pub fn first(&self, list: &PacketList) -> Option<&Packet> {
+    pub fn first(&self, list: &PacketList) -> Option<&FabricPacket> {
         self.slots[usize::from(list.first)]
             .0
             .as_ref()
@@ -129,7 +133,7 @@ impl PacketStore {
     }
 
     #[inline]
-    pub fn pop(&mut self, list: &mut PacketList) -> Option<Packet> {
+    pub fn pop(&mut self, list: &mut PacketList) -> Option<FabricPacket> {
         list.count = list.count.checked_sub(1)?;
         self.free.push(list.first);
         let (packet, next) = &mut self.slots[usize::from(list.first)];

@@ -1,6 +1,6 @@
 //! A port of a switch: what is behind it, its VLANs, its limits, its queues.
 
-use super::classes::{Class, Pace};
+use super::classes::{RateShaper, TrafficClass};
 use super::headers::Mac;
 use super::queues::PortQueues;
 use alloc::string::String;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Where a frame comes from or goes to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Attachment {
+pub struct PortPeer {
     pub port: u8,
     /// Which of a tunnel's peers; or `NODE`.
     pub peer: u8,
@@ -18,14 +18,14 @@ pub struct Attachment {
 /// The node's own stack. On a card it is like one more host on the card's wire.
 pub const NODE: u8 = u8::MAX;
 
-impl Attachment {
+impl PortPeer {
     #[inline]
     pub const fn at(port: usize) -> Self {
-        Self::behind(port, 0)
+        Self::with_peer(port, 0)
     }
 
     #[inline]
-    pub const fn behind(port: usize, peer: u8) -> Self {
+    pub const fn with_peer(port: usize, peer: u8) -> Self {
         Self {
             port: port as u8,
             peer,
@@ -40,7 +40,7 @@ impl Attachment {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PortKind {
-    Card,
+    Nic,
     Workload,
     Gateway,
     Tunnel,
@@ -58,9 +58,9 @@ pub struct PortSettings {
     pub untagged: Option<u16>,
     pub tagged: Vec<u16>,
     /// Replaces what senders behind the port claim.
-    pub class: Option<Class>,
+    pub class: Option<TrafficClass>,
     /// Of what comes in.
-    pub limit: Pace,
+    pub limit: RateShaper,
 }
 
 impl Default for PortSettings {
@@ -69,7 +69,7 @@ impl Default for PortSettings {
             untagged: Some(1),
             tagged: Vec::new(),
             class: None,
-            limit: Pace::default(),
+            limit: RateShaper::default(),
         }
     }
 }
@@ -94,16 +94,16 @@ pub struct SwitchPort {
     /// A port that is no card and has none is free.
     pub network: Option<usize>,
     /// Of a workload or a gateway, which may use no other.
-    pub hardware: Option<Mac>,
+    pub mac: Option<Mac>,
     pub is_up: bool,
     /// It was set up by a command, and stays while its workload is off.
-    pub is_kept: bool,
+    pub is_persistent: bool,
     pub settings: PortSettings,
     pub queues: PortQueues,
-    pub abilities: Abilities,
+    pub capabilities: PortCapabilities,
     /// What follows from the settings, so that a frame need not ask them.
     pub is_shaped: bool,
-    pub is_watched: bool,
+    pub is_monitored: bool,
     pub is_direct: bool,
     /// The other port of a direct network that is running.
     pub partner: Option<usize>,
@@ -114,7 +114,7 @@ pub struct SwitchPort {
 
 /// Which frames a port takes as they are.
 #[derive(Clone, Copy)]
-pub struct Abilities {
+pub struct PortCapabilities {
     pub mtu: usize,
     pub completes_checksums: bool,
     pub segments_bytes_max: usize,
@@ -127,18 +127,18 @@ impl SwitchPort {
             kind,
             name: name.into(),
             network: None,
-            hardware: None,
+            mac: None,
             is_up: matches!(kind, PortKind::Gateway | PortKind::Tunnel),
-            is_kept: false,
+            is_persistent: false,
             settings: PortSettings::default(),
             queues: PortQueues::new(),
-            abilities: Abilities {
+            capabilities: PortCapabilities {
                 mtu: u16::MAX.into(),
                 completes_checksums: is_local,
                 segments_bytes_max: if is_local { usize::MAX } else { 0 },
             },
             is_shaped: false,
-            is_watched: false,
+            is_monitored: false,
             is_direct: false,
             partner: None,
             received: 0,
@@ -149,6 +149,6 @@ impl SwitchPort {
 
     /// Can there be many hosts behind it, and other switches?
     pub const fn is_uplink(&self) -> bool {
-        matches!(self.kind, PortKind::Card | PortKind::Tunnel)
+        matches!(self.kind, PortKind::Nic | PortKind::Tunnel)
     }
 }

@@ -1,21 +1,21 @@
 //! The queues of a port, and the schedulers that choose among them.
 
-use super::classes::{LANES, Pace, SWITCH_LANE};
+use super::classes::{BPDU_QUEUE, PORT_QUEUES, RateShaper};
 use super::codel::Codel;
-use super::packet::{Packet, PacketList, PacketStore};
+use super::packet::{FabricPacket, PacketList, PacketStore};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
 /// FQ-CoDel hashes flows into so many queues, which follow those of the classes.
-const FLOW_LANES: usize = 128;
+const FLOW_QUEUES: usize = 128;
 const FRAME_BYTES: usize = 1514;
 /// What a weight of 1 may send in a round of DRR.
 const QUANTUM_BYTES: i64 = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Discipline {
+pub enum QueueDiscipline {
     #[default]
     Priority,
     /// Weighted fair queueing, self-clocked (Golestani 1994).
@@ -26,7 +26,7 @@ pub enum Discipline {
     FqCodel,
 }
 
-impl Discipline {
+impl QueueDiscipline {
     pub const ALL: [Self; 4] = [Self::Priority, Self::Wfq, Self::Drr, Self::FqCodel];
 
     pub const fn name(self) -> &'static str {
@@ -38,14 +38,14 @@ impl Discipline {
 #[derive(Clone, Copy, Default)]
 pub struct ClassShare {
     pub weight: u8,
-    pub pace: Pace,
+    pub shaper: RateShaper,
     pub waiting: usize,
     pub sent_bytes: u64,
     pub dropped: u64,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Lane {
+struct Queue {
     packets: PacketList,
     /// WFQ: the virtual time at which its first packet starts.
     start: u64,
@@ -55,8 +55,8 @@ struct Lane {
 }
 
 pub enum Dequeued {
-    Send(Packet),
-    Drop(Packet),
+    Send(FabricPacket),
+    Drop(FabricPacket),
     /// Nothing before this time.
     Wait(Instant),
 }
@@ -64,15 +64,15 @@ pub enum Dequeued {
 #[derive(Default)]
 pub struct PortQueues {
     /// Changed only while nothing waits.
-    pub discipline: Discipline,
-    pub pace: Pace,
-    pub shares: [ClassShare; LANES],
+    pub discipline: QueueDiscipline,
+    pub shaper: RateShaper,
+    pub shares: [ClassShare; PORT_QUEUES],
     pub count: usize,
-    lanes: Vec<Lane>,
+    queues: Vec<Queue>,
     virtual_time: u64,
     cursor: usize,
     /// FQ-CoDel: lanes that have just become busy, and the others.
-    turns: [VecDeque<usize>; 2],
+    flow_lists: [VecDeque<usize>; 2],
 }
 
 impl PortQueues {
@@ -90,36 +90,40 @@ impl PortQueues {
     pub fn is_shaped(&self) -> bool {
         self.shares
             .iter()
-            .map(|it| &it.pace)
-            .chain([&self.pace])
+            .map(|it| &it.shaper)
+            .chain([&self.shaper])
             .any(|it| it.bytes_per_s.is_some())
     }
 
-    pub fn push(&mut self, store: &mut PacketStore, packet: Packet) -> Result<(), Packet> {
-        let class = usize::from(packet.label.lane);
+    pub fn push(
+        &mut self,
+        store: &mut PacketStore,
+        packet: FabricPacket,
+    ) -> Result<(), FabricPacket> {
+        let class = usize::from(packet.metadata.queue);
         let index =
-            match self.discipline == Discipline::FqCodel && class != usize::from(SWITCH_LANE) {
-                true => LANES + packet.label.flow.hash as usize % FLOW_LANES,
+            match self.discipline == QueueDiscipline::FqCodel && class != usize::from(BPDU_QUEUE) {
+                true => PORT_QUEUES + packet.metadata.flow.hash as usize % FLOW_QUEUES,
                 false => class,
             };
-        if index >= self.lanes.len() {
-            self.lanes.resize(
-                if index < LANES {
-                    LANES
+        if index >= self.queues.len() {
+            self.queues.resize(
+                if index < PORT_QUEUES {
+                    PORT_QUEUES
                 } else {
-                    LANES + FLOW_LANES
+                    PORT_QUEUES + FLOW_QUEUES
                 },
-                Lane::default(),
+                Queue::default(),
             );
         }
-        let lane = &mut self.lanes[index];
-        store.push(&mut lane.packets, packet)?;
-        if lane.packets.count == 1 {
-            lane.start = self.virtual_time;
+        let queue = &mut self.queues[index];
+        store.push(&mut queue.packets, packet)?;
+        if queue.packets.count == 1 {
+            queue.start = self.virtual_time;
         }
-        if index >= LANES && !lane.is_listed {
-            (lane.is_listed, lane.deficit) = (true, FRAME_BYTES as i64);
-            self.turns[0].push_back(index);
+        if index >= PORT_QUEUES && !queue.is_listed {
+            (queue.is_listed, queue.deficit) = (true, FRAME_BYTES as i64);
+            self.flow_lists[0].push_back(index);
         }
         self.count += 1;
         self.shares[class].waiting += 1;
@@ -130,23 +134,23 @@ impl PortQueues {
     pub fn longest(
         &self,
         store: &PacketStore,
-        is_wanted: impl Fn(&Packet) -> bool,
+        is_wanted: impl Fn(&FabricPacket) -> bool,
     ) -> Option<(usize, usize)> {
-        let lanes = self
-            .lanes
+        let queues = self
+            .queues
             .iter()
             .enumerate()
             .filter(|(_, it)| it.packets.count > 0);
-        let lanes = lanes.filter(|(_, it)| store.first(&it.packets).is_some_and(&is_wanted));
-        lanes.map(|(index, it)| (it.packets.count, index)).max()
+        let queues = queues.filter(|(_, it)| store.first(&it.packets).is_some_and(&is_wanted));
+        queues.map(|(index, it)| (it.packets.count, index)).max()
     }
 
     /// The oldest packet of a lane.
     #[inline]
-    pub fn take(&mut self, store: &mut PacketStore, lane: usize) -> Option<Packet> {
-        let packet = store.pop(&mut self.lanes[lane].packets)?;
+    pub fn take(&mut self, store: &mut PacketStore, queue: usize) -> Option<FabricPacket> {
+        let packet = store.pop(&mut self.queues[queue].packets)?;
         self.count -= 1;
-        self.shares[usize::from(packet.label.lane)].waiting -= 1;
+        self.shares[usize::from(packet.metadata.queue)].waiting -= 1;
         Some(packet)
     }
 
@@ -155,28 +159,33 @@ impl PortQueues {
             return None;
         }
         let Some(index) = self.choose(now, store) else {
-            let at = (0..LANES).filter_map(|it| self.ready_at(it)).min();
-            return Some(Dequeued::Wait(at.unwrap_or(self.pace.ready_at(0))));
+            let at = (0..PORT_QUEUES).filter_map(|it| self.ready_at(it)).min();
+            return Some(Dequeued::Wait(at.unwrap_or(self.shaper.ready_at(0))));
         };
-        if self.discipline == Discipline::Wfq && index != usize::from(SWITCH_LANE) {
-            self.virtual_time = self.virtual_time.max(self.finish(store, index));
-            self.lanes[index].start = self.virtual_time;
+        if self.discipline == QueueDiscipline::Wfq && index != usize::from(BPDU_QUEUE) {
+            self.virtual_time = self.virtual_time.max(self.finish_time(store, index));
+            self.queues[index].start = self.virtual_time;
         }
         let packet = self.take(store, index)?;
-        let (lane, bytes) = (&mut self.lanes[index], packet.frame.len());
-        if index >= LANES
-            && lane
-                .codel
-                .drops(now, now.since(packet.label.since), lane.packets.count == 0)
+        let (queue, bytes) = (&mut self.queues[index], packet.frame.len());
+        if index >= PORT_QUEUES
+            && queue.codel.should_drop(
+                now,
+                now.since(packet.metadata.arrived_at),
+                queue.packets.count == 0,
+            )
         {
             return Some(Dequeued::Drop(packet));
         }
-        if matches!(self.discipline, Discipline::Drr | Discipline::FqCodel) {
-            lane.deficit -= bytes as i64;
+        if matches!(
+            self.discipline,
+            QueueDiscipline::Drr | QueueDiscipline::FqCodel
+        ) {
+            queue.deficit -= bytes as i64;
         }
-        self.pace.charge(now, bytes);
+        self.shaper.charge(now, bytes);
         if let Some(share) = self.shares.get_mut(index) {
-            share.pace.charge(now, bytes);
+            share.shaper.charge(now, bytes);
         }
         Some(Dequeued::Send(packet))
     }
@@ -186,16 +195,16 @@ impl PortQueues {
     fn ready_at(&self, index: usize) -> Option<Instant> {
         // A higher class may run up more debt, so it does not wait until a lower one's frame is paid for.
         let is_ranked =
-            self.discipline == Discipline::Priority || index == usize::from(SWITCH_LANE);
+            self.discipline == QueueDiscipline::Priority || index == usize::from(BPDU_QUEUE);
         let debt = if is_ranked {
             index * 2 * FRAME_BYTES
         } else {
             0
         };
-        (self.lanes[index].packets.count > 0).then(|| {
-            self.pace
+        (self.queues[index].packets.count > 0).then(|| {
+            self.shaper
                 .ready_at(debt)
-                .max(self.shares[index].pace.ready_at(0))
+                .max(self.shares[index].shaper.ready_at(0))
         })
     }
 
@@ -205,55 +214,55 @@ impl PortQueues {
     }
 
     fn choose(&mut self, now: Instant, store: &PacketStore) -> Option<usize> {
-        let highest = (0..LANES).rev().find(|it| self.is_ready(now, *it));
+        let highest = (0..PORT_QUEUES).rev().find(|it| self.is_ready(now, *it));
         match self.discipline {
-            _ if highest == Some(usize::from(SWITCH_LANE)) => highest,
-            Discipline::Priority => highest,
-            Discipline::Wfq => (0..LANES)
+            _ if highest == Some(usize::from(BPDU_QUEUE)) => highest,
+            QueueDiscipline::Priority => highest,
+            QueueDiscipline::Wfq => (0..PORT_QUEUES)
                 .filter(|it| self.is_ready(now, *it))
-                .min_by_key(|it| self.finish(store, *it)),
-            Discipline::Drr => highest.map(|_| self.next_in_round(now)),
-            Discipline::FqCodel if self.pace.ready_at(0) <= now => self.next_flow(),
-            Discipline::FqCodel => None,
+                .min_by_key(|it| self.finish_time(store, *it)),
+            QueueDiscipline::Drr => highest.map(|_| self.next_in_round(now)),
+            QueueDiscipline::FqCodel if self.shaper.ready_at(0) <= now => self.next_flow(),
+            QueueDiscipline::FqCodel => None,
         }
     }
 
-    fn finish(&self, store: &PacketStore, index: usize) -> u64 {
-        let lane = &self.lanes[index];
-        let bytes = store.first(&lane.packets).map_or(0, |it| it.frame.len());
-        lane.start + ((bytes as u64) << 8) / u64::from(self.shares[index].weight)
+    fn finish_time(&self, store: &PacketStore, index: usize) -> u64 {
+        let queue = &self.queues[index];
+        let bytes = store.first(&queue.packets).map_or(0, |it| it.frame.len());
+        queue.start + ((bytes as u64) << 8) / u64::from(self.shares[index].weight)
     }
 
     /// Some class must be ready.
     fn next_in_round(&mut self, now: Instant) -> usize {
         loop {
             if self.is_ready(now, self.cursor) {
-                let deficit = &mut self.lanes[self.cursor].deficit;
+                let deficit = &mut self.queues[self.cursor].deficit;
                 if *deficit > 0 {
                     return self.cursor;
                 }
                 *deficit += QUANTUM_BYTES * i64::from(self.shares[self.cursor].weight);
             }
-            self.cursor = (self.cursor + 1) % LANES;
+            self.cursor = (self.cursor + 1) % PORT_QUEUES;
         }
     }
 
     fn next_flow(&mut self) -> Option<usize> {
         loop {
-            let list = usize::from(self.turns[0].is_empty());
-            let index = *self.turns[list].front()?;
-            let lane = &mut self.lanes[index];
-            if lane.deficit <= 0 {
-                lane.deficit += FRAME_BYTES as i64;
-            } else if lane.packets.count > 0 {
+            let list = usize::from(self.flow_lists[0].is_empty());
+            let index = *self.flow_lists[list].front()?;
+            let queue = &mut self.queues[index];
+            if queue.deficit <= 0 {
+                queue.deficit += FRAME_BYTES as i64;
+            } else if queue.packets.count > 0 {
                 return Some(index);
             } else {
                 // A new flow becomes an old one first, or it could stay ahead for ever.
-                lane.is_listed = list == 0;
+                queue.is_listed = list == 0;
             }
-            self.turns[list].pop_front();
-            if lane.is_listed {
-                self.turns[1].push_back(index);
+            self.flow_lists[list].pop_front();
+            if queue.is_listed {
+                self.flow_lists[1].push_back(index);
             }
         }
     }

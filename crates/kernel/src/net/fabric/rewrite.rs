@@ -1,11 +1,11 @@
 //! Changes to a frame in place; checksums follow incrementally (RFC 1624).
 
-use super::connections::Ends;
+use super::conntrack::NatTuple;
 use super::headers::{
-    ECHO_REPLY, ECHO_REQUEST, ETHERNET_BYTES, Headers, IPV4, IPV6, Mac, TAG_BYTES, UDP_BYTES,
+    ECHO_REPLY, ECHO_REQUEST, ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, UDP_BYTES,
     VLAN_TAG, word_at,
 };
-use crate::net::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, NewHeader};
+use crate::net::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, OutgoingIpHeader};
 use core::net::SocketAddrV4;
 use rayos_base::network_port::{Frame, Offload};
 use rayos_socket::checksum::checksum;
@@ -41,7 +41,7 @@ pub fn edit_ipv4(ip: &mut [u8], at: usize, edit: impl FnOnce(u16) -> u16) {
     adjust(ip, IP_CHECKSUM, change);
 }
 
-pub fn set_hardware(frame: &mut [u8], from: Mac, to: Mac) {
+pub fn set_macs(frame: &mut [u8], from: Mac, to: Mac) {
     frame[..6].copy_from_slice(&to.bytes());
     frame[6..12].copy_from_slice(&from.bytes());
 }
@@ -57,28 +57,28 @@ pub fn set_dscp(ip: &mut [u8], ether_type: u16, dscp: u8) {
 
 /// Gives an IPv4 packet, which may be cut off, other ends. An open checksum holds the sum of the
 /// pseudo header only.
-pub fn translate(ip: &mut [u8], ends: &Ends, is_open: bool) {
+pub fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
     let mut change = 0;
-    for (at, end) in [(12, ends.from), (16, ends.to)] {
+    for (at, end) in [(12, tuple.from), (16, tuple.to)] {
         let bits = end.ip().to_bits();
         change += put(ip, at, (bits >> 16) as u16) + put(ip, at + 2, bits as u16);
     }
     adjust(ip, IP_CHECKSUM, change);
     let start = ip.first().map_or(0, |it| usize::from(it & 0xf) * 4);
     let rest = ip.get_mut(start..).unwrap_or_default();
-    let at = match (ends.protocol, rest.first()) {
+    let at = match (tuple.protocol, rest.first()) {
         (TCP, _) => 16,
         (UDP, _) => 6,
         (ICMP, Some(&ECHO_REQUEST | &ECHO_REPLY)) => {
-            let change = put(rest, 4, ends.from.port() | ends.to.port());
+            let change = put(rest, 4, tuple.from.port() | tuple.to.port());
             return adjust(rest, 2, change);
         }
         _ => return,
     };
-    let ports = put(rest, 0, ends.from.port()) + put(rest, 2, ends.to.port());
+    let ports = put(rest, 0, tuple.from.port()) + put(rest, 2, tuple.to.port());
     let old = word_at(rest, at).unwrap_or(0);
-    let new = match (ends.protocol, old, !plus(!old, change + ports)) {
-        _ if is_open => plus(old, change),
+    let new = match (tuple.protocol, old, !plus(!old, change + ports)) {
+        _ if is_partial => plus(old, change),
         // In UDP, zero means that there is no checksum.
         (UDP, 0, _) => 0,
         (UDP, _, 0) => u16::MAX,
@@ -89,7 +89,7 @@ pub fn translate(ip: &mut [u8], ends: &Ends, is_open: bool) {
 
 /// Does what a card with checksum offload would.
 pub fn complete_checksum(frame: &mut Frame) {
-    if let Some((start, at)) = frame.pending.open_checksum() {
+    if let Some((start, at)) = frame.pending.partial_checksum() {
         let sum = checksum(frame.bytes().get(start..).unwrap_or_default());
         let is_udp_zero = sum == 0 && at - start == 6;
         put(
@@ -98,11 +98,11 @@ pub fn complete_checksum(frame: &mut Frame) {
             if is_udp_zero { u16::MAX } else { sum },
         );
     }
-    frame.pending = Offload::Nothing;
+    frame.pending = Offload::None;
 }
 
 #[inline]
-pub fn remove_tag(frame: &mut Frame, headers: &Headers) {
+pub fn remove_tag(frame: &mut Frame, headers: &FrameHeaders) {
     if headers.ip > ETHERNET_BYTES {
         frame.bytes_mut().copy_within(..12, TAG_BYTES.into());
         frame.skip(TAG_BYTES);
@@ -121,12 +121,12 @@ pub fn add_tag(frame: &mut Frame, vlan: u16, priority: u8) -> Option<()> {
 /// Writes the headers of a UDP datagram that fills the frame, but no hardware addresses and no UDP checksum.
 pub fn write_datagram_head(frame: &mut [u8], from: SocketAddrV4, to: SocketAddrV4) {
     let udp = DATAGRAM_HEAD_BYTES - UDP_BYTES;
-    let header = NewHeader {
+    let header = OutgoingIpHeader {
         source: (*from.ip()).into(),
         destination: (*to.ip()).into(),
         protocol: UDP,
         hop_limit: HOP_LIMIT,
-        congestion: 0,
+        ecn: 0,
         payload_bytes: frame.len() - udp,
         may_fragment: false,
         fragment: None,

@@ -2,18 +2,18 @@
 //!
 //! Routes and neighbours are those of the node's stack.
 
-use super::connections::{Crossing, Ends};
-use super::decide::{FlowVerdict, Way, tuple_of};
-use super::headers::{ECHO_REQUEST, Headers, Mac, UDP_BYTES};
-use super::loss::Loss;
-use super::packet::Packet;
-use super::path::Path;
+use super::conntrack::{InterfaceTuple, NatTuple};
+use super::decide::{FlowAction, FlowVerdict, tuple_of};
+use super::drop_reason::FabricDrop;
+use super::headers::{ECHO_REQUEST, FrameHeaders, Mac, UDP_BYTES};
+use super::packet::FabricPacket;
+use super::path::DataPath;
 use super::rewrite::{self, TTL};
 use super::spanning_tree::PortState;
 use crate::net::ip::HOP_LIMIT;
-use crate::net::links::OUTSIDE;
-use crate::net::outlet::{Content, Hop, Leg};
-use crate::net::transport::quote;
+use crate::net::links::EXTERNAL_NIC;
+use crate::net::transport::parse_quoted;
+use crate::net::tx::{Hop, IpParameters, TxPath};
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::tenant::Tenant;
 use rayos_firewall::Tuple;
@@ -44,7 +44,7 @@ pub struct PortForward {
 pub struct NextHop {
     from: Mac,
     to: Mac,
-    leaves: Crossing,
+    egress: InterfaceTuple,
     pub is_translated: bool,
     mtu: u16,
     /// The network that they enter.
@@ -54,22 +54,22 @@ pub struct NextHop {
 impl NextHop {
     /// Why a packet cannot take it.
     #[inline]
-    pub fn obstacle(&self, headers: &Headers, packet: &Packet) -> Option<Loss> {
+    pub fn drop_reason(&self, headers: &FrameHeaders, packet: &FabricPacket) -> Option<FabricDrop> {
         if packet.frame.bytes()[headers.ip + TTL] <= 1 {
-            return Some(Loss::HopLimit);
+            return Some(FabricDrop::HopLimit);
         }
-        (packet.wire_bytes() > headers.ip + usize::from(self.mtu)).then_some(Loss::TooLarge)
+        (packet.wire_bytes() > headers.ip + usize::from(self.mtu)).then_some(FabricDrop::TooLarge)
     }
 
     #[inline]
-    pub fn rewrite(&self, headers: &Headers, packet: &mut Packet) {
-        let open = packet.frame.pending.open_checksum();
-        let is_open = open.is_some_and(|(start, _)| start == headers.transport);
+    pub fn rewrite(&self, headers: &FrameHeaders, packet: &mut FabricPacket) {
+        let open = packet.frame.pending.partial_checksum();
+        let is_partial = open.is_some_and(|(start, _)| start == headers.transport);
         let bytes = packet.frame.bytes_mut();
-        rewrite::set_hardware(bytes, self.from, self.to);
+        rewrite::set_macs(bytes, self.from, self.to);
         rewrite::edit_ipv4(&mut bytes[headers.ip..], TTL, |old| old - 0x100);
         if self.is_translated {
-            rewrite::translate(&mut bytes[headers.ip..], &self.leaves.1, is_open);
+            rewrite::translate(&mut bytes[headers.ip..], &self.egress.1, is_partial);
         }
     }
 }
@@ -81,218 +81,221 @@ pub const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
     }
 }
 
-impl Path<'_> {
+impl DataPath<'_> {
     /// The way to one other host.
-    pub(super) fn leg_to(&self, address: Ipv4Addr, on: Option<u8>) -> Option<Leg> {
-        let leg = self
-            .inlet
-            .out
-            .leg(Tenant::KERNEL, None, address.into(), on.map(usize::from))?;
-        (matches!(leg.hop, Hop::Neighbour(_)) && is_valid_source(address.into())).then_some(leg)
+    pub(super) fn path_to(&self, address: Ipv4Addr, on: Option<u8>) -> Option<TxPath> {
+        let path = self
+            .rx
+            .tx
+            .path(Tenant::KERNEL, None, address.into(), on.map(usize::from))?;
+        (matches!(path.hop, Hop::Neighbour(_)) && is_valid_source(address.into())).then_some(path)
     }
 
     /// Decides about a packet for the hardware address of an interface; `None` if the stack gets it.
     pub(super) fn route(
         &mut self,
         interface: usize,
-        (headers, packet): (&Headers, &mut Packet),
+        (headers, packet): (&FrameHeaders, &mut FabricPacket),
         target: Option<SocketAddrV4>,
         verdict: &mut FlowVerdict,
-    ) -> Result<Option<Way>, Loss> {
-        let arrives = (interface as u8, headers.key.ends());
+    ) -> Result<Option<FlowAction>, FabricDrop> {
+        let ingress = (interface as u8, headers.key.tuple());
         let known = match (headers.key.protocol, headers.flags) {
             _ if headers.key.is_fragment => None,
             (ICMP, UNREACHABLE | TIME_EXCEEDED | PARAMETER_PROBLEM) => {
-                self.translate_error(arrives, headers, packet)
+                self.translate_error(ingress, headers, packet)
             }
             _ => self
                 .fabric
                 .connections
-                .on_reply(self.now, arrives, headers.flags),
+                .on_reply(self.now, ingress, headers.flags),
         };
-        let leaves = match known {
-            Some(leaves) => Some(leaves),
+        let egress = match known {
+            Some(egress) => Some(egress),
             None => self
-                .open(arrives, (headers, packet), target)
-                .inspect_err(|_| self.fabric.connections.close(arrives))?,
+                .open(ingress, (headers, packet), target)
+                .inspect_err(|_| self.fabric.connections.close(ingress))?,
         };
-        leaves
-            .map(|leaves| self.next_hop(arrives.1, leaves, verdict))
+        egress
+            .map(|egress| self.next_hop(ingress.1, egress, verdict))
             .transpose()
     }
 
     /// May this connection be, and how does it leave?
     fn open(
         &mut self,
-        arrives: Crossing,
-        (headers, packet): (&Headers, &Packet),
+        ingress: InterfaceTuple,
+        (headers, packet): (&FrameHeaders, &FabricPacket),
         target: Option<SocketAddrV4>,
-    ) -> Result<Option<Crossing>, Loss> {
-        let (interface, mut ends) = (usize::from(arrives.0), arrives.1);
-        let (outside, fabric) = (self.interface_of(OUTSIDE), &*self.fabric);
+    ) -> Result<Option<InterfaceTuple>, FabricDrop> {
+        let (interface, mut tuple) = (usize::from(ingress.0), ingress.1);
+        let (outside, fabric) = (self.interface_of(EXTERNAL_NIC), &*self.fabric);
         let owner = self
-            .inlet
-            .out
+            .rx
+            .tx
             .stack
             .interfaces
-            .owner(Tenant::KERNEL, (*ends.to.ip()).into());
+            .owner(Tenant::KERNEL, (*tuple.to.ip()).into());
         let forward = fabric
             .forwards
             .iter()
-            .find(|it| (it.protocol, it.port) == (ends.protocol, ends.to.port()));
+            .find(|it| (it.protocol, it.port) == (tuple.protocol, tuple.to.port()));
         let forward = forward.filter(|_| owner == Some(interface) && owner == outside);
         match target.or(forward.map(|it| it.to)) {
-            Some(to) => ends.to = to,
+            Some(to) => tuple.to = to,
             None if owner.is_some() => return Ok(None),
             None => {}
         }
         let gateway = fabric.gateway_at(interface).map(|(_, it)| it);
-        let is_routed = |leg: &Leg| {
+        let is_routed = |path: &TxPath| {
             forward.is_some()
                 || fabric
                     .routes
-                    .contains(&(interface.min(leg.interface), interface.max(leg.interface)))
+                    .contains(&(interface.min(path.interface), interface.max(path.interface)))
         };
-        let is_hidden =
-            |leg: &Leg| gateway.is_some_and(|it| it.has_nat) && Some(leg.interface) == outside;
-        let Some(leg) = self
-            .leg_to(*ends.to.ip(), None)
-            .filter(|it| is_routed(it) || is_hidden(it))
+        let is_masqueraded =
+            |path: &TxPath| gateway.is_some_and(|it| it.has_nat) && Some(path.interface) == outside;
+        let Some(path) = self
+            .path_to(*tuple.to.ip(), None)
+            .filter(|it| is_routed(it) || is_masqueraded(it))
         else {
             // On a card it may be a DHCP offer, for an address that the node does not have yet.
-            return gateway.map_or(Ok(None), |_| Err(Loss::NoRoute));
+            return gateway.map_or(Ok(None), |_| Err(FabricDrop::NoRoute));
         };
-        let is_hidden = is_hidden(&leg);
-        self.leg_to(*ends.from.ip(), None)
+        let is_masqueraded = is_masqueraded(&path);
+        self.path_to(*tuple.from.ip(), None)
             .filter(|back| back.interface == interface)
-            .ok_or(Loss::Source)?;
-        let tuple =
-            tuple_of(&headers.key, interface).map(|tuple| match fabric.gateway_at(leg.interface) {
-                Some(_) => tuple,
+            .ok_or(FabricDrop::SpoofedSource)?;
+        let firewall_tuple = tuple_of(&headers.key, interface).map(|firewall_tuple| {
+            match fabric.gateway_at(path.interface) {
+                Some(_) => firewall_tuple,
                 None => Tuple {
                     direction: Direction::Out,
-                    interface: leg.interface,
-                    ..tuple
+                    interface: path.interface,
+                    ..firewall_tuple
                 },
-            });
-        self.ask_firewall(tuple, packet)?;
-        if is_hidden {
-            ends.from.set_ip(ipv4(leg.source).ok_or(Loss::NoRoute)?);
+            }
+        });
+        self.check_firewall(firewall_tuple, packet)?;
+        if is_masqueraded {
+            tuple
+                .from
+                .set_ip(ipv4(path.source).ok_or(FabricDrop::NoRoute)?);
         }
-        let leaves = (leg.interface as u8, ends);
-        let tracked = match (ends.protocol, headers.flags, headers.key.is_fragment) {
+        let egress = (path.interface as u8, tuple);
+        let tracked = match (tuple.protocol, headers.flags, headers.key.is_fragment) {
             (TCP | UDP, _, false) | (ICMP, ECHO_REQUEST, false) => {
-                let random = is_hidden.then_some(&mut self.inlet.out.stack.prng);
+                let random = is_masqueraded.then_some(&mut self.rx.tx.stack.prng);
                 let sender = (headers.key.origin.port, headers.flags);
                 self.fabric
                     .connections
-                    .on_request(self.now, sender, (arrives, leaves), random)
+                    .on_request(self.now, sender, (ingress, egress), random)
             }
-            _ => Err(Loss::Untranslatable),
+            _ => Err(FabricDrop::Untranslatable),
         };
         // What is not translated gets through without a connection, too.
-        Ok(Some(if ends == arrives.1 {
-            leaves
+        Ok(Some(if tuple == ingress.1 {
+            egress
         } else {
-            (leaves.0, tracked?)
+            (egress.0, tracked?)
         }))
     }
 
     fn next_hop(
         &mut self,
-        ends: Ends,
-        leaves: Crossing,
+        tuple: NatTuple,
+        egress: InterfaceTuple,
         verdict: &mut FlowVerdict,
-    ) -> Result<Way, Loss> {
-        let leg = self
-            .leg_to(*leaves.1.to.ip(), Some(leaves.0))
-            .ok_or(Loss::NoRoute)?;
-        let stack = &mut *self.inlet.out.stack;
+    ) -> Result<FlowAction, FabricDrop> {
+        let path = self
+            .path_to(*egress.1.to.ip(), Some(egress.0))
+            .ok_or(FabricDrop::NoRoute)?;
+        let stack = &mut *self.rx.tx.stack;
         let (Some(interface), Hop::Neighbour(next)) =
-            (stack.interfaces.get(leg.interface), leg.hop)
+            (stack.interfaces.get(path.interface), path.hop)
         else {
-            return Err(Loss::NoRoute);
+            return Err(FabricDrop::NoRoute);
         };
         let to = stack
             .neighbours
-            .known(self.now, leg.interface, next)
+            .cached(self.now, path.interface, next)
             .map(|it| Mac::of(it.0));
         let gateway = self
             .fabric
-            .gateway_at(leg.interface)
+            .gateway_at(path.interface)
             .filter(|_| to.is_some());
         verdict.hop = Some(NextHop {
-            from: Mac::of(interface.hardware.0),
+            from: Mac::of(interface.mac.0),
             to: to.unwrap_or_default(),
-            leaves,
-            is_translated: leaves.1 != ends,
-            mtu: leg.mtu as u16,
+            egress,
+            is_translated: egress.1 != tuple,
+            mtu: path.mtu as u16,
             network: gateway.map(|(network, _)| network as u8),
         });
-        verdict.is_once |= to.is_none();
+        verdict.is_uncacheable |= to.is_none();
         match (to, gateway, interface.port()) {
-            (None, ..) => Ok(Way::Resolve),
-            (_, _, Some(card)) => Ok(Way::Wire(card as u8)),
+            (None, ..) => Ok(FlowAction::Resolve),
+            (_, _, Some(nic)) => Ok(FlowAction::Wire(nic as u8)),
             (Some(to), Some((network, gateway)), _)
                 if self.fabric.port_state(gateway.port) == PortState::Forwarding =>
             {
                 verdict.vlan = self.fabric.ports[gateway.port]
                     .settings
                     .untagged
-                    .ok_or(Loss::Vlan)?;
+                    .ok_or(FabricDrop::Vlan)?;
                 self.switch(network, gateway.port, to, verdict)
             }
-            _ => Err(Loss::Blocked),
+            _ => Err(FabricDrop::Blocked),
         }
     }
 
     /// An ICMP error goes where the packet that it quotes came from, and quotes it as it was (RFC 5508).
     fn translate_error(
         &self,
-        (interface, mut outer): Crossing,
-        headers: &Headers,
-        packet: &mut Packet,
-    ) -> Option<Crossing> {
-        let quoted = quote(headers.datagram(&packet.frame))?;
+        (interface, mut outer): InterfaceTuple,
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+    ) -> Option<InterfaceTuple> {
+        let quoted = parse_quoted(headers.datagram(&packet.frame))?;
         let port = if quoted.protocol == ICMP {
             0
         } else {
             quoted.destination_port
         };
-        let answer = Ends {
+        let reply = NatTuple {
             protocol: quoted.protocol,
             from: SocketAddrV4::new(ipv4(quoted.destination)?, port),
             to: SocketAddrV4::new(ipv4(quoted.source)?, quoted.source_port),
         };
-        let (leaves_at, becomes) = self.fabric.connections.peek((interface, answer))?;
+        let (egress_interface, translated) = self.fabric.connections.peek((interface, reply))?;
         let message = &mut packet.frame.bytes_mut()[headers.transport..headers.end];
-        if answer.to.ip() != outer.to.ip() || checksum(message) != 0 {
+        if reply.to.ip() != outer.to.ip() || checksum(message) != 0 {
             return None;
         }
-        rewrite::translate(&mut message[UDP_BYTES..], &becomes.reversed(), false);
+        rewrite::translate(&mut message[UDP_BYTES..], &translated.reversed(), false);
         rewrite::put(message, 2, 0);
         rewrite::put(message, 2, checksum(message));
-        outer.to.set_ip(*becomes.to.ip());
-        if becomes.from.ip() != answer.from.ip() {
-            outer.from.set_ip(*becomes.from.ip());
+        outer.to.set_ip(*translated.to.ip());
+        if translated.from.ip() != reply.from.ip() {
+            outer.from.set_ip(*translated.from.ip());
         }
-        Some((leaves_at, outer))
+        Some((egress_interface, outer))
     }
 
     /// Readies a packet for its next hop.
-    pub(super) fn take_hop(
+    pub(super) fn apply_hop(
         &mut self,
         hop: &NextHop,
-        headers: &Headers,
-        packet: &mut Packet,
-    ) -> Result<(), Loss> {
-        if let Some(loss) = hop.obstacle(headers, packet) {
-            let (message, mtu) = match loss {
-                Loss::HopLimit => ([TIME_EXCEEDED, 0], 0),
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+    ) -> Result<(), FabricDrop> {
+        if let Some(reason) = hop.drop_reason(headers, packet) {
+            let (message, mtu) = match reason {
+                FabricDrop::HopLimit => ([TIME_EXCEEDED, 0], 0),
                 _ => ([UNREACHABLE, FRAGMENTATION_NEEDED], hop.mtu),
             };
-            self.report(message, mtu, headers, packet);
-            return Err(loss);
+            self.send_icmp_error(message, mtu, headers, packet);
+            return Err(reason);
         }
         hop.rewrite(headers, packet);
         let Some(network) = hop.network.map(usize::from) else {
@@ -301,51 +304,55 @@ impl Path<'_> {
         self.mirror(network, packet);
         let is_within = self.fabric.switches[network]
             .limit
-            .maybe_admit(self.now, packet.frame.len());
-        is_within.then_some(()).ok_or(Loss::Limit)
+            .try_admit(self.now, packet.frame.len());
+        is_within.then_some(()).ok_or(FabricDrop::RateLimit)
     }
 
     /// A copy waits for the neighbour, since a card cannot spare its buffer for seconds.
-    pub(super) fn resolve(&mut self, hop: Option<NextHop>, packet: Packet) {
+    pub(super) fn resolve(&mut self, hop: Option<NextHop>, packet: FabricPacket) {
         if let Some(NextHop {
-            leaves: (interface, ends),
+            egress: (interface, tuple),
             ..
         }) = hop
-            && let Some(leg) = self.leg_to(*ends.to.ip(), Some(interface))
+            && let Some(path) = self.path_to(*tuple.to.ip(), Some(interface))
             && let Some(copy) = self.copy(&packet)
         {
             // The stack counts what it refuses.
             let _ = self
-                .inlet
-                .out
-                .address(&leg, copy.into_carrier(), packet.frame.pending);
+                .rx
+                .tx
+                .resolve_and_send(&path, copy.into_buffer(), packet.frame.pending);
         }
         self.recycle(packet);
     }
 
     /// Tells the sender why its packet goes no further.
-    fn report(&mut self, [kind, code]: [u8; 2], mtu: u16, headers: &Headers, packet: &Packet) {
+    fn send_icmp_error(
+        &mut self,
+        [kind, code]: [u8; 2],
+        mtu: u16,
+        headers: &FrameHeaders,
+        packet: &FabricPacket,
+    ) {
         let is_answerable =
-            !(headers.key.is_fragment || headers.key.protocol == ICMP && headers.is_notable);
+            !(headers.key.is_fragment || headers.key.protocol == ICMP && headers.bypasses_cache);
         if is_answerable
-            && let Some(leg) = self.leg_to(*headers.key.ends().from.ip(), None)
-            && self.inlet.out.stack.icmp_errors.take(self.now, 1).is_ok()
+            && let Some(path) = self.path_to(*headers.key.tuple().from.ip(), None)
+            && self.rx.tx.stack.icmp_error_limit.take(self.now, 1).is_ok()
         {
             let quoted =
                 &packet.frame.bytes()[headers.ip..headers.end.min(headers.ip + QUOTED_BYTES_MAX)];
             let [high, low] = mtu.to_be_bytes();
-            let content = Content {
+            let content = IpParameters {
                 protocol: ICMP,
                 hop_limit: HOP_LIMIT,
-                congestion: 0,
+                ecn: 0,
                 bytes: 8 + quoted.len(),
             };
-            self.inlet
-                .out
-                .send_if_possible(&leg, content, &mut |bytes| {
-                    bytes[..8].copy_from_slice(&[kind, code, 0, 0, 0, 0, high, low]);
-                    bytes[8..].copy_from_slice(quoted);
-                });
+            self.rx.tx.send_best_effort(&path, content, &mut |bytes| {
+                bytes[..8].copy_from_slice(&[kind, code, 0, 0, 0, 0, high, low]);
+                bytes[8..].copy_from_slice(quoted);
+            });
         }
     }
 }

@@ -1,59 +1,59 @@
 //! Brings frames to a switch's own services, and sends what they say.
 
-use super::bpdu::{BRIDGES, Bpdu};
-use super::classes::SWITCH_LANE;
-use super::headers::{Headers, Mac};
-use super::loss::Loss;
-use super::names::Query;
-use super::packet::Packet;
-use super::path::Path;
-use super::rewrite::{DATAGRAM_HEAD_BYTES, set_hardware, write_datagram_head};
+use super::bpdu::{BRIDGE_GROUP, Bpdu};
+use super::classes::BPDU_QUEUE;
+use super::drop_reason::FabricDrop;
+use super::headers::{FrameHeaders, Mac};
+use super::names::NameQuery;
+use super::packet::FabricPacket;
+use super::path::DataPath;
+use super::rewrite::{DATAGRAM_HEAD_BYTES, set_macs, write_datagram_head};
 use super::switch::uplink_of;
 use super::tunnel::ALL_PEERS;
-use super::{CARDS, Fabric, leases};
+use super::{Fabric, NICS, leases};
 use core::net::{Ipv4Addr, SocketAddrV4};
 
-impl Path<'_> {
+impl DataPath<'_> {
     pub(super) fn serve(
         &mut self,
-        headers: &Headers,
+        headers: &FrameHeaders,
         vlan: u16,
-        packet: &Packet,
-    ) -> Result<(), Loss> {
+        packet: &FabricPacket,
+    ) -> Result<(), FabricDrop> {
         let key = &headers.key;
         let port = &self.fabric.ports[key.origin.index()];
-        let network = port.network.ok_or(Loss::Blocked)?;
+        let network = port.network.ok_or(FabricDrop::Blocked)?;
         let switch = &mut self.fabric.switches[network];
-        if let Some(tree) = switch.tree.as_mut().filter(|_| key.to == BRIDGES) {
-            let message = Bpdu::parse(packet.frame.bytes()).ok_or(Loss::Malformed)?;
+        if let Some(tree) = switch.tree.as_mut().filter(|_| key.to == BRIDGE_GROUP) {
+            let message = Bpdu::parse(packet.frame.bytes()).ok_or(FabricDrop::Malformed)?;
             tree.on_message(self.now, uplink_of(key.origin.index()), message);
             self.step_tree(network);
             return Ok(());
         }
-        let gateway = switch.gateway.as_mut().ok_or(Loss::NoRoute)?;
+        let gateway = switch.gateway.as_mut().ok_or(FabricDrop::NoRoute)?;
         let (own, request) = (
             SocketAddrV4::new(gateway.address, key.ports[1]),
             headers.datagram(&packet.frame),
         );
-        let hardware = self.fabric.ports[gateway.port].hardware.unwrap_or_default();
-        let answer = match &mut gateway.leases {
+        let mac = self.fabric.ports[gateway.port].mac.unwrap_or_default();
+        let response = match &mut gateway.leases {
             Some(leases) if own.port() == leases::SERVER_PORT => {
-                let workload = port.hardware.map(|_| port.name.as_str());
-                self.fabric.has_leased = true;
-                leases.answer(self.now, (key.from, workload), request)?
+                let workload = port.mac.map(|_| port.name.as_str());
+                self.fabric.leases_changed = true;
+                leases.respond(self.now, (key.from, workload), request)?
             }
             _ => {
-                let query = Query::parse(request).ok_or(Loss::Malformed)?;
+                let query = NameQuery::parse(request).ok_or(FabricDrop::Malformed)?;
                 Some((
-                    *key.ends().from.ip(),
+                    *key.tuple().from.ip(),
                     query.answer(self.fabric.look_up(network, &query)),
                 ))
             }
         };
-        if let Some((to, payload)) = answer
+        if let Some((to, payload)) = response
             && let Some(mut reply) = self.packet_of(&[0; DATAGRAM_HEAD_BYTES], &payload)
         {
-            set_hardware(reply.frame.bytes_mut(), hardware, key.from);
+            set_macs(reply.frame.bytes_mut(), mac, key.from);
             write_datagram_head(
                 reply.frame.bytes_mut(),
                 own,
@@ -69,27 +69,27 @@ impl Path<'_> {
         while let switch = &mut self.fabric.switches[network]
             && let Some(tree) = &mut switch.tree
         {
-            let said = tree.step(self.now);
+            let outgoing = tree.step(self.now);
             let stale = core::mem::take(&mut tree.stale);
             if stale.contains(&true) {
                 switch
                     .addresses
-                    .forget(|at, _| stale[uplink_of(at.index())]);
+                    .remove_if(|at, _| stale[uplink_of(at.index())]);
                 self.fabric.flows.invalidate();
             }
-            let Some((uplink, message)) = said else {
+            let Some((uplink, message)) = outgoing else {
                 return;
             };
             let port = switch
                 .tunnel
                 .as_ref()
-                .filter(|_| uplink == CARDS)
+                .filter(|_| uplink == NICS)
                 .map_or(uplink, |it| it.port);
             // Each port has an address of its own, or neighbours would see one host move about.
             let frame = message.emit(Mac(message.path.bridge ^ uplink as u64));
             if let Some(mut packet) = self.new_packet(frame.len()) {
                 packet.frame.bytes_mut().copy_from_slice(&frame);
-                (packet.label.lane, packet.label.peer) = (SWITCH_LANE, ALL_PEERS);
+                (packet.metadata.queue, packet.metadata.peer) = (BPDU_QUEUE, ALL_PEERS);
                 self.mirror(network, &packet);
                 self.send(port, packet);
             }
@@ -99,9 +99,9 @@ impl Path<'_> {
 
 impl Fabric {
     /// A network knows its own names, and those of the networks that it has a route to.
-    fn look_up(&self, asking: usize, query: &Query<'_>) -> Option<Ipv4Addr> {
+    fn look_up(&self, origin: usize, query: &NameQuery<'_>) -> Option<Ipv4Addr> {
         let (host, switch) = match query.labels[..] {
-            [host] => (host, &self.switches[asking]),
+            [host] => (host, &self.switches[origin]),
             [host, network, _] if query.is_local() => (
                 host,
                 self.networks()
@@ -113,7 +113,7 @@ impl Fabric {
         let gateway = switch.gateway.as_ref()?;
         let (one, other) = (
             gateway.interface,
-            self.switches[asking].gateway.as_ref()?.interface,
+            self.switches[origin].gateway.as_ref()?.interface,
         );
         if one != other && !self.routes.contains(&(one.min(other), one.max(other))) {
             return None;

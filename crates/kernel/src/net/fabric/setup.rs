@@ -1,16 +1,16 @@
 //! Creates networks and connects their ports.
 
-use super::classes::Pace;
+use super::classes::RateShaper;
 use super::headers::Mac;
 use super::leases::LeasePool;
 use super::names::is_label;
-use super::path::Path;
+use super::path::DataPath;
 use super::port::{PortKind, PortSettings, SwitchPort};
 use super::router::ipv4;
 use super::spanning_tree::SpanningTree;
 use super::switch::{Gateway, NetworkState, Switch};
 use super::tunnel::Tunnel;
-use super::{CARDS, Fabric, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
+use super::{Fabric, NICS, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
 use crate::net::links;
 use crate::net::routes::{RouteEntry, RouteSource};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -24,34 +24,32 @@ use serde::{Deserialize, Serialize};
 use smoltcp::wire::EthernetAddress;
 
 pub const NO_NETWORK: &str = "no network has that name; see network list";
-pub const NO_CARD: &str = "no card has that name; see net interfaces";
+pub const NO_NIC: &str = "no card has that name; see net interfaces";
 pub const NO_PORT: &str = "no port has that name; see network ports";
 /// As long as that of an interface.
 const NAME_BYTES_MAX: usize = 15;
 
 /// What `network create` asks for.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct NetworkPlan {
+pub struct NetworkSpec {
     pub uplinks: Vec<String>,
     pub subnet: Option<Prefix>,
     pub has_nat: bool,
-    pub lacks_dhcp: bool,
+    pub is_dhcp_disabled: bool,
     pub vni: Option<u32>,
-    pub is_sealed: bool,
+    pub is_encrypted: bool,
     pub is_direct: bool,
     /// Of its spanning tree, if it has one.
     pub priority: Option<u16>,
     pub ageing_ms: Option<u64>,
-    pub limit: Pace,
+    pub limit: RateShaper,
     /// This machine's number in its cluster.
     pub node: Option<u8>,
 }
 
 /// Refuses with the first complaint that applies.
-pub fn refuse_if<const N: usize>(
-    complaints: [(bool, &'static str); N],
-) -> Result<(), &'static str> {
-    complaints
+pub fn refuse_if<const N: usize>(checks: [(bool, &'static str); N]) -> Result<(), &'static str> {
+    checks
         .into_iter()
         .find(|(applies, _)| *applies)
         .map_or(Ok(()), |(_, text)| Err(text))
@@ -66,8 +64,8 @@ impl Fabric {
             .0)
     }
 
-    pub(super) fn card(&self, name: &str) -> Option<usize> {
-        (0..CARDS).find(|it| !name.is_empty() && self.ports[*it].name == name)
+    pub(super) fn nic(&self, name: &str) -> Option<usize> {
+        (0..NICS).find(|it| !name.is_empty() && self.ports[*it].name == name)
     }
 
     pub(super) fn port_named(&self, network: usize, name: &str) -> Option<usize> {
@@ -80,7 +78,7 @@ impl Fabric {
             .count()
     }
 
-    fn check_room(&self, network: usize) -> Result<(), &'static str> {
+    fn check_capacity(&self, network: usize) -> Result<(), &'static str> {
         let count = self.port_count(network);
         refuse_if([
             (
@@ -100,12 +98,12 @@ impl Fabric {
         kind: PortKind,
         name: &str,
     ) -> Result<usize, &'static str> {
-        self.check_room(network)?;
+        self.check_capacity(network)?;
         let port = SwitchPort {
             network: Some(network),
             ..SwitchPort::new(kind, name)
         };
-        let free = (CARDS..self.ports.len()).find(|it| self.ports[*it].network.is_none());
+        let free = (NICS..self.ports.len()).find(|it| self.ports[*it].network.is_none());
         Ok(put_into(&mut self.ports, free, port))
     }
 }
@@ -119,18 +117,18 @@ fn put_into<T>(slots: &mut Vec<T>, free: Option<usize>, item: T) -> usize {
     free.unwrap_or(slots.len() - 1)
 }
 
-impl Path<'_> {
-    pub(super) fn create(&mut self, name: &str, plan: &NetworkPlan) -> Result<usize, &'static str> {
+impl DataPath<'_> {
+    pub(super) fn create(&mut self, name: &str, spec: &NetworkSpec) -> Result<usize, &'static str> {
         let fabric = &mut *self.fabric;
         let has_switch =
-            plan.has_nat || plan.subnet.is_some() || plan.vni.is_some() || plan.priority.is_some();
+            spec.has_nat || spec.subnet.is_some() || spec.vni.is_some() || spec.priority.is_some();
         refuse_if([
             (
                 !is_label(name) || name.len() > NAME_BYTES_MAX,
                 "invalid name; use at most 15 letters, digits and -",
             ),
             (
-                name == "lo" || is_card_name(name),
+                name == "lo" || is_nic_name(name),
                 "that name is reserved for an interface",
             ),
             (fabric.find(name).is_ok(), "a network has that name already"),
@@ -139,58 +137,58 @@ impl Path<'_> {
                 "there are 8 networks already; delete one",
             ),
             (
-                plan.is_direct && has_switch,
+                spec.is_direct && has_switch,
                 "--direct goes only with --uplink and --limit",
             ),
             (
-                plan.is_sealed && plan.vni.and(plan.node).is_none(),
+                spec.is_encrypted && spec.vni.and(spec.node).is_none(),
                 "--encrypt needs --overlay and a node of a cluster",
             ),
             (
-                fabric.tunnels().any(|(_, it)| Some(it.vni) == plan.vni),
+                fabric.tunnels().any(|(_, it)| Some(it.vni) == spec.vni),
                 "another overlay has that VNI",
             ),
         ])?;
         let mut switch = Switch::new(name, NetworkState::Active);
-        (switch.is_direct, switch.limit) = (plan.is_direct, plan.limit);
-        switch.ageing = plan.ageing_ms.map_or(switch.ageing, Duration::from_millis);
-        switch.plan = plan.clone();
+        (switch.is_direct, switch.limit) = (spec.is_direct, spec.limit);
+        switch.ageing = spec.ageing_ms.map_or(switch.ageing, Duration::from_millis);
+        switch.spec = spec.clone();
         // Locally administered.
-        let hardware = Mac(2 << 40 | self.inlet.out.stack.prng.next_u64() >> 24);
-        switch.tree = plan
+        let mac = Mac(2 << 40 | self.rx.tx.stack.prng.next_u64() >> 24);
+        switch.tree = spec
             .priority
-            .map(|priority| SpanningTree::new(priority, hardware));
+            .map(|priority| SpanningTree::new(priority, mac));
         let slots = || fabric.switches.iter();
         let free = slots()
             .position(|it| it.name == name)
             .or_else(|| slots().position(|it| !it.exists()));
         let network = put_into(&mut fabric.switches, free, switch);
-        self.furnish(network, plan).inspect_err(|_| {
+        self.populate(network, spec).inspect_err(|_| {
             let switch = &mut self.fabric.switches[network];
-            switch.wanted = NetworkState::Deactivating;
+            switch.admin_state = NetworkState::Deactivating;
             switch.name.clear();
         })?;
         Ok(network)
     }
 
-    fn furnish(&mut self, network: usize, plan: &NetworkPlan) -> Result<(), &'static str> {
-        if let Some(vni) = plan.vni {
+    fn populate(&mut self, network: usize, spec: &NetworkSpec) -> Result<(), &'static str> {
+        if let Some(vni) = spec.vni {
             let port = self.fabric.add_port(network, PortKind::Tunnel, "vxlan")?;
             self.fabric.switches[network].tunnel = Some(Tunnel {
                 port,
                 vni,
-                is_sealed: plan.is_sealed,
+                is_encrypted: spec.is_encrypted,
                 peers: BTreeMap::new(),
             });
         }
-        for uplink in &plan.uplinks {
-            self.fabric.card(uplink).ok_or(NO_CARD)?;
+        for uplink in &spec.uplinks {
+            self.fabric.nic(uplink).ok_or(NO_NIC)?;
             self.connect(network, uplink, PortSettings::default())?;
         }
         let private = |b, c, length| Prefix::new(Ipv4Addr::new(10, b, c, 0).into(), length);
-        let subnet = match (plan.subnet, plan.vni) {
+        let subnet = match (spec.subnet, spec.vni) {
             (Some(subnet), _) => Some(subnet),
-            _ if !plan.has_nat => return Ok(()),
+            _ if !spec.has_nat => return Ok(()),
             // All nodes must choose the same one.
             (_, Some(vni)) => Some(private(128 | vni as u8, 0, 16)),
             _ => (0..=u8::MAX)
@@ -202,14 +200,14 @@ impl Path<'_> {
             network,
             subnet
                 .ok_or("the subnet overlaps that of an interface; choose another with --subnet")?,
-            plan,
+            spec,
         )
     }
 
     fn is_unused(&self, subnet: &Prefix) -> bool {
         let mut used = self
-            .inlet
-            .out
+            .rx
+            .tx
             .stack
             .interfaces
             .iter()
@@ -221,10 +219,10 @@ impl Path<'_> {
         &mut self,
         network: usize,
         subnet: Prefix,
-        plan: &NetworkPlan,
+        spec: &NetworkSpec,
     ) -> Result<(), &'static str> {
-        const NO_ROOM: &str = "the node has no room for another interface; see limits";
-        let block = plan.vni.and(plan.node).filter(|_| !plan.lacks_dhcp);
+        const TABLE_FULL: &str = "the node has no room for another interface; see limits";
+        let block = spec.vni.and(spec.node).filter(|_| !spec.is_dhcp_disabled);
         if block.is_some() && subnet.length > 16 {
             return Err(
                 "an overlay needs a /16 or larger, since each node leases from a /24 of its own",
@@ -237,26 +235,23 @@ impl Path<'_> {
                 + 1,
         );
         // The same on every node, so that a workload keeps its gateway when it moves.
-        let hardware = Mac(0x0267 << 32 | u64::from(address.to_bits()));
+        let mac = Mac(0x0267 << 32 | u64::from(address.to_bits()));
         let port = self
             .fabric
             .add_port(network, PortKind::Gateway, "gateway")?;
-        self.fabric.ports[port].hardware = Some(hardware);
-        let (switch, stack) = (
-            &mut self.fabric.switches[network],
-            &mut *self.inlet.out.stack,
-        );
+        self.fabric.ports[port].mac = Some(mac);
+        let (switch, stack) = (&mut self.fabric.switches[network], &mut *self.rx.tx.stack);
         let mut own = links::interface(
             &switch.name,
-            CARDS + network,
+            NICS + network,
             Tenant::KERNEL,
-            EthernetAddress(hardware.bytes()),
+            EthernetAddress(mac.bytes()),
         );
         let prefix = Prefix::new(address.into(), subnet.length);
         (own.is_up, own.port_mtu) = (true, switch.mtu());
-        own.ipv4.push(prefix).map_err(|_| NO_ROOM)?;
-        let interface = stack.interfaces.add(own).map_err(|_| NO_ROOM)?;
-        let leases = (!plan.lacks_dhcp).then(|| {
+        own.ipv4.push(prefix).map_err(|_| TABLE_FULL)?;
+        let interface = stack.interfaces.add(own).map_err(|_| TABLE_FULL)?;
+        let leases = (!spec.is_dhcp_disabled).then(|| {
             LeasePool::new(
                 (address, subnet.length),
                 block.unwrap_or(0),
@@ -269,7 +264,7 @@ impl Path<'_> {
             interface,
             address,
             subnet,
-            has_nat: plan.has_nat,
+            has_nat: spec.has_nat,
             leases,
         });
         let route = RouteEntry {
@@ -278,7 +273,7 @@ impl Path<'_> {
             interface,
             source: RouteSource::Address,
         };
-        stack.routes.add(route).map_err(|_| NO_ROOM)
+        stack.routes.add(route).map_err(|_| TABLE_FULL)
     }
 
     /// Connects a card, reserves a port for a workload, or gives a port other settings.
@@ -288,16 +283,16 @@ impl Path<'_> {
         name: &str,
         settings: PortSettings,
     ) -> Result<(), &'static str> {
-        let known = self.fabric.port_named(network, name);
+        let existing = self.fabric.port_named(network, name);
         let others = self
             .fabric
             .members(network)
-            .filter(|(index, _)| Some(*index) != known);
+            .filter(|(index, _)| Some(*index) != existing);
         let vlans: BTreeSet<u16> = others
             .flat_map(|(_, it)| it.settings.vlans())
             .chain(settings.vlans())
             .collect();
-        let is_gateway = known.is_some_and(|it| self.fabric.ports[it].kind == PortKind::Gateway);
+        let is_gateway = existing.is_some_and(|it| self.fabric.ports[it].kind == PortKind::Gateway);
         let reads_frames = settings.class.is_some() || settings.vlans().ne([1]);
         refuse_if([
             (
@@ -313,37 +308,37 @@ impl Path<'_> {
                 "a direct network has no VLANs or classes",
             ),
         ])?;
-        let index = match (known, self.fabric.card(name)) {
+        let index = match (existing, self.fabric.nic(name)) {
             (Some(index), _) => index,
-            (None, Some(card)) => self.check_card(network, card).map(|()| card)?,
-            _ if is_card_name(name) => return Err(NO_CARD),
+            (None, Some(nic)) => self.check_nic(network, nic).map(|()| nic)?,
+            _ if is_nic_name(name) => return Err(NO_NIC),
             _ if !is_label(&name.replace(['_', '.'], "-")) => {
                 return Err("invalid name of a port; use that of a card or a virtual machine");
             }
             _ => self.fabric.add_port(network, PortKind::Workload, name)?,
         };
         let port = &mut self.fabric.ports[index];
-        (port.network, port.settings, port.is_kept) = (Some(network), settings, true);
+        (port.network, port.settings, port.is_persistent) = (Some(network), settings, true);
         self.fabric.switches[network]
             .addresses
-            .forget(|at, _| at.index() == index);
+            .remove_if(|at, _| at.index() == index);
         Ok(())
     }
 
-    fn check_card(&self, network: usize, card: usize) -> Result<(), &'static str> {
-        let stack = &self.inlet.out.stack;
+    fn check_nic(&self, network: usize, nic: usize) -> Result<(), &'static str> {
+        let stack = &self.rx.tx.stack;
         let has_address = stack
             .interfaces
             .iter()
-            .any(|(_, it)| it.port() == Some(card) && !it.ipv4.is_empty());
-        self.fabric.check_room(network)?;
+            .any(|(_, it)| it.port() == Some(nic) && !it.ipv4.is_empty());
+        self.fabric.check_capacity(network)?;
         refuse_if([
             (
-                self.fabric.ports[card].network.is_some(),
+                self.fabric.ports[nic].network.is_some(),
                 "that card belongs to another network; see network ports",
             ),
             (
-                stack.stations.are_behind(card),
+                stack.vm_nics.any_on_port(nic),
                 "virtual machines share that card; stop them first",
             ),
             (
@@ -354,7 +349,7 @@ impl Path<'_> {
     }
 }
 
-fn is_card_name(name: &str) -> bool {
+fn is_nic_name(name: &str) -> bool {
     name.strip_prefix("eth")
         .is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
 }

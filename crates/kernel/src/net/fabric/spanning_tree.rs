@@ -3,7 +3,7 @@
 //! Invariant: a port away from the root forwards only after its neighbour has agreed, after two
 //! forward delays, or if no bridge was ever heard on it.
 
-use super::CARDS;
+use super::NICS;
 use super::bpdu::*;
 use super::headers::Mac;
 use super::switch::UPLINKS;
@@ -11,15 +11,15 @@ use rayos_base::time::{Duration, Instant};
 
 /// Of a gigabit link (table 17-3).
 const LINK_COST: u32 = 20_000;
-const OWN_TIMES: TreeTimes = TreeTimes {
+const OWN_TIMES: StpTimes = StpTimes {
     age: 0,
     max_age: 20,
     hello: 2,
     forward_delay: 15,
 };
 /// A port that hears no bridge for so long leads to hosts.
-const EDGE_AFTER: Duration = Duration::from_secs(3);
-const PAUSE_LEAST: Duration = Duration::from_millis(50);
+const EDGE_DELAY: Duration = Duration::from_secs(3);
+const SEND_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// As messages number them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,42 +50,42 @@ impl PortState {
 }
 
 #[derive(Clone, Copy)]
-pub struct TreePort {
+pub struct StpPort {
     pub role: PortRole,
     pub state: PortState,
     since: Instant,
     /// Whether the bridge behind it is rapid; `None` if there is none.
     pub is_rapid: Option<bool>,
     /// What a better bridge says on the link, and until when that holds.
-    heard: Option<(Bpdu, Instant)>,
+    received: Option<(Bpdu, Instant)>,
     /// Nothing behind it leads to the root, as far as the present way to the root goes.
-    is_safe: bool,
+    is_synced: bool,
     /// It tells of a change of the topology until then.
     change_until: Instant,
     /// Flags that the next message owes the neighbour.
-    owed: u8,
-    has_news: bool,
+    pending_flags: u8,
+    has_new_info: bool,
     sent_at: Instant,
 }
 
-const DISABLED: TreePort = TreePort {
+const DISABLED: StpPort = StpPort {
     role: PortRole::Disabled,
     state: PortState::Discarding,
     since: Instant::ZERO,
     is_rapid: None,
-    heard: None,
-    is_safe: false,
+    received: None,
+    is_synced: false,
     change_until: Instant::ZERO,
-    owed: 0,
-    has_news: false,
+    pending_flags: 0,
+    has_new_info: false,
     sent_at: Instant::ZERO,
 };
 
 pub struct SpanningTree {
     /// What this bridge offers to others.
-    pub path: RootPath,
-    times: TreeTimes,
-    pub ports: [TreePort; UPLINKS],
+    pub path: PriorityVector,
+    times: StpTimes,
+    pub ports: [StpPort; UPLINKS],
     /// Ports whose addresses and flows the switch must forget.
     pub stale: [bool; UPLINKS],
     pub changes: u64,
@@ -96,10 +96,10 @@ fn seconds(count: u8) -> Duration {
 }
 
 impl SpanningTree {
-    pub fn new(priority: u16, hardware: Mac) -> Self {
-        let bridge = u64::from(priority) << 48 | hardware.0;
+    pub fn new(priority: u16, mac: Mac) -> Self {
+        let bridge = u64::from(priority) << 48 | mac.0;
         Self {
-            path: RootPath {
+            path: PriorityVector {
                 root: bridge,
                 cost: 0,
                 bridge,
@@ -119,10 +119,10 @@ impl SpanningTree {
             } else {
                 PortRole::Disabled
             };
-            self.ports[index] = TreePort {
+            self.ports[index] = StpPort {
                 role,
                 since: now,
-                has_news: is_up,
+                has_new_info: is_up,
                 ..DISABLED
             };
             self.choose_roles(now);
@@ -137,78 +137,80 @@ impl SpanningTree {
         port.is_rapid = Some(message.kind == BpduKind::Rapid);
         let role = message.flags >> ROLE_SHIFT & 3;
         match message.kind {
-            BpduKind::Notice if port.role == PortRole::Designated => {
-                (port.owed, port.has_news) = (CHANGE_HEARD, true);
-                self.tell_change(now, index);
-                self.spread_change(now, index);
+            BpduKind::Tcn if port.role == PortRole::Designated => {
+                (port.pending_flags, port.has_new_info) = (TOPOLOGY_CHANGE_ACK, true);
+                self.signal_change(now, index);
+                self.propagate_change(now, index);
             }
-            BpduKind::Notice => {}
+            BpduKind::Tcn => {}
             BpduKind::Rapid if role != PortRole::Designated as u8 => {
-                self.on_answer(now, index, &message)
+                self.on_non_designated_bpdu(now, index, &message)
             }
-            BpduKind::Rapid | BpduKind::Classic => self.on_offer(now, index, message),
+            BpduKind::Rapid | BpduKind::Classic => self.on_designated_bpdu(now, index, message),
         }
-        if message.flags & CHANGE_HEARD != 0 {
+        if message.flags & TOPOLOGY_CHANGE_ACK != 0 {
             self.ports[index].change_until = now;
         }
-        if message.flags & CHANGE != 0 && self.ports[index].state == PortState::Forwarding {
-            self.spread_change(now, index);
+        if message.flags & TOPOLOGY_CHANGE != 0 && self.ports[index].state == PortState::Forwarding
+        {
+            self.propagate_change(now, index);
         }
     }
 
     /// A neighbour offers its way to the root.
-    fn on_offer(&mut self, now: Instant, index: usize, message: Bpdu) {
+    fn on_designated_bpdu(&mut self, now: Instant, index: usize, message: Bpdu) {
         let port = &mut self.ports[index];
         if port
-            .heard
+            .received
             .is_none_or(|(old, _)| message.path < old.path || is_same_sender(&old, &message))
         {
-            let lasts = match message.kind {
+            let lifetime = match message.kind {
                 BpduKind::Rapid => 3 * message.times.hello,
                 _ => message.times.max_age - message.times.age,
             };
-            port.heard = Some((message, now + seconds(lasts)));
+            port.received = Some((message, now + seconds(lifetime)));
             self.choose_roles(now);
         }
         let port = &mut self.ports[index];
         if port.role == PortRole::Designated {
-            port.has_news = true;
+            port.has_new_info = true;
         } else if message.flags & PROPOSAL != 0 {
-            (port.owed, port.has_news) = (AGREEMENT, true);
+            (port.pending_flags, port.has_new_info) = (AGREEMENT, true);
             if port.role == PortRole::Root {
-                self.block_unsafe_ports(now);
+                self.sync_ports(now);
             }
         }
     }
 
     /// A neighbour accepts that this port serves the link.
-    fn on_answer(&mut self, now: Instant, index: usize, message: &Bpdu) {
+    fn on_non_designated_bpdu(&mut self, now: Instant, index: usize, message: &Bpdu) {
         if self.ports[index]
-            .heard
+            .received
             .take_if(|(old, _)| is_same_sender(old, message))
             .is_some()
         {
             self.choose_roles(now);
         }
         // In a tunnel one peer cannot agree for all.
-        let agrees = message.flags & AGREEMENT != 0 && index < CARDS;
-        let is_current = message.path.root == self.path.root && message.path > self.offer(index);
+        let agrees = message.flags & AGREEMENT != 0 && index < NICS;
+        let is_current =
+            message.path.root == self.path.root && message.path > self.designated_vector(index);
         if agrees && is_current && self.ports[index].role == PortRole::Designated {
             self.set_state(now, index, PortState::Forwarding);
         }
     }
 
-    fn block_unsafe_ports(&mut self, now: Instant) {
+    fn sync_ports(&mut self, now: Instant) {
         for index in 0..UPLINKS {
             let port = &self.ports[index];
-            if port.role == PortRole::Designated && !port.is_safe && port.is_rapid.is_some() {
+            if port.role == PortRole::Designated && !port.is_synced && port.is_rapid.is_some() {
                 self.set_state(now, index, PortState::Discarding);
             }
         }
     }
 
-    const fn offer(&self, index: usize) -> RootPath {
-        RootPath {
+    const fn designated_vector(&self, index: usize) -> PriorityVector {
+        PriorityVector {
             port: 0x8001 + index as u16,
             ..self.path
         }
@@ -216,19 +218,19 @@ impl SpanningTree {
 
     fn choose_roles(&mut self, now: Instant) {
         let before = self.path;
-        let heard = self
+        let received = self
             .ports
             .iter()
             .enumerate()
-            .filter_map(|(index, it)| Some((index, it.heard?.0)));
-        let heard =
-            heard.filter(|(_, it)| it.path.bridge != before.bridge && it.path.root < before.bridge);
-        let best = heard.min_by_key(|(_, it)| it.path);
+            .filter_map(|(index, it)| Some((index, it.received?.0)));
+        let received = received
+            .filter(|(_, it)| it.path.bridge != before.bridge && it.path.root < before.bridge);
+        let best = received.min_by_key(|(_, it)| it.path);
         (self.path.root, self.path.cost, self.times) = match best {
             Some((_, Bpdu { path, times, .. })) => (
                 path.root,
                 path.cost.saturating_add(LINK_COST),
-                TreeTimes {
+                StpTimes {
                     age: times.age + 1,
                     ..times
                 },
@@ -236,25 +238,25 @@ impl SpanningTree {
             None => (before.bridge, 0, OWN_TIMES),
         };
         for index in 0..UPLINKS {
-            let offer = self.offer(index);
+            let designated_vector = self.designated_vector(index);
             let port = &mut self.ports[index];
-            let (role, state) = match port.heard {
+            let (role, state) = match port.received {
                 _ if port.role == PortRole::Disabled => continue,
                 _ if best.is_some_and(|(root, _)| root == index) => {
                     (PortRole::Root, PortState::Forwarding)
                 }
-                Some((other, _)) if other.path < offer => {
+                Some((other, _)) if other.path < designated_vector => {
                     (PortRole::Alternate, PortState::Discarding)
                 }
                 _ => (PortRole::Designated, PortState::Discarding),
             };
             if role == PortRole::Designated {
-                port.heard = None;
-                port.has_news |= self.path != before || port.role != role;
-                port.is_safe &= self.path <= before;
+                port.received = None;
+                port.has_new_info |= self.path != before || port.role != role;
+                port.is_synced &= self.path <= before;
             }
             if port.role != role {
-                (port.role, port.since, port.owed) = (role, now, 0);
+                (port.role, port.since, port.pending_flags) = (role, now, 0);
                 self.set_state(now, index, state);
             }
         }
@@ -262,37 +264,37 @@ impl SpanningTree {
 
     fn set_state(&mut self, now: Instant, index: usize, state: PortState) {
         let port = &mut self.ports[index];
-        port.is_safe = state == PortState::Forwarding;
+        port.is_synced = state == PortState::Forwarding;
         if port.state == state {
             return;
         }
-        (port.state, port.since, port.has_news) = (state, now, true);
+        (port.state, port.since, port.has_new_info) = (state, now, true);
         self.stale[index] = true;
         if state == PortState::Forwarding && port.is_rapid.is_some() {
             self.changes += 1;
-            self.tell_change(now, index);
-            self.spread_change(now, index);
+            self.signal_change(now, index);
+            self.propagate_change(now, index);
         }
     }
 
-    fn tell_change(&mut self, now: Instant, index: usize) {
+    fn signal_change(&mut self, now: Instant, index: usize) {
         let port = &mut self.ports[index];
-        let lasts = match port.is_rapid {
+        let lifetime = match port.is_rapid {
             Some(false) => self.times.max_age + self.times.forward_delay,
             _ => self.times.hello + 1,
         };
         if port.change_until <= now {
-            (port.change_until, port.has_news) = (now + seconds(lasts), true);
+            (port.change_until, port.has_new_info) = (now + seconds(lifetime), true);
         }
     }
 
     /// Hosts behind other bridges may be behind port `from` now.
-    fn spread_change(&mut self, now: Instant, from: usize) {
+    fn propagate_change(&mut self, now: Instant, from: usize) {
         for index in (0..UPLINKS).filter(|it| *it != from) {
             let port = &self.ports[index];
             if port.is_rapid.is_some() && port.state == PortState::Forwarding {
                 self.stale[index] = true;
-                self.tell_change(now, index);
+                self.signal_change(now, index);
             }
         }
     }
@@ -301,7 +303,7 @@ impl SpanningTree {
     pub fn step(&mut self, now: Instant) -> Option<(usize, Bpdu)> {
         for index in 0..UPLINKS {
             if self.ports[index]
-                .heard
+                .received
                 .take_if(|(_, until)| *until <= now)
                 .is_some()
             {
@@ -322,7 +324,7 @@ impl SpanningTree {
         let delayed = port.since + seconds(self.times.forward_delay);
         match port.state {
             PortState::Forwarding => None,
-            _ if port.is_rapid.is_none() => Some((port.since + EDGE_AFTER, PortState::Forwarding)),
+            _ if port.is_rapid.is_none() => Some((port.since + EDGE_DELAY, PortState::Forwarding)),
             PortState::Discarding => Some((delayed, PortState::Learning)),
             PortState::Learning => Some((delayed, PortState::Forwarding)),
         }
@@ -332,8 +334,8 @@ impl SpanningTree {
         let port = Some(&self.ports[index]).filter(|it| it.role != PortRole::Disabled)?;
         Some(
             port.sent_at
-                + if port.has_news {
-                    PAUSE_LEAST
+                + if port.has_new_info {
+                    SEND_INTERVAL_MIN
                 } else {
                     seconds(self.times.hello)
                 },
@@ -341,18 +343,19 @@ impl SpanningTree {
     }
 
     fn message(&mut self, now: Instant, index: usize) -> Option<Bpdu> {
-        let path = self.offer(index);
+        let path = self.designated_vector(index);
         let port = &mut self.ports[index];
-        (port.sent_at, port.has_news) = (now, false);
+        (port.sent_at, port.has_new_info) = (now, false);
         let is_changing = now < port.change_until && port.role != PortRole::Alternate;
-        let flags = core::mem::take(&mut port.owed) | if is_changing { CHANGE } else { 0 };
-        let serves = port.role == PortRole::Designated;
-        let proposal = if serves { PROPOSAL } else { 0 };
+        let flags = core::mem::take(&mut port.pending_flags)
+            | if is_changing { TOPOLOGY_CHANGE } else { 0 };
+        let is_designated = port.role == PortRole::Designated;
+        let proposal = if is_designated { PROPOSAL } else { 0 };
         let state = [proposal, proposal | LEARNING, LEARNING | FORWARDING][port.state as usize];
         let (kind, flags) = match port.is_rapid {
-            Some(false) if serves => (BpduKind::Classic, flags),
-            Some(false) => is_changing.then_some((BpduKind::Notice, 0))?,
-            _ if serves || flags != 0 => (
+            Some(false) if is_designated => (BpduKind::Classic, flags),
+            Some(false) => is_changing.then_some((BpduKind::Tcn, 0))?,
+            _ if is_designated || flags != 0 => (
                 BpduKind::Rapid,
                 flags | state | (port.role as u8) << ROLE_SHIFT,
             ),
@@ -368,7 +371,7 @@ impl SpanningTree {
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let of_port = |index: usize| {
-            let expiry = self.ports[index].heard.map(|(_, until)| until);
+            let expiry = self.ports[index].received.map(|(_, until)| until);
             [
                 expiry,
                 self.next_state(index).map(|(at, _)| at),

@@ -1,15 +1,15 @@
 //! One virtual network: its settings, its state, and what its switch knows.
 
-use super::addresses::AddressTable;
-use super::classes::Pace;
+use super::addresses::MacTable;
+use super::classes::RateShaper;
 use super::headers::Mac;
 use super::leases::LeasePool;
 use super::mirror::MirrorRing;
-use super::port::{Attachment, PortKind};
-use super::setup::NetworkPlan;
+use super::port::{PortKind, PortPeer};
+use super::setup::NetworkSpec;
 use super::spanning_tree::{PortRole, PortState, SpanningTree};
 use super::tunnel::Tunnel;
-use super::{CARDS, Fabric};
+use super::{Fabric, NICS};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use core::net::Ipv4Addr;
@@ -17,11 +17,11 @@ use rayos_base::time::Duration;
 use rayos_socket::address::Prefix;
 
 /// The cards, and the tunnel.
-pub const UPLINKS: usize = CARDS + 1;
+pub const UPLINKS: usize = NICS + 1;
 
 /// The number of a card or a tunnel among the uplinks of its switch.
 pub fn uplink_of(port: usize) -> usize {
-    port.min(CARDS)
+    port.min(NICS)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,14 +66,14 @@ pub struct Gateway {
 pub struct Switch {
     pub name: String,
     /// What it was created with.
-    pub plan: NetworkPlan,
+    pub spec: NetworkSpec,
     /// What commands have made it: active, suspended, deactivating or destroyed.
-    pub wanted: NetworkState,
+    pub admin_state: NetworkState,
     pub is_direct: bool,
     pub ageing: Duration,
     /// Of all that enters.
-    pub limit: Pace,
-    pub addresses: AddressTable,
+    pub limit: RateShaper,
+    pub addresses: MacTable,
     pub tree: Option<SpanningTree>,
     pub gateway: Option<Gateway>,
     pub tunnel: Option<Tunnel>,
@@ -81,15 +81,15 @@ pub struct Switch {
 }
 
 impl Switch {
-    pub fn new(name: &str, wanted: NetworkState) -> Self {
+    pub fn new(name: &str, admin_state: NetworkState) -> Self {
         Self {
             name: name.into(),
-            plan: NetworkPlan::default(),
-            wanted,
+            spec: NetworkSpec::default(),
+            admin_state,
             is_direct: false,
             ageing: Duration::from_secs(300),
-            limit: Pace::default(),
-            addresses: AddressTable::default(),
+            limit: RateShaper::default(),
+            addresses: MacTable::default(),
             tree: None,
             gateway: None,
             tunnel: None,
@@ -98,12 +98,12 @@ impl Switch {
     }
 
     pub fn exists(&self) -> bool {
-        self.wanted != NetworkState::Destroyed
+        self.admin_state != NetworkState::Destroyed
     }
 
     pub const fn is_running(&self) -> bool {
         matches!(
-            self.wanted,
+            self.admin_state,
             NetworkState::Active | NetworkState::Deactivating
         )
     }
@@ -135,8 +135,8 @@ impl Fabric {
         let mut ports = self.members(network).map(|(_, it)| it);
         let mut uplinks = ports.clone().filter(|it| it.is_uplink()).peekable();
         let mut tree = switch.tree.iter().flat_map(|it| &it.ports);
-        if switch.wanted != NetworkState::Active {
-            switch.wanted
+        if switch.admin_state != NetworkState::Active {
+            switch.admin_state
         } else if uplinks.peek().is_some() && uplinks.all(|it| !it.is_up) {
             NetworkState::Failed
         } else if tree
@@ -167,7 +167,7 @@ impl Fabric {
     }
 
     /// May a frame of that VLAN go from one port to another?
-    pub(super) fn leads(&self, from: usize, to: usize, vlan: u16) -> bool {
+    pub(super) fn can_forward(&self, from: usize, to: usize, vlan: u16) -> bool {
         use PortKind::{Gateway, Tunnel};
         let (one, other) = (&self.ports[from], &self.ports[to]);
         // Every node of an overlay has the same gateway, for its own hosts only.
@@ -182,24 +182,24 @@ impl Fabric {
     }
 
     /// The workload or gateway with this address.
-    pub(super) fn owner_of(&self, network: usize, hardware: Mac) -> Option<usize> {
+    pub(super) fn owner_of(&self, network: usize, mac: Mac) -> Option<usize> {
         self.members(network)
-            .find(|(_, it)| it.hardware == Some(hardware))
+            .find(|(_, it)| it.mac == Some(mac))
             .map(|(index, _)| index)
     }
 
-    pub(super) fn locate(&self, network: usize, vlan: u16, hardware: Mac) -> Option<Attachment> {
+    pub(super) fn locate(&self, network: usize, vlan: u16, mac: Mac) -> Option<PortPeer> {
         let learned = || {
             Some(
                 self.switches[network]
                     .addresses
-                    .all
-                    .get(&(vlan, hardware))?
+                    .entries
+                    .get(&(vlan, mac))?
                     .0,
             )
         };
-        self.owner_of(network, hardware)
-            .map(Attachment::at)
+        self.owner_of(network, mac)
+            .map(PortPeer::at)
             .or_else(learned)
     }
 

@@ -3,42 +3,42 @@
 //! Invariants: only peers are heard; a frame from one peer goes to no other; a frame is
 //! unwrapped only where it comes from a card, so VXLAN in VXLAN is payload.
 
-use super::classes::LANE_MARKS;
-use super::headers::{ETHERNET_BYTES, FrameKey, Headers, IPV4, Mac, UDP_BYTES};
-use super::loss::Loss;
-use super::packet::Packet;
-use super::path::Path;
-use super::port::{Attachment, PortKind};
+use super::classes::QUEUE_MARKS;
+use super::drop_reason::FabricDrop;
+use super::headers::{ETHERNET_BYTES, FrameHeaders, FrameKey, IPV4, Mac, UDP_BYTES};
+use super::packet::FabricPacket;
+use super::path::DataPath;
+use super::port::{PortKind, PortPeer};
 use super::rewrite::{DATAGRAM_HEAD_BYTES, set_dscp, write_datagram_head};
 use super::router::ipv4;
 use super::switch::Switch;
-use super::{CARDS, Fabric, OVERLAY_PEERS_MAX};
-use crate::net::outlet::Leg;
+use super::{Fabric, NICS, OVERLAY_PEERS_MAX};
+use crate::net::tx::TxPath;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
-use rayos_base::network_port::{Checksums, Offload};
+use rayos_base::network_port::{ChecksumStatus, Offload};
 use rayos_base::time::Instant;
 use serde::{Deserialize, Serialize};
 
 const VXLAN_PORT: u16 = 4789;
 /// Sealed frames are no VXLAN that others could read.
-const SEALED_PORT: u16 = 7078;
+const ENCRYPTED_PORT: u16 = 7078;
 const VXLAN_BYTES: usize = 8;
 const HAS_VNI: u8 = 8;
-const WRAPPING_BYTES: usize = DATAGRAM_HEAD_BYTES + VXLAN_BYTES;
+const OUTER_HEADER_BYTES: usize = DATAGRAM_HEAD_BYTES + VXLAN_BYTES;
 /// What a seal adds behind a frame.
 pub const SEAL_BYTES: usize = 24;
 pub(super) const ALL_PEERS: u8 = u8::MAX - 1;
 /// Hosts that a node tells the others of; they learn the rest from frames.
-const HOSTS_TOLD_MAX: usize = 64;
+const ANNOUNCED_HOSTS_MAX: usize = 64;
 
 /// Encryption between this node and one peer; `bytes` are a frame and `SEAL_BYTES`.
-pub trait Seal {
+pub trait TunnelCipher {
     /// Frames of one lane stay in order.
-    fn seal(&mut self, lane: u8, bytes: &mut [u8]);
+    fn seal(&mut self, queue: u8, bytes: &mut [u8]);
     /// `None` for what was forged, changed or replayed.
     fn open(&mut self, bytes: &mut [u8]) -> Option<()>;
 }
@@ -47,7 +47,7 @@ pub trait Seal {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct OverlayHost {
     vlan: u16,
-    hardware: [u8; 6],
+    mac: [u8; 6],
     name: Option<(String, [u8; 4])>,
 }
 
@@ -55,30 +55,30 @@ pub struct OverlayPeer {
     pub address: Ipv4Addr,
     /// `None` for one that a command has named.
     pub node: Option<u8>,
-    pub seal: Option<Box<dyn Seal>>,
+    pub cipher: Option<Box<dyn TunnelCipher>>,
     pub hosts: Vec<OverlayHost>,
 }
 
 pub struct Tunnel {
     pub(super) port: usize,
     pub vni: u32,
-    pub is_sealed: bool,
+    pub is_encrypted: bool,
     /// By the numbers that addresses and flows know them by.
     pub peers: BTreeMap<u8, OverlayPeer>,
 }
 
 impl Tunnel {
     const fn seal_bytes(&self) -> usize {
-        if self.is_sealed { SEAL_BYTES } else { 0 }
+        if self.is_encrypted { SEAL_BYTES } else { 0 }
     }
 
     pub(super) const fn overhead_bytes(&self) -> usize {
-        WRAPPING_BYTES + self.seal_bytes()
+        OUTER_HEADER_BYTES + self.seal_bytes()
     }
 
     const fn udp_port(&self) -> u16 {
-        if self.is_sealed {
-            SEALED_PORT
+        if self.is_encrypted {
+            ENCRYPTED_PORT
         } else {
             VXLAN_PORT
         }
@@ -100,7 +100,7 @@ impl Tunnel {
         let new = OverlayPeer {
             address,
             node,
-            seal: None,
+            cipher: None,
             hosts: Vec::new(),
         };
         Some((number, self.peers.entry(number).or_insert(new)))
@@ -134,23 +134,23 @@ impl Fabric {
         let workloads = self
             .members(network)
             .filter(|(_, it)| it.kind == PortKind::Workload);
-        let workloads = workloads.filter_map(|(_, it)| it.settings.untagged.zip(it.hardware));
+        let workloads = workloads.filter_map(|(_, it)| it.settings.untagged.zip(it.mac));
         let learned = switch
             .addresses
-            .all
+            .entries
             .iter()
-            .filter(|(_, (at, _))| at.index() < CARDS);
+            .filter(|(_, (at, _))| at.index() < NICS);
         let leases = switch.gateway.as_ref().and_then(|it| it.leases.as_ref());
-        let host = |(vlan, hardware): (u16, Mac)| OverlayHost {
+        let host = |(vlan, mac): (u16, Mac)| OverlayHost {
             vlan,
-            hardware: hardware.bytes(),
+            mac: mac.bytes(),
             name: leases
-                .and_then(|it| it.of(hardware))
+                .and_then(|it| it.of(mac))
                 .map(|(address, it)| (it.name.clone(), address.octets())),
         };
         workloads
             .chain(learned.map(|(key, _)| *key))
-            .take(HOSTS_TOLD_MAX)
+            .take(ANNOUNCED_HOSTS_MAX)
             .map(host)
             .collect()
     }
@@ -168,14 +168,14 @@ impl Fabric {
         } = &mut self.switches[network];
         let port = tunnel.as_ref()?.port;
         let (number, peer) = tunnel.as_mut()?.add_peer(address, Some(node))?;
-        hosts.truncate(HOSTS_TOLD_MAX);
+        hosts.truncate(ANNOUNCED_HOSTS_MAX);
         for host in &hosts {
-            let key = (host.vlan, Mac::of(host.hardware));
+            let key = (host.vlan, Mac::of(host.mac));
             // A node goes on announcing a host that has left it silently, so only news overrule frames.
-            let is_news = !peer.hosts.iter().any(|it| it.hardware == host.hardware);
-            if !key.1.is_group()
-                && (is_news || !addresses.all.contains_key(&key))
-                && addresses.learn(now, key, Attachment::behind(port, number))
+            let is_new = !peer.hosts.iter().any(|it| it.mac == host.mac);
+            if !key.1.is_multicast()
+                && (is_new || !addresses.entries.contains_key(&key))
+                && addresses.learn(now, key, PortPeer::with_peer(port, number))
             {
                 self.flows.invalidate();
             }
@@ -199,7 +199,7 @@ impl Fabric {
             peers.retain(|number, peer| {
                 let is_gone = is_gone(*vni, peer);
                 if is_gone {
-                    addresses.forget(|at, _| at == Attachment::behind(*port, *number));
+                    addresses.remove_if(|at, _| at == PortPeer::with_peer(*port, *number));
                     self.flows.invalidate();
                 }
                 !is_gone
@@ -208,124 +208,131 @@ impl Fabric {
     }
 
     /// Leaves the inner frame, and says where it comes from.
-    fn remove_wrapping(
+    fn decapsulate(
         &mut self,
-        headers: &Headers,
-        packet: &mut Packet,
-    ) -> Result<Attachment, Loss> {
-        let (frame, ends) = (&mut packet.frame, headers.key.ends());
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+    ) -> Result<PortPeer, FabricDrop> {
+        let (frame, tuple) = (&mut packet.frame, headers.key.tuple());
         let vni = match *headers.datagram(frame) {
             [flags, _, _, _, a, b, c, _, ..] if flags & HAS_VNI != 0 => {
                 u32::from_be_bytes([0, a, b, c])
             }
-            _ => return Err(Loss::Malformed),
+            _ => return Err(FabricDrop::Malformed),
         };
         let mut tunnels = self.switches.iter_mut().filter_map(|it| it.tunnel.as_mut());
         let tunnel = tunnels
-            .find(|it| (it.vni, it.udp_port()) == (vni, ends.to.port()))
-            .ok_or(Loss::UnknownPeer)?;
+            .find(|it| (it.vni, it.udp_port()) == (vni, tuple.to.port()))
+            .ok_or(FabricDrop::UnknownPeer)?;
         let (number, peer) = tunnel
             .peers
             .iter_mut()
-            .find(|(_, it)| it.address == *ends.from.ip())
-            .ok_or(Loss::UnknownPeer)?;
+            .find(|(_, it)| it.address == *tuple.from.ip())
+            .ok_or(FabricDrop::UnknownPeer)?;
         frame.truncate(headers.end);
         frame.skip((headers.transport + UDP_BYTES + VXLAN_BYTES) as u8);
-        frame.checksums = Checksums::Unchecked;
-        if tunnel.is_sealed {
-            peer.seal
+        frame.checksums = ChecksumStatus::Unchecked;
+        if tunnel.is_encrypted {
+            peer.cipher
                 .as_mut()
                 .and_then(|it| it.open(frame.bytes_mut()))
-                .ok_or(Loss::Forged)?;
+                .ok_or(FabricDrop::Forged)?;
             frame.truncate(frame.len() - SEAL_BYTES);
-            frame.pending = Offload::Nothing;
+            frame.pending = Offload::None;
         }
-        Ok(Attachment::behind(tunnel.port, *number))
+        Ok(PortPeer::with_peer(tunnel.port, *number))
     }
 }
 
-impl Path<'_> {
+impl DataPath<'_> {
     pub(super) fn is_tunnelled(&self, interface: usize, key: &FrameKey) -> bool {
-        let own = self.inlet.out.stack.interfaces.get(interface);
+        let own = self.rx.tx.stack.interfaces.get(interface);
         self.fabric
             .tunnels()
             .any(|(_, it)| Some(it.udp_port()) == key.udp_port())
-            && own.is_some_and(|it| it.has_address((*key.ends().to.ip()).into()))
+            && own.is_some_and(|it| it.has_address((*key.tuple().to.ip()).into()))
     }
 
-    pub(super) fn leave_tunnel(&mut self, headers: &Headers, mut packet: Packet) {
-        match self.fabric.remove_wrapping(headers, &mut packet) {
+    pub(super) fn leave_tunnel(&mut self, headers: &FrameHeaders, mut packet: FabricPacket) {
+        match self.fabric.decapsulate(headers, &mut packet) {
             Ok(origin) => self.on_packet(origin, packet),
-            Err(loss) => self.lose(headers.key.origin.index(), packet, loss),
+            Err(reason) => self.drop_packet(headers.key.origin.index(), packet, reason),
         }
     }
 
-    pub(super) fn enter_tunnel(&mut self, network: usize, port: usize, mut packet: Packet) {
-        if packet.label.peer == ALL_PEERS {
-            packet.label.peer = 0;
+    pub(super) fn enter_tunnel(&mut self, network: usize, port: usize, mut packet: FabricPacket) {
+        if packet.metadata.peer == ALL_PEERS {
+            packet.metadata.peer = 0;
             while let Some(tunnel) = &self.fabric.switches[network].tunnel
-                && let Some((&peer, _)) = tunnel.peers.range(packet.label.peer..).next()
+                && let Some((&peer, _)) = tunnel.peers.range(packet.metadata.peer..).next()
                 && let Some(mut copy) = self.copy(&packet)
             {
-                (copy.label.peer, packet.label.peer) = (peer, peer + 1);
+                (copy.metadata.peer, packet.metadata.peer) = (peer, peer + 1);
                 self.enter_tunnel(network, port, copy);
             }
             return self.recycle(packet);
         }
-        match self.wrap(network, &mut packet) {
-            Ok(leg) => {
+        match self.encapsulate(network, &mut packet) {
+            Ok(path) => {
                 // The stack counts what it refuses.
                 let _ = self
-                    .inlet
-                    .out
-                    .address(&leg, packet.into_carrier(), Offload::Nothing);
+                    .rx
+                    .tx
+                    .resolve_and_send(&path, packet.into_buffer(), Offload::None);
             }
-            Err(loss) => self.lose(port, packet, loss),
+            Err(reason) => self.drop_packet(port, packet, reason),
         }
     }
 
-    fn wrap(&mut self, network: usize, packet: &mut Packet) -> Result<Leg, Loss> {
-        let Packet { frame, label, .. } = packet;
+    fn encapsulate(
+        &mut self,
+        network: usize,
+        packet: &mut FabricPacket,
+    ) -> Result<TxPath, FabricDrop> {
+        let FabricPacket {
+            frame, metadata, ..
+        } = packet;
         let peer = self.fabric.switches[network]
             .tunnel
             .as_ref()
-            .and_then(|it| it.peers.get(&label.peer));
-        let address = peer.ok_or(Loss::UnknownPeer)?.address;
-        let leg = self
-            .leg_to(address, None)
+            .and_then(|it| it.peers.get(&metadata.peer));
+        let address = peer.ok_or(FabricDrop::UnknownPeer)?.address;
+        let path = self
+            .path_to(address, None)
             .filter(|it| self.fabric.gateway_at(it.interface).is_none());
-        let (leg, tunnel) = leg
+        let (path, tunnel) = path
             .zip(self.fabric.switches[network].tunnel.as_mut())
-            .ok_or(Loss::NoRoute)?;
-        if frame.len() + tunnel.overhead_bytes() > ETHERNET_BYTES + leg.mtu {
-            return Err(Loss::TooLarge);
+            .ok_or(FabricDrop::NoRoute)?;
+        if frame.len() + tunnel.overhead_bytes() > ETHERNET_BYTES + path.mtu {
+            return Err(FabricDrop::TooLarge);
         }
         frame
-            .grow(WRAPPING_BYTES as u8, tunnel.seal_bytes())
-            .ok_or(Loss::TooLarge)?;
+            .grow(OUTER_HEADER_BYTES as u8, tunnel.seal_bytes())
+            .ok_or(FabricDrop::TooLarge)?;
         let bytes = frame.bytes_mut();
         // The source's port spreads flows over paths; sealed ones must neither show nor overtake each other.
         let mut source = SocketAddrV4::new(
-            ipv4(leg.source).ok_or(Loss::NoRoute)?,
-            0xc000 | label.flow.hash as u16,
+            ipv4(path.source).ok_or(FabricDrop::NoRoute)?,
+            0xc000 | metadata.flow.hash as u16,
         );
-        if tunnel.is_sealed {
-            let seal = tunnel
+        if tunnel.is_encrypted {
+            let cipher = tunnel
                 .peers
-                .get_mut(&label.peer)
-                .and_then(|it| it.seal.as_mut());
-            seal.ok_or(Loss::UnknownPeer)?
-                .seal(label.lane, &mut bytes[WRAPPING_BYTES..]);
-            source.set_port(SEALED_PORT);
+                .get_mut(&metadata.peer)
+                .and_then(|it| it.cipher.as_mut());
+            cipher
+                .ok_or(FabricDrop::UnknownPeer)?
+                .seal(metadata.queue, &mut bytes[OUTER_HEADER_BYTES..]);
+            source.set_port(ENCRYPTED_PORT);
         }
         let vxlan = u64::from(HAS_VNI) << 56 | u64::from(tunnel.vni) << 8;
-        bytes[DATAGRAM_HEAD_BYTES..WRAPPING_BYTES].copy_from_slice(&vxlan.to_be_bytes());
+        bytes[DATAGRAM_HEAD_BYTES..OUTER_HEADER_BYTES].copy_from_slice(&vxlan.to_be_bytes());
         write_datagram_head(bytes, source, SocketAddrV4::new(address, tunnel.udp_port()));
         set_dscp(
             &mut bytes[ETHERNET_BYTES..],
             IPV4,
-            LANE_MARKS[usize::from(label.lane)].1,
+            QUEUE_MARKS[usize::from(metadata.queue)].1,
         );
-        Ok(leg)
+        Ok(path)
     }
 }

@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_dns::message::{BadReply, Reader};
-use rayos_dns::{Kind, Name};
+use rayos_dns::message::{DnsReplyError, Reader};
+use rayos_dns::{DnsRecordType, DomainName};
 
 /// Of records with a host's name (10).
 pub const TTL_SECS: u32 = 120;
@@ -24,30 +24,30 @@ pub type Record = (u16, Vec<u8>);
 
 pub fn record(address: &IpAddr) -> Record {
     match address {
-        IpAddr::V4(address) => (Kind::A.number(), address.octets().into()),
-        IpAddr::V6(address) => (Kind::Aaaa.number(), address.octets().into()),
+        IpAddr::V4(address) => (DnsRecordType::A.number(), address.octets().into()),
+        IpAddr::V6(address) => (DnsRecordType::Aaaa.number(), address.octets().into()),
     }
 }
 
 #[derive(Default)]
-pub struct Heard {
+pub struct MdnsMessage {
     pub is_reply: bool,
     /// The types that are asked for.
-    pub asked: Vec<u16>,
+    pub queried_types: Vec<u16>,
     pub wants_unicast: bool,
     /// Somebody asks for the name, or for one that a conflict would lead to.
-    pub asks_for_kin: bool,
+    pub queries_own_label: bool,
     /// With their seconds to live. In a query, these are the answers that the asker has already.
     pub records: Vec<(Record, u32)>,
     /// What the sender wants to claim.
     pub proposed: Vec<Record>,
 }
 
-pub fn parse(bytes: &[u8], own: &Name, label: &str) -> Result<Heard, BadReply> {
+pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage, DnsReplyError> {
     let mut reader = Reader { bytes, at: 2 };
     let flags = reader.word()?;
     if flags & UNUSED != 0 {
-        return Err(BadReply::Malformed);
+        return Err(DnsReplyError::Malformed);
     }
     let counts = [
         reader.word()?,
@@ -55,9 +55,9 @@ pub fn parse(bytes: &[u8], own: &Name, label: &str) -> Result<Heard, BadReply> {
         reader.word()?,
         reader.word()?,
     ];
-    let mut heard = Heard {
+    let mut message = MdnsMessage {
         is_reply: flags & IS_REPLY != 0,
-        ..Heard::default()
+        ..MdnsMessage::default()
     };
     for _ in 0..counts[0] {
         let (name, kind, class) = (any_name(&mut reader)?, reader.word()?, reader.word()?);
@@ -65,10 +65,10 @@ pub fn parse(bytes: &[u8], own: &Name, label: &str) -> Result<Heard, BadReply> {
             .as_str()
             .strip_suffix(".local")
             .and_then(|it| it.strip_prefix(label));
-        heard.asks_for_kin |= rest.is_some_and(|it| it.is_empty() || it.starts_with('-'));
+        message.queries_own_label |= rest.is_some_and(|it| it.is_empty() || it.starts_with('-'));
         if name == *own {
-            heard.asked.push(kind);
-            heard.wants_unicast |= class & TOP_BIT != 0;
+            message.queried_types.push(kind);
+            message.wants_unicast |= class & TOP_BIT != 0;
         }
     }
     for (section, count) in counts.into_iter().enumerate().skip(1) {
@@ -80,32 +80,32 @@ pub fn parse(bytes: &[u8], own: &Name, label: &str) -> Result<Heard, BadReply> {
                 name == *own && class & !TOP_BIT == CLASS_IN && kind != TYPE_NSEC,
                 section,
             ) {
-                (true, 2) => heard.proposed.push((kind, data.into())),
-                (true, _) => heard.records.push(((kind, data.into()), ttl_secs)),
+                (true, 2) => message.proposed.push((kind, data.into())),
+                (true, _) => message.records.push(((kind, data.into()), ttl_secs)),
                 (false, _) => {}
             }
         }
     }
-    Ok(heard)
+    Ok(message)
 }
 
 /// The root stands for a name that no host can have, such as a printer's with spaces.
-fn any_name(reader: &mut Reader<'_>) -> Result<Name, BadReply> {
+fn any_name(reader: &mut Reader<'_>) -> Result<DomainName, DnsReplyError> {
     let start = reader.at;
     reader.name().or_else(|_| {
         reader.at = start;
         loop {
             match reader.take(1)?[0] {
-                0 => return Ok(Name::root()),
+                0 => return Ok(DomainName::root()),
                 length @ 1..64 => reader.take(length.into())?,
-                _ => return reader.take(1).map(|_| Name::root()),
+                _ => return reader.take(1).map(|_| DomainName::root()),
             };
         }
     })
 }
 
 /// Asks whether somebody has the name, and says what we would answer.
-pub fn probe(name: &Name, records: &[Record]) -> Vec<u8> {
+pub fn probe(name: &DomainName, records: &[Record]) -> Vec<u8> {
     let mut out = start([0, 0, 1, 0, records.len() as u16, 0], name);
     out.extend([TYPE_ANY, CLASS_IN].map(u16::to_be_bytes).concat());
     for record in records {
@@ -116,7 +116,7 @@ pub fn probe(name: &Name, records: &[Record]) -> Vec<u8> {
 }
 
 /// All addresses, and a record that says which types there are (6.1).
-pub fn answer(name: &Name, records: &[Record]) -> Vec<u8> {
+pub fn answer(name: &DomainName, records: &[Record]) -> Vec<u8> {
     let mut out = start(
         [0, IS_REPLY | AUTHORITATIVE, 0, records.len() as u16, 0, 1],
         name,
@@ -134,7 +134,7 @@ pub fn answer(name: &Name, records: &[Record]) -> Vec<u8> {
     out
 }
 
-fn start(header: [u16; 6], name: &Name) -> Vec<u8> {
+fn start(header: [u16; 6], name: &DomainName) -> Vec<u8> {
     let mut out = header.map(u16::to_be_bytes).concat();
     for label in name.labels() {
         out.push(label.len() as u8);

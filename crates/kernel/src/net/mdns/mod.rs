@@ -5,29 +5,29 @@
 //! second, or four while others probe.
 
 pub mod message;
+mod subsystem;
 #[cfg(test)]
 mod tests;
-mod turn;
 
-pub use turn::Mdns;
+pub use subsystem::Mdns;
 
-use self::message::{Heard, Record, TTL_SECS, record};
+use self::message::{MdnsMessage, Record, TTL_SECS, record};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_dns::{Kind, Name, Question, Verdict};
+use rayos_dns::{DnsQuestion, DnsRecordType, DnsVerdict, DomainName};
 
 pub const PORT: u16 = 5353;
 const PROBES: u8 = 3;
 const ANNOUNCEMENTS: u8 = 2;
-const PROBE_PAUSE: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const SECOND: Duration = Duration::from_secs(1);
 /// After so many conflicts in a row, each attempt waits longer (8.1).
-const HASTY_CONFLICTS: u32 = 15;
-const SLOW_PAUSE: Duration = Duration::from_secs(5);
+const CONFLICTS_BEFORE_BACKOFF: u32 = 15;
+const CONFLICT_BACKOFF: Duration = Duration::from_secs(5);
 /// For ordinary resolvers, which would not hear of a change (6.7).
 const LEGACY_TTL_SECS: u32 = 10;
 
@@ -46,7 +46,7 @@ counters! {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
+pub enum MdnsState {
     Silent,
     /// With the probes that were sent, and the time of the next step.
     Probing(u8, Instant),
@@ -69,9 +69,9 @@ impl Link {
     }
 }
 
-pub struct Responder {
-    pub name: Name,
-    pub state: State,
+pub struct MdnsResponder {
+    pub name: DomainName,
+    pub state: MdnsState,
     pub counters: Counters,
     /// The first label of the name that was wanted, and the number behind it now; 1 is not written.
     label: String,
@@ -81,15 +81,15 @@ pub struct Responder {
     prng: Prng,
 }
 
-impl Responder {
+impl MdnsResponder {
     /// An eager one claims its name as soon as it has an address.
     pub fn new(label: &str, is_eager: bool, seed: u64) -> Self {
         Self {
-            name: Name::parse(&format!("{label}.local")).unwrap_or(Name::root()),
+            name: DomainName::parse(&format!("{label}.local")).unwrap_or(DomainName::root()),
             state: if is_eager {
-                State::Probing(0, Instant::ZERO)
+                MdnsState::Probing(0, Instant::ZERO)
             } else {
-                State::Silent
+                MdnsState::Silent
             },
             counters: Counters::default(),
             label: label.to_ascii_lowercase(),
@@ -102,7 +102,7 @@ impl Responder {
 
     /// The name, while it is ours.
     pub fn claimed(&self) -> Option<&str> {
-        matches!(self.state, State::Claimed(..)).then(|| self.name.as_str())
+        matches!(self.state, MdnsState::Claimed(..)).then(|| self.name.as_str())
     }
 
     /// All addresses, in the order of their interfaces. A change may mean another network, so it probes again.
@@ -130,17 +130,17 @@ impl Responder {
                 }),
             }
         }
-        if self.state != State::Silent {
-            self.become_probing(now);
+        if self.state != MdnsState::Silent {
+            self.start_probing(now);
         }
     }
 
-    fn become_probing(&mut self, earliest: Instant) {
-        let pause = match self.conflicts_in_a_row < HASTY_CONFLICTS {
-            true => Duration::from_nanos(self.prng.below(PROBE_PAUSE.as_nanos())),
-            false => SLOW_PAUSE,
+    fn start_probing(&mut self, earliest: Instant) {
+        let pause = match self.conflicts_in_a_row < CONFLICTS_BEFORE_BACKOFF {
+            true => Duration::from_nanos(self.prng.below(PROBE_INTERVAL.as_nanos())),
+            false => CONFLICT_BACKOFF,
         };
-        self.state = State::Probing(0, earliest + pause);
+        self.state = MdnsState::Probing(0, earliest + pause);
         self.links.iter_mut().for_each(|it| it.answer_at = None);
     }
 
@@ -152,33 +152,37 @@ impl Responder {
         bytes: &[u8],
     ) -> Option<Vec<u8>> {
         let index = self.links.iter().position(|it| it.interface == interface)?;
-        let Ok(mut heard) = message::parse(bytes, &self.name, &self.label) else {
+        let Ok(mut received) = message::parse(bytes, &self.name, &self.label) else {
             self.counters.malformed += 1;
             return None;
         };
-        heard.proposed.sort();
-        match (self.state, heard.is_reply) {
-            (State::Silent, false) if heard.asks_for_kin => self.become_probing(now),
-            (State::Silent, _) => {}
-            (_, true) if port == PORT && self.is_contested(&heard) => self.on_conflict(now),
+        received.proposed.sort();
+        match (self.state, received.is_reply) {
+            (MdnsState::Silent, false) if received.queries_own_label => self.start_probing(now),
+            (MdnsState::Silent, _) => {}
+            (_, true) if port == PORT && self.is_contested(&received) => self.on_conflict(now),
             // Of two that probe at once, the one with the lower address waits (8.2).
-            (State::Probing(..), false) if heard.proposed > self.links[index].records() => {
-                self.become_probing(now + SECOND)
+            (MdnsState::Probing(..), false) if received.proposed > self.links[index].records() => {
+                self.start_probing(now + SECOND)
             }
-            (State::Claimed(..), false) if !heard.asked.is_empty() && port == PORT => {
-                return self.on_query(now, index, &heard);
+            (MdnsState::Claimed(..), false)
+                if !received.queried_types.is_empty() && port == PORT =>
+            {
+                return self.on_query(now, index, &received);
             }
-            (State::Claimed(..), false) => return self.on_legacy_query(index, bytes, &heard),
+            (MdnsState::Claimed(..), false) => {
+                return self.on_legacy_query(index, bytes, &received);
+            }
             _ => {}
         }
         None
     }
 
-    fn is_contested(&self, heard: &Heard) -> bool {
+    fn is_contested(&self, received: &MdnsMessage) -> bool {
         let own: Vec<_> = self.links.iter().flat_map(Link::records).collect();
-        let is_probing = matches!(self.state, State::Probing(..));
+        let is_probing = matches!(self.state, MdnsState::Probing(..));
         let is_rival = |kind| is_probing || own.iter().any(|it| it.0 == kind);
-        heard
+        received
             .records
             .iter()
             .any(|(it, ttl_secs)| *ttl_secs > 0 && is_rival(it.0) && !own.contains(it))
@@ -188,59 +192,64 @@ impl Responder {
     fn on_conflict(&mut self, now: Instant) {
         match self.state {
             // It may be the echo of the conflict that led here.
-            State::Probing(0, _) => return,
-            State::Probing(..) => {
+            MdnsState::Probing(0, _) => return,
+            MdnsState::Probing(..) => {
                 self.number = self.number.saturating_add(1);
-                let name = Name::parse(&format!("{}-{}.local", self.label, self.number));
-                self.name = name.unwrap_or(Name::root());
+                let name = DomainName::parse(&format!("{}-{}.local", self.label, self.number));
+                self.name = name.unwrap_or(DomainName::root());
             }
-            State::Silent | State::Claimed(..) => {}
+            MdnsState::Silent | MdnsState::Claimed(..) => {}
         }
         self.counters.conflicts += 1;
         self.conflicts_in_a_row = self.conflicts_in_a_row.saturating_add(1);
-        self.become_probing(now);
+        self.start_probing(now);
     }
 
-    fn on_query(&mut self, now: Instant, index: usize, heard: &Heard) -> Option<Vec<u8>> {
+    fn on_query(&mut self, now: Instant, index: usize, received: &MdnsMessage) -> Option<Vec<u8>> {
         let link = &mut self.links[index];
         let records = link.records();
         let is_known = |own: &Record| {
-            heard
+            received
                 .records
                 .iter()
                 .any(|(it, ttl_secs)| it == own && *ttl_secs >= TTL_SECS / 2)
         };
         let knows_all = |kind: &u16| {
-            let mut asked = records.iter().filter(|it| it.0 == *kind).peekable();
-            asked.peek().is_some() && asked.all(is_known)
+            let mut queried = records.iter().filter(|it| it.0 == *kind).peekable();
+            queried.peek().is_some() && queried.all(is_known)
         };
-        if heard.asked.iter().all(knows_all) {
+        if received.queried_types.iter().all(knows_all) {
             return None;
         }
-        let pause = if heard.proposed.is_empty() {
+        let pause = if received.proposed.is_empty() {
             SECOND
         } else {
-            PROBE_PAUSE
+            PROBE_INTERVAL
         };
         let at = link.answered_at.map_or(now, |last| now.max(last + pause));
         link.answer_at = Some(link.answer_at.map_or(at, |it| it.min(at)));
-        let is_answered_alone = heard.wants_unicast && at > now;
-        self.counters.answers += u64::from(is_answered_alone);
-        is_answered_alone.then(|| message::answer(&self.name, &records))
+        let is_unicast_reply = received.wants_unicast && at > now;
+        self.counters.answers += u64::from(is_unicast_reply);
+        is_unicast_reply.then(|| message::answer(&self.name, &records))
     }
 
-    fn on_legacy_query(&mut self, index: usize, bytes: &[u8], heard: &Heard) -> Option<Vec<u8>> {
-        let question = Question::parse(bytes).filter(|it| it.name == self.name)?;
+    fn on_legacy_query(
+        &mut self,
+        index: usize,
+        bytes: &[u8],
+        received: &MdnsMessage,
+    ) -> Option<Vec<u8>> {
+        let question = DnsQuestion::parse(bytes).filter(|it| it.name == self.name)?;
         let (addresses, wants_ipv6) = (
             &self.links[index].addresses,
-            heard.asked == [Kind::Aaaa.number()],
+            received.queried_types == [DnsRecordType::Aaaa.number()],
         );
         let address = *addresses
             .iter()
             .find(|it| it.is_ipv6() == wants_ipv6)
             .or(addresses.first())?;
         self.counters.answers += 1;
-        Some(question.reply(Verdict::Address {
+        Some(question.reply(DnsVerdict::Address {
             address,
             ttl_secs: LEGACY_TTL_SECS,
         }))
@@ -252,25 +261,25 @@ impl Responder {
             return;
         }
         match self.state {
-            State::Probing(sent @ ..PROBES, _) => {
+            MdnsState::Probing(sent @ ..PROBES, _) => {
                 for link in &self.links {
                     self.counters.probes += 1;
                     send(link.interface, &message::probe(&self.name, &link.records()));
                 }
-                self.state = State::Probing(sent + 1, now + PROBE_PAUSE);
+                self.state = MdnsState::Probing(sent + 1, now + PROBE_INTERVAL);
             }
-            State::Probing(..) => {
-                (self.state, self.conflicts_in_a_row) = (State::Claimed(0, now), 0)
+            MdnsState::Probing(..) => {
+                (self.state, self.conflicts_in_a_row) = (MdnsState::Claimed(0, now), 0)
             }
-            State::Silent | State::Claimed(..) => {}
+            MdnsState::Silent | MdnsState::Claimed(..) => {}
         }
-        if let State::Claimed(sent @ ..ANNOUNCEMENTS, at) = self.state
+        if let MdnsState::Claimed(sent @ ..ANNOUNCEMENTS, at) = self.state
             && at <= now
         {
             self.links
                 .iter_mut()
                 .for_each(|it| it.answer_at = Some(now));
-            self.state = State::Claimed(sent + 1, now + SECOND);
+            self.state = MdnsState::Claimed(sent + 1, now + SECOND);
         }
         for link in &mut self.links {
             if link.answer_at.take_if(|at| *at <= now).is_some() {
@@ -286,7 +295,7 @@ impl Responder {
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = match self.state {
-            State::Probing(_, at) | State::Claimed(..ANNOUNCEMENTS, at)
+            MdnsState::Probing(_, at) | MdnsState::Claimed(..ANNOUNCEMENTS, at)
                 if !self.links.is_empty() =>
             {
                 Some(at)

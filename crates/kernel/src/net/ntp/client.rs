@@ -4,9 +4,9 @@
 //! Invariants: a server that does not want to be asked is not asked again; failures make the
 //! questions rarer, down to one every `INTERVAL_MOST` (RFC 4330, 10).
 
-use super::message::{self, BadReply};
+use super::message::{self, NtpError};
 use crate::config::TimeServers;
-use crate::config::time_key::TimeKey;
+use crate::config::time_key::NtpKey;
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::fixed::Vec;
@@ -14,65 +14,65 @@ use rayos_base::limits::LEASE_ADDRESSES_MAX;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
-use rayos_dns::{Answer, Failure, Kind, LookupId, Name, Resolver};
-use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, LookupId, Resolver};
+use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::Streams;
 
 const PORT: u16 = 123;
-const REPLY_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// For a question that was not sent: there is no address yet, or a neighbour is being looked for.
-const SOON: Duration = Duration::from_secs(1);
-const INTERVAL_LEAST: Duration = Duration::from_secs(16);
-const INTERVAL_MOST: Duration = Duration::from_secs(1024);
+const SEND_RETRY_DELAY: Duration = Duration::from_secs(1);
+const INTERVAL_MIN: Duration = Duration::from_secs(16);
+const INTERVAL_MAX: Duration = Duration::from_secs(1024);
 /// Forged answers that are looked at in one step.
-const REPLIES_A_STEP: usize = 16;
+const REPLIES_PER_STEP: usize = 16;
 
 /// What the client needs from around it.
-pub struct Around<'a> {
+pub struct NtpContext<'a> {
     pub now: Instant,
     /// Servers of the leases, for a configuration that names none.
     pub leased: &'a [Ipv4Addr],
     pub resolver: &'a mut Resolver,
-    pub datagrams: &'a mut dyn Datagrams,
+    pub datagrams: &'a mut dyn DatagramSockets,
     pub streams: &'a mut dyn Streams,
 }
 
 /// What a server said the time was when its answer came.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sample {
+pub struct NtpSample {
     pub server: IpAddr,
     pub time: WallTime,
 }
 
 /// How the last question went, as `date` shows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Progress {
+pub enum NtpStatus {
     NoServer,
-    Asking,
+    Querying,
     Synchronized,
     Authenticated,
-    NameFailed(Failure),
+    NameFailed(DnsError),
     NotSent(IpAddr),
     NoReply(IpAddr),
-    Refused(IpAddr, BadReply),
+    Refused(IpAddr, NtpError),
 }
 
-impl fmt::Display for Progress {
+impl fmt::Display for NtpStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoServer => f.write_str("no server; boot with ntp=SERVER"),
-            Self::Asking => f.write_str("waiting for a reply"),
+            Self::Querying => f.write_str("waiting for a reply"),
             Self::Synchronized => f.write_str("synchronized"),
             Self::Authenticated => f.write_str("synchronized, authenticated"),
             Self::NameFailed(failure) => write!(f, "{failure}"),
             Self::NotSent(server) => write!(f, "{server} cannot be reached"),
             Self::NoReply(server) => write!(f, "{server} does not answer"),
-            Self::Refused(server, BadReply::TooOften) => {
+            Self::Refused(server, NtpError::RateLimited) => {
                 write!(f, "{server} wants to be asked less often")
             }
-            Self::Refused(server, BadReply::Denied) => write!(f, "{server} refuses to answer"),
-            Self::Refused(server, BadReply::Unauthentic) => {
+            Self::Refused(server, NtpError::Denied) => write!(f, "{server} refuses to answer"),
+            Self::Refused(server, NtpError::Unauthenticated) => {
                 write!(f, "{server} does not have the key")
             }
             Self::Refused(server, _) => write!(f, "{server} is not synchronized"),
@@ -81,9 +81,9 @@ impl fmt::Display for Progress {
 }
 
 enum Phase {
-    Resting,
+    Idle,
     Resolving(LookupId),
-    Asking {
+    Querying {
         socket: SocketId,
         server: IpAddr,
         cookie: u64,
@@ -91,125 +91,125 @@ enum Phase {
     },
 }
 
-pub struct Client {
-    pub key: Option<TimeKey>,
+pub struct NtpClient {
+    pub key: Option<NtpKey>,
     /// The question was answered without the proof; the true answer may still come.
     has_forgery: bool,
-    chosen: TimeServers,
+    configured: TimeServers,
     phase: Phase,
     has_server: bool,
-    progress: Progress,
+    status: NtpStatus,
     /// Which server is next, counted over all of them.
-    turn: usize,
+    server_index: usize,
     next: Instant,
     interval: Duration,
     denied: Vec<IpAddr, LEASE_ADDRESSES_MAX>,
     prng: Prng,
 }
 
-impl Client {
-    pub fn new(seed: u64, chosen: TimeServers) -> Self {
+impl NtpClient {
+    pub fn new(seed: u64, configured: TimeServers) -> Self {
         Self {
             key: None,
             has_forgery: false,
-            chosen,
-            phase: Phase::Resting,
+            configured,
+            phase: Phase::Idle,
             has_server: false,
-            progress: Progress::Asking,
-            turn: 0,
+            status: NtpStatus::Querying,
+            server_index: 0,
             next: Instant::ZERO,
-            interval: INTERVAL_LEAST,
+            interval: INTERVAL_MIN,
             denied: Vec::new(),
             prng: Prng::new(seed),
         }
     }
 
-    pub const fn progress(&self) -> Progress {
+    pub const fn status(&self) -> NtpStatus {
         match self.has_server {
-            true => self.progress,
-            false => Progress::NoServer,
+            true => self.status,
+            false => NtpStatus::NoServer,
         }
     }
 
     /// `None` when nothing is to be asked before something else happens.
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.phase {
-            Phase::Resting if !self.has_server => None,
+            Phase::Idle if !self.has_server => None,
             // The resolver has a deadline of its own.
             Phase::Resolving(_) => None,
-            Phase::Resting => Some(self.next),
-            Phase::Asking { since, .. } => Some(since + REPLY_WITHIN),
+            Phase::Idle => Some(self.next),
+            Phase::Querying { since, .. } => Some(since + REPLY_TIMEOUT),
         }
     }
 
-    pub const fn is_asking(&self) -> bool {
-        !matches!(self.phase, Phase::Resting)
+    pub const fn is_querying(&self) -> bool {
+        !matches!(self.phase, Phase::Idle)
     }
 
-    pub fn step(&mut self, around: &mut Around<'_>) -> Option<Sample> {
-        if let Phase::Resting = self.phase {
-            self.maybe_begin(around);
+    pub fn step(&mut self, cx: &mut NtpContext<'_>) -> Option<NtpSample> {
+        if let Phase::Idle = self.phase {
+            self.maybe_begin(cx);
         }
         if let Phase::Resolving(lookup) = self.phase
-            && let Some(result) = around.resolver.answer(lookup)
+            && let Some(result) = cx.resolver.answer(lookup)
         {
             let server = self.pick(result);
-            around
-                .resolver
-                .release(lookup, around.datagrams, around.streams);
+            cx.resolver.release(lookup, cx.datagrams, cx.streams);
             match server {
-                Ok(server) => self.ask(server, around),
+                Ok(server) => self.send_request(server, cx),
                 // Nothing was asked of anybody when there is no name server yet.
-                Err(Failure::NoServer) => {
-                    self.rest(around.now, SOON, Progress::NameFailed(Failure::NoServer))
-                }
-                Err(failure) => self.fail(around.now, Progress::NameFailed(failure)),
+                Err(DnsError::NoServer) => self.idle_for(
+                    cx.now,
+                    SEND_RETRY_DELAY,
+                    NtpStatus::NameFailed(DnsError::NoServer),
+                ),
+                Err(failure) => self.fail(cx.now, NtpStatus::NameFailed(failure)),
             }
         }
-        self.receive(around)
+        self.receive(cx)
     }
 
-    fn maybe_begin(&mut self, around: &mut Around<'_>) {
-        let count = match &self.chosen {
-            Some(chosen) => chosen.len(),
-            None => around.leased.len(),
+    fn maybe_begin(&mut self, cx: &mut NtpContext<'_>) {
+        let count = match &self.configured {
+            Some(configured) => configured.len(),
+            None => cx.leased.len(),
         };
         self.has_server = count > 0;
-        if !self.has_server || around.now < self.next {
+        if !self.has_server || cx.now < self.next {
             return;
         }
-        let index = self.turn % count;
-        let Some(chosen) = &self.chosen else {
-            return self.ask(around.leased[index].into(), around);
+        let index = self.server_index % count;
+        let Some(configured) = &self.configured else {
+            return self.send_request(cx.leased[index].into(), cx);
         };
-        let name = chosen[index].as_str();
+        let name = configured[index].as_str();
         if let Ok(address) = name.parse() {
-            return self.ask(address, around);
+            return self.send_request(address, cx);
         }
-        let name = Name::parse(name).ok_or(Failure::NoSuchName);
-        match name.and_then(|name| around.resolver.ask(around.now, &name, Kind::A)) {
+        let name = DomainName::parse(name).ok_or(DnsError::NoSuchName);
+        match name.and_then(|name| cx.resolver.resolve(cx.now, &name, DnsRecordType::A)) {
             Ok(lookup) => {
                 self.phase = Phase::Resolving(lookup);
-                self.progress = Progress::Asking;
+                self.status = NtpStatus::Querying;
             }
-            Err(failure) => self.fail(around.now, Progress::NameFailed(failure)),
+            Err(failure) => self.fail(cx.now, NtpStatus::NameFailed(failure)),
         }
     }
 
     /// The first address that may be asked.
-    fn pick(&self, result: &Result<Answer, Failure>) -> Result<IpAddr, Failure> {
+    fn pick(&self, result: &Result<DnsAnswer, DnsError>) -> Result<IpAddr, DnsError> {
         let answer = result.as_ref().map_err(|failure| *failure)?;
         let mut addresses = answer.addresses.iter();
         let allowed = addresses.find(|address| !self.denied.contains(address));
-        allowed.copied().ok_or(Failure::NoAddress)
+        allowed.copied().ok_or(DnsError::NoAddress)
     }
 
-    fn ask(&mut self, server: IpAddr, around: &mut Around<'_>) {
+    fn send_request(&mut self, server: IpAddr, cx: &mut NtpContext<'_>) {
         if self.denied.contains(&server) {
-            return self.fail(around.now, Progress::Refused(server, BadReply::Denied));
+            return self.fail(cx.now, NtpStatus::Refused(server, NtpError::Denied));
         }
-        let Some(socket) = around.datagrams.open() else {
-            return self.rest(around.now, SOON, Progress::NotSent(server));
+        let Some(socket) = cx.datagrams.open() else {
+            return self.idle_for(cx.now, SEND_RETRY_DELAY, NtpStatus::NotSent(server));
         };
         let cookie = self.prng.next_u64();
         let to = Endpoint {
@@ -218,21 +218,21 @@ impl Client {
         };
         self.has_forgery = false;
         let request = message::signed(&message::request(cookie), self.key.as_ref());
-        if !around.datagrams.send(socket, to, &request) {
-            around.datagrams.close(socket);
-            return self.rest(around.now, SOON, Progress::NotSent(server));
+        if !cx.datagrams.send(socket, to, &request) {
+            cx.datagrams.close(socket);
+            return self.idle_for(cx.now, SEND_RETRY_DELAY, NtpStatus::NotSent(server));
         }
-        self.progress = Progress::Asking;
-        self.phase = Phase::Asking {
+        self.status = NtpStatus::Querying;
+        self.phase = Phase::Querying {
             socket,
             server,
             cookie,
-            since: around.now,
+            since: cx.now,
         };
     }
 
-    fn receive(&mut self, around: &mut Around<'_>) -> Option<Sample> {
-        let Phase::Asking {
+    fn receive(&mut self, cx: &mut NtpContext<'_>) -> Option<NtpSample> {
+        let Phase::Querying {
             socket,
             server,
             cookie,
@@ -241,68 +241,70 @@ impl Client {
         else {
             return None;
         };
-        let mut reply = Err(BadReply::Foreign);
-        for _ in 0..REPLIES_A_STEP {
-            let has_come = around.datagrams.receive(socket, &mut |from, bytes| {
+        let mut reply = Err(NtpError::Mismatched);
+        for _ in 0..REPLIES_PER_STEP {
+            let has_datagram = cx.datagrams.receive(socket, &mut |from, bytes| {
                 if from.address == server && from.port == PORT {
                     reply = message::parse_signed(bytes, cookie, self.key.as_ref());
                 }
             });
-            if reply == Err(BadReply::Unauthentic) {
-                (self.has_forgery, reply) = (true, Err(BadReply::Foreign));
+            if reply == Err(NtpError::Unauthenticated) {
+                (self.has_forgery, reply) = (true, Err(NtpError::Mismatched));
             }
-            if !has_come || reply != Err(BadReply::Foreign) {
+            if !has_datagram || reply != Err(NtpError::Mismatched) {
                 break;
             }
         }
-        if reply == Err(BadReply::Foreign) && around.now < since + REPLY_WITHIN {
+        if reply == Err(NtpError::Mismatched) && cx.now < since + REPLY_TIMEOUT {
             return None;
         }
-        around.datagrams.close(socket);
+        cx.datagrams.close(socket);
         match reply {
             Ok(reply) => {
-                self.interval = INTERVAL_LEAST;
-                let progress = self
+                self.interval = INTERVAL_MIN;
+                let status = self
                     .key
                     .as_ref()
-                    .map_or(Progress::Synchronized, |_| Progress::Authenticated);
-                self.rest(around.now, INTERVAL_MOST, progress);
+                    .map_or(NtpStatus::Synchronized, |_| NtpStatus::Authenticated);
+                self.idle_for(cx.now, INTERVAL_MAX, status);
                 // The way takes as long there as back, as far as anybody knows.
-                let away = around.now.since(since).as_nanos();
-                let held = reply.sent.as_nanos() - reply.received.as_nanos();
-                let way_back = Duration::from_nanos(away.saturating_sub(held) / 2);
-                let time = reply.sent + way_back;
-                return Some(Sample { server, time });
+                let round_trip = cx.now.since(since).as_nanos();
+                let server_delay = reply.sent.as_nanos() - reply.received.as_nanos();
+                let one_way_delay =
+                    Duration::from_nanos(round_trip.saturating_sub(server_delay) / 2);
+                let time = reply.sent + one_way_delay;
+                return Some(NtpSample { server, time });
             }
-            Err(BadReply::Foreign) if self.has_forgery => {
-                self.fail(around.now, Progress::Refused(server, BadReply::Unauthentic))
-            }
-            Err(BadReply::Foreign) => self.fail(around.now, Progress::NoReply(server)),
+            Err(NtpError::Mismatched) if self.has_forgery => self.fail(
+                cx.now,
+                NtpStatus::Refused(server, NtpError::Unauthenticated),
+            ),
+            Err(NtpError::Mismatched) => self.fail(cx.now, NtpStatus::NoReply(server)),
             Err(bad) => {
-                if bad == BadReply::Denied {
+                if bad == NtpError::Denied {
                     // Of more than there is room for, the last ones are asked again.
                     let _ = self.denied.push(server);
                 }
-                if bad == BadReply::TooOften {
-                    self.interval = INTERVAL_MOST;
+                if bad == NtpError::RateLimited {
+                    self.interval = INTERVAL_MAX;
                 }
-                self.fail(around.now, Progress::Refused(server, bad));
+                self.fail(cx.now, NtpStatus::Refused(server, bad));
             }
         }
         None
     }
 
     /// The next server is asked later, and after the next failure later still.
-    fn fail(&mut self, now: Instant, progress: Progress) {
-        self.turn = self.turn.wrapping_add(1);
-        self.rest(now, self.interval, progress);
+    fn fail(&mut self, now: Instant, status: NtpStatus) {
+        self.server_index = self.server_index.wrapping_add(1);
+        self.idle_for(now, self.interval, status);
         let doubled = Duration::from_nanos(self.interval.as_nanos() * 2);
-        self.interval = doubled.min(INTERVAL_MOST);
+        self.interval = doubled.min(INTERVAL_MAX);
     }
 
-    fn rest(&mut self, now: Instant, span: Duration, progress: Progress) {
-        self.phase = Phase::Resting;
-        self.progress = progress;
+    fn idle_for(&mut self, now: Instant, span: Duration, status: NtpStatus) {
+        self.phase = Phase::Idle;
+        self.status = status;
         self.next = now + span;
     }
 }

@@ -1,6 +1,6 @@
 //! Writes and parses NTP messages (RFC 5905, 7.3).
 
-use crate::config::time_key::TimeKey;
+use crate::config::time_key::NtpKey;
 use alloc::vec::Vec;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
@@ -20,7 +20,7 @@ const ROOT_DISTANCE_MAX: u64 = 16 << 16;
 
 /// What a synchronized server answers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reply {
+pub struct NtpReply {
     pub stratum: u8,
     /// When the question reached the server, by its clock.
     pub received: WallTime,
@@ -30,17 +30,17 @@ pub struct Reply {
 
 /// Why an answer is of no use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BadReply {
+pub enum NtpError {
     /// It is no answer to this question: perhaps somebody else's work.
-    Foreign,
+    Mismatched,
     /// The server has no time itself, or one that cannot be right.
     Unsynchronized,
     /// The server wants to be asked less often (a kiss-o'-death, 7.4).
-    TooOften,
+    RateLimited,
     /// The server does not want to be asked at all.
     Denied,
     /// It does not prove our key.
-    Unauthentic,
+    Unauthenticated,
 }
 
 /// A question. Where its time would stand there is a random number, which the answer must
@@ -53,7 +53,7 @@ pub fn request(cookie: u64) -> [u8; MESSAGE_BYTES] {
 }
 
 /// A message with the key's number and its proof behind it (RFC 8573).
-pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&TimeKey>) -> Vec<u8> {
+pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&NtpKey>) -> Vec<u8> {
     let mut bytes = message.to_vec();
     if let Some(key) = key {
         bytes.extend(key.id.to_be_bytes());
@@ -63,29 +63,30 @@ pub fn signed(message: &[u8; MESSAGE_BYTES], key: Option<&TimeKey>) -> Vec<u8> {
 }
 
 /// With a key, not even a refusal counts without its proof.
-pub fn parse_signed(bytes: &[u8], cookie: u64, key: Option<&TimeKey>) -> Result<Reply, BadReply> {
-    let is_authentic = |message| key.is_none() || Secret::is_same(&signed(message, key), bytes);
+pub fn parse_signed(bytes: &[u8], cookie: u64, key: Option<&NtpKey>) -> Result<NtpReply, NtpError> {
+    let is_authentic =
+        |message| key.is_none() || Secret::constant_time_eq(&signed(message, key), bytes);
     match parse(bytes, cookie) {
-        Err(BadReply::Foreign) => Err(BadReply::Foreign),
+        Err(NtpError::Mismatched) => Err(NtpError::Mismatched),
         parsed if bytes.first_chunk().is_some_and(is_authentic) => parsed,
-        _ => Err(BadReply::Unauthentic),
+        _ => Err(NtpError::Unauthenticated),
     }
 }
 
-pub fn parse(bytes: &[u8], cookie: u64) -> Result<Reply, BadReply> {
+pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
     let time = |at: usize| Some(u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
     let (Some(origin), Some(received), Some(sent)) = (time(24), time(32), time(40)) else {
-        return Err(BadReply::Foreign);
+        return Err(NtpError::Mismatched);
     };
     let (leap, mode, stratum) = (bytes[0] >> 6, bytes[0] & 7, bytes[1]);
     if mode != SERVER || origin != cookie {
-        return Err(BadReply::Foreign);
+        return Err(NtpError::Mismatched);
     }
     match stratum {
-        0 if bytes[12..16] == *b"RATE" => return Err(BadReply::TooOften),
-        0 => return Err(BadReply::Denied),
+        0 if bytes[12..16] == *b"RATE" => return Err(NtpError::RateLimited),
+        0 => return Err(NtpError::Denied),
         1..=STRATUM_MAX if leap != UNSYNCHRONIZED => {}
-        _ => return Err(BadReply::Unsynchronized),
+        _ => return Err(NtpError::Unsynchronized),
     }
     let word = |at: usize| {
         bytes[at..at + 4]
@@ -97,9 +98,9 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<Reply, BadReply> {
     let (received, sent) = (wall_time(received), wall_time(sent));
     let is_near = root_delay / 2 + root_dispersion < ROOT_DISTANCE_MAX;
     if !is_near || !has_time || received < WallTime::EARLIEST || sent < received {
-        return Err(BadReply::Unsynchronized);
+        return Err(NtpError::Unsynchronized);
     }
-    Ok(Reply {
+    Ok(NtpReply {
         stratum,
         received,
         sent,
@@ -133,17 +134,17 @@ pub mod tests {
     }
 
     #[test]
-    fn only_the_answer_of_a_synchronized_server_to_this_question_counts() {
+    fn accepts_only_matching_replies_from_synchronized_servers() {
         let time = WallTime::EARLIEST + Duration::from_secs(5);
         let good = reply(7, time);
         let parsed = parse(&good, 7).unwrap();
         assert_eq!((parsed.sent, parsed.stratum), (time, 2));
         assert_eq!(parsed.received, WallTime::EARLIEST + Duration::from_secs(4));
-        assert_eq!(parse(&good, 8), Err(BadReply::Foreign));
+        assert_eq!(parse(&good, 8), Err(NtpError::Mismatched));
         for length in 0..MESSAGE_BYTES {
             assert_eq!(
                 parse(&good[..length], 7),
-                Err(BadReply::Foreign),
+                Err(NtpError::Mismatched),
                 "{length}"
             );
         }
@@ -152,21 +153,21 @@ pub mod tests {
             message[at..at + bytes.len()].copy_from_slice(bytes);
             parse(&message, 7)
         };
-        let unsynchronized = Err(BadReply::Unsynchronized);
-        assert_eq!(with(0, &[VERSION << 3 | CLIENT]), Err(BadReply::Foreign));
+        let unsynchronized = Err(NtpError::Unsynchronized);
+        assert_eq!(with(0, &[VERSION << 3 | CLIENT]), Err(NtpError::Mismatched));
         assert_eq!(with(0, &[3 << 6 | VERSION << 3 | SERVER]), unsynchronized);
         assert_eq!(with(1, &[16]), unsynchronized);
         assert_eq!(with(8, &[0, 16]), unsynchronized);
         assert_eq!(with(40, &[0; 8]), unsynchronized);
-        assert_eq!(with(1, b"\0"), Err(BadReply::Denied));
+        assert_eq!(with(1, b"\0"), Err(NtpError::Denied));
         let mut kiss = good;
         kiss[1] = 0;
         kiss[12..16].copy_from_slice(b"RATE");
-        assert_eq!(parse(&kiss, 7), Err(BadReply::TooOften));
+        assert_eq!(parse(&kiss, 7), Err(NtpError::RateLimited));
     }
 
     #[test]
-    fn time_goes_on_when_the_seconds_of_the_protocol_begin_anew() {
+    fn time_continues_across_the_2036_rollover() {
         let last = wall_time(u64::MAX);
         assert_eq!(std::format!("{last}"), "2036-02-07T06:28:15Z");
         assert_eq!(wall_time(0).as_secs(), last.as_secs() + 1);

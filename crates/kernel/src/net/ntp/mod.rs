@@ -5,28 +5,28 @@ pub mod message;
 #[cfg(test)]
 mod tests;
 
-pub use client::{Around, Progress};
+pub use client::{NtpContext, NtpStatus};
 
 use crate::config::BootView;
-use client::Client;
+use client::NtpClient;
 use rayos_base::time::Instant;
-use rayos_base::wall_clock::{Setting, TimeSource, WallClock};
+use rayos_base::wall_clock::{ClockAdjustment, TimeSource, WallClock};
 
 pub struct TimeKeeper {
     clock: WallClock,
-    client: Client,
+    client: NtpClient,
     /// The last setting that nobody has heard of.
-    news: Option<Setting>,
+    adjustment: Option<ClockAdjustment>,
 }
 
 impl TimeKeeper {
     /// `seed` is something that nobody can guess.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut clock = WallClock::default();
-        let mut client = Client::new(seed, boot.config.time_servers.clone());
+        let mut client = NtpClient::new(seed, boot.config.time_servers.clone());
         client.key.clone_from(&boot.config.time_key);
         Self {
-            news: boot
+            adjustment: boot
                 .rtc
                 .map(|(at, time)| clock.set(at, time, TimeSource::Rtc)),
             clock,
@@ -34,10 +34,10 @@ impl TimeKeeper {
         }
     }
 
-    pub fn step(&mut self, around: &mut Around<'_>) {
-        if let Some(sample) = self.client.step(around) {
+    pub fn step(&mut self, cx: &mut NtpContext<'_>) {
+        if let Some(sample) = self.client.step(cx) {
             let source = TimeSource::Ntp(sample.server);
-            self.news = Some(self.clock.set(around.now, sample.time, source));
+            self.adjustment = Some(self.clock.set(cx.now, sample.time, source));
         }
     }
 
@@ -45,20 +45,20 @@ impl TimeKeeper {
         self.client.next_deadline()
     }
 
-    pub const fn is_asking(&self) -> bool {
-        self.client.is_asking()
+    pub const fn is_querying(&self) -> bool {
+        self.client.is_querying()
     }
 
     pub const fn clock(&self) -> &WallClock {
         &self.clock
     }
 
-    pub const fn progress(&self) -> Progress {
-        self.client.progress()
+    pub const fn status(&self) -> NtpStatus {
+        self.client.status()
     }
 
     /// How the clock was set, once.
-    pub const fn take_news(&mut self) -> Option<Setting> {
-        self.news.take()
+    pub const fn take_adjustment(&mut self) -> Option<ClockAdjustment> {
+        self.adjustment.take()
     }
 }

@@ -1,8 +1,8 @@
 //! The client against servers that a test plays.
 
-use super::client::{Around, Client, Progress, Sample};
+use super::client::{NtpClient, NtpContext, NtpSample, NtpStatus};
 use super::message::tests::reply;
-use super::message::{BadReply, signed};
+use super::message::{NtpError, signed};
 use crate::config::Config;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};
@@ -20,7 +20,7 @@ const TIME: WallTime = WallTime::from_secs(1_800_000_000);
 
 struct Rig {
     now: Instant,
-    client: Client,
+    client: NtpClient,
     leased: Vec<Ipv4Addr>,
     resolver: Resolver,
     wire: Wire,
@@ -28,13 +28,13 @@ struct Rig {
 }
 
 /// A question that was sent: the socket, the server, the number that the answer must repeat.
-type Question = (SocketId, IpAddr, u64);
+type SentRequest = (SocketId, IpAddr, u64);
 
 impl Rig {
     fn new(settings: &str, leased: &[Ipv4Addr]) -> Self {
         Self {
             now: Instant::ZERO,
-            client: Client::new(1, Config::parse(settings).time_servers),
+            client: NtpClient::new(1, Config::parse(settings).time_servers),
             leased: leased.into(),
             resolver: Resolver::new(1),
             wire: Wire::default(),
@@ -42,8 +42,8 @@ impl Rig {
         }
     }
 
-    fn step(&mut self) -> Option<Sample> {
-        self.client.step(&mut Around {
+    fn step(&mut self) -> Option<NtpSample> {
+        self.client.step(&mut NtpContext {
             now: self.now,
             leased: &self.leased,
             resolver: &mut self.resolver,
@@ -53,7 +53,7 @@ impl Rig {
     }
 
     /// Goes from deadline to deadline until a question is sent; how long that took.
-    fn next_question(&mut self) -> (Question, Duration) {
+    fn next_request(&mut self) -> (SentRequest, Duration) {
         let start = self.now;
         loop {
             assert_eq!(self.step(), None);
@@ -69,7 +69,7 @@ impl Rig {
         }
     }
 
-    fn answer(&mut self, (socket, server, _): Question, bytes: &[u8]) -> Option<Sample> {
+    fn answer(&mut self, (socket, server, _): SentRequest, bytes: &[u8]) -> Option<NtpSample> {
         let from = Endpoint {
             address: server,
             port: 123,
@@ -80,120 +80,117 @@ impl Rig {
 }
 
 #[test]
-fn the_time_is_that_of_the_answer_and_half_of_its_way() {
+fn the_sample_adds_half_the_round_trip() {
     let mut rig = Rig::new("", &[FIRST]);
-    let (question, _) = rig.next_question();
+    let (request, _) = rig.next_request();
     rig.now = rig.now + Duration::from_millis(1_200);
     // The server needs one second of that.
-    let sample = rig.answer(question, &reply(question.2, TIME + Duration::from_secs(1)));
+    let sample = rig.answer(request, &reply(request.2, TIME + Duration::from_secs(1)));
     let time = TIME + Duration::from_millis(1_100);
     let server = FIRST.into();
-    assert_eq!(sample, Some(Sample { server, time }));
-    assert_eq!(rig.client.progress(), Progress::Synchronized);
+    assert_eq!(sample, Some(NtpSample { server, time }));
+    assert_eq!(rig.client.status(), NtpStatus::Synchronized);
     assert_eq!(rig.wire.open_sockets(), 0);
-    assert_eq!(rig.next_question().1, Duration::from_secs(1_024));
+    assert_eq!(rig.next_request().1, Duration::from_secs(1_024));
 }
 
 #[test]
 fn forged_answers_change_nothing() {
     let mut rig = Rig::new("", &[FIRST]);
-    let (question, _) = rig.next_question();
-    let good = reply(question.2, TIME);
-    assert_eq!(rig.answer(question, &reply(question.2 ^ 1, TIME)), None);
-    let (socket, _, cookie) = question;
+    let (request, _) = rig.next_request();
+    let good = reply(request.2, TIME);
+    assert_eq!(rig.answer(request, &reply(request.2 ^ 1, TIME)), None);
+    let (socket, _, cookie) = request;
     assert_eq!(rig.answer((socket, SECOND.into(), cookie), &good), None);
-    assert_eq!(rig.answer(question, b"not a time"), None);
-    assert!(rig.answer(question, &good).is_some());
+    assert_eq!(rig.answer(request, b"not a time"), None);
+    assert!(rig.answer(request, &good).is_some());
 }
 
 #[test]
-fn silent_servers_are_asked_in_turns_and_ever_less_often() {
+fn silent_servers_are_queried_round_robin_with_back_off() {
     let mut rig = Rig::new("", &[FIRST, SECOND]);
     let mut gaps = Vec::new();
-    for turn in 0..9 {
-        let ((_, server, _), gap) = rig.next_question();
-        assert_eq!(server, IpAddr::from([FIRST, SECOND][turn % 2]));
+    for attempt in 0..9 {
+        let ((_, server, _), gap) = rig.next_request();
+        assert_eq!(server, IpAddr::from([FIRST, SECOND][attempt % 2]));
         gaps.push(gap.as_millis() / 1_000);
     }
     // Two seconds of each are spent waiting for the answer.
     assert_eq!(gaps, [0, 18, 34, 66, 130, 258, 514, 1_026, 1_026]);
-    assert_eq!(rig.client.progress(), Progress::Asking);
+    assert_eq!(rig.client.status(), NtpStatus::Querying);
     assert_eq!(rig.wire.open_sockets(), 1);
 }
 
 #[test]
 fn a_server_that_refuses_is_not_asked_again() {
     let mut rig = Rig::new("", &[FIRST, SECOND]);
-    let (question, _) = rig.next_question();
-    let mut refusal = reply(question.2, TIME);
-    refusal[1] = 0;
-    refusal[12..16].copy_from_slice(b"DENY");
-    assert_eq!(rig.answer(question, &refusal), None);
+    let (request, _) = rig.next_request();
+    let mut kiss = reply(request.2, TIME);
+    kiss[1] = 0;
+    kiss[12..16].copy_from_slice(b"DENY");
+    assert_eq!(rig.answer(request, &kiss), None);
     for _ in 0..4 {
-        assert_eq!(rig.next_question().0.1, IpAddr::from(SECOND));
+        assert_eq!(rig.next_request().0.1, IpAddr::from(SECOND));
     }
 }
 
 #[test]
-fn a_name_is_looked_up_and_the_configuration_counts_more_than_the_lease() {
+fn a_configured_name_is_resolved_and_overrides_the_lease() {
     let mut rig = Rig::new("ntp=time.test", &[FIRST]);
     assert_eq!(rig.step(), None);
     let servers = [rig::FIRST];
     let (now, wire, streams) = (rig.now, &mut rig.wire, &mut rig.streams);
     rig.resolver.step(now, &servers, wire, streams);
-    let (socket, to, question) = rig.wire.sent.pop_front().unwrap();
+    let (socket, to, request) = rig.wire.sent.pop_front().unwrap();
     assert_eq!(to.port, 53);
     let records = [rig::a("time.test", 60, 7)];
     rig.wire.reply(
         socket,
         to.address,
-        &rig::reply(&question, rig::OK, &records, &[]),
+        &rig::reply(&request, rig::OK, &records, &[]),
     );
     rig.resolver
         .step(now, &servers, &mut rig.wire, &mut rig.streams);
-    let (question, _) = rig.next_question();
-    assert_eq!(question.1, IpAddr::from([192, 0, 2, 7]));
+    let (request, _) = rig.next_request();
+    assert_eq!(request.1, IpAddr::from([192, 0, 2, 7]));
 }
 
 #[test]
-fn without_a_server_nothing_is_asked_and_nobody_is_woken() {
+fn without_a_server_the_client_stays_idle() {
     for settings in ["", "ntp=off"] {
         let mut rig = Rig::new(settings, &[]);
         assert_eq!(rig.step(), None);
         assert_eq!(rig.client.next_deadline(), None);
-        assert_eq!(rig.client.progress(), Progress::NoServer);
+        assert_eq!(rig.client.status(), NtpStatus::NoServer);
     }
 }
 
 #[test]
-fn with_a_key_only_answers_that_prove_it_count() {
+fn with_a_key_only_authenticated_replies_are_accepted() {
     let key =
         |id, digit: &str| Config::parse(&format!("ntp-key={id}:{}", digit.repeat(32))).time_key;
     let mut rig = Rig::new("", &[FIRST]);
     rig.client.key = key(7, "a");
-    let (question, _) = rig.next_question();
-    let mut refusal = reply(question.2, TIME);
-    refusal[1] = 0;
+    let (request, _) = rig.next_request();
+    let mut kiss = reply(request.2, TIME);
+    kiss[1] = 0;
     for other in [None, key(7, "b"), key(8, "a")] {
-        for message in [reply(question.2, TIME), refusal] {
-            assert_eq!(
-                rig.answer(question, &signed(&message, other.as_ref())),
-                None
-            );
+        for message in [reply(request.2, TIME), kiss] {
+            assert_eq!(rig.answer(request, &signed(&message, other.as_ref())), None);
         }
     }
     rig.now = rig.client.next_deadline().unwrap();
     rig.step();
     assert_eq!(
-        rig.client.progress(),
-        Progress::Refused(FIRST.into(), BadReply::Unauthentic)
+        rig.client.status(),
+        NtpStatus::Refused(FIRST.into(), NtpError::Unauthenticated)
     );
-    let (question, _) = rig.next_question();
-    let good = reply(question.2, TIME);
-    assert_eq!(rig.answer(question, &good), None);
+    let (request, _) = rig.next_request();
+    let good = reply(request.2, TIME);
+    assert_eq!(rig.answer(request, &good), None);
     assert!(
-        rig.answer(question, &signed(&good, key(7, "a").as_ref()))
+        rig.answer(request, &signed(&good, key(7, "a").as_ref()))
             .is_some()
     );
-    assert_eq!(rig.client.progress(), Progress::Authenticated);
+    assert_eq!(rig.client.status(), NtpStatus::Authenticated);
 }

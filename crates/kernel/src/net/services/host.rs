@@ -1,8 +1,8 @@
 //! The services on a network: their open doors and the way through.
 
-use super::{Datagrams, Doors, Reply, ServiceView, Services};
-use crate::config::service::{Service, ServiceSet};
-use crate::net::outlet::Outlet;
+use super::{DatagramReply, DatagramResponder, PortBinder, ServiceView, TestServices};
+use crate::config::service::{TestService, TestServiceSet};
+use crate::net::tx::Tx;
 use crate::net::udp::{UdpError, UdpSocket};
 use rayos_base::fixed::Map;
 use rayos_base::limits::SERVICE_CONNECTIONS_MAX;
@@ -16,24 +16,24 @@ use rayos_tcp::{ServicePorts, TcpStreams};
 /// Connections that wait to be served.
 const BACKLOG: usize = SERVICE_CONNECTIONS_MAX / 4;
 
-type Sockets = Map<u16, UdpSocket, { Service::ALL.len() }>;
+type Sockets = Map<u16, UdpSocket, { TestService::ALL.len() }>;
 
 pub struct ServiceHost {
-    services: Services,
+    services: TestServices,
     listeners: ServicePorts,
     sockets: Sockets,
     /// What is to be offered; `None` once that was tried.
-    wanted: Option<ServiceSet>,
+    wanted: Option<TestServiceSet>,
     has_more: bool,
 }
 
 impl ServiceHost {
-    pub fn new(wanted: ServiceSet) -> Self {
+    pub fn new(wanted: TestServiceSet) -> Self {
         Self {
-            services: Services::new(),
+            services: TestServices::new(),
             listeners: ServicePorts::default(),
             sockets: Map::new(),
-            wanted: (wanted != ServiceSet::NONE).then_some(wanted),
+            wanted: (wanted != TestServiceSet::NONE).then_some(wanted),
             has_more: false,
         }
     }
@@ -41,37 +41,37 @@ impl ServiceHost {
     /// Offers what is wanted and nothing else.
     pub fn offer(
         &mut self,
-        wanted: ServiceSet,
+        wanted: TestServiceSet,
         tcp: &mut Tcp,
-        out: &mut Outlet<'_>,
+        tx: &mut Tx<'_>,
     ) -> Result<(), &'static str> {
         self.wanted = None;
-        let doors = &mut NetworkDoors {
+        let binder = &mut NetworkBinder {
             listeners: &mut self.listeners,
             sockets: &mut self.sockets,
             tcp,
-            out,
+            tx,
         };
-        self.services.offer(wanted, doors)
+        self.services.offer(wanted, binder)
     }
 
-    pub fn step(&mut self, tcp: &mut Tcp, out: &mut Outlet<'_>) {
+    pub fn step(&mut self, tcp: &mut Tcp, tx: &mut Tx<'_>) {
         if let Some(wanted) = self.wanted {
             // A port that is taken is shown as not offered.
-            let _ = self.offer(wanted, tcp, out);
+            let _ = self.offer(wanted, tcp, tx);
         }
         if self.services.is_idle() {
             return;
         }
         let streams = &mut TcpStreams {
-            now: out.now,
+            now: tx.now,
             tcp,
             ports: &self.listeners,
             source_of: &mut |_| None,
         };
         let datagrams = &mut NetworkDatagrams {
             sockets: &self.sockets,
-            out,
+            tx,
         };
         self.has_more = self.services.step(streams, datagrams);
     }
@@ -81,7 +81,7 @@ impl ServiceHost {
         self.has_more || self.wanted.is_some()
     }
 
-    pub const fn offered(&self) -> ServiceSet {
+    pub const fn offered(&self) -> TestServiceSet {
         self.services.offered()
     }
 
@@ -94,38 +94,38 @@ impl ServiceHost {
     }
 }
 
-struct NetworkDoors<'a, 'b> {
+struct NetworkBinder<'a, 'b> {
     listeners: &'a mut ServicePorts,
     sockets: &'a mut Sockets,
     tcp: &'a mut Tcp,
-    out: &'a mut Outlet<'b>,
+    tx: &'a mut Tx<'b>,
 }
 
-impl NetworkDoors<'_, '_> {
+impl NetworkBinder<'_, '_> {
     fn firewall(&mut self) -> &mut Firewall {
-        &mut self.out.stack.firewall
+        &mut self.tx.stack.firewall
     }
 }
 
-impl Doors for NetworkDoors<'_, '_> {
+impl PortBinder for NetworkBinder<'_, '_> {
     fn open(&mut self, port: u16) -> Result<(), &'static str> {
-        let socket = self.out.bind_udp(Tenant::KERNEL, None, port);
+        let socket = self.tx.bind_udp(Tenant::KERNEL, None, port);
         let socket = socket.map_err(|error| match error {
             UdpError::Full => "all UDP sockets are in use; see net sockets",
             UdpError::PortInUse { .. } => "the UDP port is already in use; see net sockets",
         })?;
         if self.listeners.listen(self.tcp, port, BACKLOG).is_err() {
-            self.out.close_udp(socket);
+            self.tx.close_udp(socket);
             return Err("the TCP port is already in use; see net sockets");
         }
         if self.sockets.insert(port, socket).is_err() {
             self.listeners.unlisten(self.tcp, port);
-            self.out.close_udp(socket);
+            self.tx.close_udp(socket);
             return Err("all services are already running");
         }
         for number in [protocol::TCP, protocol::UDP] {
             // Without a place among the offers the firewall's rules decide alone.
-            let _ = self.firewall().offer(Tenant::KERNEL, number, port);
+            let _ = self.firewall().open_port(Tenant::KERNEL, number, port);
         }
         Ok(())
     }
@@ -133,42 +133,42 @@ impl Doors for NetworkDoors<'_, '_> {
     fn close(&mut self, port: u16) {
         self.listeners.unlisten(self.tcp, port);
         if let Some(socket) = self.sockets.remove(&port) {
-            self.out.close_udp(socket);
+            self.tx.close_udp(socket);
         }
         for number in [protocol::TCP, protocol::UDP] {
-            self.firewall().withdraw(Tenant::KERNEL, number, port);
+            self.firewall().close_port(Tenant::KERNEL, number, port);
         }
     }
 }
 
 struct NetworkDatagrams<'a, 'b> {
     sockets: &'a Sockets,
-    out: &'a mut Outlet<'b>,
+    tx: &'a mut Tx<'b>,
 }
 
-impl Datagrams for NetworkDatagrams<'_, '_> {
+impl DatagramResponder for NetworkDatagrams<'_, '_> {
     fn answer(
         &mut self,
         port: u16,
         generated: &[u8],
-        judge: &mut dyn FnMut(Endpoint, &[u8]) -> Reply,
+        decide: &mut dyn FnMut(Endpoint, &[u8]) -> DatagramReply,
     ) -> bool {
         let Some(socket) = self.sockets.get(&port).copied() else {
             return false;
         };
-        let Some(datagram) = self.out.take_udp(socket) else {
+        let Some(datagram) = self.tx.take_udp(socket) else {
             return false;
         };
-        let reply = match judge(datagram.remote, datagram.payload()) {
-            Reply::Nothing => None,
-            Reply::Same => Some(datagram.payload()),
-            Reply::Generated => Some(generated),
+        let reply = match decide(datagram.remote, datagram.payload()) {
+            DatagramReply::Nothing => None,
+            DatagramReply::Echo => Some(datagram.payload()),
+            DatagramReply::Generated => Some(generated),
         };
         if let Some(bytes) = reply {
             // An answer that cannot go out is a lost datagram, as on any network.
-            let _ = self.out.send_udp(socket, datagram.remote, bytes);
+            let _ = self.tx.send_udp(socket, datagram.remote, bytes);
         }
-        self.out.release_udp(datagram);
+        self.tx.release_udp(datagram);
         true
     }
 }

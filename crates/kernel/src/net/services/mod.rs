@@ -17,11 +17,11 @@ pub use pattern::Pattern;
 pub use sum::StreamSum;
 pub use view::{ServiceCounters, ServiceView};
 
-use crate::config::service::{Service, ServiceSet};
+use crate::config::service::{TestService, TestServiceSet};
 use rayos_base::fixed::{Full, Table, Vec};
 use rayos_base::limits::SERVICE_CONNECTIONS_MAX;
 use rayos_base::metric::Usage;
-use rayos_socket::fairness::{Client, greediest};
+use rayos_socket::fairness::{ClientKey, greediest};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
@@ -37,69 +37,74 @@ pub const CHARGEN_DATAGRAM_BYTES: usize = 512;
 const WELL_KNOWN_PORTS_END: u16 = 1024;
 
 /// What the services need of the network to be heard.
-pub trait Doors {
+pub trait PortBinder {
     /// Opens the port for connections and datagrams; says why when it cannot.
     fn open(&mut self, port: u16) -> Result<(), &'static str>;
     fn close(&mut self, port: u16);
 }
 
 /// Datagrams that have come to open ports.
-pub trait Datagrams {
+pub trait DatagramResponder {
     /// Shows `judge` the oldest datagram for the port, and sends what it decides, if
     /// anything: the datagram itself, or `generated`. False when none waits.
     fn answer(
         &mut self,
         port: u16,
         generated: &[u8],
-        judge: &mut dyn FnMut(Endpoint, &[u8]) -> Reply,
+        decide: &mut dyn FnMut(Endpoint, &[u8]) -> DatagramReply,
     ) -> bool;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Reply {
+pub enum DatagramReply {
     Nothing,
-    Same,
+    Echo,
     Generated,
 }
 
-struct Served {
+struct Connection {
     id: StreamId,
-    service: Service,
+    service: TestService,
     received: StreamSum,
     sent_bytes: u64,
 }
 
-pub struct Services {
-    offered: ServiceSet,
-    connections: Table<Served, SERVICE_CONNECTIONS_MAX>,
-    counters: [ServiceCounters; Service::ALL.len()],
-    last: [Option<(u64, u64)>; Service::ALL.len()],
+pub struct TestServices {
+    offered: TestServiceSet,
+    connections: Table<Connection, SERVICE_CONNECTIONS_MAX>,
+    counters: [ServiceCounters; TestService::ALL.len()],
+    last: [Option<(u64, u64)>; TestService::ALL.len()],
     pattern: Pattern,
 }
 
-impl Services {
+impl TestServices {
     pub fn new() -> Self {
         Self {
-            offered: ServiceSet::NONE,
+            offered: TestServiceSet::NONE,
             connections: Table::default(),
             counters: Default::default(),
-            last: [None; Service::ALL.len()],
+            last: [None; TestService::ALL.len()],
             pattern: Pattern::new(),
         }
     }
 
     /// Offers what is wanted and nothing else. Connections of a service that ends go on.
-    pub fn offer(&mut self, wanted: ServiceSet, doors: &mut dyn Doors) -> Result<(), &'static str> {
+    pub fn offer(
+        &mut self,
+        wanted: TestServiceSet,
+        binder: &mut dyn PortBinder,
+    ) -> Result<(), &'static str> {
         let mut result = Ok(());
-        for service in Service::ALL {
-            let (is_offered, is_wanted) = (self.offered.has(service), wanted.has(service));
+        for service in TestService::ALL {
+            let (is_offered, is_wanted) =
+                (self.offered.contains(service), wanted.contains(service));
             if is_offered && !is_wanted {
-                doors.close(service.port());
+                binder.close(service.port());
             }
             let mut is_open = is_wanted;
             if is_wanted
                 && !is_offered
-                && let Err(reason) = doors.open(service.port())
+                && let Err(reason) = binder.open(service.port())
             {
                 (is_open, result) = (false, Err(reason));
             }
@@ -110,32 +115,36 @@ impl Services {
 
     /// Nothing is offered and nobody is served.
     pub fn is_idle(&self) -> bool {
-        self.offered == ServiceSet::NONE && self.connections.is_empty()
+        self.offered == TestServiceSet::NONE && self.connections.is_empty()
     }
 
-    pub const fn offered(&self) -> ServiceSet {
+    pub const fn offered(&self) -> TestServiceSet {
         self.offered
     }
 
     /// Serves what has arrived. Is there more to do at once?
-    pub fn step(&mut self, streams: &mut dyn Streams, datagrams: &mut dyn Datagrams) -> bool {
+    pub fn step(
+        &mut self,
+        streams: &mut dyn Streams,
+        datagrams: &mut dyn DatagramResponder,
+    ) -> bool {
         let mut has_more = false;
-        for service in Service::ALL {
-            if self.offered.has(service) {
+        for service in TestService::ALL {
+            if self.offered.contains(service) {
                 self.accept(service, streams);
                 has_more |= self.answer_datagrams(service, datagrams);
             }
         }
         let mut index = 0;
         while index < self.connections.len() {
-            let is_over = {
-                let served = &mut self.connections[index];
-                let counters = &mut self.counters[served.service as usize];
-                let moved = served.move_bytes(streams, &self.pattern, counters);
+            let is_finished = {
+                let connection = &mut self.connections[index];
+                let counters = &mut self.counters[connection.service as usize];
+                let moved = connection.move_bytes(streams, &self.pattern, counters);
                 has_more |= moved >= STEP_BYTES;
-                served.is_over(streams)
+                connection.is_finished(streams)
             };
-            if is_over {
+            if is_finished {
                 self.end(index, streams);
             } else {
                 index += 1;
@@ -144,19 +153,19 @@ impl Services {
         has_more
     }
 
-    fn accept(&mut self, service: Service, streams: &mut dyn Streams) {
+    fn accept(&mut self, service: TestService, streams: &mut dyn Streams) {
         while let Some(id) = streams.accept(service.port()) {
             if self.connections.is_full() {
-                self.make_room(id, streams);
+                self.evict_for(id, streams);
             }
             let counters = &mut self.counters[service as usize];
-            let served = Served {
+            let connection = Connection {
                 id,
                 service,
                 received: StreamSum::new(),
                 sent_bytes: 0,
             };
-            match self.connections.push(served) {
+            match self.connections.push(connection) {
                 Ok(()) => counters.connections += 1,
                 Err(Full) => {
                     counters.connections_refused += 1;
@@ -168,61 +177,73 @@ impl Services {
     }
 
     /// Drops the oldest connection of the client that has most, if that is not the newcomer.
-    fn make_room(&mut self, newcomer: StreamId, streams: &mut dyn Streams) {
-        let client = |id| streams.remote(id).map(|remote| Client::of(remote.address));
-        let Some(newcomer) = client(newcomer) else {
+    fn evict_for(&mut self, incoming: StreamId, streams: &mut dyn Streams) {
+        let client = |id| {
+            streams
+                .remote(id)
+                .map(|remote| ClientKey::of(remote.address))
+        };
+        let Some(incoming) = client(incoming) else {
             return;
         };
         let holders = self.connections.iter();
-        let greedy = greediest(holders.filter_map(|served| client(served.id)), newcomer);
+        let greedy = greediest(
+            holders.filter_map(|connection| client(connection.id)),
+            incoming,
+        );
         let mut holders = self.connections.iter();
-        let oldest =
-            greedy.and_then(|greedy| holders.position(|served| client(served.id) == Some(greedy)));
-        if let Some(served) = oldest.and_then(|index| self.connections.remove(index)) {
-            self.counters[served.service as usize].connections_refused += 1;
-            streams.abort(served.id);
-            streams.release(served.id);
+        let oldest = greedy.and_then(|greedy| {
+            holders.position(|connection| client(connection.id) == Some(greedy))
+        });
+        if let Some(connection) = oldest.and_then(|index| self.connections.remove(index)) {
+            self.counters[connection.service as usize].connections_refused += 1;
+            streams.abort(connection.id);
+            streams.release(connection.id);
         }
     }
 
     fn end(&mut self, index: usize, streams: &mut dyn Streams) {
-        let Some(served) = self.connections.remove(index) else {
+        let Some(connection) = self.connections.remove(index) else {
             return;
         };
-        streams.finish(served.id);
-        streams.release(served.id);
-        self.last[served.service as usize] =
-            Some((served.received.bytes(), served.received.value()));
+        streams.finish(connection.id);
+        streams.release(connection.id);
+        self.last[connection.service as usize] =
+            Some((connection.received.bytes(), connection.received.value()));
     }
 
-    fn answer_datagrams(&mut self, service: Service, datagrams: &mut dyn Datagrams) -> bool {
+    fn answer_datagrams(
+        &mut self,
+        service: TestService,
+        datagrams: &mut dyn DatagramResponder,
+    ) -> bool {
         let counters = &mut self.counters[service as usize];
-        let generated = &self.pattern.piece(0)[..CHARGEN_DATAGRAM_BYTES];
-        let mut judge = |from: Endpoint, bytes: &[u8]| {
+        let generated = &self.pattern.chunk(0)[..CHARGEN_DATAGRAM_BYTES];
+        let mut decide = |from: Endpoint, bytes: &[u8]| {
             counters.datagrams += 1;
             counters.received_bytes += bytes.len() as u64;
             let (reply, sent_bytes) = match service {
-                Service::Discard => (Reply::Nothing, 0),
+                TestService::Discard => (DatagramReply::Nothing, 0),
                 _ if from.port < WELL_KNOWN_PORTS_END => {
                     counters.datagrams_ignored += 1;
-                    (Reply::Nothing, 0)
+                    (DatagramReply::Nothing, 0)
                 }
-                Service::Echo => (Reply::Same, bytes.len()),
-                Service::Chargen => (Reply::Generated, CHARGEN_DATAGRAM_BYTES),
+                TestService::Echo => (DatagramReply::Echo, bytes.len()),
+                TestService::Chargen => (DatagramReply::Generated, CHARGEN_DATAGRAM_BYTES),
             };
             counters.sent_bytes += sent_bytes as u64;
             reply
         };
-        (0..STEP_DATAGRAMS).all(|_| datagrams.answer(service.port(), generated, &mut judge))
+        (0..STEP_DATAGRAMS).all(|_| datagrams.answer(service.port(), generated, &mut decide))
     }
 
     pub fn visit(&self, visit: &mut dyn FnMut(&ServiceView)) {
-        for service in Service::ALL {
-            let of_it = |served: &&Served| served.service == service;
+        for service in TestService::ALL {
+            let is_of_service = |connection: &&Connection| connection.service == service;
             visit(&ServiceView {
                 service,
-                is_offered: self.offered.has(service),
-                open: self.connections.iter().filter(of_it).count(),
+                is_offered: self.offered.contains(service),
+                open: self.connections.iter().filter(is_of_service).count(),
                 counters: self.counters[service as usize],
                 last: self.last[service as usize],
             });
@@ -231,18 +252,18 @@ impl Services {
 
     pub fn usage(&self) -> Usage {
         let refused = self.counters.iter().map(|it| it.connections_refused).sum();
-        let level = self.connections.level("SERVICE_CONNECTIONS_MAX");
+        let level = self.connections.occupancy("SERVICE_CONNECTIONS_MAX");
         level.refused(refused)
     }
 }
 
-impl Default for Services {
+impl Default for TestServices {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Served {
+impl Connection {
     /// Moves what can be moved and says how many bytes that were.
     fn move_bytes(
         &mut self,
@@ -254,9 +275,9 @@ impl Served {
         let mut moved = 0;
         while moved < STEP_BYTES {
             let count = match self.service {
-                Service::Echo => self.echo(streams),
-                Service::Discard => self.discard(streams),
-                Service::Chargen => self.discard(streams) + self.generate(streams, pattern),
+                TestService::Echo => self.echo(streams),
+                TestService::Discard => self.discard(streams),
+                TestService::Chargen => self.discard(streams) + self.generate(streams, pattern),
             };
             if count == 0 {
                 break;
@@ -279,11 +300,11 @@ impl Served {
     }
 
     fn echo(&mut self, streams: &mut dyn Streams) -> usize {
-        let room = streams.write_space(self.id).min(BOUNCE_BYTES);
+        let space = streams.write_space(self.id).min(BOUNCE_BYTES);
         let bytes = streams.readable(self.id);
         let mut bounce = Vec::<u8, BOUNCE_BYTES>::new();
         if bounce
-            .extend_from_slice(&bytes[..bytes.len().min(room)])
+            .extend_from_slice(&bytes[..bytes.len().min(space)])
             .is_err()
         {
             return 0;
@@ -296,17 +317,17 @@ impl Served {
     }
 
     fn generate(&mut self, streams: &mut dyn Streams, pattern: &Pattern) -> usize {
-        let written = streams.write(self.id, pattern.piece(self.sent_bytes));
+        let written = streams.write(self.id, pattern.chunk(self.sent_bytes));
         self.sent_bytes += written as u64;
         written
     }
 
     /// Has the other side said all, and was all of it served?
-    fn is_over(&self, streams: &dyn Streams) -> bool {
+    fn is_finished(&self, streams: &dyn Streams) -> bool {
         match streams.state(self.id) {
             StreamState::Connecting | StreamState::Open => false,
             StreamState::Ended => streams.readable(self.id).is_empty(),
-            StreamState::Gone => true,
+            StreamState::Closed => true,
         }
     }
 }

@@ -10,7 +10,7 @@ use rayos_base::prng::Prng;
 /// The largest prime below 32 KiB.
 const PERIOD_BYTES: usize = 32_749;
 /// What a piece of the stream is at most.
-pub const PIECE_BYTES: usize = 16 * 1024;
+pub const CHUNK_BYTES: usize = 16 * 1024;
 const SEED: u64 = 864;
 
 #[derive(Debug)]
@@ -19,20 +19,20 @@ pub struct Pattern(Box<[u8]>);
 impl Pattern {
     pub fn new() -> Self {
         let mut prng = Prng::new(SEED);
-        let mut bytes = Vec::with_capacity(PERIOD_BYTES + PIECE_BYTES);
+        let mut bytes = Vec::with_capacity(PERIOD_BYTES + CHUNK_BYTES);
         while bytes.len() < PERIOD_BYTES {
             bytes.extend_from_slice(&prng.next_u64().to_le_bytes());
         }
         bytes.truncate(PERIOD_BYTES);
         // The beginning once more, so that every piece lies in one run.
-        bytes.extend_from_within(..PIECE_BYTES);
+        bytes.extend_from_within(..CHUNK_BYTES);
         Self(bytes.into_boxed_slice())
     }
 
     /// The bytes of the stream from `position` on.
-    pub fn piece(&self, position: u64) -> &[u8] {
+    pub fn chunk(&self, position: u64) -> &[u8] {
         let start = (position % PERIOD_BYTES as u64) as usize;
-        &self.0[start..start + PIECE_BYTES]
+        &self.0[start..start + CHUNK_BYTES]
     }
 }
 
@@ -47,11 +47,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_overlap_as_the_stream_does() {
+    fn overlapping_chunks_agree() {
         let pattern = Pattern::new();
         for position in [0, 1, 7_000, 32_748, 32_749, u64::from(u32::MAX)] {
-            let (here, later) = (pattern.piece(position), pattern.piece(position + 100));
-            assert_eq!(here[100..], later[..PIECE_BYTES - 100], "{position}");
+            let (here, later) = (pattern.chunk(position), pattern.chunk(position + 100));
+            assert_eq!(here[100..], later[..CHUNK_BYTES - 100], "{position}");
         }
     }
 }

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_make_no_difference() {
+    fn the_sum_is_independent_of_chunking() {
         let bytes: Vec<u8> = (0..100).collect();
         for first in 0..30 {
             for second in 0..30 {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_happens_to_bytes_on_the_way_changes_it() {
+    fn corruption_loss_and_reordering_change_the_sum() {
         let bytes: Vec<u8> = (0..64_u8).map(|byte| byte.wrapping_mul(7)).collect();
         let right = sum(&bytes);
         for index in 0..bytes.len() {

@@ -17,7 +17,7 @@ struct FakePorts {
     sent: Vec<(u16, Vec<u8>)>,
 }
 
-impl Doors for FakePorts {
+impl PortBinder for FakePorts {
     fn open(&mut self, port: u16) -> Result<(), &'static str> {
         if self.refused == Some(port) {
             return Err("the port is already in use");
@@ -31,12 +31,12 @@ impl Doors for FakePorts {
     }
 }
 
-impl Datagrams for FakePorts {
+impl DatagramResponder for FakePorts {
     fn answer(
         &mut self,
         port: u16,
         generated: &[u8],
-        judge: &mut dyn FnMut(Endpoint, &[u8]) -> Reply,
+        decide: &mut dyn FnMut(Endpoint, &[u8]) -> DatagramReply,
     ) -> bool {
         let Some(at) = self.waiting.iter().position(|(to, ..)| *to == port) else {
             return false;
@@ -46,31 +46,31 @@ impl Datagrams for FakePorts {
             address: PEER,
             port: from,
         };
-        match judge(remote, &bytes) {
-            Reply::Nothing => {}
-            Reply::Same => self.sent.push((from, bytes)),
-            Reply::Generated => self.sent.push((from, generated.to_vec())),
+        match decide(remote, &bytes) {
+            DatagramReply::Nothing => {}
+            DatagramReply::Echo => self.sent.push((from, bytes)),
+            DatagramReply::Generated => self.sent.push((from, generated.to_vec())),
         }
         true
     }
 }
 
 struct Rig {
-    services: Services,
+    services: TestServices,
     streams: MemoryStreams,
     ports: FakePorts,
 }
 
 impl Rig {
-    fn offering(wanted: &[Service]) -> Self {
+    fn offering(wanted: &[TestService]) -> Self {
         let mut rig = Self {
-            services: Services::new(),
+            services: TestServices::new(),
             streams: MemoryStreams::default(),
             ports: FakePorts::default(),
         };
-        let wanted = wanted
-            .iter()
-            .fold(ServiceSet::NONE, |set, service| set.with(*service, true));
+        let wanted = wanted.iter().fold(TestServiceSet::NONE, |set, service| {
+            set.with(*service, true)
+        });
         rig.services.offer(wanted, &mut rig.ports).unwrap();
         rig
     }
@@ -79,7 +79,7 @@ impl Rig {
         self.services.step(&mut self.streams, &mut self.ports)
     }
 
-    fn row(&self, service: Service) -> ServiceView {
+    fn row(&self, service: TestService) -> ServiceView {
         let mut found = None;
         self.services
             .visit(&mut |view| found = (view.service == service).then_some(*view).or(found));
@@ -88,7 +88,7 @@ impl Rig {
 }
 
 #[test]
-fn nothing_is_offered_until_somebody_asks() {
+fn services_are_off_by_default() {
     let mut rig = Rig::offering(&[]);
     assert!(rig.ports.open.is_empty());
     rig.ports.waiting.push_back((7, 4000, vec![1]));
@@ -98,39 +98,39 @@ fn nothing_is_offered_until_somebody_asks() {
 
 #[test]
 fn a_service_that_is_no_longer_wanted_closes_its_port() {
-    let mut rig = Rig::offering(&[Service::Echo, Service::Chargen]);
+    let mut rig = Rig::offering(&[TestService::Echo, TestService::Chargen]);
     assert_eq!(rig.ports.open, [7, 19]);
-    let wanted = ServiceSet::NONE.with(Service::Chargen, true);
+    let wanted = TestServiceSet::NONE.with(TestService::Chargen, true);
     rig.services.offer(wanted, &mut rig.ports).unwrap();
     assert_eq!(rig.ports.open, [19]);
-    assert!(!rig.row(Service::Echo).is_offered);
+    assert!(!rig.row(TestService::Echo).is_offered);
 }
 
 #[test]
 fn a_port_that_cannot_be_opened_is_not_offered_and_the_others_are() {
     let mut rig = Rig::offering(&[]);
     rig.ports.refused = Some(9);
-    let wanted = ServiceSet::parse("echo,discard,chargen").unwrap();
+    let wanted = TestServiceSet::parse("echo,discard,chargen").unwrap();
     assert!(rig.services.offer(wanted, &mut rig.ports).is_err());
     assert_eq!(rig.ports.open, [7, 19]);
-    assert!(!rig.services.offered().has(Service::Discard));
+    assert!(!rig.services.offered().contains(TestService::Discard));
 }
 
 #[test]
-fn discard_takes_all_and_tells_its_sum() {
-    let mut rig = Rig::offering(&[Service::Discard]);
+fn discard_consumes_everything_and_reports_the_sum() {
+    let mut rig = Rig::offering(&[TestService::Discard]);
     let client = rig.streams.dial(9);
     let pattern = Pattern::new();
     let mut sum = StreamSum::new();
     for position in 0..100 {
-        let piece = &pattern.piece(position * 1000)[..1000];
-        assert_eq!(rig.streams.write(client, piece), piece.len());
-        sum.add(piece);
+        let chunk = &pattern.chunk(position * 1000)[..1000];
+        assert_eq!(rig.streams.write(client, chunk), chunk.len());
+        sum.add(chunk);
         rig.step();
     }
     rig.streams.finish(client);
     rig.step();
-    let row = rig.row(Service::Discard);
+    let row = rig.row(TestService::Discard);
     assert_eq!(row.last, Some((100_000, sum.value())));
     assert_eq!((row.open, row.counters.received_bytes), (0, 100_000));
     rig.streams.release(client);
@@ -138,44 +138,44 @@ fn discard_takes_all_and_tells_its_sum() {
 }
 
 #[test]
-fn echo_gives_back_every_byte_however_little_is_taken_at_once() {
+fn echo_returns_every_byte_with_any_window() {
     for (window, run) in [(1, 1), (7, 3), (5000, usize::MAX)] {
-        let mut rig = Rig::offering(&[Service::Echo]);
-        (rig.streams.window, rig.streams.run) = (window, run);
+        let mut rig = Rig::offering(&[TestService::Echo]);
+        (rig.streams.window, rig.streams.read_max) = (window, run);
         let client = rig.streams.dial(7);
-        let bytes = Pattern::new().piece(5)[..2000].to_vec();
-        let (mut sent, mut heard) = (0, Vec::new());
-        while heard.len() < bytes.len() {
+        let bytes = Pattern::new().chunk(5)[..2000].to_vec();
+        let (mut sent, mut received) = (0, Vec::new());
+        while received.len() < bytes.len() {
             sent += rig.streams.write(client, &bytes[sent..]);
             rig.step();
-            heard.extend(rig.streams.take(client));
+            received.extend(rig.streams.take(client));
         }
-        assert_eq!(heard, bytes, "window {window}");
+        assert_eq!(received, bytes, "window {window}");
     }
 }
 
 #[test]
 fn the_generator_sends_its_pattern_until_the_client_goes() {
-    let mut rig = Rig::offering(&[Service::Chargen]);
+    let mut rig = Rig::offering(&[TestService::Chargen]);
     let client = rig.streams.dial(19);
     let pattern = Pattern::new();
     let mut position = 0;
     while position < 300_000 {
         rig.step();
-        let heard = rig.streams.take(client);
-        for chunk in heard.chunks(1000) {
-            assert_eq!(*chunk, pattern.piece(position)[..chunk.len()]);
+        let received = rig.streams.take(client);
+        for chunk in received.chunks(1000) {
+            assert_eq!(*chunk, pattern.chunk(position)[..chunk.len()]);
             position += chunk.len() as u64;
         }
     }
     rig.streams.abort(client);
     rig.step();
-    assert_eq!(rig.row(Service::Chargen).open, 0);
+    assert_eq!(rig.row(TestService::Chargen).open, 0);
 }
 
 #[test]
-fn one_connection_does_not_keep_a_step_for_itself() {
-    let mut rig = Rig::offering(&[Service::Chargen]);
+fn one_connection_does_not_monopolise_a_step() {
+    let mut rig = Rig::offering(&[TestService::Chargen]);
     rig.streams.window = usize::MAX;
     let client = rig.streams.dial(19);
     assert!(rig.step(), "there is more to do");
@@ -184,13 +184,13 @@ fn one_connection_does_not_keep_a_step_for_itself() {
 }
 
 #[test]
-fn connections_beyond_the_places_are_refused_and_counted() {
-    let mut rig = Rig::offering(&[Service::Discard]);
+fn connections_beyond_the_limit_are_refused_and_counted() {
+    let mut rig = Rig::offering(&[TestService::Discard]);
     let clients: Vec<_> = (0..SERVICE_CONNECTIONS_MAX + 3)
         .map(|_| rig.streams.dial(9))
         .collect();
     rig.step();
-    let row = rig.row(Service::Discard);
+    let row = rig.row(TestService::Discard);
     assert_eq!(row.open, SERVICE_CONNECTIONS_MAX);
     assert_eq!(row.counters.connections_refused, 3);
     // Another client gets a place of the one who has them all.
@@ -198,7 +198,7 @@ fn connections_beyond_the_places_are_refused_and_counted() {
     let other = rig.streams.dial_from(address, 9);
     rig.step();
     assert_eq!(rig.streams.state(other), StreamState::Open);
-    assert_eq!(rig.streams.state(clients[0]), StreamState::Gone);
+    assert_eq!(rig.streams.state(clients[0]), StreamState::Closed);
     rig.streams.release(other);
     for client in clients {
         rig.streams.abort(client);
@@ -210,7 +210,7 @@ fn connections_beyond_the_places_are_refused_and_counted() {
 
 #[test]
 fn datagrams_are_echoed_generated_and_discarded() {
-    let mut rig = Rig::offering(&Service::ALL);
+    let mut rig = Rig::offering(&TestService::ALL);
     for port in [7, 9, 19] {
         rig.ports.waiting.push_back((port, 4000, vec![5; 64]));
     }
@@ -218,24 +218,24 @@ fn datagrams_are_echoed_generated_and_discarded() {
     assert_eq!(rig.ports.sent.len(), 2);
     assert_eq!(rig.ports.sent[0], (4000, vec![5; 64]));
     assert_eq!(rig.ports.sent[1].1.len(), CHARGEN_DATAGRAM_BYTES);
-    assert_eq!(rig.row(Service::Discard).counters.datagrams, 1);
+    assert_eq!(rig.row(TestService::Discard).counters.datagrams, 1);
 }
 
 #[test]
 fn a_datagram_from_another_service_is_not_answered() {
-    let mut rig = Rig::offering(&Service::ALL);
+    let mut rig = Rig::offering(&TestService::ALL);
     for from in [0, 7, 19, 1023] {
         rig.ports.waiting.push_back((7, from, vec![1]));
         rig.ports.waiting.push_back((19, from, vec![1]));
     }
     rig.step();
     assert!(rig.ports.sent.is_empty());
-    assert_eq!(rig.row(Service::Echo).counters.datagrams_ignored, 4);
+    assert_eq!(rig.row(TestService::Echo).counters.datagrams_ignored, 4);
 }
 
 #[test]
-fn a_flood_of_datagrams_does_not_keep_a_step_for_itself() {
-    let mut rig = Rig::offering(&[Service::Discard]);
+fn a_datagram_flood_does_not_monopolise_a_step() {
+    let mut rig = Rig::offering(&[TestService::Discard]);
     for _ in 0..STEP_DATAGRAMS + 1 {
         rig.ports.waiting.push_back((9, 4000, vec![1]));
     }

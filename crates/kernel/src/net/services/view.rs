@@ -1,6 +1,6 @@
 //! What the services tell of themselves.
 
-use super::Service;
+use super::TestService;
 
 counters! {
     /// What a service has done since boot.
@@ -24,7 +24,7 @@ counters! {
 /// A row of `net serve`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ServiceView {
-    pub service: Service,
+    pub service: TestService,
     pub is_offered: bool,
     pub open: usize,
     pub counters: ServiceCounters,

@@ -5,42 +5,42 @@ use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use std::vec::Vec;
 
-const LIAR: [u8; 6] = [0x66, 0, 0, 0, 0, 0x66];
+const ATTACKER: [u8; 6] = [0x66, 0, 0, 0, 0, 0x66];
 
 /// The hardware address that a packet to the peer goes to.
-fn way_to_peer(rig: &mut Rig) -> Vec<u8> {
-    let socket = rig.outlet().bind_udp(TENANT, None, 99).unwrap();
+fn peer_mac(rig: &mut Rig) -> Vec<u8> {
+    let socket = rig.tx().bind_udp(TENANT, None, 99).unwrap();
     let to = rayos_socket::packet::Endpoint {
         address: PEER_IP.into(),
         port: 7,
     };
-    rig.outlet().send_udp(socket, to, b"x").unwrap();
-    rig.outlet().close_udp(socket);
+    rig.tx().send_udp(socket, to, b"x").unwrap();
+    rig.tx().close_udp(socket);
     let sent = rig.take_sent();
     let datagram = sent.iter().find(|frame| frame[12..14] == [8, 0]);
     datagram.map_or(Vec::new(), |frame| frame[..6].to_vec())
 }
 
 #[test]
-fn a_flood_of_claims_fills_the_table_and_breaks_nobody_in_use() {
+fn an_arp_flood_does_not_disturb_neighbours_in_use() {
     let mut rig = Rig::new();
     rig.introduce_peer();
-    assert_eq!(way_to_peer(&mut rig), PEER);
+    assert_eq!(peer_mac(&mut rig), PEER);
     for host in 0..2000_u16 {
         let [high, low] = host.to_be_bytes();
         let source = [10, 0, 0, low];
         if low > 2 {
-            rig.give(&arp(1, [0x66, 0, 0, 0, high, low], source, OWN_IP));
+            rig.inject(&arp(1, [0x66, 0, 0, 0, high, low], source, OWN_IP));
         }
         // And one who says that he is our peer.
-        let claimed = rig.give(&arp(1 + (low & 1), LIAR, PEER_IP, OWN_IP));
+        let claimed = rig.inject(&arp(1 + (low & 1), ATTACKER, PEER_IP, OWN_IP));
         assert!(claimed.len() <= 2);
-        assert_eq!(way_to_peer(&mut rig), PEER, "host {host}");
+        assert_eq!(peer_mac(&mut rig), PEER, "host {host}");
     }
     // The peer defends itself as soon as it is asked.
     rig.run_for(Duration::from_secs(1));
-    rig.give(&arp(2, PEER, PEER_IP, OWN_IP));
-    assert_eq!(way_to_peer(&mut rig), PEER);
+    rig.inject(&arp(2, PEER, PEER_IP, OWN_IP));
+    assert_eq!(peer_mac(&mut rig), PEER);
     assert_eq!(rig.in_use()[0].1, 0);
 }
 
@@ -48,29 +48,29 @@ fn a_flood_of_claims_fills_the_table_and_breaks_nobody_in_use() {
 fn a_fixed_address_that_others_claim_is_defended_at_most_every_ten_seconds() {
     let mut rig = Rig::new();
     rig.introduce_peer();
-    let claim = arp(1, LIAR, OWN_IP, OWN_IP);
+    let claim = arp(1, ATTACKER, OWN_IP, OWN_IP);
     let is_announcement = |frame: &&Vec<u8>| frame[..6] == [0xff; 6] && frame[28..32] == OWN_IP;
     for (wait, expected) in [(0, 1), (1, 0), (8, 0), (1, 1)] {
         rig.run_for(Duration::from_secs(wait));
-        let sent = rig.give(&claim);
+        let sent = rig.inject(&claim);
         assert_eq!(sent.iter().filter(is_announcement).count(), expected);
     }
-    let conflict = rig.outlet().stack.conflicts.take_news().unwrap();
+    let conflict = rig.tx().stack.conflicts.take_unlogged().unwrap();
     assert_eq!(
-        (conflict.address.octets(), conflict.hardware.0),
-        (OWN_IP, LIAR)
+        (conflict.address.octets(), conflict.mac.0),
+        (OWN_IP, ATTACKER)
     );
 }
 
 #[test]
-fn a_flood_of_strange_senders_asks_for_a_bounded_number_of_them() {
+fn a_flood_from_unknown_hosts_causes_bounded_solicitations() {
     let mut rig = Rig::new();
-    let mut asked = 0;
+    let mut solicitations = 0;
     for host in 3..250 {
-        let sent = rig.give(&ipv4([10, 0, 0, host], 1, (0, 0, false), &echo(8)));
-        asked += sent.len();
+        let sent = rig.inject(&ipv4([10, 0, 0, host], 1, (0, 0, false), &echo(8)));
+        solicitations += sent.len();
     }
-    assert_eq!(asked, rayos_base::limits::NEIGHBOURS_ASKED_MAX);
+    assert_eq!(solicitations, rayos_base::limits::NEIGHBOURS_ASKED_MAX);
     rig.run_for(Duration::from_secs(10));
     assert!(
         rig.in_use().iter().all(|(_, used)| *used == 0),
@@ -84,7 +84,7 @@ fn fragments_that_overlap_are_never_delivered() {
     let mut rig = Rig::new();
     rig.introduce_peer();
     let request = echo(24);
-    let piece = |start: usize, end: usize, has_more| {
+    let fragment = |start: usize, end: usize, has_more| {
         ipv4(
             PEER_IP,
             1,
@@ -92,13 +92,13 @@ fn fragments_that_overlap_are_never_delivered() {
             &request[start..end],
         )
     };
-    rig.give(&piece(0, 16, true));
-    let mut other = piece(8, 32, false);
+    rig.inject(&fragment(0, 16, true));
+    let mut other = fragment(8, 32, false);
     other[40] ^= 0xff;
-    assert!(rig.give(&other).is_empty());
+    assert!(rig.inject(&other).is_empty());
     // Not even when the right ones follow.
-    assert!(rig.give(&piece(0, 16, true)).is_empty());
-    assert!(rig.give(&piece(16, 32, false)).is_empty());
+    assert!(rig.inject(&fragment(0, 16, true)).is_empty());
+    assert!(rig.inject(&fragment(16, 32, false)).is_empty());
     rig.run_for(Duration::from_secs(31));
     assert!(
         rig.in_use().iter().all(|(_, used)| *used == 0),
@@ -106,12 +106,12 @@ fn fragments_that_overlap_are_never_delivered() {
         rig.in_use()
     );
     // The same in a new datagram is well.
-    rig.give(&piece(0, 16, true));
-    assert_eq!(rig.give(&piece(16, 32, false)).len(), 1);
+    rig.inject(&fragment(0, 16, true));
+    assert_eq!(rig.inject(&fragment(16, 32, false)).len(), 1);
 }
 
 #[test]
-fn fragments_beyond_all_bounds_take_no_more_than_their_places() {
+fn a_fragment_flood_stays_within_the_reassembly_limit() {
     let mut rig = Rig::new();
     rig.introduce_peer();
     let mut prng = Prng::new(3);
@@ -119,7 +119,7 @@ fn fragments_beyond_all_bounds_take_no_more_than_their_places() {
         let offset = (prng.below(8192) * 8) as u16;
         let fragment = (prng.below(64) as u16, offset, prng.one_in(2));
         let bytes = std::vec![7; 8 * (1 + prng.below(20) as usize)];
-        rig.give(&ipv4(PEER_IP, 17, fragment, &bytes));
+        rig.inject(&ipv4(PEER_IP, 17, fragment, &bytes));
     }
     let long = rig
         .in_use()
@@ -136,10 +136,10 @@ fn fragments_beyond_all_bounds_take_no_more_than_their_places() {
 }
 
 #[test]
-fn a_beginning_whose_rest_does_not_come_is_reported_to_its_sender() {
+fn a_reassembly_timeout_is_reported_to_the_sender() {
     let mut rig = Rig::new();
     rig.introduce_peer();
-    rig.give(&ipv4(PEER_IP, 17, (9, 0, true), &udp(1, 7, &[0; 16])));
+    rig.inject(&ipv4(PEER_IP, 17, (9, 0, true), &udp(1, 7, &[0; 16])));
     rig.run_for(Duration::from_secs(31));
     let sent = rig.take_sent();
     assert!(
@@ -149,7 +149,7 @@ fn a_beginning_whose_rest_does_not_come_is_reported_to_its_sender() {
 }
 
 #[test]
-fn packets_from_impossible_sources_go_nowhere() {
+fn packets_from_invalid_sources_are_dropped() {
     let mut rig = Rig::new();
     for source in [
         [127, 0, 0, 1],
@@ -159,10 +159,10 @@ fn packets_from_impossible_sources_go_nowhere() {
         [0, 0, 0, 5],
     ] {
         assert!(
-            rig.give(&ipv4(source, 1, (0, 0, false), &echo(8)))
+            rig.inject(&ipv4(source, 1, (0, 0, false), &echo(8)))
                 .is_empty()
         );
     }
     let from_group = ethernet(super::rig::OWN, [1, 0, 0, 0, 0, 1], 0x0800, &[0x45; 40]);
-    assert!(rig.give(&from_group).is_empty());
+    assert!(rig.inject(&from_group).is_empty());
 }

@@ -2,7 +2,7 @@
 
 use super::rig::{OWN_IP, PEER_IP, Rig, TENANT, echo, ipv4};
 use rayos_base::time::Duration;
-use rayos_firewall::words::{Remote, parse_rule};
+use rayos_firewall::parser::{RemoteFilter, parse_rule};
 use rayos_socket::packet::Endpoint;
 use std::vec::Vec;
 
@@ -29,7 +29,7 @@ fn segment(to: u16, numbers: (u32, u32), flags: u8, data: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn pings_that_nobody_ends_leave_room_for_those_of_others() {
+fn a_ping_flood_does_not_lock_out_other_hosts() {
     let mut rig = Rig::new();
     rig.port.are_checksums_trusted = true;
     rig.introduce_peer();
@@ -37,14 +37,14 @@ fn pings_that_nobody_ends_leave_room_for_those_of_others() {
     // Twice, so that they count as conversations.
     for _ in 0..2 {
         for identifier in 0..2 * flows {
-            assert_eq!(rig.give(&ping(PEER_IP, identifier)).len(), 1);
+            assert_eq!(rig.inject(&ping(PEER_IP, identifier)).len(), 1);
         }
         rig.run_for(Duration::from_secs(3));
     }
     rig.take_sent();
     let other = [10, 0, 0, 3];
     // The answer waits for the hardware address, so the question for that leaves first.
-    assert_eq!(rig.give(&ping(other, 7)).len(), 1);
+    assert_eq!(rig.inject(&ping(other, 7)).len(), 1);
     let flows = rig.network.firewall().flows();
     assert!(
         flows
@@ -54,7 +54,7 @@ fn pings_that_nobody_ends_leave_room_for_those_of_others() {
 }
 
 #[test]
-fn a_connection_outlives_its_flow_and_a_rule_for_everything() {
+fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
     let mut rig = Rig::new();
     rig.port.are_checksums_trusted = true;
     rig.introduce_peer();
@@ -69,21 +69,21 @@ fn a_connection_outlives_its_flow_and_a_rule_for_everything() {
     let syn = rig.take_sent().pop().unwrap();
     let local = u16::from_be_bytes([syn[34], syn[35]]);
     let ours = u32::from_be_bytes([syn[38], syn[39], syn[40], syn[41]]).wrapping_add(1);
-    rig.give(&segment(local, (1_000, ours), SYN | ACK, b""));
+    rig.inject(&segment(local, (1_000, ours), SYN | ACK, b""));
 
     let firewall = rig.network.firewall_mut();
     assert_eq!(firewall.flows().used(), 1);
     firewall.remove(1).unwrap();
     let rule = parse_rule(&["deny", "in", "any"]).unwrap().rule;
     firewall.add(rule, None).unwrap();
-    firewall.forget(&Remote::parse("10.0.0.2").unwrap());
+    firewall.remove_flows(&RemoteFilter::parse("10.0.0.2").unwrap());
     assert_eq!(firewall.flows().used(), 0);
 
     assert!(
-        rig.give(&segment(local ^ 1, (1_001, ours), ACK, b"lost"))
+        rig.inject(&segment(local ^ 1, (1_001, ours), ACK, b"lost"))
             .is_empty()
     );
-    rig.give(&segment(local, (1_001, ours), ACK, b"data"));
+    rig.inject(&segment(local, (1_001, ours), ACK, b"data"));
     assert_eq!(rig.network.tcp().readable(id), b"data");
     assert_eq!(rig.network.firewall().flows().used(), 1);
 }

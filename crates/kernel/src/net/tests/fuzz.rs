@@ -4,7 +4,7 @@ use super::rig::{OWN, PEER, PEER_IP, Rig, TENANT, arp, echo, ethernet, ipv4, udp
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
-use rayos_socket::checksum::{Sum, checksum};
+use rayos_socket::checksum::{InternetChecksum, checksum};
 use std::vec::Vec;
 
 const FRAMES: usize = 100_000;
@@ -35,7 +35,7 @@ fn ipv6(protocol: u8, hop_limit: u8, chain: &[u8], payload: &[u8]) -> Vec<u8> {
 
 fn icmpv6(mut message: Vec<u8>) -> Vec<u8> {
     let (source, destination) = (IpAddr::V6(peer_ipv6()), IpAddr::V6(own_ipv6()));
-    let mut sum = Sum::pseudo_header(source, destination, 58, message.len());
+    let mut sum = InternetChecksum::pseudo_header(source, destination, 58, message.len());
     sum.add(&message);
     message[2..4].copy_from_slice(&sum.checksum().to_be_bytes());
     message
@@ -90,17 +90,17 @@ fn mutate(frame: &mut Vec<u8>, others: &[Vec<u8>], prng: &mut Prng) {
         0 => frame.truncate(prng.below(length + 1) as usize),
         1 => frame.extend((0..prng.below(64)).map(|byte| byte as u8)),
         2 | 3 => {
-            let place = prng.below(length) as usize;
-            frame[place] = prng.next_u64() as u8;
+            let at = prng.below(length) as usize;
+            frame[at] = prng.next_u64() as u8;
         }
         4 => {
-            let place = prng.below(length) as usize;
+            let at = prng.below(length) as usize;
             let extremes = [0, 1, 0x7f, 0x80, 0xff];
-            frame[place] = extremes[prng.below(5) as usize];
+            frame[at] = extremes[prng.below(5) as usize];
         }
         5 => {
-            let place = 14 + prng.below(8) as usize;
-            if let Some(byte) = frame.get_mut(place) {
+            let at = 14 + prng.below(8) as usize;
+            if let Some(byte) = frame.get_mut(at) {
                 *byte = prng.next_u64() as u8;
             }
         }
@@ -111,8 +111,8 @@ fn mutate(frame: &mut Vec<u8>, others: &[Vec<u8>], prng: &mut Prng) {
             frame.extend_from_slice(&other[14.min(other.len())..]);
         }
         _ => {
-            let place = prng.below(length) as usize;
-            frame[place] ^= 1 << prng.below(8);
+            let at = prng.below(length) as usize;
+            frame[at] ^= 1 << prng.below(8);
         }
     }
 }
@@ -131,31 +131,31 @@ fn repair(frame: &mut [u8]) {
     let sum = checksum(&frame[14..14 + header_bytes]);
     frame[24..26].copy_from_slice(&sum.to_be_bytes());
     let (start, end) = (14 + header_bytes, (14 + total).min(frame.len()));
-    let place = start + if frame[23] == 6 { 16 } else { 2 };
-    if !matches!(frame[23], 1 | 6) || place + 2 > end || start >= end {
+    let at = start + if frame[23] == 6 { 16 } else { 2 };
+    if !matches!(frame[23], 1 | 6) || at + 2 > end || start >= end {
         return;
     }
-    frame[place..place + 2].fill(0);
+    frame[at..at + 2].fill(0);
     let mut sum = match frame[23] {
         6 => {
             let source: [u8; 4] = frame[26..30].try_into().unwrap();
             let destination: [u8; 4] = frame[30..34].try_into().unwrap();
-            Sum::pseudo_header(source.into(), destination.into(), 6, end - start)
+            InternetChecksum::pseudo_header(source.into(), destination.into(), 6, end - start)
         }
-        _ => Sum::new(),
+        _ => InternetChecksum::new(),
     };
     sum.add(&frame[start..end]);
-    frame[place..place + 2].copy_from_slice(&sum.checksum().to_be_bytes());
+    frame[at..at + 2].copy_from_slice(&sum.checksum().to_be_bytes());
 }
 
 /// What arrives without a look at checksums reaches deepest; both ways are gone.
 #[test]
-fn a_hundred_thousand_malformed_frames_reach_no_invariant_and_keep_no_memory() {
+fn malformed_frames_break_no_invariant_and_leak_no_memory() {
     let seeds = seeds();
     let mut prng = Prng::new(2);
     let mut rig = Rig::new();
     rig.introduce_peer();
-    let socket = rig.outlet().bind_udp(TENANT, None, 7).unwrap();
+    let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     for round in 0..FRAMES {
         let mut frame = seeds[prng.below(seeds.len() as u64) as usize].clone();
         for _ in 0..1 + prng.below(4) {
@@ -167,15 +167,15 @@ fn a_hundred_thousand_malformed_frames_reach_no_invariant_and_keep_no_memory() {
             repair(&mut frame);
         }
         rig.port.are_checksums_trusted = prng.one_in(2);
-        rig.give(&frame);
-        while let Some(datagram) = rig.outlet().take_udp(socket) {
-            rig.outlet().release_udp(datagram);
+        rig.inject(&frame);
+        while let Some(datagram) = rig.tx().take_udp(socket) {
+            rig.tx().release_udp(datagram);
         }
         if round % 512 == 0 {
             rig.run_for(Duration::from_millis(700));
         }
     }
-    rig.outlet().close_udp(socket);
+    rig.tx().close_udp(socket);
     rig.run_for(Duration::from_secs(200));
     assert!(
         rig.in_use().iter().all(|(_, used)| *used == 0),
@@ -185,6 +185,6 @@ fn a_hundred_thousand_malformed_frames_reach_no_invariant_and_keep_no_memory() {
     rig.port.are_checksums_trusted = false;
     rig.take_sent();
     rig.introduce_peer();
-    let sent = rig.give(&ipv4(PEER_IP, 1, (0, 0, false), &echo(56)));
+    let sent = rig.inject(&ipv4(PEER_IP, 1, (0, 0, false), &echo(56)));
     assert!(sent.iter().any(|frame| frame[34] == 0), "it still answers");
 }

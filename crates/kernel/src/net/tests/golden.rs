@@ -7,29 +7,29 @@ use rayos_base::network_port::Offload;
 use rayos_base::time::Duration;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::Endpoint;
-use rayos_tcp::segment::{Departure, SegmentSink, SendError};
+use rayos_tcp::segment::{OutgoingSegment, SegmentSink, SendError};
 use std::vec::Vec;
 
 const WHOLE: (u16, u16, bool) = (0, 0, false);
 
 #[test]
-fn a_question_for_our_address_is_answered_to_who_asked() {
+fn an_arp_request_gets_a_unicast_reply() {
     let mut rig = Rig::new();
-    let sent = rig.give(&arp(1, PEER, PEER_IP, OWN_IP));
+    let sent = rig.inject(&arp(1, PEER, PEER_IP, OWN_IP));
     let mut expected = std::vec![0, 1, 8, 0, 6, 4, 0, 2];
     expected.extend_from_slice(&OWN);
     expected.extend_from_slice(&OWN_IP);
     expected.extend_from_slice(&PEER);
     expected.extend_from_slice(&PEER_IP);
     assert_eq!(sent, [ethernet(PEER, OWN, 0x0806, &expected)]);
-    assert!(rig.give(&arp(1, PEER, PEER_IP, [10, 0, 0, 9])).is_empty());
+    assert!(rig.inject(&arp(1, PEER, PEER_IP, [10, 0, 0, 9])).is_empty());
 }
 
 #[test]
 fn an_echo_request_comes_back_with_the_same_data() {
     let mut rig = Rig::new();
     rig.introduce_peer();
-    let sent = rig.give(&ipv4(PEER_IP, 1, WHOLE, &echo(56)));
+    let sent = rig.inject(&ipv4(PEER_IP, 1, WHOLE, &echo(56)));
     assert_eq!(sent.len(), 1);
     let reply = &sent[0];
     assert_eq!((&reply[..6], &reply[6..12]), (&PEER[..], &OWN[..]));
@@ -43,11 +43,11 @@ fn an_echo_request_comes_back_with_the_same_data() {
 }
 
 #[test]
-fn a_large_echo_is_put_together_and_answered_in_fragments() {
+fn a_large_echo_is_reassembled_and_answered_in_fragments() {
     let mut rig = Rig::new();
     rig.introduce_peer();
     let request = echo(4000);
-    let mut pieces: Vec<_> = (0..3)
+    let mut parts: Vec<_> = (0..3)
         .map(|index| {
             let start = index * 1480;
             let end = (start + 1480).min(request.len());
@@ -55,11 +55,11 @@ fn a_large_echo_is_put_together_and_answered_in_fragments() {
             ipv4(PEER_IP, 1, fragment, &request[start..end])
         })
         .collect();
-    pieces.swap(0, 2);
-    assert!(rig.give(&pieces[0]).is_empty() && rig.give(&pieces[1]).is_empty());
+    parts.swap(0, 2);
+    assert!(rig.inject(&parts[0]).is_empty() && rig.inject(&parts[1]).is_empty());
     // A copy made on the way spoils nothing.
-    assert!(rig.give(&pieces[1]).is_empty());
-    let sent = rig.give(&pieces[2]);
+    assert!(rig.inject(&parts[1]).is_empty());
+    let sent = rig.inject(&parts[2]);
     assert_eq!(sent.len(), 3);
     let mut reply = Vec::new();
     for (index, frame) in sent.iter().enumerate() {
@@ -79,18 +79,18 @@ fn a_large_echo_is_put_together_and_answered_in_fragments() {
 }
 
 #[test]
-fn a_datagram_for_nobody_is_answered_with_what_it_was() {
+fn a_datagram_to_a_closed_port_gets_port_unreachable() {
     let mut rig = Rig::new();
     rig.introduce_peer();
     let frame = ipv4(PEER_IP, 17, WHOLE, &udp(5000, 9, b"hello"));
-    let sent = rig.give(&frame);
+    let sent = rig.inject(&frame);
     assert_eq!(sent.len(), 1);
     assert_eq!(sent[0][34..36], [3, 3]);
     assert_eq!(sent[0][42..], frame[14..]);
     // Never about what was meant for all.
     let mut to_all = frame;
     to_all[..6].fill(0xff);
-    assert!(rig.give(&to_all).is_empty());
+    assert!(rig.inject(&to_all).is_empty());
 }
 
 #[test]
@@ -100,54 +100,55 @@ fn errors_are_sent_at_a_bounded_rate() {
     let mut count = 0;
     for _ in 0..1000 {
         count += rig
-            .give(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 9, b"x")))
+            .inject(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 9, b"x")))
             .len();
     }
     assert_eq!(count, rayos_base::limits::ICMP_ERRORS_PER_S);
     rig.run_for(Duration::from_secs(1));
     assert_eq!(
-        rig.give(&ipv4(PEER_IP, 17, WHOLE, &udp(1, 9, b"x"))).len(),
+        rig.inject(&ipv4(PEER_IP, 17, WHOLE, &udp(1, 9, b"x")))
+            .len(),
         1
     );
 }
 
 #[test]
-fn a_socket_gets_its_datagram_in_the_frame_in_which_it_came() {
+fn a_socket_receives_datagrams_without_copying() {
     let mut rig = Rig::new();
     rig.introduce_peer();
-    let socket = rig.outlet().bind_udp(TENANT, None, 7).unwrap();
+    let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     assert!(
-        rig.give(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")))
+        rig.inject(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")))
             .is_empty()
     );
     assert_eq!(rig.in_use()[0], ("FRAMES", 1));
-    let datagram = rig.outlet().take_udp(socket).unwrap();
+    let datagram = rig.tx().take_udp(socket).unwrap();
     assert_eq!(datagram.payload(), b"hello");
     let remote = datagram.remote;
     assert_eq!((remote.address, remote.port), (IpAddr::from(PEER_IP), 5000));
-    rig.outlet()
+    rig.tx()
         .send_udp(socket, remote, datagram.payload())
         .unwrap();
-    rig.outlet().release_udp(datagram);
+    rig.tx().release_udp(datagram);
     assert_eq!(rig.in_use()[0], ("FRAMES", 0));
     let sent = rig.take_sent();
     assert_eq!(sent[0][34..38], [0, 7, 0x13, 0x88]);
     assert_eq!(sent[0][42..], *b"hello");
-    rig.outlet().close_udp(socket);
+    rig.tx().close_udp(socket);
 }
 
 #[test]
-fn a_burst_loses_nothing_if_its_socket_is_read_and_holds_up_nobody_if_it_is_not() {
+fn a_burst_is_lossless_if_read_and_blocks_nothing_if_not() {
     let mut rig = Rig::new();
     rig.introduce_peer();
-    let socket = rig.outlet().bind_udp(TENANT, None, 7).unwrap();
+    let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     let burst = std::vec![ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")); 200];
     rig.port.incoming.extend(burst.clone());
     let mut read = 0;
     while !rig.port.incoming.is_empty() {
         rig.tick();
-        while let Some(datagram) = rig.outlet().take_udp(socket) {
-            rig.outlet().release_udp(datagram);
+        while let Some(datagram) = rig.tx().take_udp(socket) {
+            rig.tx().release_udp(datagram);
             read += 1;
         }
     }
@@ -159,24 +160,24 @@ fn a_burst_loses_nothing_if_its_socket_is_read_and_holds_up_nobody_if_it_is_not(
         .push_back(ipv4(PEER_IP, 1, WHOLE, &echo(8)));
     (0..4).for_each(|_| rig.tick());
     assert_eq!(rig.take_sent().len(), 1);
-    rig.outlet().close_udp(socket);
+    rig.tx().close_udp(socket);
 }
 
 #[test]
-fn a_full_queue_drops_and_a_closed_socket_gives_all_frames_back() {
+fn a_full_queue_drops_and_closing_releases_all_frames() {
     let mut rig = Rig::new();
     rig.introduce_peer();
-    let socket = rig.outlet().bind_udp(TENANT, None, 7).unwrap();
+    let socket = rig.tx().bind_udp(TENANT, None, 7).unwrap();
     for _ in 0..200 {
-        rig.give(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")));
+        rig.inject(&ipv4(PEER_IP, 17, WHOLE, &udp(5000, 7, b"hello")));
     }
     assert_eq!(rig.in_use()[0].1, rayos_base::limits::UDP_QUEUE_MAX as u64);
-    rig.outlet().close_udp(socket);
+    rig.tx().close_udp(socket);
     assert_eq!(rig.in_use()[0].1, 0);
 }
 
 #[test]
-fn a_packet_waits_for_its_neighbour_and_the_silent_one_is_given_up() {
+fn a_packet_waits_for_resolution_and_is_dropped_if_it_fails() {
     let mut rig = Rig::new();
     let id = rig
         .network
@@ -192,7 +193,7 @@ fn a_packet_waits_for_its_neighbour_and_the_silent_one_is_given_up() {
     assert_eq!(rig.in_use()[0].1, 1, "the request waits");
     let mut reply = arp(2, PEER, PEER_IP, OWN_IP);
     reply[..6].copy_from_slice(&OWN);
-    let sent = rig.give(&reply);
+    let sent = rig.inject(&reply);
     assert_eq!((sent.len(), sent[0][34]), (1, 8), "the request went out");
     assert_eq!(sent[0][..6], PEER);
     rig.network.stop_ping(id);
@@ -204,19 +205,19 @@ fn a_packet_waits_for_its_neighbour_and_the_silent_one_is_given_up() {
     assert_eq!(rig.in_use()[0].1, 0, "nothing waits any more");
 }
 
-fn departure<'a>(payload: &'a [&'a [u8]], header: &'a [u8]) -> Departure<'a> {
+fn segment<'a>(payload: &'a [&'a [u8]], header: &'a [u8]) -> OutgoingSegment<'a> {
     let end = |address: [u8; 4], port| Endpoint {
         address: address.into(),
         port,
     };
-    Departure {
+    OutgoingSegment {
         tenant: TENANT,
         local: end(OWN_IP, 80),
         remote: end(PEER_IP, 5000),
         header,
         payload,
         segment_bytes: 100,
-        is_congestion_capable: false,
+        is_ecn_capable: false,
     }
 }
 
@@ -230,13 +231,13 @@ fn tcp_header() -> Vec<u8> {
 }
 
 #[test]
-fn a_row_of_segments_is_cut_here_when_the_device_cannot() {
+fn without_tso_segmentation_is_done_in_software() {
     let mut rig = Rig::new();
     rig.introduce_peer();
     let data: Vec<u8> = (0..=249).collect();
     let header = tcp_header();
-    let pieces = [&data[..30], &data[30..30], &data[30..]];
-    rig.outlet().send(&departure(&pieces, &header)).unwrap();
+    let parts = [&data[..30], &data[30..30], &data[30..]];
+    rig.tx().send(&segment(&parts, &header)).unwrap();
     let sent = rig.take_sent();
     assert_eq!(sent.len(), 3);
     let mut joined = Vec::new();
@@ -248,7 +249,7 @@ fn a_row_of_segments_is_cut_here_when_the_device_cannot() {
             index == 2,
             "FIN and PSH at the end"
         );
-        let mut sum = rayos_socket::checksum::Sum::pseudo_header(
+        let mut sum = rayos_socket::checksum::InternetChecksum::pseudo_header(
             OWN_IP.into(),
             PEER_IP.into(),
             6,
@@ -262,17 +263,17 @@ fn a_row_of_segments_is_cut_here_when_the_device_cannot() {
 }
 
 #[test]
-fn a_device_that_cuts_gets_the_whole_row() {
+fn with_tso_the_device_gets_one_large_frame() {
     let mut rig = Rig::with(|facts| {
-        facts.completes_checksums = true;
-        facts.segments_bytes_max = 2000;
+        facts.has_checksum_offload = true;
+        facts.tso_bytes_max = 2000;
     });
     rig.introduce_peer();
-    let route = rig.outlet().route(TENANT, None, PEER_IP.into()).unwrap();
+    let route = rig.tx().route(TENANT, None, PEER_IP.into()).unwrap();
     assert_eq!(route.source, IpAddr::from(OWN_IP));
-    assert_eq!(route.departure_bytes_max, 2000 - 14 - 20 - 60);
+    assert_eq!(route.payload_bytes_max, 2000 - 14 - 20 - 60);
     let (data, header) = ([9; 250], tcp_header());
-    rig.outlet().send(&departure(&[&data], &header)).unwrap();
+    rig.tx().send(&segment(&[&data], &header)).unwrap();
     let sent = core::mem::take(&mut rig.port.sent);
     assert_eq!((sent.len(), sent[0].0.len()), (1, 54 + 250));
     let expected = Offload::Segments {
@@ -283,19 +284,24 @@ fn a_device_that_cuts_gets_the_whole_row() {
         is_ipv6: false,
     };
     assert_eq!(sent[0].1, expected);
-    let pseudo = rayos_socket::checksum::Sum::pseudo_header(OWN_IP.into(), PEER_IP.into(), 6, 270);
+    let pseudo = rayos_socket::checksum::InternetChecksum::pseudo_header(
+        OWN_IP.into(),
+        PEER_IP.into(),
+        6,
+        270,
+    );
     assert_eq!(sent[0].0[50..52], pseudo.partial().to_be_bytes());
 }
 
 #[test]
-fn without_a_way_or_a_frame_the_sender_is_told() {
+fn sending_fails_without_a_route_or_a_buffer() {
     let mut rig = Rig::new();
     rig.introduce_peer();
     let header = tcp_header();
-    let mut nowhere = departure(&[], &header);
+    let mut nowhere = segment(&[], &header);
     nowhere.remote.address = "2001:db8::1".parse().unwrap();
-    assert_eq!(rig.outlet().send(&nowhere), Err(SendError::Unreachable));
+    assert_eq!(rig.tx().send(&nowhere), Err(SendError::Unreachable));
     rig.port.drain_frames();
-    let result = rig.outlet().send(&departure(&[], &header));
+    let result = rig.tx().send(&segment(&[], &header));
     assert_eq!(result, Err(SendError::Busy));
 }

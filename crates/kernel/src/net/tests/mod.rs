@@ -6,8 +6,8 @@ mod fuzz;
 mod golden;
 mod rig;
 mod routers;
-mod stations;
 mod unreachable;
+mod vm_nics;
 
 use super::network::Network;
 

@@ -1,15 +1,15 @@
 //! A network on a port whose both ends the test holds.
 
 use crate::config::AddressSource;
-use crate::config::service::ServiceSet;
+use crate::config::service::TestServiceSet;
 use crate::handlers::DeviceHandlers;
-use crate::net::network::{Network, Setup};
-use crate::net::outlet::Outlet;
-use crate::net::ports::Ports;
+use crate::net::network::{Network, NetworkConfig};
+use crate::net::nics::Nics;
+use crate::net::tx::Tx;
 use core::net::Ipv4Addr;
 use rayos_base::buffer::Buffer;
 use rayos_base::metric::Usage;
-use rayos_base::network_port::{Checksums, Frame, NetworkPort, Offload, PortCounters, PortFacts};
+use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use std::boxed::Box;
@@ -26,7 +26,7 @@ const FRAMES: usize = 600;
 const FRAME_BYTES: usize = 2048;
 
 pub struct TestPort {
-    facts: PortFacts,
+    facts: NicInfo,
     free: Vec<&'static mut [u8]>,
     pub incoming: VecDeque<Vec<u8>>,
     pub sent: Vec<(Vec<u8>, Offload)>,
@@ -37,13 +37,13 @@ impl TestPort {
     fn new() -> Self {
         let fresh = || &mut *Box::leak(std::vec![0xa5; FRAME_BYTES].into_boxed_slice());
         Self {
-            facts: PortFacts {
+            facts: NicInfo {
                 name: "eth0",
                 hardware_address: OWN,
                 is_link_up: true,
                 mtu: 1500,
-                completes_checksums: false,
-                segments_bytes_max: 0,
+                has_checksum_offload: false,
+                tso_bytes_max: 0,
             },
             free: (0..FRAMES).map(|_| fresh()).collect(),
             incoming: VecDeque::new(),
@@ -65,7 +65,7 @@ impl TestPort {
 }
 
 impl NetworkPort for TestPort {
-    fn facts(&self) -> PortFacts {
+    fn info(&self) -> NicInfo {
         self.facts
     }
 
@@ -74,7 +74,7 @@ impl NetworkPort for TestPort {
         let mut frame = self.frame(bytes.len())?;
         frame.bytes_mut().copy_from_slice(&bytes);
         if self.are_checksums_trusted {
-            frame.checksums = Checksums::Trusted;
+            frame.checksums = ChecksumStatus::Trusted;
         }
         Some(frame)
     }
@@ -95,12 +95,12 @@ impl NetworkPort for TestPort {
 
     fn flush(&mut self) {}
 
-    fn counters(&self) -> PortCounters {
-        PortCounters::default()
+    fn counters(&self) -> NicCounters {
+        NicCounters::default()
     }
 }
 
-impl Ports for TestPort {
+impl Nics for TestPort {
     fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
         (index == 0).then_some(self as &mut dyn NetworkPort)
     }
@@ -119,9 +119,9 @@ impl Rig {
         Self::with(|_| {})
     }
 
-    pub fn with(change: impl FnOnce(&mut PortFacts)) -> Self {
+    pub fn with(change: impl FnOnce(&mut NicInfo)) -> Self {
         let [a, b, c, d] = OWN_IP;
-        let setup = Setup {
+        let setup = NetworkConfig {
             secret: [7; 32],
             memory_bytes: 64 << 20,
             tcp_buffer_bytes: 1 << 20,
@@ -131,7 +131,7 @@ impl Rig {
             },
             gateway: Some(Ipv4Addr::from(PEER_IP)),
             lan: None,
-            services: ServiceSet::NONE,
+            services: TestServiceSet::NONE,
         };
         let mut rig = Self {
             network: Box::new(Network::new(setup)),
@@ -149,13 +149,13 @@ impl Rig {
     /// Lets everything in, so that the stack behind the firewall is what is tested.
     fn open_firewall(&mut self) {
         use rayos_firewall::Rule;
-        use rayos_firewall::{Side, Verdict};
+        use rayos_firewall::{EndpointMatch, Verdict};
         let rule = Rule {
             verdict: Verdict::Allow,
             direction: None,
             protocol: None,
-            source: Side::default(),
-            destination: Side::default(),
+            source: EndpointMatch::default(),
+            destination: EndpointMatch::default(),
             tenant: None,
             interface: None,
         };
@@ -191,7 +191,7 @@ impl Rig {
     }
 
     /// Gives a frame to the port and hears what comes of it.
-    pub fn give(&mut self, frame: &[u8]) -> Vec<Vec<u8>> {
+    pub fn inject(&mut self, frame: &[u8]) -> Vec<Vec<u8>> {
         self.port.incoming.push_back(frame.to_vec());
         self.tick();
         self.take_sent()
@@ -202,15 +202,15 @@ impl Rig {
         sent.into_iter().map(|(bytes, _)| bytes).collect()
     }
 
-    pub fn outlet(&mut self) -> Outlet<'_> {
+    pub fn tx(&mut self) -> Tx<'_> {
         let now = self.now;
-        self.network.outlet(now, &mut self.port, &mut self.handlers)
+        self.network.tx(now, &mut self.port, &mut self.handlers)
     }
 
     /// The peer has said who it is, as a host does before it speaks.
     pub fn introduce_peer(&mut self) {
         let request = arp(1, PEER, PEER_IP, OWN_IP);
-        assert_eq!(self.give(&request).len(), 1);
+        assert_eq!(self.inject(&request).len(), 1);
     }
 
     /// What is in use of the pools that a frame can reach.
@@ -224,7 +224,7 @@ impl Rig {
                 list.push((usage.name, usage.used.unwrap_or_default()));
             }
         });
-        let long = self.network.stack.own.long.used() as u64;
+        let long = self.network.stack.pools.long.used() as u64;
         list.push(("LONG", long));
         list
     }

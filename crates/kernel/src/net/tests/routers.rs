@@ -5,7 +5,7 @@ use crate::net::routes::RouteSource;
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use rayos_base::time::Duration;
-use rayos_socket::checksum::Sum;
+use rayos_socket::checksum::InternetChecksum;
 use std::string::{String, ToString};
 use std::vec::Vec;
 
@@ -22,7 +22,7 @@ fn ip(text: &str) -> Ipv6Addr {
 fn message(source: Ipv6Addr, destination: Ipv6Addr, hop_limit: u8, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let (from, to) = (IpAddr::V6(source), IpAddr::V6(destination));
-    let mut sum = Sum::pseudo_header(from, to, 58, bytes.len());
+    let mut sum = InternetChecksum::pseudo_header(from, to, 58, bytes.len());
     sum.add(&bytes);
     bytes[2..4].copy_from_slice(&sum.checksum().to_be_bytes());
     let mut packet = std::vec![0x60, 0, 0, 0, 0, bytes.len() as u8, 58, hop_limit];
@@ -61,7 +61,7 @@ fn servers(list: &[&str]) -> Vec<u8> {
 
 fn announce(rig: &mut Rig, router: &str, options: &[Vec<u8>]) {
     let frame = message(ip(router), ip(NODES), 255, &advertisement(options));
-    let sent = rig.give(&frame);
+    let sent = rig.inject(&frame);
     answer(rig, ip(REAL), sent);
 }
 
@@ -69,13 +69,13 @@ fn announce(rig: &mut Rig, router: &str, options: &[Vec<u8>]) {
 fn answer(rig: &mut Rig, router: Ipv6Addr, sent: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let mut all = sent.clone();
     for sent in sent {
-        let is_question = sent.get(54) == Some(&135) && sent[62..78] == router.octets();
-        if is_question {
+        let is_solicitation = sent.get(54) == Some(&135) && sent[62..78] == router.octets();
+        if is_solicitation {
             let source = <[u8; 16]>::try_from(&sent[22..38]).unwrap();
             let mut answer = std::vec![136, 0, 0, 0, 0xe0, 0, 0, 0];
             answer.extend_from_slice(&router.octets());
             answer.extend_from_slice(&[2, 1, 2, 0, 0, 0, 0, 1]);
-            all.extend(rig.give(&message(router, source.into(), 255, &answer)));
+            all.extend(rig.inject(&message(router, source.into(), 255, &answer)));
         }
     }
     all
@@ -101,7 +101,7 @@ fn default_router(rig: &mut Rig) -> Option<String> {
 }
 
 #[test]
-fn only_a_neighbour_is_believed_to_be_a_router() {
+fn only_valid_on_link_advertisements_are_accepted() {
     let mut rig = Rig::new();
     let good = advertisement(&[prefix("2001:db8:1::", 64, BOTH)]);
     let mut other_code = good.clone();
@@ -114,17 +114,17 @@ fn only_a_neighbour_is_believed_to_be_a_router() {
         (REAL, 255, &other_code),
         (REAL, 255, &cut_off),
     ] {
-        rig.give(&message(ip(source), ip(NODES), hop_limit, bytes));
+        rig.inject(&message(ip(source), ip(NODES), hop_limit, bytes));
         assert!(addresses(&rig).is_empty());
         assert_eq!(default_router(&mut rig), None);
     }
-    rig.give(&message(ip(REAL), ip(NODES), 255, &good));
+    rig.inject(&message(ip(REAL), ip(NODES), 255, &good));
     assert_eq!(addresses(&rig), ["2001:db8:1:0:5054:ff:fe00:1"]);
     assert_eq!(default_router(&mut rig).as_deref(), Some(REAL));
 }
 
 #[test]
-fn only_networks_in_which_hosts_can_live_make_addresses() {
+fn only_routable_autonomous_prefixes_create_addresses() {
     for bad in [
         prefix("ff02::", 64, BOTH),
         prefix("fe80::", 64, BOTH),
@@ -153,10 +153,10 @@ fn only_networks_in_which_hosts_can_live_make_addresses() {
 }
 
 #[test]
-fn only_hosts_are_name_servers() {
+fn invalid_name_servers_are_ignored() {
     let mut rig = Rig::new();
-    let told = ["::", "::1", "ff02::1", "fe80::1", "2001:db8::53"];
-    announce(&mut rig, REAL, &[servers(&told)]);
+    let advertised = ["::", "::1", "ff02::1", "fe80::1", "2001:db8::53"];
+    announce(&mut rig, REAL, &[servers(&advertised)]);
     assert_eq!(name_servers(&rig), ["fe80::1", "2001:db8::53"]);
     // An option of an impossible length says nothing.
     let mut rig = Rig::new();
@@ -182,7 +182,7 @@ fn flood(rig: &mut Rig, routers: core::ops::Range<u16>) {
 }
 
 #[test]
-fn a_flood_of_false_routers_takes_nothing_from_the_one_that_answers() {
+fn forged_routers_do_not_displace_a_reachable_one() {
     let real = [prefix("2001:db8:1::", 64, BOTH), servers(&["2001:db8::53"])];
     for is_first in [true, false] {
         let mut rig = Rig::new();
@@ -199,8 +199,8 @@ fn a_flood_of_false_routers_takes_nothing_from_the_one_that_answers() {
         assert_eq!(name_servers(&rig)[0], "2001:db8::53");
         // What leaves through the real router comes from the address that it gave.
         let to = "2001:bad:18f::7".parse().unwrap();
-        let leg = rig.outlet().leg(super::rig::TENANT, None, to, None);
-        let source = leg.map(|leg| leg.source.to_string());
+        let path = rig.tx().path(super::rig::TENANT, None, to, None);
+        let source = path.map(|path| path.source.to_string());
         assert_eq!(source.as_deref(), Some(own));
         rig.network.visit_usages(&mut |usage| {
             assert!(usage.name != "ROUTES_MAX" || usage.refused == Some(0));
@@ -209,13 +209,13 @@ fn a_flood_of_false_routers_takes_nothing_from_the_one_that_answers() {
 }
 
 #[test]
-fn a_router_that_falls_silent_makes_way_for_another() {
+fn an_unreachable_router_is_replaced_by_another() {
     let mut rig = Rig::new();
     announce(&mut rig, REAL, &[prefix("2001:db8:1::", 64, BOTH)]);
     rig.run_for(Duration::from_secs(2));
     let other = "fe80::2";
     let frame = message(ip(other), ip(NODES), 255, &advertisement(&[]));
-    let sent = rig.give(&frame);
+    let sent = rig.inject(&frame);
     answer(&mut rig, ip(other), sent);
     assert_eq!(default_router(&mut rig).as_deref(), Some(REAL));
     // A packet is on its way, and nobody answers for the router.
@@ -227,7 +227,7 @@ fn a_router_that_falls_silent_makes_way_for_another() {
 }
 
 #[test]
-fn the_smallest_mtu_that_is_possible_is_used() {
+fn the_lowest_valid_mtu_is_used() {
     let mtu = |rig: &Rig| rig.network.view().interfaces().nth(1).unwrap().1.mtu();
     let option = |mtu: u32| {
         let mut option = std::vec![5, 1, 0, 0];
@@ -235,9 +235,9 @@ fn the_smallest_mtu_that_is_possible_is_used() {
         option
     };
     let mut rig = Rig::new();
-    for (told, expected) in [(9000, 1500), (1279, 1500), (1500, 1500), (1400, 1400)] {
-        announce(&mut rig, REAL, &[option(told)]);
-        assert_eq!(mtu(&rig), expected, "{told}");
+    for (advertised, expected) in [(9000, 1500), (1279, 1500), (1500, 1500), (1400, 1400)] {
+        announce(&mut rig, REAL, &[option(advertised)]);
+        assert_eq!(mtu(&rig), expected, "{advertised}");
     }
     // A lease may say less; the least for IPv6 stays.
     let known = rig.network.stack.interfaces.get_mut(1).unwrap();
@@ -250,20 +250,20 @@ fn the_smallest_mtu_that_is_possible_is_used() {
             port: 80,
         };
         let source = rig
-            .outlet()
-            .leg(super::rig::TENANT, None, remote.address, None);
+            .tx()
+            .path(super::rig::TENANT, None, remote.address, None);
         let source = source.unwrap().source;
         let now = rig.now;
         let tcp = rig.network.tcp_mut();
         tcp.connect(now, super::rig::TENANT, source, remote)
             .unwrap();
         rig.tick();
-        let told = [&[2, 4][..], &segment.to_be_bytes()].concat();
+        let advertised = [&[2, 4][..], &segment.to_be_bytes()].concat();
         let sent = rig.take_sent();
         let sent = answer(&mut rig, ip(REAL), sent);
         let mut syns = sent.iter().filter(|frame| frame[12..14] != [8, 6]);
         assert!(
-            syns.any(|syn| syn.windows(4).any(|option| option == told)),
+            syns.any(|syn| syn.windows(4).any(|option| option == advertised)),
             "{to}"
         );
     }

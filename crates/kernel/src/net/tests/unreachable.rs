@@ -6,7 +6,7 @@ use crate::net::unreachable::Unreachable;
 use rayos_base::time::Duration;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::Endpoint;
-use rayos_tcp::End;
+use rayos_tcp::TcpCloseReason;
 use std::vec::Vec;
 
 fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
@@ -21,7 +21,7 @@ fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
 }
 
 /// How a connection to that address has ended after the time.
-fn connect(rig: &mut Rig, to: [u8; 4], span: Duration) -> Option<End> {
+fn connect(rig: &mut Rig, to: [u8; 4], span: Duration) -> Option<TcpCloseReason> {
     let remote = Endpoint {
         address: to.into(),
         port: 80,
@@ -45,23 +45,33 @@ fn error(rig: &mut Rig, kind: u8, code: u8) -> Vec<u8> {
 }
 
 #[test]
-fn a_neighbour_that_is_not_there_is_given_up_after_three_questions() {
+fn neighbour_resolution_fails_after_three_solicitations() {
     let mut rig = Rig::new();
     let dead = [10, 0, 0, 9];
     let view = ping(&mut rig, dead, Duration::from_millis(3100));
     assert_eq!((view.is_done, view.error), (true, Some(Unreachable::Host)));
     let end = connect(&mut rig, dead, Duration::from_millis(3100));
-    assert_eq!(end, Some(End::HostUnreachable));
+    assert_eq!(end, Some(TcpCloseReason::HostUnreachable));
 }
 
 #[test]
-fn what_a_router_says_ends_the_wait() {
-    for (kind, code, why, end) in [
-        (3, 0, Unreachable::Network, End::Unreachable),
-        (3, 1, Unreachable::Host, End::HostUnreachable),
-        (3, 3, Unreachable::Port, End::Refused),
-        (3, 13, Unreachable::Filtered, End::HostUnreachable),
-        (11, 0, Unreachable::TimeExceeded, End::HostUnreachable),
+fn an_icmp_error_ends_pings_and_connection_attempts() {
+    for (kind, code, reason, end) in [
+        (3, 0, Unreachable::Network, TcpCloseReason::Unreachable),
+        (3, 1, Unreachable::Host, TcpCloseReason::HostUnreachable),
+        (3, 3, Unreachable::Port, TcpCloseReason::Refused),
+        (
+            3,
+            13,
+            Unreachable::Filtered,
+            TcpCloseReason::HostUnreachable,
+        ),
+        (
+            11,
+            0,
+            Unreachable::TimeExceeded,
+            TcpCloseReason::HostUnreachable,
+        ),
     ] {
         let mut rig = Rig::new();
         rig.introduce_peer();
@@ -69,13 +79,13 @@ fn what_a_router_says_ends_the_wait() {
         let request = PingRequest::new(far.into());
         let id = rig.network.start_ping(rig.now, request).unwrap();
         rig.tick();
-        let told = error(&mut rig, kind, code);
-        rig.give(&told);
+        let icmp_error = error(&mut rig, kind, code);
+        rig.inject(&icmp_error);
         let view = rig.network.ping(id).unwrap();
-        assert_eq!((view.is_done, view.error), (true, Some(why)));
+        assert_eq!((view.is_done, view.error), (true, Some(reason)));
         assert_eq!(connect(&mut rig, far, Duration::from_millis(1)), None);
-        let told = error(&mut rig, kind, code);
-        rig.give(&told);
+        let icmp_error = error(&mut rig, kind, code);
+        rig.inject(&icmp_error);
         let ends = rig.network.tcp().connections();
         let ends = ends.filter(|(_, known)| known.state.name() != "closed");
         assert_eq!(ends.count(), 0, "{end:?}");
@@ -83,7 +93,7 @@ fn what_a_router_says_ends_the_wait() {
 }
 
 #[test]
-fn without_a_route_nothing_is_waited_for() {
+fn a_ping_without_a_route_fails_at_once() {
     let mut rig = Rig::new();
     rig.network
         .stack

@@ -9,13 +9,13 @@ const CONTENT_TYPES: RangeInclusive<u8> = 20..=23;
 const BODY_BYTES_MAX: usize = (1 << 14) + 256;
 
 #[derive(Default)]
-pub struct Framing {
+pub struct RecordFraming {
     /// Bytes of the current record that have passed.
     seen: usize,
     body_bytes: usize,
 }
 
-impl Framing {
+impl RecordFraming {
     /// How many of these bytes belong to the current record; `None` if that is no record.
     pub fn take(&mut self, bytes: &[u8]) -> Option<usize> {
         let header = bytes.len().min(HEADER_BYTES.saturating_sub(self.seen));
@@ -49,10 +49,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_end_at_the_same_places_however_they_arrive() {
+    fn record_boundaries_do_not_depend_on_segmentation() {
         let bytes = [&[22, 3, 1, 1, 2][..], &[9; 258], &[23, 3, 3, 0, 0]].concat();
         for size in 1..=bytes.len() {
-            let (mut framing, mut at, mut ends) = (Framing::default(), 0, Vec::new());
+            let (mut framing, mut at, mut ends) = (RecordFraming::default(), 0, Vec::new());
             while at < bytes.len() {
                 at += framing
                     .take(&bytes[at..bytes.len().min(at + size)])
@@ -61,7 +61,7 @@ mod tests {
             }
             assert_eq!(ends, [263, 268], "in pieces of {size}");
         }
-        assert_eq!(Framing::default().take(b"GET /"), None);
-        assert_eq!(Framing::default().take(&[23, 3, 3, 0x41, 1]), None);
+        assert_eq!(RecordFraming::default().take(b"GET /"), None);
+        assert_eq!(RecordFraming::default().take(&[23, 3, 3, 0x41, 1]), None);
     }
 }

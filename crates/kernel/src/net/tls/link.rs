@@ -3,16 +3,16 @@
 //! Invariants: nothing is decrypted while the user has bytes to read, and nothing is encrypted while TCP has not taken
 //! the last record. So a slow side slows the other down, and a connection holds about a record each way.
 
-use super::framing::Framing;
-use super::handshakes::Turn;
-use super::{PATIENCE, TLS_BYTES_A_TICK, Tick};
+use super::framing::RecordFraming;
+use super::handshakes::HandshakeQueueKey;
+use super::{TIMEOUT, TLS_BYTES_A_TICK, Tick};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
-use rayos_socket::fairness::Client;
+use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::Audience;
+use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::{StreamId, StreamState};
 use rayos_tcp::Tcp;
 use rayos_tls::{Buffers, Connection, Role, TlsError};
@@ -29,7 +29,7 @@ pub const SMALL_SHARE_BYTES: usize = 4096;
 
 pub type Reason = &'static str;
 
-pub enum Stage {
+pub enum LinkStage {
     /// The handshake waits for the peer or for a worker. Its first job creates the connection.
     Handshake(Option<Box<Connection>>),
     /// A job has the connection.
@@ -42,84 +42,84 @@ pub enum Stage {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
+pub enum LinkOwner {
     /// It is new or parked, and has nothing for its service yet.
     Port,
     /// It waits to be accepted.
     Backlog,
-    User(Audience),
+    User(SocketOwner),
     /// It was released, and its last record is not with TCP yet.
-    Nobody,
+    Released,
 }
 
 /// Where a connection leads.
 #[derive(Clone, Copy, Default)]
-pub struct Service {
+pub struct TlsService {
     pub port: u16,
     /// Set for a server that speaks second: how long a silent client is kept.
-    pub patience: Option<Duration>,
+    pub timeout: Option<Duration>,
 }
 
-pub struct Link {
+pub struct TlsLink {
     pub id: StreamId,
     pub peer: Endpoint,
     pub role: Role,
-    pub stage: Stage,
-    pub owner: Owner,
-    pub service: Service,
+    pub stage: LinkStage,
+    pub owner: LinkOwner,
+    pub service: TlsService,
     pub buffers: Buffers,
     pub began: Instant,
     /// When bytes were last read or written.
-    pub moved: Instant,
+    pub active_at: Instant,
     pub deadline: Option<Instant>,
     /// Its user has not taken the last news yet.
-    pub is_in_news: bool,
+    pub has_event: bool,
     /// TCP's connection is over; what it brought can still be read.
-    pub is_over: bool,
+    pub is_tcp_closed: bool,
     pub is_finished: bool,
-    framing: Framing,
+    framing: RecordFraming,
     /// Bytes of `buffers.plain` that were consumed.
     consumed: usize,
     /// The number of a tick, and what may still be encrypted in it.
     share: (u64, usize),
 }
 
-impl Link {
+impl TlsLink {
     pub fn new(
         now: Instant,
         (id, peer): (StreamId, Endpoint),
         role: Role,
-        owner: Owner,
-        service: Service,
+        owner: LinkOwner,
+        service: TlsService,
     ) -> Self {
         Self {
             id,
             peer,
             role,
-            stage: Stage::Handshake(None),
+            stage: LinkStage::Handshake(None),
             owner,
             service,
             buffers: Buffers::default(),
             began: now,
-            moved: now,
-            deadline: Some(now + PATIENCE),
-            is_in_news: false,
-            is_over: false,
+            active_at: now,
+            deadline: Some(now + TIMEOUT),
+            has_event: false,
+            is_tcp_closed: false,
             is_finished: false,
-            framing: Framing::default(),
+            framing: RecordFraming::default(),
             consumed: 0,
             share: (0, 0),
         }
     }
 
     /// Its place among those that wait for a worker.
-    pub fn turn(&self) -> Turn {
-        (Client::of(self.peer.address), self.began, self.id)
+    pub fn queue_key(&self) -> HandshakeQueueKey {
+        (ClientKey::of(self.peer.address), self.began, self.id)
     }
 
     pub fn bytes(&self) -> usize {
         let state = match self.stage {
-            Stage::Handshake(None) | Stage::Failed(_) => 0,
+            LinkStage::Handshake(None) | LinkStage::Failed(_) => 0,
             _ => STATE_BYTES,
         };
         let buffers = &self.buffers;
@@ -129,15 +129,15 @@ impl Link {
 
     pub fn state(&self) -> StreamState {
         match self.stage {
-            Stage::Handshake(_) | Stage::Computing | Stage::Forwarding(_) => {
+            LinkStage::Handshake(_) | LinkStage::Computing | LinkStage::Forwarding(_) => {
                 StreamState::Connecting
             }
-            Stage::Failed(_) => StreamState::Gone,
-            Stage::Open(_) if self.is_over => StreamState::Gone,
-            Stage::Open(_) if self.buffers.is_ended && self.plain().is_empty() => {
+            LinkStage::Failed(_) => StreamState::Closed,
+            LinkStage::Open(_) if self.is_tcp_closed => StreamState::Closed,
+            LinkStage::Open(_) if self.buffers.is_ended && self.plain().is_empty() => {
                 StreamState::Ended
             }
-            Stage::Open(_) => StreamState::Open,
+            LinkStage::Open(_) => StreamState::Open,
         }
     }
 
@@ -187,10 +187,10 @@ impl Link {
         let before = tick.decrypted;
         while self.plain().is_empty() && !self.buffers.is_ended {
             // The user of a connection that is gone takes an empty read for the end, so that one cannot wait.
-            if self.is_over && tick.decrypted - before >= TLS_BYTES_A_TICK {
+            if self.is_tcp_closed && tick.decrypted - before >= TLS_BYTES_A_TICK {
                 return Err(TlsError::Protocol.text());
             }
-            if !self.is_over && tick.decrypted >= TLS_BYTES_A_TICK {
+            if !self.is_tcp_closed && tick.decrypted >= TLS_BYTES_A_TICK {
                 return Ok(false);
             }
             if self.pull(tcp, tick)? {
@@ -204,7 +204,7 @@ impl Link {
                 return Err("the connection ended inside a TLS record");
             }
         }
-        self.is_over = tcp.status(self.id).is_none_or(|it| it.end.is_some());
+        self.is_tcp_closed = tcp.status(self.id).is_none_or(|it| it.end.is_some());
         Ok(true)
     }
 
@@ -214,7 +214,7 @@ impl Link {
         work: impl FnOnce(&mut Connection, &mut Buffers) -> Result<(), TlsError>,
     ) -> Result<(), Reason> {
         match &mut self.stage {
-            Stage::Forwarding(connection) | Stage::Open(connection) => {
+            LinkStage::Forwarding(connection) | LinkStage::Open(connection) => {
                 work(connection, &mut self.buffers).map_err(TlsError::text)
             }
             _ => Ok(()),
@@ -224,7 +224,7 @@ impl Link {
     /// What it may still encrypt in this tick.
     pub fn share(&self, tick: &Tick) -> usize {
         let is_writable =
-            matches!(self.stage, Stage::Open(_)) && !self.is_finished && !self.is_over;
+            matches!(self.stage, LinkStage::Open(_)) && !self.is_finished && !self.is_tcp_closed;
         match self.share {
             _ if !is_writable || !self.buffers.outgoing.is_empty() => 0,
             (number, left) if number == tick.number => left,
@@ -235,7 +235,7 @@ impl Link {
 
     pub fn spend(&mut self, count: usize, tick: &mut Tick) {
         self.share = (tick.number, self.share(tick).saturating_sub(count));
-        self.moved = tick.now;
+        self.active_at = tick.now;
         tick.encrypted += count;
     }
 

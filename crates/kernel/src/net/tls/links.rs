@@ -1,13 +1,13 @@
 //! The table of TLS connections: their memory, and which of them have work.
 
-use super::link::Link;
+use super::link::TlsLink;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_socket::stream::StreamId;
 
 #[derive(Default)]
-pub struct Links {
+pub struct TlsLinks {
     /// By the slot that TCP has given the connection.
     slots: Vec<Option<Box<Slot>>>,
     woken: VecDeque<StreamId>,
@@ -16,13 +16,13 @@ pub struct Links {
 }
 
 struct Slot {
-    link: Link,
+    link: TlsLink,
     charged_bytes: usize,
     is_woken: bool,
 }
 
-impl Links {
-    pub fn insert(&mut self, link: Link) {
+impl TlsLinks {
+    pub fn insert(&mut self, link: TlsLink) {
         let id = link.id;
         if self.slots.len() <= id.slot() {
             self.slots.resize_with(id.slot() + 1, || None);
@@ -37,7 +37,7 @@ impl Links {
         self.wake(id);
     }
 
-    pub fn remove(&mut self, id: StreamId) -> Option<Link> {
+    pub fn remove(&mut self, id: StreamId) -> Option<TlsLink> {
         let slot = self
             .slots
             .get_mut(id.slot())?
@@ -47,12 +47,12 @@ impl Links {
         Some(slot.link)
     }
 
-    pub fn get(&self, id: StreamId) -> Option<&Link> {
+    pub fn get(&self, id: StreamId) -> Option<&TlsLink> {
         let link = &self.slots.get(id.slot())?.as_ref()?.link;
         (link.id == id).then_some(link)
     }
 
-    pub fn get_mut(&mut self, id: StreamId) -> Option<&mut Link> {
+    pub fn get_mut(&mut self, id: StreamId) -> Option<&mut TlsLink> {
         self.slot(id).map(|slot| &mut slot.link)
     }
 
@@ -61,7 +61,7 @@ impl Links {
         slot.filter(|it| it.link.id == id)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Link> {
+    pub fn iter(&self) -> impl Iterator<Item = &TlsLink> {
         self.slots.iter().flatten().map(|slot| &slot.link)
     }
 

@@ -12,8 +12,8 @@ mod handshakes;
 mod link;
 mod links;
 mod ports;
+mod step;
 mod streams;
-mod turn;
 
 pub use ports::{NODE_TLS_PORT, TlsPort};
 pub use streams::TlsStreams;
@@ -22,14 +22,14 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use handshakes::Handshakes;
-use links::Links;
+use links::TlsLinks;
 use ports::Listener;
 use rayos_base::histogram::Histogram;
 use rayos_base::limits::TCP_AUDIENCES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
-use rayos_socket::stream::Audience;
+use rayos_socket::stream::SocketOwner;
 use rayos_socket::stream::StreamId;
 use rayos_tls::Config;
 
@@ -43,9 +43,9 @@ limits! {
 }
 
 /// The list of events that TCP keeps for TLS.
-const AUDIENCE: Audience = (TCP_AUDIENCES_MAX - 1) as Audience;
+const TLS_OWNER: SocketOwner = (TCP_AUDIENCES_MAX - 1) as SocketOwner;
 /// For a handshake, and for the last bytes of a released connection.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 counters! {
     /// What became of TLS connections.
@@ -80,12 +80,12 @@ pub struct Tls {
     pub counters: Counters,
     pub last_failure: Option<(Endpoint, &'static str)>,
     listeners: Vec<Listener>,
-    links: Links,
+    links: TlsLinks,
     handshakes: Handshakes,
     /// Connections that can be accepted, by the port of their service.
-    offered: BTreeMap<u16, VecDeque<StreamId>>,
+    backlogs: BTreeMap<u16, VecDeque<StreamId>>,
     /// Connections whose users have news.
-    news: [VecDeque<StreamId>; TCP_AUDIENCES_MAX],
+    events: [VecDeque<StreamId>; TCP_AUDIENCES_MAX],
     /// Consecutive writes to one connection, which become one record.
     staged: Vec<u8>,
     staged_for: Option<StreamId>,

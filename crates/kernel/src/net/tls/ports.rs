@@ -3,29 +3,29 @@
 //! At `NODE_TLS_PORT` the client chooses the service. After the handshake it sends a port (two bytes, big-endian), and
 //! the server answers with one byte: 1 if that port is open. So a request is never sent to a node that refuses it.
 
-use super::link::{Link, Owner, Reason, Service, Stage};
-use super::{AUDIENCE, PATIENCE, Tls};
+use super::link::{LinkOwner, LinkStage, Reason, TlsLink, TlsService};
+use super::{TIMEOUT, TLS_OWNER, Tls};
 use alloc::boxed::Box;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_socket::stream::Alpn;
 use rayos_socket::stream::StreamId;
-use rayos_tcp::{ListenerId, Options, Tcp, TcpError};
+use rayos_tcp::{ListenerId, Tcp, TcpError, TcpOptions};
 use rayos_tls::{Connection, Role, TlsError};
 
 /// Where nodes reach each other's ports with mutual TLS.
 pub const NODE_TLS_PORT: u16 = 15443;
 /// New connections of a port in a tick.
-const ACCEPTS_A_STEP: usize = 64;
+const ACCEPTS_PER_STEP: usize = 64;
 const REFUSED: Reason = "connection refused";
 
 /// What a TLS port does with its connections.
 #[derive(Clone, Copy)]
 pub enum TlsPort {
     /// They are accepted together with those of another port, which must be open.
-    Beside(u16, Alpn),
+    SharedWith(u16, Alpn),
     /// They are accepted under its own number, as soon as the handshake is done.
-    Alone(Alpn),
+    Standalone(Alpn),
     /// They come from other nodes, which name a port.
     Nodes,
 }
@@ -34,24 +34,24 @@ pub struct Listener {
     port: u16,
     id: ListenerId,
     role: Role,
-    service: Service,
+    service: TlsService,
 }
 
 impl Tls {
     pub fn listen(&mut self, tcp: &mut Tcp, port: u16, kind: TlsPort) -> Result<(), TcpError> {
-        let own = Service {
+        let own = TlsService {
             port,
-            patience: None,
+            timeout: None,
         };
         let (role, service) = match kind {
-            TlsPort::Beside(plain, alpn) => (
+            TlsPort::SharedWith(plain, alpn) => (
                 Role::Server(alpn),
                 self.service_at(plain, tcp).ok_or(TcpError::BadEndpoint)?,
             ),
-            TlsPort::Alone(alpn) => (Role::Server(alpn), own),
+            TlsPort::Standalone(alpn) => (Role::Server(alpn), own),
             TlsPort::Nodes => (Role::NodeServer, own),
         };
-        let id = tcp.listen_for_requests(Tenant::KERNEL, None, port, PATIENCE)?;
+        let id = tcp.listen_deferred(Tenant::KERNEL, None, port, TIMEOUT)?;
         self.listeners.push(Listener {
             port,
             id,
@@ -63,9 +63,9 @@ impl Tls {
 
     /// A service has ended: breaks off what it has not accepted. Closes its TLS port, and says which that was.
     pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) -> Option<u16> {
-        self.offered.remove(&port);
+        self.backlogs.remove(&port);
         for id in self.select(|it| {
-            it.service.port == port && matches!(it.owner, Owner::Port | Owner::Backlog)
+            it.service.port == port && matches!(it.owner, LinkOwner::Port | LinkOwner::Backlog)
         }) {
             tcp.abort(id);
             self.remove(id, tcp);
@@ -84,27 +84,27 @@ impl Tls {
     }
 
     /// The service that listens at a port without TLS.
-    fn service_at(&self, port: u16, tcp: &Tcp) -> Option<Service> {
+    fn service_at(&self, port: u16, tcp: &Tcp) -> Option<TlsService> {
         let listener = tcp
             .listeners()
             .find(|it| it.port == port && it.tenant == Tenant::KERNEL)?;
-        let patience = listener.patience;
+        let timeout = listener.idle_timeout;
         self.ports()
             .all(|own| own != port)
-            .then_some(Service { port, patience })
+            .then_some(TlsService { port, timeout })
     }
 
     pub(super) fn accept_new(&mut self, tcp: &mut Tcp) {
         for index in 0..self.listeners.len() {
-            for count in 1..=ACCEPTS_A_STEP {
+            for count in 1..=ACCEPTS_PER_STEP {
                 let listener = &self.listeners[index];
                 let Some(id) = tcp.accept(listener.id) else {
                     break;
                 };
-                self.tick.has_more |= count == ACCEPTS_A_STEP;
+                self.tick.has_more |= count == ACCEPTS_PER_STEP;
                 self.adopt(
                     id,
-                    (listener.role.clone(), Owner::Port, listener.service),
+                    (listener.role.clone(), LinkOwner::Port, listener.service),
                     tcp,
                 );
             }
@@ -115,33 +115,38 @@ impl Tls {
     pub(super) fn adopt(
         &mut self,
         id: StreamId,
-        (role, owner, service): (Role, Owner, Service),
+        (role, owner, service): (Role, LinkOwner, TlsService),
         tcp: &mut Tcp,
     ) {
         let Some((_, peer)) = tcp.endpoints(id) else {
             return;
         };
-        tcp.set_audience(id, AUDIENCE);
+        tcp.set_owner(id, TLS_OWNER);
         // Writes are joined here already, and an answer must not wait for the acknowledgement of a ticket.
         tcp.set_options(
             id,
-            Options {
-                delays_short_segments: false,
-                ..Options::default()
+            TcpOptions {
+                nagle: false,
+                ..TcpOptions::default()
             },
         );
-        self.links
-            .insert(Link::new(self.tick.now, (id, peer), role, owner, service));
+        self.links.insert(TlsLink::new(
+            self.tick.now,
+            (id, peer),
+            role,
+            owner,
+            service,
+        ));
     }
 
     /// Reads the port that another node asks for, or its answer.
     pub(super) fn forward(&mut self, id: StreamId, tcp: &Tcp) -> Result<(), Reason> {
         let link = self.links.get(id).ok_or(REFUSED)?;
-        let asked = link
+        let requested = link
             .plain()
             .first_chunk()
             .map(|port| u16::from_be_bytes(*port));
-        let service = asked.and_then(|port| self.service_at(port, tcp));
+        let service = requested.and_then(|port| self.service_at(port, tcp));
         let link = self.links.get_mut(id).ok_or(REFUSED)?;
         match (&link.role, link.plain()) {
             (_, []) if !link.buffers.is_ended => return Ok(()),
@@ -161,9 +166,9 @@ impl Tls {
     }
 }
 
-impl Link {
+impl TlsLink {
     pub(super) fn begin_forwarding(&mut self, connection: Box<Connection>) -> Result<(), Reason> {
-        self.stage = Stage::Forwarding(connection);
+        self.stage = LinkStage::Forwarding(connection);
         let port = self.service.port.to_be_bytes();
         match self.role {
             Role::NodeClient => self.with(|it, buffers| it.send(&port, buffers)),
@@ -172,10 +177,10 @@ impl Link {
     }
 
     fn end_forwarding(&mut self, now: Instant) {
-        self.stage = match core::mem::replace(&mut self.stage, Stage::Computing) {
-            Stage::Forwarding(connection) => Stage::Open(connection),
+        self.stage = match core::mem::replace(&mut self.stage, LinkStage::Computing) {
+            LinkStage::Forwarding(connection) => LinkStage::Open(connection),
             other => other,
         };
-        self.deadline = self.service.patience.map(|patience| now + patience);
+        self.deadline = self.service.timeout.map(|timeout| now + timeout);
     }
 }

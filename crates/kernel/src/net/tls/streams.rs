@@ -1,6 +1,6 @@
 //! Connections with and without TLS, as one set of byte streams.
 
-use super::link::{Link, Owner, SMALL_SHARE_BYTES, Service, Stage};
+use super::link::{LinkOwner, LinkStage, SMALL_SHARE_BYTES, TlsLink, TlsService};
 use super::{NODE_TLS_PORT, Tls};
 use core::net::IpAddr;
 use rayos_socket::packet::Endpoint;
@@ -25,7 +25,7 @@ impl<'a> TlsStreams<'a> {
         Self { plain, tls }
     }
 
-    fn link(&self, id: StreamId) -> Option<&Link> {
+    fn link(&self, id: StreamId) -> Option<&TlsLink> {
         self.tls.links.get(id)
     }
 
@@ -38,10 +38,10 @@ impl<'a> TlsStreams<'a> {
 
     fn accept_encrypted(&mut self, port: u16) -> Option<StreamId> {
         loop {
-            let id = self.tls.offered.get_mut(&port)?.pop_front()?;
+            let id = self.tls.backlogs.get_mut(&port)?.pop_front()?;
             let link = self.tls.links.get_mut(id);
-            if let Some(link) = link.filter(|it| it.owner == Owner::Backlog) {
-                (link.owner, link.deadline) = (Owner::User(self.plain.ports.audience), None);
+            if let Some(link) = link.filter(|it| it.owner == LinkOwner::Backlog) {
+                (link.owner, link.deadline) = (LinkOwner::User(self.plain.ports.owner), None);
                 return Some(id);
             }
         }
@@ -58,8 +58,8 @@ impl<'a> TlsStreams<'a> {
         };
         // A little more than TCP takes: only a short write makes it tell us when it has room again.
         let record_bytes = tcp.writable(id).clamp(OVERHEAD_BYTES, RECORD_BYTES);
-        let room = record_bytes.saturating_sub(tls.staged.len()).max(1);
-        let count = bytes.len().min(link.share(&tls.tick)).min(room);
+        let space = record_bytes.saturating_sub(tls.staged.len()).max(1);
+        let count = bytes.len().min(link.share(&tls.tick)).min(space);
         if count == 0 {
             return 0;
         }
@@ -69,7 +69,7 @@ impl<'a> TlsStreams<'a> {
         }
         tls.staged_for = Some(id);
         tls.staged.extend_from_slice(&bytes[..count]);
-        if count == room {
+        if count == space {
             tls.seal(tcp);
         }
         count
@@ -101,24 +101,24 @@ impl Streams for TlsStreams<'_> {
             return self.plain.park(id, port);
         };
         let is_usable = !link.is_finished && self.plain.ports.is_open(port);
-        let Some(patience) = link.service.patience.filter(|_| is_usable) else {
+        let Some(timeout) = link.service.timeout.filter(|_| is_usable) else {
             return self.release(id);
         };
-        (link.owner, link.deadline) = (Owner::Port, Some(self.plain.now + patience));
+        (link.owner, link.deadline) = (LinkOwner::Port, Some(self.plain.now + timeout));
         if link.state() != StreamState::Open || !link.plain().is_empty() {
             self.tls.links.wake(id);
         }
     }
 
-    fn next_news(&mut self) -> Option<StreamId> {
-        let news = &mut self.tls.news[usize::from(self.plain.ports.audience)];
-        while let Some(id) = news.pop_front() {
+    fn next_event(&mut self) -> Option<StreamId> {
+        let events = &mut self.tls.events[usize::from(self.plain.ports.owner)];
+        while let Some(id) = events.pop_front() {
             if let Some(link) = self.tls.links.get_mut(id) {
-                link.is_in_news = false;
+                link.has_event = false;
                 return Some(id);
             }
         }
-        self.plain.next_news()
+        self.plain.next_event()
     }
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
@@ -128,20 +128,20 @@ impl Streams for TlsStreams<'_> {
     fn connect_with(
         &mut self,
         remote: Endpoint,
-        protection: &Protection,
+        tls_mode: &Protection,
         alpn: Alpn,
     ) -> Result<StreamId, ConnectError> {
-        let (role, port) = match protection {
+        let (role, port) = match tls_mode {
             Protection::None => return self.connect(remote),
             Protection::Tls(name) => (Role::Client(name.clone(), alpn), remote.port),
             Protection::Cluster => (Role::NodeClient, NODE_TLS_PORT),
         };
         let id = self.connect(Endpoint { port, ..remote })?;
-        let service = Service {
+        let service = TlsService {
             port: remote.port,
-            patience: None,
+            timeout: None,
         };
-        let owner = Owner::User(self.plain.ports.audience);
+        let owner = LinkOwner::User(self.plain.ports.owner);
         self.tls.adopt(id, (role, owner, service), self.plain.tcp);
         Ok(id)
     }
@@ -154,8 +154,8 @@ impl Streams for TlsStreams<'_> {
         self.plain.set_no_delay(id);
     }
 
-    fn has_protection(&self, id: StreamId, protection: &Protection) -> bool {
-        match (self.link(id).map(|link| &link.role), protection) {
+    fn has_tls_mode(&self, id: StreamId, tls_mode: &Protection) -> bool {
+        match (self.link(id).map(|link| &link.role), tls_mode) {
             (None, Protection::None) | (Some(Role::NodeClient), Protection::Cluster) => true,
             (Some(Role::Client(name, _)), Protection::Tls(wanted)) => name == wanted,
             _ => false,
@@ -164,12 +164,12 @@ impl Streams for TlsStreams<'_> {
 
     fn state(&self, id: StreamId) -> StreamState {
         self.link(id)
-            .map_or_else(|| self.plain.state(id), Link::state)
+            .map_or_else(|| self.plain.state(id), TlsLink::state)
     }
 
     fn failure(&self, id: StreamId) -> Option<&'static str> {
         match self.link(id).map(|link| &link.stage) {
-            Some(Stage::Failed(reason)) => *reason,
+            Some(LinkStage::Failed(reason)) => *reason,
             _ => self.plain.failure(id),
         }
     }
@@ -184,7 +184,7 @@ impl Streams for TlsStreams<'_> {
 
     fn readable(&self, id: StreamId) -> &[u8] {
         match self.link(id) {
-            Some(link) if matches!(link.stage, Stage::Open(_)) => link.plain(),
+            Some(link) if matches!(link.stage, LinkStage::Open(_)) => link.plain(),
             Some(_) => &[],
             None => self.plain.readable(id),
         }
@@ -195,15 +195,15 @@ impl Streams for TlsStreams<'_> {
         let Some(link) = tls.links.get_mut(id) else {
             return tcp.consume(id, count);
         };
-        if count == 0 || !matches!(link.stage, Stage::Open(_)) {
+        if count == 0 || !matches!(link.stage, LinkStage::Open(_)) {
             return;
         }
         link.consume(count);
-        link.moved = tls.tick.now;
+        link.active_at = tls.tick.now;
         tls.counters.received_bytes += count as u64;
         if link.plain().is_empty() {
             let filled = tls.fill(id, tcp);
-            tls.settle(id, filled, tcp);
+            tls.flush_or_fail(id, filled, tcp);
         }
     }
 
@@ -215,9 +215,9 @@ impl Streams for TlsStreams<'_> {
         })
     }
 
-    fn unconfirmed(&self, id: StreamId) -> usize {
+    fn unacknowledged(&self, id: StreamId) -> usize {
         let waiting = self.link(id).map_or(0, |link| link.buffers.outgoing.len());
-        self.plain.unconfirmed(id) + waiting + self.staged(id)
+        self.plain.unacknowledged(id) + waiting + self.staged(id)
     }
 
     fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {
@@ -245,7 +245,7 @@ impl Streams for TlsStreams<'_> {
         // One that has failed was reset already, or has an alert to deliver.
         if !self
             .link(id)
-            .is_some_and(|it| matches!(it.stage, Stage::Failed(_)))
+            .is_some_and(|it| matches!(it.stage, LinkStage::Failed(_)))
         {
             self.plain.abort(id);
             self.tls.end(id, None);

@@ -1,7 +1,7 @@
 //! `network capture`: the frames at a mirror port, as pcap.
 
 use crate::net::network::Network;
-use crate::observe::profile::pprof::Digits;
+use crate::observe::profile::pprof::HexLines;
 use crate::storage::commands::files::write_whole;
 use crate::subsystem::*;
 use alloc::boxed::Box;
@@ -9,28 +9,32 @@ use alloc::string::String;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
-const WRITTEN_WITHIN: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "network",
     actions! {
-        "capture" [required("NAME", Word::Text), optional("-o", Word::Keyword(&["-o"])), optional("FILE", Word::File)]
+        "capture" [required("NAME", ArgumentKind::Text), optional("-o", ArgumentKind::Keyword(&["-o"])), optional("FILE", ArgumentKind::File)]
             "write the mirrored frames as pcap, to a file or in hexadecimal digits", ADMINISTER_TO_FILE, change(capture);
     },
 )];
 
-fn capture(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let pcap = around
+fn capture(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let pcap = kernel
         .get::<Network>()
-        .capture(call.text(0).unwrap_or_default(), &around.clock)?;
+        .capture(call.text(0).unwrap_or_default(), &kernel.clock)?;
     if call.text(1).is_none() {
-        report.text_later(Box::new(Digits(pcap)));
-        return Ok(Then::Done);
+        report.lazy_text(Box::new(HexLines(pcap)));
+        return Ok(CommandOutcome::Done);
     }
-    let path = String::from(call.text(2).ok_or_else(|| call.misses(2))?);
-    Ok(Then::wait(WRITTEN_WITHIN, async move |mut cx| {
+    let path = String::from(call.text(2).ok_or_else(|| call.missing_argument(2))?);
+    Ok(CommandOutcome::wait(WRITE_TIMEOUT, async move |mut cx| {
         write_whole(&mut cx, &path, &pcap).await?;
-        cx.say(format_args!("wrote {} bytes to {path}", pcap.len()));
+        cx.print_line(format_args!("wrote {} bytes to {path}", pcap.len()));
         Ok(())
     }))
 }

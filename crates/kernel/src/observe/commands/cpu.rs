@@ -5,16 +5,16 @@ use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "cpu",
     "show the processor, its cores and security features",
     "busy and idle count since boot; load is that of the last second.",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let cpu = around.cpu();
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let cpu = cx.cpu();
     report
         .fields("processor")
         .text("vendor", &cpu.vendor)
@@ -31,7 +31,7 @@ fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure
         "cores",
         columns![core apic_id online busy_ns idle_ns load_ratio interrupts switches ready],
     );
-    let history = around.get::<History>();
+    let history = cx.get::<History>();
     for core in &cpu.cores {
         let label = Text::<8>::format(format_args!("{}", core.index));
         let load = history.newest("cpu_busy", &label);

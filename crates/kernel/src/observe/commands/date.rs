@@ -1,33 +1,33 @@
 //! `date`: the time of day, and where it comes from.
 
-use crate::clients::Outbound;
+use crate::clients::NetClients;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::wall_time::WallTime;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "date",
     "show the date and time",
     "The time is UTC. It comes from the real-time clock, and then from a time server (NTP) if ntp=SERVER or the DHCP server names one.",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (now, keeper) = (around.now(), &around.get::<Outbound>().time);
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (now, keeper) = (cx.now(), &cx.get::<NetClients>().time);
     let time = keeper.clock().at(now);
     let text = time.map(WallTime::text);
     let mut fields = report.fields("date");
     fields
         .value("time", text.as_deref())
         .value("seconds_since_1970", time.map(WallTime::as_secs));
-    match keeper.clock().setting() {
+    match keeper.clock().adjustment() {
         Some(setting) => fields
             .value("source", format_args!("{}", setting.source))
             .value("offset_ns", setting.offset_ns.map(Value::Signed)),
         None => fields.unknown("source").unknown("offset_ns"),
     };
-    fields.value("ntp", format_args!("{}", keeper.progress()));
+    fields.value("ntp", format_args!("{}", keeper.status()));
     Ok(())
 }

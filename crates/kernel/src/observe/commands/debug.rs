@@ -2,12 +2,12 @@
 
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::machine::DebugAction;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
-pub const ROWS: Rows = &[Command {
+pub const ROWS: CommandTable = &[Command {
     has_default: false,
     ..command(
         Group::Machine,
@@ -26,48 +26,69 @@ pub const ROWS: Rows = &[Command {
     )
 }];
 
-const JOB_LIMIT: Duration = Duration::from_secs(10);
+const JOB_TIMEOUT: Duration = Duration::from_secs(10);
 const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them";
 
-fn panic(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    break_by(DebugAction::Panic, around, report)
-}
-
-fn fault(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    break_by(DebugAction::Fault, around, report)
-}
-
-fn overflow(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    break_by(DebugAction::Overflow, around, report)
-}
-
-fn hang(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    break_by(DebugAction::Hang, around, report)
-}
-
-fn break_by(
-    action: DebugAction,
-    around: &mut Around,
+fn panic(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
-    if !around.boot().config.is_debug {
+) -> Result<CommandOutcome, Failure> {
+    inject_failure(DebugAction::Panic, cx, report)
+}
+
+fn fault(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    inject_failure(DebugAction::Fault, cx, report)
+}
+
+fn overflow(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    inject_failure(DebugAction::Overflow, cx, report)
+}
+
+fn hang(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    inject_failure(DebugAction::Hang, cx, report)
+}
+
+fn inject_failure(
+    action: DebugAction,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    if !cx.boot().config.is_debug {
         return Err(Failure::new(format_args!("{OFF}")));
     }
     report.text("").line("failing on purpose");
-    Ok(Then::Last(Box::new(move |around| {
-        around.machine.debug(action);
+    Ok(CommandOutcome::AfterOutput(Box::new(move |cx| {
+        cx.machine.debug(action);
     })))
 }
 
-fn job(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    if !around.boot().config.is_debug {
+fn job(
+    _: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    if !kernel.boot().config.is_debug {
         return Err(Failure::new(format_args!("{OFF}")));
     }
-    let job = around.start_job::<()>(Order::usual(Duration::ZERO), || panic!("on purpose"))?;
-    Ok(Then::wait(JOB_LIMIT, async |mut cx| {
+    let job =
+        kernel.start_job::<()>(JobOptions::normal(Duration::ZERO), || panic!("on purpose"))?;
+    Ok(CommandOutcome::wait(JOB_TIMEOUT, async |mut cx| {
         match job.await {
-            Ok(()) => cx.say(format_args!("the job has not failed")),
-            Err(_) => cx.say(format_args!("the job has failed, and nothing else")),
+            Ok(()) => cx.print_line(format_args!("the job has not failed")),
+            Err(_) => cx.print_line(format_args!("the job has failed, and nothing else")),
         }
         Ok(())
     }))

@@ -5,25 +5,25 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::view::DeviceView;
-use rayos_drivers::pci::address::Address;
+use rayos_drivers::pci::address::PciAddress;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "device",
     "list and reset devices, and limit what tenants do with them",
     "ADDRESS is a PCI address from device list, such as 00:03.0. An unplugged device stays in the list until another one takes its place. LIMIT is a number with an optional unit, or none. AMOUNT is bytes per second for network and block, and operations per second for the others. TARGET is the address and port that a network load sends to, such as 10.0.2.2:9 or [fe80::2]:9.",
     actions! {
-        "list" [] "list the PCI devices with their drivers and states", LOOK, look(list);
+        "list" [] "list the PCI devices with their drivers and states", READ_ONLY, read_only(list);
         "stats" [] "show interrupts, resets, protocol errors and queues of devices",
-            LOOK, look(stats);
-        "reset" [required("ADDRESS", Word::Text)] "reset a device and start it again",
+            READ_ONLY, read_only(stats);
+        "reset" [required("ADDRESS", ArgumentKind::Text)] "reset a device and start it again",
             ADMINISTER, change(reset);
     },
 )];
 
 /// Every PCI function, with its driver and state.
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let view = around.devices();
+fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let view = cx.devices();
     let mut table = report.table(
         "devices",
         columns![address id device driver name state interrupts at_ns reason],
@@ -31,7 +31,7 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     for device in &view.devices {
         table.row(cells! {
             format_args!("{}", device.address),
-            format_args!("{:04x}:{:04x}", device.vendor, device.device), device.what,
+            format_args!("{:04x}:{:04x}", device.vendor, device.device), device.description,
             or_none(device.driver), or_none(device.label), device.state, or_none(device.interrupts),
             device.since, device.reason.as_str()
         });
@@ -43,7 +43,7 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
         );
         for unit in &view.units {
             table.row(cells! {
-                unit.controller.as_str(), unit.port.as_str(), unit.what, unit.model.as_str(),
+                unit.controller.as_str(), unit.port.as_str(), unit.description, unit.model.as_str(),
                 or_none(unit.label), unit.state, unit.errors, unit.reason.as_str()
             });
         }
@@ -57,8 +57,8 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
 }
 
 /// Counters of every device with a driver, and of its queues.
-fn stats(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let view = around.devices();
+fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let view = cx.devices();
     let mut table = report.table(
         "devices",
         columns![address driver name interrupts resets lies last_lie],
@@ -87,20 +87,24 @@ fn stats(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
 }
 
 /// Resets a device and starts it again.
-fn reset(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn reset(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
-    let address = Address::parse(word).ok_or_else(|| {
+    let address = PciAddress::parse(word).ok_or_else(|| {
         Failure::new(format_args!(
             "invalid device address \"{}\"; use one from device list, such as 00:1f.2",
-            call.shown(0)
+            call.excerpt(0)
         ))
     })?;
-    let result = around.machine.reset_device(address);
+    let result = cx.machine.reset_device(address);
     result.map_err(ResetError::reason)?;
     report
         .text("")
         .line("resetting; see device list for the result");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 fn or_none(text: &str) -> Value<'_> {

@@ -1,7 +1,7 @@
 //! `device quota`, `device audit`: limits of tenants, and denied operations.
 
 use crate::handlers::{
-    AuditEvent, Device, DeviceHandlers, InputKind, Measure, QuotaView, Resource,
+    AuditEvent, DeviceClass, DeviceHandlers, InputKind, QuotaKind, QuotaView, Resource,
 };
 use crate::subsystem::*;
 use rayos_base::fixed::Text;
@@ -11,31 +11,31 @@ use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
 
-const TENANT: Word = Word::Tenant { least: 0 };
-const QUOTA: Word = Word::Keyword(&Resource::NAMES);
+const TENANT: ArgumentKind = ArgumentKind::Tenant { min: 0 };
+const QUOTA: ArgumentKind = ArgumentKind::Keyword(&Resource::NAMES);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "device",
     actions! {
         "quota" [optional("TENANT", TENANT)]
-            "show the quotas of tenants, their usage and their denials", LOOK, look(show);
+            "show the quotas of tenants, their usage and their denials", READ_ONLY, read_only(show);
         "quota set" [
             required("TENANT", TENANT),
             required("QUOTA", QUOTA),
-            required("LIMIT", Word::Text),
+            required("LIMIT", ArgumentKind::Text),
         ]
             "set a quota of a tenant", ADMINISTER, change(set);
-        "audit" [] "show denied operations, console input and quota changes", AUDIT, look(audit);
+        "audit" [] "show denied operations, console input and quota changes", AUDIT, read_only(audit);
     },
 )];
 
 /// The word for no limit.
 const NONE: &str = "none";
 
-fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn show(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let wanted = call.tenant(0);
-    let handlers = &around.handlers;
-    let tenants = || shown(handlers, wanted);
+    let handlers = &cx.handlers;
+    let tenants = || selected_tenants(handlers, wanted);
     let columns = columns![tenant quota limit used high_water unit denied];
     let mut table = report.table("quotas", columns);
     for tenant in tenants() {
@@ -50,7 +50,7 @@ fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     let columns = &["tenant", "device", "allowed", "denied", "bytes"];
     let mut table = report.table("operations", columns);
     for tenant in tenants() {
-        for device in Device::ALL {
+        for device in DeviceClass::ALL {
             let counts = handlers.counts(tenant, device);
             table.row(cells! {
                 tenant.index(), device.name(), counts.allowed, counts.denied, counts.bytes
@@ -61,7 +61,10 @@ fn show(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn shown(handlers: &DeviceHandlers, wanted: Option<Tenant>) -> impl Iterator<Item = Tenant> {
+fn selected_tenants(
+    handlers: &DeviceHandlers,
+    wanted: Option<Tenant>,
+) -> impl Iterator<Item = Tenant> {
     handlers
         .tenants()
         .filter(move |_| wanted.is_none())
@@ -70,25 +73,29 @@ fn shown(handlers: &DeviceHandlers, wanted: Option<Tenant>) -> impl Iterator<Ite
 
 fn report_inputs(handlers: &DeviceHandlers, wanted: Option<Tenant>, report: &mut Report) {
     let mut table = report.table("input events", &["tenant", "key", "mouse", "touch"]);
-    for tenant in shown(handlers, wanted) {
+    for tenant in selected_tenants(handlers, wanted) {
         let [key, mouse, touch] = InputKind::ALL.map(|kind| handlers.inputs(tenant, kind));
         table.row(cells! { tenant.index(), key, mouse, touch });
     }
 }
 
-fn set(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn set(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(2).unwrap_or_default();
     let tenant = call.tenant(0);
     let resource = call.text(1).and_then(Resource::parse);
     let (Some(tenant), Some(resource)) = (tenant, resource) else {
         // The catalog has checked both.
-        return Ok(Then::Done);
+        return Ok(CommandOutcome::Done);
     };
     let limit = match word {
         NONE => None,
         word => Some(
             read_limit(word, resource)
-                .ok_or_else(|| Failure::not_a_limit(word, resource.unit()))?,
+                .ok_or_else(|| Failure::invalid_limit(word, resource.unit()))?,
         ),
     };
     report
@@ -97,9 +104,9 @@ fn set(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then
         .text("quota", resource.name())
         .value("limit", limit_value(limit))
         .text("unit", resource.unit());
-    let now = around.now();
-    around.handlers.set_quota(now, tenant, resource, limit);
-    Ok(Then::Done)
+    let now = cx.now();
+    cx.handlers.set_quota(now, tenant, resource, limit);
+    Ok(CommandOutcome::Done)
 }
 
 /// A whole number in the unit of the quota.
@@ -118,12 +125,12 @@ fn read_limit(word: &str, resource: Resource) -> Option<u64> {
     (numerator % denominator == 0).then(|| u64::try_from(numerator / denominator).ok())?
 }
 
-fn audit(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let handlers = &around.handlers;
+fn audit(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let handlers = &cx.handlers;
     report
         .fields("audit")
         .count("kept", handlers.audit().len() as u64)
-        .count("forgotten", handlers.audit_forgotten());
+        .count("forgotten", handlers.audit_overwritten());
     let columns = &["at_ns", "tenant", "event", "what", "times"];
     let mut table = report.table("operations", columns);
     for record in handlers.audit() {
@@ -134,24 +141,24 @@ fn audit(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
 }
 
 /// The description of a record.
-type Sentence = Text<128>;
+type Description = Text<128>;
 
-fn describe(event: &AuditEvent) -> (&'static str, Sentence, u64) {
+fn describe(event: &AuditEvent) -> (&'static str, Description, u64) {
     match event {
         AuditEvent::Denied {
             resource,
             limit,
-            wanted,
+            requested,
             times,
         } => {
-            let what = match resource.measure() {
-                Measure::Rate => Text::format(format_args!(
+            let what = match resource.kind() {
+                QuotaKind::Rate => Text::format(format_args!(
                     "{}: exceeded {limit} {}",
                     resource.name(),
                     resource.unit()
                 )),
-                Measure::Held | Measure::Bound => Text::format(format_args!(
-                    "{}: requested {wanted}, limit {limit} {}",
+                QuotaKind::Held | QuotaKind::Bound => Text::format(format_args!(
+                    "{}: requested {requested}, limit {limit} {}",
                     resource.name(),
                     resource.unit()
                 )),
@@ -160,17 +167,17 @@ fn describe(event: &AuditEvent) -> (&'static str, Sentence, u64) {
         }
         AuditEvent::Forbidden {
             capability,
-            refusal,
+            reason,
             times,
         } => {
-            let what = Text::format(format_args!("{}: {refusal}", capability.name()));
+            let what = Text::format(format_args!("{}: {reason}", capability.name()));
             ("forbidden", what, *times)
         }
         AuditEvent::Used { capability, times } => {
             let what = Text::format(format_args!("{}: audited", capability.name()));
             ("used", what, *times)
         }
-        AuditEvent::ConsoleLine { text } => ("console line", Text::cut_from(text), 1),
+        AuditEvent::ConsoleLine { text } => ("console line", Text::truncated(text), 1),
         AuditEvent::QuotaSet {
             resource,
             before,
@@ -204,8 +211,8 @@ fn limit_value(limit: Option<u64>) -> Value<'static> {
 
 /// Rates and bounds have no usage to show.
 fn held_value(quota: &QuotaView, amount: Option<u64>) -> Value<'static> {
-    match quota.resource.measure() {
-        Measure::Held => amount.into(),
-        Measure::Rate | Measure::Bound => Value::Text("-"),
+    match quota.resource.kind() {
+        QuotaKind::Held => amount.into(),
+        QuotaKind::Rate | QuotaKind::Bound => Value::Text("-"),
     }
 }

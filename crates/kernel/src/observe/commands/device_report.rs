@@ -10,45 +10,49 @@ use alloc::{format, vec};
 use rayos_base::report::Report;
 use rayos_fat::files;
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "device",
     actions! {
-        "report" [] "show which hardware works and which lacks a driver", LOOK, look(show);
-        "report save" [required("FILE", Word::File)] "write that report to a file, to attach it to an issue",
+        "report" [] "show which hardware works and which lacks a driver", READ_ONLY, read_only(show);
+        "report save" [required("FILE", ArgumentKind::File)] "write that report to a file, to attach it to an issue",
             DISK_WRITE, change(save);
     },
 )];
 
-fn show(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut text = report.text("");
-    for line in lines(around) {
+    for line in lines(cx) {
         text.line(line.as_str());
     }
     Ok(())
 }
 
-fn save(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn save(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let path = String::from(call.text(0).unwrap_or_default());
-    let text = lines(around).join("\n") + "\n";
-    Ok(Then::wait(files::LIMIT, async move |mut cx| {
+    let text = lines(kernel).join("\n") + "\n";
+    Ok(CommandOutcome::wait(files::TIMEOUT, async move |mut cx| {
         write_whole(&mut cx, &path, text.as_bytes()).await?;
-        cx.say(format_args!("wrote the hardware report to {path}"));
+        cx.print_line(format_args!("wrote the hardware report to {path}"));
         Ok(())
     }))
 }
 
-fn lines(around: &Around) -> Vec<String> {
-    let (boot, cpu, view) = (around.boot(), around.cpu(), around.devices());
+fn lines(cx: &KernelContext) -> Vec<String> {
+    let (boot, cpu, view) = (cx.boot(), cx.cpu(), cx.devices());
     let (mut working, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());
     for it in &view.devices {
         let [class, subclass, interface] = it.class;
         let name = format!(
             "{} {:04x}:{:04x} class {class:02x}{subclass:02x}{interface:02x} {}",
-            it.address, it.vendor, it.device, it.what
+            it.address, it.vendor, it.device, it.description
         );
         let list = match it.state {
             "driven" => &mut working,
-            "idle" | "gone" if !it.is_missed => &mut unused,
+            "idle" | "gone" if !it.needs_driver => &mut unused,
             _ => &mut missing,
         };
         list.push(row(
@@ -66,7 +70,7 @@ fn lines(around: &Around) -> Vec<String> {
             it.controller,
             it.port,
             id.unwrap_or_default(),
-            it.what
+            it.description
         );
         let list = if it.state == "driven" {
             &mut working
@@ -78,7 +82,7 @@ fn lines(around: &Around) -> Vec<String> {
     missing.extend(
         boot.missing
             .iter()
-            .filter(|it| !view.make_up_for(it.0))
+            .filter(|it| !view.provides(it.0))
             .map(|(what, reason)| row(what, &[reason], 0)),
     );
     let mut lines = vec![

@@ -3,17 +3,17 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "display",
     "show the size of the virtual display and its update counters",
     "",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let view = around
-        .seen
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let view = cx
+        .snapshot
         .display
         .ok_or("no active virtual display; see device list")?;
     report

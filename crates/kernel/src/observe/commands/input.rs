@@ -6,19 +6,31 @@ use rayos_base::input::event;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "input",
     "show events from mice, tablets and touch screens",
     "Key presses go to the console and are not shown here.",
     &[
-        action("status", "count the events", &[], LOOK, look(status)),
-        action("events", "list the newest events", &[], LOOK, look(events)),
+        action(
+            "status",
+            "count the events",
+            &[],
+            READ_ONLY,
+            read_only(status),
+        ),
+        action(
+            "events",
+            "list the newest events",
+            &[],
+            READ_ONLY,
+            read_only(events),
+        ),
     ],
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let queue = &around.get::<Observer>().pointers;
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let queue = &cx.get::<Observer>().pointers;
     report
         .fields("input")
         .count("keys_without_console", queue.keys)
@@ -30,9 +42,9 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
 }
 
 /// Oldest first.
-fn events(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn events(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("events", &["device", "kind", "code", "value"]);
-    for input in around.get::<Observer>().pointers.iter() {
+    for input in cx.get::<Observer>().pointers.iter() {
         let kind = match input.kind {
             event::KEY => "button",
             event::RELATIVE => "move",

@@ -4,21 +4,21 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "irq",
     "show interrupt and exception counts by source",
     "",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let undelivered = around.interrupts().undelivered;
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let undelivered = cx.interrupts().undelivered;
     report
         .fields("messages between cores")
         .count("undelivered", undelivered);
     let mut table = report.table("interrupts", &["vector", "source", "line", "core", "count"]);
-    for source in &around.interrupts().sources {
+    for source in &cx.interrupts().sources {
         let line = match source.line {
             Some(line) => line.into(),
             None => Value::Text("none"),

@@ -3,21 +3,21 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Observe,
     "limits",
     "show the capacity of every table and how much is in use",
     "Where use is not counted, it is unknown.",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let usages = around.usages();
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let usages = cx.usages();
     let mut table = report.table(
         "limits",
         &["name", "value", "used", "high_water", "refused", "reason"],
     );
-    for limit in around.limits() {
+    for limit in cx.limits() {
         let usage = usages.iter().find(|usage| usage.name == limit.name);
         table.row(&[
             limit.name.into(),

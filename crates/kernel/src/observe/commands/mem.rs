@@ -5,7 +5,7 @@ use alloc::collections::BTreeSet;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::Range;
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
@@ -14,34 +14,34 @@ use rayos_platform::memory::allocators::trace::Trace;
 use rayos_platform::memory::control::control;
 
 const BENCH_ALLOCATIONS: usize = 5000;
-const BENCH_LIMIT: Duration = Duration::from_secs(120);
+const BENCH_TIMEOUT: Duration = Duration::from_secs(120);
 const REGION_MIB: Argument = optional(
     "MIB",
-    Word::Number {
-        least: 2,
-        most: 16_384,
+    ArgumentKind::Number {
+        min: 2,
+        max: 16_384,
     },
 );
-const NO_ROOM: &str = "not enough free memory for the region; see mem";
+const NO_MEMORY: &str = "not enough free memory for the region; see mem";
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "mem",
     "show memory use",
     "",
     actions! {
-        "status" [] "show what the memory is used for", LOOK, look(status);
-        "map" [] "show the physical memory map and the kernel's mappings", LOOK, look(map);
-        "pools" [] "show the slabs by the size of their objects", LOOK, look(pools);
-        "numa" [] "show the NUMA nodes, and where pages of workloads came from", LOOK, look(numa);
-        "strategies" [] "list the allocation strategies", LOOK, look(strategies);
+        "status" [] "show what the memory is used for", READ_ONLY, read_only(status);
+        "map" [] "show the physical memory map and the kernel's mappings", READ_ONLY, read_only(map);
+        "pools" [] "show the slabs by the size of their objects", READ_ONLY, read_only(pools);
+        "numa" [] "show the NUMA nodes, and where pages of workloads came from", READ_ONLY, read_only(numa);
+        "strategies" [] "list the allocation strategies", READ_ONLY, read_only(strategies);
         "bench" [REGION_MIB] "compare the strategies in a region of that size", ADMINISTER, change(bench);
     },
 )];
 
 /// Every byte of the machine in one of the sums.
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let memory = around.memory();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let memory = cx.memory();
     report
         .fields("memory")
         .count("total_bytes", memory.total_bytes)
@@ -49,7 +49,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         .count("kernel_image_bytes", memory.kernel_image_bytes)
         .count(
             "heap_bytes",
-            memory.heap_mapped_bytes + memory.heap_kept_bytes,
+            memory.heap_mapped_bytes + memory.heap_reserved_bytes,
         )
         .count("page_tables_bytes", memory.page_tables_bytes)
         .count("stacks_bytes", memory.stacks_bytes)
@@ -72,8 +72,8 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
 }
 
 /// The ranges that the machine has and the parts of the kernel's address space.
-fn map(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let memory = around.memory();
+fn map(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let memory = cx.memory();
     let mut table = report.table("ranges", &["start_address", "size_bytes", "kind"]);
     for range in &memory.ranges {
         table.row(&[range.start.into(), range.bytes.into(), range.kind.into()]);
@@ -91,7 +91,7 @@ fn map(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-fn pools(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
+fn pools(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let visit_pools = control()?.visit_pools;
     let mut table = report.table(
         "pools",
@@ -108,14 +108,14 @@ fn pools(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-fn numa(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn numa(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let view = (control()?.numa)().filter(|it| !it.topology.ranges.is_empty());
     let view = view.ok_or("this machine has no NUMA nodes")?;
     let of_ranges = view.topology.ranges.iter().map(|it| it.1);
     let nodes: BTreeSet<_> = of_ranges
         .chain(view.nodes.iter().flatten().copied())
         .collect();
-    let memory = around.memory();
+    let memory = cx.memory();
     // A node's addresses may include slots without memory.
     let usable_in = |within: Range<u64>| {
         let usable = memory.ranges.iter().filter(|it| it.kind == "usable");
@@ -142,7 +142,7 @@ fn numa(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-fn strategies(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
+fn strategies(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("strategies", columns![strategy time used_for]);
     for strategy in &STRATEGIES {
         table.row(cells! { strategy.name, strategy.time, strategy.used_for });
@@ -151,18 +151,22 @@ fn strategies(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failu
 }
 
 /// Replays the same random calls with each strategy.
-fn bench(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn bench(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     control()?;
     let (bytes, clock) = (
         (call.number(0).unwrap_or(2) as usize) << 20,
-        around.machine.watch(),
+        kernel.machine.clock_handle(),
     );
     let mut memory = Vec::new();
     // The calls and their times take less than 1 MiB.
-    if bytes + (1 << 20) > around.spare_bytes() || memory.try_reserve_exact(bytes / 8).is_err() {
-        return Err(NO_ROOM.into());
+    if bytes + (1 << 20) > kernel.spare_bytes() || memory.try_reserve_exact(bytes / 8).is_err() {
+        return Err(NO_MEMORY.into());
     }
-    let job = around.start_job(Order::long(Duration::from_secs(1)), move || {
+    let job = kernel.start_job(JobOptions::long(Duration::from_secs(1)), move || {
         memory.resize(bytes / 8, 0);
         let mut prng = Prng::new(1);
         let trace = Trace::random(BENCH_ALLOCATIONS, |bound| prng.below(bound));
@@ -170,7 +174,7 @@ fn bench(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
             STRATEGIES.map(|it| trace.cost(&mut *(it.manage)(&mut memory), || clock().as_nanos()));
         (trace.peak_bytes, costs)
     })?;
-    Ok(Then::wait(BENCH_LIMIT, async |mut cx| {
+    Ok(CommandOutcome::wait(BENCH_TIMEOUT, async |mut cx| {
         let (peak_bytes, costs) = job.await?;
         cx.show(|report| {
             let mut table =

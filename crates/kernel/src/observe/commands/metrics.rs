@@ -1,6 +1,6 @@
 //! `observe`: all that is measured.
 
-use crate::observe::metrics::{Exposition, Format, Kept, Samples};
+use crate::observe::metrics::{Exposition, ExpositionFormat, MetricsSnapshot, SampleValue};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use rayos_base::report::{Report, Value};
@@ -9,42 +9,42 @@ use rayos_base::time::Instant;
 const OPEN_METRICS: &str = "openmetrics";
 const PROMETHEUS: &str = "prometheus";
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Observe,
     "observe",
     "show what is measured, for people and for Prometheus",
     "GET /metrics shows the same as observe export.",
     actions! {
         "status" [] "show how many measurements there are, and what collecting them costs",
-            LOOK, look(status);
-        "metrics" [optional("WORD", Word::Text)]
-            "list measurements, or those whose names contain WORD", LOOK, look(metrics);
-        "export" [optional("FORMAT", Word::Keyword(&[OPEN_METRICS, PROMETHEUS]))]
-            "write all measurements in a format that monitoring systems read", LOOK, look(export);
+            READ_ONLY, read_only(status);
+        "metrics" [optional("WORD", ArgumentKind::Text)]
+            "list measurements, or those whose names contain WORD", READ_ONLY, read_only(metrics);
+        "export" [optional("FORMAT", ArgumentKind::Keyword(&[OPEN_METRICS, PROMETHEUS]))]
+            "write all measurements in a format that monitoring systems read", READ_ONLY, read_only(export);
     },
 )];
 
 /// `/metrics`, for whoever understands both.
-pub const OPEN_ROUTE: Route = Route {
+pub const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
     path: "/metrics",
     line: "observe export openmetrics | text",
     content_type: "application/openmetrics-text; version=1.0.0; charset=utf-8",
 };
 
-pub const PLAIN_ROUTE: Route = Route {
+pub const PROMETHEUS_ROUTE: CommandRoute = CommandRoute {
     line: "observe export prometheus | text",
     content_type: "text/plain; version=0.0.4; charset=utf-8",
-    ..OPEN_ROUTE
+    ..OPENMETRICS_ROUTE
 };
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    around.visit_measurements(&mut |_| {});
-    let collecting = around.collecting();
-    let uptime = around.now().since(Instant::ZERO);
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    cx.visit_measurements(&mut |_| {});
+    let collecting = cx.collection_stats();
+    let uptime = cx.now().since(Instant::ZERO);
     report
         .fields("measurements")
         .count("measurements", collecting.measurements)
-        .count("collected", collecting.times)
+        .count("collected", collecting.collections)
         .value("last_took_ns", collecting.last)
         .value("longest_ns", collecting.longest)
         .value("spent_ns", collecting.spent)
@@ -58,25 +58,25 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn metrics(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let samples = Samples::collect(around, call.text(0).unwrap_or_default());
+fn metrics(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let samples = MetricsSnapshot::collect(cx, call.text(0).unwrap_or_default());
     for sample in &samples.all {
-        if let Kept::Count(value) | Kept::Level(value) = sample.value {
-            let mut table = report.table_again("counts and levels", columns![name labels value]);
+        if let SampleValue::Counter(value) | SampleValue::Gauge(value) = sample.value {
+            let mut table = report.continue_table("counts and levels", columns![name labels value]);
             table.row(cells! { sample.name, samples.labels_of(sample), value });
         }
     }
     for sample in &samples.all {
-        if let Kept::Spent(value) | Kept::Lasts(value) = sample.value {
-            let mut table = report.table_again("times", columns![name labels value_ns]);
+        if let SampleValue::TimeCounter(value) | SampleValue::TimeGauge(value) = sample.value {
+            let mut table = report.continue_table("times", columns![name labels value_ns]);
             table.row(cells! { sample.name, samples.labels_of(sample), value });
         }
     }
     for sample in &samples.all {
-        if let Kept::Times(times) = &sample.value {
+        if let SampleValue::Histogram(times) = &sample.value {
             let columns = columns![name labels count p50_ns p99_ns longest_ns];
             let (p50, p99) = (times.per_mille(500), times.per_mille(990));
-            report.table_again("latencies", columns).row(cells! {
+            report.continue_table("latencies", columns).row(cells! {
                 sample.name, samples.labels_of(sample), times.count(), p50, p99, times.longest()
             });
         }
@@ -84,12 +84,12 @@ fn metrics(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn export(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    report.text_later(Box::new(Exposition {
-        samples: Samples::collect(around, ""),
+fn export(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    report.lazy_text(Box::new(Exposition {
+        samples: MetricsSnapshot::collect(cx, ""),
         format: match call.text(0) {
-            Some(PROMETHEUS) => Format::Plain,
-            _ => Format::OpenMetrics,
+            Some(PROMETHEUS) => ExpositionFormat::Prometheus,
+            _ => ExpositionFormat::OpenMetrics,
         },
     }));
     Ok(())

@@ -23,9 +23,9 @@ pub mod uptime;
 pub mod version;
 
 use super::tracing;
-use crate::subsystem::Rows;
+use crate::subsystem::CommandTable;
 
-pub const ROWS: &[Rows] = &[
+pub const ROWS: &[CommandTable] = &[
     status::ROWS,
     metrics::ROWS,
     version::ROWS,

@@ -10,11 +10,11 @@ use rayos_base::time::Duration;
 use rayos_block::overwrite;
 
 const DRAIN: &str = "drain";
-const DRAIN_WITHIN: Duration = Duration::from_secs(300);
-const HOW: Argument = optional("HOW", Word::Keyword(&[DRAIN, overwrite::FORCE]));
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
+const HOW: Argument = optional("HOW", ArgumentKind::Keyword(&[DRAIN, overwrite::FORCE]));
 const NOTE: &str = "Add drain to move scheduled containers to other nodes first. Add force to do without that, or if the cluster would lose its majority.";
 
-pub const ROWS: Rows = &[
+pub const ROWS: CommandTable = &[
     command(
         Group::Machine,
         "reboot",
@@ -31,47 +31,51 @@ pub const ROWS: Rows = &[
     ),
 ];
 
-fn reboot(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    switch((PowerAction::Reboot, "rebooting"), call, around, report)
+fn reboot(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    switch((PowerAction::Reboot, "rebooting"), call, cx, report)
 }
 
-fn power_off(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    switch(
-        (PowerAction::PowerOff, "powering off"),
-        call,
-        around,
-        report,
-    )
+fn power_off(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    switch((PowerAction::PowerOff, "powering off"), call, cx, report)
 }
 
 fn switch(
-    (action, doing): (PowerAction, &'static str),
+    (action, message): (PowerAction, &'static str),
     call: &Call<'_>,
-    around: &Around,
+    kernel: &KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
-    let check_majority = |around: &Around| around.get::<Database>().check_absence(around.now());
+) -> Result<CommandOutcome, Failure> {
+    let check_majority =
+        |kernel: &KernelContext| kernel.get::<Database>().check_safe_to_stop(kernel.now());
     if call.text(0) != Some(overwrite::FORCE) {
-        check_majority(around)?;
+        check_majority(kernel)?;
     }
-    match (call.text(0), schedule::movable_count(around)) {
+    match (call.text(0), schedule::movable_count(kernel)) {
         (None, 1..) => Err(
             "this node runs scheduled containers; add drain to migrate or replace them first, or force".into(),
         ),
-        (Some(DRAIN), _) if schedule::has_replicas_here(around) => Ok(Then::Wait(Task::new(
-            DRAIN_WITHIN,
-            Purpose::Power(action),
+        (Some(DRAIN), _) if schedule::has_replicas_here(kernel) => Ok(CommandOutcome::Wait(Task::new(
+            DRAIN_TIMEOUT,
+            TaskPurpose::Power(action),
             async move |mut cx| {
                 schedule::drain_this_node(&mut cx).await?;
-                cx.with(|around, _| check_majority(around))?;
-                cx.say(format_args!("{doing}"));
+                cx.with(|kernel, _| check_majority(kernel))?;
+                cx.print_line(format_args!("{message}"));
                 Ok(())
             },
         ))),
         _ => {
-            report.text("").line(doing);
-            Ok(Then::Last(Box::new(move |around| {
-                around.want_power(action)
+            report.text("").line(message);
+            Ok(CommandOutcome::AfterOutput(Box::new(move |kernel| {
+                kernel.request_power(action)
             })))
         }
     }

@@ -3,33 +3,33 @@
 use crate::subsystem::*;
 use alloc::collections::VecDeque;
 use rayos_base::digest::{Digest, sha256};
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::machine::{SelfTest, SelfTestError};
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::time::Duration;
 
-const WAKE_UP_COUNT: Word = Word::Number {
-    least: 1,
-    most: WAKE_UPS_MAX,
+const WAKE_UP_COUNT: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: WAKE_UPS_MAX,
 };
-const PREEMPTION_SECONDS: Word = Word::Number {
-    least: 1,
-    most: PREEMPTION_SECONDS_MAX,
-};
-
-const JOB_SECONDS: Word = Word::Number {
-    least: 1,
-    most: JOB_SECONDS_MAX,
+const PREEMPTION_SECONDS: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: PREEMPTION_SECONDS_MAX,
 };
 
-pub const ROWS: Rows = &[command(
+const JOB_SECONDS: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: JOB_SECONDS_MAX,
+};
+
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "selftest",
     "test the running machine",
     "Tests run in the background, one at a time, except jobs. COUNT defaults to 1000, SECONDS to 10.",
     actions! {
-        "status" [] "show the progress of the last test", LOOK, look(status);
+        "status" [] "show the progress of the last test", READ_ONLY, read_only(status);
         "exceptions" [] "raise every exception and recover from it", ADMINISTER, change(exceptions);
         "wakeups" [optional("COUNT", WAKE_UP_COUNT)]
             "send wake-ups between cores and count lost ones", ADMINISTER, change(wake_ups);
@@ -49,13 +49,13 @@ const JOB_SECONDS_MAX: u64 = 50;
 const JOB_SECONDS_DEFAULT: u64 = 10;
 /// About what hashing `JOB_ROUNDS` digests takes.
 const JOB_COST: Duration = Duration::from_millis(50);
-const JOB: Order = Order::usual(JOB_COST);
-const PATIENCE_SECONDS: u64 = 60;
+const JOB: JobOptions = JobOptions::normal(JOB_COST);
+const TIMEOUT_SECONDS: u64 = 60;
 const JOB_ROUNDS: usize = 50_000;
 
 /// How far the test that was started last has come.
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let view = around.machine.self_test();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let view = cx.machine.self_test();
     let name = match view.name {
         "" => Value::Text("none"),
         name => name.into(),
@@ -72,45 +72,65 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn exceptions(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    start(SelfTest::Exceptions, around, report)
+fn exceptions(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    start(SelfTest::Exceptions, cx, report)
 }
 
-fn wake_ups(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn wake_ups(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let count = call.number(0).unwrap_or(WAKE_UPS_DEFAULT);
-    start(SelfTest::WakeUps { count }, around, report)
+    start(SelfTest::WakeUps { count }, cx, report)
 }
 
-fn preemption(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn preemption(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let seconds = call.number(0).unwrap_or(PREEMPTION_SECONDS_DEFAULT);
-    start(SelfTest::Preemption { seconds }, around, report)
+    start(SelfTest::Preemption { seconds }, cx, report)
 }
 
-fn start(test: SelfTest, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let started = around.machine.start_self_test(test);
+fn start(
+    test: SelfTest,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let started = cx.machine.start_self_test(test);
     started.map_err(SelfTestError::reason)?;
     report.text("").line("started; see selftest status");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// A job more than cores, so that none of them waits for the next one.
-fn jobs(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn jobs(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let seconds = call.number(0).unwrap_or(JOB_SECONDS_DEFAULT);
-    let end = around.now() + Duration::from_secs(seconds);
-    let limit = Duration::from_secs(seconds + PATIENCE_SECONDS);
-    let count = around.cpu().cores.len();
-    let mut answers = VecDeque::with_capacity(count);
-    Ok(Then::wait(limit, async move |mut cx| {
+    let end = kernel.now() + Duration::from_secs(seconds);
+    let limit = Duration::from_secs(seconds + TIMEOUT_SECONDS);
+    let count = kernel.cpu().cores.len();
+    let mut pending = VecDeque::with_capacity(count);
+    Ok(CommandOutcome::wait(limit, async move |mut cx| {
         let (mut passed, mut failed) = (0_u64, 0_u64);
         let mut expected = None;
         loop {
-            while answers.len() < count && cx.with(|around, _| around.now()) < end {
-                answers.push_back(cx.with(|around, _| around.start_job(JOB, hash_often))?);
+            while pending.len() < count && cx.with(|kernel, _| kernel.now()) < end {
+                pending.push_back(cx.with(|kernel, _| kernel.start_job(JOB, hash_often))?);
             }
-            let Some(answer) = answers.pop_front() else {
+            let Some(job) = pending.pop_front() else {
                 break;
             };
-            match answer.await {
+            match job.await {
                 Ok(digest) if digest == *expected.get_or_insert(digest) => passed += 1,
                 _ => failed += 1,
             }

@@ -9,7 +9,7 @@ use crate::net::network::Network;
 use crate::net::view::NetworkView;
 use crate::observe::Observer;
 use crate::observe::monitor::add_firing;
-use crate::observe::refusals::Plain;
+use crate::observe::rejections::LimitName;
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::*;
@@ -21,48 +21,48 @@ use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Observe,
     "status",
     "show the state of the system, missing devices and full tables",
     "A table is near its limit when 80 % of it is or was in use, or when it was full.",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
 /// A share from which on a bounded thing is near its limit.
 const NEAR_PERCENT: u64 = 80;
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    add_system(around, report);
-    if let Some(panic) = &around.boot().last_panic {
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    add_system(cx, report);
+    if let Some(panic) = &cx.boot().last_panic {
         panic.show(report);
     }
-    add_firing(around, report);
-    add_warnings(around, report);
-    add_refusals(around, report);
-    add_consoles(around, report);
-    add_missing(around, report);
-    add_problems(around, report);
-    add_phases(around, report);
-    add_near_limit(around, report);
+    add_firing(cx, report);
+    add_warnings(cx, report);
+    add_rejections(cx, report);
+    add_consoles(cx, report);
+    add_missing(cx, report);
+    add_problems(cx, report);
+    add_phases(cx, report);
+    add_near_limit(cx, report);
     Ok(())
 }
 
-fn add_system(around: &Around, report: &mut Report) {
-    let uptime = around.now().since(Instant::ZERO);
-    let tick = &around.tick;
+fn add_system(cx: &KernelContext, report: &mut Report) {
+    let uptime = cx.now().since(Instant::ZERO);
+    let tick = &cx.tick;
     let (ready_at, ticks, overruns) = (tick.ready_at, tick.ticks, tick.overruns());
-    let path = around.boot().path;
-    let cpu = around.cpu();
+    let path = cx.boot().path;
+    let cpu = cx.cpu();
     let online = cpu.cores.iter().filter(|core| core.is_online).count();
     let present = cpu.cores_present;
-    let memory = around.memory();
+    let memory = cx.memory();
     let (total, free) = (memory.total_bytes, memory.free_bytes);
-    let threads = around.threads().threads.len();
-    let entropy = Vec::from_iter(around.rng.sources().iter().map(|source| source.name()));
-    let measured = around.get::<Security>().measured.state_name();
-    let address = address(around.get::<Network>().view());
-    let disk = match around.get::<Storage>().home.layout() {
+    let threads = cx.threads().threads.len();
+    let entropy = Vec::from_iter(cx.rng.sources().iter().map(|source| source.name()));
+    let measured = cx.get::<Security>().measured.state_name();
+    let address = address(cx.get::<Network>().view());
+    let disk = match cx.get::<Storage>().system_disk.layout() {
         Some(layout) => Text::<16>::format(format_args!("disk{}", layout.exchange.disk)),
         None => Text::format(format_args!("none in use")),
     };
@@ -87,11 +87,11 @@ fn add_system(around: &Around, report: &mut Report) {
 
 /// The first address at which others reach the kernel.
 fn address(network: NetworkView<'_>) -> Text<24> {
-    let is_outside = |index: usize, tenant: Tenant| index != LOOPBACK && tenant == Tenant::KERNEL;
+    let is_external = |index: usize, tenant: Tenant| index != LOOPBACK && tenant == Tenant::KERNEL;
     let mut interfaces = network.interfaces();
-    let address = interfaces.find_map(|(index, known)| {
-        let address = known.ipv4.first();
-        address.filter(|_| is_outside(index, known.tenant))
+    let address = interfaces.find_map(|(index, interface)| {
+        let address = interface.ipv4.first();
+        address.filter(|_| is_external(index, interface.tenant))
     });
     match address {
         Some(address) => Text::format(format_args!("{address}")),
@@ -100,27 +100,27 @@ fn address(network: NetworkView<'_>) -> Text<24> {
 }
 
 /// Only when there is something to see.
-fn add_refusals(around: &Around, report: &mut Report) {
-    let mut refusals = around.get::<Observer>().refusals.iter().peekable();
-    if refusals.peek().is_none() {
+fn add_rejections(cx: &KernelContext, report: &mut Report) {
+    let mut rejections = cx.get::<Observer>().rejections.iter().peekable();
+    if rejections.peek().is_none() {
         return;
     }
     let columns = columns![what limit refused first_at_ns last_at_ns see];
     let mut table = report.table("refused because a limit was reached", columns);
-    for refusal in refusals {
+    for rejection in rejections {
         table.row(cells! {
-            format_args!("{}", Plain(refusal.usage.name)), refusal.usage.capacity, refusal.count,
-            refusal.first_at, refusal.last_at, refusal.see()
+            format_args!("{}", LimitName(rejection.usage.name)), rejection.usage.capacity, rejection.count,
+            rejection.first_at, rejection.last_at, rejection.detail_command()
         });
     }
 }
 
-fn add_consoles(around: &Around, report: &mut Report) {
+fn add_consoles(cx: &KernelContext, report: &mut Report) {
     let mut table = report.table(
         "consoles",
         columns![name shell received_bytes sent_bytes dropped_bytes line_errors],
     );
-    for (console, mode) in around.seen.consoles.iter().zip(&around.seen.modes) {
+    for (console, mode) in cx.snapshot.consoles.iter().zip(&cx.snapshot.modes) {
         let Some(console) = console else {
             continue;
         };
@@ -139,15 +139,13 @@ const fn mode_name(mode: ShellMode) -> &'static str {
     }
 }
 
-fn add_warnings(around: &Around, report: &mut Report) {
+fn add_warnings(cx: &KernelContext, report: &mut Report) {
     let mut warnings = Vec::<[String; 2]>::new();
     let mut add = |see: &str, text: core::fmt::Arguments<'_>| {
         warnings.push([see.into(), alloc::fmt::format(text)]);
     };
-    around
-        .subsystems()
-        .for_each(|it| it.visit_warnings(&mut add));
-    for name in crate::cluster::objects::zero_access_keys(around) {
+    cx.subsystems().for_each(|it| it.visit_warnings(&mut add));
+    for name in crate::cluster::objects::zero_access_keys(cx) {
         let text =
             format_args!("the secret of S3 key {name} is all zeros; revoke it and grant it again");
         add("diststore keys", text);
@@ -160,72 +158,75 @@ fn add_warnings(around: &Around, report: &mut Report) {
     }
 }
 
-fn add_missing(around: &Around, report: &mut Report) {
+fn add_missing(cx: &KernelContext, report: &mut Report) {
     let mut table = report.table("missing", &["what", "reason"]);
-    let devices = around.devices();
-    for (what, reason) in around
+    let devices = cx.devices();
+    for (what, reason) in cx
         .boot()
         .missing
         .iter()
-        .filter(|it| !devices.make_up_for(it.0))
+        .filter(|it| !devices.provides(it.0))
     {
         table.row(&[(*what).into(), (*reason).into()]);
     }
-    let storage = around.get::<Storage>();
+    let storage = cx.get::<Storage>();
     crate::storage::commands::logs::visit_problems(storage, &mut |what, reason| {
         table.row(&[what.into(), Value::Format(reason)]);
     });
     storage.volumes.visit_problems(&mut |what, reason| {
         table.row(&[what.into(), reason.into()]);
     });
-    for (shard, error) in around.get::<Database>().stopped_replicas() {
+    for (shard, error) in cx.get::<Database>().stopped_replicas() {
         let reason = format_args!("shard {shard} has stopped: {error}");
         table.row(&["replicated data".into(), reason.into()]);
     }
-    if let Some(problem) = around.get::<Notary>().problem() {
+    if let Some(problem) = cx.get::<Notary>().problem() {
         table.row(&["ledger".into(), problem.into()]);
     }
-    if let Some(problem) = around.get::<Database>().problem() {
+    if let Some(problem) = cx.get::<Database>().problem() {
         table.row(&["replicated data".into(), problem.into()]);
     }
 
-    for device in devices.devices.iter().filter(|device| device.is_missed) {
-        let what = format_args!("{} {}", device.what, device.address);
+    for device in devices.devices.iter().filter(|device| device.needs_driver) {
+        let what = format_args!("{} {}", device.description, device.address);
         table.row(&[what.into(), device.reason.as_str().into()]);
     }
     for unit in devices.units.iter().filter(|unit| unit.state == "failed") {
-        let what = format_args!("{} {} port {}", unit.what, unit.controller, unit.port);
+        let what = format_args!(
+            "{} {} port {}",
+            unit.description, unit.controller, unit.port
+        );
         table.row(&[what.into(), unit.reason.as_str().into()]);
     }
 }
 
-fn add_problems(around: &Around, report: &mut Report) {
-    let config = &around.boot().config;
+fn add_problems(cx: &KernelContext, report: &mut Report) {
+    let config = &cx.boot().config;
     let mut table = report.table("configuration problems", &["word", "reason"]);
     for problem in &config.problems {
         table.row(&[problem.word.as_str().into(), problem.reason.into()]);
     }
-    if config.problems_more > 0 {
-        let more = format_args!("and {} more", config.problems_more);
+    if config.problems_dropped > 0 {
+        let more = format_args!("and {} more", config.problems_dropped);
         table.row(&[more.into(), Value::Unknown]);
     }
 }
 
-fn add_phases(around: &Around, report: &mut Report) {
+fn add_phases(cx: &KernelContext, report: &mut Report) {
     let mut table = report.table("tick", &["phase", "budget_ns", "longest_ns", "overruns"]);
-    for phase in &around.tick.phases {
+    for phase in &cx.tick.phases {
         table.row(cells! { phase.name, phase.budget, phase.longest, phase.overruns });
     }
 }
 
-fn add_near_limit(around: &Around, report: &mut Report) {
+fn add_near_limit(cx: &KernelContext, report: &mut Report) {
     let mut table = report.table(
         "near their limit",
         columns![name used high_water capacity high_water_ratio refused],
     );
-    let usages = around.usages();
+    let usages = cx.usages();
     for usage in &usages {
-        if usage.is_near(NEAR_PERCENT) {
+        if usage.is_near_limit(NEAR_PERCENT) {
             table.row(cells! {
                 usage.name, usage.used, usage.high_water, usage.capacity,
                 Value::Ratio { of: usage.highest(), to: usage.capacity }, usage.refused

@@ -3,15 +3,15 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "threads",
     "show the threads with their state, CPU time and stacks",
     "",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "threads",
         columns![
@@ -19,7 +19,7 @@ fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure
             stack_high_water_bytes
         ],
     );
-    for thread in &around.threads().threads {
+    for thread in &cx.threads().threads {
         table.row(cells! {
             thread.id, thread.name.as_str(), thread.state, thread.priority, thread.core,
             thread.is_pinned, thread.run_time, thread.switches, thread.stack_bytes,

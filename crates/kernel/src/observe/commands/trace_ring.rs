@@ -4,28 +4,32 @@ use crate::subsystem::*;
 use rayos_base::limits::TRACE_EVENTS_MAX;
 use rayos_base::report::Report;
 
-const EVENT_COUNT: Word = Word::Number {
-    least: 1,
-    most: TRACE_EVENTS_MAX as u64,
+const EVENT_COUNT: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: TRACE_EVENTS_MAX as u64,
 };
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Observe,
     "trace-ring",
     "show the newest events of the trace ring",
     "COUNT defaults to 32.",
-    &[only(&[optional("COUNT", EVENT_COUNT)], LOOK, look(run))],
+    &[only(
+        &[optional("COUNT", EVENT_COUNT)],
+        READ_ONLY,
+        read_only(run),
+    )],
 )];
 
 const COUNT_DEFAULT: u64 = 32;
 
-fn run(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn run(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let count = call.number(0).unwrap_or(COUNT_DEFAULT);
     let mut table = report.table(
         "events",
         &["number", "at_ns", "core", "kind", "first", "second"],
     );
-    for event in around.trace().tail(count as usize) {
+    for event in cx.trace().tail(count as usize) {
         table.row(cells! {
             event.number, event.at, event.core, event.kind.name(), event.first, event.second
         });

@@ -5,24 +5,24 @@ use rayos_base::report::Report;
 use rayos_base::time::Instant;
 use rayos_base::wall_time::WallTime;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "uptime",
     "show how long the kernel has been running",
     "",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let tick = &around.tick;
-    let started = around.clock.at(Instant::ZERO);
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let tick = &cx.tick;
+    let started = cx.clock.at(Instant::ZERO);
     let started = started.map(WallTime::text);
     report
         .fields("uptime")
         .value("started", started.as_deref())
-        .value("uptime_ns", around.now().as_nanos())
+        .value("uptime_ns", cx.now().as_nanos())
         .value("ready_at_ns", tick.ready_at)
-        .text("boot", around.boot().path)
+        .text("boot", cx.boot().path)
         .count("ticks", tick.ticks);
     Ok(())
 }

@@ -3,17 +3,17 @@
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Machine,
     "version",
     "show the version and how the kernel was built",
     "",
-    &[only(&[], LOOK, look(run))],
+    &[only(&[], READ_ONLY, read_only(run))],
 )];
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut fields = report.fields("version");
     fields
         .text("version", VERSION)
@@ -21,13 +21,13 @@ fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure
         .value("rustc", known(env!("RAYOS_BUILD_RUSTC")))
         .value("profile", known(env!("RAYOS_BUILD_PROFILE")))
         .value("target", known(env!("RAYOS_BUILD_TARGET")));
-    if let Some(name) = &around.boot().config.name {
+    if let Some(name) = &cx.boot().config.name {
         fields.text("name", name);
     }
     Ok(())
 }
 
 /// The build leaves empty what it could not find out.
-fn known(fact: &'static str) -> Option<&'static str> {
-    (!fact.is_empty()).then_some(fact)
+fn known(value: &'static str) -> Option<&'static str> {
+    (!value.is_empty()).then_some(value)
 }

@@ -2,64 +2,72 @@
 
 use super::Exporter;
 use super::spans::parse_url;
-use super::syslog::{Target, ends};
+use super::syslog::{SyslogTarget, end_cursor};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[
-    more(
+pub const ROWS: CommandTable = &[
+    extend_command(
         "log",
         actions! {
-            "syslog" [required("SERVER", Word::Text)]
+            "syslog" [required("SERVER", ArgumentKind::Text)]
                 "send records to a syslog server, as in syslog 10.0.0.3,warn,audit=info; off stops it",
                 ADMINISTER, change(syslog);
         },
     ),
-    more(
+    extend_command(
         "trace",
         actions! {
-            "export" [optional("URL", Word::Text)]
+            "export" [optional("URL", ArgumentKind::Text)]
                 "send spans to an OpenTelemetry collector, as in export http://10.0.0.3:4318; off stops it",
                 ADMINISTER, change(export);
         },
     ),
 ];
 
-fn refused(word: &str, reason: &str) -> Failure {
+fn invalid(word: &str, reason: &str) -> Failure {
     Failure::malformed(format_args!("\"{}\": {reason}", shown(word)))
 }
 
-fn syslog(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn syslog(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
     let target = match word {
         "off" => None,
-        _ => Some(Target::parse(word).map_err(|reason| refused(word, reason))?),
+        _ => Some(SyslogTarget::parse(word).map_err(|reason| invalid(word, reason))?),
     };
     let mut lines = report.text("");
     match &target {
         Some(target) => lines.line(format_args!("new records are sent to {target}")),
         None => lines.line("records are not sent any more"),
     };
-    let ends = ends(around);
-    around.get_mut::<Exporter>().syslog.set(target, ends);
-    Ok(Then::Done)
+    let cursor = end_cursor(cx);
+    cx.get_mut::<Exporter>().syslog.set(target, cursor);
+    Ok(CommandOutcome::Done)
 }
 
-fn export(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn export(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let Some(word) = call.text(0) else {
-        around.get::<Exporter>().spans.show(report);
-        return Ok(Then::Done);
+        cx.get::<Exporter>().spans.show(report);
+        return Ok(CommandOutcome::Done);
     };
     let url = match word {
         "off" => None,
-        _ => Some(parse_url(word).map_err(|reason| refused(word, reason))?),
+        _ => Some(parse_url(word).map_err(|reason| invalid(word, reason))?),
     };
     let mut lines = report.text("");
     match &url {
         Some(url) => lines.line(format_args!("new spans are sent to {url}")),
         None => lines.line("spans are not sent any more"),
     };
-    let next = around.spans.written();
-    around.get_mut::<Exporter>().spans.set_url(url, next);
-    Ok(Then::Done)
+    let next = cx.spans.written();
+    cx.get_mut::<Exporter>().spans.set_url(url, next);
+    Ok(CommandOutcome::Done)
 }

@@ -11,17 +11,17 @@ pub mod syslog;
 #[cfg(test)]
 mod tests;
 
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::Visit;
 use rayos_base::time::Instant;
 use spans::SpanExport;
-use syslog::{Syslog, Target};
+use syslog::{Syslog, SyslogTarget};
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    ..Entry::of(new)
+    ..SubsystemEntry::of(new)
 };
 
 #[derive(Default)]
@@ -30,11 +30,11 @@ pub struct Exporter {
     pub spans: SpanExport,
 }
 
-fn new(around: &mut Around) -> Box<dyn Subsystem> {
+fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let mut exporter = Box::<Exporter>::default();
-    let config = &around.boot().config;
-    let warn = |key, reason| around.note(Level::Warn, "export", format_args!("{key}: {reason}"));
-    match config.syslog.as_deref().map(Target::parse) {
+    let config = &cx.boot().config;
+    let warn = |key, reason| cx.write_log(Level::Warn, "export", format_args!("{key}: {reason}"));
+    match config.syslog.as_deref().map(SyslogTarget::parse) {
         // What was logged before there was a network is sent, too.
         Some(Ok(target)) => exporter.syslog.set(Some(target), (0, 0)),
         Some(Err(reason)) => warn("syslog", reason),
@@ -49,24 +49,21 @@ fn new(around: &mut Around) -> Box<dyn Subsystem> {
 }
 
 impl Subsystem for Exporter {
-    fn step(&mut self, around: &mut Around) {
-        self.syslog.step(around);
-        self.spans.step(around);
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.syslog.step(cx);
+        self.spans.step(cx);
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        let deadlines = [
-            self.syslog.next_deadline(around),
-            self.spans.next_deadline(around),
-        ];
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        let deadlines = [self.syslog.next_deadline(cx), self.spans.next_deadline(cx)];
         deadlines.into_iter().flatten().min()
     }
 
-    fn is_at_rest(&self, around: &Around) -> bool {
-        self.next_deadline(around).is_none()
+    fn is_idle(&self, cx: &KernelContext) -> bool {
+        self.next_deadline(cx).is_none()
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         self.syslog.counters.visit(&[], visit);
         self.spans.counters.visit(&[], visit);
     }

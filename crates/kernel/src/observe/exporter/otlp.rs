@@ -6,7 +6,7 @@
 use crate::observe::commands::version::VERSION;
 use crate::observe::protobuf::Writer;
 use rayos_base::fixed::Full;
-use rayos_base::span::{Kind, Span, Value};
+use rayos_base::span::{AttributeValue, Span, SpanKind};
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
 
@@ -47,9 +47,9 @@ fn write_span(out: &mut Writer<'_>, clock: &WallClock, span: &Span) -> Result<()
         }
         out.text(5, span.name)?;
         let kind = match span.kind {
-            Kind::Internal => 1,
-            Kind::Server => 2,
-            Kind::Client => 3,
+            SpanKind::Internal => 1,
+            SpanKind::Server => 2,
+            SpanKind::Client => 3,
         };
         out.uint(6, kind)?;
         out.fixed64(7, nanos(span.start))?;
@@ -80,12 +80,17 @@ fn write_span(out: &mut Writer<'_>, clock: &WallClock, span: &Span) -> Result<()
     })
 }
 
-fn attribute(out: &mut Writer<'_>, field: u32, key: &str, value: &Value) -> Result<(), Full> {
+fn attribute(
+    out: &mut Writer<'_>,
+    field: u32,
+    key: &str,
+    value: &AttributeValue,
+) -> Result<(), Full> {
     out.message(field, |out| {
         out.text(1, key)?;
         out.message(2, |out| match value {
-            Value::Text(text) => out.text(1, text),
-            Value::Number(number) => out.uint(3, *number),
+            AttributeValue::Text(text) => out.text(1, text),
+            AttributeValue::Number(number) => out.uint(3, *number),
         })
     })
 }

@@ -4,22 +4,22 @@
 //! those that were dropped.
 
 use super::otlp;
-use crate::clients::courier::{Courier, Fate};
+use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::observe::protobuf::Writer;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::vec;
 use rayos_base::fixed::Text;
 use rayos_base::report::Report;
-use rayos_base::span::Spans;
+use rayos_base::span::SpanRecorder;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
-use rayos_http::{Posted, Url};
+use rayos_http::{PostBody, Url};
 
 const PATH: &str = "/v1/traces";
 /// Spans wait so long for others, unless there are enough for a batch.
-const PATIENCE: Duration = Duration::from_secs(5);
+const BATCH_DELAY: Duration = Duration::from_secs(5);
 const BATCH_SPANS: u64 = 256;
 /// Room for a batch of usual spans; if they are larger, a batch has fewer.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -41,12 +41,12 @@ counters! {
 #[derive(Default)]
 pub struct SpanExport {
     url: Option<Url>,
-    courier: Courier,
+    sender: HttpDelivery,
     pub counters: SpanCounters,
     /// The number of the next span.
     next: u64,
     /// Behind those that are on their way.
-    posted: Option<u64>,
+    in_flight_end: Option<u64>,
     /// When those that wait are sent, few or not.
     due: Option<Instant>,
 }
@@ -65,56 +65,56 @@ impl SpanExport {
         *self = Self {
             url,
             next,
-            courier: Courier::strict(),
+            sender: HttpDelivery::strict(),
             counters: self.counters.clone(),
             ..Self::default()
         };
     }
 
-    pub fn step(&mut self, around: &mut Around) {
-        let now = around.now();
-        if let Some(fate) = self.courier.take_fate(now) {
-            self.on_fate(fate);
+    pub fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        if let Some(outcome) = self.sender.take_outcome(now) {
+            self.on_outcome(outcome);
         }
-        if self.url.is_none() || !self.is_due(now, around.spans.written()) {
+        if self.url.is_none() || !self.is_due(now, cx.spans.written()) {
             return;
         }
         // A collector has no use for spans of 1970.
-        if around.clock.at(now).is_none() {
-            self.courier.problem = Text::cut_from("the time is unknown; see date");
-            self.due = Some(now + PATIENCE);
+        if cx.clock.at(now).is_none() {
+            self.sender.last_error = Text::truncated("the time is unknown; see date");
+            self.due = Some(now + BATCH_DELAY);
             return;
         }
         let mut body = vec![0; BATCH_BYTES];
-        let instance = instance(around);
-        let bytes = self.begin(&around.spans, &around.clock, &instance, &mut body);
+        let instance = instance(cx);
+        let bytes = self.begin_batch(&cx.spans, &cx.clock, &instance, &mut body);
         body.truncate(bytes);
-        let posted = Posted {
+        let request = PostBody {
             content_type: "application/x-protobuf",
             body: body.into(),
         };
         if let Some(url) = &self.url
-            && let Some(fate) = self.courier.post(around, url, posted)
+            && let Some(outcome) = self.sender.post(cx, url, request)
         {
-            self.on_fate(fate);
+            self.on_outcome(outcome);
         }
     }
 
     /// Is there something to send that has waited long enough, and may it be sent?
     fn is_due(&mut self, now: Instant, written: u64) -> bool {
         let waiting = written - self.next;
-        if waiting == 0 || self.posted.is_some() {
+        if waiting == 0 || self.in_flight_end.is_some() {
             self.due = None;
             return false;
         }
-        let due = *self.due.get_or_insert(now + PATIENCE);
-        (now >= due || waiting >= BATCH_SPANS) && self.courier.may_post(now)
+        let due = *self.due.get_or_insert(now + BATCH_DELAY);
+        (now >= due || waiting >= BATCH_SPANS) && self.sender.may_post(now)
     }
 
     /// Writes the next batch, and says how many bytes it has.
-    fn begin(
+    fn begin_batch(
         &mut self,
-        spans: &Spans,
+        spans: &SpanRecorder,
         clock: &WallClock,
         instance: &str,
         body: &mut [u8],
@@ -127,18 +127,18 @@ impl SpanExport {
         let batch = waiting.take(BATCH_SPANS as usize);
         let written = otlp::write(&mut out, instance, clock, batch).unwrap_or(0);
         invariant!(written > 0, "not even one span fits a batch");
-        self.posted = Some(self.next + written as u64);
+        self.in_flight_end = Some(self.next + written as u64);
         out.written().len()
     }
 
-    fn on_fate(&mut self, fate: Fate) {
-        let Some(end) = self.posted.take() else {
+    fn on_outcome(&mut self, outcome: DeliveryOutcome) {
+        let Some(end) = self.in_flight_end.take() else {
             return;
         };
-        let counter = match fate {
-            Fate::Taken => &mut self.counters.delivered,
-            Fate::Refused => &mut self.counters.refused,
-            Fate::Returned => {
+        let counter = match outcome {
+            DeliveryOutcome::Accepted => &mut self.counters.delivered,
+            DeliveryOutcome::Rejected => &mut self.counters.refused,
+            DeliveryOutcome::Retry => {
                 self.counters.retried += 1;
                 return;
             }
@@ -147,10 +147,10 @@ impl SpanExport {
         self.next = end;
     }
 
-    pub fn next_deadline(&self, around: &Around) -> Option<Instant> {
+    pub fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         self.url.as_ref()?;
-        let has_more = self.posted.is_none() && self.next < around.spans.written();
-        let post = self.courier.next_deadline(has_more)?;
+        let has_more = self.in_flight_end.is_none() && self.next < cx.spans.written();
+        let post = self.sender.next_deadline(has_more)?;
         // A span that has just ended is seen in the next tick.
         Some(self.due.map_or(Instant::ZERO, |due| due.max(post)))
     }
@@ -162,18 +162,18 @@ impl SpanExport {
             None => fields.text("url", "none"),
         };
         fields.counters(&self.counters);
-        if !self.courier.problem.is_empty() {
-            fields.text("problem", &self.courier.problem);
+        if !self.sender.last_error.is_empty() {
+            fields.text("problem", &self.sender.last_error);
         }
     }
 }
 
 /// What tells this node from others.
-fn instance(around: &Around) -> Text<40> {
-    if let Some(node) = around.get::<Cluster>().node() {
+fn instance(cx: &KernelContext) -> Text<40> {
+    if let Some(node) = cx.get::<Cluster>().node() {
         return Text::format(format_args!("node-{node}"));
     }
-    let address = around.get::<Network>().view().first_address();
+    let address = cx.get::<Network>().view().first_address();
     address.map_or_else(Text::new, |(address, _)| {
         Text::format(format_args!("{address}"))
     })
@@ -182,46 +182,46 @@ fn instance(around: &Around) -> Text<40> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_base::span::{Context, SPANS_KEPT_MAX};
+    use rayos_base::span::{SPANS_KEPT_MAX, TraceContext};
     use rayos_base::wall_clock::TimeSource;
     use rayos_base::wall_time::WallTime;
 
     /// One a second, so that all are sampled.
-    fn end(spans: &mut Spans, count: u64) -> Instant {
+    fn end(spans: &mut SpanRecorder, count: u64) -> Instant {
         let header = b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let mut now = Instant::ZERO;
         for _ in 0..count {
             now = now + Duration::from_secs(1);
-            let open = spans.request(now, "GET", Context::parse(header));
+            let open = spans.request(now, "GET", TraceContext::parse(header));
             spans.end(now, open);
         }
         now
     }
 
-    fn begin(export: &mut SpanExport, spans: &Spans) -> u64 {
+    fn begin_batch(export: &mut SpanExport, spans: &SpanRecorder) -> u64 {
         let mut clock = WallClock::default();
         clock.set(Instant::ZERO, WallTime::EARLIEST, TimeSource::Rtc);
         let mut body = vec![0; BATCH_BYTES];
-        assert!(export.begin(spans, &clock, "node-1", &mut body) > 0);
-        export.posted.unwrap()
+        assert!(export.begin_batch(spans, &clock, "node-1", &mut body) > 0);
+        export.in_flight_end.unwrap()
     }
 
     #[test]
-    fn spans_go_out_in_batches_and_again_until_they_are_taken() {
-        let (mut export, mut spans) = (SpanExport::default(), Spans::new(1));
+    fn spans_are_batched_and_retried_until_accepted() {
+        let (mut export, mut spans) = (SpanExport::default(), SpanRecorder::new(1));
         let now = end(&mut spans, BATCH_SPANS + 2);
         assert!(export.is_due(now, spans.written()));
-        assert_eq!(begin(&mut export, &spans), BATCH_SPANS);
+        assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS);
         assert!(!export.is_due(now, spans.written()));
-        export.on_fate(Fate::Returned);
-        assert_eq!(begin(&mut export, &spans), BATCH_SPANS);
-        export.on_fate(Fate::Taken);
+        export.on_outcome(DeliveryOutcome::Retry);
+        assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS);
+        export.on_outcome(DeliveryOutcome::Accepted);
         // The last two wait for others for a while.
         assert!(!export.is_due(now, spans.written()));
-        assert!(export.is_due(now + PATIENCE, spans.written()));
-        assert_eq!(begin(&mut export, &spans), BATCH_SPANS + 2);
-        export.on_fate(Fate::Refused);
-        assert!(!export.is_due(now + PATIENCE, spans.written()));
+        assert!(export.is_due(now + BATCH_DELAY, spans.written()));
+        assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS + 2);
+        export.on_outcome(DeliveryOutcome::Rejected);
+        assert!(!export.is_due(now + BATCH_DELAY, spans.written()));
         let expected = SpanCounters {
             delivered: BATCH_SPANS,
             refused: 2,
@@ -232,10 +232,10 @@ mod tests {
     }
 
     #[test]
-    fn what_newer_spans_push_out_is_counted() {
-        let (mut export, mut spans) = (SpanExport::default(), Spans::new(1));
+    fn overwritten_spans_are_counted_as_dropped() {
+        let (mut export, mut spans) = (SpanExport::default(), SpanRecorder::new(1));
         end(&mut spans, SPANS_KEPT_MAX as u64 + 3);
-        assert_eq!(begin(&mut export, &spans), 3 + BATCH_SPANS);
+        assert_eq!(begin_batch(&mut export, &spans), 3 + BATCH_SPANS);
         assert_eq!(export.counters.dropped, 3);
     }
 }

@@ -1,7 +1,7 @@
 //! What other programs are told, as they read it.
 
 use super::spans::parse_url;
-use super::syslog::{Content, Message, Target};
+use super::syslog::{SyslogContent, SyslogMessage, SyslogTarget};
 use rayos_base::fixed::Text;
 use rayos_base::log::{Level, Record};
 use rayos_base::time::Instant;
@@ -9,11 +9,11 @@ use rayos_base::wall_time::WallTime;
 use std::string::ToString;
 
 fn line(record: &Record, time: Option<WallTime>) -> std::string::String {
-    let message = Message {
+    let message = SyslogMessage {
         time,
         host: "10.0.0.2",
         sequence: 6,
-        content: Content::Record(record),
+        content: SyslogContent::Record(record),
     };
     message.to_string()
 }
@@ -26,21 +26,21 @@ fn a_record_is_a_message_of_rfc_5424() {
         level: Level::Warn,
         source: "net",
         trace: None,
-        text: Text::cut_from("eth0: no carrier"),
+        text: Text::truncated("eth0: no carrier"),
     };
     let time = WallTime::from_nanos(WallTime::EARLIEST.as_nanos() + 1_500_000);
     assert_eq!(
         line(&record, Some(time)),
         "<4>1 2025-01-01T00:00:00.001500Z 10.0.0.2 rayos - net [meta sequenceId=\"7\"] eth0: no carrier"
     );
-    record.text = Text::cut_from("two\nlines\x1b[31m");
+    record.text = Text::truncated("two\nlines\x1b[31m");
     assert!(line(&record, None).ends_with("] two lines [31m"));
     assert!(line(&record, None).starts_with("<4>1 - 10.0.0.2 "));
 }
 
 #[test]
 fn a_syslog_server_is_an_address_or_a_name_with_levels() {
-    let shown = |text| Target::parse(text).map(|target| target.to_string());
+    let shown = |text| SyslogTarget::parse(text).map(|target| target.to_string());
     for (text, target) in [
         ("10.0.0.3", "10.0.0.3:514 (levels: info)"),
         ("fd00::3", "[fd00::3]:514 (levels: info)"),

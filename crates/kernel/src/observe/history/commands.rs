@@ -1,30 +1,30 @@
 //! `observe history`: how the most telling measurements have changed.
 
-use super::{CHOSEN, HISTORY_SECONDS, History, Kind, Row, Series};
+use super::{HISTORY_SECONDS, History, HistoryRow, HistorySeries, RECORDED, SeriesKind};
 use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "observe",
     &[action(
         "history",
         "show how measurements have changed, or all that is remembered of one",
-        &[optional("SERIES", Word::Keyword(CHOSEN))],
-        LOOK,
-        look(history),
+        &[optional("SERIES", ArgumentKind::Keyword(RECORDED))],
+        READ_ONLY,
+        read_only(history),
     )],
 )];
 
 /// Seconds that a sign of a curve shows.
-const SIGN_SECONDS: usize = 10;
-const CURVE_SIGNS: usize = HISTORY_SECONDS / SIGN_SECONDS;
+const BAR_SECONDS: usize = 10;
+const SPARKLINE_BARS: usize = HISTORY_SECONDS / BAR_SECONDS;
 const HEIGHTS: [&str; 8] = ["▁", "▂", "▃", "▄", "▅", "▆", "▇", "█"];
 
 /// Series of one unit.
 struct Form {
     title: &'static str,
-    fits: fn(&Series) -> bool,
+    fits: fn(&HistorySeries) -> bool,
     columns: &'static [&'static str],
     points: &'static [&'static str],
 }
@@ -48,25 +48,27 @@ macro_rules! form {
 }
 
 const FORMS: [Form; 6] = [
-    form!("share of time", "_ratio", |it| it.kind == Kind::Spent),
-    form!("sizes", "_bytes", |it| it.kind == Kind::Level
+    form!("share of time", "_ratio", |it| it.kind == SeriesKind::Spent),
+    form!("sizes", "_bytes", |it| it.kind == SeriesKind::Gauge
         && is_bytes(it)),
     form!("bytes per second", "_bytes_per_s", |it| it.kind
-        == Kind::Count
+        == SeriesKind::Counter
         && is_bytes(it)),
-    form!("events per second", "_per_s", |it| it.kind == Kind::Count
+    form!("events per second", "_per_s", |it| it.kind
+        == SeriesKind::Counter
         && !is_bytes(it)),
     form!("time that 99 % took at most", "_ns", |it| it.kind
-        == Kind::Times),
-    form!("levels", "", |it| it.kind == Kind::Level && !is_bytes(it)),
+        == SeriesKind::Latency),
+    form!("levels", "", |it| it.kind == SeriesKind::Gauge
+        && !is_bytes(it)),
 ];
 
-fn is_bytes(series: &Series) -> bool {
+fn is_bytes(series: &HistorySeries) -> bool {
     series.name.ends_with("_bytes")
 }
 
-fn history(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let history = around.get::<History>();
+fn history(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let history = cx.get::<History>();
     let wanted = call.text(0);
     for form in &FORMS {
         let series = history.series.iter().filter(|it| (form.fits)(it));
@@ -77,17 +79,17 @@ fn history(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
             continue;
         }
         match wanted {
-            None => add_curves(history, form, series, report),
+            None => add_sparklines(history, form, series, report),
             Some(_) => add_points(history, form, series, report),
         }
     }
     Ok(())
 }
 
-fn add_curves<'h>(
+fn add_sparklines<'h>(
     history: &History,
     form: &Form,
-    series: impl Iterator<Item = &'h Series>,
+    series: impl Iterator<Item = &'h HistorySeries>,
     report: &mut Report,
 ) {
     let mut table = report.table(form.title, form.columns);
@@ -102,7 +104,7 @@ fn add_curves<'h>(
             shown(series, now),
             shown(series, values().min()),
             shown(series, highest),
-            curve(history, series, highest.unwrap_or_default())
+            sparkline(history, series, highest.unwrap_or_default())
                 .as_str()
                 .into(),
         ]);
@@ -112,7 +114,7 @@ fn add_curves<'h>(
 fn add_points<'h>(
     history: &History,
     form: &Form,
-    series: impl Iterator<Item = &'h Series>,
+    series: impl Iterator<Item = &'h HistorySeries>,
     report: &mut Report,
 ) {
     let mut table = report.table(form.title, form.points);
@@ -125,39 +127,43 @@ fn add_points<'h>(
 }
 
 /// What a row says of a second: counts are rates, and spent time is thousandths.
-fn amount(series: &Series, row: &Row) -> Option<u64> {
+fn amount(series: &HistorySeries, row: &HistoryRow) -> Option<u64> {
     let value = row.value(series)?;
     let per = match series.kind {
-        Kind::Count => 1_000_000_000,
-        Kind::Spent => 1_000,
-        Kind::Level | Kind::Times => return Some(value),
+        SeriesKind::Counter => 1_000_000_000,
+        SeriesKind::Spent => 1_000,
+        SeriesKind::Gauge | SeriesKind::Latency => return Some(value),
     };
-    let took = row.to.since(row.from).as_nanos().max(1);
+    let elapsed = row.to.since(row.from).as_nanos().max(1);
     // A share of thousands and a rate fit where their count has fitted.
-    Some((u128::from(value) * per / u128::from(took)) as u64)
+    Some((u128::from(value) * per / u128::from(elapsed)) as u64)
 }
 
-fn shown(series: &Series, amount: Option<u64>) -> Value<'static> {
+fn shown(series: &HistorySeries, amount: Option<u64>) -> Value<'static> {
     match (series.kind, amount) {
-        (Kind::Spent, Some(of)) => Value::Ratio { of, to: 1_000 },
+        (SeriesKind::Spent, Some(of)) => Value::Ratio { of, to: 1_000 },
         _ => amount.into(),
     }
 }
 
 /// The last minutes as signs from low to high, each the highest of its time.
-fn curve(history: &History, series: &Series, highest: u64) -> Text<{ 3 * CURVE_SIGNS }> {
-    let mut curve = Text::new();
+fn sparkline(
+    history: &History,
+    series: &HistorySeries,
+    highest: u64,
+) -> Text<{ 3 * SPARKLINE_BARS }> {
+    let mut sparkline = Text::new();
     let mut rows = history.seconds();
     while rows.len() > 0 {
         let values = rows
             .by_ref()
-            .take(SIGN_SECONDS)
+            .take(BAR_SECONDS)
             .map(|row| amount(series, &row));
-        let sign = values.max().flatten().map_or("·", |value| {
+        let bar = values.max().flatten().map_or("·", |value| {
             let height = u128::from(value) * HEIGHTS.len() as u128 / (u128::from(highest) + 1);
             HEIGHTS[height as usize]
         });
-        curve.push_cut(sign);
+        sparkline.push_truncated(bar);
     }
-    curve
+    sparkline
 }

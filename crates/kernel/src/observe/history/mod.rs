@@ -4,14 +4,14 @@
 //! Invariant: a series has a value or `UNKNOWN` for every row; only it and the rows grow old.
 
 pub mod commands;
+mod packed;
 mod series;
-mod short;
 #[cfg(test)]
 mod tests;
 
-pub use series::{Kind, LABEL_BYTES, Series};
+pub use series::{HistorySeries, LABEL_BYTES, SeriesKind};
 
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::measurement::{Measurement, Visit};
@@ -28,7 +28,7 @@ limits! {
 }
 
 /// Those that a person wants to see first. How they are shown is up to the page.
-const CHOSEN: &[&str] = &[
+const RECORDED: &[&str] = &[
     "cpu_busy",
     "memory_total_bytes",
     "memory_free_bytes",
@@ -58,19 +58,19 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// No row is shorter, so that a loop that was late does not write two at once.
 const PERIOD_MIN: Duration = Duration::from_millis(500);
 /// Seconds that are summed up in one row.
-const TEN: usize = 10;
+const DOWNSAMPLE_FACTOR: usize = 10;
 const SLOTS: usize = HISTORY_SECONDS + HISTORY_TENS;
-const _: () = assert!(HISTORY_SECONDS.is_multiple_of(TEN));
+const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
     limits: &[OWN],
-    ..Entry::of(|_| Box::<History>::default())
+    ..SubsystemEntry::of(|_| Box::<History>::default())
 };
 
 /// A span of time, of which every series has a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Row {
+pub struct HistoryRow {
     pub from: Instant,
     pub to: Instant,
     slot: usize,
@@ -78,9 +78,9 @@ pub struct Row {
 
 pub struct History {
     /// In the order in which they were first seen; none ever leaves.
-    pub series: Vec<Series>,
+    pub series: Vec<HistorySeries>,
     refused: u64,
-    rows: Box<[Row; SLOTS]>,
+    rows: Box<[HistoryRow; SLOTS]>,
     /// Seconds and tens that were written since boot.
     seconds: usize,
     tens: usize,
@@ -91,7 +91,7 @@ pub struct History {
 
 impl Default for History {
     fn default() -> Self {
-        let none = Row {
+        let none = HistoryRow {
             from: Instant::ZERO,
             to: Instant::ZERO,
             slot: 0,
@@ -111,62 +111,64 @@ impl Default for History {
 impl History {
     /// Writes the next row, of what `measure` shows.
     pub fn sample(&mut self, now: Instant, measure: impl FnOnce(&mut Visit<'_>)) {
-        measure(&mut |measurement| self.take(measurement));
+        measure(&mut |measurement| self.record(measurement));
         // The first look only shows where counters begin.
         let Some(from) = self.seen.replace(now) else {
             return;
         };
         let slot = self.seconds % HISTORY_SECONDS;
-        self.rows[slot] = Row {
+        self.rows[slot] = HistoryRow {
             from,
             to: now,
             slot,
         };
         self.series.iter_mut().for_each(|series| series.write(slot));
         self.seconds += 1;
-        if self.seconds.is_multiple_of(TEN) {
-            self.sum_up(slot + 1 - TEN, slot);
+        if self.seconds.is_multiple_of(DOWNSAMPLE_FACTOR) {
+            self.downsample(slot + 1 - DOWNSAMPLE_FACTOR, slot);
         }
     }
 
-    fn sum_up(&mut self, first: usize, last: usize) {
+    fn downsample(&mut self, first: usize, last: usize) {
         let slot = HISTORY_SECONDS + self.tens % HISTORY_TENS;
-        self.rows[slot] = Row {
+        self.rows[slot] = HistoryRow {
             from: self.rows[first].from,
             to: self.rows[last].to,
             slot,
         };
         for series in &mut self.series {
-            series.sum_up(first..last + 1, slot);
+            series.downsample(first..last + 1, slot);
         }
         self.tens += 1;
     }
 
-    fn take(&mut self, measurement: &Measurement<'_>) {
-        if !CHOSEN.contains(&measurement.name) {
+    fn record(&mut self, measurement: &Measurement<'_>) {
+        if !RECORDED.contains(&measurement.name) {
             return;
         }
         let mut known = self.series.iter_mut();
-        if let Some(series) = known.find(|series| series.is_of(measurement)) {
-            return series.take(&measurement.value);
+        if let Some(series) = known.find(|series| series.matches(measurement)) {
+            return series.record(&measurement.value);
         }
         if self.series.len() == HISTORY_SERIES_MAX {
             self.refused += 1;
             return;
         }
-        let mut series = Series::of(measurement);
-        series.take(&measurement.value);
+        let mut series = HistorySeries::of(measurement);
+        series.record(&measurement.value);
         self.series.push(series);
     }
 
     /// The last minutes, oldest first.
-    pub fn seconds(&self) -> impl DoubleEndedIterator<Item = Row> + ExactSizeIterator + Clone {
+    pub fn seconds(
+        &self,
+    ) -> impl DoubleEndedIterator<Item = HistoryRow> + ExactSizeIterator + Clone {
         let seconds = self.seconds.saturating_sub(HISTORY_SECONDS)..self.seconds;
         seconds.map(|number| self.rows[number % HISTORY_SECONDS])
     }
 
     /// All rows, oldest first: tens as long as there are no seconds for that time.
-    pub fn rows(&self) -> impl Iterator<Item = Row> {
+    pub fn rows(&self) -> impl Iterator<Item = HistoryRow> {
         let seconds = self.seconds();
         let first = seconds.clone().next().map(|row| row.from);
         let tens = self.tens.saturating_sub(HISTORY_TENS)..self.tens;
@@ -186,39 +188,39 @@ impl History {
     }
 
     /// The next row for somebody who has seen all until then.
-    pub fn after(&self, seen: Instant) -> Option<Row> {
-        let is_news = self.seen.is_some_and(|newest| newest > seen);
-        let mut rows = is_news.then(|| self.rows())?;
+    pub fn after(&self, seen: Instant) -> Option<HistoryRow> {
+        let has_newer = self.seen.is_some_and(|newest| newest > seen);
+        let mut rows = has_newer.then(|| self.rows())?;
         rows.find(|row| row.from >= seen)
     }
 }
 
-impl Row {
+impl HistoryRow {
     /// What the series says about that time.
-    pub fn value(&self, series: &Series) -> Option<u64> {
+    pub fn value(&self, series: &HistorySeries) -> Option<u64> {
         series.at(self.slot)
     }
 }
 
 impl Subsystem for History {
-    fn step(&mut self, around: &mut Around) {
-        let now = around.now();
-        if now < self.due || !around.boot().config.is_observed {
+    fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        if now < self.due || !cx.boot().config.is_observed {
             return;
         }
         self.due = (self.due + PERIOD).max(now + PERIOD_MIN);
-        self.sample(now, |visit| around.visit_events(visit));
+        self.sample(now, |visit| cx.visit_without_limits(visit));
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        around.boot().config.is_observed.then_some(self.due)
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        cx.boot().config.is_observed.then_some(self.due)
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         let (seconds, tens) = (
             self.seconds.min(HISTORY_SECONDS),
             self.tens.min(HISTORY_TENS),

@@ -1,7 +1,7 @@
 //! One measurement over time.
 
 use super::SLOTS;
-use super::short::Short;
+use super::packed::PackedU64;
 use alloc::boxed::Box;
 use core::ops::Range;
 use rayos_base::fixed::Text;
@@ -13,76 +13,76 @@ pub const LABEL_BYTES: usize = 24;
 
 /// What the numbers of a series say about the time of their row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum SeriesKind {
     /// How many there were.
-    Count,
+    Counter,
     /// How much there was at the end.
-    Level,
+    Gauge,
     /// Nanoseconds that were spent.
     Spent,
     /// Nanoseconds that 99 % of all took at most.
-    Times,
+    Latency,
 }
 
-impl Kind {
+impl SeriesKind {
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Count => "count",
-            Self::Level => "level",
+            Self::Counter => "count",
+            Self::Gauge => "level",
             Self::Spent => "spent",
-            Self::Times => "times",
+            Self::Latency => "times",
         }
     }
 
     const fn of(value: &Value<'_>) -> Self {
         match value {
-            Value::Count(_) => Self::Count,
-            Value::Level(_) | Value::Lasts(_) => Self::Level,
-            Value::Spent(_) => Self::Spent,
-            Value::Times(_) => Self::Times,
+            Value::Counter(_) => Self::Counter,
+            Value::Gauge(_) | Value::TimeGauge(_) => Self::Gauge,
+            Value::TimeCounter(_) => Self::Spent,
+            Value::Distribution(_) => Self::Latency,
         }
     }
 }
 
-pub struct Series {
+pub struct HistorySeries {
     pub name: &'static str,
     /// Which core, disk or interface; empty when there is only one.
     pub label: Text<LABEL_BYTES>,
-    pub kind: Kind,
+    pub kind: SeriesKind,
     /// What was counted by the end of the last row.
-    counted: Option<u64>,
+    last_count: Option<u64>,
     /// The same for times; `None` for all else.
-    timed: Option<Box<Histogram>>,
+    last_histogram: Option<Box<Histogram>>,
     /// Of the row that is being written.
-    fresh: Option<u64>,
-    values: Box<[Short; SLOTS]>,
+    pending: Option<u64>,
+    values: Box<[PackedU64; SLOTS]>,
 }
 
-impl Series {
+impl HistorySeries {
     pub fn of(measurement: &Measurement<'_>) -> Self {
         Self {
             name: measurement.name,
             label: label(measurement),
-            kind: Kind::of(&measurement.value),
-            counted: None,
-            timed: None,
-            fresh: None,
-            values: Box::new([Short::UNKNOWN; SLOTS]),
+            kind: SeriesKind::of(&measurement.value),
+            last_count: None,
+            last_histogram: None,
+            pending: None,
+            values: Box::new([PackedU64::UNKNOWN; SLOTS]),
         }
     }
 
-    pub fn is_of(&self, measurement: &Measurement<'_>) -> bool {
+    pub fn matches(&self, measurement: &Measurement<'_>) -> bool {
         self.name == measurement.name && self.label == label(measurement)
     }
 
-    pub fn take(&mut self, value: &Value<'_>) {
-        self.fresh = match value {
-            Value::Level(level) => Some(*level),
-            Value::Lasts(time) => Some(time.as_nanos()),
-            Value::Count(count) => self.growth(*count),
-            Value::Spent(time) => self.growth(time.as_nanos()),
-            Value::Times(times) => {
-                let before = self.timed.get_or_insert_default();
+    pub fn record(&mut self, value: &Value<'_>) {
+        self.pending = match value {
+            Value::Gauge(level) => Some(*level),
+            Value::TimeGauge(time) => Some(time.as_nanos()),
+            Value::Counter(count) => self.increase(*count),
+            Value::TimeCounter(time) => self.increase(time.as_nanos()),
+            Value::Distribution(times) => {
+                let before = self.last_histogram.get_or_insert_default();
                 let recent = times.since(before).per_mille(990);
                 (**before).clone_from(times);
                 recent.map(|time| time.as_nanos())
@@ -91,24 +91,24 @@ impl Series {
     }
 
     /// Unknown at first, and when the counter has begun anew.
-    fn growth(&mut self, count: u64) -> Option<u64> {
-        count.checked_sub(self.counted.replace(count)?)
+    fn increase(&mut self, count: u64) -> Option<u64> {
+        count.checked_sub(self.last_count.replace(count)?)
     }
 
     /// What was not measured this time is unknown.
     pub fn write(&mut self, slot: usize) {
-        self.values[slot] = Short::of(self.fresh.take());
+        self.values[slot] = PackedU64::of(self.pending.take());
     }
 
     /// One row from several.
-    pub fn sum_up(&mut self, slots: Range<usize>, into: usize) {
+    pub fn downsample(&mut self, slots: Range<usize>, into: usize) {
         let mut values = self.values[slots].iter().map(|value| value.get());
         let value: Option<u64> = match self.kind {
-            Kind::Count | Kind::Spent => values.sum(),
-            Kind::Level => values.next_back().flatten(),
-            Kind::Times => values.flatten().max(),
+            SeriesKind::Counter | SeriesKind::Spent => values.sum(),
+            SeriesKind::Gauge => values.next_back().flatten(),
+            SeriesKind::Latency => values.flatten().max(),
         };
-        self.values[into] = Short::of(value);
+        self.values[into] = PackedU64::of(value);
     }
 
     pub fn at(&self, slot: usize) -> Option<u64> {
@@ -118,5 +118,5 @@ impl Series {
 
 fn label(measurement: &Measurement<'_>) -> Text<LABEL_BYTES> {
     let first = measurement.labels.first();
-    Text::cut_from(first.map_or("", |(_, value)| value))
+    Text::truncated(first.map_or("", |(_, value)| value))
 }

@@ -27,7 +27,7 @@ fn measured<'a>(
 fn counting(seconds: usize) -> History {
     let mut history = History::default();
     for second in 0..=seconds {
-        let count = Value::Count(7 * second as u64);
+        let count = Value::Counter(7 * second as u64);
         history.sample(at(second), |visit| {
             visit(&measured("store_commands", &[], count))
         });
@@ -36,7 +36,7 @@ fn counting(seconds: usize) -> History {
 }
 
 #[test]
-fn a_counter_is_remembered_as_what_it_grew() {
+fn a_counter_is_stored_as_its_increase() {
     let history = counting(3);
     let rows: Vec<_> = history
         .rows()
@@ -46,7 +46,7 @@ fn a_counter_is_remembered_as_what_it_grew() {
 }
 
 #[test]
-fn rows_cover_the_last_hour_without_gaps_and_no_time_twice() {
+fn rows_cover_the_last_hour_without_gaps_or_overlaps() {
     for seconds in [5, 299, 300, 301, 309, 310, 4_000, 4_321] {
         let history = counting(seconds);
         let rows: Vec<_> = history.rows().collect();
@@ -69,7 +69,7 @@ fn rows_cover_the_last_hour_without_gaps_and_no_time_twice() {
 }
 
 #[test]
-fn whoever_follows_sees_every_row_once() {
+fn a_follower_sees_every_row_once() {
     let history = counting(900);
     let (mut seen, mut count) = (Instant::ZERO, 0);
     while let Some(row) = history.after(seen) {
@@ -79,7 +79,7 @@ fn whoever_follows_sees_every_row_once() {
 }
 
 #[test]
-fn what_is_not_measured_any_more_is_unknown_and_a_new_count_begins_anew() {
+fn a_missing_or_reset_counter_is_unknown() {
     let mut history = History::default();
     for (second, count) in [Some(5), Some(9), None, Some(2), Some(3)]
         .into_iter()
@@ -87,7 +87,7 @@ fn what_is_not_measured_any_more_is_unknown_and_a_new_count_begins_anew() {
     {
         history.sample(at(second), |visit| {
             if let Some(count) = count {
-                visit(&measured("http_requests", &[], Value::Count(count)));
+                visit(&measured("http_requests", &[], Value::Counter(count)));
             }
         });
     }
@@ -99,14 +99,14 @@ fn what_is_not_measured_any_more_is_unknown_and_a_new_count_begins_anew() {
 }
 
 #[test]
-fn times_are_those_of_their_row_only() {
+fn latencies_cover_only_their_own_row() {
     let mut history = History::default();
     let mut times = Histogram::default();
     for (second, millis) in [Some(1_000), None, Some(2)].into_iter().enumerate() {
         if let Some(millis) = millis {
             times.add(Duration::from_millis(millis));
         }
-        let times = Value::Times(&times);
+        let times = Value::Distribution(&times);
         history.sample(at(second), |visit| {
             visit(&measured("store_latency", &[], times))
         });
@@ -120,7 +120,7 @@ fn times_are_those_of_their_row_only() {
 }
 
 #[test]
-fn more_series_than_there_is_room_for_are_counted_and_the_others_go_on() {
+fn series_over_the_limit_are_refused_and_counted() {
     let mut history = History::default();
     for second in 0..3 {
         history.sample(at(second), |visit| {
@@ -129,10 +129,10 @@ fn more_series_than_there_is_room_for_are_counted_and_the_others_go_on() {
                 visit(&measured(
                     "disk_errors",
                     &[("disk", &disk)],
-                    Value::Count(1),
+                    Value::Counter(1),
                 ));
             }
-            visit(&measured("not_chosen", &[], Value::Count(1)));
+            visit(&measured("not_chosen", &[], Value::Counter(1)));
         });
     }
     assert_eq!(

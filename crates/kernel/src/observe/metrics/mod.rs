@@ -4,9 +4,9 @@
 
 mod openmetrics;
 
-pub use openmetrics::{Exposition, Format};
+pub use openmetrics::{Exposition, ExpositionFormat};
 
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -17,36 +17,36 @@ use rayos_base::measurement::{Labels, Measurement, Value};
 use rayos_base::time::Duration;
 
 /// One of them, as it was then.
-pub struct Sample {
+pub struct MetricSample {
     pub name: &'static str,
     pub help: &'static str,
-    pub value: Kept,
+    pub value: SampleValue,
     labels: Range<usize>,
 }
 
 /// As `Value`.
-pub enum Kept {
-    Count(u64),
-    Level(u64),
-    Spent(Duration),
-    Lasts(Duration),
-    Times(Box<Histogram>),
+pub enum SampleValue {
+    Counter(u64),
+    Gauge(u64),
+    TimeCounter(Duration),
+    TimeGauge(Duration),
+    Histogram(Box<Histogram>),
 }
 
 #[derive(Default)]
-pub struct Samples {
+pub struct MetricsSnapshot {
     /// By name, so that all of one name stand together.
-    pub all: Vec<Sample>,
+    pub all: Vec<MetricSample>,
     /// Of all samples, one behind the other: `disk="disk0",core="1"`.
     labels: String,
 }
 
-impl Samples {
+impl MetricsSnapshot {
     /// Those whose names contain the word.
-    pub fn collect(around: &Around, word: &str) -> Self {
+    pub fn collect(cx: &KernelContext, pattern: &str) -> Self {
         let mut samples = Self::default();
-        around.visit_measurements(&mut |measurement| {
-            if measurement.name.contains(word) {
+        cx.visit_measurements(&mut |measurement| {
+            if measurement.name.contains(pattern) {
                 samples.add(measurement);
             }
         });
@@ -57,21 +57,21 @@ impl Samples {
     fn add(&mut self, measurement: &Measurement<'_>) {
         let first = self.labels.len();
         write_labels(measurement.labels, &mut self.labels);
-        self.all.push(Sample {
+        self.all.push(MetricSample {
             name: measurement.name,
             help: measurement.help.trim_start(),
             value: match measurement.value {
-                Value::Count(count) => Kept::Count(count),
-                Value::Level(level) => Kept::Level(level),
-                Value::Spent(time) => Kept::Spent(time),
-                Value::Lasts(time) => Kept::Lasts(time),
-                Value::Times(times) => Kept::Times(Box::new(times.clone())),
+                Value::Counter(count) => SampleValue::Counter(count),
+                Value::Gauge(level) => SampleValue::Gauge(level),
+                Value::TimeCounter(time) => SampleValue::TimeCounter(time),
+                Value::TimeGauge(time) => SampleValue::TimeGauge(time),
+                Value::Distribution(times) => SampleValue::Histogram(Box::new(times.clone())),
             },
             labels: first..self.labels.len(),
         });
     }
 
-    pub fn labels_of(&self, sample: &Sample) -> &str {
+    pub fn labels_of(&self, sample: &MetricSample) -> &str {
         &self.labels[sample.labels.clone()]
     }
 }

@@ -2,25 +2,25 @@
 //!
 //! A line is written when it is sent, so that an answer takes no more memory than its samples.
 
-use super::{Kept, Sample, Samples};
+use super::{MetricSample, MetricsSnapshot, SampleValue};
 use core::fmt;
 use rayos_base::histogram::Histogram;
-use rayos_base::report::LaterLines;
+use rayos_base::report::LazyLines;
 use rayos_base::time::Duration;
 
 /// Histograms are told in steps of two, from 1 us to 9 s; what took longer is in the last one.
 const POWERS: core::ops::Range<u32> = 10..34;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Format {
+pub enum ExpositionFormat {
     OpenMetrics,
     /// The text format 0.0.4 of Prometheus.
-    Plain,
+    Prometheus,
 }
 
 pub struct Exposition {
-    pub samples: Samples,
-    pub format: Format,
+    pub samples: MetricsSnapshot,
+    pub format: ExpositionFormat,
 }
 
 /// A time in seconds, exactly.
@@ -33,23 +33,23 @@ impl fmt::Display for Seconds {
     }
 }
 
-impl Kept {
+impl SampleValue {
     /// The type, and the unit if it is not a part of the name yet.
     const fn kind(&self) -> (&'static str, &'static str) {
         match self {
-            Self::Count(_) => ("counter", ""),
-            Self::Level(_) => ("gauge", ""),
-            Self::Spent(_) => ("counter", "_seconds"),
-            Self::Lasts(_) => ("gauge", "_seconds"),
-            Self::Times(_) => ("histogram", "_seconds"),
+            Self::Counter(_) => ("counter", ""),
+            Self::Gauge(_) => ("gauge", ""),
+            Self::TimeCounter(_) => ("counter", "_seconds"),
+            Self::TimeGauge(_) => ("gauge", "_seconds"),
+            Self::Histogram(_) => ("histogram", "_seconds"),
         }
     }
 }
 
-impl LaterLines for Exposition {
+impl LazyLines for Exposition {
     /// One a sample, and the end.
     fn count(&self) -> usize {
-        self.samples.all.len() + usize::from(self.format == Format::OpenMetrics)
+        self.samples.all.len() + usize::from(self.format == ExpositionFormat::OpenMetrics)
     }
 
     fn write(&self, index: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -59,11 +59,11 @@ impl LaterLines for Exposition {
         };
         let before = index.checked_sub(1).and_then(|before| samples.get(before));
         if before.is_none_or(|before| before.name != sample.name) {
-            self.write_head(sample, f)?;
+            self.write_metadata(sample, f)?;
         }
         let ((kind, unit), name) = (sample.value.kind(), sample.name);
         let labels = self.samples.labels_of(sample);
-        if let Kept::Times(times) = &sample.value {
+        if let SampleValue::Histogram(times) = &sample.value {
             return write_histogram(name, labels, times, f);
         }
         let total = if kind == "counter" { "_total" } else { "" };
@@ -72,27 +72,29 @@ impl LaterLines for Exposition {
             write!(f, "{{{labels}}}")?;
         }
         match &sample.value {
-            Kept::Count(number) | Kept::Level(number) => write!(f, " {number}"),
-            Kept::Spent(time) | Kept::Lasts(time) => write!(f, " {}", Seconds(*time)),
-            Kept::Times(_) => Ok(()),
+            SampleValue::Counter(number) | SampleValue::Gauge(number) => write!(f, " {number}"),
+            SampleValue::TimeCounter(time) | SampleValue::TimeGauge(time) => {
+                write!(f, " {}", Seconds(*time))
+            }
+            SampleValue::Histogram(_) => Ok(()),
         }
     }
 }
 
 impl Exposition {
     /// What stands before the first sample of a name.
-    fn write_head(&self, sample: &Sample, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn write_metadata(&self, sample: &MetricSample, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ((kind, unit), name) = (sample.value.kind(), sample.name);
-        let is_open = self.format == Format::OpenMetrics;
+        let is_openmetrics = self.format == ExpositionFormat::OpenMetrics;
         let total = match kind {
-            "counter" if !is_open => "_total",
+            "counter" if !is_openmetrics => "_total",
             _ => "",
         };
         let name = format_args!("rayos_{name}{unit}{total}");
         writeln!(f, "# TYPE {name} {kind}")?;
-        if is_open && !unit.is_empty() {
+        if is_openmetrics && !unit.is_empty() {
             writeln!(f, "# UNIT {name} seconds")?;
-        } else if is_open && sample.name.ends_with("_bytes") {
+        } else if is_openmetrics && sample.name.ends_with("_bytes") {
             writeln!(f, "# UNIT {name} bytes")?;
         }
         writeln!(f, "# HELP {name} {}", sample.help)
@@ -129,7 +131,12 @@ mod tests {
     use std::format;
     use std::string::String;
 
-    fn add(samples: &mut Samples, name: &'static str, value: Value<'_>, labels: Labels<'_>) {
+    fn add(
+        samples: &mut MetricsSnapshot,
+        name: &'static str,
+        value: Value<'_>,
+        labels: Labels<'_>,
+    ) {
         let help = " Meaning.";
         samples.add(&Measurement {
             name,
@@ -139,22 +146,22 @@ mod tests {
         });
     }
 
-    fn write(format: Format) -> String {
-        let mut samples = Samples::default();
-        let busy = Value::Spent(Duration::from_millis(1500));
+    fn write(format: ExpositionFormat) -> String {
+        let mut samples = MetricsSnapshot::default();
+        let busy = Value::TimeCounter(Duration::from_millis(1500));
         add(&mut samples, "cpu_busy", busy, &[("core", "0")]);
         add(&mut samples, "cpu_busy", busy, &[("core", "1")]);
         add(
             &mut samples,
             "sent_bytes",
-            Value::Count(7),
+            Value::Counter(7),
             &[("name", "a\"b")],
         );
         let mut times = Histogram::default();
         for micros in [3, 3, 900] {
             times.add(Duration::from_micros(micros));
         }
-        add(&mut samples, "latency", Value::Times(&times), &[]);
+        add(&mut samples, "latency", Value::Distribution(&times), &[]);
         let lines = &Exposition { samples, format };
         let mut text = String::new();
         for index in 0..lines.count() {
@@ -164,8 +171,8 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_explained_once_and_counts_have_their_unit() {
-        let text = write(Format::OpenMetrics);
+    fn metadata_is_written_once_and_counters_have_units() {
+        let text = write(ExpositionFormat::OpenMetrics);
         let expected = "# TYPE rayos_cpu_busy_seconds counter
 # UNIT rayos_cpu_busy_seconds seconds
 # HELP rayos_cpu_busy_seconds Meaning.
@@ -178,14 +185,14 @@ rayos_sent_bytes_total{name=\"a\\\"b\"} 7
 ";
         assert!(text.starts_with(expected), "{text}");
         assert!(text.ends_with("\n# EOF\n"), "{text}");
-        let text = write(Format::Plain);
+        let text = write(ExpositionFormat::Prometheus);
         assert!(text.contains("# TYPE rayos_sent_bytes_total counter\n"));
         assert!(!text.contains("UNIT") && !text.contains("EOF"), "{text}");
     }
 
     #[test]
-    fn the_steps_of_a_histogram_add_up() {
-        let text = write(Format::Plain);
+    fn histogram_buckets_are_cumulative() {
+        let text = write(ExpositionFormat::Prometheus);
         for line in [
             "rayos_latency_seconds_bucket{le=\"0.000002048\"} 0",
             "rayos_latency_seconds_bucket{le=\"0.000004096\"} 2",

@@ -3,32 +3,32 @@
 //! `watcher` decides, `outlets` tells, `memory` keeps what the shell has changed.
 
 mod commands;
-mod fit;
-mod memory;
-mod outlets;
 mod payload;
+mod persist;
 mod reading;
 mod series;
 mod shipped;
+mod sinks;
+mod subsystem;
 #[cfg(test)]
 mod tests;
-mod turn;
+mod units;
 mod watcher;
 mod webhook;
 
 pub use commands::add_firing;
-pub use turn::ENTRY;
+pub use subsystem::ENTRY;
 
-use crate::config::alert_rule::{ALERT_LINE_BYTES_MAX, Rule};
-use crate::subsystem::Around;
+use crate::config::alert_rule::{ALERT_LINE_BYTES_MAX, AlertRule};
+use crate::subsystem::KernelContext;
 use alloc::string::String;
 use core::fmt::Write;
-use memory::Memory;
-use outlets::Outlets;
+use persist::AlertPersistence;
 use rayos_base::fixed::Full;
 use rayos_base::limits::{HTTP_URL_MAX, LOG_SMALL_BATCH_BYTES};
 use rayos_http::Url;
-use watcher::{Origin, Watcher};
+use sinks::AlertSinks;
+use watcher::{AlertEvaluator, RuleOrigin};
 
 limits! {
     /// Rules for alerts, the shipped ones included.
@@ -48,39 +48,39 @@ const _: () = assert!(
 
 #[derive(Default)]
 pub struct Monitor {
-    watcher: Watcher,
-    outlets: Outlets,
-    memory: Memory,
+    watcher: AlertEvaluator,
+    sinks: AlertSinks,
+    persistence: AlertPersistence,
     /// Were the limits of the settings compared with what is measured?
     is_checked: bool,
 }
 
 impl Monitor {
-    fn add(&mut self, around: &Around, rule: Rule, origin: Origin) -> Result<(), Full> {
-        let (now, outlets) = (around.now(), &mut self.outlets);
-        let mut tell = |event: &_, rule: &_| outlets.tell(around, event, rule);
-        self.watcher.add(now, rule, origin, &mut tell)
+    fn add(&mut self, cx: &KernelContext, rule: AlertRule, origin: RuleOrigin) -> Result<(), Full> {
+        let (now, sinks) = (cx.now(), &mut self.sinks);
+        let mut notify = |event: &_, rule: &_| sinks.notify(cx, event, rule);
+        self.watcher.add(now, rule, origin, &mut notify)
     }
 
-    fn remove(&mut self, around: &Around, name: &str) -> bool {
-        let outlets = &mut self.outlets;
-        let mut tell = |event: &_, rule: &_| outlets.tell(around, event, rule);
-        self.watcher.remove(around.now(), name, &mut tell)
+    fn remove(&mut self, cx: &KernelContext, name: &str) -> bool {
+        let sinks = &mut self.sinks;
+        let mut notify = |event: &_, rule: &_| sinks.notify(cx, event, rule);
+        self.watcher.remove(cx.now(), name, &mut notify)
     }
 
     /// What differs from the shipped rules and the settings, in lines.
     fn changes(&self) -> String {
         let mut text = String::new();
         let added = self.watcher.watches().iter();
-        for watch in added.filter(|watch| watch.origin == Origin::Added) {
+        for watch in added.filter(|watch| watch.origin == RuleOrigin::Added) {
             // Writing to a string cannot fail.
             let _ = writeln!(text, "add {}", watch.rule.line());
         }
         for rule in shipped::rules().filter(|rule| self.watcher.find(&rule.name).is_none()) {
             let _ = writeln!(text, "remove {}", rule.name);
         }
-        if self.outlets.is_url_added {
-            let _ = match &self.outlets.url {
+        if self.sinks.is_url_overridden {
+            let _ = match &self.sinks.url {
                 Some(url) => writeln!(text, "webhook {url}"),
                 None => writeln!(text, "webhook off"),
             };
@@ -90,21 +90,21 @@ impl Monitor {
 
     /// Does again what the shell had changed before the restart; what it has changed since
     /// then is newer.
-    fn restore(&mut self, around: &Around, text: &str) {
-        for (what, about) in text.lines().filter_map(|line| line.split_once(' ')) {
-            let name = about.split(' ').next().unwrap_or_default();
+    fn restore(&mut self, cx: &KernelContext, text: &str) {
+        for (verb, argument) in text.lines().filter_map(|line| line.split_once(' ')) {
+            let name = argument.split(' ').next().unwrap_or_default();
             let origin = self.watcher.find(name).map(|watch| watch.origin);
-            match what {
-                "add" if origin != Some(Origin::Added) => {
+            match verb {
+                "add" if origin != Some(RuleOrigin::Added) => {
                     // A full table counts what it refuses.
-                    let rule = Rule::parse(about).ok();
-                    let _ = rule.map(|rule| self.add(around, rule, Origin::Added));
+                    let rule = AlertRule::parse(argument).ok();
+                    let _ = rule.map(|rule| self.add(cx, rule, RuleOrigin::Added));
                 }
-                "remove" if origin == Some(Origin::Shipped) => {
-                    self.remove(around, name);
+                "remove" if origin == Some(RuleOrigin::Shipped) => {
+                    self.remove(cx, name);
                 }
-                "webhook" if !self.outlets.is_url_added => {
-                    self.set_webhook(Url::parse(about).ok().filter(|_| about != "off"));
+                "webhook" if !self.sinks.is_url_overridden => {
+                    self.set_webhook(Url::parse(argument).ok().filter(|_| argument != "off"));
                 }
                 _ => {}
             }
@@ -114,12 +114,12 @@ impl Monitor {
     /// Whoever is told from now on is told of what fires already, too.
     fn set_webhook(&mut self, url: Option<Url>) {
         let is_wanted = url.is_some();
-        self.outlets.is_url_added = true;
-        self.outlets.set_url(url);
+        self.sinks.is_url_overridden = true;
+        self.sinks.set_url(url);
         let alerts = self.watcher.alerts().filter(|_| is_wanted);
         for (watch, series) in alerts.filter(|(_, series)| series.firing().is_some()) {
             let (name, labels) = (&watch.rule.name, &series.labels);
-            self.outlets.post_newest(&watch.rule, |event| {
+            self.sinks.post_newest(&watch.rule, |event| {
                 event.rule == *name && event.labels == *labels
             });
         }

@@ -2,8 +2,8 @@
 //!
 //! <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 
-use super::series::Change;
-use super::webhook::Notice;
+use super::series::AlertTransition;
+use super::webhook::AlertNotice;
 use core::fmt::{self, Display, Write};
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::fixed::Text;
@@ -14,7 +14,7 @@ use rayos_base::wall_clock::WallClock;
 /// What the format has for a time that nobody knows.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";
 /// What all nodes of a cluster measure alike. Their alerts about it are one and the same for whoever receives them.
-const SHARED: [&str; 6] = [
+const CLUSTER_WIDE: [&str; 6] = [
     "cluster_nodes_gone",
     "raft_leader",
     "raft_members",
@@ -23,8 +23,8 @@ const SHARED: [&str; 6] = [
     "store_used_bytes",
 ];
 
-pub struct Payload<'a> {
-    pub notice: &'a Notice,
+pub struct AlertPayload<'a> {
+    pub notice: &'a AlertNotice,
     pub clock: &'a WallClock,
     /// Where this machine is reached.
     pub instance: &'a str,
@@ -32,17 +32,17 @@ pub struct Payload<'a> {
     pub node: Option<u8>,
 }
 
-impl Payload<'_> {
+impl AlertPayload<'_> {
     /// What tells this alert from others as long as it lasts: all but the severity.
     fn write_identity(&self, out: &mut dyn Write) -> fmt::Result {
-        let Notice { event, rule } = self.notice;
+        let AlertNotice { event, rule } = self.notice;
         write!(out, "\"alertname\":{}", Quoted(&event.rule))?;
         for label in event.labels.split(',') {
             if let Some((key, value)) = label.split_once('=') {
                 write!(out, ",{}:{}", Quoted(key), Quoted(value))?;
             }
         }
-        if self.node.is_some() && SHARED.contains(&rule.measured.as_str()) {
+        if self.node.is_some() && CLUSTER_WIDE.contains(&rule.measurement.as_str()) {
             return Ok(());
         }
         write!(out, ",\"instance\":{}", Quoted(self.instance))?;
@@ -52,16 +52,18 @@ impl Payload<'_> {
 
     fn time(&self, at: Instant) -> Text<20> {
         let time = self.clock.at(at);
-        time.map_or_else(|| Text::cut_from(NO_TIME), |time| time.text())
+        time.map_or_else(|| Text::truncated(NO_TIME), |time| time.text())
     }
 }
 
-impl Display for Payload<'_> {
+impl Display for AlertPayload<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Notice { event, rule } = self.notice;
+        let AlertNotice { event, rule } = self.notice;
         let (status, ends_at) = match event.change {
-            Change::Resolved => ("resolved", self.time(event.at)),
-            Change::Fired | Change::Escalated => ("firing", Text::cut_from(NO_TIME)),
+            AlertTransition::Resolved => ("resolved", self.time(event.at)),
+            AlertTransition::Fired | AlertTransition::Escalated => {
+                ("firing", Text::truncated(NO_TIME))
+            }
         };
         let mut identity = Text::<512>::new();
         self.write_identity(&mut identity)?;

@@ -2,7 +2,7 @@
 //!
 //! A counter that is smaller than before has started anew: all of it has come since then.
 
-use crate::config::alert_rule::{Bound, Scale};
+use crate::config::alert_rule::{AlertThreshold, ThresholdScale};
 use core::fmt;
 use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::{Duration, Instant};
@@ -10,39 +10,39 @@ use rayos_base::unit::Unit;
 
 /// A measurement as it was handed out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Taken {
+pub struct RawSample {
     /// In its base unit; of things that were timed, the time of all together.
     pub amount: u64,
     /// How many things were timed.
-    timed: Option<u64>,
+    events: Option<u64>,
     /// Does it only grow?
-    is_counted: bool,
+    is_counter: bool,
     unit: Unit,
 }
 
 /// All that is known of one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Look {
+pub struct TimedSample {
     pub at: Instant,
-    pub taken: Taken,
+    pub sample: RawSample,
     /// The whole, for a share of it.
-    pub whole: Option<u64>,
+    pub total: Option<u64>,
 }
 
 /// The figure that is compared with a limit, as a fraction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reading {
+pub struct AlertReading {
     of: u64,
     to: u64,
     unit: Unit,
 }
 
-impl Taken {
+impl RawSample {
     /// Stands for a measurement that is missing.
-    pub const NOTHING: Self = Self {
+    pub const MISSING: Self = Self {
         amount: 0,
-        timed: None,
-        is_counted: false,
+        events: None,
+        is_counter: false,
         unit: Unit::Plain,
     };
 
@@ -51,29 +51,29 @@ impl Taken {
             true => Unit::Bytes,
             false => Unit::Plain,
         };
-        let (amount, timed, is_counted, unit) = match measurement.value {
-            Value::Count(count) => (count, None, true, unit),
-            Value::Level(level) => (level, None, false, unit),
-            Value::Spent(time) => (time.as_nanos(), None, true, Unit::Span(1)),
-            Value::Lasts(time) => (time.as_nanos(), None, false, Unit::Span(1)),
-            Value::Times(times) => {
+        let (amount, events, is_counter, unit) = match measurement.value {
+            Value::Counter(count) => (count, None, true, unit),
+            Value::Gauge(level) => (level, None, false, unit),
+            Value::TimeCounter(time) => (time.as_nanos(), None, true, Unit::Duration(1)),
+            Value::TimeGauge(time) => (time.as_nanos(), None, false, Unit::Duration(1)),
+            Value::Distribution(times) => {
                 let count = Some(times.count());
-                (times.sum().as_nanos(), count, true, Unit::Span(1))
+                (times.sum().as_nanos(), count, true, Unit::Duration(1))
             }
         };
         Self {
             amount,
-            timed,
-            is_counted,
+            events,
+            is_counter,
             unit,
         }
     }
 
     /// A counter before it has counted anything.
-    pub const fn before_all(self) -> Self {
+    pub const fn zeroed(self) -> Self {
         Self {
             amount: 0,
-            timed: match self.timed {
+            events: match self.events {
                 Some(_) => Some(0),
                 None => None,
             },
@@ -85,20 +85,20 @@ impl Taken {
         self.unit
     }
 
-    pub const fn is_timed(&self) -> bool {
-        self.timed.is_some()
+    pub const fn is_histogram(&self) -> bool {
+        self.events.is_some()
     }
 
-    pub const fn is_counted(&self) -> bool {
-        self.is_counted
+    pub const fn is_counter(&self) -> bool {
+        self.is_counter
     }
 
     pub const fn is_unused_counter(&self) -> bool {
-        self.is_counted && self.amount == 0
+        self.is_counter && self.amount == 0
     }
 
-    fn grown(&self, before: &Self) -> u64 {
-        match self.is_counted {
+    fn growth(&self, before: &Self) -> u64 {
+        match self.is_counter {
             true => increase(self.amount, before.amount),
             false => self.amount.saturating_sub(before.amount),
         }
@@ -109,45 +109,45 @@ const fn increase(now: u64, before: u64) -> u64 {
     if now < before { now } else { now - before }
 }
 
-impl Look {
+impl TimedSample {
     /// `None` while there is nothing to say: no look before, no time in between, no events.
-    pub fn read(&self, scale: &Scale, before: Option<&Self>) -> Option<Reading> {
-        let taken = &self.taken;
-        let (of, to, unit) = match (scale, taken.timed) {
-            (Scale::Value, None) => (taken.amount, 1, taken.unit),
-            (Scale::Value, Some(timed)) => {
-                let before = &before?.taken;
-                let timed = increase(timed, before.timed.unwrap_or(0));
-                (taken.grown(before), timed, taken.unit)
+    pub fn read(&self, scale: &ThresholdScale, before: Option<&Self>) -> Option<AlertReading> {
+        let sample = &self.sample;
+        let (of, to, unit) = match (scale, sample.events) {
+            (ThresholdScale::Value, None) => (sample.amount, 1, sample.unit),
+            (ThresholdScale::Value, Some(events)) => {
+                let before = &before?.sample;
+                let events = increase(events, before.events.unwrap_or(0));
+                (sample.growth(before), events, sample.unit)
             }
-            (Scale::PerSecond, timed) => {
+            (ThresholdScale::PerSecond, events) => {
                 let before = before?;
-                let passed = self.at.since(before.at).as_millis();
-                let grown = match timed {
-                    Some(timed) => increase(timed, before.taken.timed.unwrap_or(0)),
-                    None => taken.grown(&before.taken),
+                let elapsed = self.at.since(before.at).as_millis();
+                let growth = match events {
+                    Some(events) => increase(events, before.sample.events.unwrap_or(0)),
+                    None => sample.growth(&before.sample),
                 };
-                let unit = match taken.unit {
+                let unit = match sample.unit {
                     Unit::Bytes => Unit::BytesPerSecond,
                     _ => Unit::PerSecond,
                 };
-                (grown.saturating_mul(1_000), passed, unit)
+                (growth.saturating_mul(1_000), elapsed, unit)
             }
-            (Scale::Of(_), _) if taken.is_counted => {
+            (ThresholdScale::FractionOf(_), _) if sample.is_counter => {
                 let before = before?;
-                let whole = increase(self.whole?, before.whole?);
-                (taken.grown(&before.taken), whole, Unit::Share)
+                let total = increase(self.total?, before.total?);
+                (sample.growth(&before.sample), total, Unit::Ratio)
             }
-            (Scale::Of(_), _) => (taken.amount, self.whole?, Unit::Share),
+            (ThresholdScale::FractionOf(_), _) => (sample.amount, self.total?, Unit::Ratio),
         };
-        (to > 0).then_some(Reading { of, to, unit })
+        (to > 0).then_some(AlertReading { of, to, unit })
     }
 }
 
-impl Reading {
+impl AlertReading {
     /// Is it on the wrong side of the limit?
-    pub fn is_beyond(&self, bound: &Bound) -> bool {
-        let (reading, limit) = self.with(bound.limit.numerator, bound.limit.denominator);
+    pub fn is_breached(&self, bound: &AlertThreshold) -> bool {
+        let (reading, limit) = self.cross_multiply(bound.limit.numerator, bound.limit.denominator);
         match bound.is_above {
             true => reading > limit,
             false => reading < limit,
@@ -155,8 +155,8 @@ impl Reading {
     }
 
     /// Has it come back so far that an alert may end?
-    pub fn is_calm(&self, bound: &Bound) -> bool {
-        let (reading, until) = self.with(bound.until.numerator, bound.until.denominator);
+    pub fn is_recovered(&self, bound: &AlertThreshold) -> bool {
+        let (reading, until) = self.cross_multiply(bound.until.numerator, bound.until.denominator);
         match bound.is_above {
             true => reading <= until,
             false => reading >= until,
@@ -164,14 +164,14 @@ impl Reading {
     }
 
     /// Both over the same denominator.
-    fn with(&self, numerator: i128, denominator: u64) -> (u128, u128) {
+    fn cross_multiply(&self, numerator: i128, denominator: u64) -> (u128, u128) {
         let reading = u128::from(self.of) * u128::from(denominator);
         let limit = numerator.unsigned_abs().saturating_mul(self.to.into());
         (reading, limit)
     }
 }
 
-impl fmt::Display for Reading {
+impl fmt::Display for AlertReading {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(&str, u128); 4] = [
             ("GiB", 1 << 30),
@@ -180,19 +180,19 @@ impl fmt::Display for Reading {
             ("B", 1),
         ];
         let (of, to) = (u128::from(self.of), u128::from(self.to));
-        let behind = match self.unit {
+        let suffix = match self.unit {
             Unit::BytesPerSecond | Unit::PerSecond => "/s",
             _ => "",
         };
         let tenths = |of: u128, to: u128| (of * 10 + to / 2) / to;
         let (tenths, unit) = match self.unit {
-            Unit::Share => (tenths(of * 100, to), "%"),
-            Unit::Span(_) => return Duration::from_nanos(self.of / self.to).fmt(f),
+            Unit::Ratio => (tenths(of * 100, to), "%"),
+            Unit::Duration(_) => return Duration::from_nanos(self.of / self.to).fmt(f),
             Unit::Bytes | Unit::BytesPerSecond => {
                 let mut units = UNITS.iter();
-                let fits = |(_, worth): &&(&str, u128)| of >= worth * to;
-                let (name, worth) = units.find(fits).unwrap_or(&("B", 1));
-                (tenths(of, to * worth), *name)
+                let fits = |(_, factor): &&(&str, u128)| of >= factor * to;
+                let (name, factor) = units.find(fits).unwrap_or(&("B", 1));
+                (tenths(of, to * factor), *name)
             }
             _ => (tenths(of, to), ""),
         };
@@ -200,6 +200,6 @@ impl fmt::Display for Reading {
         if tenths % 10 > 0 {
             write!(f, ".{}", tenths % 10)?;
         }
-        write!(f, "{unit}{behind}")
+        write!(f, "{unit}{suffix}")
     }
 }

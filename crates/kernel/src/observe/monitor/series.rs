@@ -1,28 +1,30 @@
 //! One measurement under one rule: calm, pending or firing.
 
-use super::reading::{Look, Reading, Taken};
-use crate::config::alert_rule::{Bound, Condition, Rule, Scale, Severity};
+use super::reading::{AlertReading, RawSample, TimedSample};
+use crate::config::alert_rule::{
+    AlertCondition, AlertRule, AlertThreshold, Severity, ThresholdScale,
+};
 use rayos_base::fixed::Text;
 use rayos_base::time::Instant;
 
 /// Such as `disk=0`; empty where there is only one.
-pub type Labels = Text<48>;
+pub type AlertLabels = Text<48>;
 
-pub struct Series {
+pub struct AlertSeries {
     /// The number of its rule.
     pub rule: u64,
-    pub labels: Labels,
+    pub labels: AlertLabels,
     /// What this look has brought.
-    pub taken: Option<Taken>,
-    pub whole: Option<u64>,
-    pub before: Option<Look>,
-    pub reading: Option<Reading>,
-    pub phase: Phase,
+    pub sample: Option<RawSample>,
+    pub total: Option<u64>,
+    pub previous: Option<TimedSample>,
+    pub reading: Option<AlertReading>,
+    pub phase: AlertPhase,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Phase {
-    Calm,
+pub enum AlertPhase {
+    Inactive,
     /// The condition holds, but not long enough.
     Pending {
         since: Instant,
@@ -36,19 +38,19 @@ pub struct Firing {
     pub severity: Severity,
     pub is_acknowledged: bool,
     /// Was anybody told? Not while the rule is silenced.
-    pub is_told: bool,
+    pub is_notified: bool,
     /// All is well again since then, but not long enough.
-    calm_since: Option<Instant>,
+    recovered_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum AlertTransition {
     Fired,
     Escalated,
     Resolved,
 }
 
-impl Change {
+impl AlertTransition {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Fired => "firing",
@@ -58,108 +60,115 @@ impl Change {
     }
 }
 
-impl Series {
-    pub const fn new(rule: u64, labels: Labels) -> Self {
+impl AlertSeries {
+    pub const fn new(rule: u64, labels: AlertLabels) -> Self {
         Self {
             rule,
             labels,
-            taken: None,
-            whole: None,
-            before: None,
+            sample: None,
+            total: None,
+            previous: None,
             reading: None,
-            phase: Phase::Calm,
+            phase: AlertPhase::Inactive,
         }
     }
 
     pub const fn firing(&self) -> Option<&Firing> {
         match &self.phase {
-            Phase::Firing(firing) => Some(firing),
+            AlertPhase::Firing(firing) => Some(firing),
             _ => None,
         }
     }
 
     /// Is there nothing to remember?
-    pub const fn is_over(&self) -> bool {
-        matches!(self.phase, Phase::Calm) && self.before.is_none()
+    pub const fn is_stale(&self) -> bool {
+        matches!(self.phase, AlertPhase::Inactive) && self.previous.is_none()
     }
 
     /// Ends a look; what was not measured in it is calm. In silence nothing becomes worse.
-    pub fn on_look(
+    pub fn evaluate(
         &mut self,
         now: Instant,
-        rule: &Rule,
-        whole: Option<u64>,
+        rule: &AlertRule,
+        total: Option<u64>,
         is_silent: bool,
-    ) -> Option<Change> {
-        let whole = self.whole.take().or(whole);
-        let look = self.taken.take().map(|taken| Look {
+    ) -> Option<AlertTransition> {
+        let total = self.total.take().or(total);
+        let current = self.sample.take().map(|sample| TimedSample {
             at: now,
-            taken,
-            whole,
+            sample,
+            total,
         });
-        let (is_beyond, is_calm) = match &rule.condition {
-            Condition::Absent => (look.is_some(), look.is_none()),
-            Condition::Beyond(bound) => {
-                let read = |look: &Look| look.read(&bound.scale, self.before.as_ref());
-                self.reading = look.as_ref().and_then(read);
-                let is =
-                    |judge: fn(&Reading, &Bound) -> bool| self.reading.map(|it| judge(&it, bound));
-                let is_beyond = is(Reading::is_beyond).unwrap_or(false);
+        let (is_breached, is_recovered) = match &rule.condition {
+            AlertCondition::Absent => (current.is_some(), current.is_none()),
+            AlertCondition::Beyond(bound) => {
+                let read =
+                    |current: &TimedSample| current.read(&bound.scale, self.previous.as_ref());
+                self.reading = current.as_ref().and_then(read);
+                let is = |predicate: fn(&AlertReading, &AlertThreshold) -> bool| {
+                    self.reading.map(|it| predicate(&it, bound))
+                };
+                let is_breached = is(AlertReading::is_breached).unwrap_or(false);
                 (
-                    is_beyond,
-                    !is_beyond && is(Reading::is_calm).unwrap_or(true),
+                    is_breached,
+                    !is_breached && is(AlertReading::is_recovered).unwrap_or(true),
                 )
             }
         };
-        self.before = look;
-        if let Phase::Firing(firing) = &mut self.phase {
-            if firing.has_calmed(now, rule, is_calm) {
-                self.phase = Phase::Calm;
-                return Some(Change::Resolved);
+        self.previous = current;
+        if let AlertPhase::Firing(firing) = &mut self.phase {
+            if firing.has_recovered(now, rule, is_recovered) {
+                self.phase = AlertPhase::Inactive;
+                return Some(AlertTransition::Resolved);
             }
             let escalates = !is_silent && firing.maybe_escalate(now, rule);
-            return escalates.then_some(Change::Escalated);
+            return escalates.then_some(AlertTransition::Escalated);
         }
-        self.maybe_fire(now, rule, is_beyond)
+        self.maybe_fire(now, rule, is_breached)
     }
 
-    fn maybe_fire(&mut self, now: Instant, rule: &Rule, is_beyond: bool) -> Option<Change> {
+    fn maybe_fire(
+        &mut self,
+        now: Instant,
+        rule: &AlertRule,
+        is_breached: bool,
+    ) -> Option<AlertTransition> {
         let since = match self.phase {
-            Phase::Pending { since } => since,
+            AlertPhase::Pending { since } => since,
             _ => now,
         };
-        self.phase = match is_beyond {
-            false => Phase::Calm,
-            true if now.since(since) < rule.hold => Phase::Pending { since },
-            true => Phase::Firing(Firing {
+        self.phase = match is_breached {
+            false => AlertPhase::Inactive,
+            true if now.since(since) < rule.hold => AlertPhase::Pending { since },
+            true => AlertPhase::Firing(Firing {
                 since: now,
                 severity: rule.severity,
                 is_acknowledged: false,
-                is_told: false,
-                calm_since: None,
+                is_notified: false,
+                recovered_at: None,
             }),
         };
-        self.firing().map(|_| Change::Fired)
+        self.firing().map(|_| AlertTransition::Fired)
     }
 
     /// Nobody knows what was while nobody looked.
     pub fn on_gap(&mut self, now: Instant) {
         match &mut self.phase {
-            Phase::Calm => {}
-            Phase::Pending { since } => *since = now,
-            Phase::Firing(firing) => firing.calm_since = None,
+            AlertPhase::Inactive => {}
+            AlertPhase::Pending { since } => *since = now,
+            AlertPhase::Firing(firing) => firing.recovered_at = None,
         }
     }
 }
 
 impl Firing {
-    fn has_calmed(&mut self, now: Instant, rule: &Rule, is_calm: bool) -> bool {
-        self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
-        let calm_for = self.calm_since.map(|since| now.since(since));
-        calm_for.is_some_and(|calm_for| calm_for >= rule.quiet)
+    fn has_recovered(&mut self, now: Instant, rule: &AlertRule, is_recovered: bool) -> bool {
+        self.recovered_at = is_recovered.then(|| self.recovered_at.unwrap_or(now));
+        let recovered_for = self.recovered_at.map(|since| now.since(since));
+        recovered_for.is_some_and(|recovered_for| recovered_for >= rule.quiet)
     }
 
-    fn maybe_escalate(&mut self, now: Instant, rule: &Rule) -> bool {
+    fn maybe_escalate(&mut self, now: Instant, rule: &AlertRule) -> bool {
         let late = rule.critical_after.map(|after| self.since + after);
         let is_late = late.is_some_and(|late| now >= late);
         let escalates = is_late && !self.is_acknowledged && self.severity < Severity::Critical;
@@ -171,12 +180,13 @@ impl Firing {
 }
 
 /// Does a counter at 0 say anything? If not, it takes no room.
-pub fn says_something(rule: &Rule, taken: &Taken) -> bool {
+pub fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
     match &rule.condition {
-        Condition::Absent => true,
-        Condition::Beyond(bound) => {
-            let needs_looks = matches!(bound.scale, Scale::Of(_)) || !bound.is_above;
-            needs_looks || !taken.is_unused_counter()
+        AlertCondition::Absent => true,
+        AlertCondition::Beyond(bound) => {
+            let needs_zero =
+                matches!(bound.scale, ThresholdScale::FractionOf(_)) || !bound.is_above;
+            needs_zero || !sample.is_unused_counter()
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Rules that every node has.
 
-use crate::config::alert_rule::Rule;
+use crate::config::alert_rule::AlertRule;
 
 /// `docs/alerts.md` explains them.
 const RULES: [&str; 19] = [
@@ -25,8 +25,8 @@ const RULES: [&str; 19] = [
     "threat threat_alerts > 0/s quiet 10m info",
 ];
 
-pub fn rules() -> impl Iterator<Item = Rule> {
-    RULES.iter().filter_map(|rule| Rule::parse(rule).ok())
+pub fn rules() -> impl Iterator<Item = AlertRule> {
+    RULES.iter().filter_map(|rule| AlertRule::parse(rule).ok())
 }
 
 #[cfg(test)]

@@ -6,88 +6,88 @@
 //! Limits: `ALERT_RULES_MAX` rules, `ALERT_SERIES_MAX` measurements under them.
 //! Invariant: a series belongs to a rule that is there.
 
-use super::reading::{Look, Reading, Taken};
-use super::series::{Change, Firing, Labels, Phase, Series, says_something};
+use super::reading::{AlertReading, RawSample, TimedSample};
+use super::series::{AlertLabels, AlertPhase, AlertSeries, AlertTransition, Firing, needs_series};
 use super::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
-use crate::config::alert_rule::{Condition, Rule, RuleName, Scale, Severity};
+use crate::config::alert_rule::{AlertCondition, AlertRule, RuleName, Severity, ThresholdScale};
 use core::fmt::{self, Write};
 use rayos_base::fixed::{Full, Table};
 use rayos_base::measurement::Measurement;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
-pub const LOOK_EVERY: Duration = Duration::from_secs(5);
+pub const EVALUATION_INTERVAL: Duration = Duration::from_secs(5);
 /// After such a time without a look, nobody knows what has been.
 const GAP: Duration = Duration::from_secs(20);
 
 /// Where a rule comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Origin {
+pub enum RuleOrigin {
     Shipped,
     Settings,
     /// Somebody has added it in the shell.
     Added,
 }
 
-pub struct Watch {
+pub struct ActiveRule {
     number: u64,
-    pub rule: Rule,
-    pub origin: Origin,
+    pub rule: AlertRule,
+    pub origin: RuleOrigin,
     pub silent_until: Option<Instant>,
     /// The whole of which the rule wants a share, where there is one for all labels.
-    whole: Option<u64>,
+    total: Option<u64>,
     /// Did this look have the measurement?
     is_measured: bool,
     /// When it was looked at before: whoever counts nothing then was at 0.
-    looked_at: Option<Instant>,
+    evaluated_at: Option<Instant>,
 }
 
 /// What has happened to an alert.
 #[derive(Clone, Debug)]
-pub struct Event {
+pub struct AlertEvent {
     /// Counts all since boot.
     pub number: u64,
     pub at: Instant,
     /// When the alert began to fire.
     pub since: Instant,
     pub rule: RuleName,
-    pub labels: Labels,
+    pub labels: AlertLabels,
     pub severity: Severity,
-    pub change: Change,
-    pub reading: Option<Reading>,
+    pub change: AlertTransition,
+    pub reading: Option<AlertReading>,
     /// Nobody is to be told.
     pub is_silent: bool,
 }
 
-impl Event {
+impl AlertEvent {
     /// It in words, for people.
-    pub const fn summary<'a>(&'a self, rule: &'a Rule) -> Summary<'a> {
-        Summary { event: self, rule }
+    pub const fn summary<'a>(&'a self, rule: &'a AlertRule) -> AlertSummary<'a> {
+        AlertSummary { event: self, rule }
     }
 }
 
-pub struct Summary<'a> {
-    event: &'a Event,
-    rule: &'a Rule,
+pub struct AlertSummary<'a> {
+    event: &'a AlertEvent,
+    rule: &'a AlertRule,
 }
 
-impl fmt::Display for Summary<'_> {
+impl fmt::Display for AlertSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Event {
+        let AlertEvent {
             labels,
             reading,
             change,
             ..
         } = self.event;
-        let Rule {
+        let AlertRule {
             name,
-            measured,
+            measurement,
             condition,
             ..
         } = self.rule;
         let blank = if labels.is_empty() { "" } else { " " };
-        write!(f, "{name}{blank}{labels}: {measured} is ")?;
-        let is_back = *condition == Condition::Absent && *change == Change::Resolved;
+        write!(f, "{name}{blank}{labels}: {measurement} is ")?;
+        let is_back = *condition == AlertCondition::Absent && *change == AlertTransition::Resolved;
         match reading {
             Some(reading) => reading.fmt(f),
             None if is_back => f.write_str("measured again"),
@@ -97,45 +97,45 @@ impl fmt::Display for Summary<'_> {
 }
 
 /// Takes events, each with its rule.
-pub type Tell<'t> = dyn FnMut(&Event, &Rule) + 't;
+pub type AlertCallback<'t> = dyn FnMut(&AlertEvent, &AlertRule) + 't;
 
 #[derive(Default)]
-pub struct Watcher {
-    watches: Table<Watch, ALERT_RULES_MAX>,
-    series: Table<Series, ALERT_SERIES_MAX>,
-    looked_at: Option<Instant>,
+pub struct AlertEvaluator {
+    watches: Table<ActiveRule, ALERT_RULES_MAX>,
+    series: Table<AlertSeries, ALERT_SERIES_MAX>,
+    evaluated_at: Option<Instant>,
     rules: u64,
     events: u64,
 }
 
-impl Watcher {
+impl AlertEvaluator {
     /// Adds a rule, in the place of one with the same name.
     pub fn add(
         &mut self,
         now: Instant,
-        rule: Rule,
-        origin: Origin,
-        tell: &mut Tell<'_>,
+        rule: AlertRule,
+        origin: RuleOrigin,
+        notify: &mut AlertCallback<'_>,
     ) -> Result<(), Full> {
         let is_known = self.find(&rule.name).is_some();
         if !is_known {
-            self.watches.room()?;
+            self.watches.check_capacity()?;
         }
-        self.remove(now, &rule.name, tell);
+        self.remove(now, &rule.name, notify);
         self.rules += 1;
-        self.watches.push(Watch {
+        self.watches.push(ActiveRule {
             number: self.rules,
             rule,
             origin,
             silent_until: None,
-            whole: None,
+            total: None,
             is_measured: false,
-            looked_at: None,
+            evaluated_at: None,
         })
     }
 
     /// Removes a rule, which ends its alerts.
-    pub fn remove(&mut self, now: Instant, name: &str, tell: &mut Tell<'_>) -> bool {
+    pub fn remove(&mut self, now: Instant, name: &str, notify: &mut AlertCallback<'_>) -> bool {
         let index = self
             .watches
             .iter()
@@ -146,8 +146,15 @@ impl Watcher {
         for series in self.series.iter().filter(|it| it.rule == watch.number) {
             if let Some(firing) = series.firing() {
                 self.events += 1;
-                tell(
-                    &event(self.events, now, &watch, series, firing, Change::Resolved),
+                notify(
+                    &event(
+                        self.events,
+                        now,
+                        &watch,
+                        series,
+                        firing,
+                        AlertTransition::Resolved,
+                    ),
                     &watch.rule,
                 );
             }
@@ -156,7 +163,7 @@ impl Watcher {
         true
     }
 
-    pub fn find(&self, name: &str) -> Option<&Watch> {
+    pub fn find(&self, name: &str) -> Option<&ActiveRule> {
         self.watches.iter().find(|it| it.rule.name.as_str() == name)
     }
 
@@ -174,7 +181,7 @@ impl Watcher {
         let number = self.find(name).map(|watch| watch.number);
         let of_rule = self.series.iter_mut().filter(|it| Some(it.rule) == number);
         let firing = of_rule.filter_map(|it| match &mut it.phase {
-            Phase::Firing(firing) => Some(firing),
+            AlertPhase::Firing(firing) => Some(firing),
             _ => None,
         });
         firing.map(|firing| firing.is_acknowledged = true).count()
@@ -182,90 +189,96 @@ impl Watcher {
 
     /// Begins a look if it is time for one.
     pub fn maybe_begin(&mut self, now: Instant) -> bool {
-        let is_due = |at| now < at || now >= at + LOOK_EVERY;
-        let is_due = self.looked_at.is_none_or(is_due);
-        if is_due && self.looked_at.is_some_and(|at| now.since(at) >= GAP) {
+        let is_due = |at| now < at || now >= at + EVALUATION_INTERVAL;
+        let is_due = self.evaluated_at.is_none_or(is_due);
+        if is_due && self.evaluated_at.is_some_and(|at| now.since(at) >= GAP) {
             self.series.iter_mut().for_each(|it| it.on_gap(now));
         }
         is_due
     }
 
-    pub fn next_look(&self) -> Instant {
-        self.looked_at.map_or(Instant::ZERO, |at| at + LOOK_EVERY)
+    pub fn next_evaluation(&self) -> Instant {
+        self.evaluated_at
+            .map_or(Instant::ZERO, |at| at + EVALUATION_INTERVAL)
     }
 
-    pub fn take(&mut self, measurement: &Measurement<'_>) {
+    pub fn record(&mut self, measurement: &Measurement<'_>) {
         for watch in self.watches.iter_mut() {
             let rule = &watch.rule;
-            if rule.measured.as_str() == measurement.name && is_for(rule, measurement) {
+            if rule.measurement.as_str() == measurement.name && matches_label(rule, measurement) {
                 watch.is_measured = true;
-                if rule.condition != Condition::Absent {
-                    let taken = Taken::of(measurement);
-                    let series = series_of(&mut self.series, watch, measurement, &taken);
-                    series.into_iter().for_each(|it| it.taken = Some(taken));
+                if rule.condition != AlertCondition::Absent {
+                    let sample = RawSample::of(measurement);
+                    let series = series_of(&mut self.series, watch, measurement, &sample);
+                    series.into_iter().for_each(|it| it.sample = Some(sample));
                 }
             }
-            let Condition::Beyond(bound) = &watch.rule.condition else {
+            let AlertCondition::Beyond(bound) = &watch.rule.condition else {
                 continue;
             };
-            if !matches!(&bound.scale, Scale::Of(whole) if whole.as_str() == measurement.name) {
+            if !matches!(&bound.scale, ThresholdScale::FractionOf(total) if total.as_str() == measurement.name)
+            {
                 continue;
             }
-            let taken = Taken::of(measurement);
+            let sample = RawSample::of(measurement);
             if measurement.labels.is_empty() {
-                watch.whole = Some(taken.amount);
-            } else if is_for(&watch.rule, measurement) {
-                let series = series_of(&mut self.series, watch, measurement, &taken);
+                watch.total = Some(sample.amount);
+            } else if matches_label(&watch.rule, measurement) {
+                let series = series_of(&mut self.series, watch, measurement, &sample);
                 series
                     .into_iter()
-                    .for_each(|it| it.whole = Some(taken.amount));
+                    .for_each(|it| it.total = Some(sample.amount));
             }
         }
     }
 
     /// Ends a look and says what has changed.
-    pub fn end(&mut self, now: Instant, tell: &mut Tell<'_>) {
+    pub fn end(&mut self, now: Instant, notify: &mut AlertCallback<'_>) {
         for watch in self.watches.iter_mut() {
-            let is_missed = watch.rule.condition == Condition::Absent && !watch.is_measured;
-            if is_missed {
-                let series = find_or_add(&mut self.series, watch, Labels::new(), None);
+            let is_absent = watch.rule.condition == AlertCondition::Absent && !watch.is_measured;
+            if is_absent {
+                let series = find_or_add(&mut self.series, watch, AlertLabels::new(), None);
                 series
                     .into_iter()
-                    .for_each(|it| it.taken = Some(Taken::NOTHING));
+                    .for_each(|it| it.sample = Some(RawSample::MISSING));
             }
             let own = self.series.iter_mut().filter(|it| it.rule == watch.number);
             for series in own {
                 let ended = series.firing().copied();
                 let is_silent = watch.silent_until.is_some_and(|until| now < until);
-                let mut change = series.on_look(now, &watch.rule, watch.whole, is_silent);
-                if let Phase::Firing(firing) = &mut series.phase {
+                let mut change = series.evaluate(now, &watch.rule, watch.total, is_silent);
+                if let AlertPhase::Firing(firing) = &mut series.phase {
                     // Whoever was not told in the silence is told behind it.
-                    change = change.or((!firing.is_told && !is_silent).then_some(Change::Fired));
-                    firing.is_told |= !is_silent;
+                    change = change
+                        .or((!firing.is_notified && !is_silent).then_some(AlertTransition::Fired));
+                    firing.is_notified |= !is_silent;
                 }
                 if let (Some(change), Some(firing)) = (change, series.firing().copied().or(ended)) {
                     self.events += 1;
-                    tell(
+                    notify(
                         &event(self.events, now, watch, series, &firing, change),
                         &watch.rule,
                     );
                 }
             }
-            watch.whole = None;
+            watch.total = None;
             watch.is_measured = false;
-            watch.looked_at = Some(now);
+            watch.evaluated_at = Some(now);
         }
-        self.series.retain(|it| !it.is_over());
-        self.looked_at = Some(now);
+        self.series.retain(|it| !it.is_stale());
+        self.evaluated_at = Some(now);
     }
 
-    pub fn watches(&self) -> &[Watch] {
+    pub fn watches(&self) -> &[ActiveRule] {
         &self.watches
     }
 
     /// What is pending or firing, each with its rule.
-    pub fn alerts(&self) -> impl Iterator<Item = (&Watch, &Series)> {
-        let active = self.series.iter().filter(|it| it.phase != Phase::Calm);
+    pub fn alerts(&self) -> impl Iterator<Item = (&ActiveRule, &AlertSeries)> {
+        let active = self
+            .series
+            .iter()
+            .filter(|it| it.phase != AlertPhase::Inactive);
         active.filter_map(|series| {
             let mut watches = self.watches.iter();
             Some((watches.find(|it| it.number == series.rule)?, series))
@@ -274,7 +287,7 @@ impl Watcher {
 
     /// How many alerts of that severity fire.
     pub fn firing(&self, severity: Severity) -> usize {
-        let firing = self.series.iter().filter_map(Series::firing);
+        let firing = self.series.iter().filter_map(AlertSeries::firing);
         firing.filter(|it| it.severity == severity).count()
     }
 
@@ -287,12 +300,12 @@ impl Watcher {
 fn event(
     number: u64,
     at: Instant,
-    watch: &Watch,
-    series: &Series,
+    watch: &ActiveRule,
+    series: &AlertSeries,
     firing: &Firing,
-    change: Change,
-) -> Event {
-    Event {
+    change: AlertTransition,
+) -> AlertEvent {
+    AlertEvent {
         number,
         at,
         since: firing.since,
@@ -301,39 +314,39 @@ fn event(
         severity: firing.severity,
         change,
         reading: series.reading,
-        is_silent: !firing.is_told,
+        is_silent: !firing.is_notified,
     }
 }
 
-fn is_for(rule: &Rule, measurement: &Measurement<'_>) -> bool {
+fn matches_label(rule: &AlertRule, measurement: &Measurement<'_>) -> bool {
     let mut labels = measurement.labels.iter();
     rule.label.is_empty() || labels.any(|(_, value)| rule.label.as_str() == *value)
 }
 
-type AllSeries = Table<Series, ALERT_SERIES_MAX>;
+type AllSeries = Table<AlertSeries, ALERT_SERIES_MAX>;
 
 /// `None` where there is nothing to remember, or no room.
 fn series_of<'s>(
     all: &'s mut AllSeries,
-    watch: &Watch,
+    watch: &ActiveRule,
     measurement: &Measurement<'_>,
-    taken: &Taken,
-) -> Option<&'s mut Series> {
-    let mut labels = Labels::new();
+    sample: &RawSample,
+) -> Option<&'s mut AlertSeries> {
+    let mut labels = AlertLabels::new();
     for (index, (key, value)) in measurement.labels.iter().enumerate() {
         let comma = if index > 0 { "," } else { "" };
         // Writing to a `Text` cuts and never fails.
         let _ = write!(labels, "{comma}{key}={value}");
     }
-    find_or_add(all, watch, labels, Some(taken))
+    find_or_add(all, watch, labels, Some(sample))
 }
 
 fn find_or_add<'s>(
     all: &'s mut AllSeries,
-    watch: &Watch,
-    labels: Labels,
-    taken: Option<&Taken>,
-) -> Option<&'s mut Series> {
+    watch: &ActiveRule,
+    labels: AlertLabels,
+    sample: Option<&RawSample>,
+) -> Option<&'s mut AlertSeries> {
     let number = watch.number;
     let known = all
         .iter()
@@ -341,17 +354,17 @@ fn find_or_add<'s>(
     if let Some(index) = known {
         return all.get_mut(index);
     }
-    if taken.is_some_and(|taken| !says_something(&watch.rule, taken)) {
+    if sample.is_some_and(|sample| !needs_series(&watch.rule, sample)) {
         return None;
     }
-    let mut series = Series::new(number, labels);
-    if let (Some(at), Some(taken)) = (watch.looked_at, taken) {
+    let mut series = AlertSeries::new(number, labels);
+    if let (Some(at), Some(sample)) = (watch.evaluated_at, sample) {
         // It had counted nothing when it was not there.
-        let taken = taken.before_all();
-        series.before = taken.is_counted().then_some(Look {
+        let sample = sample.zeroed();
+        series.previous = sample.is_counter().then_some(TimedSample {
             at,
-            taken,
-            whole: None,
+            sample,
+            total: None,
         });
     }
     all.push(series).ok()?;

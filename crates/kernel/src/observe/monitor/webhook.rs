@@ -6,17 +6,17 @@
 //! Limits: `ALERT_NOTICES_MAX` events wait; the oldest gives way.
 
 use super::ALERT_NOTICES_MAX;
-use super::watcher::Event;
-use crate::clients::courier::{Courier, Fate};
-use crate::config::alert_rule::Rule;
+use super::watcher::AlertEvent;
+use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
+use crate::config::alert_rule::AlertRule;
 use rayos_base::fixed::Table;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 
 /// An event that is to be posted, with the rule as it was then.
-pub struct Notice {
-    pub event: Event,
-    pub rule: Rule,
+pub struct AlertNotice {
+    pub event: AlertEvent,
+    pub rule: AlertRule,
 }
 
 counters! {
@@ -34,23 +34,24 @@ counters! {
 #[derive(Default)]
 pub struct Webhook {
     pub counters: WebhookCounters,
-    waiting: Table<Notice, ALERT_NOTICES_MAX>,
+    waiting: Table<AlertNotice, ALERT_NOTICES_MAX>,
     /// Notices that gave way to newer ones.
     dropped: u64,
     /// The event that is on its way.
     sending: Option<u64>,
-    pub courier: Courier,
+    pub sender: HttpDelivery,
 }
 
 impl Webhook {
-    pub fn push(&mut self, notice: Notice) {
+    pub fn push(&mut self, notice: AlertNotice) {
         self.dropped += u64::from(self.waiting.is_full());
-        self.waiting.push_over(notice, |notice| notice.event.number);
+        self.waiting
+            .push_evicting(notice, |notice| notice.event.number);
     }
 
     /// The notice to post now.
-    pub fn begin(&mut self, now: Instant) -> Option<&Notice> {
-        let is_free = self.sending.is_none() && self.courier.may_post(now);
+    pub fn begin(&mut self, now: Instant) -> Option<&AlertNotice> {
+        let is_free = self.sending.is_none() && self.sender.may_post(now);
         let first = self.waiting.first().filter(|_| is_free)?;
         self.sending = Some(first.event.number);
         Some(first)
@@ -58,16 +59,16 @@ impl Webhook {
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let is_waiting = self.sending.is_none() && !self.waiting.is_empty();
-        self.courier.next_deadline(is_waiting)
+        self.sender.next_deadline(is_waiting)
     }
 
     /// What became of the notice that was posted.
-    pub fn on_fate(&mut self, fate: Fate) {
+    pub fn on_outcome(&mut self, outcome: DeliveryOutcome) {
         let number = self.sending.take();
-        match fate {
-            Fate::Taken => self.counters.delivered += 1,
-            Fate::Refused => self.counters.refused += 1,
-            Fate::Returned => {
+        match outcome {
+            DeliveryOutcome::Accepted => self.counters.delivered += 1,
+            DeliveryOutcome::Rejected => self.counters.refused += 1,
+            DeliveryOutcome::Retry => {
                 self.counters.retried += 1;
                 return;
             }
@@ -77,11 +78,11 @@ impl Webhook {
     }
 
     /// There is another receiver, or none; an attempt that goes on ends.
-    pub fn begin_anew(&mut self, is_wanted: bool) {
-        if !is_wanted {
+    pub fn reset(&mut self, is_enabled: bool) {
+        if !is_enabled {
             self.waiting.clear();
         }
-        self.courier = Courier::default();
+        self.sender = HttpDelivery::default();
         self.sending = None;
     }
 
@@ -91,7 +92,7 @@ impl Webhook {
 
     pub fn usage(&self) -> Usage {
         self.waiting
-            .level("ALERT_NOTICES_MAX")
+            .occupancy("ALERT_NOTICES_MAX")
             .refused(self.dropped)
     }
 }

@@ -7,9 +7,9 @@
 //! Limits: one benchmark at a time; `BENCH_SAMPLES` samples per operation, one operation
 //! per tick.
 
-use super::level::Level;
-use crate::observe::history::{HISTORY_SECONDS, Series as History};
-use crate::security::audit::{AuditTrail, Event, Kind, Verb as Did};
+use super::level::OptimizeLevel;
+use crate::observe::history::{HISTORY_SECONDS, HistorySeries as History};
+use crate::security::audit::{AuditTrail, Kind, TrailEvent, Verb as Did};
 use alloc::boxed::Box;
 use core::hint::black_box;
 use ed25519_dalek::{Signature, Signer, SigningKey};
@@ -17,14 +17,14 @@ use rayos_base::capability::{Capability, CapabilitySet, Grants};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{BENCH_SAMPLES, POLICY_RULES_MAX};
 use rayos_base::measurement::{Measurement, Value as Measured};
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};
-use rayos_base::span::{Context, Kind as SpanKind, Spans};
+use rayos_base::span::{SpanKind, SpanRecorder, TraceContext};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_firewall::{Firewall, workload};
-use rayos_policy::{Class, Object, Policy, Verb};
-use rayos_proxy::gateway::registry::Registry;
+use rayos_policy::{Object, ObjectClass, Policy, Verb};
+use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::workload as mesh;
 use rayos_socket::packet::PacketFacts;
 
@@ -76,7 +76,7 @@ impl Series {
     }
 
     /// The batch size.
-    const fn at_once(self) -> u32 {
+    const fn batch_size(self) -> u32 {
         match self {
             Self::Clock | Self::Signature | Self::SignatureCheck => 1,
             Self::FirewallCheck | Self::FirewallLastRule => PACKETS as u32,
@@ -90,7 +90,7 @@ impl Series {
 
 /// The time per operation over all samples.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Figures {
+struct Percentiles {
     series: Series,
     /// In picoseconds, because a check takes only a few nanoseconds.
     p50: u64,
@@ -104,9 +104,9 @@ struct Tables {
     firewall: Firewall,
     packets: [PacketFacts; PACKETS],
     history: History,
-    spans: Spans,
+    spans: SpanRecorder,
     policy: Policy,
-    mesh: Registry,
+    mesh: MeshRegistry,
     trail: AuditTrail,
     key: SigningKey,
     signature: Signature,
@@ -119,15 +119,15 @@ pub struct Bench {
 }
 
 struct Run {
-    reply: Reply<Results>,
+    reply: Sender<BenchResults>,
     tables: Box<Tables>,
-    results: Results,
+    results: BenchResults,
 }
 
 /// What a benchmark has measured.
 #[derive(Default)]
-pub struct Results {
-    figures: Vec<Figures, { Series::ALL.len() }>,
+pub struct BenchResults {
+    percentiles: Vec<Percentiles, { Series::ALL.len() }>,
     /// Packets of a busy node that needed no search, and all of them.
     fast_path: (u64, u64),
 }
@@ -140,42 +140,47 @@ const PACKETS: usize = 64;
 /// Small, so that most samples measure a full ring.
 const TRAIL_ENTRIES: usize = 256;
 /// A subject with all capabilities, and one without any.
-const SUBJECTS: [Subject; 2] = [Subject::KERNEL, Subject::Visitor];
+const SUBJECTS: [Subject; 2] = [Subject::KERNEL, Subject::Anonymous];
 
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Bench {
     const BUSY: &str = "a benchmark is already running; wait for it to finish";
 
-    pub fn start(&mut self, reply: Reply<Results>) -> Result<(), &'static str> {
+    pub fn start(&mut self, reply: Sender<BenchResults>) -> Result<(), &'static str> {
         if self.running.is_some() {
             return Err(Self::BUSY);
         }
         self.running = Some(Run {
             reply,
             tables: Tables::boxed(),
-            results: Results::default(),
+            results: BenchResults::default(),
         });
         Ok(())
     }
 
     /// Measures the next series.
-    pub fn step(&mut self, clock: &mut dyn FnMut() -> Instant, grants: &Grants, level: Level) {
+    pub fn step(
+        &mut self,
+        clock: &mut dyn FnMut() -> Instant,
+        grants: &Grants,
+        level: OptimizeLevel,
+    ) {
         let Some(mut run) = self.running.take() else {
             return;
         };
-        if run.reply.is_abandoned() {
+        if run.reply.is_closed() {
             return;
         }
         let Run {
             tables, results, ..
         } = &mut run;
-        if let Some(series) = Series::ALL.get(results.figures.len()) {
-            let is_fast = level >= Level::Remember;
+        if let Some(series) = Series::ALL.get(results.percentiles.len()) {
+            let is_fast = level >= OptimizeLevel::Cache;
             tables.firewall.set_fast_paths(is_fast);
             results.measure(tables, *series, clock, grants);
         }
-        match results.figures.is_full() {
+        match results.percentiles.is_full() {
             true => run.reply.send(run.results),
             false => self.running = Some(run),
         }
@@ -187,9 +192,9 @@ impl Bench {
     }
 }
 
-impl Results {
+impl BenchResults {
     /// Measures everything at once, for a program that does nothing else.
-    pub fn of_all(clock: &mut dyn FnMut() -> Instant) -> Self {
+    pub fn measure_all(clock: &mut dyn FnMut() -> Instant) -> Self {
         let (mut results, mut tables) = (Self::default(), Tables::boxed());
         for series in Series::ALL {
             results.measure(&mut tables, series, clock, &Grants::new());
@@ -204,22 +209,22 @@ impl Results {
         clock: &mut dyn FnMut() -> Instant,
         grants: &Grants,
     ) {
-        let figures = tables.measure(series, clock, grants);
+        let percentiles = tables.measure(series, clock, grants);
         if series == Series::FirewallCheck {
             self.fast_path = tables.firewall.fast_path();
         }
         // There is room for every series.
-        let _ = self.figures.push(figures);
+        let _ = self.percentiles.push(percentiles);
     }
 
     pub fn report(&self, report: &mut Report) {
         let columns = columns![operation samples at_once p50_ns p90_ns p99_ns longest_ns];
         let mut table = report.table("operations", columns);
-        for figures in &self.figures {
+        for percentiles in &self.percentiles {
             let of = |to| Value::Ratio { of: to, to: 1_000 };
             table.row(cells! {
-                figures.series.name(), BENCH_SAMPLES, figures.series.at_once(), of(figures.p50),
-                of(figures.p90), of(figures.p99), of(figures.longest)
+                percentiles.series.name(), BENCH_SAMPLES, percentiles.series.batch_size(), of(percentiles.p50),
+                of(percentiles.p90), of(percentiles.p99), of(percentiles.longest)
             });
         }
         let (of, to) = self.fast_path;
@@ -237,7 +242,7 @@ impl Tables {
         let metric = Measurement {
             name: "packets",
             help: "",
-            value: Measured::Count(0),
+            value: Measured::Counter(0),
             labels: &[],
         };
         let key = SigningKey::from_bytes(&[7; 32]);
@@ -245,10 +250,10 @@ impl Tables {
             firewall: workload::firewall(0),
             packets: core::array::from_fn(|_| workload::packet(0)),
             history: History::of(&metric),
-            spans: Spans::new(0),
+            spans: SpanRecorder::new(0),
             policy: Policy::filled(),
             mesh: mesh::registry(),
-            trail: AuditTrail::of_entries(TRAIL_ENTRIES),
+            trail: AuditTrail::with_capacity(TRAIL_ENTRIES),
             signature: key.sign(SAMPLED),
             key,
             samples: [0; BENCH_SAMPLES],
@@ -260,17 +265,17 @@ impl Tables {
         series: Series,
         clock: &mut dyn FnMut() -> Instant,
         grants: &Grants,
-    ) -> Figures {
+    ) -> Percentiles {
         for index in 0..BENCH_SAMPLES {
             self.prepare(series, index);
             let begin = clock();
             self.run(series, begin, index, grants);
-            let took = clock().since(begin).as_nanos();
-            self.samples[index] = took * 1_000 / u64::from(series.at_once());
+            let elapsed = clock().since(begin).as_nanos();
+            self.samples[index] = elapsed * 1_000 / u64::from(series.batch_size());
         }
         self.samples.sort_unstable();
-        let of = |share| percentile(&self.samples, share).unwrap_or_default();
-        Figures {
+        let of = |percent| percentile(&self.samples, percent).unwrap_or_default();
+        Percentiles {
             series,
             p50: of(50),
             p90: of(90),
@@ -286,13 +291,13 @@ impl Tables {
             Series::FirewallLastRule => workload::last_rule_packet,
             _ => return,
         };
-        for (number, place) in (sample * PACKETS..).zip(&mut self.packets) {
-            *place = packet(number as u32);
+        for (number, slot) in (sample * PACKETS..).zip(&mut self.packets) {
+            *slot = packet(number as u32);
         }
     }
 
     fn run(&mut self, series: Series, now: Instant, sample: usize, grants: &Grants) {
-        let count = series.at_once();
+        let count = series.batch_size();
         match series {
             Series::Clock => {}
             Series::FirewallCheck | Series::FirewallLastRule => {
@@ -302,7 +307,7 @@ impl Tables {
             }
             Series::MetricWrite => {
                 for number in 0..count {
-                    self.history.take(&Measured::Count(number.into()));
+                    self.history.record(&Measured::Counter(number.into()));
                     self.history.write(number as usize % HISTORY_SECONDS);
                 }
             }
@@ -316,7 +321,7 @@ impl Tables {
                 }
             }
             Series::PolicyCheck => {
-                let object = Object::new(Class::Network, Policy::FILLED_LAST);
+                let object = Object::new(ObjectClass::Network, Policy::FILLED_LAST);
                 for _ in 0..count {
                     let subject = black_box(SUBJECTS[0]);
                     let decision = self.policy.check(subject, Verb::Connect, &object);
@@ -333,7 +338,7 @@ impl Tables {
                 }
             }
             Series::Span => {
-                let sampled = Context::parse(SAMPLED);
+                let sampled = TraceContext::parse(SAMPLED);
                 for request in core::iter::repeat_n(sampled, count as usize).flatten() {
                     let open = self.spans.begin(now, "bench", SpanKind::Internal, request);
                     self.spans.end(now, black_box(open));
@@ -342,7 +347,7 @@ impl Tables {
             Series::AuditAppend => {
                 for number in 0..count {
                     // Each text differs; otherwise they would be merged.
-                    let event = Event::new(Kind::Performance, Did::Run, "optimize.bench")
+                    let event = TrailEvent::new(Kind::Performance, Did::Run, "optimize.bench")
                         .text(format_args!("sample {sample}, entry {number}"));
                     black_box(self.trail.append(now, event));
                 }
@@ -362,7 +367,7 @@ impl Tables {
 }
 
 /// What that share of the sorted samples is at most, in percent.
-pub fn percentile(sorted: &[u64], share: usize) -> Option<u64> {
-    let place = (sorted.len() * share / 100).min(sorted.len().checked_sub(1)?);
-    sorted.get(place).copied()
+pub fn percentile(sorted: &[u64], percent: usize) -> Option<u64> {
+    let index = (sorted.len() * percent / 100).min(sorted.len().checked_sub(1)?);
+    sorted.get(index).copied()
 }

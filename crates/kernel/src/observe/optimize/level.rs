@@ -4,26 +4,26 @@ use rayos_base::time::Duration;
 
 /// Each does what those before it do, and more.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
+pub enum OptimizeLevel {
     /// For comparison: the firewall searches its rules.
     Search,
     /// The firewall remembers verdicts and denied hosts.
-    Remember,
+    Cache,
     /// After a packet, the control loop stays awake for a while.
     Linger,
     /// The control loop never sleeps.
     Poll,
 }
 
-impl Level {
-    pub const ALL: [Self; 4] = [Self::Search, Self::Remember, Self::Linger, Self::Poll];
-    pub const MOST: u64 = Self::ALL.len() as u64 - 1;
+impl OptimizeLevel {
+    pub const ALL: [Self; 4] = [Self::Search, Self::Cache, Self::Linger, Self::Poll];
+    pub const MAX: u64 = Self::ALL.len() as u64 - 1;
     /// How long `Linger` waits for the next packet: a round trip in a data centre.
     pub const LINGER: Duration = Duration::from_micros(100);
 
     /// The level with that number; the highest one if there is none.
     pub fn of(number: u64) -> Self {
-        let index = number.min(Self::MOST) as usize;
+        let index = number.min(Self::MAX) as usize;
         Self::ALL[index]
     }
 
@@ -34,7 +34,7 @@ impl Level {
     pub const fn effect(self) -> &'static str {
         match self {
             Self::Search => "the firewall searches its rules for each packet outside a flow",
-            Self::Remember => "the firewall remembers verdicts and denied hosts",
+            Self::Cache => "the firewall remembers verdicts and denied hosts",
             Self::Linger => "also, the kernel stays awake for 100 us after a packet",
             Self::Poll => "also, the kernel never sleeps and keeps a core busy",
         }

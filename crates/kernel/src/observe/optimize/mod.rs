@@ -4,79 +4,79 @@ mod bench;
 mod commands;
 mod level;
 
-pub use bench::Results;
+pub use bench::BenchResults;
 
 use crate::net::network::Network;
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use bench::Bench;
-use level::Level;
+use level::OptimizeLevel;
 use rayos_base::time::Instant;
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    ..Entry::of(|around| {
+    ..SubsystemEntry::of(|cx| {
         let mut optimizer = Box::new(Optimizer {
-            level: Level::Remember,
+            level: OptimizeLevel::Cache,
             bench: Bench::default(),
             packets: 0,
             awake_until: Instant::ZERO,
-            rounds_awake: 0,
+            ticks_awake: 0,
         });
-        let level = around.boot().config.optimize;
-        optimizer.set_level(around, Level::of(level.into()));
+        let level = cx.boot().config.optimize;
+        optimizer.set_level(cx, OptimizeLevel::of(level.into()));
         optimizer
     })
 };
 
 pub struct Optimizer {
-    level: Level,
+    level: OptimizeLevel,
     bench: Bench,
     /// What the firewall had checked in the last round.
     packets: u64,
     awake_until: Instant,
     /// Rounds of the control loop after which it did not sleep because of the level.
-    rounds_awake: u64,
+    ticks_awake: u64,
 }
 
 impl Optimizer {
-    fn set_level(&mut self, around: &mut Around, level: Level) {
+    fn set_level(&mut self, cx: &mut KernelContext, level: OptimizeLevel) {
         self.level = level;
-        let firewall = around.get_mut::<Network>().firewall_mut();
-        firewall.set_fast_paths(level >= Level::Remember);
+        let firewall = cx.get_mut::<Network>().firewall_mut();
+        firewall.set_fast_paths(level >= OptimizeLevel::Cache);
     }
 
     fn stays_awake(&self, now: Instant) -> bool {
         match self.level {
-            Level::Search | Level::Remember => false,
-            Level::Linger => now < self.awake_until,
-            Level::Poll => true,
+            OptimizeLevel::Search | OptimizeLevel::Cache => false,
+            OptimizeLevel::Linger => now < self.awake_until,
+            OptimizeLevel::Poll => true,
         }
     }
 }
 
 impl Subsystem for Optimizer {
-    fn step(&mut self, around: &mut Around) {
-        let machine = &around.machine;
-        let (now, grants) = (machine.now(), around.handlers.grants());
+    fn step(&mut self, cx: &mut KernelContext) {
+        let machine = &cx.machine;
+        let (now, grants) = (machine.now(), cx.handlers.grants());
         self.bench.step(&mut || machine.now(), grants, self.level);
-        if self.level < Level::Linger {
+        if self.level < OptimizeLevel::Linger {
             return;
         }
-        let packets = around.get::<Network>().firewall().counts().checks();
+        let packets = cx.get::<Network>().firewall().counts().checks();
         if packets != self.packets {
             self.packets = packets;
-            self.awake_until = now + Level::LINGER;
+            self.awake_until = now + OptimizeLevel::LINGER;
         }
-        self.rounds_awake += u64::from(self.stays_awake(now));
+        self.ticks_awake += u64::from(self.stays_awake(now));
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        let now = around.now();
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        let now = cx.now();
         (self.bench.is_running() || self.stays_awake(now)).then_some(now)
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
-        self.level < Level::Linger && !self.bench.is_running()
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.level < OptimizeLevel::Linger && !self.bench.is_running()
     }
 }

@@ -1,101 +1,101 @@
 //! `profile`: what the cores spend their time on.
 
-use super::comparing::{Difference, WHOLE, compare};
-use super::names::{Folded, Names};
-use super::pprof::{Digits, encode};
-use super::rule::{self, Rule};
+use super::diff::{ProfileDifference, SHARE_SCALE, compare};
+use super::names::{FoldedStacks, Symbolizer};
+use super::pprof::{HexLines, encode};
+use super::rule::{self, ProfileTrigger};
 use super::waits;
-use super::{Profile, Profiles, RATE};
+use super::{Profile, Profiles, RATE_DEFAULT};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use rayos_base::profiler::Profiler;
-use rayos_base::quantity::parse_span;
+use rayos_base::quantity::parse_duration;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 
 const PROFILE: Argument = optional("PROFILE", NUMBER);
-const NUMBER: Word = Word::Number {
-    least: 1,
-    most: u64::MAX,
+const NUMBER: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: u64::MAX,
 };
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Observe,
     "profile",
     "show which functions keep the cores busy",
     "PROFILE is a number that profile status shows; the newest profile is the default.",
     actions! {
         "status" [] "show whether samples are taken, what they cost, and the profiles",
-            LOOK, look(status);
-        "start" [any_number_of("OPTION", Word::Phrase(offer_options))]
+            READ_ONLY, read_only(status);
+        "start" [any_number_of("OPTION", ArgumentKind::Phrase(offer_options))]
             "start a profile; options are --rate HZ and --for TIME", ADMINISTER, change(start);
         "stop" [] "end the profile", ADMINISTER, change(stop);
-        "auto" [any_number_of("RULE", Word::Phrase(offer_rules))]
+        "auto" [any_number_of("RULE", ArgumentKind::Phrase(offer_rules))]
             "sample all the time and keep profiles: always, busy PERCENT, slow-tick or off",
             ADMINISTER, change(auto);
         "report" [PROFILE] "show the call tree, hiding entries below 1 %",
-            LOOK, look(tree);
-        "hotspots" [PROFILE] "list the functions that took the most time", LOOK, look(hotspots);
+            READ_ONLY, read_only(tree);
+        "hotspots" [PROFILE] "list the functions that took the most time", READ_ONLY, read_only(hotspots);
         "flame" [PROFILE] "write folded stacks, which flame graphs are drawn from",
-            LOOK, look(flame);
+            READ_ONLY, read_only(flame);
         "pprof" [PROFILE]
             "write a profile for pprof in hexadecimal digits; GET /debug/pprof/profile shows its bytes",
-            LOOK, look(pprof);
+            READ_ONLY, read_only(pprof);
         "locks" [] "show where cores have waited for locks of others since boot",
-            LOOK, look(waits::locks);
+            READ_ONLY, read_only(waits::locks);
         "waits" [] "show how long threads and jobs have waited for a core since boot",
-            LOOK, look(waits::threads_and_jobs);
+            READ_ONLY, read_only(waits::threads_and_jobs);
         "memory" [] "show which functions have allocated the heap that is in use",
-            LOOK, look(waits::memory);
+            READ_ONLY, read_only(waits::memory);
         "compare" [required("PROFILE", NUMBER), required("OTHER", NUMBER)]
             "show which functions take more or less of the time in the other profile",
-            LOOK, look(differences);
+            READ_ONLY, read_only(differences);
     },
 )];
 
-pub const PPROF_ROUTE: Route = Route {
+pub const PPROF_ROUTE: CommandRoute = CommandRoute {
     path: "/debug/pprof/profile",
     line: "profile pprof | text",
-    content_type: BYTES,
+    content_type: OCTET_STREAM,
 };
 
 const RATE_MAX: u64 = 1_000;
-pub(super) const SPOTS_SHOWN: usize = 30;
+pub(super) const HOTSPOTS_SHOWN: usize = 30;
 const PROFILES_SHOWN: usize = 100;
 /// Calls below a hundredth of all samples are left out of the tree.
 const SHARE_SHOWN: u32 = 100;
-const NOT_HERE: &str = "not sampled here: the cores of this machine are simulated";
+const UNSUPPORTED: &str = "not sampled here: the cores of this machine are simulated";
 
-pub(super) fn profiler(around: &Around) -> Result<&dyn Profiler, Failure> {
-    Ok(around.machine.profiler().ok_or(NOT_HERE)?)
+pub(super) fn profiler(cx: &KernelContext) -> Result<&dyn Profiler, Failure> {
+    Ok(cx.machine.profiler().ok_or(UNSUPPORTED)?)
 }
 
 impl Profile {
     /// How long cores were busy, and how long they could have been, in nanoseconds.
-    pub(super) fn busy_of(&self) -> (u64, u64) {
-        let lasted = self.end.since(self.start).as_nanos();
-        (self.busy.as_nanos(), lasted * self.cores)
+    pub(super) fn busy_and_total(&self) -> (u64, u64) {
+        let duration = self.end.since(self.start).as_nanos();
+        (self.busy.as_nanos(), duration * self.cores)
     }
 
     fn busy_ratio(&self) -> Value<'static> {
-        let (of, to) = self.busy_of();
+        let (of, to) = self.busy_and_total();
         // A core's time is read a little later than the clock.
         Value::Ratio { of: of.min(to), to }
     }
 }
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let profiles = around.get::<Profiles>();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let profiles = cx.get::<Profiles>();
     let mut fields = report.fields("sampling");
-    let Some(profiler) = around.machine.profiler() else {
+    let Some(profiler) = cx.machine.profiler() else {
         fields.text("state", "not sampled here");
         return Ok(());
     };
-    let taken = profiler.taken();
-    let mean = taken.cost.as_nanos().checked_div(taken.samples);
+    let stats = profiler.stats();
+    let mean = stats.cost.as_nanos().checked_div(stats.samples);
     let state = if profiles.running.is_some() {
         "running"
     } else {
@@ -103,11 +103,14 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     };
     fields
         .text("state", state)
-        .text("keeps", profiles.rule.map_or("started", Rule::name))
-        .count("samples", taken.samples)
-        .count("lost", taken.lost)
+        .text(
+            "keeps",
+            profiles.rule.map_or("started", ProfileTrigger::name),
+        )
+        .count("samples", stats.samples)
+        .count("lost", stats.lost)
         .value("sample_took_ns", mean)
-        .value("longest_ns", (taken.samples > 0).then_some(taken.longest))
+        .value("longest_ns", (stats.samples > 0).then_some(stats.longest))
         .count("profiles_bytes", profiles.bytes())
         .count("profiles_max_bytes", profiles.bytes_max);
     let mut table = report.table(
@@ -115,27 +118,31 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         columns![number kept_because started_ns lasted_ns rate_per_s samples busy_ratio],
     );
     let running = profiles.running.iter().map(|it| (&it.profile, "running"));
-    let kept = profiles.kept.iter().rev().map(|it| (&**it, it.reason));
+    let kept = profiles.retained.iter().rev().map(|it| (&**it, it.reason));
     for (profile, reason) in running.chain(kept).take(PROFILES_SHOWN) {
-        let lasted = profile.end.since(profile.start);
+        let duration = profile.end.since(profile.start);
         table.row(cells! {
-            profile.number, reason, profile.start, lasted, profile.rate, profile.tree.samples,
+            profile.number, reason, profile.start, duration, profile.rate, profile.tree.samples,
             profile.busy_ratio()
         });
     }
     Ok(())
 }
 
-fn offer_options(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    if words.len().is_multiple_of(2) {
+fn offer_options(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    if arguments.len().is_multiple_of(2) {
         let options = ["--rate", "--for"].into_iter();
-        options.filter(|it| !words.contains(it)).for_each(offer);
+        options.filter(|it| !arguments.contains(it)).for_each(offer);
     }
 }
 
-fn start(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    profiler(around)?;
-    let (mut rate, mut lasts) = (RATE, None);
+fn start(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    profiler(cx)?;
+    let (mut rate, mut duration) = (RATE_DEFAULT, None);
     for option in call.arguments.chunks(2) {
         match option {
             ["--rate", hz] => {
@@ -150,8 +157,8 @@ fn start(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Th
                     })?;
             }
             ["--for", time] => {
-                let span = parse_span(time).filter(|it| *it > Duration::ZERO);
-                lasts = Some(span.ok_or_else(|| {
+                let span = parse_duration(time).filter(|it| *it > Duration::ZERO);
+                duration = Some(span.ok_or_else(|| {
                     Failure::malformed(format_args!(
                         "invalid time \"{}\"; expected a number with a unit, such as 10s",
                         shown(time)
@@ -167,65 +174,77 @@ fn start(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Th
             [] => {}
         }
     }
-    around.with(|profiles: &mut Profiles, around| profiles.start(around, rate, lasts, None));
+    cx.with(|profiles: &mut Profiles, cx| profiles.start(cx, rate, duration, None));
     report.text("").line("started; see profile hotspots");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn stop(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    profiler(around)?;
-    around.with(|profiles: &mut Profiles, around| {
-        let is_started = |running: &super::Running| running.rule.is_none();
+fn stop(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    profiler(cx)?;
+    cx.with(|profiles: &mut Profiles, cx| {
+        let is_started = |running: &super::Recording| running.rule.is_none();
         let number = profiles.running.as_ref().filter(|it| is_started(it));
         let number = number.ok_or("no profile was started")?.profile.number;
-        profiles.end(around);
+        profiles.end(cx);
         report
             .text("")
             .line(format_args!("profile {number} is complete"));
-        Ok(Then::Done)
+        Ok(CommandOutcome::Done)
     })
 }
 
-fn offer_rules(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    if words.is_empty() {
+fn offer_rules(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    if arguments.is_empty() {
         [rule::ALWAYS, rule::BUSY, rule::SLOW_TICK, "off"]
             .into_iter()
             .for_each(offer);
     }
 }
 
-fn auto(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    profiler(around)?;
+fn auto(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    profiler(cx)?;
     let rule = match call.arguments {
         ["off"] => None,
-        words => Some(Rule::parse(words).ok_or_else(|| {
+        arguments => Some(ProfileTrigger::parse(arguments).ok_or_else(|| {
             Failure::malformed(format_args!(
                 "expected always, busy PERCENT, slow-tick or off"
             ))
         })?),
     };
-    around.with(|profiles: &mut Profiles, around| {
+    cx.with(|profiles: &mut Profiles, cx| {
         profiles.rule = rule;
         if profiles
             .running
             .as_ref()
             .is_some_and(|it| it.rule.is_some())
         {
-            profiles.end(around);
+            profiles.end(cx);
         }
     });
     report.text("").line(match rule {
         None => "profiles are kept only if they were started",
         Some(_) => "samples are taken all the time; see profile status",
     });
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// The profile that was asked for, with the names of its functions.
-fn chosen(call: &Call<'_>, around: &Around, index: usize) -> Result<(Rc<Profile>, Names), Failure> {
-    let names = Names(profiler(around)?.names().ok());
+fn chosen(
+    call: &Call<'_>,
+    cx: &KernelContext,
+    index: usize,
+) -> Result<(Rc<Profile>, Symbolizer), Failure> {
+    let names = Symbolizer(profiler(cx)?.symbols().ok());
     let number = call.number(index);
-    let found = around.get::<Profiles>().find(number);
+    let found = cx.get::<Profiles>().find(number);
     let profile = found.ok_or_else(|| match number {
         Some(number) => Failure::new(format_args!("no profile {number}; see profile status")),
         None => Failure::new(format_args!("no profile yet; start one with profile start")),
@@ -238,20 +257,20 @@ fn chosen(call: &Call<'_>, around: &Around, index: usize) -> Result<(Rc<Profile>
     }
 }
 
-fn hotspots(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (profile, names) = chosen(call, around, 0)?;
+fn hotspots(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (profile, names) = chosen(call, cx, 0)?;
     show_profile(&profile, report);
     let samples = profile.tree.samples;
-    let mut spots = profile.tree.spots();
-    spots.sort_by_key(|spot| (Reverse(spot.own), Reverse(spot.total)));
+    let mut spots = profile.tree.hotspots();
+    spots.sort_by_key(|spot| (Reverse(spot.self_samples), Reverse(spot.total)));
     let mut table = report.table(
         "hot spots",
         columns![self_ratio total_ratio samples function],
     );
-    for spot in spots.iter().take(SPOTS_SHOWN) {
+    for spot in spots.iter().take(HOTSPOTS_SHOWN) {
         let name = names.of(spot.function);
         table.row(cells! {
-            ratio(spot.own, samples), ratio(spot.total, samples), spot.own, format_args!("{name}")
+            ratio(spot.self_samples, samples), ratio(spot.total, samples), spot.self_samples, format_args!("{name}")
         });
     }
     Ok(())
@@ -275,72 +294,74 @@ pub(super) const fn ratio(of: u32, to: u32) -> Value<'static> {
 }
 
 /// The call tree; a function stands below its caller, not further right, where neither has others beside it.
-fn tree(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (profile, names) = chosen(call, around, 0)?;
+fn tree(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (profile, names) = chosen(call, cx, 0)?;
     show_profile(&profile, report);
     let tree = &profile.tree;
     let totals = tree.totals();
     let mut table = report.table("calls", columns![total_ratio self_ratio samples function]);
-    let mut waiting: Vec<(usize, usize, bool)> = Vec::new();
+    let mut stack: Vec<(usize, usize, bool)> = Vec::new();
     let mut next = Some((0, 0, false));
     while let Some((node, indent, has_siblings)) = next {
         if node > 0 {
             let name = names.of(tree.nodes[node].function);
-            let own = tree.nodes[node].own;
+            let own = tree.nodes[node].self_samples;
             table.row(cells! {
                 ratio(totals[node], tree.samples), ratio(own, tree.samples), totals[node],
                 format_args!("{:indent$}{name}", "")
             });
         }
-        let first = waiting.len();
-        let least = tree.samples.div_ceil(SHARE_SHOWN);
-        let called = tree.calls(node).filter(|called| totals[*called] >= least);
-        waiting.extend(called.map(|called| (called, indent, false)));
-        waiting[first..].sort_by_key(|(called, ..)| totals[*called]);
-        let are_several = waiting.len() > first + 1;
-        for (_, indent, has_siblings_too) in &mut waiting[first..] {
+        let first = stack.len();
+        let samples_min = tree.samples.div_ceil(SHARE_SHOWN);
+        let called = tree
+            .callees(node)
+            .filter(|called| totals[*called] >= samples_min);
+        stack.extend(called.map(|called| (called, indent, false)));
+        stack[first..].sort_by_key(|(called, ..)| totals[*called]);
+        let are_several = stack.len() > first + 1;
+        for (_, indent, has_siblings_too) in &mut stack[first..] {
             *indent += if are_several || has_siblings { 2 } else { 0 };
             *has_siblings_too = are_several;
         }
-        next = waiting.pop();
+        next = stack.pop();
     }
     Ok(())
 }
 
-fn flame(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (profile, names) = chosen(call, around, 0)?;
-    report.text_later(Box::new(Folded::new(profile, names)));
+fn flame(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (profile, names) = chosen(call, cx, 0)?;
+    report.lazy_text(Box::new(FoldedStacks::new(profile, names)));
     Ok(())
 }
 
-fn pprof(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (profile, names) = chosen(call, around, 0)?;
-    let started = around.clock.at(profile.start);
-    report.text_later(Box::new(Digits(encode(&profile, names, started))));
+fn pprof(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (profile, names) = chosen(call, cx, 0)?;
+    let started = cx.clock.at(profile.start);
+    report.lazy_text(Box::new(HexLines(encode(&profile, names, started))));
     Ok(())
 }
 
-fn differences(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (before, names) = chosen(call, around, 0)?;
-    let (after, _) = chosen(call, around, 1)?;
+fn differences(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (before, names) = chosen(call, cx, 0)?;
+    let (after, _) = chosen(call, cx, 1)?;
     let differences = compare(&before.tree, &after.tree);
-    let certain = differences.iter().filter(|it| !it.is_chance()).count();
+    let significant = differences.iter().filter(|it| !it.is_noise()).count();
     report
         .fields("profiles")
         .value("samples_before", before.tree.samples)
         .value("samples_after", after.tree.samples)
         .value("busy_before_ratio", before.busy_ratio())
         .value("busy_after_ratio", after.busy_ratio())
-        .value("functions_changed", certain);
+        .value("functions_changed", significant);
     let mut table = report.table(
         "share of the busy time",
         columns![before_ratio after_ratio noise_ratio change function],
     );
-    for it in differences.iter().take(SPOTS_SHOWN.max(certain)) {
+    for it in differences.iter().take(HOTSPOTS_SHOWN.max(significant)) {
         let name = names.of(it.function);
         let noise = Value::Ratio {
             of: it.noise.unsigned_abs(),
-            to: WHOLE.unsigned_abs(),
+            to: SHARE_SCALE.unsigned_abs(),
         };
         table.row(cells! {
             ratio(it.before, before.tree.samples), ratio(it.after, after.tree.samples), noise,
@@ -350,9 +371,9 @@ fn differences(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<
     Ok(())
 }
 
-const fn change_of(difference: &Difference) -> &'static str {
+const fn change_of(difference: &ProfileDifference) -> &'static str {
     match difference.change {
-        _ if difference.is_chance() => "none",
+        _ if difference.is_noise() => "none",
         0.. => "more",
         _ => "less",
     }

@@ -1,29 +1,29 @@
 //! The commands of `heap-debug`: `mem check`, `leaks`, `forget` and `trace`.
 
-use super::commands::{SPOTS_SHOWN, profiler};
-use super::names::Names;
-use super::waits::allocates_for_others;
+use super::commands::{HOTSPOTS_SHOWN, profiler};
+use super::names::Symbolizer;
+use super::waits::is_allocator_frame;
 use crate::subsystem::*;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
-use rayos_platform::memory::control::{HeapError, Site, control};
+use rayos_platform::memory::control::{AllocationSite, HeapError, control};
 
 const UNCHECKED: &str = "the heap is not checked; boot with heap-debug=check";
 
-pub const ROWS: Rows = &[
-    more(
+pub const ROWS: CommandTable = &[
+    extend_command(
         "mem",
         actions! {
-            "check" [] "show overruns, double frees and writes after free", AUDIT, look(check);
-            "leaks" [] "show blocks in use, by the call that allocated them", AUDIT, look(leaks);
+            "check" [] "show overruns, double frees and writes after free", AUDIT, read_only(check);
+            "leaks" [] "show blocks in use, by the call that allocated them", AUDIT, read_only(leaks);
             "forget" [] "hide all present blocks from mem leaks", ADMINISTER, change(forget);
-            "trace" [] "show where the recorded calls of the heap are", AUDIT, look(trace);
+            "trace" [] "show where the recorded calls of the heap are", AUDIT, read_only(trace);
         },
     ),
-    more(
+    extend_command(
         "debug",
         actions! {
             "heap" [] "misuse the heap in the ways that heap-debug=check finds", ADMINISTER, change(provoke);
@@ -32,9 +32,12 @@ pub const ROWS: Rows = &[
 ];
 
 /// Adds up numbers of the sites by the call that allocates, with its function and its line.
-fn sums(around: &Around, of: fn(&Site) -> [u64; 4]) -> Result<Vec<([u64; 4], String)>, Failure> {
+fn sums(
+    cx: &KernelContext,
+    of: fn(&AllocationSite) -> [u64; 4],
+) -> Result<Vec<([u64; 4], String)>, Failure> {
     let visit_sites = control()?.visit_sites;
-    let names = Names(profiler(around)?.names().ok());
+    let names = Symbolizer(profiler(cx)?.symbols().ok());
     // Taken first, because looking up names allocates too.
     let mut sites = Vec::new();
     visit_sites(&mut |site| sites.extend((of(site) != [0; 4]).then_some(*site)))
@@ -44,7 +47,7 @@ fn sums(around: &Around, of: fn(&Site) -> [u64; 4]) -> Result<Vec<([u64; 4], Str
         let call = site
             .frames
             .into_iter()
-            .find(|it| !allocates_for_others(names, *it));
+            .find(|it| !is_allocator_frame(names, *it));
         let sum = sums.entry(call.unwrap_or(0)).or_default();
         *sum = core::array::from_fn(|index| sum[index] + of(&site)[index]);
     }
@@ -59,8 +62,8 @@ fn sums(around: &Around, of: fn(&Site) -> [u64; 4]) -> Result<Vec<([u64; 4], Str
         .collect())
 }
 
-fn check(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let sums = sums(around, |site| site.errors.map(u64::from))?;
+fn check(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let sums = sums(cx, |site| site.errors.map(u64::from))?;
     let mut table = report.table("errors", columns![error count allocated_by]);
     for (counts, site) in sums {
         for (error, count) in HeapError::NAMES
@@ -74,25 +77,29 @@ fn check(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-fn leaks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let mut sums = sums(around, |site| [site.bytes, site.blocks, 0, 0])?;
+fn leaks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut sums = sums(cx, |site| [site.bytes, site.blocks, 0, 0])?;
     sums.sort_unstable_by_key(|(sum, _)| !sum[0]);
     let mut table = report.table("in use", columns![size_bytes blocks allocated_by]);
-    for ([bytes, blocks, ..], site) in sums.into_iter().take(SPOTS_SHOWN) {
+    for ([bytes, blocks, ..], site) in sums.into_iter().take(HOTSPOTS_SHOWN) {
         table.row(cells! { bytes, blocks, site.as_str() });
     }
     Ok(())
 }
 
-fn forget(_: &Call<'_>, _: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn forget(
+    _: &Call<'_>,
+    _: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     (control()?.mark)().ok_or(UNCHECKED)?;
     report
         .text("")
         .line("mem leaks now shows only newer blocks");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn trace(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
+fn trace(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let (address, calls) =
         (control()?.recording)().ok_or("the heap is not traced; boot with heap-debug=trace")?;
     report
@@ -103,10 +110,14 @@ fn trace(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-fn provoke(_: &Call<'_>, _: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    (control()?.provoke)().ok_or(UNCHECKED)?;
+fn provoke(
+    _: &Call<'_>,
+    _: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    (control()?.inject_errors)().ok_or(UNCHECKED)?;
     report
         .text("")
         .line("misused the heap; see mem check and mem leaks");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }

@@ -3,7 +3,7 @@
 //! Limits: `PROFILES_MAX` profiles in a sixteenth of the heap; the oldest make room.
 
 mod commands;
-mod comparing;
+mod diff;
 mod heap;
 mod names;
 pub(super) mod pprof;
@@ -11,18 +11,18 @@ mod rule;
 mod tree;
 mod waits;
 
-pub use rule::Rule;
+pub use rule::ProfileTrigger;
 
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
-use names::Names;
+use names::Symbolizer;
 use rayos_base::limits::SAMPLE_FRAMES_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::profiler::Profiler;
 use rayos_base::time::{Duration, Instant};
-use tree::{CallTree, Node};
+use tree::{CallNode, CallTree};
 
 limits! {
     /// Profiles in memory: three hours, if one of 20 s is kept after the other.
@@ -31,19 +31,19 @@ limits! {
     PROFILE_NODES_MAX = 8 * 1024;
 }
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS, heap::ROWS],
     limits: &[OWN],
     routes: &[commands::PPROF_ROUTE],
-    ..Entry::of(|around| Box::new(Profiles::new(around)))
+    ..SubsystemEntry::of(|cx| Box::new(Profiles::new(cx)))
 };
 
 /// Samples a second of each core, unless somebody wants another number.
-const RATE: u64 = 100;
+const RATE_DEFAULT: u64 = 100;
 /// How long a profile is that nobody has started: 2000 samples of a busy core.
-const SLICE: Duration = Duration::from_secs(20);
+const AUTO_DURATION: Duration = Duration::from_secs(20);
 /// Samples are fetched when a core may have so many, long before its memory for them is full.
-const SAMPLES_A_LOOK: u64 = 100;
+const SAMPLES_PER_DRAIN: u64 = 100;
 /// Which part of the heap profiles may fill.
 const HEAP_SHARE: u64 = 16;
 
@@ -65,68 +65,74 @@ pub struct Profile {
 }
 
 /// The profile that grows.
-struct Running {
+struct Recording {
     profile: Profile,
     /// `None` until somebody stops it.
     until: Option<Instant>,
     /// When samples are fetched next.
     due: Instant,
     /// `None` if a person has started it.
-    rule: Option<Rule>,
-    before: Before,
+    rule: Option<ProfileTrigger>,
+    before: Baseline,
 }
 
 /// What had been counted when the profile began.
-struct Before {
+struct Baseline {
     busy: Duration,
     lost: u64,
     slow_ticks: u64,
 }
 
 pub struct Profiles {
-    running: Option<Running>,
+    running: Option<Recording>,
     /// Oldest first.
-    kept: VecDeque<Rc<Profile>>,
+    retained: VecDeque<Rc<Profile>>,
     count: u64,
     bytes_max: u64,
     /// Which profiles are kept though nobody has asked for them.
-    rule: Option<Rule>,
+    rule: Option<ProfileTrigger>,
 }
 
 impl Profile {
     /// The memory that it takes.
     fn bytes(&self) -> u64 {
-        (size_of::<Self>() + self.tree.nodes.capacity() * size_of::<Node>()) as u64
+        (size_of::<Self>() + self.tree.nodes.capacity() * size_of::<CallNode>()) as u64
     }
 }
 
 impl Profiles {
-    fn new(around: &Around) -> Self {
+    fn new(cx: &KernelContext) -> Self {
         Self {
             running: None,
-            kept: VecDeque::new(),
+            retained: VecDeque::new(),
             count: 0,
-            bytes_max: around.memory().heap_bytes / HEAP_SHARE,
-            rule: around
+            bytes_max: cx.memory().heap_bytes / HEAP_SHARE,
+            rule: cx
                 .boot()
                 .config
                 .is_observed_fully
-                .then_some(Rule::Always),
+                .then_some(ProfileTrigger::Always),
         }
     }
 
     /// Begins a profile, which ends what runs by itself.
-    fn start(&mut self, around: &Around, rate: u64, lasts: Option<Duration>, rule: Option<Rule>) {
-        let Some(profiler) = around.machine.profiler() else {
+    fn start(
+        &mut self,
+        cx: &KernelContext,
+        rate: u64,
+        duration: Option<Duration>,
+        rule: Option<ProfileTrigger>,
+    ) {
+        let Some(profiler) = cx.machine.profiler() else {
             return;
         };
-        self.end(around);
+        self.end(cx);
         profiler.stop();
         // What is left of before belongs to nobody.
         while profiler.take(&mut [0; SAMPLE_FRAMES_MAX]).is_some() {}
-        let now = around.now();
+        let now = cx.now();
         self.count += 1;
-        self.running = Some(Running {
+        self.running = Some(Recording {
             profile: Profile {
                 number: self.count,
                 reason: "started",
@@ -134,36 +140,36 @@ impl Profiles {
                 start: now,
                 end: now,
                 busy: Duration::ZERO,
-                cores: cores(around).0,
+                cores: cores(cx).0,
                 lost: 0,
                 tree: CallTree::default(),
             },
-            until: lasts.map(|lasts| now + lasts),
-            due: now + look_period(rate),
+            until: duration.map(|duration| now + duration),
+            due: now + drain_period(rate),
             rule,
-            before: Before {
-                busy: cores(around).1,
-                lost: profiler.taken().lost,
-                slow_ticks: around.tick.overruns(),
+            before: Baseline {
+                busy: cores(cx).1,
+                lost: profiler.stats().lost,
+                slow_ticks: cx.tick.overruns(),
             },
         });
         profiler.start(rate);
     }
 
     /// Ends the profile that runs, and keeps it if somebody wants it.
-    fn end(&mut self, around: &Around) {
-        let Some(profiler) = around.machine.profiler() else {
+    fn end(&mut self, cx: &KernelContext) {
+        let Some(profiler) = cx.machine.profiler() else {
             return;
         };
         if let Some(running) = &mut self.running {
-            running.look(around, profiler);
+            running.drain(cx, profiler);
         }
         let Some(mut running) = self.running.take() else {
             return;
         };
         profiler.stop();
         if let Some(rule) = running.rule {
-            let slow_ticks = around.tick.overruns() - running.before.slow_ticks;
+            let slow_ticks = cx.tick.overruns() - running.before.slow_ticks;
             match rule.reason(&running.profile, slow_ticks) {
                 Some(reason) => running.profile.reason = reason,
                 None => return self.count -= 1,
@@ -174,97 +180,97 @@ impl Profiles {
     }
 
     fn keep(&mut self, profile: Profile) {
-        self.kept.push_back(Rc::new(profile));
-        while self.kept.len() > PROFILES_MAX || self.bytes() > self.bytes_max {
-            self.kept.pop_front();
+        self.retained.push_back(Rc::new(profile));
+        while self.retained.len() > PROFILES_MAX || self.bytes() > self.bytes_max {
+            self.retained.pop_front();
         }
     }
 
     fn bytes(&self) -> u64 {
-        self.kept.iter().map(|profile| profile.bytes()).sum()
+        self.retained.iter().map(|profile| profile.bytes()).sum()
     }
 
     /// The profile of that number, or the newest; one that has just begun gives way to those before it.
     fn find(&self, number: Option<u64>) -> Option<Rc<Profile>> {
         let running = self.running.iter().map(|running| &running.profile);
-        let mut kept = self.kept.iter().rev();
+        let mut retained = self.retained.iter().rev();
         match number {
             Some(number) => {
                 let mut running = running.filter(|it| it.number == number);
                 let running = running.next().map(|it| Rc::new(it.clone()));
-                running.or_else(|| kept.find(|it| it.number == number).cloned())
+                running.or_else(|| retained.find(|it| it.number == number).cloned())
             }
             None => {
                 let running = running.map(|it| Rc::new(it.clone())).next();
                 let newest = running.clone().filter(|it| it.tree.samples > 0);
-                newest.or_else(|| kept.next().cloned()).or(running)
+                newest.or_else(|| retained.next().cloned()).or(running)
             }
         }
     }
 }
 
-impl Running {
+impl Recording {
     /// Counts the samples that have come.
-    fn look(&mut self, around: &Around, profiler: &dyn Profiler) {
-        let now = around.now();
-        let names = Names(profiler.names().ok());
+    fn drain(&mut self, cx: &KernelContext, profiler: &dyn Profiler) {
+        let now = cx.now();
+        let names = Symbolizer(profiler.symbols().ok());
         let mut frames = [0; SAMPLE_FRAMES_MAX];
         while let Some(count) = profiler.take(&mut frames) {
             let outermost_first = frames[..count].iter().rev();
             let functions = outermost_first.map(|frame| names.function_at(*frame));
             self.profile.tree.add(functions);
         }
-        let busy = cores(around).1.as_nanos();
+        let busy = cores(cx).1.as_nanos();
         let before = self.before.busy.as_nanos();
         self.profile.busy = Duration::from_nanos(busy.saturating_sub(before));
-        self.profile.lost = profiler.taken().lost - self.before.lost;
+        self.profile.lost = profiler.stats().lost - self.before.lost;
         self.profile.end = now;
-        self.due = now + look_period(self.profile.rate);
+        self.due = now + drain_period(self.profile.rate);
     }
 }
 
 /// How many cores run, and how long they have been busy.
-fn cores(around: &Around) -> (u64, Duration) {
-    let cpu = around.cpu();
+fn cores(cx: &KernelContext) -> (u64, Duration) {
+    let cpu = cx.cpu();
     let online = cpu.cores.iter().filter(|core| core.is_online);
     online.fold((0, Duration::ZERO), |(count, busy), core| {
         (count + 1, busy.plus(core.busy))
     })
 }
 
-fn look_period(rate: u64) -> Duration {
-    Duration::from_nanos(SAMPLES_A_LOOK * 1_000_000_000 / rate)
+fn drain_period(rate: u64) -> Duration {
+    Duration::from_nanos(SAMPLES_PER_DRAIN * 1_000_000_000 / rate)
 }
 
 impl Subsystem for Profiles {
-    fn step(&mut self, around: &mut Around) {
-        let now = around.now();
+    fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
         if let Some(running) = &mut self.running
-            && let Some(profiler) = around.machine.profiler()
+            && let Some(profiler) = cx.machine.profiler()
             && running.due <= now
         {
-            running.look(around, profiler);
+            running.drain(cx, profiler);
         }
         let until = self.running.as_ref().and_then(|running| running.until);
         if until.is_some_and(|until| until <= now) {
-            self.end(around);
+            self.end(cx);
         }
         if self.running.is_none() && self.rule.is_some() {
-            self.start(around, RATE, Some(SLICE), self.rule);
+            self.start(cx, RATE_DEFAULT, Some(AUTO_DURATION), self.rule);
         }
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
         let running = self.running.as_ref()?;
         running.until.into_iter().chain([running.due]).min()
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
-        visit(&usage!(PROFILES_MAX, used: self.kept.len()).ring());
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(PROFILES_MAX, used: self.retained.len()).ring());
         let running = self.running.iter().map(|it| it.profile.tree.nodes.len());
         visit(&usage!(PROFILE_NODES_MAX, used: running.sum::<usize>()));
     }

@@ -5,19 +5,19 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::fmt::{self, Write};
 use rayos_base::profiler::address_of;
-use rayos_base::report::LaterLines;
+use rayos_base::report::LazyLines;
 use rayos_base::symbols::Symbols;
 
 /// The symbols of the kernel, if it was built with them.
 #[derive(Clone, Copy)]
-pub struct Names(pub Option<Symbols<'static>>);
+pub struct Symbolizer(pub Option<Symbols<'static>>);
 
 /// A function as people see it: its name, or else its address.
-pub struct Name(Names, u32);
+pub struct FunctionName(Symbolizer, u32);
 
-impl Names {
-    pub const fn of(self, function: u32) -> Name {
-        Name(self, function)
+impl Symbolizer {
+    pub const fn of(self, function: u32) -> FunctionName {
+        FunctionName(self, function)
     }
 
     /// The function that an address is in.
@@ -34,9 +34,9 @@ impl Names {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for FunctionName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(Names(symbols), function) = *self;
+        let Self(Symbolizer(symbols), function) = *self;
         let address = address_of(function);
         match symbols.and_then(|symbols| symbols.function_at(address)) {
             Some((_, name)) => f.write_str(name),
@@ -46,57 +46,57 @@ impl fmt::Display for Name {
 }
 
 /// Folded stacks: `outermost;...;innermost samples`, one line for each.
-pub struct Folded {
+pub struct FoldedStacks {
     profile: Rc<Profile>,
-    names: Names,
+    names: Symbolizer,
     /// The nodes that samples ended in.
-    ends: Vec<u16>,
+    leaves: Vec<u16>,
 }
 
-impl Folded {
-    pub fn new(profile: Rc<Profile>, names: Names) -> Self {
+impl FoldedStacks {
+    pub fn new(profile: Rc<Profile>, names: Symbolizer) -> Self {
         let nodes = profile.tree.nodes.iter().enumerate();
-        let ends = nodes.filter(|(_, node)| node.own > 0);
-        let ends = ends.map(|(index, _)| index as u16).collect();
+        let leaves = nodes.filter(|(_, node)| node.self_samples > 0);
+        let leaves = leaves.map(|(index, _)| index as u16).collect();
         Self {
             profile,
             names,
-            ends,
+            leaves,
         }
     }
 }
 
-impl LaterLines for Folded {
+impl LazyLines for FoldedStacks {
     fn count(&self) -> usize {
-        self.ends.len()
+        self.leaves.len()
     }
 
     fn write(&self, index: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tree = &self.profile.tree;
-        let end = usize::from(self.ends[index]);
+        let end = usize::from(self.leaves[index]);
         let callers = tree.callers(end);
         let depth = callers.clone().count();
-        for place in (0..depth).rev() {
-            if let Some(node) = callers.clone().nth(place) {
-                write!(Joined(f), "{}", self.names.of(node.function))?;
-                f.write_str(if place > 0 { ";" } else { "" })?;
+        for level in (0..depth).rev() {
+            if let Some(node) = callers.clone().nth(level) {
+                write!(EscapeSeparator(f), "{}", self.names.of(node.function))?;
+                f.write_str(if level > 0 { ";" } else { "" })?;
             }
         }
         if depth == 0 {
             f.write_str("unknown")?;
         }
-        write!(f, " {}", tree.nodes[end].own)
+        write!(f, " {}", tree.nodes[end].self_samples)
     }
 }
 
 /// Keeps the sign that separates functions out of their names, where types such as `[u8; 4]` have it.
-struct Joined<'a, 'b>(&'a mut fmt::Formatter<'b>);
+struct EscapeSeparator<'a, 'b>(&'a mut fmt::Formatter<'b>);
 
-impl Write for Joined<'_, '_> {
+impl Write for EscapeSeparator<'_, '_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        for (index, piece) in text.split(';').enumerate() {
+        for (index, part) in text.split(';').enumerate() {
             self.0.write_str(if index > 0 { "," } else { "" })?;
-            self.0.write_str(piece)?;
+            self.0.write_str(part)?;
         }
         Ok(())
     }

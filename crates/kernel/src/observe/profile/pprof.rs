@@ -3,14 +3,14 @@
 //! It is wrapped in blocks that are not really compressed, which gzip allows.
 
 use super::Profile;
-use super::names::Names;
+use super::names::Symbolizer;
 use crate::observe::protobuf::Writer;
 use alloc::format;
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::crc32::crc32;
 use rayos_base::fixed::Full;
-use rayos_base::report::LaterLines;
+use rayos_base::report::LazyLines;
 use rayos_base::wall_time::WallTime;
 
 /// Field numbers of the message `Profile`.
@@ -31,13 +31,13 @@ const STRINGS: [&str; 5] = ["", "samples", "count", "cpu", "nanoseconds"];
 const SAMPLES_COUNT: [u64; 2] = [1, 2];
 const CPU_NANOSECONDS: [u64; 2] = [3, 4];
 
-const FIRST_BYTES: usize = 64 * 1024;
+const INITIAL_BYTES: usize = 64 * 1024;
 /// More than the longest names of all functions take.
 const BYTES_MAX: usize = 16 << 20;
 
 /// `started` is the time of day, where it is known.
-pub fn encode(profile: &Profile, names: Names, started: Option<WallTime>) -> Vec<u8> {
-    let mut bytes = FIRST_BYTES;
+pub fn encode(profile: &Profile, names: Symbolizer, started: Option<WallTime>) -> Vec<u8> {
+    let mut bytes = INITIAL_BYTES;
     loop {
         let mut message = alloc::vec![0; bytes];
         let mut out = Writer::new(&mut message);
@@ -50,7 +50,7 @@ pub fn encode(profile: &Profile, names: Names, started: Option<WallTime>) -> Vec
 
 fn write(
     profile: &Profile,
-    names: Names,
+    names: Symbolizer,
     started: Option<WallTime>,
     out: &mut Writer<'_>,
 ) -> Result<(), Full> {
@@ -78,10 +78,10 @@ fn write(
     }
 
     // A function and its only location have the same number, which is not 0.
-    let spots = tree.spots();
+    let spots = tree.hotspots();
     let number_of = |function: u32| {
-        let place = spots.binary_search_by_key(&function, |spot| spot.function);
-        place.map_or(0, |place| place as u64 + 1)
+        let index = spots.binary_search_by_key(&function, |spot| spot.function);
+        index.map_or(0, |index| index as u64 + 1)
     };
     for (index, spot) in spots.iter().enumerate() {
         let (number, string) = (index as u64 + 1, (STRINGS.len() + 2 * index) as u64);
@@ -104,10 +104,16 @@ fn write(
         })?;
     }
     let ends = tree.nodes.iter().enumerate();
-    for (end, node) in ends.filter(|(_, node)| node.own > 0) {
+    for (end, node) in ends.filter(|(_, node)| node.self_samples > 0) {
         out.message(field::SAMPLE, |out| {
             out.packed(1, tree.callers(end).map(|node| number_of(node.function)))?;
-            out.packed(2, [u64::from(node.own), u64::from(node.own) * period])
+            out.packed(
+                2,
+                [
+                    u64::from(node.self_samples),
+                    u64::from(node.self_samples) * period,
+                ],
+            )
         })?;
     }
     Ok(())
@@ -132,17 +138,17 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Bytes as hexadecimal digits, which the web server turns into bytes again.
-pub struct Digits(pub Vec<u8>);
+pub struct HexLines(pub Vec<u8>);
 
-const BYTES_A_LINE: usize = 1024;
+const BYTES_PER_LINE: usize = 1024;
 
-impl LaterLines for Digits {
+impl LazyLines for HexLines {
     fn count(&self) -> usize {
-        self.0.len().div_ceil(BYTES_A_LINE)
+        self.0.len().div_ceil(BYTES_PER_LINE)
     }
 
     fn write(&self, index: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut lines = self.0.chunks(BYTES_A_LINE);
+        let mut lines = self.0.chunks(BYTES_PER_LINE);
         let mut line = lines.nth(index).unwrap_or_default().iter();
         line.try_for_each(|byte| write!(f, "{byte:02X}"))
     }
@@ -175,7 +181,7 @@ mod tests {
     #[test]
     fn the_message_is_in_a_whole_gzip_file() {
         let profile = profile(&[&[1, 2], &[1, 2], &[3]]);
-        let bytes = encode(&profile, Names(None), None);
+        let bytes = encode(&profile, Symbolizer(None), None);
         let (header, rest) = bytes.split_at(10);
         assert_eq!(header[..3], [0x1f, 0x8b, 8]);
         let length = usize::from(u16::from_le_bytes([rest[1], rest[2]]));

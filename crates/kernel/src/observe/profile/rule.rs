@@ -4,7 +4,7 @@ use super::Profile;
 
 /// Sampling goes on all the time then, and what shows nothing special is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Rule {
+pub enum ProfileTrigger {
     Always,
     /// The cores were busy for so much of the time, in percent.
     Busy(u64),
@@ -16,9 +16,9 @@ pub const ALWAYS: &str = "always";
 pub const BUSY: &str = "busy";
 pub const SLOW_TICK: &str = "slow-tick";
 
-impl Rule {
-    pub fn parse(words: &[&str]) -> Option<Self> {
-        match words {
+impl ProfileTrigger {
+    pub fn parse(arguments: &[&str]) -> Option<Self> {
+        match arguments {
             [ALWAYS] => Some(Self::Always),
             [BUSY, percent] => {
                 let percent = percent.trim_end_matches('%').parse().ok()?;
@@ -39,14 +39,14 @@ impl Rule {
 
     /// Why the profile is kept, if it is.
     pub fn reason(self, profile: &Profile, slow_ticks: u64) -> Option<&'static str> {
-        let (busy, all) = profile.busy_of();
-        let is_kept = match self {
+        let (busy, all) = profile.busy_and_total();
+        let is_match = match self {
             Self::Always => true,
             Self::Busy(percent) => {
                 u128::from(busy) * 100 >= u128::from(percent) * u128::from(all.max(1))
             }
             Self::SlowTick => slow_ticks > 0,
         };
-        is_kept.then_some(self.name())
+        is_match.then_some(self.name())
     }
 }

@@ -10,47 +10,47 @@ use alloc::vec::Vec;
 const NONE: u16 = 0;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Node {
+pub struct CallNode {
     /// The frame of the function's start.
     pub function: u32,
     /// Samples in which it was the innermost one.
-    pub own: u32,
+    pub self_samples: u32,
     pub caller: u16,
-    first_called: u16,
+    first_callee: u16,
     next_sibling: u16,
 }
 
 #[derive(Clone, Debug)]
 pub struct CallTree {
     /// The first one is the root: whatever runs.
-    pub nodes: Vec<Node>,
+    pub nodes: Vec<CallNode>,
     pub samples: u32,
     /// Samples with calls that found no room.
-    pub cut: u32,
+    pub truncated: u32,
 }
 
 /// What all calls of a function add up to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Spot {
+pub struct Hotspot {
     pub function: u32,
-    pub own: u32,
+    pub self_samples: u32,
     /// Including what it has called; a sample counts once however often the function is in it.
     pub total: u32,
 }
 
 impl Default for CallTree {
     fn default() -> Self {
-        let root = Node {
+        let root = CallNode {
             function: 0,
-            own: 0,
+            self_samples: 0,
             caller: NONE,
-            first_called: NONE,
+            first_callee: NONE,
             next_sibling: NONE,
         };
         Self {
             nodes: alloc::vec![root],
             samples: 0,
-            cut: 0,
+            truncated: 0,
         }
     }
 }
@@ -65,47 +65,47 @@ impl CallTree {
     pub fn add_many(&mut self, functions: impl Iterator<Item = u32>, samples: u32) {
         let mut node = NONE;
         for function in functions {
-            match self.called(node, function) {
-                Some(called) => node = called,
+            match self.callee(node, function) {
+                Some(callee) => node = callee,
                 None => {
-                    self.cut += 1;
+                    self.truncated += 1;
                     break;
                 }
             }
         }
         self.samples += samples;
-        self.nodes[usize::from(node)].own += samples;
+        self.nodes[usize::from(node)].self_samples += samples;
     }
 
-    fn called(&mut self, caller: u16, function: u32) -> Option<u16> {
-        let first = self.nodes[usize::from(caller)].first_called;
-        let mut called = first;
-        while called != NONE {
-            let node = &self.nodes[usize::from(called)];
+    fn callee(&mut self, caller: u16, function: u32) -> Option<u16> {
+        let first = self.nodes[usize::from(caller)].first_callee;
+        let mut callee = first;
+        while callee != NONE {
+            let node = &self.nodes[usize::from(callee)];
             if node.function == function {
-                return Some(called);
+                return Some(callee);
             }
-            called = node.next_sibling;
+            callee = node.next_sibling;
         }
         let new = self.nodes.len();
         if new == PROFILE_NODES_MAX {
             return None;
         }
-        self.nodes.push(Node {
+        self.nodes.push(CallNode {
             function,
-            own: 0,
+            self_samples: 0,
             caller,
-            first_called: NONE,
+            first_callee: NONE,
             next_sibling: first,
         });
         // There are fewer nodes than 2^16.
-        self.nodes[usize::from(caller)].first_called = new as u16;
+        self.nodes[usize::from(caller)].first_callee = new as u16;
         Some(new as u16)
     }
 
     /// For each node, the samples of it and of all that it has called.
     pub fn totals(&self) -> Vec<u32> {
-        let mut totals: Vec<u32> = self.nodes.iter().map(|node| node.own).collect();
+        let mut totals: Vec<u32> = self.nodes.iter().map(|node| node.self_samples).collect();
         for index in (1..totals.len()).rev() {
             totals[usize::from(self.nodes[index].caller)] += totals[index];
         }
@@ -113,7 +113,7 @@ impl CallTree {
     }
 
     /// The nodes from one up to its outermost caller, without the root.
-    pub fn callers(&self, node: usize) -> impl Iterator<Item = &Node> + Clone {
+    pub fn callers(&self, node: usize) -> impl Iterator<Item = &CallNode> + Clone {
         let up = |index: &usize| Some(usize::from(self.nodes[*index].caller));
         let indices = core::iter::successors(Some(node), up);
         let indices = indices.take_while(|index| *index != usize::from(NONE));
@@ -121,35 +121,35 @@ impl CallTree {
     }
 
     /// Those that a node has called, in no order.
-    pub fn calls(&self, node: usize) -> impl Iterator<Item = usize> {
+    pub fn callees(&self, node: usize) -> impl Iterator<Item = usize> {
         let some = |index: u16| (index != NONE).then_some(usize::from(index));
-        let first = some(self.nodes[node].first_called);
+        let first = some(self.nodes[node].first_callee);
         core::iter::successors(first, move |index| some(self.nodes[*index].next_sibling))
     }
 
     /// All functions, by their addresses.
-    pub fn spots(&self) -> Vec<Spot> {
+    pub fn hotspots(&self) -> Vec<Hotspot> {
         let totals = self.totals();
-        let mut spots = Vec::with_capacity(self.nodes.len());
+        let mut hotspots = Vec::with_capacity(self.nodes.len());
         for (index, node) in self.nodes.iter().enumerate().skip(1) {
             let mut above = self.callers(index).skip(1);
             let is_recursive = above.any(|caller| caller.function == node.function);
-            spots.push(Spot {
+            hotspots.push(Hotspot {
                 function: node.function,
-                own: node.own,
+                self_samples: node.self_samples,
                 total: if is_recursive { 0 } else { totals[index] },
             });
         }
-        spots.sort_unstable_by_key(|spot| spot.function);
-        spots.dedup_by(|spot, sum| {
+        hotspots.sort_unstable_by_key(|spot| spot.function);
+        hotspots.dedup_by(|spot, sum| {
             let is_same = spot.function == sum.function;
             if is_same {
-                sum.own += spot.own;
+                sum.self_samples += spot.self_samples;
                 sum.total += spot.total;
             }
             is_same
         });
-        spots
+        hotspots
     }
 }
 
@@ -170,20 +170,23 @@ mod tests {
         let tree = tree(&[&[1, 2], &[1, 2], &[1, 3], &[1], &[4, 2]]);
         assert_eq!((tree.samples, tree.nodes.len()), (5, 6));
         assert_eq!(tree.totals()[0], 5);
-        let spot = |function, own, total| Spot {
+        let spot = |function, self_samples, total| Hotspot {
             function,
-            own,
+            self_samples,
             total,
         };
         let expected = [spot(1, 1, 4), spot(2, 3, 3), spot(3, 1, 1), spot(4, 0, 1)];
-        assert_eq!(tree.spots(), expected);
+        assert_eq!(tree.hotspots(), expected);
     }
 
     #[test]
-    fn a_function_that_calls_itself_counts_once_a_sample() {
+    fn a_recursive_function_counts_once_per_sample() {
         let tree = tree(&[&[1, 2, 1, 2, 1], &[1, 2]]);
-        let totals = tree.spots();
-        let totals: Vec<_> = totals.iter().map(|it| (it.own, it.total)).collect();
+        let totals = tree.hotspots();
+        let totals: Vec<_> = totals
+            .iter()
+            .map(|it| (it.self_samples, it.total))
+            .collect();
         assert_eq!(totals, [(1, 2), (1, 2)]);
     }
 
@@ -196,6 +199,6 @@ mod tests {
         assert_eq!(tree.nodes.len(), PROFILE_NODES_MAX);
         assert_eq!(tree.samples, 2 * PROFILE_NODES_MAX as u32);
         assert_eq!(tree.totals()[0], tree.samples);
-        assert_eq!(tree.cut as usize, PROFILE_NODES_MAX + 2);
+        assert_eq!(tree.truncated as usize, PROFILE_NODES_MAX + 2);
     }
 }

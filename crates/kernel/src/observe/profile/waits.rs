@@ -1,8 +1,8 @@
 //! What keeps a node waiting, and what its heap is used for.
 
 use super::Profiles;
-use super::commands::{SPOTS_SHOWN, profiler, ratio};
-use super::names::Names;
+use super::commands::{HOTSPOTS_SHOWN, profiler, ratio};
+use super::names::Symbolizer;
 use super::tree::CallTree;
 use crate::subsystem::*;
 use alloc::collections::BTreeMap;
@@ -15,7 +15,7 @@ use rayos_base::time::Duration;
 
 const KIB: u64 = 1024;
 /// Functions that allocate for others.
-const ALLOCATING: [&str; 7] = [
+const ALLOCATOR_PREFIXES: [&str; 7] = [
     "alloc::",
     "<alloc::",
     "__rust",
@@ -25,18 +25,20 @@ const ALLOCATING: [&str; 7] = [
     "<rayos_platform::memory::heap",
 ];
 
-pub fn allocates_for_others(names: Names, frame: u32) -> bool {
+pub fn is_allocator_frame(names: Symbolizer, frame: u32) -> bool {
     let name = names.of(frame).to_string();
-    ALLOCATING.iter().any(|start| name.starts_with(start))
+    ALLOCATOR_PREFIXES
+        .iter()
+        .any(|start| name.starts_with(start))
 }
 
-pub fn locks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn locks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut sites = Vec::new();
-    profiler(around)?.visit_locks(&mut |site| sites.push(*site));
+    profiler(cx)?.visit_locks(&mut |site| sites.push(*site));
     sites.sort_by_key(|site| Reverse(site.waited));
     let mut table = report.table("locks", columns![place waits waited_ns longest_ns]);
     for site in sites {
-        let (file, line) = site.place.map_or(("others", 0), shown_place);
+        let (file, line) = site.location.map_or(("others", 0), file_and_line);
         table.row(cells! {
             format_args!("{file}:{line}"), site.waits, site.waited, site.longest
         });
@@ -44,17 +46,21 @@ pub fn locks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn shown_place(place: &'static Location<'static>) -> (&'static str, u32) {
-    let file = place.file();
+fn file_and_line(location: &'static Location<'static>) -> (&'static str, u32) {
+    let file = location.file();
     let short = file
         .strip_prefix("crates/kernel/src/")
         .or(file.strip_prefix("crates/"));
-    (short.unwrap_or(file), place.line())
+    (short.unwrap_or(file), location.line())
 }
 
-pub fn threads_and_jobs(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    profiler(around)?;
-    let mut threads = around.threads();
+pub fn threads_and_jobs(
+    _: &Call<'_>,
+    cx: &KernelContext,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    profiler(cx)?;
+    let mut threads = cx.threads();
     threads
         .threads
         .sort_unstable_by_key(|thread| Reverse(thread.waited));
@@ -66,12 +72,12 @@ pub fn threads_and_jobs(_: &Call<'_>, around: &Around, report: &mut Report) -> R
             thread.name.as_str(), thread.waited, thread.longest_wait, thread.run_time
         });
     }
-    let mut sites: Vec<_> = around.jobs.sites.iter().collect();
+    let mut sites: Vec<_> = cx.jobs.sites.iter().collect();
     sites.sort_by_key(|site| Reverse(site.waits.sum()));
     let columns = columns![ordered_at jobs waited_ns p99_ns longest_ns];
     let mut table = report.table("jobs between their order and their beginning", columns);
-    for JobSite { place, waits } in sites {
-        let (file, line) = shown_place(place);
+    for JobSite { location, waits } in sites {
+        let (file, line) = file_and_line(location);
         table.row(cells! {
             format_args!("{file}:{line}"), waits.count(), waits.sum(), waits.per_mille(990),
             waits.longest()
@@ -81,9 +87,9 @@ pub fn threads_and_jobs(_: &Call<'_>, around: &Around, report: &mut Report) -> R
 }
 
 /// Who has allocated what is in use: the innermost function that does not allocate for others.
-pub fn memory(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let profiler = profiler(around)?;
-    let names = Names(profiler.names().ok());
+pub fn memory(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let profiler = profiler(cx)?;
+    let names = Symbolizer(profiler.symbols().ok());
     let mut tree = CallTree::default();
     let mut allocating = BTreeMap::new();
     profiler.visit_heap(&mut |bytes, frames| {
@@ -91,28 +97,28 @@ pub fn memory(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
         let mut allocates = |function: u32| {
             *allocating
                 .entry(function)
-                .or_insert_with(|| allocates_for_others(names, function))
+                .or_insert_with(|| is_allocator_frame(names, function))
         };
         let site = frames.find(|function| !allocates(*function));
         tree.add_many(site.into_iter(), (bytes / KIB) as u32);
     });
-    let view = around.memory();
+    let view = cx.memory();
     let known = u64::from(tree.samples) * KIB;
     report
         .fields("heap")
         .count("heap_used_bytes", view.heap_used_bytes)
         .count("seen_in_samples_bytes", known)
-        .count("profiles_bytes", around.get::<Profiles>().bytes());
-    let mut spots = tree.spots();
-    spots.sort_by_key(|spot| Reverse(spot.own));
+        .count("profiles_bytes", cx.get::<Profiles>().bytes());
+    let mut spots = tree.hotspots();
+    spots.sort_by_key(|spot| Reverse(spot.self_samples));
     let mut table = report.table(
         "in use, from samples",
         columns![size_bytes share_ratio function],
     );
-    for spot in spots.iter().take(SPOTS_SHOWN) {
+    for spot in spots.iter().take(HOTSPOTS_SHOWN) {
         let name = names.of(spot.function);
-        let bytes = u64::from(spot.own) * KIB;
-        table.row(cells! { bytes, ratio(spot.own, tree.samples), format_args!("{name}") });
+        let bytes = u64::from(spot.self_samples) * KIB;
+        table.row(cells! { bytes, ratio(spot.self_samples, tree.samples), format_args!("{name}") });
     }
     Ok(())
 }

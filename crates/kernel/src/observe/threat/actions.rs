@@ -1,12 +1,12 @@
 //! Takes and undoes responses, within limits that stop their misuse.
 
-use super::signs::{Response, Sign};
+use super::signs::{Sign, ThreatResponse};
 use super::{THREAT_ACTIONS_MAX, Threats};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::security::audit::{Event, Kind, Level, Verb};
-use crate::subsystem::Around;
+use crate::security::audit::{Kind, Level, TrailEvent, Verb};
+use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::vm::Guests;
 use alloc::string::ToString;
@@ -22,25 +22,26 @@ use rayos_peer::PeerState;
 use rayos_socket::address::network_of;
 
 /// Addresses change hands, and a mistake about one must end by itself.
-const HELD_FOR: Duration = Duration::from_secs(600);
+const ACTION_TTL: Duration = Duration::from_secs(600);
 /// The time to undo a shutdown.
 const SHUTDOWN_AFTER: Duration = Duration::from_secs(10);
-const OPERATOR_FOR: Duration = Duration::from_secs(7 * 86_400);
+const OPERATOR_TTL: Duration = Duration::from_secs(7 * 86_400);
 /// New connections a second of an address, or percent of a core of a container; each repetition halves it.
-const THROTTLE_FIRST: u64 = 20;
-const THROTTLE_LEAST: u64 = 2;
-const OF_OPERATOR: &str = "an operator has logged in from that address; block it with firewall add";
+const THROTTLE_INITIAL: u64 = 20;
+const THROTTLE_MIN: u64 = 2;
+const OPERATOR_ADDRESS: &str =
+    "an operator has logged in from that address; block it with firewall add";
 
-pub struct Request {
+pub struct ThreatRequest {
     pub at: Instant,
     pub by: Subject,
     /// The sign and its amount; `None` for a command.
     pub finding: Option<(Sign, u64)>,
     pub suspect: Suspect,
-    pub response: Response,
+    pub response: ThreatResponse,
 }
 
-impl fmt::Display for Request {
+impl fmt::Display for ThreatRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let response = self.response.name();
         match self.finding {
@@ -57,29 +58,29 @@ impl fmt::Display for Request {
     }
 }
 
-impl Request {
-    pub fn audit(&self, around: &mut Around, number: u64) {
+impl ThreatRequest {
+    pub fn audit(&self, cx: &mut KernelContext, number: u64) {
         let text = format_args!("threat {number}: {self}");
-        audit(around, (self.by, Verb::Respond), &self.suspect, text);
+        audit(cx, (self.by, Verb::Respond), &self.suspect, text);
     }
 }
 
 fn audit(
-    around: &mut Around,
+    cx: &mut KernelContext,
     (by, verb): (Subject, Verb),
     suspect: &Suspect,
     text: fmt::Arguments<'_>,
 ) {
-    let event = Event::new(Kind::Security, verb, &suspect.to_string());
-    let (now, event) = (around.now(), event.level(Level::Warning).by(by).text(text));
-    around.get_mut::<Security>().audit.append(now, event);
+    let event = TrailEvent::new(Kind::Security, verb, &suspect.to_string());
+    let (now, event) = (cx.now(), event.level(Level::Warning).by(by).text(text));
+    cx.get_mut::<Security>().audit.append(now, event);
 }
 
 /// A response that is in force.
-pub struct Action {
+pub struct ThreatAction {
     /// Of its latest event.
     pub number: u64,
-    pub response: Response,
+    pub response: ThreatResponse,
     pub suspect: Suspect,
     /// `None` until somebody undoes it.
     pub until: Option<Instant>,
@@ -88,31 +89,31 @@ pub struct Action {
 }
 
 impl Threats {
-    pub(super) fn action(&self, response: Response, suspect: &Suspect) -> Option<usize> {
+    pub(super) fn action(&self, response: ThreatResponse, suspect: &Suspect) -> Option<usize> {
         let mut all = self.actions.iter();
         all.position(|it| it.response == response && it.suspect == *suspect)
     }
 
     /// Addresses that are never kept out, with the reason.
-    pub(super) fn protected(&self, around: &Around) -> Vec<(IpAddr, &'static str)> {
-        let now = around.now();
+    pub(super) fn protected(&self, cx: &KernelContext) -> Vec<(IpAddr, &'static str)> {
+        let now = cx.now();
         let operators = self
             .operators
             .iter()
-            .filter(|it| now < it.at + OPERATOR_FOR);
-        let operators = operators.map(|it| (it.address, OF_OPERATOR));
-        let routes = around.get::<Network>().view().routes();
+            .filter(|it| now < it.at + OPERATOR_TTL);
+        let operators = operators.map(|it| (it.address, OPERATOR_ADDRESS));
+        let routes = cx.get::<Network>().view().routes();
         let gateways = routes.filter_map(|it| Some((it.gateway?, "the address is a gateway")));
-        let peers = around.get::<Cluster>().peers();
+        let peers = cx.get::<Cluster>().peers();
         let peers = peers.filter(|it| matches!(it.state, PeerState::Joined | PeerState::Gone));
         let peers = peers.map(|it| (it.address.address, "the address is a node of the cluster"));
         let all = operators.chain(gateways).chain(peers);
-        all.map(|(address, why)| (network_of(address), why))
+        all.map(|(address, reason)| (network_of(address), reason))
             .collect()
     }
 
-    fn check_address(&self, around: &Around, address: IpAddr) -> Result<(), &'static str> {
-        let mut interfaces = around.get::<Network>().view().interfaces();
+    fn check_address(&self, cx: &KernelContext, address: IpAddr) -> Result<(), &'static str> {
+        let mut interfaces = cx.get::<Network>().view().interfaces();
         // The network of IPv6's loopback address is the unspecified one.
         if address.is_loopback()
             || address.is_unspecified()
@@ -123,34 +124,34 @@ impl Threats {
         if matches!(address, IpAddr::V6(it) if it.is_unicast_link_local()) {
             return Err("all link-local hosts share one network; block one with firewall add");
         }
-        let mut protected = self.protected(around).into_iter();
+        let mut protected = self.protected(cx).into_iter();
         protected
             .find(|it| it.0 == address)
-            .map_or(Ok(()), |(_, why)| Err(why))
+            .map_or(Ok(()), |(_, reason)| Err(reason))
     }
 
     /// May the kernel take a response by itself?
     pub(super) fn check_automatic(
         &self,
-        around: &Around,
-        request: &Request,
+        cx: &KernelContext,
+        request: &ThreatRequest,
     ) -> Result<(), &'static str> {
         let (response, suspect) = (request.response, &request.suspect);
         // Forged scans must not use up the room for real actions.
-        let room = match response {
-            Response::Log | Response::Alert => return Ok(()),
-            Response::Monitor => THREAT_ACTIONS_MAX / 4,
+        let capacity = match response {
+            ThreatResponse::Log | ThreatResponse::Alert => return Ok(()),
+            ThreatResponse::Monitor => THREAT_ACTIONS_MAX / 4,
             _ => THREAT_ACTIONS_MAX * 3 / 4,
         };
         if self.mode != ThreatMode::Respond {
             return Err("the mode is alert");
         }
-        if self.actions.len() >= room && self.action(response, suspect).is_none() {
+        if self.actions.len() >= capacity && self.action(response, suspect).is_none() {
             return Err("too many responses are in force");
         }
         match (response, suspect) {
-            (Response::Quarantine | Response::Kill, Suspect::Container(name))
-                if around.get::<Containers>().has_clients(name) =>
+            (ThreatResponse::Quarantine | ThreatResponse::Kill, Suspect::Container(name))
+                if cx.get::<Containers>().has_clients(name) =>
             {
                 Err("its clients may have caused it")
             }
@@ -159,13 +160,13 @@ impl Threats {
     }
 
     /// Puts a response into force; `record` follows.
-    pub(super) fn take(
+    pub(super) fn apply(
         &mut self,
-        around: &mut Around,
-        request: &Request,
+        cx: &mut KernelContext,
+        request: &ThreatRequest,
     ) -> Result<(), &'static str> {
         let (response, suspect) = (request.response, &request.suspect);
-        if matches!(response, Response::Log | Response::Alert) {
+        if matches!(response, ThreatResponse::Log | ThreatResponse::Alert) {
             return Ok(());
         }
         let before = self.action(response, suspect);
@@ -173,46 +174,46 @@ impl Threats {
             self.actions_refused += 1;
             return Err("too many responses are in force; undo one");
         }
-        let halved = |index: usize| (self.actions[index].rate / 2).max(THROTTLE_LEAST);
-        let rate = before.map_or(THROTTLE_FIRST, halved);
-        let lasts = match (response, suspect) {
-            (Response::Monitor, _) => Some(HELD_FOR),
+        let halved = |index: usize| (self.actions[index].rate / 2).max(THROTTLE_MIN);
+        let rate = before.map_or(THROTTLE_INITIAL, halved);
+        let duration = match (response, suspect) {
+            (ThreatResponse::Monitor, _) => Some(ACTION_TTL),
             (
-                Response::Throttle | Response::Disconnect | Response::Block,
+                ThreatResponse::Throttle | ThreatResponse::Disconnect | ThreatResponse::Block,
                 Suspect::Address(address),
             ) => {
-                self.check_address(around, *address)?;
-                if response != Response::Throttle {
-                    around.get_mut::<Network>().tcp_mut().kill_client(*address);
+                self.check_address(cx, *address)?;
+                if response != ThreatResponse::Throttle {
+                    cx.get_mut::<Network>().tcp_mut().kill_client(*address);
                 }
-                if response == Response::Disconnect {
+                if response == ThreatResponse::Disconnect {
                     return Ok(());
                 }
-                Some(HELD_FOR)
+                Some(ACTION_TTL)
             }
-            (Response::LockDown, Suspect::Node) => Some(HELD_FOR),
-            (Response::Shutdown, Suspect::Node) => Some(SHUTDOWN_AFTER),
+            (ThreatResponse::LockDown, Suspect::Node) => Some(ACTION_TTL),
+            (ThreatResponse::Shutdown, Suspect::Node) => Some(SHUTDOWN_AFTER),
             _ => {
-                restrain(around, request.by, (response, suspect), Some(rate))?;
+                apply_to_workload(cx, request.by, (response, suspect), Some(rate))?;
                 None
             }
         };
         before.map(|index| self.actions.remove(index));
-        self.actions.push(Action {
+        self.actions.push(ThreatAction {
             number: self.next_number(),
             response,
             suspect: suspect.clone(),
-            until: lasts.map(|it| request.at + it),
+            until: duration.map(|it| request.at + it),
             rate,
         });
-        self.on_actions_changed(around);
+        self.on_actions_changed(cx);
         Ok(())
     }
 
     /// Takes a response back. What its suspect does now counts as usual; says what could not be restored.
     pub(super) fn undo(
         &mut self,
-        around: &mut Around,
+        cx: &mut KernelContext,
         by: Subject,
         number: u64,
     ) -> Result<Option<&'static str>, &'static str> {
@@ -221,19 +222,19 @@ impl Threats {
         let event = self.events.iter().find(|it| it.number == number);
         let index = index.or_else(|| event.and_then(|it| self.action(it.response, &it.suspect)));
         let index = index.ok_or("no response with that number is in force; see threat status")?;
-        let Action {
+        let ThreatAction {
             response, suspect, ..
         } = self.actions.remove(index);
         let is_workload = matches!(suspect, Suspect::Container(_) | Suspect::Machine(_));
-        let trouble = match is_workload && response.is_action() {
-            true => restrain(around, by, (response, &suspect), None).err(),
+        let error = match is_workload && response.is_action() {
+            true => apply_to_workload(cx, by, (response, &suspect), None).err(),
             false => None,
         };
         self.accept(&suspect);
-        self.on_actions_changed(around);
+        self.on_actions_changed(cx);
         let text = format_args!("threat {number}: {} undone", response.name());
-        audit(around, (by, Verb::Undo), &suspect, text);
-        Ok(trouble)
+        audit(cx, (by, Verb::Undo), &suspect, text);
+        Ok(error)
     }
 
     /// Forgives a suspect, and learns its baselines further.
@@ -249,11 +250,11 @@ impl Threats {
     }
 
     #[cold]
-    pub(super) fn expire(&mut self, around: &mut Around, now: Instant) {
-        let is_over = |it: &mut Action| it.until.is_some_and(|until| until <= now);
+    pub(super) fn expire(&mut self, cx: &mut KernelContext, now: Instant) {
+        let is_over = |it: &mut ThreatAction| it.until.is_some_and(|until| until <= now);
         for action in self.actions.extract_if(.., is_over) {
-            if action.response == Response::Shutdown {
-                around.want_power(PowerAction::PowerOff);
+            if action.response == ThreatResponse::Shutdown {
+                cx.request_power(PowerAction::PowerOff);
                 continue;
             }
             let text = format_args!(
@@ -261,58 +262,62 @@ impl Threats {
                 action.number,
                 action.response.name()
             );
-            audit(around, (Subject::KERNEL, Verb::Undo), &action.suspect, text);
+            audit(cx, (Subject::KERNEL, Verb::Undo), &action.suspect, text);
         }
-        self.on_actions_changed(around);
+        self.on_actions_changed(cx);
     }
 
     /// Tells the firewall whom to keep out.
-    pub(super) fn on_actions_changed(&mut self, around: &mut Around) {
+    pub(super) fn on_actions_changed(&mut self, cx: &mut KernelContext) {
         self.expires_at = self.actions.iter().filter_map(|it| it.until).min();
-        let is_closed =
-            |it: &Action| matches!(it.response, Response::LockDown | Response::Shutdown);
+        let is_closed = |it: &ThreatAction| {
+            matches!(
+                it.response,
+                ThreatResponse::LockDown | ThreatResponse::Shutdown
+            )
+        };
         let only = self.actions.iter().any(is_closed).then(|| {
-            let protected = self.protected(around).into_iter();
+            let protected = self.protected(cx).into_iter();
             protected.map(|(address, _)| address).collect()
         });
         let hosts = self
             .actions
             .iter()
             .filter_map(|it| match (it.response, &it.suspect) {
-                (Response::Block, Suspect::Address(address)) => Some((*address, None)),
-                (Response::Throttle, Suspect::Address(address)) => {
+                (ThreatResponse::Block, Suspect::Address(address)) => Some((*address, None)),
+                (ThreatResponse::Throttle, Suspect::Address(address)) => {
                     Some((*address, Some(TokenBucket::new(it.rate, it.rate))))
                 }
                 _ => None,
             });
-        let guard = &mut around.get_mut::<Network>().firewall_mut().guard;
-        (guard.hosts, guard.only) = (hosts.collect(), only);
+        let guard = &mut cx.get_mut::<Network>().firewall_mut().guard;
+        (guard.hosts, guard.allow_list) = (hosts.collect(), only);
     }
 }
 
 /// Does something to a workload, or takes it back if there is no rate.
-fn restrain(
-    around: &mut Around,
+fn apply_to_workload(
+    cx: &mut KernelContext,
     by: Subject,
-    action: (Response, &Suspect),
+    action: (ThreatResponse, &Suspect),
     rate: Option<u64>,
 ) -> Result<(), &'static str> {
-    let (now, is_on) = (around.now(), rate.is_some());
+    let (now, is_on) = (cx.now(), rate.is_some());
     match action {
-        (Response::Throttle, Suspect::Container(name)) => {
-            around.get_mut::<Containers>().cap_processor(name, rate)
+        (ThreatResponse::Throttle, Suspect::Container(name)) => {
+            cx.get_mut::<Containers>().cap_cpu(name, rate)
         }
-        (Response::Quarantine, Suspect::Container(name)) => {
-            around.get_mut::<Containers>().set_paused(now, name, is_on)
+        (ThreatResponse::Quarantine, Suspect::Container(name)) => {
+            cx.get_mut::<Containers>().set_paused(now, name, is_on)
         }
-        (Response::Kill, Suspect::Container(name)) => {
-            around.get_mut::<Containers>().set_stopped(now, name, is_on)
+        (ThreatResponse::Kill, Suspect::Container(name)) => {
+            cx.get_mut::<Containers>().set_stopped(now, name, is_on)
         }
-        (Response::Quarantine, Suspect::Machine(name)) => {
-            around.get_mut::<Guests>().set_paused(name, is_on)
+        (ThreatResponse::Quarantine, Suspect::Machine(name)) => {
+            cx.get_mut::<Guests>().set_paused(name, is_on)
         }
-        (Response::Kill, Suspect::Machine(name)) => {
-            around.get_mut::<Guests>().set_stopped(by, name, is_on)
+        (ThreatResponse::Kill, Suspect::Machine(name)) => {
+            cx.get_mut::<Guests>().set_stopped(by, name, is_on)
         }
         _ => Err("that response does not apply to that target; see help threat"),
     }

@@ -16,7 +16,7 @@ const RISE_OVER: u64 = 1 << 10;
 const FALL_OVER: u64 = 1 << 20;
 
 #[derive(Clone, Copy)]
-pub struct Allowance {
+pub struct BaselineAllowance {
     /// Is never too much.
     pub floor: u64,
     /// The excess that is reported, in units times seconds.
@@ -27,27 +27,27 @@ pub struct Allowance {
 #[derive(Clone, Copy, Default)]
 pub struct Baseline {
     level: u64,
-    usual: u64,
+    normal: u64,
     excess: u64,
     watched: Duration,
 }
 
 impl Baseline {
     /// Takes the amount a second over a span; says whether the budget is used up, which then begins anew.
-    pub fn add(&mut self, amount: u64, span: Duration, allowance: Allowance) -> bool {
+    pub fn add(&mut self, amount: u64, span: Duration, allowance: BaselineAllowance) -> bool {
         let amount = amount.min(u64::from(u32::MAX)) << FRACTION_BITS;
         self.level = (self.level * (AVERAGED - 1) + amount) / AVERAGED;
         let is_learning = self.is_learning(allowance);
         self.watched = self.watched.plus(span);
         if is_learning {
-            self.usual = self.usual.max(self.level);
+            self.normal = self.normal.max(self.level);
             return false;
         }
         let limit = self.limit_scaled(allowance);
         self.excess = (self.excess + self.level).saturating_sub(limit);
         if self.excess == 0 {
-            let highest = self.usual + limit / 2 / RISE_OVER;
-            self.usual = (self.usual - self.usual / FALL_OVER).max(self.level.min(highest));
+            let highest = self.normal + limit / 2 / RISE_OVER;
+            self.normal = (self.normal - self.normal / FALL_OVER).max(self.level.min(highest));
         }
         let is_over = self.excess >> FRACTION_BITS >= allowance.budget;
         if is_over {
@@ -58,21 +58,21 @@ impl Baseline {
 
     /// What is seen now is usual.
     pub fn accept(&mut self) {
-        (self.usual, self.excess) = (self.usual.max(self.level), 0);
+        (self.normal, self.excess) = (self.normal.max(self.level), 0);
         self.watched = Duration::ZERO;
     }
 
-    pub const fn is_learning(&self, allowance: Allowance) -> bool {
+    pub const fn is_learning(&self, allowance: BaselineAllowance) -> bool {
         self.watched.as_millis() < allowance.learning_seconds as u64 * 1000
     }
 
-    const fn limit_scaled(&self, allowance: Allowance) -> u64 {
-        2 * self.usual + (allowance.floor << FRACTION_BITS)
+    const fn limit_scaled(&self, allowance: BaselineAllowance) -> u64 {
+        2 * self.normal + (allowance.floor << FRACTION_BITS)
     }
 
     /// The level, the baseline, and the level from which on there is an excess.
-    pub fn view(&self, allowance: Allowance) -> [u64; 3] {
-        [self.level, self.usual, self.limit_scaled(allowance)].map(|it| it >> FRACTION_BITS)
+    pub fn view(&self, allowance: BaselineAllowance) -> [u64; 3] {
+        [self.level, self.normal, self.limit_scaled(allowance)].map(|it| it >> FRACTION_BITS)
     }
 }
 
@@ -80,7 +80,7 @@ impl Baseline {
 mod tests {
     use super::*;
 
-    const ALLOWANCE: Allowance = Allowance {
+    const ALLOWANCE: BaselineAllowance = BaselineAllowance {
         floor: 10,
         budget: 1000,
         learning_seconds: 100,
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn bursts_that_were_learned_are_usual_and_new_ones_are_not() {
+    fn learned_bursts_are_normal_and_new_ones_are_not() {
         let burst = |at: u64| if at % 3600 < 20 { 500 } else { 0 };
         assert_eq!(first_alarm(burst), None);
         let alarm = first_alarm(|at| burst(at + 1800));

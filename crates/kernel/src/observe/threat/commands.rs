@@ -1,8 +1,8 @@
 //! `threat`: what looks like an attack, and what is done about it.
 
 use super::Threats;
-use super::actions::Request;
-use super::signs::{CATEGORIES, Response, Test};
+use super::actions::ThreatRequest;
+use super::signs::{CATEGORIES, DetectionMethod, ThreatResponse};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use crate::workloads::name;
@@ -13,17 +13,17 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_socket::address::network_of;
 
-const TARGET: Argument = required("TARGET", Word::Text);
-const RESPONSE: Argument = required("RESPONSE", Word::Keyword(&Response::NAMES));
+const TARGET: Argument = required("TARGET", ArgumentKind::Text);
+const RESPONSE: Argument = required("RESPONSE", ArgumentKind::Keyword(&ThreatResponse::NAMES));
 const NUMBER: Argument = required(
     "NUMBER",
-    Word::Number {
-        least: 1,
-        most: u32::MAX as u64,
+    ArgumentKind::Number {
+        min: 1,
+        max: u32::MAX as u64,
     },
 );
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Security,
     "threat",
     "detect attacks and respond to them",
@@ -31,26 +31,26 @@ pub const ROWS: Rows = &[command(
      container throttled; a container or a virtual machine quarantined (paused) or killed; the node locked down or shut \
      down. Responses to an address end after 10 minutes. The kernel acts by itself only in the mode respond.",
     actions! {
-        "status" [] "show what is watched, and the responses in force", AUDIT, look(status);
-        "events" [] "list the latest threats and responses", AUDIT, look(events);
-        "baselines" [] "show what is usual for the node and each workload", AUDIT, look(baselines);
+        "status" [] "show what is watched, and the responses in force", AUDIT, read_only(status);
+        "events" [] "list the latest threats and responses", AUDIT, read_only(events);
+        "baselines" [] "show what is usual for the node and each workload", AUDIT, read_only(baselines);
         "respond" [RESPONSE, TARGET] "apply a response", ADMINISTER, change(respond);
         "undo" [NUMBER] "undo a response", ADMINISTER, change(undo);
         "accept" [TARGET] "reset a target's counts and baselines", ADMINISTER, change(accept);
-        "mode" [required("MODE", Word::Keyword(&ThreatMode::NAMES))]
+        "mode" [required("MODE", ArgumentKind::Keyword(&ThreatMode::NAMES))]
             "choose what is done about threats, until the next boot", ADMINISTER, change(mode);
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let threats = around.get::<Threats>();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let threats = cx.get::<Threats>();
     report
         .fields("threats")
         .text("mode", ThreatMode::NAMES[threats.mode as usize])
         .counters(&threats.counters)
         .count(
             "packets_kept_out",
-            around.get::<Network>().firewall().guard.dropped,
+            cx.get::<Network>().firewall().guard.dropped,
         )
         .value("slowest_response_ns", threats.slowest);
     let mut table = report.table("categories", columns![category detected signs]);
@@ -66,15 +66,14 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     let mut table = report.table("in force", columns![number response target ends]);
     for action in &threats.actions {
         let response = match (action.response, &action.suspect) {
-            (Response::Throttle, Suspect::Address(_)) => format!("throttle to {}/s", action.rate),
-            (Response::Throttle, _) => format!("throttle to {}%", action.rate),
+            (ThreatResponse::Throttle, Suspect::Address(_)) => {
+                format!("throttle to {}/s", action.rate)
+            }
+            (ThreatResponse::Throttle, _) => format!("throttle to {}%", action.rate),
             (response, _) => response.name().into(),
         };
         let ends = action.until.map_or("when undone".into(), |until| {
-            format!(
-                "in {} s",
-                until.since(around.now()).as_millis().div_ceil(1000)
-            )
+            format!("in {} s", until.since(cx.now()).as_millis().div_ceil(1000))
         });
         table.row(cells! {
             action.number, response.as_str(), format_args!("{}", action.suspect), ends.as_str()
@@ -83,15 +82,16 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn events(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn events(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![number at_ns sign target evidence response took_ns withheld];
     let mut table = report.table("events", columns);
-    for event in around.get::<Threats>().events() {
+    for event in cx.get::<Threats>().events() {
         let evidence = event
             .sign
             .map(|it| format!("{} {}", event.amount, it.unit()));
         let withheld = event.sign.zip(event.withheld);
-        let withheld = withheld.map(|(sign, why)| format!("{}: {why}", sign.response().name()));
+        let withheld =
+            withheld.map(|(sign, reason)| format!("{}: {reason}", sign.response().name()));
         table.row(cells! {
             event.number,
             event.at,
@@ -99,20 +99,20 @@ fn events(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             format_args!("{}", event.suspect),
             evidence.as_deref().unwrap_or_default(),
             event.response.name(),
-            event.took,
+            event.latency,
             withheld.as_deref().unwrap_or_default()
         });
     }
     Ok(())
 }
 
-fn baselines(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn baselines(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "baselines",
         columns![target sign now usual limit unit state],
     );
-    for watch in &around.get::<Threats>().watches {
-        if let Test::Baseline(allowance) = watch.sign.test() {
+    for watch in &cx.get::<Threats>().watches {
+        if let DetectionMethod::Baseline(allowance) = watch.sign.test() {
             let [level, usual, limit] = watch.baseline.view(allowance);
             let state = match watch.baseline.is_learning(allowance) {
                 true => "learning",
@@ -148,19 +148,23 @@ fn target(call: &Call<'_>, index: usize) -> Result<Suspect, Failure> {
     })
 }
 
-fn respond(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let request = Request {
-        at: around.now(),
+fn respond(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let request = ThreatRequest {
+        at: cx.now(),
         by: call.subject,
         finding: None,
         suspect: target(call, 1)?,
         response: call
             .text(0)
-            .and_then(Response::parse)
-            .ok_or_else(|| call.misses(0))?,
+            .and_then(ThreatResponse::parse)
+            .ok_or_else(|| call.missing_argument(0))?,
     };
-    around.with(|threats: &mut Threats, around| {
-        threats.take(around, &request)?;
+    cx.with(|threats: &mut Threats, cx| {
+        threats.apply(cx, &request)?;
         let number = threats.next_number();
         let (response, suspect) = (request.response, &request.suspect);
         let hint = threats
@@ -168,33 +172,46 @@ fn respond(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<
             .map(|_| format!("; to end it: threat undo {number}"));
         let text = format_args!("{} {suspect}{}", response.name(), hint.unwrap_or_default());
         report.text("").line(text);
-        threats.record(around, request, None);
-        Ok(Then::Done)
+        threats.record(cx, request, None);
+        Ok(CommandOutcome::Done)
     })
 }
 
-fn undo(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn undo(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let number = call.number(0).unwrap_or_default();
-    let trouble =
-        around.with(|threats: &mut Threats, around| threats.undo(around, call.subject, number))?;
+    let error = cx.with(|threats: &mut Threats, cx| threats.undo(cx, call.subject, number))?;
     let mut text = report.text("");
-    match trouble {
+    match error {
         None => text.line("undone"),
-        Some(why) => text.line(format_args!("no longer in force, but not restored: {why}")),
+        Some(reason) => text.line(format_args!(
+            "no longer in force, but not restored: {reason}"
+        )),
     };
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn accept(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn accept(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let suspect = target(call, 0)?;
-    around.get_mut::<Threats>().accept(&suspect);
+    cx.get_mut::<Threats>().accept(&suspect);
     report.text("").line(format_args!("accepted {suspect}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn mode(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn mode(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
-    around.get_mut::<Threats>().mode = ThreatMode::parse(word)?;
+    cx.get_mut::<Threats>().mode = ThreatMode::parse(word)?;
     report.text("").line(format_args!("mode {word}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }

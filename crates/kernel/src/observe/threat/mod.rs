@@ -12,18 +12,18 @@ mod sampling;
 mod signs;
 mod tally;
 
-pub use signs::{Response, Sign};
+pub use signs::{Sign, ThreatResponse};
 
-use self::actions::{Action, Request};
-use self::sampling::{PERIOD, Watch};
-use self::signs::Test;
-use self::tally::{Attempt, THREAT_TALLIES_MAX, Tallies};
-use crate::subsystem::{Around, Entry, Subsystem};
+use self::actions::{ThreatAction, ThreatRequest};
+use self::sampling::{PERIOD, ThreatWatch};
+use self::signs::DetectionMethod;
+use self::tally::{THREAT_TALLIES_MAX, Tallies, ThreatAttempt};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::evidence::{self, Deed, EVIDENCE_MAX, Evidence, Suspect, ThreatMode};
+use rayos_base::evidence::{self, EVIDENCE_MAX, Evidence, Suspect, SuspectAction, ThreatMode};
 use rayos_base::log::Level;
 use rayos_base::measurement::Visit;
 use rayos_base::metric::Usage;
@@ -40,14 +40,14 @@ limits! {
     THREAT_OPERATORS_MAX = 64;
 }
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
     limits: &[OWN, tally::OWN, evidence::OWN],
-    ..Entry::of(|around| Box::new(Threats::new(around)))
+    ..SubsystemEntry::of(|cx| Box::new(Threats::new(cx)))
 };
 
 /// The same sign of the same suspect is one event for so long.
-const REPEATED_AFTER: Duration = Duration::from_secs(60);
+const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);
 /// Forged scans could fill the audit trail: after a burst, one is reported in so many seconds.
 const SCAN_SECONDS: u64 = 30;
 const SCANS_BURST: u64 = 8;
@@ -68,7 +68,7 @@ counters! {
     }
 }
 
-pub struct Event {
+pub struct ThreatEvent {
     pub number: u64,
     /// When the evidence was complete, or the command was given.
     pub at: Instant,
@@ -76,11 +76,11 @@ pub struct Event {
     pub sign: Option<Sign>,
     pub suspect: Suspect,
     pub amount: u64,
-    pub response: Response,
+    pub response: ThreatResponse,
     /// Why the response of the sign was not taken.
     pub withheld: Option<&'static str>,
     /// From `at` until the response was in force and audited.
-    pub took: Duration,
+    pub latency: Duration,
 }
 
 /// An address from which somebody has logged in.
@@ -95,14 +95,14 @@ pub struct Threats {
     mode: ThreatMode,
     /// For evidence that needs a connection or a program, and for the rest.
     tallies: [Tallies; 2],
-    watches: Vec<Watch>,
+    watches: Vec<ThreatWatch>,
     sampled_at: Instant,
     handshakes: (u64, u64),
     is_audit_broken: bool,
     /// With when each has last shown the token, the oldest first.
     operators: Vec<Operator>,
-    events: VecDeque<Event>,
-    actions: Vec<Action>,
+    events: VecDeque<ThreatEvent>,
+    actions: Vec<ThreatAction>,
     /// When the first of the actions ends.
     expires_at: Option<Instant>,
     actions_refused: u64,
@@ -113,12 +113,12 @@ pub struct Threats {
 }
 
 impl Threats {
-    fn new(around: &Around) -> Self {
+    fn new(cx: &KernelContext) -> Self {
         Self {
-            mode: around.boot().config.threat,
+            mode: cx.boot().config.threat,
             tallies: Default::default(),
             watches: Vec::new(),
-            sampled_at: around.now(),
+            sampled_at: cx.now(),
             handshakes: (0, 0),
             is_audit_broken: false,
             operators: Vec::new(),
@@ -134,37 +134,47 @@ impl Threats {
     }
 
     /// The latest, oldest first.
-    pub fn events(&self) -> impl Iterator<Item = &Event> {
+    pub fn events(&self) -> impl Iterator<Item = &ThreatEvent> {
         self.events.iter()
     }
 
     #[cold]
-    fn on_evidence(&mut self, around: &mut Around, evidence: Evidence) {
-        let Evidence { at, suspect, deed } = evidence;
-        let (sign, attempt) = match deed {
-            Deed::RightSecret => return self.on_operator(at, &suspect, None),
-            Deed::RightKey(key) => return self.on_operator(at, &suspect, Some(key)),
-            Deed::RemovedKey(key) => {
+    fn on_evidence(&mut self, cx: &mut KernelContext, evidence: Evidence) {
+        let Evidence {
+            at,
+            suspect,
+            action,
+        } = evidence;
+        let (sign, attempt) = match action {
+            SuspectAction::ValidSecret => return self.on_operator(at, &suspect, None),
+            SuspectAction::ValidKey(key) => return self.on_operator(at, &suspect, Some(key)),
+            SuspectAction::RemovedKey(key) => {
                 self.operators.retain(|it| it.key != Some(key));
-                return self.on_actions_changed(around);
+                return self.on_actions_changed(cx);
             }
             _ if self.mode == ThreatMode::Off => return,
-            Deed::WrongSecret(guess) => (Sign::Guessing, Attempt::Of(guess)),
-            Deed::ClosedPort(port) => (Sign::PortScan, Attempt::Of(port)),
-            Deed::DeniedCommand(name) => (Sign::DeniedCommands, Attempt::Of(name)),
-            Deed::DeniedConnection(to) => (Sign::DeniedConnections, Attempt::Of(to)),
-            Deed::ForbiddenCalls(times) => (Sign::ForbiddenCalls, Attempt::Times(times)),
-            Deed::BadBuffers(times) => (Sign::BadBuffers, Attempt::Times(times)),
-            Deed::MemoryTrap => (Sign::MemoryTraps, Attempt::Times(1)),
-            Deed::MiningProtocol => (Sign::MiningProtocol, Attempt::Times(1)),
+            SuspectAction::WrongSecret(guess) => (Sign::Guessing, ThreatAttempt::Distinct(guess)),
+            SuspectAction::ClosedPort(port) => (Sign::PortScan, ThreatAttempt::Distinct(port)),
+            SuspectAction::DeniedCommand(name) => {
+                (Sign::DeniedCommands, ThreatAttempt::Distinct(name))
+            }
+            SuspectAction::DeniedConnection(to) => {
+                (Sign::DeniedConnections, ThreatAttempt::Distinct(to))
+            }
+            SuspectAction::ForbiddenCalls(times) => {
+                (Sign::ForbiddenCalls, ThreatAttempt::Times(times))
+            }
+            SuspectAction::BadBuffers(times) => (Sign::BadBuffers, ThreatAttempt::Times(times)),
+            SuspectAction::MemoryTrap => (Sign::MemoryTraps, ThreatAttempt::Times(1)),
+            SuspectAction::MiningProtocol => (Sign::MiningProtocol, ThreatAttempt::Times(1)),
         };
-        self.count(around, at, (sign, suspect), attempt);
-        let of_all = match sign {
+        self.count(cx, at, (sign, suspect), attempt);
+        let node_wide = match sign {
             Sign::Guessing => Sign::Spraying,
             Sign::PortScan => Sign::SpreadScan,
             _ => return,
         };
-        self.count(around, at, (of_all, Suspect::Node), attempt);
+        self.count(cx, at, (node_wide, Suspect::Node), attempt);
     }
 
     fn on_operator(&mut self, at: Instant, suspect: &Suspect, key: Option<u32>) {
@@ -183,34 +193,47 @@ impl Threats {
         }
     }
 
-    fn count(&mut self, around: &mut Around, at: Instant, case: (Sign, Suspect), attempt: Attempt) {
+    fn count(
+        &mut self,
+        cx: &mut KernelContext,
+        at: Instant,
+        case: (Sign, Suspect),
+        attempt: ThreatAttempt,
+    ) {
         let (sign, suspect) = (case.0, &case.1);
-        let Test::Tally(mut tolerance) = sign.test() else {
+        let DetectionMethod::Tally(mut tolerance) = sign.test() else {
             return;
         };
-        if !sign.is_forgeable() && self.action(Response::Monitor, suspect).is_some() {
+        if !sign.is_forgeable() && self.action(ThreatResponse::Monitor, suspect).is_some() {
             tolerance.limit = tolerance.limit.div_ceil(2);
         }
         let tallies = &mut self.tallies[usize::from(sign.is_forgeable())];
         if let Some(count) = tallies.add(at, (sign, suspect), attempt, tolerance) {
-            self.on_finding(around, at, case, count.into());
+            self.on_finding(cx, at, case, count.into());
         }
     }
 
-    fn on_finding(&mut self, around: &mut Around, at: Instant, case: (Sign, Suspect), amount: u64) {
+    fn on_finding(
+        &mut self,
+        cx: &mut KernelContext,
+        at: Instant,
+        case: (Sign, Suspect),
+        amount: u64,
+    ) {
         let (sign, suspect) = case;
         let mut recent = self
             .events
             .iter()
             .rev()
-            .take_while(|it| at < it.at + REPEATED_AFTER);
+            .take_while(|it| at < it.at + DEDUPLICATION_WINDOW);
         // A suspect who goes on after an action was undone gets a new event at once.
-        let is_same = |it: &Event| {
+        let is_same = |it: &ThreatEvent| {
             let is_over = it.response.is_action() && self.action(it.response, &suspect).is_none();
             it.sign == Some(sign) && it.suspect == suspect && !is_over
         };
         // A single scanner also fills the count of all addresses.
-        let explains = |it: &Event| (sign, it.sign) == (Sign::SpreadScan, Some(Sign::PortScan));
+        let explains =
+            |it: &ThreatEvent| (sign, it.sign) == (Sign::SpreadScan, Some(Sign::PortScan));
         if recent.any(|it| is_same(it) || explains(it)) {
             return;
         }
@@ -218,22 +241,22 @@ impl Threats {
             self.counters.unreported += 1;
             return;
         }
-        let mut request = Request {
+        let mut request = ThreatRequest {
             at,
             by: Subject::KERNEL,
             finding: Some((sign, amount)),
             suspect,
             response: sign.response(),
         };
-        let allowed = self.check_automatic(around, &request);
-        let withheld = allowed.and_then(|()| self.take(around, &request)).err();
+        let allowed = self.check_automatic(cx, &request);
+        let withheld = allowed.and_then(|()| self.apply(cx, &request)).err();
         if withheld.is_some() {
-            request.response = Response::Alert;
+            request.response = ThreatResponse::Alert;
             self.counters.withheld += u64::from(self.mode == ThreatMode::Respond);
         }
         self.counters.detected += 1;
         self.by_sign[sign as usize] += 1;
-        self.record(around, request, withheld);
+        self.record(cx, request, withheld);
     }
 
     /// The number that the next event gets.
@@ -241,23 +264,28 @@ impl Threats {
         self.events.back().map_or(1, |last| last.number + 1)
     }
 
-    fn record(&mut self, around: &mut Around, request: Request, withheld: Option<&'static str>) {
+    fn record(
+        &mut self,
+        cx: &mut KernelContext,
+        request: ThreatRequest,
+        withheld: Option<&'static str>,
+    ) {
         let (number, response) = (self.next_number(), request.response);
-        request.audit(around, number);
-        let took = around.now().since(request.at);
-        self.counters.alerts += u64::from(response != Response::Log);
+        request.audit(cx, number);
+        let latency = cx.now().since(request.at);
+        self.counters.alerts += u64::from(response != ThreatResponse::Log);
         self.counters.actions += u64::from(response.is_action());
-        self.slowest = self.slowest.max(request.finding.map(|_| took));
+        self.slowest = self.slowest.max(request.finding.map(|_| latency));
         let level = match response {
-            Response::Log => Level::Info,
+            ThreatResponse::Log => Level::Info,
             _ => Level::Warn,
         };
         let text = format_args!("{}: {request}; see threat events", request.suspect);
-        around.note(level, "threat", text);
+        cx.write_log(level, "threat", text);
         if self.events.len() == THREAT_EVENTS_MAX {
             self.events.pop_front();
         }
-        self.events.push_back(Event {
+        self.events.push_back(ThreatEvent {
             number,
             at: request.at,
             sign: request.finding.map(|(sign, _)| sign),
@@ -265,7 +293,7 @@ impl Threats {
             amount: request.finding.map_or(0, |(_, amount)| amount),
             response,
             withheld,
-            took,
+            latency,
         });
     }
 }
@@ -282,41 +310,41 @@ impl Subsystem for Threats {
     }
 
     /// After the commands of a tick, and before the network sends.
-    fn send(&mut self, around: &mut Around) {
-        while let Some(evidence) = around.evidence.pop() {
-            self.on_evidence(around, evidence);
+    fn send(&mut self, cx: &mut KernelContext) {
+        while let Some(evidence) = cx.evidence.pop() {
+            self.on_evidence(cx, evidence);
         }
-        let now = around.now();
+        let now = cx.now();
         if self.expires_at.is_some_and(|at| at <= now) {
-            self.expire(around, now);
+            self.expire(cx, now);
         }
         if now >= self.sampled_at + PERIOD && self.mode != ThreatMode::Off {
-            self.sample(around, now);
+            self.sample(cx, now);
         }
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        match around.evidence.is_empty() {
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        match cx.evidence.is_empty() {
             true => self.expires_at,
             false => Some(Instant::ZERO),
         }
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
-    fn visit_usages(&self, around: &Around, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         let tallies = self.tallies.iter().map(Tallies::used).max().unwrap_or(0);
         visit(&usage!(THREAT_EVENTS_MAX, used: self.events.len()).ring());
         visit(&usage!(THREAT_ACTIONS_MAX, used: self.actions.len(), refused: self.actions_refused));
         visit(&usage!(THREAT_OPERATORS_MAX, used: self.operators.len()).ring());
         visit(&usage!(THREAT_TALLIES_MAX, used: tallies).ring());
-        let evidence = &around.evidence;
+        let evidence = &cx.evidence;
         visit(&usage!(EVIDENCE_MAX, used: evidence.len(), refused: evidence.lost).ring());
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         self.counters.visit(&[], visit);
     }
 }

@@ -2,11 +2,11 @@
 
 use super::Threats;
 use super::baseline::Baseline;
-use super::signs::{HOARDING_FLOOR, Sign, Test};
-use super::tally::Attempt;
+use super::signs::{DetectionMethod, HOARDING_FLOOR, Sign};
+use super::tally::ThreatAttempt;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::vm::Guests;
 use alloc::vec::Vec;
@@ -17,7 +17,7 @@ use rayos_base::time::{Duration, Instant};
 pub const PERIOD: Duration = Duration::from_secs(1);
 
 /// One baseline of the node or of a workload; there are up to three for each workload.
-pub struct Watch {
+pub struct ThreatWatch {
     pub sign: Sign,
     pub suspect: Suspect,
     pub baseline: Baseline,
@@ -29,19 +29,19 @@ pub struct Watch {
 
 /// One pass over all counters. They come in the same order each time, so nothing is searched.
 struct Round<'a> {
-    watches: &'a mut Vec<Watch>,
+    watches: &'a mut Vec<ThreatWatch>,
     done: usize,
     span: Duration,
     found: Vec<(Sign, Suspect, u64)>,
 }
 
 impl Round<'_> {
-    fn next(&mut self, sign: Sign, suspect: &Suspect, program: &Digest) -> &mut Watch {
-        let is_it =
-            |it: &Watch| it.sign == sign && it.suspect == *suspect && it.program == *program;
-        let found = self.watches[self.done..].iter().position(is_it);
+    fn next(&mut self, sign: Sign, suspect: &Suspect, program: &Digest) -> &mut ThreatWatch {
+        let matches =
+            |it: &ThreatWatch| it.sign == sign && it.suspect == *suspect && it.program == *program;
+        let found = self.watches[self.done..].iter().position(matches);
         let index = found.map(|it| self.done + it).unwrap_or_else(|| {
-            self.watches.push(Watch {
+            self.watches.push(ThreatWatch {
                 sign,
                 suspect: suspect.clone(),
                 baseline: Baseline::default(),
@@ -65,12 +65,14 @@ impl Round<'_> {
     }
 
     /// Gives the watch that was visited last its sample.
-    fn judge(&mut self, amount: u64, blamed: &Suspect) {
+    fn evaluate(&mut self, amount: u64, blamed: &Suspect) {
         let watch = &mut self.watches[self.done - 1];
         let is_found = match watch.sign.test() {
             // The level is still high for a while after it is over.
-            Test::Baseline(it) => watch.baseline.add(amount, self.span, it) && amount > it.floor,
-            Test::Tally(_) => amount > 0,
+            DetectionMethod::Baseline(it) => {
+                watch.baseline.add(amount, self.span, it) && amount > it.floor
+            }
+            DetectionMethod::Tally(_) => amount > 0,
         };
         if is_found {
             self.found.push((watch.sign, blamed.clone(), amount));
@@ -78,11 +80,16 @@ impl Round<'_> {
     }
 
     /// A workload that does not run teaches nothing.
-    fn workload(&mut self, who: (&Suspect, &Digest), is_running: bool, totals: &[(Sign, u64)]) {
+    fn workload(
+        &mut self,
+        identity: (&Suspect, &Digest),
+        is_running: bool,
+        totals: &[(Sign, u64)],
+    ) {
         for &(sign, total) in totals {
-            let rate = self.rate(sign, who, total);
+            let rate = self.rate(sign, identity, total);
             if is_running || rate > 0 {
-                self.judge(rate, who.0);
+                self.evaluate(rate, identity.0);
             }
         }
     }
@@ -93,37 +100,37 @@ impl Round<'_> {
         let unfinished = (begun - handshakes.0).saturating_sub(completed - handshakes.1);
         *handshakes = (begun, completed);
         self.next(Sign::SynFlood, node.0, node.1);
-        self.judge(unfinished * 1000 / self.span.as_millis().max(1), node.0);
+        self.evaluate(unfinished * 1000 / self.span.as_millis().max(1), node.0);
         let denied = self.rate(Sign::PacketFlood, node, network.firewall().counts().denied);
-        self.judge(denied, node.0);
+        self.evaluate(denied, node.0);
         self.next(Sign::Hoarding, node.0, node.1);
-        match network.tcp().greediest_client(HOARDING_FLOOR as usize) {
-            Some((client, held)) => self.judge(held as u64, &Suspect::Address(client)),
-            None => self.judge(0, node.0),
+        match network.tcp().top_client(HOARDING_FLOOR as usize) {
+            Some((client, held)) => self.evaluate(held as u64, &Suspect::Address(client)),
+            None => self.evaluate(0, node.0),
         }
     }
 }
 
 impl Threats {
     #[cold]
-    pub(super) fn sample(&mut self, around: &mut Around, now: Instant) {
+    pub(super) fn sample(&mut self, cx: &mut KernelContext, now: Instant) {
         let mut round = Round {
             watches: &mut self.watches,
             done: 0,
             span: now.since(core::mem::replace(&mut self.sampled_at, now)),
             found: Vec::new(),
         };
-        round.network(around.get(), &mut self.handshakes);
-        for it in around.get::<Containers>().conduct() {
+        round.network(cx.get(), &mut self.handshakes);
+        for it in cx.get::<Containers>().behaviour() {
             let totals = [
-                (Sign::Computing, it.computed.as_millis() / 10),
+                (Sign::Computing, it.cpu_time.as_millis() / 10),
                 (Sign::Upload, it.uploaded_bytes >> 10),
                 (Sign::ClockReads, it.clock_reads),
             ];
             let suspect = Suspect::Container(it.name.clone());
             round.workload((&suspect, it.program), it.is_running, &totals);
         }
-        for it in around.get::<Guests>().conduct() {
+        for it in cx.get::<Guests>().behaviour() {
             let totals = [
                 (Sign::Exits, it.exits),
                 (Sign::DeviceErrors, it.protocol_errors),
@@ -135,15 +142,15 @@ impl Threats {
             done, mut found, ..
         } = round;
         self.watches.truncate(done);
-        let is_broken = around.get::<Security>().audit.verification().is_broken();
+        let is_broken = cx.get::<Security>().audit.verification().is_broken();
         if !core::mem::replace(&mut self.is_audit_broken, is_broken) && is_broken {
             found.push((Sign::AuditBroken, Suspect::Node, 1));
         }
         for (sign, suspect, amount) in found {
-            let times = Attempt::Times(amount.try_into().unwrap_or(u16::MAX));
+            let times = ThreatAttempt::Times(amount.try_into().unwrap_or(u16::MAX));
             match sign.test() {
-                Test::Tally(_) => self.count(around, now, (sign, suspect), times),
-                Test::Baseline(_) => self.on_finding(around, now, (sign, suspect), amount),
+                DetectionMethod::Tally(_) => self.count(cx, now, (sign, suspect), times),
+                DetectionMethod::Baseline(_) => self.on_finding(cx, now, (sign, suspect), amount),
             }
         }
     }

@@ -2,12 +2,12 @@
 //!
 //! The thresholds were checked with the training seeds of `crates/sim/src/attacks`, not with those that are scored.
 
-use super::baseline::Allowance;
+use super::baseline::BaselineAllowance;
 use super::tally::Tolerance;
 use rayos_base::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Response {
+pub enum ThreatResponse {
     Log,
     Alert,
     Monitor,
@@ -20,7 +20,7 @@ pub enum Response {
     Shutdown,
 }
 
-impl Response {
+impl ThreatResponse {
     const ALL: [Self; 10] = [
         Self::Log,
         Self::Alert,
@@ -87,22 +87,22 @@ pub const CATEGORIES: [(&str, &[Sign]); 12] = [
 
 /// How a sign is recognised.
 #[derive(Clone, Copy)]
-pub enum Test {
+pub enum DetectionMethod {
     /// By counting what a suspect does wrong.
     Tally(Tolerance),
     /// By comparing a level with what is usual.
-    Baseline(Allowance),
+    Baseline(BaselineAllowance),
 }
 
-const fn tally(limit: u32, forgiven_seconds: u64) -> Test {
-    Test::Tally(Tolerance {
+const fn tally(limit: u32, decay_seconds: u64) -> DetectionMethod {
+    DetectionMethod::Tally(Tolerance {
         limit,
-        forgiven_after: Duration::from_secs(forgiven_seconds),
+        decay_interval: Duration::from_secs(decay_seconds),
     })
 }
 
-const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> Test {
-    Test::Baseline(Allowance {
+const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> DetectionMethod {
+    DetectionMethod::Baseline(BaselineAllowance {
         floor,
         budget,
         learning_seconds,
@@ -110,7 +110,7 @@ const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> Test {
 }
 
 /// A workload is only watched for so many seconds after it has first run.
-const LEARNING: u32 = 300;
+const LEARNING_SECONDS: u32 = 300;
 /// Below this, nobody is counted who holds connections.
 pub const HOARDING_FLOOR: u64 = 256;
 
@@ -131,13 +131,13 @@ macro_rules! signs {
                 match self { $( Self::$sign => $unit, )+ }
             }
 
-            pub const fn test(self) -> Test {
+            pub const fn test(self) -> DetectionMethod {
                 match self { $( Self::$sign => $test, )+ }
             }
 
             /// What is done with `threat=respond`.
-            pub const fn response(self) -> Response {
-                match self { $( Self::$sign => Response::$response, )+ }
+            pub const fn response(self) -> ThreatResponse {
+                match self { $( Self::$sign => ThreatResponse::$response, )+ }
             }
         }
     };
@@ -158,11 +158,11 @@ signs! {
     SynFlood "syn-flood" "unfinished handshakes/s" baseline(20, 100, 0), Alert;
     PacketFlood "packet-flood" "denied packets/s" baseline(200, 1000, 0), Alert;
     Hoarding "hoarding" "connections" baseline(HOARDING_FLOOR, 1000, 0), Throttle;
-    Upload "upload" "KiB/s" baseline(8, 4096, LEARNING), Quarantine;
+    Upload "upload" "KiB/s" baseline(8, 4096, LEARNING_SECONDS), Quarantine;
     MiningProtocol "mining-protocol" "Stratum request" tally(1, 1), Kill;
-    Computing "computing" "% of a core" baseline(20, 2000, LEARNING), Throttle;
-    ClockReads "clock-reads" "reads of a clock/s" baseline(10_000, 100_000, LEARNING), Alert;
-    Exits "exits" "exits/s" baseline(5000, 100_000, LEARNING), Log;
+    Computing "computing" "% of a core" baseline(20, 2000, LEARNING_SECONDS), Throttle;
+    ClockReads "clock-reads" "reads of a clock/s" baseline(10_000, 100_000, LEARNING_SECONDS), Alert;
+    Exits "exits" "exits/s" baseline(5000, 100_000, LEARNING_SECONDS), Log;
 }
 
 impl Sign {

@@ -14,19 +14,19 @@ limits! {
 }
 
 /// Attempts that are recognised when they are repeated.
-const REMEMBERED: usize = 16;
+const RECENT_ATTEMPTS: usize = 16;
 
 #[derive(Clone, Copy)]
 pub struct Tolerance {
     pub limit: u32,
     /// One is taken off the count in this time.
-    pub forgiven_after: Duration,
+    pub decay_interval: Duration,
 }
 
 #[derive(Clone, Copy)]
-pub enum Attempt {
+pub enum ThreatAttempt {
     /// Counts unless it was made before.
-    Of(u32),
+    Distinct(u32),
     Times(u16),
 }
 
@@ -35,25 +35,25 @@ struct Tally {
     suspect: Suspect,
     count: u32,
     /// When the count goes down next, and how often from then on.
-    forgiven_at: Instant,
-    forgiven_after: Duration,
+    decays_at: Instant,
+    decay_interval: Duration,
     /// The latest first.
-    attempts: [Option<u32>; REMEMBERED],
+    attempts: [Option<u32>; RECENT_ATTEMPTS],
 }
 
 impl Tally {
-    fn forgive(&mut self, now: Instant) {
-        if now >= self.forgiven_at {
-            let period = self.forgiven_after.as_nanos();
-            let times = now.since(self.forgiven_at).as_nanos() / period + 1;
+    fn decay(&mut self, now: Instant) {
+        if now >= self.decays_at {
+            let period = self.decay_interval.as_nanos();
+            let times = now.since(self.decays_at).as_nanos() / period + 1;
             self.count = u64::from(self.count).saturating_sub(times) as u32;
-            self.forgiven_at = self.forgiven_at + Duration::from_nanos(times * period);
+            self.decays_at = self.decays_at + Duration::from_nanos(times * period);
         }
     }
 
     fn is_new(&mut self, attempt: u32) -> bool {
         let known = self.attempts.iter().position(|it| *it == Some(attempt));
-        self.attempts[..=known.unwrap_or(REMEMBERED - 1)].rotate_right(1);
+        self.attempts[..=known.unwrap_or(RECENT_ATTEMPTS - 1)].rotate_right(1);
         self.attempts[0] = Some(attempt);
         known.is_none()
     }
@@ -68,38 +68,38 @@ impl Tallies {
         &mut self,
         now: Instant,
         (sign, suspect): (Sign, &Suspect),
-        attempt: Attempt,
+        attempt: ThreatAttempt,
         tolerance: Tolerance,
     ) -> Option<u32> {
         let mut all = self.0.iter();
         let found = all.position(|it| it.sign == sign && it.suspect == *suspect);
         let index = found.unwrap_or_else(|| {
-            self.make_room(now);
+            self.evict_if_full(now);
             self.0.push(Tally {
                 sign,
                 suspect: suspect.clone(),
                 count: 0,
-                forgiven_at: now + tolerance.forgiven_after,
-                forgiven_after: tolerance.forgiven_after,
-                attempts: [None; REMEMBERED],
+                decays_at: now + tolerance.decay_interval,
+                decay_interval: tolerance.decay_interval,
+                attempts: [None; RECENT_ATTEMPTS],
             });
             self.0.len() - 1
         });
         let tally = &mut self.0[index];
-        tally.forgive(now);
+        tally.decay(now);
         tally.count += match attempt {
-            Attempt::Of(attempt) => u32::from(tally.is_new(attempt)),
-            Attempt::Times(times) => u32::from(times),
+            ThreatAttempt::Distinct(attempt) => u32::from(tally.is_new(attempt)),
+            ThreatAttempt::Times(times) => u32::from(times),
         };
         (tally.count >= tolerance.limit).then(|| core::mem::take(&mut tally.count))
     }
 
-    fn make_room(&mut self, now: Instant) {
+    fn evict_if_full(&mut self, now: Instant) {
         if self.0.len() == THREAT_TALLIES_MAX {
-            self.0.iter_mut().for_each(|it| it.forgive(now));
+            self.0.iter_mut().for_each(|it| it.decay(now));
             let all = self.0.iter().enumerate();
-            let least = all.min_by_key(|(_, it)| (it.count, it.forgiven_at));
-            self.0.swap_remove(least.map_or(0, |(index, _)| index));
+            let lowest = all.min_by_key(|(_, it)| (it.count, it.decays_at));
+            self.0.swap_remove(lowest.map_or(0, |(index, _)| index));
         }
     }
 
@@ -121,13 +121,13 @@ mod tests {
         let suspect = Suspect::Address(Ipv4Addr::from(host).into());
         let tolerance = Tolerance {
             limit: 4,
-            forgiven_after: Duration::from_secs(10),
+            decay_interval: Duration::from_secs(10),
         };
         let now = Instant::ZERO + Duration::from_secs(second);
         tallies.add(
             now,
             (Sign::PortScan, &suspect),
-            Attempt::Of(port),
+            ThreatAttempt::Distinct(port),
             tolerance,
         )
     }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_of_strangers_does_not_hide_who_keeps_trying() {
+    fn many_one_off_sources_do_not_hide_a_persistent_one() {
         let mut tallies = Tallies::default();
         for port in 0..3 {
             try_port(&mut tallies, 0, 1, port);

@@ -3,7 +3,7 @@
 //! Clocks of different nodes count from different boots. What a node did for another one lies in the middle of the time
 //! in which that one waited, so that both ways take the same; all else that it did keeps its distance to that.
 
-use crate::cluster::traces::Known;
+use crate::cluster::traces::NodeSpan;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -11,14 +11,14 @@ use rayos_base::span::SpanId;
 use rayos_base::time::{Duration, Instant};
 
 /// A span with its place in the trace.
-pub struct Placed<'a> {
-    pub span: &'a Known,
+pub struct AlignedSpan<'a> {
+    pub span: &'a NodeSpan,
     pub depth: usize,
     /// From the start of the trace.
     pub start: Duration,
 }
 
-impl Placed<'_> {
+impl AlignedSpan<'_> {
     pub fn duration(&self) -> Option<Duration> {
         Some(self.span.end?.since(self.span.start))
     }
@@ -30,17 +30,17 @@ impl Placed<'_> {
 }
 
 /// One that is to be placed: its depth, and its cause with the start of that.
-type Next<'a> = (&'a Known, usize, Option<(i128, &'a Known)>);
+type Next<'a> = (&'a NodeSpan, usize, Option<(i128, &'a NodeSpan)>);
 
 #[derive(Default)]
 struct Tree<'a> {
-    parts: BTreeMap<SpanId, Vec<&'a Known>>,
+    children: BTreeMap<SpanId, Vec<&'a NodeSpan>>,
     /// What is added to a node's time, to have that of the trace.
-    clocks: BTreeMap<u8, i128>,
+    offsets: BTreeMap<u8, i128>,
 }
 
 /// Orders what the nodes have told; what is told twice or causes itself is left out.
-pub fn arrange(spans: &[Known]) -> Vec<Placed<'_>> {
+pub fn arrange(spans: &[NodeSpan]) -> Vec<AlignedSpan<'_>> {
     let mut by_id = BTreeMap::new();
     for span in spans {
         by_id.entry(span.id).or_insert(span);
@@ -49,44 +49,44 @@ pub fn arrange(spans: &[Known]) -> Vec<Placed<'_>> {
     let mut next: Vec<Next<'_>> = Vec::new();
     for span in by_id.values().copied() {
         match span.parent.filter(|parent| by_id.contains_key(parent)) {
-            Some(parent) => tree.parts.entry(parent).or_default().push(span),
+            Some(parent) => tree.children.entry(parent).or_default().push(span),
             None => next.push((span, 0, None)),
         }
     }
     // The request itself comes first, then what is left of others; the last one is taken first.
     next.sort_by_key(|(root, ..)| Reverse((root.parent.is_some(), root.start)));
-    let mut placed = Vec::new();
+    let mut aligned = Vec::new();
     while let Some(span) = next.pop() {
-        placed.push(tree.place(span, &mut next));
+        aligned.push(tree.align(span, &mut next));
     }
-    let first = placed.iter().map(|(start, ..)| *start).min();
-    let placed = placed.into_iter().map(|(start, depth, span)| {
+    let first = aligned.iter().map(|(start, ..)| *start).min();
+    let aligned = aligned.into_iter().map(|(start, depth, span)| {
         let since = start - first.unwrap_or_default();
         let start = Duration::from_nanos(u64::try_from(since).unwrap_or(u64::MAX));
-        Placed { span, depth, start }
+        AlignedSpan { span, depth, start }
     });
-    placed.collect()
+    aligned.collect()
 }
 
 impl<'a> Tree<'a> {
     /// Finds out when it began by the clock of the trace, and whose turn is next.
-    fn place(
+    fn align(
         &mut self,
-        (span, depth, cause): Next<'a>,
+        (span, depth, parent): Next<'a>,
         next: &mut Vec<Next<'a>>,
-    ) -> (i128, usize, &'a Known) {
-        let clock = *self.clocks.entry(span.node).or_insert_with(|| {
-            let (start, waited) = cause.map_or((0, 0), |(start, cause)| (start, length(cause)));
+    ) -> (i128, usize, &'a NodeSpan) {
+        let offset = *self.offsets.entry(span.node).or_insert_with(|| {
+            let (start, waited) = parent.map_or((0, 0), |(start, parent)| (start, length(parent)));
             start + (waited - length(span)).max(0) / 2 - nanos(span.start)
         });
-        let start = nanos(span.start) + clock;
-        let mut parts = self.parts.remove(&span.id).unwrap_or_default();
-        parts.sort_by_key(|part| {
-            let clock = self.clocks.get(&part.node);
-            Reverse(clock.map_or(start, |clock| nanos(part.start) + clock))
+        let start = nanos(span.start) + offset;
+        let mut children = self.children.remove(&span.id).unwrap_or_default();
+        children.sort_by_key(|child| {
+            let offset = self.offsets.get(&child.node);
+            Reverse(offset.map_or(start, |offset| nanos(child.start) + offset))
         });
-        let parts = parts.into_iter();
-        next.extend(parts.map(|part| (part, depth + 1, Some((start, span)))));
+        let children = children.into_iter();
+        next.extend(children.map(|child| (child, depth + 1, Some((start, span)))));
         (start, depth, span)
     }
 }
@@ -95,26 +95,26 @@ fn nanos(at: Instant) -> i128 {
     at.as_nanos().into()
 }
 
-fn length(span: &Known) -> i128 {
+fn length(span: &NodeSpan) -> i128 {
     span.end.map_or(0, |end| nanos(end) - nanos(span.start))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_base::span::Kind;
+    use rayos_base::span::SpanKind;
 
     fn id(number: u8) -> Option<SpanId> {
         SpanId::new([0, 0, 0, 0, 0, 0, 0, number])
     }
 
-    fn known(node: u8, (number, parent): (u8, u8), (start, end): (u64, u64)) -> Known {
-        Known {
+    fn known(node: u8, (number, parent): (u8, u8), (start, end): (u64, u64)) -> NodeSpan {
+        NodeSpan {
             node,
             id: id(number).unwrap(),
             parent: id(parent),
             name: "part".into(),
-            kind: Kind::Internal,
+            kind: SpanKind::Internal,
             start: Instant::from_nanos(start),
             end: Some(Instant::from_nanos(end)),
             error: None,
@@ -123,17 +123,17 @@ mod tests {
         }
     }
 
-    fn shown(spans: &[Known]) -> Vec<(u8, usize, u64)> {
-        let placed = arrange(spans);
-        let last = |placed: &Placed<'_>| placed.span.id.bytes()[7];
-        let shown = placed
+    fn shown(spans: &[NodeSpan]) -> Vec<(u8, usize, u64)> {
+        let aligned = arrange(spans);
+        let last = |aligned: &AlignedSpan<'_>| aligned.span.id.bytes()[7];
+        let shown = aligned
             .iter()
             .map(|it| (last(it), it.depth, it.start.as_nanos()));
         shown.collect()
     }
 
     #[test]
-    fn what_another_node_did_lies_in_the_middle_of_the_time_that_it_was_waited_for() {
+    fn a_remote_span_is_centred_in_its_parent() {
         let spans = [
             // Node 2 was started long after node 1.
             known(2, (4, 3), (26, 30)),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_without_a_cause_and_circles_do_no_harm() {
+    fn tolerates_orphans_and_cycles() {
         let lost = known(1, (7, 9), (5, 6));
         let (one, other) = (known(1, (1, 2), (0, 1)), known(1, (2, 1), (0, 1)));
         assert_eq!(shown(&[lost.clone(), one, other, lost]), [(7, 0, 0)]);

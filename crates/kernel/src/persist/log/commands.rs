@@ -1,24 +1,24 @@
 //! `audit status`, `earlier`, `verify`, `log-previous`: what outlives a boot.
 
-use crate::persist::log::Chronicle;
-use crate::persist::log::{self, Run, Wish};
+use crate::persist::log::PersistentLog;
+use crate::persist::log::{self, LogQuery, LogQueryRequest};
 use crate::security::Security;
 use crate::security::audit::{AuditTrail, Kind, Level, Outcome as Ending, VERIFY_LIMIT};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
 use rayos_base::limits::CHRONICLE_SHOWN_MAX;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_wal::LogArea;
 use rayos_wal::LogStateView;
 
-const COUNT: Word = Word::Number {
-    least: 1,
-    most: CHRONICLE_SHOWN_MAX as u64,
+const COUNT: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: CHRONICLE_SHOWN_MAX as u64,
 };
 
-pub const ROWS: Rows = &[
+pub const ROWS: CommandTable = &[
     command(
         Group::Observe,
         "log-previous",
@@ -33,7 +33,7 @@ pub const ROWS: Rows = &[
         "Entries form a hash chain. They are kept in memory and, if a disk is in use, on that disk. COUNT defaults to 16. CLAUSE is kind=KIND, level=LEVEL, level>=LEVEL, subject=NAME, verb=VERB, outcome=OUTCOME, since=10m or text=TEXT; entries must match all clauses. An export consists of pages of JSON lines, which cargo xtask audit FILE verifies.",
         actions! {
             "status" [] "show the size and head of the trail, its last verification and anchor",
-                LOOK, look(status);
+                READ_ONLY, read_only(status);
             "earlier" [optional("COUNT", COUNT)]
                 "show the newest entries of earlier boots, from disk", AUDIT, change(earlier);
             "verify" [] "verify the hash chain in memory and on disk", AUDIT, change(verify);
@@ -41,25 +41,22 @@ pub const ROWS: Rows = &[
     ),
 ];
 
-const SHOWN: u64 = 16;
+const COUNT_DEFAULT: u64 = 16;
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let trail = &around.get::<Security>().audit;
-    let (head, kept) = (trail.head(), trail.chain().len() as u64);
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let trail = &cx.get::<Security>().audit;
+    let (head, retained) = (trail.head(), trail.chain().len() as u64);
     report
         .fields("audit")
         .count("entries", head.entries)
-        .count("kept", kept)
-        .count("first", head.entries - kept)
+        .count("kept", retained)
+        .count("first", head.entries - retained)
         .value("head", format_args!("{}", Hex(&head.hash)))
-        .text("kept_in", kept_in(around))
-        .count(
-            "operations_denied",
-            trail.operations_denied(&around.handlers),
-        )
+        .text("kept_in", stored_in(cx))
+        .count("operations_denied", trail.operations_denied(&cx.handlers))
         .count("device_records_missed", trail.device_records_missed());
-    report_kept(around, report);
-    let trail = &around.get::<Security>().audit;
+    report_persisted(cx, report);
+    let trail = &cx.get::<Security>().audit;
     report_verification(trail, report);
     report_anchors(trail, report);
     let counts = trail.counts();
@@ -72,8 +69,8 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn kept_in(around: &Around) -> &'static str {
-    match around.get::<Storage>().home.logs() {
+fn stored_in(cx: &KernelContext) -> &'static str {
+    match cx.get::<Storage>().system_disk.logs() {
         None => "memory only; lost at power-off",
         Some(logs) if logs.get(&LogArea::AUDIT).is_open() => "memory and disk",
         Some(_) => "memory only; the audit log on disk is not available",
@@ -81,13 +78,13 @@ fn kept_in(around: &Around) -> &'static str {
 }
 
 /// The entries stored on disk, of this boot and of earlier ones.
-fn report_kept(around: &Around, report: &mut Report) {
-    let Some(logs) = around.get::<Storage>().home.logs() else {
+fn report_persisted(cx: &KernelContext, report: &mut Report) {
+    let Some(logs) = cx.get::<Storage>().system_disk.logs() else {
         return;
     };
-    let (log, keeper) = (
+    let (log, writer) = (
         logs.get(&LogArea::AUDIT).view(),
-        around.get::<Chronicle>().trail(),
+        cx.get::<PersistentLog>().trail(),
     );
     let mut fields = report.fields("on disk");
     fields.text("log", log.state.name());
@@ -97,37 +94,47 @@ fn report_kept(around: &Around, report: &mut Report) {
         LogStateView::Recovering | LogStateView::Open => &mut fields,
     };
     fields
-        .value("boot", keeper.boot())
-        .count("entries_of_earlier_boots", keeper.past().entries)
-        .count("earlier_boots", keeper.past().boots)
-        .count("entries_of_this_boot", keeper.kept())
-        .count("entries_missed", keeper.missed())
+        .value("boot", writer.boot())
+        .count("entries_of_earlier_boots", writer.past().entries)
+        .count("earlier_boots", writer.past().boots)
+        .count("entries_of_this_boot", writer.persisted())
+        .count("entries_missed", writer.missed())
         .count("records_that_made_room", log.counters.given_up)
-        .count("records_unreadable", keeper.past().unreadable);
+        .count("records_unreadable", writer.past().malformed);
 }
 
-fn earlier(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let count = call.number(0).unwrap_or(SHOWN);
-    Ok(read(Wish::Trail { count }))
+fn earlier(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let count = call.number(0).unwrap_or(COUNT_DEFAULT);
+    Ok(read(LogQueryRequest::Trail { count }))
 }
 
 /// Shows what is on the disk.
-pub fn read(wish: Wish) -> Then {
-    Then::wait(log::LIMIT, async move |mut cx| {
+pub fn read(request: LogQueryRequest) -> CommandOutcome {
+    CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
         cx.until(is_disk_ready).await;
-        let run = cx.ask(|around, reply| begin(around, wish, reply)).await?;
-        cx.show(|report| run.report(report));
+        let query = cx
+            .request(|kernel, reply| begin(kernel, request, reply))
+            .await?;
+        cx.show(|report| query.report(report));
         Ok(())
     })
 }
 
-fn is_disk_ready(around: &Around) -> bool {
-    !around.get::<Storage>().is_preparing()
+fn is_disk_ready(cx: &KernelContext) -> bool {
+    !cx.get::<Storage>().is_preparing()
 }
 
-fn begin(around: &mut Around, wish: Wish, reply: Reply<Run>) -> Result<(), &'static str> {
-    around.with(|chronicle: &mut Chronicle, around| {
-        chronicle.start(reply, wish, around.get::<Storage>().home.logs())
+fn begin(
+    cx: &mut KernelContext,
+    request: LogQueryRequest,
+    reply: Sender<LogQuery>,
+) -> Result<(), &'static str> {
+    cx.with(|persistent_log: &mut PersistentLog, cx| {
+        persistent_log.start(reply, request, cx.get::<Storage>().system_disk.logs())
     })
 }
 
@@ -141,9 +148,9 @@ fn report_verification(trail: &AuditTrail, report: &mut Report) {
         Some(Ok(_)) => fields.text("result", "the chain is intact"),
         Some(Err(finding)) => fields.value("result", format_args!("{finding}")),
     };
-    let whole = last.and_then(|last| last.result.ok());
+    let verified = last.and_then(|last| last.result.ok());
     fields
-        .value("entries", whole.map(|whole| whole.entries))
+        .value("entries", verified.map(|verified| verified.entries))
         .value("slices", last.map(|last| last.slices))
         .count("with_findings", verification.findings());
 }
@@ -151,16 +158,16 @@ fn report_verification(trail: &AuditTrail, report: &mut Report) {
 fn report_anchors(trail: &AuditTrail, report: &mut Report) {
     let anchors = trail.anchors();
     let newest = anchors.newest();
-    let place = newest.and_then(|record| record.result.ok());
+    let location = newest.and_then(|record| record.result.ok());
     report
         .fields("anchors in PCR 12")
         .value("newest_at_ns", newest.map(|record| record.at))
-        .value("newest_in", place.map(|place| place.name()))
+        .value("newest_in", location.map(|location| location.name()))
         .count("entries_anchored", anchors.entries_anchored())
-        .count("entries_behind", anchors.entries_behind(&trail.head()))
-        .value("on_its_way", anchors.is_on_its_way())
-        .count("refused", anchors.refused())
-        .count("left_without_one", trail.left_unanchored());
+        .count("entries_behind", anchors.entries_unanchored(&trail.head()))
+        .value("on_its_way", anchors.is_pending())
+        .count("refused", anchors.failures())
+        .count("left_without_one", trail.evicted_unanchored());
 }
 
 fn report_counts<'n>(
@@ -175,16 +182,18 @@ fn report_counts<'n>(
     }
 }
 
-fn verify(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    Ok(Then::wait(VERIFY_LIMIT, async |mut cx| {
+fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    Ok(CommandOutcome::wait(VERIFY_LIMIT, async |mut cx| {
         cx.until(is_disk_ready).await;
-        let has_disk = cx.with(|around, _| around.get::<Storage>().home.logs().is_some());
+        let has_disk = cx.with(|kernel, _| kernel.get::<Storage>().system_disk.logs().is_some());
         let on_disk = match has_disk {
-            true => Some(cx.begin(|around, reply| begin(around, Wish::Check, reply))?),
+            true => Some(
+                cx.start_request(|kernel, reply| begin(kernel, LogQueryRequest::Check, reply))?,
+            ),
             false => None,
         };
-        let verified = cx.ask(|around, reply| {
-            around.get_mut::<Security>().audit.verify(reply);
+        let verified = cx.request(|kernel, reply| {
+            kernel.get_mut::<Security>().audit.verify(reply);
             Ok::<_, Failure>(())
         });
         let verified = verified.await?;
@@ -193,23 +202,29 @@ fn verify(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure>
             report.error().is_none()
         });
         if let Some(on_disk) = on_disk.filter(|_| is_intact) {
-            let run = on_disk.await?;
-            cx.show(|report| run.report(report));
+            let query = on_disk.await?;
+            cx.show(|report| query.report(report));
         }
         Ok(())
     }))
 }
 
 /// Those of the boot before, from the disk that is in use.
-fn previous(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let Some(panic) = around.boot().last_panic.clone() else {
-        return Ok(read(Wish::Messages));
+fn previous(
+    _: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let Some(panic) = kernel.boot().last_panic.clone() else {
+        return Ok(read(LogQueryRequest::Messages));
     };
-    Ok(Then::wait(log::LIMIT, async move |mut cx| {
+    Ok(CommandOutcome::wait(log::TIMEOUT, async move |mut cx| {
         cx.until(is_disk_ready).await;
-        if let Ok(answer) = cx.begin(|around, reply| begin(around, Wish::Messages, reply)) {
-            let run = answer.await?;
-            cx.show(|report| run.report(report));
+        if let Ok(receiver) =
+            cx.start_request(|kernel, reply| begin(kernel, LogQueryRequest::Messages, reply))
+        {
+            let query = receiver.await?;
+            cx.show(|report| query.report(report));
         }
         cx.show(|report| {
             if report.error().is_some() {

@@ -7,12 +7,12 @@ use rayos_base::time::Instant;
 use rayos_wal::{Log, Lsn};
 
 /// Messages that are copied in one go: their ring is locked meanwhile, with interrupts off.
-const MESSAGES_A_VISIT: usize = 16;
+const MESSAGES_PER_BATCH: usize = 16;
 const SOURCE_BYTES_MAX: usize = 32;
 const HEADER_BYTES: usize = 3 * 8 + 2;
 
 #[derive(Default)]
-pub struct MessageKeeper {
+pub struct KernelLogWriter {
     /// The newest boot of which the disk has messages.
     last: Option<Boot>,
     boots: u64,
@@ -25,12 +25,12 @@ pub struct MessageKeeper {
     /// Whose log it is that the number is of.
     identity: u64,
     /// The log that was in use before, and the number that this boot had there.
-    left: Option<(u64, u64)>,
-    kept: u64,
+    previous_log: Option<(u64, u64)>,
+    persisted: u64,
     /// Messages that left the ring before a disk could have them.
     missed: u64,
     /// Messages before that one were kept at some time, or are counted as missed.
-    reached: u64,
+    accounted: u64,
     is_blocked: bool,
 }
 
@@ -43,7 +43,7 @@ struct Boot {
 
 /// A message as it is kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Message<'a> {
+pub struct PersistedMessage<'a> {
     /// Boots are counted from 1 on.
     pub boot: u64,
     pub number: u64,
@@ -55,7 +55,7 @@ pub struct Message<'a> {
 
 type Bytes = Vec<u8, { HEADER_BYTES + SOURCE_BYTES_MAX + LOG_TEXT_MAX }>;
 
-impl<'a> Message<'a> {
+impl<'a> PersistedMessage<'a> {
     /// What is no message is none.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (boot, rest) = bytes.split_first_chunk()?;
@@ -84,8 +84,8 @@ fn emit(boot: u64, record: &Record) -> Bytes {
     let source = &source[..source.len().min(SOURCE_BYTES_MAX)];
     let mut bytes = Bytes::new();
     let mut put = |part: &[u8]| {
-        let kept = bytes.extend_from_slice(part);
-        invariant!(kept.is_ok(), "a message is longer than planned");
+        let appended = bytes.extend_from_slice(part);
+        invariant!(appended.is_ok(), "a message is longer than planned");
     };
     put(&boot.to_le_bytes());
     put(&record.number.to_le_bytes());
@@ -96,10 +96,10 @@ fn emit(boot: u64, record: &Record) -> Bytes {
     bytes
 }
 
-impl MessageKeeper {
+impl KernelLogWriter {
     /// The disk had this message when it was taken into use.
-    pub fn learn(&mut self, lsn: Lsn, record: &[u8]) {
-        let Some(message) = Message::parse(record) else {
+    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) {
+        let Some(message) = PersistedMessage::parse(record) else {
             return;
         };
         let first = match self.last.filter(|last| last.number == message.boot) {
@@ -119,19 +119,19 @@ impl MessageKeeper {
     }
 
     /// The disk is not in use any more; the next one is learned anew.
-    pub fn leave(&mut self) {
+    pub fn detach(&mut self) {
         self.last = None;
         self.boots = 0;
         self.newest = None;
         self.before = None;
-        let left = self.boot.take().map(|boot| (self.identity, boot));
-        self.left = left.or(self.left);
+        let previous_log = self.boot.take().map(|boot| (self.identity, boot));
+        self.previous_log = previous_log.or(self.previous_log);
     }
 
     /// A disk that has failed for a while has messages of this boot: they are not kept
     /// twice. The number that this boot has there.
-    fn go_on(&mut self, log: &Log) -> Option<u64> {
-        let is_own = |last: &Boot| self.left == Some((log.identity(), last.number));
+    fn resume(&mut self, log: &Log) -> Option<u64> {
+        let is_own = |last: &Boot| self.previous_log == Some((log.identity(), last.number));
         let last = self.last.filter(is_own)?;
         self.next = self.newest? + 1;
         self.boots -= 1;
@@ -144,7 +144,7 @@ impl MessageKeeper {
         if !log.is_open() {
             return;
         }
-        let known = self.boot.or_else(|| self.go_on(log));
+        let known = self.boot.or_else(|| self.resume(log));
         let boot = known.unwrap_or_else(|| {
             self.next = 0;
             self.last.map_or(0, |last| last.number) + 1
@@ -153,18 +153,18 @@ impl MessageKeeper {
         self.identity = log.identity();
         let mut visited = 0;
         messages.visit_from(self.next, |record| {
-            if visited == MESSAGES_A_VISIT || self.is_blocked {
+            if visited == MESSAGES_PER_BATCH || self.is_blocked {
                 return;
             }
             visited += 1;
-            if log.append_newest(&emit(boot, record)).is_err() {
+            if log.append_evicting(&emit(boot, record)).is_err() {
                 self.is_blocked = true;
                 return;
             }
-            self.missed += record.number.saturating_sub(self.next.max(self.reached));
+            self.missed += record.number.saturating_sub(self.next.max(self.accounted));
             self.next = record.number + 1;
-            self.reached = self.reached.max(self.next);
-            self.kept += 1;
+            self.accounted = self.accounted.max(self.next);
+            self.persisted += 1;
         });
     }
 
@@ -188,7 +188,7 @@ impl MessageKeeper {
     }
 
     /// Is it known what the disk had of earlier boots?
-    pub const fn is_begun(&self) -> bool {
+    pub const fn is_replayed(&self) -> bool {
         self.boot.is_some()
     }
 
@@ -197,8 +197,8 @@ impl MessageKeeper {
         self.boots
     }
 
-    pub const fn kept(&self) -> u64 {
-        self.kept
+    pub const fn persisted(&self) -> u64 {
+        self.persisted
     }
 
     pub const fn missed(&self) -> u64 {

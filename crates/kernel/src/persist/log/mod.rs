@@ -7,158 +7,168 @@
 
 mod commands;
 mod messages;
-mod reading;
+mod query;
+mod subsystem;
 mod trail;
-mod turn;
 
-pub use messages::{Message, MessageKeeper};
-pub use reading::{Run, Wish};
-pub use trail::TrailKeeper;
-pub use turn::ENTRY;
+pub use messages::{KernelLogWriter, PersistedMessage};
+pub use query::{LogQuery, LogQueryRequest};
+pub use subsystem::ENTRY;
+pub use trail::AuditTrailWriter;
 
 use crate::security::audit::AuditTrail;
-use crate::storage::Logs;
+use crate::storage::SubsystemLogs;
+use query::LogQueryRange;
 use rayos_base::log::Log as Messages;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::Log;
 use rayos_wal::LogArea;
-use reading::Range;
 
 /// How long an answer from the disk is waited for.
-pub const LIMIT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
-pub struct Chronicle {
-    trail: TrailKeeper,
-    messages: MessageKeeper,
-    run: Option<Run>,
+pub struct PersistentLog {
+    trail: AuditTrailWriter,
+    messages: KernelLogWriter,
+    query: Option<LogQuery>,
 }
 
-impl Chronicle {
+impl PersistentLog {
     pub const BUSY: &str = "another command is reading the log; try again";
-    pub const NOTHING: &str = "no records of an earlier boot";
+    pub const NO_RECORDS: &str = "no records of an earlier boot";
 
     /// Gives the disk what it has not got, and goes on reading.
     pub fn step(
         &mut self,
         now: Instant,
-        logs: Option<&mut Logs>,
+        logs: Option<&mut SubsystemLogs>,
         trail: &mut AuditTrail,
         messages: &Messages,
     ) {
         let Some(logs) = logs else {
-            self.trail.leave();
-            self.messages.leave();
-            if let Some(run) = &mut self.run {
-                run.on_gone();
+            self.trail.detach();
+            self.messages.detach();
+            if let Some(query) = &mut self.query {
+                query.on_disk_lost();
             }
-            self.answer();
+            self.complete_query();
             return;
         };
         // What its disk has failed is read and learned anew.
         if logs.get(&LogArea::AUDIT).has_failed() {
-            self.trail.leave();
+            self.trail.detach();
         }
         if logs.get(&LogArea::MESSAGES).has_failed() {
-            self.messages.leave();
+            self.messages.detach();
         }
         self.trail.step(now, logs.get_mut(&LogArea::AUDIT), trail);
         self.messages
             .step(logs.get_mut(&LogArea::MESSAGES), messages);
-        if let Some(run) = &mut self.run {
-            run.maybe_give_up();
+        if let Some(query) = &mut self.query {
+            query.cancel_if_abandoned();
             let boot = self.trail.boot().unwrap_or(0);
-            let range = range(run.wish(), &self.trail, &self.messages, logs);
-            run.step(logs, range, boot, trail);
+            let range = range(query.request(), &self.trail, &self.messages, logs);
+            query.step(logs, range, boot, trail);
         }
-        self.answer();
+        self.complete_query();
     }
 
     pub fn next_deadline(
         &self,
-        logs: Option<&Logs>,
+        logs: Option<&SubsystemLogs>,
         trail: &AuditTrail,
         messages: &Messages,
     ) -> Option<Instant> {
         let logs = logs?;
         let is_due = self.trail.is_due(logs.get(&LogArea::AUDIT), trail)
             || self.messages.is_due(logs.get(&LogArea::MESSAGES), messages)
-            || self.run.as_ref().is_some_and(|run| {
-                let range = range(run.wish(), &self.trail, &self.messages, logs);
-                run.is_due(logs, range)
+            || self.query.as_ref().is_some_and(|query| {
+                let range = range(query.request(), &self.trail, &self.messages, logs);
+                query.is_due(logs, range)
             });
         is_due.then_some(Instant::ZERO)
     }
 
     /// Is all on the disk that can be?
-    pub fn is_settled(&self, logs: Option<&Logs>, trail: &AuditTrail, messages: &Messages) -> bool {
+    pub fn is_quiesced(
+        &self,
+        logs: Option<&SubsystemLogs>,
+        trail: &AuditTrail,
+        messages: &Messages,
+    ) -> bool {
         let Some(logs) = logs else {
             return true;
         };
-        let is_kept = |log: &Log| !log.is_recovering() && (!log.is_open() || log.is_safe());
-        is_kept(logs.get(&LogArea::AUDIT))
-            && is_kept(logs.get(&LogArea::MESSAGES))
+        let is_durable = |log: &Log| !log.is_recovering() && (!log.is_open() || log.is_flushed());
+        is_durable(logs.get(&LogArea::AUDIT))
+            && is_durable(logs.get(&LogArea::MESSAGES))
             && !(logs.get(&LogArea::AUDIT).is_open() && self.trail.next() < trail.head().entries)
             && !(logs.get(&LogArea::MESSAGES).is_open()
                 && self.messages.next() < messages.view().written)
     }
 
-    fn answer(&mut self) {
-        if let Some(mut run) = self.run.take_if(|run| run.is_over())
-            && let Some(reply) = run.reply.take()
+    fn complete_query(&mut self) {
+        if let Some(mut query) = self.query.take_if(|query| query.is_finished())
+            && let Some(reply) = query.reply.take()
         {
-            reply.send(run);
+            reply.send(query);
         }
     }
 
     /// Begins to read what somebody wants to see.
     pub fn start(
         &mut self,
-        reply: Reply<Run>,
-        wish: Wish,
-        logs: Option<&Logs>,
+        reply: Sender<LogQuery>,
+        request: LogQueryRequest,
+        logs: Option<&SubsystemLogs>,
     ) -> Result<(), &'static str> {
-        let logs = logs.ok_or(Logs::NO_DISK)?;
-        if self.run.is_some() {
+        let logs = logs.ok_or(SubsystemLogs::NO_DISK)?;
+        if self.query.is_some() {
             return Err(Self::BUSY);
         }
-        if range(wish, &self.trail, &self.messages, logs) == Range::Nothing {
-            return Err(Self::NOTHING);
+        if range(request, &self.trail, &self.messages, logs) == LogQueryRange::NoRecords {
+            return Err(Self::NO_RECORDS);
         }
-        self.run = Some(Run::new(reply, wish));
+        self.query = Some(LogQuery::new(reply, request));
         Ok(())
     }
 
-    pub const fn trail(&self) -> &TrailKeeper {
+    pub const fn trail(&self) -> &AuditTrailWriter {
         &self.trail
     }
 
-    pub const fn messages(&self) -> &MessageKeeper {
+    pub const fn messages(&self) -> &KernelLogWriter {
         &self.messages
     }
 }
 
 /// What is to be read now; unknown as long as what the disk has was not learned.
-fn range(wish: Wish, trail: &TrailKeeper, messages: &MessageKeeper, logs: &Logs) -> Range {
-    let (is_known, records) = match wish {
-        Wish::Trail { count } => (
+fn range(
+    request: LogQueryRequest,
+    trail: &AuditTrailWriter,
+    messages: &KernelLogWriter,
+    logs: &SubsystemLogs,
+) -> LogQueryRange {
+    let (is_known, records) = match request {
+        LogQueryRequest::Trail { count } => (
             trail.boot().is_some(),
             trail.earlier(logs.get(&LogArea::AUDIT), count),
         ),
-        Wish::Messages => (
-            messages.is_begun(),
+        LogQueryRequest::Messages => (
+            messages.is_replayed(),
             messages.earlier(logs.get(&LogArea::MESSAGES)),
         ),
-        Wish::Check => {
+        LogQueryRequest::Check => {
             let log = logs.get(&LogArea::AUDIT);
             let records = (log.first_lsn(), log.durable().through());
             (log.is_open(), Some(records))
         }
     };
     match records {
-        _ if !is_known => Range::Unknown,
-        None => Range::Nothing,
-        Some((from, through)) => Range::Records(from, through),
+        _ if !is_known => LogQueryRange::Unknown,
+        None => LogQueryRange::NoRecords,
+        Some((from, through)) => LogQueryRange::Records(from, through),
     }
 }

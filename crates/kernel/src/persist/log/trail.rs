@@ -1,61 +1,63 @@
 //! Writes the audit trail to disk, behind the entries of earlier boots.
 
-use crate::security::audit::kept::{Past, Point, beginning, entry};
-use crate::security::audit::{AuditTrail, Event, Link};
+use crate::security::audit::stored::{
+    StoredTrailSummary, TrailPosition, encode_entry, encode_start,
+};
+use crate::security::audit::{AuditTrail, ChainLink, TrailEvent};
 use rayos_base::time::Instant;
 use rayos_wal::{Log, Lsn};
 
 /// Entries that are given to the log in one tick.
-const ENTRIES_A_TICK: usize = 64;
+const ENTRIES_PER_TICK: usize = 64;
 
 #[derive(Default)]
-pub struct TrailKeeper {
+pub struct AuditTrailWriter {
     /// What was on the disk of earlier boots when it was taken into use.
-    past: Past,
+    past: StoredTrailSummary,
     /// The newest boot that was there.
-    newest: Option<Newest>,
+    newest: Option<NewestBoot>,
     /// The number of this boot, once its beginning is in the log, and where that is.
-    begun: Option<Begun>,
+    current: Option<CurrentBoot>,
     /// Entries of this boot that left the ring before a disk could have them.
     missed: u64,
     /// Entries before that one were kept at some time, or are counted as missed.
-    reached: u64,
-    kept: u64,
+    accounted: u64,
+    persisted: u64,
     /// The log takes no more at the moment.
     is_blocked: bool,
 }
 
 /// Where its records begin, and what was there before them.
 #[derive(Clone, Copy)]
-struct Newest {
+struct NewestBoot {
     lsn: Lsn,
-    before: Past,
+    before: StoredTrailSummary,
 }
 
 #[derive(Clone, Copy)]
-struct Begun {
+struct CurrentBoot {
     boot: u64,
     lsn: Lsn,
     /// A record at or behind this one says the number of this boot.
-    named: Lsn,
+    marker_lsn: Lsn,
     /// Behind the newest entry that the log has.
-    at: Link,
+    at: ChainLink,
 }
 
-impl TrailKeeper {
-    pub fn learn(&mut self, lsn: Lsn, record: &[u8]) {
+impl AuditTrailWriter {
+    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) {
         let before = self.past;
-        self.past.learn(record);
+        self.past.replay(record);
         if self.past.boots != before.boots {
-            self.newest = Some(Newest { lsn, before });
+            self.newest = Some(NewestBoot { lsn, before });
         }
     }
 
     /// The disk is not in use any more; the next one is learned anew.
-    pub fn leave(&mut self) {
-        self.past = Past::default();
+    pub fn detach(&mut self) {
+        self.past = StoredTrailSummary::default();
         self.newest = None;
-        self.begun = None;
+        self.current = None;
     }
 
     pub fn step(&mut self, now: Instant, log: &mut Log, trail: &mut AuditTrail) {
@@ -63,11 +65,11 @@ impl TrailKeeper {
         if !log.is_open() {
             return;
         }
-        if self.begun.is_none() && !self.go_on(trail) {
+        if self.current.is_none() && !self.resume(trail) {
             self.begin(now, log, trail);
         }
-        for _ in 0..ENTRIES_A_TICK {
-            if self.is_blocked || !self.keep_next(log, trail) {
+        for _ in 0..ENTRIES_PER_TICK {
+            if self.is_blocked || !self.write_next(log, trail) {
                 return;
             }
         }
@@ -75,17 +77,17 @@ impl TrailKeeper {
 
     /// A disk that has failed for a while has entries of this boot: they are not kept twice.
     /// Says whether it is so.
-    fn go_on(&mut self, trail: &AuditTrail) -> bool {
+    fn resume(&mut self, trail: &AuditTrail) -> bool {
         let (Some(last), Some(newest)) = (self.past.last, self.newest) else {
             return false;
         };
         if trail.chain().hash_at(last.link.entries) != Some(&last.link.hash) {
             return false;
         }
-        self.begun = Some(Begun {
+        self.current = Some(CurrentBoot {
             boot: last.boot.max(1),
             lsn: newest.lsn,
-            named: newest.lsn,
+            marker_lsn: newest.lsn,
             at: last.link,
         });
         self.past = newest.before;
@@ -97,101 +99,111 @@ impl TrailKeeper {
         let before = self.past.last;
         let boot = before.map_or(0, |point| point.boot) + 1;
         let link = trail.chain().base();
-        if let Some(lsn) = self.append(log, &beginning(&Point { boot, link }, before.as_ref())) {
+        if let Some(lsn) = self.append(
+            log,
+            &encode_start(&TrailPosition { boot, link }, before.as_ref()),
+        ) {
             let at = link;
             self.miss(link.entries);
-            let named = lsn;
-            self.begun = Some(Begun {
+            let marker_lsn = lsn;
+            self.current = Some(CurrentBoot {
                 boot,
                 lsn,
-                named,
+                marker_lsn,
                 at,
             });
             // It is an entry of the chain, so nobody can change what it names.
-            trail.append(now, Event::joined(before.as_ref()));
+            trail.append(now, TrailEvent::joined(before.as_ref()));
         }
     }
 
     /// Says whether there was one.
-    fn keep_next(&mut self, log: &mut Log, trail: &AuditTrail) -> bool {
-        let Some(begun) = self.begun else {
+    fn write_next(&mut self, log: &mut Log, trail: &AuditTrail) -> bool {
+        let Some(current) = self.current else {
             return false;
         };
-        let (boot, base) = (begun.boot, trail.chain().base());
-        if begun.at.entries < base.entries {
-            let before = Point {
+        let (boot, base) = (current.boot, trail.chain().base());
+        if current.at.entries < base.entries {
+            let before = TrailPosition {
                 boot,
-                link: begun.at,
+                link: current.at,
             };
-            let from = Point { boot, link: base };
-            if let Some(named) = self.append(log, &beginning(&from, Some(&before))) {
+            let from = TrailPosition { boot, link: base };
+            if let Some(marker_lsn) = self.append(log, &encode_start(&from, Some(&before))) {
                 self.miss(base.entries);
                 let at = base;
-                self.begun = Some(Begun { named, at, ..begun });
+                self.current = Some(CurrentBoot {
+                    marker_lsn,
+                    at,
+                    ..current
+                });
             }
             return true;
         }
         // The record that says which boot this is has made room: it is said again.
-        if begun.named < log.first_lsn() {
-            let link = begun.at;
-            let here = Point { boot, link };
-            if let Some(named) = self.append(log, &beginning(&here, Some(&here))) {
-                self.begun = Some(Begun { named, ..begun });
+        if current.marker_lsn < log.first_lsn() {
+            let link = current.at;
+            let here = TrailPosition { boot, link };
+            if let Some(marker_lsn) = self.append(log, &encode_start(&here, Some(&here))) {
+                self.current = Some(CurrentBoot {
+                    marker_lsn,
+                    ..current
+                });
             }
             return true;
         }
-        let Some(sealed) = trail.chain().iter_from(begun.at.entries).next() else {
+        let Some(sealed) = trail.chain().iter_from(current.at.entries).next() else {
             return false;
         };
-        if self.append(log, &entry(sealed)).is_some() {
-            self.kept += 1;
-            let at = Link::behind(&sealed.entry, sealed.hash);
-            self.reached = self.reached.max(at.entries);
-            self.begun = Some(Begun { at, ..begun });
+        if self.append(log, &encode_entry(sealed)).is_some() {
+            self.persisted += 1;
+            let at = ChainLink::after(&sealed.entry, sealed.hash);
+            self.accounted = self.accounted.max(at.entries);
+            self.current = Some(CurrentBoot { at, ..current });
         }
         true
     }
 
     /// Entries before that one left the ring.
     fn miss(&mut self, below: u64) {
-        self.missed += below.saturating_sub(self.reached);
-        self.reached = self.reached.max(below);
+        self.missed += below.saturating_sub(self.accounted);
+        self.accounted = self.accounted.max(below);
     }
 
     fn append(&mut self, log: &mut Log, record: &[u8]) -> Option<Lsn> {
-        let appended = log.append_newest(record);
+        let appended = log.append_evicting(record);
         self.is_blocked = appended.is_err();
         appended.ok()
     }
 
     /// Could it go on now?
     pub fn is_due(&self, log: &Log, trail: &AuditTrail) -> bool {
-        let has_more = self.begun.is_none() || self.next() < trail.head().entries;
+        let has_more = self.current.is_none() || self.next() < trail.head().entries;
         log.is_open() && has_more && !self.is_blocked
     }
 
     /// The number of the entry that is kept next.
     pub fn next(&self) -> u64 {
-        self.begun.map_or(0, |begun| begun.at.entries)
+        self.current.map_or(0, |current| current.at.entries)
     }
 
     /// The records of earlier boots, the newest so many.
     pub fn earlier(&self, log: &Log, count: u64) -> Option<(Lsn, Lsn)> {
-        let end = self.begun?.lsn.0;
+        let end = self.current?.lsn.0;
         let first = log.first_lsn().0.max(end.saturating_sub(count));
         (first < end).then(|| (Lsn(first), Lsn(end - 1)))
     }
 
     pub fn boot(&self) -> Option<u64> {
-        Some(self.begun?.boot)
+        Some(self.current?.boot)
     }
 
-    pub const fn past(&self) -> &Past {
+    pub const fn past(&self) -> &StoredTrailSummary {
         &self.past
     }
 
-    pub const fn kept(&self) -> u64 {
-        self.kept
+    pub const fn persisted(&self) -> u64 {
+        self.persisted
     }
 
     pub const fn missed(&self) -> u64 {

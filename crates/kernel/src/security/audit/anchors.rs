@@ -3,7 +3,7 @@
 //! Limits: the last `AUDIT_ANCHORS_MAX` anchors are kept.
 //! Invariants: one anchor is pending at a time; one that gets no answer counts as failed.
 
-use super::entry::Link;
+use super::entry::ChainLink;
 use rayos_base::digest::Digest;
 use rayos_base::fixed::Ring;
 use rayos_base::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
@@ -16,7 +16,7 @@ pub const ANCHOR_ENTRIES: u64 = AUDIT_ENTRIES_MAX as u64 / 2;
 /// An anchor is due when the oldest unanchored entry is this old.
 pub const ANCHOR_PERIOD: Duration = Duration::from_secs(3600);
 /// How long to wait for the TPM's answer.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait after a refusal before the next attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
@@ -42,7 +42,7 @@ pub enum AnchorError {
     /// The TPM refused.
     Refused,
     /// No answer came in time.
-    Lost,
+    TimedOut,
 }
 
 impl AnchoredIn {
@@ -59,7 +59,7 @@ impl AnchorError {
         match self {
             Self::LogFull => "the event log is full; reboot to start a new one",
             Self::Refused => "refused by the TPM; see tpm status",
-            Self::Lost => "no answer from the TPM; see tpm status",
+            Self::TimedOut => "no answer from the TPM; see tpm status",
         }
     }
 }
@@ -77,45 +77,45 @@ pub struct AnchorRecord {
 pub struct Anchors {
     records: Ring<AnchorRecord, AUDIT_ANCHORS_MAX>,
     next: u64,
-    on_its_way: Option<(Anchor, Instant)>,
-    is_wanted: bool,
+    pending: Option<(Anchor, Instant)>,
+    is_requested: bool,
     retry_at: Instant,
     /// The newest successful anchor.
     newest: Option<AnchorRecord>,
-    refused: u64,
-    is_refused: bool,
+    failures: u64,
+    is_failing: bool,
 }
 
 impl Anchors {
     /// Makes an anchor due now.
-    pub const fn want(&mut self) {
-        self.is_wanted = true;
+    pub const fn request(&mut self) {
+        self.is_requested = true;
     }
 
     /// Returns an anchor to extend when one is due.
-    pub fn due(&mut self, now: Instant, head: &Link) -> Option<Anchor> {
+    pub fn due(&mut self, now: Instant, head: &ChainLink) -> Option<Anchor> {
         let due_at = self.due_at(head)?;
-        if now < due_at || self.on_its_way.is_some() {
+        if now < due_at || self.pending.is_some() {
             return None;
         }
         let anchor = Anchor {
             head: head.hash,
             entries: head.entries,
         };
-        self.is_wanted = false;
-        self.on_its_way = Some((anchor, now + PATIENCE));
+        self.is_requested = false;
+        self.pending = Some((anchor, now + TIMEOUT));
         Some(anchor)
     }
 
     /// When the next one is due if nothing else is recorded.
-    fn due_at(&self, head: &Link) -> Option<Instant> {
-        if self.entries_behind(head) == 0 {
+    fn due_at(&self, head: &ChainLink) -> Option<Instant> {
+        if self.entries_unanchored(head) == 0 {
             return None;
         }
-        if self.is_wanted {
+        if self.is_requested {
             return Some(Instant::ZERO);
         }
-        let is_many = self.entries_behind(head) >= ANCHOR_ENTRIES;
+        let is_many = self.entries_unanchored(head) >= ANCHOR_ENTRIES;
         let at = match is_many {
             true => Instant::ZERO,
             false => self.anchored_at() + ANCHOR_PERIOD,
@@ -123,18 +123,18 @@ impl Anchors {
         Some(at.max(self.retry_at))
     }
 
-    pub fn next_deadline(&self, head: &Link) -> Option<Instant> {
-        match self.on_its_way {
-            Some((_, patience_ends_at)) => Some(patience_ends_at),
+    pub fn next_deadline(&self, head: &ChainLink) -> Option<Instant> {
+        match self.pending {
+            Some((_, deadline)) => Some(deadline),
             None => self.due_at(head),
         }
     }
 
     /// Gives up a pending anchor whose answer is overdue.
-    pub fn on_time(&mut self, now: Instant) -> Option<AnchorRecord> {
-        match self.on_its_way {
+    pub fn expire(&mut self, now: Instant) -> Option<AnchorRecord> {
+        match self.pending {
             Some((anchor, until)) if now >= until => {
-                self.on_anchored(now, anchor, Err(AnchorError::Lost))
+                self.on_anchored(now, anchor, Err(AnchorError::TimedOut))
             }
             _ => None,
         }
@@ -148,8 +148,8 @@ impl Anchors {
         anchor: Anchor,
         result: Result<AnchoredIn, AnchorError>,
     ) -> Option<AnchorRecord> {
-        if self.on_its_way.is_some_and(|(other, _)| other == anchor) {
-            self.on_its_way = None;
+        if self.pending.is_some_and(|(other, _)| other == anchor) {
+            self.pending = None;
         }
         let record = AnchorRecord {
             number: self.next,
@@ -158,20 +158,20 @@ impl Anchors {
             result,
         };
         self.next += 1;
-        let was_refused = core::mem::replace(&mut self.is_refused, result.is_err());
+        let was_failing = core::mem::replace(&mut self.is_failing, result.is_err());
         // Consecutive refusals share one record, so that they do not push out successful
         // anchors.
-        match was_refused && self.is_refused {
+        match was_failing && self.is_failing {
             true => self.records.replace_newest(record),
             false => self.records.push(record),
         }
         if result.is_ok() {
             self.newest = Some(record);
         } else {
-            self.refused += 1;
+            self.failures += 1;
             self.retry_at = now + RETRY_AFTER;
         }
-        (was_refused != self.is_refused).then_some(record)
+        (was_failing != self.is_failing).then_some(record)
     }
 
     /// Oldest first.
@@ -183,12 +183,12 @@ impl Anchors {
         self.newest.as_ref()
     }
 
-    pub const fn refused(&self) -> u64 {
-        self.refused
+    pub const fn failures(&self) -> u64 {
+        self.failures
     }
 
-    pub const fn is_on_its_way(&self) -> bool {
-        self.on_its_way.is_some()
+    pub const fn is_pending(&self) -> bool {
+        self.pending.is_some()
     }
 
     pub fn usage(&self) -> Usage {
@@ -200,7 +200,7 @@ impl Anchors {
         self.newest.map_or(0, |record| record.anchor.entries)
     }
 
-    pub fn entries_behind(&self, head: &Link) -> u64 {
+    pub fn entries_unanchored(&self, head: &ChainLink) -> u64 {
         head.entries.saturating_sub(self.entries_anchored())
     }
 

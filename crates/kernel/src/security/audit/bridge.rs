@@ -6,9 +6,9 @@
 //! Invariant: entries and growing records together account for every denial.
 
 use super::AuditTrail;
-use super::event::Event;
-use super::words::{Kind, Level, Outcome, Verb};
-use crate::handlers::Measure;
+use super::event::TrailEvent;
+use super::vocabulary::{Kind, Level, Outcome, Verb};
+use crate::handlers::QuotaKind;
 use crate::handlers::{AuditEvent, AuditRecord, DENIALS_MERGED_WITHIN, DeviceHandlers};
 use core::fmt;
 use rayos_base::fixed::Vec;
@@ -20,13 +20,13 @@ use rayos_base::time::Instant;
 #[derive(Default)]
 pub struct DeviceCursor {
     next: u64,
-    growing: Vec<Growing, DEVICE_AUDIT_MAX>,
+    open: Vec<OpenRecord, DEVICE_AUDIT_MAX>,
     /// Records that were overwritten before they were copied.
     missed: u64,
 }
 
 /// A copied record that the handlers still count up.
-struct Growing {
+struct OpenRecord {
     number: u64,
     until: Instant,
     copied: u64,
@@ -34,42 +34,42 @@ struct Growing {
 
 /// Converts a record. It has only names and numbers, so no secrets. Console lines have
 /// entries of their own and give `None`.
-pub fn from_device_record(record: &AuditRecord) -> Option<Event> {
+pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
     let subject = Subject::Tenant(record.tenant);
     match &record.event {
         AuditEvent::Denied {
             resource,
             limit,
-            wanted,
+            requested,
             times,
         } => {
-            let event = Event::new(Kind::Security, Verb::Use, resource.name())
+            let event = TrailEvent::new(Kind::Security, Verb::Use, resource.name())
                 .level(Level::Warning)
                 .by(subject)
                 .outcome(Outcome::Denied)
                 .times(u32::try_from(*times).unwrap_or(u32::MAX));
             let unit = resource.unit();
-            Some(match resource.measure() {
-                Measure::Rate => event.text(format_args!("exceeded {limit} {unit}")),
-                Measure::Held | Measure::Bound => {
-                    event.text(format_args!("requested {wanted}, limit {limit} {unit}"))
+            Some(match resource.kind() {
+                QuotaKind::Rate => event.text(format_args!("exceeded {limit} {unit}")),
+                QuotaKind::Held | QuotaKind::Bound => {
+                    event.text(format_args!("requested {requested}, limit {limit} {unit}"))
                 }
             })
         }
         AuditEvent::Forbidden {
             capability,
-            refusal,
+            reason,
             times,
         } => {
-            let event = Event::new(Kind::Security, Verb::Use, capability.name())
+            let event = TrailEvent::new(Kind::Security, Verb::Use, capability.name())
                 .level(Level::Warning)
                 .by(subject)
                 .outcome(Outcome::Denied)
                 .times(u32::try_from(*times).unwrap_or(u32::MAX));
-            Some(event.text(format_args!("{refusal}")))
+            Some(event.text(format_args!("{reason}")))
         }
         AuditEvent::Used { capability, times } => {
-            let event = Event::new(Kind::Security, Verb::Use, capability.name())
+            let event = TrailEvent::new(Kind::Security, Verb::Use, capability.name())
                 .level(Level::Notice)
                 .by(subject)
                 .outcome(Outcome::Allowed)
@@ -84,7 +84,7 @@ pub fn from_device_record(record: &AuditRecord) -> Option<Event> {
             // `subject` is the owner of the quota; who changed it is not recorded.
             let limit = |limit| Limit(limit, resource.unit());
             let (before, after) = (limit(*before), limit(*after));
-            let event = Event::new(Kind::System, Verb::SetQuota, resource.name())
+            let event = TrailEvent::new(Kind::System, Verb::SetQuota, resource.name())
                 .level(Level::Notice)
                 .text(format_args!("{subject}: changed from {before} to {after}"));
             Some(event)
@@ -116,15 +116,17 @@ fn times(record: &AuditRecord) -> u64 {
 impl AuditTrail {
     /// Copies the records that are new since the last call.
     pub fn copy_device_records(&mut self, now: Instant, handlers: &DeviceHandlers) {
-        self.close_grown(now, handlers);
-        let end = handlers.audit_forgotten() + handlers.audit().len() as u64;
+        self.close_expired(now, handlers);
+        let end = handlers.audit_overwritten() + handlers.audit().len() as u64;
         if self.devices.next == end {
             return;
         }
-        self.devices.missed += handlers.audit_forgotten().saturating_sub(self.devices.next);
-        let kept = handlers.audit().len() as u64;
-        let fresh = (end - self.devices.next).min(kept);
-        for record in handlers.audit().skip((kept - fresh) as usize) {
+        self.devices.missed += handlers
+            .audit_overwritten()
+            .saturating_sub(self.devices.next);
+        let retained = handlers.audit().len() as u64;
+        let fresh = (end - self.devices.next).min(retained);
+        for record in handlers.audit().skip((retained - fresh) as usize) {
             let Some(event) = from_device_record(record) else {
                 continue;
             };
@@ -137,18 +139,18 @@ impl AuditTrail {
     }
 
     /// Adds an entry for the repeats of each record that is closed.
-    fn close_grown(&mut self, now: Instant, handlers: &DeviceHandlers) {
-        let is_over = |growing: &Growing| now >= growing.until;
-        while let Some(index) = self.devices.growing.iter().position(is_over) {
-            let Some(growing) = self.devices.growing.remove(index) else {
+    fn close_expired(&mut self, now: Instant, handlers: &DeviceHandlers) {
+        let is_expired = |open: &OpenRecord| now >= open.until;
+        while let Some(index) = self.devices.open.iter().position(is_expired) {
+            let Some(open) = self.devices.open.remove(index) else {
                 return;
             };
-            if let Some(record) = growing.record(handlers)
+            if let Some(record) = open.record(handlers)
                 && let Some(event) = from_device_record(record)
-                && growing.more(handlers) > 0
+                && open.uncopied(handlers) > 0
             {
-                let more = u32::try_from(growing.more(handlers)).unwrap_or(u32::MAX);
-                self.seal(now, &event.times(more));
+                let uncopied = u32::try_from(open.uncopied(handlers)).unwrap_or(u32::MAX);
+                self.seal(now, &event.times(uncopied));
             }
         }
     }
@@ -156,24 +158,24 @@ impl AuditTrail {
 
 impl DeviceCursor {
     fn watch(&mut self, record: &AuditRecord) {
-        let growing = Growing {
+        let open = OpenRecord {
             number: record.number,
             until: record.at + DENIALS_MERGED_WITHIN,
             copied: times(record),
         };
         // Without room the handlers have overwritten records, too. The repeats are then missing
         // in `denials_growing`, which compliance notices.
-        let _ = self.growing.push(growing);
+        let _ = self.open.push(open);
     }
 
     /// Denials that were added to records since they were copied.
-    pub fn denials_growing(&self, handlers: &DeviceHandlers) -> u64 {
-        let is_denial = |growing: &&Growing| {
-            let record = growing.record(handlers).map(|record| &record.event);
+    pub fn uncopied_denials(&self, handlers: &DeviceHandlers) -> u64 {
+        let is_denial = |open: &&OpenRecord| {
+            let record = open.record(handlers).map(|record| &record.event);
             !matches!(record, Some(AuditEvent::Used { .. }))
         };
-        let growing = self.growing.iter().filter(is_denial);
-        growing.map(|growing| growing.more(handlers)).sum()
+        let open = self.open.iter().filter(is_denial);
+        open.map(|open| open.uncopied(handlers)).sum()
     }
 
     pub const fn missed(&self) -> u64 {
@@ -181,17 +183,17 @@ impl DeviceCursor {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.growing.iter().map(|growing| growing.until).min()
+        self.open.iter().map(|open| open.until).min()
     }
 }
 
-impl Growing {
+impl OpenRecord {
     fn record<'h>(&self, handlers: &'h DeviceHandlers) -> Option<&'h AuditRecord> {
-        let index = self.number.checked_sub(handlers.audit_forgotten())?;
+        let index = self.number.checked_sub(handlers.audit_overwritten())?;
         handlers.audit().nth(index as usize)
     }
 
-    fn more(&self, handlers: &DeviceHandlers) -> u64 {
+    fn uncopied(&self, handlers: &DeviceHandlers) -> u64 {
         let times = self.record(handlers).map_or(0, times);
         times.saturating_sub(self.copied)
     }

@@ -1,7 +1,7 @@
 //! An entry of the audit trail, and its encoding for the hash chain.
 
-use super::short::Short;
-use super::words::{Kind, Level, Outcome, Verb};
+use super::short::ShortText;
+use super::vocabulary::{Kind, Level, Outcome, Verb};
 use core::fmt::Write;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::fixed::{Text, Vec};
@@ -9,12 +9,12 @@ use rayos_base::limits::{AUDIT_OBJECT_MAX, AUDIT_TEXT_MAX};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 
-pub type Object = Short<AUDIT_OBJECT_MAX>;
-pub type Sentence = Short<AUDIT_TEXT_MAX>;
+pub type AuditObject = ShortText<AUDIT_OBJECT_MAX>;
+pub type AuditText = ShortText<AUDIT_TEXT_MAX>;
 
 /// Immutable once it is in the chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Entry {
+pub struct AuditEntry {
     /// Counts all entries since boot, from 0.
     pub number: u64,
     pub at: Instant,
@@ -26,14 +26,14 @@ pub struct Entry {
     pub verb: Verb,
     pub outcome: Outcome,
     /// The target of the action.
-    pub object: Object,
-    pub text: Sentence,
+    pub object: AuditObject,
+    pub text: AuditText,
 }
 
 /// A point of the chain: the number of entries before it, and the hash after the last of
 /// them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Link {
+pub struct ChainLink {
     pub entries: u64,
     pub hash: Digest,
 }
@@ -41,12 +41,12 @@ pub struct Link {
 /// The prefix of what the genesis hash is made from.
 const LABEL: &[u8] = b"rayos audit trail";
 pub const ENCODED_BYTES_MAX: usize = 20 + 5 * 16 + 2 + AUDIT_OBJECT_MAX + AUDIT_TEXT_MAX;
-const _: () = assert!(size_of::<Entry>() + size_of::<Digest>() <= 192);
+const _: () = assert!(size_of::<AuditEntry>() + size_of::<Digest>() <= 192);
 
 /// An unambiguous encoding: two different entries never have the same bytes.
 pub type Encoding = Vec<u8, ENCODED_BYTES_MAX>;
 
-impl Entry {
+impl AuditEntry {
     /// Three little-endian numbers, then seven texts, each after a byte with its length.
     /// Verifiers outside of the kernel rely on this format.
     pub fn encode(&self) -> Encoding {
@@ -64,8 +64,8 @@ impl Entry {
         ];
         let mut bytes = Encoding::new();
         let mut put = |part: &[u8]| {
-            let kept = bytes.extend_from_slice(part);
-            invariant!(kept.is_ok(), "an entry is longer than planned");
+            let result = bytes.extend_from_slice(part);
+            invariant!(result.is_ok(), "an entry is longer than planned");
         };
         put(&self.number.to_le_bytes());
         put(&self.at.as_nanos().to_le_bytes());
@@ -78,12 +78,12 @@ impl Entry {
     }
 
     /// The chain's hash after this entry, given the hash before it.
-    pub fn hash_behind(&self, previous: &Digest) -> Digest {
+    pub fn chain_hash(&self, previous: &Digest) -> Digest {
         sha256(&[previous, &self.encode()])
     }
 }
 
-impl Link {
+impl ChainLink {
     /// The point before the first entry. `boot` is a secret of this boot, so the trails of two
     /// boots differ.
     pub fn genesis(boot: &[u8]) -> Self {
@@ -94,7 +94,7 @@ impl Link {
     }
 
     /// The point after an entry.
-    pub const fn behind(entry: &Entry, hash: Digest) -> Self {
+    pub const fn after(entry: &AuditEntry, hash: Digest) -> Self {
         Self {
             entries: entry.number + 1,
             hash,

@@ -1,30 +1,30 @@
 //! Events: one constructor for each kind of occurrence that is recorded.
 
 use super::anchors::AnchorRecord;
-use super::entry::{Object, Sentence};
-use super::kept::{Past, Point};
-use super::verify::Finding;
-use super::words::{Kind, Level, Outcome, Verb};
+use super::entry::{AuditObject, AuditText};
+use super::stored::{StoredTrailSummary, TrailPosition};
+use super::verify::ChainFinding;
+use super::vocabulary::{Kind, Level, Outcome, Verb};
 use core::fmt;
 use rayos_base::fixed::Text;
 use rayos_base::limits::{AUDIT_TEXT_MAX, LINE_MAX};
 use rayos_base::subject::Subject;
-use rayos_base::token::{is_told_in, redacted};
+use rayos_base::token::{contains_secret, redacted};
 
 /// An entry without its number, time and hash. It contains no secrets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Event {
+pub struct TrailEvent {
     pub level: Level,
     pub kind: Kind,
     pub subject: Subject,
     pub verb: Verb,
-    pub object: Object,
+    pub object: AuditObject,
     pub outcome: Outcome,
     pub times: u32,
-    pub text: Sentence,
+    pub text: AuditText,
 }
 
-impl Event {
+impl TrailEvent {
     /// A successful action of the kernel at level info; the builder methods change the rest.
     pub fn new(kind: Kind, verb: Verb, object: &str) -> Self {
         Self {
@@ -32,10 +32,10 @@ impl Event {
             kind,
             subject: Subject::KERNEL,
             verb,
-            object: Object::new(object),
+            object: AuditObject::new(object),
             outcome: Outcome::Done,
             times: 1,
-            text: Sentence::default(),
+            text: AuditText::default(),
         }
     }
 
@@ -58,7 +58,7 @@ impl Event {
 
     pub fn text(self, text: fmt::Arguments<'_>) -> Self {
         Self {
-            text: sentence(text),
+            text: format_text(text),
             ..self
         }
     }
@@ -70,8 +70,8 @@ impl Event {
     }
 
     /// The same where several sessions share a subject; `place` tells them apart.
-    pub fn line_at(subject: Subject, place: &str, line: &str) -> Self {
-        Self::new(Kind::User, Verb::Type, place)
+    pub fn line_at(subject: Subject, session: &str, line: &str) -> Self {
+        Self::new(Kind::User, Verb::Type, session)
             .by(subject)
             .text(format_args!("{}", redacted::<LINE_MAX>(line)))
     }
@@ -101,7 +101,7 @@ impl Event {
 
     /// A client sent a wrong token; `from` is its address.
     pub fn wrong_token(subject: Subject, from: fmt::Arguments<'_>) -> Self {
-        Self::from_outside(Verb::LogIn, from)
+        Self::remote(Verb::LogIn, from)
             .by(subject)
             .outcome(Outcome::Denied)
             .text(format_args!("wrong token"))
@@ -109,29 +109,29 @@ impl Event {
 
     /// A client without a token asked for something that needs it.
     pub fn no_token(subject: Subject, from: fmt::Arguments<'_>) -> Self {
-        Self::from_outside(Verb::LogIn, from)
+        Self::remote(Verb::LogIn, from)
             .by(subject)
             .outcome(Outcome::Denied)
             .text(format_args!("no token"))
     }
 
     /// An address is blocked for a while after too many wrong tokens.
-    pub fn shut_out(from: fmt::Arguments<'_>) -> Self {
-        Self::from_outside(Verb::ShutOut, from)
+    pub fn blocked(from: fmt::Arguments<'_>) -> Self {
+        Self::remote(Verb::ShutOut, from)
             .level(Level::Error)
             .outcome(Outcome::Denied)
             .text(format_args!("too many wrong tokens"))
     }
 
-    fn from_outside(verb: Verb, from: fmt::Arguments<'_>) -> Self {
+    fn remote(verb: Verb, from: fmt::Arguments<'_>) -> Self {
         let from: Text<AUDIT_TEXT_MAX> = Text::format(from);
         Self::new(Kind::Security, verb, &from).level(Level::Warning)
     }
 
     /// The state of the TPM has changed.
-    pub fn tpm(state: &str, is_well: bool, why: fmt::Arguments<'_>) -> Self {
+    pub fn tpm(state: &str, is_healthy: bool, why: fmt::Arguments<'_>) -> Self {
         let event = Self::new(Kind::Security, Verb::Tpm, state).text(why);
-        match is_well {
+        match is_healthy {
             true => event.level(Level::Notice),
             false => event.level(Level::Error).outcome(Outcome::Failed),
         }
@@ -143,10 +143,10 @@ impl Event {
     }
 
     /// The trail continues the one that earlier boots left on disk.
-    pub fn joined(before: Option<&Point>) -> Self {
+    pub fn joined(before: Option<&TrailPosition>) -> Self {
         let event = Self::new(Kind::Security, Verb::Join, "stored trail").level(Level::Notice);
         match before {
-            Some(point) => event.text(format_args!("{}", Past::sentence(point))),
+            Some(point) => event.text(format_args!("{}", StoredTrailSummary::join_text(point))),
             None => event.text(format_args!("no entries of earlier boots")),
         }
     }
@@ -156,9 +156,9 @@ impl Event {
         let event = Self::new(Kind::Security, Verb::Anchor, "pcr 12");
         let entries = record.anchor.entries;
         match record.result {
-            Ok(place) => event.level(Level::Notice).text(format_args!(
+            Ok(bank) => event.level(Level::Notice).text(format_args!(
                 "{entries} entries anchored in {}",
-                place.name()
+                bank.name()
             )),
             Err(error) => event
                 .level(Level::Error)
@@ -171,7 +171,7 @@ impl Event {
     }
 
     /// A verification has found a new problem.
-    pub(super) fn finding(finding: &Finding) -> Self {
+    pub(super) fn finding(finding: &ChainFinding) -> Self {
         Self::new(Kind::Security, Verb::Verify, "audit trail")
             .level(Level::Critical)
             .outcome(Outcome::Failed)
@@ -190,17 +190,17 @@ impl Event {
     /// With everything that looks like a secret redacted.
     pub(super) fn without_secrets(self) -> Self {
         let (object, text) = (self.object.as_str(), self.text.as_str());
-        if !is_told_in(object) && !is_told_in(text) {
+        if !contains_secret(object) && !contains_secret(text) {
             return self;
         }
         Self {
-            object: Object::new(&redacted::<LINE_MAX>(object)),
-            text: Sentence::new(&redacted::<LINE_MAX>(text)),
+            object: AuditObject::new(&redacted::<LINE_MAX>(object)),
+            text: AuditText::new(&redacted::<LINE_MAX>(text)),
             ..self
         }
     }
 }
 
-fn sentence(text: fmt::Arguments<'_>) -> Sentence {
-    Sentence::new(&Text::<LINE_MAX>::format(text))
+fn format_text(text: fmt::Arguments<'_>) -> AuditText {
+    AuditText::new(&Text::<LINE_MAX>::format(text))
 }

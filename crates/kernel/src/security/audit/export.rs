@@ -4,35 +4,35 @@
 //! last of them. Each page can be verified alone, and consecutive pages can be verified as
 //! one.
 
-use super::chain::{Chain, Sealed};
-use super::entry::Link;
+use super::chain::{AuditChain, SealedEntry};
+use super::entry::ChainLink;
 use core::fmt::{self, Write};
 use rayos_base::digest::{Digest, Hex};
 
-pub struct BaseLine(pub Link);
+pub struct BaseLine(pub ChainLink);
 
 pub struct EntryLine<'a> {
-    pub sealed: &'a Sealed,
+    pub sealed: &'a SealedEntry,
     pub previous: &'a Digest,
 }
 
 pub struct HeadLine {
-    pub head: Link,
+    pub head: ChainLink,
     /// Where the next page begins, if there is one.
     pub next: Option<u64>,
 }
 
-impl Chain {
+impl AuditChain {
     /// Writes a page that starts at entry `from` and has at most `bytes_max` bytes, but at
     /// least one entry if there is one. `from` is clamped to the entries in the ring.
     pub fn export(&self, from: u64, bytes_max: usize, line: &mut dyn FnMut(fmt::Arguments<'_>)) {
         let from = from.clamp(self.base().entries, self.head().entries);
         let hash = self.hash_at(from).copied().unwrap_or(self.base().hash);
-        let mut head = Link {
+        let mut head = ChainLink {
             entries: from,
             hash,
         };
-        let mut bytes = Counted::of(format_args!("{}", BaseLine(head)));
+        let mut bytes = ByteCounter::of(format_args!("{}", BaseLine(head)));
         line(format_args!("{}", BaseLine(head)));
         let mut has_more = false;
         for (index, sealed) in self.iter_from(from).enumerate() {
@@ -40,13 +40,13 @@ impl Chain {
                 sealed,
                 previous: &head.hash,
             };
-            bytes += Counted::of(format_args!("{entry}"));
+            bytes += ByteCounter::of(format_args!("{entry}"));
             if index > 0 && bytes + HEAD_LINE_BYTES_MAX > bytes_max {
                 has_more = true;
                 break;
             }
             line(format_args!("{entry}"));
-            head = Link::behind(&sealed.entry, sealed.hash);
+            head = ChainLink::after(&sealed.entry, sealed.hash);
         }
         let next = has_more.then_some(head.entries);
         // The last page has the trail's own head, not the one that follows from its entries; so
@@ -59,18 +59,18 @@ impl Chain {
 const HEAD_LINE_BYTES_MAX: usize = 160;
 
 /// Counts the bytes of a text without storing it.
-struct Counted(usize);
+struct ByteCounter(usize);
 
-impl Counted {
+impl ByteCounter {
     fn of(text: fmt::Arguments<'_>) -> usize {
-        let mut counted = Self(0);
+        let mut counter = Self(0);
         // Counting never fails.
-        let _ = counted.write_fmt(text);
-        counted.0
+        let _ = counter.write_fmt(text);
+        counter.0
     }
 }
 
-impl Write for Counted {
+impl Write for ByteCounter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.0 += text.len();
         Ok(())
@@ -79,13 +79,13 @@ impl Write for Counted {
 
 impl fmt::Display for BaseLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{{\"base\":{}}}", PointOf(&self.0))
+        write!(f, "{{\"base\":{}}}", LinkJson(&self.0))
     }
 }
 
 impl fmt::Display for HeadLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{{\"head\":{},\"next\":", PointOf(&self.head))?;
+        write!(f, "{{\"head\":{},\"next\":", LinkJson(&self.head))?;
         match self.next {
             Some(next) => write!(f, "{next}}}"),
             None => f.write_str("null}"),
@@ -93,11 +93,11 @@ impl fmt::Display for HeadLine {
     }
 }
 
-struct PointOf<'a>(&'a Link);
+struct LinkJson<'a>(&'a ChainLink);
 
-impl fmt::Display for PointOf<'_> {
+impl fmt::Display for LinkJson<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Link { entries, hash } = self.0;
+        let ChainLink { entries, hash } = self.0;
         write!(f, "{{\"entries\":{entries},\"hash\":\"{}\"}}", Hex(hash))
     }
 }

@@ -1,18 +1,18 @@
 //! Filters for entries, parsed from clauses such as `kind=security`.
 
-use super::entry::Entry;
-use super::words::{Kind, Level, Outcome, Verb};
+use super::entry::AuditEntry;
+use super::vocabulary::{Kind, Level, Outcome, Verb};
 use core::fmt;
-use rayos_base::quantity::parse_span;
+use rayos_base::quantity::parse_duration;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 
 /// An entry matches when all given clauses match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Filter<'a> {
+pub struct AuditFilter<'a> {
     pub kind: Option<Kind>,
     pub level: Option<Level>,
-    pub level_least: Option<Level>,
+    pub level_min: Option<Level>,
     pub subject: Option<Subject>,
     pub verb: Option<Verb>,
     pub outcome: Option<Outcome>,
@@ -46,17 +46,17 @@ pub const OFFERED: &[&str] = &[
 /// Why a clause is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FilterError {
-    NoClause,
+    InvalidClause,
     /// The value must be one of these.
     NotOneOf(&'static [&'static str]),
-    NoSubject,
-    NoSpan,
+    InvalidSubject,
+    InvalidDuration,
 }
 
 impl fmt::Display for FilterError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoClause => f.write_str(
+            Self::InvalidClause => f.write_str(
                 "use kind=, level=, level>=, subject=, verb=, outcome=, since= or text= with a value",
             ),
             Self::NotOneOf(names) => {
@@ -67,43 +67,45 @@ impl fmt::Display for FilterError {
                 }
                 Ok(())
             }
-            Self::NoSubject => f.write_str(
+            Self::InvalidSubject => f.write_str(
                 "the value must be kernel, a console, tenant-NUMBER, ssh, api or visitor",
             ),
-            Self::NoSpan => f.write_str("the value must be a number with s, m, h or d, such as 10m"),
+            Self::InvalidDuration => f.write_str("the value must be a number with s, m, h or d, such as 10m"),
         }
     }
 }
 
-impl<'a> Filter<'a> {
+impl<'a> AuditFilter<'a> {
     /// An error comes with the word that caused it.
-    pub fn parse(words: &[&'a str]) -> Result<Self, (&'a str, FilterError)> {
+    pub fn parse(clauses: &[&'a str]) -> Result<Self, (&'a str, FilterError)> {
         let mut filter = Self::default();
-        for word in words {
-            filter.add(word).map_err(|error| (*word, error))?;
+        for clause in clauses {
+            filter.add(clause).map_err(|error| (*clause, error))?;
         }
         Ok(filter)
     }
 
-    fn add(&mut self, word: &'a str) -> Result<(), FilterError> {
-        let (key, value) = word.split_once('=').ok_or(FilterError::NoClause)?;
+    fn add(&mut self, clause: &'a str) -> Result<(), FilterError> {
+        let (key, value) = clause.split_once('=').ok_or(FilterError::InvalidClause)?;
         match key {
             "kind" => self.kind = Some(one_of(Kind::parse(value), Kind::NAMES)?),
             "level" => self.level = Some(one_of(Level::parse(value), Level::NAMES)?),
-            "level>" => self.level_least = Some(one_of(Level::parse(value), Level::NAMES)?),
+            "level>" => self.level_min = Some(one_of(Level::parse(value), Level::NAMES)?),
             "verb" => self.verb = Some(one_of(Verb::parse(value), Verb::NAMES)?),
             "outcome" => self.outcome = Some(one_of(Outcome::parse(value), Outcome::NAMES)?),
             "subject" => {
-                self.subject = Some(Subject::parse(value).ok_or(FilterError::NoSubject)?);
+                self.subject = Some(Subject::parse(value).ok_or(FilterError::InvalidSubject)?);
             }
-            "since" => self.since = Some(parse_span(value).ok_or(FilterError::NoSpan)?),
+            "since" => {
+                self.since = Some(parse_duration(value).ok_or(FilterError::InvalidDuration)?)
+            }
             "text" if !value.is_empty() => self.text = Some(value),
-            _ => return Err(FilterError::NoClause),
+            _ => return Err(FilterError::InvalidClause),
         }
         Ok(())
     }
 
-    pub fn fits(&self, now: Instant, entry: &Entry) -> bool {
+    pub fn matches(&self, now: Instant, entry: &AuditEntry) -> bool {
         fn is<T: PartialEq>(wanted: Option<T>, found: T) -> bool {
             wanted.is_none_or(|wanted| wanted == found)
         }
@@ -112,7 +114,7 @@ impl<'a> Filter<'a> {
         };
         is(self.kind, entry.kind)
             && is(self.level, entry.level)
-            && self.level_least.is_none_or(|least| entry.level >= least)
+            && self.level_min.is_none_or(|min| entry.level >= min)
             && is(self.subject, entry.subject)
             && is(self.verb, entry.verb)
             && is(self.outcome, entry.outcome)

@@ -15,13 +15,13 @@ mod entry;
 mod event;
 mod export;
 mod filter;
-pub mod kept;
 mod repeats;
 mod short;
+pub mod stored;
 mod tamper;
 mod verification;
 mod verify;
-mod words;
+mod vocabulary;
 
 #[cfg(test)]
 mod tests;
@@ -30,15 +30,17 @@ pub use anchors::{
     ANCHOR_ENTRIES, ANCHOR_PERIOD, Anchor, AnchorError, AnchorRecord, AnchoredIn, Anchors,
 };
 pub use bridge::from_device_record;
-pub use chain::{Chain, Sealed};
-pub use entry::{Entry, Link, Object, Sentence};
-pub use event::Event;
+pub use chain::{AuditChain, SealedEntry};
+pub use entry::{AuditEntry, AuditObject, AuditText, ChainLink};
+pub use event::TrailEvent;
 pub use export::{BaseLine, EntryLine, HeadLine};
-pub use filter::{Filter, FilterError, OFFERED as FILTERS_OFFERED};
+pub use filter::{AuditFilter, FilterError, OFFERED as FILTERS_OFFERED};
 pub use tamper::Tamper;
-pub use verification::{LIMIT as VERIFY_LIMIT, VERIFY_PERIOD, Verification, Verified, Whole};
-pub use verify::{Check, Finding, Kept, Linked, verify};
-pub use words::{Kind, Level, Outcome, Verb};
+pub use verification::{
+    IntactChain, LIMIT as VERIFY_LIMIT, VERIFY_PERIOD, Verification, VerificationResult,
+};
+pub use verify::{ChainCheck, ChainFinding, ChainSource, LinkedEntry, verify};
+pub use vocabulary::{Kind, Level, Outcome, Verb};
 
 use crate::handlers::DeviceHandlers;
 use bridge::DeviceCursor;
@@ -49,7 +51,7 @@ use repeats::Repeats;
 
 /// Changes that commands can request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum AuditChange {
     /// Anchors the head now.
     Anchor,
     /// Corrupts an entry on purpose.
@@ -57,19 +59,19 @@ pub enum Change {
 }
 
 pub struct AuditTrail {
-    chain: Chain,
-    counts: Counts,
+    chain: AuditChain,
+    counts: AuditCounts,
     repeats: Repeats,
     anchors: Anchors,
     devices: DeviceCursor,
     verification: Verification,
     /// Entries that left the ring without being covered by an anchor.
-    left_unanchored: u64,
+    evicted_unanchored: u64,
 }
 
 /// Counts of events; a repeat that shares an entry counts as well.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Counts {
+pub struct AuditCounts {
     pub by_level: [u64; Level::ALL.len()],
     pub by_kind: [u64; Kind::ALL.len()],
     pub by_outcome: [u64; Outcome::ALL.len()],
@@ -80,23 +82,23 @@ pub struct Counts {
 impl AuditTrail {
     /// Allocates everything up front. `boot` is a secret of this boot.
     pub fn new(boot: &[u8]) -> Self {
-        Self::over(Chain::new(boot))
+        Self::from_chain(AuditChain::new(boot))
     }
 
     /// A small trail for benchmarks.
-    pub fn of_entries(count: usize) -> Self {
-        Self::over(Chain::of_entries(count, &[]))
+    pub fn with_capacity(count: usize) -> Self {
+        Self::from_chain(AuditChain::with_capacity(count, &[]))
     }
 
-    fn over(chain: Chain) -> Self {
+    fn from_chain(chain: AuditChain) -> Self {
         Self {
             chain,
-            counts: Counts::default(),
+            counts: AuditCounts::default(),
             repeats: Repeats::default(),
             anchors: Anchors::default(),
             devices: DeviceCursor::default(),
             verification: Verification::default(),
-            left_unanchored: 0,
+            evicted_unanchored: 0,
         }
     }
 
@@ -109,10 +111,10 @@ impl AuditTrail {
 
     /// Records an event and returns the number of its entry. Identical refusals within a second
     /// share the number of the first; their count gets an entry of its own later.
-    pub fn append(&mut self, now: Instant, event: Event) -> u64 {
+    pub fn append(&mut self, now: Instant, event: TrailEvent) -> u64 {
         let event = event.without_secrets();
-        self.close_repeats(now);
-        if let Some(number) = self.repeats.gather(now, &event) {
+        self.flush_repeats(now);
+        if let Some(number) = self.repeats.merge(now, &event) {
             return number;
         }
         let number = self.seal(now, &event);
@@ -120,17 +122,17 @@ impl AuditTrail {
         number
     }
 
-    fn close_repeats(&mut self, now: Instant) {
-        while let Some(event) = self.repeats.take_over(now) {
+    fn flush_repeats(&mut self, now: Instant) {
+        while let Some(event) = self.repeats.take_expired(now) {
             self.seal(now, &event);
         }
     }
 
     /// The only place where entries are created; the event has been redacted.
-    fn seal(&mut self, now: Instant, event: &Event) -> u64 {
+    fn seal(&mut self, now: Instant, event: &TrailEvent) -> u64 {
         let number = self.chain.head().entries;
         self.counts.add(event);
-        let left = self.chain.push(Entry {
+        let evicted = self.chain.push(AuditEntry {
             number,
             at: now,
             times: event.times,
@@ -142,19 +144,19 @@ impl AuditTrail {
             object: event.object,
             text: event.text,
         });
-        if let Some(left) = left {
-            self.verification.on_left(self.chain.base());
-            let is_anchored = left.number < self.anchors.entries_anchored();
-            self.left_unanchored += u64::from(!is_anchored);
+        if let Some(evicted) = evicted {
+            self.verification.on_evicted(self.chain.base());
+            let is_anchored = evicted.number < self.anchors.entries_anchored();
+            self.evicted_unanchored += u64::from(!is_anchored);
         }
         number
     }
 
     /// Does what is due: entries for collected repeats, overdue anchors, verification.
     pub fn step(&mut self, now: Instant) {
-        self.close_repeats(now);
-        if let Some(lost) = self.anchors.on_time(now) {
-            self.append(now, Event::anchored(&lost));
+        self.flush_repeats(now);
+        if let Some(lost) = self.anchors.expire(now) {
+            self.append(now, TrailEvent::anchored(&lost));
         }
         self.step_verification(now);
     }
@@ -182,27 +184,27 @@ impl AuditTrail {
         anchor: Anchor,
         result: Result<AnchoredIn, AnchorError>,
     ) {
-        let news = self.anchors.on_anchored(now, anchor, result);
+        let transition = self.anchors.on_anchored(now, anchor, result);
         // Repeated success is not recorded: every new entry would need another anchor.
-        if let Some(record) = news {
-            self.append(now, Event::anchored(&record));
+        if let Some(record) = transition {
+            self.append(now, TrailEvent::anchored(&record));
         }
     }
 
-    pub fn apply(&mut self, change: Change) -> Result<(), &'static str> {
+    pub fn apply(&mut self, change: AuditChange) -> Result<(), &'static str> {
         match change {
-            Change::Anchor => self.anchors.want(),
-            Change::Tamper { how, number } => self.tamper(how, number)?,
+            AuditChange::Anchor => self.anchors.request(),
+            AuditChange::Tamper { how, number } => self.tamper(how, number)?,
         }
         Ok(())
     }
 
     /// The end of the chain: its hash, and the number of entries.
-    pub const fn head(&self) -> Link {
+    pub const fn head(&self) -> ChainLink {
         self.chain.head()
     }
 
-    pub const fn chain(&self) -> &Chain {
+    pub const fn chain(&self) -> &AuditChain {
         &self.chain
     }
 
@@ -215,13 +217,13 @@ impl AuditTrail {
     }
 
     /// Counts of the recorded events.
-    pub const fn counts(&self) -> &Counts {
+    pub const fn counts(&self) -> &AuditCounts {
         &self.counts
     }
 
     /// Entries that left the ring without being covered by an anchor.
-    pub const fn left_unanchored(&self) -> u64 {
-        self.left_unanchored
+    pub const fn evicted_unanchored(&self) -> u64 {
+        self.evicted_unanchored
     }
 
     /// Records of the device handlers that were overwritten before they were copied.
@@ -233,8 +235,8 @@ impl AuditTrail {
     pub fn operations_denied(&self, handlers: &DeviceHandlers) -> u64 {
         let waiting = self.repeats.waiting();
         let denied = waiting.filter(|(event, _)| event.is_operation_denied());
-        let gathered: u64 = denied.map(|(_, times)| u64::from(times)).sum();
-        self.counts.operations_denied + gathered + self.devices.denials_growing(handlers)
+        let merged: u64 = denied.map(|(_, times)| u64::from(times)).sum();
+        self.counts.operations_denied + merged + self.devices.uncopied_denials(handlers)
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -254,8 +256,8 @@ impl Default for AuditTrail {
     }
 }
 
-impl Counts {
-    fn add(&mut self, event: &Event) {
+impl AuditCounts {
+    fn add(&mut self, event: &TrailEvent) {
         let times = u64::from(event.times);
         self.by_level[event.level as usize] += times;
         self.by_kind[event.kind as usize] += times;

@@ -4,8 +4,8 @@
 //! one.
 //! Invariant: every repeat is counted in exactly one event.
 
-use super::event::Event;
-use super::words::Outcome;
+use super::event::TrailEvent;
+use super::vocabulary::Outcome;
 use rayos_base::fixed::Table;
 use rayos_base::limits::AUDIT_REPEATS_MAX;
 use rayos_base::metric::Usage;
@@ -21,7 +21,7 @@ pub struct Repeats {
 
 struct Repeat {
     /// The latest repeat.
-    event: Event,
+    event: TrailEvent,
     until: Instant,
     /// The number of the first one's entry.
     number: u64,
@@ -32,7 +32,7 @@ struct Repeat {
 impl Repeats {
     /// Counts a repeat and returns the number of the first one's entry; `None` if it is not a
     /// repeat.
-    pub fn gather(&mut self, now: Instant, event: &Event) -> Option<u64> {
+    pub fn merge(&mut self, now: Instant, event: &TrailEvent) -> Option<u64> {
         let mut open = self.open.iter_mut();
         let is_same = |open: &&mut Repeat| now < open.until && is_same(&open.event, event);
         let repeat = open.find(is_same)?;
@@ -42,7 +42,7 @@ impl Repeats {
     }
 
     /// Starts merging repeats of an event that has just been recorded.
-    pub fn open(&mut self, now: Instant, event: &Event, number: u64) {
+    pub fn open(&mut self, now: Instant, event: &TrailEvent, number: u64) {
         if matches!(event.outcome, Outcome::Denied | Outcome::Failed) {
             let repeat = Repeat {
                 event: *event,
@@ -56,7 +56,7 @@ impl Repeats {
     }
 
     /// The repeats of a refusal whose time is over, as one event.
-    pub fn take_over(&mut self, now: Instant) -> Option<Event> {
+    pub fn take_expired(&mut self, now: Instant) -> Option<TrailEvent> {
         while let Some(index) = self.open.iter().position(|repeat| now >= repeat.until) {
             let repeat = self.open.remove(index)?;
             if repeat.times > 0 {
@@ -67,7 +67,7 @@ impl Repeats {
     }
 
     /// Events that are being merged, with the repeats that have no entry yet.
-    pub fn waiting(&self) -> impl Iterator<Item = (&Event, u32)> {
+    pub fn waiting(&self) -> impl Iterator<Item = (&TrailEvent, u32)> {
         self.open.iter().map(|repeat| (&repeat.event, repeat.times))
     }
 
@@ -83,8 +83,8 @@ impl Repeats {
 
 /// Equal except for the time. The text of a denial is ignored, because the requester
 /// controls it.
-fn is_same(one: &Event, other: &Event) -> bool {
-    let key = |event: &Event| {
+fn is_same(one: &TrailEvent, other: &TrailEvent) -> bool {
+    let key = |event: &TrailEvent| {
         (
             (event.level, event.kind, event.subject),
             (event.verb, event.outcome),

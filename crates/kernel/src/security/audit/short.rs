@@ -3,26 +3,29 @@
 use core::fmt;
 
 /// Ends a truncated text.
-const MARK: &str = "...";
+const ELLIPSIS: &str = "...";
 
 /// At most `N` bytes (below 256); a longer text is truncated and ends in dots.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Short<const N: usize> {
+pub struct ShortText<const N: usize> {
     length: u8,
     bytes: [u8; N],
 }
 
-impl<const N: usize> Short<N> {
+impl<const N: usize> ShortText<N> {
     pub fn new(text: &str) -> Self {
-        const { assert!(N < 256 && N > MARK.len()) };
-        let (kept, mark) = match text.len() <= N {
+        const { assert!(N < 256 && N > ELLIPSIS.len()) };
+        let (prefix, mark) = match text.len() <= N {
             true => (text, ""),
-            false => (&text[..text.floor_char_boundary(N - MARK.len())], MARK),
+            false => (
+                &text[..text.floor_char_boundary(N - ELLIPSIS.len())],
+                ELLIPSIS,
+            ),
         };
-        let length = kept.len() + mark.len();
+        let length = prefix.len() + mark.len();
         let mut bytes = [0; N];
-        bytes[..kept.len()].copy_from_slice(kept.as_bytes());
-        bytes[kept.len()..length].copy_from_slice(mark.as_bytes());
+        bytes[..prefix.len()].copy_from_slice(prefix.as_bytes());
+        bytes[prefix.len()..length].copy_from_slice(mark.as_bytes());
         Self {
             length: length as u8,
             bytes,
@@ -35,19 +38,19 @@ impl<const N: usize> Short<N> {
     }
 }
 
-impl<const N: usize> Default for Short<N> {
+impl<const N: usize> Default for ShortText<N> {
     fn default() -> Self {
         Self::new("")
     }
 }
 
-impl<const N: usize> fmt::Display for Short<N> {
+impl<const N: usize> fmt::Display for ShortText<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.as_str())
     }
 }
 
-impl<const N: usize> fmt::Debug for Short<N> {
+impl<const N: usize> fmt::Debug for ShortText<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self.as_str(), f)
     }
@@ -59,9 +62,9 @@ mod tests {
 
     #[test]
     fn a_long_text_is_cut_between_characters_and_marked() {
-        assert_eq!(Short::<8>::new("12345678").as_str(), "12345678");
-        assert_eq!(Short::<8>::new("123456789").as_str(), "12345...");
-        assert_eq!(Short::<8>::new("1234€6789").as_str(), "1234...");
-        assert_eq!(Short::<8>::new("").as_str(), "");
+        assert_eq!(ShortText::<8>::new("12345678").as_str(), "12345678");
+        assert_eq!(ShortText::<8>::new("123456789").as_str(), "12345...");
+        assert_eq!(ShortText::<8>::new("1234€6789").as_str(), "1234...");
+        assert_eq!(ShortText::<8>::new("").as_str(), "");
     }
 }

@@ -1,8 +1,8 @@
 //! Corrupts the trail on purpose, to test that verification notices.
 
 use super::AuditTrail;
-use super::chain::Sealed;
-use super::entry::{Entry, Sentence};
+use super::chain::SealedEntry;
+use super::entry::{AuditEntry, AuditText};
 use rayos_base::limits::AUDIT_ENTRIES_MAX;
 
 /// The ways to corrupt an entry.
@@ -21,44 +21,44 @@ pub enum Tamper {
 
 impl AuditTrail {
     pub fn tamper(&mut self, tamper: Tamper, number: u64) -> Result<(), &'static str> {
-        let kept = &mut self.chain.kept;
-        let is_it = |sealed: &Sealed| sealed.entry.number == number;
-        let index = kept.iter().position(is_it);
+        let entries = &mut self.chain.entries;
+        let is_match = |sealed: &SealedEntry| sealed.entry.number == number;
+        let index = entries.iter().position(is_match);
         let index = index.ok_or("no entry with that number in memory; see audit tail")?;
         match tamper {
             Tamper::Change | Tamper::Rewrite => {
-                kept[index].entry.text = Sentence::new("nothing happened");
+                entries[index].entry.text = AuditText::new("nothing happened");
                 if tamper == Tamper::Rewrite {
                     self.chain.seal_from(index);
                 }
             }
-            Tamper::Drop => drop(kept.remove(index)),
-            Tamper::Reorder if kept.len() < 2 => {
+            Tamper::Drop => drop(entries.remove(index)),
+            Tamper::Reorder if entries.len() < 2 => {
                 return Err("there is only one entry; nothing to swap it with");
             }
             Tamper::Reorder => {
-                let other = if index + 1 < kept.len() {
+                let other = if index + 1 < entries.len() {
                     index + 1
                 } else {
                     index - 1
                 };
-                kept.swap(index, other);
+                entries.swap(index, other);
             }
-            Tamper::Insert if kept.len() == AUDIT_ENTRIES_MAX => {
+            Tamper::Insert if entries.len() == AUDIT_ENTRIES_MAX => {
                 return Err("the trail in memory is full; use change, drop or reorder");
             }
             Tamper::Insert => {
-                let genuine = kept[index];
-                let text = Sentence::new("this never happened");
-                let entry = Entry {
+                let genuine = entries[index];
+                let text = AuditText::new("this never happened");
+                let entry = AuditEntry {
                     text,
                     ..genuine.entry
                 };
-                let hash = entry.hash_behind(&genuine.hash);
-                kept.insert(index, Sealed { entry, hash });
+                let hash = entry.chain_hash(&genuine.hash);
+                entries.insert(index, SealedEntry { entry, hash });
             }
         }
-        self.verification.start_over();
+        self.verification.restart();
         Ok(())
     }
 }

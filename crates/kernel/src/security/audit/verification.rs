@@ -4,10 +4,10 @@
 //! wait share one.
 
 use super::AuditTrail;
-use super::verify::{Check, Finding};
+use super::verify::{ChainCheck, ChainFinding};
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 
@@ -23,19 +23,19 @@ const VERIFY_FIRST: Duration = Duration::from_secs(1);
 pub const LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Verified {
+pub struct VerificationResult {
     /// Counts verifications since boot, from 1.
     pub number: u64,
     /// When it ended.
     pub at: Instant,
     /// The number of slices it took.
     pub slices: u32,
-    pub result: Result<Whole, Finding>,
+    pub result: Result<IntactChain, ChainFinding>,
 }
 
 /// The result for an intact chain.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Whole {
+pub struct IntactChain {
     pub entries: u64,
     /// The numbers of the first entry in the ring and of the next one to come.
     pub first: u64,
@@ -44,27 +44,27 @@ pub struct Whole {
     /// Anchors that were compared with the chain.
     pub anchors: usize,
     /// Anchors that cannot be compared, because their entries have left the ring.
-    pub anchors_left: usize,
+    pub anchors_evicted: usize,
 }
 
 #[derive(Default)]
 pub struct Verification {
     running: Option<Run>,
     /// With the number of the verification that each wants.
-    waiting: Vec<(Reply<Verified>, u64)>,
-    begun: u64,
-    last: Option<Verified>,
+    waiting: Vec<(Sender<VerificationResult>, u64)>,
+    started: u64,
+    last: Option<VerificationResult>,
     findings: u64,
 }
 
 struct Run {
-    check: Check,
+    check: ChainCheck,
     slices: u32,
     next_slice_at: Instant,
 }
 
 impl Verification {
-    pub const fn last(&self) -> Option<&Verified> {
+    pub const fn last(&self) -> Option<&VerificationResult> {
         self.last.as_ref()
     }
 
@@ -91,51 +91,49 @@ impl Verification {
     }
 
     /// Does an operation wait for a verification that has not started?
-    fn is_wanted(&self) -> bool {
-        self.waiting.iter().any(|(_, run)| *run > self.begun)
+    fn is_requested(&self) -> bool {
+        self.waiting.iter().any(|(_, run)| *run > self.started)
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         Some(match &self.running {
             Some(_) if !self.waiting.is_empty() => now,
             Some(run) => run.next_slice_at,
-            None if self.is_wanted() => now,
+            None if self.is_requested() => now,
             None => self.due_at(),
         })
     }
 
-    pub fn on_left(&mut self, base: super::entry::Link) {
+    pub fn on_evicted(&mut self, base: super::entry::ChainLink) {
         if let Some(run) = &mut self.running {
-            run.check.on_left(1, base);
+            run.check.on_evicted(1, base);
         }
     }
 
     /// Restarts the running verification after the trail was corrupted on purpose.
-    pub fn start_over(&mut self) {
+    pub fn restart(&mut self) {
         if self.running.take().is_some() {
-            self.begun -= 1;
+            self.started -= 1;
         }
     }
 }
 
 impl AuditTrail {
     /// Requests a verification.
-    pub fn verify(&mut self, reply: Reply<Verified>) {
+    pub fn verify(&mut self, reply: Sender<VerificationResult>) {
         let verification = &mut self.verification;
-        verification.waiting.push((reply, verification.begun + 1));
+        verification.waiting.push((reply, verification.started + 1));
     }
 
     /// Continues the running verification, or starts one that is due.
     pub(super) fn step_verification(&mut self, now: Instant) {
         let verification = &mut self.verification;
-        verification
-            .waiting
-            .retain(|(reply, _)| !reply.is_abandoned());
-        let is_due = verification.is_wanted() || now >= verification.due_at();
+        verification.waiting.retain(|(reply, _)| !reply.is_closed());
+        let is_due = verification.is_requested() || now >= verification.due_at();
         if verification.running.is_none() && is_due {
-            verification.begun += 1;
+            verification.started += 1;
             verification.running = Some(Run {
-                check: Check::new(&self.chain),
+                check: ChainCheck::new(&self.chain),
                 slices: 0,
                 next_slice_at: now,
             });
@@ -152,7 +150,7 @@ impl AuditTrail {
         for _ in 0..SLICE_ENTRIES {
             if let Some(result) = run.check.step(&self.chain) {
                 let (checked, slices) = (run.check.checked(), run.slices);
-                let result = result.and_then(|()| self.whole(checked));
+                let result = result.and_then(|()| self.check_anchors(checked));
                 self.on_verified(now, slices, result);
                 return;
             }
@@ -160,41 +158,46 @@ impl AuditTrail {
     }
 
     /// The chain is intact; compares it with the anchors.
-    fn whole(&self, checked: u64) -> Result<Whole, Finding> {
-        let (mut anchors, mut anchors_left) = (0, 0);
+    fn check_anchors(&self, checked: u64) -> Result<IntactChain, ChainFinding> {
+        let (mut anchors, mut anchors_evicted) = (0, 0);
         for record in self
             .anchors
             .records()
             .filter(|record| record.result.is_ok())
         {
             match self.chain.hash_at(record.anchor.entries) {
-                None => anchors_left += 1,
+                None => anchors_evicted += 1,
                 Some(hash) if *hash == record.anchor.head => anchors += 1,
                 Some(_) => {
-                    return Err(Finding::Anchor {
+                    return Err(ChainFinding::Anchor {
                         number: record.number,
                         entries: record.anchor.entries,
                     });
                 }
             }
         }
-        Ok(Whole {
+        Ok(IntactChain {
             entries: checked,
             first: self.chain.base().entries,
             next: self.chain.head().entries,
             head: self.chain.head().hash,
             anchors,
-            anchors_left,
+            anchors_evicted,
         })
     }
 
-    fn on_verified(&mut self, now: Instant, slices: u32, result: Result<Whole, Finding>) {
+    fn on_verified(
+        &mut self,
+        now: Instant,
+        slices: u32,
+        result: Result<IntactChain, ChainFinding>,
+    ) {
         let verification = &mut self.verification;
         verification.running = None;
         let known = verification.last.map(|last| last.result);
         verification.findings += u64::from(result.is_err());
-        let verified = Verified {
-            number: verification.begun,
+        let verified = VerificationResult {
+            number: verification.started,
             at: now,
             slices,
             result,
@@ -207,24 +210,24 @@ impl AuditTrail {
         if let Err(finding) = result
             && known != Some(result)
         {
-            self.append(now, super::Event::finding(&finding));
+            self.append(now, super::TrailEvent::finding(&finding));
         }
     }
 }
 
-impl Verified {
+impl VerificationResult {
     pub fn report(&self, report: &mut Report) {
         match self.result {
-            Ok(whole) => {
+            Ok(intact) => {
                 report
                     .fields("verification")
                     .text("result", "the chain is intact")
-                    .count("entries", whole.entries)
-                    .count("first", whole.first)
-                    .count("next", whole.next)
-                    .value("head", format_args!("{}", Hex(&whole.head)))
-                    .value("anchors_that_fit", whole.anchors)
-                    .value("anchors_that_left", whole.anchors_left)
+                    .count("entries", intact.entries)
+                    .count("first", intact.first)
+                    .count("next", intact.next)
+                    .value("head", format_args!("{}", Hex(&intact.head)))
+                    .value("anchors_that_fit", intact.anchors)
+                    .value("anchors_that_left", intact.anchors_evicted)
                     .value("slices", self.slices);
             }
             Err(finding) => report.fail(format_args!("the audit trail is broken: {finding}")),

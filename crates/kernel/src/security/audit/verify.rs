@@ -3,17 +3,17 @@
 //! Works on any source of entries, one entry per step. It stops at the first problem,
 //! because nothing after that can be trusted.
 
-use super::entry::{Entry, Link};
+use super::entry::{AuditEntry, ChainLink};
 use core::fmt;
 use rayos_base::digest::Digest;
 
 /// A chain to verify: in memory, or in an export.
-pub trait Kept {
+pub trait ChainSource {
     /// The point before the first entry.
-    fn base(&self) -> Link;
+    fn base(&self) -> ChainLink;
     /// The point after the last entry.
-    fn head(&self) -> Link;
-    fn entry(&self, index: usize) -> Option<Linked<'_>>;
+    fn head(&self) -> ChainLink;
+    fn entry(&self, index: usize) -> Option<LinkedEntry<'_>>;
 
     fn number(&self, index: usize) -> Option<u64> {
         Some(self.entry(index)?.entry.number)
@@ -21,8 +21,8 @@ pub trait Kept {
 }
 
 #[derive(Clone, Copy)]
-pub struct Linked<'a> {
-    pub entry: &'a Entry,
+pub struct LinkedEntry<'a> {
+    pub entry: &'a AuditEntry,
     pub hash: &'a Digest,
     /// The hash before the entry, if the source stores it with the entry.
     pub previous: Option<&'a Digest>,
@@ -30,7 +30,7 @@ pub struct Linked<'a> {
 
 /// A problem in a trail, with the numbers of the entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Finding {
+pub enum ChainFinding {
     Changed {
         number: u64,
     },
@@ -54,7 +54,7 @@ pub enum Finding {
     Inserted {
         number: u64,
         /// The entry before it.
-        behind: Option<u64>,
+        after: Option<u64>,
     },
     /// The base hash does not match the first entry.
     Base {
@@ -71,7 +71,7 @@ pub enum Finding {
     },
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for ChainFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Changed { number } => write!(f, "entry {number} was modified"),
@@ -84,10 +84,10 @@ impl fmt::Display for Finding {
             Self::Reordered { number, instead_of } => {
                 write!(f, "entry {number} is in the place of entry {instead_of}")
             }
-            Self::Inserted { number, behind } => {
+            Self::Inserted { number, after } => {
                 write!(f, "an extra entry {number} was inserted ")?;
-                match behind {
-                    Some(behind) => write!(f, "after entry {behind}"),
+                match after {
+                    Some(after) => write!(f, "after entry {after}"),
                     None => write!(f, "before the first entry"),
                 }
             }
@@ -108,26 +108,26 @@ impl fmt::Display for Finding {
 
 /// A verification on its way.
 #[derive(Clone, Copy, Debug)]
-pub struct Check {
+pub struct ChainCheck {
     index: usize,
     /// The point that the next entry must continue from.
-    at: Link,
+    at: ChainLink,
     /// The number of the previous entry.
-    behind: Option<u64>,
+    after: Option<u64>,
     checked: u64,
 }
 
-impl Check {
-    pub fn new(kept: &dyn Kept) -> Self {
-        Self::from(0, kept.base())
+impl ChainCheck {
+    pub fn new(source: &dyn ChainSource) -> Self {
+        Self::from(0, source.base())
     }
 
     /// Starts at entry `index`, which must continue from `at`.
-    pub const fn from(index: usize, at: Link) -> Self {
+    pub const fn from(index: usize, at: ChainLink) -> Self {
         Self {
             index,
             at,
-            behind: None,
+            after: None,
             checked: 0,
         }
     }
@@ -138,7 +138,7 @@ impl Check {
     }
 
     /// `count` entries have left the front of the ring.
-    pub fn on_left(&mut self, count: usize, base: Link) {
+    pub fn on_evicted(&mut self, count: usize, base: ChainLink) {
         match self.index.checked_sub(count) {
             Some(index) => self.index = index,
             // The next entry itself has left: continue at the new first one.
@@ -156,14 +156,14 @@ impl Check {
     }
 
     /// Checks one entry; returns the result after the last one or at the first problem.
-    pub fn step(&mut self, kept: &dyn Kept) -> Option<Result<(), Finding>> {
-        let Some(linked) = kept.entry(self.index) else {
-            return Some(self.end(&kept.head()));
+    pub fn step(&mut self, source: &dyn ChainSource) -> Option<Result<(), ChainFinding>> {
+        let Some(linked) = source.entry(self.index) else {
+            return Some(self.end(&source.head()));
         };
-        match self.look_at(&linked, kept) {
+        match self.check_entry(&linked, source) {
             Ok(()) => {
-                self.at = Link::behind(linked.entry, *linked.hash);
-                self.behind = Some(linked.entry.number);
+                self.at = ChainLink::after(linked.entry, *linked.hash);
+                self.after = Some(linked.entry.number);
                 self.index += 1;
                 self.checked += 1;
                 None
@@ -172,72 +172,76 @@ impl Check {
         }
     }
 
-    fn end(&self, head: &Link) -> Result<(), Finding> {
+    fn end(&self, head: &ChainLink) -> Result<(), ChainFinding> {
         let entries = self.at.entries;
         if self.at == *head {
             return Ok(());
         }
         match self.at.hash != head.hash && entries < head.entries {
-            true => Err(Finding::Missing {
+            true => Err(ChainFinding::Missing {
                 first: entries,
                 last: head.entries - 1,
             }),
-            false => Err(Finding::Head { entries }),
+            false => Err(ChainFinding::Head { entries }),
         }
     }
 
-    fn look_at(&self, linked: &Linked<'_>, kept: &dyn Kept) -> Result<(), Finding> {
+    fn check_entry(
+        &self,
+        linked: &LinkedEntry<'_>,
+        source: &dyn ChainSource,
+    ) -> Result<(), ChainFinding> {
         let expected = self.at.entries;
-        if expected >= kept.head().entries {
-            return Err(self.beyond_head(linked, &kept.head()));
+        if expected >= source.head().entries {
+            return Err(self.beyond_head(linked, &source.head()));
         }
         if linked.entry.number != expected {
-            return Err(self.out_of_order(linked, kept));
+            return Err(self.out_of_order(linked, source));
         }
-        if linked.entry.hash_behind(&self.at.hash) != *linked.hash {
-            return Err(self.broken_link(linked, kept));
+        if linked.entry.chain_hash(&self.at.hash) != *linked.hash {
+            return Err(self.broken_link(linked, source));
         }
         match linked.previous {
             Some(previous) if *previous != self.at.hash => {
-                Err(Finding::HashChanged { number: expected })
+                Err(ChainFinding::HashChanged { number: expected })
             }
             _ => Ok(()),
         }
     }
 
     /// The source has more entries than its head says.
-    fn beyond_head(&self, linked: &Linked<'_>, head: &Link) -> Finding {
+    fn beyond_head(&self, linked: &LinkedEntry<'_>, head: &ChainLink) -> ChainFinding {
         if self.index > 0 && self.at == *head || linked.entry.number != self.at.entries {
             return self.inserted(linked);
         }
         // Either the head or the number of entries is wrong; the head is reported.
-        Finding::Head {
+        ChainFinding::Head {
             entries: self.at.entries,
         }
     }
 
-    const fn inserted(&self, linked: &Linked<'_>) -> Finding {
-        Finding::Inserted {
+    const fn inserted(&self, linked: &LinkedEntry<'_>) -> ChainFinding {
+        ChainFinding::Inserted {
             number: linked.entry.number,
-            behind: self.behind,
+            after: self.after,
         }
     }
 
     /// The entry has an unexpected number.
-    fn out_of_order(&self, linked: &Linked<'_>, kept: &dyn Kept) -> Finding {
+    fn out_of_order(&self, linked: &LinkedEntry<'_>, source: &dyn ChainSource) -> ChainFinding {
         let (expected, number) = (self.at.entries, linked.entry.number);
         let is_later = |wanted: u64| {
-            let mut later = (self.index + 1..).map_while(|index| kept.number(index));
+            let mut later = (self.index + 1..).map_while(|index| source.number(index));
             later.any(|number| number == wanted)
         };
         let is_first = self.index == 0;
-        if is_first && linked.entry.hash_behind(&self.at.hash) == *linked.hash {
-            return Finding::Base { entries: number };
+        if is_first && linked.entry.chain_hash(&self.at.hash) == *linked.hash {
+            return ChainFinding::Base { entries: number };
         }
         if is_later(expected) {
-            let is_one_of_them = (expected..kept.head().entries).contains(&number);
-            return match is_one_of_them && !is_later(number) {
-                true => Finding::Reordered {
+            let is_in_range = (expected..source.head().entries).contains(&number);
+            return match is_in_range && !is_later(number) {
+                true => ChainFinding::Reordered {
                     number,
                     instead_of: expected,
                 },
@@ -246,66 +250,66 @@ impl Check {
         }
         // The expected number does not occur: either this entry was renumbered, or the expected
         // one is missing.
-        let next = kept.number(self.index + 1);
-        let is_in_its_place = next.unwrap_or(kept.head().entries) == expected + 1;
-        if is_in_its_place && !leads_to_the_next(linked, kept) {
-            return Finding::Changed { number: expected };
+        let next = source.number(self.index + 1);
+        let is_in_position = next.unwrap_or(source.head().entries) == expected + 1;
+        if is_in_position && !links_to_next(linked, source) {
+            return ChainFinding::Changed { number: expected };
         }
-        let numbers = (self.index..).map_while(|index| kept.number(index));
-        let known = expected + 1..kept.head().entries;
+        let numbers = (self.index..).map_while(|index| source.number(index));
+        let known = expected + 1..source.head().entries;
         match numbers.filter(|number| known.contains(number)).min() {
-            Some(least) if known.contains(&number) => Finding::Missing {
+            Some(min) if known.contains(&number) => ChainFinding::Missing {
                 first: expected,
-                last: least - 1,
+                last: min - 1,
             },
             _ => self.inserted(linked),
         }
     }
 
     /// The entry has the right number, but its hash does not match.
-    fn broken_link(&self, linked: &Linked<'_>, kept: &dyn Kept) -> Finding {
+    fn broken_link(&self, linked: &LinkedEntry<'_>, source: &dyn ChainSource) -> ChainFinding {
         let number = linked.entry.number;
-        let next = kept.entry(self.index + 1);
+        let next = source.entry(self.index + 1);
         if let Some(next) = next
             && next.entry.number == number
-            && next.entry.hash_behind(&self.at.hash) == *next.hash
+            && next.entry.chain_hash(&self.at.hash) == *next.hash
         {
             return self.inserted(linked);
         }
-        let leads_on = |hash: &Digest| match next {
-            Some(next) => next.entry.hash_behind(hash) == *next.hash,
-            None => kept.head().hash == *hash,
+        let is_linked = |hash: &Digest| match next {
+            Some(next) => next.entry.chain_hash(hash) == *next.hash,
+            None => source.head().hash == *hash,
         };
-        if leads_on(&linked.entry.hash_behind(&self.at.hash)) {
-            return Finding::HashChanged { number };
+        if is_linked(&linked.entry.chain_hash(&self.at.hash)) {
+            return ChainFinding::HashChanged { number };
         }
         if self.index > 0 {
-            return Finding::Changed { number };
+            return ChainFinding::Changed { number };
         }
         match linked.previous {
-            Some(previous) if linked.entry.hash_behind(previous) == *linked.hash => {
-                Finding::Base { entries: number }
+            Some(previous) if linked.entry.chain_hash(previous) == *linked.hash => {
+                ChainFinding::Base { entries: number }
             }
-            Some(_) => Finding::Changed { number },
-            None => Finding::ChangedOrBase { number },
+            Some(_) => ChainFinding::Changed { number },
+            None => ChainFinding::ChangedOrBase { number },
         }
     }
 }
 
 /// Does the entry with the next number, wherever it is, continue from this one's hash?
-fn leads_to_the_next(linked: &Linked<'_>, kept: &dyn Kept) -> bool {
-    let mut others = (0..).map_while(|index| kept.entry(index));
+fn links_to_next(linked: &LinkedEntry<'_>, source: &dyn ChainSource) -> bool {
+    let mut others = (0..).map_while(|index| source.entry(index));
     let is_next =
-        |other: &Linked<'_>| linked.entry.number.checked_add(1) == Some(other.entry.number);
+        |other: &LinkedEntry<'_>| linked.entry.number.checked_add(1) == Some(other.entry.number);
     let next = others.find(is_next);
-    next.is_some_and(|next| next.entry.hash_behind(linked.hash) == *next.hash)
+    next.is_some_and(|next| next.entry.chain_hash(linked.hash) == *next.hash)
 }
 
 /// Verifies a whole chain; returns the number of entries.
-pub fn verify(kept: &dyn Kept) -> Result<u64, Finding> {
-    let mut check = Check::new(kept);
+pub fn verify(source: &dyn ChainSource) -> Result<u64, ChainFinding> {
+    let mut check = ChainCheck::new(source);
     loop {
-        if let Some(result) = check.step(kept) {
+        if let Some(result) = check.step(source) {
             return result.map(|()| check.checked());
         }
     }

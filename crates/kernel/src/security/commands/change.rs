@@ -6,37 +6,37 @@ use crate::subsystem::*;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::limits::POLICY_RULES_MAX;
 use rayos_base::report::Report;
-use rayos_policy::words::offer_next;
-use rayos_policy::words::parse_rule;
+use rayos_policy::parser::offer_next;
+use rayos_policy::parser::parse_rule;
 use rayos_policy::{
-    CapabilityBits, Change, Label, Level, Mode, Name, NewContext, Owner, PolicyError, WordError,
-    is_context_name, shown,
+    CapabilityBits, Label, Name, NewContext, Owner, PermissionMode, PolicyChange, PolicyError,
+    PolicySyntaxError, SensitivityLevel, is_context_name, shown,
 };
 
-const CAPABILITY: Word = Word::Keyword(&Capability::NAMES);
-const ID: Word = Word::Number {
-    least: 0,
-    most: u32::MAX as u64,
+const CAPABILITY: ArgumentKind = ArgumentKind::Keyword(&Capability::NAMES);
+const ID: ArgumentKind = ArgumentKind::Number {
+    min: 0,
+    max: u32::MAX as u64,
 };
-const RULE: Word = Word::Phrase(offer_next);
-const LEVEL: Word = Word::Keyword(&Level::NAMES);
-const NUMBER: Word = Word::Number {
-    least: 1,
-    most: POLICY_RULES_MAX as u64,
+const RULE: ArgumentKind = ArgumentKind::Phrase(offer_next);
+const LEVEL: ArgumentKind = ArgumentKind::Keyword(&SensitivityLevel::NAMES);
+const NUMBER: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: POLICY_RULES_MAX as u64,
 };
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "security",
     actions! {
         "label set" [
-            required("OBJECT", Word::Text),
+            required("OBJECT", ArgumentKind::Text),
             required("LEVEL", LEVEL),
-            optional("OWNER", Word::Text),
-            optional("MODE", Word::Text),
+            optional("OWNER", ArgumentKind::Text),
+            optional("MODE", ArgumentKind::Text),
         ]
             "set the label of an object; OWNER and MODE stay unless given",
             ADMINISTER, change(set_label);
-        "label remove" [required("OBJECT", Word::Text)]
+        "label remove" [required("OBJECT", ArgumentKind::Text)]
             "reset the label of an object to the default of its class",
             ADMINISTER, change(remove_label);
         "rule add" [any_number_of("RULE", RULE)]
@@ -46,7 +46,7 @@ pub const ROWS: Rows = &[more(
         "rule move" [required("NUMBER", NUMBER), required("TO", NUMBER)]
             "move a rule to another position", ADMINISTER, change(move_rule);
         "context create" [
-            required("NAME", Word::Text),
+            required("NAME", ArgumentKind::Text),
             required("LEVEL", LEVEL),
             required("UID", ID),
             required("GID", ID),
@@ -54,60 +54,72 @@ pub const ROWS: Rows = &[more(
         ]
             "create a context that may hold the given capabilities",
             ADMINISTER, change(create_context);
-        "context remove" [required("NAME", Word::Text)] "remove a context",
+        "context remove" [required("NAME", ArgumentKind::Text)] "remove a context",
             ADMINISTER, change(remove_context);
         "transition add" [
-            required("FROM", Word::Text),
-            required("OBJECT", Word::Text),
-            required("TO", Word::Text),
+            required("FROM", ArgumentKind::Text),
+            required("OBJECT", ArgumentKind::Text),
+            required("TO", ArgumentKind::Text),
         ]
             "add a domain transition on exec of an object", ADMINISTER, change(add_transition);
-        "transition remove" [required("FROM", Word::Text), required("OBJECT", Word::Text)]
+        "transition remove" [required("FROM", ArgumentKind::Text), required("OBJECT", ArgumentKind::Text)]
             "remove a domain transition", ADMINISTER, change(remove_transition);
     },
 )];
 
-fn add_rule(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let wish = parse_rule(call.arguments).map_err(malformed)?;
-    let end = around.get::<Security>().policy.rules().len() + 1;
-    let number = wish.number.map_or(end, |number| number.min(end));
+fn add_rule(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let request = parse_rule(call.arguments).map_err(malformed)?;
+    let end = cx.get::<Security>().policy.rules().len() + 1;
+    let number = request.number.map_or(end, |number| number.min(end));
     report
         .fields("")
         .value("added_as", number)
-        .value("rule", format_args!("{}", wish.rule));
+        .value("rule", format_args!("{}", request.rule));
     apply(
-        around,
-        Change::AddRule {
-            rule: wish.rule,
-            number: wish.number,
+        cx,
+        PolicyChange::AddRule {
+            rule: request.rule,
+            number: request.number,
         },
     )
 }
 
-fn remove_rule(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let number = rule_number(call, around)?;
-    report_rule("removed", number, number, around, report);
-    apply(around, Change::RemoveRule { number })
+fn remove_rule(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let number = rule_number(call, cx)?;
+    report_rule("removed", number, number, cx, report);
+    apply(cx, PolicyChange::RemoveRule { number })
 }
 
-fn move_rule(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let number = rule_number(call, around)?;
+fn move_rule(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let number = rule_number(call, cx)?;
     let to = call.number(1).unwrap_or_default() as usize;
-    report_rule("moved_to", to, number, around, report);
-    apply(around, Change::MoveRule { number, to })
+    report_rule("moved_to", to, number, cx, report);
+    apply(cx, PolicyChange::MoveRule { number, to })
 }
 
-fn apply(around: &mut Around, change: Change) -> Result<Then, Failure> {
-    let policy = &mut around.get_mut::<Security>().policy;
+fn apply(cx: &mut KernelContext, change: PolicyChange) -> Result<CommandOutcome, Failure> {
+    let policy = &mut cx.get_mut::<Security>().policy;
     policy.apply(change).map_err(PolicyError::reason)?;
     // What may be done is something else from now on.
-    around.with(|security: &mut Security, around| security.enforce(&mut around.handlers));
-    Ok(Then::Done)
+    cx.with(|security: &mut Security, cx| security.enforce(&mut cx.handlers));
+    Ok(CommandOutcome::Done)
 }
 
-fn rule_number(call: &Call<'_>, around: &Around) -> Result<usize, Failure> {
+fn rule_number(call: &Call<'_>, cx: &KernelContext) -> Result<usize, Failure> {
     let number = call.number(0).unwrap_or_default() as usize;
-    let count = around.get::<Security>().policy.rules().len();
+    let count = cx.get::<Security>().policy.rules().len();
     match (1..=count).contains(&number) {
         true => Ok(number),
         false => Err(Failure::new(format_args!(
@@ -120,12 +132,12 @@ fn report_rule(
     key: &'static str,
     value: usize,
     number: usize,
-    around: &Around,
+    cx: &KernelContext,
     report: &mut Report,
 ) {
-    let place = number.checked_sub(1);
-    let rules = around.get::<Security>().policy.rules();
-    if let Some(entry) = place.and_then(|place| rules.get(place)) {
+    let index = number.checked_sub(1);
+    let rules = cx.get::<Security>().policy.rules();
+    if let Some(entry) = index.and_then(|index| rules.get(index)) {
         report
             .fields("")
             .value(key, value)
@@ -133,24 +145,23 @@ fn report_rule(
     }
 }
 
-fn set_label(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn set_label(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let object = read_object(call.text(0).unwrap_or_default())?;
-    let before = around
-        .get::<Security>()
-        .policy
-        .label_of(&object.as_object());
+    let before = cx.get::<Security>().policy.label_of(&object.as_object());
     let label = Label {
         level: read_level(call, 1),
         owner: match call.text(2) {
-            Some(word) => {
-                Owner::parse(word).ok_or_else(|| malformed(WordError::NotAnOwner(shown(word))))?
-            }
+            Some(word) => Owner::parse(word)
+                .ok_or_else(|| malformed(PolicySyntaxError::NotAnOwner(shown(word))))?,
             None => before.owner,
         },
         mode: match call.text(3) {
-            Some(word) => {
-                Mode::parse(word).ok_or_else(|| malformed(WordError::NotAMode(shown(word))))?
-            }
+            Some(word) => PermissionMode::parse(word)
+                .ok_or_else(|| malformed(PolicySyntaxError::NotAMode(shown(word))))?,
             None => before.mode,
         },
     };
@@ -160,14 +171,14 @@ fn set_label(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Resul
         .text("level", label.level.name())
         .value("owner", format_args!("{}", label.owner))
         .value("mode", format_args!("{}", label.mode));
-    apply(around, Change::SetLabel { object, label })
+    apply(cx, PolicyChange::SetLabel { object, label })
 }
 
 fn remove_label(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
+) -> Result<CommandOutcome, Failure> {
     let object = read_object(call.text(0).unwrap_or_default())?;
     let label = Label::of_class(object.as_object().class);
     report
@@ -176,20 +187,20 @@ fn remove_label(
         .text("level", label.level.name())
         .value("owner", format_args!("{}", label.owner))
         .value("mode", format_args!("{}", label.mode));
-    apply(around, Change::RemoveLabel { object })
+    apply(cx, PolicyChange::RemoveLabel { object })
 }
 
 fn create_context(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
+) -> Result<CommandOutcome, Failure> {
     let id = |index| call.number(index).unwrap_or_default() as u32;
     let names = call.arguments.iter().skip(4);
     let capabilities = names
         .filter_map(|name| Capability::parse(name))
         .fold(CapabilitySet::NONE, CapabilitySet::with);
-    let wish = NewContext {
+    let request = NewContext {
         name: read_context(call, 0)?,
         level: read_level(call, 1),
         owner: Owner {
@@ -200,28 +211,28 @@ fn create_context(
     };
     report
         .fields("")
-        .text("created", &wish.name)
-        .text("level", wish.level.name())
-        .value("owner", format_args!("{}", wish.owner))
+        .text("created", &request.name)
+        .text("level", request.level.name())
+        .value("owner", format_args!("{}", request.owner))
         .value("capabilities", format_args!("{capabilities}"));
-    apply(around, Change::CreateContext(wish))
+    apply(cx, PolicyChange::CreateContext(request))
 }
 
 fn remove_context(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
+) -> Result<CommandOutcome, Failure> {
     let name = read_context(call, 0)?;
     report.fields("").text("removed", &name);
-    apply(around, Change::RemoveContext { name })
+    apply(cx, PolicyChange::RemoveContext { name })
 }
 
 fn add_transition(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
+) -> Result<CommandOutcome, Failure> {
     let (from, to) = (read_context(call, 0)?, read_context(call, 2)?);
     let object = read_object(call.text(1).unwrap_or_default())?;
     report
@@ -229,33 +240,33 @@ fn add_transition(
         .text("from", &from)
         .value("object", format_args!("{object}"))
         .text("to", &to);
-    apply(around, Change::AddTransition { from, object, to })
+    apply(cx, PolicyChange::AddTransition { from, object, to })
 }
 
 fn remove_transition(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
+) -> Result<CommandOutcome, Failure> {
     let from = read_context(call, 0)?;
     let object = read_object(call.text(1).unwrap_or_default())?;
     report
         .fields("")
         .text("removed_from", &from)
         .value("object", format_args!("{object}"));
-    apply(around, Change::RemoveTransition { from, object })
+    apply(cx, PolicyChange::RemoveTransition { from, object })
 }
 
 /// The catalog has checked the name.
-fn read_level(call: &Call<'_>, index: usize) -> Level {
-    let level = call.text(index).and_then(Level::parse);
-    level.unwrap_or(Level::Isolated)
+fn read_level(call: &Call<'_>, index: usize) -> SensitivityLevel {
+    let level = call.text(index).and_then(SensitivityLevel::parse);
+    level.unwrap_or(SensitivityLevel::Isolated)
 }
 
 fn read_context(call: &Call<'_>, index: usize) -> Result<Name, Failure> {
     let word = call.text(index).unwrap_or_default();
     match is_context_name(word) {
-        true => Ok(Name::cut_from(word)),
-        false => Err(malformed(WordError::NotAContextName(shown(word)))),
+        true => Ok(Name::truncated(word)),
+        false => Err(malformed(PolicySyntaxError::NotAContextName(shown(word)))),
     }
 }

@@ -7,30 +7,30 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::subject::Subject;
 use rayos_policy::{
-    Context, ContextId, Explanation, Mode, Object, ObjectName, Policy, Reason, Verb, WordError,
-    shown,
+    ContextId, DecisionReason, Explanation, Object, ObjectName, PermissionMode, Policy,
+    PolicySyntaxError, SecurityContext, Verb, shown,
 };
 
-const VERB: Word = Word::Keyword(&Verb::NAMES);
+const VERB: ArgumentKind = ArgumentKind::Keyword(&Verb::NAMES);
 
 /// Shows the result of every stage, not only of the one that decides.
-const WHY: Word = Word::Keyword(&["--why"]);
+const WHY: ArgumentKind = ArgumentKind::Keyword(&["--why"]);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "security",
     actions! {
         "check" [
-            required("SUBJECT", Word::Text),
+            required("SUBJECT", ArgumentKind::Text),
             required("VERB", VERB),
-            required("OBJECT", Word::Text),
+            required("OBJECT", ArgumentKind::Text),
             optional("WHY", WHY),
         ]
-            "check an access, as in check tenant-1 read device:disk --why", LOOK, look(check);
+            "check an access, as in check tenant-1 read device:disk --why", READ_ONLY, read_only(check);
     },
 )];
 
-fn check(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let policy = &around.get::<Security>().policy;
+fn check(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let policy = &cx.get::<Security>().policy;
     let id = read_subject(policy, call.text(0).unwrap_or_default())?;
     let object = read_object(call.text(2).unwrap_or_default())?;
     let object = object.as_object();
@@ -57,7 +57,7 @@ fn check(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
 }
 
 /// A word that is none of the policy's language.
-pub fn malformed(error: WordError) -> Failure {
+pub fn malformed(error: PolicySyntaxError) -> Failure {
     Failure::malformed(format_args!("{error}"))
 }
 
@@ -65,24 +65,24 @@ pub fn malformed(error: WordError) -> Failure {
 fn read_subject(policy: &Policy, word: &str) -> Result<ContextId, Failure> {
     let subject = Subject::parse(word).map(|subject| policy.context_of(subject));
     let id = subject.or_else(|| policy.find_context(word));
-    id.ok_or_else(|| malformed(WordError::Nobody(shown(word))))
+    id.ok_or_else(|| malformed(PolicySyntaxError::UnknownSubject(shown(word))))
 }
 
 pub fn read_object(word: &str) -> Result<ObjectName, Failure> {
     let object = ObjectName::parse(word);
-    object.ok_or_else(|| malformed(WordError::NotAnObject(shown(word))))
+    object.ok_or_else(|| malformed(PolicySyntaxError::NotAnObject(shown(word))))
 }
 
 struct CheckedAccess<'a> {
     policy: &'a Policy,
-    context: &'a Context,
+    context: &'a SecurityContext,
     verb: Verb,
     object: Object<'a>,
     explanation: Explanation,
 }
 
 /// The reason of a stage; a rule is the longest.
-type Because = Text<192>;
+type StageReason = Text<192>;
 
 impl CheckedAccess<'_> {
     fn report_decision(&self, report: &mut Report) {
@@ -93,13 +93,13 @@ impl CheckedAccess<'_> {
             .text("context", &self.context.name)
             .text("stage", decision.stage().name());
         match decision.reason {
-            Reason::Rule(place) => {
-                fields.value("decided_by", format_args!("rule {}", place + 1));
-                if let Some(entry) = self.policy.rules().get(place) {
+            DecisionReason::Rule(index) => {
+                fields.value("decided_by", format_args!("rule {}", index + 1));
+                if let Some(entry) = self.policy.rules().get(index) {
                     fields.value("rule", format_args!("{}", entry.rule));
                 }
             }
-            Reason::Capability(capability) => {
+            DecisionReason::Capability(capability) => {
                 fields.value(
                     "decided_by",
                     format_args!("capability {}", capability.name()),
@@ -116,24 +116,24 @@ impl CheckedAccess<'_> {
         let Explanation {
             levels,
             rule,
-            is_mode_open,
-            holds,
+            mode_allows,
+            may_hold,
             ..
         } = self.explanation;
-        let effect = rule.and_then(|place| self.policy.rules().get(place));
+        let effect = rule.and_then(|index| self.policy.rules().get(index));
         let is_allowed = effect.is_some_and(|entry| entry.rule.effect.allows());
         let mut table = report.table("why", &["stage", "says", "because"]);
-        let mut row = |stage: &'static str, passes: bool, because: Because| {
-            let says = if passes { "passes" } else { "denies" };
-            table.row(&[stage.into(), says.into(), Value::Text(&because)]);
+        let mut row = |stage: &'static str, passes: bool, reason: StageReason| {
+            let verdict = if passes { "passes" } else { "denies" };
+            table.row(&[stage.into(), verdict.into(), Value::Text(&reason)]);
         };
-        row("levels", levels.is_ok(), self.because_of_levels());
-        row("rules", is_allowed, self.because_of_rules());
-        row("mode", is_mode_open, self.because_of_mode());
-        row("capability", holds, self.because_of_capability());
+        row("levels", levels.is_ok(), self.explain_levels());
+        row("rules", is_allowed, self.explain_rules());
+        row("mode", mode_allows, self.explain_mode());
+        row("capability", may_hold, self.explain_capability());
     }
 
-    fn because_of_levels(&self) -> Because {
+    fn explain_levels(&self) -> StageReason {
         let label = self.explanation.label;
         let (own, level) = (self.context.level, label.level);
         let trusted = if self.context.is_trusted {
@@ -141,42 +141,42 @@ impl CheckedAccess<'_> {
         } else {
             ""
         };
-        let whose = match self.explanation.has_own_label {
+        let origin = match self.explanation.has_own_label {
             true => "own label",
             false => "class default",
         };
         let rule = match self.explanation.levels {
-            Err(Reason::Isolated) => "only its owner and trusted contexts have access",
-            Err(Reason::ReadUp) => "no read up",
+            Err(DecisionReason::Isolated) => "only its owner and trusted contexts have access",
+            Err(DecisionReason::ReadUp) => "no read up",
             Err(_) => "no write down",
             Ok(()) => "allowed",
         };
         Text::format(format_args!(
-            "{trusted}{own} context, {level} object ({whose}): {rule}"
+            "{trusted}{own} context, {level} object ({origin}): {rule}"
         ))
     }
 
-    fn because_of_rules(&self) -> Because {
-        let place = self.explanation.rule;
-        match place.and_then(|place| Some((place, self.policy.rules().get(place)?))) {
-            Some((place, entry)) => {
-                Text::format(format_args!("rule {}: {}", place + 1, entry.rule))
+    fn explain_rules(&self) -> StageReason {
+        let index = self.explanation.rule;
+        match index.and_then(|index| Some((index, self.policy.rules().get(index)?))) {
+            Some((index, entry)) => {
+                Text::format(format_args!("rule {}: {}", index + 1, entry.rule))
             }
-            None => Text::cut_from("no rule matches: denied by default"),
+            None => Text::truncated("no rule matches: denied by default"),
         }
     }
 
-    fn because_of_mode(&self) -> Because {
+    fn explain_mode(&self) -> StageReason {
         let Explanation { label, party, .. } = self.explanation;
         let (mode, owner) = (label.mode, label.owner);
-        let (letter, party) = (Mode::letter(self.verb), party.name());
+        let (letter, party) = (PermissionMode::letter(self.verb), party.name());
         Text::format(format_args!(
             "{mode} {owner}: {} needs {letter} for {party}",
             self.verb
         ))
     }
 
-    fn because_of_capability(&self) -> Because {
+    fn explain_capability(&self) -> StageReason {
         let name = &self.context.name;
         match self.explanation.needs {
             None => Text::format(format_args!(
@@ -184,7 +184,7 @@ impl CheckedAccess<'_> {
                 self.verb, self.object.class
             )),
             Some(needed) => {
-                let may = if self.explanation.holds {
+                let may = if self.explanation.may_hold {
                     "may"
                 } else {
                     "may not"

@@ -1,33 +1,36 @@
 //! `audit compliance`: the requirements, their state, and violations.
 
 use crate::security::Security;
-use crate::security::audit::compliance::{Row, Standing};
+use crate::security::audit::compliance::{ComplianceStatus, RequirementState};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "audit",
     actions! {
-        "compliance" [] "show the compliance requirements and their violations", LOOK, look(run);
+        "compliance" [] "show the compliance requirements and their violations", READ_ONLY, read_only(run);
     },
 )];
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let compliance = &around.get::<Security>().compliance;
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let compliance = &cx.get::<Security>().compliance;
     let rows = compliance.rows();
-    let count = |wanted: fn(&Standing) -> bool| {
-        let matching = rows.iter().filter(|row| wanted(&row.standing));
+    let count = |wanted: fn(&ComplianceStatus) -> bool| {
+        let matching = rows.iter().filter(|row| wanted(&row.status));
         matching.count()
     };
     report
         .fields("compliance")
-        .value("met", count(|standing| *standing == Standing::Met))
+        .value("met", count(|status| *status == ComplianceStatus::Met))
         .value(
             "violated",
-            count(|standing| matches!(standing, Standing::Violated(_))),
+            count(|status| matches!(status, ComplianceStatus::Violated(_))),
         )
-        .value("unknown", count(|standing| *standing == Standing::Unknown));
+        .value(
+            "unknown",
+            count(|status| *status == ComplianceStatus::Unknown),
+        );
     report_requirements(rows, report);
     let columns = &["began_at_ns", "ended_at_ns", "requirement", "reason"];
     let mut table = report.table("violations", columns);
@@ -41,14 +44,14 @@ fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-fn report_requirements(rows: &[Row], report: &mut Report) {
+fn report_requirements(rows: &[RequirementState], report: &mut Report) {
     let columns = columns![requirement state since_at_ns violations last_at_ns demand];
     let mut table = report.table("requirements", columns);
     for row in rows {
         let last = row.last_violation.map(Value::from);
         table.row(cells! {
-            row.requirement.name(), row.standing.name(), row.since, row.violations,
-            last.unwrap_or(Value::Text("never")), row.requirement.demand()
+            row.requirement.name(), row.status.name(), row.since, row.violations,
+            last.unwrap_or(Value::Text("never")), row.requirement.description()
         });
     }
 }

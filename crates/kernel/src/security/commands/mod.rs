@@ -2,7 +2,7 @@
 
 pub mod audit;
 pub mod cap;
-pub mod cap_words;
+pub mod cap_arguments;
 pub mod change;
 pub mod check;
 pub mod compliance;
@@ -10,9 +10,9 @@ pub mod policy;
 pub mod tamper;
 pub mod tpm;
 
-use crate::subsystem::Rows;
+use crate::subsystem::CommandTable;
 
-pub const ROWS: &[Rows] = &[
+pub const ROWS: &[CommandTable] = &[
     policy::ROWS,
     check::ROWS,
     change::ROWS,

@@ -7,26 +7,26 @@ use rayos_base::fixed::Text;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::subject::Subject;
-use rayos_policy::{Class, ContextId, Effect, Label, Policy, Stage, Table};
+use rayos_policy::{ContextId, Effect, Label, ObjectClass, Policy, PolicyStage, PolicyTable};
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Security,
     "security",
     "show and change the security policy",
     "A check evaluates the levels, the rules, the object's mode and the required capability, in that order; the first stage that denies decides. A rule is an effect (allow, deny or audit), a subject (CONTEXT, PREFIX*, level>=LEVEL, uid=UID or *), comma-separated verbs, and an object (CLASS:NAME, CLASS:PREFIX* or *). The first matching rule applies; what no rule matches is denied. OWNER is UID:GID, and MODE looks like rwxr-x---. A change that would lock out the serial console is refused.",
     actions! {
-        "status" [] "show the policy in force, its decisions and its tables", LOOK, look(status);
-        "policies" [] "list the rules in order, with their hit counts", LOOK, look(policies);
+        "status" [] "show the policy in force, its decisions and its tables", READ_ONLY, read_only(status);
+        "policies" [] "list the rules in order, with their hit counts", READ_ONLY, read_only(policies);
         "contexts" [] "list the contexts, their subjects and the capabilities they may hold",
-            LOOK, look(contexts);
+            READ_ONLY, read_only(contexts);
         "label" [] "list the labels of objects and the defaults of their classes",
-            LOOK, look(labels);
-        "transitions" [] "list the domain transitions on exec", LOOK, look(transitions);
+            READ_ONLY, read_only(labels);
+        "transitions" [] "list the domain transitions on exec", READ_ONLY, read_only(transitions);
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let policy = &around.get::<Security>().policy;
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let policy = &cx.get::<Security>().policy;
     let counts = policy.counts();
     let decided = |effect: Effect| counts.by_effect[effect as usize];
     report
@@ -40,27 +40,27 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
         .count("denied", decided(Effect::Deny))
         .count("lock_outs_refused", counts.refused_lock_outs);
     let mut denials = report.table("denials", &["stage", "denied"]);
-    for (stage, denied) in Stage::ALL.iter().zip(counts.denied_by_stage) {
+    for (stage, denied) in PolicyStage::ALL.iter().zip(counts.denied_by_stage) {
         denials.row(&[stage.name().into(), denied.into()]);
     }
     let columns = &["table", "used", "capacity", "refused"];
     let mut tables = report.table("tables", columns);
-    for (table, usage) in Table::ALL.iter().zip(policy.usages()) {
+    for (table, usage) in PolicyTable::ALL.iter().zip(policy.usages()) {
         tables.row(cells! { table.name(), usage.used, usage.capacity, usage.refused });
     }
     Ok(())
 }
 
-fn policies(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn policies(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("rules", &["number", "rule", "hits"]);
-    for (place, entry) in around.get::<Security>().policy.rules().iter().enumerate() {
-        table.row(cells! { place + 1, format_args!("{}", entry.rule), entry.hits });
+    for (index, entry) in cx.get::<Security>().policy.rules().iter().enumerate() {
+        table.row(cells! { index + 1, format_args!("{}", entry.rule), entry.hits });
     }
     Ok(())
 }
 
-fn contexts(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let policy = &around.get::<Security>().policy;
+fn contexts(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let policy = &cx.get::<Security>().policy;
     let columns = columns![name level uid gid trusted subjects capabilities];
     let mut table = report.table("contexts", columns);
     for (id, context) in policy.contexts() {
@@ -81,25 +81,25 @@ fn subjects_in(policy: &Policy, id: ContextId) -> Names {
     let all = Subject::all().filter(|subject| policy.context_of(*subject) == id);
     for (index, subject) in all.enumerate() {
         let comma = if index > 0 { "," } else { "" };
-        names.push_cut(&Names::format(format_args!("{comma}{subject}")));
+        names.push_truncated(&Names::format(format_args!("{comma}{subject}")));
     }
     if names.is_empty() {
-        names.push_cut("-");
+        names.push_truncated("-");
     }
     names
 }
 
-fn labels(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn labels(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = &["object", "level", "owner", "mode"];
     let mut table = report.table("labels", columns);
-    for (object, label) in around.get::<Security>().policy.labels() {
+    for (object, label) in cx.get::<Security>().policy.labels() {
         let cells = label_cells(label);
         let [level, owner, mode] = cells.each_ref().map(|cell| Value::Text(cell));
         table.row(&[format_args!("{object}").into(), level, owner, mode]);
     }
     let columns = &["class", "level", "owner", "mode"];
     let mut table = report.table("class defaults", columns);
-    for class in Class::ALL {
+    for class in ObjectClass::ALL {
         let cells = label_cells(&Label::of_class(class));
         let [level, owner, mode] = cells.each_ref().map(|cell| Value::Text(cell));
         table.row(&[class.name().into(), level, owner, mode]);
@@ -109,14 +109,14 @@ fn labels(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
 
 fn label_cells(label: &Label) -> [Text<24>; 3] {
     [
-        Text::cut_from(label.level.name()),
+        Text::truncated(label.level.name()),
         Text::format(format_args!("{}", label.owner)),
         Text::format(format_args!("{}", label.mode)),
     ]
 }
 
-fn transitions(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let policy = &around.get::<Security>().policy;
+fn transitions(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let policy = &cx.get::<Security>().policy;
     let mut table = report.table("transitions", &["from", "object", "to"]);
     for transition in policy.transitions() {
         table.row(cells! {

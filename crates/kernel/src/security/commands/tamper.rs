@@ -1,16 +1,16 @@
 //! `debug audit`: damages the trail, so that its verification is seen at work.
 
 use crate::security::Security;
-use crate::security::audit::{Change, Tamper};
+use crate::security::audit::{AuditChange, Tamper};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-const NUMBER: Word = Word::Number {
-    least: 0,
-    most: u64::MAX,
+const NUMBER: ArgumentKind = ArgumentKind::Number {
+    min: 0,
+    max: u64::MAX,
 };
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "debug",
     actions! {
         "audit change" [required("NUMBER", NUMBER)] "change the text of an audit entry",
@@ -31,56 +31,60 @@ const OFF: &str = "debug commands are disabled; boot with debug=1 to enable them
 
 fn audit_change(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
-    break_trail_by(Tamper::Change, call, around, report)
+) -> Result<CommandOutcome, Failure> {
+    tamper_with_trail(Tamper::Change, call, cx, report)
 }
 
-fn audit_drop(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    break_trail_by(Tamper::Drop, call, around, report)
+fn audit_drop(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    tamper_with_trail(Tamper::Drop, call, cx, report)
 }
 
 fn audit_reorder(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
-    break_trail_by(Tamper::Reorder, call, around, report)
+) -> Result<CommandOutcome, Failure> {
+    tamper_with_trail(Tamper::Reorder, call, cx, report)
 }
 
 fn audit_insert(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
-    break_trail_by(Tamper::Insert, call, around, report)
+) -> Result<CommandOutcome, Failure> {
+    tamper_with_trail(Tamper::Insert, call, cx, report)
 }
 
 fn audit_rewrite(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
-    break_trail_by(Tamper::Rewrite, call, around, report)
+) -> Result<CommandOutcome, Failure> {
+    tamper_with_trail(Tamper::Rewrite, call, cx, report)
 }
 
 /// Not the machine but its memory of what was done.
-fn break_trail_by(
+fn tamper_with_trail(
     how: Tamper,
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
-    if !around.boot().config.is_debug {
+) -> Result<CommandOutcome, Failure> {
+    if !cx.boot().config.is_debug {
         return Err(Failure::new(format_args!("{OFF}")));
     }
     let number = call.number(0).unwrap_or_default();
-    let trail = &mut around.get_mut::<Security>().audit;
-    trail.apply(Change::Tamper { how, number })?;
+    let trail = &mut cx.get_mut::<Security>().audit;
+    trail.apply(AuditChange::Tamper { how, number })?;
     report.text("").line(match how {
         Tamper::Rewrite => "done; only older anchors show it: audit verify, audit notary",
         _ => "done; audit verify will detect it",
     });
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }

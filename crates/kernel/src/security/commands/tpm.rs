@@ -1,39 +1,39 @@
 //! `tpm`: shows the measured boot, and requests PCRs, quotes and NV records.
 
-use crate::security::measured::boot::Root;
+use crate::security::measured::boot::RootOfTrust;
 use crate::security::measured::format::kind_name;
 use crate::security::measured::request::{self, TpmRequest};
-use crate::security::{Security, ask_tpm};
+use crate::security::{Security, request_tpm};
 use crate::subsystem::*;
 use rayos_base::digest::{Hex, parse_hex};
-use rayos_base::hash::Algorithm;
+use rayos_base::hash::HashAlgorithm;
 use rayos_base::limits::EVENT_LOG_BYTES_MAX;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_tpm::client::Nonce;
 use rayos_tpm::codec::attest::NONCE_BYTES_MAX;
 
-const OFFSET: Word = Word::Number {
-    least: 0,
-    most: EVENT_LOG_BYTES_MAX as u64,
+const OFFSET: ArgumentKind = ArgumentKind::Number {
+    min: 0,
+    max: EVENT_LOG_BYTES_MAX as u64,
 };
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Security,
     "tpm",
     "show the measured boot, and get quotes from the TPM",
     "Without a TPM, the PCRs are emulated in memory and reported as software (not attested). NONCE is up to 64 bytes in hexadecimal; a verifier uses a new one for each quote. Boot with tpm=off to ignore the TPM, and with tpm-owner=SECRET to set its owner authorisation.",
     actions! {
         "status" [] "show the state of the TPM, the event log and the measured boot",
-            LOOK, look(status);
+            READ_ONLY, read_only(status);
         "pcrs" [] "read the PCRs", AUDIT, change(pcrs);
         "log" [optional("FIRST", OFFSET)] "list 256 events of the event log: the newest, or from FIRST on",
-            LOOK, look(log);
+            READ_ONLY, read_only(log);
         "log export" [optional("OFFSET", OFFSET)]
-            "export the event log in hexadecimal, from OFFSET on", LOOK, look(export);
-        "quote" [required("NONCE", Word::Text)]
+            "export the event log in hexadecimal, from OFFSET on", READ_ONLY, read_only(export);
+        "quote" [required("NONCE", ArgumentKind::Text)]
             "get a quote: the PCRs and NONCE, signed by the TPM", AUDIT, change(quote);
-        "nv" [] "show the policy record in the TPM's NV memory", LOOK, look(kept);
+        "nv" [] "show the policy record in the TPM's NV memory", READ_ONLY, read_only(nv_record);
         "nv store" [] "store the digest of the policy in force in NV memory",
             ADMINISTER, change(store);
         "nv load" [] "read the policy record from NV memory again", AUDIT, change(load);
@@ -46,13 +46,13 @@ const EXPORT_BYTES: usize = 8 * 1024;
 /// Events that fit into one report.
 const EVENTS_SHOWN: usize = 256;
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let measured = &around.get::<Security>().measured;
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let measured = &cx.get::<Security>().measured;
     let view = measured.tpm();
     let log = measured.log();
     let reason = match measured.root() {
-        Root::Software(reason) => reason.as_str(),
-        Root::Sought | Root::Tpm => "none",
+        RootOfTrust::Software(reason) => reason.as_str(),
+        RootOfTrust::Unknown | RootOfTrust::Tpm => "none",
     };
     report
         .fields("tpm")
@@ -91,15 +91,15 @@ fn known(text: Option<&str>) -> Value<'_> {
     }
 }
 
-fn log(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let log = around.get::<Security>().measured.log();
+fn log(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let log = cx.get::<Security>().measured.log();
     let mut table = report.table("events", &["event", "pcr", "type", "sha256", "what"]);
     let newest = log.len().saturating_sub(EVENTS_SHOWN);
     let first = call.number(0).map_or(newest, |first| first as usize);
     for (index, event) in log.events().enumerate().skip(first).take(EVENTS_SHOWN) {
         let number = format_args!("{:#010x}", event.kind);
         let kind = kind_name(event.kind).map_or(Value::Format(number), Value::Text);
-        let digest = event.digest(log.banks(), Algorithm::Sha256);
+        let digest = event.digest(log.banks(), HashAlgorithm::Sha256);
         let digits = Hex(digest.unwrap_or_default());
         let digits = format_args!("{digits}");
         table.row(cells! {
@@ -110,8 +110,8 @@ fn log(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn export(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let bytes = around.get::<Security>().measured.log().bytes();
+fn export(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let bytes = cx.get::<Security>().measured.log().bytes();
     let offset = call.number(0).unwrap_or_default() as usize;
     let offset = offset.min(bytes.len());
     let end = bytes.len().min(offset + EXPORT_BYTES);
@@ -125,62 +125,66 @@ fn export(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn pcrs(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn pcrs(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     request(TpmRequest::Pcrs)
 }
 
-fn verify(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn verify(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     request(TpmRequest::Verify)
 }
 
-fn store(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn store(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     request(TpmRequest::Store)
 }
 
-fn load(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn load(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     request(TpmRequest::Load)
 }
 
-fn quote(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn quote(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(0).unwrap_or_default();
     let mut nonce = Nonce::new();
     let mut bytes = [0; NONCE_BYTES_MAX];
     let read = parse_hex(word, &mut bytes).filter(|bytes| !bytes.is_empty());
     // The buffer is as long as the longest nonce.
-    let kept = read.map(|bytes| nonce.extend_from_slice(bytes));
-    match kept {
+    let copied = read.map(|bytes| nonce.extend_from_slice(bytes));
+    match copied {
         Some(Ok(())) => request(TpmRequest::Quote(nonce)),
         _ => Err(Failure::malformed(format_args!(
             "invalid nonce \"{}\"; use 1 to 64 bytes in hexadecimal",
-            call.shown(0)
+            call.excerpt(0)
         ))),
     }
 }
 
-fn request(wanted: TpmRequest) -> Result<Then, Failure> {
-    Ok(Then::wait(request::LIMIT, async move |mut cx| {
-        let answered = cx.ask(|around, reply| ask_tpm(around, wanted, reply));
-        let answered = answered.await?;
-        cx.with(|around, report| {
-            let measured = &around.get::<Security>().measured;
-            measured.report(&answered, report);
+fn request(wanted: TpmRequest) -> Result<CommandOutcome, Failure> {
+    Ok(CommandOutcome::wait(request::LIMIT, async move |mut cx| {
+        let response = cx.request(|kernel, reply| request_tpm(kernel, wanted, reply));
+        let response = response.await?;
+        cx.with(|kernel, report| {
+            let measured = &kernel.get::<Security>().measured;
+            measured.report(&response, report);
         });
         Ok(())
     }))
 }
 
-fn kept(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let security = around.get::<Security>();
+fn nv_record(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let security = cx.get::<Security>();
     let measured = &security.measured;
     let mut fields = report.fields("nv");
-    fields.value("state", format_args!("{}", measured.kept()));
-    if let Some(record) = measured.kept().record() {
-        let is_in_force = record.policy_digest == *security.policy.digest();
+    fields.value("state", format_args!("{}", measured.nv_record()));
+    if let Some(record) = measured.nv_record().record() {
+        let is_active = record.policy_digest == *security.policy.digest();
         fields
             .count("times", record.stored)
             .count("policy_version", record.policy_version)
             .value("policy", format_args!("{}", Hex(&record.policy_digest)))
-            .value("is_in_force", is_in_force)
+            .value("is_in_force", is_active)
             .value("audit_head", format_args!("{}", Hex(&record.audit_head)))
             .count("audit_entries", record.audit_entries);
     }

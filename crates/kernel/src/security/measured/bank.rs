@@ -1,17 +1,17 @@
 //! An emulated SHA-256 PCR bank, which behaves like a TPM's.
 
-use super::format::{Banks, EV_NO_ACTION, Event};
+use super::format::{EV_NO_ACTION, LogBanks, TcgEvent};
 use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
-use rayos_base::hash::Algorithm;
+use rayos_base::hash::HashAlgorithm;
 
 /// PCRs of a PC Client TPM; the last eight are for debugging and dynamic launch.
 pub const PCRS: usize = 24;
 const STARTUP_LOCALITY: &[u8] = b"StartupLocality\0";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Bank([Digest; PCRS]);
+pub struct PcrBank([Digest; PCRS]);
 
-impl Bank {
+impl PcrBank {
     /// The reset state (PC Client Platform TPM Profile, 4.6).
     pub const fn new() -> Self {
         let mut registers = [[0; DIGEST_BYTES]; PCRS];
@@ -40,7 +40,7 @@ impl Bank {
     }
 
     /// Replays an event; false for one that extends nothing.
-    pub fn replay(&mut self, event: &Event<'_>, banks: &Banks) -> bool {
+    pub fn replay(&mut self, event: &TcgEvent<'_>, banks: &LogBanks) -> bool {
         let pcr = event.pcr as usize;
         if event.kind == EV_NO_ACTION {
             // A TPM started from another locality says so in the log (10.4.5.3).
@@ -52,7 +52,7 @@ impl Bank {
             }
             return false;
         }
-        let digest = event.digest(banks, Algorithm::Sha256);
+        let digest = event.digest(banks, HashAlgorithm::Sha256);
         digest.is_some_and(|digest| {
             self.extend(pcr, digest);
             true
@@ -60,7 +60,7 @@ impl Bank {
     }
 }
 
-impl Default for Bank {
+impl Default for PcrBank {
     fn default() -> Self {
         Self::new()
     }

@@ -12,21 +12,23 @@
 
 use super::log::EventLog;
 use super::measurement::{DATA_BYTES_MAX, MeasureError, Measurement, pcr};
-use super::phase::{Phase, Phases};
-use super::record::Kept;
+use super::phase::{MeasuredPhase, Phases};
+use super::record::NvRecordState;
 use super::request::{NV_INDEX, Requests};
 use alloc::boxed::Box;
-use rayos_base::boot_inputs::{BootInputs, Measured};
+use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::fixed::{Queue, Text, Vec};
-use rayos_base::hash::Algorithm;
+use rayos_base::hash::HashAlgorithm;
 use rayos_base::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::tpm::TpmPort;
 use rayos_policy::Policy;
-use rayos_tpm::client::{Answer, Client, ClientState, ClientView, Job, JobId, TpmError};
+use rayos_tpm::client::{
+    TpmClient, TpmClientState, TpmClientView, TpmError, TpmJob, TpmJobId, TpmOutput,
+};
 use rayos_tpm::codec::bank::BankDigests;
 
 /// Bytes of the reason why there is no TPM.
@@ -35,9 +37,9 @@ pub type Reason = Text<REASON_BYTES>;
 
 /// Where the PCRs are kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Root {
+pub enum RootOfTrust {
     /// Not known yet.
-    Sought,
+    Unknown,
     Tpm,
     /// Emulated in memory, with the reason.
     Software(Reason),
@@ -52,7 +54,7 @@ enum Stage {
     Hashing,
     /// Everything is measured, but some extends are pending.
     Measuring,
-    Settled,
+    Complete,
 }
 
 /// The steps from a transient failure back to `Root::Tpm`.
@@ -60,9 +62,9 @@ enum Stage {
 enum Recovery {
     RetryAt(Instant),
     /// An extend that timed out may still have taken effect; only the PCRs can tell.
-    Reading(JobId),
+    Reading(TpmJobId),
     /// With the index of the event in the log.
-    Extending(JobId, usize),
+    Extending(TpmJobId, usize),
 }
 
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -70,55 +72,55 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The state of a machine whose TPM does not cover the whole boot.
 pub const NOT_MEASURED: &str = "not attested: a measurement is missing";
-const MORE_THAN_LOGGED: &str =
+const UNLOGGED_EVENTS: &str =
     "not attested: the PCRs contain events that the firmware's log does not";
 
 /// How long the boot waits for the TPM; long enough for very slow ones.
-const BOOT_PATIENCE: Duration = Duration::from_secs(20);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Random bytes that the kernel reads from the TPM at boot.
-const FRESH_BYTES: usize = 32;
+const ENTROPY_BYTES: usize = 32;
 
 /// The ordinal number of a measurement.
 pub type Sequence = u64;
 
 pub struct MeasuredBoot {
-    pub(super) client: Box<Client>,
+    pub(super) client: Box<TpmClient>,
     pub(super) log: EventLog,
-    root: Root,
+    root: RootOfTrust,
     phases: Phases,
     stage: Stage,
     /// Pending measurements, oldest first, with the TPM job that extends the PCR.
-    waiting: Box<Queue<(Option<JobId>, Measurement), TPM_JOBS_MAX>>,
-    reading: Option<JobId>,
+    waiting: Box<Queue<(Option<TpmJobId>, Measurement), TPM_JOBS_MAX>>,
+    pcr_job: Option<TpmJobId>,
     /// The PCRs before the kernel's first extend.
-    found: Option<[Digest; PCRS_SHOWN]>,
+    initial_pcrs: Option<[Digest; PCRS_SHOWN]>,
     inputs: BootInputs,
     path: &'static str,
     pub(super) requests: Requests,
-    pub(super) kept: Kept,
-    keeping: Option<JobId>,
-    news: Option<Reason>,
+    pub(super) nv_record: NvRecordState,
+    nv_job: Option<TpmJobId>,
+    warning: Option<Reason>,
     /// Why the firmware's log was not adopted.
     firmware_problem: Option<&'static str>,
     /// Why the machine is not attested in spite of its TPM.
-    doubt: Option<&'static str>,
+    unattested_reason: Option<&'static str>,
     is_lost: bool,
     recovery: Option<Recovery>,
     /// Never reset, so that a TPM that keeps failing does not flood the log.
     retry_delay: Duration,
     /// Version and digest of the policy in force.
-    in_force: Option<(u64, Digest)>,
+    active_policy: Option<(u64, Digest)>,
     /// The policy that was measured last.
     policy: Option<(u64, Digest)>,
     /// A policy that cannot be measured because the log is full.
     unmeasured: Option<(u64, Digest)>,
     logged: Sequence,
-    entropy: Option<JobId>,
+    entropy_job: Option<TpmJobId>,
     /// Random bytes from the TPM that have not been used yet.
-    fresh: Option<[u8; FRESH_BYTES]>,
+    random_bytes: Option<[u8; ENTROPY_BYTES]>,
     refused: u64,
     /// When the boot continues without an unresponsive TPM.
-    give_up_at: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl MeasuredBoot {
@@ -130,57 +132,57 @@ impl MeasuredBoot {
         heap_bytes: usize,
     ) -> Box<Self> {
         Box::new(Self {
-            client: Box::new(Client::new(seed)),
+            client: Box::new(TpmClient::new(seed)),
             log: EventLog::new(heap_bytes),
-            root: Root::Sought,
+            root: RootOfTrust::Unknown,
             phases: Phases::default(),
             stage: Stage::Starting,
             waiting: Box::default(),
-            reading: None,
-            found: None,
+            pcr_job: None,
+            initial_pcrs: None,
             inputs,
             path,
             requests: Requests::default(),
-            kept: Kept::Unknown,
-            keeping: None,
-            news: None,
+            nv_record: NvRecordState::Unknown,
+            nv_job: None,
+            warning: None,
             firmware_problem: None,
-            doubt: None,
+            unattested_reason: None,
             is_lost: false,
             recovery: None,
             retry_delay: RETRY_DELAY_MIN,
-            in_force: None,
+            active_policy: None,
             policy: None,
             unmeasured: None,
             logged: 0,
-            entropy: None,
-            fresh: None,
+            entropy_job: None,
+            random_bytes: None,
             refused: 0,
-            give_up_at: None,
+            deadline: None,
         })
     }
 
     /// Does everything that is due.
     pub fn step(&mut self, now: Instant, port: Option<&mut dyn TpmPort>, policy: &Policy) {
-        let is_there = port.is_some();
-        self.in_force = Some((policy.version(), *policy.digest()));
+        let has_tpm = port.is_some();
+        self.active_policy = Some((policy.version(), *policy.digest()));
         self.client.step(now, port);
         while let Some((id, result)) = self.client.take_done() {
             self.on_done(now, id, result);
         }
-        if let ClientState::Failed(error) = self.client.state() {
+        if let TpmClientState::Failed(error) = self.client.state() {
             self.on_tpm_lost(now, &error);
         }
-        let give_up_at = *self.give_up_at.get_or_insert(now + BOOT_PATIENCE);
-        if now >= give_up_at && !self.is_settled() {
-            self.on_tpm_lost(now, &TpmError::Late);
+        let deadline = *self.deadline.get_or_insert(now + BOOT_TIMEOUT);
+        if now >= deadline && !self.is_complete() {
+            self.on_tpm_lost(now, &TpmError::TimedOut);
         }
         match self.stage {
-            Stage::Starting => self.find_registers(now, is_there),
+            Stage::Starting => self.probe_tpm(now, has_tpm),
             Stage::Hashing => {}
-            Stage::Measuring if self.waiting.is_empty() => self.become_settled(now),
+            Stage::Measuring if self.waiting.is_empty() => self.complete(now),
             Stage::Measuring => {}
-            Stage::Settled => {
+            Stage::Complete => {
                 self.maybe_retry(now);
                 self.maybe_measure_policy(now);
             }
@@ -188,7 +190,7 @@ impl MeasuredBoot {
     }
 
     pub fn on_pause(&mut self, pause: Pause, port: Option<&mut dyn TpmPort>) {
-        self.give_up_at.iter_mut().for_each(|it| pause.postpone(it));
+        self.deadline.iter_mut().for_each(|it| pause.postpone(it));
         if let Some(port) = port {
             self.client.on_pause(pause, port);
         }
@@ -198,7 +200,7 @@ impl MeasuredBoot {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         match self.stage {
             Stage::Measuring if self.waiting.is_empty() => Some(now),
-            Stage::Settled => self
+            Stage::Complete => self
                 .client
                 .next_deadline(now)
                 .into_iter()
@@ -209,49 +211,51 @@ impl MeasuredBoot {
                 .client
                 .next_deadline(now)
                 .into_iter()
-                .chain(self.give_up_at.filter(|_| !self.is_open()))
+                .chain(self.deadline.filter(|_| !self.accepts_commands()))
                 .min(),
         }
     }
 
     /// Detects the TPM and reads its PCRs.
-    fn find_registers(&mut self, now: Instant, is_there: bool) {
-        if !is_there {
-            let reason = Text::cut_from("no TPM, or disabled by tpm=off");
-            return self.begin(now, Root::Software(reason));
+    fn probe_tpm(&mut self, now: Instant, has_tpm: bool) {
+        if !has_tpm {
+            let reason = Text::truncated("no TPM, or disabled by tpm=off");
+            return self.begin(now, RootOfTrust::Software(reason));
         }
         match self.client.state() {
-            ClientState::Ready if self.found.is_some() => self.begin(now, Root::Tpm),
-            ClientState::Ready if self.reading.is_none() => {
+            TpmClientState::Ready if self.initial_pcrs.is_some() => {
+                self.begin(now, RootOfTrust::Tpm)
+            }
+            TpmClientState::Ready if self.pcr_job.is_none() => {
                 // The queue is still empty, so there is room.
-                self.reading = self.client.request(Job::ReadPcrs).ok();
-                let bytes = FRESH_BYTES;
-                self.entropy = self.client.request(Job::Random { bytes }).ok();
-                self.look_at_kept();
+                self.pcr_job = self.client.request(TpmJob::ReadPcrs).ok();
+                let bytes = ENTROPY_BYTES;
+                self.entropy_job = self.client.request(TpmJob::Random { bytes }).ok();
+                self.load_nv_record();
             }
             _ => {}
         }
     }
 
     /// Reads the policy record from the TPM.
-    pub(super) fn look_at_kept(&mut self) {
+    pub(super) fn load_nv_record(&mut self) {
         let index = NV_INDEX;
-        self.keeping = self.client.request(Job::NvLoad { index }).ok();
+        self.nv_job = self.client.request(TpmJob::NvLoad { index }).ok();
     }
 
     /// Starts measuring, once it is known where the PCRs are kept.
-    fn begin(&mut self, now: Instant, root: Root) {
-        let is_tpm = root == Root::Tpm;
+    fn begin(&mut self, now: Instant, root: RootOfTrust) {
+        let is_tpm = root == RootOfTrust::Tpm;
         match is_tpm {
             true => {
-                let mut banks = Vec::<Algorithm, { Algorithm::ALL.len() }>::new();
+                let mut banks = Vec::<HashAlgorithm, { HashAlgorithm::ALL.len() }>::new();
                 for bank in self.client.banks().iter() {
                     // There is room for all banks.
                     let _ = banks.push(bank);
                 }
                 self.log.begin(&banks);
             }
-            false => self.log.begin(&[Algorithm::Sha256]),
+            false => self.log.begin(&[HashAlgorithm::Sha256]),
         }
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);
         let mut is_adopted = false;
@@ -263,25 +267,25 @@ impl MeasuredBoot {
             }
         }
         // Extends that are not logged cannot be replayed, so log and PCRs will never match.
-        if is_tpm && self.found != Some(self.log.expected().shown()) {
-            self.doubt = Some(MORE_THAN_LOGGED);
-            self.news = Some(Text::cut_from(MORE_THAN_LOGGED));
+        if is_tpm && self.initial_pcrs != Some(self.log.expected().shown()) {
+            self.unattested_reason = Some(UNLOGGED_EVENTS);
+            self.warning = Some(Text::truncated(UNLOGGED_EVENTS));
         }
         self.root = root;
         if !is_adopted {
-            self.expect(now, Measurement::loader(self.path));
+            self.measure_required(now, Measurement::loader(self.path));
             for pcr in 0..8 {
-                self.expect(now, Measurement::separator(pcr));
+                self.measure_required(now, Measurement::separator(pcr));
             }
         }
-        self.phases.end(Phase::Firmware, now);
+        self.phases.end(MeasuredPhase::Firmware, now);
         self.measure_settings(now);
         self.stage = Stage::Hashing;
     }
 
     fn measure_settings(&mut self, now: Instant) {
         let line = self.inputs.command_line;
-        self.expect(
+        self.measure_required(
             now,
             Measurement::of(pcr::CONFIGURATION, "command-line", &line),
         );
@@ -292,7 +296,7 @@ impl MeasuredBoot {
             ),
             None => Measurement::new(pcr::CONFIGURATION, format_args!("rayos token none")),
         };
-        self.expect(now, token.ending(Phase::Configuration));
+        self.measure_required(now, token.ending(MeasuredPhase::Configuration));
     }
 
     /// The kernel's code, as long as its digest is waited for.
@@ -301,46 +305,47 @@ impl MeasuredBoot {
     }
 
     /// Measures the kernel's code, and everything that has waited for it.
-    pub fn on_code(&mut self, now: Instant, code: &Measured, policy: &Policy) {
-        self.expect(now, Measurement::of(pcr::KERNEL, "kernel-code", code));
-        let data = Measurement::of_some(pcr::KERNEL, "kernel-data", self.inputs.data.as_ref());
-        self.expect(now, data.ending(Phase::Kernel));
-        let ramdisk = Measurement::of_some(pcr::RAMDISK, "ramdisk", self.inputs.ramdisk.as_ref());
-        self.expect(now, ramdisk.ending(Phase::Ramdisk));
-        self.policy = self.in_force;
+    pub fn on_code(&mut self, now: Instant, code: &SizedDigest, policy: &Policy) {
+        self.measure_required(now, Measurement::of(pcr::KERNEL, "kernel-code", code));
+        let data = Measurement::of_optional(pcr::KERNEL, "kernel-data", self.inputs.data.as_ref());
+        self.measure_required(now, data.ending(MeasuredPhase::Kernel));
+        let ramdisk =
+            Measurement::of_optional(pcr::RAMDISK, "ramdisk", self.inputs.ramdisk.as_ref());
+        self.measure_required(now, ramdisk.ending(MeasuredPhase::Ramdisk));
+        self.policy = self.active_policy;
         let measurement = Measurement::policy(policy.version(), policy.digest());
-        self.expect(now, measurement.ending(Phase::Policy));
+        self.measure_required(now, measurement.ending(MeasuredPhase::Policy));
         self.stage = Stage::Measuring;
     }
 
     /// A mandatory measurement: without it the machine is not attested.
-    fn expect(&mut self, now: Instant, measurement: Measurement) {
+    fn measure_required(&mut self, now: Instant, measurement: Measurement) {
         if let Err(error) = self.measure(now, measurement) {
-            self.doubt = Some(NOT_MEASURED);
-            self.news = Some(Text::cut_from(error.reason()));
+            self.unattested_reason = Some(NOT_MEASURED);
+            self.warning = Some(Text::truncated(error.reason()));
         }
     }
 
-    fn become_settled(&mut self, now: Instant) {
-        self.stage = Stage::Settled;
-        self.phases.end(Phase::Running, now);
-        self.answer_from_memory();
+    fn complete(&mut self, now: Instant) {
+        self.stage = Stage::Complete;
+        self.phases.end(MeasuredPhase::Running, now);
+        self.complete_emulated();
     }
 
     /// Measures the policy if it has changed.
     fn maybe_measure_policy(&mut self, now: Instant) {
-        if [self.policy, self.unmeasured].contains(&self.in_force) {
+        if [self.policy, self.unmeasured].contains(&self.active_policy) {
             return;
         }
-        let Some((version, digest)) = self.in_force else {
+        let Some((version, digest)) = self.active_policy else {
             return;
         };
         match self.measure(now, Measurement::policy(version, &digest)) {
-            Ok(_) => self.policy = self.in_force,
+            Ok(_) => self.policy = self.active_policy,
             // The log stays full, so there is no point in trying again.
             Err(MeasureError::LogFull) => {
-                self.unmeasured = self.in_force;
-                self.doubt = Some(NOT_MEASURED);
+                self.unmeasured = self.active_policy;
+                self.unattested_reason = Some(NOT_MEASURED);
             }
             Err(MeasureError::NoMemory | MeasureError::TooMany) => {}
         }
@@ -359,23 +364,23 @@ impl MeasuredBoot {
             return Err(MeasureError::TooMany);
         }
         let job = match self.root {
-            Root::Tpm => Some(self.extend(measurement.pcr.into(), measurement.data())?),
+            RootOfTrust::Tpm => Some(self.extend(measurement.pcr.into(), measurement.data())?),
             _ => None,
         };
         // There is room; it was checked above.
         let _ = self.waiting.push((job, measurement));
-        self.log_what_is_done(now);
+        self.log_extended(now);
         Ok(self.logged + self.waiting.len() as u64)
     }
 
-    fn extend(&mut self, pcr: u32, data: &[u8]) -> Result<JobId, MeasureError> {
+    fn extend(&mut self, pcr: u32, data: &[u8]) -> Result<TpmJobId, MeasureError> {
         let digests = BankDigests::of_data(self.client.banks(), data);
-        let job = self.client.request(Job::Extend { pcr, digests });
+        let job = self.client.request(TpmJob::Extend { pcr, digests });
         job.map_err(|_| MeasureError::TooMany)
     }
 
     /// Logs the measurements at the front of the queue that the TPM has extended.
-    fn log_what_is_done(&mut self, now: Instant) {
+    fn log_extended(&mut self, now: Instant) {
         while matches!(self.waiting.front(), Some((None, _)))
             && let Some((_, measurement)) = self.waiting.pop()
         {
@@ -388,7 +393,7 @@ impl MeasuredBoot {
         }
     }
 
-    fn on_done(&mut self, now: Instant, id: JobId, result: Result<Answer, TpmError>) {
+    fn on_done(&mut self, now: Instant, id: TpmJobId, result: Result<TpmOutput, TpmError>) {
         if matches!(self.recovery, Some(Recovery::Reading(job) | Recovery::Extending(job, _)) if job == id)
         {
             return self.on_recovery_step(now, result);
@@ -405,18 +410,18 @@ impl MeasuredBoot {
                 Ok(_) => self.on_extended(now),
                 Err(error) => self.on_tpm_lost(now, &error),
             }
-        } else if self.reading == id {
+        } else if self.pcr_job == id {
             match result {
-                Ok(Answer::Pcrs(pcrs)) => self.found = Some(pcrs.values),
+                Ok(TpmOutput::Pcrs(pcrs)) => self.initial_pcrs = Some(pcrs.values),
                 Ok(_) => {}
                 Err(error) => self.on_tpm_lost(now, &error),
             }
-        } else if self.entropy == id {
-            if let Ok(Answer::Random(bytes)) = result {
-                self.fresh = bytes[..].try_into().ok();
+        } else if self.entropy_job == id {
+            if let Ok(TpmOutput::Random(bytes)) = result {
+                self.random_bytes = bytes[..].try_into().ok();
             }
-        } else if self.keeping == id {
-            self.kept = Kept::of(&result);
+        } else if self.nv_job == id {
+            self.nv_record = NvRecordState::of(&result);
         } else if let Some(id) = id {
             self.on_request_done(id, result);
         }
@@ -426,27 +431,27 @@ impl MeasuredBoot {
         if let Some((job, _)) = self.waiting.front_mut() {
             *job = None;
         }
-        self.log_what_is_done(now);
+        self.log_extended(now);
     }
 
     /// The TPM has failed: the PCRs are emulated until it recovers.
     pub fn on_tpm_lost(&mut self, now: Instant, error: &TpmError) {
-        if matches!(self.root, Root::Software(_)) {
+        if matches!(self.root, RootOfTrust::Software(_)) {
             return;
         }
         self.recovery = error.is_transient().then(|| self.back_off(now));
         let reason = Text::format(format_args!("the TPM failed: {error}"));
         match self.root {
-            Root::Sought => self.begin(now, Root::Software(reason.clone())),
-            _ => self.root = Root::Software(reason.clone()),
+            RootOfTrust::Unknown => self.begin(now, RootOfTrust::Software(reason.clone())),
+            _ => self.root = RootOfTrust::Software(reason.clone()),
         }
         self.is_lost = true;
-        self.news = Some(reason);
+        self.warning = Some(reason);
         // Later extends must not overtake a failed one: the TPM has to hold a prefix of the log.
         for job in self.waiting.iter_mut().filter_map(|(job, _)| job.take()) {
             self.client.cancel(job);
         }
-        self.log_what_is_done(now);
+        self.log_extended(now);
     }
 
     fn back_off(&mut self, now: Instant) -> Recovery {
@@ -465,19 +470,19 @@ impl MeasuredBoot {
     fn maybe_retry(&mut self, now: Instant) {
         if self.retry_at().is_some_and(|at| at <= now) {
             self.client.restart(now);
-            let job = self.client.request(Job::ReadPcrs);
+            let job = self.client.request(TpmJob::ReadPcrs);
             self.recovery = Some(job.map_or_else(|_| self.back_off(now), Recovery::Reading));
         }
     }
 
     /// Extends the next event that the TPM lacks, or completes the recovery.
-    fn on_recovery_step(&mut self, now: Instant, result: Result<Answer, TpmError>) {
+    fn on_recovery_step(&mut self, now: Instant, result: Result<TpmOutput, TpmError>) {
         let extended = match (result, self.recovery) {
             (Err(error), _) => {
                 self.recovery = error.is_transient().then(|| self.back_off(now));
                 return;
             }
-            (Ok(Answer::Pcrs(pcrs)), _) => self.log.matching_prefix(&pcrs.values),
+            (Ok(TpmOutput::Pcrs(pcrs)), _) => self.log.matching_prefix(&pcrs.values),
             (Ok(_), Some(Recovery::Extending(_, index))) => Some(index + 1),
             (Ok(_), _) => None,
         };
@@ -493,10 +498,10 @@ impl MeasuredBoot {
             return;
         }
         if extended.is_none() {
-            self.doubt = Some(MORE_THAN_LOGGED);
+            self.unattested_reason = Some(UNLOGGED_EVENTS);
         }
-        (self.root, self.recovery, self.is_lost) = (Root::Tpm, None, false);
-        self.look_at_kept();
+        (self.root, self.recovery, self.is_lost) = (RootOfTrust::Tpm, None, false);
+        self.load_nv_record();
     }
 
     /// Whether the TPM has failed and is being retried.
@@ -506,23 +511,23 @@ impl MeasuredBoot {
 
     /// Can commands be accepted? With a TPM only after everything is measured; otherwise the
     /// quote would cover changes that commands made before.
-    pub fn is_open(&self) -> bool {
-        self.is_settled() || matches!(self.root, Root::Software(_))
+    pub fn accepts_commands(&self) -> bool {
+        self.is_complete() || matches!(self.root, RootOfTrust::Software(_))
     }
 
     /// Is the measured boot complete?
-    pub fn is_settled(&self) -> bool {
-        self.stage == Stage::Settled
+    pub fn is_complete(&self) -> bool {
+        self.stage == Stage::Complete
     }
 
     /// Does the TPM cover the whole boot?
     pub fn is_attested(&self) -> bool {
-        self.is_settled() && self.root == Root::Tpm && self.doubt.is_none()
+        self.is_complete() && self.root == RootOfTrust::Tpm && self.unattested_reason.is_none()
     }
 
     /// Why not, if there is a TPM.
-    pub const fn doubt(&self) -> Option<&'static str> {
-        self.doubt
+    pub const fn unattested_reason(&self) -> Option<&'static str> {
+        self.unattested_reason
     }
 
     /// Has the TPM failed?
@@ -541,39 +546,39 @@ impl MeasuredBoot {
     }
 
     /// Is this the policy in force, as of the last step?
-    pub fn is_in_force(&self, digest: &Digest) -> bool {
-        self.in_force.is_some_and(|(_, own)| own == *digest)
+    pub fn is_active_policy(&self, digest: &Digest) -> bool {
+        self.active_policy.is_some_and(|(_, own)| own == *digest)
     }
 
     /// Takes the random bytes from the TPM.
-    pub fn take_fresh(&mut self) -> Option<[u8; FRESH_BYTES]> {
-        self.fresh.take()
+    pub fn take_entropy(&mut self) -> Option<[u8; ENTROPY_BYTES]> {
+        self.random_bytes.take()
     }
 
     /// Takes the latest problem of the TPM, for the log.
-    pub fn take_news(&mut self) -> Option<Reason> {
-        self.news.take()
+    pub fn take_warning(&mut self) -> Option<Reason> {
+        self.warning.take()
     }
 
     pub const fn log(&self) -> &EventLog {
         &self.log
     }
 
-    pub const fn root(&self) -> &Root {
+    pub const fn root(&self) -> &RootOfTrust {
         &self.root
     }
 
     /// The policy record in the TPM.
-    pub const fn kept(&self) -> &Kept {
-        &self.kept
+    pub const fn nv_record(&self) -> &NvRecordState {
+        &self.nv_record
     }
 
-    pub fn tpm(&self) -> ClientView {
+    pub fn tpm(&self) -> TpmClientView {
         self.client.view()
     }
 
-    pub fn phases(&self) -> impl Iterator<Item = (Phase, Option<Instant>)> {
-        Phase::ALL
+    pub fn phases(&self) -> impl Iterator<Item = (MeasuredPhase, Option<Instant>)> {
+        MeasuredPhase::ALL
             .into_iter()
             .map(|phase| (phase, self.phases.ended(phase)))
     }

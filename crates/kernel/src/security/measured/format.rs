@@ -6,7 +6,7 @@
 //! trusted.
 
 use rayos_base::fixed::Vec;
-use rayos_base::hash::{Algorithm, DIGEST_BYTES_MAX};
+use rayos_base::hash::{DIGEST_BYTES_MAX, HashAlgorithm};
 
 /// Not extended into a PCR: information about the log itself.
 pub const EV_NO_ACTION: u32 = 3;
@@ -57,13 +57,13 @@ const DATA_BYTES_MAX: u32 = 64 * 1024;
 
 /// The banks of a log in order, as pairs of algorithm and digest size.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Banks(Vec<(u16, u16), BANKS_MAX>);
+pub struct LogBanks(Vec<(u16, u16), BANKS_MAX>);
 
 /// Why a log is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LogError {
+pub enum EventLogError {
     /// It is truncated.
-    Short,
+    Truncated,
     /// It does not start with a crypto-agile header.
     NotCryptoAgile,
     TooManyBanks,
@@ -74,10 +74,10 @@ pub enum LogError {
     DataTooLong,
 }
 
-impl LogError {
+impl EventLogError {
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::Short => "the log ends in the middle of an event",
+            Self::Truncated => "the log ends in the middle of an event",
             Self::NotCryptoAgile => "the log does not start with Spec ID Event03",
             Self::TooManyBanks => "the log has more than BANKS_MAX banks",
             Self::WrongBanks => "the log lists no bank, or a bank with a wrong digest size",
@@ -89,7 +89,7 @@ impl LogError {
 
 /// A parsed event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Event<'a> {
+pub struct TcgEvent<'a> {
     /// The whole encoded event.
     pub raw: &'a [u8],
     pub pcr: u32,
@@ -101,14 +101,14 @@ pub struct Event<'a> {
 
 /// Iterates over the events; stops at the end or at the first error.
 #[derive(Clone)]
-pub struct Events<'a> {
-    banks: Banks,
+pub struct TcgEvents<'a> {
+    banks: LogBanks,
     rest: &'a [u8],
     is_broken: bool,
 }
 
-impl Banks {
-    pub fn of(algorithms: &[Algorithm]) -> Self {
+impl LogBanks {
+    pub fn of(algorithms: &[HashAlgorithm]) -> Self {
         let mut banks = Self::default();
         for algorithm in algorithms {
             let bank = (algorithm.id(), algorithm.digest_bytes() as u16);
@@ -127,8 +127,10 @@ impl Banks {
     }
 
     /// The algorithms that this kernel supports.
-    pub fn known(&self) -> impl Iterator<Item = Algorithm> {
-        self.0.iter().filter_map(|(id, _)| Algorithm::of_id(*id))
+    pub fn known(&self) -> impl Iterator<Item = HashAlgorithm> {
+        self.0
+            .iter()
+            .filter_map(|(id, _)| HashAlgorithm::from_id(*id))
     }
 
     /// Does this kernel support all of them?
@@ -142,9 +144,9 @@ impl Banks {
     }
 }
 
-impl<'a> Event<'a> {
+impl<'a> TcgEvent<'a> {
     /// The digest for an algorithm.
-    pub fn digest(&self, banks: &Banks, algorithm: Algorithm) -> Option<&'a [u8]> {
+    pub fn digest(&self, banks: &LogBanks, algorithm: HashAlgorithm) -> Option<&'a [u8]> {
         let mut rest = self.digests;
         while !rest.is_empty() {
             let id = take_u16(&mut rest).ok()?;
@@ -165,44 +167,44 @@ impl<'a> Event<'a> {
 }
 
 /// Parses the header of a log.
-pub fn read(bytes: &[u8]) -> Result<Events<'_>, LogError> {
+pub fn read(bytes: &[u8]) -> Result<TcgEvents<'_>, EventLogError> {
     let mut rest = bytes;
     let mut legacy = take(&mut rest, LEGACY_HEADER_BYTES)?;
     let (pcr, kind) = (take_u32(&mut legacy)?, take_u32(&mut legacy)?);
     take(&mut legacy, 20)?;
     let length = take_u32(&mut legacy)?;
     if pcr != 0 || kind != EV_NO_ACTION {
-        return Err(LogError::NotCryptoAgile);
+        return Err(EventLogError::NotCryptoAgile);
     }
     let mut header = take_data(&mut rest, length)?;
     if take(&mut header, SPEC_ID.len())? != SPEC_ID {
-        return Err(LogError::NotCryptoAgile);
+        return Err(EventLogError::NotCryptoAgile);
     }
     take(&mut header, SPEC_VERSION.len())?;
-    Ok(Events::of(read_banks(&mut header)?, rest))
+    Ok(TcgEvents::of(read_banks(&mut header)?, rest))
 }
 
-fn read_banks(header: &mut &[u8]) -> Result<Banks, LogError> {
-    let mut banks = Banks::default();
+fn read_banks(header: &mut &[u8]) -> Result<LogBanks, EventLogError> {
+    let mut banks = LogBanks::default();
     for _ in 0..take_u32(header)?.min(BANKS_MAX as u32 + 1) {
         let (id, size) = (take_u16(header)?, take_u16(header)?);
-        let algorithm = Algorithm::of_id(id);
+        let algorithm = HashAlgorithm::from_id(id);
         let is_right = algorithm.is_none_or(|known| known.digest_bytes() == usize::from(size));
         if !is_right || usize::from(size) > DIGEST_BYTES_MAX {
-            return Err(LogError::WrongBanks);
+            return Err(EventLogError::WrongBanks);
         }
-        let kept = banks.0.push((id, size));
-        kept.map_err(|_| LogError::TooManyBanks)?;
+        let pushed = banks.0.push((id, size));
+        pushed.map_err(|_| EventLogError::TooManyBanks)?;
     }
     match banks.is_empty() {
-        true => Err(LogError::WrongBanks),
+        true => Err(EventLogError::WrongBanks),
         false => Ok(banks),
     }
 }
 
-impl<'a> Events<'a> {
+impl<'a> TcgEvents<'a> {
     /// For a part of a log without its header; the banks are already known.
-    pub const fn of(banks: Banks, bytes: &'a [u8]) -> Self {
+    pub const fn of(banks: LogBanks, bytes: &'a [u8]) -> Self {
         Self {
             banks,
             rest: bytes,
@@ -210,7 +212,7 @@ impl<'a> Events<'a> {
         }
     }
 
-    pub const fn banks(&self) -> &Banks {
+    pub const fn banks(&self) -> &LogBanks {
         &self.banks
     }
 
@@ -219,24 +221,24 @@ impl<'a> Events<'a> {
         self.rest
     }
 
-    fn read_one(&mut self) -> Result<Event<'a>, LogError> {
+    fn read_one(&mut self) -> Result<TcgEvent<'a>, EventLogError> {
         let whole = self.rest;
         let rest = &mut self.rest;
         let (pcr, kind) = (take_u32(rest)?, take_u32(rest)?);
         let count = take_u32(rest)?;
         if count as usize != self.banks.0.len() {
-            return Err(LogError::WrongDigests);
+            return Err(EventLogError::WrongDigests);
         }
         let begin = *rest;
         for _ in 0..count {
             let id = take_u16(rest)?;
-            let size = self.banks.size_of(id).ok_or(LogError::WrongDigests)?;
+            let size = self.banks.size_of(id).ok_or(EventLogError::WrongDigests)?;
             take(rest, size)?;
         }
         let digests = &begin[..begin.len() - rest.len()];
         let length = take_u32(rest)?;
         let data = take_data(rest, length)?;
-        Ok(Event {
+        Ok(TcgEvent {
             raw: &whole[..whole.len() - rest.len()],
             pcr,
             kind,
@@ -246,8 +248,8 @@ impl<'a> Events<'a> {
     }
 }
 
-impl<'a> Iterator for Events<'a> {
-    type Item = Result<Event<'a>, LogError>;
+impl<'a> Iterator for TcgEvents<'a> {
+    type Item = Result<TcgEvent<'a>, EventLogError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.is_broken || self.rest.is_empty() {
@@ -260,7 +262,7 @@ impl<'a> Iterator for Events<'a> {
 }
 
 /// Writes the header of a log with these banks.
-pub fn emit_beginning(banks: &[Algorithm], put: &mut dyn FnMut(&[u8])) {
+pub fn emit_header(banks: &[HashAlgorithm], put: &mut dyn FnMut(&[u8])) {
     let data_bytes = SPEC_ID.len() + SPEC_VERSION.len() + 4 + 4 * banks.len() + 1;
     put(&0u32.to_le_bytes());
     put(&EV_NO_ACTION.to_le_bytes());
@@ -278,7 +280,7 @@ pub fn emit_beginning(banks: &[Algorithm], put: &mut dyn FnMut(&[u8])) {
 }
 
 /// Writes an event; its digest in each bank is the hash of its data.
-pub fn emit(pcr: u8, kind: u32, data: &[u8], banks: &Banks, put: &mut dyn FnMut(&[u8])) {
+pub fn emit(pcr: u8, kind: u32, data: &[u8], banks: &LogBanks, put: &mut dyn FnMut(&[u8])) {
     put(&u32::from(pcr).to_le_bytes());
     put(&kind.to_le_bytes());
     put(&(banks.len() as u32).to_le_bytes());
@@ -290,25 +292,31 @@ pub fn emit(pcr: u8, kind: u32, data: &[u8], banks: &Banks, put: &mut dyn FnMut(
     put(data);
 }
 
-fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8], LogError> {
-    let (taken, others) = rest.split_at_checked(count).ok_or(LogError::Short)?;
+fn take<'a>(rest: &mut &'a [u8], count: usize) -> Result<&'a [u8], EventLogError> {
+    let (taken, others) = rest
+        .split_at_checked(count)
+        .ok_or(EventLogError::Truncated)?;
     *rest = others;
     Ok(taken)
 }
 
-fn take_data<'a>(rest: &mut &'a [u8], length: u32) -> Result<&'a [u8], LogError> {
+fn take_data<'a>(rest: &mut &'a [u8], length: u32) -> Result<&'a [u8], EventLogError> {
     match length > DATA_BYTES_MAX {
-        true => Err(LogError::DataTooLong),
+        true => Err(EventLogError::DataTooLong),
         false => take(rest, length as usize),
     }
 }
 
-fn take_u16(rest: &mut &[u8]) -> Result<u16, LogError> {
+fn take_u16(rest: &mut &[u8]) -> Result<u16, EventLogError> {
     let bytes = take(rest, 2)?.try_into();
-    bytes.map(u16::from_le_bytes).map_err(|_| LogError::Short)
+    bytes
+        .map(u16::from_le_bytes)
+        .map_err(|_| EventLogError::Truncated)
 }
 
-fn take_u32(rest: &mut &[u8]) -> Result<u32, LogError> {
+fn take_u32(rest: &mut &[u8]) -> Result<u32, EventLogError> {
     let bytes = take(rest, 4)?.try_into();
-    bytes.map(u32::from_le_bytes).map_err(|_| LogError::Short)
+    bytes
+        .map(u32::from_le_bytes)
+        .map_err(|_| EventLogError::Truncated)
 }

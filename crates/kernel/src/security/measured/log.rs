@@ -5,35 +5,35 @@
 //! Invariants: an event is logged completely or not at all; a separate hash of each event
 //! reveals which one was changed later.
 
-use super::bank::Bank;
-use super::format::{self, Banks, Events, LogError};
+use super::bank::PcrBank;
+use super::format::{self, EventLogError, LogBanks, TcgEvents};
 use super::measurement::{MeasureError, pcr};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
-use rayos_base::hash::Algorithm;
+use rayos_base::hash::HashAlgorithm;
 use rayos_base::heap::TryGrow;
 use rayos_base::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX, PCRS_SHOWN};
 use rayos_base::metric::Usage;
 
-const HEAP_OVER_LOG: usize = 16;
+const HEAP_SHARE_DIVISOR: usize = 16;
 
 pub struct EventLog {
     bytes: Vec<u8>,
     bytes_max: usize,
     anchor_bytes: usize,
-    banks: Banks,
+    banks: LogBanks,
     /// A hash of each event, as it was logged.
-    kept: Vec<Digest>,
+    event_hashes: Vec<Digest>,
     firmware_events: usize,
     /// The PCRs that result from replaying the log.
-    expected: Bank,
+    expected: PcrBank,
     refused: u64,
 }
 
 /// Why the firmware's log cannot be adopted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AdoptError {
-    Damaged(LogError),
+    Damaged(EventLogError),
     TooLong,
     /// It has a bank that this kernel cannot compute.
     UnknownBank,
@@ -57,28 +57,28 @@ impl EventLog {
     pub fn new(heap_bytes: usize) -> Self {
         let mut log = Self {
             bytes: Vec::new(),
-            bytes_max: (heap_bytes / HEAP_OVER_LOG)
+            bytes_max: (heap_bytes / HEAP_SHARE_DIVISOR)
                 .clamp(2 * FIRMWARE_LOG_BYTES_MAX, EVENT_LOG_BYTES_MAX),
             anchor_bytes: 0,
-            banks: Banks::default(),
-            kept: Vec::new(),
+            banks: LogBanks::default(),
+            event_hashes: Vec::new(),
             firmware_events: 0,
-            expected: Bank::new(),
+            expected: PcrBank::new(),
             refused: 0,
         };
-        log.begin(&[Algorithm::Sha256]);
+        log.begin(&[HashAlgorithm::Sha256]);
         log
     }
 
     /// Starts an empty log with these banks.
-    pub fn begin(&mut self, banks: &[Algorithm]) {
+    pub fn begin(&mut self, banks: &[HashAlgorithm]) {
         self.bytes.clear();
-        self.kept.clear();
+        self.event_hashes.clear();
         self.firmware_events = 0;
-        self.expected = Bank::new();
-        self.banks = Banks::of(banks);
+        self.expected = PcrBank::new();
+        self.banks = LogBanks::of(banks);
         let bytes = &mut self.bytes;
-        format::emit_beginning(banks, &mut |part| bytes.extend_from_slice(part));
+        format::emit_header(banks, &mut |part| bytes.extend_from_slice(part));
     }
 
     /// Continues the firmware's log; on an error the log stays as it was.
@@ -88,7 +88,7 @@ impl EventLog {
         if !banks.are_all_known() {
             return Err(AdoptError::UnknownBank);
         }
-        if banks.known().all(|bank| bank != Algorithm::Sha256) {
+        if banks.known().all(|bank| bank != HashAlgorithm::Sha256) {
             return Err(AdoptError::NoSha256);
         }
         let mut count = 0;
@@ -102,11 +102,11 @@ impl EventLog {
         self.bytes.clear();
         self.bytes.extend_from_slice(firmware);
         self.banks = banks;
-        self.kept.clear();
-        self.expected = Bank::new();
-        for event in Events::flatten(format::read(firmware).map_err(AdoptError::Damaged)?) {
+        self.event_hashes.clear();
+        self.expected = PcrBank::new();
+        for event in TcgEvents::flatten(format::read(firmware).map_err(AdoptError::Damaged)?) {
             self.expected.replay(&event, &self.banks);
-            self.kept.push(sha256(&[event.raw]));
+            self.event_hashes.push(sha256(&[event.raw]));
         }
         self.firmware_events = count;
         Ok(count)
@@ -130,7 +130,7 @@ impl EventLog {
         let capacity = needed.next_power_of_two().min(self.bytes_max);
         let reserved = self.bytes.try_grow_exact(capacity - self.bytes.len());
         reserved
-            .and(self.kept.try_grow(count))
+            .and(self.event_hashes.try_grow(count))
             .map_err(|_| MeasureError::NoMemory)
     }
 
@@ -141,9 +141,9 @@ impl EventLog {
         format::emit(pcr, kind, data, &self.banks, &mut |part| {
             bytes.extend_from_slice(part)
         });
-        let digest = Algorithm::Sha256.hash(&[data]);
+        let digest = HashAlgorithm::Sha256.hash(&[data]);
         self.expected.extend(usize::from(pcr), digest.as_bytes());
-        self.kept.push(sha256(&[&self.bytes[begin..]]));
+        self.event_hashes.push(sha256(&[&self.bytes[begin..]]));
         if pcr == pcr::AUDIT {
             self.anchor_bytes += self.bytes.len() - begin;
         }
@@ -151,7 +151,7 @@ impl EventLog {
 
     /// Returns the number of leading events whose replay gives `pcrs`, the firmware's at least.
     pub fn matching_prefix(&self, pcrs: &[Digest; PCRS_SHOWN]) -> Option<usize> {
-        let (mut bank, mut events, mut count) = (Bank::new(), self.events(), 0);
+        let (mut bank, mut events, mut count) = (PcrBank::new(), self.events(), 0);
         while count < self.firmware_events || bank.shown::<PCRS_SHOWN>() != *pcrs {
             bank.replay(&events.next()?, &self.banks);
             count += 1;
@@ -168,31 +168,31 @@ impl EventLog {
         &mut self.bytes
     }
 
-    pub const fn banks(&self) -> &Banks {
+    pub const fn banks(&self) -> &LogBanks {
         &self.banks
     }
 
     /// The PCRs that result from replaying the log.
-    pub const fn expected(&self) -> &Bank {
+    pub const fn expected(&self) -> &PcrBank {
         &self.expected
     }
 
     /// The hash of each event, as it was logged.
-    pub fn kept(&self) -> &[Digest] {
-        &self.kept
+    pub fn event_hashes(&self) -> &[Digest] {
+        &self.event_hashes
     }
 
     /// All events, in order.
-    pub fn events(&self) -> impl Iterator<Item = format::Event<'_>> {
+    pub fn events(&self) -> impl Iterator<Item = format::TcgEvent<'_>> {
         format::read(&self.bytes).into_iter().flatten().flatten()
     }
 
     pub fn len(&self) -> usize {
-        self.kept.len()
+        self.event_hashes.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.event_hashes.is_empty()
     }
 
     pub const fn firmware_events(&self) -> usize {

@@ -3,9 +3,9 @@
 //! The texts are a contract: `cargo xtask attest` and other verifiers rebuild them.
 
 use super::format::{EV_ACTION, EV_IPL, EV_SEPARATOR};
-use super::phase::Phase;
+use super::phase::MeasuredPhase;
 use core::fmt;
-use rayos_base::boot_inputs::Measured;
+use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::fixed::Text;
 use rayos_base::subject::Subject;
@@ -31,7 +31,7 @@ pub struct Measurement {
     /// Hashed as a whole, so no part of it can be changed later.
     data: Data,
     /// The boot phase that ends when this is logged.
-    pub ends: Option<Phase>,
+    pub ends: Option<MeasuredPhase>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Measurement {
     }
 
     /// `rayos NAME sha256=DIGEST bytes=BYTES`; a verifier can rebuild it from the file.
-    pub fn of(pcr: u8, name: &str, measured: &Measured) -> Self {
+    pub fn of(pcr: u8, name: &str, measured: &SizedDigest) -> Self {
         let (digest, bytes) = (Hex(&measured.digest), measured.bytes);
         Self::new(
             pcr,
@@ -60,7 +60,7 @@ impl Measurement {
     }
 
     /// The same for something optional.
-    pub fn of_some(pcr: u8, name: &str, measured: Option<&Measured>) -> Self {
+    pub fn of_optional(pcr: u8, name: &str, measured: Option<&SizedDigest>) -> Self {
         match measured {
             Some(measured) => Self::of(pcr, name, measured),
             None => Self::new(pcr, format_args!("rayos {name} none")),
@@ -110,7 +110,7 @@ impl Measurement {
         }
     }
 
-    pub fn ending(self, phase: Phase) -> Self {
+    pub fn ending(self, phase: MeasuredPhase) -> Self {
         Self {
             ends: Some(phase),
             ..self

@@ -3,7 +3,7 @@
 use rayos_base::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Phase {
+pub enum MeasuredPhase {
     /// The firmware's log is adopted, or its absence is logged.
     Firmware,
     /// The command line, and a fingerprint of the access token.
@@ -15,7 +15,7 @@ pub enum Phase {
     Running,
 }
 
-impl Phase {
+impl MeasuredPhase {
     pub const ALL: [Self; 6] = [
         Self::Firmware,
         Self::Configuration,
@@ -39,14 +39,14 @@ impl Phase {
 
 /// When each phase ended; `None` for pending ones.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Phases([Option<Instant>; Phase::ALL.len()]);
+pub struct Phases([Option<Instant>; MeasuredPhase::ALL.len()]);
 
 impl Phases {
-    pub fn end(&mut self, phase: Phase, now: Instant) {
+    pub fn end(&mut self, phase: MeasuredPhase, now: Instant) {
         self.0[phase as usize].get_or_insert(now);
     }
 
-    pub const fn ended(&self, phase: Phase) -> Option<Instant> {
+    pub const fn ended(&self, phase: MeasuredPhase) -> Option<Instant> {
         self.0[phase as usize]
     }
 }

@@ -6,14 +6,14 @@
 use core::fmt;
 use rayos_base::digest::{DIGEST_BYTES, Digest, sha256};
 use rayos_base::limits::TPM_NV_BYTES;
-use rayos_tpm::client::{Answer, TpmError};
+use rayos_tpm::client::{TpmError, TpmOutput};
 
 const MAGIC: &[u8; 8] = b"RAYOSPOL";
 const FORMAT: u32 = 1;
-const SUM_AT: usize = TPM_NV_BYTES - DIGEST_BYTES;
+const CHECKSUM_AT: usize = TPM_NV_BYTES - DIGEST_BYTES;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Record {
+pub struct PolicyRecord {
     pub policy_version: u64,
     pub policy_digest: Digest,
     /// The head of the audit trail, and its length, at that time.
@@ -25,7 +25,7 @@ pub struct Record {
 
 /// Why the NV memory has no valid record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RecordError {
+pub enum PolicyRecordError {
     /// Nothing has been stored yet.
     Empty,
     /// Written by another system or another version of the kernel.
@@ -33,7 +33,7 @@ pub enum RecordError {
     Damaged,
 }
 
-impl RecordError {
+impl PolicyRecordError {
     pub const fn reason(self) -> &'static str {
         match self {
             Self::Empty => "nothing stored yet",
@@ -45,48 +45,48 @@ impl RecordError {
 
 /// What is known about the record in the TPM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kept {
+pub enum NvRecordState {
     /// Not read yet, or there is no TPM.
     Unknown,
-    Record(Record),
-    Bad(RecordError),
-    Unreadable(TpmError),
+    PolicyRecord(PolicyRecord),
+    Invalid(PolicyRecordError),
+    ReadFailed(TpmError),
 }
 
-impl Kept {
-    pub fn of(result: &Result<Answer, TpmError>) -> Self {
+impl NvRecordState {
+    pub fn of(result: &Result<TpmOutput, TpmError>) -> Self {
         match result {
-            Ok(Answer::NvLoaded(bytes)) => match bytes[..].try_into().map(Record::parse) {
-                Ok(Ok(record)) => Self::Record(record),
-                Ok(Err(error)) => Self::Bad(error),
-                Err(_) => Self::Bad(RecordError::Foreign),
+            Ok(TpmOutput::NvLoaded(bytes)) => match bytes[..].try_into().map(PolicyRecord::parse) {
+                Ok(Ok(record)) => Self::PolicyRecord(record),
+                Ok(Err(error)) => Self::Invalid(error),
+                Err(_) => Self::Invalid(PolicyRecordError::Foreign),
             },
             Ok(_) => Self::Unknown,
-            Err(TpmError::NotStored { .. }) => Self::Bad(RecordError::Empty),
-            Err(error) => Self::Unreadable(*error),
+            Err(TpmError::NotStored { .. }) => Self::Invalid(PolicyRecordError::Empty),
+            Err(error) => Self::ReadFailed(*error),
         }
     }
 
-    pub const fn record(&self) -> Option<&Record> {
+    pub const fn record(&self) -> Option<&PolicyRecord> {
         match self {
-            Self::Record(record) => Some(record),
+            Self::PolicyRecord(record) => Some(record),
             _ => None,
         }
     }
 }
 
-impl fmt::Display for Kept {
+impl fmt::Display for NvRecordState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unknown => f.write_str("unknown"),
-            Self::Record(_) => f.write_str("stored"),
-            Self::Bad(error) => f.write_str(error.reason()),
-            Self::Unreadable(error) => write!(f, "{error}"),
+            Self::PolicyRecord(_) => f.write_str("stored"),
+            Self::Invalid(error) => f.write_str(error.reason()),
+            Self::ReadFailed(error) => write!(f, "{error}"),
         }
     }
 }
 
-impl Record {
+impl PolicyRecord {
     pub fn emit(&self) -> [u8; TPM_NV_BYTES] {
         let mut bytes = [0; TPM_NV_BYTES];
         let mut at = 0;
@@ -101,27 +101,27 @@ impl Record {
         put(&self.audit_head);
         put(&self.audit_entries.to_le_bytes());
         put(&self.stored.to_le_bytes());
-        let sum = sha256(&[&bytes[..SUM_AT]]);
-        bytes[SUM_AT..].copy_from_slice(&sum);
+        let sum = sha256(&[&bytes[..CHECKSUM_AT]]);
+        bytes[CHECKSUM_AT..].copy_from_slice(&sum);
         bytes
     }
 
-    pub fn parse(bytes: &[u8; TPM_NV_BYTES]) -> Result<Self, RecordError> {
+    pub fn parse(bytes: &[u8; TPM_NV_BYTES]) -> Result<Self, PolicyRecordError> {
         if bytes.iter().all(|byte| *byte == 0) || bytes.iter().all(|byte| *byte == 0xff) {
-            return Err(RecordError::Empty);
+            return Err(PolicyRecordError::Empty);
         }
-        let (head, sum) = bytes.split_at(SUM_AT);
+        let (head, sum) = bytes.split_at(CHECKSUM_AT);
         let Some((magic, mut rest)) = head.split_at_checked(MAGIC.len()) else {
-            return Err(RecordError::Foreign);
+            return Err(PolicyRecordError::Foreign);
         };
         let format = take(&mut rest).map(u32::from_le_bytes);
         if magic != MAGIC || format != Some(FORMAT) {
-            return Err(RecordError::Foreign);
+            return Err(PolicyRecordError::Foreign);
         }
         if sha256(&[head]) != sum {
-            return Err(RecordError::Damaged);
+            return Err(PolicyRecordError::Damaged);
         }
-        Self::read(&mut rest).ok_or(RecordError::Foreign)
+        Self::read(&mut rest).ok_or(PolicyRecordError::Foreign)
     }
 
     fn read(rest: &mut &[u8]) -> Option<Self> {
@@ -145,7 +145,7 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 mod tests {
     use super::*;
 
-    const RECORD: Record = Record {
+    const RECORD: PolicyRecord = PolicyRecord {
         policy_version: 7,
         policy_digest: [1; DIGEST_BYTES],
         audit_head: [2; DIGEST_BYTES],
@@ -154,21 +154,24 @@ mod tests {
     };
 
     #[test]
-    fn a_record_comes_back_and_a_changed_bit_is_found() {
+    fn a_record_round_trips_and_a_flipped_bit_is_detected() {
         let bytes = RECORD.emit();
-        assert_eq!(Record::parse(&bytes), Ok(RECORD));
+        assert_eq!(PolicyRecord::parse(&bytes), Ok(RECORD));
         for at in 0..bytes.len() {
             let mut changed = bytes;
             changed[at] ^= 0x10;
-            assert!(Record::parse(&changed).is_err(), "byte {at}");
+            assert!(PolicyRecord::parse(&changed).is_err(), "byte {at}");
         }
     }
 
     #[test]
-    fn what_nobody_stored_is_no_damage() {
+    fn blank_nv_memory_is_empty_not_damaged() {
         for empty in [[0; TPM_NV_BYTES], [0xff; TPM_NV_BYTES]] {
-            assert_eq!(Record::parse(&empty), Err(RecordError::Empty));
+            assert_eq!(PolicyRecord::parse(&empty), Err(PolicyRecordError::Empty));
         }
-        assert_eq!(Record::parse(&[7; TPM_NV_BYTES]), Err(RecordError::Foreign));
+        assert_eq!(
+            PolicyRecord::parse(&[7; TPM_NV_BYTES]),
+            Err(PolicyRecordError::Foreign)
+        );
     }
 }

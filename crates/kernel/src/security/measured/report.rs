@@ -1,13 +1,13 @@
 //! Reports of the measured boot and of TPM requests.
 
-use super::boot::{MeasuredBoot, NOT_MEASURED, Root};
-use super::record::{Kept, Record};
-use super::request::{NV_INDEX, Request, TpmRequest};
-use super::verify::{Misfit, verify};
+use super::boot::{MeasuredBoot, NOT_MEASURED, RootOfTrust};
+use super::record::{NvRecordState, PolicyRecord};
+use super::request::{NV_INDEX, TpmExchange, TpmRequest};
+use super::verify::{EventLogMismatch, verify};
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::limits::PCRS_SHOWN;
 use rayos_base::report::Report;
-use rayos_tpm::client::{Answer, QuoteReport};
+use rayos_tpm::client::{QuoteReport, TpmOutput};
 
 /// The purpose of a PCR.
 pub const fn purpose(pcr: usize) -> &'static str {
@@ -35,48 +35,53 @@ impl MeasuredBoot {
     /// Where the PCRs are kept, as all reports call it.
     pub const fn root_name(&self) -> &'static str {
         match self.root() {
-            Root::Sought => "unknown",
-            Root::Tpm => "tpm",
-            Root::Software(_) => "software (not attested)",
+            RootOfTrust::Unknown => "unknown",
+            RootOfTrust::Tpm => "tpm",
+            RootOfTrust::Software(_) => "software (not attested)",
         }
     }
 
     /// The attestation state of the machine.
     pub fn state_name(&self) -> &'static str {
         match self.root() {
-            Root::Software(_) => "software (not attested)",
-            Root::Sought => "measuring",
-            Root::Tpm if !self.is_settled() => "measuring",
-            Root::Tpm if self.is_attested() => "attested",
-            Root::Tpm => self.doubt().unwrap_or(NOT_MEASURED),
+            RootOfTrust::Software(_) => "software (not attested)",
+            RootOfTrust::Unknown => "measuring",
+            RootOfTrust::Tpm if !self.is_complete() => "measuring",
+            RootOfTrust::Tpm if self.is_attested() => "attested",
+            RootOfTrust::Tpm => self.unattested_reason().unwrap_or(NOT_MEASURED),
         }
     }
 
-    pub(super) fn report_answer(&self, request: &Request, answer: &Answer, report: &mut Report) {
-        match answer {
-            Answer::Pcrs(pcrs) => self.report_pcrs(request, &pcrs.values, report),
-            Answer::Quote(quote) => self.report_quote(request, quote, report),
-            Answer::NvStored { is_new } => {
+    pub(super) fn report_response(
+        &self,
+        request: &TpmExchange,
+        response: &TpmOutput,
+        report: &mut Report,
+    ) {
+        match response {
+            TpmOutput::Pcrs(pcrs) => self.report_pcrs(request, &pcrs.values, report),
+            TpmOutput::Quote(quote) => self.report_quote(request, quote, report),
+            TpmOutput::NvStored { is_new } => {
                 report
                     .fields("stored")
                     .value("index", format_args!("{NV_INDEX:#010x}"))
                     .value("is_new", *is_new);
             }
-            Answer::NvLoaded(_) => match self.kept() {
-                Kept::Record(record) => self.report_record(record, report),
-                kept => report.fail(format_args!("{kept}")),
+            TpmOutput::NvLoaded(_) => match self.nv_record() {
+                NvRecordState::PolicyRecord(record) => self.report_record(record, report),
+                state => report.fail(format_args!("{state}")),
             },
-            Answer::Extended | Answer::Random(_) | Answer::NvRemoved => {}
+            TpmOutput::Extended | TpmOutput::Random(_) | TpmOutput::NvRemoved => {}
         }
     }
 
     pub(super) fn report_pcrs(
         &self,
-        request: &Request,
+        request: &TpmExchange,
         pcrs: &[Digest; PCRS_SHOWN],
         report: &mut Report,
     ) {
-        if request.wanted == TpmRequest::Verify {
+        if request.kind == TpmRequest::Verify {
             return self.report_verified(pcrs, report);
         }
         report
@@ -97,13 +102,13 @@ impl MeasuredBoot {
                     .count("firmware_events", self.log().firmware_events() as u64)
                     .count("refused", self.log().refused());
             }
-            Err(misfit) => self.report_misfit(&misfit, report),
+            Err(mismatch) => self.report_mismatch(&mismatch, report),
         }
     }
 
-    fn report_misfit(&self, misfit: &Misfit, report: &mut Report) {
-        let reason = misfit.reason();
-        match (misfit.event(), misfit.pcr()) {
+    fn report_mismatch(&self, mismatch: &EventLogMismatch, report: &mut Report) {
+        let reason = mismatch.reason();
+        match (mismatch.event(), mismatch.pcr()) {
             (Some(index), pcr) => {
                 let event = self.log().events().nth(index);
                 let text = event.and_then(|event| event.text()).unwrap_or("no text");
@@ -121,7 +126,7 @@ impl MeasuredBoot {
         }
     }
 
-    fn report_quote(&self, request: &Request, quote: &QuoteReport, report: &mut Report) {
+    fn report_quote(&self, request: &TpmExchange, quote: &QuoteReport, report: &mut Report) {
         let facts = self.tpm().facts;
         let interface = facts.map_or("unknown", |facts| facts.interface);
         report
@@ -139,13 +144,13 @@ impl MeasuredBoot {
         add_pcrs(&quote.pcrs.values, report);
     }
 
-    fn report_record(&self, record: &Record, report: &mut Report) {
+    fn report_record(&self, record: &PolicyRecord, report: &mut Report) {
         report
             .fields("stored")
             .count("times", record.stored)
             .count("policy_version", record.policy_version)
             .value("policy", format_args!("{}", Hex(&record.policy_digest)))
-            .value("is_in_force", self.is_in_force(&record.policy_digest))
+            .value("is_in_force", self.is_active_policy(&record.policy_digest))
             .value("audit_head", format_args!("{}", Hex(&record.audit_head)))
             .count("audit_entries", record.audit_entries);
     }

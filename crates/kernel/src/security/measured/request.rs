@@ -2,16 +2,16 @@
 //!
 //! Limits: `TPM_REQUESTS_MAX` at the same time.
 
-use super::boot::{MeasuredBoot, Root};
-use super::record::{Kept, Record};
+use super::boot::{MeasuredBoot, RootOfTrust};
+use super::record::{NvRecordState, PolicyRecord};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{TPM_NV_BYTES, TPM_REQUESTS_MAX};
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_base::token::Secret;
-use rayos_tpm::client::{Answer, Job, JobId, Nonce, TpmError};
+use rayos_tpm::client::{Nonce, TpmError, TpmJob, TpmJobId, TpmOutput};
 
 /// A quote can take long: TPMs are slow, and other requests may be ahead of it.
 pub const LIMIT: Duration = Duration::from_secs(60);
@@ -46,10 +46,10 @@ pub enum KeySlot {
 pub type SecretKey = [u8; 32];
 
 /// A request that is running, and then its answer.
-pub struct Request {
+pub struct TpmExchange {
     /// `None` once it was answered.
-    reply: Option<Reply<Self>>,
-    pub(super) wanted: TpmRequest,
+    reply: Option<Sender<Self>>,
+    pub(super) kind: TpmRequest,
     state: RequestState,
     /// The length of the log when the TPM answered.
     pub(super) log_events: usize,
@@ -58,16 +58,16 @@ pub struct Request {
 
 enum RequestState {
     /// Waits until the boot is measured.
-    Waits,
-    Runs(JobId),
-    Done(Result<Answer, TpmError>),
+    Waiting,
+    Running(TpmJobId),
+    Done(Result<TpmOutput, TpmError>),
     /// Answered from the emulated PCRs.
     Software,
 }
 
-impl Request {
+impl TpmExchange {
     /// What the TPM said; `None` if there is none.
-    pub const fn outcome(&self) -> Option<&Result<Answer, TpmError>> {
+    pub const fn outcome(&self) -> Option<&Result<TpmOutput, TpmError>> {
         match &self.state {
             RequestState::Done(result) => Some(result),
             _ => None,
@@ -76,7 +76,7 @@ impl Request {
 
     /// The answer to `LoadKey`.
     pub fn key(&self) -> Option<SecretKey> {
-        let Some(Ok(Answer::NvLoaded(data))) = self.outcome() else {
+        let Some(Ok(TpmOutput::NvLoaded(data))) = self.outcome() else {
             return None;
         };
         let key = data.strip_prefix(KEY_MAGIC)?.first_chunk();
@@ -86,7 +86,7 @@ impl Request {
 
 #[derive(Default)]
 pub(super) struct Requests {
-    all: Vec<Request, TPM_REQUESTS_MAX>,
+    all: Vec<TpmExchange, TPM_REQUESTS_MAX>,
     refused: u64,
 }
 
@@ -95,7 +95,7 @@ impl Requests {
         usage!(TPM_REQUESTS_MAX, used: self.all.len(), refused: self.refused)
     }
 
-    fn answer(&mut self, index: usize, state: RequestState) {
+    fn complete(&mut self, index: usize, state: RequestState) {
         if let Some(mut request) = self.all.remove(index)
             && let Some(reply) = request.reply.take()
         {
@@ -112,122 +112,123 @@ impl MeasuredBoot {
     /// Starts a request. `in_force` is the record that would be stored.
     pub fn start(
         &mut self,
-        reply: Reply<Request>,
-        wanted: TpmRequest,
-        in_force: &Record,
+        reply: Sender<TpmExchange>,
+        kind: TpmRequest,
+        current: &PolicyRecord,
         owner: Option<&Secret>,
     ) -> Result<(), &'static str> {
         self.requests.all.retain(|request| {
             let reply = request.reply.as_ref();
-            reply.is_some_and(|reply| !reply.is_abandoned())
+            reply.is_some_and(|reply| !reply.is_closed())
         });
         if self.requests.all.is_full() {
             self.requests.refused += 1;
             return Err(Self::FULL);
         }
-        let state = match (self.root(), &wanted) {
-            (Root::Tpm, _) => {
-                let job = self.job_of(&wanted, in_force, owner);
+        let state = match (self.root(), &kind) {
+            (RootOfTrust::Tpm, _) => {
+                let job = self.job_of(&kind, current, owner);
                 let job = self.client.request(job).map_err(|_| Self::FULL)?;
-                RequestState::Runs(job)
+                RequestState::Running(job)
             }
-            (Root::Sought | Root::Software(_), TpmRequest::Pcrs | TpmRequest::Verify) => {
-                RequestState::Waits
-            }
-            (Root::Sought | Root::Software(_), _) => return Err(Self::NO_TPM),
+            (
+                RootOfTrust::Unknown | RootOfTrust::Software(_),
+                TpmRequest::Pcrs | TpmRequest::Verify,
+            ) => RequestState::Waiting,
+            (RootOfTrust::Unknown | RootOfTrust::Software(_), _) => return Err(Self::NO_TPM),
         };
-        let request = Request {
+        let request = TpmExchange {
             reply: Some(reply),
-            wanted,
+            kind,
             state,
             log_events: self.log().len(),
             log_bytes: self.log().bytes().len(),
         };
         // Its room was looked at above.
         let _ = self.requests.all.push(request);
-        self.answer_from_memory();
+        self.complete_emulated();
         Ok(())
     }
 
     /// Emulated PCRs can be reported once the boot is measured.
-    pub(super) fn answer_from_memory(&mut self) {
-        if !self.is_settled() {
+    pub(super) fn complete_emulated(&mut self) {
+        if !self.is_complete() {
             return;
         }
-        let waits = |request: &Request| matches!(request.state, RequestState::Waits);
-        while let Some(index) = self.requests.all.iter().position(waits) {
-            self.requests.answer(index, RequestState::Software);
+        let is_waiting = |request: &TpmExchange| matches!(request.state, RequestState::Waiting);
+        while let Some(index) = self.requests.all.iter().position(is_waiting) {
+            self.requests.complete(index, RequestState::Software);
         }
     }
 
-    fn job_of(&self, wanted: &TpmRequest, in_force: &Record, owner: Option<&Secret>) -> Job {
-        match wanted {
-            TpmRequest::Pcrs | TpmRequest::Verify => Job::ReadPcrs,
-            TpmRequest::Quote(nonce) => Job::Quote {
+    fn job_of(&self, kind: &TpmRequest, current: &PolicyRecord, owner: Option<&Secret>) -> TpmJob {
+        match kind {
+            TpmRequest::Pcrs | TpmRequest::Verify => TpmJob::ReadPcrs,
+            TpmRequest::Quote(nonce) => TpmJob::Quote {
                 nonce: nonce.clone(),
             },
             TpmRequest::Store => {
-                let before = self.kept().record().map_or(0, |record| record.stored);
-                let record = Record {
+                let before = self.nv_record().record().map_or(0, |record| record.stored);
+                let record = PolicyRecord {
                     // The old value comes from the TPM, so it may be anything.
                     stored: before.saturating_add(1),
-                    ..*in_force
+                    ..*current
                 };
-                Job::NvStore {
+                TpmJob::NvStore {
                     index: NV_INDEX,
                     owner: owner.cloned(),
                     data: record.emit(),
                 }
             }
-            TpmRequest::Load => Job::NvLoad { index: NV_INDEX },
+            TpmRequest::Load => TpmJob::NvLoad { index: NV_INDEX },
             TpmRequest::StoreKey(slot, key) => {
                 let mut data = [0; TPM_NV_BYTES];
                 let content = KEY_MAGIC.iter().chain(key);
                 data.iter_mut()
                     .zip(content)
                     .for_each(|(to, from)| *to = *from);
-                Job::NvStore {
+                TpmJob::NvStore {
                     index: NV_INDEX + *slot as u32,
                     owner: owner.cloned(),
                     data,
                 }
             }
-            TpmRequest::LoadKey(slot) => Job::NvLoad {
+            TpmRequest::LoadKey(slot) => TpmJob::NvLoad {
                 index: NV_INDEX + *slot as u32,
             },
         }
     }
 
-    pub(super) fn on_request_done(&mut self, job: JobId, result: Result<Answer, TpmError>) {
+    pub(super) fn on_request_done(&mut self, job: TpmJobId, result: Result<TpmOutput, TpmError>) {
         let (events, bytes) = (self.log().len(), self.log().bytes().len());
-        let is_of = |request: &Request| matches!(request.state, RequestState::Runs(running) if running == job);
-        let Some(index) = self.requests.all.iter().position(is_of) else {
+        let is_match = |request: &TpmExchange| matches!(request.state, RequestState::Running(running) if running == job);
+        let Some(index) = self.requests.all.iter().position(is_match) else {
             return;
         };
         let request = &mut self.requests.all[index];
         (request.log_events, request.log_bytes) = (events, bytes);
-        let wanted = request.wanted.clone();
-        let is_stored = wanted == TpmRequest::Store && result.is_ok();
-        if wanted == TpmRequest::Load {
-            self.kept = Kept::of(&result);
+        let kind = request.kind.clone();
+        let is_stored = kind == TpmRequest::Store && result.is_ok();
+        if kind == TpmRequest::Load {
+            self.nv_record = NvRecordState::of(&result);
         }
-        self.requests.answer(index, RequestState::Done(result));
+        self.requests.complete(index, RequestState::Done(result));
         if is_stored {
             // Reads the record back to show what is really stored.
-            self.look_at_kept();
+            self.load_nv_record();
         }
     }
 }
 
 impl MeasuredBoot {
-    pub fn report(&self, request: &Request, report: &mut Report) {
+    pub fn report(&self, request: &TpmExchange, report: &mut Report) {
         match &request.state {
-            RequestState::Waits | RequestState::Runs(_) => {}
+            RequestState::Waiting | RequestState::Running(_) => {}
             RequestState::Software => {
                 let pcrs = self.log().expected().shown();
                 self.report_pcrs(request, &pcrs, report);
             }
-            RequestState::Done(Ok(answer)) => self.report_answer(request, answer, report),
+            RequestState::Done(Ok(answer)) => self.report_response(request, answer, report),
             RequestState::Done(Err(error)) => report.fail(format_args!("{error}")),
         }
     }

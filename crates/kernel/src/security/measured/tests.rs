@@ -1,13 +1,13 @@
 //! The event log is readable by others, and every change of it is found.
 
-use super::bank::Bank;
+use super::bank::PcrBank;
 use super::boot::MeasuredBoot;
-use super::format::{self, Banks, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, LogError};
+use super::format::{self, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, EventLogError, LogBanks};
 use super::log::{AdoptError, EventLog};
-use super::verify::{Misfit, verify};
-use rayos_base::boot_inputs::{BootInputs, Measured};
+use super::verify::{EventLogMismatch, verify};
+use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::{Digest, sha256};
-use rayos_base::hash::Algorithm;
+use rayos_base::hash::HashAlgorithm;
 use rayos_base::limits::PCRS_SHOWN;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
@@ -16,11 +16,11 @@ use std::vec::Vec;
 
 /// A firmware log with SHA-1 and SHA-256 banks.
 fn firmware_log() -> Vec<u8> {
-    let algorithms = [Algorithm::Sha1, Algorithm::Sha256];
-    let banks = Banks::of(&algorithms);
+    let algorithms = [HashAlgorithm::Sha1, HashAlgorithm::Sha256];
+    let banks = LogBanks::of(&algorithms);
     let mut bytes = Vec::new();
     let put = &mut |part: &[u8]| bytes.extend_from_slice(part);
-    format::emit_beginning(&algorithms, put);
+    format::emit_header(&algorithms, put);
     format::emit(0, EV_NO_ACTION, b"StartupLocality\0\x03", &banks, put);
     format::emit(0, EV_ACTION, b"a firmware", &banks, put);
     for pcr in 0..8 {
@@ -47,7 +47,7 @@ fn live(log: &EventLog) -> [Digest; PCRS_SHOWN] {
 }
 
 #[test]
-fn the_beginning_is_what_the_profile_says() {
+fn the_header_matches_the_profile() {
     let log = EventLog::new(0);
     let head = [
         &[0u8; 4][..],
@@ -76,15 +76,15 @@ fn an_event_is_written_and_read_as_the_profile_says() {
     assert_eq!(&log.bytes()[begin..], event);
     let read = log.events().next().unwrap();
     assert_eq!((read.pcr, read.kind, read.text()), (8, EV_IPL, Some("abc")));
-    let digest = read.digest(log.banks(), Algorithm::Sha256);
+    let digest = read.digest(log.banks(), HashAlgorithm::Sha256);
     assert_eq!(digest, Some(&sha256(&[b"abc"])[..]));
-    assert_eq!(read.digest(log.banks(), Algorithm::Sha1), None);
+    assert_eq!(read.digest(log.banks(), HashAlgorithm::Sha1), None);
 }
 
 #[test]
 fn registers_depend_on_order_and_number_of_extensions() {
     let extended = |digests: &[&[u8]]| {
-        let mut bank = Bank::new();
+        let mut bank = PcrBank::new();
         digests
             .iter()
             .for_each(|digest| bank.extend(8, &sha256(&[digest])));
@@ -97,17 +97,17 @@ fn registers_depend_on_order_and_number_of_extensions() {
 }
 
 #[test]
-fn a_firmware_s_log_is_gone_on_with_in_all_its_banks() {
+fn a_firmware_log_is_continued_in_all_its_banks() {
     let log = filled();
     assert_eq!((log.firmware_events(), log.len()), (10, 13));
     assert!(log.bytes().starts_with(&firmware_log()));
     let last = log.events().last().unwrap();
-    for bank in [Algorithm::Sha1, Algorithm::Sha256] {
+    for bank in [HashAlgorithm::Sha1, HashAlgorithm::Sha256] {
         let digest = bank.hash(&[b"rayos ramdisk none"]);
         assert_eq!(last.digest(log.banks(), bank), Some(digest.as_bytes()));
     }
     // The TPM was started by another than the processor: register 0 did not begin at zero.
-    let mut bank = Bank::new();
+    let mut bank = PcrBank::new();
     bank.extend(0, &sha256(&[b"a firmware"]));
     bank.extend(0, &sha256(&[&[0; 4]]));
     assert_ne!(log.expected().get(0), bank.get(0));
@@ -115,7 +115,7 @@ fn a_firmware_s_log_is_gone_on_with_in_all_its_banks() {
 }
 
 #[test]
-fn what_is_no_log_is_refused_and_leaves_the_old_one() {
+fn an_invalid_log_is_rejected_and_the_old_one_remains() {
     let mut log = filled();
     let before = log.bytes().to_vec();
     let whole = firmware_log();
@@ -127,10 +127,10 @@ fn what_is_no_log_is_refused_and_leaves_the_old_one() {
     for (bytes, error) in [
         (
             &whole[..whole.len() - 1],
-            AdoptError::Damaged(LogError::Short),
+            AdoptError::Damaged(EventLogError::Truncated),
         ),
-        (&[][..], AdoptError::Damaged(LogError::Short)),
-        (&legacy, AdoptError::Damaged(LogError::NotCryptoAgile)),
+        (&[][..], AdoptError::Damaged(EventLogError::Truncated)),
+        (&legacy, AdoptError::Damaged(EventLogError::NotCryptoAgile)),
         (&strange, AdoptError::UnknownBank),
     ] {
         assert_eq!(log.adopt(bytes), Err(error));
@@ -138,23 +138,23 @@ fn what_is_no_log_is_refused_and_leaves_the_old_one() {
     // SHA-256 with 20-byte digests: events after that could not be parsed.
     let mut short_digests = EventLog::new(0).bytes().to_vec();
     short_digests[32 + 30] = 20;
-    let wrong = AdoptError::Damaged(LogError::WrongBanks);
+    let wrong = AdoptError::Damaged(EventLogError::WrongBanks);
     assert_eq!(log.adopt(&short_digests), Err(wrong));
     let mut sha1_only = Vec::new();
-    format::emit_beginning(&[Algorithm::Sha1], &mut |part| {
+    format::emit_header(&[HashAlgorithm::Sha1], &mut |part| {
         sha1_only.extend_from_slice(part)
     });
     assert_eq!(log.adopt(&sha1_only), Err(AdoptError::NoSha256));
     // The kernel's events could not be parsed after a header with wrong sizes.
     let mut short = Vec::new();
-    format::emit_beginning(&[Algorithm::Sha256], &mut |part| {
+    format::emit_header(&[HashAlgorithm::Sha256], &mut |part| {
         short.extend_from_slice(part)
     });
     short[32 + 30] = 20;
     let mut none = Vec::new();
-    format::emit_beginning(&[], &mut |part| none.extend_from_slice(part));
+    format::emit_header(&[], &mut |part| none.extend_from_slice(part));
     for bytes in [short, none] {
-        let wrong = AdoptError::Damaged(LogError::WrongBanks);
+        let wrong = AdoptError::Damaged(EventLogError::WrongBanks);
         assert_eq!(log.adopt(&bytes), Err(wrong));
     }
     assert_eq!(log.bytes(), before);
@@ -188,17 +188,17 @@ fn every_changed_byte_of_an_event_is_found_at_that_event() {
         let changed = begin.iter().rposition(|start| *start <= at).unwrap();
         let mut log = filled();
         log.bytes_mut()[at] ^= 1;
-        let misfit = verify(&log, &registers).unwrap_err();
-        assert_eq!(misfit.event(), Some(changed), "byte {at}: {misfit:?}");
+        let mismatch = verify(&log, &registers).unwrap_err();
+        assert_eq!(mismatch.event(), Some(changed), "byte {at}: {mismatch:?}");
     }
 }
 
 #[test]
-fn what_was_extended_behind_the_log_s_back_is_named_by_its_register() {
+fn an_unlogged_extend_is_reported_with_its_pcr() {
     let log = filled();
     let mut registers = live(&log);
     registers[8] = sha256(&[b"something"]);
-    let foreign = |pcr, after| Err(Misfit::ForeignExtend { pcr, after });
+    let foreign = |pcr, after| Err(EventLogMismatch::ForeignExtend { pcr, after });
     assert_eq!(verify(&log, &registers), foreign(8, Some(11)));
     let mut registers = live(&log);
     registers[15] = sha256(&[b"something"]);
@@ -217,9 +217,9 @@ fn a_lost_or_doubled_end_is_found() {
         events.rest().to_vec()
     };
     let mut lost = filled();
-    let kept = lost.bytes().len() - last.len();
-    lost.bytes_mut().truncate(kept);
-    let lengths = |read| Err(Misfit::WrongLength { logged: 13, read });
+    let length = lost.bytes().len() - last.len();
+    lost.bytes_mut().truncate(length);
+    let lengths = |read| Err(EventLogMismatch::WrongLength { logged: 13, read });
     assert_eq!(verify(&lost, &registers), lengths(12));
     let mut doubled = filled();
     doubled.bytes_mut().extend_from_slice(&last);
@@ -283,7 +283,7 @@ fn a_slow_hash_of_the_code_does_not_keep_the_loop_awake() {
     let inputs = BootInputs {
         code: [b"", b""],
         data: None,
-        command_line: Measured::of(b""),
+        command_line: SizedDigest::of(b""),
         token: None,
         ramdisk: None,
         firmware_log: Default::default(),

@@ -1,17 +1,17 @@
 //! Replays the event log and finds the first event that does not match.
 
-use super::bank::Bank;
-use super::format::{self, LogError};
+use super::bank::PcrBank;
+use super::format::{self, EventLogError};
 use super::log::EventLog;
 use rayos_base::digest::{Digest, sha256};
-use rayos_base::hash::Algorithm;
+use rayos_base::hash::HashAlgorithm;
 use rayos_base::limits::PCRS_SHOWN;
 
 /// A mismatch in the log, or between log and PCRs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Misfit {
+pub enum EventLogMismatch {
     /// The log is unreadable from this event on.
-    Damaged { event: usize, error: LogError },
+    Damaged { event: usize, error: EventLogError },
     /// The event's data does not match its digest.
     ForgedData { event: usize, pcr: u32 },
     /// The event differs from the one that was extended.
@@ -23,7 +23,7 @@ pub enum Misfit {
     ForeignExtend { pcr: u32, after: Option<usize> },
 }
 
-impl Misfit {
+impl EventLogMismatch {
     /// The first mismatching event, if the mismatch is at an event.
     pub const fn event(&self) -> Option<usize> {
         match self {
@@ -58,26 +58,26 @@ impl Misfit {
 }
 
 /// Compares the log with the current PCRs.
-pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), Misfit> {
-    let damaged = |event, error| Misfit::Damaged { event, error };
+pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLogMismatch> {
+    let damaged = |event, error| EventLogMismatch::Damaged { event, error };
     let events = format::read(log.bytes()).map_err(|error| damaged(0, error))?;
     let banks = events.banks().clone();
-    let mut bank = Bank::new();
+    let mut bank = PcrBank::new();
     let mut last = [None; PCRS_SHOWN];
     let mut read = 0;
     for (index, event) in events.enumerate() {
         let event = event.map_err(|error| damaged(index, error))?;
         let pcr = event.pcr;
-        if let Some(digest) = event.digest(&banks, Algorithm::Sha256)
+        if let Some(digest) = event.digest(&banks, HashAlgorithm::Sha256)
             // Not checked for events of the firmware, whose data is often only a name.
             && index >= log.firmware_events()
-            && digest != Algorithm::Sha256.hash(&[event.data]).as_bytes()
+            && digest != HashAlgorithm::Sha256.hash(&[event.data]).as_bytes()
         {
-            return Err(Misfit::ForgedData { event: index, pcr });
+            return Err(EventLogMismatch::ForgedData { event: index, pcr });
         }
-        let kept = log.kept().get(index);
-        if kept.is_some_and(|kept| *kept != sha256(&[event.raw])) {
-            return Err(Misfit::ChangedEvent { event: index, pcr });
+        let hash = log.event_hashes().get(index);
+        if hash.is_some_and(|hash| *hash != sha256(&[event.raw])) {
+            return Err(EventLogMismatch::ChangedEvent { event: index, pcr });
         }
         if bank.replay(&event, &banks)
             && let Some(last) = last.get_mut(pcr as usize)
@@ -88,13 +88,13 @@ pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), Misfit>
     }
     if read != log.len() {
         let logged = log.len();
-        return Err(Misfit::WrongLength { logged, read });
+        return Err(EventLogMismatch::WrongLength { logged, read });
     }
     for (pcr, live) in live.iter().enumerate() {
         if bank.get(pcr) != Some(live) {
             let after = last[pcr];
             let pcr = pcr as u32;
-            return Err(Misfit::ForeignExtend { pcr, after });
+            return Err(EventLogMismatch::ForeignExtend { pcr, after });
         }
     }
     Ok(())

@@ -8,15 +8,18 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_editor::filter::FILTER_USAGE;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Shell,
     "help",
     "list the commands, explain one, or search with -s",
     "Filters follow a command after a |: where COLUMN=VALUE, sort COLUMN [desc], limit N, match TEXT, json, text. A ; separates commands.",
     &[only(
-        &[any_number_of("COMMAND|GROUP|-s", Word::Phrase(offer))],
-        LOOK,
-        look(run),
+        &[any_number_of(
+            "COMMAND|GROUP|-s",
+            ArgumentKind::Phrase(offer),
+        )],
+        READ_ONLY,
+        read_only(run),
     )],
 )];
 
@@ -30,7 +33,7 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
     }
 }
 
-fn run(call: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
+fn run(call: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let Some((word, rest)) = call.arguments.split_first() else {
         list(report);
         return Ok(());
@@ -45,7 +48,7 @@ fn run(call: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> 
         (None, None) => {
             return Err(CommandError::UnknownCommand {
                 word: shown(word),
-                meant: suggest::command(word),
+                suggestion: suggest::command(word),
             }
             .into());
         }
@@ -88,7 +91,7 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
             "missing WORD; usage: help {SEARCH} WORD..."
         )));
     }
-    let speaks = |text: alloc::string::String| {
+    let is_match = |text: alloc::string::String| {
         let text = text.to_lowercase();
         words.iter().all(|word| text.contains(&word.to_lowercase()))
     };
@@ -97,13 +100,13 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
         let mut is_found = false;
         for action in command.actions {
             let name = FullName { command, action };
-            let what = what(command, action);
-            if speaks(alloc::format!("{name} {what}")) {
+            let description = description(command, action);
+            if is_match(alloc::format!("{name} {description}")) {
                 is_found = true;
-                table.row(&[format_args!("{name}").into(), what.into()]);
+                table.row(&[format_args!("{name}").into(), description.into()]);
             }
         }
-        if !is_found && speaks(alloc::format!("{} {}", command.summary, command.details)) {
+        if !is_found && is_match(alloc::format!("{} {}", command.summary, command.details)) {
             table.row(&[command.name.into(), command.summary.into()]);
         }
     }
@@ -111,7 +114,7 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
 }
 
 /// A command without subcommands is explained once.
-fn what(command: &'static Command, action: &'static Action) -> &'static str {
+fn description(command: &'static Command, action: &'static Action) -> &'static str {
     match action.summary {
         "" => command.summary,
         summary => summary,
@@ -120,9 +123,9 @@ fn what(command: &'static Command, action: &'static Action) -> &'static str {
 
 /// Of the subcommands only those that begin with `words`.
 fn explain(command: &'static Command, words: &[&str], report: &mut Report) -> Result<(), Failure> {
-    let is_asked = |action: &&Action| action.begins_with(words);
+    let is_selected = |action: &&Action| action.begins_with(words);
     if let Some(word) = words.first()
-        && !command.actions.iter().any(|action| is_asked(&action))
+        && !command.actions.iter().any(|action| is_selected(&action))
     {
         return Err(unknown_action(command, word).into());
     }
@@ -132,13 +135,13 @@ fn explain(command: &'static Command, words: &[&str], report: &mut Report) -> Re
         lines.line(command.details);
     }
     let mut table = report.table("usage", &["usage", "what"]);
-    for action in command.actions.iter().filter(is_asked) {
+    for action in command.actions.iter().filter(is_selected) {
         let is_default =
             command.has_default && command.has_actions() && action.name == command.actions[0].name;
         let note = if is_default { " (default)" } else { "" };
         table.row(&[
             format_args!("{}", UsageLine { command, action }).into(),
-            format_args!("{}{note}", what(command, action)).into(),
+            format_args!("{}{note}", description(command, action)).into(),
         ]);
     }
     Ok(())

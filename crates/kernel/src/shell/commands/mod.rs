@@ -5,6 +5,6 @@ pub mod help;
 pub mod session;
 pub mod watch;
 
-use crate::subsystem::Rows;
+use crate::subsystem::CommandTable;
 
-pub const ROWS: &[Rows] = &[help::ROWS, echo::ROWS, session::ROWS, watch::ROWS];
+pub const ROWS: &[CommandTable] = &[help::ROWS, echo::ROWS, session::ROWS, watch::ROWS];

@@ -4,27 +4,39 @@ use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_editor::history::History;
 
-pub const ROWS: Rows = &[
+pub const ROWS: CommandTable = &[
     command(
         Group::Shell,
         "clear",
         "clear the screen",
         "",
-        &[only(&[], LOOK, Run::Session(Act::ClearScreen))],
+        &[only(
+            &[],
+            READ_ONLY,
+            ActionHandler::Session(SessionAction::ClearScreen),
+        )],
     ),
     command(
         Group::Shell,
         "exit",
         "end an SSH session",
         "So does Ctrl-D on an empty line.",
-        &[only(&[], LOOK, Run::Session(Act::Exit))],
+        &[only(
+            &[],
+            READ_ONLY,
+            ActionHandler::Session(SessionAction::Exit),
+        )],
     ),
     command(
         Group::Shell,
         "history",
         "show the command history of this console",
         "",
-        &[only(&[], LOOK, Run::Session(Act::History))],
+        &[only(
+            &[],
+            READ_ONLY,
+            ActionHandler::Session(SessionAction::History),
+        )],
     ),
     command(
         Group::Shell,
@@ -32,9 +44,9 @@ pub const ROWS: Rows = &[
         "switch the pager of this console on or off",
         "The pager shows answers that are longer than the screen page by page: space, b, j, k, g and G move, /TEXT searches, n searches again, q quits.",
         &[only(
-            &[required("on|off", Word::Keyword(&["on", "off"]))],
-            LOOK,
-            Run::Session(Act::Pager),
+            &[required("on|off", ArgumentKind::Keyword(&["on", "off"]))],
+            READ_ONLY,
+            ActionHandler::Session(SessionAction::Pager),
         )],
     ),
 ];
@@ -46,7 +58,7 @@ pub fn history(history: Option<&History>, report: &mut Report) {
         return;
     };
     for (index, line) in history.oldest_first().enumerate() {
-        let number = history.forgotten() + index as u64 + 1;
+        let number = history.evicted() + index as u64 + 1;
         table.row(&[number.into(), line.into()]);
     }
 }

@@ -4,24 +4,24 @@ use crate::shell::command_error::CommandError;
 use crate::subsystem::*;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Shell,
     "watch",
     "repeat a command until a key is pressed",
     "SECONDS is from 0.1 to 86400.",
     &[only(
         &[
-            required("SECONDS", Word::Text),
-            required("COMMAND", Word::Command),
+            required("SECONDS", ArgumentKind::Text),
+            required("COMMAND", ArgumentKind::Command),
         ],
-        LOOK,
-        look(run),
+        READ_ONLY,
+        read_only(run),
     )],
 )];
 
 /// Reached only by a `watch` that stands where it cannot.
-fn run(call: &Call<'_>, _: &Around, _: &mut Report) -> Result<(), Failure> {
-    Err(CommandError::OnlyInFront {
+fn run(call: &Call<'_>, _: &KernelContext, _: &mut Report) -> Result<(), Failure> {
+    Err(CommandError::MustBeFirst {
         command: call.command,
     }
     .into())

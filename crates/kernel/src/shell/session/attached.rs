@@ -1,15 +1,15 @@
 //! A person who speaks with somebody else, such as a virtual machine.
 
-use super::{Progress, Session, State};
-use crate::subsystem::{Lender, Terminal};
+use super::{Progress, ShellSession, State};
+use crate::subsystem::{ContextOwner, Terminal};
 use alloc::boxed::Box;
 
 /// Ctrl-], as telnet has it.
-const LEAVE: u8 = 0x1d;
+const DETACH_KEY: u8 = 0x1d;
 
-impl Session {
+impl ShellSession {
     pub(super) fn attach(&mut self, progress: Progress, terminal: Box<dyn Terminal>) {
-        if self.front.is_person() {
+        if self.frontend.is_terminal() {
             self.output.push_lines(b"connected; Ctrl-] leaves\n");
         }
         self.state = State::Attached { progress, terminal };
@@ -17,37 +17,38 @@ impl Session {
 
     /// Brings keys to the other side, and what it says to the person. News lets the loop turn, so that nothing has to be
     /// waited for.
-    pub(super) fn talk(
+    pub(super) fn relay(
         &mut self,
         progress: Progress,
         mut terminal: Box<dyn Terminal>,
-        around: &mut Lender,
+        cx: &mut ContextOwner,
     ) -> bool {
         let waiting = self.input.oldest();
         let keys = waiting
-            .split(|key| *key == LEAVE)
+            .split(|key| *key == DETACH_KEY)
             .next()
             .unwrap_or_default();
-        let is_leaving = keys.is_empty() && !waiting.is_empty();
-        let said = match is_leaving {
+        let is_detaching = keys.is_empty() && !waiting.is_empty();
+        let exchanged = match is_detaching {
             true => None,
-            false => terminal.talk(around, keys, self.output.space()),
+            false => terminal.exchange(cx, keys, self.output.space()),
         };
-        let Some(mut said) = said else {
-            self.input.skip(is_leaving.into());
-            if self.front.is_person() {
+        let Some(mut exchanged) = exchanged else {
+            self.input.skip(is_detaching.into());
+            if self.frontend.is_terminal() {
                 self.output.push_lines(b"\ndisconnected\n");
             }
             self.end_line(progress.verdict);
             return true;
         };
-        if !self.front.is_person() {
+        if !self.frontend.is_terminal() {
             // Control bytes are the protocol's own.
-            said.shown
+            exchanged
+                .output
                 .retain(|byte| !byte.is_ascii_control() || b"\n\t".contains(byte));
         }
-        self.output.push(&said.shown);
-        self.input.skip(said.taken);
+        self.output.push(&exchanged.output);
+        self.input.skip(exchanged.consumed);
         self.state = State::Attached { progress, terminal };
         false
     }

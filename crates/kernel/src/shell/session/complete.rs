@@ -1,9 +1,9 @@
 //! What may stand at the cursor: names and columns that fit.
 
-use super::aside::FileNames;
+use super::internal_request::FileNameCache;
 use crate::shell::catalog;
 use crate::shell::invocation::{argument_at, resolve};
-use crate::subsystem::{Action, Around, LOOK, Run, Word};
+use crate::subsystem::{Action, ActionHandler, ArgumentKind, KernelContext, READ_ONLY};
 use alloc::string::String;
 use core::cell::RefCell;
 use rayos_base::report::Report;
@@ -11,33 +11,33 @@ use rayos_base::subject::Subject;
 use rayos_editor::line::{Candidates, Complete};
 
 /// Lives for one key; the report is free while a line is being typed.
-pub struct Completing<'a> {
-    around: &'a Around,
+pub struct SessionCompleter<'a> {
+    cx: &'a KernelContext,
     report: RefCell<&'a mut Report>,
-    files: &'a FileNames,
+    files: &'a FileNameCache,
     /// The directory whose names are not known yet.
-    wanted: RefCell<Option<String>>,
+    directory_to_list: RefCell<Option<String>>,
 }
 
-impl<'a> Completing<'a> {
-    pub fn new(around: &'a Around, report: &'a mut Report, files: &'a FileNames) -> Self {
+impl<'a> SessionCompleter<'a> {
+    pub fn new(cx: &'a KernelContext, report: &'a mut Report, files: &'a FileNameCache) -> Self {
         Self {
-            around,
+            cx,
             report: RefCell::new(report),
             files,
-            wanted: RefCell::new(None),
+            directory_to_list: RefCell::new(None),
         }
     }
 
     /// The directory to list before the key is pressed again.
-    pub fn wanted(self) -> Option<String> {
-        self.wanted.into_inner()
+    pub fn directory_to_list(self) -> Option<String> {
+        self.directory_to_list.into_inner()
     }
 
     fn offer_files(&self, prefix: &str, out: &mut Candidates<'_>) {
         let directory = prefix.rfind('/').map_or("", |end| &prefix[..=end]);
         let Some(names) = self.files.of(directory) else {
-            *self.wanted.borrow_mut() = Some(directory.into());
+            *self.directory_to_list.borrow_mut() = Some(directory.into());
             return out.wait();
         };
         for name in names {
@@ -47,18 +47,21 @@ impl<'a> Completing<'a> {
 
     fn offer_argument(&self, action: &'static Action, words: &[&str], out: &mut Candidates<'_>) {
         match argument_at(action, words.len()).map(|argument| argument.kind) {
-            Some(Word::Keyword(words)) => words.iter().for_each(|word| out.offer(word)),
-            Some(Word::Command) => offer_commands(out),
-            Some(Word::Phrase(expect)) => expect(words, &mut |word| out.offer(word)),
-            Some(Word::File) => self.offer_files(out.prefix(), out),
-            Some(Word::Number { .. } | Word::Tenant { .. } | Word::Text) | None => {}
+            Some(ArgumentKind::Keyword(words)) => words.iter().for_each(|word| out.offer(word)),
+            Some(ArgumentKind::Command) => offer_commands(out),
+            Some(ArgumentKind::Phrase(expect)) => expect(words, &mut |word| out.offer(word)),
+            Some(ArgumentKind::File) => self.offer_files(out.prefix(), out),
+            Some(
+                ArgumentKind::Number { .. } | ArgumentKind::Tenant { .. } | ArgumentKind::Text,
+            )
+            | None => {}
         }
     }
 }
 
-impl Complete for Completing<'_> {
+impl Complete for SessionCompleter<'_> {
     fn candidates(&self, words_before: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
-        let words = behind_watch(words_before);
+        let words = strip_watch(words_before);
         let Some((name, words)) = words.split_first() else {
             return offer_commands(out);
         };
@@ -84,18 +87,18 @@ impl Complete for Completing<'_> {
 
     /// Runs the command, if it only reads, and offers the columns of its answer.
     fn columns(&self, command: &[&str], _prefix: &str, out: &mut Candidates<'_>) {
-        let Ok(call) = resolve(behind_watch(command), Subject::KERNEL) else {
+        let Ok(call) = resolve(strip_watch(command), Subject::KERNEL) else {
             return;
         };
-        let Run::Look(look) = call.action.run else {
+        let ActionHandler::ReadOnly(handler) = call.action.run else {
             return;
         };
-        if call.action.access != LOOK {
+        if call.action.access != READ_ONLY {
             return;
         }
         let mut report = self.report.borrow_mut();
         report.begin("");
-        if look(&call, self.around, &mut report).is_ok() {
+        if handler(&call, self.cx, &mut report).is_ok() {
             for block in report.blocks() {
                 block.columns().iter().for_each(|column| out.offer(column));
             }
@@ -104,7 +107,7 @@ impl Complete for Completing<'_> {
 }
 
 /// The words of the command that `watch SECONDS` stands in front of.
-fn behind_watch<'w, 't>(words: &'w [&'t str]) -> &'w [&'t str] {
+fn strip_watch<'w, 't>(words: &'w [&'t str]) -> &'w [&'t str] {
     match words {
         ["watch", _, rest @ ..] => rest,
         _ => words,

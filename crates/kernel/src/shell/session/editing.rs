@@ -1,45 +1,50 @@
 //! `edit`: a text editor has the terminal until it is left.
 
-use super::front::CLEAR_SCREEN;
-use super::run::Ran;
-use super::{Progress, Session, State};
-use crate::subsystem::Around;
+use super::frontend::CLEAR_SCREEN;
+use super::run::CommandExecution;
+use super::{Progress, ShellSession, State};
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use rayos_base::report::Value;
 use rayos_base::time::Instant;
-use rayos_editor::line::Pen;
-use rayos_editor::text_editor::{TextEditor, Wanted};
+use rayos_editor::line::TerminalWriter;
+use rayos_editor::text_editor::{EditorAction, TextEditor};
 
 /// A text that is edited, and the command to go on with behind it.
-pub struct Edit {
+pub struct EditSession {
     pub editor: TextEditor,
     /// The terminal shows all of it.
     pub is_drawn: bool,
     progress: Progress,
-    ran: Ran,
+    execution: CommandExecution,
 }
 
-impl Session {
+impl ShellSession {
     /// The report holds the text of a file.
-    pub(super) fn begin_edit(&mut self, progress: Progress, ran: Ran, path: &str) {
+    pub(super) fn begin_edit(
+        &mut self,
+        progress: Progress,
+        execution: CommandExecution,
+        path: &str,
+    ) {
         let text = match self.report.block(0).map(|block| block.value(0, 0)) {
             Some(Value::Text(text)) => text,
             _ => "",
         };
-        let Some(size) = self.front.size() else {
-            return self.become_printing(progress, ran);
+        let Some(size) = self.frontend.size() else {
+            return self.start_printing(progress, execution);
         };
-        self.edit = Some(Box::new(Edit {
+        self.edit = Some(Box::new(EditSession {
             editor: TextEditor::new(path, text, size),
             is_drawn: false,
             progress,
-            ran,
+            execution,
         }));
         self.state = State::EditingText;
     }
 
     /// Takes what was typed, and shows what has become of it once no more is waiting.
-    pub(super) fn edit_text(&mut self, now: Instant, around: &mut Around) -> bool {
+    pub(super) fn edit_text(&mut self, now: Instant, cx: &mut KernelContext) -> bool {
         self.state = State::EditingText;
         while let Some(key) = self.take_key(now) {
             let Some(edit) = &mut self.edit else {
@@ -47,12 +52,12 @@ impl Session {
             };
             edit.is_drawn = false;
             match edit.editor.on_key(key) {
-                Wanted::Nothing => {}
-                Wanted::Save => {
-                    self.save_text(around);
+                EditorAction::Nothing => {}
+                EditorAction::Save => {
+                    self.save_text(cx);
                     return false;
                 }
-                Wanted::Leave => {
+                EditorAction::Quit => {
                     self.end_edit(now);
                     return true;
                 }
@@ -63,15 +68,17 @@ impl Session {
     }
 
     fn draw_text(&mut self) {
-        let size = self.front.size();
+        let size = self.frontend.size();
         let Some(edit) = self.edit.as_mut().filter(|_| self.input.is_empty()) else {
             return;
         };
         if let Some(size) = size {
             edit.is_drawn &= !edit.editor.set_size(size);
         }
-        while !edit.is_drawn && self.output.space() >= edit.editor.room_for_row() {
-            edit.is_drawn = !edit.editor.draw(&mut Pen::new(self.output.queue()));
+        while !edit.is_drawn && self.output.space() >= edit.editor.space_per_row() {
+            edit.is_drawn = !edit
+                .editor
+                .draw(&mut TerminalWriter::new(self.output.queue()));
         }
     }
 
@@ -81,16 +88,16 @@ impl Session {
         };
         self.output.push(CLEAR_SCREEN);
         self.report.begin("");
-        self.on_printed(now, edit.progress, edit.ran);
+        self.on_printed(now, edit.progress, edit.execution);
     }
 
     /// When it wants to be called though nothing is typed.
     pub(super) fn next_edit_deadline(&self, now: Instant) -> Option<Instant> {
         let is_drawn = self.edit.as_ref().is_none_or(|edit| edit.is_drawn);
-        let has_room = self.has_room_for_byte();
+        let has_space = self.has_space_for_byte();
         let has_work = !is_drawn || !self.input.is_empty();
-        (has_work && has_room)
+        (has_work && has_space)
             .then_some(now)
-            .or(self.front.next_deadline())
+            .or(self.frontend.next_deadline())
     }
 }

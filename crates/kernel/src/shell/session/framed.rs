@@ -8,18 +8,18 @@ use rayos_base::limits::LINE_MAX;
 use rayos_base::metric::Usage;
 
 pub const READY: &[u8] = b"\x05";
-pub const ANSWER: &[u8] = b"\x02";
+pub const START: &[u8] = b"\x02";
 /// Behind it stands a digit; see `base::verdict`.
 pub const END: u8 = 0x03;
 
 /// Why a line was not taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LineError {
+pub enum FramedLineError {
     TooLong { bytes: usize },
     NotText { position: usize },
 }
 
-impl core::fmt::Display for LineError {
+impl core::fmt::Display for FramedLineError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         match self {
             Self::TooLong { bytes } => write!(
@@ -57,13 +57,13 @@ impl FramedLine {
         false
     }
 
-    pub fn text(&self) -> Result<&str, LineError> {
+    pub fn text(&self) -> Result<&str, FramedLineError> {
         if self.excess > 0 {
-            return Err(LineError::TooLong {
+            return Err(FramedLineError::TooLong {
                 bytes: LINE_MAX + self.excess,
             });
         }
-        core::str::from_utf8(&self.bytes).map_err(|error| LineError::NotText {
+        core::str::from_utf8(&self.bytes).map_err(|error| FramedLineError::NotText {
             position: error.valid_up_to() + 1,
         })
     }
@@ -74,6 +74,6 @@ impl FramedLine {
     }
 
     pub fn usage(&self) -> Usage {
-        self.bytes.level("LINE_MAX").refused(self.lines_refused)
+        self.bytes.occupancy("LINE_MAX").refused(self.lines_refused)
     }
 }

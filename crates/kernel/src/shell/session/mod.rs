@@ -4,13 +4,13 @@
 //! Invariants: nothing here waits; what the console does not take stays in `output`,
 //! and a report is rendered only as fast as that empties.
 
-mod aside;
-mod asking;
 mod attached;
+mod awaiting;
 mod complete;
 mod editing;
 mod framed;
-mod front;
+mod frontend;
+mod internal_request;
 mod notices;
 mod output;
 mod paging;
@@ -23,15 +23,15 @@ mod typing;
 pub use remote::RemoteSession;
 
 use crate::config::ShellMode;
-use crate::subsystem::{Last, Lender, Task, Terminal};
+use crate::subsystem::{ContextOwner, DeferredAction, Task, Terminal};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use aside::{Aside, FileNames};
-use editing::Edit;
-use front::{CLEAR_SCREEN, Front};
-use notices::{NOTICE_BYTES_MAX, News};
-use output::Output;
-use rayos_base::asker::Asker;
+use editing::EditSession;
+use frontend::{CLEAR_SCREEN, ShellFrontend};
+use internal_request::{FileNameCache, InternalRequest};
+use notices::{LogNotices, NOTICE_BYTES_MAX};
+use output::SessionOutput;
+use rayos_base::caller::Caller;
 use rayos_base::console::Console;
 use rayos_base::fixed::{Queue, Text};
 use rayos_base::limits::{LINE_MAX, SESSION_INPUT_BYTES, SESSION_OUTPUT_BYTES};
@@ -40,13 +40,13 @@ use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
-use rayos_editor::filter::Form;
+use rayos_editor::filter::OutputFormat;
 use rayos_editor::keys::Key;
-use rayos_editor::line::Size;
+use rayos_editor::line::TerminalSize;
 use rayos_editor::pager::Pager;
-use rayos_editor::parse::Scratch;
-use rayos_editor::render::{Face, Rendering};
-use run::{Asking, Ran};
+use rayos_editor::parse::TokenBuffer;
+use rayos_editor::render::{RenderMode, ReportRenderer};
+use run::{CommandExecution, CommandInvocation};
 use script::Script;
 
 const CTRL_C: u8 = 0x03;
@@ -54,18 +54,19 @@ const CTRL_C: u8 = 0x03;
 const CHUNK: usize = 256;
 /// Kept free for prompts and frames while a report is printed.
 const OUTPUT_RESERVE: usize = 2 * LINE_MAX;
-const _: () = assert!(SESSION_OUTPUT_BYTES >= 2 * (Output::worst_case(CHUNK) + OUTPUT_RESERVE));
+const _: () =
+    assert!(SESSION_OUTPUT_BYTES >= 2 * (SessionOutput::worst_case(CHUNK) + OUTPUT_RESERVE));
 const _: () = assert!(SESSION_OUTPUT_BYTES >= 2 * NOTICE_BYTES_MAX);
 /// What a session does in one tick at most, so that no session holds up the loop.
-const STEPS_A_TICK: usize = 32;
+const STEPS_PER_TICK: usize = 32;
 /// How long what follows an answer waits for the console to take it.
-const DRAIN_LIMIT: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often it looks whether the console has.
 const DRAIN_POLL: Duration = Duration::from_micros(500);
 
 enum State {
     /// The console has not been seen yet.
-    Away,
+    Disconnected,
     /// A line is being typed or received.
     Editing,
     /// A command of the line is to run.
@@ -73,17 +74,17 @@ enum State {
     /// The answer is what comes of a task.
     Awaiting {
         progress: Progress,
-        ran: Ran,
+        execution: CommandExecution,
         task: Task,
     },
     Printing {
         progress: Progress,
-        ran: Ran,
+        execution: CommandExecution,
     },
     /// A person reads an answer that is longer than the screen.
     Paging {
         progress: Progress,
-        ran: Ran,
+        execution: CommandExecution,
         pager: Box<Pager>,
     },
     /// A person edits a file.
@@ -94,13 +95,10 @@ enum State {
         terminal: Box<dyn Terminal>,
     },
     /// A watched command waits for its next turn.
-    Waiting {
-        progress: Progress,
-        until: Instant,
-    },
+    Waiting { progress: Progress, until: Instant },
     /// The answer goes out; then the last thing is done.
-    Leaving {
-        last: Last,
+    Draining {
+        deferred: DeferredAction,
         deadline: Instant,
     },
     /// A remote session is over.
@@ -113,12 +111,12 @@ struct Progress {
     command: usize,
     verdict: Verdict,
     /// The command is watched and has been shown before.
-    is_again: bool,
+    is_repeat: bool,
 }
 
-pub struct Session {
+pub struct ShellSession {
     mode: ShellMode,
-    front: Front,
+    frontend: ShellFrontend,
     state: State,
     /// Typed ahead.
     input: Box<Queue<u8, SESSION_INPUT_BYTES>>,
@@ -126,56 +124,56 @@ pub struct Session {
     has_more_input: bool,
     /// The line that runs.
     line: Box<Text<LINE_MAX>>,
-    scratch: Box<Scratch>,
+    scratch: Box<TokenBuffer>,
     report: Box<Report>,
     /// How far the report has been rendered.
-    rendering: Rendering,
-    output: Output,
+    renderer: ReportRenderer,
+    output: SessionOutput,
     /// Long answers are shown page by page.
     is_paging: bool,
-    news: News,
+    notices: LogNotices,
     /// Ctrl-C was received while a line ran.
     is_interrupted: bool,
     /// A line begins to run, and nobody has asked for it yet.
-    has_begun: bool,
+    has_started_line: bool,
     /// Scripts that run, each within the one before it.
     scripts: Vec<Script>,
     /// What it asks for meanwhile, without an answer that is printed.
-    aside: Option<Aside>,
-    files: FileNames,
+    internal_request: Option<InternalRequest>,
+    files: FileNameCache,
     /// A key to take before those that wait.
     next_key: Option<u8>,
-    edit: Option<Box<Edit>>,
+    edit: Option<Box<EditSession>>,
     /// Whose commands these are.
-    asker: Asker,
+    caller: Caller,
     /// Says in which way a command failed; hosts of a console know only that it did.
     is_for_requests: bool,
     remote: Option<Box<remote::Remote>>,
 }
 
-impl Session {
+impl ShellSession {
     pub fn new(mode: ShellMode) -> Self {
         Self {
             mode,
-            front: Front::new(mode),
-            state: State::Away,
+            frontend: ShellFrontend::new(mode),
+            state: State::Disconnected,
             input: Box::default(),
             has_more_input: false,
             line: Box::default(),
             scratch: Box::default(),
             report: rayos_editor::select::report(),
-            rendering: Rendering::new(Face::Json),
-            output: Output::new(mode == ShellMode::Interactive),
+            renderer: ReportRenderer::new(RenderMode::Json),
+            output: SessionOutput::new(mode == ShellMode::Interactive),
             is_paging: true,
-            news: News::new(),
+            notices: LogNotices::new(),
             is_interrupted: false,
-            has_begun: false,
+            has_started_line: false,
             scripts: Vec::new(),
-            aside: None,
-            files: FileNames::default(),
+            internal_request: None,
+            files: FileNameCache::default(),
             next_key: None,
             edit: None,
-            asker: Asker::new(Subject::KERNEL),
+            caller: Caller::new(Subject::KERNEL),
             is_for_requests: false,
             remote: None,
         }
@@ -186,14 +184,14 @@ impl Session {
     pub fn for_requests() -> Self {
         Self {
             is_for_requests: true,
-            asker: Asker::looking(Subject::Visitor),
+            caller: Caller::read_only(Subject::Anonymous),
             ..Self::new(ShellMode::FramedJson)
         }
     }
 
     /// Whose commands the next lines are.
-    pub const fn set_asker(&mut self, asker: Asker) {
-        self.asker = asker;
+    pub const fn set_caller(&mut self, caller: Caller) {
+        self.caller = caller;
     }
 
     pub const fn mode(&self) -> ShellMode {
@@ -202,20 +200,20 @@ impl Session {
 
     /// Has it ever waited for a line?
     pub const fn has_been_ready(&self) -> bool {
-        !matches!(self.state, State::Away)
+        !matches!(self.state, State::Disconnected)
     }
 
     /// Can its next step run a command? One that waits for a line cannot.
     pub fn may_run(&self) -> bool {
         match self.state {
-            State::Away | State::Ended => false,
+            State::Disconnected | State::Ended => false,
             State::Editing => self.has_input(),
             _ => true,
         }
     }
 
     /// Has it nothing to run and nothing to print?
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         !self.may_run() && self.output.is_empty()
     }
 
@@ -224,13 +222,13 @@ impl Session {
         let waiting = SESSION_INPUT_BYTES - self.input.space();
         visit(&usage!(SESSION_INPUT_BYTES, used: waiting).ring());
         self.report.usages().iter().for_each(&mut *visit);
-        self.front.visit_usages(visit);
+        self.frontend.visit_usages(visit);
     }
 
     /// Takes what the console has received, as far as there is room for it.
     pub fn receive(&mut self, console: &mut dyn Console) {
         if let (Some(columns), Some(rows)) = (console.columns(), console.rows()) {
-            self.front.set_size(Size { columns, rows });
+            self.frontend.set_size(TerminalSize { columns, rows });
         }
         let mut bytes = [0; 64];
         loop {
@@ -238,11 +236,11 @@ impl Session {
             if self.has_more_input {
                 return;
             }
-            let room = self.input.space().min(bytes.len());
-            let count = console.read(&mut bytes[..room]);
+            let space = self.input.space().min(bytes.len());
+            let count = console.read(&mut bytes[..space]);
             self.input.push_some(&bytes[..count]);
             self.watch_for_interrupt(&bytes[..count]);
-            if count < room {
+            if count < space {
                 return;
             }
         }
@@ -251,13 +249,13 @@ impl Session {
     /// A Ctrl-C ends what runs, and what was typed before it is void.
     fn watch_for_interrupt(&mut self, received: &[u8]) {
         let is_typing = match self.state {
-            State::Away | State::Editing | State::Attached { .. } => true,
+            State::Disconnected | State::Editing | State::Attached { .. } => true,
             _ => self.edit.is_some(),
         };
         let Some(at) = received.iter().rposition(|byte| *byte == CTRL_C) else {
             return;
         };
-        self.front.drop_pasted();
+        self.frontend.drop_pasted();
         if !is_typing {
             self.input.clear();
             self.input.push_some(&received[at + 1..]);
@@ -267,32 +265,32 @@ impl Session {
 
     /// Gives the console what it takes; answers with what is to be done behind an answer that
     /// has gone out.
-    pub fn send(&mut self, now: Instant, console: &mut dyn Console) -> Option<Last> {
+    pub fn send(&mut self, now: Instant, console: &mut dyn Console) -> Option<DeferredAction> {
         self.output.send(console);
-        let State::Leaving { deadline, .. } = self.state else {
+        let State::Draining { deadline, .. } = self.state else {
             return None;
         };
-        let is_out = self.output.is_empty() && console.is_drained();
-        if !is_out && now < deadline {
+        let is_drained = self.output.is_empty() && console.is_drained();
+        if !is_drained && now < deadline {
             return None;
         }
-        let State::Leaving { last, .. } = core::mem::replace(&mut self.state, State::Editing)
+        let State::Draining { deferred, .. } = core::mem::replace(&mut self.state, State::Editing)
         else {
             return None;
         };
-        self.become_editing();
-        Some(last)
+        self.start_editing();
+        Some(deferred)
     }
 
     /// Goes on with its line as far as one tick allows.
-    pub fn step(&mut self, around: &mut Lender) {
-        let now = around.now();
+    pub fn step(&mut self, cx: &mut ContextOwner) {
+        let now = cx.now();
         // The line that is about to run is to be seen first.
-        if self.has_begun {
+        if self.has_started_line {
             return;
         }
-        for _ in 0..STEPS_A_TICK {
-            if !self.maybe_step(now, around) {
+        for _ in 0..STEPS_PER_TICK {
+            if !self.maybe_step(now, cx) {
                 return;
             }
         }
@@ -304,140 +302,149 @@ impl Session {
             return Some(now);
         }
         match &self.state {
-            State::Away | State::Ended => None,
-            State::Editing if !self.has_input() => self.front.next_deadline(),
-            State::Editing => self.has_room_for_byte().then_some(now),
+            State::Disconnected | State::Ended => None,
+            State::Editing if !self.has_input() => self.frontend.next_deadline(),
+            State::Editing => self.has_space_for_byte().then_some(now),
             State::Running(_) => Some(now),
-            State::Printing { .. } => self.has_room_to_print().then_some(now),
+            State::Printing { .. } => self.has_space_to_print().then_some(now),
             State::Paging { pager, .. } if pager.is_drawing() => {
-                self.has_room_to_page().then_some(now)
+                self.has_space_to_page().then_some(now)
             }
-            State::Paging { .. } => self.front.next_deadline(),
+            State::Paging { .. } => self.frontend.next_deadline(),
             State::Waiting { until, .. } => {
-                let silence = self.front.next_deadline().unwrap_or(*until);
-                Some(silence.min(*until))
+                let key_deadline = self.frontend.next_deadline().unwrap_or(*until);
+                Some(key_deadline.min(*until))
             }
             State::EditingText => self.next_edit_deadline(now),
             State::Attached { .. } => (!self.input.is_empty()).then_some(now),
             State::Awaiting { .. } if self.is_interrupted => Some(now),
             State::Awaiting { task, .. } => {
-                let given_up = match self.aside {
-                    Some(Aside::Names(until)) => Some(until),
+                let listing_deadline = match self.internal_request {
+                    Some(InternalRequest::Listing(until)) => Some(until),
                     _ => None,
                 };
-                task.next_deadline(now).into_iter().chain(given_up).min()
+                task.next_deadline(now)
+                    .into_iter()
+                    .chain(listing_deadline)
+                    .min()
             }
-            State::Leaving { deadline, .. } => Some((*deadline).min(now + DRAIN_POLL)),
+            State::Draining { deadline, .. } => Some((*deadline).min(now + DRAIN_POLL)),
         }
     }
 
     /// Does one thing; says whether there may be more to do now.
-    fn maybe_step(&mut self, now: Instant, around: &mut Lender) -> bool {
+    fn maybe_step(&mut self, now: Instant, cx: &mut ContextOwner) -> bool {
         // By far the most frequent one, in which nothing has to be moved.
         if let State::Editing = self.state {
-            self.maybe_show_news(around);
-            return self.take_input(now, around);
+            self.maybe_show_notices(cx);
+            return self.take_input(now, cx);
         }
         match core::mem::replace(&mut self.state, State::Editing) {
             State::Editing => {}
-            State::Away => {
-                if self.front.is_person() && self.is_interactive() {
-                    notices::greet(around.boot(), &mut self.output);
+            State::Disconnected => {
+                if self.frontend.is_terminal() && self.is_interactive() {
+                    notices::greet(cx.boot(), &mut self.output);
                 }
-                self.become_editing();
+                self.start_editing();
                 // The prompt goes out before anything else is done.
                 return false;
             }
             State::Running(progress) => {
-                self.run(progress, around);
+                self.run(progress, cx);
                 // A line of a script waits for the next tick, as one that was typed.
-                return !self.has_begun;
+                return !self.has_started_line;
             }
-            State::Printing { progress, ran } => return self.print(now, progress, ran),
+            State::Printing {
+                progress,
+                execution,
+            } => return self.print(now, progress, execution),
             State::Paging {
                 progress,
-                ran,
+                execution,
                 pager,
-            } => return self.page(now, progress, ran, pager),
+            } => return self.page(now, progress, execution, pager),
             State::Waiting { progress, until } => return self.wait(now, progress, until),
-            State::EditingText => return self.edit_text(now, around),
+            State::EditingText => return self.edit_text(now, cx),
             State::Attached { progress, terminal } => {
-                return self.talk(progress, terminal, around);
+                return self.relay(progress, terminal, cx);
             }
-            State::Awaiting { .. } if self.maybe_give_names_up(now) => {}
-            State::Awaiting { mut ran, .. } if self.is_interrupted => {
-                ran.end_span(around, Some("interrupted"));
+            State::Awaiting { .. } if self.maybe_cancel_listing(now) => {}
+            State::Awaiting { mut execution, .. } if self.is_interrupted => {
+                execution.end_span(cx, Some("interrupted"));
                 self.stop();
             }
             State::Awaiting {
                 progress,
-                ran,
+                execution,
                 task,
-            } => return self.go_on(progress, ran, task, around),
-            leaving @ (State::Leaving { .. } | State::Ended) => {
-                self.state = leaving;
+            } => return self.poll_task(progress, execution, task, cx),
+            other @ (State::Draining { .. } | State::Ended) => {
+                self.state = other;
                 return false;
             }
         }
         true
     }
 
-    fn run(&mut self, progress: Progress, around: &mut Lender) {
+    fn run(&mut self, progress: Progress, cx: &mut ContextOwner) {
         if self.is_interrupted {
             return self.stop();
         }
-        let asking = Asking {
+        let invocation = CommandInvocation {
             line: &self.line,
             command: progress.command,
-            history: self.front.history(),
-            is_person: self.front.is_person(),
-            has_screen: self.front.size().is_some(),
-            scripts: self.scripts_running(),
-            asker: self.asker,
+            history: self.frontend.history(),
+            is_terminal: self.frontend.is_terminal(),
+            has_screen: self.frontend.size().is_some(),
+            script_depth: self.script_depth(),
+            caller: self.caller,
         };
-        match asking.run(&mut self.scratch, around, &mut self.report) {
-            Some(ran) => self.on_ran(progress, ran),
+        match invocation.run(&mut self.scratch, cx, &mut self.report) {
+            Some(execution) => self.on_started(progress, execution),
             None if self.scripts.is_empty() => self.end_line(progress.verdict),
             None => self.on_script_line(progress.verdict),
         }
     }
 
     /// How many scripts run, where any may.
-    fn scripts_running(&self) -> Option<usize> {
+    fn script_depth(&self) -> Option<usize> {
         (!self.is_for_requests).then_some(self.scripts.len())
     }
 
-    fn become_printing(&mut self, progress: Progress, ran: Ran) {
-        if let Some(aside) = self.aside.take() {
-            return self.on_aside(aside);
+    fn start_printing(&mut self, progress: Progress, execution: CommandExecution) {
+        if let Some(internal_request) = self.internal_request.take() {
+            return self.on_internal_response(internal_request);
         }
-        let columns = self.front.size().map(|size| size.columns);
-        let face = match (ran.form, self.mode) {
-            (Some(Form::Json), _) | (None, ShellMode::FramedJson) => Face::Json,
-            _ => Face::Text { columns },
+        let columns = self.frontend.size().map(|size| size.columns);
+        let mode = match (execution.format, self.mode) {
+            (Some(OutputFormat::Json), _) | (None, ShellMode::FramedJson) => RenderMode::Json,
+            _ => RenderMode::Text { columns },
         };
-        self.fail_if_cut();
-        if face != Face::Json && self.maybe_divert_error(progress, &ran) {
+        self.fail_if_truncated();
+        if mode != RenderMode::Json && self.maybe_divert_error(progress, &execution) {
             return;
         }
-        if let Some(pager) = self.pager_for(face, &ran) {
+        if let Some(pager) = self.pager_for(mode, &execution) {
             self.state = State::Paging {
                 progress,
-                ran,
+                execution,
                 pager,
             };
             return;
         }
-        self.rendering = Rendering::new(face);
-        if ran.watch.is_some() {
+        self.renderer = ReportRenderer::new(mode);
+        if execution.watch.is_some() {
             self.output.set_overpainting(true);
-            self.output.push(if progress.is_again {
-                HOME
+            self.output.push(if progress.is_repeat {
+                CURSOR_HOME
             } else {
                 CLEAR_SCREEN
             });
         }
-        self.state = State::Printing { progress, ran };
+        self.state = State::Printing {
+            progress,
+            execution,
+        };
     }
 
     /// A watched command is shown again when it is time, until any key.
@@ -451,11 +458,11 @@ impl Session {
                 true => self.end_line(progress.verdict),
                 false => self.on_script_line(progress.verdict),
             }
-            return !self.has_begun;
+            return !self.has_started_line;
         }
         if now >= until {
             self.state = State::Running(Progress {
-                is_again: true,
+                is_repeat: true,
                 ..progress
             });
             return true;
@@ -467,7 +474,7 @@ impl Session {
     /// Ctrl-C: what has not been shown is not going to be.
     fn stop(&mut self) {
         self.output.set_overpainting(false);
-        if self.front.is_person() {
+        if self.frontend.is_terminal() {
             self.output.clear();
             self.output.push_lines(b"\n^C\n");
         }
@@ -475,5 +482,5 @@ impl Session {
     }
 }
 
-const HOME: &[u8] = b"\x1b[H";
+const CURSOR_HOME: &[u8] = b"\x1b[H";
 const ERASE_BELOW: &[u8] = b"\x1b[J";

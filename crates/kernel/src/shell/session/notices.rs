@@ -1,6 +1,6 @@
 //! What a console says unasked: the greeting, and bad news from the log.
 
-use super::output::Output;
+use super::output::SessionOutput;
 use crate::config::BootView;
 use crate::observe::commands::version::VERSION;
 use core::fmt::{self, Write};
@@ -9,14 +9,14 @@ use rayos_base::log::{Level, Log};
 use rayos_editor::render::Escaped;
 
 /// Records shown in one go.
-const RECORDS_A_STEP: usize = 8;
+const RECORDS_PER_STEP: usize = 8;
 /// What one record takes at most, each of its bytes escaped.
 const RECORD_BYTES_MAX: usize = 64 + LOG_TEXT_MAX * "\\u{ff}".len();
 /// Room that the output must have for `show_records`.
-pub const NOTICE_BYTES_MAX: usize = RECORDS_A_STEP * RECORD_BYTES_MAX;
+pub const NOTICE_BYTES_MAX: usize = RECORDS_PER_STEP * RECORD_BYTES_MAX;
 
 /// Says once what runs here and what boot could not do.
-pub fn greet(boot: &BootView, output: &mut Output) {
+pub fn greet(boot: &BootView, output: &mut SessionOutput) {
     let mut lines = Lines(output);
     // Writing lines cannot fail: the output counts what does not fit.
     let _ = writeln!(lines, "RayOS {VERSION} ({})", boot.path);
@@ -27,18 +27,18 @@ pub fn greet(boot: &BootView, output: &mut Output) {
         let word = Escaped(&problem.word);
         let _ = writeln!(lines, "configuration: {word}: {}", problem.reason);
     }
-    if boot.config.problems_more > 0 {
-        let more = boot.config.problems_more;
+    if boot.config.problems_dropped > 0 {
+        let more = boot.config.problems_dropped;
         let _ = writeln!(lines, "configuration: {more} more problems");
     }
 }
 
 /// The next records of level warn or worse, from record number `seen` on.
-pub struct News {
+pub struct LogNotices {
     seen: u64,
 }
 
-impl News {
+impl LogNotices {
     pub const fn new() -> Self {
         Self { seen: 0 }
     }
@@ -50,26 +50,26 @@ impl News {
     }
 
     /// Is there one that was not shown?
-    pub fn is_waiting(&mut self, log: &Log) -> bool {
+    pub fn has_pending(&mut self, log: &Log) -> bool {
         let written = log.view().written;
         if written == self.seen {
             return false;
         }
-        let mut first_bad = None;
+        let mut first_warning = None;
         log.visit_from(self.seen, |record| {
-            if record.level <= Level::Warn && first_bad.is_none() {
-                first_bad = Some(record.number);
+            if record.level <= Level::Warn && first_warning.is_none() {
+                first_warning = Some(record.number);
             }
         });
-        self.seen = first_bad.unwrap_or(written);
-        first_bad.is_some()
+        self.seen = first_warning.unwrap_or(written);
+        first_warning.is_some()
     }
 
     /// Shows some of them.
-    pub fn show(&mut self, log: &Log, output: &mut Output) {
+    pub fn show(&mut self, log: &Log, output: &mut SessionOutput) {
         let (mut shown, mut next) = (0, self.seen);
         log.visit_from(self.seen, |record| {
-            if shown == RECORDS_A_STEP {
+            if shown == RECORDS_PER_STEP {
                 return;
             }
             next = record.number + 1;
@@ -84,7 +84,7 @@ impl News {
     }
 }
 
-struct Lines<'a>(&'a mut Output);
+struct Lines<'a>(&'a mut SessionOutput);
 
 impl Write for Lines<'_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {

@@ -10,7 +10,7 @@ use rayos_base::metric::Usage;
 const ERASE_REST: &str = "\x1b[K";
 
 /// Bytes in the order in which they are to appear; what does not fit is counted.
-pub struct Output {
+pub struct SessionOutput {
     queue: Box<Queue<u8, SESSION_OUTPUT_BYTES>>,
     /// Does a terminal want a carriage return before a line feed?
     is_terminal: bool,
@@ -21,7 +21,7 @@ pub struct Output {
     refused: u64,
 }
 
-impl Output {
+impl SessionOutput {
     pub fn new(is_terminal: bool) -> Self {
         Self {
             queue: Box::new(Queue::new()),
@@ -58,8 +58,8 @@ impl Output {
 
     /// Adds bytes as they are.
     pub fn push(&mut self, bytes: &[u8]) {
-        let kept = self.queue.push_some(bytes);
-        self.refused += (bytes.len() - kept) as u64;
+        let pushed = self.queue.push_some(bytes);
+        self.refused += (bytes.len() - pushed) as u64;
     }
 
     pub fn push_frame(&mut self, bytes: &[u8]) {
@@ -96,7 +96,7 @@ impl Output {
     }
 
     pub fn usage(&self) -> Usage {
-        let level = self.queue.level("SESSION_OUTPUT_BYTES");
+        let level = self.queue.occupancy("SESSION_OUTPUT_BYTES");
         level.refused(self.refused)
     }
 }

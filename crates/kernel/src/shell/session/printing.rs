@@ -1,43 +1,56 @@
 //! How a session brings a report to its console, and what comes after.
 
-use super::front::CLEAR_SCREEN;
-use super::output::Output;
-use super::run::Ran;
-use super::{CHUNK, DRAIN_LIMIT, ERASE_BELOW, OUTPUT_RESERVE, Progress, Session, State};
+use super::frontend::CLEAR_SCREEN;
+use super::output::SessionOutput;
+use super::run::CommandExecution;
+use super::{CHUNK, DRAIN_TIMEOUT, ERASE_BELOW, OUTPUT_RESERVE, Progress, ShellSession, State};
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
 
-impl Session {
-    pub(super) fn has_room_to_print(&self) -> bool {
-        self.output.space() >= Output::worst_case(CHUNK) + OUTPUT_RESERVE
+impl ShellSession {
+    pub(super) fn has_space_to_print(&self) -> bool {
+        self.output.space() >= SessionOutput::worst_case(CHUNK) + OUTPUT_RESERVE
     }
 
     /// Renders as much as there is room for, then turns to what comes after.
-    pub(super) fn print(&mut self, now: Instant, progress: Progress, ran: Ran) -> bool {
+    pub(super) fn print(
+        &mut self,
+        now: Instant,
+        progress: Progress,
+        execution: CommandExecution,
+    ) -> bool {
         if self.is_interrupted {
             self.stop();
             return true;
         }
-        if self.rendering.is_done() {
-            self.on_printed(now, progress, ran);
+        if self.renderer.is_done() {
+            self.on_printed(now, progress, execution);
             return true;
         }
-        let has_room = self.has_room_to_print();
-        if has_room {
+        let has_space = self.has_space_to_print();
+        if has_space {
             let mut chunk = [0; CHUNK];
-            let count = self.rendering.render(&self.report, &mut chunk);
+            let count = self.renderer.render(&self.report, &mut chunk);
             self.output.push_lines(&chunk[..count]);
         }
-        self.state = State::Printing { progress, ran };
-        has_room
+        self.state = State::Printing {
+            progress,
+            execution,
+        };
+        has_space
     }
 
-    pub(super) fn on_printed(&mut self, now: Instant, progress: Progress, ran: Ran) {
+    pub(super) fn on_printed(
+        &mut self,
+        now: Instant,
+        progress: Progress,
+        execution: CommandExecution,
+    ) {
         let verdict = progress.verdict.and(match self.report.error() {
-            Some(_) => ran.on_failure,
+            Some(_) => execution.on_failure,
             None => Verdict::Succeeded,
         });
-        if let Some(period) = ran.watch {
+        if let Some(period) = execution.watch {
             self.output.set_overpainting(false);
             self.output.push(ERASE_BELOW);
             self.state = State::Waiting {
@@ -46,22 +59,22 @@ impl Session {
             };
             return;
         }
-        if let Some(last) = ran.last {
-            self.end_answer(verdict);
-            self.state = State::Leaving {
-                last,
-                deadline: now + DRAIN_LIMIT,
+        if let Some(deferred) = execution.deferred {
+            self.end_response(verdict);
+            self.state = State::Draining {
+                deferred,
+                deadline: now + DRAIN_TIMEOUT,
             };
             return;
         }
-        self.is_paging = ran.pages.unwrap_or(self.is_paging);
-        if ran.is_clearing && self.front.is_person() {
+        self.is_paging = execution.paging.unwrap_or(self.is_paging);
+        if execution.is_clearing && self.frontend.is_terminal() {
             self.output.push(CLEAR_SCREEN);
         }
         self.state = State::Running(Progress {
             command: progress.command + 1,
             verdict,
-            is_again: false,
+            is_repeat: false,
         });
     }
 }

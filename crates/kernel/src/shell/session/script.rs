@@ -4,8 +4,8 @@
 //! Invariants: each line is announced and passes the gate like one that was typed; the
 //! first line that fails is the last.
 
-use super::run::Ran;
-use super::{Progress, Session, State};
+use super::run::CommandExecution;
+use super::{Progress, ShellSession, State};
 use alloc::boxed::Box;
 use alloc::string::String;
 use rayos_base::fixed::Text;
@@ -24,7 +24,7 @@ pub struct Script {
     caller: Box<Text<LINE_MAX>>,
     source: Box<str>,
     progress: Progress,
-    ran: Ran,
+    execution: CommandExecution,
 }
 
 impl Script {
@@ -63,12 +63,12 @@ fn text_of(report: &Report) -> Option<String> {
     Some(text)
 }
 
-impl Session {
+impl ShellSession {
     /// The report holds a script that is to be run; what comes of it is the answer.
-    pub(super) fn begin_script(&mut self, progress: Progress, ran: Ran) {
+    pub(super) fn begin_script(&mut self, progress: Progress, execution: CommandExecution) {
         let source = self.report.command().into();
         // A report that is too full for all lines is no script to be run in part.
-        let text = match self.report.is_cut() {
+        let text = match self.report.is_truncated() {
             true => None,
             false if self.report.block_count() == 0 => Some(String::new()),
             false => text_of(&self.report),
@@ -76,7 +76,7 @@ impl Session {
         let Some(text) = text else {
             let reason = format_args!("there is no room for this script; make it shorter");
             self.report.fail(reason);
-            return self.become_printing(progress, ran);
+            return self.start_printing(progress, execution);
         };
         let caller = self.line.clone();
         self.scripts.push(Script {
@@ -87,7 +87,7 @@ impl Session {
             caller,
             source,
             progress,
-            ran,
+            execution,
         });
         self.run_next_line();
     }
@@ -107,8 +107,8 @@ impl Session {
         if line.len() > LINE_MAX {
             return self.end_script(Some("is too long"));
         }
-        self.line.set_cut(line);
-        self.has_begun = true;
+        self.line.set_truncated(line);
+        self.has_started_line = true;
         self.state = State::Running(Progress::default());
     }
 
@@ -131,6 +131,6 @@ impl Session {
                     .line(format_args!("{lines} lines were run"));
             }
         }
-        self.become_printing(script.progress, script.ran);
+        self.start_printing(script.progress, script.execution);
     }
 }

@@ -1,33 +1,33 @@
 //! What a session does with what is typed and pasted at its prompt.
 
-use super::complete::Completing;
-use super::front::{CLEAR_SCREEN, Typed};
+use super::complete::SessionCompleter;
+use super::frontend::{CLEAR_SCREEN, InputOutcome};
 use super::notices::NOTICE_BYTES_MAX;
-use super::run::Ran;
-use super::{Progress, Session, State, framed};
-use crate::subsystem::Around;
+use super::run::CommandExecution;
+use super::{Progress, ShellSession, State, framed};
+use crate::subsystem::KernelContext;
 use rayos_base::limits::SESSION_OUTPUT_BYTES;
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
 
-impl Session {
-    pub(super) fn become_editing(&mut self) {
+impl ShellSession {
+    pub(super) fn start_editing(&mut self) {
         self.is_interrupted = false;
         self.scripts.clear();
         if !self.maybe_follow_script() {
-            self.front.begin_line(&mut self.output);
+            self.frontend.begin_line(&mut self.output);
             self.state = State::Editing;
         }
     }
 
-    pub(super) fn become_running(&mut self, line: &str) {
-        self.line.set_cut(line);
-        self.has_begun = true;
+    pub(super) fn start_running(&mut self, line: &str) {
+        self.line.set_truncated(line);
+        self.has_started_line = true;
         self.state = State::Running(Progress::default());
     }
 
-    pub(super) fn end_answer(&mut self, verdict: Verdict) {
-        self.note_verdict(verdict);
+    pub(super) fn end_response(&mut self, verdict: Verdict) {
+        self.record_verdict(verdict);
         let verdict = match self.is_for_requests {
             true => verdict,
             false => verdict.coarse(),
@@ -36,90 +36,90 @@ impl Session {
     }
 
     pub(super) fn end_line(&mut self, verdict: Verdict) {
-        self.end_answer(verdict);
-        self.become_editing();
+        self.end_response(verdict);
+        self.start_editing();
     }
 
     /// Puts bad news above the line that is being typed.
-    pub(super) fn maybe_show_news(&mut self, around: &Around) {
-        let room = NOTICE_BYTES_MAX + self.front.room_for_byte();
-        let has_room = self.output.space() >= room.min(SESSION_OUTPUT_BYTES);
-        if self.front.is_person() && has_room && self.news.is_waiting(around.log()) {
-            self.front.hide(&mut self.output);
-            self.news.show(around.log(), &mut self.output);
-            self.front.redraw(&mut self.output);
+    pub(super) fn maybe_show_notices(&mut self, cx: &KernelContext) {
+        let needed = NOTICE_BYTES_MAX + self.frontend.space_per_byte();
+        let has_space = self.output.space() >= needed.min(SESSION_OUTPUT_BYTES);
+        if self.frontend.is_terminal() && has_space && self.notices.has_pending(cx.log()) {
+            self.frontend.hide(&mut self.output);
+            self.notices.show(cx.log(), &mut self.output);
+            self.frontend.redraw(&mut self.output);
         }
     }
 
     /// Is there something to take that was typed or pasted?
     pub(super) fn has_input(&self) -> bool {
-        !self.input.is_empty() || self.next_key.is_some() || self.front.has_pasted()
+        !self.input.is_empty() || self.next_key.is_some() || self.frontend.has_pasted()
     }
 
-    pub(super) fn has_room_for_byte(&self) -> bool {
-        self.output.space() >= self.front.room_for_byte()
+    pub(super) fn has_space_for_byte(&self) -> bool {
+        self.output.space() >= self.frontend.space_per_byte()
     }
 
     /// Takes bytes until one of them changes more than the line.
-    pub(super) fn take_input(&mut self, now: Instant, around: &mut Around) -> bool {
-        if self.has_room_for_byte()
-            && let Some(typed) = self.front.take_pasted(&mut self.output)
+    pub(super) fn take_input(&mut self, now: Instant, cx: &mut KernelContext) -> bool {
+        if self.has_space_for_byte()
+            && let Some(outcome) = self.frontend.take_pasted(&mut self.output)
         {
-            self.on_typed(typed);
-            return !self.has_begun;
+            self.on_input(outcome);
+            return !self.has_started_line;
         }
-        while self.has_room_for_byte()
+        while self.has_space_for_byte()
             && let Some(byte) = self.next_key.take().or_else(|| self.input.pop())
         {
-            let complete = Completing::new(around, &mut self.report, &self.files);
-            let typed = self.front.take(now, byte, &complete, &mut self.output);
-            if let Some(directory) = complete.wanted() {
-                self.ask_for_names(now, directory, around);
+            let complete = SessionCompleter::new(cx, &mut self.report, &self.files);
+            let outcome = self.frontend.feed(now, byte, &complete, &mut self.output);
+            if let Some(directory) = complete.directory_to_list() {
+                self.request_listing(now, directory, cx);
                 return true;
             }
-            if !matches!(typed, Typed::Nothing) {
-                self.on_typed(typed);
+            if !matches!(outcome, InputOutcome::Nothing) {
+                self.on_input(outcome);
                 // A line waits for the next tick, for it is remembered before it runs.
-                return !self.has_begun;
+                return !self.has_started_line;
             }
         }
         if self.input.is_empty() {
-            self.front.on_time(now, &mut self.output);
+            self.frontend.on_time(now, &mut self.output);
         }
         false
     }
 
-    pub(super) fn on_typed(&mut self, typed: Typed) {
-        match typed {
-            Typed::Nothing => {}
-            Typed::Line => {
-                self.files.forget();
-                self.output.push_frame(framed::ANSWER);
-                self.line.set_cut(self.front.line());
-                self.has_begun = true;
+    pub(super) fn on_input(&mut self, outcome: InputOutcome) {
+        match outcome {
+            InputOutcome::Nothing => {}
+            InputOutcome::Line => {
+                self.files.invalidate();
+                self.output.push_frame(framed::START);
+                self.line.set_truncated(self.frontend.line());
+                self.has_started_line = true;
                 self.state = State::Running(Progress::default());
             }
-            Typed::Refused(reason) => {
-                self.output.push_frame(framed::ANSWER);
+            InputOutcome::Rejected(reason) => {
+                self.output.push_frame(framed::START);
                 self.line.clear();
                 self.report.begin("");
                 self.report.fail(format_args!("{reason}"));
-                let ran = Ran {
+                let execution = CommandExecution {
                     on_failure: Verdict::Malformed,
-                    ..Ran::default()
+                    ..CommandExecution::default()
                 };
-                self.become_printing(Progress::default(), ran);
+                self.start_printing(Progress::default(), execution);
             }
-            Typed::Abandoned => self.become_editing(),
-            Typed::EndOfInput if self.maybe_exit(Verdict::Succeeded) => {}
-            Typed::EndOfInput => {
+            InputOutcome::Abandoned => self.start_editing(),
+            InputOutcome::EndOfInput if self.maybe_exit(Verdict::Succeeded) => {}
+            InputOutcome::EndOfInput => {
                 self.output
                     .push_lines(b"type poweroff to switch the machine off\n");
-                self.become_editing();
+                self.start_editing();
             }
-            Typed::ClearScreen => {
+            InputOutcome::ClearScreen => {
                 self.output.push(CLEAR_SCREEN);
-                self.front.redraw(&mut self.output);
+                self.frontend.redraw(&mut self.output);
             }
         }
     }

@@ -1,93 +1,101 @@
 //! `storage read`, `storage put` and the others on what volumes hold.
 
 use super::disk::too_long;
-use super::volumes::{VOLUME, ask, bytes, name, not_a_size};
+use super::volumes::{VOLUME, bytes, name, not_a_size, submit};
 use crate::subsystem::*;
 use rayos_base::limits::VOLUME_KEY_MAX;
 use rayos_base::report::Report;
-use rayos_volumes::{BLOCK_BYTES, Key, VolumeError, Wish};
+use rayos_volumes::{BLOCK_BYTES, VolumeCommand, VolumeError, VolumeKey};
 
-const COUNT: Word = Word::Number {
-    least: 1,
-    most: BLOCK_BYTES as u64,
+const COUNT: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: BLOCK_BYTES as u64,
 };
-const OFFSET: Argument = required("OFFSET", Word::Text);
-const KEY: Argument = required("KEY", Word::Text);
+const OFFSET: Argument = required("OFFSET", ArgumentKind::Text);
+const KEY: Argument = required("KEY", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "read" [VOLUME, OFFSET, optional("COUNT", COUNT)]
             "show bytes of a block volume, up to the end of a block", DISK_READ, change(read);
-        "write" [VOLUME, OFFSET, required("TEXT", Word::Text)] "write text to a block volume",
+        "write" [VOLUME, OFFSET, required("TEXT", ArgumentKind::Text)] "write text to a block volume",
             DISK_WRITE, change(write);
-        "put" [VOLUME, KEY, required("TEXT", Word::Text)] "store text under a key",
+        "put" [VOLUME, KEY, required("TEXT", ArgumentKind::Text)] "store text under a key",
             DISK_WRITE, change(put);
         "get" [VOLUME, KEY] "show the value of a key", DISK_READ, change(get);
-        "list" [VOLUME, optional("PREFIX", Word::Text)] "list keys", DISK_READ, change(list);
+        "list" [VOLUME, optional("PREFIX", ArgumentKind::Text)] "list keys", DISK_READ, change(list);
         "remove" [VOLUME, KEY] "delete a key", DISK_WRITE, change(remove);
     },
 )];
 
-fn read(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn read(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let offset = offset(call)?;
     let left = BLOCK_BYTES - (offset % BLOCK_BYTES as u64) as usize;
     let count = call.number(2).unwrap_or(256) as usize;
-    ask(Wish::Read {
+    submit(VolumeCommand::Read {
         volume: name(call, 0)?,
         offset,
         bytes: count.min(left),
     })
 }
 
-fn write(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn write(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let offset = offset(call)?;
     let text = call.text(2).unwrap_or_default();
-    let most = BLOCK_BYTES - (offset % BLOCK_BYTES as u64) as usize;
-    if text.len() > most {
+    let max = BLOCK_BYTES - (offset % BLOCK_BYTES as u64) as usize;
+    if text.len() > max {
         let bytes = text.len();
-        return Err(too_long(bytes, most));
+        return Err(too_long(bytes, max));
     }
-    ask(Wish::Write {
+    submit(VolumeCommand::Write {
         volume: name(call, 0)?,
         offset,
         text: text.into(),
     })
 }
 
-fn put(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(Wish::Put {
+fn put(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(VolumeCommand::Put {
         volume: name(call, 0)?,
         key: key(call)?,
         text: call.text(2).unwrap_or_default().into(),
     })
 }
 
-fn get(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(Wish::Get {
+fn get(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(VolumeCommand::Get {
         volume: name(call, 0)?,
         key: key(call)?,
     })
 }
 
-fn list(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(Wish::List {
+fn list(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(VolumeCommand::List {
         volume: name(call, 0)?,
         prefix: key(call)?,
     })
 }
 
-fn remove(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(Wish::Remove {
+fn remove(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit(VolumeCommand::Remove {
         volume: name(call, 0)?,
         key: key(call)?,
     })
 }
 
-fn key(call: &Call<'_>) -> Result<Key, Failure> {
+fn key(call: &Call<'_>) -> Result<VolumeKey, Failure> {
     let word = call.text(1).unwrap_or_default();
     match word.len() <= VOLUME_KEY_MAX {
-        true => Ok(Key::cut_from(word)),
+        true => Ok(VolumeKey::truncated(word)),
         false => Err(VolumeError::BadKey.into()),
     }
 }

@@ -1,98 +1,98 @@
 //! `disk`: the disks, and commands on single sectors.
 
 use crate::storage::Storage;
-use crate::storage::{Errand, Wish, errand, measure};
+use crate::storage::{RawDiskAction, RawDiskCommand, benchmark, raw_command};
 use crate::subsystem::*;
-use rayos_base::disk::{DiskFacts, SECTOR_BYTES};
+use rayos_base::disk::{DiskInfo, SECTOR_BYTES};
 use rayos_base::limits::MEASURE_DEPTH_MAX;
 use rayos_base::report::Report;
-use rayos_block::overwrite::{self, Overwrite};
+use rayos_block::overwrite::{self, OverwritePermit};
 
 const COUNT: Argument = required(
     "COUNT",
-    Word::Number {
-        least: 1,
-        most: u32::MAX as u64,
+    ArgumentKind::Number {
+        min: 1,
+        max: u32::MAX as u64,
     },
 );
 const SECONDS: Argument = optional(
     "SECONDS",
-    Word::Number {
-        least: 1,
-        most: measure::SECONDS_MAX,
+    ArgumentKind::Number {
+        min: 1,
+        max: benchmark::SECONDS_MAX,
     },
 );
 const DEPTH: Argument = optional(
     "DEPTH",
-    Word::Number {
-        least: 1,
-        most: MEASURE_DEPTH_MAX as u64,
+    ArgumentKind::Number {
+        min: 1,
+        max: MEASURE_DEPTH_MAX as u64,
     },
 );
 const SECTOR: Argument = required(
     "SECTOR",
-    Word::Number {
-        least: 0,
-        most: u64::MAX,
+    ArgumentKind::Number {
+        min: 0,
+        max: u64::MAX,
     },
 );
 const COUNT_READ: Argument = optional(
     "COUNT",
-    Word::Number {
-        least: 1,
-        most: errand::SECTORS_MAX,
+    ArgumentKind::Number {
+        min: 1,
+        max: raw_command::SECTORS_MAX,
     },
 );
-const DISK: Argument = required("DISK", Word::Text);
+const DISK: Argument = required("DISK", ArgumentKind::Text);
 
-const FORCE: Argument = optional("FORCE", Word::Keyword(&[overwrite::FORCE]));
+const FORCE: Argument = optional("FORCE", ArgumentKind::Keyword(&[overwrite::FORCE]));
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Storage,
     "disk",
     "list disks, read and write single sectors, run benchmarks",
     "Commands that overwrite a disk need the word force and say what the disk holds when it is missing. A sector has 512 bytes.",
     actions! {
-        "list" [] "show the disks and their features", LOOK, look(list);
-        "stats" [] "show how many requests each disk has served", LOOK, look(stats);
+        "list" [] "show the disks and their features", READ_ONLY, read_only(list);
+        "stats" [] "show how many requests each disk has served", READ_ONLY, read_only(stats);
         "read" [DISK, SECTOR, COUNT_READ] "show the contents of sectors", DISK_READ, change(read);
-        "write" [DISK, SECTOR, required("TEXT", Word::Text), FORCE]
+        "write" [DISK, SECTOR, required("TEXT", ArgumentKind::Text), FORCE]
             "write a text to a sector, padded with zeroes", DISK_WRITE, change(write);
         "zero" [DISK, SECTOR, COUNT, FORCE] "fill sectors with zeroes", DISK_WRITE, change(zero);
         "discard" [DISK, SECTOR, COUNT, FORCE] "discard sectors (TRIM)",
             DISK_WRITE, change(discard);
         "flush" [DISK] "flush the disk's write cache", DISK_WRITE, change(flush);
-        "bench" [DISK, SECONDS, optional("LOAD", Word::Keyword(measure::READS)), DEPTH]
+        "bench" [DISK, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::READS)), DEPTH]
             "measure the read performance of a disk", DISK_READ, change(bench);
-        "bench write" [DISK, FORCE, SECONDS, optional("LOAD", Word::Keyword(measure::NAMES)), DEPTH]
+        "bench write" [DISK, FORCE, SECONDS, optional("LOAD", ArgumentKind::Keyword(benchmark::NAMES)), DEPTH]
             "measure reads and writes; overwrites the disk", DISK_WRITE, change(bench_writes);
     },
 )];
 
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         name size_bytes sectors read_only write_cache discard write_zeroes requests_max
     ];
     let mut table = report.table("disks", columns);
-    for SeenDisk { facts, .. } in &around.seen.disks {
+    for DiskSummary { info, .. } in &cx.snapshot.disks {
         table.row(cells! {
-            facts.name, facts.sectors.saturating_mul(SECTOR_BYTES as u64), facts.sectors,
-            facts.is_read_only, facts.has_write_cache, facts.can_discard, facts.can_write_zeroes,
-            facts.requests_max as u64
+            info.name, info.sectors.saturating_mul(SECTOR_BYTES as u64), info.sectors,
+            info.is_read_only, info.has_write_cache, info.can_discard, info.can_write_zeroes,
+            info.requests_max as u64
         });
     }
     Ok(())
 }
 
-fn stats(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn stats(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         name reads read_bytes writes written_bytes flushes others failed refused in_flight
         in_flight_high_water
     ];
     let mut table = report.table("requests", columns);
-    for SeenDisk { facts, view, .. } in &around.seen.disks {
+    for DiskSummary { info, view, .. } in &cx.snapshot.disks {
         table.row(cells! {
-            facts.name, view.reads, view.read_bytes, view.writes, view.written_bytes, view.flushes,
+            info.name, view.reads, view.read_bytes, view.writes, view.written_bytes, view.flushes,
             view.others, view.failed, view.refused, view.in_flight as u64,
             view.in_flight_high_water as u64
         });
@@ -100,65 +100,88 @@ fn stats(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-fn read(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let wish = Wish::Read {
+fn read(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let request = RawDiskAction::Read {
         sector: call.number(1).unwrap_or_default(),
         sectors: call.number(2).unwrap_or(1),
     };
-    ask(call, around, wish)
+    submit(call, cx, request)
 }
 
-fn write(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn write(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let text = call.text(2).unwrap_or_default();
     if text.len() > SECTOR_BYTES {
         return Err(too_long(text.len(), SECTOR_BYTES));
     }
-    let wish = Wish::Write {
+    let request = RawDiskAction::Write {
         sector: call.number(1).unwrap_or_default(),
         text: text.into(),
-        permission: permission(call, 3, around)?,
+        permission: permission(call, 3, cx)?,
     };
-    ask(call, around, wish)
+    submit(call, cx, request)
 }
 
-fn zero(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let wish = Wish::Zero {
+fn zero(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let request = RawDiskAction::Zero {
         sector: call.number(1).unwrap_or_default(),
         sectors: call.number(2).unwrap_or_default(),
-        permission: permission(call, 3, around)?,
+        permission: permission(call, 3, cx)?,
     };
-    ask(call, around, wish)
+    submit(call, cx, request)
 }
 
-fn discard(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let wish = Wish::Discard {
+fn discard(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let request = RawDiskAction::Discard {
         sector: call.number(1).unwrap_or_default(),
         sectors: call.number(2).unwrap_or_default(),
-        permission: permission(call, 3, around)?,
+        permission: permission(call, 3, cx)?,
     };
-    ask(call, around, wish)
+    submit(call, cx, request)
 }
 
-fn flush(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, around, Wish::Flush)
+fn flush(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit(call, cx, RawDiskAction::Flush)
 }
 
-fn bench(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    measure(call, 1, None, around)
+fn bench(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    measure(call, 1, None, cx)
 }
 
-fn bench_writes(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn bench_writes(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     // Before `force` is asked for, which would not help.
-    let disk = disk_of(call, around)?;
-    let is_ours = around
-        .get::<Storage>()
-        .layouts
-        .state(disk)
-        .layout()
-        .is_some();
-    let is_read_only = facts_of(disk, around).is_some_and(|facts| facts.is_read_only);
+    let disk = disk_of(call, cx)?;
+    let is_ours = cx.get::<Storage>().layouts.state(disk).layout().is_some();
+    let is_read_only = facts_of(disk, cx).is_some_and(|facts| facts.is_read_only);
     if is_ours || is_read_only {
-        let disk = call.shown(0);
+        let disk = call.excerpt(0);
         let reason = if is_ours {
             "in use by RayOS"
         } else {
@@ -168,40 +191,42 @@ fn bench_writes(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<
             "{disk} is {reason} and cannot be write-benchmarked; disk bench {disk} measures reads"
         )));
     }
-    let permission = permission(call, 1, around)?;
-    measure(call, 2, Some(permission), around)
+    let permission = permission(call, 1, cx)?;
+    measure(call, 2, Some(permission), cx)
 }
 
 /// `first` is where seconds, load and depth begin among the arguments.
 fn measure(
     call: &Call<'_>,
     first: usize,
-    permission: Option<Overwrite>,
-    around: &mut Around,
-) -> Result<Then, Failure> {
+    permission: Option<OverwritePermit>,
+    cx: &mut KernelContext,
+) -> Result<CommandOutcome, Failure> {
     let word = call.text(first + 1);
-    let load = measure::NAMES.iter().find(|name| Some(**name) == word);
-    let wish = measure::Wish {
-        disk: disk_of(call, around)?,
-        seconds: call.number(first).unwrap_or(measure::SECONDS_USUAL),
+    let load = benchmark::NAMES.iter().find(|name| Some(**name) == word);
+    let request = benchmark::DiskBenchConfig {
+        disk: disk_of(call, cx)?,
+        seconds: call.number(first).unwrap_or(benchmark::DEFAULT_SECONDS),
         load: load.copied(),
         depth: call.number(first + 2).map(|depth| depth as usize),
         permission,
         compared_with: None,
     };
-    Ok(measuring(wish))
+    Ok(run_benchmark(request))
 }
 
 /// Runs a benchmark, once it is known what is on the disks.
-pub fn measuring(wish: measure::Wish) -> Then {
-    Then::wait(measure::LIMIT, async move |mut cx| {
-        cx.until(|around| around.get::<Storage>().layouts.is_settled())
+pub fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutcome {
+    CommandOutcome::wait(benchmark::TIMEOUT, async move |mut cx| {
+        cx.until(|kernel| kernel.get::<Storage>().layouts.is_idle())
             .await;
-        let run = cx.ask(|around, reply| {
-            around.with(|storage: &mut Storage, around| {
-                let state = storage.layouts.state(wish.disk);
-                let (queues, memory) = (&storage.queues, &mut around.machine);
-                storage.measure.start(reply, wish, state, queues, memory)
+        let run = cx.request(|kernel, reply| {
+            kernel.with(|storage: &mut Storage, kernel| {
+                let state = storage.layouts.state(request.disk);
+                let (queues, memory) = (&storage.queues, &mut kernel.machine);
+                storage
+                    .benchmark
+                    .start(reply, request, state, queues, memory)
             })
         });
         let run = run.await?;
@@ -211,52 +236,61 @@ pub fn measuring(wish: measure::Wish) -> Then {
 }
 
 /// Every command that writes to a whole disk asks here; `index` is that of its `force`.
-fn permission(call: &Call<'_>, index: usize, around: &Around) -> Result<Overwrite, Failure> {
-    let disk = disk_of(call, around)?;
-    let state = around.get::<Storage>().layouts.state(disk);
-    Overwrite::ask(disk, call.text(index), state.contents())
-        .map_err(|error| Failure::new(format_args!("{}: {error}", call.shown(0))))
+fn permission(
+    call: &Call<'_>,
+    index: usize,
+    cx: &KernelContext,
+) -> Result<OverwritePermit, Failure> {
+    let disk = disk_of(call, cx)?;
+    let state = cx.get::<Storage>().layouts.state(disk);
+    OverwritePermit::authorize(disk, call.text(index), state.contents())
+        .map_err(|error| Failure::new(format_args!("{}: {error}", call.excerpt(0))))
 }
 
-fn ask(call: &Call<'_>, around: &mut Around, wish: Wish) -> Result<Then, Failure> {
-    let disk = disk_of(call, around)?;
-    let sectors = facts_of(disk, around).map_or(0, |facts| facts.sectors);
-    let (_, first, count) = wish.request();
+fn submit(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    action: RawDiskAction,
+) -> Result<CommandOutcome, Failure> {
+    let disk = disk_of(call, kernel)?;
+    let sectors = facts_of(disk, kernel).map_or(0, |facts| facts.sectors);
+    let (_, first, count) = action.request();
     if first.saturating_add(count) > sectors {
-        let (disk, last) = (call.shown(0), sectors.saturating_sub(1));
+        let (disk, last) = (call.excerpt(0), sectors.saturating_sub(1));
         return Err(Failure::new(format_args!("{disk} has sectors 0 to {last}")));
     }
-    Ok(Then::wait(errand::LIMIT, async move |mut cx| {
-        let served = cx.ask(|around, reply| {
-            let now = around.now();
-            let storage = around.get_mut::<Storage>();
-            let errand = Errand { disk, wish };
-            storage
-                .errands
-                .start(now, reply, errand, &mut storage.queues)
-        });
-        let served = served.await?;
-        cx.show(|report| served.report(report));
-        Ok(())
-    }))
-}
-
-pub fn too_long(bytes: usize, most: usize) -> Failure {
-    Failure::new(format_args!(
-        "text too long: {bytes} bytes (at most {most})"
+    Ok(CommandOutcome::wait(
+        raw_command::TIMEOUT,
+        async move |mut cx| {
+            let result = cx.request(|kernel, reply| {
+                let now = kernel.now();
+                let storage = kernel.get_mut::<Storage>();
+                let command = RawDiskCommand { disk, action };
+                storage
+                    .raw_runner
+                    .start(now, reply, command, &mut storage.queues)
+            });
+            let result = result.await?;
+            cx.show(|report| result.report(report));
+            Ok(())
+        },
     ))
 }
 
-fn facts_of(disk: usize, around: &Around) -> Option<DiskFacts> {
-    around.seen.disk(disk).map(|disk| disk.facts)
+pub fn too_long(bytes: usize, max: usize) -> Failure {
+    Failure::new(format_args!("text too long: {bytes} bytes (at most {max})"))
+}
+
+fn facts_of(disk: usize, cx: &KernelContext) -> Option<DiskInfo> {
+    cx.snapshot.disk(disk).map(|disk| disk.info)
 }
 
 /// The index of the disk that the first argument names.
-pub fn disk_of(call: &Call<'_>, around: &Around) -> Result<usize, Failure> {
-    let mut disks = around.seen.disks.iter();
-    let disk = disks.find(|disk| Some(disk.facts.name) == call.text(0));
+pub fn disk_of(call: &Call<'_>, cx: &KernelContext) -> Result<usize, Failure> {
+    let mut disks = cx.snapshot.disks.iter();
+    let disk = disks.find(|disk| Some(disk.info.name) == call.text(0));
     disk.map(|disk| disk.index).ok_or_else(|| {
-        let word = call.shown(0);
+        let word = call.excerpt(0);
         Failure::new(format_args!("there is no disk \"{word}\"; see disk list"))
     })
 }

@@ -7,17 +7,17 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_partition::gpt::GptError;
-use rayos_partition::{Content, DiskState, Wish};
+use rayos_partition::{DiskContents, DiskState, FormatRequest};
 
-pub const ROWS: Rows = &[
+pub const ROWS: CommandTable = &[
     command(
         Group::Storage,
         "storage",
         "manage disks, volumes and logs",
         "A formatted disk has three partitions: a FAT partition that other systems can read and write, a log partition, and a pool for volumes.",
         actions! {
-            "status" [] "show the disks and the pool", LOOK, look(status);
-            "format" [required("DISK", Word::Text), optional("CODE", Word::Text)]
+            "status" [] "show the disks and the pool", READ_ONLY, read_only(status);
+            "format" [required("DISK", ArgumentKind::Text), optional("CODE", ArgumentKind::Text)]
                 "format a disk; show what would be lost without CODE", DISK_WRITE, change(format);
         },
     ),
@@ -27,42 +27,49 @@ pub const ROWS: Rows = &[
         "install RayOS from the boot stick on a disk",
         "Copies the boot loader, the kernel and rayos.cfg, and formats the rest of the disk. Without CODE it only shows what would be lost.",
         &[only(
-            &[required("DISK", Word::Text), optional("CODE", Word::Text)],
+            &[
+                required("DISK", ArgumentKind::Text),
+                optional("CODE", ArgumentKind::Text),
+            ],
             DISK_WRITE,
             change(install),
         )],
     ),
 ];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = &["disk", "size_bytes", "state", "note"];
     let mut table = report.table("disks", columns);
-    for SeenDisk { index, facts, .. } in &around.seen.disks {
-        let state = around.get::<Storage>().layouts.state(*index);
-        let bytes = facts.sectors.saturating_mul(SECTOR_BYTES as u64);
+    for DiskSummary { index, info, .. } in &cx.snapshot.disks {
+        let state = cx.get::<Storage>().layouts.state(*index);
+        let bytes = info.sectors.saturating_mul(SECTOR_BYTES as u64);
         let row = |note: Value<'_>| {
-            table.row(&[facts.name.into(), bytes.into(), state.name().into(), note]);
+            table.row(&[info.name.into(), bytes.into(), state.name().into(), note]);
         };
         note(&state, row);
     }
-    super::pool::view(around.get::<Storage>(), report);
+    super::pool::view(cx.get::<Storage>(), report);
     Ok(())
 }
 
 /// Details of a state.
 fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
     match state {
-        DiskState::Known(Content::Foreign { what }) => row((*what).into()),
-        DiskState::Known(Content::Unpartitioned { what }) => row(Value::Format(format_args!(
+        DiskState::Known(DiskContents::Foreign { what }) => row((*what).into()),
+        DiskState::Known(DiskContents::Unpartitioned { what }) => row(Value::Format(format_args!(
             "no partition table, but {what} at 1 MiB"
         ))),
-        DiskState::Known(Content::Damaged(error)) => row(Value::Format(format_args!("{error}"))),
-        DiskState::Known(Content::Unreadable(error)) => row(Value::Format(format_args!("{error}"))),
-        DiskState::Known(Content::Ours {
+        DiskState::Known(DiskContents::Damaged(error)) => {
+            row(Value::Format(format_args!("{error}")))
+        }
+        DiskState::Known(DiskContents::Unreadable(error)) => {
+            row(Value::Format(format_args!("{error}")))
+        }
+        DiskState::Known(DiskContents::Ours {
             damage: Some(GptError::Absent),
             ..
         }) => row("one copy of the partition table is missing; using the other".into()),
-        DiskState::Known(Content::Ours {
+        DiskState::Known(DiskContents::Ours {
             damage: Some(error),
             ..
         }) => row(Value::Format(format_args!(
@@ -72,30 +79,41 @@ fn note(state: &DiskState, row: impl FnOnce(Value<'_>)) {
     }
 }
 
-fn format(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let disk = disk_of(call, around)?;
+fn format(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let disk = disk_of(call, cx)?;
     let code = call.text(1).map(code).transpose()?;
-    lay_out(Wish::Format { disk, code })
+    run_layout(FormatRequest::Format { disk, code })
 }
 
-fn install(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let disk = disk_of(call, around)?;
+fn install(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let disk = disk_of(call, cx)?;
     let code = call.text(1).map(code).transpose()?;
-    lay_out(Wish::Install { disk, code })
+    run_layout(FormatRequest::Install { disk, code })
 }
 
-fn lay_out(wish: Wish) -> Result<Then, Failure> {
-    Ok(Then::wait(Wish::LIMIT, async move |mut cx| {
-        cx.until(|around| around.get::<Storage>().layouts.is_settled())
-            .await;
-        let answer = cx.ask(|around, reply| {
-            let storage = around.get_mut::<Storage>();
-            storage.layouts.start(reply, wish, &storage.queues)
-        });
-        let answer = answer.await?;
-        cx.show(|report| answer.report(report));
-        Ok(())
-    }))
+fn run_layout(request: FormatRequest) -> Result<CommandOutcome, Failure> {
+    Ok(CommandOutcome::wait(
+        FormatRequest::TIMEOUT,
+        async move |mut cx| {
+            cx.until(|kernel| kernel.get::<Storage>().layouts.is_idle())
+                .await;
+            let outcome = cx.request(|kernel, reply| {
+                let storage = kernel.get_mut::<Storage>();
+                storage.layouts.start(reply, request, &storage.queues)
+            });
+            let outcome = outcome.await?;
+            cx.show(|report| outcome.report(report));
+            Ok(())
+        },
+    ))
 }
 
 /// As `format` and `accept-loss` show it.

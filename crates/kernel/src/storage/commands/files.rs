@@ -8,23 +8,23 @@ use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::file_sink::FileSink;
 use rayos_base::heap::TryGrow;
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
-use rayos_fat::files::{self, Act, Files, Wish};
+use rayos_fat::files::{self, FileAction, FileRequest, Files};
 
-const FILE: Argument = required("FILE", Word::File);
-const TEXT: Argument = any_number_of("TEXT", Word::Text);
-const DESTINATION: Argument = required("DESTINATION", Word::File);
-const SOURCE: Argument = required("SOURCE", Word::File);
+const FILE: Argument = required("FILE", ArgumentKind::File);
+const TEXT: Argument = any_number_of("TEXT", ArgumentKind::Text);
+const DESTINATION: Argument = required("DESTINATION", ArgumentKind::File);
+const SOURCE: Argument = required("SOURCE", ArgumentKind::File);
 
-pub const ROWS: Rows = &[
+pub const ROWS: CommandTable = &[
     command(
         Group::Storage,
         "ls",
         "list the files of the exchange partition",
         "PATH is a directory or a file, such as logs/today; the default is the root directory. Names are not case-sensitive.",
         &[only(
-            &[optional("PATH", Word::File)],
+            &[optional("PATH", ArgumentKind::File)],
             DISK_READ,
             change(list),
         )],
@@ -91,7 +91,7 @@ pub const ROWS: Rows = &[
         "create a directory",
         "",
         &[only(
-            &[required("DIRECTORY", Word::File)],
+            &[required("DIRECTORY", ArgumentKind::File)],
             DISK_WRITE,
             change(make_directory),
         )],
@@ -101,7 +101,7 @@ pub const ROWS: Rows = &[
         "df",
         "show the free space of the exchange partition",
         "Reclaimed is what belonged to no file, as power cuts leave it, and was freed since the boot.",
-        &[only(&[], DISK_READ, change(measure))],
+        &[only(&[], DISK_READ, change(free_space))],
     ),
     command(
         Group::Storage,
@@ -112,81 +112,101 @@ pub const ROWS: Rows = &[
     ),
 ];
 
-fn list(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::List)
+fn list(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::List)
 }
 
-fn show(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::Show)
+fn show(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::Show)
 }
 
-fn sum(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::Sum)
+fn sum(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::Sum)
 }
 
-fn put(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::Put { text: line(call) })
+fn put(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::Put { text: line(call) })
 }
 
-fn append(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::Append { text: line(call) })
+fn append(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::Append { text: line(call) })
 }
 
-fn copy(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn copy(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let to = call.text(1).unwrap_or_default().into();
-    ask(call, Act::Copy { to })
+    submit(call, FileAction::Copy { to })
 }
 
-fn rename(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn rename(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let to = call.text(1).unwrap_or_default().into();
-    ask(call, Act::Move { to })
+    submit(call, FileAction::Move { to })
 }
 
-fn remove(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::Remove)
+fn remove(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::Remove)
 }
 
-fn make_directory(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::MakeDirectory)
+fn make_directory(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::MakeDirectory)
 }
 
-fn measure(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::Measure)
+fn free_space(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::CountFree)
 }
 
-fn edit(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::Edit)
+fn edit(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::Edit)
 }
 
-fn run(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(call, Act::Script)
+fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(call, FileAction::Script)
 }
 
 /// A wish about a path, if it is one.
-pub fn wish(path: &str, act: Act) -> Result<Wish, Failure> {
-    Wish::new(path, act)
+pub fn request(path: &str, action: FileAction) -> Result<FileRequest, Failure> {
+    FileRequest::new(path, action)
         .map_err(|error| Failure::malformed(format_args!("\"{}\": {error}", shown(path))))
 }
 
-fn ask(call: &Call<'_>, act: Act) -> Result<Then, Failure> {
+fn submit(call: &Call<'_>, action: FileAction) -> Result<CommandOutcome, Failure> {
     let path = call.text(0).unwrap_or_default();
-    let purpose = match act {
-        Act::Script => Purpose::Run,
-        Act::Edit => Purpose::Edited(path.into()),
-        _ => Purpose::Shown,
+    let purpose = match action {
+        FileAction::Script => TaskPurpose::Run,
+        FileAction::Edit => TaskPurpose::Edit(path.into()),
+        _ => TaskPurpose::Show,
     };
-    Ok(Then::Wait(task(wish(path, act)?, purpose)))
+    Ok(CommandOutcome::Wait(task(request(path, action)?, purpose)))
 }
 
 /// Carries out a wish; the answer comes piece by piece.
-pub fn task(wish: Wish, purpose: Purpose) -> Task {
-    Task::new(files::LIMIT, purpose, async move |mut cx| {
+pub fn task(request: FileRequest, purpose: TaskPurpose) -> Task {
+    Task::new(files::TIMEOUT, purpose, async move |mut cx| {
         cx.until(is_ready).await;
-        let (bell, mut rung) = question();
-        let id = cx.with(|around, _| files(around).start(wish, Some(bell)))?;
+        let (notifier, mut notifications) = channel();
+        let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
         loop {
-            rung.next().await?;
-            if cx.with(|around, report| files(around).show(id, report)) {
+            notifications.recv().await?;
+            if cx.with(|kernel, report| files(kernel).show(id, report)) {
                 return Ok(());
             }
         }
@@ -194,67 +214,75 @@ pub fn task(wish: Wish, purpose: Purpose) -> Task {
 }
 
 /// Reads a file into memory, if it has at most so many bytes.
-pub async fn read_whole(cx: &mut Cx, path: &str, most: usize) -> Result<Vec<u8>, Failure> {
-    let mut whole = Vec::new();
-    read_pieces(cx, path, &mut |piece| {
-        let has_room = whole.len() + piece.len() <= most && whole.try_grow(piece.len()).is_ok();
-        has_room.then(|| whole.extend_from_slice(piece))
+pub async fn read_whole(cx: &mut TaskContext, path: &str, max: usize) -> Result<Vec<u8>, Failure> {
+    let mut contents = Vec::new();
+    read_chunks(cx, path, &mut |chunk| {
+        let fits = contents.len() + chunk.len() <= max && contents.try_grow(chunk.len()).is_ok();
+        fits.then(|| contents.extend_from_slice(chunk))
     })
     .await?;
-    Ok(whole)
+    Ok(contents)
 }
 
 /// Hands over a file piece by piece; it is too large for somebody who answers `None`.
-pub async fn read_pieces(
-    cx: &mut Cx,
+pub async fn read_chunks(
+    cx: &mut TaskContext,
     path: &str,
-    take: &mut dyn FnMut(&[u8]) -> Option<()>,
+    consume: &mut dyn FnMut(&[u8]) -> Option<()>,
 ) -> Result<(), Failure> {
     let too_large = || Failure::new(format_args!("{path}: the file is too large"));
-    pass_pieces(cx, path, async |_, piece| take(piece).ok_or_else(too_large)).await
+    stream_chunks(cx, path, async |_, chunk| {
+        consume(chunk).ok_or_else(too_large)
+    })
+    .await
 }
 
 /// The same for somebody who waits in between.
-pub async fn pass_pieces(
-    cx: &mut Cx,
+pub async fn stream_chunks(
+    cx: &mut TaskContext,
     path: &str,
-    mut take: impl AsyncFnMut(&mut Cx, &[u8]) -> Result<(), Failure>,
+    mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let wish = wish(path, Act::Send)?;
+    let request = request(path, FileAction::Send)?;
     let about = |reason: &dyn fmt::Display| Failure::new(format_args!("{path}: {reason}"));
     cx.until(is_ready).await;
-    let (bell, mut rung) = question();
-    let id = cx.with(|around, _| files(around).start(wish, Some(bell)))?;
+    let (notifier, mut notifications) = channel();
+    let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
     loop {
-        rung.next().await?;
-        let Some(piece) = cx.with(|around, _| files(around).read(id)) else {
+        notifications.recv().await?;
+        let Some(chunk) = cx.with(|kernel, _| files(kernel).read(id)) else {
             return Ok(());
         };
-        let piece = piece.map_err(|error| about(&error))?;
-        take(cx, &piece).await?;
+        let chunk = chunk.map_err(|error| about(&error))?;
+        consume(cx, &chunk).await?;
     }
 }
 
 /// Writes a file; an older one stays until the new one is safe on the disk.
-pub async fn write_whole(cx: &mut Cx, path: &str, bytes: &[u8]) -> Result<(), Failure> {
-    carry_out(cx, path, Act::Receive, bytes).await
+pub async fn write_whole(cx: &mut TaskContext, path: &str, bytes: &[u8]) -> Result<(), Failure> {
+    execute(cx, path, FileAction::Receive, bytes).await
 }
 
 /// Does something that has no answer but its success.
-pub async fn perform(cx: &mut Cx, path: &str, act: Act) -> Result<(), Failure> {
-    carry_out(cx, path, act, &[]).await
+pub async fn perform(cx: &mut TaskContext, path: &str, action: FileAction) -> Result<(), Failure> {
+    execute(cx, path, action, &[]).await
 }
 
-async fn carry_out(cx: &mut Cx, path: &str, act: Act, mut rest: &[u8]) -> Result<(), Failure> {
-    let wish = wish(path, act)?;
+async fn execute(
+    cx: &mut TaskContext,
+    path: &str,
+    action: FileAction,
+    mut rest: &[u8],
+) -> Result<(), Failure> {
+    let request = request(path, action)?;
     cx.until(is_ready).await;
-    let (bell, mut rung) = question();
-    let id = cx.with(|around, _| files(around).start(wish, Some(bell)))?;
+    let (notifier, mut notifications) = channel();
+    let id = cx.with(|kernel, _| files(kernel).start(request, Some(notifier)))?;
     loop {
-        rung.next().await?;
-        let outcome = cx.with(|around, _| {
-            let files = files(around);
-            rest = &rest[files.take(id, rest)..];
+        notifications.recv().await?;
+        let outcome = cx.with(|kernel, _| {
+            let files = files(kernel);
+            rest = &rest[files.write(id, rest)..];
             if rest.is_empty() {
                 files.end(id);
             }
@@ -267,22 +295,22 @@ async fn carry_out(cx: &mut Cx, path: &str, act: Act, mut rest: &[u8]) -> Result
     }
 }
 
-pub fn is_ready(around: &Around) -> bool {
-    !around.get::<Storage>().is_preparing()
+pub fn is_ready(cx: &KernelContext) -> bool {
+    !cx.get::<Storage>().is_preparing()
 }
 
-fn files(around: &mut Around) -> &mut Files {
-    &mut around.get_mut::<Storage>().files
+fn files(cx: &mut KernelContext) -> &mut Files {
+    &mut cx.get_mut::<Storage>().files
 }
 
 /// The words behind the file's name with blanks between them, as one line.
 fn line(call: &Call<'_>) -> Box<str> {
-    let words = call.arguments.get(1..).unwrap_or_default();
-    if words.is_empty() {
+    let arguments = call.arguments.get(1..).unwrap_or_default();
+    if arguments.is_empty() {
         return Box::default();
     }
     let mut line = String::new();
-    for (index, word) in words.iter().enumerate() {
+    for (index, word) in arguments.iter().enumerate() {
         if index > 0 {
             line.push(' ');
         }

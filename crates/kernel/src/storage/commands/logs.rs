@@ -1,22 +1,22 @@
 //! `storage logs` and `storage accept-loss`.
 
-use super::pool::Trouble;
-use crate::storage::{Logs, Storage};
+use super::pool::PoolProblem;
+use crate::storage::{Storage, SubsystemLogs};
 use crate::subsystem::*;
 use core::fmt;
 use rayos_base::crc32c::extend;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
-use rayos_volumes::Name;
+use rayos_volumes::VolumeName;
 use rayos_wal::LogArea;
-use rayos_wal::{Damage, Log, LogStateView};
+use rayos_wal::{Log, LogDamage, LogStateView};
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "storage",
     actions! {
-        "logs" [] "show the write-ahead logs", LOOK, look(run);
-        "accept-loss" [required("LOG", Word::Text), optional("CODE", Word::Text)]
+        "logs" [] "show the write-ahead logs", READ_ONLY, read_only(run);
+        "accept-loss" [required("LOG", ArgumentKind::Text), optional("CODE", ArgumentKind::Text)]
             "delete the lost records of a damaged log and use it again; show them without CODE",
             ADMINISTER, change(accept_loss);
     },
@@ -24,18 +24,18 @@ pub const ROWS: Rows = &[more(
 
 const VOLUMES: &str = LogArea::VOLUMES.name;
 
-fn run(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn run(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         log disk state first next safe used_bytes size_bytes batches flushes dropped
         repaired made_room reopened note
     ];
-    let storage = around.get::<Storage>();
-    if storage.home.logs().is_none() && storage.pool.logs().next().is_none() {
-        match storage.home.error() {
+    let storage = cx.get::<Storage>();
+    if storage.system_disk.logs().is_none() && storage.pool.logs().next().is_none() {
+        match storage.system_disk.error() {
             Some(error) => report
                 .text("")
                 .line(format_args!("the disk cannot be used: {error}")),
-            None => report.text("").line(Logs::NO_DISK),
+            None => report.text("").line(SubsystemLogs::NO_DISK),
         };
         return Ok(());
     }
@@ -69,7 +69,11 @@ const ONE_COPY: &str = "written once: an earlier version formatted this disk";
 
 pub fn logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'static str)> {
     let of_volumes = storage.pool.logs().map(|log| (log, VOLUMES));
-    let others = storage.home.logs().into_iter().flat_map(Logs::all);
+    let others = storage
+        .system_disk
+        .logs()
+        .into_iter()
+        .flat_map(SubsystemLogs::all);
     of_volumes.chain(others.map(|(area, log)| (log, area.name)))
 }
 
@@ -86,19 +90,23 @@ pub fn visit_problems(storage: &Storage, visit: &mut dyn FnMut(&'static str, fmt
             );
         }
     }
-    match Trouble::of(storage) {
-        None | Some(Trouble::Damaged { .. }) => {}
-        Some(trouble) => visit(VOLUMES, format_args!("{trouble}")),
+    match PoolProblem::of(storage) {
+        None | Some(PoolProblem::Damaged { .. }) => {}
+        Some(problem) => visit(VOLUMES, format_args!("{problem}")),
     }
 }
 
 /// Shows what would be lost and a code; with that code, deletes it.
-fn accept_loss(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn accept_loss(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let given = call.text(1).map(super::disks::code).transpose()?;
-    let storage = around.get::<Storage>();
+    let storage = cx.get::<Storage>();
     let wanted = call.text(0).unwrap_or_default();
     if logs(storage).next().is_none() {
-        return Err(Logs::NO_DISK.into());
+        return Err(SubsystemLogs::NO_DISK.into());
     }
     let Some((_, name)) = logs(storage).find(|(_, name)| *name == wanted) else {
         return Err(Failure::new(format_args!(
@@ -114,22 +122,22 @@ fn accept_loss(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Res
     match (code, given) {
         (Some(code), None) => {
             show_loss(storage, name, code, report);
-            Ok(Then::Done)
+            Ok(CommandOutcome::Done)
         }
         (Some(code), Some(given)) if code != given => {
             Err("wrong code; run the command without one to see the current code".into())
         }
         // A log that is not damaged refuses.
         _ => {
-            let storage = around.get_mut::<Storage>();
+            let storage = cx.get_mut::<Storage>();
             match name {
                 VOLUMES => storage.pool.accept_loss()?,
-                _ => storage.home.accept_loss(name)?,
+                _ => storage.system_disk.accept_loss(name)?,
             }
             report
                 .text("")
                 .line(format_args!("deleted the lost records of the {name} log"));
-            Ok(Then::Done)
+            Ok(CommandOutcome::Done)
         }
     }
 }
@@ -155,7 +163,7 @@ fn show_loss(storage: &Storage, name: &str, code: u32, report: &mut Report) {
     ));
 }
 
-type VisitDamaged<'a> = dyn FnMut(&Log, &Damage, &[Name]) + 'a;
+type VisitDamaged<'a> = dyn FnMut(&Log, &LogDamage, &[VolumeName]) + 'a;
 
 /// Each damaged log of that kind, with the volumes and snapshots that lost something.
 fn visit_damaged(storage: &Storage, name: &str, visit: &mut VisitDamaged<'_>) {
@@ -164,13 +172,13 @@ fn visit_damaged(storage: &Storage, name: &str, visit: &mut VisitDamaged<'_>) {
             visit(
                 log,
                 damage,
-                storage.pool.changed_behind(log.view().region.disk),
+                storage.pool.affected_by_loss(log.view().region.disk),
             );
         }
     }
 }
 
-struct Names<'a>(&'a [Name]);
+struct Names<'a>(&'a [VolumeName]);
 
 impl fmt::Display for Names<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -9,9 +9,9 @@ pub mod logs;
 pub mod pool;
 pub mod volumes;
 
-use crate::subsystem::Rows;
+use crate::subsystem::CommandTable;
 
-pub const ROWS: &[Rows] = &[
+pub const ROWS: &[CommandTable] = &[
     disk::ROWS,
     io::ROWS,
     files::ROWS,

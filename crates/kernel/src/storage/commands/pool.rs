@@ -2,15 +2,15 @@
 
 use super::disk::disk_of;
 use crate::storage::Storage;
-use crate::storage::pool::{Change, Choice};
+use crate::storage::pool::{MountDecision, PoolChange};
 use crate::subsystem::*;
 use core::fmt;
 use rayos_base::report::Report;
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "storage",
     actions! {
-        "join" [required("DISK", Word::Text)] "mirror the pool to another disk",
+        "join" [required("DISK", ArgumentKind::Text)] "mirror the pool to another disk",
             DISK_WRITE, change(join);
         "degraded" [] "start the pool without its missing disks; what only they have is lost",
             ADMINISTER, change(degraded);
@@ -19,14 +19,14 @@ pub const ROWS: Rows = &[more(
 
 /// Why the volumes are not in use, and what to do.
 #[derive(Clone, Copy)]
-pub enum Trouble {
+pub enum PoolProblem {
     Damaged { disk: usize },
-    Waits { missing: u32, members: u8 },
-    NoneWhole,
-    Torn,
+    MissingDisks { missing: u32, members: u8 },
+    AllStale,
+    Diverged,
 }
 
-impl Trouble {
+impl PoolProblem {
     pub fn of(storage: &Storage) -> Option<Self> {
         if storage.volumes.is_mounted() {
             return None;
@@ -34,37 +34,39 @@ impl Trouble {
         if let Some(disk) = storage.pool.damaged_disk() {
             return Some(Self::Damaged { disk });
         }
-        match storage.pool.choice() {
-            Choice::Nothing | Choice::Mount { .. } => None,
-            Choice::Waits { missing, members } => Some(Self::Waits { missing, members }),
-            Choice::NoneWhole => Some(Self::NoneWhole),
-            Choice::Torn => Some(Self::Torn),
+        match storage.pool.decision() {
+            MountDecision::NoPool | MountDecision::Mount { .. } => None,
+            MountDecision::MissingDisks { missing, members } => {
+                Some(Self::MissingDisks { missing, members })
+            }
+            MountDecision::AllStale => Some(Self::AllStale),
+            MountDecision::SplitBrain => Some(Self::Diverged),
         }
     }
 
     const fn state(self) -> &'static str {
         match self {
             Self::Damaged { .. } => "damaged",
-            Self::Waits { .. } | Self::NoneWhole | Self::Torn => "waits",
+            Self::MissingDisks { .. } | Self::AllStale | Self::Diverged => "waits",
         }
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for PoolProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Damaged { disk } => write!(
                 f,
                 "the volumes log on disk{disk} is damaged; see storage accept-loss volumes"
             ),
-            Self::Waits { missing, members } => write!(
+            Self::MissingDisks { missing, members } => write!(
                 f,
                 "{missing} of {members} disks are missing and may have newer data; connect them, or start without them with storage degraded"
             ),
-            Self::NoneWhole => f.write_str(
+            Self::AllStale => f.write_str(
                 "every connected disk is out of date; connect the disk that has the newest data",
             ),
-            Self::Torn => f.write_str(
+            Self::Diverged => f.write_str(
                 "two disks were used without each other and now differ; disconnect the one to give up and format it again",
             ),
         }
@@ -75,33 +77,41 @@ impl fmt::Display for Trouble {
 pub fn view(storage: &Storage, report: &mut Report) {
     if storage.volumes.is_mounted() {
         super::volumes::pool(&storage.volumes, report);
-    } else if let Some(trouble) = Trouble::of(storage) {
+    } else if let Some(problem) = PoolProblem::of(storage) {
         report
             .fields("pool")
-            .text("state", trouble.state())
-            .value("reason", format_args!("{trouble}"));
+            .text("state", problem.state())
+            .value("reason", format_args!("{problem}"));
     }
 }
 
-fn join(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let disk = disk_of(call, around)?;
+fn join(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let disk = disk_of(call, cx)?;
     let name = call.text(0).unwrap_or_default();
-    apply(around, Change::Join { disk })?;
+    apply(cx, PoolChange::Join { disk })?;
     report.text("").line(format_args!(
         "mirroring the pool to {name}; see storage status"
     ));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn degraded(_: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    apply(around, Change::Degraded)?;
+fn degraded(
+    _: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    apply(cx, PoolChange::Degraded)?;
     report
         .text("")
         .line("starting the pool without its missing disks");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn apply(around: &mut Around, change: Change) -> Result<(), &'static str> {
-    let storage = around.get_mut::<Storage>();
+fn apply(cx: &mut KernelContext, change: PoolChange) -> Result<(), &'static str> {
+    let storage = cx.get_mut::<Storage>();
     storage.pool.apply(change, &mut storage.volumes)
 }

@@ -1,43 +1,43 @@
 //! `storage volumes` and what is done with them.
 
-use super::pool::Trouble;
+use super::pool::PoolProblem;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
 use rayos_volumes::{
-    BLOCK_BYTES, Change, DistributedChange, Kind, Limits, MemberState, Mode, Name, Progress,
-    VolumeError, Volumes, Wish, errands, is_name,
+    BLOCK_BYTES, DistributedChange, MemberState, ScrubMode, ScrubProgress, VolumeChange,
+    VolumeCommand, VolumeError, VolumeKind, VolumeLimits, VolumeName, Volumes, commands, is_name,
 };
 
-const SIZE: Argument = required("SIZE", Word::Text);
-const TENANT: Argument = required("TENANT", Word::Tenant { least: 1 });
-const TYPE: Argument = required("TYPE", Word::Keyword(TYPES));
-pub(super) const VOLUME: Argument = required("VOLUME", Word::Text);
-const SNAPSHOT: Argument = required("SNAPSHOT", Word::Text);
+const SIZE: Argument = required("SIZE", ArgumentKind::Text);
+const TENANT: Argument = required("TENANT", ArgumentKind::Tenant { min: 1 });
+const TYPE: Argument = required("TYPE", ArgumentKind::Keyword(TYPES));
+pub(super) const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
+const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "storage",
     actions! {
-        "volumes" [] "list volumes", LOOK, look(volumes);
+        "volumes" [] "list volumes", READ_ONLY, read_only(volumes);
         "create" [VOLUME, TYPE, SIZE] "create a volume", DISK_WRITE, change(create);
         "attach" [VOLUME, TENANT] "attach a volume to a tenant", DISK_WRITE, change(attach);
         "detach" [VOLUME] "detach a volume from its tenant", DISK_WRITE, change(detach);
-        "snapshot" [VOLUME, required("NAME", Word::Text)] "create a snapshot of a volume",
+        "snapshot" [VOLUME, required("NAME", ArgumentKind::Text)] "create a snapshot of a volume",
             DISK_WRITE, change(snapshot);
-        "snapshots" [] "list snapshots", LOOK, look(snapshots);
+        "snapshots" [] "list snapshots", READ_ONLY, read_only(snapshots);
         "restore" [VOLUME, SNAPSHOT] "roll a volume back to a snapshot",
             DISK_WRITE, change(restore);
-        "clone" [SNAPSHOT, required("NAME", Word::Text)] "create a volume from a snapshot",
+        "clone" [SNAPSHOT, required("NAME", ArgumentKind::Text)] "create a volume from a snapshot",
             DISK_WRITE, change(clone);
-        "delete" [required("NAME", Word::Text)] "delete a volume or a snapshot",
+        "delete" [required("NAME", ArgumentKind::Text)] "delete a volume or a snapshot",
             DISK_WRITE, change(delete);
-        "qos" [VOLUME, required("REQUESTS", Word::Text), required("BYTES", Word::Text)]
+        "qos" [VOLUME, required("REQUESTS", ArgumentKind::Text), required("BYTES", ArgumentKind::Text)]
             "limit requests and bytes per second of a volume; none removes a limit",
             DISK_WRITE, change(qos);
         "scrub" [] "check all used blocks and repair them from other disks",
@@ -64,14 +64,11 @@ pub fn pool(volumes: &Volumes, report: &mut Report) {
         .value("reclaiming", view.is_reclaiming)
         .count("lost_pages", view.lost_pages)
         .count("transactions", view.transactions)
-        .value(
-            "transaction_longest_ns",
-            view.transaction_took_max.as_nanos(),
-        )
+        .value("transaction_longest_ns", view.commit_latency_max.as_nanos())
         .count("journal_renewals", view.checkpoints)
         .count("page_misses", view.page_misses)
-        .count("contradictions", view.contradictions)
-        .count("answers_ignored", view.answers_ignored);
+        .count("contradictions", view.underflows)
+        .count("answers_ignored", view.stray_completions);
     members(volumes, report);
     let walks = [view.running, view.scrubbed];
     let mut table = report.table(
@@ -85,8 +82,8 @@ pub fn pool(volumes: &Volumes, report: &mut Report) {
     }
     let mut table = report.table("lost", &["of", "where"]);
     volumes.visit_damages(&mut |found| {
-        let place = format_args!("{}", found.place);
-        table.row(&[found.name.as_str().into(), Value::Format(place)]);
+        let location = format_args!("{}", found.damage);
+        table.row(&[found.name.as_str().into(), Value::Format(location)]);
     });
 }
 
@@ -100,7 +97,7 @@ fn members(volumes: &Volumes, report: &mut Report) {
     volumes.visit_members(&mut |member| {
         let state = match member.state {
             MemberState::Healthy => "healthy",
-            MemberState::Filling => "filling",
+            MemberState::Resyncing => "filling",
             MemberState::Stale => "stale",
             MemberState::Absent => "absent",
         };
@@ -108,19 +105,19 @@ fn members(volumes: &Volumes, report: &mut Report) {
     });
 }
 
-fn walk(progress: &Progress, of: u64, row: &mut dyn FnMut(&[Value<'_>])) {
+fn walk(progress: &ScrubProgress, of: u64, row: &mut dyn FnMut(&[Value<'_>])) {
     let what = match progress.mode {
-        Mode::Count => "count",
-        Mode::Check => "check",
-        Mode::Fill(_) => "fill",
+        ScrubMode::Count => "count",
+        ScrubMode::Check => "check",
+        ScrubMode::Resync(_) => "fill",
     };
-    let state = if progress.ended.is_some() {
+    let state = if progress.ended_at.is_some() {
         "ended"
     } else {
         "runs"
     };
     // What was in use when it ended was all that was looked at.
-    let of = progress.ended.map_or(of, |_| progress.checked);
+    let of = progress.ended_at.map_or(of, |_| progress.checked);
     row(&[
         what.into(),
         state.into(),
@@ -131,10 +128,10 @@ fn walk(progress: &Progress, of: u64, row: &mut dyn FnMut(&[Value<'_>])) {
     ]);
 }
 
-fn volumes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let storage = around.get::<Storage>();
-    if let Some(trouble) = Trouble::of(storage) {
-        report.fail(format_args!("{trouble}"));
+fn volumes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let storage = cx.get::<Storage>();
+    if let Some(problem) = PoolProblem::of(storage) {
+        report.fail(format_args!("{problem}"));
         return Ok(());
     }
     let volumes = &storage.volumes;
@@ -145,10 +142,10 @@ fn volumes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     let mut table = report.table("volumes", columns);
     volumes.visit_volumes(&mut |volume| {
         table.row(cells! {
-            volume.name.as_str(), volume.kind.map_or("", Kind::name), volume.state.name(),
-            volume.size_bytes, volume.referenced_bytes, volume.own_bytes,
+            volume.name.as_str(), volume.kind.map_or("", VolumeKind::name), volume.state.name(),
+            volume.size_bytes, volume.referenced_bytes, volume.exclusive_bytes,
             none_or(volume.tenant.map(|tenant| tenant.index() as u64)),
-            volume.newest.map_or("", |name| name.as_str()), none_or(volume.limits.requests_per_s),
+            volume.latest_snapshot.map_or("", |name| name.as_str()), none_or(volume.limits.requests_per_s),
             none_or(volume.limits.bytes_per_s)
         });
     });
@@ -179,114 +176,141 @@ fn volumes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-fn snapshots(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn snapshots(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![name volume before size_bytes referenced_bytes own_bytes];
     let mut table = report.table("snapshots", columns);
-    around
-        .get::<Storage>()
+    cx.get::<Storage>()
         .volumes
         .visit_snapshots(&mut |snapshot| {
             table.row(cells! {
                 snapshot.name.as_str(), snapshot .volume .map_or("deleted", |name| name.as_str()) ,
                 snapshot.parent.map_or("", |name| name.as_str()), snapshot.size_bytes,
-                snapshot.referenced_bytes, snapshot.own_bytes
+                snapshot.referenced_bytes, snapshot.exclusive_bytes
             });
         });
     Ok(())
 }
 
-fn create(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn create(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let kind = match call.text(1) {
-        Some("object") => Kind::Object,
-        Some("file") => Kind::File,
-        _ => Kind::Block,
+        Some("object") => VolumeKind::Object,
+        Some("file") => VolumeKind::File,
+        _ => VolumeKind::Block,
     };
     let word = call.text(2).unwrap_or_default();
     let bytes = bytes(word).ok_or_else(|| not_a_size(word))?;
     if call.text(1) == Some("distributed") {
-        around.get::<Storage>().volumes.check_new(&name(call, 0)?)?;
-        return change_distributed(around, name(call, 0)?, Some(bytes));
+        cx.get::<Storage>().volumes.check_new(&name(call, 0)?)?;
+        return change_distributed(cx, name(call, 0)?, Some(bytes));
     }
-    make(Change::Create {
+    submit_change(VolumeChange::Create {
         name: name(call, 0)?,
         kind,
         bytes,
     })
 }
 
-fn attach(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    make(Change::Attach {
+fn attach(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit_change(VolumeChange::Attach {
         volume: name(call, 0)?,
         // The catalog lets only tenants through.
         tenant: call.tenant(1).unwrap_or(Tenant::KERNEL),
     })
 }
 
-fn detach(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    make(Change::Detach {
+fn detach(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit_change(VolumeChange::Detach {
         volume: name(call, 0)?,
     })
 }
 
-fn snapshot(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    make(Change::Snapshot {
+fn snapshot(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit_change(VolumeChange::Snapshot {
         volume: name(call, 0)?,
         name: name(call, 1)?,
     })
 }
 
-fn restore(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    make(Change::Restore {
+fn restore(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit_change(VolumeChange::Restore {
         volume: name(call, 0)?,
         snapshot: name(call, 1)?,
     })
 }
 
-fn clone(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    make(Change::Clone {
+fn clone(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    submit_change(VolumeChange::Clone {
         snapshot: name(call, 0)?,
         name: name(call, 1)?,
     })
 }
 
-fn delete(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    if around
+fn delete(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    if cx
         .get::<Storage>()
         .volumes
         .distributed_named(&name(call, 0)?)
         .is_some()
     {
-        return change_distributed(around, name(call, 0)?, None);
+        return change_distributed(cx, name(call, 0)?, None);
     }
-    make(Change::Delete {
+    submit_change(VolumeChange::Delete {
         name: name(call, 0)?,
     })
 }
 
-fn qos(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn qos(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let requests_per_s = limit(call, 1, Unit::Plain, "requests/s")?;
     let bytes_per_s = limit(call, 2, Unit::Bytes, "bytes/s")?;
-    make(Change::Limit {
+    submit_change(VolumeChange::Limit {
         volume: name(call, 0)?,
-        limits: Limits {
+        limits: VolumeLimits {
             requests_per_s,
             bytes_per_s,
         },
     })
 }
 
-fn scrub(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    ask(Wish::Scrub)
+fn scrub(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    submit(VolumeCommand::Scrub)
 }
 
 fn change_distributed(
-    around: &mut Around,
-    name: Name,
+    kernel: &mut KernelContext,
+    name: VolumeName,
     bytes: Option<u64>,
-) -> Result<Then, Failure> {
-    let (distributed, (reply, answer)) = (
-        &mut around.get_mut::<Storage>().volumes.distributed,
-        question(),
+) -> Result<CommandOutcome, Failure> {
+    let (distributed, (reply, receiver)) = (
+        &mut kernel.get_mut::<Storage>().volumes.distributed,
+        channel(),
     );
     distributed
         .volumes
@@ -297,30 +321,36 @@ fn change_distributed(
         bytes,
         reply,
     });
-    Ok(Then::wait(errands::LIMIT, async move |mut cx| {
-        answer.await??;
-        let done = bytes.map_or("deleted", |_| "created");
-        cx.say(format_args!("{done} distributed volume {name}"));
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        commands::TIMEOUT,
+        async move |mut cx| {
+            receiver.await??;
+            let done = bytes.map_or("deleted", |_| "created");
+            cx.print_line(format_args!("{done} distributed volume {name}"));
+            Ok(())
+        },
+    ))
 }
 
-fn make(change: Change) -> Result<Then, Failure> {
-    ask(Wish::Change(change))
+fn submit_change(change: VolumeChange) -> Result<CommandOutcome, Failure> {
+    submit(VolumeCommand::Change(change))
 }
 
-pub(super) fn ask(wish: Wish) -> Result<Then, Failure> {
-    Ok(Then::wait(errands::LIMIT, async move |mut cx| {
-        cx.until(|around| !around.get::<Storage>().is_preparing())
-            .await;
-        let served = cx.ask(|around, reply| {
-            let volumes = &mut around.get_mut::<Storage>().volumes;
-            volumes.start(reply, Box::new(wish))
-        });
-        let served = served.await?;
-        cx.with(|around, report| around.get::<Storage>().volumes.report(&served, report));
-        Ok(())
-    }))
+pub(super) fn submit(request: VolumeCommand) -> Result<CommandOutcome, Failure> {
+    Ok(CommandOutcome::wait(
+        commands::TIMEOUT,
+        async move |mut cx| {
+            cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+                .await;
+            let result = cx.request(|kernel, reply| {
+                let volumes = &mut kernel.get_mut::<Storage>().volumes;
+                volumes.start(reply, Box::new(request))
+            });
+            let result = result.await?;
+            cx.with(|kernel, report| kernel.get::<Storage>().volumes.report(&result, report));
+            Ok(())
+        },
+    ))
 }
 
 pub(super) fn not_a_size(word: &str) -> Failure {
@@ -330,22 +360,22 @@ pub(super) fn not_a_size(word: &str) -> Failure {
     ))
 }
 
-pub(super) fn name(call: &Call<'_>, index: usize) -> Result<Name, Failure> {
+pub(super) fn name(call: &Call<'_>, index: usize) -> Result<VolumeName, Failure> {
     let word = call.text(index).unwrap_or_default();
     match is_name(word) {
-        true => Ok(Name::cut_from(word)),
+        true => Ok(VolumeName::truncated(word)),
         false => Err(VolumeError::BadName.into()),
     }
 }
 
 pub(super) fn bytes(word: &str) -> Option<u64> {
-    whole(Quantity::parse(word, Unit::Bytes)?)
+    to_integer(Quantity::parse(word, Unit::Bytes)?)
 }
 
-fn whole(quantity: Quantity) -> Option<u64> {
-    let over = i128::from(quantity.denominator);
-    let is_whole = quantity.numerator % over == 0;
-    is_whole.then(|| u64::try_from(quantity.numerator / over).ok())?
+fn to_integer(quantity: Quantity) -> Option<u64> {
+    let denominator = i128::from(quantity.denominator);
+    let is_whole = quantity.numerator % denominator == 0;
+    is_whole.then(|| u64::try_from(quantity.numerator / denominator).ok())?
 }
 
 fn limit(
@@ -359,9 +389,9 @@ fn limit(
         return Ok(None);
     }
     let limit = Quantity::parse(word, unit)
-        .and_then(whole)
+        .and_then(to_integer)
         .filter(|limit| *limit > 0);
     limit
         .map(Some)
-        .ok_or_else(|| Failure::not_a_limit(word, name))
+        .ok_or_else(|| Failure::invalid_limit(word, name))
 }

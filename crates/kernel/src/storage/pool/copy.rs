@@ -4,24 +4,24 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
 use rayos_base::time::Instant;
-use rayos_block::Memory;
-use rayos_block::retry::Retry;
-use rayos_partition::Layout;
+use rayos_block::IoMemory;
+use rayos_block::retry::DiskBackoff;
+use rayos_partition::DiskLayout;
 use rayos_partition::setup;
-use rayos_volumes::{Name, Place, PoolRow, RowError, Table};
+use rayos_volumes::{MemberLocation, PoolRow, RowError, VolumeName, VolumeTable};
 use rayos_wal::LogArea;
 use rayos_wal::{Log, LogError, LogStateView};
 
-pub struct Copy {
-    pub layout: Layout,
-    pub state: State,
+pub struct JournalCopy {
+    pub layout: DiskLayout,
+    pub state: JournalCopyState,
     /// When it is read anew after its disk has failed it.
-    pub retry: Retry,
+    pub retry: DiskBackoff,
 }
 
-pub enum State {
+pub enum JournalCopyState {
     /// It is read, or was, or is damaged.
-    Open(Box<Log>, Reading),
+    Open(Box<Log>, JournalReplay),
     /// It is appended to.
     Joined(Box<Log>, Joined),
     /// Its disk is gone, but has requests of it.
@@ -29,18 +29,18 @@ pub enum State {
     /// It is read anew after a while.
     Failed(Box<Log>),
     /// There was no room for it.
-    Refused,
+    OpenFailed,
 }
 
 /// What is known of the records.
-pub struct Reading {
+pub struct JournalReplay {
     /// Here until it is mounted, or of no use.
-    pub table: Option<Box<Table>>,
+    pub table: Option<Box<VolumeTable>>,
     pub pool: Option<PoolRow>,
     pub generation: u64,
     pub error: Option<RowError>,
     /// Volumes and snapshots that the lost records changed.
-    pub lost: Vec<Name>,
+    pub lost: Vec<VolumeName>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,10 +53,10 @@ pub struct Joined {
     pub is_behind: bool,
 }
 
-impl Reading {
+impl JournalReplay {
     fn new() -> Self {
         Self {
-            table: Some(Box::new(Table::new())),
+            table: Some(Box::new(VolumeTable::new())),
             pool: None,
             generation: 0,
             error: None,
@@ -74,7 +74,7 @@ impl Reading {
     }
 
     /// A valid record behind the damage.
-    pub fn lose(&mut self, record: &[u8]) {
+    pub fn record_loss(&mut self, record: &[u8]) {
         let (Some(table), lost) = (&self.table, &mut self.lost) else {
             return;
         };
@@ -86,12 +86,12 @@ impl Reading {
     }
 }
 
-impl Copy {
+impl JournalCopy {
     #[inline(never)]
-    pub fn open(layout: Layout, retry: Retry, memory: &mut dyn Memory) -> Self {
+    pub fn open(layout: DiskLayout, retry: DiskBackoff, memory: &mut dyn IoMemory) -> Self {
         let state = match Log::open(&setup(&layout, &LogArea::VOLUMES), memory) {
-            Ok(log) => State::Open(Box::new(log), Reading::new()),
-            Err(_) => State::Refused,
+            Ok(log) => JournalCopyState::Open(Box::new(log), JournalReplay::new()),
+            Err(_) => JournalCopyState::OpenFailed,
         };
         Self {
             layout,
@@ -102,15 +102,17 @@ impl Copy {
 
     pub const fn log(&self) -> Option<&Log> {
         match &self.state {
-            State::Open(log, _) | State::Joined(log, _) => Some(log),
-            State::Closing(_) | State::Failed(..) | State::Refused => None,
+            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => Some(log),
+            JournalCopyState::Closing(_)
+            | JournalCopyState::Failed(..)
+            | JournalCopyState::OpenFailed => None,
         }
     }
 
     /// Also one that its disk has failed.
-    pub const fn shown(&self) -> Option<&Log> {
+    pub const fn visible_log(&self) -> Option<&Log> {
         match &self.state {
-            State::Failed(log) => Some(log),
+            JournalCopyState::Failed(log) => Some(log),
             _ => self.log(),
         }
     }
@@ -118,46 +120,46 @@ impl Copy {
     /// Also one that is given up: it gets its answers.
     pub const fn log_mut(&mut self) -> Option<&mut Log> {
         match &mut self.state {
-            State::Open(log, _) | State::Joined(log, _) => Some(log),
-            State::Closing(log) | State::Failed(log) => Some(log),
-            State::Refused => None,
+            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => Some(log),
+            JournalCopyState::Closing(log) | JournalCopyState::Failed(log) => Some(log),
+            JournalCopyState::OpenFailed => None,
         }
     }
 
     /// What was read, once all was.
-    pub fn known(&self) -> Option<(&Log, &Reading)> {
+    pub fn recovered(&self) -> Option<(&Log, &JournalReplay)> {
         match &self.state {
-            State::Open(log, reading) if log.is_open() => Some((log, reading)),
+            JournalCopyState::Open(log, replay) if log.is_open() => Some((log, replay)),
             _ => None,
         }
     }
 
     /// What the lost records changed.
-    pub fn lost(&self) -> &[Name] {
+    pub fn lost(&self) -> &[VolumeName] {
         match &self.state {
-            State::Open(_, reading) => &reading.lost,
+            JournalCopyState::Open(_, replay) => &replay.lost,
             _ => &[],
         }
     }
 
-    pub fn is_reading(&self) -> bool {
+    pub fn is_recovering(&self) -> bool {
         match &self.state {
-            State::Open(log, _) => matches!(log.view().state, LogStateView::Recovering),
-            State::Closing(_) => true,
+            JournalCopyState::Open(log, _) => matches!(log.view().state, LogStateView::Recovering),
+            JournalCopyState::Closing(_) => true,
             _ => false,
         }
     }
 
     pub const fn joined(&self) -> Option<&Joined> {
         match &self.state {
-            State::Joined(_, joined) => Some(joined),
+            JournalCopyState::Joined(_, joined) => Some(joined),
             _ => None,
         }
     }
 
     /// Where it is a member.
-    pub fn place(&self) -> Option<Place> {
-        Some(Place {
+    pub fn location(&self) -> Option<MemberLocation> {
+        Some(MemberLocation {
             region: self.layout.pool,
             journal: self.log()?.identity(),
         })
@@ -166,7 +168,7 @@ impl Copy {
     /// From now on it is appended to.
     pub fn join(&mut self, member: usize, offset: Option<u64>) {
         self.change(|state| match state {
-            State::Open(log, _) => State::Joined(
+            JournalCopyState::Open(log, _) => JournalCopyState::Joined(
                 log,
                 Joined {
                     member,
@@ -179,12 +181,17 @@ impl Copy {
     }
 
     /// Nothing more is read from it or appended to it; without an error its disk is gone.
-    pub fn give_up(&mut self, error: Option<LogError>) {
+    pub fn abandon(&mut self, error: Option<LogError>) {
         self.change(|state| match (state, error) {
-            (State::Open(log, _) | State::Joined(log, _), Some(_)) => State::Failed(log),
-            (State::Open(log, _) | State::Joined(log, _) | State::Failed(log), None) => {
-                State::Closing(log)
+            (JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _), Some(_)) => {
+                JournalCopyState::Failed(log)
             }
+            (
+                JournalCopyState::Open(log, _)
+                | JournalCopyState::Joined(log, _)
+                | JournalCopyState::Failed(log),
+                None,
+            ) => JournalCopyState::Closing(log),
             (other, _) => other,
         });
     }
@@ -192,15 +199,15 @@ impl Copy {
     /// Reads it anew, if it is time for that.
     pub fn maybe_reopen(&mut self, now: Instant) {
         let may_reopen = match &self.state {
-            State::Failed(log) => log.may_reopen(),
+            JournalCopyState::Failed(log) => log.may_reopen(),
             _ => false,
         };
         if may_reopen && self.retry.is_due(now) {
-            let is_patient = self.retry.begin(now);
+            let is_strict = self.retry.begin(now);
             self.change(|state| match state {
-                State::Failed(mut log) => {
-                    log.reopen(is_patient);
-                    State::Open(log, Reading::new())
+                JournalCopyState::Failed(mut log) => {
+                    log.reopen(is_strict);
+                    JournalCopyState::Open(log, JournalReplay::new())
                 }
                 other => other,
             });
@@ -208,25 +215,29 @@ impl Copy {
     }
 
     /// Is it time to look again whether there is room for it?
-    pub fn wants_room(&mut self, now: Instant) -> bool {
-        matches!(self.state, State::Refused) && self.retry.is_due(now)
+    pub fn should_retry_open(&mut self, now: Instant) -> bool {
+        matches!(self.state, JournalCopyState::OpenFailed) && self.retry.is_due(now)
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
-            State::Open(log, _) | State::Joined(log, _) => log.next_deadline(),
-            State::Closing(_) => None,
+            JournalCopyState::Open(log, _) | JournalCopyState::Joined(log, _) => {
+                log.next_deadline()
+            }
+            JournalCopyState::Closing(_) => None,
             // Its disk has something of it, or another try would not help.
-            State::Failed(log) if !log.may_reopen() => None,
+            JournalCopyState::Failed(log) if !log.may_reopen() => None,
             // When it is tried again is said by the next step.
-            State::Failed(_) | State::Refused => self.retry.next_deadline().or(Some(Instant::ZERO)),
+            JournalCopyState::Failed(_) | JournalCopyState::OpenFailed => {
+                self.retry.next_deadline().or(Some(Instant::ZERO))
+            }
         }
     }
 
-    fn change(&mut self, to: impl FnOnce(State) -> State) {
+    fn change(&mut self, to: impl FnOnce(JournalCopyState) -> JournalCopyState) {
         // Never seen: it is replaced at once.
-        let nothing = State::Refused;
-        self.state = to(core::mem::replace(&mut self.state, nothing));
+        let placeholder = JournalCopyState::OpenFailed;
+        self.state = to(core::mem::replace(&mut self.state, placeholder));
     }
 }
 
@@ -240,44 +251,44 @@ mod tests {
     const SECTORS: u64 = 24 << 11;
 
     /// Memory that is all taken.
-    struct Nothing;
+    struct NoMemory;
 
-    impl Memory for Nothing {
+    impl IoMemory for NoMemory {
         fn take_buffer(&mut self, _: usize) -> Option<Buffer> {
             None
         }
     }
 
     #[test]
-    fn a_copy_for_which_there_was_no_room_is_tried_again_after_a_while() {
-        let layout = Layout::plan(0, SECTORS).expect("it is large enough");
-        let mut copy = Copy::open(layout, Retry::default(), &mut Nothing);
+    fn a_failed_open_is_retried_after_a_delay() {
+        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        let mut copy = JournalCopy::open(layout, DiskBackoff::default(), &mut NoMemory);
         let now = Instant::from_nanos(1);
-        assert!(copy.next_deadline().is_some() && !copy.wants_room(now));
+        assert!(copy.next_deadline().is_some() && !copy.should_retry_open(now));
         let due = copy.next_deadline().expect("it is tried again");
         assert!(due > now && due < now + Duration::from_secs(10));
-        assert!(copy.wants_room(due));
+        assert!(copy.should_retry_open(due));
     }
 
     #[test]
-    fn a_copy_whose_disk_has_failed_it_is_read_anew_though_nothing_else_happens() {
-        let layout = Layout::plan(0, SECTORS).expect("it is large enough");
+    fn a_failed_log_is_reopened_by_its_timer() {
+        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
         let mut rig = Rig::new(&[SECTORS]);
         rig.bad_sectors = (0..SECTORS).collect();
-        let mut copy = Copy::open(layout, Retry::default(), &mut rig);
+        let mut copy = JournalCopy::open(layout, DiskBackoff::default(), &mut rig);
         let now = Instant::from_nanos(1);
         let log = copy.log_mut().expect("there is room for it");
         while !log.may_reopen() {
             log.step(now, &mut rig, &mut |_, _| {});
-            if let Some(done) = rig.answer() {
+            if let Some(done) = rig.complete_next() {
                 log.on_done(now, done);
             }
         }
-        copy.give_up(Some(LogError::NotFormatted));
+        copy.abandon(Some(LogError::NotFormatted));
         assert!(copy.next_deadline().is_some());
         copy.maybe_reopen(now);
         let due = copy.next_deadline().expect("it is tried again");
         copy.maybe_reopen(due);
-        assert!(copy.is_reading());
+        assert!(copy.is_recovering());
     }
 }

@@ -3,18 +3,18 @@
 //! Invariants: a log gets every record or is marked as lost; a record is durable when every
 //! log that has started confirms it. A log starts with the whole table.
 
-use super::Pool;
-use super::copy::{Joined, State};
+use super::DiskPool;
+use super::copy::{Joined, JournalCopyState};
 use rayos_volumes::{Journal, JournalError, Lsn};
 use rayos_wal::{Log, LogError};
 
-impl Pool {
+impl DiskPool {
     /// Those that are appended to, with their disks.
     fn joined(&mut self) -> impl Iterator<Item = (usize, &mut Log, &mut Joined)> {
         let copies = self.copies.iter_mut().enumerate();
         copies.filter_map(|(disk, copy)| match copy {
             Some(copy) => match &mut copy.state {
-                State::Joined(log, joined) => Some((disk, &mut **log, joined)),
+                JournalCopyState::Joined(log, joined) => Some((disk, &mut **log, joined)),
                 _ => None,
             },
             None => None,
@@ -22,39 +22,39 @@ impl Pool {
     }
 
     /// The last record goes to those that had no room for it.
-    pub(super) fn carry(&mut self) {
-        let record = core::mem::take(&mut self.carried);
+    pub(super) fn retry_pending(&mut self) {
+        let record = core::mem::take(&mut self.pending_record);
         let mut lost = [None; rayos_base::limits::DISKS_MAX];
         for (disk, log, joined) in self.joined().filter(|(.., joined)| joined.is_behind) {
             match Log::append(log, &record) {
                 Ok(_) => joined.is_behind = false,
-                Err(error) if is_passing(error) => {}
+                Err(error) if is_transient(error) => {}
                 Err(error) => lost[disk] = Some(error),
             }
         }
-        self.carried = record;
-        self.lose_all(lost);
+        self.pending_record = record;
+        self.drop_copies(lost);
     }
 
-    fn lose_all(&mut self, lost: [Option<LogError>; rayos_base::limits::DISKS_MAX]) {
+    fn drop_copies(&mut self, lost: [Option<LogError>; rayos_base::limits::DISKS_MAX]) {
         for (disk, error) in lost.into_iter().enumerate() {
             if let Some(error) = error {
-                self.lose(disk, Some(error));
+                self.drop_copy(disk, Some(error));
             }
         }
     }
 }
 
-const fn is_passing(error: LogError) -> bool {
+const fn is_transient(error: LogError) -> bool {
     matches!(
         error,
         LogError::Full | LogError::Busy | LogError::Recovering
     )
 }
 
-impl Journal for Pool {
+impl Journal for DiskPool {
     fn append(&mut self, record: &[u8]) -> Result<Lsn, JournalError> {
-        self.carry();
+        self.retry_pending();
         if self.joined().any(|(.., joined)| joined.is_behind) {
             return Err(JournalError::Full);
         }
@@ -73,14 +73,14 @@ impl Journal for Pool {
                     );
                     appended += 1;
                 }
-                Err(error) if is_passing(error) => {
+                Err(error) if is_transient(error) => {
                     joined.is_behind = true;
                     behind += 1;
                 }
                 Err(error) => lost[disk] = Some(error),
             }
         }
-        self.lose_all(lost);
+        self.drop_copies(lost);
         if appended == 0 {
             self.joined()
                 .for_each(|(.., joined)| joined.is_behind = false);
@@ -90,9 +90,9 @@ impl Journal for Pool {
             });
         }
         if behind > 0 {
-            self.carried.clear();
+            self.pending_record.clear();
             // As long as the longest record, from the beginning on.
-            self.carried.extend_from_slice(record);
+            self.pending_record.extend_from_slice(record);
         }
         self.next += 1;
         Ok(Lsn(next))

@@ -6,59 +6,59 @@
 //! Limits: `DISKS_MAX` logs are read, `VOLUME_REPLICAS_MAX` are written.
 //! Invariant: a disk whose log lacks a record is not a member until it was filled again.
 
-mod choice;
+mod assembly;
 mod copy;
 mod journal;
 
-pub use choice::Choice;
+pub use assembly::MountDecision;
 
-use super::logs::{tell_news, why_not_accepted};
-use super::shelf::Shelf;
+use super::buffer_pool::DmaBufferPool;
+use super::logs::{accept_loss_message, log_events};
 use alloc::vec::Vec;
-use choice::{Entries, Entry, choose};
-use copy::{Copy, Joined, State};
+use assembly::{JournalSummaries, JournalSummary, choose};
+use copy::{Joined, JournalCopy, JournalCopyState};
 use rayos_base::limits::{DISKS_MAX, VOLUME_RECORD_BYTES};
-use rayos_base::log::Tell;
+use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
-use rayos_block::retry::Retry;
-use rayos_block::{IoDone, Memory, Submit};
-use rayos_partition::{DiskState, Layouts};
-use rayos_volumes::{Failure, Name, Places, Volumes};
+use rayos_block::retry::DiskBackoff;
+use rayos_block::{IoDone, IoMemory, SubmitIo};
+use rayos_partition::{DiskLayouts, DiskState};
+use rayos_volumes::{MemberLocations, PoolFailure, VolumeName, Volumes};
 use rayos_wal::LogArea;
 use rayos_wal::{Log, LogError, LogId, LogStateView};
 
 /// What a person wants of the pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
+pub enum PoolChange {
     /// This disk becomes a member.
     Join { disk: usize },
     /// It goes on without the disks that are missing.
     Degraded,
 }
 
-pub struct Pool {
-    copies: [Option<Copy>; DISKS_MAX],
+pub struct DiskPool {
+    copies: [Option<JournalCopy>; DISKS_MAX],
     /// The number of the next record.
     next: u64,
     /// The last record, for those that had no room for it.
-    carried: Vec<u8>,
+    pending_record: Vec<u8>,
     /// A bit for each member whose copy was lost and who was not told yet.
     lost: u8,
     /// Did a person say that it goes on without those that are missing?
-    is_allowed: bool,
-    choice: Choice,
+    allow_degraded: bool,
+    decision: MountDecision,
 }
 
-impl Pool {
+impl DiskPool {
     pub fn new() -> Self {
         Self {
             copies: Default::default(),
             next: 1,
-            carried: Vec::with_capacity(VOLUME_RECORD_BYTES),
+            pending_record: Vec::with_capacity(VOLUME_RECORD_BYTES),
             lost: 0,
-            is_allowed: false,
-            choice: Choice::Nothing,
+            allow_degraded: false,
+            decision: MountDecision::NoPool,
         }
     }
 
@@ -66,67 +66,67 @@ impl Pool {
     pub fn step(
         &mut self,
         now: Instant,
-        layouts: &Layouts,
-        shelf: &mut Shelf,
-        memory: &mut dyn Memory,
-        io: &mut dyn Submit,
+        layouts: &DiskLayouts,
+        buffers: &mut DmaBufferPool,
+        memory: &mut dyn IoMemory,
+        io: &mut dyn SubmitIo,
     ) {
         for disk in 0..DISKS_MAX {
             let layout = layouts.state(disk).layout().copied();
             if self.copies[disk].as_ref().map(|copy| copy.layout) != layout {
-                self.lose(disk, None);
+                self.drop_copy(disk, None);
             }
-            self.end_or_try_again(disk, now, shelf);
+            self.close_or_retry(disk, now, buffers);
             let retry = match &mut self.copies[disk] {
-                None => Some(Retry::default()),
-                Some(copy) => copy.wants_room(now).then_some(copy.retry),
+                None => Some(DiskBackoff::default()),
+                Some(copy) => copy.should_retry_open(now).then_some(copy.retry),
             };
             if let (Some(mut retry), Some(layout)) = (retry, layout) {
                 retry.begin(now);
-                let memory = &mut shelf.before(memory);
-                self.copies[disk] = Some(Copy::open(layout, retry, memory));
+                let memory = &mut buffers.with_fallback(memory);
+                self.copies[disk] = Some(JournalCopy::open(layout, retry, memory));
             }
             self.step_log(disk, now, io);
         }
-        self.carry();
+        self.retry_pending();
     }
 
-    fn step_log(&mut self, disk: usize, now: Instant, io: &mut dyn Submit) {
+    fn step_log(&mut self, disk: usize, now: Instant, io: &mut dyn SubmitIo) {
         let failed = match self.copies[disk].as_mut().map(|copy| &mut copy.state) {
-            Some(State::Open(log, reading)) => {
+            Some(JournalCopyState::Open(log, replay)) => {
                 let is_lost = log.damage().is_some();
                 log.step(now, io, &mut |_, record| match is_lost {
-                    true => reading.lose(record),
-                    false => reading.replay(record),
+                    true => replay.record_loss(record),
+                    false => replay.replay(record),
                 });
                 failure(log)
             }
-            Some(State::Joined(log, _)) => {
+            Some(JournalCopyState::Joined(log, _)) => {
                 log.step(now, io, &mut |_, _| {});
                 failure(log)
             }
             _ => None,
         };
         if failed.is_some() {
-            self.lose(disk, failed);
+            self.drop_copy(disk, failed);
         }
     }
 
     /// What was appended goes to the disks in the same tick.
-    pub fn send(&mut self, now: Instant, io: &mut dyn Submit) {
+    pub fn send(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         (0..DISKS_MAX).for_each(|disk| self.step_log(disk, now, io));
     }
 
     /// Gives up the copy of a disk; without an error its disk is gone.
-    fn lose(&mut self, disk: usize, error: Option<LogError>) {
+    fn drop_copy(&mut self, disk: usize, error: Option<LogError>) {
         let Some(copy) = &mut self.copies[disk] else {
             return;
         };
         if let Some(joined) = copy.joined() {
             self.lost |= 1 << joined.member;
         }
-        copy.give_up(error);
-        if matches!((&copy.state, error), (State::Refused, None)) {
+        copy.abandon(error);
+        if matches!((&copy.state, error), (JournalCopyState::OpenFailed, None)) {
             self.copies[disk] = None;
         }
     }
@@ -135,91 +135,97 @@ impl Pool {
     fn leave(&mut self, disk: usize) {
         let copy = self.copies[disk].as_ref();
         if copy.is_some_and(|copy| copy.joined().is_some()) {
-            self.lose(disk, None);
+            self.drop_copy(disk, None);
         }
     }
 
     /// The memory of one that the disk has nothing of any more goes to others, and what
     /// failed is tried again.
-    fn end_or_try_again(&mut self, disk: usize, now: Instant, shelf: &mut Shelf) {
+    fn close_or_retry(&mut self, disk: usize, now: Instant, buffers: &mut DmaBufferPool) {
         let Some(copy) = &mut self.copies[disk] else {
             return;
         };
         copy.maybe_reopen(now);
-        if matches!(&copy.state, State::Closing(log) if log.is_idle())
+        if matches!(&copy.state, JournalCopyState::Closing(log) if log.is_idle())
             && let Some(copy) = self.copies[disk].take()
-            && let State::Closing(log) = copy.state
+            && let JournalCopyState::Closing(log) = copy.state
         {
-            log.close(&mut |buffer| shelf.put(buffer));
+            log.close(&mut |buffer| buffers.put(buffer));
         }
     }
 
     pub fn on_done(&mut self, now: Instant, done: IoDone) {
         let disk = LogId::of_tag(done.request.tag.number).disk();
         let copy = disk.and_then(|disk| self.copies.get_mut(disk)?.as_mut());
-        if let Some(log) = copy.and_then(Copy::log_mut) {
+        if let Some(log) = copy.and_then(JournalCopy::log_mut) {
             log.on_done(now, done);
         }
     }
 
     /// Mounts what belongs together, or brings back who has come later. `home` is the disk
     /// where a pool is made if there is none, with the number `fresh`.
-    pub fn mind(
+    pub fn update_mount(
         &mut self,
         now: Instant,
         volumes: &mut Volumes,
-        layouts: &Layouts,
-        home: (Option<usize>, u64),
-        memory: &mut dyn Memory,
+        layouts: &DiskLayouts,
+        system_disk: (Option<usize>, u64),
+        memory: &mut dyn IoMemory,
     ) {
         let is_joined = self.all_joined().next().is_some();
         if !volumes.is_mounted() {
             if self.copies.iter().all(Option::is_none) {
-                self.choice = Choice::Nothing;
+                self.decision = MountDecision::NoPool;
                 return;
             }
-            let looking = |disk| layouts.state(disk) == DiskState::Looking;
-            let is_reading = self.copies.iter().flatten().any(Copy::is_reading);
-            if !is_joined && !is_reading && !(0..DISKS_MAX).any(looking) {
-                self.mount(now, volumes, home, memory);
+            let is_probing = |disk| layouts.state(disk) == DiskState::Probing;
+            let is_reading = self.copies.iter().flatten().any(JournalCopy::is_recovering);
+            if !is_joined && !is_reading && !(0..DISKS_MAX).any(is_probing) {
+                self.mount(now, volumes, system_disk, memory);
             }
-        } else if volumes.view().failure == Some(Failure::Journal) {
+        } else if volumes.view().failure == Some(PoolFailure::Journal) {
             // The last whole member is gone, and those that are left are of no use alone: all
             // is read anew, and waits for it.
             (0..DISKS_MAX).for_each(|disk| self.leave(disk));
-            volumes.give_up_pool();
+            volumes.force_unmount();
         } else if is_joined {
-            self.bring_back(volumes);
-        } else if !self.has_refused() {
+            self.rejoin_members(volumes);
+        } else if !self.has_replay_error() {
             // Whoever waits is told, and then all begins anew.
-            volumes.give_up_pool();
+            volumes.force_unmount();
         }
     }
 
     /// Is there a journal that cannot be understood? That is to be seen, and no fresh pool.
-    fn has_refused(&self) -> bool {
-        let mut known = self.copies.iter().flatten().filter_map(Copy::known);
-        known.any(|(_, reading)| reading.error.is_some())
+    fn has_replay_error(&self) -> bool {
+        let mut known = self
+            .copies
+            .iter()
+            .flatten()
+            .filter_map(JournalCopy::recovered);
+        known.any(|(_, replay)| replay.error.is_some())
     }
 
     /// Is it about to be in use, if it is not?
     pub fn is_preparing(&self) -> bool {
         let mut copies = self.copies.iter().flatten();
         let waits = matches!(
-            self.choice,
-            Choice::Waits { .. } | Choice::NoneWhole | Choice::Torn
+            self.decision,
+            MountDecision::MissingDisks { .. }
+                | MountDecision::AllStale
+                | MountDecision::SplitBrain
         );
-        copies.any(|copy| copy.is_reading() || !waits && copy.known().is_some())
+        copies.any(|copy| copy.is_recovering() || !waits && copy.recovered().is_some())
     }
 
-    fn entries(&self) -> Entries {
-        let entry = |copy: &Option<Copy>| {
-            let (log, reading) = copy.as_ref()?.known()?;
-            let is_good = reading.error.is_none() && reading.table.is_some();
-            Some(Entry {
+    fn entries(&self) -> JournalSummaries {
+        let entry = |copy: &Option<JournalCopy>| {
+            let (log, replay) = copy.as_ref()?.recovered()?;
+            let is_good = replay.error.is_none() && replay.table.is_some();
+            Some(JournalSummary {
                 journal: log.identity(),
-                generation: reading.generation,
-                pool: reading.pool.clone().filter(|_| is_good)?,
+                generation: replay.generation,
+                pool: replay.pool.clone().filter(|_| is_good)?,
             })
         };
         core::array::from_fn(|disk| entry(&self.copies[disk]))
@@ -229,70 +235,72 @@ impl Pool {
         &mut self,
         now: Instant,
         volumes: &mut Volumes,
-        (home, fresh): (Option<usize>, u64),
-        memory: &mut dyn Memory,
+        (system_disk, new_id): (Option<usize>, u64),
+        memory: &mut dyn IoMemory,
     ) {
-        self.choice = choose(&self.entries(), self.is_allowed);
-        let (source, members, stale) = match self.choice {
-            Choice::Mount {
+        self.decision = choose(&self.entries(), self.allow_degraded);
+        let (source, members, stale) = match self.decision {
+            MountDecision::Mount {
                 source,
                 members,
                 stale,
             } => (source, members, stale),
-            Choice::Nothing => match home {
-                Some(home) => (home, [Some(home), None, None], 0),
+            MountDecision::NoPool => match system_disk {
+                Some(system_disk) => (system_disk, [Some(system_disk), None, None], 0),
                 None => return,
             },
-            Choice::Waits { .. } | Choice::NoneWhole | Choice::Torn => return,
+            MountDecision::MissingDisks { .. }
+            | MountDecision::AllStale
+            | MountDecision::SplitBrain => return,
         };
-        let Some(State::Open(log, reading)) =
+        let Some(JournalCopyState::Open(log, replay)) =
             self.copies[source].as_mut().map(|copy| &mut copy.state)
         else {
             return;
         };
-        if let Some(error) = reading.error {
-            volumes.refuse(error);
+        if let Some(error) = replay.error {
+            volumes.fail_replay(error);
             return;
         }
-        let Some(mut table) = reading.table.take_if(|_| log.is_open()) else {
+        let Some(mut table) = replay.table.take_if(|_| log.is_open()) else {
             return;
         };
-        table.miss(stale);
-        (self.next, self.lost, self.is_allowed) = (log.next_lsn().0, 0, false);
-        let mut places = Places::default();
+        table.mark_stale(stale);
+        (self.next, self.lost, self.allow_degraded) = (log.next_lsn().0, 0, false);
+        let mut locations = MemberLocations::default();
         for (member, disk) in members.iter().enumerate() {
             if let Some(disk) = disk
                 && let Some(copy) = &mut self.copies[*disk]
             {
-                places[member] = copy.place();
+                locations[member] = copy.location();
                 // The true one goes on, the others begin anew with the table.
                 copy.join(member, (*disk == source).then_some(0));
             }
         }
         volumes.take_table(&mut table);
         // What is wrong is to be seen in its view.
-        let _ = volumes.mount(now, &places, fresh, memory);
+        let _ = volumes.mount(now, &locations, new_id, memory);
     }
 
     /// Members that were missing and have come take their places again.
-    fn bring_back(&mut self, volumes: &mut Volumes) {
+    fn rejoin_members(&mut self, volumes: &mut Volumes) {
         if self.lost != 0 || !volumes.is_ready() {
             return;
         }
         for disk in 0..DISKS_MAX {
             let is_member = |pool: &rayos_volumes::PoolRow, journal| pool.disks.contains(&journal);
-            let Some(place) = self.copies[disk].as_ref().and_then(|copy| {
-                let (log, reading) = copy.known()?;
-                let (own, pool) = (reading.pool.as_ref()?, volumes.pool()?);
+            let Some(location) = self.copies[disk].as_ref().and_then(|copy| {
+                let (log, replay) = copy.recovered()?;
+                let (own, pool) = (replay.pool.as_ref()?, volumes.pool()?);
                 let is_ours = own.id == pool.id && is_member(pool, log.identity());
                 // It went on without any of those that are whole here.
-                let is_torn =
-                    own.disks == pool.disks && own.stale | pool.stale == everybody(pool.members);
-                copy.place().filter(|_| is_ours && !is_torn)
+                let is_split_brain =
+                    own.disks == pool.disks && own.stale | pool.stale == member_mask(pool.members);
+                copy.location().filter(|_| is_ours && !is_split_brain)
             }) else {
                 continue;
             };
-            if let Ok(member) = volumes.add_member(place)
+            if let Ok(member) = volumes.add_member(location)
                 && let Some(copy) = &mut self.copies[disk]
             {
                 copy.join(member, None);
@@ -300,14 +308,16 @@ impl Pool {
         }
     }
 
-    pub fn apply(&mut self, change: Change, volumes: &mut Volumes) -> Result<(), &'static str> {
+    pub fn apply(&mut self, change: PoolChange, volumes: &mut Volumes) -> Result<(), &'static str> {
         match change {
-            Change::Join { disk } => self.join(disk, volumes),
-            Change::Degraded => {
-                if volumes.is_mounted() || !matches!(self.choice, Choice::Waits { .. }) {
+            PoolChange::Join { disk } => self.join(disk, volumes),
+            PoolChange::Degraded => {
+                if volumes.is_mounted()
+                    || !matches!(self.decision, MountDecision::MissingDisks { .. })
+                {
                     return Err("the pool is not waiting for a disk; see storage status");
                 }
-                self.is_allowed = true;
+                self.allow_degraded = true;
                 Ok(())
             }
         }
@@ -319,10 +329,10 @@ impl Pool {
         if copy.joined().is_some() {
             return Err("the disk already belongs to the pool");
         }
-        let (log, reading) = copy
-            .known()
+        let (log, replay) = copy
+            .recovered()
             .ok_or("the disk's log is not ready; see storage logs")?;
-        if reading.pool.is_some() || reading.error.is_some() {
+        if replay.pool.is_some() || replay.error.is_some() {
             return Err("the disk has its own pool; format it again with storage format");
         }
         let (pool, journal) = (volumes.pool(), log.identity());
@@ -331,10 +341,10 @@ impl Pool {
                 "the disk is a copy of one in the pool; format it again with storage format",
             );
         }
-        let place = copy.place().ok_or("no such disk; see disk list")?;
+        let location = copy.location().ok_or("no such disk; see disk list")?;
         let member = volumes
-            .add_member(place)
-            .map_err(|error| error.why_no_member())?;
+            .add_member(location)
+            .map_err(|error| error.join_error_message())?;
         copy.join(member, None);
         Ok(())
     }
@@ -352,41 +362,52 @@ impl Pool {
 
     /// Volumes and snapshots that the lost records of that disk changed, as far as these can
     /// be read.
-    pub fn changed_behind(&self, disk: usize) -> &[Name] {
+    pub fn affected_by_loss(&self, disk: usize) -> &[VolumeName] {
         match self.copies.get(disk).and_then(Option::as_ref) {
             Some(copy) => copy.lost(),
             None => &[],
         }
     }
 
-    pub fn tell_news(&mut self, tell: &mut Tell<'_>) {
-        let logs = self.copies.iter_mut().flatten().filter_map(Copy::log_mut);
-        logs.for_each(|log| tell_news(log, LogArea::VOLUMES.name, tell));
+    pub fn log_events(&mut self, emit: &mut LogFn<'_>) {
+        let logs = self
+            .copies
+            .iter_mut()
+            .flatten()
+            .filter_map(JournalCopy::log_mut);
+        logs.for_each(|log| log_events(log, LogArea::VOLUMES.name, emit));
     }
 
     /// Damaged ones give up what they have lost.
     pub fn accept_loss(&mut self) -> Result<(), &'static str> {
-        let logs = self.copies.iter_mut().flatten().filter_map(Copy::log_mut);
+        let logs = self
+            .copies
+            .iter_mut()
+            .flatten()
+            .filter_map(JournalCopy::log_mut);
         let damaged = logs.filter(|log| log.damage().is_some());
-        let results = damaged.map(|log| log.accept_loss().map_err(why_not_accepted));
+        let results = damaged.map(|log| log.accept_loss().map_err(accept_loss_message));
         results
             .reduce(Result::and)
-            .unwrap_or(Err(why_not_accepted(LogError::NotDamaged)))
+            .unwrap_or(Err(accept_loss_message(LogError::NotDamaged)))
     }
 
     /// What it waits for, while it is not mounted.
-    pub const fn choice(&self) -> Choice {
-        self.choice
+    pub const fn decision(&self) -> MountDecision {
+        self.decision
     }
 
     /// Also those whose disk has failed them.
     pub fn logs(&self) -> impl Iterator<Item = &Log> {
-        self.copies.iter().flatten().filter_map(Copy::shown)
+        self.copies
+            .iter()
+            .flatten()
+            .filter_map(JournalCopy::visible_log)
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let copies = self.copies.iter().flatten();
-        copies.filter_map(Copy::next_deadline).min()
+        copies.filter_map(JournalCopy::next_deadline).min()
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -394,13 +415,13 @@ impl Pool {
     }
 }
 
-impl Default for Pool {
+impl Default for DiskPool {
     fn default() -> Self {
         Self::new()
     }
 }
 
-const fn everybody(members: u8) -> u8 {
+const fn member_mask(members: u8) -> u8 {
     (1 << members) - 1
 }
 

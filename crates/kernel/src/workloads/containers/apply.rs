@@ -3,11 +3,11 @@
 //! Invariant: if a service fails to come up, the containers that were stopped for the file are brought back.
 
 use super::Containers;
-use super::commands::{begin, halt, resolve};
-use super::compose::{self, Goal, Needs};
+use super::commands::{halt, resolve, start_container};
+use super::compose::{self, Dependencies, DependencyCondition};
 use super::container::{Container, State};
-use super::image_commands::{LIMIT, remembered, sweep};
-use super::settings::{Restart, Settings};
+use super::image_commands::{COMMAND_TIMEOUT, remove_if_unused, wait_until_persisted};
+use super::settings::{ContainerSettings, RestartPolicy};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::boxed::Box;
@@ -18,53 +18,61 @@ use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 
 /// How long a service has for passing its probes.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The services of a file, and what has made way for them.
 struct Update {
-    services: Vec<(Settings, Needs)>,
+    services: Vec<(ContainerSettings, Dependencies)>,
     /// Containers that the file describes differently, or no longer, with their states.
-    outdated: Vec<(Settings, State)>,
-    added: Vec<Settings>,
+    outdated: Vec<(ContainerSettings, State)>,
+    added: Vec<ContainerSettings>,
 }
 
-pub fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+pub fn apply(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let path: Box<str> = call.text(0).unwrap_or_default().into();
     let subject = call.subject;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-        let about = |why: &str| Failure::new(format_args!("{path}: {why}"));
-        let text = String::from_utf8(bytes).map_err(|_| about("not a text file"))?;
-        if compose::is_for_cluster(&text) {
-            return crate::workloads::schedule::apply_text(&mut cx, subject, &path, &text).await;
-        }
-        let mut services = compose::parse(&text).map_err(|why| about(&why))?;
-        let project = path.trim_start_matches('/').to_ascii_lowercase();
-        // Nothing is stopped before all images and secrets are known to be there.
-        for (service, _) in &mut services {
-            service.project = Some(project.clone());
-            cx.with(|around, _| check_service(around.get(), service))?;
-            resolve(&mut cx, subject, service).await?;
-        }
-        let mut update = cx.with(|around, _| Update::new(around.get(), &project, services));
-        let mut failures = update.perform(&mut cx).await;
-        if !failures.is_empty() && !update.outdated.is_empty() {
-            failures.push(update.roll_back(&mut cx).await);
-        }
-        // The old programs stay until the disk knows that they are not needed.
-        remembered(&mut cx).await;
-        for (old, _) in &update.outdated {
-            sweep(&mut cx, old.digest).await;
-        }
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(about(&failures.join("; "))),
-        }
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
+            let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
+            let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
+            if compose::is_for_cluster(&text) {
+                return crate::workloads::schedule::apply_text(&mut cx, subject, &path, &text)
+                    .await;
+            }
+            let mut services = compose::parse(&text).map_err(|why| with_path(&why))?;
+            let project = path.trim_start_matches('/').to_ascii_lowercase();
+            // Nothing is stopped before all images and secrets are known to be there.
+            for (service, _) in &mut services {
+                service.project = Some(project.clone());
+                cx.with(|kernel, _| check_service(kernel.get(), service))?;
+                resolve(&mut cx, subject, service).await?;
+            }
+            let mut update = cx.with(|kernel, _| Update::new(kernel.get(), &project, services));
+            let mut failures = update.perform(&mut cx).await;
+            if !failures.is_empty() && !update.outdated.is_empty() {
+                failures.push(update.roll_back(&mut cx).await);
+            }
+            // The old programs stay until the disk knows that they are not needed.
+            wait_until_persisted(&mut cx).await;
+            for (old, _) in &update.outdated {
+                remove_if_unused(&mut cx, old.digest).await;
+            }
+            match failures.is_empty() {
+                true => Ok(()),
+                false => Err(with_path(&failures.join("; "))),
+            }
+        },
+    ))
 }
 
 /// Are its secrets there, and does its name belong to no other file?
-fn check_service(containers: &Containers, service: &Settings) -> Result<(), Failure> {
+fn check_service(containers: &Containers, service: &ContainerSettings) -> Result<(), Failure> {
     for name in &service.secrets {
         containers.secrets.get(name)?;
     }
@@ -81,9 +89,13 @@ fn check_service(containers: &Containers, service: &Settings) -> Result<(), Fail
 }
 
 impl Update {
-    fn new(containers: &Containers, project: &str, services: Vec<(Settings, Needs)>) -> Self {
+    fn new(
+        containers: &Containers,
+        project: &str,
+        services: Vec<(ContainerSettings, Dependencies)>,
+    ) -> Self {
         let is_outdated =
-            |known: &Settings| match services.iter().find(|it| it.0.name == known.name) {
+            |known: &ContainerSettings| match services.iter().find(|it| it.0.name == known.name) {
                 Some((wanted, _)) => wanted != known,
                 None => known.project.as_deref() == Some(project),
             };
@@ -97,33 +109,33 @@ impl Update {
     }
 
     /// Gives the failures. Unlike with `run`, a container that cannot start stays, and its policy tries again.
-    async fn perform(&mut self, cx: &mut Cx) -> Vec<String> {
+    async fn perform(&mut self, cx: &mut TaskContext) -> Vec<String> {
         // All that go do so first, because their ports may go to others.
         for (old, _) in &self.outdated {
             remove(cx, &old.name).await;
             if self.services.iter().all(|it| it.0.name != old.name) {
-                cx.say(format_args!("removed {}", old.name));
+                cx.print_line(format_args!("removed {}", old.name));
             }
         }
         // All are there before the first starts, so that it finds the volumes of its pod.
         let mut states = Vec::new();
         for (service, _) in &self.services {
-            let known = cx.with(|around, _| find(around, &service.name).map(|it| it.state));
+            let known = cx.with(|kernel, _| find(kernel, &service.name).map(|it| it.state));
             self.added.extend(known.is_none().then(|| service.clone()));
             states.push(known.map_or_else(|| add(cx, service, State::Created), Ok));
         }
         let mut failures = Vec::new();
-        for ((service, needs), state) in self.services.iter().zip(states) {
+        for ((service, dependencies), state) in self.services.iter().zip(states) {
             let name = &service.name;
-            match async { self.start(cx, service, needs, state?).await }.await {
-                Ok(done) => cx.say(format_args!("{done} {name}")),
+            match async { self.start(cx, service, dependencies, state?).await }.await {
+                Ok(done) => cx.print_line(format_args!("{done} {name}")),
                 Err(failure) => failures.push(format!("service {name}: {}", failure.text)),
             }
         }
         // Only now, because a service may need a later one to pass its probes.
-        for Settings { name, .. } in &self.added {
+        for ContainerSettings { name, .. } in &self.added {
             if failures.is_empty() && !self.outdated.is_empty() {
-                let outcome = wait_for(cx, name, Goal::Ready).await;
+                let outcome = wait_for(cx, name, DependencyCondition::Ready).await;
                 failures.extend(outcome.err().map(|why| format!("service {name}: {why}")));
             }
         }
@@ -133,25 +145,25 @@ impl Update {
     /// Has a service run, unless it is a job that is done; says what that took.
     async fn start(
         &self,
-        cx: &mut Cx,
-        service: &Settings,
-        needs: &Needs,
+        cx: &mut TaskContext,
+        service: &ContainerSettings,
+        dependencies: &Dependencies,
         state: State,
     ) -> Result<&'static str, Failure> {
-        for (name, goal) in needs {
-            let outcome = wait_for(cx, name, *goal).await;
+        for (name, condition) in dependencies {
+            let outcome = wait_for(cx, name, *condition).await;
             outcome.map_err(|why| format!("depends on {name}: {why}"))?;
         }
-        if state.is_alive() || (state, service.restart) == (State::Exited, Restart::Never) {
+        if state.is_alive() || (state, service.restart) == (State::Exited, RestartPolicy::Never) {
             return Ok("unchanged");
         }
-        begin(cx, &service.name).await?;
+        start_container(cx, &service.name).await?;
         let is_replaced = self.outdated.iter().any(|it| it.0.name == service.name);
         Ok(if is_replaced { "replaced" } else { "started" })
     }
 
     /// Says how it went.
-    async fn roll_back(&self, cx: &mut Cx) -> String {
+    async fn roll_back(&self, cx: &mut TaskContext) -> String {
         for new in &self.added {
             remove(cx, &new.name).await;
         }
@@ -170,7 +182,7 @@ impl Update {
         let mut outcome = String::from("rolled back");
         for ((old, state), added) in self.outdated.iter().zip(added) {
             let restored = match added {
-                Ok(_) if state.is_alive() => begin(cx, &old.name).await,
+                Ok(_) if state.is_alive() => start_container(cx, &old.name).await,
                 other => other.map(drop),
             };
             if let Err(failure) = restored {
@@ -181,16 +193,15 @@ impl Update {
     }
 }
 
-fn find<'a>(around: &'a Around, name: &str) -> Option<&'a Container> {
-    around
-        .get::<Containers>()
+fn find<'a>(cx: &'a KernelContext, name: &str) -> Option<&'a Container> {
+    cx.get::<Containers>()
         .listed()
         .find(|it| it.settings.name == *name)
 }
 
-fn add(cx: &mut Cx, settings: &Settings, state: State) -> Result<State, Failure> {
-    cx.with(|around, _| {
-        let (now, containers) = (around.now(), around.get_mut::<Containers>());
+fn add(cx: &mut TaskContext, settings: &ContainerSettings, state: State) -> Result<State, Failure> {
+    cx.with(|kernel, _| {
+        let (now, containers) = (kernel.now(), kernel.get_mut::<Containers>());
         containers.add(now, settings.clone(), None)?;
         containers.find(&settings.name)?.state = state;
         Ok(state)
@@ -198,37 +209,41 @@ fn add(cx: &mut Cx, settings: &Settings, state: State) -> Result<State, Failure>
 }
 
 /// Leaves its program on the disk.
-async fn remove(cx: &mut Cx, name: &str) {
+async fn remove(cx: &mut TaskContext, name: &str) {
     halt(cx, name).await;
     // It may never have been added.
-    let _ = cx.with(|around, _| around.get_mut::<Containers>().remove(name));
+    let _ = cx.with(|kernel, _| kernel.get_mut::<Containers>().remove(name));
 }
 
-async fn wait_for(cx: &mut Cx, name: &str, goal: Goal) -> Result<(), String> {
-    let look = |around: &Around| match find(around, name) {
-        Some(container) => container.outcome(around.now(), goal),
+async fn wait_for(
+    cx: &mut TaskContext,
+    name: &str,
+    condition: DependencyCondition,
+) -> Result<(), String> {
+    let check = |kernel: &KernelContext| match find(kernel, name) {
+        Some(container) => container.outcome(kernel.now(), condition),
         None => Some(Err("its container is gone".into())),
     };
     loop {
-        if let Some(outcome) = cx.with(|around, _| look(around)) {
+        if let Some(outcome) = cx.with(|kernel, _| check(kernel)) {
             return outcome;
         }
-        cx.until(|around| look(around).is_some()).await;
+        cx.until(|kernel| check(kernel).is_some()).await;
     }
 }
 
 impl Container {
     /// `None` while it may still reach the goal.
-    fn outcome(&self, now: Instant, goal: Goal) -> Option<Result<(), String>> {
+    fn outcome(&self, now: Instant, condition: DependencyCondition) -> Option<Result<(), String>> {
         match self.state {
             State::Starting | State::Stopping => None,
-            State::Running if goal == Goal::Completed => None,
+            State::Running if condition == DependencyCondition::Completed => None,
             State::Running if self.probes.is_ready() => self.has_come_up().then_some(Ok(())),
-            State::Running => (now.since(self.started) >= READY_WITHIN)
+            State::Running => (now.since(self.started) >= READY_TIMEOUT)
                 .then(|| Err("its probes did not pass within a minute".into())),
             State::Created | State::Paused => Some(Err("it is not running".into())),
-            _ if self.state == State::Exited || self.ending == *"exited" => Some(Ok(())),
-            _ => Some(Err(self.ending.as_str().into())),
+            _ if self.state == State::Exited || self.exit_reason == *"exited" => Some(Ok(())),
+            _ => Some(Err(self.exit_reason.as_str().into())),
         }
     }
 }

@@ -1,13 +1,13 @@
 //! `containers`: runs WebAssembly programs, and shows what becomes of them.
 
 use super::Containers;
-use super::image_commands::{self, LIMIT, remembered, sweep};
+use super::image_commands::{self, COMMAND_TIMEOUT, remove_if_unused, wait_until_persisted};
 use super::images::{Image, parse_name, stem};
 use super::options::{CHANGEABLE, OPTIONS};
 use super::program::Program;
-use super::pull::Download;
-use super::registry::Reference;
-use super::settings::Settings;
+use super::pull::ImageDownload;
+use super::registry::ImageReference;
+use super::settings::ContainerSettings;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
@@ -18,41 +18,41 @@ use rayos_base::digest::Hex;
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 
-const NAME: Argument = required("NAME", Word::Text);
+const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Workloads,
     "containers",
     "run WebAssembly programs",
     "IMAGE is a program that was stored with pull or by HTTP, a .wasm file of the exchange partition, or HOST/NAME:TAG in a registry, built for wasm32-wasip1. Options of run and create: --name NAME, --port PORT[:INNER], --handler cgi, --env NAME=VALUE, --volume FOLDER:PATH, --secret NAME, --pod POD, --network NETWORK, --tenant TENANT, --expose PORT, --connect HOST:PORT, --health, --startup, --liveness or --readiness /PATH|tcp|exec:ARGUMENTS, --memory SIZE, --cpu SHARE, --disk SIZE, --bandwidth SIZE, --project FILE, --restart never|on-failure|always, and -- before the program's own arguments.",
     actions! {
-        "list" [] "list containers", LOOK, look(list);
-        "run" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
+        "list" [] "list containers", READ_ONLY, read_only(list);
+        "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
             "run a program in a new container", ADMINISTER_FROM_FILE, change(run);
-        "create" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
+        "create" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
             "create a container without starting it", ADMINISTER_FROM_FILE, change(create_only);
-        "inspect" [NAME] "show the settings of a container", AUDIT, look(inspect);
+        "inspect" [NAME] "show the settings of a container", AUDIT, read_only(inspect);
         "start" [NAME] "run the program of a container that does not run", ADMINISTER, change(start);
         "stop" [NAME] "end a container's program", ADMINISTER, change(stop);
         "restart" [NAME] "end a container's program and run it again", ADMINISTER, change(restart);
         "pause" [NAME] "pause a container's program", ADMINISTER, change(pause);
         "resume" [NAME] "resume a paused program", ADMINISTER, change(resume);
-        "limit" [NAME, any_number_of("OPTION", Word::Phrase(offer_changeable))]
+        "limit" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer_changeable))]
             "change --memory, --cpu, --disk, --bandwidth or --restart of a container", ADMINISTER, change(limit);
         "remove" [NAME] "remove a container that does not run", ADMINISTER_TO_FILE, change(remove);
     },
 )];
 
-fn offer_changeable(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    self::offer(words, &mut |word| {
-        if !OPTIONS.contains(&word) || CHANGEABLE.contains(&word) {
-            offer(word);
+fn offer_changeable(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    self::offer(arguments, &mut |argument| {
+        if !OPTIONS.contains(&argument) || CHANGEABLE.contains(&argument) {
+            offer(argument);
         }
     });
 }
 
-fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    match words.last() {
+fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    match arguments.last() {
         Some(&"--restart") => ["never", "on-failure", "always"]
             .into_iter()
             .for_each(offer),
@@ -62,7 +62,7 @@ fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
     }
 }
 
-pub fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = &[
         "name",
         "image",
@@ -75,9 +75,9 @@ pub fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
         "ports",
         "ending",
     ];
-    let now = around.now();
+    let now = cx.now();
     let mut table = report.table("containers", columns);
-    for container in around.get::<Containers>().listed() {
+    for container in cx.get::<Containers>().listed() {
         let settings = &container.settings;
         let ports = settings.published().collect::<Vec<_>>().join(" ");
         table.row(cells! {
@@ -90,55 +90,64 @@ pub fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
             container.memory_bytes,
             container.restarts,
             ports.as_str(),
-            container.ending.as_str()
+            container.exit_reason.as_str()
         });
     }
     Ok(())
 }
 
 /// Is it a program, or a compiled one, and not an image's name?
-pub fn is_file(word: &str) -> bool {
-    [".wasm", ".native"].iter().any(|end| word.ends_with(end))
+pub fn is_file(argument: &str) -> bool {
+    [".wasm", ".native"]
+        .iter()
+        .any(|end| argument.ends_with(end))
 }
 
-fn run(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     new_container(call, true)
 }
 
-fn create_only(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn create_only(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     new_container(call, false)
 }
 
-fn new_container(call: &Call<'_>, is_started: bool) -> Result<Then, Failure> {
+fn new_container(call: &Call<'_>, is_started: bool) -> Result<CommandOutcome, Failure> {
     let subject = call.subject;
-    let (image, words) = super::docker::split_image(call.arguments)
+    let (image, arguments) = super::docker::split_image(call.arguments)
         .ok_or("missing IMAGE; every option but -d takes a value")?;
-    let mut settings = Settings::parse(image, &words)?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        cx.until(files::is_ready).await;
-        cx.with(|around, _| around.get::<Containers>().check_name(&settings))?;
-        resolve(&mut cx, subject, &mut settings).await?;
-        let name = settings.name.clone();
-        if is_started {
-            create(&mut cx, settings).await?;
-            cx.say(format_args!("started {name}"));
-            return Ok(());
-        }
-        cx.with(|around, _| {
-            let now = around.now();
-            around.get_mut::<Containers>().add(now, settings, None)
-        })?;
-        remembered(&mut cx).await;
-        cx.say(format_args!("created {name}"));
-        Ok(())
-    }))
+    let mut settings = ContainerSettings::parse(image, &arguments)?;
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            cx.until(files::is_ready).await;
+            cx.with(|kernel, _| kernel.get::<Containers>().check_name(&settings))?;
+            resolve(&mut cx, subject, &mut settings).await?;
+            let name = settings.name.clone();
+            if is_started {
+                create(&mut cx, settings).await?;
+                cx.print_line(format_args!("started {name}"));
+                return Ok(());
+            }
+            cx.with(|kernel, _| {
+                let now = kernel.now();
+                kernel.get_mut::<Containers>().add(now, settings, None)
+            })?;
+            wait_until_persisted(&mut cx).await;
+            cx.print_line(format_args!("created {name}"));
+            Ok(())
+        },
+    ))
 }
 
 /// Binds the settings to the program that their image is now.
 pub async fn resolve(
-    cx: &mut Cx,
+    cx: &mut TaskContext,
     subject: Subject,
-    settings: &mut Settings,
+    settings: &mut ContainerSettings,
 ) -> Result<(), Failure> {
     let image = image_of(cx, subject, &settings.image, &settings.name).await?;
     (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
@@ -147,18 +156,18 @@ pub async fn resolve(
 
 /// The image that a word names; a file or an artefact of a registry becomes one.
 async fn image_of(
-    cx: &mut Cx,
+    cx: &mut TaskContext,
     subject: Subject,
-    word: &str,
+    argument: &str,
     container: &Name,
 ) -> Result<Image, Failure> {
-    let known = cx.with(|around, _| around.get::<Containers>().images.find(word).cloned());
+    let known = cx.with(|kernel, _| kernel.get::<Containers>().images.find(argument).cloned());
     if let Some(image) = known {
         return Ok(image);
     }
-    if !is_file(word) {
-        let reference = Reference::parse(word).ok_or(Containers::NO_IMAGE)?;
-        let download = Download {
+    if !is_file(argument) {
+        let reference = ImageReference::parse(argument).ok_or(Containers::NO_IMAGE)?;
+        let download = ImageDownload {
             subject,
             name: image_commands::name_of(&reference.name)?,
             headers: String::new(),
@@ -166,33 +175,33 @@ async fn image_of(
         };
         return download.pull(cx, &reference).await;
     }
-    let bytes = image_commands::read(cx, word).await?;
-    let name = parse_name(stem(word)).or_else(|| parse_name(container));
-    image_commands::keep(cx, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
+    let bytes = image_commands::read(cx, argument).await?;
+    let name = parse_name(stem(argument)).or_else(|| parse_name(container));
+    image_commands::store_image(cx, name.ok_or(Containers::NO_IMAGE)?, bytes, None).await
 }
 
 /// Runs a program in a new container.
-pub async fn create(cx: &mut Cx, settings: Settings) -> Result<(), Failure> {
-    let started = cx.ask(|around, reply| {
-        let now = around.now();
-        around
+pub async fn create(cx: &mut TaskContext, settings: ContainerSettings) -> Result<(), Failure> {
+    let started = cx.request(|kernel, reply| {
+        let now = kernel.now();
+        kernel
             .get_mut::<Containers>()
             .add(now, settings, Some(reply))
     });
     started.await??;
-    remembered(cx).await;
+    wait_until_persisted(cx).await;
     Ok(())
 }
 
-fn inspect(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let container = around.get::<Containers>().seen(call)?;
+fn inspect(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let container = cx.get::<Containers>().named_by(call)?;
     let settings = &container.settings;
     let digest = Hex(&settings.digest);
     let mut fields = report.fields("container");
     fields
         .text("name", &settings.name)
         .text("state", container.state.name())
-        .text("ending", &container.ending)
+        .text("ending", &container.exit_reason)
         .text("image", &settings.image)
         .value("sha256", Value::Format(format_args!("{digest}")));
     match container.reserved_bytes {
@@ -211,8 +220,8 @@ fn inspect(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
             Some(container.tenant().index()).filter(|it| *it > 0),
         );
     let mut table = report.table("options", &["option", "value"]);
-    let words = settings.words();
-    for pair in words.chunks(2) {
+    let arguments = settings.to_arguments();
+    for pair in arguments.chunks(2) {
         if let [option, value] = pair {
             table.row(&[option.as_str().into(), value.as_str().into()]);
         }
@@ -220,138 +229,178 @@ fn inspect(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-fn start(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn start(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name: Box<str> = call.text(0).unwrap_or_default().into();
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        begin(&mut cx, &name).await?;
-        cx.say(format_args!("started {name}"));
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            start_container(&mut cx, &name).await?;
+            cx.print_line(format_args!("started {name}"));
+            Ok(())
+        },
+    ))
 }
 
 /// Runs the program of a container that is there.
-pub async fn begin(cx: &mut Cx, name: &str) -> Result<(), Failure> {
-    let started = cx.ask(|around, reply| {
-        let now = around.now();
-        let containers = around.get_mut::<Containers>();
+pub async fn start_container(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+    let started = cx.request(|kernel, reply| {
+        let now = kernel.now();
+        let containers = kernel.get_mut::<Containers>();
         containers.find(name)?.start(now, reply)?;
-        containers.memory.is_changed = true;
+        containers.persistence.is_dirty = true;
         Ok::<_, &str>(())
     });
     started.await??;
-    remembered(cx).await;
+    wait_until_persisted(cx).await;
     Ok(())
 }
 
-fn stop(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let now = around.now();
-    let container = container(call, around)?;
+fn stop(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let now = kernel.now();
+    let container = container(call, kernel)?;
     container.stop(now)?;
     let name = container.settings.name.clone();
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        ended(&mut cx, &name).await;
-        cx.say(format_args!("stopped {name}"));
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            wait_until_ended(&mut cx, &name).await;
+            cx.print_line(format_args!("stopped {name}"));
+            Ok(())
+        },
+    ))
 }
 
 /// Stops a container if it runs.
-pub async fn halt(cx: &mut Cx, name: &str) {
-    cx.with(|around, _| {
-        let now = around.now();
+pub async fn halt(cx: &mut TaskContext, name: &str) {
+    cx.with(|kernel, _| {
+        let now = kernel.now();
         // One that has ended meanwhile is fine, too.
-        let _ = around
+        let _ = kernel
             .get_mut::<Containers>()
             .find(name)
             .and_then(|it| it.stop(now));
     });
-    ended(cx, name).await;
+    wait_until_ended(cx, name).await;
 }
 
 /// Until no core runs the program any more, and the disk knows that none is to.
-pub async fn ended(cx: &mut Cx, name: &str) {
-    while !cx.with(|around, _| around.get::<Containers>().has_ended(name)) {
-        cx.until(|around| around.get::<Containers>().has_ended(name))
+pub async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
+    while !cx.with(|kernel, _| kernel.get::<Containers>().has_ended(name)) {
+        cx.until(|kernel| kernel.get::<Containers>().has_ended(name))
             .await;
     }
-    remembered(cx).await;
+    wait_until_persisted(cx).await;
 }
 
-fn restart(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let name = container(call, around)?.settings.name.clone();
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        Containers::restart(&mut cx, &name).await?;
-        cx.say(format_args!("restarted {name}"));
-        Ok(())
-    }))
+fn restart(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let name = container(call, kernel)?.settings.name.clone();
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            Containers::restart(&mut cx, &name).await?;
+            cx.print_line(format_args!("restarted {name}"));
+            Ok(())
+        },
+    ))
 }
 
-fn limit(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let words = call.arguments.get(1..).unwrap_or_default();
-    if words.is_empty() {
-        return Err(call.misses(1));
+fn limit(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let arguments = call.arguments.get(1..).unwrap_or_default();
+    if arguments.is_empty() {
+        return Err(call.missing_argument(1));
     }
-    let container = container(call, around)?;
+    let container = container(call, cx)?;
     if container.settings.is_scheduled {
         return Err("the cluster manages this container; use schedule run".into());
     }
-    let is_later = container.state.is_alive() && words.contains(&"--memory");
+    let is_later = container.state.is_alive() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
-    settings.change(words, CHANGEABLE)?;
+    settings.change(arguments, CHANGEABLE)?;
     container.settings = settings;
     container.apply_bandwidth();
-    around.get_mut::<Containers>().memory.is_changed = true;
+    cx.get_mut::<Containers>().persistence.is_dirty = true;
     if is_later {
         report
             .text("")
             .line("the new memory limit counts from the program's next start");
-        return Ok(Then::Done);
+        return Ok(CommandOutcome::Done);
     }
     done("changed", call, report)
 }
 
-fn pause(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    container(call, around)?.pause()?;
+fn pause(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    container(call, cx)?.pause()?;
     done("paused", call, report)
 }
 
-fn resume(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let now = around.now();
-    container(call, around)?.resume(now)?;
+fn resume(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let now = cx.now();
+    container(call, cx)?.resume(now)?;
     done("resumed", call, report)
 }
 
-fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let name = container(call, around)?.settings.name.clone();
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        discard(&mut cx, &name).await?;
-        cx.say(format_args!("removed {name}"));
-        Ok(())
-    }))
+fn remove(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let name = container(call, kernel)?.settings.name.clone();
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            discard(&mut cx, &name).await?;
+            cx.print_line(format_args!("removed {name}"));
+            Ok(())
+        },
+    ))
 }
 
 /// Removes a container that does not run, and its program if that has no name any more.
-pub async fn discard(cx: &mut Cx, name: &str) -> Result<(), Failure> {
-    let digest = cx.with(|around, _| {
-        let containers = around.get_mut::<Containers>();
+pub async fn discard(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+    let digest = cx.with(|kernel, _| {
+        let containers = kernel.get_mut::<Containers>();
         let digest = containers.find(name)?.settings.digest;
         containers.remove(name).map(|()| digest)
     })?;
-    sweep(cx, digest).await;
-    remembered(cx).await;
+    remove_if_unused(cx, digest).await;
+    wait_until_persisted(cx).await;
     Ok(())
 }
 
 fn container<'a>(
     call: &Call<'_>,
-    around: &'a mut Around,
+    cx: &'a mut KernelContext,
 ) -> Result<&'a mut super::container::Container, Failure> {
     let name = call.text(0).unwrap_or_default();
-    Ok(around.get_mut::<Containers>().find(name)?)
+    Ok(cx.get_mut::<Containers>().find(name)?)
 }
 
-fn done(what: &str, call: &Call<'_>, report: &mut Report) -> Result<Then, Failure> {
+fn done(what: &str, call: &Call<'_>, report: &mut Report) -> Result<CommandOutcome, Failure> {
     let name = call.text(0).unwrap_or_default();
     report.text("").line(format_args!("{what} {name}"));
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }

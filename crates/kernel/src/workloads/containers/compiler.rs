@@ -4,7 +4,7 @@
 //! compiler has to be the one whose digest the setting `compiler` names.
 
 use super::native::Program;
-use super::program::{Code, Trouble, Turn};
+use super::program::{EngineModule, ProgramError, SliceOutcome};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -12,73 +12,73 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
-use rayos_wasi::{Content, NodeId, Start, World};
+use rayos_wasi::{InodeContent, InodeId, WasiConfig, WasiContext};
 use spin::Once;
 
 /// What it may take to compile a large program.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 /// Code has some times the size of its module; this is for what it has besides.
-const CODE_BYTES_MORE: usize = 1 << 20;
-const CODE_OVER_MODULE: usize = 16;
+const CODE_OVERHEAD_BYTES: usize = 1 << 20;
+const CODE_EXPANSION: usize = 16;
 const MODULE_NAME: &str = "module";
 const CODE_NAME: &str = "code";
 
 static COMPILER: Once<Program> = Once::new();
 
 /// Takes the compiler into use if it is the trusted one.
-pub fn provide(code: &[u8], trusted: &Digest) -> Result<(), Trouble> {
+pub fn install(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
     let compiler = COMPILER.try_call_once(|| Program::of_compiler(code, trusted));
     compiler.map(|_| ())
 }
 
 /// The code of a module; `None` without a compiler.
-pub fn compile(module: &[u8]) -> Option<Result<Vec<u8>, Trouble>> {
+pub fn compile(module: &[u8]) -> Option<Result<Vec<u8>, ProgramError>> {
     Some(run(COMPILER.get()?, module))
 }
 
-fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, Trouble> {
+fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
     let arguments = ["compiler", MODULE_NAME, CODE_NAME].map(String::from);
-    let mut world = World::new(Start {
+    let mut wasi = WasiContext::new(WasiConfig {
         arguments: arguments.into(),
         environment: Vec::new(),
         ports: 0,
         mounts: Vec::new(),
-        file_bytes: module.len() * (1 + CODE_OVER_MODULE) + CODE_BYTES_MORE,
+        file_bytes: module.len() * (1 + CODE_EXPANSION) + CODE_OVERHEAD_BYTES,
         seed: [0; 32],
         // Its code depends on nothing but the module.
         clock: Box::new(|| Instant::ZERO),
         wall: WallClock::default(),
     });
-    let content = Content::File(module.into());
-    let written = world.files.create(NodeId::ROOT, MODULE_NAME, content, 0);
+    let content = InodeContent::File(module.into());
+    let written = wasi.files.create(InodeId::ROOT, MODULE_NAME, content, 0);
     written.map_err(|_| "the module is too large for the compiler")?;
-    let mut instance = compiler.start(world, MEMORY_BYTES_MAX)?;
-    let mut said = Vec::new();
+    let mut instance = compiler.start(wasi, MEMORY_BYTES_MAX)?;
+    let mut diagnostics = Vec::new();
     loop {
-        let turn = instance.run();
-        let output = &mut instance.world_mut().output;
+        let outcome = instance.run();
+        let output = &mut instance.wasi_mut().output;
         while !output.is_empty() {
-            said.extend_from_slice(output.oldest());
+            diagnostics.extend_from_slice(output.oldest());
             output.skip(output.oldest().len());
         }
-        match turn {
-            Turn::Spent | Turn::Waits(_) => {}
-            Turn::Exited(0) => break,
-            Turn::Exited(_) => {
-                let said = String::from_utf8_lossy(&said);
-                return Err(said.trim().trim_start_matches("Error: ").to_string());
+        match outcome {
+            SliceOutcome::Preempted | SliceOutcome::Blocked(_) => {}
+            SliceOutcome::Exited(0) => break,
+            SliceOutcome::Exited(_) => {
+                let diagnostics = String::from_utf8_lossy(&diagnostics);
+                return Err(diagnostics.trim().trim_start_matches("Error: ").to_string());
             }
-            Turn::Failed(trouble) => return Err(format!("the compiler failed: {trouble}")),
+            SliceOutcome::Failed(error) => return Err(format!("the compiler failed: {error}")),
         }
     }
-    let files = &mut instance.world_mut().files;
-    let entries = files.entries(NodeId::ROOT);
+    let files = &mut instance.wasi_mut().files;
+    let entries = files.entries(InodeId::ROOT);
     let id = entries
         .ok()
         .and_then(|entries| entries.get(CODE_NAME).copied());
     let node = id.and_then(|id| files.node_mut(id).ok());
     match node.map(|node| &mut node.content) {
-        Some(Content::File(code)) => Ok(core::mem::take(code)),
+        Some(InodeContent::File(code)) => Ok(core::mem::take(code)),
         _ => Err("the compiler produced no code".into()),
     }
 }

@@ -4,7 +4,7 @@
 //! error, so nothing in a file is silently left out.
 
 use super::CONTAINERS_MAX;
-use super::settings::Settings;
+use super::settings::ContainerSettings;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,20 +14,20 @@ use alloc::vec::Vec;
 pub const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// The keys below `deploy` as options of `schedule run`, with their values.
-pub type Deploy = Vec<(String, String)>;
+pub type DeployOptions = Vec<(String, String)>;
 
 /// The services that one depends on.
-pub type Needs = Vec<(String, Goal)>;
+pub type Dependencies = Vec<(String, DependencyCondition)>;
 
 /// What a service is waited for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Goal {
+pub enum DependencyCondition {
     Ready,
     /// It has exited with 0.
     Completed,
 }
 
-const KNOWN: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
+const KNOWN_KEYS: &str = "image, command, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
     depends_on, handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
 
 #[derive(Default)]
@@ -36,8 +36,8 @@ struct Service {
     image: String,
     options: Vec<String>,
     arguments: Vec<String>,
-    deploy: Deploy,
-    needs: Needs,
+    deploy: DeployOptions,
+    dependencies: Dependencies,
     /// By their options.
     probes: BTreeMap<&'static str, ProbeKeys>,
 }
@@ -45,7 +45,7 @@ struct Service {
 /// The keys of Compose's `healthcheck` or of a probe of Kubernetes, as the two halves of an option's value.
 #[derive(Default)]
 struct ProbeKeys {
-    question: String,
+    action: String,
     settings: String,
 }
 
@@ -53,8 +53,8 @@ impl ProbeKeys {
     fn set(&mut self, keys: &[&str], value: &str) -> Result<(), String> {
         let (name, unit) = match keys {
             ["test"] | ["httpGet", "path"] | ["exec", "command"] => {
-                self.question = match (keys, value) {
-                    _ if self.question.starts_with("exec:") => format!("{} {value}", self.question),
+                self.action = match (keys, value) {
+                    _ if self.action.starts_with("exec:") => format!("{} {value}", self.action),
                     (["test"], "CMD") => "exec:".into(),
                     (["exec", _], _) => format!("exec:{value}"),
                     _ => value.into(),
@@ -62,7 +62,7 @@ impl ProbeKeys {
                 return Ok(());
             }
             ["tcpSocket", "port"] => {
-                self.question = "tcp".into();
+                self.action = "tcp".into();
                 ("port", "")
             }
             ["httpGet", "port"] => ("port", ""),
@@ -91,14 +91,14 @@ impl<'a> Line<'a> {
     fn parse(line: &'a str) -> Option<Result<Self, &'static str>> {
         let mut quote = None;
         let mut end = line.len();
-        for (at, sign) in line.char_indices() {
-            match (quote, sign) {
+        for (at, character) in line.char_indices() {
+            match (quote, character) {
                 (None, '#') if line[..at].trim_end().len() < at || at == 0 => {
                     end = at;
                     break;
                 }
-                (None, '"' | '\'') => quote = Some(sign),
-                (Some(open), sign) if open == sign => quote = None,
+                (None, '"' | '\'') => quote = Some(character),
+                (Some(open), character) if open == character => quote = None,
                 _ => {}
             }
         }
@@ -124,25 +124,29 @@ impl<'a> Line<'a> {
 }
 
 /// All services, each after those that it depends on. Errors name the line or the service.
-pub fn parse(text: &str) -> Result<Vec<(Settings, Needs)>, String> {
-    let (mut rest, mut sorted) = (read(text)?, Vec::<(Settings, Needs)>::new());
+pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, String> {
+    let (mut rest, mut sorted) = (read(text)?, Vec::<(ContainerSettings, Dependencies)>::new());
     while let Some(first) = rest.first() {
-        let is_sorted = |(name, _): &(String, Goal)| sorted.iter().any(|it| it.0.name == **name);
-        let Some(next) = rest.iter().position(|it| it.needs.iter().all(is_sorted)) else {
+        let is_sorted =
+            |(name, _): &(String, DependencyCondition)| sorted.iter().any(|it| it.0.name == **name);
+        let Some(next) = rest
+            .iter()
+            .position(|it| it.dependencies.iter().all(is_sorted))
+        else {
             return Err(format!(
                 "service {}: depends_on leads to an unknown service or a cycle",
                 first.name
             ));
         };
-        let as_job = (rest[next].name.clone(), Goal::Completed);
-        if rest.iter().any(|it| it.needs.contains(&as_job)) {
+        let as_job = (rest[next].name.clone(), DependencyCondition::Completed);
+        if rest.iter().any(|it| it.dependencies.contains(&as_job)) {
             // It runs once, unless the file says something else.
             let once = ["--restart", "never"].map(String::from);
             rest[next].options.splice(..0, once);
         }
-        let needs = core::mem::take(&mut rest[next].needs);
+        let dependencies = core::mem::take(&mut rest[next].dependencies);
         let (settings, _) = rest.remove(next).settings()?;
-        sorted.push((settings, needs));
+        sorted.push((settings, dependencies));
     }
     Ok(sorted)
 }
@@ -154,8 +158,8 @@ pub fn is_for_cluster(text: &str) -> bool {
 }
 
 /// The services for a cluster, in their order.
-pub fn parse_deployed(text: &str) -> Result<Vec<(Settings, Deploy)>, String> {
-    let deployed = |it: Service| match it.needs.is_empty() {
+pub fn parse_deployed(text: &str) -> Result<Vec<(ContainerSettings, DeployOptions)>, String> {
+    let deployed = |it: Service| match it.dependencies.is_empty() {
         true => it.settings(),
         false => Err(format!(
             "service {}: the cluster does not support depends_on",
@@ -204,12 +208,14 @@ fn read(text: &str) -> Result<Vec<Service>, String> {
                 name: name.into(),
                 ..Service::default()
             }),
-            ["services", _, key, ref more @ ..] => {
+            ["services", _, key, ref subkeys @ ..] => {
                 let service = services
                     .last_mut()
                     .ok_or_else(|| located("a service is missing"))?;
                 for value in values(value) {
-                    service.set(key, more, value).map_err(|why| located(&why))?;
+                    service
+                        .set(key, subkeys, value)
+                        .map_err(|why| located(&why))?;
                 }
             }
             // Other tools want them there.
@@ -240,18 +246,18 @@ fn unquoted(text: &str) -> &str {
 }
 
 impl Service {
-    fn set(&mut self, key: &str, more: &[&str], value: &str) -> Result<(), String> {
+    fn set(&mut self, key: &str, subkeys: &[&str], value: &str) -> Result<(), String> {
         if value.contains("${") {
             return Err("variables such as ${NAME} are not supported".into());
         }
-        let option = match (key, more) {
+        let option = match (key, subkeys) {
             ("image", []) => {
                 self.image = value.into();
                 return Ok(());
             }
             ("deploy", [_, ..]) => {
                 self.deploy
-                    .push((format!("--{}", more.join(".")), value.into()));
+                    .push((format!("--{}", subkeys.join(".")), value.into()));
                 return Ok(());
             }
             ("command", []) => {
@@ -260,16 +266,16 @@ impl Service {
             }
             ("environment", [name]) => return self.add("--env", format!("{name}={value}")),
             ("depends_on", [] | [_, "condition"]) => {
-                let need = match (more, value) {
+                let dependency = match (subkeys, value) {
                     ([], name) | (&[name, _], "service_started" | "service_healthy") => {
-                        (name.into(), Goal::Ready)
+                        (name.into(), DependencyCondition::Ready)
                     }
                     (&[name, _], "service_completed_successfully") => {
-                        (name.into(), Goal::Completed)
+                        (name.into(), DependencyCondition::Completed)
                     }
                     _ => return Err(format!("unknown condition {value}")),
                 };
-                self.needs.push(need);
+                self.dependencies.push(dependency);
                 return Ok(());
             }
             ("cpus", []) => "--cpus",
@@ -287,13 +293,13 @@ impl Service {
             ("networks", []) => "--network",
             ("pod", []) => "--pod",
             ("tenant", []) => "--tenant",
-            ("healthcheck", _) => return self.probe("--health").set(more, value),
-            ("startupProbe", _) => return self.probe("--startup").set(more, value),
-            ("livenessProbe", _) => return self.probe("--liveness").set(more, value),
-            ("readinessProbe", _) => return self.probe("--readiness").set(more, value),
+            ("healthcheck", _) => return self.probe("--health").set(subkeys, value),
+            ("startupProbe", _) => return self.probe("--startup").set(subkeys, value),
+            ("livenessProbe", _) => return self.probe("--liveness").set(subkeys, value),
+            ("readinessProbe", _) => return self.probe("--readiness").set(subkeys, value),
             _ => {
-                let key = more.last().unwrap_or(&key);
-                return Err(format!("unknown key {key}; a service has {KNOWN}"));
+                let key = subkeys.last().unwrap_or(&key);
+                return Err(format!("unknown key {key}; a service has {KNOWN_KEYS}"));
             }
         };
         self.add(option, value.into())
@@ -308,23 +314,24 @@ impl Service {
         Ok(())
     }
 
-    fn settings(mut self) -> Result<(Settings, Deploy), String> {
+    fn settings(mut self) -> Result<(ContainerSettings, DeployOptions), String> {
         for (option, keys) in self.probes {
             self.options
-                .extend([option.into(), keys.question + &keys.settings]);
+                .extend([option.into(), keys.action + &keys.settings]);
         }
         let name = self.name;
         if self.image.is_empty() {
             return Err(format!("service {name}: image is missing"));
         }
         // A service is kept running unless the file says something else.
-        let mut words = Vec::from(["--name", &name, "--restart", "always"]);
-        words.extend(self.options.iter().map(String::as_str));
+        let mut arguments = Vec::from(["--name", &name, "--restart", "always"]);
+        arguments.extend(self.options.iter().map(String::as_str));
         if !self.arguments.is_empty() {
-            words.push("--");
-            words.extend(self.arguments.iter().map(String::as_str));
+            arguments.push("--");
+            arguments.extend(self.arguments.iter().map(String::as_str));
         }
-        let settings = Settings::parse(&self.image, &words).map(|it| (it, self.deploy));
+        let settings =
+            ContainerSettings::parse(&self.image, &arguments).map(|it| (it, self.deploy));
         settings.map_err(|failure| format!("service {name}: {}", failure.text))
     }
 }
@@ -332,7 +339,7 @@ impl Service {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::containers::settings::Restart;
+    use crate::workloads::containers::settings::RestartPolicy;
 
     #[test]
     fn a_compose_file_gives_the_same_as_options() {
@@ -389,10 +396,13 @@ volumes:
         ];
         assert_eq!(
             Ok(&services[0].0),
-            Settings::parse("hello:1", &options).as_ref()
+            ContainerSettings::parse("hello:1", &options).as_ref()
         );
         let once = &services[1].0;
-        assert_eq!((&*once.image, once.restart), ("job.wasm", Restart::Never));
+        assert_eq!(
+            (&*once.image, once.restart),
+            ("job.wasm", RestartPolicy::Never)
+        );
         assert_eq!(once.environment, ["B=2"]);
     }
 
@@ -419,9 +429,9 @@ services:
         command: [a, b]
 ";
         let services = parse(file).expect("it is valid");
-        let words: Vec<&str> = services[0].0.probes.iter().map(|it| &*it.word).collect();
+        let arguments: Vec<&str> = services[0].0.probes.iter().map(|it| &*it.text).collect();
         assert_eq!(
-            words,
+            arguments,
             [
                 "exec: --check all,failures=2",
                 "/live,period=3s,port=80",
@@ -432,7 +442,7 @@ services:
     }
 
     #[test]
-    fn what_is_not_understood_is_named_with_its_line() {
+    fn errors_name_their_line() {
         let error = |text: &str| parse(text).expect_err("it is wrong");
         assert!(
             error("services:\n  a:\n    sysctls: x").starts_with("line 3: unknown key sysctls")

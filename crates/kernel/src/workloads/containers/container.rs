@@ -2,34 +2,34 @@
 //!
 //! Invariant: while a core runs its program, nothing of it is here.
 
-use super::conduct::Conduct;
+use super::behaviour::BehaviourCounters;
 use super::links::Links;
 use super::outgoing::Outgoing;
-use super::printed::Printed;
 use super::probe::{ProbeResult, Probes};
-use super::program::{Instance, Program, Trouble, Turn};
-use super::rights::Checked;
-use super::settings::{Restart, Settings};
-use super::tenants::Lease;
-use crate::net::fabric::NetworkSeat;
+use super::program::{Instance, Program, ProgramError, SliceOutcome};
+use super::rights::RightsSnapshot;
+use super::settings::{ContainerSettings, RestartPolicy};
+use super::stdout::StdoutBuffer;
+use super::tenants::TenantLease;
+use crate::net::fabric::NetworkAttachment;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
-use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_wasi::Mount;
 
 /// The first pause before a restart; each one that follows soon is twice as long.
-const PAUSE_FIRST: Duration = Duration::from_secs(1);
-const PAUSE_MOST: Duration = Duration::from_secs(60);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// A program that has run so long without waiting lets the others go first.
 const BURST: Duration = Duration::from_millis(2);
 /// A program that has computed so long has started well.
-const START: Duration = Duration::from_millis(100);
+const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
 /// A program that ran so long has not failed at once.
-const STEADY: Duration = Duration::from_secs(60);
+const BACKOFF_RESET: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
@@ -77,33 +77,33 @@ impl State {
 }
 
 /// What a core gives back.
-pub struct Slice {
+pub struct SliceResult {
     pub instance: Box<Instance>,
-    pub turn: Turn,
-    pub took: Duration,
+    pub outcome: SliceOutcome,
+    pub elapsed: Duration,
 }
 
-pub enum Body {
+pub enum InstanceSlot {
     /// None is there.
-    Gone,
-    Here(Box<Instance>),
+    Empty,
+    Idle(Box<Instance>),
     /// A core runs it.
-    Away(Answer<Slice>),
+    OnWorker(Receiver<SliceResult>),
 }
 
 /// Answered once a program runs, or cannot.
-pub type Starter = Reply<Result<(), Trouble>>;
+pub type StartSender = Sender<Result<(), ProgramError>>;
 
 pub struct Container {
-    pub settings: Settings,
+    pub settings: ContainerSettings,
     /// Once it was read.
     pub program: Option<Program>,
     pub state: State,
-    pub body: Body,
+    pub instance: InstanceSlot,
     pub links: Links,
     /// A scheduled one has an address that goes with it from node to node.
     pub address: Option<core::net::IpAddr>,
-    pub printed: Printed,
+    pub stdout: StdoutBuffer,
     /// When it goes on at the latest; `None` while only news lets it.
     pub due: Option<Instant>,
     /// It has used its share of a core until then, whatever news there is.
@@ -112,11 +112,11 @@ pub struct Container {
     pub restarts: u32,
     /// Restarts that followed each other soon.
     tries: u32,
-    pub ending: Text<160>,
+    pub exit_reason: Text<160>,
     /// Its ending has not been told yet.
-    pub is_news: bool,
+    pub has_unreported_exit: bool,
     pub busy: Duration,
-    pub conduct: Conduct,
+    pub behaviour: BehaviourCounters,
     /// Since it has last waited for something.
     burst: Duration,
     has_waited: bool,
@@ -131,45 +131,45 @@ pub struct Container {
     pub volumes: Vec<(Name, String)>,
     pub probes: Probes,
     /// The exec probe that waits for its end.
-    pub prober: Option<Reply<ProbeResult>>,
+    pub prober: Option<Sender<ProbeResult>>,
     pub outgoing: Outgoing,
-    pub checked: Option<Checked>,
+    pub checked: Option<RightsSnapshot>,
     /// Its pod's own tenant, from its first start on.
-    pub lease: Option<Lease>,
+    pub lease: Option<TenantLease>,
     /// Its ports are open.
     pub has_ports: bool,
-    pub seat: Option<Box<NetworkSeat>>,
+    pub attachment: Option<Box<NetworkAttachment>>,
     /// Who waits for it to run.
-    pub starter: Option<Starter>,
+    pub starter: Option<StartSender>,
     /// It has never run, and whoever wanted it to has heard why.
     pub is_discarded: bool,
     pub has_run: bool,
     /// It came from `run`, and is not kept if it cannot start.
-    pub is_on_trial: bool,
+    pub is_provisional: bool,
     /// Recovery has paused it.
     pub is_shed: bool,
 }
 
 impl Container {
     /// One that has never run.
-    pub fn new(settings: Settings, now: Instant) -> Self {
+    pub fn new(settings: ContainerSettings, now: Instant) -> Self {
         Self {
             settings,
             program: None,
             state: State::Starting,
-            body: Body::Gone,
+            instance: InstanceSlot::Empty,
             links: Links::default(),
             address: None,
-            printed: Printed::default(),
+            stdout: StdoutBuffer::default(),
             due: Some(now),
             throttled_until: now,
             started: now,
             restarts: 0,
             tries: 0,
-            ending: Text::new(),
-            is_news: false,
+            exit_reason: Text::new(),
+            has_unreported_exit: false,
             busy: Duration::ZERO,
-            conduct: Conduct::default(),
+            behaviour: BehaviourCounters::default(),
             burst: Duration::ZERO,
             has_waited: false,
             memory_bytes: 0,
@@ -183,17 +183,17 @@ impl Container {
             checked: None,
             lease: None,
             has_ports: false,
-            seat: None,
+            attachment: None,
             starter: None,
             is_discarded: false,
             has_run: false,
-            is_on_trial: false,
+            is_provisional: false,
             is_shed: false,
         }
     }
 
     /// Is to run, as soon as its program is there.
-    pub fn start(&mut self, now: Instant, starter: Starter) -> Result<(), &'static str> {
+    pub fn start(&mut self, now: Instant, starter: StartSender) -> Result<(), &'static str> {
         if self.state.is_alive() {
             return Err("the container is already running");
         }
@@ -203,36 +203,36 @@ impl Container {
     }
 
     /// A core has given its program back.
-    pub fn on_slice(&mut self, now: Instant, slice: Slice, halvings: u32) {
-        let Slice {
+    pub fn on_slice(&mut self, now: Instant, slice: SliceResult, halvings: u32) {
+        let SliceResult {
             mut instance,
-            turn,
-            took,
+            outcome,
+            elapsed,
         } = slice;
-        self.busy = self.busy.plus(took);
-        self.has_waited |= matches!(turn, Turn::Waits(_));
-        self.burst = match turn {
-            Turn::Spent => self.burst.plus(took),
-            Turn::Waits(Some(until)) if until <= now => self.burst.plus(took),
+        self.busy = self.busy.plus(elapsed);
+        self.has_waited |= matches!(outcome, SliceOutcome::Blocked(_));
+        self.burst = match outcome {
+            SliceOutcome::Preempted => self.burst.plus(elapsed),
+            SliceOutcome::Blocked(Some(until)) if until <= now => self.burst.plus(elapsed),
             _ => Duration::ZERO,
         };
         self.memory_bytes = instance.memory_bytes();
-        let has_printed = self.printed.take(&mut instance.world_mut().output);
-        self.body = Body::Here(instance);
+        let has_output = self.stdout.take(&mut instance.wasi_mut().output);
+        self.instance = InstanceSlot::Idle(instance);
         // Whoever uses less than a whole core pauses after each slice.
         let share = (self.settings.cpu_percent >> halvings).max(1);
-        let pause = Duration::from_nanos(took.as_nanos() * (100 - share) / share);
+        let pause = Duration::from_nanos(elapsed.as_nanos() * (100 - share) / share);
         self.throttled_until = now + pause;
-        self.due = match turn {
-            Turn::Spent => Some(now),
-            Turn::Waits(_) if has_printed => Some(now),
-            Turn::Waits(until) => until,
-            Turn::Exited(0) => return self.end(now, State::Exited, format_args!("exited")),
-            Turn::Exited(code) => {
+        self.due = match outcome {
+            SliceOutcome::Preempted => Some(now),
+            SliceOutcome::Blocked(_) if has_output => Some(now),
+            SliceOutcome::Blocked(until) => until,
+            SliceOutcome::Exited(0) => return self.end(now, State::Exited, format_args!("exited")),
+            SliceOutcome::Exited(code) => {
                 return self.end(now, State::Failed, format_args!("exit code {code}"));
             }
-            Turn::Failed(trouble) => {
-                return self.end(now, State::Failed, format_args!("{trouble}"));
+            SliceOutcome::Failed(error) => {
+                return self.end(now, State::Failed, format_args!("{error}"));
             }
         };
         if self.state == State::Stopping {
@@ -242,29 +242,29 @@ impl Container {
 
     /// Its program is gone, and maybe comes back.
     pub fn end(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
-        self.ending = Text::format(why);
-        self.is_news = true;
+        self.exit_reason = Text::format(why);
+        self.has_unreported_exit = true;
         self.memory_bytes = 0;
         self.due = None;
         self.starter = None;
         self.probes.cancel();
-        (self.checked, self.is_on_trial, self.is_shed) = (None, false, false);
-        let is_wanted = match self.settings.restart {
+        (self.checked, self.is_provisional, self.is_shed) = (None, false, false);
+        let should_restart = match self.settings.restart {
             _ if self.state == State::Stopping => false,
-            Restart::Never => false,
-            Restart::OnFailure => state == State::Failed,
-            Restart::Always => state != State::Stopped,
+            RestartPolicy::Never => false,
+            RestartPolicy::OnFailure => state == State::Failed,
+            RestartPolicy::Always => state != State::Stopped,
         };
         // After a failed start, `started` still refers to an earlier run.
         let was_running = self.state != State::Starting;
         self.state = state;
-        if is_wanted {
-            if was_running && now.since(self.started) >= STEADY {
+        if should_restart {
+            if was_running && now.since(self.started) >= BACKOFF_RESET {
                 self.tries = 0;
             }
-            let pause = PAUSE_FIRST.as_nanos() << self.tries.min(6);
+            let pause = BACKOFF_MIN.as_nanos() << self.tries.min(6);
             self.tries += 1;
-            self.due = Some(now + Duration::from_nanos(pause.min(PAUSE_MOST.as_nanos())));
+            self.due = Some(now + Duration::from_nanos(pause.min(BACKOFF_MAX.as_nanos())));
             self.state = State::Restarting;
         }
     }
@@ -300,11 +300,11 @@ impl Container {
     }
 
     /// Runs from now on, or cannot.
-    pub fn begin(&mut self, now: Instant, instance: Result<Box<Instance>, Trouble>) {
+    pub fn begin(&mut self, now: Instant, instance: Result<Box<Instance>, ProgramError>) {
         let starter = self.starter.take();
         let result = match instance {
             Ok(instance) => {
-                self.body = Body::Here(instance);
+                self.instance = InstanceSlot::Idle(instance);
                 (self.state, self.started, self.due) = (State::Running, now, Some(now));
                 (self.has_run, self.lacks_volume) = (true, false);
                 self.probes = Probes::new(now, &self.settings.probes);
@@ -312,13 +312,13 @@ impl Container {
                 self.apply_bandwidth();
                 Ok(())
             }
-            Err(trouble) => {
-                if self.is_on_trial {
+            Err(error) => {
+                if self.is_provisional {
                     self.is_discarded = true;
-                    self.settings.restart = Restart::Never;
+                    self.settings.restart = RestartPolicy::Never;
                 }
-                self.end(now, State::Failed, format_args!("{trouble}"));
-                Err(trouble)
+                self.end(now, State::Failed, format_args!("{error}"));
+                Err(error)
             }
         };
         if let Some(starter) = starter {
@@ -334,8 +334,10 @@ impl Container {
     }
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
-        match (self.state, &self.body) {
-            (State::Running | State::Paused, Body::Away(_)) => self.state = State::Stopping,
+        match (self.state, &self.instance) {
+            (State::Running | State::Paused, InstanceSlot::OnWorker(_)) => {
+                self.state = State::Stopping
+            }
             (State::Starting | State::Running | State::Paused | State::Restarting, _) => {
                 self.state = State::Stopping;
                 self.end(now, State::Stopped, format_args!("stopped"));
@@ -370,7 +372,7 @@ impl Container {
 
     /// Is its program past its start: has it waited for something, or computed for a while?
     pub fn has_come_up(&self) -> bool {
-        self.has_waited || self.burst >= START
+        self.has_waited || self.burst >= STARTUP_CPU_TIME
     }
 
     fn next_slice(&self) -> Option<Instant> {
@@ -381,10 +383,10 @@ impl Container {
     pub fn take_due(&mut self, now: Instant) -> Option<Box<Instance>> {
         let is_due =
             self.state == State::Running && self.next_slice().is_some_and(|due| due <= now);
-        match core::mem::replace(&mut self.body, Body::Gone) {
-            Body::Here(instance) if is_due => Some(instance),
-            body => {
-                self.body = body;
+        match core::mem::replace(&mut self.instance, InstanceSlot::Empty) {
+            InstanceSlot::Idle(instance) if is_due => Some(instance),
+            instance => {
+                self.instance = instance;
                 None
             }
         }
@@ -392,14 +394,14 @@ impl Container {
 
     pub fn next_deadline(&self) -> Option<Instant> {
         // Pipes are served in the next tick, and so is what an ended program has left.
-        if self.links.has_piped
-            || (matches!(self.body, Body::Here(_))
+        if self.links.has_pipe_activity
+            || (matches!(self.instance, InstanceSlot::Idle(_))
                 && !matches!(self.state, State::Running | State::Paused))
         {
             return Some(Instant::ZERO);
         }
-        match (self.state, &self.body) {
-            (_, Body::Away(answer)) => answer.has_come().then_some(Instant::ZERO),
+        match (self.state, &self.instance) {
+            (_, InstanceSlot::OnWorker(receiver)) => receiver.is_ready().then_some(Instant::ZERO),
             _ if self.lacks_volume => None,
             (State::Starting, _) => self.due.filter(|_| self.program.is_some()),
             (State::Running, _) => {

@@ -4,17 +4,17 @@
 //!
 //! Invariant: a key in the TPM is never replaced.
 
-use crate::security::measured::boot::Root;
-use crate::security::measured::request::{KeySlot, NV_INDEX, Request, TpmRequest};
-use crate::security::{Security, ask_tpm};
-use crate::subsystem::Around;
+use crate::security::measured::boot::RootOfTrust;
+use crate::security::measured::request::{KeySlot, NV_INDEX, TpmExchange, TpmRequest};
+use crate::security::{Security, request_tpm};
+use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use hkdf::Hkdf;
 use rayos_base::digest::{DIGEST_BYTES, Digest, Hashed};
 use rayos_base::log::Level;
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_peer::cipher;
 use rayos_tpm::client::TpmError;
 use sha2::Sha256;
@@ -61,13 +61,13 @@ impl DiskKey {
 }
 
 #[derive(Default)]
-pub enum KeySearch {
+pub enum DiskKeyLookup {
     #[default]
     Unneeded,
     /// Until it is known whether there is a TPM, and the TPM takes a request.
     Needed,
     /// With the new key, if that is being stored.
-    Asked(Answer<Request>, Option<DiskKey>),
+    Requested(Receiver<TpmExchange>, Option<DiskKey>),
     /// The TPM has failed. It is asked again when it has recovered.
     Unavailable,
     /// The TPM works, but does not store or return the key.
@@ -76,20 +76,20 @@ pub enum KeySearch {
     Done(Option<DiskKey>),
 }
 
-impl KeySearch {
-    pub fn begin(&mut self, around: &mut Around) {
+impl DiskKeyLookup {
+    pub fn begin(&mut self, cx: &mut KernelContext) {
         if matches!(self, Self::Unneeded) {
             *self = Self::Needed;
-            self.step(around);
+            self.step(cx);
         }
     }
 
     pub const fn is_pending(&self) -> bool {
-        matches!(self, Self::Needed | Self::Asked(..))
+        matches!(self, Self::Needed | Self::Requested(..))
     }
 
     pub fn is_due(&self) -> bool {
-        matches!(self, Self::Asked(answer, _) if answer.has_come())
+        matches!(self, Self::Requested(receiver, _) if receiver.is_ready())
     }
 
     /// Fails if the machine should have a key, so that nothing falls back to plain text.
@@ -101,43 +101,47 @@ impl KeySearch {
         }
     }
 
-    pub fn step(&mut self, around: &mut Around) {
+    pub fn step(&mut self, cx: &mut KernelContext) {
         *self = match self {
-            Self::Needed | Self::Unavailable => Self::look(around),
-            Self::Asked(answer, new) => match answer.take() {
-                Some(request) => Self::on_answer(around, request.ok(), *new),
+            Self::Needed | Self::Unavailable => Self::locate(cx),
+            Self::Requested(receiver, new) => match receiver.try_recv() {
+                Some(request) => Self::on_response(cx, request.ok(), *new),
                 None => return,
             },
             Self::Unneeded | Self::Refused(_) | Self::Done(_) => return,
         };
     }
 
-    fn look(around: &mut Around) -> Self {
-        if let Some(secret) = &around.boot().config.disk_key {
+    fn locate(cx: &mut KernelContext) -> Self {
+        if let Some(secret) = &cx.boot().config.disk_key {
             // The fingerprint makes guessing slow. It is public if the token is the same, so it is not enough.
             return Self::Done(Some(DiskKey(secret.fingerprint()).derive(secret.expose())));
         }
-        let measured = &around.get::<Security>().measured;
+        let measured = &cx.get::<Security>().measured;
         match measured.root() {
-            Root::Sought => Self::Needed,
-            Root::Software(_) if measured.is_lost() => Self::Unavailable,
-            Root::Software(_) => Self::Done(None),
-            Root::Tpm => Self::ask(around, None),
+            RootOfTrust::Unknown => Self::Needed,
+            RootOfTrust::Software(_) if measured.is_lost() => Self::Unavailable,
+            RootOfTrust::Software(_) => Self::Done(None),
+            RootOfTrust::Tpm => Self::send_request(cx, None),
         }
     }
 
-    fn ask(around: &mut Around, new: Option<DiskKey>) -> Self {
+    fn send_request(cx: &mut KernelContext, new: Option<DiskKey>) -> Self {
         let request = match new {
             Some(key) => TpmRequest::StoreKey(KeySlot::Disk, key.0),
             None => TpmRequest::LoadKey(KeySlot::Disk),
         };
-        let (reply, answer) = question();
-        ask_tpm(around, request, reply).map_or(Self::Needed, |()| Self::Asked(answer, new))
+        let (sender, receiver) = channel();
+        request_tpm(cx, request, sender).map_or(Self::Needed, |()| Self::Requested(receiver, new))
     }
 
-    fn on_answer(around: &mut Around, request: Option<Request>, new: Option<DiskKey>) -> Self {
-        let loaded = request.as_ref().and_then(Request::key).map(DiskKey);
-        match request.as_ref().and_then(Request::outcome) {
+    fn on_response(
+        cx: &mut KernelContext,
+        request: Option<TpmExchange>,
+        new: Option<DiskKey>,
+    ) -> Self {
+        let loaded = request.as_ref().and_then(TpmExchange::key).map(DiskKey);
+        match request.as_ref().and_then(TpmExchange::outcome) {
             Some(Ok(_)) => match new.or(loaded) {
                 None => Self::Refused(TpmError::Foreign {
                     index: NV_INDEX + KeySlot::Disk as u32,
@@ -146,12 +150,12 @@ impl KeySearch {
             },
             Some(Err(error)) if error.is_transient() => Self::Unavailable,
             Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
-                let key = DiskKey(around.seed());
-                Self::ask(around, Some(key))
+                let key = DiskKey(cx.seed());
+                Self::send_request(cx, Some(key))
             }
             Some(Err(error)) => {
                 let text = format_args!("no disk key from the TPM: {error}");
-                around.note(Level::Error, "containers", text);
+                cx.write_log(Level::Error, "containers", text);
                 Self::Refused(*error)
             }
             None => Self::Needed,

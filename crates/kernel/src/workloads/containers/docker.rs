@@ -1,12 +1,12 @@
 //! Docker's spellings of commands, options and durations.
 
 use super::commands::{discard, halt, list};
-use super::image_commands::{self, LIMIT};
+use super::image_commands::{self, COMMAND_TIMEOUT};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::quantity::parse_span;
+use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 
@@ -14,66 +14,73 @@ use rayos_base::time::Duration;
 const DETACH: [&str; 2] = ["-d", "--detach"];
 const FORCE: [&str; 2] = ["-f", "--force"];
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "ps" [optional("ALL", Word::Keyword(&["-a"]))] "the same as list", LOOK, look(list);
-        "rm" [required("NAME", Word::Text), any_number_of("MORE", Word::Text)]
+        "ps" [optional("ALL", ArgumentKind::Keyword(&["-a"]))] "the same as list", READ_ONLY, read_only(list);
+        "rm" [required("NAME", ArgumentKind::Text), any_number_of("MORE", ArgumentKind::Text)]
             "remove containers; -f stops them first", ADMINISTER_TO_FILE, change(remove);
-        "rmi" [required("IMAGE", Word::Text)] "the same as images remove", ADMINISTER_TO_FILE, change(image_commands::remove);
+        "rmi" [required("IMAGE", ArgumentKind::Text)] "the same as images remove", ADMINISTER_TO_FILE, change(image_commands::remove);
     },
 )];
 
-fn remove(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn remove(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let names = call.arguments.iter().filter(|it| !FORCE.contains(it));
     let names: Vec<String> = names.map(|it| it.to_string()).collect();
     let is_forced = names.len() < call.arguments.len();
     if names.is_empty() {
-        return Err(call.misses(0));
+        return Err(call.missing_argument(0));
     }
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        for name in &names {
-            cx.with(|around, _| around.get_mut::<super::Containers>().find(name).map(drop))?;
-        }
-        for name in names {
-            if is_forced {
-                halt(&mut cx, &name).await;
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            for name in &names {
+                cx.with(|kernel, _| kernel.get_mut::<super::Containers>().find(name).map(drop))?;
             }
-            discard(&mut cx, &name).await?;
-            cx.say(format_args!("removed {name}"));
-        }
-        Ok(())
-    }))
+            for name in names {
+                if is_forced {
+                    halt(&mut cx, &name).await;
+                }
+                discard(&mut cx, &name).await?;
+                cx.print_line(format_args!("removed {name}"));
+            }
+            Ok(())
+        },
+    ))
 }
 
 /// The image and its options. If options stand before the image, what follows it is for the program.
-pub fn split_image<'a>(words: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
+pub fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
     let mut at = 0;
-    while words.get(at)?.starts_with('-') {
-        let is_whole = words[at].contains('=') || DETACH.contains(&words[at]);
+    while arguments.get(at)?.starts_with('-') {
+        let is_whole = arguments[at].contains('=') || DETACH.contains(&arguments[at]);
         at += if is_whole { 1 } else { 2 };
     }
-    let rest = &words[at + 1..];
+    let rest = &arguments[at + 1..];
     let separator = (at > 0 && rest.first() != Some(&"--")).then_some("--");
     Some((
-        words[at],
-        [&words[..at], separator.as_slice(), rest].concat(),
+        arguments[at],
+        [&arguments[..at], separator.as_slice(), rest].concat(),
     ))
 }
 
 /// The same options as RayOS spells them.
-pub fn translate(words: &[&str]) -> Vec<String> {
-    let (mut words, mut own) = (words.iter().copied(), Vec::new());
-    while let Some(word) = words.find(|it| !DETACH.contains(it)) {
-        if word == "--" || !word.starts_with('-') {
-            own.extend([word].into_iter().chain(words).map(String::from));
+pub fn translate(arguments: &[&str]) -> Vec<String> {
+    let (mut arguments, mut translated) = (arguments.iter().copied(), Vec::new());
+    while let Some(argument) = arguments.find(|it| !DETACH.contains(it)) {
+        if argument == "--" || !argument.starts_with('-') {
+            translated.extend([argument].into_iter().chain(arguments).map(String::from));
             break;
         }
-        let (option, value) = match word.split_once('=') {
+        let (option, value) = match argument.split_once('=') {
             Some((option, value)) => (option, Some(value)),
-            None => (word, words.next()),
+            None => (argument, arguments.next()),
         };
-        own.push(String::from(match option {
+        translated.push(String::from(match option {
             "-p" | "--publish" => "--port",
             "-e" => "--env",
             "-v" => "--volume",
@@ -81,7 +88,7 @@ pub fn translate(words: &[&str]) -> Vec<String> {
             "--cpus" => "--cpu",
             other => other,
         }));
-        own.extend(value.map(|value| match (option, value) {
+        translated.extend(value.map(|value| match (option, value) {
             ("--restart", "no" | "false") => "never".into(),
             ("--restart", "unless-stopped") => "always".into(),
             ("--cpus", _) => match value.parse::<f64>() {
@@ -91,16 +98,16 @@ pub fn translate(words: &[&str]) -> Vec<String> {
             _ => value.into(),
         }));
     }
-    own
+    translated
 }
 
 /// Such as `10s` or `1m30s`.
-pub fn parse_duration(mut text: &str) -> Option<Duration> {
+pub fn parse_go_duration(mut text: &str) -> Option<Duration> {
     let mut nanos = 0_u64;
     loop {
         let unit = text.find(char::is_alphabetic)?;
         let rest = text[unit..].trim_start_matches(char::is_alphabetic);
-        nanos = nanos.checked_add(parse_span(text.strip_suffix(rest)?)?.as_nanos())?;
+        nanos = nanos.checked_add(parse_duration(text.strip_suffix(rest)?)?.as_nanos())?;
         if rest.is_empty() {
             return Some(Duration::from_nanos(nanos));
         }
@@ -110,14 +117,14 @@ pub fn parse_duration(mut text: &str) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Settings;
+    use super::super::ContainerSettings;
     use super::*;
 
     #[test]
-    fn a_line_for_docker_means_the_same() {
+    fn docker_options_equal_their_native_spelling() {
         let parse = |line: &str| {
-            let (image, words) = split_image(&line.split(' ').collect::<Vec<_>>())?;
-            Some(Settings::parse(image, &words).expect("it is valid"))
+            let (image, arguments) = split_image(&line.split(' ').collect::<Vec<_>>())?;
+            Some(ContainerSettings::parse(image, &arguments).expect("it is valid"))
         };
         assert_eq!(
             parse(
@@ -128,7 +135,7 @@ mod tests {
             )
         );
         assert_eq!(parse("-d --name x"), None);
-        assert_eq!(parse_duration("1m30s"), Some(Duration::from_secs(90)));
-        assert_eq!(["", "1m30", "s", "1é"].map(parse_duration), [None; 4]);
+        assert_eq!(parse_go_duration("1m30s"), Some(Duration::from_secs(90)));
+        assert_eq!(["", "1m30", "s", "1é"].map(parse_go_duration), [None; 4]);
     }
 }

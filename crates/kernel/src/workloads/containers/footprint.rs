@@ -57,7 +57,7 @@ impl Footprint {
             budget_bytes,
             ..Scan::default()
         };
-        scan.module(module).map_err(|refusal| refusal.0)?;
+        scan.module(module).map_err(|error| error.0)?;
         Ok(scan.footprint())
     }
 
@@ -80,9 +80,9 @@ impl Footprint {
     }
 }
 
-struct Refusal(String);
+struct ScanError(String);
 
-impl From<BinaryReaderError> for Refusal {
+impl From<BinaryReaderError> for ScanError {
     fn from(error: BinaryReaderError) -> Self {
         Self(error.to_string())
     }
@@ -104,10 +104,10 @@ impl Scan {
         }
     }
 
-    fn charge(&mut self, bytes: usize) -> Result<(), Refusal> {
+    fn charge(&mut self, bytes: usize) -> Result<(), ScanError> {
         self.module_bytes += bytes;
         if self.footprint().total_bytes() > self.budget_bytes {
-            return Err(Refusal(format!(
+            return Err(ScanError(format!(
                 "not enough memory: loading the program may take more than the {} KiB that are available; see mem",
                 self.budget_bytes >> 10
             )));
@@ -115,7 +115,7 @@ impl Scan {
         Ok(())
     }
 
-    fn module(&mut self, module: &[u8]) -> Result<(), Refusal> {
+    fn module(&mut self, module: &[u8]) -> Result<(), ScanError> {
         let (mut parser, mut validator) = (Parser::new(0), Validator::new_with_features(FEATURES));
         parser.set_features(FEATURES);
         for payload in parser.parse_all(module) {
@@ -132,7 +132,7 @@ impl Scan {
         &mut self,
         mut validator: FuncValidator<ValidatorResources>,
         body: &FunctionBody<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ScanError> {
         let mut reader = body.get_binary_reader();
         validator.read_locals(&mut reader)?;
         let locals = validator.len_locals() as usize;
@@ -194,7 +194,7 @@ fn instruction_cost(operator: &Operator<'_>, inputs: usize, outputs: usize) -> (
 }
 
 /// What the declarations of a section take in the module and in an instance.
-fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, Refusal> {
+fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, ScanError> {
     let size = payload.as_section().map_or(0, |(_, range)| range.len());
     let (count, item_bytes, content_bytes) = match payload {
         Payload::TypeSection(types) => {
@@ -236,11 +236,11 @@ fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, Refusal>
 }
 
 /// wasmparser allocates for the declared size of a recursion group before it finds that those are disabled.
-fn check_types(mut reader: BinaryReader<'_>) -> Result<(), Refusal> {
+fn check_types(mut reader: BinaryReader<'_>) -> Result<(), ScanError> {
     const FUNCTION: u8 = 0x60;
     for _ in 0..reader.read_var_u32()? {
         if reader.read_u8()? != FUNCTION {
-            return Err(Refusal("only function types are supported".into()));
+            return Err(ScanError("only function types are supported".into()));
         }
         reader.read::<FuncType>()?;
     }

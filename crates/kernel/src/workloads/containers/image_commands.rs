@@ -2,7 +2,7 @@
 
 use super::Containers;
 use super::images::{FOLDER, Image, ImageName, code_path_of, parse_name, path_of};
-use super::loader::{CHECK, PROGRAM_BYTES_MAX};
+use super::loader::{CHECK_ESTIMATE, PROGRAM_BYTES_MAX};
 use super::program::Program;
 use crate::security::Security;
 use crate::storage::commands::files;
@@ -10,32 +10,26 @@ use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex, sha256};
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_fat::files::Act;
+use rayos_fat::files::FileAction;
 use rayos_policy::{Object, Verb};
 
 /// A large program on a slow disk.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of a digest that are shown; enough to tell programs apart.
 pub const SHOWN_BYTES: usize = 6;
 const SMALL_BYTES: usize = 64 << 10;
-const IMAGE: Argument = required("IMAGE", Word::Text);
+const IMAGE: Argument = required("IMAGE", ArgumentKind::Text);
 /// The number of the HTTP request that has brought a file.
-pub const REQUEST: Argument = required(
-    "REQUEST",
-    Word::Number {
-        least: 0,
-        most: 1_000,
-    },
-);
+pub const REQUEST: Argument = required("REQUEST", ArgumentKind::Number { min: 0, max: 1_000 });
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "images" [] "list images", LOOK, look(list);
+        "images" [] "list images", READ_ONLY, read_only(list);
         "images remove" [IMAGE] "remove an image that no container uses", ADMINISTER_TO_FILE, change(remove);
         "images prune" [] "remove all images that no container uses", ADMINISTER_TO_FILE, change(prune);
         "receive" [IMAGE, REQUEST]
@@ -43,8 +37,8 @@ pub const ROWS: Rows = &[more(
     },
 )];
 
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let containers = around.get::<Containers>();
+fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let containers = cx.get::<Containers>();
     let mut table = report.table("images", &["image", "digest", "size_bytes", "used_by"]);
     for image in containers.images.iter() {
         let digest = Hex(&image.digest[..SHOWN_BYTES]);
@@ -58,18 +52,22 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
 }
 
 /// The name as it is kept.
-pub fn name_of(word: &str) -> Result<ImageName, Failure> {
-    parse_name(word).ok_or_else(|| {
-        let word = shown(word);
+pub fn name_of(text: &str) -> Result<ImageName, Failure> {
+    parse_name(text).ok_or_else(|| {
+        let text = shown(text);
         Failure::malformed(format_args!(
-            "invalid image \"{word}\"; expected a name such as hello:1, of at most 64 letters, digits and -_./"
+            "invalid image \"{text}\"; expected a name such as hello:1, of at most 64 letters, digits and -_./"
         ))
     })
 }
 
-pub fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+pub fn remove(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = name_of(call.text(0).unwrap_or_default())?;
-    let containers = around.get_mut::<Containers>();
+    let containers = cx.get_mut::<Containers>();
     let image = containers.images.find(&name);
     let digest = image.ok_or(Containers::NO_IMAGE)?.digest;
     let has_other_name = |it: &Image| it.digest == digest && it.name != name;
@@ -83,70 +81,70 @@ pub fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Th
     Ok(removing(Vec::from([name])))
 }
 
-fn prune(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let containers = around.get::<Containers>();
+fn prune(_: &Call<'_>, cx: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    let containers = cx.get::<Containers>();
     let is_unused = |image: &&Image| containers.users(image.digest).next().is_none();
     let unused = containers.images.iter().filter(is_unused);
     Ok(removing(unused.map(|image| image.name.clone()).collect()))
 }
 
-fn removing(names: Vec<ImageName>) -> Then {
-    Then::wait(LIMIT, async move |mut cx| {
+fn removing(names: Vec<ImageName>) -> CommandOutcome {
+    CommandOutcome::wait(COMMAND_TIMEOUT, async move |mut cx| {
         remove_all(&mut cx, names).await;
         Ok(())
     })
 }
 
-pub async fn remove_all(cx: &mut Cx, names: Vec<ImageName>) {
+pub async fn remove_all(cx: &mut TaskContext, names: Vec<ImageName>) {
     for name in names {
-        let removed = cx.with(|around, _| {
-            let containers = around.get_mut::<Containers>();
-            containers.memory.is_changed = true;
+        let removed = cx.with(|kernel, _| {
+            let containers = kernel.get_mut::<Containers>();
+            containers.persistence.is_dirty = true;
             containers.images.remove(&name)
         });
         if let Some(image) = removed {
-            sweep(cx, image.digest).await;
-            cx.say(format_args!("removed {name}"));
+            remove_if_unused(cx, image.digest).await;
+            cx.print_line(format_args!("removed {name}"));
         }
     }
-    remembered(cx).await;
+    wait_until_persisted(cx).await;
 }
 
 /// Removes a program's file if nobody needs it any more.
-pub async fn sweep(cx: &mut Cx, digest: Digest) {
-    let is_needed = cx.with(|around, _| {
-        let containers = around.get::<Containers>();
+pub async fn remove_if_unused(cx: &mut TaskContext, digest: Digest) {
+    let is_needed = cx.with(|kernel, _| {
+        let containers = kernel.get::<Containers>();
         containers.images.contains(&digest) || containers.users(digest).next().is_some()
     });
     if !is_needed {
         // One that stays takes room and does no other harm.
-        let _ = files::perform(cx, &path_of(&digest), Act::Remove).await;
-        let _ = files::perform(cx, &code_path_of(&digest), Act::Remove).await;
+        let _ = files::perform(cx, &path_of(&digest), FileAction::Remove).await;
+        let _ = files::perform(cx, &code_path_of(&digest), FileAction::Remove).await;
     }
 }
 
 /// Until the disk has what was changed.
-pub async fn remembered(cx: &mut Cx) {
-    cx.until(|around| around.get::<Containers>().is_remembered(around))
+pub async fn wait_until_persisted(cx: &mut TaskContext) {
+    cx.until(|kernel| kernel.get::<Containers>().is_persisted(kernel))
         .await;
 }
 
 /// Reads a program, if there is memory to check it.
-pub async fn read(cx: &mut Cx, path: &str) -> Result<Vec<u8>, Failure> {
+pub async fn read(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
     // Checking it takes some times its size, which is there for a small one in any case.
-    let free = cx.with(|around, _| around.get::<Containers>().free_bytes(false));
-    let most = PROGRAM_BYTES_MAX.min(free / 4).max(SMALL_BYTES);
-    files::read_whole(cx, path, most).await
+    let free = cx.with(|kernel, _| kernel.get::<Containers>().free_bytes(false));
+    let max_bytes = PROGRAM_BYTES_MAX.min(free / 4).max(SMALL_BYTES);
+    files::read_whole(cx, path, max_bytes).await
 }
 
 impl Containers {
     /// Would the gate allow `containers receive`? Nothing is counted or recorded.
-    pub fn may_receive(around: &Around, subject: Subject) -> bool {
+    pub fn may_receive(cx: &KernelContext, subject: Subject) -> bool {
         let (policy, command) = (
-            &around.get::<Security>().policy,
+            &cx.get::<Security>().policy,
             Object::command("containers.receive"),
         );
-        let held = around.handlers.grants().held(subject);
+        let held = cx.handlers.grants().held(subject);
         ADMINISTER_TO_FILE.needs().without(held).is_empty()
             && policy
                 .check(subject, Verb::Administer, &command)
@@ -154,64 +152,74 @@ impl Containers {
     }
 }
 
-fn receive(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn receive(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = name_of(call.text(0).unwrap_or_default())?;
-    let bytes = take_upload(call, around)
+    let bytes = take_upload(call, kernel)
         .ok_or("no program came with the request; use curl -T FILE http://NODE/images/NAME")?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        let image = keep(&mut cx, name, bytes, None).await?;
-        tell(&mut cx, &image).await;
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            let image = store_image(&mut cx, name, bytes, None).await?;
+            report_stored(&mut cx, &image).await;
+            Ok(())
+        },
+    ))
 }
 
 /// The file of the request that a command names second.
-pub fn take_upload(call: &Call<'_>, around: &mut Around) -> Option<Vec<u8>> {
-    let uploads = &mut around.get_mut::<Containers>().uploads;
+pub fn take_upload(call: &Call<'_>, cx: &mut KernelContext) -> Option<Vec<u8>> {
+    let uploads = &mut cx.get_mut::<Containers>().uploads;
     let request = call.number(1)? as usize;
     let index = uploads.iter().position(|it| it.0 == request)?;
     Some(uploads.swap_remove(index).1)
 }
 
-pub async fn tell(cx: &mut Cx, image: &Image) {
-    remembered(cx).await;
+pub async fn report_stored(cx: &mut TaskContext, image: &Image) {
+    wait_until_persisted(cx).await;
     let digest = Hex(&image.digest);
-    cx.say(format_args!("stored {} with sha256 {digest}", image.name));
+    cx.print_line(format_args!("stored {} with sha256 {digest}", image.name));
 }
 
 /// Checks a program, and keeps it on the disk under a name.
-pub async fn keep(
-    cx: &mut Cx,
+pub async fn store_image(
+    cx: &mut TaskContext,
     name: ImageName,
     bytes: Vec<u8>,
     expected: Option<Digest>,
 ) -> Result<Image, Failure> {
     let size = bytes.len() as u64;
-    let checked = cx.with(|around, _| {
-        let budget_bytes = around.get::<Containers>().load_budget_bytes(around);
+    let checked = cx.with(|kernel, _| {
+        let budget_bytes = kernel.get::<Containers>().load_budget_bytes(kernel);
         // Long jobs run one at a time, so two checks never spend the same budget.
-        around.start_job(Order::long(CHECK), move || -> Result<_, String> {
-            let digest = sha256(&[&bytes]);
-            if expected.is_some_and(|expected| expected != digest) {
-                return Err("the program does not match its digest".into());
-            }
-            Program::check(&bytes, budget_bytes)?;
-            Ok((digest, bytes))
-        })
+        kernel.start_job(
+            JobOptions::long(CHECK_ESTIMATE),
+            move || -> Result<_, String> {
+                let digest = sha256(&[&bytes]);
+                if expected.is_some_and(|expected| expected != digest) {
+                    return Err("the program does not match its digest".into());
+                }
+                Program::check(&bytes, budget_bytes)?;
+                Ok((digest, bytes))
+            },
+        )
     })?;
     let checked = checked.await?;
     let (digest, bytes) = checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
     // It is there after the first time.
-    let _ = files::perform(cx, FOLDER, Act::MakeDirectory).await;
+    let _ = files::perform(cx, FOLDER, FileAction::MakeDirectory).await;
     files::write_whole(cx, &path_of(&digest), &bytes).await?;
     let image = Image { name, digest, size };
-    let replaced = cx.with(|around, _| {
-        let containers = around.get_mut::<Containers>();
-        containers.memory.is_changed = true;
+    let replaced = cx.with(|kernel, _| {
+        let containers = kernel.get_mut::<Containers>();
+        containers.persistence.is_dirty = true;
         containers.images.set(image.clone())
     })?;
     if let Some(old) = replaced {
-        sweep(cx, old).await;
+        remove_if_unused(cx, old).await;
     }
     Ok(image)
 }

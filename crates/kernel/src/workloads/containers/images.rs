@@ -15,7 +15,7 @@ limits! {
 }
 
 const NAME_BYTES_MAX: usize = 64;
-const USUAL_TAG: &str = "latest";
+const DEFAULT_TAG: &str = "latest";
 /// On the exchange partition.
 pub const FOLDER: &str = "images";
 
@@ -43,8 +43,8 @@ impl Images {
     }
 
     /// The image that a word names, with or without its tag.
-    pub fn find(&self, word: &str) -> Option<&Image> {
-        let name = parse_name(word)?;
+    pub fn find(&self, text: &str) -> Option<&Image> {
+        let name = parse_name(text)?;
         self.all.iter().find(|image| image.name == name)
     }
 
@@ -77,10 +77,10 @@ impl Images {
 }
 
 /// A name with its tag; the usual one if there is none.
-pub fn parse_name(word: &str) -> Option<ImageName> {
-    let (name, tag) = word.split_once(':').unwrap_or((word, USUAL_TAG));
-    let is_valid = |part: &str, signs: &[u8]| {
-        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || signs.contains(&byte);
+pub fn parse_name(text: &str) -> Option<ImageName> {
+    let (name, tag) = text.split_once(':').unwrap_or((text, DEFAULT_TAG));
+    let is_valid = |part: &str, punctuation: &[u8]| {
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || punctuation.contains(&byte);
         !part.is_empty() && part.bytes().all(is_valid)
     };
     let fits = name.len() + 1 + tag.len() <= NAME_BYTES_MAX;
@@ -109,8 +109,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_those_that_people_know() {
-        let parsed = |word| parse_name(word).map(|name| name.as_str().into());
+    fn names_follow_docker_syntax() {
+        let parsed = |text| parse_name(text).map(|name| name.as_str().into());
         let some = |name: &str| Some(String::from(name));
         assert_eq!(parsed("hello"), some("hello:latest"));
         assert_eq!(parsed("team/hello:1.2"), some("team/hello:1.2"));
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_moves_to_a_new_program_and_says_which_was_the_old_one() {
+    fn reassigning_a_name_returns_the_old_digest() {
         let mut images = Images::default();
         let image = |name: &str, digest| Image {
             name: parse_name(name).expect("a valid name"),

@@ -1,8 +1,11 @@
 //! Interprets programs, with wasmi. A slice ends when its fuel is spent.
 
 use super::footprint::Footprint;
-use super::migration::interpreted::Opened;
-use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
+use super::migration::interpreted::WasmiState;
+use super::program::{
+    EngineInstance, EngineModule, ProgramError, SliceOutcome, TABLE_ELEMENTS_MAX, TABLES_MAX,
+    call_host, check,
+};
 use super::sections;
 use alloc::boxed::Box;
 use alloc::string::ToString;
@@ -11,8 +14,8 @@ use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::digest::Digest;
 use rayos_base::heap;
-use rayos_wasi::transit::{self, Innards, Transit};
-use rayos_wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
+use rayos_wasi::transit::{self, InstanceState, Transit};
+use rayos_wasi::{EXIT, HostFunction, IMPORTS, MODULE, WasiArguments, WasiContext, WasiStop};
 use wasmi::errors::LimiterError;
 use wasmi::{
     Caller, Config, Engine, Error, ExternType, FuncType, Linker, Memory, Module, ResourceLimiter,
@@ -31,35 +34,35 @@ const PAGE_BYTES: u64 = 64 << 10;
 
 #[derive(Clone)]
 pub struct Program {
-    linker: Arc<Linker<Inside>>,
+    linker: Arc<Linker<HostState>>,
     module: Module,
     footprint: Footprint,
 }
 
 struct Instance {
     program: Program,
-    store: Store<Inside>,
+    store: Store<HostState>,
     /// From its first slice on.
-    made: Option<wasmi::Instance>,
+    instantiated: Option<wasmi::Instance>,
     next: Next,
 }
 
-struct Inside {
-    world: World,
+struct HostState {
+    wasi: WasiContext,
     memory: Option<Memory>,
     limits: Limits,
     /// The function that waits, with its arguments.
-    waiting: Option<(Function, Arguments)>,
-    stop: Option<Stop>,
+    waiting: Option<(HostFunction, WasiArguments)>,
+    stop: Option<WasiStop>,
 }
 
 enum Next {
     Begin,
     /// Its last slice was over.
-    GoOn(ResumableCallOutOfFuel),
+    Resume(ResumableCallOutOfFuel),
     /// A function that it has called has not answered yet.
-    Ask(ResumableCallHostTrap),
-    Nothing,
+    RetryHostCall(ResumableCallHostTrap),
+    Finished,
 }
 
 /// Ends a slice in the middle of a function; `Inside::stop` says why.
@@ -93,7 +96,7 @@ fn config() -> Config {
 }
 
 impl Program {
-    pub fn new(bytes: &[u8], budget_bytes: usize) -> Result<Self, Trouble> {
+    pub fn new(bytes: &[u8], budget_bytes: usize) -> Result<Self, ProgramError> {
         sections::check(bytes)?;
         let footprint = Footprint::of(bytes, budget_bytes)?;
         let parse = |engine| Module::new(&engine, bytes).map_err(|error| error.to_string());
@@ -121,7 +124,7 @@ impl Program {
     }
 }
 
-impl Code for Program {
+impl EngineModule for Program {
     fn code(&self) -> Option<Digest> {
         None
     }
@@ -144,8 +147,12 @@ impl Code for Program {
         self.module.get_export(name).is_some()
     }
 
-    fn start(&self, world: World, memory_bytes: usize) -> Result<Box<dyn Running>, Trouble> {
-        Ok(instance(self.clone(), world, Limits { memory_bytes }))
+    fn start(
+        &self,
+        wasi: WasiContext,
+        memory_bytes: usize,
+    ) -> Result<Box<dyn EngineInstance>, ProgramError> {
+        Ok(instance(self.clone(), wasi, Limits { memory_bytes }))
     }
 }
 
@@ -187,27 +194,27 @@ impl ResourceLimiter for Limits {
     }
 }
 
-fn instance(program: Program, world: World, limits: Limits) -> Box<dyn Running> {
+fn instance(program: Program, wasi: WasiContext, limits: Limits) -> Box<dyn EngineInstance> {
     let mut store = Store::new(
         program.module.engine(),
-        Inside {
-            world,
+        HostState {
+            wasi,
             memory: None,
             limits,
             waiting: None,
             stop: None,
         },
     );
-    store.limiter(|inside| &mut inside.limits);
+    store.limiter(|host| &mut host.limits);
     Box::new(Instance {
         program,
         store,
-        made: None,
+        instantiated: None,
         next: Next::Begin,
     })
 }
 
-fn linker(engine: &Engine) -> Result<Linker<Inside>, Error> {
+fn linker(engine: &Engine) -> Result<Linker<HostState>, Error> {
     let mut linker = Linker::new(engine);
     for import in IMPORTS {
         let function = import.function;
@@ -226,12 +233,12 @@ fn linker(engine: &Engine) -> Result<Linker<Inside>, Error> {
 
 /// The program has called a function of its surroundings.
 fn call(
-    mut caller: Caller<'_, Inside>,
-    function: Function,
+    mut caller: Caller<'_, HostState>,
+    function: HostFunction,
     inputs: &[Val],
     outputs: &mut [Val],
 ) -> Result<(), Error> {
-    let arguments = Arguments::new(inputs.iter().map(|value| match value {
+    let arguments = WasiArguments::new(inputs.iter().map(|value| match value {
         Val::I32(value) => u64::from(*value as u32),
         Val::I64(value) => *value as u64,
         _ => 0,
@@ -241,45 +248,44 @@ fn call(
             "a function of WASI was called before the program began",
         ));
     };
-    let (bytes, inside) = memory.data_and_store_mut(&mut caller);
+    let (bytes, host) = memory.data_and_store_mut(&mut caller);
     // `go_on` has the whole instance for a migration, and asks afterwards.
-    if inside
-        .world
-        .transit
-        .as_ref()
-        .is_some_and(|it| it.wants_call())
-        && !outputs.is_empty()
-    {
-        inside.waiting = Some((function, arguments));
+    if host.wasi.transit.as_ref().is_some_and(|it| it.wants_call()) && !outputs.is_empty() {
+        host.waiting = Some((function, arguments));
         return Err(Error::host(Pause));
     }
-    let begun = inside.world.now();
-    let Some(errno) = inside.ask(bytes, function, arguments) else {
+    let started = host.wasi.now();
+    let Some(errno) = host.try_call(bytes, function, arguments) else {
         return Err(Error::host(Pause));
     };
     outputs.fill(Val::I32(errno));
     // What its surroundings do for a program is a part of its slice, too.
-    let took = inside.world.now().since(begun).as_nanos() + CALL_FUEL;
+    let cost = host.wasi.now().since(started).as_nanos() + CALL_FUEL;
     let fuel = caller.get_fuel()?;
-    caller.set_fuel(fuel.saturating_sub(took))
+    caller.set_fuel(fuel.saturating_sub(cost))
 }
 
-impl Inside {
+impl HostState {
     /// The answer, unless the program stops here.
-    fn ask(&mut self, memory: &mut [u8], function: Function, arguments: Arguments) -> Option<i32> {
+    fn try_call(
+        &mut self,
+        memory: &mut [u8],
+        function: HostFunction,
+        arguments: WasiArguments,
+    ) -> Option<i32> {
         self.waiting = None;
-        let answer = ask(&mut self.world, memory, function, &arguments);
-        if let Err(stop) = answer {
+        let result = call_host(&mut self.wasi, memory, function, &arguments);
+        if let Err(stop) = result {
             self.waiting = Some((function, arguments));
             self.stop = Some(stop);
         }
-        answer.ok()
+        result.ok()
     }
 }
 
-impl Running for Instance {
-    fn world_mut(&mut self) -> &mut World {
-        &mut self.store.data_mut().world
+impl EngineInstance for Instance {
+    fn wasi_mut(&mut self) -> &mut WasiContext {
+        &mut self.store.data_mut().wasi
     }
 
     fn memory_bytes(&self) -> usize {
@@ -287,37 +293,39 @@ impl Running for Instance {
         memory.map_or(0, |memory| memory.data_size(&self.store))
     }
 
-    fn run(&mut self) -> Turn {
-        match self.go_on() {
-            Ok(turn) => turn,
-            Err(error) => Turn::Failed(error.to_string()),
+    fn run(&mut self) -> SliceOutcome {
+        match self.advance() {
+            Ok(outcome) => outcome,
+            Err(error) => SliceOutcome::Failed(error.to_string()),
         }
     }
 
-    fn renew(self: Box<Self>) -> Box<dyn Running> {
-        let Inside { world, limits, .. } = self.store.into_data();
-        instance(self.program, world, limits)
+    fn renew(self: Box<Self>) -> Box<dyn EngineInstance> {
+        let HostState { wasi, limits, .. } = self.store.into_data();
+        instance(self.program, wasi, limits)
     }
 }
 
 impl Instance {
     /// Calls the program's entry, unless a migration holds it back.
     fn begin(&mut self) -> Result<Option<ResumableCall>, Error> {
-        if self.made.is_none() {
+        if self.instantiated.is_none() {
             let store = &mut self.store;
             // What runs before the program's entry cannot wait, and has one slice for all of it.
             store.set_fuel(SLICE_FUEL)?;
             let Program { linker, module, .. } = &self.program;
             let instance = self
-                .made
+                .instantiated
                 .insert(linker.instantiate_and_start(&mut *store, module)?);
             store.data_mut().memory = instance.get_memory(&*store, "memory");
         }
-        if self.ask_transit(Transit::on_entry)? {
+        if self.with_transit(Transit::on_entry)? {
             self.next = Next::Begin;
             return Ok(None);
         }
-        let entry = self.made.and_then(|it| it.get_func(&self.store, "_start"));
+        let entry = self
+            .instantiated
+            .and_then(|it| it.get_func(&self.store, "_start"));
         let entry = entry.ok_or_else(|| Error::new("the program exports no function _start"))?;
         self.store.set_fuel(SLICE_FUEL)?;
         entry
@@ -326,67 +334,71 @@ impl Instance {
     }
 
     /// Without a migration, the answer is no.
-    fn ask_transit(
+    fn with_transit(
         &mut self,
-        ask: impl FnOnce(&mut Transit, &mut dyn Innards) -> Option<bool>,
+        hook: impl FnOnce(&mut Transit, &mut dyn InstanceState) -> Option<bool>,
     ) -> Result<bool, Error> {
-        let (Some(made), Some(mut transit)) = (self.made, self.world_mut().transit.take()) else {
+        let (Some(instantiated), Some(mut transit)) =
+            (self.instantiated, self.wasi_mut().transit.take())
+        else {
             return Ok(false);
         };
-        let answer = ask(&mut transit, &mut Opened(made, &mut self.store));
-        self.world_mut().transit = Some(transit).filter(|it| !it.is_over());
-        answer.ok_or_else(|| Error::new(transit::FAILED))
+        let result = hook(&mut transit, &mut WasmiState(instantiated, &mut self.store));
+        self.wasi_mut().transit = Some(transit).filter(|it| !it.is_over());
+        result.ok_or_else(|| Error::new(transit::FAILED))
     }
 
-    fn go_on(&mut self) -> Result<Turn, Error> {
-        let mut called = match core::mem::replace(&mut self.next, Next::Nothing) {
+    fn advance(&mut self) -> Result<SliceOutcome, Error> {
+        let mut called = match core::mem::replace(&mut self.next, Next::Finished) {
             Next::Begin => match self.begin()? {
                 Some(called) => called,
-                None => return Ok(Turn::Waits(None)),
+                None => return Ok(SliceOutcome::Blocked(None)),
             },
-            Next::GoOn(call) => {
+            Next::Resume(call) => {
                 let fuel = SLICE_FUEL.max(call.required_fuel());
                 self.store.set_fuel(fuel)?;
                 call.resume(&mut self.store, &mut [])?
             }
-            Next::Ask(call) => {
+            Next::RetryHostCall(call) => {
                 self.store.set_fuel(SLICE_FUEL)?;
                 ResumableCall::HostTrap(call)
             }
-            Next::Nothing => return Ok(Turn::Exited(0)),
+            Next::Finished => return Ok(SliceOutcome::Exited(0)),
         };
         loop {
             let call = match called {
-                ResumableCall::Finished if self.ask_transit(|it, _| Some(it.is_unwinding()))? => {
+                ResumableCall::Finished
+                    if self.with_transit(|it, _| Some(it.is_unwinding()))? =>
+                {
                     self.next = Next::Begin;
-                    return self.go_on();
+                    return self.advance();
                 }
-                ResumableCall::Finished => return Ok(Turn::Exited(0)),
+                ResumableCall::Finished => return Ok(SliceOutcome::Exited(0)),
                 ResumableCall::OutOfFuel(call) => {
-                    self.next = Next::GoOn(call);
-                    return Ok(Turn::Spent);
+                    self.next = Next::Resume(call);
+                    return Ok(SliceOutcome::Preempted);
                 }
                 ResumableCall::HostTrap(call) => call,
             };
             match self.store.data_mut().stop.take() {
-                Some(Stop::Exits(code)) => return Ok(Turn::Exited(code)),
-                Some(Stop::Waits(until)) => {
-                    self.next = Next::Ask(call);
-                    return Ok(Turn::Waits(until));
+                Some(WasiStop::Exit(code)) => return Ok(SliceOutcome::Exited(code)),
+                Some(WasiStop::Blocked(until)) => {
+                    self.next = Next::RetryHostCall(call);
+                    return Ok(SliceOutcome::Blocked(until));
                 }
                 _ => {}
             }
-            let inside = self.store.data();
-            let (Some(memory), Some((function, mut arguments))) = (inside.memory, inside.waiting)
+            let host = self.store.data();
+            let (Some(memory), Some((function, mut arguments))) = (host.memory, host.waiting)
             else {
                 return Err(call.into_host_error());
             };
-            let unwinds = self.ask_transit(|it, instance| it.on_call(instance, &mut arguments))?;
+            let unwinds = self.with_transit(|it, instance| it.on_call(instance, &mut arguments))?;
             let store = &mut self.store;
-            let (bytes, inside) = memory.data_and_store_mut(&mut *store);
+            let (bytes, host) = memory.data_and_store_mut(&mut *store);
             called = match unwinds
                 .then_some(0)
-                .or_else(|| inside.ask(bytes, function, arguments))
+                .or_else(|| host.try_call(bytes, function, arguments))
             {
                 Some(errno) => call.resume(&mut *store, &[Val::I32(errno)], &mut [])?,
                 None => ResumableCall::HostTrap(call),

@@ -1,6 +1,6 @@
 //! Brings bytes from the node's connections to a program's, and back.
 
-use super::meter::{Forbidden, Meter};
+use super::meter::{Forbidden, TrafficMeter};
 use super::pipe::Pipe;
 use super::program::Instance;
 use crate::handlers::{DeviceHandlers, Operation};
@@ -8,10 +8,10 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
-use rayos_wasi::{Connection, Connections, Dial, Errno};
+use rayos_wasi::{DialState, Errno, WasiConnection, WasiConnections};
 
 /// Pipes that wait for a place among the program's connections.
-const ARRIVALS_MAX: usize = 32;
+const BACKLOG_MAX: usize = 32;
 
 /// The other end of each of the program's connections.
 #[derive(Default)]
@@ -19,22 +19,22 @@ pub struct Links {
     pub(super) streams: Vec<Link>,
     pub(super) pipes: Vec<(usize, Pipe)>,
     /// With the index of the listener that they want.
-    arrivals: VecDeque<(usize, Pipe)>,
+    backlog: VecDeque<(usize, Pipe)>,
     /// The other end of a pipe has news, and may have had its turn in this tick.
-    pub has_piped: bool,
-    pub meter: Meter,
+    pub has_pipe_activity: bool,
+    pub meter: TrafficMeter,
 }
 
 #[derive(Clone, Copy)]
 pub struct Link {
-    pub place: usize,
+    pub slot: usize,
     pub stream: StreamId,
     /// The server's.
     pub port: u16,
 }
 
 /// The node's side of the connections.
-pub struct Outside<'a> {
+pub struct LinkIo<'a> {
     pub now: Instant,
     pub streams: &'a mut dyn Streams,
     pub handlers: &'a mut DeviceHandlers,
@@ -43,11 +43,11 @@ pub struct Outside<'a> {
 impl Links {
     /// Connects to one of the program's listeners, unless too many wait there.
     pub fn connect(&mut self, listener: usize) -> Option<Pipe> {
-        if self.arrivals.len() >= ARRIVALS_MAX {
+        if self.backlog.len() >= BACKLOG_MAX {
             return None;
         }
         let (near, far) = Pipe::pair();
-        self.arrivals.push_back((listener, far));
+        self.backlog.push_back((listener, far));
         Some(near)
     }
 
@@ -60,130 +60,123 @@ impl Links {
         self.streams.push(link);
     }
 
-    pub fn add_pipe(&mut self, place: usize, pipe: Pipe) {
-        self.pipes.push((place, pipe));
+    pub fn add_pipe(&mut self, slot: usize, pipe: Pipe) {
+        self.pipes.push((slot, pipe));
     }
 
     /// Says whether the program may find something new.
     pub fn exchange(
         &mut self,
         instance: &mut Instance,
-        (ports, takes_more): (&[u16], bool),
-        outside: &mut Outside<'_>,
+        (ports, is_accepting): (&[u16], bool),
+        io: &mut LinkIo<'_>,
     ) -> bool {
-        let connections = &mut instance.world_mut().connections;
-        self.has_piped = self.exchange_pipes(connections);
-        let mut is_news = self.has_piped;
-        is_news |= takes_more && self.accept(connections, ports, outside.streams);
+        let connections = &mut instance.wasi_mut().connections;
+        self.has_pipe_activity = self.exchange_pipes(connections);
+        let mut has_changed = self.has_pipe_activity;
+        has_changed |= is_accepting && self.accept(connections, ports, io.streams);
         // Connections take turns at a limited bandwidth.
-        let is_released = self
-            .meter
-            .held_until
-            .take_if(|at| *at <= outside.now)
-            .is_some();
+        let is_released = self.meter.held_until.take_if(|at| *at <= io.now).is_some();
         if is_released && !self.streams.is_empty() {
             self.streams.rotate_left(1);
         }
         self.streams.retain(|link| {
-            let Ok(connection) = connections.get(link.place) else {
-                outside.streams.release(link.stream);
+            let Ok(connection) = connections.get(link.slot) else {
+                io.streams.release(link.stream);
                 return false;
             };
-            match link.carry(connection, &mut self.meter, outside) {
-                Ok(has_moved) => is_news |= has_moved,
-                Err(Forbidden) => outside.streams.abort(link.stream),
+            match link.transfer(connection, &mut self.meter, io) {
+                Ok(has_moved) => has_changed |= has_moved,
+                Err(Forbidden) => io.streams.abort(link.stream),
             }
-            is_news |= link.follow_state(connection, outside.streams);
+            has_changed |= link.sync_state(connection, io.streams);
             if connection.is_over() {
-                outside.streams.finish(link.stream);
-                outside.streams.release(link.stream);
-                connections.remove(link.place);
+                io.streams.finish(link.stream);
+                io.streams.release(link.stream);
+                connections.remove(link.slot);
                 return false;
             }
             true
         });
-        is_news
+        has_changed
     }
 
     /// The ports are those of its first listeners. Says whether a connection has come.
     pub fn accept(
         &mut self,
-        connections: &mut Connections,
+        connections: &mut WasiConnections,
         ports: &[u16],
         streams: &mut dyn Streams,
     ) -> bool {
-        let mut is_news = false;
+        let mut has_changed = false;
         for (index, &port) in ports.iter().enumerate() {
-            while connections.has_room()
+            while connections.has_free_slot()
                 && let Some(stream) = streams.accept(port)
             {
-                is_news = true;
+                has_changed = true;
                 match connections.open(index) {
-                    Some(place) => {
-                        if let Ok(connection) = connections.get(place) {
-                            connection.ends = streams.remote(stream).map(|it| (it.address, port));
+                    Some(slot) => {
+                        if let Ok(connection) = connections.get(slot) {
+                            connection.endpoints =
+                                streams.remote(stream).map(|it| (it.address, port));
                         }
-                        self.streams.push(Link {
-                            place,
-                            stream,
-                            port,
-                        });
+                        self.streams.push(Link { slot, stream, port });
                     }
                     None => streams.release(stream),
                 }
             }
         }
-        is_news
+        has_changed
     }
 
-    fn exchange_pipes(&mut self, connections: &mut Connections) -> bool {
-        let mut is_news = false;
-        while let Some((listener, _)) = self.arrivals.front()
-            && let Some(place) = connections.open(*listener)
-            && let Some((_, pipe)) = self.arrivals.pop_front()
+    fn exchange_pipes(&mut self, connections: &mut WasiConnections) -> bool {
+        let mut has_changed = false;
+        while let Some((listener, _)) = self.backlog.front()
+            && let Some(slot) = connections.open(*listener)
+            && let Some((_, pipe)) = self.backlog.pop_front()
         {
-            self.pipes.push((place, pipe));
-            is_news = true;
+            self.pipes.push((slot, pipe));
+            has_changed = true;
         }
-        self.pipes.retain(|(place, pipe)| {
-            if !connections.waiting.iter().any(|it| it.contains(place)) {
-                is_news |= pipe.accept();
+        self.pipes.retain(|(slot, pipe)| {
+            if !connections.waiting.iter().any(|it| it.contains(slot)) {
+                has_changed |= pipe.accept();
             }
-            let Ok(connection) = connections.get(*place) else {
+            let Ok(connection) = connections.get(*slot) else {
                 return false;
             };
-            is_news |= pipe.carry(connection);
+            has_changed |= pipe.transfer(connection);
             let is_over = connection.is_over();
             if is_over {
-                connections.remove(*place);
-                is_news = true;
+                connections.remove(*slot);
+                has_changed = true;
             }
             !is_over
         });
-        is_news
+        has_changed
     }
 
     /// The program is gone. What it has sent goes out if there is room, else the other side learns that something
     /// is missing.
     pub fn end(&mut self, instance: Option<&mut Instance>, streams: &mut dyn Streams) {
-        let mut connections = instance.map(|it| &mut it.world_mut().connections);
-        self.has_piped = !self.pipes.is_empty() || !self.arrivals.is_empty();
-        self.arrivals.clear();
-        for (place, pipe) in self.pipes.drain(..) {
-            if let Some(Ok(connection)) = connections.as_mut().map(|it| it.get(place)) {
+        let mut connections = instance.map(|it| &mut it.wasi_mut().connections);
+        self.has_pipe_activity = !self.pipes.is_empty() || !self.backlog.is_empty();
+        self.backlog.clear();
+        for (slot, pipe) in self.pipes.drain(..) {
+            if let Some(Ok(connection)) = connections.as_mut().map(|it| it.get(slot)) {
                 pipe.close_after(connection);
             }
         }
-        for Link { place, stream, .. } in self.streams.drain(..) {
-            let connection = connections.as_mut().and_then(|it| it.get(place).ok());
-            let is_whole = connection.is_some_and(|connection| {
+        for Link { slot, stream, .. } in self.streams.drain(..) {
+            let connection = connections.as_mut().and_then(|it| it.get(slot).ok());
+            let is_flushed = connection.is_some_and(|connection| {
                 while let count @ 1.. = streams.write(stream, connection.sent.oldest()) {
                     connection.sent.skip(count);
                 }
                 streams.consume(stream, streams.readable(stream).len());
                 connection.sent.is_empty()
             });
-            match is_whole {
+            match is_flushed {
                 true => streams.finish(stream),
                 false => streams.abort(stream),
             }
@@ -194,18 +187,18 @@ impl Links {
 
 impl Link {
     /// Says whether any bytes have moved.
-    fn carry(
+    fn transfer(
         self,
-        connection: &mut Connection,
-        meter: &mut Meter,
-        outside: &mut Outside<'_>,
+        connection: &mut WasiConnection,
+        meter: &mut TrafficMeter,
+        io: &mut LinkIo<'_>,
     ) -> Result<bool, Forbidden> {
-        let Outside {
+        let LinkIo {
             now,
             streams,
             handlers,
-        } = outside;
-        let mut take = |meter: &mut Meter, wanted, operation: fn(usize) -> Operation| {
+        } = io;
+        let mut take = |meter: &mut TrafficMeter, wanted, operation: fn(usize) -> Operation| {
             meter.take((*now, handlers), self.port, wanted, operation)
         };
         let (id, mut has_moved) = (self.stream, false);
@@ -237,17 +230,17 @@ impl Link {
     }
 
     /// Says whether the connection has begun or ended.
-    fn follow_state(self, connection: &mut Connection, streams: &mut dyn Streams) -> bool {
+    fn sync_state(self, connection: &mut WasiConnection, streams: &mut dyn Streams) -> bool {
         let id = self.stream;
         let before = (connection.dial, connection.is_ended, connection.is_broken);
         let state = streams.state(id);
-        if connection.dial == Dial::Connecting && state != StreamState::Connecting {
-            connection.dial = Dial::Done;
-            connection.error = (state == StreamState::Gone).then_some(Errno::ConnectionRefused);
+        if connection.dial == DialState::Connecting && state != StreamState::Connecting {
+            connection.dial = DialState::Done;
+            connection.error = (state == StreamState::Closed).then_some(Errno::ConnectionRefused);
         }
-        let has_ended = matches!(state, StreamState::Ended | StreamState::Gone);
+        let has_ended = matches!(state, StreamState::Ended | StreamState::Closed);
         connection.is_ended |= has_ended && streams.readable(id).is_empty();
-        connection.is_broken |= state == StreamState::Gone;
+        connection.is_broken |= state == StreamState::Closed;
         if connection.is_finished && connection.sent.is_empty() {
             streams.finish(id);
         }

@@ -2,7 +2,7 @@
 
 use crate::clients::commands::get;
 use crate::clients::report;
-use crate::subsystem::Cx;
+use crate::subsystem::TaskContext;
 use alloc::format;
 use alloc::string::String;
 use rayos_base::failure::Failure;
@@ -28,8 +28,8 @@ pub fn basic(login: &[u8]) -> Option<String> {
 }
 
 /// The header line with which to ask again, if there is a way; `login` is from `basic`.
-pub async fn answer(
-    cx: &mut Cx,
+pub async fn answer_challenge(
+    cx: &mut TaskContext,
     registry: &Url,
     challenge: &str,
     login: Option<&str>,
@@ -55,7 +55,7 @@ pub async fn answer(
         }
         _ => {}
     }
-    let body: Value = serde_json::from_slice(fetched.shown()).unwrap_or_default();
+    let body: Value = serde_json::from_slice(fetched.preview()).unwrap_or_default();
     let token = body["token"].as_str().or(body["access_token"].as_str());
     let line = token.and_then(|it| bearer(it.as_bytes()));
     Ok(Some(line.ok_or("the token server sent no valid token")?))

@@ -8,71 +8,80 @@ use alloc::vec::Vec;
 use rayos_base::report::Report;
 
 const CTRL_C: u8 = 0x03;
-const LINES_USUAL: usize = 20;
+const DEFAULT_LINES: usize = 20;
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "logs" [required("NAME", Word::Text), any_number_of("OPTION", Word::Text)]
-            "show what a container's program has printed; --tail LINES says how much, -f follows until Ctrl-C", AUDIT, ask(logs);
+        "logs" [required("NAME", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
+            "show what a container's program has printed; --tail LINES says how much, -f follows until Ctrl-C", AUDIT, read_only_async(logs);
     },
 )];
 
-fn logs(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn logs(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let (mut name, mut lines, mut follows) = (None, None, false);
-    let count = |word: Option<&str>| {
-        let count = word.and_then(|it| it.parse::<usize>().ok());
+    let count = |argument: Option<&str>| {
+        let count = argument.and_then(|it| it.parse::<usize>().ok());
         count.ok_or_else(|| Failure::malformed(format_args!("expected NAME [-f] [--tail LINES]")))
     };
-    let mut words = call.arguments.iter().copied();
-    while let Some(word) = words.next() {
-        match word {
+    let mut arguments = call.arguments.iter().copied();
+    while let Some(argument) = arguments.next() {
+        match argument {
             "-f" | "--follow" => follows = true,
-            "-n" | "--tail" => lines = Some(count(words.next())?),
-            _ if name.is_none() => name = Some(word),
-            _ => lines = Some(count(Some(word))?),
+            "-n" | "--tail" => lines = Some(count(arguments.next())?),
+            _ if name.is_none() => name = Some(argument),
+            _ => lines = Some(count(Some(argument))?),
         }
     }
-    let name = name.ok_or_else(|| call.misses(0))?;
-    let container = around.get_mut::<Containers>().find(name)?;
-    let printed = &container.printed;
+    let name = name.ok_or_else(|| call.missing_argument(0))?;
+    let container = cx.get_mut::<Containers>().find(name)?;
+    let output = &container.stdout;
     if follows {
-        return Ok(Then::Attach(Box::new(Follower {
+        return Ok(CommandOutcome::Attach(Box::new(Follower {
             name: container.settings.name.clone(),
-            seen: lines.map_or(0, |lines| printed.start_of_last(lines)),
+            offset: lines.map_or(0, |lines| output.start_of_last(lines)),
         })));
     }
     let mut text = report.text("");
-    printed.visit_lines(lines.unwrap_or(LINES_USUAL), |line| {
+    output.visit_lines(lines.unwrap_or(DEFAULT_LINES), |line| {
         text.line(line);
     });
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 struct Follower {
     name: Name,
     /// Bytes that were printed and shown.
-    seen: u64,
+    offset: u64,
 }
 
 impl Terminal for Follower {
-    fn talk(&mut self, around: &mut Around, keys: &[u8], room: usize) -> Option<Said> {
-        let container = around.get_mut::<Containers>().find(&self.name).ok()?;
+    fn exchange(
+        &mut self,
+        cx: &mut KernelContext,
+        keys: &[u8],
+        capacity: usize,
+    ) -> Option<TerminalOutput> {
+        let container = cx.get_mut::<Containers>().find(&self.name).ok()?;
         // Each byte may be the end of a line, which takes two.
-        let printed = container.printed.after(&mut self.seen, room / 2);
-        let is_over = !container.state.is_alive() && printed.is_empty() && room > 1;
+        let output = container.stdout.read_from(&mut self.offset, capacity / 2);
+        let is_over = !container.state.is_alive() && output.is_empty() && capacity > 1;
         let is_leaving = is_over || keys.contains(&CTRL_C);
-        (!is_leaving).then(|| Said {
-            taken: keys.len(),
-            shown: for_terminal(&printed),
+        (!is_leaving).then(|| TerminalOutput {
+            consumed: keys.len(),
+            output: for_terminal(&output),
         })
     }
 }
 
 /// A program cannot move the cursor, and so cannot pretend to be the shell.
-fn for_terminal(printed: &[u8]) -> Vec<u8> {
-    let mut shown = Vec::with_capacity(printed.len());
-    for byte in printed {
+fn for_terminal(output: &[u8]) -> Vec<u8> {
+    let mut shown = Vec::with_capacity(output.len());
+    for byte in output {
         match byte {
             b'\n' => shown.extend(b"\r\n"),
             b'\t' => shown.push(b'\t'),

@@ -1,43 +1,43 @@
 //! Holds a container's traffic to its own limit and to its tenant's rights.
 
-use super::conduct::Uploads;
+use super::behaviour::UploadStats;
 use crate::handlers::{DeviceHandlers, Operation};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 
 /// The most that is asked for at once, and the smallest burst.
-const PIECE_BYTES: usize = 8 << 10;
+const CHUNK_BYTES: usize = 8 << 10;
 /// The burst is what the rate gives in this part of a second.
 const BURSTS_PER_S: u64 = 10;
 
-pub struct Meter {
+pub struct TrafficMeter {
     tenant: Tenant,
     bucket: Option<TokenBucket>,
     /// Traffic is held back until then.
     pub held_until: Option<Instant>,
     pub bytes: u64,
-    pub uploads: Uploads,
+    pub uploads: UploadStats,
 }
 
 /// The tenant may not use this connection, and waiting does not help.
 pub struct Forbidden;
 
-impl Default for Meter {
+impl Default for TrafficMeter {
     fn default() -> Self {
         Self {
             tenant: Tenant::KERNEL,
             bucket: None,
             held_until: None,
             bytes: 0,
-            uploads: Uploads::default(),
+            uploads: UploadStats::default(),
         }
     }
 }
 
-impl Meter {
+impl TrafficMeter {
     pub fn set(&mut self, tenant: Tenant, bytes_per_s: Option<u64>) {
-        let bucket = |rate| TokenBucket::new(rate, (rate / BURSTS_PER_S).max(PIECE_BYTES as u64));
+        let bucket = |rate| TokenBucket::new(rate, (rate / BURSTS_PER_S).max(CHUNK_BYTES as u64));
         (self.tenant, self.bucket, self.held_until) = (tenant, bytes_per_s.map(bucket), None);
     }
 
@@ -49,7 +49,7 @@ impl Meter {
         wanted: usize,
         operation: fn(usize) -> Operation,
     ) -> Result<usize, Forbidden> {
-        let bytes = wanted.min(PIECE_BYTES);
+        let bytes = wanted.min(CHUNK_BYTES);
         if bytes == 0 || self.held_until.is_some() {
             return Ok(0);
         }
@@ -63,7 +63,7 @@ impl Meter {
                 handlers.admit_frame(now, self.tenant, operation(bytes), || Some(port))
         {
             if let Some(bucket) = &mut self.bucket {
-                bucket.give_back(bytes as u64);
+                bucket.refund(bytes as u64);
             }
             self.held_until = Some(error.ready_at().ok_or(Forbidden)?);
             return Ok(0);

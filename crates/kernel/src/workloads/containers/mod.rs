@@ -6,11 +6,11 @@
 //! Limits: `CONTAINERS_MAX`; a part of the heap for all interpreted programs, and of the other memory for compiled ones.
 
 mod apply;
+mod behaviour;
 mod commands;
 #[cfg(target_os = "none")]
 mod compiler;
 pub mod compose;
-mod conduct;
 mod container;
 mod disk_key;
 mod docker;
@@ -23,24 +23,22 @@ mod links;
 mod loader;
 pub mod login;
 mod logs;
-mod memory;
 mod meter;
 pub mod migration;
 #[cfg(target_os = "none")]
 mod native;
 mod options;
 mod outgoing;
+mod persistence;
 mod pipe;
 mod pods;
 mod ports;
-pub mod printed;
 mod probe;
 mod probe_settings;
 mod probing;
 pub mod program;
 mod pull;
 pub mod registry;
-mod restraint;
 mod rights;
 mod scheduled;
 mod secrets;
@@ -49,8 +47,10 @@ mod service_commands;
 mod settings;
 #[cfg(target_os = "none")]
 mod slices;
+pub mod stdout;
+mod subsystem;
 mod tenants;
-mod turn;
+mod throttle;
 mod volume;
 mod volumes;
 
@@ -59,18 +59,18 @@ pub(super) use self::container::{Container, State as ContainerState};
 pub(super) use self::images::{FOLDER as IMAGE_FOLDER, path_of as image_path};
 pub(super) use self::options::OPTIONS;
 pub use self::registry::MANIFEST;
-pub use self::restraint::ProgramUse;
 pub use self::secrets::SECRET_BYTES_MAX;
-pub(super) use self::settings::{Restart, Settings};
+pub(super) use self::settings::{ContainerSettings, RestartPolicy};
+pub use self::throttle::ProgramUsage;
 
-use self::container::{Starter, State};
+use self::container::{StartSender, State};
 use self::images::Images;
-use self::loader::{Loader, PROGRAM_BYTES_MAX};
-use self::memory::{KEPT_BYTES_MAX, LOG, Memory};
+use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
+use self::persistence::{ContainerPersistence, LOG, SNAPSHOT_BYTES_MAX};
 use self::program::Program;
 use self::secrets::Secrets;
-use self::volumes::Volumes;
-use crate::subsystem::{Around, Call, Entry};
+use self::volumes::ContainerVolumes;
+use crate::subsystem::{Call, KernelContext, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -85,7 +85,7 @@ limits! {
     CONTAINERS_MAX = 128;
 }
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         commands::ROWS,
         logs::ROWS,
@@ -98,15 +98,15 @@ pub const ENTRY: Entry = Entry {
     ],
     limits: &[OWN, images::OWN, volumes::OWN, pods::OWN, secrets::OWN],
     logs: &[LOG],
-    ..Entry::of(|around| Box::new(Containers::new(around)))
+    ..SubsystemEntry::of(|cx| Box::new(Containers::new(cx)))
 };
 
 /// The part of the heap that is kept for programs.
-const HEAP_OVER_PROGRAMS: u64 = 4;
+const PROGRAM_HEAP_DIVISOR: u64 = 4;
 /// The part of the heap that a volume may take; it counts as memory of programs.
-const HEAP_OVER_VOLUME: u64 = 32;
+const VOLUME_HEAP_DIVISOR: u64 = 32;
 /// Of what is free at the boot, devices and others keep this part.
-const FREE_OVER_OTHERS: u64 = 4;
+const RESERVE_DIVISOR: u64 = 4;
 
 counters! {
     /// What became of containers.
@@ -134,20 +134,20 @@ pub struct Containers {
     all: Vec<Container>,
     images: Images,
     secrets: Secrets,
-    leases: Vec<tenants::Lease>,
+    leases: Vec<tenants::TenantLease>,
     /// Programs and secrets that came by HTTP and have no name yet, with the number of their request.
     pub uploads: Vec<(usize, Vec<u8>)>,
     /// Answers of `containers serve` with their paths, until the web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
-    volumes: Volumes,
-    loader: Option<Loader>,
-    memory: Memory,
+    volumes: ContainerVolumes,
+    loader: Option<ProgramLoader>,
+    persistence: ContainerPersistence,
     migration: Option<Box<migration::Migration>>,
     high_water: usize,
     /// Who is the first to run in this tick.
-    turn: usize,
+    round_robin: usize,
     /// Slices are short until then.
-    crowded_until: Instant,
+    contended_until: Instant,
     /// Refused because there were `CONTAINERS_MAX`.
     too_many: u64,
     ports: ServicePorts,
@@ -155,13 +155,13 @@ pub struct Containers {
     memory_bytes: [usize; 2],
     /// Of the memory for compiled ones; above 100 while cold pages are compressed.
     pub(super) overcommit_percent: usize,
-    pub restraint: restraint::Restraint,
+    pub throttle: throttle::ContainerThrottle,
     counters: Counters,
 }
 
 impl Containers {
-    fn new(around: &Around) -> Self {
-        let memory = around.memory();
+    fn new(cx: &KernelContext) -> Self {
+        let persistence = cx.memory();
         Self {
             all: Vec::new(),
             images: Images::default(),
@@ -169,33 +169,33 @@ impl Containers {
             leases: Vec::new(),
             uploads: Vec::new(),
             served: Vec::new(),
-            volumes: Volumes::new((around.memory().heap_bytes / HEAP_OVER_VOLUME) as usize),
+            volumes: ContainerVolumes::new((cx.memory().heap_bytes / VOLUME_HEAP_DIVISOR) as usize),
             loader: None,
-            memory: Memory::default(),
+            persistence: ContainerPersistence::default(),
             migration: None,
             high_water: 0,
-            turn: 0,
-            crowded_until: Instant::ZERO,
+            round_robin: 0,
+            contended_until: Instant::ZERO,
             too_many: 0,
             ports: ServicePorts::default(),
             memory_bytes: [
-                (memory.heap_bytes / HEAP_OVER_PROGRAMS) as usize,
-                (memory.free_bytes - memory.free_bytes / FREE_OVER_OTHERS) as usize,
+                (persistence.heap_bytes / PROGRAM_HEAP_DIVISOR) as usize,
+                (persistence.free_bytes - persistence.free_bytes / RESERVE_DIVISOR) as usize,
             ],
             overcommit_percent: 100,
-            restraint: restraint::Restraint::default(),
+            throttle: throttle::ContainerThrottle::default(),
             counters: Counters::default(),
         }
     }
 
     /// The largest program that is taken: checking one takes some times its size.
-    pub fn file_bytes_max(around: &Around) -> usize {
-        PROGRAM_BYTES_MAX.min((around.memory().heap_bytes / HEAP_OVER_PROGRAMS / 4) as usize)
+    pub fn file_bytes_max(cx: &KernelContext) -> usize {
+        PROGRAM_BYTES_MAX.min((cx.memory().heap_bytes / PROGRAM_HEAP_DIVISOR / 4) as usize)
     }
 
     /// The heap that one more program may take. Loaded programs can still grow to their footprints, and other
     /// services allocate meanwhile.
-    fn load_budget_bytes(&self, around: &Around) -> usize {
+    fn load_budget_bytes(&self, cx: &KernelContext) -> usize {
         let loaded = self.all.iter().filter_map(|it| {
             Some((
                 it.settings.digest,
@@ -203,7 +203,7 @@ impl Containers {
             ))
         });
         let loaded: BTreeMap<_, _> = loaded.collect();
-        around.spare_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
+        cx.spare_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
     }
 
     const NO_IMAGE: &str = "no image has that name; see containers images";
@@ -221,7 +221,7 @@ impl Containers {
     }
 
     /// The container that a command names first.
-    fn seen(&self, call: &Call<'_>) -> Result<&Container, &'static str> {
+    fn named_by(&self, call: &Call<'_>) -> Result<&Container, &'static str> {
         let name = call.text(0).unwrap_or_default();
         let found = self.listed().find(|it| it.settings.name == *name);
         found.ok_or(Self::UNKNOWN)
@@ -233,13 +233,13 @@ impl Containers {
             .all
             .iter()
             .filter(|it| it.settings.name.as_str() == name);
-        all.all(|it| !it.state.is_alive() && !it.is_news)
+        all.all(|it| !it.state.is_alive() && !it.has_unreported_exit)
     }
 
     /// What containers may still take of the memory, with compiled programs or with others.
     fn free_bytes(&self, is_compiled: bool) -> usize {
-        let has_such = |it: &Program| it.is_compiled() == is_compiled;
-        let alike = |it: &&Container| it.program.as_ref().is_some_and(has_such);
+        let same_engine = |it: &Program| it.is_compiled() == is_compiled;
+        let alike = |it: &&Container| it.program.as_ref().is_some_and(same_engine);
         let taken = self.all.iter().filter(alike).map(|it| it.reserved_bytes);
         // Volumes lie in the heap.
         let (bytes, volumes) = match is_compiled {
@@ -250,7 +250,7 @@ impl Containers {
     }
 
     /// Is the name free?
-    fn check_name(&self, settings: &Settings) -> Result<(), Failure> {
+    fn check_name(&self, settings: &ContainerSettings) -> Result<(), Failure> {
         let has_name = |it: &Container| it.settings.name == settings.name;
         match self.all.iter().any(has_name) {
             false => Ok(()),
@@ -265,8 +265,8 @@ impl Containers {
     fn add(
         &mut self,
         now: Instant,
-        settings: Settings,
-        starter: Option<Starter>,
+        settings: ContainerSettings,
+        starter: Option<StartSender>,
     ) -> Result<(), Failure> {
         self.check_name(&settings)?;
         self.check_pod(&settings)
@@ -279,14 +279,14 @@ impl Containers {
         if starter.is_none() {
             container.state = State::Created;
         }
-        (container.is_on_trial, container.starter) = (starter.is_some(), starter);
+        (container.is_provisional, container.starter) = (starter.is_some(), starter);
         self.all.push(container);
-        if self.kept_text().len() > KEPT_BYTES_MAX {
+        if self.snapshot().len() > SNAPSHOT_BYTES_MAX {
             self.all.pop();
             return Err("the disk keeps 64 KiB of settings of containers, and these are too many; remove a container, or use fewer --env".into());
         }
         self.high_water = self.high_water.max(self.listed().count());
-        self.memory.is_changed = true;
+        self.persistence.is_dirty = true;
         Ok(())
     }
 
@@ -296,7 +296,7 @@ impl Containers {
             return Err("the container is running; stop it first");
         }
         self.all.retain(|it| it.settings.name.as_str() != name);
-        self.memory.is_changed = true;
+        self.persistence.is_dirty = true;
         Ok(())
     }
 

@@ -4,8 +4,11 @@
 //! so, or when a function that it has called has to wait; that one is then asked again.
 
 use super::compiler;
-use super::migration::native::Opened;
-use super::program::{Code, Running, TABLE_ELEMENTS_MAX, TABLES_MAX, Trouble, Turn, ask, check};
+use super::migration::native::WasmtimeState;
+use super::program::{
+    EngineInstance, EngineModule, ProgramError, SliceOutcome, TABLE_ELEMENTS_MAX, TABLES_MAX,
+    call_host, check,
+};
 use super::{sections, slices};
 use alloc::boxed::Box;
 use alloc::format;
@@ -15,14 +18,14 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use core::task::Poll;
 use rayos_base::digest::{Digest, Hashed, Hex};
-use rayos_platform::arch::fiber::{self, Fiber, Text};
+use rayos_platform::arch::fiber::{self, CodeRanges, Fiber};
 use rayos_platform::memory::free_bytes;
 use rayos_platform::memory::instances::stack;
 use rayos_platform::memory::native::{engine, load};
 use rayos_platform::memory::paging::is_compressing;
-use rayos_platform::memory::programs::{forget_translations, is_lost};
-use rayos_wasi::transit::{self, Innards, Transit};
-use rayos_wasi::{Arguments, EXIT, Function, IMPORTS, MODULE, Stop, World};
+use rayos_platform::memory::programs::{is_lost, sync_tlb};
+use rayos_wasi::transit::{self, InstanceState, Transit};
+use rayos_wasi::{EXIT, HostFunction, IMPORTS, MODULE, WasiArguments, WasiContext, WasiStop};
 use spin::{Mutex, Once};
 use wasmtime::{
     AsContextMut, Caller, Engine, Error, FuncType, InstancePre, Linker, Memory, Module,
@@ -43,8 +46,8 @@ const LOST: &str = "out of memory: its compressed pages no longer fit into the n
 
 static TRUSTED: Once<Vec<Digest>> = Once::new();
 /// Each has an engine of its own.
-static LINKER: Once<Linker<Inside>> = Once::new();
-static COMPILER_LINKER: Once<Linker<Inside>> = Once::new();
+static LINKER: Once<Linker<HostState>> = Once::new();
+static COMPILER_LINKER: Once<Linker<HostState>> = Once::new();
 
 /// Lets compiled programs with these digests run.
 pub fn trust(digests: &[Digest]) {
@@ -54,8 +57,8 @@ pub fn trust(digests: &[Digest]) {
 #[derive(Clone)]
 pub struct Program {
     /// Knows what the program imports.
-    ready: InstancePre<Inside>,
-    text: Text,
+    instance_pre: InstancePre<HostState>,
+    text: CodeRanges,
     stack_bytes: usize,
     digest: Digest,
     memory_bytes: usize,
@@ -65,7 +68,7 @@ struct Instance {
     program: Program,
     memory_bytes_max: usize,
     /// `None` only while it runs.
-    world: Option<Box<World>>,
+    wasi: Option<Box<WasiContext>>,
     shared: Arc<Mutex<Shared>>,
     /// The call of its entry; `None` before it has begun, and once it has ended.
     call: Option<Fiber>,
@@ -76,16 +79,16 @@ struct Instance {
 #[derive(Default)]
 struct Shared {
     /// While the program runs.
-    world: Option<Box<World>>,
+    wasi: Option<Box<WasiContext>>,
     /// Why it has stopped.
-    stop: Option<Stop>,
+    stop: Option<WasiStop>,
     /// Once the call has ended.
     result: Option<wasmtime::Result<()>>,
     memory_start: u64,
     memory_bytes: usize,
 }
 
-struct Inside {
+struct HostState {
     shared: Arc<Mutex<Shared>>,
     instance: Option<wasmtime::Instance>,
     memory: Option<Memory>,
@@ -97,24 +100,24 @@ type WithCode = (Program, Option<Vec<u8>>);
 
 impl Program {
     /// Of a module, or of code that is trusted; `None` for a module without a compiler.
-    pub fn new(file: Hashed<'_>) -> Option<Result<WithCode, Trouble>> {
+    pub fn new(file: Hashed<'_>) -> Option<Result<WithCode, ProgramError>> {
         Some(match sections::check(file.bytes()) {
             _ if file.bytes().starts_with(MAGIC) => {
                 trusted(file).and_then(|it| Ok((Self::of_trusted(it)?, None)))
             }
             Ok(()) => compiler::compile(file.bytes())?
                 .and_then(|code| Ok((Self::of_trusted(Hashed::new(&code))?, Some(code)))),
-            Err(trouble) => Err(trouble),
+            Err(error) => Err(error),
         })
     }
 
-    pub fn of_trusted(code: Hashed<'_>) -> Result<Self, Trouble> {
+    pub fn of_trusted(code: Hashed<'_>) -> Result<Self, ProgramError> {
         let program = Self::load((&LINKER, STACK_BYTES), code, &code.digest());
         program.map_err(|error| error.to_string())
     }
 
     /// The compiler itself.
-    pub fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, Trouble> {
+    pub fn of_compiler(code: &[u8], digest: &Digest) -> Result<Self, ProgramError> {
         let program = Self::load(
             (&COMPILER_LINKER, COMPILER_STACK_BYTES),
             Hashed::new(code),
@@ -124,13 +127,13 @@ impl Program {
     }
 
     fn load(
-        (shared, stack_bytes): (&Once<Linker<Inside>>, usize),
+        (shared, stack_bytes): (&Once<Linker<HostState>>, usize),
         code: Hashed<'_>,
         digest: &Digest,
     ) -> wasmtime::Result<Self> {
         slices::start().map_err(|error| Error::msg(error.to_string()))?;
         let linker = shared.try_call_once(|| linker(&engine(stack_bytes)?))?;
-        forget_translations();
+        sync_tlb();
         let (module, trap) = load(linker.engine(), code, digest)?;
         check(
             module
@@ -147,8 +150,8 @@ impl Program {
         let memory = module.get_export("memory");
         let pages = memory.and_then(|it| Some(it.memory()?.minimum()));
         Ok(Self {
-            ready: linker.instantiate_pre(&module)?,
-            text: Text {
+            instance_pre: linker.instantiate_pre(&module)?,
+            text: CodeRanges {
                 functions: functions_of(&module),
                 trap: functions_of(trap),
             },
@@ -166,7 +169,7 @@ fn functions_of(module: &Module) -> Range<u64> {
     start..start + ends.max().unwrap_or(0)
 }
 
-fn trusted(code: Hashed<'_>) -> Result<Hashed<'_>, Trouble> {
+fn trusted(code: Hashed<'_>) -> Result<Hashed<'_>, ProgramError> {
     let digest = code.digest();
     match TRUSTED.get().is_some_and(|all| all.contains(&digest)) {
         true => Ok(code),
@@ -177,7 +180,7 @@ fn trusted(code: Hashed<'_>) -> Result<Hashed<'_>, Trouble> {
     }
 }
 
-impl Code for Program {
+impl EngineModule for Program {
     fn code(&self) -> Option<Digest> {
         Some(self.digest)
     }
@@ -187,20 +190,24 @@ impl Code for Program {
     }
 
     fn exports(&self, name: &str) -> bool {
-        self.ready.module().get_export(name).is_some()
+        self.instance_pre.module().get_export(name).is_some()
     }
 
-    fn start(&self, world: World, memory_bytes_max: usize) -> Result<Box<dyn Running>, Trouble> {
-        let (least, free) = ((self.memory_bytes + STACK_BYTES) as u64, free_bytes());
-        if least > free && !is_compressing() {
+    fn start(
+        &self,
+        wasi: WasiContext,
+        memory_bytes_max: usize,
+    ) -> Result<Box<dyn EngineInstance>, ProgramError> {
+        let (min_bytes, free) = ((self.memory_bytes + STACK_BYTES) as u64, free_bytes());
+        if min_bytes > free && !is_compressing() {
             return Err(format!(
                 "the program needs {} MiB, and {} MiB are free; give the node more memory",
-                least.div_ceil(1 << 20),
+                min_bytes.div_ceil(1 << 20),
                 free >> 20
             ));
         }
         Ok(Box::new(Instance {
-            world: Some(Box::new(world)),
+            wasi: Some(Box::new(wasi)),
             program: self.clone(),
             memory_bytes_max,
             shared: Arc::default(),
@@ -211,10 +218,10 @@ impl Code for Program {
 }
 
 /// The life of a program, from its first slice on.
-fn call(ready: InstancePre<Inside>, inside: Inside) -> wasmtime::Result<()> {
-    let mut store = Store::new(ready.module().engine(), inside);
-    store.limiter(|inside| inside);
-    let instance = ready.instantiate(&mut store)?;
+fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Result<()> {
+    let mut store = Store::new(instance_pre.module().engine(), host);
+    store.limiter(|host| host);
+    let instance = instance_pre.instantiate(&mut store)?;
     store.data_mut().memory = instance.get_memory(&mut store, "memory");
     let start = store
         .data()
@@ -224,8 +231,8 @@ fn call(ready: InstancePre<Inside>, inside: Inside) -> wasmtime::Result<()> {
     let entry = instance.get_typed_func::<(), ()>(&mut store, "_start")?;
     store.data_mut().instance = Some(instance);
     loop {
-        while ask_transit(&mut store, Transit::on_entry)? {
-            store.data().shared.lock().stop = Some(Stop::Waits(None));
+        while with_transit(&mut store, Transit::on_entry)? {
+            store.data().shared.lock().stop = Some(WasiStop::Blocked(None));
             fiber::suspend().map_err(|_| Error::msg("the program was stopped"))?;
         }
         let result = entry.call(&mut store, ());
@@ -233,37 +240,37 @@ fn call(ready: InstancePre<Inside>, inside: Inside) -> wasmtime::Result<()> {
             return Err(Error::msg(LOST));
         }
         result?;
-        if !ask_transit(&mut store, |it, _| Some(it.is_unwinding()))? {
+        if !with_transit(&mut store, |it, _| Some(it.is_unwinding()))? {
             return Ok(());
         }
     }
 }
 
 /// Without a migration, the answer is no.
-fn ask_transit(
-    mut store: impl AsContextMut<Data = Inside>,
-    ask: impl FnOnce(&mut Transit, &mut dyn Innards) -> Option<bool>,
+fn with_transit(
+    mut store: impl AsContextMut<Data = HostState>,
+    hook: impl FnOnce(&mut Transit, &mut dyn InstanceState) -> Option<bool>,
 ) -> wasmtime::Result<bool> {
-    let take = |inside: &Inside| {
+    let take = |host: &HostState| {
         Some((
-            inside.instance?,
-            inside.shared.lock().world.as_mut()?.transit.take()?,
+            host.instance?,
+            host.shared.lock().wasi.as_mut()?.transit.take()?,
         ))
     };
     let Some((instance, mut transit)) = take(store.as_context().data()) else {
         return Ok(false);
     };
-    let answer = ask(&mut transit, &mut Opened(instance, &mut store));
+    let result = hook(&mut transit, &mut WasmtimeState(instance, &mut store));
     if is_lost(store.as_context().data().shared.lock().memory_start) {
         return Err(Error::msg(LOST));
     }
-    if let Some(world) = &mut store.as_context().data().shared.lock().world {
-        world.transit = Some(transit).filter(|it| !it.is_over());
+    if let Some(wasi) = &mut store.as_context().data().shared.lock().wasi {
+        wasi.transit = Some(transit).filter(|it| !it.is_over());
     }
-    answer.ok_or_else(|| Error::msg(transit::FAILED))
+    result.ok_or_else(|| Error::msg(transit::FAILED))
 }
 
-fn linker(engine: &Engine) -> wasmtime::Result<Linker<Inside>> {
+fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
     let mut linker = Linker::new(engine);
     for import in IMPORTS {
         let function = import.function;
@@ -278,19 +285,19 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<Inside>> {
             import.name,
             kind,
             move |mut caller, inputs, outputs| {
-                let mut arguments = Arguments::new(inputs.iter().map(|value| match value {
+                let mut arguments = WasiArguments::new(inputs.iter().map(|value| match value {
                     Val::I32(value) => u64::from(*value as u32),
                     Val::I64(value) => *value as u64,
                     _ => 0,
                 }));
                 loop {
-                    if ask_transit(&mut caller, |it, instance| {
+                    if with_transit(&mut caller, |it, instance| {
                         it.on_call(instance, &mut arguments)
                     })? {
                         outputs.fill(Val::I32(0));
                         return Ok(());
                     }
-                    if let Poll::Ready(errno) = answer(&mut caller, function, &arguments) {
+                    if let Poll::Ready(errno) = poll_host_call(&mut caller, function, &arguments) {
                         outputs.fill(Val::I32(errno?));
                         return Ok(());
                     }
@@ -303,36 +310,36 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<Inside>> {
 }
 
 /// The program has called a function of its surroundings, or waits for its answer.
-fn answer(
-    caller: &mut Caller<'_, Inside>,
-    function: Function,
-    arguments: &Arguments,
+fn poll_host_call(
+    caller: &mut Caller<'_, HostState>,
+    function: HostFunction,
+    arguments: &WasiArguments,
 ) -> Poll<wasmtime::Result<i32>> {
     let Some(memory) = caller.data().memory else {
         let early = "a function of WASI was called before the program began";
         return Poll::Ready(Err(Error::msg(early)));
     };
-    let (bytes, inside) = memory.data_and_store_mut(caller);
-    let shared = &mut *inside.shared.lock();
+    let (bytes, host) = memory.data_and_store_mut(caller);
+    let shared = &mut *host.shared.lock();
     if is_lost(shared.memory_start) {
         return Poll::Ready(Err(Error::msg(LOST)));
     }
-    let Some(world) = &mut shared.world else {
+    let Some(wasi) = &mut shared.wasi else {
         return Poll::Ready(Err(Error::msg("the program has lost its world")));
     };
-    match ask(world, bytes, function, arguments) {
+    match call_host(wasi, bytes, function, arguments) {
         Ok(errno) => Poll::Ready(Ok(errno)),
         Err(stop) => {
             shared.stop = Some(stop);
             match stop {
-                Stop::Waits(_) => Poll::Pending,
+                WasiStop::Blocked(_) => Poll::Pending,
                 _ => Poll::Ready(Err(Error::msg("the program ends"))),
             }
         }
     }
 }
 
-impl ResourceLimiter for Inside {
+impl ResourceLimiter for HostState {
     fn memory_growing(
         &mut self,
         _: usize,
@@ -364,10 +371,10 @@ impl ResourceLimiter for Inside {
     }
 }
 
-impl Running for Instance {
-    fn world_mut(&mut self) -> &mut World {
-        match &mut self.world {
-            Some(world) => world,
+impl EngineInstance for Instance {
+    fn wasi_mut(&mut self) -> &mut WasiContext {
+        match &mut self.wasi {
+            Some(wasi) => wasi,
             None => panic!("a program's world is reached while it runs"),
         }
     }
@@ -376,10 +383,10 @@ impl Running for Instance {
         self.shared.lock().memory_bytes
     }
 
-    fn run(&mut self) -> Turn {
-        forget_translations();
+    fn run(&mut self) -> SliceOutcome {
+        sync_tlb();
         if !core::mem::replace(&mut self.has_begun, true) {
-            let inside = Inside {
+            let host = HostState {
                 shared: self.shared.clone(),
                 instance: None,
                 memory: None,
@@ -387,46 +394,46 @@ impl Running for Instance {
             };
             let (program, shared) = (self.program.clone(), self.shared.clone());
             let body = Box::new(move || {
-                let result = call(program.ready, inside);
+                let result = call(program.instance_pre, host);
                 shared.lock().result = Some(result);
             });
             match stack(program.stack_bytes) {
                 Ok(stack) => self.call = Some(Fiber::new(stack, program.text, body)),
-                Err(error) => return Turn::Failed(error.to_string()),
+                Err(error) => return SliceOutcome::Failed(error.to_string()),
             }
         }
         let Some(call) = &mut self.call else {
-            return Turn::Exited(0);
+            return SliceOutcome::Exited(0);
         };
-        self.shared.lock().world = self.world.take();
+        self.shared.lock().wasi = self.wasi.take();
         slices::begin();
         call.resume(TICKS);
         slices::end();
-        let (world, stop, result, has_lost) = {
+        let (wasi, stop, result, has_lost) = {
             let shared = &mut *self.shared.lock();
             (
-                shared.world.take(),
+                shared.wasi.take(),
                 shared.stop.take(),
                 shared.result.take(),
                 is_lost(shared.memory_start),
             )
         };
-        self.world = world;
-        let turn = match (result, stop) {
-            (None, _) if has_lost => Turn::Failed(LOST.into()),
-            (None, Some(Stop::Waits(until))) => return Turn::Waits(until),
-            (None, _) => return Turn::Spent,
-            (Some(Ok(())), _) => Turn::Exited(0),
-            (Some(Err(_)), Some(Stop::Exits(code))) => Turn::Exited(code),
-            (Some(Err(error)), _) => Turn::Failed(error.root_cause().to_string()),
+        self.wasi = wasi;
+        let outcome = match (result, stop) {
+            (None, _) if has_lost => SliceOutcome::Failed(LOST.into()),
+            (None, Some(WasiStop::Blocked(until))) => return SliceOutcome::Blocked(until),
+            (None, _) => return SliceOutcome::Preempted,
+            (Some(Ok(())), _) => SliceOutcome::Exited(0),
+            (Some(Err(_)), Some(WasiStop::Exit(code))) => SliceOutcome::Exited(code),
+            (Some(Err(error)), _) => SliceOutcome::Failed(error.root_cause().to_string()),
         };
         self.call = None;
-        turn
+        outcome
     }
 
-    fn renew(mut self: Box<Self>) -> Box<dyn Running> {
+    fn renew(mut self: Box<Self>) -> Box<dyn EngineInstance> {
         // As in `drop`.
-        forget_translations();
+        sync_tlb();
         (self.call, self.has_begun) = (None, false);
         *self.shared.lock() = Shared::default();
         self
@@ -436,6 +443,6 @@ impl Running for Instance {
 impl Drop for Instance {
     fn drop(&mut self) {
         // A call that has not ended is wound up where it is dropped.
-        forget_translations();
+        sync_tlb();
     }
 }

@@ -2,7 +2,7 @@
 
 use super::outgoing::Destination;
 use super::probe_settings::ProbeSettings;
-use super::settings::{Restart, Settings};
+use super::settings::{ContainerSettings, RestartPolicy};
 use crate::workloads::name;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -40,12 +40,12 @@ pub const OPTIONS: &[&str] = &[
 /// Those that can be changed later.
 pub const CHANGEABLE: &[&str] = &["--memory", "--cpu", "--disk", "--bandwidth", "--restart"];
 
-impl Settings {
+impl ContainerSettings {
     /// Follows the options that stand there, of those that are allowed.
-    pub fn change(&mut self, words: &[&str], allowed: &[&str]) -> Result<(), Failure> {
-        let words = super::docker::translate(words);
-        let mut words = words.iter().map(String::as_str);
-        while let Some(option) = words.next() {
+    pub fn change(&mut self, arguments: &[&str], allowed: &[&str]) -> Result<(), Failure> {
+        let arguments = super::docker::translate(arguments);
+        let mut arguments = arguments.iter().map(String::as_str);
+        while let Some(option) = arguments.next() {
             if !allowed.contains(&option) {
                 let known: Vec<&str> = allowed.iter().copied().filter(|it| *it != "--").collect();
                 let more = match known.len() == allowed.len() {
@@ -59,10 +59,10 @@ impl Settings {
                 )));
             }
             if option == "--" {
-                self.arguments = words.map(String::from).collect();
+                self.arguments = arguments.map(String::from).collect();
                 break;
             }
-            let value = words.next();
+            let value = arguments.next();
             let value =
                 value.ok_or_else(|| Failure::malformed(format_args!("{option} needs a value")))?;
             self.set(option, value).ok_or_else(|| {
@@ -77,9 +77,9 @@ impl Settings {
     }
 
     /// The words that `parse` makes these settings of.
-    pub fn words(&self) -> Vec<String> {
-        let mut words = Vec::from(["--name".into(), self.name.to_string()]);
-        let mut add = |option: &str, value: String| words.extend([option.into(), value]);
+    pub fn to_arguments(&self) -> Vec<String> {
+        let mut arguments = Vec::from(["--name".into(), self.name.to_string()]);
+        let mut add = |option: &str, value: String| arguments.extend([option.into(), value]);
         self.network
             .iter()
             .for_each(|it| add("--network", it.to_string()));
@@ -104,7 +104,7 @@ impl Settings {
             add("--secret", name.to_string());
         }
         for probe in &self.probes {
-            add(probe.kind.option(), probe.word.clone());
+            add(probe.kind.option(), probe.text.clone());
         }
         if self.is_handler {
             add("--handler", "cgi".into());
@@ -131,10 +131,10 @@ impl Settings {
             add("--project", project.clone());
         }
         if !self.arguments.is_empty() {
-            words.push("--".into());
-            words.extend(self.arguments.iter().cloned());
+            arguments.push("--".into());
+            arguments.extend(self.arguments.iter().cloned());
         }
-        words
+        arguments
     }
 
     fn set(&mut self, option: &str, value: &str) -> Option<()> {
@@ -186,27 +186,27 @@ impl Settings {
                 self.cpu_percent = percent.filter(|percent| (1..=100).contains(percent))?;
             }
             _ => {
-                let restart = Restart::ALL.into_iter().find(|it| it.name() == value);
+                let restart = RestartPolicy::ALL.into_iter().find(|it| it.name() == value);
                 self.restart = restart?;
             }
         }
         Some(())
     }
 
-    fn new_listener(&self, word: &str) -> Option<u16> {
-        parse_port(word).filter(|port| self.listeners().all(|it| it != *port))
+    fn new_listener(&self, text: &str) -> Option<u16> {
+        parse_port(text).filter(|port| self.listeners().all(|it| it != *port))
     }
 }
 
-fn parse_port(word: &str) -> Option<u16> {
-    word.parse().ok().filter(|port| *port != 0)
+fn parse_port(text: &str) -> Option<u16> {
+    text.parse().ok().filter(|port| *port != 0)
 }
 
-fn parse_size(word: &str) -> Option<u64> {
-    let parse = |word: &str| Quantity::parse(word, Unit::Bytes);
+fn parse_size(text: &str) -> Option<u64> {
+    let parse = |text: &str| Quantity::parse(text, Unit::Bytes);
     // Docker writes 32m.
-    let bytes = parse(word)
-        .or_else(|| parse(&word.to_ascii_uppercase()))?
+    let bytes = parse(text)
+        .or_else(|| parse(&text.to_ascii_uppercase()))?
         .whole();
     bytes.filter(|bytes| *bytes > 0)
 }

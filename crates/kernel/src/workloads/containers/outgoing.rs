@@ -1,26 +1,26 @@
 //! Connections that programs open: in their pod or network, or by `--connect`.
 
 use super::Containers;
-use super::container::{Body, Container, State};
+use super::container::{Container, InstanceSlot, State};
 use super::links::Link;
 use super::pipe::Pipe;
-use crate::clients::Outbound;
+use crate::clients::NetClients;
 use crate::net::network::Network;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
 use core::net::IpAddr;
-use rayos_base::evidence::{Deed, Suspect, fingerprint};
+use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
 use rayos_base::log::Level;
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{ConnectError, StreamId};
-use rayos_wasi::{Connections, Dial, Errno, Lookup};
+use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
 
 /// After a denial the next attempt waits so long, or a program could flood the log and the audit trail.
 const PENALTY: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ impl Destination {
             host: host.to_ascii_lowercase(),
             port: port.parse().ok().filter(|port| *port != 0)?,
         };
-        (destination.address().is_some() || rayos_dns::Name::parse(host).is_some())
+        (destination.address().is_some() || rayos_dns::DomainName::parse(host).is_some())
             .then_some(destination)
     }
 
@@ -56,7 +56,7 @@ impl fmt::Display for Destination {
 
 #[derive(Default)]
 pub struct Outgoing {
-    lookup: Option<(String, Answer<Result<IpAddr, rayos_dns::Failure>>)>,
+    lookup: Option<(String, Receiver<Result<IpAddr, rayos_dns::DnsError>>)>,
     /// The address that the program was last given for each allowed name.
     pub(super) resolved: BTreeMap<String, IpAddr>,
     held_until: Option<Instant>,
@@ -64,15 +64,17 @@ pub struct Outgoing {
 
 impl Outgoing {
     pub fn next_deadline(&self) -> Option<Instant> {
-        let has_come = self.lookup.as_ref().is_some_and(|it| it.1.has_come());
-        has_come.then_some(Instant::ZERO).or(self.held_until)
+        let is_ready = self.lookup.as_ref().is_some_and(|it| it.1.is_ready());
+        is_ready.then_some(Instant::ZERO).or(self.held_until)
     }
 }
 
 impl Container {
-    fn connections(&mut self) -> Option<&mut Connections> {
-        match (&mut self.body, self.state) {
-            (Body::Here(instance), State::Running) => Some(&mut instance.world_mut().connections),
+    fn connections(&mut self) -> Option<&mut WasiConnections> {
+        match (&mut self.instance, self.state) {
+            (InstanceSlot::Idle(instance), State::Running) => {
+                Some(&mut instance.wasi_mut().connections)
+            }
             _ => None,
         }
     }
@@ -87,36 +89,36 @@ impl Container {
     }
 
     /// Looks up the name that the program waits for. Only allowed names are sent out, because a query carries data, too.
-    fn look_up(&mut self, around: &mut Around) -> Option<()> {
-        let Lookup::Wanted(host) = &self.connections()?.lookup else {
+    fn look_up(&mut self, cx: &mut KernelContext) -> Option<()> {
+        let HostLookup::Requested(host) = &self.connections()?.lookup else {
             return None;
         };
-        let (host, now) = (host.clone(), around.now());
-        let (_, answer) = self.outgoing.lookup.get_or_insert_with(|| {
-            let (reply, answer) = question();
+        let (host, now) = (host.clone(), cx.now());
+        let (_, receiver) = self.outgoing.lookup.get_or_insert_with(|| {
+            let (sender, receiver) = channel();
             let neighbour = self
-                .seat
+                .attachment
                 .as_ref()
-                .and_then(|it| around.get::<Network>().find_neighbour(it, &host));
+                .and_then(|it| cx.get::<Network>().find_neighbour(it, &host));
             let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
             // A host in the network must not take over a name that an operator has allowed.
             if let Some(address) = neighbour.filter(|_| !is_allowed) {
-                reply.send(Ok(address));
-            } else if is_allowed && let Some(name) = rayos_dns::Name::parse(&host) {
+                sender.send(Ok(address));
+            } else if is_allowed && let Some(name) = rayos_dns::DomainName::parse(&host) {
                 // A refusal drops the reply, which ends the lookup.
-                let _ = around
-                    .get_mut::<Outbound>()
-                    .find(now, Box::new(name), reply);
+                let _ = cx
+                    .get_mut::<NetClients>()
+                    .resolve(now, Box::new(name), sender);
             }
-            (host, answer)
+            (host, receiver)
         });
-        let address = answer.take()?.ok().and_then(Result::ok);
+        let address = receiver.try_recv()?.ok().and_then(Result::ok);
         let (host, _) = self.outgoing.lookup.take()?;
         let is_listed = self.settings.destinations.iter().any(|it| it.host == host);
         self.outgoing
             .resolved
             .extend(address.filter(|_| is_listed).map(|it| (host.clone(), it)));
-        self.connections()?.lookup = Lookup::Done(host, address);
+        self.connections()?.lookup = HostLookup::Done(host, address);
         self.due = Some(now);
         Some(())
     }
@@ -124,31 +126,29 @@ impl Container {
 
 impl Containers {
     /// Opens the connections that programs have asked for, or refuses them.
-    pub(super) fn dial(&mut self, around: &mut Around) {
-        let now = around.now();
+    pub(super) fn dial(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
         for index in 0..self.all.len() {
-            self.all[index].watch_uploads(now, &mut around.evidence);
-            self.all[index].look_up(around);
-            while let Some((place, to)) = self.all[index].take_dialed(now) {
+            self.all[index].watch_uploads(now, &mut cx.evidence);
+            self.all[index].look_up(cx);
+            while let Some((slot, to)) = self.all[index].take_dialed(now) {
                 let port = to.port;
                 let dial = match to.address.is_loopback() {
                     true => self.open_pipe(index, port).map(|pipe| {
-                        self.all[index].links.add_pipe(place, pipe);
-                        Dial::Done
+                        self.all[index].links.add_pipe(slot, pipe);
+                        DialState::Done
                     }),
-                    false => self.open_stream(index, to, around).map(|stream| {
-                        self.all[index].links.add_stream(Link {
-                            place,
-                            stream,
-                            port,
-                        });
-                        Dial::Connecting
+                    false => self.open_stream(index, to, cx).map(|stream| {
+                        self.all[index]
+                            .links
+                            .add_stream(Link { slot, stream, port });
+                        DialState::Connecting
                     }),
                 };
                 let container = &mut self.all[index];
                 container.due = Some(now);
-                if let Some(Ok(connection)) = container.connections().map(|it| it.get(place)) {
-                    connection.dial = dial.unwrap_or(Dial::Refused);
+                if let Some(Ok(connection)) = container.connections().map(|it| it.get(slot)) {
+                    connection.dial = dial.unwrap_or(DialState::Refused);
                     (connection.error, connection.is_broken) = (dial.err(), dial.is_err());
                 }
             }
@@ -171,33 +171,34 @@ impl Containers {
         &mut self,
         from: usize,
         to: Endpoint,
-        around: &mut Around,
+        cx: &mut KernelContext,
     ) -> Result<StreamId, Errno> {
-        let now = around.now();
+        let now = cx.now();
         let Container {
             settings,
             outgoing,
-            seat,
+            attachment,
             ..
         } = &self.all[from];
         let is_listed = settings.destinations.iter().any(|it| {
             let address = it.address().or(outgoing.resolved.get(&it.host).copied());
             (address, it.port) == (Some(to.address), to.port)
         });
-        let inside = seat
+        let network_address = attachment
             .as_ref()
-            .filter(|it| around.get::<Network>().is_neighbour(it, to))
+            .filter(|it| cx.get::<Network>().is_neighbour(it, to))
             .map(|it| it.address.into());
-        let allowed = match is_listed || inside.is_some() {
-            true => self.all[from].check_destination(around, to),
+        let allowed = match is_listed || network_address.is_some() {
+            true => self.all[from].check_destination(cx, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),
         };
         if let Err(why) = allowed {
             self.counters.connections_denied += 1;
-            let deed = Deed::DeniedConnection(fingerprint(&[format!("{to}").as_bytes()]));
+            let action =
+                SuspectAction::DeniedConnection(fingerprint(&[format!("{to}").as_bytes()]));
             let suspect = Suspect::Container(settings.name.clone());
-            around.evidence.push(now, suspect, deed);
-            around.note(
+            cx.evidence.push(now, suspect, action);
+            cx.write_log(
                 Level::Warn,
                 "containers",
                 format_args!("{}: {why}", settings.owner()),
@@ -206,13 +207,13 @@ impl Containers {
             return Err(Errno::Access);
         }
         let mut opened = Err(ConnectError::Full);
-        let source = inside.or_else(|| self.all[from].floating_source(to.address, around));
-        around.with(|network: &mut Network, around| {
+        let source = network_address.or_else(|| self.all[from].floating_source(to.address, cx));
+        cx.with(|network: &mut Network, cx| {
             if let Some(source) = source {
                 let stream = network.tcp_mut().connect(now, Tenant::KERNEL, source, to);
                 return opened = stream.map_err(|_| ConnectError::Full);
             }
-            let outside = (&mut around.machine as _, &mut *around.handlers);
+            let outside = (&mut cx.machine as _, &mut *cx.handlers);
             network.with_sockets(now, outside, &self.ports, |streams, _| {
                 opened = streams.connect(to)
             });

@@ -5,7 +5,7 @@
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
-use rayos_wasi::Connection;
+use rayos_wasi::WasiConnection;
 
 const PIPE_BYTES: usize = 8 << 10;
 
@@ -76,24 +76,24 @@ impl Pipe {
     }
 
     /// Moves bytes to and from a program; says whether anything has changed.
-    pub fn carry(&self, connection: &mut Connection) -> bool {
-        let mut is_news = self.read(|bytes| connection.received.push_some(bytes)) > 0;
+    pub fn transfer(&self, connection: &mut WasiConnection) -> bool {
+        let mut has_changed = self.read(|bytes| connection.received.push_some(bytes)) > 0;
         while let count @ 1.. = self.write(connection.sent.oldest()) {
             connection.sent.skip(count);
-            is_news = true;
+            has_changed = true;
         }
         if connection.is_finished && connection.sent.is_empty() {
-            is_news |= self.finish();
+            has_changed |= self.finish();
         }
         let before = (connection.is_ended, connection.is_broken);
         connection.is_ended |= self.is_ended();
         // A broken connection reads as ended, so it must not overtake bytes that the program still wants.
         connection.is_broken |= self.is_closed() && connection.is_ended;
-        is_news || before != (connection.is_ended, connection.is_broken)
+        has_changed || before != (connection.is_ended, connection.is_broken)
     }
 
     /// The program is gone. Its last bytes stay readable, even if the pipe is full.
-    pub fn close_after(self, connection: &Connection) {
+    pub fn close_after(self, connection: &WasiConnection) {
         self.own.written.borrow_mut().extend(connection.sent.iter());
     }
 }
@@ -105,17 +105,17 @@ mod tests {
     #[test]
     fn a_slow_reader_gets_every_byte_of_a_writer_that_is_gone() {
         let (near, far) = Pipe::pair();
-        let (mut writer, mut reader) = (Connection::default(), Connection::default());
+        let (mut writer, mut reader) = (WasiConnection::default(), WasiConnection::default());
         let mut sent = 0;
         for _ in 0..5 {
             sent += writer.sent.push_some(&[7; PIPE_BYTES]);
-            near.carry(&mut writer);
-            far.carry(&mut reader);
+            near.transfer(&mut writer);
+            far.transfer(&mut reader);
         }
         near.close_after(&writer);
         let mut received = 0;
         while !reader.is_broken {
-            far.carry(&mut reader);
+            far.transfer(&mut reader);
             received += reader.read(&mut [0; 4 * PIPE_BYTES]);
         }
         assert_eq!(received, sent);

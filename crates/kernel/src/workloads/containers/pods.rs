@@ -5,10 +5,10 @@
 //! Limits: `PODS_MAX`, each with `POD_CONTAINERS_MAX`.
 
 use super::Containers;
-use super::commands::{begin, discard, halt};
+use super::commands::{discard, halt, start_container};
 use super::container::{Container, State};
-use super::image_commands::LIMIT;
-use super::settings::Settings;
+use super::image_commands::COMMAND_TIMEOUT;
+use super::settings::ContainerSettings;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::collections::BTreeSet;
@@ -26,19 +26,19 @@ limits! {
     POD_CONTAINERS_MAX = 4;
 }
 
-const POD: Argument = required("POD", Word::Text);
+const POD: Argument = required("POD", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "pods" [] "list pods", LOOK, look(list);
+        "pods" [] "list pods", READ_ONLY, read_only(list);
         "pods start" [POD] "start all containers of a pod", ADMINISTER, change(start);
         "pods stop" [POD] "stop all containers of a pod", ADMINISTER, change(stop);
         "pods remove" [POD] "stop and remove all containers of a pod", ADMINISTER_TO_FILE, change(remove);
     },
 )];
 
-impl Settings {
+impl ContainerSettings {
     /// Does this container see the ports and volumes of the other one?
     pub fn shares_with(&self, other: &Self) -> bool {
         self.owner() == other.owner() || (self.pod.is_some() && self.pod == other.pod)
@@ -79,13 +79,13 @@ impl Containers {
     }
 
     fn members(&self, pod: &str) -> impl Iterator<Item = &Container> + Clone {
-        let own = self.all.iter().filter(|it| it.settings.beside.is_none());
+        let own = self.all.iter().filter(|it| it.settings.parent.is_none());
         own.filter(move |it| it.settings.pod.as_deref() == Some(pod))
     }
 
     /// Does a new container fit into its pod?
-    pub(super) fn check_pod(&self, settings: &Settings) -> Result<(), Failure> {
-        let (Some(pod), None) = (&settings.pod, &settings.beside) else {
+    pub(super) fn check_pod(&self, settings: &ContainerSettings) -> Result<(), Failure> {
+        let (Some(pod), None) = (&settings.pod, &settings.parent) else {
             return Ok(());
         };
         let mut members = self.members(pod);
@@ -102,7 +102,7 @@ impl Containers {
     }
 
     /// A container's own volumes, and then the others of its pod.
-    pub(super) fn volumes_of(&self, settings: &Settings) -> Vec<(Name, String)> {
+    pub(super) fn volumes_of(&self, settings: &ContainerSettings) -> Vec<(Name, String)> {
         let mut volumes = settings.volumes.clone();
         let members = settings.pod.iter().flat_map(|pod| self.members(pod));
         for volume in members.flat_map(|it| &it.settings.volumes) {
@@ -124,8 +124,8 @@ impl Containers {
     }
 }
 
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let containers = around.get::<Containers>();
+fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let containers = cx.get::<Containers>();
     let mut table = report.table(
         "pods",
         columns![pod tenant ready restarts memory_bytes containers],
@@ -145,12 +145,12 @@ fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
 }
 
 /// The containers of the pod that a command names, if they are in a wanted state.
-fn chosen(
+fn select_members(
     call: &Call<'_>,
-    around: &Around,
+    cx: &KernelContext,
     is_wanted: fn(State) -> bool,
 ) -> Result<Vec<Name>, Failure> {
-    let members = around
+    let members = cx
         .get::<Containers>()
         .members(call.text(0).unwrap_or_default());
     members
@@ -161,36 +161,57 @@ fn chosen(
     Ok(wanted.map(|it| it.settings.name.clone()).collect())
 }
 
-fn start(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let names = chosen(call, around, |state| !state.is_alive())?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        for name in names {
-            begin(&mut cx, &name).await?;
-            cx.say(format_args!("started {name}"));
-        }
-        Ok(())
-    }))
+fn start(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let names = select_members(call, kernel, |state| !state.is_alive())?;
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            for name in names {
+                start_container(&mut cx, &name).await?;
+                cx.print_line(format_args!("started {name}"));
+            }
+            Ok(())
+        },
+    ))
 }
 
-fn stop(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let names = chosen(call, around, State::is_alive)?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        for name in names {
-            halt(&mut cx, &name).await;
-            cx.say(format_args!("stopped {name}"));
-        }
-        Ok(())
-    }))
+fn stop(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let names = select_members(call, kernel, State::is_alive)?;
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            for name in names {
+                halt(&mut cx, &name).await;
+                cx.print_line(format_args!("stopped {name}"));
+            }
+            Ok(())
+        },
+    ))
 }
 
-fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let names = chosen(call, around, |_| true)?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        for name in names {
-            halt(&mut cx, &name).await;
-            discard(&mut cx, &name).await?;
-            cx.say(format_args!("removed {name}"));
-        }
-        Ok(())
-    }))
+fn remove(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let names = select_members(call, kernel, |_| true)?;
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            for name in names {
+                halt(&mut cx, &name).await;
+                discard(&mut cx, &name).await?;
+                cx.print_line(format_args!("removed {name}"));
+            }
+            Ok(())
+        },
+    ))
 }

@@ -1,7 +1,7 @@
 //! Opens and closes a container's ports, at the node and in its network.
 
-use super::container::{Body, Container, State};
-use super::program::Trouble;
+use super::container::{Container, InstanceSlot, State};
+use super::program::ProgramError;
 use crate::net::network::Network;
 use alloc::format;
 use alloc::vec::Vec;
@@ -9,7 +9,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_tcp::{ServicePorts, TcpStreams};
 
 /// How long a connection may wait for its first byte.
-const PATIENCE: Duration = Duration::from_secs(60);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Container {
     /// They stay open while it restarts.
@@ -18,12 +18,16 @@ impl Container {
         now: Instant,
         network: &mut Network,
         ports: &mut ServicePorts,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), ProgramError> {
         let settings = &self.settings;
-        if let (Some(name), None) = (&settings.network, &self.seat) {
+        if let (Some(name), None) = (&settings.network, &self.attachment) {
             let own: Vec<_> = settings.listeners().collect();
-            let seat = network.join(now, (name, &settings.name), &own, PATIENCE);
-            self.seat = Some(seat.map_err(|why| format!("network {name}: {why}"))?.into());
+            let attachment = network.join(now, (name, &settings.name), &own, FIRST_BYTE_TIMEOUT);
+            self.attachment = Some(
+                attachment
+                    .map_err(|why| format!("network {name}: {why}"))?
+                    .into(),
+            );
         }
         for (index, port) in settings
             .ports
@@ -31,7 +35,7 @@ impl Container {
             .enumerate()
             .filter(|_| !self.has_ports)
         {
-            if let Err(reason) = network.open_service(ports, *port, PATIENCE) {
+            if let Err(reason) = network.open_service(ports, *port, FIRST_BYTE_TIMEOUT) {
                 settings.ports[..index]
                     .iter()
                     .for_each(|it| network.close_service(ports, *it));
@@ -49,28 +53,29 @@ impl Container {
                 .iter()
                 .for_each(|it| network.close_service(ports, *it));
         }
-        if let Some(seat) = self.seat.take() {
-            network.leave(now, *seat);
+        if let Some(attachment) = self.attachment.take() {
+            network.leave(now, *attachment);
         }
     }
 
     /// Takes the connections that have come to its own address.
     pub fn accept_neighbours(&mut self, now: Instant, network: &mut Network) {
-        if let (Some(seat), Body::Here(instance), State::Running) =
-            (&self.seat, &mut self.body, self.state)
+        if let (Some(attachment), InstanceSlot::Idle(instance), State::Running) =
+            (&self.attachment, &mut self.instance, self.state)
             && self.probes.is_ready()
         {
             // Without TLS, whose layer would hand it the node's own clients for a port of that number.
             let streams = &mut TcpStreams {
                 now,
                 tcp: network.tcp_mut(),
-                ports: &seat.listeners,
+                ports: &attachment.listeners,
                 source_of: &mut |_| None,
             };
-            if self
-                .links
-                .accept(&mut instance.world_mut().connections, &seat.ports, streams)
-            {
+            if self.links.accept(
+                &mut instance.wasi_mut().connections,
+                &attachment.ports,
+                streams,
+            ) {
                 self.due = Some(now);
             }
         }

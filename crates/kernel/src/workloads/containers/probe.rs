@@ -3,18 +3,18 @@
 //! Invariant: a probe has one attempt at a time, and each attempt has a verdict by its timeout.
 
 use super::pipe::Pipe;
-use super::probe_settings::{ProbeKind, ProbeSettings, Question};
+use super::probe_settings::{ProbeAction, ProbeKind, ProbeSettings};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
 /// Until `--health` has passed for the first time it asks more often, and the program has so long.
-const PERIOD_FIRST: Duration = Duration::from_secs(1);
-const START: Duration = Duration::from_secs(60);
+const INITIAL_PERIOD: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// As far as the status of `HTTP/1.1 200`.
-const ANSWER_BYTES: usize = 12;
+const RESPONSE_BYTES: usize = 12;
 
 pub enum ProbeResult {
     Passed,
@@ -23,28 +23,28 @@ pub enum ProbeResult {
     Skipped(String),
 }
 
-pub enum Attempt {
+pub enum ProbeAttempt {
     /// With the beginning of the answer.
     Connection(Pipe, Vec<u8>),
-    Program(Answer<ProbeResult>),
+    Program(Receiver<ProbeResult>),
 }
 
 /// Begins an attempt; `None` if the program takes no more connections.
-pub type Begin<'a> = dyn FnMut(&ProbeSettings) -> Option<Attempt> + 'a;
+pub type BeginAttempt<'a> = dyn FnMut(&ProbeSettings) -> Option<ProbeAttempt> + 'a;
 
 #[derive(Default)]
 pub struct Probes(pub Vec<Probe>);
 
 pub struct Probe {
     pub settings: ProbeSettings,
-    attempt: Option<Attempt>,
+    attempt: Option<ProbeAttempt>,
     /// An answer is read to its end, so that the program gets no write error.
     draining: Option<Pipe>,
     /// When the attempt times out, or the next one begins.
     due: Instant,
     began: Instant,
     /// When it last passed.
-    pub answered: Option<Instant>,
+    pub last_passed: Option<Instant>,
     /// In a row.
     pub failures: u32,
     pub error: String,
@@ -59,7 +59,7 @@ impl Probes {
             draining: None,
             due: now + settings.delay,
             began: now + settings.delay,
-            answered: None,
+            last_passed: None,
             failures: 0,
             error: String::new(),
         };
@@ -69,7 +69,7 @@ impl Probes {
     fn is_starting(&self) -> bool {
         self.0
             .iter()
-            .any(|it| it.is_startup() && it.answered.is_none())
+            .any(|it| it.is_startup() && it.last_passed.is_none())
     }
 
     /// May the program get new clients?
@@ -78,7 +78,7 @@ impl Probes {
             .0
             .iter()
             .filter(|it| it.settings.kind != ProbeKind::Liveness);
-        others.all(|it| it.answered.is_some() && it.failures < it.settings.failures)
+        others.all(|it| it.last_passed.is_some() && it.failures < it.settings.failure_threshold)
     }
 
     /// The probe because of which the program should be ended.
@@ -86,11 +86,11 @@ impl Probes {
         let mut failed = self
             .0
             .iter()
-            .filter(|it| it.failures >= it.settings.failures);
+            .filter(|it| it.failures >= it.settings.failure_threshold);
         failed.find(|it| match it.settings.kind {
             ProbeKind::Startup | ProbeKind::Liveness => true,
             ProbeKind::Readiness => false,
-            ProbeKind::Health => it.answered.is_some() || now.since(it.began) >= START,
+            ProbeKind::Health => it.last_passed.is_some() || now.since(it.began) >= GRACE_PERIOD,
         })
     }
 
@@ -102,7 +102,7 @@ impl Probes {
     }
 
     /// Says how many attempts have failed.
-    pub fn step(&mut self, now: Instant, begin: &mut Begin<'_>) -> u64 {
+    pub fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> u64 {
         let (is_starting, mut failed) = (self.is_starting(), 0);
         for probe in &mut self.0 {
             probe.draining.take_if(|pipe| {
@@ -125,7 +125,7 @@ impl Probes {
             .iter()
             .filter(|it| it.is_startup() == self.is_starting());
         let deadlines = active.map(|it| match &it.attempt {
-            Some(Attempt::Program(answer)) if answer.has_come() => Instant::ZERO,
+            Some(ProbeAttempt::Program(response)) if response.is_ready() => Instant::ZERO,
             _ => it.due,
         });
         deadlines.min()
@@ -138,18 +138,18 @@ impl Probe {
     }
 
     pub const fn state(&self) -> &'static str {
-        match (self.answered, self.failures) {
+        match (self.last_passed, self.failures) {
             (None, _) => "starting",
             (Some(_), 0) => "healthy",
             (Some(_), _) => "failing",
         }
     }
 
-    fn step(&mut self, now: Instant, begin: &mut Begin<'_>) -> Option<ProbeResult> {
-        let question = &self.settings.question;
+    fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> Option<ProbeResult> {
+        let action = &self.settings.action;
         if let Some(attempt) = &mut self.attempt {
             let late = || (now >= self.due).then(|| ProbeResult::Failed("timed out".into()));
-            return attempt.result(question).or_else(late);
+            return attempt.result(action).or_else(late);
         }
         if now < self.due {
             return None;
@@ -157,7 +157,7 @@ impl Probe {
         let Some(attempt) = begin(&self.settings) else {
             return Some(ProbeResult::Failed("connection refused".into()));
         };
-        if let (Attempt::Connection(pipe, _), Question::Http(path)) = (&attempt, question) {
+        if let (ProbeAttempt::Connection(pipe, _), ProbeAction::Http(path)) = (&attempt, action) {
             pipe.write(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes());
         }
         (self.attempt, self.due) = (Some(attempt), now + self.settings.timeout);
@@ -165,47 +165,47 @@ impl Probe {
     }
 
     fn on_result(&mut self, now: Instant, result: ProbeResult) {
-        if let Some(Attempt::Connection(pipe, _)) = self.attempt.take() {
+        if let Some(ProbeAttempt::Connection(pipe, _)) = self.attempt.take() {
             pipe.finish();
             self.draining = Some(pipe);
         }
         match result {
             ProbeResult::Passed => {
-                (self.answered, self.failures, self.error) = (Some(now), 0, String::new())
+                (self.last_passed, self.failures, self.error) = (Some(now), 0, String::new())
             }
             ProbeResult::Failed(why) => {
                 (self.failures, self.error) = (self.failures.saturating_add(1), why)
             }
             ProbeResult::Skipped(why) => self.error = why,
         }
-        let period = match (self.settings.kind, self.answered) {
-            (ProbeKind::Health, None) => PERIOD_FIRST,
+        let period = match (self.settings.kind, self.last_passed) {
+            (ProbeKind::Health, None) => INITIAL_PERIOD,
             _ => self.settings.period,
         };
         self.due = now + period;
     }
 }
 
-impl Attempt {
-    fn result(&mut self, question: &Question) -> Option<ProbeResult> {
-        let (pipe, answer) = match self {
-            Self::Program(answer) => {
+impl ProbeAttempt {
+    fn result(&mut self, action: &ProbeAction) -> Option<ProbeResult> {
+        let (pipe, response) = match self {
+            Self::Program(response) => {
                 let cancelled = |_| ProbeResult::Skipped("cancelled".into());
-                return Some(answer.take()?.unwrap_or_else(cancelled));
+                return Some(response.try_recv()?.unwrap_or_else(cancelled));
             }
-            Self::Connection(pipe, answer) => (pipe, answer),
+            Self::Connection(pipe, response) => (pipe, response),
         };
-        if *question == Question::Tcp {
+        if *action == ProbeAction::Tcp {
             return pipe.is_accepted().then_some(ProbeResult::Passed);
         }
         pipe.read(|bytes| {
-            answer.extend(bytes.iter().take(ANSWER_BYTES - answer.len()));
+            response.extend(bytes.iter().take(RESPONSE_BYTES - response.len()));
             bytes.len()
         });
-        if answer.len() < ANSWER_BYTES && !pipe.is_ended() {
+        if response.len() < RESPONSE_BYTES && !pipe.is_ended() {
             return None;
         }
-        let text = str::from_utf8(answer)
+        let text = str::from_utf8(response)
             .ok()
             .filter(|it| it.starts_with("HTTP/"));
         let status = text.and_then(|it| it.split_once(' ')?.1.parse::<u16>().ok());
@@ -230,32 +230,32 @@ mod tests {
     }
 
     /// Plays a program that gives this answer until the time is over.
-    fn live(probes: &mut Probes, seconds: core::ops::Range<u64>, answer: &[u8]) {
+    fn simulate(probes: &mut Probes, seconds: core::ops::Range<u64>, response: &[u8]) {
         for now in seconds.map(at) {
             probes.step(now, &mut |_| {
                 let (near, far) = Pipe::pair();
-                far.write(answer);
-                Some(Attempt::Connection(near, Vec::new()))
+                far.write(response);
+                Some(ProbeAttempt::Connection(near, Vec::new()))
             });
         }
     }
 
     #[test]
-    fn readiness_comes_and_goes_and_ends_nobody() {
+    fn readiness_can_flap_and_is_never_fatal() {
         let mut probes = probes("--readiness");
         assert!(!probes.is_ready());
-        live(&mut probes, 0..40, b"HTTP/1.0 200 OK\r\n\r\n");
+        simulate(&mut probes, 0..40, b"HTTP/1.0 200 OK\r\n\r\n");
         assert!(probes.is_ready());
-        live(&mut probes, 40..90, b"nonsense 200");
+        simulate(&mut probes, 40..90, b"nonsense 200");
         assert!(!probes.is_ready() && probes.fatal(at(90)).is_none());
-        live(&mut probes, 90..110, b"HTTP/1.0 302 Found\r\n\r\n");
+        simulate(&mut probes, 90..110, b"HTTP/1.0 302 Found\r\n\r\n");
         assert!(probes.is_ready());
     }
 
     #[test]
     fn a_program_has_time_to_start() {
         let mut probes = probes("--health");
-        live(&mut probes, 0..50, b"HTTP/1.0 503 No\r\n\r\n");
+        simulate(&mut probes, 0..50, b"HTTP/1.0 503 No\r\n\r\n");
         assert!(probes.fatal(at(50)).is_none());
         assert_eq!(
             probes.fatal(at(60)).map(|it| &*it.error),

@@ -1,6 +1,6 @@
 //! A probe as it is typed, such as `--liveness /health,period=5s`.
 
-use super::docker::parse_duration;
+use super::docker::parse_go_duration;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::Duration;
@@ -41,7 +41,7 @@ impl ProbeKind {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Question {
+pub enum ProbeAction {
     /// Does it accept a connection?
     Tcp,
     /// Does it answer for this path with a status of success?
@@ -54,51 +54,53 @@ pub enum Question {
 pub struct ProbeSettings {
     pub kind: ProbeKind,
     /// As it was typed.
-    pub word: String,
-    pub question: Question,
+    pub text: String,
+    pub action: ProbeAction,
     /// In the container; `None` for the first one.
     pub port: Option<u16>,
     pub delay: Duration,
     pub period: Duration,
     pub timeout: Duration,
     /// So many in a row, and the probe has failed.
-    pub failures: u32,
+    pub failure_threshold: u32,
 }
 
 impl ProbeSettings {
-    pub fn parse(option: &str, word: &str) -> Option<Self> {
-        let mut parts = word.split(',');
-        let question = match parts.next()? {
-            "tcp" => Question::Tcp,
+    pub fn parse(option: &str, text: &str) -> Option<Self> {
+        let mut parts = text.split(',');
+        let action = match parts.next()? {
+            "tcp" => ProbeAction::Tcp,
             path if path.starts_with('/') && !path.contains(char::is_whitespace) => {
-                Question::Http(path.into())
+                ProbeAction::Http(path.into())
             }
             other => {
                 let arguments = other.strip_prefix("exec:")?.split_whitespace();
-                Question::Exec(arguments.map(String::from).collect())
+                ProbeAction::Exec(arguments.map(String::from).collect())
             }
         };
         let mut settings = Self {
             kind: ProbeKind::ALL
                 .into_iter()
                 .find(|it| it.option() == option)?,
-            word: word.into(),
-            question,
+            text: text.into(),
+            action,
             port: None,
             delay: Duration::ZERO,
             period: PERIOD,
             timeout: TIMEOUT,
-            failures: FAILURES,
+            failure_threshold: FAILURES,
         };
         for part in parts {
             let (key, value) = part.split_once('=')?;
-            let span = |least| parse_duration(value).filter(|it| (least..=SPAN_MAX).contains(it));
+            let span = |min| parse_go_duration(value).filter(|it| (min..=SPAN_MAX).contains(it));
             match key {
                 "port" => settings.port = Some(value.parse().ok()?),
                 "delay" => settings.delay = span(Duration::ZERO)?,
                 "period" => settings.period = span(SPAN_MIN)?,
                 "timeout" => settings.timeout = span(SPAN_MIN)?,
-                "failures" => settings.failures = value.parse().ok().filter(|it| *it > 0)?,
+                "failures" => {
+                    settings.failure_threshold = value.parse().ok().filter(|it| *it > 0)?
+                }
                 _ => return None,
             }
         }

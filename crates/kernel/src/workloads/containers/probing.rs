@@ -3,26 +3,26 @@
 //! An exec probe is a container of its own, which is not listed and goes when it has ended.
 
 use super::Containers;
-use super::container::{Body, Container, State};
-use super::probe::{Attempt, ProbeResult};
-use super::probe_settings::Question;
+use super::container::{Container, InstanceSlot, State};
+use super::probe::{ProbeAttempt, ProbeResult};
+use super::probe_settings::ProbeAction;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
-use rayos_base::oneshot::{Reply, question};
+use rayos_base::oneshot::{Sender, channel};
 use rayos_base::time::Instant;
 
 impl Containers {
     pub(super) fn probe(&mut self, now: Instant) {
         let mut added = Vec::new();
         for container in &mut self.all {
-            if container.prober.as_ref().is_some_and(Reply::is_abandoned) {
+            if container.prober.as_ref().is_some_and(Sender::is_closed) {
                 // It may have ended by itself.
                 let _ = container.stop(now);
             }
             if container.state == State::Running {
                 self.counters.probes_failed += container.step_probes(now, &mut added);
-                container.maybe_end_unwell(now);
+                container.end_if_unhealthy(now);
             }
         }
         self.all.append(&mut added);
@@ -31,12 +31,13 @@ impl Containers {
     /// Reports how exec probes have ended, and removes their containers.
     pub(super) fn collect_probes(&mut self) {
         self.all.retain(|container| {
-            let is_over = !container.state.is_alive() && matches!(container.body, Body::Gone);
+            let is_over =
+                !container.state.is_alive() && matches!(container.instance, InstanceSlot::Empty);
             let (Some(prober), true) = (&container.prober, is_over) else {
                 return true;
             };
-            let why = container.ending.as_str().into();
-            prober.offer(match container.state {
+            let why = container.exit_reason.as_str().into();
+            prober.send_replace(match container.state {
                 State::Exited => ProbeResult::Passed,
                 _ if container.has_run => ProbeResult::Failed(why),
                 _ => ProbeResult::Skipped(why),
@@ -49,26 +50,26 @@ impl Containers {
 impl Container {
     fn step_probes(&mut self, now: Instant, added: &mut Vec<Self>) -> u64 {
         self.probes.step(now, &mut |probe| {
-            let Question::Exec(arguments) = &probe.question else {
+            let ProbeAction::Exec(arguments) = &probe.action else {
                 let pipe = self
                     .links
                     .connect(probe.listener(self.settings.listeners())?)?;
-                return Some(Attempt::Connection(pipe, Vec::new()));
+                return Some(ProbeAttempt::Connection(pipe, Vec::new()));
             };
             // No other container can have a name with a blank.
             let settings = self
                 .settings
-                .for_exec(Text::cut_from("the probe"), arguments.clone());
-            let (reply, answer) = question();
+                .for_exec(Text::truncated("the probe"), arguments.clone());
+            let (sender, receiver) = channel();
             let mut container = Self::new(settings, now);
-            (container.program, container.prober) = (self.program.clone(), Some(reply));
+            (container.program, container.prober) = (self.program.clone(), Some(sender));
             added.push(container);
-            Some(Attempt::Program(answer))
+            Some(ProbeAttempt::Program(receiver))
         })
     }
 
-    fn maybe_end_unwell(&mut self, now: Instant) {
-        if let (Body::Here(_), Some(probe)) = (&self.body, self.probes.fatal(now)) {
+    fn end_if_unhealthy(&mut self, now: Instant) {
+        if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal(now)) {
             let why = format!(
                 "{} probe failed: {}",
                 probe.settings.kind.name(),

@@ -3,7 +3,7 @@
 //! There are two engines: one interprets, and starts at once; the other runs what the compiler has made of a program.
 
 pub use super::footprint::Footprint;
-use super::handler::Handler;
+use super::handler::HttpHandler;
 use super::interpreted;
 /// For the tests of WebAssembly itself.
 pub use super::interpreted::engine as interpreter;
@@ -18,7 +18,9 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 use rayos_base::digest::{Digest, Hashed};
 use rayos_base::time::{Duration, Instant};
-use rayos_wasi::{Arguments, Function, Guest, IMPORTS, MODULE, Stop, World};
+use rayos_wasi::{
+    HostFunction, IMPORTS, LinearMemory, MODULE, WasiArguments, WasiContext, WasiStop,
+};
 
 /// About what a slice takes.
 pub(super) const SLICE: Duration = Duration::from_millis(2);
@@ -28,21 +30,21 @@ pub(super) const TABLE_ELEMENTS_MAX: usize = 100_000;
 pub(super) const TABLES_MAX: usize = 4;
 
 /// Why a program cannot run, or runs no more.
-pub type Trouble = String;
+pub type ProgramError = String;
 
 /// A program that was checked and can be started.
 #[derive(Clone)]
-pub struct Program(Arc<dyn Code>);
+pub struct Program(Arc<dyn EngineModule>);
 
 pub struct Instance(Kind);
 
 enum Kind {
-    Plain(Box<dyn Running>),
-    Handler(Box<Handler>),
+    Plain(Box<dyn EngineInstance>),
+    Handler(Box<HttpHandler>),
 }
 
 /// A program as an engine has it.
-pub(super) trait Code: Send + Sync {
+pub(super) trait EngineModule: Send + Sync {
     /// The digest of its machine code, if it was compiled.
     fn code(&self) -> Option<Digest>;
     /// The memory that it has from the start.
@@ -52,31 +54,35 @@ pub(super) trait Code: Send + Sync {
         Footprint::default()
     }
     fn exports(&self, name: &str) -> bool;
-    fn start(&self, world: World, memory_bytes: usize) -> Result<Box<dyn Running>, Trouble>;
+    fn start(
+        &self,
+        wasi: WasiContext,
+        memory_bytes: usize,
+    ) -> Result<Box<dyn EngineInstance>, ProgramError>;
 }
 
 /// An instance of a program.
-pub(super) trait Running: Send {
-    fn world_mut(&mut self) -> &mut World;
+pub(super) trait EngineInstance: Send {
+    fn wasi_mut(&mut self) -> &mut WasiContext;
     fn memory_bytes(&self) -> usize;
-    fn run(&mut self) -> Turn;
+    fn run(&mut self) -> SliceOutcome;
     /// Ends it, and gives its world to a new instance that has not begun yet.
-    fn renew(self: Box<Self>) -> Box<dyn Running>;
+    fn renew(self: Box<Self>) -> Box<dyn EngineInstance>;
 }
 
 /// How a slice has ended.
 #[derive(Debug)]
-pub enum Turn {
-    Spent,
+pub enum SliceOutcome {
+    Preempted,
     /// Until that time, or until its world has changed.
-    Waits(Option<Instant>),
+    Blocked(Option<Instant>),
     Exited(u32),
-    Failed(Trouble),
+    Failed(ProgramError),
 }
 
 impl Program {
     /// Could it run? The interpreter gets at most `budget_bytes` of the heap.
-    pub fn check(bytes: &[u8], budget_bytes: usize) -> Result<(), Trouble> {
+    pub fn check(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
         let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
         // The compiler knows more of WebAssembly.
         interpreted.or_else(|_| Self::of(Hashed::new(bytes), budget_bytes).map(drop))
@@ -84,12 +90,15 @@ impl Program {
 
     /// Loads a program outside of a node, with the budget of a small one.
     #[cfg(not(target_os = "none"))]
-    pub fn new(bytes: &[u8]) -> Result<Self, Trouble> {
+    pub fn new(bytes: &[u8]) -> Result<Self, ProgramError> {
         Self::of(Hashed::new(bytes), 32 << 20).map(|(program, _)| program)
     }
 
     /// Compiles it if this node has the compiler, which takes a while, and then returns the code, too.
-    pub fn of(file: Hashed<'_>, budget_bytes: usize) -> Result<(Self, Option<Vec<u8>>), Trouble> {
+    pub fn of(
+        file: Hashed<'_>,
+        budget_bytes: usize,
+    ) -> Result<(Self, Option<Vec<u8>>), ProgramError> {
         let bytes = file.bytes();
         let interpret = || {
             Ok((
@@ -101,14 +110,14 @@ impl Program {
         match native::Program::new(file) {
             Some(Ok((program, code))) => return Ok((Self(Arc::new(program)), code)),
             // A program that is too large for the compiler can still run.
-            Some(Err(trouble)) => return interpret().map_err(|_: Trouble| trouble),
+            Some(Err(error)) => return interpret().map_err(|_: ProgramError| error),
             None => {}
         }
         interpret()
     }
 
     /// Of code that the trusted compiler is known to have made.
-    pub(super) fn of_trusted(code: Hashed<'_>) -> Result<Self, Trouble> {
+    pub(super) fn of_trusted(code: Hashed<'_>) -> Result<Self, ProgramError> {
         #[cfg(target_os = "none")]
         return Ok(Self(Arc::new(native::Program::of_trusted(code)?)));
         #[cfg(not(target_os = "none"))]
@@ -147,16 +156,16 @@ impl Program {
     }
 
     /// An instance that has not begun yet. Its memory grows to `memory_bytes` at most.
-    pub fn start(&self, world: World, memory_bytes: usize) -> Result<Instance, Trouble> {
-        Ok(Instance(Kind::Plain(self.0.start(world, memory_bytes)?)))
+    pub fn start(&self, wasi: WasiContext, memory_bytes: usize) -> Result<Instance, ProgramError> {
+        Ok(Instance(Kind::Plain(self.0.start(wasi, memory_bytes)?)))
     }
 
     /// An HTTP server at the world's ports that runs the program once for each request.
-    pub fn serve(&self, world: World, memory_bytes: usize) -> Result<Instance, Trouble> {
+    pub fn serve(&self, wasi: WasiContext, memory_bytes: usize) -> Result<Instance, ProgramError> {
         let spare = memory_bytes.saturating_sub(self.memory_bytes());
-        let buffers = Handler::buffer_bytes(spare);
-        let handler = Handler::new(
-            self.0.start(world, memory_bytes - buffers.min(spare))?,
+        let buffers = HttpHandler::buffer_bytes(spare);
+        let handler = HttpHandler::new(
+            self.0.start(wasi, memory_bytes - buffers.min(spare))?,
             buffers,
         );
         Ok(Instance(Kind::Handler(Box::new(handler))))
@@ -164,14 +173,14 @@ impl Program {
 }
 
 impl Instance {
-    pub fn world_mut(&mut self) -> &mut World {
+    pub fn wasi_mut(&mut self) -> &mut WasiContext {
         match &mut self.0 {
-            Kind::Plain(it) => it.world_mut(),
-            Kind::Handler(it) => it.world_mut(),
+            Kind::Plain(it) => it.wasi_mut(),
+            Kind::Handler(it) => it.wasi_mut(),
         }
     }
 
-    pub(super) fn handler(&mut self) -> Option<&mut Handler> {
+    pub(super) fn handler(&mut self) -> Option<&mut HttpHandler> {
         match &mut self.0 {
             Kind::Plain(_) => None,
             Kind::Handler(it) => Some(it),
@@ -187,7 +196,7 @@ impl Instance {
     }
 
     /// Lets it run until its slice is over or it has to wait.
-    pub fn run(&mut self) -> Turn {
+    pub fn run(&mut self) -> SliceOutcome {
         match &mut self.0 {
             Kind::Plain(it) => it.run(),
             Kind::Handler(it) => it.run(),
@@ -226,9 +235,9 @@ pub(super) fn slice() -> Duration {
 }
 
 /// Has the compiler make machine code of the programs that are checked from now on, if it is the trusted one.
-pub fn provide_compiler(code: &[u8], trusted: &Digest) -> Result<(), Trouble> {
+pub fn install_compiler(code: &[u8], trusted: &Digest) -> Result<(), ProgramError> {
     #[cfg(target_os = "none")]
-    return super::compiler::provide(code, trusted);
+    return super::compiler::install(code, trusted);
     #[cfg(not(target_os = "none"))]
     Err(format!(
         "{} bytes of {} cannot run here",
@@ -238,20 +247,20 @@ pub fn provide_compiler(code: &[u8], trusted: &Digest) -> Result<(), Trouble> {
 }
 
 /// Asks a program's surroundings; `Err` if the program has to wait for the answer, or ends.
-pub(super) fn ask(
-    world: &mut World,
+pub(super) fn call_host(
+    wasi: &mut WasiContext,
     memory: &mut [u8],
-    function: Function,
-    arguments: &Arguments,
-) -> Result<i32, Stop> {
-    let answer = function(world, &mut Guest(memory), arguments);
-    if !matches!(answer, Err(Stop::Waits(_))) {
-        world.waits_since = None;
+    function: HostFunction,
+    arguments: &WasiArguments,
+) -> Result<i32, WasiStop> {
+    let result = function(wasi, &mut LinearMemory(memory), arguments);
+    if !matches!(result, Err(WasiStop::Blocked(_))) {
+        wasi.waits_since = None;
     }
-    match answer {
+    match result {
         Ok(()) => Ok(0),
-        Err(Stop::Failed(errno)) => {
-            world.count_failure(errno);
+        Err(WasiStop::Failed(errno)) => {
+            wasi.count_failure(errno);
             Ok(errno as i32)
         }
         Err(stop) => Err(stop),
@@ -263,7 +272,7 @@ pub(super) fn check<'a>(
     mut imports: impl Iterator<Item = (&'a str, &'a str)>,
     has_memory: bool,
     has_entry: bool,
-) -> Result<(), Trouble> {
+) -> Result<(), ProgramError> {
     let is_known = |(module, name): &(&str, &str)| {
         *module == MODULE && IMPORTS.iter().any(|import| import.name == *name)
     };

@@ -23,7 +23,7 @@ const NO_MODULE: &str =
 
 /// Such as `registry.example:5000/team/hello:1`, maybe with `@sha256:...`.
 #[derive(PartialEq, Eq, Debug)]
-pub struct Reference {
+pub struct ImageReference {
     /// The repository's URL.
     pub base: String,
     /// Without the host, with the tag.
@@ -35,15 +35,15 @@ pub struct Reference {
 
 /// What a manifest points to.
 #[derive(PartialEq, Eq, Debug)]
-pub enum Pointer {
+pub enum ManifestTarget {
     Manifest(Digest),
     Module { digest: Digest, size: u64 },
 }
 
-impl Reference {
+impl ImageReference {
     /// As with Docker, the first part is a host if it has a dot or a colon.
-    pub fn parse(word: &str) -> Option<Self> {
-        let (host, rest) = word.split_once('/')?;
+    pub fn parse(text: &str) -> Option<Self> {
+        let (host, rest) = text.split_once('/')?;
         if !host.contains(['.', ':']) || host.starts_with('.') || rest.starts_with('/') {
             return None;
         }
@@ -75,7 +75,7 @@ pub fn parse_digest(text: &str) -> Option<Digest> {
 }
 
 /// Reads a manifest or an index.
-pub fn parse_manifest(bytes: &[u8]) -> Result<Pointer, &'static str> {
+pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
     const INVALID: &str = "the registry sent an invalid manifest";
     let manifest: Value = serde_json::from_slice(bytes).map_err(|_| INVALID)?;
     let digest = |entry: &Value| {
@@ -88,12 +88,12 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<Pointer, &'static str> {
         let entry = entries
             .iter()
             .find(|it| it["platform"]["architecture"] == "wasm");
-        return digest(entry.ok_or(NO_MODULE)?).map(Pointer::Manifest);
+        return digest(entry.ok_or(NO_MODULE)?).map(ManifestTarget::Manifest);
     }
     let mut layers = manifest["layers"].as_array().ok_or(INVALID)?.iter();
     let layer = layers.find(|it| LAYERS.iter().any(|kind| it["mediaType"] == *kind));
     let layer = layer.ok_or(NO_MODULE)?;
-    Ok(Pointer::Module {
+    Ok(ManifestTarget::Module {
         digest: digest(layer)?,
         size: layer["size"].as_u64().ok_or(INVALID)?,
     })
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_reference_begins_with_a_host() {
-        let base = |word| Reference::parse(word).map(|it| it.base);
+        let base = |text| ImageReference::parse(text).map(|it| it.base);
         assert_eq!(
             base("a.example/b/c:1").as_deref(),
             Some("https://a.example/v2/b/c")
@@ -150,7 +150,7 @@ mod tests {
         let text = manifest_of(&Image { name, digest, size });
         assert_eq!(
             parse_manifest(text.as_bytes()),
-            Ok(Pointer::Module { digest, size })
+            Ok(ManifestTarget::Module { digest, size })
         );
         let deep = "[".repeat(MANIFEST_BYTES_MAX);
         for bad in [

@@ -4,7 +4,7 @@
 
 use super::container::{Container, State};
 use super::images::{Image, ImageName};
-use super::settings::Settings;
+use super::settings::ContainerSettings;
 use super::{CONTAINERS_MAX, Containers};
 use alloc::collections::BTreeSet;
 use core::net::IpAddr;
@@ -13,13 +13,13 @@ use rayos_base::failure::Failure;
 use rayos_base::time::Instant;
 
 /// Images with such a name keep a program for the scheduler, whatever happens to its tags.
-const PIN: &str = "scheduled:";
+const PIN_PREFIX: &str = "scheduled:";
 
 impl Containers {
     pub fn schedule(
         &mut self,
         now: Instant,
-        mut settings: Settings,
+        mut settings: ContainerSettings,
         address: IpAddr,
     ) -> Result<(), Failure> {
         settings.is_scheduled = true;
@@ -43,8 +43,8 @@ impl Containers {
     }
 
     /// Containers and bytes of memory that those which were started by hand leave over.
-    pub fn room_to_schedule(&self, is_compiled: bool) -> (usize, usize) {
-        let by_hand = self.listed().filter(|it| !it.settings.is_scheduled).count();
+    pub fn schedulable_capacity(&self, is_compiled: bool) -> (usize, usize) {
+        let manual = self.listed().filter(|it| !it.settings.is_scheduled).count();
         let alike = self.all.iter().filter(|it| {
             it.program
                 .as_ref()
@@ -54,7 +54,7 @@ impl Containers {
             .filter(|it| it.settings.is_scheduled)
             .map(|it| it.reserved_bytes);
         (
-            CONTAINERS_MAX.saturating_sub(by_hand),
+            CONTAINERS_MAX.saturating_sub(manual),
             self.free_bytes(is_compiled) + scheduled.sum::<usize>(),
         )
     }
@@ -63,7 +63,7 @@ impl Containers {
         let is_pinned = |digest| {
             self.images
                 .iter()
-                .any(|it| it.digest == digest && it.name.starts_with(PIN))
+                .any(|it| it.digest == digest && it.name.starts_with(PIN_PREFIX))
         };
         let is_free =
             move |it: &&Image| !is_pinned(it.digest) && self.users(it.digest).next().is_none();
@@ -77,7 +77,9 @@ impl Containers {
     /// Pins a program if it is here; says whether it is.
     pub fn maybe_pin(&mut self, digest: &Digest) -> bool {
         let named = self.images.iter().filter(|it| it.digest == *digest);
-        let known = named.map(|it| (it.name.starts_with(PIN), it.size)).max();
+        let known = named
+            .map(|it| (it.name.starts_with(PIN_PREFIX), it.size))
+            .max();
         if let Some((false, size)) = known {
             // In a full table, its other name still keeps it.
             let _ = self.pin(*digest, size);
@@ -87,22 +89,22 @@ impl Containers {
 
     /// The program's file must be on the disk.
     pub fn pin(&mut self, digest: Digest, size: u64) -> Result<(), &'static str> {
-        let name = ImageName::format(format_args!("{PIN}{}", Hex(&digest[..8])));
+        let name = ImageName::format(format_args!("{PIN_PREFIX}{}", Hex(&digest[..8])));
         self.images.set(Image { name, digest, size })?;
-        self.memory.is_changed = true;
+        self.persistence.is_dirty = true;
         Ok(())
     }
 
     /// Unpins one program that is neither needed nor used; gives its digest if its file can go.
-    pub fn unpin_other(&mut self, needed: &BTreeSet<Digest>) -> Option<Digest> {
+    pub fn unpin_unused(&mut self, needed: &BTreeSet<Digest>) -> Option<Digest> {
         let is_unused = |it: &&Image| {
-            it.name.starts_with(PIN)
+            it.name.starts_with(PIN_PREFIX)
                 && !needed.contains(&it.digest)
                 && self.users(it.digest).next().is_none()
         };
         let Image { name, digest, .. } = self.images.iter().find(is_unused)?.clone();
         self.images.remove(&name);
-        self.memory.is_changed = true;
+        self.persistence.is_dirty = true;
         (!self.has_image(&digest)).then_some(digest)
     }
 }

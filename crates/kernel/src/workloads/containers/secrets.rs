@@ -5,10 +5,10 @@
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
 use super::Containers;
-use super::disk_key::{DiskKey, KeySearch};
-use super::image_commands::{LIMIT, REQUEST, remembered, take_upload};
-use super::memory::KEPT_BYTES_MAX;
-use super::program::Trouble;
+use super::disk_key::{DiskKey, DiskKeyLookup};
+use super::image_commands::{COMMAND_TIMEOUT, REQUEST, take_upload, wait_until_persisted};
+use super::persistence::SNAPSHOT_BYTES_MAX;
+use super::program::ProgramError;
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -20,7 +20,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::report::Report;
-use rayos_wasi::{Content, NodeId, World};
+use rayos_wasi::{InodeContent, InodeId, WasiContext};
 
 limits! {
     /// Secrets for containers; they share 64 KiB on the disk with the settings.
@@ -30,13 +30,13 @@ limits! {
 /// An RSA key of 4096 bits in PEM fits.
 pub const SECRET_BYTES_MAX: usize = 4096;
 const NO_KEY: &str = "this node has no disk key; boot with its TPM or disk-key";
-const NAME: Argument = required("NAME", Word::Text);
+const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "secrets" [] "list secrets, without their values", AUDIT, look(list);
-        "secrets create" [NAME, required("FILE", Word::File)]
+        "secrets" [] "list secrets, without their values", AUDIT, read_only(list);
+        "secrets create" [NAME, required("FILE", ArgumentKind::File)]
             "store the contents of a file as a secret", ADMINISTER_FROM_FILE, change(create);
         "secrets receive" [NAME, REQUEST] "store what a client uploads as a secret", ADMINISTER, change(receive);
         "secrets remove" [NAME] "remove a secret that no container uses", ADMINISTER, change(remove);
@@ -46,7 +46,7 @@ pub const ROWS: Rows = &[more(
 #[derive(Default)]
 pub struct Secrets {
     pub all: BTreeMap<String, Secret>,
-    pub key: KeySearch,
+    pub key: DiskKeyLookup,
 }
 
 /// As the disk has it.
@@ -56,19 +56,19 @@ pub struct Secret {
 }
 
 impl Secrets {
-    fn key_of(&self, name: &str) -> Result<Option<DiskKey>, Trouble> {
+    fn key_of(&self, name: &str) -> Result<Option<DiskKey>, ProgramError> {
         Ok(self
             .key
             .key()?
             .map(|key| key.derive(b"secret").derive(name.as_bytes())))
     }
 
-    fn find(&self, name: &str) -> Result<&Secret, Trouble> {
+    fn find(&self, name: &str) -> Result<&Secret, ProgramError> {
         let secret = self.all.get(name);
         secret.ok_or_else(|| format!("no secret is called {name}; see containers secrets"))
     }
 
-    pub fn get(&self, name: &str) -> Result<Vec<u8>, Trouble> {
+    pub fn get(&self, name: &str) -> Result<Vec<u8>, ProgramError> {
         let secret = self.find(name)?;
         if !secret.is_encrypted {
             return Ok(secret.bytes.clone());
@@ -83,19 +83,23 @@ impl Secrets {
     }
 
     /// Copies them into the program's own files, which exist only in memory.
-    pub fn hand_over(&self, names: &[Name], world: &mut World) -> Result<(), Trouble> {
+    pub fn inject(&self, names: &[Name], wasi: &mut WasiContext) -> Result<(), ProgramError> {
         if names.is_empty() {
             return Ok(());
         }
-        let now = world.time();
+        let now = wasi.time();
         let mut create = |folder, name: &str, content| {
-            let created = world.files.create(folder, name, content, now);
+            let created = wasi.files.create(folder, name, content, now);
             created.map_err(|_| "no memory for its secrets")
         };
-        let run = create(NodeId::ROOT, "run", Content::Directory(BTreeMap::new()))?;
-        let folder = create(run, "secrets", Content::Directory(BTreeMap::new()))?;
+        let run = create(
+            InodeId::ROOT,
+            "run",
+            InodeContent::Directory(BTreeMap::new()),
+        )?;
+        let folder = create(run, "secrets", InodeContent::Directory(BTreeMap::new()))?;
         for name in names {
-            create(folder, name, Content::File(self.get(name)?))?;
+            create(folder, name, InodeContent::File(self.get(name)?))?;
         }
         Ok(())
     }
@@ -113,7 +117,7 @@ impl Containers {
     }
 
     /// Returns whether the secret is encrypted.
-    fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<bool, Trouble> {
+    fn set_secret(&mut self, name: &str, value: Vec<u8>) -> Result<bool, ProgramError> {
         let encrypted = self.secrets.key_of(name)?.map(|key| key.encrypt(&value));
         let is_encrypted = encrypted.is_some();
         if !is_encrypted && self.secrets.all.values().any(|it| it.is_encrypted) {
@@ -124,20 +128,21 @@ impl Containers {
             bytes: encrypted.unwrap_or(value),
         };
         let old = self.secrets.all.insert(name.into(), secret);
-        if self.secrets.all.len() > CONTAINER_SECRETS_MAX || self.kept_text().len() > KEPT_BYTES_MAX
+        if self.secrets.all.len() > CONTAINER_SECRETS_MAX
+            || self.snapshot().len() > SNAPSHOT_BYTES_MAX
         {
             self.secrets.all.remove(name);
             self.secrets.all.extend(old.map(|old| (name.into(), old)));
             self.counters.refused += 1;
             return Err("no room for the secret; remove another one".into());
         }
-        self.memory.is_changed = true;
+        self.persistence.is_dirty = true;
         Ok(is_encrypted)
     }
 }
 
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let containers = around.get::<Containers>();
+fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let containers = cx.get::<Containers>();
     let mut table = report.table("secrets", &["secret", "encrypted", "used_by"]);
     for (name, secret) in &containers.secrets.all {
         let users: Vec<&str> = containers.secret_users(name).collect();
@@ -156,48 +161,64 @@ fn name_of(call: &Call<'_>) -> Result<Name, Failure> {
     })
 }
 
-fn create(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn create(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = name_of(call)?;
     let path: Box<str> = call.text(1).unwrap_or_default().into();
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        let value = files::read_whole(&mut cx, &path, SECRET_BYTES_MAX).await?;
-        store(&mut cx, &name, value).await
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            let value = files::read_whole(&mut cx, &path, SECRET_BYTES_MAX).await?;
+            store(&mut cx, &name, value).await
+        },
+    ))
 }
 
-fn receive(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn receive(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = name_of(call)?;
-    let value = take_upload(call, around);
+    let value = take_upload(call, kernel);
     let value = value
         .ok_or("no secret came with the request; use curl -T FILE http://NODE/secrets/NAME")?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        store(&mut cx, &name, value).await
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| store(&mut cx, &name, value).await,
+    ))
 }
 
-async fn store(cx: &mut Cx, name: &str, value: Vec<u8>) -> Result<(), Failure> {
-    cx.with(|around, _| around.with(|it: &mut Containers, around| it.secrets.key.begin(around)));
-    let is_ready = |around: &Around| {
-        files::is_ready(around) && !around.get::<Containers>().secrets.key.is_pending()
+async fn store(cx: &mut TaskContext, name: &str, value: Vec<u8>) -> Result<(), Failure> {
+    cx.with(|kernel, _| kernel.with(|it: &mut Containers, kernel| it.secrets.key.begin(kernel)));
+    let is_ready = |kernel: &KernelContext| {
+        files::is_ready(kernel) && !kernel.get::<Containers>().secrets.key.is_pending()
     };
     cx.until(is_ready).await;
-    let is_encrypted = cx.with(|around, _| {
-        let logs = around.get::<Storage>().home.logs();
+    let is_encrypted = cx.with(|kernel, _| {
+        let logs = kernel.get::<Storage>().system_disk.logs();
         logs.ok_or("no disk is formatted for RayOS; see storage format")?;
-        around.get_mut::<Containers>().set_secret(name, value)
+        kernel.get_mut::<Containers>().set_secret(name, value)
     })?;
-    remembered(cx).await;
+    wait_until_persisted(cx).await;
     let how = match is_encrypted {
         true => "",
         false => " unencrypted; encryption needs a TPM or the setting disk-key",
     };
-    cx.say(format_args!("stored secret {name}{how}"));
+    cx.print_line(format_args!("stored secret {name}{how}"));
     Ok(())
 }
 
-fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn remove(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = name_of(call)?;
-    let containers = around.get_mut::<Containers>();
+    let containers = kernel.get_mut::<Containers>();
     containers.secrets.find(&name)?;
     if let Some(user) = containers.secret_users(&name).next() {
         return Err(Failure::new(format_args!(
@@ -205,10 +226,13 @@ fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, 
         )));
     }
     containers.secrets.all.remove(name.as_str());
-    containers.memory.is_changed = true;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        remembered(&mut cx).await;
-        cx.say(format_args!("removed secret {name}"));
-        Ok(())
-    }))
+    containers.persistence.is_dirty = true;
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            wait_until_persisted(&mut cx).await;
+            cx.print_line(format_args!("removed secret {name}"));
+            Ok(())
+        },
+    ))
 }

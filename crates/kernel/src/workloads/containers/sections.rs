@@ -1,6 +1,6 @@
 //! Looks at how much a program declares, before any memory is taken for it.
 
-use super::program::Trouble;
+use super::program::ProgramError;
 use alloc::format;
 
 const HEADER: &[u8] = b"\0asm\x01\0\0\0";
@@ -8,7 +8,7 @@ const DATA: u8 = 11;
 /// Go writes up to 100,000 data segments. A file may have one for so many bytes, since only large nodes take large files.
 const BYTES_PER_SEGMENT: usize = 32;
 /// The sections that begin with a count, by their numbers, and what ordinary compilers stay far below.
-const MOST: [(u8, u32, &str); 8] = [
+const COUNT_LIMITS: [(u8, u32, &str); 8] = [
     (1, 10_000, "types"),
     (2, 1_000, "imports"),
     (3, 50_000, "functions"),
@@ -20,19 +20,19 @@ const MOST: [(u8, u32, &str); 8] = [
 ];
 
 /// The engine takes memory for each thing that is declared, and a few bytes declare many.
-pub fn check(bytes: &[u8]) -> Result<(), Trouble> {
+pub fn check(bytes: &[u8]) -> Result<(), ProgramError> {
     let rest = bytes.strip_prefix(HEADER);
     let mut rest = rest.ok_or("not a WebAssembly module")?;
     while let Some((id, after)) = rest.split_first() {
-        let (size, after) = number(after).ok_or("a section has no size")?;
+        let (size, after) = read_leb128(after).ok_or("a section has no size")?;
         let section = after.split_at_checked(size as usize);
         let (section, after) = section.ok_or("a section is cut off")?;
-        if let Some((_, most, what)) = MOST.iter().find(|(other, ..)| other == id)
-            && let Some((count, _)) = number(section)
-            && count > *most
+        if let Some((_, max, what)) = COUNT_LIMITS.iter().find(|(other, ..)| other == id)
+            && let Some((count, _)) = read_leb128(section)
+            && count > *max
             && (*id != DATA || count as usize > bytes.len() / BYTES_PER_SEGMENT)
         {
-            return Err(format!("too many {what}: {count}; the limit is {most}"));
+            return Err(format!("too many {what}: {count}; the limit is {max}"));
         }
         rest = after;
     }
@@ -40,7 +40,7 @@ pub fn check(bytes: &[u8]) -> Result<(), Trouble> {
 }
 
 /// A number of up to 32 bits as WebAssembly writes it, seven bits a byte.
-fn number(bytes: &[u8]) -> Option<(u32, &[u8])> {
+fn read_leb128(bytes: &[u8]) -> Option<(u32, &[u8])> {
     let mut value = 0_u64;
     for (index, byte) in bytes.iter().enumerate().take(5) {
         value |= u64::from(byte & 0x7f) << (7 * index);

@@ -2,28 +2,28 @@
 
 use super::Containers;
 use super::apply::apply;
-use super::commands::{create, ended};
+use super::commands::{create, wait_until_ended};
 use super::container::State;
-use super::image_commands::{LIMIT, remembered};
+use super::image_commands::{COMMAND_TIMEOUT, wait_until_persisted};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::string::String;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "apply" [required("FILE", Word::File)]
+        "apply" [required("FILE", ArgumentKind::File)]
             "run the services that a Compose file describes, and remove those that it no longer has", ADMINISTER_FROM_FILE, change(apply);
-        "health" [] "show how containers answer their probes", LOOK, look(health);
-        "exec" [required("NAME", Word::Text), any_number_of("ARGUMENT", Word::Text)]
+        "health" [] "show how containers answer their probes", READ_ONLY, read_only(health);
+        "exec" [required("NAME", ArgumentKind::Text), any_number_of("ARGUMENT", ArgumentKind::Text)]
             "run a container's program once more beside it, with other arguments", ADMINISTER, change(exec);
     },
 )];
 
-fn health(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let (now, containers) = (around.now(), around.get::<Containers>());
+fn health(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let (now, containers) = (cx.now(), cx.get::<Containers>());
     let mut table = report.table(
         "health",
         columns![name probe health failures answered_ago_ns error],
@@ -34,44 +34,51 @@ fn health(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
                 State::Running => probe.state(),
                 state => state.name(),
             };
-            let answered = probe.answered.map(|at| now.since(at).into());
+            let last_passed = probe.last_passed.map(|at| now.since(at).into());
             table.row(cells! {
                 container.settings.name.as_str(), probe.settings.kind.name(), health, probe.failures,
-                answered.unwrap_or(Value::Unknown), probe.error.as_str()
+                last_passed.unwrap_or(Value::Unknown), probe.error.as_str()
             });
         }
     }
     Ok(())
 }
 
-fn exec(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let containers = around.get::<Containers>();
-    let settings = &containers.seen(call)?.settings;
+fn exec(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let containers = kernel.get::<Containers>();
+    let settings = &containers.named_by(call)?.settings;
     let arguments = call.arguments.get(1..).unwrap_or_default();
     let arguments = arguments.strip_prefix(&["--"]).unwrap_or(arguments);
     let name = free_name(containers, &settings.name).ok_or("too many programs run there")?;
     let settings = settings.for_exec(name, arguments.iter().copied().map(String::from).collect());
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        let name = settings.name.clone();
-        create(&mut cx, settings).await?;
-        ended(&mut cx, &name).await;
-        let ending = cx.with(|around, report| {
-            let containers = around.get_mut::<Containers>();
-            let container = containers.find(&name)?;
-            let mut text = report.text("");
-            container.printed.visit_lines(usize::MAX, |line| {
-                text.line(line);
-            });
-            let ending = container.ending.clone();
-            containers.remove(&name)?;
-            Ok::<_, Failure>(ending)
-        })?;
-        remembered(&mut cx).await;
-        match ending.as_str() {
-            "exited" => Ok(()),
-            ending => Err(Failure::new(format_args!("{ending}"))),
-        }
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            let name = settings.name.clone();
+            create(&mut cx, settings).await?;
+            wait_until_ended(&mut cx, &name).await;
+            let exit_reason = cx.with(|kernel, report| {
+                let containers = kernel.get_mut::<Containers>();
+                let container = containers.find(&name)?;
+                let mut text = report.text("");
+                container.stdout.visit_lines(usize::MAX, |line| {
+                    text.line(line);
+                });
+                let exit_reason = container.exit_reason.clone();
+                containers.remove(&name)?;
+                Ok::<_, Failure>(exit_reason)
+            })?;
+            wait_until_persisted(&mut cx).await;
+            match exit_reason.as_str() {
+                "exited" => Ok(()),
+                exit_reason => Err(Failure::new(format_args!("{exit_reason}"))),
+            }
+        },
+    ))
 }
 
 /// Such as `web-2` for a second program beside `web`.
@@ -80,5 +87,5 @@ fn free_name(containers: &Containers, name: &Name) -> Option<Name> {
     let is_free = |name: &Name| containers.all.iter().all(|it| it.settings.name != *name);
     names
         .into_iter()
-        .find(|name| !name.is_cut() && is_free(name))
+        .find(|name| !name.is_truncated() && is_free(name))
 }

@@ -3,7 +3,7 @@
 use super::images::stem;
 use super::options::OPTIONS;
 use super::outgoing::Destination;
-use super::probe_settings::{ProbeSettings, Question};
+use super::probe_settings::{ProbeAction, ProbeSettings};
 use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -14,17 +14,17 @@ use rayos_base::fixed::Text;
 use rayos_base::tenant::Tenant;
 
 /// By which a program's memory may grow unless somebody says otherwise.
-const GROWTH_USUAL: usize = 4 << 20;
+const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
 
 /// What happens when its program has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Restart {
+pub enum RestartPolicy {
     Never,
     OnFailure,
     Always,
 }
 
-impl Restart {
+impl RestartPolicy {
     pub const ALL: [Self; 3] = [Self::Never, Self::OnFailure, Self::Always];
 
     pub const fn name(self) -> &'static str {
@@ -37,7 +37,7 @@ impl Restart {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Settings {
+pub struct ContainerSettings {
     pub name: Name,
     /// As somebody has named it.
     pub image: String,
@@ -49,7 +49,7 @@ pub struct Settings {
     /// The Compose file that it belongs to.
     pub project: Option<String>,
     /// The container for which it runs as `exec` or as a probe. Such a one is not kept on the disk.
-    pub beside: Option<Name>,
+    pub parent: Option<Name>,
     /// The cluster has placed it here. Such a one is not kept on the disk either.
     pub is_scheduled: bool,
     /// The number that each of `ports` has in the container.
@@ -79,11 +79,11 @@ pub struct Settings {
     pub disk_bytes: Option<u64>,
     /// Both directions together.
     pub network_bytes_per_s: Option<u64>,
-    pub restart: Restart,
+    pub restart: RestartPolicy,
 }
 
-impl Settings {
-    pub fn parse(image: &str, words: &[&str]) -> Result<Self, Failure> {
+impl ContainerSettings {
+    pub fn parse(image: &str, options: &[&str]) -> Result<Self, Failure> {
         if image.starts_with('-') {
             return Err(Failure::malformed(format_args!(
                 "the image comes first, then its options"
@@ -97,7 +97,7 @@ impl Settings {
             network: None,
             tenant: Tenant::KERNEL,
             project: None,
-            beside: None,
+            parent: None,
             is_scheduled: false,
             inner_ports: Vec::new(),
             exposed: Vec::new(),
@@ -113,9 +113,9 @@ impl Settings {
             cpu_percent: 100,
             disk_bytes: None,
             network_bytes_per_s: None,
-            restart: Restart::Never,
+            restart: RestartPolicy::Never,
         };
-        settings.change(words, OPTIONS)?;
+        settings.change(options, OPTIONS)?;
         if !settings.secrets.is_empty() && settings.volumes.iter().any(|it| it.1 == "/") {
             return Err(Failure::malformed(format_args!(
                 "a volume at / would hide the secrets"
@@ -125,7 +125,7 @@ impl Settings {
             return Err(Failure::malformed(format_args!("--handler needs a --port")));
         }
         for probe in &settings.probes {
-            if !matches!(probe.question, Question::Exec(_))
+            if !matches!(probe.action, ProbeAction::Exec(_))
                 && probe.listener(settings.listeners()).is_none()
             {
                 let option = probe.kind.option();
@@ -165,7 +165,7 @@ impl Settings {
 
     /// Its own name, or that of the container beside which it runs.
     pub fn owner(&self) -> &Name {
-        self.beside.as_ref().unwrap_or(&self.name)
+        self.parent.as_ref().unwrap_or(&self.name)
     }
 
     /// For running the program once more, without ports.
@@ -173,14 +173,14 @@ impl Settings {
         Self {
             name,
             arguments,
-            beside: Some(self.owner().clone()),
+            parent: Some(self.owner().clone()),
             network: None,
             project: None,
             ports: Vec::new(),
             inner_ports: Vec::new(),
             exposed: Vec::new(),
             probes: Vec::new(),
-            restart: Restart::Never,
+            restart: RestartPolicy::Never,
             is_handler: false,
             is_scheduled: false,
             ..self.clone()
@@ -188,32 +188,34 @@ impl Settings {
     }
 
     /// What its memory may grow to, if it wants so much from the start.
-    pub fn fit(&self, least: usize, free: usize) -> Result<usize, String> {
-        let most = match self.memory_bytes {
-            0 => least.saturating_add(GROWTH_USUAL).min(free.max(least)),
+    pub fn memory_limit(&self, min_bytes: usize, free: usize) -> Result<usize, String> {
+        let limit = match self.memory_bytes {
+            0 => min_bytes
+                .saturating_add(DEFAULT_GROWTH_BYTES)
+                .min(free.max(min_bytes)),
             bytes => bytes,
         };
-        if most < least {
+        if limit < min_bytes {
             return Err(format!(
                 "the program needs {} KiB of memory from the start; give it more with --memory",
-                least.div_ceil(1 << 10)
+                min_bytes.div_ceil(1 << 10)
             ));
         }
-        if most > free {
+        if limit > free {
             return Err(format!(
                 "not enough memory: {} needs {} MiB, and {} MiB are free for containers; stop one, or give the node more memory",
                 self.name,
-                most.div_ceil(1 << 20),
+                limit.div_ceil(1 << 20),
                 free >> 20
             ));
         }
-        Ok(most)
+        Ok(limit)
     }
 }
 
 /// That of the image, or of its file.
 fn name_of(image: &str) -> Name {
-    name::parse(stem(image)).unwrap_or_else(|| Text::cut_from("container"))
+    name::parse(stem(image)).unwrap_or_else(|| Text::truncated("container"))
 }
 
 #[cfg(test)]
@@ -221,36 +223,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_are_those_that_people_know() {
+    fn options_parse_and_round_trip() {
         let line = "--name web -p 8081:80 -e A=1 -v data:/data --health /well --memory 16M --cpu 50% \
             --pod shop --tenant 2 --expose 81 --connect db.example:5432 --connect [fd00::1]:80 --secret key \
             --readiness tcp,port=81,period=1s --disk 1M --bandwidth 1000 --restart always -- --verbose x";
-        let words: Vec<&str> = line.split(' ').collect();
-        let settings = Settings::parse("apps/hello.wasm", &words).expect("they are valid");
+        let options: Vec<&str> = line.split(' ').collect();
+        let settings =
+            ContainerSettings::parse("apps/hello.wasm", &options).expect("they are valid");
         assert_eq!(settings.name.as_str(), "web");
         assert_eq!((settings.ports[0], settings.memory_bytes), (8081, 16 << 20));
         assert_eq!(
             (settings.cpu_percent, settings.restart),
-            (50, Restart::Always)
+            (50, RestartPolicy::Always)
         );
         assert_eq!(settings.arguments, ["--verbose", "x"]);
-        let kept = settings.words();
-        let kept: Vec<&str> = kept.iter().map(String::as_str).collect();
-        assert_eq!(Settings::parse("apps/hello.wasm", &kept), Ok(settings));
+        let saved = settings.to_arguments();
+        let saved: Vec<&str> = saved.iter().map(String::as_str).collect();
+        assert_eq!(
+            ContainerSettings::parse("apps/hello.wasm", &saved),
+            Ok(settings)
+        );
     }
 
     #[test]
     fn a_program_gets_the_memory_that_it_needs_and_some_more() {
-        let plain = Settings::parse("hello:1", &[]).expect("there is nothing wrong");
+        let plain = ContainerSettings::parse("hello:1", &[]).expect("there is nothing wrong");
         assert_eq!(plain.name.as_str(), "hello");
-        assert_eq!(plain.fit(1 << 20, 9 << 20), Ok(5 << 20));
-        assert_eq!(plain.fit(1 << 20, 3 << 20), Ok(3 << 20));
-        assert!(plain.fit(6 << 20, 5 << 20).is_err());
+        assert_eq!(plain.memory_limit(1 << 20, 9 << 20), Ok(5 << 20));
+        assert_eq!(plain.memory_limit(1 << 20, 3 << 20), Ok(3 << 20));
+        assert!(plain.memory_limit(6 << 20, 5 << 20).is_err());
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
-        for words in [
+    fn invalid_options_are_rejected() {
+        for options in [
             &["--port", "0"][..],
             &["--port"],
             &["--port", "8081:web"],
@@ -270,7 +276,10 @@ mod tests {
             &["--name", "."],
             &["hello"],
         ] {
-            assert!(Settings::parse("a.wasm", words).is_err(), "{words:?}");
+            assert!(
+                ContainerSettings::parse("a.wasm", options).is_err(),
+                "{options:?}"
+            );
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use super::native;
 use super::program::SLICE;
-use crate::sched::{PRIORITY_HIGH, Spawn, SpawnError, ThreadId, park, park_until, spawn, unpark};
+use crate::sched::{
+    PRIORITY_HIGH, SpawnError, SpawnOptions, ThreadId, park, park_until, spawn, unpark,
+};
 use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use rayos_base::limits::STACK_BYTES;
 use rayos_base::time::Duration;
@@ -20,7 +22,7 @@ static THREAD: Once<ThreadId> = Once::new();
 /// Starts the thread that ticks.
 pub fn start() -> Result<(), SpawnError> {
     let spawned = || {
-        spawn(Spawn {
+        spawn(SpawnOptions {
             name: "slices",
             priority: PRIORITY_HIGH,
             pinned_to: None,

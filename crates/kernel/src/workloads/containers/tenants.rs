@@ -5,16 +5,16 @@
 
 use super::Containers;
 use super::container::Container;
-use super::program::Trouble;
+use super::program::ProgramError;
 use crate::security::Security;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::sync::Arc;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 
 /// Shared by the containers of a pod and the list of leases.
-pub type Lease = Arc<Tenant>;
+pub type TenantLease = Arc<Tenant>;
 
 impl Container {
     /// In whose name it acts.
@@ -42,7 +42,11 @@ impl Container {
 
 impl Containers {
     /// At a container's first start; what an operator takes away later is not given back by a restart.
-    pub(super) fn join_tenant(&mut self, index: usize, around: &mut Around) -> Result<(), Trouble> {
+    pub(super) fn join_tenant(
+        &mut self,
+        index: usize,
+        cx: &mut KernelContext,
+    ) -> Result<(), ProgramError> {
         if self.all[index].tenant() != Tenant::KERNEL {
             return Ok(());
         }
@@ -52,11 +56,11 @@ impl Containers {
             .iter()
             .filter(|it| it.settings.shares_with(settings));
         let shared = pod.find_map(|it| it.lease.clone());
-        let brings_rights = shared.is_none() || settings.beside.is_none();
-        let lease = shared.map_or_else(|| self.lease(around), Ok)?;
+        let brings_rights = shared.is_none() || settings.parent.is_none();
+        let lease = shared.map_or_else(|| self.lease(cx), Ok)?;
         if brings_rights {
-            let (now, subject) = (around.now(), Subject::Tenant(*lease));
-            let grants = around.handlers.grants_mut();
+            let (now, subject) = (cx.now(), Subject::Tenant(*lease));
+            let grants = cx.handlers.grants_mut();
             let held = grants.standing(subject) | self.all[index].needs();
             grants
                 .set_standing(now, Subject::KERNEL, subject, held)
@@ -66,20 +70,20 @@ impl Containers {
         Ok(())
     }
 
-    fn lease(&mut self, around: &mut Around) -> Result<Lease, Trouble> {
-        let lease = Lease::new(Security::lease_tenant(around, CapabilitySet::NONE)?);
+    fn lease(&mut self, cx: &mut KernelContext) -> Result<TenantLease, ProgramError> {
+        let lease = TenantLease::new(Security::lease_tenant(cx, CapabilitySet::NONE)?);
         // Only its options limit it, until an operator sets a quota.
-        around.handlers.reset_quotas(*lease, Tenant::KERNEL);
+        cx.handlers.reset_quotas(*lease, Tenant::KERNEL);
         self.leases.push(lease.clone());
         Ok(lease)
     }
 
-    pub(super) fn release_tenants(&mut self, around: &mut Around) {
+    pub(super) fn release_tenants(&mut self, cx: &mut KernelContext) {
         for lease in self
             .leases
-            .extract_if(.., |it| Lease::strong_count(it) == 1)
+            .extract_if(.., |it| TenantLease::strong_count(it) == 1)
         {
-            Security::release_tenant(around, *lease);
+            Security::release_tenant(cx, *lease);
         }
     }
 }

@@ -12,33 +12,33 @@ use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::FatError;
-use rayos_fat::files::FileWork;
-use rayos_fat::files::{Act, Files, listing};
-use rayos_wasi::{Content, Errno, Kept, NodeId, Tree};
+use rayos_fat::files::FileTask;
+use rayos_fat::files::{FileAction, Files, listing};
+use rayos_wasi::{Errno, FileTree, InodeContent, InodeId, WritebackState};
 
 /// What a program has written and not synced is on the disk after that.
-const PERIOD: Duration = Duration::from_secs(1);
+const WRITEBACK_INTERVAL: Duration = Duration::from_secs(1);
 /// When it is tried again while others keep the files busy.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-pub struct Volume {
+pub struct ContainerVolume {
     pub name: Name,
     /// `None` while a program has it.
-    pub tree: Option<Box<Tree>>,
+    pub tree: Option<Box<FileTree>>,
     /// Why its files cannot be read.
     pub failure: Option<String>,
     pub is_loaded: bool,
     /// What the disk has: files with the change that they were written after.
     on_disk: BTreeMap<String, Option<u64>>,
     /// A write has failed, so the disk may have less.
-    is_doubtful: bool,
+    needs_resync: bool,
     steps: VecDeque<Step>,
-    running: Option<(Step, u64, FileWork)>,
+    running: Option<(Step, u64, FileTask)>,
     /// The last change when these steps were planned.
     planned: Option<u64>,
     next_at: Instant,
     /// What programs that have ended had open.
-    pub released: Vec<NodeId>,
+    pub released: Vec<InodeId>,
     bytes_max: usize,
 }
 
@@ -51,15 +51,15 @@ enum Step {
     Remove(String),
 }
 
-impl Volume {
+impl ContainerVolume {
     pub fn new(name: Name, number: u8, bytes_max: usize, now: Instant) -> Self {
         Self {
             name,
-            tree: Some(Box::new(Tree::new(number, bytes_max))),
+            tree: Some(Box::new(FileTree::new(number, bytes_max))),
             failure: None,
             is_loaded: false,
             on_disk: BTreeMap::new(),
-            is_doubtful: false,
+            needs_resync: false,
             steps: [
                 Step::MakeDirectory(String::new()),
                 Step::List(String::new()),
@@ -79,8 +79,8 @@ impl Volume {
     }
 
     pub fn is_idle(&self) -> bool {
-        let is_safe = self.tree.as_ref().is_some_and(|tree| !tree.is_unsaved());
-        self.running.is_none() && self.steps.is_empty() && is_safe
+        let is_saved = self.tree.as_ref().is_some_and(|tree| !tree.is_unsaved());
+        self.running.is_none() && self.steps.is_empty() && is_saved
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -88,11 +88,14 @@ impl Volume {
         if self.running.is_some() || self.failure.is_some() {
             return None;
         }
-        let is_at_work = !self.is_loaded || self.planned.is_some();
-        let is_wanted = tree.kept.as_ref().is_some_and(|kept| kept.is_wanted);
-        match is_at_work || tree.is_unsaved() {
+        let is_busy = !self.is_loaded || self.planned.is_some();
+        let is_wanted = tree
+            .writeback
+            .as_ref()
+            .is_some_and(|writeback| writeback.is_requested);
+        match is_busy || tree.is_unsaved() {
             false => None,
-            true if is_wanted && !is_at_work && !self.is_doubtful => Some(Instant::ZERO),
+            true if is_wanted && !is_busy && !self.needs_resync => Some(Instant::ZERO),
             true => Some(self.next_at),
         }
     }
@@ -101,27 +104,27 @@ impl Volume {
         &mut self,
         now: Instant,
         files: &mut Files,
-        tell: &mut dyn FnMut(&Name, &str),
+        on_error: &mut dyn FnMut(&Name, &str),
     ) -> bool {
         if let Some(tree) = &mut self.tree {
             self.released.drain(..).for_each(|node| tree.release(node));
         }
-        self.go_on(now, files).unwrap_or_else(|why| {
-            if !self.is_doubtful {
-                tell(&self.name, &why);
+        self.advance(now, files).unwrap_or_else(|why| {
+            if !self.needs_resync {
+                on_error(&self.name, &why);
             }
             self.fail(now, why);
             true
         })
     }
 
-    fn go_on(&mut self, now: Instant, files: &mut Files) -> Result<bool, String> {
+    fn advance(&mut self, now: Instant, files: &mut Files) -> Result<bool, String> {
         if let Some((_, _, work)) = &mut self.running {
             let Some(result) = work.step(files) else {
                 return Ok(false);
             };
-            if let Some((step, stamp, _)) = self.running.take() {
-                self.on_done(step, stamp, result)?;
+            if let Some((step, version, _)) = self.running.take() {
+                self.on_done(step, version, result)?;
             }
         }
         if self.next_deadline().is_none_or(|at| now < at) {
@@ -140,27 +143,27 @@ impl Volume {
         let Some(tree) = &mut self.tree else {
             return false;
         };
-        let saved = self.planned.take().unwrap_or(tree.stamp());
-        let kept = tree.kept.get_or_insert_default();
-        (kept.saved, kept.is_wanted) = (saved, false);
-        (self.is_loaded, self.is_doubtful, self.next_at) = (true, false, now + PERIOD);
+        let saved = self.planned.take().unwrap_or(tree.version());
+        let writeback = tree.writeback.get_or_insert_default();
+        (writeback.saved, writeback.is_requested) = (saved, false);
+        (self.is_loaded, self.needs_resync, self.next_at) = (true, false, now + WRITEBACK_INTERVAL);
         true
     }
 
     fn fail(&mut self, now: Instant, why: String) {
         self.steps.clear();
-        (self.planned, self.is_doubtful, self.next_at) = (None, true, now + PERIOD);
-        let kept = self.tree.as_mut().and_then(|tree| tree.kept.as_mut());
-        if let Some(Kept {
-            is_wanted,
+        (self.planned, self.needs_resync, self.next_at) = (None, true, now + WRITEBACK_INTERVAL);
+        let writeback = self.tree.as_mut().and_then(|tree| tree.writeback.as_mut());
+        if let Some(WritebackState {
+            is_requested,
             failures,
             failure,
             ..
-        }) = kept
+        }) = writeback
         {
             let is_full = why.ends_with(&FatError::Full.to_string());
             *failure = Some(if is_full { Errno::NoSpace } else { Errno::Io });
-            (*is_wanted, *failures) = (false, *failures + 1);
+            (*is_requested, *failures) = (false, *failures + 1);
         }
         if !self.is_loaded {
             self.failure = Some(why);
@@ -169,41 +172,43 @@ impl Volume {
 
     fn start(&mut self, now: Instant, step: Step, files: &mut Files) -> Result<(), String> {
         // It is tried again then, unless it begins now.
-        let at = core::mem::replace(&mut self.next_at, now + AGAIN);
+        let at = core::mem::replace(&mut self.next_at, now + RETRY_INTERVAL);
         let Some(tree) = &self.tree else {
             self.steps.push_front(step);
             return Ok(());
         };
-        let (mut stamp, mut bytes) = (0, Vec::new());
+        let (mut version, mut bytes) = (0, Vec::new());
         let (path, act) = match &step {
-            Step::List(path) => (path, Act::List),
-            Step::Read(path) => (path, Act::Send),
-            Step::MakeDirectory(path) => (path, Act::MakeDirectory),
-            Step::Remove(path) => (path, Act::Remove),
+            Step::List(path) => (path, FileAction::List),
+            Step::Read(path) => (path, FileAction::Send),
+            Step::MakeDirectory(path) => (path, FileAction::MakeDirectory),
+            Step::Remove(path) => (path, FileAction::Remove),
             Step::Write(path) => {
                 // Removed meanwhile: the next plan sees to that.
                 let Some(node) = find(tree, path).and_then(|id| tree.node(id).ok()) else {
                     self.next_at = at;
                     return Ok(());
                 };
-                if let Content::File(contents) = &node.content {
+                if let InodeContent::File(contents) = &node.content {
                     if bytes.try_grow_exact(contents.len()).is_err() {
                         self.steps.push_front(step);
                         return Ok(());
                     }
                     bytes.extend_from_slice(contents);
                 }
-                stamp = node.stamp;
-                (path, Act::Receive)
+                version = node.version;
+                (path, FileAction::Receive)
             }
         };
         let path = self.path(path);
         let work = match act {
-            Act::List | Act::Send => FileWork::read(files, &path, act, self.bytes_max),
-            _ => FileWork::write(files, &path, act, bytes),
+            FileAction::List | FileAction::Send => {
+                FileTask::read(files, &path, act, self.bytes_max)
+            }
+            _ => FileTask::write(files, &path, act, bytes),
         };
         match work {
-            Ok(work) => (self.running, self.next_at) = (Some((step, stamp, work)), at),
+            Ok(work) => (self.running, self.next_at) = (Some((step, version, work)), at),
             Err(why) if why == Files::BUSY => self.steps.push_front(step),
             Err(why) => return Err(why),
         }
@@ -213,21 +218,21 @@ impl Volume {
     fn on_done(
         &mut self,
         step: Step,
-        stamp: u64,
+        version: u64,
         result: Result<Vec<u8>, String>,
     ) -> Result<(), String> {
         match step {
             // One that is there already; if it is not, what follows fails.
             Step::MakeDirectory(path) => drop(self.on_disk.insert(path, None)),
             Step::Remove(path) => {
-                if !self.is_doubtful {
+                if !self.needs_resync {
                     result?;
                 }
                 self.on_disk.remove(&path);
             }
             Step::Write(path) => {
                 result.map_err(|why| format!("{path}: {why}"))?;
-                self.on_disk.insert(path, Some(stamp));
+                self.on_disk.insert(path, Some(version));
             }
             Step::List(path) => {
                 let listed = result?;
@@ -237,29 +242,29 @@ impl Volume {
                         path => format!("{path}/{}", row.name),
                     };
                     if row.is_directory {
-                        self.add(&below, Content::Directory(BTreeMap::new()))?;
+                        self.add(&below, InodeContent::Directory(BTreeMap::new()))?;
                         self.steps.push_back(Step::List(below));
                     } else {
                         self.steps.push_back(Step::Read(below));
                     }
                 }
             }
-            Step::Read(path) => self.add(&path, Content::File(result?))?,
+            Step::Read(path) => self.add(&path, InodeContent::File(result?))?,
         }
         Ok(())
     }
 
     /// Something that the disk has.
-    fn add(&mut self, path: &str, content: Content) -> Result<(), String> {
+    fn add(&mut self, path: &str, content: InodeContent) -> Result<(), String> {
         let tree = self.tree.as_mut().ok_or("its files are in use")?;
         let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = find(tree, directory).ok_or("a folder is missing")?;
-        let is_file = matches!(content, Content::File(_));
+        let is_file = matches!(content, InodeContent::File(_));
         let id = tree
             .create(parent, name, content, 0)
             .map_err(|_| "its files need more memory than a volume has")?;
-        let stamp = tree.node(id).map_or(0, |node| node.stamp);
-        self.on_disk.insert(path.into(), is_file.then_some(stamp));
+        let version = tree.node(id).map_or(0, |node| node.version);
+        self.on_disk.insert(path.into(), is_file.then_some(version));
         Ok(())
     }
 
@@ -267,7 +272,7 @@ impl Volume {
     fn plan(&mut self, now: Instant) {
         let Some(tree) = &self.tree else { return };
         let mut wanted = BTreeMap::new();
-        let mut folders = Vec::from([(String::new(), NodeId::root(tree.number()))]);
+        let mut folders = Vec::from([(String::new(), InodeId::root(tree.number()))]);
         while let Some((folder, id)) = folders.pop() {
             let Ok(entries) = tree.entries(id) else {
                 continue;
@@ -280,10 +285,10 @@ impl Volume {
                 if file.is_none() {
                     folders.push((path.clone(), *id));
                 }
-                wanted.insert(path, file.map(|node| node.stamp));
+                wanted.insert(path, file.map(|node| node.version));
             }
         }
-        if self.is_doubtful {
+        if self.needs_resync {
             self.steps.push_back(Step::MakeDirectory(String::new()));
         }
         // What was a file and is a folder now, or the other way round, makes room first.
@@ -301,22 +306,22 @@ impl Volume {
             .map(|(path, _)| path.clone())
             .partition(|path| !wanted.contains_key(path));
         self.steps.extend(others.into_iter().map(Step::Remove));
-        for (path, stamp) in wanted {
-            if self.is_doubtful || self.on_disk.get(&path) != Some(&stamp) {
-                self.steps.push_back(match stamp {
+        for (path, version) in wanted {
+            if self.needs_resync || self.on_disk.get(&path) != Some(&version) {
+                self.steps.push_back(match version {
                     Some(_) => Step::Write(path),
                     None => Step::MakeDirectory(path),
                 });
             }
         }
         self.steps.extend(gone.into_iter().map(Step::Remove));
-        (self.planned, self.next_at) = (Some(tree.stamp()), now);
+        (self.planned, self.next_at) = (Some(tree.version()), now);
     }
 }
 
-fn find(tree: &Tree, path: &str) -> Option<NodeId> {
+fn find(tree: &FileTree, path: &str) -> Option<InodeId> {
     let mut names = path.split('/').filter(|name| !name.is_empty());
-    names.try_fold(NodeId::root(tree.number()), |id, name| {
+    names.try_fold(InodeId::root(tree.number()), |id, name| {
         tree.entries(id).ok()?.get(name).copied()
     })
 }

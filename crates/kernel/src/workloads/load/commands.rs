@@ -4,37 +4,37 @@ use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::*;
 use crate::workloads::load::SECONDS_MAX;
-use crate::workloads::load::{AMOUNT_MAX, LoadView, Loads, Order, Work};
+use crate::workloads::load::{AMOUNT_MAX, LoadKind, LoadSpec, LoadView, Loads};
 use core::net::SocketAddr;
 use rayos_base::quantity::Quantity;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
-use rayos_policy::{Class, LOAD_PROGRAM, Object};
+use rayos_policy::{LOAD_PROGRAM, Object, ObjectClass};
 use rayos_socket::packet::Endpoint;
 
-const SECONDS: Word = Word::Number {
-    least: 1,
-    most: SECONDS_MAX,
+const SECONDS: ArgumentKind = ArgumentKind::Number {
+    min: 1,
+    max: SECONDS_MAX,
 };
-const TENANT: Word = Word::Tenant { least: 0 };
-const GUEST: Word = Word::Tenant { least: 1 };
-const WORK: Word = Word::Keyword(&Work::NAMES);
+const TENANT: ArgumentKind = ArgumentKind::Tenant { min: 0 };
+const GUEST: ArgumentKind = ArgumentKind::Tenant { min: 1 };
+const WORK: ArgumentKind = ArgumentKind::Keyword(&LoadKind::NAMES);
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "device",
     actions! {
         "tenant" [required("TENANT", GUEST)]
             "create a network interface for a tenant on the first port",
             ADMINISTER, change(add_interface);
-        "load" [] "show the latest load of each tenant", LOOK, look(show);
+        "load" [] "show the latest load of each tenant", READ_ONLY, read_only(show);
         "load start" [
             required("TENANT", TENANT),
             required("DEVICE", WORK),
-            required("AMOUNT", Word::Text),
+            required("AMOUNT", ArgumentKind::Text),
             required("SECONDS", SECONDS),
-            optional("TARGET", Word::Text),
+            optional("TARGET", ArgumentKind::Text),
         ]
             "generate load on a device for a tenant, and measure it", ADMINISTER, change(start);
         "load stop" [required("TENANT", TENANT)] "stop the load of a tenant",
@@ -45,35 +45,35 @@ pub const ROWS: Rows = &[more(
 /// A tenant needs an interface of its own to send from.
 fn add_interface(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
+) -> Result<CommandOutcome, Failure> {
     let Some(tenant) = call.tenant(0) else {
-        return Ok(Then::Done);
+        return Ok(CommandOutcome::Done);
     };
-    let now = around.now();
-    around.with(|network: &mut Network, around| {
-        let (ports, handlers) = (&mut around.machine, &mut around.handlers);
+    let now = cx.now();
+    cx.with(|network: &mut Network, cx| {
+        let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
         // On the first port, where addresses come from outside.
-        let added = network.add_tenant_interface(now, 0, tenant, ports, handlers);
+        let added = network.add_tenant_interface(now, 0, tenant, nics, handlers);
         added.map_err(|_| "cannot add an interface: no network port, or too many interfaces")
     })?;
     report
         .text("")
         .line("interface added; requesting an address by DHCP");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn show(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn show(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
         tenant device state asked_per_s elapsed_ns done bytes denied failed
         operations_per_s throughput_bytes_per_s
     ];
     let mut table = report.table("loads", columns);
-    for view in around.get::<Loads>().view(around.now()) {
+    for view in cx.get::<Loads>().view(cx.now()) {
         table.row(cells! {
-            view.order.tenant.index(), view.order.work.name(),
-            if view.is_running { "running" } else { "ended" }, view.order.per_s, view.elapsed,
+            view.spec.tenant.index(), view.spec.work.name(),
+            if view.is_running { "running" } else { "ended" }, view.spec.per_s, view.elapsed,
             view.done, view.bytes, view.denied, view.failed, per_second(&view, view.done),
             per_second(&view, view.bytes)
         });
@@ -88,52 +88,60 @@ fn per_second(view: &LoadView, amount: u64) -> Option<u64> {
     u64::try_from(per_s).ok()
 }
 
-fn start(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn start(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let Some(tenant) = call.tenant(0) else {
         // The catalog lets only numbers of tenants through.
-        return Ok(Then::Done);
+        return Ok(CommandOutcome::Done);
     };
     let work = match call.text(1).unwrap_or_default() {
-        "network" => Work::Network {
-            to: target(call.text(4).ok_or_else(|| call.misses(4))?)?,
+        "network" => LoadKind::Network {
+            to: target(call.text(4).ok_or_else(|| call.missing_argument(4))?)?,
         },
-        "block" => Work::Block { disk: 0 },
-        "gpu" => Work::Gpu,
-        "input" => Work::Input,
-        _ => Work::Console,
+        "block" => LoadKind::Block { disk: 0 },
+        "gpu" => LoadKind::Gpu,
+        "input" => LoadKind::Input,
+        _ => LoadKind::Console,
     };
-    let order = Order {
+    let spec = LoadSpec {
         tenant,
         work,
         per_s: amount(call.text(2).unwrap_or_default())?,
         duration: Duration::from_secs(call.number(3).unwrap_or_default()),
     };
-    around.with(|loads: &mut Loads, around| launch(loads, order, around))?;
+    cx.with(|loads: &mut Loads, cx| launch(loads, spec, cx))?;
     report.text("").line("started; see device load");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn stop(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn stop(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let Some(tenant) = call.tenant(0) else {
-        return Ok(Then::Done);
+        return Ok(CommandOutcome::Done);
     };
-    around.get_mut::<Loads>().stop(tenant)?;
+    cx.get_mut::<Loads>().stop(tenant)?;
     report.text("").line("stopped");
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
 /// A load is measured before it runs, in a context of its own.
-fn launch(loads: &mut Loads, order: Order, around: &mut Around) -> Result<(), &'static str> {
-    let now = around.now();
-    if !loads.is_busy(order.tenant) {
-        let subject = Subject::Tenant(order.tenant);
-        let program = Object::new(Class::File, LOAD_PROGRAM);
-        let (work, per_s) = (order.work.name(), order.per_s);
-        let what = format_args!("file={LOAD_PROGRAM} work={work} per_s={per_s}");
-        let security = around.get_mut::<Security>();
-        security.launch(now, subject, &program, what)?;
+fn launch(loads: &mut Loads, spec: LoadSpec, cx: &mut KernelContext) -> Result<(), &'static str> {
+    let now = cx.now();
+    if !loads.is_busy(spec.tenant) {
+        let subject = Subject::Tenant(spec.tenant);
+        let program = Object::new(ObjectClass::File, LOAD_PROGRAM);
+        let (work, per_s) = (spec.work.name(), spec.per_s);
+        let description = format_args!("file={LOAD_PROGRAM} work={work} per_s={per_s}");
+        let security = cx.get_mut::<Security>();
+        security.launch(now, subject, &program, description)?;
     }
-    loads.start(now, order)
+    loads.start(now, spec)
 }
 
 fn amount(word: &str) -> Result<u64, Failure> {

@@ -8,15 +8,15 @@
 //! same share of a step.
 
 mod commands;
-mod order;
 mod run;
-mod turn;
+mod spec;
+mod subsystem;
 
-pub use order::{AMOUNT_MAX, Order, READ_BYTES, SECONDS_MAX, Work};
-pub use turn::ENTRY;
+pub use spec::{AMOUNT_MAX, LoadKind, LoadSpec, READ_BYTES, SECONDS_MAX};
+pub use subsystem::ENTRY;
 
 use crate::handlers::DeviceHandlers;
-use crate::net::outlet::Outlet;
+use crate::net::tx::Tx;
 use alloc::collections::BTreeMap;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Vec;
@@ -24,15 +24,15 @@ use rayos_base::limits::{LOAD_BUFFERS_MAX, LOAD_OPERATIONS_A_STEP};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::{IoDone, Submit};
-use run::Run;
+use rayos_block::{IoDone, SubmitIo};
+use run::LoadRun;
 
 /// How often loads check whether operations are due.
-const CADENCE: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub struct Loads {
-    runs: BTreeMap<Tenant, Run>,
+    runs: BTreeMap<Tenant, LoadRun>,
     /// Buffers that are not in use by a disk.
     buffers: Vec<Buffer, LOAD_BUFFERS_MAX>,
     buffers_total: usize,
@@ -42,7 +42,7 @@ pub struct Loads {
 /// The progress or result of a load.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LoadView {
-    pub order: Order,
+    pub spec: LoadSpec,
     pub is_running: bool,
     pub elapsed: Duration,
     /// Successful operations and their bytes.
@@ -55,8 +55,8 @@ pub struct LoadView {
 }
 
 impl Loads {
-    pub const RUNS: &str = "the tenant already has a running load; stop it first";
-    pub const NONE: &str = "the tenant has no running load; see device load";
+    pub const ALREADY_RUNNING: &str = "the tenant already has a running load; stop it first";
+    pub const NOT_RUNNING: &str = "the tenant has no running load; see device load";
 
     /// Adds a buffer for disk reads; each concurrent read needs one.
     pub fn add_buffer(&mut self, buffer: Buffer) {
@@ -65,11 +65,11 @@ impl Loads {
     }
 
     /// Starts a load; replaces the tenant's last one.
-    pub fn start(&mut self, now: Instant, order: Order) -> Result<(), &'static str> {
-        if self.is_busy(order.tenant) {
-            return Err(Self::RUNS);
+    pub fn start(&mut self, now: Instant, spec: LoadSpec) -> Result<(), &'static str> {
+        if self.is_busy(spec.tenant) {
+            return Err(Self::ALREADY_RUNNING);
         }
-        self.runs.insert(order.tenant, Run::new(now, order));
+        self.runs.insert(spec.tenant, LoadRun::new(now, spec));
         Ok(())
     }
 
@@ -80,7 +80,7 @@ impl Loads {
                 run.stop();
                 Ok(())
             }
-            _ => Err(Self::NONE),
+            _ => Err(Self::NOT_RUNNING),
         }
     }
 
@@ -91,21 +91,21 @@ impl Loads {
 
     /// Is a load of the tenant running, or are disk reads pending?
     pub fn is_busy(&self, tenant: Tenant) -> bool {
-        self.runs.get(&tenant).is_some_and(Run::is_busy)
+        self.runs.get(&tenant).is_some_and(LoadRun::is_busy)
     }
 
     /// Issues all operations that are due, except disk reads; tenants take turns.
-    pub fn step(&mut self, now: Instant, outlet: &mut Outlet<'_>) {
+    pub fn step(&mut self, now: Instant, tx: &mut Tx<'_>) {
         for run in self.runs.values_mut() {
-            run.maybe_end(now, outlet);
+            run.maybe_end(now, tx);
         }
         for _ in 0..LOAD_OPERATIONS_A_STEP {
             let runs = self.runs.values_mut();
-            let due = runs.filter(|run| !run.is_of_disk());
+            let due = runs.filter(|run| !run.is_disk_load());
             let due = due.filter(|run| run.is_running());
             let mut is_any = false;
             for run in due {
-                is_any |= run.maybe_operate(now, outlet);
+                is_any |= run.maybe_operate(now, tx);
             }
             if !is_any {
                 break;
@@ -114,11 +114,16 @@ impl Loads {
     }
 
     /// Like `step`, for disk reads.
-    pub fn step_disks(&mut self, now: Instant, handlers: &mut DeviceHandlers, io: &mut dyn Submit) {
+    pub fn step_disks(
+        &mut self,
+        now: Instant,
+        handlers: &mut DeviceHandlers,
+        io: &mut dyn SubmitIo,
+    ) {
         for _ in 0..LOAD_OPERATIONS_A_STEP {
             let runs = self.runs.values_mut();
             let mut is_any = false;
-            for run in runs.filter(|run| run.is_of_disk() && run.is_running()) {
+            for run in runs.filter(|run| run.is_disk_load() && run.is_running()) {
                 let has_buffer = !self.buffers.is_empty();
                 let has_read = run.maybe_read(now, handlers, io, &mut self.buffers);
                 self.buffers_refused += u64::from(has_read && !has_buffer);
@@ -137,17 +142,17 @@ impl Loads {
             run.on_read(&done, handlers);
         }
         if let Some(buffer) = done.request.data {
-            let kept = self.buffers.push(buffer);
+            let pushed = self.buffers.push(buffer);
             invariant!(
-                kept.is_ok(),
+                pushed.is_ok(),
                 "a disk returned more buffers than it was given"
             );
         }
     }
 
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let is_any = self.runs.values().any(Run::is_running);
-        is_any.then(|| now + CADENCE)
+        let is_any = self.runs.values().any(LoadRun::is_running);
+        is_any.then(|| now + POLL_INTERVAL)
     }
 
     /// The latest load of each tenant.

@@ -1,25 +1,25 @@
 //! A running load and its counters.
 
 use super::LoadView;
-use super::order::{DATAGRAM_BYTES, GPU_BYTES, LINE_BYTES, Order, READ_BYTES, Work};
-use crate::handlers::{Device, DeviceHandlers, InputKind, Operation};
-use crate::net::outlet::Outlet;
+use super::spec::{DATAGRAM_BYTES, GPU_BYTES, LINE_BYTES, LoadKind, LoadSpec, READ_BYTES};
+use crate::handlers::{DeviceClass, DeviceHandlers, InputKind, Operation};
+use crate::net::tx::Tx;
 use crate::net::udp::UdpSocket;
 use rayos_base::buffer::Buffer;
-use rayos_base::capability::Ticket;
+use rayos_base::capability::ConcurrencyTicket;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::{LOAD_BUFFERS_MAX, LOAD_TICKETS_MAX};
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
-use rayos_block::{IoDone, IoRequest, IoTag, Owner, Priority, Submit};
+use rayos_block::{IoDone, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 
 const READ_SECTORS: u64 = (READ_BYTES / SECTOR_BYTES) as u64;
 /// A load that is late catches up at most this fraction of a second at once: a 50th.
 const BURSTS_PER_S: u64 = 50;
 
-pub struct Run {
-    order: Order,
+pub struct LoadRun {
+    spec: LoadSpec,
     /// Paces the operations.
     pace: TokenBucket,
     started_at: Instant,
@@ -29,9 +29,9 @@ pub struct Run {
     /// Operations that hold resources until the load ends.
     held: u64,
     /// Their tickets, for concurrency constraints.
-    tickets: alloc::vec::Vec<Ticket>,
+    tickets: alloc::vec::Vec<ConcurrencyTicket>,
     /// The tickets of pending reads, by sector.
-    read_tickets: Vec<(u64, Ticket), LOAD_BUFFERS_MAX>,
+    read_tickets: Vec<(u64, ConcurrencyTicket), LOAD_BUFFERS_MAX>,
     /// Pending reads.
     in_flight: u64,
     next_sector: u64,
@@ -41,15 +41,15 @@ pub struct Run {
     failed: u64,
 }
 
-impl Run {
-    pub fn new(now: Instant, order: Order) -> Self {
-        let cost = order.work.cost();
-        let burst = order.per_s / BURSTS_PER_S;
-        let mut pace = TokenBucket::new(order.per_s, burst.max(cost));
+impl LoadRun {
+    pub fn new(now: Instant, spec: LoadSpec) -> Self {
+        let cost = spec.work.cost();
+        let burst = spec.per_s / BURSTS_PER_S;
+        let mut pace = TokenBucket::new(spec.per_s, burst.max(cost));
         // The first operation is due at once, but without a burst.
         let _ = pace.take(now, burst.saturating_sub(cost));
         Self {
-            order,
+            spec,
             pace,
             started_at: now,
             ended_at: None,
@@ -67,8 +67,8 @@ impl Run {
         }
     }
 
-    pub const fn is_of_disk(&self) -> bool {
-        matches!(self.order.work, Work::Block { .. })
+    pub const fn is_disk_load(&self) -> bool {
+        matches!(self.spec.work, LoadKind::Block { .. })
     }
 
     pub const fn is_running(&self) -> bool {
@@ -86,73 +86,71 @@ impl Run {
     }
 
     /// Releases everything when its time is over; the counters stay.
-    pub fn maybe_end(&mut self, now: Instant, outlet: &mut Outlet<'_>) {
-        let is_over = self.is_stopped || now.since(self.started_at) >= self.order.duration;
+    pub fn maybe_end(&mut self, now: Instant, tx: &mut Tx<'_>) {
+        let is_over = self.is_stopped || now.since(self.started_at) >= self.spec.duration;
         if !self.is_running() || !is_over {
             return;
         }
         self.ended_at = Some(now);
         if let Some(socket) = self.socket.take() {
-            outlet.close_udp(socket);
+            tx.close_udp(socket);
         }
         if let Some(operation) = self.operation() {
             for _ in 0..core::mem::take(&mut self.held) {
                 let ticket = self.tickets.pop();
-                outlet
-                    .handlers
-                    .release(self.order.tenant, operation, ticket);
+                tx.handlers.release(self.spec.tenant, operation, ticket);
             }
         }
     }
 
     /// Is an operation due?
     fn is_due(&mut self, now: Instant) -> bool {
-        self.pace.take(now, self.order.work.cost()).is_ok()
+        self.pace.take(now, self.spec.work.cost()).is_ok()
     }
 
     /// Tries an operation if one is due; true if one was.
-    pub fn maybe_operate(&mut self, now: Instant, outlet: &mut Outlet<'_>) -> bool {
+    pub fn maybe_operate(&mut self, now: Instant, tx: &mut Tx<'_>) -> bool {
         if !self.is_due(now) {
             return false;
         }
         match self.operation() {
-            Some(operation) => self.ask(now, operation, outlet),
-            None => self.send(outlet),
+            Some(operation) => self.admit(now, operation, tx),
+            None => self.send(tx),
         }
         true
     }
 
-    fn send(&mut self, outlet: &mut Outlet<'_>) {
+    fn send(&mut self, tx: &mut Tx<'_>) {
         const PAYLOAD: [u8; DATAGRAM_BYTES] = [0x6c; DATAGRAM_BYTES];
-        let Work::Network { to } = self.order.work else {
+        let LoadKind::Network { to } = self.spec.work else {
             return;
         };
-        let tenant = self.order.tenant;
+        let tenant = self.spec.tenant;
         if self.socket.is_none() {
-            self.socket = outlet.bind_udp(tenant, None, 0).ok();
+            self.socket = tx.bind_udp(tenant, None, 0).ok();
         }
         let Some(socket) = self.socket else {
             self.failed += 1;
             return;
         };
-        let denied = |outlet: &Outlet<'_>| outlet.handlers.counts(tenant, Device::Network).denied;
-        let denied_before = denied(outlet);
-        match outlet.send_udp(socket, to, &PAYLOAD) {
+        let denied = |tx: &Tx<'_>| tx.handlers.counts(tenant, DeviceClass::Network).denied;
+        let denied_before = denied(tx);
+        match tx.send_udp(socket, to, &PAYLOAD) {
             Ok(()) => {
                 self.done += 1;
                 self.bytes += DATAGRAM_BYTES as u64;
             }
-            Err(_) if denied(outlet) > denied_before => self.denied += 1,
+            Err(_) if denied(tx) > denied_before => self.denied += 1,
             Err(_) => self.failed += 1,
         }
     }
 
     /// Requests an operation that only the device handlers account for.
-    fn ask(&mut self, now: Instant, operation: Operation, outlet: &mut Outlet<'_>) {
-        match outlet.handlers.admit(now, self.order.tenant, operation) {
+    fn admit(&mut self, now: Instant, operation: Operation, tx: &mut Tx<'_>) {
+        match tx.handlers.admit(now, self.spec.tenant, operation) {
             Ok(Some(ticket)) if self.tickets.len() == LOAD_TICKETS_MAX => {
-                let tenant = self.order.tenant;
-                outlet.handlers.release(tenant, operation, Some(ticket));
+                let tenant = self.spec.tenant;
+                tx.handlers.release(tenant, operation, Some(ticket));
                 self.failed += 1;
             }
             Ok(ticket) => {
@@ -170,11 +168,11 @@ impl Run {
     }
 
     const fn operation(&self) -> Option<Operation> {
-        match self.order.work {
-            Work::Gpu => Some(Operation::GpuAllocate { bytes: GPU_BYTES }),
-            Work::Input => Some(Operation::Input(InputKind::Key)),
-            Work::Console => Some(Operation::ConsoleWrite { bytes: LINE_BYTES }),
-            Work::Network { .. } | Work::Block { .. } => None,
+        match self.spec.work {
+            LoadKind::Gpu => Some(Operation::GpuAllocate { bytes: GPU_BYTES }),
+            LoadKind::Input => Some(Operation::Input(InputKind::Key)),
+            LoadKind::Console => Some(Operation::ConsoleWrite { bytes: LINE_BYTES }),
+            LoadKind::Network { .. } | LoadKind::Block { .. } => None,
         }
     }
 
@@ -183,7 +181,7 @@ impl Run {
         &mut self,
         now: Instant,
         handlers: &mut DeviceHandlers,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
         buffers: &mut Vec<Buffer, LOAD_BUFFERS_MAX>,
     ) -> bool {
         if !self.is_due(now) {
@@ -201,18 +199,18 @@ impl Run {
         &mut self,
         now: Instant,
         handlers: &mut DeviceHandlers,
-        io: &mut dyn Submit,
+        io: &mut dyn SubmitIo,
         buffers: &mut Vec<Buffer, LOAD_BUFFERS_MAX>,
     ) -> Result<(), ReadError> {
-        let Work::Block { disk } = self.order.work else {
+        let LoadKind::Block { disk } = self.spec.work else {
             return Err(ReadError::Failed);
         };
-        let facts = io.facts(disk).ok_or(ReadError::Failed)?;
-        let sector = match self.next_sector + READ_SECTORS > facts.sectors {
+        let info = io.facts(disk).ok_or(ReadError::Failed)?;
+        let sector = match self.next_sector + READ_SECTORS > info.sectors {
             true => 0,
             false => self.next_sector,
         };
-        let tenant = self.order.tenant;
+        let tenant = self.spec.tenant;
         let operation = read_at(sector);
         let admitted = handlers.admit(now, tenant, operation);
         let ticket = admitted.map_err(|_| ReadError::Denied)?;
@@ -223,29 +221,29 @@ impl Run {
         let request = IoRequest {
             disk,
             tag: IoTag {
-                owner: Owner::Load,
+                owner: IoOwner::Load,
                 number: tenant.index() as u64,
             },
             operation: DiskOperation::Read,
             sector,
             sectors: READ_SECTORS,
             data: Some(buffer),
-            priority: Priority::USUAL,
+            priority: IoPriority::DEFAULT,
             deadline: None,
             tenant,
         };
         if let Err((_, request)) = io.submit(now, request) {
             handlers.release(tenant, operation, ticket);
-            let kept = request.data.map_or(Ok(()), |buffer| buffers.push(buffer));
+            let pushed = request.data.map_or(Ok(()), |buffer| buffers.push(buffer));
             invariant!(
-                kept.is_ok(),
+                pushed.is_ok(),
                 "a buffer that was taken has no place any more"
             );
             return Err(ReadError::Failed);
         }
         if let Some(ticket) = ticket {
-            let kept = self.read_tickets.push((sector, ticket));
-            invariant!(kept.is_ok(), "more reads than buffers are under way");
+            let pushed = self.read_tickets.push((sector, ticket));
+            invariant!(pushed.is_ok(), "more reads than buffers are under way");
         }
         self.next_sector = sector + READ_SECTORS;
         Ok(())
@@ -255,10 +253,10 @@ impl Run {
     pub fn on_read(&mut self, done: &IoDone, handlers: &mut DeviceHandlers) {
         let sector = done.request.sector;
         let mut tickets = self.read_tickets.iter();
-        let place = tickets.position(|(of, _)| *of == sector);
-        let ticket = place.and_then(|place| self.read_tickets.remove(place));
+        let index = tickets.position(|(of, _)| *of == sector);
+        let ticket = index.and_then(|index| self.read_tickets.remove(index));
         let ticket = ticket.map(|(_, ticket)| ticket);
-        handlers.release(self.order.tenant, read_at(sector), ticket);
+        handlers.release(self.spec.tenant, read_at(sector), ticket);
         self.in_flight = self.in_flight.saturating_sub(1);
         // Reads that complete after the end do not count.
         match &done.result {
@@ -273,7 +271,7 @@ impl Run {
 
     pub fn view(&self, now: Instant) -> LoadView {
         LoadView {
-            order: self.order,
+            spec: self.spec,
             is_running: self.is_running(),
             elapsed: self.ended_at.unwrap_or(now).since(self.started_at),
             done: self.done,

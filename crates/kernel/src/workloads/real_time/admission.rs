@@ -2,20 +2,19 @@
 
 use super::options::TaskOptions;
 use super::{NamedTask, REAL_TIME_TASKS_MAX, RealTime, cores};
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::time::Duration;
-use rayos_realtime::analysis::{Check, Test, analyze};
-use rayos_realtime::spec::{PERIOD_MAX, Resource, Spec, Work};
+use rayos_realtime::analysis::{SchedulabilityCheck, SchedulabilityTest, analyze};
+use rayos_realtime::spec::{PERIOD_MAX, RealTimeSpec, RealTimeWork, Resource};
 use rayos_realtime::{CORE_TASKS_MAX, TaskId};
 
 pub const NO_CORE: &str = "no such core; see cpu";
 
-pub fn online(around: &Around) -> Vec<usize> {
-    around
-        .cpu()
+pub fn online(cx: &KernelContext) -> Vec<usize> {
+    cx.cpu()
         .cores
         .iter()
         .filter(|it| it.is_online)
@@ -25,7 +24,11 @@ pub fn online(around: &Around) -> Vec<usize> {
 
 impl RealTime {
     /// The analysis of a core, perhaps with a new or changed task.
-    pub(super) fn checks(&self, core: usize, with: Option<(usize, Spec)>) -> Vec<Check> {
+    pub(super) fn checks(
+        &self,
+        core: usize,
+        with: Option<(usize, RealTimeSpec)>,
+    ) -> Vec<SchedulabilityCheck> {
         let others = self
             .on(core)
             .filter(|it| with.is_none_or(|(index, _)| index != it.id.index));
@@ -42,22 +45,28 @@ impl RealTime {
     }
 
     /// The name of a test, and whom it is about.
-    pub(super) fn describe(&self, core: usize, test: Test) -> (&'static str, &str) {
+    pub(super) fn describe(&self, core: usize, test: SchedulabilityTest) -> (&'static str, &str) {
         let name = |index| self.at(core, index).map_or("the new task", |it| &it.name);
         match test {
-            Test::Utilization(group) => ("utilization", group.map_or("deadline tasks", name)),
-            Test::Demand(group) => ("demand", group.map_or("deadline tasks", name)),
-            Test::Response(index) => ("response", name(index)),
-            Test::Reserve => ("response", "ordinary threads"),
+            SchedulabilityTest::Utilization(group) => {
+                ("utilization", group.map_or("deadline tasks", name))
+            }
+            SchedulabilityTest::Demand(group) => ("demand", group.map_or("deadline tasks", name)),
+            SchedulabilityTest::Response(index) => ("response", name(index)),
+            SchedulabilityTest::Reserve => ("response", "ordinary threads"),
         }
     }
 
     pub(super) fn admit(
         &mut self,
         core: usize,
-        with: Option<(usize, Spec)>,
+        with: Option<(usize, RealTimeSpec)>,
     ) -> Result<(), Failure> {
-        let Some(check) = self.checks(core, with).into_iter().find(Check::refuses) else {
+        let Some(check) = self
+            .checks(core, with)
+            .into_iter()
+            .find(SchedulabilityCheck::blocks_admission)
+        else {
             self.counters.admitted += u64::from(with.is_some());
             return Ok(());
         };
@@ -77,11 +86,11 @@ impl RealTime {
     }
 
     /// The first place where the task fits, else the first that was tried. Isolated cores come first, core 0 last.
-    pub(super) fn place(
+    pub(super) fn find_slot(
         &self,
         options: &TaskOptions,
-        around: &Around,
-    ) -> Result<(TaskId, Spec), Failure> {
+        cx: &KernelContext,
+    ) -> Result<(TaskId, RealTimeSpec), Failure> {
         let partner = |name: &Option<Name>, work, problem| {
             let find = |name| {
                 self.named(name)
@@ -91,15 +100,19 @@ impl RealTime {
             };
             name.as_deref().map(find).transpose()
         };
-        let group = partner(&options.group, Work::Group, "no such group; see rt tasks")?;
+        let group = partner(
+            &options.group,
+            RealTimeWork::Group,
+            "no such group; see rt tasks",
+        )?;
         let service = partner(
             &options.service,
-            Work::Service,
+            RealTimeWork::Service,
             "no such service; see rt tasks",
         )?;
         let mut spec = options.spec;
         spec.group = group.map(|it| it.id.index);
-        let rival = self
+        let contender = self
             .tasks
             .iter()
             .find(|it| spec.resource.is_some() && it.spec.resource == spec.resource);
@@ -112,14 +125,14 @@ impl RealTime {
             return Err("a task can have only one of --lock and --call".into());
         }
         spec.check()?;
-        let bound_to = group.or(service).or(rival).map(|it| it.id.core);
+        let bound_to = group.or(service).or(contender).map(|it| it.id.core);
         if bound_to
             .zip(options.core)
             .is_some_and(|(bound, wanted)| bound != wanted)
         {
             return Err("its group, service or lock is on another core".into());
         }
-        let mut cores = online(around);
+        let mut cores = online(cx);
         cores.retain(|core| bound_to.or(options.core).is_none_or(|it| it == *core));
         cores.first().ok_or(NO_CORE)?;
         let of_kind = |is_isolated| {
@@ -128,7 +141,7 @@ impl RealTime {
                 .rev()
                 .filter(move |core| self.is_isolated[**core] == is_isolated)
         };
-        let mut places = of_kind(true).chain(of_kind(false)).filter_map(|&core| {
+        let mut slots = of_kind(true).chain(of_kind(false)).filter_map(|&core| {
             let index = (0..CORE_TASKS_MAX).find(|index| self.at(core, *index).is_none())?;
             (self.tasks.len() < REAL_TIME_TASKS_MAX).then_some(TaskId { core, index })
         });
@@ -136,9 +149,9 @@ impl RealTime {
             !self
                 .checks(id.core, Some((id.index, spec)))
                 .iter()
-                .any(Check::refuses)
+                .any(SchedulabilityCheck::blocks_admission)
         };
-        let id = places.clone().find(fits).or_else(|| places.next());
+        let id = slots.clone().find(fits).or_else(|| slots.next());
         Ok((id.ok_or("too many real-time tasks; see limits")?, spec))
     }
 
@@ -146,16 +159,16 @@ impl RealTime {
         &mut self,
         name: Name,
         options: TaskOptions,
-        around: &mut Around,
+        cx: &mut KernelContext,
     ) -> Result<TaskId, Failure> {
         if self.named(&name).is_ok() {
             return Err(Failure::new(format_args!("task {name} already exists")));
         }
         let (id, spec) = self
-            .place(&options, around)
+            .find_slot(&options, cx)
             .inspect_err(|_| self.counters.refused += 1)?;
         self.admit(id.core, Some((id.index, spec)))?;
-        let cores = cores(around)?;
+        let cores = cores(cx)?;
         cores.create(id, &name, spec)?;
         self.tasks.push(NamedTask {
             name,
@@ -165,7 +178,7 @@ impl RealTime {
             tenant: None,
             misses: 0,
         });
-        self.follow_clients(cores, around);
+        self.update_tenants(cores, cx);
         Ok(id)
     }
 }

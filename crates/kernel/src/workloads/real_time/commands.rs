@@ -1,74 +1,77 @@
 //! `rt`: creates real-time tasks and measures the scheduler.
 
 use super::admission::{NO_CORE, online};
-use super::options::{PLACING, PROBE, ProbeOptions, TIMING, TaskOptions};
+use super::options::{PLACEMENT, PROBE, ProbeOptions, TIMING, TaskOptions};
 use super::{Probe, RealTime, cores, reports};
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::limits::CORES_MAX;
 use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_realtime::THREAD_METRIC;
-use rayos_realtime::spec::{Algorithm, PRIORITY_MAX, Resource, Spec, Strictness};
+use rayos_realtime::spec::{PRIORITY_MAX, RealTimeSpec, Resource, SchedulingAlgorithm, Strictness};
 
-const NAME: Argument = required("NAME", Word::Text);
+const NAME: Argument = required("NAME", ArgumentKind::Text);
 const CORE: Argument = required(
     "CORE",
-    Word::Number {
-        least: 1,
-        most: CORES_MAX as u64 - 1,
+    ArgumentKind::Number {
+        min: 1,
+        max: CORES_MAX as u64 - 1,
     },
 );
 const TASK_OPTIONS: Argument =
-    phrase(|words, offer| options::offer(words, &[TIMING, PLACING], offer));
-const TIMING_OPTIONS: Argument = phrase(|words, offer| options::offer(words, &[TIMING], offer));
-const PROBE_OPTIONS: Argument = phrase(|words, offer| options::offer(words, &[PROBE], offer));
-const PERCENT: Word = Word::Number { least: 1, most: 90 };
+    phrase(|arguments, offer| options::complete_options(arguments, &[TIMING, PLACEMENT], offer));
+const TIMING_OPTIONS: Argument =
+    phrase(|arguments, offer| options::complete_options(arguments, &[TIMING], offer));
+const PROBE_OPTIONS: Argument =
+    phrase(|arguments, offer| options::complete_options(arguments, &[PROBE], offer));
+const PERCENT: ArgumentKind = ArgumentKind::Number { min: 1, max: 90 };
 /// A test keeps the control loop and the watchdog off its core.
-const MILLISECONDS: Word = Word::Number {
-    least: 1,
-    most: 1000,
-};
-const PATIENCE: Duration = Duration::from_secs(30);
+const MILLISECONDS: ArgumentKind = ArgumentKind::Number { min: 1, max: 1000 };
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-const fn phrase(expect: Expect) -> Argument {
-    any_number_of("OPTION", Word::Phrase(expect))
+const fn phrase(expect: CompleteFn) -> Argument {
+    any_number_of("OPTION", ArgumentKind::Phrase(expect))
 }
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Workloads,
     "rt",
     "run real-time tasks",
     "Timing options: --policy fixed|rm|dm|edf|llf|share|cbs|sporadic (default cbs), --budget TIME, --period TIME (default 10ms), --deadline TIME, --priority N, --weight N, --hard, --firm, --soft. A task runs --container NAME, --vm NAME or the jobs of --tenant N, or is a --group or a --service. Otherwise it computes for --run TIME in each period, of which --hold TIME is under --lock N or in a --call SERVICE. --core N and --in GROUP place it.",
     actions! {
-        "status" [] "show how much of each core is reserved", LOOK, look(reports::status);
-        "tasks" [] "list the tasks with their latencies and misses", LOOK, look(reports::tasks);
-        "misses" [] "show the latest missed deadlines and their causes", LOOK, look(reports::misses);
+        "status" [] "show how much of each core is reserved", READ_ONLY, read_only(reports::status);
+        "tasks" [] "list the tasks with their latencies and misses", READ_ONLY, read_only(reports::tasks);
+        "misses" [] "show the latest missed deadlines and their causes", READ_ONLY, read_only(reports::misses);
         "analyze" [TASK_OPTIONS] "show the schedulability tests; options describe one more task",
-            LOOK, look(reports::analyze);
+            READ_ONLY, read_only(reports::analyze);
         "create" [NAME, TASK_OPTIONS] "start a task if it is schedulable", ADMINISTER, change(create);
         "policy" [NAME, TIMING_OPTIONS] "change the policy or the timing of a task", ADMINISTER, change(policy);
         "delete" [NAME] "delete a task", ADMINISTER, change(delete);
-        "isolate" [CORE, optional("STATE", Word::Keyword(&["on", "off"]))]
+        "isolate" [CORE, optional("STATE", ArgumentKind::Keyword(&["on", "off"]))]
             "keep ordinary threads off a core", ADMINISTER, change(isolate);
         "reserve" [required("PERCENT", PERCENT)]
             "set how much of a core admission leaves to ordinary threads", ADMINISTER, change(reserve);
         "latency" [PROBE_OPTIONS]
             "measure wake-up latency; options are --for TIME, --interval TIME, --core N and --load",
             ADMINISTER, change(latency);
-        "bench" [optional("MILLISECONDS", MILLISECONDS), optional("TEST", Word::Keyword(&THREAD_METRIC))]
+        "bench" [optional("MILLISECONDS", MILLISECONDS), optional("TEST", ArgumentKind::Keyword(&THREAD_METRIC))]
             "run the Thread-Metric tests", ADMINISTER, change(bench);
     },
 )];
 
-fn say(report: &mut Report, line: core::fmt::Arguments<'_>) -> Result<Then, Failure> {
+fn say(report: &mut Report, line: core::fmt::Arguments<'_>) -> Result<CommandOutcome, Failure> {
     report.text("").line(line);
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn create(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = call
         .text(0)
         .filter(|it| !it.starts_with('-'))
@@ -78,77 +81,95 @@ fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<T
     let is_waiting = options
         .client
         .as_ref()
-        .is_some_and(|it| it.tenant(around).is_none());
+        .is_some_and(|it| it.tenant(cx).is_none());
     let note = if is_waiting {
         "; its container or machine is not running yet"
     } else {
         ""
     };
-    let id = around.with(|own: &mut RealTime, around| own.create(name.clone(), options, around))?;
+    let id = cx.with(|real_time: &mut RealTime, cx| real_time.create(name.clone(), options, cx))?;
     say(
         report,
         format_args!("created task {name} on core {}{note}", id.core),
     )
 }
 
-fn policy(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn policy(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = call.text(0).unwrap_or_default();
-    around.with(|own: &mut RealTime, around| {
-        let task = own.named(name)?;
+    cx.with(|real_time: &mut RealTime, cx| {
+        let task = real_time.named(name)?;
         let (id, spec) = (
             task.id,
             TaskOptions::changed(task.spec, &call.arguments[1..])?,
         );
-        own.admit(id.core, Some((id.index, spec)))?;
-        cores(around)?.change(id, spec);
-        own.tasks
+        real_time.admit(id.core, Some((id.index, spec)))?;
+        cores(cx)?.change(id, spec);
+        real_time
+            .tasks
             .iter_mut()
             .filter(|it| it.id == id)
             .for_each(|it| it.spec = spec);
-        own.raise_io(around);
+        real_time.update_io_priorities(cx);
         say(report, format_args!("changed task {name}"))
     })
 }
 
-fn delete(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn delete(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = call.text(0).unwrap_or_default();
-    around.with(|own: &mut RealTime, around| {
-        let id = own.named(name)?.id;
-        let uses = |spec: Spec| {
+    cx.with(|real_time: &mut RealTime, cx| {
+        let id = real_time.named(name)?.id;
+        let uses = |spec: RealTimeSpec| {
             spec.group == Some(id.index) || spec.resource == Some(Resource::Service(id.index))
         };
-        if let Some(user) = own.on(id.core).find(|it| uses(it.spec)) {
+        if let Some(user) = real_time.on(id.core).find(|it| uses(it.spec)) {
             return Err(Failure::new(format_args!(
                 "task {} uses it; delete that first",
                 user.name
             )));
         }
-        own.delete(id, cores(around)?, around);
+        real_time.delete(id, cores(cx)?, cx);
         say(report, format_args!("deleted task {name}"))
     })
 }
 
-fn isolate(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let core = online(around)
+fn isolate(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let core = online(cx)
         .into_iter()
         .find(|it| call.number(0) == Some(*it as u64));
-    let (core, cores) = (core.ok_or(NO_CORE)?, cores(around)?);
+    let (core, cores) = (core.ok_or(NO_CORE)?, cores(cx)?);
     let is_isolated = call.text(1) != Some("off");
-    let own = around.get_mut::<RealTime>();
-    let before = core::mem::replace(&mut own.is_isolated[core], is_isolated);
-    own.admit(core, None)
-        .inspect_err(|_| own.is_isolated[core] = before)?;
+    let real_time = cx.get_mut::<RealTime>();
+    let before = core::mem::replace(&mut real_time.is_isolated[core], is_isolated);
+    real_time
+        .admit(core, None)
+        .inspect_err(|_| real_time.is_isolated[core] = before)?;
     cores.isolate(core, is_isolated);
     let state = if is_isolated { "isolated" } else { "shared" };
     say(report, format_args!("core {core} is {state}"))
 }
 
-fn reserve(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let percent = call.number(0).ok_or_else(|| call.misses(0))?;
-    let own = around.get_mut::<RealTime>();
-    let before = core::mem::replace(&mut own.reserve_percent, percent);
-    let admitted = (0..CORES_MAX).try_for_each(|core| own.admit(core, None));
-    admitted.inspect_err(|_| own.reserve_percent = before)?;
+fn reserve(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let percent = call.number(0).ok_or_else(|| call.missing_argument(0))?;
+    let real_time = cx.get_mut::<RealTime>();
+    let before = core::mem::replace(&mut real_time.reserve_percent, percent);
+    let admitted = (0..CORES_MAX).try_for_each(|core| real_time.admit(core, None));
+    admitted.inspect_err(|_| real_time.reserve_percent = before)?;
     say(
         report,
         format_args!("ordinary threads keep {percent} % of each shared core"),
@@ -156,60 +177,73 @@ fn reserve(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<
 }
 
 /// Like cyclictest: a task of the highest fixed priority that only notes how late it starts.
-fn latency(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let mut wanted = ProbeOptions {
+fn latency(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let mut probe_options = ProbeOptions {
         span: 1_000_000_000,
         interval: 1_000_000,
         core: None,
         has_load: false,
     };
-    options::read(call.arguments, &[PROBE], &mut wanted)?;
-    let spec = Spec {
+    options::read(call.arguments, &[PROBE], &mut probe_options)?;
+    let spec = RealTimeSpec {
         priority: PRIORITY_MAX,
         strictness: Strictness::Soft,
         run: 0,
-        ..Spec::new(
-            Algorithm::FixedPriority,
-            wanted.interval / 5,
-            wanted.interval,
+        ..RealTimeSpec::new(
+            SchedulingAlgorithm::FixedPriority,
+            probe_options.interval / 5,
+            probe_options.interval,
         )
     };
-    let span = Duration::from_nanos(wanted.span);
-    let start = move |own: &mut RealTime, around: &mut Around, reply| {
-        let task = own.create(
-            Name::cut_from("latency"),
-            TaskOptions::of(spec, wanted.core),
-            around,
+    let span = Duration::from_nanos(probe_options.span);
+    let start = move |real_time: &mut RealTime, kernel: &mut KernelContext, reply| {
+        let task = real_time.create(
+            Name::truncated("latency"),
+            TaskOptions::of(spec, probe_options.core),
+            kernel,
         )?;
-        own.probe = Some(Probe {
+        real_time.probe = Some(Probe {
             task,
-            until: around.now() + span,
+            until: kernel.now() + span,
             reply,
         });
-        Ok::<_, Failure>(cores(around)?.load(wanted.has_load.then_some(task.core))?)
+        Ok::<_, Failure>(cores(kernel)?.load(probe_options.has_load.then_some(task.core))?)
     };
-    Ok(Then::wait(span.plus(PATIENCE), async move |mut cx| {
-        let statistics = cx
-            .ask(|around, reply| around.with(|own, around| start(own, around, reply)))
-            .await?;
-        cx.show(|report| reports::latency(&statistics, report));
-        Ok(())
-    }))
+    Ok(CommandOutcome::wait(
+        span.plus(TIMEOUT),
+        async move |mut cx| {
+            let statistics = cx
+                .request(|kernel, reply| {
+                    kernel.with(|real_time, kernel| start(real_time, kernel, reply))
+                })
+                .await?;
+            cx.show(|report| reports::latency(&statistics, report));
+            Ok(())
+        },
+    ))
 }
 
-fn bench(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let cores = cores(around)?;
+fn bench(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let cores = cores(kernel)?;
     let span = Duration::from_millis(call.number(0).unwrap_or(200));
     let only = THREAD_METRIC.iter().position(|it| call.text(1) == Some(it));
-    Ok(Then::wait(PATIENCE, async move |mut cx| {
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         for test in only.map_or(0..THREAD_METRIC.len(), |it| it..it + 1) {
-            let job = cx.with(|around, _| {
-                around.start_job(Order::long(span), move || cores.measure(test, span))
+            let job = cx.with(|kernel, _| {
+                kernel.start_job(JobOptions::long(span), move || cores.measure(test, span))
             })?;
             let per_s = job.await??;
             cx.show(|report| {
                 report
-                    .table_again("thread-metric", columns![test operations_per_s])
+                    .continue_table("thread-metric", columns![test operations_per_s])
                     .row(cells! { THREAD_METRIC[test], per_s });
             });
         }

@@ -12,7 +12,7 @@ use super::containers::Containers;
 use super::name::Name;
 use super::vm::Guests;
 use crate::storage::Storage;
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -20,11 +20,11 @@ use rayos_base::limits::{CORES_MAX, THREADS_MAX};
 use rayos_base::log::Level;
 use rayos_base::measurement::Visit;
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_realtime::spec::{Spec, Strictness};
-use rayos_realtime::task::{Miss, Statistics};
+use rayos_realtime::spec::{RealTimeSpec, Strictness};
+use rayos_realtime::task::{DeadlineMiss, RealTimeStatistics};
 use rayos_realtime::{CORE_TASKS_MAX, RealTimeCores, TaskId};
 
 limits! {
@@ -37,10 +37,10 @@ limits! {
 // Each core has an idle thread and a worker, and the kernel has some more.
 const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
     limits: &[OWN, rayos_realtime::OWN],
-    ..Entry::of(|_| {
+    ..SubsystemEntry::of(|_| {
         Box::new(RealTime {
             reserve_percent: 10,
             ..RealTime::default()
@@ -72,12 +72,12 @@ enum Client {
 }
 
 impl Client {
-    fn tenant(&self, around: &Around) -> Option<Tenant> {
+    fn tenant(&self, cx: &KernelContext) -> Option<Tenant> {
         match self {
             Self::Tenant(tenant) => Some(*tenant),
-            Self::Guest(name) => around.get::<Guests>().tenant_of(name),
+            Self::Guest(name) => cx.get::<Guests>().tenant_of(name),
             Self::Container(name) => {
-                let container = around
+                let container = cx
                     .get::<Containers>()
                     .listed()
                     .find(|it| it.settings.name == *name)?;
@@ -90,7 +90,7 @@ impl Client {
 struct NamedTask {
     name: Name,
     id: TaskId,
-    spec: Spec,
+    spec: RealTimeSpec,
     client: Option<Client>,
     tenant: Option<Tenant>,
     /// As far as they are in the counters.
@@ -99,7 +99,7 @@ struct NamedTask {
 
 /// It outlives the tasks that it names.
 struct NamedMiss {
-    miss: Miss,
+    miss: DeadlineMiss,
     task: Name,
     cause: &'static str,
     culprit: Name,
@@ -109,7 +109,7 @@ struct NamedMiss {
 struct Probe {
     task: TaskId,
     until: Instant,
-    reply: Reply<Statistics>,
+    reply: Sender<RealTimeStatistics>,
 }
 
 #[derive(Default)]
@@ -124,9 +124,8 @@ pub struct RealTime {
     counters: Counters,
 }
 
-fn cores(around: &Around) -> Result<&'static dyn RealTimeCores, &'static str> {
-    around
-        .machine
+fn cores(cx: &KernelContext) -> Result<&'static dyn RealTimeCores, &'static str> {
+    cx.machine
         .real_time()
         .ok_or("not available on a simulated machine")
 }
@@ -148,53 +147,53 @@ impl RealTime {
     }
 
     /// Misses name tasks by their places, so they are collected before a place becomes free.
-    fn delete(&mut self, id: TaskId, cores: &dyn RealTimeCores, around: &mut Around) {
-        self.collect(cores, around);
+    fn delete(&mut self, id: TaskId, cores: &dyn RealTimeCores, cx: &mut KernelContext) {
+        self.collect(cores, cx);
         cores.delete(id);
         self.collect_causes(id.core, cores);
         self.tasks.retain(|it| it.id != id);
-        self.raise_io(around);
+        self.update_io_priorities(cx);
         if self.probe.take_if(|it| it.task == id).is_some() {
             // Only starting a load can fail.
             let _ = cores.load(None);
         }
     }
 
-    fn follow_clients(&mut self, cores: &dyn RealTimeCores, around: &mut Around) {
+    fn update_tenants(&mut self, cores: &dyn RealTimeCores, cx: &mut KernelContext) {
         let mut has_changed = false;
         for task in &mut self.tasks {
-            let tenant = task.client.as_ref().and_then(|it| it.tenant(around));
+            let tenant = task.client.as_ref().and_then(|it| it.tenant(cx));
             if core::mem::replace(&mut task.tenant, tenant) != tenant {
                 cores.assign(task.id, tenant);
                 has_changed = true;
             }
         }
         if has_changed {
-            self.raise_io(around);
+            self.update_io_priorities(cx);
         }
     }
 
-    fn raise_io(&self, around: &mut Around) {
+    fn update_io_priorities(&self, cx: &mut KernelContext) {
         // Most requests count as the kernel's, so raising those would raise nothing.
         let urgent = self
             .tasks
             .iter()
             .filter(|it| it.spec.has_budget() && it.tenant != Some(Tenant::KERNEL));
-        around.get_mut::<Storage>().queues.real_time_tenants =
+        cx.get_mut::<Storage>().queues.real_time_tenants =
             urgent.filter_map(|it| it.tenant).collect();
     }
 
     /// Fetches misses from the cores. Returns a task whose thread has ended, if there is one.
-    fn collect(&mut self, cores: &dyn RealTimeCores, around: &Around) -> Option<TaskId> {
+    fn collect(&mut self, cores: &dyn RealTimeCores, cx: &KernelContext) -> Option<TaskId> {
         let mut ended = None;
         for task in &mut self.tasks {
-            let Some(Statistics { misses, .. }) = cores.statistics(task.id) else {
+            let Some(RealTimeStatistics { misses, .. }) = cores.statistics(task.id) else {
                 ended = Some(task.id);
                 continue;
             };
             if task.misses == 0 && misses > 0 && task.spec.strictness == Strictness::Hard {
                 let text = format_args!("hard task {} missed a deadline; see rt misses", task.name);
-                around.note(Level::Error, "rt", text);
+                cx.write_log(Level::Error, "rt", text);
             }
             self.counters.misses += misses - core::mem::replace(&mut task.misses, misses);
         }
@@ -222,7 +221,7 @@ impl RealTime {
                 }
                 Some(_) => "preempted",
             };
-            let culprit = Name::cut_from(culprit.map_or("kernel", |it| &it.name));
+            let culprit = Name::truncated(culprit.map_or("kernel", |it| &it.name));
             let task = task.name.clone();
             self.misses.truncate(MISSES_KEPT - 1);
             self.misses.push_front(NamedMiss {
@@ -235,44 +234,44 @@ impl RealTime {
     }
 
     #[inline(never)]
-    fn step_tasks(&mut self, cores: &dyn RealTimeCores, around: &mut Around) {
-        let now = around.now();
-        self.follow_clients(cores, around);
+    fn step_tasks(&mut self, cores: &dyn RealTimeCores, cx: &mut KernelContext) {
+        let now = cx.now();
+        self.update_tenants(cores, cx);
         if let Some(probe) = self
             .probe
             .as_ref()
-            .filter(|it| it.until <= now || it.reply.is_abandoned())
+            .filter(|it| it.until <= now || it.reply.is_closed())
         {
             cores
                 .statistics(probe.task)
                 .into_iter()
-                .for_each(|it| probe.reply.offer(it));
-            self.delete(probe.task, cores, around);
+                .for_each(|it| probe.reply.send_replace(it));
+            self.delete(probe.task, cores, cx);
         }
         if self.collect_at <= now {
             self.collect_at = now + COLLECT_EVERY;
-            if let Some(ended) = self.collect(cores, around) {
-                around.note(
+            if let Some(ended) = self.collect(cores, cx) {
+                cx.write_log(
                     Level::Error,
                     "rt",
                     format_args!("deleted a task because its job failed"),
                 );
-                self.delete(ended, cores, around);
+                self.delete(ended, cores, cx);
             }
         }
     }
 }
 
 impl Subsystem for RealTime {
-    fn step(&mut self, around: &mut Around) {
+    fn step(&mut self, cx: &mut KernelContext) {
         if !self.tasks.is_empty()
-            && let Ok(cores) = cores(around)
+            && let Ok(cores) = cores(cx)
         {
-            self.step_tasks(cores, around);
+            self.step_tasks(cores, cx);
         }
     }
 
-    fn next_deadline(&self, _: &Around) -> Option<Instant> {
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
         self.tasks.first()?;
         Some(
             self.probe
@@ -281,11 +280,11 @@ impl Subsystem for RealTime {
         )
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         let fullest = self
             .tasks
             .iter()
@@ -296,7 +295,7 @@ impl Subsystem for RealTime {
         visit(&usage!(MISSES_KEPT, used: self.misses.len()).ring());
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         if self.counters != Counters::default() {
             self.counters.visit(&[], visit);
         }

@@ -4,17 +4,18 @@ use super::Client;
 use crate::workloads::name::{self, Name};
 use rayos_base::failure::Failure;
 use rayos_base::options::{Choice, read};
-use rayos_base::quantity::parse_span;
+use rayos_base::quantity::parse_duration;
 use rayos_base::tenant::Tenant;
 use rayos_realtime::spec::{
-    Algorithm, NEVER, Nanos, PERIOD_MAX, PERIOD_MIN, PRIORITY_MAX, Resource, Spec, Strictness, Work,
+    NEVER, Nanos, PERIOD_MAX, PERIOD_MIN, PRIORITY_MAX, RealTimeSpec, RealTimeWork, Resource,
+    SchedulingAlgorithm, Strictness,
 };
 
 const TIME: &str = "a time, such as 500us or 10ms";
 const DAY: Nanos = 86_400 * PERIOD_MAX;
 
 pub struct TaskOptions {
-    pub spec: Spec,
+    pub spec: RealTimeSpec,
     pub core: Option<usize>,
     pub client: Option<Client>,
     pub group: Option<Name>,
@@ -24,12 +25,12 @@ pub struct TaskOptions {
 }
 
 fn time(word: &str) -> Option<Nanos> {
-    Some(parse_span(word)?.as_nanos())
+    Some(parse_duration(word)?.as_nanos())
 }
 
 /// These can change later.
 pub const TIMING: &[Choice<TaskOptions>] = choices! { it, word;
-    "--policy" "fixed, rm, dm, edf, llf, share, cbs or sporadic" => it.spec.algorithm = Algorithm::parse(word)?;
+    "--policy" "fixed, rm, dm, edf, llf, share, cbs or sporadic" => it.spec.algorithm = SchedulingAlgorithm::parse(word)?;
     "--budget" TIME => it.spec.budget = time(word)?;
     "--period" TIME => it.spec.period = time(word)?;
     "--deadline" TIME => it.deadline = Some(time(word)?);
@@ -41,13 +42,13 @@ pub const TIMING: &[Choice<TaskOptions>] = choices! { it, word;
     "--run" "a time, or forever" => it.run = Some(if word == "forever" { NEVER } else { time(word)? });
 };
 
-pub const PLACING: &[Choice<TaskOptions>] = choices! { it, word;
+pub const PLACEMENT: &[Choice<TaskOptions>] = choices! { it, word;
     "--core" "a number" => it.core = Some(word.parse().ok()?);
-    "--container" "a name" => it.set_work(Work::Tenant, Some(Client::Container(name::parse(word)?)));
-    "--vm" "a name" => it.set_work(Work::Tenant, Some(Client::Guest(name::parse(word)?)));
-    "--tenant" "0 to 63" => it.set_work(Work::Tenant, Some(Client::Tenant(Tenant::parse(word).filter(|it| !it.is_leased())?)));
-    "--group" "" => it.set_work(Work::Group, None);
-    "--service" "" => it.set_work(Work::Service, None);
+    "--container" "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Container(name::parse(word)?)));
+    "--vm" "a name" => it.set_work(RealTimeWork::Tenant, Some(Client::Guest(name::parse(word)?)));
+    "--tenant" "0 to 63" => it.set_work(RealTimeWork::Tenant, Some(Client::Tenant(Tenant::parse(word).filter(|it| !it.is_leased())?)));
+    "--group" "" => it.set_work(RealTimeWork::Group, None);
+    "--service" "" => it.set_work(RealTimeWork::Service, None);
     "--in" "a group" => it.group = Some(name::parse(word)?);
     "--call" "a service" => it.service = Some(name::parse(word)?);
     "--lock" "0 to 255" => it.spec.resource = Some(Resource::Lock(word.parse().ok()?));
@@ -55,7 +56,7 @@ pub const PLACING: &[Choice<TaskOptions>] = choices! { it, word;
 };
 
 impl TaskOptions {
-    pub fn of(spec: Spec, core: Option<usize>) -> Self {
+    pub fn of(spec: RealTimeSpec, core: Option<usize>) -> Self {
         let deadline = (spec.deadline != spec.period).then_some(spec.deadline);
         Self {
             spec,
@@ -68,15 +69,16 @@ impl TaskOptions {
         }
     }
 
-    fn set_work(&mut self, work: Work, client: Option<Client>) {
+    fn set_work(&mut self, work: RealTimeWork, client: Option<Client>) {
         (self.spec.work, self.client) = (work, client);
     }
 
     /// For a new task.
-    pub fn read(words: &[&str]) -> Result<Self, Failure> {
-        let usual = Spec::new(Algorithm::ConstantBandwidth, 0, PERIOD_MAX / 100);
-        let mut options = Self::of(usual, None);
-        read(words, &[TIMING, PLACING], &mut options)?;
+    pub fn read(arguments: &[&str]) -> Result<Self, Failure> {
+        let defaults =
+            RealTimeSpec::new(SchedulingAlgorithm::ConstantBandwidth, 0, PERIOD_MAX / 100);
+        let mut options = Self::of(defaults, None);
+        read(arguments, &[TIMING, PLACEMENT], &mut options)?;
         let spec = &mut options.spec;
         spec.deadline = options.deadline.unwrap_or(spec.period);
         // The rest of the budget is for interrupts and switches.
@@ -89,9 +91,9 @@ impl TaskOptions {
         Ok(options)
     }
 
-    pub fn changed(spec: Spec, words: &[&str]) -> Result<Spec, Failure> {
+    pub fn changed(spec: RealTimeSpec, arguments: &[&str]) -> Result<RealTimeSpec, Failure> {
         let mut options = Self::of(spec, None);
-        read(words, &[TIMING], &mut options)?;
+        read(arguments, &[TIMING], &mut options)?;
         options.spec.deadline = options.deadline.unwrap_or(options.spec.period);
         options.spec.run = options.run.unwrap_or(spec.run);
         options.spec.check()?;

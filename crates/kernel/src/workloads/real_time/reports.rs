@@ -3,50 +3,50 @@
 use super::admission::online;
 use super::options::TaskOptions;
 use super::{Client, NamedTask, RealTime, cores};
-use crate::subsystem::{Around, Call};
+use crate::subsystem::{Call, KernelContext};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_realtime::analysis::{Check, Test};
-use rayos_realtime::spec::{Algorithm, PERIOD_MAX, Resource, Work};
-use rayos_realtime::task::Statistics;
+use rayos_realtime::analysis::{SchedulabilityCheck, SchedulabilityTest};
+use rayos_realtime::spec::{PERIOD_MAX, RealTimeWork, Resource, SchedulingAlgorithm};
+use rayos_realtime::task::RealTimeStatistics;
 
 /// Of a longer computation, the middle is left out.
 const STEPS_SHOWN: usize = 6;
 
-pub fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let own = around.get::<RealTime>();
+pub fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let real_time = cx.get::<RealTime>();
     let reserve = Value::Ratio {
-        of: own.reserve_percent,
+        of: real_time.reserve_percent,
         to: 100,
     };
     report
         .fields("real time")
-        .counters(&own.counters)
+        .counters(&real_time.counters)
         .value("ordinary_reserve_ratio", reserve);
     let mut table = report.table("cores", columns![core isolated tasks utilization_ratio]);
-    for core in online(around) {
-        let reserving = own
+    for core in online(cx) {
+        let reserving = real_time
             .on(core)
             .filter(|it| it.spec.has_budget() && it.spec.group.is_none());
         let of = reserving
             .map(|it| it.spec.budget * PERIOD_MAX / it.spec.period)
             .sum();
-        table.row(cells! { core, own.is_isolated[core], own.on(core).count(), Value::Ratio { of, to: PERIOD_MAX } });
+        table.row(cells! { core, real_time.is_isolated[core], real_time.on(core).count(), Value::Ratio { of, to: PERIOD_MAX } });
     }
     Ok(())
 }
 
-pub fn tasks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let own = around.get::<RealTime>();
+pub fn tasks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let real_time = cx.get::<RealTime>();
     let mut table = report.table(
         "tasks",
         columns![name core policy class budget_ns period_ns deadline_ns work],
     );
-    for task in &own.tasks {
+    for task in &real_time.tasks {
         let spec = &task.spec;
         let time = |nanos| {
             if spec.has_budget() {
@@ -56,11 +56,11 @@ pub fn tasks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
             }
         };
         let policy = match spec.algorithm {
-            _ if spec.work == Work::Service => "inherited".into(),
-            it @ (Algorithm::FixedPriority | Algorithm::SporadicServer) => {
+            _ if spec.work == RealTimeWork::Service => "inherited".into(),
+            it @ (SchedulingAlgorithm::FixedPriority | SchedulingAlgorithm::SporadicServer) => {
                 format!("{} {}", it.name(), spec.priority)
             }
-            it @ Algorithm::ProportionalShare => format!("{} {}", it.name(), spec.weight),
+            it @ SchedulingAlgorithm::ProportionalShare => format!("{} {}", it.name(), spec.weight),
             it => it.name().into(),
         };
         let class = if spec.has_budget() {
@@ -70,7 +70,7 @@ pub fn tasks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
         };
         table.row(cells! {
             task.name.as_str(), task.id.core, policy.as_str(), class, time(spec.budget), time(spec.period),
-            time(spec.deadline), work(own, task).as_str()
+            time(spec.deadline), work(real_time, task).as_str()
         });
     }
     let mut table = report.table(
@@ -78,8 +78,12 @@ pub fn tasks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
         columns![name jobs misses throttled cpu_ns max_latency_ns max_response_ns],
     );
     // A service's time counts for its callers.
-    for task in own.tasks.iter().filter(|it| it.spec.work != Work::Service) {
-        if let Some(it) = cores(around)?.statistics(task.id) {
+    for task in real_time
+        .tasks
+        .iter()
+        .filter(|it| it.spec.work != RealTimeWork::Service)
+    {
+        if let Some(it) = cores(cx)?.statistics(task.id) {
             table.row(cells! {
                 task.name.as_str(), it.jobs, it.misses, it.throttled, it.ran, it.latency.longest(), it.response_max
             });
@@ -88,14 +92,14 @@ pub fn tasks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-fn work(own: &RealTime, task: &NamedTask) -> String {
-    let name = |index| own.at(task.id.core, index).map_or("", |it| &it.name);
+fn work(real_time: &RealTime, task: &NamedTask) -> String {
+    let name = |index| real_time.at(task.id.core, index).map_or("", |it| &it.name);
     let work = match (&task.client, task.spec.work) {
         (Some(Client::Tenant(tenant)), _) => format!("tenant {}", tenant.index()),
         (Some(Client::Container(name)), _) => format!("container {name}"),
         (Some(Client::Guest(name)), _) => format!("vm {name}"),
-        (None, Work::Group) => "group".into(),
-        (None, Work::Service) => "service".into(),
+        (None, RealTimeWork::Group) => "group".into(),
+        (None, RealTimeWork::Service) => "service".into(),
         (None, _) => "periodic".into(),
     };
     match (task.spec.group, task.spec.resource) {
@@ -106,29 +110,32 @@ fn work(own: &RealTime, task: &NamedTask) -> String {
     }
 }
 
-pub fn misses(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn misses(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("misses", columns![due_at_ns task cause by took_ns]);
-    for it in around.get::<RealTime>().misses.iter().rev() {
-        table.row(cells! { it.miss.deadline, it.task.as_str(), it.cause, it.culprit.as_str(), it.miss.taken });
+    for it in cx.get::<RealTime>().misses.iter().rev() {
+        table.row(cells! { it.miss.deadline, it.task.as_str(), it.cause, it.culprit.as_str(), it.miss.culprit_time });
     }
     Ok(())
 }
 
-pub fn analyze(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let own = around.get::<RealTime>();
+pub fn analyze(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let real_time = cx.get::<RealTime>();
     let new = match call.arguments {
         [] => None,
-        words => Some(own.place(&TaskOptions::read(words)?, around)?),
+        arguments => Some(real_time.find_slot(&TaskOptions::read(arguments)?, cx)?),
     };
     let mut table = report.table(
         "tests",
         columns![core test of blocking_ns needs_ns has_ns result steps],
     );
-    let is_shown =
-        |core: &usize| new.map_or(own.on(*core).next().is_some(), |(id, _)| id.core == *core);
-    for core in online(around).into_iter().filter(is_shown) {
-        for check in own.checks(core, new.map(|(id, spec)| (id.index, spec))) {
-            let (test, subject) = own.describe(core, check.test);
+    let is_shown = |core: &usize| {
+        new.map_or(real_time.on(*core).next().is_some(), |(id, _)| {
+            id.core == *core
+        })
+    };
+    for core in online(cx).into_iter().filter(is_shown) {
+        for check in real_time.checks(core, new.map(|(id, spec)| (id.index, spec))) {
+            let (test, subject) = real_time.describe(core, check.test);
             let result = match (check.is_passed(), check.is_required) {
                 (true, _) => "ok",
                 (false, true) => "refused",
@@ -142,21 +149,23 @@ pub fn analyze(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<
     Ok(())
 }
 
-fn steps(check: &Check) -> String {
+fn steps(check: &SchedulabilityCheck) -> String {
     let shown = |step: &u64| Duration::from_nanos(*step).to_string();
-    let mut words: Vec<_> = check.steps.iter().take(STEPS_SHOWN).map(shown).collect();
+    let mut terms: Vec<_> = check.steps.iter().take(STEPS_SHOWN).map(shown).collect();
     if let Some([.., last]) = check.steps.get(STEPS_SHOWN..) {
-        words[STEPS_SHOWN - 1] = "...".into();
-        words.push(shown(last));
+        terms[STEPS_SHOWN - 1] = "...".into();
+        terms.push(shown(last));
     }
-    words.join(if matches!(check.test, Test::Utilization(_)) {
-        " + "
-    } else {
-        ", "
-    })
+    terms.join(
+        if matches!(check.test, SchedulabilityTest::Utilization(_)) {
+            " + "
+        } else {
+            ", "
+        },
+    )
 }
 
-pub fn latency(statistics: &Statistics, report: &mut Report) {
+pub fn latency(statistics: &RealTimeStatistics, report: &mut Report) {
     let times = &statistics.latency;
     report
         .fields("latency")

@@ -1,35 +1,35 @@
 //! `compress`, `mem frag` and `mem defrag`.
 
-use super::{ORDER, Policy, Reclaim};
+use super::{JOB, Reclaim, ReclaimPolicy};
 use crate::subsystem::*;
 use rayos_base::memory_settings::{CompressionLevel, OVERCOMMIT_PERCENT_MAX};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_platform::memory::compression::{self, KINDS, PAGE_BYTES};
 use rayos_platform::memory::control::{Fragmentation, control};
-use rayos_platform::memory::sweep::Aim;
+use rayos_platform::memory::sweep::SweepMode;
 
-const PASS_LIMIT: Duration = Duration::from_secs(3600);
+const PASS_TIMEOUT: Duration = Duration::from_secs(3600);
 /// A running program takes back some of its pages while they move, and each one spoils a block.
 const DEFRAG_PASSES: usize = 3;
-const LEVEL: Argument = required("LEVEL", Word::Keyword(&CompressionLevel::NAMES));
-const POLICY: Argument = required("POLICY", Word::Keyword(&Policy::NAMES));
+const LEVEL: Argument = required("LEVEL", ArgumentKind::Keyword(&CompressionLevel::NAMES));
+const POLICY: Argument = required("POLICY", ArgumentKind::Keyword(&ReclaimPolicy::NAMES));
 const VALUE: Argument = optional(
     "VALUE",
-    Word::Number {
-        least: 1,
-        most: 86_400,
+    ArgumentKind::Number {
+        min: 1,
+        max: 86_400,
     },
 );
 const PERCENT: Argument = required(
     "PERCENT",
-    Word::Number {
-        least: 100,
-        most: OVERCOMMIT_PERCENT_MAX,
+    ArgumentKind::Number {
+        min: 100,
+        max: OVERCOMMIT_PERCENT_MAX,
     },
 );
 
-pub const ROWS: Rows = &[
+pub const ROWS: CommandTable = &[
     command(
         Group::Workloads,
         "compress",
@@ -37,8 +37,8 @@ pub const ROWS: Rows = &[
         "It is off until a level is set. The VALUE of a policy is a percentage of the memory for threshold (85), and \
          seconds without use for time (60).",
         actions! {
-            "status" [] "show the settings and the memory saved", LOOK, look(status);
-            "stats" [] "show counters, and the pages by encoding", LOOK, look(stats);
+            "status" [] "show the settings and the memory saved", READ_ONLY, read_only(status);
+            "stats" [] "show counters, and the pages by encoding", READ_ONLY, read_only(stats);
             "level" [LEVEL] "choose between speed and savings", ADMINISTER, change(level);
             "policy" [POLICY, VALUE] "choose when pages are compressed", ADMINISTER, change(policy);
             "overcommit" [PERCENT] "let containers ask for more memory than there is",
@@ -46,20 +46,20 @@ pub const ROWS: Rows = &[
             "run" [] "compress all pages now", ADMINISTER, change(run);
         },
     ),
-    more(
+    extend_command(
         "mem",
         actions! {
-            "frag" [] "show how fragmented the free memory is", LOOK, look(frag);
+            "frag" [] "show how fragmented the free memory is", READ_ONLY, read_only(frag);
             "defrag" [] "shrink the heap and move pages together", ADMINISTER, change(defrag);
         },
     ),
 ];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let reclaim = around.get::<Reclaim>();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let reclaim = cx.get::<Reclaim>();
     let held = compression::statistics().unwrap_or_default().held;
     let pages: u64 = held.iter().map(|it| it.0).sum();
-    let (original, pool) = (pages * PAGE_BYTES as u64, around.memory().compressed_bytes);
+    let (original, pool) = (pages * PAGE_BYTES as u64, cx.memory().compressed_bytes);
     report
         .fields("compression")
         .text("level", CompressionLevel::NAMES[reclaim.level as usize])
@@ -78,7 +78,7 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn stats(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
+fn stats(_: &Call<'_>, _: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let statistics = compression::statistics().unwrap_or_default();
     report.fields("counters").counters(&statistics.counters);
     let mut table = report.table("pages", columns![encoding pages size_bytes]);
@@ -88,62 +88,85 @@ fn stats(_: &Call<'_>, _: &Around, report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-fn set(around: &mut Around, change: impl FnOnce(&mut Reclaim)) -> Result<Then, Failure> {
-    around.with(|reclaim: &mut Reclaim, around| {
+fn set(
+    cx: &mut KernelContext,
+    change: impl FnOnce(&mut Reclaim),
+) -> Result<CommandOutcome, Failure> {
+    cx.with(|reclaim: &mut Reclaim, cx| {
         change(reclaim);
-        reclaim.on_settings(around);
+        reclaim.on_settings(cx);
     });
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn level(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn level(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let name = call.text(0).unwrap_or_default();
     let level = CompressionLevel::parse(name)?;
     report.text("").line(format_args!("level set to {name}"));
-    set(around, |it| it.level = level)
+    set(cx, |it| it.level = level)
 }
 
-fn policy(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let policy = Policy::parse(call.text(0).unwrap_or_default(), call.number(1))?;
+fn policy(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let policy = ReclaimPolicy::parse(call.text(0).unwrap_or_default(), call.number(1))?;
     report.text("").line(format_args!("policy set to {policy}"));
-    set(around, |it| it.policy = policy)
+    set(cx, |it| it.policy = policy)
 }
 
-fn overcommit(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn overcommit(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let percent = call.number(0).unwrap_or(100);
     report
         .text("")
         .line(format_args!("overcommit set to {percent}%"));
-    set(around, |it| it.overcommit_percent = percent)
+    set(cx, |it| it.overcommit_percent = percent)
 }
 
-fn run(_: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let level = around.get::<Reclaim>().level;
+fn run(
+    _: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let level = kernel.get::<Reclaim>().level;
     if level == CompressionLevel::None {
         return Err("compression is off; turn it on with compress level fast".into());
     }
-    let aim = Aim::Compress { level, age: 0 };
-    Ok(Then::wait(PASS_LIMIT, async move |mut cx| {
-        pass(&mut cx, &[aim], "compressed").await
+    let goal = SweepMode::Compress { level, age: 0 };
+    Ok(CommandOutcome::wait(PASS_TIMEOUT, async move |mut cx| {
+        pass(&mut cx, &[goal], "compressed").await
     }))
 }
 
-async fn pass(cx: &mut Cx, aims: &[Aim], done: &'static str) -> Result<(), Failure> {
-    let begun = cx.with(|around, _| around.now());
+async fn pass(
+    cx: &mut TaskContext,
+    goals: &[SweepMode],
+    done: &'static str,
+) -> Result<(), Failure> {
+    let started_at = cx.with(|kernel, _| kernel.now());
     let (mut seen, mut count) = (0, 0);
-    for &aim in aims {
+    for &goal in goals {
         let swept = cx
-            .ask(|around, reply| around.get_mut::<Reclaim>().begin(aim, reply))
+            .request(|kernel, reply| kernel.get_mut::<Reclaim>().begin(goal, reply))
             .await?;
-        (seen, count) = (swept.seen, count + swept.done);
+        (seen, count) = (swept.scanned, count + swept.done);
     }
-    cx.with(|around, report| {
-        let took = around.now().since(begun);
+    cx.with(|kernel, report| {
+        let elapsed = kernel.now().since(started_at);
         report
             .fields("pages")
             .count("seen", seen)
             .count(done, count)
-            .value("took_ns", took);
+            .value("took_ns", elapsed);
     });
     Ok(())
 }
@@ -158,9 +181,9 @@ fn show(report: &mut Report, title: &'static str, frames: Fragmentation) {
         .value("fragmentation_ratio", Value::Ratio { of, to });
 }
 
-fn frag(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn frag(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     show(report, "frames", (control()?.fragmentation)());
-    let memory = around.memory();
+    let memory = cx.memory();
     let (of, to) = (
         memory
             .heap_mapped_bytes
@@ -174,17 +197,16 @@ fn frag(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-pub async fn defragment(cx: &mut Cx) -> Result<(), Failure> {
+pub async fn defragment(cx: &mut TaskContext) -> Result<(), Failure> {
     let shrink = control()?.shrink_heap;
-    cx.with(|around, _| around.start_job(ORDER, shrink))?
-        .await?;
-    pass(cx, &[Aim::Compact; DEFRAG_PASSES], "moved").await
+    cx.with(|kernel, _| kernel.start_job(JOB, shrink))?.await?;
+    pass(cx, &[SweepMode::Compact; DEFRAG_PASSES], "moved").await
 }
 
-fn defrag(_: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn defrag(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let control = control()?;
     let before = (control.fragmentation)();
-    Ok(Then::wait(PASS_LIMIT, async move |mut cx| {
+    Ok(CommandOutcome::wait(PASS_TIMEOUT, async move |mut cx| {
         defragment(&mut cx).await?;
         cx.show(|report| {
             show(report, "before", before);

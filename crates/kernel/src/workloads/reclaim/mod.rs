@@ -8,85 +8,85 @@ mod policy;
 
 pub use self::commands::defragment;
 
-use self::policy::Policy;
+use self::policy::ReclaimPolicy;
 use super::containers::Containers;
 use super::vm::Guests;
-use crate::subsystem::{Around, Entry, Subsystem};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::measurement::Visit;
 use rayos_base::memory_settings::CompressionLevel;
-use rayos_base::oneshot::{Answer, Reply};
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::compression;
 use rayos_platform::memory::control::control;
-use rayos_platform::memory::sweep::{Aim, Swept};
+use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS],
-    ..Entry::of(|around| Box::new(Reclaim::new(around)))
+    ..SubsystemEntry::of(|cx| Box::new(Reclaim::new(cx)))
 };
 
-const ORDER: Order = Order::usual(Duration::from_millis(5));
+const JOB: JobOptions = JobOptions::normal(Duration::from_millis(5));
 /// A burst that comes again soon finds its memory still mapped.
 const SHRINK_AFTER: Duration = Duration::from_secs(1);
 
 pub struct Reclaim {
     level: CompressionLevel,
-    policy: Policy,
+    policy: ReclaimPolicy,
     overcommit_percent: u64,
     /// When the policy is asked next.
     due: Option<Instant>,
     shrinks_at: Option<Instant>,
     pass: Option<Pass>,
     /// Where the next step begins: 0 for programs or the index of a machine plus 1, and the position there.
-    hand: (usize, u64),
+    cursor: (usize, u64),
 }
 
 struct Pass {
-    aim: Aim,
-    job: Option<Answer<Swept>>,
-    sum: Swept,
+    goal: SweepMode,
+    job: Option<Receiver<SweepProgress>>,
+    sum: SweepProgress,
     /// `None` if the policy has begun it.
-    reply: Option<Reply<Swept>>,
+    reply: Option<Sender<SweepProgress>>,
 }
 
 impl Pass {
-    fn new(aim: Aim, reply: Option<Reply<Swept>>) -> Self {
+    fn new(goal: SweepMode, reply: Option<Sender<SweepProgress>>) -> Self {
         Self {
-            aim,
+            goal,
             job: None,
-            sum: Swept::default(),
+            sum: SweepProgress::default(),
             reply,
         }
     }
 }
 
 impl Reclaim {
-    fn new(around: &mut Around) -> Self {
-        let settings = around.boot().config.memory;
+    fn new(cx: &mut KernelContext) -> Self {
+        let settings = cx.boot().config.memory;
         let mut reclaim = Self {
             level: settings.compression,
-            policy: Policy::USUAL,
+            policy: ReclaimPolicy::DEFAULT,
             overcommit_percent: settings.overcommit_percent,
             due: None,
             shrinks_at: None,
             pass: None,
-            hand: (0, 0),
+            cursor: (0, 0),
         };
-        reclaim.on_settings(around);
+        reclaim.on_settings(cx);
         reclaim
     }
 
-    fn on_settings(&mut self, around: &mut Around) {
+    fn on_settings(&mut self, cx: &mut KernelContext) {
         let Ok(control) = control() else {
             return;
         };
         let is_on = self.level != CompressionLevel::None;
         (control.set_compressing)(is_on);
-        self.due = is_on.then(|| around.now() + self.policy.period());
+        self.due = is_on.then(|| cx.now() + self.policy.period());
         self.pass.take_if(|pass| pass.reply.is_none());
-        around.get_mut::<Containers>().overcommit_percent = if is_on {
+        cx.get_mut::<Containers>().overcommit_percent = if is_on {
             self.overcommit_percent as usize
         } else {
             100
@@ -94,44 +94,44 @@ impl Reclaim {
     }
 
     /// Begins a pass over all pages for a command.
-    fn begin(&mut self, aim: Aim, reply: Reply<Swept>) -> Result<(), &'static str> {
+    fn begin(&mut self, goal: SweepMode, reply: Sender<SweepProgress>) -> Result<(), &'static str> {
         control()?;
         if self.pass.as_ref().is_some_and(|pass| pass.reply.is_some()) {
             return Err("another command is compressing or moving pages; try again");
         }
-        (self.pass, self.hand) = (Some(Pass::new(aim, Some(reply))), (0, 0));
+        (self.pass, self.cursor) = (Some(Pass::new(goal, Some(reply))), (0, 0));
         Ok(())
     }
 
     /// Returns the pass unless it is over.
-    fn advance(&mut self, around: &mut Around, mut pass: Pass) -> Option<Pass> {
-        if let Some(job) = pass.job.take_if(|job| job.has_come()) {
-            let swept = job.take()?.ok()?;
-            pass.sum.seen += swept.seen;
+    fn advance(&mut self, cx: &mut KernelContext, mut pass: Pass) -> Option<Pass> {
+        if let Some(job) = pass.job.take_if(|job| job.is_ready()) {
+            let swept = job.try_recv()?.ok()?;
+            pass.sum.scanned += swept.scanned;
             pass.sum.done += swept.done;
-            self.hand = swept
+            self.cursor = swept
                 .next
-                .map_or((self.hand.0 + 1, 0), |next| (self.hand.0, next));
+                .map_or((self.cursor.0 + 1, 0), |next| (self.cursor.0, next));
         }
-        if pass.job.is_some() || !around.jobs.has_room() {
+        if pass.job.is_some() || !cx.jobs.has_capacity() {
             return Some(pass);
         }
         let is_wanted = match &pass.reply {
-            Some(reply) => !reply.is_abandoned(),
-            None => self.policy.is_pressing(&around.memory()),
+            Some(reply) => !reply.is_closed(),
+            None => self.policy.should_compress(&cx.memory()),
         };
-        let (aim, (owner, from)) = (is_wanted.then_some(pass.aim)?, self.hand);
+        let (goal, (owner, from)) = (is_wanted.then_some(pass.goal)?, self.cursor);
         let job = match owner
             .checked_sub(1)
-            .map(|index| around.get::<Guests>().sweeper(index))
+            .map(|index| cx.get::<Guests>().sweeper(index))
         {
             None => {
                 let sweep = control().ok()?.sweep;
-                around.start_job(ORDER, move || sweep(aim, from))
+                cx.start_job(JOB, move || sweep(goal, from))
             }
-            Some(Some(sweep)) => around.start_job(ORDER, move || sweep(aim, from)),
+            Some(Some(sweep)) => cx.start_job(JOB, move || sweep(goal, from)),
             Some(None) => {
-                self.hand = (0, 0);
+                self.cursor = (0, 0);
                 pass.reply?.send(pass.sum);
                 return None;
             }
@@ -142,44 +142,44 @@ impl Reclaim {
 }
 
 impl Subsystem for Reclaim {
-    fn step(&mut self, around: &mut Around) {
+    fn step(&mut self, cx: &mut KernelContext) {
         if let Ok(control) = control()
             && (self.shrinks_at.is_some() || (control.has_surplus)())
         {
-            let now = around.now();
+            let now = cx.now();
             if *self.shrinks_at.get_or_insert(now + SHRINK_AFTER) <= now {
                 self.shrinks_at = None;
-                if (control.has_surplus)() && around.jobs.has_room() {
-                    drop(around.start_job(ORDER, control.shrink_heap));
+                if (control.has_surplus)() && cx.jobs.has_capacity() {
+                    drop(cx.start_job(JOB, control.shrink_heap));
                 }
             }
         }
-        if self.pass.is_none() && self.due.is_some_and(|due| due <= around.now()) {
-            let aim = Aim::Compress {
+        if self.pass.is_none() && self.due.is_some_and(|due| due <= cx.now()) {
+            let goal = SweepMode::Compress {
                 level: self.level,
                 age: self.policy.cold_age(),
             };
-            self.pass = Some(Pass::new(aim, None));
+            self.pass = Some(Pass::new(goal, None));
         }
         if let Some(pass) = self.pass.take() {
-            self.pass = self.advance(around, pass);
-            self.due = self.due.map(|_| around.now() + self.policy.period());
+            self.pass = self.advance(cx, pass);
+            self.due = self.due.map(|_| cx.now() + self.policy.period());
         }
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
         let sweep = match &self.pass {
-            Some(pass) => (pass.job.is_none() && around.jobs.has_room()).then_some(Instant::ZERO),
+            Some(pass) => (pass.job.is_none() && cx.jobs.has_capacity()).then_some(Instant::ZERO),
             None => self.due,
         };
         sweep.into_iter().chain(self.shrinks_at).min()
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
+    fn is_idle(&self, _: &KernelContext) -> bool {
         self.pass.is_none()
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         if let Some(statistics) = compression::statistics() {
             statistics.counters.visit(&[], visit);
         }

@@ -4,13 +4,13 @@ use core::fmt;
 use rayos_base::time::Duration;
 use rayos_platform::memory::view::MemoryView;
 
-const USUAL_PERCENT: u64 = 85;
-const USUAL_SECONDS: u64 = 60;
+const DEFAULT_PERCENT: u64 = 85;
+const DEFAULT_SECONDS: u64 = 60;
 /// Programs compress their pages themselves below that; virtual machines have to do their part, too.
 const DEMAND_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Policy {
+pub enum ReclaimPolicy {
     /// While more than so many percent of the memory are in use.
     Threshold(u64),
     /// Pages that were not used for so many seconds.
@@ -19,15 +19,15 @@ pub enum Policy {
     Demand,
 }
 
-impl Policy {
-    pub const USUAL: Self = Self::Threshold(USUAL_PERCENT);
+impl ReclaimPolicy {
+    pub const DEFAULT: Self = Self::Threshold(DEFAULT_PERCENT);
     pub const NAMES: [&str; 3] = ["threshold", "time", "demand"];
 
     pub fn parse(name: &str, value: Option<u64>) -> Result<Self, &'static str> {
         match (name, value) {
             ("threshold", Some(100..)) => Err("the threshold is a percentage below 100"),
-            ("threshold", _) => Ok(Self::Threshold(value.unwrap_or(USUAL_PERCENT))),
-            ("time", _) => Ok(Self::Time(value.unwrap_or(USUAL_SECONDS))),
+            ("threshold", _) => Ok(Self::Threshold(value.unwrap_or(DEFAULT_PERCENT))),
+            ("time", _) => Ok(Self::Time(value.unwrap_or(DEFAULT_SECONDS))),
             (_, None) => Ok(Self::Demand),
             (_, Some(_)) => Err("the policy demand takes no value"),
         }
@@ -50,7 +50,7 @@ impl Policy {
         }
     }
 
-    pub const fn is_pressing(self, memory: &MemoryView) -> bool {
+    pub const fn should_compress(self, memory: &MemoryView) -> bool {
         match self {
             Self::Threshold(percent) => {
                 memory.free_bytes * 100 < memory.total_bytes * (100 - percent)
@@ -61,7 +61,7 @@ impl Policy {
     }
 }
 
-impl fmt::Display for Policy {
+impl fmt::Display for ReclaimPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Threshold(percent) => write!(f, "threshold {percent}%"),

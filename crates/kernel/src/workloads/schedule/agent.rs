@@ -1,14 +1,14 @@
 //! Starts and stops this node's containers as the plan says.
 
-use super::lease::{Duty, Leases};
+use super::lease::{NodeLeases, ReplicaAction};
 use super::migrator::Mover;
 use super::state::{
-    Crash, Migration, NodeNumber, Outcome, Plan, Replica, ReplicaId, State, Status, Template,
-    address_of, port_of,
+    MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash, ReplicaId,
+    ReplicaStatus, ScheduleState, ServiceTemplate, address_of, port_of,
 };
-use crate::workloads::containers::migration::Ticket;
-use crate::workloads::containers::printed::Printed;
-use crate::workloads::containers::{Container, ContainerState, Containers, Settings};
+use crate::workloads::containers::migration::MigrationTicket;
+use crate::workloads::containers::stdout::StdoutBuffer;
+use crate::workloads::containers::{Container, ContainerSettings, ContainerState, Containers};
 use crate::workloads::name::Name;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -19,17 +19,17 @@ use rayos_tcp::Tcp;
 
 /// A program that fails at once must not count as ready before that.
 const READY_AFTER: Duration = Duration::from_millis(300);
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Other nodes may still send requests until they have seen the plan.
-const DRAIN_LEAST: Duration = Duration::from_secs(1);
+const DRAIN_MIN: Duration = Duration::from_secs(1);
 /// As long as the mesh waits for an answer by default.
-pub const DRAIN_MOST: Duration = Duration::from_secs(15);
+pub const DRAIN_MAX: Duration = Duration::from_secs(15);
 /// Of a failed program's output, in each report.
 const OUTPUT_LINES: usize = 4;
 const OUTPUT_BYTES: usize = 256;
 
 #[derive(Default)]
-pub struct Agent {
+pub struct ContainerAgent {
     started: BTreeMap<ReplicaId, Started>,
 }
 
@@ -39,15 +39,15 @@ struct Started {
     draining_since: Option<Instant>,
 }
 
-impl Agent {
+impl ContainerAgent {
     /// Gives the status of each replica that is here or is to be.
     pub fn step(
         &mut self,
         now: Instant,
-        (node, plan, leases): (NodeNumber, &Plan, &Leases),
+        (node, plan, leases): (NodeNumber, &Plan, &NodeLeases),
         tcp: &Tcp,
         containers: &mut Containers,
-    ) -> BTreeMap<ReplicaId, Status> {
+    ) -> BTreeMap<ReplicaId, ReplicaStatus> {
         let own: Vec<_> = plan
             .replicas
             .iter()
@@ -61,16 +61,19 @@ impl Agent {
             let replica = own
                 .iter()
                 .find(|it| (it.id, it.revision) == (*id, started.revision));
-            let duty = replica.map_or(Duty::Stop, |it| leases.duty(now, it));
+            let action = replica.map_or(ReplicaAction::Stop, |it| leases.action(now, it));
             let status = status(now, container);
-            let is_removed = started.is_over(now, duty, container, tcp)
+            let is_removed = started.should_remove(now, action, container, tcp)
                 && containers.maybe_unschedule(now, &started.name);
             if !is_removed {
                 statuses.insert(*id, status);
             }
             !is_removed
         });
-        for replica in own.iter().filter(|it| leases.duty(now, it) == Duty::Run) {
+        for replica in own
+            .iter()
+            .filter(|it| leases.action(now, it) == ReplicaAction::Run)
+        {
             if replica.migration.is_none()
                 && !self.started.contains_key(&replica.id)
                 && let Some(template) = plan.template(replica)
@@ -85,24 +88,25 @@ impl Agent {
         &mut self,
         now: Instant,
         replica: &Replica,
-        template: &Template,
+        template: &ServiceTemplate,
         containers: &mut Containers,
-    ) -> Status {
+    ) -> ReplicaStatus {
         if !containers.has_image(&template.digest) {
-            return Status::Pulling;
+            return ReplicaStatus::Pulling;
         }
         let name = replica.name();
         let options: Vec<_> = template.options.iter().map(String::as_str).collect();
-        let started = Settings::parse(&template.image, &options).and_then(|mut settings| {
-            (settings.name, settings.digest) = (Name::cut_from(&name), template.digest);
-            if !settings.exposed.is_empty() {
-                settings.inner_ports.push(settings.exposed.remove(0));
-                settings.ports.push(port_of(replica.id));
-            }
-            containers.schedule(now, settings, address_of(replica.id))
-        });
+        let started =
+            ContainerSettings::parse(&template.image, &options).and_then(|mut settings| {
+                (settings.name, settings.digest) = (Name::truncated(&name), template.digest);
+                if !settings.exposed.is_empty() {
+                    settings.inner_ports.push(settings.exposed.remove(0));
+                    settings.ports.push(port_of(replica.id));
+                }
+                containers.schedule(now, settings, address_of(replica.id))
+            });
         if let Err(failure) = started {
-            return Status::Failed(Crash {
+            return ReplicaStatus::Failed(ReplicaCrash {
                 reason: failure.text.to_string(),
                 output: String::new(),
             });
@@ -113,7 +117,7 @@ impl Agent {
             draining_since: None,
         };
         self.started.insert(replica.id, started);
-        Status::Starting
+        ReplicaStatus::Starting
     }
 
     pub fn savable(&self, containers: &Containers) -> BTreeSet<ReplicaId> {
@@ -133,8 +137,8 @@ impl Agent {
 pub struct ContainerMover<'a> {
     pub now: Instant,
     pub node: NodeNumber,
-    pub state: &'a State,
-    pub agent: &'a mut Agent,
+    pub state: &'a ScheduleState,
+    pub agent: &'a mut ContainerAgent,
     pub containers: &'a mut Containers,
     /// An image that this node has failed to fetch.
     pub unavailable: Option<Digest>,
@@ -145,10 +149,14 @@ impl Mover for ContainerMover<'_> {
         self.containers.scheduled(&replica.name()).is_some()
     }
 
-    fn maybe_begin(&mut self, replica: &Replica, migration: Migration) -> Result<bool, String> {
+    fn maybe_begin(
+        &mut self,
+        replica: &Replica,
+        migration: PlannedMigration,
+    ) -> Result<bool, String> {
         let is_source = replica.node == self.node;
         let destination = self.state.cluster_address(migration.to);
-        let ticket = Ticket {
+        let ticket = MigrationTicket {
             number: migration.number,
             container: replica.name(),
             is_source,
@@ -169,11 +177,11 @@ impl Mover for ContainerMover<'_> {
                 .agent
                 .start(self.now, replica, template, self.containers)
             {
-                Status::Pulling if self.unavailable == Some(template.digest) => {
+                ReplicaStatus::Pulling if self.unavailable == Some(template.digest) => {
                     return Err("the destination cannot fetch the image".into());
                 }
-                Status::Pulling => return Ok(false),
-                Status::Failed(crash) => return Err(crash.reason),
+                ReplicaStatus::Pulling => return Ok(false),
+                ReplicaStatus::Failed(crash) => return Err(crash.reason),
                 _ => {}
             }
         } else if !self.has(replica) {
@@ -187,18 +195,24 @@ impl Mover for ContainerMover<'_> {
         self.containers.cancel_migration(why);
     }
 
-    fn take_outcome(&mut self) -> Option<Outcome> {
+    fn take_outcome(&mut self) -> Option<MigrationOutcome> {
         self.containers.take_migration_outcome()
     }
 }
 
 impl Started {
-    fn is_over(&mut self, now: Instant, duty: Duty, container: &Container, tcp: &Tcp) -> bool {
-        match duty {
+    fn should_remove(
+        &mut self,
+        now: Instant,
+        action: ReplicaAction,
+        container: &Container,
+        tcp: &Tcp,
+    ) -> bool {
+        match action {
             // One that was stopped by hand is created again.
             _ if !container.state.is_alive() => true,
-            Duty::Run | Duty::Keep => false,
-            Duty::Drain => {
+            ReplicaAction::Run | ReplicaAction::Keep => false,
+            ReplicaAction::Drain => {
                 let drained = now.since(*self.draining_since.get_or_insert(now));
                 // Its address goes with it, and so would the ends of answers to slow clients.
                 let is_sending = tcp.connections().any(|(_, it)| {
@@ -206,38 +220,38 @@ impl Started {
                 });
                 drained
                     >= if container.links.is_idle() && !is_sending {
-                        DRAIN_LEAST
+                        DRAIN_MIN
                     } else {
-                        DRAIN_MOST
+                        DRAIN_MAX
                     }
             }
-            Duty::Stop => true,
+            ReplicaAction::Stop => true,
         }
     }
 }
 
-fn status(now: Instant, container: &Container) -> Status {
-    let ran = now.since(container.started);
+fn status(now: Instant, container: &Container) -> ReplicaStatus {
+    let uptime = now.since(container.started);
     let mut errors = container.probes.0.iter().map(|it| &it.error);
     match (container.state, errors.find(|it| !it.is_empty())) {
-        (ContainerState::Running, _) if container.probes.is_ready() && ran >= READY_AFTER => {
-            Status::Ready
+        (ContainerState::Running, _) if container.probes.is_ready() && uptime >= READY_AFTER => {
+            ReplicaStatus::Ready
         }
-        (ContainerState::Running, Some(error)) if ran >= READY_WITHIN => {
-            failed(&container.printed, error)
+        (ContainerState::Running, Some(error)) if uptime >= READY_TIMEOUT => {
+            failed(&container.stdout, error)
         }
-        (ContainerState::Running, Some(error)) => Status::Unready(error.clone()),
-        (ContainerState::Restarting, _) => failed(&container.printed, &container.ending),
-        (ContainerState::Paused, _) => Status::Unready("paused".into()),
-        _ => Status::Starting,
+        (ContainerState::Running, Some(error)) => ReplicaStatus::Unready(error.clone()),
+        (ContainerState::Restarting, _) => failed(&container.stdout, &container.exit_reason),
+        (ContainerState::Paused, _) => ReplicaStatus::Unready("paused".into()),
+        _ => ReplicaStatus::Starting,
     }
 }
 
-pub fn failed(printed: &Printed, reason: &str) -> Status {
+pub fn failed(stdout: &StdoutBuffer, reason: &str) -> ReplicaStatus {
     let mut output = String::new();
-    printed.visit_lines(OUTPUT_LINES, |line| output.extend([line, "\n"]));
+    stdout.visit_lines(OUTPUT_LINES, |line| output.extend([line, "\n"]));
     output.truncate(output.floor_char_boundary(OUTPUT_BYTES));
-    Status::Failed(Crash {
+    ReplicaStatus::Failed(ReplicaCrash {
         reason: reason.into(),
         output,
     })

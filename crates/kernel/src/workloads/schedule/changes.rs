@@ -1,11 +1,11 @@
 //! `schedule run`, `scale`, `drain` and the others that store a wish.
 
 use super::commands::{SERVICE, service};
-use super::options::{Description, OPTIONS, is_unique};
-use super::records::{Wish, encode};
-use super::state::{Policy, Service, State, Strategy};
+use super::options::{OPTIONS, ServiceSpec, is_unique};
+use super::records::{DesiredEntry, encode};
+use super::state::{PlacementPolicy, PlacementStrategy, ScheduleState, Service};
 use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler};
-use crate::cluster::kv::{self, Database, Update};
+use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::{self, compose};
@@ -18,30 +18,30 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 
 /// Images may have to be read first.
-const LIMIT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// A plan has up to three versions of each service, and a node has several copies of the plan.
-const HEAP_OVER_SERVICES: usize = 1024;
+const SERVICES_HEAP_DIVISOR: usize = 1024;
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "schedule",
     actions! {
-        "run" [required("IMAGE", Word::File), any_number_of("OPTION", Word::Phrase(offer))]
+        "run" [required("IMAGE", ArgumentKind::File), any_number_of("OPTION", ArgumentKind::Phrase(offer))]
             "create a service, or update it one replica at a time", ADMINISTER_FROM_FILE, change(run);
-        "vm" [required("NAME", Word::Text), any_number_of("OPTION", Word::Phrase(offer_for_machine))]
+        "vm" [required("NAME", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Phrase(offer_for_machine))]
             "create or update a service of virtual machines", ADMINISTER_FROM_FILE, change(run);
-        "apply" [required("FILE", Word::File)]
+        "apply" [required("FILE", ArgumentKind::File)]
             "create or update the services of a Compose file", ADMINISTER_FROM_FILE, change(apply);
-        "scale" [SERVICE, required("REPLICAS", Word::Number { least: 0, most: REPLICAS_MAX as u64 })]
+        "scale" [SERVICE, required("REPLICAS", ArgumentKind::Number { min: 0, max: REPLICAS_MAX as u64 })]
             "change the number of replicas", ADMINISTER, change(scale);
         "rollback" [SERVICE] "go back to the version before the last update", ADMINISTER, change(rollback);
         "remove" [SERVICE] "remove a service and stop its replicas", ADMINISTER, change(remove);
-        "policy" [required("STRATEGY", Word::Keyword(&Strategy::NAMES)), optional("PERCENT", Word::Number { least: 100, most: 1000 })]
+        "policy" [required("STRATEGY", ArgumentKind::Keyword(&PlacementStrategy::NAMES)), optional("PERCENT", ArgumentKind::Number { min: 100, max: 1000 })]
             "set how nodes are filled, and how much of their CPU may be reserved", ADMINISTER, change(policy);
     },
 )];
 
-pub fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    if words.last().is_none_or(|last| !last.starts_with('-')) {
+pub fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    if arguments.last().is_none_or(|last| !last.starts_with('-')) {
         OPTIONS
             .iter()
             .chain(containers::OPTIONS)
@@ -58,50 +58,61 @@ fn offer_for_machine(_: &[&str], offer: &mut dyn FnMut(&'static str)) {
 }
 
 /// The state as this node knows it now.
-pub fn state(around: &mut Around) -> &State {
-    around.with(Scheduler::round);
-    &around.get::<Scheduler>().state
+pub fn state(cx: &mut KernelContext) -> &ScheduleState {
+    cx.with(Scheduler::round);
+    &cx.get::<Scheduler>().state
 }
 
-pub async fn store(cx: &mut Cx, request: Update) -> Result<(), Failure> {
+pub async fn store(cx: &mut TaskContext, request: TableUpdate) -> Result<(), Failure> {
     kv::update(cx, request).await?;
-    cx.with(|around, _| around.with(Scheduler::round));
+    cx.with(|kernel, _| kernel.with(Scheduler::round));
     Ok(())
 }
 
-pub fn storing(request: Update, done: String) -> Result<Then, Failure> {
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        store(&mut cx, request).await?;
-        cx.say(format_args!("{done}"));
-        Ok(())
-    }))
+pub fn store_and_report(request: TableUpdate, done: String) -> Result<CommandOutcome, Failure> {
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            store(&mut cx, request).await?;
+            cx.print_line(format_args!("{done}"));
+            Ok(())
+        },
+    ))
 }
 
-fn run(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn run(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
     let options = call.arguments.get(1..).unwrap_or_default();
     let parse = if call.action.name == "vm" {
-        Description::of_machine
+        ServiceSpec::of_machine
     } else {
-        Description::parse
+        ServiceSpec::parse
     };
     let services = Vec::from([parse(call.text(0).unwrap_or_default(), options)?]);
     let subject = call.subject;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        deploy(&mut cx, subject, services).await
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| deploy(&mut cx, subject, services).await,
+    ))
 }
 
-fn apply(call: &Call<'_>, _: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn apply(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-        apply_text(&mut cx, subject, &path, &String::from_utf8_lossy(&bytes)).await
-    }))
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            let bytes = files::read_whole(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
+            apply_text(&mut cx, subject, &path, &String::from_utf8_lossy(&bytes)).await
+        },
+    ))
 }
 
 /// Creates or updates the services of a Compose file.
 pub async fn apply_text(
-    cx: &mut Cx,
+    cx: &mut TaskContext,
     subject: Subject,
     path: &str,
     text: &str,
@@ -112,25 +123,25 @@ pub async fn apply_text(
         .into_iter();
     let services = services.map(|(settings, deploy)| {
         let name = settings.name.clone();
-        Description::new(settings, &deploy)
+        ServiceSpec::new(settings, &deploy)
             .map_err(|why| format!("{path}: service {name}: {}", why.text))
     });
     deploy(cx, subject, services.collect::<Result<_, _>>()?).await
 }
 
 async fn deploy(
-    cx: &mut Cx,
+    cx: &mut TaskContext,
     subject: Subject,
-    mut services: Vec<Description>,
+    mut services: Vec<ServiceSpec>,
 ) -> Result<(), Failure> {
     cx.until(files::is_ready).await;
-    cx.with(|around, _| around.get::<Database>().check_data())?;
+    cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     // Nothing changes unless all images are there.
-    for Description { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
+    for ServiceSpec { settings, .. } in services.iter_mut().filter(|it| !it.needs.is_machine()) {
         if let Err(failure) = containers::resolve(cx, subject, settings).await {
             // Only the node that got an image has its tag; the others know it from the services that use it.
-            let known = cx.with(|around, _| {
-                let rollouts = state(around).plan.rollouts.values();
+            let known = cx.with(|kernel, _| {
+                let rollouts = state(kernel).plan.rollouts.values();
                 let names = [settings.image.clone(), format!("{}:latest", settings.image)];
                 rollouts
                     .flat_map(|it| it.templates())
@@ -143,13 +154,13 @@ async fn deploy(
     }
     for description in services {
         let name = description.settings.name.as_str();
-        let (request, done) = cx.with(|around, _| {
-            let revision = u32::from_le_bytes(around.seed());
-            let bytes_max = around.memory().heap_bytes as usize / HEAP_OVER_SERVICES;
-            let state = state(around);
+        let (request, done) = cx.with(|kernel, _| {
+            let revision = u32::from_le_bytes(kernel.seed());
+            let bytes_max = kernel.memory().heap_bytes as usize / SERVICES_HEAP_DIVISOR;
+            let state = state(kernel);
             let (service, verb) = revise(state, &description, revision);
             let others = state
-                .wishes
+                .desired
                 .services
                 .iter()
                 .filter(|(other, _)| *other != name);
@@ -162,12 +173,12 @@ async fn deploy(
             }
             let done = format!(
                 "{verb} {name}{}",
-                dropped_options(state.wishes.services.get(name), &service)
+                dropped_options(state.desired.services.get(name), &service)
             );
             set_service(state, name, service).map(|request| (request, done))
         })?;
         store(cx, request).await?;
-        cx.say(format_args!("{done}"));
+        cx.print_line(format_args!("{done}"));
     }
     Ok(())
 }
@@ -185,9 +196,13 @@ fn dropped_options(old: Option<&Service>, new: &Service) -> String {
 }
 
 /// The service keeps its revision, and so its containers, unless it has changed or was rolled back.
-fn revise(state: &State, description: &Description, revision: u32) -> (Service, &'static str) {
+fn revise(
+    state: &ScheduleState,
+    description: &ServiceSpec,
+    revision: u32,
+) -> (Service, &'static str) {
     let name = description.settings.name.as_str();
-    let known = state.wishes.services.get(name);
+    let known = state.desired.services.get(name);
     let replicas = description
         .replicas
         .or(known.map(|it| it.replicas))
@@ -208,9 +223,13 @@ fn revise(state: &State, description: &Description, revision: u32) -> (Service, 
     (Service { replicas, template }, verb)
 }
 
-fn set_service(state: &State, name: &str, service: Service) -> Result<Update, Failure> {
+fn set_service(
+    state: &ScheduleState,
+    name: &str,
+    service: Service,
+) -> Result<TableUpdate, Failure> {
     let others = state
-        .wishes
+        .desired
         .services
         .iter()
         .filter(|(other, _)| *other != name);
@@ -234,11 +253,15 @@ fn set_service(state: &State, name: &str, service: Service) -> Result<Update, Fa
     {
         return Err("too many replicas: a machine with disk= or mac= can have 1".into());
     }
-    Ok(Wish::Service(name.into(), service).set())
+    Ok(DesiredEntry::Service(name.into(), service).set())
 }
 
-fn scale(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (state, replicas) = (state(around), call.number(1).unwrap_or_default() as usize);
+fn scale(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (state, replicas) = (state(cx), call.number(1).unwrap_or_default() as usize);
     let (name, service) = service(call, state)?;
     let request = set_service(
         state,
@@ -248,11 +271,15 @@ fn scale(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, F
             ..service.clone()
         },
     )?;
-    storing(request, format!("scaling {name} to {replicas}"))
+    store_and_report(request, format!("scaling {name} to {replicas}"))
 }
 
-fn rollback(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let state = state(around);
+fn rollback(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let state = state(cx);
     let (name, service) = service(call, state)?;
     let rollout = state.plan.rollouts.get(name);
     let mut earlier = rollout
@@ -263,7 +290,7 @@ fn rollback(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then
         .ok_or("the service has no earlier version")?
         .clone();
     let done = format!("rolling back {name} to {}", template.image);
-    storing(
+    store_and_report(
         set_service(
             state,
             name,
@@ -276,20 +303,28 @@ fn rollback(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then
     )
 }
 
-fn remove(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (name, service) = service(call, state(around))?;
-    storing(
-        Wish::Service(name.clone(), service.clone()).delete(),
+fn remove(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (name, service) = service(call, state(cx))?;
+    store_and_report(
+        DesiredEntry::Service(name.clone(), service.clone()).delete(),
         format!("removed {name}"),
     )
 }
 
-fn policy(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let before = state(around).wishes.policy;
-    let strategy = Strategy::ALL
+fn policy(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let before = state(cx).desired.policy;
+    let strategy = PlacementStrategy::ALL
         .into_iter()
         .find(|it| Some(it.name()) == call.text(0));
-    let policy = Policy {
+    let policy = PlacementPolicy {
         strategy: strategy.unwrap_or(before.strategy),
         cpu_percent: call.number(1).unwrap_or(before.cpu_percent),
     };
@@ -298,5 +333,5 @@ fn policy(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, 
         policy.strategy.name(),
         policy.cpu_percent
     );
-    storing(Wish::Policy(policy).set(), done)
+    store_and_report(DesiredEntry::Policy(policy).set(), done)
 }

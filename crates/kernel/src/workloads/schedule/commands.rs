@@ -3,9 +3,9 @@
 use super::Scheduler;
 use super::changes::offer;
 use super::images::holders;
-use super::options::Description;
-use super::placement::Request;
-use super::state::{NodeNumber, Replica, Resources, Service, State, Status};
+use super::options::ServiceSpec;
+use super::placement::PlacementRequest;
+use super::state::{NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service};
 use crate::subsystem::*;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -13,47 +13,47 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 
-pub const SERVICE: Argument = required("SERVICE", Word::Text);
+pub const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Workloads,
     "schedule",
     "keep containers running on the nodes of the cluster",
     "run takes the options of containers run, and --replicas COUNT, --group NAME, --placement spread|cluster|partition|anti-affinity, --node NUMBER, --priority 0..255, --gpus COUNT and --exclusive. With --expose PORT, the service answers on port 8000 of every node, for the host NAME or NAME.mesh. vm takes the options of vm create instead of those of containers.",
     actions! {
-        "status" [] "list services", LOOK, look(status);
-        "containers" [] "list the containers of all services", LOOK, look(containers);
-        "nodes" [] "show what is reserved on each node", LOOK, look(nodes);
-        "resources" [] "show what each node has, and how much of it is reserved and used", LOOK, look(resources);
-        "place" [any_number_of("OPTION", Word::Phrase(offer))]
-            "show which node would get a container with these options of run", LOOK, look(place);
-        "groups" [] "list placement groups", LOOK, look(groups);
-        "why" [SERVICE] "show a service's problems, and which nodes could take a replica", LOOK, look(why);
-        "crashes" [SERVICE] "show the last output of failed containers and of a failed update", AUDIT, look(crashes);
+        "status" [] "list services", READ_ONLY, read_only(status);
+        "containers" [] "list the containers of all services", READ_ONLY, read_only(containers);
+        "nodes" [] "show what is reserved on each node", READ_ONLY, read_only(nodes);
+        "resources" [] "show what each node has, and how much of it is reserved and used", READ_ONLY, read_only(resources);
+        "place" [any_number_of("OPTION", ArgumentKind::Phrase(offer))]
+            "show which node would get a container with these options of run", READ_ONLY, read_only(place);
+        "groups" [] "list placement groups", READ_ONLY, read_only(groups);
+        "why" [SERVICE] "show a service's problems, and which nodes could take a replica", READ_ONLY, read_only(why);
+        "crashes" [SERVICE] "show the last output of failed containers and of a failed update", AUDIT, read_only(crashes);
     },
 )];
 
 pub fn service<'a>(
     call: &Call<'_>,
-    state: &'a State,
+    state: &'a ScheduleState,
 ) -> Result<(&'a String, &'a Service), Failure> {
     let found = state
-        .wishes
+        .desired
         .services
         .get_key_value(call.text(0).unwrap_or_default());
     Ok(found.ok_or("no such service; see schedule status")?)
 }
 
-fn summary(state: &State, name: &str, service: &Service) -> &'static str {
+fn summary(state: &ScheduleState, name: &str, service: &Service) -> &'static str {
     let Some(rollout) = state.plan.rollouts.get(name) else {
         return "pending";
     };
     let own = state.plan.of(name).filter(|it| !it.is_leaving());
-    let any = |is_such: &dyn Fn(&Replica) -> bool| own.clone().any(is_such);
+    let any = |predicate: &dyn Fn(&Replica) -> bool| own.clone().any(predicate);
     let revision = service.template.revision;
     let tests = [
         (
-            any(&|it| matches!(state.status(it), Some(Status::Failed(_)))),
+            any(&|it| matches!(state.status(it), Some(ReplicaStatus::Failed(_)))),
             "failing",
         ),
         (own.clone().count() < service.replicas, "pending"),
@@ -71,20 +71,20 @@ fn summary(state: &State, name: &str, service: &Service) -> &'static str {
     ];
     tests
         .into_iter()
-        .find_map(|(holds, word)| holds.then_some(word))
+        .find_map(|(holds, label)| holds.then_some(label))
         .unwrap_or("running")
 }
 
 /// What is wrong with this node, and so with what it shows.
-fn warn(around: &Around, report: &mut Report) {
+fn warn(cx: &KernelContext, report: &mut Report) {
     let Scheduler {
         state,
         leases,
         images,
         problem,
         ..
-    } = around.get();
-    let has_expired = leases.expiry().is_some_and(|end| end <= around.now());
+    } = cx.get();
+    let has_expired = leases.expiry().is_some_and(|end| end <= cx.now());
     let warnings = [
         (has_expired && !state.plan.replicas.is_empty()).then(|| {
             "this node cannot report to the cluster; what it shows may be out of date".into()
@@ -96,17 +96,17 @@ fn warn(around: &Around, report: &mut Report) {
             .map(|(_, why, _)| format!("this node cannot fetch an image: {why}")),
     ];
     for warning in warnings.iter().flatten() {
-        report.text_again("warning").line(warning.as_str());
+        report.continue_text("warning").line(warning.as_str());
     }
 }
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let state = &around.get::<Scheduler>().state;
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let state = &cx.get::<Scheduler>().state;
     let mut table = report.table(
         "services",
         columns![service image replicas updated ready state],
     );
-    for (name, service) in &state.wishes.services {
+    for (name, service) in &state.desired.services {
         let template = state
             .plan
             .rollouts
@@ -122,18 +122,18 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             summary(state, name, service)
         });
     }
-    warn(around, report);
+    warn(cx, report);
     Ok(())
 }
 
-fn containers(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let state = &around.get::<Scheduler>().state;
+fn containers(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let state = &cx.get::<Scheduler>().state;
     list(state, state.plan.replicas.iter().collect(), report);
-    warn(around, report);
+    warn(cx, report);
     Ok(())
 }
 
-fn list(state: &State, mut replicas: Vec<&Replica>, report: &mut Report) {
+fn list(state: &ScheduleState, mut replicas: Vec<&Replica>, report: &mut Report) {
     replicas.sort_by_key(|it| (&it.service, it.id));
     let mut table = report.table("containers", columns![name node image state problem]);
     for replica in replicas {
@@ -141,28 +141,28 @@ fn list(state: &State, mut replicas: Vec<&Replica>, report: &mut Report) {
             _ if replica.is_leaving() => ("stopping", ""),
             _ if replica.migration.is_some() => ("migrating", ""),
             None => ("assigned", ""),
-            Some(Status::Pulling) => ("pulling", ""),
-            Some(Status::Starting) => ("starting", ""),
-            Some(Status::Ready) => ("ready", ""),
-            Some(Status::Failed(why)) => ("failed", why.reason.as_str()),
-            Some(Status::Unready(why)) => ("not ready", why.as_str()),
+            Some(ReplicaStatus::Pulling) => ("pulling", ""),
+            Some(ReplicaStatus::Starting) => ("starting", ""),
+            Some(ReplicaStatus::Ready) => ("ready", ""),
+            Some(ReplicaStatus::Failed(why)) => ("failed", why.reason.as_str()),
+            Some(ReplicaStatus::Unready(why)) => ("not ready", why.as_str()),
         };
         let image = state.plan.template(replica).map(|it| it.image.as_str());
         table.row(cells! { replica.name().as_str(), replica.node, image, status, problem });
     }
 }
 
-fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let Scheduler { state, leases, .. } = around.get();
-    explain_silence(state, report);
+fn nodes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let Scheduler { state, leases, .. } = cx.get();
+    explain_no_reports(state, report);
     let mut table = report.table(
         "nodes",
         columns![node state containers reserved_cpu_ratio reserved_bytes allocatable_bytes],
     );
-    for (node, said) in &state.reports {
+    for (node, node_report) in &state.reports {
         let used = reserved(state, *node);
-        let word = match state.wishes.drained.contains(node) {
-            _ if !leases.is_held(around.now()) => None,
+        let label = match state.desired.drained.contains(node) {
+            _ if !leases.is_held(cx.now()) => None,
             _ if state.gone.contains(node) => Some("gone"),
             true if !state.plan.replicas.iter().any(|it| it.is_on(*node)) => Some("drained"),
             true => Some("draining"),
@@ -170,9 +170,9 @@ fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
         };
         let cpu = Value::Ratio {
             of: used.cpu_percent,
-            to: said.capacity.cpu_percent,
+            to: node_report.capacity.cpu_percent,
         };
-        table.row(cells! { *node, word, used.containers, cpu, used.memory_bytes, said.capacity.memory_bytes });
+        table.row(cells! { *node, label, used.containers, cpu, used.memory_bytes, node_report.capacity.memory_bytes });
     }
     if state
         .plan
@@ -184,24 +184,24 @@ fn nodes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
             "virtual machines",
             columns![node machines reserved_bytes allocatable_bytes],
         );
-        for (node, said) in &state.reports {
-            let there = state
+        for (node, node_report) in &state.reports {
+            let on_node = state
                 .plan
                 .replicas
                 .iter()
                 .filter(|it| it.is_on(*node) && it.needs.is_machine());
-            let bytes: u64 = there
+            let bytes: u64 = on_node
                 .clone()
                 .map(|it| it.needs.resources.memory_bytes)
                 .sum();
-            table.row(cells! { *node, there.count(), bytes, said.machine_bytes });
+            table.row(cells! { *node, on_node.count(), bytes, node_report.machine_bytes });
         }
     }
-    warn(around, report);
+    warn(cx, report);
     Ok(())
 }
 
-fn explain_silence(state: &State, report: &mut Report) {
+fn explain_no_reports(state: &ScheduleState, report: &mut Report) {
     if state.reports.is_empty() {
         report
             .text("")
@@ -209,27 +209,27 @@ fn explain_silence(state: &State, report: &mut Report) {
     }
 }
 
-fn reserved(state: &State, node: NodeNumber) -> Resources {
-    let there = state
+fn reserved(state: &ScheduleState, node: NodeNumber) -> Resources {
+    let on_node = state
         .plan
         .replicas
         .iter()
         .filter(|it| it.is_on(node) && !it.needs.is_machine());
-    there.fold(Resources::NONE, |sum, it| sum.plus(it.needs.resources))
+    on_node.fold(Resources::NONE, |sum, it| sum.plus(it.needs.resources))
 }
 
-fn resources(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let state = &around.get::<Scheduler>().state;
-    explain_silence(state, report);
+fn resources(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let state = &cx.get::<Scheduler>().state;
+    explain_no_reports(state, report);
     let mut table = report.table(
         "resources",
         columns![node amount cpu_ratio memory_bytes network_bytes_per_s disk_bytes gpus],
     );
-    for (node, said) in &state.reports {
+    for (node, node_report) in &state.reports {
         for (amount, it) in [
-            ("allocatable", said.capacity),
+            ("allocatable", node_report.capacity),
             ("reserved", reserved(state, *node)),
-            ("used", said.load),
+            ("used", node_report.load),
         ] {
             let cpu = Value::Ratio {
                 of: it.cpu_percent,
@@ -240,34 +240,35 @@ fn resources(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
             table.row(cells! { *node, amount, cpu, it.memory_bytes, network, disk, gpus });
         }
     }
-    warn(around, report);
+    warn(cx, report);
     Ok(())
 }
 
-fn place(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let state = &around.get::<Scheduler>().state;
-    let Description {
+fn place(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let state = &cx.get::<Scheduler>().state;
+    let ServiceSpec {
         settings, needs, ..
-    } = &Description::parse("container", call.arguments)?;
-    let request = Request {
+    } = &ServiceSpec::parse("container", call.arguments)?;
+    let request = PlacementRequest {
         service: &settings.name,
         needs,
     };
     let chosen = request.choose(state, &|_| true);
-    explain_silence(state, report);
+    explain_no_reports(state, report);
     let mut table = report.table("nodes", columns![node chosen eligible reason]);
     for it in request.candidates(state, &|_| false) {
-        let reason = it.misfit.map(|it| it.to_string()).unwrap_or_default();
-        table
-            .row(cells! { it.node, Some(it.node) == chosen, it.misfit.is_none(), reason.as_str() });
+        let reason = it.rejection.map(|it| it.to_string()).unwrap_or_default();
+        table.row(
+            cells! { it.node, Some(it.node) == chosen, it.rejection.is_none(), reason.as_str() },
+        );
     }
-    warn(around, report);
+    warn(cx, report);
     Ok(())
 }
 
-fn groups(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn groups(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for Replica { needs, node, .. } in &around.get::<Scheduler>().state.plan.replicas {
+    for Replica { needs, node, .. } in &cx.get::<Scheduler>().state.plan.replicas {
         groups
             .entry((needs.group.as_str(), needs.placement.name()))
             .or_default()
@@ -284,8 +285,8 @@ fn groups(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     Ok(())
 }
 
-fn why(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let state = &around.get::<Scheduler>().state;
+fn why(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let state = &cx.get::<Scheduler>().state;
     let (name, service) = service(call, state)?;
     let rollout = state.plan.rollouts.get(name);
     let template = rollout.map_or(&service.template, |it| &it.target);
@@ -302,7 +303,7 @@ fn why(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
             },
         )
         .value("priority", needs.priority)
-        .text("strategy", state.wishes.policy.strategy.name());
+        .text("strategy", state.desired.policy.strategy.name());
     if let Some((_, why)) = rollout.and_then(|it| it.rejected.as_ref()) {
         fields.text(
             "rolled_back",
@@ -311,21 +312,21 @@ fn why(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
     }
     list(state, state.plan.of(name).collect(), report);
     let mut table = report.table("nodes", columns![node has_image eligible reason]);
-    let request = Request {
+    let request = PlacementRequest {
         service: name,
         needs,
     };
     for it in request.candidates(state, &|_| false) {
         let has_image = holders(state, &template.digest).any(|node| node == it.node);
-        let reason = it.misfit.map(|it| it.to_string()).unwrap_or_default();
-        table.row(cells! { it.node, (!needs.is_machine()).then_some(has_image), it.misfit.is_none(), reason.as_str() });
+        let reason = it.rejection.map(|it| it.to_string()).unwrap_or_default();
+        table.row(cells! { it.node, (!needs.is_machine()).then_some(has_image), it.rejection.is_none(), reason.as_str() });
     }
-    warn(around, report);
+    warn(cx, report);
     Ok(())
 }
 
-fn crashes(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let state = &around.get::<Scheduler>().state;
+fn crashes(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let state = &cx.get::<Scheduler>().state;
     let (name, _) = service(call, state)?;
     let rejected = state
         .plan
@@ -333,7 +334,7 @@ fn crashes(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
         .get(name)
         .and_then(|it| it.rejected.as_ref());
     let failed = state.plan.of(name).filter_map(|it| match state.status(it) {
-        Some(Status::Failed(crash)) => Some((it.name(), crash)),
+        Some(ReplicaStatus::Failed(crash)) => Some((it.name(), crash)),
         _ => None,
     });
     let mut text = report.text("");

@@ -2,14 +2,14 @@
 
 use super::state::Resources;
 use crate::storage::Storage;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 
-const EVERY: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(2);
 /// Use is rounded down to these, so that noise neither decides a placement nor causes a new plan.
 const CPU_STEP_PERCENT: u64 = 5;
 const MEMORY_STEP_BYTES: u64 = 4 << 20;
@@ -18,7 +18,7 @@ const NETWORK_STEP_BYTES: u64 = 64 << 10;
 const MACHINE_STEP_BYTES: u64 = 16 << 20;
 
 #[derive(Default)]
-pub struct Gauge {
+pub struct ResourceGauge {
     pub load: Resources,
     pub machine_bytes: u64,
     hardware: Resources,
@@ -27,13 +27,13 @@ pub struct Gauge {
     totals: Vec<(Name, [u64; 2])>,
 }
 
-impl Gauge {
-    pub fn step(&mut self, around: &Around) {
-        let now = around.now();
-        if self.measured_at.is_some_and(|at| now < at + EVERY) {
+impl ResourceGauge {
+    pub fn step(&mut self, cx: &KernelContext) {
+        let now = cx.now();
+        if self.measured_at.is_some_and(|at| now < at + INTERVAL) {
             return;
         }
-        let containers = around.get::<Containers>();
+        let containers = cx.get::<Containers>();
         let totals = containers.listed().map(|it| {
             (
                 it.settings.name.clone(),
@@ -55,24 +55,24 @@ impl Gauge {
             network_bytes_per_s: bytes - bytes % NETWORK_STEP_BYTES,
             ..Resources::NONE
         };
-        self.hardware = hardware(around);
-        let room = around.memory().free_bytes + around.get::<Guests>().scheduled_bytes();
-        let steps = (room / MACHINE_STEP_BYTES).saturating_sub(1);
-        self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(around.machine.runs_guests());
+        self.hardware = hardware(cx);
+        let available = cx.memory().free_bytes + cx.get::<Guests>().scheduled_bytes();
+        let steps = (available / MACHINE_STEP_BYTES).saturating_sub(1);
+        self.machine_bytes = steps * MACHINE_STEP_BYTES * u64::from(cx.machine.supports_vms());
     }
 
     /// Without what is reserved for forecast growth; a degraded node has room for no container.
-    pub fn capacity(&self, around: &Around) -> Resources {
-        let is_compiled = around.boot().config.compiler.is_some();
-        let (containers, memory_bytes) = around.get::<Containers>().room_to_schedule(is_compiled);
-        let restraint = &around.get::<Containers>().restraint;
+    pub fn capacity(&self, cx: &KernelContext) -> Resources {
+        let is_compiled = cx.boot().config.compiler.is_some();
+        let (containers, memory_bytes) = cx.get::<Containers>().schedulable_capacity(is_compiled);
+        let throttle = &cx.get::<Containers>().throttle;
         let rounded = |reserve: u64, step: u64| (reserve + step / 2) / step * step;
-        let reserved_cpu = rounded(restraint.reserve_cpu_percent, CPU_STEP_PERCENT);
+        let reserved_cpu = rounded(throttle.reserve_cpu_percent, CPU_STEP_PERCENT);
         Resources {
             cpu_percent: self.hardware.cpu_percent.saturating_sub(reserved_cpu),
             memory_bytes: (memory_bytes as u64)
-                .saturating_sub(rounded(restraint.reserve_bytes, MEMORY_STEP_BYTES)),
-            containers: if restraint.is_closed {
+                .saturating_sub(rounded(throttle.reserve_bytes, MEMORY_STEP_BYTES)),
+            containers: if throttle.is_closed {
                 0
             } else {
                 containers as u64
@@ -82,16 +82,16 @@ impl Gauge {
     }
 }
 
-fn hardware(around: &Around) -> Resources {
+fn hardware(cx: &KernelContext) -> Resources {
     // Programs leave the first core to the control loop, unless it is the only one.
-    let cores = around.cpu().cores.len().max(2) - 1;
-    let devices = around.devices();
+    let cores = cx.cpu().cores.len().max(2) - 1;
+    let devices = cx.devices();
     let gpus = devices
         .devices
         .iter()
-        .filter(|it| it.what.contains("display") && it.state != "gone");
-    let link = around.boot().config.cluster.link_mbit_per_s;
-    let files = around.get::<Storage>().files.measured();
+        .filter(|it| it.description.contains("display") && it.state != "gone");
+    let link = cx.boot().config.cluster.link_mbit_per_s;
+    let files = cx.get::<Storage>().files.stats();
     Resources {
         cpu_percent: 100 * cores as u64,
         gpus: gpus.count() as u64,

@@ -4,36 +4,36 @@
 //! Invariant: an image is stored only if it has the digest that the plan names.
 
 use super::records::{decode, encode};
-use super::state::{NodeNumber, State};
+use super::state::{NodeNumber, ScheduleState};
 use crate::cluster::Cluster;
 use crate::storage::Storage;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use crate::workloads::containers::{Containers, IMAGE_FOLDER, image_path};
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::heap::TryGrow;
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-use rayos_fat::files::{Act, FileWork};
-use rayos_peer::Channel;
+use rayos_fat::files::{FileAction, FileTask};
+use rayos_peer::ClusterChannel;
 use serde::{Deserialize, Serialize};
 
 /// Small enough not to hold up the leader's heartbeats behind it.
 const PART_BYTES: usize = 16 << 10;
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const RESEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Questions in a row without an answer.
 const TRIES_MAX: usize = 40;
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// An image that nobody has asked for in this time leaves the memory.
-const OFFER_FOR: Duration = Duration::from_millis(500);
+const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, Deserialize)]
 pub enum Message {
-    Ask {
+    Request {
         digest: Digest,
         offset: usize,
     },
@@ -46,42 +46,42 @@ pub enum Message {
 }
 
 #[derive(Default)]
-pub struct Images {
+pub struct ImageReplicator {
     fetch: Option<(Digest, Fetch)>,
     offer: Option<(Digest, Offer)>,
-    removal: Option<FileWork>,
+    removal: Option<FileTask>,
     /// The image that could not be fetched, why, and when.
     pub failure: Option<(Digest, String, Instant)>,
 }
 
 enum Fetch {
-    Asking {
+    Requesting {
         bytes: Vec<u8>,
         size: Option<usize>,
         from: Option<NodeNumber>,
         tries: usize,
-        again: Instant,
+        resend_at: Instant,
     },
-    Checking(Answer<Option<Vec<u8>>>),
-    MakingFolder(FileWork, Vec<u8>),
-    Writing(FileWork, u64),
+    Checking(Receiver<Option<Vec<u8>>>),
+    MakingFolder(FileTask, Vec<u8>),
+    Writing(FileTask, u64),
 }
 
 enum Offer {
-    Reading(FileWork),
-    Until(Instant, Vec<u8>),
+    Reading(FileTask),
+    Cached(Instant, Vec<u8>),
 }
 
 /// How reports name an image.
-pub fn short(digest: &Digest) -> u64 {
+pub fn short_id(digest: &Digest) -> u64 {
     digest.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
 pub fn holders<'a>(
-    state: &'a State,
+    state: &'a ScheduleState,
     digest: &Digest,
 ) -> impl Iterator<Item = NodeNumber> + Clone + use<'a> {
-    let image = short(digest);
+    let image = short_id(digest);
     let reports = state
         .reports
         .iter()
@@ -89,32 +89,32 @@ pub fn holders<'a>(
     reports.map(|(node, _)| *node)
 }
 
-impl Images {
+impl ImageReplicator {
     /// Keeps the images that are needed, fetches a missing one, and removes one that is not needed. Gives those here.
     pub fn follow(
         &mut self,
-        state: &State,
+        state: &ScheduleState,
         is_current: bool,
-        around: &mut Around,
+        cx: &mut KernelContext,
     ) -> BTreeSet<u64> {
-        let now = around.now();
-        let wished = state.wishes.services.values().map(|it| &it.template);
+        let now = cx.now();
+        let desired = state.desired.services.values().map(|it| &it.template);
         let planned = state.plan.rollouts.values().flat_map(|it| it.templates());
-        let needed: BTreeSet<_> = wished
+        let needed: BTreeSet<_> = desired
             .chain(planned)
             .filter(|it| !it.needs.is_machine())
             .map(|it| it.digest)
             .collect();
-        let containers = around.get_mut::<Containers>();
-        let (here, missing): (Vec<Digest>, Vec<Digest>) =
+        let containers = cx.get_mut::<Containers>();
+        let (present, missing): (Vec<Digest>, Vec<Digest>) =
             needed.iter().partition(|it| containers.maybe_pin(it));
         self.failure
             .take_if(|(digest, ..)| !missing.contains(digest));
         if is_current && self.fetch.is_none() && self.removal.is_none() {
-            let unused = containers.unpin_other(&needed);
-            let files = &mut around.get_mut::<Storage>().files;
+            let unused = containers.unpin_unused(&needed);
+            let files = &mut cx.get_mut::<Storage>().files;
             self.removal = unused.and_then(|it| {
-                FileWork::write(files, &image_path(&it), Act::Remove, Vec::new()).ok()
+                FileTask::write(files, &image_path(&it), FileAction::Remove, Vec::new()).ok()
             });
             if self
                 .failure
@@ -126,53 +126,53 @@ impl Images {
                 let offered = missing
                     .iter()
                     .filter(|it| holders(state, it).next().is_some());
-                let asking = Fetch::Asking {
+                let requesting = Fetch::Requesting {
                     bytes: Vec::new(),
                     size: None,
                     from: None,
                     tries: 0,
-                    again: now,
+                    resend_at: now,
                 };
                 self.fetch = offered
                     .min_by_key(|it| Some(*it) <= failed)
-                    .map(|digest| (*digest, asking));
+                    .map(|digest| (*digest, requesting));
             }
         }
-        here.iter().map(short).collect()
+        present.iter().map(short_id).collect()
     }
 
     pub fn is_idle(&self) -> bool {
         self.fetch.is_none() && self.offer.is_none() && self.removal.is_none()
     }
 
-    pub fn step(&mut self, state: &State, around: &mut Around) {
-        let now = around.now();
-        around.with(|cluster: &mut Cluster, around| {
-            while let Some((from, message)) = cluster.take(Channel::Images) {
-                if let Some(answer) = self.on_message(message, around) {
+    pub fn step(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
+        let now = cx.now();
+        cx.with(|cluster: &mut Cluster, cx| {
+            while let Some((from, message)) = cluster.take(ClusterChannel::Images) {
+                if let Some(response) = self.on_message(message, cx) {
                     // The other node asks again.
-                    let _ = cluster.send(from, Channel::Images, &answer);
+                    let _ = cluster.send(from, ClusterChannel::Images, &response);
                 }
             }
         });
-        let files = &mut around.get_mut::<Storage>().files;
+        let files = &mut cx.get_mut::<Storage>().files;
         self.removal.take_if(|work| work.step(files).is_some());
         self.offer = self.offer.take().and_then(|(digest, offer)| match offer {
             Offer::Reading(mut work) => match work.step(files) {
                 None => Some((digest, Offer::Reading(work))),
-                Some(bytes) => Some((digest, Offer::Until(now + OFFER_FOR, bytes.ok()?))),
+                Some(bytes) => Some((digest, Offer::Cached(now + OFFER_TIMEOUT, bytes.ok()?))),
             },
-            Offer::Until(end, _) => (now < end).then_some((digest, offer)),
+            Offer::Cached(end, _) => (now < end).then_some((digest, offer)),
         });
         let Some((digest, fetch)) = &mut self.fetch else {
             return;
         };
         let digest = *digest;
-        match fetch.step(digest, state, around) {
+        match fetch.step(digest, state, cx) {
             Ok(false) => return,
             Ok(true) => {}
             Err(why) => {
-                around.note(
+                cx.write_log(
                     Level::Warn,
                     "schedule",
                     format_args!("cannot fetch image {}: {why}", Hex(&digest[..6])),
@@ -183,56 +183,56 @@ impl Images {
         self.fetch = None;
     }
 
-    fn on_message(&mut self, message: &[u8], around: &mut Around) -> Option<Vec<u8>> {
-        let now = around.now();
+    fn on_message(&mut self, message: &[u8], cx: &mut KernelContext) -> Option<Vec<u8>> {
+        let now = cx.now();
         match (decode(message)?, &mut self.offer, &mut self.fetch) {
-            ((Message::Ask { digest, .. }, _), None, _) => {
-                let most = Containers::file_bytes_max(around);
-                let work = FileWork::read(
-                    &mut around.get_mut::<Storage>().files,
+            ((Message::Request { digest, .. }, _), None, _) => {
+                let max_bytes = Containers::file_bytes_max(cx);
+                let work = FileTask::read(
+                    &mut cx.get_mut::<Storage>().files,
                     &image_path(&digest),
-                    Act::Send,
-                    most,
+                    FileAction::Send,
+                    max_bytes,
                 );
                 self.offer = Some((digest, Offer::Reading(work.ok()?)));
             }
             (
-                (Message::Ask { digest, offset }, _),
-                Some((offered, Offer::Until(end, bytes))),
+                (Message::Request { digest, offset }, _),
+                Some((offered, Offer::Cached(end, bytes))),
                 _,
             ) if digest == *offered => {
-                *end = now + OFFER_FOR;
-                let mut answer = encode(&Message::Part {
+                *end = now + OFFER_TIMEOUT;
+                let mut response = encode(&Message::Part {
                     digest,
                     offset,
                     size: bytes.len(),
                 });
-                answer.extend(bytes.get(offset..)?.chunks(PART_BYTES).next()?);
-                return Some(answer);
+                response.extend(bytes.get(offset..)?.chunks(PART_BYTES).next()?);
+                return Some(response);
             }
             (
                 (
                     Message::Part {
                         digest,
                         offset,
-                        size: told,
+                        size: total,
                     },
                     part,
                 ),
                 _,
                 Some((
                     wanted,
-                    Fetch::Asking {
+                    Fetch::Requesting {
                         bytes,
                         size,
                         tries,
-                        again,
+                        resend_at,
                         ..
                     },
                 )),
             ) if (digest, offset) == (*wanted, bytes.len()) => {
                 bytes.extend_from_slice(part);
-                (*size, *tries, *again) = (Some(told), 0, now);
+                (*size, *tries, *resend_at) = (Some(total), 0, now);
             }
             _ => {}
         }
@@ -242,30 +242,35 @@ impl Images {
 
 impl Fetch {
     /// Says whether the image is stored.
-    fn step(&mut self, digest: Digest, state: &State, around: &mut Around) -> Result<bool, String> {
-        let now = around.now();
-        let files = &mut around.get_mut::<Storage>().files;
+    fn step(
+        &mut self,
+        digest: Digest,
+        state: &ScheduleState,
+        cx: &mut KernelContext,
+    ) -> Result<bool, String> {
+        let now = cx.now();
+        let files = &mut cx.get_mut::<Storage>().files;
         match self {
-            Self::Asking { again, .. } if now < *again => {}
-            Self::Asking {
+            Self::Requesting { resend_at, .. } if now < *resend_at => {}
+            Self::Requesting {
                 bytes,
                 size: Some(size),
                 ..
             } if bytes.len() >= *size => {
                 let bytes = core::mem::take(bytes);
                 let check = move || (sha256(&[&bytes]) == digest).then_some(bytes);
-                let checked = around.start_job(Order::usual(Duration::from_millis(5)), check);
+                let checked = cx.start_job(JobOptions::normal(Duration::from_millis(5)), check);
                 *self = Self::Checking(checked.map_err(|_| "all cores are busy")?);
             }
-            Self::Asking {
+            Self::Requesting {
                 bytes,
                 size,
                 from,
                 tries,
-                again,
+                resend_at,
             } => {
                 let size = size.unwrap_or(0);
-                if size > Containers::file_bytes_max(around)
+                if size > Containers::file_bytes_max(cx)
                     || bytes.try_grow_exact(size - bytes.len()).is_err()
                 {
                     return Err("it is too large for this node's memory".into());
@@ -277,18 +282,18 @@ impl Fetch {
                 let node = from
                     .filter(|_| *tries < TRIES_MAX)
                     .ok_or("no node sends it")?;
-                let question = encode(&Message::Ask {
+                let request = encode(&Message::Request {
                     digest,
                     offset: bytes.len(),
                 });
                 // It is sent again in any case.
-                let _ = around
+                let _ = cx
                     .get_mut::<Cluster>()
-                    .send(node, Channel::Images, &question);
-                (*tries, *again) = (*tries + 1, now + ASK_AGAIN);
+                    .send(node, ClusterChannel::Images, &request);
+                (*tries, *resend_at) = (*tries + 1, now + RESEND_INTERVAL);
             }
-            Self::Checking(answer) => {
-                let Some(checked) = answer.take() else {
+            Self::Checking(response) => {
+                let Some(checked) = response.try_recv() else {
                     return Ok(false);
                 };
                 let bytes = checked
@@ -296,7 +301,7 @@ impl Fetch {
                     .flatten()
                     .ok_or("it does not match its digest")?;
                 *self = Self::MakingFolder(
-                    FileWork::write(files, IMAGE_FOLDER, Act::MakeDirectory, Vec::new())?,
+                    FileTask::write(files, IMAGE_FOLDER, FileAction::MakeDirectory, Vec::new())?,
                     bytes,
                 );
             }
@@ -305,15 +310,14 @@ impl Fetch {
                 if work.step(files).is_some() {
                     let (size, bytes) = (bytes.len() as u64, core::mem::take(bytes));
                     *self = Self::Writing(
-                        FileWork::write(files, &image_path(&digest), Act::Receive, bytes)?,
+                        FileTask::write(files, &image_path(&digest), FileAction::Receive, bytes)?,
                         size,
                     );
                 }
             }
             Self::Writing(work, size) => {
                 if work.step(files).transpose()?.is_some() {
-                    around
-                        .get_mut::<Containers>()
+                    cx.get_mut::<Containers>()
                         .pin(digest, *size)
                         .map_err(ToString::to_string)?;
                     return Ok(true);

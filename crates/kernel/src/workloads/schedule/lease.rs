@@ -8,14 +8,14 @@ use super::state::{NodeNumber, Replica};
 use alloc::collections::{BTreeMap, BTreeSet};
 use rayos_base::time::{Duration, Instant};
 
-pub const BEAT_EVERY: Duration = Duration::from_millis(500);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 const LEASE: Duration = Duration::from_secs(2);
 const GONE_AFTER: Duration = Duration::from_millis(2500);
 /// After a time without a majority, all nodes look gone until they have had this long to report.
-const SETTLE: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
-pub struct Leases {
+pub struct NodeLeases {
     /// The last beat of each node, and when it was first seen.
     seen: BTreeMap<NodeNumber, (u64, Instant)>,
     sent: Option<(u64, Instant)>,
@@ -27,7 +27,7 @@ pub struct Leases {
 
 /// What a node does about one of its replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Duty {
+pub enum ReplicaAction {
     Run,
     /// The plan may be outdated: what runs goes on, and nothing starts.
     Keep,
@@ -36,17 +36,21 @@ pub enum Duty {
     Stop,
 }
 
-impl Leases {
-    pub const fn on_sent(&mut self, now: Instant, beat: u64) {
-        self.sent = Some((beat, now));
+impl NodeLeases {
+    pub const fn on_sent(&mut self, now: Instant, heartbeat: u64) {
+        self.sent = Some((heartbeat, now));
     }
 
     /// The log has this beat of a node. The caller has read the plan at the same point of the log.
-    pub fn on_seen(&mut self, now: Instant, node: NodeNumber, beat: u64) {
-        if self.seen.get(&node).is_none_or(|(known, _)| *known != beat) {
-            self.seen.insert(node, (beat, now));
+    pub fn on_seen(&mut self, now: Instant, node: NodeNumber, heartbeat: u64) {
+        if self
+            .seen
+            .get(&node)
+            .is_none_or(|(known, _)| *known != heartbeat)
+        {
+            self.seen.insert(node, (heartbeat, now));
         }
-        if let Some((_, at)) = self.sent.take_if(|(own, _)| *own == beat) {
+        if let Some((_, at)) = self.sent.take_if(|(own, _)| *own == heartbeat) {
             if !self.is_held(now) {
                 self.since = Some(now);
             }
@@ -63,7 +67,7 @@ impl Leases {
     }
 
     pub fn may_plan(&self, now: Instant) -> bool {
-        self.is_held(now) && self.since.is_some_and(|since| now >= since + SETTLE)
+        self.is_held(now) && self.since.is_some_and(|since| now >= since + GRACE_PERIOD)
     }
 
     /// Silence counts only up to this node's own last beat, so a node that lags behind the log accuses nobody.
@@ -75,12 +79,12 @@ impl Leases {
         silent.map(|(node, _)| *node).collect()
     }
 
-    pub fn duty(&self, now: Instant, replica: &Replica) -> Duty {
+    pub fn action(&self, now: Instant, replica: &Replica) -> ReplicaAction {
         match (replica.is_leaving(), self.is_held(now)) {
-            (false, true) => Duty::Run,
-            _ if replica.needs.is_exclusive => Duty::Stop,
-            (false, false) => Duty::Keep,
-            (true, _) => Duty::Drain,
+            (false, true) => ReplicaAction::Run,
+            _ if replica.needs.is_exclusive => ReplicaAction::Stop,
+            (false, false) => ReplicaAction::Keep,
+            (true, _) => ReplicaAction::Drain,
         }
     }
 }

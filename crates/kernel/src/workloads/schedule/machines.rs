@@ -1,16 +1,16 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
 
-use super::agent::{DRAIN_MOST, failed};
-use super::lease::{Duty, Leases};
+use super::agent::{DRAIN_MAX, failed};
+use super::lease::{NodeLeases, ReplicaAction};
 use super::migrator::Mover;
 use super::state::{
-    Crash, Figures, Migration, NodeNumber, Outcome, Plan, Replica, ReplicaId, State, Status,
-    UNCOUNTED,
+    MigrationOutcome, MigrationStats, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash,
+    ReplicaId, ReplicaStatus, ScheduleState, UNCOUNTED,
 };
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use crate::workloads::vm::Guests;
-use crate::workloads::vm::scheduled::{Leaving, MachineState};
-use crate::workloads::vm::settings::Settings;
+use crate::workloads::vm::scheduled::{MachineState, MigrationHandle};
+use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use rayos_base::digest::sha256;
@@ -27,14 +27,14 @@ pub struct MachineAgent {
     pub started: BTreeMap<ReplicaId, (String, Option<Instant>)>,
     /// Those that came by migration were ready before; else a drain that follows at once would replace them.
     migrated: BTreeSet<ReplicaId>,
-    journey: Option<Journey>,
+    active: Option<ActiveMigration>,
 }
 
 /// This node's part in a migration.
-struct Journey {
+struct ActiveMigration {
     replica: Replica,
-    migration: Migration,
-    leaving: Option<Leaving>,
+    migration: PlannedMigration,
+    leaving: Option<MigrationHandle>,
     failure: Option<String>,
 }
 
@@ -42,28 +42,28 @@ impl MachineAgent {
     /// Gives the status of each machine that is here or is to be.
     pub fn step(
         &mut self,
-        (node, plan, leases): (NodeNumber, &Plan, &Leases),
-        around: &mut Around,
-    ) -> BTreeMap<ReplicaId, Status> {
-        let (now, guests) = (around.now(), around.get_mut::<Guests>());
+        (node, plan, leases): (NodeNumber, &Plan, &NodeLeases),
+        cx: &mut KernelContext,
+    ) -> BTreeMap<ReplicaId, ReplicaStatus> {
+        let (now, guests) = (cx.now(), cx.get_mut::<Guests>());
         let own = plan
             .replicas
             .iter()
             .filter(|it| it.needs.is_machine() && it.is_on(node));
         let mut statuses = BTreeMap::new();
         self.started.retain(|id, (name, kill_at)| {
-            let duty = own
+            let action = own
                 .clone()
                 .find(|it| it.id == *id)
-                .map(|it| leases.duty(now, it));
-            if !matches!(duty, Some(Duty::Run | Duty::Keep)) {
+                .map(|it| leases.action(now, it));
+            if !matches!(action, Some(ReplicaAction::Run | ReplicaAction::Keep)) {
                 // Without a lease, another node may soon use its disk.
-                let patience = if duty.is_some() && leases.is_held(now) {
-                    DRAIN_MOST
+                let grace_period = if action.is_some() && leases.is_held(now) {
+                    DRAIN_MAX
                 } else {
                     Duration::ZERO
                 };
-                *kill_at = kill_at.iter().copied().chain([now + patience]).min();
+                *kill_at = kill_at.iter().copied().chain([now + grace_period]).min();
             }
             statuses.extend(
                 guests
@@ -72,27 +72,30 @@ impl MachineAgent {
             );
             kill_at.is_none_or(|at| !guests.maybe_unschedule(name, now < at))
         });
-        if let Some(journey) = self
-            .journey
+        if let Some(active) = self
+            .active
             .as_mut()
             .filter(|it| !self.started.contains_key(&it.replica.id))
         {
             // Nobody would stop it if it arrived now.
-            journey
+            active
                 .failure
                 .get_or_insert_with(|| "it has stopped".into());
-            guests.let_arrive(None);
+            guests.expect_migration(None);
         }
-        for replica in own.filter(|it| it.migration.is_none() && leases.duty(now, it) == Duty::Run)
+        for replica in
+            own.filter(|it| it.migration.is_none() && leases.action(now, it) == ReplicaAction::Run)
         {
-            if let Err(failure) = self.maybe_start(replica, plan, around) {
-                let crash = Crash {
+            if let Err(failure) = self.maybe_start(replica, plan, cx) {
+                let crash = ReplicaCrash {
                     reason: failure.text.to_string(),
-                    ..Crash::default()
+                    ..ReplicaCrash::default()
                 };
-                statuses.insert(replica.id, Status::Failed(crash));
+                statuses.insert(replica.id, ReplicaStatus::Failed(crash));
             }
-            statuses.entry(replica.id).or_insert(Status::Starting);
+            statuses
+                .entry(replica.id)
+                .or_insert(ReplicaStatus::Starting);
         }
         self.migrated.retain(|id| self.started.contains_key(id));
         statuses
@@ -102,10 +105,10 @@ impl MachineAgent {
         &mut self,
         replica: &Replica,
         plan: &Plan,
-        around: &mut Around,
+        cx: &mut KernelContext,
     ) -> Result<(), Failure> {
-        let (now, name) = (around.now(), replica.name());
-        let is_due = around
+        let (now, name) = (cx.now(), replica.name());
+        let is_due = cx
             .get::<Guests>()
             .scheduled(&name)
             .is_none_or(|(state, since)| {
@@ -114,102 +117,110 @@ impl MachineAgent {
         let Some(template) = plan.template(replica).filter(|_| is_due) else {
             return Ok(());
         };
-        let mut settings = Settings::parse(&name, &template.options)?;
-        if settings.hardware.is_none() {
+        let mut settings = VmSettings::parse(&name, &template.options)?;
+        if settings.mac.is_none() {
             // The same after a reboot of its node, so that it keeps its lease.
             let [a, b, c, d, ..] = sha256(&[name.as_bytes(), &template.revision.to_le_bytes()]);
-            settings.choose_hardware([a, b, c, d]);
+            settings.assign_mac([a, b, c, d]);
         }
         self.migrated.remove(&replica.id);
         self.started.insert(replica.id, (name, None));
-        around.get_mut::<Guests>().schedule(now, settings)
+        cx.get_mut::<Guests>().schedule(now, settings)
     }
 }
 
-fn status(now: Instant, (state, since): (MachineState<'_>, Instant), was_ready: bool) -> Status {
+fn status(
+    now: Instant,
+    (state, since): (MachineState<'_>, Instant),
+    was_ready: bool,
+) -> ReplicaStatus {
     match state {
-        MachineState::Running if was_ready || now >= since + READY_AFTER => Status::Ready,
-        MachineState::Running | MachineState::Changing => Status::Starting,
-        MachineState::Paused => Status::Unready("paused".into()),
-        MachineState::Off(why, printed) => failed(printed, why),
+        MachineState::Running if was_ready || now >= since + READY_AFTER => ReplicaStatus::Ready,
+        MachineState::Running | MachineState::Changing => ReplicaStatus::Starting,
+        MachineState::Paused => ReplicaStatus::Unready("paused".into()),
+        MachineState::Off(why, output) => failed(output, why),
     }
 }
 
 pub struct MachineMover<'a> {
     pub node: NodeNumber,
-    pub state: &'a State,
+    pub state: &'a ScheduleState,
     pub agent: &'a mut MachineAgent,
-    pub around: &'a mut Around,
+    pub cx: &'a mut KernelContext,
 }
 
 impl MachineMover<'_> {
-    fn leave(&mut self, journey: &mut Journey) -> Option<Outcome> {
-        let Migration { number, to, .. } = journey.migration;
-        let ended = match &journey.leaving {
-            Some(leaving) => leaving.ended.take().and_then(Result::ok),
-            None if journey.failure.is_some() => None,
+    fn poll_source(&mut self, active: &mut ActiveMigration) -> Option<MigrationOutcome> {
+        let PlannedMigration { number, to, .. } = active.migration;
+        let ended = match &active.leaving {
+            Some(leaving) => leaving.ended.try_recv().and_then(Result::ok),
+            None if active.failure.is_some() => None,
             None => {
                 // The destination takes it only once it knows the plan.
                 self.state.reports.get(&to)?.migrations.get(&number)?;
-                let begun = Leaving::begin(self.around, &journey.replica.name(), to);
-                begun.map(|it| journey.leaving = Some(it)).err().map(Err)
+                let begun = MigrationHandle::begin(self.cx, &active.replica.name(), to);
+                begun.map(|it| active.leaving = Some(it)).err().map(Err)
             }
         };
         let why = match ended {
             Some(Ok(())) => String::new(),
             Some(Err(failure)) => failure.text.to_string(),
-            None => journey.failure.take()?,
+            None => active.failure.take()?,
         };
-        let moved = journey.leaving.take().and_then(|it| it.moved.take()?.ok());
-        let figures = moved.map(|it| Figures {
+        let moved = active
+            .leaving
+            .take()
+            .and_then(|it| it.stats.try_recv()?.ok());
+        let stats = moved.map(|it| MigrationStats {
             pause_ns: it.downtime.as_nanos(),
             sent_bytes: it.sent_bytes as u64,
             connections: UNCOUNTED,
         });
-        Some(if self.has(&journey.replica) {
-            Outcome::Kept(why)
+        Some(if self.has(&active.replica) {
+            MigrationOutcome::Kept(why)
         } else {
-            Outcome::Left(figures)
+            MigrationOutcome::Left(stats)
         })
     }
 
-    fn arrive(&mut self, journey: &mut Journey) -> Option<Outcome> {
-        let guests = self.around.get_mut::<Guests>();
+    fn poll_destination(&mut self, active: &mut ActiveMigration) -> Option<MigrationOutcome> {
+        let guests = self.cx.get_mut::<Guests>();
         let outcome = match guests.has_arrived() {
-            true => Outcome::Arrived { broken: UNCOUNTED },
-            false => Outcome::Missed(journey.failure.take()?),
+            true => MigrationOutcome::Arrived { broken: UNCOUNTED },
+            false => MigrationOutcome::Missed(active.failure.take()?),
         };
-        if let Outcome::Missed(_) = outcome {
+        if let MigrationOutcome::Missed(_) = outcome {
             self.agent.started.insert(
-                journey.replica.id,
-                (journey.replica.name(), Some(Instant::ZERO)),
+                active.replica.id,
+                (active.replica.name(), Some(Instant::ZERO)),
             );
         }
-        guests.let_arrive(None);
+        guests.expect_migration(None);
         Some(outcome)
     }
 }
 
 impl Mover for MachineMover<'_> {
     fn has(&self, replica: &Replica) -> bool {
-        self.around
-            .get::<Guests>()
-            .scheduled(&replica.name())
-            .is_some()
+        self.cx.get::<Guests>().scheduled(&replica.name()).is_some()
     }
 
-    fn maybe_begin(&mut self, replica: &Replica, migration: Migration) -> Result<bool, String> {
+    fn maybe_begin(
+        &mut self,
+        replica: &Replica,
+        migration: PlannedMigration,
+    ) -> Result<bool, String> {
         if migration.to == self.node {
             // What is left of an earlier attempt goes first.
-            let (name, guests) = (replica.name(), self.around.get_mut::<Guests>());
+            let (name, guests) = (replica.name(), self.cx.get_mut::<Guests>());
             if !guests.maybe_unschedule(&name, false) {
                 return Ok(false);
             }
-            guests.let_arrive(Some(&name));
+            guests.expect_migration(Some(&name));
             self.agent.migrated.insert(replica.id);
             self.agent.started.insert(replica.id, (name, None));
         }
-        self.agent.journey = Some(Journey {
+        self.agent.active = Some(ActiveMigration {
             replica: replica.clone(),
             migration,
             leaving: None,
@@ -219,18 +230,18 @@ impl Mover for MachineMover<'_> {
     }
 
     fn cancel(&mut self, why: String) {
-        if let Some(journey) = &mut self.agent.journey {
-            journey.failure.get_or_insert(why);
+        if let Some(active) = &mut self.agent.active {
+            active.failure.get_or_insert(why);
         }
     }
 
-    fn take_outcome(&mut self) -> Option<Outcome> {
-        let mut journey = self.agent.journey.take()?;
-        let outcome = match journey.migration.to == self.node {
-            true => self.arrive(&mut journey),
-            false => self.leave(&mut journey),
+    fn take_outcome(&mut self) -> Option<MigrationOutcome> {
+        let mut active = self.agent.active.take()?;
+        let outcome = match active.migration.to == self.node {
+            true => self.poll_destination(&mut active),
+            false => self.poll_source(&mut active),
         };
-        self.agent.journey = outcome.is_none().then_some(journey);
+        self.agent.active = outcome.is_none().then_some(active);
         outcome
     }
 }

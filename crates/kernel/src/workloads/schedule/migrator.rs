@@ -3,7 +3,7 @@
 //! The source begins, and the destination follows when it sees that in the source's report.
 //! Invariant: once a migration has an outcome here, this node does nothing more for it.
 
-use super::state::{Migration, NodeNumber, Outcome, Replica, State};
+use super::state::{MigrationOutcome, NodeNumber, PlannedMigration, Replica, ScheduleState};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -13,9 +13,13 @@ use alloc::vec::Vec;
 pub trait Mover {
     fn has(&self, replica: &Replica) -> bool;
     /// Says whether it has begun; else it is asked again.
-    fn maybe_begin(&mut self, replica: &Replica, migration: Migration) -> Result<bool, String>;
+    fn maybe_begin(
+        &mut self,
+        replica: &Replica,
+        migration: PlannedMigration,
+    ) -> Result<bool, String>;
     fn cancel(&mut self, why: String);
-    fn take_outcome(&mut self) -> Option<Outcome>;
+    fn take_outcome(&mut self) -> Option<MigrationOutcome>;
 }
 
 /// The mover of containers, and that of virtual machines; at most one is at work.
@@ -24,7 +28,11 @@ impl Mover for [&mut dyn Mover; 2] {
         self[usize::from(replica.needs.is_machine())].has(replica)
     }
 
-    fn maybe_begin(&mut self, replica: &Replica, migration: Migration) -> Result<bool, String> {
+    fn maybe_begin(
+        &mut self,
+        replica: &Replica,
+        migration: PlannedMigration,
+    ) -> Result<bool, String> {
         self[usize::from(replica.needs.is_machine())].maybe_begin(replica, migration)
     }
 
@@ -32,7 +40,7 @@ impl Mover for [&mut dyn Mover; 2] {
         self.iter_mut().for_each(|it| it.cancel(why.clone()));
     }
 
-    fn take_outcome(&mut self) -> Option<Outcome> {
+    fn take_outcome(&mut self) -> Option<MigrationOutcome> {
         self.iter_mut().find_map(|it| it.take_outcome())
     }
 }
@@ -40,7 +48,7 @@ impl Mover for [&mut dyn Mover; 2] {
 #[derive(Default)]
 pub struct Migrator {
     /// As in the node's report.
-    pub known: BTreeMap<u32, Option<Outcome>>,
+    pub known: BTreeMap<u32, Option<MigrationOutcome>>,
 }
 
 impl Migrator {
@@ -48,7 +56,7 @@ impl Migrator {
     pub fn step(
         &mut self,
         node: NodeNumber,
-        state: &State,
+        state: &ScheduleState,
         has_lease: bool,
         mover: &mut dyn Mover,
     ) {
@@ -64,7 +72,7 @@ impl Migrator {
             if outcome.is_none() {
                 let why = planned.map_or_else(
                     || Some("it was called off".into()),
-                    |(replica, it)| dead_end(node, state, replica, *it),
+                    |(replica, it)| abort_reason(node, state, replica, *it),
                 );
                 why.into_iter().for_each(|why| mover.cancel(why));
                 *outcome = mover.take_outcome();
@@ -78,7 +86,7 @@ impl Migrator {
             let source = state.reports.get(&replica.node);
             let is_due =
                 is_source || source.is_some_and(|it| it.migrations.contains_key(&migration.number));
-            let begun = match dead_end(node, state, replica, migration) {
+            let begun = match abort_reason(node, state, replica, migration) {
                 Some(why) => Err(why),
                 None if core::mem::take(&mut is_free) && is_due => {
                     mover.maybe_begin(replica, migration)
@@ -88,10 +96,10 @@ impl Migrator {
             let outcome = match begun {
                 Ok(false) => continue,
                 Ok(true) => None,
-                Err(why) if !is_source => Some(Outcome::Missed(why)),
-                Err(why) if mover.has(replica) => Some(Outcome::Kept(why)),
+                Err(why) if !is_source => Some(MigrationOutcome::Missed(why)),
+                Err(why) if mover.has(replica) => Some(MigrationOutcome::Kept(why)),
                 // This node may have handed it over before a reboot.
-                Err(_) => Some(Outcome::Left(None)),
+                Err(_) => Some(MigrationOutcome::Left(None)),
             };
             self.known.insert(migration.number, outcome);
         }
@@ -99,15 +107,15 @@ impl Migrator {
 }
 
 /// Why the other node will not go on with it.
-fn dead_end(
+fn abort_reason(
     node: NodeNumber,
-    state: &State,
+    state: &ScheduleState,
     replica: &Replica,
-    migration: Migration,
+    migration: PlannedMigration,
 ) -> Option<String> {
     let other = replica.nodes().find(|it| *it != node)?;
     match state.outcome(other, migration) {
-        Some(Outcome::Kept(why) | Outcome::Missed(why)) => Some(why.clone()),
+        Some(MigrationOutcome::Kept(why) | MigrationOutcome::Missed(why)) => Some(why.clone()),
         Some(_) => Some("it was lost on the way".into()),
         None => state
             .gone

@@ -17,11 +17,11 @@ pub mod placement;
 pub mod planner;
 pub mod records;
 pub mod state;
-mod turn;
+mod subsystem;
 
 pub(super) use changes::apply_text;
 pub use moves::{drain_this_node, has_replicas_here, movable_count};
-pub use turn::{ENTRY, Scheduler};
+pub use subsystem::{ENTRY, Scheduler};
 
 limits! {
     /// Services of the scheduler; each can have a group of its own.

@@ -1,35 +1,29 @@
 //! `schedule migrate`, `move` and `drain`: containers leave their nodes.
 
-use super::changes::{state, store, storing};
-use super::placement::Request;
-use super::planner::obstacle;
-use super::records::Wish;
-use super::state::{Ending, NodeNumber, Replica, State, UNCOUNTED};
-use super::{Scheduler, turn};
+use super::changes::{state, store, store_and_report};
+use super::placement::PlacementRequest;
+use super::planner::migration_blocker;
+use super::records::DesiredEntry;
+use super::state::{MigrationResult, NodeNumber, Replica, ScheduleState, UNCOUNTED};
+use super::{Scheduler, subsystem};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::ToString;
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 
 /// Other migrations may come first.
-const LIMIT: Duration = Duration::from_secs(120);
-const NODE: Argument = required(
-    "NODE",
-    Word::Number {
-        least: 1,
-        most: 254,
-    },
-);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+const NODE: Argument = required("NODE", ArgumentKind::Number { min: 1, max: 254 });
 
-pub const ROWS: Rows = &[more(
+pub const ROWS: CommandTable = &[extend_command(
     "schedule",
     actions! {
-        "migrate" [required("CONTAINER", Word::Text), NODE]
+        "migrate" [required("CONTAINER", ArgumentKind::Text), NODE]
             "move a running container to another node, with its memory and connections", ADMINISTER, change(migrate);
-        "migration" [] "list the latest migrations", LOOK, look(migrations);
-        "move" [required("CONTAINER", Word::Text), NODE]
+        "migration" [] "list the latest migrations", READ_ONLY, read_only(migrations);
+        "move" [required("CONTAINER", ArgumentKind::Text), NODE]
             "replace a container by a new one on another node", ADMINISTER, change(move_replica);
         "drain" [NODE] "move all scheduled containers off a node", ADMINISTER, change(drain);
         "enable" [NODE] "place containers on a drained node again", ADMINISTER, change(enable);
@@ -37,19 +31,22 @@ pub const ROWS: Rows = &[more(
 )];
 
 /// Looks after each change of the state, until there is something to see.
-async fn watch<T>(cx: &mut Cx, look: impl Fn(&Around) -> Option<T>) -> Result<T, Failure> {
+async fn watch<T>(
+    cx: &mut TaskContext,
+    check: impl Fn(&KernelContext) -> Option<T>,
+) -> Result<T, Failure> {
     loop {
-        if let Some(seen) = cx.with(|around, _| look(around)) {
+        if let Some(seen) = cx.with(|kernel, _| check(kernel)) {
             return Ok(seen);
         }
-        let (reply, changed) = question();
-        cx.with(|around, _| around.get_mut::<Scheduler>().watchers.push(reply));
+        let (sender, changed) = channel();
+        cx.with(|kernel, _| kernel.get_mut::<Scheduler>().watchers.push(sender));
         changed.await?;
     }
 }
 
 /// By its name, or by that of a service that has no other.
-fn replica<'a>(state: &'a State, name: &str) -> Result<&'a Replica, Failure> {
+fn replica<'a>(state: &'a ScheduleState, name: &str) -> Result<&'a Replica, Failure> {
     let staying = state.plan.replicas.iter().filter(|it| !it.is_leaving());
     let mut named = staying.filter(|it| it.name() == name || it.service == name);
     match (named.next(), named.next()) {
@@ -59,71 +56,84 @@ fn replica<'a>(state: &'a State, name: &str) -> Result<&'a Replica, Failure> {
     }
 }
 
-fn migrate(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (wish, state) = (u32::from_le_bytes(around.seed()), state(around));
+fn migrate(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (request_id, state) = (u32::from_le_bytes(kernel.seed()), state(kernel));
     let (chosen, node) = (
         replica(state, call.text(0).unwrap_or_default())?,
         node(call, 1, state)?,
     );
-    let (name, request) = (chosen.name(), Wish::Migrate(chosen.id, (node, wish)).set());
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        store(&mut cx, request).await?;
-        let ending = watch(&mut cx, |around| {
-            let state = &around.get::<Scheduler>().state;
-            match state
-                .plan
-                .past_migrations
-                .iter()
-                .find(|it| it.wish == Some(wish))
-            {
-                Some(past) => Some(past.ending.clone()),
-                None => replica(state, &name)
-                    .is_err()
-                    .then(|| Ending::Replaced("it has stopped".into())),
-            }
-        });
-        match ending.await? {
-            Ending::Stayed(why) => {
-                Err(format!("cannot migrate {name} to node {node}: {why}").into())
-            }
-            Ending::Replaced(why) => {
-                Err(format!("{name} has not migrated, and is replaced: {why}").into())
-            }
-            Ending::Migrated { figures, broken } => {
-                let pause = figures
-                    .map(|it| format!(", with a pause of {}", Duration::from_nanos(it.pause_ns)));
-                cx.say(format_args!(
-                    "migrated {name} to node {node}{}",
-                    pause.unwrap_or_default()
-                ));
-                if let Some(broken @ 1..) = counted(broken) {
-                    cx.say(format_args!("connections reset: {broken}"));
+    let (name, request) = (
+        chosen.name(),
+        DesiredEntry::Migrate(chosen.id, (node, request_id)).set(),
+    );
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            store(&mut cx, request).await?;
+            let result = watch(&mut cx, |kernel| {
+                let state = &kernel.get::<Scheduler>().state;
+                match state
+                    .plan
+                    .past_migrations
+                    .iter()
+                    .find(|it| it.request_id == Some(request_id))
+                {
+                    Some(past) => Some(past.result.clone()),
+                    None => replica(state, &name)
+                        .is_err()
+                        .then(|| MigrationResult::Replaced("it has stopped".into())),
                 }
-                Ok(())
+            });
+            match result.await? {
+                MigrationResult::Stayed(why) => {
+                    Err(format!("cannot migrate {name} to node {node}: {why}").into())
+                }
+                MigrationResult::Replaced(why) => {
+                    Err(format!("{name} has not migrated, and is replaced: {why}").into())
+                }
+                MigrationResult::Migrated { stats, broken } => {
+                    let pause = stats.map(|it| {
+                        format!(", with a pause of {}", Duration::from_nanos(it.pause_ns))
+                    });
+                    cx.print_line(format_args!(
+                        "migrated {name} to node {node}{}",
+                        pause.unwrap_or_default()
+                    ));
+                    if let Some(broken @ 1..) = counted(broken) {
+                        cx.print_line(format_args!("connections reset: {broken}"));
+                    }
+                    Ok(())
+                }
             }
-        }
-    }))
+        },
+    ))
 }
 
 fn counted(connections: usize) -> Option<usize> {
     (connections != UNCOUNTED).then_some(connections)
 }
 
-fn migrations(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let plan = &around.get::<Scheduler>().state.plan;
+fn migrations(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let plan = &cx.get::<Scheduler>().state.plan;
     let mut table = report.table(
         "migrations",
         columns![container from to state pause_ns sent_bytes connections broken reason],
     );
     for past in &plan.past_migrations {
-        let (word, figures, broken, why) = match &past.ending {
-            Ending::Migrated { figures, broken } => ("migrated", *figures, counted(*broken), ""),
-            Ending::Stayed(why) => ("stayed", None, None, why.as_str()),
-            Ending::Replaced(why) => ("replaced", None, None, why.as_str()),
+        let (label, stats, broken, why) = match &past.result {
+            MigrationResult::Migrated { stats, broken } => {
+                ("migrated", *stats, counted(*broken), "")
+            }
+            MigrationResult::Stayed(why) => ("stayed", None, None, why.as_str()),
+            MigrationResult::Replaced(why) => ("replaced", None, None, why.as_str()),
         };
         table.row(cells! {
-            past.container.as_str(), past.from, past.to, word, figures.map(|it| Duration::from_nanos(it.pause_ns)),
-            figures.map(|it| it.sent_bytes), figures.and_then(|it| counted(it.connections)), broken, why
+            past.container.as_str(), past.from, past.to, label, stats.map(|it| Duration::from_nanos(it.pause_ns)),
+            stats.map(|it| it.sent_bytes), stats.and_then(|it| counted(it.connections)), broken, why
         });
     }
     for it in plan
@@ -132,12 +142,12 @@ fn migrations(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), 
         .filter(|it| it.migration.is_some() && !it.is_leaving())
     {
         use Value::Unknown;
-        table.row(cells! { it.name().as_str(), it.node, it.home(), "migrating", Unknown, Unknown, Unknown, Unknown, "" });
+        table.row(cells! { it.name().as_str(), it.node, it.target_node(), "migrating", Unknown, Unknown, Unknown, Unknown, "" });
     }
     Ok(())
 }
 
-fn node(call: &Call<'_>, index: usize, state: &State) -> Result<NodeNumber, Failure> {
+fn node(call: &Call<'_>, index: usize, state: &ScheduleState) -> Result<NodeNumber, Failure> {
     let node = call.number(index).unwrap_or_default() as NodeNumber;
     match state.reports.contains_key(&node) {
         true => Ok(node),
@@ -145,19 +155,23 @@ fn node(call: &Call<'_>, index: usize, state: &State) -> Result<NodeNumber, Fail
     }
 }
 
-fn move_replica(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let (state, name) = (state(around), call.text(0).unwrap_or_default());
+fn move_replica(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (state, name) = (state(cx), call.text(0).unwrap_or_default());
     let replica = replica(state, name)?;
     let node = node(call, 1, state)?;
-    let why = match Request::like(replica).misfit_on(state, node) {
+    let why = match PlacementRequest::for_replica(replica).rejection_on(state, node) {
         _ if replica.node == node => "it is already there".into(),
         _ if replica.needs.is_exclusive => {
             "it is exclusive; use schedule migrate, or update it with --node".into()
         }
         Some(misfit) => misfit.to_string(),
         None => {
-            return storing(
-                Wish::Move(replica.id, node).set(),
+            return store_and_report(
+                DesiredEntry::Move(replica.id, node).set(),
                 format!("replacing {name} by a new container on node {node}"),
             );
         }
@@ -165,51 +179,62 @@ fn move_replica(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<
     Err(format!("cannot move {name} to node {node}: {why}").into())
 }
 
-fn drain(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let node = node(call, 0, state(around))?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
-        begin_drain(&mut cx, node).await?;
-        cx.say(format_args!(
-            "draining node {node}; schedule nodes shows when it is empty"
-        ));
-        Ok(())
-    }))
+fn drain(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let node = node(call, 0, state(kernel))?;
+    Ok(CommandOutcome::wait(
+        COMMAND_TIMEOUT,
+        async move |mut cx| {
+            begin_drain(&mut cx, node).await?;
+            cx.print_line(format_args!(
+                "draining node {node}; schedule nodes shows when it is empty"
+            ));
+            Ok(())
+        },
+    ))
 }
 
-async fn begin_drain(cx: &mut Cx, node: NodeNumber) -> Result<(), Failure> {
-    cx.with(|around, report| {
-        let state = state(around);
-        let there = state.plan.replicas.iter().filter(|it| it.node == node);
-        for replica in there.filter(|it| !it.is_leaving() && it.migration.is_none()) {
-            if let Some(why) = obstacle(state, replica) {
-                let fate = replica.needs.node.map_or("will be replaced", |_| "stays");
+async fn begin_drain(cx: &mut TaskContext, node: NodeNumber) -> Result<(), Failure> {
+    cx.with(|kernel, report| {
+        let state = state(kernel);
+        let on_node = state.plan.replicas.iter().filter(|it| it.node == node);
+        for replica in on_node.filter(|it| !it.is_leaving() && it.migration.is_none()) {
+            if let Some(why) = migration_blocker(state, replica) {
+                let disposition = replica.needs.node.map_or("will be replaced", |_| "stays");
                 report
-                    .text_again("")
-                    .line(format_args!("{} {fate}: {why}", replica.name()));
+                    .continue_text("")
+                    .line(format_args!("{} {disposition}: {why}", replica.name()));
             }
         }
     });
-    store(cx, Wish::Drain(node).set()).await
+    store(cx, DesiredEntry::Drain(node).set()).await
 }
 
-pub fn has_replicas_here(around: &Around) -> bool {
-    let mut replicas = around.get::<Scheduler>().state.plan.replicas.iter();
-    replicas.any(|it| it.is_on(turn::node(around)))
+pub fn has_replicas_here(cx: &KernelContext) -> bool {
+    let mut replicas = cx.get::<Scheduler>().state.plan.replicas.iter();
+    replicas.any(|it| it.is_on(subsystem::node(cx)))
 }
 
 /// Containers of this node that are leaving it, or that another node has room for.
-pub fn movable_count(around: &Around) -> usize {
-    let (node, Scheduler { state, .. }) = (turn::node(around), around.get());
+pub fn movable_count(cx: &KernelContext) -> usize {
+    let (node, Scheduler { state, .. }) = (subsystem::node(cx), cx.get());
     let here = state.plan.replicas.iter().filter(|it| it.is_on(node));
     let is_movable = |it: &&Replica| {
-        let wanted = state.wishes.services.get(&it.service).map(|it| it.replicas);
+        let wanted = state
+            .desired
+            .services
+            .get(&it.service)
+            .map(|it| it.replicas);
         let has_replacement =
             wanted.is_some_and(|wanted| state.plan.of(&it.service).count() > wanted);
-        let is_on_its_way =
-            it.migration.is_some() || (has_replacement && state.wishes.drained.contains(&node));
-        is_on_its_way
+        let is_moving =
+            it.migration.is_some() || (has_replacement && state.desired.drained.contains(&node));
+        is_moving
             || (!it.is_leaving()
-                && Request::like(it)
+                && PlacementRequest::for_replica(it)
                     .choose(state, &|other| other != node)
                     .is_some())
     };
@@ -217,12 +242,12 @@ pub fn movable_count(around: &Around) -> usize {
 }
 
 /// Before the power goes. Fails if containers stay that `--node` does not keep here.
-pub async fn drain_this_node(cx: &mut Cx) -> Result<(), Failure> {
-    let node = cx.with(|around, _| turn::node(around));
+pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
+    let node = cx.with(|kernel, _| subsystem::node(kernel));
     begin_drain(cx, node).await?;
-    watch(cx, |around| (movable_count(around) == 0).then_some(())).await?;
-    let stranded = cx.with(|around, _| {
-        let mut replicas = state(around).plan.replicas.iter();
+    watch(cx, |kernel| (movable_count(kernel) == 0).then_some(())).await?;
+    let stranded = cx.with(|kernel, _| {
+        let mut replicas = state(kernel).plan.replicas.iter();
         replicas
             .find(|it| it.node == node && it.needs.node.is_none() && !it.is_leaving())
             .map(Replica::name)
@@ -233,16 +258,20 @@ pub async fn drain_this_node(cx: &mut Cx) -> Result<(), Failure> {
         )
         .into());
     }
-    cx.say(format_args!(
+    cx.print_line(format_args!(
         "drained node {node}; schedule enable {node} lets it take containers again"
     ));
     Ok(())
 }
 
-fn enable(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let node = node(call, 0, state(around))?;
-    storing(
-        Wish::Drain(node).delete(),
+fn enable(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let node = node(call, 0, state(cx))?;
+    store_and_report(
+        DesiredEntry::Drain(node).delete(),
         format!("node {node} takes containers"),
     )
 }

@@ -1,8 +1,8 @@
 //! The options of `schedule run`: the scheduler's, and those of containers.
 
 use super::SERVICE_OPTIONS_BYTES_MAX;
-use super::state::{Needs, Placement, Resources, Template};
-use crate::workloads::containers::{Restart, Settings};
+use super::state::{Placement, Requirements, Resources, ServiceTemplate};
+use crate::workloads::containers::{ContainerSettings, RestartPolicy};
 use crate::workloads::{name, vm};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -21,7 +21,7 @@ pub const OPTIONS: [&str; 7] = [
 /// Leaves room for the number of a replica in a container's name.
 const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
 /// Enough for a small program with the 1 MiB stack that Rust gives it.
-const MEMORY_BYTES_USUAL: usize = 2 << 20;
+const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
 const VOLUMES_STAY: &str = "volumes stay on their node; add --node NUMBER";
 
 /// Would two virtual machines with these options be in each other's way?
@@ -32,44 +32,44 @@ pub fn is_unique(options: &[String]) -> bool {
 }
 
 /// A service as somebody has described it.
-pub struct Description {
-    pub settings: Settings,
+pub struct ServiceSpec {
+    pub settings: ContainerSettings,
     /// `None` keeps the number that the service has.
     pub replicas: Option<usize>,
-    pub needs: Needs,
+    pub needs: Requirements,
     /// The options of `vm create`; of `settings`, a virtual machine uses only name and image.
     machine: Option<Vec<String>>,
 }
 
-impl Description {
-    pub fn parse(image: &str, words: &[&str]) -> Result<Self, Failure> {
+impl ServiceSpec {
+    pub fn parse(image: &str, arguments: &[&str]) -> Result<Self, Failure> {
         let (mut own, mut others) = (Vec::new(), Vec::from(["--restart", "always"]));
-        let mut words = words.iter().copied();
-        while let Some(word) = words.next() {
-            match word {
-                "--" => others.extend([word].into_iter().chain(&mut words)),
-                "--exclusive" => own.push((word.into(), "true".into())),
-                _ if OPTIONS.contains(&word) => {
-                    own.push((word.into(), words.next().unwrap_or_default().into()))
+        let mut arguments = arguments.iter().copied();
+        while let Some(argument) = arguments.next() {
+            match argument {
+                "--" => others.extend([argument].into_iter().chain(&mut arguments)),
+                "--exclusive" => own.push((argument.into(), "true".into())),
+                _ if OPTIONS.contains(&argument) => {
+                    own.push((argument.into(), arguments.next().unwrap_or_default().into()))
                 }
-                _ if word == "-d" => {}
-                _ if let Some((option, value)) = word.split_once('=') => {
+                _ if argument == "-d" => {}
+                _ if let Some((option, value)) = argument.split_once('=') => {
                     match OPTIONS.contains(&option) {
                         true => own.push((option.into(), value.into())),
-                        false => others.push(word),
+                        false => others.push(argument),
                     }
                 }
-                _ => others.extend([word].into_iter().chain(words.next())),
+                _ => others.extend([argument].into_iter().chain(arguments.next())),
             }
         }
-        Self::new(Settings::parse(image, &others)?, &own)
+        Self::new(ContainerSettings::parse(image, &others)?, &own)
     }
 
-    pub fn of_machine(name: &str, words: &[&str]) -> Result<Self, Failure> {
-        let (of_machine, own): (Vec<&str>, Vec<_>) = words
+    pub fn of_machine(name: &str, arguments: &[&str]) -> Result<Self, Failure> {
+        let (of_machine, own): (Vec<&str>, Vec<_>) = arguments
             .iter()
             .partition(|it| it.contains('=') && !it.starts_with('-'));
-        let machine = vm::settings::Settings::parse(name, &of_machine)?;
+        let machine = vm::settings::VmSettings::parse(name, &of_machine)?;
         let mut options = own.iter().filter_map(|it| it.split('=').next());
         if let Some(other) = options.find(|it| it.starts_with('-') && !OPTIONS.contains(it)) {
             return Err(Failure::malformed(format_args!(
@@ -82,28 +82,31 @@ impl Description {
             it.needs.resources.containers,
             it.needs.resources.memory_bytes,
         ) = (0, machine.memory_bytes as u64);
-        if !own.iter().any(|word| word.starts_with("--group")) {
+        if !own.iter().any(|argument| argument.starts_with("--group")) {
             it.needs.group = name.into();
         }
         if !machine.volume.is_empty() && it.needs.node.is_none() {
             return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
         }
-        it.needs.is_exclusive |= is_unique(&machine.words);
+        it.needs.is_exclusive |= is_unique(&machine.options);
         (it.settings.name, it.settings.image, it.machine) =
-            (machine.name, machine.kernel, Some(machine.words));
-        it.checked()
+            (machine.name, machine.kernel, Some(machine.options));
+        it.validated()
     }
 
-    fn checked(self) -> Result<Self, Failure> {
-        match self.objection() {
+    fn validated(self) -> Result<Self, Failure> {
+        match self.validation_error() {
             Some(why) => Err(Failure::malformed(format_args!("{why}"))),
             None => Ok(self),
         }
     }
 
-    pub fn new(mut settings: Settings, options: &[(String, String)]) -> Result<Self, Failure> {
+    pub fn new(
+        mut settings: ContainerSettings,
+        options: &[(String, String)],
+    ) -> Result<Self, Failure> {
         if settings.memory_bytes == 0 {
-            settings.memory_bytes = MEMORY_BYTES_USUAL;
+            settings.memory_bytes = DEFAULT_MEMORY_BYTES;
         }
         let resources = Resources {
             // A whole core is the default and means no limit; it reserves nothing.
@@ -118,19 +121,19 @@ impl Description {
                 .filter(|_| !settings.volumes.is_empty())
                 .unwrap_or(0),
         };
-        let needs = Needs {
+        let needs = Requirements {
             resources,
             group: settings.name.to_string(),
-            ..Needs::default()
+            ..Requirements::default()
         };
-        let mut description = Self {
+        let mut spec = Self {
             settings,
             replicas: None,
             needs,
             machine: None,
         };
         for (option, value) in options {
-            description.set(option, value).map_err(|expected| {
+            spec.set(option, value).map_err(|expected| {
                 Failure::malformed(format_args!(
                     "invalid {} \"{}\"; expected {expected}",
                     shown(option.trim_start_matches('-')),
@@ -138,7 +141,7 @@ impl Description {
                 ))
             })?;
         }
-        description.checked()
+        spec.validated()
     }
 
     fn set(&mut self, option: &str, value: &str) -> Result<(), &'static str> {
@@ -169,7 +172,7 @@ impl Description {
         Ok(())
     }
 
-    fn objection(&self) -> Option<&'static str> {
+    fn validation_error(&self) -> Option<&'static str> {
         let settings = &self.settings;
         let bytes: usize = self.template(0).options.iter().map(String::len).sum();
         let tests = [
@@ -190,7 +193,7 @@ impl Description {
                 "pods cannot be scheduled; use containers run",
             ),
             (
-                settings.restart != Restart::Always,
+                settings.restart != RestartPolicy::Always,
                 "replicas are always restarted; leave out --restart",
             ),
             (
@@ -207,8 +210,8 @@ impl Description {
             .find_map(|(fails, why)| fails.then_some(why))
     }
 
-    pub fn template(&self, revision: u32) -> Template {
-        Template {
+    pub fn template(&self, revision: u32) -> ServiceTemplate {
+        ServiceTemplate {
             revision,
             needs: self.needs.clone(),
             image: self.settings.image.clone(),
@@ -216,7 +219,7 @@ impl Description {
             options: self
                 .machine
                 .clone()
-                .unwrap_or_else(|| self.settings.words()),
+                .unwrap_or_else(|| self.settings.to_arguments()),
             is_served: !self.settings.exposed.is_empty(),
         }
     }

@@ -1,6 +1,8 @@
 //! Which node gets a replica, and why the others do not.
 
-use super::state::{Needs, NodeNumber, Placement, Replica, Resources, State, Strategy};
+use super::state::{
+    NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources, ScheduleState,
+};
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -14,7 +16,7 @@ const DISK: Dimension = |it| it.disk_bytes;
 
 /// The first test that a node fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Misfit {
+pub enum IneligibleReason {
     Gone,
     Drained,
     Pinned,
@@ -27,7 +29,7 @@ pub enum Misfit {
     Disk { free_bytes: u64 },
 }
 
-impl fmt::Display for Misfit {
+impl fmt::Display for IneligibleReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Gone => f.write_str("the node does not report"),
@@ -58,16 +60,16 @@ impl fmt::Display for Misfit {
 
 /// A replica that looks for a node.
 #[derive(Clone, Copy)]
-pub struct Request<'a> {
+pub struct PlacementRequest<'a> {
     pub service: &'a str,
-    pub needs: &'a Needs,
+    pub needs: &'a Requirements,
 }
 
 /// A node as a request sees it.
 #[derive(Default)]
-pub struct Candidate {
+pub struct CandidateNode {
     pub node: NodeNumber,
-    pub misfit: Option<Misfit>,
+    pub rejection: Option<IneligibleReason>,
     capacity: Resources,
     used: Resources,
     load: Resources,
@@ -78,47 +80,51 @@ pub struct Candidate {
     has_conflict: bool,
 }
 
-impl<'a> Request<'a> {
-    pub fn like(replica: &'a Replica) -> Self {
+impl<'a> PlacementRequest<'a> {
+    pub fn for_replica(replica: &'a Replica) -> Self {
         Self {
             service: &replica.service,
             needs: &replica.needs,
         }
     }
 
-    pub fn misfit_on(self, state: &State, node: NodeNumber) -> Option<Misfit> {
+    pub fn rejection_on(self, state: &ScheduleState, node: NodeNumber) -> Option<IneligibleReason> {
         let nodes = self.candidates(state, &|_| false);
-        nodes.iter().find(|it| it.node == node)?.misfit
+        nodes.iter().find(|it| it.node == node)?.rejection
     }
 
     /// All nodes, as if the replicas that are `ignored` had stopped.
-    pub fn candidates(self, state: &State, ignored: &dyn Fn(&Replica) -> bool) -> Vec<Candidate> {
+    pub fn candidates(
+        self,
+        state: &ScheduleState,
+        ignored: &dyn Fn(&Replica) -> bool,
+    ) -> Vec<CandidateNode> {
         let nodes = state.reports.iter().map(|(node, report)| {
             let mut capacity = report.capacity;
             capacity.cpu_percent = capacity
                 .cpu_percent
-                .saturating_mul(state.wishes.policy.cpu_percent)
+                .saturating_mul(state.desired.policy.cpu_percent)
                 / 100;
             if self.needs.is_machine() {
                 (capacity.memory_bytes, capacity.containers) = (report.machine_bytes, u64::MAX);
             }
-            Candidate {
+            CandidateNode {
                 node: *node,
                 capacity,
                 load: report.load,
                 is_saturated: [CPU, NETWORK]
                     .iter()
                     .any(|of| of(&report.load) > of(&report.capacity) / 10 * 9),
-                ..Candidate::default()
+                ..CandidateNode::default()
             }
         });
         let mut nodes: Vec<_> = nodes.collect();
         for replica in state.plan.replicas.iter().filter(|it| !ignored(it)) {
             for number in replica.nodes() {
-                let Ok(place) = nodes.binary_search_by_key(&number, |it| it.node) else {
+                let Ok(index) = nodes.binary_search_by_key(&number, |it| it.node) else {
                     continue;
                 };
-                let node = &mut nodes[place];
+                let node = &mut nodes[index];
                 let mut taken = replica.needs.resources;
                 if replica.needs.is_machine() != self.needs.is_machine() {
                     taken.memory_bytes = 0;
@@ -126,13 +132,13 @@ impl<'a> Request<'a> {
                 node.used = node.used.plus(taken);
                 if replica.needs.group == self.needs.group {
                     node.members +=
-                        i64::from(number == replica.home() && state.is_current(replica));
+                        i64::from(number == replica.target_node() && state.is_current(replica));
                     node.has_conflict |= self.conflicts_with(replica);
                 }
             }
         }
         for node in &mut nodes {
-            node.misfit = self.misfit(state, node);
+            node.rejection = self.rejection(state, node);
         }
         nodes
     }
@@ -140,16 +146,16 @@ impl<'a> Request<'a> {
     /// The best of the nodes that fit and are allowed.
     pub fn choose(
         self,
-        state: &State,
+        state: &ScheduleState,
         is_allowed: &dyn Fn(NodeNumber) -> bool,
     ) -> Option<NodeNumber> {
         let nodes = self.candidates(state, &|_| false);
         let fitting = nodes
             .iter()
-            .filter(|it| it.misfit.is_none() && is_allowed(it.node));
+            .filter(|it| it.rejection.is_none() && is_allowed(it.node));
         Some(
             fitting
-                .min_by_key(|it| self.rank(state.wishes.policy.strategy, it))?
+                .min_by_key(|it| self.rank(state.desired.policy.strategy, it))?
                 .node,
         )
     }
@@ -161,9 +167,13 @@ impl<'a> Request<'a> {
             || (rules.contains(&Placement::Partition) && member.service != self.service)
     }
 
-    fn misfit(self, state: &State, candidate: &Candidate) -> Option<Misfit> {
+    fn rejection(
+        self,
+        state: &ScheduleState,
+        candidate: &CandidateNode,
+    ) -> Option<IneligibleReason> {
         let (
-            Candidate {
+            CandidateNode {
                 node,
                 capacity,
                 used,
@@ -171,34 +181,40 @@ impl<'a> Request<'a> {
             },
             wanted,
         ) = (candidate, self.needs.resources);
-        let lacks = |of: Dimension, misfit: fn(u64) -> Misfit| {
+        let lacks = |of: Dimension, rejection: fn(u64) -> IneligibleReason| {
             let free = of(capacity).saturating_sub(of(used));
-            (of(&wanted) > free, misfit(free))
+            (of(&wanted) > free, rejection(free))
         };
         let tests = [
-            (state.gone.contains(node), Misfit::Gone),
-            (state.wishes.drained.contains(node), Misfit::Drained),
+            (state.gone.contains(node), IneligibleReason::Gone),
+            (
+                state.desired.drained.contains(node),
+                IneligibleReason::Drained,
+            ),
             (
                 self.needs.node.is_some_and(|only| only != *node),
-                Misfit::Pinned,
+                IneligibleReason::Pinned,
             ),
-            (candidate.has_conflict, Misfit::Group),
-            (used.containers >= capacity.containers, Misfit::Containers),
-            lacks(MEMORY, |free_bytes| Misfit::Memory { free_bytes }),
-            lacks(CPU, |free_percent| Misfit::Cpu { free_percent }),
-            lacks(GPUS, |free| Misfit::Gpus { free }),
-            lacks(NETWORK, |free_bytes_per_s| Misfit::Bandwidth {
+            (candidate.has_conflict, IneligibleReason::Group),
+            (
+                used.containers >= capacity.containers,
+                IneligibleReason::Containers,
+            ),
+            lacks(MEMORY, |free_bytes| IneligibleReason::Memory { free_bytes }),
+            lacks(CPU, |free_percent| IneligibleReason::Cpu { free_percent }),
+            lacks(GPUS, |free| IneligibleReason::Gpus { free }),
+            lacks(NETWORK, |free_bytes_per_s| IneligibleReason::Bandwidth {
                 free_bytes_per_s,
             }),
-            lacks(DISK, |free_bytes| Misfit::Disk { free_bytes }),
+            lacks(DISK, |free_bytes| IneligibleReason::Disk { free_bytes }),
         ];
         tests
             .into_iter()
-            .find_map(|(fails, misfit)| fails.then_some(misfit))
+            .find_map(|(fails, rejection)| fails.then_some(rejection))
     }
 
     /// Lower is better; of equal nodes, the first wins.
-    fn rank(self, strategy: Strategy, node: &Candidate) -> (i64, bool, i64) {
+    fn rank(self, strategy: PlacementStrategy, node: &CandidateNode) -> (i64, bool, i64) {
         const WHOLE: i64 = 1 << 16;
         let share = |of: Dimension, measured: u64| {
             let after = of(&node.used)
@@ -217,11 +233,11 @@ impl<'a> Request<'a> {
             Placement::Cluster | Placement::Partition => -node.members,
         };
         let by_strategy = match strategy {
-            Strategy::Balanced => all,
-            Strategy::FirstFit => 0,
-            Strategy::BestFit => -all,
-            Strategy::BinPack if node.used == Resources::NONE => i64::MAX,
-            Strategy::BinPack => 2 * (cpu - memory).abs() - all,
+            PlacementStrategy::Balanced => all,
+            PlacementStrategy::FirstFit => 0,
+            PlacementStrategy::BestFit => -all,
+            PlacementStrategy::BinPack if node.used == Resources::NONE => i64::MAX,
+            PlacementStrategy::BinPack => 2 * (cpu - memory).abs() - all,
         };
         (by_group, node.is_saturated, by_strategy)
     }

@@ -7,25 +7,28 @@
 
 mod migrations;
 
-pub use migrations::obstacle;
+pub use migrations::migration_blocker;
 
 use super::REPLICAS_MAX;
-use super::placement::Request;
-use super::state::{NodeNumber, Phase, Plan, Replica, ReplicaId, State, Status, Template, port_of};
+use super::placement::PlacementRequest;
+use super::state::{
+    NodeNumber, Plan, Replica, ReplicaId, ReplicaPhase, ReplicaStatus, ScheduleState,
+    ServiceTemplate, port_of,
+};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 /// `None` if the plan stays as it is.
-pub fn next_plan(state: &State) -> Option<Plan> {
+pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     let mut planner = Planner {
         state: state.clone(),
-        promised: BTreeMap::new(),
+        nominated: BTreeMap::new(),
     };
     planner.forget_stopped();
     planner.end_migrations();
     planner.choose_versions();
-    let mut services: Vec<_> = state.wishes.services.iter().collect();
+    let mut services: Vec<_> = state.desired.services.iter().collect();
     // Within a priority, large ones go first: small ones fill the gaps.
     services.sort_by_key(|(name, _)| {
         let needs = &planner.state.plan.rollouts[*name].target.needs;
@@ -45,22 +48,22 @@ pub fn next_plan(state: &State) -> Option<Plan> {
 }
 
 struct Planner {
-    state: State,
+    state: ScheduleState,
     /// Nodes on which room is being made, and for which priority.
-    promised: BTreeMap<NodeNumber, u8>,
+    nominated: BTreeMap<NodeNumber, u8>,
 }
 
 impl Planner {
     /// Removal takes two plans: a node that comes back between them finds the order to stop before it gets a lease.
     fn forget_stopped(&mut self) {
-        let State {
-            wishes,
+        let ScheduleState {
+            desired,
             plan,
             reports,
             gone,
         } = &mut self.state;
         plan.replicas.retain_mut(|replica| {
-            if let Phase::Leaving(since) = replica.phase {
+            if let ReplicaPhase::Leaving(since) = replica.phase {
                 return replica.nodes().any(|node| {
                     let report = reports.get(&node);
                     let has_stopped = report.is_some_and(|it| {
@@ -70,10 +73,10 @@ impl Planner {
                 });
             }
             let is_gone = gone.contains(&replica.node) && replica.migration.is_none();
-            replica.phase = match is_gone || !wishes.services.contains_key(&replica.service) {
-                true => Phase::Leaving(plan.number + 1),
+            replica.phase = match is_gone || !desired.services.contains_key(&replica.service) {
+                true => ReplicaPhase::Leaving(plan.number + 1),
                 // Whoever still needs its room says so again.
-                false => Phase::Active,
+                false => ReplicaPhase::Active,
             };
             true
         });
@@ -83,32 +86,32 @@ impl Planner {
     fn choose_versions(&mut self) {
         let mut before = core::mem::take(&mut self.state.plan.rollouts);
         let state = &self.state;
-        let rollouts = state.wishes.services.iter().map(|(name, service)| {
-            let (mut rollout, wished) =
+        let rollouts = state.desired.services.iter().map(|(name, service)| {
+            let (mut rollout, desired) =
                 (before.remove(name).unwrap_or_default(), &service.template);
             let new = state
                 .plan
                 .of(name)
-                .filter(|it| it.revision == wished.revision && !it.is_leaving());
+                .filter(|it| it.revision == desired.revision && !it.is_leaving());
             let failure = new.clone().find_map(|it| match state.status(it) {
-                Some(Status::Failed(why)) => Some((wished.revision, why.clone())),
+                Some(ReplicaStatus::Failed(why)) => Some((desired.revision, why.clone())),
                 _ => None,
             });
             let fallback = rollout
                 .stable
                 .clone()
-                .filter(|it| it.revision != wished.revision);
-            let rejected = rollout.rejected.filter(|it| it.0 == wished.revision);
+                .filter(|it| it.revision != desired.revision);
+            let rejected = rollout.rejected.filter(|it| it.0 == desired.revision);
             rollout.rejected = rejected.or(failure).filter(|_| fallback.is_some());
             rollout.target = fallback
                 .filter(|_| rollout.rejected.is_some())
-                .unwrap_or_else(|| wished.clone());
+                .unwrap_or_else(|| desired.clone());
             let ready = new.filter(|it| state.is_ready(it)).count();
             let staying = state.plan.of(name).filter(|it| !it.is_leaving()).count();
             if rollout.rejected.is_none() && ready > 0 && ready == staying {
-                let before = rollout.stable.replace(wished.clone());
+                let before = rollout.stable.replace(desired.clone());
                 rollout.previous = before
-                    .filter(|it| it.revision != wished.revision)
+                    .filter(|it| it.revision != desired.revision)
                     .or(rollout.previous);
             }
             (name.clone(), rollout)
@@ -116,15 +119,15 @@ impl Planner {
         self.state.plan.rollouts = rollouts.collect();
     }
 
-    fn count(&self, service: &str, is_such: fn(&State, &Replica) -> bool) -> usize {
+    fn count(&self, service: &str, predicate: fn(&ScheduleState, &Replica) -> bool) -> usize {
         self.state
             .plan
             .of(service)
-            .filter(|it| is_such(&self.state, it))
+            .filter(|it| predicate(&self.state, it))
             .count()
     }
 
-    fn set_phase(&mut self, id: ReplicaId, phase: Phase) {
+    fn set_phase(&mut self, id: ReplicaId, phase: ReplicaPhase) {
         let mut replicas = self.state.plan.replicas.iter_mut();
         if let Some(replica) = replicas.find(|it| it.id == id && !it.is_leaving()) {
             replica.phase = phase;
@@ -133,15 +136,15 @@ impl Planner {
 
     fn stop(&mut self, id: ReplicaId) {
         self.note_replacement(id);
-        self.set_phase(id, Phase::Leaving(self.state.plan.number + 1));
+        self.set_phase(id, ReplicaPhase::Leaving(self.state.plan.number + 1));
     }
 
     /// Stops replicas that are too many, and outdated ones that can be spared.
     fn shrink(&mut self, service: &str, wanted: usize) {
         loop {
             let state = &self.state;
-            let has_too_many = self.count(service, State::is_current) > wanted;
-            let has_spare = self.count(service, State::is_ready) > wanted;
+            let has_too_many = self.count(service, ScheduleState::is_current) > wanted;
+            let has_spare = self.count(service, ScheduleState::is_ready) > wanted;
             let staying = || state.plan.of(service).filter(|it| !it.is_leaving());
             let spare = staying().filter(|it| match state.is_current(it) {
                 true => has_too_many,
@@ -161,12 +164,12 @@ impl Planner {
     }
 
     /// Adds missing replicas; replacements one at a time.
-    fn grow(&mut self, service: &str, wanted: usize, template: &Template) {
-        let request = Request {
+    fn grow(&mut self, service: &str, wanted: usize, template: &ServiceTemplate) {
+        let request = PlacementRequest {
             service,
             needs: &template.needs,
         };
-        while self.count(service, State::is_current) < wanted
+        while self.count(service, ScheduleState::is_current) < wanted
             && self.count(service, |_, it| !it.is_leaving()) <= wanted
         {
             let is_full = self.state.plan.replicas.len() >= REPLICAS_MAX
@@ -185,23 +188,25 @@ impl Planner {
         }
     }
 
-    fn is_open(&self, node: NodeNumber, request: Request<'_>) -> bool {
-        self.promised
+    fn is_open(&self, node: NodeNumber, request: PlacementRequest<'_>) -> bool {
+        self.nominated
             .get(&node)
             .is_none_or(|priority| *priority <= request.needs.priority)
     }
 
-    fn choose(&self, request: Request<'_>) -> Option<NodeNumber> {
+    fn choose(&self, request: PlacementRequest<'_>) -> Option<NodeNumber> {
         let state = &self.state;
         let mut moved = state.plan.of(request.service).filter(|it| !it.is_leaving());
-        let asked = moved.find_map(|it| state.wishes.moves.get(&it.id));
-        let asked = asked.and_then(|asked| {
-            request.choose(state, &|node| node == *asked && self.is_open(node, request))
+        let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
+        let requested = requested.and_then(|requested| {
+            request.choose(state, &|node| {
+                node == *requested && self.is_open(node, request)
+            })
         });
-        asked.or_else(|| request.choose(state, &|node| self.is_open(node, request)))
+        requested.or_else(|| request.choose(state, &|node| self.is_open(node, request)))
     }
 
-    fn add(&mut self, service: &str, template: &Template, node: NodeNumber) {
+    fn add(&mut self, service: &str, template: &ServiceTemplate, node: NodeNumber) {
         let plan = &mut self.state.plan;
         plan.last_id += 1;
         while plan
@@ -222,19 +227,19 @@ impl Planner {
     }
 
     /// Where old and new cannot run side by side, one old replica stops first. Says whether that makes room.
-    fn maybe_stop_first(&mut self, request: Request<'_>, wanted: usize) -> bool {
+    fn maybe_stop_first(&mut self, request: PlacementRequest<'_>, wanted: usize) -> bool {
         let state = &self.state;
         if wanted == 1 && !request.needs.is_exclusive {
             return false;
         }
         let own = state.plan.of(request.service);
-        let in_the_way = own.clone().filter(|it| !state.is_current(it)).find(|old| {
+        let blocking = own.clone().filter(|it| !state.is_current(it)).find(|old| {
             let nodes = request.candidates(state, &|it| it.id == old.id);
             nodes
                 .iter()
-                .any(|it| it.misfit.is_none() && self.is_open(it.node, request))
+                .any(|it| it.rejection.is_none() && self.is_open(it.node, request))
         });
-        let Some(old) = in_the_way.map(|it| it.id) else {
+        let Some(old) = blocking.map(|it| it.id) else {
             return false;
         };
         if own.into_iter().all(|it| state.is_ready(it)) {
@@ -244,30 +249,30 @@ impl Planner {
     }
 
     /// Makes room on the node where that takes the fewest replicas of lower priority. They move if they can.
-    fn preempt(&mut self, request: Request<'_>) {
-        let is_lesser =
+    fn preempt(&mut self, request: PlacementRequest<'_>) {
+        let is_preemptible =
             |it: &Replica| it.is_leaving() || it.needs.priority < request.needs.priority;
-        let nodes = request.candidates(&self.state, &is_lesser);
+        let nodes = request.candidates(&self.state, &is_preemptible);
         let nodes = nodes
             .iter()
-            .filter(|it| it.misfit.is_none() && self.is_open(it.node, request));
+            .filter(|it| it.rejection.is_none() && self.is_open(it.node, request));
         let choices = nodes.map(|it| (it.node, self.victims(request, it.node)));
         let Some((node, victims)) = choices.min_by_key(|(_, victims)| victims.len()) else {
             return;
         };
-        self.promised.insert(node, request.needs.priority);
+        self.nominated.insert(node, request.needs.priority);
         // Where the others end up is seen later.
         for victim in victims.iter().filter(|it| it.migration.is_none()) {
             let state = &self.state;
             let wanted = state
-                .wishes
+                .desired
                 .services
                 .get(&victim.service)
                 .map_or(0, |it| it.replicas);
             let own = state.plan.of(&victim.service).filter(|it| !it.is_leaving());
             let is_failing = own
                 .clone()
-                .any(|it| matches!(state.status(it), Some(Status::Failed(_))));
+                .any(|it| matches!(state.status(it), Some(ReplicaStatus::Failed(_))));
             let needs = state
                 .plan
                 .rollouts
@@ -275,41 +280,41 @@ impl Planner {
                 .map_or(&victim.needs, |it| &it.target.needs);
             let can_move = own.count() > wanted
                 || self
-                    .choose(Request {
+                    .choose(PlacementRequest {
                         service: &victim.service,
                         needs,
                     })
                     .is_some();
             match can_move && !is_failing {
-                true => self.set_phase(victim.id, Phase::Yielding),
+                true => self.set_phase(victim.id, ReplicaPhase::Yielding),
                 false => self.stop(victim.id),
             }
         }
     }
 
     /// Begins with all of lower priority, and spares each one that is not in the way, the most important first.
-    fn victims(&self, request: Request<'_>, node: NodeNumber) -> Vec<Replica> {
-        let there = self
+    fn victims(&self, request: PlacementRequest<'_>, node: NodeNumber) -> Vec<Replica> {
+        let on_node = self
             .state
             .plan
             .replicas
             .iter()
             .filter(|it| it.is_on(node) && !it.is_leaving());
-        let mut lesser: Vec<_> = there
+        let mut preemptible: Vec<_> = on_node
             .filter(|it| it.needs.priority < request.needs.priority)
             .collect();
-        lesser.sort_by_key(|it| (it.home() != node, Reverse(it.needs.priority)));
-        let mut leaving: BTreeSet<_> = lesser.iter().map(|it| it.id).collect();
-        lesser.retain(|replica| {
+        preemptible.sort_by_key(|it| (it.target_node() != node, Reverse(it.needs.priority)));
+        let mut leaving: BTreeSet<_> = preemptible.iter().map(|it| it.id).collect();
+        preemptible.retain(|replica| {
             leaving.remove(&replica.id);
             let nodes = request.candidates(&self.state, &|it| {
                 !it.is_on(node) || it.is_leaving() || leaving.contains(&it.id)
             });
             let fits = nodes
                 .iter()
-                .any(|it| it.node == node && it.misfit.is_none());
+                .any(|it| it.node == node && it.rejection.is_none());
             !fits && leaving.insert(replica.id)
         });
-        lesser.into_iter().cloned().collect()
+        preemptible.into_iter().cloned().collect()
     }
 }

@@ -3,9 +3,11 @@
 //! A plan is a field named by its number, never overwritten, and only the highest number counts. So of two leaders
 //! that build on the same plan, one loses, and a late write changes nothing.
 
-use super::lease::Leases;
-use super::state::{NodeNumber, NodeReport, Plan, Policy, ReplicaId, Service, State, Wishes};
-use crate::cluster::kv::{Condition, Update};
+use super::lease::NodeLeases;
+use super::state::{
+    DesiredState, NodeNumber, NodeReport, PlacementPolicy, Plan, ReplicaId, ScheduleState, Service,
+};
+use crate::cluster::kv::{FieldCondition, TableUpdate};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
@@ -22,15 +24,15 @@ const FORMAT: u8 = 2;
 
 /// One field of the wishes.
 #[derive(Serialize, Deserialize)]
-pub enum Wish {
+pub enum DesiredEntry {
     Service(String, Service),
     Drain(NodeNumber),
     Move(ReplicaId, NodeNumber),
-    Policy(Policy),
+    Policy(PlacementPolicy),
     Migrate(ReplicaId, (NodeNumber, u32)),
 }
 
-impl Wish {
+impl DesiredEntry {
     fn field(&self) -> String {
         match self {
             Self::Service(name, _) => format!("service {name}"),
@@ -41,35 +43,35 @@ impl Wish {
         }
     }
 
-    pub fn set(&self) -> Update {
-        Update::new(DESIRED_STATE).put(&self.field(), encode(self))
+    pub fn set(&self) -> TableUpdate {
+        TableUpdate::new(DESIRED_STATE).put(&self.field(), encode(self))
     }
 
-    pub fn delete(&self) -> Update {
-        Update::new(DESIRED_STATE).delete(&self.field())
+    pub fn delete(&self) -> TableUpdate {
+        TableUpdate::new(DESIRED_STATE).delete(&self.field())
     }
 
-    fn add_to(self, wishes: &mut Wishes) {
+    fn add_to(self, desired: &mut DesiredState) {
         match self {
-            Self::Service(name, service) => wishes.services.extend([(name, service)]),
-            Self::Drain(node) => wishes.drained.extend([node]),
-            Self::Move(id, node) => wishes.moves.extend([(id, node)]),
-            Self::Migrate(id, wish) => wishes.migrations.extend([(id, wish)]),
-            Self::Policy(policy) => wishes.policy = policy,
+            Self::Service(name, service) => desired.services.extend([(name, service)]),
+            Self::Drain(node) => desired.drained.extend([node]),
+            Self::Move(id, node) => desired.moves.extend([(id, node)]),
+            Self::Migrate(id, request) => desired.migrations.extend([(id, request)]),
+            Self::Policy(policy) => desired.policy = policy,
         }
     }
 }
 
-pub fn set_plan(plan: &Plan) -> Update {
+pub fn set_plan(plan: &Plan) -> TableUpdate {
     let field = plan.number.to_string();
-    Update::new(PLANS)
-        .require(&field, Condition::Absent)
+    TableUpdate::new(PLANS)
+        .require(&field, FieldCondition::Absent)
         .put(&field, encode(plan))
 }
 
-pub fn set_report(node: NodeNumber, beat: u64, report: &NodeReport) -> Update {
-    let value = encode(&(node, beat, report, report.machine_bytes));
-    Update::new(REPORTS).put(&node.to_string(), value)
+pub fn set_report(node: NodeNumber, heartbeat: u64, report: &NodeReport) -> TableUpdate {
+    let value = encode(&(node, heartbeat, report, report.machine_bytes));
+    TableUpdate::new(REPORTS).put(&node.to_string(), value)
 }
 
 pub fn encode(value: &impl Serialize) -> Vec<u8> {
@@ -84,34 +86,34 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
 
 /// Keeps a `State` up to date with the store.
 #[derive(Default)]
-pub struct Reader {
+pub struct ScheduleReader {
     /// Of each hash, when it was last read.
     versions: [u64; 3],
     /// A plan that a later one has replaced.
     superseded: Option<u64>,
 }
 
-impl Reader {
+impl ScheduleReader {
     /// Says whether more than beats has changed. `None` if a value has an unknown format; then no lease is renewed.
     pub fn read<'a>(
         &mut self,
         now: Instant,
         table: impl Fn(&str) -> Option<(u64, Option<&'a Hash>)>,
-        state: &mut State,
-        leases: &mut Leases,
+        state: &mut ScheduleState,
+        leases: &mut NodeLeases,
     ) -> Option<bool> {
         let hashes = [DESIRED_STATE, PLANS, REPORTS].map(|name| table(name).unwrap_or_default());
-        let [wishes, plans, reports] = [0, 1, 2].map(|index| {
+        let [desired, plans, reports] = [0, 1, 2].map(|index| {
             let (version, hash) = hashes[index];
             (version != self.versions[index]).then(|| hash.into_iter().flat_map(|it| it.iter()))
         });
-        let mut has_changed = wishes.is_some() || plans.is_some();
-        if let Some(fields) = wishes {
-            let mut wishes = Wishes::default();
+        let mut has_changed = desired.is_some() || plans.is_some();
+        if let Some(fields) = desired {
+            let mut desired = DesiredState::default();
             for (_, value) in fields {
-                decode::<Wish>(value)?.0.add_to(&mut wishes);
+                decode::<DesiredEntry>(value)?.0.add_to(&mut desired);
             }
-            state.wishes = wishes;
+            state.desired = desired;
         }
         if let Some(fields) = plans {
             let numbered = fields.map(|(field, value)| {
@@ -129,9 +131,9 @@ impl Reader {
             .into_iter()
             .flatten()
             .map(|(_, value)| decode::<(NodeNumber, u64, NodeReport)>(value));
-        for ((node, beat, mut report), rest) in reports.collect::<Option<Vec<_>>>()? {
+        for ((node, heartbeat, mut report), rest) in reports.collect::<Option<Vec<_>>>()? {
             report.machine_bytes = postcard::from_bytes(rest).unwrap_or(0);
-            leases.on_seen(now, node, beat);
+            leases.on_seen(now, node, heartbeat);
             has_changed |= state.reports.get(&node) != Some(&report);
             state.reports.insert(node, report);
         }
@@ -141,18 +143,20 @@ impl Reader {
     }
 
     /// A request that deletes one field that nobody needs any more.
-    pub fn garbage(&self, state: &State) -> Option<Update> {
+    pub fn garbage(&self, state: &ScheduleState) -> Option<TableUpdate> {
         if let Some(number) = self.superseded {
-            return Some(Update::new(PLANS).delete(&number.to_string()));
+            return Some(TableUpdate::new(PLANS).delete(&number.to_string()));
         }
         let is_gone = |id: &ReplicaId| state.plan.replicas.iter().all(|it| it.id != *id);
-        let Wishes {
+        let DesiredState {
             moves, migrations, ..
-        } = &state.wishes;
-        let moves = moves.iter().map(|(id, node)| (id, Wish::Move(*id, *node)));
+        } = &state.desired;
+        let moves = moves
+            .iter()
+            .map(|(id, node)| (id, DesiredEntry::Move(*id, *node)));
         let migrations = migrations
             .iter()
-            .map(|(id, wish)| (id, Wish::Migrate(*id, *wish)));
+            .map(|(id, request)| (id, DesiredEntry::Migrate(*id, *request)));
         Some(
             moves
                 .chain(migrations)

@@ -2,7 +2,7 @@
 //!
 //! Each part has one kind of writer: commands write wishes, the leader writes the plan, every node its own report.
 
-pub use crate::workloads::containers::migration::{Figures, Outcome};
+pub use crate::workloads::containers::migration::{MigrationOutcome, MigrationStats};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -91,7 +91,7 @@ impl Placement {
 
 /// Chooses among nodes that are equally good for a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Strategy {
+pub enum PlacementStrategy {
     /// The emptiest node.
     Balanced,
     /// The node with the lowest number.
@@ -102,7 +102,7 @@ pub enum Strategy {
     BinPack,
 }
 
-impl Strategy {
+impl PlacementStrategy {
     pub const ALL: [Self; 4] = [Self::Balanced, Self::FirstFit, Self::BestFit, Self::BinPack];
     pub const NAMES: [&'static str; 4] = names!(Self::ALL);
 
@@ -117,16 +117,16 @@ impl Strategy {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Policy {
-    pub strategy: Strategy,
+pub struct PlacementPolicy {
+    pub strategy: PlacementStrategy,
     /// How much of a node's CPU may be reserved; more than 100 oversubscribes it.
     pub cpu_percent: u64,
 }
 
-impl Default for Policy {
+impl Default for PlacementPolicy {
     fn default() -> Self {
         Self {
-            strategy: Strategy::Balanced,
+            strategy: PlacementStrategy::Balanced,
             cpu_percent: 100,
         }
     }
@@ -134,7 +134,7 @@ impl Default for Policy {
 
 /// What placement needs to know of a replica.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Needs {
+pub struct Requirements {
     pub resources: Resources,
     pub group: String,
     pub placement: Placement,
@@ -145,7 +145,7 @@ pub struct Needs {
     pub is_exclusive: bool,
 }
 
-impl Needs {
+impl Requirements {
     /// A virtual machine takes neither the place nor the memory of a container.
     pub const fn is_machine(&self) -> bool {
         self.resources.containers == 0
@@ -154,10 +154,10 @@ impl Needs {
 
 /// One version of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Template {
+pub struct ServiceTemplate {
     /// Random; replicas of any other revision are replaced.
     pub revision: u32,
-    pub needs: Needs,
+    pub needs: Requirements,
     pub image: String,
     pub digest: Digest,
     /// Of `containers run`, or of `vm create`.
@@ -169,21 +169,21 @@ pub struct Template {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Service {
     pub replicas: usize,
-    pub template: Template,
+    pub template: ServiceTemplate,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Wishes {
+pub struct DesiredState {
     pub services: BTreeMap<String, Service>,
     pub drained: BTreeSet<NodeNumber>,
     pub moves: BTreeMap<ReplicaId, NodeNumber>,
     /// Each with a random number, and tried once.
     pub migrations: BTreeMap<ReplicaId, (NodeNumber, u32)>,
-    pub policy: Policy,
+    pub policy: PlacementPolicy,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Phase {
+pub enum ReplicaPhase {
     #[default]
     Active,
     /// It makes room for a higher priority as soon as its replacement is ready.
@@ -199,22 +199,22 @@ pub struct Replica {
     pub service: String,
     pub revision: u32,
     pub node: NodeNumber,
-    pub needs: Needs,
-    pub phase: Phase,
+    pub needs: Requirements,
+    pub phase: ReplicaPhase,
     /// Meanwhile it holds resources on both nodes, and neither starts it anew.
-    pub migration: Option<Migration>,
+    pub migration: Option<PlannedMigration>,
     /// The number of the last wish to migrate it that was taken up.
-    pub last_wish: Option<u32>,
+    pub last_request_id: Option<u32>,
     /// Attempts in a row, without those that somebody has asked for.
     pub failed_migrations: u8,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Migration {
+pub struct PlannedMigration {
     /// All nodes do theirs in this order, so none waits for another in a circle.
     pub number: u32,
     pub to: NodeNumber,
-    pub wish: Option<u32>,
+    pub request_id: Option<u32>,
 }
 
 /// A migration that is over, or was not possible.
@@ -223,14 +223,14 @@ pub struct PastMigration {
     pub container: String,
     pub from: NodeNumber,
     pub to: Option<NodeNumber>,
-    pub wish: Option<u32>,
-    pub ending: Ending,
+    pub request_id: Option<u32>,
+    pub result: MigrationResult,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Ending {
+pub enum MigrationResult {
     Migrated {
-        figures: Option<Figures>,
+        stats: Option<MigrationStats>,
         broken: usize,
     },
     Stayed(String),
@@ -250,7 +250,7 @@ impl Replica {
     }
 
     /// Where it is to stay.
-    pub fn home(&self) -> NodeNumber {
+    pub fn target_node(&self) -> NodeNumber {
         self.migration.map_or(self.node, |it| it.to)
     }
 
@@ -259,7 +259,7 @@ impl Replica {
     }
 
     pub const fn is_leaving(&self) -> bool {
-        matches!(self.phase, Phase::Leaving(_))
+        matches!(self.phase, ReplicaPhase::Leaving(_))
     }
 }
 
@@ -276,17 +276,17 @@ pub const fn address_of(id: ReplicaId) -> IpAddr {
 /// Which version of a service is to run.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Rollout {
-    pub target: Template,
+    pub target: ServiceTemplate,
     /// The last version of which all replicas were ready.
-    pub stable: Option<Template>,
+    pub stable: Option<ServiceTemplate>,
     /// The one that was stable before that.
-    pub previous: Option<Template>,
+    pub previous: Option<ServiceTemplate>,
     /// A revision that was rolled back, and why.
-    pub rejected: Option<(u32, Crash)>,
+    pub rejected: Option<(u32, ReplicaCrash)>,
 }
 
 impl Rollout {
-    pub fn templates(&self) -> impl Iterator<Item = &Template> {
+    pub fn templates(&self) -> impl Iterator<Item = &ServiceTemplate> {
         [&self.target]
             .into_iter()
             .chain(&self.stable)
@@ -311,25 +311,25 @@ impl Plan {
         self.replicas.iter().filter(move |it| it.service == service)
     }
 
-    pub fn template(&self, replica: &Replica) -> Option<&Template> {
+    pub fn template(&self, replica: &Replica) -> Option<&ServiceTemplate> {
         let mut templates = self.rollouts.get(&replica.service)?.templates();
         templates.find(|it| it.revision == replica.revision)
     }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Status {
+pub enum ReplicaStatus {
     /// Its node does not have the image yet.
     Pulling,
     Starting,
     /// With the error of a probe.
     Unready(String),
     Ready,
-    Failed(Crash),
+    Failed(ReplicaCrash),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Crash {
+pub struct ReplicaCrash {
     pub reason: String,
     /// The end of what the program has printed.
     pub output: String,
@@ -349,9 +349,9 @@ pub struct NodeReport {
     /// Replicas whose programs can be saved.
     pub savable: BTreeSet<ReplicaId>,
     /// By their numbers; the one without an outcome is under way.
-    pub migrations: BTreeMap<u32, Option<Outcome>>,
+    pub migrations: BTreeMap<u32, Option<MigrationOutcome>>,
     /// Every replica that may be running there.
-    pub replicas: BTreeMap<ReplicaId, Status>,
+    pub replicas: BTreeMap<ReplicaId, ReplicaStatus>,
     /// How the digests of the plan's images begin, as far as it has them.
     pub images: BTreeSet<u64>,
     /// Memory for the scheduler's virtual machines. It follows the report, so older kernels can leave it out.
@@ -361,24 +361,30 @@ pub struct NodeReport {
 
 /// All of it as one node has it at one point of the log.
 #[derive(Clone, Debug, Default)]
-pub struct State {
-    pub wishes: Wishes,
+pub struct ScheduleState {
+    pub desired: DesiredState,
     pub plan: Plan,
     pub reports: BTreeMap<NodeNumber, NodeReport>,
     /// Nodes whose leases have certainly run out.
     pub gone: BTreeSet<NodeNumber>,
 }
 
-impl State {
-    pub fn status(&self, replica: &Replica) -> Option<&Status> {
+impl ScheduleState {
+    pub fn status(&self, replica: &Replica) -> Option<&ReplicaStatus> {
         match self.reports.get(&replica.node)?.replicas.get(&replica.id) {
             // It was ready when the migration began, and has left since.
-            None | Some(Status::Starting) if replica.migration.is_some() => Some(&Status::Ready),
+            None | Some(ReplicaStatus::Starting) if replica.migration.is_some() => {
+                Some(&ReplicaStatus::Ready)
+            }
             status => status,
         }
     }
 
-    pub fn outcome(&self, node: NodeNumber, migration: Migration) -> Option<&Outcome> {
+    pub fn outcome(
+        &self,
+        node: NodeNumber,
+        migration: PlannedMigration,
+    ) -> Option<&MigrationOutcome> {
         self.reports
             .get(&node)?
             .migrations
@@ -395,15 +401,15 @@ impl State {
     }
 
     pub fn is_ready(&self, replica: &Replica) -> bool {
-        !replica.is_leaving() && self.status(replica) == Some(&Status::Ready)
+        !replica.is_leaving() && self.status(replica) == Some(&ReplicaStatus::Ready)
     }
 
     /// Is it to stay, instead of being replaced?
     pub fn is_current(&self, replica: &Replica) -> bool {
         let rollout = self.plan.rollouts.get(&replica.service);
-        replica.phase == Phase::Active
+        replica.phase == ReplicaPhase::Active
             && rollout.is_some_and(|it| it.target.revision == replica.revision)
-            && (replica.migration.is_some() || !self.wishes.drained.contains(&replica.node))
-            && !self.wishes.moves.contains_key(&replica.id)
+            && (replica.migration.is_some() || !self.desired.drained.contains(&replica.node))
+            && !self.desired.moves.contains_key(&replica.id)
     }
 }

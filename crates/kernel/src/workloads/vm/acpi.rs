@@ -1,6 +1,6 @@
 //! Tables that tell the guest which devices it has, in the words of ACPI.
 
-use super::devices::{self, Kind};
+use super::devices::{self, VmDeviceKind};
 use super::{io_apic, serial};
 use acpi_tables::Aml;
 use acpi_tables::aml::{
@@ -22,18 +22,18 @@ pub const SLEEP_PORT: u16 = 0x600;
 pub const RESET_PORT: u16 = 0x602;
 pub const RESET: u8 = 1;
 /// Of a value at `SLEEP_PORT`: do it now.
-pub const SLEEP_NOW: u8 = 1 << 5;
+pub const SLEEP_ENABLE: u8 = 1 << 5;
 /// The state without power, as these tables number it.
-const OFF: u8 = 5;
+const SLEEP_TYPE_S5: u8 = 5;
 /// The interrupt of the power button.
 pub const BUTTON_PIN: usize = 3;
 
 const LOCAL_APIC: u32 = 0xfee0_0000;
 /// How Linux calls virtio devices whose registers are in memory.
 const VIRTIO: &str = "LNRO0005";
-const MAKER: [u8; 6] = *b"RAYOS ";
-const MODEL: [u8; 8] = *b"GUEST   ";
-const BETWEEN: usize = 64;
+const OEM_ID: [u8; 6] = *b"RAYOS ";
+const OEM_TABLE_ID: [u8; 8] = *b"GUEST   ";
+const TABLE_ALIGNMENT: usize = 64;
 
 fn bytes(table: &dyn Aml) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -42,24 +42,24 @@ fn bytes(table: &dyn Aml) -> Vec<u8> {
 }
 
 /// All tables as they lie from `address` on; the one that leads to the others comes first.
-pub fn tables(address: u64, processors: usize, devices: &[Kind]) -> Vec<u8> {
-    let room = Rsdp::len().next_multiple_of(BETWEEN);
-    let mut all = alloc::vec![0; room];
+pub fn tables(address: u64, processors: usize, devices: &[VmDeviceKind]) -> Vec<u8> {
+    let rsdp_bytes = Rsdp::len().next_multiple_of(TABLE_ALIGNMENT);
+    let mut all = alloc::vec![0; rsdp_bytes];
     let mut add = |table: Vec<u8>| {
-        let place = address + all.len() as u64;
+        let table_address = address + all.len() as u64;
         all.extend_from_slice(&table);
-        all.resize(all.len().next_multiple_of(BETWEEN), 0);
-        place
+        all.resize(all.len().next_multiple_of(TABLE_ALIGNMENT), 0);
+        table_address
     };
-    let devices = add(list_devices(devices));
-    let hardware = add(bytes(&hardware(devices)));
-    let interrupts = add(bytes(&interrupts(processors)));
-    let mut list = XSDT::new(MAKER, MODEL, 1);
-    list.add_entry(hardware);
-    list.add_entry(interrupts);
-    let list = add(bytes(&list));
-    let root = bytes(&Rsdp::new(MAKER, list));
-    all[..root.len()].copy_from_slice(&root);
+    let devices = add(dsdt(devices));
+    let fadt = add(bytes(&fadt(devices)));
+    let madt = add(bytes(&madt(processors)));
+    let mut xsdt = XSDT::new(OEM_ID, OEM_TABLE_ID, 1);
+    xsdt.add_entry(fadt);
+    xsdt.add_entry(madt);
+    let xsdt = add(bytes(&xsdt));
+    let rsdp = bytes(&Rsdp::new(OEM_ID, xsdt));
+    all[..rsdp.len()].copy_from_slice(&rsdp);
     all
 }
 
@@ -74,26 +74,26 @@ fn port(port: u16) -> GAS {
 }
 
 /// There are no chips of old; what is left of them is a way to switch off.
-fn hardware(devices: u64) -> acpi_tables::fadt::FADT {
-    let mut hardware = FADTBuilder::new(MAKER, MODEL, 1)
+fn fadt(devices: u64) -> acpi_tables::fadt::FADT {
+    let mut fadt = FADTBuilder::new(OEM_ID, OEM_TABLE_ID, 1)
         .dsdt_64(devices)
         .flag(Flags::HwReducedAcpi)
         .flag(Flags::ResetRegSup)
         .flag(Flags::PwrButton)
         .flag(Flags::SlpButton);
-    hardware.sleep_control_reg = port(SLEEP_PORT);
-    hardware.sleep_status_reg = port(SLEEP_PORT + 1);
-    hardware.reset_reg = port(RESET_PORT);
-    hardware.reset_value = RESET;
+    fadt.sleep_control_reg = port(SLEEP_PORT);
+    fadt.sleep_status_reg = port(SLEEP_PORT + 1);
+    fadt.reset_reg = port(RESET_PORT);
+    fadt.reset_value = RESET;
     // No VGA, no keyboard controller's clock: bits 2 and 5.
-    hardware.iapc_boot_arch = (1 << 2 | 1 << 5).into();
-    hardware.finalize()
+    fadt.iapc_boot_arch = (1 << 2 | 1 << 5).into();
+    fadt.finalize()
 }
 
-fn interrupts(processors: usize) -> MADT {
+fn madt(processors: usize) -> MADT {
     let mut table = MADT::new(
-        MAKER,
-        MODEL,
+        OEM_ID,
+        OEM_TABLE_ID,
         1,
         LocalInterruptController::Address(LOCAL_APIC),
     );
@@ -104,8 +104,8 @@ fn interrupts(processors: usize) -> MADT {
     table
 }
 
-fn list_devices(devices: &[Kind]) -> Vec<u8> {
-    let identity = EISAName::new("PNP0501");
+fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
+    let hardware_id = EISAName::new("PNP0501");
     let ports = IO::new(
         serial::FIRST_PORT,
         serial::FIRST_PORT,
@@ -114,12 +114,12 @@ fn list_devices(devices: &[Kind]) -> Vec<u8> {
     );
     let interrupt = Interrupt::new(true, true, false, false, serial::PIN as u32);
     let resources = ResourceTemplate::new(alloc::vec![&ports, &interrupt]);
-    let identity = Name::new(Path::new("_HID"), &identity);
+    let hardware_id = Name::new(Path::new("_HID"), &hardware_id);
     let number = Name::new(Path::new("_UID"), &0u8);
     let resources = Name::new(Path::new("_CRS"), &resources);
-    let parts = alloc::vec![&identity as &dyn Aml, &number, &resources];
+    let parts = alloc::vec![&hardware_id as &dyn Aml, &number, &resources];
     let serial = Device::new(Path::new("COM1"), parts);
-    let off = Package::new(alloc::vec![&OFF, &0u8, &0u8, &0u8]);
+    let off = Package::new(alloc::vec![&SLEEP_TYPE_S5, &0u8, &0u8, &0u8]);
     let mut code = bytes(&Scope::new(Path::new("_SB_"), alloc::vec![&serial]));
     code.extend(
         devices
@@ -128,7 +128,7 @@ fn list_devices(devices: &[Kind]) -> Vec<u8> {
     );
     code.extend(power_button());
     code.extend(bytes(&Name::new(Path::new("_S5_"), &off)));
-    let mut table = Sdt::new(*b"DSDT", 36, 2, MAKER, MODEL, 1);
+    let mut table = Sdt::new(*b"DSDT", 36, 2, OEM_ID, OEM_TABLE_ID, 1);
     table.append_slice(&code);
     table.as_slice().to_vec()
 }
@@ -136,20 +136,20 @@ fn list_devices(devices: &[Kind]) -> Vec<u8> {
 /// The button, and the generic event device that reports it (ACPI 6.1, 5.6.9).
 fn power_button() -> Vec<u8> {
     const PRESSED: u8 = 0x80;
-    let identity = Name::new(Path::new("_HID"), &EISAName::new("PNP0C0C"));
-    let button = Device::new(Path::new("PWRB"), alloc::vec![&identity]);
+    let hardware_id = Name::new(Path::new("_HID"), &EISAName::new("PNP0C0C"));
+    let button = Device::new(Path::new("PWRB"), alloc::vec![&hardware_id]);
     let interrupt = Interrupt::new(true, true, false, false, BUTTON_PIN as u32);
     let resources = Name::new(
         Path::new("_CRS"),
         &ResourceTemplate::new(alloc::vec![&interrupt]),
     );
-    let identity = Name::new(Path::new("_HID"), &"ACPI0013");
+    let hardware_id = Name::new(Path::new("_HID"), &"ACPI0013");
     let path = Path::new("\\_SB_.PWRB");
     let notify = Notify::new(&path, &PRESSED);
     let method = Method::new(Path::new("_EVT"), 1, true, alloc::vec![&notify]);
     let events = Device::new(
         Path::new("GED_"),
-        alloc::vec![&identity as &dyn Aml, &resources, &method],
+        alloc::vec![&hardware_id as &dyn Aml, &resources, &method],
     );
     bytes(&Scope::new(
         Path::new("_SB_"),
@@ -163,14 +163,14 @@ fn virtio_device(index: usize) -> Vec<u8> {
     let pin = devices::FIRST_PIN + index;
     let interrupt = Interrupt::new(true, true, false, false, pin as u32);
     let resources = ResourceTemplate::new(alloc::vec![&registers, &interrupt]);
-    let identity = Name::new(Path::new("_HID"), &VIRTIO);
+    let hardware_id = Name::new(Path::new("_HID"), &VIRTIO);
     let number = Name::new(Path::new("_UID"), &(index as u8));
     let resources = Name::new(Path::new("_CRS"), &resources);
     let name = [b'V', b'I', b'O', b'0' + index as u8];
     let name = Path::new(core::str::from_utf8(&name).unwrap_or("VIO"));
     let device = Device::new(
         name,
-        alloc::vec![&identity as &dyn Aml, &number, &resources],
+        alloc::vec![&hardware_id as &dyn Aml, &number, &resources],
     );
     bytes(&Scope::new(Path::new("_SB_"), alloc::vec![&device]))
 }
@@ -180,8 +180,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_table_leads_to_the_others_and_all_sums_are_right() {
-        let (address, tables) = (0xe_0000, tables(0xe_0000, 2, &Kind::ALL));
+    fn tables_are_linked_and_have_valid_checksums() {
+        let (address, tables) = (0xe_0000, tables(0xe_0000, 2, &VmDeviceKind::ALL));
         let number = |at: usize, bytes: usize| {
             let bytes = tables[at..at + bytes].iter().rev();
             bytes.fold(0, |all, byte| all << 8 | u64::from(*byte)) as usize
@@ -195,11 +195,11 @@ mod tests {
             );
         };
         assert_eq!(&tables[..8], b"RSD PTR ");
-        let list = number(24, 8) - address;
-        checked(list, b"XSDT");
-        let hardware = number(list + 36, 8) - address;
-        checked(hardware, b"FACP");
-        checked(number(list + 44, 8) - address, b"APIC");
-        checked(number(hardware + 140, 8) - address, b"DSDT");
+        let xsdt = number(24, 8) - address;
+        checked(xsdt, b"XSDT");
+        let fadt = number(xsdt + 36, 8) - address;
+        checked(fadt, b"FACP");
+        checked(number(xsdt + 44, 8) - address, b"APIC");
+        checked(number(fadt + 140, 8) - address, b"DSDT");
     }
 }

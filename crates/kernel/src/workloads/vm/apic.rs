@@ -1,26 +1,26 @@
 //! The guest's local APIC in x2APIC mode: interrupts, and a timer.
 
-use rayos_base::virtual_processor::{Event, State};
+use rayos_base::virtual_processor::{InjectedEvent, VcpuState};
 use serde::{Deserialize, Serialize};
 
 /// Its registers among those of the processor, and the timer's deadline.
-pub const FIRST: u32 = 0x800;
-pub const LAST: u32 = 0x83f;
-pub const DEADLINE: u32 = 0x6e0;
+pub const MSR_FIRST: u32 = 0x800;
+pub const MSR_LAST: u32 = 0x83f;
+pub const TSC_DEADLINE: u32 = 0x6e0;
 
 const TASK_PRIORITY: u32 = 0x808;
 const END_OF_INTERRUPT: u32 = 0x80b;
 pub const COMMAND: u32 = 0x830;
 const TIMER: u32 = 0x832;
-const OWN_COMMAND: u32 = 0x83f;
+const SELF_IPI: u32 = 0x83f;
 
 const MASKED: u64 = 1 << 16;
 
 /// An interrupt on its way to processors, as in the command register.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Signal(pub u64);
+pub struct ApicMessage(pub u64);
 
-impl Signal {
+impl ApicMessage {
     pub const fn reaches(self, from: usize, to: usize) -> bool {
         const LOGICAL: u64 = 1 << 11;
         let target = (self.0 >> 32) as u32;
@@ -37,7 +37,7 @@ impl Signal {
 
 /// What the processor of an APIC does.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Activity {
+pub enum VcpuActivity {
     /// Waits for a start-up interrupt.
     Unstarted,
     StartsAt(u8),
@@ -75,11 +75,11 @@ impl Vectors {
 
 #[derive(Serialize, Deserialize)]
 pub struct Apic {
-    pub activity: Activity,
-    has_non_maskable: bool,
+    pub activity: VcpuActivity,
+    has_pending_nmi: bool,
     requested: Vectors,
     /// Those that the guest works on.
-    served: Vectors,
+    in_service: Vectors,
     task_priority: u8,
     timer: u64,
     /// Of the time stamp counter; 0 while the timer is off.
@@ -91,13 +91,13 @@ impl Default for Apic {
     fn default() -> Self {
         Self {
             requested: Vectors::default(),
-            served: Vectors::default(),
+            in_service: Vectors::default(),
             task_priority: 0,
             timer: MASKED,
             deadline: 0,
             others: [[0; 32]; 2],
-            activity: Activity::Unstarted,
-            has_non_maskable: false,
+            activity: VcpuActivity::Unstarted,
+            has_pending_nmi: false,
         }
     }
 }
@@ -105,46 +105,48 @@ impl Default for Apic {
 impl Apic {
     pub fn read(&self, processor: usize, register: u32) -> u64 {
         match register {
-            DEADLINE => self.deadline,
+            TSC_DEADLINE => self.deadline,
             0x802 => processor as u64,
             // Version, and the number of its last local entry.
             0x803 => 5 << 16 | 0x14,
             TASK_PRIORITY => self.task_priority.into(),
             0x80d => 1 << processor,
-            0x810..=0x817 => self.served.part(register - 0x810),
+            0x810..=0x817 => self.in_service.part(register - 0x810),
             0x820..=0x827 => self.requested.part(register - 0x820),
             TIMER => self.timer,
-            FIRST..=LAST => self.others.as_flattened()[(register - FIRST) as usize].into(),
+            MSR_FIRST..=MSR_LAST => {
+                self.others.as_flattened()[(register - MSR_FIRST) as usize].into()
+            }
             _ => 0,
         }
     }
 
     pub fn write(&mut self, register: u32, value: u64) {
         match register {
-            DEADLINE => self.deadline = value,
+            TSC_DEADLINE => self.deadline = value,
             TASK_PRIORITY => self.task_priority = value as u8,
             END_OF_INTERRUPT => {
-                if let Some(vector) = self.served.highest() {
-                    self.served.remove(vector);
+                if let Some(vector) = self.in_service.highest() {
+                    self.in_service.remove(vector);
                 }
             }
-            OWN_COMMAND => self.request(value as u8),
+            SELF_IPI => self.request(value as u8),
             TIMER => self.timer = value,
-            FIRST..=LAST => {
-                self.others.as_flattened_mut()[(register - FIRST) as usize] = value as u32
+            MSR_FIRST..=MSR_LAST => {
+                self.others.as_flattened_mut()[(register - MSR_FIRST) as usize] = value as u32
             }
             _ => {}
         }
     }
 
-    pub fn receive(&mut self, Signal(signal): Signal) {
+    pub fn receive(&mut self, ApicMessage(signal): ApicMessage) {
         const ASSERTS: u64 = 1 << 14;
         match signal >> 8 & 0b111 {
             0 | 1 => self.request(signal as u8),
-            4 => self.has_non_maskable = true,
+            4 => self.has_pending_nmi = true,
             5 if signal & ASSERTS != 0 => *self = Self::default(),
-            6 if self.activity == Activity::Unstarted => {
-                self.activity = Activity::StartsAt(signal as u8)
+            6 if self.activity == VcpuActivity::Unstarted => {
+                self.activity = VcpuActivity::StartsAt(signal as u8)
             }
             _ => {}
         }
@@ -153,10 +155,10 @@ impl Apic {
     /// Has its processor something to do?
     pub fn is_awake(&self) -> bool {
         match self.activity {
-            Activity::Runs | Activity::StartsAt(_) => true,
-            Activity::Halted => self.has_non_maskable || self.next().is_some(),
-            Activity::Stopped => self.has_non_maskable,
-            Activity::Unstarted => false,
+            VcpuActivity::Runs | VcpuActivity::StartsAt(_) => true,
+            VcpuActivity::Halted => self.has_pending_nmi || self.next().is_some(),
+            VcpuActivity::Stopped => self.has_pending_nmi,
+            VcpuActivity::Unstarted => false,
         }
     }
 
@@ -172,8 +174,8 @@ impl Apic {
         (self.deadline != 0).then_some(self.deadline)
     }
 
-    pub fn pass_time(&mut self, count: u64) {
-        if self.deadline().is_some_and(|deadline| deadline <= count) {
+    pub fn update_timer(&mut self, tsc: u64) {
+        if self.deadline().is_some_and(|deadline| deadline <= tsc) {
             self.deadline = 0;
             if self.timer & MASKED == 0 {
                 self.request(self.timer as u8);
@@ -183,25 +185,32 @@ impl Apic {
 
     /// The interrupt that would come next, if it is more urgent than what the guest does.
     pub fn next(&self) -> Option<u8> {
-        let busy = self.served.highest().unwrap_or(0).max(self.task_priority) >> 4;
-        self.requested.highest().filter(|vector| vector >> 4 > busy)
+        let priority = self
+            .in_service
+            .highest()
+            .unwrap_or(0)
+            .max(self.task_priority)
+            >> 4;
+        self.requested
+            .highest()
+            .filter(|vector| vector >> 4 > priority)
     }
 
     /// Interrupts the guest, or asks to be told when it can be interrupted.
-    pub fn deliver(&mut self, state: &mut State) {
-        state.wants_opening = false;
-        if state.event.is_none() && core::mem::take(&mut self.has_non_maskable) {
-            state.event = Some(Event::NonMaskable);
+    pub fn deliver(&mut self, state: &mut VcpuState) {
+        state.wants_interrupt_window = false;
+        if state.event.is_none() && core::mem::take(&mut self.has_pending_nmi) {
+            state.event = Some(InjectedEvent::NonMaskable);
         }
         let Some(vector) = self.next() else {
             return;
         };
-        if state.is_open && state.event.is_none() {
+        if state.is_interruptible && state.event.is_none() {
             self.requested.remove(vector);
-            self.served.insert(vector);
-            state.event = Some(Event::Interrupt(vector));
+            self.in_service.insert(vector);
+            state.event = Some(InjectedEvent::Interrupt(vector));
         } else {
-            state.wants_opening = true;
+            state.wants_interrupt_window = true;
         }
     }
 }
@@ -210,27 +219,27 @@ impl Apic {
 mod tests {
     use super::*;
 
-    fn open() -> State {
-        State {
-            is_open: true,
-            ..State::default()
+    fn interruptible() -> VcpuState {
+        VcpuState {
+            is_interruptible: true,
+            ..VcpuState::default()
         }
     }
 
     #[test]
-    fn the_more_urgent_interrupt_comes_first_and_others_wait_for_its_end() {
+    fn higher_priority_interrupt_comes_first_and_others_wait_for_eoi() {
         let mut apic = Apic::default();
         for vector in [0x31, 0xec, 0x32, 3] {
             apic.request(vector);
         }
-        let mut state = open();
+        let mut state = interruptible();
         apic.deliver(&mut state);
-        assert_eq!(state.event, Some(Event::Interrupt(0xec)));
+        assert_eq!(state.event, Some(InjectedEvent::Interrupt(0xec)));
         assert_eq!(apic.next(), None);
         apic.write(END_OF_INTERRUPT, 0);
-        let mut state = State::default();
+        let mut state = VcpuState::default();
         apic.deliver(&mut state);
-        assert!(state.event.is_none() && state.wants_opening);
+        assert!(state.event.is_none() && state.wants_interrupt_window);
         assert_eq!(apic.next(), Some(0x32));
         apic.write(TASK_PRIORITY, 0x30);
         assert_eq!(apic.next(), None);
@@ -240,11 +249,11 @@ mod tests {
     fn the_timer_fires_once() {
         let mut apic = Apic::default();
         apic.write(TIMER, 2 << 17 | 0xec);
-        apic.write(DEADLINE, 100);
-        apic.pass_time(99);
+        apic.write(TSC_DEADLINE, 100);
+        apic.update_timer(99);
         assert_eq!(apic.next(), None);
-        apic.pass_time(100);
-        assert_eq!((apic.next(), apic.read(0, DEADLINE)), (Some(0xec), 0));
+        apic.update_timer(100);
+        assert_eq!((apic.next(), apic.read(0, TSC_DEADLINE)), (Some(0xec), 0));
         assert_eq!(apic.read(0, 0x827), 1 << 12);
     }
 }

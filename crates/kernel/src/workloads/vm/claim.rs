@@ -4,51 +4,51 @@
 
 use super::Guests;
 use super::guest::OFF;
-use super::machine::Board;
-use super::running::{Grip, Running};
-use super::settings::Settings;
-use super::volumes::{Chunk, Transfer};
-use crate::subsystem::{Around, Cx};
+use super::machine::VmBoard;
+use super::running::{ClaimMode, RunningVm};
+use super::settings::VmSettings;
+use super::volumes::{VolumeChunk, VolumeTransfer};
+use crate::subsystem::{KernelContext, TaskContext};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 use rayos_base::time::Duration;
-use rayos_volumes::Change;
+use rayos_volumes::VolumeChange;
 
 /// Gigabytes to a slow disk or over a slow network.
-pub const LONG: Duration = Duration::from_secs(3600);
+pub const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 /// For waits whose end causes a tick anyway.
-pub const RARELY: Duration = Duration::from_millis(20);
+pub const SLOW_POLL: Duration = Duration::from_millis(20);
 
-pub struct Claim {
-    grip: Rc<Cell<Grip>>,
-    pub settings: Settings,
+pub struct VmClaim {
+    mode: Rc<Cell<ClaimMode>>,
+    pub settings: VmSettings,
     pub digest: Digest,
 }
 
-impl Claim {
-    pub fn new(around: &mut Around, name: &str) -> Result<Self, Failure> {
-        let guest = around.get_mut::<Guests>().find(name)?;
+impl VmClaim {
+    pub fn new(cx: &mut KernelContext, name: &str) -> Result<Self, Failure> {
+        let guest = cx.get_mut::<Guests>().find(name)?;
         let running = guest.running_mut()?;
-        if running.claim.strong_count() > 0 || running.has_moved {
+        if running.claim.strong_count() > 0 || running.has_migrated {
             return Err("another command works on the machine; try again".into());
         }
-        let grip = Rc::new(Cell::new(Grip::Running));
-        running.claim = Rc::downgrade(&grip);
+        let mode = Rc::new(Cell::new(ClaimMode::Live));
+        running.claim = Rc::downgrade(&mode);
         Ok(Self {
-            grip,
+            mode,
             settings: guest.settings.clone(),
             digest: guest.digest.unwrap_or_default(),
         })
     }
 
     /// Fails if the machine has ended, even if it was started again.
-    pub fn running<'a>(&self, guests: &'a mut Guests) -> Result<&'a mut Running, &'static str> {
+    pub fn running<'a>(&self, guests: &'a mut Guests) -> Result<&'a mut RunningVm, &'static str> {
         let running = guests.find(&self.settings.name)?.running_mut()?;
-        (running.claim.as_ptr() == Rc::as_ptr(&self.grip))
+        (running.claim.as_ptr() == Rc::as_ptr(&self.mode))
             .then_some(running)
             .ok_or(OFF)
     }
@@ -56,24 +56,24 @@ impl Claim {
     /// Works on the locked machine.
     pub async fn with<R>(
         &self,
-        cx: &mut Cx,
-        mut work: impl FnMut(&mut Running, &mut Board, &mut Around) -> R,
+        cx: &mut TaskContext,
+        mut work: impl FnMut(&mut RunningVm, &mut VmBoard, &mut KernelContext) -> R,
     ) -> Result<R, Failure> {
-        retry(cx, RARELY, |guests, around| {
+        retry(cx, SLOW_POLL, |guests, kernel| {
             let running = self.running(guests)?;
             let machine = running.machine.clone();
             Ok(machine
                 .try_lock()
-                .map(|mut board| work(running, &mut board, around)))
+                .map(|mut board| work(running, &mut board, kernel)))
         })
         .await
     }
 
     /// Stops the machine; returns all of its state but its memory.
-    pub async fn stop(&self, cx: &mut Cx) -> Result<Vec<u8>, Failure> {
-        self.grip.set(Grip::Stopped);
-        retry(cx, RARELY, |guests, _| {
-            Ok(self.running(guests)?.is_quiet().then_some(()))
+    pub async fn suspend(&self, cx: &mut TaskContext) -> Result<Vec<u8>, Failure> {
+        self.mode.set(ClaimMode::Suspended);
+        retry(cx, SLOW_POLL, |guests, _| {
+            Ok(self.running(guests)?.is_quiescent().then_some(()))
         })
         .await?;
         let saved = self.with(cx, |running, board, _| board.save(running.processors()?));
@@ -81,44 +81,54 @@ impl Claim {
     }
 }
 
-pub async fn next_tick(cx: &mut Cx, within: Duration) -> Result<(), Failure> {
-    let (reply, answer) = question();
-    with_guests(cx, |guests, around| {
-        guests.waiting.push((around.now() + within, reply))
+pub async fn next_tick(cx: &mut TaskContext, within: Duration) -> Result<(), Failure> {
+    let (sender, receiver) = channel();
+    with_guests(cx, |guests, kernel| {
+        guests.waiting.push((kernel.now() + within, sender))
     });
-    Ok(answer.await?)
+    Ok(receiver.await?)
 }
 
-pub fn with_guests<R>(cx: &mut Cx, work: impl FnOnce(&mut Guests, &mut Around) -> R) -> R {
-    cx.with(|around, _| around.with(work))
+pub fn with_guests<R>(
+    cx: &mut TaskContext,
+    work: impl FnOnce(&mut Guests, &mut KernelContext) -> R,
+) -> R {
+    cx.with(|kernel, _| kernel.with(work))
 }
 
 /// Tries in every tick, and at least so often, until there is a result.
 pub async fn retry<R>(
-    cx: &mut Cx,
-    every: Duration,
-    mut attempt: impl FnMut(&mut Guests, &mut Around) -> Result<Option<R>, Failure>,
+    cx: &mut TaskContext,
+    interval: Duration,
+    mut attempt: impl FnMut(&mut Guests, &mut KernelContext) -> Result<Option<R>, Failure>,
 ) -> Result<R, Failure> {
     loop {
         if let Some(result) = with_guests(cx, &mut attempt)? {
             return Ok(result);
         }
-        next_tick(cx, every).await?;
+        next_tick(cx, interval).await?;
     }
 }
 
 /// Reads, writes or flushes a volume; `data` is as long as the write.
-pub async fn transfer(cx: &mut Cx, transfer: Transfer, data: &[u8]) -> Result<Chunk, Failure> {
-    let asked = retry(cx, RARELY, |Guests { desk, .. }, around| {
-        Ok(desk.has_room(around).then(|| {
-            desk.ask(around, transfer, |into| {
+pub async fn transfer(
+    cx: &mut TaskContext,
+    transfer: VolumeTransfer,
+    data: &[u8],
+) -> Result<VolumeChunk, Failure> {
+    let submitted = retry(cx, SLOW_POLL, |Guests { volume_client, .. }, kernel| {
+        Ok(volume_client.has_capacity(kernel).then(|| {
+            volume_client.submit(kernel, transfer, |into| {
                 into.copy_from_slice(&data[..into.len()])
             })
         }))
     });
-    Ok(asked.await?.await??)
+    Ok(submitted.await?.await??)
 }
 
-pub async fn change_volumes(cx: &mut Cx, change: Change) -> Result<(), Failure> {
-    Ok(with_guests(cx, |guests, around| guests.desk.change(around, change)).await??)
+pub async fn change_volumes(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
+    Ok(with_guests(cx, |guests, kernel| {
+        guests.volume_client.change(kernel, change)
+    })
+    .await??)
 }

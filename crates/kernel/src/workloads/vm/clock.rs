@@ -7,7 +7,7 @@ pub const WALL_TIME: u32 = 0x4b56_4d00;
 pub const SYSTEM_TIME: u32 = 0x4b56_4d01;
 
 const SECOND: u64 = 1_000_000_000;
-const NEVER_JUMPS: u8 = 1;
+const TSC_STABLE: u8 = 1;
 
 /// A time stamp counter of `hz` in nanoseconds: ticks are doubled `shift` times, then multiplied by `factor` / 2^32.
 fn scale(hz: u64) -> (u32, u8) {
@@ -26,17 +26,17 @@ pub fn system_time(hz: u64) -> [u8; 32] {
     // Even versions are complete.
     page[..4].copy_from_slice(&2_u32.to_le_bytes());
     page[24..28].copy_from_slice(&factor.to_le_bytes());
-    (page[28], page[29]) = (shift, NEVER_JUMPS);
+    (page[28], page[29]) = (shift, TSC_STABLE);
     page
 }
 
 /// `pvclock_wall_clock`: when the guest was started.
 pub fn wall_time(nanos: u64) -> [u8; 12] {
-    let mut text = [0; 12];
-    text[..4].copy_from_slice(&2_u32.to_le_bytes());
-    text[4..8].copy_from_slice(&((nanos / SECOND) as u32).to_le_bytes());
-    text[8..].copy_from_slice(&((nanos % SECOND) as u32).to_le_bytes());
-    text
+    let mut bytes = [0; 12];
+    bytes[..4].copy_from_slice(&2_u32.to_le_bytes());
+    bytes[4..8].copy_from_slice(&((nanos / SECOND) as u32).to_le_bytes());
+    bytes[8..].copy_from_slice(&((nanos % SECOND) as u32).to_le_bytes());
+    bytes
 }
 
 #[cfg(test)]

@@ -1,65 +1,65 @@
 //! `vm`: runs virtual machines, and shows what becomes of them.
 
-use super::claim::{Claim, RARELY, retry};
-use super::devices::Kind;
-use super::guest::{Body, Guest, KILLED};
-use super::launch::Launch;
-use super::processor::{EXIT_REASONS, Turn};
-use super::settings::{OPTIONS, Settings, parse_size};
-use super::{Guests, acpi, copies, migration};
+use super::claim::{SLOW_POLL, VmClaim, retry};
+use super::devices::VmDeviceKind;
+use super::guest::{Guest, GuestPhase, KILLED};
+use super::launch::VmLaunch;
+use super::settings::{OPTIONS, VmSettings, parse_size};
+use super::vcpu::{EXIT_REASONS, SliceOutcome};
+use super::{Guests, acpi, migration, snapshots};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
-use rayos_base::oneshot::question;
+use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_platform::memory::guest::PAGE_BYTES;
 
 /// Two large files from a slow disk.
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a guest has to shut down.
-const STOP_WITHIN: Duration = Duration::from_secs(30);
-const LINES_USUAL: usize = 20;
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+const LINES_DEFAULT: usize = 20;
 /// Whoever connects sees what was said last.
-const SHOWN_AGAIN: u64 = 1024;
+const REPLAY_BYTES: u64 = 1024;
 
-const NAME: Argument = required("NAME", Word::Text);
-const VOLUME: Argument = required("VOLUME", Word::Text);
+const NAME: Argument = required("NAME", ArgumentKind::Text);
+const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Workloads,
     "vm",
     "run virtual machines",
     "Options of create: kernel=FILE and initrd=FILE on the exchange partition, mem=SIZE (8M to 3G, usually 128M), cpus=1..8, disk=VOLUME of storage, net=PORT to share a network port such as eth0, mac=ADDRESS, display=WIDTHxHEIGHT, zone=ZONE or parent=MACHINE (see scalability), 'cmdline=WORDS' for the kernel (usually console=ttyS0).",
     actions! {
-        "list" [] "list virtual machines", LOOK, look(list);
-        "stats" [NAME] "show memory, exits and devices of a virtual machine", LOOK, look(statistics);
-        "create" [NAME, any_number_of("OPTION", Word::Phrase(offer))]
+        "list" [] "list virtual machines", READ_ONLY, read_only(list);
+        "stats" [NAME] "show memory, exits and devices of a virtual machine", READ_ONLY, read_only(statistics);
+        "create" [NAME, any_number_of("OPTION", ArgumentKind::Phrase(offer))]
             "describe a new virtual machine", ADMINISTER, change(create);
-        "import" [required("FILE", Word::Text), VOLUME] "overwrite a volume with a raw disk image",
+        "import" [required("FILE", ArgumentKind::Text), VOLUME] "overwrite a volume with a raw disk image",
             ADMINISTER_FROM_FILE, change(super::import::import);
         "start" [NAME] "switch a virtual machine on", ADMINISTER_FROM_FILE, change(start);
         "console" [NAME] "speak with a virtual machine over its serial line; Ctrl-] leaves",
             ADMINISTER, change(console);
-        "logs" [NAME, optional("LINES", Word::Number { least: 1, most: 10_000 })]
-            "show what a virtual machine has printed", AUDIT, look(logs);
-        "type" [NAME, any_number_of("TEXT", Word::Text)]
+        "logs" [NAME, optional("LINES", ArgumentKind::Number { min: 1, max: 10_000 })]
+            "show what a virtual machine has printed", AUDIT, read_only(logs);
+        "type" [NAME, any_number_of("TEXT", ArgumentKind::Text)]
             "type a line at the console of a virtual machine", ADMINISTER, change(type_line);
         "pause" [NAME] "pause a virtual machine", ADMINISTER, change(pause);
         "resume" [NAME] "resume a paused virtual machine", ADMINISTER, change(resume);
-        "display" [optional("NAME", Word::Text)] "show the screen of a virtual machine, or the shell; F12 switches",
+        "display" [optional("NAME", ArgumentKind::Text)] "show the screen of a virtual machine, or the shell; F12 switches",
             ADMINISTER, change(display);
-        "balloon" [NAME, required("SIZE", Word::Text)] "ask a virtual machine to limit its memory to SIZE",
+        "balloon" [NAME, required("SIZE", ArgumentKind::Text)] "ask a virtual machine to limit its memory to SIZE",
             ADMINISTER, change(balloon);
-        "clone" [NAME, required("NEW", Word::Text), any_number_of("OPTION", Word::Text)]
-            "start a copy of a running virtual machine", ADMINISTER, change(copies::clone);
+        "clone" [NAME, required("NEW", ArgumentKind::Text), any_number_of("OPTION", ArgumentKind::Text)]
+            "start a copy of a running virtual machine", ADMINISTER, change(snapshots::clone);
         "snapshot" [NAME, VOLUME] "save a running virtual machine to a new volume",
-            ADMINISTER_TO_FILE, change(copies::snapshot);
+            ADMINISTER_TO_FILE, change(snapshots::snapshot);
         "restore" [NAME, VOLUME] "run a virtual machine from a snapshot, and roll its disk back",
-            ADMINISTER_FROM_FILE, change(copies::restore);
-        "migrate" [NAME, required("NODE", Word::Number { least: 1, most: 254 })]
+            ADMINISTER_FROM_FILE, change(snapshots::restore);
+        "migrate" [NAME, required("NODE", ArgumentKind::Number { min: 1, max: 254 })]
             "move a running virtual machine to another node", ADMINISTER, change(migration::migrate);
         "stop" [NAME] "press the power button of a virtual machine", ADMINISTER, change(stop);
         "kill" [NAME] "switch a virtual machine off without asking it", ADMINISTER, change(kill);
@@ -67,32 +67,32 @@ pub const ROWS: Rows = &[command(
     },
 )];
 
-fn offer(words: &[&str], offer: &mut dyn FnMut(&'static str)) {
-    let given = |option: &&str| words.iter().any(|word| word.starts_with(option));
+fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    let given = |option: &&str| arguments.iter().any(|word| word.starts_with(option));
     let options = OPTIONS.into_iter();
     options.filter(|option| !given(option)).for_each(offer);
 }
 
-fn list(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn list(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![name state for_ns busy_ns memory_bytes exits ending];
-    let now = around.now();
+    let now = cx.now();
     let mut table = report.table("virtual machines", columns);
-    for guest in &around.get::<Guests>().all {
+    for guest in &cx.get::<Guests>().all {
         let settings = &guest.settings;
         table.row(cells! {
             settings.name.as_str(), guest.state(), now.since(guest.since), guest.statistics.busy,
-            settings.memory_bytes, guest.statistics.exits.iter().sum::<u64>(), guest.ending.as_str()
+            settings.memory_bytes, guest.statistics.exits.iter().sum::<u64>(), guest.stop_reason.as_str()
         });
     }
     Ok(())
 }
 
-fn statistics(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn statistics(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let guest @ Guest {
         settings,
         statistics,
         ..
-    } = around.get::<Guests>().get(name_in(call))?;
+    } = cx.get::<Guests>().get(name_argument(call))?;
     let digest = guest.digest.map(|it| alloc::format!("{}", Hex(&it)));
     report
         .fields("machine")
@@ -100,7 +100,7 @@ fn statistics(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(
         .text(
             "options",
             &settings
-                .words
+                .options
                 .iter()
                 .filter(|it| !it.starts_with("cmdline="))
                 .cloned()
@@ -118,7 +118,7 @@ fn statistics(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(
     let mut table = report.table("devices", columns![device requests protocol_errors]);
     for kind in settings.devices() {
         let counts = statistics.devices[kind as usize];
-        table.row(cells! { kind.facts().0, counts.requests, counts.protocol_errors });
+        table.row(cells! { kind.info().0, counts.requests, counts.protocol_errors });
     }
     let mut table = report.table("exits", columns![reason count]);
     for (reason, count) in EXIT_REASONS
@@ -131,38 +131,50 @@ fn statistics(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(
     Ok(())
 }
 
-fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
+fn create(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let (now, mut settings) = (
-        around.now(),
-        Settings::parse(name_in(call), &call.arguments[1..])?,
+        cx.now(),
+        VmSettings::parse(name_argument(call), &call.arguments[1..])?,
     );
-    if settings.hardware.is_none() {
-        settings.choose_hardware(around.seed());
+    if settings.mac.is_none() {
+        settings.assign_mac(cx.seed());
     }
-    around.get_mut::<Guests>().add(now, settings)?;
-    done("created", call, report)
+    cx.get_mut::<Guests>().add(now, settings)?;
+    report_done("created", call, report)
 }
 
-fn start(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let guest = guest(call, around)?;
+fn start(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let guest = guest(call, kernel)?;
     guest.check_off()?;
-    let (name, (reply, started)) = (guest.settings.name.clone(), question());
-    guest.body = Body::Starting(Launch::new(call.subject, Some(reply)));
-    Ok(Then::wait(LIMIT, async move |mut cx| {
+    let (name, (reply, started)) = (guest.settings.name.clone(), channel());
+    guest.phase = GuestPhase::Starting(VmLaunch::new(call.subject, Some(reply)));
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         started.await??;
-        cx.say(format_args!("started {name}; see vm console {name}"));
+        cx.print_line(format_args!("started {name}; see vm console {name}"));
         Ok(())
     }))
 }
 
-fn console(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let guest = guest(call, around)?;
+fn console(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let guest = guest(call, cx)?;
     if guest.check_off().is_ok() {
         return Err("the machine is off; see vm start and vm logs".into());
     }
-    Ok(Then::Attach(Box::new(SerialLine {
+    Ok(CommandOutcome::Attach(Box::new(SerialLine {
         name: guest.settings.name.clone(),
-        seen: guest.printed.total.saturating_sub(SHOWN_AGAIN),
+        seen: guest.console_log.total.saturating_sub(REPLAY_BYTES),
     })))
 }
 
@@ -173,63 +185,85 @@ struct SerialLine {
 }
 
 impl Terminal for SerialLine {
-    fn talk(&mut self, around: &mut Around, keys: &[u8], room: usize) -> Option<Said> {
+    fn exchange(
+        &mut self,
+        cx: &mut KernelContext,
+        keys: &[u8],
+        capacity: usize,
+    ) -> Option<TerminalOutput> {
         let taken = match keys {
             [] => 0,
-            keys => type_keys(around, &self.name, keys).unwrap_or(keys.len()),
+            keys => type_keys(cx, &self.name, keys).unwrap_or(keys.len()),
         };
-        let guest = around.get::<Guests>().get(&self.name).ok()?;
-        let shown = guest.printed.after(&mut self.seen, room);
+        let guest = cx.get::<Guests>().get(&self.name).ok()?;
+        let shown = guest.console_log.read_from(&mut self.seen, capacity);
         let is_over = guest.check_off().is_ok() && shown.is_empty();
-        (!is_over).then_some(Said { taken, shown })
+        (!is_over).then_some(TerminalOutput {
+            consumed: taken,
+            output: shown,
+        })
     }
 }
 
-fn logs(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let lines = call.number(1).map_or(LINES_USUAL, |lines| lines as usize);
-    let guest = around.get::<Guests>().get(name_in(call))?;
+fn logs(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let lines = call.number(1).map_or(LINES_DEFAULT, |lines| lines as usize);
+    let guest = cx.get::<Guests>().get(name_argument(call))?;
     let mut text = report.text("");
-    guest.printed.visit_lines(lines, |line| {
+    guest.console_log.visit_lines(lines, |line| {
         text.line(line.trim_end_matches('\r'));
     });
     Ok(())
 }
 
-fn type_keys(around: &mut Around, name: &str, keys: &[u8]) -> Result<usize, Failure> {
-    around.with(|guests: &mut Guests, around| {
+fn type_keys(cx: &mut KernelContext, name: &str, keys: &[u8]) -> Result<usize, Failure> {
+    cx.with(|guests: &mut Guests, cx| {
         let running = guests.find(name)?.running_mut()?;
-        Ok(running
-            .console
-            .type_keys(around, &mut running.account, keys)?)
+        Ok(running.console.type_keys(cx, &mut running.account, keys)?)
     })
 }
 
-fn type_line(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+fn type_line(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let keys = call.arguments[1..].join(" ") + "\r";
-    if type_keys(around, name_in(call), keys.as_bytes())? < keys.len() {
+    if type_keys(cx, name_argument(call), keys.as_bytes())? < keys.len() {
         return Err("the machine has not read all that was typed before; try again".into());
     }
-    Ok(Then::Done)
+    Ok(CommandOutcome::Done)
 }
 
-fn pause(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    set_paused(call, around, true)?;
-    done("paused", call, report)
+fn pause(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    set_paused(call, cx, true)?;
+    report_done("paused", call, report)
 }
 
-fn resume(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    set_paused(call, around, false)?;
-    done("resumed", call, report)
+fn resume(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    set_paused(call, cx, false)?;
+    report_done("resumed", call, report)
 }
 
-fn set_paused(call: &Call<'_>, around: &mut Around, is_paused: bool) -> Result<(), Failure> {
-    guest(call, around)?;
-    let guests = around.get_mut::<Guests>();
-    Ok(guests.set_paused(name_in(call), is_paused)?)
+fn set_paused(call: &Call<'_>, cx: &mut KernelContext, is_paused: bool) -> Result<(), Failure> {
+    guest(call, cx)?;
+    let guests = cx.get_mut::<Guests>();
+    Ok(guests.set_paused(name_argument(call), is_paused)?)
 }
 
-fn display(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    around.with(|guests: &mut Guests, around| {
+fn display(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    cx.with(|guests: &mut Guests, cx| {
         if let Some(name) = call.text(0) {
             let guest = guests.find(name)?;
             guest.running_mut()?;
@@ -238,7 +272,7 @@ fn display(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then,
                 .display
                 .ok_or("the machine has no screen; create it with display=1024x768")?;
         }
-        let display = around
+        let display = cx
             .machine
             .display()
             .ok_or("this node has no virtio display")?;
@@ -247,33 +281,37 @@ fn display(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then,
             guests
                 .all
                 .iter()
-                .find(|it| it.settings.name == *name_in(call)),
+                .find(|it| it.settings.name == *name_argument(call)),
         );
-        Ok(Then::Done)
+        Ok(CommandOutcome::Done)
     })
 }
 
-fn balloon(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let claim = Claim::new(around, name_in(call))?;
+fn balloon(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let claim = VmClaim::new(kernel, name_argument(call))?;
     let surplus = call
         .text(1)
         .and_then(parse_size)
         .and_then(|bytes| claim.settings.memory_bytes.checked_sub(bytes));
     let surplus =
         surplus.ok_or("invalid SIZE; expected a size such as 64M, at most the machine's memory")?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         claim
             .with(&mut cx, |_, board, _| {
-                board.chips.devices.balloon.wanted = (surplus / PAGE_BYTES) as u32;
+                board.chipset.devices.balloon.target_pages = (surplus / PAGE_BYTES) as u32;
                 board
-                    .chips
+                    .chipset
                     .devices
-                    .transport(Kind::Balloon)
+                    .transport(VmDeviceKind::Balloon)
                     .on_configuration_changed();
                 board.interrupt(None);
             })
             .await?;
-        cx.say(format_args!(
+        cx.print_line(format_args!(
             "asked the guest; see vm stats {}",
             claim.settings.name
         ));
@@ -281,11 +319,15 @@ fn balloon(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then,
     }))
 }
 
-fn stop(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let claim = Claim::new(around, name_in(call))?;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
+fn stop(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let claim = VmClaim::new(kernel, name_argument(call))?;
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let pressed = claim.with(&mut cx, |running, board, _| {
-            let signal = board.chips.io_apic.signal(acpi::BUTTON_PIN)?;
+            let signal = board.chipset.io_apic.signal(acpi::BUTTON_PIN)?;
             running.is_paused = false;
             Some(board.send(None, signal))
         });
@@ -296,53 +338,65 @@ fn stop(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Fa
     }))
 }
 
-fn kill(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
-    let guest = guest(call, around)?;
-    match &mut guest.body {
-        Body::Starting(_) => guest.body = Body::Off,
-        _ => guest.running_mut()?.ending = Some(Turn::Failed(KILLED)),
+fn kill(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let guest = guest(call, kernel)?;
+    match &mut guest.phase {
+        GuestPhase::Starting(_) => guest.phase = GuestPhase::Off,
+        _ => guest.running_mut()?.stop_reason = Some(SliceOutcome::Failed(KILLED)),
     }
     let name = guest.settings.name.clone();
-    around.get_mut::<Guests>().is_changed = true;
-    Ok(Then::wait(LIMIT, async move |mut cx| {
+    kernel.get_mut::<Guests>().is_changed = true;
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         wait_until_off(&mut cx, &name, KILLED).await
     }))
 }
 
-async fn wait_until_off(cx: &mut Cx, name: &str, what: &str) -> Result<(), Failure> {
-    let until = cx.with(|around, _| around.now() + STOP_WITHIN);
-    retry(cx, RARELY, |guests, around| {
+async fn wait_until_off(cx: &mut TaskContext, name: &str, verb: &str) -> Result<(), Failure> {
+    let until = cx.with(|kernel, _| kernel.now() + SHUTDOWN_TIMEOUT);
+    retry(cx, SLOW_POLL, |guests, kernel| {
         match guests.get(name)?.check_off() {
-            Err(_) if around.now() >= until => {
+            Err(_) if kernel.now() >= until => {
                 Err("the machine is still on; see vm logs and vm kill".into())
             }
             off => Ok(off.ok()),
         }
     })
     .await?;
-    cx.say(format_args!("{what} {name}"));
+    cx.print_line(format_args!("{verb} {name}"));
     Ok(())
 }
 
-fn delete(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    guest(call, around)?.check_off()?;
-    let guests = around.get_mut::<Guests>();
-    guests.check_childless(name_in(call))?;
-    guests.remove(name_in(call));
-    done("deleted", call, report)
+fn delete(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    guest(call, cx)?.check_off()?;
+    let guests = cx.get_mut::<Guests>();
+    guests.check_childless(name_argument(call))?;
+    guests.remove(name_argument(call));
+    report_done("deleted", call, report)
 }
 
-pub fn name_in<'a>(call: &Call<'a>) -> &'a str {
+pub fn name_argument<'a>(call: &Call<'a>) -> &'a str {
     call.text(0).unwrap_or_default()
 }
 
-fn guest<'a>(call: &Call<'_>, around: &'a mut Around) -> Result<&'a mut Guest, Failure> {
-    Ok(around.get_mut::<Guests>().find(name_in(call))?)
+fn guest<'a>(call: &Call<'_>, cx: &'a mut KernelContext) -> Result<&'a mut Guest, Failure> {
+    Ok(cx.get_mut::<Guests>().find(name_argument(call))?)
 }
 
-pub fn done(what: &str, call: &Call<'_>, report: &mut Report) -> Result<Then, Failure> {
+pub fn report_done(
+    verb: &str,
+    call: &Call<'_>,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     report
         .text("")
-        .line(format_args!("{what} {}", name_in(call)));
-    Ok(Then::Done)
+        .line(format_args!("{verb} {}", name_argument(call)));
+    Ok(CommandOutcome::Done)
 }

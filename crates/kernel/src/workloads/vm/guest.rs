@@ -1,152 +1,168 @@
 //! One machine in the list of a node, from its start to its end.
 
-use super::launch::Launch;
-use super::processor::Turn;
-use super::running::{Running, Statistics};
-use super::settings::Settings;
-use super::volumes::Desk;
-use crate::subsystem::Around;
-use crate::workloads::containers::printed::Printed;
+use super::launch::VmLaunch;
+use super::running::{RunningVm, VmStatistics};
+use super::settings::VmSettings;
+use super::vcpu::SliceOutcome;
+use super::volumes::VmVolumeClient;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use rayos_base::digest::Digest;
 use rayos_base::fixed::Text;
-use rayos_base::job::Order;
+use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 
 pub const OFF: &str = "the machine is off";
 pub const KILLED: &str = "killed";
 /// A machine that reboots sooner after its start stays off.
-const REBOOT_AFTER: Duration = Duration::from_secs(10);
+const REBOOT_UPTIME_MIN: Duration = Duration::from_secs(10);
 /// About what it takes to clear a machine's memory.
-const CLEARING: Duration = Duration::from_millis(50);
+const CLEAR_DURATION: Duration = Duration::from_millis(50);
 
-pub enum Body {
+pub enum GuestPhase {
     Off,
-    Starting(Box<Launch>),
-    On(Box<Running>),
+    Starting(Box<VmLaunch>),
+    On(Box<RunningVm>),
     /// Another core clears its memory.
-    Clearing(Option<Answer<()>>, Afterwards),
+    Clearing(Option<Receiver<()>>, AfterStop),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Afterwards {
+pub enum AfterStop {
     Off,
     Restart,
-    Forget,
+    Remove,
 }
 
 pub struct Guest {
-    pub settings: Settings,
-    pub body: Body,
-    pub printed: Printed,
-    pub statistics: Statistics,
+    pub settings: VmSettings,
+    pub phase: GuestPhase,
+    pub console_log: StdoutBuffer,
+    pub statistics: VmStatistics,
     /// Of what it was started from, as in PCR 11.
     pub digest: Option<Digest>,
     /// When it was switched on or off.
     pub since: Instant,
-    pub ending: Text<128>,
+    pub stop_reason: Text<128>,
 }
 
 impl Guest {
-    pub fn new(settings: Settings, now: Instant) -> Self {
+    pub fn new(settings: VmSettings, now: Instant) -> Self {
         Self {
             settings,
-            body: Body::Off,
-            printed: Printed::default(),
-            statistics: Statistics::default(),
+            phase: GuestPhase::Off,
+            console_log: StdoutBuffer::default(),
+            statistics: VmStatistics::default(),
             digest: None,
             since: now,
-            ending: Text::new(),
+            stop_reason: Text::new(),
         }
     }
 
     pub fn state(&self) -> &'static str {
-        match &self.body {
-            Body::Off => "off",
-            Body::Starting(_) => "starting",
-            Body::On(running) if running.ending.is_none() && running.is_held() => "paused",
-            Body::On(running) if running.ending.is_none() => "running",
-            Body::On(_) | Body::Clearing(..) => "stopping",
+        match &self.phase {
+            GuestPhase::Off => "off",
+            GuestPhase::Starting(_) => "starting",
+            GuestPhase::On(running) if running.stop_reason.is_none() && running.is_suspended() => {
+                "paused"
+            }
+            GuestPhase::On(running) if running.stop_reason.is_none() => "running",
+            GuestPhase::On(_) | GuestPhase::Clearing(..) => "stopping",
         }
     }
 
     pub const fn check_off(&self) -> Result<(), &'static str> {
-        match self.body {
-            Body::Off => Ok(()),
+        match self.phase {
+            GuestPhase::Off => Ok(()),
             _ => Err("the machine is running; stop or kill it first"),
         }
     }
 
     /// Another node has it now.
-    pub fn has_moved(&self) -> bool {
-        matches!(self.body, Body::Clearing(_, Afterwards::Forget))
-            || self.running().is_some_and(|it| it.has_moved)
+    pub fn has_migrated(&self) -> bool {
+        matches!(self.phase, GuestPhase::Clearing(_, AfterStop::Remove))
+            || self.running().is_some_and(|it| it.has_migrated)
     }
 
-    pub fn running(&self) -> Option<&Running> {
-        match &self.body {
-            Body::On(running) => Some(running),
+    pub fn running(&self) -> Option<&RunningVm> {
+        match &self.phase {
+            GuestPhase::On(running) => Some(running),
             _ => None,
         }
     }
 
-    pub fn running_mut(&mut self) -> Result<&mut Running, &'static str> {
-        match &mut self.body {
-            Body::On(running) if running.ending.is_none() => Ok(running),
+    pub fn running_mut(&mut self) -> Result<&mut RunningVm, &'static str> {
+        match &mut self.phase {
+            GuestPhase::On(running) if running.stop_reason.is_none() => Ok(running),
             _ => Err(OFF),
         }
     }
 
     /// Says what has become of a machine that has ended in this step.
-    pub fn step(&mut self, around: &mut Around, desk: &mut Desk) -> Option<Afterwards> {
-        if let Body::On(running) = &mut self.body {
-            running.step(around, desk, &mut self.printed, &mut self.statistics);
-            if running.is_over()
-                && let Body::On(running) = core::mem::replace(&mut self.body, Body::Off)
+    pub fn step(
+        &mut self,
+        cx: &mut KernelContext,
+        volume_client: &mut VmVolumeClient,
+    ) -> Option<AfterStop> {
+        if let GuestPhase::On(running) = &mut self.phase {
+            running.step(
+                cx,
+                volume_client,
+                &mut self.console_log,
+                &mut self.statistics,
+            );
+            if running.is_finished()
+                && let GuestPhase::On(running) =
+                    core::mem::replace(&mut self.phase, GuestPhase::Off)
             {
-                self.end(around, *running);
+                self.end(cx, *running);
             }
         }
-        let Body::Clearing(ref job, afterwards) = self.body else {
+        let GuestPhase::Clearing(ref job, after_stop) = self.phase else {
             return None;
         };
-        job.as_ref().is_none_or(Answer::has_come).then(|| {
-            self.body = match afterwards {
-                Afterwards::Restart => Body::Starting(Launch::new(Subject::KERNEL, None)),
-                _ => Body::Off,
+        job.as_ref().is_none_or(Receiver::is_ready).then(|| {
+            self.phase = match after_stop {
+                AfterStop::Restart => GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None)),
+                _ => GuestPhase::Off,
             };
-            afterwards
+            after_stop
         })
     }
 
-    fn end(&mut self, around: &mut Around, running: Running) {
-        let (level, why, afterwards) = match running.ending {
-            _ if running.has_moved => (Level::Info, "moved to another node", Afterwards::Forget),
-            Some(Turn::Restarts) if around.now() >= self.since + REBOOT_AFTER => {
-                (Level::Info, "rebooted", Afterwards::Restart)
+    fn end(&mut self, cx: &mut KernelContext, running: RunningVm) {
+        let (level, reason, after_stop) = match running.stop_reason {
+            _ if running.has_migrated => (Level::Info, "moved to another node", AfterStop::Remove),
+            Some(SliceOutcome::Reset) if cx.now() >= self.since + REBOOT_UPTIME_MIN => {
+                (Level::Info, "rebooted", AfterStop::Restart)
             }
-            Some(Turn::Restarts) => (
+            Some(SliceOutcome::Reset) => (
                 Level::Warn,
                 "rebooted within 10 s of its start; see vm logs",
-                Afterwards::Off,
+                AfterStop::Off,
             ),
-            Some(Turn::Failed(KILLED)) => (Level::Info, KILLED, Afterwards::Off),
-            Some(Turn::Failed(why)) => (Level::Warn, why, Afterwards::Off),
-            _ => (Level::Info, "powered off", Afterwards::Off),
+            Some(SliceOutcome::Failed(KILLED)) => (Level::Info, KILLED, AfterStop::Off),
+            Some(SliceOutcome::Failed(reason)) => (Level::Warn, reason, AfterStop::Off),
+            _ => (Level::Info, "powered off", AfterStop::Off),
         };
-        self.note_end(around, level, why);
-        let machine = running.release(around);
+        self.record_stop(cx, level, reason);
+        let machine = running.release(cx);
         // Without room for a job, it is cleared here.
-        let job = around.start_job(Order::long(CLEARING), move || drop(machine));
-        self.body = Body::Clearing(job.ok(), afterwards);
+        let job = cx.start_job(JobOptions::long(CLEAR_DURATION), move || drop(machine));
+        self.phase = GuestPhase::Clearing(job.ok(), after_stop);
     }
 
-    pub fn note_end(&mut self, around: &Around, level: Level, why: &str) {
-        (self.ending, self.since) = (Text::cut_from(why), around.now());
+    pub fn record_stop(&mut self, cx: &KernelContext, level: Level, reason: &str) {
+        (self.stop_reason, self.since) = (Text::truncated(reason), cx.now());
         (self.statistics.used_bytes, self.statistics.reserved_bytes) = (0, 0);
-        around.note(level, "vm", format_args!("{}: {why}", self.settings.name));
+        cx.write_log(
+            level,
+            "vm",
+            format_args!("{}: {reason}", self.settings.name),
+        );
     }
 }

@@ -1,10 +1,10 @@
 //! `vm import`: a disk image from a file becomes the contents of a volume.
 
 use super::Guests;
-use super::claim::{LONG, transfer};
-use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, Transfer, WRITE};
-use crate::storage::commands::files::pass_pieces;
-use crate::subsystem::{Around, Call, Cx, Then};
+use super::claim::{COPY_TIMEOUT, transfer};
+use super::volumes::{self, CHUNK_BLOCKS, CHUNK_BYTES, VolumeTransfer, WRITE};
+use crate::storage::commands::files::stream_chunks;
+use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
@@ -13,57 +13,61 @@ use rayos_volumes::{BLOCK_BYTES, VolumeId};
 
 const QCOW_SIGNATURE: &[u8] = b"QFI\xfb";
 
-pub fn import(call: &Call<'_>, around: &mut Around, _: &mut Report) -> Result<Then, Failure> {
+pub fn import(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
     let [path, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
-    let volume = volumes::find(around, &name)?;
-    let mut disks = around.get::<Guests>().running().flat_map(|it| &it.disk);
+    let volume = volumes::find(kernel, &name)?;
+    let mut disks = kernel.get::<Guests>().running().flat_map(|it| &it.disk);
     if disks.any(|it| it.volume == volume.0) {
         return Err("the volume is the disk of a running machine".into());
     }
-    Ok(Then::wait(LONG, async move |mut cx| {
+    Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let bytes = check(&mut cx, &path, volume.1 * BLOCK_BYTES as u64).await?;
-        let (mut waiting, mut chunks) = (Vec::new(), 0);
-        pass_pieces(&mut cx, &path, async |cx, piece| {
-            waiting.extend_from_slice(piece);
-            while waiting.len() >= CHUNK_BYTES {
-                write(cx, volume, chunks, &waiting[..CHUNK_BYTES]).await?;
-                waiting.drain(..CHUNK_BYTES);
+        let (mut buffer, mut chunks) = (Vec::new(), 0);
+        stream_chunks(&mut cx, &path, async |cx, data| {
+            buffer.extend_from_slice(data);
+            while buffer.len() >= CHUNK_BYTES {
+                write(cx, volume, chunks, &buffer[..CHUNK_BYTES]).await?;
+                buffer.drain(..CHUNK_BYTES);
                 chunks += 1;
             }
             Ok(())
         })
         .await?;
-        if !waiting.is_empty() {
-            waiting.resize(waiting.len().next_multiple_of(BLOCK_BYTES), 0);
-            write(&mut cx, volume, chunks, &waiting).await?;
+        if !buffer.is_empty() {
+            buffer.resize(buffer.len().next_multiple_of(BLOCK_BYTES), 0);
+            write(&mut cx, volume, chunks, &buffer).await?;
         }
-        transfer(&mut cx, Transfer::flush(volume.0), &[]).await?;
-        cx.say(format_args!("wrote {bytes} bytes to volume {name}"));
+        transfer(&mut cx, VolumeTransfer::flush(volume.0), &[]).await?;
+        cx.print_line(format_args!("wrote {bytes} bytes to volume {name}"));
         Ok(())
     }))
 }
 
 /// Reads the image once without writing, so that one that is refused costs no data; answers its length.
-async fn check(cx: &mut Cx, path: &str, room: u64) -> Result<u64, Failure> {
+async fn check(cx: &mut TaskContext, path: &str, capacity: u64) -> Result<u64, Failure> {
     let mut bytes = 0;
-    pass_pieces(cx, path, async |_, piece| {
-        if bytes == 0 && piece.starts_with(QCOW_SIGNATURE) {
+    stream_chunks(cx, path, async |_, data| {
+        if bytes == 0 && data.starts_with(QCOW_SIGNATURE) {
             return Err("the image is qcow2; convert it with qemu-img convert -O raw".into());
         }
-        bytes += piece.len() as u64;
+        bytes += data.len() as u64;
         Ok(())
     })
     .await?;
-    match bytes <= room {
+    match bytes <= capacity {
         true => Ok(bytes),
         false => Err(Failure::new(format_args!(
-            "the image is larger than the volume: {bytes} bytes, not {room}"
+            "the image is larger than the volume: {bytes} bytes, not {capacity}"
         ))),
     }
 }
 
 async fn write(
-    cx: &mut Cx,
+    cx: &mut TaskContext,
     (volume, size): (VolumeId, u64),
     chunk: u64,
     bytes: &[u8],
@@ -72,11 +76,11 @@ async fn write(
     if block + blocks > size {
         return Err("the image has grown while it was copied".into());
     }
-    let wanted = Transfer {
+    let request = VolumeTransfer {
         volume,
         operation: WRITE,
         block,
         blocks,
     };
-    transfer(cx, wanted, bytes).await.map(drop)
+    transfer(cx, request, bytes).await.map(drop)
 }

@@ -1,6 +1,6 @@
 //! The guest's I/O APIC: which vector a device's interrupt has.
 
-use super::apic::Signal;
+use super::apic::ApicMessage;
 use serde::{Deserialize, Serialize};
 
 /// Where Linux finds it.
@@ -46,8 +46,8 @@ impl IoApic {
             SELECT => self.selected = value & 0xff,
             WINDOW => {
                 if let Some((pin, shift)) = self.entry() {
-                    let kept = self.pins[pin] & !(0xffff_ffff << shift);
-                    self.pins[pin] = kept | u64::from(value) << shift;
+                    let other_half = self.pins[pin] & !(0xffff_ffff << shift);
+                    self.pins[pin] = other_half | u64::from(value) << shift;
                 }
             }
             _ => {}
@@ -62,9 +62,9 @@ impl IoApic {
     }
 
     /// What an interrupt at that pin sends, unless it is masked.
-    pub fn signal(&self, pin: usize) -> Option<Signal> {
+    pub fn signal(&self, pin: usize) -> Option<ApicMessage> {
         let entry = *self.pins.get(pin)?;
-        (entry & MASKED == 0).then_some(Signal(entry >> 56 << 32 | entry & 0x8ff))
+        (entry & MASKED == 0).then_some(ApicMessage(entry >> 56 << 32 | entry & 0x8ff))
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
             io_apic.write(SELECT, selected);
             io_apic.write(WINDOW, value);
         }
-        assert_eq!(io_apic.signal(4), Some(Signal(1 << 32 | 0x24)));
+        assert_eq!(io_apic.signal(4), Some(ApicMessage(1 << 32 | 0x24)));
         io_apic.write(SELECT, 0x19);
         assert_eq!(io_apic.read(WINDOW), 0x0100_0000);
         io_apic.write(SELECT, 1);

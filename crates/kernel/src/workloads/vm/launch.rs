@@ -1,44 +1,44 @@
 //! Starts a machine: loads and hashes its files, a piece in each tick.
 
-use super::devices::link::Link;
-use super::guest::Body;
-use super::linux::{self, Loader};
-use super::machine::Parts;
-use super::settings::Settings;
+use super::devices::link::GuestLink;
+use super::guest::GuestPhase;
+use super::linux::{self, LinuxLoader};
+use super::machine::VmParts;
+use super::settings::VmSettings;
 use super::{Guests, acpi};
 use crate::storage::Storage;
-use crate::storage::commands::files::{is_ready, wish};
-use crate::subsystem::Around;
+use crate::storage::commands::files::{is_ready, request};
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
 use rayos_base::file_sink::FileId;
 use rayos_base::log::Level;
-use rayos_base::oneshot::{Answer, Reply, question};
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::subject::Subject;
-use rayos_fat::files::{Act, Files};
+use rayos_fat::files::{FileAction, Files};
 use rayos_platform::memory::guest::GuestMemory;
 
-pub struct Launch {
+pub struct VmLaunch {
     by: Subject,
-    reply: Option<Reply<Result<(), Failure>>>,
+    reply: Option<Sender<Result<(), Failure>>>,
     /// The kernel comes first, then the RAM disk.
     files_read: usize,
-    file: Option<(FileId, Answer<()>)>,
-    parts: Option<Parts>,
-    loader: Loader,
+    file: Option<(FileId, Receiver<()>)>,
+    parts: Option<VmParts>,
+    loader: LinuxLoader,
     hasher: Hasher,
 }
 
-impl Launch {
-    pub fn new(by: Subject, reply: Option<Reply<Result<(), Failure>>>) -> Box<Self> {
+impl VmLaunch {
+    pub fn new(by: Subject, reply: Option<Sender<Result<(), Failure>>>) -> Box<Self> {
         Box::new(Self {
             by,
             reply,
             files_read: 0,
             file: None,
             parts: None,
-            loader: Loader::default(),
+            loader: LinuxLoader::default(),
             hasher: Hasher::default(),
         })
     }
@@ -50,22 +50,20 @@ impl Launch {
 
     fn step(
         &mut self,
-        around: &mut Around,
-        settings: &Settings,
-    ) -> Result<Option<(Parts, Digest)>, Failure> {
+        cx: &mut KernelContext,
+        settings: &VmSettings,
+    ) -> Result<Option<(VmParts, Digest)>, Failure> {
         let mut parts = match self.parts.take() {
             Some(parts) => parts,
-            None => Parts::new(around, settings, GuestMemory::new(settings.memory_bytes)?)?,
+            None => VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
         };
         let memory = &mut parts.board.memory;
-        if !is_ready(around)
-            || !self.read(&mut around.get_mut::<Storage>().files, settings, memory)?
-        {
+        if !is_ready(cx) || !self.read(&mut cx.get_mut::<Storage>().files, settings, memory)? {
             self.parts = Some(parts);
             return Ok(None);
         }
         let tables = acpi::tables(
-            linux::TABLES as u64,
+            linux::ACPI_TABLES as u64,
             settings.processors,
             &settings.devices(),
         );
@@ -83,27 +81,27 @@ impl Launch {
     fn read(
         &mut self,
         files: &mut Files,
-        settings: &Settings,
+        settings: &VmSettings,
         memory: &mut GuestMemory,
     ) -> Result<bool, Failure> {
-        let paths = [&settings.kernel, &settings.ram_disk];
+        let paths = [&settings.kernel, &settings.initrd];
         while let Some(path) = paths.get(self.files_read).filter(|it| !it.is_empty()) {
             let Some((id, _)) = &self.file else {
-                let (bell, rung) = question();
-                match files.start(wish(path, Act::Send)?, Some(bell)) {
+                let (notifier, notified) = channel();
+                match files.start(request(path, FileAction::Send)?, Some(notifier)) {
                     Err(Files::BUSY) => {}
-                    started => self.file = Some((started?, rung)),
+                    started => self.file = Some((started?, notified)),
                 }
                 return Ok(false);
             };
             match files.read(*id) {
                 None => (self.file, self.files_read) = (None, self.files_read + 1),
-                Some(Ok(piece)) if piece.is_empty() => return Ok(false),
-                Some(Ok(piece)) => {
-                    self.hasher.update(&piece);
+                Some(Ok(chunk)) if chunk.is_empty() => return Ok(false),
+                Some(Ok(chunk)) => {
+                    self.hasher.update(&chunk);
                     match self.files_read {
-                        0 => self.loader.add_kernel(memory, &piece)?,
-                        _ => self.loader.add_ram_disk(memory, &piece)?,
+                        0 => self.loader.add_kernel(memory, &chunk)?,
+                        _ => self.loader.add_initrd(memory, &chunk)?,
                     }
                 }
                 Some(Err(error)) => return Err(Failure::new(format_args!("{path}: {error}"))),
@@ -115,42 +113,42 @@ impl Launch {
 
 impl Guests {
     /// Machines start one after the other.
-    pub(super) fn next_launch(&self) -> Option<(usize, &Launch)> {
-        let starting = self
-            .all
-            .iter()
-            .enumerate()
-            .filter_map(|(index, guest)| match &guest.body {
-                Body::Starting(launch) => Some((index, &**launch)),
-                _ => None,
-            });
+    pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
+        let starting =
+            self.all
+                .iter()
+                .enumerate()
+                .filter_map(|(index, guest)| match &guest.phase {
+                    GuestPhase::Starting(launch) => Some((index, &**launch)),
+                    _ => None,
+                });
         starting.min_by_key(|(_, launch)| launch.is_new())
     }
 
-    pub(super) fn step_launch(&mut self, around: &mut Around) {
+    pub(super) fn step_launch(&mut self, cx: &mut KernelContext) {
         let Some((index, _)) = self.next_launch() else {
             return;
         };
         let guest = &mut self.all[index];
-        let Body::Starting(launch) = &mut guest.body else {
+        let GuestPhase::Starting(launch) = &mut guest.phase else {
             return;
         };
-        let Some(loaded) = launch.step(around, &guest.settings).transpose() else {
+        let Some(loaded) = launch.step(cx, &guest.settings).transpose() else {
             return;
         };
         let (name, by, reply) = (guest.settings.name.clone(), launch.by, launch.reply.take());
         let is_scheduled = guest.settings.is_scheduled;
-        guest.body = Body::Off;
+        guest.phase = GuestPhase::Off;
         let result = loaded.and_then(|(parts, digest)| {
-            let running = self.switch_on(around, &name, parts, (by, digest))?;
+            let running = self.power_on(cx, &name, parts, (by, digest))?;
             if is_scheduled {
                 // Switches may still send its frames to the node of the machine that it replaces.
-                running.link.iter_mut().for_each(Link::announce);
+                running.link.iter_mut().for_each(GuestLink::announce);
             }
             Ok(())
         });
         if let Err(failure) = &result {
-            self.all[index].note_end(around, Level::Warn, &failure.text);
+            self.all[index].record_stop(cx, Level::Warn, &failure.text);
         }
         if let Some(reply) = reply {
             reply.send(result);

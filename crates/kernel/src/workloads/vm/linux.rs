@@ -4,17 +4,17 @@
 
 use super::acpi::{RESET, RESET_PORT};
 use alloc::vec::Vec;
-use rayos_base::virtual_processor::{RSI, State};
+use rayos_base::virtual_processor::{RSI, VcpuState};
 use rayos_platform::memory::guest::GuestMemory;
 
-const PARAMETERS: usize = 0x7000;
+const BOOT_PARAMS: usize = 0x7000;
 const PAGE_TABLES: usize = 0x9000;
 const COMMAND_LINE: usize = 0x2_0000;
 pub const COMMAND_LINE_MAX: usize = 2047;
 /// Beside that lies memory that PCs never had; the tables of ACPI are there.
 const LOW_END: usize = 0x9_fc00;
-pub const TABLES: usize = 0xe_0000;
-const HIGH: usize = 0x10_0000;
+pub const ACPI_TABLES: usize = 0xe_0000;
+const HIGH_MEMORY: usize = 0x10_0000;
 /// With hardware-reduced ACPI, Linux reboots by a jump to where a BIOS would begin.
 const RESET_VECTOR: usize = 0xf_fff0;
 /// `mov dx, RESET_PORT; mov al, RESET; out dx, al`
@@ -28,21 +28,21 @@ const RESET_CODE: [u8; 6] = [
 ];
 
 /// Offsets in the kernel's header, which is a part of the parameters.
-const SECTORS: usize = 0x1f1;
+const SETUP_SECTS: usize = 0x1f1;
 const HEADER: usize = 0x1f1;
 const HEADER_END: usize = 0x268;
 const SIGNATURE: usize = 0x202;
 const VERSION: usize = 0x206;
-const LOADER: usize = 0x210;
-const RAM_DISK: usize = 0x218;
-const LINE: usize = 0x228;
-const ABILITIES: usize = 0x236;
-const PLACE: usize = 0x258;
-const SIZE: usize = 0x260;
+const TYPE_OF_LOADER: usize = 0x210;
+const RAMDISK_IMAGE: usize = 0x218;
+const CMD_LINE_PTR: usize = 0x228;
+const XLOADFLAGS: usize = 0x236;
+const PREF_ADDRESS: usize = 0x258;
+const INIT_SIZE: usize = 0x260;
 /// Offsets of what only the parameters have.
-const ROOT_TABLE: usize = 0x70;
-const RANGES: usize = 0x1e8;
-const RANGE_LIST: usize = 0x2d0;
+const ACPI_RSDP_ADDR: usize = 0x70;
+const E820_ENTRIES: usize = 0x1e8;
+const E820_TABLE: usize = 0x2d0;
 
 const SECTOR: usize = 512;
 const PAGE: usize = 4096;
@@ -53,85 +53,101 @@ const TOO_SMALL: &str = "not enough memory for the kernel and its RAM disk; incr
 const NO_KERNEL: &str = "the kernel file is no Linux kernel for x86_64 (bzImage)";
 
 #[derive(Default)]
-pub struct Loader {
+pub struct LinuxLoader {
     /// The beginning of the kernel's file.
     head: Vec<u8>,
     kernel_bytes: usize,
-    disk_bytes: usize,
+    initrd_bytes: usize,
 }
 
-impl Loader {
+impl LinuxLoader {
     pub fn add_kernel(
         &mut self,
         memory: &mut GuestMemory,
-        piece: &[u8],
+        chunk: &[u8],
     ) -> Result<(), &'static str> {
         self.head
-            .extend(piece.iter().take(HEADER_END - self.head.len()));
+            .extend(chunk.iter().take(HEADER_END - self.head.len()));
         let before = self.kernel_bytes;
-        self.kernel_bytes += piece.len();
+        self.kernel_bytes += chunk.len();
         if self.head.len() < HEADER_END {
             return Ok(());
         }
         let header = Header::read(&self.head)?;
-        let at = header.place - header.setup_bytes + before;
-        memory.write(at as u64, piece).ok_or(TOO_SMALL)
+        let at = header.load_address - header.setup_bytes + before;
+        memory.write(at as u64, chunk).ok_or(TOO_SMALL)
     }
 
-    pub fn add_ram_disk(
+    pub fn add_initrd(
         &mut self,
         memory: &mut GuestMemory,
-        piece: &[u8],
+        chunk: &[u8],
     ) -> Result<(), &'static str> {
-        let at = self.disk_place()? + self.disk_bytes;
-        self.disk_bytes += piece.len();
-        memory.write(at as u64, piece).ok_or(TOO_SMALL)
+        let at = self.initrd_address()? + self.initrd_bytes;
+        self.initrd_bytes += chunk.len();
+        memory.write(at as u64, chunk).ok_or(TOO_SMALL)
     }
 
     /// Out of the way of the kernel, which unpacks itself.
-    fn disk_place(&self) -> Result<usize, &'static str> {
+    fn initrd_address(&self) -> Result<usize, &'static str> {
         let header = Header::read(&self.head)?;
-        Ok((header.place + header.unpacked_bytes.max(self.kernel_bytes)).next_multiple_of(PAGE))
+        Ok(
+            (header.load_address + header.unpacked_bytes.max(self.kernel_bytes))
+                .next_multiple_of(PAGE),
+        )
     }
 
     /// Tells the kernel about its machine, and points the processor at it.
     pub fn finish(
         &self,
         memory: &mut GuestMemory,
-        state: &mut State,
+        state: &mut VcpuState,
         tables: &[u8],
         command_line: &str,
     ) -> Result<(), &'static str> {
-        let (header, place, end) = (
+        let (header, initrd_address, end) = (
             Header::read(&self.head)?,
-            self.disk_place()?,
+            self.initrd_address()?,
             memory.bytes(),
         );
         if self.kernel_bytes <= header.setup_bytes + ENTRY {
             return Err(NO_KERNEL);
         }
-        if place > end {
+        if initrd_address > end {
             return Err(TOO_SMALL);
         }
         // All of this lies below the kernel.
         let mut put = |at: usize, bytes: &[u8]| memory.write(at as u64, bytes);
-        put(PARAMETERS + HEADER, &self.head[HEADER..]);
+        put(BOOT_PARAMS + HEADER, &self.head[HEADER..]);
         // A loader without a number.
-        put(PARAMETERS + LOADER, &[0xff]);
-        put(PARAMETERS + RAM_DISK, &(place as u32).to_le_bytes());
+        put(BOOT_PARAMS + TYPE_OF_LOADER, &[0xff]);
         put(
-            PARAMETERS + RAM_DISK + 4,
-            &(self.disk_bytes as u32).to_le_bytes(),
+            BOOT_PARAMS + RAMDISK_IMAGE,
+            &(initrd_address as u32).to_le_bytes(),
         );
-        put(PARAMETERS + LINE, &(COMMAND_LINE as u32).to_le_bytes());
+        put(
+            BOOT_PARAMS + RAMDISK_IMAGE + 4,
+            &(self.initrd_bytes as u32).to_le_bytes(),
+        );
+        put(
+            BOOT_PARAMS + CMD_LINE_PTR,
+            &(COMMAND_LINE as u32).to_le_bytes(),
+        );
         put(COMMAND_LINE, command_line.as_bytes());
-        put(TABLES, tables);
+        put(ACPI_TABLES, tables);
         put(RESET_VECTOR, &RESET_CODE);
-        put(PARAMETERS + ROOT_TABLE, &(TABLES as u64).to_le_bytes());
-        let ranges = [(0, LOW_END, 1_u32), (LOW_END, HIGH, 2), (HIGH, end, 1)];
-        put(PARAMETERS + RANGES, &[ranges.len() as u8]);
+        put(
+            BOOT_PARAMS + ACPI_RSDP_ADDR,
+            &(ACPI_TABLES as u64).to_le_bytes(),
+        );
+        let ranges = [
+            (0, LOW_END, 1_u32),
+            (LOW_END, HIGH_MEMORY, 2),
+            (HIGH_MEMORY, end, 1),
+        ];
+        put(BOOT_PARAMS + E820_ENTRIES, &[ranges.len() as u8]);
         for (index, (start, end, kind)) in ranges.into_iter().enumerate() {
-            let at = PARAMETERS + RANGE_LIST + 20 * index;
+            let at = BOOT_PARAMS + E820_TABLE + 20 * index;
             put(at, &(start as u64).to_le_bytes());
             put(at + 8, &((end - start) as u64).to_le_bytes());
             put(at + 16, &kind.to_le_bytes());
@@ -144,16 +160,16 @@ impl Loader {
             let entry = page << 21 | 1 << 7 | 0b11;
             put(last + 8 * page as usize, &entry.to_le_bytes());
         }
-        state.page_tables = PAGE_TABLES as u64;
-        state.ip = (header.place + ENTRY) as u64;
-        state.general[RSI] = PARAMETERS as u64;
+        state.cr3 = PAGE_TABLES as u64;
+        state.ip = (header.load_address + ENTRY) as u64;
+        state.general[RSI] = BOOT_PARAMS as u64;
         Ok(())
     }
 }
 
 struct Header {
     /// Where the kernel wants to be.
-    place: usize,
+    load_address: usize,
     /// What comes before the kernel itself.
     setup_bytes: usize,
     /// What it needs from its first byte on.
@@ -162,27 +178,27 @@ struct Header {
 
 impl Header {
     fn read(kernel: &[u8]) -> Result<Self, &'static str> {
-        const BITS_64: u8 = 1;
+        const XLF_KERNEL_64: u8 = 1;
         let is_kernel = kernel.len() >= HEADER_END
             && &kernel[SIGNATURE..SIGNATURE + 4] == b"HdrS"
             && u16::from_le_bytes([kernel[VERSION], kernel[VERSION + 1]]) >= 0x20c
-            && kernel[ABILITIES] & BITS_64 != 0;
+            && kernel[XLOADFLAGS] & XLF_KERNEL_64 != 0;
         if !is_kernel {
             return Err(NO_KERNEL);
         }
-        let sectors = match kernel[SECTORS] {
+        let sectors = match kernel[SETUP_SECTS] {
             0 => 4,
             sectors => usize::from(sectors),
         };
         let number =
             |at: usize| u32::from_le_bytes([0, 1, 2, 3].map(|index| kernel[at + index])) as usize;
-        if number(PLACE) < 2 * HIGH {
+        if number(PREF_ADDRESS) < 2 * HIGH_MEMORY {
             return Err(NO_KERNEL);
         }
         Ok(Self {
-            place: number(PLACE),
+            load_address: number(PREF_ADDRESS),
             setup_bytes: (sectors + 1) * SECTOR,
-            unpacked_bytes: number(SIZE),
+            unpacked_bytes: number(INIT_SIZE),
         })
     }
 }
@@ -197,22 +213,22 @@ mod tests {
     fn kernel() -> Vec<u8> {
         let mut kernel = vec![0xcc; 8 * SECTOR];
         kernel[..3 * SECTOR].fill(0);
-        kernel[SECTORS] = 2;
+        kernel[SETUP_SECTS] = 2;
         kernel[SIGNATURE..SIGNATURE + 4].copy_from_slice(b"HdrS");
         kernel[VERSION..VERSION + 2].copy_from_slice(&0x20f_u16.to_le_bytes());
-        kernel[ABILITIES] = 1;
-        kernel[PLACE..PLACE + 4].copy_from_slice(&(START as u32).to_le_bytes());
-        kernel[SIZE..SIZE + 4].copy_from_slice(&(1_u32 << 20).to_le_bytes());
+        kernel[XLOADFLAGS] = 1;
+        kernel[PREF_ADDRESS..PREF_ADDRESS + 4].copy_from_slice(&(START as u32).to_le_bytes());
+        kernel[INIT_SIZE..INIT_SIZE + 4].copy_from_slice(&(1_u32 << 20).to_le_bytes());
         kernel
     }
 
-    fn prepared(kernel: &[u8], memory_bytes: usize) -> Result<(Vec<u8>, State), &'static str> {
+    fn prepared(kernel: &[u8], memory_bytes: usize) -> Result<(Vec<u8>, VcpuState), &'static str> {
         let mut memory = GuestMemory::new(memory_bytes)?;
-        let (mut loader, mut state) = (Loader::default(), State::default());
+        let (mut loader, mut state) = (LinuxLoader::default(), VcpuState::default());
         kernel
             .chunks(500)
-            .try_for_each(|piece| loader.add_kernel(&mut memory, piece))?;
-        loader.add_ram_disk(&mut memory, b"disk")?;
+            .try_for_each(|chunk| loader.add_kernel(&mut memory, chunk))?;
+        loader.add_initrd(&mut memory, b"disk")?;
         loader.finish(&mut memory, &mut state, b"RSD PTR ", "console=ttyS0")?;
         let mut bytes = vec![0; memory.bytes()];
         memory.read(0, &mut bytes);
@@ -220,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn kernel_disk_and_command_line_are_where_the_parameters_say() {
+    fn kernel_initrd_and_command_line_match_the_boot_params() {
         let (memory, state) = prepared(&kernel(), 4 << 20).expect("it fits");
         assert_eq!(state.ip, (START + ENTRY) as u64);
         assert_eq!(memory[START..START + 5 * SECTOR + 1], {
@@ -233,20 +249,23 @@ mod tests {
             let bytes = [0, 1, 2, 3].map(|index| parameters[at + index]);
             u32::from_le_bytes(bytes) as usize
         };
-        assert_eq!(&memory[number(RAM_DISK)..][..number(RAM_DISK + 4)], b"disk");
-        assert_eq!(&memory[number(LINE)..][..14], b"console=ttyS0\0");
-        assert_eq!(&memory[number(ROOT_TABLE)..][..8], b"RSD PTR ");
-        assert_eq!((parameters[RANGES], number(RANGE_LIST + 56)), (3, 1));
+        assert_eq!(
+            &memory[number(RAMDISK_IMAGE)..][..number(RAMDISK_IMAGE + 4)],
+            b"disk"
+        );
+        assert_eq!(&memory[number(CMD_LINE_PTR)..][..14], b"console=ttyS0\0");
+        assert_eq!(&memory[number(ACPI_RSDP_ADDR)..][..8], b"RSD PTR ");
+        assert_eq!((parameters[E820_ENTRIES], number(E820_TABLE + 56)), (3, 1));
         assert!(!memory.contains(&0xaa), "something of others is left");
     }
 
     #[test]
-    fn what_is_no_kernel_or_does_not_fit_is_refused() {
+    fn rejects_an_invalid_or_oversized_kernel() {
         assert!(prepared(&kernel(), START + (1 << 20)).is_err());
         assert!(prepared(&kernel(), START + 4).is_err());
-        for spoil in [SIGNATURE, ABILITIES, VERSION + 1, PLACE + 2] {
+        for offset in [SIGNATURE, XLOADFLAGS, VERSION + 1, PREF_ADDRESS + 2] {
             let mut kernel = kernel();
-            kernel[spoil] = 0;
+            kernel[offset] = 0;
             assert!(prepared(&kernel, 4 << 20).is_err());
         }
         assert!(prepared(&kernel()[..3 * SECTOR], 4 << 20).is_err());

@@ -4,93 +4,93 @@
 //!
 //! Limits: those below; their memory is what the node has free.
 
-pub mod access;
 mod acpi;
 pub mod apic;
-mod arrival;
+mod behaviour;
 mod claim;
 mod clock;
 mod commands;
-mod conduct;
-mod copies;
+mod cpuid;
 pub mod devices;
 mod guest;
-mod identity;
 mod import;
+mod incoming;
 pub mod io_apic;
-mod kept;
 mod launch;
 pub mod linux;
 mod machine;
 mod migration;
-mod processor;
+pub mod mmio;
+mod persist;
 pub mod records;
 mod running;
 pub mod scheduled;
 mod screen;
 pub mod serial;
 pub mod settings;
+mod snapshots;
+mod vcpu;
 mod volumes;
 mod zones;
 
-use self::arrival::Arrival;
-use self::devices::disk::Disk;
-use self::guest::{Afterwards, Body, Guest};
-use self::machine::Parts;
-use self::running::Running;
-use self::screen::Screen;
-use self::settings::Settings;
-use self::volumes::Desk;
+use self::devices::disk::GuestDisk;
+use self::guest::{AfterStop, Guest, GuestPhase};
+use self::incoming::IncomingMigration;
+use self::machine::VmParts;
+use self::running::RunningVm;
+use self::screen::VmScreen;
+use self::settings::VmSettings;
+use self::volumes::VmVolumeClient;
 use self::zones::Zones;
-use crate::net::stations::STATION_BYTES_MAX;
+use crate::net::vm_nics::VM_QUEUE_BYTES_MAX;
 use crate::security::Security;
-use crate::subsystem::{Around, Entry, Saved, Subsystem, Wanted};
+use crate::subsystem::{CommandRequest, KernelContext, SavedSettings, Subsystem, SubsystemEntry};
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::limits::JOBS_MAX;
-use rayos_base::measurement::{Value, Visit, hand_out};
+use rayos_base::measurement::{Value, Visit, emit};
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Reply;
+use rayos_base::oneshot::Sender;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_peer::bulk::BulkId;
-use rayos_platform::memory::sweep::{Aim, Swept};
+use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 
 limits! {
     /// Virtual machines of a node, whatever their state.
     GUESTS_MAX = 64;
 }
 
-pub const ENTRY: Entry = Entry {
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::ROWS, zones::ROWS],
     limits: &[OWN, zones::OWN],
-    ..Entry::of(|_| Box::<Guests>::default())
+    ..SubsystemEntry::of(|_| Box::<Guests>::default())
 };
 
 /// The other jobs are left to the rest of the node.
-const PROCESSOR_JOBS_MAX: usize = JOBS_MAX / 2;
+const VCPU_JOBS_MAX: usize = JOBS_MAX / 2;
 /// What a machine's frames, rules and pictures can take of the heap; its list of pages comes on top.
-const HEAP_BYTES: usize = STATION_BYTES_MAX + (3 << 19);
+const HEAP_BYTES: usize = VM_QUEUE_BYTES_MAX + (3 << 19);
 
 #[derive(Default)]
 pub struct Guests {
     all: Vec<Guest>,
     zones: Zones,
-    desk: Desk,
-    screen: Screen,
+    volume_client: VmVolumeClient,
+    screen: VmScreen,
     /// Since the last tick, in what is saved.
     is_changed: bool,
     /// The one machine of the scheduler that may arrive, and whether it has.
     expected: Option<(Name, bool)>,
-    arrivals: Vec<Arrival>,
+    incoming: Vec<IncomingMigration>,
     /// The streams of machines that leave; each is closed when its command has ended.
-    departures: Vec<(BulkId, Reply<()>)>,
+    outgoing: Vec<(BulkId, Sender<()>)>,
     /// Commands that wait for the next tick, which comes by that time.
-    waiting: Vec<(Instant, Reply<()>)>,
+    waiting: Vec<(Instant, Sender<()>)>,
     refused: u64,
 }
 
@@ -111,7 +111,7 @@ impl Guests {
             .ok_or(Self::UNKNOWN)
     }
 
-    fn running(&self) -> impl Iterator<Item = &Running> {
+    fn running(&self) -> impl Iterator<Item = &RunningVm> {
         self.all.iter().filter_map(Guest::running)
     }
 
@@ -124,19 +124,15 @@ impl Guests {
     pub(super) fn sweeper(
         &self,
         index: usize,
-    ) -> Option<impl FnOnce(Aim, u64) -> Swept + Send + use<>> {
+    ) -> Option<impl FnOnce(SweepMode, u64) -> SweepProgress + Send + use<>> {
         let machine = self.running().nth(index)?.machine.clone();
         Some(move |aim, from| machine.sweep(aim, from))
     }
 
-    fn check_new(&mut self, settings: &Settings) -> Result<(), Failure> {
-        self.check_place(&settings.name, &settings.parent)?;
+    fn check_new(&mut self, settings: &VmSettings) -> Result<(), Failure> {
+        self.check_name_and_parent(&settings.name, &settings.parent)?;
         self.check_unscheduled(&settings.parent)?;
-        if self
-            .all
-            .iter()
-            .any(|it| it.settings.hardware == settings.hardware)
-        {
+        if self.all.iter().any(|it| it.settings.mac == settings.mac) {
             return Err("another virtual machine has that hardware address".into());
         }
         if self.all.len() == GUESTS_MAX {
@@ -146,7 +142,7 @@ impl Guests {
         Ok(())
     }
 
-    fn add(&mut self, now: Instant, settings: Settings) -> Result<(), Failure> {
+    fn add(&mut self, now: Instant, settings: VmSettings) -> Result<(), Failure> {
         self.check_new(&settings)?;
         self.all.push(Guest::new(settings, now));
         self.is_changed = true;
@@ -161,11 +157,15 @@ impl Guests {
     }
 
     /// The disk of a machine that is to run; two systems on one would destroy its contents.
-    fn free_disk(&self, around: &Around, settings: &Settings) -> Result<Option<Disk>, Failure> {
+    fn open_disk(
+        &self,
+        cx: &KernelContext,
+        settings: &VmSettings,
+    ) -> Result<Option<GuestDisk>, Failure> {
         if settings.volume.is_empty() {
             return Ok(None);
         }
-        let disk = Disk::new(volumes::find(around, &settings.volume)?);
+        let disk = GuestDisk::new(volumes::find(cx, &settings.volume)?);
         match self
             .running()
             .flat_map(|it| &it.disk)
@@ -177,16 +177,16 @@ impl Guests {
     }
 
     /// Measures a machine that is off, and lets it run under the rules of its zone.
-    fn switch_on(
+    fn power_on(
         &mut self,
-        around: &mut Around,
+        cx: &mut KernelContext,
         name: &str,
-        parts: Parts,
+        parts: VmParts,
         (by, digest): (Subject, Digest),
-    ) -> Result<&mut Running, Failure> {
-        let (now, guest) = (around.now(), self.get(name)?);
+    ) -> Result<&mut RunningVm, Failure> {
+        let (now, guest) = (cx.now(), self.get(name)?);
         guest.check_off()?;
-        let disk = self.free_disk(around, &guest.settings)?;
+        let disk = self.open_disk(cx, &guest.settings)?;
         let on = self
             .all
             .iter()
@@ -195,34 +195,33 @@ impl Guests {
         if on
             .map(|it| HEAP_BYTES + it.settings.memory_bytes / 100)
             .sum::<usize>()
-            > around.spare_bytes()
+            > cx.spare_bytes()
         {
             return Err(
                 "the node's heap has no room for another machine, about 2 MiB; see mem".into(),
             );
         }
-        around
-            .get_mut::<Security>()
+        cx.get_mut::<Security>()
             .measure_machine(now, by, name, &digest)?;
-        let mut running = Running::new(around, &guest.settings, parts, disk)?;
-        running.maybe_enforce(around, self.policy_of(name));
+        let mut running = RunningVm::new(cx, &guest.settings, parts, disk)?;
+        running.try_apply_policy(cx, self.policy_of(name));
         running.subscription.seen = self.zones.changes;
         self.is_changed = true;
         let guest = self.find(name)?;
         *guest = Guest {
-            body: Body::On(running),
+            phase: GuestPhase::On(running),
             digest: Some(digest),
             ..Guest::new(guest.settings.clone(), now)
         };
         Ok(guest.running_mut()?)
     }
 
-    fn step_machines(&mut self, around: &mut Around) {
+    fn step_machines(&mut self, cx: &mut KernelContext) {
         let mut moved = Vec::new();
         for guest in &mut self.all {
-            let ended = guest.step(around, &mut self.desk);
+            let ended = guest.step(cx, &mut self.volume_client);
             self.is_changed |= ended.is_some();
-            if ended == Some(Afterwards::Forget) {
+            if ended == Some(AfterStop::Remove) {
                 moved.push(guest.settings.name.clone());
             }
         }
@@ -230,62 +229,62 @@ impl Guests {
     }
 
     /// The processor that has waited longest, if there is room for its job: since when, its index, and its machine's.
-    fn next_slice(&self, around: &Around) -> Option<((Instant, usize), usize)> {
+    fn next_slice(&self, cx: &KernelContext) -> Option<((Instant, usize), usize)> {
         let due = self
             .all
             .iter()
             .enumerate()
             .filter_map(|(index, it)| Some((it.running()?.next_due()?, index)));
         due.min().filter(|_| {
-            around.jobs.has_room()
-                && self.running().map(Running::jobs).sum::<usize>() < PROCESSOR_JOBS_MAX
+            cx.jobs.has_capacity()
+                && self.running().map(RunningVm::jobs).sum::<usize>() < VCPU_JOBS_MAX
         })
     }
 }
 
 impl Subsystem for Guests {
-    fn step(&mut self, around: &mut Around) {
+    fn step(&mut self, cx: &mut KernelContext) {
         self.waiting.drain(..).for_each(|(_, reply)| reply.send(()));
-        self.desk.step(around);
-        self.step_streams(around);
+        self.volume_client.step(cx);
+        self.step_streams(cx);
         if !self.all.is_empty() {
-            self.step_launch(around);
-            self.broadcast(around);
-            self.step_machines(around);
-            while let Some(((due, processor), index)) = self.next_slice(around)
-                && due <= around.now()
+            self.step_launch(cx);
+            self.broadcast(cx);
+            self.step_machines(cx);
+            while let Some(((due, processor), index)) = self.next_slice(cx)
+                && due <= cx.now()
                 && let Ok(running) = self.all[index].running_mut()
             {
-                running.start_slice(around, processor);
+                running.start_slice(cx, processor);
             }
         }
-        self.screen.step(around, &mut self.all);
+        self.screen.step(cx, &mut self.all);
     }
 
-    fn send(&mut self, around: &mut Around) {
-        around.is_unsaved |= core::mem::take(&mut self.is_changed);
+    fn send(&mut self, cx: &mut KernelContext) {
+        cx.is_unsaved |= core::mem::take(&mut self.is_changed);
     }
 
-    fn save(&self, saved: &mut Saved) {
-        saved.put(kept::LIST, self.items());
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put(persist::LIST, self.items());
     }
 
-    fn restore(&mut self, around: &mut Around, saved: &Saved) {
-        saved.restore(kept::LIST, around, |around, item| {
-            self.add_item(around.now(), item).map_err(|it| it.text)
+    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
+        saved.restore(persist::LIST, cx, |cx, item| {
+            self.add_item(cx.now(), item).map_err(|it| it.text)
         });
     }
 
-    fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        let is_due = self.desk.has_asked
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        let is_due = self.volume_client.has_submitted
             || self.is_broadcast_due()
             || self.next_launch().is_some_and(|(_, it)| it.is_new());
         let own = [
             is_due.then_some(Instant::ZERO),
-            self.next_slice(around).map(|((due, _), _)| due),
+            self.next_slice(cx).map(|((due, _), _)| due),
             self.screen.due,
         ];
-        let machines = self.running().map(|it| it.next_deadline(around.get()));
+        let machines = self.running().map(|it| it.next_deadline(cx.get()));
         machines
             .chain(own)
             .flatten()
@@ -293,12 +292,16 @@ impl Subsystem for Guests {
             .min()
     }
 
-    fn is_at_rest(&self, _: &Around) -> bool {
-        self.all.is_empty() && self.arrivals.is_empty()
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.all.is_empty() && self.incoming.is_empty()
     }
 
     /// A machine that runs would lose its disk, or find other contents than it has cached.
-    fn judge(&mut self, _: &mut Around, wanted: &Wanted<'_>) -> Result<(), Failure> {
+    fn authorize(
+        &mut self,
+        _: &mut KernelContext,
+        wanted: &CommandRequest<'_>,
+    ) -> Result<(), Failure> {
         let ("storage", "delete" | "restore", [volume, ..]) =
             (wanted.command.name, wanted.action.name, wanted.arguments)
         else {
@@ -314,16 +317,16 @@ impl Subsystem for Guests {
         }
     }
 
-    fn is_settled(&self, _: &Around) -> bool {
+    fn is_quiesced(&self, _: &KernelContext) -> bool {
         !self.is_changed
     }
 
-    fn visit_usages(&self, _: &Around, visit: &mut dyn FnMut(&Usage)) {
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(GUESTS_MAX, used: self.all.len(), refused: self.refused));
         self.zones.visit_usages(visit);
     }
 
-    fn visit_measurements(&self, _: &Around, visit: &mut Visit<'_>) {
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
         for Guest {
             settings,
             statistics,
@@ -334,15 +337,15 @@ impl Subsystem for Guests {
                 (
                     "vm_busy",
                     "Processor time of a virtual machine.",
-                    Value::Spent(statistics.busy),
+                    Value::TimeCounter(statistics.busy),
                 ),
                 (
                     "vm_exits",
                     "Exits of a virtual machine to the hypervisor.",
-                    Value::Count(statistics.exits.iter().sum()),
+                    Value::Counter(statistics.exits.iter().sum()),
                 ),
             ];
-            hand_out(&[("vm", settings.name.as_str())], visit, &measured);
+            emit(&[("vm", settings.name.as_str())], visit, &measured);
         }
     }
 }

@@ -14,15 +14,15 @@ pub const FORMAT: u32 = u32::from_le_bytes(*b"RVM1");
 pub const EMPTY_PAGE: &[u8; PAGE_BYTES] = &[0; PAGE_BYTES];
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
 /// Pages that are written down in one tick.
-pub const PAGES_A_TICK: usize = 32;
-const HEAD_BYTES: usize = 9;
+pub const PAGES_PER_TICK: usize = 32;
+const HEADER_BYTES: usize = 9;
 /// Pages are compared in lines of this size.
 const LINE_BYTES: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Record {
+pub enum VmRecordKind {
     /// An `Outline`; the number is `FORMAT`.
-    Outline = 1,
+    Manifest = 1,
     /// Bytes at an address.
     Memory,
     /// A chunk of the disk.
@@ -41,16 +41,16 @@ pub enum Record {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Outline {
+pub struct VmManifest {
     pub name: String,
-    pub words: Vec<String>,
+    pub options: Vec<String>,
     /// Those that do not come from a zone.
     pub rules: Vec<String>,
     pub disk_blocks: u64,
     pub digest: Digest,
 }
 
-impl Outline {
+impl VmManifest {
     pub fn parse(number: u32, bytes: &[u8]) -> Result<Self, &'static str> {
         match number {
             FORMAT => postcard::from_bytes(bytes).map_err(|_| DAMAGED),
@@ -60,24 +60,24 @@ impl Outline {
 }
 
 #[derive(Default)]
-pub struct Records {
+pub struct VmRecordBuffer {
     pub bytes: Vec<u8>,
     /// What `take` has returned of them.
     taken: usize,
 }
 
-impl Records {
-    pub fn beginning_with(outline: &Outline) -> Self {
+impl VmRecordBuffer {
+    pub fn with_manifest(manifest: &VmManifest) -> Self {
         let mut records = Self::default();
         records.put(
-            Record::Outline,
+            VmRecordKind::Manifest,
             FORMAT,
-            &postcard::to_allocvec(outline).unwrap_or_default(),
+            &postcard::to_allocvec(manifest).unwrap_or_default(),
         );
         records
     }
 
-    pub fn put(&mut self, kind: Record, number: u32, bytes: &[u8]) {
+    pub fn put(&mut self, kind: VmRecordKind, number: u32, bytes: &[u8]) {
         self.bytes.push(kind as u8);
         self.bytes
             .extend_from_slice(&((bytes.len() as u64) << 32 | u64::from(number)).to_le_bytes());
@@ -98,7 +98,7 @@ impl Records {
             if at == PAGE_BYTES || known.is_some_and(|known| line(known, at) == line(page, at)) {
                 if start < at {
                     self.put(
-                        Record::Memory,
+                        VmRecordKind::Memory,
                         number * PAGE_BYTES as u32 + start as u32,
                         &page[start..at],
                     );
@@ -114,46 +114,49 @@ impl Records {
     }
 
     /// The next record, once it is whole.
-    pub fn take(&mut self) -> Result<Option<Taken<'_>>, &'static str> {
-        use Record::{Commit, Disk, Done, Frame, Memory, Outline, Refused, State, Sync};
+    pub fn take(&mut self) -> Result<Option<VmRecord<'_>>, &'static str> {
+        use VmRecordKind::{Commit, Disk, Done, Frame, Manifest, Memory, Refused, State, Sync};
         let Some((&[kind, ref numbers @ ..], rest)) =
-            self.bytes[self.taken..].split_first_chunk::<HEAD_BYTES>()
+            self.bytes[self.taken..].split_first_chunk::<HEADER_BYTES>()
         else {
             return Ok(None);
         };
         let numbers = u64::from_le_bytes(*numbers);
         let length = (numbers >> 32) as usize;
         let mut kinds = [
-            Outline, Memory, Disk, State, Frame, Commit, Sync, Done, Refused,
+            Manifest, Memory, Disk, State, Frame, Commit, Sync, Done, Refused,
         ]
         .into_iter();
         let kind = kinds
             .find(|it| *it as u8 == kind && length <= RECORD_BYTES_MAX)
             .ok_or(DAMAGED)?;
         Ok(rest.get(..length).map(|bytes| {
-            self.taken += HEAD_BYTES + length;
+            self.taken += HEADER_BYTES + length;
             (kind, numbers as u32, bytes)
         }))
     }
 }
 
-pub type Taken<'a> = (Record, u32, &'a [u8]);
+pub type VmRecord<'a> = (VmRecordKind, u32, &'a [u8]);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_the_changed_lines_of_a_page_travel() {
-        let (mut sent, mut received, mut page) =
-            (Records::default(), Records::default(), *EMPTY_PAGE);
+    fn only_the_changed_lines_of_a_page_are_sent() {
+        let (mut sent, mut received, mut page) = (
+            VmRecordBuffer::default(),
+            VmRecordBuffer::default(),
+            *EMPTY_PAGE,
+        );
         (page[31], page[32], page[4095]) = (1, 2, 3);
         sent.put_page(1, &page, Some(EMPTY_PAGE));
         sent.put_page(2, &page, Some(&page));
         sent.put_page(3, EMPTY_PAGE, None);
         let mut found = Vec::new();
-        for piece in sent.bytes.chunks(7) {
-            received.add(piece);
+        for chunk in sent.bytes.chunks(7) {
+            received.add(chunk);
             found.extend(
                 received
                     .take()
@@ -162,7 +165,7 @@ mod tests {
             );
         }
         assert_eq!(found, [(4096, 64), (8160, 32), (12288, 4096)]);
-        received.add(&[Record::Memory as u8; HEAD_BYTES]);
+        received.add(&[VmRecordKind::Memory as u8; HEADER_BYTES]);
         assert_eq!(received.take(), Err(DAMAGED));
     }
 }

@@ -1,24 +1,24 @@
 //! A machine that is on: gives cores to its processors, serves its devices.
 
-use super::devices::account::Account;
+use super::devices::account::VmAccount;
 use super::devices::console::GuestConsole;
-use super::devices::disk::Disk;
+use super::devices::disk::GuestDisk;
 use super::devices::filter::FilterLoad;
-use super::devices::gpu::PictureQuota;
-use super::devices::keyboard::Keys;
-use super::devices::link::Link;
+use super::devices::gpu::GpuResourceQuota;
+use super::devices::keyboard::KeyQueue;
+use super::devices::link::GuestLink;
 use super::devices::virtio::RequestCounts;
 use super::devices::{self, entropy};
-use super::machine::{Parts, VirtualMachine};
-use super::processor::{Exits, Processor, SLICE, Turn};
-use super::settings::Settings;
-use super::volumes::Desk;
-use super::zones::{Policy, Subscription};
+use super::machine::{VirtualMachine, VmParts};
+use super::settings::VmSettings;
+use super::vcpu::{ExitCounts, SLICE, SliceOutcome, Vcpu};
+use super::volumes::VmVolumeClient;
+use super::zones::{VmPolicy, ZoneSubscription};
 use crate::handlers::Resource;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::subsystem::Around;
-use crate::workloads::containers::printed::Printed;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::rc::Weak;
 use alloc::sync::Arc;
@@ -26,8 +26,8 @@ use alloc::vec::Vec;
 use core::cell::Cell;
 use core::sync::atomic::Ordering::SeqCst;
 use rayos_base::capability::CapabilitySet;
-use rayos_base::job::Order;
-use rayos_base::oneshot::Answer;
+use rayos_base::job::JobOptions;
+use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::Doorbell;
@@ -38,115 +38,112 @@ const SLICES_MAX: u32 = 20;
 const CHARGE_MIN: Duration = Duration::from_millis(2);
 /// A guest that got so much in a tick has a slice to itself; else each further frame would take its core away.
 const STREAM_BYTES: usize = 16 << 10;
-const LOST: Turn = Turn::Failed("lost; this is an error of RayOS");
+const LOST: SliceOutcome = SliceOutcome::Failed("lost; this is an error of RayOS");
 
 /// What a machine has used since its start on this node.
 #[derive(Default)]
-pub struct Statistics {
+pub struct VmStatistics {
     pub busy: Duration,
-    pub exits: Exits,
+    pub exits: ExitCounts,
     pub used_bytes: usize,
     pub reserved_bytes: usize,
     pub devices: [RequestCounts; devices::COUNT],
     pub filter: FilterLoad,
 }
 
-enum Whereabouts {
+enum VcpuSlot {
     /// With the end of its last slice, and when that was.
-    Here(Processor, Turn, Instant),
+    Idle(Vcpu, SliceOutcome, Instant),
     /// A core runs it.
-    Away(Answer<(Processor, Turn, Duration)>),
+    OnWorker(Receiver<(Vcpu, SliceOutcome, Duration)>),
     Lost,
 }
 
 /// What a command that works on a machine wants of it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Grip {
-    Running,
-    Stopped,
+pub enum ClaimMode {
+    Live,
+    Suspended,
 }
 
-pub struct Running {
+pub struct RunningVm {
     pub machine: Arc<VirtualMachine>,
-    processors: Vec<(Whereabouts, Arc<Doorbell>)>,
-    pub account: Account,
+    processors: Vec<(VcpuSlot, Arc<Doorbell>)>,
+    pub account: VmAccount,
     pub console: GuestConsole,
-    pub keys: Keys,
-    pictures: PictureQuota,
-    pub link: Option<Link>,
-    pub disk: Option<Disk>,
-    pub policy: Policy,
-    pub subscription: Subscription,
+    pub keys: KeyQueue,
+    gpu_quota: GpuResourceQuota,
+    pub link: Option<GuestLink>,
+    pub disk: Option<GuestDisk>,
+    pub policy: VmPolicy,
+    pub subscription: ZoneSubscription,
     /// It has used its share of the processor until then.
-    rests_until: Instant,
+    throttled_until: Instant,
     shares_core: bool,
     pub is_paused: bool,
     /// The command that works on it; that ends however the command ends.
-    pub claim: Weak<Cell<Grip>>,
+    pub claim: Weak<Cell<ClaimMode>>,
     /// It ends as soon as it is quiet.
-    pub ending: Option<Turn>,
+    pub stop_reason: Option<SliceOutcome>,
     /// Another node has it now.
-    pub has_moved: bool,
+    pub has_migrated: bool,
 }
 
-impl Running {
+impl RunningVm {
     pub fn new(
-        around: &mut Around,
-        settings: &Settings,
-        parts: Parts,
-        mut disk: Option<Disk>,
+        cx: &mut KernelContext,
+        settings: &VmSettings,
+        parts: VmParts,
+        mut disk: Option<GuestDisk>,
     ) -> Result<Box<Self>, &'static str> {
-        let Parts {
+        let VmParts {
             mut board,
             processors,
         } = parts;
-        let (now, tenant) = (
-            around.now(),
-            Security::lease_tenant(around, CapabilitySet::NONE)?,
-        );
-        let link = (!settings.port.is_empty()).then(|| Link::attach(around, settings, &mut board));
+        let (now, tenant) = (cx.now(), Security::lease_tenant(cx, CapabilitySet::NONE)?);
+        let link = (!settings.port.is_empty()).then(|| GuestLink::attach(cx, settings, &mut board));
         let link = link
             .transpose()
-            .inspect_err(|_| Security::release_tenant(around, tenant))?;
-        board.chips.devices.disk_blocks = disk.as_ref().map_or(0, |it| it.blocks);
-        board.chips.devices.has_work = true;
+            .inspect_err(|_| Security::release_tenant(cx, tenant))?;
+        board.chipset.devices.disk_blocks = disk.as_ref().map_or(0, |it| it.blocks);
+        board.chipset.devices.has_work = true;
         let shares_core = processors.iter().any(|it| it.shares_core);
         disk.iter_mut().for_each(|it| it.shares_core = shares_core);
         let processors = processors
             .into_iter()
-            .map(|it| Whereabouts::Here(it, Turn::Spent, now));
+            .map(|it| VcpuSlot::Idle(it, SliceOutcome::Expired, now));
         Ok(Box::new(Self {
-            processors: processors.zip(board.bells.clone()).collect(),
+            processors: processors.zip(board.doorbells.clone()).collect(),
             machine: Arc::new(VirtualMachine::new(board)),
-            account: Account {
+            account: VmAccount {
                 tenant,
-                again_at: None,
+                retry_at: None,
             },
             console: GuestConsole::default(),
-            keys: Keys::default(),
-            pictures: PictureQuota::default(),
+            keys: KeyQueue::default(),
+            gpu_quota: GpuResourceQuota::default(),
             link,
             disk,
-            policy: Policy::default(),
-            subscription: Subscription::default(),
-            rests_until: now,
+            policy: VmPolicy::default(),
+            subscription: ZoneSubscription::default(),
+            throttled_until: now,
             shares_core,
             is_paused: false,
             claim: Weak::new(),
-            ending: None,
-            has_moved: false,
+            stop_reason: None,
+            has_migrated: false,
         }))
     }
 
     /// Puts in force what differs from the last policy; says whether the machine could be locked for that.
-    pub fn maybe_enforce(&mut self, around: &mut Around, policy: Policy) -> bool {
-        let (now, tenant) = (around.now(), self.account.tenant);
+    pub fn try_apply_policy(&mut self, cx: &mut KernelContext, policy: VmPolicy) -> bool {
+        let (now, tenant) = (cx.now(), self.account.tenant);
         let Some(mut board) = self.machine.try_lock() else {
             return false;
         };
-        board.chips.devices.card.filter.set(&policy.packets);
+        board.chipset.devices.card.filter.set(&policy.packets);
         if policy.capabilities != self.policy.capabilities {
-            let set = around.handlers.grants_mut().set_standing(
+            let set = cx.handlers.grants_mut().set_standing(
                 now,
                 Subject::KERNEL,
                 Subject::Tenant(tenant),
@@ -157,48 +154,48 @@ impl Running {
         for (index, resource) in Resource::ALL.into_iter().enumerate() {
             if policy.quotas[index] != self.policy.quotas[index] {
                 let limit = policy.quotas[index].unwrap_or(resource.default_limit(tenant));
-                around.handlers.set_quota(now, tenant, resource, limit);
+                cx.handlers.set_quota(now, tenant, resource, limit);
             }
         }
         self.policy = policy;
-        self.account.again(now);
+        self.account.schedule_retry(now);
         true
     }
 
-    pub fn is_held(&self) -> bool {
+    pub fn is_suspended(&self) -> bool {
         self.is_paused
-            || self.has_moved
-            || self.ending.is_some()
+            || self.has_migrated
+            || self.stop_reason.is_some()
             || self
                 .claim
                 .upgrade()
-                .is_some_and(|it| it.get() == Grip::Stopped)
+                .is_some_and(|it| it.get() == ClaimMode::Suspended)
     }
 
     /// Processors that wait for a core or have one.
     pub fn jobs(&self) -> usize {
         self.processors
             .iter()
-            .filter(|it| matches!(it.0, Whereabouts::Away(_)))
+            .filter(|it| matches!(it.0, VcpuSlot::OnWorker(_)))
             .count()
     }
 
     /// Can nothing change its memory or its disk now?
-    pub fn is_quiet(&self) -> bool {
-        self.jobs() == 0 && self.disk.as_ref().is_none_or(Disk::is_idle)
+    pub fn is_quiescent(&self) -> bool {
+        self.jobs() == 0 && self.disk.as_ref().is_none_or(GuestDisk::is_idle)
     }
 
-    pub fn is_over(&self) -> bool {
-        (self.ending.is_some() || self.has_moved && self.claim.strong_count() == 0)
-            && self.is_quiet()
+    pub fn is_finished(&self) -> bool {
+        (self.stop_reason.is_some() || self.has_migrated && self.claim.strong_count() == 0)
+            && self.is_quiescent()
     }
 
     /// Its processors, unless a core has one.
-    pub fn processors(&mut self) -> Option<Vec<&mut Processor>> {
+    pub fn processors(&mut self) -> Option<Vec<&mut Vcpu>> {
         self.processors
             .iter_mut()
-            .map(|(whereabouts, _)| match whereabouts {
-                Whereabouts::Here(processor, ..) => Some(processor),
+            .map(|(slot, _)| match slot {
+                VcpuSlot::Idle(processor, ..) => Some(processor),
                 _ => None,
             })
             .collect()
@@ -206,56 +203,62 @@ impl Running {
 
     pub fn step(
         &mut self,
-        around: &mut Around,
-        desk: &mut Desk,
-        printed: &mut Printed,
-        statistics: &mut Statistics,
+        cx: &mut KernelContext,
+        volume_client: &mut VmVolumeClient,
+        console_log: &mut StdoutBuffer,
+        statistics: &mut VmStatistics,
     ) {
-        let (now, is_held) = (around.now(), self.is_held());
-        if self.machine.is_held.swap(is_held, SeqCst) != is_held {
-            for (_, bell) in &self.processors {
-                bell.ring();
+        let (now, is_suspended) = (cx.now(), self.is_suspended());
+        if self.machine.should_yield.swap(is_suspended, SeqCst) != is_suspended {
+            for (_, doorbell) in &self.processors {
+                doorbell.ring();
             }
-            self.account.again(now);
+            self.account.schedule_retry(now);
         }
-        self.take_slices(now, statistics);
+        self.collect_slices(now, statistics);
         if let Some(disk) = &mut self.disk {
-            disk.written.take_if(|_| self.claim.strong_count() == 0);
-            if self.ending.is_some() {
-                disk.drop_answers(around, &self.account);
+            disk.dirty_chunks
+                .take_if(|_| self.claim.strong_count() == 0);
+            if self.stop_reason.is_some() {
+                disk.drop_completions(cx, &self.account);
             }
         }
-        if self.devices_due(around.get()).is_some_and(|due| due <= now) || self.is_over() {
-            self.serve(around, desk, printed, statistics);
+        if self.devices_due(cx.get()).is_some_and(|due| due <= now) || self.is_finished() {
+            self.serve(cx, volume_client, console_log, statistics);
         }
     }
 
-    fn take_slices(&mut self, now: Instant, statistics: &mut Statistics) {
-        for (whereabouts, _) in &mut self.processors {
-            let Whereabouts::Away(answer) = whereabouts else {
+    fn collect_slices(&mut self, now: Instant, statistics: &mut VmStatistics) {
+        for (slot, _) in &mut self.processors {
+            let VcpuSlot::OnWorker(receiver) = slot else {
                 continue;
             };
-            match answer.take() {
+            match receiver.try_recv() {
                 None => {}
-                Some(Err(_)) => (*whereabouts, self.ending) = (Whereabouts::Lost, Some(LOST)),
-                Some(Ok((mut processor, turn, took))) => {
-                    statistics.busy = statistics.busy.plus(took);
+                Some(Err(_)) => (*slot, self.stop_reason) = (VcpuSlot::Lost, Some(LOST)),
+                Some(Ok((mut processor, outcome, elapsed))) => {
+                    statistics.busy = statistics.busy.plus(elapsed);
                     let exits = statistics
                         .exits
                         .iter_mut()
                         .zip(core::mem::take(&mut processor.exits));
                     exits.for_each(|(sum, count)| *sum += count);
                     if let Some(percent) = self.policy.processor_percent {
-                        let begun =
-                            Instant::from_nanos(now.as_nanos().saturating_sub(took.as_nanos()));
-                        self.rests_until = self.rests_until.max(begun)
-                            + Duration::from_nanos(took.max(CHARGE_MIN).as_nanos() * 100 / percent);
+                        let started_at =
+                            Instant::from_nanos(now.as_nanos().saturating_sub(elapsed.as_nanos()));
+                        self.throttled_until = self.throttled_until.max(started_at)
+                            + Duration::from_nanos(
+                                elapsed.max(CHARGE_MIN).as_nanos() * 100 / percent,
+                            );
                     }
-                    if matches!(turn, Turn::PoweredOff | Turn::Restarts | Turn::Failed(_)) {
-                        self.ending.get_or_insert(turn);
+                    if matches!(
+                        outcome,
+                        SliceOutcome::PoweredOff | SliceOutcome::Reset | SliceOutcome::Failed(_)
+                    ) {
+                        self.stop_reason.get_or_insert(outcome);
                     }
-                    *whereabouts = Whereabouts::Here(processor, turn, now);
-                    self.account.again(now);
+                    *slot = VcpuSlot::Idle(processor, outcome, now);
+                    self.account.schedule_retry(now);
                 }
             }
         }
@@ -263,77 +266,78 @@ impl Running {
 
     fn serve(
         &mut self,
-        around: &mut Around,
-        desk: &mut Desk,
-        printed: &mut Printed,
-        statistics: &mut Statistics,
+        cx: &mut KernelContext,
+        volume_client: &mut VmVolumeClient,
+        console_log: &mut StdoutBuffer,
+        statistics: &mut VmStatistics,
     ) {
-        let is_held = self.is_held();
+        let is_suspended = self.is_suspended();
         let Some(mut guard) = self.machine.try_lock() else {
             return;
         };
         let (board, account) = (&mut *guard, &mut self.account);
-        let requests = |devices: &devices::Devices| {
+        let requests = |devices: &devices::VmDevices| {
             devices
                 .transports
                 .iter()
                 .map(|it| it.counts.requests)
                 .sum::<u64>()
         };
-        let before = requests(&board.chips.devices);
-        self.machine.has_news.store(false, SeqCst);
-        account.again_at = None;
+        let before = requests(&board.chipset.devices);
+        self.machine.needs_service.store(false, SeqCst);
+        account.retry_at = None;
         if let Some(link) = &mut self.link {
-            link.serve(around, account, board);
+            link.serve(cx, account, board);
         }
         if let Some(disk) = &mut self.disk {
-            disk.finish(around, account, board);
-            if !is_held {
-                disk.begin(around, account, board, desk);
+            disk.finish(cx, account, board);
+            if !is_suspended {
+                disk.begin(cx, account, board, volume_client);
             }
         }
         // The last words of a machine are kept.
-        if !is_held || self.ending.is_some() {
-            self.console.serve(around, account, board, printed);
-            self.keys.serve(around, account, board);
-            self.pictures.serve(around, account, board);
-            entropy::serve(around, account, board);
+        if !is_suspended || self.stop_reason.is_some() {
+            self.console.serve(cx, account, board, console_log);
+            self.keys.serve(cx, account, board);
+            self.gpu_quota.serve(cx, account, board);
+            entropy::serve(cx, account, board);
         }
         board.interrupt(None);
-        let devices = &board.chips.devices;
+        let devices = &board.chipset.devices;
         (statistics.used_bytes, statistics.reserved_bytes) =
             (board.memory.used_bytes(), board.memory.reserved_bytes());
         (statistics.devices, statistics.filter) = (
             devices.transports.each_ref().map(|it| it.counts),
             devices.card.filter.load,
         );
-        let (has_work, has_answered) = (devices.has_work, requests(devices) != before);
+        let (has_work, has_completions) = (devices.has_work, requests(devices) != before);
         drop(guard);
-        for (index, (whereabouts, bell)) in self.processors.iter().enumerate() {
+        for (index, (slot, doorbell)) in self.processors.iter().enumerate() {
             if has_work && index == 0
-                || has_answered && matches!(whereabouts, Whereabouts::Here(_, Turn::Spins(_), _))
+                || has_completions
+                    && matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _))
             {
-                bell.ring();
+                doorbell.ring();
             }
         }
         if let Some(link) = &mut self.link {
-            link.transmit(around, account);
+            link.transmit(cx, account);
             if core::mem::take(&mut link.received_bytes) >= STREAM_BYTES && self.shares_core {
-                around.polls_at = Some(around.now() + SLICE + SLICE);
+                cx.polls_at = Some(cx.now() + SLICE + SLICE);
             }
         }
     }
 
     fn devices_due(&self, network: &Network) -> Option<Instant> {
-        let has_news = self.machine.has_news.load(SeqCst)
-            || self.disk.as_ref().is_some_and(Disk::has_answer)
+        let needs_service = self.machine.needs_service.load(SeqCst)
+            || self.disk.as_ref().is_some_and(GuestDisk::has_completions)
             || self
                 .link
                 .as_ref()
-                .is_some_and(|link| link.has_arrival(network));
-        has_news
+                .is_some_and(|link| link.has_pending_rx(network));
+        needs_service
             .then_some(Instant::ZERO)
-            .or(self.account.again_at)
+            .or(self.account.retry_at)
             .filter(|_| !self.machine.is_busy())
     }
 
@@ -343,63 +347,62 @@ impl Running {
             .processors
             .iter()
             .enumerate()
-            .filter_map(|(index, (whereabouts, bell))| {
-                let Whereabouts::Here(_, turn, since) = whereabouts else {
+            .filter_map(|(index, (slot, doorbell))| {
+                let VcpuSlot::Idle(_, outcome, since) = slot else {
                     return None;
                 };
-                let due = match *turn {
-                    Turn::Waits(until) if !bell.is_rung() => until?,
-                    Turn::Spins(until) if !bell.is_rung() => until,
+                let due = match *outcome {
+                    SliceOutcome::Idle(until) if !doorbell.is_rung() => until?,
+                    SliceOutcome::Spinning(until) if !doorbell.is_rung() => until,
                     _ => *since,
                 };
-                Some((due.max(self.rests_until), index))
+                Some((due.max(self.throttled_until), index))
             });
-        all.min().filter(|_| !self.is_held())
+        all.min().filter(|_| !self.is_suspended())
     }
 
     /// There is room for a job.
-    pub fn start_slice(&mut self, around: &mut Around, index: usize) {
-        let whereabouts = &mut self.processors[index].0;
-        let Whereabouts::Here(mut processor, ..) =
-            core::mem::replace(whereabouts, Whereabouts::Lost)
-        else {
+    pub fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
+        let slot = &mut self.processors[index].0;
+        let VcpuSlot::Idle(mut processor, ..) = core::mem::replace(slot, VcpuSlot::Lost) else {
             return;
         };
         let (machine, slices) = (
             self.machine.clone(),
             self.policy.processor_percent.map_or(SLICES_MAX, |_| 1),
         );
-        let order = Order {
+        let order = JobOptions {
             tenant: self.account.tenant,
-            ..Order::usual(SLICE)
+            ..JobOptions::normal(SLICE)
         };
-        let job = around.start_job(order, move || {
-            let begun = processor.time().now;
-            let turn = processor.run(&machine, slices);
-            let took = processor.time().now.since(begun);
-            (processor, turn, took)
+        let job = cx.start_job(order, move || {
+            let started_at = processor.time().now;
+            let outcome = processor.run(&machine, slices);
+            let elapsed = processor.time().now.since(started_at);
+            (processor, outcome, elapsed)
         });
         match job {
-            Ok(answer) => *whereabouts = Whereabouts::Away(answer),
-            Err(_) => self.ending = Some(LOST),
+            Ok(receiver) => *slot = VcpuSlot::OnWorker(receiver),
+            Err(_) => self.stop_reason = Some(LOST),
         }
     }
 
     pub fn next_deadline(&self, network: &Network) -> Option<Instant> {
-        let is_due = self.is_over() || self.is_held() != self.machine.is_held.load(SeqCst);
+        let is_due =
+            self.is_finished() || self.is_suspended() != self.machine.should_yield.load(SeqCst);
         is_due
             .then_some(Instant::ZERO)
             .or_else(|| self.devices_due(network))
     }
 
     /// Gives back all that a quiet machine has of the node, but its memory.
-    pub fn release(mut self, around: &mut Around) -> Arc<VirtualMachine> {
-        self.keys.release(around, &self.account);
-        self.pictures.release(around, &self.account);
+    pub fn release(mut self, cx: &mut KernelContext) -> Arc<VirtualMachine> {
+        self.keys.release(cx, &self.account);
+        self.gpu_quota.release(cx, &self.account);
         if let Some(link) = &self.link {
-            link.detach(around);
+            link.detach(cx);
         }
-        Security::release_tenant(around, self.account.tenant);
+        Security::release_tenant(cx, self.account.tenant);
         self.machine
     }
 }

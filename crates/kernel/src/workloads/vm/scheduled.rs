@@ -1,17 +1,17 @@
 //! What the cluster's scheduler does with the machines of a node.
 
-use super::claim::LONG;
-use super::guest::{Body, KILLED};
-use super::launch::Launch;
-use super::migration::{Departure, Moved};
-use super::processor::Turn;
-use super::settings::Settings;
+use super::claim::COPY_TIMEOUT;
+use super::guest::{GuestPhase, KILLED};
+use super::launch::VmLaunch;
+use super::migration::{MigrationStats, OutgoingMigration};
+use super::settings::VmSettings;
+use super::vcpu::SliceOutcome;
 use super::{Guest, Guests, acpi};
-use crate::subsystem::Around;
-use crate::workloads::containers::printed::Printed;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::stdout::StdoutBuffer;
 use crate::workloads::name::Name;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 
@@ -23,22 +23,23 @@ pub enum MachineState<'a> {
     Running,
     Paused,
     /// With the reason, and its last output.
-    Off(&'a str, &'a Printed),
+    Off(&'a str, &'a StdoutBuffer),
 }
 
 /// A migration from this node; dropping it calls it off.
-pub struct Leaving {
-    pub ended: Answer<Result<(), Failure>>,
-    pub moved: Answer<Moved>,
+pub struct MigrationHandle {
+    pub ended: Receiver<Result<(), Failure>>,
+    pub stats: Receiver<MigrationStats>,
 }
 
-impl Leaving {
-    pub fn begin(around: &mut Around, name: &str, node: u8) -> Result<Self, Failure> {
-        let (mut departure, (reply, moved)) = (Departure::new(around, name, node)?, question());
-        let ended = around.start_task(LONG, async move |mut cx| {
-            departure.run(&mut cx).await.map(|it| reply.send(it))
+impl MigrationHandle {
+    pub fn begin(kernel: &mut KernelContext, name: &str, node: u8) -> Result<Self, Failure> {
+        let (mut migration, (reply, stats)) =
+            (OutgoingMigration::new(kernel, name, node)?, channel());
+        let ended = kernel.start_task(COPY_TIMEOUT, async move |mut cx| {
+            migration.run(&mut cx).await.map(|it| reply.send(it))
         });
-        Ok(Self { ended, moved })
+        Ok(Self { ended, stats })
     }
 }
 
@@ -52,18 +53,18 @@ impl Guests {
         let guest = self
             .get(name)
             .ok()
-            .filter(|it| it.settings.is_scheduled && !it.has_moved())?;
-        let state = match &guest.body {
-            Body::Off => MachineState::Off(&guest.ending, &guest.printed),
-            Body::On(it) if it.is_paused => MachineState::Paused,
-            Body::On(it) if it.ending.is_none() => MachineState::Running,
+            .filter(|it| it.settings.is_scheduled && !it.has_migrated())?;
+        let state = match &guest.phase {
+            GuestPhase::Off => MachineState::Off(&guest.stop_reason, &guest.console_log),
+            GuestPhase::On(it) if it.is_paused => MachineState::Paused,
+            GuestPhase::On(it) if it.stop_reason.is_none() => MachineState::Running,
             _ => MachineState::Changing,
         };
         Some((state, guest.since))
     }
 
     /// Creates it unless it is here already, and starts it if it is off.
-    pub fn schedule(&mut self, now: Instant, mut settings: Settings) -> Result<(), Failure> {
+    pub fn schedule(&mut self, now: Instant, mut settings: VmSettings) -> Result<(), Failure> {
         let name = settings.name.clone();
         if self.find_scheduled(&name).is_none() {
             settings.is_scheduled = true;
@@ -71,25 +72,27 @@ impl Guests {
         }
         let guest = self.find(&name)?;
         guest.check_off()?;
-        guest.body = Body::Starting(Launch::new(Subject::KERNEL, None));
+        guest.phase = GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None));
         Ok(())
     }
 
     /// Presses its power button, or kills it, and deletes it once it is off. Says whether it is gone.
-    pub fn maybe_unschedule(&mut self, name: &str, is_patient: bool) -> bool {
-        match self.find_scheduled(name).map(|it| &mut it.body) {
+    pub fn maybe_unschedule(&mut self, name: &str, is_graceful: bool) -> bool {
+        match self.find_scheduled(name).map(|it| &mut it.phase) {
             None => {}
-            Some(Body::Off | Body::Starting(_)) => self.remove(name),
-            Some(Body::Clearing(..)) => return false,
-            Some(Body::On(running)) => {
-                let may_listen = is_patient
+            Some(GuestPhase::Off | GuestPhase::Starting(_)) => self.remove(name),
+            Some(GuestPhase::Clearing(..)) => return false,
+            Some(GuestPhase::On(running)) => {
+                let may_shut_down = is_graceful
                     && !running.is_paused
                     && running.machine.try_lock().is_none_or(|mut board| {
-                        let signal = board.chips.io_apic.signal(acpi::BUTTON_PIN);
+                        let signal = board.chipset.io_apic.signal(acpi::BUTTON_PIN);
                         signal.map(|it| board.send(None, it)).is_some()
                     });
-                if !may_listen {
-                    running.ending.get_or_insert(Turn::Failed(KILLED));
+                if !may_shut_down {
+                    running
+                        .stop_reason
+                        .get_or_insert(SliceOutcome::Failed(KILLED));
                 }
                 return false;
             }
@@ -107,8 +110,8 @@ impl Guests {
     }
 
     /// Lets that machine arrive, and no other of the scheduler's.
-    pub fn let_arrive(&mut self, name: Option<&str>) {
-        self.expected = name.map(|it| (Name::cut_from(it), false));
+    pub fn expect_migration(&mut self, name: Option<&str>) {
+        self.expected = name.map(|it| (Name::truncated(it), false));
     }
 
     pub fn has_arrived(&self) -> bool {
@@ -118,7 +121,7 @@ impl Guests {
     /// The mark that says whether it has arrived, if it is the scheduler's.
     pub(super) fn check_expected(
         &mut self,
-        settings: &Settings,
+        settings: &VmSettings,
     ) -> Result<Option<&mut bool>, &'static str> {
         match &mut self.expected {
             _ if !settings.is_scheduled => Ok(None),

@@ -2,19 +2,19 @@
 
 use super::devices::gpu::PIXEL_BYTES;
 use super::guest::Guest;
-use super::running::Running;
-use crate::subsystem::Around;
+use super::running::RunningVm;
+use crate::subsystem::KernelContext;
 use crate::workloads::name::Name;
 use core::ops::Range;
 use rayos_base::display::{Display, SWITCH_KEY};
 use rayos_base::time::{Duration, Instant};
 
 /// Lines that are painted at a time, and the rest before the next ones.
-const LINES: usize = 64;
-const REST: Duration = Duration::from_millis(2);
+const BATCH_LINES: usize = 64;
+const BATCH_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
-pub struct Screen {
+pub struct VmScreen {
     shown: Option<Name>,
     /// Of the display when it was lent.
     size: (usize, usize),
@@ -22,7 +22,7 @@ pub struct Screen {
     pub due: Option<Instant>,
 }
 
-impl Screen {
+impl VmScreen {
     /// Shows that machine, or the shell.
     pub fn show(&mut self, display: &mut dyn Display, guest: Option<&Guest>) {
         display.lend(guest.is_some());
@@ -43,11 +43,11 @@ impl Screen {
             .position(|it| it.settings.name == *shown && has_screen(it))
     }
 
-    pub fn step(&mut self, around: &mut Around, guests: &mut [Guest]) {
+    pub fn step(&mut self, cx: &mut KernelContext, guests: &mut [Guest]) {
         if guests.is_empty() && self.shown.is_none() {
             return;
         }
-        while let Some(display) = around.machine.display()
+        while let Some(display) = cx.machine.display()
             && let Some(key) = display.take_key()
         {
             let index = self.index(guests);
@@ -61,12 +61,12 @@ impl Screen {
             } else if key.code != SWITCH_KEY
                 && let Some(Ok(running)) = index.map(|it| guests[it].running_mut())
             {
-                running.keys.add(around, &mut running.account, key);
+                running.keys.add(cx, &mut running.account, key);
             }
         }
-        let now = around.now();
+        let now = cx.now();
         self.due.take_if(|due| *due <= now);
-        let Some(display) = around.machine.display().filter(|_| self.shown.is_some()) else {
+        let Some(display) = cx.machine.display().filter(|_| self.shown.is_some()) else {
             return;
         };
         let guest = self.index(guests).map(|index| &guests[index]);
@@ -75,28 +75,28 @@ impl Screen {
         } else if self.due.is_none()
             && let Some(running) = guest.and_then(Guest::running)
         {
-            self.due = self.paint(display, running).map(|rest| around.now() + rest);
+            self.due = self.paint(display, running).map(|delay| cx.now() + delay);
         }
     }
 
     /// Paints some lines, in the middle of the display; says when to go on.
-    fn paint(&mut self, display: &mut dyn Display, running: &Running) -> Option<Duration> {
+    fn paint(&mut self, display: &mut dyn Display, running: &RunningVm) -> Option<Duration> {
         let mut board = running.machine.try_lock()?;
         if self.unpainted.is_empty() {
-            self.unpainted = Some(core::mem::take(&mut board.chips.devices.gpu.changed))
+            self.unpainted = Some(core::mem::take(&mut board.chipset.devices.gpu.dirty_lines))
                 .filter(|it| !it.is_empty())?;
         }
-        let gpu = &board.chips.devices.gpu;
+        let gpu = &board.chipset.devices.gpu;
         let (left, top) = (
             self.size.0.saturating_sub(gpu.size.0.into()) / 2,
             self.size.1.saturating_sub(gpu.size.1.into()) / 2,
         );
-        for line in self.unpainted.by_ref().take(LINES) {
+        for line in self.unpainted.by_ref().take(BATCH_LINES) {
             let mut pixels = alloc::vec![0; usize::from(gpu.size.0) * PIXEL_BYTES];
             gpu.read_line(&board.memory, line, &mut pixels);
             display.show_pixels(left, top + usize::from(line), &pixels);
         }
-        Some(REST)
+        Some(BATCH_DELAY)
     }
 }
 

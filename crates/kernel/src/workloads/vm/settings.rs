@@ -1,6 +1,6 @@
 //! What a virtual machine is to be like: `mem=128M kernel=vmlinuz`.
 
-use super::devices::Kind;
+use super::devices::VmDeviceKind;
 use super::devices::gpu::SIDE_MAX;
 use super::linux::COMMAND_LINE_MAX;
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
@@ -13,11 +13,11 @@ use rayos_base::quantity::Quantity;
 use rayos_base::unit::Unit;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
 
-const MEMORY_USUAL: usize = 128 << 20;
-const MEMORY_LEAST: usize = 8 << 20;
+const MEMORY_DEFAULT: usize = 128 << 20;
+const MEMORY_MIN: usize = 8 << 20;
 /// One bit each in the destination of an I/O APIC.
 const PROCESSORS_MAX: usize = 8;
-const COMMAND_LINE_USUAL: &str = "console=ttyS0";
+const COMMAND_LINE_DEFAULT: &str = "console=ttyS0";
 
 pub const OPTIONS: [&str; 11] = [
     "kernel=", "initrd=", "mem=", "cpus=", "disk=", "net=", "mac=", "display=", "zone=", "parent=",
@@ -25,11 +25,11 @@ pub const OPTIONS: [&str; 11] = [
 ];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Settings {
+pub struct VmSettings {
     pub name: Name,
     pub kernel: String,
     /// Empty if there is none.
-    pub ram_disk: String,
+    pub initrd: String,
     pub memory_bytes: usize,
     /// The volume that is its disk; empty if it has none.
     pub volume: String,
@@ -37,14 +37,14 @@ pub struct Settings {
     pub port: String,
     pub command_line: String,
     pub processors: usize,
-    pub hardware: Option<[u8; 6]>,
+    pub mac: Option<[u8; 6]>,
     pub display: Option<(u16, u16)>,
     /// The zone or machine whose rules it inherits; empty if there is none.
     pub parent: String,
     /// The scheduler starts, moves and deletes it.
     pub is_scheduled: bool,
     /// The options from which `parse` makes the same settings.
-    pub words: Vec<String>,
+    pub options: Vec<String>,
 }
 
 pub fn parse_name(word: &str) -> Result<Name, Failure> {
@@ -68,24 +68,24 @@ pub fn parse_size(word: &str) -> Option<usize> {
         .checked_mul(unit)
 }
 
-impl Settings {
-    pub fn parse(name: &str, words: &[impl AsRef<str>]) -> Result<Self, Failure> {
+impl VmSettings {
+    pub fn parse(name: &str, options: &[impl AsRef<str>]) -> Result<Self, Failure> {
         let mut settings = Self {
             name: parse_name(name)?,
             kernel: String::new(),
-            ram_disk: String::new(),
+            initrd: String::new(),
             volume: String::new(),
-            memory_bytes: MEMORY_USUAL,
+            memory_bytes: MEMORY_DEFAULT,
             port: String::new(),
-            command_line: COMMAND_LINE_USUAL.into(),
+            command_line: COMMAND_LINE_DEFAULT.into(),
             processors: 1,
-            hardware: None,
+            mac: None,
             display: None,
             parent: String::new(),
             is_scheduled: false,
-            words: Vec::new(),
+            options: Vec::new(),
         };
-        for word in words.iter().map(AsRef::as_ref) {
+        for word in options.iter().map(AsRef::as_ref) {
             settings.set(word).ok_or_else(|| {
                 Failure::malformed(format_args!("invalid \"{}\"; see help vm", shown(word)))
             })?;
@@ -98,18 +98,18 @@ impl Settings {
         Ok(settings)
     }
 
-    pub fn devices(&self) -> Vec<Kind> {
-        let has = |kind: &Kind| match kind {
-            Kind::Network => !self.port.is_empty(),
-            Kind::Disk => !self.volume.is_empty(),
-            Kind::Gpu | Kind::Keyboard => self.display.is_some(),
-            Kind::Console | Kind::Entropy | Kind::Balloon => true,
+    pub fn devices(&self) -> Vec<VmDeviceKind> {
+        let has = |kind: &VmDeviceKind| match kind {
+            VmDeviceKind::Network => !self.port.is_empty(),
+            VmDeviceKind::Disk => !self.volume.is_empty(),
+            VmDeviceKind::Gpu | VmDeviceKind::Keyboard => self.display.is_some(),
+            VmDeviceKind::Console | VmDeviceKind::Entropy | VmDeviceKind::Balloon => true,
         };
-        Kind::ALL.into_iter().filter(has).collect()
+        VmDeviceKind::ALL.into_iter().filter(has).collect()
     }
 
     /// Gives it a locally administered address.
-    pub fn choose_hardware(&mut self, random: [u8; 4]) {
+    pub fn assign_mac(&mut self, random: [u8; 4]) {
         self.set(&format!("mac=5259{}", Hex(&random)));
     }
 
@@ -119,7 +119,7 @@ impl Settings {
             .filter(|(_, value)| !value.is_empty())?;
         match key {
             "kernel" => self.kernel = value.into(),
-            "initrd" => self.ram_disk = value.into(),
+            "initrd" => self.initrd = value.into(),
             "disk" => self.volume = value.into(),
             "net" => self.port = value.into(),
             "cmdline" if value.len() <= COMMAND_LINE_MAX => self.command_line = value.into(),
@@ -135,7 +135,7 @@ impl Settings {
                 let address: [u8; 6] = parse_hex(&value.replace(':', ""), &mut [0; 6])?
                     .try_into()
                     .ok()?;
-                self.hardware = Some((address[0] & 1 == 0).then_some(address)?);
+                self.mac = Some((address[0] & 1 == 0).then_some(address)?);
             }
             "display" => {
                 let side = |word: &str| {
@@ -149,12 +149,13 @@ impl Settings {
             "mem" => {
                 let bytes = parse_size(value)?;
                 self.memory_bytes = Some(bytes / PAGE_BYTES * PAGE_BYTES)
-                    .filter(|it| (MEMORY_LEAST..=BYTES_MAX).contains(it))?;
+                    .filter(|it| (MEMORY_MIN..=BYTES_MAX).contains(it))?;
             }
             _ => return None,
         }
-        self.words.retain(|it| !it.starts_with(&word[..=key.len()]));
-        self.words.push(word.into());
+        self.options
+            .retain(|it| !it.starts_with(&word[..=key.len()]));
+        self.options.push(word.into());
         Some(())
     }
 }
@@ -164,23 +165,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_described_in_a_line() {
-        let words = [
+    fn parses_options() {
+        let options = [
             "kernel=vmlinuz",
             "initrd=a/b",
             "mem=256",
             "cmdline=quiet x=1",
         ];
-        let settings = Settings::parse("web", &words).expect("they are valid");
-        assert_eq!((&*settings.kernel, &*settings.ram_disk), ("vmlinuz", "a/b"));
+        let settings = VmSettings::parse("web", &options).expect("they are valid");
+        assert_eq!((&*settings.kernel, &*settings.initrd), ("vmlinuz", "a/b"));
         assert_eq!(settings.memory_bytes, 256 << 20);
         assert_eq!(settings.command_line, "quiet x=1");
-        let short = Settings::parse("web", &["kernel=k", "mem=64M"]).expect("they are valid");
+        let short = VmSettings::parse("web", &["kernel=k", "mem=64M"]).expect("they are valid");
         assert_eq!(short.memory_bytes, 64 << 20);
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn rejects_invalid_options() {
         for word in [
             "mem=1",
             "mem=4G",
@@ -194,11 +195,11 @@ mod tests {
             "mem=99999999999999999",
         ] {
             assert!(
-                Settings::parse("web", &["kernel=k", word]).is_err(),
+                VmSettings::parse("web", &["kernel=k", word]).is_err(),
                 "{word}"
             );
         }
-        assert!(Settings::parse("web", &["mem=64"]).is_err());
-        assert!(Settings::parse("a b", &["kernel=k"]).is_err());
+        assert!(VmSettings::parse("web", &["mem=64"]).is_err());
+        assert!(VmSettings::parse("a b", &["kernel=k"]).is_err());
     }
 }

@@ -3,7 +3,7 @@
 //! Limits: `BUFFERS` requests at a time; the others wait where they are.
 
 use crate::storage::Storage;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::collections::BTreeMap;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -11,11 +11,11 @@ use core::cell::RefCell;
 use rayos_base::buffer::Buffer;
 use rayos_base::failure::Failure;
 use rayos_base::limits::VOLUME_REQUEST_BLOCKS_MAX;
-use rayos_base::oneshot::{Answer, Reply, question};
-use rayos_block::Priority;
+use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_block::IoPriority;
 use rayos_volumes::{
-    Asker, BLOCK_BYTES, Change, ChangeId, VolumeDone, VolumeError, VolumeId, VolumeOperation,
-    VolumeRequest,
+    BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeDone, VolumeError, VolumeId,
+    VolumeOperation, VolumeRequest,
 };
 
 const BUFFERS: usize = 32;
@@ -25,14 +25,14 @@ pub const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
 pub const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: false };
 
 #[derive(Clone, Copy)]
-pub struct Transfer {
+pub struct VolumeTransfer {
     pub volume: VolumeId,
     pub operation: VolumeOperation,
     pub block: u64,
     pub blocks: u64,
 }
 
-impl Transfer {
+impl VolumeTransfer {
     pub const fn flush(volume: VolumeId) -> Self {
         Self {
             volume,
@@ -54,15 +54,15 @@ impl Transfer {
     }
 }
 
-pub type Transferred = Result<Chunk, VolumeError>;
+pub type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
 
 /// The data of a request; its buffer goes back when it is dropped.
-pub struct Chunk {
+pub struct VolumeChunk {
     request: VolumeRequest,
     free: Rc<RefCell<Vec<Buffer>>>,
 }
 
-impl Chunk {
+impl VolumeChunk {
     pub fn bytes(&self) -> &[u8] {
         self.request.data.as_ref().map_or(&[], |it| {
             &it.bytes()[..self.request.blocks as usize * BLOCK_BYTES]
@@ -70,52 +70,52 @@ impl Chunk {
     }
 }
 
-impl Drop for Chunk {
+impl Drop for VolumeChunk {
     fn drop(&mut self) {
         self.free.borrow_mut().extend(self.request.data.take());
     }
 }
 
 #[derive(Default)]
-pub struct Desk {
+pub struct VmVolumeClient {
     free: Rc<RefCell<Vec<Buffer>>>,
     /// Buffers are taken when they are first needed, and kept.
     buffers: usize,
-    replies: BTreeMap<u64, Reply<Transferred>>,
-    changes: Vec<(ChangeId, Reply<Result<(), VolumeError>>)>,
+    pending: BTreeMap<u64, Sender<VolumeTransferResult>>,
+    changes: Vec<(ChangeId, Sender<Result<(), VolumeError>>)>,
     next_number: u64,
     /// The volumes need a tick to see what was asked.
-    pub has_asked: bool,
+    pub has_submitted: bool,
 }
 
-impl Desk {
-    pub fn has_room(&mut self, around: &mut Around) -> bool {
+impl VmVolumeClient {
+    pub fn has_capacity(&mut self, cx: &mut KernelContext) -> bool {
         let mut free = self.free.borrow_mut();
         if free.is_empty() && self.buffers < BUFFERS {
-            free.extend(around.machine.take_buffer(CHUNK_BYTES));
+            free.extend(cx.machine.take_buffer(CHUNK_BYTES));
             self.buffers += free.len();
         }
-        !free.is_empty() && around.get::<Storage>().volumes.space() > 0
+        !free.is_empty() && cx.get::<Storage>().volumes.space() > 0
     }
 
     /// `fill` provides the data of a write. Without room, the answer is an error.
-    pub fn ask(
+    pub fn submit(
         &mut self,
-        around: &mut Around,
-        transfer: Transfer,
+        cx: &mut KernelContext,
+        transfer: VolumeTransfer,
         fill: impl FnOnce(&mut [u8]),
-    ) -> Answer<Transferred> {
-        self.ask_with(Priority::USUAL, around, transfer, fill)
+    ) -> Receiver<VolumeTransferResult> {
+        self.submit_with(IoPriority::DEFAULT, cx, transfer, fill)
     }
 
-    pub fn ask_with(
+    pub fn submit_with(
         &mut self,
-        priority: Priority,
-        around: &mut Around,
-        transfer: Transfer,
+        priority: IoPriority,
+        cx: &mut KernelContext,
+        transfer: VolumeTransfer,
         fill: impl FnOnce(&mut [u8]),
-    ) -> Answer<Transferred> {
-        let Transfer {
+    ) -> Receiver<VolumeTransferResult> {
+        let VolumeTransfer {
             volume,
             operation,
             block,
@@ -125,75 +125,75 @@ impl Desk {
         if let Some(buffer) = data.as_mut().filter(|_| operation == WRITE) {
             fill(&mut buffer.bytes_mut()[..blocks as usize * BLOCK_BYTES]);
         }
-        let ((reply, answer), number) = (question(), self.next_number);
-        (self.next_number, self.has_asked) = (number + 1, true);
-        self.replies.insert(number, reply);
+        let ((sender, receiver), number) = (channel(), self.next_number);
+        (self.next_number, self.has_submitted) = (number + 1, true);
+        self.pending.insert(number, sender);
         let request = VolumeRequest {
             volume,
-            asker: Asker::Kernel,
-            number,
+            caller: VolumeCaller::Kernel,
+            tag: number,
             operation,
             block,
             blocks,
             data,
             priority,
         };
-        if let Err((error, request)) = around.get_mut::<Storage>().volumes.submit(request) {
+        if let Err((error, request)) = cx.get_mut::<Storage>().volumes.submit(request) {
             self.on_done(VolumeDone {
                 request,
                 result: Err(error),
             });
         }
-        answer
+        receiver
     }
 
     /// The answer comes when the change is durable.
     pub fn change(
         &mut self,
-        around: &mut Around,
-        change: Change,
-    ) -> Answer<Result<(), VolumeError>> {
-        let (reply, answer) = question();
-        match around.get_mut::<Storage>().volumes.change(change) {
-            Ok(id) => self.changes.push((id, reply)),
-            Err(error) => reply.send(Err(error)),
+        cx: &mut KernelContext,
+        change: VolumeChange,
+    ) -> Receiver<Result<(), VolumeError>> {
+        let (sender, receiver) = channel();
+        match cx.get_mut::<Storage>().volumes.change(change) {
+            Ok(id) => self.changes.push((id, sender)),
+            Err(error) => sender.send(Err(error)),
         }
-        self.has_asked = true;
-        answer
+        self.has_submitted = true;
+        receiver
     }
 
     /// Nobody else of the kernel asks volumes in this way.
-    pub fn step(&mut self, around: &mut Around) {
-        self.has_asked = false;
-        if self.replies.is_empty() && self.changes.is_empty() {
+    pub fn step(&mut self, cx: &mut KernelContext) {
+        self.has_submitted = false;
+        if self.pending.is_empty() && self.changes.is_empty() {
             return;
         }
-        let volumes = &mut around.get_mut::<Storage>().volumes;
+        let volumes = &mut cx.get_mut::<Storage>().volumes;
         while let Some(done) = volumes.next_done() {
             self.on_done(done);
         }
-        self.changes.retain(|(id, reply)| {
+        self.changes.retain(|(id, sender)| {
             volumes
-                .maybe_changed(*id)
-                .map(|result| reply.offer(result))
+                .poll_change(*id)
+                .map(|result| sender.send_replace(result))
                 .is_none()
         });
     }
 
     fn on_done(&mut self, VolumeDone { request, result }: VolumeDone) {
-        let chunk = Chunk {
+        let chunk = VolumeChunk {
             request,
             free: self.free.clone(),
         };
-        if let Some(reply) = self.replies.remove(&chunk.request.number) {
-            reply.send(result.map(|()| chunk));
+        if let Some(sender) = self.pending.remove(&chunk.request.tag) {
+            sender.send(result.map(|()| chunk));
         }
     }
 }
 
 /// The volume of that name, and how many blocks it has.
-pub fn find(around: &Around, name: &str) -> Result<(VolumeId, u64), Failure> {
-    let volumes = &around.get::<Storage>().volumes;
+pub fn find(cx: &KernelContext, name: &str) -> Result<(VolumeId, u64), Failure> {
+    let volumes = &cx.get::<Storage>().volumes;
     if volumes
         .distributed_named(name)
         .is_some_and(|it| !it.is_attached)

@@ -9,7 +9,7 @@ use core::arch::naked_asm;
 /// `control` and `host` are physical pages of the caller: a valid control block, and room for this core's state.
 /// Interrupts are off, and AMD-V is on.
 #[unsafe(naked)]
-pub unsafe extern "C" fn enter(general: *mut [u64; 16], control: u64, host: u64) {
+pub unsafe extern "C" fn enter(general: *mut [u64; 16], vmcb: u64, host: u64) {
     naked_asm!(
         "push rbp",
         "push rbx",

@@ -7,14 +7,14 @@
 
 use core::alloc::Layout;
 
-const BINS_A_LEVEL: usize = 32;
+const BINS_PER_LEVEL: usize = 32;
 const LEVELS: usize = 29;
 const NONE: u32 = u32::MAX;
 /// TLSF looks at so many blocks that may fit before it takes one that must.
 const TRIES: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Search {
+pub enum FitPolicy {
     /// A good fit in constant time.
     Tlsf,
     /// The smallest block.
@@ -33,22 +33,22 @@ struct Node {
 }
 
 /// Sizes are rounded up to `UNIT` bytes, a power of two from 16 on.
-pub struct Fit<'a, const UNIT: usize> {
+pub struct FitAllocator<'a, const UNIT: usize> {
     /// The address of unit 0, which is never free, so that every block has a neighbour.
     base: usize,
     edges: &'a mut [u64],
     levels: u32,
     bins: [u32; LEVELS],
-    heads: [u32; LEVELS * BINS_A_LEVEL],
+    heads: [u32; LEVELS * BINS_PER_LEVEL],
     free_units: usize,
 }
 
 const fn bin_of(units: u32) -> usize {
-    let shift = (units | BINS_A_LEVEL as u32).ilog2() - BINS_A_LEVEL.ilog2();
-    shift as usize * BINS_A_LEVEL + (units >> shift) as usize
+    let shift = (units | BINS_PER_LEVEL as u32).ilog2() - BINS_PER_LEVEL.ilog2();
+    shift as usize * BINS_PER_LEVEL + (units >> shift) as usize
 }
 
-impl<'a, const UNIT: usize> Fit<'a, UNIT> {
+impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
     pub const fn words_for(bytes: usize) -> usize {
         (bytes / UNIT + 2).div_ceil(64)
     }
@@ -61,7 +61,7 @@ impl<'a, const UNIT: usize> Fit<'a, UNIT> {
             edges,
             levels: 0,
             bins: [0; LEVELS],
-            heads: [NONE; LEVELS * BINS_A_LEVEL],
+            heads: [NONE; LEVELS * BINS_PER_LEVEL],
             free_units: 0,
         }
     }
@@ -71,15 +71,15 @@ impl<'a, const UNIT: usize> Fit<'a, UNIT> {
     }
 
     #[inline]
-    pub fn allocate(&mut self, layout: Layout, search: Search) -> Option<usize> {
+    pub fn allocate(&mut self, layout: Layout, search: FitPolicy) -> Option<usize> {
         // From here on, sums of both fit into 32 bits.
         let units = i32::try_from(layout.size().div_ceil(UNIT).max(1)).ok()? as u32;
         let slack = i32::try_from((layout.align() - 1) / UNIT).ok()? as u32;
         let block = match search {
-            Search::Tlsf => self.find_good(units, slack),
-            _ => self.find_least(units, slack, search),
+            FitPolicy::Tlsf => self.find_good(units, slack),
+            _ => self.find_min(units, slack, search),
         }?;
-        let start = block + self.gap(block, slack);
+        let start = block + self.padding(block, slack);
         let end = block + self.remove(block);
         self.insert(block, start - block);
         self.insert(start + units, end - start - units);
@@ -108,7 +108,7 @@ impl<'a, const UNIT: usize> Fit<'a, UNIT> {
     }
 
     /// The units up to the first aligned address.
-    fn gap(&self, block: u32, slack: u32) -> u32 {
+    fn padding(&self, block: u32, slack: u32) -> u32 {
         (self.base / UNIT + block as usize).wrapping_neg() as u32 & slack
     }
 
@@ -119,7 +119,7 @@ impl<'a, const UNIT: usize> Fit<'a, UNIT> {
         for tried in 1..=TRIES + 2 {
             bin = self.next_bin(bin)?;
             let block = self.heads[bin];
-            if self.gap(block, slack) + units <= self.node(block).units {
+            if self.padding(block, slack) + units <= self.node(block).units {
                 return Some(block);
             }
             bin += 1;
@@ -130,39 +130,39 @@ impl<'a, const UNIT: usize> Fit<'a, UNIT> {
         None
     }
 
-    fn find_least(&mut self, units: u32, slack: u32, search: Search) -> Option<u32> {
-        let (mut least, mut from) = ((NONE, NONE), bin_of(units));
+    fn find_min(&mut self, units: u32, slack: u32, search: FitPolicy) -> Option<u32> {
+        let (mut min, mut from) = ((NONE, NONE), bin_of(units));
         while let Some(bin) = self.next_bin(from)
-            && (search == Search::First || least.1 == NONE)
+            && (search == FitPolicy::First || min.1 == NONE)
         {
             let mut block = self.heads[bin];
             while block != NONE {
                 let node = *self.node(block);
-                if self.gap(block, slack) + units <= node.units {
-                    let size = if search == Search::Best {
+                if self.padding(block, slack) + units <= node.units {
+                    let size = if search == FitPolicy::Best {
                         node.units
                     } else {
                         0
                     };
-                    least = least.min((size, block));
+                    min = min.min((size, block));
                 }
                 block = node.next;
             }
             from = bin + 1;
         }
-        (least.1 != NONE).then_some(least.1)
+        (min.1 != NONE).then_some(min.1)
     }
 
     /// The first bin from this one on that has a block.
     #[inline]
     fn next_bin(&self, from: usize) -> Option<usize> {
-        let mut level = from / BINS_A_LEVEL;
-        let mut bins = self.bins[level] & u32::MAX << (from % BINS_A_LEVEL);
+        let mut level = from / BINS_PER_LEVEL;
+        let mut bins = self.bins[level] & u32::MAX << (from % BINS_PER_LEVEL);
         if bins == 0 {
             level = (self.levels & !1 << level).trailing_zeros() as usize;
             bins = *self.bins.get(level)?;
         }
-        Some(level * BINS_A_LEVEL + bins.trailing_zeros() as usize)
+        Some(level * BINS_PER_LEVEL + bins.trailing_zeros() as usize)
     }
 
     #[inline(always)]
@@ -180,8 +180,8 @@ impl<'a, const UNIT: usize> Fit<'a, UNIT> {
             bin: bin as u32,
         };
         if next == NONE {
-            self.bins[bin / BINS_A_LEVEL] |= 1 << (bin % BINS_A_LEVEL);
-            self.levels |= 1 << (bin / BINS_A_LEVEL);
+            self.bins[bin / BINS_PER_LEVEL] |= 1 << (bin % BINS_PER_LEVEL);
+            self.levels |= 1 << (bin / BINS_PER_LEVEL);
         } else {
             self.node(next).previous = block;
         }
@@ -199,7 +199,7 @@ impl<'a, const UNIT: usize> Fit<'a, UNIT> {
             units,
             bin,
         } = *self.node(block);
-        let (bin, level) = (bin as usize, bin as usize / BINS_A_LEVEL);
+        let (bin, level) = (bin as usize, bin as usize / BINS_PER_LEVEL);
         match previous {
             NONE => self.heads[bin] = next,
             _ => self.node(previous).next = next,
@@ -207,7 +207,7 @@ impl<'a, const UNIT: usize> Fit<'a, UNIT> {
         if next != NONE {
             self.node(next).previous = previous;
         } else if previous == NONE {
-            self.bins[level] &= !(1 << (bin % BINS_A_LEVEL));
+            self.bins[level] &= !(1 << (bin % BINS_PER_LEVEL));
             self.levels &= !(u32::from(self.bins[level] == 0) << level);
         }
         for edge in [block, block + units - 1] {

@@ -1,7 +1,7 @@
 //! Regions: a piece of memory, managed by a strategy of choice.
 
 use super::buddy::Buddy;
-use super::fit::{Fit, Search};
+use super::fit::{FitAllocator, FitPolicy};
 use super::slab::{Blocks, Cache, Slabs};
 use alloc::boxed::Box;
 use core::alloc::Layout;
@@ -32,19 +32,19 @@ pub const STRATEGIES: [Strategy; 6] = [
         name: "first-fit",
         time: "linear",
         used_for: "comparison",
-        manage: |memory| Box::new((fit::<UNIT>(memory), Search::First)),
+        manage: |memory| Box::new((fit::<UNIT>(memory), FitPolicy::First)),
     },
     Strategy {
         name: "best-fit",
         time: "linear",
         used_for: "shrinking the heap",
-        manage: |memory| Box::new((fit::<UNIT>(memory), Search::Best)),
+        manage: |memory| Box::new((fit::<UNIT>(memory), FitPolicy::Best)),
     },
     Strategy {
         name: "tlsf",
         time: "constant",
         used_for: "heap blocks above 4 KiB",
-        manage: |memory| Box::new((fit::<UNIT>(memory), Search::Tlsf)),
+        manage: |memory| Box::new((fit::<UNIT>(memory), FitPolicy::Tlsf)),
     },
     Strategy {
         name: "buddy",
@@ -84,15 +84,15 @@ fn split(memory: &mut [u64], words_for: fn(usize) -> usize) -> (&mut [u64], usiz
     (tables, start, bytes)
 }
 
-fn fit<const UNIT: usize>(memory: &mut [u64]) -> Fit<'_, UNIT> {
-    let (edges, start, bytes) = split(memory, Fit::<UNIT>::words_for);
-    let mut fit = Fit::new(start, edges);
+fn fit<const UNIT: usize>(memory: &mut [u64]) -> FitAllocator<'_, UNIT> {
+    let (edges, start, bytes) = split(memory, FitAllocator::<UNIT>::words_for);
+    let mut fit = FitAllocator::new(start, edges);
     // SAFETY: all of the memory stays borrowed as long as `fit` lives.
     unsafe { fit.free(start, bytes) };
     fit
 }
 
-impl Region for (Fit<'_, UNIT>, Search) {
+impl Region for (FitAllocator<'_, UNIT>, FitPolicy) {
     fn allocate(&mut self, layout: Layout) -> Option<usize> {
         self.0.allocate(layout, self.1)
     }

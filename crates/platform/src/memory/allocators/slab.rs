@@ -2,7 +2,7 @@
 //!
 //! Invariants: a slab is aligned to its size; a pool lists exactly its slabs that have room, and keeps no empty one.
 
-use super::fit::{Fit, Search};
+use super::fit::{FitAllocator, FitPolicy};
 use core::alloc::Layout;
 
 pub const OBJECT_BYTES_MAX: usize = 4096;
@@ -14,7 +14,7 @@ const CACHED_BYTES: usize = 8192;
 const CACHED_OBJECTS: usize = 32;
 
 /// The blocks that slabs and large objects are made of.
-pub type Blocks<'a> = Fit<'a, 512>;
+pub type Blocks<'a> = FitAllocator<'a, 512>;
 
 #[derive(Clone, Copy)]
 pub struct Class {
@@ -59,9 +59,9 @@ pub fn class_of(layout: Layout) -> Option<usize> {
 
 /// Free objects; each holds the address of the next one.
 #[derive(Clone, Copy)]
-struct List(usize);
+struct FreeList(usize);
 
-impl List {
+impl FreeList {
     #[inline]
     fn pop(&mut self) -> Option<usize> {
         // SAFETY: `push` has written that word.
@@ -82,7 +82,7 @@ impl List {
 struct Slab {
     previous: usize,
     next: usize,
-    free: List,
+    free: FreeList,
     used: usize,
 }
 
@@ -116,7 +116,7 @@ impl Pool {
             *self.slab(self.first)? = Slab {
                 previous: 0,
                 next: 0,
-                free: List(0),
+                free: FreeList(0),
                 used: 0,
             };
             self.slabs += 1;
@@ -199,7 +199,7 @@ impl<'a> Slabs<'a> {
     pub fn allocate(&mut self, layout: Layout) -> Option<usize> {
         match class_of(layout) {
             Some(index) => self.take(index),
-            None => self.blocks.allocate(layout, Search::Tlsf),
+            None => self.blocks.allocate(layout, FitPolicy::Tlsf),
         }
     }
 
@@ -207,7 +207,7 @@ impl<'a> Slabs<'a> {
         let bytes = self.pools[index].class.slab_bytes;
         let slab = || {
             self.blocks
-                .allocate(Layout::from_size_align(bytes, bytes).ok()?, Search::Tlsf)
+                .allocate(Layout::from_size_align(bytes, bytes).ok()?, FitPolicy::Tlsf)
         };
         // SAFETY: the block is new, and has the size and alignment of a slab.
         unsafe { self.pools[index].take(slab) }
@@ -241,7 +241,7 @@ impl<'a> Slabs<'a> {
 }
 
 /// Free objects of one core or thread, with their number, by class.
-pub struct Cache([(List, usize); CLASSES]);
+pub struct Cache([(FreeList, usize); CLASSES]);
 
 static CACHED_MAX: [u8; CLASSES] = {
     let (mut table, mut index) = ([CACHED_OBJECTS as u8; CLASSES], 0);
@@ -256,7 +256,7 @@ static CACHED_MAX: [u8; CLASSES] = {
 };
 
 impl Cache {
-    pub const EMPTY: Self = Self([(List(0), 0); CLASSES]);
+    pub const EMPTY: Self = Self([(FreeList(0), 0); CLASSES]);
 
     #[inline]
     pub fn take(&mut self, layout: Layout) -> Option<usize> {
@@ -275,13 +275,13 @@ impl Cache {
             return false;
         };
         let (list, count) = &mut self.0[index];
-        let has_room = *count < usize::from(CACHED_MAX[index]);
-        if has_room {
+        let has_space = *count < usize::from(CACHED_MAX[index]);
+        if has_space {
             // SAFETY: by the contract.
             unsafe { list.push(object) };
             *count += 1;
         }
-        has_room
+        has_space
     }
 
     /// Leaves the class of this layout half full, so that the next calls need no slabs.

@@ -15,9 +15,9 @@ fn blocks_are_aligned_and_keep_their_contents_and_merge_when_freed() {
         let (mut prng, mut held, mut refused) = (Prng::new(seed as u64), Vec::new(), 0);
         for step in 0..30_000 {
             if step < 20_000 && !prng.one_in(3) {
-                let most = 8 << prng.below(14);
+                let max = 8 << prng.below(14);
                 let align = 1 << prng.below(13).min(prng.below(13));
-                let layout = Layout::from_size_align(1 + prng.below(most) as usize, align).unwrap();
+                let layout = Layout::from_size_align(1 + prng.below(max) as usize, align).unwrap();
                 let Some(address) = region.allocate(layout) else {
                     refused += 1;
                     continue;
@@ -69,8 +69,8 @@ fn the_buddy_tree_finds_what_a_linear_search_finds() {
     let (mut storage, mut model) = ([7; Buddy::words_for(UNITS)], [false; UNITS]);
     let (mut buddy, mut prng) = (Buddy::new(&mut storage), Prng::new(1));
     for _ in 0..1000 {
-        let most = 1 << prng.below(11);
-        let [start, length, wanted] = [UNITS as u64, most, most].map(|it| prng.below(it) as usize);
+        let max = 1 << prng.below(11);
+        let [start, length, wanted] = [UNITS as u64, max, max].map(|it| prng.below(it) as usize);
         let (range, is_free, wanted) =
             (start..UNITS.min(start + length), prng.one_in(2), wanted + 1);
         let changed = model[range.clone()]

@@ -69,8 +69,8 @@ impl Trace {
     /// Random sizes up to 16 KiB, most of them small, in at most a thousand blocks.
     pub fn random(allocations: usize, mut below: impl FnMut(u64) -> u64) -> Self {
         Self::new((0..allocations).map(|_| {
-            let most = 32 << below(10).min(below(10));
-            let layout = Layout::from_size_align(1 + below(most) as usize, 1 << below(5));
+            let max = 32 << below(10).min(below(10));
+            let layout = Layout::from_size_align(1 + below(max) as usize, 1 << below(5));
             event(8 * below(1000) as usize, layout.ok())
         }))
     }

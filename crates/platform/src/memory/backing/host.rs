@@ -39,7 +39,7 @@ impl Backing {
     }
 
     /// A live allocation.
-    pub(crate) fn taken(address: u64, bytes: u64) -> Option<Self> {
+    pub(crate) fn from_raw(address: u64, bytes: u64) -> Option<Self> {
         let (address, bytes) = (address as usize, bytes as usize);
         let layout = Layout::from_size_align(bytes, PAGE_BYTES).ok()?;
         let is_alive = runs().get(&address) == Some(&bytes);

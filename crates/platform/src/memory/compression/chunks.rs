@@ -47,7 +47,7 @@ pub fn write(bytes: &[u8]) -> Option<usize> {
         let (pool, offset, _) = chunk_for(length + part.len());
         // SAFETY: a slab is a new frame, and the chunk has room for the link and the part.
         unsafe {
-            let Some(chunk) = with_pool(pool, |pool| pool.take(source::take_slab)) else {
+            let Some(chunk) = with_pool(pool, |pool| pool.take(source::allocate_slab)) else {
                 free(first, length);
                 return None;
             };

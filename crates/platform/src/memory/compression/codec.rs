@@ -10,20 +10,20 @@ use rayos_base::memory_settings::CompressionLevel;
 const DEFLATE_LEVEL: u8 = 4;
 
 #[derive(Clone, Copy)]
-pub enum Kind {
+pub enum PageEncoding {
     Zero,
     SameFilled,
     Lz4,
     Deflate,
 }
 
-impl Kind {
+impl PageEncoding {
     pub const ALL: [Self; 4] = [Self::Zero, Self::SameFilled, Self::Lz4, Self::Deflate];
 }
 
 pub struct Encoder {
     /// Deflate is tried if LZ4 leaves more than this.
-    good_bytes: usize,
+    deflate_threshold: usize,
     lz4: [u8; lz4::get_maximum_output_size(PAGE_BYTES)],
     deflated: PageBytes,
     deflater: Option<Box<deflate::CompressorOxide>>,
@@ -31,30 +31,30 @@ pub struct Encoder {
 
 impl Encoder {
     pub fn new(level: CompressionLevel) -> Self {
-        let good_bytes = match level {
+        let deflate_threshold = match level {
             CompressionLevel::None | CompressionLevel::Fast => usize::MAX,
             CompressionLevel::Balanced => PAGE_BYTES / 2,
             CompressionLevel::Best => PAGE_BYTES / 16,
         };
         Self {
-            good_bytes,
+            deflate_threshold,
             lz4: [0; _],
             deflated: [0; _],
             deflater: None,
         }
     }
 
-    pub fn encode<'a>(&'a mut self, page: &'a PageBytes) -> Option<(Kind, &'a [u8])> {
+    pub fn encode<'a>(&'a mut self, page: &'a PageBytes) -> Option<(PageEncoding, &'a [u8])> {
         let (words, _) = page.as_chunks::<8>();
         if words.iter().all(|word| *word == words[0]) {
             return Some(if words[0] == [0; 8] {
-                (Kind::Zero, &[])
+                (PageEncoding::Zero, &[])
             } else {
-                (Kind::SameFilled, &words[0])
+                (PageEncoding::SameFilled, &words[0])
             });
         }
         let length = lz4::compress_into(page, &mut self.lz4).ok()?;
-        if length > self.good_bytes {
+        if length > self.deflate_threshold {
             let deflater = self.deflater.get_or_insert_with(new_deflater);
             deflater.reset();
             let (status, _, shorter) = deflate::compress(
@@ -65,10 +65,10 @@ impl Encoder {
             );
             // It is slower to read, so it has to be clearly smaller.
             if status == deflate::TDEFLStatus::Done && shorter < length - length / 16 {
-                return Some((Kind::Deflate, &self.deflated[..shorter]));
+                return Some((PageEncoding::Deflate, &self.deflated[..shorter]));
             }
         }
-        Some((Kind::Lz4, &self.lz4[..length]))
+        Some((PageEncoding::Lz4, &self.lz4[..length]))
     }
 }
 
@@ -81,16 +81,16 @@ fn new_deflater() -> Box<deflate::CompressorOxide> {
 }
 
 /// Says whether the bytes were a page.
-pub fn decode(kind: Kind, bytes: &[u8], page: &mut PageBytes) -> bool {
+pub fn decode(kind: PageEncoding, bytes: &[u8], page: &mut PageBytes) -> bool {
     match kind {
-        Kind::Zero | Kind::SameFilled => {
+        PageEncoding::Zero | PageEncoding::SameFilled => {
             page.as_chunks_mut::<8>()
                 .0
                 .fill(bytes.try_into().unwrap_or_default());
             true
         }
-        Kind::Lz4 => matches!(lz4::decompress_into(bytes, page), Ok(PAGE_BYTES)),
-        Kind::Deflate => matches!(
+        PageEncoding::Lz4 => matches!(lz4::decompress_into(bytes, page), Ok(PAGE_BYTES)),
+        PageEncoding::Deflate => matches!(
             inflate(page, [bytes].into_iter(), false, true),
             Ok(PAGE_BYTES)
         ),

@@ -5,7 +5,7 @@ mod codec;
 
 pub use chunks::pools;
 
-use self::codec::Kind;
+use self::codec::PageEncoding;
 use rayos_base::memory_settings::CompressionLevel;
 use rayos_base::sync::IrqLock;
 
@@ -33,25 +33,25 @@ counters! {
 }
 
 #[derive(Clone, Default)]
-pub struct Statistics {
+pub struct CompressionStatistics {
     pub counters: Counters,
     /// The pages of each of `KINDS`, and their compressed bytes.
     pub held: [(u64, u64); KINDS.len()],
 }
 
-static STATISTICS: IrqLock<Option<Statistics>> = IrqLock::new(None);
+static STATISTICS: IrqLock<Option<CompressionStatistics>> = IrqLock::new(None);
 
-pub(super) fn count(change: impl FnOnce(&mut Statistics)) {
+pub(super) fn count(change: impl FnOnce(&mut CompressionStatistics)) {
     STATISTICS.with(|it| change(it.get_or_insert_default()));
 }
 
 /// `None` until compression is used.
-pub fn statistics() -> Option<Statistics> {
+pub fn statistics() -> Option<CompressionStatistics> {
     STATISTICS.with(|it| it.clone())
 }
 
 /// A compressed page in 62 bits: 48 for its first chunk, 12 for its length, 2 for its kind.
-pub(super) struct Stored(u64);
+pub(super) struct CompressedPage(u64);
 
 /// Holds the tables that a batch of pages shares.
 pub(super) struct Compressor(codec::Encoder);
@@ -62,7 +62,7 @@ impl Compressor {
     }
 
     /// `None` if it does not pay, or if there is no room.
-    pub fn store(&mut self, page: &PageBytes) -> Option<Stored> {
+    pub fn store(&mut self, page: &PageBytes) -> Option<CompressedPage> {
         let Some((kind, bytes)) = self
             .0
             .encode(page)
@@ -77,20 +77,20 @@ impl Compressor {
             it.held[kind as usize].0 += 1;
             it.held[kind as usize].1 += bytes.len() as u64;
         });
-        Some(Stored(
+        Some(CompressedPage(
             ((first << 16 >> 2) | bytes.len() << 2 | kind as usize) as u64,
         ))
     }
 }
 
-impl Stored {
-    fn parts(&self) -> (usize, usize, Kind) {
+impl CompressedPage {
+    fn parts(&self) -> (usize, usize, PageEncoding) {
         // The upper 16 bits of an address repeat its sign.
         let first = (self.0 << 2) as isize >> 16;
         (
             first as usize,
             self.0 as usize >> 2 & 0xfff,
-            Kind::ALL[self.0 as usize & 3],
+            PageEncoding::ALL[self.0 as usize & 3],
         )
     }
 
@@ -109,7 +109,7 @@ impl Stored {
 
 /// Page tables of programs own their compressed pages.
 #[cfg(target_os = "none")]
-impl Stored {
+impl CompressedPage {
     pub fn into_bits(self) -> u64 {
         core::mem::ManuallyDrop::new(self).0
     }
@@ -122,7 +122,7 @@ impl Stored {
     }
 }
 
-impl Drop for Stored {
+impl Drop for CompressedPage {
     fn drop(&mut self) {
         let (first, length, kind) = self.parts();
         // SAFETY: `self` owns these chunks.
@@ -140,7 +140,7 @@ mod tests {
     use rayos_base::prng::Prng;
 
     #[test]
-    fn pages_of_every_kind_and_length_come_back_and_random_ones_are_left_alone() {
+    fn pages_of_every_kind_round_trip_and_random_ones_stay_uncompressed() {
         let (mut prng, mut kinds) = (Prng::new(5), [false; 4]);
         for (level, step) in [
             (CompressionLevel::Fast, 1),

@@ -4,46 +4,46 @@
 
 use super::page::{self, Page};
 use super::{ENTRIES, GuestMemory, PAGE_BYTES, PINNED, READABLE, WRITABLE};
-use crate::memory::compression::{Compressor, PageBytes, Stored};
-use crate::memory::sweep::{Aim, INCOMPRESSIBLE, SEEN_MAX, Swept, aged};
+use crate::memory::compression::{CompressedPage, Compressor, PageBytes};
+use crate::memory::sweep::{INCOMPRESSIBLE, SCANNED_MAX, SweepMode, SweepProgress, aged};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::memory_settings::CompressionLevel;
 
 /// The devices of the machine wait meanwhile, so its batches are smaller than those of programs.
-const BATCH_PART: usize = 4;
+const BATCH_DIVISOR: usize = 4;
 
 impl GuestMemory {
     /// Works on some pages, from that number on. Pages that clones share stay.
-    pub fn sweep(&mut self, aim: Aim, from: u64) -> Swept {
-        let (mut swept, mut batch) = (Swept::default(), Vec::new());
+    pub fn sweep(&mut self, mode: SweepMode, from: u64) -> SweepProgress {
+        let (mut swept, mut batch) = (SweepProgress::default(), Vec::new());
         for index in from as usize..self.pages.len() {
-            if swept.seen == SEEN_MAX || batch.len() == aim.batch() / BATCH_PART {
+            if swept.scanned == SCANNED_MAX || batch.len() == mode.batch() / BATCH_DIVISOR {
                 swept.next = Some(index as u64);
                 break;
             }
             if self.pages[index].as_mut().and_then(Arc::get_mut).is_none() {
                 continue;
             }
-            swept.seen += 1;
-            let (entry, is_taken) = match (aim, self.entry(index)) {
-                (Aim::Compress { age, .. }, entry) if entry & PINNED == 0 => aged(entry, age),
-                (_, entry) => (entry, aim == Aim::Compact),
+            swept.scanned += 1;
+            let (entry, is_selected) = match (mode, self.entry(index)) {
+                (SweepMode::Compress { age, .. }, entry) if entry & PINNED == 0 => aged(entry, age),
+                (_, entry) => (entry, mode == SweepMode::Compact),
             };
             self.set_entry(
                 index,
-                if is_taken {
+                if is_selected {
                     entry & (WRITABLE | PINNED)
                 } else {
                     entry
                 },
             );
-            batch.extend(is_taken.then_some((index, entry)));
+            batch.extend(is_selected.then_some((index, entry)));
         }
         self.flush();
-        let mut compressor = match aim {
-            Aim::Compress { level, .. } => Some(Compressor::new(level)),
-            Aim::Compact => None,
+        let mut compressor = match mode {
+            SweepMode::Compress { level, .. } => Some(Compressor::new(level)),
+            SweepMode::Compact => None,
         };
         for (index, entry) in batch {
             if let Some(compressor) = &mut compressor {
@@ -73,7 +73,7 @@ impl GuestMemory {
         self.reserve(self.reserved - 1)
     }
 
-    pub(super) fn stored(&self, index: usize) -> Option<&Stored> {
+    pub(super) fn stored(&self, index: usize) -> Option<&CompressedPage> {
         self.stored.get(index)?.as_deref()
     }
 
@@ -94,7 +94,7 @@ impl GuestMemory {
         let mut laps = 0;
         // A clone starts with a reservation for every page.
         while self.reserved + self.compressed <= self.pages.len() {
-            if page::source::maybe_reserve_again() {
+            if page::source::maybe_reserve_for_restore() {
                 self.reserved += 1;
                 break;
             }
@@ -102,14 +102,14 @@ impl GuestMemory {
                 (self.reserved > self.present).then_some(())?;
                 break;
             }
-            let aim = Aim::Compress {
+            let mode = SweepMode::Compress {
                 level: CompressionLevel::Fast,
                 age: u64::from(laps < 3),
             };
-            let next = self.sweep(aim, self.hand).next;
-            (self.hand, laps) = (next.unwrap_or(0), laps + u32::from(next.is_none()));
+            let next = self.sweep(mode, self.clock_hand).next;
+            (self.clock_hand, laps) = (next.unwrap_or(0), laps + u32::from(next.is_none()));
         }
-        let page = Page::take()?;
+        let page = Page::allocate()?;
         // SAFETY: the page is new.
         self.stored[index]
             .take()?
@@ -136,7 +136,7 @@ mod tests {
     fn compress(memory: &mut GuestMemory, age: u64) -> u64 {
         memory
             .sweep(
-                Aim::Compress {
+                SweepMode::Compress {
                     level: CompressionLevel::Fast,
                     age,
                 },

@@ -9,9 +9,9 @@ pub struct Page {
 
 impl Page {
     /// The caller has reserved it.
-    pub fn take() -> Option<Self> {
+    pub fn allocate() -> Option<Self> {
         let page = Self {
-            physical: source::take()?,
+            physical: source::allocate()?,
         };
         page.clear();
         Some(page)
@@ -23,7 +23,7 @@ impl Page {
 
     /// Moves to a higher frame if one is free. No processor may reach the page.
     pub fn maybe_move_up(&mut self) -> bool {
-        let Some(higher) = source::take_above(self.physical) else {
+        let Some(higher) = source::allocate_above(self.physical) else {
             return false;
         };
         let old = core::mem::replace(self, Self { physical: higher });
@@ -46,7 +46,7 @@ impl Page {
 impl Drop for Page {
     fn drop(&mut self) {
         self.clear();
-        source::give_back(self.physical);
+        source::release(self.physical);
     }
 }
 
@@ -54,10 +54,10 @@ pub use source::{maybe_reserve, unreserve};
 
 #[cfg(target_os = "none")]
 pub mod source {
-    use crate::memory::frames::{FRAME_BYTES, Purpose::Compressed};
+    use crate::memory::frames::{FRAME_BYTES, FramePurpose::Compressed};
     pub use crate::memory::layout::to_direct;
     use crate::memory::owner::with;
-    use crate::memory::paging::{FAULT_FLOOR_BYTES, maybe_make_room};
+    use crate::memory::paging::{FAULT_WATERMARK_BYTES, maybe_reclaim};
 
     /// Stays free for the node's own devices and stacks.
     const SPARED_BYTES: u64 = 8 << 20;
@@ -67,8 +67,8 @@ pub mod source {
     }
 
     /// Reserves the frame of a compressed page.
-    pub fn maybe_reserve_again() -> bool {
-        maybe_make_room(FAULT_FLOOR_BYTES + FRAME_BYTES)
+    pub fn maybe_reserve_for_restore() -> bool {
+        maybe_reclaim(FAULT_WATERMARK_BYTES + FRAME_BYTES)
             && with(|memory| memory.frames.maybe_reserve(1, 0)) == Some(true)
     }
 
@@ -76,7 +76,7 @@ pub mod source {
         with(|memory| memory.frames.unreserve(count as u64));
     }
 
-    pub fn take() -> Option<u64> {
+    pub fn allocate() -> Option<u64> {
         with(|memory| {
             memory
                 .frames
@@ -84,16 +84,16 @@ pub mod source {
         })?
     }
 
-    pub fn take_above(physical: u64) -> Option<u64> {
+    pub fn allocate_above(physical: u64) -> Option<u64> {
         with(|memory| memory.frames.allocate_above(physical))?
     }
 
-    pub fn give_back(physical: u64) {
+    pub fn release(physical: u64) {
         with(|memory| memory.frames.free_reserved(physical));
     }
 
     /// The address of a frame for compressed pages.
-    pub fn take_slab() -> Option<usize> {
+    pub fn allocate_slab() -> Option<usize> {
         Some(to_direct(with(|memory| memory.frames.allocate(Compressed))?.ok()?) as usize)
     }
 
@@ -121,29 +121,29 @@ pub mod source {
         true
     }
 
-    pub const fn maybe_reserve_again() -> bool {
+    pub const fn maybe_reserve_for_restore() -> bool {
         true
     }
 
     pub const fn unreserve(_: usize) {}
 
-    pub const fn take_above(_: u64) -> Option<u64> {
+    pub const fn allocate_above(_: u64) -> Option<u64> {
         None
     }
 
-    pub fn take_slab() -> Option<usize> {
-        take().map(|address| address as usize)
+    pub fn allocate_slab() -> Option<usize> {
+        allocate().map(|address| address as usize)
     }
 
     pub fn free_slab(address: usize) {
-        give_back(address as u64);
+        release(address as u64);
     }
 
-    pub fn take() -> Option<u64> {
+    pub fn allocate() -> Option<u64> {
         Some(Box::into_raw(Box::new(Frame([0xaa; super::PAGE_BYTES]))) as u64)
     }
 
-    pub fn give_back(physical: u64) {
+    pub fn release(physical: u64) {
         // SAFETY: it came from `take`, and its page is dropped once.
         drop(unsafe { Box::from_raw(physical as *mut Frame) });
     }

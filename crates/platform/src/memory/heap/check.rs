@@ -4,7 +4,7 @@
 //!
 //! Limits: `SITES` different call stacks, of which the first stands for all that find no room; `QUARANTINE` blocks.
 
-use crate::memory::control::{HeapError, Site};
+use crate::memory::control::{AllocationSite, HeapError};
 use crate::memory::owner::allocate_table;
 use crate::memory::{MemoryError, heap_samples};
 use core::alloc::{GlobalAlloc, Layout};
@@ -32,7 +32,7 @@ struct Header {
 }
 
 struct Checker {
-    sites: &'static mut [Site],
+    sites: &'static mut [AllocationSite],
     /// Only blocks with this mark are counted.
     mark: u32,
     quarantine: [Option<(usize, Layout)>; QUARANTINE],
@@ -46,7 +46,7 @@ fn with<R>(body: impl FnOnce(&mut Checker) -> R) -> Option<R> {
 }
 
 pub fn start() -> Result<(), MemoryError> {
-    let words = allocate_table(SITES * size_of::<Site>() / 8)?;
+    let words = allocate_table(SITES * size_of::<AllocationSite>() / 8)?;
     words.fill(0);
     // SAFETY: a site consists of integers.
     let (_, sites, _) = unsafe { words.align_to_mut() };
@@ -91,13 +91,13 @@ unsafe fn parts<'a>(
 }
 
 impl Checker {
-    fn index_of(&mut self, frames: &heap_samples::Frames) -> usize {
+    fn index_of(&mut self, frames: &heap_samples::HeapCallStack) -> usize {
         let hash = frames.iter().fold(0u32, |hash, it| {
             (hash.rotate_left(7) ^ it).wrapping_mul(0x9e37_79b1)
         });
-        let mut places = (0..PROBES).map(|probe| 1 + (hash as usize + probe) % (SITES - 1));
+        let mut slots = (0..PROBES).map(|probe| 1 + (hash as usize + probe) % (SITES - 1));
         let found =
-            places.find(|it| self.sites[*it].frames == *frames || self.sites[*it].frames[0] == 0);
+            slots.find(|it| self.sites[*it].frames == *frames || self.sites[*it].frames[0] == 0);
         found
             .filter(|_| frames[0] != 0)
             .inspect(|it| self.sites[*it].frames = *frames)
@@ -105,7 +105,7 @@ impl Checker {
     }
 
     /// The header may be damaged.
-    fn site(&mut self, header: &Header) -> &mut Site {
+    fn site(&mut self, header: &Header) -> &mut AllocationSite {
         &mut self.sites[Some(header.site as usize)
             .filter(|it| *it < SITES)
             .unwrap_or(0)]
@@ -152,7 +152,7 @@ pub unsafe fn free(address: usize, layout: Layout) {
         _ => return report(header, HeapError::Underrun),
     }
     block.fill(POISON);
-    let leaving = with(|checker| {
+    let evicted = with(|checker| {
         if header.mark == checker.mark {
             let site = checker.site(header);
             (site.blocks, site.bytes) = (site.blocks - 1, site.bytes - layout.size() as u64);
@@ -163,7 +163,7 @@ pub unsafe fn free(address: usize, layout: Layout) {
         checker.oldest = (checker.oldest + 1) % QUARANTINE;
         checker.quarantine[checker.oldest].replace((address, layout))
     });
-    if let Some(Some(block)) = leaving {
+    if let Some(Some(block)) = evicted {
         release(block);
     }
 }
@@ -193,7 +193,7 @@ pub fn mark() -> Option<()> {
 }
 
 /// Checks the quarantine first.
-pub fn visit_sites(visit: &mut dyn FnMut(&Site)) -> Option<()> {
+pub fn visit_sites(visit: &mut dyn FnMut(&AllocationSite)) -> Option<()> {
     (0..QUARANTINE)
         .filter_map(|index| with(|it| it.quarantine[index].take())?)
         .for_each(release);
@@ -202,7 +202,7 @@ pub fn visit_sites(visit: &mut dyn FnMut(&Site)) -> Option<()> {
 
 /// Makes each mistake once, where that does no harm.
 #[inline(never)]
-pub fn provoke() -> Option<()> {
+pub fn inject_errors() -> Option<()> {
     const LAYOUT: Layout = Layout::new::<[u8; 1000]>();
     let heap = is_on().then_some(&super::HEAP)?;
     // SAFETY: all writes stay in the padding or the quarantine, and the second free is ignored.

@@ -4,10 +4,10 @@
 //!
 //! Invariant: its addresses are used again only after all cores have flushed their translations.
 
-use crate::memory::address_space::{FRAME, Protection, next_entry};
+use crate::memory::address_space::{FRAME_MASK, PageProtection, next_entry};
 use crate::memory::allocators::buddy::Buddy;
-use crate::memory::frames::Purpose;
-use crate::memory::layout::{BIG_PAGE_BYTES, HEAP_BASE, PAGE_BYTES};
+use crate::memory::frames::FramePurpose;
+use crate::memory::layout::{HEAP_BASE, HUGE_PAGE_BYTES, PAGE_BYTES};
 use crate::memory::owner::{Memory, allocate_table, unused_bytes, with};
 use crate::memory::{MemoryError, cores};
 use core::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -18,7 +18,7 @@ use rayos_base::sync::IrqLock;
 /// Below that, a big page is too much to leave half used.
 const SMALL_MACHINE_BYTES: u64 = 96 << 20;
 const SMALL_EXTENT_BYTES: u64 = 256 << 10;
-const BIG_FRAMES: u64 = BIG_PAGE_BYTES / PAGE_BYTES;
+const HUGE_PAGE_FRAMES: u64 = HUGE_PAGE_BYTES / PAGE_BYTES;
 
 struct Addresses {
     unused: Buddy<'static>,
@@ -34,7 +34,7 @@ pub fn start(span_bytes: usize, total_bytes: u64) -> Result<(), MemoryError> {
     let extent = if total_bytes < SMALL_MACHINE_BYTES {
         SMALL_EXTENT_BYTES
     } else {
-        BIG_PAGE_BYTES
+        HUGE_PAGE_BYTES
     };
     EXTENT_BYTES.store(extent as usize, Relaxed);
     let count = span_bytes / extent_bytes();
@@ -44,7 +44,8 @@ pub fn start(span_bytes: usize, total_bytes: u64) -> Result<(), MemoryError> {
     ADDRESSES.with(|it| it.set(Addresses { unused, stale }));
     if extent == SMALL_EXTENT_BYTES {
         // Page tables are never freed. Made on demand, one would lie in every 2 MiB that the heap gives back.
-        for address in (HEAP_BASE..HEAP_BASE + total_bytes / 4 * 3).step_by(BIG_PAGE_BYTES as usize)
+        for address in
+            (HEAP_BASE..HEAP_BASE + total_bytes / 4 * 3).step_by(HUGE_PAGE_BYTES as usize)
         {
             with(|memory| memory.space.prepare(&mut memory.frames, address)).transpose()?;
         }
@@ -93,28 +94,32 @@ pub fn map(bytes: usize) -> Option<usize> {
 
 /// Maps a big page if it can; returns the size.
 fn map_page(Memory { frames, space, .. }: &mut Memory, address: u64) -> Result<u64, MemoryError> {
-    if extent_bytes() as u64 == BIG_PAGE_BYTES
-        && address.is_multiple_of(BIG_PAGE_BYTES)
-        && let Ok(run) = frames.allocate_run(BIG_FRAMES, BIG_PAGE_BYTES, Purpose::Heap)
+    if extent_bytes() as u64 == HUGE_PAGE_BYTES
+        && address.is_multiple_of(HUGE_PAGE_BYTES)
+        && let Ok(run) = frames.allocate_run(HUGE_PAGE_FRAMES, HUGE_PAGE_BYTES, FramePurpose::Heap)
     {
-        match space.map_big(frames, address, run, Protection::Write) {
-            Ok(()) => return Ok(BIG_PAGE_BYTES),
+        match space.map_huge(frames, address, run, PageProtection::Write) {
+            Ok(()) => return Ok(HUGE_PAGE_BYTES),
             // Small pages were here before, and their table stays.
-            Err(_) => frames.free(run, BIG_FRAMES, Purpose::Heap),
+            Err(_) => frames.free(run, HUGE_PAGE_FRAMES, FramePurpose::Heap),
         }
     }
-    let frame = frames.allocate(Purpose::Heap)?;
-    let mapped = space.map(frames, address, frame, Protection::Write);
+    let frame = frames.allocate(FramePurpose::Heap)?;
+    let mapped = space.map(frames, address, frame, PageProtection::Write);
     mapped
         .map(|()| PAGE_BYTES)
-        .inspect_err(|_| frames.free(frame, 1, Purpose::Heap))
+        .inspect_err(|_| frames.free(frame, 1, FramePurpose::Heap))
 }
 
 pub fn unmap(start: usize) {
     let mut pages = start as u64..(start + extent_bytes()) as u64;
     while let Some((entry, bytes)) = next_entry(&mut pages) {
-        let frame = entry.swap(0, Relaxed) & FRAME;
-        with(|memory| memory.frames.free(frame, bytes / PAGE_BYTES, Purpose::Heap));
+        let frame = entry.swap(0, Relaxed) & FRAME_MASK;
+        with(|memory| {
+            memory
+                .frames
+                .free(frame, bytes / PAGE_BYTES, FramePurpose::Heap)
+        });
     }
     MAPPED_BYTES.fetch_sub(extent_bytes() as u64, Relaxed);
     let index = (start - HEAP_BASE as usize) / extent_bytes();
@@ -132,7 +137,7 @@ pub fn reuse_addresses() {
         if batch.is_empty() {
             return;
         }
-        cores::flush_translations();
+        cores::flush_tlbs();
         for &index in &batch {
             with_addresses(|it| it.unused.mark(index..index + 1, true));
         }

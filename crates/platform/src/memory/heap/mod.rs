@@ -11,11 +11,11 @@ pub(super) mod recording;
 
 pub(super) use extents::{extent_bytes, mapped_bytes};
 
-use super::allocators::fit::Search;
+use super::allocators::fit::FitPolicy;
 use super::allocators::slab::{Blocks, CLASSES, Cache, Slabs};
 use super::control::PoolView;
 use super::heap_samples::{on_allocated, on_freed, set_heap};
-use super::layout::{BIG_PAGE_BYTES, HEAP_BASE};
+use super::layout::{HEAP_BASE, HUGE_PAGE_BYTES};
 use super::{MemoryError, cores, owner};
 use core::alloc::{GlobalAlloc, Layout};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -28,7 +28,7 @@ use rayos_base::sync::IrqLock;
 /// However large the heap is, nobody else takes the last frames; allocations that cannot be refused need them.
 const LAST_RESERVE_BYTES: u64 = 2 << 20;
 /// `free_bytes` leaves so much to devices and stacks.
-const OTHERS_BYTES: u64 = 1 << 20;
+const NON_HEAP_BYTES: u64 = 1 << 20;
 /// The heap shrinks once so many extents' worth of memory has been freed.
 const SHRINK_EXTENTS: usize = 4;
 
@@ -84,7 +84,7 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
     SHARE_BYTES.store(share, Relaxed);
     set_heap(share);
     rayos_base::heap::register(free_bytes);
-    keep_frames();
+    update_reserve();
     match settings.heap_debug {
         HeapDebug::Off => return Ok(()),
         HeapDebug::Check => check::start()?,
@@ -97,10 +97,10 @@ pub(super) fn start(total_bytes: u64, settings: &MemorySettings) -> Result<(), M
 /// In a small machine it does not depend on the size of the kernel, so that tables keep their sizes.
 fn share_of(total: u64, free: u64, settings: &MemorySettings) -> u64 {
     const CLUSTER_NODE_BYTES: u64 = 30 << 20;
-    const USUAL_BYTES_MAX: u64 = 1 << 30;
-    let usual = (free / 4).clamp(CLUSTER_NODE_BYTES.min(total / 3), USUAL_BYTES_MAX);
-    let wanted = settings.heap_bytes.unwrap_or(usual);
-    wanted.min(free / 4 * 3).min(HEAP_BYTES_MAX as u64 / 2) / BIG_PAGE_BYTES * BIG_PAGE_BYTES
+    const DEFAULT_BYTES_MAX: u64 = 1 << 30;
+    let default_share = (free / 4).clamp(CLUSTER_NODE_BYTES.min(total / 3), DEFAULT_BYTES_MAX);
+    let wanted = settings.heap_bytes.unwrap_or(default_share);
+    wanted.min(free / 4 * 3).min(HEAP_BYTES_MAX as u64 / 2) / HUGE_PAGE_BYTES * HUGE_PAGE_BYTES
 }
 
 pub(super) fn share_bytes() -> u64 {
@@ -110,19 +110,19 @@ pub(super) fn share_bytes() -> u64 {
 pub fn set_reserved_bytes(bytes: u64) {
     // Whole mebibytes change rarely, so most calls take no lock.
     if RESERVED_BYTES.swap(bytes, Relaxed) >> 20 != bytes >> 20 {
-        keep_frames();
+        update_reserve();
     }
 }
 
 /// Keeps containers and virtual machines from the frames that the heap may need.
-fn keep_frames() {
+fn update_reserve() {
     let margin = LAST_RESERVE_BYTES + RESERVED_BYTES.load(Relaxed) + extent_bytes() as u64;
-    owner::with(|memory| memory.frames.keep_for_heap(share_bytes(), margin));
+    owner::with(|memory| memory.frames.set_heap_reserve(share_bytes(), margin));
 }
 
 /// Its free blocks and what it can still map, less what is reserved. Takes no lock.
 pub fn free_bytes() -> u64 {
-    let frames = owner::unused_bytes().saturating_sub(OTHERS_BYTES);
+    let frames = owner::unused_bytes().saturating_sub(NON_HEAP_BYTES);
     let free = FREE_BYTES.load(Relaxed) + (frames & !(extent_bytes() as u64 - 1));
     free.saturating_sub(RESERVED_BYTES.load(Relaxed))
 }
@@ -203,7 +203,7 @@ fn grow(layout: Layout) -> usize {
         // TLSF may overlook a block that fits exactly. Slabs are far smaller than an extent.
         let slabs = &mut shared.slabs;
         let exact = |slabs: &mut Slabs<'_>| {
-            mapped.and_then(|_| slabs.blocks.allocate(layout, Search::Best))
+            mapped.and_then(|_| slabs.blocks.allocate(layout, FitPolicy::Best))
         };
         let address = slabs.allocate(layout).or_else(|| exact(slabs))?;
         shared.used_bytes += layout.size() as isize;
@@ -242,7 +242,7 @@ fn unmap_free(count_max: usize) -> usize {
         });
     }
     let extent = Layout::from_size_align(extent_bytes(), extent_bytes()).ok();
-    let take = || with_shared(|shared| shared.slabs.blocks.allocate(extent?, Search::Best))?;
+    let take = || with_shared(|shared| shared.slabs.blocks.allocate(extent?, FitPolicy::Best))?;
     core::iter::from_fn(take)
         .take(count_max)
         .inspect(|start| extents::unmap(*start))
@@ -251,8 +251,8 @@ fn unmap_free(count_max: usize) -> usize {
 
 /// Gives free extents back. It waits for all cores, so it runs as a job.
 pub(super) fn shrink() {
-    const EXTENTS_A_JOB: usize = 512;
-    let is_done = unmap_free(EXTENTS_A_JOB) < EXTENTS_A_JOB;
+    const EXTENTS_PER_JOB: usize = 512;
+    let is_done = unmap_free(EXTENTS_PER_JOB) < EXTENTS_PER_JOB;
     with_shared(|shared| shared.low_water_bytes = usize::MAX);
     HAS_SURPLUS.store(!is_done, Relaxed);
     extents::reuse_addresses();
@@ -284,7 +284,7 @@ unsafe impl GlobalAlloc for KernelHeap {
         let address = match IS_DEBUGGED.load(Relaxed) {
             false => allocate(layout),
             true if check::is_on() => check::allocate(layout),
-            true => recording::note(allocate(layout), Some(layout)),
+            true => recording::record(allocate(layout), Some(layout)),
         };
         if address != 0 {
             on_allocated(address as u64, layout.size() as u64);
@@ -293,14 +293,14 @@ unsafe impl GlobalAlloc for KernelHeap {
     }
 
     #[inline(never)]
-    unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
-        on_freed(place as u64);
+    unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
+        on_freed(pointer as u64);
         // SAFETY: by the contract of the trait.
         unsafe {
             match IS_DEBUGGED.load(Relaxed) {
-                false => free(place as usize, layout),
-                true if check::is_on() => check::free(place as usize, layout),
-                true => free(recording::note(place as usize, None), layout),
+                false => free(pointer as usize, layout),
+                true if check::is_on() => check::free(pointer as usize, layout),
+                true => free(recording::record(pointer as usize, None), layout),
             }
         }
     }

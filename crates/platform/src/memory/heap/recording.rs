@@ -10,21 +10,21 @@ use core::alloc::Layout;
 use rayos_base::late::Late;
 use rayos_base::sync::IrqLock;
 
-const MEMORY_OVER_RECORDING: u64 = 32;
+const MEMORY_DIVISOR: u64 = 32;
 const BYTES_MAX: u64 = 256 << 20;
 
 /// The events, and how many there are.
 static EVENTS: IrqLock<Late<(&mut [u64], usize)>> = IrqLock::new(Late::new());
 
 pub fn start(total_bytes: u64) -> Result<(), MemoryError> {
-    let table = allocate_table(BYTES_MAX.min(total_bytes / MEMORY_OVER_RECORDING) as usize / 8)?;
+    let table = allocate_table(BYTES_MAX.min(total_bytes / MEMORY_DIVISOR) as usize / 8)?;
     EVENTS.with(|events| events.set((table, 0)));
     Ok(())
 }
 
 /// Returns the address.
 #[cold]
-pub fn note(address: usize, allocated: Option<Layout>) -> usize {
+pub fn record(address: usize, allocated: Option<Layout>) -> usize {
     EVENTS.with(|events| {
         let (table, count) = events.as_mut().filter(|_| address != 0)?;
         *table.get_mut(*count)? = event(address, allocated);
@@ -35,7 +35,7 @@ pub fn note(address: usize, allocated: Option<Layout>) -> usize {
 }
 
 /// The physical address of the events, and their number.
-pub fn place() -> Option<(u64, usize)> {
+pub fn location() -> Option<(u64, usize)> {
     EVENTS.with(|events| {
         events
             .as_ref()

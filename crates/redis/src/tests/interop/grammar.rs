@@ -1,6 +1,6 @@
 //! Random commands that mean something, most of the time.
 
-use crate::commands::{GROUPS, Run};
+use crate::commands::{GROUPS, RedisHandler};
 use rayos_base::prng::Prng;
 use std::string::{String, ToString};
 use std::vec::Vec;
@@ -128,18 +128,18 @@ const OTHERS: [(&str, &str); 5] = [
     ("rayos.restore", "is not a command of Redis"),
 ];
 
-fn word(kind: &str, prng: &mut Prng) -> String {
-    let mut of = |words: &[&str]| words[prng.below(words.len() as u64) as usize].to_string();
+fn random_arg(kind: &str, prng: &mut Prng) -> String {
+    let mut of = |choices: &[&str]| choices[prng.below(choices.len() as u64) as usize].to_string();
     let kinds = ["string", "hash", "list", "set", "sorted"];
     match kind {
         "any" => {
             let kind = of(&kinds);
-            word(&kind, prng)
+            random_arg(&kind, prng)
         }
         _ if kinds.contains(&kind) => {
             let kind = if prng.one_in(25) { "any" } else { kind };
             if kind == "any" {
-                word(kind, prng)
+                random_arg(kind, prng)
             } else {
                 std::format!("{kind}{}", prng.below(3))
             }
@@ -191,15 +191,15 @@ fn word(kind: &str, prng: &mut Prng) -> String {
     }
 }
 
-fn arguments(form: &str, prng: &mut Prng, words: &mut Vec<String>) {
+fn arguments(form: &str, prng: &mut Prng, args: &mut Vec<String>) {
     for part in form.split_whitespace() {
         if let Some(part) = part.strip_prefix('?') {
             if prng.one_in(3) {
-                arguments(part, prng, words);
+                arguments(part, prng, args);
             }
         } else if let Some(part) = part.strip_prefix('*') {
             for _ in 0..1 + prng.below(4) {
-                arguments(part, prng, words);
+                arguments(part, prng, args);
             }
         } else {
             let choices: Vec<&str> = part.split('|').collect();
@@ -209,8 +209,8 @@ fn arguments(form: &str, prng: &mut Prng, words: &mut Vec<String>) {
                 .split(':')
                 .next()
                 .filter(|lead| *lead == "AGGREGATE" && !choice.starts_with(lead));
-            words.extend(lead.into_iter().map(str::to_string));
-            words.extend(choice.split(':').map(|kind| word(kind, prng)));
+            args.extend(lead.into_iter().map(str::to_string));
+            args.extend(choice.split(':').map(|kind| random_arg(kind, prng)));
         }
     }
 }
@@ -233,14 +233,14 @@ pub fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
         if is_rare || would_wait {
             continue;
         }
-        let mut words = Vec::from([name.to_uppercase()]);
-        arguments(form, prng, &mut words);
+        let mut args = Vec::from([name.to_uppercase()]);
+        arguments(form, prng, &mut args);
         // Without the number of members, some answer by chance.
         if prng.one_in(40) && !name.contains("rand") && name != "spop" {
-            words.pop();
+            args.pop();
         }
-        if !words.is_empty() {
-            return words;
+        if !args.is_empty() {
+            return args;
         }
     }
 }
@@ -248,7 +248,7 @@ pub fn command(prng: &mut Prng, is_in_transaction: bool) -> Vec<String> {
 #[test]
 fn every_command_on_data_is_compared() {
     let commands = GROUPS.iter().flat_map(|group| group.commands);
-    for command in commands.filter(|command| !matches!(command.run, Run::Session(_))) {
+    for command in commands.filter(|command| !matches!(command.run, RedisHandler::Session(_))) {
         let is_compared = FORMS
             .iter()
             .any(|(names, _)| names.split(' ').any(|name| name == command.name));

@@ -1,12 +1,12 @@
 //! The real Redis answers random commands in the same way.
 
-mod answer;
 mod grammar;
+mod reply;
 
 use super::Rig;
-use answer::Answer;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
+use reply::ParsedReply;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
@@ -79,21 +79,20 @@ struct Pair {
 
 impl Pair {
     /// Returns our answer and that of Redis.
-    fn ask(&mut self, words: &[String]) -> (Answer, Answer) {
-        let mut bytes = std::format!("*{}\r\n", words.len());
-        words
-            .iter()
-            .for_each(|word| bytes += &std::format!("${}\r\n{word}\r\n", word.len()));
+    fn ask(&mut self, args: &[String]) -> (ParsedReply, ParsedReply) {
+        let mut bytes = std::format!("*{}\r\n", args.len());
+        args.iter()
+            .for_each(|arg| bytes += &std::format!("${}\r\n{arg}\r\n", arg.len()));
         let sent = Instant::now();
         self.redis.get_mut().write_all(bytes.as_bytes()).unwrap();
-        let theirs = Answer::read(&mut self.redis);
+        let theirs = ParsedReply::read(&mut self.redis);
         let now = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap();
         self.skew_ms = self.skew_ms.max(sent.elapsed().as_millis() as u64);
         self.rig.now_ms = now.as_millis() as u64;
         let ours = self.rig.send(self.client, bytes.as_bytes());
-        (Answer::read(&mut &*ours), theirs)
+        (ParsedReply::read(&mut &*ours), theirs)
     }
 }
 
@@ -113,12 +112,12 @@ fn compare(server: &Server, seed: u64) {
     pair.ask(&["FLUSHALL".into()]);
     // The commands behind `MULTI`, whose answers come with `EXEC`.
     let mut queued = Vec::<String>::new();
-    let mut said = Vec::new();
+    let mut history = Vec::new();
     for _ in 0..COMMANDS {
-        let words = grammar::command(&mut prng, !queued.is_empty());
-        let name = words[0].to_lowercase();
-        let (ours, theirs) = pair.ask(&words);
-        said.push(words.join(" "));
+        let args = grammar::command(&mut prng, !queued.is_empty());
+        let name = args[0].to_lowercase();
+        let (ours, theirs) = pair.ask(&args);
+        history.push(args.join(" "));
         let is_same = match name.as_str() {
             "exec" => ours.is_same_list(&theirs, &queued, pair.skew_ms),
             name => ours.is_same(&theirs, name, pair.skew_ms),
@@ -126,7 +125,7 @@ fn compare(server: &Server, seed: u64) {
         assert!(
             is_same,
             "{}\nours:  {ours:?}\nRedis: {theirs:?}",
-            said.join("\n")
+            history.join("\n")
         );
         match name.as_str() {
             "exec" | "discard" => queued.clear(),

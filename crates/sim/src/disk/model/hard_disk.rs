@@ -10,18 +10,19 @@ use rayos_base::disk::DiskOperation;
 use rayos_base::time::{Duration, Instant};
 
 /// One turn.
-const TURN_NANOS: u64 = 60_000_000_000 / 7_200;
+const ROTATION_NANOS: u64 = 60_000_000_000 / 7_200;
 /// Sectors of a track: 1.2 MiB.
 const TRACK_SECTORS: u64 = 2_400;
 /// To any other track, until the head is quiet.
 const SETTLE: Duration = Duration::from_micros(500);
 /// Beside that: so much for the root of the tracks on the way, so that the whole of 128
 /// GiB takes 16 ms, and no way takes longer. A small disk has short ways.
-const WAY_NANOS: u64 = 47_841;
-const WAY_NANOS_MOST: u64 = 16_000_000;
+const SEEK_NANOS: u64 = 47_841;
+const SEEK_NANOS_MAX: u64 = 16_000_000;
 /// By how much a track begins later than the one before, so that the head has settled
 /// when its first sector comes by.
-const SKEW_SECTORS: u64 = ((SETTLE.as_nanos() + WAY_NANOS) * TRACK_SECTORS).div_ceil(TURN_NANOS);
+const SKEW_SECTORS: u64 =
+    ((SETTLE.as_nanos() + SEEK_NANOS) * TRACK_SECTORS).div_ceil(ROTATION_NANOS);
 
 /// What has been read on already is sent.
 const FROM_BUFFER: Duration = Duration::from_micros(50);
@@ -67,8 +68,8 @@ impl HardDisk {
         let end = match self.read_to {
             Some((sector, at)) if sector == access.sector => {
                 // What it has read on is a track at most.
-                let full = Instant::from_nanos(begin.as_nanos().saturating_sub(TURN_NANOS));
-                at.max(full) + turned(self.pass(access))
+                let full = Instant::from_nanos(begin.as_nanos().saturating_sub(ROTATION_NANOS));
+                at.max(full) + rotation_time(self.pass(access))
             }
             _ => self.transfer(begin, access),
         };
@@ -81,7 +82,7 @@ impl HardDisk {
         let track = access.sector / TRACK_SECTORS;
         let there = begin + self.seek(track);
         let under_head = there + until_under_head(there, access.sector);
-        under_head + turned(self.pass(access))
+        under_head + rotation_time(self.pass(access))
     }
 
     /// Over all of it, from where it begins; says how many sectors go by.
@@ -99,24 +100,24 @@ impl HardDisk {
             return Duration::ZERO;
         }
         // The root of a square that is scaled up, so that short ways are told apart.
-        let square = u128::from(WAY_NANOS) * u128::from(WAY_NANOS) * u128::from(distance);
-        let way = (square.isqrt() as u64).min(WAY_NANOS_MOST);
-        Duration::from_nanos(SETTLE.as_nanos() + way)
+        let square = u128::from(SEEK_NANOS) * u128::from(SEEK_NANOS) * u128::from(distance);
+        let travel = (square.isqrt() as u64).min(SEEK_NANOS_MAX);
+        Duration::from_nanos(SETTLE.as_nanos() + travel)
     }
 }
 
 /// Until the platter has brought the sector under the head.
 fn until_under_head(now: Instant, sector: u64) -> Duration {
     let (track, in_track) = (sector / TRACK_SECTORS, sector % TRACK_SECTORS);
-    let place = (in_track + track % TRACK_SECTORS * SKEW_SECTORS) % TRACK_SECTORS;
-    let wanted = turned(place).as_nanos();
-    let angle = now.as_nanos() % TURN_NANOS;
-    Duration::from_nanos((wanted + TURN_NANOS - angle) % TURN_NANOS)
+    let position = (in_track + track % TRACK_SECTORS * SKEW_SECTORS) % TRACK_SECTORS;
+    let wanted = rotation_time(position).as_nanos();
+    let angle = now.as_nanos() % ROTATION_NANOS;
+    Duration::from_nanos((wanted + ROTATION_NANOS - angle) % ROTATION_NANOS)
 }
 
 /// How long the platter turns for so many sectors.
-const fn turned(sectors: u64) -> Duration {
-    Duration::from_nanos((sectors as u128 * TURN_NANOS as u128 / TRACK_SECTORS as u128) as u64)
+const fn rotation_time(sectors: u64) -> Duration {
+    Duration::from_nanos((sectors as u128 * ROTATION_NANOS as u128 / TRACK_SECTORS as u128) as u64)
 }
 
 #[cfg(test)]
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_random_read_takes_an_average_seek_and_half_a_turn() {
+    fn a_random_read_takes_an_average_seek_and_half_a_rotation() {
         let mut prng = Prng::new(1);
         let took = average(5_000, |disk, now| {
             disk.service(now, &read(prng.below(SECTORS - 8), 8))
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_on_costs_the_transfer_only_over_the_tracks_ends_too() {
+    fn sequential_reads_cost_only_the_transfer_even_across_tracks() {
         let mut sector = 0;
         let took = average(20_000, |disk, now| {
             sector += 128;
@@ -164,13 +165,13 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_on_a_moment_later_does_not_wait_for_a_turn() {
+    fn a_slightly_late_sequential_read_does_not_wait_for_a_rotation() {
         let mut disk = HardDisk::new();
         let mut now = disk.service(Instant::ZERO, &read(0, 64));
         let begin = now;
-        for piece in 1..200 {
-            let asked = now + Duration::from_micros(100);
-            now = disk.service(asked, &read(piece * 64, 64));
+        for chunk in 1..200 {
+            let submitted = now + Duration::from_micros(100);
+            now = disk.service(submitted, &read(chunk * 64, 64));
         }
         let took = now.since(begin).as_micros() / 199;
         assert!((220..260).contains(&took), "{took}");
@@ -178,7 +179,10 @@ mod tests {
         let late = now + Duration::from_secs(1);
         let all = disk.service(late, &read(200 * 64, 4_800));
         let took = all.since(late).as_nanos();
-        assert!((TURN_NANOS..2 * TURN_NANOS).contains(&took), "{took}");
+        assert!(
+            (ROTATION_NANOS..2 * ROTATION_NANOS).contains(&took),
+            "{took}"
+        );
         // A write that comes a moment too late is not helped.
         let write = |sector| Access {
             operation: DiskOperation::Write,
@@ -186,15 +190,15 @@ mod tests {
         };
         let first = disk.service(all, &write(0));
         let second = disk.service(first + Duration::from_micros(100), &write(64));
-        assert!(second.since(first).as_nanos() > TURN_NANOS / 2);
+        assert!(second.since(first).as_nanos() > ROTATION_NANOS / 2);
     }
 
     #[test]
-    fn what_has_just_gone_by_comes_again_a_turn_later() {
+    fn rereading_a_sector_takes_one_rotation() {
         let mut disk = HardDisk::new();
         let first = disk.service(Instant::ZERO, &read(100, 8));
         let again = disk.service(first, &read(100, 8));
-        assert_eq!(again.since(first).as_micros(), TURN_NANOS / 1_000);
+        assert_eq!(again.since(first).as_micros(), ROTATION_NANOS / 1_000);
     }
 
     #[test]
@@ -202,7 +206,7 @@ mod tests {
         let disk = HardDisk::new();
         let seeks = [1, 10, 1_000, 100_000].map(|track| disk.seek(track).as_nanos());
         assert!(seeks.is_sorted() && seeks[0] > SETTLE.as_nanos());
-        assert!(disk.seek(u64::MAX).as_nanos() <= WAY_NANOS_MOST + SETTLE.as_nanos());
+        assert!(disk.seek(u64::MAX).as_nanos() <= SEEK_NANOS_MAX + SETTLE.as_nanos());
         let mut disk = disk;
         let first = disk.service(Instant::ZERO, &read(5_000, 8));
         let second = disk.service(Instant::ZERO, &read(9_000_000, 8));

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn channels_work_side_by_side_and_one_of_them_does_not() {
+    fn only_requests_on_different_channels_run_in_parallel() {
         let read = |page: u64| access(DiskOperation::Read, page * PAGE_SECTORS, 8);
         assert_eq!(took(&[0, 1, 2, 3, 4, 5, 6, 7].map(read)), 100);
         assert_eq!(took(&[0, 8, 16].map(read)), 300);

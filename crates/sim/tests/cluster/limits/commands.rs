@@ -1,9 +1,9 @@
 //! The work and the memory of commands.
 
 use super::{QUOTA, Store, TOO_MUCH_WORK, encode, numbered, transaction};
-use rayos_redis::commands::{GROUPS, Keys};
-use rayos_redis::entry::{Draft, Stamp, stamp};
-use rayos_redis::resp::Protocol;
+use rayos_redis::commands::{GROUPS, KeySpec};
+use rayos_redis::entry::{EntryBuilder, EntryStamp, stamp};
+use rayos_redis::resp::RespVersion;
 
 fn slow_pattern() -> String {
     format!("*[{}]", "b".repeat(250))
@@ -36,14 +36,14 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
     let values = values.map(|value| encode(&value));
     let mut refused = Vec::new();
     for command in GROUPS.iter().flat_map(|group| group.commands) {
-        let values = &values[..if command.keys == Keys::None {
+        let values = &values[..if command.keys == KeySpec::None {
             1
         } else {
             values.len()
         }];
         for arguments in arguments.iter().filter(|it| {
             command
-                .check(1 + it.split_ascii_whitespace().count())
+                .check_arity(1 + it.split_ascii_whitespace().count())
                 .is_ok()
         }) {
             let request = encode(&format!("{} {arguments}", command.name));
@@ -117,17 +117,17 @@ fn an_old_log_is_replayed_in_full() {
     let duplicates = format!("SADD e{}", " x".repeat(QUOTA / 40));
     assert!(store.ask(0, &union).starts_with(TOO_MUCH_WORK));
     let mut replay = |lines: &str| {
-        let mut draft = Draft::new(Protocol::Resp2, 0);
+        let mut builder = EntryBuilder::new(RespVersion::Resp2, 0);
         for line in lines.lines() {
-            draft.push_words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+            builder.push_args(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
         }
-        let mut entry = draft.bytes().to_vec();
+        let mut entry = builder.bytes().to_vec();
         entry[0] = 1;
         stamp(
             &mut entry,
-            Stamp {
+            EntryStamp {
                 quota: QUOTA as u64,
-                ..Stamp::default()
+                ..EntryStamp::default()
             },
         )
         .unwrap();
@@ -204,11 +204,11 @@ fn a_snapshot_of_one_large_value_takes_no_more_memory_than_its_size() {
     );
     store.heap.set_free_bytes(5_500_000);
     store.state.begin_snapshot();
-    let pieces = std::iter::from_fn(|| store.state.next_snapshot_piece(1 << 16));
+    let chunks = std::iter::from_fn(|| store.state.next_snapshot_chunk(1 << 16));
     assert!(
         store
             .heap
-            .charge(|| pieces.collect::<Vec<_>>())
+            .charge(|| chunks.collect::<Vec<_>>())
             .concat()
             .len()
             > 5_000_000

@@ -7,10 +7,10 @@ mod connections;
 mod node;
 
 use rayos_base::time::Instant;
-use rayos_redis::clients::Clients;
-use rayos_redis::entry::{Stamp, stamp};
-use rayos_redis::session::{Need, Node, Session};
-use rayos_redis::state::State;
+use rayos_redis::clients::RedisClients;
+use rayos_redis::entry::{EntryStamp, stamp};
+use rayos_redis::session::{RedisSession, SessionAction, SessionContext};
+use rayos_redis::state::StoreState;
 use rayos_sim::Heap;
 
 /// The quota of the data, and that of the clients, on a node with eight times as much free memory.
@@ -40,8 +40,8 @@ fn transaction(lines: &str, count: usize) -> String {
     format!("MULTI\n{}EXEC", format!("{lines}\n").repeat(count))
 }
 
-const fn node(state: &State) -> Node<'_> {
-    Node {
+const fn node(state: &StoreState) -> SessionContext<'_> {
+    SessionContext {
         state,
         now: Instant::ZERO,
         now_ms: 0,
@@ -55,9 +55,9 @@ const fn node(state: &State) -> Node<'_> {
 
 /// A store that commits every entry at once. Client 0 is connected from the start.
 struct Store {
-    state: State,
-    clients: Clients,
-    sessions: Vec<Session>,
+    state: StoreState,
+    clients: RedisClients,
+    sessions: Vec<RedisSession>,
     heap: Heap,
     log: Vec<Vec<u8>>,
 }
@@ -65,8 +65,8 @@ struct Store {
 impl Store {
     fn new() -> Self {
         let mut store = Self {
-            state: State::default(),
-            clients: Clients::new(QUOTA),
+            state: StoreState::default(),
+            clients: RedisClients::new(QUOTA),
             sessions: Vec::new(),
             heap: Heap::default(),
             log: Vec::new(),
@@ -79,7 +79,7 @@ impl Store {
     fn connect(&mut self) -> usize {
         let id = self.sessions.len();
         self.sessions
-            .push(Session::new(id as u64, &mut self.clients));
+            .push(RedisSession::new(id as u64, &mut self.clients));
         id
     }
 
@@ -97,17 +97,17 @@ impl Store {
             let session = &mut sessions[client];
             let taken = heap.charge(|| session.step(&input[sent..], &node(state), clients));
             sent += taken;
-            match session.need() {
+            match session.take_action() {
                 None if taken == 0 => return sent,
                 None => {}
-                Some(Need::Read) => heap.charge(|| session.read(&node(state), 0, clients)),
-                Some(Need::Write(entry)) => {
+                Some(SessionAction::Read) => heap.charge(|| session.read(&node(state), 0, clients)),
+                Some(SessionAction::Write(entry)) => {
                     let mut entry = entry.to_vec();
                     stamp(
                         &mut entry,
-                        Stamp {
+                        EntryStamp {
                             quota: QUOTA as u64,
-                            ..Stamp::default()
+                            ..EntryStamp::default()
                         },
                     )
                     .unwrap();
@@ -142,13 +142,15 @@ impl Store {
 
     /// Checks that a replica without clients, and without memory for them, derives the same data.
     fn assert_replica_agrees(&mut self) {
-        let mut replica = State::default();
+        let mut replica = StoreState::default();
         for entry in &self.log {
-            let _ = replica.apply(entry, &mut Clients::new(0), None).unwrap();
+            let _ = replica
+                .apply(entry, &mut RedisClients::new(0), None)
+                .unwrap();
         }
-        let snapshot = |state: &mut State| {
+        let snapshot = |state: &mut StoreState| {
             state.begin_snapshot();
-            std::iter::from_fn(|| state.next_snapshot_piece(1 << 20)).collect::<Vec<_>>()
+            std::iter::from_fn(|| state.next_snapshot_chunk(1 << 20)).collect::<Vec<_>>()
         };
         assert!(snapshot(&mut replica) == snapshot(&mut self.state));
     }

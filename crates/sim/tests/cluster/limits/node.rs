@@ -42,7 +42,7 @@ impl Lab {
             ..Settings::default()
         });
         world.run_for(Duration::from_secs(3));
-        world.lay_out(0, "disk0");
+        world.format_disk(0, "disk0");
         world.run_for(Duration::from_secs(3));
         let peer = |host: u8| {
             Peer::new(
@@ -103,8 +103,8 @@ fn connections_without_the_password_get_little_memory_few_slots_and_little_time(
     let slow = lab.connect(HONEST);
     assert!(lab.ask(slow, "PING").starts_with("-NOAUTH"));
     let set = format!("SET k {}", "x".repeat(100_000));
-    let crowd: Vec<_> = (0..88).map(|_| lab.connect(HOSTILE)).collect();
-    for connection in &crowd {
+    let flood: Vec<_> = (0..88).map(|_| lab.connect(HOSTILE)).collect();
+    for connection in &flood {
         lab.send(*connection, &encode(&set)[..30_000]);
         lab.wait(10);
     }
@@ -113,7 +113,7 @@ fn connections_without_the_password_get_little_memory_few_slots_and_little_time(
         assert_eq!(lab.ask(client, &format!("{AUTH}\n{set}")), "+OK\r\n+OK\r\n");
     }
     let open = |lab: &mut Lab| {
-        crowd
+        flood
             .iter()
             .filter(|it| lab.socket(**it).may_recv())
             .count()

@@ -3,10 +3,10 @@
 //! Each changes the calls of a node on the network into those that a node with the bug would send.
 
 use super::runs::{Tally, run};
-use rayos_kernel::cluster::kv::Label;
-use rayos_kernel::cluster::kv::shards::Message;
-use rayos_redis::entry::{Draft, Entry};
-use rayos_redis::sharding::{Blob, Blocks, Operation, Work};
+use rayos_kernel::cluster::kv::ProposalId;
+use rayos_kernel::cluster::kv::shards::ShardMessage;
+use rayos_redis::entry::{EntryBuilder, StoreEntry};
+use rayos_redis::sharding::{Blob, ShardOperation, ShardWork, SlotBlockSet};
 
 #[derive(Clone, Copy, Debug)]
 pub enum Bug {
@@ -23,22 +23,22 @@ pub enum Bug {
     SourceKeepsItsKeys,
 }
 
-fn unwatch(work: &mut Work) {
-    let entry = Entry::parse(&work.entry.0).unwrap();
-    let mut draft = Draft::transaction(entry.protocol, entry.database, &[]);
-    for words in entry.commands {
-        draft.push(words, usize::MAX);
+fn unwatch(work: &mut ShardWork) {
+    let entry = StoreEntry::parse(&work.entry.0).unwrap();
+    let mut builder = EntryBuilder::transaction(entry.protocol, entry.database, &[]);
+    for args in entry.commands {
+        builder.push(args, usize::MAX);
     }
-    work.entry = Blob(draft.bytes().into());
+    work.entry = Blob(builder.bytes().into());
 }
 
 impl Bug {
     pub fn plant(self, mut bundle: &[u8]) -> Vec<u8> {
         let mut changed = Vec::new();
-        while let Some(mut message) = Message::take(&mut bundle) {
-            if let Message::Call { shard, entry, .. } = &mut message {
-                let (label, operation) = Label::split(&entry.0).unwrap();
-                let mut operation = Operation::parse(operation).unwrap();
+        while let Some(mut message) = ShardMessage::take(&mut bundle) {
+            if let ShardMessage::Call { shard, entry, .. } = &mut message {
+                let (label, operation) = ProposalId::split(&entry.0).unwrap();
+                let mut operation = ShardOperation::parse(operation).unwrap();
                 self.change(*shard, &mut operation);
                 label.emit(&mut entry.0);
                 entry.0.extend(operation.to_entry());
@@ -48,8 +48,8 @@ impl Bug {
         changed
     }
 
-    fn change(self, shard: u32, operation: &mut Operation) {
-        use Operation::*;
+    fn change(self, shard: u32, operation: &mut ShardOperation) {
+        use ShardOperation::*;
         match (self, operation) {
             (Self::CommitIsDropped, Finish { is_committed, .. }) => *is_committed = false,
             (Self::AbortCommits, Finish { is_committed, .. }) => *is_committed = true,
@@ -60,7 +60,9 @@ impl Bug {
             | (Self::PrimaryChecksNoVersions, Decide { work, .. }) => unwatch(work),
             (Self::GatheredValuesAreNotWrittenBack, Prepare { work, .. }) => work.items.0.clear(),
             (Self::SourceIsNotFrozen, Freeze(transfer))
-            | (Self::SourceKeepsItsKeys, Release(transfer)) => transfer.blocks = Blocks::default(),
+            | (Self::SourceKeepsItsKeys, Release(transfer)) => {
+                transfer.blocks = SlotBlockSet::default()
+            }
             (Self::ExportSkipsKeys, Export(_, cursor)) => cursor.1 += 1 << 44,
             _ => {}
         }

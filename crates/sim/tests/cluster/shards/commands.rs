@@ -1,15 +1,15 @@
 //! What clients and operators can rely on in a split store.
 
-use super::node::{Disk, QUOTA, facts};
+use super::node::{Disk, QUOTA, node_info};
 use super::world::{Client, World, encode, finish};
 use rayos_base::prng::Prng;
 use rayos_base::time::Instant;
-use rayos_kernel::cluster::kv::shards::{DTXN_MAX, Isolation, ShardError, ShardOrder};
-use rayos_raft::Change;
-use rayos_redis::clients::Clients;
-use rayos_redis::entry::{Stamp, stamp};
-use rayos_redis::session::{Need, Session};
-use rayos_redis::state::State;
+use rayos_kernel::cluster::kv::shards::{DTXN_MAX, Isolation, ShardAdminRequest, ShardError};
+use rayos_raft::MembershipChange;
+use rayos_redis::clients::RedisClients;
+use rayos_redis::entry::{EntryStamp, stamp};
+use rayos_redis::session::{RedisSession, SessionAction};
+use rayos_redis::state::StoreState;
 use rayos_sim::transactions::Reply;
 use std::cell::RefCell;
 
@@ -17,32 +17,34 @@ const DISK_BYTES: usize = 4 * QUOTA as usize;
 
 fn cluster(nodes: usize, shards: usize) -> RefCell<World> {
     let mut world = World::new(1, nodes, DISK_BYTES);
-    world.order(ShardOrder::Resize(shards)).unwrap();
+    world.request(ShardAdminRequest::Resize(shards)).unwrap();
     RefCell::new(world)
 }
 
-fn replies_of_one_store(state: &mut State, lines: &str) -> Vec<Reply> {
-    let (clients, mut input) = (&mut Clients::default(), &encode(lines)[..]);
-    let mut session = Session::new(1, clients);
+fn replies_of_one_store(state: &mut StoreState, lines: &str) -> Vec<Reply> {
+    let (clients, mut input) = (&mut RedisClients::default(), &encode(lines)[..]);
+    let mut session = RedisSession::new(1, clients);
     loop {
-        input = &input[session.step(input, &facts(state, Instant::ZERO, 0), clients)..];
-        match session.need() {
+        input = &input[session.step(input, &node_info(state, Instant::ZERO, 0), clients)..];
+        match session.take_action() {
             None => break,
-            Some(Need::Read) => session.read(&facts(state, Instant::ZERO, 0), 0, clients),
-            Some(Need::Write(entry)) => {
+            Some(SessionAction::Read) => {
+                session.read(&node_info(state, Instant::ZERO, 0), 0, clients)
+            }
+            Some(SessionAction::Write(entry)) => {
                 let mut entry = entry.to_vec();
                 stamp(
                     &mut entry,
-                    Stamp {
+                    EntryStamp {
                         quota: QUOTA,
-                        ..Stamp::default()
+                        ..EntryStamp::default()
                     },
                 )
                 .unwrap();
                 let executed = state
                     .apply(&entry, clients, Some(session.replies()))
                     .unwrap();
-                session.executed(executed, &facts(state, Instant::ZERO, 0), clients);
+                session.executed(executed, &node_info(state, Instant::ZERO, 0), clients);
             }
         }
     }
@@ -56,14 +58,14 @@ const CUT: &str = "MSET s n s n;MGET s k s;DEL k k;EXISTS k k k;DBSIZE";
 const GATHERED: &str = "MSET s n s;RENAME k k;RENAMENX s s;MSETNX s n s n;LMOVE l l LEFT RIGHT;RPOPLPUSH l l;LMPOP 2 l l LEFT;SMOVE t t n;SUNION t t;SINTERCARD 2 t t;SDIFFSTORE t t t;SUNIONSTORE t t t;ZUNIONSTORE z 2 z t;ZINTER 2 z z;ZDIFFSTORE z 1 z;ZRANGESTORE z z 0 1;ZMPOP 2 z z MIN";
 
 #[test]
-fn a_split_store_answers_as_one_that_is_not() {
-    let (world, mut whole, mut prng) = (&cluster(3, 5), State::default(), Prng::new(1));
+fn a_sharded_store_replies_like_an_unsharded_one() {
+    let (world, mut whole, mut prng) = (&cluster(3, 5), StoreState::default(), Prng::new(1));
     let client = Client::new(world, 1);
     for round in 0..300 {
         let forms = [SIMPLE, [SIMPLE, CUT, GATHERED][round % 3]].join(";");
         let (forms, mut lines): (Vec<_>, _) = (forms.split(';').collect(), String::new());
         for _ in 0..12 {
-            let words = forms[prng.below(forms.len() as u64) as usize]
+            let args = forms[prng.below(forms.len() as u64) as usize]
                 .split(' ')
                 .map(|word| match word {
                     "n" => prng.below(5).to_string(),
@@ -75,7 +77,7 @@ fn a_split_store_answers_as_one_that_is_not() {
                     "s" | "l" | "t" | "z" | "h" => format!("{}{word}", prng.below(4)),
                     word => word.into(),
                 });
-            lines += &(words.collect::<Vec<_>>().join(" ") + "\n");
+            lines += &(args.collect::<Vec<_>>().join(" ") + "\n");
         }
         if round % 2 == 0 {
             lines = format!("MULTI\n{lines}EXEC\n");
@@ -85,7 +87,7 @@ fn a_split_store_answers_as_one_that_is_not() {
                 .borrow_mut()
                 .node(0)
                 .shards
-                .order(ShardOrder::Resize(2 + round % 7));
+                .submit_admin(ShardAdminRequest::Resize(2 + round % 7));
             lines += "FLUSHALL";
         }
         let expected = replies_of_one_store(&mut whole, &lines);
@@ -116,10 +118,10 @@ fn each_level_allows_exactly_the_anomalies_that_the_manual_shows() {
             let ids = [(); 3].map(|()| client.text(&format!("DTXN BEGIN {level}")));
             let happens = cells[2].trim_matches('`').split("; ").all(|step| {
                 let (step, reply) = step.split_once(" = ").unwrap_or((step, "OK"));
-                let mut words: Vec<_> = step.split(' ').collect();
-                words.insert(2, &ids["ABC".find(words[0]).unwrap()]);
-                words[0] = "DTXN";
-                client.text(&words.join(" ")) == reply
+                let mut args: Vec<_> = step.split(' ').collect();
+                args.insert(2, &ids["ABC".find(args[0]).unwrap()]);
+                args[0] = "DTXN";
+                client.text(&args.join(" ")) == reply
             });
             assert_eq!(
                 if happens { "possible" } else { "no" },
@@ -206,7 +208,7 @@ fn long_values_other_databases_cursors_and_expiry_survive_moves() {
         }
         world
             .borrow_mut()
-            .order(ShardOrder::Resize(5 - round % 4))
+            .request(ShardAdminRequest::Resize(5 - round % 4))
             .unwrap();
     }
     keys.sort_unstable();
@@ -257,12 +259,12 @@ fn load_splits_shards_and_quiet_merges_them() {
     let world = &cluster(5, 2);
     world
         .borrow_mut()
-        .order(ShardOrder::Balance(Some(40)))
+        .request(ShardAdminRequest::Balance(Some(40)))
         .unwrap();
     let mut client = Client::new(world, 0);
     assert!(
         (0..9000).any(|key| client.text(&format!("INCR {key}")) == "1"
-            && world.borrow().directory().wanted().len() >= 5)
+            && world.borrow().directory().goal_shards().len() >= 5)
     );
     assert!(
         world
@@ -286,12 +288,12 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
     {
         let world = &mut *world.borrow_mut();
         world.crash(3);
-        assert!(world.until(|it| on(it, 4) == 0 && it.is_settled()));
+        assert!(world.until(|it| on(it, 4) == 0 && it.is_stable()));
         world.start(3);
         // Below 4 requests per second, nothing is quiet enough to be merged.
-        world.order(ShardOrder::Balance(Some(3))).unwrap();
-        assert!(world.until(|it| on(it, 4) >= 2 && it.is_settled()));
-        world.order(ShardOrder::Balance(None)).unwrap();
+        world.request(ShardAdminRequest::Balance(Some(3))).unwrap();
+        assert!(world.until(|it| on(it, 4) >= 2 && it.is_stable()));
+        world.request(ShardAdminRequest::Balance(None)).unwrap();
         world.crash(1);
         world.machines[1].disk = Disk::new(77, DISK_BYTES);
         world.start(1);
@@ -304,14 +306,14 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
             .node(leader.unwrap())
             .first
             .raft
-            .change(&[Change::Add(new)])
+            .change_membership(&[MembershipChange::Add(new)])
             .unwrap();
         assert!(world.until(|it| {
             it.directory()
                 .shards
                 .values()
-                .flat_map(|it| &it.seats)
-                .all(|seat| seat.disk != 1)
+                .flat_map(|it| &it.replicas)
+                .all(|replica| replica.disk != 1)
         }));
         world.crash(2);
     }
@@ -319,15 +321,18 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
 }
 
 #[test]
-fn impossible_orders_are_refused() {
+fn impossible_admin_requests_are_refused() {
     let mut world = cluster(3, 16).into_inner();
-    assert_eq!(world.order(ShardOrder::Split(1)), Err(ShardError::TooMany));
     assert_eq!(
-        world.order(ShardOrder::Split(99)),
+        world.request(ShardAdminRequest::Split(1)),
+        Err(ShardError::TooMany)
+    );
+    assert_eq!(
+        world.request(ShardAdminRequest::Split(99)),
         Err(ShardError::NoShard(99))
     );
     assert_eq!(
-        world.order(ShardOrder::Move {
+        world.request(ShardAdminRequest::Move {
             shard: 1,
             from: 9,
             to: 2
@@ -335,22 +340,22 @@ fn impossible_orders_are_refused() {
         Err(ShardError::NoReplica(9))
     );
     assert_eq!(
-        world.order(ShardOrder::Move {
+        world.request(ShardAdminRequest::Move {
             shard: 1,
             from: 1,
             to: 2
         }),
-        Err(ShardError::Unfit(2))
+        Err(ShardError::Ineligible(2))
     );
-    world.order(ShardOrder::Resize(1)).unwrap();
+    world.request(ShardAdminRequest::Resize(1)).unwrap();
     assert_eq!(
-        (0..9).find_map(|_| world.order(ShardOrder::Split(0)).err()),
+        (0..9).find_map(|_| world.request(ShardAdminRequest::Split(0)).err()),
         Some(ShardError::TooSmall)
     );
     world.crash(2);
     world.pass(2000);
     assert_eq!(
-        world.order(ShardOrder::Split(17)),
+        world.request(ShardAdminRequest::Split(17)),
         Err(ShardError::TooFewNodes)
     );
 }

@@ -4,12 +4,12 @@ use rayos_base::crash_guard::CrashGuard;
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::kv::Replica;
 use rayos_kernel::cluster::kv::shards::{
-    Moment, Outcome, Recovered, Setup, ShardError, Shards, SharedLog,
+    RecoveredReplicas, ShardError, ShardOutcome, ShardTick, Shards, ShardsConfig, SharedLog,
 };
-use rayos_raft::{NodeId, Raft, Settings, Start};
-use rayos_redis::clients::Clients;
-use rayos_redis::session::{self, Failure, Session};
-use rayos_redis::state::State;
+use rayos_raft::{NodeId, Raft, RaftConfig, RaftStartup};
+use rayos_redis::clients::RedisClients;
+use rayos_redis::session::{self, Failure, RedisSession};
+use rayos_redis::state::StoreState;
 use rayos_wal::{LogModel, Lsn};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -41,12 +41,12 @@ pub struct Node {
     pub shards: Shards,
     pub due: Instant,
     pub outcome: Option<Result<(), ShardError>>,
-    clients: Clients,
-    sessions: BTreeMap<u64, (Session, Rc<RefCell<Pipe>>, bool)>,
+    clients: RedisClients,
+    sessions: BTreeMap<u64, (RedisSession, Rc<RefCell<Pipe>>, bool)>,
 }
 
-pub fn facts(state: &State, now: Instant, now_ms: u64) -> session::Node<'_> {
-    session::Node {
+pub fn node_info(state: &StoreState, now: Instant, now_ms: u64) -> session::SessionContext<'_> {
+    session::SessionContext {
         state,
         now,
         now_ms,
@@ -70,9 +70,9 @@ impl Disk {
 
 impl Node {
     pub fn boot(number: u8, disk: &mut Disk, now: Instant, seed: u64) -> Self {
-        let mut recovered = Recovered::default();
+        let mut recovered = RecoveredReplicas::default();
         for (lsn, record) in disk.log.records() {
-            recovered.learn(lsn, record).unwrap();
+            recovered.replay(lsn, record).unwrap();
         }
         disk.sizes = disk
             .log
@@ -80,8 +80,8 @@ impl Node {
             .map(|(lsn, it)| (lsn, it.len() + RECORD_BYTES))
             .collect();
         disk.bytes = disk.sizes.iter().map(|it| it.1).sum();
-        let settings = Settings::default();
-        let start = Start {
+        let settings = RaftConfig::default();
+        let start = RaftStartup {
             node: NodeId(number),
             new_identity: disk.identity,
             seed,
@@ -89,15 +89,15 @@ impl Node {
         };
         let raft = Raft::new(recovered.take_first(), start, now, disk.log.durable()).unwrap();
         static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
-        let setup = Setup {
+        let setup = ShardsConfig {
             crash_guard: &CRASH_GUARD,
             me: raft.me(),
             seed,
             settings,
             quota: QUOTA,
             buffer_bytes: 2 << 20,
-            calm: Duration::from_secs(1),
-            absence: Duration::from_secs(2),
+            cooldown: Duration::from_secs(1),
+            node_timeout: Duration::from_secs(2),
         };
         let mut shards = Shards::new(setup, recovered);
         shards.address = Some(([10, 0, 0, number], 6379).into());
@@ -106,7 +106,7 @@ impl Node {
             shards,
             due: now,
             outcome: None,
-            clients: Clients::default(),
+            clients: RedisClients::default(),
             sessions: BTreeMap::new(),
         }
     }
@@ -116,14 +116,14 @@ impl Node {
             self.clients.counters.connections,
             Rc::<RefCell<Pipe>>::default(),
         );
-        let mut session = Session::new(id, &mut self.clients);
+        let mut session = RedisSession::new(id, &mut self.clients);
         session.peer = self.shards.address;
         self.sessions.insert(id, (session, pipe.clone(), false));
         pipe
     }
 
     /// Says whether a client has got something.
-    pub fn step(&mut self, moment: Moment) -> bool {
+    pub fn step(&mut self, moment: ShardTick) -> bool {
         let Self {
             first,
             shards,
@@ -134,11 +134,11 @@ impl Node {
         first.raft.step(moment.now, moment.durable);
         while first.apply(clients, |_| None).is_some() {}
         shards.step(moment, first, clients);
-        let (node, mut has_output) = (facts(&first.state, moment.now, moment.now_ms), false);
+        let (node, mut has_output) = (node_info(&first.state, moment.now, moment.now_ms), false);
         while let Some(outcome) = shards.next_outcome() {
             match outcome {
-                Outcome::Order(_, result) => self.outcome = Some(result),
-                Outcome::Request(id, result) => {
+                ShardOutcome::Admin(_, result) => self.outcome = Some(result),
+                ShardOutcome::Request(id, result) => {
                     let (session, _, is_busy) = sessions.get_mut(&id).unwrap();
                     *is_busy = false;
                     match result {
@@ -155,7 +155,7 @@ impl Node {
             if let Some(request) = session.route(&node, clients) {
                 *is_busy = true;
                 shards.submit(*id, request);
-            } else if session.need().is_some() {
+            } else if session.take_action().is_some() {
                 // The path of a store that is not split is tested with whole kernels.
                 session.fail(Failure::NoLeader);
             }

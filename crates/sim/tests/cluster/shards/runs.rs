@@ -5,7 +5,7 @@ use super::world::{Client, World, finish};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
-use rayos_kernel::cluster::kv::shards::ShardOrder;
+use rayos_kernel::cluster::kv::shards::ShardAdminRequest;
 use rayos_sim::transactions::Workload;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -21,7 +21,7 @@ const DISK_BYTES: usize = 128 * 1024;
 pub struct Tally {
     committed: usize,
     shards: u32,
-    seats: u32,
+    replicas: u32,
     transfers: u64,
     recovered: u64,
     images: u64,
@@ -62,17 +62,17 @@ impl World {
     }
 
     fn reshape(&mut self) {
-        let shards = self.directory().wanted();
+        let shards = self.directory().goal_shards();
         let [shard, into] = [(); 2].map(|()| shards[self.prng.below(shards.len() as u64) as usize]);
         let (at, from, to) = (self.pick(), self.pick() as u8 + 1, self.pick() as u8 + 1);
-        let order = match self.prng.below(12) {
-            0..3 if shards.len() < 5 => ShardOrder::Split(shard),
-            3..6 if shards.len() > 2 => ShardOrder::Merge { shard, into },
-            6 => ShardOrder::Balance(self.prng.one_in(2).then_some(30)),
-            _ => ShardOrder::Move { shard, from, to },
+        let request = match self.prng.below(12) {
+            0..3 if shards.len() < 5 => ShardAdminRequest::Split(shard),
+            3..6 if shards.len() > 2 => ShardAdminRequest::Merge { shard, into },
+            6 => ShardAdminRequest::Balance(self.prng.one_in(2).then_some(30)),
+            _ => ShardAdminRequest::Move { shard, from, to },
         };
         if self.machines[at].node.is_some() {
-            self.node(at).shards.order(order);
+            self.node(at).shards.submit_admin(request);
         }
     }
 
@@ -86,7 +86,7 @@ impl World {
     }
 }
 
-async fn visit(world: &RefCell<World>, workload: &Workload, is_over: &Cell<bool>) {
+async fn run_client(world: &RefCell<World>, workload: &Workload, is_over: &Cell<bool>) {
     let mut prng = Prng::new(world.borrow_mut().prng.next_u64());
     while !is_over.get() {
         let index = world.borrow_mut().pick();
@@ -107,15 +107,15 @@ async fn visit(world: &RefCell<World>, workload: &Workload, is_over: &Cell<bool>
 /// Safety under faults first; then, without them, everything that was begun has to end.
 pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String> {
     let mut world = World::new(seed, 3 + (seed % 3) as usize, DISK_BYTES);
-    world.order(ShardOrder::Split(0)).unwrap();
+    world.request(ShardAdminRequest::Split(0)).unwrap();
     let (world, workload, is_over) = (&RefCell::new(world), Workload::default(), Cell::new(false));
     finish(world, Workload::prepare(&mut Client::new(world, 0))).ok_or("no start")?;
     let with = || world.borrow_mut();
     with().bug = bug;
     with().latency_us = 4000 + seed % 7 * 1000;
-    with().mishaps = [u64::MAX, 2000, 500, 100][(seed % 4) as usize];
+    with().fault_one_in = [u64::MAX, 2000, 500, 100][(seed % 4) as usize];
     let mut clients: Vec<_> = (0..CLIENTS)
-        .map(|_| Box::pin(visit(world, &workload, &is_over)))
+        .map(|_| Box::pin(run_client(world, &workload, &is_over)))
         .collect();
     for event in 0..EVENTS + 100 {
         if event < EVENTS {
@@ -140,15 +140,15 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
         }
     }
     assert!(clients.is_empty(), "a client hangs");
-    with().mishaps = u64::MAX;
+    with().fault_one_in = u64::MAX;
     with().bug = None;
     // Late messages and orders come to their end.
     with().pass(3500);
     with()
-        .order(ShardOrder::Balance(None))
+        .request(ShardAdminRequest::Balance(None))
         .map_err(|it| it.to_string())?;
     if !with().directory().is_split() {
-        with().order(ShardOrder::Split(0)).unwrap();
+        with().request(ShardAdminRequest::Split(0)).unwrap();
     }
     assert!(
         with().until(World::has_no_transactions),
@@ -157,8 +157,8 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
     finish(world, workload.conclude(&mut Client::new(world, 0)))
         .ok_or("no service after the faults")?;
     tally.committed += workload.committed();
-    tally.shards += with().directory().newest_shard;
-    tally.seats += with().directory().newest_seat;
+    tally.shards += with().directory().last_shard_id;
+    tally.replicas += with().directory().last_replica_id;
     for node in with().nodes() {
         assert_eq!(node.shards.problem(), None);
         let counters = &node.shards.view().counters;
@@ -166,7 +166,7 @@ pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String>
         tally.recovered += counters.recovered;
         tally.images += counters.images;
     }
-    workload.judge()
+    workload.check()
 }
 
 #[test]

@@ -4,9 +4,9 @@ use super::bugs::Bug;
 use super::node::{Disk, Node, Pipe};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::cluster::kv::shards::{Moment, ShardError, ShardOrder};
+use rayos_kernel::cluster::kv::shards::{ShardAdminRequest, ShardError, ShardTick};
 use rayos_raft::NodeId;
-use rayos_redis::sharding::Directory;
+use rayos_redis::sharding::ShardDirectory;
 use rayos_sim::transactions::{Connection, Reply};
 use rayos_wal::Lsn;
 use std::cell::RefCell;
@@ -32,7 +32,7 @@ pub struct World {
     pub machines: Vec<Machine>,
     pub cuts: Vec<(usize, usize)>,
     /// One in so many messages is lost, and as many come again much later.
-    pub mishaps: u64,
+    pub fault_one_in: u64,
     pub latency_us: u64,
     pub bug: Option<Bug>,
 }
@@ -53,13 +53,13 @@ impl World {
             prng: Prng::new(seed),
             machines: (0..nodes).map(machine).collect(),
             cuts: Vec::new(),
-            mishaps: u64::MAX,
+            fault_one_in: u64::MAX,
             latency_us: 1000,
             bug: None,
         };
         (0..nodes).for_each(|index| world.start(index));
         let members: Vec<_> = world.nodes().map(|it| it.first.raft.me()).collect();
-        (0..nodes).for_each(|index| world.node(index).first.raft.found(&members).unwrap());
+        (0..nodes).for_each(|index| world.node(index).first.raft.bootstrap(&members).unwrap());
         assert!(world.until(|world| world.nodes().any(|it| it.first.is_leader())));
         world
     }
@@ -75,7 +75,7 @@ impl World {
         node
     }
 
-    pub fn directory(&self) -> Rc<Directory> {
+    pub fn directory(&self) -> Rc<ShardDirectory> {
         self.nodes()
             .map(|it| it.shards.view().directory.clone())
             .max_by_key(|it| it.version)
@@ -103,30 +103,30 @@ impl World {
     }
 
     /// Gives an order at the first node, and waits until it is carried out.
-    pub fn order(&mut self, order: ShardOrder) -> Result<(), ShardError> {
+    pub fn request(&mut self, request: ShardAdminRequest) -> Result<(), ShardError> {
         self.node(0).outcome = None;
-        self.node(0).shards.order(order);
+        self.node(0).shards.submit_admin(request);
         assert!(self.until(|world| world.nodes().next().unwrap().outcome.is_some()));
         assert!(
-            self.until(Self::is_settled),
-            "{order:?}: {:?}",
+            self.until(Self::is_stable),
+            "{request:?}: {:?}",
             self.directory()
         );
         self.node(0).outcome.unwrap()
     }
 
-    pub fn is_settled(&self) -> bool {
+    pub fn is_stable(&self) -> bool {
         let directory = self.directory();
         self.nodes()
             .all(|it| it.shards.view().directory.version == directory.version)
-            && directory.is_settled()
+            && directory.is_converged()
     }
 
     /// Says whether it became true within a minute.
-    pub fn until(&mut self, is_so: impl Fn(&Self) -> bool) -> bool {
+    pub fn until(&mut self, condition: impl Fn(&Self) -> bool) -> bool {
         (0..3000).any(|_| {
             self.pass(20);
-            is_so(self)
+            condition(self)
         })
     }
 
@@ -193,7 +193,7 @@ impl World {
             }
         }
         let now_ms = now.as_nanos() / 1_000_000 + machine.wall_ms;
-        let has_output = node.step(Moment {
+        let has_output = node.step(ShardTick {
             now,
             now_ms,
             is_clock_usable: true,
@@ -220,18 +220,21 @@ impl World {
             true
         });
         for (to, is_first, bytes) in sent {
-            self.carry((index, usize::from(to) - 1), is_first, bytes);
+            self.transmit((index, usize::from(to) - 1), is_first, bytes);
         }
         has_output
     }
 
-    fn carry(&mut self, (from, to): (usize, usize), is_first: bool, bytes: Vec<u8>) {
+    fn transmit(&mut self, (from, to): (usize, usize), is_first: bool, bytes: Vec<u8>) {
         let (prng, machine) = (&mut self.prng, &mut self.machines[to]);
-        if machine.node.is_none() || self.cuts.contains(&(from, to)) || prng.one_in(self.mishaps) {
+        if machine.node.is_none()
+            || self.cuts.contains(&(from, to))
+            || prng.one_in(self.fault_one_in)
+        {
             return;
         }
         let again = prng
-            .one_in(self.mishaps)
+            .one_in(self.fault_one_in)
             .then(|| (2_000_000, bytes.clone()));
         for (micros, bytes) in again.into_iter().chain([(self.latency_us, bytes)]) {
             let at = self.now + Duration::from_micros(prng.below(micros));

@@ -26,7 +26,7 @@ impl Lab {
         };
         let mut world = World::new((1..=nodes).map(machine).collect());
         world.run_for(Duration::from_secs(1));
-        (0..nodes).for_each(|node| world.lay_out(node.into(), "disk0"));
+        (0..nodes).for_each(|node| world.format_disk(node.into(), "disk0"));
         world.run_for(Duration::from_secs(3));
         let mut client = Peer::new(&lan, 99, &[([10, 77, 0, 99].into(), 24)], 1500);
         client.poll(world.now());

@@ -1,64 +1,66 @@
 //! The system keyspace in the state machine: migration and the reserve.
 
-use rayos_redis::clients::Clients;
-use rayos_redis::entry::{self, Draft, FIRST_SYSTEM_CLIENT, Stamp};
-use rayos_redis::resp::Protocol;
-use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, Update};
-use rayos_redis::state::{Executed, Restore, State};
+use rayos_redis::clients::RedisClients;
+use rayos_redis::entry::{self, EntryBuilder, EntryStamp, FIRST_SYSTEM_CLIENT};
+use rayos_redis::resp::RespVersion;
+use rayos_redis::state::system::{SystemError, SystemRequest, SystemResult, TableUpdate};
+use rayos_redis::state::{EntryOutcome, SnapshotLoader, StoreState};
 
 const QUOTA: u64 = 400_000;
 
-fn apply(state: &mut State, entry: &[u8]) -> Executed {
+fn apply(state: &mut StoreState, entry: &[u8]) -> EntryOutcome {
     let mut entry = entry.to_vec();
     entry::stamp(
         &mut entry,
-        Stamp {
+        EntryStamp {
             quota: QUOTA,
-            ..Stamp::default()
+            ..EntryStamp::default()
         },
     )
     .unwrap();
-    state.apply(&entry, &mut Clients::default(), None).unwrap()
+    state
+        .apply(&entry, &mut RedisClients::default(), None)
+        .unwrap()
 }
 
-fn command(line: &str) -> Draft {
-    let mut draft = Draft::new(Protocol::Resp2, 0);
-    draft.push_words(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-    draft
+fn command(line: &str) -> EntryBuilder {
+    let mut builder = EntryBuilder::new(RespVersion::Resp2, 0);
+    builder.push_args(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+    builder
 }
 
-fn draft(update: Update) -> Draft {
-    Draft::system(&SystemRequest::Update {
+fn update_entry(update: TableUpdate) -> EntryBuilder {
+    EntryBuilder::system(&SystemRequest::TableUpdate {
         update,
         reserve: QUOTA / 4,
     })
 }
 
-fn update(state: &mut State, update: Update) -> SystemResult {
-    apply(state, draft(update).bytes()).system.unwrap()
+fn update(state: &mut StoreState, update: TableUpdate) -> SystemResult {
+    apply(state, update_entry(update).bytes()).system.unwrap()
 }
 
-fn snapshot(state: &mut State) -> Vec<u8> {
+fn snapshot(state: &mut StoreState) -> Vec<u8> {
     state.begin_snapshot();
-    std::iter::from_fn(|| state.next_snapshot_piece(100))
+    std::iter::from_fn(|| state.next_snapshot_chunk(100))
         .flatten()
         .collect()
 }
 
-fn reload(state: &mut State) -> State {
-    let mut restore = Restore::default();
+fn reload(state: &mut StoreState) -> StoreState {
+    let mut restore = SnapshotLoader::default();
     restore.push(&snapshot(state)).unwrap();
     restore.finish().unwrap()
 }
 
-fn tables(state: &State) -> String {
+fn tables(state: &StoreState) -> String {
     let mut names: Vec<_> = state.table_names().collect();
     names.sort_unstable();
     names.join(" ")
 }
 
-fn replay_version_4() -> State {
-    let mut state = State::default();
+fn replay_version_4() -> StoreState {
+    let mut state = StoreState::default();
     for line in [
         "HSET rayos:mesh a old",
         "HSETNX rayos:schedule:plans 1 plan",
@@ -80,7 +82,7 @@ fn old_logs_and_snapshots_are_migrated_once_before_a_client_reaches_them() {
         assert!(state.table("mesh").is_some());
         assert_eq!(state.next_expiry(), Some(0), "the leader migrates at once");
         let read = command("HGETALL rayos:diststore");
-        let read = state.read(read.bytes(), Stamp::default(), 1000, &mut Vec::new());
+        let read = state.read(read.bytes(), EntryStamp::default(), 1000, &mut Vec::new());
         assert_eq!(read.unwrap().refused, 1);
         for _ in 0..2 {
             let _ = apply(&mut state, command("HSET rayos:mesh a forged").bytes());
@@ -97,8 +99,8 @@ fn old_logs_and_snapshots_are_migrated_once_before_a_client_reaches_them() {
 #[test]
 fn an_old_backup_reaches_the_tables_only_through_a_system_entry() {
     let backup = snapshot(&mut replay_version_4());
-    let mut upload = Draft::new(Protocol::Resp2, 0);
-    upload.push_words(&[b"RAYOS.RESTORE", b"7", b"0", &backup]);
+    let mut upload = EntryBuilder::new(RespVersion::Resp2, 0);
+    upload.push_args(&[b"RAYOS.RESTORE", b"7", b"0", &backup]);
     let request = SystemRequest::Restore {
         name: 7,
         bytes: backup.len(),
@@ -109,10 +111,10 @@ fn an_old_backup_reaches_the_tables_only_through_a_system_entry() {
             command(&format!("RAYOS.RESTORE 7 {}", backup.len())),
             "newer",
         ),
-        (Draft::system(&request), "mesh schedule:plans"),
+        (EntryBuilder::system(&request), "mesh schedule:plans"),
     ] {
-        let mut state = State::default();
-        update(&mut state, Update::new("newer").put("a", "b")).unwrap();
+        let mut state = StoreState::default();
+        update(&mut state, TableUpdate::new("newer").put("a", "b")).unwrap();
         let _ = apply(&mut state, upload.bytes());
         let _ = apply(&mut state, last.bytes());
         assert_eq!((state.keys(), tables(&state).as_str()), (1, expected));
@@ -121,23 +123,26 @@ fn an_old_backup_reaches_the_tables_only_through_a_system_entry() {
 
 #[test]
 fn objects_get_half_of_the_reserve_and_the_control_plane_the_rest() {
-    let mut state = State::default();
+    let mut state = StoreState::default();
     let push = command(&format!("RPUSH list{}", " x".repeat(500)));
     while apply(&mut state, push.bytes()).refused == 0 {}
-    for table in [Update::new("objects").for_client(), Update::new("plans")] {
+    for table in [
+        TableUpdate::new("objects").for_client(),
+        TableUpdate::new("plans"),
+    ] {
         let put = |field: usize| table.clone().put(&field.to_string(), [0; 900]);
         let stored =
             (0..100).position(|field| update(&mut state, put(field)) == Err(SystemError::Full));
         assert!(matches!(stored, Some(45..=70)), "{stored:?}");
     }
-    let delete = Update::new("objects").for_client().delete("0");
+    let delete = TableUpdate::new("objects").for_client().delete("0");
     assert_eq!(update(&mut state, delete), Ok(true));
 }
 
 #[test]
 fn long_commands_do_not_displace_a_long_update() {
-    let mut state = State::default();
-    let mut plan = draft(Update::new("plans").put("1", vec![0; 100_000]));
+    let mut state = StoreState::default();
+    let mut plan = update_entry(TableUpdate::new("plans").put("1", vec![0; 100_000]));
     let mut set = command(&format!("SET a {}", "x".repeat(100_000)));
     let _ = apply(&mut state, plan.next_part((1, FIRST_SYSTEM_CLIENT)));
     let _ = apply(&mut state, set.next_part((1, 1)));

@@ -16,8 +16,8 @@ fn seeds(own: Mac, card: Mac) -> Vec<Vec<u8>> {
     ]
     .concat();
     vec![
-        note(own, ALL),
-        note(own, mac(7)),
+        sample_frame(own, ALL),
+        sample_frame(own, mac(7)),
         dhcp(own, &[53, 1, 3, 50, 4, 10, 88, 0, 2, 12, 1, b'a']),
         udp(
             inside,
@@ -43,7 +43,7 @@ fn seeds(own: Mac, card: Mac) -> Vec<Vec<u8>> {
     ]
 }
 
-fn spoil(prng: &mut Prng, seeds: &[Vec<u8>]) -> Vec<u8> {
+fn mutate(prng: &mut Prng, seeds: &[Vec<u8>]) -> Vec<u8> {
     let mut frame = seeds[prng.below(seeds.len() as u64) as usize].clone();
     while prng.one_in(4) {
         frame = tagged(&frame, 10 * prng.below(3) as u8);
@@ -67,7 +67,7 @@ fn fuzz(site: &mut Site, host: Host, seeds: &[Vec<u8>], wrap: &dyn Fn(Vec<u8>) -
     );
     for _ in 0..FRAMES / 100 {
         for _ in 0..100 {
-            let mut frame = wrap(spoil(&mut prng, seeds));
+            let mut frame = wrap(mutate(&mut prng, seeds));
             // A virtual machine's card passes on nothing else.
             if let Host::Machine(_, number) = host {
                 frame.resize(frame.len().max(14), 0);
@@ -76,15 +76,15 @@ fn fuzz(site: &mut Site, host: Host, seeds: &[Vec<u8>], wrap: &dyn Fn(Vec<u8>) -
             site.send(host, &frame);
         }
         let (one, two) = (Host::Machine(0, 0x5151), Host::Machine(0, 0x5252));
-        let frame = note(mac(0x5151), mac(0x5252));
-        assert_eq!(site.carry(one, &frame, two), [frame]);
-        assert!(site.heard(one).is_empty());
+        let frame = sample_frame(mac(0x5151), mac(0x5252));
+        assert_eq!(site.exchange(one, &frame, two), [frame]);
+        assert!(site.receive(one).is_empty());
     }
     assert!(site.count(0, "frames") + site.count(0, "no buffer") >= before + FRAMES);
 }
 
 #[test]
-fn a_hundred_thousand_spoiled_frames_at_each_kind_of_port_harm_nobody() {
+fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
     let mut site = Site::single(&[
         "network create lan --nat --subnet 10.88.0.0/24 --overlay 42 --stp --uplink eth1",
         "network connect lan eth2 --trunk 10,20 --native 1 --class video",
@@ -105,7 +105,7 @@ fn a_hundred_thousand_spoiled_frames_at_each_kind_of_port_harm_nobody() {
     .map(|(number, it)| site.attach(0, number, it));
     site.pass(4_000_000);
     let bpdu = site
-        .heard(Wire(1))
+        .receive(Wire(1))
         .into_iter()
         .find(|it| it[..3] == [1, 0x80, 0xc2])
         .unwrap();
@@ -135,10 +135,10 @@ fn a_hundred_thousand_spoiled_frames_at_each_kind_of_port_harm_nobody() {
         assert!(site.count(0, reason) > 100, "{reason}");
     }
     site.pass(100_000_000);
-    assert_eq!(site.copies(machine, &note(mac(1), ALL), Wire(1)), 1);
+    assert_eq!(site.copies(machine, &sample_frame(mac(1), ALL), Wire(1)), 1);
     // Else a message of the spanning tree always waits for its hardware address.
     site.ask(0, "network peers remove lan 192.0.2.99");
-    site.assert_buffers_are_home();
+    site.assert_no_buffers_leaked();
 }
 
 #[test]
@@ -146,8 +146,8 @@ fn a_million_addresses_take_nothing_from_other_hosts() {
     let mut site = Site::single(&[
         "network create lan --uplink eth1 --uplink eth2 --uplink eth3 --subnet 10.1.0.0/24",
     ]);
-    site.carry(Wire(2), &note(mac(2), ALL), Wire(3));
-    let mut frame = note(mac(0), mac(1000));
+    site.exchange(Wire(2), &sample_frame(mac(2), ALL), Wire(3));
+    let mut frame = sample_frame(mac(0), mac(1000));
     for number in 1000..1_001_000 {
         frame[6..12].copy_from_slice(&mac(number));
         match number {
@@ -155,12 +155,15 @@ fn a_million_addresses_take_nothing_from_other_hosts() {
             _ => site.send(Wire(1), &frame),
         }
         if number % 200 == 199 {
-            assert_eq!(site.copies(Wire(3), &note(mac(3), mac(2)), Wire(2)), 1);
+            assert_eq!(
+                site.copies(Wire(3), &sample_frame(mac(3), mac(2)), Wire(2)),
+                1
+            );
         }
     }
-    site.carry(Wire(3), &note(mac(4), ALL), Wire(2));
+    site.exchange(Wire(3), &sample_frame(mac(4), ALL), Wire(2));
     assert_eq!(
-        site.copies(Wire(2), &note(mac(2), mac(4)), Wire(1)),
+        site.copies(Wire(2), &sample_frame(mac(2), mac(4)), Wire(1)),
         0,
         "a new host is learned, not flooded to"
     );

@@ -23,19 +23,19 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
         "10.135.0.1:53",
         &query("vm2"),
     );
-    assert!(site.carry(one, &asking, one)[0].ends_with(&[10, 135, 2, 2]));
-    let frame = note(mac(1), mac(2));
+    assert!(site.exchange(one, &asking, one)[0].ends_with(&[10, 135, 2, 2]));
+    let frame = sample_frame(mac(1), mac(2));
     let sealed = site
-        .carry(one, &frame, Wire(1))
+        .exchange(one, &frame, Wire(1))
         .into_iter()
         .find(|it| it[36..38] == 7078_u16.to_be_bytes())
         .unwrap();
-    assert_eq!(site.heard(two), [&frame[..]]);
+    assert_eq!(site.receive(two), [&frame[..]]);
     assert!(!sealed.windows(9).any(|it| it == b"your eyes"));
     let mut renumbered = sealed.clone();
     *renumbered.last_mut().unwrap() += 1;
     for attack in [&sealed, &renumbered] {
-        assert!(site.carry(Wire(1), attack, two).is_empty());
+        assert!(site.exchange(Wire(1), attack, two).is_empty());
     }
     assert_eq!(site.count(1, "forged or replayed"), 2);
     site.world.restart(1);
@@ -43,11 +43,11 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
     site.ask(1, CREATE);
     site.attach(1, 2, "all");
     site.pass(3_000_000);
-    assert!(site.carry(Wire(1), &sealed, two).is_empty());
+    assert!(site.exchange(Wire(1), &sealed, two).is_empty());
     assert_eq!(
         (
             site.copies(one, &frame, two),
-            site.copies(two, &note(mac(2), ALL), one)
+            site.copies(two, &sample_frame(mac(2), ALL), one)
         ),
         (1, 1)
     );
@@ -60,19 +60,22 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
 fn only_peers_are_unwrapped_once_and_nothing_is_copied() {
     let mut site = Site::single(&["network create all --overlay 42 --uplink eth2"]);
     let card = site.introduce(Wire(0), mac(99), [192, 0, 2, 99]);
-    let frame = note(mac(1), mac(2));
+    let frame = sample_frame(mac(1), mac(2));
     assert!(
-        site.carry(Wire(0), &vxlan(card, &frame), Wire(2))
+        site.exchange(Wire(0), &vxlan(card, &frame), Wire(2))
             .is_empty()
     );
     site.ask(0, "network peers add all 192.0.2.99");
     let copied = site.count(0, "copied_bytes");
     for inner in [vxlan(card, &frame), frame] {
-        assert_eq!(site.carry(Wire(0), &vxlan(card, &inner), Wire(2)), [inner]);
+        assert_eq!(
+            site.exchange(Wire(0), &vxlan(card, &inner), Wire(2)),
+            [inner]
+        );
     }
-    let back = note(mac(2), mac(1));
+    let back = sample_frame(mac(2), mac(1));
     assert_eq!(
-        site.carry(Wire(2), &back, Wire(0))[0][42..],
+        site.exchange(Wire(2), &back, Wire(0))[0][42..],
         vxlan(card, &back)[42..]
     );
     assert_eq!(

@@ -23,7 +23,7 @@ fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64)
         ]
         .concat(),
     );
-    site.carry(Wire(2), &note(mac(2), ALL), Wire(1));
+    site.exchange(Wire(2), &sample_frame(mac(2), ALL), Wire(1));
     let mut delays = streams.map(|_| Vec::new());
     for step in 0..2 * STEPS {
         for (port, (dscp, bytes, _)) in streams
@@ -41,12 +41,12 @@ fn offer<const N: usize>(commands: &[&str], streams: [Stream; N]) -> [(f64, u64)
             site.send(Wire(1), &with_byte(frame, TOS, dscp << 2));
         }
         site.pass(STEP_US);
-        for frame in site.heard(Wire(2)).iter().filter(|_| step >= STEPS) {
+        for frame in site.receive(Wire(2)).iter().filter(|_| step >= STEPS) {
             delays[usize::from(frame[37])]
                 .push((step + 1 - u64::from_le_bytes(frame[42..50].try_into().unwrap())) * STEP_US);
         }
     }
-    site.assert_buffers_are_home();
+    site.assert_no_buffers_leaked();
     let measured = std::array::from_fn(|index| {
         let delays = &mut delays[index];
         delays.sort_unstable();

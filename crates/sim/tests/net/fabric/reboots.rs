@@ -6,7 +6,7 @@ use super::site::{Host::Wire, *};
 
 fn with_disk(commands: &[&str]) -> Site {
     let mut site = Site::single(&[]);
-    site.world.lay_out(0, "disk0");
+    site.world.format_disk(0, "disk0");
     commands.iter().for_each(|it| _ = site.ask(0, it));
     site
 }
@@ -36,7 +36,7 @@ fn all_settings_come_back_and_deleted_ones_do_not() {
         "firewall add reject udp to fd00::1 at 1",
     ]);
     site.world.run_for(Duration::from_secs(20));
-    let looks = [
+    let queries = [
         "network",
         "network vlans",
         "network routes",
@@ -45,9 +45,9 @@ fn all_settings_come_back_and_deleted_ones_do_not() {
         "netio queues | match lan/one",
         "firewall list",
     ];
-    let before = looks.map(|it| site.ask(0, it));
+    let before = queries.map(|it| site.ask(0, it));
     cut_power(&mut site);
-    assert_eq!(looks.map(|it| site.ask(0, it)), before);
+    assert_eq!(queries.map(|it| site.ask(0, it)), before);
     site.ask(
         0,
         "network delete web; firewall remove 1; firewall remove 1",
@@ -76,8 +76,8 @@ fn a_machine_keeps_its_address_and_its_forward_and_a_rule_its_interface() {
     assert_eq!(site.lease(machine, mac(1)), [10, 88, 1, 2]);
     site.introduce(machine, mac(1), [10, 88, 1, 2]);
     let card = site.introduce(Wire(0), mac(99), [192, 0, 2, 99]);
-    let question = udp((mac(99), card), "192.0.2.99:5", "192.0.2.1:7", b"?");
-    assert_eq!(site.carry(Wire(0), &question, machine).len(), 1);
+    let request = udp((mac(99), card), "192.0.2.99:5", "192.0.2.1:7", b"?");
+    assert_eq!(site.exchange(Wire(0), &request, machine).len(), 1);
     let network = site.network(0);
     assert_ne!(network.find_interface("web"), Some(interface));
     assert_eq!(

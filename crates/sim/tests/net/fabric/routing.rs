@@ -25,13 +25,13 @@ fn public_end(frame: &[u8]) -> String {
 fn nat_lets_in_replies_and_errors_and_nothing_else() {
     let (mut site, machine, inside, outside) = web();
     let (own, server) = ("10.88.0.2:5000", "192.0.2.99:7");
-    let question = udp(inside, own, server, b"?");
-    let sent = site.carry(machine, &question, Wire(0));
+    let request = udp(inside, own, server, b"?");
+    let sent = site.exchange(machine, &request, Wire(0));
     let public = public_end(&sent[0]);
     assert_eq!(sent, routed(outside, &public, server, b"?"));
     let reply = udp(outside, server, &public, b"!");
     assert_eq!(
-        site.carry(Wire(0), &reply, machine),
+        site.exchange(Wire(0), &reply, machine),
         routed(inside, server, own, b"!")
     );
     let error = |macs, to: [u8; 4], about: &[u8]| {
@@ -45,33 +45,33 @@ fn nat_lets_in_replies_and_errors_and_nothing_else() {
     let expected = error(
         (inside.1, inside.0),
         [10, 88, 0, 2],
-        &with_byte(question.clone(), TTL, 63),
+        &with_byte(request.clone(), TTL, 63),
     );
     assert_eq!(
-        site.carry(Wire(0), &error(outside, [192, 0, 2, 1], &sent[0]), machine),
+        site.exchange(Wire(0), &error(outside, [192, 0, 2, 1], &sent[0]), machine),
         [with_byte(expected, TTL, 63)]
     );
     for uninvited in [
         udp(outside, "192.0.2.99:8", &public, b""),
         udp(outside, server, own, b""),
     ] {
-        assert!(site.carry(Wire(0), &uninvited, machine).is_empty());
+        assert!(site.exchange(Wire(0), &uninvited, machine).is_empty());
     }
     assert!(
-        site.carry(machine, &udp(inside, "192.0.2.7:1", server, b""), Wire(0))
+        site.exchange(machine, &udp(inside, "192.0.2.7:1", server, b""), Wire(0))
             .is_empty()
     );
     assert_eq!(
-        site.carry(machine, &with_byte(question, TTL, 1), machine)[0][34],
+        site.exchange(machine, &with_byte(request, TTL, 1), machine)[0][34],
         11
     );
-    let too_large = site.carry(machine, &udp(inside, own, server, &[0; 1500]), machine);
+    let too_large = site.exchange(machine, &udp(inside, own, server, &[0; 1500]), machine);
     assert_eq!(
         (&too_large[0][34..36], &too_large[0][40..42]),
         (&[3, 4][..], &1500_u16.to_be_bytes()[..])
     );
     site.pass(122_000_000);
-    assert!(site.carry(Wire(0), &reply, machine).is_empty());
+    assert!(site.exchange(Wire(0), &reply, machine).is_empty());
 }
 
 #[test]
@@ -89,15 +89,15 @@ fn a_forward_works_while_a_machine_opens_all_the_connections_it_may() {
     let (client, public, own) = ("192.0.2.99:4000", "192.0.2.1:8053", "10.88.0.2:53");
     let request = udp(outside, client, public, b"?");
     assert_eq!(
-        site.carry(Wire(0), &request, machine),
+        site.exchange(Wire(0), &request, machine),
         routed(inside, client, own, b"?")
     );
     assert_eq!(
-        site.carry(machine, &udp(inside, own, client, b"!"), Wire(0)),
+        site.exchange(machine, &udp(inside, own, client, b"!"), Wire(0)),
         routed(outside, public, client, b"!")
     );
     site.ask(0, "network nat remove udp 8053");
-    assert!(site.carry(Wire(0), &request, machine).is_empty());
+    assert!(site.exchange(Wire(0), &request, machine).is_empty());
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn networks_share_packets_and_names_only_with_a_route() {
     let other = site.attach(0, 2, "db");
     let address = site.lease(other, mac(2));
     site.introduce(other, mac(2), address);
-    let asking = |name| udp(inside, "10.88.0.2:999", "10.88.0.1:53", &query(name));
+    let dns_query = |name| udp(inside, "10.88.0.2:999", "10.88.0.1:53", &query(name));
     for (command, is_open) in [
         ("network", false),
         ("network routes add web db", true),
@@ -115,7 +115,7 @@ fn networks_share_packets_and_names_only_with_a_route() {
     ] {
         site.ask(0, command);
         assert_eq!(
-            site.carry(
+            site.exchange(
                 machine,
                 &udp(inside, "10.88.0.2:1", "10.9.0.2:2", b""),
                 other
@@ -124,15 +124,15 @@ fn networks_share_packets_and_names_only_with_a_route() {
             usize::from(is_open)
         );
         assert_eq!(
-            site.carry(machine, &asking("vm2.db.internal"), machine)[0].ends_with(&address),
+            site.exchange(machine, &dns_query("vm2.db.internal"), machine)[0].ends_with(&address),
             is_open
         );
     }
-    assert!(site.carry(machine, &asking("VM1"), machine)[0].ends_with(&[10, 88, 0, 2]));
-    let sent = site.carry(machine, &asking("example.org"), Wire(0));
+    assert!(site.exchange(machine, &dns_query("VM1"), machine)[0].ends_with(&[10, 88, 0, 2]));
+    let sent = site.exchange(machine, &dns_query("example.org"), Wire(0));
     let answer = udp(outside, "192.0.2.99:53", &public_end(&sent[0]), b"!");
     assert_eq!(
-        site.carry(Wire(0), &answer, machine),
+        site.exchange(Wire(0), &answer, machine),
         routed(inside, "10.88.0.1:53", "10.88.0.2:999", b"!")
     );
 }
@@ -141,23 +141,23 @@ fn networks_share_packets_and_names_only_with_a_route() {
 fn a_machine_reaches_a_container_of_its_network_and_the_outside_does_not() {
     const SYN_ACK: u8 = 0x12;
     let (mut site, machine, inside, outside) = web();
-    site.world.lay_out(0, "disk0");
+    site.world.format_disk(0, "disk0");
     site.pass(1_000_000);
     let program = rayos_sim::programs::compile("web").unwrap();
     site.world.put_file(0, "page.wasm", &program).unwrap();
     site.ask(0, "containers run page.wasm --network web --expose 81");
-    let asking = udp(
+    let dns_query = udp(
         inside,
         "10.88.0.2:999",
         "10.88.0.1:53",
         &query("page.web.internal"),
     );
-    assert!(site.carry(machine, &asking, machine)[0].ends_with(&[10, 88, 0, 3]));
+    assert!(site.exchange(machine, &dns_query, machine)[0].ends_with(&[10, 88, 0, 3]));
     let mut is_accepted = |host, macs, ends: [[u8; 4]; 2]| {
         let syn = [
             9, 9, 0, 81, 0, 0, 0, 1, 0, 0, 0, 0, 0x50, 2, 9, 9, 0, 0, 0, 0,
         ];
-        let answers = site.carry(host, &packet(macs, ends.map(Into::into), 6, &syn), host);
+        let answers = site.exchange(host, &packet(macs, ends.map(Into::into), 6, &syn), host);
         answers.iter().any(|it| it.get(47) == Some(&SYN_ACK))
     };
     assert!(!is_accepted(

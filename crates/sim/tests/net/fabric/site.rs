@@ -2,7 +2,7 @@
 
 use rayos_base::time::Duration;
 use rayos_kernel::net::network::Network;
-use rayos_kernel::net::transport::seal;
+use rayos_kernel::net::transport::fill_checksum;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_sim::{DiskSettings, Settings, World};
 use rayos_socket::checksum::checksum;
@@ -38,7 +38,7 @@ impl Site {
         let segments: Vec<_> = (0..count as u64).map(Segment::new).collect();
         // Cards get their addresses from their places on a segment.
         for (index, segment) in segments.iter().enumerate() {
-            (0..4 * index).for_each(|_| segment.set_plugged(segment.join("").station(), false));
+            (0..4 * index).for_each(|_| segment.set_plugged(segment.join("").index(), false));
         }
         let machines = nodes.iter().zip(1..).map(|(cards, node)| {
             let cluster = format!("node={node} cluster-key=key-of-the-site-0123456789abcdef0123");
@@ -93,7 +93,7 @@ impl Site {
     }
 
     pub fn network(&mut self, node: usize) -> &mut Network {
-        self.world.kernel(node).around().get_mut()
+        self.world.kernel(node).cx().get_mut()
     }
 
     /// Its name is `vm` and its number.
@@ -110,11 +110,11 @@ impl Site {
             Host::Machine(node, _) => {
                 self.world
                     .kernel(node)
-                    .around()
-                    .with(|network: &mut Network, around| {
-                        network.send_from_station(
-                            around.now(),
-                            (&mut around.machine, &mut around.handlers),
+                    .cx()
+                    .with(|network: &mut Network, cx| {
+                        network.send_from_vm(
+                            cx.now(),
+                            (&mut cx.machine, &mut cx.handlers),
                             frame,
                             Default::default(),
                         )
@@ -124,11 +124,11 @@ impl Site {
         }
     }
 
-    pub fn heard(&mut self, host: Host) -> Vec<Vec<u8>> {
+    pub fn receive(&mut self, host: Host) -> Vec<Vec<u8>> {
         let next = || match host {
             Host::Wire(segment) => self.wires[segment].fetch(),
             Host::Machine(node, number) => {
-                Some(self.network(node).take_for_station(mac(number))?.bytes)
+                Some(self.network(node).take_vm_frame(mac(number))?.bytes)
             }
         };
         std::iter::from_fn(next).collect()
@@ -139,16 +139,16 @@ impl Site {
     }
 
     /// What `to` hears within a millisecond after `from` has sent a frame.
-    pub fn carry(&mut self, from: Host, frame: &[u8], to: Host) -> Vec<Vec<u8>> {
-        self.heard(to);
+    pub fn exchange(&mut self, from: Host, frame: &[u8], to: Host) -> Vec<Vec<u8>> {
+        self.receive(to);
         self.send(from, frame);
         self.pass(1000);
-        self.heard(to)
+        self.receive(to)
     }
 
     /// How often the frame arrives unchanged.
     pub fn copies(&mut self, from: Host, frame: &[u8], to: Host) -> usize {
-        self.carry(from, frame, to)
+        self.exchange(from, frame, to)
             .iter()
             .filter(|it| *it == frame)
             .count()
@@ -165,17 +165,17 @@ impl Site {
             &[0; 6],
             &[a, b, c, 1],
         ];
-        self.carry(host, &request.concat(), host)[0][6..12]
+        self.exchange(host, &request.concat(), host)[0][6..12]
             .try_into()
             .unwrap()
     }
 
     /// Gets an address by DHCP.
     pub fn lease(&mut self, host: Host, own: Mac) -> [u8; 4] {
-        let offer = self.carry(host, &dhcp(own, &[53, 1, 1]), host).remove(0);
+        let offer = self.exchange(host, &dhcp(own, &[53, 1, 1]), host).remove(0);
         let address = &offer[58..62];
         let ack = self
-            .carry(
+            .exchange(
                 host,
                 &dhcp(own, &[&[53, 1, 3, 50, 4], address].concat()),
                 host,
@@ -185,7 +185,7 @@ impl Site {
         address.try_into().unwrap()
     }
 
-    pub fn assert_buffers_are_home(&mut self) {
+    pub fn assert_no_buffers_leaked(&mut self) {
         self.pass(40_000_000);
         let report = self.report(0, "netio packets");
         assert!(
@@ -201,7 +201,7 @@ impl Site {
                 .machine(0)
                 .ports
                 .iter()
-                .all(|it| it.outside() == 0)
+                .all(|it| it.outstanding() == 0)
         );
     }
 }
@@ -226,7 +226,7 @@ pub fn packet(
         payload,
     ]
     .concat();
-    seal(
+    fill_checksum(
         (source.into(), destination.into()),
         protocol,
         &mut frame[34..],
@@ -260,7 +260,7 @@ pub fn udp(macs: (Mac, Mac), from: &str, to: &str, payload: &[u8]) -> Vec<u8> {
 }
 
 /// A datagram between two hosts of one network.
-pub fn note(from: Mac, to: Mac) -> Vec<u8> {
+pub fn sample_frame(from: Mac, to: Mac) -> Vec<u8> {
     udp(
         (from, to),
         "10.1.0.8:8000",

@@ -7,16 +7,19 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
     let mut site = Site::single(&[
         "network create lan --uplink eth1 --uplink eth2 --uplink eth3 --ageing 10s",
     ]);
-    let frame = note(mac(1), mac(2));
+    let frame = sample_frame(mac(1), mac(2));
     assert_eq!(
         site.copies(Wire(1), &frame, Wire(3)),
         1,
         "unknown, so flooded"
     );
-    assert_eq!(site.copies(Wire(2), &note(mac(2), mac(1)), Wire(3)), 0);
+    assert_eq!(
+        site.copies(Wire(2), &sample_frame(mac(2), mac(1)), Wire(3)),
+        0
+    );
     let (copied, decided) = (site.count(0, "copied_bytes"), site.count(0, "decisions"));
     (0..100).for_each(|_| assert_eq!(site.copies(Wire(1), &frame, Wire(2)), 1));
-    assert!(site.heard(Wire(3)).is_empty());
+    assert!(site.receive(Wire(3)).is_empty());
     assert_eq!(
         (site.count(0, "copied_bytes"), site.count(0, "decisions")),
         (copied, decided + 1)
@@ -31,12 +34,12 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
         assert_eq!(site.copies(Wire(1), &frame, Wire(2)), copies, "{command}");
     }
     for (now_at, not_at) in [(2, 3), (3, 2)] {
-        site.carry(Wire(now_at), &note(mac(2), mac(1)), Wire(1));
+        site.exchange(Wire(now_at), &sample_frame(mac(2), mac(1)), Wire(1));
         assert_eq!(site.copies(Wire(1), &frame, Wire(not_at)), 0);
     }
     site.pass(12_000_000);
     assert_eq!(site.copies(Wire(1), &frame, Wire(2)), 1);
-    site.assert_buffers_are_home();
+    site.assert_no_buffers_leaked();
 }
 
 #[test]
@@ -47,28 +50,34 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         "network connect lan eth2 --access 10",
         "network connect lan vm3 --access 20 --class voice",
     ]);
-    let (machine, frame) = (site.attach(0, 3, "lan"), note(mac(1), ALL));
-    assert_eq!(site.carry(Wire(2), &frame, Wire(1)), [tagged(&frame, 10)]);
-    assert!(site.heard(machine).is_empty());
+    let (machine, frame) = (site.attach(0, 3, "lan"), sample_frame(mac(1), ALL));
     assert_eq!(
-        site.carry(Wire(1), &tagged(&frame, 20), machine),
+        site.exchange(Wire(2), &frame, Wire(1)),
+        [tagged(&frame, 10)]
+    );
+    assert!(site.receive(machine).is_empty());
+    assert_eq!(
+        site.exchange(Wire(1), &tagged(&frame, 20), machine),
         [&frame[..]]
     );
     for (wire, hopping) in [
         (2, tagged(&frame, 20)),
         (2, tagged(&tagged(&frame, 20), 0)),
         (1, frame),
-        (1, tagged(&note(mac(3), ALL), 20)),
+        (1, tagged(&sample_frame(mac(3), ALL), 20)),
     ] {
-        assert!(site.carry(Wire(wire), &hopping, machine).is_empty());
+        assert!(site.exchange(Wire(wire), &hopping, machine).is_empty());
     }
     assert_eq!(
         ["VLAN not allowed", "stacked VLAN tags", "false source"].map(|it| site.count(0, it)),
         [2, 1, 1]
     );
-    let mut marked = tagged(&with_byte(note(mac(3), ALL), TOS, 46 << 2), 20);
+    let mut marked = tagged(&with_byte(sample_frame(mac(3), ALL), TOS, 46 << 2), 20);
     marked[14] = 5 << 5;
-    assert_eq!(site.carry(machine, &note(mac(3), ALL), Wire(1)), [marked]);
+    assert_eq!(
+        site.exchange(machine, &sample_frame(mac(3), ALL), Wire(1)),
+        [marked]
+    );
 }
 
 #[test]
@@ -84,7 +93,7 @@ fn the_node_keeps_its_address_on_a_bridged_card() {
             &[8, 0, 0, 0, 0, 1, 0, 1],
         );
         assert_eq!(
-            site.carry(host, &ping, host)[0][34],
+            site.exchange(host, &ping, host)[0][34],
             0,
             "{host:?} gets a reply"
         );
@@ -96,10 +105,13 @@ fn a_direct_network_is_a_cable_and_ends_with_its_machine() {
     let mut site = Site::single(&["network create cable --direct --uplink eth2"]);
     let machine = site.attach(0, 1, "cable");
     assert_eq!(
-        site.copies(Wire(2), &tagged(&note(mac(7), mac(8)), 5), machine),
+        site.copies(Wire(2), &tagged(&sample_frame(mac(7), mac(8)), 5), machine),
         1
     );
-    assert_eq!(site.copies(machine, &note(mac(1), mac(8)), Wire(2)), 1);
+    assert_eq!(
+        site.copies(machine, &sample_frame(mac(1), mac(8)), Wire(2)),
+        1
+    );
     assert!(
         site.network(0)
             .attach_workload("third", "cable", mac(2))
@@ -109,14 +121,14 @@ fn a_direct_network_is_a_cable_and_ends_with_its_machine() {
     assert!(site.ask(0, "network").contains("failed"));
     site.ask(0, "network delete cable");
     assert!(site.ask(0, "network").contains("deactivating"));
-    site.network(0).detach_station(mac(1));
+    site.network(0).detach_vm_nic(mac(1));
     assert!(site.ask(0, "network").contains("destroyed"));
 }
 
 /// Every host hears each other's broadcast exactly once.
 fn assert_tree(site: &mut Site, when: &str) {
     for (from, to) in [(4, 5), (5, 6), (6, 4), (5, 4)] {
-        let copies = site.copies(Wire(from), &note(mac(from as u32), ALL), Wire(to));
+        let copies = site.copies(Wire(from), &sample_frame(mac(from as u32), ALL), Wire(to));
         assert_eq!(
             copies,
             1,
@@ -145,7 +157,7 @@ fn a_loop_of_three_switches_is_broken_and_heals_at_every_link() {
             (0..3).for_each(|it| site.world.wake(it));
             site.pass(300_000);
             assert_eq!(
-                site.copies(Wire(4), &note(mac(4), mac(5)), Wire(5)),
+                site.copies(Wire(4), &sample_frame(mac(4), mac(5)), Wire(5)),
                 1,
                 "old addresses are forgotten"
             );

@@ -37,7 +37,7 @@ fn receive(lab: &mut Lab, answer: &str) -> Value {
 }
 
 #[test]
-fn a_disk_that_fails_is_reported_until_it_is_well_again() {
+fn a_failing_disk_is_reported_until_it_recovers() {
     let mut lab = Lab::new(0);
     lab.ask(&format!("monitor webhook http://{PEER}:{PORT}/alerts"));
     let set_faults = |lab: &mut Lab, bad_sectors| {
@@ -68,7 +68,7 @@ fn a_disk_that_fails_is_reported_until_it_is_well_again() {
 }
 
 #[test]
-fn a_receiver_that_is_named_later_is_told_what_fires_already() {
+fn a_webhook_added_later_gets_the_alerts_already_firing() {
     let mut lab = Lab::new(0);
     lab.ask("monitor add up uptime > 0s critical");
     lab.run_for(Duration::from_secs(10));

@@ -40,7 +40,7 @@ fn a_page_is_whole_when_the_kernel_has_closed_its_half_for_any_seed() {
     let (_, whole) = whole.split_once("\r\n\r\n").unwrap();
     for seed in seeds(SEEDS) {
         let mut lab = Lab::new(seed);
-        lab.spoil_wire(&LOSSES);
+        lab.inject_faults(&LOSSES);
         let page = get(&mut lab, "/reports.js");
         let (head, body) = page.split_once("\r\n\r\n").unwrap();
         assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
@@ -65,7 +65,7 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         // A peer that is not found in three tries is not there.
         lab.run_until(|peer| !peer.socket(call).is_listening());
         // Four losses in a row would be the silence after which the client gives up.
-        lab.spoil_wire(&LOSSES[..2]);
+        lab.inject_faults(&LOSSES[..2]);
         let (mut request, mut sent) = (Vec::new(), 0);
         lab.run_until(|peer| {
             let socket = peer.socket(call);
@@ -77,13 +77,13 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         });
         // The end of the body is the end of the connection.
         lab.peer.socket(call).close();
-        let told = lab.answer();
+        let output = lab.answer();
         assert_eq!(
-            told["report"][0]["fields"]["body_bytes"],
+            output["report"][0]["fields"]["body_bytes"],
             body.len(),
-            "{told}"
+            "{output}"
         );
-        let lines = told["report"][1]["lines"].as_array().unwrap();
+        let lines = output["report"][1]["lines"].as_array().unwrap();
         let lines: Vec<&str> = lines.iter().map(|line| line.as_str().unwrap()).collect();
         assert_eq!(lines.join("\n"), body);
         lab.expect_no_connection();

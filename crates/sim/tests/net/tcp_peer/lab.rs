@@ -20,7 +20,7 @@ const PEER_IPV6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x5054, 0xff, 0xfe77,
 /// Until then the kernel makes sure that its addresses are free.
 const BOOT_TIME: Duration = Duration::from_secs(3);
 /// Waits double with each loss; what takes longer than this hangs.
-const PATIENCE: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(1800);
 /// None, 1 % and 5 %, as one frame in so many.
 pub const LOSSES: [u64; 3] = [0, 100, 20];
 pub const SEEDS: Range<u64> = 0..30;
@@ -55,7 +55,7 @@ impl Lab {
     }
 
     /// From now on the wire is as bad as the seed says; it loses one frame in one of `losses`.
-    pub fn spoil_wire(&mut self, losses: &[u64]) {
+    pub fn inject_faults(&mut self, losses: &[u64]) {
         let mut pick = |choices: &[u64]| pick(&mut self.prng, choices);
         self.segment.set_faults(Faults {
             loss_one_in: pick(losses),
@@ -102,7 +102,7 @@ impl Lab {
     pub fn run_until(&mut self, mut is_reached: impl FnMut(&mut Peer) -> bool) {
         let is_reached = self
             .world
-            .run_with(&mut self.peer, PATIENCE, |_, peer| is_reached(peer));
+            .run_with(&mut self.peer, TIMEOUT, |_, peer| is_reached(peer));
         assert!(is_reached, "it hangs: {}", self.ask("net sockets"));
     }
 
@@ -120,10 +120,10 @@ impl Lab {
     /// The answer to what was typed.
     pub fn answer(&mut self) -> Value {
         let (mut decoder, mut answer) = (Decoder::default(), None);
-        self.world.run_with(&mut self.peer, PATIENCE, |world, _| {
+        self.world.run_with(&mut self.peer, TIMEOUT, |world, _| {
             for byte in world.serial(0).take_arrived() {
                 match decoder.push(byte) {
-                    Some(Event::Answer(came)) => answer = Some(came.text),
+                    Some(Event::Answer(received)) => answer = Some(received.text),
                     Some(Event::Panic(report)) => panic!("{report}"),
                     Some(Event::Ready) | None => {}
                 }
@@ -142,7 +142,7 @@ impl Lab {
     }
 
     pub fn expect_no_connection(&mut self) {
-        let end = self.world.now() + PATIENCE;
+        let end = self.world.now() + TIMEOUT;
         while self.connections() > 0 {
             assert!(self.world.now() < end, "{}", self.ask("net sockets"));
             self.run_for(Duration::from_secs(1));

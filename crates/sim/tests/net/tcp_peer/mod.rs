@@ -4,5 +4,5 @@ mod alerts;
 mod ends;
 mod http;
 mod lab;
-mod talk;
+mod stream;
 mod transfer;

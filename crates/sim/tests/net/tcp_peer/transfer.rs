@@ -1,40 +1,40 @@
 //! Bytes in both directions, each of them compared.
 
 use crate::net::tcp_peer::lab::{LOSSES, Lab, SEEDS};
-use crate::net::tcp_peer::talk::Talk;
+use crate::net::tcp_peer::stream::PatternStream;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
-use rayos_kernel::config::service::Service;
+use rayos_kernel::config::service::TestService;
 
 const BYTES_MAX: u64 = 100_000;
 
 /// Sends something to the echo service, closes that half, and reads until the kernel closes its own.
-fn hear_echo(seed: u64) -> Lab {
+fn run_echo(seed: u64) -> Lab {
     let mut lab = Lab::new(seed);
-    lab.spoil_wire(&LOSSES);
+    lab.inject_faults(&LOSSES);
     let socket = lab.socket();
     let total = lab.prng.below(BYTES_MAX);
-    let mut talk = Talk::new(lab.connect(socket, Service::Echo.port()));
+    let mut stream = PatternStream::new(lab.connect(socket, TestService::Echo.port()));
     lab.run_until(|peer| {
-        talk.send(peer, total);
-        talk.receive(peer, u64::MAX);
-        talk.is_at_end(peer)
+        stream.send(peer, total);
+        stream.receive(peer, u64::MAX);
+        stream.is_at_end(peer)
     });
-    assert_eq!(talk.received, total);
+    assert_eq!(stream.received, total);
     lab.expect_no_connection();
     lab
 }
 
 #[test]
-fn an_echo_is_what_was_said_to_the_last_byte_for_any_seed() {
+fn echo_returns_every_byte_for_any_seed() {
     for seed in seeds(SEEDS) {
-        hear_echo(seed);
+        run_echo(seed);
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_frames_at_the_same_time() {
-    let [one, other] = [hear_echo(5), hear_echo(5)];
+    let [one, other] = [run_echo(5), run_echo(5)];
     assert_eq!(one.segment.counters(), other.segment.counters());
     assert_eq!(one.world.now(), other.world.now());
 }
@@ -43,18 +43,18 @@ fn the_same_seed_gives_the_same_frames_at_the_same_time() {
 fn the_kernel_reads_what_the_peer_has_sent_for_any_seed() {
     for seed in seeds(SEEDS) {
         let mut lab = Lab::new(seed);
-        lab.spoil_wire(&LOSSES);
+        lab.inject_faults(&LOSSES);
         let socket = lab.socket();
         let total = lab.prng.below(BYTES_MAX);
-        let mut talk = Talk::new(lab.connect(socket, Service::Discard.port()));
+        let mut stream = PatternStream::new(lab.connect(socket, TestService::Discard.port()));
         lab.run_until(|peer| {
-            talk.send(peer, total);
-            talk.is_at_end(peer)
+            stream.send(peer, total);
+            stream.is_at_end(peer)
         });
         let services = lab.ask("net services | where service=discard");
         let row = &services["report"][0]["rows"][0];
         assert_eq!(row[10], total);
-        assert_eq!(row[11], format!("{:016x}", talk.sent.value()));
+        assert_eq!(row[11], format!("{:016x}", stream.sent.value()));
         lab.expect_no_connection();
     }
 }
@@ -63,9 +63,9 @@ fn the_kernel_reads_what_the_peer_has_sent_for_any_seed() {
 fn a_peer_that_reads_now_and_then_gets_everything_for_any_seed() {
     for seed in seeds(SEEDS) {
         let mut lab = Lab::new(seed);
-        lab.spoil_wire(&LOSSES);
+        lab.inject_faults(&LOSSES);
         let socket = lab.socket();
-        let mut talk = Talk::new(lab.connect(socket, Service::Chargen.port()));
+        let mut stream = PatternStream::new(lab.connect(socket, TestService::Chargen.port()));
         let mut total = 0;
         for _ in 0..5 {
             // Long enough for the window to close, and for the kernel to ask whether it is open.
@@ -73,12 +73,12 @@ fn a_peer_that_reads_now_and_then_gets_everything_for_any_seed() {
             lab.run_for(pause);
             total += lab.prng.below(BYTES_MAX / 5);
             lab.run_until(|peer| {
-                talk.receive(peer, total);
-                talk.received == total
+                stream.receive(peer, total);
+                stream.received == total
             });
         }
         // The reset may be lost; what the kernel sends then is answered by another one.
-        lab.peer.socket(talk.socket).abort();
+        lab.peer.socket(stream.socket).abort();
         lab.expect_no_connection();
     }
 }

@@ -5,8 +5,8 @@ use rayos_base::buffer::Buffer;
 use rayos_base::disk::{Disk, Disks, SECTOR_BYTES};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_block::region::Region;
-use rayos_block::{Memory, Queues};
+use rayos_block::region::DiskRegion;
+use rayos_block::{BlockQueues, IoMemory};
 use rayos_sim::{DiskModel, DiskSettings, SimDisk};
 use rayos_wal::{Log, LogError, LogId, LogSetup, LogStateView, Lsn, ReadEnd};
 
@@ -25,7 +25,7 @@ impl Disks for OneDisk {
 
 struct HostMemory;
 
-impl Memory for HostMemory {
+impl IoMemory for HostMemory {
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
         Some(Buffer::new(vec![0xa5; bytes].leak(), 0))
     }
@@ -33,7 +33,7 @@ impl Memory for HostMemory {
 
 pub struct Bench {
     pub disk: OneDisk,
-    queues: Queues,
+    queues: BlockQueues,
     pub log: Log,
     pub now: Instant,
     pub model: Model,
@@ -42,9 +42,9 @@ pub struct Bench {
     /// Reads that gave all that they were to give.
     pub reads: u64,
     /// The disk may lose or change what it was given.
-    pub is_lying: bool,
+    pub is_faulty: bool,
     /// What was recovered was judged, and the model follows the log since.
-    is_judged: bool,
+    is_checked: bool,
 }
 
 /// A read on its way, while everything else goes on.
@@ -52,33 +52,33 @@ struct Reading {
     from: u64,
     through: u64,
     /// What was safe when it began.
-    safe: u64,
+    durable: u64,
     got: Vec<(u64, Vec<u8>)>,
     /// The log was truncated meanwhile, or its oldest records were given up.
-    is_cut: bool,
+    is_truncated: bool,
     is_checkpointed: bool,
 }
 
 pub fn setup() -> LogSetup {
     LogSetup {
         id: LogId(1),
-        region: Region {
+        region: DiskRegion {
             disk: 0,
             first: FIRST,
             sectors: REGION,
         },
         batch_bytes: BATCH * SECTOR_BYTES,
-        fresh: None,
+        new_identity: None,
     }
 }
 
 /// A disk whose answers overtake each other.
-pub fn settings(is_torn: bool) -> DiskSettings {
+pub fn settings(tears_writes: bool) -> DiskSettings {
     DiskSettings {
         sectors: FIRST + REGION,
         model: DiskModel::Fixed(Duration::from_micros(100)),
         jitter: Duration::from_micros(300),
-        is_torn,
+        tears_writes,
         ..DiskSettings::default()
     }
 }
@@ -98,7 +98,7 @@ impl Bench {
     /// The log on that disk, which has not begun to recover.
     pub fn on(disk: SimDisk, model: Model) -> Self {
         let mut disk = OneDisk(disk);
-        let mut queues = Queues::default();
+        let mut queues = BlockQueues::default();
         let now = Instant::from_nanos(1);
         queues.receive(now, &mut disk);
         queues.send(now, &mut disk);
@@ -111,8 +111,8 @@ impl Bench {
             recovered: Vec::new(),
             reading: None,
             reads: 0,
-            is_lying: false,
-            is_judged: false,
+            is_faulty: false,
+            is_checked: false,
         }
     }
 
@@ -124,16 +124,16 @@ impl Bench {
                 return Err("recovery waits for ever".to_string());
             }
         }
-        self.judge()
+        self.check()
     }
 
     /// Asks the model, once recovery has ended.
-    pub fn judge(&mut self) -> Result<(), String> {
-        if self.is_judged {
+    pub fn check(&mut self) -> Result<(), String> {
+        if self.is_checked {
             return Ok(());
         }
-        if let Some(objection) = self.model.objection(&self.recovered) {
-            return Err(objection);
+        if let Some(violation) = self.model.violation(&self.recovered) {
+            return Err(violation);
         }
         let view = self.log.view();
         if view.state != LogStateView::Open {
@@ -141,7 +141,7 @@ impl Bench {
         }
         let first = self.recovered.first().map_or(view.next.0, |(lsn, _)| *lsn);
         self.model = Model::of_recovered(first, &self.recovered, view.first.0);
-        self.is_judged = true;
+        self.is_checked = true;
         Ok(())
     }
 
@@ -160,8 +160,8 @@ impl Bench {
             }
         });
         self.queues.send(now, &mut self.disk);
-        self.read_on();
-        self.watch();
+        self.poll_read();
+        self.update_model();
         let deadlines = [
             self.disk.0.next_event(),
             self.log.next_deadline(),
@@ -174,11 +174,11 @@ impl Bench {
         !self.disk.0.is_off()
     }
 
-    fn watch(&mut self) {
-        if self.log.is_open() && self.is_judged {
+    fn update_model(&mut self) {
+        if self.log.is_open() && self.is_checked {
             let through = self.log.durable().through().0;
-            let is_cut = !self.log.is_truncating();
-            self.model.on_durable(through, is_cut);
+            let is_truncated = !self.log.is_truncating();
+            self.model.on_durable(through, is_truncated);
         }
     }
 
@@ -200,14 +200,14 @@ impl Bench {
                     self.model.truncate(keep);
                     if let Some(reading) = &mut self.reading {
                         // What was not sent yet was not read either.
-                        reading.is_cut = true;
+                        reading.is_truncated = true;
                     }
                 }
             }
             2 => self.log.seal(),
             _ => self.append(prng),
         }
-        self.watch();
+        self.update_model();
     }
 
     fn begin_read(&mut self, prng: &mut Prng) {
@@ -218,16 +218,16 @@ impl Bench {
             self.reading = Some(Reading {
                 from,
                 through,
-                safe: self.log.durable().through().0,
+                durable: self.log.durable().through().0,
                 got: Vec::new(),
-                is_cut: false,
+                is_truncated: false,
                 is_checkpointed: false,
             });
         }
     }
 
     /// Takes what was read, and looks whether it is what the log shows.
-    fn read_on(&mut self) {
+    fn poll_read(&mut self) {
         let Some(mut reading) = self.reading.take() else {
             return;
         };
@@ -247,17 +247,17 @@ impl Bench {
             ReadEnd::Through(next) => {
                 let (from, next) = (reading.from, next.0);
                 assert_eq!(reading.got, self.model.records(from, next - 1));
-                let least = reading.through.min(reading.safe) + 1;
+                let min_next = reading.through.min(reading.durable) + 1;
                 assert!(
-                    reading.is_cut || next >= least.max(from),
-                    "{next} of {least}"
+                    reading.is_truncated || next >= min_next.max(from),
+                    "{next} of {min_next}"
                 );
                 assert!(next <= reading.through.max(from) + 1);
                 self.reads += u64::from(!reading.got.is_empty());
             }
-            ReadEnd::Cut => assert!(reading.is_cut, "nothing was truncated"),
-            ReadEnd::Gone => assert!(reading.is_checkpointed, "nothing was given up"),
-            ReadEnd::Damaged(damage) => assert!(self.is_lying, "{damage}"),
+            ReadEnd::Truncated => assert!(reading.is_truncated, "nothing was truncated"),
+            ReadEnd::Compacted => assert!(reading.is_checkpointed, "nothing was given up"),
+            ReadEnd::Damaged(damage) => assert!(self.is_faulty, "{damage}"),
             ReadEnd::Failed(error) => assert!(!self.log.is_open(), "{error}"),
         }
     }

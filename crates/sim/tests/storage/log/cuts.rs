@@ -7,9 +7,9 @@ use rayos_sim::SimDisk;
 
 /// A long life; after each thing that the disk has carried out, what a cut there would
 /// leave is recovered, used, cut again and recovered again.
-fn cut_at_every_boundary(seed: u64, is_torn: bool) {
+fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
     let mut prng = Prng::new(seed);
-    let mut bench = Bench::fresh(SimDisk::new(0, settings(is_torn), seed));
+    let mut bench = Bench::fresh(SimDisk::new(0, settings(tears_writes), seed));
     let (mut boundary, mut cuts) = (0, 0);
     while boundary < 1_500 {
         if prng.one_in(2) {
@@ -23,12 +23,14 @@ fn cut_at_every_boundary(seed: u64, is_torn: bool) {
         }
         boundary = bench.disk.0.boundaries();
         for chance in 0..2 {
-            let place = format!("seed {seed}, boundary {boundary}, chance {chance}");
+            let context = format!("seed {seed}, boundary {boundary}, chance {chance}");
             let disk = bench.disk.0.after_cut(prng.next_u64());
             let mut cut = Bench::on(disk, bench.model.clone());
-            cut.recover().unwrap_or_else(|why| panic!("{place}: {why}"));
+            cut.recover()
+                .unwrap_or_else(|why| panic!("{context}: {why}"));
             cuts += 1;
-            live_on(cut, &mut prng).unwrap_or_else(|why| panic!("{place}, later: {why}"));
+            run_and_cut_again(cut, &mut prng)
+                .unwrap_or_else(|why| panic!("{context}, later: {why}"));
         }
     }
     assert!(cuts >= 2 * 1_000, "only {cuts} cuts");
@@ -36,7 +38,7 @@ fn cut_at_every_boundary(seed: u64, is_torn: bool) {
 }
 
 /// A short life with another cut at its end, which may come while it still recovers.
-fn live_on(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
+fn run_and_cut_again(mut bench: Bench, prng: &mut Prng) -> Result<(), String> {
     for _ in 0..prng.below(12) {
         bench.act(prng);
         bench.step();
@@ -72,7 +74,7 @@ fn a_disk_whose_power_goes_hundreds_of_times_keeps_its_log() {
             // The power may have gone while the log still recovered.
             if bench.log.is_open() {
                 bench
-                    .judge()
+                    .check()
                     .unwrap_or_else(|why| panic!("cut {cut}: {why}"));
                 bench.act(&mut prng);
             }

@@ -12,7 +12,7 @@ fn reopened(seed: u64, faults: DiskFaults) -> Bench {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::fresh(SimDisk::new(0, settings(true), seed));
     bench.disk.0.set_faults(faults);
-    bench.is_lying = true;
+    bench.is_faulty = true;
     for _ in 0..150 {
         bench.act(&mut prng);
         bench.step();
@@ -25,7 +25,7 @@ fn reopened(seed: u64, faults: DiskFaults) -> Bench {
 }
 
 /// Counts how often it was as if nothing had happened, and how often a loss was found.
-fn judge(faults: &DiskFaults) -> (u32, u32) {
+fn count_outcomes(faults: &DiskFaults) -> (u32, u32) {
     let (mut whole, mut found) = (0, 0);
     for seed in 0..300 {
         let mut bench = reopened(seed, faults.clone());
@@ -48,32 +48,32 @@ fn judge(faults: &DiskFaults) -> (u32, u32) {
 }
 
 /// Of rare faults hardly one hits both copies of a batch; of frequent ones many do.
-fn judge_rare_and_frequent(faults: fn(u64) -> DiskFaults) {
-    let (whole, found) = judge(&faults(60));
+fn check_rare_and_frequent(faults: fn(u64) -> DiskFaults) {
+    let (whole, found) = count_outcomes(&faults(60));
     assert!(whole > 280, "rare: {whole} whole, {found} found");
-    let (whole, found) = judge(&faults(5));
+    let (whole, found) = count_outcomes(&faults(5));
     assert!(found > 20, "frequent: {whole} whole, {found} found");
 }
 
 #[test]
-fn a_write_that_was_lost_is_made_up_for_or_found() {
-    judge_rare_and_frequent(|lost_one_in| DiskFaults {
+fn a_lost_write_is_masked_or_detected() {
+    check_rare_and_frequent(|lost_one_in| DiskFaults {
         lost_one_in,
         ..DiskFaults::default()
     });
 }
 
 #[test]
-fn a_write_that_went_elsewhere_is_made_up_for_or_found() {
-    judge_rare_and_frequent(|misdirected_one_in| DiskFaults {
+fn a_misdirected_write_is_masked_or_detected() {
+    check_rare_and_frequent(|misdirected_one_in| DiskFaults {
         misdirected_one_in,
         ..DiskFaults::default()
     });
 }
 
 #[test]
-fn a_bit_that_rots_is_made_up_for_or_found() {
-    judge_rare_and_frequent(|rotten_write_one_in| DiskFaults {
+fn a_flipped_bit_is_masked_or_detected() {
+    check_rare_and_frequent(|rotten_write_one_in| DiskFaults {
         rotten_write_one_in,
         ..DiskFaults::default()
     });

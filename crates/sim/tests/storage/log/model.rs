@@ -71,9 +71,9 @@ impl Model {
     }
 
     /// The log says that all up to there is safe; `is_cut` when no truncation waits.
-    pub fn on_durable(&mut self, through: u64, is_cut: bool) {
+    pub fn on_durable(&mut self, through: u64, is_truncated: bool) {
         self.durable = through as usize;
-        if is_cut {
+        if is_truncated {
             self.versions.drain(..self.versions.len() - 1);
         }
     }
@@ -92,7 +92,7 @@ impl Model {
     }
 
     /// Is that what a power cut may leave? `None` when it is.
-    pub fn objection(&self, recovered: &[(u64, Vec<u8>)]) -> Option<String> {
+    pub fn violation(&self, recovered: &[(u64, Vec<u8>)]) -> Option<String> {
         let Some((first, _)) = recovered.first() else {
             let is_needed = self.durable >= self.keep_from;
             return is_needed.then(|| format!("nothing is left of {self:?}"));

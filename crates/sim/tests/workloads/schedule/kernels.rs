@@ -20,7 +20,7 @@ pub fn empty_cluster(lan: &Segment) -> World {
     };
     let mut world = World::new((1..=3).map(machine).collect());
     world.run_for(SECOND);
-    (0..3).for_each(|node| world.lay_out(node, "disk0"));
+    (0..3).for_each(|node| world.format_disk(node, "disk0"));
     world.run_for(SECOND);
     world
 }
@@ -53,7 +53,7 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
     let (mut hosts, mut events) = (Vec::new(), 0);
     world.run_until(Duration::from_secs(5), |world| {
         let has_it = |node: &usize| {
-            let containers = world.kernel(*node).around().get::<Containers>();
+            let containers = world.kernel(*node).cx().get::<Containers>();
             names
                 .iter()
                 .any(|name| containers.scheduled(name).is_some())
@@ -87,14 +87,7 @@ fn a_degraded_node_keeps_its_container_and_gets_no_new_one() {
     world.ask(2, "schedule run web.wasm --name two --expose 80");
     let counts = |world: &mut World| {
         world.run_for(Duration::from_secs(5));
-        [0, 1, 2].map(|it| {
-            world
-                .kernel(it)
-                .around()
-                .get::<Containers>()
-                .programs()
-                .count()
-        })
+        [0, 1, 2].map(|it| world.kernel(it).cx().get::<Containers>().programs().count())
     };
     assert_eq!(counts(&mut world).iter().sum::<usize>(), 1);
     let other = (host + 1) % 3;

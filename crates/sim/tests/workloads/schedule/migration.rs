@@ -20,37 +20,37 @@ fn cluster_with(lan: &Segment, program: &[u8], options: &str) -> World {
 /// Which instances of `pulse` have printed something.
 #[derive(Default)]
 struct History {
-    printed: BTreeMap<(usize, &'static str), u64>,
-    turns: Vec<(usize, &'static str)>,
+    output_bytes: BTreeMap<(usize, &'static str), u64>,
+    sequence: Vec<(usize, &'static str)>,
 }
 
 impl History {
-    fn look(&mut self, world: &mut World) {
+    fn observe(&mut self, world: &mut World) {
         for instance @ (node, name) in
             (0..3).flat_map(|node| [(node, "one-1"), (node, "one-2"), (node, "one-3")])
         {
-            let container = world
-                .kernel(node)
-                .around()
-                .get::<Containers>()
-                .scheduled(name);
-            let printed = container.map_or(0, |it| it.printed.total);
-            if printed > self.printed.insert(instance, printed).unwrap_or(0)
-                && self.turns.last() != Some(&instance)
+            let container = world.kernel(node).cx().get::<Containers>().scheduled(name);
+            let output_bytes = container.map_or(0, |it| it.stdout.total);
+            if output_bytes
+                > self
+                    .output_bytes
+                    .insert(instance, output_bytes)
+                    .unwrap_or(0)
+                && self.sequence.last() != Some(&instance)
             {
                 assert!(
-                    !self.turns.contains(&instance),
+                    !self.sequence.contains(&instance),
                     "{instance:?} runs again after {:?}",
-                    self.turns
+                    self.sequence
                 );
-                self.turns.push(instance);
+                self.sequence.push(instance);
             }
         }
     }
 
     fn record(&mut self, world: &mut World, seconds: u64) {
         world.run_until(Duration::from_secs(seconds), |world| {
-            self.look(world);
+            self.observe(world);
             false
         });
     }
@@ -68,7 +68,7 @@ enum Failure {
 /// Messages that the source and the destination have sent to each other.
 fn messages(world: &mut World) -> u64 {
     let sent = [(0, 2), (1, 1)].map(|(machine, peer)| {
-        let mut peers = world.kernel(machine).around().get::<Cluster>().peers();
+        let mut peers = world.kernel(machine).cx().get::<Cluster>().peers();
         peers.find(|it| it.node == peer).unwrap().counters.sent
     });
     sent.iter().sum()
@@ -86,7 +86,7 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     world.feed(2, b"schedule migrate one 2\n");
     let mut ticks = BTreeSet::new();
     world.run_until(Duration::from_secs(1), |world| {
-        history.look(world);
+        history.observe(world);
         ticks.insert(messages(world));
         ticks.len() > tick
     });
@@ -108,11 +108,14 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
         _ => lan.heal(),
     }
     history.record(&mut world, 5);
-    let (before, last) = (history.printed.clone(), *history.turns.last().unwrap());
+    let (before, last) = (
+        history.output_bytes.clone(),
+        *history.sequence.last().unwrap(),
+    );
     history.record(&mut world, 1);
     let status = world.answer_of(2, "schedule; schedule containers; schedule migration");
     assert!(
-        status.contains("running") && history.printed[&last] > before[&last],
+        status.contains("running") && history.output_bytes[&last] > before[&last],
         "{status}"
     );
     for node in (0..3).filter(|it| *it != last.0) {
@@ -148,7 +151,7 @@ fn a_container_never_runs_twice_whenever_a_node_fails_in_its_migration() {
 }
 
 #[test]
-fn a_connection_that_it_has_opened_goes_along() {
+fn an_outgoing_connection_migrates_with_its_container() {
     // `pulse`, but to the echo service of the third node.
     let imports = r#"(import "wasi_snapshot_preview1" "sock_open" (func $open (param i32 i32 i32) (result i32)))
         (import "wasi_snapshot_preview1" "sock_connect" (func $connect (param i32 i32 i32) (result i32)))
@@ -171,7 +174,7 @@ fn a_connection_that_it_has_opened_goes_along() {
         world.run_for(Duration::from_secs(2));
         let container = world
             .kernel(node)
-            .around()
+            .cx()
             .get::<Containers>()
             .scheduled("one-1");
         let bytes = container.unwrap().links.meter.bytes;
@@ -180,7 +183,7 @@ fn a_connection_that_it_has_opened_goes_along() {
 }
 
 #[test]
-fn memory_files_and_a_connection_go_along_over_a_bad_network() {
+fn memory_files_and_a_connection_migrate_over_a_bad_network() {
     let lan = Segment::new(0);
     let mut world = cluster_with(&lan, &programs::compile("visits").unwrap(), "--expose 80");
     lan.set_faults(Faults {
@@ -222,13 +225,13 @@ fn a_program_that_only_claims_to_be_prepared_harms_nothing_else() {
 }
 
 #[test]
-fn poweroff_drains_its_node_if_the_others_have_room() {
+fn poweroff_drains_its_node_if_the_others_have_capacity() {
     let mut world = cluster_with(&Segment::new(0), &programs::compile("pulse").unwrap(), "");
     world.answer_of(0, "schedule drain 2; schedule drain 3");
-    let refusal = world.ask(0, "poweroff drain").text;
+    let error = world.ask(0, "poweroff drain").text;
     assert!(
-        refusal.contains("no other node has room for one-1"),
-        "{refusal}"
+        error.contains("no other node has room for one-1"),
+        "{error}"
     );
     let answer = world.answer_of(0, "schedule enable 3; poweroff drain");
     assert!(answer.ends_with("powering off\n"), "{answer}");

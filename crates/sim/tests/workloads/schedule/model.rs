@@ -2,7 +2,7 @@
 
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::workloads::schedule::lease::{BEAT_EVERY, Duty, Leases};
+use rayos_kernel::workloads::schedule::lease::{HEARTBEAT_INTERVAL, NodeLeases, ReplicaAction};
 use rayos_kernel::workloads::schedule::migrator::{Migrator, Mover};
 use rayos_kernel::workloads::schedule::planner::next_plan;
 use rayos_kernel::workloads::schedule::state::*;
@@ -27,7 +27,7 @@ pub enum Bug {
 }
 
 enum Write {
-    Wishes(Wishes),
+    Desired(DesiredState),
     Plan(Plan),
     Report(NodeNumber, u64, NodeReport),
 }
@@ -39,11 +39,11 @@ pub struct Node {
     pub leads: bool,
     /// Its clock is fast by so many percent.
     pub drift: u64,
-    pub running: BTreeMap<ReplicaId, (Replica, Status)>,
-    pub state: State,
+    pub running: BTreeMap<ReplicaId, (Replica, ReplicaStatus)>,
+    pub state: ScheduleState,
     number: NodeNumber,
     applied: usize,
-    leases: Leases,
+    leases: NodeLeases,
     migrator: Migrator,
     transfer: Option<Transfer>,
     is_stale: bool,
@@ -56,7 +56,7 @@ pub struct Node {
 struct Transfer {
     replica: Replica,
     is_source: bool,
-    outcome: Option<Outcome>,
+    outcome: Option<MigrationOutcome>,
 }
 
 impl Mover for Node {
@@ -64,7 +64,7 @@ impl Mover for Node {
         self.running.contains_key(&replica.id)
     }
 
-    fn maybe_begin(&mut self, replica: &Replica, _: Migration) -> Result<bool, String> {
+    fn maybe_begin(&mut self, replica: &Replica, _: PlannedMigration) -> Result<bool, String> {
         let is_source = replica.node == self.number;
         if is_source && !self.has(replica) {
             return Err("it has stopped".into());
@@ -80,21 +80,21 @@ impl Mover for Node {
     fn cancel(&mut self, why: String) {
         if let Some(it) = &mut self.transfer {
             it.outcome.get_or_insert(if it.is_source {
-                Outcome::Kept(why)
+                MigrationOutcome::Kept(why)
             } else {
-                Outcome::Missed(why)
+                MigrationOutcome::Missed(why)
             });
         }
     }
 
-    fn take_outcome(&mut self) -> Option<Outcome> {
+    fn take_outcome(&mut self) -> Option<MigrationOutcome> {
         self.transfer.take_if(|it| it.outcome.is_some())?.outcome
     }
 }
 
 pub struct Model {
     pub nodes: Vec<Node>,
-    pub wishes: Wishes,
+    pub desired: DesiredState,
     pub prng: Prng,
     /// Writes that have not reached the log, and their nodes.
     sent: Vec<(usize, Write)>,
@@ -106,15 +106,15 @@ pub struct Model {
 impl Model {
     pub fn new(prng: Prng, nodes: usize, bug: Option<Bug>) -> Self {
         let nodes = (0..nodes)
-            .map(|place| Node {
-                number: place as NodeNumber + 1,
-                leads: place == 0,
+            .map(|index| Node {
+                number: index as NodeNumber + 1,
+                leads: index == 0,
                 ..Node::default()
             })
             .collect();
         Self {
             nodes,
-            wishes: Wishes::default(),
+            desired: DesiredState::default(),
             prng,
             sent: Vec::new(),
             log: Vec::new(),
@@ -123,16 +123,16 @@ impl Model {
         }
     }
 
-    pub fn wish(&mut self, change: impl FnOnce(&mut Wishes)) {
-        change(&mut self.wishes);
-        let mut wishes = self.wishes.clone();
+    pub fn update_desired(&mut self, change: impl FnOnce(&mut DesiredState)) {
+        change(&mut self.desired);
+        let mut desired = self.desired.clone();
         if self.bug == Some(Bug::GroupsAreIgnored) {
-            wishes
+            desired
                 .services
                 .values_mut()
                 .for_each(|it| it.template.needs.placement = Placement::Cluster);
         }
-        self.log.push(Write::Wishes(wishes));
+        self.log.push(Write::Desired(desired));
     }
 
     /// With `is_late`, writes overtake each other and nodes lag behind the log.
@@ -145,7 +145,7 @@ impl Model {
             !(self.nodes[*from].is_cut || is_late && self.prng.one_in(2))
         });
         self.log.extend(arrived.map(|(_, write)| write));
-        for (place, node) in self
+        for (index, node) in self
             .nodes
             .iter_mut()
             .enumerate()
@@ -166,7 +166,7 @@ impl Model {
                 node.plan(now),
             ];
             self.sent
-                .extend(writes.into_iter().flatten().map(|write| (place, write)));
+                .extend(writes.into_iter().flatten().map(|write| (index, write)));
         }
     }
 
@@ -184,12 +184,12 @@ impl Model {
             .get_disjoint_mut([source, usize::from(migration?.to) - 1])
             .ok()?;
         (open(to)? == (id, migration) && self.prng.one_in(2)).then_some(())?;
-        let mut goes_on = || !(may_fail && self.prng.one_in(5));
-        if goes_on()
+        let mut succeeds = || !(may_fail && self.prng.one_in(5));
+        if succeeds()
             && let Some((replica, status)) = from.running.remove(&id)
         {
-            from.transfer.as_mut()?.outcome = Some(Outcome::Left(None));
-            if goes_on() {
+            from.transfer.as_mut()?.outcome = Some(MigrationOutcome::Left(None));
+            if succeeds() {
                 to.running.insert(
                     id,
                     (
@@ -200,7 +200,7 @@ impl Model {
                         status,
                     ),
                 );
-                to.transfer.as_mut()?.outcome = Some(Outcome::Arrived { broken: 0 });
+                to.transfer.as_mut()?.outcome = Some(MigrationOutcome::Arrived { broken: 0 });
             }
         }
         [from, to]
@@ -209,7 +209,10 @@ impl Model {
         Some(())
     }
 
-    pub fn running<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a (Replica, Status)> {
+    pub fn running<'a>(
+        &'a self,
+        service: &'a str,
+    ) -> impl Iterator<Item = &'a (Replica, ReplicaStatus)> {
         self.nodes
             .iter()
             .flat_map(|it| it.running.values())
@@ -231,7 +234,7 @@ impl Node {
         let state = &mut self.state;
         for write in &log[self.applied..] {
             match write {
-                Write::Wishes(wishes) => state.wishes = wishes.clone(),
+                Write::Desired(desired) => state.desired = desired.clone(),
                 Write::Plan(plan)
                     if plan.number > state.plan.number || bug == Some(Bug::LatePlanWins) =>
                 {
@@ -266,25 +269,27 @@ impl Node {
             .iter()
             .filter(|it| it.is_on(number))
         {
-            let duty = match self.leases.duty(now, replica) {
-                Duty::Stop if bug == Some(Bug::RunsWithoutLease) && !replica.is_leaving() => {
-                    Duty::Keep
+            let action = match self.leases.action(now, replica) {
+                ReplicaAction::Stop
+                    if bug == Some(Bug::RunsWithoutLease) && !replica.is_leaving() =>
+                {
+                    ReplicaAction::Keep
                 }
-                duty => duty,
+                action => action,
             };
-            let running = match (duty, before.remove(&replica.id)) {
-                (Duty::Run, None)
+            let running = match (action, before.remove(&replica.id)) {
+                (ReplicaAction::Run, None)
                     if replica.migration.is_none()
                         || (bug == Some(Bug::StartsWhileMigrating) && replica.node == number) =>
                 {
-                    (replica.clone(), Status::Starting)
+                    (replica.clone(), ReplicaStatus::Starting)
                 }
-                (Duty::Stop, _) | (_, None) => continue,
-                (Duty::Drain, _) if prng.one_in(2) => continue,
-                (_, Some((known, Status::Starting))) if prng.one_in(2) => {
+                (ReplicaAction::Stop, _) | (_, None) => continue,
+                (ReplicaAction::Drain, _) if prng.one_in(2) => continue,
+                (_, Some((known, ReplicaStatus::Starting))) if prng.one_in(2) => {
                     match self.state.plan.template(replica) {
-                        Some(template) if template.image != "bad" => (known, Status::Ready),
-                        _ => (known, Status::Failed(Crash::default())),
+                        Some(template) if template.image != "bad" => (known, ReplicaStatus::Ready),
+                        _ => (known, ReplicaStatus::Failed(ReplicaCrash::default())),
                     }
                 }
                 (_, Some(running)) => running,
@@ -300,7 +305,11 @@ impl Node {
         beat: u64,
         bug: Option<Bug>,
     ) -> Option<Write> {
-        if self.awaited.is_some() || self.reported.is_some_and(|at| now < at + BEAT_EVERY) {
+        if self.awaited.is_some()
+            || self
+                .reported
+                .is_some_and(|at| now < at + HEARTBEAT_INTERVAL)
+        {
             return None;
         }
         (self.awaited, self.reported) = (Some(beat), Some(now));

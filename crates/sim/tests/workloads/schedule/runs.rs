@@ -14,17 +14,17 @@ fn service(group: &str, replicas: usize, memory_bytes: u64) -> Service {
         containers: 1,
         ..Resources::NONE
     };
-    let needs = Needs {
+    let needs = Requirements {
         resources,
         group: group.into(),
-        ..Needs::default()
+        ..Requirements::default()
     };
     Service {
         replicas,
-        template: Template {
+        template: ServiceTemplate {
             revision: 1,
             needs,
-            ..Template::default()
+            ..ServiceTemplate::default()
         },
     }
 }
@@ -46,7 +46,7 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         needs.resources.cpu_percent = prng.below(50);
         needs.placement = Placement::ALL[prng.below(4) as usize];
         (needs.priority, needs.is_exclusive) = (prng.below(3) as u8, prng.one_in(2));
-        model.wish(|wishes| wishes.services.extend([(name.into(), new)]));
+        model.update_desired(|desired| desired.services.extend([(name.into(), new)]));
     }
     for _ in 0..40 * STEPS_PER_S {
         if prng.one_in(4) {
@@ -57,33 +57,33 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     }
     // All but the last node come back.
     let last = model.nodes.len() - 1;
-    for (place, node) in model.nodes.iter_mut().enumerate() {
-        (node.is_off, node.is_cut, node.leads) = (node.is_off && place == last, false, place == 0);
+    for (index, node) in model.nodes.iter_mut().enumerate() {
+        (node.is_off, node.is_cut, node.leads) = (node.is_off && index == last, false, index == 0);
     }
-    settle(&mut model, &|_| true)?;
-    check_wishes(&model)
+    converge(&mut model, &|_| true)?;
+    check_desired_state(&model)
 }
 
 fn disturb(model: &mut Model, prng: &mut Prng) {
-    let place = prng.below(model.nodes.len() as u64) as usize;
-    let (node, number) = (&mut model.nodes[place], place as NodeNumber + 1);
+    let index = prng.below(model.nodes.len() as u64) as usize;
+    let (node, number) = (&mut model.nodes[index], index as NodeNumber + 1);
     let name = ["a", "b", "c", "d"][prng.below(4) as usize];
-    let mut changed = model.wishes.services[name].clone();
+    let mut changed = model.desired.services[name].clone();
     match prng.below(17) {
         0 => node.crash(),
         1 => node.is_cut = true,
         2..6 => (node.is_off, node.is_cut) = (false, false),
         6..9 => node.leads = !prng.one_in(3),
-        9 => model.wishes.drained = prng.one_in(2).then_some(number).into_iter().collect(),
+        9 => model.desired.drained = prng.one_in(2).then_some(number).into_iter().collect(),
         10 => model
-            .wishes
+            .desired
             .moves
             .extend([(node.state.plan.last_id, number)]),
-        11 => model.wishes.policy.strategy = Strategy::ALL[prng.below(4) as usize],
+        11 => model.desired.policy.strategy = PlacementStrategy::ALL[prng.below(4) as usize],
         14.. => {
             let id = node.state.plan.of(name).last().map(|it| it.id);
             model
-                .wishes
+                .desired
                 .migrations
                 .extend(id.map(|id| (id, (number, prng.next_u64() as u32))));
         }
@@ -93,11 +93,11 @@ fn disturb(model: &mut Model, prng: &mut Prng) {
             changed.template.image = if prng.one_in(4) { "bad" } else { "good" }.into();
         }
     }
-    model.wish(|wishes| wishes.services.extend([(name.into(), changed)]));
+    model.update_desired(|desired| desired.services.extend([(name.into(), changed)]));
 }
 
 /// Until the plan has not changed for eight seconds; `holds` must be true all the time.
-fn settle(model: &mut Model, holds: &dyn Fn(&Model) -> bool) -> Result<(), String> {
+fn converge(model: &mut Model, holds: &dyn Fn(&Model) -> bool) -> Result<(), String> {
     let mut quiet = 0;
     for _ in 0..300 * STEPS_PER_S {
         let before = model.nodes[0].state.plan.number;
@@ -119,14 +119,14 @@ fn settle(model: &mut Model, holds: &dyn Fn(&Model) -> bool) -> Result<(), Strin
 }
 
 /// May these services share a node? Judged by the wishes, without the kernel's code.
-fn get_along<'a>(model: &Model, names: impl Iterator<Item = &'a String>) -> bool {
+fn can_share_node<'a>(model: &Model, names: impl Iterator<Item = &'a String>) -> bool {
     let all: Vec<_> = names
-        .map(|name| (name, &model.wishes.services[name].template.needs))
+        .map(|name| (name, &model.desired.services[name].template.needs))
         .collect();
     let sum = |of: fn(Resources) -> u64| {
         all.iter().map(|it| of(it.1.resources)).sum::<u64>() <= of(CAPACITY)
     };
-    let is_content = |(name, needs): &(&String, &Needs)| {
+    let is_satisfied = |(name, needs): &(&String, &Requirements)| {
         let mut group = all.iter().filter(|it| it.1.group == needs.group);
         match needs.placement {
             Placement::AntiAffinity => group.count() == 1,
@@ -137,11 +137,11 @@ fn get_along<'a>(model: &Model, names: impl Iterator<Item = &'a String>) -> bool
     sum(|it| it.cpu_percent)
         && sum(|it| it.memory_bytes)
         && sum(|it| it.containers)
-        && all.iter().all(is_content)
+        && all.iter().all(is_satisfied)
 }
 
 fn check_safety(model: &Model) -> Result<(), String> {
-    for (name, service) in &model.wishes.services {
+    for (name, service) in &model.desired.services {
         if service.template.needs.is_exclusive && model.running(name).count() > service.replicas {
             return Err(format!("{name} runs too often"));
         }
@@ -151,44 +151,46 @@ fn check_safety(model: &Model) -> Result<(), String> {
         }
     }
     let mut nodes = model.nodes.iter();
-    match nodes.position(|node| !get_along(model, node.running.values().map(|it| &it.0.service))) {
-        Some(place) => Err(format!(
+    match nodes
+        .position(|node| !can_share_node(model, node.running.values().map(|it| &it.0.service)))
+    {
+        Some(index) => Err(format!(
             "node {} runs what does not fit together",
-            place + 1
+            index + 1
         )),
         None => Ok(()),
     }
 }
 
-fn check_wishes(model: &Model) -> Result<(), String> {
+fn check_desired_state(model: &Model) -> Result<(), String> {
     let state = &model.nodes[0].state;
-    for (name, service) in &model.wishes.services {
+    for (name, service) in &model.desired.services {
         let open = (1..)
             .zip(&model.nodes)
-            .filter(|(number, it)| !it.is_off && !model.wishes.drained.contains(number));
-        let has_room = |least_priority: u8| {
+            .filter(|(number, it)| !it.is_off && !model.desired.drained.contains(number));
+        let has_capacity = |min_priority: u8| {
             open.clone().any(|(_, node)| {
                 let staying = node
                     .running
                     .values()
-                    .filter(|it| it.0.needs.priority >= least_priority);
-                get_along(model, staying.map(|it| &it.0.service).chain([name]))
+                    .filter(|it| it.0.needs.priority >= min_priority);
+                can_share_node(model, staying.map(|it| &it.0.service).chain([name]))
             })
         };
         let count = model.running(name).count();
-        let is_failing = model.running(name).any(|it| it.1 != Status::Ready);
-        let is_outdated = |(replica, _): &(Replica, Status)| {
-            model.wishes.drained.contains(&replica.node)
+        let is_failing = model.running(name).any(|it| it.1 != ReplicaStatus::Ready);
+        let is_outdated = |(replica, _): &(Replica, ReplicaStatus)| {
+            model.desired.drained.contains(&replica.node)
                 || (service.template.image != "bad"
                     && replica.revision != service.template.revision)
         };
         let problem = if state.plan.of(name).any(|it| it.migration.is_some()) {
             "migrates for ever"
-        } else if count < service.replicas && has_room(service.template.needs.priority) {
+        } else if count < service.replicas && has_capacity(service.template.needs.priority) {
             "lacks replicas"
         } else if count > service.replicas && !is_failing {
             "has too many replicas"
-        } else if !is_failing && model.running(name).any(is_outdated) && has_room(0) {
+        } else if !is_failing && model.running(name).any(is_outdated) && has_capacity(0) {
             "has an outdated replica"
         } else {
             continue;
@@ -199,7 +201,7 @@ fn check_wishes(model: &Model) -> Result<(), String> {
 }
 
 #[test]
-fn wishes_are_met_for_any_seed() {
+fn the_desired_state_is_reached_for_any_seed() {
     for seed in seeds(0..1_000) {
         run(seed, None).unwrap_or_else(|why| panic!("{why}"));
     }
@@ -222,16 +224,16 @@ fn planted_bugs_are_found() {
     }
 }
 
-fn deploy(model: &mut Model, name: &str, service: &Service, (watched, least): (&str, usize)) {
-    model.wish(|wishes| wishes.services.extend([(name.into(), service.clone())]));
+fn deploy(model: &mut Model, name: &str, service: &Service, (watched, min_ready): (&str, usize)) {
+    model.update_desired(|desired| desired.services.extend([(name.into(), service.clone())]));
     let holds = |model: &Model| {
         model
             .running(watched)
-            .filter(|it| it.1 == Status::Ready)
+            .filter(|it| it.1 == ReplicaStatus::Ready)
             .count()
-            >= least
+            >= min_ready
     };
-    assert_eq!(settle(model, &holds), Ok(()));
+    assert_eq!(converge(model, &holds), Ok(()));
 }
 
 fn nodes_of(model: &Model, service: &str) -> Vec<NodeNumber> {
@@ -275,7 +277,7 @@ fn a_higher_priority_moves_others_before_it_stops_them() {
 
 #[test]
 fn measured_use_counts_where_nothing_is_reserved() {
-    let mut state = State::default();
+    let mut state = ScheduleState::default();
     for (node, cpu_percent) in [(1, 95), (2, 50), (3, 0)] {
         let load = Resources {
             cpu_percent,
@@ -291,15 +293,15 @@ fn measured_use_counts_where_nothing_is_reserved() {
         );
     }
     state
-        .wishes
+        .desired
         .services
         .insert("web".into(), service("web", 1, 10));
     for (strategy, node) in [
-        (Strategy::Balanced, 3),
-        (Strategy::FirstFit, 2),
-        (Strategy::BestFit, 2),
+        (PlacementStrategy::Balanced, 3),
+        (PlacementStrategy::FirstFit, 2),
+        (PlacementStrategy::BestFit, 2),
     ] {
-        state.wishes.policy.strategy = strategy;
+        state.desired.policy.strategy = strategy;
         assert_eq!(
             next_plan(&state).unwrap().replicas[0].node,
             node,

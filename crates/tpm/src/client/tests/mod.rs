@@ -1,13 +1,13 @@
 //! Tests the client with recorded answers of swtpm, intact and corrupted.
 
 mod canned;
+mod faults;
 mod fuzz;
-mod promises;
 mod replay;
 
 use super::*;
 use crate::codec::bank::BankDigests;
-use canned::Canned;
+use canned::ReplayPort;
 use rayos_base::limits::TPM_NV_BYTES;
 use rayos_base::token::Secret;
 use std::vec::Vec;
@@ -17,9 +17,9 @@ pub const INDEX: u32 = 0x0180_5250;
 pub const SEED: Digest = [7; 32];
 
 /// What the recording's client was asked for, in its order.
-pub fn recorded_jobs() -> Vec<Job> {
+pub fn recorded_jobs() -> Vec<TpmJob> {
     let owner = Secret::parse_foreign("hunter2").ok();
-    let store = |owner: &Option<Secret>, data| Job::NvStore {
+    let store = |owner: &Option<Secret>, data| TpmJob::NvStore {
         index: INDEX,
         owner: owner.clone(),
         data,
@@ -28,36 +28,36 @@ pub fn recorded_jobs() -> Vec<Job> {
     first[0] = 1;
     let wrong = Secret::parse_foreign("wrong").ok();
     std::vec![
-        Job::ReadPcrs,
+        TpmJob::ReadPcrs,
         extend(8, b"abc"),
         extend(8, b"def"),
-        Job::Random { bytes: 32 },
-        Job::ReadPcrs,
+        TpmJob::Random { bytes: 32 },
+        TpmJob::ReadPcrs,
         quote(&[0xaa; 20]),
-        Job::NvLoad { index: INDEX },
+        TpmJob::NvLoad { index: INDEX },
         store(&owner, first),
-        Job::NvLoad { index: INDEX },
+        TpmJob::NvLoad { index: INDEX },
         store(&owner, [9; TPM_NV_BYTES]),
-        Job::NvLoad { index: INDEX },
+        TpmJob::NvLoad { index: INDEX },
         store(&wrong, [1; TPM_NV_BYTES]),
-        Job::NvRemove {
+        TpmJob::NvRemove {
             index: INDEX,
             owner
         },
-        Job::NvLoad { index: INDEX },
+        TpmJob::NvLoad { index: INDEX },
         quote(&[0xbb; 64]),
         extend(30, b""),
     ]
 }
 
-pub fn quote(nonce: &[u8]) -> Job {
-    let mut kept = Nonce::new();
-    kept.extend_from_slice(nonce).unwrap();
-    Job::Quote { nonce: kept }
+pub fn quote(nonce: &[u8]) -> TpmJob {
+    let mut copy = Nonce::new();
+    copy.extend_from_slice(nonce).unwrap();
+    TpmJob::Quote { nonce: copy }
 }
 
 /// The digest of the text in each bank, padded or cut.
-pub fn extend(pcr: u32, text: &[u8]) -> Job {
+pub fn extend(pcr: u32, text: &[u8]) -> TpmJob {
     let digest = rayos_base::digest::sha256(&[text]);
     let mut longest = [0; 64];
     longest[..32].copy_from_slice(&digest);
@@ -67,24 +67,29 @@ pub fn extend(pcr: u32, text: &[u8]) -> Job {
         sha384: longest.first_chunk().copied(),
         sha512: Some(longest),
     };
-    Job::Extend { pcr, digests }
+    TpmJob::Extend { pcr, digests }
 }
 
 /// How one job ended, and when.
-pub struct Ended {
-    pub result: Result<Answer, TpmError>,
+pub struct Completion {
+    pub result: Result<TpmOutput, TpmError>,
     pub at: Instant,
 }
 
 /// Steps as the kernel does until the job is answered; never for ever.
-pub fn finish(client: &mut Client, port: &mut dyn TpmPort, from: Instant, id: JobId) -> Ended {
+pub fn finish(
+    client: &mut TpmClient,
+    port: &mut dyn TpmPort,
+    from: Instant,
+    id: TpmJobId,
+) -> Completion {
     const STEPS_MAX: usize = 5_000;
     let mut now = from;
     for _ in 0..STEPS_MAX {
         client.step(now, Some(port));
         if let Some((done, result)) = client.take_done() {
             assert_eq!(done, id);
-            return Ended { result, at: now };
+            return Completion { result, at: now };
         }
         let next = client.next_deadline(now).expect("a deadline");
         now = next.max(now + Duration::from_nanos(1));
@@ -93,12 +98,21 @@ pub fn finish(client: &mut Client, port: &mut dyn TpmPort, from: Instant, id: Jo
 }
 
 /// Asks for a job and waits for its answer.
-pub fn ask(client: &mut Client, port: &mut dyn TpmPort, now: Instant, job: Job) -> Ended {
+pub fn run_job(
+    client: &mut TpmClient,
+    port: &mut dyn TpmPort,
+    now: Instant,
+    job: TpmJob,
+) -> Completion {
     let id = client.request(job).unwrap();
     finish(client, port, now, id)
 }
 
 /// The answer alone, from an honest port.
-pub fn answer(client: &mut Client, port: &mut Canned, job: Job) -> Result<Answer, TpmError> {
-    ask(client, port, Instant::ZERO, job).result
+pub fn job_result(
+    client: &mut TpmClient,
+    port: &mut ReplayPort,
+    job: TpmJob,
+) -> Result<TpmOutput, TpmError> {
+    run_job(client, port, Instant::ZERO, job).result
 }

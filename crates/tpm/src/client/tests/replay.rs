@@ -1,17 +1,17 @@
 //! The client's commands and answers match the recording byte for byte.
 
-use super::canned::Canned;
+use super::canned::ReplayPort;
 use super::*;
 use crate::shut_down;
 use rayos_base::digest::{Hex, sha256};
 use std::format;
 
 /// All jobs of the recording, in its order.
-fn replay() -> (Vec<Result<Answer, TpmError>>, Client) {
-    let (mut client, mut port) = (Client::new(SEED), Canned::strict());
+fn replay() -> (Vec<Result<TpmOutput, TpmError>>, TpmClient) {
+    let (mut client, mut port) = (TpmClient::new(SEED), ReplayPort::strict());
     let jobs = recorded_jobs().into_iter();
-    let answers = jobs
-        .map(|job| answer(&mut client, &mut port, job))
+    let results = jobs
+        .map(|job| job_result(&mut client, &mut port, job))
         .collect();
     let mut now = Instant::ZERO;
     let mut later = || {
@@ -19,39 +19,39 @@ fn replay() -> (Vec<Result<Answer, TpmError>>, Client) {
         now
     };
     assert!(shut_down(&mut port, &mut later));
-    assert!(port.is_over());
-    (answers, client)
+    assert!(port.is_exhausted());
+    (results, client)
 }
 
 #[test]
-fn every_job_says_what_an_swtpm_took_and_reads_what_it_answered() {
-    let (answers, client) = replay();
+fn every_job_matches_the_swtpm_recording() {
+    let (results, client) = replay();
     let missing = TpmError::NotStored { index: INDEX };
-    assert_eq!(answers[1], Ok(Answer::Extended));
-    assert!(matches!(&answers[3], Ok(Answer::Random(bytes)) if bytes.len() == 32));
-    assert_eq!(answers[6], Err(missing));
-    assert_eq!(answers[7], Ok(Answer::NvStored { is_new: true }));
-    let loaded = |at: usize| match &answers[at] {
-        Ok(Answer::NvLoaded(bytes)) => (bytes.len(), bytes[0], bytes[255]),
+    assert_eq!(results[1], Ok(TpmOutput::Extended));
+    assert!(matches!(&results[3], Ok(TpmOutput::Random(bytes)) if bytes.len() == 32));
+    assert_eq!(results[6], Err(missing));
+    assert_eq!(results[7], Ok(TpmOutput::NvStored { is_new: true }));
+    let loaded = |at: usize| match &results[at] {
+        Ok(TpmOutput::NvLoaded(bytes)) => (bytes.len(), bytes[0], bytes[255]),
         other => panic!("{other:?}"),
     };
     assert_eq!(loaded(8), (256, 1, 0x5a));
-    assert_eq!(answers[9], Ok(Answer::NvStored { is_new: false }));
+    assert_eq!(results[9], Ok(TpmOutput::NvStored { is_new: false }));
     assert_eq!(loaded(10), (256, 9, 9));
-    assert_eq!(answers[12], Ok(Answer::NvRemoved));
-    assert_eq!(answers[13], Err(missing));
-    let sentence = |at: usize| format!("{}", answers[at].clone().unwrap_err());
+    assert_eq!(results[12], Ok(TpmOutput::NvRemoved));
+    assert_eq!(results[13], Err(missing));
+    let message = |at: usize| format!("{}", results[at].clone().unwrap_err());
     assert_eq!(
-        sentence(11),
+        message(11),
         "NV_Write: wrong owner authorisation; correct tpm-owner= \
          (code 0x9a2, session 1)"
     );
     assert_eq!(
-        sentence(15),
+        message(15),
         "PCR_Extend: the TPM refused the command (code 0x184, handle 1)"
     );
     let view = client.view();
-    assert_eq!(view.state, ClientState::Ready);
+    assert_eq!(view.state, TpmClientState::Ready);
     assert_eq!(view.identity.manufacturer.as_str(), "IBM");
     assert_eq!(view.identity.vendor.as_str(), "SW   TPM");
     assert_eq!(view.identity.firmware_version, Some(0x2019_1023_0016_3636));
@@ -64,10 +64,10 @@ fn every_job_says_what_an_swtpm_took_and_reads_what_it_answered() {
 }
 
 #[test]
-fn an_extended_pcr_is_the_hash_of_what_was_there_and_what_came() {
-    let (answers, _) = replay();
-    let pcrs = |at: usize| match &answers[at] {
-        Ok(Answer::Pcrs(report)) => **report,
+fn an_extended_pcr_is_the_hash_of_its_old_value_and_the_digest() {
+    let (results, _) = replay();
+    let pcrs = |at: usize| match &results[at] {
+        Ok(TpmOutput::Pcrs(report)) => **report,
         other => panic!("{other:?}"),
     };
     let (before, after) = (pcrs(0), pcrs(4));
@@ -83,9 +83,10 @@ fn an_extended_pcr_is_the_hash_of_what_was_there_and_what_came() {
 }
 
 #[test]
-fn a_quote_is_given_whole_with_the_values_that_it_signs() {
-    let (answers, _) = replay();
-    let (Ok(Answer::Pcrs(pcrs)), Ok(Answer::Quote(quote))) = (&answers[4], &answers[14]) else {
+fn a_quote_includes_the_values_that_it_signs() {
+    let (results, _) = replay();
+    let (Ok(TpmOutput::Pcrs(pcrs)), Ok(TpmOutput::Quote(quote))) = (&results[4], &results[14])
+    else {
         panic!("no quote");
     };
     assert_eq!(quote.pcrs.values, pcrs.values);

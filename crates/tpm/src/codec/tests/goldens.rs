@@ -3,15 +3,15 @@
 use crate::codec::attest::{Attest, Quote, Quoted};
 use crate::codec::bank::BankSet;
 use crate::codec::bytes::Writer;
-use crate::codec::capability::{Banks, GetCapability, Identity, emit_banks};
+use crate::codec::capability::{ActiveBanks, GetCapability, TpmIdentity, emit_banks};
 use crate::codec::codes::CommandCode as Code;
 use crate::codec::key::{CreatePrimary, QuoteKey};
 use crate::codec::nv::{
     NvDefineSpace, NvRead, NvReadPublic, NvUndefineSpace, NvWrite, parse_public,
 };
-use crate::codec::packet::{Command, Request, Response, emit, emit_refusal};
+use crate::codec::packet::{CommandPacket, ResponsePacket, TpmCommand, emit, emit_error};
 use crate::codec::pcr::{PcrExtend, PcrRead, PcrSelection, PcrValues};
-use crate::codec::response_code::{ResponseCode, Subject};
+use crate::codec::response_code::{ErrorLocation, ResponseCode};
 use crate::codec::session::{Authorisation, Session, StartAuthSession};
 use crate::codec::simple::{FlushContext, GetRandom, SelfTest, Shutdown, Startup, parse_one_sized};
 use rayos_base::digest::parse_hex;
@@ -41,7 +41,7 @@ pub fn bytes_written(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
 }
 
 /// Parses a command and writes it again, without what authorises it or with a password.
-fn again<'a, R: Request<'a>>(command: &Command<'a>) -> Vec<u8> {
+fn reencoded<'a, R: TpmCommand<'a>>(command: &CommandPacket<'a>) -> Vec<u8> {
     let (request, area) = command.parse::<R>().unwrap();
     let mut buffer = [0xa5; 4096];
     let mut authorisation = match area {
@@ -70,65 +70,65 @@ fn again<'a, R: Request<'a>>(command: &Command<'a>) -> Vec<u8> {
     buffer[..length].to_vec()
 }
 
-fn written_again(bytes: &[u8]) -> (Code, Vec<u8>) {
-    let command = Command::new_checked(bytes).unwrap();
+fn round_trip(bytes: &[u8]) -> (Code, Vec<u8>) {
+    let command = CommandPacket::new_checked(bytes).unwrap();
     let code = Code::from_number(command.code).unwrap();
-    let again = match code {
-        Code::Startup => again::<Startup>,
-        Code::Shutdown => again::<Shutdown>,
-        Code::SelfTest => again::<SelfTest>,
-        Code::GetCapability => again::<GetCapability>,
-        Code::GetRandom => again::<GetRandom>,
-        Code::PcrRead => again::<PcrRead>,
-        Code::PcrExtend => again::<PcrExtend>,
-        Code::NvDefineSpace => again::<NvDefineSpace>,
-        Code::NvUndefineSpace => again::<NvUndefineSpace>,
-        Code::NvWrite => again::<NvWrite<'_>>,
-        Code::NvRead => again::<NvRead>,
-        Code::NvReadPublic => again::<NvReadPublic>,
-        Code::CreatePrimary => again::<CreatePrimary>,
-        Code::Quote => again::<Quote<'_>>,
-        Code::FlushContext => again::<FlushContext>,
-        Code::StartAuthSession => again::<StartAuthSession>,
+    let reencoded = match code {
+        Code::Startup => reencoded::<Startup>,
+        Code::Shutdown => reencoded::<Shutdown>,
+        Code::SelfTest => reencoded::<SelfTest>,
+        Code::GetCapability => reencoded::<GetCapability>,
+        Code::GetRandom => reencoded::<GetRandom>,
+        Code::PcrRead => reencoded::<PcrRead>,
+        Code::PcrExtend => reencoded::<PcrExtend>,
+        Code::NvDefineSpace => reencoded::<NvDefineSpace>,
+        Code::NvUndefineSpace => reencoded::<NvUndefineSpace>,
+        Code::NvWrite => reencoded::<NvWrite<'_>>,
+        Code::NvRead => reencoded::<NvRead>,
+        Code::NvReadPublic => reencoded::<NvReadPublic>,
+        Code::CreatePrimary => reencoded::<CreatePrimary>,
+        Code::Quote => reencoded::<Quote<'_>>,
+        Code::FlushContext => reencoded::<FlushContext>,
+        Code::StartAuthSession => reencoded::<StartAuthSession>,
     };
-    (code, again(&command))
+    (code, reencoded(&command))
 }
 
 #[test]
-fn every_command_that_an_swtpm_took_is_read_and_written_byte_for_byte() {
+fn every_recorded_command_round_trips() {
     let mut seen = BTreeSet::new();
     for bytes in recorded("> ") {
-        let (code, again) = written_again(&bytes);
-        assert_eq!(again, bytes, "{}", code.name());
+        let (code, reencoded) = round_trip(&bytes);
+        assert_eq!(reencoded, bytes, "{}", code.name());
         seen.insert(code.number());
     }
     assert_eq!(seen.len(), 16, "a command without a golden");
 }
 
 #[test]
-fn every_answer_of_an_swtpm_is_read_and_written_byte_for_byte() {
+fn every_recorded_response_round_trips() {
     let mut seen = BTreeSet::new();
     for (command, bytes) in recorded("> ").iter().zip(&recorded("< ")) {
-        let code = Command::new_checked(command).unwrap().code;
+        let code = CommandPacket::new_checked(command).unwrap().code;
         let code = Code::from_number(code).unwrap();
-        let response = Response::new_checked(bytes).unwrap();
+        let response = ResponsePacket::new_checked(bytes).unwrap();
         if !response.code.is_success() {
-            let mut again = [0xa5; 10];
-            assert_eq!(emit_refusal(response.code, &mut again), Some(10));
-            assert_eq!(again, bytes[..]);
+            let mut reencoded = [0xa5; 10];
+            assert_eq!(emit_error(response.code, &mut reencoded), Some(10));
+            assert_eq!(reencoded, bytes[..]);
             continue;
         }
         seen.insert(code.number());
         let has_handle = matches!(code, Code::CreatePrimary | Code::StartAuthSession);
         let parts = response.parts(usize::from(has_handle)).unwrap();
         let parameters = parts.parameters;
-        let again = match code {
+        let reencoded = match code {
             Code::PcrRead => {
                 let values = PcrValues::parse(parameters).unwrap();
                 bytes_written(|out| values.emit(out))
             }
             Code::GetCapability if parameters[4] == 5 => {
-                let banks = Banks::parse(parameters).unwrap();
+                let banks = ActiveBanks::parse(parameters).unwrap();
                 let pcrs = 0xff_ffff;
                 let rows = banks.active.iter().map(|bank| PcrSelection {
                     algorithm: bank.id(),
@@ -139,7 +139,7 @@ fn every_answer_of_an_swtpm_is_read_and_written_byte_for_byte() {
             }
             Code::GetCapability => {
                 assert!(
-                    Identity::parse(parameters)
+                    TpmIdentity::parse(parameters)
                         .unwrap()
                         .firmware_version
                         .is_some()
@@ -175,24 +175,24 @@ fn every_answer_of_an_swtpm_is_read_and_written_byte_for_byte() {
             }
             _ => Vec::new(),
         };
-        assert_eq!(again, parameters, "{}", code.name());
+        assert_eq!(reencoded, parameters, "{}", code.name());
     }
     assert_eq!(seen.len(), 16, "an answer without a golden");
 }
 
 #[test]
-fn no_cut_or_lengthened_packet_is_taken_for_a_whole_one() {
+fn truncated_and_extended_packets_are_rejected() {
     for bytes in recorded("< ") {
         for length in 0..bytes.len() {
-            assert!(Response::new_checked(&bytes[..length]).is_err());
+            assert!(ResponsePacket::new_checked(&bytes[..length]).is_err());
         }
         let longer = [&bytes[..], &[0]].concat();
-        assert!(Response::new_checked(&longer).is_err());
+        assert!(ResponsePacket::new_checked(&longer).is_err());
     }
 }
 
 #[test]
-fn commands_of_chance_are_read_or_refused_and_never_panic() {
+fn corrupted_commands_never_panic() {
     let commands = recorded("> ");
     let mut prng = Prng::new(5);
     for _ in 0..20_000 {
@@ -201,7 +201,7 @@ fn commands_of_chance_are_read_or_refused_and_never_panic() {
             let at = prng.below(bytes.len() as u64) as usize;
             bytes[at] = prng.next_u64() as u8;
         }
-        let Ok(command) = Command::new_checked(&bytes) else {
+        let Ok(command) = CommandPacket::new_checked(&bytes) else {
             continue;
         };
         // What is read is written again without a panic; its bytes may differ in fields
@@ -217,7 +217,7 @@ fn commands_of_chance_are_read_or_refused_and_never_panic() {
 }
 
 #[test]
-fn what_does_not_fit_is_noticed_and_nothing_is_written_behind_the_end() {
+fn an_overflow_is_reported_and_writes_nothing_past_the_end() {
     let mut buffer = [0xa5; 16];
     let request = GetRandom { bytes: 32 };
     assert_eq!(
@@ -230,31 +230,34 @@ fn what_does_not_fit_is_noticed_and_nothing_is_written_behind_the_end() {
 }
 
 #[test]
-fn a_response_code_says_what_to_do_and_what_it_is_about() {
-    let sentence = |code| format!("{}", ResponseCode(code));
-    assert!(sentence(0x9a2).starts_with("wrong owner authorisation"));
-    assert!(sentence(0x98e).ends_with("(code 0x98e, session 1)"));
-    assert!(sentence(0x921).contains("dictionary attack lockout"));
-    assert!(sentence(0x148).contains("locked"));
-    assert!(sentence(0x14c).contains("already exists"));
-    assert!(sentence(0x18b).ends_with("(code 0x18b, handle 1)"));
-    assert!(sentence(0x2d5).ends_with("(code 0x2d5, parameter 2)"));
-    assert!(sentence(0x101).contains("failure mode"));
-    assert_eq!(sentence(0x7f), "the TPM refused the command (code 0x07f)");
-    assert_eq!(ResponseCode(0x9a2).subject(), Some(Subject::Session(1)));
-    assert!(ResponseCode::BAD_AUTH.about_session(1).is_wrong_secret());
-    assert_eq!(ResponseCode::HANDLE.about_handle(1), ResponseCode(0x18b));
-    assert_eq!(ResponseCode::SIZE.about_parameter(2), ResponseCode(0x2d5));
+fn a_response_code_gives_advice_and_its_location() {
+    let message = |code| format!("{}", ResponseCode(code));
+    assert!(message(0x9a2).starts_with("wrong owner authorisation"));
+    assert!(message(0x98e).ends_with("(code 0x98e, session 1)"));
+    assert!(message(0x921).contains("dictionary attack lockout"));
+    assert!(message(0x148).contains("locked"));
+    assert!(message(0x14c).contains("already exists"));
+    assert!(message(0x18b).ends_with("(code 0x18b, handle 1)"));
+    assert!(message(0x2d5).ends_with("(code 0x2d5, parameter 2)"));
+    assert!(message(0x101).contains("failure mode"));
+    assert_eq!(message(0x7f), "the TPM refused the command (code 0x07f)");
+    assert_eq!(
+        ResponseCode(0x9a2).location(),
+        Some(ErrorLocation::Session(1))
+    );
+    assert!(ResponseCode::BAD_AUTH.for_session(1).is_wrong_secret());
+    assert_eq!(ResponseCode::HANDLE.for_handle(1), ResponseCode(0x18b));
+    assert_eq!(ResponseCode::SIZE.for_parameter(2), ResponseCode(0x2d5));
 }
 
 #[test]
-fn banks_that_nobody_here_can_hash_are_counted() {
-    let answer = bytes_written(|out| {
+fn unsupported_banks_are_counted() {
+    let response = bytes_written(|out| {
         let select = |algorithm, pcrs| PcrSelection { algorithm, pcrs };
         let rows = [select(0x12, 7), select(0x0b, 7), select(0x04, 0)];
         emit_banks(&rows, out);
     });
-    let banks = Banks::parse(&answer).unwrap();
+    let banks = ActiveBanks::parse(&response).unwrap();
     assert_eq!((banks.active.iter().count(), banks.unknown), (1, 1));
     assert_ne!(banks.active, BankSet::NONE);
 }

@@ -3,7 +3,7 @@
 use super::goldens::recorded;
 use crate::codec::codes::CommandCode as Code;
 use crate::codec::nv::NvPublic;
-use crate::codec::packet::{Command, Response};
+use crate::codec::packet::{CommandPacket, ResponsePacket};
 use crate::codec::session::{Session, StartAuthSession, command_hash};
 
 const SECRET: &[u8] = b"hunter2";
@@ -19,10 +19,10 @@ fn handle_count(code: Code) -> usize {
 fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec<u8>)> {
     let mut session = None;
     let mut found = std::vec::Vec::new();
-    for (command, answer) in recorded("> ").into_iter().zip(recorded("< ")) {
-        let packet = Command::new_checked(&command).unwrap();
+    for (command, response_bytes) in recorded("> ").into_iter().zip(recorded("< ")) {
+        let packet = CommandPacket::new_checked(&command).unwrap();
         let code = Code::from_number(packet.code).unwrap();
-        let response = Response::new_checked(&answer).unwrap();
+        let response = ResponsePacket::new_checked(&response_bytes).unwrap();
         match code {
             Code::StartAuthSession => {
                 let parts = response.parts(1).unwrap();
@@ -33,14 +33,14 @@ fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec
             }
             Code::NvDefineSpace | Code::NvWrite | Code::NvUndefineSpace => {
                 let now = session.as_mut().unwrap();
-                found.push((*now, code, command.clone(), answer.clone()));
+                found.push((*now, code, command.clone(), response_bytes.clone()));
                 if response.code.is_success() {
                     let area = packet.parts(handle_count(code)).unwrap();
                     now.nonce_caller = area
                         .authorisation
                         .map_or([0; 32], |area| area.nonce.try_into().unwrap_or_default());
                     let parts = response.parts(0).unwrap();
-                    assert!(now.is_answer_right(code, SECRET, &parts), "{}", code.name());
+                    assert!(now.verify_response(code, SECRET, &parts), "{}", code.name());
                 }
             }
             _ => {}
@@ -49,9 +49,9 @@ fn exchanges() -> std::vec::Vec<(Session, Code, std::vec::Vec<u8>, std::vec::Vec
     found
 }
 
-fn is_command_right(before: &Session, code: Code, command: &[u8], secret: &[u8]) -> bool {
+fn is_command_valid(before: &Session, code: Code, command: &[u8], secret: &[u8]) -> bool {
     let handles = handle_count(code);
-    let Ok(packet) = Command::new_checked(command) else {
+    let Ok(packet) = CommandPacket::new_checked(command) else {
         return false;
     };
     let Ok(parts) = packet.parts(handles) else {
@@ -61,32 +61,35 @@ fn is_command_right(before: &Session, code: Code, command: &[u8], secret: &[u8])
         return false;
     };
     let mut public = NvPublic::owned(0x0180_5250, 256);
-    let is_right = |public: &NvPublic| {
+    let is_valid = |public: &NvPublic| {
         let handles = &parts.handles[..handles];
         let hash = command_hash(code, handles, &public.name(), parts.parameters);
-        before.clone().is_command_right(secret, &hash, &area)
+        before.clone().verify_command(secret, &hash, &area)
     };
     // The name changes with the first write, and the recording has both.
-    is_right(&public) || {
+    is_valid(&public) || {
         public.attributes |= crate::codec::nv::attribute::WRITTEN;
-        is_right(&public)
+        is_valid(&public)
     }
 }
 
 #[test]
-fn the_hmacs_of_commands_and_answers_are_those_that_an_swtpm_computed() {
+fn hmacs_match_those_of_swtpm() {
     let exchanges = exchanges();
     assert_eq!(exchanges.len(), 5);
-    for (before, code, command, answer) in exchanges {
-        let is_good = Response::new_checked(&answer).unwrap().code.is_success();
-        assert_eq!(is_command_right(&before, code, &command, SECRET), is_good);
-        assert!(!is_command_right(&before, code, &command, b"hunter3"));
+    for (before, code, command, response_bytes) in exchanges {
+        let is_good = ResponsePacket::new_checked(&response_bytes)
+            .unwrap()
+            .code
+            .is_success();
+        assert_eq!(is_command_valid(&before, code, &command, SECRET), is_good);
+        assert!(!is_command_valid(&before, code, &command, b"hunter3"));
     }
 }
 
 #[test]
-fn a_changed_bit_in_a_command_or_an_answer_is_noticed() {
-    let (before, code, command, answer) = exchanges().swap_remove(0);
+fn a_flipped_bit_in_a_command_or_response_is_detected() {
+    let (before, code, command, response_bytes) = exchanges().swap_remove(0);
     // Behind the header: the code is no part of the parameters, but of what is hashed.
     for at in (6 * 8)..(command.len() * 8) {
         let mut changed = command.clone();
@@ -94,28 +97,34 @@ fn a_changed_bit_in_a_command_or_an_answer_is_noticed() {
         // The session's handle is what finds it, not what it proves.
         let is_handle = (18..22).contains(&(at / 8));
         let is_code = (6..10).contains(&(at / 8));
-        let is_right = is_command_right(&before, code, &changed, SECRET);
-        assert_eq!(is_right, is_handle || is_code, "bit {at}");
+        let is_valid = is_command_valid(&before, code, &changed, SECRET);
+        assert_eq!(is_valid, is_handle || is_code, "bit {at}");
     }
-    let nonce = Command::new_checked(&command).unwrap().parts(1).unwrap();
+    let nonce = CommandPacket::new_checked(&command)
+        .unwrap()
+        .parts(1)
+        .unwrap();
     let nonce = nonce.authorisation.unwrap().nonce.try_into().unwrap();
-    for at in (10 * 8)..(answer.len() * 8) {
-        let mut changed = answer.clone();
+    for at in (10 * 8)..(response_bytes.len() * 8) {
+        let mut changed = response_bytes.clone();
         changed[at / 8] ^= 1 << (at % 8);
         let mut session = before;
         session.nonce_caller = nonce;
-        let parts = Response::new_checked(&changed).unwrap().parts(0);
-        let is_right = parts.is_ok_and(|parts| session.is_answer_right(code, SECRET, &parts));
-        assert!(!is_right, "bit {at}");
+        let parts = ResponsePacket::new_checked(&changed).unwrap().parts(0);
+        let is_valid = parts.is_ok_and(|parts| session.verify_response(code, SECRET, &parts));
+        assert!(!is_valid, "bit {at}");
     }
 }
 
 #[test]
-fn an_answer_without_a_session_proves_nothing() {
+fn a_response_without_a_session_is_rejected() {
     let mut session = Session::new(0x0200_0000, &[1; 32]).unwrap();
     let bytes = [0x80, 1, 0, 0, 0, 10, 0, 0, 0, 0];
-    let parts = Response::new_checked(&bytes).unwrap().parts(0).unwrap();
-    assert!(!session.is_answer_right(Code::NvWrite, SECRET, &parts));
+    let parts = ResponsePacket::new_checked(&bytes)
+        .unwrap()
+        .parts(0)
+        .unwrap();
+    assert!(!session.verify_response(Code::NvWrite, SECRET, &parts));
     assert!(Session::new(0x0200_0000, &[1; 15]).is_none());
     assert!(Session::new(0x0200_0000, &[1; 33]).is_none());
 }

@@ -2,38 +2,38 @@
 //!
 //! The exchange partition is read from the front, so going back starts over.
 
-use super::place::Place;
+use super::location::SftpLocation;
 use super::{files, volumes};
-use crate::subsystem::Cx;
+use crate::subsystem::TaskContext;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_fat::FatError;
-use rayos_fat::files::{Act, Files};
+use rayos_fat::files::{FileAction, Files};
 use rayos_ssh::sftp::Attributes;
-use rayos_volumes::{BLOCK_BYTES, ObjectAct, Wish};
+use rayos_volumes::{BLOCK_BYTES, KeyOperation, VolumeCommand};
 
 /// Of one answer; clients ask for 32 KiB.
 const READ_BYTES_MAX: u64 = 64 * 1024;
 
-pub struct Download {
-    place: Place,
+pub struct SftpDownload {
+    location: SftpLocation,
     pub attributes: Attributes,
     size: u64,
-    work: Option<files::Work>,
+    operation: Option<files::SftpFileOperation>,
     /// Bytes that were fetched, and the offset behind them.
-    ahead: Vec<u8>,
+    read_ahead: Vec<u8>,
     fetched: u64,
 }
 
-impl Download {
-    pub async fn open(cx: &mut Cx, place: Place) -> Result<Self, Failure> {
-        let attributes = place.stat(cx).await?;
+impl SftpDownload {
+    pub async fn open(cx: &mut TaskContext, location: SftpLocation) -> Result<Self, Failure> {
+        let attributes = location.stat(cx).await?;
         Ok(Self {
-            place,
+            location,
             attributes,
             size: attributes.size_bytes.ok_or(FatError::IsADirectory)?,
-            work: None,
-            ahead: Vec::new(),
+            operation: None,
+            read_ahead: Vec::new(),
             fetched: 0,
         })
     }
@@ -41,7 +41,7 @@ impl Download {
     /// `None` behind the end.
     pub async fn read(
         &mut self,
-        cx: &mut Cx,
+        cx: &mut TaskContext,
         offset: u64,
         bytes: u32,
     ) -> Result<Option<Vec<u8>>, Failure> {
@@ -49,46 +49,51 @@ impl Download {
             return Ok(None);
         }
         let end = self.size.min(offset + READ_BYTES_MAX.min(bytes.into()));
-        let is_behind = offset < self.fetched - self.ahead.len() as u64;
-        match self.place {
-            Place::File(_) if is_behind => {
-                (self.work, self.ahead, self.fetched) = (None, Vec::new(), 0)
+        let is_backward = offset < self.fetched - self.read_ahead.len() as u64;
+        match self.location {
+            SftpLocation::File(_) if is_backward => {
+                (self.operation, self.read_ahead, self.fetched) = (None, Vec::new(), 0)
             }
-            Place::File(_) => {}
-            _ if is_behind || offset > self.fetched => {
-                (self.ahead, self.fetched) = (Vec::new(), offset - offset % BLOCK_BYTES as u64);
+            SftpLocation::File(_) => {}
+            _ if is_backward || offset > self.fetched => {
+                (self.read_ahead, self.fetched) =
+                    (Vec::new(), offset - offset % BLOCK_BYTES as u64);
             }
             _ => {}
         }
         loop {
             let wanted = self.fetched.saturating_sub(offset) as usize;
-            self.ahead.drain(..self.ahead.len().saturating_sub(wanted));
+            self.read_ahead
+                .drain(..self.read_ahead.len().saturating_sub(wanted));
             if self.fetched >= end {
-                return Ok(Some(self.ahead.drain(..(end - offset) as usize).collect()));
+                return Ok(Some(
+                    self.read_ahead.drain(..(end - offset) as usize).collect(),
+                ));
             }
-            let piece = self.fetch(cx).await?.ok_or(Files::CHANGED)?;
-            self.fetched += piece.len() as u64;
-            self.ahead.extend(piece);
+            let chunk = self.fetch(cx).await?.ok_or(Files::CHANGED)?;
+            self.fetched += chunk.len() as u64;
+            self.read_ahead.extend(chunk);
         }
     }
 
     /// The bytes behind `fetched`; `None` if it is not the file that was opened any more.
-    async fn fetch(&mut self, cx: &mut Cx) -> Result<Option<Vec<u8>>, Failure> {
+    async fn fetch(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, Failure> {
         let offset = self.fetched;
-        match &self.place {
-            Place::File(path) => {
-                let work = match &mut self.work {
-                    Some(work) => work,
-                    none => none.insert(files::Work::start(cx, path, Act::Send).await?),
+        match &self.location {
+            SftpLocation::File(path) => {
+                let operation = match &mut self.operation {
+                    Some(operation) => operation,
+                    none => none
+                        .insert(files::SftpFileOperation::start(cx, path, FileAction::Send).await?),
                 };
-                let piece = work.read(cx).await?;
-                Ok(piece.filter(|it| offset + it.len() as u64 <= self.size))
+                let chunk = operation.read(cx).await?;
+                Ok(chunk.filter(|it| offset + it.len() as u64 <= self.size))
             }
-            Place::Blocks(volume, _) => {
+            SftpLocation::Blocks(volume, _) => {
                 let (volume, bytes) = (volume.clone(), BLOCK_BYTES);
-                let found = volumes::ask(
+                let found = volumes::submit(
                     cx,
-                    Wish::Read {
+                    VolumeCommand::Read {
                         volume,
                         offset,
                         bytes,
@@ -97,12 +102,13 @@ impl Download {
                 .await?;
                 Ok(Some(found.block.into()))
             }
-            Place::Key(volume, key) => {
+            SftpLocation::Key(volume, key) => {
                 let found =
-                    volumes::on_key(cx, volume, key, ObjectAct::Get { offset }, &[]).await?;
+                    volumes::submit_object(cx, volume, key, KeyOperation::Get { offset }, &[])
+                        .await?;
                 Ok((found.size_bytes == self.size).then(|| found.block.into()))
             }
-            Place::Root | Place::Volumes => Ok(None),
+            SftpLocation::Root | SftpLocation::Volumes => Ok(None),
         }
     }
 }

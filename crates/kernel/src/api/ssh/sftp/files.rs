@@ -1,80 +1,84 @@
 //! The exchange partition for SFTP.
 
 use crate::storage::Storage;
-use crate::storage::commands::files::{is_ready, wish};
-use crate::subsystem::Cx;
+use crate::storage::commands::files::{is_ready, request};
+use crate::subsystem::TaskContext;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::file_sink::{FileId, FileSink};
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_fat::FatError;
-use rayos_fat::files::{Act, Files, listing};
+use rayos_fat::files::{FileAction, Files, listing};
 use rayos_ssh::sftp::{Attributes, Name};
 
 /// A listing begins anew when any directory changes meanwhile.
 const LISTING_TRIES: usize = 8;
 /// Memory that must be left while a listing grows: what the names of one more piece take.
-const PIECE_NAMES_BYTES: usize = 512 * 1024;
+const CHUNK_NAMES_BYTES: usize = 512 * 1024;
 
 /// An operation on a file; it is given up when this is dropped.
-pub struct Work {
+pub struct SftpFileOperation {
     id: FileId,
-    rung: Answer<()>,
+    wakeups: Receiver<()>,
 }
 
-fn with_files<R>(cx: &mut Cx, work: impl FnOnce(&mut Files) -> R) -> R {
-    cx.with(|around, _| work(&mut around.get_mut::<Storage>().files))
+fn with_files<R>(cx: &mut TaskContext, operation: impl FnOnce(&mut Files) -> R) -> R {
+    cx.with(|kernel, _| operation(&mut kernel.get_mut::<Storage>().files))
 }
 
-impl Work {
+impl SftpFileOperation {
     /// Waits until it has something to say.
-    pub async fn start(cx: &mut Cx, path: &str, act: Act) -> Result<Self, Failure> {
-        let wish = wish(path, act)?;
-        cx.until(|around| is_ready(around) && around.get::<Storage>().files.has_room())
+    pub async fn start(
+        cx: &mut TaskContext,
+        path: &str,
+        action: FileAction,
+    ) -> Result<Self, Failure> {
+        let request = request(path, action)?;
+        cx.until(|kernel| is_ready(kernel) && kernel.get::<Storage>().files.has_free_slot())
             .await;
-        let (bell, mut rung) = question();
-        let id = with_files(cx, |files| files.start(wish, Some(bell)))?;
-        rung.next().await?;
-        Ok(Self { id, rung })
+        let (waker, mut wakeups) = channel();
+        let id = with_files(cx, |files| files.start(request, Some(waker)))?;
+        wakeups.recv().await?;
+        Ok(Self { id, wakeups })
     }
 
     /// The next bytes; `None` behind the last.
-    pub async fn read(&mut self, cx: &mut Cx) -> Result<Option<Vec<u8>>, Failure> {
+    pub async fn read(&mut self, cx: &mut TaskContext) -> Result<Option<Vec<u8>>, Failure> {
         loop {
             match with_files(cx, |files| files.read(self.id)).transpose()? {
-                Some(piece) if piece.is_empty() => self.rung.next().await?,
-                piece => return Ok(piece),
+                Some(chunk) if chunk.is_empty() => self.wakeups.recv().await?,
+                chunk => return Ok(chunk),
             }
         }
     }
 
-    pub async fn write(&mut self, cx: &mut Cx, mut bytes: &[u8]) -> Result<(), Failure> {
+    pub async fn write(&mut self, cx: &mut TaskContext, mut bytes: &[u8]) -> Result<(), Failure> {
         loop {
             with_files(cx, |files| files.outcome(self.id)).transpose()?;
-            bytes = &bytes[with_files(cx, |files| files.take(self.id, bytes))..];
+            bytes = &bytes[with_files(cx, |files| files.write(self.id, bytes))..];
             if bytes.is_empty() {
                 return Ok(());
             }
-            self.rung.next().await?;
+            self.wakeups.recv().await?;
         }
     }
 
     /// Waits until the change is safe on the disk.
-    pub async fn finish(&mut self, cx: &mut Cx) -> Result<(), Failure> {
+    pub async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         with_files(cx, |files| files.end(self.id));
         while with_files(cx, |files| files.outcome(self.id))
             .transpose()?
             .is_none()
         {
-            self.rung.next().await?;
+            self.wakeups.recv().await?;
         }
         Ok(())
     }
 }
 
-pub async fn stat(cx: &mut Cx, path: &str) -> Result<Attributes, Failure> {
+pub async fn stat(cx: &mut TaskContext, path: &str) -> Result<Attributes, Failure> {
     let is_a_file = |failure: &Failure| failure.text == FatError::NotADirectory.to_string();
     match list(cx, &format!("{path}/"), 1).await {
         Ok(_) => Ok(Attributes::default()),
@@ -87,31 +91,39 @@ pub async fn stat(cx: &mut Cx, path: &str) -> Result<Attributes, Failure> {
 }
 
 /// The entries of a directory, or the file itself; it stops once it has `enough`.
-pub async fn list(cx: &mut Cx, path: &str, enough: usize) -> Result<Vec<Name>, Failure> {
+pub async fn list(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, Failure> {
     for _ in 1..LISTING_TRIES {
-        match list_once(cx, path, enough).await {
+        match list_once(cx, path, limit).await {
             Err(failure) if failure.text == Files::CHANGED => {}
             listed => return listed,
         }
     }
-    list_once(cx, path, enough).await
+    list_once(cx, path, limit).await
 }
 
-async fn list_once(cx: &mut Cx, path: &str, enough: usize) -> Result<Vec<Name>, Failure> {
-    let (mut work, mut names) = (Work::start(cx, path, Act::List).await?, Vec::new());
-    while names.len() < enough
-        && let Some(piece) = work.read(cx).await?
+async fn list_once(cx: &mut TaskContext, path: &str, limit: usize) -> Result<Vec<Name>, Failure> {
+    let (mut operation, mut names) = (
+        SftpFileOperation::start(cx, path, FileAction::List).await?,
+        Vec::new(),
+    );
+    while names.len() < limit
+        && let Some(chunk) = operation.read(cx).await?
     {
-        let needed = PIECE_NAMES_BYTES + 2 * size_of_val(&names[..]);
-        if cx.with(|around, _| around.spare_bytes()) < needed {
+        let needed = CHUNK_NAMES_BYTES + 2 * size_of_val(&names[..]);
+        if cx.with(|kernel, _| kernel.spare_bytes()) < needed {
             return Err("not enough memory to list the directory".into());
         }
-        names.extend(listing::rows(&piece).take(enough).map(|row| Name {
-            name: row.name.into(),
-            attributes: Attributes {
-                size_bytes: (!row.is_directory).then_some(row.size.into()),
-                modified_unix_secs: row.stamp.time().and_then(|it| it.as_secs().try_into().ok()),
-            },
+        names.extend(listing::rows(&chunk).take(limit).map(|row| {
+            Name {
+                name: row.name.into(),
+                attributes: Attributes {
+                    size_bytes: (!row.is_directory).then_some(row.size.into()),
+                    modified_unix_secs: row
+                        .timestamp
+                        .time()
+                        .and_then(|it| it.as_secs().try_into().ok()),
+                },
+            }
         }));
     }
     Ok(names)

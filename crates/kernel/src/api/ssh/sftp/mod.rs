@@ -7,60 +7,65 @@
 
 mod download;
 mod files;
-mod place;
+mod location;
 mod session;
 mod upload;
 mod volumes;
 
 use super::SSH_OPEN_FILES_MAX;
-use crate::subsystem::{Around, Cx, SharedPipe};
+use crate::subsystem::{KernelContext, SharedPipe, TaskContext};
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
 /// A session lasts as long as its client.
 const NO_LIMIT: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// For giving back the space of an unfinished upload.
-const CLEAN_UP_WITHIN: Duration = Duration::from_secs(60);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The paths of the open files of all sessions.
 type OpenPaths = Rc<RefCell<Vec<String>>>;
 
 #[derive(Default)]
-pub struct Transfers {
+pub struct SftpTransfers {
     running: Vec<Transfer>,
     /// Once there was a session.
     open: Option<OpenPaths>,
 }
 
 struct Transfer {
-    task: Answer<Result<(), Failure>>,
+    task: Receiver<Result<(), Failure>>,
     pipe: SharedPipe,
-    left_at: Option<Instant>,
+    disconnected_at: Option<Instant>,
 }
 
-impl Transfers {
-    pub fn start(&mut self, pipe: SharedPipe, around: &mut Around) {
+impl SftpTransfers {
+    pub fn start(&mut self, pipe: SharedPipe, kernel: &mut KernelContext) {
         let session =
-            session::Session::new(pipe.clone(), self.open.get_or_insert_default().clone());
+            session::SftpSession::new(pipe.clone(), self.open.get_or_insert_default().clone());
         self.running.push(Transfer {
-            task: around.start_task(NO_LIMIT, async move |mut cx| {
+            task: kernel.start_task(NO_LIMIT, async move |mut cx| {
                 session.serve(&mut cx).await;
                 Ok(())
             }),
             pipe,
-            left_at: None,
+            disconnected_at: None,
         });
     }
 
     pub fn drop_ended(&mut self, now: Instant) {
         self.running.retain_mut(|it| {
-            it.left_at = it.left_at.or(it.pipe.borrow().is_gone.then_some(now));
-            !it.task.has_come() && it.left_at.is_none_or(|at| now < at + CLEAN_UP_WITHIN)
+            it.disconnected_at =
+                it.disconnected_at
+                    .or(it.pipe.borrow().is_disconnected.then_some(now));
+            !it.task.is_ready()
+                && it
+                    .disconnected_at
+                    .is_none_or(|at| now < at + CLEANUP_TIMEOUT)
         });
     }
 
@@ -74,15 +79,15 @@ impl Transfers {
 }
 
 /// The right to have a file open; nobody else has the same one.
-struct Hold {
+struct FileLock {
     open: OpenPaths,
     path: String,
     pipe: SharedPipe,
 }
 
-impl Hold {
-    async fn take(
-        cx: &mut Cx,
+impl FileLock {
+    async fn acquire(
+        cx: &mut TaskContext,
         open: &OpenPaths,
         path: &str,
         pipe: &SharedPipe,
@@ -91,8 +96,9 @@ impl Hold {
             open.borrow().len() < SSH_OPEN_FILES_MAX && !open.borrow().iter().any(|it| it == path)
         };
         while !is_free() {
-            cx.until(|_| is_free() || pipe.borrow().is_gone).await;
-            if pipe.borrow().is_gone {
+            cx.until(|_| is_free() || pipe.borrow().is_disconnected)
+                .await;
+            if pipe.borrow().is_disconnected {
                 return Err("the client has left".into());
             }
         }
@@ -106,7 +112,7 @@ impl Hold {
     }
 }
 
-impl Drop for Hold {
+impl Drop for FileLock {
     fn drop(&mut self) {
         self.open.borrow_mut().retain(|it| *it != self.path);
         self.pipe.borrow_mut().is_holding = false;

@@ -1,59 +1,59 @@
 //! One SFTP session: answers its requests one after the other.
 
-use super::download::Download;
-use super::place::{self, Place, Use, unsupported};
-use super::upload::Upload;
-use super::{Hold, OpenPaths};
-use crate::subsystem::{Cx, SharedPipe};
+use super::download::SftpDownload;
+use super::location::{self, SftpAccess, SftpLocation, unsupported};
+use super::upload::SftpUpload;
+use super::{FileLock, OpenPaths};
+use crate::subsystem::{SharedPipe, TaskContext};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::{IntoIter, Vec};
 use rayos_base::console::Console;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
-use rayos_fat::files::Act;
+use rayos_fat::files::FileAction;
 use rayos_ssh::sftp::{Attributes, Mode, Name, REQUEST_BYTES_MAX, Request, Response, Status};
 
 const LENGTH_BYTES: usize = 4;
-const NAMES_AN_ANSWER: usize = 32;
+const NAMES_PER_RESPONSE: usize = 32;
 const BAD_HANDLE: &str = "invalid handle";
 const _: () = assert!(LENGTH_BYTES + REQUEST_BYTES_MAX <= rayos_ssh::WINDOW_BYTES * 3 / 4);
 
 enum OpenFile {
-    Reading(Download),
-    Writing(Upload),
+    Reading(SftpDownload),
+    Writing(SftpUpload),
 }
 
-pub struct Session {
+pub struct SftpSession {
     pipe: SharedPipe,
-    rung: Answer<()>,
+    wakeups: Receiver<()>,
     open: OpenPaths,
     /// Each with its handle.
-    file: Option<(u32, OpenFile, Hold)>,
+    file: Option<(u32, OpenFile, FileLock)>,
     directory: Option<(u32, IntoIter<Name>)>,
-    handles: u32,
+    last_handle: u32,
     /// The last failure that went to the client's standard error.
-    told: String,
+    last_error: String,
 }
 
-impl Session {
+impl SftpSession {
     pub fn new(pipe: SharedPipe, open: OpenPaths) -> Self {
-        let (bell, rung) = question();
-        pipe.borrow_mut().bell = Some(bell);
+        let (waker, wakeups) = channel();
+        pipe.borrow_mut().notifier = Some(waker);
         Self {
             pipe,
-            rung,
+            wakeups,
             open,
             file: None,
             directory: None,
-            handles: 0,
-            told: String::new(),
+            last_handle: 0,
+            last_error: String::new(),
         }
     }
 
-    pub async fn serve(mut self, cx: &mut Cx) {
+    pub async fn serve(mut self, cx: &mut TaskContext) {
         let verdict = loop {
             let packet = match self.next_packet().await {
                 Ok(packet) => packet,
@@ -66,15 +66,15 @@ impl Session {
                 Ok(request) => {
                     // Clients make directories without looking whether they exist.
                     let is_quiet = matches!(request, Request::MakeDirectory(_));
-                    let answered = self.answer(cx, request).await;
-                    answered.unwrap_or_else(|failure| self.refuse(failure, is_quiet))
+                    let result = self.handle_request(cx, request).await;
+                    result.unwrap_or_else(|failure| self.error_response(failure, is_quiet))
                 }
                 Err(error) => Response::Status(Status::BadMessage, error.to_string()),
             };
             self.pipe.borrow_mut().output.extend(response.emit(id));
         };
-        if let Some((_, OpenFile::Writing(upload), _hold)) = self.file.take() {
-            upload.give_up(cx).await;
+        if let Some((_, OpenFile::Writing(upload), _lock)) = self.file.take() {
+            upload.abort(cx).await;
         }
         self.pipe.borrow_mut().verdict = Some(verdict);
     }
@@ -84,7 +84,7 @@ impl Session {
             if let Some(packet) = self.take_packet()? {
                 return Ok(packet);
             }
-            self.rung.next().await.map_err(|_| Verdict::Failed)?;
+            self.wakeups.recv().await.map_err(|_| Verdict::Failed)?;
         }
     }
 
@@ -93,7 +93,7 @@ impl Session {
         let mut pipe = self.pipe.borrow_mut();
         let head = pipe.input.iter().take(LENGTH_BYTES);
         let length = head.fold(0, |length, byte| length << 8 | usize::from(*byte));
-        if pipe.is_gone || length > REQUEST_BYTES_MAX {
+        if pipe.is_disconnected || length > REQUEST_BYTES_MAX {
             return Err(Verdict::Malformed);
         }
         if pipe.input.len() < LENGTH_BYTES + length {
@@ -103,8 +103,8 @@ impl Session {
                 Ok(None)
             };
         }
-        let has_room = pipe.write_space() > 0;
-        Ok(has_room.then(|| {
+        let has_space = pipe.write_space() > 0;
+        Ok(has_space.then(|| {
             pipe.input
                 .drain(..LENGTH_BYTES + length)
                 .skip(LENGTH_BYTES)
@@ -113,27 +113,31 @@ impl Session {
     }
 
     /// OpenSSH shows only the status, so the reason goes to the standard error as well.
-    fn refuse(&mut self, failure: Failure, is_quiet: bool) -> Response {
-        let status = place::status_of(&failure);
-        if status != Status::NotFound && !is_quiet && failure.text != self.told {
-            self.told.clone_from(&failure.text);
+    fn error_response(&mut self, failure: Failure, is_quiet: bool) -> Response {
+        let status = location::status_of(&failure);
+        if status != Status::NotFound && !is_quiet && failure.text != self.last_error {
+            self.last_error.clone_from(&failure.text);
             self.pipe
                 .borrow_mut()
                 .errors
-                .extend(format!("error: {}\n", self.told).as_bytes());
+                .extend(format!("error: {}\n", self.last_error).as_bytes());
         }
         Response::Status(status, failure.text)
     }
 
-    async fn answer(&mut self, cx: &mut Cx, request: Request<'_>) -> Result<Response, Failure> {
+    async fn handle_request(
+        &mut self,
+        cx: &mut TaskContext,
+        request: Request<'_>,
+    ) -> Result<Response, Failure> {
         match request {
             Request::Init => return Ok(Response::Version),
             Request::RealPath(path) => {
-                return Ok(names([place::directory(&place::absolute(path))]));
+                return Ok(names([location::directory(&location::absolute(path))]));
             }
             Request::Stat(path) => {
-                let place = Place::find(cx, path, Use::List).await?;
-                return place.stat(cx).await.map(Response::Attributes);
+                let location = SftpLocation::resolve(cx, path, SftpAccess::List).await?;
+                return location.stat(cx).await.map(Response::Attributes);
             }
             Request::Open(path, mode) => return self.open_file(cx, path, mode).await,
             Request::OpenDirectory(path) => return self.open_directory(cx, path).await,
@@ -163,16 +167,18 @@ impl Session {
             // There are no owners and permissions, and the time is that of writing.
             Request::SetStat(_, None) | Request::SetStatOpen(_, None) => {}
             Request::Close(handle) => self.close(cx, handle).await?,
-            Request::Remove(path) => Place::remove(cx, path, false).await?,
-            Request::RemoveDirectory(path) => Place::remove(cx, path, true).await?,
+            Request::Remove(path) => SftpLocation::remove(cx, path, false).await?,
+            Request::RemoveDirectory(path) => SftpLocation::remove(cx, path, true).await?,
             Request::MakeDirectory(path) => {
-                let place = Place::find(cx, path, Use::MakeDirectory).await?;
-                place.change(cx, Act::MakeDirectory).await?;
+                let location = SftpLocation::resolve(cx, path, SftpAccess::MakeDirectory).await?;
+                location.change(cx, FileAction::MakeDirectory).await?;
             }
             Request::Rename(from, to) => {
-                let from = Place::find(cx, from, Use::Move).await?;
-                if let Place::File(to) = Place::find(cx, to, Use::Move).await? {
-                    from.change(cx, Act::Move { to: to.into() }).await?;
+                let from = SftpLocation::resolve(cx, from, SftpAccess::Move).await?;
+                if let SftpLocation::File(to) =
+                    SftpLocation::resolve(cx, to, SftpAccess::Move).await?
+                {
+                    from.change(cx, FileAction::Move { to: to.into() }).await?;
                 }
             }
             Request::SetStat(_, Some(_)) | Request::Unsupported => {
@@ -183,37 +189,53 @@ impl Session {
     }
 
     fn next_handle(&mut self) -> u32 {
-        self.handles = self.handles.wrapping_add(1);
-        self.handles
+        self.last_handle = self.last_handle.wrapping_add(1);
+        self.last_handle
     }
 
     async fn open_file(
         &mut self,
-        cx: &mut Cx,
+        cx: &mut TaskContext,
         path: &str,
         mode: Mode,
     ) -> Result<Response, Failure> {
         if self.file.is_some() {
             return Err("a session can have only one file open".into());
         }
-        let place = Place::find(cx, path, if mode.writes { Use::Write } else { Use::Read }).await?;
-        let hold = Hold::take(cx, &self.open, &place::absolute(path), &self.pipe).await?;
+        let location = SftpLocation::resolve(
+            cx,
+            path,
+            if mode.writes {
+                SftpAccess::Write
+            } else {
+                SftpAccess::Read
+            },
+        )
+        .await?;
+        let lock = FileLock::acquire(cx, &self.open, &location::absolute(path), &self.pipe).await?;
         let file = match mode.writes {
-            true => OpenFile::Writing(Upload::open(cx, place, mode).await?),
-            false => OpenFile::Reading(Download::open(cx, place).await?),
+            true => OpenFile::Writing(SftpUpload::open(cx, location, mode).await?),
+            false => OpenFile::Reading(SftpDownload::open(cx, location).await?),
         };
-        self.told.clear();
-        self.file = Some((self.next_handle(), file, hold));
-        Ok(Response::Handle(self.handles))
+        self.last_error.clear();
+        self.file = Some((self.next_handle(), file, lock));
+        Ok(Response::Handle(self.last_handle))
     }
 
-    async fn open_directory(&mut self, cx: &mut Cx, path: &str) -> Result<Response, Failure> {
+    async fn open_directory(
+        &mut self,
+        cx: &mut TaskContext,
+        path: &str,
+    ) -> Result<Response, Failure> {
         if self.directory.is_some() {
             return Err("a session can have only one directory open".into());
         }
-        let entries = Place::find(cx, path, Use::List).await?.list(cx).await?;
+        let entries = SftpLocation::resolve(cx, path, SftpAccess::List)
+            .await?
+            .list(cx)
+            .await?;
         self.directory = Some((self.next_handle(), entries.into_iter()));
-        Ok(Response::Handle(self.handles))
+        Ok(Response::Handle(self.last_handle))
     }
 
     fn read_directory(&mut self, handle: u32) -> Result<Response, Failure> {
@@ -224,7 +246,7 @@ impl Session {
             .ok_or(BAD_HANDLE)?;
         Ok(match entries.len() {
             0 => end(),
-            _ => names(entries.take(NAMES_AN_ANSWER)),
+            _ => names(entries.take(NAMES_PER_RESPONSE)),
         })
     }
 
@@ -237,19 +259,19 @@ impl Session {
             .1)
     }
 
-    fn upload(&mut self, handle: u32) -> Result<&mut Upload, Failure> {
+    fn upload(&mut self, handle: u32) -> Result<&mut SftpUpload, Failure> {
         match self.file(handle)? {
             OpenFile::Writing(upload) => Ok(upload),
             OpenFile::Reading(_) => Err("the file is open for reading".into()),
         }
     }
 
-    async fn close(&mut self, cx: &mut Cx, handle: u32) -> Result<(), Failure> {
+    async fn close(&mut self, cx: &mut TaskContext, handle: u32) -> Result<(), Failure> {
         if self.directory.take_if(|it| it.0 == handle).is_some() {
             return Ok(());
         }
         match self.file.take_if(|it| it.0 == handle).ok_or(BAD_HANDLE)? {
-            (_, OpenFile::Writing(upload), _hold) => upload.close(cx).await,
+            (_, OpenFile::Writing(upload), _lock) => upload.close(cx).await,
             _ => Ok(()),
         }
     }

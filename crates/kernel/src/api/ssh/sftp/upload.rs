@@ -2,22 +2,22 @@
 //!
 //! Invariant: a file or a value is replaced when it is closed, whole or not at all. A block volume is written in place.
 
-use super::place::{Place, status_of, unsupported};
+use super::location::{SftpLocation, status_of, unsupported};
 use super::{files, volumes};
-use crate::subsystem::Cx;
+use crate::subsystem::TaskContext;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_fat::FatError;
-use rayos_fat::files::Act;
+use rayos_fat::files::FileAction;
 use rayos_ssh::sftp::{Mode, Status};
-use rayos_volumes::{BLOCK_BYTES, ObjectAct, Wish};
+use rayos_volumes::{BLOCK_BYTES, KeyOperation, VolumeCommand};
 
 const ONLY_WHOLE: &str = "files can only be written whole, from the beginning";
 
-pub struct Upload {
-    place: Place,
-    work: Option<files::Work>,
+pub struct SftpUpload {
+    location: SftpLocation,
+    operation: Option<files::SftpFileOperation>,
     pub received: u64,
     /// The last bytes for a volume: whether they are the end shows only later.
     pending: Vec<u8>,
@@ -26,31 +26,36 @@ pub struct Upload {
     failure: Option<String>,
 }
 
-impl Upload {
-    pub async fn open(cx: &mut Cx, place: Place, mode: Mode) -> Result<Self, Failure> {
-        let old = match place.stat(cx).await {
+impl SftpUpload {
+    pub async fn open(
+        cx: &mut TaskContext,
+        location: SftpLocation,
+        mode: Mode,
+    ) -> Result<Self, Failure> {
+        let old = match location.stat(cx).await {
             Ok(_) if mode.is_exclusive => return Err(FatError::Exists.into()),
             Ok(attributes) => attributes.size_bytes.ok_or(FatError::IsADirectory)?,
             Err(failure) if mode.creates && status_of(&failure) == Status::NotFound => 0,
             Err(failure) => return Err(failure),
         };
-        let kept = if mode.truncates { 0 } else { old };
-        if mode.appends && kept > 0 {
+        let retained = if mode.truncates { 0 } else { old };
+        if mode.appends && retained > 0 {
             return Err(unsupported(ONLY_WHOLE));
         }
-        let mut work = None;
-        if let Place::File(path) = &place {
+        let mut operation = None;
+        if let SftpLocation::File(path) = &location {
             // A missing directory is an error of opening.
-            work.insert(files::Work::start(cx, path, Act::Receive).await?)
+            operation
+                .insert(files::SftpFileOperation::start(cx, path, FileAction::Receive).await?)
                 .write(cx, &[])
                 .await?;
         }
         Ok(Self {
-            place,
-            work,
+            location,
+            operation,
             received: 0,
             pending: Vec::new(),
-            expected: kept,
+            expected: retained,
             failure: None,
         })
     }
@@ -58,22 +63,27 @@ impl Upload {
     /// `scp` does not truncate when it opens, but behind its last write.
     pub fn set_size(&mut self, size: u64) -> Result<(), Failure> {
         if size < self.received {
-            return self.remember(Err(unsupported(ONLY_WHOLE)));
+            return self.record_failure(Err(unsupported(ONLY_WHOLE)));
         }
         self.expected = size;
         Ok(())
     }
 
-    pub async fn write(&mut self, cx: &mut Cx, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
+    pub async fn write(
+        &mut self,
+        cx: &mut TaskContext,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), Failure> {
         self.check()?;
         let written = match offset == self.received {
             true => self.append(cx, bytes).await,
             false => Err(unsupported(ONLY_WHOLE)),
         };
-        self.remember(written)
+        self.record_failure(written)
     }
 
-    fn remember(&mut self, result: Result<(), Failure>) -> Result<(), Failure> {
+    fn record_failure(&mut self, result: Result<(), Failure>) -> Result<(), Failure> {
         result.inspect_err(|failure| self.failure = Some(failure.text.clone()))
     }
 
@@ -83,10 +93,10 @@ impl Upload {
             .map_or(Ok(()), |text| Err(text.into()))
     }
 
-    async fn append(&mut self, cx: &mut Cx, bytes: &[u8]) -> Result<(), Failure> {
+    async fn append(&mut self, cx: &mut TaskContext, bytes: &[u8]) -> Result<(), Failure> {
         self.received += bytes.len() as u64;
-        if let Some(work) = &mut self.work {
-            return work.write(cx, bytes).await;
+        if let Some(operation) = &mut self.operation {
+            return operation.write(cx, bytes).await;
         }
         self.pending.extend_from_slice(bytes);
         while self.pending.len() > BLOCK_BYTES {
@@ -95,33 +105,33 @@ impl Upload {
         Ok(())
     }
 
-    async fn store_block(&mut self, cx: &mut Cx, is_last: bool) -> Result<(), Failure> {
+    async fn store_block(&mut self, cx: &mut TaskContext, is_last: bool) -> Result<(), Failure> {
         let offset = self.received - self.pending.len() as u64;
         let count = self.pending.len().min(BLOCK_BYTES);
         let mut block: Vec<u8> = self.pending.drain(..count).collect();
-        match &self.place {
-            Place::Key(volume, key) => {
-                let act = ObjectAct::Put {
+        match &self.location {
+            SftpLocation::Key(volume, key) => {
+                let action = KeyOperation::Put {
                     offset,
                     bytes: count,
                     is_last,
                 };
-                volumes::on_key(cx, volume, key, act, &block).await?;
+                volumes::submit_object(cx, volume, key, action, &block).await?;
             }
-            Place::Blocks(volume, _) if count > 0 => {
+            SftpLocation::Blocks(volume, _) if count > 0 => {
                 let volume = volume.clone();
                 if count < BLOCK_BYTES {
-                    let read = Wish::Read {
+                    let read = VolumeCommand::Read {
                         volume: volume.clone(),
                         offset,
                         bytes: BLOCK_BYTES,
                     };
-                    block.extend(volumes::ask(cx, read).await?.block.iter().skip(count));
+                    block.extend(volumes::submit(cx, read).await?.block.iter().skip(count));
                 }
                 let (bytes, is_synced) = (block.into(), is_last);
-                volumes::ask(
+                volumes::submit(
                     cx,
-                    Wish::WriteBlock {
+                    VolumeCommand::WriteBlock {
                         volume,
                         offset,
                         bytes,
@@ -136,36 +146,36 @@ impl Upload {
     }
 
     /// Answers once everything is safe on the disk.
-    pub async fn close(mut self, cx: &mut Cx) -> Result<(), Failure> {
+    pub async fn close(mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let finished = self.finish(cx).await;
         if finished.is_err() {
-            self.give_up(cx).await;
+            self.abort(cx).await;
         }
         finished
     }
 
-    async fn finish(&mut self, cx: &mut Cx) -> Result<(), Failure> {
+    async fn finish(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.check()?;
-        if self.received < self.expected && !matches!(self.place, Place::Blocks(..)) {
+        if self.received < self.expected && !matches!(self.location, SftpLocation::Blocks(..)) {
             return Err(unsupported(ONLY_WHOLE));
         }
-        match &mut self.work {
-            Some(work) => work.finish(cx).await,
+        match &mut self.operation {
+            Some(operation) => operation.finish(cx).await,
             None => self.store_block(cx, true).await,
         }
     }
 
     /// Beginning a value anew frees what was written of it. If that fails, the key's next put does.
-    pub async fn give_up(self, cx: &mut Cx) {
-        if let Place::Key(volume, key) = &self.place
+    pub async fn abort(self, cx: &mut TaskContext) {
+        if let SftpLocation::Key(volume, key) = &self.location
             && self.received > BLOCK_BYTES as u64
         {
-            let act = ObjectAct::Put {
+            let action = KeyOperation::Put {
                 offset: 0,
                 bytes: 0,
                 is_last: false,
             };
-            let _ = volumes::on_key(cx, volume, key, act, &[]).await;
+            let _ = volumes::submit_object(cx, volume, key, action, &[]).await;
         }
     }
 }

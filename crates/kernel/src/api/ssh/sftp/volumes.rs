@@ -1,9 +1,9 @@
 //! Volumes for SFTP: a block volume is a file, one with keys a directory.
 
-use super::place::{Place, directory};
+use super::location::{SftpLocation, directory};
 use crate::storage::Storage;
 use crate::storage::commands::files::is_ready;
-use crate::subsystem::Cx;
+use crate::subsystem::TaskContext;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -11,8 +11,8 @@ use rayos_base::failure::Failure;
 use rayos_base::limits::VOLUME_KEY_MAX;
 use rayos_fat::FatError;
 use rayos_ssh::sftp::Name;
-use rayos_volumes::errands::{Found, Wish};
-use rayos_volumes::{self as pool, Key, Kind, ObjectAct, VolumeError};
+use rayos_volumes::commands::{VolumeCommand, VolumeOutput};
+use rayos_volumes::{self as pool, KeyOperation, VolumeError, VolumeKey, VolumeKind};
 
 fn file(name: &str, size_bytes: u64) -> Name {
     let mut file = directory(name);
@@ -20,16 +20,16 @@ fn file(name: &str, size_bytes: u64) -> Name {
     file
 }
 
-pub async fn all(cx: &mut Cx) -> Vec<Name> {
+pub async fn all(cx: &mut TaskContext) -> Vec<Name> {
     cx.until(is_ready).await;
     let mut names = Vec::new();
-    cx.with(|around, _| {
-        around
+    cx.with(|kernel, _| {
+        kernel
             .get::<Storage>()
             .volumes
             .visit_volumes(&mut |volume| {
                 names.extend(volume.kind.map(|kind| match kind {
-                    Kind::Block => file(volume.name, volume.size_bytes),
+                    VolumeKind::Block => file(volume.name, volume.size_bytes),
                     _ => directory(volume.name),
                 }));
             });
@@ -38,44 +38,44 @@ pub async fn all(cx: &mut Cx) -> Vec<Name> {
 }
 
 /// `path` is `VOLUME` or `VOLUME/KEY`.
-pub async fn find(cx: &mut Cx, path: &str) -> Result<Place, Failure> {
+pub async fn find(cx: &mut TaskContext, path: &str) -> Result<SftpLocation, Failure> {
     let (name, key) = path.split_once('/').unwrap_or((path, ""));
     let volume = all(cx).await.into_iter().find(|it| it.name == name);
-    let name = pool::Name::cut_from(name);
+    let name = pool::VolumeName::truncated(name);
     match volume.ok_or(FatError::NotFound)?.attributes.size_bytes {
-        Some(size) if key.is_empty() => Ok(Place::Blocks(name, size)),
+        Some(size) if key.is_empty() => Ok(SftpLocation::Blocks(name, size)),
         Some(_) => Err(FatError::NotADirectory.into()),
         None if key.len() > VOLUME_KEY_MAX => Err(VolumeError::BadKey.into()),
-        None => Ok(Place::Key(name, Key::cut_from(key))),
+        None => Ok(SftpLocation::Key(name, VolumeKey::truncated(key))),
     }
 }
 
-pub async fn ask(cx: &mut Cx, wish: Wish) -> Result<Found, Failure> {
-    cx.until(|around| around.get::<Storage>().volumes.has_room_for_errand())
+pub async fn submit(cx: &mut TaskContext, request: VolumeCommand) -> Result<VolumeOutput, Failure> {
+    cx.until(|kernel| kernel.get::<Storage>().volumes.can_start_command())
         .await;
-    let served = cx.ask(|around, reply| {
-        around
+    let served = cx.request(|kernel, sender| {
+        kernel
             .get_mut::<Storage>()
             .volumes
-            .start(reply, Box::new(wish))
+            .start(sender, Box::new(request))
     });
-    Ok(served.await?.found()?)
+    Ok(served.await?.into_output()?)
 }
 
-pub async fn on_key(
-    cx: &mut Cx,
-    volume: &pool::Name,
-    key: &Key,
-    act: ObjectAct,
+pub async fn submit_object(
+    cx: &mut TaskContext,
+    volume: &pool::VolumeName,
+    key: &VolumeKey,
+    action: KeyOperation,
     bytes: &[u8],
-) -> Result<Found, Failure> {
+) -> Result<VolumeOutput, Failure> {
     let (volume, key, bytes) = (volume.clone(), key.clone(), bytes.into());
-    ask(
+    submit(
         cx,
-        Wish::Object {
+        VolumeCommand::Object {
             volume,
             key,
-            act,
+            operation: action,
             bytes,
         },
     )
@@ -83,31 +83,43 @@ pub async fn on_key(
 }
 
 /// `None` for a directory.
-pub async fn size(cx: &mut Cx, volume: &pool::Name, key: &Key) -> Result<Option<u64>, Failure> {
+pub async fn size(
+    cx: &mut TaskContext,
+    volume: &pool::VolumeName,
+    key: &VolumeKey,
+) -> Result<Option<u64>, Failure> {
     if key.is_empty() {
         return Ok(None);
     }
-    match on_key(cx, volume, key, ObjectAct::Get { offset: 0 }, &[]).await {
+    match submit_object(cx, volume, key, KeyOperation::Get { offset: 0 }, &[]).await {
         Ok(found) => Ok(Some(found.size_bytes)),
-        Err(failure) => match below(cx, volume, key).await?.count {
+        Err(failure) => match list_prefix(cx, volume, key).await?.count {
             0 => Err(failure),
             _ => Ok(None),
         },
     }
 }
 
-async fn below(cx: &mut Cx, volume: &pool::Name, key: &Key) -> Result<pool::Listing, Failure> {
+async fn list_prefix(
+    cx: &mut TaskContext,
+    volume: &pool::VolumeName,
+    key: &VolumeKey,
+) -> Result<pool::KeyListing, Failure> {
     if key.len() >= VOLUME_KEY_MAX {
-        return Ok(pool::Listing::default());
+        return Ok(pool::KeyListing::default());
     }
-    let prefix = Key::cut_from(format!("{key}/").trim_start_matches('/'));
-    Ok(on_key(cx, volume, &prefix, ObjectAct::List, &[])
+    let prefix = VolumeKey::truncated(format!("{key}/").trim_start_matches('/'));
+    Ok(submit_object(cx, volume, &prefix, KeyOperation::List, &[])
         .await?
         .listing)
 }
 
-pub async fn list(cx: &mut Cx, volume: &pool::Name, key: &Key) -> Result<Vec<Name>, Failure> {
-    let listing = below(cx, volume, key).await?;
+pub async fn list(
+    cx: &mut TaskContext,
+    volume: &pool::VolumeName,
+    key: &VolumeKey,
+) -> Result<Vec<Name>, Failure> {
+    let listing = list_prefix(cx, volume, key).await?;
     if listing.count > listing.keys.len() as u64 {
         return Err("too many keys to list; name a subdirectory".into());
     }

@@ -7,41 +7,43 @@
 //! There are no deadlocks: the first attempt prepares everywhere at once and waits only at the primary, and later ones
 //! lock shard by shard. So a transaction waits only for a higher shard than those in which it has locks.
 
-use super::hub::Link;
-use super::transactions::{Isolation, Stage};
+use super::hub::HubHandle;
+use super::transactions::{Isolation, TransactionStage};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
-use rayos_redis::entry::{Entry, Stamp};
-use rayos_redis::refusal::Refusal;
+use rayos_redis::entry::{EntryStamp, StoreEntry};
+use rayos_redis::error::RedisError;
 use rayos_redis::session::Failure;
-use rayos_redis::sharding::{Answer, Operation, Plan, ShardId, TransactionId};
+use rayos_redis::sharding::{
+    ShardId, ShardOperation, ShardResponse, TransactionId, TransactionPlan,
+};
 
-pub enum Verdict {
+pub enum CommitVerdict {
     /// With the replies, unless some were lost with a leader.
     Committed(Option<Vec<u8>>),
     Conflict,
-    Refused(Refusal),
+    Refused(RedisError),
 }
 
 struct Attempt<'a> {
-    link: &'a Link,
+    handle: &'a HubHandle,
     /// Of the transaction in this node's table.
     number: u64,
-    plan: Plan<'a>,
+    plan: TransactionPlan<'a>,
     since: Instant,
     is_first: bool,
     /// Shards that may have locks.
     locked: Vec<ShardId>,
 }
 
-impl Link {
+impl HubHandle {
     /// Runs the first `count` commands as one transaction.
     pub fn transact(
         &self,
-        entry: &Entry<'_>,
+        entry: &StoreEntry<'_>,
         count: usize,
-    ) -> impl Future<Output = Result<Verdict, Failure>> {
+    ) -> impl Future<Output = Result<CommitVerdict, Failure>> {
         Box::pin(async move {
             let since = self.now();
             loop {
@@ -58,18 +60,23 @@ impl Link {
     pub async fn commit(
         &self,
         number: u64,
-        entry: &Entry<'_>,
+        entry: &StoreEntry<'_>,
         count: usize,
-    ) -> Result<Verdict, Failure> {
+    ) -> Result<CommitVerdict, Failure> {
         let result = self.try_until_decided(number, entry, count).await;
         let (stage, reason) = match result {
-            Ok(Verdict::Committed(_)) => (Stage::Committed, ""),
-            Ok(Verdict::Conflict) => (Stage::Aborted, "a key that it read has changed"),
-            Ok(Verdict::Refused(_)) => (Stage::Aborted, "refused"),
-            Err(Failure::Busy) => (Stage::Aborted, "its keys stayed busy"),
-            Err(Failure::NoLeader) => (Stage::Aborted, "a shard has no leader"),
-            Err(Failure::Unknown) => (Stage::Unknown, "the deciding shard did not answer"),
-            Err(_) => (Stage::Aborted, "a shard refused it"),
+            Ok(CommitVerdict::Committed(_)) => (TransactionStage::Committed, ""),
+            Ok(CommitVerdict::Conflict) => {
+                (TransactionStage::Aborted, "a key that it read has changed")
+            }
+            Ok(CommitVerdict::Refused(_)) => (TransactionStage::Aborted, "refused"),
+            Err(Failure::Busy) => (TransactionStage::Aborted, "its keys stayed busy"),
+            Err(Failure::NoLeader) => (TransactionStage::Aborted, "a shard has no leader"),
+            Err(Failure::Unknown) => (
+                TransactionStage::Unknown,
+                "the deciding shard did not answer",
+            ),
+            Err(_) => (TransactionStage::Aborted, "a shard refused it"),
         };
         self.hub().end(number, stage, reason);
         result
@@ -78,18 +85,18 @@ impl Link {
     async fn try_until_decided(
         &self,
         number: u64,
-        entry: &Entry<'_>,
+        entry: &StoreEntry<'_>,
         count: usize,
-    ) -> Result<Verdict, Failure> {
+    ) -> Result<CommitVerdict, Failure> {
         let (since, mut is_first) = (self.now(), true);
         loop {
             let directory = self.directory();
-            let plan = match Plan::new(entry, count, &directory) {
+            let plan = match TransactionPlan::new(entry, count, &directory) {
                 Ok(plan) => plan,
-                Err(refusal) => return Ok(Verdict::Refused(refusal)),
+                Err(rejection) => return Ok(CommitVerdict::Refused(rejection)),
             };
             let mut attempt = Attempt {
-                link: self,
+                handle: self,
                 number,
                 plan,
                 since,
@@ -97,10 +104,12 @@ impl Link {
                 locked: Vec::new(),
             };
             return Ok(match attempt.run().await? {
-                Answer::Committed => Verdict::Committed(attempt.plan.join(self.random())),
-                Answer::Conflict => Verdict::Conflict,
-                Answer::Full => Verdict::Refused(Refusal::Full),
-                Answer::TooLarge => Verdict::Refused(Refusal::Other(
+                ShardResponse::Committed => {
+                    CommitVerdict::Committed(attempt.plan.join(self.random()))
+                }
+                ShardResponse::Conflict => CommitVerdict::Conflict,
+                ShardResponse::Full => CommitVerdict::Refused(RedisError::Full),
+                ShardResponse::TooLarge => CommitVerdict::Refused(RedisError::Other(
                     "CROSSSLOT the values are too large to combine across shards; give their keys the same {tag}",
                 )),
                 _ => {
@@ -114,84 +123,89 @@ impl Link {
 
     /// Ends a transaction that has been prepared in `shard` for too long.
     pub async fn recover(self, shard: ShardId, id: TransactionId, primary: ShardId) {
-        let is_committed = match self.call(primary, &Operation::Resolve(id)).await {
-            Ok(Answer::Committed) => true,
-            Ok(Answer::Aborted) => false,
+        let is_committed = match self.call(primary, &ShardOperation::Resolve(id)).await {
+            Ok(ShardResponse::Committed) => true,
+            Ok(ShardResponse::Aborted) => false,
             // A shard is deleted only when it has no decisions.
-            _ if self.directory().is_gone(primary) => false,
+            _ if self.directory().is_deleted(primary) => false,
             _ => return,
         };
         let result = self
-            .call(shard, &Operation::Finish { id, is_committed })
+            .call(shard, &ShardOperation::Finish { id, is_committed })
             .await;
         self.hub().counters.recovered += u64::from(result.is_ok());
     }
 
     /// Has all participants commit, so that the primary can forget its decision.
     pub async fn complete(self, primary: ShardId, id: TransactionId, others: Vec<ShardId>) {
-        let answers = self
-            .call_all(&others, &|_| Operation::Finish {
+        let responses = self
+            .call_all(&others, &|_| ShardOperation::Finish {
                 id,
                 is_committed: true,
             })
             .await;
-        if answers.iter().all(Result::is_ok) {
+        if responses.iter().all(Result::is_ok) {
             // A decision that stays is completed again.
-            let _ = self.call(primary, &Operation::Forget(id)).await;
+            let _ = self.call(primary, &ShardOperation::Forget(id)).await;
         }
     }
 }
 
 impl Attempt<'_> {
     /// Returns `Committed`, or why not.
-    async fn run(&mut self) -> Result<Answer, Failure> {
-        let (link, shards) = (self.link, self.plan.participants());
+    async fn run(&mut self) -> Result<ShardResponse, Failure> {
+        let (handle, shards) = (self.handle, self.plan.participants());
         let Some((&primary, others)) = shards.split_last() else {
-            return Ok(Answer::Committed);
+            return Ok(ShardResponse::Committed);
         };
-        let enter = |number, stage| link.hub().transactions.enter(number, stage, shards.len());
-        enter(self.number, Stage::Preparing);
+        let set_stage = |number, stage| {
+            handle
+                .hub()
+                .transactions
+                .set_stage(number, stage, shards.len())
+        };
+        set_stage(self.number, TransactionStage::Preparing);
         if others.is_empty() {
-            let answer = link
-                .call(primary, &Operation::Run(self.plan.work(primary)))
+            let response = handle
+                .call(primary, &ShardOperation::Run(self.plan.work(primary)))
                 .await?;
-            return Ok(self.take(primary, answer));
+            return Ok(self.record_response(primary, response));
         }
-        let Some(id) = link.hub().next_attempt() else {
-            return Ok(Answer::Busy);
+        let Some(id) = handle.hub().next_attempt() else {
+            return Ok(ShardResponse::Busy);
         };
         let decision = self.decide(id, &shards, (primary, others)).await;
         if decision == Err(Failure::Unknown) {
             return decision;
         }
-        let is_committed = decision == Ok(Answer::Committed);
-        enter(
+        let is_committed = decision == Ok(ShardResponse::Committed);
+        set_stage(
             self.number,
             if is_committed {
-                Stage::Committed
+                TransactionStage::Committed
             } else {
-                Stage::RollingBack
+                TransactionStage::RollingBack
             },
         );
-        let told = if is_committed { others } else { &self.locked };
-        let answers = link
-            .call_all(told, &|_| Operation::Finish { id, is_committed })
+        let recipients = if is_committed { others } else { &self.locked };
+        let responses = handle
+            .call_all(recipients, &|_| ShardOperation::Finish { id, is_committed })
             .await;
-        if is_committed && answers.iter().all(Result::is_ok) {
-            link.hub().transactions.on_finished(primary, id);
-            for (shard, answer) in others.iter().zip(answers) {
-                self.take(*shard, answer?);
+        if is_committed && responses.iter().all(Result::is_ok) {
+            handle.hub().transactions.on_finished(primary, id);
+            for (shard, response) in others.iter().zip(responses) {
+                self.record_response(*shard, response?);
             }
         }
         decision
     }
 
-    fn take(&mut self, shard: ShardId, answer: Answer) -> Answer {
-        let Answer::Executed(replies) = answer else {
-            return answer;
+    fn record_response(&mut self, shard: ShardId, response: ShardResponse) -> ShardResponse {
+        let ShardResponse::Executed(replies) = response else {
+            return response;
         };
         self.plan.on_replies(shard, replies.0);
-        Answer::Committed
+        ShardResponse::Committed
     }
 
     async fn decide(
@@ -199,25 +213,25 @@ impl Attempt<'_> {
         id: TransactionId,
         all: &[ShardId],
         (primary, others): (ShardId, &[ShardId]),
-    ) -> Result<Answer, Failure> {
-        let link = self.link;
+    ) -> Result<ShardResponse, Failure> {
+        let handle = self.handle;
         if self.plan.gathers()
-            && let Some(refusal) = self.prepare(id, primary, all).await?
+            && let Some(rejection) = self.prepare(id, primary, all).await?
         {
-            return Ok(refusal);
+            return Ok(rejection);
         }
-        if let Some(refusal) = self.prepare(id, primary, others).await? {
-            return Ok(refusal);
+        if let Some(rejection) = self.prepare(id, primary, others).await? {
+            return Ok(rejection);
         }
-        let finished = link.hub().transactions.take_finished(primary);
-        let decide = Operation::Decide {
+        let finished = handle.hub().transactions.take_finished(primary);
+        let decide = ShardOperation::Decide {
             id,
             others: others.into(),
             work: self.plan.work(primary),
             finished,
         };
-        let answer = link.insist(primary, &decide, self.since).await?;
-        Ok(self.take(primary, answer))
+        let response = handle.call_with_retry(primary, &decide, self.since).await?;
+        Ok(self.record_response(primary, response))
     }
 
     /// Returns the first refusal.
@@ -226,42 +240,46 @@ impl Attempt<'_> {
         id: TransactionId,
         primary: ShardId,
         shards: &[ShardId],
-    ) -> Result<Option<Answer>, Failure> {
-        let (link, wants_items) = (self.link, self.plan.gathers());
-        let operation = |shard| Operation::Prepare {
+    ) -> Result<Option<ShardResponse>, Failure> {
+        let (handle, wants_items) = (self.handle, self.plan.gathers());
+        let operation = |shard| ShardOperation::Prepare {
             id,
             primary,
             work: self.plan.work(shard),
             wants_items,
         };
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         if self.is_first {
-            answers = link.call_all(shards, &operation).await;
+            responses = handle.call_all(shards, &operation).await;
         }
-        while let (Some(shard), None | Some(Ok(Answer::Prepared { .. }))) =
-            (shards.get(answers.len()), answers.last())
+        while let (Some(shard), None | Some(Ok(ShardResponse::Prepared { .. }))) =
+            (shards.get(responses.len()), responses.last())
         {
-            answers.push(link.insist(*shard, &operation(*shard), self.since).await);
+            responses.push(
+                handle
+                    .call_with_retry(*shard, &operation(*shard), self.since)
+                    .await,
+            );
         }
         let (mut all, mut now_ms, mut result) = (Vec::new(), 0, Ok(None));
-        for (shard, answer) in shards.iter().zip(answers) {
-            match answer {
-                Ok(Answer::Prepared { items, clock }) => {
+        for (shard, response) in shards.iter().zip(responses) {
+            match response {
+                Ok(ShardResponse::Prepared { items, clock }) => {
                     all.extend(items.0);
                     now_ms = clock.max(now_ms);
                     self.locked.push(*shard);
                 }
                 // Nothing was decided. If the shard has prepared, it asks the primary later.
-                Err(Failure::Unknown) => result = Ok(Some(Answer::Aborted)),
-                refusal => result = refusal.map(Some),
+                Err(Failure::Unknown) => result = Ok(Some(ShardResponse::Aborted)),
+                rejection => result = rejection.map(Some),
             }
         }
         if wants_items && result == Ok(None) {
-            let (seed, quota) = (link.random(), link.view().setup.quota);
+            let (seed, quota) = (handle.random(), handle.view().config.quota);
             self.plan
                 .compute(
                     &all,
-                    Stamp {
+                    EntryStamp {
                         now_ms,
                         seed,
                         quota,

@@ -3,9 +3,11 @@
 //! A call is sent again, with the same label, when another node leads or no answer comes.
 //! Invariant: a shard executes a call at most once.
 
-use super::post::{PART_BYTES, Post};
-use super::transactions::Transactions;
-use super::{Counters, Label, Message, NodeReport, Outcome, Setup, ShardReport};
+use super::outbox::{PART_BYTES, ShardOutbox};
+use super::transactions::TransactionTable;
+use super::{
+    Counters, NodeReport, ProposalId, ShardMessage, ShardOutcome, ShardReport, ShardsConfig,
+};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::rc::Rc;
@@ -17,31 +19,31 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::Member;
 use rayos_redis::session::Failure;
-use rayos_redis::sharding::{Answer, Blob, Directory, Operation, ShardId};
+use rayos_redis::sharding::{Blob, ShardDirectory, ShardId, ShardOperation, ShardResponse};
 
 /// For one call, and for a client's request with all its attempts.
-pub const PATIENCE: Duration = Duration::from_secs(3);
-const RESEND: Duration = Duration::from_millis(700);
+pub const TIMEOUT: Duration = Duration::from_secs(3);
+const RESEND_PERIOD: Duration = Duration::from_millis(700);
 /// What a node has reported counts this long.
-const FRESH: Duration = Duration::from_millis(1500);
+const REPORT_TTL: Duration = Duration::from_millis(1500);
 
-pub struct Hub {
-    pub directory: Rc<Directory>,
+pub struct ShardHub {
+    pub directory: Rc<ShardDirectory>,
     pub counters: Counters,
-    pub(super) setup: Setup,
+    pub(super) config: ShardsConfig,
     pub(super) now: Instant,
     pub(super) prng: Prng,
     /// The number of this boot, and the version that the directory had then.
-    pub(super) welcome: Option<(u64, u64)>,
+    pub(super) registration: Option<(u64, u64)>,
     /// The nodes of the cluster.
     pub(super) members: Vec<Member>,
     pub(super) reports: BTreeMap<u8, (Instant, NodeReport)>,
     /// When the directory or the planner's node last changed.
     pub(super) changed: Instant,
-    pub(super) plans_since: Option<Instant>,
-    pub(super) transactions: Transactions,
-    pub(super) outcomes: VecDeque<Outcome>,
-    pub(super) held_bytes: usize,
+    pub(super) planner_since: Option<Instant>,
+    pub(super) transactions: TransactionTable,
+    pub(super) outcomes: VecDeque<ShardOutcome>,
+    pub(super) reserved_bytes: usize,
     /// The task that is running, and those that can go on.
     pub(super) task: u64,
     pub(super) ready: Vec<u64>,
@@ -49,8 +51,8 @@ pub struct Hub {
     /// Term, node, and when that was last confirmed.
     leaders: BTreeMap<ShardId, (u64, u8, Instant)>,
     origin: Member,
-    calls: BTreeMap<CallId, Call>,
-    newest_call: u64,
+    calls: BTreeMap<CallId, PendingCall>,
+    last_call: u64,
     /// Calls that may have to be sent or given up.
     due: Vec<CallId>,
 }
@@ -59,29 +61,29 @@ type CallId = (ShardId, u64);
 /// The node that has answered, the length of its answer, and a part of it.
 type Received = (u8, usize, Vec<u8>);
 
-struct Call {
+struct PendingCall {
     task: u64,
-    question: Question,
-    until: Instant,
+    kind: CallKind,
+    deadline: Instant,
     /// In which term, and when.
     sent: Option<(u64, Instant)>,
     result: Option<Result<Received, Failure>>,
 }
 
-enum Question {
+enum CallKind {
     Operation { is_read: bool, entry: Vec<u8> },
     More { node: u8, of: u64, offset: usize },
 }
 
-impl Hub {
+impl ShardHub {
     pub fn report(&self, node: u8) -> Option<&NodeReport> {
         let (at, report) = self.reports.get(&node)?;
-        (self.now < *at + FRESH).then_some(report)
+        (self.now < *at + REPORT_TTL).then_some(report)
     }
 
     pub fn leader(&self, shard: ShardId) -> Option<u8> {
         let (_, node, at) = self.leaders.get(&shard)?;
-        (self.now < *at + FRESH).then_some(*node)
+        (self.now < *at + REPORT_TTL).then_some(*node)
     }
 
     /// What its leader has reported.
@@ -100,7 +102,7 @@ impl Hub {
             *known = (term, node, self.now);
         }
         if is_new {
-            self.review_calls();
+            self.recheck_calls();
         }
         is_new
     }
@@ -112,7 +114,7 @@ impl Hub {
         self.reports.insert(node, (self.now, report));
     }
 
-    pub(super) fn on_answer(&mut self, origin: u64, id: CallId, received: Received) {
+    pub(super) fn on_response(&mut self, origin: u64, id: CallId, received: Received) {
         if let Some(call) = self
             .calls
             .get_mut(&id)
@@ -124,26 +126,26 @@ impl Hub {
     }
 
     /// Counts memory of a request or a long answer. The last one may exceed the limit, so any size can pass.
-    pub(super) const fn maybe_hold(&mut self, bytes: usize) -> bool {
-        let has_room = self.held_bytes < self.setup.buffer_bytes;
-        self.held_bytes += if has_room { bytes } else { 0 };
-        has_room
+    pub(super) const fn try_reserve(&mut self, bytes: usize) -> bool {
+        let fits = self.reserved_bytes < self.config.buffer_bytes;
+        self.reserved_bytes += if fits { bytes } else { 0 };
+        fits
     }
 
-    pub(super) fn review_calls(&mut self) {
+    pub(super) fn recheck_calls(&mut self) {
         self.due = self.calls.keys().copied().collect();
         self.leaders
-            .retain(|shard, _| !self.directory.is_gone(*shard));
+            .retain(|shard, _| !self.directory.is_deleted(*shard));
     }
 
-    pub(super) fn send_calls(&mut self, post: &mut Post) {
+    pub(super) fn send_calls(&mut self, outbox: &mut ShardOutbox) {
         for (shard, number) in core::mem::take(&mut self.due) {
-            let floor = self
+            let low_water = self
                 .calls
                 .range((shard, 0)..)
                 .next()
                 .map_or(0, |(id, _)| id.1);
-            let lead = self
+            let leader_and_term = self
                 .leader(shard)
                 .zip(self.leaders.get(&shard).map(|it| it.0));
             let Some(call) = self
@@ -153,46 +155,46 @@ impl Hub {
             else {
                 continue;
             };
-            let is_gone = self.directory.is_gone(shard);
-            if is_gone || self.now >= call.until {
-                call.result = Some(Err(match call.question {
-                    Question::Operation { is_read: false, .. } if call.sent.is_some() => {
+            let is_gone = self.directory.is_deleted(shard);
+            if is_gone || self.now >= call.deadline {
+                call.result = Some(Err(match call.kind {
+                    CallKind::Operation { is_read: false, .. } if call.sent.is_some() => {
                         Failure::Unknown
                     }
                     _ if is_gone => Failure::Busy,
                     _ => Failure::NoLeader,
                 }));
                 self.ready.push(call.task);
-            } else if let Some((leader, term)) = lead
-                && call
-                    .sent
-                    .is_none_or(|(then, at)| then != term || self.now >= at + RESEND)
+            } else if let Some((leader, term)) = leader_and_term
+                && call.sent.is_none_or(|(sent_term, at)| {
+                    sent_term != term || self.now >= at + RESEND_PERIOD
+                })
             {
                 call.sent = Some((term, self.now));
-                let mut label = Blob(Vec::with_capacity(128));
-                Label {
+                let mut proposal = Blob(Vec::with_capacity(128));
+                ProposalId {
                     origin: self.origin,
                     number,
-                    floor,
+                    low_water,
                 }
-                .emit(&mut label.0);
-                match call.question {
-                    Question::Operation { is_read, ref entry } => {
-                        label.0.extend_from_slice(entry);
-                        post.send(
+                .emit(&mut proposal.0);
+                match call.kind {
+                    CallKind::Operation { is_read, ref entry } => {
+                        proposal.0.extend_from_slice(entry);
+                        outbox.send(
                             leader,
-                            Message::Call {
+                            ShardMessage::Call {
                                 shard,
                                 is_read,
-                                entry: label,
+                                entry: proposal,
                             },
                         );
                     }
-                    Question::More { node, of, offset } => post.send(
+                    CallKind::More { node, of, offset } => outbox.send(
                         node,
-                        Message::More {
+                        ShardMessage::More {
                             shard,
-                            label,
+                            proposal,
                             of,
                             offset,
                         },
@@ -220,43 +222,43 @@ impl Hub {
 
 /// A task's handle on the hub. Tasks are never cancelled.
 #[derive(Clone)]
-pub struct Link(Rc<RefCell<Hub>>);
+pub struct HubHandle(Rc<RefCell<ShardHub>>);
 
-impl Link {
-    pub fn new(setup: Setup, mut prng: Prng) -> Self {
-        Self(Rc::new(RefCell::new(Hub {
+impl HubHandle {
+    pub fn new(config: ShardsConfig, mut prng: Prng) -> Self {
+        Self(Rc::new(RefCell::new(ShardHub {
             directory: Rc::default(),
             counters: Counters::default(),
-            setup,
+            config,
             now: Instant::ZERO,
             origin: Member {
                 identity: prng.next_u64(),
-                ..setup.me
+                ..config.me
             },
             prng,
-            welcome: None,
+            registration: None,
             members: Vec::new(),
             reports: BTreeMap::new(),
             changed: Instant::ZERO,
-            plans_since: None,
-            transactions: Transactions::default(),
+            planner_since: None,
+            transactions: TransactionTable::default(),
             outcomes: VecDeque::new(),
-            held_bytes: 0,
+            reserved_bytes: 0,
             task: 0,
             ready: Vec::new(),
             timers: BTreeSet::new(),
             leaders: BTreeMap::new(),
             calls: BTreeMap::new(),
-            newest_call: 0,
+            last_call: 0,
             due: Vec::new(),
         })))
     }
 
-    pub fn hub(&self) -> RefMut<'_, Hub> {
+    pub fn hub(&self) -> RefMut<'_, ShardHub> {
         self.0.borrow_mut()
     }
 
-    pub fn view(&self) -> Ref<'_, Hub> {
+    pub fn view(&self) -> Ref<'_, ShardHub> {
         self.0.borrow()
     }
 
@@ -264,7 +266,7 @@ impl Link {
         self.view().now
     }
 
-    pub fn directory(&self) -> Rc<Directory> {
+    pub fn directory(&self) -> Rc<ShardDirectory> {
         self.view().directory.clone()
     }
 
@@ -275,7 +277,7 @@ impl Link {
     /// Waits before the next attempt of what began at `since`, or fails if that is too long ago.
     pub async fn back_off(&self, since: Instant) -> Result<(), Failure> {
         let waited = self.now().since(since);
-        if waited >= PATIENCE {
+        if waited >= TIMEOUT {
             return Err(Failure::Busy);
         }
         let micros = 200 + self.random() % waited.as_micros().clamp(1000, 30_000);
@@ -296,8 +298,8 @@ impl Link {
     pub fn call(
         &self,
         shard: ShardId,
-        operation: &Operation,
-    ) -> impl Future<Output = Result<Answer, Failure>> + use<'_> {
+        operation: &ShardOperation,
+    ) -> impl Future<Output = Result<ShardResponse, Failure>> + use<'_> {
         let (is_read, entry) = (operation.is_read(), operation.to_entry());
         Box::pin(async move {
             if entry.len() <= PART_BYTES {
@@ -307,7 +309,7 @@ impl Link {
             loop {
                 let end = entry.len().min(offset + PART_BYTES);
                 let (bytes, is_last) = (Blob(entry[offset..end].into()), end == entry.len());
-                let part = Operation::Part {
+                let part = ShardOperation::Part {
                     name,
                     offset,
                     bytes,
@@ -316,7 +318,7 @@ impl Link {
                 .to_entry();
                 match self.call_once(shard, false, part).await {
                     // If the part has not arrived, the next one is refused.
-                    Ok(Answer::Done) | Err(Failure::Unknown) if !is_last => offset = end,
+                    Ok(ShardResponse::Done) | Err(Failure::Unknown) if !is_last => offset = end,
                     result => return result,
                 }
             }
@@ -324,16 +326,16 @@ impl Link {
     }
 
     /// Calls again while keys are locked.
-    pub async fn insist(
+    pub async fn call_with_retry(
         &self,
         shard: ShardId,
-        operation: &Operation,
+        operation: &ShardOperation,
         since: Instant,
-    ) -> Result<Answer, Failure> {
+    ) -> Result<ShardResponse, Failure> {
         loop {
             match self.call(shard, operation).await? {
-                Answer::Busy => self.back_off(since).await?,
-                answer => return Ok(answer),
+                ShardResponse::Busy => self.back_off(since).await?,
+                response => return Ok(response),
             }
         }
     }
@@ -342,16 +344,16 @@ impl Link {
     pub async fn call_all(
         &self,
         shards: &[ShardId],
-        operation: &dyn Fn(ShardId) -> Operation,
-    ) -> Vec<Result<Answer, Failure>> {
+        operation: &dyn Fn(ShardId) -> ShardOperation,
+    ) -> Vec<Result<ShardResponse, Failure>> {
         let mut calls: Vec<_> = shards
             .iter()
             .map(|it| (Box::pin(self.call(*it, &operation(*it))), None))
             .collect();
         poll_fn(|context| {
             for (call, result) in calls.iter_mut().filter(|it| it.1.is_none()) {
-                if let Poll::Ready(answer) = call.as_mut().poll(context) {
-                    *result = Some(answer);
+                if let Poll::Ready(response) = call.as_mut().poll(context) {
+                    *result = Some(response);
                 }
             }
             match calls.iter().all(|it| it.1.is_some()) {
@@ -367,23 +369,23 @@ impl Link {
         shard: ShardId,
         is_read: bool,
         entry: Vec<u8>,
-    ) -> Result<Answer, Failure> {
-        let (since, of) = (self.now(), self.view().newest_call + 1);
+    ) -> Result<ShardResponse, Failure> {
+        let (since, of) = (self.now(), self.view().last_call + 1);
         let (node, total, mut bytes) = match self
-            .exchange(shard, Question::Operation { is_read, entry })
+            .exchange(shard, CallKind::Operation { is_read, entry })
             .await
         {
-            Err(Failure::Busy) => return Ok(Answer::Moved),
+            Err(Failure::Busy) => return Ok(ShardResponse::Moved),
             result => result?,
         };
         // The leader may have answered a repeated read twice, with different data.
-        let may_differ = is_read && self.now() >= since + RESEND;
-        if bytes.len() < total && !may_differ && self.hub().maybe_hold(total) {
+        let may_differ = is_read && self.now() >= since + RESEND_PERIOD;
+        if bytes.len() < total && !may_differ && self.hub().try_reserve(total) {
             while bytes.len() < total {
                 match self
                     .exchange(
                         shard,
-                        Question::More {
+                        CallKind::More {
                             node,
                             of,
                             offset: bytes.len(),
@@ -395,29 +397,29 @@ impl Link {
                     _ => break,
                 }
             }
-            self.hub().held_bytes -= total;
+            self.hub().reserved_bytes -= total;
         }
         match postcard::from_bytes(&bytes) {
-            Err(_) if is_read => Ok(Answer::Busy),
-            Ok(Answer::Repeated) | Err(_) => Err(Failure::Unknown),
-            Ok(answer) => Ok(answer),
+            Err(_) if is_read => Ok(ShardResponse::Busy),
+            Ok(ShardResponse::Duplicate) | Err(_) => Err(Failure::Unknown),
+            Ok(response) => Ok(response),
         }
     }
 
     fn exchange(
         &self,
         shard: ShardId,
-        question: Question,
+        kind: CallKind,
     ) -> impl Future<Output = Result<Received, Failure>> {
         let hub = &mut *self.hub();
-        hub.newest_call += 1;
-        let id = (shard, hub.newest_call);
+        hub.last_call += 1;
+        let id = (shard, hub.last_call);
         hub.calls.insert(
             id,
-            Call {
+            PendingCall {
                 task: hub.task,
-                question,
-                until: hub.now + PATIENCE,
+                kind,
+                deadline: hub.now + TIMEOUT,
                 sent: None,
                 result: None,
             },

@@ -3,49 +3,50 @@
 //! Writes wait on this node until the commit. A serializable transaction also remembers the versions that it has read,
 //! and commits only if they are still the newest.
 
-use super::commit::Verdict;
-use super::hub::Link;
+use super::commit::CommitVerdict;
+use super::hub::HubHandle;
 use super::router::{error, reply};
-use super::transactions::{Buffer, Isolation, Stage};
-use super::{DTXN_BYTES_MAX, Hub};
+use super::transactions::{Isolation, TransactionBuffer, TransactionStage};
+use super::{DTXN_BYTES_MAX, ShardHub};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_redis::arguments::Arguments;
 use rayos_redis::clients::ClientId;
-use rayos_redis::entry::{Draft, Entry, WatchedKey};
-use rayos_redis::refusal::Refusal;
-use rayos_redis::resp::Protocol;
+use rayos_redis::entry::{EntryBuilder, StoreEntry, WatchedKey};
+use rayos_redis::error::RedisError;
+use rayos_redis::resp::RespVersion;
 use rayos_redis::session::Failure;
 
-const NOT_OPEN: Refusal = Refusal::Other("ERR no such open transaction; see dtxn log");
-const TOO_MANY: Refusal = Refusal::Other("TRYAGAIN too many transactions are open; see dtxn list");
-const TOO_LARGE: Refusal = Refusal::Other("ERR the transaction is too large and was aborted");
-const CONFLICT: Refusal =
-    Refusal::Other("CONFLICT a key that the transaction read has changed; begin again");
+const NOT_OPEN: RedisError = RedisError::Other("ERR no such open transaction; see dtxn log");
+const TOO_MANY: RedisError =
+    RedisError::Other("TRYAGAIN too many transactions are open; see dtxn list");
+const TOO_LARGE: RedisError = RedisError::Other("ERR the transaction is too large and was aborted");
+const CONFLICT: RedisError =
+    RedisError::Other("CONFLICT a key that the transaction read has changed; begin again");
 /// What a key takes in a buffer besides its bytes.
-const KEY_BYTES: usize = 64;
+const KEY_OVERHEAD_BYTES: usize = 64;
 
-const fn refusal_of(failure: Failure) -> Refusal {
-    Refusal::Other(failure.text())
+const fn to_redis_error(failure: Failure) -> RedisError {
+    RedisError::Other(failure.text())
 }
 
 /// A transaction's number, and who asks for it.
 type Handle = (u64, Option<ClientId>);
 
-impl Hub {
+impl ShardHub {
     /// A pending transaction, which grows by `bytes`.
     fn pending(
         &mut self,
         handle: Handle,
         bytes: usize,
-    ) -> Result<(Isolation, &mut Buffer), Refusal> {
+    ) -> Result<(Isolation, &mut TransactionBuffer), RedisError> {
         if bytes > 0 && self.pending(handle, 0)?.1.bytes + bytes > DTXN_BYTES_MAX {
-            self.end(handle.0, Stage::Aborted, "too large");
+            self.end(handle.0, TransactionStage::Aborted, "too large");
             return Err(TOO_LARGE);
         }
         let open = self.transactions.open.get_mut(&handle.0);
         let open = open
-            .filter(|it| it.summary.stage == Stage::Pending)
+            .filter(|it| it.summary.stage == TransactionStage::Pending)
             .ok_or(NOT_OPEN)?;
         // An operator may use, and so abort, anybody's.
         let buffer = open
@@ -53,12 +54,12 @@ impl Hub {
             .as_mut()
             .filter(|it| handle.1.is_none() || it.client == handle.1)
             .ok_or(NOT_OPEN)?;
-        (buffer.used, buffer.bytes) = (self.now, buffer.bytes + bytes);
+        (buffer.last_used, buffer.bytes) = (self.now, buffer.bytes + bytes);
         Ok((open.summary.isolation, buffer))
     }
 
     /// The uncommitted write of a key that a transaction sees.
-    fn written(
+    fn buffered_write(
         &self,
         (number, isolation): (u64, Isolation),
         database: u8,
@@ -80,56 +81,59 @@ impl Hub {
     }
 }
 
-impl Link {
-    pub async fn interact(
+impl HubHandle {
+    pub async fn serve_dtxn(
         &self,
         client: Option<ClientId>,
-        entry: &Entry<'_>,
-        words: Arguments<'_>,
+        entry: &StoreEntry<'_>,
+        args: Arguments<'_>,
     ) -> Vec<u8> {
-        let number = str::from_utf8(words.at(2))
+        let number = str::from_utf8(args.at(2))
             .ok()
             .and_then(|it| it.parse().ok());
-        let (handle, key) = ((number.unwrap_or(0), client), words.at(3));
+        let (handle, key) = ((number.unwrap_or(0), client), args.at(3));
         let ok = |()| reply(entry.protocol, |reply| reply.ok());
-        let result = match (&*words.at(1).to_ascii_lowercase(), words.len()) {
+        let result = match (&*args.at(1).to_ascii_lowercase(), args.len()) {
             (b"begin", 2) => self.open(client, entry, b"serializable"),
-            (b"begin", 3) => self.open(client, entry, words.at(2)),
+            (b"begin", 3) => self.open(client, entry, args.at(2)),
             (b"get", 4) => self.get(handle, entry.protocol, key).await,
-            (b"put", 5) => self.put(handle, key, Some(words.at(4))).map(ok),
+            (b"put", 5) => self.put(handle, key, Some(args.at(4))).map(ok),
             (b"del", 4) => self.put(handle, key, None).map(ok),
             (b"commit", 3) => self.close(handle).await.map(ok),
             (b"abort", 3) => {
                 let found = self.hub().pending(handle, 0).map(drop);
                 found
-                    .map(|()| self.hub().end(handle.0, Stage::Aborted, "on request"))
+                    .map(|()| {
+                        self.hub()
+                            .end(handle.0, TransactionStage::Aborted, "on request")
+                    })
                     .map(ok)
             }
-            _ => Err(Refusal::Syntax),
+            _ => Err(RedisError::Syntax),
         };
-        result.unwrap_or_else(|refusal| error(&refusal))
+        result.unwrap_or_else(|reason| error(&reason))
     }
 
     fn open(
         &self,
         client: Option<ClientId>,
-        entry: &Entry<'_>,
+        entry: &StoreEntry<'_>,
         level: &[u8],
-    ) -> Result<Vec<u8>, Refusal> {
+    ) -> Result<Vec<u8>, RedisError> {
         let isolation = Isolation::ALL
             .into_iter()
             .find(|it| level.eq_ignore_ascii_case(it.name().as_bytes()));
-        let buffer = Buffer {
+        let buffer = TransactionBuffer {
             client,
             database: entry.database,
-            used: self.now(),
+            last_used: self.now(),
             bytes: 0,
             reads: BTreeMap::new(),
             writes: BTreeMap::new(),
         };
         let number = self
             .hub()
-            .begin(isolation.ok_or(Refusal::Syntax)?, Some(buffer))
+            .begin(isolation.ok_or(RedisError::Syntax)?, Some(buffer))
             .ok_or(TOO_MANY)?;
         Ok(reply(entry.protocol, |reply| reply.integer(number as i64)))
     }
@@ -137,14 +141,17 @@ impl Link {
     async fn get(
         &self,
         handle: Handle,
-        protocol: Protocol,
+        protocol: RespVersion,
         key: &[u8],
-    ) -> Result<Vec<u8>, Refusal> {
+    ) -> Result<Vec<u8>, RedisError> {
         let (isolation, database) = self
             .hub()
             .pending(handle, 0)
             .map(|it| (it.0, it.1.database))?;
-        if let Some(value) = self.view().written((handle.0, isolation), database, key) {
+        if let Some(value) = self
+            .view()
+            .buffered_write((handle.0, isolation), database, key)
+        {
             return Ok(reply(protocol, |reply| {
                 reply.bulk_or_null(value.as_deref())
             }));
@@ -154,20 +161,24 @@ impl Link {
             [b"get", key],
             isolation == Isolation::ReadUncommitted,
         );
-        let (value, version) = read.await.map_err(refusal_of)?;
+        let (value, version) = read.await.map_err(to_redis_error)?;
         if isolation == Isolation::Serializable {
             let mut hub = self.hub();
-            let (_, buffer) = hub.pending(handle, KEY_BYTES + key.len())?;
+            let (_, buffer) = hub.pending(handle, KEY_OVERHEAD_BYTES + key.len())?;
             if *buffer.reads.entry(key.into()).or_insert(version) != version {
-                hub.end(handle.0, Stage::Aborted, "a key that it read has changed");
+                hub.end(
+                    handle.0,
+                    TransactionStage::Aborted,
+                    "a key that it read has changed",
+                );
                 return Err(CONFLICT);
             }
         }
         Ok(value)
     }
 
-    fn put(&self, handle: Handle, key: &[u8], value: Option<&[u8]>) -> Result<(), Refusal> {
-        let bytes = KEY_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+    fn put(&self, handle: Handle, key: &[u8], value: Option<&[u8]>) -> Result<(), RedisError> {
+        let bytes = KEY_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
         self.hub()
             .pending(handle, bytes)?
             .1
@@ -176,37 +187,38 @@ impl Link {
         Ok(())
     }
 
-    async fn close(&self, handle: Handle) -> Result<(), Refusal> {
-        let draft = self.hub().pending(handle, 0)?.1.draft();
-        let entry = Entry::parse(draft.bytes()).map_err(|_| Refusal::Syntax)?;
+    async fn close(&self, handle: Handle) -> Result<(), RedisError> {
+        let builder = self.hub().pending(handle, 0)?.1.to_entry();
+        let entry = StoreEntry::parse(builder.bytes()).map_err(|_| RedisError::Syntax)?;
         match self
-            .commit(handle.0, &entry, draft.len())
+            .commit(handle.0, &entry, builder.len())
             .await
-            .map_err(refusal_of)?
+            .map_err(to_redis_error)?
         {
-            Verdict::Committed(_) => Ok(()),
-            Verdict::Conflict => Err(CONFLICT),
-            Verdict::Refused(refusal) => Err(refusal),
+            CommitVerdict::Committed(_) => Ok(()),
+            CommitVerdict::Conflict => Err(CONFLICT),
+            CommitVerdict::Refused(reason) => Err(reason),
         }
     }
 }
 
-impl Buffer {
+impl TransactionBuffer {
     /// The same as `WATCH` and `MULTI` would make.
-    fn draft(&self) -> Draft {
+    fn to_entry(&self) -> EntryBuilder {
         let database = self.database;
         let watched = self.reads.iter().map(|(key, &version)| WatchedKey {
             key: key[..].into(),
             database,
             version,
         });
-        let mut draft = Draft::transaction(Protocol::Resp2, database, &watched.collect::<Vec<_>>());
+        let mut builder =
+            EntryBuilder::transaction(RespVersion::Resp2, database, &watched.collect::<Vec<_>>());
         for (key, value) in &self.writes {
             match value {
-                Some(value) => draft.push_words(&[b"set", key, value]),
-                None => draft.push_words(&[b"del", key]),
+                Some(value) => builder.push_args(&[b"set", key, value]),
+                None => builder.push_args(&[b"del", key]),
             }
         }
-        draft
+        builder
     }
 }

@@ -7,9 +7,9 @@
 use super::{Replica, Shards};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
-use rayos_base::codec::{Reader, Unreadable, Writer};
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::time::Instant;
-use rayos_raft::{Raft, Record, Recovery};
+use rayos_raft::{Raft, RaftRecord, RaftRecovery};
 use rayos_wal::{Durable, Lsn};
 
 const VERSION: u8 = 3;
@@ -19,7 +19,7 @@ const IMAGE: u8 = 1;
 const BEGINS: u8 = 2;
 const ENDS: u8 = 4;
 /// Above this, only the replica that can free the log may write: the rest is for its snapshot.
-const TIGHT_PERCENT: u64 = 65;
+const HIGH_WATER_PERCENT: u64 = 65;
 
 pub struct SharedLog<'a> {
     pub append: &'a mut dyn FnMut(&[u8]) -> Option<Lsn>,
@@ -28,14 +28,14 @@ pub struct SharedLog<'a> {
 }
 
 impl SharedLog<'_> {
-    fn write(&mut self, kind: u8, seat: u32, record: &[u8]) -> Option<Lsn> {
-        if (kind, seat) == (PLAIN, 0) {
+    fn write(&mut self, kind: u8, replica_id: u32, record: &[u8]) -> Option<Lsn> {
+        if (kind, replica_id) == (PLAIN, 0) {
             return (self.append)(record);
         }
         let mut bytes = Vec::with_capacity(6 + record.len());
-        Writer::new(&mut bytes, VERSION)
+        WireWriter::new(&mut bytes, VERSION)
             .u8(kind)
-            .u32(seat)
+            .u32(replica_id)
             .bytes(record);
         (self.append)(&bytes)
     }
@@ -43,61 +43,66 @@ impl SharedLog<'_> {
 
 /// What the log holds of each seat; that of the first shard is 0.
 #[derive(Default)]
-pub struct Recovered {
-    pub(super) seats: BTreeMap<u32, Recovery>,
-    images: BTreeMap<u32, (Lsn, Recovery)>,
-    first_needs: Option<Lsn>,
+pub struct RecoveredReplicas {
+    pub(super) replicas: BTreeMap<u32, RaftRecovery>,
+    images: BTreeMap<u32, (Lsn, RaftRecovery)>,
+    first_needed_from: Option<Lsn>,
 }
 
-impl Recovered {
-    pub fn learn(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), Unreadable> {
-        let (kind, seat, record) = match Reader::new(record, VERSION) {
+impl RecoveredReplicas {
+    pub fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
+        let (kind, replica_id, record) = match WireReader::new(record, VERSION) {
             Ok(mut reader) => (reader.u8()?, reader.u32()?, reader.rest()),
             Err(_) => (PLAIN, 0, record),
         };
         if kind == PLAIN {
-            return self.seats.entry(seat).or_default().learn(lsn, record);
+            return self
+                .replicas
+                .entry(replica_id)
+                .or_default()
+                .replay(lsn, record);
         }
         if kind & BEGINS != 0 {
-            self.images.insert(seat, (lsn, Recovery::default()));
+            self.images
+                .insert(replica_id, (lsn, RaftRecovery::default()));
         }
         // An image whose beginning is gone was replaced by later records.
-        if let Some((begin, mut image)) = self.images.remove(&seat) {
-            image.learn(begin, record)?;
+        if let Some((begin, mut image)) = self.images.remove(&replica_id) {
+            image.replay(begin, record)?;
             match kind & ENDS {
-                0 => drop(self.images.insert(seat, (begin, image))),
-                _ => drop(self.seats.insert(seat, image)),
+                0 => drop(self.images.insert(replica_id, (begin, image))),
+                _ => drop(self.replicas.insert(replica_id, image)),
             }
         }
         Ok(())
     }
 
     /// Ends the reading, and takes out the first shard.
-    pub fn take_first(&mut self) -> Recovery {
-        let first = self.seats.remove(&0).unwrap_or_default();
-        self.first_needs = Some(first.needed_from());
+    pub fn take_first(&mut self) -> RaftRecovery {
+        let first = self.replicas.remove(&0).unwrap_or_default();
+        self.first_needed_from = Some(first.needed_from());
         self.images.clear();
         first
     }
 
-    pub(super) fn first_needs(&self) -> Lsn {
-        self.first_needs.unwrap_or(Lsn(0))
+    pub(super) fn first_needed_from(&self) -> Lsn {
+        self.first_needed_from.unwrap_or(Lsn(0))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.seats.is_empty()
+        self.replicas.is_empty()
     }
 }
 
 /// What one replica needs of the log.
-pub struct Keeping {
+pub struct LogRetention {
     needed_from: Lsn,
     /// What is left to write of an image, and its first and last record so far.
-    image: VecDeque<Record>,
+    image: VecDeque<RaftRecord>,
     written: Option<(Lsn, Lsn)>,
 }
 
-impl Keeping {
+impl LogRetention {
     pub const fn new(needed_from: Lsn) -> Self {
         Self {
             needed_from,
@@ -114,13 +119,13 @@ impl Keeping {
         self.needed_from = self.needed_from.max(newer.unwrap_or(Lsn(0)));
     }
 
-    fn write_image(&mut self, seat: u32, log: &mut SharedLog<'_>) -> Option<()> {
+    fn write_image(&mut self, replica_id: u32, log: &mut SharedLog<'_>) -> Option<()> {
         let mut bytes = Vec::new();
         loop {
             self.image.front()?.emit(&mut bytes);
             let begins = if self.written.is_none() { BEGINS } else { 0 };
             let ends = if self.image.len() == 1 { ENDS } else { 0 };
-            let lsn = log.write(IMAGE | begins | ends, seat, &bytes)?;
+            let lsn = log.write(IMAGE | begins | ends, replica_id, &bytes)?;
             self.written = Some((self.written.map_or(lsn, |(first, _)| first), lsn));
             self.image.pop_front();
         }
@@ -130,47 +135,49 @@ impl Keeping {
 impl Shards {
     /// Writes the records and snapshots of all replicas, including the first. Returns the oldest record still needed.
     pub fn persist(&mut self, now: Instant, first: &mut Replica, log: &mut SharedLog<'_>) -> Lsn {
-        let waiting = self.recovered.iter().flat_map(|it| it.seats.values());
+        let waiting = self.recovered.iter().flat_map(|it| it.replicas.values());
         let waiting = waiting
-            .map(Recovery::needed_from)
-            .chain(self.unreadable.iter().map(|_| Lsn(0)))
+            .map(RaftRecovery::needed_from)
+            .chain(self.corrupt.iter().map(|_| Lsn(0)))
             .min();
         let mut oldest = (waiting.unwrap_or(Lsn(u64::MAX)), None);
         for group in self.groups.values_mut() {
             let raft = &group.replica.as_deref().unwrap_or(first).raft;
-            group.keeping.update(raft, log.durable);
-            oldest = oldest.min((group.keeping.needed_from, Some(group.seat)));
+            group.retention.update(raft, log.durable);
+            oldest = oldest.min((group.retention.needed_from, Some(group.replica_id)));
         }
         // A long record fits only into an empty batch, so each replica comes first in turn.
-        let (turn, count) = (self.turn % self.groups.len(), self.groups.len());
+        let (start, count) = (self.write_cursor % self.groups.len(), self.groups.len());
         let mut has_written = false;
-        for (skip, take) in [(turn, count), (0, turn)] {
+        for (skip, take) in [(start, count), (0, start)] {
             for group in self.groups.values_mut().skip(skip).take(take) {
-                let (seat, keeping) = (group.seat, &mut group.keeping);
+                let (replica_id, retention) = (group.replica_id, &mut group.retention);
                 let replica = group.replica.as_deref_mut().unwrap_or(first);
-                let is_oldest = oldest.1 == Some(seat);
-                let is_copying = !keeping.image.is_empty();
-                let needs_room =
-                    is_oldest && log.used_percent >= 50 && !is_copying && keeping.written.is_none();
-                replica.mind_snapshot(now, needs_room);
+                let is_oldest = oldest.1 == Some(replica_id);
+                let is_copying = !retention.image.is_empty();
+                let needs_space = is_oldest
+                    && log.used_percent >= 50
+                    && !is_copying
+                    && retention.written.is_none();
+                replica.advance_snapshot(now, needs_space);
                 if !is_copying
-                    && (is_oldest || oldest.1.is_none() || log.used_percent < TIGHT_PERCENT)
+                    && (is_oldest || oldest.1.is_none() || log.used_percent < HIGH_WATER_PERCENT)
                 {
                     replica.raft.persist(&mut |record| {
-                        log.write(PLAIN, seat, record)
+                        log.write(PLAIN, replica_id, record)
                             .inspect(|_| has_written = true)
                     });
                 }
-                if needs_room && !replica.is_writing() && !replica.raft.is_saving() {
-                    keeping.image = replica.raft.image().into();
-                    self.link.hub().counters.images += 1;
+                if needs_space && !replica.is_writing_snapshot() && !replica.raft.is_saving() {
+                    retention.image = replica.raft.image().into();
+                    self.handle.hub().counters.images += 1;
                 }
-                let left = keeping.image.len();
-                keeping.write_image(seat, log);
-                has_written |= keeping.image.len() < left;
+                let left = retention.image.len();
+                retention.write_image(replica_id, log);
+                has_written |= retention.image.len() < left;
             }
         }
-        self.turn += usize::from(has_written);
+        self.write_cursor += usize::from(has_written);
         oldest.0
     }
 }

@@ -6,7 +6,7 @@ use rayos_redis::sharding::{Blob, ShardId};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Message {
+pub enum ShardMessage {
     Raft(ShardId, Blob),
     /// An operation after its label, for the leader.
     Call {
@@ -15,7 +15,7 @@ pub enum Message {
         entry: Blob,
     },
     /// A part of an answer that has `total` bytes; 0 if the answer is gone.
-    Answer {
+    Response {
         shard: ShardId,
         origin: u64,
         number: u64,
@@ -25,7 +25,7 @@ pub enum Message {
     /// Asks for the next part of the answer to call number `of`.
     More {
         shard: ShardId,
-        label: Blob,
+        proposal: Blob,
         of: u64,
         offset: usize,
     },
@@ -39,7 +39,7 @@ pub struct NodeReport {
     /// Of its directory.
     pub version: u64,
     /// Bytes of data that it can still take.
-    pub room: u64,
+    pub free_bytes: u64,
     /// Replicas that its log and its memory can hold.
     pub replicas_max: usize,
     pub led: Vec<ShardReport>,
@@ -59,7 +59,7 @@ pub struct ShardReport {
     pub voters: Vec<u64>,
 }
 
-impl Message {
+impl ShardMessage {
     pub fn to_bytes(&self) -> Vec<u8> {
         postcard::to_extend(self, Vec::with_capacity(128)).unwrap_or_default()
     }

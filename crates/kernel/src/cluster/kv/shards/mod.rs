@@ -13,22 +13,22 @@ mod group;
 mod hub;
 mod interactive;
 mod journal;
+mod maintenance;
 mod message;
+mod outbox;
 mod placement;
 mod planner;
-mod post;
 mod router;
 mod topology;
 mod transactions;
-mod upkeep;
 
-pub use hub::Hub;
-pub use journal::{Recovered, SharedLog};
-pub use message::{Message, NodeReport, ShardReport};
-pub use placement::{ShardError, ShardOrder};
-pub use transactions::{Isolation, Summary};
+pub use hub::ShardHub;
+pub use journal::{RecoveredReplicas, SharedLog};
+pub use message::{NodeReport, ShardMessage, ShardReport};
+pub use placement::{ShardAdminRequest, ShardError};
+pub use transactions::{Isolation, TransactionSummary};
 
-use super::message::Label;
+use super::message::ProposalId;
 use super::replica::Replica;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -37,19 +37,19 @@ use core::cell::Ref;
 use core::net::SocketAddr;
 use core::pin::Pin;
 use core::task::{Context, Waker};
-use group::Group;
-use hub::Link;
-use post::Post;
+use group::ShardGroup;
+use hub::HubHandle;
+use outbox::ShardOutbox;
 use rayos_base::crash_guard::CrashGuard;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_raft::{Member, NodeId, Settings};
-use rayos_redis::clients::{ClientId, Clients};
-use rayos_redis::entry::Stamp;
-use rayos_redis::session::{Failure, Routed, Served};
-use rayos_redis::sharding::{FIRST, ShardId, TransactionId};
+use rayos_raft::{Member, NodeId, RaftConfig};
+use rayos_redis::clients::{ClientId, RedisClients};
+use rayos_redis::entry::EntryStamp;
+use rayos_redis::session::{Failure, RoutedBatch, RoutedReply};
+use rayos_redis::sharding::{FIRST_SHARD, ShardId, TransactionId};
 use rayos_wal::Durable;
 
 limits! {
@@ -97,23 +97,23 @@ counters! {
 const ROUNDS: usize = 4;
 
 #[derive(Clone, Copy)]
-pub struct Setup {
+pub struct ShardsConfig {
     /// This node in the first shard.
     pub me: Member,
     pub seed: u64,
     /// For all replicas together.
-    pub settings: Settings,
+    pub settings: RaftConfig,
     pub quota: u64,
     /// Bytes of requests, of replies and of messages that may be under way, each.
     pub buffer_bytes: usize,
     /// How long the load is watched after a change, and how long a node may be silent before it is replaced.
-    pub calm: Duration,
-    pub absence: Duration,
+    pub cooldown: Duration,
+    pub node_timeout: Duration,
     pub crash_guard: &'static CrashGuard,
 }
 
 #[derive(Clone, Copy)]
-pub struct Moment {
+pub struct ShardTick {
     pub now: Instant,
     /// The store's clock, which only expires keys. Calls wait while it is not usable.
     pub now_ms: u64,
@@ -121,33 +121,33 @@ pub struct Moment {
     pub durable: Durable,
 }
 
-pub enum Outcome {
-    Request(ClientId, Result<Served, Failure>),
-    Order(u64, Result<(), ShardError>),
+pub enum ShardOutcome {
+    Request(ClientId, Result<RoutedReply, Failure>),
+    Admin(u64, Result<(), ShardError>),
 }
 
 pub struct Shards {
-    setup: Setup,
+    config: ShardsConfig,
     /// Where Redis Cluster clients find this node.
     pub address: Option<SocketAddr>,
-    groups: BTreeMap<ShardId, Group>,
+    groups: BTreeMap<ShardId, ShardGroup>,
     /// What the log held, until the replicas start.
-    recovered: Option<Recovered>,
+    recovered: Option<RecoveredReplicas>,
     /// The version of the directory that `groups` follows.
-    seated: u64,
+    directory_version: u64,
     /// Seats whose records make no sense. They stay silent and keep the log until they are moved to another node.
-    unreadable: Vec<u32>,
+    corrupt: Vec<u32>,
     /// Whose turn it is to write first.
-    turn: usize,
-    link: Link,
+    write_cursor: usize,
+    handle: HubHandle,
     tasks: BTreeMap<u64, Pin<Box<dyn Future<Output = ()>>>>,
-    newest_task: u64,
+    last_task: u64,
     /// The task that says hello, or plans.
-    duty: u64,
-    post: Post,
+    control_task: u64,
+    outbox: ShardOutbox,
     /// Since when this node, as a leader, knows of an unfinished transaction.
     unfinished: BTreeMap<(ShardId, TransactionId), Instant>,
-    tend_at: Instant,
+    maintenance_at: Instant,
     /// The next step applies entries from this shard on, so that a busy shard cannot starve later ones.
     apply_from: ShardId,
     /// The same for reads.
@@ -157,32 +157,36 @@ pub struct Shards {
 }
 
 impl Shards {
-    pub fn new(setup: Setup, recovered: Recovered) -> Self {
-        let mut prng = Prng::new(setup.seed);
+    pub fn new(config: ShardsConfig, recovered: RecoveredReplicas) -> Self {
+        let mut prng = Prng::new(config.seed);
         Self {
-            setup,
+            config,
             address: None,
-            groups: [(FIRST, Group::new(0, None, recovered.first_needs()))].into(),
+            groups: [(
+                FIRST_SHARD,
+                ShardGroup::new(0, None, recovered.first_needed_from()),
+            )]
+            .into(),
             recovered: Some(recovered),
-            seated: 0,
-            unreadable: Vec::new(),
-            turn: 0,
-            link: Link::new(setup, Prng::new(prng.next_u64())),
+            directory_version: 0,
+            corrupt: Vec::new(),
+            write_cursor: 0,
+            handle: HubHandle::new(config, Prng::new(prng.next_u64())),
             tasks: BTreeMap::new(),
-            newest_task: 0,
-            duty: 0,
-            post: Post::new(setup.me.node.0, setup.buffer_bytes),
+            last_task: 0,
+            control_task: 0,
+            outbox: ShardOutbox::new(config.me.node.0, config.buffer_bytes),
             unfinished: BTreeMap::new(),
-            tend_at: Instant::ZERO,
-            apply_from: FIRST,
-            read_from: FIRST,
+            maintenance_at: Instant::ZERO,
+            apply_from: FIRST_SHARD,
+            read_from: FIRST_SHARD,
             reported: Instant::ZERO,
             prng,
         }
     }
 
-    pub fn view(&self) -> Ref<'_, Hub> {
-        self.link.view()
+    pub fn view(&self) -> Ref<'_, ShardHub> {
+        self.handle.view()
     }
 
     /// The replicas of this node besides the first one.
@@ -197,7 +201,7 @@ impl Shards {
     }
 
     pub fn problem(&self) -> Option<&'static str> {
-        if !self.unreadable.is_empty() || self.replicas().any(|it| it.1.error.is_some()) {
+        if !self.corrupt.is_empty() || self.replicas().any(|it| it.1.error.is_some()) {
             return Some("this node cannot read its replica of a shard; see shard move");
         }
         let hub = self.view();
@@ -215,7 +219,7 @@ impl Shards {
     pub fn needs_this_node(&self) -> Option<ShardId> {
         let hub = self.view();
         let is_other =
-            |it: Member| it.node != self.setup.me.node && hub.report(it.node.0).is_some();
+            |it: Member| it.node != self.config.me.node && hub.report(it.node.0).is_some();
         let mut members = self
             .replicas()
             .map(|(shard, it)| (shard, it.raft.members()));
@@ -225,65 +229,67 @@ impl Shards {
     }
 
     /// Takes a request; `next_outcome` gives the answer.
-    pub fn submit(&mut self, client: ClientId, request: Routed) {
-        let (link, bytes) = (self.link.clone(), request.entry.len());
-        if self.tasks.len() >= SHARD_REQUESTS_MAX || !link.hub().maybe_hold(bytes) {
-            link.hub().counters.refused += 1;
-            return link
+    pub fn submit(&mut self, client: ClientId, request: RoutedBatch) {
+        let (handle, bytes) = (self.handle.clone(), request.entry.len());
+        if self.tasks.len() >= SHARD_REQUESTS_MAX || !handle.hub().try_reserve(bytes) {
+            handle.hub().counters.refused += 1;
+            return handle
                 .hub()
                 .outcomes
-                .push_back(Outcome::Request(client, Err(Failure::Busy)));
+                .push_back(ShardOutcome::Request(client, Err(Failure::Busy)));
         }
-        link.hub().counters.requests += 1;
+        handle.hub().counters.requests += 1;
         self.spawn(async move {
-            let served = link.serve(client, &request).await;
-            link.hub().held_bytes -= bytes;
-            link.hub()
+            let served = handle.serve(client, &request).await;
+            handle.hub().reserved_bytes -= bytes;
+            handle
+                .hub()
                 .outcomes
-                .push_back(Outcome::Request(client, served));
+                .push_back(ShardOutcome::Request(client, served));
         });
     }
 
     /// Changes the directory. Returns the number that the outcome will have.
-    pub fn order(&mut self, order: ShardOrder) -> u64 {
-        let (link, number) = (self.link.clone(), self.newest_task + 1);
+    pub fn submit_admin(&mut self, request: ShardAdminRequest) -> u64 {
+        let (handle, number) = (self.handle.clone(), self.last_task + 1);
         self.spawn(async move {
-            let result = link.carry_out(order).await;
-            link.hub()
+            let result = handle.execute_admin(request).await;
+            handle
+                .hub()
                 .outcomes
-                .push_back(Outcome::Order(number, result));
+                .push_back(ShardOutcome::Admin(number, result));
         })
     }
 
-    pub fn next_outcome(&mut self) -> Option<Outcome> {
-        self.link.hub().outcomes.pop_front()
+    pub fn next_outcome(&mut self) -> Option<ShardOutcome> {
+        self.handle.hub().outcomes.pop_front()
     }
 
     pub fn on_client_gone(&mut self, client: ClientId) {
-        self.link.hub().abandon(Some(client));
+        self.handle.hub().abort_abandoned(Some(client));
     }
 
     fn spawn(&mut self, task: impl Future<Output = ()> + 'static) -> u64 {
-        self.newest_task += 1;
-        self.tasks.insert(self.newest_task, Box::pin(task));
-        self.link.hub().ready.push(self.newest_task);
-        self.newest_task
+        self.last_task += 1;
+        self.tasks.insert(self.last_task, Box::pin(task));
+        self.handle.hub().ready.push(self.last_task);
+        self.last_task
     }
 
     /// Takes what `send` of another node has given out.
     pub fn receive(&mut self, now: Instant, from: u8, mut bundle: &[u8]) {
-        self.link.hub().now = now;
+        self.handle.hub().now = now;
         while !bundle.is_empty() {
-            match Message::take(&mut bundle) {
+            match ShardMessage::take(&mut bundle) {
                 Some(message) => self.on_message(now, from, message),
-                None => return self.post.dropped += 1,
+                None => return self.outbox.dropped += 1,
             }
         }
     }
 
-    fn on_message(&mut self, now: Instant, from: u8, message: Message) {
+    fn on_message(&mut self, now: Instant, from: u8, message: ShardMessage) {
         match message {
-            Message::Raft(shard, bytes) => {
+            ShardMessage::Raft(shard, bytes) => {
                 if let Some(replica) = self
                     .groups
                     .get_mut(&shard)
@@ -293,53 +299,53 @@ impl Shards {
                     let _ = replica.raft.receive(now, NodeId(from), &bytes.0);
                 }
             }
-            Message::Call {
+            ShardMessage::Call {
                 shard,
                 is_read,
                 entry,
             } => {
-                let bytes_max = self.setup.buffer_bytes / self.groups.len();
+                let bytes_max = self.config.buffer_bytes / self.groups.len();
                 let group = self.groups.get_mut(&shard);
-                let is_taken =
-                    group.is_some_and(|it| it.service.maybe_take(is_read, entry.0, bytes_max));
-                self.post.dropped += u64::from(!is_taken);
+                let is_accepted =
+                    group.is_some_and(|it| it.calls.try_push(is_read, entry.0, bytes_max));
+                self.outbox.dropped += u64::from(!is_accepted);
             }
-            Message::More {
+            ShardMessage::More {
                 shard,
-                label,
+                proposal,
                 of,
                 offset,
             } => {
-                if let Ok((label, _)) = Label::split(&label.0) {
-                    self.post.answer_more(now, (shard, label), of, offset);
+                if let Ok((proposal, _)) = ProposalId::split(&proposal.0) {
+                    self.outbox.respond_more(now, (shard, proposal), of, offset);
                 }
             }
-            Message::Answer {
+            ShardMessage::Response {
                 shard,
                 origin,
                 number,
                 total,
                 bytes,
             } => {
-                self.link
+                self.handle
                     .hub()
-                    .on_answer(origin, (shard, number), (from, total, bytes.0));
+                    .on_response(origin, (shard, number), (from, total, bytes.0));
             }
-            Message::Report(report) => self.link.hub().on_report(from, report),
+            ShardMessage::Report(report) => self.handle.hub().on_report(from, report),
         }
     }
 
     /// Call it after the first shard has applied its entries.
-    pub fn step(&mut self, moment: Moment, first: &mut Replica, clients: &mut Clients) {
-        let now = moment.now;
-        self.link.hub().now = now;
-        self.follow_directory(moment, first);
+    pub fn step(&mut self, tick: ShardTick, first: &mut Replica, clients: &mut RedisClients) {
+        let now = tick.now;
+        self.handle.hub().now = now;
+        self.follow_directory(tick, first);
         let mut has_won = false;
         let apply_from = core::mem::take(&mut self.apply_from);
         let slice_end = clients.slice_end();
         for (shard, group) in &mut self.groups {
             if let Some(replica) = &mut group.replica {
-                replica.raft.step(now, moment.durable);
+                replica.raft.step(now, tick.durable);
                 while *shard >= apply_from
                     && clients.work < slice_end
                     && replica.apply(clients, |_| None).is_some()
@@ -353,42 +359,42 @@ impl Shards {
             let replica = group.replica.as_deref().unwrap_or(first);
             if let Some(leader) = replica.raft.leader_node() {
                 let is_new = self
-                    .link
+                    .handle
                     .hub()
                     .on_leader(*shard, leader.0, replica.raft.term());
                 has_won |= is_new && replica.is_leader();
             }
         }
-        if now >= self.tend_at || has_won {
-            self.tend(moment, first, has_won);
+        if now >= self.maintenance_at || has_won {
+            self.maintain(tick, first, has_won);
         }
         let slice_end = clients.slice_end();
         for round in 0..ROUNDS {
-            self.deliver_own(now);
+            self.deliver_loopback(now);
             self.run_tasks();
-            self.link.hub().send_calls(&mut self.post);
-            if (self.deliver_own(now) || round == 0) && moment.is_clock_usable {
-                self.serve(moment, first, clients, slice_end);
+            self.handle.hub().send_calls(&mut self.outbox);
+            if (self.deliver_loopback(now) || round == 0) && tick.is_clock_usable {
+                self.serve(tick, first, clients, slice_end);
             }
-            if self.post.own.is_empty() {
+            if self.outbox.loopback.is_empty() {
                 break;
             }
         }
     }
 
     /// Says whether there was a message.
-    fn deliver_own(&mut self, now: Instant) -> bool {
-        let has_any = !self.post.own.is_empty();
-        while let Some(message) = self.post.own.pop_front() {
-            self.on_message(now, self.setup.me.node.0, message);
+    fn deliver_loopback(&mut self, now: Instant) -> bool {
+        let has_any = !self.outbox.loopback.is_empty();
+        while let Some(message) = self.outbox.loopback.pop_front() {
+            self.on_message(now, self.config.me.node.0, message);
         }
         has_any
     }
 
     fn run_tasks(&mut self) {
-        let ready = self.link.hub().take_ready();
+        let ready = self.handle.hub().take_ready();
         for number in ready {
-            self.link.hub().task = number;
+            self.handle.hub().task = number;
             let (task, context) = (
                 self.tasks.get_mut(&number),
                 &mut Context::from_waker(Waker::noop()),
@@ -401,35 +407,35 @@ impl Shards {
 
     fn serve(
         &mut self,
-        moment: Moment,
+        tick: ShardTick,
         first: &mut Replica,
-        clients: &mut Clients,
+        clients: &mut RedisClients,
         slice_end: usize,
     ) {
         let mut used: u64 = self.groups.values().map(|it| it.bytes).sum();
         let read_from = self.read_from;
         if clients.work < slice_end {
-            self.read_from = FIRST;
+            self.read_from = FIRST_SHARD;
         }
         for (shard, group) in &mut self.groups {
             let replica = group.replica.as_deref_mut().unwrap_or(first);
-            if group.service.is_idle() && replica.answers.is_empty() {
+            if group.calls.is_idle() && replica.responses.is_empty() {
                 continue;
             }
             used -= core::mem::replace(&mut group.bytes, replica.state.bytes());
-            let quota = self.setup.quota.saturating_sub(used).min(group.quota);
+            let quota = self.config.quota.saturating_sub(used).min(group.quota);
             used += group.bytes;
-            let mut stamp = || Stamp {
-                now_ms: moment.now_ms,
+            let mut stamp = || EntryStamp {
+                now_ms: tick.now_ms,
                 seed: self.prng.next_u64(),
                 quota,
             };
             let may_read = *shard >= read_from && clients.work < slice_end;
-            group.service.step(
-                moment.now,
+            group.calls.step(
+                tick.now,
                 (*shard, replica),
                 &mut stamp,
-                &mut self.post,
+                &mut self.outbox,
                 clients,
                 if may_read { slice_end } else { 0 },
             );
@@ -441,7 +447,7 @@ impl Shards {
 
     /// Bytes that this node has left for the first shard.
     pub fn first_quota(&self) -> u64 {
-        self.setup
+        self.config
             .quota
             .saturating_sub(self.groups.values().skip(1).map(|it| it.bytes).sum())
     }
@@ -449,9 +455,9 @@ impl Shards {
     /// Offers bundles of messages to `send`. One that it refuses is offered again later.
     pub fn send(&mut self, send: &mut dyn FnMut(u8, &[u8]) -> bool) {
         for (shard, group) in &mut self.groups {
-            group.send(*shard, &mut self.post);
+            group.send(*shard, &mut self.outbox);
         }
-        self.post.flush(send);
+        self.outbox.flush(send);
     }
 
     pub fn on_pause(&mut self, pause: Pause) {
@@ -461,24 +467,28 @@ impl Shards {
     }
 
     /// Adapts the time-outs of elections to the network.
-    pub fn measure(&mut self, now: Instant, round_trip: &dyn Fn(NodeId) -> Option<Duration>) {
-        if now >= self.tend_at {
+    pub fn update_round_trips(
+        &mut self,
+        now: Instant,
+        round_trip: &dyn Fn(NodeId) -> Option<Duration>,
+    ) {
+        if now >= self.maintenance_at {
             let replicas = self
                 .groups
                 .values_mut()
                 .filter_map(|it| it.replica.as_mut());
-            replicas.for_each(|replica| replica.raft.measure(round_trip));
+            replicas.for_each(|replica| replica.raft.update_timeout(round_trip));
         }
     }
 
     pub fn next_deadline(&self, now: Instant) -> Instant {
-        if !self.post.own.is_empty() {
+        if !self.outbox.loopback.is_empty() {
             return now;
         }
         let groups = self.groups.values().filter_map(|it| it.next_deadline(now));
         groups
             .chain(self.view().next_deadline())
-            .fold(self.tend_at, Instant::min)
+            .fold(self.maintenance_at, Instant::min)
     }
 
     pub fn usages(&self) -> Vec<Usage> {

@@ -1,17 +1,19 @@
 //! The next directory: after an operator's order, a failure, or a new load.
 
-use super::{Hub, SHARD_REPLICAS, SHARDS_MAX};
+use super::{SHARD_REPLICAS, SHARDS_MAX, ShardHub};
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_raft::Member;
 use rayos_redis::session::Failure;
-use rayos_redis::sharding::{BLOCKS, Directory, FIRST, Placement, Seat, ShardId, Transfer};
+use rayos_redis::sharding::{
+    BLOCKS, FIRST_SHARD, ShardDirectory, ShardId, ShardPlacement, ShardReplica, SlotTransfer,
+};
 
 /// About this much data is frozen at a time.
 const TRANSFER_BYTES: u64 = 512 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ShardOrder {
+pub enum ShardAdminRequest {
     /// This many equal shards; 1 is a store that is not split.
     Resize(usize),
     Split(ShardId),
@@ -35,7 +37,7 @@ pub enum ShardError {
     TooSmall,
     TooFewNodes,
     NoReplica(u8),
-    Unfit(u8),
+    Ineligible(u8),
     Failed(Failure),
 }
 
@@ -60,7 +62,7 @@ impl fmt::Display for ShardError {
             Self::NoReplica(node) => {
                 write!(f, "node {node} has no replica of that shard that can move")
             }
-            Self::Unfit(node) => write!(
+            Self::Ineligible(node) => write!(
                 f,
                 "node {node} has that shard already, has no room, or does not answer"
             ),
@@ -73,32 +75,32 @@ fn blocks_of(owners: &[ShardId], shard: ShardId) -> Vec<usize> {
     (0..BLOCKS).filter(|it| owners[*it] == shard).collect()
 }
 
-fn add_seat(next: &mut Directory, shard: ShardId, member: Member) {
-    next.newest_seat += 1;
-    let seat = Seat {
-        number: next.newest_seat,
+fn add_replica(next: &mut ShardDirectory, shard: ShardId, member: Member) {
+    next.last_replica_id += 1;
+    let replica = ShardReplica {
+        id: next.last_replica_id,
         node: member.node.0,
         disk: member.identity,
         is_leaving: false,
     };
-    next.shards.entry(shard).or_default().seats.push(seat);
+    next.shards.entry(shard).or_default().replicas.push(replica);
 }
 
-fn vacate(next: &mut Directory, shard: ShardId, number: u32) {
+fn mark_leaving(next: &mut ShardDirectory, shard: ShardId, number: u32) {
     let placement = next.shards.entry(shard).or_default();
-    for seat in &mut placement.seats {
-        seat.is_leaving |= seat.number == number;
+    for replica in &mut placement.replicas {
+        replica.is_leaving |= replica.id == number;
     }
     if !placement.is_on(placement.leader) {
         placement.leader = placement.staying().last().map_or(0, |it| it.node);
     }
 }
 
-fn is_of(seat: &Seat, member: &Member) -> bool {
-    (seat.node, seat.disk) == (member.node.0, member.identity)
+fn is_hosted_by(replica: &ShardReplica, member: &Member) -> bool {
+    (replica.node, replica.disk) == (member.node.0, member.identity)
 }
 
-impl Hub {
+impl ShardHub {
     pub fn nodes(&self) -> impl Iterator<Item = u8> {
         self.members.iter().map(|it| it.node.0)
     }
@@ -107,8 +109,14 @@ impl Hub {
         !self.members.is_empty() && self.nodes().all(|node| self.report(node).is_some())
     }
 
-    pub(super) fn after(&self, order: ShardOrder) -> Result<Directory, ShardError> {
-        let (mut next, mut wanted) = (Directory::clone(&self.directory), self.directory.wanted());
+    pub(super) fn directory_after(
+        &self,
+        request: ShardAdminRequest,
+    ) -> Result<ShardDirectory, ShardError> {
+        let (mut next, mut wanted) = (
+            ShardDirectory::clone(&self.directory),
+            self.directory.goal_shards(),
+        );
         // A shard that is being emptied never gets slots again.
         let check = |shard| {
             wanted
@@ -116,10 +124,10 @@ impl Hub {
                 .then_some(shard)
                 .ok_or(ShardError::NoShard(shard))
         };
-        match order {
-            ShardOrder::Resize(..=1) => next.goal.fill(FIRST),
-            ShardOrder::Resize(count) => {
-                wanted.retain(|shard| *shard != FIRST);
+        match request {
+            ShardAdminRequest::Resize(..=1) => next.goal.fill(FIRST_SHARD),
+            ShardAdminRequest::Resize(count) => {
+                wanted.retain(|shard| *shard != FIRST_SHARD);
                 while wanted.len() < count {
                     wanted.push(self.add_shard(&mut next)?);
                 }
@@ -127,7 +135,7 @@ impl Hub {
                     .map(|block| wanted[block * count / BLOCKS])
                     .collect();
             }
-            ShardOrder::Split(shard) => {
+            ShardAdminRequest::Split(shard) => {
                 let blocks = blocks_of(&next.goal, check(shard)?);
                 blocks.get(1).ok_or(ShardError::TooSmall)?;
                 let new = self.add_shard(&mut next)?;
@@ -135,47 +143,53 @@ impl Hub {
                     .iter()
                     .for_each(|it| next.goal[*it] = new);
             }
-            ShardOrder::Merge { shard, into } => {
+            ShardAdminRequest::Merge { shard, into } => {
                 for block in blocks_of(&next.goal, check(shard)?) {
-                    next.goal[block] = if into == FIRST { into } else { check(into)? };
+                    next.goal[block] = if into == FIRST_SHARD {
+                        into
+                    } else {
+                        check(into)?
+                    };
                 }
             }
-            ShardOrder::Move { shard, from, to } => {
-                let seat = next
+            ShardAdminRequest::Move { shard, from, to } => {
+                let replica = next
                     .shards
                     .get(&check(shard)?)
                     .and_then(|it| it.staying().find(|it| it.node == from));
-                let number = seat.ok_or(ShardError::NoReplica(from))?.number;
+                let number = replica.ok_or(ShardError::NoReplica(from))?.id;
                 let member = self.candidates(&next, shard).find(|it| it.node.0 == to);
-                add_seat(&mut next, shard, member.ok_or(ShardError::Unfit(to))?);
-                vacate(&mut next, shard, number);
+                add_replica(&mut next, shard, member.ok_or(ShardError::Ineligible(to))?);
+                mark_leaving(&mut next, shard, number);
             }
-            ShardOrder::Balance(rate) => next.split_rate = rate,
-            ShardOrder::Redirect(is_on) => next.redirects = is_on,
+            ShardAdminRequest::Balance(rate) => next.split_rate = rate,
+            ShardAdminRequest::Redirect(is_on) => next.redirects = is_on,
         }
         Ok(next)
     }
 
-    fn add_shard(&self, next: &mut Directory) -> Result<ShardId, ShardError> {
+    fn add_shard(&self, next: &mut ShardDirectory) -> Result<ShardId, ShardError> {
         if next.shards.len() > SHARDS_MAX {
             return Err(ShardError::TooMany);
         }
-        next.newest_shard += 1;
-        let shard = next.newest_shard;
+        next.last_shard_id += 1;
+        let shard = next.last_shard_id;
         for _ in 0..self.members.len().clamp(1, SHARD_REPLICAS) {
-            let member = self.lightest(next, shard).ok_or(ShardError::TooFewNodes)?;
-            add_seat(next, shard, member);
+            let member = self
+                .least_loaded(next, shard)
+                .ok_or(ShardError::TooFewNodes)?;
+            add_replica(next, shard, member);
         }
-        let seats = next.shards[&shard].seats.clone();
-        let leader = seats
+        let replicas = next.shards[&shard].replicas.clone();
+        let leader = replicas
             .iter()
             .map(|it| it.node)
             .min_by_key(|node| self.load(next, &|it| it.leader == *node));
         next.shards.insert(
             shard,
-            Placement {
-                founders: seats.clone(),
-                seats,
+            ShardPlacement {
+                initial_replicas: replicas.clone(),
+                replicas,
                 leader: leader.unwrap_or(0),
                 epoch: 0,
             },
@@ -184,19 +198,23 @@ impl Hub {
     }
 
     /// Nodes that could take a replica of the shard.
-    fn candidates(&self, next: &Directory, shard: ShardId) -> impl Iterator<Item = Member> {
+    fn candidates(&self, next: &ShardDirectory, shard: ShardId) -> impl Iterator<Item = Member> {
         let bytes = self.status(shard).map_or(0, |it| it.bytes);
         self.members.iter().copied().filter(move |member| {
-            let has = |it: &&Placement| it.seats.iter().any(|seat| is_of(seat, member));
+            let has = |it: &&ShardPlacement| {
+                it.replicas
+                    .iter()
+                    .any(|replica| is_hosted_by(replica, member))
+            };
             let replicas = next.shards.values().filter(has).count();
             next.shards.get(&shard).filter(has).is_none()
                 && self
                     .report(member.node.0)
-                    .is_some_and(|it| replicas < it.replicas_max && bytes <= it.room)
+                    .is_some_and(|it| replicas < it.replicas_max && bytes <= it.free_bytes)
         })
     }
 
-    fn lightest(&self, next: &Directory, shard: ShardId) -> Option<Member> {
+    fn least_loaded(&self, next: &ShardDirectory, shard: ShardId) -> Option<Member> {
         self.candidates(next, shard)
             .min_by_key(|member| self.load(next, &|it| it.is_on(member.node.0)))
     }
@@ -209,7 +227,7 @@ impl Hub {
             .map_or(1, |limit| 1 + limit / 8 + rate)
     }
 
-    fn load(&self, next: &Directory, counts: &dyn Fn(&Placement) -> bool) -> u64 {
+    fn load(&self, next: &ShardDirectory, counts: &dyn Fn(&ShardPlacement) -> bool) -> u64 {
         next.shards
             .iter()
             .filter(|it| counts(it.1))
@@ -217,7 +235,7 @@ impl Hub {
             .sum()
     }
 
-    pub(super) fn advise(&self) -> Option<Directory> {
+    pub(super) fn next_directory(&self) -> Option<ShardDirectory> {
         let repaired = self
             .directory
             .shards
@@ -230,57 +248,55 @@ impl Hub {
     }
 
     /// Replaces replicas whose node was removed, has a new disk or stays silent, and deletes those that have left.
-    fn repair(&self, shard: ShardId, placement: &Placement) -> Option<Directory> {
-        let (voters, since) = (&self.status(shard)?.voters, self.plans_since?);
+    fn repair(&self, shard: ShardId, placement: &ShardPlacement) -> Option<ShardDirectory> {
+        let (voters, since) = (&self.status(shard)?.voters, self.planner_since?);
         let count = placement.staying().count();
-        let is_silent = |seat: &&Seat| {
-            let heard = self
+        let is_silent = |replica: &&ShardReplica| {
+            let last_seen = self
                 .reports
-                .get(&seat.node)
+                .get(&replica.node)
                 .map_or(since, |it| it.0.max(since));
-            self.now >= heard + self.setup.absence
+            self.now >= last_seen + self.config.node_timeout
         };
         let lost = placement
             .staying()
-            .find(|seat| !self.members.iter().any(|it| is_of(seat, it)));
+            .find(|replica| !self.members.iter().any(|it| is_hosted_by(replica, it)));
         let failed = lost.or_else(|| placement.staying().find(is_silent));
         let spare = (failed.is_some() || count < SHARD_REPLICAS)
-            .then(|| self.lightest(&self.directory, shard))
+            .then(|| self.least_loaded(&self.directory, shard))
             .flatten();
         if spare.is_some() || lost.is_some() && count > 1 {
-            let mut next = Directory::clone(&self.directory);
-            spare.inspect(|member| add_seat(&mut next, shard, *member));
-            failed.inspect(|seat| vacate(&mut next, shard, seat.number));
+            let mut next = ShardDirectory::clone(&self.directory);
+            spare.inspect(|member| add_replica(&mut next, shard, *member));
+            failed.inspect(|replica| mark_leaving(&mut next, shard, replica.id));
             return Some(next);
         }
-        let has_moved = voters.len() == count
-            && placement
-                .staying()
-                .all(|it| voters.contains(&it.number.into()));
-        let mut next = (has_moved && count < placement.seats.len())
-            .then(|| Directory::clone(&self.directory))?;
+        let has_moved =
+            voters.len() == count && placement.staying().all(|it| voters.contains(&it.id.into()));
+        let mut next = (has_moved && count < placement.replicas.len())
+            .then(|| ShardDirectory::clone(&self.directory))?;
         next.shards
             .get_mut(&shard)?
-            .seats
+            .replicas
             .retain(|it| !it.is_leaving);
         Some(next)
     }
 
-    fn next_transfer(&self) -> Option<Directory> {
+    fn next_transfer(&self) -> Option<ShardDirectory> {
         let directory =
             Some(&*self.directory).filter(|it| it.transfer.is_none() && it.owners != it.goal)?;
-        let way = |block: usize| (directory.owners[block], directory.goal[block]);
-        let mut ways: Vec<_> = (0..BLOCKS)
-            .map(way)
+        let route = |block: usize| (directory.owners[block], directory.goal[block]);
+        let mut routes: Vec<_> = (0..BLOCKS)
+            .map(route)
             .filter(|(from, to)| from != to)
             .collect();
-        ways.dedup();
-        ways.into_iter().find_map(|(from, to)| {
+        routes.dedup();
+        routes.into_iter().find_map(|(from, to)| {
             self.status(to)?;
             let block_bytes =
                 self.status(from)?.bytes / blocks_of(&directory.owners, from).len() as u64 + 1;
             let has = |shard, node| {
-                shard == FIRST
+                shard == FIRST_SHARD
                     || directory
                         .shards
                         .get(&shard)
@@ -289,26 +305,26 @@ impl Hub {
             let gaining = self
                 .nodes()
                 .filter(|node| has(to, *node) && !has(from, *node));
-            let room = gaining
-                .filter_map(|node| Some(self.report(node)?.room))
+            let free_bytes = gaining
+                .filter_map(|node| Some(self.report(node)?.free_bytes))
                 .min()
                 .unwrap_or(u64::MAX);
             let bytes = TRANSFER_BYTES
-                .min(self.setup.quota / 8)
+                .min(self.config.quota / 8)
                 .max(block_bytes)
-                .min(room);
+                .min(free_bytes);
             let count = Some(bytes / block_bytes).filter(|count| *count > 0)?;
             let blocks = (0..BLOCKS)
-                .filter(|it| way(*it) == (from, to))
+                .filter(|it| route(*it) == (from, to))
                 .take(count as usize)
                 .collect();
-            let transfer = Some(Transfer {
+            let transfer = Some(SlotTransfer {
                 number: directory.version + 1,
                 from,
                 to,
                 blocks,
             });
-            Some(Directory {
+            Some(ShardDirectory {
                 transfer,
                 ..directory.clone()
             })
@@ -316,27 +332,27 @@ impl Hub {
     }
 
     /// Splits the busiest shard, merges the two quietest, or moves a replica or a leader to a node with less load.
-    fn balance(&self) -> Option<Directory> {
+    fn balance(&self) -> Option<ShardDirectory> {
         let directory = &*self.directory;
         let limit = directory.split_rate?;
-        if self.now < self.changed.max(self.plans_since?) + self.setup.calm
-            || !directory.is_settled()
+        if self.now < self.changed.max(self.planner_since?) + self.config.cooldown
+            || !directory.is_converged()
         {
             return None;
         }
         let rates = directory
-            .wanted()
+            .goal_shards()
             .into_iter()
             .map(|it| Some((self.status(it)?.rate, it)));
         let mut rates: Vec<_> = rates.collect::<Option<_>>()?;
         rates.sort_unstable();
         let busy = rates.iter().rev().take_while(|it| it.0 > limit);
-        let mut orders: Vec<_> = busy.map(|it| ShardOrder::Split(it.1)).collect();
+        let mut requests: Vec<_> = busy.map(|it| ShardAdminRequest::Split(it.1)).collect();
         if let [(a, one), (b, other), ..] = rates[..]
             && a + b < limit / 4
-            && self.status(one)?.bytes + self.status(other)?.bytes < self.setup.quota / 4
+            && self.status(one)?.bytes + self.status(other)?.bytes < self.config.quota / 4
         {
-            orders.push(ShardOrder::Merge {
+            requests.push(ShardAdminRequest::Merge {
                 shard: one.max(other),
                 into: one.min(other),
             });
@@ -344,15 +360,19 @@ impl Hub {
         let held = |node: &u8| self.load(directory, &|it| it.is_on(*node));
         let led = |node: &u8| self.load(directory, &|it| it.leader == *node);
         // A move has to gain more than the load wavers.
-        let pays = |shard, from: u64, to: u64| 2 * from > 2 * to + 3 * self.weight(shard);
-        orders.extend(directory.shards.iter().filter_map(|(&shard, placement)| {
+        let is_worthwhile = |shard, from: u64, to: u64| 2 * from > 2 * to + 3 * self.weight(shard);
+        requests.extend(directory.shards.iter().filter_map(|(&shard, placement)| {
             let from = placement.staying().map(|it| it.node).max_by_key(held)?;
-            let to = self.lightest(directory, shard)?.node.0;
-            pays(shard, held(&from), held(&to)).then_some(ShardOrder::Move { shard, from, to })
+            let to = self.least_loaded(directory, shard)?.node.0;
+            is_worthwhile(shard, held(&from), held(&to)).then_some(ShardAdminRequest::Move {
+                shard,
+                from,
+                to,
+            })
         }));
-        orders
+        requests
             .into_iter()
-            .find_map(|order| self.after(order).ok())
+            .find_map(|request| self.directory_after(request).ok())
             .or_else(|| {
                 directory.shards.iter().find_map(|(&shard, placement)| {
                     let to = placement
@@ -360,8 +380,8 @@ impl Hub {
                         .map(|it| it.node)
                         .filter(|it| self.report(*it).is_some())
                         .min_by_key(led)?;
-                    let mut next =
-                        pays(shard, led(&placement.leader), led(&to)).then(|| directory.clone())?;
+                    let mut next = is_worthwhile(shard, led(&placement.leader), led(&to))
+                        .then(|| directory.clone())?;
                     next.shards.get_mut(&shard)?.leader = to;
                     Some(next)
                 })

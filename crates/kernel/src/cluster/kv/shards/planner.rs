@@ -2,22 +2,25 @@
 //!
 //! It keeps nothing of its own. The next leader repeats a transfer from its beginning, and an old one does no harm.
 
-use super::hub::Link;
-use super::{ShardError, ShardOrder};
+use super::hub::HubHandle;
+use super::{ShardAdminRequest, ShardError};
 use rayos_redis::session::Failure;
-use rayos_redis::sharding::{Answer, Directory, FIRST, Operation, Piece, ShardId, Transfer};
+use rayos_redis::sharding::{
+    FIRST_SHARD, ShardDirectory, ShardId, ShardOperation, ShardResponse, SlotTransfer,
+    TransferChunk,
+};
 
-impl Link {
-    pub async fn carry_out(&self, order: ShardOrder) -> Result<(), ShardError> {
+impl HubHandle {
+    pub async fn execute_admin(&self, request: ShardAdminRequest) -> Result<(), ShardError> {
         let since = self.now();
         // Nodes report only once they are asked to, and some may be dead.
         while !self.view().has_all_reports() && self.now().since(since).as_millis() < 1000 {
             self.back_off(since).await?;
         }
         loop {
-            let next = self.view().after(order)?;
+            let next = self.view().directory_after(request)?;
             let version = next.version;
-            if self.maybe_publish(next).await? {
+            if self.try_publish(next).await? {
                 while self.directory().version <= version && self.back_off(since).await.is_ok() {}
                 return Ok(());
             }
@@ -26,17 +29,20 @@ impl Link {
     }
 
     /// False if somebody else has changed the directory first.
-    async fn maybe_publish(&self, mut next: Directory) -> Result<bool, Failure> {
+    async fn try_publish(&self, mut next: ShardDirectory) -> Result<bool, Failure> {
         next.version += 1;
-        Ok(self.call(FIRST, &Operation::Publish(next)).await? == Answer::Done)
+        Ok(self
+            .call(FIRST_SHARD, &ShardOperation::Publish(next))
+            .await?
+            == ShardResponse::Done)
     }
 
     /// Takes one step. What fails is found again by the next one.
     pub async fn plan(&self) -> Option<()> {
-        self.view().plans_since?;
-        let advice = self.view().advise();
-        if let Some(next) = advice
-            && !self.maybe_publish(next).await.ok()?
+        self.view().planner_since?;
+        let proposed = self.view().next_directory();
+        if let Some(next) = proposed
+            && !self.try_publish(next).await.ok()?
         {
             return None;
         }
@@ -45,49 +51,56 @@ impl Link {
             Some(transfer) => self.transfer(transfer).await?,
             None => {
                 let is_empty = |it: &ShardId| {
-                    *it != FIRST && !directory.owners.contains(it) && !directory.goal.contains(it)
+                    *it != FIRST_SHARD
+                        && !directory.owners.contains(it)
+                        && !directory.goal.contains(it)
                 };
                 let shard = directory.shards.keys().copied().find(is_empty)?;
-                self.call(shard, &Operation::IsIdle)
+                self.call(shard, &ShardOperation::IsIdle)
                     .await
                     .ok()
-                    .filter(|it| *it == Answer::Done)?;
-                let mut next = Directory::clone(&directory);
+                    .filter(|it| *it == ShardResponse::Done)?;
+                let mut next = ShardDirectory::clone(&directory);
                 next.shards.remove(&shard);
                 next
             }
         };
-        self.maybe_publish(next).await.ok().map(drop)
+        self.try_publish(next).await.ok().map(drop)
     }
 
-    async fn complete_step(&self, shard: ShardId, operation: Operation) -> Option<()> {
-        (self.insist(shard, &operation, self.now()).await == Ok(Answer::Done)).then_some(())
+    async fn complete_step(&self, shard: ShardId, operation: ShardOperation) -> Option<()> {
+        (self.call_with_retry(shard, &operation, self.now()).await == Ok(ShardResponse::Done))
+            .then_some(())
     }
 
     /// Returns the directory in which the transfer has ended.
-    async fn transfer(&self, transfer: Transfer) -> Option<Directory> {
-        let Transfer { from, to, .. } = transfer;
+    async fn transfer(&self, transfer: SlotTransfer) -> Option<ShardDirectory> {
+        let SlotTransfer { from, to, .. } = transfer;
         // No key is frozen for a shard that does not answer.
-        self.complete_step(to, Operation::Import(transfer, Piece::default()))
-            .await?;
-        self.complete_step(from, Operation::Freeze(transfer))
+        self.complete_step(
+            to,
+            ShardOperation::Import(transfer, TransferChunk::default()),
+        )
+        .await?;
+        self.complete_step(from, ShardOperation::Freeze(transfer))
             .await?;
         let mut cursor = Some((0, 0));
         while let Some(at) = cursor {
-            let Ok(Answer::Exported(piece, next)) = self
-                .insist(from, &Operation::Export(transfer, at), self.now())
+            let Ok(ShardResponse::Exported(chunk, next)) = self
+                .call_with_retry(from, &ShardOperation::Export(transfer, at), self.now())
                 .await
             else {
                 return None;
             };
-            self.complete_step(to, Operation::Import(transfer, piece))
+            self.complete_step(to, ShardOperation::Import(transfer, chunk))
                 .await?;
             cursor = next;
         }
-        self.complete_step(to, Operation::Adopt(transfer)).await?;
-        self.complete_step(from, Operation::Release(transfer))
+        self.complete_step(to, ShardOperation::Adopt(transfer))
             .await?;
-        let mut next = Directory::clone(&self.directory());
+        self.complete_step(from, ShardOperation::Release(transfer))
+            .await?;
+        let mut next = ShardDirectory::clone(&self.directory());
         next.transfer.take_if(|it| *it == transfer)?;
         transfer
             .blocks

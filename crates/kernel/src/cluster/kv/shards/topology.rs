@@ -2,7 +2,7 @@
 //!
 //! Every node is a master, with the slots of the shards that it leads.
 
-use super::Hub;
+use super::ShardHub;
 use super::router::{error, reply};
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -10,7 +10,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::SocketAddr;
 use rayos_redis::arguments::Arguments;
-use rayos_redis::resp::{Protocol, Reply};
+use rayos_redis::resp::{RespVersion, RespWriter};
 use rayos_redis::sharding::{ShardId, keys_of, slot_of};
 
 /// Address and ranges of slots, by node.
@@ -20,23 +20,26 @@ fn id_of(node: u8) -> String {
     format!("{node:040x}")
 }
 
-impl Hub {
+impl ShardHub {
     /// The leader. If there is none this node, which forwards commands once there is one.
     fn master(&self, shard: ShardId) -> Option<(u8, SocketAddr)> {
-        let mut nodes = self.leader(shard).into_iter().chain([self.setup.me.node.0]);
+        let mut nodes = self
+            .leader(shard)
+            .into_iter()
+            .chain([self.config.me.node.0]);
         nodes.find_map(|node| Some((node, self.report(node)?.address?)))
     }
 
-    pub(super) fn redirect(&mut self, shard: ShardId, words: Arguments<'_>) -> Option<Vec<u8>> {
-        let slot = slot_of(keys_of(words).next()?);
+    pub(super) fn redirect(&mut self, shard: ShardId, args: Arguments<'_>) -> Option<Vec<u8>> {
+        let slot = slot_of(keys_of(args).next()?);
         let (_, address) = self
             .master(shard)
-            .filter(|it| it.0 != self.setup.me.node.0)?;
+            .filter(|it| it.0 != self.config.me.node.0)?;
         self.counters.redirected += 1;
         Some(error(&format_args!("MOVED {slot} {address}")))
     }
 
-    pub(super) fn describe(&self, words: Arguments<'_>, protocol: Protocol) -> Vec<u8> {
+    pub(super) fn serve_cluster(&self, args: Arguments<'_>, protocol: RespVersion) -> Vec<u8> {
         let known = self
             .reports
             .keys()
@@ -48,9 +51,9 @@ impl Hub {
             }
         }
         reply(protocol, |reply| {
-            match (&*words.at(1).to_ascii_lowercase(), words.len()) {
-                (b"keyslot", 3) => reply.count(slot_of(words.at(2))),
-                (b"myid", 2) => reply.bulk_text(&id_of(self.setup.me.node.0)),
+            match (&*args.at(1).to_ascii_lowercase(), args.len()) {
+                (b"keyslot", 3) => reply.count(slot_of(args.at(2))),
+                (b"myid", 2) => reply.bulk_text(&id_of(self.config.me.node.0)),
                 (b"slots", 2) => slots(&masters, reply),
                 (b"shards", 2) => shards(&masters, reply),
                 (b"nodes", 2) => reply.bulk_text(&self.nodes_text(&masters)),
@@ -65,7 +68,7 @@ impl Hub {
     fn nodes_text(&self, masters: &Masters) -> String {
         let mut text = String::new();
         for (node, (address, ranges)) in masters {
-            let myself = if *node == self.setup.me.node.0 {
+            let myself = if *node == self.config.me.node.0 {
                 "myself,"
             } else {
                 ""
@@ -98,7 +101,7 @@ impl Hub {
     }
 }
 
-fn slots(masters: &Masters, reply: &mut Reply<'_>) {
+fn slots(masters: &Masters, reply: &mut RespWriter<'_>) {
     reply.array(masters.values().map(|it| it.1.len()).sum());
     for (node, (address, ranges)) in masters {
         for range in ranges {
@@ -112,7 +115,7 @@ fn slots(masters: &Masters, reply: &mut Reply<'_>) {
     }
 }
 
-fn shards(masters: &Masters, reply: &mut Reply<'_>) {
+fn shards(masters: &Masters, reply: &mut RespWriter<'_>) {
     reply.array(masters.len());
     for (node, (address, ranges)) in masters {
         reply.map(2);

@@ -1,6 +1,6 @@
 //! The transactions that this node coordinates, and those that have ended.
 
-use super::{DTXN_LOG_MAX, DTXN_MAX, Hub};
+use super::{DTXN_LOG_MAX, DTXN_MAX, ShardHub};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use rayos_redis::clients::ClientId;
 use rayos_redis::sharding::{ShardId, TransactionId};
 
 /// An open transaction holds no locks, so it can wait for a person.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Isolation {
@@ -31,7 +31,7 @@ impl Isolation {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stage {
+pub enum TransactionStage {
     Pending,
     Preparing,
     RollingBack,
@@ -41,7 +41,7 @@ pub enum Stage {
     Unknown,
 }
 
-impl Stage {
+impl TransactionStage {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Pending => "pending",
@@ -55,44 +55,44 @@ impl Stage {
 }
 
 #[derive(Clone, Copy)]
-pub struct Summary {
+pub struct TransactionSummary {
     pub number: u64,
     pub isolation: Isolation,
-    pub stage: Stage,
+    pub stage: TransactionStage,
     pub participants: usize,
     pub began: Instant,
     pub reason: &'static str,
 }
 
 /// What an interactive transaction has done so far.
-pub struct Buffer {
+pub struct TransactionBuffer {
     /// `None` for the shell, whose sessions share their transactions.
     pub client: Option<ClientId>,
     pub database: u8,
-    pub used: Instant,
+    pub last_used: Instant,
     pub bytes: usize,
     pub reads: BTreeMap<Vec<u8>, u64>,
     pub writes: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
 pub struct Transaction {
-    pub summary: Summary,
-    pub buffer: Option<Buffer>,
+    pub summary: TransactionSummary,
+    pub buffer: Option<TransactionBuffer>,
 }
 
 #[derive(Default)]
-pub struct Transactions {
+pub struct TransactionTable {
     pub open: BTreeMap<u64, Transaction>,
     pub refused: u64,
-    log: VecDeque<Summary>,
-    newest: u64,
+    log: VecDeque<TransactionSummary>,
+    last_number: u64,
     attempts: u64,
     /// Decisions that their primary may forget; it is told with the next one.
     finished: Vec<(ShardId, TransactionId)>,
 }
 
-impl Transactions {
-    pub fn enter(&mut self, number: u64, stage: Stage, participants: usize) {
+impl TransactionTable {
+    pub fn set_stage(&mut self, number: u64, stage: TransactionStage, participants: usize) {
         if let Some(Transaction { summary, .. }) = self.open.get_mut(&number) {
             (summary.stage, summary.participants) = (stage, participants);
         }
@@ -113,17 +113,21 @@ impl Transactions {
     }
 }
 
-impl Hub {
-    pub fn open_transactions(&self) -> impl Iterator<Item = &Summary> {
+impl ShardHub {
+    pub fn open_transactions(&self) -> impl Iterator<Item = &TransactionSummary> {
         self.transactions.open.values().map(|it| &it.summary)
     }
 
-    pub fn ended_transactions(&self) -> impl Iterator<Item = &Summary> {
+    pub fn ended_transactions(&self) -> impl Iterator<Item = &TransactionSummary> {
         self.transactions.log.iter()
     }
 
     /// Idle interactive transactions cannot take the places of `MULTI`.
-    pub(super) fn begin(&mut self, isolation: Isolation, buffer: Option<Buffer>) -> Option<u64> {
+    pub(super) fn begin(
+        &mut self,
+        isolation: Isolation,
+        buffer: Option<TransactionBuffer>,
+    ) -> Option<u64> {
         let table = &mut self.transactions;
         let alike = table
             .open
@@ -133,61 +137,61 @@ impl Hub {
             table.refused += u64::from(buffer.is_some());
             return None;
         }
-        table.newest += 1;
-        let summary = Summary {
-            number: table.newest,
+        table.last_number += 1;
+        let summary = TransactionSummary {
+            number: table.last_number,
             isolation,
-            stage: Stage::Pending,
+            stage: TransactionStage::Pending,
             participants: 0,
             began: self.now,
             reason: "",
         };
         table
             .open
-            .insert(table.newest, Transaction { summary, buffer });
-        Some(table.newest)
+            .insert(table.last_number, Transaction { summary, buffer });
+        Some(table.last_number)
     }
 
     /// `None` until this boot has a number.
     pub(super) fn next_attempt(&mut self) -> Option<TransactionId> {
         self.transactions.attempts += 1;
         Some(TransactionId {
-            node: self.setup.me.node.0,
-            boot: self.welcome?.0,
+            node: self.config.me.node.0,
+            boot: self.registration?.0,
             number: self.transactions.attempts,
         })
     }
 
-    pub(super) fn end(&mut self, number: u64, stage: Stage, reason: &'static str) {
+    pub(super) fn end(&mut self, number: u64, stage: TransactionStage, reason: &'static str) {
         let table = &mut self.transactions;
         if let Some(Transaction { summary, .. }) = table.open.remove(&number) {
             if table.log.len() == DTXN_LOG_MAX {
                 table.log.pop_front();
             }
-            table.log.push_back(Summary {
+            table.log.push_back(TransactionSummary {
                 stage,
                 reason,
                 ..summary
             });
-            self.counters.committed += u64::from(stage == Stage::Committed);
-            self.counters.aborted += u64::from(stage == Stage::Aborted);
+            self.counters.committed += u64::from(stage == TransactionStage::Committed);
+            self.counters.aborted += u64::from(stage == TransactionStage::Aborted);
         }
     }
 
     /// Aborts the pending transactions of a client that has gone, and idle ones.
-    pub(super) fn abandon(&mut self, gone: Option<ClientId>) {
+    pub(super) fn abort_abandoned(&mut self, gone: Option<ClientId>) {
         let ended = self.transactions.open.iter().filter_map(|(number, it)| {
             let buffer = it
                 .buffer
                 .as_ref()
-                .filter(|_| it.summary.stage == Stage::Pending)?;
+                .filter(|_| it.summary.stage == TransactionStage::Pending)?;
             if gone.is_some() && buffer.client == gone {
                 return Some((*number, "its client has gone"));
             }
-            (self.now >= buffer.used + IDLE_MAX).then_some((*number, "idle for 60 s"))
+            (self.now >= buffer.last_used + IDLE_TIMEOUT).then_some((*number, "idle for 60 s"))
         });
         for (number, reason) in ended.collect::<Vec<_>>() {
-            self.end(number, Stage::Aborted, reason);
+            self.end(number, TransactionStage::Aborted, reason);
         }
     }
 }

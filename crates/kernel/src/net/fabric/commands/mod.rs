@@ -4,13 +4,13 @@ pub mod netio;
 pub mod network;
 mod tables;
 
-use super::classes::Pace;
+use super::classes::RateShaper;
 use super::cores::ForwardingCore;
 use super::flows::FlowCache;
-use super::path::Path;
-use super::{CARDS, Fabric, ROUTED_CONNECTIONS_MAX};
+use super::path::DataPath;
+use super::{Fabric, NICS, ROUTED_CONNECTIONS_MAX};
 use crate::net::network::Network;
-use crate::subsystem::{Around, Call, Then};
+use crate::subsystem::{Call, CommandOutcome, KernelContext};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -22,12 +22,12 @@ use rayos_base::unit::Unit;
 /// The heap that must be free for a fabric, a network or a mirror port.
 const NEEDED_BYTES: usize = 512 << 10;
 /// A connection takes about 150 bytes, so they get a seventh of the spare heap at most.
-const SPARE_BYTES_A_CONNECTION: usize = 1024;
+const SPARE_BYTES_PER_CONNECTION: usize = 1024;
 const NO_MEMORY: &str = "not enough free memory; see mem";
 const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit; or none";
 
-fn check_memory(around: &Around) -> Result<(), &'static str> {
-    (around.spare_bytes() >= NEEDED_BYTES)
+fn check_memory(cx: &KernelContext) -> Result<(), &'static str> {
+    (cx.spare_bytes() >= NEEDED_BYTES)
         .then_some(())
         .ok_or(NO_MEMORY)
 }
@@ -36,26 +36,26 @@ impl Network {
     /// Changes the fabric, which is made if there is none.
     pub(super) fn change_fabric<R>(
         &mut self,
-        around: &mut Around,
-        work: impl FnOnce(&mut Path<'_>) -> R,
+        cx: &mut KernelContext,
+        work: impl FnOnce(&mut DataPath<'_>) -> R,
     ) -> Result<R, &'static str> {
         if self.fabric.is_none() {
-            check_memory(around)?;
+            check_memory(cx)?;
             let connections =
-                ROUTED_CONNECTIONS_MAX.min(around.spare_bytes() / SPARE_BYTES_A_CONNECTION);
-            let seed = u64::from_le_bytes(around.seed());
+                ROUTED_CONNECTIONS_MAX.min(cx.spare_bytes() / SPARE_BYTES_PER_CONNECTION);
+            let seed = u64::from_le_bytes(cx.seed());
             self.fabric = Some(Box::new(Fabric::new(
                 seed,
-                around.machine.watch(),
+                cx.machine.clock_handle(),
                 connections,
             )));
         }
-        around.is_unsaved = true;
-        let now = around.now();
-        let result = self.on_path(now, (&mut around.machine, &mut around.handlers), |path| {
+        cx.is_unsaved = true;
+        let now = cx.now();
+        let result = self.with_data_path(now, (&mut cx.machine, &mut cx.handlers), |path| {
             let result = work(path);
             path.fabric.is_changed = true;
-            path.settle();
+            path.reconfigure();
             path.flush();
             result
         });
@@ -65,25 +65,24 @@ impl Network {
     /// Has so many cores forward; nothing changes if they cannot.
     pub(super) fn dedicate_cores(
         &mut self,
-        around: &mut Around,
+        cx: &mut KernelContext,
         count: usize,
     ) -> Result<(), &'static str> {
-        let (running, seed) = self.change_fabric(around, |path| {
-            (path.fabric.cores.len(), path.fabric.flows.seed)
-        })?;
-        let pairs = (0..CARDS).filter_map(|card| Some(around.machine.port(card)?.further_pairs()));
+        let (running, seed) =
+            self.change_fabric(cx, |path| (path.fabric.cores.len(), path.fabric.flows.seed))?;
+        let pairs = (0..NICS).filter_map(|nic| Some(cx.machine.port(nic)?.extra_queue_pairs()));
         if pairs.max().unwrap_or(0) < count {
             return Err(
                 "no card has enough queues; virtio-net needs mq=on, a pair for each core and one more",
             );
         }
         let started = (running..count).map(|rank| {
-            check_memory(around)?;
-            ForwardingCore::start(&mut *around.machine, rank, FlowCache::new(seed))
+            check_memory(cx)?;
+            ForwardingCore::start(&mut *cx.machine, rank, FlowCache::new(seed))
         });
         let started = started.collect::<Result<Vec<_>, _>>()?;
-        self.change_fabric(around, |path| {
-            path.fabric.count_cores();
+        self.change_fabric(cx, |path| {
+            path.fabric.collect_core_counters();
             path.fabric.cores.extend(started);
             path.fabric.cores.truncate(count);
         })
@@ -92,39 +91,39 @@ impl Network {
 
 /// Changes the fabric, and says what `work` says.
 fn configure(
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-    work: impl FnOnce(&mut Path<'_>) -> Result<String, Failure>,
-) -> Result<Then, Failure> {
-    let said = around.with(|network: &mut Network, around| network.change_fabric(around, work));
-    report.text("").line(said??.as_str());
-    Ok(Then::Done)
+    work: impl FnOnce(&mut DataPath<'_>) -> Result<String, Failure>,
+) -> Result<CommandOutcome, Failure> {
+    let message = cx.with(|network: &mut Network, cx| network.change_fabric(cx, work));
+    report.text("").line(message??.as_str());
+    Ok(CommandOutcome::Done)
 }
 
 /// The arguments that the row requires.
-fn words<'a, const N: usize>(call: &Call<'a>) -> [&'a str; N] {
+fn required_arguments<'a, const N: usize>(call: &Call<'a>) -> [&'a str; N] {
     core::array::from_fn(|index| call.text(index).unwrap_or_default())
 }
 
-fn parse_rate(word: &str) -> Option<Pace> {
+fn parse_rate(word: &str) -> Option<RateShaper> {
     if word == "none" {
-        return Some(Pace::default());
+        return Some(RateShaper::default());
     }
     // `mbit` is to bits what `mb` is to bytes.
     let (word, bits) = word.strip_suffix("it").map_or((word, 1), |it| (it, 8));
     let rate = Quantity::parse(word, Unit::BytesPerSecond)?.whole()? / bits;
-    (rate >= 1000).then_some(Pace::new(Some(rate)))
+    (rate >= 1000).then_some(RateShaper::new(Some(rate)))
 }
 
-fn fabric(around: &Around) -> Option<&Fabric> {
-    around.get::<Network>().fabric()
+fn fabric(cx: &KernelContext) -> Option<&Fabric> {
+    cx.get::<Network>().fabric()
 }
 
 impl Fabric {
     pub(super) fn find_port(&self, full_name: &str) -> Result<usize, &'static str> {
         let found = match full_name.split_once('/') {
             Some((network, port)) => self.port_named(self.find(network)?, port),
-            None => self.card(full_name),
+            None => self.nic(full_name),
         };
         found.ok_or("no such port; use a card such as eth0, or NETWORK/PORT")
     }
@@ -132,15 +131,15 @@ impl Fabric {
     /// `eth0`, or `NETWORK/PORT`.
     pub(super) fn full_name(&self, index: usize) -> String {
         let port = &self.ports[index];
-        match port.network.filter(|_| index >= CARDS) {
+        match port.network.filter(|_| index >= NICS) {
             Some(network) => alloc::format!("{}/{}", self.switches[network].name, port.name),
             None => port.name.clone(),
         }
     }
 }
 
-impl From<Pace> for Value<'_> {
-    fn from(pace: Pace) -> Self {
-        pace.bytes_per_s.map_or(Self::Text("none"), Self::Count)
+impl From<RateShaper> for Value<'_> {
+    fn from(shaper: RateShaper) -> Self {
+        shaper.bytes_per_s.map_or(Self::Text("none"), Self::Count)
     }
 }

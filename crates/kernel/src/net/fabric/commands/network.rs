@@ -1,64 +1,68 @@
 //! `network`: creates virtual networks and changes them.
 
-use super::{RATE, check_memory, configure, parse_rate, tables, words};
+use super::{RATE, check_memory, configure, parse_rate, required_arguments, tables};
 use crate::net::fabric::PORT_FORWARDS_MAX;
-use crate::net::fabric::classes::Class;
+use crate::net::fabric::classes::TrafficClass;
 use crate::net::fabric::mirror::MirrorRing;
-use crate::net::fabric::path::Path;
+use crate::net::fabric::path::DataPath;
 use crate::net::fabric::port::{PortKind, PortSettings};
 use crate::net::fabric::router::PortForward;
-use crate::net::fabric::setup::{NO_PORT, NetworkPlan, refuse_if};
+use crate::net::fabric::setup::{NO_PORT, NetworkSpec, refuse_if};
 use crate::net::fabric::switch::NetworkState;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::vec::Vec;
 use core::net::{Ipv4Addr, SocketAddrV4};
 use rayos_base::options::{self, Choice};
-use rayos_base::quantity::parse_span;
+use rayos_base::quantity::parse_duration;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_socket::address::{Prefix, is_valid_source};
-use rayos_socket::packet::CLIENT_PORT_FIRST;
+use rayos_socket::packet::EPHEMERAL_PORT_FIRST;
 use rayos_socket::packet::protocol::{TCP, UDP};
 
-const NAME: Argument = required("NAME", Word::Text);
-const PORT: Argument = required("PORT", Word::Text);
-const OTHER: Argument = required("OTHER", Word::Text);
-const ADDRESS: Argument = required("ADDRESS", Word::Text);
-const PROTOCOL: Argument = required("PROTOCOL", Word::Keyword(&["tcp", "udp"]));
+const NAME: Argument = required("NAME", ArgumentKind::Text);
+const PORT: Argument = required("PORT", ArgumentKind::Text);
+const OTHER: Argument = required("OTHER", ArgumentKind::Text);
+const ADDRESS: Argument = required("ADDRESS", ArgumentKind::Text);
+const PROTOCOL: Argument = required("PROTOCOL", ArgumentKind::Keyword(&["tcp", "udp"]));
 const NUMBER: Argument = required(
     "PORT",
-    Word::Number {
-        least: 1,
-        most: CLIENT_PORT_FIRST as u64 - 1,
+    ArgumentKind::Number {
+        min: 1,
+        max: EPHEMERAL_PORT_FIRST as u64 - 1,
     },
 );
-pub(super) const ON_OR_OFF: Argument = required("STATE", Word::Keyword(&["on", "off"]));
+pub(super) const ON_OR_OFF: Argument = required("STATE", ArgumentKind::Keyword(&["on", "off"]));
 const PLAN: Argument = any_number_of(
     "OPTION",
-    Word::Phrase(|words, offer| options::offer(words, &[PLAN_OPTIONS], offer)),
+    ArgumentKind::Phrase(|arguments, offer| {
+        options::complete_options(arguments, &[PLAN_OPTIONS], offer)
+    }),
 );
 const SETTINGS: Argument = any_number_of(
     "OPTION",
-    Word::Phrase(|words, offer| options::offer(words, &[PORT_OPTIONS], offer)),
+    ArgumentKind::Phrase(|arguments, offer| {
+        options::complete_options(arguments, &[PORT_OPTIONS], offer)
+    }),
 );
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Network,
     "network",
     "connect virtual machines and cards in virtual networks",
     "network create web --nat is enough for most: machines with net=web get an address, a name, and a way out. Other options of create: --subnet PREFIX, --no-dhcp, --uplink CARD, --overlay VNI, --encrypt, --direct, --stp, --priority NUMBER, --ageing TIME, --limit RATE. Options of connect: --access VLAN, --trunk VLAN,VLAN, --native VLAN, --class CLASS, --limit RATE.",
     actions! {
-        "list" [] "list the networks with their kind and state", LOOK, look(tables::networks);
-        "status" [] "show the networks and their ports", LOOK, look(tables::status);
-        "ports" [] "list the ports of all networks", LOOK, look(tables::ports);
-        "bridges" [] "list the hardware addresses that the switches have learned", LOOK, look(tables::addresses);
-        "vlans" [] "list the VLANs with their ports", LOOK, look(tables::vlans);
-        "stp" [] "show the spanning trees", LOOK, look(tables::trees);
-        "routes" [] "show between which networks packets are routed", LOOK, look(tables::routes);
-        "nat" [] "list port forwards and translated connections", LOOK, look(tables::translations);
-        "leases" [] "list the addresses and names that the networks have given out", LOOK, look(tables::leases);
-        "peers" [] "list the other machines of overlays", LOOK, look(tables::peers);
+        "list" [] "list the networks with their kind and state", READ_ONLY, read_only(tables::networks);
+        "status" [] "show the networks and their ports", READ_ONLY, read_only(tables::status);
+        "ports" [] "list the ports of all networks", READ_ONLY, read_only(tables::ports);
+        "bridges" [] "list the hardware addresses that the switches have learned", READ_ONLY, read_only(tables::addresses);
+        "vlans" [] "list the VLANs with their ports", READ_ONLY, read_only(tables::vlans);
+        "stp" [] "show the spanning trees", READ_ONLY, read_only(tables::trees);
+        "routes" [] "show between which networks packets are routed", READ_ONLY, read_only(tables::routes);
+        "nat" [] "list port forwards and translated connections", READ_ONLY, read_only(tables::translations);
+        "leases" [] "list the addresses and names that the networks have given out", READ_ONLY, read_only(tables::leases);
+        "peers" [] "list the other machines of overlays", READ_ONLY, read_only(tables::peers);
         "create" [NAME, PLAN] "create a network", ADMINISTER, change(create);
         "delete" [NAME] "delete a network once its last virtual machine is off", ADMINISTER, change(set_state);
         "suspend" [NAME] "stop all traffic of a network", ADMINISTER, change(set_state);
@@ -68,7 +72,7 @@ pub const ROWS: Rows = &[command(
         "disconnect" [NAME, PORT] "remove a port", ADMINISTER, change(disconnect);
         "routes add" [NAME, OTHER] "route between a network and another one or a card", ADMINISTER, change(route);
         "routes remove" [NAME, OTHER] "stop routing between them", ADMINISTER, change(route);
-        "nat add" [PROTOCOL, NUMBER, required("ADDRESS:PORT", Word::Text)]
+        "nat add" [PROTOCOL, NUMBER, required("ADDRESS:PORT", ArgumentKind::Text)]
             "forward a port of eth0 to a host in a network", ADMINISTER, change(add_forward);
         "nat remove" [PROTOCOL, NUMBER] "remove a port forward", ADMINISTER, change(remove_forward);
         "peers add" [NAME, ADDRESS] "add a VXLAN peer that is no node of the cluster", ADMINISTER, change(peer);
@@ -77,18 +81,18 @@ pub const ROWS: Rows = &[command(
     },
 )];
 
-const PLAN_OPTIONS: &[Choice<NetworkPlan>] = choices! { plan, word;
+const PLAN_OPTIONS: &[Choice<NetworkSpec>] = choices! { plan, word;
     "--nat" "" => plan.has_nat = true;
     "--subnet" "an IPv4 network from /8 to /30, such as 10.88.0.0/24" => plan.subnet = Some(parse_subnet(word)?);
-    "--no-dhcp" "" => plan.lacks_dhcp = true;
+    "--no-dhcp" "" => plan.is_dhcp_disabled = true;
     "--uplink" "a card such as eth1" => plan.uplinks.push(word.into());
     "--overlay" "a VNI from 1 to 16777215" => plan.vni = Some(word.parse().ok().filter(|it| (1..1 << 24).contains(it))?);
-    "--encrypt" "" => plan.is_sealed = true;
+    "--encrypt" "" => plan.is_encrypted = true;
     "--direct" "" => plan.is_direct = true;
     "--stp" "" => plan.priority = plan.priority.or(Some(0x8000));
     "--priority" "a multiple of 4096 up to 61440" =>
         plan.priority = Some(word.parse().ok().filter(|it: &u16| it.is_multiple_of(4096))?);
-    "--ageing" "a time from 10s to 1d" => plan.ageing_ms = Some(parse_span(word).filter(|it| AGEING.contains(it))?.as_millis());
+    "--ageing" "a time from 10s to 1d" => plan.ageing_ms = Some(parse_duration(word).filter(|it| AGEING.contains(it))?.as_millis());
     "--limit" RATE => plan.limit = parse_rate(word)?;
 };
 
@@ -103,7 +107,7 @@ const PORT_OPTIONS: &[Choice<PortSettings>] = choices! { port, word;
     "--native" "a VLAN from 1 to 4094; --trunk comes before it" =>
         port.untagged = Some(parse_vlan(word).filter(|_| !port.tagged.is_empty())?);
     "--class" "control, voice, video, interactive, standard, background, or dscp" =>
-        port.class = if word == "dscp" { None } else { Some(Class::parse(word)?) };
+        port.class = if word == "dscp" { None } else { Some(TrafficClass::parse(word)?) };
     "--limit" RATE => port.limit = parse_rate(word)?;
 };
 
@@ -118,15 +122,19 @@ fn parse_subnet(word: &str) -> Option<Prefix> {
     (subnet == subnet.network() && is_valid_source(subnet.address)).then_some(subnet)
 }
 
-fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let [name] = words(call);
-    let mut plan = NetworkPlan {
-        node: around.boot().config.cluster.node,
-        ..NetworkPlan::default()
+fn create(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let [name] = required_arguments(call);
+    let mut plan = NetworkSpec {
+        node: cx.boot().config.cluster.node,
+        ..NetworkSpec::default()
     };
     options::read(&call.arguments[1..], &[PLAN_OPTIONS], &mut plan)?;
-    check_memory(around)?;
-    configure(around, report, |path| {
+    check_memory(cx)?;
+    configure(cx, report, |path| {
         let network = path.create(name, &plan)?;
         Ok(match &path.fabric.switches[network].gateway {
             Some(it) => format!(
@@ -138,9 +146,13 @@ fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<T
     })
 }
 
-fn set_state(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let [name] = words(call);
-    configure(around, report, |path| {
+fn set_state(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let [name] = required_arguments(call);
+    configure(cx, report, |path| {
         let network = path.fabric.find(name)?;
         let is_used = path
             .fabric
@@ -148,15 +160,15 @@ fn set_state(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Resul
             .any(|(_, it)| it.kind == PortKind::Workload && it.is_up);
         let switch = &mut path.fabric.switches[network];
         let mut named = path
-            .inlet
-            .out
+            .rx
+            .tx
             .stack
             .firewall
             .rules()
             .iter()
             .filter_map(|it| it.rule.interface);
-        let said;
-        (switch.wanted, said) = match call.action.name {
+        let message;
+        (switch.admin_state, message) = match call.action.name {
             "suspend" => (NetworkState::Suspended, format!("suspended network {name}")),
             "resume" => (NetworkState::Active, format!("resumed network {name}")),
             _ if switch.has_containers() => return Err("containers use it; stop them first".into()),
@@ -177,21 +189,25 @@ fn set_state(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Resul
                 format!("deleted network {name}"),
             ),
         };
-        Ok(said)
+        Ok(message)
     })
 }
 
-fn connect(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let [name, port] = words(call);
-    configure(around, report, |path| {
+fn connect(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let [name, port] = required_arguments(call);
+    configure(cx, report, |path| {
         let network = path.fabric.find(name)?;
-        let known = path.fabric.port_named(network, port);
-        let mut settings = known
+        let existing = path.fabric.port_named(network, port);
+        let mut settings = existing
             .map(|it| path.fabric.ports[it].settings.clone())
             .unwrap_or_default();
         options::read(&call.arguments[2..], &[PORT_OPTIONS], &mut settings)?;
         path.connect(network, port, settings)?;
-        Ok(match (known, path.fabric.card(port)) {
+        Ok(match (existing, path.fabric.nic(port)) {
             (Some(_), _) => format!("changed port {port} of {name}"),
             (_, Some(_)) => format!("connected {port} to {name}"),
             _ => format!("reserved a port of {name} for virtual machine {port}"),
@@ -199,9 +215,13 @@ fn connect(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<
     })
 }
 
-fn disconnect(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let [name, port] = words(call);
-    configure(around, report, |path| {
+fn disconnect(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let [name, port] = required_arguments(call);
+    configure(cx, report, |path| {
         let index = path
             .fabric
             .port_named(path.fabric.find(name)?, port)
@@ -222,7 +242,7 @@ fn disconnect(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Resu
     })
 }
 
-fn gateway_interface(path: &Path<'_>, name: &str) -> Result<usize, &'static str> {
+fn gateway_interface(path: &DataPath<'_>, name: &str) -> Result<usize, &'static str> {
     let gateway = path.fabric.switches[path.fabric.find(name)?]
         .gateway
         .as_ref();
@@ -231,12 +251,16 @@ fn gateway_interface(path: &Path<'_>, name: &str) -> Result<usize, &'static str>
         .interface)
 }
 
-fn route(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let [name, other] = words(call);
-    configure(around, report, |path| {
+fn route(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let [name, other] = required_arguments(call);
+    configure(cx, report, |path| {
         let one = gateway_interface(path, name)?;
-        let card = path.fabric.card(other).and_then(|it| path.interface_of(it));
-        let two = card.map_or_else(|| gateway_interface(path, other), Ok)?;
+        let nic = path.fabric.nic(other).and_then(|it| path.interface_of(it));
+        let two = nic.map_or_else(|| gateway_interface(path, other), Ok)?;
         let ordered = |one: usize, two: usize| (one.min(two), one.max(two));
         let (pair, fabric) = (ordered(one, two), &mut *path.fabric);
         let is_known = fabric.routes.contains(&pair);
@@ -249,7 +273,7 @@ fn route(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Th
         fabric.routes.retain(|it| *it != pair);
         fabric
             .connections
-            .close_all(|arrives, it| ordered(arrives.0.into(), it.leaves.0.into()) == pair);
+            .close_if(|ingress, it| ordered(ingress.0.into(), it.egress.0.into()) == pair);
         Ok(format!("removed the route between {name} and {other}"))
     })
 }
@@ -265,20 +289,24 @@ fn forwarded_port(call: &Call<'_>) -> (u8, u16) {
     )
 }
 
-fn add_forward(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let ([name, _, to], (protocol, port)) = (words(call), forwarded_port(call));
+fn add_forward(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let ([name, _, to], (protocol, port)) = (required_arguments(call), forwarded_port(call));
     let to = to.parse().ok().filter(|it: &SocketAddrV4| it.port() != 0);
     let to = to.ok_or_else(|| {
         Failure::malformed(format_args!(
             "invalid address \"{}\"; expected one such as 10.88.0.2:80",
-            call.shown(2)
+            call.excerpt(2)
         ))
     })?;
-    configure(around, report, |path| {
+    configure(cx, report, |path| {
         let is_inside = path
-            .leg_to(*to.ip(), None)
+            .path_to(*to.ip(), None)
             .is_some_and(|it| path.fabric.gateway_at(it.interface).is_some());
-        let (forwards, firewall) = (&mut path.fabric.forwards, &path.inlet.out.stack.firewall);
+        let (forwards, firewall) = (&mut path.fabric.forwards, &path.rx.tx.stack.firewall);
         refuse_if([
             (
                 !is_inside,
@@ -286,7 +314,7 @@ fn add_forward(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Res
             ),
             (
                 firewall
-                    .offers()
+                    .open_ports()
                     .any(|it| (it.protocol, it.port) == (protocol, port)),
                 "the node listens on that port; see net sockets",
             ),
@@ -308,11 +336,11 @@ fn add_forward(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Res
 
 fn remove_forward(
     call: &Call<'_>,
-    around: &mut Around,
+    cx: &mut KernelContext,
     report: &mut Report,
-) -> Result<Then, Failure> {
+) -> Result<CommandOutcome, Failure> {
     let wanted = forwarded_port(call);
-    configure(around, report, |path| {
+    configure(cx, report, |path| {
         let index = path
             .fabric
             .forwards
@@ -322,15 +350,19 @@ fn remove_forward(
             .fabric
             .forwards
             .remove(index.ok_or("that port is not forwarded; see network nat")?);
-        path.fabric.connections.close_all(|(_, ends), it| {
-            (ends.protocol, ends.to.port()) == wanted && it.leaves.1.to == old.to
+        path.fabric.connections.close_if(|(_, tuple), it| {
+            (tuple.protocol, tuple.to.port()) == wanted && it.egress.1.to == old.to
         });
         Ok(format!("removed the forward of port {}", old.port))
     })
 }
 
-fn peer(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let [name, address] = words(call);
+fn peer(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let [name, address] = required_arguments(call);
     let address = address
         .parse()
         .ok()
@@ -338,17 +370,17 @@ fn peer(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<The
     let address = address.ok_or_else(|| {
         Failure::malformed(format_args!(
             "invalid address \"{}\"; expected the IPv4 address of a host",
-            call.shown(1)
+            call.excerpt(1)
         ))
     })?;
-    configure(around, report, |path| {
+    configure(cx, report, |path| {
         let network = path.fabric.find(name)?;
         let tunnel = path.fabric.switches[network]
             .tunnel
             .as_mut()
             .ok_or("that network is no overlay")?;
         refuse_if([(
-            tunnel.is_sealed,
+            tunnel.is_encrypted,
             "the peers of an encrypted overlay are the nodes of the cluster",
         )])?;
         if call.action.name == "peers add" {
@@ -371,12 +403,16 @@ fn peer(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<The
     })
 }
 
-fn mirror(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let [name, state] = words(call);
+fn mirror(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let [name, state] = required_arguments(call);
     let ring = (state == "on")
-        .then(|| check_memory(around).map(|()| MirrorRing::new()))
+        .then(|| check_memory(cx).map(|()| MirrorRing::new()))
         .transpose()?;
-    configure(around, report, |path| {
+    configure(cx, report, |path| {
         let network = path.fabric.find(name)?;
         path.fabric.switches[network].mirror = ring;
         Ok(format!("the mirror port of {name} is {state}"))

@@ -4,9 +4,9 @@ use super::fabric;
 use crate::net::fabric::headers::Mac;
 use crate::net::fabric::port::SwitchPort;
 use crate::net::fabric::switch::{Switch, uplink_of};
-use crate::net::fabric::{Fabric, classes::Class};
+use crate::net::fabric::{Fabric, classes::TrafficClass};
 use crate::net::network::Network;
-use crate::subsystem::{Around, Call};
+use crate::subsystem::{Call, KernelContext};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -15,8 +15,8 @@ use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
 use rayos_firewall::protocol_name;
 
-fn switches(around: &Around) -> impl Iterator<Item = (&Fabric, usize, &Switch)> {
-    fabric(around).into_iter().flat_map(|fabric| {
+fn switches(cx: &KernelContext) -> impl Iterator<Item = (&Fabric, usize, &Switch)> {
+    fabric(cx).into_iter().flat_map(|fabric| {
         fabric
             .networks()
             .map(move |(index, it)| (fabric, index, it))
@@ -25,20 +25,20 @@ fn switches(around: &Around) -> impl Iterator<Item = (&Fabric, usize, &Switch)> 
 
 /// With commas; a dash if there is nothing.
 fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
-    let words: Vec<_> = items.into_iter().map(|it| it.to_string()).collect();
-    if words.is_empty() {
+    let texts: Vec<_> = items.into_iter().map(|it| it.to_string()).collect();
+    if texts.is_empty() {
         "-".into()
     } else {
-        words.join(",")
+        texts.join(",")
     }
 }
 
-pub fn networks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn networks(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "networks",
         columns![name kind state subnet nat vni mtu ports limit_bytes_per_s],
     );
-    let Some(fabric) = fabric(around) else {
+    let Some(fabric) = fabric(cx) else {
         return Ok(());
     };
     for (index, it) in fabric
@@ -65,17 +65,17 @@ pub fn networks(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<()
     Ok(())
 }
 
-pub fn status(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    networks(call, around, report)?;
-    ports(call, around, report)
+pub fn status(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    networks(call, cx, report)?;
+    ports(call, cx, report)
 }
 
-pub fn ports(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn ports(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "ports",
         columns![network port kind state class limit_bytes_per_s received sent dropped],
     );
-    for (fabric, network, switch) in switches(around) {
+    for (fabric, network, switch) in switches(cx) {
         for (index, it) in fabric.members(network) {
             let state = if it.is_up {
                 fabric.port_state(index).name()
@@ -83,7 +83,7 @@ pub fn ports(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
                 "down"
             };
             table.row(cells! {
-                &*switch.name, &*it.name, it.kind.name(), state, it.settings.class.map_or("dscp", Class::name),
+                &*switch.name, &*it.name, it.kind.name(), state, it.settings.class.map_or("dscp", TrafficClass::name),
                 it.settings.limit, it.received, it.sent, it.dropped
             });
         }
@@ -91,13 +91,13 @@ pub fn ports(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-pub fn addresses(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn addresses(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "addresses",
         columns![network vlan hardware port peer age_ns],
     );
-    for (fabric, _, switch) in switches(around) {
-        for ((vlan, hardware), (at, seen)) in &switch.addresses.all {
+    for (fabric, _, switch) in switches(cx) {
+        for ((vlan, hardware), (at, seen)) in &switch.addresses.entries {
             let tunnel = switch.tunnel.as_ref().filter(|it| it.port == at.index());
             let peer = list(
                 tunnel
@@ -106,16 +106,16 @@ pub fn addresses(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(
             );
             table.row(cells! {
                 &*switch.name, u32::from(*vlan), format_args!("{hardware}"), &*fabric.ports[at.index()].name,
-                &*peer, around.now().since(*seen)
+                &*peer, cx.now().since(*seen)
             });
         }
     }
     Ok(())
 }
 
-pub fn vlans(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn vlans(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("vlans", columns![network vlan untagged tagged]);
-    for (fabric, network, switch) in switches(around).filter(|(_, _, it)| !it.is_direct) {
+    for (fabric, network, switch) in switches(cx).filter(|(_, _, it)| !it.is_direct) {
         let ports = |has: &dyn Fn(&SwitchPort) -> bool| {
             list(
                 fabric
@@ -133,9 +133,9 @@ pub fn vlans(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-pub fn trees(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn trees(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let trees = || {
-        switches(around).filter_map(|(fabric, network, it)| {
+        switches(cx).filter_map(|(fabric, network, it)| {
             Some((fabric, network, &*it.name, it.tree.as_ref()?))
         })
     };
@@ -165,30 +165,29 @@ pub fn trees(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), F
     Ok(())
 }
 
-pub fn routes(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn routes(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let name = |index| {
-        around
-            .get::<Network>()
+        cx.get::<Network>()
             .stack
             .interfaces
             .get(index)
             .map(|it| it.name.as_str())
     };
     let mut table = report.table("routes", columns![from to how]);
-    for (one, other) in fabric(around).into_iter().flat_map(|it| &it.routes) {
+    for (one, other) in fabric(cx).into_iter().flat_map(|it| &it.routes) {
         table.row(cells![name(*one), name(*other), "both ways"]);
     }
     for (_, _, it) in
-        switches(around).filter(|(_, _, it)| it.gateway.as_ref().is_some_and(|it| it.has_nat))
+        switches(cx).filter(|(_, _, it)| it.gateway.as_ref().is_some_and(|it| it.has_nat))
     {
         table.row(cells![&*it.name, "eth0", "nat"]);
     }
     Ok(())
 }
 
-pub fn translations(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn translations(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("forwards", columns![protocol port to]);
-    for it in fabric(around).into_iter().flat_map(|it| &it.forwards) {
+    for it in fabric(cx).into_iter().flat_map(|it| &it.forwards) {
         table.row(cells![
             protocol_name(it.protocol),
             u32::from(it.port),
@@ -199,52 +198,52 @@ pub fn translations(_: &Call<'_>, around: &Around, report: &mut Report) -> Resul
         "connections",
         columns![protocol from to new_from new_to expires_in_ns],
     );
-    let all = fabric(around)
+    let all = fabric(cx)
         .into_iter()
-        .flat_map(|it| &it.connections.all);
-    for ((_, old), it) in all.filter(|((_, old), it)| *old != it.leaves.1) {
-        let new = it.leaves.1;
+        .flat_map(|it| &it.connections.entries);
+    for ((_, old), it) in all.filter(|((_, old), it)| *old != it.egress.1) {
+        let new = it.egress.1;
         table.row(cells! {
             protocol_name(old.protocol), format_args!("{}", old.from), format_args!("{}", old.to),
-            format_args!("{}", new.from), format_args!("{}", new.to), it.expires.since(around.now())
+            format_args!("{}", new.from), format_args!("{}", new.to), it.expires.since(cx.now())
         });
     }
     Ok(())
 }
 
-pub fn leases(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn leases(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "leases",
         columns![network address hardware name expires_in_ns],
     );
-    for (_, _, switch) in switches(around) {
+    for (_, _, switch) in switches(cx) {
         let all = switch
             .gateway
             .iter()
             .flat_map(|it| &it.leases)
-            .flat_map(|it| &it.all);
+            .flat_map(|it| &it.entries);
         for (address, it) in all.filter(|(_, it)| it.is_bound) {
             table.row(cells! {
-                &*switch.name, format_args!("{address}"), format_args!("{}", it.hardware), &*it.name,
-                if it.expires == Instant::FAR_FUTURE { Value::Text("never") } else { it.expires.since(around.now()).into() }
+                &*switch.name, format_args!("{address}"), format_args!("{}", it.mac), &*it.name,
+                if it.expires == Instant::FAR_FUTURE { Value::Text("never") } else { it.expires.since(cx.now()).into() }
             });
         }
     }
     Ok(())
 }
 
-pub fn peers(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+pub fn peers(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "peers",
         columns![network address node encrypted announced_hosts],
     );
-    for (_, _, switch) in switches(around) {
+    for (_, _, switch) in switches(cx) {
         for it in switch.tunnel.iter().flat_map(|it| it.peers.values()) {
             table.row(cells![
                 &*switch.name,
                 format_args!("{}", it.address),
                 &*list(it.node),
-                it.seal.is_some(),
+                it.cipher.is_some(),
                 it.hosts.len()
             ]);
         }

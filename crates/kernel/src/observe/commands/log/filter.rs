@@ -1,12 +1,12 @@
 //! Clauses such as `level>=warn`, which choose records of the log.
 
 use rayos_base::log::{Level, Record};
-use rayos_base::quantity::parse_span;
+use rayos_base::quantity::parse_duration;
 use rayos_base::span::TraceId;
 use rayos_base::time::{Duration, Instant};
 
 /// What completion offers.
-pub const OFFERED: &[&str] = &[
+pub const COMPLETIONS: &[&str] = &[
     "level>=error",
     "level>=warn",
     "level=critical",
@@ -17,39 +17,39 @@ pub const OFFERED: &[&str] = &[
 
 /// A record matches when all given clauses match.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Filter<'a> {
+pub struct LogFilter<'a> {
     level: Option<Level>,
     /// This one, and all that are worse.
-    level_least: Option<Level>,
+    level_min: Option<Level>,
     source: Option<&'a str>,
     /// The maximum age.
     since: Option<Duration>,
     trace: Option<TraceId>,
 }
 
-impl<'a> Filter<'a> {
+impl<'a> LogFilter<'a> {
     /// An error comes with the word that caused it.
-    pub fn parse(words: &[&'a str]) -> Result<Self, (&'a str, &'static str)> {
+    pub fn parse(clauses: &[&'a str]) -> Result<Self, (&'a str, &'static str)> {
         let mut filter = Self::default();
-        for word in words {
-            filter.add(word).map_err(|reason| (*word, reason))?;
+        for clause in clauses {
+            filter.add(clause).map_err(|reason| (*clause, reason))?;
         }
         Ok(filter)
     }
 
-    fn add(&mut self, word: &'a str) -> Result<(), &'static str> {
+    fn add(&mut self, clause: &'a str) -> Result<(), &'static str> {
         const CLAUSES: &str = "use level=, level>=, source=, since= or trace= with a value";
         let level = |name| {
             let level = Level::parse(name);
             level.ok_or("levels are critical, error, warn, info, debug and trace")
         };
-        let (key, value) = word.split_once('=').ok_or(CLAUSES)?;
+        let (key, value) = clause.split_once('=').ok_or(CLAUSES)?;
         match key {
             "level" => self.level = Some(level(value)?),
-            "level>" => self.level_least = Some(level(value)?),
+            "level>" => self.level_min = Some(level(value)?),
             "source" => self.source = Some(value),
             "since" => {
-                let span = parse_span(value);
+                let span = parse_duration(value);
                 self.since = Some(span.ok_or("use a number with a unit, such as 10m")?);
             }
             "trace" => {
@@ -62,9 +62,9 @@ impl<'a> Filter<'a> {
         Ok(())
     }
 
-    pub fn fits(&self, now: Instant, record: &Record) -> bool {
+    pub fn matches(&self, now: Instant, record: &Record) -> bool {
         self.level.is_none_or(|level| record.level == level)
-            && self.level_least.is_none_or(|least| record.level <= least)
+            && self.level_min.is_none_or(|min| record.level <= min)
             && self.source.is_none_or(|source| record.source == source)
             && self.since.is_none_or(|since| now.since(record.at) <= since)
             && (self.trace.is_none() || record.trace == self.trace)

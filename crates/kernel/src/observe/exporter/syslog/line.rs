@@ -1,6 +1,6 @@
 //! A record or an audit entry as a syslog message (RFC 5424).
 
-use crate::security::audit::{self, Entry};
+use crate::security::audit::{self, AuditEntry};
 use core::fmt::{self, Display, Write};
 use rayos_base::log::{Level, Record};
 use rayos_base::wall_time::WallTime;
@@ -9,18 +9,18 @@ use rayos_base::wall_time::WallTime;
 const KERNEL: u8 = 0;
 const AUDIT: u8 = 13;
 
-pub struct Message<'a> {
+pub struct SyslogMessage<'a> {
     pub time: Option<WallTime>,
     /// The address of this node, or `-`.
     pub host: &'a str,
     /// Lets the receiver see what it has missed (RFC 5424, 7.3.1).
     pub sequence: u64,
-    pub content: Content<'a>,
+    pub content: SyslogContent<'a>,
 }
 
-pub enum Content<'a> {
+pub enum SyslogContent<'a> {
     Record(&'a Record),
-    Entry(&'a Entry),
+    Entry(&'a AuditEntry),
 }
 
 /// The same severity in the words of the log.
@@ -44,11 +44,11 @@ const fn severity(level: Level) -> u8 {
     }
 }
 
-impl Display for Message<'_> {
+impl Display for SyslogMessage<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (facility, level, id) = match self.content {
-            Content::Record(record) => (KERNEL, record.level, record.source),
-            Content::Entry(entry) => (AUDIT, level_of(entry.level), "audit"),
+            SyslogContent::Record(record) => (KERNEL, record.level, record.source),
+            SyslogContent::Entry(entry) => (AUDIT, level_of(entry.level), "audit"),
         };
         write!(f, "<{}>1 ", facility * 8 + severity(level))?;
         match self.time {
@@ -63,17 +63,21 @@ impl Display for Message<'_> {
         write!(f, " {host} rayos - {id} [meta sequenceId=\"{sequence}\"] ")?;
         let mut text = OneLine(f);
         match self.content {
-            Content::Record(record) => {
-                let dots = if record.text.is_cut() { "..." } else { "" };
+            SyslogContent::Record(record) => {
+                let dots = if record.text.is_truncated() {
+                    "..."
+                } else {
+                    ""
+                };
                 write!(text, "{}{dots}", record.text)?;
                 let trace = record.trace;
                 trace.map_or(Ok(()), |trace| write!(text, " trace_id={trace}"))
             }
-            Content::Entry(entry) => {
+            SyslogContent::Entry(entry) => {
                 let (subject, verb, outcome) =
                     (entry.subject, entry.verb.name(), entry.outcome.name());
-                let (object, about) = (entry.object.as_str(), entry.text.as_str());
-                write!(text, "{subject} {verb} {object} {outcome}: {about}")?;
+                let (object, details) = (entry.object.as_str(), entry.text.as_str());
+                write!(text, "{subject} {verb} {object} {outcome}: {details}")?;
                 match entry.times {
                     1 => Ok(()),
                     times => write!(text, " ({times} times)"),

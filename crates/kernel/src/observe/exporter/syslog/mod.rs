@@ -5,37 +5,37 @@
 
 mod line;
 
-use crate::clients::Outbound;
+use crate::clients::NetClients;
 use crate::clients::report::Unresolved;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::security::audit::Entry;
-use crate::subsystem::Around;
+use crate::security::audit::AuditEntry;
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
-pub use line::{Content, Message};
+pub use line::{SyslogContent, SyslogMessage};
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::log::{Levels, Record};
-use rayos_base::oneshot::{Answer, question};
+use rayos_base::log::{LogFilter, Record};
+use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
-use rayos_dns::{Failure, Name};
+use rayos_dns::{DnsError, DomainName};
 use rayos_http::Host;
-use rayos_socket::datagram::{Datagrams, SocketId};
+use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 use rayos_tcp::ServicePorts;
 
 const PORT: u16 = 514;
-const LINES_A_TICK: usize = 16;
+const LINES_PER_TICK: usize = 16;
 /// The source under which levels name the audit trail.
 const AUDIT: &str = "audit";
 /// Names may move to another address.
-const FOUND_FOR: Duration = Duration::from_secs(300);
-const WAIT_LEAST: Duration = Duration::from_millis(100);
-const WAIT_MOST: Duration = Duration::from_secs(10);
+const ADDRESS_TTL: Duration = Duration::from_secs(300);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 counters! {
     /// What became of records and audit entries that the server should have.
@@ -49,32 +49,32 @@ counters! {
 
 /// Where to send what: `10.0.0.3:514,warn,audit=info`.
 #[derive(Clone, Debug)]
-pub struct Target {
+pub struct SyslogTarget {
     host: Host,
     port: u16,
-    levels: Levels,
+    levels: LogFilter,
 }
 
-impl Target {
+impl SyslogTarget {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
-        let (place, levels) = match text.split_once(',') {
-            Some((place, levels)) => (place, Levels::parse(levels)?),
-            None => (text, Levels::new()),
+        let (server, levels) = match text.split_once(',') {
+            Some((server, levels)) => (server, LogFilter::parse(levels)?),
+            None => (text, LogFilter::new()),
         };
-        let (host, port) = parse_place(place).ok_or(
+        let (host, port) = parse_server(server).ok_or(
             "use an address or a name, and a port if it is not 514, as in 10.0.0.3:1514,warn",
         )?;
         Ok(Self { host, port, levels })
     }
 
     /// The trail says what people do, so it is sent only if its level is given.
-    fn wants(&self, entry: &Entry) -> bool {
-        let least = self.levels.of(AUDIT);
-        least.is_some_and(|least| line::level_of(entry.level) <= least)
+    fn wants(&self, entry: &AuditEntry) -> bool {
+        let min = self.levels.of(AUDIT);
+        min.is_some_and(|min| line::level_of(entry.level) <= min)
     }
 }
 
-fn parse_place(text: &str) -> Option<(Host, u16)> {
+fn parse_server(text: &str) -> Option<(Host, u16)> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Some((Host::Address(address), PORT));
     }
@@ -85,10 +85,10 @@ fn parse_place(text: &str) -> Option<(Host, u16)> {
         Some((name, port)) => (name, port.parse().ok()?),
         None => (text, PORT),
     };
-    Some((Host::Name(Box::new(Name::parse(name)?)), port))
+    Some((Host::Name(Box::new(DomainName::parse(name)?)), port))
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for SyslogTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (port, levels) = (self.port, &self.levels);
         match &self.host {
@@ -100,33 +100,33 @@ impl fmt::Display for Target {
 }
 
 /// The numbers of the next record of the log and the next entry of the audit trail.
-type Numbers = (u64, u64);
+type Cursor = (u64, u64);
 
 /// The numbers of those that come next.
-pub fn ends(around: &Around) -> Numbers {
-    let trail = &around.get::<Security>().audit;
-    (around.log().view().written, trail.head().entries)
+pub fn end_cursor(cx: &KernelContext) -> Cursor {
+    let trail = &cx.get::<Security>().audit;
+    (cx.log().view().written, trail.head().entries)
 }
 
 #[derive(Default)]
 pub struct Syslog {
-    target: Option<Target>,
+    target: Option<SyslogTarget>,
     pub counters: SyslogCounters,
     /// The number of the next record and of the next audit entry.
-    next: Numbers,
+    next: Cursor,
     /// Messages that could not be sent yet.
-    lines: Vec<String, LINES_A_TICK>,
+    lines: Vec<String, LINES_PER_TICK>,
     socket: Option<SocketId>,
     address: Option<IpAddr>,
-    lookup: Option<Answer<Result<IpAddr, Failure>>>,
+    lookup: Option<Receiver<Result<IpAddr, DnsError>>>,
     look_up_at: Instant,
-    try_at: Instant,
-    wait: Duration,
+    retry_at: Instant,
+    backoff: Duration,
     problem: Text<96>,
 }
 
 impl Syslog {
-    pub fn set(&mut self, target: Option<Target>, next: Numbers) {
+    pub fn set(&mut self, target: Option<SyslogTarget>, next: Cursor) {
         *self = Self {
             target,
             next,
@@ -136,43 +136,43 @@ impl Syslog {
         };
     }
 
-    fn is_waiting(&self, around: &Around) -> bool {
-        self.target.is_some() && (!self.lines.is_empty() || self.next != ends(around))
+    fn is_waiting(&self, cx: &KernelContext) -> bool {
+        self.target.is_some() && (!self.lines.is_empty() || self.next != end_cursor(cx))
     }
 
-    pub fn step(&mut self, around: &mut Around) {
-        let now = around.now();
-        if !self.is_waiting(around) || now < self.try_at {
+    pub fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        if !self.is_waiting(cx) || now < self.retry_at {
             return;
         }
-        let Some(address) = self.find(around) else {
-            return self.skip_lost(around);
+        let Some(address) = self.resolve(cx) else {
+            return self.skip_lost(cx);
         };
         if self.lines.is_empty() {
-            self.collect(around);
+            self.collect(cx);
         }
         let port = self.target.as_ref().map_or(PORT, |target| target.port);
-        around.with(|network: &mut Network, around| {
-            let ports = (&mut around.machine as _, &mut *around.handlers);
-            network.with_sockets(now, ports, &ServicePorts::default(), |_, datagrams| {
+        cx.with(|network: &mut Network, cx| {
+            let nics = (&mut cx.machine as _, &mut *cx.handlers);
+            network.with_sockets(now, nics, &ServicePorts::default(), |_, datagrams| {
                 self.send(now, datagrams, Endpoint { address, port });
             });
         });
     }
 
     /// Where the server is.
-    fn find(&mut self, around: &mut Around) -> Option<IpAddr> {
+    fn resolve(&mut self, cx: &mut KernelContext) -> Option<IpAddr> {
         let name = match &self.target.as_ref()?.host {
             Host::Address(address) => return Some(*address),
             Host::Name(name) => name,
         };
-        let now = around.now();
-        if let Some(answer) = self.lookup.take_if(|answer| answer.has_come()) {
-            self.look_up_at = now + WAIT_MOST;
-            match answer.take() {
+        let now = cx.now();
+        if let Some(receiver) = self.lookup.take_if(|receiver| receiver.is_ready()) {
+            self.look_up_at = now + BACKOFF_MAX;
+            match receiver.try_recv() {
                 Some(Ok(Ok(address))) => {
                     self.address = Some(address);
-                    self.look_up_at = now + FOUND_FOR;
+                    self.look_up_at = now + ADDRESS_TTL;
                 }
                 Some(Ok(Err(failure))) => {
                     self.problem = Text::format(format_args!("{}", Unresolved(name, failure)));
@@ -181,12 +181,15 @@ impl Syslog {
             }
         }
         if self.lookup.is_none() && now >= self.look_up_at {
-            let (reply, answer) = question();
-            match around.get_mut::<Outbound>().find(now, name.clone(), reply) {
-                Ok(()) => self.lookup = Some(answer),
+            let (sender, receiver) = channel();
+            match cx
+                .get_mut::<NetClients>()
+                .resolve(now, name.clone(), sender)
+            {
+                Ok(()) => self.lookup = Some(receiver),
                 Err(reason) => {
-                    self.problem = Text::cut_from(reason);
-                    self.look_up_at = now + WAIT_MOST;
+                    self.problem = Text::truncated(reason);
+                    self.look_up_at = now + BACKOFF_MAX;
                 }
             }
         }
@@ -194,62 +197,62 @@ impl Syslog {
     }
 
     /// Counts the records that have left the log while the server was not found.
-    fn skip_lost(&mut self, around: &Around) {
-        let log = around.log().view();
-        let first = log.written - log.kept;
+    fn skip_lost(&mut self, cx: &KernelContext) {
+        let log = cx.log().view();
+        let first = log.written - log.retained;
         self.counters.dropped += first.saturating_sub(self.next.0);
         self.next.0 = first.max(self.next.0);
     }
 
     /// Takes the next messages out of the log and the audit trail.
-    fn collect(&mut self, around: &Around) {
+    fn collect(&mut self, cx: &KernelContext) {
         let Some(target) = &self.target else {
             return;
         };
-        let address = around.get::<Network>().view().first_address();
+        let address = cx.get::<Network>().view().first_address();
         let host = match address {
             Some((address, _)) => Text::<40>::format(format_args!("{address}")),
-            None => Text::cut_from("-"),
+            None => Text::truncated("-"),
         };
         let mut put = |at, content| {
-            let (time, sequence) = (around.clock.at(at), self.counters.sent);
-            let message = Message {
+            let (time, sequence) = (cx.clock.at(at), self.counters.sent);
+            let message = SyslogMessage {
                 time,
                 host: &host,
                 sequence: sequence + self.lines.len() as u64,
                 content,
             };
-            let kept = self.lines.push(format!("{message}"));
-            invariant!(kept.is_ok(), "more messages were taken than fit");
+            let pushed = self.lines.push(format!("{message}"));
+            invariant!(pushed.is_ok(), "more messages were taken than fit");
         };
         let (record, entry) = &mut self.next;
         // The log is locked while it is looked at, so that is done first.
-        let mut records = Vec::<Record, { LINES_A_TICK / 2 }>::new();
-        around.log().visit_from(*record, |it| {
+        let mut records = Vec::<Record, { LINES_PER_TICK / 2 }>::new();
+        cx.log().visit_from(*record, |it| {
             // The others are taken next time.
             let _ = records.push(it.clone());
         });
         for it in &records {
             self.counters.dropped += it.number - *record;
             *record = it.number + 1;
-            if target.levels.keeps(it.level, it.source) {
-                put(it.at, Content::Record(it));
+            if target.levels.is_enabled(it.level, it.source) {
+                put(it.at, SyslogContent::Record(it));
             }
         }
-        let chain = around.get::<Security>().audit.chain();
-        for sealed in chain.iter_from(*entry).take(LINES_A_TICK / 2) {
+        let chain = cx.get::<Security>().audit.chain();
+        for sealed in chain.iter_from(*entry).take(LINES_PER_TICK / 2) {
             let it = &sealed.entry;
             if target.levels.of(AUDIT).is_some() {
                 self.counters.dropped += it.number - *entry;
             }
             *entry = it.number + 1;
             if target.wants(it) {
-                put(it.at, Content::Entry(it));
+                put(it.at, SyslogContent::Entry(it));
             }
         }
     }
 
-    fn send(&mut self, now: Instant, datagrams: &mut dyn Datagrams, to: Endpoint) {
+    fn send(&mut self, now: Instant, datagrams: &mut dyn DatagramSockets, to: Endpoint) {
         let socket = self.socket.or_else(|| datagrams.open());
         self.socket = socket;
         let mut is_sent = |line: &String| {
@@ -260,26 +263,29 @@ impl Syslog {
         self.counters.sent += sent as u64;
         (0..sent).for_each(|_| drop(self.lines.remove(0)));
         if self.lines.is_empty() {
-            self.wait = Duration::ZERO;
+            self.backoff = Duration::ZERO;
             self.problem.clear();
             return;
         }
-        self.wait = self.wait.plus(self.wait).clamp(WAIT_LEAST, WAIT_MOST);
-        self.try_at = now + self.wait;
+        self.backoff = self
+            .backoff
+            .plus(self.backoff)
+            .clamp(BACKOFF_MIN, BACKOFF_MAX);
+        self.retry_at = now + self.backoff;
         self.problem = Text::format(format_args!("{} cannot be reached now", to.address));
     }
 
-    pub fn next_deadline(&self, around: &Around) -> Option<Instant> {
-        if !self.is_waiting(around) {
+    pub fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        if !self.is_waiting(cx) {
             return None;
         }
-        let is_found = match &self.target.as_ref()?.host {
+        let is_resolved = match &self.target.as_ref()?.host {
             Host::Address(_) => true,
             Host::Name(_) => self.address.is_some(),
         };
         match &self.lookup {
-            _ if is_found => Some(self.try_at),
-            Some(lookup) => lookup.has_come().then_some(Instant::ZERO),
+            _ if is_resolved => Some(self.retry_at),
+            Some(lookup) => lookup.is_ready().then_some(Instant::ZERO),
             None => Some(self.look_up_at),
         }
     }

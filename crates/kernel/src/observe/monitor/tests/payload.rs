@@ -1,25 +1,25 @@
 //! What the webhook's receiver gets is what Alertmanager would have sent.
 
-use crate::config::alert_rule::{Rule, Severity};
-use crate::observe::monitor::payload::Payload;
-use crate::observe::monitor::series::Change;
-use crate::observe::monitor::watcher::Event;
-use crate::observe::monitor::webhook::Notice;
+use crate::config::alert_rule::{AlertRule, Severity};
+use crate::observe::monitor::payload::AlertPayload;
+use crate::observe::monitor::series::AlertTransition;
+use crate::observe::monitor::watcher::AlertEvent;
+use crate::observe::monitor::webhook::AlertNotice;
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::{TimeSource, WallClock};
 use rayos_base::wall_time::WallTime;
 use std::string::{String, ToString};
 
-pub fn notice(number: u64, change: Change) -> Notice {
-    let rule = Rule::parse("disk-slow disk_latency > 20ms for 1m").unwrap();
-    Notice {
-        event: Event {
+pub fn notice(number: u64, change: AlertTransition) -> AlertNotice {
+    let rule = AlertRule::parse("disk-slow disk_latency > 20ms for 1m").unwrap();
+    AlertNotice {
+        event: AlertEvent {
             number,
             at: Instant::ZERO + Duration::from_secs(90),
             since: Instant::ZERO + Duration::from_secs(60),
             rule: rule.name.clone(),
-            labels: Text::cut_from("disk=a\"b"),
+            labels: Text::truncated("disk=a\"b"),
             severity: Severity::Warning,
             change,
             reading: None,
@@ -29,8 +29,8 @@ pub fn notice(number: u64, change: Change) -> Notice {
     }
 }
 
-fn payload(change: Change, clock: &WallClock) -> String {
-    let payload = Payload {
+fn payload(change: AlertTransition, clock: &WallClock) -> String {
+    let payload = AlertPayload {
         notice: &notice(1, change),
         clock,
         instance: "10.0.0.2",
@@ -40,10 +40,10 @@ fn payload(change: Change, clock: &WallClock) -> String {
 }
 
 #[test]
-fn a_notice_reads_like_one_of_alertmanager() {
+fn a_payload_has_alertmanagers_format() {
     let mut clock = WallClock::default();
     clock.set(Instant::ZERO, WallTime::EARLIEST, TimeSource::Rtc);
-    let firing = payload(Change::Fired, &clock);
+    let firing = payload(AlertTransition::Fired, &clock);
     for part in [
         r#"{"version":"4","groupKey":"#,
         r#""truncatedAlerts":0,"status":"firing","receiver":"rayos","#,
@@ -54,7 +54,7 @@ fn a_notice_reads_like_one_of_alertmanager() {
     ] {
         assert!(firing.contains(part), "{part}\n{firing}");
     }
-    let resolved = payload(Change::Resolved, &clock);
+    let resolved = payload(AlertTransition::Resolved, &clock);
     assert!(resolved.contains(r#""endsAt":"2025-01-01T00:01:30Z""#));
     // Both are of the same alert.
     let fingerprint = |text: &str| text[text.find("\"fingerprint\"").unwrap()..].to_string();
@@ -62,12 +62,12 @@ fn a_notice_reads_like_one_of_alertmanager() {
 }
 
 #[test]
-fn nodes_that_see_the_same_say_it_in_the_same_name() {
-    let mut notice = notice(1, Change::Fired);
-    notice.rule = Rule::parse("node-lost cluster_nodes_gone > 0").unwrap();
+fn a_cluster_wide_alert_has_one_fingerprint_on_all_nodes() {
+    let mut notice = notice(1, AlertTransition::Fired);
+    notice.rule = AlertRule::parse("node-lost cluster_nodes_gone > 0").unwrap();
     let identity = |instance, node| {
         let clock = &WallClock::default();
-        let payload = Payload {
+        let payload = AlertPayload {
             notice: &notice,
             clock,
             instance,
@@ -81,7 +81,7 @@ fn nodes_that_see_the_same_say_it_in_the_same_name() {
 }
 
 #[test]
-fn a_time_that_nobody_knows_is_not_made_up() {
-    let text = payload(Change::Resolved, &WallClock::default());
+fn an_unknown_time_is_the_zero_time() {
+    let text = payload(AlertTransition::Resolved, &WallClock::default());
     assert_eq!(text.matches("0001-01-01T00:00:00Z").count(), 2, "{text}");
 }

@@ -32,7 +32,7 @@ pub struct BootFacts {
     /// There was a TPM, but it failed.
     pub is_lost: bool,
     /// A part of the boot is missing from the measurements or the log.
-    pub is_doubted: bool,
+    pub is_incomplete: bool,
     /// Boot phases that have not been measured.
     pub phases_unmeasured: u32,
 }
@@ -49,14 +49,14 @@ pub struct AnchorFacts {
     /// Has there been any anchor?
     pub is_anchored: bool,
     /// Entries without an anchor.
-    pub entries_behind: u64,
+    pub entries_unanchored: u64,
     /// The time of the newest anchor; the time of boot without one.
     pub at: Instant,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PolicyFacts {
-    pub in_force: Digest,
+    pub active: Digest,
     /// The newest policy that was measured into PCR 10.
     pub measured: Option<Digest>,
 }
@@ -73,5 +73,5 @@ pub struct SecretFacts {
     /// The length of the shortest secret; `None` without secrets.
     pub shortest_bytes: Option<usize>,
     /// Can an HTTP client without a token change anything?
-    pub is_open_without: bool,
+    pub is_open_without_token: bool,
 }

@@ -13,26 +13,26 @@ pub use facts::{
     AnchorFacts, BootFacts, ComplianceFacts, DefaultFacts, Denials, PolicyFacts, SecretFacts,
     VerificationFacts,
 };
-pub use requirements::{Requirement, SECRET_BYTES_MIN, Standing};
+pub use requirements::{ComplianceStatus, Requirement, SECRET_BYTES_MIN};
 
 use super::AuditTrail;
-use super::event::Event;
-use super::words::{Kind, Level, Outcome, Verb};
+use super::event::TrailEvent;
+use super::vocabulary::{Kind, Level, Outcome, Verb};
 use alloc::collections::VecDeque;
 use rayos_base::limits::COMPLIANCE_VIOLATIONS_MAX;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 /// The shortest time between two evaluations.
-const STEP_PERIOD_LEAST: Duration = Duration::from_secs(1);
+const STEP_PERIOD_MIN: Duration = Duration::from_secs(1);
 /// The longest time between two evaluations.
-const STEP_PERIOD_MOST: Duration = Duration::from_secs(10);
+const STEP_PERIOD_MAX: Duration = Duration::from_secs(10);
 
 /// The current state of a requirement, and its history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Row {
+pub struct RequirementState {
     pub requirement: Requirement,
-    pub standing: Standing,
+    pub status: ComplianceStatus,
     /// Since when it has this state; `None` before the first evaluation.
     pub since: Option<Instant>,
     pub violations: u64,
@@ -50,7 +50,7 @@ pub struct Violation {
 }
 
 pub struct Compliance {
-    rows: [Row; Requirement::ALL.len()],
+    rows: [RequirementState; Requirement::ALL.len()],
     /// Oldest first; never grows beyond its initial capacity.
     violations: VecDeque<Violation>,
     stepped_at: Option<Instant>,
@@ -59,9 +59,9 @@ pub struct Compliance {
 impl Compliance {
     pub fn new() -> Self {
         Self {
-            rows: Requirement::ALL.map(|requirement| Row {
+            rows: Requirement::ALL.map(|requirement| RequirementState {
                 requirement,
-                standing: Standing::Unknown,
+                status: ComplianceStatus::Unknown,
                 since: None,
                 violations: 0,
                 last_violation: None,
@@ -73,14 +73,14 @@ impl Compliance {
 
     /// Would `step` evaluate anything now?
     pub fn is_due(&self, now: Instant) -> bool {
-        let is_over = |at: Instant| now >= at + STEP_PERIOD_LEAST;
-        self.stepped_at.is_none_or(is_over)
+        let has_elapsed = |at: Instant| now >= at + STEP_PERIOD_MIN;
+        self.stepped_at.is_none_or(has_elapsed)
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
         Some(
             self.stepped_at
-                .map_or(Instant::ZERO, |at| at + STEP_PERIOD_MOST),
+                .map_or(Instant::ZERO, |at| at + STEP_PERIOD_MAX),
         )
     }
 
@@ -92,17 +92,17 @@ impl Compliance {
         self.stepped_at = Some(now);
         for index in 0..self.rows.len() {
             let row = self.rows[index];
-            let standing = row.requirement.judge(now, facts);
-            if row.since.is_some() && row.standing == standing {
+            let status = row.requirement.evaluate(now, facts);
+            if row.since.is_some() && row.status == status {
                 continue;
             }
-            if let Standing::Violated(_) = row.standing {
-                self.end(now, row.requirement, standing, trail);
+            if let ComplianceStatus::Violated(_) = row.status {
+                self.end(now, row.requirement, status, trail);
             }
             let row = &mut self.rows[index];
-            row.standing = standing;
+            row.status = status;
             row.since = Some(now);
-            if let Standing::Violated(reason) = standing {
+            if let ComplianceStatus::Violated(reason) = status {
                 row.violations += 1;
                 row.last_violation = Some(now);
                 let requirement = row.requirement;
@@ -127,7 +127,7 @@ impl Compliance {
             began: now,
             ended: None,
         });
-        let event = Event::new(Kind::Security, Verb::Comply, requirement.name())
+        let event = TrailEvent::new(Kind::Security, Verb::Comply, requirement.name())
             .level(Level::Error)
             .outcome(Outcome::Failed)
             .text(format_args!("violated: {reason}"));
@@ -138,23 +138,23 @@ impl Compliance {
         &mut self,
         now: Instant,
         requirement: Requirement,
-        standing: Standing,
+        status: ComplianceStatus,
         trail: &mut AuditTrail,
     ) {
         let mut open = self.violations.iter_mut().rev();
-        let is_it = |violation: &&mut Violation| {
+        let is_match = |violation: &&mut Violation| {
             violation.requirement == requirement && violation.ended.is_none()
         };
-        if let Some(violation) = open.find(is_it) {
+        if let Some(violation) = open.find(is_match) {
             violation.ended = Some(now);
         }
-        let event = Event::new(Kind::Security, Verb::Comply, requirement.name())
+        let event = TrailEvent::new(Kind::Security, Verb::Comply, requirement.name())
             .level(Level::Notice)
-            .text(format_args!("violation ended; now {}", standing.name()));
+            .text(format_args!("violation ended; now {}", status.name()));
         trail.append(now, event);
     }
 
-    pub const fn rows(&self) -> &[Row] {
+    pub const fn rows(&self) -> &[RequirementState] {
         &self.rows
     }
 
@@ -186,7 +186,7 @@ impl AuditTrail {
         });
         facts.anchors = Some(AnchorFacts {
             is_anchored: self.anchors().newest().is_some(),
-            entries_behind: self.anchors().entries_behind(&self.head()),
+            entries_unanchored: self.anchors().entries_unanchored(&self.head()),
             at: self.anchors().anchored_at(),
         });
     }

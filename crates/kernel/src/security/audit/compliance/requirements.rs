@@ -26,14 +26,14 @@ pub enum Requirement {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum ComplianceStatus {
     Met,
     Violated(&'static str),
     /// The facts that it needs are unknown.
     Unknown,
 }
 
-impl Standing {
+impl ComplianceStatus {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Met => "met",
@@ -76,7 +76,7 @@ impl Requirement {
     }
 
     /// What it requires, in a sentence.
-    pub const fn demand(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::DenialsRecorded => "every denied operation is in the audit trail",
             Self::BootAttested => "a TPM is present and every boot phase is measured",
@@ -92,41 +92,42 @@ impl Requirement {
     }
 
     /// Evaluates the requirement.
-    pub fn judge(self, now: Instant, facts: &ComplianceFacts) -> Standing {
-        let standing = match self {
+    pub fn evaluate(self, now: Instant, facts: &ComplianceFacts) -> ComplianceStatus {
+        let status = match self {
             Self::DenialsRecorded => facts.denials.map(|denials| {
                 let is_met = denials.counted == denials.recorded;
-                Standing::of(is_met, "denials are missing from the trail")
+                ComplianceStatus::of(is_met, "denials are missing from the trail")
             }),
             Self::BootAttested => facts.boot.map(|boot| match (boot.has_tpm, boot.is_lost) {
-                (false, false) => Standing::Violated("no TPM"),
-                (false, true) => Standing::Violated("the TPM failed"),
-                (true, _) if boot.is_doubted => {
-                    Standing::Violated("the PCRs do not cover the whole boot; see tpm status")
-                }
-                (true, _) => {
-                    Standing::of(boot.phases_unmeasured == 0, "a boot phase is not measured")
-                }
+                (false, false) => ComplianceStatus::Violated("no TPM"),
+                (false, true) => ComplianceStatus::Violated("the TPM failed"),
+                (true, _) if boot.is_incomplete => ComplianceStatus::Violated(
+                    "the PCRs do not cover the whole boot; see tpm status",
+                ),
+                (true, _) => ComplianceStatus::of(
+                    boot.phases_unmeasured == 0,
+                    "a boot phase is not measured",
+                ),
             }),
             Self::TrailVerified => facts.verification.map(|last| {
                 let is_fresh = now.since(last.at) <= VERIFIED_WITHIN;
                 match last.has_finding {
-                    true => Standing::Violated("the last verification failed"),
-                    false => Standing::of(is_fresh, "the last verification is too old"),
+                    true => ComplianceStatus::Violated("the last verification failed"),
+                    false => ComplianceStatus::of(is_fresh, "the last verification is too old"),
                 }
             }),
-            Self::TrailAnchored => return judge_anchors(now, facts),
+            Self::TrailAnchored => return evaluate_anchors(now, facts),
             Self::PolicyMeasured => facts.policy.map(|policy| {
-                let is_met = policy.measured == Some(policy.in_force);
-                Standing::of(is_met, "the policy in force was not measured")
+                let is_met = policy.measured == Some(policy.active);
+                ComplianceStatus::of(is_met, "the policy in force was not measured")
             }),
             Self::TenantsUnprivileged => facts
                 .tenants_with_admin
-                .map(|count| Standing::of(count == 0, "a tenant holds ADMIN")),
+                .map(|count| ComplianceStatus::of(count == 0, "a tenant holds ADMIN")),
             Self::TenantsDeniedByDefault => {
                 let known = facts.defaults.filter(|defaults| defaults.tried > 0);
                 known.map(|defaults| {
-                    Standing::of(
+                    ComplianceStatus::of(
                         defaults.allowed == 0,
                         "a tenant without grants can use a device",
                     )
@@ -134,31 +135,34 @@ impl Requirement {
             }
             Self::SecretsStrong => facts.secrets.map(|secrets| {
                 let is_long = |bytes| bytes >= SECRET_BYTES_MIN;
-                match secrets.is_open_without {
-                    true => Standing::Violated("changes are possible without a token"),
-                    false => Standing::of(
+                match secrets.is_open_without_token {
+                    true => ComplianceStatus::Violated("changes are possible without a token"),
+                    false => ComplianceStatus::of(
                         secrets.shortest_bytes.is_none_or(is_long),
                         "a secret is shorter than 16 bytes",
                     ),
                 }
             }),
         };
-        standing.unwrap_or(Standing::Unknown)
+        status.unwrap_or(ComplianceStatus::Unknown)
     }
 }
 
 /// Unknown before the first anchor, unless that one is overdue.
-fn judge_anchors(now: Instant, facts: &ComplianceFacts) -> Standing {
+fn evaluate_anchors(now: Instant, facts: &ComplianceFacts) -> ComplianceStatus {
     let Some(anchors) = facts.anchors else {
-        return Standing::Unknown;
+        return ComplianceStatus::Unknown;
     };
     let is_old = now > anchors.at + ANCHOR_PERIOD + ANCHOR_GRACE;
-    if anchors.entries_behind > ANCHOR_ENTRIES + ANCHOR_GRACE_ENTRIES {
-        return Standing::Violated("too many entries are not anchored");
+    if anchors.entries_unanchored > ANCHOR_ENTRIES + ANCHOR_GRACE_ENTRIES {
+        return ComplianceStatus::Violated("too many entries are not anchored");
     }
-    match (anchors.entries_behind > 0 && is_old, anchors.is_anchored) {
-        (true, _) => Standing::Violated("the last anchor is too old"),
-        (false, true) => Standing::Met,
-        (false, false) => Standing::Unknown,
+    match (
+        anchors.entries_unanchored > 0 && is_old,
+        anchors.is_anchored,
+    ) {
+        (true, _) => ComplianceStatus::Violated("the last anchor is too old"),
+        (false, true) => ComplianceStatus::Met,
+        (false, false) => ComplianceStatus::Unknown,
     }
 }

@@ -17,7 +17,7 @@ fn good(now: Instant) -> ComplianceFacts {
         boot: Some(BootFacts {
             has_tpm: true,
             is_lost: false,
-            is_doubted: false,
+            is_incomplete: false,
             phases_unmeasured: 0,
         }),
         verification: Some(VerificationFacts {
@@ -26,11 +26,11 @@ fn good(now: Instant) -> ComplianceFacts {
         }),
         anchors: Some(AnchorFacts {
             is_anchored: true,
-            entries_behind: 4000,
+            entries_unanchored: 4000,
             at: now,
         }),
         policy: Some(PolicyFacts {
-            in_force: [1; 32],
+            active: [1; 32],
             measured: Some([1; 32]),
         }),
         tenants_with_admin: Some(0),
@@ -40,15 +40,15 @@ fn good(now: Instant) -> ComplianceFacts {
         }),
         secrets: Some(SecretFacts {
             shortest_bytes: None,
-            is_open_without: false,
+            is_open_without_token: false,
         }),
     }
 }
 
-type Spoil = fn(&mut ComplianceFacts);
+type Mutation = fn(&mut ComplianceFacts);
 
 /// Changes that violate a requirement.
-const BAD: [(Requirement, Spoil); 15] = [
+const BAD: [(Requirement, Mutation); 15] = [
     (Requirement::DenialsRecorded, |facts| {
         facts.denials.as_mut().unwrap().recorded = 6;
     }),
@@ -59,7 +59,7 @@ const BAD: [(Requirement, Spoil); 15] = [
         facts.boot.as_mut().unwrap().phases_unmeasured = 1;
     }),
     (Requirement::BootAttested, |facts| {
-        facts.boot.as_mut().unwrap().is_doubted = true;
+        facts.boot.as_mut().unwrap().is_incomplete = true;
     }),
     (Requirement::TrailVerified, |facts| {
         facts.verification.as_mut().unwrap().has_finding = true;
@@ -68,13 +68,13 @@ const BAD: [(Requirement, Spoil); 15] = [
         facts.verification.as_mut().unwrap().at = at(10_000 - 901);
     }),
     (Requirement::TrailAnchored, |facts| {
-        facts.anchors.as_mut().unwrap().entries_behind = 5000;
+        facts.anchors.as_mut().unwrap().entries_unanchored = 5000;
     }),
     (Requirement::TrailAnchored, |facts| {
         facts.anchors.as_mut().unwrap().at = at(10_000 - 3800);
     }),
     (Requirement::PolicyMeasured, |facts| {
-        facts.policy.as_mut().unwrap().in_force = [2; 32];
+        facts.policy.as_mut().unwrap().active = [2; 32];
     }),
     (Requirement::PolicyMeasured, |facts| {
         facts.policy.as_mut().unwrap().measured = None;
@@ -89,7 +89,7 @@ const BAD: [(Requirement, Spoil); 15] = [
         facts.secrets.as_mut().unwrap().shortest_bytes = Some(15);
     }),
     (Requirement::SecretsStrong, |facts| {
-        facts.secrets.as_mut().unwrap().is_open_without = true;
+        facts.secrets.as_mut().unwrap().is_open_without_token = true;
     }),
     (Requirement::TrailAnchored, |facts| {
         let anchors = facts.anchors.as_mut().unwrap();
@@ -101,38 +101,44 @@ const BAD: [(Requirement, Spoil); 15] = [
 fn every_requirement_is_met_by_good_facts_and_violated_by_bad_ones_alone() {
     let now = at(10_000);
     for requirement in Requirement::ALL {
-        assert_eq!(requirement.judge(now, &good(now)), Standing::Met);
+        assert_eq!(requirement.evaluate(now, &good(now)), ComplianceStatus::Met);
         assert!(BAD.iter().any(|(bad, _)| *bad == requirement));
     }
-    for (bad, spoil) in BAD {
+    for (bad, mutate) in BAD {
         let mut facts = good(now);
-        spoil(&mut facts);
+        mutate(&mut facts);
         for requirement in Requirement::ALL {
-            let standing = requirement.judge(now, &facts);
-            let is_violated = matches!(standing, Standing::Violated(_));
+            let status = requirement.evaluate(now, &facts);
+            let is_violated = matches!(status, ComplianceStatus::Violated(_));
             assert_eq!(is_violated, requirement == bad, "{requirement:?}");
         }
     }
 }
 
 #[test]
-fn what_nobody_knows_is_never_called_met() {
+fn unknown_facts_never_meet_a_requirement() {
     let facts = ComplianceFacts::default();
     for requirement in Requirement::ALL {
-        assert_eq!(requirement.judge(at(10_000), &facts), Standing::Unknown);
+        assert_eq!(
+            requirement.evaluate(at(10_000), &facts),
+            ComplianceStatus::Unknown
+        );
     }
     let mut facts = good(at(10));
     facts.defaults.as_mut().unwrap().tried = 0;
     facts.anchors = Some(AnchorFacts {
         is_anchored: false,
-        entries_behind: 3,
+        entries_unanchored: 3,
         at: at(0),
     });
     for requirement in [
         Requirement::TenantsDeniedByDefault,
         Requirement::TrailAnchored,
     ] {
-        assert_eq!(requirement.judge(at(10), &facts), Standing::Unknown);
+        assert_eq!(
+            requirement.evaluate(at(10), &facts),
+            ComplianceStatus::Unknown
+        );
     }
 }
 
@@ -157,7 +163,10 @@ fn a_violation_has_one_beginning_and_one_end_and_an_entry_for_each() {
         .collect();
     assert_eq!(spans, [(at(2), Some(at(6))), (at(7), Some(at(8)))]);
     let row = compliance.rows()[Requirement::TenantsUnprivileged as usize];
-    assert_eq!((row.standing, row.since), (Standing::Unknown, Some(at(8))));
+    assert_eq!(
+        (row.status, row.since),
+        (ComplianceStatus::Unknown, Some(at(8)))
+    );
     assert_eq!((row.violations, row.last_violation), (2, Some(at(7))));
     let entries = trail.chain().iter().map(|sealed| sealed.entry);
     let outcomes: Vec<_> = entries.map(|entry| (entry.verb, entry.outcome)).collect();
@@ -169,7 +178,7 @@ fn a_violation_has_one_beginning_and_one_end_and_an_entry_for_each() {
 }
 
 #[test]
-fn it_asks_once_a_second_and_remembers_the_newest_violations() {
+fn evaluates_once_a_second_and_retains_the_newest_violations() {
     let (mut compliance, mut trail) = (Compliance::new(), AuditTrail::default());
     let mut facts = good(at(5));
     compliance.step(at(5), &facts, &mut trail);

@@ -1,6 +1,6 @@
 //! The promises of the audit trail, on random trails.
 
-mod outside;
+mod features;
 mod ring;
 mod tampering;
 
@@ -38,9 +38,9 @@ pub fn odd_text(random: &mut Prng) -> String {
     (0..random.below(60)).map(|_| pick(random, &ODD)).collect()
 }
 
-pub fn random_event(random: &mut Prng) -> Event {
+pub fn random_event(random: &mut Prng) -> TrailEvent {
     let subjects: Vec<Subject> = Subject::all().filter(|it| it.is_standard()).collect();
-    Event::new(
+    TrailEvent::new(
         pick(random, Kind::ALL),
         pick(random, Verb::ALL),
         &odd_text(random),

@@ -20,7 +20,7 @@ fn numbers_have_no_gaps_and_the_ring_verifies_when_it_has_wrapped() {
         (chain.hash_at(76), chain.hash_at(entries + 1)),
         (None, None)
     );
-    assert_eq!(trail.left_unanchored(), 77);
+    assert_eq!(trail.evicted_unanchored(), 77);
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn trails_of_two_boots_differ_from_the_first_hash_on() {
     let (mut one, mut other) = (AuditTrail::default(), AuditTrail::default());
     one.begin(&[1; 32]);
     other.begin(&[2; 32]);
-    let event = Event::boot("start", format_args!("the same"));
+    let event = TrailEvent::boot("start", format_args!("the same"));
     one.append(at(0), event);
     other.append(at(0), event);
     assert_ne!(one.head().hash, other.head().hash);
@@ -38,10 +38,10 @@ fn trails_of_two_boots_differ_from_the_first_hash_on() {
 }
 
 #[test]
-fn a_refusal_that_comes_again_is_gathered_and_accounted_for() {
+fn repeated_denials_are_merged_and_counted() {
     let mut trail = AuditTrail::default();
     let handlers = DeviceHandlers::new();
-    let denied = |line| Event::command(Subject::Visitor, "reboot", line, Outcome::Denied);
+    let denied = |line| TrailEvent::command(Subject::Anonymous, "reboot", line, Outcome::Denied);
     assert_eq!(trail.append(at(0), denied("reboot")), 0);
     for millis in 1..500 {
         assert_eq!(trail.append(at(millis), denied("reboot now")), 0);
@@ -56,16 +56,17 @@ fn a_refusal_that_comes_again_is_gathered_and_accounted_for() {
     assert_eq!(trail.operations_denied(&handlers), 500);
     assert_eq!(trail.append(at(1001), denied("reboot")), 2);
     // Allowed commands are never merged.
-    let allowed = Event::command(Subject::Api, "status", "status", Outcome::Allowed);
+    let allowed = TrailEvent::command(Subject::Api, "status", "status", Outcome::Allowed);
     assert_eq!(trail.append(at(1001), allowed), 3);
     assert_eq!(trail.append(at(1001), allowed), 4);
 }
 
 #[test]
-fn a_flood_of_refusals_takes_few_entries() {
+fn a_flood_of_denials_takes_few_entries() {
     let mut trail = AuditTrail::default();
     for number in 0..100_000u64 {
-        let denied = Event::wrong_token(Subject::Visitor, format_args!("10.0.2.{}", number % 8));
+        let denied =
+            TrailEvent::wrong_token(Subject::Anonymous, format_args!("10.0.2.{}", number % 8));
         trail.append(Instant::from_nanos(number * 100_000), denied);
     }
     trail.step(at(20_000));
@@ -83,10 +84,10 @@ fn a_flood_of_refusals_takes_few_entries() {
 }
 
 #[test]
-fn an_address_that_is_shut_out_and_goes_on_pushes_nothing_out() {
+fn retries_from_a_blocked_address_evict_nothing() {
     let mut trail = AuditTrail::default();
     for millis in 0..20_000 {
-        trail.append(at(millis), Event::shut_out(format_args!("10.0.2.2")));
+        trail.append(at(millis), TrailEvent::blocked(format_args!("10.0.2.2")));
     }
     trail.step(at(30_000));
     assert!(trail.head().entries <= 40, "{}", trail.head().entries);
@@ -95,22 +96,22 @@ fn an_address_that_is_shut_out_and_goes_on_pushes_nothing_out() {
 }
 
 #[test]
-fn no_secret_enters_whoever_hands_it_over() {
+fn secrets_are_redacted_in_every_kind_of_event() {
     let mut trail = AuditTrail::default();
     let secret = "correct-horse-battery";
     let line = alloc::format!("echo token={secret} and more");
-    trail.append(at(0), Event::line(Subject::Api, &line));
+    trail.append(at(0), TrailEvent::line(Subject::Api, &line));
     trail.append(
         at(0),
-        Event::command(Subject::Api, "echo", &line, Outcome::Done),
+        TrailEvent::command(Subject::Api, "echo", &line, Outcome::Done),
     );
-    trail.append(at(0), Event::failure(Subject::Api, &line, &line));
-    trail.append(at(0), Event::boot(&line, format_args!("{line}")));
+    trail.append(at(0), TrailEvent::failure(Subject::Api, &line, &line));
+    trail.append(at(0), TrailEvent::boot(&line, format_args!("{line}")));
     let long = alloc::format!("{} token={secret}", "x".repeat(80));
-    trail.append(at(0), Event::boot("start", format_args!("{long}")));
-    let mut event = Event::boot("start", format_args!(""));
-    event.text = Sentence::new(&line);
-    event.object = Object::new(&line[5..]);
+    trail.append(at(0), TrailEvent::boot("start", format_args!("{long}")));
+    let mut event = TrailEvent::boot("start", format_args!(""));
+    event.text = AuditText::new(&line);
+    event.object = AuditObject::new(&line[5..]);
     trail.append(at(0), event);
     assert_eq!(trail.head().entries, 6);
     for sealed in trail.chain().iter() {
@@ -121,5 +122,5 @@ fn no_secret_enters_whoever_hands_it_over() {
 
 #[test]
 fn an_entry_with_its_hash_takes_192_bytes() {
-    assert_eq!(size_of::<Sealed>(), 192);
+    assert_eq!(size_of::<SealedEntry>(), 192);
 }

@@ -5,26 +5,26 @@ use rayos_base::digest::Digest;
 
 /// A trail outside of the kernel, to be broken.
 #[derive(Clone)]
-struct Copy {
-    base: Link,
-    head: Link,
-    entries: Vec<Sealed>,
+struct TrailCopy {
+    base: ChainLink,
+    head: ChainLink,
+    entries: Vec<SealedEntry>,
     /// Also says the hash before each entry, as exports do.
     previous: Option<Vec<Digest>>,
 }
 
-impl Kept for Copy {
-    fn base(&self) -> Link {
+impl ChainSource for TrailCopy {
+    fn base(&self) -> ChainLink {
         self.base
     }
 
-    fn head(&self) -> Link {
+    fn head(&self) -> ChainLink {
         self.head
     }
 
-    fn entry(&self, index: usize) -> Option<Linked<'_>> {
+    fn entry(&self, index: usize) -> Option<LinkedEntry<'_>> {
         let sealed = self.entries.get(index)?;
-        Some(Linked {
+        Some(LinkedEntry {
             entry: &sealed.entry,
             hash: &sealed.hash,
             previous: self.previous.as_ref().map(|previous| &previous[index]),
@@ -32,10 +32,10 @@ impl Kept for Copy {
     }
 }
 
-impl Copy {
+impl TrailCopy {
     fn of(trail: &AuditTrail, is_with_previous: bool) -> Self {
         let base = trail.chain().base();
-        let entries: Vec<Sealed> = trail.chain().iter().copied().collect();
+        let entries: Vec<SealedEntry> = trail.chain().iter().copied().collect();
         let before = core::iter::once(base.hash);
         let previous = before.chain(entries.iter().map(|sealed| sealed.hash));
         Self {
@@ -57,7 +57,7 @@ impl Copy {
         }
     }
 
-    fn insert(&mut self, index: usize, sealed: Sealed, before: Digest) {
+    fn insert(&mut self, index: usize, sealed: SealedEntry, before: Digest) {
         self.entries.insert(index, sealed);
         if let Some(previous) = &mut self.previous {
             previous.insert(index, before);
@@ -73,18 +73,18 @@ impl Copy {
 }
 
 /// Whole trails: one from its beginning, one of which the oldest part has left.
-fn copies(random: &mut Prng) -> Vec<Copy> {
+fn copies(random: &mut Prng) -> Vec<TrailCopy> {
     let trail = random_trail(random, 30);
-    let mut late = Copy::of(&trail, false);
-    let left = late.entries.drain(..9).next_back().expect("nine have left");
-    late.base = Link::behind(&left.entry, left.hash);
+    let mut late = TrailCopy::of(&trail, false);
+    let evicted = late.entries.drain(..9).next_back().expect("nine have left");
+    late.base = ChainLink::after(&evicted.entry, evicted.hash);
     let mut late_export = late.clone();
     let hashes = late.entries.iter().map(|sealed| sealed.hash);
     let before = core::iter::once(late.base.hash).chain(hashes);
     late_export.previous = Some(before.take(late.entries.len()).collect());
     let copies = alloc::vec![
-        Copy::of(&trail, false),
-        Copy::of(&trail, true),
+        TrailCopy::of(&trail, false),
+        TrailCopy::of(&trail, true),
         late,
         late_export
     ];
@@ -95,9 +95,9 @@ fn copies(random: &mut Prng) -> Vec<Copy> {
 }
 
 /// Every way to change one byte or one word of an entry, by what it would be encoded as.
-fn changes(entry: &Entry, random: &mut Prng) -> Vec<Entry> {
+fn changes(entry: &AuditEntry, random: &mut Prng) -> Vec<AuditEntry> {
     let mut changed = Vec::new();
-    let mut add = |change: &dyn Fn(&mut Entry)| {
+    let mut add = |change: &dyn Fn(&mut AuditEntry)| {
         let mut copy = *entry;
         change(&mut copy);
         if copy != *entry {
@@ -126,37 +126,37 @@ fn changes(entry: &Entry, random: &mut Prng) -> Vec<Entry> {
     Subject::all()
         .filter(|it| it.is_standard())
         .for_each(|subject| add(&|entry| entry.subject = subject));
-    for text in texts_beside(entry.object.as_str(), random) {
-        add(&|entry| entry.object = Object::new(&text));
+    for text in single_edits(entry.object.as_str(), random) {
+        add(&|entry| entry.object = AuditObject::new(&text));
     }
-    for text in texts_beside(entry.text.as_str(), random) {
-        add(&|entry| entry.text = Sentence::new(&text));
+    for text in single_edits(entry.text.as_str(), random) {
+        add(&|entry| entry.text = AuditText::new(&text));
     }
     // What one text loses the other gains: the bytes in a row stay the same.
     let both = alloc::format!("{}{}", entry.object, entry.text);
     for (at, _) in both.char_indices() {
         add(&|entry| {
-            entry.object = Object::new(&both[..at]);
-            entry.text = Sentence::new(&both[at..]);
+            entry.object = AuditObject::new(&both[..at]);
+            entry.text = AuditText::new(&both[at..]);
         });
     }
     changed
 }
 
 /// The text with one character changed, taken out or added, at every place.
-fn texts_beside(text: &str, random: &mut Prng) -> Vec<String> {
+fn single_edits(text: &str, random: &mut Prng) -> Vec<String> {
     let characters: Vec<char> = text.chars().collect();
     let mut texts = Vec::new();
-    for place in 0..=characters.len() {
+    for index in 0..=characters.len() {
         let mut longer = characters.clone();
-        longer.insert(place, 'x');
+        longer.insert(index, 'x');
         texts.push(longer.into_iter().collect());
-        if place < characters.len() {
+        if index < characters.len() {
             let mut other = characters.clone();
-            other[place] = char::from(b'A' + random.below(26) as u8);
+            other[index] = char::from(b'A' + random.below(26) as u8);
             texts.push(other.into_iter().collect());
             let mut shorter = characters.clone();
-            shorter.remove(place);
+            shorter.remove(index);
             texts.push(shorter.into_iter().collect());
         }
     }
@@ -174,8 +174,8 @@ fn every_change_of_an_entry_is_found_and_named() {
                 let mut broken = copy.clone();
                 broken.entries[index].entry = entry;
                 let named = match is_sure || entry.number != number {
-                    true => Finding::Changed { number },
-                    false => Finding::ChangedOrBase { number },
+                    true => ChainFinding::Changed { number },
+                    false => ChainFinding::ChangedOrBase { number },
                 };
                 assert_eq!(verify(&broken), Err(named), "{entry:?}");
             }
@@ -193,11 +193,11 @@ fn every_change_of_a_hash_is_found_and_named() {
                 let change = 1 + random.below(255) as u8;
                 let mut broken = copy.clone();
                 broken.entries[index].hash[byte] ^= change;
-                assert_eq!(verify(&broken), Err(Finding::HashChanged { number }));
+                assert_eq!(verify(&broken), Err(ChainFinding::HashChanged { number }));
                 let mut broken = copy.clone();
                 if let Some(previous) = &mut broken.previous {
                     previous[index][byte] ^= change;
-                    assert_eq!(verify(&broken), Err(Finding::HashChanged { number }));
+                    assert_eq!(verify(&broken), Err(ChainFinding::HashChanged { number }));
                 }
             }
         }
@@ -213,7 +213,7 @@ fn every_missing_entry_is_named() {
                 let (first, last) = (copy.number(index), copy.number(index + count - 1));
                 let mut broken = copy.clone();
                 (0..count).for_each(|_| broken.remove(index));
-                assert_eq!(verify(&broken), Err(Finding::Missing { first, last }));
+                assert_eq!(verify(&broken), Err(ChainFinding::Missing { first, last }));
             }
         }
     }
@@ -228,7 +228,7 @@ fn every_two_entries_that_were_swapped_are_named() {
                 let (instead_of, number) = (copy.number(one), copy.number(other));
                 let mut broken = copy.clone();
                 broken.swap(one, other);
-                let named = Finding::Reordered { number, instead_of };
+                let named = ChainFinding::Reordered { number, instead_of };
                 assert_eq!(verify(&broken), Err(named));
             }
         }
@@ -236,7 +236,7 @@ fn every_two_entries_that_were_swapped_are_named() {
 }
 
 #[test]
-fn of_several_things_that_were_done_the_first_is_named() {
+fn the_first_of_several_modifications_is_reported() {
     let mut random = Prng::new(9);
     for copy in copies(&mut random) {
         for index in 1..copy.entries.len() - 3 {
@@ -244,17 +244,17 @@ fn of_several_things_that_were_done_the_first_is_named() {
             let mut broken = copy.clone();
             broken.swap(index + 1, index + 2);
             let instead_of = first + 1;
-            let named = Finding::Reordered { number, instead_of };
+            let named = ChainFinding::Reordered { number, instead_of };
             assert_eq!(verify(&broken), Err(named));
             broken.remove(index);
             let last = first;
-            assert_eq!(verify(&broken), Err(Finding::Missing { first, last }));
+            assert_eq!(verify(&broken), Err(ChainFinding::Missing { first, last }));
             broken.entries[index - 1].entry.times ^= 1;
             let number = copy.number(index - 1);
             let is_sure = index > 1 || copy.previous.is_some();
             let named = match is_sure {
-                true => Finding::Changed { number },
-                false => Finding::ChangedOrBase { number },
+                true => ChainFinding::Changed { number },
+                false => ChainFinding::ChangedOrBase { number },
             };
             assert_eq!(verify(&broken), Err(named));
         }
@@ -272,7 +272,7 @@ fn every_doubled_entry_is_named_wherever_it_was_put() {
                 let mut broken = copy.clone();
                 broken.insert(to, sealed, before.unwrap_or(copy.base.hash));
                 match verify(&broken) {
-                    Err(Finding::Inserted { number: named, .. }) => assert_eq!(named, number),
+                    Err(ChainFinding::Inserted { number: named, .. }) => assert_eq!(named, number),
                     other => panic!("{from} to {to}: {other:?}"),
                 }
             }
@@ -291,16 +291,16 @@ fn every_inserted_entry_is_named_whether_its_hash_fits_or_not() {
                 let number = copy.base.entries + index as u64;
                 let mut trail = AuditTrail::default();
                 trail.append(at(5), random_event(&mut random));
-                let entry = Entry {
+                let entry = AuditEntry {
                     number,
                     ..trail.chain().iter().next().expect("one was made").entry
                 };
-                let mut hash = entry.hash_behind(&before);
+                let mut hash = entry.chain_hash(&before);
                 hash[7] ^= u8::from(!is_fitting);
                 let mut broken = copy.clone();
-                broken.insert(index, Sealed { entry, hash }, before);
+                broken.insert(index, SealedEntry { entry, hash }, before);
                 match verify(&broken) {
-                    Err(Finding::Inserted { number: named, .. }) => assert_eq!(named, number),
+                    Err(ChainFinding::Inserted { number: named, .. }) => assert_eq!(named, number),
                     other => panic!("at {index}, fitting {is_fitting}: {other:?}"),
                 }
             }
@@ -315,28 +315,28 @@ fn a_base_or_a_head_that_does_not_fit_is_named() {
         let (first, entries) = (copy.base.entries, copy.head.entries);
         let mut broken = copy.clone();
         broken.head.hash[31] ^= 1;
-        assert_eq!(verify(&broken), Err(Finding::Head { entries }));
+        assert_eq!(verify(&broken), Err(ChainFinding::Head { entries }));
         for wrong in [entries - 1, entries + 1] {
             let mut broken = copy.clone();
             broken.head.entries = wrong;
             let named = verify(&broken);
-            assert!(matches!(named, Err(Finding::Head { .. })), "{named:?}");
+            assert!(matches!(named, Err(ChainFinding::Head { .. })), "{named:?}");
         }
         let mut broken = copy.clone();
         broken.base.hash[0] ^= 1;
         let named = match copy.previous.is_some() {
-            true => Finding::Base { entries: first },
-            false => Finding::ChangedOrBase { number: first },
+            true => ChainFinding::Base { entries: first },
+            false => ChainFinding::ChangedOrBase { number: first },
         };
         assert_eq!(verify(&broken), Err(named));
         let mut broken = copy.clone();
         broken.base.entries += 1;
-        assert_eq!(verify(&broken), Err(Finding::Base { entries: first }));
+        assert_eq!(verify(&broken), Err(ChainFinding::Base { entries: first }));
     }
 }
 
 #[test]
-fn whoever_makes_all_hashes_anew_does_not_make_the_same_head() {
+fn rehashing_all_entries_changes_the_head() {
     let mut random = Prng::new(8);
     for copy in copies(&mut random) {
         let entries = copy.head.entries;
@@ -344,10 +344,10 @@ fn whoever_makes_all_hashes_anew_does_not_make_the_same_head() {
         broken.entries[3].entry.times += 1;
         let mut hash = broken.base.hash;
         for sealed in &mut broken.entries {
-            hash = sealed.entry.hash_behind(&hash);
+            hash = sealed.entry.chain_hash(&hash);
             sealed.hash = hash;
         }
         broken.previous = None;
-        assert_eq!(verify(&broken), Err(Finding::Head { entries }));
+        assert_eq!(verify(&broken), Err(ChainFinding::Head { entries }));
     }
 }

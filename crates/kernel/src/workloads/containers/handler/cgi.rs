@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::heap::TryGrow;
 use rayos_base::limits::HTTP_HEADERS_MAX;
-use rayos_http::{Problem, RequestHead, Status, unescape};
+use rayos_http::{HttpError, RequestHead, StatusCode, unescape};
 use serde::{Deserialize, Serialize};
 
 /// The node frames messages itself, so these are passed on in neither direction.
@@ -19,14 +19,14 @@ const FRAMING: [&str; 4] = [
 /// Room for the status line and the headers that the node adds.
 const ADDED_BYTES: usize = 256;
 
-const BAD_PATH: Problem = Problem {
-    status: Status::BAD_REQUEST,
-    sentence: "the path has an invalid % escape or a .. segment",
+const BAD_PATH: HttpError = HttpError {
+    status: StatusCode::BAD_REQUEST,
+    message: "the path has an invalid % escape or a .. segment",
 };
 
 /// How the client wants its response.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
-pub struct Delivery {
+pub struct ResponseOptions {
     pub keeps_alive: bool,
     pub omits_body: bool,
 }
@@ -39,8 +39,8 @@ fn is_framing(name: &str) -> bool {
 pub fn variables(
     head: &RequestHead<'_>,
     bytes: &[u8],
-    ends: Option<(IpAddr, u16)>,
-) -> Result<Vec<String>, Problem> {
+    endpoints: Option<(IpAddr, u16)>,
+) -> Result<Vec<String>, HttpError> {
     let version = if head.is_version_1_1 { "1" } else { "0" };
     let host = head.host.unwrap_or_default();
     let with_port = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
@@ -54,7 +54,7 @@ pub fn variables(
         ["PATH_INFO=", &decode(head.path).ok_or(BAD_PATH)?].concat(),
         ["QUERY_STRING=", head.query.unwrap_or_default()].concat(),
     ]);
-    if let Some((address, port)) = ends {
+    if let Some((address, port)) = endpoints {
         all.extend([
             format!("REMOTE_ADDR={address}"),
             format!("SERVER_PORT={port}"),
@@ -96,9 +96,14 @@ fn decode(path: &str) -> Option<String> {
 }
 
 /// Makes a response of what a program has printed. `date` is a header line, or empty.
-pub fn response(output: &[u8], delivery: Delivery, date: &str) -> Result<Vec<u8>, &'static str> {
-    let mut room = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
-    let Ok(httparse::Status::Complete((end, headers))) = httparse::parse_headers(output, &mut room)
+pub fn response(
+    output: &[u8],
+    options: ResponseOptions,
+    date: &str,
+) -> Result<Vec<u8>, &'static str> {
+    let mut header_slots = [httparse::EMPTY_HEADER; HTTP_HEADERS_MAX];
+    let Ok(httparse::Status::Complete((end, headers))) =
+        httparse::parse_headers(output, &mut header_slots)
     else {
         return Err("the output does not begin with headers and an empty line");
     };
@@ -127,25 +132,25 @@ pub fn response(output: &[u8], delivery: Delivery, date: &str) -> Result<Vec<u8>
         add(&[date.as_bytes()]);
     }
     let body = (!matches!(code, b"204" | b"304")).then_some(&output[end..]);
-    Ok(complete(response, body, delivery))
+    Ok(complete(response, body, options))
 }
 
 /// The node's own response.
-pub fn refusal(problem: Problem, delivery: Delivery, date: &str) -> Vec<u8> {
+pub fn error_response(problem: HttpError, options: ResponseOptions, date: &str) -> Vec<u8> {
     let head = [problem.status.line(), "Content-Type: text/plain\r\n", date].concat();
-    let body = [problem.sentence, "\n"].concat();
-    complete(head.into(), Some(body.as_bytes()), delivery)
+    let body = [problem.message, "\n"].concat();
+    complete(head.into(), Some(body.as_bytes()), options)
 }
 
-fn complete(mut response: Vec<u8>, body: Option<&[u8]>, delivery: Delivery) -> Vec<u8> {
+fn complete(mut response: Vec<u8>, body: Option<&[u8]>, options: ResponseOptions) -> Vec<u8> {
     // A program that leaves out the body for HEAD has not said how long it would be.
-    if let Some(body) = body.filter(|it| !(delivery.omits_body && it.is_empty())) {
+    if let Some(body) = body.filter(|it| !(options.omits_body && it.is_empty())) {
         response.extend_from_slice(format!("Content-Length: {}\r\n", body.len()).as_bytes());
     }
-    if !delivery.keeps_alive {
+    if !options.keeps_alive {
         response.extend_from_slice(b"Connection: close\r\n");
     }
     response.extend_from_slice(b"\r\n");
-    response.extend_from_slice(body.filter(|_| !delivery.omits_body).unwrap_or_default());
+    response.extend_from_slice(body.filter(|_| !options.omits_body).unwrap_or_default());
     response
 }

@@ -2,13 +2,15 @@
 //!
 //! Limits: `body_bytes_max`; `TIMEOUT` for a head, and for each piece of a body or a response.
 
-use super::cgi::{self, Delivery};
+use super::cgi::{self, ResponseOptions};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::heap::TryGrow;
 use rayos_base::time::{Duration, Instant};
-use rayos_http::{BAD_CHUNK, Chunked, Framing, Method, Problem, Status, find_end, parse_head};
-use rayos_wasi::Connection;
+use rayos_http::{
+    BAD_CHUNK, ChunkedDecoder, Framing, HttpError, Method, StatusCode, find_end, parse_head,
+};
+use rayos_wasi::WasiConnection;
 use serde::{Deserialize, Serialize};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -16,20 +18,20 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTE_MS: u64 = 4;
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
-const TOO_LARGE: Problem = Problem {
-    status: Status::CONTENT_TOO_LARGE,
-    sentence: "the body is larger than 1 MiB, or than the container's memory allows",
+const TOO_LARGE: HttpError = HttpError {
+    status: StatusCode::CONTENT_TOO_LARGE,
+    message: "the body is larger than 1 MiB, or than the container's memory allows",
 };
-const BUSY: Problem = Problem {
-    status: Status::UNAVAILABLE,
-    sentence: "too much data of other requests is waiting; try again",
+const BUSY: HttpError = HttpError {
+    status: StatusCode::UNAVAILABLE,
+    message: "too much data of other requests is waiting; try again",
 };
 
 #[derive(Serialize, Deserialize)]
-pub struct Client {
+pub struct HandlerClient {
     /// Among the world's connections.
-    pub place: usize,
-    pub delivery: Delivery,
+    pub slot: usize,
+    pub options: ResponseOptions,
     stage: Stage,
     /// The head, the body or the response, as `stage` says.
     bytes: Vec<u8>,
@@ -44,18 +46,18 @@ enum Stage {
     Head,
     /// So many bytes are missing.
     Body(usize),
-    Chunks(Chunked),
+    Chunks(ChunkedDecoder),
     /// The request waits for its turn, or runs.
     Complete,
     /// So many bytes are sent.
     Response(usize),
 }
 
-impl Client {
-    pub fn new(place: usize, now: Instant, body_bytes_max: usize) -> Self {
+impl HandlerClient {
+    pub fn new(slot: usize, now: Instant, body_bytes_max: usize) -> Self {
         Self {
-            place,
-            delivery: Delivery::default(),
+            slot,
+            options: ResponseOptions::default(),
             stage: Stage::Head,
             bytes: Vec::new(),
             variables: Vec::new(),
@@ -81,12 +83,12 @@ impl Client {
     pub fn step(
         &mut self,
         now: Instant,
-        connection: &mut Connection,
-        has_room: bool,
-    ) -> Result<(), Problem> {
+        connection: &mut WasiConnection,
+        has_capacity: bool,
+    ) -> Result<(), HttpError> {
         self.send(now, connection);
         while self.is_receiving() && !connection.received.is_empty() {
-            has_room.then_some(()).ok_or(BUSY)?;
+            has_capacity.then_some(()).ok_or(BUSY)?;
             let count = self.receive(now, connection)?;
             connection.received.skip(count);
         }
@@ -104,17 +106,21 @@ impl Client {
     }
 
     /// Says how many of the oldest bytes it has used.
-    fn receive(&mut self, now: Instant, connection: &mut Connection) -> Result<usize, Problem> {
+    fn receive(
+        &mut self,
+        now: Instant,
+        connection: &mut WasiConnection,
+    ) -> Result<usize, HttpError> {
         let input = connection.received.oldest();
-        let (marks, data, is_complete) = match &mut self.stage {
+        let (framing_bytes, data, is_complete) = match &mut self.stage {
             Stage::Body(missing) => {
                 let count = input.len().min(*missing);
                 *missing -= count;
                 (0, count, *missing == 0)
             }
             Stage::Chunks(chunks) => {
-                let (marks, data) = chunks.next(input).map_err(|_| BAD_CHUNK)?;
-                (marks, data, chunks.is_done())
+                let (framing_bytes, data) = chunks.next(input).map_err(|_| BAD_CHUNK)?;
+                (framing_bytes, data, chunks.is_done())
             }
             _ => return self.receive_head(connection),
         };
@@ -122,17 +128,18 @@ impl Client {
             return Err(TOO_LARGE);
         }
         self.bytes.try_grow(data).map_err(|_| BUSY)?;
-        self.bytes.extend_from_slice(&input[marks..][..data]);
+        self.bytes
+            .extend_from_slice(&input[framing_bytes..][..data]);
         let earned = Duration::from_millis(data as u64 * BODY_BYTE_MS);
         self.deadline = (self.deadline + earned).min(now + TIMEOUT);
         if is_complete {
             self.variables.push(cgi::content_length(self.bytes.len()));
             self.stage = Stage::Complete;
         }
-        Ok(marks + data)
+        Ok(framing_bytes + data)
     }
 
-    fn receive_head(&mut self, connection: &mut Connection) -> Result<usize, Problem> {
+    fn receive_head(&mut self, connection: &mut WasiConnection) -> Result<usize, HttpError> {
         let (input, before) = (connection.received.oldest(), self.bytes.len());
         // Some clients send an empty line after a body (RFC 9112, 2.2).
         if before == 0 && matches!(input, [b'\r' | b'\n', ..]) {
@@ -144,16 +151,16 @@ impl Client {
         };
         let bytes = core::mem::take(&mut self.bytes);
         let head = parse_head(&bytes[..end])?;
-        self.delivery = Delivery {
+        self.options = ResponseOptions {
             keeps_alive: head.keeps_alive && head.is_version_1_1,
             omits_body: head.method == Method::Head,
         };
-        self.variables = cgi::variables(&head, &bytes[..end], connection.ends)?;
+        self.variables = cgi::variables(&head, &bytes[..end], connection.endpoints)?;
         self.stage = match head.framing {
             Framing::None => Stage::Complete,
             Framing::Length(length) if length > self.body_bytes_max => return Err(TOO_LARGE),
             Framing::Length(length) => Stage::Body(length),
-            Framing::Chunked => Stage::Chunks(Chunked::new()),
+            Framing::Chunked => Stage::Chunks(ChunkedDecoder::new()),
         };
         // A client that does not get it sends its body a moment later anyway.
         if head.expects_continue && connection.sent.space() >= CONTINUE.len() {
@@ -173,12 +180,12 @@ impl Client {
         (self.bytes, self.stage, self.deadline) = (response, Stage::Response(0), now + TIMEOUT);
     }
 
-    pub fn refuse(&mut self, now: Instant, problem: Problem, date: &str) {
-        self.delivery.keeps_alive = false;
-        self.respond(now, cgi::refusal(problem, self.delivery, date));
+    pub fn refuse(&mut self, now: Instant, problem: HttpError, date: &str) {
+        self.options.keeps_alive = false;
+        self.respond(now, cgi::error_response(problem, self.options, date));
     }
 
-    pub fn send(&mut self, now: Instant, connection: &mut Connection) {
+    pub fn send(&mut self, now: Instant, connection: &mut WasiConnection) {
         let Stage::Response(sent) = &mut self.stage else {
             return;
         };
@@ -188,8 +195,8 @@ impl Client {
             if count > 0 {
                 self.deadline = now + TIMEOUT;
             }
-        } else if self.delivery.keeps_alive {
-            *self = Self::new(self.place, now, self.body_bytes_max);
+        } else if self.options.keeps_alive {
+            *self = Self::new(self.slot, now, self.body_bytes_max);
         } else {
             connection.is_closed = true;
         }

@@ -8,15 +8,15 @@
 pub mod cgi;
 mod client;
 
-use self::client::Client;
-use super::program::{Running, Turn, slice};
+use self::client::HandlerClient;
+use super::program::{EngineInstance, SliceOutcome, slice};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use rayos_http::{DateLine, Problem, Status};
-use rayos_wasi::{Descriptors, World};
+use rayos_http::{DateLine, HttpError, StatusCode};
+use rayos_wasi::{DescriptorTable, WasiContext};
 
 const RUN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Beyond that, requests are refused until clients have taken their responses.
@@ -24,60 +24,60 @@ const BUFFERED_BYTES_MAX: usize = 2 << 20;
 /// The head of a request and a small page.
 const BUFFERED_BYTES_MIN: usize = 16 << 10;
 
-const FAILED: Problem = Problem {
-    status: Status::BAD_GATEWAY,
-    sentence: "the program failed; see containers logs",
+const FAILED: HttpError = HttpError {
+    status: StatusCode::BAD_GATEWAY,
+    message: "the program failed; see containers logs",
 };
-const TIMED_OUT: Problem = Problem {
-    status: Status::GATEWAY_TIMEOUT,
-    sentence: "the program did not answer in 10 s",
+const TIMED_OUT: HttpError = HttpError {
+    status: StatusCode::GATEWAY_TIMEOUT,
+    message: "the program did not answer in 10 s",
 };
 
-pub type Clients = VecDeque<Client>;
+pub type HandlerClients = VecDeque<HandlerClient>;
 
-pub struct Handler {
+pub struct HttpHandler {
     /// `None` only while it is replaced.
-    instance: Option<Box<dyn Running>>,
+    instance: Option<Box<dyn EngineInstance>>,
     /// What each instance finds open.
-    descriptors: Descriptors,
+    descriptors: DescriptorTable,
     /// How many of the world's variables are the container's own.
     variables: usize,
     /// They take turns.
-    pub clients: Clients,
+    pub clients: HandlerClients,
     /// It is to migrate, and begins no further request.
     pub is_held: bool,
     /// Whose request runs, and until when it may.
-    current: Option<(Client, Instant)>,
+    current: Option<(HandlerClient, Instant)>,
     date: DateLine,
     buffer_bytes: usize,
 }
 
-fn present(instance: &mut Option<Box<dyn Running>>) -> &mut dyn Running {
+fn expect_instance(instance: &mut Option<Box<dyn EngineInstance>>) -> &mut dyn EngineInstance {
     match instance {
         Some(instance) => instance.as_mut(),
         None => panic!("a handler has lost its instance"),
     }
 }
 
-fn waiting_bytes(clients: &VecDeque<Client>) -> usize {
-    clients.iter().map(Client::buffered_bytes).sum()
+fn waiting_bytes(clients: &VecDeque<HandlerClient>) -> usize {
+    clients.iter().map(HandlerClient::buffered_bytes).sum()
 }
 
-impl Handler {
+impl HttpHandler {
     /// The part for buffers of the memory that the program does not need from the start.
     pub fn buffer_bytes(spare_bytes: usize) -> usize {
         (spare_bytes / 2).clamp(BUFFERED_BYTES_MIN, BUFFERED_BYTES_MAX)
     }
 
     /// The instance must not have begun.
-    pub(super) fn new(mut instance: Box<dyn Running>, buffer_bytes: usize) -> Self {
-        let world = instance.world_mut();
-        let variables = &mut world.environment;
+    pub(super) fn new(mut instance: Box<dyn EngineInstance>, buffer_bytes: usize) -> Self {
+        let wasi = instance.wasi_mut();
+        let variables = &mut wasi.environment;
         variables.retain(|it| !it.starts_with("LISTEN_FDS="));
-        world.open = world.open.for_requests();
+        wasi.descriptors = wasi.descriptors.for_requests();
         Self {
-            descriptors: world.open.clone(),
-            variables: world.environment.len(),
+            descriptors: wasi.descriptors.clone(),
+            variables: wasi.environment.len(),
             instance: Some(instance),
             clients: VecDeque::new(),
             is_held: false,
@@ -88,32 +88,32 @@ impl Handler {
     }
 
     fn accept(&mut self, now: Instant) {
-        let world = present(&mut self.instance).world_mut();
-        self.date.renew(now, &world.wall);
-        for waiting in &mut world.connections.waiting {
+        let wasi = expect_instance(&mut self.instance).wasi_mut();
+        self.date.refresh(now, &wasi.wall);
+        for waiting in &mut wasi.connections.waiting {
             let new = waiting
                 .drain(..)
-                .map(|place| Client::new(place, now, self.buffer_bytes / 2));
+                .map(|slot| HandlerClient::new(slot, now, self.buffer_bytes / 2));
             self.clients.extend(new);
         }
     }
 
     /// Serves each client once, or until one has a request that can be started.
     fn serve(&mut self, now: Instant) {
-        let world = present(&mut self.instance).world_mut();
-        let exchange = &world.exchange;
+        let wasi = expect_instance(&mut self.instance).wasi_mut();
+        let exchange = &wasi.exchange;
         let running = exchange.input.capacity() + exchange.output.as_ref().map_or(0, Vec::len);
         let buffered = running + waiting_bytes(&self.clients);
         for _ in 0..self.clients.len() {
             let Some(mut client) = self.clients.pop_front() else {
                 break;
             };
-            let Ok(connection) = world.connections.get(client.place) else {
+            let Ok(connection) = wasi.connections.get(client.slot) else {
                 continue;
             };
-            let has_room = buffered < self.buffer_bytes;
-            if let Err(problem) = client.step(now, connection, has_room) {
-                world.exchange.failed += 1;
+            let has_capacity = buffered < self.buffer_bytes;
+            if let Err(problem) = client.step(now, connection, has_capacity) {
+                wasi.exchange.failed += 1;
                 client.refuse(now, problem, self.date.as_str());
                 client.send(now, connection);
             }
@@ -123,9 +123,9 @@ impl Handler {
             if self.current.is_none()
                 && let Some((variables, body)) = client.take_request()
             {
-                world.environment.extend(variables);
-                world.exchange.input = body.into();
-                world.exchange.input.shrink_to_fit();
+                wasi.environment.extend(variables);
+                wasi.exchange.input = body.into();
+                wasi.exchange.input.shrink_to_fit();
                 self.current = Some((client, now + RUN_TIME_MAX));
                 return;
             }
@@ -134,57 +134,61 @@ impl Handler {
     }
 
     /// Lets the current request run. `None` once it is answered.
-    fn run_request(&mut self, now: Instant, until: Instant) -> Option<Turn> {
+    fn run_request(&mut self, now: Instant, until: Instant) -> Option<SliceOutcome> {
         if now >= until {
-            self.finish(now, Err((TIMED_OUT, TIMED_OUT.sentence)));
+            self.finish(now, Err((TIMED_OUT, TIMED_OUT.message)));
             return None;
         }
-        let exchange = &mut present(&mut self.instance).world_mut().exchange;
+        let exchange = &mut expect_instance(&mut self.instance).wasi_mut().exchange;
         let taken = exchange.input.capacity() + waiting_bytes(&self.clients);
-        exchange.room_bytes = self.buffer_bytes.saturating_sub(taken);
-        match present(&mut self.instance).run() {
-            Turn::Spent => return Some(Turn::Spent),
-            Turn::Waits(at) => return Some(self.waits(Some(at.map_or(until, |at| at.min(until))))),
-            Turn::Exited(0) => self.finish(now, Ok(())),
-            Turn::Exited(code) => self.finish(now, Err((FAILED, &format!("exit code {code}")))),
-            Turn::Failed(trouble) => self.finish(now, Err((FAILED, &trouble))),
+        exchange.output_budget_bytes = self.buffer_bytes.saturating_sub(taken);
+        match expect_instance(&mut self.instance).run() {
+            SliceOutcome::Preempted => return Some(SliceOutcome::Preempted),
+            SliceOutcome::Blocked(at) => {
+                return Some(self.blocked_until(Some(at.map_or(until, |at| at.min(until)))));
+            }
+            SliceOutcome::Exited(0) => self.finish(now, Ok(())),
+            SliceOutcome::Exited(code) => {
+                self.finish(now, Err((FAILED, &format!("exit code {code}"))))
+            }
+            SliceOutcome::Failed(error) => self.finish(now, Err((FAILED, &error))),
         }
         None
     }
 
     /// Answers the current request, and leaves nothing of it for the next one.
-    fn finish(&mut self, now: Instant, ending: Result<(), (Problem, &str)>) {
+    fn finish(&mut self, now: Instant, result: Result<(), (HttpError, &str)>) {
         let Some((mut client, _)) = self.current.take() else {
             return;
         };
-        self.instance = self.instance.take().map(Running::renew);
-        let world = present(&mut self.instance).world_mut();
-        world.environment.truncate(self.variables);
-        world.reopen(self.descriptors.clone());
-        world.exchange.input = VecDeque::new();
-        let output = world.exchange.output.replace(Vec::new());
+        self.instance = self.instance.take().map(EngineInstance::renew);
+        let wasi = expect_instance(&mut self.instance).wasi_mut();
+        wasi.environment.truncate(self.variables);
+        wasi.reopen(self.descriptors.clone());
+        wasi.exchange.input = VecDeque::new();
+        let output = wasi.exchange.output.replace(Vec::new());
         // Others may be waiting for a connection.
-        client.delivery.keeps_alive &= world.connections.has_room();
-        let response = ending.and_then(|()| {
+        client.options.keeps_alive &= wasi.connections.has_free_slot();
+        let response = result.and_then(|()| {
             let output = output.ok_or((
                 FAILED,
                 "the response is larger than 1 MiB, or than --memory allows",
             ))?;
-            cgi::response(&output, client.delivery, self.date.as_str()).map_err(|why| (FAILED, why))
+            cgi::response(&output, client.options, self.date.as_str()).map_err(|why| (FAILED, why))
         });
         match response {
             Ok(response) => {
-                world.exchange.answered += 1;
+                wasi.exchange.answered += 1;
                 client.respond(now, response);
             }
             Err((problem, why)) => {
-                world.exchange.failed += 1;
+                wasi.exchange.failed += 1;
                 let line = format!("request failed: {why}\n");
-                world.output.push_some(line.as_bytes());
+                wasi.output.push_some(line.as_bytes());
                 client.refuse(now, problem, self.date.as_str());
             }
         }
-        if let Ok(connection) = world.connections.get(client.place) {
+        if let Ok(connection) = wasi.connections.get(client.slot) {
             client.send(now, connection);
             if !connection.is_closed {
                 self.clients.push_back(client);
@@ -192,9 +196,9 @@ impl Handler {
         }
     }
 
-    fn waits(&self, until: Option<Instant>) -> Turn {
-        let deadlines = self.clients.iter().filter_map(Client::deadline);
-        Turn::Waits(deadlines.chain(until).min())
+    fn blocked_until(&self, until: Option<Instant>) -> SliceOutcome {
+        let deadlines = self.clients.iter().filter_map(HandlerClient::deadline);
+        SliceOutcome::Blocked(deadlines.chain(until).min())
     }
 
     pub fn buffered_bytes(&self) -> usize {
@@ -206,40 +210,40 @@ impl Handler {
     }
 
     /// Goes on with the clients of a handler that has migrated here.
-    pub fn adopt(&mut self, now: Instant, clients: Clients) {
+    pub fn adopt(&mut self, now: Instant, clients: HandlerClients) {
         self.clients = clients;
         self.clients
             .iter_mut()
             .for_each(|it| it.renew_deadline(now));
     }
 
-    pub fn world_mut(&mut self) -> &mut World {
-        present(&mut self.instance).world_mut()
+    pub fn wasi_mut(&mut self) -> &mut WasiContext {
+        expect_instance(&mut self.instance).wasi_mut()
     }
 
     pub fn memory_bytes(&self) -> usize {
         self.instance.as_ref().map_or(0, |it| it.memory_bytes()) + waiting_bytes(&self.clients)
     }
 
-    pub fn run(&mut self) -> Turn {
-        let begun = self.world_mut().now();
-        self.accept(begun);
-        let mut now = begun;
+    pub fn run(&mut self) -> SliceOutcome {
+        let started = self.wasi_mut().now();
+        self.accept(started);
+        let mut now = started;
         loop {
             if self.has_stopped() {
-                return Turn::Waits(None);
+                return SliceOutcome::Blocked(None);
             }
             self.serve(now);
             let Some((_, until)) = self.current else {
-                return self.waits(None);
+                return self.blocked_until(None);
             };
-            if now.since(begun) >= slice() {
-                return Turn::Spent;
+            if now.since(started) >= slice() {
+                return SliceOutcome::Preempted;
             }
-            if let Some(turn) = self.run_request(now, until) {
-                return turn;
+            if let Some(outcome) = self.run_request(now, until) {
+                return outcome;
             }
-            now = self.world_mut().now();
+            now = self.wasi_mut().now();
         }
     }
 }

@@ -5,25 +5,25 @@
 //! Limits: a node takes part in one migration at a time.
 //! Invariant: at most one of the two ever runs the program again (`departure`, `arrival`).
 
-mod arrival;
-mod departure;
+mod destination;
 pub(super) mod interpreted;
 #[cfg(target_os = "none")]
 pub(super) mod native;
 pub mod saved;
+mod source;
 pub mod wire;
 
-use self::arrival::Arrival;
-use self::departure::Departure;
-use self::wire::{Message, Wire};
+use self::destination::MigrationDestination;
+use self::source::MigrationSource;
+use self::wire::{MigrationMessage, MigrationStream};
 use super::Containers;
-use super::container::{Body, Container};
-use super::printed::Printed;
+use super::container::{Container, InstanceSlot};
 use super::probe::Probes;
-use super::program::Trouble;
+use super::program::ProgramError;
+use super::stdout::StdoutBuffer;
 use crate::cluster::Cluster;
 use crate::net::network::Network;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -36,7 +36,7 @@ const ENDED: &str = "the container has stopped";
 const SHORT_OF_MEMORY: &str = "its node is short of memory";
 
 /// What the scheduler tells a node about a migration.
-pub struct Ticket {
+pub struct MigrationTicket {
     pub number: u32,
     pub container: String,
     pub is_source: bool,
@@ -47,11 +47,11 @@ pub struct Ticket {
 
 /// A node's last word on a migration.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum MigrationOutcome {
     /// The source has not handed the container over, and why.
     Kept(String),
     /// The source does not have it any more; with figures if it has heard that it runs again.
-    Left(Option<Figures>),
+    Left(Option<MigrationStats>),
     /// The destination runs it, without so many of its connections.
     Arrived { broken: usize },
     /// The destination has not run it, and why.
@@ -59,7 +59,7 @@ pub enum Outcome {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Figures {
+pub struct MigrationStats {
     /// From before its last slice at the source until that node hears that it runs again.
     pub pause_ns: u64,
     pub sent_bytes: u64,
@@ -72,37 +72,37 @@ pub struct Migration {
 }
 
 enum Side {
-    Source(Departure),
-    Destination(Arrival),
+    Source(MigrationSource),
+    Destination(MigrationDestination),
 }
 
 /// What both sides have.
 struct Transfer {
-    ticket: Ticket,
-    wire: Wire,
+    ticket: MigrationTicket,
+    wire: MigrationStream,
     progress_at: Instant,
     /// The container's, while it cannot answer them.
     probes: Option<Probes>,
     /// The output that has come from the source.
-    printed: Printed,
-    failure: Option<Trouble>,
-    outcome: Option<Outcome>,
+    stdout: StdoutBuffer,
+    failure: Option<ProgramError>,
+    outcome: Option<MigrationOutcome>,
     must_remove: bool,
 }
 
 impl Containers {
     /// At the destination, the container must have been added in this tick.
-    pub fn begin_migration(&mut self, now: Instant, ticket: Ticket) {
+    pub fn begin_migration(&mut self, now: Instant, ticket: MigrationTicket) {
         let side = match ticket.is_source {
-            true => Side::Source(Departure::default()),
-            false => Side::Destination(Arrival::Starting),
+            true => Side::Source(MigrationSource::default()),
+            false => Side::Destination(MigrationDestination::Starting),
         };
         let transfer = Transfer {
             ticket,
-            wire: Wire::default(),
+            wire: MigrationStream::default(),
             progress_at: now,
             probes: None,
-            printed: Printed::default(),
+            stdout: StdoutBuffer::default(),
             failure: None,
             outcome: None,
             must_remove: false,
@@ -117,7 +117,7 @@ impl Containers {
         }
     }
 
-    pub fn take_migration_outcome(&mut self) -> Option<Outcome> {
+    pub fn take_migration_outcome(&mut self) -> Option<MigrationOutcome> {
         let over = self
             .migration
             .take_if(|it| it.transfer.outcome.is_some() && !it.transfer.must_remove);
@@ -125,13 +125,13 @@ impl Containers {
     }
 
     /// After programs were started, and before they get a slice.
-    pub(super) fn migrate(&mut self, around: &mut Around) {
+    pub(super) fn migrate(&mut self, cx: &mut KernelContext) {
         let Some(mut migration) = self.migration.take() else {
             return;
         };
         if migration.transfer.outcome.is_none() {
             let container = self.find(&migration.transfer.ticket.container).ok();
-            migration.step(container, around);
+            migration.step(container, cx);
         }
         let Transfer {
             ticket,
@@ -140,7 +140,7 @@ impl Containers {
         } = &mut migration.transfer;
         *must_remove = *must_remove
             && self.scheduled(&ticket.container).is_some()
-            && !self.maybe_unschedule(around.now(), &ticket.container);
+            && !self.maybe_unschedule(cx.now(), &ticket.container);
         self.migration = Some(migration);
     }
 }
@@ -156,64 +156,70 @@ impl Container {
     }
 
     /// Its own address, if `to` has a route back to it. A connection from there can migrate.
-    pub(super) fn floating_source(&self, to: IpAddr, around: &Around) -> Option<IpAddr> {
-        let network = around.get::<Network>();
-        let is_node = network.is_own(to)
-            || around
+    pub(super) fn floating_source(&self, to: IpAddr, cx: &KernelContext) -> Option<IpAddr> {
+        let network = cx.get::<Network>();
+        let is_node = network.is_local_address(to)
+            || cx
                 .get::<Cluster>()
                 .peers()
                 .any(|it| it.address.address == to);
         let has_route = network.is_floating(to) || (is_node && is_on_cluster_network(to));
-        self.address.filter(|own| has_route && network.is_own(*own))
+        self.address
+            .filter(|own| has_route && network.is_local_address(*own))
     }
 }
 
 impl Migration {
-    fn step(&mut self, mut container: Option<&mut Container>, around: &mut Around) {
+    fn step(&mut self, mut container: Option<&mut Container>, cx: &mut KernelContext) {
         let Self { side, transfer } = self;
         if transfer.failure.is_none() {
             let container = container.as_deref_mut();
             let stepped = match side {
-                Side::Source(it) => it.step(transfer, container, around),
-                Side::Destination(it) => it.step(transfer, container, around),
+                Side::Source(it) => it.step(transfer, container, cx),
+                Side::Destination(it) => it.step(transfer, container, cx),
             };
             transfer.failure = stepped.err();
         }
-        let is_away = container
+        let is_on_worker = container
             .as_ref()
-            .is_some_and(|it| matches!(it.body, Body::Away(_)));
-        if let Some(why) = transfer.failure.take_if(|_| !is_away) {
-            transfer.wire.send(&Message::Failed(why.clone()), &[]);
+            .is_some_and(|it| matches!(it.instance, InstanceSlot::OnWorker(_)));
+        if let Some(why) = transfer.failure.take_if(|_| !is_on_worker) {
+            transfer
+                .wire
+                .send(&MigrationMessage::Failed(why.clone()), &[]);
             let outcome = match side {
-                Side::Source(it) => it.on_failure(why, transfer, container, around),
+                Side::Source(it) => it.on_failure(why, transfer, container, cx),
                 Side::Destination(it) => it.on_failure(why),
             };
             transfer.outcome = Some(outcome);
-            around.with(Network::release_held);
+            cx.with(Network::release_held);
         }
         transfer.must_remove |= matches!(
             transfer.outcome,
-            Some(Outcome::Left(_) | Outcome::Missed(_))
+            Some(MigrationOutcome::Left(_) | MigrationOutcome::Missed(_))
         );
         match transfer.outcome {
-            None => transfer.flush(around),
-            Some(_) => transfer.wire.close(around),
+            None => transfer.flush(cx),
+            Some(_) => transfer.wire.close(cx),
         }
     }
 }
 
 impl Transfer {
-    fn flush(&mut self, around: &mut Around) {
-        if self.wire.flush(around) {
-            self.progress_at = around.now();
+    fn flush(&mut self, cx: &mut KernelContext) {
+        if self.wire.flush(cx) {
+            self.progress_at = cx.now();
         }
     }
 
-    fn receive(&mut self, around: &mut Around) -> Result<Option<(Message, Vec<u8>)>, Trouble> {
+    fn receive(
+        &mut self,
+        cx: &mut KernelContext,
+    ) -> Result<Option<(MigrationMessage, Vec<u8>)>, ProgramError> {
         Ok(self
             .wire
-            .receive(around)?
-            .inspect(|_| self.progress_at = around.now()))
+            .receive(cx)?
+            .inspect(|_| self.progress_at = cx.now()))
     }
 
     fn suspend_probes(&mut self, container: &mut Container) {
@@ -228,11 +234,10 @@ impl Transfer {
     }
 
     /// The other nodes learn it from the next plan.
-    fn move_address(&self, container: &Container, around: &mut Around) {
+    fn move_address(&self, container: &Container, cx: &mut KernelContext) {
         let route = container.address.map(|it| (it, self.ticket.destination));
-        around
-            .get_mut::<Network>()
+        cx.get_mut::<Network>()
             .route_floating(|routes| routes.extend(route));
-        around.with(Network::release_held);
+        cx.with(Network::release_held);
     }
 }

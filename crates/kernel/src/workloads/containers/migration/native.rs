@@ -1,12 +1,12 @@
 //! Shows an instance of a compiled program to a migration.
 
-use rayos_wasi::transit::Innards;
+use rayos_wasi::transit::InstanceState;
 use wasmtime::{AsContextMut, Instance, Val};
 
 /// An instance with its store.
-pub struct Opened<Store>(pub Instance, pub Store);
+pub struct WasmtimeState<Store>(pub Instance, pub Store);
 
-impl<Store: AsContextMut> Innards for Opened<Store> {
+impl<Store: AsContextMut> InstanceState for WasmtimeState<Store> {
     fn memory(&mut self) -> Option<&mut [u8]> {
         let memory = self.0.get_memory(&mut self.1, "memory")?;
         Some(memory.data_mut(self.1.as_context_mut()))

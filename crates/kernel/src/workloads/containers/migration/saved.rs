@@ -2,12 +2,12 @@
 
 use super::wire::{COPIES, encode};
 use crate::net::network::Network;
-use crate::subsystem::Around;
-use crate::workloads::containers::container::{Body, Container};
-use crate::workloads::containers::handler::Clients;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::container::{Container, InstanceSlot};
+use crate::workloads::containers::handler::HandlerClients;
 use crate::workloads::containers::links::{Link, Links};
 use crate::workloads::containers::pipe::Pipe;
-use crate::workloads::containers::program::{Instance, Trouble};
+use crate::workloads::containers::program::{Instance, ProgramError};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,15 +15,20 @@ use core::net::IpAddr;
 use rayos_base::time::Instant;
 use rayos_socket::packet::Endpoint;
 use rayos_tcp::{SavedConnection, SavedPort, Tcp};
-use rayos_wasi::transit::{Goal, SavedCall};
-use rayos_wasi::{Dial, Errno, SavedWorld};
+use rayos_wasi::transit::{SavedCall, TransitGoal};
+use rayos_wasi::{DialState, Errno, SavedWasiContext};
 use serde::{Deserialize, Serialize};
 
 /// What `Container::save` writes.
-pub type SavedContainer = (SavedWorld, Option<Clients>, SavedLinks, Particulars);
+pub type SavedContainer = (
+    SavedWasiContext,
+    Option<HandlerClients>,
+    SavedLinks,
+    SavedMetadata,
+);
 
 #[derive(Serialize, Deserialize)]
-pub struct Particulars {
+pub struct SavedMetadata {
     call: Option<SavedCall>,
     resolved: BTreeMap<String, IpAddr>,
     /// Places of the connections that stay behind.
@@ -50,7 +55,7 @@ impl Links {
                 .is_some_and(|(own, _)| own.address == address);
             let saved = is_floating.then(|| tcp.save(now, link.stream)).flatten();
             saved
-                .map(|it| used.push((link.place, link.port, it)))
+                .map(|it| used.push((link.slot, link.port, it)))
                 .is_none()
         });
         let ports = ports
@@ -65,14 +70,10 @@ impl Links {
     /// Says for how many there was no room.
     pub(super) fn restore(&mut self, now: Instant, saved: &SavedLinks, tcp: &mut Tcp) -> usize {
         let before = self.streams.len();
-        for &(place, port, ref connection) in &saved.used {
+        for &(slot, port, ref connection) in &saved.used {
             match tcp.restore(now, connection) {
-                Some(stream) => self.add_stream(Link {
-                    place,
-                    stream,
-                    port,
-                }),
-                None => self.add_broken(place),
+                Some(stream) => self.add_stream(Link { slot, stream, port }),
+                None => self.add_broken(slot),
             }
         }
         saved
@@ -83,8 +84,8 @@ impl Links {
     }
 
     /// The program finds that the other side has gone.
-    fn add_broken(&mut self, place: usize) {
-        self.add_pipe(place, Pipe::pair().0);
+    fn add_broken(&mut self, slot: usize) {
+        self.add_pipe(slot, Pipe::pair().0);
     }
 
     pub(super) fn reset_all(&mut self, tcp: &mut Tcp) {
@@ -97,14 +98,14 @@ impl Links {
 
 impl Container {
     pub(super) fn instance(&mut self) -> Option<&mut Instance> {
-        match &mut self.body {
-            Body::Here(instance) => Some(instance),
+        match &mut self.instance {
+            InstanceSlot::Idle(instance) => Some(instance),
             _ => None,
         }
     }
 
     /// Its limit of CPU time is not to make the pause longer.
-    pub(super) const fn hurry(&mut self, now: Instant) {
+    pub(super) const fn run_now(&mut self, now: Instant) {
         (self.due, self.throttled_until) = (Some(now), now);
     }
 
@@ -115,23 +116,24 @@ impl Container {
         };
         if let Some(handler) = instance.handler() {
             handler.is_held = false;
-        } else if let Some(transit) = &mut instance.world_mut().transit {
-            (transit.goal, transit.wants_batch) = (Goal::Run, false);
+        } else if let Some(transit) = &mut instance.wasi_mut().transit {
+            (transit.goal, transit.wants_batch) = (TransitGoal::Run, false);
         }
-        self.hurry(now);
+        self.run_now(now);
     }
 
     /// From now on the packets for its address are held, and its connections are only in what is returned.
     pub(super) fn save(
         &mut self,
         is_ready: bool,
-        around: &mut Around,
-    ) -> Result<(Vec<u8>, SavedLinks), Trouble> {
-        let (now, spare_bytes) = (around.now(), around.spare_bytes());
-        let (Body::Here(instance), Some(address)) = (&mut self.body, self.address) else {
+        cx: &mut KernelContext,
+    ) -> Result<(Vec<u8>, SavedLinks), ProgramError> {
+        let (now, spare_bytes) = (cx.now(), cx.spare_bytes());
+        let (InstanceSlot::Idle(instance), Some(address)) = (&mut self.instance, self.address)
+        else {
             return Err(super::ENDED.into());
         };
-        let network = around.get_mut::<Network>();
+        let network = cx.get_mut::<Network>();
         let connections = network
             .tcp()
             .connections()
@@ -140,7 +142,7 @@ impl Container {
             size_of::<SavedConnection>() + it.send_queue_bytes + it.receive_queue_bytes
         });
         let buffered = instance.handler().map_or(0, |it| it.buffered_bytes());
-        if COPIES * (queued.sum::<usize>() + buffered + instance.world_mut().saved_bytes())
+        if COPIES * (queued.sum::<usize>() + buffered + instance.wasi_mut().saved_bytes())
             > spare_bytes
         {
             return Err(super::SHORT_OF_MEMORY.into());
@@ -149,52 +151,52 @@ impl Container {
         let links = self
             .links
             .save(now, address, &self.settings.ports, network.tcp_mut());
-        let pipes = self.links.pipes.iter().map(|(place, _)| *place);
-        let world = instance.world_mut();
-        let particulars = Particulars {
-            call: world.transit.as_ref().and_then(|it| it.call.clone()),
+        let pipes = self.links.pipes.iter().map(|(slot, _)| *slot);
+        let wasi = instance.wasi_mut();
+        let metadata = SavedMetadata {
+            call: wasi.transit.as_ref().and_then(|it| it.call.clone()),
             resolved: self.outgoing.resolved.clone(),
             broken: pipes
-                .chain(self.links.streams.iter().map(|it| it.place))
+                .chain(self.links.streams.iter().map(|it| it.slot))
                 .collect(),
             uptime_ns: now.since(self.started).as_nanos(),
             restarts: self.restarts,
             is_ready,
         };
-        let mut bytes = encode(&world.save());
+        let mut bytes = encode(&wasi.save());
         let clients = instance.handler().map(|it| &it.clients);
-        bytes.extend(encode(&(clients, &links, particulars)));
+        bytes.extend(encode(&(clients, &links, metadata)));
         Ok((bytes, links))
     }
 
     /// Says how many of its connections are broken.
     pub(super) fn restore(&mut self, now: Instant, saved: SavedContainer, tcp: &mut Tcp) -> usize {
-        let (world, clients, links, particulars) = saved;
+        let (wasi, clients, links, metadata) = saved;
         self.links.reset_all(tcp);
-        if let Body::Here(instance) = &mut self.body {
+        if let InstanceSlot::Idle(instance) = &mut self.instance {
             if let Some((handler, clients)) = instance.handler().zip(clients) {
                 handler.adopt(now, clients);
             }
-            let own = instance.world_mut();
-            own.restore(world);
+            let own = instance.wasi_mut();
+            own.restore(wasi);
             if let Some(transit) = &mut own.transit {
-                transit.call = particulars.call;
+                transit.call = metadata.call;
             }
-            for &place in &particulars.broken {
-                self.links.add_broken(place);
-                if let Ok(it) = own.connections.get(place)
-                    && it.dial == Dial::Connecting
+            for &slot in &metadata.broken {
+                self.links.add_broken(slot);
+                if let Ok(it) = own.connections.get(slot)
+                    && it.dial == DialState::Connecting
                 {
-                    (it.dial, it.error) = (Dial::Done, Some(Errno::ConnectionRefused));
+                    (it.dial, it.error) = (DialState::Done, Some(Errno::ConnectionRefused));
                 }
             }
         }
         for probe in &mut self.probes.0 {
-            probe.answered = particulars.is_ready.then_some(now);
+            probe.last_passed = metadata.is_ready.then_some(now);
         }
-        self.restarts = particulars.restarts;
-        self.outgoing.resolved = particulars.resolved;
-        self.started = Instant::from_nanos(now.as_nanos().saturating_sub(particulars.uptime_ns));
-        particulars.broken.len() + self.links.restore(now, &links, tcp)
+        self.restarts = metadata.restarts;
+        self.outgoing.resolved = metadata.resolved;
+        self.started = Instant::from_nanos(now.as_nanos().saturating_sub(metadata.uptime_ns));
+        metadata.broken.len() + self.links.restore(now, &links, tcp)
     }
 }

@@ -1,12 +1,12 @@
 //! What two nodes say to each other while a container migrates.
 
 use crate::cluster::Cluster;
-use crate::subsystem::Around;
-use crate::workloads::containers::program::Trouble;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::program::ProgramError;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_peer::bulk::{Bulk, BulkId, BulkService};
-use rayos_wasi::pages::Batch;
+use rayos_peer::bulk::{BulkId, BulkService, BulkStreams};
+use rayos_wasi::pages::PageBatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub const UNEXPECTED: &str =
 
 /// In the order in which they are sent.
 #[derive(Serialize, Deserialize)]
-pub enum Message {
+pub enum MigrationMessage {
     /// The destination has an instance ready for that migration.
     Hello {
         version: u32,
@@ -29,19 +29,19 @@ pub enum Message {
     },
     /// What the program has printed follows.
     Output,
-    Pages(Batch),
+    Pages(PageBatch),
     /// All but the memory follows.
     State,
     /// The destination has everything.
     Complete,
     /// The source will never run the container again.
-    Go,
+    Commit,
     Running,
     Failed(String),
 }
 
 #[derive(Default)]
-pub struct Wire {
+pub struct MigrationStream {
     pub stream: Option<BulkId>,
     pub sent_bytes: u64,
     /// With how much of it is written, or read.
@@ -49,8 +49,8 @@ pub struct Wire {
     incoming: (Vec<u8>, usize),
 }
 
-pub fn bulk(around: &mut Around) -> Result<&mut Bulk, Trouble> {
-    Ok(around
+pub fn bulk(cx: &mut KernelContext) -> Result<&mut BulkStreams, ProgramError> {
+    Ok(cx
         .get_mut::<Cluster>()
         .bulk()
         .ok_or("this machine is not in a cluster")?)
@@ -62,14 +62,14 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 /// The value, and what follows it.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Trouble> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), ProgramError> {
     Ok(postcard::take_from_bytes(bytes).map_err(|_| UNEXPECTED)?)
 }
 
-impl Wire {
+impl MigrationStream {
     /// Takes the first stream that this node opens.
-    pub fn accept(&mut self, node: u8, around: &mut Around) -> Result<(), Trouble> {
-        let bulk = bulk(around)?;
+    pub fn accept(&mut self, node: u8, cx: &mut KernelContext) -> Result<(), ProgramError> {
+        let bulk = bulk(cx)?;
         while self.stream.is_none()
             && let Some(id) = bulk.accept(BulkService::Containers)
         {
@@ -81,7 +81,7 @@ impl Wire {
         Ok(())
     }
 
-    pub fn send(&mut self, message: &Message, payload: &[u8]) {
+    pub fn send(&mut self, message: &MigrationMessage, payload: &[u8]) {
         let head = encode(message);
         let length = ((head.len() + payload.len()) as u32).to_le_bytes();
         for part in [&length[..], &head, payload] {
@@ -90,9 +90,9 @@ impl Wire {
     }
 
     /// Says whether the stream has taken anything. Its errors show in `receive`, after the other node's last words.
-    pub fn flush(&mut self, around: &mut Around) -> bool {
+    pub fn flush(&mut self, cx: &mut KernelContext) -> bool {
         let (bytes, written) = &mut self.outgoing;
-        let stream = self.stream.zip(bulk(around).ok());
+        let stream = self.stream.zip(bulk(cx).ok());
         let count = stream
             .and_then(|(id, bulk)| bulk.write(id, &bytes[*written..]).ok())
             .unwrap_or(0);
@@ -109,14 +109,17 @@ impl Wire {
     }
 
     /// Has the other node got all that was sent?
-    pub fn is_delivered(&self, around: &mut Around) -> bool {
-        let stream = self.stream.zip(bulk(around).ok());
-        self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unconfirmed(id) == 0)
+    pub fn is_delivered(&self, cx: &mut KernelContext) -> bool {
+        let stream = self.stream.zip(bulk(cx).ok());
+        self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unacked(id) == 0)
     }
 
     /// The next message with its payload.
-    pub fn receive(&mut self, around: &mut Around) -> Result<Option<(Message, Vec<u8>)>, Trouble> {
-        if !self.fill(LENGTH_BYTES, around)? {
+    pub fn receive(
+        &mut self,
+        cx: &mut KernelContext,
+    ) -> Result<Option<(MigrationMessage, Vec<u8>)>, ProgramError> {
+        if !self.fill(LENGTH_BYTES, cx)? {
             return Ok(None);
         }
         let length = self
@@ -125,36 +128,36 @@ impl Wire {
             .first_chunk()
             .copied()
             .map_or(0, u32::from_le_bytes);
-        if !self.fill(LENGTH_BYTES + length as usize, around)? {
+        if !self.fill(LENGTH_BYTES + length as usize, cx)? {
             return Ok(None);
         }
         match decode(&core::mem::take(&mut self.incoming).0[LENGTH_BYTES..])? {
-            (Message::Failed(why), _) => Err(why),
+            (MigrationMessage::Failed(why), _) => Err(why),
             (message, payload) => Ok(Some((message, payload.into()))),
         }
     }
 
     /// Says whether so much of the next message is here.
-    fn fill(&mut self, wanted: usize, around: &mut Around) -> Result<bool, Trouble> {
+    fn fill(&mut self, wanted: usize, cx: &mut KernelContext) -> Result<bool, ProgramError> {
         let (bytes, read) = &mut self.incoming;
         if bytes.len() < wanted {
             // Short messages decide who runs the container, and must not be refused.
-            if wanted > 1024 && COPIES * wanted > around.spare_bytes() {
+            if wanted > 1024 && COPIES * wanted > cx.spare_bytes() {
                 return Err("the destination is short of memory".into());
             }
             bytes.resize(wanted, 0);
         }
         if let Some(id) = self.stream.filter(|_| *read < wanted) {
-            *read += bulk(around)?
+            *read += bulk(cx)?
                 .read(id, &mut bytes[*read..])
                 .map_err(|it| it.to_string())?;
         }
         Ok(*read >= wanted)
     }
 
-    pub fn close(&mut self, around: &mut Around) {
-        self.flush(around);
-        if let Some((id, bulk)) = self.stream.take().zip(bulk(around).ok()) {
+    pub fn close(&mut self, cx: &mut KernelContext) {
+        self.flush(cx);
+        if let Some((id, bulk)) = self.stream.take().zip(bulk(cx).ok()) {
             bulk.close(id);
         }
     }

@@ -1,26 +1,27 @@
 //! Begins migrations, and ends them when both nodes have had their last word.
 
 use super::Planner;
-use crate::workloads::schedule::placement::Request;
+use crate::workloads::schedule::placement::PlacementRequest;
 use crate::workloads::schedule::state::{
-    Ending, Migration, NodeNumber, Outcome, PastMigration, Phase, Replica, ReplicaId, State,
+    MigrationOutcome, MigrationResult, NodeNumber, PastMigration, PlannedMigration, Replica,
+    ReplicaId, ReplicaPhase, ScheduleState,
 };
 use alloc::format;
 use alloc::string::{String, ToString};
 
-const PAST_MAX: usize = 16;
+const HISTORY_MAX: usize = 16;
 /// Then a replica that has to leave its node is replaced.
 const TRIES_MAX: u8 = 2;
 
 /// Why a replica cannot migrate to any node.
-pub fn obstacle(state: &State, replica: &Replica) -> Option<&'static str> {
+pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
     let tests = [
         (replica.needs.node.is_some(), "--node keeps it on its node"),
         (
             rollout.is_none_or(|it| it.target.revision != replica.revision)
-                || state.wishes.moves.contains_key(&replica.id),
+                || state.desired.moves.contains_key(&replica.id),
             "it is being replaced",
         ),
         (!state.is_ready(replica), "it is not ready"),
@@ -40,22 +41,26 @@ pub fn obstacle(state: &State, replica: &Replica) -> Option<&'static str> {
 }
 
 /// `None` while one of the nodes may still get the container, or give it away.
-fn ending(state: &State, from: NodeNumber, migration: Migration) -> Option<Ending> {
-    let last_word = |node| {
+fn resolution(
+    state: &ScheduleState,
+    from: NodeNumber,
+    migration: PlannedMigration,
+) -> Option<MigrationResult> {
+    let final_outcome = |node| {
         let outcome = state.outcome(node, migration);
         (outcome.is_some() || state.gone.contains(&node)).then_some(outcome)
     };
-    Some(match (last_word(from)?, last_word(migration.to)?) {
-        (Some(&Outcome::Left(figures)), Some(&Outcome::Arrived { broken })) => {
-            Ending::Migrated { figures, broken }
+    Some(match (final_outcome(from)?, final_outcome(migration.to)?) {
+        (Some(&MigrationOutcome::Left(stats)), Some(&MigrationOutcome::Arrived { broken })) => {
+            MigrationResult::Migrated { stats, broken }
         }
-        (_, Some(&Outcome::Arrived { broken })) => Ending::Migrated {
-            figures: None,
+        (_, Some(&MigrationOutcome::Arrived { broken })) => MigrationResult::Migrated {
+            stats: None,
             broken,
         },
-        (Some(Outcome::Kept(why)), _) => Ending::Stayed(why.clone()),
-        (_, Some(Outcome::Missed(why))) => Ending::Replaced(why.clone()),
-        _ => Ending::Replaced(format!("node {} is gone", migration.to)),
+        (Some(MigrationOutcome::Kept(why)), _) => MigrationResult::Stayed(why.clone()),
+        (_, Some(MigrationOutcome::Missed(why))) => MigrationResult::Replaced(why.clone()),
+        _ => MigrationResult::Replaced(format!("node {} is gone", migration.to)),
     })
 }
 
@@ -64,19 +69,24 @@ impl Planner {
         for index in 0..self.state.plan.replicas.len() {
             let replica = &self.state.plan.replicas[index];
             if let Some(migration) = replica.migration.filter(|_| !replica.is_leaving())
-                && let Some(ending) = ending(&self.state, replica.node, migration)
+                && let Some(resolution) = resolution(&self.state, replica.node, migration)
             {
-                self.record(index, Some(migration.to), migration.wish, ending.clone());
+                self.record(
+                    index,
+                    Some(migration.to),
+                    migration.request_id,
+                    resolution.clone(),
+                );
                 let replica = &mut self.state.plan.replicas[index];
-                match ending {
-                    Ending::Migrated { .. } => {
+                match resolution {
+                    MigrationResult::Migrated { .. } => {
                         (replica.node, replica.failed_migrations) = (migration.to, 0)
                     }
-                    Ending::Stayed(_) => {
-                        replica.failed_migrations += u8::from(migration.wish.is_none())
+                    MigrationResult::Stayed(_) => {
+                        replica.failed_migrations += u8::from(migration.request_id.is_none())
                     }
-                    Ending::Replaced(_) => {
-                        replica.phase = Phase::Leaving(self.state.plan.number + 1)
+                    MigrationResult::Replaced(_) => {
+                        replica.phase = ReplicaPhase::Leaving(self.state.plan.number + 1)
                     }
                 }
                 // A node that only seems gone may have it, so both get the order to stop.
@@ -91,32 +101,39 @@ impl Planner {
             if replica.service != service || replica.is_leaving() || replica.migration.is_some() {
                 continue;
             }
-            let wish = self.state.wishes.migrations.get(&replica.id);
-            if let Some(&(to, wish)) = wish.filter(|(_, wish)| Some(*wish) != replica.last_wish) {
-                match self.objection(replica, to) {
-                    None => self.begin_migration(index, to, Some(wish)),
-                    Some(why) => self.record(index, Some(to), Some(wish), Ending::Stayed(why)),
+            let request_id = self.state.desired.migrations.get(&replica.id);
+            if let Some(&(to, request_id)) =
+                request_id.filter(|(_, request_id)| Some(*request_id) != replica.last_request_id)
+            {
+                match self.rejection_reason(replica, to) {
+                    None => self.begin_migration(index, to, Some(request_id)),
+                    Some(why) => self.record(
+                        index,
+                        Some(to),
+                        Some(request_id),
+                        MigrationResult::Stayed(why),
+                    ),
                 }
-                self.state.plan.replicas[index].last_wish = Some(wish);
+                self.state.plan.replicas[index].last_request_id = Some(request_id);
             }
-            if let Some(to) = self.refuge(&self.state.plan.replicas[index]) {
+            if let Some(to) = self.evacuation_target(&self.state.plan.replicas[index]) {
                 self.begin_migration(index, to, None);
             }
         }
     }
 
-    fn must_go(&self, replica: &Replica) -> bool {
-        let is_unwanted =
-            replica.phase == Phase::Yielding || self.state.wishes.drained.contains(&replica.node);
+    fn must_evacuate(&self, replica: &Replica) -> bool {
+        let is_unwanted = replica.phase == ReplicaPhase::Yielding
+            || self.state.desired.drained.contains(&replica.node);
         is_unwanted && replica.migration.is_none() && !replica.is_leaving()
     }
 
     /// Where a replica migrates that has to leave its node.
-    fn refuge(&self, replica: &Replica) -> Option<NodeNumber> {
-        let (state, request) = (&self.state, Request::like(replica));
-        let is_possible = self.must_go(replica)
+    fn evacuation_target(&self, replica: &Replica) -> Option<NodeNumber> {
+        let (state, request) = (&self.state, PlacementRequest::for_replica(replica));
+        let is_possible = self.must_evacuate(replica)
             && replica.failed_migrations < TRIES_MAX
-            && obstacle(state, replica).is_none();
+            && migration_blocker(state, replica).is_none();
         let is_allowed = |node| {
             node != replica.node
                 && self.is_open(node, request)
@@ -125,29 +142,29 @@ impl Planner {
         is_possible.then(|| request.choose(state, &is_allowed))?
     }
 
-    fn objection(&self, replica: &Replica, to: NodeNumber) -> Option<String> {
-        let (state, request) = (&self.state, Request::like(replica));
-        let why = match obstacle(state, replica) {
+    fn rejection_reason(&self, replica: &Replica, to: NodeNumber) -> Option<String> {
+        let (state, request) = (&self.state, PlacementRequest::for_replica(replica));
+        let why = match migration_blocker(state, replica) {
             _ if replica.node == to => "it is already there",
             Some(why) => why,
             None if state.cluster_address(to).is_none() => {
                 "that node is not on the cluster network"
             }
             None if !self.is_open(to, request) => "that node makes room for a higher priority",
-            None => return request.misfit_on(state, to).map(|it| it.to_string()),
+            None => return request.rejection_on(state, to).map(|it| it.to_string()),
         };
         Some(why.into())
     }
 
-    fn begin_migration(&mut self, index: usize, to: NodeNumber, wish: Option<u32>) {
+    fn begin_migration(&mut self, index: usize, to: NodeNumber, request_id: Option<u32>) {
         let plan = &mut self.state.plan;
         plan.last_migration += 1;
-        plan.replicas[index].migration = Some(Migration {
+        plan.replicas[index].migration = Some(PlannedMigration {
             number: plan.last_migration,
             to,
-            wish,
+            request_id,
         });
-        plan.replicas[index].phase = Phase::Active;
+        plan.replicas[index].phase = ReplicaPhase::Active;
     }
 
     /// Tells why a replica is stopped that should have migrated.
@@ -155,23 +172,30 @@ impl Planner {
         let replicas = &self.state.plan.replicas;
         if let Some(index) = replicas
             .iter()
-            .position(|it| it.id == id && self.must_go(it))
+            .position(|it| it.id == id && self.must_evacuate(it))
         {
-            let why = obstacle(&self.state, &replicas[index]).unwrap_or("it could not migrate");
-            self.record(index, None, None, Ending::Replaced(why.into()));
+            let why =
+                migration_blocker(&self.state, &replicas[index]).unwrap_or("it could not migrate");
+            self.record(index, None, None, MigrationResult::Replaced(why.into()));
         }
     }
 
-    fn record(&mut self, index: usize, to: Option<NodeNumber>, wish: Option<u32>, ending: Ending) {
+    fn record(
+        &mut self,
+        index: usize,
+        to: Option<NodeNumber>,
+        request_id: Option<u32>,
+        resolution: MigrationResult,
+    ) {
         let plan = &mut self.state.plan;
         let (replica, past) = (&plan.replicas[index], &mut plan.past_migrations);
         past.push(PastMigration {
             container: replica.name(),
             from: replica.node,
             to,
-            wish,
-            ending,
+            request_id,
+            result: resolution,
         });
-        past.drain(..past.len().saturating_sub(PAST_MAX));
+        past.drain(..past.len().saturating_sub(HISTORY_MAX));
     }
 }

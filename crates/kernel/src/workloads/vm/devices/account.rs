@@ -1,73 +1,74 @@
 //! Admits a machine's operations in the name of its tenant.
 
 use crate::handlers::Operation;
-use crate::subsystem::Around;
-use rayos_base::capability::Ticket;
+use crate::subsystem::KernelContext;
+use rayos_base::capability::ConcurrencyTicket;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 
 /// Messages of one queue that the control loop serves in a tick.
 pub const BATCH: usize = 16;
 /// Before the next batch.
-const REST: Duration = Duration::from_millis(1);
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// A machine over its quota is looked at no more often; the burst of a quota lasts longer.
-const THROTTLED: Duration = Duration::from_millis(16);
+const THROTTLE_DELAY: Duration = Duration::from_millis(16);
 
-pub struct Account {
+pub struct VmAccount {
     pub tenant: Tenant,
     /// When its devices are served again though nothing happens.
-    pub again_at: Option<Instant>,
+    pub retry_at: Option<Instant>,
 }
 
 /// An operation that was allowed. One that lasts has to be released.
-pub struct Admitted(Operation, Option<Ticket>);
+pub struct Admitted(Operation, Option<ConcurrencyTicket>);
 
 #[derive(PartialEq, Eq)]
-pub enum Denial {
+pub enum VmDenial {
     /// `again_at` says when it may pass.
-    NotYet,
+    Throttled,
     Refused,
 }
 
-impl Account {
-    pub fn admit(&mut self, around: &mut Around, operation: Operation) -> Result<Admitted, Denial> {
-        self.admit_frame(around, operation, || None)
+impl VmAccount {
+    pub fn admit(
+        &mut self,
+        cx: &mut KernelContext,
+        operation: Operation,
+    ) -> Result<Admitted, VmDenial> {
+        self.admit_frame(cx, operation, || None)
     }
 
     pub fn admit_frame(
         &mut self,
-        around: &mut Around,
+        cx: &mut KernelContext,
         operation: Operation,
         port: impl FnOnce() -> Option<u16>,
-    ) -> Result<Admitted, Denial> {
-        let now = around.now();
-        match around
-            .handlers
-            .admit_frame(now, self.tenant, operation, port)
-        {
+    ) -> Result<Admitted, VmDenial> {
+        let now = cx.now();
+        match cx.handlers.admit_frame(now, self.tenant, operation, port) {
             Ok(ticket) => Ok(Admitted(operation, ticket)),
             Err(error) => {
-                self.again(
+                self.schedule_retry(
                     error
                         .ready_at()
-                        .ok_or(Denial::Refused)?
-                        .max(now + THROTTLED),
+                        .ok_or(VmDenial::Refused)?
+                        .max(now + THROTTLE_DELAY),
                 );
-                Err(Denial::NotYet)
+                Err(VmDenial::Throttled)
             }
         }
     }
 
-    pub fn release(&self, around: &mut Around, Admitted(operation, ticket): Admitted) {
-        around.handlers.release(self.tenant, operation, ticket);
+    pub fn release(&self, cx: &mut KernelContext, Admitted(operation, ticket): Admitted) {
+        cx.handlers.release(self.tenant, operation, ticket);
     }
 
     /// Work is left.
-    pub fn again_soon(&mut self, around: &Around) {
-        self.again(around.now() + REST);
+    pub fn retry_soon(&mut self, cx: &KernelContext) {
+        self.schedule_retry(cx.now() + BATCH_DELAY);
     }
 
-    pub fn again(&mut self, at: Instant) {
-        self.again_at = Some(self.again_at.map_or(at, |other| other.min(at)));
+    pub fn schedule_retry(&mut self, at: Instant) {
+        self.retry_at = Some(self.retry_at.map_or(at, |other| other.min(at)));
     }
 }

@@ -1,6 +1,6 @@
 //! The balloon, by which a guest gives memory back (virtio 1.2, 5.5).
 
-use super::virtio::Transport;
+use super::virtio::GuestTransport;
 use super::words_of;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
@@ -14,21 +14,21 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct Balloon {
-    pub wanted: u32,
+    pub target_pages: u32,
     /// As the guest says; one that lies loses its own reservation.
     pub pages: u32,
 }
 
 impl Balloon {
     /// Says whether there may be more to do.
-    pub fn work(&mut self, transport: &mut Transport, memory: &mut GuestMemory) -> bool {
+    pub fn work(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
         let mut queues = [INFLATE, DEFLATE].into_iter();
-        let Some((queue, message)) =
+        let Some((queue, chain)) =
             queues.find_map(|queue| Some((queue, transport.take(queue, memory)?)))
         else {
             return false;
         };
-        let numbers = message.read(memory, 0, MESSAGE_BYTES_MAX);
+        let numbers = chain.read(memory, 0, MESSAGE_BYTES_MAX);
         let count = numbers.len() as u32 / 4;
         if queue == INFLATE {
             memory.discard(words_of(&numbers));
@@ -36,8 +36,8 @@ impl Balloon {
         } else {
             self.pages = self.pages.saturating_sub(count);
         }
-        memory.leave_to_node(self.pages as usize);
-        transport.answer(queue, memory, message, &[]);
+        memory.set_ballooned(self.pages as usize);
+        transport.complete(queue, memory, chain, &[]);
         true
     }
 }

@@ -1,14 +1,14 @@
 //! Joins serial line and virtio console (virtio 1.2, 5.3) to one terminal.
 
-use super::Kind;
-use super::account::{Account, BATCH};
+use super::VmDeviceKind;
+use super::account::{BATCH, VmAccount};
 use crate::handlers::Operation;
 use crate::security::Security;
-use crate::subsystem::Around;
-use crate::workloads::containers::printed::Printed;
-use crate::workloads::vm::machine::Board;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::stdout::StdoutBuffer;
+use crate::workloads::vm::machine::VmBoard;
 use alloc::string::String;
-use rayos_base::capability::{Asked, Capability};
+use rayos_base::capability::{Capability, CapabilityRequest};
 use rayos_base::fixed::{Queue, Text};
 use rayos_base::limits::LINE_MAX;
 use rayos_base::subject::Subject;
@@ -16,13 +16,13 @@ use rayos_base::subject::Subject;
 const RECEIVE: usize = 0;
 const SEND: usize = 1;
 /// Keys that wait here, and again at the serial port.
-const TYPED_BYTES: usize = 4096;
+const INPUT_BYTES: usize = 4096;
 /// No more of the output is kept.
 const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Default)]
 pub struct GuestConsole {
-    typed: Queue<u8, TYPED_BYTES>,
+    input: Queue<u8, INPUT_BYTES>,
     /// For the audit trail.
     line: Text<LINE_MAX>,
 }
@@ -31,77 +31,82 @@ impl GuestConsole {
     /// Says how many keys found room.
     pub fn type_keys(
         &mut self,
-        around: &mut Around,
-        account: &mut Account,
+        cx: &mut KernelContext,
+        account: &mut VmAccount,
         keys: &[u8],
     ) -> Result<usize, String> {
-        let now = around.now();
-        let asked = Asked::of(Subject::Tenant(account.tenant), Capability::ConsoleRead);
-        around.with(|security: &mut Security, around| {
-            security.check_capability(now, &mut around.handlers, &asked, "vm")
+        let now = cx.now();
+        let request =
+            CapabilityRequest::of(Subject::Tenant(account.tenant), Capability::ConsoleRead);
+        cx.with(|security: &mut Security, cx| {
+            security.check_capability(now, &mut cx.handlers, &request, "vm")
         })?;
-        let count = self.typed.push_some(keys);
+        let count = self.input.push_some(keys);
         for key in &keys[..count] {
             match key {
-                b'\r' | b'\n' => around.handlers.on_console_line(
+                b'\r' | b'\n' => cx.handlers.on_console_line(
                     now,
                     account.tenant,
                     &core::mem::take(&mut self.line),
                 ),
-                b' '..=b'~' => self.line.push_cut(char::from(*key).encode_utf8(&mut [0])),
-                _ => self.line.push_cut("?"),
+                b' '..=b'~' => self
+                    .line
+                    .push_truncated(char::from(*key).encode_utf8(&mut [0])),
+                _ => self.line.push_truncated("?"),
             }
         }
-        account.again(now);
+        account.schedule_retry(now);
         Ok(count)
     }
 
     pub fn serve(
         &mut self,
-        around: &mut Around,
-        account: &mut Account,
-        Board { chips, memory, .. }: &mut Board,
-        printed: &mut Printed,
+        cx: &mut KernelContext,
+        account: &mut VmAccount,
+        VmBoard {
+            chipset, memory, ..
+        }: &mut VmBoard,
+        console_log: &mut StdoutBuffer,
     ) {
-        let mut output = core::mem::take(&mut chips.serial.output);
-        let uses_console = &mut chips.devices.uses_console;
+        let mut output = core::mem::take(&mut chipset.serial.output);
+        let uses_console = &mut chipset.devices.uses_console;
         *uses_console &= output.is_empty();
-        let transport = &mut chips.devices.transports[Kind::Console as usize];
+        let transport = &mut chipset.devices.transports[VmDeviceKind::Console as usize];
         for left in (0..BATCH).rev() {
-            let Some(message) = transport.take(SEND, memory) else {
+            let Some(chain) = transport.take(SEND, memory) else {
                 break;
             };
-            output.extend(message.read(memory, 0, MESSAGE_BYTES_MAX));
-            transport.answer(SEND, memory, message, &[]);
+            output.extend(chain.read(memory, 0, MESSAGE_BYTES_MAX));
+            transport.complete(SEND, memory, chain, &[]);
             *uses_console = true;
             if left == 0 {
-                account.again_soon(around);
+                account.retry_soon(cx);
             }
         }
         if !output.is_empty()
             && account
                 .admit(
-                    around,
+                    cx,
                     Operation::ConsoleWrite {
                         bytes: output.len(),
                     },
                 )
                 .is_ok()
         {
-            printed.add(&output);
+            console_log.add(&output);
         }
         if !*uses_console {
-            let room = TYPED_BYTES.saturating_sub(chips.serial.input.len());
-            chips
+            let free = INPUT_BYTES.saturating_sub(chipset.serial.input.len());
+            chipset
                 .serial
                 .input
-                .extend((0..room).map_while(|_| self.typed.pop()));
-        } else if !self.typed.is_empty()
-            && let Some(message) = transport.take(RECEIVE, memory)
+                .extend((0..free).map_while(|_| self.input.pop()));
+        } else if !self.input.is_empty()
+            && let Some(chain) = transport.take(RECEIVE, memory)
         {
-            let count = transport.answer(RECEIVE, memory, message, self.typed.oldest());
-            self.typed.skip(count);
-            account.again_soon(around);
+            let count = transport.complete(RECEIVE, memory, chain, self.input.oldest());
+            self.input.skip(count);
+            account.retry_soon(cx);
         }
     }
 }

@@ -2,19 +2,19 @@
 //!
 //! Data is copied once: a volume checksums it, so the guest must not be able to change it meanwhile.
 
-use super::Kind;
-use super::account::{Account, Admitted, BATCH, Denial};
-use super::virtio::Message;
+use super::VmDeviceKind;
+use super::account::{Admitted, BATCH, VmAccount, VmDenial};
+use super::virtio::DescriptorChain;
 use crate::handlers::Operation;
 use crate::storage::Storage;
-use crate::subsystem::Around;
-use crate::workloads::vm::machine::Board;
+use crate::subsystem::KernelContext;
+use crate::workloads::vm::machine::VmBoard;
 use crate::workloads::vm::volumes::{
-    CHUNK_BLOCKS, CHUNK_BYTES, Desk, Transfer, Transferred, WRITE,
+    CHUNK_BLOCKS, CHUNK_BYTES, VmVolumeClient, VolumeTransfer, VolumeTransferResult, WRITE,
 };
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use rayos_base::oneshot::Answer;
+use rayos_base::oneshot::Receiver;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeId, VolumeOperation};
 
@@ -24,9 +24,9 @@ const HEADER_BYTES: usize = 16;
 /// Requests of one machine at the volume.
 const PENDING_MAX: usize = 8;
 
-const DONE: u8 = 0;
-const FAILED: u8 = 1;
-const UNSUPPORTED: u8 = 2;
+const STATUS_OK: u8 = 0;
+const STATUS_IOERR: u8 = 1;
+const STATUS_UNSUPP: u8 = 2;
 
 pub const fn configuration(blocks: u64) -> [u32; 6] {
     let (sectors, block) = (blocks * BLOCK_SECTORS, BLOCK_BYTES as u32);
@@ -40,30 +40,30 @@ pub const fn configuration(blocks: u64) -> [u32; 6] {
     ]
 }
 
-pub struct Disk {
+pub struct GuestDisk {
     pub volume: VolumeId,
     pub blocks: u64,
     /// While the machine migrates: the chunks that it has written.
-    pub written: Option<BTreeSet<u64>>,
+    pub dirty_chunks: Option<BTreeSet<u64>>,
     /// Guest and control loop take turns on one core, so each interrupt of the guest costs a tick.
     pub shares_core: bool,
     pending: Vec<Pending>,
 }
 
 struct Pending {
-    message: Message,
+    chain: DescriptorChain,
     resets: u64,
-    transfer: Transfer,
+    transfer: VolumeTransfer,
     admitted: Admitted,
-    answer: Answer<Transferred>,
+    completion: Receiver<VolumeTransferResult>,
 }
 
-impl Disk {
+impl GuestDisk {
     pub const fn new((volume, blocks): (VolumeId, u64)) -> Self {
         Self {
             volume,
             blocks,
-            written: None,
+            dirty_chunks: None,
             shares_core: false,
             pending: Vec::new(),
         }
@@ -74,118 +74,125 @@ impl Disk {
     }
 
     /// On a shared core, the pieces of one long transfer are answered together.
-    pub fn has_answer(&self) -> bool {
-        let come = self
+    pub fn has_completions(&self) -> bool {
+        let completed = self
             .pending
             .iter()
-            .filter(|it| it.answer.has_come())
+            .filter(|it| it.completion.is_ready())
             .count();
         let continues =
             |[one, next]: &[Pending; 2]| one.transfer.block + CHUNK_BLOCKS == next.transfer.block;
-        come > 0
-            && (come == self.pending.len()
+        completed > 0
+            && (completed == self.pending.len()
                 || !self.shares_core
                 || !self.pending.array_windows().all(continues))
     }
 
     /// Gives the volume's answers to the guest.
-    pub fn finish(&mut self, around: &mut Around, account: &Account, board: &mut Board) {
-        if !self.has_answer() {
+    pub fn finish(&mut self, cx: &mut KernelContext, account: &VmAccount, board: &mut VmBoard) {
+        if !self.has_completions() {
             return;
         }
-        for pending in self.pending.extract_if(.., |it| it.answer.has_come()) {
+        for pending in self.pending.extract_if(.., |it| it.completion.is_ready()) {
             let Pending {
-                message, transfer, ..
+                chain, transfer, ..
             } = pending;
-            account.release(around, pending.admitted);
+            account.release(cx, pending.admitted);
             let done = pending
-                .answer
-                .take()
+                .completion
+                .try_recv()
                 .and_then(Result::ok)
                 .and_then(Result::ok);
-            if let Some(written) = self
-                .written
+            if let Some(dirty_chunks) = self
+                .dirty_chunks
                 .as_mut()
                 .filter(|_| transfer.operation == WRITE && done.is_some())
             {
-                written.extend(
+                dirty_chunks.extend(
                     [transfer.block, transfer.block + transfer.blocks - 1]
                         .map(|block| block / CHUNK_BLOCKS),
                 );
             }
-            if pending.resets != board.chips.devices.transport(Kind::Disk).resets {
+            if pending.resets != board.chipset.devices.transport(VmDeviceKind::Disk).resets {
                 continue;
             }
             let is_done = done.is_some_and(|chunk| {
                 transfer.operation != VolumeOperation::Read
-                    || message.write(&mut board.memory, 0, chunk.bytes()) == chunk.bytes().len()
+                    || chain.write(&mut board.memory, 0, chunk.bytes()) == chunk.bytes().len()
             });
-            answer(board, message, if is_done { DONE } else { FAILED });
+            complete(board, chain, if is_done { STATUS_OK } else { STATUS_IOERR });
         }
     }
 
     /// Brings the guest's requests to the volume.
     pub fn begin(
         &mut self,
-        around: &mut Around,
-        account: &mut Account,
-        board: &mut Board,
-        desk: &mut Desk,
+        cx: &mut KernelContext,
+        account: &mut VmAccount,
+        board: &mut VmBoard,
+        volume_client: &mut VmVolumeClient,
     ) {
         board
-            .chips
+            .chipset
             .devices
-            .transport(Kind::Disk)
-            .set_awaited(0, &mut board.memory, true);
+            .transport(VmDeviceKind::Disk)
+            .set_notification(0, &mut board.memory, true);
         for _ in 0..BATCH {
-            let transport = board.chips.devices.transport(Kind::Disk);
+            let transport = board.chipset.devices.transport(VmDeviceKind::Disk);
             if self.pending.len() == PENDING_MAX {
                 return;
             }
-            let Some(message) = transport.take(0, &board.memory) else {
+            let Some(chain) = transport.take(0, &board.memory) else {
                 return;
             };
-            let Some((transfer, operation)) = self.parse(&board.memory, &message) else {
-                answer(board, message, UNSUPPORTED);
+            let Some((transfer, operation)) = self.parse(&board.memory, &chain) else {
+                complete(board, chain, STATUS_UNSUPP);
                 continue;
             };
-            if !desk.has_room(around) {
+            if !volume_client.has_capacity(cx) {
                 transport.put_back(0, 1);
                 break;
             }
-            match account.admit(around, operation) {
+            match account.admit(cx, operation) {
                 Ok(admitted) => {
-                    let priority = around.get::<Storage>().queues.priority_of(account.tenant);
-                    let answer = desk.ask_with(priority, around, transfer, |data| {
-                        message.read_into(&board.memory, HEADER_BYTES, data)
+                    let priority = cx.get::<Storage>().queues.priority_of(account.tenant);
+                    let completion = volume_client.submit_with(priority, cx, transfer, |data| {
+                        chain.read_into(&board.memory, HEADER_BYTES, data)
                     });
                     self.pending.push(Pending {
-                        message,
+                        chain,
                         resets: transport.resets,
                         transfer,
                         admitted,
-                        answer,
+                        completion,
                     });
                 }
-                Err(Denial::Refused) if self.is_idle() => answer(board, message, FAILED),
+                Err(VmDenial::Refused) if self.is_idle() => complete(board, chain, STATUS_IOERR),
                 // The end of another request may make room in the quota.
                 Err(_) => return transport.put_back(0, 1),
             }
         }
-        account.again_soon(around);
+        account.retry_soon(cx);
     }
 
     /// What a message asks for; `None` for what this disk cannot do.
-    pub fn parse(&self, memory: &GuestMemory, message: &Message) -> Option<(Transfer, Operation)> {
-        let header = u128::from_le_bytes(message.read(memory, 0, HEADER_BYTES).try_into().ok()?);
-        let (room, sector) = (message.room().checked_sub(1)?, (header >> 64) as u64);
+    pub fn parse(
+        &self,
+        memory: &GuestMemory,
+        chain: &DescriptorChain,
+    ) -> Option<(VolumeTransfer, Operation)> {
+        let header = u128::from_le_bytes(chain.read(memory, 0, HEADER_BYTES).try_into().ok()?);
+        let (writable, sector) = (
+            chain.writable_bytes().checked_sub(1)?,
+            (header >> 64) as u64,
+        );
         let (operation, length) = match header as u32 {
-            0 => (VolumeOperation::Read, room),
-            1 => (WRITE, message.length() - HEADER_BYTES),
-            4 => return Some((Transfer::flush(self.volume), Operation::BlockFlush)),
+            0 => (VolumeOperation::Read, writable),
+            1 => (WRITE, chain.length() - HEADER_BYTES),
+            4 => return Some((VolumeTransfer::flush(self.volume), Operation::BlockFlush)),
             _ => return None,
         };
-        let is_whole = length.is_multiple_of(BLOCK_BYTES)
+        let is_valid = length.is_multiple_of(BLOCK_BYTES)
             && length <= CHUNK_BYTES
             && sector.is_multiple_of(BLOCK_SECTORS);
         let (block, blocks) = (sector / BLOCK_SECTORS, (length / BLOCK_BYTES) as u64);
@@ -194,8 +201,8 @@ impl Disk {
             VolumeOperation::Read => Operation::BlockRead { sector, sectors },
             _ => Operation::BlockWrite { sector, sectors },
         };
-        is_whole.then_some((
-            Transfer {
+        is_valid.then_some((
+            VolumeTransfer {
                 volume: self.volume,
                 operation,
                 block,
@@ -206,19 +213,19 @@ impl Disk {
     }
 
     /// The machine ends: answers are not passed on.
-    pub fn drop_answers(&mut self, around: &mut Around, account: &Account) {
-        let answered = self.pending.extract_if(.., |it| it.answer.has_come());
-        answered.for_each(|pending| account.release(around, pending.admitted));
+    pub fn drop_completions(&mut self, cx: &mut KernelContext, account: &VmAccount) {
+        let completed = self.pending.extract_if(.., |it| it.completion.is_ready());
+        completed.for_each(|pending| account.release(cx, pending.admitted));
     }
 }
 
 /// The last byte of a message says what has become of it.
-fn answer(board: &mut Board, message: Message, status: u8) {
-    let room = message.room();
-    message.write(&mut board.memory, room.saturating_sub(1), &[status]);
+fn complete(board: &mut VmBoard, chain: DescriptorChain, status: u8) {
+    let writable = chain.writable_bytes();
+    chain.write(&mut board.memory, writable.saturating_sub(1), &[status]);
     board
-        .chips
+        .chipset
         .devices
-        .transport(Kind::Disk)
-        .give_back(0, &mut board.memory, &[(message, room)]);
+        .transport(VmDeviceKind::Disk)
+        .add_used(0, &mut board.memory, &[(chain, writable)]);
 }

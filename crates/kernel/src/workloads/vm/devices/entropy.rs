@@ -1,18 +1,18 @@
 //! Random bytes of the node for the guest (virtio 1.2, 5.4).
 
-use super::Kind;
-use super::account::{Account, BATCH};
-use crate::subsystem::Around;
-use crate::workloads::vm::machine::Board;
+use super::VmDeviceKind;
+use super::account::{BATCH, VmAccount};
+use crate::subsystem::KernelContext;
+use crate::workloads::vm::machine::VmBoard;
 
-pub fn serve(around: &mut Around, account: &mut Account, board: &mut Board) {
-    let transport = board.chips.devices.transport(Kind::Entropy);
+pub fn serve(cx: &mut KernelContext, account: &mut VmAccount, board: &mut VmBoard) {
+    let transport = board.chipset.devices.transport(VmDeviceKind::Entropy);
     for _ in 0..BATCH {
-        let Some(message) = transport.take(0, &board.memory) else {
+        let Some(chain) = transport.take(0, &board.memory) else {
             return;
         };
-        let bytes = around.seed::<64>();
-        transport.answer(0, &mut board.memory, message, &bytes);
+        let bytes = cx.seed::<64>();
+        transport.complete(0, &mut board.memory, chain, &bytes);
     }
-    account.again_soon(around);
+    account.retry_soon(cx);
 }

@@ -22,13 +22,13 @@ pub struct FilterLoad {
 }
 
 #[derive(Default)]
-pub struct Filter {
+pub struct GuestFilter {
     /// Each with its recent hits.
     rules: Vec<(Rule, u32)>,
     pub load: FilterLoad,
 }
 
-impl Filter {
+impl GuestFilter {
     pub fn set(&mut self, rules: &[Rule]) {
         self.rules = rules.iter().map(|rule| (*rule, 0)).collect();
     }

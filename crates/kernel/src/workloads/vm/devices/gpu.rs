@@ -4,11 +4,11 @@
 //!
 //! Limits: `PICTURES_MAX` pictures of `RUNS_MAX` runs of memory each.
 
-use super::account::{Account, Admitted, BATCH};
-use super::{Kind, bytes_of, words_of};
+use super::account::{Admitted, BATCH, VmAccount};
+use super::{VmDeviceKind, bytes_of, words_of};
 use crate::handlers::Operation;
-use crate::subsystem::Around;
-use crate::workloads::vm::machine::Board;
+use crate::subsystem::KernelContext;
+use crate::workloads::vm::machine::VmBoard;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -19,68 +19,70 @@ use serde::{Deserialize, Serialize};
 pub const CONFIGURATION: [u32; 3] = [0, 0, 1];
 pub const PIXEL_BYTES: usize = 4;
 pub const SIDE_MAX: u32 = 2048;
-const PICTURES_MAX: usize = 8;
+const RESOURCES_MAX: usize = 8;
 /// The largest picture in single pages.
 const RUNS_MAX: usize = 4096;
 const HEADER_WORDS: usize = 6;
 
-const DISPLAY_INFO: u32 = 0x100;
-const CREATE: u32 = 0x101;
-const FORGET: u32 = 0x102;
-const SHOW: u32 = 0x103;
+const GET_DISPLAY_INFO: u32 = 0x100;
+const RESOURCE_CREATE_2D: u32 = 0x101;
+const RESOURCE_UNREF: u32 = 0x102;
+const SET_SCANOUT: u32 = 0x103;
 const FLUSH: u32 = 0x104;
 const TRANSFER: u32 = 0x105;
-const ATTACH: u32 = 0x106;
-const DETACH: u32 = 0x107;
+const ATTACH_BACKING: u32 = 0x106;
+const DETACH_BACKING: u32 = 0x107;
 
-const DONE: u32 = 0x1100;
-const DISPLAYS: u32 = 0x1101;
-const FAILED: u32 = 0x1200;
-const NO_MEMORY: u32 = 0x1201;
-const NO_PICTURE: u32 = 0x1203;
-const INVALID: u32 = 0x1205;
+const OK_NODATA: u32 = 0x1100;
+const OK_DISPLAY_INFO: u32 = 0x1101;
+const ERR_UNSPEC: u32 = 0x1200;
+const ERR_OUT_OF_MEMORY: u32 = 0x1201;
+const ERR_INVALID_RESOURCE_ID: u32 = 0x1203;
+const ERR_INVALID_PARAMETER: u32 = 0x1205;
 
 #[derive(Serialize, Deserialize)]
-struct Picture {
+struct Resource {
     size: (u16, u16),
     /// Where each run ends in the picture, its length, and its address.
     runs: Vec<(u32, u32, u32)>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Gpu {
+pub struct GuestGpu {
     pub size: (u16, u16),
-    pictures: BTreeMap<u32, Picture>,
+    resources: BTreeMap<u32, Resource>,
     /// The picture on the screen, and its pixel in the upper left corner.
-    shown: (u32, u16, u16),
+    scanout: (u32, u16, u16),
     /// Lines of the screen that the display does not have yet.
-    pub changed: Range<u16>,
+    pub dirty_lines: Range<u16>,
 }
 
-impl Gpu {
+impl GuestGpu {
     pub const fn new(size: (u16, u16)) -> Self {
         Self {
             size,
-            pictures: BTreeMap::new(),
-            shown: (0, 0, 0),
-            changed: 0..size.1,
+            resources: BTreeMap::new(),
+            scanout: (0, 0, 0),
+            dirty_lines: 0..size.1,
         }
     }
 
     pub fn can_replace(&self, own: &Self) -> bool {
         self.size == own.size
-            && self.pictures.len() <= PICTURES_MAX
-            && self.pictures.values().all(|it| it.runs.len() <= RUNS_MAX)
+            && self.resources.len() <= RESOURCES_MAX
+            && self.resources.values().all(|it| it.runs.len() <= RUNS_MAX)
     }
 
     /// Carries out a command; returns the kind of its answer.
     pub fn execute(&mut self, command: u32, words: &[u32]) -> Result<u32, u32> {
         match (command, words) {
-            (DISPLAY_INFO, _) => return Ok(DISPLAYS),
-            (CREATE, _) if self.pictures.len() >= PICTURES_MAX => return Err(NO_MEMORY),
+            (GET_DISPLAY_INFO, _) => return Ok(OK_DISPLAY_INFO),
+            (RESOURCE_CREATE_2D, _) if self.resources.len() >= RESOURCES_MAX => {
+                return Err(ERR_OUT_OF_MEMORY);
+            }
             // Formats 1 and 2 are blue, green, red and one more byte.
             (
-                CREATE,
+                RESOURCE_CREATE_2D,
                 &[
                     id @ 1..=u32::MAX,
                     1 | 2,
@@ -88,62 +90,71 @@ impl Gpu {
                     height @ 1..=SIDE_MAX,
                     ..,
                 ],
-            ) if !self.pictures.contains_key(&id) => {
-                self.pictures.insert(
+            ) if !self.resources.contains_key(&id) => {
+                self.resources.insert(
                     id,
-                    Picture {
+                    Resource {
                         size: (width as u16, height as u16),
                         runs: Vec::new(),
                     },
                 );
             }
-            (FORGET, [id, ..]) => drop(self.pictures.remove(id).ok_or(NO_PICTURE)?),
-            (SHOW, &[x @ 0..SIDE_MAX, y @ 0..SIDE_MAX, _, _, 0, id, ..]) => {
-                (self.shown, self.changed) = ((id, x as u16, y as u16), 0..self.size.1);
+            (RESOURCE_UNREF, [id, ..]) => {
+                drop(self.resources.remove(id).ok_or(ERR_INVALID_RESOURCE_ID)?)
             }
-            (FLUSH, &[_, y, _, height, id, ..]) if id == self.shown.0 => {
+            (SET_SCANOUT, &[x @ 0..SIDE_MAX, y @ 0..SIDE_MAX, _, _, 0, id, ..]) => {
+                (self.scanout, self.dirty_lines) = ((id, x as u16, y as u16), 0..self.size.1);
+            }
+            (FLUSH, &[_, y, _, height, id, ..]) if id == self.scanout.0 => {
                 let line = |y: u32| {
-                    y.saturating_sub(self.shown.2.into())
+                    y.saturating_sub(self.scanout.2.into())
                         .min(self.size.1.into()) as u16
                 };
                 let (top, bottom) = (line(y), line(y.saturating_add(height)));
-                self.changed = match self.changed.is_empty() {
+                self.dirty_lines = match self.dirty_lines.is_empty() {
                     true => top..bottom,
-                    false => top.min(self.changed.start)..bottom.max(self.changed.end),
+                    false => top.min(self.dirty_lines.start)..bottom.max(self.dirty_lines.end),
                 };
             }
             (FLUSH | TRANSFER, _) => {}
-            (ATTACH, [id, count, entries @ ..]) => {
+            (ATTACH_BACKING, [id, count, entries @ ..]) => {
                 let entries = entries
                     .as_chunks()
                     .0
                     .get(..*count as usize)
-                    .ok_or(INVALID)?;
+                    .ok_or(ERR_INVALID_PARAMETER)?;
                 let mut end = 0_u32;
                 let runs = entries.iter().map(|&[address, high, length, _]| {
                     end = end.checked_add(length).filter(|_| high == 0)?;
                     Some((end, length, address))
                 });
-                self.pictures.get_mut(id).ok_or(NO_PICTURE)?.runs =
-                    runs.collect::<Option<_>>().ok_or(INVALID)?;
+                self.resources
+                    .get_mut(id)
+                    .ok_or(ERR_INVALID_RESOURCE_ID)?
+                    .runs = runs.collect::<Option<_>>().ok_or(ERR_INVALID_PARAMETER)?;
             }
-            (DETACH, [id, ..]) => self.pictures.get_mut(id).ok_or(NO_PICTURE)?.runs.clear(),
-            _ => return Err(INVALID),
+            (DETACH_BACKING, [id, ..]) => self
+                .resources
+                .get_mut(id)
+                .ok_or(ERR_INVALID_RESOURCE_ID)?
+                .runs
+                .clear(),
+            _ => return Err(ERR_INVALID_PARAMETER),
         }
-        Ok(DONE)
+        Ok(OK_NODATA)
     }
 
     /// Reads a line of the screen, as far as there is a picture.
     pub fn read_line(&self, memory: &GuestMemory, line: u16, into: &mut [u8]) -> Option<()> {
-        let picture = self.pictures.get(&self.shown.0)?;
+        let resource = self.resources.get(&self.scanout.0)?;
         let [x, y, line, width] =
-            [self.shown.1, self.shown.2, line, picture.size.0].map(usize::from);
+            [self.scanout.1, self.scanout.2, line, resource.size.0].map(usize::from);
         let start = ((y + line) * width + x) * PIXEL_BYTES;
         let end = start + into.len().min(width.checked_sub(x)? * PIXEL_BYTES);
         let mut at = start;
         while at < end {
-            let index = picture.runs.partition_point(|run| run.0 as usize <= at);
-            let (run_end, length, address) = *picture.runs.get(index)?;
+            let index = resource.runs.partition_point(|run| run.0 as usize <= at);
+            let (run_end, length, address) = *resource.runs.get(index)?;
             let left = (run_end as usize)
                 .checked_sub(at)
                 .filter(|left| *left > 0)?;
@@ -157,80 +168,87 @@ impl Gpu {
 
 /// What each picture takes of the tenant's quota.
 #[derive(Default)]
-pub struct PictureQuota(BTreeMap<u32, Admitted>);
+pub struct GpuResourceQuota(BTreeMap<u32, Admitted>);
 
-impl PictureQuota {
+impl GpuResourceQuota {
     pub fn serve(
         &mut self,
-        around: &mut Around,
-        account: &mut Account,
-        Board { chips, memory, .. }: &mut Board,
+        cx: &mut KernelContext,
+        account: &mut VmAccount,
+        VmBoard {
+            chipset, memory, ..
+        }: &mut VmBoard,
     ) {
         const CONTROL: usize = 0;
         const CURSOR: usize = 1;
         /// Each of 16 screens has its place, its size, and whether it is on.
         const DISPLAYS_WORDS: usize = HEADER_WORDS + 16 * 6;
         let (transport, gpu) = (
-            &mut chips.devices.transports[Kind::Gpu as usize],
-            &mut chips.devices.gpu,
+            &mut chipset.devices.transports[VmDeviceKind::Gpu as usize],
+            &mut chipset.devices.gpu,
         );
-        self.charge(around, account, gpu);
+        self.charge(cx, account, gpu);
         for _ in 0..BATCH {
-            if let Some(message) = transport.take(CURSOR, memory) {
-                transport.answer(CURSOR, memory, message, &[]);
+            if let Some(chain) = transport.take(CURSOR, memory) {
+                transport.complete(CURSOR, memory, chain, &[]);
                 continue;
             }
-            let Some(message) = transport.take(CONTROL, memory) else {
+            let Some(chain) = transport.take(CONTROL, memory) else {
                 return;
             };
             let mut words: Vec<u32> =
-                words_of(&message.read(memory, 0, 32 + 16 * RUNS_MAX)).collect();
+                words_of(&chain.read(memory, 0, 32 + 16 * RUNS_MAX)).collect();
             words.resize(words.len().max(HEADER_WORDS), 0);
             // The answer repeats the rest of the header, with its fence.
             words[0] = account
-                .admit(around, Operation::GpuRender)
-                .map_or(FAILED, |admitted| {
+                .admit(cx, Operation::GpuRender)
+                .map_or(ERR_UNSPEC, |admitted| {
                     let (Ok(kind) | Err(kind)) = gpu.execute(words[0], &words[HEADER_WORDS..]);
-                    account.release(around, admitted);
-                    if self.charge(around, account, gpu) {
+                    account.release(cx, admitted);
+                    if self.charge(cx, account, gpu) {
                         kind
                     } else {
-                        NO_MEMORY
+                        ERR_OUT_OF_MEMORY
                     }
                 });
             words.truncate(HEADER_WORDS);
-            if words[0] == DISPLAYS {
+            if words[0] == OK_DISPLAY_INFO {
                 words.extend([0, 0, gpu.size.0.into(), gpu.size.1.into(), 1]);
                 words.resize(DISPLAYS_WORDS, 0);
             }
-            transport.answer(CONTROL, memory, message, &bytes_of(&words));
+            transport.complete(CONTROL, memory, chain, &bytes_of(&words));
         }
-        account.again_soon(around);
+        account.retry_soon(cx);
     }
 
     /// Follows the GPU's pictures, and removes those over the quota; says whether all fit.
-    fn charge(&mut self, around: &mut Around, account: &mut Account, gpu: &mut Gpu) -> bool {
+    fn charge(
+        &mut self,
+        cx: &mut KernelContext,
+        account: &mut VmAccount,
+        gpu: &mut GuestGpu,
+    ) -> bool {
         for (_, admitted) in self
             .0
-            .extract_if(.., |id, _| !gpu.pictures.contains_key(id))
+            .extract_if(.., |id, _| !gpu.resources.contains_key(id))
         {
-            account.release(around, admitted);
+            account.release(cx, admitted);
         }
-        let count = gpu.pictures.len();
-        gpu.pictures.retain(|id, Picture { size, .. }| {
+        let count = gpu.resources.len();
+        gpu.resources.retain(|id, Resource { size, .. }| {
             let bytes = u64::from(size.0) * u64::from(size.1) * PIXEL_BYTES as u64;
             self.0.contains_key(id)
                 || account
-                    .admit(around, Operation::GpuAllocate { bytes })
+                    .admit(cx, Operation::GpuAllocate { bytes })
                     .map(|it| self.0.insert(*id, it))
                     .is_ok()
         });
-        count == gpu.pictures.len()
+        count == gpu.resources.len()
     }
 
-    pub fn release(&mut self, around: &mut Around, account: &Account) {
+    pub fn release(&mut self, cx: &mut KernelContext, account: &VmAccount) {
         core::mem::take(&mut self.0)
             .into_values()
-            .for_each(|admitted| account.release(around, admitted));
+            .for_each(|admitted| account.release(cx, admitted));
     }
 }

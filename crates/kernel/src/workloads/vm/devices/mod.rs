@@ -20,10 +20,10 @@ mod tests;
 pub mod virtio;
 
 use self::balloon::Balloon;
-use self::gpu::Gpu;
+use self::gpu::GuestGpu;
 use self::network_card::NetworkCard;
-use self::virtio::Transport;
-use super::settings::Settings;
+use self::virtio::GuestTransport;
+use super::settings::VmSettings;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ const STATUS: u64 = 0x70;
 const CONFIGURATION: u64 = 0x100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub enum VmDeviceKind {
     Network,
     Disk,
     Console,
@@ -47,7 +47,7 @@ pub enum Kind {
     Keyboard,
 }
 
-impl Kind {
+impl VmDeviceKind {
     pub const ALL: [Self; COUNT] = [
         Self::Network,
         Self::Disk,
@@ -59,7 +59,7 @@ impl Kind {
     ];
 
     /// Its name, its number in virtio, and its features.
-    pub const fn facts(self) -> (&'static str, u32, u64) {
+    pub const fn info(self) -> (&'static str, u32, u64) {
         match self {
             Self::Network => ("network", 1, network_card::FEATURES),
             Self::Disk => ("disk", 2, disk::FEATURES),
@@ -73,52 +73,52 @@ impl Kind {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Devices {
-    pub transports: [Transport; COUNT],
+pub struct VmDevices {
+    pub transports: [GuestTransport; COUNT],
     pub card: NetworkCard,
     pub disk_blocks: u64,
     pub balloon: Balloon,
-    pub gpu: Gpu,
-    keyboard_question: [u8; 2],
+    pub gpu: GuestGpu,
+    keyboard_select: [u8; 2],
     /// The guest's last output came from the virtio console, so input goes there instead of the serial line.
     pub uses_console: bool,
     /// For `work`.
     pub has_work: bool,
     /// For the control loop.
-    pub has_news: bool,
+    pub needs_service: bool,
 }
 
-impl Devices {
-    pub fn new(settings: &Settings) -> Self {
+impl VmDevices {
+    pub fn new(settings: &VmSettings) -> Self {
         let present = settings.devices();
         Self {
-            transports: Kind::ALL.map(|kind| {
-                let (_, number, features) = kind.facts();
-                Transport::new(if present.contains(&kind) { number } else { 0 }, features)
+            transports: VmDeviceKind::ALL.map(|kind| {
+                let (_, number, features) = kind.info();
+                GuestTransport::new(if present.contains(&kind) { number } else { 0 }, features)
             }),
             card: NetworkCard::default(),
             disk_blocks: 0,
             balloon: Balloon::default(),
-            gpu: Gpu::new(settings.display.unwrap_or_default()),
-            keyboard_question: [0; 2],
+            gpu: GuestGpu::new(settings.display.unwrap_or_default()),
+            keyboard_select: [0; 2],
             uses_console: false,
             has_work: false,
-            has_news: false,
+            needs_service: false,
         }
     }
 
     /// Are these saved devices the same ones, and within their limits?
     pub fn can_replace(&self, own: &Self) -> bool {
         let mut pairs = self.transports.iter().zip(&own.transports);
-        pairs.all(|(one, other)| one.number == other.number) && self.gpu.can_replace(&own.gpu)
+        pairs.all(|(one, other)| one.device_id == other.device_id) && self.gpu.can_replace(&own.gpu)
     }
 
-    pub const fn transport(&mut self, kind: Kind) -> &mut Transport {
+    pub const fn transport(&mut self, kind: VmDeviceKind) -> &mut GuestTransport {
         &mut self.transports[kind as usize]
     }
 
     pub fn read(&self, offset: u64) -> u64 {
-        let Some(kind) = Kind::ALL.get((offset / BYTES) as usize) else {
+        let Some(kind) = VmDeviceKind::ALL.get((offset / BYTES) as usize) else {
             return u64::MAX;
         };
         let Some(at) = (offset % BYTES).checked_sub(CONFIGURATION) else {
@@ -129,29 +129,31 @@ impl Devices {
             part.rev().fold(0, |all, byte| all << 8 | u64::from(*byte))
         };
         match kind {
-            Kind::Network => of(&self.card.hardware),
-            Kind::Disk => of(&bytes_of(&disk::configuration(self.disk_blocks))),
-            Kind::Balloon => of(&bytes_of(&[self.balloon.wanted, self.balloon.pages])),
-            Kind::Gpu => of(&bytes_of(&gpu::CONFIGURATION)),
-            Kind::Keyboard => of(&keyboard::configuration(self.keyboard_question)),
-            Kind::Console | Kind::Entropy => 0,
+            VmDeviceKind::Network => of(&self.card.mac),
+            VmDeviceKind::Disk => of(&bytes_of(&disk::configuration(self.disk_blocks))),
+            VmDeviceKind::Balloon => {
+                of(&bytes_of(&[self.balloon.target_pages, self.balloon.pages]))
+            }
+            VmDeviceKind::Gpu => of(&bytes_of(&gpu::CONFIGURATION)),
+            VmDeviceKind::Keyboard => of(&keyboard::configuration(self.keyboard_select)),
+            VmDeviceKind::Console | VmDeviceKind::Entropy => 0,
         }
     }
 
     pub fn write(&mut self, offset: u64, value: u32) {
-        let kind = Kind::ALL.get((offset / BYTES) as usize);
-        let Some(&kind) = kind.filter(|kind| self.transport(**kind).number != 0) else {
+        let kind = VmDeviceKind::ALL.get((offset / BYTES) as usize);
+        let Some(&kind) = kind.filter(|kind| self.transport(**kind).device_id != 0) else {
             return;
         };
         self.transport(kind).write(offset % BYTES, value);
         match (kind, offset % BYTES) {
-            (Kind::Network | Kind::Balloon, NOTIFY) => self.has_work = true,
-            (_, NOTIFY) => self.has_news = true,
-            (Kind::Gpu, STATUS) if value == 0 => {
-                (self.gpu, self.has_news) = (Gpu::new(self.gpu.size), true)
+            (VmDeviceKind::Network | VmDeviceKind::Balloon, NOTIFY) => self.has_work = true,
+            (_, NOTIFY) => self.needs_service = true,
+            (VmDeviceKind::Gpu, STATUS) if value == 0 => {
+                (self.gpu, self.needs_service) = (GuestGpu::new(self.gpu.size), true)
             }
-            (Kind::Keyboard, at @ (0x100 | 0x101)) => {
-                self.keyboard_question[at as usize % 2] = value as u8
+            (VmDeviceKind::Keyboard, at @ (0x100 | 0x101)) => {
+                self.keyboard_select[at as usize % 2] = value as u8
             }
             _ => {}
         }
@@ -159,19 +161,20 @@ impl Devices {
 
     /// Does a bounded part of what needs nothing of the node.
     pub fn work(&mut self, memory: &mut GuestMemory) {
-        if self.has_news {
+        if self.needs_service {
             // The control loop is coming, and will find further requests by itself.
-            self.transport(Kind::Disk).set_awaited(0, memory, false);
+            self.transport(VmDeviceKind::Disk)
+                .set_notification(0, memory, false);
         }
         if self.has_work {
-            let before = (self.card.sent.len(), self.card.has_room());
+            let before = (self.card.sent.len(), self.card.can_receive());
             self.has_work = self
                 .card
-                .work(&mut self.transports[Kind::Network as usize], memory)
+                .work(&mut self.transports[VmDeviceKind::Network as usize], memory)
                 | self
                     .balloon
-                    .work(&mut self.transports[Kind::Balloon as usize], memory);
-            self.has_news |= before != (self.card.sent.len(), self.card.has_room());
+                    .work(&mut self.transports[VmDeviceKind::Balloon as usize], memory);
+            self.needs_service |= before != (self.card.sent.len(), self.card.can_receive());
         }
     }
 }

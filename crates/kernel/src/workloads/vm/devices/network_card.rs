@@ -2,10 +2,10 @@
 //!
 //! Invariant: a frame leaves only with the card's own address, and is not changed by the guest after it was checked.
 
-use super::filter::Filter;
-use super::packet::{self, FRAME_BYTES_MAX, Segment};
-use super::virtio::{Message, Transport};
-use crate::net::stations::Delivery;
+use super::filter::GuestFilter;
+use super::packet::{self, FRAME_BYTES_MAX, PacketLayout};
+use super::virtio::{DescriptorChain, GuestTransport};
+use crate::net::vm_nics::VmFrame;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::network_port::Offload;
@@ -13,11 +13,11 @@ use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::packet::Direction;
 use serde::{Deserialize, Serialize};
 
-const SENDS_SEGMENTS: u64 = 1 | 1 << 11 | 1 << 12;
-const TAKES_SEGMENTS: u64 = 1 << 1 | 1 << 7 | 1 << 8;
-const HAS_ADDRESS: u64 = 1 << 5;
-const JOINS_BUFFERS: u64 = 1 << 15;
-pub const FEATURES: u64 = SENDS_SEGMENTS | TAKES_SEGMENTS | HAS_ADDRESS | JOINS_BUFFERS;
+const HOST_TSO: u64 = 1 | 1 << 11 | 1 << 12;
+const GUEST_TSO: u64 = 1 << 1 | 1 << 7 | 1 << 8;
+const HAS_MAC: u64 = 1 << 5;
+const MERGEABLE_BUFFERS: u64 = 1 << 15;
+pub const FEATURES: u64 = HOST_TSO | GUEST_TSO | HAS_MAC | MERGEABLE_BUFFERS;
 
 const RECEIVE: usize = 0;
 const SEND: usize = 1;
@@ -33,136 +33,139 @@ const BUFFERS_MAX: usize = 64;
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct NetworkCard {
-    pub hardware: [u8; 6],
+    pub mac: [u8; 6],
     /// The longest segment that the node's port cuts.
     pub segments_bytes_max: usize,
     #[serde(skip)]
-    pub filter: Filter,
+    pub filter: GuestFilter,
     /// For the guest.
     #[serde(skip)]
-    pub received: VecDeque<Delivery>,
+    pub received: VecDeque<VmFrame>,
     /// From the guest.
     #[serde(skip)]
-    pub sent: VecDeque<Delivery>,
+    pub sent: VecDeque<VmFrame>,
 }
 
-pub fn is_full(frames: &VecDeque<Delivery>) -> bool {
+pub fn is_full(frames: &VecDeque<VmFrame>) -> bool {
     frames.len() >= FRAMES_MAX || frames.iter().map(|it| it.bytes.len()).sum::<usize>() >= BYTES_MAX
 }
 
-pub const fn finished(bytes: Vec<u8>) -> Delivery {
-    Delivery {
+pub const fn without_offload(bytes: Vec<u8>) -> VmFrame {
+    VmFrame {
         bytes,
-        offload: Offload::Nothing,
+        offload: Offload::None,
     }
 }
 
 impl NetworkCard {
-    pub fn has_room(&self) -> bool {
+    pub fn can_receive(&self) -> bool {
         !is_full(&self.received)
     }
 
     /// Gives the guest what has come, and takes what it sends; says whether there is more.
-    pub fn work(&mut self, transport: &mut Transport, memory: &mut GuestMemory) -> bool {
+    pub fn work(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
         if !self.received.is_empty() {
             // Before the look at the queue, or a buffer from another processor could be missed.
-            transport.set_awaited(RECEIVE, memory, true);
+            transport.set_notification(RECEIVE, memory, true);
             while self.receive(transport, memory).is_some() {}
-            transport.set_awaited(RECEIVE, memory, !self.received.is_empty());
+            transport.set_notification(RECEIVE, memory, !self.received.is_empty());
         }
         for _ in 0..FRAMES_MAX {
             if is_full(&self.sent) {
                 return false;
             }
-            let Some(message) = transport.take(SEND, memory) else {
+            let Some(chain) = transport.take(SEND, memory) else {
                 return false;
             };
-            transport.counts.protocol_errors += u64::from(self.send(memory, &message).is_none());
-            transport.answer(SEND, memory, message, &[]);
+            transport.counts.protocol_errors += u64::from(self.send(memory, &chain).is_none());
+            transport.complete(SEND, memory, chain, &[]);
         }
         true
     }
 
-    fn send(&mut self, memory: &GuestMemory, message: &Message) -> Option<()> {
+    fn send(&mut self, memory: &GuestMemory, chain: &DescriptorChain) -> Option<()> {
         let mut header = [0; HEADER_BYTES];
-        message.read_into(memory, 0, &mut header);
+        chain.read_into(memory, 0, &mut header);
         let word = |at: usize| usize::from(u16::from_le_bytes([header[at], header[at + 1]]));
-        let mut bytes = message.read(memory, HEADER_BYTES, SEGMENT_BYTES_MAX);
+        let mut bytes = chain.read(memory, HEADER_BYTES, SEGMENT_BYTES_MAX);
         let is_segment = header[1] != 0;
         if !is_segment && header[0] & NEEDS_CHECKSUM != 0 {
-            packet::complete(&mut bytes, word(6), word(8))?;
+            packet::complete_checksum(&mut bytes, word(6), word(8))?;
         }
-        if bytes.get(6..12)? != self.hardware {
+        if bytes.get(6..12)? != self.mac {
             return None;
         }
         if !self.filter.allows(&bytes, Direction::Out) {
             return Some(());
         }
         let segment = if is_segment {
-            Some(Segment::of(&mut bytes)?)
+            Some(PacketLayout::of(&mut bytes)?)
         } else {
             None
         };
         let offload = segment
             .as_ref()
-            .map_or(Offload::Nothing, |it| it.offload(&mut bytes, word(4)));
+            .map_or(Offload::None, |it| it.offload(&mut bytes, word(4)));
         if bytes.len() > FRAME_BYTES_MAX + VLAN_BYTES
             && !matches!(offload, Offload::Segments { .. })
         {
             return None;
         }
         match segment.filter(|_| bytes.len() > self.segments_bytes_max) {
-            Some(segment) => self
-                .sent
-                .extend(segment.cut(bytes, word(4)).into_iter().map(finished)),
-            None => self.sent.push_back(Delivery { bytes, offload }),
+            Some(segment) => self.sent.extend(
+                segment
+                    .split(bytes, word(4))
+                    .into_iter()
+                    .map(without_offload),
+            ),
+            None => self.sent.push_back(VmFrame { bytes, offload }),
         }
         Some(())
     }
 
     /// Deals with the oldest frame; `None` if there is none, or no buffer for it.
-    fn receive(&mut self, transport: &mut Transport, memory: &mut GuestMemory) -> Option<()> {
-        let Delivery { mut bytes, offload } = self.received.pop_front()?;
+    fn receive(&mut self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> Option<()> {
+        let VmFrame { mut bytes, offload } = self.received.pop_front()?;
         if !self.filter.allows(&bytes, Direction::In) {
             return Some(());
         }
-        let segment = (offload != Offload::Nothing).then(|| Segment::of(&mut bytes));
+        let segment = (offload != Offload::None).then(|| PacketLayout::of(&mut bytes));
         let offload = match segment.flatten() {
-            None => Offload::Nothing,
-            Some(segment) if transport.accepted & TAKES_SEGMENTS == TAKES_SEGMENTS => {
+            None => Offload::None,
+            Some(segment) if transport.driver_features & GUEST_TSO == GUEST_TSO => {
                 segment.offload(&mut bytes, FRAME_BYTES_MAX)
             }
             Some(segment) => {
-                let pieces = segment.cut(bytes, FRAME_BYTES_MAX).into_iter().rev();
-                pieces.for_each(|piece| self.received.push_front(finished(piece)));
+                let frames = segment.split(bytes, FRAME_BYTES_MAX).into_iter().rev();
+                frames.for_each(|frame| self.received.push_front(without_offload(frame)));
                 return Some(());
             }
         };
-        let most = if transport.accepted & JOINS_BUFFERS != 0 {
+        let buffers_max = if transport.driver_features & MERGEABLE_BUFFERS != 0 {
             BUFFERS_MAX
         } else {
             1
         };
-        let (mut used, mut room) = (Vec::new(), 0);
-        while room < HEADER_BYTES + bytes.len() && used.len() < most {
-            let Some(message) = transport.take(RECEIVE, memory) else {
+        let (mut used, mut capacity) = (Vec::new(), 0);
+        while capacity < HEADER_BYTES + bytes.len() && used.len() < buffers_max {
+            let Some(chain) = transport.take(RECEIVE, memory) else {
                 transport.put_back(RECEIVE, used.len());
-                self.received.push_front(Delivery { bytes, offload });
+                self.received.push_front(VmFrame { bytes, offload });
                 return None;
             };
-            room += message.room();
-            used.push((message, 0));
+            capacity += chain.writable_bytes();
+            used.push((chain, 0));
         }
         // A frame that is too long arrives cut off, and the guest drops it.
         used[0].1 = used[0]
             .0
             .write(memory, 0, &header(offload, used.len() as u16));
         let mut rest = &bytes[..];
-        for (message, written) in &mut used {
-            let count = message.write(memory, *written, rest);
+        for (chain, written) in &mut used {
+            let count = chain.write(memory, *written, rest);
             (*written, rest) = (*written + count, &rest[count..]);
         }
-        transport.give_back(RECEIVE, memory, &used);
+        transport.add_used(RECEIVE, memory, &used);
         Some(())
     }
 }
@@ -177,7 +180,7 @@ fn header(offload: Offload, buffers: u16) -> [u8; HEADER_BYTES] {
     };
     put(10, buffers);
     match offload {
-        Offload::Nothing => {}
+        Offload::None => {}
         Offload::Checksum { start, offset } => {
             put(6, start);
             put(8, offset);

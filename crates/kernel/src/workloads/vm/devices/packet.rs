@@ -5,7 +5,7 @@
 use crate::net::ip::IpHeader;
 use alloc::vec::Vec;
 use rayos_base::network_port::Offload;
-use rayos_socket::checksum::{Sum, checksum};
+use rayos_socket::checksum::{InternetChecksum, checksum};
 use rayos_socket::packet::protocol::{TCP, UDP};
 
 pub const ETHERNET_BYTES: usize = 14;
@@ -23,7 +23,7 @@ pub fn ip_header(frame: &[u8]) -> Option<IpHeader> {
 }
 
 /// Sums from `start` on, and stores the result `offset` bytes behind it.
-pub fn complete(frame: &mut [u8], start: usize, offset: usize) -> Option<()> {
+pub fn complete_checksum(frame: &mut [u8], start: usize, offset: usize) -> Option<()> {
     let summed = frame.get_mut(start..)?;
     let sum = Some(checksum(summed))
         .filter(|sum| *sum != 0)
@@ -35,14 +35,14 @@ pub fn complete(frame: &mut [u8], start: usize, offset: usize) -> Option<()> {
 }
 
 /// Where the parts of a whole TCP or UDP packet are in its frame.
-pub struct Segment {
+pub struct PacketLayout {
     ip: IpHeader,
     start: usize,
     checksum_offset: usize,
     payload: usize,
 }
 
-impl Segment {
+impl PacketLayout {
     /// Also removes the frame's padding.
     pub fn of(frame: &mut Vec<u8>) -> Option<Self> {
         let ip = ip_header(frame).filter(|it| it.fragment.is_none())?;
@@ -63,14 +63,14 @@ impl Segment {
     }
 
     /// The payload of each piece, if the frame has to be cut.
-    fn piece_bytes(&self, frame: &[u8], wanted: usize) -> Option<usize> {
+    fn segment_size(&self, frame: &[u8], wanted: usize) -> Option<usize> {
         let bytes = wanted.clamp(SEGMENT_BYTES_MIN, FRAME_BYTES_MAX - self.payload);
         (self.ip.protocol == TCP && frame.len() - self.payload > bytes).then_some(bytes)
     }
 
     /// Prepares the frame for a device that does the rest.
     pub fn offload(&self, frame: &mut [u8], segment_bytes: usize) -> Offload {
-        let sum = Sum::pseudo_header(
+        let sum = InternetChecksum::pseudo_header(
             self.ip.source,
             self.ip.destination,
             self.ip.protocol,
@@ -78,7 +78,7 @@ impl Segment {
         );
         put(frame, self.start + self.checksum_offset, sum.partial());
         let (start, offset) = (self.start as u16, self.checksum_offset as u16);
-        match self.piece_bytes(frame, segment_bytes) {
+        match self.segment_size(frame, segment_bytes) {
             None => Offload::Checksum { start, offset },
             Some(bytes) => Offload::Segments {
                 start,
@@ -91,27 +91,27 @@ impl Segment {
     }
 
     /// The frames that such a device would send.
-    pub fn cut(&self, frame: Vec<u8>, segment_bytes: usize) -> Vec<Vec<u8>> {
-        let mut pieces = match self.piece_bytes(&frame, segment_bytes) {
+    pub fn split(&self, frame: Vec<u8>, segment_bytes: usize) -> Vec<Vec<u8>> {
+        let mut segments = match self.segment_size(&frame, segment_bytes) {
             Some(bytes) => (self.payload..frame.len())
                 .step_by(bytes)
-                .map(|at| self.piece(&frame, at, bytes))
+                .map(|at| self.segment(&frame, at, bytes))
                 .collect(),
             None => alloc::vec![frame],
         };
-        for piece in &mut pieces {
-            self.offload(piece, segment_bytes);
-            complete(piece, self.start, self.checksum_offset);
+        for segment in &mut segments {
+            self.offload(segment, segment_bytes);
+            complete_checksum(segment, self.start, self.checksum_offset);
         }
-        pieces
+        segments
     }
 
-    fn piece(&self, frame: &[u8], at: usize, bytes: usize) -> Vec<u8> {
-        const PUSH_AND_FINISH: u8 = 0x09;
+    fn segment(&self, frame: &[u8], at: usize, bytes: usize) -> Vec<u8> {
+        const PSH_FIN: u8 = 0x09;
         let end = frame.len().min(at + bytes);
-        let mut piece = [&frame[..self.payload], &frame[at..end]].concat();
-        let length = (piece.len() - ETHERNET_BYTES) as u16;
-        let (ip, tcp) = piece[ETHERNET_BYTES..].split_at_mut(self.ip.payload_start);
+        let mut segment = [&frame[..self.payload], &frame[at..end]].concat();
+        let length = (segment.len() - ETHERNET_BYTES) as u16;
+        let (ip, tcp) = segment[ETHERNET_BYTES..].split_at_mut(self.ip.payload_start);
         if self.ip.source.is_ipv6() {
             put(ip, 4, length - 40);
         } else {
@@ -126,9 +126,9 @@ impl Segment {
                 .to_be_bytes(),
         );
         if end < frame.len() {
-            tcp[13] &= !PUSH_AND_FINISH;
+            tcp[13] &= !PSH_FIN;
         }
-        piece
+        segment
     }
 }
 

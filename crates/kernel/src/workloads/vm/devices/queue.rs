@@ -10,65 +10,68 @@ use serde::{Deserialize, Serialize};
 /// Room for as many of the longest requests as a disk takes at a time.
 pub const QUEUE_SIZE: u16 = 512;
 /// Buffers of one message: the longest request to a disk has 34.
-const PARTS_MAX: usize = 40;
+const CHAIN_LENGTH_MAX: usize = 40;
 
 const DESCRIPTORS: usize = 0;
-const OFFERED: usize = 1;
+const AVAILABLE: usize = 1;
 const USED: usize = 2;
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Queue {
+pub struct GuestVirtqueue {
     pub is_ready: bool,
     size: u16,
-    places: [u64; 3],
-    next_offered: u16,
+    addresses: [u64; 3],
+    next_available: u16,
     next_used: u16,
 }
 
 /// Buffers of the guest that belong together.
-pub struct Message {
-    first: u16,
+pub struct DescriptorChain {
+    head: u16,
     /// Address, length, and whether it is to be written.
-    parts: Vec<(u64, usize, bool)>,
+    descriptors: Vec<(u64, usize, bool)>,
 }
 
-impl Queue {
+impl GuestVirtqueue {
     pub fn set(&mut self, offset: u64, value: u32) {
         match offset {
             0x38 => self.size = value.min(QUEUE_SIZE.into()) as u16,
-            0x44 => (self.is_ready, self.next_offered, self.next_used) = (value != 0, 0, 0),
+            0x44 => (self.is_ready, self.next_available, self.next_used) = (value != 0, 0, 0),
             0x80 | 0x84 | 0x90 | 0x94 | 0xa0 | 0xa4 => {
-                let (place, shift) = (&mut self.places[offset as usize / 16 - 8], offset % 8 * 8);
-                *place = *place & !(0xffff_ffff << shift) | u64::from(value) << shift;
+                let (address, shift) = (
+                    &mut self.addresses[offset as usize / 16 - 8],
+                    offset % 8 * 8,
+                );
+                *address = *address & !(0xffff_ffff << shift) | u64::from(value) << shift;
             }
             _ => {}
         }
     }
 
     const fn at(&self, part: usize, offset: u64) -> u64 {
-        self.places[part].saturating_add(offset)
+        self.addresses[part].saturating_add(offset)
     }
 
     pub fn is_empty(&self, memory: &GuestMemory) -> bool {
-        memory.load(self.at(OFFERED, 2)) == Some(self.next_offered)
+        memory.load(self.at(AVAILABLE, 2)) == Some(self.next_available)
     }
 
     /// The next message of a queue that is not empty; `None` if it makes no sense.
-    pub fn take(&mut self, memory: &GuestMemory) -> Option<Message> {
+    pub fn take(&mut self, memory: &GuestMemory) -> Option<DescriptorChain> {
         const HAS_NEXT: u16 = 1;
-        const IS_WRITTEN: u16 = 2;
+        const IS_WRITABLE: u16 = 2;
         if memory
-            .load(self.at(OFFERED, 2))?
-            .wrapping_sub(self.next_offered)
+            .load(self.at(AVAILABLE, 2))?
+            .wrapping_sub(self.next_available)
             > self.size
         {
             return None;
         }
-        let slot = u64::from(self.next_offered.checked_rem(self.size)?);
-        let first = memory.load(self.at(OFFERED, 4 + 2 * slot))?;
-        self.next_offered = self.next_offered.wrapping_add(1);
-        let (mut parts, mut index) = (Vec::new(), first);
-        while index < self.size && parts.len() < PARTS_MAX {
+        let slot = u64::from(self.next_available.checked_rem(self.size)?);
+        let head = memory.load(self.at(AVAILABLE, 4 + 2 * slot))?;
+        self.next_available = self.next_available.wrapping_add(1);
+        let (mut descriptors, mut index) = (Vec::new(), head);
+        while index < self.size && descriptors.len() < CHAIN_LENGTH_MAX {
             let entry =
                 u128::from_le_bytes(memory.array(self.at(DESCRIPTORS, 16 * u64::from(index)))?);
             let (address, length, flags) = (
@@ -76,12 +79,12 @@ impl Queue {
                 (entry >> 64) as u32 as usize,
                 (entry >> 96) as u16,
             );
-            if !memory.contains(address, length) || flags > HAS_NEXT | IS_WRITTEN {
+            if !memory.contains(address, length) || flags > HAS_NEXT | IS_WRITABLE {
                 break;
             }
-            parts.push((address, length, flags & IS_WRITTEN != 0));
+            descriptors.push((address, length, flags & IS_WRITABLE != 0));
             if flags & HAS_NEXT == 0 {
-                return Some(Message { first, parts });
+                return Some(DescriptorChain { head, descriptors });
             }
             index = (entry >> 112) as u16;
         }
@@ -89,40 +92,40 @@ impl Queue {
     }
 
     /// Tells the driver whether it has to announce new buffers, which costs an exit.
-    pub fn set_awaited(&self, memory: &mut GuestMemory, is_awaited: bool) {
+    pub fn set_notification(&self, memory: &mut GuestMemory, is_enabled: bool) {
         const NO_NOTIFY: u16 = 1;
         if self.is_ready {
-            memory.store(self.at(USED, 0), if is_awaited { 0 } else { NO_NOTIFY });
+            memory.store(self.at(USED, 0), if is_enabled { 0 } else { NO_NOTIFY });
         }
     }
 
     pub const fn put_back(&mut self, count: u16) {
-        self.next_offered = self.next_offered.wrapping_sub(count);
+        self.next_available = self.next_available.wrapping_sub(count);
     }
 
     /// Says whether the driver wants an interrupt; `None` if the ring makes no sense.
-    pub fn give_back(
+    pub fn add_used(
         &mut self,
         memory: &mut GuestMemory,
-        used: &[(Message, usize)],
+        used: &[(DescriptorChain, usize)],
     ) -> Option<bool> {
-        for (message, written) in used {
+        for (chain, written) in used {
             let slot = u64::from(self.next_used.checked_rem(self.size)?);
-            let entry = (*written as u64) << 32 | u64::from(message.first);
+            let entry = (*written as u64) << 32 | u64::from(chain.head);
             memory.write(self.at(USED, 4 + 8 * slot), &entry.to_le_bytes())?;
             self.next_used = self.next_used.wrapping_add(1);
         }
         memory.store(self.at(USED, 2), self.next_used)?;
-        Some(memory.load(self.at(OFFERED, 0))? & 1 == 0)
+        Some(memory.load(self.at(AVAILABLE, 0))? & 1 == 0)
     }
 }
 
-impl Message {
+impl DescriptorChain {
     /// The buffers of one direction, without their first bytes.
-    fn buffers(&self, is_written: bool, mut skip: usize) -> impl Iterator<Item = (u64, usize)> {
-        self.parts
+    fn buffers(&self, is_writable: bool, mut skip: usize) -> impl Iterator<Item = (u64, usize)> {
+        self.descriptors
             .iter()
-            .filter(move |part| part.2 == is_written)
+            .filter(move |part| part.2 == is_writable)
             .map(move |(address, length, _)| {
                 let skipped = skip.min(*length);
                 skip -= skipped;
@@ -136,7 +139,7 @@ impl Message {
     }
 
     /// How much can be put into it.
-    pub fn room(&self) -> usize {
+    pub fn writable_bytes(&self) -> usize {
         self.buffers(true, 0).map(|(_, length)| length).sum()
     }
 
@@ -149,8 +152,8 @@ impl Message {
     }
 
     /// What the guest has written behind the first bytes, at most so much.
-    pub fn read(&self, memory: &GuestMemory, skip: usize, most: usize) -> Vec<u8> {
-        let mut bytes = alloc::vec![0; self.length().saturating_sub(skip).min(most)];
+    pub fn read(&self, memory: &GuestMemory, skip: usize, max: usize) -> Vec<u8> {
+        let mut bytes = alloc::vec![0; self.length().saturating_sub(skip).min(max)];
         self.read_into(memory, skip, &mut bytes);
         bytes
     }

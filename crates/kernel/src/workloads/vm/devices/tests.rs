@@ -1,13 +1,13 @@
 //! Devices with drivers that are honest, and with some that are not.
 
-use super::disk::Disk;
-use super::filter::Filter;
-use super::packet::Segment;
+use super::disk::GuestDisk;
+use super::filter::GuestFilter;
+use super::packet::PacketLayout;
 use super::*;
-use crate::net::stations::Delivery;
+use crate::net::vm_nics::VmFrame;
 use rayos_base::network_port::Offload;
 use rayos_base::prng::Prng;
-use rayos_firewall::words::parse_rule;
+use rayos_firewall::parser::parse_rule;
 use rayos_socket::packet::Direction;
 use rayos_volumes::VolumeId;
 use smoltcp::wire::{Ipv4Packet, TcpPacket};
@@ -16,8 +16,8 @@ use std::vec::Vec;
 const DATA: u64 = 0x1000;
 
 /// A queue with its rings at 0, 0x100 and 0x200 that offers these buffers: length and flags.
-fn offering(queue: u32, buffers: &[(u32, u32)]) -> (Transport, GuestMemory) {
-    let mut transport = Transport::new(1, network_card::FEATURES);
+fn queue_with(queue: u32, buffers: &[(u32, u32)]) -> (GuestTransport, GuestMemory) {
+    let mut transport = GuestTransport::new(1, network_card::FEATURES);
     let mut memory = GuestMemory::new(0x8000).unwrap();
     for (offset, value) in [
         (0x30, queue),
@@ -57,12 +57,15 @@ fn segment(port: u16, payload_bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn smoltcp_accepts_the_pieces_of_a_segment() {
+fn smoltcp_accepts_software_segmented_frames() {
     let (mut whole, mut payload) = (segment(80, 5001), Vec::new());
-    for piece in Segment::of(&mut whole).unwrap().cut(whole.clone(), 9000) {
-        let ip = Ipv4Packet::new_checked(&piece[14..]).unwrap();
+    for frame in PacketLayout::of(&mut whole)
+        .unwrap()
+        .split(whole.clone(), 9000)
+    {
+        let ip = Ipv4Packet::new_checked(&frame[14..]).unwrap();
         let tcp = TcpPacket::new_checked(ip.payload()).unwrap();
-        assert!(piece.len() <= 1514 && ip.verify_checksum());
+        assert!(frame.len() <= 1514 && ip.verify_checksum());
         assert!(tcp.verify_checksum(&ip.src_addr().into(), &ip.dst_addr().into()));
         assert_eq!(tcp.seq_number().0 as usize, payload.len());
         payload.extend_from_slice(tcp.payload());
@@ -74,27 +77,27 @@ fn smoltcp_accepts_the_pieces_of_a_segment() {
 #[test]
 fn a_card_sends_only_under_its_own_address() {
     // The third asks for a checksum that would replace a part of the address.
-    for (at, spoiled, sent) in [
+    for (at, patch, sent) in [
         (0, &[][..], 1),
         (18, &[1], 0),
         (0, &[1, 0, 0, 0, 0, 0, 6], 0),
     ] {
-        let (mut transport, mut memory) = offering(1, &[(66, 0)]);
+        let (mut transport, mut memory) = queue_with(1, &[(66, 0)]);
         memory.write(DATA + 12, &segment(80, 0));
-        memory.write(DATA + at, spoiled);
+        memory.write(DATA + at, patch);
         let mut card = NetworkCard::default();
         card.work(&mut transport, &mut memory);
         assert_eq!(card.sent.len(), sent);
-        assert!(transport.interrupts() && !transport.interrupts());
+        assert!(transport.poll_interrupt() && !transport.poll_interrupt());
     }
 }
 
 #[test]
 fn a_long_frame_waits_until_there_are_buffers_for_all_of_it() {
-    let (mut transport, mut memory) = offering(0, &[(2000, 2); 3]);
+    let (mut transport, mut memory) = queue_with(0, &[(2000, 2); 3]);
     transport.write(0x20, u32::MAX);
     let (mut card, bytes) = (NetworkCard::default(), segment(80, 5000));
-    card.received.push_back(Delivery {
+    card.received.push_back(VmFrame {
         bytes: bytes.clone(),
         offload: Offload::Checksum {
             start: 34,
@@ -115,14 +118,14 @@ fn a_long_frame_waits_until_there_are_buffers_for_all_of_it() {
 
 #[test]
 fn a_disk_takes_only_whole_blocks() {
-    let disk = Disk::new((VolumeId { slot: 0, id: 0 }, 10));
-    for (kind, sector, room, expected) in [
+    let disk = GuestDisk::new((VolumeId { slot: 0, id: 0 }, 10));
+    for (kind, sector, writable, expected) in [
         (0, 16, 4097, Some((2, 1))),
         (0, 1, 4097, None),
         (0, 8, 600, None),
         (8, 0, 21, None),
     ] {
-        let (mut transport, mut memory) = offering(0, &[(16, 1), (room, 2)]);
+        let (mut transport, mut memory) = queue_with(0, &[(16, 1), (writable, 2)]);
         memory.write(DATA, &bytes_of(&[kind, 0, sector]));
         let parsed = disk.parse(&memory, &transport.take(0, &memory).unwrap());
         assert_eq!(parsed.map(|(it, _)| (it.block, it.blocks)), expected);
@@ -130,12 +133,12 @@ fn a_disk_takes_only_whole_blocks() {
 }
 
 #[test]
-fn the_busy_one_of_2048_rules_moves_up_but_not_past_another_verdict() {
+fn the_hottest_of_2048_rules_moves_up_but_not_past_another_verdict() {
     let rule = |verdict, port: &str| parse_rule(&[verdict, "tcp", "port", port]).unwrap().rule;
     let mut rules = vec![rule("allow", "3001")];
     rules.extend((1..2047).map(|port| rule("deny", &format!("{port}"))));
     rules.push(rule("deny", "3000-3001"));
-    let mut filter = Filter::default();
+    let mut filter = GuestFilter::default();
     filter.set(&rules);
     assert!((0..300).all(|_| !filter.allows(&segment(3000, 0), Direction::In)));
     assert_eq!(filter.load.comparisons, 256 * 2048 + 44 * 2);
@@ -146,11 +149,11 @@ fn the_busy_one_of_2048_rules_moves_up_but_not_past_another_verdict() {
 }
 
 #[test]
-fn no_ring_frame_or_picture_makes_a_device_fail() {
-    let (mut prng, mut gpu) = (Prng::new(20), Gpu::new((64, 64)));
+fn random_rings_frames_and_gpu_commands_never_panic() {
+    let (mut prng, mut gpu) = (Prng::new(20), GuestGpu::new((64, 64)));
     for _ in 0..5000 {
         let (mut transport, mut memory) =
-            offering(prng.below(2) as u32, &[(2066, 0), (99, 3), (2000, 2)]);
+            queue_with(prng.below(2) as u32, &[(2066, 0), (99, 3), (2000, 2)]);
         memory.write(DATA + 12, &segment(80, 2000));
         for _ in 0..prng.below(20) {
             memory.write(
@@ -162,12 +165,12 @@ fn no_ring_frame_or_picture_makes_a_device_fail() {
         let words: [u32; 10] = core::array::from_fn(|_| word());
         transport.write(4 * prng.below(48), words[0]);
         Balloon::default().work(
-            &mut offering(0, &[(words[1] % 999, 0)]).0,
+            &mut queue_with(0, &[(words[1] % 999, 0)]).0,
             &mut memory.fork().unwrap(),
         );
         let mut card = NetworkCard::default();
         let bytes = memory.array::<2054>(DATA + 12).unwrap().to_vec();
-        card.received.push_back(Delivery {
+        card.received.push_back(VmFrame {
             bytes,
             offload: Offload::Checksum {
                 start: 0,

@@ -2,14 +2,14 @@
 //!
 //! A queue that violates the protocol is counted and stays off until the driver resets the device.
 
-pub use super::queue::Message;
-use super::queue::{QUEUE_SIZE, Queue};
+pub use super::queue::DescriptorChain;
+use super::queue::{GuestVirtqueue, QUEUE_SIZE};
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"virt");
 const VERSION: u32 = 2;
-const MODERN: u64 = 1 << 32;
+const VERSION_1: u64 = 1 << 32;
 const NEEDS_RESET: u32 = 64;
 const BUFFERS_USED: u32 = 1;
 const CONFIGURATION_CHANGED: u32 = 2;
@@ -21,18 +21,18 @@ pub struct RequestCounts {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Transport {
+pub struct GuestTransport {
     /// Of its kind; 0 if the machine does not have the device.
-    pub number: u32,
-    offered: u64,
-    pub accepted: u64,
+    pub device_id: u32,
+    device_features: u64,
+    pub driver_features: u64,
     /// Which half of the features is read, and which one written.
-    halves: (u32, u32),
+    feature_select: (u32, u32),
     selected: usize,
     status: u32,
     interrupt: u32,
-    is_asking: bool,
-    queues: [Queue; 2],
+    is_asserted: bool,
+    queues: [GuestVirtqueue; 2],
     /// Requests from before a reset are not answered.
     #[serde(skip)]
     pub resets: u64,
@@ -40,11 +40,11 @@ pub struct Transport {
     pub counts: RequestCounts,
 }
 
-impl Transport {
-    pub fn new(number: u32, features: u64) -> Self {
+impl GuestTransport {
+    pub fn new(device_id: u32, features: u64) -> Self {
         Self {
-            number,
-            offered: features | MODERN,
+            device_id,
+            device_features: features | VERSION_1,
             ..Self::default()
         }
     }
@@ -54,8 +54,10 @@ impl Transport {
         match offset {
             0x00 => MAGIC,
             0x04 => VERSION,
-            0x08 => self.number,
-            0x10 if self.halves.0 < 2 => (self.offered >> (32 * self.halves.0)) as u32,
+            0x08 => self.device_id,
+            0x10 if self.feature_select.0 < 2 => {
+                (self.device_features >> (32 * self.feature_select.0)) as u32
+            }
             0x34 if queue.is_some() => QUEUE_SIZE.into(),
             0x44 => queue.is_some_and(|queue| queue.is_ready).into(),
             0x60 => self.interrupt,
@@ -68,18 +70,19 @@ impl Transport {
 
     pub fn write(&mut self, offset: u64, value: u32) {
         match offset {
-            0x14 => self.halves.0 = value,
-            0x20 if self.halves.1 < 2 => {
-                self.accepted |= u64::from(value) << (32 * self.halves.1) & self.offered
+            0x14 => self.feature_select.0 = value,
+            0x20 if self.feature_select.1 < 2 => {
+                self.driver_features |=
+                    u64::from(value) << (32 * self.feature_select.1) & self.device_features
             }
-            0x24 => self.halves.1 = value,
+            0x24 => self.feature_select.1 = value,
             0x30 => self.selected = value as usize,
-            0x64 => (self.interrupt, self.is_asking) = (self.interrupt & !value, false),
+            0x64 => (self.interrupt, self.is_asserted) = (self.interrupt & !value, false),
             0x70 if value == 0 => {
                 *self = Self {
                     resets: self.resets + 1,
                     counts: self.counts,
-                    ..Self::new(self.number, self.offered)
+                    ..Self::new(self.device_id, self.device_features)
                 }
             }
             0x70 => self.status = value,
@@ -92,9 +95,9 @@ impl Transport {
     }
 
     /// Does it begin to interrupt? It does so once until the guest has taken notice.
-    pub const fn interrupts(&mut self) -> bool {
-        let was_asking = core::mem::replace(&mut self.is_asking, self.interrupt != 0);
-        self.is_asking && !was_asking
+    pub const fn poll_interrupt(&mut self) -> bool {
+        let was_asserted = core::mem::replace(&mut self.is_asserted, self.interrupt != 0);
+        self.is_asserted && !was_asserted
     }
 
     pub const fn on_configuration_changed(&mut self) {
@@ -104,19 +107,19 @@ impl Transport {
     }
 
     /// The next message that the guest offers.
-    pub fn take(&mut self, queue: usize, memory: &GuestMemory) -> Option<Message> {
+    pub fn take(&mut self, queue: usize, memory: &GuestMemory) -> Option<DescriptorChain> {
         if !self.queues[queue].is_ready || self.queues[queue].is_empty(memory) {
             return None;
         }
-        let message = self.queues[queue].take(memory);
-        if message.is_none() {
+        let chain = self.queues[queue].take(memory);
+        if chain.is_none() {
             self.on_error(queue);
         }
-        message
+        chain
     }
 
-    pub fn set_awaited(&self, queue: usize, memory: &mut GuestMemory, is_awaited: bool) {
-        self.queues[queue].set_awaited(memory, is_awaited);
+    pub fn set_notification(&self, queue: usize, memory: &mut GuestMemory, is_enabled: bool) {
+        self.queues[queue].set_notification(memory, is_enabled);
     }
 
     /// The messages that were taken last will be taken again.
@@ -125,9 +128,14 @@ impl Transport {
     }
 
     /// Gives messages back together, each with so many bytes in it.
-    pub fn give_back(&mut self, queue: usize, memory: &mut GuestMemory, used: &[(Message, usize)]) {
+    pub fn add_used(
+        &mut self,
+        queue: usize,
+        memory: &mut GuestMemory,
+        used: &[(DescriptorChain, usize)],
+    ) {
         self.counts.requests += 1;
-        match self.queues[queue].give_back(memory, used) {
+        match self.queues[queue].add_used(memory, used) {
             Some(true) => self.interrupt |= BUFFERS_USED,
             Some(false) => {}
             None => self.on_error(queue),
@@ -135,15 +143,15 @@ impl Transport {
     }
 
     /// Gives a message back with as many of these bytes as fit; says how many.
-    pub fn answer(
+    pub fn complete(
         &mut self,
         queue: usize,
         memory: &mut GuestMemory,
-        message: Message,
+        chain: DescriptorChain,
         bytes: &[u8],
     ) -> usize {
-        let written = message.write(memory, 0, bytes);
-        self.give_back(queue, memory, &[(message, written)]);
+        let written = chain.write(memory, 0, bytes);
+        self.add_used(queue, memory, &[(chain, written)]);
         written
     }
 

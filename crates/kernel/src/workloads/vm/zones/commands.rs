@@ -1,34 +1,34 @@
 //! `scalability`: zones of virtual machines and their rules.
 
 use super::super::Guests;
-use super::super::commands::{done, name_in};
+use super::super::commands::{name_argument, report_done};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 
-const NAME: Argument = required("NAME", Word::Text);
+const NAME: Argument = required("NAME", ArgumentKind::Text);
 
-pub const ROWS: Rows = &[command(
+pub const ROWS: CommandTable = &[command(
     Group::Workloads,
     "scalability",
     "group virtual machines in zones with inherited rules",
     "A rule is one of: allow CAPABILITY or deny CAPABILITY (NET, DISK_R, DISK_W, GPU, INPUT, CONSOLE_R, CONSOLE_W); limit QUOTA NUMBER|none with a quota of device quota; limit cpu PERCENT|none; filter with the words of firewall add. The nearest rule holds.",
     actions! {
-        "status" [] "count zones, rules and changes", LOOK, look(status);
-        "vms" [] "list machines with their zone and rights", LOOK, look(machines);
-        "zones" [] "list zones", LOOK, look(zones);
-        "policies" [optional("NAME", Word::Text)] "list all rules, or those that hold for a zone or machine", LOOK, look(policies);
-        "load" [] "show processor time and packet filtering of each machine", LOOK, look(load);
-        "zone create" [NAME, optional("PARENT", Word::Text)] "create a zone", ADMINISTER, change(create);
+        "status" [] "count zones, rules and changes", READ_ONLY, read_only(status);
+        "vms" [] "list machines with their zone and rights", READ_ONLY, read_only(machines);
+        "zones" [] "list zones", READ_ONLY, read_only(zones);
+        "policies" [optional("NAME", ArgumentKind::Text)] "list all rules, or those that hold for a zone or machine", READ_ONLY, read_only(policies);
+        "load" [] "show processor time and packet filtering of each machine", READ_ONLY, read_only(load);
+        "zone create" [NAME, optional("PARENT", ArgumentKind::Text)] "create a zone", ADMINISTER, change(create);
         "zone delete" [NAME] "delete an empty zone", ADMINISTER, change(delete);
-        "rule add" [NAME, any_number_of("RULE", Word::Text)] "add a rule to a zone or machine", ADMINISTER, change(add);
-        "rule remove" [NAME, required("NUMBER", Word::Number { least: 1, most: 9999 })]
+        "rule add" [NAME, any_number_of("RULE", ArgumentKind::Text)] "add a rule to a zone or machine", ADMINISTER, change(add);
+        "rule remove" [NAME, required("NUMBER", ArgumentKind::Number { min: 1, max: 9999 })]
             "remove a rule of a zone or machine", ADMINISTER, change(remove);
     },
 )];
 
-fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let guests @ Guests { zones, .. } = around.get();
+fn status(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let guests @ Guests { zones, .. } = cx.get();
     report
         .fields("scalability")
         .value("machines", guests.all.len())
@@ -44,12 +44,12 @@ fn status(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fail
                 .filter(|it| it.subscription.seen < zones.changes)
                 .count(),
         )
-        .value("last_delivery_ns", zones.delivery);
+        .value("last_delivery_ns", zones.delivery_time);
     Ok(())
 }
 
-fn machines(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let guests = around.get::<Guests>();
+fn machines(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let guests = cx.get::<Guests>();
     let mut table = report.table(
         "machines",
         columns![name parent zone depth tenant behind missed holds],
@@ -57,7 +57,7 @@ fn machines(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
     for guest in &guests.all {
         let (name, running) = (guest.settings.name.as_str(), guest.running());
         let tenant = running.map(|it| it.account.tenant);
-        let held = tenant.map(|it| around.handlers.grants().held(Subject::Tenant(it)));
+        let held = tenant.map(|it| cx.handlers.grants().held(Subject::Tenant(it)));
         table.row(cells! {
             name, &*guest.settings.parent, guests.zone_of(name).unwrap_or_default(),
             guests.ancestry(name).count(), tenant.map(|it| it.index()),
@@ -68,8 +68,8 @@ fn machines(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Fa
     Ok(())
 }
 
-fn zones(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let guests = around.get::<Guests>();
+fn zones(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let guests = cx.get::<Guests>();
     let mut table = report.table(
         "zones",
         columns![name parent machines own_rules inherited_rules],
@@ -85,8 +85,8 @@ fn zones(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-fn policies(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
-    let guests = around.get::<Guests>();
+fn policies(call: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let guests = cx.get::<Guests>();
     call.text(0)
         .map_or(Ok(()), |name| guests.check_known(name))?;
     let mut table = report.table("rules", columns![of number rule]);
@@ -105,12 +105,12 @@ fn policies(call: &Call<'_>, around: &Around, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-fn load(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failure> {
+fn load(_: &Call<'_>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "load",
         columns![name busy_ns filters packets denied comparisons],
     );
-    for guest in &around.get::<Guests>().all {
+    for guest in &cx.get::<Guests>().all {
         let (load, filters) = (
             guest.statistics.filter,
             guest.running().map_or(0, |it| it.policy.packets.len()),
@@ -122,42 +122,56 @@ fn load(_: &Call<'_>, around: &Around, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-fn create(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    around
-        .get_mut::<Guests>()
-        .add_zone(name_in(call), call.text(1).unwrap_or_default())?;
-    done("created zone", call, report)
+fn create(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    cx.get_mut::<Guests>()
+        .add_zone(name_argument(call), call.text(1).unwrap_or_default())?;
+    report_done("created zone", call, report)
 }
 
-fn delete(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let (guests, name) = (around.get_mut::<Guests>(), name_in(call));
+fn delete(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (guests, name) = (cx.get_mut::<Guests>(), name_argument(call));
     let index = guests.zones.all.iter().position(|it| it.0 == name);
     let index = index.ok_or("no zone has that name; see scalability zones")?;
     guests.check_childless(name)?;
     guests.zones.all.remove(index);
     guests.remove(name);
-    done("deleted zone", call, report)
+    report_done("deleted zone", call, report)
 }
 
-fn add(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let (now, line) = (around.now(), call.arguments[1..].join(" "));
-    around
-        .get_mut::<Guests>()
-        .add_rules(now, name_in(call), &[line])?;
-    done("added the rule to", call, report)
+fn add(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (now, line) = (cx.now(), call.arguments[1..].join(" "));
+    cx.get_mut::<Guests>()
+        .add_rules(now, name_argument(call), &[line])?;
+    report_done("added the rule to", call, report)
 }
 
-fn remove(call: &Call<'_>, around: &mut Around, report: &mut Report) -> Result<Then, Failure> {
-    let (now, index) = (around.now(), call.number(1).unwrap_or(1) as usize - 1);
-    let guests = around.get_mut::<Guests>();
+fn remove(
+    call: &Call<'_>,
+    cx: &mut KernelContext,
+    report: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (now, index) = (cx.now(), call.number(1).unwrap_or(1) as usize - 1);
+    let guests = cx.get_mut::<Guests>();
     let rules = guests
         .zones
         .rules
-        .get_mut(name_in(call))
+        .get_mut(name_argument(call))
         .filter(|it| index < it.len());
     rules
         .ok_or("there is no such rule; see scalability policies")?
         .remove(index);
-    guests.announce(now, name_in(call));
-    done("removed the rule from", call, report)
+    guests.announce(now, name_argument(call));
+    report_done("removed the rule from", call, report)
 }

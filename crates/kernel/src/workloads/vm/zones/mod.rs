@@ -7,12 +7,12 @@ mod commands;
 mod rule;
 
 pub use commands::ROWS;
-pub use rule::{Policy, ZoneRule};
+pub use rule::{VmPolicy, ZoneRule};
 
 use super::Guests;
-use super::running::Running;
+use super::running::RunningVm;
 use super::settings::parse_name;
-use crate::subsystem::Around;
+use crate::subsystem::KernelContext;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -45,7 +45,7 @@ pub struct Zones {
     /// Since boot.
     pub changes: u64,
     /// From the latest change until the last machine had it.
-    delivery: Option<Duration>,
+    delivery_time: Option<Duration>,
     zones_refused: u64,
     /// Of `ZONE_RULES_MAX` and `ZONE_FILTERS_MAX`.
     rules_refused: [u64; 2],
@@ -53,7 +53,7 @@ pub struct Zones {
 
 /// A machine's place in the queue of changes.
 #[derive(Default)]
-pub struct Subscription {
+pub struct ZoneSubscription {
     pub seen: u64,
     missed: u64,
 }
@@ -74,8 +74,8 @@ impl Zones {
         visit(&usage!(ZONE_BROADCASTS_MAX, used: self.queue.len()).ring());
     }
 
-    fn has_news_for(&self, running: &Running) -> bool {
-        running.subscription.seen < self.changes && !running.is_held()
+    fn has_changes_for(&self, running: &RunningVm) -> bool {
+        running.subscription.seen < self.changes && !running.is_suspended()
     }
 }
 
@@ -114,14 +114,14 @@ impl Guests {
                 .map(move |(number, rule)| (of, number, rule))
         });
         all.filter(move |&(_, _, rule)| {
-            let holds = !nearer.iter().any(|it| it.overrides(rule));
-            nearer.extend((holds && !rule.is_filter()).then_some(rule));
-            holds
+            let applies = !nearer.iter().any(|it| it.overrides(rule));
+            nearer.extend((applies && !rule.is_filter()).then_some(rule));
+            applies
         })
     }
 
-    pub(super) fn policy_of(&self, name: &str) -> Policy {
-        Policy::of(self.rules_of(name).map(|(_, _, rule)| rule))
+    pub(super) fn policy_of(&self, name: &str) -> VmPolicy {
+        VmPolicy::of(self.rules_of(name).map(|(_, _, rule)| rule))
     }
 
     fn check_known(&self, name: &str) -> Result<(), Failure> {
@@ -134,13 +134,13 @@ impl Guests {
         self.parent_of(name).map(drop).ok_or_else(unknown)
     }
 
-    pub(super) fn check_place(&self, name: &str, parent: &str) -> Result<(), Failure> {
+    pub(super) fn check_name_and_parent(&self, name: &str, parent: &str) -> Result<(), Failure> {
         match self.parent_of(name) {
             Some(_) => Err("a zone or virtual machine has that name already".into()),
             None if parent.is_empty() => Ok(()),
             // It may be about to leave this node.
             None if self.get(parent).is_ok_and(|it| {
-                it.state() == "stopping" || it.running().is_some_and(|it| it.has_moved)
+                it.state() == "stopping" || it.running().is_some_and(|it| it.has_migrated)
             }) =>
             {
                 Err("the parent is stopping; try again".into())
@@ -164,7 +164,7 @@ impl Guests {
     }
 
     pub(super) fn add_zone(&mut self, name: &str, parent: &str) -> Result<(), Failure> {
-        self.check_place(&parse_name(name)?, parent)?;
+        self.check_name_and_parent(&parse_name(name)?, parent)?;
         if self.get(parent).is_ok() {
             return Err("the parent of a zone must be a zone".into());
         }
@@ -213,41 +213,38 @@ impl Guests {
             zones.queue.pop_front();
         }
         zones.queue.push_back((of.into(), now));
-        (zones.changes, zones.delivery, self.is_changed) = (zones.changes + 1, None, true);
+        (zones.changes, zones.delivery_time, self.is_changed) = (zones.changes + 1, None, true);
     }
 
     pub(super) fn is_broadcast_due(&self) -> bool {
         self.running()
-            .filter(|it| self.zones.has_news_for(it))
+            .filter(|it| self.zones.has_changes_for(it))
             .any(|it| !it.machine.is_busy())
     }
 
     /// Brings changes to the machines that are furthest behind.
-    pub(super) fn broadcast(&mut self, around: &mut Around) {
+    pub(super) fn broadcast(&mut self, cx: &mut KernelContext) {
         for _ in 0..DELIVERIES_MAX {
             let behind = self.all.iter().enumerate().filter_map(|(index, guest)| {
                 let running = guest
                     .running()
-                    .filter(|it| self.zones.has_news_for(it) && !it.machine.is_busy())?;
+                    .filter(|it| self.zones.has_changes_for(it) && !it.machine.is_busy())?;
                 Some((running.subscription.seen, index))
             });
             let Some((seen, index)) = behind.min() else {
                 return;
             };
-            self.deliver(around, index, seen);
-            if self.zones.delivery.is_none()
-                && !self.running().any(|it| self.zones.has_news_for(it))
+            self.deliver(cx, index, seen);
+            if self.zones.delivery_time.is_none()
+                && !self.running().any(|it| self.zones.has_changes_for(it))
             {
-                self.zones.delivery = self
-                    .zones
-                    .queue
-                    .back()
-                    .map(|(_, at)| around.now().since(*at));
+                self.zones.delivery_time =
+                    self.zones.queue.back().map(|(_, at)| cx.now().since(*at));
             }
         }
     }
 
-    fn deliver(&mut self, around: &mut Around, index: usize, seen: u64) {
+    fn deliver(&mut self, cx: &mut KernelContext, index: usize, seen: u64) {
         let (name, unseen) = (
             self.all[index].settings.name.clone(),
             self.zones.changes - seen,
@@ -264,13 +261,13 @@ impl Guests {
         let policy =
             (missed > 0 || self.ancestry(&name).any(has_changed)).then(|| self.policy_of(&name));
         if let Ok(running) = self.all[index].running_mut()
-            && policy.is_none_or(|it| running.maybe_enforce(around, it))
+            && policy.is_none_or(|it| running.try_apply_policy(cx, it))
         {
             running.subscription.seen = self.zones.changes;
             running.subscription.missed += missed;
             if missed > 0 {
                 let (first, last) = (seen + 1, seen + missed);
-                around.note(
+                cx.write_log(
                     Level::Warn,
                     "vm",
                     format_args!(

@@ -7,10 +7,10 @@ use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_base::failure::Failure;
 use rayos_base::quantity::Quantity;
 use rayos_base::unit::Unit;
-use rayos_firewall::{Rule, Verdict, words};
+use rayos_firewall::{Rule, Verdict, parser};
 
 /// What a machine holds unless a rule denies it.
-const DEVICES: CapabilitySet =
+const DEFAULT_CAPABILITIES: CapabilitySet =
     CapabilitySet::ALL.without(CapabilitySet::of(Capability::Audit).with(Capability::Administer));
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,7 +30,7 @@ impl ZoneRule {
         };
         let rule = match line.split_whitespace().collect::<Vec<_>>()[..] {
             [verb @ ("allow" | "deny"), name] => Capability::parse(name)
-                .filter(|it| DEVICES.contains(*it))
+                .filter(|it| DEFAULT_CAPABILITIES.contains(*it))
                 .map(|it| Self::Capability(it, verb == "allow")),
             ["limit", "cpu", word] => limit(word, Unit::Plain)
                 .filter(|it| *it != Some(0))
@@ -39,7 +39,7 @@ impl ZoneRule {
                 .zip(limit(word, Unit::Bytes))
                 .map(|(resource, limit)| Self::Quota(resource, limit)),
             ["filter", ref rest @ ..] => {
-                let words::NewRule { rule, number } = words::parse_rule(rest)?;
+                let parser::NewRule { rule, number } = parser::parse_rule(rest)?;
                 if number.is_some()
                     || rule.tenant.is_some()
                     || rule.interface.is_some()
@@ -86,7 +86,7 @@ impl fmt::Display for ZoneRule {
 }
 
 #[derive(Default)]
-pub struct Policy {
+pub struct VmPolicy {
     pub capabilities: CapabilitySet,
     /// `None` where the default holds.
     pub quotas: [Option<Option<u64>>; Resource::ALL.len()],
@@ -94,11 +94,11 @@ pub struct Policy {
     pub packets: Vec<Rule>,
 }
 
-impl Policy {
+impl VmPolicy {
     /// Of rules that do not override each other.
     pub fn of<'a>(rules: impl Iterator<Item = &'a ZoneRule>) -> Self {
         let mut policy = Self {
-            capabilities: DEVICES,
+            capabilities: DEFAULT_CAPABILITIES,
             ..Self::default()
         };
         for rule in rules {

@@ -1,0 +1,126 @@
+//! The memory of spans, each of which stays in one place all its life.
+//!
+//! A span has more than half a kilobyte, and uses little of it. So it is never copied, and only what it uses is written.
+
+use super::{OpenSpan, RetentionReason, SPANS_KEPT_MAX, SPANS_MAX, Span};
+use crate::metric::Usage;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+const SLOTS: usize = SPANS_MAX + SPANS_KEPT_MAX;
+
+/// Of a span that is not recorded.
+pub const NO_SLOT: u32 = u32::MAX;
+
+pub struct SpanPool {
+    spans: Vec<(Span, bool)>,
+    free: Vec<u32>,
+    /// Oldest first.
+    ended: VecDeque<u32>,
+    live: usize,
+    high_water: usize,
+    refused: u64,
+}
+
+impl Default for SpanPool {
+    /// Takes all the memory that it will ever use.
+    fn default() -> Self {
+        Self {
+            spans: Vec::with_capacity(SLOTS),
+            free: Vec::with_capacity(SLOTS),
+            ended: VecDeque::with_capacity(SPANS_KEPT_MAX),
+            live: 0,
+            high_water: 0,
+            refused: 0,
+        }
+    }
+}
+
+impl SpanPool {
+    /// Says where the span goes on.
+    pub fn begin(&mut self, open: &OpenSpan) -> u32 {
+        if self.is_full() {
+            self.refused += 1;
+            return NO_SLOT;
+        }
+        let slot = self.allocate(open, RetentionReason::Sampled);
+        self.spans[slot as usize].1 = true;
+        self.live += 1;
+        self.high_water = self.high_water.max(self.live);
+        slot
+    }
+
+    fn allocate(&mut self, open: &OpenSpan, retention: RetentionReason) -> u32 {
+        let free = self.free.pop();
+        if free.is_none() && self.spans.len() < SLOTS {
+            self.spans.push((open.span(retention), false));
+            return self.spans.len() as u32 - 1;
+        }
+        let slot = free.or_else(|| self.ended.pop_front()).unwrap_or_default();
+        open.write(retention, &mut self.spans[slot as usize].0);
+        slot
+    }
+
+    pub const fn is_full(&self) -> bool {
+        self.live == SPANS_MAX
+    }
+
+    /// The span, if it still goes on.
+    pub fn get_mut(&mut self, open: &OpenSpan) -> Option<&mut Span> {
+        let (span, is_live) = self.spans.get_mut(open.slot as usize)?;
+        (*is_live && span.context.span == open.context.span).then_some(span)
+    }
+
+    /// Ends it and makes it the newest one that has.
+    pub fn end(&mut self, open: &OpenSpan) -> Option<&mut Span> {
+        self.get_mut(open)?;
+        Some(self.end_at(open.slot))
+    }
+
+    /// The same for one of which nobody knows any more who has it.
+    pub fn end_matching(&mut self, predicate: impl Fn(&Span) -> bool) -> Option<&mut Span> {
+        let mut spans = self.spans.iter();
+        let slot = spans.position(|(span, is_live)| *is_live && predicate(span))?;
+        Some(self.end_at(slot as u32))
+    }
+
+    fn end_at(&mut self, slot: u32) -> &mut Span {
+        self.spans[slot as usize].1 = false;
+        self.live -= 1;
+        self.push_ended(slot)
+    }
+
+    /// One that nobody knew while it went on.
+    pub fn add(&mut self, open: &OpenSpan, retention: RetentionReason) -> &mut Span {
+        let slot = self.allocate(open, retention);
+        self.push_ended(slot)
+    }
+
+    fn push_ended(&mut self, slot: u32) -> &mut Span {
+        if self.ended.len() == SPANS_KEPT_MAX {
+            self.free.extend(self.ended.pop_front());
+        }
+        self.ended.push_back(slot);
+        &mut self.spans[slot as usize].0
+    }
+
+    pub fn live(&self) -> impl Iterator<Item = &Span> {
+        let live = self.spans.iter().filter(|(_, is_live)| *is_live);
+        live.map(|(span, _)| span)
+    }
+
+    pub fn ended(&self) -> impl DoubleEndedIterator<Item = &Span> + ExactSizeIterator {
+        let slots = self.ended.iter();
+        slots.map(|slot| &self.spans[*slot as usize].0)
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let live = Usage::of("SPANS_MAX", SPANS_MAX).used(self.live as u64);
+        visit(
+            &live
+                .high_water(self.high_water as u64)
+                .refused(self.refused),
+        );
+        visit(&usage!(SPANS_KEPT_MAX, used: self.ended.len()).ring());
+    }
+}

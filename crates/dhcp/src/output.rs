@@ -1,0 +1,93 @@
+//! Sends messages and records events in the history.
+
+use crate::client::DhcpClient;
+use crate::history::{DhcpEvent, DhcpEventKind};
+use crate::state::Exchange;
+use crate::wire::DhcpMessage;
+use crate::{DhcpOutput, DhcpOutputs, put};
+use core::net::Ipv4Addr;
+use rayos_base::time::Instant;
+
+impl DhcpClient {
+    /// To all, from a station without an address.
+    pub(crate) fn broadcast(&mut self, message: DhcpMessage, out: &mut DhcpOutputs) {
+        self.send(Ipv4Addr::UNSPECIFIED, Ipv4Addr::BROADCAST, message, out);
+    }
+
+    #[inline(never)]
+    pub(crate) fn send(
+        &mut self,
+        source: Ipv4Addr,
+        destination: Ipv4Addr,
+        message: DhcpMessage,
+        out: &mut DhcpOutputs,
+    ) {
+        self.messages.count(message.kind);
+        put(
+            out,
+            DhcpOutput::SendDatagram {
+                source,
+                destination,
+                repr: message,
+            },
+        );
+    }
+
+    pub(crate) fn record_exchange(
+        &mut self,
+        at: Instant,
+        kind: DhcpEventKind,
+        exchange: &Exchange,
+        address: Option<Ipv4Addr>,
+        server: Option<Ipv4Addr>,
+        out: &mut DhcpOutputs,
+    ) {
+        let event = DhcpEvent {
+            transaction: Some(exchange.transaction),
+            ..event(at, kind, address, server)
+        };
+        self.push_event(event, out);
+    }
+
+    pub(crate) fn record_unanswered(
+        &mut self,
+        exchange: &Exchange,
+        at: Instant,
+        out: &mut DhcpOutputs,
+    ) {
+        self.record_exchange(at, DhcpEventKind::Unanswered, exchange, None, None, out);
+    }
+
+    /// Notes what belongs to no exchange.
+    pub(crate) fn record(
+        &mut self,
+        at: Instant,
+        kind: DhcpEventKind,
+        address: Option<Ipv4Addr>,
+        server: Option<Ipv4Addr>,
+        out: &mut DhcpOutputs,
+    ) {
+        self.push_event(event(at, kind, address, server), out);
+    }
+
+    fn push_event(&mut self, event: DhcpEvent, out: &mut DhcpOutputs) {
+        let event = self.history.push(event);
+        put(out, DhcpOutput::History(event));
+    }
+}
+
+fn event(
+    at: Instant,
+    kind: DhcpEventKind,
+    address: Option<Ipv4Addr>,
+    server: Option<Ipv4Addr>,
+) -> DhcpEvent {
+    DhcpEvent {
+        at,
+        kind,
+        transaction: None,
+        address,
+        server,
+        times: 1,
+    }
+}

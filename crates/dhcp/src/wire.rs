@@ -1,0 +1,215 @@
+//! A parsed DHCP message (RFC 2131 2, RFC 2132).
+
+use crate::counters::{DhcpError, DhcpErrorCounts};
+use crate::options::{Options, code};
+use crate::parameters::{self, DhcpParameters, array};
+use core::net::Ipv4Addr;
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::limits::LEASE_NAME_MAX;
+
+pub const SERVER_PORT: u16 = 67;
+pub const CLIENT_PORT: u16 = 68;
+
+/// The fixed part with the magic cookie; options follow.
+pub const HEADER_BYTES: usize = 240;
+/// What older relays want a message to have at least (RFC 951).
+pub const MESSAGE_BYTES_MIN: usize = 300;
+/// Every client message fits: the least that a server must take (RFC 2131 2) without its headers.
+pub const CLIENT_MESSAGE_BYTES_MAX: usize = 548;
+/// Says that it is DHCP and not BOOTP.
+pub const COOKIE: [u8; 4] = [99, 130, 83, 99];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DhcpMessageType {
+    Discover = 1,
+    Offer = 2,
+    Request = 3,
+    Decline = 4,
+    Ack = 5,
+    Nak = 6,
+    Release = 7,
+    Inform = 8,
+}
+
+impl DhcpMessageType {
+    pub const ALL: [Self; 8] = [
+        Self::Discover,
+        Self::Offer,
+        Self::Request,
+        Self::Decline,
+        Self::Ack,
+        Self::Nak,
+        Self::Release,
+        Self::Inform,
+    ];
+
+    pub fn from_number(number: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| *kind as u8 == number)
+    }
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Discover => "discover",
+            Self::Offer => "offer",
+            Self::Request => "request",
+            Self::Decline => "decline",
+            Self::Ack => "ack",
+            Self::Nak => "nak",
+            Self::Release => "release",
+            Self::Inform => "inform",
+        }
+    }
+
+    pub const fn is_from_server(self) -> bool {
+        matches!(self, Self::Offer | Self::Ack | Self::Nak)
+    }
+}
+
+/// What the names of its fields say; `None` and empty where the option is absent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DhcpMessage {
+    pub kind: DhcpMessageType,
+    pub transaction: u32,
+    /// Since the client began.
+    pub seconds: u16,
+    /// The client cannot be reached by its hardware address before it has an IP address.
+    pub is_broadcast: bool,
+    pub client_address: Ipv4Addr,
+    pub your_address: Ipv4Addr,
+    pub next_server: Ipv4Addr,
+    pub relay: Ipv4Addr,
+    pub hardware_address: [u8; 6],
+    pub requested_address: Option<Ipv4Addr>,
+    pub lease_seconds: Option<u32>,
+    pub renew_seconds: Option<u32>,
+    pub rebind_seconds: Option<u32>,
+    pub server: Option<Ipv4Addr>,
+    pub parameter_list: Vec<u8, 16>,
+    pub message: Text<LEASE_NAME_MAX>,
+    pub message_bytes_max: Option<u16>,
+    pub vendor_class: Text<16>,
+    pub client_id: Vec<u8, 32>,
+    pub is_rapid_commit: bool,
+    pub parameters: DhcpParameters,
+}
+
+impl DhcpMessage {
+    /// A message of that kind with nothing in it.
+    pub fn new(kind: DhcpMessageType, transaction: u32, hardware_address: [u8; 6]) -> Self {
+        Self {
+            kind,
+            transaction,
+            seconds: 0,
+            is_broadcast: false,
+            client_address: Ipv4Addr::UNSPECIFIED,
+            your_address: Ipv4Addr::UNSPECIFIED,
+            next_server: Ipv4Addr::UNSPECIFIED,
+            relay: Ipv4Addr::UNSPECIFIED,
+            hardware_address,
+            requested_address: None,
+            lease_seconds: None,
+            renew_seconds: None,
+            rebind_seconds: None,
+            server: None,
+            parameter_list: Vec::new(),
+            message: Text::new(),
+            message_bytes_max: None,
+            vendor_class: Text::new(),
+            client_id: Vec::new(),
+            is_rapid_commit: false,
+            parameters: DhcpParameters::default(),
+        }
+    }
+
+    /// Reads a message; options that mean nothing are counted and left out.
+    pub fn parse(bytes: &[u8], errors: &mut DhcpErrorCounts) -> Result<Self, DhcpError> {
+        let (header, options) = bytes
+            .split_at_checked(HEADER_BYTES)
+            .ok_or(DhcpError::TooShort)?;
+        let fixed = BootpHeader::parse(header)?;
+        let options = Options::new_checked(options, &header[108..236], &header[44..108], errors)?;
+        let kind = options.array::<1>(code::MESSAGE_TYPE, errors);
+        let kind = kind.and_then(|[number]| DhcpMessageType::from_number(number));
+        let kind = kind.filter(|kind| kind.is_from_server() == fixed.is_reply);
+        let kind = kind.ok_or(DhcpError::MessageType)?;
+        let mut message = Self::new(kind, fixed.transaction, fixed.hardware_address);
+        message.seconds = fixed.seconds;
+        message.is_broadcast = fixed.is_broadcast;
+        [
+            message.client_address,
+            message.your_address,
+            message.next_server,
+            message.relay,
+        ] = fixed.addresses;
+        message.read_options(&options, errors);
+        Ok(message)
+    }
+
+    fn read_options(&mut self, options: &Options<'_>, errors: &mut DhcpErrorCounts) {
+        let mut address = |code| options.array::<4>(code, errors).map(Ipv4Addr::from);
+        self.requested_address = address(code::REQUESTED_ADDRESS);
+        self.server = address(code::SERVER);
+        let mut seconds = |code| options.array(code, errors).map(u32::from_be_bytes);
+        self.lease_seconds = seconds(code::LEASE_TIME);
+        self.renew_seconds = seconds(code::RENEW_TIME);
+        self.rebind_seconds = seconds(code::REBIND_TIME);
+        let bytes_max = options.array(code::MESSAGE_BYTES_MAX, errors);
+        self.message_bytes_max = bytes_max.map(u16::from_be_bytes);
+        self.is_rapid_commit = options.array::<0>(code::RAPID_COMMIT, errors).is_some();
+        if let Some(message) = options.value(code::MESSAGE, errors) {
+            self.message = parameters::printable(&message);
+        }
+        if let Some(class) = options.value(code::VENDOR_CLASS, errors) {
+            self.vendor_class = parameters::printable(&class);
+        }
+        self.parameter_list = bounded(options, code::PARAMETER_LIST, errors);
+        self.client_id = bounded(options, code::CLIENT_ID, errors);
+        self.parameters = DhcpParameters::parse(options, errors);
+    }
+}
+
+/// The bytes of an option that has room for `N`; longer ones are counted and left out.
+fn bounded<const N: usize>(
+    options: &Options<'_>,
+    code: u8,
+    errors: &mut DhcpErrorCounts,
+) -> Vec<u8, N> {
+    let mut bytes = Vec::new();
+    if let Some(value) = options.value(code, errors)
+        && bytes.extend_from_slice(&value).is_err()
+    {
+        errors.count(DhcpError::OptionLength);
+    }
+    bytes
+}
+
+/// The part of a message that BOOTP has, too.
+struct BootpHeader {
+    is_reply: bool,
+    transaction: u32,
+    seconds: u16,
+    is_broadcast: bool,
+    addresses: [Ipv4Addr; 4],
+    hardware_address: [u8; 6],
+}
+
+impl BootpHeader {
+    /// `header` has `HEADER_BYTES`.
+    fn parse(header: &[u8]) -> Result<Self, DhcpError> {
+        let [operation, hardware_type, hardware_length] = array(header, 0);
+        let is_ethernet = (hardware_type, hardware_length) == (1, 6);
+        let is_message = matches!(operation, 1 | 2) && array(header, 236) == COOKIE;
+        if !is_ethernet || !is_message {
+            return Err(DhcpError::NotDhcp);
+        }
+        let flags = u16::from_be_bytes(array(header, 10));
+        Ok(Self {
+            is_reply: operation == 2,
+            transaction: u32::from_be_bytes(array(header, 4)),
+            seconds: u16::from_be_bytes(array(header, 8)),
+            is_broadcast: flags & 0x8000 != 0,
+            addresses: [12, 16, 20, 24].map(|at| Ipv4Addr::from(array::<4>(header, at))),
+            hardware_address: array(header, 28),
+        })
+    }
+}

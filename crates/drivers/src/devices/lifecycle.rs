@@ -1,0 +1,427 @@
+//! The life cycle of a device: found, started, reset, lost.
+
+use super::entry::{DeviceState, Entry, Interrupts};
+use super::platform::Signals;
+use super::slots::SlotEntry;
+use super::{Devices, DriverSlot};
+use super::{kinds, undriven};
+use crate::devices::driver::DeviceEvent;
+use crate::pci::assign::{BridgeWindows, assign, windows_of};
+use crate::pci::bars;
+use crate::pci::capabilities::Capabilities;
+use crate::pci::class;
+use crate::pci::enumerate::BusRange;
+use crate::pci::function::{Header, PciFunction};
+use crate::virtio::features::{STATUS_GONE, STATUS_NEEDS_RESET};
+use crate::virtio::protocol_error::ProtocolError;
+use crate::virtio::transport::StartError;
+use alloc::boxed::Box;
+use core::fmt;
+use rayos_base::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, PCI_FUNCTIONS_MAX};
+use rayos_base::log::Level;
+use rayos_base::time::{Duration, Instant};
+
+/// The time limit of a reset; all devices seen so far take less than a millisecond.
+const RESET_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Devices {
+    /// Adds a function to the table, and starts it if it has a driver.
+    pub(super) fn add(&mut self, function: PciFunction, now: Instant) {
+        let Some(index) = self.allocate_entry(function, now) else {
+            self.unlisted += 1;
+            return;
+        };
+        if function.virtio_kind().is_some() {
+            return self.start(index, now);
+        }
+        let config = self.setup.config.as_ref();
+        let impact = undriven::impact(&function, config, self.setup.platform.as_ref());
+        let entry = &mut self.entries[index];
+        if function.header == Header::Bridge {
+            match BusRange::read(config, &function) {
+                Some(_) => entry.set_state(DeviceState::Driven, now, format_args!("")),
+                None => entry.set_state(
+                    DeviceState::Failed,
+                    now,
+                    format_args!("the firmware assigned no bus number"),
+                ),
+            }
+            return self.watch_slot(&function);
+        }
+        if kinds::controller_for(&function).is_some() {
+            return match impact {
+                Some(_) => self.start(index, now),
+                // Every chipset has a SATA controller; an empty one is not worth time and memory.
+                None => entry.set_state(DeviceState::Idle, now, format_args!("no disk attached")),
+            };
+        }
+        entry.needs_driver = impact.is_some();
+        match impact {
+            _ if class::needs_no_driver(function.class, function.subclass) => {
+                entry.set_state(DeviceState::Idle, now, format_args!("needs no driver"));
+            }
+            Some(impact) => {
+                entry.set_state(DeviceState::Idle, now, format_args!("no driver; {impact}"))
+            }
+            None => entry.set_state(DeviceState::Idle, now, format_args!("no driver")),
+        }
+    }
+
+    /// The entry for a function: its previous one, a new one, or that of the device gone
+    /// longest.
+    fn allocate_entry(&mut self, function: PciFunction, now: Instant) -> Option<usize> {
+        let entry = Entry::new(function, now);
+        if let Some(index) = self.find(function.address) {
+            self.entries[index] = Entry {
+                resets: self.entries[index].resets,
+                ..entry
+            };
+            return Some(index);
+        }
+        if self.entries.len() < PCI_FUNCTIONS_MAX {
+            self.entries.push(entry);
+            return Some(self.entries.len() - 1);
+        }
+        let gone = self.entries.iter().enumerate();
+        let gone = gone.filter(|(_, entry)| entry.state == DeviceState::Gone);
+        let (oldest, _) = gone.min_by_key(|(_, entry)| entry.since)?;
+        self.entries[oldest] = entry;
+        Some(oldest)
+    }
+
+    /// Starts a device, if there is a driver for it.
+    pub(super) fn start(&mut self, index: usize, now: Instant) {
+        if let Some(kind) = kinds::controller_for(&self.entries[index].function) {
+            let started = self.start_controller(index, kind, now);
+            return started.unwrap_or_else(|error| self.fail_start(index, &error, now));
+        }
+        let entry = &mut self.entries[index];
+        let number = entry.function.virtio_kind().unwrap_or_default();
+        let kind = self.setup.kinds.iter().find(|kind| kind.number == number);
+        let Some(kind) = kind else {
+            entry.needs_driver = true;
+            let reason = format_args!("no driver for this kind of virtio device");
+            return entry.set_state(DeviceState::Idle, now, reason);
+        };
+        let made = self.driver_for(kind.number, kind.make);
+        let Some(driver) = made else {
+            let error = StartError::TooMany(kind.limit);
+            return self.fail_start(index, &error, now);
+        };
+        let name = self.drivers[driver].driver.name();
+        self.drivers[driver].entry = Some(index);
+        self.entries[index].driver = Some(driver);
+        let function = self.entries[index].function;
+        let linked = match function.address.mmio_number() {
+            Some(number) => self.link_mmio(index, number, name),
+            None => self.link_on_bus(index, name),
+        };
+        match linked {
+            Ok(()) => self.request_reset(index, now),
+            Err(error) => self.fail_start(index, &error, now),
+        }
+    }
+
+    fn link_on_bus(&mut self, index: usize, source: &'static str) -> Result<(), StartError> {
+        let function = self.entries[index].function;
+        let capabilities = Capabilities::read(self.setup.config.as_ref(), &function);
+        self.ensure_addresses(index, &capabilities)?;
+        let (config, platform) = (self.setup.config.as_ref(), self.setup.platform.as_mut());
+        self.entries[index].link(config, platform, &capabilities, (index, source))
+    }
+
+    /// An idle driver of this type, or a new one.
+    fn driver_for(
+        &mut self,
+        kind: u16,
+        make: fn(usize) -> Option<Box<dyn super::Driver>>,
+    ) -> Option<usize> {
+        let mut drivers = self.drivers.iter();
+        let idle = drivers.position(|slot| slot.kind == kind && slot.entry.is_none());
+        if idle.is_some() || self.drivers.len() == DRIVERS_MAX {
+            return idle;
+        }
+        let instance = self.free_instance(kind);
+        let driver = make(instance)?;
+        self.drivers.push(DriverSlot {
+            kind,
+            instance,
+            driver,
+            entry: None,
+        });
+        Some(self.drivers.len() - 1)
+    }
+
+    /// Reads the BARs, and assigns addresses if the firmware has not.
+    fn ensure_addresses(
+        &mut self,
+        index: usize,
+        capabilities: &Capabilities,
+    ) -> Result<(), StartError> {
+        let config = self.setup.config.as_ref();
+        let function = self.entries[index].function;
+        self.entries[index].bars = bars::assigned(config, &function);
+        if self.entries[index].has_addresses(capabilities) {
+            return Ok(());
+        }
+        self.assign_addresses(index)
+    }
+
+    /// Sizes the BARs, and assigns addresses to those that have none.
+    pub(super) fn assign_addresses(&mut self, index: usize) -> Result<(), StartError> {
+        let config = self.setup.config.as_ref();
+        let function = self.entries[index].function;
+        self.entries[index].size_bars(config);
+        if self.entries[index].bars.iter().all(|bar| bar.start != 0) {
+            return Ok(());
+        }
+        let bus = self.entries[index].function.address.bus();
+        let windows = self.windows_of_bus(bus);
+        let mut bars = self.entries[index].bars.clone();
+        // All other devices on the bus must be known, including those without a driver.
+        for other in 0..self.entries.len() {
+            let entry = &mut self.entries[other];
+            let is_neighbour = other != index && entry.function.address.bus() == bus;
+            let is_known = !entry.bars.is_empty() || entry.link.is_some();
+            if is_neighbour && !is_known && entry.state != DeviceState::Gone {
+                entry.size_bars(config);
+            }
+        }
+        let is_taken = |start: u64, end: u64| {
+            let others = self.entries.iter().enumerate();
+            let others = others.filter(|(other, entry)| {
+                let is_neighbour = entry.function.address.bus() == bus;
+                *other != index && is_neighbour && entry.state != DeviceState::Gone
+            });
+            let mut bars = others.flat_map(|(_, entry)| &entry.bars);
+            let other = bars.find(|bar| bar.start != 0 && bar.start < end && start < bar.end());
+            other.map(|bar| bar.end())
+        };
+        if !assign(config, &function, &mut bars, &windows, &is_taken) {
+            return Err(StartError::Lacks("address space in the bridge's windows"));
+        }
+        self.entries[index].bars = bars;
+        Ok(())
+    }
+
+    fn windows_of_bus(&self, bus: u8) -> BridgeWindows {
+        let config = self.setup.config.as_ref();
+        let bridge = self.entries.iter().find(|entry| {
+            let is_bridge = entry.function.header == Header::Bridge;
+            let buses = BusRange::read(config, &entry.function).filter(|_| is_bridge);
+            buses.is_some_and(|buses| buses.first == bus)
+        });
+        match bridge {
+            Some(entry) => windows_of(config, &entry.function),
+            None => self.setup.windows.clone(),
+        }
+    }
+
+    fn request_reset(&mut self, index: usize, now: Instant) {
+        let until = now + RESET_TIMEOUT;
+        let entry = &mut self.entries[index];
+        entry.state = DeviceState::Resetting { until };
+        if let Some(link) = &mut entry.link {
+            link.transport.set_status(0);
+        }
+        self.continue_reset(index, now);
+    }
+
+    /// Continues when the device has completed its reset.
+    pub(super) fn continue_reset(&mut self, index: usize, now: Instant) {
+        let entry = &mut self.entries[index];
+        let (DeviceState::Resetting { until }, Some(link)) = (entry.state, &mut entry.link) else {
+            return;
+        };
+        match link.transport.status() {
+            STATUS_GONE => self.on_removed(index, "stopped responding", false, now),
+            0 => self.attach(index, now),
+            _ if now >= until => self.fail_start(index, &StartError::ResetTimeout, now),
+            _ => {}
+        }
+    }
+
+    fn attach(&mut self, index: usize, now: Instant) {
+        let entry = &mut self.entries[index];
+        let (Some(driver), Some(link)) = (entry.driver, &entry.link) else {
+            return;
+        };
+        let transport = link.transport.duplicate();
+        let driver = &mut self.drivers[driver].driver;
+        // First take back the buffers from before the reset.
+        driver.reclaim();
+        match driver.attach(transport, now) {
+            Ok(()) => {
+                entry.state = DeviceState::Driven;
+                entry.since = now;
+            }
+            Err(error) => self.fail_start(index, &error, now),
+        }
+    }
+
+    /// Marks a device that could not be started as failed.
+    pub(super) fn fail_start(&mut self, index: usize, error: &StartError, now: Instant) {
+        if let StartError::Protocol(error) = error {
+            self.entries[index].last_error = Some(*error);
+            self.entries[index].errors += 1;
+        }
+        self.detach(index, true);
+        self.entries[index].set_state(DeviceState::Failed, now, format_args!("{error}"));
+        self.log(
+            index,
+            Level::Warn,
+            now,
+            format_args!("failed to start: {error}"),
+        );
+    }
+
+    /// A device was removed; `is_there` says whether it still responds.
+    pub(super) fn on_removed(
+        &mut self,
+        index: usize,
+        reason: &str,
+        is_present: bool,
+        now: Instant,
+    ) {
+        self.log(index, Level::Warn, now, format_args!("{reason}"));
+        let label = self.label(index);
+        self.detach(index, is_present);
+        let name = if label.is_empty() { "it" } else { label };
+        self.entries[index].set_state(DeviceState::Gone, now, format_args!("{name} {reason}"));
+    }
+
+    /// Detaches the driver and takes back all resources of the device.
+    pub(super) fn detach(&mut self, index: usize, is_present: bool) {
+        if let Some(controller) = self.controller_of(index) {
+            self.remove_controller(controller, is_present);
+        }
+        let driver = self.entries[index].driver;
+        if let Some(driver) = driver {
+            self.drivers[driver].driver.stop();
+        }
+        let (config, platform) = (&self.setup.config, &mut self.setup.platform);
+        let entry = &mut self.entries[index];
+        if let Some(link) = entry.link.as_mut().filter(|_| is_present) {
+            link.transport.set_status(0);
+        }
+        // After this the device cannot access memory, whether it has completed its reset or
+        // not.
+        entry.unlink(config.as_ref(), platform.as_mut(), is_present);
+        entry.driver = None;
+        if let Some(driver) = driver {
+            self.drivers[driver].driver.reclaim();
+            self.drivers[driver].entry = None;
+        }
+    }
+
+    /// Resets a running device.
+    pub(super) fn begin_reset(&mut self, index: usize, now: Instant, reason: fmt::Arguments<'_>) {
+        self.log(index, Level::Warn, now, reason);
+        let entry = &mut self.entries[index];
+        entry.resets += 1;
+        entry.set_state(DeviceState::Driven, now, reason);
+        if let Some(driver) = entry.driver {
+            self.drivers[driver].driver.stop();
+        }
+        match self.controller_of(index) {
+            Some(controller) => self.reset_controller(controller, true),
+            None => self.request_reset(index, now),
+        }
+    }
+
+    /// Resets a device after a protocol error, or disables it after `DEVICE_ERRORS_MAX` of
+    /// them.
+    pub(super) fn on_protocol_error(&mut self, index: usize, error: ProtocolError, now: Instant) {
+        let entry = &mut self.entries[index];
+        entry.errors += 1;
+        entry.last_error = Some(error);
+        if entry.errors <= DEVICE_ERRORS_MAX as u64 {
+            return self.begin_reset(
+                index,
+                now,
+                format_args!("was reset after a protocol error: {error}"),
+            );
+        }
+        self.log(
+            index,
+            Level::Error,
+            now,
+            format_args!("was disabled after too many protocol errors: {error}"),
+        );
+        self.detach(index, true);
+        let reason = format_args!("too many protocol errors: {error}; device reset tries again");
+        self.entries[index].set_state(DeviceState::Failed, now, reason);
+    }
+
+    pub(super) fn poll_driven(
+        &mut self,
+        index: usize,
+        now: Instant,
+        signals: &Signals,
+        is_check_due: bool,
+    ) {
+        let entry = &mut self.entries[index];
+        let (Some(driver), Some(link)) = (entry.driver, &mut entry.link) else {
+            return;
+        };
+        let is_in = |bits: u64| bits & 1 << index != 0;
+        let cause = match &link.interrupts {
+            Interrupts::Msix { .. } => {
+                u8::from(is_in(signals.queues)) | u8::from(is_in(signals.configs)) << 1
+            }
+            Interrupts::Line(line) if signals.lines & 1 << line == 0 => 0,
+            Interrupts::Edge(..) if !is_in(signals.queues) && !is_check_due => 0,
+            _ => link.transport.take_interrupt_cause(),
+        };
+        let event = DeviceEvent {
+            has_used: cause & 1 != 0,
+            has_config_changed: cause & 2 != 0,
+        };
+        if is_check_due || event.has_config_changed {
+            match link.transport.status() {
+                STATUS_GONE => {
+                    return self.on_removed(index, "was removed without warning", false, now);
+                }
+                status if status & STATUS_NEEDS_RESET != 0 => {
+                    let reason = format_args!("was reset at its own request");
+                    return self.begin_reset(index, now, reason);
+                }
+                _ => {}
+            }
+        }
+        if let Err(error) = self.drivers[driver].driver.poll(now, event) {
+            self.on_protocol_error(index, error, now);
+        }
+    }
+
+    pub(super) fn log(
+        &self,
+        index: usize,
+        level: Level,
+        now: Instant,
+        message: fmt::Arguments<'_>,
+    ) {
+        let entry = &self.entries[index];
+        let label = self.label(index);
+        let (address, name) = (entry.function.address, super::description(&entry.function));
+        let separator = if label.is_empty() { "" } else { " " };
+        let text = format_args!("{name} {address}{separator}{label} {message}");
+        self.setup.platform.log(now, level, text);
+    }
+
+    fn label(&self, index: usize) -> &'static str {
+        match self.entries[index].driver {
+            Some(driver) => self.drivers[driver].driver.label(),
+            None => self.card_name(index).unwrap_or_default(),
+        }
+    }
+
+    fn watch_slot(&mut self, function: &PciFunction) {
+        let number = self.slots.len();
+        if number < rayos_base::limits::HOT_PLUG_SLOTS_MAX {
+            let (config, platform) = (&self.setup.config, &mut self.setup.platform);
+            let found = SlotEntry::find(config.as_ref(), platform.as_mut(), function, number);
+            self.slots.extend(found);
+        }
+    }
+}

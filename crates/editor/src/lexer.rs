@@ -1,0 +1,239 @@
+//! A command line cut into words, bars and semicolons, its quotes undone.
+//!
+//! `'..'` keeps everything; `".."` keeps everything but `\"` and `\\`; outside of quotes a
+//! backslash keeps the character behind it. Blanks, `|` and `;` separate only outside of quotes.
+
+use crate::parse_error::{ParseError, position};
+use core::ops::Range;
+use rayos_base::fixed::{Text, Vec};
+use rayos_base::limits::{LINE_MAX, LINE_TOKENS_MAX};
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Token {
+    Word {
+        /// Where the word without its quotes lies in `Scratch::text`.
+        text: Range<usize>,
+        /// Where it was typed.
+        raw: Range<usize>,
+    },
+    /// The word `--json` without quotes, which belongs to no command.
+    JsonFlag {
+        raw: Range<usize>,
+    },
+    Bar {
+        at: usize,
+    },
+    Semicolon {
+        at: usize,
+    },
+}
+
+impl Token {
+    /// Where it was typed.
+    pub fn raw(&self) -> Range<usize> {
+        match self {
+            Self::Word { raw, .. } | Self::JsonFlag { raw } => raw.clone(),
+            Self::Bar { at } | Self::Semicolon { at } => *at..*at + 1,
+        }
+    }
+}
+
+/// What the line ended in the middle of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LexerState {
+    Normal,
+    InQuote { quote: char, at: usize },
+    InBackslash { at: usize },
+}
+
+/// Room for the words of one line; used again for the next.
+#[derive(Default)]
+pub struct TokenBuffer {
+    /// The words one after the other, each followed by a blank, so that words
+    /// that stand together can be read as one text.
+    text: Text<{ LINE_MAX + 1 }>,
+    tokens: Vec<Token, LINE_TOKENS_MAX>,
+}
+
+impl TokenBuffer {
+    pub const fn new() -> Self {
+        Self {
+            text: Text::new(),
+            tokens: Vec::new(),
+        }
+    }
+
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    pub fn tokens(&self) -> &[Token] {
+        &self.tokens
+    }
+
+    /// Cuts `line`; a line that ends inside a quote is cut as if it were closed there.
+    pub fn tokenize(&mut self, line: &str) -> Result<LexerState, ParseError> {
+        self.text.clear();
+        self.tokens.clear();
+        if line.len() > LINE_MAX {
+            return Err(ParseError::TooLong { bytes: line.len() });
+        }
+        if let Some(at) = line.find(|c: char| c.is_control() && c != '\t') {
+            return Err(ParseError::ControlCharacter {
+                position: position(line, at),
+            });
+        }
+        let mut at = 0;
+        while let Some(character) = line[at..].chars().next() {
+            match character {
+                ' ' | '\t' => at += 1,
+                '|' => at = self.add_separator(Token::Bar { at }, at)?,
+                ';' => at = self.add_separator(Token::Semicolon { at }, at)?,
+                _ => {
+                    let ending = self.add_word(line, &mut at)?;
+                    if ending != LexerState::Normal {
+                        return Ok(ending);
+                    }
+                }
+            }
+        }
+        Ok(LexerState::Normal)
+    }
+
+    fn add_separator(&mut self, token: Token, at: usize) -> Result<usize, ParseError> {
+        self.tokens
+            .push(token)
+            .map_err(|_| ParseError::TooManyTokens)?;
+        Ok(at + 1)
+    }
+
+    /// Takes the word that begins at `at` and moves `at` behind it.
+    fn add_word(&mut self, line: &str, at: &mut usize) -> Result<LexerState, ParseError> {
+        let raw_start = *at;
+        let text_start = self.text.len();
+        let mut state = LexerState::Normal;
+        let mut characters = line[raw_start..].char_indices();
+        let mut raw_end = line.len();
+        while let Some((offset, character)) = characters.next() {
+            let here = raw_start + offset;
+            match (state, character) {
+                (LexerState::Normal, ' ' | '\t' | '|' | ';') => {
+                    raw_end = here;
+                    break;
+                }
+                (LexerState::Normal, quote @ ('\'' | '"')) => {
+                    state = LexerState::InQuote { quote, at: here };
+                }
+                (LexerState::Normal, '\\') => match characters.next() {
+                    Some((_, escaped)) => self.push_char(escaped)?,
+                    None => state = LexerState::InBackslash { at: here },
+                },
+                (LexerState::InQuote { quote, .. }, _) if character == quote => {
+                    state = LexerState::Normal
+                }
+                (LexerState::InQuote { quote: '"', .. }, '\\') => {
+                    let escaped = characters.clone().next().map(|(_, escaped)| escaped);
+                    if let Some(escaped @ ('"' | '\\')) = escaped {
+                        characters.next();
+                        self.push_char(escaped)?;
+                    } else {
+                        self.push_char(character)?;
+                    }
+                }
+                _ => self.push_char(character)?,
+            }
+        }
+        *at = raw_end;
+        let raw = raw_start..raw_end;
+        let text = text_start..self.text.len();
+        let token = if line[raw.clone()] == *"--json" {
+            self.text.remove_range(text);
+            Token::JsonFlag { raw }
+        } else {
+            self.push_char(' ')?;
+            Token::Word { text, raw }
+        };
+        self.tokens
+            .push(token)
+            .map_err(|_| ParseError::TooManyTokens)?;
+        Ok(state)
+    }
+
+    fn push_char(&mut self, character: char) -> Result<(), ParseError> {
+        // Undoing quotes only shortens and one blank a word fits, as the line itself does.
+        self.text
+            .push_str(character.encode_utf8(&mut [0; 4]))
+            .map_err(|_| ParseError::TooLong {
+                bytes: self.text.len(),
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::string::String;
+    use std::vec::Vec as List;
+
+    fn words(line: &str) -> (List<String>, LexerState) {
+        let mut scratch = TokenBuffer::new();
+        let ending = scratch.tokenize(line).unwrap();
+        let words = scratch.tokens().iter().map(|token| match token {
+            Token::Word { text, .. } => scratch.text()[text.clone()].into(),
+            Token::JsonFlag { .. } => "<json>".into(),
+            Token::Bar { .. } => "<bar>".into(),
+            Token::Semicolon { .. } => "<semicolon>".into(),
+        });
+        (words.collect(), ending)
+    }
+
+    #[test]
+    fn quotes_and_backslashes_escape_separators() {
+        let cases: [(&str, &[&str]); 11] = [
+            ("", &[]),
+            ("  a\tb  ", &["a", "b"]),
+            ("a|b;c", &["a", "<bar>", "b", "<semicolon>", "c"]),
+            ("'a b' \"c|d\" e\\;f", &["a b", "c|d", "e;f"]),
+            ("a'b'\"c\"", &["abc"]),
+            ("'' \"\"", &["", ""]),
+            (r#""a\"b\\c\d""#, &[r#"a"b\c\d"#]),
+            (r"'a\'", &[r"a\"]),
+            (r"\\ \'", &[r"\", "'"]),
+            ("日本 é", &["日本", "é"]),
+            ("a --json '--json' b", &["a", "<json>", "--json", "b"]),
+        ];
+        for (line, expected) in cases {
+            let (words, ending) = words(line);
+            assert_eq!(words, expected, "{line}");
+            assert_eq!(ending, LexerState::Normal, "{line}");
+        }
+    }
+
+    #[test]
+    fn unclosed_quotes_and_trailing_backslashes_are_reported() {
+        assert_eq!(
+            words("a 'b c").1,
+            LexerState::InQuote { quote: '\'', at: 2 }
+        );
+        assert_eq!(words("a \"b\\").0, ["a", "b\\"]);
+        assert_eq!(words("a b\\").1, LexerState::InBackslash { at: 3 });
+    }
+
+    #[test]
+    fn line_length_token_count_and_control_characters_are_checked() {
+        let line = "a".repeat(LINE_MAX);
+        assert_eq!(words(&line).0, [line]);
+        let mut scratch = TokenBuffer::new();
+        let letters = "a ".repeat(LINE_MAX / 2);
+        assert_eq!(scratch.tokenize(&letters), Err(ParseError::TooManyTokens));
+        let long = "a".repeat(LINE_MAX + 1);
+        assert!(matches!(
+            scratch.tokenize(&long),
+            Err(ParseError::TooLong { .. })
+        ));
+        assert!(matches!(
+            scratch.tokenize("a\x03b"),
+            Err(ParseError::ControlCharacter { position: 2 })
+        ));
+    }
+}

@@ -1,0 +1,40 @@
+//! The new exchange partition of a disk that is being formatted.
+
+use crate::FatFormat;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_block::image::FormatImage;
+use rayos_block::region::DiskRegion;
+
+const LABEL: &[u8; 11] = b"RAYOS      ";
+
+/// What is still to be written of it.
+pub struct EmptyFatImage {
+    format: Option<FatFormat>,
+    next: u64,
+}
+
+impl EmptyFatImage {
+    /// For a region of some size; one that suits no volume stays as it is.
+    pub fn new(region: &DiskRegion, serial: u32) -> Self {
+        Self {
+            format: FatFormat::new(region.sectors, region.first, serial, LABEL),
+            next: 0,
+        }
+    }
+}
+
+impl FormatImage for EmptyFatImage {
+    fn next(&mut self, buffer: &mut [u8]) -> Option<(u64, u64)> {
+        let format = self.format.as_ref()?;
+        let first = self.next;
+        let (chunks, _) = buffer.as_chunks_mut::<SECTOR_BYTES>();
+        for chunk in chunks {
+            if self.next == format.metadata_sectors() {
+                break;
+            }
+            format.fill(self.next, chunk);
+            self.next += 1;
+        }
+        (self.next > first).then_some((first, self.next - first))
+    }
+}

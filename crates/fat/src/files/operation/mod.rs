@@ -1,0 +1,490 @@
+//! One command on files, from its request to its answer.
+//!
+//! Invariants: a turn looks at sectors and keeps its place, or makes one whole change;
+//! what was learned of directories is void once one of them has changed; new clusters
+//! that nothing refers to are freed when the work fails.
+
+mod read;
+mod transfer;
+mod write;
+
+use super::error::FileError;
+use super::locate::{PathWalk, ResolvedPath};
+use super::request::{FileAction, FileRequest};
+use crate::{
+    ChainToFree, ClusterChain, ClusterReclaimer, ClusterSearch, CommitStage, DirectoryWalk,
+    FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, FatReader, FreeClusterCounter,
+    LongName, NewChain, ReclaimedClusters, Sectors, SlotLocation, is_directory_path,
+};
+use alloc::boxed::Box;
+use rayos_base::buffer::Buffer;
+use rayos_base::digest::Hasher;
+use rayos_base::file_sink::FileId;
+use rayos_base::oneshot::Sender;
+use transfer::CopyOrMove;
+use write::removal;
+
+/// What a turn stands on.
+pub struct FatContext<'a> {
+    pub sectors: &'a mut dyn Sectors,
+    pub geometry: &'a FatGeometry,
+    /// Where free clusters are looked for next.
+    pub search: &'a mut ClusterSearch,
+    pub free: &'a mut Option<u32>,
+    pub reclaimed: &'a mut Option<ReclaimedClusters>,
+    /// Counts changes of directories.
+    pub generation: u64,
+    /// Counts changes of anything.
+    pub changes: u64,
+}
+
+/// What there is to do after a turn.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileStep {
+    More,
+    /// More bytes have to come.
+    Idle,
+}
+
+enum Phase {
+    Locating(Box<PathWalk>),
+    Listing(Box<DirectoryWalk>),
+    Reading(FatReader),
+    /// What is in the buffer becomes clusters.
+    Writing,
+    Publishing(Box<LongName>, FatLookupResult),
+    /// On the way to the end of the file's chain; the cluster with its last byte, 0 before.
+    Seeking(Box<FatEntry>, ClusterChain, u32),
+    Appending(Box<FatEntry>, u32),
+    /// Is a directory empty?
+    CheckingEmpty(Box<FatEntry>, Box<DirectoryWalk>),
+    Removing(Box<FatEntry>),
+    MakingDirectory(u32),
+    /// To that name in that directory.
+    Moving(u32, Box<LongName>, FatLookupResult),
+    /// The new entry is to lose its mark, and the clusters of the replaced file are freed.
+    EndingMove(SlotLocation, u32),
+    Counting(FreeClusterCounter),
+    /// `None` until its first turn.
+    Reclaiming(Option<Box<ClusterReclaimer>>),
+    Freeing(ChainToFree),
+    Ended,
+}
+
+pub struct FileOperation {
+    /// `None` once nobody waits for it.
+    pub id: Option<FileId>,
+    /// Rung when there is something to show.
+    pub notifier: Option<Sender<()>>,
+    pub request: FileRequest,
+    /// The sector that has to come before the next turn.
+    pub waits_for: Option<u64>,
+    pub buffer: Buffer,
+    /// Bytes of the buffer that are in use.
+    pub filled: usize,
+    /// Of the file that is read or was written.
+    pub size: u64,
+    /// Some of the answer was shown.
+    pub has_shown: bool,
+    /// What was shown is void, for it was read anew.
+    is_output_stale: bool,
+    /// Of what was read for a sum.
+    pub hasher: Hasher,
+    pub result: Result<(), FileError>,
+    /// Its change is on the way to the disk.
+    pub is_committing: bool,
+    phase: Phase,
+    is_input_complete: bool,
+    /// Of a copy or a move.
+    transfer: Option<Box<CopyOrMove>>,
+    new_chain: NewChain,
+    /// What of it is on the disk for sure.
+    committed_chain: NewChain,
+    /// A file that was being read when some directory changed, or when a copy began to write.
+    paused: Option<FatReader>,
+    /// Clusters that were free when it counted them.
+    pub counted: Option<u32>,
+    /// Changes that there were before it began.
+    changes_before: Option<u64>,
+    /// Where the name goes, as of that generation. A large directory is not looked through
+    /// once more when nothing has changed in any since.
+    target: Option<(u64, Box<LongName>, FatLookupResult)>,
+    /// Its own round through the table, from where others have ended.
+    search: Option<ClusterSearch>,
+    /// All that is to be in the file or directory is on the disk, and has no name yet.
+    is_prepared: bool,
+    /// An older file has made way.
+    pub has_replaced: bool,
+    /// Once that has been given back.
+    restarts: bool,
+    seen_generation: u64,
+}
+
+impl FileOperation {
+    pub fn new(id: Option<FileId>, request: FileRequest, buffer: Buffer, generation: u64) -> Self {
+        let mut operation = Self {
+            id,
+            notifier: None,
+            waits_for: None,
+            buffer,
+            filled: 0,
+            size: 0,
+            has_shown: false,
+            is_output_stale: false,
+            hasher: Hasher::default(),
+            result: Ok(()),
+            is_committing: false,
+            phase: match request.action {
+                FileAction::CountFree => Phase::Counting(FreeClusterCounter::default()),
+                FileAction::Reclaim => Phase::Reclaiming(None),
+                _ => Phase::Locating(Box::default()),
+            },
+            is_input_complete: !matches!(
+                request.action,
+                FileAction::Receive | FileAction::Copy { .. }
+            ),
+            transfer: request.destination().map(CopyOrMove::new),
+            request,
+            new_chain: NewChain::default(),
+            committed_chain: NewChain::default(),
+            paused: None,
+            counted: None,
+            changes_before: None,
+            target: None,
+            search: None,
+            is_prepared: false,
+            has_replaced: false,
+            restarts: false,
+            seen_generation: generation,
+        };
+        operation.fill();
+        operation
+    }
+
+    /// Puts the text that came with the wish into the buffer.
+    fn fill(&mut self) {
+        let text = self.request.text().unwrap_or_default().as_bytes();
+        if let Some(target) = self.buffer.bytes_mut().get_mut(..text.len()) {
+            target.copy_from_slice(text);
+            self.filled = text.len();
+        }
+    }
+
+    /// Has the answer something to take, or to give?
+    pub fn needs_caller(&self) -> bool {
+        let is_streaming = self.streams_output() || self.notifier.is_some();
+        self.id.is_some() && (self.is_ended() || is_streaming && self.is_idle())
+    }
+
+    /// The same, unless its bell has rung already: a slow reader or writer must not keep the loop turning.
+    pub fn needs_notification(&self) -> bool {
+        self.needs_caller() && !self.notifier.as_ref().is_some_and(Sender::has_unread)
+    }
+
+    pub const fn is_ended(&self) -> bool {
+        matches!(self.phase, Phase::Ended) && !self.is_committing
+    }
+
+    pub const fn free_space(&self) -> usize {
+        match self.is_input_complete || self.is_ended() {
+            true => 0,
+            false => self.buffer.capacity() - self.filled,
+        }
+    }
+
+    /// Takes bytes that are to be in the file.
+    pub fn push_input(&mut self, bytes: &[u8]) -> usize {
+        let count = self.free_space().min(bytes.len());
+        let free_space = &mut self.buffer.bytes_mut()[self.filled..];
+        free_space[..count].copy_from_slice(&bytes[..count]);
+        self.filled += count;
+        count
+    }
+
+    pub const fn end_input(&mut self) {
+        self.is_input_complete = true;
+    }
+
+    /// It does not go on; what it has of new clusters is given back.
+    pub fn fail(&mut self, error: FileError) {
+        if self.result.is_ok() {
+            self.result = Err(error);
+        }
+        self.phase = match self.phase {
+            Phase::Freeing(_) | Phase::Ended => Phase::Ended,
+            _ if self.new_chain.first != 0 => Phase::Freeing(ChainToFree::of(&self.new_chain)),
+            _ => Phase::Ended,
+        };
+        self.new_chain = NewChain::default();
+    }
+
+    /// Its change is on the disk.
+    pub const fn on_committed(&mut self) {
+        self.is_committing = false;
+        self.committed_chain = self.new_chain;
+    }
+
+    /// Its change is on the disk in part. What it was to take is free there or is not, so
+    /// others may have it soon, and only what was taken before is given back.
+    pub fn on_commit_failed(&mut self, error: FileError) {
+        self.is_committing = false;
+        self.new_chain = self.committed_chain;
+        self.fail(error);
+    }
+
+    /// Nobody waits for it any more.
+    pub fn abandon(&mut self) {
+        self.id = None;
+        let is_almost_done = matches!(
+            self.phase,
+            Phase::EndingMove(..) | Phase::Freeing(_) | Phase::Ended
+        );
+        if !is_almost_done {
+            self.fail(FileError::Cancelled);
+        }
+    }
+
+    /// Its disk is gone.
+    pub fn abort(&mut self) {
+        if !self.is_ended() {
+            self.result = Err(FileError::DiskGone);
+            self.phase = Phase::Ended;
+            self.is_committing = false;
+        }
+    }
+
+    fn freeing(&self, first: u32) -> Phase {
+        match first {
+            0 => Phase::Ended,
+            first => Phase::Freeing(ChainToFree::new(first)),
+        }
+    }
+
+    /// Does it wait for more bytes from elsewhere, or for its answer to take some?
+    pub fn is_idle(&self) -> bool {
+        match self.phase {
+            Phase::Writing => {
+                let has_space = self.filled < self.buffer.capacity();
+                has_space && !self.is_input_complete && self.transfer.is_none()
+            }
+            Phase::Listing(_) | Phase::Reading(_) => self.streams_output() && self.is_full(),
+            _ => false,
+        }
+    }
+
+    /// Goes on a little. A change that it makes counts only when this is no error.
+    pub fn step(&mut self, cx: &mut FatContext<'_>) -> Result<FileStep, FatAbort> {
+        if self.seen_generation != cx.generation && self.depends_on_directories() {
+            self.restart();
+        }
+        self.seen_generation = cx.generation;
+        match &mut self.phase {
+            Phase::Locating(locate) => {
+                let path = match &self.transfer {
+                    Some(transfer) => transfer.current_path(&self.request.path),
+                    None => &self.request.path,
+                };
+                let located = locate.step(path, cx.sectors, cx.geometry)?;
+                self.on_located(located, cx)?;
+            }
+            Phase::Listing(_) => self.list(cx)?,
+            Phase::Reading(_) => self.read(cx)?,
+            Phase::Writing => return self.write(cx),
+            Phase::Publishing(..) => self.publish(cx)?,
+            Phase::Seeking(..) => self.seek(cx)?,
+            Phase::Appending(..) => self.append(cx)?,
+            Phase::CheckingEmpty(item, walk) => {
+                if walk.next(cx.sectors, cx.geometry)?.is_some() {
+                    return Err(FatError::NotEmpty.into());
+                }
+                self.phase = Phase::Removing(item.clone());
+            }
+            Phase::Removing(item) => {
+                crate::remove(cx.sectors, item, CommitStage::Visible)?;
+                let first = item.first;
+                self.phase = self.freeing(first);
+            }
+            Phase::MakingDirectory(_) => self.make_directory(cx)?,
+            Phase::Moving(..) => self.rename(cx)?,
+            Phase::EndingMove(at, replaced) => {
+                let (at, replaced) = (*at, *replaced);
+                return self.end_move(at, replaced, cx);
+            }
+            Phase::Reclaiming(_) => self.reclaim(cx)?,
+            Phase::Counting(count) => {
+                let before = *self.changes_before.get_or_insert(cx.changes);
+                let known = *cx.free;
+                let counted = match known {
+                    Some(_) => known,
+                    None => count.step(cx.sectors, cx.geometry)?,
+                };
+                if counted.is_some() {
+                    self.counted = counted;
+                    self.phase = Phase::Ended;
+                    // What was taken meanwhile may have been counted as free.
+                    if before == cx.changes {
+                        *cx.free = counted;
+                    }
+                }
+            }
+            Phase::Freeing(freeing) => {
+                let (left, freed) = freeing.step(cx.sectors, cx.geometry)?;
+                *cx.free = cx.free.map(|free| free.saturating_add(freed));
+                let is_done = left.is_done();
+                let restarts = is_done && core::mem::take(&mut self.restarts);
+                self.phase = match (is_done, restarts && self.id.is_some()) {
+                    (false, _) => Phase::Freeing(left),
+                    (true, true) => Phase::Locating(Box::default()),
+                    (true, false) => Phase::Ended,
+                };
+            }
+            Phase::Ended => {}
+        }
+        Ok(FileStep::More)
+    }
+
+    /// What it is to name is on the disk.
+    fn begin_publishing(&mut self, generation: u64) {
+        self.is_prepared = true;
+        self.phase = match self.target.take() {
+            Some((of, name, found)) if of == generation => Phase::Publishing(name, found),
+            _ => Phase::Locating(Box::default()),
+        };
+    }
+
+    /// Somebody else has made the file meanwhile, so the text goes behind what is there.
+    fn restart_append(&mut self) -> Phase {
+        let freeing = ChainToFree::of(&self.new_chain);
+        (self.new_chain, self.committed_chain) = (NewChain::default(), NewChain::default());
+        (self.is_prepared, self.restarts) = (false, true);
+        self.fill();
+        Phase::Freeing(freeing)
+    }
+
+    const fn depends_on_directories(&self) -> bool {
+        // A copy has more to read.
+        let is_copying = self.transfer.is_some() && !self.is_input_complete;
+        matches!(self.phase, Phase::Writing) && is_copying
+            || matches!(
+                self.phase,
+                Phase::Locating(_)
+                    | Phase::Listing(_)
+                    | Phase::Reading(_)
+                    | Phase::Publishing(..)
+                    | Phase::Seeking(..)
+                    | Phase::Appending(..)
+                    | Phase::CheckingEmpty(..)
+                    | Phase::Removing(_)
+                    | Phase::MakingDirectory(_)
+                    | Phase::Moving(..)
+            )
+    }
+
+    fn restart(&mut self) {
+        match self.phase {
+            Phase::Reading(reading) => self.paused = Some(reading),
+            Phase::Listing(_) => self.restart_output(),
+            _ => {}
+        }
+        self.restart_transfer();
+        self.phase = Phase::Locating(Box::default());
+    }
+
+    fn on_located(&mut self, located: ResolvedPath, cx: &FatContext<'_>) -> Result<(), FatError> {
+        if self.transfer.is_some() {
+            self.phase = self.on_transfer_located(located, cx)?;
+            return Ok(());
+        }
+        let (name, parent, found) = match located {
+            ResolvedPath::Root => {
+                return match self.request.action {
+                    FileAction::List => {
+                        let root = cx.geometry.root_cluster();
+                        self.phase = Phase::Listing(Box::new(DirectoryWalk::new(root)));
+                        Ok(())
+                    }
+                    _ => Err(FatError::IsADirectory),
+                };
+            }
+            ResolvedPath::Entry {
+                name,
+                parent,
+                found,
+            } => (name, parent, found),
+        };
+        let is_directory_wanted = is_directory_path(&self.request.path);
+        let makes_directory = self.request.action == FileAction::MakeDirectory;
+        match &found {
+            FatLookupResult::Present(item) if is_directory_wanted && !item.is_directory => {
+                return Err(FatError::NotADirectory);
+            }
+            FatLookupResult::Absent(_)
+                if is_directory_wanted && !makes_directory
+                    || matches!(
+                        self.request.action,
+                        FileAction::List
+                            | FileAction::Show
+                            | FileAction::Sum
+                            | FileAction::Script
+                            | FileAction::Send
+                            | FileAction::Remove
+                    ) =>
+            {
+                return Err(FatError::NotFound);
+            }
+            FatLookupResult::Absent(_) => name.check_new()?,
+            FatLookupResult::Present(_) => {}
+        }
+        self.phase = match (&self.request.action, found) {
+            (FileAction::List, FatLookupResult::Present(item)) => {
+                if !item.is_directory {
+                    self.push_entry(&item);
+                    Phase::Ended
+                } else if cx.geometry.has_cluster(item.first) {
+                    Phase::Listing(Box::new(DirectoryWalk::new(item.first)))
+                } else {
+                    let cluster = item.first;
+                    return Err(FatError::BrokenChain { cluster });
+                }
+            }
+            (FileAction::Edit, FatLookupResult::Absent(_)) => Phase::Ended,
+            (FileAction::MakeDirectory, FatLookupResult::Present(_)) => {
+                return Err(FatError::Exists);
+            }
+            (FileAction::Remove, FatLookupResult::Present(item)) => removal(item, cx.geometry)?,
+            (_, FatLookupResult::Present(item)) if item.is_directory => {
+                return Err(FatError::IsADirectory);
+            }
+            (
+                FileAction::Show
+                | FileAction::Sum
+                | FileAction::Script
+                | FileAction::Edit
+                | FileAction::Send,
+                FatLookupResult::Present(item),
+            ) => self.begin_reading(&item),
+            (_, FatLookupResult::Present(item)) if item.is_read_only => {
+                return Err(FatError::ReadOnly);
+            }
+            (FileAction::Append { .. }, FatLookupResult::Present(_)) if self.is_prepared => {
+                self.restart_append()
+            }
+            (FileAction::Append { .. }, FatLookupResult::Present(item)) => match item.size {
+                0 => Phase::Appending(item, 0),
+                _ => {
+                    let chain = ClusterChain::new(cx.geometry, item.first)?;
+                    Phase::Seeking(item, chain, 0)
+                }
+            },
+            (_, found) if self.is_prepared => Phase::Publishing(name, found),
+            (_, found) => {
+                self.target = Some((cx.generation, name, found));
+                match makes_directory {
+                    true => Phase::MakingDirectory(parent),
+                    false => Phase::Writing,
+                }
+            }
+        };
+        Ok(())
+    }
+}

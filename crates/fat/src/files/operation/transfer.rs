@@ -1,0 +1,217 @@
+//! Copying and moving: works with a second path.
+//!
+//! The source is located first, then the destination; a directory there means a file of the
+//! source's name in it. Once a directory has changed both are located anew.
+
+use super::{FatContext, FileOperation, FileStep, Phase};
+use crate::files::locate::{PathWalk, ResolvedPath};
+use crate::files::request::FileAction;
+use crate::{
+    FatAbort, FatEntry, FatError, FatGeometry, FatLookupResult, LongName, SlotLocation,
+    is_directory_path, path_components,
+};
+use alloc::boxed::Box;
+use alloc::format;
+
+/// What a copy or a move knows besides its request.
+pub struct CopyOrMove {
+    /// The destination, with the source's name once that belongs to it.
+    pub to: Box<str>,
+    is_in_directory: bool,
+    /// `None` until the source was located.
+    source: Option<Box<FatEntry>>,
+}
+
+impl CopyOrMove {
+    pub fn new(to: &str) -> Box<Self> {
+        Box::new(Self {
+            to: to.into(),
+            is_in_directory: false,
+            source: None,
+        })
+    }
+
+    /// The path that is followed now: the source's, then the destination.
+    pub fn current_path<'a>(&'a self, source: &'a str) -> &'a str {
+        match self.source {
+            Some(_) => &self.to,
+            None => source,
+        }
+    }
+
+    /// The destination is a directory: what is meant is a file in it.
+    fn append_name(&mut self, path: &str) {
+        let name = path_components(path).last().unwrap_or_default();
+        self.to = format!("{}/{name}", self.to.trim_end_matches('/')).into();
+        self.is_in_directory = true;
+    }
+}
+
+impl FileOperation {
+    /// The path that is followed now, or that an error is about.
+    pub fn path(&self) -> &str {
+        match &self.transfer {
+            Some(transfer) => transfer.current_path(&self.request.path),
+            None => &self.request.path,
+        }
+    }
+
+    /// Both paths are to be followed again.
+    pub(super) fn restart_transfer(&mut self) {
+        // A copy that only lacks its name has no more to do with its source.
+        if let Some(to) = self.request.destination().filter(|_| !self.is_prepared) {
+            self.transfer = Some(CopyOrMove::new(to));
+        }
+    }
+
+    pub(super) fn on_transfer_located(
+        &mut self,
+        located: ResolvedPath,
+        cx: &FatContext<'_>,
+    ) -> Result<Phase, FatError> {
+        let source = self.transfer.as_mut().and_then(|it| it.source.take());
+        let Some(source) = source else {
+            return self.on_source(located, cx.geometry);
+        };
+        let phase = self.on_destination(located, &source, cx);
+        if let Some(transfer) = &mut self.transfer {
+            transfer.source = Some(source);
+        }
+        phase
+    }
+
+    fn on_source(
+        &mut self,
+        located: ResolvedPath,
+        geometry: &FatGeometry,
+    ) -> Result<Phase, FatError> {
+        let ResolvedPath::Entry {
+            found: FatLookupResult::Present(source),
+            ..
+        } = located
+        else {
+            return Err(FatError::NotFound);
+        };
+        let is_copy = matches!(self.request.action, FileAction::Copy { .. });
+        if source.is_directory && is_copy {
+            return Err(FatError::IsADirectory);
+        }
+        if !source.is_directory && is_directory_path(&self.request.path) {
+            return Err(FatError::NotADirectory);
+        }
+        if source.is_directory && !geometry.has_cluster(source.first) {
+            let cluster = source.first;
+            return Err(FatError::BrokenChain { cluster });
+        }
+        let paused = self.paused.take();
+        let avoided = if source.is_directory { source.first } else { 0 };
+        let phase = match paused {
+            Some(reading) if reading.is_reading(&source) => Phase::Reading(reading),
+            Some(_) => return Err(FatError::Changed),
+            None => Phase::Locating(Box::new(PathWalk::avoiding(avoided))),
+        };
+        if let Some(transfer) = &mut self.transfer {
+            transfer.source = Some(source);
+        }
+        Ok(phase)
+    }
+
+    fn on_destination(
+        &mut self,
+        located: ResolvedPath,
+        source: &FatEntry,
+        cx: &FatContext<'_>,
+    ) -> Result<Phase, FatError> {
+        let Some(transfer) = &mut self.transfer else {
+            return Ok(Phase::Ended);
+        };
+        let (name, parent, found) = match located {
+            ResolvedPath::Entry {
+                name,
+                parent,
+                found,
+            } => (name, parent, found),
+            ResolvedPath::Root => {
+                transfer.append_name(&self.request.path);
+                return Ok(Phase::Locating(Box::default()));
+            }
+        };
+        match &found {
+            FatLookupResult::Present(item) if item.is_directory && !transfer.is_in_directory => {
+                transfer.append_name(&self.request.path);
+                let avoided = if source.is_directory { source.first } else { 0 };
+                return Ok(Phase::Locating(Box::new(PathWalk::avoiding(avoided))));
+            }
+            FatLookupResult::Present(item) if item.at == source.at => {
+                return Err(FatError::SameFile);
+            }
+            FatLookupResult::Present(item) if item.is_directory || source.is_directory => {
+                return Err(FatError::Exists);
+            }
+            FatLookupResult::Present(_) if is_directory_path(&transfer.to) => {
+                return Err(FatError::NotADirectory);
+            }
+            FatLookupResult::Present(item) if item.is_read_only => return Err(FatError::ReadOnly),
+            FatLookupResult::Present(_) => {}
+            FatLookupResult::Absent(_)
+                if is_directory_path(&transfer.to) && !source.is_directory =>
+            {
+                return Err(FatError::NotFound);
+            }
+            FatLookupResult::Absent(_) => name.check_new()?,
+        }
+        if matches!(self.request.action, FileAction::Move { .. }) {
+            return Ok(Phase::Moving(parent, name, found));
+        }
+        if self.is_prepared {
+            return Ok(Phase::Publishing(name, found));
+        }
+        self.target = Some((cx.generation, name, found));
+        Ok(self.begin_reading(source))
+    }
+
+    /// The buffer is full or the source at its end: what was read is written.
+    pub(super) fn begin_writing(&mut self) {
+        if let Phase::Reading(reading) = self.phase {
+            self.is_input_complete = reading.is_done();
+            self.paused = (!self.is_input_complete).then_some(reading);
+            self.phase = Phase::Writing;
+        }
+    }
+
+    pub(super) fn rename(&mut self, cx: &mut FatContext<'_>) -> Result<(), FatAbort> {
+        let source = self.transfer.as_ref().and_then(|it| it.source.as_ref());
+        let (Phase::Moving(parent, name, found), Some(source)) = (&self.phase, source) else {
+            return Ok(());
+        };
+        let search = self.search.unwrap_or(cx.search.restarted());
+        let target: (u32, &LongName, &FatLookupResult) = (*parent, name, found);
+        let renamed = crate::rename(cx.sectors, cx.geometry, search, source, target)?;
+        self.search = Some(renamed.search);
+        *cx.search = renamed.search;
+        if let Some(at) = renamed.at {
+            super::write::deduct_free(cx.free, renamed.clusters);
+            let replaced = match found {
+                FatLookupResult::Present(item) => item.first,
+                FatLookupResult::Absent(_) => 0,
+            };
+            self.has_replaced = matches!(found, FatLookupResult::Present(_));
+            self.phase = match at.sector == source.at.sector {
+                true => self.freeing(replaced),
+                false => Phase::EndingMove(at, replaced),
+            };
+        }
+        Ok(())
+    }
+
+    pub(super) fn end_move(
+        &mut self,
+        at: SlotLocation,
+        replaced: u32,
+        cx: &mut FatContext<'_>,
+    ) -> Result<FileStep, FatAbort> {
+        crate::end_move(cx.sectors, at)?;
+        self.phase = self.freeing(replaced);
+        Ok(FileStep::More)
+    }
+}

@@ -1,0 +1,91 @@
+//! The disk region of a mounted file system, and requests to it.
+
+use super::tag::FileIoTag;
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::{DiskError, DiskOperation};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_block::region::DiskRegion;
+use rayos_block::{IoError, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+
+/// What is known of the disk.
+#[derive(Clone, Copy, Debug)]
+pub struct FatPartition {
+    pub region: DiskRegion,
+    /// Counts mounts.
+    pub mount: u32,
+    pub transfer_bytes_max: usize,
+    pub has_write_cache: bool,
+    /// Something was written that no flush has made safe.
+    pub needs_flush: bool,
+}
+
+/// A request that has to be named before it goes out.
+pub struct FileIoBuilder {
+    volume: FatPartition,
+    operation: DiskOperation,
+    sector: u64,
+    sectors: u64,
+    data: Option<Buffer>,
+    tag: FileIoTag,
+}
+
+impl FatPartition {
+    /// `sector` is counted from the volume's first.
+    pub const fn request(
+        &self,
+        operation: DiskOperation,
+        sector: u64,
+        sectors: u64,
+        data: Option<Buffer>,
+    ) -> FileIoBuilder {
+        FileIoBuilder {
+            volume: *self,
+            operation,
+            sector,
+            sectors,
+            data,
+            tag: FileIoTag::Flush,
+        }
+    }
+}
+
+impl FileIoBuilder {
+    pub fn tagged(self, tag: FileIoTag) -> Self {
+        Self { tag, ..self }
+    }
+
+    /// Puts it into the disk's queue. What is refused gives its buffer back.
+    pub fn submit(
+        self,
+        now: Instant,
+        io: &mut dyn SubmitIo,
+    ) -> Result<(), (IoError, Option<Buffer>)> {
+        let sector = match self.operation {
+            DiskOperation::Flush => Some(0),
+            _ => self.volume.region.at(self.sector, self.sectors),
+        };
+        let Some(sector) = sector else {
+            let error = DiskError::OutOfRange {
+                sector: self.sector,
+            };
+            return Err((IoError::Disk(error), self.data));
+        };
+        let request = IoRequest {
+            disk: self.volume.region.disk,
+            tag: IoTag {
+                owner: IoOwner::File,
+                number: self.tag.number(self.volume.mount),
+            },
+            operation: self.operation,
+            sector,
+            sectors: self.sectors,
+            data: self.data,
+            priority: IoPriority::DEFAULT,
+            deadline: None,
+            tenant: Tenant::KERNEL,
+        };
+        io.submit(now, request)
+            .map_err(|(error, request)| (error, request.data))
+    }
+}

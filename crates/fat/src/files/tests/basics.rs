@@ -1,0 +1,326 @@
+//! What users can rely on when they work with files.
+
+use super::super::{FileAction, FileRequest};
+use super::bench::{Bench, expect, noise};
+use super::checker::check;
+use crate::FatType;
+use rayos_base::file_sink::FileSink;
+use std::format;
+use std::string::String;
+use std::vec;
+use std::vec::Vec;
+
+const KINDS: [FatType; 3] = [FatType::Fat12, FatType::Fat16, FatType::Fat32];
+
+#[test]
+fn a_written_file_can_be_shown_and_listed() {
+    for kind in KINDS {
+        let mut bench = Bench::new(kind);
+        assert_eq!(bench.run("", FileAction::List).unwrap(), "");
+        assert_eq!(
+            bench.put("NOTE.TXT", "hello\n").unwrap(),
+            "wrote 6 bytes to NOTE.TXT"
+        );
+        bench.put("a longer name.text", "two\nlines\n").unwrap();
+        assert_eq!(bench.run("note.txt", FileAction::Show).unwrap(), "hello");
+        assert_eq!(
+            bench.run("/A Longer Name.TEXT", FileAction::Show).unwrap(),
+            "two\nlines"
+        );
+        assert_eq!(
+            bench.run("", FileAction::List).unwrap(),
+            "NOTE.TXT 6 file 1980-01-01 00:00\na longer name.text 10 file 1980-01-01 00:00"
+        );
+        assert_eq!(
+            bench.run("note.txt", FileAction::List).unwrap(),
+            "NOTE.TXT 6 file 1980-01-01 00:00"
+        );
+        expect(
+            &bench,
+            &[
+                ("NOTE.TXT", b"hello\n"),
+                ("a longer name.text", b"two\nlines\n"),
+            ],
+        );
+    }
+}
+
+#[test]
+fn overwriting_a_file_frees_its_old_clusters() {
+    for kind in KINDS {
+        let mut bench = Bench::new(kind);
+        bench.receive("big", &noise(50_000)).unwrap();
+        let free = bench.free();
+        bench.put("big", "small").unwrap();
+        assert!(bench.free() > free + 40);
+        expect(&bench, &[("big", b"small")]);
+        bench.run("big", FileAction::Remove).unwrap();
+        assert_eq!(
+            bench.run("big", FileAction::Show),
+            Err("big: no such file or directory".into())
+        );
+        expect(&bench, &[]);
+    }
+}
+
+#[test]
+fn texts_are_appended_byte_for_byte() {
+    for kind in KINDS {
+        let mut bench = Bench::new(kind);
+        let mut whole = String::new();
+        for count in 0..90 {
+            let text = format!("line {count} {}\n", "x".repeat(count));
+            bench.append("log", &text).unwrap();
+            whole.push_str(&text);
+        }
+        assert!(whole.len() > 4000);
+        expect(&bench, &[("log", whole.as_bytes())]);
+    }
+}
+
+#[test]
+fn a_large_file_streamed_in_chunks_is_intact() {
+    for kind in KINDS {
+        let mut bench = Bench::new(kind);
+        let large = noise(700_123);
+        assert_eq!(bench.receive("large.bin", &large), Ok(700_123));
+        let digest = rayos_base::digest::sha256(&[&large]);
+        let sum = format!("{} 700123", rayos_base::digest::Hex(&digest));
+        let output = bench.run("large.bin", FileAction::Sum).unwrap();
+        assert_eq!(
+            output.replace("\nsize_bytes", "").replace("sha256 ", ""),
+            sum
+        );
+        expect(&bench, &[("large.bin", &large)]);
+        assert_eq!(bench.receive("empty", &[]), Ok(0));
+        expect(&bench, &[("empty", &[]), ("large.bin", &large)]);
+    }
+}
+
+#[test]
+fn directories_hold_more_than_fits_a_cluster() {
+    for kind in KINDS {
+        let mut bench = Bench::new(kind);
+        bench.run("sub", FileAction::MakeDirectory).unwrap();
+        bench
+            .run("sub/Deeper one", FileAction::MakeDirectory)
+            .unwrap();
+        let mut expected = vec![
+            (String::from("sub/"), vec![]),
+            ("sub/Deeper one/".into(), vec![]),
+        ];
+        for count in 0..70 {
+            let path = format!("sub/Deeper one/a name that is long {count}.txt");
+            let text = format!("{count}");
+            bench.put(&path, &text).unwrap();
+            expected.push((path, text.into_bytes()));
+        }
+        expected.sort();
+        let expected: Vec<_> = expected
+            .iter()
+            .map(|(path, bytes)| (&**path, &**bytes))
+            .collect();
+        expect(&bench, &expected);
+        assert_eq!(
+            bench
+                .run("sub/deeper one", FileAction::List)
+                .unwrap()
+                .lines()
+                .count(),
+            70
+        );
+        assert_eq!(
+            bench.run("sub", FileAction::Remove),
+            Err("sub: directory not empty".into())
+        );
+        for count in 0..70 {
+            let path = format!("sub/Deeper one/a name that is long {count}.txt");
+            bench.run(&path, FileAction::Remove).unwrap();
+        }
+        bench.run("sub/Deeper one", FileAction::Remove).unwrap();
+        bench.run("sub", FileAction::Remove).unwrap();
+        expect(&bench, &[]);
+    }
+}
+
+#[test]
+fn free_directory_slots_are_reused() {
+    let mut bench = Bench::new(FatType::Fat12);
+    for round in 0..200 {
+        bench
+            .put(&format!("a temporary file {round}"), "x")
+            .unwrap();
+        bench
+            .run(&format!("A Temporary File {round}"), FileAction::Remove)
+            .unwrap();
+    }
+    bench.put("last", "x").unwrap();
+    expect(&bench, &[("last", b"x")]);
+}
+
+#[test]
+fn names_that_begin_alike_get_short_names_of_their_own() {
+    let mut bench = Bench::new(FatType::Fat32);
+    for count in 0..60 {
+        bench
+            .put(&format!("measurement of day {count}.csv"), "x")
+            .unwrap();
+    }
+    let contents = check(bench.volume()).unwrap();
+    assert_eq!(contents.files.len(), 60);
+    assert_eq!(
+        bench
+            .run("MEASUR~1.CSV", FileAction::List)
+            .unwrap()
+            .lines()
+            .count(),
+        1
+    );
+}
+
+#[test]
+fn a_directory_may_have_thousands_of_names_that_begin_alike() {
+    const COUNT: usize = 1500;
+    let mut bench = Bench::new(FatType::Fat32);
+    bench.run("many", FileAction::MakeDirectory).unwrap();
+    for count in 0..COUNT {
+        bench
+            .put(&format!("many/measurement {count}.csv"), "")
+            .unwrap();
+    }
+    let contents = check(bench.volume()).unwrap();
+    assert_eq!(contents.files.len(), COUNT + 1);
+    let last = format!("many/MEASUREMENT {}.CSV", COUNT - 1);
+    assert_eq!(bench.run(&last, FileAction::Show).unwrap(), "");
+    let listed = bench.run("many", FileAction::List).unwrap();
+    assert!(listed.lines().count() < COUNT);
+    assert!(bench.is_idle());
+}
+
+#[test]
+fn a_name_may_have_letters_of_any_language() {
+    let mut bench = Bench::new(FatType::Fat16);
+    for name in ["Grüße an Ömer.txt", "日本語", "😀.md", "ÀÉ"] {
+        bench.put(name, name).unwrap();
+        assert_eq!(bench.run(name, FileAction::Show).unwrap(), name);
+    }
+    assert!(bench.run("grüsse", FileAction::Show).is_err());
+    assert_eq!(
+        bench.run("GRÜßE AN öMER.TXT", FileAction::Show).unwrap(),
+        "Grüße an Ömer.txt"
+    );
+    assert_eq!(check(bench.volume()).unwrap().files.len(), 4);
+}
+
+#[test]
+fn operations_run_concurrently_up_to_the_limit() {
+    let mut bench = Bench::new(FatType::Fat16);
+    bench.receive("big", &noise(30_000)).unwrap();
+    let mut ids = vec![];
+    for path in ["one", "two", "three", "four"] {
+        let text = path.into();
+        let request = FileRequest::new(path, FileAction::Put { text }).unwrap();
+        ids.push(bench.files.start(request, None).unwrap());
+    }
+    let request = FileRequest::new("big", FileAction::Show).unwrap();
+    assert_eq!(
+        bench.files.start(request, None),
+        Err(super::super::Files::BUSY)
+    );
+    for id in ids {
+        bench.wait_for(id).unwrap();
+    }
+    let contents = check(bench.volume()).unwrap();
+    assert_eq!(contents.files.len(), 5);
+    assert_eq!(contents.files["two"], b"two");
+    assert!(bench.is_idle());
+}
+
+#[test]
+fn one_of_two_concurrent_writes_to_a_file_wins() {
+    let mut bench = Bench::new(FatType::Fat12);
+    let mut ids = vec![];
+    for text in ["first", "second"] {
+        let text = text.into();
+        let request = FileRequest::new("same name", FileAction::Put { text }).unwrap();
+        ids.push(bench.files.start(request, None).unwrap());
+    }
+    for id in ids {
+        bench.wait_for(id).unwrap();
+    }
+    bench.run_until_idle();
+    let contents = check(bench.volume()).unwrap();
+    assert_eq!((contents.files.len(), contents.lost), (1, 0));
+    let left = &*contents.files["same name"];
+    assert!([&b"first"[..], b"second"].contains(&left));
+}
+
+#[test]
+fn a_cancelled_write_leaks_no_clusters() {
+    let mut bench = Bench::new(FatType::Fat16);
+    let free = bench.free();
+    let request = FileRequest::new("half", FileAction::Receive).unwrap();
+    let id = bench.files.start(request, None).unwrap();
+    let chunk = noise(20_000);
+    for _ in 0..200 {
+        bench.files.write(id, &chunk);
+        bench.step();
+    }
+    assert!(check(bench.volume()).unwrap().lost > 100);
+    bench.files.cancel(id);
+    bench.run_until_idle();
+    assert_eq!(bench.free(), free);
+    expect(&bench, &[]);
+    assert!(bench.is_idle());
+}
+
+#[test]
+fn texts_are_shown_whole_and_binary_files_as_bytes() {
+    let mut bench = Bench::new(FatType::Fat16);
+    bench.receive("binary", &noise(5000)).unwrap();
+    let shown = bench.run("binary", FileAction::Show).unwrap();
+    assert!(shown.starts_with("binary file; the first 256 of 5000 bytes:"));
+    let long = "twenty bytes a line\n".repeat(2000);
+    bench.receive("long", long.as_bytes()).unwrap();
+    assert_eq!(
+        bench.run("long", FileAction::Show).unwrap(),
+        long.trim_end()
+    );
+    let error = bench.run("long", FileAction::Script).unwrap_err();
+    assert_eq!(
+        error,
+        "long: script too long; it has 40000 bytes, 32768 are the most"
+    );
+    // As much as the answer holds.
+    bench.receive("longer", long.repeat(4).as_bytes()).unwrap();
+    let shown = bench.run("longer", FileAction::Show).unwrap();
+    assert!(shown.len() > 50_000 && long.repeat(4).starts_with(&shown));
+    let mixed = [long.as_bytes(), &noise(3000)].concat();
+    bench.receive("mixed", &mixed).unwrap();
+    let shown = bench.run("mixed", FileAction::Show).unwrap();
+    assert!(shown.ends_with("twenty bytes a line\n... the rest is binary"));
+    assert!(bench.run("binary", FileAction::Script).is_err());
+}
+
+#[test]
+fn a_script_may_have_a_byte_order_mark_and_crlf() {
+    let mut bench = Bench::new(FatType::Fat16);
+    bench
+        .put("dos.txt", "\u{feff}# one\r\n\r\necho two\r\n")
+        .unwrap();
+    let lines = bench.run("dos.txt", FileAction::Script).unwrap();
+    assert_eq!(lines, "# one\n\necho two");
+}
+
+#[test]
+fn case_folding_matches_windows() {
+    let mut bench = Bench::new(FatType::Fat16);
+    for name in ["isi.txt", "ısı.txt", "İsi.txt", "Kelvin", "\u{212a}elvin"] {
+        bench.put(name, name).unwrap();
+    }
+    bench.run("ısı.txt", FileAction::Remove).unwrap();
+    assert_eq!(bench.run("ISI.TXT", FileAction::Show).unwrap(), "isi.txt");
+    assert_eq!(bench.run("kelvin", FileAction::Show).unwrap(), "Kelvin");
+    bench.put("ΛΌΓΟΣ", "x").unwrap();
+    assert_eq!(bench.run("λόγος", FileAction::Show).unwrap(), "x");
+}

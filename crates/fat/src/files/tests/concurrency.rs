@@ -1,0 +1,271 @@
+//! Several commands on one volume at a time, and disks that are unplugged.
+
+use super::super::{FileAction, FileError, FileRequest, FilesState};
+use super::bench::{Bench, FIRST, noise};
+use super::checker::check;
+use super::errors::scattered;
+use crate::FatType;
+use rayos_base::file_sink::{FileId, FileSink};
+use rayos_base::limits::FILE_WORK_BYTES;
+use rayos_base::report::Report;
+use rayos_base::time::Instant;
+use rayos_block::{IoDone, IoError};
+use std::format;
+use std::string::String;
+use std::vec;
+use std::vec::Vec;
+
+fn start(bench: &mut Bench, path: &str, action: FileAction) -> FileId {
+    let request = FileRequest::new(path, action).unwrap();
+    bench.files.start(request, None).unwrap()
+}
+
+/// What becomes of a file whose contents have come.
+fn wait_for_outcome(bench: &mut Bench, id: FileId) -> Result<u64, String> {
+    for _ in 0..10_000 {
+        bench.step();
+        if let Some(outcome) = bench.files.outcome(id) {
+            bench.run_until_idle();
+            return outcome.map_err(|error| error.as_str().into());
+        }
+    }
+    panic!("it is never over");
+}
+
+/// The disk answers until a change has come to nothing; then it is well again.
+fn fail(bench: &mut Bench) {
+    while bench.files.view().failures == 0 {
+        let done = bench.rig.complete_next().expect("a change is on its way");
+        bench.files.on_done(Instant::ZERO, done);
+        bench.files.step(Instant::ZERO, &mut bench.rig);
+    }
+    bench.rig.bad_sectors.clear();
+}
+
+#[test]
+fn a_torn_commit_does_not_free_clusters_of_other_files() {
+    // The last two stand in sectors of the table that are written one by one.
+    let mut bench = scattered(|cluster| (300..=364).contains(&cluster) || cluster == 1200);
+    let other = noise(FILE_WORK_BYTES);
+    let others = start(&mut bench, "other", FileAction::Receive);
+    assert_eq!(bench.files.write(others, &other), FILE_WORK_BYTES);
+    bench.run_until_idle();
+    let failing = start(
+        &mut bench,
+        "failing",
+        FileAction::Put {
+            text: "x".repeat(1024).into(),
+        },
+    );
+    let is_table = |bench: &Bench| {
+        let mut waiting = bench.rig.waiting.iter();
+        waiting.any(|request| request.sector == FIRST + 5 && request.data.is_some())
+    };
+    while !is_table(&bench) {
+        bench.step();
+    }
+    bench.rig.bad_sectors = vec![FIRST + 5];
+    // The other one goes on as soon as it may, and gets a cluster that is free on the disk.
+    assert_eq!(bench.files.write(others, b"more"), 4);
+    bench.files.end(others);
+    fail(&mut bench);
+    assert!(bench.wait_for(failing).is_err());
+    let outcome = wait_for_outcome(&mut bench, others);
+    assert_eq!(outcome, Ok(other.len() as u64 + 4));
+    let contents = check(bench.volume()).expect("no cluster of a file is free");
+    assert_eq!(contents.files["other"], [&other[..], b"more"].concat());
+}
+
+#[test]
+fn clusters_allocated_before_a_failure_are_freed() {
+    let mut bench = Bench::new(FatType::Fat16);
+    let free = bench.free();
+    let id = start(&mut bench, "large", FileAction::Receive);
+    for _ in 0..3 {
+        assert_eq!(
+            bench.files.write(id, &noise(FILE_WORK_BYTES)),
+            FILE_WORK_BYTES
+        );
+        bench.run_until_idle();
+    }
+    assert_eq!(
+        bench.files.write(id, &noise(FILE_WORK_BYTES)),
+        FILE_WORK_BYTES
+    );
+    bench.files.step(Instant::ZERO, &mut bench.rig);
+    bench.rig.bad_sectors = (FIRST..FIRST + 6000).collect();
+    fail(&mut bench);
+    assert!(wait_for_outcome(&mut bench, id).is_err());
+    assert_eq!(bench.free(), free);
+    assert_eq!(check(bench.volume()).unwrap().lost, 0);
+}
+
+#[test]
+fn a_large_file_is_read_to_its_end_though_others_write_all_the_time() {
+    let mut bench = Bench::new(FatType::Fat16);
+    let large = noise(300_000);
+    bench.receive("large", &large).unwrap();
+    bench.put("log", "").unwrap();
+    let quiet = steps(&mut bench, false);
+    let busy = steps(&mut bench, true);
+    assert!(busy < 20 * quiet, "{busy} steps, {quiet} without others");
+}
+
+/// Sums up the large file; how many steps that takes.
+fn steps(bench: &mut Bench, is_busy: bool) -> usize {
+    let id = start(bench, "large", FileAction::Sum);
+    let mut other = None;
+    let mut report = Report::new();
+    for step in 0..100_000 {
+        if is_busy && other.is_none() {
+            let text = "x".into();
+            other = Some(start(bench, "log", FileAction::Put { text }));
+        }
+        bench.step();
+        if let Some(writing) = other
+            && bench.files.show(writing, &mut Report::new())
+        {
+            other = None;
+        }
+        if bench.files.show(id, &mut report) {
+            let digest = rayos_base::digest::sha256(&[&noise(300_000)]);
+            let digest = format!("{}", rayos_base::digest::Hex(&digest));
+            assert!(super::bench::text(&report).contains(&digest));
+            if let Some(writing) = other {
+                bench.wait_for(writing).unwrap();
+            }
+            return step;
+        }
+    }
+    panic!("it is never read to its end");
+}
+
+#[test]
+fn a_file_replaced_during_a_read_is_shown_as_old_or_new() {
+    for turns in 0..60 {
+        let mut bench = Bench::new(FatType::Fat12);
+        let (old, new) = ("an old line\n".repeat(1000), "a new one\n".repeat(1000));
+        bench.receive("file", old.as_bytes()).unwrap();
+        let id = start(&mut bench, "file", FileAction::Show);
+        (0..turns).for_each(|_| bench.step());
+        let other = start(&mut bench, "file", FileAction::Receive);
+        bench.files.write(other, new.as_bytes());
+        bench.files.end(other);
+        let shown = bench.wait_for(id).unwrap();
+        assert!(
+            [old.trim_end(), new.trim_end()].contains(&&*shown),
+            "after {turns} turns"
+        );
+        wait_for_outcome(&mut bench, other).unwrap();
+    }
+}
+
+#[test]
+fn concurrent_appends_to_a_new_file_both_take_effect() {
+    for (one, other) in [("one\n", "other\n"), ("", "other\n"), ("one\n", "")] {
+        for turns in 0..20 {
+            let mut bench = Bench::new(FatType::Fat16);
+            let free = bench.free();
+            let append = |text: &str| FileAction::Append { text: text.into() };
+            let first = start(&mut bench, "new log", append(one));
+            (0..turns).for_each(|_| bench.step());
+            let second = start(&mut bench, "new log", append(other));
+            bench.wait_for(first).unwrap();
+            bench.wait_for(second).unwrap();
+            bench.run_until_idle();
+            let contents = check(bench.volume()).expect("the volume keeps the rules");
+            let has = |text: &str| contents.files["new log"].starts_with(text.as_bytes());
+            assert!(has(&[one, other].concat()) || has(&[other, one].concat()));
+            assert_eq!(contents.files["new log"].len(), one.len() + other.len());
+            assert_eq!((contents.lost, contents.trailing), (0, 0));
+            assert_eq!(bench.free(), free - 1);
+        }
+    }
+}
+
+#[test]
+fn a_free_count_that_races_with_writes_is_not_cached() {
+    for turns in 0..40 {
+        let mut bench = Bench::new(FatType::Fat16);
+        let id = start(&mut bench, "", FileAction::CountFree);
+        (0..turns).for_each(|_| bench.step());
+        bench.put("file", "x").unwrap();
+        bench.wait_for(id).unwrap();
+        let counted = bench.free();
+        let region = bench.region;
+        bench.files.mount(region, &mut bench.rig);
+        assert_eq!(counted, bench.free(), "after {turns} turns");
+    }
+}
+
+fn actions() -> Vec<(&'static str, FileAction)> {
+    let text = || String::from("text").into_boxed_str();
+    vec![
+        ("", FileAction::List),
+        ("", FileAction::CountFree),
+        ("file", FileAction::Show),
+        ("file", FileAction::Sum),
+        ("file", FileAction::Script),
+        ("new", FileAction::Put { text: text() }),
+        ("file", FileAction::Put { text: text() }),
+        ("file", FileAction::Append { text: text() }),
+        ("file", FileAction::Remove),
+        ("a directory", FileAction::MakeDirectory),
+        ("received", FileAction::Receive),
+    ]
+}
+
+/// The disk goes, with everything that it was asked for; before or after the kernel has
+/// heard of that.
+fn unplug(bench: &mut Bench, is_known_first: bool) {
+    if is_known_first {
+        bench.files.unmount();
+    }
+    while let Some(request) = bench.rig.waiting.pop_front() {
+        let result = Err(IoError::NoDisk);
+        bench
+            .files
+            .on_done(Instant::ZERO, IoDone { request, result });
+    }
+    bench.files.unmount();
+}
+
+#[test]
+fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
+    for (path, action) in actions() {
+        for turns in 0..30 {
+            let mut bench = Bench::new(FatType::Fat16);
+            bench
+                .receive("file", "echo\n".repeat(600).as_bytes())
+                .unwrap();
+            let id = start(&mut bench, path, action.clone());
+            bench.files.write(id, &noise(FILE_WORK_BYTES));
+            bench.files.end(id);
+            (0..turns).for_each(|_| bench.step());
+            unplug(&mut bench, turns % 2 == 0);
+            let case = format!("{action:?} after {turns} turns");
+            match action {
+                FileAction::Receive => assert!(bench.files.outcome(id).is_some(), "{case}"),
+                _ => {
+                    let result = bench.wait_for(id);
+                    let gone = format!("{}", FileError::DiskGone);
+                    let is_gone = |error: String| error.ends_with(&gone) || error.contains("gone");
+                    assert!(result.is_ok() || result.is_err_and(is_gone), "{case}");
+                }
+            }
+            assert_eq!(bench.files.view().state, FilesState::NoDisk);
+            let mut in_use = vec![];
+            bench.files.visit_usages(&mut |usage| {
+                if usage.used > Some(0) {
+                    in_use.push(usage.name);
+                }
+            });
+            assert_eq!(in_use, Vec::<&str>::new(), "{case}");
+            let region = bench.region;
+            bench.files.mount(region, &mut bench.rig);
+            bench.put("after", "well").unwrap();
+            assert_eq!(bench.run("after", FileAction::Show).unwrap(), "well");
+            assert!(check(bench.volume()).is_ok(), "{case}");
+        }
+    }
+}

@@ -1,0 +1,424 @@
+//! Reads a rule as it is typed.
+//!
+//! `deny tcp from 10.0.0.0/8 port 23 in tenant 2 at 3`: an action, then conditions in any
+//! order, each at most once. `port` always means the destination's port, wherever it
+//! stands. After any number of words the parser knows what may follow; completion asks it.
+
+use crate::flow::SYN;
+use crate::parse_error::{Missing, RuleParseError, excerpt};
+use crate::policy::icmp;
+use crate::rule::{EndpointMatch, PROTOCOLS, PortRange, Prefix, Rule, Verdict};
+use core::net::{IpAddr, SocketAddr};
+use rayos_base::limits::FIREWALL_RULES_MAX;
+use rayos_base::tenant::Tenant;
+use rayos_socket::packet::{Direction, Endpoint, PacketFacts, protocol};
+
+/// What is read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RuleSyntax {
+    /// Begins with an action, and may say a place in the list.
+    Rule,
+    /// A packet, with everything that a rule may leave out.
+    Packet,
+}
+
+/// A rule to add, and the number that it is to have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewRule {
+    pub rule: Rule,
+    pub number: Option<usize>,
+}
+
+/// The other end of flows: an address or network, and a port when it matters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RemoteFilter {
+    addresses: Prefix,
+    port: Option<u16>,
+}
+
+impl RemoteFilter {
+    /// Reads `10.0.0.1`, `10.0.0.0/8`, `10.0.0.1:80` or `[fd00::1]:80`.
+    pub fn parse(word: &str) -> Result<Self, RuleParseError> {
+        if let Ok(end) = word.parse::<SocketAddr>() {
+            return Ok(Self {
+                addresses: Prefix::host(end.ip()),
+                port: Some(end.port()),
+            });
+        }
+        let addresses = parse_prefix(RuleSyntax::Rule, word)?;
+        Ok(Self {
+            addresses: addresses.ok_or_else(|| RuleParseError::InvalidAddress(excerpt(word)))?,
+            port: None,
+        })
+    }
+
+    pub fn contains(&self, end: &Endpoint) -> bool {
+        self.addresses.contains(end.address) && self.port.is_none_or(|port| port == end.port)
+    }
+}
+
+pub struct Parser {
+    syntax: RuleSyntax,
+    state: State,
+    rule: Rule,
+    number: Option<usize>,
+    seen: [bool; Clause::ALL.len()],
+}
+
+/// What the next word is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Verdict,
+    /// A clause begins, or all is said.
+    Clause,
+    Address(End),
+    Port(End),
+    Protocol,
+    Tenant,
+    Interface,
+    Number,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum End {
+    Source,
+    Destination,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Clause {
+    Direction,
+    Protocol,
+    Source,
+    SourcePort,
+    Destination,
+    Port,
+    Tenant,
+    Interface,
+    Number,
+}
+
+impl Clause {
+    const ALL: [Self; 9] = [
+        Self::Direction,
+        Self::Protocol,
+        Self::Source,
+        Self::SourcePort,
+        Self::Destination,
+        Self::Port,
+        Self::Tenant,
+        Self::Interface,
+        Self::Number,
+    ];
+}
+
+const VERDICTS: [Verdict; 3] = [Verdict::Allow, Verdict::Deny, Verdict::Reject];
+const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
+/// The words that begin a clause and are followed by its value.
+const KEYWORDS: [(&str, Clause, State); 8] = [
+    ("protocol", Clause::Protocol, State::Protocol),
+    ("from", Clause::Source, State::Address(End::Source)),
+    ("source-port", Clause::SourcePort, State::Port(End::Source)),
+    ("to", Clause::Destination, State::Address(End::Destination)),
+    ("port", Clause::Port, State::Port(End::Destination)),
+    ("tenant", Clause::Tenant, State::Tenant),
+    ("interface", Clause::Interface, State::Interface),
+    ("at", Clause::Number, State::Number),
+];
+const ANY: &str = "any";
+
+/// Reads what stands behind `firewall add`.
+pub fn parse_rule(args: &[&str]) -> Result<NewRule, RuleParseError> {
+    Parser::parse(RuleSyntax::Rule, args)?.finish()
+}
+
+/// Reads what stands behind `firewall test`: the facts of a packet that begins something.
+pub fn parse_packet(args: &[&str]) -> Result<PacketFacts, RuleParseError> {
+    Parser::parse(RuleSyntax::Packet, args)?.finish_packet()
+}
+
+/// Offers every word that may stand behind these, as far as words have names.
+pub fn complete(syntax: RuleSyntax, args: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    if let Ok(parser) = Parser::parse(syntax, args) {
+        parser.complete(offer);
+    }
+}
+
+impl Parser {
+    fn new(syntax: RuleSyntax) -> Self {
+        Self {
+            syntax,
+            state: match syntax {
+                RuleSyntax::Rule => State::Verdict,
+                RuleSyntax::Packet => State::Clause,
+            },
+            rule: Rule::any(Verdict::Deny),
+            number: None,
+            seen: [false; Clause::ALL.len()],
+        }
+    }
+
+    fn parse(syntax: RuleSyntax, args: &[&str]) -> Result<Self, RuleParseError> {
+        let mut parser = Self::new(syntax);
+        for word in args {
+            parser.feed(word)?;
+        }
+        Ok(parser)
+    }
+
+    /// Takes the next word.
+    fn feed(&mut self, word: &str) -> Result<(), RuleParseError> {
+        let next = match self.state {
+            State::Verdict => {
+                let mut known = VERDICTS.into_iter();
+                let verdict = known.find(|verdict| verdict.name() == word);
+                self.rule.verdict =
+                    verdict.ok_or_else(|| RuleParseError::InvalidVerdict(excerpt(word)))?;
+                State::Clause
+            }
+            State::Clause => self.begin_clause(word)?,
+            State::Address(end) => {
+                self.end(end).prefix = parse_prefix(self.syntax, word)?;
+                State::Clause
+            }
+            State::Port(end) => {
+                self.end(end).ports = Some(parse_ports(self.syntax, word)?);
+                State::Clause
+            }
+            State::Protocol => {
+                let number = word
+                    .parse()
+                    .map_err(|_| RuleParseError::InvalidProtocol(excerpt(word)))?;
+                self.rule.protocol = Some(number);
+                State::Clause
+            }
+            State::Tenant => {
+                let tenant = Tenant::parse(word);
+                self.rule.tenant =
+                    Some(tenant.ok_or_else(|| RuleParseError::InvalidTenant(excerpt(word)))?);
+                State::Clause
+            }
+            State::Interface => {
+                let interface = word.parse::<u8>().ok().map(usize::from);
+                let interface =
+                    interface.ok_or_else(|| RuleParseError::InvalidInterface(excerpt(word)))?;
+                self.rule.interface = Some(interface);
+                State::Clause
+            }
+            State::Number => {
+                let numbers = 1..=FIREWALL_RULES_MAX;
+                let number = word.parse().ok().filter(|number| numbers.contains(number));
+                self.number =
+                    Some(number.ok_or_else(|| RuleParseError::InvalidNumber(excerpt(word)))?);
+                State::Clause
+            }
+        };
+        self.state = next;
+        Ok(())
+    }
+
+    /// A word at which a clause begins.
+    fn begin_clause(&mut self, word: &str) -> Result<State, RuleParseError> {
+        let is_word = |direction: &Direction| direction.name() == word;
+        if let Some(direction) = DIRECTIONS.into_iter().find(is_word) {
+            self.mark_seen(Clause::Direction, word)?;
+            self.rule.direction = Some(direction);
+            return Ok(State::Clause);
+        }
+        let known = PROTOCOLS.into_iter().find(|(name, _)| *name == word);
+        if known.is_some() || (word == ANY && self.syntax == RuleSyntax::Rule) {
+            self.mark_seen(Clause::Protocol, word)?;
+            self.rule.protocol = known.map(|(_, number)| number);
+            return Ok(State::Clause);
+        }
+        let mut keywords = KEYWORDS.into_iter();
+        match keywords.find(|(keyword, ..)| *keyword == word) {
+            Some((_, clause, state)) if self.allows(clause) => {
+                self.mark_seen(clause, word)?;
+                Ok(state)
+            }
+            _ => Err(RuleParseError::Unknown(excerpt(word))),
+        }
+    }
+
+    fn allows(&self, clause: Clause) -> bool {
+        clause != Clause::Number || self.syntax == RuleSyntax::Rule
+    }
+
+    fn mark_seen(&mut self, clause: Clause, word: &str) -> Result<(), RuleParseError> {
+        match (
+            core::mem::replace(&mut self.seen[clause as usize], true),
+            clause,
+        ) {
+            (false, _) => Ok(()),
+            (true, Clause::Port) => Err(RuleParseError::DuplicatePort),
+            (true, _) => Err(RuleParseError::Duplicate(excerpt(word))),
+        }
+    }
+
+    fn end(&mut self, end: End) -> &mut EndpointMatch {
+        match end {
+            End::Source => &mut self.rule.source,
+            End::Destination => &mut self.rule.destination,
+        }
+    }
+
+    /// Offers every word that may come next.
+    fn complete(&self, offer: &mut dyn FnMut(&'static str)) {
+        match self.state {
+            State::Verdict => VERDICTS.iter().for_each(|verdict| offer(verdict.name())),
+            State::Clause => self.complete_clauses(offer),
+            State::Address(_) if self.syntax == RuleSyntax::Rule => offer(ANY),
+            State::Address(_)
+            | State::Port(_)
+            | State::Protocol
+            | State::Tenant
+            | State::Interface
+            | State::Number => {}
+        }
+    }
+
+    fn complete_clauses(&self, offer: &mut dyn FnMut(&'static str)) {
+        let is_open = |clause: Clause| !self.seen[clause as usize] && self.allows(clause);
+        if is_open(Clause::Direction) {
+            DIRECTIONS
+                .iter()
+                .for_each(|direction| offer(direction.name()));
+        }
+        if is_open(Clause::Protocol) {
+            PROTOCOLS.iter().for_each(|(name, _)| offer(name));
+            if self.syntax == RuleSyntax::Rule {
+                offer(ANY);
+            }
+        }
+        for (keyword, clause, _) in KEYWORDS {
+            if is_open(clause) {
+                offer(keyword);
+            }
+        }
+    }
+
+    /// The rule, when enough was said and it can mean a packet at all.
+    fn finish(self) -> Result<NewRule, RuleParseError> {
+        let missing = match self.state {
+            State::Clause => None,
+            State::Verdict => Some(Missing::Verdict),
+            State::Address(_) => Some(Missing::Address),
+            State::Port(_) => Some(Missing::Port),
+            State::Protocol => Some(Missing::Protocol),
+            State::Tenant => Some(Missing::Tenant),
+            State::Interface => Some(Missing::Interface),
+            State::Number => Some(Missing::Number),
+        };
+        if let Some(missing) = missing {
+            return Err(RuleParseError::Missing(missing));
+        }
+        // `deny` alone would match everything; that takes an explicit `any`.
+        if !self.seen.contains(&true) {
+            return Err(RuleParseError::Missing(Missing::Clause));
+        }
+        let rule = self.rule;
+        let allows_ports = matches!(rule.protocol, None | Some(protocol::TCP | protocol::UDP));
+        if rule.has_ports() && !allows_ports {
+            return Err(RuleParseError::ProtocolHasNoPorts);
+        }
+        let family = |side: &EndpointMatch| side.prefix.map(|prefix| prefix.address().is_ipv6());
+        let families = [family(&rule.source), family(&rule.destination)];
+        let protocol_family = match rule.protocol {
+            Some(protocol::ICMP) => Some(false),
+            Some(protocol::ICMPV6) => Some(true),
+            _ => None,
+        };
+        let [source, destination] = families;
+        if source
+            .zip(destination)
+            .is_some_and(|(left, right)| left != right)
+        {
+            return Err(RuleParseError::MixedFamilies);
+        }
+        let family = source.or(destination);
+        if family
+            .zip(protocol_family)
+            .is_some_and(|(left, right)| left != right)
+        {
+            return Err(RuleParseError::WrongIcmpFamily);
+        }
+        Ok(NewRule {
+            rule,
+            number: self.number,
+        })
+    }
+
+    fn finish_packet(self) -> Result<PacketFacts, RuleParseError> {
+        let NewRule { rule, .. } = self.finish()?;
+        let address = |side: &EndpointMatch, missing| match side.prefix {
+            Some(prefix) => Ok(prefix.address()),
+            None => Err(RuleParseError::Missing(missing)),
+        };
+        let port = |side: &EndpointMatch| side.ports.map_or(0, |ports| ports.first());
+        let missing = |missing| move || RuleParseError::Missing(missing);
+        let protocol = rule.protocol.ok_or_else(missing(Missing::ProtocolName))?;
+        Ok(PacketFacts {
+            direction: rule.direction.ok_or_else(missing(Missing::Direction))?,
+            interface: rule.interface.unwrap_or(0),
+            tenant: rule.tenant.unwrap_or(Tenant::KERNEL),
+            source: address(&rule.source, Missing::From)?,
+            destination: address(&rule.destination, Missing::To)?,
+            protocol,
+            source_port: port(&rule.source),
+            destination_port: port(&rule.destination),
+            tcp_flags: match protocol {
+                protocol::TCP => SYN,
+                _ => 0,
+            },
+            icmp_type: match protocol {
+                protocol::ICMP => icmp::ECHO_REQUEST,
+                protocol::ICMPV6 => icmp::ECHO_REQUEST_V6,
+                _ => 0,
+            },
+            quoted: None,
+            bytes: 0,
+        })
+    }
+}
+
+/// `any`, an address, or the bits that addresses begin with.
+fn parse_prefix(syntax: RuleSyntax, word: &str) -> Result<Option<Prefix>, RuleParseError> {
+    if word == ANY && syntax == RuleSyntax::Rule {
+        return Ok(None);
+    }
+    let error = || RuleParseError::InvalidAddress(excerpt(word));
+    let Some((address, length)) = word.split_once('/') else {
+        return word
+            .parse()
+            .map(Prefix::host)
+            .map(Some)
+            .map_err(|_| error());
+    };
+    if syntax == RuleSyntax::Packet {
+        return Err(error());
+    }
+    let address: IpAddr = address.parse().map_err(|_| error())?;
+    let length = length.parse().map_err(|_| error())?;
+    let network = Prefix::containing(address, length).ok_or_else(error)?;
+    match Prefix::new(address, length) {
+        Some(prefix) => Ok(Some(prefix)),
+        None => Err(RuleParseError::HostBitsSet {
+            word: excerpt(word),
+            suggestion: network,
+        }),
+    }
+}
+
+/// A port, or the first and the last of a range.
+fn parse_ports(syntax: RuleSyntax, word: &str) -> Result<PortRange, RuleParseError> {
+    let range = match word.split_once('-') {
+        Some((first, last)) if syntax == RuleSyntax::Rule => (first.parse(), last.parse()),
+        _ => (word.parse(), word.parse()),
+    };
+    match range {
+        (Ok(first), Ok(last)) => PortRange::new(first, last),
+        _ => None,
+    }
+    .ok_or_else(|| RuleParseError::InvalidPort(excerpt(word)))
+}

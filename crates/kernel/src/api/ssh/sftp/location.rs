@@ -1,0 +1,191 @@
+//! What a path names, who may touch it, and what is done with names.
+
+use super::{files, volumes};
+use crate::storage::commands;
+use crate::subsystem::{CommandRequest, TaskContext};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_base::subject::Subject;
+use rayos_base::verdict::Verdict;
+use rayos_fat::FatError;
+use rayos_fat::files::FileAction;
+use rayos_ssh::sftp::{Attributes, Name, Status};
+use rayos_volumes::{self as pool, KeyOperation, VolumeError, VolumeKey};
+
+const FILES: &str = "files";
+const VOLUMES: &str = "volumes";
+
+pub enum SftpLocation {
+    Root,
+    Volumes,
+    /// A path of the exchange partition.
+    File(String),
+    /// A block volume, with its size.
+    Blocks(pool::VolumeName, u64),
+    /// A key of a volume, or how keys begin.
+    Key(pool::VolumeName, VolumeKey),
+}
+
+#[derive(Clone, Copy)]
+pub enum SftpAccess {
+    List,
+    Read,
+    Write,
+    Remove,
+    MakeDirectory,
+    Move,
+}
+
+/// From the root, without `.` and `..`; the home directory is the exchange partition.
+pub fn absolute(path: &str) -> String {
+    let mut names = Vec::from_iter((!path.starts_with('/')).then_some(FILES));
+    for name in path.split('/') {
+        match name {
+            "" | "." => {}
+            ".." => drop(names.pop()),
+            name => names.push(name),
+        }
+    }
+    format!("/{}", names.join("/"))
+}
+
+pub fn directory(name: &str) -> Name {
+    Name {
+        name: name.into(),
+        attributes: Attributes::default(),
+    }
+}
+
+pub fn unsupported(text: &str) -> Failure {
+    Failure::malformed(format_args!("{text}"))
+}
+
+pub fn status_of(failure: &Failure) -> Status {
+    let is = |error: &dyn ToString| failure.text == error.to_string();
+    match failure.verdict {
+        Verdict::Forbidden => Status::Denied,
+        Verdict::Malformed => Status::Unsupported,
+        _ if is(&FatError::NotFound) || is(&VolumeError::NoObject) => Status::NotFound,
+        _ => Status::Failed,
+    }
+}
+
+impl SftpLocation {
+    /// The place of a path, if the gate allows this use of it.
+    pub async fn resolve(
+        cx: &mut TaskContext,
+        path: &str,
+        access: SftpAccess,
+    ) -> Result<Self, Failure> {
+        let path = absolute(path);
+        let (top, rest) = path[1..].split_once('/').unwrap_or((&path[1..], ""));
+        let location = match (top, rest) {
+            ("", _) => Self::Root,
+            (FILES, _) => Self::File(rest.into()),
+            (VOLUMES, "") => Self::Volumes,
+            (VOLUMES, _) => volumes::find(cx, rest).await?,
+            _ => return Err(FatError::NotFound.into()),
+        };
+        let (name, action) = location.command_for(access)?;
+        let rows = commands::ROWS
+            .iter()
+            .copied()
+            .flatten()
+            .filter(|it| it.name == name);
+        let mut actions = rows.flat_map(|row| row.actions.iter().map(move |it| (row, it)));
+        let (command, action) = actions
+            .find(|(_, it)| it.name == action)
+            .ok_or("no such command")?;
+        let access = CommandRequest {
+            subject: Subject::Ssh,
+            command,
+            action,
+            arguments: &[],
+            line: &format!("sftp {path}"),
+        };
+        cx.with(|kernel, _| kernel.authorize(&access))?;
+        Ok(location)
+    }
+
+    fn command_for(&self, access: SftpAccess) -> Result<(&'static str, &'static str), Failure> {
+        Ok(match (self, access) {
+            (Self::File(_), SftpAccess::List) => ("ls", ""),
+            (Self::File(_), SftpAccess::Read) => ("cat", ""),
+            (Self::File(_), SftpAccess::Write) => ("put", ""),
+            (Self::File(_), SftpAccess::Remove) => ("rm", ""),
+            (Self::File(_), SftpAccess::MakeDirectory) => ("mkdir", ""),
+            (Self::File(_), SftpAccess::Move) => ("mv", ""),
+            (Self::Root | Self::Volumes | Self::Blocks(..), SftpAccess::List) => {
+                ("storage", "volumes")
+            }
+            (Self::Blocks(..), SftpAccess::Read) => ("storage", "read"),
+            (Self::Blocks(..), SftpAccess::Write) => ("storage", "write"),
+            (Self::Key(..), SftpAccess::List) => ("storage", "list"),
+            (Self::Key(..), SftpAccess::Read) => ("storage", "get"),
+            (Self::Key(..), SftpAccess::Write | SftpAccess::MakeDirectory) => ("storage", "put"),
+            (Self::Key(..), SftpAccess::Remove) => ("storage", "remove"),
+            (Self::Root | Self::Volumes, SftpAccess::Read | SftpAccess::Write) => {
+                return Err(FatError::IsADirectory.into());
+            }
+            _ => return Err(unsupported("not supported for volumes; see help storage")),
+        })
+    }
+
+    pub async fn stat(&self, cx: &mut TaskContext) -> Result<Attributes, Failure> {
+        let size_bytes = match self {
+            Self::Root | Self::Volumes => None,
+            Self::File(path) => return files::stat(cx, path).await,
+            Self::Blocks(_, size) => Some(*size),
+            Self::Key(volume, key) => volumes::size(cx, volume, key).await?,
+        };
+        Ok(Attributes {
+            size_bytes,
+            modified_unix_secs: None,
+        })
+    }
+
+    pub async fn list(&self, cx: &mut TaskContext) -> Result<Vec<Name>, Failure> {
+        match self {
+            Self::Root => Ok([FILES, VOLUMES].map(directory).into()),
+            Self::Volumes => Ok(volumes::all(cx).await),
+            Self::File(path) => files::list(cx, &format!("{path}/"), usize::MAX).await,
+            Self::Blocks(..) => Err(FatError::NotADirectory.into()),
+            Self::Key(volume, key) => volumes::list(cx, volume, key).await,
+        }
+    }
+
+    /// Scripts rely on it that `rmdir` never deletes data.
+    pub async fn remove(
+        cx: &mut TaskContext,
+        path: &str,
+        is_directory: bool,
+    ) -> Result<(), Failure> {
+        let location = Self::resolve(cx, path, SftpAccess::Remove).await?;
+        match (is_directory, location.stat(cx).await?.size_bytes) {
+            (true, Some(_)) => Err(FatError::NotADirectory.into()),
+            (false, None) => Err(FatError::IsADirectory.into()),
+            _ => location.change(cx, FileAction::Remove).await,
+        }
+    }
+
+    /// `act` removes, makes a directory, or moves.
+    pub async fn change(&self, cx: &mut TaskContext, action: FileAction) -> Result<(), Failure> {
+        match (self, action) {
+            (Self::File(path), action) => {
+                files::SftpFileOperation::start(cx, path, action)
+                    .await?
+                    .finish(cx)
+                    .await
+            }
+            (Self::Key(volume, key), FileAction::Remove) => {
+                volumes::submit_object(cx, volume, key, KeyOperation::Remove, &[])
+                    .await
+                    .map(drop)
+            }
+            // A directory of a volume exists while it has keys.
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Delivers to a receiver by HTTP, and again later what was not taken.
+//!
+//! Invariant: the waits between attempts double up to `WAIT_MOST`, and none is shorter than the
+//! receiver wants.
+
+use super::NetClients;
+use crate::subsystem::KernelContext;
+use alloc::boxed::Box;
+use rayos_base::fixed::Text;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::time::{Duration, Instant};
+use rayos_http::{Fetch, FetchError, FetchSummary, PostBody, Url};
+
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// The longest wait that a receiver can ask for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
+
+/// What became of a post.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DeliveryOutcome {
+    Accepted,
+    /// The receiver does not want it, now or later.
+    Rejected,
+    /// To be posted again.
+    Retry,
+}
+
+#[derive(Default)]
+pub struct HttpDelivery {
+    response: Option<Receiver<Box<Fetch>>>,
+    next_try: Instant,
+    backoff: Duration,
+    /// Is an internal error (500) the receiver's last word?
+    is_strict: bool,
+    /// Why the last attempt failed; empty once one has succeeded.
+    pub last_error: Text<80>,
+}
+
+impl HttpDelivery {
+    /// For receivers that say what may be repeated, as OpenTelemetry's do: so something that
+    /// they cannot digest holds up nothing.
+    pub fn strict() -> Self {
+        Self {
+            is_strict: true,
+            ..Self::default()
+        }
+    }
+
+    pub fn may_post(&self, now: Instant) -> bool {
+        self.response.is_none() && now >= self.next_try
+    }
+
+    /// Posts something. Its fate comes later, unless it could not be sent.
+    pub fn post(
+        &mut self,
+        cx: &mut KernelContext,
+        url: &Url,
+        body: PostBody,
+    ) -> Option<DeliveryOutcome> {
+        let now = cx.now();
+        let (reply, response) = channel();
+        let clients = cx.get_mut::<NetClients>();
+        match clients.post(now, url.clone(), body, reply) {
+            Ok(()) => {
+                self.response = Some(response);
+                None
+            }
+            Err(reason) => {
+                self.last_error = Text::truncated(reason);
+                Some(self.schedule_retry(now, None))
+            }
+        }
+    }
+
+    /// The fate of the last post, once.
+    pub fn take_outcome(&mut self, now: Instant) -> Option<DeliveryOutcome> {
+        let response = self.response.take_if(|response| response.is_ready())?;
+        Some(match response.try_recv() {
+            Some(Ok(fetch)) => {
+                self.classify(now, fetch.result().unwrap_or(Err(FetchError::TimedOut)))
+            }
+            _ => self.schedule_retry(now, None),
+        })
+    }
+
+    pub fn classify(
+        &mut self,
+        now: Instant,
+        response: Result<&FetchSummary, FetchError>,
+    ) -> DeliveryOutcome {
+        let fetched = match response {
+            Ok(fetched) => fetched,
+            Err(error) => {
+                self.last_error = Text::format(format_args!("{error}"));
+                return self.schedule_retry(now, None);
+            }
+        };
+        let status = fetched.status;
+        self.last_error = match status {
+            200..300 => Text::new(),
+            _ => Text::format(format_args!("the receiver answered {status}")),
+        };
+        let outcome = match status {
+            200..300 => DeliveryOutcome::Accepted,
+            500 | 501 if self.is_strict => DeliveryOutcome::Rejected,
+            408 | 429 | 500.. => return self.schedule_retry(now, fetched.retry_after),
+            _ => DeliveryOutcome::Rejected,
+        };
+        self.backoff = Duration::ZERO;
+        outcome
+    }
+
+    fn schedule_retry(&mut self, now: Instant, retry_after: Option<Duration>) -> DeliveryOutcome {
+        self.backoff = self
+            .backoff
+            .plus(self.backoff)
+            .clamp(BACKOFF_MIN, BACKOFF_MAX);
+        let retry_after = retry_after.unwrap_or(self.backoff);
+        self.next_try = now + retry_after.clamp(self.backoff, RETRY_AFTER_MAX);
+        DeliveryOutcome::Retry
+    }
+
+    /// When to look at it again, if something waits to be posted.
+    pub fn next_deadline(&self, is_waiting: bool) -> Option<Instant> {
+        match &self.response {
+            Some(response) => response.is_ready().then_some(Instant::ZERO),
+            None => is_waiting.then_some(self.next_try),
+        }
+    }
+}

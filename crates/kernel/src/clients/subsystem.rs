@@ -1,0 +1,97 @@
+//! Its turn in a tick, and its entry in the roster.
+
+use super::{NetClients, UpstreamServers};
+use crate::net::network::Network;
+use crate::security::Security;
+use crate::security::audit::TrailEvent;
+use crate::storage::Storage;
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_clock::ClockAdjustment;
+use rayos_tcp::ServicePorts;
+
+/// A correction of the clock that somebody should know of.
+const STEP_WARNING_THRESHOLD: Duration = Duration::from_secs(86_400);
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[super::commands::ROWS],
+    ..SubsystemEntry::of(new)
+};
+
+fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
+    let seed = u64::from_le_bytes(cx.seed());
+    Box::new(NetClients::new(seed, cx.boot()))
+}
+
+impl Subsystem for NetClients {
+    fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        cx.with(|network: &mut Network, cx| {
+            let leased = network.time_servers();
+            let names = network.name_servers(&cx.boot().config.dns);
+            let servers = UpstreamServers {
+                dns: &names,
+                ntp: &leased,
+            };
+            cx.with(|storage: &mut Storage, cx| {
+                storage.files.clock = *self.time.clock();
+                let files = &mut *storage.files;
+                let ports = (&mut cx.machine as _, &mut *cx.handlers);
+                network.with_sockets(
+                    now,
+                    ports,
+                    &ServicePorts::default(),
+                    |streams, datagrams| {
+                        NetClients::step(self, now, &servers, (datagrams, streams), files);
+                    },
+                );
+            });
+        });
+        cx.clock = *self.time.clock();
+        if let Some(setting) = self.time.take_adjustment() {
+            on_clock_set(cx, &setting);
+        }
+    }
+
+    fn send(&mut self, cx: &mut KernelContext) {
+        Subsystem::step(self, cx);
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        NetClients::next_deadline(self, cx.now())
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.is_idle()
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        NetClients::visit_usages(self, visit);
+    }
+
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {
+        self.resolver().view(cx.now()).counters.visit(&[], visit);
+    }
+}
+
+fn on_clock_set(cx: &mut KernelContext, setting: &ClockAdjustment) {
+    let (now, time, source) = (cx.now(), setting.time, setting.source);
+    let offset_us = setting.offset_ns.unwrap_or(0) / 1_000;
+    if !setting.is_step() {
+        let text = format_args!("{source}: the clock is {offset_us} us off and is slewed");
+        return cx.write_log(Level::Debug, "clock", text);
+    }
+    let text = format_args!("set to {time} from {source}");
+    // A time server that disagrees so much with the machine may be the one that is wrong.
+    let level = match offset_us.unsigned_abs() < STEP_WARNING_THRESHOLD.as_micros() {
+        true => Level::Info,
+        false => Level::Warn,
+    };
+    cx.write_log(level, "clock", text);
+    let trail = &mut cx.get_mut::<Security>().audit;
+    trail.append(now, TrailEvent::boot("clock", text));
+}

@@ -1,0 +1,155 @@
+//! What an operator wants of the leader, from whichever node.
+//!
+//! An order goes to the leader once. If no answer comes, a person looks first what has happened.
+
+use super::DATABASE_ORDERS_MAX;
+use alloc::string::String;
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::fixed::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Sender;
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{MembershipChange, NodeId, Raft, RaftError};
+
+/// The transport gives a message up after a second, and the answer is another one.
+pub const ADMIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RaftAdminRequest {
+    /// To that node, or to the one that is the furthest.
+    Transfer(Option<NodeId>),
+    Remove(NodeId),
+}
+
+/// Carried out, or why not.
+pub type AdminResult = Result<(), String>;
+
+struct PendingRequest {
+    number: u64,
+    request: RaftAdminRequest,
+    since: Instant,
+    is_sent: bool,
+    reply: Sender<AdminResult>,
+}
+
+#[derive(Default)]
+pub struct AdminQueue {
+    waiting: Vec<PendingRequest, DATABASE_ORDERS_MAX>,
+    last_number: u64,
+    refused: u64,
+}
+
+impl RaftAdminRequest {
+    pub fn execute(self, now: Instant, raft: &mut Raft) -> Result<(), RaftError> {
+        match self {
+            Self::Transfer(to) => raft.transfer_leadership(now, to),
+            Self::Remove(node) => raft
+                .change_membership(&[MembershipChange::Remove(node)])
+                .map(drop),
+        }
+    }
+
+    pub fn emit<'a, 'b>(self, out: &'b mut WireWriter<'a>) -> &'b mut WireWriter<'a> {
+        match self {
+            Self::Transfer(to) => out.u8(1).u8(to.map_or(0, |to| to.0)),
+            Self::Remove(node) => out.u8(2).u8(node.0),
+        }
+    }
+
+    pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
+        let (kind, node) = (reader.u8()?, NodeId(reader.u8()?));
+        match kind {
+            1 => Ok(Self::Transfer((node.0 > 0).then_some(node))),
+            2 => Ok(Self::Remove(node)),
+            _ => Err(DecodeError::Malformed),
+        }
+    }
+}
+
+impl AdminQueue {
+    pub fn add(
+        &mut self,
+        now: Instant,
+        request: RaftAdminRequest,
+        reply: Sender<AdminResult>,
+    ) -> Result<(), &'static str> {
+        let waiting = PendingRequest {
+            number: self.last_number + 1,
+            request,
+            since: now,
+            is_sent: false,
+            reply,
+        };
+        if self.waiting.push(waiting).is_err() {
+            self.refused += 1;
+            return Err("too many commands wait for the leader; try again");
+        }
+        self.last_number += 1;
+        Ok(())
+    }
+
+    /// The next one that the leader has to hear of.
+    pub fn next(&mut self) -> Option<(u64, RaftAdminRequest)> {
+        let next = self.waiting.iter_mut().find(|it| !it.is_sent)?;
+        next.is_sent = true;
+        Some((next.number, next.request))
+    }
+
+    pub fn complete(&mut self, number: u64, outcome: AdminResult) {
+        let index = self.waiting.iter().position(|it| it.number == number);
+        if let Some(waiting) = index.and_then(|index| self.waiting.remove(index)) {
+            waiting.reply.send(outcome);
+        }
+    }
+
+    pub fn expire(&mut self, now: Instant) {
+        while let Some(oldest) = self.waiting.first()
+            && now >= oldest.since + ADMIN_TIMEOUT
+        {
+            let text = "the leader did not answer; see raft nodes whether it was done";
+            self.complete(oldest.number, Err(text.into()));
+        }
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let wait = |it: &PendingRequest| match it.is_sent {
+            true => it.since + ADMIN_TIMEOUT,
+            false => Instant::ZERO,
+        };
+        self.waiting.iter().map(wait).min()
+    }
+
+    pub fn usage(&self) -> Usage {
+        usage!(DATABASE_ORDERS_MAX, used: self.waiting.len(), refused: self.refused)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::oneshot::channel;
+
+    #[test]
+    fn a_request_is_sent_once_and_answered_once() {
+        let at = |millis| Instant::ZERO + Duration::from_millis(millis);
+        let mut queue = AdminQueue::default();
+        let (first, second) = (channel(), channel());
+        let remove = RaftAdminRequest::Remove(NodeId(3));
+        assert_eq!(queue.add(at(0), remove, first.0), Ok(()));
+        assert_eq!(
+            queue.add(at(1), RaftAdminRequest::Transfer(None), second.0),
+            Ok(())
+        );
+        assert_eq!(queue.next(), Some((1, remove)));
+        assert_eq!(queue.next(), Some((2, RaftAdminRequest::Transfer(None))));
+        assert_eq!(queue.next(), None);
+        queue.complete(2, Ok(()));
+        assert_eq!(second.1.try_recv(), Some(Ok(Ok(()))));
+        queue.complete(2, Ok(()));
+        queue.expire(at(1999));
+        assert_eq!(first.1.try_recv(), None);
+        queue.expire(at(2000));
+        assert!(matches!(first.1.try_recv(), Some(Ok(Err(_)))));
+        assert_eq!(queue.next_deadline(), None);
+    }
+}

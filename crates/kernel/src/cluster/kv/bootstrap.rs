@@ -1,0 +1,155 @@
+//! How a cluster begins, and how empty disks get a place in it.
+//!
+//! Nodes introduce themselves to each other. As soon as so many as `founders=` says have met, all of them with empty
+//! disks, the one with the lowest number founds the cluster, and all of them have a vote. Whoever leads adds every
+//! other node whose disk is empty: first as a learner, and with a vote once it has caught up. A node that has lost its
+//! disk is such a node.
+//!
+//! Invariant: a node that has met a cluster never founds one, and neither does one that misses a founder.
+
+use super::message::NodeAnnouncement;
+use alloc::vec::Vec;
+use rayos_base::fixed;
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{
+    Member, MemberRole, MembershipChange, NodeId, RAFT_MEMBERS_MAX, RAFT_VOTERS_MAX, Raft,
+    RaftError,
+};
+
+/// How often an empty node asks for a place, and a member tells its leader of itself.
+const JOIN_PERIOD: Duration = Duration::from_millis(200);
+/// All empty nodes ask all others. Where there are more than so many, each asks less often: else they would do nothing
+/// else.
+const BACKOFF_PEERS: u64 = 4;
+const MEMBER_PERIOD: Duration = Duration::from_secs(1);
+/// Whoever has not been heard for so long is not there.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub struct ClusterBootstrap {
+    /// There will never be other nodes.
+    is_standalone: bool,
+    /// So many found the cluster; without it, a person does.
+    bootstrap_nodes: Option<u8>,
+    quota: u64,
+    known: fixed::Vec<KnownPeer, RAFT_MEMBERS_MAX>,
+    due: Instant,
+}
+
+struct KnownPeer {
+    node: NodeId,
+    announcement: NodeAnnouncement,
+    last_seen: Instant,
+}
+
+impl KnownPeer {
+    const fn member(&self) -> Member {
+        Member {
+            node: self.node,
+            identity: self.announcement.identity,
+        }
+    }
+}
+
+impl ClusterBootstrap {
+    pub const fn new(bootstrap_nodes: Option<u8>, is_standalone: bool, quota: u64) -> Self {
+        Self {
+            is_standalone,
+            bootstrap_nodes,
+            quota,
+            known: fixed::Vec::new(),
+            due: Instant::ZERO,
+        }
+    }
+
+    pub fn on_announcement(&mut self, now: Instant, node: NodeId, announcement: NodeAnnouncement) {
+        let known = KnownPeer {
+            node,
+            announcement,
+            last_seen: now,
+        };
+        match self.known.iter_mut().find(|known| known.node == node) {
+            Some(slot) => *slot = known,
+            // More than a cluster has are met again when there is room.
+            None => drop(self.known.push(known)),
+        }
+    }
+
+    /// The least memory for the data that any member has.
+    pub fn quota(&self) -> u64 {
+        let others = self.known.iter().map(|known| known.announcement.quota);
+        others.fold(self.quota, u64::min)
+    }
+
+    /// Says when this node is to introduce itself: to all while it is empty, and then to the leader.
+    pub fn step(&mut self, now: Instant, raft: &mut Raft) -> bool {
+        if now < self.due {
+            return false;
+        }
+        self.due = match (self.is_standalone, raft.is_empty()) {
+            (true, _) => Instant::FAR_FUTURE,
+            (_, true) => now + self.join_period(),
+            (_, false) => now + MEMBER_PERIOD,
+        };
+        self.known
+            .retain(|known| now.since(known.last_seen) < PEER_TIMEOUT);
+        if self.should_bootstrap(raft) {
+            let others = self.known.iter().map(KnownPeer::member);
+            let mut members = others.chain([raft.me()]).collect::<Vec<_>>();
+            members.sort_unstable_by_key(|member| member.node);
+            // It was empty just now.
+            let _ = raft.bootstrap(&members);
+        }
+        self.add_members(raft);
+        true
+    }
+
+    fn join_period(&self) -> Duration {
+        let factor = (self.known.len() as u64 / BACKOFF_PEERS).max(1);
+        Duration::from_nanos(JOIN_PERIOD.as_nanos() * factor)
+    }
+
+    pub fn announcement(&self, raft: &Raft) -> NodeAnnouncement {
+        NodeAnnouncement {
+            identity: raft.me().identity,
+            is_empty: raft.is_empty(),
+            quota: self.quota,
+        }
+    }
+
+    pub const fn next_deadline(&self) -> Instant {
+        self.due
+    }
+
+    fn should_bootstrap(&self, raft: &Raft) -> bool {
+        let is_complete = self.bootstrap_nodes == u8::try_from(self.known.len() + 1).ok();
+        let me = raft.me().node;
+        let is_first = |known: &KnownPeer| known.announcement.is_empty && known.node > me;
+        raft.is_empty() && is_complete && self.known.iter().all(is_first)
+    }
+
+    /// Only a leader can; what is refused now is tried again soon.
+    fn add_members(&self, raft: &mut Raft) {
+        let current = raft.members().configs();
+        let empty = self.known.iter().filter(|it| it.announcement.is_empty);
+        let members = empty.map(KnownPeer::member);
+        let unknown = members.filter(|member| current.iter().all(|it| it.member != *member));
+        let changes = unknown.map(MembershipChange::Add).collect::<Vec<_>>();
+        if !changes.is_empty() {
+            let _: Result<_, RaftError> = raft.change_membership(&changes);
+            return;
+        }
+        let learners = current.iter().filter(|it| it.role == MemberRole::Learner);
+        let mut learners = learners.map(|it| it.member.node).collect::<Vec<_>>();
+        learners.truncate(RAFT_VOTERS_MAX.saturating_sub(raft.members().voters().count()));
+        // One that is behind keeps no other one waiting.
+        while !learners.is_empty() {
+            let changes = learners.iter().copied().map(MembershipChange::Promote);
+            let Err(RaftError::Lagging(behind)) =
+                raft.change_membership(&changes.collect::<Vec<_>>())
+            else {
+                break;
+            };
+            learners.retain(|node| *node != behind);
+        }
+    }
+}

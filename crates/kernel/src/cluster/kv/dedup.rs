@@ -1,0 +1,123 @@
+//! Which entries were executed, so that none is executed twice.
+//!
+//! It is a part of the replicated data: all nodes know the same.
+
+use super::DATABASE_ORIGINS_MAX;
+use super::message::ProposalId;
+use alloc::collections::BTreeSet;
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::fixed::Vec;
+use rayos_raft::Member;
+
+#[derive(Default)]
+pub struct DedupTable {
+    /// The one with the newest entry is the last.
+    known: Vec<Origin, DATABASE_ORIGINS_MAX>,
+}
+
+struct Origin {
+    name: Member,
+    low_water: u64,
+    /// Those that were executed, from `floor` on.
+    applied: BTreeSet<u64>,
+}
+
+impl DedupTable {
+    /// Is it to be executed? From now on it was.
+    pub fn insert(&mut self, id: &ProposalId) -> bool {
+        let index = self.known.iter().position(|it| it.name == id.origin);
+        let mut origin = match index {
+            Some(index) => self.known.remove(index),
+            None => None,
+        }
+        .unwrap_or(Origin {
+            name: id.origin,
+            low_water: 0,
+            applied: BTreeSet::new(),
+        });
+        if id.low_water > origin.low_water {
+            origin.low_water = id.low_water;
+            origin.applied = origin.applied.split_off(&id.low_water);
+        }
+        let is_new = id.number >= origin.low_water && origin.applied.insert(id.number);
+        if self.known.is_full() {
+            self.known.remove(0);
+        }
+        // There is room now.
+        let _ = self.known.push(origin);
+        is_new
+    }
+
+    pub fn emit(&self, bytes: &mut alloc::vec::Vec<u8>) {
+        let mut out = WireWriter::new(bytes, 1);
+        out.u32(self.known.len() as u32);
+        for origin in &self.known {
+            out.put(origin.name).u64(origin.low_water);
+            out.u32(origin.applied.len() as u32);
+            origin.applied.iter().for_each(|number| {
+                out.u64(*number);
+            });
+        }
+    }
+
+    pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = WireReader::new(bytes, 1)?;
+        let mut known = Vec::new();
+        for _ in 0..reader.u32()? {
+            let (name, low_water) = (reader.get()?, reader.u64()?);
+            let mut applied = BTreeSet::new();
+            for _ in 0..reader.u32()? {
+                applied.insert(reader.u64()?);
+            }
+            let origin = Origin {
+                name,
+                low_water,
+                applied,
+            };
+            known.push(origin).map_err(|_| DecodeError::Malformed)?;
+        }
+        reader.end()?;
+        Ok(Self { known })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_raft::NodeId;
+
+    fn id(identity: u64, number: u64, low_water: u64) -> ProposalId {
+        let node = NodeId(1);
+        ProposalId {
+            origin: Member { node, identity },
+            number,
+            low_water,
+        }
+    }
+
+    #[test]
+    fn duplicates_are_rejected_even_after_a_snapshot() {
+        let mut table = DedupTable::default();
+        assert!(table.insert(&id(1, 5, 5)));
+        assert!(table.insert(&id(1, 7, 5)));
+        assert!(!table.insert(&id(1, 5, 5)));
+        let mut bytes = alloc::vec::Vec::new();
+        table.emit(&mut bytes);
+        let mut table = DedupTable::parse(&bytes).unwrap();
+        assert!(!table.insert(&id(1, 7, 5)));
+        assert!(table.insert(&id(1, 6, 6)));
+        // It was given up by who had sent it.
+        assert!(!table.insert(&id(1, 4, 4)));
+    }
+
+    #[test]
+    fn the_least_recently_used_origin_is_evicted() {
+        let mut table = DedupTable::default();
+        for boot in 0..=DATABASE_ORIGINS_MAX as u64 {
+            assert!(table.insert(&id(boot, 1, 1)));
+            assert!(!table.insert(&id(boot.min(1), 1, 1)) || boot == 0);
+        }
+        assert_eq!(table.known.len(), DATABASE_ORIGINS_MAX);
+        assert!(!table.insert(&id(1, 1, 1)));
+    }
+}

@@ -1,0 +1,240 @@
+//! `raft token` and `raft join`: a machine joins without the cluster key.
+//!
+//! Tokens that are still good are in the system keyspace, where only one machine can take each of them.
+
+use super::{ClusterCredential, Database, FieldCondition, SystemResult, TableUpdate, update};
+use crate::cluster::Cluster;
+use crate::net::network::Network;
+use crate::storage::Storage;
+use crate::subsystem::*;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt::Display;
+use core::net::IpAddr;
+use rayos_base::digest::Hex;
+use rayos_base::oneshot::Receiver;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_peer::{CLUSTER_PORT, ClusterSendError, JoinId, JoinOutcome, JoinToken, PeerRejection};
+
+const TOKEN_TTL_MS: u64 = 3_600_000;
+/// Each token is a table that expires, named by this prefix and its ID, with one field.
+const TABLE_PREFIX: &str = "join:";
+const UNUSED: &str = "unused";
+/// As long as a node waits for a leader.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(16);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(12);
+
+pub const ROWS: CommandTable = &[extend_command(
+    "raft",
+    &[
+        action(
+            "token",
+            "show the command with which a new machine joins this cluster, once and within an hour",
+            &[],
+            ADMINISTER,
+            change(token),
+        ),
+        action(
+            "tokens",
+            "list the join tokens that are still valid",
+            &[],
+            ADMINISTER,
+            change(tokens),
+        ),
+        action(
+            "revoke",
+            "revoke a join token",
+            &[required("TOKEN", ArgumentKind::Text)],
+            ADMINISTER,
+            change(revoke),
+        ),
+        action(
+            "join",
+            "join the cluster of the node at that address, with a token from there",
+            &[
+                required("ADDRESS", ArgumentKind::Text),
+                required("TOKEN", ArgumentKind::Text),
+            ],
+            ADMINISTER,
+            change(join),
+        ),
+    ],
+)];
+
+/// A machine waits until its token was taken out of the data.
+pub struct JoinTokenCheck {
+    guest: JoinId,
+    result: Receiver<SystemResult>,
+}
+
+impl JoinTokenCheck {
+    pub fn is_done(&self) -> bool {
+        self.result.is_ready()
+    }
+}
+
+fn update_token(id: impl Display) -> TableUpdate {
+    TableUpdate::new(&format!("{TABLE_PREFIX}{id}"))
+}
+
+/// Succeeds once for each token.
+fn consume_token(id: impl Display) -> TableUpdate {
+    update_token(id)
+        .require(UNUSED, FieldCondition::Present)
+        .delete(UNUSED)
+}
+
+impl Database {
+    /// Takes tokens that machines have shown out of the data, and lets those in that were there.
+    pub(super) fn check_tokens(&mut self, cluster: &mut Cluster) {
+        let (now, checks) = (self.info.now, &mut self.token_checks);
+        let Some(transport) = cluster.transport_mut() else {
+            return;
+        };
+        checks.retain(|check| {
+            let Some(result) = check.result.try_recv() else {
+                return true;
+            };
+            let was_valid = result.ok().and_then(Result::ok);
+            transport.on_token_checked(now, check.guest, was_valid);
+            false
+        });
+        while !self.token_checks.is_full()
+            && let Some((guest, token)) = transport.next_presented_token()
+        {
+            let result = self.update(consume_token(Hex(&token)));
+            let _ = self.token_checks.push(JoinTokenCheck { guest, result });
+        }
+    }
+
+    /// Could this node become a member of another cluster?
+    fn check_empty(&self) -> Result<(), Failure> {
+        match self.running()?.replica.raft.is_empty() {
+            true => Ok(()),
+            false => Err(
+                "this node has data of its own; format its disk first: see storage format".into(),
+            ),
+        }
+    }
+
+    fn is_member(&self) -> bool {
+        let is_durable = self
+            .credential
+            .as_ref()
+            .is_some_and(ClusterCredential::is_durable);
+        let raft = self.running().map(|running| &running.replica.raft);
+        is_durable && raft.is_ok_and(|raft| !raft.is_empty() && raft.leader_node().is_some())
+    }
+}
+
+fn token(
+    _: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let id = kernel.seed();
+    let transport = kernel.get::<Cluster>().transport();
+    let token = transport.ok_or(ClusterSendError::NoCluster)?.join_token(id);
+    let own = kernel.get::<Network>().peer_network();
+    let own = own
+        .ok_or("this machine has no address yet; see net")?
+        .address;
+    Ok(CommandOutcome::wait(TOKEN_TIMEOUT, async move |mut cx| {
+        let create = update_token(Hex(&id)).put(UNUSED, "");
+        update(&mut cx, create.expire_after_ms(TOKEN_TTL_MS)).await?;
+        cx.print_line(format_args!("raft join {own} {token}"));
+        Ok(())
+    }))
+}
+
+fn tokens(_: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    Ok(CommandOutcome::wait(TOKEN_TIMEOUT, async move |mut cx| {
+        update(&mut cx, TableUpdate::default()).await?;
+        cx.with(|kernel, report| {
+            let names = kernel
+                .get::<Database>()
+                .running()?
+                .replica
+                .state
+                .table_names();
+            let mut ids: Vec<_> = names
+                .filter_map(|name| name.strip_prefix(TABLE_PREFIX))
+                .collect();
+            ids.sort_unstable();
+            let mut table = report.table("tokens", columns![id]);
+            for id in ids {
+                table.row(cells! { id });
+            }
+            Ok(())
+        })
+    }))
+}
+
+/// Takes a whole token, or its ID: the part before the dot.
+fn revoke(
+    call: &Call<'_>,
+    _: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let id = call.text(0).and_then(|token| token.split('.').next());
+    let id = String::from(id.unwrap_or_default());
+    Ok(CommandOutcome::wait(TOKEN_TIMEOUT, async move |mut cx| {
+        if !update(&mut cx, consume_token(&id)).await? {
+            return Err("no such token; see raft tokens".into());
+        }
+        cx.print_line(format_args!("revoked token {id}"));
+        Ok(())
+    }))
+}
+
+fn join(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    let address: IpAddr = call
+        .text(0)
+        .and_then(|text| text.parse().ok())
+        .ok_or("ADDRESS is that of a node, such as 10.77.0.1; raft token shows it there")?;
+    let token = call.text(1).and_then(JoinToken::parse);
+    let token =
+        token.ok_or("this is not a token; raft token shows one on a node of the cluster")?;
+    Ok(CommandOutcome::wait(JOIN_TIMEOUT, async move |mut cx| {
+        cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+            .await;
+        let outcome = cx.request(|kernel, reply| {
+            kernel.get::<Cluster>().join_node_id()?;
+            kernel.get::<Database>().check_empty()?;
+            kernel.with(|cluster: &mut Cluster, kernel| {
+                Ok::<_, Failure>(cluster.request_key(kernel, (address, &token), reply)?)
+            })
+        });
+        let key = match outcome.await? {
+            JoinOutcome::Admitted(key) => key,
+            outcome => return Err(reason(outcome, address)),
+        };
+        cx.with(|kernel, _| {
+            kernel.get_mut::<Database>().credential = Some(ClusterCredential::new(key, address));
+        });
+        cx.until(|kernel| kernel.get::<Database>().is_member())
+            .await;
+        if !cx.with(|kernel, _| kernel.get::<Database>().is_member()) {
+            return Err("this node has the cluster key now, but no leader has added it yet; see raft status".into());
+        }
+        cx.print_line(format_args!("joined the cluster; see raft nodes"));
+        Ok(())
+    }))
+}
+
+fn reason(outcome: JoinOutcome, address: IpAddr) -> Failure {
+    match outcome {
+        JoinOutcome::Rejected(PeerRejection::BadToken) => {
+            "the token is wrong, used or expired; raft token shows a new one on a node of the cluster".into()
+        }
+        JoinOutcome::Rejected(PeerRejection::DuplicateNodeId) => {
+            "another node has the number of this machine; boot it with another node=NUMBER".into()
+        }
+        JoinOutcome::Rejected(_) => Failure::new(format_args!("{address} has another version of RayOS")),
+        _ => Failure::new(format_args!(
+            "no node of a cluster answers at {address}; it needs UDP port {CLUSTER_PORT}"
+        )),
+    }
+}

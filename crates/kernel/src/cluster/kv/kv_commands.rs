@@ -1,0 +1,144 @@
+//! `kv`: the replicated data in the shell, as Redis clients see it.
+
+use super::Database;
+use crate::storage::Storage;
+use crate::subsystem::*;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+
+const KEY: Argument = required("KEY", ArgumentKind::Text);
+/// Longer than a disk is looked at, and than the node itself waits for a leader.
+pub const TIMEOUT: Duration = Duration::from_secs(16);
+
+pub const ROWS: CommandTable = &[command(
+    Group::Cluster,
+    "kv",
+    "read and change the replicated data",
+    "",
+    &[
+        action("get", "show a value", &[KEY], ADMINISTER, change(get)),
+        action(
+            "set",
+            "set a value",
+            &[KEY, required("VALUE", ArgumentKind::Text)],
+            ADMINISTER,
+            change(set),
+        ),
+        action("del", "delete a key", &[KEY], ADMINISTER, change(del)),
+        action(
+            "scan",
+            "show keys, at most 1000 of them",
+            &[optional("PATTERN", ArgumentKind::Text)],
+            ADMINISTER,
+            change(scan),
+        ),
+    ],
+)];
+
+fn get(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    run(&[b"GET", arg(call, 0)])
+}
+
+fn set(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    run(&[b"SET", arg(call, 0), arg(call, 1)])
+}
+
+fn del(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    run(&[b"DEL", arg(call, 0)])
+}
+
+fn scan(call: &Call<'_>, _: &mut KernelContext, _: &mut Report) -> Result<CommandOutcome, Failure> {
+    let pattern = call.text(0).unwrap_or("*");
+    run(&[
+        b"SCAN",
+        b"0",
+        b"MATCH",
+        pattern.as_bytes(),
+        b"COUNT",
+        b"1000",
+    ])
+}
+
+fn arg<'a>(call: &Call<'a>, index: usize) -> &'a [u8] {
+    call.text(index).unwrap_or_default().as_bytes()
+}
+
+/// Asks as a Redis client does, and shows the reply.
+fn run(args: &[&[u8]]) -> Result<CommandOutcome, Failure> {
+    let request = request(args);
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        let reply = execute(&mut cx, request).await?;
+        show(&reply, &mut |line| cx.print_line(format_args!("{line}")))
+    }))
+}
+
+/// A command as Redis clients send it.
+pub fn request(args: &[&[u8]]) -> Vec<u8> {
+    let mut request = alloc::format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        request.extend_from_slice(alloc::format!("${}\r\n", arg.len()).as_bytes());
+        request.extend_from_slice(arg);
+        request.extend_from_slice(b"\r\n");
+    }
+    request
+}
+
+/// The reply to it, once the disk is ready.
+pub async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<Vec<u8>, Failure> {
+    cx.until(|kernel| !kernel.get::<Storage>().is_preparing())
+        .await;
+    let answer = cx.request(|kernel, reply| {
+        let cause = kernel.spans.current();
+        kernel.get_mut::<Database>().execute(request, cause, reply)
+    });
+    answer.await
+}
+
+/// Shows a reply as lines: one for each value in it.
+fn show(mut reply: &[u8], print: &mut dyn FnMut(&str)) -> Result<(), Failure> {
+    // Only `SCAN` returns an array, and its first string is the cursor.
+    let mut is_cursor = reply.starts_with(b"*");
+    while let Some(end) = reply.iter().position(|it| *it == b'\n')
+        && let Some([kind, rest @ .., b'\r', _]) = reply.split_off(..=end)
+    {
+        match (kind, &*String::from_utf8_lossy(rest)) {
+            (b'-', error) => return Err(error.into()),
+            (b'$', "-1") | (b':', "0") => return Err(NO_KEY.into()),
+            (b'$', length) => {
+                let value = length
+                    .parse()
+                    .ok()
+                    .and_then(|it: usize| reply.split_off(..it));
+                let (value, _) = value.zip(reply.split_off(..2)).ok_or("malformed reply")?;
+                if !core::mem::take(&mut is_cursor) {
+                    print(&String::from_utf8_lossy(value));
+                }
+            }
+            (b':', _) => print("deleted"),
+            (b'*', _) => {}
+            (_, status) => print(status),
+        }
+    }
+    Ok(())
+}
+
+pub const NO_KEY: &str = "there is no such key";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_may_contain_line_ends_and_a_cursor_is_not_a_key() {
+        for (reply, expected) in [
+            ("$5\r\na\r\né\r\n", &["a\r\né"][..]),
+            ("*2\r\n$2\r\n17\r\n*2\r\n$0\r\n\r\n$1\r\nb\r\n", &["", "b"]),
+        ] {
+            let mut lines = Vec::new();
+            show(reply.as_bytes(), &mut |it| lines.push(String::from(it))).unwrap();
+            assert_eq!(lines, expected);
+        }
+    }
+}

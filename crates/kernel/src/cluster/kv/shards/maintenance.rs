@@ -1,0 +1,345 @@
+//! What a node does unasked: follow the directory, report, and clean up.
+
+use super::group::{ELECTION_TIMEOUT, LOG_BYTES_MIN, ShardGroup, align_to_heartbeat};
+use super::{NodeReport, Replica, ShardHub, ShardMessage, ShardReport, ShardTick, Shards};
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::pin::Pin;
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{
+    Member, MemberRole, MembershipChange, NodeId, Raft, RaftConfig, RaftRecovery, RaftStartup,
+};
+use rayos_redis::entry;
+use rayos_redis::sharding::{
+    Blob, FIRST_SHARD, ShardId, ShardOperation, ShardPlacement, ShardReplica, ShardResponse,
+    ShardWork,
+};
+use rayos_redis::state::StoreState;
+
+const REPORT_PERIOD: Duration = Duration::from_millis(300);
+/// A coordinator that takes longer is presumed dead. If it is not, its transaction begins again.
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn member_of(replica: &ShardReplica) -> Member {
+    Member {
+        node: NodeId(replica.node),
+        identity: replica.id.into(),
+    }
+}
+
+impl Shards {
+    /// Starts and deletes replicas.
+    pub(super) fn follow_directory(&mut self, tick: ShardTick, first: &Replica) {
+        let Some(directory) = first
+            .state
+            .directory()
+            .filter(|it| it.version != self.directory_version)
+        else {
+            return;
+        };
+        if directory.version != self.view().directory.version {
+            let mut hub = self.handle.hub();
+            (hub.directory, hub.changed) = (Rc::new(directory.clone()), tick.now);
+        }
+        if self
+            .view()
+            .registration
+            .is_none_or(|(_, version)| directory.version < version)
+        {
+            return;
+        }
+        self.directory_version = directory.version;
+        let me = self.config.me;
+        let own = |shard: &ShardId| {
+            let mut replicas = directory.shards.get(shard)?.replicas.iter();
+            replicas
+                .find(|it| (it.node, it.disk) == (me.node.0, me.identity))
+                .map(|it| it.id)
+        };
+        self.groups
+            .retain(|shard, group| *shard == FIRST_SHARD || own(shard) == Some(group.replica_id));
+        self.corrupt.retain(|replica_id| {
+            directory
+                .shards
+                .keys()
+                .any(|it| own(it) == Some(*replica_id))
+        });
+        let mut recovered = self.recovered.take().unwrap_or_default();
+        for (shard, placement) in &directory.shards {
+            if let Some(replica_id) = own(shard)
+                .filter(|it| !self.groups.contains_key(shard) && !self.corrupt.contains(it))
+            {
+                let group = self.start(
+                    tick,
+                    replica_id,
+                    placement,
+                    recovered.replicas.remove(&replica_id),
+                );
+                match group {
+                    Some(group) => drop(self.groups.insert(*shard, group)),
+                    None => self.corrupt.push(replica_id),
+                }
+            }
+        }
+        let share = self.config.settings.log_bytes_max / (self.groups.len() - 1).max(1);
+        for replica in self
+            .groups
+            .values_mut()
+            .filter_map(|it| it.replica.as_mut())
+        {
+            replica.raft.set_log_bytes_max(share.max(LOG_BYTES_MIN));
+        }
+    }
+
+    fn start(
+        &mut self,
+        tick: ShardTick,
+        replica_id: u32,
+        placement: &ShardPlacement,
+        recovery: Option<RaftRecovery>,
+    ) -> Option<ShardGroup> {
+        let needed_from = recovery
+            .as_ref()
+            .map_or(tick.durable.through(), RaftRecovery::needed_from);
+        let start = RaftStartup {
+            node: self.config.me.node,
+            new_identity: replica_id.into(),
+            seed: self.prng.next_u64(),
+            settings: RaftConfig {
+                election_timeout: ELECTION_TIMEOUT,
+                ..self.config.settings
+            },
+        };
+        let mut raft =
+            Raft::new(recovery.unwrap_or_default(), start, tick.now, tick.durable).ok()?;
+        let initial_members: Vec<_> = placement.initial_replicas.iter().map(member_of).collect();
+        if initial_members.contains(&raft.me()) {
+            // Refused if it has done so before.
+            let _ = raft.bootstrap(&initial_members);
+        }
+        let mut replica = Box::new(Replica::new(raft, self.config.crash_guard));
+        replica.state = StoreState::new_shard();
+        Some(ShardGroup::new(replica_id, Some(replica), needed_from))
+    }
+
+    pub(super) fn maintain(&mut self, tick: ShardTick, first: &Replica, must_report: bool) {
+        let now = tick.now;
+        self.maintenance_at = align_to_heartbeat(now + Duration::from_millis(1));
+        self.outbox.expire(now);
+        let mut hub = self.handle.hub();
+        hub.counters.dropped = self.outbox.dropped;
+        hub.recheck_calls();
+        hub.abort_abandoned(None);
+        let members = first.raft.members().configs().iter();
+        hub.members = members
+            .filter(|it| it.role != MemberRole::Absent)
+            .map(|it| it.member)
+            .collect();
+        hub.planner_since = hub
+            .planner_since
+            .or(Some(now))
+            .filter(|_| first.is_leader());
+        for (shard, group) in &mut self.groups {
+            group.bytes = group.replica.as_deref().unwrap_or(first).state.bytes();
+            if let Some(replica) = group.replica.as_mut().filter(|it| it.is_leader()) {
+                let others = replica
+                    .raft
+                    .peers()
+                    .filter_map(|it| hub.report(it.member.node.0));
+                group.quota = others
+                    .map(|it| group.bytes.saturating_add(it.free_bytes))
+                    .min()
+                    .unwrap_or(u64::MAX);
+                hub.reconcile(
+                    *shard,
+                    &mut replica.raft,
+                    first.raft.leader_node().is_none(),
+                );
+            }
+        }
+        drop(hub);
+        if must_report || now >= self.reported + REPORT_PERIOD {
+            self.report(now, first);
+        }
+        self.clean_up(tick, first);
+        if !self.tasks.contains_key(&self.control_task) && first.state.directory().is_some() {
+            let handle = self.handle.clone();
+            self.control_task = self.spawn(async move {
+                if handle.view().registration.is_some() {
+                    handle.plan().await;
+                } else if let Ok(ShardResponse::Welcome { boot, version }) =
+                    handle.call(FIRST_SHARD, &ShardOperation::Hello).await
+                {
+                    handle.hub().registration = Some((boot, version));
+                }
+            });
+        }
+    }
+
+    fn report(&mut self, now: Instant, first: &Replica) {
+        let millis = now
+            .since(core::mem::replace(&mut self.reported, now))
+            .as_millis();
+        let (mut led, mut stopped) = (Vec::new(), Vec::new());
+        for (&shard, group) in &mut self.groups {
+            let replica = group.replica.as_deref().unwrap_or(first);
+            let raft = &replica.raft;
+            let count = raft.applied() + group.calls.reads_served;
+            // A moving average over about a second, without what a follower has caught up on.
+            let new = group.last_count.map_or(0, |before| count - before);
+            group.rate = (group.rate + new) * 1000 / (1000 + millis);
+            group.last_count = replica.is_leader().then_some(count);
+            stopped.extend(replica.error.map(|_| shard));
+            if replica.is_leader() {
+                let is_stable = raft.has_stable_membership() && raft.members().contains(raft.me());
+                let voters = raft.members().voters().filter(|_| is_stable);
+                led.push(ShardReport {
+                    shard,
+                    term: raft.term(),
+                    keys: replica.state.keys() as u64,
+                    bytes: group.bytes,
+                    rate: group.rate,
+                    voters: voters.map(|it| it.identity).collect(),
+                });
+            }
+        }
+        let mut hub = self.handle.hub();
+        let report = NodeReport {
+            address: self.address,
+            version: hub.directory.version,
+            free_bytes: self
+                .config
+                .quota
+                .saturating_sub(self.groups.values().map(|it| it.bytes).sum()),
+            // They may take three times the first shard's log. A split store restores no backup, and so has the room.
+            replicas_max: 3 * self.config.settings.log_bytes_max / LOG_BYTES_MIN,
+            led,
+            stopped,
+        };
+        // A node that was removed may still lead shards, and has to learn that its directory is old.
+        let is_recipient = |node: &u8| {
+            hub.report(*node).is_some() || hub.members.iter().any(|it| it.node.0 == *node)
+        };
+        let mut nodes: Vec<_> = hub
+            .members
+            .iter()
+            .map(|it| it.node.0)
+            .chain(hub.reports.keys().copied())
+            .collect();
+        nodes.sort_unstable();
+        nodes.dedup();
+        for node in nodes
+            .into_iter()
+            .filter(is_recipient)
+            .filter(|it| *it != self.config.me.node.0)
+        {
+            self.outbox.send(node, ShardMessage::Report(report.clone()));
+        }
+        hub.on_report(self.config.me.node.0, report);
+    }
+
+    /// A leader deletes expired keys, and ends transactions that their coordinator has left.
+    fn clean_up(&mut self, tick: ShardTick, first: &Replica) {
+        let (now, before) = (tick.now, core::mem::take(&mut self.unfinished));
+        let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = Vec::new();
+        for (&shard, group) in &self.groups {
+            let replica = group.replica.as_deref().unwrap_or(first);
+            let Some(transactions) = replica.state.transactions().filter(|_| replica.is_leader())
+            else {
+                continue;
+            };
+            let mut is_due = |id| {
+                let since = before.get(&(shard, id)).copied().unwrap_or(now);
+                let is_due = now >= since + COORDINATOR_TIMEOUT;
+                self.unfinished
+                    .insert((shard, id), if is_due { now } else { since });
+                is_due
+            };
+            for (id, (primary, _)) in transactions.prepared.iter().filter(|it| is_due(*it.0)) {
+                tasks.push(Box::pin(self.handle.clone().recover(shard, *id, *primary)));
+            }
+            for (id, others) in transactions.committed.iter().filter(|it| is_due(*it.0)) {
+                tasks.push(Box::pin(self.handle.clone().complete(
+                    shard,
+                    *id,
+                    others.clone(),
+                )));
+            }
+            if shard != FIRST_SHARD
+                && replica
+                    .state
+                    .next_expiry()
+                    .is_some_and(|at| at <= tick.now_ms)
+            {
+                let (handle, work) = (
+                    self.handle.clone(),
+                    ShardWork {
+                        entry: Blob(entry::expire()),
+                        ..ShardWork::default()
+                    },
+                );
+                tasks.push(Box::pin(async move {
+                    drop(handle.call(shard, &ShardOperation::Run(work)).await)
+                }));
+            }
+        }
+        for task in tasks {
+            self.spawn(task);
+        }
+    }
+}
+
+impl ShardHub {
+    /// A leader takes one step towards the members and the leader that the directory names. Raft refuses what is too
+    /// early, and the step is tried again.
+    fn reconcile(&self, shard: ShardId, raft: &mut Raft, is_isolated: bool) {
+        let (directory, members) = (&self.directory, raft.members().configs());
+        if self
+            .reports
+            .values()
+            .any(|it| it.1.version > directory.version)
+        {
+            if is_isolated {
+                let _ = raft.transfer_leadership(self.now, None);
+            }
+            return;
+        }
+        let knows_all = members
+            .iter()
+            .all(|it| it.member.identity <= directory.last_replica_id.into());
+        let Some(placement) = directory.shards.get(&shard).filter(|_| knows_all) else {
+            return;
+        };
+        let wanted = || placement.staying().map(member_of);
+        let added = wanted()
+            .find(|it| !raft.members().contains(*it))
+            .map(MembershipChange::Add);
+        let promoted = wanted()
+            .find(|it| !raft.members().is_voter(*it))
+            .map(|it| MembershipChange::Promote(it.node));
+        let removed = members
+            .iter()
+            .find(|it| wanted().all(|other| other != it.member));
+        let is_ready = raft.peers().any(|peer| {
+            let is_responsive = peer
+                .last_ack
+                .is_some_and(|at| self.now < at + ELECTION_TIMEOUT);
+            peer.member.node.0 == placement.leader
+                && is_responsive
+                && peer.matched + 64 >= raft.applied()
+        });
+        if let Some(change) = added
+            .or(promoted)
+            .or(removed.map(|it| MembershipChange::Remove(it.member.node)))
+        {
+            let _ = raft.change_membership(&[change]);
+        } else if is_ready
+            && self
+                .report(placement.leader)
+                .is_some_and(|it| it.version == directory.version && !it.stopped.contains(&shard))
+        {
+            let _ = raft.transfer_leadership(self.now, Some(NodeId(placement.leader)));
+        }
+    }
+}

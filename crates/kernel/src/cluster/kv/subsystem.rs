@@ -1,0 +1,317 @@
+//! The database's turn in a tick, and its entry in the roster.
+
+use super::credential::ClusterCredential;
+use super::join::JoinTokenCheck;
+use super::running::RunningStore;
+use super::server::{REDIS_PORT, RedisServer};
+use super::shards::{self, RecoveredReplicas};
+use super::{Database, NodeInfo, Stage};
+use crate::cluster::Cluster;
+use crate::net::network::Network;
+use crate::storage::Storage;
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use rayos_base::fixed;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::metric::Usage;
+use rayos_base::pause::PauseCursor;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_redis::clients::RedisClients;
+use rayos_tcp::ServicePorts;
+use rayos_wal::LogArea;
+use rayos_wal::{Log, Lsn};
+
+/// Terms, votes, entries and snapshots.
+const LOG: LogArea = LogArea::large("raft", 16, 8);
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[
+        super::commands::ROWS,
+        super::join::ROWS,
+        super::kv_commands::ROWS,
+        super::backup::ROWS,
+        super::watch::ROWS,
+        super::shard_commands::ROWS,
+        super::dtxn::ROWS,
+    ],
+    limits: &[rayos_raft::OWN, rayos_redis::OWN, super::OWN, shards::OWN],
+    logs: &[LOG],
+    ..SubsystemEntry::of(|cx| Box::new(Database::new(cx)))
+};
+
+/// Connections that say nothing are kept for so long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// What all clients together may leave unfetched, of the free memory.
+const CLIENT_MEMORY_DIVISOR: usize = 8;
+
+const NO_DISK: &str = "-LOADING this node has no data: see storage logs there\r\n";
+
+impl Database {
+    fn new(cx: &mut KernelContext) -> Self {
+        let seed = u64::from_le_bytes(cx.seed());
+        let config = &cx.boot().config;
+        let node = config.cluster.node;
+        Self {
+            info: NodeInfo {
+                now: Instant::ZERO,
+                now_ms: 0,
+                wall_ms: None,
+                crash_guard: cx.machine.crash_guard(),
+                // A machine that stands alone is the first node.
+                number: node.unwrap_or(1),
+                address: None,
+                is_standalone: node.is_none(),
+                bootstrap_nodes: node.map_or(Some(1), |_| config.cluster.bootstrap_nodes),
+                password: config.store_password().unwrap_or_default().cloned(),
+                denial: config.store_password().err().map(|reason| {
+                    alloc::format!("-DENIED this node accepts no clients: {reason}\r\n")
+                }),
+                memory_bytes: 0,
+                replicas: 0,
+                quota: 0,
+            },
+            stage: Stage::Recovering(RecoveredReplicas::default()),
+            credential: None,
+            token_checks: fixed::Vec::new(),
+            read_through: Lsn(0),
+            clients: RedisClients::new(0),
+            server: RedisServer::default(),
+            ports: ServicePorts::default(),
+            is_listening: false,
+            address_due: Instant::ZERO,
+            is_leaving: false,
+            logged_stops: Vec::new(),
+            pause_cursor: PauseCursor::default(),
+            prng: Prng::new(seed),
+        }
+    }
+
+    /// Shares out what all subsystems together have left, before the log is read.
+    fn init_memory_budget(&mut self, cx: &KernelContext) {
+        if self.info.memory_bytes == 0 {
+            let memory = cx.memory();
+            let reserved: u64 = cx.subsystems().map(|it| it.reserved_bytes()).sum();
+            let free = memory.heap_bytes.saturating_sub(memory.heap_used_bytes);
+            self.info.memory_bytes = free.saturating_sub(reserved);
+            self.clients =
+                RedisClients::new(self.info.memory_bytes as usize / CLIENT_MEMORY_DIVISOR);
+        }
+    }
+
+    /// Memory that the store may still allocate within its limits.
+    fn headroom_bytes(&self) -> u64 {
+        let Stage::Running(running) = &self.stage else {
+            return 0;
+        };
+        let (replica, quota) = (&running.replica, running.bootstrap.quota());
+        quota.saturating_sub(replica.state.bytes())
+            + replica.raft.headroom_bytes(quota)
+            + self.clients.free_bytes() as u64
+    }
+
+    /// Takes the next record that the log held. A log that is read anew begins with its first one.
+    fn replay(&mut self, lsn: Lsn, record: &[u8]) {
+        if lsn <= self.read_through || !matches!(self.stage, Stage::Recovering(_)) {
+            self.stage = Stage::Recovering(RecoveredReplicas::default());
+            self.credential = None;
+        }
+        self.read_through = lsn;
+        if let Some(credential) = ClusterCredential::parse(lsn, record) {
+            self.credential = Some(credential);
+            return;
+        }
+        if let Stage::Recovering(recovery) = &mut self.stage
+            && let Err(error) = recovery.replay(lsn, record)
+        {
+            self.stage = Stage::Undecodable(error);
+        }
+    }
+
+    /// Starts when the log was read, and stops when its disk is gone.
+    fn update_stage(&mut self, log: Option<&mut Log>, cx: &KernelContext) {
+        let mut log = log.filter(|log| log.is_open());
+        if let Some(log) = &mut log
+            && !self.info.is_standalone
+            && !matches!(self.stage, Stage::Running(_))
+            && log.view().counters.losses_accepted > 0
+        {
+            // It may have forgotten a vote, or an entry that it has confirmed: it joins as a new node.
+            let text = format_args!("records were lost; this node gets all data anew");
+            cx.write_log(Level::Warn, "raft", text);
+            self.stage = Stage::Recovering(RecoveredReplicas::default());
+            if let Some(credential) = &mut self.credential {
+                credential.on_lost();
+            }
+            // An error shows in the log's own state.
+            let _ = log.checkpoint(log.view().next);
+        }
+        let Some((recovery, log)) = (match (&mut self.stage, log) {
+            (Stage::Recovering(recovery), Some(log)) => Some((core::mem::take(recovery), log)),
+            (Stage::Running(_), None) => {
+                self.stage = Stage::Recovering(RecoveredReplicas::default());
+                None
+            }
+            _ => None,
+        }) else {
+            return;
+        };
+        let prng = Prng::new(self.prng.next_u64());
+        self.stage = match RunningStore::new(&self.info, recovery, log, prng) {
+            Ok(running) => Stage::Running(Box::new(running)),
+            Err(error) => {
+                let text = format_args!("the log cannot be read: {error}");
+                cx.write_log(Level::Error, "raft", text);
+                Stage::Undecodable(error)
+            }
+        };
+    }
+
+    fn log_stops(&mut self, cx: &KernelContext) {
+        let stops: Vec<_> = self.stopped_replicas().collect();
+        for (shard, error) in stops.iter().filter(|it| !self.logged_stops.contains(it)) {
+            let text = format_args!("shard {shard} has stopped: {error}");
+            cx.write_log(Level::Error, "store", text);
+        }
+        self.logged_stops = stops;
+    }
+
+    /// Listens as soon as commands are taken, too.
+    fn maybe_listen(&mut self, network: &mut Network, cx: &KernelContext) {
+        if !self.is_listening && cx.accepts_commands() {
+            self.is_listening = true;
+            let opened = network.open_service(&mut self.ports, REDIS_PORT, IDLE_TIMEOUT);
+            if let Err(reason) = opened {
+                cx.write_log(Level::Error, "store", format_args!("{reason}"));
+            }
+        }
+    }
+
+    fn advance(&mut self, cx: &mut KernelContext, log: Option<&mut Log>, cluster: &mut Cluster) {
+        let now = self.info.now;
+        cx.with(|network: &mut Network, cx| {
+            self.maybe_listen(network, cx);
+            if now >= self.address_due {
+                self.address_due = now + Duration::from_secs(1);
+                self.info.address = network
+                    .peer_network()
+                    .map(|own| (own.address, REDIS_PORT).into());
+            }
+            let ports = (&mut cx.machine as _, &mut *cx.handlers);
+            network.with_sockets(now, ports, &self.ports, |streams, _| {
+                let (Stage::Running(running), Some(log)) = (&mut self.stage, log) else {
+                    let cx = (&mut self.clients, &mut cx.spans);
+                    self.server.close_all(now, streams, cx);
+                    self.server
+                        .poll_events(now, Some(NO_DISK), streams, &mut self.clients);
+                    return;
+                };
+                let voters = running.replica.raft.members().voters().count() as u32;
+                self.info.replicas = voters / 2;
+                let left = running
+                    .sharding
+                    .shards
+                    .as_ref()
+                    .map_or(u64::MAX, |it| it.first_quota());
+                self.info.quota = running.bootstrap.quota().min(left);
+                if core::mem::take(&mut self.is_leaving) {
+                    // Where nobody else can lead there is nothing to hand over.
+                    let _ = running.replica.raft.transfer_leadership(now, None);
+                }
+                running.receive(&mut self.info, cluster, &mut cx.spans);
+                let denied = self.info.denial.as_deref();
+                self.server
+                    .poll_events(now, denied, streams, &mut self.clients);
+                let clients = (&mut self.server, &mut self.clients);
+                let spans = &mut cx.spans;
+                running.serve(&self.info, clients, streams, log, (cluster, spans));
+                running.send(&self.info, (log, &mut self.credential), cluster);
+            });
+        });
+    }
+}
+
+impl Subsystem for Database {
+    fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        let clock = cx.clock.at(now);
+        self.info.now = now;
+        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor)
+            && let Stage::Running(running) = &mut self.stage
+        {
+            running.on_pause(pause);
+        }
+        self.init_memory_budget(cx);
+        self.info.wall_ms = clock.map(|time| time.as_nanos() / 1_000_000);
+        cx.with(|storage: &mut Storage, cx| {
+            let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.replay(lsn, record));
+            self.update_stage(log.as_deref_mut(), cx);
+            cx.with(|cluster: &mut Cluster, cx| {
+                if let Some(credential) = self.credential.as_ref().filter(|_| log.is_some()) {
+                    cluster.maybe_join(cx, credential.key, credential.contact);
+                }
+                self.check_tokens(cluster);
+                self.advance(cx, log, cluster);
+            });
+        });
+        cx.machine.reserve_heap(self.headroom_bytes());
+        self.log_stops(cx);
+        cx.evidence.take_from(&mut self.clients.offenders.evidence);
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        let now = cx.now();
+        if self.server.has_more() || self.token_checks.iter().any(JoinTokenCheck::is_done) {
+            return Some(now);
+        }
+        let running = self
+            .running()
+            .ok()
+            .and_then(|running| running.next_deadline(&self.info, now));
+        let deadlines = [running, self.server.next_deadline()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn is_idle(&self, cx: &KernelContext) -> bool {
+        self.running().map_or(true, |it| it.system.is_idle())
+            && !self.server.has_connections()
+            && cx.get::<Cluster>().is_idle(cx)
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        visit(&self.clients.offenders.usage());
+        if let Ok(running) = self.running() {
+            visit(&running.writes.usage());
+            visit(&running.admin.usage());
+            visit(&running.write_spans.usage());
+            running
+                .sharding
+                .shards
+                .iter()
+                .flat_map(|it| it.usages())
+                .for_each(|it| visit(&it));
+        }
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        self.clients.counters.visit(&[], visit);
+        let latency = Value::Distribution(&self.server.latency);
+        let help = "From when commands were understood until they were executed.";
+        emit(&[], visit, &[("store_latency", help, latency)]);
+        if let Ok(running) = self.running() {
+            running.visit_measurements(visit);
+        }
+    }
+
+    /// Whoever leads gives the lead away before the power goes.
+    fn quiesce(&mut self) {
+        self.is_leaving = true;
+    }
+
+    fn is_quiesced(&self, _: &KernelContext) -> bool {
+        self.running().map_or(true, RunningStore::is_quiesced)
+    }
+}

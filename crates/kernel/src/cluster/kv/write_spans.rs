@@ -1,0 +1,231 @@
+//! Spans of writes on their way into the logs of the nodes.
+//!
+//! Nothing here changes the way. It watches how far the log has come on the disks, as Raft knows it, so that a write to
+//! the disk that serves many entries is seen in the trace of each.
+//! Limits: `DATABASE_TRACKS_MAX` entries, for `PATIENCE` each.
+
+use super::DATABASE_TRACKS_MAX;
+use crate::cluster::Cluster;
+use crate::cluster::traces::TracedEntry;
+use alloc::vec::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::span::{OpenSpan, SpanKind, SpanRecorder, TraceContext};
+use rayos_base::time::{Duration, Instant};
+use rayos_raft::{LogPosition, NodeId, Raft};
+
+/// A member that is gone must not keep a trace open.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub struct WriteSpans {
+    /// Writes of this node's clients that went to another node, by their numbers.
+    forwards: Vec<(u64, OpenSpan)>,
+    entries: Vec<EntrySpans>,
+    refused: u64,
+}
+
+/// An entry on its way to the disks.
+struct EntrySpans {
+    at: LogPosition,
+    /// Of which its spans are parts.
+    cause: TraceContext,
+    /// That of a server where another node has asked for it.
+    kind: SpanKind,
+    /// The client that waits for it is this node's.
+    has_local_client: bool,
+    since: Instant,
+    is_appended: bool,
+    /// Until it is on this node's disk.
+    persist: Option<OpenSpan>,
+    /// Until this node has executed it, for its client.
+    apply: Option<OpenSpan>,
+    /// Only at the leader: until a majority has it, and until each member has it.
+    propose: Option<OpenSpan>,
+    replicate: Vec<(NodeId, OpenSpan)>,
+}
+
+impl WriteSpans {
+    /// A write is about to be sent to the leader; returns what that node has to know.
+    pub fn on_forward(
+        &mut self,
+        now: Instant,
+        (number, leader): (u64, NodeId),
+        cause: TraceContext,
+        spans: &mut SpanRecorder,
+    ) -> Option<TraceContext> {
+        if let Some((_, forward)) = self.forwards.iter().find(|it| it.0 == number) {
+            spans.add_event(now, forward, "sent again");
+            return Some(forward.context());
+        }
+        if self.forwards.len() == DATABASE_TRACKS_MAX {
+            return None;
+        }
+        let forward = spans.begin(now, "forward", SpanKind::Client, cause);
+        spans.set_attribute(&forward, "node", u64::from(leader.0));
+        self.forwards.push((number, forward));
+        Some(forward.context())
+    }
+
+    /// This node leads and has taken a write, from a client of its own or from another node.
+    pub fn on_proposed(
+        &mut self,
+        now: Instant,
+        (at, from): (LogPosition, Option<NodeId>),
+        cause: TraceContext,
+        raft: &Raft,
+        (spans, cluster): (&mut SpanRecorder, &mut Cluster),
+    ) {
+        if self.entries.len() == DATABASE_TRACKS_MAX {
+            self.refused += 1;
+            return;
+        }
+        let kind = match from {
+            Some(_) => SpanKind::Server,
+            None => SpanKind::Internal,
+        };
+        let propose = spans.begin(now, "propose", kind, cause);
+        spans.set_attribute(&propose, "index", at.index);
+        let peers = raft.peers().map(|peer| peer.member.node);
+        let replicate = peers.map(|node| {
+            let replicate = spans.begin(now, "replicate", SpanKind::Client, propose.context());
+            spans.set_attribute(&replicate, "node", u64::from(node.0));
+            let context = replicate.context();
+            let receiver_has_client = from == Some(node);
+            let entry = TracedEntry {
+                at,
+                context,
+                receiver_has_client,
+            };
+            cluster.send_entry_context(node.0, entry);
+            (node, replicate)
+        });
+        self.entries.push(EntrySpans {
+            at,
+            cause: propose.context(),
+            kind: SpanKind::Internal,
+            has_local_client: from.is_none(),
+            since: now,
+            is_appended: false,
+            persist: None,
+            apply: None,
+            replicate: replicate.collect(),
+            propose: Some(propose),
+        });
+    }
+
+    /// The leader says that an entry is on its way.
+    pub fn on_announced(&mut self, now: Instant, entry: TracedEntry) {
+        if self.entries.len() == DATABASE_TRACKS_MAX {
+            self.refused += 1;
+            return;
+        }
+        self.entries.push(EntrySpans {
+            at: entry.at,
+            cause: entry.context,
+            kind: SpanKind::Server,
+            has_local_client: entry.receiver_has_client,
+            since: now,
+            is_appended: false,
+            persist: None,
+            apply: None,
+            propose: None,
+            replicate: Vec::new(),
+        });
+    }
+
+    /// Ends what is over. `waits` says whether the client of a write still waits.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        raft: &Raft,
+        is_pending: impl Fn(u64) -> bool,
+        spans: &mut SpanRecorder,
+    ) {
+        self.forwards.retain(|(number, forward)| {
+            let is_waiting = is_pending(*number);
+            if !is_waiting {
+                spans.end(now, *forward);
+            }
+            is_waiting
+        });
+        if !self.entries.is_empty() {
+            let view = raft.status();
+            let progress = Progress {
+                last: view.last.index,
+                stored: view.stored,
+                commit: view.commit,
+                applied: view.applied,
+            };
+            self.entries
+                .retain_mut(|entry| !entry.step(now, &progress, raft, spans));
+        }
+    }
+
+    pub fn usage(&self) -> Usage {
+        usage!(DATABASE_TRACKS_MAX, used: self.entries.len(), refused: self.refused)
+    }
+}
+
+/// How far the log of this node is.
+struct Progress {
+    last: u64,
+    stored: u64,
+    commit: u64,
+    applied: u64,
+}
+
+impl EntrySpans {
+    /// Says whether it is over.
+    fn step(
+        &mut self,
+        now: Instant,
+        log: &Progress,
+        raft: &Raft,
+        spans: &mut SpanRecorder,
+    ) -> bool {
+        let index = self.at.index;
+        let is_replaced = log.applied < index && index <= log.last && !raft.has_entry(self.at);
+        if is_replaced || now >= self.since + TIMEOUT {
+            self.abort(now, is_replaced, spans);
+            return true;
+        }
+        if !self.is_appended && log.last >= index {
+            self.is_appended = true;
+            let mut begin = |name| spans.begin(now, name, self.kind, self.cause);
+            self.persist = Some(begin("persist"));
+            self.apply = self.has_local_client.then(|| begin("apply"));
+        }
+        let finished = [
+            self.persist.take_if(|_| log.stored >= index),
+            self.apply.take_if(|_| log.applied >= index),
+            self.propose.take_if(|_| log.commit >= index),
+        ];
+        finished
+            .into_iter()
+            .flatten()
+            .for_each(|open| spans.end(now, open));
+        if !self.replicate.is_empty() {
+            for peer in raft.peers().filter(|peer| peer.matched >= index) {
+                let node = peer.member.node;
+                let position = self.replicate.iter().position(|it| it.0 == node);
+                if let Some(at) = position {
+                    spans.end(now, self.replicate.swap_remove(at).1);
+                }
+            }
+        }
+        let local = [self.persist, self.apply, self.propose];
+        self.is_appended && local.iter().all(Option::is_none) && self.replicate.is_empty()
+    }
+
+    fn abort(&mut self, now: Instant, is_replaced: bool, spans: &mut SpanRecorder) {
+        let reason = match is_replaced {
+            true => "another leader has replaced the entry",
+            false => "not done within 5 s",
+        };
+        let local = [self.persist.take(), self.apply.take(), self.propose.take()];
+        let others = self.replicate.drain(..).map(|(_, open)| open);
+        for open in local.into_iter().flatten().chain(others) {
+            spans.fail(now, open, format_args!("{reason}"));
+        }
+    }
+}

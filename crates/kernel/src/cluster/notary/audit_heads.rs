@@ -1,0 +1,122 @@
+//! Heads of this node's audit trail in the ledger, and quotes of its TPM.
+//!
+//! Each anchor of the trail (`audit anchors`) becomes an entry. Its text names the boot, because a trail begins with it.
+//! A quote follows: it shows what the machine had booted, and that the anchor was in the TPM.
+
+use super::running::RunningLedger;
+use super::sealing;
+use crate::security::Security;
+use crate::security::audit::AuditChain;
+use crate::security::measured::request::{TpmExchange, TpmRequest};
+use crate::subsystem::KernelContext;
+use alloc::format;
+use alloc::string::String;
+use rayos_base::digest::{DIGEST_BYTES, Digest, Hex, parse_hex};
+use rayos_base::oneshot::Receiver;
+use rayos_base::time::Instant;
+use rayos_tpm::client::{Nonce, TpmOutput as Answered};
+
+pub struct AuditHeads {
+    boot: [u8; 4],
+    /// The last anchor that became an entry.
+    submitted: Option<u64>,
+    quote: Option<Receiver<TpmExchange>>,
+}
+
+/// What the ledger says of the trail.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct HeadComparison {
+    pub matching: u64,
+    /// Their entries have left the memory.
+    pub evicted: u64,
+    /// The trail had another head after so many entries.
+    pub differs_at: Option<u64>,
+}
+
+impl AuditHeads {
+    pub const fn new(boot: [u8; 4]) -> Self {
+        Self {
+            boot,
+            submitted: None,
+            quote: None,
+        }
+    }
+
+    fn prefix(&self, node: u8) -> String {
+        format!("audit trail of {}, ", self.boot(node))
+    }
+
+    fn boot(&self, node: u8) -> String {
+        format!("node {node}, boot {}", Hex(&self.boot))
+    }
+
+    /// Hands over the newest anchor once. One that finds no room is followed by another.
+    pub fn submit(&mut self, cx: &mut KernelContext, running: &mut RunningLedger) {
+        self.submit_quote(cx.now(), running);
+        let anchors = cx.get::<Security>().audit.anchors();
+        let newest = anchors
+            .newest()
+            .filter(|it| self.submitted < Some(it.number));
+        let Some(record) = newest.filter(|_| running.members().list().len() > 1) else {
+            return;
+        };
+        self.submitted = Some(record.number);
+        let (entries, head) = (record.anchor.entries, Hex(&record.anchor.head));
+        let text = format!("{}{entries} entries: {head}", self.prefix(running.node()));
+        // What is refused is seen in `bft status`.
+        let _ = running.consensus.bft.append(cx.now(), text.as_bytes());
+        // The quote is younger than the ledger's head, which nobody could foresee.
+        let mut nonce = Nonce::new();
+        if nonce
+            .extend_from_slice(&running.consensus.bft.state().head)
+            .is_ok()
+        {
+            self.quote = sealing::submit(cx, TpmRequest::Quote(nonce)).ok();
+        }
+    }
+
+    fn submit_quote(&mut self, now: Instant, running: &mut RunningLedger) {
+        let Some(response) = self.quote.as_ref().and_then(Receiver::try_recv) else {
+            return;
+        };
+        self.quote = None;
+        if let Ok(request) = response
+            && let Some(Ok(Answered::Quote(quote))) = request.outcome()
+        {
+            let parts = [&quote.public[..], &quote.message, &quote.signature].map(Hex);
+            let [key, message, signature] = parts;
+            let boot = self.boot(running.node());
+            let text = format!("TPM quote of {boot}: {key} {message} {signature}");
+            let _ = running.consensus.bft.append(now, text.as_bytes());
+        }
+    }
+
+    /// Were the heads in the ledger those of this trail?
+    pub fn compare(&self, running: &RunningLedger, chain: &AuditChain) -> HeadComparison {
+        let prefix = self.prefix(running.node());
+        let mut comparison = HeadComparison::default();
+        for entry in running.consensus.bft.entries(1) {
+            if entry.node != running.node() {
+                continue;
+            }
+            let text = core::str::from_utf8(&entry.request.text).ok();
+            let head = text.and_then(|text| parse(text.strip_prefix(&prefix)?));
+            let Some((entries, head)) = head else {
+                continue;
+            };
+            match chain.hash_at(entries) {
+                Some(hash) if *hash == head => comparison.matching += 1,
+                None if entries < chain.base().entries => comparison.evicted += 1,
+                _ => comparison.differs_at = comparison.differs_at.or(Some(entries)),
+            }
+        }
+        comparison
+    }
+}
+
+fn parse(text: &str) -> Option<(u64, Digest)> {
+    let (entries, digits) = text.split_once(" entries: ")?;
+    let mut head = [0; DIGEST_BYTES];
+    let length = parse_hex(digits, &mut head)?.len();
+    Some((entries.parse().ok()?, head)).filter(|_| length == DIGEST_BYTES)
+}

@@ -1,0 +1,159 @@
+//! How a ledger begins: its members show each other their keys.
+//!
+//! As soon as so many nodes as `founders=` says have met, each works out the list of members. When all of them name the
+//! same list, the ledger begins. At that moment they have to trust each other; the ledger's name, which follows from
+//! the keys, shows later whether somebody was in between. A node that comes later is told the name, and finds the
+//! founders by it.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use rayos_base::codec::{DecodeError, WireReader, WireWriter};
+use rayos_base::digest::Digest;
+use rayos_base::time::{Duration, Instant};
+use rayos_pbft::{BFT_MEMBERS_MAX, LedgerMember, LedgerMembers, NAME_BYTES, PublicKey};
+
+/// Founding messages; those of the members among themselves have another one.
+const VERSION: u8 = 2;
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
+/// The others have a ledger without this node.
+const SLOW_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
+/// Whoever has not been heard for so long is not there.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A node's key, and the ledger that it would begin or belongs to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Introduction {
+    pub key: PublicKey,
+    pub ledger: Option<Digest>,
+    /// If that ledger has begun. This is an answer, and is not answered.
+    pub founders: Option<LedgerMembers>,
+}
+
+impl Introduction {
+    pub fn matches(message: &[u8]) -> bool {
+        message.first() == Some(&VERSION)
+    }
+
+    pub fn bytes(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let mut out = WireWriter::new(&mut bytes, VERSION);
+        out.bytes(&self.key).u8(self.ledger.is_some().into());
+        if let Some(ledger) = &self.ledger {
+            out.bytes(ledger);
+        }
+        self.founders.iter().for_each(|it| it.emit(&mut out));
+        bytes
+    }
+
+    pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut reader = WireReader::new(bytes, VERSION)?;
+        let (key, has_ledger) = (reader.array()?, reader.flag()?);
+        let ledger = has_ledger.then(|| reader.array());
+        let founders = (!reader.is_empty()).then(|| LedgerMembers::parse(&mut reader));
+        reader.end()?;
+        Ok(Self {
+            key,
+            ledger: ledger.transpose()?,
+            founders: founders.transpose()?,
+        })
+    }
+}
+
+pub struct LedgerBootstrap {
+    own: LedgerMember,
+    founders: Option<u8>,
+    known: BTreeMap<u8, (Introduction, Instant)>,
+    /// The name of a ledger that has begun.
+    wanted: Option<[u8; NAME_BYTES]>,
+    due: Instant,
+}
+
+impl LedgerBootstrap {
+    pub const fn new(own: LedgerMember, founders: Option<u8>) -> Self {
+        Self {
+            own,
+            founders,
+            known: BTreeMap::new(),
+            wanted: None,
+            due: Instant::ZERO,
+        }
+    }
+
+    pub fn on_introduction(&mut self, now: Instant, node: u8, introduction: Introduction) {
+        if self.known.len() < BFT_MEMBERS_MAX || self.known.contains_key(&node) {
+            self.known.insert(node, (introduction, now));
+        }
+    }
+
+    /// Looks for the ledger with that name instead of founding one.
+    pub const fn join(&mut self, name: Option<[u8; NAME_BYTES]>) {
+        (self.wanted, self.due) = (name, Instant::ZERO);
+    }
+
+    fn existing_ledgers(&self) -> impl Iterator<Item = &LedgerMembers> {
+        self.known.values().filter_map(|it| it.0.founders.as_ref())
+    }
+
+    /// The founders of a ledger that has begun without this node.
+    pub fn foreign_ledger(&self) -> Option<&LedgerMembers> {
+        self.existing_ledgers()
+            .find(|it| !it.list().contains(&self.own))
+    }
+
+    pub fn known(&self) -> usize {
+        self.known.len() + 1
+    }
+
+    /// The list of members, if so many are there as are to be.
+    fn members(&self) -> Option<LedgerMembers> {
+        let others = self
+            .known
+            .iter()
+            .map(|(node, (introduction, _))| LedgerMember {
+                node: *node,
+                key: introduction.key,
+            });
+        let all: Vec<_> = others.chain([self.own]).collect();
+        let is_complete = self.founders.map(usize::from) == Some(all.len());
+        LedgerMembers::new(all).ok().filter(|_| is_complete)
+    }
+
+    /// The members, once all of them name the same ones.
+    pub fn agreed(&self) -> Option<LedgerMembers> {
+        if let Some(name) = &self.wanted {
+            return self
+                .existing_ledgers()
+                .find(|it| it.digest().starts_with(name))
+                .cloned();
+        }
+        let members = self.members()?;
+        let mut others = self.known.values();
+        let is_same = others.all(|(it, _)| it.ledger.as_ref() == Some(members.digest()));
+        is_same.then_some(members)
+    }
+
+    /// What this node tells all others, when that is due.
+    pub fn step(&mut self, now: Instant) -> Option<Introduction> {
+        self.known
+            .retain(|_, (_, seen_at)| now.since(*seen_at) < PEER_TIMEOUT);
+        if now < self.next_deadline() {
+            return None;
+        }
+        self.due = now
+            + self
+                .foreign_ledger()
+                .map_or(ANNOUNCE_INTERVAL, |_| SLOW_ANNOUNCE_INTERVAL);
+        Some(Introduction {
+            key: self.own.key,
+            ledger: self.members().map(|members| *members.digest()),
+            founders: None,
+        })
+    }
+
+    pub fn next_deadline(&self) -> Instant {
+        match (self.founders, self.wanted) {
+            (None, None) => Instant::FAR_FUTURE,
+            _ => self.due,
+        }
+    }
+}

@@ -1,0 +1,382 @@
+//! The notary's turn in a tick, and its entry in the roster.
+
+use super::audit_heads::AuditHeads;
+use super::bootstrap::{Introduction, LedgerBootstrap};
+use super::record::NotaryRecord;
+use super::running::RunningLedger;
+use super::sealing::{self, NotaryKey};
+use super::{CRASHED, Notary, Stage};
+use crate::cluster::Cluster;
+use crate::security::Security;
+use crate::security::measured::boot::RootOfTrust;
+use crate::security::measured::request::{KeySlot, TpmExchange, TpmRequest};
+use crate::storage::Storage;
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use ed25519_dalek::SigningKey;
+use rayos_base::codec::DecodeError;
+use rayos_base::failure::Failure;
+use rayos_base::limits::LOG_SMALL_BATCH_BYTES;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::pause::PauseCursor;
+use rayos_base::time::Instant;
+use rayos_pbft::{BFT_BATCH_BYTES, BftRecovery, LedgerMember, LedgerMembers};
+use rayos_peer::{ClusterChannel, PeerState};
+use rayos_wal::LogArea;
+use rayos_wal::{Log, Lsn};
+
+/// The key, the members, votes and the newest entries.
+const LOG: LogArea = LogArea::small("notary", 30, 2);
+/// A record holds a batch, a state and the signatures of a quorum.
+const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);
+
+/// Signed batches cannot be skipped one by one, so the crash guard covers the notary as a whole.
+const CRASH_GUARD_ID: u64 = u64::from_le_bytes(*b"notary\0\0");
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[
+        super::commands::ROWS,
+        super::membership::ROWS,
+        super::commands::AUDIT_ROWS,
+    ],
+    limits: &[rayos_pbft::OWN],
+    logs: &[LOG],
+    ..SubsystemEntry::of(|cx| Box::new(Notary::new(cx)))
+};
+
+/// What the log has told so far.
+#[derive(Default)]
+pub struct NotaryReplay {
+    /// With the record that it is in.
+    key: Option<(Lsn, NotaryRecord)>,
+    members: Option<LedgerMembers>,
+    recovery: BftRecovery,
+}
+
+impl NotaryReplay {
+    fn replay(&mut self, lsn: Lsn, record: &[u8]) -> Result<(), DecodeError> {
+        if !NotaryRecord::matches(record) {
+            return self.recovery.replay(lsn, record);
+        }
+        match NotaryRecord::parse(record)? {
+            NotaryRecord::Bootstrapped(members) => self.members = Some(members),
+            key => self.key = Some((lsn, key)),
+        }
+        Ok(())
+    }
+}
+
+impl Notary {
+    fn new(cx: &mut KernelContext) -> Self {
+        let boot = cx.seed();
+        let config = &cx.boot().config.cluster;
+        Self {
+            node: config.node.unwrap_or(1),
+            founders: config.node.map_or(Some(1), |_| config.bootstrap_nodes),
+            stage: Stage::Replaying(Box::default()),
+            replayed_through: Lsn(0),
+            heads: AuditHeads::new(boot),
+            is_woken: false,
+            pause_cursor: PauseCursor::default(),
+        }
+    }
+
+    /// Takes the next record that the log held. A log that is read anew begins with its first one.
+    fn replay(&mut self, lsn: Lsn, record: &[u8]) {
+        if lsn <= self.replayed_through || !matches!(self.stage, Stage::Replaying(_)) {
+            self.stage = Stage::Replaying(Box::default());
+        }
+        self.replayed_through = lsn;
+        if let Stage::Replaying(replayed) = &mut self.stage
+            && let Err(error) = replayed.replay(lsn, record)
+        {
+            self.stage = Stage::Undecodable(error);
+        }
+    }
+
+    /// Starts when the log was read, and stops when its disk is gone.
+    fn check_disk(&mut self, log: Option<&mut Log>, cx: &mut KernelContext) {
+        let Some(log) = log.filter(|log| log.is_open()) else {
+            if !matches!(self.stage, Stage::Replaying(_)) {
+                self.stage = Stage::Replaying(Box::default());
+            }
+            return;
+        };
+        let is_recovering = cx.get::<Security>().measured.is_recovering();
+        let replayed = match &mut self.stage {
+            Stage::Replaying(replayed) => replayed,
+            Stage::AwaitingTpm(replayed) if !is_recovering => replayed,
+            _ => return,
+        };
+        if *cx.get::<Security>().measured.root() == RootOfTrust::Unknown {
+            // The key may be in the TPM, if there is one.
+            return;
+        }
+        let mut replayed = core::mem::take(&mut **replayed);
+        if log.view().counters.losses_accepted > 0 && replayed.key.is_some() {
+            // It may have forgotten a vote, and must not give another one under the same name.
+            let text =
+                format_args!("records were lost; this node takes no part in the ledger any more");
+            cx.write_log(Level::Error, "notary", text);
+            replayed = NotaryReplay::default();
+            // An error shows in the log's own state.
+            let _ = log.checkpoint(log.view().next);
+        }
+        self.stage = match replayed.key {
+            None | Some((_, NotaryRecord::KeyInTpm(_))) if is_recovering => {
+                Stage::AwaitingTpm(Box::new(replayed))
+            }
+            None => {
+                let key = SigningKey::from_bytes(&cx.seed());
+                match sealing::submit(cx, TpmRequest::StoreKey(KeySlot::Signing, key.to_bytes())) {
+                    Ok(response) => Stage::Sealing(key, response),
+                    // There is no TPM.
+                    Err(_) => write_key(key, false, log),
+                }
+            }
+            Some((record, NotaryRecord::Key(key))) => {
+                let secret = NotaryKey {
+                    key: SigningKey::from_bytes(&key),
+                    is_in_tpm: false,
+                    record,
+                };
+                self.resume(cx, secret, replayed, log)
+            }
+            Some(_) => match sealing::submit(cx, TpmRequest::LoadKey(KeySlot::Signing)) {
+                Ok(response) => Stage::Unsealing(Box::new(replayed), response),
+                Err(reason) => Stage::Locked(reason),
+            },
+        };
+    }
+
+    /// Goes on where the log has ended.
+    fn resume(
+        &self,
+        cx: &KernelContext,
+        secret: NotaryKey,
+        replayed: NotaryReplay,
+        log: &Log,
+    ) -> Stage {
+        match replayed.members {
+            None => self.start_bootstrap(secret),
+            Some(members) => self.run(cx, secret, members, replayed.recovery, log),
+        }
+    }
+
+    /// The TPM has answered.
+    fn on_tpm(&mut self, request: Option<TpmExchange>, log: &mut Log, cx: &KernelContext) {
+        let outcome = request.ok_or_else(|| Failure::from("it was switched off"));
+        let is_recovering = cx.get::<Security>().measured.is_recovering();
+        match core::mem::replace(&mut self.stage, Stage::Replaying(Box::default())) {
+            Stage::Sealing(..) if is_recovering => self.stage = Stage::AwaitingTpm(Box::default()),
+            Stage::Unsealing(replayed, _) if is_recovering => {
+                self.stage = Stage::AwaitingTpm(replayed)
+            }
+            Stage::Sealing(key, _) => {
+                let stored = outcome.and_then(|request| sealing::check_outcome(&request));
+                if let Err(reason) = &stored {
+                    let text = format_args!(
+                        "the TPM does not store this node's key, which is on the disk instead: {}",
+                        reason.text
+                    );
+                    cx.write_log(Level::Warn, "notary", text);
+                }
+                self.stage = write_key(key, stored.is_ok(), log);
+            }
+            Stage::Unsealing(replayed, _) => {
+                let Some((record, NotaryRecord::KeyInTpm(public))) = replayed.key else {
+                    return;
+                };
+                let key = outcome.and_then(|request| sealing::unseal(&request, &public));
+                self.stage = match key {
+                    Ok(key) => {
+                        let secret = NotaryKey {
+                            key,
+                            is_in_tpm: true,
+                            record,
+                        };
+                        self.resume(cx, secret, *replayed, log)
+                    }
+                    Err(reason) => Stage::Locked(reason),
+                };
+            }
+            stage => self.stage = stage,
+        }
+    }
+
+    fn start_bootstrap(&self, secret: NotaryKey) -> Stage {
+        let own = LedgerMember {
+            node: self.node,
+            key: secret.public(),
+        };
+        Stage::Bootstrapping(secret, LedgerBootstrap::new(own, self.founders))
+    }
+
+    fn run(
+        &self,
+        cx: &KernelContext,
+        secret: NotaryKey,
+        members: LedgerMembers,
+        recovery: BftRecovery,
+        log: &Log,
+    ) -> Stage {
+        match RunningLedger::new(cx, (self.node, secret), members, recovery, log) {
+            Ok(running) => Stage::Running(Box::new(running)),
+            Err(error) => Stage::Undecodable(error),
+        }
+    }
+
+    fn step_ledger(&mut self, now: Instant, cx: &mut KernelContext) {
+        cx.with(|storage: &mut Storage, cx| {
+            let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.replay(lsn, record));
+            self.check_disk(log.as_deref_mut(), cx);
+            let Some(log) = log.filter(|log| log.is_open()) else {
+                return;
+            };
+            cx.with(|cluster: &mut Cluster, cx| self.advance(now, log, cluster, cx));
+        });
+    }
+
+    fn advance(
+        &mut self,
+        now: Instant,
+        log: &mut Log,
+        cluster: &mut Cluster,
+        cx: &mut KernelContext,
+    ) {
+        if let Stage::Sealing(_, response) | Stage::Unsealing(_, response) = &self.stage
+            && let Some(response) = response.try_recv()
+        {
+            self.on_tpm(response.ok(), log, cx);
+        }
+        match &mut self.stage {
+            Stage::WritingKey(secret) if log.durable().covers(secret.record) => {
+                let secret = secret.clone();
+                self.stage = self.start_bootstrap(secret);
+            }
+            Stage::Bootstrapping(secret, bootstrap) => {
+                exchange_introductions(now, bootstrap, cluster);
+                let Some(members) = bootstrap.agreed() else {
+                    return;
+                };
+                let record = NotaryRecord::Bootstrapped(members.clone());
+                if log.append(&record.bytes()).is_ok() {
+                    let secret = secret.clone();
+                    self.stage = self.run(cx, secret, members, BftRecovery::default(), log);
+                    // It has something to say at once.
+                    self.is_woken = true;
+                }
+            }
+            Stage::Running(running) => {
+                self.heads.submit(cx, running);
+                running.receive(now, cluster);
+                running.poll_verification(cx);
+                running.step(now, log, cluster);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Writes the new key to the log; the next tick tries it again if the log takes nothing now.
+fn write_key(key: SigningKey, is_in_tpm: bool, log: &mut Log) -> Stage {
+    match NotaryKey::write(key, is_in_tpm, log) {
+        Some(secret) => Stage::WritingKey(secret),
+        None => Stage::Replaying(Box::default()),
+    }
+}
+
+/// Shows all nodes this one's key, and hears theirs.
+fn exchange_introductions(now: Instant, bootstrap: &mut LedgerBootstrap, cluster: &mut Cluster) {
+    while let Some((node, message)) = cluster.take(ClusterChannel::Notary) {
+        if let Ok(introduction) = Introduction::parse(message) {
+            bootstrap.on_introduction(now, node, introduction);
+        }
+    }
+    if let Some(introduction) = bootstrap.step(now) {
+        let joined = cluster.peers().filter(|it| it.state == PeerState::Joined);
+        for node in joined.map(|peer| peer.node).collect::<Vec<_>>() {
+            // What is lost is said again.
+            let _ = cluster.send(node, ClusterChannel::Notary, &introduction.bytes());
+        }
+    }
+}
+
+impl Subsystem for Notary {
+    fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor)
+            && let Stage::Running(running) = &mut self.stage
+        {
+            running.consensus.bft.on_pause(pause);
+        }
+        self.is_woken = false;
+        let (guard, step) = (cx.machine.crash_guard(), || self.step_ledger(now, cx));
+        if guard.run(CRASH_GUARD_ID, b"notary", step).is_none() {
+            // Storage waits until every log has been read.
+            cx.with(|storage: &mut Storage, _| {
+                storage.step_log(&LOG, now, &mut |_, _| {});
+            });
+            if self.problem().is_none() {
+                self.stage = Stage::Crashed;
+                cx.write_log(Level::Error, "notary", format_args!("{CRASHED}"));
+            }
+        }
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        match &self.stage {
+            _ if self.is_woken => Some(cx.now()),
+            Stage::Bootstrapping(_, bootstrap) => Some(bootstrap.next_deadline()),
+            Stage::Running(running) => Some(running.consensus.bft.next_deadline()),
+            _ => None,
+        }
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        let secret = match &self.stage {
+            Stage::Bootstrapping(secret, _) => secret,
+            Stage::Running(running) => &running.secret,
+            _ => return,
+        };
+        // An earlier version created such keys when it had no entropy.
+        if secret.key.to_bytes() == [0; 32] {
+            let text = format_args!(
+                "the notary's key is all zeros; docs/entropy.md says how to replace it"
+            );
+            visit("bft members", text);
+        }
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        !matches!(self.stage, Stage::Bootstrapping(..) | Stage::Running(_))
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        let Ok(running) = self.running() else {
+            return;
+        };
+        let view = running.consensus.bft.status();
+        view.counters.visit(&[], visit);
+        let measured = [
+            (
+                "bft_entries",
+                "Entries of the ledger.",
+                Value::Counter(view.entries),
+            ),
+            (
+                "bft_view",
+                "How often the ledger's leader has changed.",
+                Value::Gauge(view.view),
+            ),
+            (
+                "bft_liars",
+                "Members that have signed two different votes.",
+                Value::Gauge(view.equivocators.count_ones().into()),
+            ),
+        ];
+        emit(&[], visit, &measured);
+    }
+}

@@ -1,0 +1,362 @@
+//! The transport in the kernel: its turn in a tick, datagrams and notices.
+
+use super::echo::EchoService;
+use super::join_client::JoinClient;
+use super::traces::{self, ClusterTraces, CollectedTrace, NodeSpan, TracedEntry};
+use crate::net::network::Network;
+use crate::net::udp::UdpSocket;
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use rayos_base::digest::sha256;
+use rayos_base::fixed::Text;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Sender;
+use rayos_base::pause::PauseCursor;
+use rayos_base::span::{SpanRecorder, TraceContext, TraceId};
+use rayos_base::time::{Duration, Instant};
+use rayos_peer::bulk::{self, BulkStreams};
+use rayos_peer::{
+    CLUSTER_PORT, ClusterChannel, ClusterPeerStatus, ClusterSendError, ClusterTransport,
+    JoinOutcome, JoinToken, Joiner, Key, PeerState, TransportConfig,
+};
+use rayos_tcp::segment::SendError;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[super::commands::ROWS],
+    limits: &[rayos_peer::OWN, traces::OWN, bulk::OWN],
+    ..SubsystemEntry::of(|cx| Box::new(Cluster::new(cx)))
+};
+
+/// The transport starts before the entropy device, the TPM and the disk have contributed.
+const RESEED_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Messages to and from other nodes.
+pub struct Cluster {
+    /// The number of this machine in the settings.
+    node: Option<u8>,
+    /// `None` as long as the machine belongs to no cluster.
+    member: Option<Member>,
+    /// It is asking for the cluster key.
+    join_client: Option<JoinClient>,
+}
+
+struct Member {
+    transport: Box<ClusterTransport>,
+    socket: UdpSocket,
+    authority_secret: Key,
+    echoes: EchoService,
+    traces: ClusterTraces,
+    bulk: BulkStreams,
+    /// Were datagrams left for the next tick?
+    has_backlog: bool,
+    reseed_at: Instant,
+    pause_cursor: PauseCursor,
+}
+
+impl Cluster {
+    fn new(cx: &mut KernelContext) -> Self {
+        let config = &cx.boot().config.cluster;
+        let node = config.node;
+        let key = config.key.as_ref();
+        let key = key.map(|key| sha256(&[b"rayos cluster", key.expose()]));
+        if key.is_some() && node.is_none() {
+            let text = format_args!("this machine joins no cluster: cluster-key= needs node=");
+            cx.write_log(Level::Error, "cluster", text);
+        }
+        let member = node.zip(key);
+        Self {
+            node,
+            member: member.and_then(|(node, key)| Member::new(cx, node, key, None)),
+            join_client: None,
+        }
+    }
+
+    /// The number with which this machine can ask for the cluster key.
+    pub fn join_node_id(&self) -> Result<u8, &'static str> {
+        if self.member.is_some() {
+            return Err("this machine belongs to a cluster already; see cluster peers");
+        }
+        if self.join_client.is_some() {
+            return Err("this machine is joining a cluster already");
+        }
+        self.node.ok_or(
+            "this machine has no number; boot it with node=NUMBER, one that no other node has",
+        )
+    }
+
+    /// Asks the node at `address` for the cluster key.
+    pub fn request_key(
+        &mut self,
+        cx: &mut KernelContext,
+        (address, token): (IpAddr, &JoinToken),
+        reply: Sender<JoinOutcome>,
+    ) -> Result<(), &'static str> {
+        let node = self.join_node_id()?;
+        let joiner = Joiner::new(cx.now(), node, token, cx.seed());
+        self.join_client = Some(JoinClient::new(joiner, address, reply));
+        Ok(())
+    }
+
+    /// Becomes a node of the cluster with that key; `contact` is one of its other nodes.
+    pub fn maybe_join(&mut self, cx: &mut KernelContext, key: Key, contact: IpAddr) {
+        // Once: what fails here fails again, and has said why.
+        if self.member.is_none()
+            && let Some(node) = self.node.take()
+        {
+            self.member = Member::new(cx, node, key, Some(contact));
+        }
+    }
+
+    pub fn transport_mut(&mut self) -> Option<&mut ClusterTransport> {
+        self.member.as_mut().map(|member| &mut *member.transport)
+    }
+
+    /// Streams to other nodes; `None` outside of a cluster.
+    pub fn bulk(&mut self) -> Option<&mut BulkStreams> {
+        self.member.as_mut().map(|member| &mut member.bulk)
+    }
+
+    /// What all nodes derive their certificate authority from.
+    pub fn authority_secret(&self) -> Option<Key> {
+        self.member.as_ref().map(|member| member.authority_secret)
+    }
+
+    /// The number of this node.
+    pub fn node(&self) -> Option<u8> {
+        self.transport().map(ClusterTransport::node)
+    }
+
+    /// Sends a message at the end of this tick; see `Transport::send`.
+    pub fn send(
+        &mut self,
+        node: u8,
+        channel: ClusterChannel,
+        message: &[u8],
+    ) -> Result<(), ClusterSendError> {
+        let transport = self.transport_mut().ok_or(ClusterSendError::NoCluster)?;
+        transport.send(node, channel, message)
+    }
+
+    /// Shows the oldest message of a channel with the number of its sender; the next call
+    /// forgets it.
+    pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
+        self.transport_mut()?.take(channel)
+    }
+
+    /// Other nodes that were heard since the boot.
+    pub fn peers(&self) -> impl Iterator<Item = ClusterPeerStatus> {
+        self.transport()
+            .into_iter()
+            .flat_map(ClusterTransport::peers)
+    }
+
+    pub fn transport(&self) -> Option<&ClusterTransport> {
+        self.member.as_ref().map(|member| &*member.transport)
+    }
+
+    /// Sends so many bytes to a node and measures until it says that they have come.
+    pub fn ping(
+        &mut self,
+        now: Instant,
+        (node, bytes): (u8, usize),
+        reply: Sender<Option<Duration>>,
+    ) -> Result<(), ClusterSendError> {
+        let member = self.member.as_mut().ok_or(ClusterSendError::NoCluster)?;
+        let (echoes, transport) = (&mut member.echoes, &mut member.transport);
+        echoes.ping(now, transport, (node, bytes), reply)
+    }
+
+    /// Tells a node to which trace the write with that number belongs, which is sent next.
+    pub fn send_write_context(&mut self, node: u8, number: u64, context: TraceContext) {
+        if let Some(member) = &mut self.member {
+            ClusterTraces::send_write_context(&mut member.transport, node, number, context);
+        }
+    }
+
+    pub fn send_entry_context(&mut self, node: u8, entry: TracedEntry) {
+        if let Some(member) = &mut self.member {
+            ClusterTraces::send_entry_context(&mut member.transport, node, entry);
+        }
+    }
+
+    /// What other nodes have said about their writes and entries.
+    pub fn traces(&mut self) -> Option<&mut ClusterTraces> {
+        self.member.as_mut().map(|member| &mut member.traces)
+    }
+
+    /// What all nodes know of a trace.
+    pub fn collect_trace(
+        &mut self,
+        now: Instant,
+        trace: TraceId,
+        reply: Sender<CollectedTrace>,
+    ) -> Result<(), &'static str> {
+        match &mut self.member {
+            Some(member) => member
+                .traces
+                .collect(now, &mut member.transport, trace, reply),
+            None => {
+                reply.send(CollectedTrace::default());
+                Ok(())
+            }
+        }
+    }
+
+    /// What this node knows of it.
+    pub fn local_spans(&self, spans: &SpanRecorder, trace: TraceId) -> Vec<NodeSpan> {
+        traces::local_spans(spans, self.node().unwrap_or_default(), trace)
+    }
+}
+
+impl Member {
+    fn skip_pauses(&mut self, now: Instant, cx: &KernelContext) {
+        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor) {
+            self.transport.on_pause(pause);
+            self.bulk.on_pause(pause);
+        }
+    }
+
+    fn new(cx: &mut KernelContext, node: u8, key: Key, contact: Option<IpAddr>) -> Option<Self> {
+        let mut peers = cx.boot().config.cluster.peers.clone();
+        if let Some(contact) = contact {
+            // Where many are known, one more is not needed.
+            let _ = peers.push(contact);
+        }
+        let setup = TransportConfig {
+            node,
+            key,
+            peers,
+            memory_bytes: cx.memory().total_bytes,
+            seed: cx.seed(),
+        };
+        let opened = cx.get_mut::<Network>().open_datagrams(CLUSTER_PORT);
+        let socket = opened.inspect_err(|error| {
+            cx.write_log(Level::Error, "cluster", format_args!("{error}"));
+        });
+        Some(Self {
+            socket: socket.ok()?,
+            transport: Box::new(ClusterTransport::new(setup)),
+            authority_secret: sha256(&[b"rayos tls authority", &key]),
+            echoes: EchoService::default(),
+            traces: ClusterTraces::default(),
+            bulk: BulkStreams::new(u64::from_le_bytes(cx.seed())),
+            has_backlog: false,
+            reseed_at: cx.now() + RESEED_INTERVAL,
+            pause_cursor: PauseCursor::default(),
+        })
+    }
+}
+
+impl Subsystem for Cluster {
+    fn receive(&mut self, cx: &mut KernelContext) {
+        let (now, Some(member)) = (cx.now(), &mut self.member) else {
+            return;
+        };
+        member.skip_pauses(now, cx);
+        cx.with(|network: &mut Network, cx| {
+            let mut tx = network.tx(now, &mut cx.machine, &mut cx.handlers);
+            member.has_backlog = false;
+            while !member.has_backlog
+                && let Some(datagram) = tx.take_udp(member.socket)
+            {
+                let transport = &mut member.transport;
+                member.has_backlog = transport.receive(now, datagram.remote, datagram.payload());
+                tx.release_udp(datagram);
+            }
+        });
+        member.bulk.receive(now, &mut member.transport);
+        if member.bulk.has_incoming() {
+            cx.wake_all();
+        }
+        member.echoes.receive(now, &mut member.transport);
+        member.traces.receive(&mut member.transport, &cx.spans);
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        if let Some(transport) = self.transport() {
+            transport.counters().visit(&[], visit);
+            let gone = self.peers().filter(|peer| peer.state == PeerState::Gone);
+            let (gone, help) = (gone.count() as u64, "Nodes that have stopped answering.");
+            emit(
+                &[],
+                visit,
+                &[("cluster_nodes_gone", help, Value::Gauge(gone))],
+            );
+        }
+        for peer in self.peers() {
+            let node = Text::<4>::format(format_args!("{}", peer.node));
+            peer.counters.visit(&[("node", &node)], visit);
+        }
+    }
+
+    fn step(&mut self, cx: &mut KernelContext) {
+        if let Some(join_client) = &mut self.join_client
+            && join_client.step(cx)
+        {
+            self.join_client = None;
+        }
+        let (now, Some(member)) = (cx.now(), &mut self.member) else {
+            return;
+        };
+        member.skip_pauses(now, cx);
+        if now >= member.reseed_at {
+            member.reseed_at = now + RESEED_INTERVAL;
+            member.transport.reseed(&cx.seed());
+        }
+        let subnet = cx.get::<Network>().peer_network();
+        let broadcast = subnet.and_then(|own| own.broadcast());
+        member.transport.step(now, broadcast.map(IpAddr::V4));
+        member.echoes.step(now);
+        member.traces.step(now);
+        while let Some(notice) = member.transport.take_notice() {
+            cx.write_log(notice.level(), "cluster", format_args!("{notice}"));
+        }
+    }
+
+    fn send(&mut self, cx: &mut KernelContext) {
+        let (now, Some(member)) = (cx.now(), &mut self.member) else {
+            return;
+        };
+        cx.with(|network: &mut Network, cx| {
+            let mut tx = network.tx(now, &mut cx.machine, &mut cx.handlers);
+            member.bulk.send(&mut member.transport);
+            member.transport.transmit(now, &mut |to, datagram| {
+                // What cannot go there is lost, as on any way.
+                tx.send_udp(member.socket, to, datagram) != Err(SendError::Busy)
+            });
+        });
+    }
+
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        let Some(member) = &self.member else {
+            return self.join_client.as_ref().map(JoinClient::next_deadline);
+        };
+        if member.has_backlog {
+            return Some(Instant::ZERO);
+        }
+        let deadlines = [
+            member.transport.next_deadline(),
+            member.echoes.next_deadline(),
+            member.bulk.next_deadline(),
+            member.traces.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.member.is_none() && self.join_client.is_none()
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        if let Some(member) = &self.member {
+            member.transport.visit_usages(visit);
+            visit(&member.echoes.usage());
+            visit(&member.bulk.usage());
+            member.traces.visit_usages(visit);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The load balancers' turn in a tick, and their entry in the roster.
+
+use super::{BALANCERS_MAX, Balancers};
+use crate::mesh::overview::BackendGroups;
+use crate::net::network::Network;
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use rayos_base::fixed::Text;
+use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_proxy::BACKENDS_MAX;
+use rayos_proxy::backend::BackendState;
+use rayos_proxy::group::BackendGroup;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[super::commands::ROWS],
+    limits: &[rayos_proxy::OWN, super::OWN],
+    ..SubsystemEntry::of(|_| Box::new(Balancers::new()))
+};
+
+impl Balancers {
+    /// Says what has become of back ends.
+    fn log_changes(&mut self, cx: &KernelContext) {
+        let now = cx.now();
+        for balancer in &mut self.all {
+            let name = &balancer.name;
+            balancer.group.take_changes(&mut |backend| {
+                backend.log_state(now, name, &mut |level, text| {
+                    cx.write_log(level, "lb", text)
+                })
+            });
+        }
+    }
+}
+
+impl BackendGroups for Balancers {
+    fn groups(&self) -> impl Iterator<Item = (&str, &BackendGroup)> {
+        self.list().map(|it| (it.name.as_str(), &it.group))
+    }
+}
+
+impl Subsystem for Balancers {
+    fn step(&mut self, cx: &mut KernelContext) {
+        if self.is_idle() {
+            return;
+        }
+        let now = cx.now();
+        cx.with(|network: &mut Network, cx| {
+            let outside = (&mut cx.machine as _, &mut *cx.handlers);
+            let ports = self.ports.clone();
+            network.with_sockets(now, outside, &ports, |streams, datagrams| {
+                self.flows.step(now, &mut self.all, datagrams);
+                Balancers::step(self, now, streams);
+            });
+        });
+        self.log_changes(cx);
+    }
+
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        Balancers::next_deadline(self)
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.is_idle()
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(
+            BALANCERS_MAX, used: self.all.len(), high_water: self.high_water, refused: self.refused
+        ));
+        visit(&self.flows.usage());
+        let groups = self.all.iter().map(|it| &it.group);
+        let usages = groups.map(|it| {
+            usage!(
+                BACKENDS_MAX, used: it.backends().len(), high_water: it.high_water(),
+                refused: it.refused
+            )
+        });
+        if let Some(fullest) = usages.reduce(|one, other| one.merge(&other)) {
+            visit(&fullest);
+        }
+    }
+
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut Visit<'_>) {
+        let now = cx.now();
+        for balancer in &self.all {
+            let name = balancer.name.as_str();
+            balancer.counters.visit(&[("balancer", name)], visit);
+            for backend in balancer.group.backends() {
+                let address = Text::<64>::format(format_args!("{}", backend.address));
+                let labels = [("balancer", name), ("backend", address.as_str())];
+                backend.counters.visit(&labels, visit);
+                let is_healthy = backend.state(now) == BackendState::Healthy;
+                let open = Value::Gauge(backend.open as u64);
+                let measured = [
+                    (
+                        "backend_healthy",
+                        "1 while a back end gets connections.",
+                        is_healthy.into(),
+                    ),
+                    ("backend_open", "Open connections to a back end.", open),
+                ];
+                emit(&labels, visit, &measured);
+            }
+        }
+    }
+}

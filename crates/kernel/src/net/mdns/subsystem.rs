@@ -1,0 +1,142 @@
+//! Connects the responder to its socket and to the interfaces.
+
+use super::{MdnsResponder, MdnsState, PORT};
+use crate::net::network::Network;
+use crate::net::stack::Stack;
+use crate::net::tx::Tx;
+use crate::net::udp::UdpSocket;
+use crate::subsystem::KernelContext;
+use alloc::boxed::Box;
+use alloc::format;
+use core::net::IpAddr;
+use rayos_base::limits::NETWORK_PORTS_MAX;
+use rayos_base::log::Level;
+use rayos_base::tenant::Tenant;
+use rayos_socket::address::MDNS_GROUP;
+use rayos_socket::packet::Endpoint;
+
+/// Shows receivers that a packet has passed no router (RFC 6762, 11).
+const HOP_LIMIT: u8 = 255;
+/// Leaves room for the number that is added after a conflict.
+const LABEL_BYTES_MAX: usize = 48;
+
+#[derive(Default)]
+pub enum Mdns {
+    #[default]
+    Unopened,
+    Off,
+    On(Box<MdnsResponder>, UdpSocket),
+}
+
+impl Mdns {
+    pub fn responder(&self) -> Option<&MdnsResponder> {
+        match self {
+            Self::On(responder, _) => Some(responder),
+            Self::Unopened | Self::Off => None,
+        }
+    }
+}
+
+impl Network {
+    fn open_mdns(&mut self, cx: &KernelContext) -> Mdns {
+        let config = &cx.boot().config;
+        let label = match (&config.name, config.cluster.node) {
+            _ if !config.has_mdns => return Mdns::Off,
+            (Some(name), _) => name
+                .chars()
+                .take_while(|it| *it != '.')
+                .take(LABEL_BYTES_MAX)
+                .collect(),
+            (None, Some(node)) => format!("node{node}"),
+            (None, None) => "rayos".into(),
+        };
+        let is_eager = config.name.is_some();
+        // The pauses before probes need not be secret, only different from those of other nodes.
+        let seed = self
+            .config
+            .secret
+            .iter()
+            .step_by(4)
+            .fold(0, |sum, it| sum + u64::from(*it));
+        match self.open_datagrams(PORT) {
+            Ok(socket) => Mdns::On(Box::new(MdnsResponder::new(&label, is_eager, seed)), socket),
+            Err(error) => {
+                cx.write_log(Level::Error, "mdns", format_args!("{error}"));
+                Mdns::Off
+            }
+        }
+    }
+
+    pub(in crate::net) fn step_mdns(&mut self, cx: &mut KernelContext) {
+        if matches!(self.mdns, Mdns::Unopened) && cx.accepts_commands() {
+            self.mdns = self.open_mdns(cx);
+        }
+        let Mdns::On(responder, socket) = &mut self.mdns else {
+            return;
+        };
+        let (now, socket, was_claimed) = (cx.now(), *socket, responder.claimed().is_some());
+        let (nics, handlers) = (&mut cx.machine, &mut *cx.handlers);
+        let mut tx = Tx {
+            stack: &mut self.stack,
+            nics,
+            handlers,
+            now,
+        };
+        // Whatever cannot be sent is asked for again.
+        let send = |tx: &mut Tx<'_>, interface, to, bytes: &[u8]| {
+            let _ = tx.send_udp_on(socket, (interface, HOP_LIMIT), to, bytes);
+        };
+        while let Some(datagram) = tx.take_udp(socket) {
+            responder.set_addresses(now, addresses(tx.stack));
+            let (interface, from, interfaces) =
+                (datagram.interface, datagram.remote, &tx.stack.interfaces);
+            let is_on_link = interfaces
+                .get(interface)
+                .is_some_and(|it| it.ipv4.iter().any(|own| own.contains(from.address)));
+            let is_own = interfaces.owner(Tenant::KERNEL, from.address).is_some();
+            if !is_own
+                && (is_on_link || datagram.local.address == MDNS_GROUP)
+                && let Some(reply) =
+                    responder.receive(now, (interface, from.port), datagram.payload())
+                && is_on_link
+            {
+                send(&mut tx, interface, from, &reply);
+            }
+            tx.release_udp(datagram);
+        }
+        if responder.state == MdnsState::Silent {
+            return;
+        }
+        responder.set_addresses(now, addresses(tx.stack));
+        let group = Endpoint {
+            address: MDNS_GROUP.into(),
+            port: PORT,
+        };
+        responder.step(now, &mut |interface, bytes| {
+            send(&mut tx, interface, group, bytes)
+        });
+        if let Some(name) = responder.claimed().filter(|_| !was_claimed) {
+            cx.write_log(Level::Info, "mdns", format_args!("this node is {name}"));
+        }
+    }
+}
+
+/// The kernel's addresses on the cards that have IPv4, by which the messages travel.
+fn addresses(stack: &Stack) -> impl Iterator<Item = (usize, IpAddr)> + Clone {
+    let all =
+        (0..stack.interfaces.len()).filter_map(|index| Some((index, stack.interfaces.get(index)?)));
+    let own = all.filter(|(_, it)| {
+        let is_nic = it.port().is_some_and(|port| port < NETWORK_PORTS_MAX);
+        is_nic && it.is_up && it.tenant == Tenant::KERNEL && !it.ipv4.is_empty()
+    });
+    own.flat_map(|(index, it)| {
+        let ipv6 = it.slaac.addresses().map(|own| own.address);
+        let ipv6 = ipv6.filter(|own| !own.is_unicast_link_local() && it.slaac.has_usable(*own));
+        let all = it
+            .ipv4
+            .iter()
+            .map(|own| own.address)
+            .chain(ipv6.map(IpAddr::V6));
+        all.map(move |address| (index, address))
+    })
+}

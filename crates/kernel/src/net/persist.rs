@@ -1,0 +1,63 @@
+//! The firewall rules that a node has again after a reboot.
+
+use super::network::Network;
+use crate::subsystem::{KernelContext, SavedSettings};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_firewall::parser::parse_rule;
+
+const LIST: &str = "firewall";
+
+impl Network {
+    /// Interfaces may have other numbers after a reboot.
+    pub(super) fn saved_name(&self, interface: usize) -> Option<String> {
+        Some(self.stack.interfaces.get(interface)?.name.to_string())
+    }
+
+    pub(super) fn save_rules(&self, saved: &mut SavedSettings) {
+        let rules = self.firewall().rules().iter().map(|it| it.rule);
+        saved.put(
+            LIST,
+            rules.map(|rule| {
+                (
+                    rule.to_string(),
+                    rule.interface.and_then(|it| self.saved_name(it)),
+                )
+            }),
+        );
+    }
+
+    /// They go before rules that were added while the disk was being read.
+    pub(super) fn restore_rules(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
+        let mut count = 0;
+        saved.restore(
+            LIST,
+            cx,
+            |_, (text, interface): (String, Option<String>)| {
+                let arguments: Vec<_> = text.split(' ').collect();
+                let mut rule = parse_rule(&arguments)
+                    .map_err(|error| format!("{text}: {error}"))?
+                    .rule;
+                if let Some(name) = interface {
+                    let found = self.find_interface(&name);
+                    rule.interface =
+                        Some(found.ok_or_else(|| format!("{text}: {name} is missing"))?);
+                }
+                let firewall = self.firewall_mut();
+                if firewall
+                    .rules()
+                    .iter()
+                    .skip(count)
+                    .all(|it| it.rule != rule)
+                {
+                    firewall
+                        .add(rule, Some(count + 1))
+                        .map_err(|_| format!("{text}: too many rules"))?;
+                    count += 1;
+                }
+                Ok::<_, String>(())
+            },
+        );
+    }
+}

@@ -1,0 +1,515 @@
+//! The way in: from a frame to the protocol that takes it, without copying.
+
+use super::counters::DropReason;
+use super::frame_port::remote_port;
+use super::icmp::IcmpError;
+use super::interface::{Interface, LOOPBACK, Medium};
+use super::ip::{ECN_CE, IpError, IpHeader};
+use super::reassembly::FragmentOutcome;
+use super::stack::ETHERNET_HEADER_BYTES;
+use super::transport::{self, TransportHeader};
+use super::tx::Tx;
+use super::udp::{Datagram, UdpSocket};
+use crate::handlers::Operation;
+use core::net::IpAddr;
+use core::ops::Range;
+use rayos_base::network_port::ChecksumStatus;
+use rayos_base::tenant::Tenant;
+use rayos_firewall::Verdict;
+use rayos_socket::address::is_valid_source;
+use rayos_socket::packet::{Direction, Endpoint, protocol};
+use rayos_socket::packet_buffer::PacketBuffer;
+use rayos_tcp::Tcp;
+use rayos_tcp::segment::IncomingSegment;
+use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
+
+/// The interface that a packet came in on, and how it came.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ingress {
+    pub interface: usize,
+    pub tenant: Tenant,
+    /// The source of the frame.
+    pub from: EthernetAddress,
+    /// Was it meant for more than one host?
+    pub is_multicast: bool,
+    /// Are the checksums known to be right?
+    pub is_checksum_valid: bool,
+}
+
+/// What becomes of the memory that a packet lies in.
+pub(super) enum Disposition {
+    Recycle,
+    /// A socket keeps it.
+    Enqueue(UdpDelivery),
+}
+
+pub(super) struct UdpDelivery {
+    socket: UdpSocket,
+    endpoints: (Endpoint, Endpoint),
+    window: Range<usize>,
+}
+
+/// Everything that a frame can reach.
+pub struct Rx<'a> {
+    pub tx: Tx<'a>,
+    pub tcp: &'a mut Tcp,
+    pub dhcp: &'a mut rayos_dhcp::DhcpClients,
+    /// Empty between two steps; too large for a stack.
+    pub dhcp_outputs: &'a mut rayos_dhcp::DhcpOutputs,
+}
+
+impl Rx<'_> {
+    /// Hands a frame of a port to every interface on it that takes the frame.
+    pub(super) fn on_buffer(&mut self, port: usize, buffer: PacketBuffer) {
+        let is_checksum_valid = buffer.checksums() == ChecksumStatus::Trusted;
+        let mut waiting = Some(buffer);
+        let mut next = LOOPBACK + 1;
+        while let Some(buffer) = waiting.take() {
+            let Some((index, ingress)) =
+                self.next_recipient(port, next, buffer.bytes(), is_checksum_valid)
+            else {
+                if next == LOOPBACK + 1 {
+                    self.count_stray(port, buffer.bytes());
+                }
+                self.tx.recycle(buffer);
+                return;
+            };
+            let has_more = self
+                .next_recipient(port, index + 1, buffer.bytes(), is_checksum_valid)
+                .is_some();
+            let disposition = self.on_ethernet(&ingress, buffer.bytes());
+            next = index + 1;
+            waiting = match disposition {
+                Disposition::Recycle => Some(buffer),
+                Disposition::Enqueue(delivery) if has_more => {
+                    self.enqueue_udp_copy(&ingress, delivery, &buffer);
+                    Some(buffer)
+                }
+                Disposition::Enqueue(delivery) => {
+                    self.enqueue_udp(&ingress, delivery, buffer);
+                    None
+                }
+            };
+        }
+    }
+
+    /// The first interface from `next` on that takes the frame.
+    fn next_recipient(
+        &self,
+        port: usize,
+        next: usize,
+        bytes: &[u8],
+        is_checksum_valid: bool,
+    ) -> Option<(usize, Ingress)> {
+        let frame = EthernetFrame::new_checked(bytes).ok()?;
+        let (to, from) = (frame.dst_addr(), frame.src_addr());
+        let accepts = |iface: &Interface| {
+            iface.medium == Medium::Port(port) && iface.is_up && iface.accepts(to)
+        };
+        let mut interfaces = self.tx.stack.interfaces.iter();
+        let (index, iface) = interfaces.find(|(index, iface)| *index >= next && accepts(iface))?;
+        let ingress = Ingress {
+            interface: index,
+            tenant: iface.tenant,
+            from,
+            is_multicast: to.is_multicast(),
+            is_checksum_valid,
+        };
+        Some((index, ingress))
+    }
+
+    /// Counts a frame that no interface of the port takes, at the first one.
+    fn count_stray(&mut self, port: usize, bytes: &[u8]) {
+        let interfaces = &self.tx.stack.interfaces;
+        let is_on_port = |iface: &Interface| iface.medium == Medium::Port(port);
+        let found = interfaces.iter().find(|(_, iface)| is_on_port(iface));
+        let found = found.map(|(index, _)| index);
+        let reason = match bytes.len() < ETHERNET_HEADER_BYTES {
+            true => DropReason::Frame,
+            false => DropReason::NotForUs,
+        };
+        if let Some(index) = found {
+            self.drop_at(index, reason);
+        }
+    }
+
+    pub(super) fn drop_at(&mut self, interface: usize, reason: DropReason) {
+        let stack = &mut self.tx.stack;
+        stack.count_drop(interface, Direction::In, reason);
+    }
+
+    fn on_ethernet(&mut self, ingress: &Ingress, bytes: &[u8]) -> Disposition {
+        let operation = Operation::NetworkReceive { bytes: bytes.len() };
+        let (now, handlers) = (self.tx.now, &mut self.tx.handlers);
+        let admitted = handlers.admit_frame(now, ingress.tenant, operation, || {
+            remote_port(bytes, Direction::In)
+        });
+        if admitted.is_err() {
+            self.drop_at(ingress.interface, DropReason::Quota);
+            return Disposition::Recycle;
+        }
+        let Some(iface) = self.tx.stack.interfaces.get_mut(ingress.interface) else {
+            return Disposition::Recycle;
+        };
+        iface.counters.received_frames += 1;
+        iface.counters.received_bytes += bytes.len() as u64;
+        if ingress.from == iface.mac || !ingress.from.is_unicast() {
+            iface.counters.received_drops.count(DropReason::Source);
+            return Disposition::Recycle;
+        }
+        match EthernetFrame::new_unchecked(bytes).ethertype() {
+            EthernetProtocol::Arp => {
+                self.on_arp(ingress, &bytes[ETHERNET_HEADER_BYTES..]);
+                Disposition::Recycle
+            }
+            EthernetProtocol::Ipv4 | EthernetProtocol::Ipv6 => {
+                self.on_ip(ingress, bytes, ETHERNET_HEADER_BYTES)
+            }
+            _ => {
+                self.drop_at(ingress.interface, DropReason::Frame);
+                Disposition::Recycle
+            }
+        }
+    }
+
+    /// A frame that the machine has sent to itself.
+    pub fn on_loopback(&mut self, tenant: Tenant, buffer: PacketBuffer) {
+        let ingress = Ingress {
+            interface: LOOPBACK,
+            tenant,
+            from: EthernetAddress([0; 6]),
+            is_multicast: false,
+            is_checksum_valid: true,
+        };
+        if let Some(iface) = self.tx.stack.interfaces.get_mut(LOOPBACK) {
+            iface.counters.received_frames += 1;
+            iface.counters.received_bytes += buffer.bytes().len() as u64;
+        }
+        let disposition = self.on_ip(&ingress, buffer.bytes(), ETHERNET_HEADER_BYTES);
+        self.dispose(&ingress, disposition, buffer);
+    }
+
+    fn dispose(&mut self, ingress: &Ingress, disposition: Disposition, buffer: PacketBuffer) {
+        match disposition {
+            Disposition::Recycle => self.tx.recycle(buffer),
+            Disposition::Enqueue(delivery) => self.enqueue_udp(ingress, delivery, buffer),
+        }
+    }
+
+    /// An IP packet that begins at `start` of `bytes`.
+    pub(super) fn on_ip(&mut self, ingress: &Ingress, bytes: &[u8], start: usize) -> Disposition {
+        let packet = bytes.get(start..).unwrap_or_default();
+        let is_ipv6 = packet.first().is_some_and(|first| first >> 4 == 6);
+        let protocols = &mut self.tx.stack.protocols;
+        let counters = match is_ipv6 {
+            true => &mut protocols.ipv6,
+            false => &mut protocols.ipv4,
+        };
+        counters.received += 1;
+        let header = match IpHeader::parse(packet) {
+            Ok(header) => header,
+            Err(error) => {
+                counters.errors += 1;
+                self.on_ip_error(ingress, packet, error);
+                return Disposition::Recycle;
+            }
+        };
+        if self.maybe_divert(ingress, &header, packet) {
+            return Disposition::Recycle;
+        }
+        let mut ingress = *ingress;
+        if let Some(reason) = self.check_addresses(&mut ingress, &header) {
+            self.drop_at(ingress.interface, reason);
+            return Disposition::Recycle;
+        }
+        if header.fragment.is_some() {
+            self.on_fragment(&ingress, &header, packet);
+            return Disposition::Recycle;
+        }
+        self.on_packet(&ingress, &header, bytes, start)
+    }
+
+    fn on_ip_error(&mut self, ingress: &Ingress, packet: &[u8], error: IpError) {
+        let reason = match error {
+            IpError::Checksum => DropReason::Checksum,
+            _ => DropReason::Malformed,
+        };
+        self.drop_at(ingress.interface, reason);
+        if let IpError::Parameter { code, pointer } = error {
+            let error = IcmpError::ParameterProblem { code, pointer };
+            self.tx.send_icmp_error(ingress, packet, error);
+        }
+    }
+
+    /// Why a packet must be dropped, if so. Notes whether it was sent to a group.
+    fn check_addresses(&self, ingress: &mut Ingress, header: &IpHeader) -> Option<DropReason> {
+        if ingress.interface == LOOPBACK {
+            return None;
+        }
+        let interface = self.tx.stack.interfaces.get(ingress.interface)?;
+        let (source, destination) = (header.source, header.destination);
+        // DHCP and duplicate address detection send without a source address.
+        let is_unspecified = source.is_unspecified();
+        let may_be_unspecified = match header.protocol {
+            protocol::UDP => destination.is_ipv4(),
+            protocol::ICMPV6 => destination.is_multicast(),
+            _ => false,
+        };
+        // Our own segment comes back if its destination has just moved here.
+        let is_floating =
+            header.protocol == protocol::TCP && interface.floating.contains(&destination);
+        let is_source_valid = match is_unspecified {
+            true => may_be_unspecified,
+            false if is_floating => is_valid_source(source),
+            false => is_valid_source(source) && !interface.has_address(source),
+        };
+        if !is_source_valid || destination.is_loopback() {
+            return Some(DropReason::Source);
+        }
+        if interface.is_member(destination) {
+            ingress.is_multicast = true;
+            return None;
+        }
+        if interface.has_address(destination) {
+            return None;
+        }
+        // A DHCP offer comes to an address that we do not have yet.
+        let is_for_client = header.protocol == protocol::UDP && destination.is_ipv4();
+        match is_for_client && !ingress.is_multicast && !destination.is_multicast() {
+            true => None,
+            false => Some(DropReason::NotForUs),
+        }
+    }
+
+    fn on_fragment(&mut self, ingress: &Ingress, header: &IpHeader, packet: &[u8]) {
+        let Some(fragment) = header.fragment else {
+            return;
+        };
+        let stack = &mut self.tx.stack;
+        if let Some(evicted) = stack.reassembly.evict_if_full(&stack.pools.long) {
+            stack.count_drop(evicted.interface, Direction::In, DropReason::FragmentFull);
+            if let Some(buffer) = evicted.buffer {
+                self.tx.recycle(buffer);
+            }
+        }
+        let payload = packet.get(header.payload_start..header.end);
+        let payload = payload.unwrap_or_default();
+        let stack = &mut self.tx.stack;
+        let (now, index) = (self.tx.now, ingress.interface);
+        let memory = &mut stack.pools.long;
+        let outcome = stack
+            .reassembly
+            .on_fragment(now, index, header, fragment, payload, memory);
+        match outcome {
+            FragmentOutcome::Incomplete => {}
+            FragmentOutcome::NoMemory => self.drop_at(index, DropReason::FragmentFull),
+            FragmentOutcome::Invalid(buffer) => {
+                self.drop_at(index, DropReason::Fragment);
+                if let Some(buffer) = buffer {
+                    self.tx.recycle(buffer);
+                }
+            }
+            FragmentOutcome::Complete(buffer) => self.on_reassembled(ingress, buffer),
+        }
+    }
+
+    /// A packet that was put together from its fragments.
+    fn on_reassembled(&mut self, ingress: &Ingress, buffer: PacketBuffer) {
+        let disposition = match IpHeader::parse(buffer.bytes()) {
+            // Some headers are visible only now.
+            Ok(header) if header.fragment.is_none() => {
+                // The device has not checked the checksum of the whole.
+                let ingress = Ingress {
+                    is_checksum_valid: false,
+                    ..*ingress
+                };
+                self.on_packet(&ingress, &header, buffer.bytes(), 0)
+            }
+            _ => {
+                self.drop_at(ingress.interface, DropReason::Malformed);
+                Disposition::Recycle
+            }
+        };
+        self.dispose(ingress, disposition, buffer);
+    }
+
+    fn on_packet(
+        &mut self,
+        ingress: &Ingress,
+        header: &IpHeader,
+        bytes: &[u8],
+        start: usize,
+    ) -> Disposition {
+        let packet = bytes.get(start..start + header.end).unwrap_or_default();
+        let payload = packet.get(header.payload_start..).unwrap_or_default();
+        let Some(parsed) = TransportHeader::parse(header.protocol, payload) else {
+            self.count_transport(header.protocol, true);
+            self.drop_at(ingress.interface, DropReason::Malformed);
+            return Disposition::Recycle;
+        };
+        let payload = payload.get(..parsed.bytes).unwrap_or_default();
+        if !ingress.is_checksum_valid && !transport::verify_checksum(header, payload) {
+            self.count_transport(header.protocol, true);
+            self.drop_at(ingress.interface, DropReason::Checksum);
+            return Disposition::Recycle;
+        }
+        self.count_transport(header.protocol, false);
+        let at = (ingress.interface, ingress.tenant);
+        let addresses = (header.source, header.destination);
+        let facts = parsed.facts(Direction::In, at, addresses, header.protocol, header.end);
+        let (local, remote) = parsed.endpoints(header.destination, header.source);
+        let is_connected = || self.tcp.is_connected(ingress.tenant, local, remote);
+        let firewall = &mut self.tx.stack.firewall;
+        match firewall.check(self.tx.now, &facts, is_connected) {
+            Verdict::Allow => {}
+            verdict => {
+                self.drop_at(ingress.interface, DropReason::Firewall);
+                if verdict == Verdict::Reject {
+                    self.reject(ingress, header, packet, &parsed);
+                }
+                return Disposition::Recycle;
+            }
+        }
+        let at = start + header.payload_start;
+        self.dispatch(ingress, header, packet, &parsed, at)
+    }
+
+    fn count_transport(&mut self, number: u8, is_error: bool) {
+        let protocols = &mut self.tx.stack.protocols;
+        let counters = match number {
+            protocol::ICMP => &mut protocols.icmp,
+            protocol::ICMPV6 => &mut protocols.icmpv6,
+            protocol::UDP => &mut protocols.udp,
+            protocol::TCP => &mut protocols.tcp,
+            _ => return,
+        };
+        counters.received += 1;
+        counters.errors += u64::from(is_error);
+    }
+
+    /// Hands a packet to its protocol; `at` is where the transport header is in the frame.
+    fn dispatch(
+        &mut self,
+        ingress: &Ingress,
+        header: &IpHeader,
+        packet: &[u8],
+        parsed: &TransportHeader,
+        at: usize,
+    ) -> Disposition {
+        let payload = packet.get(header.payload_start..).unwrap_or_default();
+        let payload = payload.get(..parsed.bytes).unwrap_or_default();
+        let (local, remote) = parsed.endpoints(header.destination, header.source);
+        match header.protocol {
+            protocol::ICMP | protocol::ICMPV6 => self.on_icmp(ingress, header, payload),
+            protocol::TCP if ingress.is_multicast => {
+                self.drop_at(ingress.interface, DropReason::NoListener);
+            }
+            protocol::TCP => {
+                let (head, data) = payload.split_at(parsed.header_bytes.min(payload.len()));
+                self.tcp.on_segment(
+                    self.tx.now,
+                    &IncomingSegment {
+                        tenant: ingress.tenant,
+                        local,
+                        remote,
+                        header: head,
+                        payload: data,
+                        is_congestion_marked: header.ecn == ECN_CE,
+                    },
+                );
+            }
+            protocol::UDP => {
+                let data = payload.get(parsed.header_bytes..).unwrap_or_default();
+                let window = at + parsed.header_bytes..at + parsed.bytes;
+                return self.on_udp(ingress, packet, (local, remote), data, window);
+            }
+            _ => {
+                self.drop_at(ingress.interface, DropReason::NoListener);
+                let pointer = 6;
+                self.tx.send_icmp_error(
+                    ingress,
+                    packet,
+                    IcmpError::ProtocolUnreachable { pointer },
+                );
+            }
+        }
+        Disposition::Recycle
+    }
+
+    fn on_udp(
+        &mut self,
+        ingress: &Ingress,
+        packet: &[u8],
+        endpoints: (Endpoint, Endpoint),
+        data: &[u8],
+        window: Range<usize>,
+    ) -> Disposition {
+        let (local, remote) = endpoints;
+        let is_dhcp = local.port == rayos_dhcp::CLIENT_PORT && ingress.interface != LOOPBACK;
+        if let (true, IpAddr::V4(address)) = (is_dhcp, remote.address) {
+            let sender = rayos_dhcp::DhcpSource {
+                hardware_address: ingress.from.0,
+                address,
+            };
+            let input = rayos_dhcp::DhcpInput::Datagram {
+                bytes: data,
+                sender,
+            };
+            if self.step_dhcp(ingress.interface, input) {
+                return Disposition::Recycle;
+            }
+        }
+        let interfaces = &self.tx.stack.interfaces;
+        let interface = interfaces.get(ingress.interface);
+        let is_ours = ingress.interface == LOOPBACK
+            || ingress.is_multicast
+            || interface.is_some_and(|interface| interface.has_address(local.address));
+        let socket = self.tx.stack.udp.listener(ingress.tenant, local);
+        match socket.filter(|_| is_ours) {
+            Some(socket) => Disposition::Enqueue(UdpDelivery {
+                socket,
+                endpoints,
+                window,
+            }),
+            None => {
+                let reason = match is_ours {
+                    true => DropReason::NoListener,
+                    false => DropReason::NotForUs,
+                };
+                self.drop_at(ingress.interface, reason);
+                if is_ours {
+                    self.tx
+                        .send_icmp_error(ingress, packet, IcmpError::PortUnreachable);
+                }
+                Disposition::Recycle
+            }
+        }
+    }
+
+    /// Gives a frame to the socket that keeps it.
+    fn enqueue_udp(&mut self, ingress: &Ingress, delivery: UdpDelivery, buffer: PacketBuffer) {
+        let (index, now) = (ingress.interface, self.tx.now);
+        let datagram = Datagram::new(delivery.endpoints, index, now, buffer, delivery.window);
+        if let Err(datagram) = self.tx.stack.udp.deliver(delivery.socket, datagram) {
+            self.drop_at(index, DropReason::QueueFull);
+            self.tx.recycle(datagram.into_buffer());
+        }
+    }
+
+    /// A frame for several interfaces is copied for every socket but the last.
+    fn enqueue_udp_copy(
+        &mut self,
+        ingress: &Ingress,
+        delivery: UdpDelivery,
+        buffer: &PacketBuffer,
+    ) {
+        let bytes = buffer.bytes();
+        match self.tx.stack.pools.take(bytes.len()) {
+            Some(mut copy) => {
+                copy.bytes_mut().copy_from_slice(bytes);
+                self.enqueue_udp(ingress, delivery, copy);
+            }
+            None => self.drop_at(ingress.interface, DropReason::QueueFull),
+        }
+    }
+}

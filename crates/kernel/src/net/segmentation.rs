@@ -1,0 +1,212 @@
+//! TCP segments on their way out; rows are cut by the device, or here.
+
+use super::counters::DropReason;
+use super::ip::{HOP_LIMIT, OutgoingIpHeader};
+use super::stack::ETHERNET_HEADER_BYTES;
+use super::tx::{IpParameters, Tx, TxPath};
+use core::net::IpAddr;
+use rayos_base::limits::TCP_CHUNK_BYTES;
+use rayos_base::network_port::{NicInfo, Offload};
+use rayos_base::tenant::Tenant;
+use rayos_socket::checksum::InternetChecksum;
+use rayos_socket::packet::protocol;
+use rayos_tcp::segment::{OutgoingSegment, Route, SegmentSink, SendError};
+
+/// Bytes of a TCP header without options; with all of them.
+const TCP_HEADER_BYTES: usize = 20;
+const TCP_HEADER_BYTES_MAX: usize = 60;
+/// The codepoint of a packet whose ends can be told of congestion (RFC 3168).
+const ECN_ECT0: u8 = 0b10;
+/// Places in the TCP header.
+const SEQUENCE: core::ops::Range<usize> = 4..8;
+const FLAGS: usize = 13;
+const CHECKSUM_OFFSET: u16 = 16;
+/// Flags that only the last segment of a row carries, and the one for the first.
+const FIN_AND_PUSH: u8 = 0b0000_1001;
+const CWR: u8 = 0b1000_0000;
+/// An IP packet's length has 16 bits, also where the device cuts it.
+const PACKET_BYTES_MAX: usize = u16::MAX as usize;
+
+impl SegmentSink for Tx<'_> {
+    fn route(&mut self, tenant: Tenant, source: Option<IpAddr>, to: IpAddr) -> Option<Route> {
+        let path = self.path(tenant, source, to, None)?;
+        let facts = self.nic_info(path.interface);
+        let headers = ip_header_bytes(&path) + TCP_HEADER_BYTES_MAX;
+        let mss = path
+            .mtu
+            .saturating_sub(ip_header_bytes(&path) + TCP_HEADER_BYTES);
+        let tso_bytes = facts.filter(NicInfo::supports_tso).map_or(0, |facts| {
+            let max_bytes = facts.tso_bytes_max.saturating_sub(ETHERNET_HEADER_BYTES);
+            max_bytes.min(PACKET_BYTES_MAX).saturating_sub(headers)
+        });
+        Some(Route {
+            source: path.source,
+            mtu: path.mtu,
+            payload_bytes_max: mss.max(tso_bytes),
+        })
+    }
+
+    fn send(&mut self, segment: &OutgoingSegment<'_>) -> Result<(), SendError> {
+        let source = Some(segment.local.address);
+        let to = segment.remote.address;
+        let path = self.path(segment.tenant, source, to, None);
+        let path = path.ok_or(SendError::Unreachable)?;
+        let total: usize = segment.payload.iter().map(|chunk| chunk.len()).sum();
+        let segment_bytes = segment.segment_bytes.max(1);
+        if total <= segment_bytes {
+            return self.send_segment(&path, segment, 0..total, total);
+        }
+        let facts = self.nic_info(path.interface).filter(NicInfo::supports_tso);
+        let whole = ip_header_bytes(&path) + segment.header.len() + total;
+        if let Some(facts) = facts
+            && ETHERNET_HEADER_BYTES + whole <= facts.tso_bytes_max
+            && whole <= PACKET_BYTES_MAX
+        {
+            return self.send_tso(&path, segment, total);
+        }
+        let mut start = 0;
+        while start < total {
+            let end = (start + segment_bytes).min(total);
+            let result = self.send_segment(&path, segment, start..end, total);
+            if start == 0 {
+                result?;
+            } else if result.is_err() {
+                // What is gone is gone: the rest counts as lost on the way.
+                return Ok(());
+            }
+            start = end;
+        }
+        Ok(())
+    }
+}
+
+const fn ip_header_bytes(path: &TxPath) -> usize {
+    match path.destination {
+        IpAddr::V4(_) => super::ip::IPV4_HEADER_BYTES,
+        IpAddr::V6(_) => super::ip::IPV6_HEADER_BYTES,
+    }
+}
+
+impl Tx<'_> {
+    /// One segment of a row; `range` is its part of the payload.
+    fn send_segment(
+        &mut self,
+        path: &TxPath,
+        segment: &OutgoingSegment<'_>,
+        range: core::ops::Range<usize>,
+        total: usize,
+    ) -> Result<(), SendError> {
+        let header_bytes = segment.header.len();
+        let content = content(segment, header_bytes + range.len());
+        self.send_packet(path, content, &mut |bytes| {
+            let (header, payload) = bytes.split_at_mut(header_bytes);
+            header.copy_from_slice(segment.header);
+            adjust_header(header, range.start, range.end == total);
+            copy_chunks(segment.payload, range.start, payload);
+        })
+    }
+
+    /// The whole row in one frame, for the device to cut.
+    fn send_tso(
+        &mut self,
+        path: &TxPath,
+        segment: &OutgoingSegment<'_>,
+        total: usize,
+    ) -> Result<(), SendError> {
+        let header_bytes = segment.header.len();
+        let content = content(segment, header_bytes + total);
+        let ip: OutgoingIpHeader = self.header(path, &content);
+        let start = ETHERNET_HEADER_BYTES + ip.bytes();
+        // So many bytes lie in whole pieces of TCP's memory, never in a slip.
+        let is_long = total >= TCP_CHUNK_BYTES;
+        let hop = is_long
+            .then(|| self.scatter_gather_hop(path, segment.payload))
+            .flatten();
+        let copied = if hop.is_some() { 0 } else { total };
+        let mut buffer = self.allocate(path.interface, start + header_bytes + copied)?;
+        let (head, packet) = buffer.bytes_mut().split_at_mut(start);
+        ip.emit(&mut head[ETHERNET_HEADER_BYTES..]);
+        let (header, payload) = packet.split_at_mut(header_bytes);
+        header.copy_from_slice(segment.header);
+        copy_chunks(segment.payload, 0, payload);
+        let sum = InternetChecksum::pseudo_header(
+            path.source,
+            path.destination,
+            protocol::TCP,
+            content.bytes,
+        );
+        header[usize::from(CHECKSUM_OFFSET)..][..2].copy_from_slice(&sum.partial().to_be_bytes());
+        if let Err(error) = self.check_firewall(path, &content, packet) {
+            self.recycle(buffer);
+            return Err(error);
+        }
+        let (Ok(start), Ok(headers_bytes), Ok(segment_bytes)) = (
+            u16::try_from(start),
+            u16::try_from(start + header_bytes),
+            u16::try_from(segment.segment_bytes),
+        ) else {
+            self.recycle(buffer);
+            return Err(self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge));
+        };
+        self.count_sent(path, protocol::TCP);
+        let offload = Offload::Segments {
+            start,
+            offset: CHECKSUM_OFFSET,
+            headers_bytes,
+            segment_bytes,
+            is_ipv6: path.destination.is_ipv6(),
+        };
+        let Some(hop) = hop else {
+            return self.resolve_and_send(path, buffer, offload);
+        };
+        let (port, mut headers) = buffer.into_frame().map_err(|_| SendError::Unreachable)?;
+        headers.pending = offload;
+        self.submit_gathered((path, hop), (port, headers), segment)
+    }
+}
+
+const fn content(segment: &OutgoingSegment<'_>, bytes: usize) -> IpParameters {
+    IpParameters {
+        protocol: protocol::TCP,
+        hop_limit: HOP_LIMIT,
+        ecn: match segment.is_ecn_capable {
+            true => ECN_ECT0,
+            false => 0,
+        },
+        bytes,
+    }
+}
+
+/// Makes the header of a row that of one of its segments.
+pub(super) fn adjust_header(header: &mut [u8], start: usize, is_last: bool) {
+    if let Some(target) = header.get_mut(SEQUENCE)
+        && let Ok(bytes) = <[u8; 4]>::try_from(&*target)
+    {
+        let sequence = u32::from_be_bytes(bytes).wrapping_add(start as u32);
+        target.copy_from_slice(&sequence.to_be_bytes());
+    }
+    if let Some(flags) = header.get_mut(FLAGS) {
+        if !is_last {
+            *flags &= !FIN_AND_PUSH;
+        }
+        if start > 0 {
+            *flags &= !CWR;
+        }
+    }
+}
+
+/// Copies the part of the pieces that begins at `start` and fills `place`.
+fn copy_chunks(chunks: &[&[u8]], start: usize, mut target: &mut [u8]) {
+    let mut skip = start;
+    for chunk in chunks {
+        let Some(rest) = chunk.get(skip..) else {
+            skip -= chunk.len();
+            continue;
+        };
+        skip = 0;
+        let count = rest.len().min(target.len());
+        let (now, later) = target.split_at_mut(count);
+        now.copy_from_slice(&rest[..count]);
+        target = later;
+    }
+}

@@ -1,0 +1,132 @@
+//! The network's turn in a tick, and its entry in the roster.
+
+use super::network::{Network, NetworkConfig};
+use super::nics::Nics;
+use crate::subsystem::{KernelContext, Machine, SavedSettings, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use rayos_base::log::Level;
+use rayos_base::measurement::Visit;
+use rayos_base::membership::CLUSTER_PREFIX;
+use rayos_base::metric::Usage;
+use rayos_base::network_port::NetworkPort;
+use rayos_base::time::Instant;
+use rayos_socket::address::Prefix;
+
+/// The part that buffers of TCP connections get of the memory beyond what a small machine
+/// needs for the rest: a quarter of the heap, and less in a small machine.
+const BUFFER_MEMORY_DIVISOR: u64 = 32;
+const RESERVED_BYTES: u64 = 32 << 20;
+const BUFFER_BYTES_MIN: u64 = 512 << 10;
+const BUFFER_BYTES_MAX: u64 = 32 << 20;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: super::commands::ROWS,
+    limits: &[
+        super::fabric::OWN,
+        super::vm_nics::OWN,
+        super::tls::OWN,
+        rayos_http::quic::OWN,
+        rayos_http::http3::OWN,
+    ],
+    ..SubsystemEntry::of(|cx| {
+        let mut network = Box::new(Network::new(network_config(cx)));
+        if let Some(name) = &cx.boot().config.name {
+            network.host_name = name.clone();
+        }
+        network
+    })
+};
+
+/// What the configuration, the memory and the entropy of a machine make of its network.
+fn network_config(cx: &mut KernelContext) -> NetworkConfig {
+    let memory_bytes = cx.memory().total_bytes;
+    let share = memory_bytes.saturating_sub(RESERVED_BYTES) / BUFFER_MEMORY_DIVISOR;
+    let secret = cx.seed();
+    let config = &cx.boot().config;
+    NetworkConfig {
+        secret,
+        memory_bytes,
+        tcp_buffer_bytes: share.clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX) as usize,
+        address: config.ip,
+        gateway: config.gateway,
+        lan: config
+            .cluster
+            .address()
+            .map(|own| Prefix::new(own.into(), CLUSTER_PREFIX)),
+        services: config.services,
+    }
+}
+
+impl Nics for Box<dyn Machine> {
+    fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
+        (**self).port(index)
+    }
+}
+
+impl Subsystem for Network {
+    fn receive(&mut self, cx: &mut KernelContext) {
+        Network::receive(self, cx.now(), &mut cx.machine, &mut cx.handlers);
+    }
+
+    fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        self.tls.spare_bytes = cx.spare_bytes();
+        // Above TCP, a client can be accepted after any step of its handshake.
+        if self.tcp.take_accept_ready()
+            || self.tls.next_deadline().is_some()
+            || self.quic.http3.quic.next_deadline().is_some()
+        {
+            cx.wake_all();
+        }
+        Network::step(self, now, &mut cx.machine, &mut cx.handlers);
+        self.step_quic(cx);
+        self.step_mdns(cx);
+        self.step_fabric(cx);
+        let guard = &mut self.stack.firewall.guard;
+        cx.evidence.take_from(&mut guard.evidence);
+        if let Some(conflict) = self.take_conflict() {
+            cx.write_log(Level::Warn, "net", format_args!("{conflict}"));
+        }
+    }
+
+    fn send(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        self.tls.start_jobs(&mut self.tcp, cx);
+        self.send_quic(cx);
+        self.transmit(now, &mut cx.machine, &mut cx.handlers);
+    }
+
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        Network::next_deadline(self)
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        self.save_fabric(saved);
+        self.save_rules(saved);
+    }
+
+    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
+        self.restore_fabric(cx, saved);
+        self.restore_rules(cx, saved);
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        Network::visit_usages(self, visit);
+        self.tls.visit_usages(visit);
+        self.quic.http3.quic.visit_usages(visit);
+        self.visit_fabric_usages(visit);
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        Network::visit_measurements(self, visit);
+        self.tls.counters.visit(&[], visit);
+        self.quic.http3.counters.visit(&[], visit);
+        self.quic.http3.quic.shared.counters.visit(&[], visit);
+        if let Some(responder) = self.mdns.responder() {
+            responder.counters.visit(&[], visit);
+        }
+        if let Some(fabric) = &self.fabric {
+            fabric.visit_measurements(visit);
+        }
+    }
+}

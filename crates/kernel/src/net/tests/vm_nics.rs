@@ -1,0 +1,76 @@
+//! Virtual machines behind a port: who gets which frame.
+
+use super::rig::{OWN, PEER, Rig};
+use crate::net::vm_nics::STATION_FRAMES_MAX;
+use std::vec::Vec;
+
+const ONE: [u8; 6] = [2, 0, 0, 0, 0, 1];
+const TWO: [u8; 6] = [2, 0, 0, 0, 0, 2];
+const ALL: [u8; 6] = [0xff; 6];
+
+fn frame(to: [u8; 6], from: [u8; 6]) -> Vec<u8> {
+    [&to[..], &from, &[0x88, 0xb5], &[7; 50]].concat()
+}
+
+fn rig() -> Rig {
+    let mut rig = Rig::new();
+    rig.network
+        .attach_vm_nic("eth0", ONE)
+        .expect("there is room");
+    rig.network
+        .attach_vm_nic("eth0", TWO)
+        .expect("there is room");
+    rig
+}
+
+fn send(rig: &mut Rig, frame: &[u8]) -> Vec<Vec<u8>> {
+    let outside = (&mut rig.port as _, &mut rig.handlers);
+    rig.network
+        .send_from_vm(rig.now, outside, frame, Default::default());
+    rig.take_sent()
+}
+
+fn waiting(rig: &mut Rig, mac: [u8; 6]) -> usize {
+    core::iter::from_fn(|| rig.network.take_vm_frame(mac)).count()
+}
+
+/// Frames that found no room.
+fn dropped(rig: &Rig) -> u64 {
+    let mut dropped = 0;
+    rig.network.visit_usages(&mut |usage| {
+        if usage.name == "STATION_FRAMES_MAX" {
+            dropped = usage.refused.unwrap_or(0);
+        }
+    });
+    dropped
+}
+
+#[test]
+fn frames_are_delivered_by_destination_address() {
+    let mut rig = rig();
+    assert_eq!(send(&mut rig, &frame(PEER, ONE)), [frame(PEER, ONE)]);
+    assert!(send(&mut rig, &frame(TWO, ONE)).is_empty());
+    assert!(send(&mut rig, &frame(OWN, ONE)).is_empty());
+    assert_eq!((waiting(&mut rig, ONE), waiting(&mut rig, TWO)), (0, 1));
+    assert_eq!(send(&mut rig, &frame(ALL, ONE)), [frame(ALL, ONE)]);
+    rig.inject(&frame(ONE, PEER));
+    rig.inject(&frame(ALL, PEER));
+    assert_eq!((waiting(&mut rig, ONE), waiting(&mut rig, TWO)), (2, 2));
+}
+
+#[test]
+fn spoofed_frames_are_dropped_and_queues_are_bounded() {
+    let mut rig = rig();
+    for from in [PEER, OWN, [3; 6]] {
+        assert!(send(&mut rig, &frame(PEER, from)).is_empty());
+    }
+    assert!(send(&mut rig, &[1, 2, 3]).is_empty());
+    for _ in 0..STATION_FRAMES_MAX + 5 {
+        rig.inject(&frame(ONE, PEER));
+    }
+    assert_eq!(waiting(&mut rig, ONE), STATION_FRAMES_MAX);
+    assert_eq!(dropped(&rig), 5);
+    rig.network.detach_vm_nic(ONE);
+    assert!(send(&mut rig, &frame(PEER, ONE)).is_empty());
+    assert!(rig.network.attach_vm_nic("eth9", ONE).is_err());
+}

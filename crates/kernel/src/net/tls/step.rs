@@ -1,0 +1,256 @@
+//! The work of a tick: serves connections with news, and ends others.
+
+use super::link::{LinkOwner, LinkStage, Reason, TlsLink};
+use super::{TIMEOUT, TLS_BYTES_A_TICK, TLS_OWNER, Tick, Tls};
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::fairness::ClientKey;
+use rayos_socket::stream::{StreamId, StreamState};
+use rayos_tcp::Tcp;
+use rayos_tls::{Buffers, Connection};
+
+/// Fewer than a server accepts in a tick, so that none is left waiting.
+const LINKS_PER_STEP: usize = 128;
+/// How often deadlines are looked at.
+const SWEEP_PERIOD: Duration = Duration::from_secs(1);
+
+/// Even a node with a full heap takes a few connections, so that it can be administered.
+const BYTES_MIN: usize = 256 << 10;
+
+impl Tls {
+    /// Runs before the services do.
+    pub fn step(&mut self, now: Instant, tcp: &mut Tcp) {
+        self.tick = Tick {
+            number: self.tick.number + 1,
+            now,
+            ..Tick::default()
+        };
+        self.accept_new(tcp);
+        self.take_results(tcp);
+        while let Some((id, _)) = tcp.next_event(TLS_OWNER) {
+            self.links.wake(id);
+        }
+        for _ in 0..LINKS_PER_STEP {
+            if self.tick.decrypted >= TLS_BYTES_A_TICK {
+                break;
+            }
+            let Some(id) = self.links.next_woken() else {
+                break;
+            };
+            let served = self.serve(id, tcp);
+            self.flush_or_fail(id, served, tcp);
+            self.notify_owner(id, tcp);
+        }
+        let allowed = self.bytes_max.min(self.spare_bytes + BYTES_MIN);
+        if self.links.bytes() > allowed {
+            self.evict(allowed, tcp);
+        }
+        if self.links.count() > 0 && now >= self.sweep_at {
+            self.sweep(now, tcp);
+        }
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.links.has_woken() || self.tick.has_more {
+            true => Some(Instant::ZERO),
+            false => (self.links.count() > 0).then_some(self.sweep_at),
+        }
+    }
+
+    fn serve(&mut self, id: StreamId, tcp: &mut Tcp) -> Result<(), Reason> {
+        match self.links.get(id).map(|link| &link.stage) {
+            Some(LinkStage::Handshake(_)) => self.await_flight(id, tcp),
+            Some(LinkStage::Forwarding(_)) => {
+                self.fill(id, tcp).and_then(|()| self.forward(id, tcp))
+            }
+            Some(LinkStage::Open(_)) => self.fill(id, tcp),
+            Some(LinkStage::Computing | LinkStage::Failed(_)) | None => Ok(()),
+        }
+    }
+
+    pub(super) fn fill(&mut self, id: StreamId, tcp: &mut Tcp) -> Result<(), Reason> {
+        if let Some(link) = self.links.get_mut(id)
+            && !link.fill(tcp, &mut self.tick)?
+        {
+            self.links.wake(id);
+        }
+        Ok(())
+    }
+
+    /// After any work on a connection: sends what it has produced, or ends it.
+    pub(super) fn flush_or_fail(
+        &mut self,
+        id: StreamId,
+        result: Result<(), Reason>,
+        tcp: &mut Tcp,
+    ) {
+        match (result, self.links.get_mut(id)) {
+            (Ok(()), Some(link)) => link.push(tcp),
+            (Ok(()), None) => {}
+            (Err(reason), _) => self.fail(id, reason, tcp),
+        }
+        self.links.charge(id);
+    }
+
+    fn notify_owner(&mut self, id: StreamId, tcp: &mut Tcp) {
+        let Some(link) = self.links.get_mut(id) else {
+            return;
+        };
+        let is_wanted = link.service.timeout.is_none() || !link.plain().is_empty();
+        match (link.owner, link.state()) {
+            (_, StreamState::Connecting) => {}
+            (LinkOwner::User(_), _) if link.has_event => {}
+            (LinkOwner::User(socket_owner), _) => {
+                link.has_event = true;
+                self.events[usize::from(socket_owner)].push_back(id);
+            }
+            (_, StreamState::Closed) => self.remove(id, tcp),
+            (LinkOwner::Released, _) if link.buffers.outgoing.is_empty() => self.remove(id, tcp),
+            (LinkOwner::Port, _) if is_wanted => {
+                link.owner = LinkOwner::Backlog;
+                link.deadline = Some(self.tick.now + link.service.timeout.unwrap_or(TIMEOUT));
+                self.backlogs
+                    .entry(link.service.port)
+                    .or_default()
+                    .push_back(id);
+            }
+            (LinkOwner::Port, StreamState::Ended) => self.release(id, tcp),
+            _ => {}
+        }
+    }
+
+    /// Encrypts what was written last.
+    pub(super) fn seal(&mut self, tcp: &mut Tcp) {
+        let Some(id) = self.staged_for.take() else {
+            return;
+        };
+        if let Some(link) = self.links.get_mut(id) {
+            self.counters.sent_bytes += self.staged.len() as u64;
+            let sent = link.with(|it, buffers| it.send(&self.staged, buffers));
+            self.flush_or_fail(id, sent, tcp);
+        }
+        self.staged.clear();
+    }
+
+    pub(super) fn finish(&mut self, id: StreamId, tcp: &mut Tcp) {
+        self.seal(tcp);
+        if let Some(link) = self.links.get_mut(id)
+            && !core::mem::replace(&mut link.is_finished, true)
+        {
+            let finished = link.with(Connection::finish);
+            self.flush_or_fail(id, finished, tcp);
+        }
+    }
+
+    /// What was written still goes out.
+    pub(super) fn release(&mut self, id: StreamId, tcp: &mut Tcp) {
+        self.finish(id, tcp);
+        let link = self.links.get_mut(id);
+        let link = link.filter(|it| matches!(it.state(), StreamState::Open | StreamState::Ended));
+        match link.filter(|it| !it.buffers.outgoing.is_empty()) {
+            Some(link) => {
+                (link.owner, link.deadline) = (LinkOwner::Released, Some(self.tick.now + TIMEOUT))
+            }
+            None => self.remove(id, tcp),
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: StreamId, tcp: &mut Tcp) {
+        if let Some(link) = self.links.remove(id) {
+            self.handshakes.waiting.remove(&link.queue_key());
+            tcp.release(id);
+        }
+    }
+
+    pub(super) fn fail(&mut self, id: StreamId, reason: Reason, tcp: &mut Tcp) {
+        let Some(link) = self.links.get_mut(id) else {
+            return;
+        };
+        match link.stage {
+            LinkStage::Open(_) | LinkStage::Forwarding(_) => self.counters.broken += 1,
+            _ => self.counters.failed += 1,
+        }
+        self.last_failure = Some((link.peer, reason));
+        // Without an alert, only a reset tells the peer that the stream is incomplete.
+        let has_alert = !link.buffers.outgoing.is_empty();
+        link.is_finished = true;
+        link.push(tcp);
+        if !has_alert || !link.buffers.outgoing.is_empty() {
+            tcp.abort(id);
+        }
+        self.end(id, Some(reason));
+    }
+
+    /// Drops its keys and buffers; its owner learns of that in the next step.
+    pub(super) fn end(&mut self, id: StreamId, reason: Option<Reason>) {
+        let link = self.links.get_mut(id);
+        if let Some(link) = link.filter(|it| !matches!(it.stage, LinkStage::Failed(_))) {
+            self.handshakes.waiting.remove(&link.queue_key());
+            (link.stage, link.buffers, link.deadline) =
+                (LinkStage::Failed(reason), Buffers::default(), None);
+            self.links.charge(id);
+            self.links.wake(id);
+        }
+    }
+
+    pub(super) fn select(&self, predicate: impl Fn(&TlsLink) -> bool) -> Vec<StreamId> {
+        self.links
+            .iter()
+            .filter(|it| predicate(it))
+            .map(|it| it.id)
+            .collect()
+    }
+
+    fn sweep(&mut self, now: Instant, tcp: &mut Tcp) {
+        self.sweep_at = now + SWEEP_PERIOD;
+        for id in self.select(|it| it.deadline.is_some_and(|at| at <= now)) {
+            match self.links.get(id).map(|it| (it.owner, it.state())) {
+                Some((_, StreamState::Connecting)) => {
+                    self.counters.timed_out += 1;
+                    self.fail(id, "the TLS handshake timed out", tcp);
+                }
+                Some((LinkOwner::Port, _)) => self.release(id, tcp),
+                _ => {
+                    tcp.abort(id);
+                    self.remove(id, tcp);
+                }
+            }
+        }
+        // A service that has stopped takes nothing from its queues.
+        for queue in self.backlogs.values_mut().chain(&mut self.events) {
+            queue.retain(|id| self.links.get(*id).is_some());
+        }
+    }
+
+    /// Frees an eighth of the memory. The address that holds the most pays first: with its handshakes, then with what
+    /// has held the most for the longest without progress.
+    fn evict(&mut self, allowed: usize, tcp: &mut Tcp) {
+        let mut held = BTreeMap::<ClientKey, usize>::new();
+        for link in self.links.iter() {
+            *held.entry(ClientKey::of(link.peer.address)).or_default() += link.bytes();
+        }
+        let weigh = |link: &TlsLink| {
+            let idle_ms = self.tick.now.since(link.active_at).as_millis() + 1;
+            let is_new = link.state() == StreamState::Connecting;
+            (
+                held[&ClientKey::of(link.peer.address)],
+                is_new,
+                idle_ms * link.bytes() as u64,
+            )
+        };
+        let links = self
+            .links
+            .iter()
+            .filter(|it| !matches!(it.stage, LinkStage::Failed(_)));
+        let mut weighed: Vec<_> = links.map(|it| (weigh(it), it.id)).collect();
+        weighed.sort_unstable();
+        while self.links.bytes() > allowed / 8 * 7
+            && let Some((_, id)) = weighed.pop()
+        {
+            self.counters.evicted += 1;
+            tcp.abort(id);
+            self.end(id, Some("out of memory for TLS; see limits"));
+        }
+    }
+}

@@ -1,0 +1,508 @@
+//! The way out: a packet is built in its frame, checked and handed over.
+
+use super::counters::DropReason;
+use super::fabric::{NICS, POOL};
+use super::frame_port::remote_port;
+use super::interface::{LOOPBACK, Medium};
+use super::ip::{Fragment, OutgoingIpHeader};
+use super::neighbours::{NeighbourLookup, PendingPacket};
+use super::nics::Nics;
+use super::stack::{ETHERNET_HEADER_BYTES, Stack};
+use super::transport::{self, TransportHeader};
+use crate::handlers::{DeviceHandlers, Operation};
+use core::net::IpAddr;
+use rayos_base::limits::LOOPBACK_FRAMES_MAX;
+use rayos_base::network_port::{Frame, NicInfo, Offload};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_firewall::Verdict;
+use rayos_socket::address::multicast_mac;
+use rayos_socket::packet::{Direction, protocol};
+use rayos_socket::packet_buffer::PacketBuffer;
+use rayos_tcp::segment::SendError;
+use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
+
+/// What sending needs: the stack, the ports, the quotas and the time.
+pub struct Tx<'a> {
+    pub stack: &'a mut Stack,
+    pub nics: &'a mut dyn Nics,
+    pub handlers: &'a mut DeviceHandlers,
+    pub now: Instant,
+}
+
+/// The next stop of a packet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Hop {
+    Loopback,
+    /// A hardware address that is known without asking.
+    Direct(EthernetAddress),
+    Neighbour(IpAddr),
+}
+
+/// The first hop of a packet: interface, addresses, next stop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TxPath {
+    pub interface: usize,
+    pub tenant: Tenant,
+    pub source: IpAddr,
+    pub destination: IpAddr,
+    pub hop: Hop,
+    pub mtu: usize,
+}
+
+/// The other fields of a packet's IP header.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IpParameters {
+    pub protocol: u8,
+    pub hop_limit: u8,
+    pub ecn: u8,
+    pub bytes: usize,
+}
+
+impl Tx<'_> {
+    /// The way to `destination`; `on` names the interface for groups and link-local addresses.
+    pub fn path(
+        &self,
+        tenant: Tenant,
+        source: Option<IpAddr>,
+        destination: IpAddr,
+        on: Option<usize>,
+    ) -> Option<TxPath> {
+        let interfaces = &self.stack.interfaces;
+        // A floating address may leave, so its clients here act as if it were on another node.
+        let node = self.stack.floating.routes.get(&destination).copied();
+        if let Some(owner) = interfaces.owner(tenant, destination) {
+            let interface = interfaces.get(node.map_or(LOOPBACK, |_| owner))?;
+            return Some(TxPath {
+                interface: LOOPBACK,
+                tenant,
+                source: source.or(node).unwrap_or(destination),
+                destination,
+                hop: Hop::Loopback,
+                mtu: interface.mtu().min(interfaces.get(LOOPBACK)?.port_mtu),
+            });
+        }
+        let is_usable = |index: usize| {
+            let interface = interfaces.get(index);
+            interface.is_some_and(|interface| {
+                let is_chosen = on.is_none_or(|on| on == index);
+                let has_source = source.is_none_or(|source| interface.has_address(source));
+                interface.is_up && interface.tenant == tenant && is_chosen && has_source
+            })
+        };
+        let (index, hop) = self.next_hop(node.unwrap_or(destination), is_usable)?;
+        let interface = interfaces.get(index)?;
+        let mtu = interface.mtu_to(destination);
+        let path_mtu = self.stack.path_mtus.get(self.now, destination);
+        let gateway = match hop {
+            Hop::Neighbour(gateway) => Some(gateway),
+            Hop::Loopback | Hop::Direct(_) => None,
+        };
+        Some(TxPath {
+            interface: index,
+            tenant,
+            source: match source {
+                Some(source) => source,
+                None => interface.source_via(destination, gateway)?,
+            },
+            destination,
+            hop,
+            mtu: path_mtu.map_or(mtu, |path_mtu| path_mtu.min(mtu)),
+        })
+    }
+
+    fn next_hop(
+        &self,
+        destination: IpAddr,
+        is_usable: impl Fn(usize) -> bool,
+    ) -> Option<(usize, Hop)> {
+        let first_usable = || (1..self.stack.interfaces.len()).find(|index| is_usable(*index));
+        let broadcast = Hop::Direct(EthernetAddress::BROADCAST);
+        match destination {
+            _ if destination.is_unspecified() => None,
+            _ if destination.is_multicast() => {
+                Some((first_usable()?, Hop::Direct(multicast_mac(destination))))
+            }
+            IpAddr::V4(ip) if ip.is_broadcast() => Some((first_usable()?, broadcast)),
+            IpAddr::V6(ip) if ip.is_unicast_link_local() => {
+                Some((first_usable()?, Hop::Neighbour(destination)))
+            }
+            _ => {
+                let route = self.stack.routes.find(destination, is_usable)?;
+                let interface = self.stack.interfaces.get(route.interface)?;
+                let hop = match (route.gateway, destination) {
+                    (Some(gateway), _) => Hop::Neighbour(gateway),
+                    (None, IpAddr::V4(ip)) if interface.is_broadcast(ip) => broadcast,
+                    (None, _) => Hop::Neighbour(destination),
+                };
+                Some((route.interface, hop))
+            }
+        }
+    }
+
+    pub fn nic_info(&mut self, interface: usize) -> Option<NicInfo> {
+        match self.stack.interfaces.get(interface)?.medium {
+            Medium::Loopback => None,
+            Medium::Port(port) => self.nics.port(port).map(|port| port.info()),
+        }
+    }
+
+    /// Sends one packet whose transport header and data `fill` writes, in fragments when
+    /// it is too large for the way.
+    pub fn send_packet(
+        &mut self,
+        path: &TxPath,
+        content: IpParameters,
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<(), SendError> {
+        let header = self.header(path, &content);
+        if header.bytes() + content.bytes > path.mtu && content.protocol != protocol::TCP {
+            return self.send_in_fragments(path, content, fill);
+        }
+        let start = ETHERNET_HEADER_BYTES + header.bytes();
+        let mut buffer = self.allocate(path.interface, start + content.bytes)?;
+        let frame = buffer.bytes_mut();
+        let (head, payload) = frame.split_at_mut(start);
+        fill(payload);
+        header.emit(&mut head[ETHERNET_HEADER_BYTES..]);
+        // Packets on the loopback need no checksum.
+        let facts = self.nic_info(path.interface);
+        let completes = facts.is_none_or(|facts| facts.has_checksum_offload);
+        let addresses = (path.source, path.destination);
+        let offload =
+            transport::fill_checksum(addresses, content.protocol, payload, start, completes);
+        if let Err(error) = self.check_firewall(path, &content, payload) {
+            self.recycle(buffer);
+            return Err(error);
+        }
+        self.count_sent(path, content.protocol);
+        self.resolve_and_send(path, buffer, offload)
+    }
+
+    /// Sends a packet whose loss does no harm. Refusals are counted where they happen.
+    pub(super) fn send_best_effort(
+        &mut self,
+        path: &TxPath,
+        content: IpParameters,
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) {
+        let _ = self.send_packet(path, content, fill);
+    }
+
+    pub(super) const fn header(&self, path: &TxPath, content: &IpParameters) -> OutgoingIpHeader {
+        OutgoingIpHeader {
+            source: path.source,
+            destination: path.destination,
+            protocol: content.protocol,
+            hop_limit: content.hop_limit,
+            ecn: content.ecn,
+            payload_bytes: content.bytes,
+            may_fragment: content.protocol != protocol::TCP,
+            fragment: None,
+        }
+    }
+
+    fn send_in_fragments(
+        &mut self,
+        path: &TxPath,
+        content: IpParameters,
+        fill: &mut dyn FnMut(&mut [u8]),
+    ) -> Result<(), SendError> {
+        let Some(mut whole) = self.stack.pools.long.take(content.bytes) else {
+            let is_too_large = content.bytes > self.stack.pools.long.frame_bytes();
+            return Err(match is_too_large {
+                true => self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge),
+                false => self.count_drop(path.interface, DropReason::NoFrame, SendError::Busy),
+            });
+        };
+        fill(whole.bytes_mut());
+        let addresses = (path.source, path.destination);
+        transport::fill_checksum(addresses, content.protocol, whole.bytes_mut(), 0, false);
+        let mut result = self.check_firewall(path, &content, whole.bytes());
+        if result.is_ok() {
+            self.count_sent(path, content.protocol);
+            result = self.emit_fragments(path, &content, whole.bytes());
+        }
+        self.recycle(whole);
+        result
+    }
+
+    fn emit_fragments(
+        &mut self,
+        path: &TxPath,
+        content: &IpParameters,
+        whole: &[u8],
+    ) -> Result<(), SendError> {
+        let identification = self.stack.identification();
+        let mut header = self.header(path, content);
+        header.fragment = Some(Fragment {
+            identification,
+            offset: 0,
+            has_more: true,
+        });
+        let fragment_bytes = path.mtu.saturating_sub(header.bytes()) & !7;
+        if fragment_bytes == 0 {
+            return Err(self.count_drop(path.interface, DropReason::TooLarge, SendError::TooLarge));
+        }
+        for (index, fragment_data) in whole.chunks(fragment_bytes).enumerate() {
+            let offset = index * fragment_bytes;
+            header.payload_bytes = fragment_data.len();
+            header.fragment = Some(Fragment {
+                identification,
+                offset,
+                has_more: offset + fragment_data.len() < whole.len(),
+            });
+            let start = ETHERNET_HEADER_BYTES + header.bytes();
+            let mut buffer = self.allocate(path.interface, start + fragment_data.len())?;
+            let (head, payload) = buffer.bytes_mut().split_at_mut(start);
+            payload.copy_from_slice(fragment_data);
+            header.emit(&mut head[ETHERNET_HEADER_BYTES..]);
+            self.resolve_and_send(path, buffer, Offload::None)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_firewall(
+        &mut self,
+        path: &TxPath,
+        content: &IpParameters,
+        payload: &[u8],
+    ) -> Result<(), SendError> {
+        let number = content.protocol;
+        let Some(parsed) = TransportHeader::parse(number, payload) else {
+            return Err(self.count_drop(
+                path.interface,
+                DropReason::Malformed,
+                SendError::TooLarge,
+            ));
+        };
+        let egress = (path.interface, path.tenant);
+        let addresses = (path.source, path.destination);
+        let facts = parsed.facts(Direction::Out, egress, addresses, number, content.bytes);
+        // Only TCP itself sends its segments, so nobody has to be asked about them.
+        match self.stack.firewall.check(self.now, &facts, || true) {
+            Verdict::Allow => Ok(()),
+            Verdict::Deny | Verdict::Reject => {
+                Err(self.count_drop(path.interface, DropReason::Firewall, SendError::Forbidden))
+            }
+        }
+    }
+
+    /// Counts why a packet does not get out.
+    pub(super) fn count_drop(
+        &mut self,
+        interface: usize,
+        reason: DropReason,
+        error: SendError,
+    ) -> SendError {
+        self.stack.count_drop(interface, Direction::Out, reason);
+        error
+    }
+
+    pub(super) fn count_sent(&mut self, path: &TxPath, number: u8) {
+        let protocols = &mut self.stack.protocols;
+        match path.destination {
+            IpAddr::V4(_) => protocols.ipv4.sent += 1,
+            IpAddr::V6(_) => protocols.ipv6.sent += 1,
+        }
+        match number {
+            protocol::ICMP => protocols.icmp.sent += 1,
+            protocol::ICMPV6 => protocols.icmpv6.sent += 1,
+            protocol::UDP => protocols.udp.sent += 1,
+            protocol::TCP => protocols.tcp.sent += 1,
+            _ => {}
+        }
+    }
+
+    /// An empty frame of the interface's medium.
+    pub(super) fn allocate(
+        &mut self,
+        interface: usize,
+        bytes: usize,
+    ) -> Result<PacketBuffer, SendError> {
+        let medium = self
+            .stack
+            .interfaces
+            .get(interface)
+            .map(|iface| iface.medium);
+        let buffer = match medium {
+            Some(Medium::Loopback) => self.stack.pools.take(bytes),
+            Some(Medium::Port(NICS..)) => {
+                let frame = self.stack.handoff.pool.take(bytes);
+                frame.map(|frame| PacketBuffer::from_nic(POOL, frame))
+            }
+            Some(Medium::Port(index)) => self.nics.port(index).and_then(|port| {
+                let mut frame = port.take_frame(bytes)?;
+                frame.truncate(bytes);
+                if frame.len() < bytes {
+                    port.recycle(frame);
+                    return None;
+                }
+                Some(PacketBuffer::from_nic(index, frame))
+            }),
+            None => None,
+        };
+        buffer.ok_or_else(|| self.count_drop(interface, DropReason::NoFrame, SendError::Busy))
+    }
+
+    pub fn recycle(&mut self, buffer: PacketBuffer) {
+        if let Some((owner, frame)) = self.stack.pools.release(buffer) {
+            self.recycle_frame(owner, frame);
+        }
+    }
+
+    /// A port outlives its card, so the frames of one that is unplugged come home too.
+    pub(super) fn recycle_frame(&mut self, owner: usize, frame: Frame) {
+        if owner == POOL {
+            self.stack.handoff.pool.put(frame);
+        } else if let Some(port) = self.nics.port(owner) {
+            port.recycle(frame);
+        }
+    }
+
+    /// Finds the hardware address of the next hop; without one the packet waits.
+    pub(super) fn resolve_and_send(
+        &mut self,
+        path: &TxPath,
+        mut buffer: PacketBuffer,
+        offload: Offload,
+    ) -> Result<(), SendError> {
+        let kind = match path.destination {
+            IpAddr::V4(_) => EthernetProtocol::Ipv4,
+            IpAddr::V6(_) => EthernetProtocol::Ipv6,
+        };
+        let own = self.stack.interfaces.get(path.interface);
+        let own = own.map_or(EthernetAddress([0; 6]), |own| own.mac);
+        write_ethernet(buffer.bytes_mut(), own, EthernetAddress([0; 6]), kind);
+        let neighbour = match path.hop {
+            Hop::Loopback => return self.submit(path.interface, path.tenant, buffer, offload),
+            Hop::Direct(mac) => {
+                set_destination(buffer.bytes_mut(), mac);
+                return self.submit(path.interface, path.tenant, buffer, offload);
+            }
+            Hop::Neighbour(neighbour) => neighbour,
+        };
+        match self
+            .stack
+            .neighbours
+            .lookup(self.now, path.interface, neighbour)
+        {
+            NeighbourLookup::Known(mac) => {
+                set_destination(buffer.bytes_mut(), mac);
+                self.submit(path.interface, path.tenant, buffer, offload)
+            }
+            NeighbourLookup::Unknown { must_solicit } => {
+                let pending = PendingPacket { buffer, offload };
+                let displaced = self
+                    .stack
+                    .neighbours
+                    .enqueue(path.interface, neighbour, pending);
+                if let Some(displaced) = displaced {
+                    self.count_drop(path.interface, DropReason::Neighbour, SendError::Busy);
+                    self.recycle(displaced.buffer);
+                }
+                if must_solicit {
+                    self.solicit_neighbour(path.interface, neighbour, None);
+                }
+                Ok(())
+            }
+            NeighbourLookup::Full => {
+                self.recycle(buffer);
+                // Lost, as on any other link: who tried again at once would find no more room.
+                let stack = &mut self.stack;
+                stack.count_drop(path.interface, Direction::Out, DropReason::NeighbourFull);
+                Ok(())
+            }
+        }
+    }
+
+    /// Sends a packet whose neighbour has answered.
+    pub(super) fn send_pending(
+        &mut self,
+        interface: usize,
+        mac: EthernetAddress,
+        mut pending: PendingPacket,
+    ) {
+        let Some(iface) = self.stack.interfaces.get(interface) else {
+            return self.recycle(pending.buffer);
+        };
+        let tenant = iface.tenant;
+        set_destination(pending.buffer.bytes_mut(), mac);
+        // A refusal is counted; the sender was told long ago that the packet is on its way.
+        let _ = self.submit(interface, tenant, pending.buffer, pending.offload);
+    }
+
+    /// The last step: capability, quota, counters, the device.
+    pub(super) fn submit(
+        &mut self,
+        interface: usize,
+        tenant: Tenant,
+        buffer: PacketBuffer,
+        offload: Offload,
+    ) -> Result<(), SendError> {
+        let bytes = buffer.bytes().len();
+        let Some(iface) = self.stack.interfaces.get_mut(interface) else {
+            self.recycle(buffer);
+            return Err(SendError::Unreachable);
+        };
+        if let Medium::Port(_) = iface.medium {
+            let operation = Operation::NetworkSend { bytes };
+            let admitted = self.handlers.admit_frame(self.now, tenant, operation, || {
+                remote_port(buffer.bytes(), Direction::Out)
+            });
+            if admitted.is_err() {
+                self.recycle(buffer);
+                return Err(self.count_drop(interface, DropReason::Quota, SendError::Busy));
+            }
+        }
+        iface.counters.sent_frames += 1;
+        iface.counters.sent_bytes += bytes as u64;
+        let medium = iface.medium;
+        if let Medium::Port(port @ ..NICS) = medium
+            && !self.stack.vm_nics.is_empty()
+            && self.stack.vm_nics.deliver(port, buffer.bytes(), offload)
+        {
+            self.recycle(buffer);
+            return Ok(());
+        }
+        match (buffer.into_frame(), medium) {
+            (Ok((owner, frame)), Medium::Port(port))
+                if self.stack.handoff.intercepts(port, owner) =>
+            {
+                self.stack.handoff.push(port, owner, frame, offload);
+                Ok(())
+            }
+            (Ok((index, frame)), _) => match self.nics.port(index) {
+                Some(port) => {
+                    port.transmit(frame, offload);
+                    Ok(())
+                }
+                None => Err(self.count_drop(interface, DropReason::LinkDown, SendError::Busy)),
+            },
+            (Err(own), _) => {
+                if self.stack.loopback.len() == LOOPBACK_FRAMES_MAX {
+                    self.recycle(own);
+                    return Err(self.count_drop(interface, DropReason::NoFrame, SendError::Busy));
+                }
+                self.stack.loopback.push_back((tenant, own));
+                Ok(())
+            }
+        }
+    }
+}
+
+pub(super) fn write_ethernet(
+    frame: &mut [u8],
+    source: EthernetAddress,
+    destination: EthernetAddress,
+    kind: EthernetProtocol,
+) {
+    let mut frame = EthernetFrame::new_unchecked(frame);
+    frame.set_src_addr(source);
+    frame.set_dst_addr(destination);
+    frame.set_ethertype(kind);
+}
+
+fn set_destination(frame: &mut [u8], mac: EthernetAddress) {
+    EthernetFrame::new_unchecked(frame).set_dst_addr(mac);
+}

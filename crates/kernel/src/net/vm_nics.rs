@@ -1,0 +1,215 @@
+//! Virtual machines behind a port of the node, as behind a switch.
+//!
+//! Limits: `STATIONS_MAX`, and `STATION_FRAMES_MAX` frames that wait for each; more are dropped and counted.
+
+use super::network::Network;
+use super::nics::Nics;
+use crate::handlers::DeviceHandlers;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use rayos_base::limits::NETWORK_PORTS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, Offload};
+use rayos_base::time::Instant;
+use rayos_socket::packet_buffer::PacketBuffer;
+use smoltcp::wire::{EthernetAddress, EthernetFrame};
+
+limits! {
+    /// Virtual machines with a network card.
+    STATIONS_MAX = 64;
+    /// Frames that wait for a virtual machine: what arrives while others have its core.
+    STATION_FRAMES_MAX = 256;
+}
+
+/// Of the frames that wait for a station; a joined segment has up to 64 KiB.
+pub const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
+
+/// A frame for a station. What the node's own card would have completed is still to be done.
+pub struct VmFrame {
+    pub bytes: Vec<u8>,
+    pub offload: Offload,
+}
+
+struct VmNic {
+    port: usize,
+    mac: EthernetAddress,
+    inbox: VecDeque<VmFrame>,
+    inbox_bytes: usize,
+}
+
+impl VmNic {
+    fn enqueue(&mut self, bytes: &[u8], offload: Offload) -> Option<()> {
+        (self.inbox.len() < STATION_FRAMES_MAX && self.inbox_bytes <= VM_QUEUE_BYTES_MAX).then(
+            || {
+                self.inbox_bytes += bytes.len();
+                let bytes = bytes.to_vec();
+                self.inbox.push_back(VmFrame { bytes, offload });
+            },
+        )
+    }
+}
+
+#[derive(Default)]
+pub struct VmNics {
+    entries: Vec<VmNic>,
+    refused: u64,
+    dropped: u64,
+}
+
+impl VmNics {
+    /// Gives a frame to those that it is for; says whether it is for one of them alone.
+    pub fn deliver(&mut self, port: usize, bytes: &[u8], offload: Offload) -> bool {
+        let Ok(frame) = EthernetFrame::new_checked(bytes) else {
+            return false;
+        };
+        let (to, from) = (frame.dst_addr(), frame.src_addr());
+        let is_multicast = to.is_multicast();
+        let mut is_consumed = false;
+        for vm_nic in self.entries.iter_mut().filter(|it| it.port == port) {
+            if vm_nic.mac == from || !is_multicast && vm_nic.mac != to {
+                continue;
+            }
+            is_consumed |= !is_multicast;
+            self.dropped += u64::from(vm_nic.enqueue(bytes, offload).is_none());
+        }
+        is_consumed
+    }
+
+    /// Gives a frame to one station; `None` if it has no room.
+    pub(super) fn deliver_to(&mut self, mac: [u8; 6], frame: &Frame) -> Option<()> {
+        let vm_nic = self.entries.iter_mut().find(|it| it.mac.0 == mac)?;
+        let queued = vm_nic.enqueue(frame.bytes(), frame.pending);
+        self.dropped += u64::from(queued.is_none());
+        queued
+    }
+
+    pub(super) fn any_on_port(&self, port: usize) -> bool {
+        self.entries.iter().any(|it| it.port == port)
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(STATIONS_MAX, used: self.entries.len(), refused: self.refused));
+        let longest = self.entries.iter().map(|it| it.inbox.len()).max();
+        visit(&usage!(
+            STATION_FRAMES_MAX, used: longest.unwrap_or(0), refused: self.dropped
+        ));
+    }
+}
+
+impl Network {
+    /// Connects a station to the port of that name.
+    pub fn attach_vm_nic(&mut self, port: &str, mac: [u8; 6]) -> Result<(), &'static str> {
+        let named = |index: &usize| self.nic_states[*index].is_some_and(|it| it.name == port);
+        let port = (0..NETWORK_PORTS_MAX).find(named);
+        let port = port.ok_or("no network port has that name; see net interfaces")?;
+        self.add_vm_nic(port, mac)
+    }
+
+    pub(super) fn add_vm_nic(&mut self, port: usize, mac: [u8; 6]) -> Result<(), &'static str> {
+        let vm_nics = &mut self.stack.vm_nics;
+        if vm_nics.entries.len() == STATIONS_MAX {
+            vm_nics.refused += 1;
+            return Err("too many virtual machines have a network card; see limits");
+        }
+        vm_nics.entries.push(VmNic {
+            port,
+            mac: EthernetAddress(mac),
+            inbox: VecDeque::new(),
+            inbox_bytes: 0,
+        });
+        Ok(())
+    }
+
+    pub fn detach_vm_nic(&mut self, mac: [u8; 6]) {
+        self.detach_workload(mac);
+        let vm_nics = &mut self.stack.vm_nics.entries;
+        vm_nics.retain(|it| it.mac.0 != mac);
+    }
+
+    /// The oldest frame that waits for a station.
+    pub fn take_vm_frame(&mut self, mac: [u8; 6]) -> Option<VmFrame> {
+        let mut vm_nics = self.stack.vm_nics.entries.iter_mut();
+        let vm_nic = vm_nics.find(|it| it.mac.0 == mac)?;
+        let delivery = vm_nic.inbox.pop_front()?;
+        vm_nic.inbox_bytes -= delivery.bytes.len();
+        Some(delivery)
+    }
+
+    /// The longest TCP segment that a station may leave to its port to cut; 0 if the port cuts none.
+    pub fn vm_tso_bytes_max(&self, mac: [u8; 6]) -> usize {
+        let mut vm_nics = self.stack.vm_nics.entries.iter();
+        let vm_nic = vm_nics.find(|it| it.mac.0 == mac);
+        // A virtual network cuts them where it has to.
+        if vm_nic.is_some_and(|it| it.port >= NETWORK_PORTS_MAX) {
+            return u16::MAX.into();
+        }
+        let facts = vm_nic.and_then(|it| *self.nic_states.get(it.port)?);
+        facts.map_or(0, |it| it.tso_bytes_max)
+    }
+
+    pub fn has_vm_frame(&self, mac: [u8; 6]) -> bool {
+        let mut vm_nics = self.stack.vm_nics.entries.iter();
+        vm_nics.any(|it| it.mac.0 == mac && !it.inbox.is_empty())
+    }
+
+    /// Sends a frame of a station to whom it is for: the node itself, other stations, the outside. A station speaks only
+    /// for itself. Says false if the port has no room now.
+    pub fn send_from_vm(
+        &mut self,
+        now: Instant,
+        (nics, handlers): (&mut dyn Nics, &mut DeviceHandlers),
+        bytes: &[u8],
+        offload: Offload,
+    ) -> bool {
+        let Ok(frame) = EthernetFrame::new_checked(bytes) else {
+            return true;
+        };
+        let (to, from) = (frame.dst_addr(), frame.src_addr());
+        let mut vm_nics = self.stack.vm_nics.entries.iter();
+        let Some(port) = vm_nics.find(|it| it.mac == from).map(|it| it.port) else {
+            return true;
+        };
+        if port >= NETWORK_PORTS_MAX {
+            return self.switch_from_workload(now, (nics, handlers), port, (bytes, offload));
+        }
+        if self.stack.vm_nics.deliver(port, bytes, offload) {
+            return true;
+        }
+        let interfaces = &self.stack.interfaces;
+        let is_ours = interfaces.iter().any(|(_, iface)| iface.mac == to);
+        if !is_ours && let Some(port) = nics.port(port) {
+            match copy(port, bytes) {
+                Some(frame) => port.transmit(frame, offload),
+                None => return to.is_multicast(),
+            }
+        }
+        let frame = match is_ours || to.is_multicast() {
+            true => nics.port(port).and_then(|port| copy(port, bytes)),
+            false => None,
+        };
+        if let Some(mut frame) = frame {
+            if offload != Offload::None {
+                frame.checksums = ChecksumStatus::Trusted;
+            }
+            self.rx(now, nics, handlers)
+                .on_buffer(port, PacketBuffer::from_nic(port, frame));
+        }
+        true
+    }
+}
+
+/// The same bytes in a frame of the port; none while it has no memory left.
+fn copy(port: &mut dyn NetworkPort, bytes: &[u8]) -> Option<Frame> {
+    let mut frame = port.take_frame(bytes.len())?;
+    frame.truncate(bytes.len());
+    if frame.len() < bytes.len() {
+        port.recycle(frame);
+        return None;
+    }
+    frame.bytes_mut().copy_from_slice(bytes);
+    Some(frame)
+}

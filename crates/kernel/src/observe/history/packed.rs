@@ -1,0 +1,53 @@
+//! A number of 64 bits in 32: its first 27 bits, and their place.
+
+const MANTISSA_BITS: u32 = 27;
+const VALUE_MAX: u64 = 1 << 57;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PackedU64(u32);
+
+impl PackedU64 {
+    /// Above all that `of` makes.
+    pub const UNKNOWN: Self = Self(u32::MAX);
+
+    pub fn of(value: Option<u64>) -> Self {
+        let Some(value) = value else {
+            return Self::UNKNOWN;
+        };
+        let value = value.min(VALUE_MAX);
+        let shift = (u64::BITS - value.leading_zeros()).saturating_sub(MANTISSA_BITS);
+        // 27 bits by now.
+        Self((value >> shift) as u32 | shift << MANTISSA_BITS)
+    }
+
+    pub fn get(self) -> Option<u64> {
+        let value = u64::from(self.0 & ((1 << MANTISSA_BITS) - 1)) << (self.0 >> MANTISSA_BITS);
+        (self != Self::UNKNOWN).then_some(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_keeps_its_first_eight_digits() {
+        for value in [
+            0,
+            1,
+            254,
+            (1 << MANTISSA_BITS) - 1,
+            1 << MANTISSA_BITS,
+            123_456_789_012,
+            VALUE_MAX,
+        ] {
+            let unpacked = PackedU64::of(Some(value)).get().unwrap();
+            assert!(
+                value - unpacked <= value / 100_000_000,
+                "{value} {unpacked}"
+            );
+        }
+        assert_eq!(PackedU64::of(Some(u64::MAX)).get(), Some(VALUE_MAX));
+        assert_eq!(PackedU64::of(None).get(), None);
+    }
+}

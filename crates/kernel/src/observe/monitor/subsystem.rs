@@ -1,0 +1,116 @@
+//! Its turn in a tick, and its entry in the roster.
+
+use super::persist::LOG;
+use super::units::RuleMetrics;
+use super::watcher::RuleOrigin;
+use super::{Monitor, OWN, commands, shipped};
+use crate::config::alert_rule::{AlertRule, Severity};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Measurement, Value, Visit};
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_http::Url;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[commands::ROWS],
+    limits: &[OWN],
+    logs: &[LOG],
+    ..SubsystemEntry::of(new)
+};
+
+fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
+    let mut monitor = Box::<Monitor>::default();
+    let config = &cx.boot().config;
+    let configured = config
+        .alerts
+        .iter()
+        .filter_map(|rule| AlertRule::parse(rule).ok());
+    let configured = configured.map(|rule| (rule, RuleOrigin::Settings));
+    for (rule, origin) in shipped::rules()
+        .map(|rule| (rule, RuleOrigin::Shipped))
+        .chain(configured)
+    {
+        let added = monitor.add(cx, rule, origin);
+        invariant!(added.is_ok(), "no room for the first rules");
+    }
+    match config.webhook.as_deref().map(Url::parse) {
+        Some(Ok(url)) => monitor.sinks.set_url(Some(url)),
+        Some(Err(reason)) => {
+            cx.write_log(Level::Warn, "monitor", format_args!("webhook: {reason}"))
+        }
+        None => {}
+    }
+    monitor
+}
+
+impl Monitor {
+    /// At boot, nothing was measured yet that the limits of the settings could be compared with.
+    fn maybe_check_settings(&mut self, cx: &KernelContext) {
+        if core::mem::replace(&mut self.is_checked, true) {
+            return;
+        }
+        let watches = self.watcher.watches().iter();
+        for watch in watches.filter(|watch| watch.origin == RuleOrigin::Settings) {
+            if let Some(reason) = RuleMetrics::look_up(cx, &watch.rule).unit_mismatch(&watch.rule) {
+                let name = &watch.rule.name;
+                cx.write_log(
+                    Level::Warn,
+                    "monitor",
+                    format_args!("alert {name}: {reason}"),
+                );
+            }
+        }
+    }
+}
+
+impl Subsystem for Monitor {
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.persist(cx);
+        let now = cx.now();
+        if cx.boot().config.is_observed && self.watcher.maybe_begin(now) {
+            cx.refresh_snapshot();
+            let (watcher, sinks) = (&mut self.watcher, &mut self.sinks);
+            cx.visit_measurements(&mut |measurement| watcher.record(measurement));
+            watcher.end(now, &mut |event, rule| sinks.notify(cx, event, rule));
+            self.maybe_check_settings(cx);
+        }
+        self.sinks.post(cx);
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        let is_observed = cx.boot().config.is_observed;
+        let evaluation = is_observed.then(|| self.watcher.next_evaluation());
+        evaluation
+            .into_iter()
+            .chain(self.sinks.next_deadline())
+            .min()
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        true
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        self.watcher.visit_usages(visit);
+        self.sinks.visit_usages(visit);
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        for severity in Severity::ALL {
+            visit(&Measurement {
+                name: "alerts_active",
+                help: "Alerts that fire now.",
+                value: Value::Gauge(self.watcher.firing(severity) as u64),
+                labels: &[("severity", severity.name())],
+            });
+        }
+        self.sinks.counters.visit(&[], visit);
+        self.sinks.webhook.counters.visit(&[], visit);
+    }
+
+    fn is_quiesced(&self, cx: &KernelContext) -> bool {
+        self.is_persisted(cx)
+    }
+}

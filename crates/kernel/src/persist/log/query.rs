@@ -1,0 +1,256 @@
+//! Reads the records of earlier boots for commands.
+
+use super::{PersistedMessage, PersistentLog};
+use crate::security::audit::AuditTrail;
+use crate::security::audit::stored::{StoredTrailCheck, StoredTrailFinding, TrailRecord};
+use crate::storage::SubsystemLogs;
+use alloc::vec::Vec;
+use rayos_base::heap::TryGrow;
+use rayos_base::limits::{CHRONICLE_ANSWER_BYTES, CHRONICLE_SHOWN_MAX};
+use rayos_base::oneshot::Sender;
+use rayos_base::report::{Report, Value};
+use rayos_block::IoError;
+use rayos_wal::LogArea;
+use rayos_wal::{Log, LogDamage, LogError, Lsn, ReadEnd};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogQueryRequest {
+    /// The newest entries of the trail from before this boot.
+    Trail { count: u64 },
+    /// The messages of the boot before this one.
+    Messages,
+    /// Does the kept trail hold?
+    Check,
+}
+
+/// Which records a wish is about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogQueryRange {
+    /// It is not known yet.
+    Unknown,
+    NoRecords,
+    Records(Lsn, Lsn),
+}
+
+/// Why nothing is shown.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum QueryError {
+    NoRecords,
+    Log(LogError),
+}
+
+pub struct LogQuery {
+    /// `None` once it was answered or nobody waits.
+    pub(super) reply: Option<Sender<Self>>,
+    request: LogQueryRequest,
+    is_reading: bool,
+    /// Records with their lengths before them.
+    records: Vec<u8>,
+    check: StoredTrailCheck,
+    finding: Option<StoredTrailFinding>,
+    end: Option<Result<(), QueryError>>,
+    /// What a check cannot read, and why.
+    damage: Option<LogDamage>,
+}
+
+impl LogQuery {
+    pub(super) fn new(reply: Sender<Self>, request: LogQueryRequest) -> Self {
+        Self {
+            reply: Some(reply),
+            request,
+            is_reading: false,
+            records: Vec::new(),
+            check: StoredTrailCheck::default(),
+            finding: None,
+            end: None,
+            damage: None,
+        }
+    }
+
+    pub const fn request(&self) -> LogQueryRequest {
+        self.request
+    }
+
+    fn log<'l>(&self, logs: &'l mut SubsystemLogs) -> &'l mut Log {
+        match self.request {
+            LogQueryRequest::Messages => logs.get_mut(&LogArea::MESSAGES),
+            LogQueryRequest::Trail { .. } | LogQueryRequest::Check => logs.get_mut(&LogArea::AUDIT),
+        }
+    }
+
+    /// The disk went.
+    pub fn on_disk_lost(&mut self) {
+        let error = LogError::Disk(IoError::NoDisk);
+        self.end = self.end.or(Some(Err(QueryError::Log(error))));
+    }
+
+    /// Gives up what nobody waits for; a reading that was begun goes to its end unheard.
+    pub(super) fn cancel_if_abandoned(&mut self) {
+        let abandoned = self.reply.take_if(|reply| reply.is_closed());
+        if abandoned.is_some() && !self.is_reading {
+            self.end = Some(Ok(()));
+        }
+    }
+
+    pub(super) const fn is_finished(&self) -> bool {
+        self.end.is_some()
+    }
+
+    pub fn step(
+        &mut self,
+        logs: &mut SubsystemLogs,
+        range: LogQueryRange,
+        boot: u64,
+        trail: &AuditTrail,
+    ) {
+        if self.end.is_some() {
+            return;
+        }
+        let log = self.log(logs);
+        if !self.is_reading {
+            match self.begin(log, range) {
+                Ok(()) => self.is_reading = true,
+                Err(QueryError::Log(LogError::Busy | LogError::Reading | LogError::Recovering)) => {
+                }
+                Err(error) => self.end = Some(Err(error)),
+            }
+            return;
+        }
+        let end = log.take_read(&mut |lsn, record| self.on_record(lsn, record));
+        match end {
+            None => {}
+            Some(ReadEnd::Through(_)) => {
+                if self.request == LogQueryRequest::Check && self.finding.is_none() {
+                    self.finding = self.check.end(boot, trail.chain()).err();
+                }
+                self.end = Some(Ok(()));
+            }
+            Some(ReadEnd::Damaged(damage)) => {
+                self.damage = Some(damage);
+                self.end = Some(Err(QueryError::Log(LogError::Damaged)));
+            }
+            Some(ReadEnd::Failed(error)) => self.end = Some(Err(QueryError::Log(error))),
+            Some(ReadEnd::Truncated | ReadEnd::Compacted) => {
+                self.end = Some(Err(QueryError::Log(LogError::OutOfRange)));
+            }
+        }
+    }
+
+    fn begin(&mut self, log: &mut Log, range: LogQueryRange) -> Result<(), QueryError> {
+        let (from, through) = match range {
+            LogQueryRange::Unknown if log.is_open() => return Err(QueryError::Log(LogError::Busy)),
+            // The log says why nothing can be read.
+            LogQueryRange::Unknown => (log.first_lsn(), log.first_lsn()),
+            LogQueryRange::NoRecords => return Err(QueryError::NoRecords),
+            LogQueryRange::Records(from, through) => (from, through),
+        };
+        let capacity = match self.request {
+            LogQueryRequest::Check => 0,
+            LogQueryRequest::Trail { .. } | LogQueryRequest::Messages => CHRONICLE_ANSWER_BYTES,
+        };
+        // Before it begins: a reading that nobody takes is in the way of all others.
+        let reserved = self.records.try_grow_exact(capacity);
+        reserved.map_err(|_| QueryError::Log(LogError::NoMemory))?;
+        log.read(from, through).map_err(QueryError::Log)
+    }
+
+    fn on_record(&mut self, lsn: Lsn, record: &[u8]) {
+        if self.request == LogQueryRequest::Check {
+            if self.finding.is_none() {
+                self.finding = self.check.step(lsn.0, record).err();
+            }
+            return;
+        }
+        let bytes = 2 + record.len();
+        if self.records.len() + bytes <= self.records.capacity() {
+            self.records
+                .extend_from_slice(&(record.len() as u16).to_le_bytes());
+            self.records.extend_from_slice(record);
+        }
+    }
+
+    /// Can it go on without an answer of the disk?
+    pub fn is_due(&self, logs: &SubsystemLogs, range: LogQueryRange) -> bool {
+        let log = match self.request {
+            LogQueryRequest::Messages => logs.get(&LogArea::MESSAGES),
+            LogQueryRequest::Trail { .. } | LogQueryRequest::Check => logs.get(&LogArea::AUDIT),
+        };
+        let may_advance = match self.is_reading {
+            true => log.is_read_ready(),
+            false => log.may_read() && (range != LogQueryRange::Unknown || !log.is_open()),
+        };
+        self.end.is_none() && may_advance
+    }
+
+    pub fn report(&self, report: &mut Report) {
+        match (self.end, &self.finding) {
+            (Some(Err(QueryError::NoRecords)), _) => {
+                report.fail(format_args!("{}", PersistentLog::NO_RECORDS))
+            }
+            (Some(Err(QueryError::Log(error))), _) => match self.damage {
+                Some(damage) => report.fail(format_args!("the stored log is damaged: {damage}")),
+                None => report.fail(format_args!("the stored log cannot be read: {error}")),
+            },
+            (_, Some(finding)) => {
+                report.fail(format_args!("the stored audit trail is invalid: {finding}"));
+            }
+            _ => match self.request {
+                LogQueryRequest::Check => self.report_check(report),
+                LogQueryRequest::Trail { .. } => self.report_trail(report),
+                LogQueryRequest::Messages => self.report_messages(report),
+            },
+        }
+    }
+
+    fn report_check(&self, report: &mut Report) {
+        report
+            .fields("on disk")
+            .text("result", "the chain is intact")
+            .count("entries", self.check.entries)
+            .count("boots", self.check.boots);
+    }
+
+    fn report_trail(&self, report: &mut Report) {
+        let columns = &[
+            "boot", "number", "at_ns", "level", "kind", "subject", "verb", "object", "outcome",
+            "times", "text",
+        ];
+        let mut table = report.table("entries of earlier boots", columns);
+        let mut boot = None;
+        for record in self.records() {
+            match TrailRecord::parse(record) {
+                Some(TrailRecord::Start { from, .. }) => boot = Some(from.boot),
+                Some(TrailRecord::Entry { bytes, .. }) => {
+                    let [level, kind, subject, verb, object, outcome, text] = bytes.texts;
+                    table.row(cells! {
+                        boot, bytes.number, bytes.at, level, kind, subject, verb, object, outcome,
+                        bytes.times, text
+                    });
+                }
+                None => {}
+            }
+        }
+    }
+
+    fn report_messages(&self, report: &mut Report) {
+        let columns = &["at_ns", "level", "source", "text"];
+        let mut table = report.table("log of the previous boot", columns);
+        for message in self.records().filter_map(PersistedMessage::parse) {
+            table.row(cells! {
+                message.at, message.level.name(), message.source, Value::from(message.text)
+            });
+        }
+    }
+
+    fn records(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.records[..];
+        let records = core::iter::from_fn(move || {
+            let (length, tail) = rest.split_first_chunk()?;
+            let length = usize::from(u16::from_le_bytes(*length));
+            let (record, tail) = tail.split_at_checked(length)?;
+            rest = tail;
+            Some(record)
+        });
+        records.take(CHRONICLE_SHOWN_MAX)
+    }
+}

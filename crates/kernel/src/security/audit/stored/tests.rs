@@ -1,0 +1,218 @@
+//! Verification finds every kind of tampering with the stored trail.
+
+use super::record::EntryBytes;
+use super::{
+    StoredTrailCheck, StoredTrailFinding, StoredTrailSummary, TrailPosition, TrailRecord,
+    encode_entry, encode_start,
+};
+use crate::security::audit::{AuditTrail, TrailEvent};
+use rayos_base::digest::sha256;
+use rayos_base::time::Instant;
+use std::vec::Vec;
+
+type Records = Vec<Vec<u8>>;
+
+/// Appends the records of a boot with `entries` entries.
+fn boot(records: &mut Records, entries: u64) -> AuditTrail {
+    let mut summary = StoredTrailSummary::default();
+    records.iter().for_each(|record| summary.replay(record));
+    let number = summary.last.map_or(0, |last| last.boot) + 1;
+    let mut trail = AuditTrail::new(&number.to_le_bytes());
+    for index in 0..entries {
+        let event = TrailEvent::boot("test", format_args!("{index} of {number}"));
+        trail.append(Instant::from_nanos(index), event);
+    }
+    trail.append(Instant::ZERO, TrailEvent::joined(summary.last.as_ref()));
+    let from = TrailPosition {
+        boot: number,
+        link: trail.chain().base(),
+    };
+    records.push(encode_start(&from, summary.last.as_ref()).to_vec());
+    records.extend(
+        trail
+            .chain()
+            .iter()
+            .map(|sealed| encode_entry(sealed).to_vec()),
+    );
+    trail
+}
+
+/// Three boots, and the trail of the last as it is in memory.
+fn three_boots() -> (Records, AuditTrail) {
+    let mut records = Vec::new();
+    boot(&mut records, 3);
+    boot(&mut records, 2);
+    let trail = boot(&mut records, 4);
+    (records, trail)
+}
+
+fn check(records: &Records, trail: &AuditTrail) -> Result<(u64, u64), StoredTrailFinding> {
+    let mut check = StoredTrailCheck::default();
+    for (index, record) in records.iter().enumerate() {
+        check.step(index as u64 + 1, record)?;
+    }
+    check.end(3, trail.chain())?;
+    Ok((check.entries, check.boots))
+}
+
+/// Recomputes all hashes from this record to the next beginning.
+fn rehash(records: &mut Records, from: usize) {
+    let Some(TrailRecord::Entry { hash, .. }) = TrailRecord::parse(&records[from - 1]) else {
+        panic!("an entry stands before");
+    };
+    let mut at = hash;
+    for record in &mut records[from..] {
+        let Some(TrailRecord::Entry { bytes, .. }) = TrailRecord::parse(record) else {
+            return;
+        };
+        at = sha256(&[&at, bytes.all]);
+        record[1..33].copy_from_slice(&at);
+    }
+}
+
+fn texts(record: &[u8]) -> EntryBytes<'_> {
+    match TrailRecord::parse(record) {
+        Some(TrailRecord::Entry { bytes, .. }) => bytes,
+        _ => panic!("it is no entry"),
+    }
+}
+
+#[test]
+fn three_boots_verify_from_any_record() {
+    let (mut records, trail) = three_boots();
+    assert_eq!(check(&records, &trail), Ok((12, 3)));
+    let mut summary = StoredTrailSummary::default();
+    records.iter().for_each(|record| summary.replay(record));
+    assert_eq!((summary.entries, summary.boots), (12, 3));
+    assert_eq!(summary.last.map(|last| last.link), Some(trail.head()));
+    // The oldest make room for the newest.
+    while !records.is_empty() {
+        check(&records, &trail).expect("what is left holds");
+        records.remove(0);
+    }
+}
+
+#[test]
+fn a_boot_whose_start_was_dropped_still_links_to_the_next() {
+    let (mut records, _) = three_boots();
+    // Of the third boot its entries are left, and its number is not.
+    records.drain(..records.len() - 2);
+    let trail = boot(&mut records, 2);
+    let mut summary = StoredTrailSummary::default();
+    records.iter().for_each(|record| summary.replay(record));
+    assert_eq!(summary.boots, 2);
+    assert_eq!(check(&records, &trail), Ok((5, 2)));
+    let last = records[1].len() - 1;
+    records[1][last] ^= 1;
+    rehash(&mut records, 1);
+    assert_eq!(
+        check(&records, &trail),
+        Err(StoredTrailFinding::Discontinuous { boot: 1 })
+    );
+}
+
+#[test]
+fn a_repeated_boot_number_starts_no_new_boot() {
+    let (records, trail) = three_boots();
+    let mut summary = StoredTrailSummary::default();
+    records.iter().for_each(|record| summary.replay(record));
+    let here = summary.last.expect("three boots");
+    let again = encode_start(&here, Some(&here)).to_vec();
+    // Behind the whole trail, and as the first record that says which boot it is.
+    for dropped in [0, records.len() - 2] {
+        let mut records = records[dropped..].to_vec();
+        records.push(again.clone());
+        let mut summary = StoredTrailSummary::default();
+        records.iter().for_each(|record| summary.replay(record));
+        let (entries, boots) = check(&records, &trail).expect("nothing was changed");
+        assert_eq!((summary.entries, summary.boots), (entries, boots));
+        assert_eq!(boots, if dropped == 0 { 3 } else { 1 });
+        assert_eq!(summary.last, Some(here));
+    }
+}
+
+#[test]
+fn an_entry_that_was_changed_is_named() {
+    let (mut records, trail) = three_boots();
+    let last = records[2].len() - 1;
+    records[2][last] ^= 1;
+    assert_eq!(
+        check(&records, &trail),
+        Err(StoredTrailFinding::Changed { boot: 1, number: 1 })
+    );
+}
+
+#[test]
+fn an_entry_that_is_missing_is_named() {
+    for index in [2, 3, 7] {
+        let (mut records, trail) = three_boots();
+        let number = texts(&records[index]).number;
+        records.remove(index);
+        let finding = check(&records, &trail).expect_err("one is missing");
+        let boot = if index < 5 { 1 } else { 2 };
+        assert_eq!(finding, StoredTrailFinding::Missing { boot, number });
+    }
+}
+
+#[test]
+fn a_rehashed_boot_does_not_link_to_the_next() {
+    let (mut records, trail) = three_boots();
+    let last = records[2].len() - 1;
+    records[2][last] ^= 1;
+    rehash(&mut records, 2);
+    assert_eq!(
+        check(&records, &trail),
+        Err(StoredTrailFinding::Discontinuous { boot: 2 })
+    );
+    // With the beginning of the next boot made to fit, its own entry still names the truth.
+    let mut summary = StoredTrailSummary::default();
+    records[..5]
+        .iter()
+        .for_each(|record| summary.replay(record));
+    let Some(TrailRecord::Start { from, .. }) = TrailRecord::parse(&records[5]) else {
+        panic!("a boot begins there");
+    };
+    records[5] = encode_start(&from, summary.last.as_ref()).to_vec();
+    assert_eq!(
+        check(&records, &trail),
+        Err(StoredTrailFinding::JoinMismatch { boot: 2 })
+    );
+}
+
+#[test]
+fn the_newest_entries_of_an_earlier_boot_cannot_be_cut_off() {
+    let (mut records, trail) = three_boots();
+    records.remove(4);
+    assert_eq!(
+        check(&records, &trail),
+        Err(StoredTrailFinding::Discontinuous { boot: 2 })
+    );
+}
+
+#[test]
+fn a_changed_entry_of_this_boot_differs_from_memory() {
+    let (mut records, trail) = three_boots();
+    let index = records.len() - 2;
+    let last = records[index].len() - 1;
+    records[index][last] ^= 1;
+    rehash(&mut records, index);
+    let finding = check(&records, &trail).expect_err("it is another");
+    assert!(
+        matches!(finding, StoredTrailFinding::MemoryMismatch { boot: 3, .. }),
+        "{finding}"
+    );
+}
+
+#[test]
+fn a_truncated_record_is_reported_as_malformed() {
+    let (records, trail) = three_boots();
+    for record in &records {
+        for cut in 0..record.len() {
+            let cut = std::vec![record[..cut].to_vec()];
+            assert_eq!(
+                check(&cut, &trail),
+                Err(StoredTrailFinding::Malformed { record: 1 })
+            );
+        }
+    }
+}

@@ -1,0 +1,352 @@
+//! The security subsystem's turn in a tick, and its entry in the roster.
+
+use super::audit::compliance::SecretFacts;
+use super::audit::{AnchorError, AnchoredIn, Kind, TrailEvent};
+use super::gate::GateRequest;
+use super::measured::boot::RootOfTrust;
+use super::measured::phase::MeasuredPhase;
+use super::measured::request::{TpmExchange, TpmRequest};
+use super::measured::{MeasureError, Measurement};
+use super::{Security, SecuritySetup};
+use crate::handlers::DeviceHandlers;
+use crate::subsystem::{
+    CommandRequest, FullName, KernelContext, Permit, SavedSettings, Subsystem, SubsystemEntry,
+};
+use alloc::boxed::Box;
+use rayos_base::boot_inputs::SizedDigest;
+use rayos_base::entropy::SeedSource;
+use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
+use rayos_base::failure::Failure;
+use rayos_base::fixed::Text;
+use rayos_base::job::JobOptions;
+use rayos_base::limits::POLICY_NAME_MAX;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, emit, emit_counters};
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Sender;
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::token::Secret;
+use rayos_base::tpm::TpmPort;
+use rayos_base::verdict::Verdict;
+use rayos_policy::{Effect, command_name};
+use rayos_tpm::client::TpmError;
+
+/// What a simulated core takes to hash a byte.
+const HASH_NANOS: u64 = 5;
+/// Consoles whose lines are all remembered: those that a virtual machine's owner reaches.
+const AUDITED: [Option<Subject>; 2] = [Subject::console(2), Subject::console(3)];
+const SAVED_SEED: &str = "random seed";
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: super::commands::ROWS,
+    ..SubsystemEntry::of(new)
+};
+
+/// Asks the TPM, with the owner's secret from the settings.
+pub fn request_tpm(
+    cx: &mut KernelContext,
+    request: TpmRequest,
+    reply: Sender<TpmExchange>,
+) -> Result<(), &'static str> {
+    cx.with(|security: &mut Security, cx| {
+        let current = security.record();
+        let owner = cx.boot().config.tpm_owner.as_ref();
+        security.measured.start(reply, request, &current, owner)
+    })
+}
+
+fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
+    let setup = setup(cx);
+    let mut security = Security::new(setup);
+    // The firmware describes a TPM that the driver could not open.
+    let boot = cx.boot();
+    if boot.config.is_tpm_used && boot.missing.iter().any(|(device, _)| *device == "tpm") {
+        security.measured.on_tpm_lost(cx.now(), &TpmError::Absent);
+    }
+    security
+}
+
+/// What the machine was booted from and what of it is secret.
+fn setup(cx: &mut KernelContext) -> SecuritySetup {
+    let seed = cx.seed();
+    let config = &cx.boot().config;
+    let store_password = config.store_password().unwrap_or_default();
+    let secrets = [
+        config.token.as_ref(),
+        config.tpm_owner.as_ref(),
+        store_password,
+    ];
+    let lengths = secrets.into_iter().flatten().map(Secret::byte_count);
+    SecuritySetup {
+        secrets: SecretFacts {
+            shortest_bytes: lengths.min(),
+            // Without a token, nobody can change anything by HTTP.
+            is_open_without_token: false,
+        },
+        heap_bytes: cx.memory().heap_bytes as usize,
+        path: cx.boot().path,
+        inputs: cx.machine.boot_inputs().clone(),
+        seed,
+    }
+}
+
+/// The state of the measured boot that has been recorded in the trail.
+#[derive(Default)]
+pub(super) struct AuditedBootState {
+    phases: usize,
+    is_complete: bool,
+    is_lost: bool,
+}
+
+impl Security {
+    /// Does everything that is due.
+    pub fn step(&mut self, now: Instant, tpm: Option<&mut dyn TpmPort>, handlers: &DeviceHandlers) {
+        self.measured.step(now, tpm, &self.policy);
+        self.audit_boot(now);
+        self.audit.copy_device_records(now, handlers);
+        self.audit.step(now);
+        self.anchor(now);
+        if self.measured.is_complete() && self.compliance.is_due(now) {
+            let facts = self.facts(handlers);
+            self.compliance.step(now, &facts, &mut self.audit);
+        }
+    }
+
+    /// When the next step is due if nothing else happens.
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let is_complete = self.measured.is_complete();
+        let compliance = is_complete.then(|| self.compliance.next_deadline());
+        let deadlines = [
+            self.measured.next_deadline(now),
+            self.audit.next_deadline(now),
+            compliance.flatten(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Records completed boot phases, and changes of where the PCRs are kept.
+    fn audit_boot(&mut self, now: Instant) {
+        while let Some(phase) = MeasuredPhase::ALL.get(self.audited.phases)
+            && let Some((_, Some(_))) = self.measured.phases().nth(self.audited.phases)
+        {
+            self.audited.phases += 1;
+            let root = self.measured.root_name();
+            let event = TrailEvent::boot(phase.name(), format_args!("measured; registers: {root}"));
+            self.audit.append(now, event);
+        }
+        if !self.measured.is_complete() {
+            return;
+        }
+        let is_software = matches!(self.measured.root(), RootOfTrust::Software(_));
+        let has_changed = !self.audited.is_complete || is_software != self.audited.is_lost;
+        if has_changed {
+            self.audited.is_complete = true;
+            self.audited.is_lost = is_software;
+            let is_attested = self.measured.is_attested();
+            let reason = match self.measured.root() {
+                RootOfTrust::Software(reason) => reason.as_str(),
+                RootOfTrust::Unknown | RootOfTrust::Tpm => "",
+            };
+            let state = self.measured.state_name();
+            let event = TrailEvent::tpm(state, is_attested, format_args!("{reason}"));
+            self.audit.append(now, event);
+        }
+    }
+
+    /// Extends PCR 12 with the head of the trail when that is due.
+    fn anchor(&mut self, now: Instant) {
+        if let Some((anchor, sequence)) = self.anchoring
+            && self.measured.logged() >= sequence
+        {
+            self.anchoring = None;
+            let bank = match self.measured.root() {
+                RootOfTrust::Tpm => AnchoredIn::Tpm,
+                RootOfTrust::Unknown | RootOfTrust::Software(_) => AnchoredIn::Software,
+            };
+            self.audit.on_anchored(now, anchor, Ok(bank));
+        }
+        if !self.measured.is_complete() {
+            return;
+        }
+        // A new anchor is only due after the trail has given up the pending one.
+        let Some(anchor) = self.audit.anchor_due(now) else {
+            return;
+        };
+        let measurement = Measurement::audit(&anchor.head, anchor.entries);
+        match self.measured.measure(now, measurement) {
+            Ok(sequence) => self.anchoring = Some((anchor, sequence)),
+            Err(error) => {
+                let error = match error {
+                    MeasureError::LogFull => AnchorError::LogFull,
+                    MeasureError::NoMemory | MeasureError::TooMany => AnchorError::Refused,
+                };
+                self.audit.on_anchored(now, anchor, Err(error));
+            }
+        }
+    }
+}
+
+impl Security {
+    /// Has another core hash the kernel's code: that takes many ticks.
+    fn measure_code(&mut self, cx: &mut KernelContext) {
+        let Some(parts) = self.measured.code() else {
+            return;
+        };
+        let code = match &self.code {
+            Some(receiver) => match receiver.try_recv() {
+                None => return,
+                Some(code) => code.ok(),
+            },
+            None => {
+                let bytes = parts.iter().map(|part| part.len() as u64).sum::<u64>();
+                let order = JobOptions::normal(Duration::from_nanos(bytes * HASH_NANOS));
+                let job = cx.start_job(order, move || SizedDigest::of_parts(&parts));
+                self.code = job.ok();
+                if self.code.is_some() {
+                    return;
+                }
+                None
+            }
+        };
+        // Without help, one long tick is better than a boot that nobody vouches for.
+        let code = code.unwrap_or_else(|| SizedDigest::of_parts(&parts));
+        self.code = None;
+        self.measured.on_code(cx.now(), &code, &self.policy);
+    }
+}
+
+impl Subsystem for Security {
+    /// Rights that are over end, before anything is asked in this tick.
+    fn receive(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        cx.handlers.grants_mut().on_time(now);
+        self.enforce(&mut cx.handlers);
+    }
+
+    fn step(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        if let Some(pause) = cx.pauses.take(now, &mut self.pause_cursor) {
+            self.measured.on_pause(pause, cx.machine.tpm());
+        }
+        let was_lost = self.measured.is_lost();
+        Security::step(self, now, cx.machine.tpm(), &cx.handlers);
+        if was_lost && !self.measured.is_lost() {
+            cx.write_log(Level::Info, "tpm", format_args!("the TPM has recovered"));
+        }
+        self.measure_code(cx);
+        if let Some(reason) = self.measured.take_warning() {
+            cx.write_log(Level::Error, "tpm", format_args!("{reason}"));
+        }
+        if let Some(entropy) = self.measured.take_entropy() {
+            cx.rng.reseed(SeedSource::Tpm, &entropy);
+        }
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put(SAVED_SEED, self.next_boot_seed.iter());
+    }
+
+    /// The saved seed is replaced at once, so that the next boot gets another one even after a crash.
+    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
+        saved.restore(SAVED_SEED, cx, |cx, seed| {
+            cx.rng.reseed(SeedSource::Disk, &seed);
+            Ok::<_, &str>(())
+        });
+        self.next_boot_seed = Some(cx.seed());
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        let own = Security::next_deadline(self, cx.now());
+        let rights = cx.handlers.grants().next_deadline();
+        [own, rights].into_iter().flatten().min()
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        self.policy.visit_usages(visit);
+        self.audit.visit_usages(visit);
+        visit(&self.compliance.usage());
+        self.measured.visit_usages(visit);
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        let is_broken = self.audit.verification().is_broken();
+        let is_attested = self.measured.is_attested();
+        let measured = [
+            (
+                "audit_is_broken",
+                "Was the audit trail changed?",
+                Value::from(is_broken),
+            ),
+            (
+                "boot_is_attested",
+                "Can a TPM prove what was booted?",
+                Value::from(is_attested),
+            ),
+            (
+                "tpm_has_failed",
+                "Does the machine have a TPM that does not work?",
+                Value::from(self.measured.is_lost()),
+            ),
+        ];
+        emit(&[], visit, &measured);
+        self.gate.visit(&[], visit);
+        self.measured.tpm().counters.visit(&[], visit);
+        let events = Kind::NAMES.iter().copied().zip(self.audit.counts().by_kind);
+        let help = "Events in the audit trail.";
+        emit_counters(("audit_events", help), "kind", events, visit);
+        let decided = Effect::ALL.map(Effect::name).into_iter();
+        let decided = decided.zip(self.policy.counts().by_effect);
+        let help = "Decisions of the security policy.";
+        emit_counters(("policy_decisions", help), "effect", decided, visit);
+    }
+
+    /// Nobody is listened to before a TPM has what was booted.
+    fn accepts_commands(&self) -> bool {
+        self.measured.accepts_commands()
+    }
+
+    fn authorize(
+        &mut self,
+        cx: &mut KernelContext,
+        request: &CommandRequest<'_>,
+    ) -> Result<(), Failure> {
+        let (command, action) = (request.command, request.action);
+        let full = FullName { command, action };
+        let full_name: Text<POLICY_NAME_MAX> = Text::format(format_args!("{full}"));
+        let name = command_name(&full_name);
+        // What may be done may be something else since the last command.
+        self.enforce(&mut cx.handlers);
+        let gate_request = GateRequest {
+            subject: request.subject,
+            name: &name,
+            needs: action.access.needs(),
+            is_change: action.access.is_change(),
+            line: request.line,
+        };
+        let result = self.authorize_command(cx.now(), cx.handlers.grants_mut(), &gate_request);
+        result.map_err(|denial| {
+            let deed = SuspectAction::DeniedCommand(fingerprint(&[full_name.as_bytes()]));
+            let now = cx.now();
+            cx.evidence
+                .push(now, Suspect::Subject(request.subject), deed);
+            let text = format_args!("permission denied: {full} {denial}");
+            Failure::of(Verdict::Forbidden, text)
+        })
+    }
+
+    fn on_line(&mut self, cx: &mut KernelContext, by: Subject, line: &str) {
+        let now = cx.now();
+        self.audit.append(now, TrailEvent::line(by, line));
+        if AUDITED.contains(&Some(by)) {
+            cx.handlers.on_console_line(now, Tenant::KERNEL, line);
+        }
+    }
+
+    fn on_refused(&mut self, cx: &mut KernelContext, permit: &Permit, reason: &str) {
+        let full_name: Text<POLICY_NAME_MAX> = Text::format(format_args!("{}", permit.name()));
+        let event = TrailEvent::failure(permit.subject(), &command_name(&full_name), reason);
+        self.audit.append(cx.now(), event);
+    }
+}

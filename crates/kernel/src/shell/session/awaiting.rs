@@ -1,0 +1,107 @@
+//! How a session waits for what comes of a task.
+
+use super::run::{CommandExecution, CommandInvocation, notify_failure};
+use super::{Progress, ShellSession, State};
+use crate::subsystem::{ContextOwner, Task, TaskPurpose};
+use alloc::boxed::Box;
+
+impl ShellSession {
+    /// The line that is about to run, once.
+    pub fn take_started_line(&mut self) -> Option<&str> {
+        core::mem::take(&mut self.has_started_line).then_some(&self.line)
+    }
+
+    /// A command has been begun: its answer is there, or a task that brings it.
+    pub(super) fn on_started(&mut self, progress: Progress, mut execution: CommandExecution) {
+        if let Some(terminal) = execution.terminal.take() {
+            return self.attach(progress, terminal);
+        }
+        if execution.is_exiting {
+            if self.maybe_exit(progress.verdict) {
+                return;
+            }
+            self.report
+                .text("")
+                .line("not a remote session; poweroff switches the machine off");
+        }
+        match execution.task.take() {
+            Some(task) => {
+                self.state = State::Awaiting {
+                    progress,
+                    execution,
+                    task,
+                }
+            }
+            None => self.start_printing(progress, execution),
+        }
+    }
+
+    /// Lets the task go on; says whether there may be more to do now.
+    pub(super) fn poll_task(
+        &mut self,
+        progress: Progress,
+        mut execution: CommandExecution,
+        mut task: Task,
+        cx: &mut ContextOwner,
+    ) -> bool {
+        let context = execution.span.map(|open| open.context());
+        cx.spans.set_current(context);
+        let result = task.advance(cx, &mut self.report);
+        cx.spans.set_current(None);
+        let permit = execution.permit.take();
+        let Some(result) = result else {
+            self.state = State::Awaiting {
+                progress,
+                execution,
+                task,
+            };
+            return false;
+        };
+        if let Err(failure) = result {
+            // What is refused before it was waited for has not been begun.
+            if let Some(permit) = permit {
+                notify_failure(cx, &permit, &failure);
+            }
+            self.report.fail(format_args!("{}", failure.text));
+            execution.on_failure = failure.verdict;
+        }
+        execution.end_span(cx, self.report.error());
+        let has_succeeded = self.report.error().is_none() && self.internal_request.is_none();
+        if let (&TaskPurpose::Power(action), true) = (&task.purpose, has_succeeded) {
+            execution.deferred = Some(Box::new(move |cx| cx.request_power(action)));
+        }
+        match task.purpose {
+            TaskPurpose::Run if has_succeeded => self.begin_script(progress, execution),
+            TaskPurpose::Edit(path) if has_succeeded => self.begin_edit(progress, execution, &path),
+            _ => {
+                let invocation = CommandInvocation {
+                    line: &self.line,
+                    command: progress.command,
+                    history: self.frontend.history(),
+                    is_terminal: self.frontend.is_terminal(),
+                    has_screen: self.frontend.size().is_some(),
+                    script_depth: self.script_depth(),
+                    caller: self.caller,
+                };
+                invocation.apply_filters(&mut self.scratch, &mut self.report);
+                self.start_printing(progress, execution);
+            }
+        }
+        true
+    }
+
+    /// Its console is gone; one that comes back finds it as at boot.
+    pub fn disconnect(&mut self) {
+        if let State::Disconnected = self.state {
+            return;
+        }
+        self.state = State::Disconnected;
+        self.scripts.clear();
+        self.frontend.drop_pasted();
+        (self.internal_request, self.edit, self.next_key) = (None, None, None);
+        self.input.clear();
+        self.has_more_input = false;
+        self.output.set_overpainting(false);
+        self.output.clear();
+    }
+}

@@ -1,0 +1,231 @@
+//! The other end of a console: a person with an editor, or a program.
+
+use super::framed::{self, FramedLine};
+use super::output::SessionOutput;
+use crate::config::ShellMode;
+use alloc::boxed::Box;
+use core::fmt;
+use rayos_base::fixed::Vec;
+use rayos_base::limits::{HISTORY_MAX, LINE_MAX, PASTE_BYTES_MAX};
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_editor::history::History;
+use rayos_editor::keys::Key;
+use rayos_editor::line::{self, Complete, EditorEvent, LineEditor, STEP_OUTPUT_MAX, TerminalSize};
+
+pub const PROMPT: &str = "rayos> ";
+pub const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J\x1b[3J";
+
+pub enum ShellFrontend {
+    Editor(Box<LineEditor>),
+    Framed(Box<FramedLine>),
+}
+
+/// What a byte has brought about.
+pub enum InputOutcome {
+    Nothing,
+    /// `line` is to be run.
+    Line,
+    /// A line that is not to be run; why not.
+    Rejected(ShellInputError),
+    /// Nothing is to be run, and the next line is to be begun.
+    Abandoned,
+    EndOfInput,
+    ClearScreen,
+}
+
+pub enum ShellInputError {
+    Editor(line::LineError),
+    Framed(framed::FramedLineError),
+}
+
+impl fmt::Display for ShellInputError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Editor(line::LineError::TooLong) => {
+                write!(f, "line too long (at most {LINE_MAX} bytes)")
+            }
+            Self::Editor(line::LineError::PasteTooLong) => write!(
+                f,
+                "paste too long (at most {PASTE_BYTES_MAX} bytes, {LINE_MAX} per line); nothing was run"
+            ),
+            Self::Editor(line::LineError::Damaged) => write!(
+                f,
+                "the line was damaged on its way here, see the {}; it was not run",
+                char::REPLACEMENT_CHARACTER
+            ),
+            Self::Framed(error) => error.fmt(f),
+        }
+    }
+}
+
+impl From<EditorEvent> for InputOutcome {
+    fn from(event: EditorEvent) -> Self {
+        match event {
+            EditorEvent::Line => Self::Line,
+            EditorEvent::Rejected(error) => Self::Rejected(ShellInputError::Editor(error)),
+            EditorEvent::Interrupt | EditorEvent::Pasted => Self::Abandoned,
+            EditorEvent::EndOfInput => Self::EndOfInput,
+            EditorEvent::ClearScreen => Self::ClearScreen,
+        }
+    }
+}
+
+impl ShellFrontend {
+    pub fn new(mode: ShellMode) -> Self {
+        match mode {
+            ShellMode::Interactive => Self::Editor(Box::default()),
+            ShellMode::Framed | ShellMode::FramedJson => Self::Framed(Box::default()),
+        }
+    }
+
+    pub const fn is_terminal(&self) -> bool {
+        matches!(self, Self::Editor(_))
+    }
+
+    /// For a console that knows its size.
+    pub fn set_size(&mut self, size: TerminalSize) {
+        if let Self::Editor(editor) = self {
+            editor.set_size(size);
+        }
+    }
+
+    /// How large the terminal is, where there is one that said so.
+    pub fn size(&self) -> Option<TerminalSize> {
+        match self {
+            Self::Editor(editor) => editor.size(),
+            Self::Framed(_) => None,
+        }
+    }
+
+    /// Asks for a line.
+    pub fn begin_line(&mut self, output: &mut SessionOutput) {
+        match self {
+            Self::Editor(editor) => editor.start(PROMPT, output.queue()),
+            Self::Framed(line) => {
+                line.clear();
+                output.push_frame(framed::READY);
+            }
+        }
+    }
+
+    /// Room that the output must have before a byte is taken.
+    pub const fn space_per_byte(&self) -> usize {
+        match self {
+            Self::Editor(_) => STEP_OUTPUT_MAX,
+            Self::Framed(_) => framed::START.len(),
+        }
+    }
+
+    pub fn feed(
+        &mut self,
+        now: Instant,
+        byte: u8,
+        complete: &dyn Complete,
+        output: &mut SessionOutput,
+    ) -> InputOutcome {
+        match self {
+            Self::Editor(editor) => editor
+                .step(now, byte, complete, output.queue())
+                .map_or(InputOutcome::Nothing, InputOutcome::from),
+            Self::Framed(line) => match (line.push(byte), line.text()) {
+                (false, _) => InputOutcome::Nothing,
+                (true, Ok(_)) => InputOutcome::Line,
+                (true, Err(error)) => InputOutcome::Rejected(ShellInputError::Framed(error)),
+            },
+        }
+    }
+
+    /// The keys of a byte that is for no line; a program presses none.
+    pub fn keys(&mut self, now: Instant, byte: u8, output: &mut SessionOutput) -> Vec<Key, 2> {
+        match self {
+            Self::Editor(editor) => editor.keys(now, byte, output.queue()),
+            Self::Framed(_) => Vec::new(),
+        }
+    }
+
+    /// The key that a silence ends.
+    pub fn key_on_time(&mut self, now: Instant) -> Option<Key> {
+        match self {
+            Self::Editor(editor) => editor.key_on_time(now),
+            Self::Framed(_) => None,
+        }
+    }
+
+    /// Is there a pasted line to run before anything else is read?
+    pub fn has_pasted(&self) -> bool {
+        matches!(self, Self::Editor(editor) if editor.has_pasted())
+    }
+
+    pub fn take_pasted(&mut self, output: &mut SessionOutput) -> Option<InputOutcome> {
+        match self {
+            Self::Editor(editor) => editor.take_pasted(output.queue()).map(InputOutcome::from),
+            Self::Framed(_) => None,
+        }
+    }
+
+    pub fn drop_pasted(&mut self) {
+        if let Self::Editor(editor) = self {
+            editor.drop_pasted();
+        }
+    }
+
+    /// The line behind `Typed::Line`.
+    pub fn line(&self) -> &str {
+        match self {
+            Self::Editor(editor) => editor.line(),
+            Self::Framed(line) => line.text().unwrap_or_default(),
+        }
+    }
+
+    pub fn history(&self) -> Option<&History> {
+        match self {
+            Self::Editor(editor) => Some(editor.history()),
+            Self::Framed(_) => None,
+        }
+    }
+
+    /// When silence ends something.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self {
+            Self::Editor(editor) => editor.next_deadline(),
+            Self::Framed(_) => None,
+        }
+    }
+
+    pub fn on_time(&mut self, now: Instant, output: &mut SessionOutput) {
+        if let Self::Editor(editor) = self
+            && editor
+                .next_deadline()
+                .is_some_and(|deadline| deadline <= now)
+        {
+            editor.on_time(now, output.queue());
+        }
+    }
+
+    /// Takes the line that is being typed off the screen, and with `redraw` back again.
+    pub fn hide(&mut self, output: &mut SessionOutput) {
+        if let Self::Editor(editor) = self {
+            editor.hide(output.queue());
+        }
+    }
+
+    pub fn redraw(&mut self, output: &mut SessionOutput) {
+        if let Self::Editor(editor) = self {
+            editor.redraw(output.queue());
+        }
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        match self {
+            Self::Editor(editor) => {
+                let view = editor.view();
+                visit(&usage!(
+                    LINE_MAX, used: editor.line().len(), refused: view.refused_characters
+                ));
+                visit(&usage!(HISTORY_MAX, used: view.history_lines).ring());
+            }
+            Self::Framed(line) => visit(&line.usage()),
+        }
+    }
+}

@@ -1,0 +1,477 @@
+//! Benchmarks a disk: standard loads on the disk itself, through its queue.
+//!
+//! It reads, and writes only to a disk that a person named for that (`Overwrite`); never
+//! to one that RayOS has laid out, and not any more once the disk's contents have changed.
+//!
+//! Limits: one disk at a time, `MEASURE_DEPTH_MAX` requests at the same time.
+
+mod comparison;
+mod report;
+mod task;
+#[cfg(test)]
+mod tests;
+
+use alloc::boxed::Box;
+use comparison::IoPolicyComparison;
+use core::fmt;
+use rayos_base::buffer::Buffer;
+use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
+use rayos_base::fixed::Vec;
+use rayos_base::histogram::Histogram;
+use rayos_base::limits::MEASURE_DEPTH_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Sender;
+use rayos_base::prng::Prng;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_block::overwrite::OverwritePermit;
+use rayos_block::schedulers::IoPolicy;
+use rayos_block::{IoDone, IoError, IoMemory, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_partition::DiskState;
+use task::{DiskBenchTask, LARGE, TASKS};
+pub use task::{NAMES, READS};
+
+/// Not used at both ends of a disk, where partition tables are.
+const EDGE_SECTORS: u64 = (1 << 20) / SECTOR_BYTES as u64;
+/// Never more of a disk, so that results of different disks can be compared.
+const SPAN_SECTORS_MAX: u64 = (256 << 20) / SECTOR_BYTES as u64;
+pub const SECONDS_MAX: u64 = 10;
+pub const DEFAULT_SECONDS: u64 = 1;
+pub const TIMEOUT: Duration = Duration::from_secs(TASKS.len() as u64 * (SECONDS_MAX + 1) + 30);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskBenchConfig {
+    pub disk: usize,
+    /// How long each load runs.
+    pub seconds: u64,
+    /// Only this load, and only at this depth.
+    pub load: Option<&'static str>,
+    pub depth: Option<usize>,
+    /// Without it only loads that read are run.
+    pub permission: Option<OverwritePermit>,
+    /// Runs with each scheduler in turn; this is the disk's own, which it gets back.
+    pub compared_with: Option<IoPolicy>,
+}
+
+#[derive(Default)]
+pub struct DiskBenchmark {
+    /// Here while no disk has them.
+    buffers: Box<Vec<Buffer, MEASURE_DEPTH_MAX>>,
+    run: Option<Box<DiskBenchRun>>,
+    refused: u64,
+}
+
+/// A benchmark; what it has measured once it is over.
+pub struct DiskBenchRun {
+    /// `None` once it was answered or nobody waits.
+    reply: Option<Sender<Box<Self>>>,
+    config: DiskBenchConfig,
+    name: &'static str,
+    span_sectors: u64,
+    /// What was on the disk when it began.
+    state: DiskState,
+    task: usize,
+    load: Load,
+    results: Vec<TaskResult, { TASKS.len() }>,
+    comparison: Option<IoPolicyComparison>,
+    failure: Option<AbortReason>,
+}
+
+/// Why a benchmark ended early.
+#[derive(Clone, Copy)]
+enum AbortReason {
+    Io(IoError),
+    /// Somebody else has written to the disk, or laid it out.
+    Changed,
+}
+
+/// One task while it runs.
+struct Load {
+    started_at: Option<Instant>,
+    /// Answers to all of these must come before the next task.
+    in_flight: usize,
+    next_sector: u64,
+    prng: Prng,
+    done: u64,
+    /// When each request that is on its way was made, by its number.
+    since: [Instant; MEASURE_DEPTH_MAX],
+    latency: Histogram,
+    /// A write was answered, and its flush is due.
+    flush_due: Option<usize>,
+}
+
+struct TaskResult {
+    /// In a comparison.
+    scheduler: Option<IoPolicy>,
+    task: DiskBenchTask,
+    done: u64,
+    elapsed: Duration,
+    p50: Option<Duration>,
+    p99: Option<Duration>,
+}
+
+impl DiskBenchmark {
+    pub const BUSY: &str = "a benchmark is already running; try again later";
+    pub const GONE: &str = "the disk was unplugged; see disk list";
+    pub const NO_MEMORY: &str = "no memory for the benchmark; give the machine more";
+    pub const TOO_SMALL: &str = "the disk is too small; a benchmark needs 4 MiB";
+    pub const OURS: &str = "the disk is in use by RayOS; disk bench DISK measures reads";
+    pub const READ_ONLY: &str = "the disk is read-only; disk bench DISK measures reads";
+
+    /// `state`: what is on the disk now.
+    pub fn start(
+        &mut self,
+        reply: Sender<Box<DiskBenchRun>>,
+        config: DiskBenchConfig,
+        state: DiskState,
+        io: &dyn SubmitIo,
+        memory: &mut dyn IoMemory,
+    ) -> Result<(), &'static str> {
+        let facts = io.facts(config.disk).ok_or(Self::GONE)?;
+        if self.run.is_some() {
+            self.refused += 1;
+            return Err(Self::BUSY);
+        }
+        if config.permission.is_some() && state.layout().is_some() {
+            return Err(Self::OURS);
+        }
+        if config.permission.is_some() && facts.is_read_only {
+            return Err(Self::READ_ONLY);
+        }
+        let inside = facts.sectors.saturating_sub(2 * EDGE_SECTORS);
+        let span_sectors = inside.min(SPAN_SECTORS_MAX);
+        if span_sectors < EDGE_SECTORS || facts.transfer_bytes_max < LARGE {
+            return Err(Self::TOO_SMALL);
+        }
+        while !self.buffers.is_full() {
+            let buffer = memory.take_buffer(LARGE).ok_or(Self::NO_MEMORY)?;
+            // There is room for it.
+            let _ = self.buffers.push(buffer);
+        }
+        self.run = Some(DiskBenchRun::boxed(
+            reply,
+            config,
+            facts.name,
+            span_sectors,
+            state,
+        ));
+        Ok(())
+    }
+
+    /// A disk and the scheduler that it must have before the next step.
+    pub fn take_scheduler_change(&mut self) -> Option<(usize, IoPolicy)> {
+        let run = self.run.as_mut()?;
+        let has_ended = run.current().is_none();
+        let comparison = run.comparison.as_mut()?;
+        if has_ended {
+            comparison.end();
+        }
+        Some((run.config.disk, comparison.take_change()?))
+    }
+
+    /// `state_of` says what is on a disk now.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        io: &mut dyn SubmitIo,
+        state_of: &dyn Fn(usize) -> DiskState,
+    ) {
+        self.maybe_end();
+        let Some(run) = &mut self.run else {
+            return;
+        };
+        run.maybe_end_task(now);
+        run.maybe_abort(io, state_of);
+        run.maybe_flush(now, io);
+        while let Some(task) = run.current()
+            && run.wants_more(now, task)
+            && io.space(run.config.disk) > 0
+        {
+            let Some(buffer) = self.buffers.pop() else {
+                return;
+            };
+            if let Err(buffer) = run.submit(now, task, buffer, io) {
+                self.recycle(buffer);
+                return;
+            }
+        }
+    }
+
+    pub fn on_done(&mut self, now: Instant, done: IoDone) {
+        let number = done.request.tag.number as usize;
+        if let Some(run) = &mut self.run {
+            run.on_done(now, number, done.request.operation, done.result);
+        }
+        if let Some(buffer) = done.request.data {
+            self.recycle(Some(buffer));
+        }
+        self.maybe_end();
+    }
+
+    /// A measurement goes on by itself as long as answers come.
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let run = self.run.as_ref()?;
+        let is_idle = run.load.in_flight == 0 && !run.is_over();
+        is_idle.then(|| now + Duration::from_millis(1))
+    }
+
+    pub fn usage(&self) -> Usage {
+        let used = self.run.as_ref().map_or(0, |run| run.load.in_flight);
+        Usage::of("MEASURE_DEPTH_MAX", MEASURE_DEPTH_MAX)
+            .used(used as u64)
+            .refused(self.refused)
+            .ring()
+    }
+
+    /// Answers once the disk has given everything back; without anybody who waits it ends.
+    fn maybe_end(&mut self) {
+        let Some(run) = &mut self.run else {
+            return;
+        };
+        if run.reply.take_if(|reply| reply.is_closed()).is_some() {
+            run.task = TASKS.len();
+        }
+        if let Some(mut run) = self.run.take_if(|run| run.is_over())
+            && let Some(reply) = run.reply.take()
+        {
+            reply.send(run);
+        }
+    }
+
+    fn recycle(&mut self, buffer: Option<Buffer>) {
+        let pushed = buffer.map_or(Ok(()), |buffer| self.buffers.push(buffer));
+        invariant!(pushed.is_ok(), "more buffers for measuring than there were");
+    }
+}
+
+impl DiskBenchRun {
+    #[inline(never)]
+    fn boxed(
+        reply: Sender<Box<Self>>,
+        config: DiskBenchConfig,
+        name: &'static str,
+        span_sectors: u64,
+        state: DiskState,
+    ) -> Box<Self> {
+        let mut run = Box::new(Self {
+            reply: Some(reply),
+            config,
+            name,
+            span_sectors,
+            state,
+            task: 0,
+            load: Load::new(),
+            results: Vec::new(),
+            comparison: config.compared_with.map(IoPolicyComparison::new),
+            failure: None,
+        });
+        run.skip();
+        run
+    }
+
+    const fn tag(&self, number: usize) -> IoTag {
+        IoTag {
+            owner: IoOwner::Bench(self.config.permission),
+            number: number as u64,
+        }
+    }
+
+    fn current(&self) -> Option<DiskBenchTask> {
+        let is_ok = self.failure.is_none();
+        TASKS.get(self.task).copied().filter(|_| is_ok)
+    }
+
+    /// Nothing more will be asked or answered.
+    fn is_over(&self) -> bool {
+        let has_own_scheduler = self
+            .comparison
+            .as_ref()
+            .is_none_or(IoPolicyComparison::is_over);
+        self.current().is_none() && self.load.in_flight == 0 && has_own_scheduler
+    }
+
+    /// Passes over loads that were not asked for, and over writes without permission.
+    fn skip(&mut self) {
+        while self.current().is_some_and(|task| !self.is_wanted(&task)) {
+            self.task += 1;
+        }
+    }
+
+    fn is_wanted(&self, task: &DiskBenchTask) -> bool {
+        let config = &self.config;
+        (config.permission.is_some() || task.operation == DiskOperation::Read)
+            && config.load.is_none_or(|load| load == task.name)
+            && config.depth.is_none_or(|depth| depth == task.depth)
+    }
+
+    /// Stops when the disk was unplugged, and does not overwrite what has come onto it.
+    fn maybe_abort(&mut self, io: &dyn SubmitIo, state_of: &dyn Fn(usize) -> DiskState) {
+        let disk = self.config.disk;
+        let failure = if io.facts(disk).is_none() {
+            AbortReason::Io(IoError::Disk(DiskError::Gone))
+        } else if self.config.permission.is_some() && state_of(disk) != self.state {
+            AbortReason::Changed
+        } else {
+            return;
+        };
+        if !self.is_over() {
+            self.failure.get_or_insert(failure);
+        }
+    }
+
+    fn is_time_up(&self, now: Instant) -> bool {
+        let started_at = self.load.started_at.unwrap_or(now);
+        now.since(started_at) >= Duration::from_secs(self.config.seconds)
+    }
+
+    fn maybe_end_task(&mut self, now: Instant) {
+        let (Some(task), Some(started_at)) = (self.current(), self.load.started_at) else {
+            return;
+        };
+        if self.load.in_flight > 0 || !self.is_time_up(now) {
+            return;
+        }
+        let results = TaskResult {
+            scheduler: self.comparison.as_ref().map(IoPolicyComparison::wanted),
+            task,
+            done: self.load.done,
+            elapsed: now.since(started_at),
+            p50: self.load.latency.per_mille(500),
+            p99: self.load.latency.per_mille(990),
+        };
+        // There is a place for each task.
+        let _ = self.results.push(results);
+        self.load = Load::new();
+        if self
+            .comparison
+            .as_mut()
+            .is_some_and(IoPolicyComparison::advance)
+        {
+            return;
+        }
+        self.task += 1;
+        self.skip();
+    }
+
+    fn wants_more(&self, now: Instant, task: DiskBenchTask) -> bool {
+        let is_ready = self
+            .comparison
+            .as_ref()
+            .is_none_or(IoPolicyComparison::is_applied);
+        is_ready && self.load.in_flight < task.depth && !self.is_time_up(now)
+    }
+
+    /// Asks for the next one; gives the buffer back if it is not needed.
+    fn submit(
+        &mut self,
+        now: Instant,
+        task: DiskBenchTask,
+        buffer: Buffer,
+        io: &mut dyn SubmitIo,
+    ) -> Result<(), Option<Buffer>> {
+        let load = &mut self.load;
+        load.started_at.get_or_insert(now);
+        let free = load.since.iter().position(|since| *since == Instant::ZERO);
+        let Some(number) = free else {
+            return Err(Some(buffer));
+        };
+        let blocks = self.span_sectors / task.sectors();
+        let sector = match task.is_random {
+            true => load.prng.below(blocks) * task.sectors(),
+            false => load.next_sector,
+        };
+        load.next_sector = (sector + task.sectors()) % (blocks * task.sectors());
+        let request = IoRequest {
+            disk: self.config.disk,
+            tag: self.tag(number),
+            operation: task.operation,
+            sector: EDGE_SECTORS + sector,
+            sectors: task.sectors(),
+            data: Some(buffer),
+            priority: IoPriority::DEFAULT,
+            deadline: None,
+            tenant: Tenant::KERNEL,
+        };
+        io.submit(now, request).map_err(|(error, request)| {
+            self.failure = Some(AbortReason::Io(error));
+            request.data
+        })?;
+        self.load.since[number] = now;
+        self.load.in_flight += 1;
+        Ok(())
+    }
+
+    /// The second half of a write that is to last.
+    fn maybe_flush(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+        // A place in a full queue is waited for; a disk that has gone has none.
+        let disk = self.config.disk;
+        let may_submit = io.space(disk) > 0 || io.facts(disk).is_none();
+        let Some(number) = self.load.flush_due.take_if(|_| may_submit) else {
+            return;
+        };
+        let request = IoRequest {
+            disk,
+            tag: self.tag(number),
+            operation: DiskOperation::Flush,
+            sector: 0,
+            sectors: 0,
+            data: None,
+            priority: IoPriority::DEFAULT,
+            deadline: None,
+            tenant: Tenant::KERNEL,
+        };
+        if let Err((error, _)) = io.submit(now, request) {
+            self.failure.get_or_insert(AbortReason::Io(error));
+            self.load.in_flight -= 1;
+        }
+    }
+
+    fn on_done(
+        &mut self,
+        now: Instant,
+        number: usize,
+        operation: DiskOperation,
+        result: Result<(), IoError>,
+    ) {
+        let is_synced = self.current().is_some_and(|task| task.is_synced);
+        if let Err(error) = result {
+            self.failure.get_or_insert(AbortReason::Io(error));
+        } else if is_synced && operation == DiskOperation::Write {
+            self.load.flush_due = Some(number);
+            return;
+        }
+        let load = &mut self.load;
+        load.in_flight -= 1;
+        load.done += 1;
+        let since = load.since.get_mut(number);
+        let since = since.map(|since| core::mem::replace(since, Instant::ZERO));
+        load.latency.add(now.since(since.unwrap_or(now)));
+    }
+}
+
+impl Load {
+    fn new() -> Self {
+        Self {
+            started_at: None,
+            in_flight: 0,
+            next_sector: 0,
+            // The same places each time, so that runs can be compared.
+            prng: Prng::new(1),
+            done: 0,
+            since: [Instant::ZERO; MEASURE_DEPTH_MAX],
+            latency: Histogram::default(),
+            flush_due: None,
+        }
+    }
+}
+
+impl fmt::Display for AbortReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io(error) => error.fmt(f),
+            Self::Changed => {
+                f.write_str("the contents of the disk changed during the benchmark; run it again")
+            }
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! A benchmark ends, and writes only with permission.
+
+use super::*;
+use rayos_base::disk::DiskInfo;
+use rayos_base::limits::IO_REQUESTS_MAX;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::report::Report;
+use rayos_block::rig::Rig;
+use rayos_partition::{DiskContents, DiskLayout};
+use std::string::String;
+
+const SECTORS: u64 = 16_384;
+const STATE: DiskState = DiskState::Known(DiskContents::Blank);
+
+/// A disk that can go, and whose queue others can fill.
+struct FakeIo {
+    rig: Rig,
+    is_gone: bool,
+    is_full: bool,
+}
+
+impl SubmitIo for FakeIo {
+    fn facts(&self, disk: usize) -> Option<DiskInfo> {
+        self.rig.facts(disk).filter(|_| !self.is_gone)
+    }
+
+    fn space(&self, disk: usize) -> usize {
+        match self.is_gone || self.is_full {
+            true => 0,
+            false => self.rig.space(disk),
+        }
+    }
+
+    fn submit(&mut self, now: Instant, request: IoRequest) -> Result<(), (IoError, IoRequest)> {
+        match (self.is_gone, self.is_full) {
+            (true, _) => Err((IoError::NoDisk, request)),
+            (_, true) => Err((IoError::Full, request)),
+            _ => self.rig.submit(now, request),
+        }
+    }
+}
+
+struct Fixture {
+    io: FakeIo,
+    benchmark: DiskBenchmark,
+    answer: Option<Receiver<Box<DiskBenchRun>>>,
+    now: Instant,
+    state: DiskState,
+}
+
+impl Fixture {
+    fn new(load: &'static str, depth: usize) -> Self {
+        let mut rig = Rig::new(&[SECTORS]);
+        let mut benchmark = DiskBenchmark::default();
+        let (reply, answer) = channel();
+        let config = DiskBenchConfig {
+            disk: 0,
+            seconds: 1,
+            load: Some(load),
+            depth: Some(depth),
+            permission: OverwritePermit::authorize(0, Some("force"), None).ok(),
+            compared_with: None,
+        };
+        let memory = &mut Rig::default();
+        benchmark.start(reply, config, STATE, &rig, memory).unwrap();
+        rig.done.clear();
+        let io = FakeIo {
+            rig,
+            is_gone: false,
+            is_full: false,
+        };
+        Self {
+            io,
+            benchmark,
+            answer: Some(answer),
+            now: Instant::from_nanos(1_000_000),
+            state: STATE,
+        }
+    }
+
+    fn step(&mut self) {
+        self.now = self.now + Duration::from_millis(1);
+        let state = self.state;
+        self.benchmark.step(self.now, &mut self.io, &|_| state);
+    }
+
+    /// The disk answers its oldest request.
+    fn answer(&mut self) {
+        if let Some(done) = self.io.rig.complete_next() {
+            self.benchmark.on_done(self.now, done);
+        }
+    }
+
+    /// What it says once it has ended; `None` as long as it has not.
+    fn report(&mut self) -> Option<Result<(), String>> {
+        let run = self
+            .answer
+            .as_ref()?
+            .try_recv()?
+            .expect("it was not cancelled");
+        let mut report = Report::new();
+        run.report(&mut report);
+        Some(report.error().map_or(Ok(()), |error| Err(error.into())))
+    }
+
+    fn run(&mut self) -> Result<(), String> {
+        for _ in 0..2_000 {
+            self.step();
+            self.answer();
+            if let Some(report) = self.report() {
+                return report;
+            }
+        }
+        panic!("it never ends");
+    }
+}
+
+#[test]
+fn a_disk_is_written_to_with_permission_and_never_at_its_edges() {
+    for (load, depth) in [
+        ("write-4k", 1),
+        ("randwrite-128k", DEPTH),
+        ("sync-write-4k", 1),
+    ] {
+        let mut fixture = Fixture::new(load, depth);
+        assert_eq!(fixture.run(), Ok(()));
+        let mut writes = fixture.io.rig.done.iter();
+        let inside = EDGE_SECTORS..=SECTORS - EDGE_SECTORS;
+        assert!(writes.all(|(operation, first, sectors)| {
+            *operation == DiskOperation::Flush
+                || inside.contains(first) && inside.contains(&(first + sectors))
+        }));
+    }
+}
+
+const DEPTH: usize = MEASURE_DEPTH_MAX;
+
+/// Whatever the disk looks like: a file system may be left on one that looks blank.
+#[test]
+fn without_permission_a_benchmark_only_reads() {
+    let mut rig = Rig::new(&[SECTORS]);
+    let mut benchmark = DiskBenchmark::default();
+    let (reply, answer) = channel();
+    let config = DiskBenchConfig {
+        disk: 0,
+        seconds: 1,
+        load: None,
+        depth: None,
+        permission: None,
+        compared_with: None,
+    };
+    let memory = &mut Rig::default();
+    benchmark.start(reply, config, STATE, &rig, memory).unwrap();
+    let mut now = Instant::from_nanos(1);
+    let run = loop {
+        if let Some(run) = answer.try_recv() {
+            break run.expect("it was not cancelled");
+        }
+        now = now + Duration::from_millis(100);
+        benchmark.step(now, &mut rig, &|_| STATE);
+        while let Some(done) = rig.complete_next() {
+            benchmark.on_done(now, done);
+        }
+    };
+    let mut report = Report::new();
+    run.report(&mut report);
+    assert_eq!(report.error(), None);
+    assert!(!rig.done.is_empty());
+    let mut operations = rig.done.iter().map(|(operation, _, _)| *operation);
+    assert!(operations.all(|operation| operation == DiskOperation::Read));
+}
+
+#[test]
+fn a_rayos_disk_is_not_written_to_even_with_force() {
+    let layout = DiskLayout::plan(0, 65_536).expect("it is large enough");
+    let state = DiskState::Known(DiskContents::Ours {
+        layout,
+        damage: None,
+    });
+    let (reply, _) = channel();
+    let config = DiskBenchConfig {
+        disk: 0,
+        seconds: 1,
+        load: None,
+        depth: None,
+        permission: OverwritePermit::authorize(0, Some("force"), None).ok(),
+        compared_with: None,
+    };
+    let rig = Rig::new(&[65_536]);
+    let started = DiskBenchmark::default().start(reply, config, state, &rig, &mut Rig::default());
+    assert_eq!(started, Err(DiskBenchmark::OURS));
+}
+
+#[test]
+fn writes_stop_when_the_disk_is_formatted() {
+    for depth in [1, DEPTH] {
+        let mut fixture = Fixture::new("write-4k", depth);
+        for _ in 0..10 {
+            fixture.step();
+            fixture.answer();
+        }
+        fixture.state = DiskState::Formatting;
+        let in_flight = fixture.io.rig.waiting.len();
+        let before = fixture.io.rig.done.len();
+        let error = fixture.run().unwrap_err();
+        assert!(error.contains("changed during the benchmark"), "{error}");
+        assert_eq!(fixture.io.rig.done.len(), before + in_flight);
+    }
+}
+
+#[test]
+fn unplugging_between_requests_ends_the_benchmark() {
+    for load in ["read-4k", "sync-write-4k"] {
+        let mut fixture = Fixture::new(load, 1);
+        fixture.step();
+        fixture.answer();
+        fixture.io.is_gone = true;
+        let error = fixture.run().unwrap_err();
+        assert!(error.contains("unplugged"), "{error}");
+    }
+}
+
+#[test]
+fn a_flush_waits_for_space_in_the_queue() {
+    let mut fixture = Fixture::new("sync-write-4k", 1);
+    fixture.step();
+    fixture.answer();
+    fixture.io.is_full = true;
+    for _ in 0..10 {
+        fixture.step();
+        assert_eq!(fixture.report(), None);
+    }
+    fixture.io.is_full = false;
+    assert_eq!(fixture.run(), Ok(()));
+    assert_eq!(fixture.io.space(0), IO_REQUESTS_MAX);
+}
+
+#[test]
+fn cancelling_leaves_no_request_in_flight() {
+    for answers in 0..6 {
+        let mut fixture = Fixture::new("sync-write-4k", 1);
+        fixture.step();
+        (0..answers).for_each(|_| {
+            fixture.answer();
+            fixture.step();
+        });
+        fixture.answer = None;
+        for _ in 0..4 {
+            fixture.step();
+            fixture.answer();
+        }
+        assert!(fixture.benchmark.run.is_none() && fixture.io.rig.waiting.is_empty());
+        assert!(fixture.benchmark.buffers.is_full());
+    }
+}
+
+/// The schedulers of the disk, in the order in which it gets them, until there is an answer.
+fn compare(cancelled_after: usize) -> std::vec::Vec<IoPolicy> {
+    let mut rig = Rig::new(&[SECTORS]);
+    let mut benchmark = DiskBenchmark::default();
+    let (reply, answer) = channel();
+    let config = DiskBenchConfig {
+        disk: 0,
+        seconds: 1,
+        load: Some("randread-4k"),
+        depth: Some(DEPTH),
+        permission: None,
+        compared_with: Some(IoPolicy::Bfq),
+    };
+    let memory = &mut Rig::default();
+    benchmark.start(reply, config, STATE, &rig, memory).unwrap();
+    let (mut now, mut report) = (Instant::from_nanos(1), Report::new());
+    let mut answer = Some(answer);
+    let mut changes = std::vec::Vec::new();
+    for _ in 0..1_000 {
+        now = now + Duration::from_millis(100);
+        changes.extend(benchmark.take_scheduler_change().map(|(_, policy)| policy));
+        benchmark.step(now, &mut rig, &|_| STATE);
+        while let Some(done) = rig.complete_next() {
+            benchmark.on_done(now, done);
+        }
+        if changes.len() == cancelled_after {
+            answer = None;
+        }
+        if let Some(Ok(run)) = answer.as_ref().and_then(Receiver::try_recv) {
+            run.report(&mut report);
+            let rows = report.block(1).unwrap().row_count();
+            assert_eq!(rows, IoPolicy::ALL.len());
+        }
+    }
+    assert!(benchmark.run.is_none() && benchmark.buffers.is_full());
+    changes
+}
+
+#[test]
+fn a_comparison_runs_each_scheduler_and_restores_the_original() {
+    let changes = compare(usize::MAX);
+    assert_eq!(changes[..IoPolicy::ALL.len()], IoPolicy::ALL);
+    assert_eq!(changes[IoPolicy::ALL.len()..], [IoPolicy::Bfq]);
+    let cancelled = compare(3);
+    assert_eq!(
+        cancelled,
+        [
+            IoPolicy::ALL[0],
+            IoPolicy::ALL[1],
+            IoPolicy::ALL[2],
+            IoPolicy::Bfq
+        ]
+    );
+}

@@ -1,0 +1,226 @@
+//! All storage machines together, and the disk queues that they share.
+//!
+//! In a tick, `receive` collects the disks' answers, `step` hands them to their owners and
+//! runs each of these, and `send` passes new requests to the disks.
+
+use super::benchmark::DiskBenchmark;
+use super::buffer_pool::DmaBufferPool;
+use super::pool::DiskPool;
+use super::raw_runner::RawDiskRunner;
+use super::system_disk::{SystemDisk, SystemDiskChange};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use rayos_base::disk::Disks;
+use rayos_base::limits::{DISK_ERRAND_BYTES, DISK_ERRANDS_MAX, DISKS_MAX, LOAD_BUFFERS_MAX};
+use rayos_base::log::LogFn;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_block::queues;
+use rayos_block::{BlockQueues, IoDone, IoMemory, IoOwner};
+use rayos_fat::files::Files;
+use rayos_partition::initial_images;
+use rayos_partition::{DiskLayouts, DiskState};
+use rayos_volumes::Volumes;
+use rayos_wal::LogArea;
+use rayos_wal::{Log, LogId, Lsn};
+
+pub struct Storage {
+    pub queues: BlockQueues,
+    pub raw_runner: RawDiskRunner,
+    pub files: Box<Files>,
+    pub layouts: Box<DiskLayouts>,
+    pub benchmark: DiskBenchmark,
+    pub system_disk: SystemDisk,
+    pub volumes: Box<Volumes>,
+    pub pool: Box<DiskPool>,
+    /// Answers of disks for whoever loads them on purpose.
+    pub load_completions: VecDeque<IoDone>,
+    /// The id of the next pool that is created.
+    pool_id: u64,
+    /// The logs that subsystems want on the disk in use.
+    areas: Vec<&'static LogArea>,
+    buffers: DmaBufferPool,
+}
+
+impl Storage {
+    #[inline(never)]
+    pub fn new(seed: u64, areas: Vec<&'static LogArea>, memory: &mut dyn IoMemory) -> Self {
+        let mut raw_runner = RawDiskRunner::default();
+        for _ in 0..DISK_ERRANDS_MAX {
+            if let Some(buffer) = memory.take_buffer(DISK_ERRAND_BYTES) {
+                raw_runner.add_buffer(buffer);
+            }
+        }
+        Self {
+            queues: BlockQueues::default(),
+            raw_runner,
+            files: Files::boxed(),
+            layouts: Box::new(DiskLayouts::new(seed, initial_images, memory)),
+            benchmark: DiskBenchmark::default(),
+            system_disk: SystemDisk::None,
+            volumes: Volumes::boxed(),
+            pool: Box::default(),
+            load_completions: VecDeque::with_capacity(LOAD_BUFFERS_MAX),
+            pool_id: seed,
+            areas,
+            buffers: DmaBufferPool::default(),
+        }
+    }
+
+    pub fn step(&mut self, now: Instant, memory: &mut dyn IoMemory) {
+        while let Some(done) = self.queues.take_done() {
+            match done.request.tag.owner {
+                IoOwner::Raw(_) => {
+                    if done.request.operation.is_mutating() {
+                        self.layouts.reprobe(done.request.disk);
+                    }
+                    self.raw_runner.on_done(done);
+                }
+                IoOwner::Update => self.raw_runner.on_done(done),
+                IoOwner::Load => self.load_completions.push_back(done),
+                IoOwner::File => self.files.on_done(now, done),
+                IoOwner::Layout => self.layouts.on_done(now, done, &mut self.queues),
+                IoOwner::Bench(_) => self.benchmark.on_done(now, done),
+                IoOwner::Log if LogId::of_tag(done.request.tag.number).disk().is_some() => {
+                    self.pool.on_done(now, done);
+                }
+                IoOwner::Log => {
+                    if let Some(logs) = self.system_disk.any_logs_mut() {
+                        logs.on_done(now, done);
+                    }
+                }
+                IoOwner::Volume => self.volumes.on_done(done),
+            }
+        }
+        self.layouts.step(now, &mut self.queues);
+        if let Some((disk, policy)) = self.benchmark.take_scheduler_change() {
+            // A disk that has gone needs none.
+            let _ = self
+                .queues
+                .apply(now, queues::IoSetting::Policy { disk, policy });
+        }
+        let layouts = &self.layouts;
+        self.benchmark
+            .step(now, &mut self.queues, &|disk| layouts.state(disk));
+        self.update_system_disk(now, memory);
+        self.files.step(now, &mut self.queues);
+        self.step_pool(now, memory);
+        // What was closed meanwhile makes room for the next in the same tick.
+        self.update_system_disk(now, memory);
+    }
+
+    /// Goes on with the log of a subsystem. What it held when it was opened goes to `recovered`.
+    /// `None` when no disk is in use.
+    pub fn step_log(
+        &mut self,
+        area: &LogArea,
+        now: Instant,
+        recovered: &mut dyn FnMut(Lsn, &[u8]),
+    ) -> Option<&mut Log> {
+        let logs = self.system_disk.logs_mut()?;
+        logs.step(area, now, &mut self.queues, recovered);
+        Some(logs.get_mut(area))
+    }
+
+    /// Passes new requests to the disks.
+    pub fn send(&mut self, now: Instant, disks: &mut dyn Disks) {
+        if let Some(logs) = self.system_disk.logs_mut() {
+            logs.send(now, &mut self.queues);
+        }
+        self.queues.send(now, disks);
+    }
+
+    /// Runs the volumes and the pool.
+    fn step_pool(&mut self, now: Instant, memory: &mut dyn IoMemory) {
+        let (pool, volumes, queues) = (&mut *self.pool, &mut *self.volumes, &mut self.queues);
+        pool.step(now, &self.layouts, &mut self.buffers, memory, queues);
+        let system_disk = self.system_disk.layout().map(|layout| layout.pool.disk);
+        pool.update_mount(
+            now,
+            volumes,
+            &self.layouts,
+            (system_disk, self.pool_id),
+            memory,
+        );
+        volumes.step(now, queues, pool);
+        pool.send(now, queues);
+    }
+
+    /// Mounts the files of the disk that has come into use, or unmounts them.
+    fn update_system_disk(&mut self, now: Instant, memory: &mut dyn IoMemory) {
+        // A disk that is formatted again must not take what its logs held before for theirs.
+        let identity = self.pool_id ^ now.as_nanos();
+        let wanted = (&self.areas[..], identity);
+        let buffers = &mut self.buffers;
+        match self
+            .system_disk
+            .step(now, &self.layouts, wanted, buffers, memory)
+        {
+            Some(SystemDiskChange::Opened(layout)) => self.files.mount(layout.exchange, memory),
+            Some(SystemDiskChange::Closed) => self.files.unmount(),
+            None => {}
+        }
+    }
+
+    /// Reports damaged and repaired logs to the kernel log.
+    pub fn log_events(&mut self, log: &mut LogFn<'_>) {
+        self.pool.log_events(log);
+        self.volumes.log_events(log);
+        if let Some(logs) = self.system_disk.logs_mut() {
+            logs.log_events(log);
+        }
+    }
+
+    /// Is a disk about to be in use? What is wanted of it may wait a little.
+    pub fn is_preparing(&self) -> bool {
+        match &self.system_disk {
+            SystemDisk::None => {
+                let mut states = (0..DISKS_MAX).map(|disk| self.layouts.state(disk));
+                states.any(|state| {
+                    matches!(state, DiskState::Probing | DiskState::Formatting)
+                        || state.layout().is_some()
+                })
+            }
+            SystemDisk::Closing(_) => true,
+            SystemDisk::Failed { .. } => false,
+            SystemDisk::InUse { logs, .. } => {
+                let is_read = logs.all().all(|(_, log)| !log.is_recovering());
+                let has_pool = self.volumes.is_mounted() || !self.pool.is_preparing();
+                let is_ready = has_pool && !self.volumes.is_mounting() && !self.files.is_mounting();
+                !(is_read && is_ready)
+            }
+        }
+    }
+
+    pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        let deadlines = [
+            self.queues.next_deadline(now),
+            self.files.next_deadline(now),
+            self.benchmark.next_deadline(now),
+            self.volumes.next_deadline(),
+            self.pool.next_deadline(),
+            self.system_disk.next_deadline(),
+            self.layouts.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    pub(super) fn are_logs_idle(&self) -> bool {
+        let logs = self.system_disk.logs();
+        logs.is_none_or(|it| it.are_idle() && it.next_deadline().is_none())
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        self.queues.visit_usages(visit);
+        visit(&self.raw_runner.usage());
+        self.files.visit_usages(visit);
+        visit(&self.benchmark.usage());
+        self.volumes.visit_usages(visit);
+        self.pool.visit_usages(visit);
+        visit(&self.buffers.usage());
+        if let Some(logs) = self.system_disk.logs() {
+            logs.visit_usages(visit);
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The storage's turn in a tick, and its entry in the roster.
+
+use super::Storage;
+use crate::subsystem::{KernelContext, Machine, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use rayos_base::buffer::Buffer;
+use rayos_base::fixed::Text;
+use rayos_base::measurement::Visit;
+use rayos_base::metric::Usage;
+use rayos_base::time::Instant;
+use rayos_block::IoMemory;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: super::commands::ROWS,
+    ..SubsystemEntry::of(new)
+};
+
+fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
+    let areas = cx.log_areas().collect();
+    let seed = u64::from_le_bytes(cx.seed());
+    Box::new(Storage::new(seed, areas, &mut cx.machine))
+}
+
+impl IoMemory for Box<dyn Machine> {
+    fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {
+        (**self).take_buffer(bytes)
+    }
+}
+
+impl Subsystem for Storage {
+    fn receive(&mut self, cx: &mut KernelContext) {
+        self.queues.receive(cx.now(), &mut cx.machine);
+    }
+
+    fn step(&mut self, cx: &mut KernelContext) {
+        let were_idle = self.are_logs_idle();
+        Storage::step(self, cx.now(), &mut cx.machine);
+        if !(were_idle && self.are_logs_idle()) {
+            cx.wake_log_owners();
+        }
+        self.log_events(&mut |level, text| cx.write_log(level, "storage", text));
+    }
+
+    fn send(&mut self, cx: &mut KernelContext) {
+        Storage::send(self, cx.now(), &mut cx.machine);
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        Storage::next_deadline(self, cx.now())
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.queues.are_empty() && self.are_logs_idle()
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        Storage::visit_usages(self, visit);
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        self.queues.visit_measurements(visit);
+        self.files.visit_measurements(visit);
+        self.volumes.visit_volumes(&mut |volume| {
+            volume.counters.visit(&[("volume", volume.name)], visit);
+        });
+        for (log, name) in super::commands::logs::logs(self) {
+            let view = log.view();
+            let disk = Text::<8>::format(format_args!("disk{}", view.region.disk));
+            view.counters
+                .visit(&[("log", name), ("disk", &disk)], visit);
+        }
+    }
+
+    fn quiesce(&mut self) {
+        self.volumes.flush();
+    }
+
+    /// What was typed before the disk was in use is to be kept, too.
+    fn is_quiesced(&self, _: &KernelContext) -> bool {
+        !self.is_preparing() && self.volumes.is_durable() && self.files.is_quiesced()
+    }
+}

@@ -1,0 +1,383 @@
+//! The home disk: the first formatted disk whose logs can be opened.
+//!
+//! It is taken into use when it is found, and given up when it goes or is formatted again.
+//! `pool` uses the other formatted disks. If there was no memory for the logs, they are
+//! opened again later.
+
+use super::buffer_pool::DmaBufferPool;
+use super::logs::{SubsystemLogs, accept_loss_message};
+use rayos_base::limits::DISKS_MAX;
+use rayos_base::time::Instant;
+use rayos_block::IoMemory;
+use rayos_block::retry::DiskBackoff;
+use rayos_partition::{DiskLayout, DiskLayouts};
+use rayos_wal::LogArea;
+use rayos_wal::LogError;
+
+#[derive(Default)]
+pub enum SystemDisk {
+    #[default]
+    None,
+    InUse {
+        layout: DiskLayout,
+        logs: SubsystemLogs,
+    },
+    /// No longer in use, but the disk still has requests of its logs.
+    Closing(SubsystemLogs),
+    /// None of the formatted disks could be taken into use, and why.
+    Failed {
+        /// A bit for each disk that was tried.
+        tried: u32,
+        error: LogError,
+        retry: DiskBackoff,
+    },
+}
+
+/// The logs that subsystems ask for, and a random number for new ones.
+type WantedLogs<'a> = (&'a [&'static LogArea], u64);
+
+/// A disk came into use, or went out of use.
+pub enum SystemDiskChange {
+    Opened(DiskLayout),
+    Closed,
+}
+
+impl SystemDisk {
+    /// Checks whether the disk in use is still there, or another one can be used.
+    pub fn step(
+        &mut self,
+        now: Instant,
+        layouts: &DiskLayouts,
+        wanted: WantedLogs<'_>,
+        buffers: &mut DmaBufferPool,
+        memory: &mut dyn IoMemory,
+    ) -> Option<SystemDiskChange> {
+        match core::mem::take(self) {
+            Self::None if (0..DISKS_MAX).all(|disk| layouts.state(disk).layout().is_none()) => None,
+            Self::None => {
+                let retry = DiskBackoff::default();
+                self.open_first(now, &formatted(layouts), wanted, retry, buffers, memory)
+            }
+            Self::InUse { layout, logs } => {
+                if is_present(&layout, layouts) {
+                    *self = Self::InUse { layout, logs };
+                    return None;
+                }
+                *self = Self::Closing(logs);
+                Some(SystemDiskChange::Closed)
+            }
+            Self::Closing(logs) => {
+                match logs.are_idle() {
+                    true => logs.close(&mut |buffer| buffers.put(buffer)),
+                    false => *self = Self::Closing(logs),
+                }
+                None
+            }
+            Self::Failed {
+                tried,
+                error,
+                mut retry,
+            } => {
+                let formatted = formatted(layouts);
+                let has_changed = tried != bits(&formatted);
+                if has_changed || error == LogError::NoMemory && retry.is_due(now) {
+                    return self.open_first(now, &formatted, wanted, retry, buffers, memory);
+                }
+                *self = Self::Failed {
+                    tried,
+                    error,
+                    retry,
+                };
+                None
+            }
+        }
+    }
+
+    fn open_first(
+        &mut self,
+        now: Instant,
+        formatted: &Formatted,
+        (areas, identity): WantedLogs<'_>,
+        mut retry: DiskBackoff,
+        buffers: &mut DmaBufferPool,
+        memory: &mut dyn IoMemory,
+    ) -> Option<SystemDiskChange> {
+        let mut failed = None;
+        for layout in formatted.iter().flatten().copied() {
+            match SubsystemLogs::open(&layout, areas, identity, &mut buffers.with_fallback(memory))
+            {
+                Ok(logs) => {
+                    *self = Self::InUse { layout, logs };
+                    return Some(SystemDiskChange::Opened(layout));
+                }
+                // More memory may come, so that is what is remembered.
+                Err(LogError::NoMemory) => failed = Some(LogError::NoMemory),
+                Err(error) => drop(failed.get_or_insert(error)),
+            }
+        }
+        if let Some(error) = failed {
+            retry.begin(now);
+            retry.is_due(now);
+            let tried = bits(formatted);
+            *self = Self::Failed {
+                tried,
+                error,
+                retry,
+            };
+        }
+        None
+    }
+
+    /// When it wants to be called even if no disk answers.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self {
+            Self::InUse { logs, .. } => logs.next_deadline(),
+            // Memory may become free; other errors stay.
+            Self::Failed { retry, error, .. } if *error == LogError::NoMemory => {
+                retry.next_deadline()
+            }
+            Self::Closing(_) | Self::Failed { .. } | Self::None => None,
+        }
+    }
+
+    /// Why the disk is not in use.
+    pub const fn error(&self) -> Option<LogError> {
+        match self {
+            Self::Failed { error, .. } => Some(*error),
+            _ => None,
+        }
+    }
+
+    pub const fn layout(&self) -> Option<&DiskLayout> {
+        match self {
+            Self::InUse { layout, .. } => Some(layout),
+            _ => None,
+        }
+    }
+
+    /// The logs of the disk in use.
+    pub const fn logs(&self) -> Option<&SubsystemLogs> {
+        match self {
+            Self::InUse { logs, .. } => Some(logs),
+            _ => None,
+        }
+    }
+
+    pub const fn logs_mut(&mut self) -> Option<&mut SubsystemLogs> {
+        match self {
+            Self::InUse { logs, .. } => Some(logs),
+            _ => None,
+        }
+    }
+
+    /// A damaged log gives up what it has lost.
+    pub fn accept_loss(&mut self, name: &str) -> Result<(), &'static str> {
+        let logs = self.logs_mut().ok_or(SubsystemLogs::NO_DISK)?;
+        logs.accept_loss(name).map_err(accept_loss_message)
+    }
+
+    /// Also those that are being closed: they still get answers.
+    pub const fn any_logs_mut(&mut self) -> Option<&mut SubsystemLogs> {
+        match self {
+            Self::InUse { logs, .. } | Self::Closing(logs) => Some(logs),
+            _ => None,
+        }
+    }
+}
+
+fn is_present(layout: &DiskLayout, layouts: &DiskLayouts) -> bool {
+    layouts.state(layout.pool.disk).layout() == Some(layout)
+}
+
+/// The disks that are formatted for the kernel, by their places.
+type Formatted = [Option<DiskLayout>; DISKS_MAX];
+
+fn formatted(layouts: &DiskLayouts) -> Formatted {
+    core::array::from_fn(|disk| layouts.state(disk).layout().copied())
+}
+
+fn bits(formatted: &Formatted) -> u32 {
+    let disks = formatted.iter().enumerate();
+    disks.fold(0, |bits, (disk, layout)| {
+        bits | u32::from(layout.is_some()) << disk
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::disk::SECTOR_BYTES;
+    use rayos_block::rig::Rig;
+    use rayos_partition::setup;
+    use rayos_wal::{Log, LogStateView, Lsn};
+
+    const SECTORS: u64 = 24 << 11;
+    const NOW: Instant = Instant::from_nanos(1);
+    const AREAS: &[&LogArea] = &[&LogArea::AUDIT, &LogArea::MESSAGES];
+
+    fn opened(layout: DiskLayout, rig: &mut Rig) -> SystemDisk {
+        opened_first(&[Some(layout)], rig)
+    }
+
+    fn opened_first(layouts: &[Option<DiskLayout>], rig: &mut Rig) -> SystemDisk {
+        let mut formatted = Formatted::default();
+        formatted[..layouts.len()].copy_from_slice(layouts);
+        let mut system_disk = SystemDisk::None;
+        let retry = DiskBackoff::default();
+        let opened = system_disk.open_first(
+            NOW,
+            &formatted,
+            (AREAS, 1),
+            retry,
+            &mut DmaBufferPool::default(),
+            rig,
+        );
+        assert_eq!(opened.is_some(), system_disk.logs().is_some());
+        system_disk
+    }
+
+    /// A disk in use, whose audit log is open.
+    fn in_use(rig: &mut Rig) -> (DiskLayout, SubsystemLogs) {
+        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        rig.disks = std::vec![std::vec![0; SECTORS as usize * SECTOR_BYTES]];
+        for area in AREAS {
+            let disk = &mut rig.disks[0];
+            Log::format(&setup(&layout, area), 7, &mut |sector, bytes| {
+                disk[sector as usize * SECTOR_BYTES..][..SECTOR_BYTES].copy_from_slice(bytes);
+            })
+            .expect("there is room for it");
+        }
+        let SystemDisk::InUse { layout, mut logs } = opened(layout, rig) else {
+            panic!("it is in use");
+        };
+        while !logs.get(&LogArea::AUDIT).is_open() {
+            step(&mut logs, rig);
+        }
+        (layout, logs)
+    }
+
+    fn step(logs: &mut SubsystemLogs, rig: &mut Rig) {
+        if let Some(done) = rig.complete_next() {
+            logs.on_done(NOW, done);
+        }
+        for area in AREAS {
+            logs.step(area, NOW, rig, &mut |_, _| {});
+        }
+    }
+
+    #[test]
+    fn closing_logs_wait_for_the_disk_without_a_deadline() {
+        let mut rig = Rig::default();
+        let (_, mut logs) = in_use(&mut rig);
+        logs.get_mut(&LogArea::AUDIT)
+            .append(b"on its way")
+            .expect("it is open");
+        logs.send(NOW, &mut rig);
+        logs.get_mut(&LogArea::AUDIT)
+            .append(b"not sent")
+            .expect("it is open");
+        assert!(!logs.are_idle());
+        assert_eq!(SystemDisk::Closing(logs).next_deadline(), None);
+    }
+
+    #[test]
+    fn a_log_that_fails_during_a_read_schedules_its_reopening() {
+        let mut rig = Rig::default();
+        let (layout, mut logs) = in_use(&mut rig);
+        let lsn = logs
+            .get_mut(&LogArea::AUDIT)
+            .append(b"to be read")
+            .expect("it is open");
+        (0..10).for_each(|_| step(&mut logs, &mut rig));
+        logs.get_mut(&LogArea::AUDIT)
+            .read(lsn, lsn)
+            .expect("it is safe");
+        rig.bad_sectors = (0..SECTORS).collect();
+        logs.get_mut(&LogArea::AUDIT)
+            .append(b"lost")
+            .expect("it is open");
+        (0..10).for_each(|_| step(&mut logs, &mut rig));
+        assert!(logs.get(&LogArea::AUDIT).has_failed() && !logs.get(&LogArea::AUDIT).may_reopen());
+        assert!(
+            logs.get_mut(&LogArea::AUDIT)
+                .take_read(&mut |_, _| {})
+                .is_some()
+        );
+        let system_disk = SystemDisk::InUse { layout, logs };
+        assert!(system_disk.next_deadline().is_some());
+    }
+
+    #[test]
+    fn a_disk_whose_log_partition_is_too_small_is_not_tried_again() {
+        let mut layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        layout.log.sectors = 64;
+        let system_disk = opened(layout, &mut Rig::new(&[SECTORS]));
+        assert_eq!(system_disk.error(), Some(LogError::RegionTooSmall));
+        assert_eq!(system_disk.next_deadline(), None);
+        let system_disk = opened(layout, &mut Rig::new(&[SECTORS]));
+        let SystemDisk::Failed { tried, retry, .. } = system_disk else {
+            panic!("it has failed");
+        };
+        let error = LogError::NoMemory;
+        let out_of_memory = SystemDisk::Failed {
+            tried,
+            error,
+            retry,
+        };
+        assert!(out_of_memory.next_deadline().is_some_and(|at| at > NOW));
+    }
+
+    #[test]
+    fn an_unusable_disk_does_not_keep_a_good_one_from_becoming_the_system_disk() {
+        let mut useless = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        useless.log.sectors = 64;
+        let good = DiskLayout::plan(1, SECTORS).expect("it is large enough");
+        let mut rig = Rig::new(&[SECTORS, SECTORS]);
+        let system_disk = opened_first(&[Some(useless), Some(good)], &mut rig);
+        assert_eq!(system_disk.layout(), Some(&good));
+    }
+
+    /// Opens the log, appends to it, and returns what was in it; or why it cannot be opened.
+    fn open_and_append(area: &'static LogArea, rig: &mut Rig) -> Result<usize, LogError> {
+        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        let mut logs = SubsystemLogs::open(&layout, &[area], 1, rig)?;
+        let mut recovered = 0;
+        while !logs.get(area).is_open() {
+            logs.step(area, NOW, rig, &mut |_, _| recovered += 1);
+            if let LogStateView::Failed(error) = logs.get(area).view().state {
+                return Err(error);
+            }
+            if let Some(done) = rig.complete_next() {
+                logs.on_done(NOW, done);
+            }
+        }
+        logs.get_mut(area).append(b"a knock")?;
+        while !logs.are_idle() || logs.get(area).durable().through() == Lsn(0) {
+            logs.send(NOW, rig);
+            if let Some(done) = rig.complete_next() {
+                logs.on_done(NOW, done);
+            }
+        }
+        Ok(recovered)
+    }
+
+    #[test]
+    fn a_missing_log_is_created_but_a_damaged_one_is_never_overwritten() {
+        const NEW: &LogArea = &LogArea::small("new", LogArea::FREE_FIRST, 2);
+        let mut rig = Rig::new(&[SECTORS]);
+        assert_eq!(open_and_append(NEW, &mut rig), Ok(0));
+        assert_eq!(open_and_append(NEW, &mut rig), Ok(1));
+        // Another release that has the place for a longer log must not take it.
+        const LONGER: &LogArea = &LogArea::small("longer", LogArea::FREE_FIRST, 4);
+        assert_eq!(
+            open_and_append(LONGER, &mut rig),
+            Err(LogError::GeometryMismatch)
+        );
+        let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
+        for sector in 0..32 {
+            let at = (setup(&layout, NEW).region.first + sector) as usize * SECTOR_BYTES;
+            rig.disks[0][at + 100] ^= 1;
+        }
+        assert_eq!(open_and_append(NEW, &mut rig), Err(LogError::NotFormatted));
+    }
+}

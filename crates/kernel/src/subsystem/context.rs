@@ -1,0 +1,453 @@
+//! What subsystems and commands have around them: the machine, and each other.
+//!
+//! Invariants: while a subsystem works it is out of its place, so that it can be handed all
+//! the rest; whoever looks for it there panics, which the order of the roster rules out.
+
+use super::jobs::Jobs;
+use super::machine::Machine;
+use super::measurements::CollectionStats;
+use super::snapshot::MachineSnapshot;
+use super::tick::TickView;
+use super::wake_set::WakeSet;
+use super::{CommandRoute, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
+use crate::config::BootView;
+use crate::handlers::DeviceHandlers;
+use crate::sched::view::ThreadsView;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::any::{Any, TypeId, type_name};
+use core::cell::Cell;
+use core::fmt;
+use rayos_base::entropy::{SeedSource, SystemRng};
+use rayos_base::evidence::EvidenceQueue;
+use rayos_base::failure::Failure;
+use rayos_base::heap;
+use rayos_base::limits::{LIMITS, Limit};
+use rayos_base::log::{Level, Log};
+use rayos_base::machine::PowerAction;
+use rayos_base::oneshot::Sender;
+use rayos_base::pause::{PauseCursor, PauseDetector};
+use rayos_base::span::SpanRecorder;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::trace::TraceRing;
+use rayos_base::wall_clock::WallClock;
+use rayos_drivers::devices::view::DevicesView;
+use rayos_platform::arch::view::{CpuView, InterruptsView};
+use rayos_platform::memory::view::MemoryView;
+use rayos_wal::LogArea;
+
+/// How long the power waits at most for what is not on the disk yet.
+const POWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Attempts to seed the generator after the devices have started. Each measures jitter for some milliseconds.
+const SEED_ATTEMPTS: u32 = 100;
+
+pub struct KernelContext {
+    pub machine: Box<dyn Machine>,
+    pub rng: SystemRng,
+    pub handlers: Box<DeviceHandlers>,
+    pub tick: TickView,
+    /// As far as it is known; `outbound` keeps it right.
+    pub clock: WallClock,
+    pub pauses: PauseDetector,
+    pub snapshot: Box<MachineSnapshot>,
+    /// What requests take, on the traces that they belong to.
+    pub spans: SpanRecorder,
+    pub jobs: Jobs,
+    /// What may be part of an attack; the threat monitor takes it in the same tick.
+    pub evidence: EvidenceQueue,
+    /// Something has changed that `Subsystem::save` lists.
+    pub is_unsaved: bool,
+    /// Devices are not asked for interrupts after this tick; the next one comes by then.
+    pub polls_at: Option<Instant>,
+    /// Sessions that are to begin.
+    pub logins: Vec<Login>,
+    pub(super) background: Vec<(Task, Sender<Result<(), Failure>>)>,
+    pub(super) collection_stats: Cell<CollectionStats>,
+    registry: &'static [SubsystemEntry],
+    slots: Vec<Slot>,
+    wake_set: WakeSet,
+    has_started: bool,
+    pause_cursor: PauseCursor,
+    /// The power is to go once all is on the disk, or at that time.
+    pending_power: Option<(PowerAction, Instant)>,
+}
+
+struct Slot {
+    type_id: TypeId,
+    /// `None` while it works.
+    subsystem: Option<Box<dyn Subsystem>>,
+}
+
+impl KernelContext {
+    /// Brings up the subsystems of a roster, each with those before it around.
+    pub fn new(mut machine: Box<dyn Machine>, registry: &'static [SubsystemEntry]) -> Box<Self> {
+        let mut cx = Box::new(Self {
+            rng: wait_for_entropy(&mut *machine),
+            machine,
+            handlers: Box::new(DeviceHandlers::new()),
+            tick: TickView::default(),
+            clock: WallClock::default(),
+            pauses: PauseDetector::default(),
+            snapshot: Box::default(),
+            spans: SpanRecorder::new(1),
+            jobs: Jobs::default(),
+            evidence: EvidenceQueue::default(),
+            is_unsaved: false,
+            polls_at: None,
+            logins: Vec::new(),
+            background: Vec::new(),
+            collection_stats: Cell::default(),
+            registry,
+            slots: Vec::with_capacity(registry.len()),
+            wake_set: WakeSet::new(registry.len()),
+            has_started: false,
+            pause_cursor: PauseCursor::default(),
+            pending_power: None,
+        });
+        for entry in registry {
+            let subsystem = (entry.new)(&mut cx);
+            cx.slots.push(Slot {
+                type_id: (&*subsystem as &dyn Any).type_id(),
+                subsystem: Some(subsystem),
+            });
+        }
+        let seed = cx.seed();
+        cx.spans.seed(u64::from_le_bytes(seed));
+        cx
+    }
+
+    pub fn now(&self) -> Instant {
+        self.machine.now()
+    }
+
+    pub fn boot(&self) -> &BootView {
+        self.machine.boot()
+    }
+
+    pub fn log(&self) -> &Log {
+        self.machine.log()
+    }
+
+    pub fn trace(&self) -> &TraceRing {
+        self.machine.trace()
+    }
+
+    /// Writes to the kernel log.
+    #[track_caller]
+    pub fn write_log(&self, level: Level, source: &'static str, text: fmt::Arguments<'_>) {
+        let trace = self.spans.log_trace();
+        self.log()
+            .write_traced(trace, self.now(), level, source, text);
+    }
+
+    pub fn cpu(&self) -> Box<CpuView> {
+        boxed_view(|view| self.machine.cpu(view))
+    }
+
+    pub fn interrupts(&self) -> Box<InterruptsView> {
+        boxed_view(|view| self.machine.interrupts(view))
+    }
+
+    pub fn memory(&self) -> Box<MemoryView> {
+        boxed_view(|view| self.machine.memory(view))
+    }
+
+    /// What may still be taken of the heap for work that can be refused.
+    pub fn spare_bytes(&self) -> usize {
+        self.machine
+            .heap_free_bytes()
+            .saturating_sub(heap::RESERVE_BYTES) as usize
+    }
+
+    pub fn threads(&self) -> Box<ThreadsView> {
+        boxed_view(|view| self.machine.threads(view))
+    }
+
+    pub fn devices(&self) -> Box<DevicesView> {
+        boxed_view(|view| self.machine.devices(view))
+    }
+
+    /// Random bytes that are good for keys.
+    pub fn seed<const BYTES: usize>(&mut self) -> [u8; BYTES] {
+        self.rng
+            .bytes(self.machine.now(), |source| self.machine.entropy(source))
+    }
+
+    /// Looks anew at what only `seen` shows.
+    pub fn refresh_snapshot(&mut self) {
+        self.snapshot.refresh(&mut *self.machine);
+        // The device starts after the generator, and `status` should list it before the next key is made.
+        if !self.rng.sources().contains(&SeedSource::Virtio)
+            && let Some(seed) = self.machine.entropy(SeedSource::Virtio)
+        {
+            self.rng.reseed(SeedSource::Virtio, &seed);
+        }
+    }
+
+    /// Another subsystem.
+    pub fn get<S: Subsystem>(&self) -> &S {
+        let subsystem = self.slots[self.index_of::<S>()].subsystem.as_deref();
+        let subsystem = subsystem.and_then(|it| (it as &dyn Any).downcast_ref());
+        subsystem.unwrap_or_else(|| absent::<S>())
+    }
+
+    pub fn get_mut<S: Subsystem>(&mut self) -> &mut S {
+        let index = self.index_of::<S>();
+        self.wake_set.touch(index);
+        let subsystem = self.slots[index].subsystem.as_deref_mut();
+        let subsystem = subsystem.and_then(|it| (it as &mut dyn Any).downcast_mut());
+        subsystem.unwrap_or_else(|| absent::<S>())
+    }
+
+    /// Lets a subsystem work with all the others around.
+    pub fn with<S: Subsystem, R>(&mut self, work: impl FnOnce(&mut S, &mut Self) -> R) -> R {
+        let index = self.index_of::<S>();
+        self.wake_set.touch(index);
+        let mut subsystem = self.slots[index].subsystem.take();
+        let own = subsystem.as_deref_mut();
+        let own = own.and_then(|it| (it as &mut dyn Any).downcast_mut());
+        let result = work(own.unwrap_or_else(|| absent::<S>()), self);
+        self.slots[index].subsystem = subsystem;
+        result
+    }
+
+    fn index_of<S: Subsystem>(&self) -> usize {
+        let mut slots = self.slots.iter();
+        let found = slots.position(|slot| slot.type_id == TypeId::of::<S>());
+        found.unwrap_or_else(|| absent::<S>())
+    }
+
+    /// Lets all of them work, in the roster's order.
+    pub fn each(&mut self, work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+        self.wake_all();
+        self.each_awake(work);
+    }
+
+    /// Something has come that any of them may wait for.
+    pub const fn wake_all(&mut self) {
+        self.wake_set.touch_all();
+    }
+
+    /// A log is being read or written, and its owner must step it.
+    pub fn wake_log_owners(&mut self) {
+        let owners = self
+            .registry
+            .iter()
+            .enumerate()
+            .filter(|it| !it.1.logs.is_empty());
+        owners.for_each(|(index, _)| self.wake_set.touch(index));
+    }
+
+    /// Chooses whom the tick visits.
+    pub fn begin_tick(&mut self, now: Instant) {
+        self.tick.ticks += 1;
+        self.wake_set.begin_tick(now);
+        if !self.has_started {
+            self.has_started = self.accepts_commands();
+            self.wake_all();
+        }
+    }
+
+    /// Does this tick visit the one at that place of the roster?
+    pub const fn is_awake(&self, index: usize) -> bool {
+        self.wake_set.is_awake(index)
+    }
+
+    pub const fn ends_round(&self) -> bool {
+        self.wake_set.ends_round()
+    }
+
+    /// Lets those work that this tick visits, in the roster's order.
+    pub fn each_awake(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+        let mut next = 0;
+        while let Some(index) = self.wake_set.awake_from(next) {
+            self.at(index, &mut work);
+            next = index + 1;
+        }
+    }
+
+    /// The same, the last one first.
+    pub fn each_awake_rev(&mut self, mut work: impl FnMut(&mut dyn Subsystem, &mut Self)) {
+        let mut end = self.slots.len();
+        while let Some(index) = self.wake_set.awake_before(end) {
+            self.at(index, &mut work);
+            end = index;
+        }
+    }
+
+    /// Finds out who can rest after this tick.
+    pub fn end_tick(&mut self) {
+        let mut next = 0;
+        while let Some(index) = self.wake_set.awake_from(next) {
+            if !self.wake_set.is_touched(index)
+                && let Some(subsystem) = &self.slots[index].subsystem
+                && subsystem.is_idle(self)
+            {
+                let deadline = subsystem.next_deadline(self);
+                self.wake_set.set_idle(index, deadline);
+            }
+            next = index + 1;
+        }
+    }
+
+    /// The earliest deadline of all subsystems, after `end_tick`.
+    pub fn subsystems_deadline(&self) -> Option<Instant> {
+        let wake_set = &self.wake_set;
+        let awake =
+            core::iter::successors(wake_set.awake_from(0), |it| wake_set.awake_from(it + 1));
+        let deadlines =
+            awake.filter_map(|it| self.slots[it].subsystem.as_ref()?.next_deadline(self));
+        deadlines.chain(wake_set.next_deadline()).min()
+    }
+
+    fn at(&mut self, index: usize, work: &mut impl FnMut(&mut dyn Subsystem, &mut Self)) {
+        if let Some(mut subsystem) = self.slots[index].subsystem.take() {
+            work(&mut *subsystem, self);
+            self.slots[index].subsystem = Some(subsystem);
+        }
+    }
+
+    /// The one at that place of the roster.
+    pub fn subsystem_at(&mut self, index: usize) -> Option<&mut dyn Subsystem> {
+        self.slots.get_mut(index)?.subsystem.as_deref_mut()
+    }
+
+    /// The place in the roster of the one that can be restarted under that name, and its port.
+    pub fn find_service(&self, name: &str) -> Option<(usize, u16)> {
+        let mut entries = self.registry.iter().enumerate();
+        entries.find_map(|(index, it)| Some((index, it.service.filter(|it| it.0 == name)?.1)))
+    }
+
+    pub fn retire(&mut self, index: usize) {
+        self.wake_all();
+        self.at(index, &mut |it, cx| it.retire(cx));
+    }
+
+    pub fn is_idle(&self, index: usize) -> bool {
+        let subsystem = self.slots[index].subsystem.as_ref();
+        subsystem.is_some_and(|it| it.is_idle(self))
+    }
+
+    /// Replaces one that has retired by a new one with what it has saved.
+    pub fn restart(&mut self, index: usize) {
+        let mut saved = SavedSettings::default();
+        if let Some(old) = self.slots[index].subsystem.take() {
+            old.save(&mut saved);
+        }
+        let mut new = (self.registry[index].new)(self);
+        new.restore(self, &saved);
+        self.slots[index].subsystem = Some(new);
+        self.wake_all();
+    }
+
+    /// Is everything up that must be before anybody is listened to?
+    pub fn accepts_commands(&self) -> bool {
+        self.has_started
+            || self.machine.are_devices_started()
+                && self.subsystems().all(|it| it.accepts_commands())
+    }
+
+    /// Those that are not at work.
+    pub fn subsystems(&self) -> impl Iterator<Item = &dyn Subsystem> {
+        self.slots
+            .iter()
+            .filter_map(|slot| slot.subsystem.as_deref())
+    }
+
+    /// The capacities of the kernel and of its subsystems.
+    pub fn limits(&self) -> impl Iterator<Item = &'static Limit> + use<> {
+        let own = self.registry.iter().flat_map(|entry| entry.limits);
+        LIMITS.iter().chain(own.copied().flatten())
+    }
+
+    /// Logs that subsystems have on the disk in use.
+    pub fn log_areas(&self) -> impl Iterator<Item = &'static LogArea> + use<> {
+        self.registry.iter().flat_map(|entry| entry.logs)
+    }
+
+    /// Paths that subsystems have at the web server.
+    pub fn routes(&self) -> impl Iterator<Item = &'static CommandRoute> + use<> {
+        self.registry.iter().flat_map(|entry| entry.routes)
+    }
+
+    /// The machine is to go off or to start anew, once everything has settled.
+    pub fn request_power(&mut self, action: PowerAction) {
+        // Whoever asks again, or for something else, does not begin a new wait.
+        let now = self.now();
+        self.skip_pauses(now);
+        let at = self.power_deadline().unwrap_or(now + POWER_TIMEOUT);
+        self.pending_power = Some((action, at));
+        self.each(|subsystem, _| subsystem.quiesce());
+    }
+
+    /// Like `poweroff force`: whoever presses the button cannot be asked.
+    #[cold]
+    pub fn on_power_button(&mut self) {
+        self.write_log(
+            Level::Warn,
+            "power",
+            format_args!("the power button was pressed; powering off"),
+        );
+        self.request_power(PowerAction::PowerOff);
+    }
+
+    /// Takes pauses out of the timeouts of the drivers and of the power-off.
+    pub fn skip_pauses(&mut self, now: Instant) {
+        if let Some(pause) = self.pauses.take(now, &mut self.pause_cursor) {
+            self.machine.on_pause(pause);
+            if let Some((_, at)) = &mut self.pending_power {
+                pause.postpone(at);
+            }
+        }
+    }
+
+    /// When the power goes at the latest.
+    pub fn power_deadline(&self) -> Option<Instant> {
+        self.pending_power.map(|(_, at)| at)
+    }
+
+    /// Switches the power when it is time; on metal it does not return then.
+    pub fn maybe_power(&mut self) -> bool {
+        let Some((action, _)) = self.pending_power else {
+            return false;
+        };
+        let now = self.now();
+        self.skip_pauses(now);
+        let is_quiesced = self
+            .subsystems()
+            .all(|subsystem| subsystem.is_quiesced(self));
+        if !is_quiesced && Some(now) < self.power_deadline() {
+            return false;
+        }
+        self.pending_power = None;
+        self.machine.power(action);
+        true
+    }
+}
+
+/// Only a machine with neither RDRAND nor timing jitter has to wait, for its entropy device.
+fn wait_for_entropy(machine: &mut dyn Machine) -> SystemRng {
+    let mut attempts = 0;
+    while attempts < SEED_ATTEMPTS {
+        if let Some(rng) = SystemRng::new(|source| machine.entropy(source)) {
+            return rng;
+        }
+        machine.poll_devices(machine.now());
+        attempts += u32::from(machine.are_devices_started());
+    }
+    panic!("no entropy source works; add a virtio-rng device or use a processor with RDRAND")
+}
+
+/// In a box from the start, and apart from its caller: views are large, and commands run
+/// deep in the stack.
+#[inline(never)]
+fn boxed_view<V: Default>(fill: impl FnOnce(&mut V)) -> Box<V> {
+    let mut view = Box::default();
+    fill(&mut view);
+    view
+}
+
+#[cold]
+fn absent<S>() -> ! {
+    panic!("{} is not in the roster, or is at work", type_name::<S>())
+}

@@ -1,0 +1,50 @@
+//! What only the users of devices can see, copied for commands that look.
+
+use super::machine::Machine;
+use crate::config::ShellMode;
+use alloc::vec::Vec;
+use rayos_base::console::ConsoleView;
+use rayos_base::disk::{DiskInfo, DiskView};
+use rayos_base::display::DisplayView;
+use rayos_base::limits::{CONSOLES_MAX, DISKS_MAX};
+use rayos_base::metric::Usage;
+
+/// As of the moment when a command began.
+#[derive(Default)]
+pub struct MachineSnapshot {
+    /// By their indices; one that is unplugged is `None`.
+    pub consoles: Vec<Option<ConsoleView>>,
+    pub disks: Vec<DiskSummary>,
+    pub display: Option<DisplayView>,
+    /// How consoles and requests are spoken to, by the index of their session.
+    pub modes: Vec<ShellMode>,
+    /// What sessions say of their tables.
+    pub usages: Vec<Usage>,
+}
+
+pub struct DiskSummary {
+    /// Its place in the machine.
+    pub index: usize,
+    pub info: DiskInfo,
+    pub view: DiskView,
+}
+
+impl MachineSnapshot {
+    pub fn refresh(&mut self, machine: &mut dyn Machine) {
+        let consoles = (0..CONSOLES_MAX).map(|index| Some(machine.console(index)?.view()));
+        self.consoles.clear();
+        self.consoles.extend(consoles);
+        self.disks.clear();
+        for index in 0..DISKS_MAX {
+            if let Some(disk) = machine.disk(index) {
+                let (info, view) = (disk.info(), disk.view());
+                self.disks.push(DiskSummary { index, info, view });
+            }
+        }
+        self.display = machine.display().map(|display| display.view());
+    }
+
+    pub fn disk(&self, index: usize) -> Option<&DiskSummary> {
+        self.disks.iter().find(|disk| disk.index == index)
+    }
+}

@@ -1,0 +1,189 @@
+//! Which subsystems a tick visits: all in a round, else those that have work.
+//!
+//! Invariant: whatever a tick changes, all subsystems see within `PATIENCE`. So one that rests
+//! is late at worst, and misses nothing. Dense ticks visit those that rest in turn, because a
+//! round would delay whoever comes next.
+
+use rayos_base::time::{Duration, Instant};
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
+/// Between the turns of two that rest; all must have had theirs within half of `PATIENCE`.
+const SWEEP_STEP: Duration = Duration::from_micros(100);
+/// Bounds the wait where the clock stands still, as in the simulator.
+const SHORT_TICKS_MAX: u32 = 512;
+
+/// Sets of subsystems have a bit for each place of the roster.
+pub struct WakeSet {
+    all: u64,
+    awake: u64,
+    /// Somebody has changed them, so they get the whole next tick, too.
+    touched: u64,
+    /// All were visited since then.
+    last_round: Instant,
+    short_ticks: u32,
+    /// Whose turn is next and when, and when the first one had its own.
+    sweep: (usize, Instant),
+    sweep_start: Instant,
+    /// This tick is a round, or ends one that was made in turns.
+    ends_round: bool,
+    /// The earliest deadline of those that rest.
+    due: Instant,
+}
+
+impl WakeSet {
+    pub fn new(count: usize) -> Self {
+        invariant!(count < 64, "the roster has outgrown its sets");
+        let all = (1 << count) - 1;
+        Self {
+            all,
+            awake: all,
+            touched: 0,
+            last_round: Instant::ZERO,
+            short_ticks: 0,
+            sweep: (0, Instant::ZERO),
+            sweep_start: Instant::ZERO,
+            ends_round: true,
+            due: Instant::FAR_FUTURE,
+        }
+    }
+
+    pub fn begin_tick(&mut self, now: Instant) {
+        self.touched = 0;
+        self.short_ticks += 1;
+        if self.is_all_awake()
+            || self.short_ticks > SHORT_TICKS_MAX
+            || now >= self.due.min(self.last_round + ROUND_INTERVAL)
+        {
+            (self.awake, self.due) = (self.all, Instant::FAR_FUTURE);
+            (self.last_round, self.short_ticks) = (now, 0);
+            (self.sweep, self.ends_round) = ((0, now + SWEEP_STEP), true);
+        } else {
+            self.ends_round = now >= self.sweep.1 && self.advance_sweep(now);
+        }
+    }
+
+    /// Says whether it was the last one.
+    fn advance_sweep(&mut self, now: Instant) -> bool {
+        let index = self.sweep.0;
+        if index == 0 {
+            self.sweep_start = now;
+        }
+        self.awake |= 1 << index;
+        let is_last = self.all >> index == 1;
+        self.sweep = (if is_last { 0 } else { index + 1 }, now + SWEEP_STEP);
+        if is_last {
+            (self.last_round, self.short_ticks) = (self.sweep_start, 1);
+        }
+        is_last
+    }
+
+    const fn is_all_awake(&self) -> bool {
+        self.awake == self.all
+    }
+
+    /// Is it time for what else looks only once a round?
+    pub const fn ends_round(&self) -> bool {
+        self.ends_round || self.is_all_awake()
+    }
+
+    pub const fn is_awake(&self, index: usize) -> bool {
+        self.awake >> index & 1 == 1
+    }
+
+    /// The first one that is awake, from that place on.
+    pub fn awake_from(&self, index: usize) -> Option<usize> {
+        let rest = self.awake >> index;
+        (rest != 0).then(|| index + rest.trailing_zeros() as usize)
+    }
+
+    /// The last one that is awake before that place.
+    pub fn awake_before(&self, index: usize) -> Option<usize> {
+        Some((self.awake & ((1 << index) - 1)).checked_ilog2()? as usize)
+    }
+
+    pub const fn touch(&mut self, index: usize) {
+        self.awake |= 1 << index;
+        self.touched |= 1 << index;
+    }
+
+    pub const fn touch_all(&mut self) {
+        (self.awake, self.touched) = (self.all, self.all);
+    }
+
+    pub const fn is_touched(&self, index: usize) -> bool {
+        self.touched >> index & 1 == 1
+    }
+
+    pub fn set_idle(&mut self, index: usize, deadline: Option<Instant>) {
+        self.awake &= !(1 << index);
+        self.due = deadline.map_or(self.due, |it| it.min(self.due));
+    }
+
+    /// When those that rest need a round.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.short_ticks {
+            0 => Some(self.due).filter(|due| *due != Instant::FAR_FUTURE),
+            _ => Some(self.due.min(self.last_round + ROUND_INTERVAL)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn at(millis: u64) -> Instant {
+        Instant::from_nanos(millis * 1_000_000)
+    }
+
+    /// After a round at 100 ms, in which the middle one of three went to rest.
+    fn with_one_idle(deadline: Option<Instant>) -> WakeSet {
+        let mut wake_set = WakeSet::new(3);
+        wake_set.begin_tick(at(100));
+        wake_set.set_idle(1, deadline);
+        wake_set
+    }
+
+    #[test]
+    fn a_short_tick_skips_idle_subsystems_and_schedules_a_round() {
+        let mut wake_set = with_one_idle(None);
+        assert_eq!(wake_set.next_deadline(), None);
+        wake_set.begin_tick(at(101));
+        assert_eq!(wake_set.awake_from(1), Some(2));
+        assert_eq!(wake_set.awake_before(2), Some(0));
+        assert_eq!(wake_set.next_deadline(), Some(at(120)));
+        wake_set.begin_tick(at(120));
+        assert!(wake_set.is_all_awake() && wake_set.next_deadline().is_none());
+    }
+
+    #[test]
+    fn frequent_ticks_sweep_idle_subsystems_without_a_full_round() {
+        let (mut wake_set, mut visits) = (with_one_idle(None), 0);
+        for millis in 101..161 {
+            wake_set.set_idle(1, None);
+            wake_set.set_idle(2, None);
+            wake_set.begin_tick(at(millis));
+            assert!(!wake_set.is_all_awake());
+            visits += u32::from(wake_set.is_awake(1));
+        }
+        assert_eq!((visits, wake_set.next_deadline()), (20, Some(at(178))));
+    }
+
+    #[test]
+    fn an_idle_subsystem_wakes_at_its_deadline() {
+        let mut wake_set = with_one_idle(Some(at(102)));
+        assert_eq!(wake_set.next_deadline(), Some(at(102)));
+        wake_set.begin_tick(at(102));
+        assert!(wake_set.is_awake(1));
+    }
+
+    #[test]
+    fn a_stopped_clock_starves_no_subsystem() {
+        let mut wake_set = with_one_idle(None);
+        let woken = (1..1000).find(|_| {
+            wake_set.begin_tick(at(100));
+            wake_set.is_awake(1)
+        });
+        assert_eq!(woken, Some(SHORT_TICKS_MAX + 1));
+    }
+}

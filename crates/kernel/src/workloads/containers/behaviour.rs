@@ -1,0 +1,160 @@
+//! What the threat monitor sees of containers, and what it can do to them.
+
+use super::Containers;
+use super::container::{Container, SliceResult, State};
+use super::program::{SLICE, SliceOutcome};
+use crate::workloads::name::Name;
+use rayos_base::digest::Digest;
+use rayos_base::evidence::{EvidenceQueue, Suspect, SuspectAction};
+use rayos_base::oneshot::channel;
+use rayos_base::time::{Duration, Instant};
+
+/// How both engines describe an access outside of a program's memory or stack.
+const MEMORY_TRAPS: [&str; 2] = ["out of bounds", "call stack exhausted"];
+/// The methods of Stratum, by which miners get work, begin like this.
+const MINING_METHOD: &[u8] = b"\"mining.";
+const INSPECTED_BYTES: usize = 96;
+
+/// What a container has done in all its runs.
+#[derive(Default)]
+pub struct BehaviourCounters {
+    cpu_time: Duration,
+    clock_reads: u64,
+    slice_ended: Instant,
+    /// Percent of a core, below its own limit.
+    cpu_cap: Option<u64>,
+}
+
+/// What a container has sent on connections that it has opened.
+#[derive(Default)]
+pub struct UploadStats {
+    bytes: u64,
+    is_mining: bool,
+}
+
+impl UploadStats {
+    pub(super) fn on_sent(&mut self, bytes: &[u8]) {
+        self.bytes += bytes.len() as u64;
+        if bytes.first() == Some(&b'{') {
+            let mut parts = bytes[..bytes.len().min(INSPECTED_BYTES)].windows(MINING_METHOD.len());
+            self.is_mining |= parts.any(|part| part == MINING_METHOD);
+        }
+    }
+}
+
+pub struct ContainerBehaviour<'a> {
+    pub name: &'a Name,
+    pub program: &'a Digest,
+    pub is_running: bool,
+    pub cpu_time: Duration,
+    pub uploaded_bytes: u64,
+    pub clock_reads: u64,
+}
+
+impl Container {
+    /// Reports what a slice did wrong; says how long the program has to pause for its cap.
+    pub(super) fn watch_slice(
+        &mut self,
+        now: Instant,
+        slice: &mut SliceResult,
+        evidence: &mut EvidenceQueue,
+    ) -> Duration {
+        let wasi = slice.instance.wasi_mut();
+        self.behaviour.clock_reads += core::mem::take(&mut wasi.clock_reads);
+        let mut report = |action| {
+            evidence.push(now, Suspect::Container(self.settings.name.clone()), action);
+        };
+        if wasi.forbidden_calls > 0 {
+            report(SuspectAction::ForbiddenCalls(core::mem::take(
+                &mut wasi.forbidden_calls,
+            )));
+        }
+        if wasi.bad_buffers > 0 {
+            report(SuspectAction::BadBuffers(core::mem::take(
+                &mut wasi.bad_buffers,
+            )));
+        }
+        let since = now.since(core::mem::replace(&mut self.behaviour.slice_ended, now));
+        let cpu_time = match &slice.outcome {
+            SliceOutcome::Failed(why) if MEMORY_TRAPS.iter().any(|trap| why.contains(trap)) => {
+                report(SuspectAction::MemoryTrap);
+                slice.elapsed
+            }
+            // A program whose wait is over at once keeps a core busy, however short its slices are.
+            SliceOutcome::Blocked(Some(until)) if *until <= now => {
+                slice.elapsed.max(since.min(SLICE))
+            }
+            _ => slice.elapsed,
+        };
+        self.behaviour.cpu_time = self.behaviour.cpu_time.plus(cpu_time);
+        let pause = |cap| cpu_time.as_nanos() * (100 - cap) / cap;
+        Duration::from_nanos(self.behaviour.cpu_cap.map_or(0, pause))
+    }
+
+    pub(super) fn watch_uploads(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
+        if core::mem::take(&mut self.links.meter.uploads.is_mining) {
+            let suspect = Suspect::Container(self.settings.name.clone());
+            evidence.push(now, suspect, SuspectAction::MiningProtocol);
+        }
+    }
+}
+
+impl Containers {
+    pub fn behaviour(&self) -> impl Iterator<Item = ContainerBehaviour<'_>> {
+        self.listed().map(|it| ContainerBehaviour {
+            name: &it.settings.name,
+            program: &it.settings.digest,
+            is_running: it.state == State::Running,
+            cpu_time: it.behaviour.cpu_time,
+            uploaded_bytes: it.links.meter.uploads.bytes,
+            clock_reads: it.behaviour.clock_reads,
+        })
+    }
+
+    /// Can clients reach it, directly or through another container of its pod?
+    pub fn has_clients(&self, name: &str) -> bool {
+        let mut own = self.listed().filter(|it| it.settings.name == *name);
+        own.any(|own| {
+            let is_in_pod = |it: &&Container| own.settings.shares_with(&it.settings);
+            let mut pod = self.listed().filter(is_in_pod).chain([own]);
+            pod.any(|it| it.settings.listeners().next().is_some())
+        })
+    }
+
+    /// Holds a container to 1 to 100 percent of a core, or no longer.
+    pub fn cap_cpu(&mut self, name: &str, percent: Option<u64>) -> Result<(), &'static str> {
+        self.find(name)?.behaviour.cpu_cap = percent.map(|it| it.clamp(1, 100));
+        Ok(())
+    }
+
+    pub fn set_paused(
+        &mut self,
+        now: Instant,
+        name: &str,
+        is_paused: bool,
+    ) -> Result<(), &'static str> {
+        match is_paused {
+            true => self.find(name)?.pause(),
+            false => self.find(name)?.resume(now),
+        }
+    }
+
+    /// Stops a container, or starts it without waiting for the result.
+    pub fn set_stopped(
+        &mut self,
+        now: Instant,
+        name: &str,
+        is_stopped: bool,
+    ) -> Result<(), &'static str> {
+        let container = self.find(name)?;
+        match is_stopped {
+            true if container.settings.is_scheduled => {
+                return Err("the cluster would start it again; use schedule");
+            }
+            true => container.stop(now)?,
+            false => container.start(now, channel().0)?,
+        }
+        self.persistence.is_dirty = true;
+        Ok(())
+    }
+}

@@ -1,0 +1,233 @@
+//! What the disk keeps of images, secrets and containers, for the next boot.
+//!
+//! All of it is one text. When something has changed, the text goes to the log in parts; the newest one that is there
+//! whole counts.
+
+use super::Containers;
+use super::container::{Container, State};
+use super::images::{Image, Images};
+use super::secrets::Secret;
+use super::settings::{ContainerSettings, RestartPolicy};
+use crate::storage::Storage;
+use crate::subsystem::KernelContext;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex, parse_hex};
+use rayos_base::fixed::Text;
+use rayos_base::time::Instant;
+use rayos_wal::LogArea;
+
+pub const LOG: LogArea = LogArea::small("containers", 26, 4);
+/// Of the whole text; the log has room for some of them.
+pub const SNAPSHOT_BYTES_MAX: usize = 64 << 10;
+const PART_BYTES: usize = 4096;
+/// Between entries, and between the words of one; neither can be typed.
+const ENTRY_END: char = '\0';
+const FIELD_END: char = '\n';
+
+#[derive(Default)]
+pub struct ContainerPersistence {
+    /// There is something that the log does not have.
+    pub is_dirty: bool,
+    /// The text that goes to the log, and the parts of it that are there.
+    writing: Option<(String, usize)>,
+    /// What has come of a text, and in how many parts.
+    reading: (Vec<u8>, u8),
+    replayed: Option<String>,
+    /// The disk in use was asked.
+    is_loaded: bool,
+}
+
+impl ContainerPersistence {
+    /// Is there a change whose writing can begin?
+    pub const fn is_due(&self) -> bool {
+        self.is_dirty && self.is_loaded && self.writing.is_none()
+    }
+
+    /// A record of the log; its first bytes are the part's number and how many there are.
+    fn replay(&mut self, record: &[u8]) {
+        let [number, count, part @ ..] = record else {
+            return;
+        };
+        if *number == 0 {
+            self.reading = Default::default();
+        }
+        let (text, parts) = &mut self.reading;
+        if number == parts {
+            text.extend_from_slice(part);
+            *parts += 1;
+            if parts == count {
+                self.replayed = String::from_utf8(core::mem::take(text)).ok();
+            }
+        }
+    }
+
+    /// The next record, unless all is written.
+    fn next_record(&self) -> Option<Vec<u8>> {
+        let (text, written) = self.writing.as_ref()?;
+        let count = text.len().div_ceil(PART_BYTES).max(1);
+        let part = text.as_bytes().chunks(PART_BYTES).nth(*written);
+        let mut record = Vec::from([*written as u8, count as u8]);
+        record.extend_from_slice(part.unwrap_or_default());
+        (*written < count).then_some(record)
+    }
+}
+
+impl Containers {
+    /// Learns what the disk has, and tells it what is new.
+    pub(super) fn persist(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        cx.with(|storage: &mut Storage, _| {
+            let persistence = &mut self.persistence;
+            let log = storage.step_log(&LOG, now, &mut |_, record| persistence.replay(record));
+            let Some(log) = log else {
+                // The next disk has its own images and secrets; what runs goes on.
+                if core::mem::take(&mut self.persistence.is_loaded) {
+                    self.images = Images::default();
+                    self.secrets.all.clear();
+                    self.persistence.is_dirty = !self.all.is_empty();
+                }
+                return;
+            };
+            if !log.is_open() {
+                return;
+            }
+            let is_loaded = core::mem::replace(&mut self.persistence.is_loaded, true);
+            if let Some(text) = self.persistence.replayed.take() {
+                match is_loaded {
+                    false => self.restore(now, &text),
+                    // The log was read again; it may lack what came last.
+                    true => self.persistence.is_dirty = true,
+                }
+            }
+            if self.persistence.is_dirty && self.persistence.writing.is_none() {
+                self.persistence.is_dirty = false;
+                self.persistence.writing = Some((self.snapshot(), 0));
+            }
+            while let Some(record) = self.persistence.next_record() {
+                // What a busy log does not take is tried again in the next tick.
+                if log.append_evicting(&record).is_err() {
+                    return;
+                }
+                if let Some((_, written)) = &mut self.persistence.writing {
+                    *written += 1;
+                }
+            }
+            self.persistence.writing = None;
+        });
+    }
+
+    /// Is all on the disk that can be?
+    pub(super) fn is_persisted(&self, cx: &KernelContext) -> bool {
+        let logs = cx.get::<Storage>().system_disk.logs();
+        logs.is_none_or(|logs| {
+            let (log, persistence) = (logs.get(&LOG), &self.persistence);
+            let is_written = !persistence.is_dirty && persistence.writing.is_none();
+            !log.is_open() || (is_written && log.is_flushed())
+        })
+    }
+
+    pub(super) fn snapshot(&self) -> String {
+        let mut text = String::new();
+        for image in self.images.iter() {
+            let Image { name, digest, size } = image;
+            text += &format!("image\n{name}\n{}\n{size}{ENTRY_END}", Hex(digest));
+        }
+        for (name, secret) in &self.secrets.all {
+            let kind = if secret.is_encrypted {
+                "sealed"
+            } else {
+                "secret"
+            };
+            text += &format!("{kind}\n{name}\n{}{ENTRY_END}", Hex(&secret.bytes));
+        }
+        for container in self
+            .all
+            .iter()
+            .filter(|it| it.settings.parent.is_none() && !it.settings.is_scheduled)
+        {
+            let (settings, state) = (&container.settings, container.state.name());
+            let exit_reason = container.exit_reason.replace([FIELD_END, ENTRY_END], " ");
+            let digest = Hex(&settings.digest);
+            text += &format!(
+                "container\n{state}\n{exit_reason}\n{}\n{digest}",
+                settings.image
+            );
+            for argument in settings.to_arguments() {
+                text.push(FIELD_END);
+                text += &argument;
+            }
+            text.push(ENTRY_END);
+        }
+        text
+    }
+
+    fn restore(&mut self, now: Instant, text: &str) {
+        for entry in text.split_terminator(ENTRY_END) {
+            let fields: Vec<&str> = entry.split(FIELD_END).collect();
+            match fields[..] {
+                ["image", name, digest, size] => {
+                    let image = digest_of(digest).zip(size.parse().ok());
+                    if let Some((digest, size)) = image {
+                        let name = Text::truncated(name);
+                        // There was room for it when it was written.
+                        let _ = self.images.set(Image { name, digest, size });
+                    }
+                }
+                [kind @ ("secret" | "sealed"), name, digits] => {
+                    let mut value = alloc::vec![0; digits.len() / 2];
+                    if digits.is_empty() || parse_hex(digits, &mut value).is_some() {
+                        let secret = Secret {
+                            bytes: value,
+                            is_encrypted: kind == "sealed",
+                        };
+                        self.secrets.all.insert(name.into(), secret);
+                    }
+                }
+                [
+                    "container",
+                    state,
+                    exit_reason,
+                    image,
+                    digest,
+                    ref fields @ ..,
+                ] => {
+                    if let Ok(mut settings) = ContainerSettings::parse(image, fields)
+                        && let Some(digest) = digest_of(digest)
+                        && self.check_name(&settings).is_ok()
+                    {
+                        settings.digest = digest;
+                        self.all.push(restored(now, settings, state, exit_reason));
+                    }
+                }
+                _ => {}
+            }
+        }
+        self.high_water = self.all.len();
+    }
+}
+
+/// What ran when the power went is started again, unless its policy is to never do that.
+fn restored(
+    now: Instant,
+    settings: ContainerSettings,
+    state: &str,
+    exit_reason: &str,
+) -> Container {
+    let mut container = Container::new(settings, now);
+    let ended = State::ENDED.into_iter().find(|it| it.name() == state);
+    (container.state, container.exit_reason) = match ended {
+        Some(state) => (state, Text::truncated(exit_reason)),
+        None if container.settings.restart == RestartPolicy::Never => {
+            (State::Stopped, Text::truncated("the node was restarted"))
+        }
+        None => (State::Starting, Text::new()),
+    };
+    container
+}
+
+fn digest_of(text: &str) -> Option<Digest> {
+    let mut digest = Digest::default();
+    (parse_hex(text, &mut digest)?.len() == digest.len()).then_some(digest)
+}

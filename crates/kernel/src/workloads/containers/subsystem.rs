@@ -1,0 +1,487 @@
+//! The turn in a tick: brings programs in, lets them run, and serves them.
+
+use super::container::{Container, InstanceSlot, SliceResult, State};
+use super::links::LinkIo;
+use super::loader::ProgramLoader;
+use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
+use super::secrets::Secrets;
+use super::{CONTAINERS_MAX, Containers};
+use crate::net::network::Network;
+use crate::security::Security;
+use crate::storage::Storage;
+use crate::subsystem::{KernelContext, Subsystem};
+use crate::workloads::compiler::Compiler;
+use crate::workloads::name::Name;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::evidence::EvidenceQueue;
+use rayos_base::job::JobOptions;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_wasi::{WasiConfig, WasiContext};
+
+/// What a program can keep in files, beside its memory.
+const FILE_BYTES: usize = 1 << 20;
+/// Slices stay short for so long after two jobs have wanted a core at once.
+const CONTENTION_HOLD: Duration = Duration::from_millis(100);
+/// When it is tried again to find a core.
+const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
+
+impl Containers {
+    /// Does a container wait for its program, and nobody brings one? Key, compiler and saved networks come first.
+    fn is_loader_wanted(&self, cx: &KernelContext) -> bool {
+        let is_wanted = self.loader.is_none() && self.all.iter().any(|it| it.lacks_program());
+        is_wanted
+            && cx.machine.are_devices_started()
+            && !self.secrets.key.is_pending()
+            && cx.get::<Compiler>().is_done()
+    }
+
+    /// Brings the programs that containers wait for, one after the other.
+    fn load(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        if self.is_loader_wanted(cx) {
+            let mut all = self.all.iter();
+            let Some(first) = all.find(|it| it.lacks_program()) else {
+                return;
+            };
+            let digest = first.settings.digest;
+            let mut users = self.all.iter().filter(|it| it.settings.digest == digest);
+            if let Some(program) = users.find_map(|it| it.program.clone()) {
+                return self.on_loaded(now, digest, &Ok(program));
+            }
+            // The scheduler removes its images by itself, and would leave their code behind.
+            let key = self
+                .secrets
+                .key
+                .key()
+                .unwrap_or_default()
+                .filter(|_| !first.settings.is_scheduled);
+            self.loader = Some(ProgramLoader::new(
+                digest,
+                cx,
+                key,
+                self.load_budget_bytes(cx),
+            ));
+        }
+        let result = self
+            .loader
+            .as_mut()
+            .and_then(|loader| Some((loader.digest, loader.step(cx)?)));
+        if let Some((digest, mut result)) = result {
+            self.loader = None;
+            if let Ok(Some(code)) = result.as_ref().map(Program::code) {
+                let measured = cx.get_mut::<Security>().measure_program(now, &code);
+                result = measured.map_err(ProgramError::from).and(result);
+            }
+            self.on_loaded(now, digest, &result);
+        }
+    }
+
+    fn on_loaded(&mut self, now: Instant, digest: Digest, result: &Result<Program, ProgramError>) {
+        for container in &mut self.all {
+            if container.settings.digest != digest || !container.lacks_program() {
+                continue;
+            }
+            match result {
+                Ok(program) => container.program = Some(program.clone()),
+                Err(error) => container.begin(now, Err(error.clone())),
+            }
+        }
+    }
+
+    /// Starts those that have their program, and again those that have waited long enough.
+    fn start_programs(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        for index in 0..self.all.len() {
+            if !self.all[index].take_start(now) {
+                continue;
+            }
+            if self.all[index].checked.is_none() {
+                self.all[index].volumes = self.volumes_of(&self.all[index].settings);
+                let joined = self.join_tenant(index, cx);
+                if let Err(why) = joined.and_then(|()| self.all[index].check_rights(cx)) {
+                    self.all[index].begin(now, Err(why));
+                    continue;
+                }
+            }
+            let container = &mut self.all[index];
+            match self.volumes.open_all(now, &container.volumes) {
+                Some(Ok(mounts)) => container.mounts = mounts,
+                Some(Err(why)) => {
+                    container.begin(now, Err(why));
+                    continue;
+                }
+                None => {
+                    container.due = None;
+                    continue;
+                }
+            }
+            let instance = self.prepare(index, cx);
+            self.counters.started +=
+                u64::from(instance.is_ok() && self.all[index].prober.is_none());
+            self.all[index].begin(now, instance);
+        }
+    }
+
+    /// Gives a container all that its program needs.
+    fn prepare(
+        &mut self,
+        index: usize,
+        cx: &mut KernelContext,
+    ) -> Result<Box<Instance>, ProgramError> {
+        let program = self.all[index].program.clone();
+        let program = program.ok_or("its program is missing")?;
+        let free = self.free_bytes(program.is_compiled()) + self.all[index].reserved_bytes;
+        let container = &mut self.all[index];
+        let settings = &container.settings;
+        let min_bytes = program.footprint().limit_min(program.memory_bytes());
+        container.reserved_bytes = settings.memory_limit(min_bytes, free)?;
+        self.throttle.admit(container, cx)?;
+        let in_heap = if program.is_compiled() {
+            0
+        } else {
+            program.memory_bytes()
+        };
+        if cx.spare_bytes() <= in_heap {
+            return Err("the node is short of memory; see mem".into());
+        }
+        let instance = instance(cx, container, &program, &self.secrets)?;
+        container.open_ports(cx.now(), cx.get_mut(), &mut self.ports)?;
+        Ok(instance)
+    }
+
+    /// Takes back what cores have run.
+    fn take_slices(&mut self, now: Instant, evidence: &mut EvidenceQueue) {
+        for container in &mut self.all {
+            let InstanceSlot::OnWorker(receiver) = &container.instance else {
+                continue;
+            };
+            match receiver.try_recv() {
+                None => continue,
+                Some(Ok(mut slice)) => {
+                    self.volumes.take_back(slice.instance.wasi_mut());
+                    let exchange = &mut slice.instance.wasi_mut().exchange;
+                    self.counters.requests_answered += core::mem::take(&mut exchange.answered);
+                    self.counters.requests_failed += core::mem::take(&mut exchange.failed);
+                    let pause = container.watch_slice(now, &mut slice, evidence);
+                    container.on_slice(now, slice, self.throttle.halvings);
+                    container.throttled_until = container.throttled_until.max(now + pause);
+                }
+                Some(Err(_)) => {
+                    container.instance = InstanceSlot::Empty;
+                    self.volumes.reload(now, &container.mounts);
+                    let why = format_args!("the engine failed; this is an error of RayOS");
+                    container.end(now, State::Failed, why);
+                }
+            }
+            self.counters.slices += 1;
+        }
+    }
+
+    /// Serves the connections of those that are here.
+    fn exchange(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        let (all, ports, volumes) = (&mut self.all, &self.ports, &mut self.volumes);
+        cx.with(|network: &mut Network, cx| {
+            all.iter_mut()
+                .for_each(|it| it.accept_neighbours(now, network));
+            let handlers = &mut *cx.handlers;
+            network.with_open_streams(now, ports, |streams| {
+                for container in all {
+                    let Container {
+                        settings,
+                        links,
+                        instance: body,
+                        due,
+                        state,
+                        probes,
+                        ..
+                    } = container;
+                    match body {
+                        InstanceSlot::OnWorker(_) => links.has_pipe_activity = false,
+                        InstanceSlot::Idle(instance)
+                            if matches!(state, State::Running | State::Paused) =>
+                        {
+                            // Others wait until it has said that it is ready.
+                            let ports = (&settings.ports[..], probes.is_ready());
+                            let mut io = LinkIo {
+                                now,
+                                streams,
+                                handlers,
+                            };
+                            if links.exchange(instance, ports, &mut io) {
+                                *due = Some(now);
+                            }
+                        }
+                        InstanceSlot::Idle(instance) => {
+                            links.end(Some(instance), streams);
+                            volumes.release(instance.wasi_mut());
+                            *body = InstanceSlot::Empty;
+                        }
+                        InstanceSlot::Empty => links.end(None, streams),
+                    }
+                }
+            });
+        });
+    }
+
+    /// Has those run whose time has come.
+    fn start_slices(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        // Another one is the first each time, lest it keep a volume from the others.
+        let count = self.all.len();
+        self.round_robin = (self.round_robin + 1) % count.max(1);
+        let mut has_urgent = false;
+        for offset in 0..count {
+            let container = &mut self.all[(self.round_robin + offset) % count];
+            container.maybe_end_forbidden(cx);
+            let Some(mut instance) = container.take_due(now) else {
+                continue;
+            };
+            if !cx.jobs.has_capacity() {
+                container.instance = InstanceSlot::Idle(instance);
+                container.due = Some(now + JOB_RETRY_INTERVAL);
+                continue;
+            }
+            container.lacks_volume = !self.volumes.lend(instance.wasi_mut());
+            if container.lacks_volume {
+                container.instance = InstanceSlot::Idle(instance);
+                continue;
+            }
+            instance.wasi_mut().wall = cx.clock;
+            instance.wasi_mut().files.bytes_max = container.disk_bytes_max(cx);
+            let order = JobOptions {
+                tenant: container.tenant(),
+                priority: (!container.is_busy()).into(),
+                ..JobOptions::normal(SLICE)
+            };
+            has_urgent |= order.priority > 0;
+            let receiver = cx.start_job(order, move || {
+                let started = instance.wasi_mut().now();
+                let outcome = instance.run();
+                let elapsed = instance.wasi_mut().now().since(started);
+                SliceResult {
+                    instance,
+                    outcome,
+                    elapsed,
+                }
+            });
+            container.instance = receiver.map_or(InstanceSlot::Empty, InstanceSlot::OnWorker);
+        }
+        let is_on_worker =
+            |it: &Container| it.is_busy() && matches!(it.instance, InstanceSlot::OnWorker(_));
+        if has_urgent && self.all.iter().any(is_on_worker) {
+            end_slices();
+        }
+    }
+
+    /// Keeps what programs have written, and wakes those that wait for it.
+    fn step_volumes(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        let (all, volumes) = (&self.all, &mut self.volumes);
+        let is_used = |name: &Name| {
+            let mut alive = all.iter().filter(|it| it.state.is_alive());
+            alive.any(|it| it.volumes.iter().any(|(used, _)| used == name))
+        };
+        let has_changed = cx.with(|storage: &mut Storage, cx| {
+            volumes.step(now, &mut storage.files, is_used, &mut |name, why| {
+                let text = format_args!("volume {name}: {why}");
+                cx.write_log(Level::Warn, "containers", text);
+            })
+        });
+        if has_changed {
+            let users = self.all.iter_mut();
+            users
+                .filter(|it| !it.volumes.is_empty())
+                .filter(|it| matches!(it.state, State::Starting | State::Running))
+                .for_each(|it| it.due = Some(now));
+        }
+    }
+
+    /// Says what has become of those that have ended, and closes the ports of those that stay so.
+    fn report_exits(&mut self, cx: &mut KernelContext) {
+        for container in self
+            .all
+            .iter_mut()
+            .filter(|it| it.has_unreported_exit && it.prober.is_none())
+        {
+            container.has_unreported_exit = false;
+            if !container.state.is_alive() {
+                self.persistence.is_dirty = true;
+                container.reserved_bytes = 0;
+                container.close_ports(cx.now(), cx.get_mut(), &mut self.ports);
+            }
+            if container.is_discarded {
+                self.counters.refused += 1;
+                continue;
+            }
+            let has_failed = !matches!(container.exit_reason.as_str(), "exited" | "stopped");
+            self.counters.failed += u64::from(has_failed);
+            let level = if has_failed { Level::Warn } else { Level::Info };
+            let (name, why) = (&container.settings.name, &container.exit_reason);
+            cx.write_log(level, "containers", format_args!("{name}: {why}"));
+        }
+        self.all.retain(|it| !it.is_discarded);
+    }
+}
+
+/// A program with a fresh world around it.
+fn instance(
+    cx: &mut KernelContext,
+    container: &Container,
+    program: &Program,
+    secrets: &Secrets,
+) -> Result<Box<Instance>, ProgramError> {
+    let settings = &container.settings;
+    let mut environment = settings.variables();
+    let ports = settings.listeners().count();
+    if ports > 0 {
+        environment.push(format!("LISTEN_FDS={ports}"));
+    }
+    let mut arguments = Vec::from([settings.owner().to_string()]);
+    arguments.extend(settings.arguments.iter().cloned());
+    let mut wasi = WasiContext::new(WasiConfig {
+        arguments,
+        environment,
+        ports,
+        file_bytes: if settings.disk_bytes == Some(0) {
+            0
+        } else {
+            FILE_BYTES
+        },
+        mounts: container.mounts.clone(),
+        seed: cx.seed(),
+        clock: cx.machine.clock_handle(),
+        wall: cx.clock,
+    });
+    secrets.inject(&settings.secrets, &mut wasi)?;
+    let instance = match settings.is_handler {
+        true => program.serve(wasi, container.memory_bytes_max()),
+        false => program.start(wasi, container.memory_bytes_max()),
+    };
+    instance.map(Box::new)
+}
+
+impl Subsystem for Containers {
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if matches!(self.secrets.key.key(), Ok(Some(key)) if key.is_zero()) {
+            let text = format_args!(
+                "the disk key is all zeros; boot with disk-key= and store new secrets"
+            );
+            visit("containers secrets", text);
+        }
+    }
+
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.persist(cx);
+        if !self.secrets.all.is_empty() || cx.boot().config.compiler.is_some() {
+            self.secrets.key.begin(cx);
+        }
+        self.secrets.key.step(cx);
+        self.release_tenants(cx);
+        self.take_slices(cx.now(), &mut cx.evidence);
+        self.step_volumes(cx);
+        if self.all.is_empty() && self.migration.is_none() {
+            return;
+        }
+        self.probe(cx.now());
+        self.exchange(cx);
+        self.dial(cx);
+        self.load(cx);
+        self.start_programs(cx);
+        self.migrate(cx);
+        self.start_slices(cx);
+        self.report_exits(cx);
+        self.collect_probes();
+    }
+
+    /// By now, all jobs of this tick are ordered.
+    fn send(&mut self, cx: &mut KernelContext) {
+        if self.all.is_empty() {
+            return;
+        }
+        let needs_short = |it: &Container| {
+            it.lacks_volume
+                || (it.settings.cpu_percent < 100
+                    && matches!(it.instance, InstanceSlot::OnWorker(_)))
+        };
+        let is_throttled = self.throttle.halvings > 0;
+        if is_throttled || cx.jobs.pending() > 1 || self.all.iter().any(needs_short) {
+            self.contended_until = cx.now() + CONTENTION_HOLD;
+        }
+        set_alone(cx.now() >= self.contended_until);
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        if self.is_loader_wanted(cx)
+            || self.secrets.key.is_due()
+            || (self.persistence.is_due() && !self.is_persisted(cx))
+        {
+            return Some(Instant::ZERO);
+        }
+        let loader = self.loader.as_ref().and_then(ProgramLoader::next_deadline);
+        let own = self.all.iter().filter_map(|it| it.next_deadline());
+        own.chain(loader).chain(self.volumes.next_deadline()).min()
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.all.is_empty() && self.migration.is_none() && self.loader.is_none()
+    }
+
+    fn is_quiesced(&self, cx: &KernelContext) -> bool {
+        self.is_persisted(cx) && self.volumes.are_saved()
+    }
+
+    fn quiesce(&mut self) {
+        self.volumes.flush();
+    }
+
+    fn reserved_bytes(&self) -> u64 {
+        self.free_bytes(false) as u64
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(
+            CONTAINERS_MAX, used: self.listed().count(), high_water: self.high_water,
+            refused: self.too_many
+        ));
+        visit(&self.images.usage());
+        visit(&self.volumes.usage());
+        visit(&self.secrets.usage());
+        self.pod_usages().iter().for_each(visit);
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        self.counters.visit(&[], visit);
+        for container in self.listed() {
+            let labels = [("container", container.settings.name.as_str())];
+            emit(
+                &labels,
+                visit,
+                &[
+                    (
+                        "container_busy",
+                        "Time that cores have run a container's program.",
+                        Value::TimeCounter(container.busy),
+                    ),
+                    (
+                        "container_network_bytes",
+                        "Bytes that a container has sent and received.",
+                        Value::Counter(container.links.meter.bytes),
+                    ),
+                    (
+                        "container_memory_bytes",
+                        "Memory of a container's program.",
+                        Value::Gauge(container.memory_bytes as u64),
+                    ),
+                ],
+            );
+        }
+    }
+}

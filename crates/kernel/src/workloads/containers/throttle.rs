@@ -1,0 +1,115 @@
+//! What forecasts and recovery may ask of containers.
+//!
+//! Invariant: none of it is kept on the disk, or changes the settings of a container.
+
+use super::container::{Container, InstanceSlot, State};
+use super::program::ProgramError;
+use super::{Containers, RestartPolicy, commands, image_commands};
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::name::Name;
+use rayos_base::failure::Failure;
+use rayos_base::time::{Duration, Instant};
+
+#[derive(Default)]
+pub struct ContainerThrottle {
+    /// Memory that new containers must leave free.
+    pub reserve_bytes: u64,
+    /// Percent of a core that the cluster's scheduler must leave free.
+    pub reserve_cpu_percent: u64,
+    /// No new container starts.
+    pub is_closed: bool,
+    /// So often the CPU share of every container is halved.
+    pub halvings: u32,
+}
+
+/// A container whose program runs or is paused.
+pub struct ProgramUsage<'a> {
+    pub name: &'a Name,
+    pub started: Instant,
+    pub memory_bytes: u64,
+    pub limit_bytes: u64,
+    pub busy: Duration,
+    pub is_computing: bool,
+    pub is_on_core: bool,
+    pub is_paused: bool,
+    pub is_scheduled: bool,
+    /// Its owner has said that it may be started again.
+    pub has_restart_policy: bool,
+}
+
+impl ContainerThrottle {
+    /// Restarts, probes and what the cluster has placed here are not new.
+    pub(super) fn admit(
+        &self,
+        container: &Container,
+        cx: &KernelContext,
+    ) -> Result<(), ProgramError> {
+        let settings = &container.settings;
+        let left = cx.spare_bytes().saturating_sub(container.reserved_bytes);
+        if container.has_run || settings.is_scheduled || settings.parent.is_some() {
+            Ok(())
+        } else if self.is_closed {
+            Err("the node is degraded and starts no new containers; see recover".into())
+        } else if (left as u64) < self.reserve_bytes {
+            Err("the free memory is reserved for forecast growth; see predict".into())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Containers {
+    pub fn programs(&self) -> impl Iterator<Item = ProgramUsage<'_>> {
+        let has_program = |it: &&Container| matches!(it.state, State::Running | State::Paused);
+        self.listed().filter(has_program).map(|it| ProgramUsage {
+            name: &it.settings.name,
+            started: it.started,
+            memory_bytes: it.memory_bytes as u64,
+            limit_bytes: it.memory_bytes_max() as u64,
+            busy: it.busy,
+            is_computing: it.state == State::Running && it.is_busy(),
+            is_on_core: matches!(it.instance, InstanceSlot::OnWorker(_)),
+            is_paused: it.state == State::Paused,
+            is_scheduled: it.settings.is_scheduled,
+            has_restart_policy: it.settings.restart != RestartPolicy::Never,
+        })
+    }
+
+    /// Pauses a container until `lift_restraints`.
+    pub fn shed(&mut self, name: &str) -> Result<(), &'static str> {
+        let container = self.find(name)?;
+        container.pause()?;
+        container.is_shed = true;
+        Ok(())
+    }
+
+    pub fn shed_count(&self) -> usize {
+        self.all.iter().filter(|it| it.is_shed).count()
+    }
+
+    /// Undoes throttling, shedding and closing; says whether there was any.
+    pub fn lift_throttle(&mut self, now: Instant) -> bool {
+        let mut was_any = core::mem::take(&mut self.throttle.is_closed);
+        was_any |= core::mem::take(&mut self.throttle.halvings) > 0;
+        for container in self.all.iter_mut().filter(|it| it.is_shed) {
+            was_any |= container.resume(now).is_ok();
+        }
+        was_any
+    }
+
+    /// Images that no container uses, and that the scheduler has not pinned.
+    pub fn unused_images(&self) -> usize {
+        self.prunable().count()
+    }
+
+    pub async fn restart(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+        commands::halt(cx, name).await;
+        commands::start_container(cx, name).await
+    }
+
+    /// Removes the `unused_images`.
+    pub async fn prune(cx: &mut TaskContext) {
+        let names = cx.with(|kernel, _| kernel.get::<Self>().prunable().cloned().collect());
+        image_commands::remove_all(cx, names).await;
+    }
+}

@@ -1,0 +1,68 @@
+//! The turn of loads in a tick, and their entry in the roster.
+
+use super::{Loads, READ_BYTES};
+use crate::net::network::Network;
+use crate::security::Security;
+use crate::storage::Storage;
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use rayos_base::limits::LOAD_BUFFERS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[super::commands::ROWS],
+    ..SubsystemEntry::of(new)
+};
+
+fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
+    let mut loads = Box::<Loads>::default();
+    for _ in 0..LOAD_BUFFERS_MAX {
+        if let Some(buffer) = cx.machine.take_buffer(READ_BYTES) {
+            loads.add_buffer(buffer);
+        }
+    }
+    loads
+}
+
+impl Subsystem for Loads {
+    fn step(&mut self, cx: &mut KernelContext) {
+        if self.is_unused() {
+            return;
+        }
+        let now = cx.now();
+        cx.with(|network: &mut Network, cx| {
+            let tx = &mut network.tx(now, &mut cx.machine, &mut cx.handlers);
+            Loads::step(self, now, tx);
+        });
+        cx.with(|storage: &mut Storage, cx| {
+            while let Some(done) = storage.load_completions.pop_front() {
+                self.on_done(done, &mut cx.handlers);
+            }
+            self.step_disks(now, &mut cx.handlers, &mut storage.queues);
+        });
+        // Tenants whose loads have ended are in their own contexts again.
+        let policy = &mut cx.get_mut::<Security>().policy;
+        for tenant in self
+            .runs
+            .keys()
+            .copied()
+            .filter(|tenant| !self.is_busy(*tenant))
+        {
+            policy.leave(Subject::Tenant(tenant));
+        }
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        Loads::next_deadline(self, cx.now())
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.is_unused()
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        visit(&self.usage());
+    }
+}

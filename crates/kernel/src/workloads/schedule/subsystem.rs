@@ -1,0 +1,435 @@
+//! The scheduler's turn: reads the store, follows the plan, reports, plans.
+
+use super::agent::{ContainerAgent, ContainerMover};
+use super::gauge::ResourceGauge;
+use super::images::ImageReplicator;
+use super::lease::{HEARTBEAT_INTERVAL, NodeLeases};
+use super::machines::{MachineAgent, MachineMover};
+use super::migrator::{Migrator, Mover};
+use super::records::{self, ScheduleReader};
+use super::state::{
+    MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleState, address_of,
+    port_of,
+};
+use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
+use crate::cluster::Cluster;
+use crate::cluster::kv::{Database, SystemResult, TableUpdate};
+use crate::net::directory::ServiceListings;
+use crate::net::network::Network;
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+use rayos_base::job::JobOptions;
+use rayos_base::log::Level;
+use rayos_base::measurement::{Value, Visit, emit};
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::{Receiver, Sender};
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[
+        super::commands::ROWS,
+        super::changes::ROWS,
+        super::moves::ROWS,
+    ],
+    limits: &[super::OWN],
+    ..SubsystemEntry::of(|_| Box::<Scheduler>::default())
+};
+
+/// Between two rounds; busy nodes have thousands of ticks in that time.
+const ROUND: Duration = Duration::from_millis(50);
+/// Without services, a node only looks whether there are any.
+const IDLE_ROUND: Duration = Duration::from_millis(500);
+/// Before the programs of containers.
+const PLANNING: JobOptions = JobOptions {
+    priority: 2,
+    ..JobOptions::normal(Duration::from_millis(1))
+};
+
+counters! {
+    /// What the scheduler of this node has done.
+    pub struct Counters: "schedule" {
+        /// Plans that this node has proposed.
+        plans,
+        /// Reports that this node has sent.
+        reports,
+        /// Reports and plans that the store has refused.
+        writes_failed,
+        /// Containers that have migrated to this node.
+        migrations,
+        /// Migrations from this node that have failed.
+        migrations_failed,
+    }
+}
+
+#[derive(Default)]
+pub struct Scheduler {
+    pub(super) state: ScheduleState,
+    pub(super) leases: NodeLeases,
+    pub(super) images: ImageReplicator,
+    /// Why this node cannot take part.
+    pub(super) problem: Option<String>,
+    reader: ScheduleReader,
+    agent: ContainerAgent,
+    machines: MachineAgent,
+    migrator: Migrator,
+    gauge: ResourceGauge,
+    /// Commands that wait for the state to change.
+    pub(super) watchers: Vec<Sender<()>>,
+    due: Option<Instant>,
+    is_active: bool,
+    reported: Option<(Instant, NodeReport)>,
+    reporting: Option<Receiver<SystemResult>>,
+    planning: Planning,
+    /// The state has changed since a plan was last computed.
+    is_stale: bool,
+    counters: Counters,
+}
+
+#[derive(Default)]
+enum Planning {
+    #[default]
+    Idle,
+    Computing(Receiver<Option<Plan>>),
+    Writing(Receiver<SystemResult>),
+}
+
+/// A machine outside of any cluster is its own node 1.
+pub(super) fn node(cx: &KernelContext) -> NodeNumber {
+    cx.get::<Cluster>().node().unwrap_or(1)
+}
+
+impl Scheduler {
+    pub(super) fn round(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        self.read(cx);
+        let ScheduleState { desired, plan, .. } = &self.state;
+        let has_work =
+            !(desired.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
+        let is_held = self.leases.is_held(now);
+        self.is_active = has_work
+            || is_held
+            || !self.agent.is_idle()
+            || !self.machines.started.is_empty()
+            || !self.images.is_idle()
+            || !self.migrator.known.is_empty();
+        if self.is_active {
+            let report = self.follow(cx);
+            if has_work {
+                self.report(report, cx);
+            }
+            self.plan(cx);
+        }
+        let next = now + if self.is_active { ROUND } else { IDLE_ROUND };
+        self.due = Some(
+            self.leases
+                .expiry()
+                .filter(|_| is_held)
+                .map_or(next, |end| end.min(next)),
+        );
+    }
+
+    fn read(&mut self, cx: &mut KernelContext) {
+        let (now, database) = (cx.now(), cx.get::<Database>());
+        if !database.has_data() {
+            return;
+        }
+        let table = |name: &str| database.table(name);
+        match self
+            .reader
+            .read(now, table, &mut self.state, &mut self.leases)
+        {
+            Some(false) => {}
+            Some(true) => {
+                self.is_stale = true;
+                self.watchers.drain(..).for_each(|it| it.send(()));
+                let network = cx.get_mut::<Network>();
+                route(&self.state, network);
+                let listings = listings(&self.state, network);
+                network.directory.replace(listings);
+            }
+            None => {
+                self.problem = Some(
+                    "another version of RayOS has written the schedule; update this node".into(),
+                )
+            }
+        }
+    }
+
+    fn migrate(&mut self, cx: &mut KernelContext) {
+        let (now, node, state) = (cx.now(), node(cx), &self.state);
+        let before = self.migrator.known.clone();
+        let unavailable = self.images.failure.as_ref().map(|it| it.0);
+        cx.with(|containers, cx| {
+            let mut movers: [&mut dyn Mover; 2] = [
+                &mut ContainerMover {
+                    now,
+                    node,
+                    state,
+                    agent: &mut self.agent,
+                    containers,
+                    unavailable,
+                },
+                &mut MachineMover {
+                    node,
+                    state,
+                    agent: &mut self.machines,
+                    cx,
+                },
+            ];
+            self.migrator
+                .step(node, state, self.leases.is_held(now), &mut movers);
+        });
+        for replica in &state.plan.replicas {
+            let Some(PlannedMigration { number, .. }) = replica.migration else {
+                continue;
+            };
+            let (name, known) = (replica.name(), self.migrator.known.get(&number));
+            match known.filter(|_| known != before.get(&number)) {
+                Some(Some(MigrationOutcome::Arrived { .. })) => {
+                    self.counters.migrations += 1;
+                    cx.write_log(
+                        Level::Info,
+                        "schedule",
+                        format_args!("{name} has migrated from node {}", replica.node),
+                    );
+                }
+                Some(Some(MigrationOutcome::Kept(why))) => {
+                    self.counters.migrations_failed += 1;
+                    cx.write_log(
+                        Level::Warn,
+                        "schedule",
+                        format_args!("cannot migrate {name}: {why}"),
+                    );
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn follow(&mut self, cx: &mut KernelContext) -> NodeReport {
+        self.gauge.step(cx);
+        self.migrate(cx);
+        let (now, node, plan) = (cx.now(), node(cx), &self.state.plan);
+        let images = self
+            .images
+            .follow(&self.state, self.leases.is_held(now), cx);
+        let mut replicas = cx.with(|network: &mut Network, cx| {
+            self.agent
+                .step(now, (node, plan, &self.leases), network.tcp(), cx.get_mut())
+        });
+        replicas.extend(self.machines.step((node, plan, &self.leases), cx));
+        let config = &cx.boot().config;
+        NodeReport {
+            plan: plan.number,
+            address: match cx.get::<Cluster>().node() {
+                Some(_) => cx.get::<Network>().peer_network().map(|own| own.address),
+                None => Some(Ipv4Addr::LOCALHOST.into()),
+            },
+            region: config.cluster.region.as_ref().map(ToString::to_string),
+            capacity: self.gauge.capacity(cx),
+            load: self.gauge.load,
+            savable: self.agent.savable(cx.get()),
+            migrations: self.migrator.known.clone(),
+            replicas,
+            images,
+            machine_bytes: self.gauge.machine_bytes,
+        }
+    }
+
+    fn report(&mut self, report: NodeReport, cx: &mut KernelContext) {
+        let now = cx.now();
+        self.reporting = self
+            .reporting
+            .take()
+            .filter(|receiver| !self.is_written(receiver));
+        let is_due = self
+            .reported
+            .as_ref()
+            .is_none_or(|(at, last)| now >= *at + HEARTBEAT_INTERVAL || *last != report);
+        if is_due && self.reporting.is_none() {
+            let heartbeat = u64::from_le_bytes(cx.seed());
+            self.leases.on_sent(now, heartbeat);
+            self.reporting = Some(write(records::set_report(node(cx), heartbeat, &report), cx));
+            self.reported = Some((now, report));
+            self.counters.reports += 1;
+        }
+    }
+
+    fn plan(&mut self, cx: &mut KernelContext) {
+        self.planning = match core::mem::take(&mut self.planning) {
+            Planning::Computing(receiver) => match receiver.try_recv() {
+                None => Planning::Computing(receiver),
+                Some(Ok(Some(plan))) => {
+                    log_changes(&self.state, &plan, cx);
+                    self.counters.plans += 1;
+                    // Should the write fail, the plan is computed again.
+                    self.is_stale = true;
+                    Planning::Writing(write(records::set_plan(&plan), cx))
+                }
+                Some(_) => Planning::Idle,
+            },
+            Planning::Writing(receiver) if !self.is_written(&receiver) => {
+                Planning::Writing(receiver)
+            }
+            Planning::Writing(_) | Planning::Idle => self.begin_planning(cx).unwrap_or_default(),
+        };
+    }
+
+    /// Any node could plan; the leader does, so that the others need not.
+    fn begin_planning(&mut self, cx: &mut KernelContext) -> Option<Planning> {
+        if !self.leases.may_plan(cx.now()) || !cx.get::<Database>().is_leader() {
+            return None;
+        }
+        if let Some(request) = self.reader.garbage(&self.state) {
+            return Some(Planning::Writing(write(request, cx)));
+        }
+        let state = self.is_stale.then(|| self.state.clone())?;
+        let receiver = cx
+            .start_job(PLANNING, move || planner::next_plan(&state))
+            .ok()?;
+        self.is_stale = false;
+        Some(Planning::Computing(receiver))
+    }
+
+    /// Has the store answered, one way or the other?
+    fn is_written(&mut self, receiver: &Receiver<SystemResult>) -> bool {
+        let Some(reply) = receiver.try_recv() else {
+            return false;
+        };
+        self.problem = match reply {
+            Ok(result) => result.err().map(|error| error.to_string()),
+            Err(_) => Some("the store is not available; see raft status".into()),
+        };
+        self.counters.writes_failed += u64::from(self.problem.is_some());
+        true
+    }
+}
+
+fn write(update: TableUpdate, cx: &mut KernelContext) -> Receiver<SystemResult> {
+    cx.get_mut::<Database>().update(update)
+}
+
+/// During a migration, its two nodes know better than the plan where the address is.
+fn route(state: &ScheduleState, network: &mut Network) {
+    network.route_floating(|routes| {
+        let planned = state.plan.replicas.iter().filter_map(|replica| {
+            let address = address_of(replica.id);
+            let known = routes.get(&address).copied().filter(|known| {
+                replica
+                    .nodes()
+                    .any(|it| state.cluster_address(it) == Some(*known))
+            });
+            Some((address, known.or(state.cluster_address(replica.node))?))
+        });
+        *routes = planned.collect();
+    });
+}
+
+/// The replicas that the mesh may send requests to.
+fn listings(state: &ScheduleState, network: &Network) -> ServiceListings {
+    let served = state
+        .plan
+        .rollouts
+        .iter()
+        .filter(|(_, it)| it.target.is_served);
+    let listings = served.map(|(name, _)| {
+        let servers = state
+            .plan
+            .of(name)
+            .filter(|it| state.is_ready(it))
+            .filter_map(|replica| {
+                let node = state.reports.get(&replica.node)?;
+                let own = Some(address_of(replica.id)).filter(|it| network.is_floating(*it));
+                Some((
+                    Endpoint {
+                        address: own.or(node.address)?,
+                        port: port_of(replica.id),
+                    },
+                    node.region.clone(),
+                ))
+            });
+        (name.clone(), servers.collect())
+    });
+    listings.collect()
+}
+
+fn log_changes(before: &ScheduleState, plan: &Plan, cx: &KernelContext) {
+    for replica in plan
+        .replicas
+        .iter()
+        .filter(|it| it.id > before.plan.last_id)
+    {
+        cx.write_log(
+            Level::Info,
+            "schedule",
+            format_args!("placing {} on node {}", replica.name(), replica.node),
+        );
+    }
+    for (name, rollout) in &plan.rollouts {
+        let was_rejected = before
+            .plan
+            .rollouts
+            .get(name)
+            .is_some_and(|it| it.rejected.is_some());
+        if let (Some((_, why)), false) = (&rollout.rejected, was_rejected) {
+            cx.write_log(
+                Level::Warn,
+                "schedule",
+                format_args!("rolling back {name}: {}", why.reason),
+            );
+        }
+    }
+}
+
+impl Subsystem for Scheduler {
+    /// Before the containers' step: after a pause of the machine, none gets a slice on a lease that has run out.
+    fn receive(&mut self, cx: &mut KernelContext) {
+        if self.due.is_none_or(|due| due <= cx.now()) {
+            self.round(cx);
+        }
+    }
+
+    fn step(&mut self, cx: &mut KernelContext) {
+        if self.is_active {
+            self.images.step(&self.state, cx);
+        }
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        self.due
+            .filter(|_| self.is_active || cx.get::<Database>().has_data())
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        !self.is_active
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(SCHEDULED_SERVICES_MAX, used: self.state.desired.services.len()));
+        visit(&usage!(REPLICAS_MAX, used: self.state.plan.replicas.len()));
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut Visit<'_>) {
+        self.counters.visit(&[], visit);
+        let state = &self.state;
+        for (name, service) in &state.desired.services {
+            let ready = state.plan.of(name).filter(|it| state.is_ready(it)).count();
+            let missing = Value::Gauge(service.replicas.saturating_sub(ready) as u64);
+            let help = "Replicas of a service that are not ready.";
+            emit(
+                &[("service", name)],
+                visit,
+                &[("schedule_replicas_missing", help, missing)],
+            );
+            if service.replicas > 0 {
+                let help = "Ready replicas of a service that is not scaled to zero.";
+                let ready = ("schedule_replicas_ready", help, Value::Gauge(ready as u64));
+                emit(&[("service", name)], visit, &[ready]);
+            }
+        }
+    }
+}

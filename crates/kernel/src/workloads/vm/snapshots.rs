@@ -1,0 +1,320 @@
+//! `vm clone`, `snapshot` and `restore`: copies of a running machine.
+
+use super::Guests;
+use super::claim::{COPY_TIMEOUT, VmClaim, change_volumes, next_tick, transfer, with_guests};
+use super::commands::name_argument;
+use super::machine::{DAMAGED, VmParts};
+use super::records::{
+    EMPTY_PAGE, PAGES_PER_TICK, RECORD_BYTES_MAX, VmManifest, VmRecordBuffer, VmRecordKind,
+};
+use super::settings::{VmSettings, parse_name};
+use super::volumes::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
+use crate::storage::commands::files::is_ready;
+use crate::subsystem::{Call, CommandOutcome, KernelContext, TaskContext};
+use alloc::format;
+use rayos_base::digest::{Digest, Hasher};
+use rayos_base::failure::Failure;
+use rayos_base::report::Report;
+use rayos_base::subject::Subject;
+use rayos_base::time::Duration;
+use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
+use rayos_volumes::{VolumeChange, VolumeKind, VolumeName, VolumeOperation};
+
+/// The number of a snapshot's last record if the next chunk has the SHA-256 of those before; old ones have none.
+const HAS_DIGEST: u32 = 1;
+
+/// The snapshot of a machine's disk that belongs to a copy of the machine.
+fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
+    let name = VolumeName::format(format_args!("{of}-disk"));
+    if name.is_truncated() {
+        Err("the name is too long".into())
+    } else {
+        Ok(name)
+    }
+}
+
+pub fn clone(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let (claim, started_at) = (VmClaim::new(kernel, name_argument(call))?, kernel.now());
+    let name = parse_name(call.text(1).unwrap_or_default())?;
+    let mut settings = VmSettings {
+        name: name.clone(),
+        is_scheduled: false,
+        ..claim.settings.clone()
+    };
+    settings.assign_mac(kernel.seed());
+    settings.set(&format!("parent={}", claim.settings.name));
+    for option in &call.arguments[2..] {
+        let may_differ = ["mac=", "net=", "zone=", "parent="]
+            .iter()
+            .any(|key| option.starts_with(key));
+        settings
+            .set(option)
+            .filter(|()| may_differ)
+            .ok_or("a clone takes only valid mac=, net=, zone= and parent=")?;
+    }
+    kernel.get_mut::<Guests>().check_new(&settings)?;
+    Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
+        let saved = claim.suspend(&mut cx).await?;
+        let memory = claim
+            .with(&mut cx, |_, board, _| board.memory.fork())
+            .await??;
+        let mut parts = cx.with(|kernel, _| VmParts::new(kernel, &settings, memory))?;
+        parts.restore(&saved)?;
+        if !settings.volume.is_empty() {
+            let (volume, snapshot) = (
+                VolumeName::truncated(&settings.volume),
+                disk_snapshot(&name)?,
+            );
+            change_volumes(
+                &mut cx,
+                VolumeChange::Snapshot {
+                    volume,
+                    name: snapshot.clone(),
+                },
+            )
+            .await?;
+            let cloned = change_volumes(
+                &mut cx,
+                VolumeChange::Clone {
+                    snapshot: snapshot.clone(),
+                    name: name.clone(),
+                },
+            )
+            .await;
+            with_guests(&mut cx, |guests, kernel| {
+                guests
+                    .volume_client
+                    .change(kernel, VolumeChange::Delete { name: snapshot })
+            });
+            cloned?;
+            settings.set(&format!("disk={name}"));
+        }
+        let elapsed = with_guests(&mut cx, |guests, kernel| {
+            guests.start_clone(kernel, settings, parts, claim.digest)?;
+            Ok::<_, Failure>(kernel.now().since(started_at))
+        })?;
+        cx.print_line(format_args!(
+            "cloned {} to {name} in {elapsed}",
+            claim.settings.name
+        ));
+        Ok(())
+    }))
+}
+
+impl Guests {
+    /// If it cannot run, neither it nor its new volume stays.
+    fn start_clone(
+        &mut self,
+        cx: &mut KernelContext,
+        settings: VmSettings,
+        parts: VmParts,
+        digest: Digest,
+    ) -> Result<(), Failure> {
+        let (name, has_disk) = (settings.name.clone(), !settings.volume.is_empty());
+        let started = self.add(cx.now(), settings).and_then(|()| {
+            let on = self.power_on(cx, &name, parts, (Subject::KERNEL, digest));
+            on.map(drop).inspect_err(|_| self.remove(&name))
+        });
+        if started.is_err() && has_disk {
+            self.volume_client.change(cx, VolumeChange::Delete { name });
+        }
+        started
+    }
+}
+
+pub fn snapshot(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let claim = VmClaim::new(kernel, name_argument(call))?;
+    let name = parse_name(call.text(1).unwrap_or_default())?;
+    Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
+        // Only what is written takes room in the pool.
+        let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)
+            .next_multiple_of(CHUNK_BYTES) as u64;
+        change_volumes(
+            &mut cx,
+            VolumeChange::Create {
+                name: name.clone(),
+                kind: VolumeKind::Block,
+                bytes,
+            },
+        )
+        .await?;
+        if let Err(failure) = save(&mut cx, &claim, &name).await {
+            return change_volumes(&mut cx, VolumeChange::Delete { name })
+                .await
+                .and(Err(failure));
+        }
+        cx.print_line(format_args!(
+            "saved {} to volume {name}",
+            claim.settings.name
+        ));
+        Ok(())
+    }))
+}
+
+async fn save(cx: &mut TaskContext, claim: &VmClaim, name: &str) -> Result<(), Failure> {
+    let volume = cx.with(|kernel, _| volumes::find(kernel, name))?;
+    let saved = claim.suspend(cx).await?;
+    let mut records = VmRecordBuffer::with_manifest(&VmManifest {
+        options: claim.settings.options.clone(),
+        ..VmManifest::default()
+    });
+    let (mut written, mut hasher) = (0, Hasher::default());
+    let mut write = async |cx: &mut TaskContext, records: &mut VmRecordBuffer| {
+        while records.bytes.len() >= CHUNK_BYTES {
+            transfer(
+                cx,
+                VolumeTransfer::chunk(volume, WRITE, written),
+                &records.bytes,
+            )
+            .await?;
+            hasher.update(records.bytes.drain(..CHUNK_BYTES).as_slice());
+            written += 1;
+        }
+        next_tick(cx, Duration::ZERO).await
+    };
+    for numbers in claim
+        .with(cx, |_, board, _| board.memory.used())
+        .await?
+        .chunks(PAGES_PER_TICK)
+    {
+        claim
+            .with(cx, |_, board, _| {
+                let mut page = *EMPTY_PAGE;
+                for number in numbers {
+                    board
+                        .memory
+                        .read(u64::from(*number) * PAGE_BYTES as u64, &mut page);
+                    records.put_page(*number, &page, Some(EMPTY_PAGE));
+                }
+            })
+            .await?;
+        write(cx, &mut records).await?;
+    }
+    records.put(VmRecordKind::State, HAS_DIGEST, &saved);
+    records
+        .bytes
+        .resize(records.bytes.len().next_multiple_of(CHUNK_BYTES), 0);
+    write(cx, &mut records).await?;
+    let mut last = hasher.finish().to_vec();
+    last.resize(CHUNK_BYTES, 0);
+    transfer(cx, VolumeTransfer::chunk(volume, WRITE, written), &last).await?;
+    transfer(cx, VolumeTransfer::flush(volume.0), &[]).await?;
+    if !claim.settings.volume.is_empty() {
+        change_volumes(
+            cx,
+            VolumeChange::Snapshot {
+                volume: VolumeName::truncated(&claim.settings.volume),
+                name: disk_snapshot(name)?,
+            },
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+pub fn restore(
+    call: &Call<'_>,
+    kernel: &mut KernelContext,
+    _: &mut Report,
+) -> Result<CommandOutcome, Failure> {
+    let guest = kernel.get::<Guests>().get(name_argument(call))?;
+    guest.check_off()?;
+    let (settings, by, name) = (
+        guest.settings.clone(),
+        call.subject,
+        parse_name(call.text(1).unwrap_or_default())?,
+    );
+    Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
+        cx.until(is_ready).await;
+        let (parts, digest) = load(&mut cx, &settings, &name).await?;
+        // The guest's caches fit only the disk of that moment.
+        if with_guests(&mut cx, |guests, kernel| {
+            guests.open_disk(kernel, &settings)
+        })?
+        .is_some()
+        {
+            change_volumes(
+                &mut cx,
+                VolumeChange::Restore {
+                    volume: VolumeName::truncated(&settings.volume),
+                    snapshot: disk_snapshot(&name)?,
+                },
+            )
+            .await?;
+        }
+        with_guests(&mut cx, |guests, kernel| {
+            guests
+                .power_on(kernel, &settings.name, parts, (by, digest))
+                .map(drop)
+        })?;
+        cx.print_line(format_args!(
+            "restored {} from volume {name}",
+            settings.name
+        ));
+        Ok(())
+    }))
+}
+
+async fn load(
+    cx: &mut TaskContext,
+    settings: &VmSettings,
+    name: &str,
+) -> Result<(VmParts, Digest), Failure> {
+    const NO_SNAPSHOT: &str = "the volume holds no complete snapshot of a machine";
+    let volume = cx.with(|kernel, _| volumes::find(kernel, name))?;
+    let (mut records, mut hasher, mut parts) = (
+        VmRecordBuffer::default(),
+        Hasher::default(),
+        None::<VmParts>,
+    );
+    let read = |index| VolumeTransfer::chunk(volume, VolumeOperation::Read, index);
+    for index in 0..volume.1.div_ceil(volumes::CHUNK_BLOCKS) {
+        let chunk = transfer(cx, read(index), &[]).await?;
+        hasher.update(chunk.bytes());
+        records.add(chunk.bytes());
+        while let Some((kind, number, bytes)) = records.take().map_err(|_| NO_SNAPSHOT)? {
+            match (kind, &mut parts) {
+                (VmRecordKind::Manifest, None) => {
+                    let saved =
+                        VmSettings::parse(name, &VmManifest::parse(number, bytes)?.options)?;
+                    if (saved.memory_bytes, &saved.volume)
+                        != (settings.memory_bytes, &settings.volume)
+                    {
+                        return Err("the machine was saved with another mem= or disk=".into());
+                    }
+                    let memory = GuestMemory::new(settings.memory_bytes)?;
+                    parts = Some(cx.with(|kernel, _| VmParts::new(kernel, settings, memory))?);
+                }
+                (VmRecordKind::Memory, Some(parts)) => parts
+                    .board
+                    .memory
+                    .write(number.into(), bytes)
+                    .ok_or(DAMAGED)?,
+                (VmRecordKind::State, parts) => {
+                    let mut parts = parts.take().ok_or(NO_SNAPSHOT)?;
+                    let digest = hasher.finish();
+                    if number == HAS_DIGEST
+                        && !transfer(cx, read(index + 1), &[])
+                            .await?
+                            .bytes()
+                            .starts_with(&digest)
+                    {
+                        return Err(DAMAGED.into());
+                    }
+                    parts.restore(bytes)?;
+                    return Ok((parts, digest));
+                }
+                _ => return Err(NO_SNAPSHOT.into()),
+            }
+        }
+    }
+    Err(NO_SNAPSHOT.into())
+}

@@ -1,0 +1,356 @@
+//! Runs one processor of a machine for a slice, and serves its exits.
+//!
+//! Invariant: nothing that the guest does ends in a panic, or keeps a wanted core for longer than a slice.
+
+use super::apic::{self, ApicMessage, VcpuActivity};
+use super::machine::{VirtualMachine, VmBoard};
+use super::mmio::{self, MmioAccess};
+use super::{acpi, clock, cpuid, devices, io_apic, serial};
+use alloc::boxed::Box;
+use core::sync::atomic::Ordering::SeqCst;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::virtual_processor::{
+    InjectedEvent, PortAccess, RAX, RBX, RCX, RDX, TscReading, VirtualProcessor, VmExit,
+};
+use rayos_platform::memory::guest::NO_MEMORY;
+
+/// How long a core is the guest's before others may have it.
+pub const SLICE: Duration = Duration::from_millis(5);
+/// A processor that waits in a loop gives its core away after so many exits, for a quarter of the time that it has
+/// waited, and at most `SPIN_REST_MAX`.
+const SPINS_MAX: u32 = 4;
+const SPIN_BACKOFF_MAX: Duration = Duration::from_millis(10);
+
+const APIC_BASE: u32 = 0x1b;
+const EFER: u32 = 0xc000_0080;
+const PAGE_ATTRIBUTES: u32 = 0x277;
+
+pub const EXIT_REASONS: [&str; 11] = [
+    "interrupt",
+    "interrupt window",
+    "halt",
+    "pause",
+    "fault",
+    "cpuid",
+    "msr",
+    "port",
+    "page",
+    "device",
+    "other",
+];
+pub type ExitCounts = [u64; EXIT_REASONS.len()];
+
+/// How a slice has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SliceOutcome {
+    Expired,
+    /// Until that time, or until its bell rings.
+    Idle(Option<Instant>),
+    /// The same, or until a device has done something.
+    Spinning(Instant),
+    PoweredOff,
+    Reset,
+    Failed(&'static str),
+}
+
+pub struct Vcpu {
+    pub inner: Box<dyn VirtualProcessor>,
+    pub exits: ExitCounts,
+    /// The control loop would take its core, so that serves devices for a whole slice at a time, or when the guest waits.
+    pub shares_core: bool,
+    index: usize,
+    /// Since when it waits in a loop, and its exits for that in this slice.
+    spinning: Option<(Instant, u32)>,
+    must_wake_node: bool,
+    has_output: bool,
+}
+
+impl Vcpu {
+    pub fn new(index: usize, inner: Box<dyn VirtualProcessor>) -> Self {
+        Self {
+            inner,
+            exits: ExitCounts::default(),
+            index,
+            spinning: None,
+            shares_core: false,
+            must_wake_node: false,
+            has_output: false,
+        }
+    }
+
+    /// With the counter that the guest sees.
+    pub fn time(&mut self) -> TscReading {
+        let time = self.inner.time();
+        TscReading {
+            count: time.count.wrapping_add(self.inner.state().tsc_offset),
+            ..time
+        }
+    }
+
+    fn cpuid(&self, leaf: u32, subleaf: u32) -> [u32; 4] {
+        cpuid::filter(
+            self.index as u32,
+            leaf,
+            subleaf,
+            self.inner.cpuid(leaf, subleaf),
+        )
+    }
+
+    /// The instructions that the guest was told it can use.
+    pub fn features(&self) -> [u32; 4] {
+        [(1, 2), (1, 3), (7, 1), (0x8000_0001, 2)].map(|(leaf, word)| self.cpuid(leaf, 0)[word])
+    }
+
+    /// Runs one slice, and up to `slices` while nobody else wants the core.
+    pub fn run(&mut self, machine: &VirtualMachine, slices: u32) -> SliceOutcome {
+        for _ in 1..slices {
+            let outcome = self.run_slice(machine);
+            if outcome != SliceOutcome::Expired
+                || self.has_output
+                || self.shares_core && machine.needs_service.load(SeqCst)
+                || machine.should_yield.load(SeqCst)
+                || self.inner.is_core_wanted()
+            {
+                return outcome;
+            }
+        }
+        self.run_slice(machine)
+    }
+
+    fn run_slice(&mut self, machine: &VirtualMachine) -> SliceOutcome {
+        let end = self.inner.time().now + SLICE;
+        let mut exit = None;
+        loop {
+            let mut board = machine.board.lock();
+            let served = exit.map_or(Ok(()), |exit| self.handle_exit(&mut board, exit));
+            let next = served.and_then(|()| self.prepare(&mut board, end));
+            let needs_service = core::mem::take(&mut board.chipset.devices.needs_service);
+            self.has_output = !board.chipset.serial.output.is_empty();
+            drop(board);
+            self.must_wake_node |= machine.is_contended.swap(false, SeqCst);
+            self.must_wake_node |=
+                needs_service && !machine.needs_service.swap(true, SeqCst) && !self.shares_core;
+            if core::mem::take(&mut self.must_wake_node)
+                && matches!(next, Ok(_) | Err(SliceOutcome::Expired))
+            {
+                self.inner.wake_node();
+            }
+            match next {
+                Ok(_) if machine.should_yield.load(SeqCst) => return SliceOutcome::Expired,
+                Ok(until) => exit = Some(self.inner.run(until)),
+                Err(outcome) => return outcome,
+            }
+        }
+    }
+
+    /// Gives the guest what has come for it; says until when it runs, or why it does not.
+    fn prepare(&mut self, board: &mut VmBoard, end: Instant) -> Result<Instant, SliceOutcome> {
+        board.doorbells[self.index].acknowledge();
+        board.chipset.devices.work(&mut board.memory);
+        self.must_wake_node |= board.interrupt(Some(self.index));
+        let time = self.time();
+        let apic = &mut board.chipset.apics[self.index];
+        apic.update_timer(time.count);
+        let timer = apic.deadline().map(|count| tsc_to_instant(time, count));
+        if !apic.is_awake() {
+            let mut apics = board.chipset.apics.iter();
+            return Err(
+                match apics.any(|it| it.is_awake() || it.activity == VcpuActivity::Halted) {
+                    true if board.chipset.devices.has_work => SliceOutcome::Expired,
+                    true => SliceOutcome::Idle(timer),
+                    false => SliceOutcome::Failed("halted with interrupts disabled"),
+                },
+            );
+        }
+        if let VcpuActivity::StartsAt(page) =
+            core::mem::replace(&mut apic.activity, VcpuActivity::Runs)
+        {
+            self.inner.start_at(page);
+        }
+        if time.now >= end {
+            return Err(SliceOutcome::Expired);
+        }
+        apic.deliver(self.inner.state());
+        let until = |latest| timer.map_or(latest, |timer| timer.min(latest));
+        if let Some((since, count @ SPINS_MAX..)) = &mut self.spinning
+            && self.inner.state().event.is_none()
+        {
+            *count = 0;
+            let backoff = Duration::from_nanos(time.now.since(*since).as_nanos() / 4);
+            return Err(SliceOutcome::Spinning(until(
+                time.now + backoff.min(SPIN_BACKOFF_MAX),
+            )));
+        }
+        Ok(until(end))
+    }
+
+    fn count(&mut self, board: &VmBoard, exit: VmExit) {
+        self.exits[match exit {
+            VmExit::Paused => 0,
+            VmExit::InterruptWindow => 1,
+            VmExit::Halted => 2,
+            VmExit::SpinLoop => 3,
+            VmExit::Fault => 4,
+            VmExit::Cpuid => 5,
+            VmExit::ReadMsr | VmExit::WriteMsr => 6,
+            VmExit::Port(_) => 7,
+            VmExit::Memory { address } if board.memory.contains(address, 1) => 8,
+            VmExit::Memory { .. } => 9,
+            VmExit::Hypercall | VmExit::Shutdown | VmExit::Unexpected(_) => 10,
+        }] += 1;
+        match exit {
+            VmExit::SpinLoop => self.spinning.get_or_insert((self.inner.time().now, 0)).1 += 1,
+            VmExit::Paused => {}
+            _ => self.spinning = None,
+        }
+    }
+
+    /// Does what the guest wants; says so if it does not go on.
+    fn handle_exit(&mut self, board: &mut VmBoard, exit: VmExit) -> Result<(), SliceOutcome> {
+        self.count(board, exit);
+        let (state, apic) = (self.inner.state(), &mut board.chipset.apics[self.index]);
+        match exit {
+            VmExit::Halted if apic.activity == VcpuActivity::Runs => {
+                apic.activity = if state.is_interruptible {
+                    VcpuActivity::Halted
+                } else {
+                    VcpuActivity::Stopped
+                };
+            }
+            VmExit::Paused
+            | VmExit::InterruptWindow
+            | VmExit::Halted
+            | VmExit::SpinLoop
+            | VmExit::Fault => {}
+            VmExit::Cpuid => {
+                let (leaf, subleaf) = (state.general[RAX] as u32, state.general[RCX] as u32);
+                let answer = self.cpuid(leaf, subleaf).map(u64::from);
+                let general = &mut self.inner.state().general;
+                [general[RAX], general[RBX], general[RCX], general[RDX]] = answer;
+            }
+            VmExit::ReadMsr => {
+                let value = match state.general[RCX] as u32 {
+                    // It is on, in x2APIC mode; one bit marks the first processor.
+                    APIC_BASE => 0xfee0_0c00 | u64::from(self.index == 0) << 8,
+                    PAGE_ATTRIBUTES => state.pat,
+                    EFER => state.efer,
+                    register => apic.read(self.index, register),
+                };
+                (state.general[RAX], state.general[RDX]) = (value & 0xffff_ffff, value >> 32);
+            }
+            VmExit::WriteMsr => self.write_msr(board),
+            VmExit::Port(access) if access.is_string => {
+                return Err(SliceOutcome::Failed(
+                    "string I/O at a port is not supported",
+                ));
+            }
+            VmExit::Port(access) => return self.handle_port_io(board, access),
+            VmExit::Memory { address } if board.memory.contains(address, 1) => {
+                return board
+                    .memory
+                    .on_fault(address)
+                    .ok_or(SliceOutcome::Failed(NO_MEMORY));
+            }
+            VmExit::Memory { address } => return self.handle_mmio(board, address),
+            // There is nothing to ask for: ENOSYS of KVM.
+            VmExit::Hypercall => state.general[RAX] = -1000_i64 as u64,
+            VmExit::Shutdown => return Err(SliceOutcome::Failed("crashed (triple fault)")),
+            VmExit::Unexpected(_) => {
+                return Err(SliceOutcome::Failed("crashed (invalid processor state)"));
+            }
+        }
+        Ok(())
+    }
+
+    fn write_msr(&mut self, board: &mut VmBoard) {
+        /// Of the instruction, which a fault points at.
+        const WRMSR_BYTES: u64 = 2;
+        /// Only the processor changes it.
+        const LONG_MODE_ACTIVE: u64 = 1 << 10;
+        let state = self.inner.state();
+        let register = state.general[RCX] as u32;
+        let value = state.general[RDX] << 32 | state.general[RAX] & 0xffff_ffff;
+        let mut put = |bytes: &[u8]| {
+            if board.memory.write(value & !1, bytes).is_none() {
+                state.event = Some(InjectedEvent::GeneralProtection);
+                state.ip = state.ip.wrapping_sub(WRMSR_BYTES);
+            }
+        };
+        match register {
+            apic::COMMAND => {
+                self.must_wake_node |= board.send(Some(self.index), ApicMessage(value))
+            }
+            clock::SYSTEM_TIME if value & 1 != 0 => put(&clock::system_time(board.chipset.hz)),
+            clock::WALL_TIME => put(&clock::wall_time(board.chipset.started_ns)),
+            EFER => state.efer = value & !LONG_MODE_ACTIVE | state.efer & LONG_MODE_ACTIVE,
+            PAGE_ATTRIBUTES => state.pat = value,
+            // Linux gets along without those that the APIC does not know either.
+            _ => board.chipset.apics[self.index].write(register, value),
+        }
+    }
+
+    fn handle_port_io(
+        &mut self,
+        board: &mut VmBoard,
+        access: PortAccess,
+    ) -> Result<(), SliceOutcome> {
+        let register = access.port.wrapping_sub(serial::FIRST_PORT);
+        let general = &mut self.inner.state().general;
+        let value = general[RAX];
+        if access.is_read {
+            let mask = u64::MAX >> (64 - 8 * u32::from(access.bytes.clamp(1, 4)));
+            // Nobody is at the other ports.
+            let read = match register < serial::PORTS {
+                true => board.chipset.serial.read(register).into(),
+                false => mask,
+            };
+            general[RAX] = value & !mask | read & mask;
+            return Ok(());
+        }
+        match access.port {
+            _ if register < serial::PORTS => board.chipset.serial.write(register, value as u8),
+            acpi::SLEEP_PORT if value as u8 & acpi::SLEEP_ENABLE != 0 => {
+                return Err(SliceOutcome::PoweredOff);
+            }
+            acpi::RESET_PORT if value as u8 == acpi::RESET => return Err(SliceOutcome::Reset),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The guest reaches for a device's registers in memory, or for nothing.
+    fn handle_mmio(&mut self, board: &mut VmBoard, address: u64) -> Result<(), SliceOutcome> {
+        let (state, chips) = (self.inner.state(), &mut board.chipset);
+        let instruction = mmio::decode(state, &board.memory);
+        let instruction = instruction.ok_or(SliceOutcome::Failed(
+            "unsupported instruction outside of its memory",
+        ))?;
+        state.ip = state.ip.wrapping_add(instruction.length);
+        let offset = address.wrapping_sub(io_apic::ADDRESS);
+        let is_io_apic = offset < io_apic::BYTES;
+        match instruction.access {
+            MmioAccess::Write(value) if is_io_apic => chips.io_apic.write(offset, value as u32),
+            MmioAccess::Write(value) => chips
+                .devices
+                .write(address.wrapping_sub(devices::ADDRESS), value as u32),
+            MmioAccess::Read(target) => {
+                let value = match is_io_apic {
+                    true => chips.io_apic.read(offset).into(),
+                    false => chips.devices.read(address.wrapping_sub(devices::ADDRESS)),
+                };
+                target.set(&mut state.general, value);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// When the time stamp counter shows that.
+fn tsc_to_instant(time: TscReading, count: u64) -> Instant {
+    let ticks = u128::from(count.saturating_sub(time.count));
+    let nanos = ticks * 1_000_000_000 / u128::from(time.hz.max(1));
+    time.now + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests;

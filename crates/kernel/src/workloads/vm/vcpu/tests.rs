@@ -1,0 +1,195 @@
+//! Processors that follow a script.
+
+use super::super::{devices::VmDevices, machine::VmParts, settings::VmSettings};
+use super::*;
+use rayos_base::prng::Prng;
+use rayos_base::virtual_processor::{Doorbell, VcpuState};
+use rayos_platform::memory::guest::GuestMemory;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::vec::Vec;
+
+/// Why it stops, and what the guest has done until then.
+type Step = (VmExit, fn(&mut VcpuState));
+
+/// Stops for what it was told, each time a microsecond later.
+struct Script {
+    exits: VecDeque<Step>,
+    state: VcpuState,
+    count: u64,
+}
+
+impl VirtualProcessor for Script {
+    fn state(&mut self) -> &mut VcpuState {
+        &mut self.state
+    }
+
+    fn doorbell(&self) -> Arc<Doorbell> {
+        Arc::new(Doorbell::new(|_| {}))
+    }
+
+    fn start_at(&mut self, page: u8) {
+        self.state.ip = u64::from(page) << 12;
+    }
+
+    fn save(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn restore(&mut self, _: &[u8]) -> Option<()> {
+        Some(())
+    }
+
+    fn is_core_wanted(&self) -> bool {
+        true
+    }
+
+    fn wake_node(&self) {}
+
+    fn run(&mut self, until: Instant) -> VmExit {
+        self.count += 1000;
+        let Some((exit, change)) = self.exits.pop_front() else {
+            self.count = self.count.max(until.as_nanos());
+            return VmExit::Paused;
+        };
+        (self.state.event, self.state.is_interruptible) = (None, true);
+        change(&mut self.state);
+        exit
+    }
+
+    fn cpuid(&self, _: u32, _: u32) -> [u32; 4] {
+        [u32::MAX; 4]
+    }
+
+    fn time(&self) -> TscReading {
+        TscReading {
+            now: Instant::from_nanos(self.count),
+            count: self.count,
+            hz: 1_000_000_000,
+        }
+    }
+}
+
+/// With two processors; the first one follows the script.
+fn parts(exits: &[Step]) -> VmParts {
+    let script = |exits: &[Step]| {
+        Box::new(Script {
+            exits: exits.iter().copied().collect(),
+            state: VcpuState::default(),
+            count: 0,
+        })
+    };
+    let processors = vec![Vcpu::new(0, script(exits)), Vcpu::new(1, script(&[]))];
+    let devices = VmDevices::new(&VmSettings::parse("a", &["kernel=k", "net=eth0"]).unwrap());
+    let board = VmBoard::new(GuestMemory::new(4096).unwrap(), &processors, devices, 0);
+    VmParts { board, processors }
+}
+
+fn machine(exits: &[Step]) -> (VirtualMachine, Vec<Vcpu>) {
+    let parts = parts(exits);
+    (VirtualMachine::new(parts.board), parts.processors)
+}
+
+fn run_script(exits: &[Step]) -> SliceOutcome {
+    let (machine, mut processors) = machine(exits);
+    processors[0].run(&machine, 1)
+}
+
+const fn port(port: u16, is_read: bool) -> VmExit {
+    VmExit::Port(PortAccess {
+        port,
+        bytes: 1,
+        is_read,
+        is_string: false,
+    })
+}
+
+#[test]
+fn a_guest_prints_sleeps_until_its_timer_and_switches_itself_off() {
+    let (machine, mut processors) = machine(&[
+        (port(serial::FIRST_PORT, false), |it| {
+            it.general[RAX] = b'a'.into()
+        }),
+        (VmExit::WriteMsr, |it| {
+            (it.general[RCX], it.general[RAX]) = (apic::TSC_DEADLINE.into(), 9_000_000);
+        }),
+        (VmExit::Halted, |_| {}),
+        (port(0x80, true), |_| {}),
+        (port(acpi::SLEEP_PORT, false), |it| it.general[RAX] = 0x34),
+    ]);
+    assert_eq!(
+        processors[0].run(&machine, 1),
+        SliceOutcome::Idle(Some(Instant::from_nanos(9_000_000)))
+    );
+    assert_eq!(machine.board.lock().chipset.serial.output, b"a");
+    machine.board.lock().send(None, ApicMessage(0x30));
+    assert_eq!(processors[0].run(&machine, 1), SliceOutcome::PoweredOff);
+    assert_eq!(processors[0].run(&machine, 1), SliceOutcome::Expired);
+}
+
+#[test]
+fn a_fatal_exit_stops_the_guest_with_a_reason() {
+    let far = VmExit::Memory { address: u64::MAX };
+    for exit in [far, VmExit::Shutdown, VmExit::Unexpected(7)] {
+        assert!(matches!(
+            run_script(&[(exit, |_| {})]),
+            SliceOutcome::Failed(_)
+        ));
+    }
+    let asleep = run_script(&[(VmExit::Halted, |it| it.is_interruptible = false)]);
+    assert!(matches!(asleep, SliceOutcome::Failed(_)));
+}
+
+#[test]
+fn a_clock_page_outside_guest_memory_raises_a_fault() {
+    for address in [4090, 0xffff_ffff, u64::MAX] {
+        let VmParts {
+            mut board,
+            mut processors,
+        } = parts(&[]);
+        let state = processors[0].inner.state();
+        state.ip = 2;
+        state.general[RCX] = clock::SYSTEM_TIME.into();
+        (state.general[RAX], state.general[RDX]) = (address & 0xffff_ffff | 1, address >> 32);
+        assert_eq!(
+            processors[0].handle_exit(&mut board, VmExit::WriteMsr),
+            Ok(())
+        );
+        assert_eq!(
+            processors[0].inner.state().event,
+            Some(InjectedEvent::GeneralProtection)
+        );
+    }
+}
+
+#[test]
+fn a_second_processor_waits_until_the_first_starts_it() {
+    let (machine, mut processors) = machine(&[(VmExit::WriteMsr, |it| {
+        (it.general[RCX], it.general[RDX], it.general[RAX]) = (apic::COMMAND.into(), 1, 0x609);
+    })]);
+    assert_eq!(processors[1].run(&machine, 1), SliceOutcome::Idle(None));
+    processors[0].run(&machine, 1);
+    assert!(machine.board.lock().doorbells[1].is_rung());
+    assert_eq!(processors[1].run(&machine, 1), SliceOutcome::Expired);
+    assert_eq!(processors[1].inner.state().ip, 0x9000);
+}
+
+#[test]
+fn a_damaged_state_is_refused_or_harms_only_its_machine() {
+    let VmParts {
+        board,
+        mut processors,
+    } = parts(&[]);
+    let saved = board.save(processors.iter_mut().collect()).unwrap();
+    let (mut prng, mut refused) = (Prng::new(4), 0);
+    for _ in 0..2000 {
+        let (mut damaged, mut parts) = (saved.clone(), parts(&[]));
+        for _ in 0..3 {
+            damaged[prng.below(saved.len() as u64) as usize] ^= 1 << prng.below(8);
+        }
+        refused += u32::from(parts.restore(&damaged).is_err());
+        parts.board.chipset.devices.has_work = true;
+        parts.processors[0].run(&VirtualMachine::new(parts.board), 1);
+    }
+    assert!((100..1900).contains(&refused), "{refused}");
+}

@@ -1,0 +1,258 @@
+//! Background work: heartbeats, placement, and freeing deleted data.
+
+use crate::DISTSTORE_NODES_MAX;
+use crate::catalog::{CatalogEdit, SpaceMap, with_prefix};
+use crate::chunk::shard_of;
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{ShardMember, ShardSet};
+use crate::node::ObjectNode;
+use crate::peer::{ChunkOperation, ReplicaMessage};
+use crate::quorum::ROUND_TIMEOUT;
+use alloc::rc::Weak;
+use alloc::vec::Vec;
+use core::mem::take;
+use rayos_base::time::Duration;
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// Writes stop waiting for a silent node. A mistake costs only a comparison of its shards.
+const DOWN_AFTER: Duration = Duration::from_secs(1);
+/// Its replicas are rebuilt elsewhere; a reboot takes less.
+const OUT_AFTER: Duration = Duration::from_secs(60);
+const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Deleted data stays at least so long, for reads and writes that are on their way.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(6);
+/// Of one change of the catalog.
+const REMOVALS_MAX: usize = 256;
+
+impl ObjectNode {
+    pub async fn send_heartbeats(self) {
+        let mut scrub_at = self.now() + SCRUB_INTERVAL;
+        loop {
+            self.broadcast_heartbeat();
+            self.sleep(HEARTBEAT_INTERVAL).await;
+            if self.now() >= scrub_at {
+                scrub_at = scrub_at + SCRUB_INTERVAL;
+                self.state().own.unscrubbed = ShardSet::ALL;
+            }
+        }
+    }
+
+    pub fn broadcast_heartbeat(&self) {
+        let (map, now, state) = (self.map(), self.now(), &mut *self.state());
+        state.own.damaged = ShardSet::default();
+        state
+            .damaged
+            .keys()
+            .for_each(|it| state.own.damaged.set(shard_of(*it), true));
+        state.own.has_users = now < state.used_at + Duration::from_secs(1);
+        for node in map.nodes.keys().filter(|it| **it != self.number) {
+            state.peer(*node);
+        }
+        state.peers.retain(|node, peer| {
+            peer.is_up &= now < peer.last_seen + DOWN_AFTER;
+            peer.calls.retain(|(_, reply)| !reply.is_closed());
+            if !peer.is_up {
+                peer.disconnect();
+            }
+            peer.send(0, ReplicaMessage::Heartbeat(state.own));
+            peer.is_up || map.nodes.contains_key(node)
+        });
+    }
+
+    /// Says whether the node has confirmed it.
+    pub async fn notify(&self, node: u8, operation: ChunkOperation) -> bool {
+        let Some(disk) = self.heartbeat_of(node).and_then(|it| it.disk) else {
+            return false;
+        };
+        let receiver = self.call(
+            ShardMember {
+                node,
+                disk: disk.id,
+            },
+            self.map().epoch,
+            operation,
+        );
+        matches!(
+            self.until(self.now() + ROUND_TIMEOUT, || receiver.try_recv())
+                .await,
+            Some(Ok(Ok(_)))
+        )
+    }
+
+    pub async fn report_misses(self) {
+        loop {
+            self.sleep(HEARTBEAT_INTERVAL).await;
+            for node in self.map().nodes.keys().filter(|it| **it != self.number) {
+                let missed = take(&mut self.state().peer(*node).missed);
+                if missed.count() > 0 && !self.notify(*node, ChunkOperation::CatchUp(missed)).await
+                {
+                    self.state().peer(*node).missed.add(missed);
+                }
+            }
+        }
+    }
+
+    /// Errors are not looked at: what has failed is still to do in the next turn.
+    pub async fn maintain_map(self) {
+        while self.refresh().await.is_err() {
+            self.sleep(HEARTBEAT_INTERVAL).await;
+        }
+        self.state().fence = Some(self.map().epoch);
+        let mut planned = 0;
+        loop {
+            let _ = self.register().await;
+            let (epoch, is_leader) = (self.map().epoch, self.state().is_leader);
+            // Any node could plan; the leader does, because it reaches a majority.
+            if is_leader
+                && (epoch != planned || !self.liveness_changes(OUT_AFTER).is_empty())
+                && self.plan(OUT_AFTER).await.is_ok()
+            {
+                planned = epoch;
+            }
+            self.sleep(HEARTBEAT_INTERVAL).await;
+        }
+    }
+
+    async fn register(&self) -> ObjectStoreResult<()> {
+        let (number, own, map) = (self.number, self.state().own, self.map());
+        let known = map.nodes.get(&number);
+        let is_wanted = own.disk.filter(|disk| match known {
+            Some(it) => (it.disk, it.boot) != (disk.id, own.boot),
+            None => disk.is_writable && map.nodes.len() < DISTSTORE_NODES_MAX,
+        });
+        let Some(disk) = is_wanted else { return Ok(()) };
+        self.edit_map(move |map| {
+            if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
+                let record = map.nodes.entry(number).or_default();
+                (record.disk, record.boot) = (disk.id, own.boot);
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// The nodes that are to be given up (`true`) or taken back.
+    fn liveness_changes(&self, timeout: Duration) -> Vec<(u8, bool)> {
+        let (map, now) = (self.map(), self.now());
+        let liveness_changes = map.nodes.iter().filter_map(|(&node, record)| {
+            let is_writable = self
+                .heartbeat_of(node)
+                .and_then(|it| it.disk)
+                .is_some_and(|it| it.is_writable);
+            let is_overdue =
+                node == self.number || now >= self.state().peer(node).writable_at + timeout;
+            (record.is_out == is_writable && (is_writable || is_overdue))
+                .then_some((node, !is_writable))
+        });
+        liveness_changes.collect()
+    }
+
+    /// Gives up the nodes that have been down for so long, and starts moves.
+    pub async fn plan(&self, timeout: Duration) -> ObjectStoreResult<()> {
+        let liveness_changes = self.liveness_changes(timeout);
+        self.edit_map(move |map| {
+            for (node, is_out) in &liveness_changes {
+                map.nodes.entry(*node).and_modify(|it| it.is_out = *is_out);
+            }
+            map.plan();
+            Ok(())
+        })
+        .await
+    }
+
+    pub async fn drain(&self, node: u8, is_drained: bool) -> ObjectStoreResult<()> {
+        self.refresh().await?;
+        self.edit_map(move |map| {
+            map.nodes
+                .get_mut(&node)
+                .ok_or(ObjectStoreError::NoNode)?
+                .is_drained = is_drained;
+            map.plan();
+            let others = map
+                .nodes
+                .values()
+                .filter(|it| !it.is_out && !it.is_drained)
+                .count();
+            (!is_drained || others >= map.replicas)
+                .then_some(())
+                .ok_or(ObjectStoreError::TooFewNodes)
+        })
+        .await
+    }
+
+    pub async fn collect_garbage(self) {
+        // The free ranges that hold nothing, in the arena of that epoch; and the catalog that needs no more work.
+        let (mut clean, mut clean_epoch, mut version) = (Vec::new(), 0, None);
+        loop {
+            // A writer that gives up, and a late copy of a deleted chunk, do not change the catalog.
+            let current =
+                Some(self.state()).map(|it| (it.catalog_version, it.counters.copied, it.is_leader));
+            if version == current && self.state().open_writers.is_empty() {
+                self.sleep(COLLECT_INTERVAL).await;
+                continue;
+            }
+            let node = self.clone();
+            let mut is_done = self
+                .edit(move |edit| node.remove_orphans(edit))
+                .await
+                .is_ok();
+            let space = self.look_up(SpaceMap::of).await;
+            self.sleep(COLLECT_INTERVAL).await;
+            let Ok(SpaceMap { free, arena, .. }) = space else {
+                version = None;
+                continue;
+            };
+            let mut known = take(&mut clean);
+            if clean_epoch != arena.epoch || version.map(|it| it.1) != current.map(|it| it.1) {
+                known.clear();
+            }
+            for range in free {
+                let bounds = (range.start, range.end);
+                let is_clean = known.binary_search(&bounds).is_ok()
+                    || self
+                        .discard(range, &|map| map.arena == arena)
+                        .await
+                        .is_some();
+                clean.extend(is_clean.then_some(bounds));
+                is_done &= is_clean;
+            }
+            (clean_epoch, version) = (arena.epoch, current.filter(|_| is_done));
+        }
+    }
+
+    /// Removes the records of writers that are gone, of parts without an upload, and of uploads without a bucket.
+    fn remove_orphans(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
+        let (catalog, map, mut state) = (edit.catalog, self.map(), self.state());
+        state.open_writers.retain(|it| it.strong_count() > 0);
+        let is_orphan = |field: &&str| {
+            let mut segments = field.splitn(3, '/');
+            match (segments.next(), segments.next(), segments.next()) {
+                (Some("w"), Some(node), _) => match node.parse().unwrap_or(0) {
+                    node if node == self.number => state
+                        .open_writers
+                        .iter()
+                        .filter_map(Weak::upgrade)
+                        .all(|it| *it != *field),
+                    node => {
+                        state.is_leader
+                            && map.nodes.get(&node).is_none_or(|it| it.is_out)
+                            && state.peers.get(&node).is_none_or(|it| !it.is_up)
+                    }
+                },
+                (Some("p"), _, Some(upload)) => {
+                    state.is_leader && !catalog.contains(upload.as_bytes())
+                }
+                (Some("u"), Some(bucket), _) => {
+                    state.is_leader && !catalog.contains(["b/", bucket].concat().as_bytes())
+                }
+                _ => false,
+            }
+        };
+        with_prefix(catalog, "")
+            .map(|(field, _)| field)
+            .filter(is_orphan)
+            .take(REMOVALS_MAX)
+            .for_each(|it| edit.remove(it));
+        Ok(())
+    }
+}

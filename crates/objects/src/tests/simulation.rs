@@ -1,0 +1,408 @@
+//! Engines on a simulated network, disks and store, all from one seed.
+
+use crate::catalog::{Catalog, CatalogSwap, MAP, decode, encode};
+use crate::chunk::{BLOCK_BYTES, StampedBlocks};
+use crate::error::ObjectStoreError;
+use crate::map::{PlacementMap, ShardSet};
+use crate::node::{ObjectNode, ObjectStoreEngine, ReplicaIo, ReplicaIoKind};
+use crate::objects::ObjectRecord;
+use crate::peer::{
+    ChunkContents, ChunkError, ChunkOperation, ChunkRequest, ReplicaDiskStatus, ReplicaMessage,
+    ReplicaPeer,
+};
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+
+/// Each takes away, from outside, one thing that the protocol relies on.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Bug {
+    AnswersBeforeDurable,
+    CountsUnconfirmedWrites,
+    AcceptsOldEpochs,
+    TrustsWipedDisk,
+    SkipsWriteBack,
+    ReadsDamageAsHole,
+    SwapsBlindly,
+    MovesWithoutCopying,
+    KeepsEpochOverReboot,
+    NeverCatchesUp,
+    FlushesNothing,
+    ConfirmsEveryObject,
+}
+
+#[derive(Default)]
+pub struct Host {
+    pub engine: Option<ObjectStoreEngine>,
+    boots: u64,
+    pub disk: u32,
+    /// `None` is a block whose checksum the volume rejects.
+    pub blocks: BTreeMap<u64, Option<Vec<u8>>>,
+    /// With a planted bug: the disk that a power cut leaves.
+    flushed: BTreeMap<u64, Option<Vec<u8>>>,
+    pub disk_reads: u64,
+    pub is_full: bool,
+    pub is_disk_stuck: bool,
+    catalog: Catalog,
+    applied: usize,
+    pub is_cut_from_store: bool,
+}
+
+type Event = Box<dyn FnOnce(&mut Simulation)>;
+
+pub struct Simulation {
+    pub now: Instant,
+    pub prng: Prng,
+    pub bug: Option<Bug>,
+    /// Their places are their numbers.
+    pub hosts: Vec<Host>,
+    pub cuts: BTreeSet<(usize, usize)>,
+    pub slow: BTreeSet<(usize, usize)>,
+    pub is_lossy: bool,
+    pub catalog: Catalog,
+    log: Vec<CatalogSwap>,
+    /// Each is for one boot of a host.
+    events: BTreeMap<(Instant, u64), (usize, u64, Event)>,
+}
+
+fn apply(catalog: &mut Catalog, swap: &CatalogSwap) {
+    for (field, value) in &swap.writes {
+        match value.is_empty() {
+            true => catalog.remove(field.as_bytes()),
+            false => catalog.insert(field.as_bytes(), value[..].into()),
+        };
+    }
+}
+
+impl Simulation {
+    pub fn new(seed: u64, hosts: usize, map: &PlacementMap) -> Self {
+        let mut sim = Self {
+            now: Instant::ZERO,
+            prng: Prng::new(seed),
+            bug: None,
+            hosts: (0..hosts).map(|_| Host::default()).collect(),
+            cuts: BTreeSet::new(),
+            slow: BTreeSet::new(),
+            is_lossy: false,
+            catalog: Catalog::default(),
+            log: Vec::new(),
+            events: BTreeMap::new(),
+        };
+        sim.commit(CatalogSwap {
+            writes: vec![(MAP.into(), encode(map))],
+            ..CatalogSwap::default()
+        });
+        (0..hosts).for_each(|host| sim.boot(host));
+        assert!(sim.run_until(20, |it| it.node(0).map().nodes.len() == hosts
+            && it.is_healthy()));
+        sim
+    }
+
+    pub fn node(&self, host: usize) -> ObjectNode {
+        self.hosts[host].engine.as_ref().unwrap().node.clone()
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        let mut nodes = self
+            .hosts
+            .iter()
+            .flat_map(|it| &it.engine)
+            .map(|it| &it.node);
+        nodes.all(|it| it.state().own.unscrubbed.count() == 0 && it.health() == "healthy")
+    }
+
+    /// Its catalog may be older than before, as while a log is replayed.
+    pub fn boot(&mut self, host: usize) {
+        let length = self.hosts[host]
+            .applied
+            .saturating_sub(self.prng.below(30) as usize)
+            .max(1);
+        (self.hosts[host].catalog, self.hosts[host].applied) = Default::default();
+        self.catch_up(host, length);
+        let boot = if self.bug == Some(Bug::KeepsEpochOverReboot) {
+            (host as u64) << 32
+        } else {
+            self.prng.next_u64()
+        };
+        self.hosts[host].engine =
+            ObjectStoreEngine::new(self.now, host as u8, boot, &self.hosts[host].catalog);
+        self.node(host).state().own.disk = Some(ReplicaDiskStatus {
+            id: self.hosts[host].disk,
+            is_writable: true,
+            used_bytes: 0,
+            free_bytes: 0,
+        });
+    }
+
+    pub fn crash(&mut self, host: usize) {
+        let host = &mut self.hosts[host];
+        (host.engine, host.boots) = (None, host.boots + 1);
+        if self.bug == Some(Bug::AnswersBeforeDurable) {
+            host.blocks = host.flushed.clone();
+        }
+    }
+
+    pub fn wipe(&mut self, host: usize) {
+        self.crash(host);
+        self.hosts[host].blocks.clear();
+        self.hosts[host].disk += u32::from(self.bug != Some(Bug::TrustsWipedDisk));
+    }
+
+    pub fn run_for(&mut self, millis: u64) {
+        let end = self.now + Duration::from_millis(millis);
+        loop {
+            let deadlines = self
+                .hosts
+                .iter()
+                .enumerate()
+                .filter_map(|(host, it)| Some((it.engine.as_ref()?.next_deadline(), host)));
+            let (due, host) = deadlines.min().unwrap_or((end, 0));
+            if let Some(first) = self
+                .events
+                .first_entry()
+                .filter(|it| it.key().0 < due.min(end))
+            {
+                let ((at, _), (host, boots, event)) = first.remove_entry();
+                self.now = at;
+                if self.hosts[host].boots == boots && self.hosts[host].engine.is_some() {
+                    event(self);
+                    self.step(host);
+                }
+            } else if due < end {
+                self.now = self.now.max(due);
+                self.step(host);
+            } else {
+                return self.now = end;
+            }
+        }
+    }
+
+    pub fn run_until(&mut self, seconds: u64, is_done: impl Fn(&Self) -> bool) -> bool {
+        (0..2 * seconds).any(|_| {
+            self.run_for(500);
+            is_done(self)
+        })
+    }
+
+    pub fn run_on<T: 'static>(
+        &mut self,
+        host: usize,
+        work: impl AsyncFnOnce(ObjectNode) -> T + 'static,
+    ) -> T {
+        let receiver = self.node(host).spawn(work);
+        while !receiver.is_ready() {
+            self.run_for(10);
+        }
+        receiver.try_recv().unwrap().unwrap()
+    }
+
+    fn schedule(&mut self, host: usize, millis_max: u64, event: impl FnOnce(&mut Self) + 'static) {
+        let at = self.now + Duration::from_micros(1 + self.prng.below(1000 * millis_max));
+        self.events.insert(
+            (at, self.prng.next_u64()),
+            (host, self.hosts[host].boots, Box::new(event)),
+        );
+    }
+
+    fn step(&mut self, host: usize) {
+        let node = self.node(host);
+        let mut state = node.state();
+        state.is_leader = self
+            .hosts
+            .iter()
+            .position(|it| it.engine.is_some() && !it.is_cut_from_store)
+            == Some(host);
+        match self.bug {
+            Some(Bug::AcceptsOldEpochs) => state.fence = Some(0),
+            Some(Bug::NeverCatchesUp) => state.own.stale = ShardSet::default(),
+            Some(Bug::FlushesNothing) => state.unreplicated.clear(),
+            _ => {}
+        }
+        drop(state);
+        if !self.hosts[host].is_cut_from_store && self.prng.one_in(8) {
+            self.catch_up(host, self.log.len());
+        }
+        let Host {
+            engine,
+            catalog,
+            applied,
+            ..
+        } = &mut self.hosts[host];
+        engine
+            .as_mut()
+            .unwrap()
+            .step(self.now, *applied as u64, Some(catalog));
+        let mut state = node.state();
+        for (request, reply) in take(&mut state.disk_requests) {
+            let millis_max = if self.hosts[host].is_disk_stuck {
+                3_600_000
+            } else if self.is_lossy && self.prng.one_in(50) {
+                300
+            } else {
+                2
+            };
+            self.schedule(host, millis_max, move |sim| {
+                reply.send(sim.use_disk(host, request))
+            });
+        }
+        for (swap, reply) in take(&mut state.swaps) {
+            self.schedule(host, 10, move |sim| {
+                let result = (!sim.hosts[host].is_cut_from_store).then(|| sim.commit(swap));
+                let (result, length) = (
+                    result.filter(|_| !(sim.is_lossy && sim.prng.one_in(30))),
+                    sim.log.len(),
+                );
+                sim.schedule(host, 10, move |sim| {
+                    sim.catch_up(host, result.map_or(0, |_| length));
+                    reply.send(result.ok_or(ObjectStoreError::NoCatalog));
+                });
+            });
+        }
+        for (to, peer) in &mut state.peers {
+            // The pieces are joined on the way, so that bugs can change whole messages.
+            let mut reassembler = ReplicaPeer::default();
+            peer.transmit(&mut |fragment| {
+                if let Some(message) = reassembler.receive(fragment, true) {
+                    self.route(host, (*to).into(), message);
+                }
+                true
+            });
+        }
+    }
+
+    fn route(&mut self, from: usize, to: usize, mut message: ReplicaMessage) {
+        match (self.bug, &mut message) {
+            (
+                Some(bug @ (Bug::CountsUnconfirmedWrites | Bug::SkipsWriteBack)),
+                ReplicaMessage::Request(
+                    call,
+                    ChunkRequest {
+                        operation: ChunkOperation::Write(span, _),
+                        ..
+                    },
+                ),
+            ) => {
+                let map = self.node(from).map();
+                let is_write_back = map.volumes.values().any(|it| {
+                    it.extent.chunks().contains(&span.chunk) && usize::from(it.writer) != from
+                });
+                if is_write_back == (bug == Bug::SkipsWriteBack) {
+                    self.deliver(
+                        to,
+                        from,
+                        1,
+                        ReplicaMessage::Response(*call, Ok(ChunkContents::default())),
+                    );
+                    if is_write_back {
+                        return;
+                    }
+                }
+            }
+            (Some(Bug::MovesWithoutCopying), ReplicaMessage::Response(_, Ok(contents))) => {
+                contents
+                    .digests
+                    .fill(StampedBlocks::parse(vec![0; BLOCK_BYTES]).map(|it| it.digest()));
+            }
+            _ => {}
+        }
+        if !self.cuts.contains(&(from, to)) {
+            self.deliver(
+                from,
+                to,
+                if self.slow.contains(&(from, to)) {
+                    900
+                } else {
+                    2
+                },
+                message,
+            );
+        }
+    }
+
+    /// The pieces come in another order, and some not at all.
+    fn deliver(&mut self, from: usize, to: usize, millis_max: u64, message: ReplicaMessage) {
+        let (mut sender, mut fragments) = (ReplicaPeer::default(), Vec::new());
+        sender.send(self.prng.next_u64() as u32, message);
+        sender.transmit(&mut |fragment| {
+            if !(self.is_lossy && self.prng.one_in(3000)) {
+                fragments.insert(
+                    self.prng.below(fragments.len() as u64 + 1) as usize,
+                    fragment.to_vec(),
+                );
+            }
+            true
+        });
+        self.schedule(to, millis_max, move |sim| {
+            fragments
+                .iter()
+                .for_each(|it| sim.node(to).receive(sim.now, from as u8, it))
+        });
+    }
+
+    fn use_disk(
+        &mut self,
+        host: usize,
+        ReplicaIo {
+            disk,
+            blocks,
+            operation,
+        }: ReplicaIo,
+    ) -> Result<Vec<u8>, ChunkError> {
+        let (host, mut read) = (&mut self.hosts[host], Vec::new());
+        if self.bug == Some(Bug::AnswersBeforeDurable) && self.prng.one_in(200) {
+            host.flushed = host.blocks.clone();
+        }
+        match operation {
+            _ if disk != host.disk => return Err(ChunkError::Unavailable),
+            ReplicaIoKind::Write(_) if host.is_full => return Err(ChunkError::Full),
+            ReplicaIoKind::Write(bytes) => host
+                .blocks
+                .extend(blocks.zip(bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec())))),
+            ReplicaIoKind::Discard => host.blocks.retain(|block, _| !blocks.contains(block)),
+            ReplicaIoKind::Read => {
+                host.disk_reads += 1;
+                read = vec![0; blocks.clone().count() * BLOCK_BYTES];
+                for (block, bytes) in host.blocks.range(blocks.clone()) {
+                    match bytes {
+                        Some(bytes) => read[(block - blocks.start) as usize * BLOCK_BYTES..]
+                            [..BLOCK_BYTES]
+                            .copy_from_slice(bytes),
+                        None if self.bug == Some(Bug::ReadsDamageAsHole) => {
+                            return Ok(vec![0; read.len()]);
+                        }
+                        None => return Err(ChunkError::Damaged),
+                    }
+                }
+            }
+        }
+        Ok(read)
+    }
+
+    fn commit(&mut self, mut swap: CatalogSwap) -> bool {
+        if self.bug == Some(Bug::ConfirmsEveryObject) {
+            for (_, record) in swap.writes.iter_mut().filter(|it| it.0.starts_with("o/")) {
+                let (mut object, _) = decode::<ObjectRecord>(record).unwrap();
+                object.is_replicated = true;
+                *record = encode(&object);
+            }
+        }
+        let holds = |(field, value): &(String, Vec<u8>)| {
+            self.catalog.get(field.as_bytes()).map_or(&[][..], |it| it) == value
+        };
+        let is_applied = swap.expected.iter().all(holds) || self.bug == Some(Bug::SwapsBlindly);
+        if is_applied && !swap.writes.is_empty() {
+            apply(&mut self.catalog, &swap);
+            self.log.push(swap);
+        }
+        is_applied
+    }
+
+    fn catch_up(&mut self, host: usize, length: usize) {
+        let host = &mut self.hosts[host];
+        while host.applied < length {
+            apply(&mut host.catalog, &self.log[host.applied]);
+            host.applied += 1;
+        }
+    }
+}

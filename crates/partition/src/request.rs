@@ -1,0 +1,58 @@
+//! `storage format` and `install` as requests, and why they are refused.
+
+use crate::content::DiskContents;
+use crate::plan::DiskTooSmall;
+use core::fmt;
+use rayos_base::time::Duration;
+use rayos_block::IoError;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FormatRequest {
+    /// Without a code it only shows what would be lost, and the code.
+    Format { disk: usize, code: Option<u32> },
+    /// The same, with a copy of the boot image that is on another disk.
+    Install { disk: usize, code: Option<u32> },
+}
+
+impl FormatRequest {
+    /// Writing a large file allocation table to a slow disk takes a while.
+    pub const TIMEOUT: Duration = Duration::from_secs(300);
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LayoutError {
+    /// The disk is neither blank nor laid out by RayOS.
+    Foreign(DiskContents),
+    /// The disk holds something else than when the code was shown.
+    WrongCode,
+    TooSmall(DiskTooSmall),
+    ReadOnly,
+    Io(IoError),
+    /// Of the disk with the boot image.
+    Source(IoError),
+    /// The copy of the boot image reads back wrong.
+    CopyDiffers,
+}
+
+impl fmt::Display for LayoutError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Foreign(DiskContents::Foreign { what }) => write!(f, "the disk holds {what}"),
+            Self::Foreign(DiskContents::Damaged(error)) => {
+                write!(f, "the disk holds a damaged partition table ({error})")
+            }
+            Self::Foreign(DiskContents::Unsupported) => f.write_str(
+                "unsupported disk: too small, or without transfers of 64 KiB or sectors of 512 bytes",
+            ),
+            Self::Foreign(_) => f.write_str("the disk holds unknown data"),
+            Self::WrongCode => {
+                f.write_str("wrong code for what the disk holds now; run the command without a code to see it")
+            }
+            Self::TooSmall(error) => error.fmt(f),
+            Self::ReadOnly => f.write_str("the disk is read-only"),
+            Self::Io(error) => error.fmt(f),
+            Self::Source(error) => write!(f, "cannot read the boot image: {error}"),
+            Self::CopyDiffers => f.write_str("the disk does not return what was written; replace it"),
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! The normal case: a proposal, two rounds of votes, and a signed state.
+
+use crate::batch::{LedgerRequest, RequestBatch, SequencedBatch};
+use crate::ledger::DecidedBatch;
+use crate::message::BftMessage;
+use crate::new_view::PreparedCertificate;
+use crate::outbox::Recipients;
+use crate::record::BftRecord;
+use crate::replica::Bft;
+use crate::slot::{ExecutedBatch, SequenceSlot};
+use crate::state::LedgerCheckpoint;
+use crate::statement::{SignedStatement, Signer, Statement, StatementKind, StatementVerifier};
+use crate::status::SafetyViolation;
+use crate::{BFT_WINDOW, Sequence};
+use alloc::sync::Arc;
+
+/// So many batches are proposed before the first of them is executed; others fill up meanwhile.
+const PIPELINE_DEPTH: usize = BFT_WINDOW / 2;
+
+impl Bft {
+    pub(crate) fn on_request(&mut self, from: Signer, request: LedgerRequest) {
+        let is_new = self.requests.can_accept(&request, &self.state.numbers);
+        if !is_new || !self.verify_or_defer(|keys, _| is_signed(&request, keys)) {
+            return;
+        }
+        let leader = self.leader();
+        if from == request.author && leader != self.me {
+            // Else the author could make this node impatient with a leader who knows nothing.
+            let message = BftMessage::Request(request.clone());
+            self.outbox.send_now(Recipients::One(leader), &message);
+        }
+        self.requests.add(request, self.now, self.now);
+    }
+
+    /// What the leader proposes, maybe handed on by somebody else.
+    pub(crate) fn on_proposal(
+        &mut self,
+        from: Signer,
+        vote: &SignedStatement,
+        batch: Arc<RequestBatch>,
+    ) {
+        let Statement {
+            kind,
+            view,
+            sequence,
+            digest,
+        } = vote.statement;
+        let is_from_leader = kind == StatementKind::Prepare && vote.signer == self.leader();
+        if !is_from_leader || !self.is_in_view(view) || digest != batch.digest() {
+            return;
+        }
+        let is_new = sequence > self.view_start.through;
+        let Some(slot) = self.slot(sequence) else {
+            return;
+        };
+        if slot.chosen.is_none() && is_new {
+            let known = |request: &LedgerRequest, bft: &Self| bft.requests.contains(request);
+            let unverified = batch.requests().iter();
+            let unverified = unverified.filter(|request| !known(request, self));
+            let unverified: alloc::vec::Vec<_> = unverified.cloned().collect();
+            let is_valid = self.verify_or_defer(|keys, _| {
+                keys.is_valid(vote.signer, &vote.statement, &vote.signature)
+                    && unverified.iter().all(|request| is_signed(request, keys))
+            });
+            if !is_valid {
+                return;
+            }
+            self.choose(sequence, &batch);
+        }
+        self.on_batch(sequence, batch);
+        self.on_vote(from, vote);
+    }
+
+    fn choose(&mut self, sequence: Sequence, batch: &Arc<RequestBatch>) {
+        let now = self.now;
+        // Lost votes are asked for long before patience ends.
+        self.next_status = self
+            .next_status
+            .min(now + self.start.settings.status_interval);
+        if let Some(slot) = self.slot(sequence) {
+            slot.chosen = Some(batch.digest());
+            slot.chosen_at = now;
+            slot.store(batch.clone());
+        }
+    }
+
+    /// What a chosen digest stands for.
+    pub(crate) fn on_batch(&mut self, sequence: Sequence, batch: Arc<RequestBatch>) {
+        if let Some(slot) = self.slot(sequence)
+            && slot.chosen == Some(batch.digest())
+        {
+            slot.store(batch);
+        }
+    }
+
+    pub(crate) fn on_vote(&mut self, from: Signer, vote: &SignedStatement) {
+        let Statement {
+            kind,
+            view,
+            sequence,
+            digest,
+        } = vote.statement;
+        let is_current = match kind {
+            StatementKind::Executed => view == 0,
+            _ => self.is_in_view(view),
+        };
+        let is_known_equivocator =
+            vote.signer.index() < 32 && self.equivocators >> vote.signer.0 & 1 == 1;
+        let quorum = self.sizes.quorum;
+        let votes = self.slot(sequence).and_then(|slot| slot.votes(kind));
+        let Some(votes) = votes.filter(|_| is_current) else {
+            return;
+        };
+        let known = votes.of(vote.signer).map(|(digest, _)| *digest);
+        let is_new = match known {
+            Some(known) => known != digest && !is_known_equivocator,
+            None => votes.count(&digest) < quorum,
+        };
+        let is_authentic = |keys: &dyn StatementVerifier, _: &_| match kind {
+            StatementKind::Commit => vote.signer == from,
+            _ => keys.is_valid(vote.signer, &vote.statement, &vote.signature),
+        };
+        if !is_new || !self.verify_or_defer(is_authentic) {
+            return;
+        }
+        match known {
+            None => self.count_vote(vote),
+            Some(_) => self.equivocators |= 1 << vote.signer.0,
+        }
+    }
+
+    pub(crate) fn count_vote(&mut self, vote: &SignedStatement) {
+        let Statement {
+            kind,
+            view,
+            sequence,
+            ..
+        } = vote.statement;
+        let is_current = kind == StatementKind::Executed || self.is_in_view(view);
+        let votes = self.slot(sequence).and_then(|slot| slot.votes(kind));
+        if let Some(votes) = votes.filter(|_| is_current) {
+            votes.add(vote);
+        }
+    }
+
+    /// Takes every step for which enough has come.
+    pub(crate) fn advance(&mut self) {
+        if matches!(self.phase, crate::view_change::ViewPhase::Normal) {
+            for index in 0..self.slots.len() {
+                self.maybe_accept(index);
+                self.maybe_commit(index);
+            }
+            while self.error.is_none() && self.state.agreed_change.is_none() && self.maybe_execute()
+            {
+            }
+        }
+        while self.error.is_none() && self.maybe_certify() {}
+    }
+
+    fn maybe_accept(&mut self, index: usize) {
+        let (sequence, leader) = (self.sequence_at(index), self.leader());
+        let slot = &mut self.slots[index];
+        let Some(batch) = slot.batch().filter(|_| !slot.is_accepted).cloned() else {
+            return;
+        };
+        let executed = slot.executed.as_ref();
+        if executed.is_some_and(|it| it.batch.digest() != batch.digest()) {
+            self.error = Some(SafetyViolation::Fork(sequence));
+            return;
+        }
+        slot.is_accepted = true;
+        let sequenced = SequencedBatch {
+            sequence,
+            batch: batch.clone(),
+        };
+        self.outbox
+            .record(BftRecord::Accepted(self.view, sequenced));
+        let vote = self.vote(StatementKind::Prepare, sequence, batch.digest());
+        let message = match leader == self.me {
+            true => BftMessage::Proposal(vote, batch),
+            false => BftMessage::Vote(vote),
+        };
+        self.outbox.send_when_durable(Recipients::All, message);
+    }
+
+    fn maybe_commit(&mut self, index: usize) {
+        let (sequence, view) = (self.sequence_at(index), self.view);
+        let slot = &mut self.slots[index];
+        let Some(digest) = slot.chosen.filter(|_| slot.is_accepted) else {
+            return;
+        };
+        if slot.is_prepared_in(view) {
+            return;
+        }
+        let Some(proof) = slot.prepares.proof(&digest, self.sizes.quorum) else {
+            return;
+        };
+        let prepared = PreparedCertificate {
+            view,
+            sequence,
+            digest,
+            proof,
+        };
+        slot.prepared = Some(prepared.clone());
+        self.outbox.record(BftRecord::Prepared(prepared));
+        let vote = self.vote(StatementKind::Commit, sequence, digest);
+        self.outbox
+            .send_when_durable(Recipients::All, BftMessage::Vote(vote));
+    }
+
+    fn maybe_execute(&mut self) -> bool {
+        let (sequence, quorum) = (self.state.sequence + 1, self.sizes.quorum);
+        let Some(slot) = self.slot(sequence) else {
+            return false;
+        };
+        let is_committed = |slot: &&mut SequenceSlot| {
+            let chosen = slot.chosen.as_ref();
+            chosen.is_some_and(|digest| slot.commits.count(digest) >= quorum)
+        };
+        let Some(batch) = Some(slot)
+            .filter(is_committed)
+            .and_then(|it| it.batch().cloned())
+        else {
+            return false;
+        };
+        let before = self.state.clone();
+        self.state.apply(&batch);
+        let state = self.state.clone();
+        let digest = state.statement().digest;
+        if let Some(slot) = self.slot(sequence) {
+            slot.executed = Some(ExecutedBatch {
+                before,
+                batch,
+                state,
+                digest,
+            });
+        }
+        self.requests.remove_executed(&self.state.numbers);
+        self.failed_views = 0;
+        let vote = self.vote(StatementKind::Executed, sequence, digest);
+        self.outbox
+            .send_when_durable(Recipients::All, BftMessage::Vote(vote));
+        true
+    }
+
+    /// The first open number joins the ledger when a quorum has signed the state behind it.
+    fn maybe_certify(&mut self) -> bool {
+        let quorum = self.sizes.quorum;
+        let Some(slot) = self.slots.front() else {
+            return false;
+        };
+        let (Some(agreed), Some(executed)) = (slot.executions.agreed(quorum), &slot.executed)
+        else {
+            return false;
+        };
+        if agreed != executed.digest {
+            self.error = Some(SafetyViolation::Fork(executed.state.sequence));
+            return false;
+        }
+        let Some(proof) = slot.executions.proof(&agreed, quorum) else {
+            return false;
+        };
+        let state = executed.state.clone();
+        let decided = DecidedBatch {
+            before: executed.before.clone(),
+            batch: executed.batch.clone(),
+            checkpoint: Arc::new(LedgerCheckpoint { state, proof }),
+        };
+        self.certify(Arc::new(decided));
+        true
+    }
+
+    pub(crate) fn certify(&mut self, decided: Arc<DecidedBatch>) {
+        self.outbox.record(BftRecord::Decided(decided.clone()));
+        self.ledger.add(decided, None);
+        self.slots.pop_front();
+        self.slots.push_back(SequenceSlot::new(self.sizes.members));
+    }
+
+    /// The leader gives the next number to what waits.
+    pub(crate) fn maybe_propose(&mut self) {
+        while self.leader() == self.me && self.is_in_view(self.view) {
+            let mut numbers = self.state.numbers.clone();
+            let mut next = None;
+            for index in 0..self.slots.len() {
+                let sequence = self.sequence_at(index);
+                let slot = &self.slots[index];
+                match (slot.batch(), slot.chosen) {
+                    (Some(batch), _) if sequence > self.state.sequence => {
+                        for request in batch.requests() {
+                            request.advance_number(&mut numbers);
+                        }
+                    }
+                    (Some(_), _) => {}
+                    (None, None) if sequence > self.view_start.through => {
+                        next = Some(sequence);
+                        break;
+                    }
+                    // What comes before it is not known yet.
+                    (None, _) => return,
+                }
+            }
+            let last = self.state.sequence + PIPELINE_DEPTH as u64;
+            let Some(sequence) = next.filter(|next| *next <= last) else {
+                return;
+            };
+            let requests = self.requests.next_batch(numbers);
+            if requests.is_empty() {
+                return;
+            }
+            self.choose(sequence, &RequestBatch::new(requests));
+            self.advance();
+        }
+    }
+
+    pub(crate) fn sequence_at(&self, index: usize) -> Sequence {
+        self.ledger.sequence() + 1 + index as u64
+    }
+}
+
+fn is_signed(request: &LedgerRequest, keys: &dyn StatementVerifier) -> bool {
+    keys.is_valid(request.author, &request.statement(), &request.signature)
+}

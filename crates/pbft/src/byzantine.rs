@@ -1,0 +1,341 @@
+//! A member that lies: what it really says goes through here first.
+//!
+//! For tests of the others, in the simulator and with `bft inject`. It has the keys of its member, so what it says is
+//! signed as well as anything.
+
+use crate::batch::{LedgerRequest, RequestBatch};
+use crate::message::BftMessage;
+use crate::new_view::{NewView, PreparedCertificate, ViewChange};
+use crate::replica::Bft;
+use crate::state::LedgerCheckpoint;
+use crate::statement::{
+    MemberKeys, QuorumCertificate, SignedStatement, Signer, Statement, StatementKind,
+};
+use crate::{BFT_LIAR_MEMORY, QuorumSizes};
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec;
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::prng::Prng;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ByzantineFault {
+    /// Half of the others get another batch with the same number, and votes for that one.
+    Equivocate,
+    /// Everybody gets both.
+    ProposeTwice,
+    /// Half of the others get votes for something that nobody has proposed.
+    Contradict,
+    /// Half of the others get nothing.
+    Withhold,
+    Silence,
+    Delay,
+    Replay,
+    /// It asks for new leaders, says wrongly what was prepared, and begins views that nobody wants.
+    ForgeViews,
+    /// It signs states that do not exist, shows them to others, and tells readers that the ledger is empty.
+    ForgeCheckpoints,
+    /// It also votes in the name of the others.
+    Impersonate,
+    Flood,
+}
+
+impl ByzantineFault {
+    pub const ALL: [(Self, &'static str); 11] = [
+        (Self::Equivocate, "equivocate"),
+        (Self::ProposeTwice, "propose-twice"),
+        (Self::Contradict, "contradict"),
+        (Self::Withhold, "withhold"),
+        (Self::Silence, "silence"),
+        (Self::Delay, "delay"),
+        (Self::Replay, "replay"),
+        (Self::ForgeViews, "forge-views"),
+        (Self::ForgeCheckpoints, "forge-checkpoints"),
+        (Self::Impersonate, "impersonate"),
+        (Self::Flood, "flood"),
+    ];
+}
+
+#[derive(Clone, Debug)]
+pub struct ByzantineConfig {
+    pub faults: Vec<ByzantineFault>,
+    /// Numbers of the nodes that lie with it.
+    pub colluders: Vec<u8>,
+    pub seed: u64,
+}
+
+pub struct ByzantineInjector {
+    me: Signer,
+    sizes: QuorumSizes,
+    /// Members that lie with it, by their bits.
+    colluders: u32,
+    pub config: ByzantineConfig,
+    keys: Arc<dyn MemberKeys>,
+    first: Arc<LedgerCheckpoint>,
+    prng: Prng,
+    /// Batches and what half of the others are told instead. All accomplices think of the same.
+    substitutes: VecDeque<(Digest, Arc<RequestBatch>)>,
+    held: VecDeque<Arc<[u8]>>,
+    received: VecDeque<Arc<[u8]>>,
+}
+
+impl ByzantineInjector {
+    pub fn new(bft: &Bft, config: ByzantineConfig) -> Self {
+        let epoch = bft.epochs.current();
+        let signers = config
+            .colluders
+            .iter()
+            .filter_map(|it| epoch.members.signer(*it));
+        Self {
+            me: bft.me,
+            sizes: epoch.members.sizes(),
+            colluders: signers.fold(1 << bft.me.0, |bits, it| bits | 1 << it.0),
+            keys: bft.keys(),
+            first: epoch.first.clone(),
+            prng: Prng::new(config.seed),
+            config,
+            substitutes: VecDeque::new(),
+            held: VecDeque::new(),
+            received: VecDeque::new(),
+        }
+    }
+
+    /// Learns from what its member gets.
+    pub fn observe(&mut self, bytes: &[u8]) {
+        remember(&mut self.received, bytes.into());
+        if let Ok(BftMessage::Proposal(_, batch)) = BftMessage::parse(bytes) {
+            self.substitute(&batch);
+        }
+    }
+
+    /// What that member is told instead.
+    pub fn rewrite(&mut self, to: Signer, bytes: Arc<[u8]>) -> Vec<Arc<[u8]>> {
+        let mut messages = vec![bytes];
+        for fault in self.config.faults.clone() {
+            let before = core::mem::take(&mut messages);
+            for bytes in before {
+                messages.extend(self.apply_fault(fault, to, bytes));
+            }
+        }
+        messages
+    }
+
+    fn apply_fault(
+        &mut self,
+        fault: ByzantineFault,
+        to: Signer,
+        bytes: Arc<[u8]>,
+    ) -> Vec<Arc<[u8]>> {
+        let is_other_half = self.is_other_half(to);
+        let Ok(message) = BftMessage::parse(&bytes) else {
+            return vec![bytes];
+        };
+        match fault {
+            ByzantineFault::Equivocate if is_other_half => vec![self.equivocate(message).bytes()],
+            ByzantineFault::ProposeTwice => match message {
+                BftMessage::Proposal(..) => vec![self.equivocate(message).bytes(), bytes],
+                _ => vec![bytes],
+            },
+            ByzantineFault::Contradict if is_other_half => vec![self.contradict(message).bytes()],
+            ByzantineFault::Withhold if is_other_half => Vec::new(),
+            ByzantineFault::Silence => Vec::new(),
+            ByzantineFault::Delay => {
+                remember(&mut self.held, bytes);
+                match self.held.len() == BFT_LIAR_MEMORY {
+                    true => self.held.pop_front().into_iter().collect(),
+                    false => Vec::new(),
+                }
+            }
+            ByzantineFault::Replay => {
+                let old = self.prng.below(self.received.len().max(1) as u64) as usize;
+                let old = self.received.get(old).cloned();
+                [bytes].into_iter().chain(old).collect()
+            }
+            ByzantineFault::ForgeViews => self.forge_view(message),
+            ByzantineFault::ForgeCheckpoints => self.forge_checkpoint(message),
+            ByzantineFault::Impersonate => self.impersonate(message),
+            ByzantineFault::Flood => {
+                let mut wrong = bytes.to_vec();
+                let index = self.prng.below(wrong.len() as u64) as usize;
+                wrong[index] ^= 1;
+                let mut all = vec![Arc::from(wrong); 16];
+                all.push(bytes);
+                all
+            }
+            _ => vec![bytes],
+        }
+    }
+
+    /// Every second one of those that do not lie.
+    fn is_other_half(&self, to: Signer) -> bool {
+        let is_colluder = |signer: u8| self.colluders >> signer & 1 == 1;
+        let before = (0..to.0).filter(|signer| !is_colluder(*signer)).count();
+        !is_colluder(to.0) && before % 2 == 1
+    }
+
+    fn substitute(&mut self, batch: &Arc<RequestBatch>) -> Arc<RequestBatch> {
+        let known = self
+            .substitutes
+            .iter()
+            .find(|(digest, _)| *digest == batch.digest());
+        if let Some((_, substitute)) = known {
+            return substitute.clone();
+        }
+        let requests = batch.requests();
+        let requests = requests.split_last().map_or(requests, |(_, rest)| rest);
+        let substitute = RequestBatch::new(requests.to_vec());
+        if self.substitutes.len() == BFT_LIAR_MEMORY {
+            self.substitutes.pop_front();
+        }
+        self.substitutes
+            .push_back((batch.digest(), substitute.clone()));
+        substitute
+    }
+
+    fn sign(&self, statement: Statement) -> SignedStatement {
+        SignedStatement::new(self.me, statement, &*self.keys)
+    }
+
+    /// The same about the other batch.
+    fn equivocate(&mut self, message: BftMessage) -> BftMessage {
+        match message {
+            BftMessage::Proposal(vote, batch) if vote.signer == self.me => {
+                let substitute = self.substitute(&batch);
+                let digest = substitute.digest();
+                let statement = Statement {
+                    digest,
+                    ..vote.statement
+                };
+                BftMessage::Proposal(self.sign(statement), substitute)
+            }
+            BftMessage::Vote(vote) => {
+                let known = self.substitutes.iter();
+                let known = known.filter(|(digest, _)| *digest == vote.statement.digest);
+                match known.map(|(_, substitute)| substitute.digest()).next() {
+                    Some(digest) => BftMessage::Vote(self.sign(Statement {
+                        digest,
+                        ..vote.statement
+                    })),
+                    None => BftMessage::Vote(vote),
+                }
+            }
+            unchanged => unchanged,
+        }
+    }
+
+    fn contradict(&mut self, message: BftMessage) -> BftMessage {
+        match message {
+            BftMessage::Vote(vote) => {
+                let mut digest = Digest::default();
+                self.prng.fill(&mut digest);
+                BftMessage::Vote(self.sign(Statement {
+                    digest,
+                    ..vote.statement
+                }))
+            }
+            unchanged => unchanged,
+        }
+    }
+
+    /// Signatures that a quorum would have given, if it had.
+    fn forged_proof(&self, statement: &Statement) -> QuorumCertificate {
+        let signers = (0..self.sizes.quorum as u8).map(Signer);
+        QuorumCertificate(signers.map(|it| (it, self.keys.sign(statement))).collect())
+    }
+
+    fn forge_view(&mut self, message: BftMessage) -> Vec<Arc<[u8]>> {
+        let first = self.first.clone();
+        let change_of = |signer, view| {
+            let change = ViewChange::new(signer, view, first.clone(), Vec::new(), &*self.keys);
+            Arc::new(change)
+        };
+        let change = |view, prepared| {
+            let change = ViewChange::new(self.me, view, first.clone(), prepared, &*self.keys);
+            BftMessage::ViewChange(Arc::new(change)).bytes()
+        };
+        match message {
+            // Nothing was prepared, it says.
+            BftMessage::ViewChange(it) if it.signer == self.me => {
+                vec![change(it.view, Vec::new())]
+            }
+            BftMessage::Vote(vote) if vote.statement.kind == StatementKind::Commit => {
+                let mut prepared = PreparedCertificate {
+                    view: vote.statement.view,
+                    sequence: first.state.sequence + 1,
+                    digest: RequestBatch::new(Vec::new()).digest(),
+                    proof: QuorumCertificate::default(),
+                };
+                prepared.proof = self.forged_proof(&prepared.statement());
+                let changed = change(vote.statement.view + 1, vec![prepared]);
+                vec![BftMessage::Vote(vote).bytes(), changed]
+            }
+            BftMessage::StatusMessage(status) => {
+                let members = self.sizes.members as u64;
+                let others = || (0..members as u8).map(Signer);
+                let wanted = others().map(|it| change_of(it, status.view + 1));
+                let wanted = wanted.map(|it| BftMessage::ViewChange(it).bytes());
+                // The next but one that it would lead.
+                let later =
+                    status.view - status.view % members + 2 * members + u64::from(self.me.0);
+                let changes = others().take(self.sizes.quorum);
+                let changes: Vec<_> = changes.map(|it| change_of(it, later)).collect();
+                let new = NewView::new(self.me, later, &changes, &*self.keys);
+                let begun = BftMessage::NewView(Arc::new(new)).bytes();
+                [message.bytes(), begun].into_iter().chain(wanted).collect()
+            }
+            unchanged => vec![unchanged.bytes()],
+        }
+    }
+
+    fn forge_checkpoint(&self, message: BftMessage) -> Vec<Arc<[u8]>> {
+        if let BftMessage::ReadIndex(number, _) = message {
+            return vec![BftMessage::ReadIndex(number, 0).bytes()];
+        }
+        let BftMessage::Vote(vote) = &message else {
+            return vec![message.bytes()];
+        };
+        if vote.statement.kind != StatementKind::Executed {
+            return vec![message.bytes()];
+        }
+        let mut checkpoint = LedgerCheckpoint::clone(&self.first);
+        checkpoint.state.sequence = vote.statement.sequence + 100;
+        checkpoint.proof = self.forged_proof(&checkpoint.state.statement());
+        let wrong = self.sign(checkpoint.state.statement());
+        let checkpoint = Arc::new(checkpoint);
+        vec![
+            BftMessage::Vote(wrong).bytes(),
+            BftMessage::Decided(RequestBatch::new(Vec::new()), checkpoint.clone()).bytes(),
+            BftMessage::Checkpoint(checkpoint).bytes(),
+        ]
+    }
+
+    /// The same vote, or the same entry, in everybody's name.
+    fn impersonate(&self, message: BftMessage) -> Vec<Arc<[u8]>> {
+        let bytes = message.bytes();
+        let signers = (0..self.sizes.members as u8).map(Signer);
+        let forge = |signer| match &message {
+            BftMessage::Vote(vote) | BftMessage::Proposal(vote, _) => {
+                Some(BftMessage::Vote(SignedStatement { signer, ..*vote }).bytes())
+            }
+            BftMessage::Request(request) => {
+                let author = signer;
+                let request = LedgerRequest {
+                    author,
+                    ..request.clone()
+                };
+                Some(BftMessage::Request(request).bytes())
+            }
+            _ => None,
+        };
+        let forged = signers.filter_map(forge);
+        [bytes.clone()].into_iter().chain(forged).collect()
+    }
+}
+
+fn remember(memory: &mut VecDeque<Arc<[u8]>>, bytes: Arc<[u8]>) {
+    if memory.len() == BFT_LIAR_MEMORY {
+        memory.pop_front();
+    }
+    memory.push_back(bytes);
+}

@@ -1,0 +1,89 @@
+//! Reads: a quorum confirms that this member's ledger lacks nothing.
+//!
+//! Each member answers with the last batch that may have been decided with its vote. A decided batch has the votes of a
+//! quorum, so any quorum of answers has an honest one that names it. Nothing is signed or written for a read.
+
+use crate::message::BftMessage;
+use crate::outbox::Recipients;
+use crate::rate_limit::PeerCost;
+use crate::replica::Bft;
+use crate::statement::Signer;
+use crate::view_change::ViewPhase;
+use crate::{BFT_READS_MAX, BftError, Sequence};
+use alloc::collections::BTreeMap;
+use rayos_base::time::Instant;
+
+/// The others' answers, by the number of the read.
+#[derive(Default)]
+pub struct QuorumReads(BTreeMap<u64, BTreeMap<Signer, Sequence>>);
+
+impl QuorumReads {
+    /// Other members have to be asked.
+    pub fn restarted(mut self) -> Self {
+        self.0.values_mut().for_each(BTreeMap::clear);
+        self
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Bft {
+    /// Begins a read with a random number, so that no earlier answer counts for it.
+    pub fn read(&mut self, now: Instant, id: u64) -> Result<(), BftError> {
+        self.check_membership()?;
+        if self.reads.0.len() == BFT_READS_MAX {
+            return Err(BftError::TooManyReads);
+        }
+        self.reads.0.insert(id, BTreeMap::new());
+        self.outbox.send_now(Recipients::All, &BftMessage::Read(id));
+        self.next_status = self
+            .next_status
+            .min(now + self.start.settings.status_interval);
+        Ok(())
+    }
+
+    /// Has the ledger here everything that was decided when that read began?
+    pub fn is_read_ready(&self, id: u64) -> bool {
+        let others = self.reads.0.get(&id).into_iter().flatten();
+        let responses = others.map(|(_, it)| *it).chain([self.read_index()]);
+        let confirmed = responses.filter(|it| *it <= self.ledger.sequence());
+        self.is_active() && confirmed.count() >= self.sizes.quorum
+    }
+
+    pub fn end_read(&mut self, id: u64) {
+        self.reads.0.remove(&id);
+    }
+
+    pub(crate) fn resend_reads(&mut self) {
+        for id in self.reads.0.keys() {
+            self.outbox
+                .send_now(Recipients::All, &BftMessage::Read(*id));
+        }
+    }
+
+    pub(crate) fn on_read(&mut self, from: Signer, id: u64) {
+        if self.try_charge(from, PeerCost::Read) {
+            let response = BftMessage::ReadIndex(id, self.read_index());
+            self.outbox.send_now(Recipients::One(from), &response);
+        }
+    }
+
+    pub(crate) fn on_read_index(&mut self, from: Signer, id: u64, read_index: Sequence) {
+        if let Some(responses) = self.reads.0.get_mut(&id) {
+            let lowest = responses.entry(from).or_insert(read_index);
+            *lowest = read_index.min(*lowest);
+        }
+    }
+
+    fn read_index(&self) -> Sequence {
+        let prepared = self.slots.iter().filter_map(|it| it.prepared.as_ref());
+        // What a later view has left out was not decided.
+        let possible = prepared.filter(|it| {
+            let is_changing = matches!(self.phase, ViewPhase::Changing { .. });
+            is_changing || it.view == self.view || it.sequence <= self.view_start.through
+        });
+        possible.fold(self.ledger.sequence(), |last, it| last.max(it.sequence))
+    }
+}

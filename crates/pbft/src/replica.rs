@@ -1,0 +1,323 @@
+//! One member: what it gets, what it gives, and who handles it.
+
+use crate::batch::LedgerRequest;
+use crate::consent::Consent;
+use crate::epoch_chain::EpochChain;
+use crate::ledger::{DecidedBatch, Ledger};
+use crate::members::{LedgerMember, LedgerMembers};
+use crate::message::BftMessage;
+use crate::new_view::{ViewChange, ViewStart};
+use crate::outbox::{BftOutbox, Recipients};
+use crate::rate_limit::{PeerBudget, PeerCost};
+use crate::reads::QuorumReads;
+use crate::record::BftRecord;
+use crate::recovery::RecoveredReplica;
+use crate::requests::RequestPool;
+use crate::slot::SequenceSlot;
+use crate::state::LedgerState;
+use crate::statement::{Keyring, MemberKeys, SignedStatement, Signer, Statement, StatementKind};
+use crate::status::{BftCounters, SafetyViolation};
+use crate::verification::VerifyQueue;
+use crate::view_change::{InstalledView, PendingView, ViewPhase};
+use crate::{
+    BFT_TEXT_BYTES_MAX, BftConfig, BftError, EpochNumber, QuorumSizes, Sequence, ViewNumber,
+};
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::rc::Rc;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::time::Instant;
+use rayos_wal::{Durable, Lsn};
+
+pub struct Bft {
+    pub(crate) me: Signer,
+    pub(crate) sizes: QuorumSizes,
+    pub(crate) start: BftStartup,
+    pub(crate) epochs: EpochChain,
+    pub(crate) keys: Arc<dyn MemberKeys>,
+    pub(crate) verify_queue: VerifyQueue,
+    pub(crate) reads: QuorumReads,
+    pub(crate) now: Instant,
+    /// The view that it takes part in, or wants.
+    pub(crate) view: ViewNumber,
+    pub(crate) phase: ViewPhase,
+    /// What the view that it entered last began with.
+    pub(crate) view_start: ViewStart,
+    /// Convinces others of that view; a restart forgets it.
+    pub(crate) installed_view: Option<InstalledView>,
+    pub(crate) pending_view: Option<PendingView>,
+    /// The newest that each member has said.
+    pub(crate) view_changes: Vec<Option<Arc<ViewChange>>>,
+    /// Views that have failed since the last entry.
+    pub(crate) failed_views: u32,
+    /// Behind the last batch that it has executed.
+    pub(crate) state: LedgerState,
+    pub(crate) ledger: Ledger,
+    /// The numbers behind the ledger's last one.
+    pub(crate) slots: VecDeque<SequenceSlot>,
+    pub(crate) requests: RequestPool,
+    pub(crate) outbox: BftOutbox,
+    pub(crate) view_record: Option<Lsn>,
+    pub(crate) handover_records: BTreeMap<EpochNumber, Lsn>,
+    pub(crate) budgets: Vec<PeerBudget>,
+    pub(crate) next_status: Instant,
+    /// The view change timer counts from no earlier than this; pauses of the node move it.
+    pub(crate) timer_start_min: Instant,
+    pub(crate) replier: u8,
+    /// How far each member was when it last asked.
+    pub(crate) peer_progress: Vec<(Sequence, ViewNumber, bool)>,
+    pub(crate) error: Option<SafetyViolation>,
+    /// Members that have signed two different votes, by their bits.
+    pub(crate) equivocators: u32,
+    pub(crate) counters: BftCounters,
+}
+
+#[derive(Clone)]
+pub struct BftStartup {
+    pub own: LedgerMember,
+    pub founders: LedgerMembers,
+    pub settings: BftConfig,
+    pub keyring: Rc<dyn Keyring>,
+}
+
+impl Bft {
+    pub(crate) fn resume(recovered: RecoveredReplica, start: BftStartup, now: Instant) -> Self {
+        let epoch = recovered.epochs.current();
+        let (me, members) = (epoch.signer(&start.own), epoch.members.list().len());
+        let mut bft = Self {
+            me,
+            sizes: (start.settings.sizes)(members),
+            keys: start.keyring.keys(epoch),
+            start,
+            epochs: recovered.epochs,
+            verify_queue: VerifyQueue::default(),
+            reads: QuorumReads::default(),
+            now,
+            view: recovered.view,
+            phase: match recovered.is_entered {
+                true => ViewPhase::Normal,
+                false => ViewPhase::Changing { quorum_since: None },
+            },
+            view_start: recovered.view_start,
+            installed_view: None,
+            pending_view: None,
+            view_changes: (0..members).map(|_| None).collect(),
+            failed_views: 0,
+            state: recovered.ledger.newest().state.clone(),
+            ledger: recovered.ledger,
+            slots: recovered.slots,
+            requests: RequestPool::new(members),
+            outbox: recovered.outbox,
+            handover_records: recovered.handover_records,
+            view_record: None,
+            budgets: (0..members).map(|_| PeerBudget::default()).collect(),
+            next_status: now,
+            timer_start_min: Instant::ZERO,
+            replier: me.0,
+            peer_progress: alloc::vec![(0, 0, false); members],
+            error: None,
+            equivocators: 0,
+            counters: BftCounters::default(),
+        };
+        for request in recovered.requests {
+            // It may have been signed in an earlier era.
+            let request = LedgerRequest::new(me, request.number, request.text, &*bft.keys);
+            let broadcast_at = now + bft.start.settings.status_interval;
+            if bft.requests.can_accept(&request, &bft.state.numbers) {
+                bft.requests.add(request.clone(), now, broadcast_at);
+                bft.outbox.record(BftRecord::Request(request));
+            }
+        }
+        bft.resume_view();
+        bft
+    }
+
+    /// Wants an entry in the ledger; its number tells it from this member's other ones.
+    pub fn append(&mut self, now: Instant, text: &[u8]) -> Result<u64, BftError> {
+        match Consent::parse(text) {
+            // It may come from a stranger, through an application that runs on all nodes.
+            Some(_) => Err(BftError::Reserved),
+            None => self.request(now, text),
+        }
+    }
+
+    pub(crate) const fn check_membership(&self) -> Result<(), BftError> {
+        match (self.error, self.me) {
+            (Some(_), _) => Err(BftError::Stopped),
+            (_, Signer::NON_MEMBER) => Err(BftError::NotMember),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn request(&mut self, now: Instant, text: &[u8]) -> Result<u64, BftError> {
+        self.now = now;
+        self.check_membership()?;
+        if text.len() > BFT_TEXT_BYTES_MAX {
+            return Err(BftError::TooLong);
+        }
+        let executed = self.state.number(self.me);
+        let number = self.requests.last_number(self.me);
+        let number = number.unwrap_or_default().max(executed) + 1;
+        let request = LedgerRequest::new(self.me, number, text.into(), &*self.keys);
+        if !self.requests.can_accept(&request, &self.state.numbers) {
+            return Err(BftError::Full);
+        }
+        let broadcast_at = now + self.start.settings.broadcast_delay;
+        self.requests.add(request.clone(), now, broadcast_at);
+        self.outbox.record(BftRecord::Request(request.clone()));
+        let leader = self.sizes.leader(self.view);
+        if leader != self.me {
+            self.outbox
+                .send_when_durable(Recipients::One(leader), BftMessage::Request(request));
+        }
+        Ok(number)
+    }
+
+    pub(crate) fn handle(&mut self, from: Signer, message: BftMessage) {
+        match message {
+            BftMessage::Request(request) => self.on_request(from, request),
+            BftMessage::Proposal(vote, batch) => self.on_proposal(from, &vote, batch),
+            BftMessage::Vote(vote) => self.on_vote(from, &vote),
+            BftMessage::ViewChange(change) => self.on_view_change(change),
+            BftMessage::NewView(new) => self.on_new_view(new),
+            BftMessage::StatusMessage(status) => self.on_status(from, &status),
+            BftMessage::Batch(sequence, batch) => self.on_batch(sequence, batch),
+            BftMessage::Decided(batch, checkpoint) => self.on_decided(batch, checkpoint),
+            BftMessage::Checkpoint(checkpoint) => self.on_checkpoint(from, checkpoint),
+            BftMessage::Read(number) => self.on_read(from, number),
+            BftMessage::ReadIndex(number, read_index) => {
+                self.on_read_index(from, number, read_index)
+            }
+        }
+    }
+
+    /// Does what is due, and what waited for the disk.
+    pub(crate) fn step(&mut self, now: Instant, durable: Durable) {
+        self.now = now;
+        self.outbox.on_durable(durable);
+        loop {
+            self.advance();
+            let Some(own) = self.outbox.release() else {
+                break;
+            };
+            match own {
+                BftMessage::Proposal(vote, _) | BftMessage::Vote(vote) => self.count_vote(&vote),
+                BftMessage::ViewChange(change) => self.store_view_change(change),
+                _ => {}
+            }
+        }
+        if self.is_active() {
+            self.check_view_timeout();
+            self.maybe_propose();
+            self.maybe_send_status();
+        }
+    }
+
+    pub fn next_deadline(&self) -> Instant {
+        if !self.is_active() {
+            return Instant::FAR_FUTURE;
+        }
+        let deadlines = [
+            self.view_change_deadline(),
+            self.requests.next_broadcast(self.me),
+        ];
+        let others = deadlines.into_iter().flatten().min();
+        others.map_or(self.next_status, |at| at.min(self.next_status))
+    }
+
+    /// Gives `append` the records that are to be written, as long as it takes them.
+    pub fn persist(&mut self, append: &mut dyn FnMut(&[u8]) -> Option<Lsn>) {
+        let (ledger, requests) = (&mut self.ledger, &mut self.requests);
+        let (view_record, handovers) = (&mut self.view_record, &mut self.handover_records);
+        self.outbox
+            .persist(append, &mut |record, lsn| match record {
+                BftRecord::Request(request) => requests.on_written(request, lsn),
+                BftRecord::View(..) => *view_record = Some(lsn),
+                BftRecord::Decided(decided) => {
+                    ledger.on_written(decided.checkpoint.state.sequence, lsn);
+                }
+                BftRecord::Handover(last) => {
+                    handovers.insert(last.state.epoch, lsn);
+                }
+                _ => {}
+            });
+    }
+
+    /// What is before it in the log on the disk is not needed any more.
+    pub fn needed_from(&mut self, durable: Durable) -> Option<Lsn> {
+        let oldest = self.ledger.oldest_record()?;
+        let view = self.view_record.filter(|view| durable.covers(*view))?;
+        if view < oldest {
+            // It moves to the end, and the rest can go next time.
+            self.view_record = None;
+            self.record_view();
+            return None;
+        }
+        if !self.relocate_handovers(oldest, durable) {
+            return None;
+        }
+        let request = self.requests.oldest_record(self.me);
+        Some(request.map_or(oldest, |request| request.min(oldest)))
+    }
+
+    pub const fn epochs(&self) -> &EpochChain {
+        &self.epochs
+    }
+
+    /// Of the present era.
+    pub fn keys(&self) -> Arc<dyn MemberKeys> {
+        self.keys.clone()
+    }
+
+    /// What the last batch has led to that this member has executed.
+    pub const fn state(&self) -> &LedgerState {
+        &self.state
+    }
+
+    /// The next batch of the ledger, for the layer above.
+    pub fn next_decided(&mut self) -> Option<Arc<DecidedBatch>> {
+        self.ledger.next()
+    }
+
+    /// Who has no credit left is not answered.
+    pub(crate) fn try_charge(&mut self, from: Signer, charge: PeerCost) -> bool {
+        let budget = self.budgets.get_mut(from.index());
+        let is_allowed = budget.is_some_and(|budget| budget.try_charge(self.now, charge));
+        self.counters.ignored += u64::from(!is_allowed);
+        is_allowed
+    }
+
+    pub(crate) fn leader(&self) -> Signer {
+        self.sizes.leader(self.view)
+    }
+
+    pub(crate) fn is_in_view(&self, view: ViewNumber) -> bool {
+        view == self.view && matches!(self.phase, ViewPhase::Normal)
+    }
+
+    pub(crate) fn slot(&mut self, sequence: Sequence) -> Option<&mut SequenceSlot> {
+        let index = sequence.checked_sub(self.ledger.sequence() + 1)?;
+        self.slots.get_mut(usize::try_from(index).ok()?)
+    }
+
+    /// Votes, once its records are on the disk.
+    pub(crate) fn vote(
+        &mut self,
+        kind: StatementKind,
+        sequence: Sequence,
+        digest: Digest,
+    ) -> SignedStatement {
+        let view = match kind {
+            StatementKind::Executed => 0,
+            _ => self.view,
+        };
+        let statement = Statement {
+            kind,
+            view,
+            sequence,
+            digest,
+        };
+        SignedStatement::new(self.me, statement, &*self.keys)
+    }
+}

@@ -1,0 +1,267 @@
+//! Another member is to lead, because the present one seems not to.
+//!
+//! A member that has asked for a view takes part in no earlier one any more. If it is alone with that, it waits: the
+//! others need it no more than one that is silent, and its next chance comes with the next view.
+
+use crate::catch_up::FOLLOW_UP_DELAY;
+use crate::message::BftMessage;
+use crate::new_view::{NewView, ViewChange, ViewStart};
+use crate::outbox::Recipients;
+use crate::record::BftRecord;
+use crate::replica::Bft;
+use crate::slot::SequenceSlot;
+use crate::statement::{Signer, StatementKind};
+use crate::{RequestBatch, ViewNumber};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::pause::Pause;
+use rayos_base::time::{Duration, Instant};
+
+/// Patience doubles with each view that has failed, up to 16 times the first one.
+const DOUBLINGS_MAX: u32 = 4;
+
+pub enum ViewPhase {
+    Normal,
+    Changing {
+        /// Since when enough others want this view or a later one, too.
+        quorum_since: Option<Instant>,
+    },
+}
+
+/// A view that has begun, with what convinces others of it.
+pub struct InstalledView {
+    pub new: Arc<NewView>,
+    pub changes: Vec<Arc<ViewChange>>,
+}
+
+/// A view whose reasons are not all here yet.
+pub struct PendingView {
+    pub new: Arc<NewView>,
+    pub found: Vec<Option<Arc<ViewChange>>>,
+}
+
+impl PendingView {
+    fn missing_index(&self, change: &ViewChange) -> Option<usize> {
+        let named = (change.signer, change.digest());
+        let index = self.new.changes.iter().position(|it| *it == named)?;
+        self.found[index].is_none().then_some(index)
+    }
+}
+
+impl Bft {
+    /// When this member wants another leader, if nothing happens.
+    pub(crate) fn view_change_deadline(&self) -> Option<Instant> {
+        self.timer_start().map(|since| since + self.view_timeout())
+    }
+
+    /// Takes a pause of this node out of the view change timer.
+    pub fn on_pause(&mut self, pause: Pause) {
+        if let Some(since) = self.timer_start() {
+            self.timer_start_min = since;
+            pause.exclude(&mut self.timer_start_min);
+        }
+    }
+
+    fn timer_start(&self) -> Option<Instant> {
+        let since = match self.phase {
+            ViewPhase::Normal => {
+                // Also one that was executed here: without a new view, it may never get its certificate.
+                let waits = |slot: &&SequenceSlot| slot.chosen.is_some();
+                let slots = self.slots.iter().filter(waits).map(|slot| slot.chosen_at);
+                let request = self.requests.waiting_since(&self.state.numbers);
+                slots.chain(request).min()
+            }
+            ViewPhase::Changing { quorum_since } => quorum_since,
+        };
+        since.map(|since| since.max(self.timer_start_min))
+    }
+
+    fn view_timeout(&self) -> Duration {
+        let factor = 1 << self.failed_views.min(DOUBLINGS_MAX);
+        Duration::from_nanos(self.start.settings.view_timeout.as_nanos() * factor)
+    }
+
+    pub(crate) fn check_view_timeout(&mut self) {
+        if self.view_change_deadline().is_some_and(|at| at <= self.now) {
+            self.start_view_change(self.view + 1);
+        }
+    }
+
+    fn start_view_change(&mut self, view: ViewNumber) {
+        self.view = view;
+        self.phase = ViewPhase::Changing { quorum_since: None };
+        self.failed_views += 1;
+        self.counters.view_changes += 1;
+        self.slots.iter_mut().for_each(SequenceSlot::begin_view);
+        self.pending_view = self.pending_view.take().filter(|it| it.new.view >= view);
+        self.record_view();
+        self.send_view_change();
+    }
+
+    pub(crate) fn record_view(&mut self) {
+        let is_entered = matches!(self.phase, ViewPhase::Normal);
+        let view_start = is_entered.then(|| self.view_start.clone());
+        self.outbox.record(BftRecord::View(self.view, view_start));
+    }
+
+    fn send_view_change(&mut self) {
+        let prepared = self.slots.iter().filter_map(|slot| slot.prepared.clone());
+        let (newest, prepared) = (self.ledger.newest().clone(), prepared.collect());
+        let change = ViewChange::new(self.me, self.view, newest, prepared, &*self.keys);
+        let message = BftMessage::ViewChange(Arc::new(change));
+        self.outbox.send_when_durable(Recipients::All, message);
+    }
+
+    /// A restart says again what was said before it, in case nobody has heard that.
+    pub(crate) fn resume_view(&mut self) {
+        self.record_view();
+        if matches!(self.phase, ViewPhase::Changing { .. }) {
+            return self.send_view_change();
+        }
+        for index in 0..self.slots.len() {
+            let prepared = self.slots[index].prepared.as_ref();
+            let prepared = prepared.filter(|it| it.view == self.view);
+            if let Some((sequence, digest)) = prepared.map(|it| (it.sequence, it.digest)) {
+                let vote = self.vote(StatementKind::Commit, sequence, digest);
+                self.outbox
+                    .send_when_durable(Recipients::All, BftMessage::Vote(vote));
+            }
+        }
+    }
+
+    /// Could this member enter that view?
+    fn is_ahead(&self, view: ViewNumber) -> bool {
+        match self.phase {
+            ViewPhase::Normal => view > self.view,
+            ViewPhase::Changing { .. } => view >= self.view,
+        }
+    }
+
+    pub(crate) fn on_view_change(&mut self, change: Arc<ViewChange>) {
+        let known = self.view_changes.get(change.signer.index());
+        let Some(known) = known.map(|known| known.as_ref().map(|known| known.view)) else {
+            return;
+        };
+        let is_newer = self.is_ahead(change.view) && known.is_none_or(|it| it < change.view);
+        let index = self
+            .pending_view
+            .as_ref()
+            .and_then(|it| it.missing_index(&change));
+        let first = self.epochs.current().first.clone();
+        if !is_newer && index.is_none()
+            || !self.verify_or_defer(|keys, sizes| change.is_valid(keys, sizes, &first))
+        {
+            return;
+        }
+        if let (Some(index), Some(pending)) = (index, &mut self.pending_view) {
+            pending.found[index] = Some(change.clone());
+            self.maybe_enter();
+        }
+        self.store_view_change(change);
+    }
+
+    /// One that was checked, or an own one that is on the disk.
+    pub(crate) fn store_view_change(&mut self, change: Arc<ViewChange>) {
+        let known = &mut self.view_changes[change.signer.index()];
+        if known.as_ref().is_none_or(|known| known.view < change.view) {
+            *known = Some(change);
+        }
+        self.maybe_join();
+        self.maybe_send_new_view();
+        let wanted = self.view_changes.iter().flatten();
+        let count = wanted.filter(|it| it.view >= self.view).count();
+        if let ViewPhase::Changing { quorum_since } = &mut self.phase
+            && count >= self.sizes.quorum
+        {
+            quorum_since.get_or_insert(self.now);
+        }
+    }
+
+    /// If more want a later view than can lie, an honest member is among them.
+    fn maybe_join(&mut self) {
+        let wanted = self.view_changes.iter().flatten().map(|it| it.view);
+        let later = || wanted.clone().filter(|view| *view > self.view);
+        if later().count() > self.sizes.faulty
+            && let Some(view) = later().min()
+        {
+            self.start_view_change(view);
+        }
+    }
+
+    fn maybe_send_new_view(&mut self) {
+        if self.leader() != self.me || matches!(self.phase, ViewPhase::Normal) {
+            return;
+        }
+        let changes = self.view_changes.iter().flatten();
+        let changes = changes.filter(|it| it.view == self.view).cloned();
+        let changes: Vec<_> = changes.take(self.sizes.quorum).collect();
+        if changes.len() == self.sizes.quorum {
+            let new = Arc::new(NewView::new(self.me, self.view, &changes, &*self.keys));
+            self.enter(InstalledView {
+                new: new.clone(),
+                changes,
+            });
+            self.outbox
+                .send_when_durable(Recipients::All, BftMessage::NewView(new));
+        }
+    }
+
+    pub(crate) fn on_new_view(&mut self, new: Arc<NewView>) {
+        let is_known = self
+            .pending_view
+            .as_ref()
+            .is_some_and(|it| it.new.view >= new.view);
+        let wanted = self.view_changes.iter().flatten();
+        let wanted = wanted.filter(|it| it.view >= new.view).count();
+        if is_known
+            || !self.is_ahead(new.view)
+            // Else a liar could name a view that comes long after the next one, and this member would wait for that.
+            || wanted <= self.sizes.faulty
+            || !self.verify_or_defer(|keys, sizes| new.is_valid(keys, sizes))
+        {
+            return;
+        }
+        let find = |(signer, digest): &(Signer, _)| {
+            let known = self.view_changes.get(signer.index())?.as_ref();
+            known.filter(|it| it.digest() == *digest).cloned()
+        };
+        let found = new.changes.iter().map(find).collect();
+        self.pending_view = Some(PendingView { new, found });
+        self.maybe_enter();
+    }
+
+    /// Enters the new view when all that it rests on is here.
+    fn maybe_enter(&mut self) {
+        let Some(pending) = &self.pending_view else {
+            return;
+        };
+        let changes: Vec<_> = pending.found.iter().flatten().cloned().collect();
+        let new = pending.new.clone();
+        let is_complete = changes.len() == new.changes.len();
+        if is_complete && changes.iter().all(|it| it.view == new.view) {
+            self.enter(InstalledView { new, changes });
+        }
+    }
+
+    fn enter(&mut self, installed: InstalledView) {
+        self.view = installed.new.view;
+        self.phase = ViewPhase::Normal;
+        self.view_start = ViewStart::of(&installed.changes);
+        self.installed_view = Some(installed);
+        self.pending_view = None;
+        self.record_view();
+        self.requests.begin_view(self.now);
+        self.slots.iter_mut().for_each(SequenceSlot::begin_view);
+        let (now, empty) = (self.now, RequestBatch::new(Vec::new()));
+        for (sequence, digest) in self.view_start.chosen.clone() {
+            if let Some(slot) = self.slot(sequence) {
+                slot.chosen = Some(digest);
+                slot.chosen_at = now;
+                if digest == empty.digest() {
+                    slot.store(empty.clone());
+                }
+            }
+        }
+        self.next_status = self.next_status.min(now + FOLLOW_UP_DELAY);
+    }
+}

@@ -1,0 +1,336 @@
+//! How nodes find each other and agree on keys.
+//!
+//! ```text
+//! lower number              higher number
+//!     announcement  ------>               also in answer to the other's announcement
+//!                   <------  offer
+//!            hello  ------>
+//!                   <------  welcome
+//! ```
+//!
+//! All datagrams here have a valid MAC, but may be replays from any address. So an announcement is only answered, and
+//! the others count only if they echo a cookie that is newer than the last handshake with their sender. Answers go to
+//! the source of each datagram, so that a copy from elsewhere does not divert them.
+
+use crate::datagram::{ANY_NODE, Cookie, Cookies, DatagramBody, PeerRejection, VERSION};
+use crate::notice::{PeerEvent, PeerNotice};
+use crate::peer::{AcceptedHandshake, InitiatedHandshake, TransportPeer};
+use crate::session::PeerSession;
+use crate::{CLUSTER_PORT, ClusterTransport, noise};
+use core::net::IpAddr;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+
+const HELLO_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
+/// Doubled with each try up to 4 s.
+const HELLO_DOUBLINGS_MAX: u32 = 4;
+const ANNOUNCE_INITIAL_INTERVAL: Duration = Duration::from_millis(250);
+/// Doubled with each time up to 8 s.
+const ANNOUNCE_DOUBLINGS_MAX: u32 = 5;
+
+impl ClusterTransport {
+    /// Says where it is, to the whole network and to the nodes that it was told of.
+    pub(crate) fn maybe_announce(&mut self, now: Instant, lan: Option<IpAddr>) {
+        if lan != self.lan {
+            self.lan = lan;
+            self.announced = 0;
+            self.announce_at = now;
+        }
+        if now < self.announce_at {
+            return;
+        }
+        let doublings = self.announced.min(ANNOUNCE_DOUBLINGS_MAX);
+        let wait = ANNOUNCE_INITIAL_INTERVAL.as_nanos() << doublings;
+        self.announced += 1;
+        // Nodes that started together must not go on together.
+        let jitter = self.prng.below(wait / 4);
+        self.announce_at = now + Duration::from_nanos(wait + jitter);
+        let known = self.config.peers.clone();
+        for address in known.iter().copied().chain(lan) {
+            let port = CLUSTER_PORT;
+            self.announce_to(Endpoint { address, port }, ANY_NODE);
+        }
+    }
+
+    fn announce_to(&mut self, to: Endpoint, node: u8) {
+        self.send_control(to, node, DatagramBody::Announce(self.cookie()));
+    }
+
+    const fn cookie(&self) -> Cookie {
+        Cookie {
+            boot_id: self.boot_id,
+            epoch: self.epoch,
+        }
+    }
+
+    const fn cookies(&self, echo: Cookie) -> Cookies {
+        Cookies {
+            sender: self.cookie(),
+            echo,
+        }
+    }
+
+    /// Makes everything stale that the peer has sent so far.
+    fn expire_cookies(&mut self, index: usize) {
+        self.epoch += 1;
+        self.peers[index].epoch_min = self.epoch;
+    }
+
+    fn peer(&self, node: u8) -> Option<&TransportPeer> {
+        self.peers.iter().find(|peer| peer.node == node)
+    }
+
+    pub(crate) fn on_announce(&mut self, at: Endpoint, node: u8, to: u8, sender: Cookie) {
+        let is_joined = self
+            .peer(node)
+            .is_some_and(|peer| peer.is_joined_as(sender.boot_id));
+        // A joined peer that addresses this node wants new keys.
+        if sender.boot_id == self.boot_id || is_joined && to == ANY_NODE {
+            return;
+        }
+        match self.config.node < node {
+            true => self.announce_to(at, node),
+            false => self.send_control(at, node, DatagramBody::Offer(self.cookies(sender))),
+        }
+    }
+
+    /// Returns the sender's index in the table, unless the datagram is stale or the sender's number is taken.
+    fn accept(&mut self, now: Instant, at: Endpoint, node: u8, cookies: Cookies) -> Option<usize> {
+        let (Cookies { sender, echo }, peer) = (cookies, self.peer(node));
+        if echo.boot_id != self.boot_id || peer.is_some_and(|peer| echo.epoch < peer.epoch_min) {
+            self.counters.late += 1;
+            return None;
+        }
+        // The boot that the current one has replaced is still running.
+        let is_duplicate =
+            |peer: &TransportPeer| peer.has_joined && peer.previous_boot_id == Some(sender.boot_id);
+        if node == self.config.node || peer.is_some_and(is_duplicate) {
+            self.reject_peer(now, at, node, PeerRejection::DuplicateNodeId);
+            return None;
+        }
+        self.find_or_insert_peer(now, node, at, sender.boot_id)
+    }
+
+    pub(crate) fn on_offer(&mut self, now: Instant, at: Endpoint, node: u8, cookies: Cookies) {
+        let Some(index) = self.accept(now, at, node, cookies) else {
+            return;
+        };
+        let peer = &mut self.peers[index];
+        peer.boot_id = cookies.sender.boot_id;
+        peer.offer = Some((at, cookies.sender));
+        self.maybe_send_hello(index);
+    }
+
+    /// The index of a node in the table. If that is full, a new node replaces one that never joined.
+    fn find_or_insert_peer(
+        &mut self,
+        now: Instant,
+        node: u8,
+        at: Endpoint,
+        boot_id: u64,
+    ) -> Option<usize> {
+        if let Some(index) = self.peers.iter().position(|peer| peer.node == node) {
+            return Some(index);
+        }
+        if self.peers.is_full() {
+            let has_no_session = |peer: &TransportPeer| peer.session.is_none();
+            let index = self.peers.iter().position(has_no_session);
+            index.and_then(|index| self.peers.remove(index));
+        }
+        self.peers
+            .push(TransportPeer::new(now, node, at, boot_id))
+            .ok()?;
+        Some(self.peers.len() - 1)
+    }
+
+    /// Begins a handshake with the next node that needs one. Only one at a time, because
+    /// that takes long, and there may be many nodes.
+    pub(crate) fn maybe_initiate(&mut self, now: Instant) {
+        let own = self.config.node;
+        let needs_one = |peer: &TransportPeer| {
+            own < peer.node && peer.initiated.is_none() && peer.renew_at() <= now
+        };
+        let Some(index) = self.peers.iter().position(needs_one) else {
+            return;
+        };
+        let prologue = prologue(own, self.peers[index].node);
+        let (key, secret) = (&self.config.key, self.rng.bytes());
+        let (initiator, message) = noise::Initiator::new(key, &prologue, secret, &[]);
+        self.peers[index].initiated = Some(InitiatedHandshake {
+            initiator,
+            message,
+            tries: 0,
+            due: now,
+        });
+    }
+
+    /// Says the first message of a handshake, and again while it has no answer.
+    pub(crate) fn maybe_retry_handshake(&mut self, now: Instant, index: usize) {
+        let peer = &mut self.peers[index];
+        let (node, to) = (peer.node, peer.address);
+        if let Some(handshake) = peer.initiated.as_mut().filter(|known| known.due <= now) {
+            let doublings = handshake.tries.min(HELLO_DOUBLINGS_MAX);
+            handshake.due =
+                now + Duration::from_nanos(HELLO_INITIAL_INTERVAL.as_nanos() << doublings);
+            handshake.tries += 1;
+            // If a hello had no answer, its offer may be out of date.
+            if peer.offer.is_none() || handshake.tries > 1 {
+                self.announce_to(to, node);
+            }
+            self.maybe_send_hello(index);
+        }
+    }
+
+    fn maybe_send_hello(&mut self, index: usize) {
+        let peer = &self.peers[index];
+        if let (Some(handshake), Some((to, echo))) = (&peer.initiated, peer.offer) {
+            let (node, message) = (peer.node, handshake.message.clone());
+            self.send_control(to, node, DatagramBody::Hello(self.cookies(echo), &message));
+        }
+    }
+
+    pub(crate) fn on_hello(
+        &mut self,
+        now: Instant,
+        at: Endpoint,
+        node: u8,
+        cookies: Cookies,
+        initiation: &[u8],
+    ) {
+        let reply = self.cookies(cookies.sender);
+        let known = self.peer(node).and_then(|peer| peer.accepted.as_ref());
+        if let Some(responder) = known.filter(|known| known.initiation[..] == *initiation) {
+            let response = responder.response.clone();
+            return self.send_control(at, node, DatagramBody::Welcome(reply, &response));
+        }
+        let Some(index) = self.accept(now, at, node, cookies) else {
+            return;
+        };
+        if self.handshakes.take(now, 1).is_err() {
+            self.counters.handshakes_refused += 1;
+            return;
+        }
+        self.was_expensive = true;
+        let (secret, prologue) = (self.rng.bytes(), prologue(node, self.config.node));
+        let Some(response) = noise::respond(&self.config.key, &prologue, &secret, &[], initiation)
+        else {
+            self.counters.damaged += 1;
+            return;
+        };
+        self.expire_cookies(index);
+        let mut copy = noise::NoiseMessage::new();
+        // One that was understood is not longer than that.
+        let _ = copy.extend_from_slice(initiation);
+        self.send_control(at, node, DatagramBody::Welcome(reply, &response.message));
+        self.peers[index].accepted = Some(AcceptedHandshake {
+            initiation: copy,
+            response: response.message,
+            session: PeerSession::new(now, response.keys, cookies.sender.boot_id, at),
+        });
+    }
+
+    pub(crate) fn on_welcome(
+        &mut self,
+        now: Instant,
+        at: Endpoint,
+        node: u8,
+        cookies: Cookies,
+        response: &[u8],
+    ) {
+        let Some(index) = self.accept(now, at, node, cookies) else {
+            return;
+        };
+        let handshake = self.peers[index].initiated.as_ref();
+        self.was_expensive = handshake.is_some();
+        let finished = handshake.and_then(|handshake| handshake.initiator.finish(response));
+        let Some((keys, _)) = finished else {
+            self.counters.late += 1;
+            return;
+        };
+        self.install_session(
+            now,
+            index,
+            PeerSession::new(now, keys, cookies.sender.boot_id, at),
+        );
+        // The other side uses the session once it has seen that we do.
+        self.peers[index].must_ping = true;
+    }
+
+    /// The other side has proved that it knows the key of a new session.
+    pub(crate) fn install_session(&mut self, now: Instant, index: usize, session: PeerSession) {
+        let peer = &mut self.peers[index];
+        let before = peer.session.as_ref().map(|before| before.boot_id);
+        if before.is_some_and(|before| before != session.boot_id) {
+            peer.previous_boot_id = before;
+            peer.completed = Default::default();
+            peer.send_queue.clear(&mut self.outgoing);
+            self.reassembler.forget(peer.node);
+            peer.has_joined = false;
+        }
+        peer.send_queue.resend_all();
+        (peer.address, peer.boot_id) = (session.address, session.boot_id);
+        (peer.initiated, peer.accepted, peer.offer) = (None, None, None);
+        peer.session = Some(session);
+        self.expire_cookies(index);
+        self.counters.handshakes += 1;
+        self.mark_alive(now, index);
+    }
+
+    pub(crate) fn mark_alive(&mut self, now: Instant, index: usize) {
+        let peer = &mut self.peers[index];
+        peer.last_seen = now;
+        if !peer.has_joined {
+            peer.has_joined = true;
+            self.notices.add(now, notice(peer, PeerEvent::Joined));
+        }
+    }
+
+    /// Tells the other side and our log why nothing passes.
+    pub(crate) fn reject_peer(
+        &mut self,
+        now: Instant,
+        at: Endpoint,
+        node: u8,
+        reason: PeerRejection,
+    ) {
+        if self.reject_limiter.take(now, 1).is_ok() {
+            // A MAC with the cluster key would let the stranger test guesses offline.
+            self.send_control_with_key([0; 32], at, node, DatagramBody::Reject(reason));
+        }
+        self.log_rejection(now, node, at, reason);
+    }
+
+    /// Anybody can send a refusal, so it is only logged.
+    pub(crate) fn log_rejection(
+        &mut self,
+        now: Instant,
+        node: u8,
+        at: Endpoint,
+        reason: PeerRejection,
+    ) {
+        let event = PeerEvent::Rejected(reason);
+        let address = at;
+        self.notices.add(
+            now,
+            PeerNotice {
+                node,
+                address,
+                event,
+            },
+        );
+    }
+}
+
+pub(crate) fn notice(peer: &TransportPeer, event: PeerEvent) -> PeerNotice {
+    PeerNotice {
+        node: peer.node,
+        address: peer.address,
+        event,
+    }
+}
+
+/// What both sides must agree on: the protocol and who they are.
+pub(crate) fn prologue(initiator: u8, responder: u8) -> [u8; 8] {
+    let [a, b, c, d, e] = *b"rayos";
+    [a, b, c, d, e, VERSION, initiator, responder]
+}

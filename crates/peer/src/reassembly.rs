@@ -1,0 +1,161 @@
+//! Messages from other nodes: joined from their pieces, kept until taken.
+//!
+//! Limits: memory for `CLUSTER_LONG_MESSAGES_MAX` long ones at most and for
+//! `CLUSTER_SHORT_MESSAGES` short ones; `CLUSTER_INBOX_MAX` wait in each channel.
+//! Invariant: what finds no room is not confirmed, and so comes again.
+
+use crate::payload::{MessageFragment, fragment_count, fragment_range};
+use crate::{CLUSTER_INBOX_MAX, CLUSTER_LONG_MESSAGES_MAX, ClusterChannel};
+use alloc::boxed::Box;
+use rayos_base::fixed::{Queue, Table};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet_buffer::{PacketBuffer, PacketPools};
+
+/// The sender gives a message up earlier.
+const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct MessageReassembler {
+    memory: PacketPools,
+    /// Only long ones stay here, so there is always a place for a short one.
+    partial: Table<Incomplete, { CLUSTER_LONG_MESSAGES_MAX + 1 }>,
+    /// By channel; together they would not fit on the stack.
+    inboxes: [Box<Queue<Received, CLUSTER_INBOX_MAX>>; ClusterChannel::ALL.len()],
+    /// What the last `take` has shown.
+    taken: Option<PacketBuffer>,
+    dropped: u64,
+}
+
+struct Incomplete {
+    from: u8,
+    number: u64,
+    since: Instant,
+    /// Pieces by their bits.
+    missing: u64,
+    message: PacketBuffer,
+}
+
+struct Received {
+    from: u8,
+    message: PacketBuffer,
+}
+
+/// What became of a piece.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FragmentOutcome {
+    Buffered,
+    /// It was the last one that its message had waited for.
+    Completed,
+    Dropped,
+}
+
+impl MessageReassembler {
+    pub fn new(memory: PacketPools) -> Self {
+        Self {
+            memory,
+            partial: Table::default(),
+            inboxes: Default::default(),
+            taken: None,
+            dropped: 0,
+        }
+    }
+
+    /// A piece that has not come before, of a message that is not complete.
+    pub fn on_fragment(
+        &mut self,
+        now: Instant,
+        from: u8,
+        fragment: &MessageFragment<'_>,
+    ) -> FragmentOutcome {
+        let outcome = self
+            .store(now, from, fragment)
+            .unwrap_or(FragmentOutcome::Dropped);
+        self.dropped += u64::from(outcome == FragmentOutcome::Dropped);
+        outcome
+    }
+
+    /// `None`: no room.
+    fn store(
+        &mut self,
+        now: Instant,
+        from: u8,
+        fragment: &MessageFragment<'_>,
+    ) -> Option<FragmentOutcome> {
+        let total = fragment.total as usize;
+        let known = |part: &Incomplete| (part.from, part.number) == (from, fragment.message);
+        let index = match self.partial.iter().position(known) {
+            Some(index) => index,
+            None => {
+                let part = Incomplete {
+                    from,
+                    number: fragment.message,
+                    since: now,
+                    missing: u64::MAX >> (64 - fragment_count(total)),
+                    message: self.memory.take(total)?,
+                };
+                self.partial.push(part).ok()?;
+                self.partial.len() - 1
+            }
+        };
+        let inbox = &mut self.inboxes[fragment.channel as usize];
+        let part = &mut self.partial[index];
+        let missing = part.missing & !(1 << fragment.index);
+        if missing == 0 && inbox.space() == 0 {
+            return None;
+        }
+        let target = part.message.bytes_mut();
+        let target = target.get_mut(fragment_range(total, fragment.index))?;
+        target.copy_from_slice(fragment.bytes);
+        part.missing = missing;
+        if missing != 0 {
+            return Some(FragmentOutcome::Buffered);
+        }
+        let message = self.partial.remove(index)?.message;
+        inbox.push(Received { from, message }).ok()?;
+        Some(FragmentOutcome::Completed)
+    }
+
+    /// Shows the oldest message of a channel, which is forgotten with the next call.
+    pub fn take(&mut self, channel: ClusterChannel) -> Option<(u8, &[u8])> {
+        if let Some(taken) = self.taken.take() {
+            self.memory.release(taken);
+        }
+        let received = self.inboxes[channel as usize].pop()?;
+        let message = self.taken.insert(received.message);
+        Some((received.from, message.bytes()))
+    }
+
+    /// Forgets what a node has begun to send: it has started anew.
+    pub fn forget(&mut self, from: u8) {
+        self.drop_partial(|part| part.from == from);
+    }
+
+    /// Forgets what will not be completed.
+    pub fn step(&mut self, now: Instant) {
+        self.drop_partial(|part| part.since + REASSEMBLY_TIMEOUT <= now);
+    }
+
+    fn drop_partial(&mut self, should_drop: impl Fn(&Incomplete) -> bool) {
+        while let Some(index) = self.partial.iter().position(&should_drop) {
+            if let Some(part) = self.partial.remove(index) {
+                self.memory.release(part.message);
+            }
+        }
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let ends = self
+            .partial
+            .iter()
+            .map(|part| part.since + REASSEMBLY_TIMEOUT);
+        ends.min()
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(&self.memory.short.usage("CLUSTER_SHORT_MESSAGES"));
+        visit(&self.memory.long.usage("CLUSTER_LONG_MESSAGES_MAX"));
+        for inbox in &self.inboxes {
+            visit(&inbox.occupancy("CLUSTER_INBOX_MAX"));
+        }
+    }
+}

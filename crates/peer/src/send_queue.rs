@@ -1,0 +1,307 @@
+//! Messages on their way to one node: what is sent next, what was lost.
+//!
+//! Limits: `CLUSTER_PEER_MESSAGES_MAX` wait, `CLUSTER_FLIGHT_MAX` datagrams are on their way.
+//! Invariant: a message is held until all of it was confirmed or its time has passed, so a
+//! node that does not answer costs no more than that.
+
+use crate::payload::{MessageFragment, fragment_count, fragment_range};
+use crate::window::{ReplayWindow, WINDOW_SPAN};
+use crate::{CLUSTER_FLIGHT_MAX, CLUSTER_PEER_MESSAGES_MAX, ClusterChannel};
+use rayos_base::fixed::{Queue, Vec};
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet_buffer::{PacketBuffer, PacketPools};
+use rayos_socket::rtt::RttEstimator;
+
+// The other side remembers as many messages, so that none is taken twice.
+const _: () = assert!(CLUSTER_PEER_MESSAGES_MAX as u64 <= WINDOW_SPAN);
+
+/// Whoever sends something knows something newer after that time.
+const MESSAGE_LIFETIME: Duration = Duration::from_secs(1);
+/// Until a round trip was measured.
+const INITIAL_RTO: Duration = Duration::from_millis(100);
+/// What a busy machine may need to answer.
+const ACK_DELAY: Duration = Duration::from_millis(10);
+/// A datagram is lost when one that was sent so much later has arrived (RFC 9002 6.1.1).
+const REORDERED_MAX: u64 = 3;
+const INITIAL_WINDOW: usize = 16;
+const WINDOW_MIN: usize = 4;
+
+pub struct PeerSendQueue {
+    queue: Queue<Outgoing, CLUSTER_PEER_MESSAGES_MAX>,
+    next_message: u64,
+    /// In the order of their numbers.
+    in_flight: Vec<SentDatagram, CLUSTER_FLIGHT_MAX>,
+    /// How many datagrams may be on their way: fewer after losses.
+    congestion_window: usize,
+    /// Confirmed since `room` last grew.
+    acked_in_window: usize,
+    /// Losses below this number have made `room` smaller already.
+    recovery_end: u64,
+    timeouts: u32,
+    /// A datagram that was not confirmed in time, and when it was sent. If it still is, the way
+    /// has become longer; else nobody would ever know.
+    overdue: Option<(u64, Instant)>,
+    pub round_trip: RttEstimator,
+    pub resent: u64,
+    pub expired: u64,
+}
+
+struct Outgoing {
+    number: u64,
+    channel: ClusterChannel,
+    expires_at: Instant,
+    /// `None` once it is over; it leaves when those before it have.
+    message: Option<PacketBuffer>,
+    /// Pieces by their bits.
+    unsent: u64,
+    unacked: u64,
+}
+
+struct SentDatagram {
+    number: u64,
+    at: Instant,
+    /// `None` for a ping.
+    fragment: Option<FragmentId>,
+}
+
+#[derive(Clone, Copy)]
+pub struct FragmentId {
+    pub message: u64,
+    pub index: u8,
+}
+
+impl Outgoing {
+    /// A piece was lost; says how many have to leave again.
+    const fn mark_lost(&mut self, mask: u64) -> u64 {
+        let missing = self.unacked & mask;
+        self.unsent |= missing;
+        missing.count_ones() as u64
+    }
+
+    const fn end(&mut self) {
+        self.unsent = 0;
+        self.unacked = 0;
+    }
+}
+
+impl PeerSendQueue {
+    pub fn backlog(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub fn long_backlog(&self) -> usize {
+        let messages = self.queue.iter().filter_map(|it| it.message.as_ref());
+        messages
+            .filter(|it| fragment_count(it.bytes().len()) > 1)
+            .count()
+    }
+
+    pub fn has_space(&self) -> bool {
+        self.queue.space() > 0
+    }
+
+    /// Takes a message, for which there must be room.
+    pub fn push(&mut self, now: Instant, channel: ClusterChannel, message: PacketBuffer) {
+        let all = u64::MAX >> (64 - fragment_count(message.bytes().len()));
+        let pushed = self.queue.push(Outgoing {
+            number: self.next_message,
+            channel,
+            expires_at: now + MESSAGE_LIFETIME,
+            message: Some(message),
+            unsent: all,
+            unacked: all,
+        });
+        invariant!(pushed.is_ok(), "a message for a full queue");
+        self.next_message += 1;
+    }
+
+    /// The next piece that may leave now.
+    pub fn next_fragment(&self) -> Option<MessageFragment<'_>> {
+        if self.in_flight.len() >= self.congestion_window {
+            return None;
+        }
+        let outgoing = self.queue.iter().find(|outgoing| outgoing.unsent != 0)?;
+        let bytes = outgoing.message.as_ref()?.bytes();
+        let index = outgoing.unsent.trailing_zeros() as u8;
+        Some(MessageFragment {
+            channel: outgoing.channel,
+            message: outgoing.number,
+            index,
+            total: bytes.len() as u32,
+            bytes: &bytes[fragment_range(bytes.len(), index)],
+        })
+    }
+
+    /// Datagram `number` has left, with a piece or as a ping.
+    pub fn on_sent(&mut self, now: Instant, number: u64, fragment: Option<FragmentId>) {
+        if let Some(fragment) = fragment
+            && let Some(outgoing) = find(&mut self.queue, fragment.message)
+        {
+            outgoing.unsent &= !(1 << fragment.index);
+        }
+        let at = now;
+        // A ping that finds no room is one of many.
+        let _ = self.in_flight.push(SentDatagram {
+            number,
+            at,
+            fragment,
+        });
+    }
+
+    /// The other side tells what it has received.
+    pub fn on_ack(&mut self, now: Instant, received: &ReplayWindow, memory: &mut PacketPools) {
+        let (mut acked, mut newest, mut lost) = (0, None, None);
+        let (queue, resent) = (&mut self.queue, &mut self.resent);
+        self.in_flight.retain(|sent| {
+            let outgoing = sent
+                .fragment
+                .and_then(|fragment| find(queue, fragment.message));
+            let bit = sent.fragment.map_or(0, |fragment| 1 << fragment.index);
+            if received.contains(sent.number) == Some(true) {
+                acked += 1;
+                newest = Some(sent.at);
+                if let Some(outgoing) = outgoing {
+                    outgoing.unacked &= !bit;
+                    outgoing.unsent &= !bit;
+                }
+                return false;
+            }
+            let is_lost = sent.number + REORDERED_MAX < received.end;
+            if let (true, Some(outgoing)) = (is_lost, outgoing) {
+                lost = Some(sent.number);
+                *resent += outgoing.mark_lost(bit);
+            }
+            !is_lost
+        });
+        if let Some((_, at)) = self
+            .overdue
+            .take_if(|it| received.contains(it.0) == Some(true))
+        {
+            newest = newest.or(Some(at));
+        }
+        if let Some(at) = newest {
+            self.round_trip.add_sample(now, now.since(at));
+            self.timeouts = 0;
+            self.grow(acked);
+        }
+        if lost.is_some_and(|number| number >= self.recovery_end) {
+            self.recovery_end = received.end;
+            self.shrink();
+        }
+        self.release(memory);
+    }
+
+    /// One more datagram for each time that as many as may fly have arrived.
+    fn grow(&mut self, acked: usize) {
+        self.acked_in_window += acked;
+        if self.acked_in_window >= self.congestion_window {
+            self.acked_in_window = 0;
+            self.congestion_window = (self.congestion_window + 1).min(CLUSTER_FLIGHT_MAX);
+        }
+    }
+
+    fn shrink(&mut self) {
+        self.congestion_window = (self.congestion_window / 2).max(WINDOW_MIN);
+    }
+
+    /// Gives up what is too old, and sends again what was not confirmed for long.
+    pub fn step(&mut self, now: Instant, memory: &mut PacketPools) {
+        for outgoing in self.queue.iter_mut() {
+            if outgoing.expires_at <= now && outgoing.unacked != 0 {
+                outgoing.end();
+                self.expired += 1;
+            }
+        }
+        self.release(memory);
+        if self.resend_at().is_some_and(|at| at <= now) {
+            self.timeouts += 1;
+            self.shrink();
+            let first = self.in_flight.first().map(|sent| (sent.number, sent.at));
+            let overdue = self.overdue.filter(|(_, at)| now < *at + MESSAGE_LIFETIME);
+            self.resend_all();
+            self.overdue = overdue.or(first);
+        }
+    }
+
+    /// Nothing that is on its way will be confirmed.
+    pub fn resend_all(&mut self) {
+        for sent in &self.in_flight {
+            if let Some(fragment) = sent.fragment
+                && let Some(outgoing) = find(&mut self.queue, fragment.message)
+            {
+                self.resent += outgoing.mark_lost(1 << fragment.index);
+            }
+        }
+        self.in_flight.clear();
+        self.overdue = None;
+    }
+
+    /// Forgets all messages: who they were for is gone.
+    pub fn clear(&mut self, memory: &mut PacketPools) {
+        self.queue.iter_mut().for_each(Outgoing::end);
+        self.in_flight.clear();
+        self.release(memory);
+    }
+
+    fn release(&mut self, memory: &mut PacketPools) {
+        for outgoing in self.queue.iter_mut() {
+            if outgoing.unacked == 0
+                && let Some(message) = outgoing.message.take()
+            {
+                memory.release(message);
+            }
+        }
+        while self
+            .queue
+            .front()
+            .is_some_and(|first| first.message.is_none())
+        {
+            self.queue.pop();
+        }
+    }
+
+    fn resend_at(&self) -> Option<Instant> {
+        let first = self.in_flight.first()?;
+        let once = match self.round_trip.smoothed() {
+            Some(span) => Duration::from_nanos(span.as_nanos().saturating_mul(3)).plus(ACK_DELAY),
+            None => INITIAL_RTO,
+        };
+        let wait = once.as_nanos() << self.timeouts.min(5);
+        Some(first.at + Duration::from_nanos(wait))
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let expires_at = self.queue.front().map(|first| first.expires_at);
+        expires_at.into_iter().chain(self.resend_at()).min()
+    }
+
+    pub fn level(&self) -> Usage {
+        self.queue.occupancy("CLUSTER_PEER_MESSAGES_MAX")
+    }
+}
+
+impl Default for PeerSendQueue {
+    fn default() -> Self {
+        Self {
+            queue: Queue::new(),
+            next_message: 0,
+            in_flight: Vec::new(),
+            congestion_window: INITIAL_WINDOW,
+            acked_in_window: 0,
+            recovery_end: 0,
+            timeouts: 0,
+            overdue: None,
+            round_trip: RttEstimator::default(),
+            resent: 0,
+            expired: 0,
+        }
+    }
+}
+
+fn find(
+    queue: &mut Queue<Outgoing, CLUSTER_PEER_MESSAGES_MAX>,
+    number: u64,
+) -> Option<&mut Outgoing> {
+    queue.iter_mut().find(|outgoing| outgoing.number == number)
+}

@@ -1,0 +1,78 @@
+//! What can be seen of the other nodes.
+
+use crate::peer::{PeerCounters, TransportPeer};
+use crate::{ClusterTransport, TransportCounters};
+use rayos_base::time::Duration;
+use rayos_socket::packet::Endpoint;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PeerState {
+    /// Messages pass.
+    Joined,
+    /// They did, but it does not answer any more.
+    Gone,
+    /// It was announced, and keys are not agreed on yet.
+    Handshaking,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ClusterPeerStatus {
+    pub node: u8,
+    pub address: Endpoint,
+    pub state: PeerState,
+    /// `None` until it was measured.
+    pub round_trip: Option<Duration>,
+    pub counters: PeerCounters,
+    /// Datagrams that were sent more than once.
+    pub resent: u64,
+    /// Messages that were given up because nobody confirmed them.
+    pub expired: u64,
+}
+
+impl PeerState {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Joined => "joined",
+            Self::Gone => "gone",
+            Self::Handshaking => "greeting",
+        }
+    }
+
+    const fn of(peer: &TransportPeer) -> Self {
+        match peer.has_joined {
+            true => Self::Joined,
+            false if peer.session.is_some() => Self::Gone,
+            false => Self::Handshaking,
+        }
+    }
+}
+
+impl ClusterTransport {
+    /// The number of this node.
+    pub const fn node(&self) -> u8 {
+        self.config.node
+    }
+
+    pub const fn counters(&self) -> &TransportCounters {
+        &self.counters
+    }
+
+    /// How long a message to a node and back takes now; `None` for one that is not there.
+    pub fn round_trip(&self, node: u8) -> Option<Duration> {
+        let peer = self.peers.iter().find(|peer| peer.node == node)?;
+        let round_trip = peer.send_queue.round_trip.smoothed();
+        round_trip.filter(|_| peer.has_joined)
+    }
+
+    pub fn peers(&self) -> impl Iterator<Item = ClusterPeerStatus> {
+        self.peers.iter().map(|peer| ClusterPeerStatus {
+            node: peer.node,
+            address: peer.address,
+            state: PeerState::of(peer),
+            round_trip: peer.send_queue.round_trip.smoothed(),
+            counters: peer.counters,
+            resent: peer.send_queue.resent,
+            expired: peer.send_queue.expired,
+        })
+    }
+}

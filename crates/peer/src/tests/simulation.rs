@@ -1,0 +1,279 @@
+//! Nodes on a network that loses, doubles, delays, damages and replays.
+
+use crate::datagram::{ClusterDatagram, DatagramBody};
+use crate::{
+    CLUSTER_PORT, ClusterChannel, ClusterSendError, ClusterTransport, PeerNotice, PeerState,
+    TransportConfig,
+};
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::fixed::Vec;
+use rayos_base::prng::Prng;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::Endpoint;
+use std::collections::{BTreeMap, BTreeSet};
+use std::string::{String, ToString};
+use std::vec::Vec as List;
+
+/// Of every hundred datagrams.
+#[derive(Clone, Copy, Default)]
+pub struct LinkFaults {
+    pub lost: u64,
+    pub duplicated: u64,
+    pub damaged: u64,
+    /// Old ones that come again, at any node.
+    pub replayed: u64,
+    pub delay: Duration,
+}
+
+pub const NO_FAULTS: LinkFaults = LinkFaults {
+    lost: 0,
+    duplicated: 0,
+    damaged: 0,
+    replayed: 0,
+    delay: Duration::from_millis(1),
+};
+
+struct Datagram {
+    at: Instant,
+    from: usize,
+    to: usize,
+    bytes: List<u8>,
+}
+
+pub struct Simulation {
+    pub now: Instant,
+    pub prng: Prng,
+    pub faults: LinkFaults,
+    pub nodes: List<ClusterTransport>,
+    pub log: List<List<PeerNotice>>,
+    /// Does a broadcast reach the others?
+    pub is_lan: bool,
+    /// What is cut, from machine to machine.
+    pub cuts: BTreeSet<(usize, usize)>,
+    in_flight: List<Datagram>,
+    recorded: List<Datagram>,
+    /// Every datagram outside of a session, with the machine that sent it.
+    pub handshakes: BTreeSet<(usize, List<u8>)>,
+    /// By its number: who sent it, who is to have it, its length.
+    sent: BTreeMap<u64, (usize, usize, usize)>,
+    pub received: BTreeSet<u64>,
+}
+
+impl Simulation {
+    /// Machine `n` is node `n + 1`.
+    pub fn new(seed: u64, count: u8) -> Self {
+        let mut sim = Self {
+            now: Instant::ZERO,
+            prng: Prng::new(seed),
+            faults: NO_FAULTS,
+            nodes: List::new(),
+            log: List::new(),
+            is_lan: true,
+            cuts: BTreeSet::new(),
+            in_flight: List::new(),
+            recorded: List::new(),
+            handshakes: BTreeSet::new(),
+            sent: BTreeMap::new(),
+            received: BTreeSet::new(),
+        };
+        for node in 1..=count {
+            sim.add(node, [7; 32]);
+        }
+        sim
+    }
+
+    pub fn add(&mut self, node: u8, key: [u8; 32]) {
+        self.add_with_peers(node, key, &[]);
+    }
+
+    /// `peers` are the machines whose addresses it is told.
+    pub fn add_with_peers(&mut self, node: u8, key: [u8; 32], peers: &[usize]) {
+        let transport = self.boot(node, key, peers);
+        self.nodes.push(transport);
+        self.log.push(List::new());
+    }
+
+    pub fn restart(&mut self, index: usize) {
+        self.nodes[index] = self.boot(index as u8 + 1, [7; 32], &[]);
+    }
+
+    fn boot(&mut self, node: u8, key: [u8; 32], peers: &[usize]) -> ClusterTransport {
+        let mut seed = [0; 32];
+        self.prng.fill(&mut seed);
+        let mut known = Vec::new();
+        for index in peers {
+            known.push(endpoint(*index).address).unwrap();
+        }
+        ClusterTransport::new(TransportConfig {
+            node,
+            key,
+            peers: known,
+            seed,
+            memory_bytes: 256 << 20,
+        })
+    }
+
+    pub fn run_for(&mut self, duration: Duration) {
+        let end = self.now + duration;
+        let mut ticks_here = 0;
+        // Messages leave at the end of the tick in which they are sent.
+        self.tick();
+        loop {
+            let arrival = self.in_flight.iter().map(|datagram| datagram.at).min();
+            let deadlines = self
+                .nodes
+                .iter()
+                .filter_map(ClusterTransport::next_deadline);
+            let next = deadlines.chain(arrival).min().unwrap_or(end);
+            if next > end {
+                break;
+            }
+            ticks_here = if next > self.now { 0 } else { ticks_here + 1 };
+            assert!(ticks_here < 100, "a node never rests");
+            self.now = self.now.max(next);
+            self.tick();
+        }
+        self.now = end;
+    }
+
+    fn tick(&mut self) {
+        let now = self.now;
+        let due = self.in_flight.extract_if(.., |datagram| datagram.at <= now);
+        for datagram in due.collect::<List<_>>() {
+            let from = endpoint(datagram.from);
+            self.nodes[datagram.to].receive(now, from, &datagram.bytes);
+        }
+        for index in 0..self.nodes.len() {
+            self.take_messages(index);
+            let node = &mut self.nodes[index];
+            node.step(now, self.is_lan.then_some(BROADCAST));
+            self.log[index].extend(core::iter::from_fn(|| node.take_notice()));
+            let mut outgoing = List::new();
+            node.transmit(now, &mut |to, bytes| {
+                outgoing.push((to, bytes.to_vec()));
+                true
+            });
+            for (to, bytes) in outgoing {
+                self.route(index, to.address, &bytes);
+            }
+        }
+    }
+
+    fn route(&mut self, from: usize, address: IpAddr, bytes: &[u8]) {
+        if !matches!(
+            ClusterDatagram::parse(bytes).unwrap().body,
+            DatagramBody::Sealed { .. }
+        ) {
+            self.handshakes.insert((from, bytes.to_vec()));
+        }
+        for to in 0..self.nodes.len() {
+            let is_addressed = address == BROADCAST || address == endpoint(to).address;
+            if to == from || !is_addressed || self.cuts.contains(&(from, to)) {
+                continue;
+            }
+            let faults = self.faults;
+            let mut chance = |percent| self.prng.below(100) < percent;
+            let copies = u64::from(!chance(faults.lost)) + u64::from(chance(faults.duplicated));
+            let (is_damaged, is_recorded) = (chance(faults.damaged), chance(10));
+            if chance(faults.replayed) && !self.recorded.is_empty() {
+                let index = self.prng.below(self.recorded.len() as u64) as usize;
+                let old = &self.recorded[index];
+                let (from, bytes) = (old.from, old.bytes.clone());
+                self.inject(from, to, bytes);
+            }
+            for _ in 0..copies {
+                let mut bytes = bytes.to_vec();
+                if is_damaged {
+                    let bit = self.prng.below(8 * bytes.len() as u64) as usize;
+                    bytes[bit / 8] ^= 1 << (bit % 8);
+                }
+                self.inject(from, to, bytes);
+            }
+            if is_recorded {
+                let (at, bytes) = (self.now, bytes.to_vec());
+                self.recorded.push(Datagram {
+                    at,
+                    from,
+                    to,
+                    bytes,
+                });
+            }
+        }
+    }
+
+    pub fn inject(&mut self, from: usize, to: usize, bytes: List<u8>) {
+        let delay = self.prng.below(self.faults.delay.as_nanos() + 1);
+        let at = self.now + Duration::from_nanos(delay);
+        self.in_flight.push(Datagram {
+            at,
+            from,
+            to,
+            bytes,
+        });
+    }
+
+    /// All that an attacker has heard, once more to whom it was sent.
+    pub fn replay_all(&mut self) {
+        for old in core::mem::take(&mut self.recorded) {
+            self.inject(old.from, old.to, old.bytes);
+        }
+    }
+
+    /// Sends `length` bytes that follow from the message's number.
+    pub fn send(&mut self, from: usize, to: usize, length: usize) -> Result<u64, ClusterSendError> {
+        let number = self.sent.len() as u64;
+        let node = self.nodes[to].node();
+        self.nodes[from].send(node, ClusterChannel::Raft, &text(number, length))?;
+        self.sent.insert(number, (from, to, length));
+        Ok(number)
+    }
+
+    fn take_messages(&mut self, index: usize) {
+        while let Some((node, message)) = self.nodes[index].take(ClusterChannel::Raft) {
+            let number = message
+                .first_chunk()
+                .map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            let (from, to, length) = self.sent[&number];
+            assert_eq!((from + 1, to), (usize::from(node), index));
+            assert!(
+                message == text(number, length),
+                "message {number} was changed"
+            );
+            assert!(self.received.insert(number), "message {number} came twice");
+        }
+    }
+
+    pub fn state(&self, of: usize, at: usize) -> Option<PeerState> {
+        let node = self.nodes[of].node();
+        let mut peers = self.nodes[at].peers();
+        peers.find(|peer| peer.node == node).map(|peer| peer.state)
+    }
+
+    pub fn all_have_joined(&self) -> bool {
+        let count = self.nodes.len();
+        let pairs = (0..count).flat_map(|a| (0..count).map(move |b| (a, b)));
+        let mut others = pairs.filter(|(a, b)| a != b);
+        others.all(|(a, b)| self.state(a, b) == Some(PeerState::Joined))
+    }
+
+    /// What the log of a node says, without times.
+    pub fn log_lines(&self, index: usize) -> List<String> {
+        self.log[index].iter().map(ToString::to_string).collect()
+    }
+}
+
+const BROADCAST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 255));
+
+pub fn endpoint(index: usize) -> Endpoint {
+    Endpoint {
+        address: Ipv4Addr::new(10, 77, 0, index as u8 + 1).into(),
+        port: CLUSTER_PORT,
+    }
+}
+
+fn text(number: u64, length: usize) -> List<u8> {
+    let mut bytes = std::vec![0; length.max(8)];
+    Prng::new(number).fill(&mut bytes);
+    bytes[..8].copy_from_slice(&number.to_le_bytes());
+    bytes
+}

@@ -1,0 +1,46 @@
+//! Memory that outlives a restart: the last words of a kernel that panics.
+//!
+//! Firmware and boot loaders do not use this place on any way to boot: they work below 14 MiB,
+//! load kernels at 16 MiB, and take what else they need from the end of the memory. With PVH, a
+//! large kernel covers it; then the place is the first free mebibyte behind that, in every boot.
+
+use super::frames::{FrameAllocator, FramePurpose};
+use super::layout::to_direct;
+use super::{MemoryRange, RangeKind};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::*};
+
+const MEBIBYTES: core::ops::Range<u64> = 15..48;
+const BYTES: u64 = 16 << 10;
+
+static START: AtomicU64 = AtomicU64::new(0);
+static IS_FREE: AtomicBool = AtomicBool::new(false);
+
+/// Keeps it from the frame allocator, unless it is used otherwise or not there.
+pub(super) fn reserve(frames: &mut FrameAllocator, ranges: &[MemoryRange], taken: [(u64, u64); 2]) {
+    let is_usable = |range: &MemoryRange| range.kind == RangeKind::Usable;
+    let is_free = |address: &u64| {
+        let mut usable = ranges.iter().filter(|range| is_usable(range));
+        usable.any(|range| range.start <= *address && address + BYTES <= range.end)
+            && !taken
+                .iter()
+                .any(|(start, end)| *start < address + BYTES && address < end)
+    };
+    if let Some(start) = MEBIBYTES.map(|mebibyte| mebibyte << 20).find(is_free) {
+        frames.take_range(start, start + BYTES, FramePurpose::Other);
+        START.store(start, Release);
+        IS_FREE.store(true, Release);
+    }
+}
+
+/// The memory, for whoever comes first; `give_back` lets others have it.
+pub fn take() -> Option<&'static mut [u8]> {
+    let start = to_direct(START.load(Acquire));
+    // SAFETY: the range is mapped writable for good and was taken from the frame allocator, and
+    // the flag lets only one have it at a time.
+    let memory = || unsafe { core::slice::from_raw_parts_mut(start as *mut u8, BYTES as usize) };
+    IS_FREE.swap(false, AcqRel).then(memory)
+}
+
+pub fn release(_: &'static mut [u8]) {
+    IS_FREE.store(true, Release);
+}

@@ -1,0 +1,127 @@
+//! The built-in policy.
+//!
+//! Operators may do everything, visitors may look at commands, and tenants may use the
+//! devices that they hold capabilities for. Everything else is denied.
+
+use crate::context::{CapabilityBits, ContextId, Owner, SecurityContext};
+use crate::label::{Label, PermissionMode};
+use crate::level::SensitivityLevel;
+use crate::object::{Name, ObjectClass, ObjectName};
+use rayos_base::capability::{Capability, CapabilitySet};
+use rayos_base::limits::POLICY_CONTEXTS_MAX;
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+
+/// In the order of the table; the contexts of the tenants follow.
+pub const CONTEXT_NAMES: [&str; 5] = ["kernel", "operator", "api", "visitor", "load"];
+const KERNEL: ContextId = ContextId::at(0);
+const OPERATOR: ContextId = ContextId::at(1);
+const API: ContextId = ContextId::at(2);
+const VISITOR: ContextId = ContextId::at(3);
+pub const LOAD: ContextId = ContextId::at(4);
+const TENANT_1: usize = CONTEXT_NAMES.len();
+/// The number of built-in contexts; they cannot be removed.
+pub const CONTEXTS: usize = CONTEXT_NAMES.len() + Tenant::STANDARD - 1;
+
+/// The object that is executed when a load starts.
+pub const LOAD_PROGRAM: &str = "load";
+
+/// The capabilities of tenants: the first eight except AUDIT.
+const DEVICES: CapabilitySet =
+    CapabilitySet::ALL.without(CapabilitySet::of(Capability::Audit).with(Capability::Administer));
+
+pub const RULES: [&str; 7] = [
+    "allow kernel * *",
+    "allow operator * *",
+    "allow api * *",
+    "allow visitor look command:*",
+    "allow tenant-* read,write,connect device:*",
+    "allow load read,write,connect device:*",
+    "allow tenant-* execute file:load",
+];
+
+/// The context of a subject that has not entered another one.
+pub const fn default_context(subject: Subject) -> ContextId {
+    match subject {
+        Subject::Tenant(tenant) => match tenant.index() {
+            0 => KERNEL,
+            number @ 1..Tenant::STANDARD => ContextId::at(TENANT_1 + number - 1),
+            number => ContextId::at(POLICY_CONTEXTS_MAX + number),
+        },
+        Subject::Console(_) | Subject::Ssh => OPERATOR,
+        Subject::Api => API,
+        Subject::Anonymous => VISITOR,
+    }
+}
+
+/// In the order of `CONTEXT_NAMES`.
+pub fn contexts() -> impl Iterator<Item = SecurityContext> {
+    let of = |name, level, id, capabilities, is_trusted| SecurityContext {
+        name: Name::truncated(name),
+        level,
+        // Operators are in the kernel's group.
+        owner: Owner {
+            uid: id,
+            gid: if is_trusted { 0 } else { id },
+        },
+        capabilities: CapabilityBits::of(capabilities),
+        is_trusted,
+    };
+    let [kernel, operator, api, visitor, load] = CONTEXT_NAMES;
+    let all = CapabilitySet::ALL;
+    let fixed = [
+        of(kernel, SensitivityLevel::Isolated, 0, all, true),
+        of(operator, SensitivityLevel::Isolated, 1, all, true),
+        of(api, SensitivityLevel::Isolated, 2, all, true),
+        of(
+            visitor,
+            SensitivityLevel::Internal,
+            65_534,
+            CapabilitySet::NONE,
+            false,
+        ),
+        of(load, SensitivityLevel::Private, 900, DEVICES, false),
+    ];
+    fixed.into_iter().chain((1..Tenant::STANDARD).map(tenant))
+}
+
+fn tenant(number: usize) -> SecurityContext {
+    let id = 1_000 + number as u32;
+    SecurityContext {
+        name: Name::format(format_args!("tenant-{number}")),
+        level: SensitivityLevel::Private,
+        owner: Owner { uid: id, gid: id },
+        capabilities: CapabilityBits::of(DEVICES),
+        is_trusted: false,
+    }
+}
+
+/// The context of a tenant that is not in the table: it follows from the tenant's number.
+pub fn implicit_context(id: ContextId) -> Option<SecurityContext> {
+    id.index().checked_sub(POLICY_CONTEXTS_MAX).map(tenant)
+}
+
+/// The program of the loads; everyone may execute it whom a rule allows.
+pub fn labels() -> impl Iterator<Item = (ObjectName, Label)> {
+    let label = Label {
+        level: SensitivityLevel::Internal,
+        owner: Owner::KERNEL,
+        mode: PermissionMode::from_bits(0o755),
+    };
+    load_program()
+        .into_iter()
+        .map(move |object| (object, label))
+}
+
+/// The transitions from tenant contexts to `LOAD`.
+///
+/// The kernel's own loads stay in the kernel's context, because the kernel goes on doing
+/// other things meanwhile.
+pub fn transitions() -> impl Iterator<Item = (ContextId, ObjectName)> {
+    let from = (TENANT_1..CONTEXTS).map(ContextId::at);
+    from.filter_map(|from| Some((from, load_program()?)))
+}
+
+fn load_program() -> Option<ObjectName> {
+    ObjectName::new(ObjectClass::File, LOAD_PROGRAM)
+}

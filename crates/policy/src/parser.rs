@@ -1,0 +1,218 @@
+//! Parses rules as typed in the shell.
+//!
+//! `[at NUMBER] EFFECT SUBJECT VERBS OBJECT`, such as `allow tenant-* read,write device:*`.
+//! The parser knows what may follow any number of words, which completion uses.
+
+use crate::builtin;
+use crate::context::{is_context_name, parse_id};
+use crate::level::SensitivityLevel;
+use crate::object::{Name, ObjectClass, is_name_byte};
+use crate::rule::{Effect, NamePattern, ObjectPattern, Rule, SubjectPattern};
+use crate::syntax_error::{Missing, PolicySyntaxError, shown};
+use crate::verb::{Verb, VerbSet};
+use rayos_base::limits::{POLICY_NAME_MAX, POLICY_RULES_MAX};
+
+/// A rule, and the number it should get.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewRule {
+    pub rule: Rule,
+    pub number: Option<usize>,
+}
+
+const STAR: &str = "*";
+const AT: &str = "at";
+const LEVEL: &str = "level>=";
+const USER: &str = "uid=";
+/// Subjects other than context names, for completion.
+const SUBJECTS: [&str; 7] = [
+    STAR,
+    "tenant-*",
+    "level>=public",
+    "level>=internal",
+    "level>=private",
+    "level>=isolated",
+    USER,
+];
+
+#[derive(Default)]
+struct Parser {
+    state: State,
+    number: Option<usize>,
+    effect: Option<Effect>,
+    subject: Option<SubjectPattern>,
+    verbs: Option<VerbSet>,
+    object: Option<ObjectPattern>,
+}
+
+/// The word that is expected next.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+enum State {
+    /// `at` or the effect.
+    #[default]
+    Begin,
+    Number,
+    Effect,
+    Subject,
+    Verbs,
+    Object,
+    End,
+}
+
+/// Parses the arguments of `security rule add`.
+pub fn parse_rule(arguments: &[&str]) -> Result<NewRule, PolicySyntaxError> {
+    Parser::read(arguments)?.finish()
+}
+
+/// Offers the words that can follow, where they can be listed.
+pub fn offer_next(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
+    if let Ok(parser) = Parser::read(arguments) {
+        parser.offer_next(offer);
+    }
+}
+
+impl Parser {
+    fn read(arguments: &[&str]) -> Result<Self, PolicySyntaxError> {
+        let mut parser = Self::default();
+        for word in arguments {
+            parser.take(word)?;
+        }
+        Ok(parser)
+    }
+
+    fn take(&mut self, word: &str) -> Result<(), PolicySyntaxError> {
+        self.state = match self.state {
+            State::Begin if word == AT => State::Number,
+            State::Number => {
+                let numbers = 1..=POLICY_RULES_MAX;
+                let number = word.parse().ok().filter(|number| numbers.contains(number));
+                self.number =
+                    Some(number.ok_or_else(|| PolicySyntaxError::InvalidNumber(shown(word)))?);
+                State::Effect
+            }
+            State::Begin | State::Effect => {
+                let effect = Effect::parse(word);
+                self.effect =
+                    Some(effect.ok_or_else(|| PolicySyntaxError::InvalidEffect(shown(word)))?);
+                State::Subject
+            }
+            State::Subject => {
+                self.subject = Some(parse_subject(word)?);
+                State::Verbs
+            }
+            State::Verbs => {
+                self.verbs = Some(parse_verbs(word)?);
+                State::Object
+            }
+            State::Object => {
+                let object = parse_object(word);
+                self.object = Some(
+                    object.ok_or_else(|| PolicySyntaxError::InvalidObjectPattern(shown(word)))?,
+                );
+                State::End
+            }
+            State::End => return Err(PolicySyntaxError::TrailingArgument(shown(word))),
+        };
+        Ok(())
+    }
+
+    fn offer_next(&self, offer: &mut dyn FnMut(&'static str)) {
+        match self.state {
+            State::Begin => {
+                offer_effects(offer);
+                offer(AT);
+            }
+            State::Effect => offer_effects(offer),
+            State::Subject => {
+                SUBJECTS.into_iter().for_each(&mut *offer);
+                builtin::CONTEXT_NAMES.into_iter().for_each(offer);
+            }
+            State::Verbs => {
+                offer(STAR);
+                Verb::NAMES.into_iter().for_each(offer);
+            }
+            State::Object => {
+                offer(STAR);
+                ObjectClass::WILDCARDS.into_iter().for_each(offer);
+            }
+            State::Number | State::End => {}
+        }
+    }
+
+    fn finish(self) -> Result<NewRule, PolicySyntaxError> {
+        let missing = |missing| move || PolicySyntaxError::Missing(missing);
+        if self.state == State::Number {
+            return Err(PolicySyntaxError::Missing(Missing::Number));
+        }
+        Ok(NewRule {
+            rule: Rule {
+                effect: self.effect.ok_or_else(missing(Missing::Effect))?,
+                subject: self.subject.ok_or_else(missing(Missing::Subject))?,
+                verbs: self.verbs.ok_or_else(missing(Missing::Verbs))?,
+                object: self.object.ok_or_else(missing(Missing::Object))?,
+            },
+            number: self.number,
+        })
+    }
+}
+
+fn offer_effects(offer: &mut dyn FnMut(&'static str)) {
+    Effect::ALL.iter().for_each(|effect| offer(effect.name()));
+}
+
+fn parse_subject(word: &str) -> Result<SubjectPattern, PolicySyntaxError> {
+    if let Some(level) = word.strip_prefix(LEVEL) {
+        let level = SensitivityLevel::parse(level)
+            .ok_or_else(|| PolicySyntaxError::InvalidLevel(shown(level)))?;
+        return Ok(SubjectPattern::LevelAtLeast(level));
+    }
+    if let Some(uid) = word.strip_prefix(USER) {
+        let uid = parse_id(uid).ok_or_else(|| PolicySyntaxError::InvalidUid(shown(uid)))?;
+        return Ok(SubjectPattern::User(uid));
+    }
+    let (name, is_prefix) = split_star(word);
+    let is_wildcard = name.is_empty() && is_prefix;
+    if !is_wildcard && !is_context_name(name) {
+        return Err(PolicySyntaxError::InvalidSubject(shown(word)));
+    }
+    Ok(SubjectPattern::Context(NamePattern {
+        name: Name::truncated(name),
+        is_prefix,
+    }))
+}
+
+fn parse_verbs(word: &str) -> Result<VerbSet, PolicySyntaxError> {
+    if word == STAR {
+        return Ok(VerbSet::ALL);
+    }
+    let mut verbs = VerbSet::NONE;
+    for name in word.split(',') {
+        let verb = Verb::parse(name).ok_or_else(|| PolicySyntaxError::InvalidVerb(shown(name)))?;
+        if verbs.contains(verb) {
+            return Err(PolicySyntaxError::DuplicateVerb(shown(name)));
+        }
+        verbs = verbs.with(verb);
+    }
+    Ok(verbs)
+}
+
+fn parse_object(word: &str) -> Option<ObjectPattern> {
+    if word == STAR {
+        return Some(ObjectPattern::Any);
+    }
+    let (class, name) = word.split_once(':')?;
+    let class = ObjectClass::parse(class)?;
+    let (name, is_prefix) = split_star(name);
+    let is_present = is_prefix || !name.is_empty();
+    let is_name = name.len() <= POLICY_NAME_MAX && name.bytes().all(is_name_byte);
+    (is_present && is_name).then(|| {
+        let name = Name::truncated(name);
+        ObjectPattern::Of(class, NamePattern { name, is_prefix })
+    })
+}
+
+fn split_star(word: &str) -> (&str, bool) {
+    match word.strip_suffix('*') {
+        Some(name) => (name, true),
+        None => (word, false),
+    }
+}

@@ -1,0 +1,99 @@
+//! A request that a service has taken, as it is sent to an instance.
+
+use super::body::ProxiedBody;
+use super::message::MeshRequest;
+use super::mirror::RequestCopy;
+use super::registry::MeshRegistry;
+use crate::backend::BackendId;
+use alloc::vec::Vec;
+use rayos_base::time::Instant;
+use rayos_http::AltSvc;
+use rayos_http::BadChunk;
+use rayos_socket::stream::{StreamId, Streams};
+
+pub struct ProxiedRequest {
+    pub service: u32,
+    /// As the back end gets it.
+    pub head: Vec<u8>,
+    pub sent: usize,
+    pub body: ProxiedBody,
+    /// Some of the body is gone, so that it cannot be sent again.
+    pub has_sent_body: bool,
+    pub is_head: bool,
+    pub is_idempotent: bool,
+    pub keeps_alive: bool,
+    pub is_version_1_1: bool,
+    pub upgrades: bool,
+    pub alt_svc: Option<AltSvc>,
+    /// Stands for the client, or for what it shall be known by.
+    pub key: u64,
+    pub since: Instant,
+    pub tried: Vec<BackendId>,
+    /// For a mirror, until the body is complete.
+    pub copy: Option<RequestCopy>,
+}
+
+impl ProxiedRequest {
+    pub fn new(
+        now: Instant,
+        service: u32,
+        request: &MeshRequest<'_>,
+        head: Vec<u8>,
+        key: u64,
+    ) -> Self {
+        Self {
+            service,
+            head,
+            sent: 0,
+            body: request.body.clone(),
+            has_sent_body: false,
+            is_head: request.method == "HEAD",
+            is_idempotent: request.is_idempotent(),
+            keeps_alive: request.keeps_alive,
+            is_version_1_1: request.is_version_1_1,
+            upgrades: request.upgrades,
+            alt_svc: None,
+            key,
+            since: now,
+            tried: Vec::new(),
+            copy: None,
+        }
+    }
+
+    /// Sends the rest of the head, then what has arrived of the body. Returns the number of body bytes.
+    pub fn forward(
+        &mut self,
+        (client, server): (StreamId, StreamId),
+        registry: &mut MeshRegistry,
+        streams: &mut dyn Streams,
+    ) -> Result<usize, BadChunk> {
+        if let Some(rest @ [_, ..]) = self.head.get(self.sent..) {
+            self.sent += streams.write(server, rest);
+        }
+        if self.sent < self.head.len() {
+            return Ok(0);
+        }
+        let mut mirror = |bytes: &[u8]| self.copy.iter_mut().for_each(|copy| copy.extend(bytes));
+        let passed = self.body.forward(client, server, streams, &mut mirror)?;
+        if self.body.is_done() {
+            registry.copies.complete.extend(self.copy.take());
+        }
+        Ok(passed)
+    }
+
+    /// May it be sent to another instance?
+    pub fn may_retry(&self) -> bool {
+        !self.has_sent_body && (self.is_idempotent || self.sent == 0)
+    }
+
+    /// What the client is told of its connection.
+    pub fn connection_header(&self, response: &ProxiedBody) -> &'static str {
+        let keeps_client =
+            self.keeps_alive && self.body.is_done() && !matches!(response, ProxiedBody::Stream);
+        match (keeps_client, self.is_version_1_1) {
+            (true, true) => "",
+            (true, false) => "Connection: keep-alive\r\n",
+            (false, _) => "Connection: close\r\n",
+        }
+    }
+}

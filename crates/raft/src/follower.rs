@@ -1,0 +1,149 @@
+//! A follower takes the leader's entries and says how far its log is.
+
+use crate::message::{AppendEntries, AppendReject, AppendResponse, RaftMessageBody};
+use crate::node::{Raft, Role};
+use crate::{Index, LogPosition, Member};
+use core::iter::once;
+
+#[derive(Default)]
+pub struct Follower {
+    pub leader: Option<Member>,
+    /// A candidate waits until the vote for it is on the disk.
+    pub has_unsent_vote: bool,
+    /// It has waited for another candidate, and does so only once.
+    pub has_yielded: bool,
+    /// The own log is the leader's through this entry.
+    verified: Index,
+    /// What the leader was told of the disk.
+    acked: Index,
+    pending: Option<PendingResponse>,
+}
+
+/// An answer that does not wait for the disk.
+#[derive(Clone, Copy, Default)]
+struct PendingResponse {
+    stamp: u64,
+    reject: Option<AppendReject>,
+}
+
+impl Follower {
+    pub fn of(leader: Member) -> Self {
+        let leader = Some(leader);
+        Self {
+            leader,
+            ..Self::default()
+        }
+    }
+}
+
+impl Raft {
+    pub(crate) fn on_append(&mut self, append: AppendEntries) {
+        let stamp = append.stamp;
+        let Ok(reject) = self.append_entries(append) else {
+            self.counters.violations += 1;
+            return;
+        };
+        if let Role::Follower(follower) = &mut self.role
+            && (stamp != 0 || reject.is_some())
+        {
+            let pending = follower.pending.get_or_insert_default();
+            pending.stamp = pending.stamp.max(stamp);
+            // The first gap is the one that matters.
+            pending.reject = pending.reject.or(reject);
+        }
+    }
+
+    /// Fails when the leader contradicts what is committed.
+    fn append_entries(&mut self, append: AppendEntries) -> Result<Option<AppendReject>, ()> {
+        let previous = append.previous;
+        let terms = append.entries.iter().map(|entry| entry.term);
+        if !once(previous.term)
+            .chain(terms)
+            .chain(once(self.term()))
+            .is_sorted()
+        {
+            return Err(());
+        }
+        let own = self.log.term_at(previous.index);
+        if own != Some(previous.term) {
+            if previous.index > self.commit {
+                return Ok(Some(self.mismatch(previous)));
+            }
+            // What was dropped from memory cannot be compared.
+            if own.is_some() {
+                return Err(());
+            }
+        }
+        let mut index = previous.index;
+        let mut reject = None;
+        for entry in append.entries {
+            let own = self.log.term_at(index + 1);
+            let is_new = own != Some(entry.term);
+            if is_new && index < self.commit {
+                if own.is_some() {
+                    return Err(());
+                }
+            } else if is_new {
+                let compactable = self.compactable_index();
+                let bytes_max = self.settings.log_bytes_max;
+                if self.replaces_log() || !self.log.reserve(&entry, bytes_max, compactable) {
+                    self.counters.full += 1;
+                    reject = Some(AppendReject::Full);
+                    break;
+                }
+                self.log.truncate_from(index + 1);
+                self.log.push(entry, None);
+            }
+            index += 1;
+        }
+        self.commit = self.commit.max(append.commit.min(index));
+        if let Role::Follower(follower) = &mut self.role {
+            follower.verified = follower.verified.max(index);
+        }
+        Ok(reject)
+    }
+
+    /// Behind the hint, the logs cannot be the same: the terms here are later there, or missing.
+    fn mismatch(&self, previous: LogPosition) -> AppendReject {
+        let limit = LogPosition {
+            index: previous.index.min(self.log.last().index),
+            ..previous
+        };
+        let hint = self.log.position_at(self.log.last_possible_match(limit));
+        AppendReject::Mismatch {
+            previous: previous.index,
+            hint: hint.unwrap_or(self.log.base()),
+        }
+    }
+
+    /// Without its term on the disk it says nothing: after a crash, it could obey an earlier
+    /// leader, who replaces entries that it has confirmed to this one.
+    pub(crate) fn next_response(&mut self) -> Option<(Member, RaftMessageBody)> {
+        let Role::Follower(follower) = &mut self.role else {
+            return None;
+        };
+        let persisted = self.hard_state.persisted(self.durable)?;
+        if core::mem::take(&mut follower.has_unsent_vote) {
+            return Some((
+                self.hard_state.vote().candidate?,
+                RaftMessageBody::VoteGranted(persisted),
+            ));
+        }
+        let leader = follower.leader?;
+        // What is committed is the same in every later leader's log.
+        let verified = follower.verified.max(self.commit);
+        let stored = self.log.stored(self.durable)?.at_most(verified);
+        if follower.pending.is_none() && stored.get() <= follower.acked {
+            return None;
+        }
+        follower.acked = stored.get();
+        let pending = follower.pending.take().unwrap_or_default();
+        let response = AppendResponse {
+            verified,
+            stored,
+            stamp: pending.stamp,
+            reject: pending.reject,
+        };
+        Some((leader, RaftMessageBody::AppendResponse(response)))
+    }
+}

@@ -1,0 +1,295 @@
+//! A leader: signs of life, new entries, and what is committed.
+
+use crate::entry::{EntryPayload, RaftEntry};
+use crate::leader_transfer::LeaderTransfer;
+use crate::message::{AppendResponse, RaftMessageBody};
+use crate::node::{Raft, Role};
+use crate::progress::{LeaderContext, PeerProgress, ProgressState};
+use crate::reads::ReadIndexState;
+use crate::status::ElectionReason;
+use crate::timing::RaftTiming;
+use crate::{
+    Index, LogPosition, Member, RAFT_ENTRIES_MAX, RAFT_ENTRY_BYTES_MAX, RaftError, Term, quorum,
+};
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::pause::Pause;
+use rayos_base::time::Instant;
+
+pub struct Leader {
+    /// The entry with which its term began. Once it is committed, so is all before it, and the
+    /// leader knows what it may answer.
+    pub term_start: Index,
+    pub peers: Vec<PeerProgress>,
+    /// The newest sign of life: its time, but never the same twice.
+    pub stamp: u64,
+    /// A majority has elected it then.
+    elected_at: Instant,
+    /// One has answered it since; looked at again when that is too long ago.
+    quorum_seen_at: Instant,
+    pub next_heartbeat: Instant,
+    /// Whose turn it is to be sent something.
+    cursor: usize,
+    pub reads: ReadIndexState,
+    pub transfer: Option<LeaderTransfer>,
+    /// It has told a peer to take over, which may happen at any later time.
+    pub has_sent_timeout_now: bool,
+}
+
+impl Leader {
+    pub fn next_deadline(&self) -> Instant {
+        let transfer = self.transfer.as_ref().map(|transfer| transfer.deadline);
+        self.next_heartbeat
+            .min(transfer.unwrap_or(self.next_heartbeat))
+    }
+
+    /// `heard` is the newest heartbeat that a majority has answered.
+    pub fn on_pause(&mut self, pause: Pause, acked: Instant) {
+        self.quorum_seen_at = self.quorum_seen_at.max(acked);
+        pause.exclude(&mut self.quorum_seen_at);
+        if let Some(transfer) = &mut self.transfer {
+            pause.postpone(&mut transfer.deadline);
+        }
+    }
+
+    pub fn peer(&self, member: Member) -> Option<&PeerProgress> {
+        self.peers.iter().find(|peer| peer.member == member)
+    }
+
+    /// Whoever answered no later sign of life may be dead.
+    fn active_since(&self, pace: RaftTiming) -> u64 {
+        let timeout = pace.quorum_timeout().as_nanos();
+        self.stamp.saturating_sub(timeout)
+    }
+
+    /// Has it had the time to answer, and has not?
+    pub fn is_unresponsive(&self, peer: &PeerProgress, pace: RaftTiming) -> bool {
+        let since = self.active_since(pace);
+        self.elected_at.as_nanos() < since && !peer.is_active(since)
+    }
+
+    /// Is it there, with all entries but the newest?
+    pub fn has_caught_up(&self, member: Member, pace: RaftTiming) -> bool {
+        let is_close = |peer: &PeerProgress| {
+            matches!(peer.state, ProgressState::Replicate)
+                && peer.is_active(self.active_since(pace))
+        };
+        self.peer(member).is_some_and(is_close)
+    }
+}
+
+impl Raft {
+    pub(crate) fn become_leader(&mut self, now: Instant) {
+        self.role = Role::Leader(Box::new(Leader {
+            term_start: self.log.last().index + 1,
+            peers: Vec::new(),
+            stamp: 0,
+            elected_at: now,
+            quorum_seen_at: now,
+            next_heartbeat: now,
+            cursor: 0,
+            reads: ReadIndexState::default(),
+            transfer: None,
+            has_sent_timeout_now: false,
+        }));
+        self.elections.end(now, self.term(), self.me.node);
+        self.append(EntryPayload::Noop);
+        self.sync_peers();
+        self.broadcast_heartbeat(now);
+    }
+
+    /// Adds an entry to the own log; there must be room.
+    pub(crate) fn append(&mut self, payload: EntryPayload) -> LogPosition {
+        let is_membership = matches!(payload, EntryPayload::Members(_));
+        let term = self.term();
+        let last = self.log.push(RaftEntry { term, payload }, None);
+        if is_membership {
+            self.sync_peers();
+        }
+        last
+    }
+
+    /// Keeps a place for every other member.
+    fn sync_peers(&mut self) {
+        let (Role::Leader(leader), (_, members)) = (&mut self.role, self.log.members()) else {
+            return;
+        };
+        let next = self.log.last().index;
+        leader.peers.retain(|peer| members.contains(peer.member));
+        for config in members.configs() {
+            if config.member != self.me && leader.peer(config.member).is_none() {
+                leader.peers.push(PeerProgress::new(config.member, next));
+            }
+        }
+    }
+
+    /// Sends all peers a sign of life, which they answer at once.
+    pub(crate) fn broadcast_heartbeat(&mut self, now: Instant) -> u64 {
+        let Role::Leader(leader) = &mut self.role else {
+            return 0;
+        };
+        leader.stamp = now.as_nanos().max(leader.stamp + 1);
+        leader.next_heartbeat = now + self.timing.heartbeat_interval();
+        leader.stamp
+    }
+
+    pub(crate) fn step_leader(&mut self, now: Instant) {
+        self.maybe_commit(now);
+        self.step_transfer(now);
+        let timeout = self.timing.quorum_timeout();
+        if matches!(&self.role, Role::Leader(leader) if now.since(leader.quorum_seen_at) > timeout)
+        {
+            let acked = Instant::from_nanos(self.quorum_acked_stamp());
+            if now.since(acked) > timeout {
+                return self.step_down(now, ElectionReason::NoMajority);
+            }
+            if let Role::Leader(leader) = &mut self.role {
+                // A single voter always hears itself, and others may come.
+                leader.quorum_seen_at = acked.min(now);
+            }
+        }
+        if matches!(&self.role, Role::Leader(leader) if now >= leader.next_heartbeat) {
+            self.broadcast_heartbeat(now);
+        }
+        self.step_reads(now);
+    }
+
+    /// Leads no longer, and knows no other leader.
+    pub(crate) fn step_down(&mut self, now: Instant, reason: ElectionReason) {
+        self.elections.begin(now, reason);
+        self.become_follower(now, self.term());
+        self.lease_until = now;
+    }
+
+    /// The newest sign of life that a majority has answered.
+    pub(crate) fn quorum_acked_stamp(&self) -> u64 {
+        let Role::Leader(leader) = &self.role else {
+            return 0;
+        };
+        quorum::agreed(self.log.members().1, |member| match member == self.me {
+            // It hears itself always.
+            true => u64::MAX,
+            false => leader.peer(member).map_or(0, |peer| peer.acked_stamp),
+        })
+    }
+
+    pub(crate) fn peer(&mut self, member: Member, term: Term) -> Option<&mut PeerProgress> {
+        let is_current_term = term == self.term();
+        match &mut self.role {
+            Role::Leader(leader) if is_current_term => {
+                leader.peers.iter_mut().find(|peer| peer.member == member)
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn on_append_response(
+        &mut self,
+        now: Instant,
+        from: Member,
+        term: Term,
+        response: &AppendResponse,
+    ) {
+        let is_current_term = term == self.term();
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(peer) = leader.peers.iter_mut().find(|peer| peer.member == from)
+            && is_current_term
+        {
+            peer.on_heartbeat_ack(now, response.stamp);
+            peer.on_append_response(response, &self.log);
+            self.maybe_commit(now);
+            self.step_reads(now);
+        }
+    }
+
+    pub(crate) fn on_wrong_identity(&mut self, from: Member) {
+        if let Role::Leader(leader) = &mut self.role {
+            let same =
+                |peer: &&mut PeerProgress| peer.member.node == from.node && peer.member != from;
+            if let Some(peer) = leader.peers.iter_mut().find(same) {
+                peer.new_identity = Some(from.identity);
+            }
+        }
+    }
+
+    /// An entry is committed when a majority has it on the disk. One of an earlier term is so
+    /// only with one of the leader's own (Raft, 5.4.2).
+    fn maybe_commit(&mut self, now: Instant) {
+        let Role::Leader(leader) = &self.role else {
+            return;
+        };
+        if self.commit == self.log.last().index {
+            return;
+        }
+        let own = self.log.stored(self.durable);
+        let agreed = quorum::agreed(self.log.members().1, |member| match member == self.me {
+            true => own.map_or(0, |own| own.get()),
+            false => leader.peer(member).map_or(0, |peer| peer.matched),
+        });
+        if agreed > self.commit && agreed >= leader.term_start {
+            self.commit = agreed;
+            self.advance_membership_change(now);
+        }
+    }
+
+    pub(crate) fn next_to_peer(&mut self) -> Option<(Member, RaftMessageBody)> {
+        if let Some(timeout_now) = self.next_timeout_now() {
+            return Some(timeout_now);
+        }
+        let Role::Leader(leader) = &mut self.role else {
+            return None;
+        };
+        let context = LeaderContext {
+            log: &self.log,
+            commit: self.commit,
+            stamp: leader.stamp,
+            active_since: leader.active_since(self.timing),
+            snapshot: self.snapshots.latest.as_ref(),
+        };
+        for _ in 0..leader.peers.len() {
+            leader.cursor = (leader.cursor + 1) % leader.peers.len();
+            let peer = &mut leader.peers[leader.cursor];
+            if let Some(body) = peer.next_body(&context) {
+                return Some((peer.member, body));
+            }
+        }
+        None
+    }
+
+    /// Only a leader takes proposals, changes and reads.
+    pub(crate) fn leader(&self) -> Result<&Leader, RaftError> {
+        match &self.role {
+            Role::Leader(leader) if leader.transfer.is_none() => Ok(leader),
+            Role::Leader(_) => Err(RaftError::TransferInProgress),
+            _ => Err(RaftError::NotLeader(self.leader_node())),
+        }
+    }
+
+    /// Adds data to the log. It is committed when `next_committed` gives an entry of that term
+    /// and index, and lost when it gives another one of that index.
+    pub fn propose(&mut self, data: Arc<[u8]>) -> Result<LogPosition, RaftError> {
+        self.leader()?;
+        if data.len() > RAFT_ENTRY_BYTES_MAX {
+            return Err(RaftError::TooLong);
+        }
+        self.try_append(EntryPayload::Data(data))
+    }
+
+    pub(crate) fn try_append(&mut self, payload: EntryPayload) -> Result<LogPosition, RaftError> {
+        let compactable = self.compactable_index();
+        let term = self.term();
+        let entry = RaftEntry { term, payload };
+        let bytes_max = self.settings.log_bytes_max;
+        // If these entries filled the memory of followers, no later leader could commit them: it
+        // has to add one first.
+        let (commit, last) = (self.commit, self.log.last().index);
+        let is_backlogged = last - commit > RAFT_ENTRIES_MAX as u64 / 4
+            || self.log.bytes_between(commit, last) > bytes_max as u64 / 4;
+        if is_backlogged || !self.log.reserve(&entry, bytes_max, compactable) {
+            self.counters.full += 1;
+            return Err(RaftError::Full);
+        }
+        Ok(self.append(entry.payload))
+    }
+}

@@ -1,0 +1,241 @@
+//! The part of the log that is in memory: all entries since the last snapshot.
+//!
+//! Invariant: terms never fall from one entry to the next, and neither do the numbers of the
+//! records on the disk, so both are found by bisection.
+
+use crate::entry::{EntryPayload, RaftEntry};
+use crate::membership::Membership;
+use crate::persisted::Persisted;
+use crate::{Index, LogPosition, RAFT_BATCH_BYTES, RAFT_ENTRIES_MAX, Term};
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_wal::{Durable, Lsn};
+
+/// What an entry needs besides its content.
+const SLOT_BYTES: usize = size_of::<Slot>() + 2 * size_of::<usize>();
+
+#[derive(Clone)]
+struct Slot {
+    entry: RaftEntry,
+    /// Where it is on the disk, once it was written.
+    lsn: Option<Lsn>,
+    /// Bytes of all entries through this one, those included that are gone.
+    end: u64,
+}
+
+#[derive(Default)]
+pub struct RaftLog {
+    /// The entry before the first one here.
+    base: LogPosition,
+    base_lsn: Option<Lsn>,
+    base_members: Arc<Membership>,
+    base_end: u64,
+    slots: VecDeque<Slot>,
+    /// The newest entry with members, and what it says.
+    members: (Index, Arc<Membership>),
+}
+
+impl RaftLog {
+    pub const fn base(&self) -> LogPosition {
+        self.base
+    }
+
+    pub fn last(&self) -> LogPosition {
+        let index = self.base.index + self.slots.len() as u64;
+        let slot = self.slots.back();
+        let term = slot.map_or(self.base.term, |slot| slot.entry.term);
+        LogPosition { term, index }
+    }
+
+    /// The members that are in force, and the entry that says so.
+    pub const fn members(&self) -> (Index, &Arc<Membership>) {
+        (self.members.0, &self.members.1)
+    }
+
+    /// Those of an earlier time.
+    pub fn members_at(&self, index: Index) -> (Index, Arc<Membership>) {
+        let through = index.saturating_sub(self.base.index) as usize;
+        let slots = self.slots.iter().enumerate().take(through).rev();
+        let mut found = slots.filter_map(|(at, slot)| match &slot.entry.payload {
+            EntryPayload::Members(members) => Some((self.base.index + 1 + at as u64, members)),
+            _ => None,
+        });
+        let (index, members) = found
+            .next()
+            .unwrap_or((self.base.index, &self.base_members));
+        (index, members.clone())
+    }
+
+    fn slot(&self, index: Index) -> Option<&Slot> {
+        let at = index.checked_sub(self.base.index + 1)?;
+        self.slots.get(at as usize)
+    }
+
+    pub fn entry(&self, index: Index) -> Option<&RaftEntry> {
+        Some(&self.slot(index)?.entry)
+    }
+
+    pub fn term_at(&self, index: Index) -> Option<Term> {
+        match index == self.base.index {
+            true => Some(self.base.term),
+            false => Some(self.slot(index)?.entry.term),
+        }
+    }
+
+    pub fn position_at(&self, index: Index) -> Option<LogPosition> {
+        let term = self.term_at(index)?;
+        Some(LogPosition { term, index })
+    }
+
+    /// The last entry at or before `limit` whose term is not later: where another log that has
+    /// `limit` can be the same. It is in front of the base if nothing here can be.
+    pub fn last_possible_match(&self, limit: LogPosition) -> Index {
+        let Some(inside) = limit.index.checked_sub(self.base.index) else {
+            return limit.index;
+        };
+        let earlier = self
+            .slots
+            .partition_point(|slot| slot.entry.term <= limit.term);
+        match earlier.min(inside as usize) {
+            0 if self.base.term > limit.term => self.base.index.saturating_sub(1),
+            count => self.base.index + count as u64,
+        }
+    }
+
+    fn end_at(&self, index: Index) -> u64 {
+        self.slot(index).map_or(self.base_end, |slot| slot.end)
+    }
+
+    /// Memory of the entries behind `after`, through `through`.
+    pub fn bytes_between(&self, after: Index, through: Index) -> u64 {
+        self.end_at(through).saturating_sub(self.end_at(after))
+    }
+
+    pub fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.end_at(self.last().index) - self.base_end
+    }
+
+    /// Makes room for an entry by dropping old ones through `dispensable`.
+    pub fn reserve(&mut self, entry: &RaftEntry, bytes_max: usize, compactable: Index) -> bool {
+        let bytes = (SLOT_BYTES + entry.encoded_bytes()) as u64;
+        loop {
+            if self.len() < RAFT_ENTRIES_MAX && self.bytes() + bytes <= bytes_max as u64 {
+                return true;
+            }
+            if self.base.index >= compactable || !self.drop_first() {
+                return false;
+            }
+        }
+    }
+
+    fn drop_first(&mut self) -> bool {
+        let Some(slot) = self.slots.pop_front() else {
+            return false;
+        };
+        self.base = LogPosition {
+            term: slot.entry.term,
+            index: self.base.index + 1,
+        };
+        self.base_lsn = slot.lsn;
+        self.base_end = slot.end;
+        if let EntryPayload::Members(members) = slot.entry.payload {
+            self.base_members = members;
+        }
+        true
+    }
+
+    pub fn push(&mut self, entry: RaftEntry, lsn: Option<Lsn>) -> LogPosition {
+        let end = self.end_at(self.last().index) + (SLOT_BYTES + entry.encoded_bytes()) as u64;
+        if let EntryPayload::Members(members) = &entry.payload {
+            self.members = (self.last().index + 1, members.clone());
+        }
+        self.slots.push_back(Slot { entry, lsn, end });
+        self.last()
+    }
+
+    /// Drops the entry and all behind it, and the members that they have named.
+    pub fn truncate_from(&mut self, index: Index) {
+        let retained = index.saturating_sub(self.base.index + 1);
+        self.slots.truncate(retained as usize);
+        if self.members.0 >= index {
+            self.members = self.members_at(self.last().index);
+        }
+    }
+
+    /// The entries through `base` are in a snapshot on the disk. Those behind it stay, unless
+    /// they do not follow it.
+    pub fn rebase(
+        &mut self,
+        base: LogPosition,
+        members: &Arc<Membership>,
+        lsn: Lsn,
+        keeps_tail: bool,
+    ) {
+        if !keeps_tail {
+            self.slots.clear();
+        }
+        while self.base.index < base.index && self.drop_first() {}
+        self.base = base;
+        self.base_lsn = Some(lsn);
+        self.base_members = members.clone();
+        self.members = self.members_at(self.last().index);
+    }
+
+    /// Entries from `from` on, as many as a message or a record takes.
+    pub fn batch_from(&self, from: Index) -> Vec<RaftEntry> {
+        let skipped = from.saturating_sub(self.base.index + 1) as usize;
+        let mut remaining = RAFT_BATCH_BYTES;
+        let entries = self.slots.iter().skip(skipped).map(|slot| &slot.entry);
+        let batch = entries.take_while(|entry| {
+            let bytes = entry.encoded_bytes();
+            let fits = bytes <= remaining;
+            remaining = remaining.saturating_sub(bytes);
+            fits
+        });
+        batch.cloned().collect()
+    }
+
+    /// The first entry that is not in the log on the disk yet.
+    pub fn first_unwritten(&self) -> Option<Index> {
+        let written = self.prefix_len(|slot| slot.lsn.is_some());
+        (written < self.slots.len()).then_some(self.base.index + 1 + written as u64)
+    }
+
+    /// How many are so, of which those in front are. Usually that is all.
+    fn prefix_len(&self, predicate: impl Fn(&Slot) -> bool) -> usize {
+        match self.slots.back() {
+            Some(last) if predicate(last) => self.slots.len(),
+            _ => self.slots.partition_point(predicate),
+        }
+    }
+
+    pub fn on_written(&mut self, first: Index, count: usize, lsn: Lsn) {
+        let skipped = first.saturating_sub(self.base.index + 1) as usize;
+        for slot in self.slots.iter_mut().skip(skipped).take(count) {
+            slot.lsn = Some(lsn);
+        }
+    }
+
+    pub fn lsn_of(&self, index: Index) -> Option<Lsn> {
+        self.slot(index)?.lsn
+    }
+
+    /// The last entry that is on the disk with all before it.
+    pub fn stored(&self, durable: Durable) -> Option<Persisted<Index>> {
+        let is_stored = |slot: &Slot| slot.lsn.is_some_and(|lsn| durable.covers(lsn));
+        let stored = self.prefix_len(is_stored);
+        let index = self.base.index + stored as u64;
+        let lsn = match stored {
+            // Nothing needs no proof: every token covers record 0.
+            0 if index == 0 => Lsn(0),
+            0 => self.base_lsn?,
+            _ => self.lsn_of(index)?,
+        };
+        Persisted::prove(index, lsn, durable)
+    }
+}

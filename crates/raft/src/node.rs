@@ -1,0 +1,291 @@
+//! One node: what it gets, what it gives, and who handles it.
+
+use crate::config::RaftConfig;
+use crate::election::Candidate;
+use crate::follower::Follower;
+use crate::hard_state::HardState;
+use crate::leader::Leader;
+use crate::memory_log::RaftLog;
+use crate::message::{RaftMessage, RaftMessageBody};
+use crate::persistence::RaftSnapshots;
+use crate::recovery::RaftRecovery;
+use crate::status::{ElectionHistory, RaftCounters};
+use crate::timing::RaftTiming;
+use crate::{
+    EntryPayload, Index, LogPosition, Member, NodeId, RAFT_REPLIES_MAX, RaftSnapshot, Term,
+};
+use alloc::boxed::Box;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use rayos_base::codec::DecodeError;
+use rayos_base::fixed::Queue;
+use rayos_base::pause::Pause;
+use rayos_base::prng::Prng;
+use rayos_base::time::Instant;
+use rayos_wal::Durable;
+
+pub struct Raft {
+    pub(crate) me: Member,
+    pub(crate) settings: RaftConfig,
+    pub(crate) timing: RaftTiming,
+    pub(crate) prng: Prng,
+    pub(crate) hard_state: HardState,
+    /// The newest token of the log.
+    pub(crate) durable: Durable,
+    pub(crate) log: RaftLog,
+    pub(crate) snapshots: RaftSnapshots,
+    pub(crate) commit: Index,
+    /// What was given to the state above.
+    pub(crate) applied: Index,
+    pub(crate) role: Role,
+    /// Who does not lead does something about that then.
+    pub(crate) election_deadline: Instant,
+    /// Until then it votes for nobody who wants to replace the leader.
+    pub(crate) lease_until: Instant,
+    /// Another member has said so. It asks for no votes until a leader is heard.
+    pub(crate) is_removed: bool,
+    pub(crate) replies: Queue<(NodeId, RaftMessage), RAFT_REPLIES_MAX>,
+    pub(crate) elections: ElectionHistory,
+    pub(crate) counters: RaftCounters,
+    /// Where records are put together.
+    pub(crate) scratch: Vec<u8>,
+}
+
+pub(crate) enum Role {
+    Follower(Follower),
+    Candidate(Candidate),
+    Leader(Box<Leader>),
+}
+
+/// What the machine gives a node when it starts.
+pub struct RaftStartup {
+    pub node: NodeId,
+    /// A random number that becomes the identity of an empty disk.
+    pub new_identity: u64,
+    pub seed: u64,
+    pub settings: RaftConfig,
+}
+
+/// What the state above is to do next.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Committed {
+    Entry(LogPosition, EntryPayload),
+    /// Takes the place of all that was applied before.
+    Snapshot(Arc<RaftSnapshot>),
+}
+
+impl Raft {
+    /// `recovery` has learnt all records of the log on the disk.
+    pub fn new(
+        recovery: RaftRecovery,
+        start: RaftStartup,
+        now: Instant,
+        durable: Durable,
+    ) -> Result<Self, DecodeError> {
+        let mut prng = Prng::new(start.seed);
+        let identity = recovery.identity().unwrap_or(start.new_identity);
+        let (hard_state, log, snapshots) = recovery.finish()?;
+        let timing = RaftTiming::of(&start.settings);
+        let mut raft = Self {
+            me: Member {
+                node: start.node,
+                identity,
+            },
+            settings: start.settings,
+            timing,
+            hard_state,
+            durable,
+            commit: log.base().index,
+            log,
+            snapshots,
+            applied: 0,
+            role: Role::Follower(Follower::default()),
+            election_deadline: now + timing.random_timeout(&mut prng),
+            // It may have promised that before it was restarted.
+            lease_until: now + timing.timeout(),
+            prng,
+            is_removed: false,
+            replies: Queue::new(),
+            elections: ElectionHistory::default(),
+            counters: RaftCounters::default(),
+            scratch: Vec::new(),
+        };
+        raft.expire_timer_if_sole_voter();
+        Ok(raft)
+    }
+
+    pub const fn me(&self) -> Member {
+        self.me
+    }
+
+    pub const fn term(&self) -> Term {
+        self.hard_state.term()
+    }
+
+    /// What was given to the state above.
+    pub const fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// Whether committed entries wait to be applied.
+    pub const fn has_unapplied(&self) -> bool {
+        self.applied < self.commit
+    }
+
+    /// Does its disk belong to no cluster yet? It may have voted for a founder.
+    pub fn is_empty(&self) -> bool {
+        self.log.last() == LogPosition::default()
+    }
+
+    /// Takes a message that the transport says is from that node.
+    pub fn receive(&mut self, now: Instant, from: NodeId, bytes: &[u8]) -> Result<(), DecodeError> {
+        let message = RaftMessage::parse(bytes).inspect_err(|_| self.counters.unreadable += 1)?;
+        let RaftMessage { term, body, .. } = message;
+        let from = Member {
+            node: from,
+            identity: message.from,
+        };
+        if message.to != self.me.identity {
+            self.counters.misdirected += 1;
+            if body != RaftMessageBody::WrongIdentity {
+                self.reply(from, RaftMessageBody::WrongIdentity);
+            }
+            return Ok(());
+        }
+        match body {
+            RaftMessageBody::RequestVote { kind, last } => {
+                self.on_request_vote(now, from, term, kind, last)
+            }
+            RaftMessageBody::PreVoteGranted | RaftMessageBody::VoteGranted(_) => {
+                self.on_vote(now, from, term, &body)
+            }
+            RaftMessageBody::Rejected => self.on_rejected(now, term),
+            RaftMessageBody::Removed(through) => self.on_removed(now, term, through),
+            RaftMessageBody::AppendEntries(append) if self.follow(now, from, term) => {
+                self.on_append(append)
+            }
+            RaftMessageBody::SnapshotChunk(chunk) if self.follow(now, from, term) => {
+                self.on_chunk(now, from, chunk)
+            }
+            RaftMessageBody::TimeoutNow if self.follow(now, from, term) => self.on_timeout_now(now),
+            RaftMessageBody::AppendEntries(_)
+            | RaftMessageBody::SnapshotChunk(_)
+            | RaftMessageBody::TimeoutNow => {}
+            RaftMessageBody::AppendResponse(response) => {
+                self.on_append_response(now, from, term, &response)
+            }
+            RaftMessageBody::ChunkAck { index, next } => {
+                if let Some(peer) = self.peer(from, term) {
+                    peer.on_chunk_ack(index, next);
+                }
+            }
+            RaftMessageBody::WrongIdentity => self.on_wrong_identity(from),
+        }
+        Ok(())
+    }
+
+    /// Does what is due, and what waited for the disk.
+    pub fn step(&mut self, now: Instant, durable: Durable) {
+        self.durable = durable;
+        self.finish_saving(now);
+        match &self.role {
+            Role::Leader(_) => return self.step_leader(now),
+            Role::Candidate(_) => self.count_own_vote(now),
+            Role::Follower(_) => {}
+        }
+        if now >= self.election_deadline {
+            self.on_election_timeout(now);
+        }
+    }
+
+    /// Takes a pause of this node out of the election timeout and the quorum check. The lease
+    /// for reads is not extended: it counts from the stamps of the heartbeats.
+    pub fn on_pause(&mut self, pause: Pause) {
+        pause.postpone(&mut self.election_deadline);
+        pause.postpone(&mut self.lease_until);
+        let acked = Instant::from_nanos(self.quorum_acked_stamp());
+        if let Role::Leader(leader) = &mut self.role {
+            leader.on_pause(pause, acked);
+        }
+    }
+
+    /// When `step` has something to do even if nothing arrives.
+    pub fn next_deadline(&self) -> Instant {
+        match &self.role {
+            Role::Leader(leader) => leader.next_deadline(),
+            _ => self.election_deadline,
+        }
+    }
+
+    /// The next message to send. All of them follow from the state, so nothing piles up for a
+    /// node that is slow or gone, and a message that is lost is soon sent again.
+    pub fn next_message(&mut self) -> Option<(NodeId, RaftMessage)> {
+        if let Some(reply) = self.replies.pop() {
+            return Some(reply);
+        }
+        let (to, body) = match &self.role {
+            Role::Follower(_) => self.next_response(),
+            Role::Candidate(_) => self.next_vote_request(),
+            Role::Leader(_) => self.next_to_peer(),
+        }?;
+        let term = match body {
+            // It asks for a term that it has not entered.
+            RaftMessageBody::RequestVote {
+                kind: crate::CampaignKind::PreVote,
+                ..
+            } => self.term() + 1,
+            _ => self.term(),
+        };
+        Some((to.node, self.message(to, term, body)))
+    }
+
+    const fn message(&self, to: Member, term: Term, body: RaftMessageBody) -> RaftMessage {
+        let (from, to) = (self.me.identity, to.identity);
+        RaftMessage {
+            from,
+            to,
+            term,
+            body,
+        }
+    }
+
+    /// Answers somebody who is not necessarily the leader.
+    pub(crate) fn reply(&mut self, to: Member, body: RaftMessageBody) {
+        self.reply_in(self.term(), to, body);
+    }
+
+    pub(crate) fn reply_in(&mut self, term: Term, to: Member, body: RaftMessageBody) {
+        let message = self.message(to, term, body);
+        // As if it was lost on the way.
+        if self.replies.push((to.node, message)).is_err() {
+            self.counters.replies_dropped += 1;
+        }
+    }
+
+    /// The next thing that the state above is to apply, in the order of the log.
+    pub fn next_committed(&mut self) -> Option<Committed> {
+        if let Some(snapshot) = &self.snapshots.latest
+            && snapshot.at.index > self.applied
+        {
+            self.applied = snapshot.at.index;
+            return Some(Committed::Snapshot(snapshot.clone()));
+        }
+        if self.applied == self.commit {
+            return None;
+        }
+        let index = self.applied + 1;
+        let entry = self.log.entry(index)?;
+        let position = LogPosition {
+            term: entry.term,
+            index,
+        };
+        self.applied = index;
+        Some(Committed::Entry(position, entry.payload.clone()))
+    }
+
+    /// A committed entry that is still in the log, whether it was applied or not.
+    pub fn peek_committed(&self, index: Index) -> Option<&EntryPayload> {
+        let entry = self.log.entry(index).filter(|_| index <= self.commit)?;
+        Some(&entry.payload)
+    }
+}

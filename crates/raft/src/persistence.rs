@@ -1,0 +1,216 @@
+//! Writes to the log on the disk: votes, entries, and snapshots between them.
+
+use crate::hard_state::HardState;
+use crate::install_snapshot::IncomingSnapshot;
+use crate::node::Raft;
+use crate::record::{RaftRecord, SnapshotEnd};
+use crate::snapshot::{RaftSnapshot, SnapshotBuilder};
+use crate::{Index, RAFT_ENTRIES_MAX};
+use alloc::sync::Arc;
+use rayos_base::time::{Duration, Instant};
+use rayos_wal::Lsn;
+
+#[derive(Default)]
+pub struct RaftSnapshots {
+    /// The newest that is complete and on the disk.
+    pub latest: Option<Arc<RaftSnapshot>>,
+    /// When it was complete, and how long that took; not known of one that an earlier boot wrote.
+    pub finished: Option<(Instant, Duration)>,
+    pub saving: Option<SnapshotSave>,
+    pub receiving: Option<IncomingSnapshot>,
+    /// What is before it in the log on the disk is not needed any more.
+    pub needed_from: Option<Lsn>,
+}
+
+pub struct SnapshotSave {
+    pub snapshot: Arc<RaftSnapshot>,
+    /// It came from the leader; until it is saved, no entries are accepted, since it is not
+    /// known yet whether they follow.
+    pub replaces_log: bool,
+    started_at: Instant,
+    /// The first record, and the last so far.
+    records: Option<(Lsn, Lsn)>,
+    pub chunks_written: u32,
+    is_written: bool,
+}
+
+impl SnapshotSave {
+    pub const fn new(started_at: Instant, snapshot: Arc<RaftSnapshot>, replaces_log: bool) -> Self {
+        Self {
+            snapshot,
+            replaces_log,
+            started_at,
+            records: None,
+            chunks_written: 0,
+            is_written: false,
+        }
+    }
+
+    /// What is written next. The vote is repeated, because the old one goes with the old log.
+    fn next_record(&self, identity: u64, hard_state: &HardState) -> Option<RaftRecord> {
+        let RaftSnapshot {
+            at,
+            chunks,
+            members,
+        } = &*self.snapshot;
+        let number = self.chunks_written;
+        Some(if self.is_written {
+            return None;
+        } else if self.records.is_none() {
+            let vote = hard_state.vote();
+            RaftRecord::Vote { identity, vote }
+        } else if let Some(bytes) = chunks.get(number as usize) {
+            let bytes = bytes.clone();
+            RaftRecord::Chunk { number, bytes }
+        } else {
+            RaftRecord::Snapshot(SnapshotEnd {
+                at: *at,
+                chunks: number,
+                replaces_log: self.replaces_log,
+                members: members.clone(),
+            })
+        })
+    }
+
+    fn on_written(&mut self, record: &RaftRecord, lsn: Lsn) {
+        self.records = Some((self.records.map_or(lsn, |(first, _)| first), lsn));
+        match record {
+            RaftRecord::Chunk { .. } => self.chunks_written += 1,
+            RaftRecord::Snapshot(_) => self.is_written = true,
+            _ => {}
+        }
+    }
+}
+
+impl Raft {
+    /// Gives `append` the records that are to be written, as long as it takes them. A promise
+    /// that depends on them is kept back until `step` gets a token that covers them.
+    pub fn persist(&mut self, append: &mut dyn FnMut(&[u8]) -> Option<Lsn>) {
+        let mut scratch = core::mem::take(&mut self.scratch);
+        let mut write = |record: &RaftRecord| {
+            record.emit(&mut scratch);
+            append(&scratch)
+        };
+        self.persist_all(&mut write);
+        self.scratch = scratch;
+    }
+
+    fn persist_all(&mut self, write: &mut dyn FnMut(&RaftRecord) -> Option<Lsn>) -> Option<()> {
+        let identity = self.me.identity;
+        if self.hard_state.lsn.is_none() {
+            let vote = self.hard_state.vote();
+            self.hard_state.lsn = Some(write(&RaftRecord::Vote { identity, vote })?);
+        }
+        while let Some(first) = self.log.first_unwritten() {
+            let entries = self.log.batch_from(first);
+            let count = entries.len();
+            let lsn = write(&RaftRecord::Entries { first, entries })?;
+            self.log.on_written(first, count, lsn);
+        }
+        // One record at a time, so that votes and entries never wait behind a snapshot.
+        if let Some(saving) = &mut self.snapshots.saving
+            && saving
+                .records
+                .is_none_or(|(_, last)| self.durable.covers(last))
+            && let Some(record) = saving.next_record(identity, &self.hard_state)
+        {
+            saving.on_written(&record, write(&record)?);
+        }
+        Some(())
+    }
+
+    pub(crate) fn finish_saving(&mut self, now: Instant) {
+        let durable = self.durable;
+        let is_done = |saving: &mut SnapshotSave| {
+            saving.is_written && saving.records.is_some_and(|(_, last)| durable.covers(last))
+        };
+        let Some(saving) = self.snapshots.saving.take_if(is_done) else {
+            return;
+        };
+        let Some((first, last)) = saving.records else {
+            return;
+        };
+        let snapshot = saving.snapshot;
+        let mut needed_from = first;
+        if saving.replaces_log {
+            self.log.rebase(snapshot.at, &snapshot.members, last, false);
+            self.commit = snapshot.at.index;
+        } else if let Some(next) = self.log.lsn_of(snapshot.at.index + 1) {
+            needed_from = needed_from.min(next);
+        }
+        self.snapshots.needed_from = Some(needed_from);
+        self.snapshots.latest = Some(snapshot);
+        self.snapshots.finished = Some((now, now.since(saving.started_at)));
+    }
+
+    /// From which record on the log on the disk is needed; `checkpoint` may give up the others.
+    pub const fn needed_from(&self) -> Option<Lsn> {
+        self.snapshots.needed_from
+    }
+
+    pub(crate) fn replaces_log(&self) -> bool {
+        let saving = self.snapshots.saving.as_ref();
+        saving.is_some_and(|saving| saving.replaces_log)
+    }
+
+    pub(crate) fn snapshot_index(&self) -> Index {
+        let latest = self.snapshots.latest.as_ref();
+        latest.map_or(0, |snapshot| snapshot.at.index)
+    }
+
+    /// Entries that memory holds only for followers that are behind.
+    pub(crate) fn compactable_index(&self) -> Index {
+        self.snapshot_index().min(self.applied)
+    }
+
+    /// Is a snapshot being written to the disk, or received?
+    pub const fn is_saving(&self) -> bool {
+        self.snapshots.saving.is_some()
+    }
+
+    /// Is so much of the log's memory in use that a snapshot should be written?
+    pub fn is_snapshot_due(&self) -> bool {
+        let since = self.snapshot_index();
+        let bytes = self.log.bytes_between(since, self.applied);
+        let entries = self.applied.saturating_sub(since);
+        self.snapshots.saving.is_none()
+            && (bytes >= self.settings.log_bytes_max as u64 / 2
+                || entries >= RAFT_ENTRIES_MAX as u64 / 2)
+    }
+
+    /// The newest snapshot of what was applied here, on the disk or on its way there.
+    pub fn snapshot(&self) -> Option<&Arc<RaftSnapshot>> {
+        let saving = self.snapshots.saving.as_ref();
+        let saving = saving.filter(|saving| !saving.replaces_log);
+        let newest = saving.map(|saving| &saving.snapshot);
+        newest.or(self.snapshots.latest.as_ref())
+    }
+
+    /// Is there memory for another snapshot beside the newest one, this one and `bytes` of the state?
+    pub fn snapshot_fits_beside(&self, other: &Arc<RaftSnapshot>, bytes: u64) -> bool {
+        let newest = self.snapshot().filter(|newest| !Arc::ptr_eq(newest, other));
+        let others = other.bytes() + newest.map_or(0, |newest| newest.bytes());
+        others as u64 + bytes <= 2 * self.settings.snapshot_bytes_max as u64
+    }
+
+    /// A draft for the state as it is now, with all that `next_committed` has given.
+    pub fn begin_snapshot(&self, now: Instant) -> Option<SnapshotBuilder> {
+        let at = self.log.position_at(self.applied)?;
+        let (_, members) = self.log.members_at(self.applied);
+        Some(SnapshotBuilder::new(
+            now,
+            at,
+            members,
+            self.settings.snapshot_bytes_max,
+        ))
+    }
+
+    /// Saves it, unless there is a newer one already.
+    pub fn save_snapshot(&mut self, builder: SnapshotBuilder) {
+        if builder.at().index > self.snapshot_index() && !self.replaces_log() {
+            let started_at = builder.started_at;
+            let snapshot = Arc::new(builder.finish());
+            self.snapshots.saving = Some(SnapshotSave::new(started_at, snapshot, false));
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! A backup that is being restored: it counts once all of it is there.
+//!
+//! It is a part of the replicated data, so that all nodes replace theirs with the same entry.
+
+use super::restore::{RestoreError, SnapshotLoader};
+use super::system::SYSTEM;
+use super::value::Value;
+use super::{Keyspace, StoreState, WriteContext, legacy, snapshot};
+use crate::clients::RedisClients;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+/// The next piece may take so long: who went away leaves no memory in use for ever.
+const TIMEOUT_MS: u64 = 60_000;
+
+#[derive(Clone, Default)]
+pub struct PendingRestore {
+    /// A random number.
+    pub name: i64,
+    /// The time of the latest piece.
+    pub since: u64,
+    pub chunks: Vec<Arc<[u8]>>,
+    pub bytes: usize,
+}
+
+impl PendingRestore {
+    pub fn push(&mut self, chunk: &[u8]) {
+        self.bytes += chunk.len();
+        self.chunks.push(chunk.into());
+    }
+
+    pub const fn expires(&self) -> u64 {
+        self.since.saturating_add(TIMEOUT_MS)
+    }
+}
+
+impl WriteContext<'_> {
+    /// Takes a piece of a backup. The first one begins at 0 and ends what another has begun.
+    pub fn receive(&mut self, name: i64, at: usize, chunk: &[u8]) -> Result<(), RestoreError> {
+        let state = &mut *self.state;
+        if at == 0 {
+            // Nobody sends all of a file that is something else.
+            SnapshotLoader::default()
+                .push(&chunk[..chunk.len().min(SnapshotLoader::HEADER_BYTES)])?;
+            state.pending_restore = Some(PendingRestore {
+                name,
+                ..PendingRestore::default()
+            });
+        }
+        let size = state.bytes() + chunk.len() as u64;
+        let pending = state.pending_restore_at(name, at)?;
+        if size > self.quota {
+            state.pending_restore = None;
+            return Err(RestoreError::TooLarge);
+        }
+        pending.since = self.now;
+        pending.push(chunk);
+        Ok(())
+    }
+
+    /// Replaces the clients' data, but never the system keyspace. Returns the number of keys.
+    pub fn restore(&mut self, name: i64, bytes: usize) -> Result<usize, RestoreError> {
+        self.state
+            .restore((name, bytes), (self.quota, self.version), self.clients)?;
+        Ok(self.state.keys())
+    }
+}
+
+impl StoreState {
+    /// Replaces the clients' data by a complete backup, or changes nothing. Returns the backup's system keyspace.
+    pub(super) fn restore(
+        &mut self,
+        (name, bytes): (i64, usize),
+        (quota, version): (u64, u8),
+        clients: &mut RedisClients,
+    ) -> Result<Keyspace, RestoreError> {
+        self.pending_restore_at(name, bytes)?;
+        let pending = self.pending_restore.take().unwrap_or_default();
+        // The last write takes a full store a little over its quota, and its backup has to fit again.
+        let margin = if version < 3 { 0 } else { quota / 8 };
+        let mut restore = SnapshotLoader::replacing(self, quota.saturating_add(margin));
+        for chunk in pending.chunks {
+            restore.push(&chunk)?;
+        }
+        let mut restored = restore.finish()?;
+        if self.is_migrated {
+            restored.migrate();
+        } else if restored.is_migrated {
+            // The version that wrote this entry refuses such a backup.
+            return Err(RestoreError::Version(snapshot::VERSION));
+        }
+        let [databases @ .., tables] = restored.databases;
+        for (database, restored) in self.databases.iter_mut().zip(databases) {
+            match self.is_migrated {
+                true => database.replace(restored),
+                false => legacy::replace(database, restored),
+            }
+        }
+        self.wake_all(clients);
+        Ok(tables)
+    }
+
+    /// Tells clients that wait for elements of whatever key.
+    fn wake_all(&self, clients: &mut RedisClients) {
+        if !clients.has_blocked() {
+            return;
+        }
+        for (number, keys) in self.databases[..SYSTEM].iter().enumerate() {
+            for (key, item) in keys.items().iter() {
+                if let Value::List(_) | Value::Sorted(_) = item.value {
+                    clients.wake(number as u8, key, item.value.len());
+                }
+            }
+        }
+    }
+
+    /// The backup with that name, if all before `at` has come.
+    fn pending_restore_at(
+        &mut self,
+        name: i64,
+        at: usize,
+    ) -> Result<&mut PendingRestore, RestoreError> {
+        let pending = self.pending_restore.as_mut();
+        let pending = pending.filter(|it| it.name == name && it.bytes == at);
+        pending.ok_or(RestoreError::Interrupted)
+    }
+}

@@ -1,0 +1,59 @@
+//! A program of the peer: sends bytes that both ends know, and compares what it receives with them.
+
+use rayos_kernel::net::services::{Pattern, StreamSum};
+use rayos_sim::peer::Peer;
+use smoltcp::iface::SocketHandle;
+use smoltcp::socket::tcp::RecvError;
+
+pub struct PatternStream {
+    pub socket: SocketHandle,
+    pattern: Pattern,
+    pub sent: StreamSum,
+    pub received: u64,
+}
+
+impl PatternStream {
+    pub fn new(socket: SocketHandle) -> Self {
+        Self {
+            socket,
+            pattern: Pattern::new(),
+            sent: StreamSum::new(),
+            received: 0,
+        }
+    }
+
+    /// Sends as much as there is room for, and closes its half after so many bytes.
+    pub fn send(&mut self, peer: &mut Peer, total: u64) {
+        let socket = peer.socket(self.socket);
+        while socket.can_send() && self.sent.bytes() < total {
+            let chunk = self.pattern.chunk(self.sent.bytes());
+            let left = usize::try_from(total - self.sent.bytes()).unwrap_or(usize::MAX);
+            let count = socket.send_slice(&chunk[..chunk.len().min(left)]).unwrap();
+            self.sent.add(&chunk[..count]);
+        }
+        if socket.may_send() && self.sent.bytes() == total {
+            socket.close();
+        }
+    }
+
+    /// Reads what has come before the byte `end` of the stream; each byte must be the right one.
+    pub fn receive(&mut self, peer: &mut Peer, end: u64) {
+        let socket = peer.socket(self.socket);
+        while socket.can_recv() && self.received < end {
+            let expected = self.pattern.chunk(self.received);
+            let left = usize::try_from(end - self.received).unwrap_or(usize::MAX);
+            let count = socket.recv(|bytes| {
+                let count = bytes.len().min(expected.len()).min(left);
+                let is_right = bytes[..count] == expected[..count];
+                assert!(is_right, "wrong bytes behind byte {}", self.received);
+                (count, count)
+            });
+            self.received += count.unwrap() as u64;
+        }
+    }
+
+    /// Has the kernel closed its half, and was everything before that read?
+    pub fn is_at_end(&self, peer: &mut Peer) -> bool {
+        peer.socket(self.socket).recv_slice(&mut []) == Err(RecvError::Finished)
+    }
+}

@@ -1,0 +1,90 @@
+//! A machine with a disk, at whose console somebody types.
+
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::log::Level;
+use rayos_base::time::Duration;
+use rayos_kernel::subsystem::Machine as _;
+use rayos_sim::framed::Answer;
+use rayos_sim::{DiskSettings, Settings, World};
+
+pub const MEBIBYTES: u64 = 24;
+
+pub struct Rig(pub World);
+
+impl Rig {
+    /// A machine with a disk that was laid out.
+    pub fn new() -> Self {
+        let mut rig = Self(World::single(Settings {
+            command_line: "shell=framed debug=1".to_string(),
+            disks: vec![DiskSettings::ssd(MEBIBYTES)],
+            // A boot says nothing of itself, so that what a test says stays the last message.
+            rtc: None,
+            ..Settings::default()
+        }));
+        rig.quiesce();
+        rig.format_disk();
+        rig.quiesce();
+        rig
+    }
+
+    pub fn format_disk(&mut self) {
+        self.0.format_disk(0, "disk0");
+    }
+
+    /// So long that all is written and sealed.
+    pub fn quiesce(&mut self) {
+        self.0.run_for(Duration::from_secs(2));
+        self.0.serial(0).take_arrived();
+    }
+
+    pub fn run(&mut self, line: &str) -> Answer {
+        self.0.ask(0, line)
+    }
+
+    pub fn log(&mut self, text: &str) {
+        let now = self.0.now();
+        let log = self.0.machine(0).log();
+        log.write(now, Level::Warn, "test", format_args!("{text}"));
+        self.0.wake(0);
+        self.quiesce();
+    }
+
+    pub fn crash(&mut self) {
+        self.0.crash(0);
+        self.0.run_for(Duration::from_secs(1));
+        self.0.restart(0);
+        self.quiesce();
+    }
+
+    /// Accepts the loss of a damaged log with the code that is shown; what was shown.
+    pub fn accept_loss(&mut self, log: &str) -> String {
+        let shown = self.run(&format!("storage accept-loss {log}"));
+        let command = shown.text.split("use the log again: ").nth(1);
+        let command = command.unwrap_or_else(|| panic!("no code in {}", shown.text));
+        let answer = self.run(command.trim());
+        assert!(answer.has_succeeded, "{}", answer.text);
+        self.quiesce();
+        shown.text
+    }
+
+    /// Changes every copy of a text on the disk, behind the kernel's back; how many there are.
+    pub fn tamper(&mut self, text: &[u8], change: impl Fn(&mut [u8])) -> usize {
+        let disk = &mut self.0.machine(0).disks[0];
+        let windows = disk.durable().windows(text.len()).enumerate();
+        let offsets = windows.filter(|(_, window)| *window == text);
+        let offsets: Vec<usize> = offsets.map(|(at, _)| at).collect();
+        for at in &offsets {
+            let sector = (at / SECTOR_BYTES) as u64;
+            disk.tamper(sector, |sector| change(&mut sector[at % SECTOR_BYTES..]));
+        }
+        offsets.len()
+    }
+
+    pub fn field(&mut self, line: &str, name: &str) -> String {
+        let text = self.run(line).text;
+        let mut values = text.lines().filter_map(|line| line.strip_prefix(name));
+        let value = values.next();
+        let value = value.unwrap_or_else(|| panic!("no {name} in {text}"));
+        value.trim().to_string()
+    }
+}

@@ -1,0 +1,47 @@
+//! Who is to be looked at: each number waits once, in its turn.
+
+use alloc::boxed::Box;
+
+pub struct IndexQueue {
+    queue: Box<[u16]>,
+    is_queued: Box<[bool]>,
+    first: usize,
+    count: usize,
+}
+
+impl IndexQueue {
+    pub fn new(capacity: usize) -> Self {
+        Self {
+            queue: alloc::vec![0; capacity].into_boxed_slice(),
+            is_queued: alloc::vec![false; capacity].into_boxed_slice(),
+            first: 0,
+            count: 0,
+        }
+    }
+
+    /// Changes nothing when the number waits already.
+    pub fn push(&mut self, index: u16) {
+        if core::mem::replace(&mut self.is_queued[usize::from(index)], true) {
+            return;
+        }
+        let tail = (self.first + self.count) % self.queue.len();
+        self.queue[tail] = index;
+        self.count += 1;
+    }
+
+    pub fn pop(&mut self) -> Option<u16> {
+        let index = self.first()?;
+        self.first = (self.first + 1) % self.queue.len();
+        self.count -= 1;
+        self.is_queued[usize::from(index)] = false;
+        Some(index)
+    }
+
+    pub fn first(&self) -> Option<u16> {
+        (self.count > 0).then(|| self.queue[self.first])
+    }
+
+    pub const fn len(&self) -> usize {
+        self.count
+    }
+}

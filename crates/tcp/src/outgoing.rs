@@ -1,0 +1,488 @@
+//! A connection sends what is due (RFC 9293, section 3.8).
+//!
+//! First what was lost, then what is new, then a mere confirmation.
+
+use crate::connection::{Connection, State, ip_and_tcp_bytes};
+use crate::context::{TcpContext, clock_at};
+use crate::header::{HEADER_BYTES, HEADER_BYTES_MAX, Header, Timestamps, flags};
+use crate::receiver::AckDue;
+use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
+use crate::sender::{Phase, TailProbe};
+use crate::sequence::Sequence;
+use crate::types::TcpCloseReason;
+use rayos_base::limits::TCP_DEPARTURE_BYTES_MAX;
+
+/// Departures of one connection before the next one has its turn.
+const SENDS_PER_ROUND: usize = 4;
+
+/// How a connection's turn has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransmitStatus {
+    Done,
+    /// There is more, and it is somebody else's turn.
+    More,
+    /// The network takes nothing now.
+    Busy,
+}
+
+/// A piece of the stream that is to go out.
+#[derive(Clone, Copy, Debug)]
+struct SendRange {
+    start: Sequence,
+    bytes: usize,
+    has_fin: bool,
+    reason: SendReason,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum SendReason {
+    New,
+    Lost,
+    TailProbe,
+}
+
+impl Connection {
+    pub fn transmit(
+        &mut self,
+        context: &mut TcpContext<'_>,
+        sink: &mut dyn SegmentSink,
+    ) -> TransmitStatus {
+        let flow = self.flow;
+        let source = Some(flow.local.address);
+        let Some(route) = sink.route(flow.tenant, source, flow.remote.address) else {
+            self.on_no_route(context);
+            return TransmitStatus::Done;
+        };
+        self.set_route_mtu(context.now, route.mtu);
+        match self.state {
+            State::SynSent { .. } | State::SynReceived { .. } => self.send_syn(context, sink),
+            State::TimeWait | State::Closed(_) => TransmitStatus::Done,
+            _ => self.send_stream(context, sink, &route),
+        }
+    }
+
+    fn on_no_route(&mut self, context: &mut TcpContext<'_>) {
+        context.counters.sends_refused += 1;
+        match self.state {
+            State::SynSent { .. } => self.close_with(TcpCloseReason::Unreachable),
+            State::SynReceived { .. } => {}
+            // The timers try again; a route may come back.
+            _ => {
+                self.receiver.ack_due = AckDue::No;
+                self.sender.is_probe_due = false;
+                self.sender.is_window_probe_due = false;
+                self.sender.arm(context.now, self.mss(), self.has_sack);
+            }
+        }
+    }
+
+    fn send_syn(
+        &mut self,
+        context: &mut TcpContext<'_>,
+        sink: &mut dyn SegmentSink,
+    ) -> TransmitStatus {
+        let now = context.now;
+        let is_syn_ack = matches!(self.state, State::SynReceived { .. });
+        let (State::SynSent { is_due: true, .. } | State::SynReceived { is_due: true, .. }) =
+            self.state
+        else {
+            return TransmitStatus::Done;
+        };
+        let header = Header {
+            sequence: self.initial_sequence,
+            acknowledgement: match is_syn_ack {
+                true => self.receiver.next,
+                false => Sequence::default(),
+            },
+            flags: flags::SYN | if is_syn_ack { flags::ACK } else { 0 },
+            window: self.syn_window,
+            mss: Some(advertised_mss(self.mtu, self.flow.remote.address)),
+            window_shift: (!is_syn_ack || self.receiver.window_shift > 0)
+                .then_some(crate::connection::WINDOW_SHIFT),
+            is_sack_permitted: self.has_sack,
+            timestamps: self.has_timestamps.then(|| Timestamps {
+                value: clock_at(now, self.clock_offset),
+                echo: match is_syn_ack {
+                    true => self.receiver.timestamp_echo(),
+                    false => 0,
+                },
+            }),
+            ..Header::default()
+        };
+        match self.send(context, sink, &header, &[], 1) {
+            Ok(()) => {}
+            Err(SendError::Busy) => return TransmitStatus::Busy,
+            Err(SendError::Forbidden) => {
+                self.close_with(TcpCloseReason::Forbidden);
+                return TransmitStatus::Done;
+            }
+            Err(SendError::Unreachable | SendError::TooLarge) => {
+                self.soft_error = Some(TcpCloseReason::Unreachable);
+            }
+        }
+        let retry_at = now + self.sender.rtt.rto();
+        self.sender.last_sent = now;
+        self.state = match is_syn_ack {
+            true => State::SynReceived {
+                is_due: false,
+                retry_at,
+            },
+            false => State::SynSent {
+                is_due: false,
+                retry_at,
+            },
+        };
+        TransmitStatus::Done
+    }
+
+    fn send_stream(
+        &mut self,
+        context: &mut TcpContext<'_>,
+        sink: &mut dyn SegmentSink,
+        route: &Route,
+    ) -> TransmitStatus {
+        self.restart_after_idle(context);
+        let receive_mss = self.receive_mss();
+        if self.receiver.needs_window_update(context.pool, receive_mss) {
+            self.receiver.ack_due = AckDue::Now;
+        }
+        for _ in 0..SENDS_PER_ROUND {
+            let mut header = self.header(context);
+            let options = header_bytes(&header) - HEADER_BYTES;
+            let mss = self.mss_with(options);
+            let batch_max = route
+                .payload_bytes_max
+                .clamp(mss, TCP_DEPARTURE_BYTES_MAX.max(mss));
+            let Some(range) = self.next_range(mss, batch_max - batch_max % mss) else {
+                return self.send_ack(context, sink, &header);
+            };
+            header.sequence = range.start;
+            if range.has_fin {
+                header.flags |= flags::FIN;
+            }
+            if range.start + range.bytes == self.sender.data_end() {
+                header.flags |= flags::PSH;
+            }
+            if self.send_range(context, sink, &header, &range, mss) == TransmitStatus::Busy {
+                return TransmitStatus::Busy;
+            }
+        }
+        TransmitStatus::More
+    }
+
+    /// The header of everything but a SYN.
+    fn header(&self, context: &TcpContext<'_>) -> Header {
+        let mss = self.receive_mss();
+        let mut header = Header {
+            sequence: self.sender.next,
+            acknowledgement: self.receiver.next,
+            flags: flags::ACK,
+            window: self.receiver.window(context.pool, mss),
+            timestamps: self.timestamps(context.now),
+            ..Header::default()
+        };
+        if self.has_sack {
+            header.sack = self.receiver.sack_blocks();
+        }
+        header
+    }
+
+    /// After a pause the window of congestion may not be what the path takes any more.
+    fn restart_after_idle(&mut self, context: &TcpContext<'_>) {
+        let sender = &mut self.sender;
+        if sender.scoreboard.is_empty() && sender.unsent() > 0 {
+            let idle = context.now.since(sender.last_sent);
+            let rto = sender.rtt.rto();
+            let mss = self.mss();
+            self.sender.congestion.on_idle(idle, rto, mss);
+        }
+    }
+
+    /// What goes out next, if anything may. `whole` is the largest departure.
+    fn next_range(&mut self, mss: usize, batch_max: usize) -> Option<SendRange> {
+        if self.sender.scoreboard.lost() > 0 {
+            if let Some(range) = self.lost_range(mss, batch_max) {
+                return Some(range);
+            }
+            return self.tail_probe(mss);
+        }
+        if let Some(range) = self.new_range(mss, batch_max) {
+            return Some(range);
+        }
+        self.tail_probe(mss)
+    }
+
+    fn lost_range(&self, mss: usize, batch_max: usize) -> Option<SendRange> {
+        let sender = &self.sender;
+        let in_flight = sender.scoreboard.in_flight();
+        let allowed = sender.congestion.window().saturating_sub(in_flight);
+        if allowed < mss && in_flight > 0 {
+            return None;
+        }
+        let sent = sender.scoreboard.first_lost()?;
+        let max = batch_max.min((allowed / mss).max(1) * mss);
+        Some(self.range(sent.start, sent.bytes().min(max), SendReason::Lost))
+    }
+
+    /// Repeats or adds a segment so that a lost tail shows (RFC 8985, section 7.3).
+    fn tail_probe(&mut self, mss: usize) -> Option<SendRange> {
+        if !self.sender.is_probe_due {
+            return None;
+        }
+        self.sender.is_probe_due = false;
+        let sender = &self.sender;
+        let unsent = sender.unsent().min(mss);
+        if unsent > 0 && unsent <= sender.usable_window() && sender.scoreboard.can_push() {
+            let range = self.range(sender.next, unsent, SendReason::New);
+            return Some(SendRange {
+                reason: SendReason::TailProbe,
+                ..range
+            });
+        }
+        let mut ranges = sender.scoreboard.iter().rev();
+        let last = ranges.find(|sent| sent.state != crate::scoreboard::RangeState::Sacked)?;
+        let bytes = last.bytes().min(mss);
+        Some(self.range(last.end - bytes, bytes, SendReason::TailProbe))
+    }
+
+    /// So many sequence numbers from `start`: the last may be the end of the stream.
+    fn range(&self, start: Sequence, length: usize, reason: SendReason) -> SendRange {
+        let sender = &self.sender;
+        let bytes = length.min(sender.data_end().saturating_since(start));
+        let reaches_end = start + bytes == sender.data_end();
+        let has_fin = match start.is_before(sender.next) {
+            true => length > bytes,
+            false => sender.is_finished && reaches_end,
+        };
+        SendRange {
+            start,
+            bytes,
+            has_fin,
+            reason,
+        }
+    }
+
+    fn new_range(&self, mss: usize, batch_max: usize) -> Option<SendRange> {
+        let sender = &self.sender;
+        if !sender.scoreboard.can_push() {
+            return None;
+        }
+        let unsent = sender.unsent();
+        if unsent == 0 {
+            return sender
+                .is_fin_pending()
+                .then(|| self.range(sender.next, 0, SendReason::New));
+        }
+        let bytes = self.new_bytes(mss, batch_max, unsent)?;
+        Some(self.range(sender.next, bytes, SendReason::New))
+    }
+
+    /// How much new data may go out now (RFC 9293, section 3.8.6.2.1).
+    fn new_bytes(&self, mss: usize, batch_max: usize, unsent: usize) -> Option<usize> {
+        let sender = &self.sender;
+        let in_flight = sender.scoreboard.in_flight();
+        let allowed = sender.congestion.window().saturating_sub(in_flight);
+        let window = sender.usable_window();
+        let limit = allowed.min(window).min(batch_max);
+        if limit >= unsent {
+            return self.nagle_bytes(mss, unsent);
+        }
+        let is_forced = sender.is_window_probe_due && window > 0;
+        if limit < mss {
+            // A small window is used when it is half of the largest ever seen.
+            let is_worth_it = window <= allowed && 2 * window >= sender.window_max && window > 0;
+            return (is_forced || (is_worth_it && sender.scoreboard.is_empty()))
+                .then(|| window.min(unsent).min(mss));
+        }
+        // With a device that cuts, one large departure is cheaper than some small ones:
+        // what is on its way will open the window soon.
+        let is_worth_waiting = batch_max > mss
+            && in_flight > 0
+            && sender.phase == Phase::Open
+            && limit < batch_max.min(sender.congestion.window() / 4);
+        (!is_worth_waiting).then(|| limit - limit % mss)
+    }
+
+    /// The tail of what was written: a short segment waits while another one is on its way
+    /// (RFC 896 as changed by Minshall), unless nothing will follow.
+    fn nagle_bytes(&self, mss: usize, unsent: usize) -> Option<usize> {
+        let sender = &self.sender;
+        let short = unsent % mss;
+        let has_short_in_flight = sender.short_end.is_after(sender.unacked);
+        let waits = short > 0 && has_short_in_flight && self.options.nagle && !sender.is_finished;
+        match waits {
+            false => Some(unsent),
+            true => (unsent > mss).then(|| unsent - short),
+        }
+    }
+
+    fn send_range(
+        &mut self,
+        context: &mut TcpContext<'_>,
+        sink: &mut dyn SegmentSink,
+        header: &Header,
+        range: &SendRange,
+        mss: usize,
+    ) -> TransmitStatus {
+        let offset = range.start.since(self.sender.unacked);
+        let pool = &*context.pool;
+        let (slices, count) = self.sender.ring.slices(pool, offset, range.bytes);
+        let result = send_from(self.flow, sink, header, &slices[..count], mss);
+        match result {
+            Err(SendError::Busy) => {
+                self.sender.is_probe_due |= range.reason == SendReason::TailProbe;
+                return TransmitStatus::Busy;
+            }
+            Err(_) => context.counters.sends_refused += 1,
+            Ok(()) => {}
+        }
+        self.on_sent(context, range, mss);
+        TransmitStatus::Done
+    }
+
+    /// Notes what is on its way now, whether or not somebody on the way refused it.
+    fn on_sent(&mut self, context: &mut TcpContext<'_>, range: &SendRange, mss: usize) {
+        let now = context.now;
+        let segments = range.bytes.div_ceil(mss).max(1) as u64;
+        let counters = &mut *context.counters;
+        counters.departures += 1;
+        counters.segments_sent += segments;
+        counters.bytes_sent += range.bytes as u64;
+        let end = range.start + range.bytes + usize::from(range.has_fin);
+        let smoothed = self.sender.rtt.smoothed().unwrap_or_default();
+        let sender = &mut self.sender;
+        if sender.scoreboard.is_empty() {
+            sender.rto_start = now;
+        }
+        sender
+            .scoreboard
+            .spill_if_busy(&mut context.pool.sent_ranges);
+        let is_new = range.start == sender.next;
+        if is_new {
+            sender
+                .scoreboard
+                .push(range.start, end, now, smoothed.as_nanos() / 16);
+            sender.next = end;
+            sender.has_sent_fin |= range.has_fin;
+            if !range.bytes.is_multiple_of(mss) {
+                sender.short_end = end;
+            }
+        } else {
+            sender.scoreboard.mark_retransmitted(range.start, end, now);
+            sender.retransmitted += range.bytes as u64;
+            counters.segments_retransmitted += segments;
+        }
+        if range.reason == SendReason::TailProbe {
+            counters.tail_probes += 1;
+            sender.rto_start = now;
+            sender.tail_probe = Some(TailProbe {
+                end,
+                was_retransmission: !is_new,
+            });
+        }
+        if let Phase::Recovery { sent, .. } = &mut sender.phase {
+            *sent += range.bytes;
+        }
+        sender.last_sent = now;
+        sender.is_window_probe_due = false;
+        sender.window_probes = 0;
+        sender.window_probes_unanswered = 0;
+        let receive_mss = self.receive_mss();
+        self.receiver.on_ack_sent(context.pool, receive_mss);
+        let (mss, has_sack) = (self.mss(), self.has_sack);
+        self.sender.arm(now, mss, has_sack);
+    }
+
+    /// An empty segment, when one is owed; also what asks whether a window is still closed.
+    fn send_ack(
+        &mut self,
+        context: &mut TcpContext<'_>,
+        sink: &mut dyn SegmentSink,
+        header: &Header,
+    ) -> TransmitStatus {
+        let is_probe = self.sender.is_window_probe_due;
+        if self.receiver.ack_due == AckDue::Now || is_probe {
+            let mut header = *header;
+            let mut payload: &[&[u8]] = &[];
+            if is_probe {
+                // What was confirmed long ago is always answered (RFC 9293, section 3.8.6.1),
+                // but without data only once in a while (RFC 5961, section 7).
+                header.sequence = self.sender.unacked - 1;
+                payload = &[&[0]];
+            }
+            if self.send(context, sink, &header, payload, 1) == Err(SendError::Busy) {
+                return TransmitStatus::Busy;
+            }
+            if is_probe {
+                self.sender.is_window_probe_due = false;
+                context.counters.window_probes += 1;
+            }
+            let receive_mss = self.receive_mss();
+            self.receiver.on_ack_sent(context.pool, receive_mss);
+        }
+        let (mss, has_sack) = (self.mss(), self.has_sack);
+        if self.sender.scoreboard.is_empty() {
+            self.sender.arm(context.now, mss, has_sack);
+        }
+        TransmitStatus::Done
+    }
+
+    /// Everything without payload; a refusal is counted and otherwise like a loss.
+    fn send(
+        &mut self,
+        context: &mut TcpContext<'_>,
+        sink: &mut dyn SegmentSink,
+        header: &Header,
+        payload: &[&[u8]],
+        mss: usize,
+    ) -> Result<(), SendError> {
+        let result = send_from(self.flow, sink, header, payload, mss);
+        match result {
+            Ok(()) => {
+                context.counters.departures += 1;
+                context.counters.segments_sent += 1;
+            }
+            Err(SendError::Busy) => {}
+            Err(_) => context.counters.sends_refused += 1,
+        }
+        result
+    }
+}
+
+/// Hands a segment, or a row of them, to the network.
+pub fn send_from(
+    flow: crate::flow::Flow,
+    sink: &mut dyn SegmentSink,
+    header: &Header,
+    payload: &[&[u8]],
+    mss: usize,
+) -> Result<(), SendError> {
+    let mut buffer = [0; HEADER_BYTES_MAX];
+    sink.send(&OutgoingSegment {
+        tenant: flow.tenant,
+        local: flow.local,
+        remote: flow.remote,
+        header: header.emit(flow.local.port, flow.remote.port, &mut buffer),
+        payload,
+        segment_bytes: mss,
+        is_ecn_capable: false,
+    })
+}
+
+/// The largest segment that we can take on a path.
+pub fn advertised_mss(mtu: usize, remote: core::net::IpAddr) -> u16 {
+    let bytes = mtu.saturating_sub(ip_and_tcp_bytes(remote)).max(88);
+    u16::try_from(bytes).unwrap_or(u16::MAX)
+}
+
+/// What `emit` will make of it.
+fn header_bytes(header: &Header) -> usize {
+    let mut bytes = HEADER_BYTES;
+    if header.timestamps.is_some() {
+        bytes += crate::header::TIMESTAMPS_BYTES;
+    }
+    match header.sack.as_slice().len() {
+        0 => bytes,
+        blocks => bytes + 4 + 8 * blocks.min(crate::header::SACK_BLOCKS_SENT_MAX),
+    }
+}

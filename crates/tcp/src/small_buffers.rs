@@ -1,0 +1,89 @@
+//! Small pieces of memory, for requests and answers of a few bytes.
+
+use crate::chunks::Chunk;
+use alloc::vec::Vec;
+use rayos_base::limits::{TCP_CHUNKS_MAX, TCP_CONNECTIONS_MAX, TCP_SLIP_BYTES};
+
+/// One for so many bytes of all buffers, as many as there are connections.
+const POOL_BYTES_PER_BUFFER: usize = crate::BUFFER_BYTES_PER_CONNECTION;
+/// Smaller numbers are those of whole pieces.
+const FIRST: usize = TCP_CHUNKS_MAX;
+
+const _: () = assert!(FIRST + TCP_CONNECTIONS_MAX < Chunk::MAX as usize);
+
+pub struct SmallBuffers {
+    /// Grows when no used one is free, so memory is touched when it is needed.
+    bytes: Vec<u8>,
+    free: Vec<Chunk>,
+    count: usize,
+}
+
+impl SmallBuffers {
+    pub fn new(buffer_bytes: usize) -> Self {
+        let count = (buffer_bytes / POOL_BYTES_PER_BUFFER).min(TCP_CONNECTIONS_MAX);
+        Self {
+            bytes: Vec::with_capacity(count * TCP_SLIP_BYTES),
+            free: Vec::with_capacity(count),
+            count,
+        }
+    }
+
+    pub const fn is_small(chunk: Chunk) -> bool {
+        chunk as usize >= FIRST
+    }
+
+    const fn is_exhausted(&self) -> bool {
+        self.free.is_empty() && self.bytes.len() == self.count * TCP_SLIP_BYTES
+    }
+
+    pub const fn available_bytes(&self) -> usize {
+        match self.is_exhausted() {
+            true => 0,
+            false => TCP_SLIP_BYTES,
+        }
+    }
+
+    pub fn take(&mut self, bytes: usize) -> Option<Chunk> {
+        if bytes > self.available_bytes() {
+            return None;
+        }
+        Some(self.free.pop().unwrap_or_else(|| {
+            let number = self.bytes.len() / TCP_SLIP_BYTES;
+            self.bytes.resize(self.bytes.len() + TCP_SLIP_BYTES, 0);
+            (FIRST + number) as Chunk
+        }))
+    }
+
+    /// False for a whole piece.
+    pub fn release(&mut self, chunk: Chunk) -> bool {
+        let is_small = Self::is_small(chunk);
+        if is_small {
+            invariant!(self.free.len() < self.count, "a slip was given back twice");
+            self.free.push(chunk);
+        }
+        is_small
+    }
+
+    const fn start(chunk: Chunk) -> usize {
+        (chunk as usize - FIRST) * TCP_SLIP_BYTES
+    }
+
+    /// `None` for a whole piece.
+    pub fn get(&self, chunk: Chunk) -> Option<&[u8]> {
+        if !Self::is_small(chunk) {
+            return None;
+        }
+        let start = Self::start(chunk);
+        Some(&self.bytes[start..start + TCP_SLIP_BYTES])
+    }
+
+    pub fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
+        let start = Self::start(chunk);
+        &mut self.bytes[start..start + TCP_SLIP_BYTES]
+    }
+
+    #[cfg(test)]
+    pub fn used(&self) -> usize {
+        self.bytes.len() / TCP_SLIP_BYTES - self.free.len()
+    }
+}

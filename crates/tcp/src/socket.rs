@@ -1,0 +1,398 @@
+//! What a service does with connections: listen, connect, read, write, end.
+
+use crate::connection::{Connection, State};
+use crate::flow::{Flow, FlowSlot};
+use crate::index_queue::IndexQueue;
+use crate::secret::Purpose;
+use crate::sequence::Sequence;
+use crate::types::{
+    ConnectionId, ListenerId, TcpCloseReason, TcpError, TcpEvent, TcpOptions, TcpStatus,
+};
+use crate::{Tcp, TcpContext};
+use core::net::IpAddr;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_socket::packet::{EPHEMERAL_PORT_FIRST, Endpoint};
+use rayos_socket::stream::SocketOwner;
+
+/// Ports of ours that connections to elsewhere use.
+const EPHEMERAL_PORTS: u64 = 28_232;
+
+impl Tcp {
+    /// Takes connections to a port, at one address or at all of the tenant's. So many may
+    /// wait to be accepted.
+    pub fn listen(
+        &mut self,
+        tenant: Tenant,
+        local: Option<IpAddr>,
+        port: u16,
+        backlog: usize,
+    ) -> Result<ListenerId, TcpError> {
+        self.listeners.insert(tenant, local, port, backlog, None)
+    }
+
+    /// The same for a server that answers requests: `accept` tells of a connection when its
+    /// peer has said something, and silent ones are closed after `patience`.
+    pub fn listen_deferred(
+        &mut self,
+        tenant: Tenant,
+        local: Option<IpAddr>,
+        port: u16,
+        timeout: Duration,
+    ) -> Result<ListenerId, TcpError> {
+        let backlog = self.table.capacity();
+        self.listeners
+            .insert(tenant, local, port, backlog, Some(timeout))
+    }
+
+    /// Stops listening; connections that nobody has accepted are broken off.
+    pub fn unlisten(&mut self, listener: ListenerId) {
+        let Some(listener_index) = self.listeners.index_of(listener) else {
+            return;
+        };
+        while let Some(half_open) = self.half_opens.find_by_listener(listener_index) {
+            self.drop_half_open(half_open);
+        }
+        for index in self.table.indexes() {
+            if self
+                .table
+                .get(index)
+                .is_some_and(|it| it.listener == Some(listener_index))
+            {
+                self.abort_at(index);
+            }
+        }
+        self.listeners.remove(listener_index);
+    }
+
+    /// The oldest connection that was opened and not taken yet.
+    pub fn accept(&mut self, listener: ListenerId) -> Option<ConnectionId> {
+        let listener_index = self.listeners.index_of(listener)?;
+        let index = self.listeners.first_waiting(listener_index)?;
+        self.detach_from_listener(index);
+        let connection = self.table.get_mut(index)?;
+        connection.idle_timeout = None;
+        // That it is open is what the caller learns by this very call.
+        connection.events &= !(1 << TcpEvent::Opened as u8);
+        if connection.events != 0 {
+            self.notify_owner(index);
+        }
+        Some(self.table.id(index))
+    }
+
+    /// From now on, this audience hears of the connection.
+    pub fn set_owner(&mut self, id: ConnectionId, owner: SocketOwner) {
+        let Some(index) = self.table.index_of(id) else {
+            return;
+        };
+        if let Some(connection) = self.table.get_mut(index) {
+            connection.owner = owner;
+            if connection.events != 0 {
+                self.notify_owner(index);
+            }
+        }
+    }
+
+    pub fn connect(
+        &mut self,
+        now: Instant,
+        tenant: Tenant,
+        source: IpAddr,
+        remote: Endpoint,
+    ) -> Result<ConnectionId, TcpError> {
+        let is_bad = remote.port == 0
+            || remote.address.is_unspecified()
+            || remote.address.is_multicast()
+            || source.is_unspecified()
+            || source.is_ipv4() != remote.address.is_ipv4();
+        if is_bad {
+            return Err(TcpError::BadEndpoint);
+        }
+        self.now = now;
+        let group = self.secret.group(remote.address);
+        if !self.ensure_slot(now, group) {
+            return Err(TcpError::ConnectionsFull);
+        }
+        let (flow, hash) = self.ephemeral_flow(tenant, source, remote)?;
+        let connection = Connection::active_open(
+            now,
+            flow,
+            hash,
+            self.initial_sequence(now, &flow),
+            self.clock_offset(&flow),
+            self.initial_window(group),
+            group,
+        );
+        let index = self
+            .table
+            .insert(connection)
+            .ok_or(TcpError::ConnectionsFull)?;
+        self.flows.insert(hash, FlowSlot::Connection(index));
+        self.counters.connections_opened += 1;
+        self.send_queue.push(index);
+        Ok(self.table.id(index))
+    }
+
+    /// A port of ours without a connection to there (RFC 6056, section 3.3.4).
+    fn ephemeral_flow(
+        &mut self,
+        tenant: Tenant,
+        source: IpAddr,
+        remote: Endpoint,
+    ) -> Result<(Flow, u32), TcpError> {
+        let mut flow = Flow {
+            tenant,
+            local: Endpoint {
+                address: source,
+                port: 0,
+            },
+            remote,
+        };
+        let offset = self.secret.number(Purpose::PortOffset, &flow) >> 1;
+        for _ in 0..EPHEMERAL_PORTS {
+            self.port_step += 1;
+            flow.local.port =
+                EPHEMERAL_PORT_FIRST + ((offset + self.port_step) % EPHEMERAL_PORTS) as u16;
+            let hash = self.flows.hash(&flow);
+            if self.lookup(hash, &flow).is_none() {
+                return Ok((flow, hash));
+            }
+        }
+        Err(TcpError::PortsFull)
+    }
+
+    /// RFC 6528: a clock of 4 us and what only we can know.
+    pub(crate) fn initial_sequence(&self, now: Instant, flow: &Flow) -> Sequence {
+        let clock = (now.as_nanos() / 4_000) as u32;
+        let hash = self.secret.number(Purpose::InitialSequence, flow) as u32;
+        Sequence::new(clock.wrapping_add(hash))
+    }
+
+    pub(crate) fn clock_offset(&self, flow: &Flow) -> u32 {
+        self.secret.number(Purpose::Clock, flow) as u32
+    }
+
+    /// Takes the connection's future buffers from a share that belongs to `client`.
+    pub fn charge_to(&mut self, id: ConnectionId, client: IpAddr) {
+        // Not the share of the client's own connections: if those had filled it, their data could never be forwarded.
+        let group = self.secret.group(client) ^ 1;
+        if let Some(connection) = self
+            .table
+            .index_of(id)
+            .and_then(|it| self.table.get_mut(it))
+        {
+            connection.sender.ring.set_group(group);
+            connection.receiver.ring.set_group(group);
+        }
+    }
+
+    pub fn set_options(&mut self, id: ConnectionId, options: TcpOptions) {
+        let Some(index) = self.table.index_of(id) else {
+            return;
+        };
+        if let Some(connection) = self.table.get_mut(index) {
+            connection.options = options;
+        }
+        self.reschedule(index);
+    }
+
+    /// The oldest received bytes that lie in one run; there may be more behind them.
+    pub fn readable(&self, id: ConnectionId) -> &[u8] {
+        match self.table.of(id) {
+            Some(connection) => {
+                let receiver = &connection.receiver;
+                receiver.ring.slice(&self.pool, 0, receiver.readable)
+            }
+            None => &[],
+        }
+    }
+
+    pub fn consume(&mut self, id: ConnectionId, count: usize) {
+        let Some(index) = self.table.index_of(id) else {
+            return;
+        };
+        if let Some(connection) = self.table.get_mut(index) {
+            connection.receiver.consume(&mut self.pool, count);
+        }
+        self.reschedule(index);
+    }
+
+    /// Bytes that were written and that the peer has not confirmed.
+    pub fn unacked_bytes(&self, id: ConnectionId) -> usize {
+        let connection = self.table.of(id);
+        connection.map_or(0, |connection| connection.sender.queued)
+    }
+
+    /// Bytes that `write` would take now.
+    pub fn writable(&self, id: ConnectionId) -> usize {
+        match self.table.of(id) {
+            Some(connection) if !connection.state.is_closed() => {
+                connection.sender.space(&self.pool)
+            }
+            _ => 0,
+        }
+    }
+
+    /// Takes as many bytes as fit and says how many. Without memory that is none; the loop
+    /// runs again as soon as some has come back.
+    pub fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> usize {
+        self.fill(id, |connection, context| {
+            connection.sender.write(context.pool, bytes)
+        })
+    }
+
+    /// Lets `fill` write in place, at most `count` bytes and only those that lie in one
+    /// run, and say how many it wrote.
+    pub fn write_with(
+        &mut self,
+        id: ConnectionId,
+        count: usize,
+        fill: impl FnOnce(&mut [u8]) -> usize,
+    ) -> usize {
+        self.fill(id, |connection, context| {
+            connection.sender.write_with(context.pool, count, fill)
+        })
+    }
+
+    fn fill(
+        &mut self,
+        id: ConnectionId,
+        act: impl FnOnce(&mut Connection, &mut TcpContext<'_>) -> usize,
+    ) -> usize {
+        let Some(index) = self.table.index_of(id) else {
+            return 0;
+        };
+        let Some(connection) = self.table.get_mut(index) else {
+            return 0;
+        };
+        if connection.state.is_closed() {
+            return 0;
+        }
+        let mut context = TcpContext {
+            now: Instant::ZERO,
+            pool: &mut self.pool,
+            counters: &mut self.counters,
+        };
+        let refused = context.pool.refused();
+        let written = act(connection, &mut context);
+        if context.pool.refused() > refused {
+            self.starved.push(index);
+        }
+        if written > 0 && !connection.state.is_opening() {
+            self.send_queue.push(index);
+        }
+        written
+    }
+
+    /// Nothing more is written; what was written goes out, then the end of the stream.
+    pub fn shutdown(&mut self, id: ConnectionId) {
+        if let Some(index) = self.table.index_of(id) {
+            self.shutdown_at(index);
+        }
+    }
+
+    pub(crate) fn shutdown_at(&mut self, index: u16) {
+        let Some(connection) = self.table.get_mut(index) else {
+            return;
+        };
+        if connection.state.is_closed() || connection.sender.is_finished {
+            return;
+        }
+        connection.sender.is_finished = true;
+        connection.state = match connection.state {
+            State::Established => State::FinWait1,
+            State::CloseWait => State::LastAck,
+            other => other,
+        };
+        self.reschedule(index);
+    }
+
+    /// Breaks the connection off; the id stays until it is released.
+    pub fn abort(&mut self, id: ConnectionId) {
+        if let Some(index) = self.table.index_of(id) {
+            self.abort_at(index);
+        }
+    }
+
+    pub(crate) fn abort_at(&mut self, index: u16) {
+        let Some(connection) = self.table.get_mut(index) else {
+            return;
+        };
+        if !connection.state.is_closed() {
+            if !matches!(connection.state, State::SynSent { .. }) {
+                self.replies.push(connection.flow, connection.reset());
+            }
+            connection.close_with(TcpCloseReason::Aborted);
+        }
+        self.on_closed(index);
+    }
+
+    /// Nobody will use the id again. What was written still goes out.
+    pub fn release(&mut self, id: ConnectionId) {
+        if let Some(index) = self.table.index_of(id) {
+            self.release_at(index);
+        }
+    }
+
+    /// After something that brings nothing to an end.
+    pub(crate) fn reschedule(&mut self, index: u16) {
+        let Some(connection) = self.table.get(index) else {
+            return;
+        };
+        if connection.state.is_closed() {
+            return;
+        }
+        if connection.wants_to_send(&self.pool) {
+            self.send_queue.push(index);
+        }
+        if let Some(deadline) = connection.deadline() {
+            self.timers.arm(index, deadline);
+        }
+    }
+
+    /// `None` when the id names nothing (any more).
+    pub fn status(&self, id: ConnectionId) -> Option<TcpStatus> {
+        self.table.of(id).map(Connection::status)
+    }
+
+    /// Ours first.
+    pub fn endpoints(&self, id: ConnectionId) -> Option<(Endpoint, Endpoint)> {
+        let connection = self.table.of(id)?;
+        Some((connection.flow.local, connection.flow.remote))
+    }
+
+    /// Is there a connection between these two, open or just ended?
+    pub fn is_connected(&self, tenant: Tenant, local: Endpoint, remote: Endpoint) -> bool {
+        let flow = Flow {
+            tenant,
+            local,
+            remote,
+        };
+        self.lookup(self.flows.hash(&flow), &flow).is_some()
+    }
+
+    /// The next thing that happened to a connection of that audience; each is told once.
+    pub fn next_event(&mut self, owner: SocketOwner) -> Option<(ConnectionId, TcpEvent)> {
+        const ORDER: [TcpEvent; 4] = [
+            TcpEvent::Opened,
+            TcpEvent::Readable,
+            TcpEvent::Writable,
+            TcpEvent::Closed,
+        ];
+        let queue = usize::from(owner);
+        while let Some(index) = self.event_queues.get(queue).and_then(IndexQueue::first) {
+            if let Some(connection) = self.table.get_mut(index)
+                && !connection.is_released
+                && connection.owner == owner
+                && let Some(event) = ORDER
+                    .into_iter()
+                    .find(|event| connection.events & 1 << *event as u8 != 0)
+            {
+                connection.events &= !(1 << event as u8);
+                return Some((self.table.id(index), event));
+            }
+            self.event_queues[queue].pop();
+        }
+        None
+    }
+}

@@ -1,0 +1,169 @@
+//! Lists that are short in place and long only while they have to be.
+//!
+//! The memory of long lists is taken once and lent. Without any left a list stays short,
+//! and its owner lives with a coarser picture.
+
+use alloc::vec::Vec;
+use core::ops::{Deref, DerefMut};
+use rayos_base::fixed::{Full, Vec as Short};
+
+/// Memory for long lists: empty, each with the same capacity.
+pub struct VecPool<T>(Vec<Vec<T>>);
+
+impl<T> VecPool<T> {
+    pub fn new(lists: usize, capacity: usize) -> Self {
+        let lists = (0..lists).map(|_| Vec::with_capacity(capacity));
+        Self(lists.collect())
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn take(&mut self) -> Option<Vec<T>> {
+        self.0.pop()
+    }
+
+    /// A list that was never lent has no memory to give back.
+    pub fn release(&mut self, mut list: Vec<T>) {
+        if list.capacity() > 0 {
+            list.clear();
+            self.0.push(list);
+        }
+    }
+
+    #[cfg(test)]
+    pub const fn count(&self) -> usize {
+        self.0.len()
+    }
+}
+
+pub struct SpillVec<T, const FEW: usize> {
+    inline: Short<T, FEW>,
+    /// Without capacity while the list is short.
+    spilled: Vec<T>,
+}
+
+impl<T, const FEW: usize> Default for SpillVec<T, FEW> {
+    fn default() -> Self {
+        Self {
+            inline: Short::new(),
+            spilled: Vec::new(),
+        }
+    }
+}
+
+impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
+    const fn is_spilled(&self) -> bool {
+        self.spilled.capacity() > 0
+    }
+
+    pub const fn capacity(&self) -> usize {
+        match self.is_spilled() {
+            true => self.spilled.capacity(),
+            false => FEW,
+        }
+    }
+
+    /// Makes it long, if it is not and there is memory.
+    pub fn spill(&mut self, pool: &mut VecPool<T>) {
+        if !self.is_spilled()
+            && let Some(spilled) = pool.take()
+        {
+            self.spilled = spilled;
+            self.spilled.extend_from_slice(&self.inline);
+            self.inline.clear();
+        }
+    }
+
+    /// Empties it and gives the memory back.
+    pub fn release(&mut self, pool: &mut VecPool<T>) {
+        self.inline.clear();
+        pool.release(core::mem::take(&mut self.spilled));
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.len() >= self.capacity()
+    }
+
+    pub fn push(&mut self, item: T) -> Result<(), Full> {
+        self.insert(self.len(), item)
+    }
+
+    pub fn insert(&mut self, index: usize, item: T) -> Result<(), Full> {
+        if self.is_full() {
+            return Err(Full);
+        }
+        match self.is_spilled() {
+            true => self.spilled.insert(index, item),
+            false => self.inline.insert(index, item)?,
+        }
+        Ok(())
+    }
+
+    pub fn remove(&mut self, index: usize) {
+        match self.is_spilled() {
+            true => {
+                self.spilled.remove(index);
+            }
+            false => {
+                self.inline.remove(index);
+            }
+        }
+    }
+
+    pub fn drop_first(&mut self, count: usize) {
+        let length = self.len() - count;
+        self.copy_within(count.., 0);
+        match self.is_spilled() {
+            true => self.spilled.truncate(length),
+            false => self.inline.truncate(length),
+        }
+    }
+}
+
+impl<T, const FEW: usize> Deref for SpillVec<T, FEW> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        match self.spilled.capacity() {
+            0 => &self.inline,
+            _ => &self.spilled,
+        }
+    }
+}
+
+impl<T, const FEW: usize> DerefMut for SpillVec<T, FEW> {
+    fn deref_mut(&mut self) -> &mut [T] {
+        match self.spilled.capacity() {
+            0 => &mut self.inline,
+            _ => &mut self.spilled,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spilling_raises_the_capacity_and_keeps_the_items() {
+        let mut pool = VecPool::new(1, 8);
+        let (mut list, mut other) = (SpillVec::<u8, 2>::default(), SpillVec::<u8, 2>::default());
+        assert_eq!((list.push(2), list.insert(0, 1)), (Ok(()), Ok(())));
+        assert_eq!(list.push(3), Err(Full));
+        list.spill(&mut pool);
+        other.spill(&mut pool);
+        assert_eq!((list.capacity(), other.capacity()), (8, 2));
+        for item in 3..=8 {
+            assert_eq!(list.push(item), Ok(()));
+        }
+        assert_eq!(list.push(9), Err(Full));
+        list.remove(1);
+        list.drop_first(2);
+        assert_eq!(list[..], [4, 5, 6, 7, 8]);
+        list.release(&mut pool);
+        other.release(&mut pool);
+        assert!(list.is_empty() && pool.count() == 1);
+    }
+}

@@ -1,0 +1,306 @@
+//! The client's promises when the TPM misbehaves.
+
+use super::canned::ReplayPort;
+use super::*;
+use crate::client::verdict::RETRIES_MAX;
+use crate::codec::bank::Bank;
+use crate::codec::codes::CommandCode as Code;
+use crate::codec::response_code::ResponseCode;
+use std::boxed::Box;
+use std::cell::Cell;
+use std::format;
+
+fn is(command: &[u8], code: Code) -> bool {
+    command[6..10] == code.number().to_be_bytes()
+}
+
+fn error_response(code: u32) -> Vec<u8> {
+    let mut bytes = std::vec![0x80, 1, 0, 0, 0, 10];
+    bytes.extend(code.to_be_bytes());
+    bytes
+}
+
+/// Answers of this kind become a refusal.
+fn failing_port<'a>(kind: Code, code: u32) -> ReplayPort<'a> {
+    ReplayPort::changed(Box::new(move |command, response| {
+        Ok(match is(command, kind) {
+            true => error_response(code),
+            false => response,
+        })
+    }))
+}
+
+fn healthy_port<'a>() -> ReplayPort<'a> {
+    ReplayPort::changed(Box::new(|_, response| Ok(response)))
+}
+
+fn store() -> TpmJob {
+    TpmJob::NvStore {
+        index: INDEX,
+        owner: Secret::parse_foreign("hunter2").ok(),
+        data: [0x5a; TPM_NV_BYTES],
+    }
+}
+
+#[test]
+fn without_a_tpm_every_job_fails() {
+    let mut client = TpmClient::new(SEED);
+    let ids = [TpmJob::ReadPcrs, TpmJob::ReadPcrs].map(|job| client.request(job).unwrap());
+    assert!(client.take_done().is_none(), "nobody has looked yet");
+    client.step(Instant::ZERO, None);
+    for id in ids {
+        assert_eq!(client.take_done(), Some((id, Err(TpmError::Absent))));
+    }
+    assert!(client.take_done().is_none());
+    assert_eq!(client.next_deadline(Instant::ZERO), None);
+}
+
+#[test]
+fn removing_the_tpm_fails_pending_jobs() {
+    let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
+    assert!(job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok());
+    let ids = [TpmJob::ReadPcrs, TpmJob::ReadPcrs].map(|job| client.request(job).unwrap());
+    client.step(Instant::ZERO, Some(&mut port));
+    client.step(Instant::ZERO, None);
+    let gone = Err(TpmError::Fault(TpmFault::Gone));
+    assert_eq!(client.take_done(), Some((ids[0], gone)));
+    assert_eq!(client.take_done(), Some((ids[1], Err(TpmError::Absent))));
+    assert_eq!(client.view().state, TpmClientState::Absent);
+}
+
+#[test]
+fn a_job_too_many_is_refused_and_counted() {
+    let mut client = TpmClient::new(SEED);
+    for _ in 0..TPM_JOBS_MAX {
+        client.request(TpmJob::ReadPcrs).unwrap();
+    }
+    assert_eq!(client.request(TpmJob::ReadPcrs), Err(Full));
+    let usage = client.usage();
+    assert_eq!(
+        (usage.used, usage.refused),
+        (Some(TPM_JOBS_MAX as u64), Some(1))
+    );
+}
+
+#[test]
+fn a_tpm_started_by_firmware_is_accepted() {
+    let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::Startup, 0x100));
+    assert!(job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok());
+}
+
+#[test]
+fn an_endorsement_auth_failure_does_not_blame_the_owner_secret() {
+    let mut port = failing_port(Code::CreatePrimary, 0x9a2);
+    let mut client = TpmClient::new(SEED);
+    let refused = job_result(&mut client, &mut port, quote(b"n")).unwrap_err();
+    let message = format!("{refused}");
+    assert!(message.contains("endorsement") && !message.contains("owner"));
+}
+
+#[test]
+fn a_running_self_test_is_not_restarted() {
+    let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::SelfTest, 0x90a));
+    assert!(job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok());
+    assert_eq!(client.view().counters.retries, 0);
+}
+
+#[test]
+fn retries_of_a_busy_tpm_are_bounded() {
+    for code in [0x922, 0x908, 0x90a, 0x920] {
+        let times = Cell::new(0);
+        let mut port = ReplayPort::changed(Box::new(|command, response| {
+            let is_busy = is(command, Code::PcrRead) && times.replace(times.get() + 1) % 3 != 2;
+            Ok(if is_busy {
+                error_response(code)
+            } else {
+                response
+            })
+        }));
+        let mut client = TpmClient::new(SEED);
+        assert!(
+            job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok(),
+            "{code:#x}"
+        );
+        let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::PcrRead, code));
+        let command = Code::PcrRead;
+        let code = ResponseCode(code);
+        let refused = job_result(&mut client, &mut port, TpmJob::ReadPcrs);
+        assert_eq!(refused, Err(TpmError::Refused { command, code }));
+        assert_eq!(client.view().counters.retries, u64::from(RETRIES_MAX));
+        assert_eq!(client.view().state, TpmClientState::Ready);
+    }
+}
+
+#[test]
+fn a_failed_start_is_retried_and_then_fails_every_job() {
+    let failing = Cell::new(true);
+    let mut port = ReplayPort::changed(Box::new(|_, response| match failing.get() {
+        true => Err(TpmFault::Aborted),
+        false => Ok(response),
+    }));
+    let mut client = TpmClient::new(SEED);
+    let failed = run_job(&mut client, &mut port, Instant::ZERO, TpmJob::ReadPcrs);
+    assert_eq!(failed.result, Err(TpmError::Fault(TpmFault::Aborted)));
+    assert_eq!(
+        failed.at,
+        Instant::ZERO + START_PAUSE + START_PAUSE + Duration::from_millis(3)
+    );
+    failing.set(false);
+    let again = run_job(
+        &mut client,
+        &mut port,
+        failed.at,
+        TpmJob::Random { bytes: 1 },
+    );
+    assert_eq!(again.result, Err(TpmError::Fault(TpmFault::Aborted)));
+}
+
+#[test]
+fn a_tpm_in_failure_mode_or_one_that_was_reset_is_used_no_more() {
+    for code in [0x101, 0x100] {
+        let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::PcrRead, code));
+        let error = job_result(&mut client, &mut port, TpmJob::ReadPcrs).unwrap_err();
+        assert_eq!(client.view().state, TpmClientState::Failed(error));
+        let commands = port.commands.len();
+        assert_eq!(
+            job_result(&mut client, &mut port, extend(8, b"x")),
+            Err(error)
+        );
+        assert_eq!(port.commands.len(), commands);
+    }
+}
+
+#[test]
+fn the_key_is_flushed_after_a_failed_quote() {
+    for kind in [Code::Quote, Code::PcrRead] {
+        let (mut client, mut port) = (TpmClient::new(SEED), failing_port(kind, 0x12f));
+        assert!(job_result(&mut client, &mut port, quote(b"n")).is_err());
+        assert!(is(port.commands.last().unwrap(), Code::FlushContext));
+        assert!(port.commands.last().unwrap().ends_with(&[0x80, 0, 0, 0]));
+    }
+}
+
+#[test]
+fn pcrs_that_change_while_they_are_read_are_read_again_but_not_for_ever() {
+    // The counter is the first field after the header.
+    let counter = Cell::new(0u8);
+    let changing = |until: u8| {
+        let counter = &counter;
+        counter.set(0);
+        ReplayPort::changed(Box::new(move |command, mut response: Vec<u8>| {
+            if is(command, Code::PcrRead) {
+                counter.set(counter.get().saturating_add(1));
+                response[13] = counter.get().min(until);
+            }
+            Ok(response)
+        }))
+    };
+    let mut client = TpmClient::new(SEED);
+    assert!(job_result(&mut client, &mut changing(6), TpmJob::ReadPcrs).is_ok());
+    let unstable = job_result(&mut client, &mut changing(255), TpmJob::ReadPcrs);
+    assert_eq!(unstable, Err(TpmError::PcrsChanged));
+    assert_eq!(client.view().state, TpmClientState::Ready);
+}
+
+#[test]
+fn a_modified_response_is_detected() {
+    for at in [15, 16, 60, 82] {
+        let mut port = ReplayPort::strict();
+        let mut client = TpmClient::new(SEED);
+        let mut jobs = recorded_jobs().into_iter();
+        for job in jobs.by_ref().take(7) {
+            drop(job_result(&mut client, &mut port, job));
+        }
+        let mut changed = ReplayPort::changed(Box::new(move |command, mut response: Vec<u8>| {
+            if is(command, Code::NvReadPublic) {
+                return Ok(error_response(0x18b));
+            }
+            if is(command, Code::NvDefineSpace) {
+                response[at] ^= 1;
+            }
+            Ok(response)
+        }));
+        let result = job_result(&mut client, &mut changed, store());
+        assert!(
+            matches!(result, Err(TpmError::Forged | TpmError::Malformed(_))),
+            "{at}: {result:?}"
+        );
+        let last = changed.commands.last().unwrap();
+        assert!(is(last, Code::FlushContext), "the session stays open");
+    }
+}
+
+#[test]
+fn a_foreign_index_is_left_alone() {
+    // The attributes come after header, length, index and hash.
+    let mut port = ReplayPort::changed(Box::new(|command, mut response: Vec<u8>| {
+        if is(command, Code::NvReadPublic) {
+            response[10 + 2 + 4 + 2 + 3] ^= 4;
+        }
+        Ok(response)
+    }));
+    let mut client = TpmClient::new(SEED);
+    let foreign = Err(TpmError::Foreign { index: INDEX });
+    assert_eq!(job_result(&mut client, &mut port, store()), foreign);
+    assert_eq!(
+        job_result(&mut client, &mut port, TpmJob::NvLoad { index: INDEX }),
+        foreign
+    );
+}
+
+#[test]
+fn a_bank_in_use_must_be_given_a_digest() {
+    let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
+    let TpmJob::Extend { pcr, mut digests } = extend(8, b"x") else {
+        panic!("another job");
+    };
+    digests.sha384 = None;
+    let refused = job_result(&mut client, &mut port, TpmJob::Extend { pcr, digests });
+    assert_eq!(refused, Err(TpmError::NoDigestFor(Bank::Sha384)));
+}
+
+#[test]
+fn a_job_on_a_silent_port_times_out_at_its_deadline() {
+    struct Silent;
+    impl TpmPort for Silent {
+        fn info(&self) -> TpmInfo {
+            healthy_port().info()
+        }
+        fn send(&mut self, _: Instant, _: &[u8]) -> Result<(), TpmFault> {
+            Ok(())
+        }
+        fn poll(&mut self, _: Instant, _: &mut [u8]) -> Option<Result<usize, TpmFault>> {
+            None
+        }
+        fn next_deadline(&self, _: Instant) -> Option<Instant> {
+            None
+        }
+    }
+    let mut client = TpmClient::new(SEED);
+    assert!(job_result(&mut client, &mut healthy_port(), TpmJob::ReadPcrs).is_ok());
+    let late = run_job(&mut client, &mut Silent, Instant::ZERO, TpmJob::ReadPcrs);
+    assert_eq!(late.result, Err(TpmError::TimedOut));
+    assert_eq!(late.at, Instant::ZERO + TpmJob::ReadPcrs.duration_max());
+    let next = run_job(&mut client, &mut Silent, late.at, TpmJob::ReadPcrs);
+    assert_eq!(
+        (next.result, next.at),
+        (Err(TpmError::TimedOut), late.at + GRACE)
+    );
+}
+
+#[test]
+fn no_secret_is_in_a_command_or_in_what_debug_shows() {
+    let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
+    assert!(!std::format!("{:?}", store()).contains("hunter2"));
+    drop(job_result(&mut client, &mut port, store()));
+    for command in &port.commands {
+        assert!(!command.windows(7).any(|part| part == b"hunter2"));
+    }
+}
+
+#[test]
+fn too_many_random_bytes_are_refused() {
+    let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
+    let refused = job_result(&mut client, &mut port, TpmJob::Random { bytes: 33 });
+    assert_eq!(refused, Err(TpmError::TooManyBytes));
+}

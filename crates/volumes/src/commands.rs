@@ -1,0 +1,508 @@
+//! Commands on volumes, from the shell.
+//!
+//! Limits: `VOLUME_ERRANDS_MAX` at the same time, a block of memory each.
+
+pub use crate::command_reports::VolumeOutput;
+
+use crate::Volumes;
+use crate::changes::{ChangeId, VolumeChange};
+use crate::error::VolumeError;
+use crate::objects::{KeyListing, KeyOperation, KeyOutcome, VolumeKey};
+use crate::pointer::BLOCK_BYTES;
+use crate::request::{VolumeCaller, VolumeDone, VolumeOperation, VolumeRequest};
+use crate::row::VolumeName;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use rayos_base::buffer::Buffer;
+use rayos_base::limits::VOLUME_ERRANDS_MAX;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Sender;
+use rayos_base::time::{Duration, Instant};
+use rayos_block::IoPriority;
+
+/// A full pool that has to take trees apart first answers sooner.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+/// So long a scrub is waited for; it goes on behind that.
+const SCRUB_TIMEOUT: Duration = Duration::from_secs(50);
+pub const BUSY: &str = "too many storage commands are running; try again";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VolumeCommand {
+    Change(VolumeChange),
+    /// Bytes of a volume, within one block.
+    Read {
+        volume: VolumeName,
+        offset: u64,
+        bytes: usize,
+    },
+    Write {
+        volume: VolumeName,
+        offset: u64,
+        text: Box<str>,
+    },
+    Put {
+        volume: VolumeName,
+        key: VolumeKey,
+        text: Box<str>,
+    },
+    Get {
+        volume: VolumeName,
+        key: VolumeKey,
+    },
+    List {
+        volume: VolumeName,
+        prefix: VolumeKey,
+    },
+    Remove {
+        volume: VolumeName,
+        key: VolumeKey,
+    },
+    Scrub,
+    /// A whole block, or a part of a value of at most a block: for transfers.
+    WriteBlock {
+        volume: VolumeName,
+        offset: u64,
+        bytes: Box<[u8]>,
+        is_synced: bool,
+    },
+    Object {
+        volume: VolumeName,
+        key: VolumeKey,
+        operation: KeyOperation,
+        bytes: Box<[u8]>,
+    },
+}
+
+impl VolumeCommand {
+    /// Does it need the directory of the objects, which one has at a time?
+    const fn needs_directory(&self) -> bool {
+        use VolumeCommand::{Get, List, Object, Put, Remove};
+        matches!(
+            self,
+            Put { .. } | Get { .. } | List { .. } | Remove { .. } | Object { .. }
+        )
+    }
+}
+
+pub struct VolumeCommands {
+    slots: Vec<Slot>,
+    high_water: usize,
+    refused: u64,
+    /// Which place has the directory.
+    directory_owner: Option<usize>,
+    /// Wishes since boot.
+    count: u64,
+}
+
+struct Slot {
+    buffer: Option<Buffer>,
+    state: SlotState,
+    reply: Option<Sender<CompletedVolumeCommand>>,
+    command: Option<Box<VolumeCommand>>,
+    /// Its place in the line for the directory.
+    number: u64,
+    /// What was found, if keys were to be listed.
+    listing: KeyListing,
+}
+
+impl Slot {
+    fn fill(&mut self, bytes: &[u8]) {
+        if let Some(buffer) = &mut self.buffer {
+            buffer.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
+        }
+    }
+}
+
+enum SlotState {
+    Free,
+    /// It waits for the pool, or for another one to end.
+    Starting,
+    Changing(ChangeId),
+    Reading,
+    Writing,
+    ObjectOperation,
+    /// Answered by then at the latest.
+    Scrubbing(Instant),
+}
+
+/// A command that has ended.
+pub struct CompletedVolumeCommand {
+    pub(crate) command: Box<VolumeCommand>,
+    pub(crate) result: Result<KeyOutcome, VolumeError>,
+    pub(crate) listing: KeyListing,
+    /// The block that was read.
+    pub(crate) bytes: Box<[u8]>,
+}
+
+impl VolumeCommands {
+    pub fn new() -> Self {
+        let mut slots = Vec::with_capacity(VOLUME_ERRANDS_MAX);
+        slots.resize_with(VOLUME_ERRANDS_MAX, || Slot {
+            buffer: None,
+            state: SlotState::Free,
+            reply: None,
+            command: None,
+            number: 0,
+            listing: KeyListing::default(),
+        });
+        Self {
+            slots,
+            high_water: 0,
+            refused: 0,
+            directory_owner: None,
+            count: 0,
+        }
+    }
+
+    /// Does somebody wait for the directory who came before the one at this place?
+    fn has_earlier(&self, index: usize) -> bool {
+        let own = self.slots[index].number;
+        let waits = |slot: &Slot| {
+            let command = slot.command.as_deref();
+            matches!(slot.state, SlotState::Starting)
+                && command.is_some_and(VolumeCommand::needs_directory)
+        };
+        let mut slots = self.slots.iter();
+        slots.any(|slot| slot.number < own && waits(slot))
+    }
+
+    pub fn needs_memory(&self) -> bool {
+        self.slots.iter().any(|slot| slot.buffer.is_none())
+    }
+
+    /// Once for each place, when the first pool is mounted.
+    pub fn add_buffer(&mut self, buffer: Buffer) {
+        let mut slots = self.slots.iter_mut();
+        if let Some(slot) = slots.find(|slot| slot.buffer.is_none()) {
+            slot.buffer = Some(buffer);
+        }
+    }
+
+    fn used(&self) -> usize {
+        let is_used = |slot: &&Slot| !matches!(slot.state, SlotState::Free);
+        self.slots.iter().filter(is_used).count()
+    }
+
+    pub fn usage(&self) -> Usage {
+        usage!(
+            VOLUME_ERRANDS_MAX, used: self.used(), high_water: self.high_water,
+            refused: self.refused
+        )
+    }
+
+    #[cfg(test)]
+    pub fn into_buffers(self) -> impl Iterator<Item = Buffer> {
+        self.slots.into_iter().filter_map(|slot| slot.buffer)
+    }
+}
+
+impl Default for VolumeCommands {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Volumes {
+    pub fn can_start_command(&self) -> bool {
+        self.commands.used() < VOLUME_ERRANDS_MAX
+    }
+
+    /// Takes on a wish.
+    pub fn start(
+        &mut self,
+        reply: Sender<CompletedVolumeCommand>,
+        command: Box<VolumeCommand>,
+    ) -> Result<(), &'static str> {
+        self.drop_abandoned();
+        let is_free = |slot: &Slot| matches!(slot.state, SlotState::Free);
+        let Some(index) = self.commands.slots.iter().position(is_free) else {
+            self.commands.refused += 1;
+            return Err(BUSY);
+        };
+        self.commands.count += 1;
+        let slot = &mut self.commands.slots[index];
+        slot.number = self.commands.count;
+        slot.reply = Some(reply);
+        slot.command = Some(command);
+        slot.state = SlotState::Starting;
+        self.commands.high_water = self.commands.high_water.max(self.commands.used());
+        self.begin_command(index);
+        // Or its request would wait for whatever wakes the loop next.
+        self.has_more_work = true;
+        Ok(())
+    }
+
+    /// Gives up what nobody waits for, as far as it is not on its way.
+    fn drop_abandoned(&mut self) {
+        let mut abandoned = Vec::new();
+        for slot in &mut self.commands.slots {
+            if slot.reply.take_if(|reply| reply.is_closed()).is_none() {
+                continue;
+            }
+            match slot.state {
+                SlotState::Starting | SlotState::Scrubbing(_) => slot.state = SlotState::Free,
+                SlotState::Changing(change) => {
+                    abandoned.push(change);
+                    slot.state = SlotState::Free;
+                }
+                _ => {}
+            }
+        }
+        for change in abandoned {
+            self.forget_change(change);
+        }
+    }
+
+    pub(crate) fn advance_commands(&mut self) -> bool {
+        self.drop_abandoned();
+        let mut has_progressed = false;
+        // Another machine's act is its own to look for.
+        if let Some(index) = self.commands.directory_owner
+            && let Some((running, result)) = self.next_object()
+        {
+            has_progressed = true;
+            self.commands.directory_owner = None;
+            let slot = &mut self.commands.slots[index];
+            slot.buffer = running.data;
+            // The next act has a list of its own.
+            slot.listing = core::mem::take(&mut self.objects.listing);
+            self.finish_command(index, result);
+        }
+        for index in 0..self.commands.slots.len() {
+            match self.commands.slots[index].state {
+                SlotState::Starting => has_progressed |= self.begin_command(index),
+                SlotState::Changing(id) => {
+                    if let Some(result) = self.poll_change(id) {
+                        has_progressed = true;
+                        self.finish_command(index, result.map(|()| KeyOutcome::default()));
+                    }
+                }
+                SlotState::Scrubbing(until) if self.now >= until || self.is_scrub_over() => {
+                    has_progressed = true;
+                    let result = self.check_ready().map(|()| KeyOutcome::default());
+                    self.finish_command(index, result);
+                }
+                _ => {}
+            }
+        }
+        has_progressed
+    }
+
+    /// When somebody is told that a scrub still runs.
+    pub(crate) fn command_deadline(&self) -> Option<Instant> {
+        let deadlines = self.commands.slots.iter().map(|slot| match slot.state {
+            SlotState::Scrubbing(until) => Some(until),
+            _ => None,
+        });
+        deadlines.flatten().min()
+    }
+
+    fn finish_command(&mut self, index: usize, result: Result<KeyOutcome, VolumeError>) {
+        let slot = &mut self.commands.slots[index];
+        slot.state = SlotState::Free;
+        let listing = core::mem::take(&mut slot.listing);
+        if let (Some(reply), Some(command)) = (slot.reply.take(), slot.command.take()) {
+            let bytes = match (&*command, &slot.buffer) {
+                (
+                    VolumeCommand::Read { .. }
+                    | VolumeCommand::Get { .. }
+                    | VolumeCommand::Object { .. },
+                    Some(buffer),
+                ) => buffer.bytes().into(),
+                _ => Box::default(),
+            };
+            reply.send(CompletedVolumeCommand {
+                command,
+                result,
+                listing,
+                bytes,
+            });
+        }
+    }
+
+    /// Begins what it can; what has to wait for the pool or the directory stays.
+    fn begin_command(&mut self, index: usize) -> bool {
+        if matches!(self.check_ready(), Err(VolumeError::Mounting)) {
+            return false;
+        }
+        let Some(command) = self.commands.slots[index].command.take() else {
+            return false;
+        };
+        let result = self.try_command(index, &command);
+        self.commands.slots[index].command = Some(command);
+        match result {
+            Ok(state) => self.commands.slots[index].state = state,
+            Err(VolumeError::Busy) => return false,
+            Err(error) => self.finish_command(index, Err(error)),
+        }
+        true
+    }
+
+    fn try_command(
+        &mut self,
+        index: usize,
+        command: &VolumeCommand,
+    ) -> Result<SlotState, VolumeError> {
+        match command {
+            VolumeCommand::Change(change) => self.change(change.clone()).map(SlotState::Changing),
+            VolumeCommand::Read { volume, offset, .. } => {
+                self.submit_command_io(index, volume, *offset, VolumeOperation::Read)
+            }
+            // The rest of the block stays as it is, so one after the other writes there.
+            VolumeCommand::Write { volume, offset, .. } => {
+                if self.is_writing_block(volume, *offset) {
+                    return Err(VolumeError::Busy);
+                }
+                self.submit_command_io(index, volume, *offset, VolumeOperation::Read)
+            }
+            VolumeCommand::Put { volume, key, text } => {
+                self.commands.slots[index].fill(text.as_bytes());
+                let operation = KeyOperation::Put {
+                    offset: 0,
+                    bytes: text.len(),
+                    is_last: true,
+                };
+                self.submit_command_object(index, volume, key, operation)
+            }
+            VolumeCommand::Get { volume, key } => {
+                self.submit_command_object(index, volume, key, KeyOperation::Get { offset: 0 })
+            }
+            VolumeCommand::List { volume, prefix } => {
+                self.submit_command_object(index, volume, prefix, KeyOperation::List)
+            }
+            VolumeCommand::Remove { volume, key } => {
+                self.submit_command_object(index, volume, key, KeyOperation::Remove)
+            }
+            VolumeCommand::WriteBlock {
+                volume,
+                offset,
+                bytes,
+                is_synced,
+            } => {
+                self.commands.slots[index].fill(bytes);
+                let is_synced = *is_synced;
+                self.submit_command_io(index, volume, *offset, VolumeOperation::Write { is_synced })
+            }
+            VolumeCommand::Object {
+                volume,
+                key,
+                operation,
+                bytes,
+            } => {
+                self.commands.slots[index].fill(bytes);
+                self.submit_command_object(index, volume, key, operation.clone())
+            }
+            VolumeCommand::Scrub => {
+                // Who wants another one waits for the one that runs.
+                match self.start_scrub() {
+                    Ok(()) | Err(VolumeError::Scrubbing) => {}
+                    Err(error) => return Err(error),
+                }
+                Ok(SlotState::Scrubbing(self.now + SCRUB_TIMEOUT))
+            }
+        }
+    }
+
+    /// Is a text being written into that block?
+    fn is_writing_block(&self, volume: &VolumeName, offset: u64) -> bool {
+        let block = |offset: u64| offset / BLOCK_BYTES as u64;
+        let is_match = |slot: &Slot| {
+            matches!(slot.state, SlotState::Reading | SlotState::Writing)
+                && matches!(slot.command.as_deref(), Some(VolumeCommand::Write { volume: other, offset: at, .. })
+                    if other == volume && block(*at) == block(offset))
+        };
+        self.commands.slots.iter().any(is_match)
+    }
+
+    fn submit_command_object(
+        &mut self,
+        index: usize,
+        volume: &VolumeName,
+        key: &VolumeKey,
+        operation: KeyOperation,
+    ) -> Result<SlotState, VolumeError> {
+        let volume = self.volume_named(volume)?;
+        if self.commands.directory_owner.is_some() || self.commands.has_earlier(index) {
+            return Err(VolumeError::Busy);
+        }
+        let data = self.commands.slots[index].buffer.take();
+        match self.start_object(index as u64, volume, key.clone(), operation, data) {
+            Ok(()) => {
+                self.commands.directory_owner = Some(index);
+                Ok(SlotState::ObjectOperation)
+            }
+            Err((error, data)) => {
+                self.commands.slots[index].buffer = data;
+                Err(error)
+            }
+        }
+    }
+
+    fn submit_command_io(
+        &mut self,
+        index: usize,
+        volume: &VolumeName,
+        offset: u64,
+        operation: VolumeOperation,
+    ) -> Result<SlotState, VolumeError> {
+        let volume = self.volume_named(volume)?;
+        let request = VolumeRequest {
+            volume,
+            caller: VolumeCaller::Command,
+            tag: index as u64,
+            operation,
+            block: offset / BLOCK_BYTES as u64,
+            blocks: 1,
+            data: self.commands.slots[index].buffer.take(),
+            priority: IoPriority::DEFAULT,
+        };
+        match self.submit(request) {
+            Ok(()) if operation == VolumeOperation::Read => Ok(SlotState::Reading),
+            Ok(()) => Ok(SlotState::Writing),
+            Err((error, request)) => {
+                self.commands.slots[index].buffer = request.data;
+                Err(error)
+            }
+        }
+    }
+
+    pub(crate) fn on_command_io(&mut self, done: VolumeDone) {
+        let index = done.request.tag as usize;
+        let Some(slot) = self.commands.slots.get_mut(index) else {
+            return;
+        };
+        slot.buffer = done.request.data;
+        let is_read = matches!(slot.state, SlotState::Reading);
+        let Some(command) = slot.command.take() else {
+            return;
+        };
+        let result = match (done.result, &*command) {
+            (
+                Ok(()),
+                VolumeCommand::Write {
+                    volume,
+                    offset,
+                    text,
+                },
+            ) if is_read => {
+                let at = (*offset % BLOCK_BYTES as u64) as usize;
+                if let Some(buffer) = &mut slot.buffer {
+                    buffer.bytes_mut()[at..at + text.len()].copy_from_slice(text.as_bytes());
+                }
+                let write = VolumeOperation::Write { is_synced: true };
+                match self.submit_command_io(index, volume, *offset, write) {
+                    Ok(state) => {
+                        self.commands.slots[index].state = state;
+                        None
+                    }
+                    Err(error) => Some(Err(error)),
+                }
+            }
+            (result, _) => Some(result),
+        };
+        self.commands.slots[index].command = Some(command);
+        if let Some(result) = result {
+            self.finish_command(index, result.map(|()| KeyOutcome::default()));
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Reads map pages, and handles completed transfers.
+
+use crate::Volumes;
+use crate::cache::BadPage;
+use crate::error::{DamageKind, PoolFailure, VolumeDamage};
+use crate::page::{self, PagePosition};
+use crate::pointer::{BLOCK_BYTES, BLOCK_SECTORS, BlockPointer};
+use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
+use crate::tree::TreeMiss;
+use crate::walk::TreeWalk;
+use rayos_base::disk::DiskOperation;
+use rayos_base::tenant::Tenant;
+use rayos_block::IoPriority;
+
+/// Transfers that are kept for those who write.
+const SPARE_TRANSFERS: usize = 32;
+/// Pages that a walk has read ahead.
+const READ_AHEAD_MAX: usize = 8;
+
+impl Volumes {
+    /// Begins to read a page, if there is room at the moment.
+    pub(crate) fn fetch(
+        &mut self,
+        pointer: BlockPointer,
+        position: PagePosition,
+        priority: IoPriority,
+    ) {
+        if self.transfers.space() <= SPARE_TRANSFERS {
+            return;
+        }
+        let Some((frame, buffer)) = self.cache.begin_reading(pointer, position) else {
+            return;
+        };
+        let spec = TransferSpec {
+            purpose: TransferPurpose::PageIn(frame),
+            operation: DiskOperation::Read,
+            block: pointer.block,
+            blocks: 1,
+            priority,
+            tenant: Tenant::KERNEL,
+            deadline: None,
+        };
+        self.transfers.start(spec, Some(buffer), &self.members);
+    }
+
+    /// Brings what a walk misses; says what cannot be had.
+    pub(crate) fn fetch_for(
+        &mut self,
+        walk: &TreeWalk,
+        miss: TreeMiss,
+        priority: IoPriority,
+    ) -> Result<(), (PagePosition, BadPage)> {
+        match miss {
+            TreeMiss::NotCached(pointer, position) => {
+                self.fetch(pointer, position, priority);
+                let mut ahead = rayos_base::fixed::Vec::<_, READ_AHEAD_MAX>::new();
+                walk.visit_ahead(&mut self.cache, &mut |pointer, position| {
+                    // Others come later.
+                    let _ = ahead.push((pointer, position));
+                });
+                for (pointer, position) in &ahead {
+                    if self.cache.is_unknown(pointer) {
+                        self.fetch(*pointer, *position, priority);
+                    }
+                }
+                Ok(())
+            }
+            TreeMiss::Bad(_, position, bad) => Err((position, bad)),
+            TreeMiss::InFlight | TreeMiss::Full | TreeMiss::NoSpace => Ok(()),
+        }
+    }
+
+    /// Looks at all transfers that have ended. Was there one?
+    pub(crate) fn poll_transfers(&mut self) -> bool {
+        let mut has_progressed = false;
+        while let Some(completed) = self.transfers.next_completed() {
+            has_progressed = true;
+            self.on_transfer_done(completed);
+        }
+        has_progressed
+    }
+
+    fn on_transfer_done(&mut self, completed: CompletedTransfer) {
+        match completed.spec.purpose {
+            TransferPurpose::Header(member) => self.on_header(member, completed),
+            TransferPurpose::PageIn(frame) => self.on_page_read(frame, completed),
+            TransferPurpose::PageOut(frame) => {
+                self.cache.end_writing(frame, completed.buffer);
+                self.on_page_written();
+                if let Err(error) = completed.result {
+                    self.fail(PoolFailure::Disk(error));
+                }
+            }
+            TransferPurpose::Flush => match completed.result {
+                Ok(()) => self.on_flushed(),
+                Err(error) => self.fail(PoolFailure::Disk(error)),
+            },
+            TransferPurpose::Request { slot, segment } => {
+                self.on_request_io(slot, segment, completed)
+            }
+            TransferPurpose::Scrub(job) => self.on_scrubbed(job, completed),
+            TransferPurpose::Repair => self.on_repaired(completed),
+        }
+        self.update_stale_members();
+    }
+
+    fn on_page_read(&mut self, frame: usize, completed: CompletedTransfer) {
+        let (pointer, position) = self.cache.expected(frame);
+        let bytes = completed
+            .buffer
+            .as_ref()
+            .map_or(&[][..], |buffer| buffer.bytes());
+        let result = match completed.result {
+            Err(error) => Err(DamageKind::Unreadable(error)),
+            Ok(()) => {
+                let bytes = bytes.get(..BLOCK_BYTES).unwrap_or_default();
+                page::check(bytes, position, &pointer, self.counts.blocks())
+                    .map_err(DamageKind::Map)
+            }
+        };
+        let Err(kind) = result else {
+            self.cache.end_reading(frame, completed.buffer, None);
+            return;
+        };
+        let member = completed.member;
+        if let Err(completed) = self.transfers.fail_over(completed, &self.members) {
+            let bad = BadPage { kind, member };
+            self.cache.end_reading(frame, completed.buffer, Some(bad));
+        }
+    }
+
+    /// Where something is lost, said so that a person finds it.
+    pub(crate) fn damage(
+        &self,
+        block: u64,
+        at: u32,
+        member: usize,
+        kind: DamageKind,
+    ) -> VolumeDamage {
+        let location = self.members.locate(member, at, 1);
+        VolumeDamage {
+            block,
+            sector: location.map_or(u64::from(at) * BLOCK_SECTORS, |(_, sector)| sector),
+            disk: location.map_or(member, |(disk, _)| disk),
+            kind,
+        }
+    }
+}

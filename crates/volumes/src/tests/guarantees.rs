@@ -1,0 +1,264 @@
+//! Guarantees without power cuts.
+
+use super::super::*;
+use super::audit::audit;
+use super::rig::Rig;
+use std::vec::Vec;
+
+fn name(text: &str) -> VolumeName {
+    VolumeName::truncated(text)
+}
+
+fn snapshot(rig: &mut Rig, volume: &str, to: &str) -> Result<(), VolumeError> {
+    rig.change(VolumeChange::Snapshot {
+        volume: name(volume),
+        name: name(to),
+    })
+}
+
+fn delete(rig: &mut Rig, target: &str) -> Result<(), VolumeError> {
+    rig.change(VolumeChange::Delete { name: name(target) })
+}
+
+#[test]
+fn reads_return_written_data_and_zeroes_elsewhere() {
+    let mut rig = Rig::new(1, 1024, 1);
+    assert_eq!(rig.create("db", 600), Ok(()));
+    assert_eq!(rig.read("db", 0, 3), Ok([0, 0, 0].into()));
+    assert_eq!(rig.write("db", 250, &[7, 8, 9, 10], false), Ok(()));
+    assert_eq!(rig.read("db", 249, 6), Ok([0, 7, 8, 9, 10, 0].into()));
+    assert_eq!(rig.write("db", 252, &[11], true), Ok(()));
+    assert_eq!(rig.read("db", 250, 4), Ok([7, 8, 11, 10].into()));
+    assert_eq!(rig.flush("db"), Ok(()));
+    rig.run_until_idle();
+    audit(&rig, 0);
+}
+
+#[test]
+fn durable_data_survives_a_power_cut() {
+    let mut rig = Rig::new(2, 1024, 1);
+    assert_eq!(rig.create("db", 600), Ok(()));
+    assert_eq!(rig.write("db", 5, &[7, 8], true), Ok(()));
+    let mut rig = rig.cut();
+    assert_eq!(rig.read("db", 5, 2), Ok([7, 8].into()));
+    audit(&rig, 0);
+}
+
+#[test]
+fn a_snapshot_preserves_data_for_restore_and_clone() {
+    let mut rig = Rig::new(3, 1024, 1);
+    assert_eq!(rig.create("db", 600), Ok(()));
+    assert_eq!(rig.write("db", 5, &[7, 8], false), Ok(()));
+    assert_eq!(snapshot(&mut rig, "db", "monday"), Ok(()));
+    assert_eq!(rig.write("db", 6, &[9, 9], false), Ok(()));
+    assert_eq!(snapshot(&mut rig, "db", "tuesday"), Ok(()));
+    rig.run_until_idle();
+    let all = audit(&rig, 0);
+    assert_eq!(all.snapshots["monday"], [(5, 7), (6, 8)].into());
+    assert_eq!(all.snapshots["tuesday"], [(5, 7), (6, 9), (7, 9)].into());
+    let change = VolumeChange::Restore {
+        volume: name("db"),
+        snapshot: name("monday"),
+    };
+    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.read("db", 5, 3), Ok([7, 8, 0].into()));
+    let change = VolumeChange::Clone {
+        snapshot: name("tuesday"),
+        name: name("copy"),
+    };
+    assert_eq!(rig.change(change), Ok(()));
+    assert_eq!(rig.write("copy", 7, &[1], true), Ok(()));
+    assert_eq!(rig.read("copy", 5, 3), Ok([7, 9, 1].into()));
+    rig.run_until_idle();
+    audit(&rig, 0);
+}
+
+#[test]
+fn deleting_in_any_order_frees_every_block() {
+    let orders = [
+        ["a", "b", "db", "copy"],
+        ["db", "copy", "b", "a"],
+        ["b", "db", "a", "copy"],
+        ["copy", "a", "db", "b"],
+    ];
+    for order in orders {
+        let mut rig = Rig::new(4, 1024, 1);
+        rig.run_until_idle();
+        let before = rig.volumes.counts.used();
+        assert_eq!(rig.create("db", 70_000), Ok(()));
+        for round in 0..3 {
+            let tags: Vec<u64> = (1..20).map(|tag| tag + round * 100).collect();
+            assert_eq!(rig.write("db", 240 + round * 7, &tags, false), Ok(()));
+            assert_eq!(rig.write("db", 65_000 + round, &tags, false), Ok(()));
+            match round {
+                0 => assert_eq!(snapshot(&mut rig, "db", "a"), Ok(())),
+                1 => assert_eq!(snapshot(&mut rig, "db", "b"), Ok(())),
+                _ => {}
+            }
+        }
+        let change = VolumeChange::Clone {
+            snapshot: name("a"),
+            name: name("copy"),
+        };
+        assert_eq!(rig.change(change), Ok(()));
+        for target in order {
+            assert_eq!(delete(&mut rig, target), Ok(()), "{target}");
+            rig.run_until_idle();
+            audit(&rig, 0);
+        }
+        assert_eq!(rig.volumes.counts.used(), before);
+    }
+}
+
+#[test]
+fn discarded_blocks_are_zero_and_free() {
+    let mut rig = Rig::new(5, 1024, 1);
+    rig.run_until_idle();
+    let before = rig.volumes.counts.used();
+    assert_eq!(rig.create("db", 70_000), Ok(()));
+    for block in [0, 240, 64_000] {
+        let tags: Vec<u64> = (1..30).collect();
+        assert_eq!(rig.write("db", block, &tags, false), Ok(()));
+    }
+    let discard = VolumeOperation::Discard;
+    assert_eq!(rig.execute("db", discard, 5, 63_998), Ok(()));
+    assert_eq!(rig.read("db", 3, 4), Ok([4, 5, 0, 0].into()));
+    assert_eq!(rig.read("db", 64_001, 4), Ok([0, 0, 4, 5].into()));
+    assert_eq!(rig.execute("db", discard, 0, 70_000), Ok(()));
+    assert_eq!(rig.flush("db"), Ok(()));
+    rig.run_until_idle();
+    audit(&rig, 0);
+    assert_eq!(rig.volumes.counts.used(), before);
+}
+
+#[test]
+fn a_full_pool_rejects_writes_until_space_is_freed() {
+    let mut rig = Rig::new(6, 256, 1);
+    assert_eq!(rig.create("db", 1000), Ok(()));
+    let tags: Vec<u64> = (1..33).collect();
+    let mut refused = None;
+    for round in 0..10 {
+        if let Err(error) = rig.write("db", round * 32, &tags, false) {
+            refused = Some((round, error));
+            break;
+        }
+    }
+    let (round, error) = refused.expect("the pool is smaller than that");
+    assert_eq!(error, VolumeError::NoSpace);
+    assert!(round > 4, "only {round} rounds");
+    let all = rig.execute("db", VolumeOperation::Discard, 0, 64);
+    assert_eq!(all, Ok(()));
+    assert_eq!(rig.write("db", 500, &tags, true), Ok(()));
+    rig.run_until_idle();
+    audit(&rig, 0);
+    assert_eq!(delete(&mut rig, "db"), Ok(()));
+    rig.run_until_idle();
+    assert_eq!(rig.volumes.counts.used(), 1);
+}
+
+#[test]
+fn discard_and_delete_work_in_a_completely_full_pool() {
+    for has_snapshot in [false, true] {
+        let mut rig = Rig::new(6, 256, 1);
+        assert_eq!(rig.create("db", 1000), Ok(()));
+        let mut blocks = 0;
+        while rig.write("db", blocks, &[blocks + 1], false).is_ok() {
+            blocks += 1;
+        }
+        if has_snapshot {
+            assert_eq!(snapshot(&mut rig, "db", "all"), Ok(()));
+        }
+        let refused = rig.write("db", 900, &[1], true);
+        assert_eq!(refused, Err(VolumeError::NoSpace));
+        let discard = VolumeOperation::Discard;
+        assert_eq!(rig.execute("db", discard, 10, blocks), Ok(()));
+        assert_eq!(rig.flush("db"), Ok(()));
+        rig.run_until_idle();
+        audit(&rig, 0);
+        if has_snapshot {
+            assert_eq!(delete(&mut rig, "all"), Ok(()));
+        }
+        assert_eq!(rig.write("db", 900, &[1], true), Ok(()));
+        assert_eq!(delete(&mut rig, "db"), Ok(()));
+        rig.run_until_idle();
+        assert_eq!(rig.volumes.counts.used(), 1);
+    }
+}
+
+#[test]
+fn a_flush_waits_for_the_committing_transaction() {
+    let mut rig = Rig::new(8, 512, 1);
+    assert_eq!(rig.create("db", 600), Ok(()));
+    assert_eq!(rig.write("db", 5, &[7], false), Ok(()));
+    let generation = loop {
+        if let Some(generation) = rig.volumes.commit.generation() {
+            break generation;
+        }
+        assert!(rig.run_event(), "it is committed after a second");
+    };
+    assert_eq!(rig.flush("db"), Ok(()));
+    assert!(rig.volumes.commit.durable >= generation);
+}
+
+#[test]
+fn a_partial_replay_is_discarded_when_the_disk_is_removed() {
+    let mut rig = Rig::new(9, 512, 1);
+    assert_eq!(rig.create("db", 600), Ok(()));
+    assert_eq!(rig.create("other", 600), Ok(()));
+    rig.volumes.force_unmount();
+    rig.run_until_idle();
+    assert!(!rig.volumes.is_mounted());
+    // It is there again, and gone again in the middle of its journal.
+    for (_, record) in &rig.journal.records[..2] {
+        assert_eq!(rig.volumes.replay(record), Ok(()));
+    }
+    rig.volumes.force_unmount();
+    rig.mount();
+    rig.run_until_idle();
+    assert_eq!(rig.read("other", 0, 1), Ok([0].into()));
+}
+
+#[test]
+fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
+    for seed in 0..30 {
+        let mut rig = Rig::new(seed, 512, 1);
+        assert_eq!(rig.create("db", 70_000), Ok(()));
+        assert_eq!(rig.write("db", 3, &[7, 8], true), Ok(()));
+        let mut submitted = 0;
+        for block in 0..6 {
+            let data = rig.buffer();
+            let write = VolumeOperation::Write { is_synced: true };
+            submitted += usize::from(
+                rig.submit("db", write, 300 + block * 300, 2, Some(data))
+                    .is_ok(),
+            );
+        }
+        let change = VolumeChange::Snapshot {
+            volume: name("db"),
+            name: name("half"),
+        };
+        let id = rig.volumes.change(change).expect("it is taken on");
+        for _ in 0..seed {
+            rig.run_event();
+        }
+        rig.disks.images[0].is_gone = true;
+        rig.volumes.force_unmount();
+        rig.run_until_idle();
+        assert!(!rig.volumes.is_mounted());
+        assert_eq!(rig.volumes.next_deadline(), None);
+        assert!(rig.volumes.poll_change(id).is_some());
+        let answers = core::iter::from_fn(|| rig.volumes.next_done());
+        assert_eq!(answers.count(), submitted);
+        let mut used = 0;
+        rig.volumes.visit_usages(&mut |usage| {
+            let is_held = usage.name != "VOLUME_MAP_PAGES";
+            used += usage.used.filter(|_| is_held).unwrap_or(0);
+        });
+        assert_eq!(used, 0);
+        rig.disks.images[0].is_gone = false;
+        rig.mount();
+        rig.run_until_idle();
+        assert_eq!(rig.read("db", 3, 2), Ok([7, 8].into()));
+        audit(&rig, 0);
+    }
+}

@@ -1,0 +1,135 @@
+//! Batches in flight: they complete in any order, and count in theirs.
+
+use crate::area::LogCursor;
+use rayos_base::buffer::Buffer;
+use rayos_base::fixed::Queue;
+use rayos_base::limits::LOG_BATCHES_MAX;
+
+struct InFlightBatch {
+    number: u64,
+    /// Where the batch behind it begins.
+    after: LogCursor,
+    step: Step,
+    /// The second copy, ready to be sent.
+    next_copy: Option<NextCopy>,
+    has_lost_copy: bool,
+}
+
+pub struct NextCopy {
+    pub sector: u64,
+    pub sectors: u64,
+    pub buffer: Buffer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Writing,
+    /// The disk has all copies, perhaps in its cache.
+    Written,
+    /// A flush is out that was sent when it was written.
+    Flushing,
+    Durable,
+}
+
+#[derive(Default)]
+pub struct InFlightBatches {
+    batches: Queue<InFlightBatch, LOG_BATCHES_MAX>,
+    is_flushing: bool,
+}
+
+impl InFlightBatches {
+    pub fn space(&self) -> usize {
+        self.batches.space()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    pub fn len(&self) -> usize {
+        self.batches.len()
+    }
+
+    pub fn push(&mut self, number: u64, after: LogCursor) {
+        let pushed = self.batches.push(InFlightBatch {
+            number,
+            after,
+            step: Step::Writing,
+            next_copy: None,
+            has_lost_copy: false,
+        });
+        invariant!(pushed.is_ok(), "a batch is sent beyond the bound");
+    }
+
+    fn find(&mut self, number: u64) -> Option<&mut InFlightBatch> {
+        let mut batches = self.batches.iter_mut();
+        batches.find(|batch| batch.number == number)
+    }
+
+    /// The first copy was written, and this one is sent next.
+    pub fn send_next(&mut self, number: u64, next: NextCopy) {
+        let batch = self.find(number);
+        invariant!(
+            batch.is_some(),
+            "a batch was written that is not on its way"
+        );
+        if let Some(batch) = batch {
+            batch.next_copy = Some(next);
+        }
+    }
+
+    /// A copy could not be written. Is one left?
+    pub fn lose_copy(&mut self, number: u64) -> bool {
+        let batch = self.find(number);
+        batch.is_some_and(|batch| !core::mem::replace(&mut batch.has_lost_copy, true))
+    }
+
+    pub fn has_next_copy(&self) -> bool {
+        let mut batches = self.batches.iter();
+        batches.any(|batch| batch.next_copy.is_some())
+    }
+
+    /// With the number of its batch.
+    pub fn take_next_copy(&mut self) -> Option<(u64, NextCopy)> {
+        let mut batches = self.batches.iter_mut();
+        batches.find_map(|batch| Some((batch.number, batch.next_copy.take()?)))
+    }
+
+    /// The disk has taken a batch; without a cache it is safe with that.
+    pub fn on_written(&mut self, number: u64, has_cache: bool) {
+        if let Some(batch) = self.find(number) {
+            batch.step = match has_cache {
+                true => Step::Written,
+                false => Step::Durable,
+            };
+        }
+    }
+
+    pub fn wants_flush(&self) -> bool {
+        !self.is_flushing && self.batches.iter().any(|batch| batch.step == Step::Written)
+    }
+
+    pub fn on_flush_sent(&mut self) {
+        self.is_flushing = true;
+        self.transition(Step::Written, Step::Flushing);
+    }
+
+    pub fn on_flushed(&mut self) {
+        self.is_flushing = false;
+        self.transition(Step::Flushing, Step::Durable);
+    }
+
+    fn transition(&mut self, from: Step, to: Step) {
+        let batches = self.batches.iter_mut();
+        batches
+            .filter(|batch| batch.step == from)
+            .for_each(|batch| batch.step = to);
+    }
+
+    /// The next batch that is safe together with all before it; where the one behind begins.
+    pub fn pop_durable(&mut self) -> Option<LogCursor> {
+        let is_durable = self.batches.front()?.step == Step::Durable;
+        let batch = is_durable.then(|| self.batches.pop())??;
+        Some(batch.after)
+    }
+}

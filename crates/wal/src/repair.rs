@@ -1,0 +1,135 @@
+//! Repairs batches that only one copy has, from that copy.
+//!
+//! Limits: `RUNS_MAX` runs of neighbouring batches at each opening; the next one repairs more.
+
+use crate::area::LogGeometry;
+use crate::fetch::SectorRun;
+use crate::machine::Log;
+use crate::recovery::{LogRecovery, Stage};
+use crate::verdict::ChainBreak;
+use crate::walk::ValidBatch;
+use crate::{LogError, WalEvent};
+use rayos_base::fixed::Vec;
+use rayos_base::limits::LOG_BATCHES_MAX;
+
+const RUNS_MAX: usize = 32;
+
+#[derive(Default)]
+pub struct LogRepairs {
+    runs: Vec<SectorRun, RUNS_MAX>,
+    /// The newest batches. A power cut may have left them in one copy only.
+    recent: Vec<RecentBatch, LOG_BATCHES_MAX>,
+    /// Durable batches that were damaged in one copy.
+    pub damaged: u64,
+}
+
+struct RecentBatch {
+    number: u64,
+    run: SectorRun,
+    is_last_copy: bool,
+    is_fallback: bool,
+}
+
+impl LogRepairs {
+    /// The next batch of the chain.
+    pub fn on_valid_batch(&mut self, batch: &ValidBatch, area: &LogGeometry) {
+        if area.copies < 2 {
+            return;
+        }
+        self.retire(batch.header.synced, area);
+        if self.recent.is_full() {
+            // A log never has that many batches in flight.
+            self.retire(self.recent[0].number + 1, area);
+        }
+        let pushed = self.recent.push(RecentBatch {
+            number: batch.header.number,
+            run: batch.run,
+            is_last_copy: batch.is_last_copy,
+            is_fallback: batch.is_fallback,
+        });
+        invariant!(pushed.is_ok(), "a batch has no place among the newest");
+    }
+
+    /// Batches below that number were written to both copies.
+    fn retire(&mut self, below: u64, area: &LogGeometry) {
+        while let Some(oldest) = self.recent.first().filter(|oldest| oldest.number < below) {
+            let (run, is_damaged, is_fallback) =
+                (oldest.run, oldest.is_last_copy, oldest.is_fallback);
+            self.recent.remove(0);
+            self.damaged += u64::from(is_damaged);
+            if is_damaged || is_fallback {
+                self.add(run, area);
+            }
+        }
+    }
+
+    /// The chain has ended.
+    pub fn end(&mut self, synced: u64, area: &LogGeometry) {
+        self.retire(synced, area);
+        while let Some(newest) = self.recent.pop() {
+            self.add(newest.run, area);
+        }
+    }
+
+    fn add(&mut self, run: SectorRun, area: &LogGeometry) {
+        if let Some(last) = self.runs.last_mut() {
+            let sectors = last.sectors + run.sectors;
+            let is_next = run.copy == last.copy && run.position == last.position + last.sectors;
+            if is_next && sectors <= area.batch_sectors.min(area.sectors_to_end(last.position)) {
+                last.sectors = sectors;
+                return;
+            }
+        }
+        // The next opening finds what does not fit.
+        let _ = self.runs.push(run);
+    }
+
+    pub fn next(&mut self) -> Option<SectorRun> {
+        self.runs.pop()
+    }
+}
+
+impl Log {
+    /// The chain ends at `broken`: nothing is lost, or the loss was accepted.
+    pub(crate) fn begin_repair(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
+        recovery.repairs.end(self.superblock.synced, &self.area);
+        let batches = recovery.repairs.damaged;
+        self.counters.batches_mended += batches;
+        if batches > 0 {
+            self.event = Some(WalEvent::Repaired { batches });
+        }
+        recovery.stage = Stage::Repairing(broken);
+        self.repair_next(recovery, broken);
+    }
+
+    /// Each run is read from the good copy, then written to the other.
+    pub(crate) fn advance_repair(
+        &mut self,
+        recovery: &mut LogRecovery,
+        broken: ChainBreak,
+    ) -> Result<(), LogError> {
+        let Some(walk) = recovery.walk.as_mut().filter(|walk| !walk.is_waiting()) else {
+            return Ok(());
+        };
+        match core::mem::take(&mut recovery.is_repair_read) {
+            true => walk.newest_mut().copy_over(),
+            false => self.repair_next(recovery, broken),
+        }
+        Ok(())
+    }
+
+    fn repair_next(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
+        if let (Some(run), Some(walk)) = (recovery.repairs.next(), &mut recovery.walk) {
+            let fetch = walk.newest_mut();
+            fetch.request_from(&self.area, run.copy, run.position, run.sectors);
+            recovery.is_repair_read = true;
+            return;
+        }
+        if let Some(walk) = recovery.walk.take() {
+            self.release_walk(walk);
+        }
+        recovery.stage = Stage::Classified(broken);
+        let epoch = self.superblock.epoch.max(recovery.scan.newest_epoch);
+        self.begin_epoch(broken.at, epoch);
+    }
+}

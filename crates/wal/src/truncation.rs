@@ -1,0 +1,176 @@
+//! Truncation: deletes the newest records and starts a new epoch.
+
+use crate::area::LogCursor;
+use crate::machine::{Log, LogState};
+use crate::requests::Walker;
+use crate::walk::{ChainWalk, WalkLimit, WalkStep};
+use crate::{LogError, Lsn};
+use alloc::boxed::Box;
+use rayos_base::time::Instant;
+use rayos_block::SubmitIo;
+
+pub enum Truncation {
+    /// Looking for the batch with that record.
+    Walking(Box<ChainWalk>, u64),
+    /// Both superblocks get the new epoch, which keeps records up to that one.
+    Writing(u64),
+}
+
+impl Truncation {
+    pub fn into_walk(self) -> Option<ChainWalk> {
+        match self {
+            Self::Walking(walk, _) => Some(*walk),
+            Self::Writing(_) => None,
+        }
+    }
+
+    pub const fn walk_mut(&mut self) -> Option<&mut ChainWalk> {
+        match self {
+            Self::Walking(walk, _) => Some(walk),
+            Self::Writing(_) => None,
+        }
+    }
+}
+
+impl Log {
+    /// Gives up all records behind that one; their numbers are given out again.
+    pub fn truncate(&mut self, keep_through: Lsn) -> Result<(), LogError> {
+        self.check_open()?;
+        let (keep, next) = (keep_through.0, self.next_lsn().0);
+        if keep >= next || keep + 1 < self.superblock.keep_from {
+            return Err(LogError::OutOfRange);
+        }
+        if keep + 1 >= self.next.lsn {
+            // It was not sent yet.
+            if let Some(batch) = &mut self.filling {
+                batch.truncate(keep);
+            }
+            return Ok(());
+        }
+        if let Some(batch) = self.filling.take() {
+            self.release_buffer(batch.buffer);
+        }
+        self.next.lsn = keep + 1;
+        self.truncate_after = Some(keep);
+        if let Some(reader) = &mut self.reader {
+            reader.on_truncate();
+        }
+        Ok(())
+    }
+
+    /// Is what was given up perhaps still on the disk?
+    pub const fn is_truncating(&self) -> bool {
+        self.truncate_after.is_some()
+    }
+
+    /// Could it go on without an answer of the disk?
+    pub(crate) fn is_truncation_pending(&self) -> bool {
+        match &self.truncation {
+            None => self.can_begin_truncation(),
+            Some(Truncation::Walking(walk, _)) => walk.is_pending() || !walk.is_waiting(),
+            Some(Truncation::Writing(_)) => false,
+        }
+    }
+
+    /// What was sent is safe first, so that a batch before the new epoch always is.
+    fn can_begin_truncation(&self) -> bool {
+        let is_quiet = self.in_flight.is_empty() && self.superblock_writer.is_idle();
+        self.truncate_after.is_some()
+            && self.truncation.is_none()
+            && is_quiet
+            && self.buffers.len() >= 2
+    }
+
+    pub(crate) fn step_truncation(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+        if let Some(cut) = self.truncate_after.filter(|_| self.can_begin_truncation()) {
+            self.begin_truncation(cut);
+        }
+        let rules = self.rules();
+        let Some(Truncation::Walking(walk, keep)) = &mut self.truncation else {
+            return;
+        };
+        // What the disk will not read is not asked for again.
+        if let Some(error) = walk.error() {
+            self.fail(LogError::Disk(error));
+            return;
+        }
+        if !walk.is_waiting() {
+            let keep = *keep;
+            match walk.advance(&rules, &mut |_| {}, &mut |_, _| {}) {
+                WalkStep::Read => {}
+                WalkStep::Stopped(cursor) => {
+                    self.fork_at(LogCursor {
+                        lsn: keep + 1,
+                        ..cursor
+                    });
+                    return;
+                }
+                WalkStep::Broken(_) => {
+                    self.fail_damaged();
+                    return;
+                }
+            }
+        }
+        let (requests, block) = (&mut self.requests, &mut self.block);
+        if let Some(Truncation::Walking(walk, _)) = &mut self.truncation {
+            walk.step(now, &rules, Walker::Truncation, requests, block, io);
+            let error = walk.error();
+            self.fail_if(error);
+        }
+    }
+
+    /// What was acknowledged is gone. A seal says so to the next recovery, which names it.
+    fn fail_damaged(&mut self) {
+        if let Some(Truncation::Walking(walk, _)) = self.truncation.take() {
+            self.release_walk(*walk);
+        }
+        self.fail(LogError::Damaged);
+        self.needs_seal = true;
+    }
+
+    fn begin_truncation(&mut self, keep: u64) {
+        if self.buffers.len() < 2 {
+            return;
+        }
+        let Some((first, second)) = self.buffers.pop().zip(self.buffers.pop()) else {
+            return;
+        };
+        let from = self.index.find(keep).unwrap_or(self.superblock.head);
+        let stop = WalkLimit::Lsn {
+            lsn: keep,
+            number: self.next.number,
+        };
+        let walk = ChainWalk::new(from, stop, &self.rules(), [first, second]);
+        self.truncation = Some(Truncation::Walking(Box::new(walk), keep));
+    }
+
+    fn fork_at(&mut self, fork: LogCursor) {
+        let keep = fork.lsn - 1;
+        let before = self.truncation.replace(Truncation::Writing(keep));
+        if let Some(Truncation::Walking(walk, _)) = before {
+            self.release_walk(*walk);
+        }
+        // Another cut may have come in the meantime; then its numbers count.
+        self.next = LogCursor {
+            lsn: self.next.lsn,
+            ..fork
+        };
+        self.synced = fork;
+        self.index.drop_from(fork.number);
+        self.superblock.epoch += 1;
+        self.superblock.fork = fork;
+        self.superblock.set_synced(fork);
+        self.superblock_writer.begin(self.superblock, true);
+    }
+
+    pub(crate) fn on_truncation_written(&mut self) {
+        let Some(Truncation::Writing(keep)) = self.truncation else {
+            return;
+        };
+        self.truncation = None;
+        self.counters.cuts += 1;
+        if self.truncate_after == Some(keep) && self.state == LogState::Open {
+            self.truncate_after = None;
+        }
+    }
+}

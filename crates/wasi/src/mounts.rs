@@ -1,0 +1,134 @@
+//! All files that a program sees: its own, and those of its volumes.
+
+use crate::errno::Errno;
+use crate::tree::{FileTree, Inode, InodeContent, InodeId};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// Where a program finds a volume.
+#[derive(Clone)]
+pub struct Mount {
+    /// Of the volume's tree; 0 is the program's own.
+    pub number: u8,
+    pub path: String,
+}
+
+pub struct MountTable {
+    pub(crate) own: FileTree,
+    /// What all trees together may grow to.
+    pub bytes_max: usize,
+    pub mounts: Vec<Mount>,
+    /// Trees of volumes, which are here only while the program runs.
+    lent: Vec<(u8, Box<FileTree>)>,
+}
+
+impl MountTable {
+    pub fn new(bytes_max: usize, mounts: Vec<Mount>) -> Self {
+        Self {
+            own: FileTree::new(0, bytes_max),
+            bytes_max: usize::MAX,
+            mounts,
+            lent: Vec::new(),
+        }
+    }
+
+    /// A program that runs has its volumes to itself.
+    pub fn lend(&mut self, number: u8, tree: Box<FileTree>) {
+        self.lent.push((number, tree));
+    }
+
+    pub fn take_back(&mut self) -> impl Iterator<Item = (u8, Box<FileTree>)> {
+        self.lent.drain(..)
+    }
+
+    /// The name of a directory that the program was given.
+    pub fn name_of(&self, id: InodeId) -> &str {
+        let mut mounts = self.mounts.iter();
+        let mount = mounts.find(|mount| mount.number == id.tree());
+        mount.map_or("/", |mount| &mount.path)
+    }
+
+    fn tree(&self, id: InodeId) -> Result<&FileTree, Errno> {
+        if id.tree() == 0 {
+            return Ok(&self.own);
+        }
+        let mut lent = self.lent.iter();
+        let found = lent.find(|(number, _)| *number == id.tree());
+        found.map(|(_, tree)| &**tree).ok_or(Errno::BadDescriptor)
+    }
+
+    pub fn tree_mut(&mut self, id: InodeId) -> Result<&mut FileTree, Errno> {
+        let lent = self.lent.iter_mut().map(|(_, tree)| &mut **tree);
+        let (mut found, mut allowance) = (None, self.bytes_max);
+        for tree in lent.chain([&mut self.own]) {
+            match tree.number() == id.tree() {
+                true => found = Some(tree),
+                false => allowance = allowance.saturating_sub(tree.used_bytes()),
+            }
+        }
+        let tree = found.ok_or(Errno::BadDescriptor)?;
+        tree.allowance = allowance;
+        Ok(tree)
+    }
+
+    pub fn node(&self, id: InodeId) -> Result<&Inode, Errno> {
+        self.tree(id)?.node(id)
+    }
+
+    pub fn node_mut(&mut self, id: InodeId) -> Result<&mut Inode, Errno> {
+        self.tree_mut(id)?.node_mut(id)
+    }
+
+    pub fn entries(&self, id: InodeId) -> Result<&BTreeMap<Box<str>, InodeId>, Errno> {
+        self.tree(id)?.entries(id)
+    }
+
+    pub fn create(
+        &mut self,
+        directory: InodeId,
+        name: &str,
+        content: InodeContent,
+        now: u64,
+    ) -> Result<InodeId, Errno> {
+        self.tree_mut(directory)?
+            .create(directory, name, content, now)
+    }
+
+    pub fn link(
+        &mut self,
+        directory: InodeId,
+        name: &str,
+        id: InodeId,
+        now: u64,
+    ) -> Result<(), Errno> {
+        self.tree_mut(directory)?.link(directory, name, id, now)
+    }
+
+    pub fn unlink(&mut self, directory: InodeId, name: &str, now: u64) -> Result<(), Errno> {
+        self.tree_mut(directory)?.unlink(directory, name, now)
+    }
+
+    pub fn hold(&mut self, id: InodeId) -> Result<(), Errno> {
+        self.tree_mut(id)?.hold(id)
+    }
+
+    pub fn release(&mut self, id: InodeId) {
+        if let Ok(tree) = self.tree_mut(id) {
+            tree.release(id);
+        }
+    }
+
+    pub fn read(&self, id: InodeId, offset: u64, into: &mut [u8]) -> Result<usize, Errno> {
+        self.tree(id)?.read(id, offset, into)
+    }
+
+    pub fn write(&mut self, id: InodeId, offset: u64, bytes: &[u8], now: u64) -> Result<(), Errno> {
+        self.tree_mut(id)?.write(id, offset, bytes, now)
+    }
+
+    pub fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> Result<(), Errno> {
+        self.tree_mut(id)?.set_size(id, size, now)
+    }
+}

@@ -1,0 +1,149 @@
+//! Thousands of Redis clients speak at the same moment: all of them are answered, and a client beside them, too.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, TcpStream};
+use std::sync::Barrier;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use rayos_tests::lab::guest::Guest;
+use rayos_tests::lab::{BRIDGE, GUEST, HOST, Lab, PREFIX};
+use rayos_tests::{form, poll};
+use rustix::net::{AddressFamily, SocketType};
+use xtask::qemu::devices::{Device, Role};
+
+use super::client;
+
+const PORT: u16 = 6379;
+const BURST_SOURCE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 66);
+const THREADS: usize = 8;
+const DISK_MEBIBYTES: u64 = 512;
+/// Whoever waits longer was forgotten.
+const SERVED_WITHIN: Duration = Duration::from_secs(120);
+/// What the client beside the crowd writes before it comes.
+const BASELINE_WRITES: usize = 200;
+const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$5\r\ncrowd\r\n$5\r\nhello\r\n";
+const DONE: &str = "+OK\r\n";
+
+#[test]
+fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
+    // Both times more clients than TCP has pieces of memory.
+    let (clients, mebibytes) = match form::is_long() {
+        true => (10_000, 1024),
+        false => (400, 64),
+    };
+    if !form::is_long() {
+        form::record_skipped("400 of 10,000 clients; `cargo xtask test --long` lets all speak");
+    }
+    let lab = Lab::new()?;
+    let image = lab.scratch().path().join("disk.img");
+    File::create(&image)?.set_len(DISK_MEBIBYTES << 20)?;
+    let shape = lab.shape().memory_mib(mebibytes).setting("store=open");
+    let disk = Device::new("disk0", Role::Disk(image));
+    let mut guest = Guest::boot(&shape.virtio(disk))?;
+    guest.expect_reachable(&lab, IpAddr::V4(GUEST))?;
+    guest.format_disk()?;
+    client::run(&mut guest.session, "kv set crowd nobody")?;
+    let address = format!("{BURST_SOURCE}/{PREFIX} dev {BRIDGE}");
+    lab.namespace().ip(&format!("addr add {address}"))?;
+    // A switch has room for so many short frames; a tap drops them behind the first thousand.
+    lab.namespace().ip("link set tap0 txqueuelen 20000")?;
+
+    let is_over = AtomicBool::new(false);
+    let (baseline, bystander, latencies) = lab.within(|| {
+        let mut stream = connect(HOST)?;
+        let baseline: anyhow::Result<Vec<_>> =
+            (0..BASELINE_WRITES).map(|_| set(&mut stream)).collect();
+        thread::scope(|scope| {
+            let bystander = scope.spawn(|| {
+                let writes = (0..).take_while(|it| *it == 0 || !is_over.load(Ordering::Relaxed));
+                let latencies =
+                    writes.map(|_| set(&mut stream).context("the client beside the crowd"));
+                latencies.collect::<anyhow::Result<Vec<_>>>()
+            });
+            let latencies = send_burst(clients);
+            is_over.store(true, Ordering::Relaxed);
+            let bystander = bystander.join().expect("it does not panic")?;
+            Ok((baseline?, bystander, latencies?))
+        })
+    })?;
+    println!("{clients} clients: {}", describe(latencies));
+    println!("the client beside them: {}", describe(bystander));
+    println!("the same before they came: {}", describe(baseline));
+    let sockets = guest.ask("net sockets")?;
+    println!("{:?}", sockets.fields("tcp")?);
+    guest.check_health()
+}
+
+fn describe(mut latencies: Vec<Duration>) -> String {
+    latencies.sort_unstable();
+    let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100];
+    let (median, p90, max) = (percentile(50), percentile(90), percentile(100));
+    format!("half waited for {median:.1?} at most, 90 % for {p90:.1?}, the last for {max:.1?}")
+}
+
+/// A connection from one of the laboratory's addresses.
+fn connect(source: Ipv4Addr) -> anyhow::Result<TcpStream> {
+    let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
+    rustix::net::bind(&socket, &SocketAddrV4::new(source, 0))?;
+    let stream = TcpStream::from(socket);
+    stream.set_read_timeout(Some(SERVED_WITHIN))?;
+    rustix::net::connect(&stream, &SocketAddrV4::new(GUEST, PORT))?;
+    Ok(stream)
+}
+
+fn expect_done(stream: &mut TcpStream) -> anyhow::Result<()> {
+    poll::until("a write", SERVED_WITHIN, || {
+        let mut reply = String::new();
+        BufReader::new(&*stream).read_line(&mut reply)?;
+        // The write has timed out in the node, as it does when the host stalls the disk.
+        if reply.starts_with("-UNKNOWN") {
+            stream.write_all(SET)?;
+            return Ok(None);
+        }
+        ensure!(reply == DONE, "{reply}");
+        Ok(Some(()))
+    })
+}
+
+fn set(stream: &mut TcpStream) -> anyhow::Result<Duration> {
+    let began = Instant::now();
+    stream.write_all(SET)?;
+    expect_done(stream)?;
+    Ok(began.elapsed())
+}
+
+/// Every second client says half of its command, and all wait for each other. How long each waited for its answer.
+fn send_burst(clients: usize) -> anyhow::Result<Vec<Duration>> {
+    let barrier = Barrier::new(THREADS);
+    let run_clients = || -> anyhow::Result<Vec<Duration>> {
+        let connected = (0..clients / THREADS).map(|number| {
+            let mut stream =
+                connect(BURST_SOURCE).with_context(|| format!("connection {number}"))?;
+            let sent = SET.len() / 2 * (number % 2);
+            stream.write_all(&SET[..sent])?;
+            Ok((stream, sent))
+        });
+        let connected: anyhow::Result<Vec<_>> = connected.collect();
+        barrier.wait();
+        let (mut connected, began) = (connected?, Instant::now());
+        for (stream, sent) in &mut connected {
+            stream.write_all(&SET[*sent..])?;
+        }
+        let latencies = connected.iter_mut().enumerate().map(|(number, it)| {
+            expect_done(&mut it.0).with_context(|| format!("answer {number}"))?;
+            Ok(began.elapsed())
+        });
+        latencies.collect()
+    };
+    thread::scope(|scope| {
+        let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(run_clients)).collect();
+        let latencies = threads
+            .into_iter()
+            .map(|thread| thread.join().expect("it does not panic"));
+        Ok(latencies.collect::<anyhow::Result<Vec<_>>>()?.concat())
+    })
+}
